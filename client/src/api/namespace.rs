@@ -8,6 +8,7 @@ use crate::api::dfs::Dfs;
 use crate::api::file::File;
 use crate::engine::write::file::is_part;
 use crate::error::{Result, unexpected_answer};
+use crate::files::record;
 use crate::mode::OpenMode;
 
 /// The options of [`Dfs::make`].
@@ -72,6 +73,16 @@ impl Dfs {
     /// # Errors
     /// `NotPermitted` if the change is reserved for the owner or root.
     pub async fn setattr(&self, caller: &Caller, inode: InodeId, set: SetAttr, handle: Option<&File>) -> Result<Attr> {
+        let sets_time = set.mtime.is_some();
+        let attr = self.change_attr(caller, inode, set, handle).await?;
+        match sets_time.then(|| record::take_early(self, &attr)).flatten() {
+            // After a failure the record does not count, which is safe.
+            Some(early) => Ok(Box::pin(record::bind_early(self, caller, inode, early)).await.unwrap_or(attr)),
+            None => Ok(attr),
+        }
+    }
+
+    async fn change_attr(&self, caller: &Caller, inode: InodeId, set: SetAttr, handle: Option<&File>) -> Result<Attr> {
         let touches_bytes = set.size_bytes.is_some() || set.mtime.is_some();
         if set.size_bytes.is_none() && self.client.private.holds(inode) {
             return self.set_private_attr(caller, inode, set).await;

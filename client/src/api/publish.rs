@@ -101,6 +101,24 @@ pub async fn publish_over(
     publish_qualified(dfs, caller, file, place, condition, xattrs, None).await
 }
 
+/// Removes a file of a bucket. Once the upgrade is finalized, it fails with `Stale` if the bucket has versioning.
+pub async fn unlink_unversioned(
+    dfs: &Dfs,
+    caller: &Caller,
+    bucket: InodeId,
+    (parent, name): (InodeId, &Name),
+    condition: Condition,
+) -> Result<()> {
+    let op = Op::UnlinkIf { parent, name: name.clone(), condition, skip_trash: false };
+    let reply = match dfs.client.mutate_qualified(caller, op.clone(), Some(Qualifier::Unversioned { bucket })).await {
+        Err(error) if error.kind == ErrorKind::NotSupported => dfs.mutate_at_leader(caller, op).await?,
+        reply => reply?,
+    };
+    let OpReply::Removed { inode } = reply else { return Err(unexpected_answer("UnlinkIf")) };
+    dfs.client.free_quota(parent, inode.as_ref()).await;
+    Ok(())
+}
+
 /// Leaves out the qualifier until the upgrade is finalized.
 pub(crate) async fn publish_qualified(
     dfs: &Dfs,

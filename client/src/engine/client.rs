@@ -62,6 +62,8 @@ pub(crate) struct Client {
     pub reads: Reads,
     pub quotas: Quotas,
     pub removals: Removals,
+    /// The files that got an S3 record before their data, oldest first, each with that record.
+    pub early_records: parking_lot::Mutex<std::collections::VecDeque<(dfs_proto::InodeId, dfs_proto::XattrValue)>>,
     pub watch: Arc<Watch>,
     pub private: Arc<Private>,
     /// Cancelled by `shutdown`.
@@ -102,6 +104,7 @@ impl Client {
             losses: Losses::new(),
             quotas: Quotas::default(),
             removals: Removals::default(),
+            early_records: Default::default(),
             reads: Reads::new(&options, Reader::new(datanodes.clone(), group.clone())),
             watch: Arc::new(Watch::new()),
             // Without the stream on which they are told nobody could ask for a directory.

@@ -41,6 +41,8 @@ pub struct Replacement {
     new: Attr,
     /// From the last file that had the name. It still applies if that file is removed meanwhile.
     inherited: Option<Inheritance>,
+    /// The publication fails with `Stale` if this bucket has versioning, once the upgrade is finalized.
+    pub unversioned: Option<InodeId>,
 }
 
 #[derive(Clone)]
@@ -56,7 +58,14 @@ struct Inheritance {
 impl Replacement {
     /// `file` comes from [`Dfs::create_nameless`].
     pub fn new(dfs: &Dfs, caller: &Caller, authority: Authority, file: &File) -> Replacement {
-        Replacement { dfs: dfs.clone(), caller: caller.clone(), authority, new: file.attr(), inherited: None }
+        Replacement {
+            dfs: dfs.clone(),
+            caller: caller.clone(),
+            authority,
+            new: file.attr(),
+            inherited: None,
+            unversioned: None,
+        }
     }
 
     /// Takes over from `old`, and returns the permissions that it must still have at the publication.
@@ -162,6 +171,7 @@ impl Replacement {
     ) -> Result<Attr> {
         let qualifier = Qualifier::Replace { expected: None, keeps_young: self.authority == Authority::User };
         let qualifier = Some(qualifier).filter(|_| condition.0 != Condition::Absent);
+        let qualifier = self.unversioned.map(|bucket| Qualifier::Unversioned { bucket }).or(qualifier);
         publish_qualified(&self.dfs, &self.caller, file, place, condition, xattrs, qualifier).await
     }
 }

@@ -3,7 +3,10 @@
 //!
 //! The table applies to what a walk finds. An entry that the user names is never left out.
 
-pub use dfs_meta::internal::reserved::{MIRROR_PREFIX, S3_HISTORY, is_bucket_xattr, is_secret_xattr};
+pub use dfs_meta::internal::reserved::{
+    HDFS_SNAPSHOTTABLE, HDFS_SNAPSHOTTABLE_MARK, MIRROR_PREFIX, S3_ACL, S3_HISTORY, S3_VERSIONING, is_bucket_xattr,
+    is_secret_xattr,
+};
 use dfs_proto::msg::history::present;
 use dfs_proto::{Attr, FileKind, InodeId, trash};
 
@@ -11,8 +14,6 @@ use dfs_proto::{Attr, FileKind, InodeId, trash};
 pub const HDFS_NAMES: &str = ".hdfs-names";
 /// In `/`: the delegation tokens that have not been cancelled.
 pub const HDFS_TOKENS: &str = ".hdfs-tokens";
-/// In `/`: the inode numbers of the snapshottable directories.
-pub const HDFS_SNAPSHOTTABLE: &str = ".hdfs-snapshottable";
 /// Beside the buckets: unfinished multipart uploads.
 pub const S3_UPLOADS: &str = ".uploads";
 
@@ -29,12 +30,10 @@ pub const S3_RECORD: &str = "user.dfs.s3";
 pub const PARTIAL_COPY: &str = "user.dfs.partial";
 /// The attribute that makes a file of a history an old version or a delete marker.
 pub const S3_VERSION: &str = "trusted.dfs.s3.version";
-/// The attribute of a bucket that has or had versioning.
-pub const S3_VERSIONING: &str = "trusted.dfs.s3.versioning";
 /// The attribute with a bucket's lifecycle rules.
 pub const S3_LIFECYCLE: &str = "trusted.dfs.s3.lifecycle";
-/// The attribute with the S3 ACL of a bucket or an object.
-pub const S3_ACL: &str = "trusted.dfs.s3.acl";
+/// The attribute with the time since which a directory has had its path, for lifecycle rules.
+pub const S3_ARRIVAL: &str = "trusted.dfs.s3.arrival";
 /// The attribute of a mirror's target that names the last pass which carried the buckets' attributes.
 pub const S3_MIRRORED: &str = "trusted.dfs.s3.mirrored";
 
@@ -187,7 +186,7 @@ mod tests {
         (".trash", &["proto/src/trash.rs"]),
         (".s3-versions", &["namenode/meta/src/machine/reserved.rs"]),
         (".uploads\"", &["client/gateway/s3/src/uploads.rs"]),
-        (".hdfs-", &["namenode/meta/src/machine/backup/credentials.rs"]),
+        (".hdfs-", &["namenode/meta/src/machine/backup/credentials.rs", "namenode/meta/src/machine/reserved.rs"]),
         (".dfs-", &["client/python/dfs/_download.py"]),
         ("mirror-", &["namenode/meta/src/machine/reserved.rs"]),
         ("._COPYING_", &["client/cli/src/transfer/temporary.rs"]),
@@ -197,6 +196,7 @@ mod tests {
             &[
                 "namenode/meta/src/machine/backup/credentials.rs",
                 "namenode/meta/src/machine/domain/redirect.rs",
+                "namenode/meta/src/machine/reserved.rs",
                 "namenode/meta/src/machine/scope/screen.rs",
                 "client/gateway/s3/",
                 "client/gateway/hdfs/",

@@ -33,13 +33,16 @@ pub mod quotas {
     pub use crate::machine::domain::retained::snapshot_bytes;
     pub use crate::machine::domain::settings::{RestoreSettings, SettingsPlan};
     pub use crate::machine::domain::snapshots::retains_overwrites;
+    pub use crate::machine::history::keys::{OrphanedKeys, RestoreKeys};
     pub use crate::plan::trash::quotas::{BeyondQuota, beyond_quota};
     pub use crate::state::rows::retained::next_recount;
 }
 
 /// The reserved names that the leader protects.
 pub mod reserved {
-    pub use crate::machine::reserved::{MIRROR_PREFIX, S3_HISTORY};
+    pub use crate::machine::reserved::{
+        HDFS_SNAPSHOTTABLE, HDFS_SNAPSHOTTABLE_MARK, MIRROR_PREFIX, S3_ACL, S3_HISTORY, S3_VERSIONING,
+    };
     pub use crate::machine::scope::screen::{is_bucket_xattr, is_secret_xattr};
 }
 

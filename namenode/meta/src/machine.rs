@@ -5,6 +5,7 @@ pub mod added;
 pub mod admin_state;
 pub mod apply;
 pub mod backup;
+mod buckets;
 pub mod chunk_keys;
 pub mod chunks;
 pub mod classes;

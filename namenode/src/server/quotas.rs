@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use dfs_meta::internal::AddedCommand;
-use dfs_meta::internal::quotas::{RestoreSettings, retains_overwrites, snapshot_bytes};
+use dfs_meta::internal::quotas::{OrphanedKeys, RestoreSettings, retains_overwrites, snapshot_bytes};
 use dfs_meta::{View, scope};
 use dfs_proto::internal::{AddedReply, QUOTA_DIRECTORIES_MAX, QuotaReply, QuotaRequest};
 use dfs_proto::{Caller, ErrorKind, InodeId, PeerIdentity, Role, WireError};
@@ -52,13 +52,27 @@ pub async fn answer(
 }
 
 async fn restore_settings(namenode: &Arc<Namenode>, commands: Vec<RestoreSettings>) -> Result<QuotaReply, WireError> {
-    let plan = move |view: &dyn View| commands.into_iter().map(|command| Ok((command.plan(view)?, command))).collect();
+    let plan = move |view: &dyn View| {
+        let (orphaned, mut plans) = (OrphanedKeys::find(view)?, Vec::new());
+        for command in commands {
+            let keys = match orphaned.command(command.source, command.target) {
+                Some(keys) => Some((command.is_admin && keys.is_target_unused(view)?, keys)),
+                None => None,
+            };
+            plans.push((command.plan(view)?, keys, command));
+        }
+        Ok(plans)
+    };
     let plans: Vec<_> = namenode.read_long(plan).await?;
     let (mut lack_quota, mut incomplete) = (Vec::new(), Vec::new());
-    for (plan, command) in plans {
+    for (plan, keys, command) in plans {
         let (plan, target) = (plan?, command.target);
         lack_quota.extend((plan.lacks_quota && !command.with_quota).then_some(target));
-        incomplete.extend(plan.is_incomplete.then_some(target));
+        incomplete.extend((plan.is_incomplete || matches!(keys, Some((false, _)))).then_some(target));
+        if let Some((true, keys)) = keys {
+            safe_mode::require_off(namenode)?;
+            namenode.propose(AddedCommand::RestoreKeys(keys).into()).await?;
+        }
         if plan.changes_target() {
             safe_mode::require_off(namenode)?;
             delegations::propose_recalling(namenode, target, AddedCommand::RestoreSettings(command).into()).await?;

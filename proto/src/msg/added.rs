@@ -84,6 +84,12 @@ pub enum Qualifier {
     },
     /// For an exclusive `MakeMasked` by root: the new inode belongs to this user.
     Owner { uid: u32 },
+    /// For a publication or an `UnlinkIf` that keeps no S3 version: it fails with `Stale` if the bucket has versioning. The
+    /// trash keeps a replaced file as it keeps a removed one.
+    Unversioned { bucket: crate::InodeId },
+    /// For the `RemoveXattr` of a file's S3 ACL: it does nothing unless the file has another ACL than `source`, which is in
+    /// a snapshot. The caller need only own the file or have permission to write to it.
+    Unshare { source: crate::InodeId },
 }
 
 impl Qualifier {
@@ -96,6 +102,10 @@ impl Qualifier {
                 _ => false,
             },
             Qualifier::Owner { .. } => matches!(op, Op::MakeMasked { exclusive: true, .. }),
+            Qualifier::Unversioned { .. } => {
+                matches!(op, Op::Publish { .. } | Op::PublishOver { .. } | Op::UnlinkIf { .. })
+            }
+            Qualifier::Unshare { .. } => matches!(op, Op::RemoveXattr { .. }),
         }
     }
 }

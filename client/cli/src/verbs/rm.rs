@@ -99,6 +99,8 @@ async fn remove_operand(context: &Context, args: &Args, removal: &Arc<Removal>, 
         let options = RemoveOptions { wait: true, ..RemoveOptions::default() };
         match remote.dfs.remove_tree_with(&remote.caller, parent, &name, options).await {
             Err(error) if error.kind.retryable() => return Err(Failure::from(error).at(path)),
+            // The tree has a snapshottable directory with snapshots.
+            Err(error) if error.kind == ErrorKind::NotEmpty => return Err(Failure::from(error).at(path)),
             // The leader removes only whole trees. The walk below removes what it can, and names each entry that stays.
             Err(error) if error.kind != ErrorKind::NotFound => {}
             _ => {

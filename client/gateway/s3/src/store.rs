@@ -240,6 +240,7 @@ impl Store {
                 let begun = Box::pin(self.begin_change(caller, (&bucket, place.bucket()), &key, versioning)).await?;
                 (place, change) = (begun.place.clone(), Some(begun));
             }
+            replacement.unversioned = change.is_none().then(|| place.bucket());
             record.version_id = change.as_ref().map(|change| change.new_id(&attr));
             let xattr = to_xattr(&record)?;
             place.directory_for_file()?;
@@ -276,7 +277,8 @@ impl Store {
                 (ErrorKind::Exists | ErrorKind::NotFound, Condition::Is { .. }) => return Err(conditions::conflict()),
                 // Another client has changed the permissions or the version that were to be kept.
                 (ErrorKind::Exists, Condition::Any) => {}
-                _ if is_gone(&error) => {}
+                // This includes a bucket that has got versioning meanwhile.
+                _ if is_gone(&error) => self.unversioned.forget(place.bucket()),
                 _ => return Err(error.into()),
             }
         }

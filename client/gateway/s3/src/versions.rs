@@ -45,6 +45,12 @@ pub struct Versioning {
 #[derive(Default)]
 pub struct Unversioned(Mutex<HashMap<InodeId, (Timestamp, Instant)>>);
 
+impl Unversioned {
+    pub fn forget(&self, bucket: InodeId) {
+        self.0.lock().remove(&bucket);
+    }
+}
+
 impl Versioning {
     /// The ID of the version that is a key's file.
     pub fn id_of(self, object: &Object) -> VersionId {

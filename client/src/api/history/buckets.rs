@@ -2,9 +2,9 @@
 //! the entries of old versions, and the settings of buckets. Some of them name inodes, so `binding` rewrites them.
 
 mod binding;
+mod grants;
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use dfs_proto::msg::history::{TreeEntry, present};
 use dfs_proto::{
@@ -15,7 +15,8 @@ use parking_lot::Mutex;
 use crate::api::dfs::Dfs;
 use crate::error::Result;
 use crate::files::reserved::{
-    Purpose, S3_ACL, S3_LIFECYCLE, S3_MIRRORED, S3_RECORD, S3_VERSION, S3_VERSIONING, is_bucket_xattr, is_secret_xattr,
+    Purpose, S3_ACL, S3_ARRIVAL, S3_LIFECYCLE, S3_MIRRORED, S3_RECORD, S3_VERSION, S3_VERSIONING, is_bucket_xattr,
+    is_secret_xattr,
 };
 
 /// The cache of directories starts again at this size.
@@ -64,6 +65,19 @@ impl Dfs {
         Ok(all)
     }
 
+    /// The settings that an inode has in common with its mirrored copy. Each cluster records its own arrivals.
+    pub(super) async fn comparable_settings(&self, caller: &Caller, attr: &Attr) -> Result<Xattrs> {
+        let mut all = self.xattrs_where(caller, attr, |name| is_setting(name) && !is(name, S3_ARRIVAL)).await?;
+        for (name, value) in &mut all {
+            if is(name, S3_VERSION) {
+                *value = binding::unbound_entry(&binding::remote_entry(value));
+            } else if is(name, S3_LIFECYCLE) {
+                *value = binding::lifecycle(value, attr, InodeId::ROOT);
+            }
+        }
+        Ok(all)
+    }
+
     /// Whether a restore must turn versioning on, without which S3 would not show the history.
     pub(super) async fn lacks_versioning(&self, caller: &Caller, have: &Attr, want: &Attr) -> Result<bool> {
         Ok(self.versioned_since(caller, want).await?.is_some() && self.versioned_since(caller, have).await?.is_none())
@@ -105,21 +119,16 @@ pub(super) struct Carrier<'a> {
     buckets: Mutex<HashMap<InodeId, Option<Bucket>>>,
     /// The copied entries of changes that were unfinished in the snapshot, each with the path of its key.
     pending: Mutex<Vec<(InodeId, XattrValue, Vec<Name>)>>,
-    has_changed_settings: AtomicBool,
 }
 
 impl<'a> Carrier<'a> {
     pub fn new(source: &'a Dfs, target: &'a Dfs, caller: &'a Caller, top: InodeId, purpose: Purpose) -> Carrier<'a> {
-        let (buckets, pending, has_changed_settings) = Default::default();
-        Carrier { source, target, caller, top, purpose, buckets, pending, has_changed_settings }
+        let (buckets, pending) = Default::default();
+        Carrier { source, target, caller, top, purpose, buckets, pending }
     }
 
     pub fn carries_settings(&self) -> bool {
         matches!(self.purpose, Purpose::RestoreAsRoot | Purpose::Mirror)
-    }
-
-    pub fn has_changed_settings(&self) -> bool {
-        self.has_changed_settings.load(Ordering::Relaxed)
     }
 
     /// The settings of an inode of the source, if they are carried.
@@ -145,15 +154,24 @@ impl<'a> Carrier<'a> {
         for (name, value) in self.source.xattrs_where(caller, attr, is_carried).await? {
             let value = self.bind(&name, value, want, current).await?;
             if old.remove(&name).as_ref() != Some(&value) {
-                self.has_changed_settings.fetch_or(is_setting(&name), Ordering::Relaxed);
                 self.target.set_xattr(caller, current.inode, &name, value, XattrMode::Set).await?;
             }
         }
         for name in old.into_keys() {
-            self.has_changed_settings.fetch_or(is_setting(&name), Ordering::Relaxed);
             self.target.remove_xattr(caller, current.inode, &name).await?;
         }
         Ok(())
+    }
+
+    /// Whether `current`, which has the data and the headers of `want`, is another version in a bucket that is carried.
+    pub async fn is_other_version(&self, want: &TreeEntry, current: &Attr) -> Result<bool> {
+        let Some(bucket) = self.bucket_of(want).await? else { return Ok(false) };
+        let mut ids = Vec::new();
+        for (dfs, file) in [(self.source, &want.attr), (self.target, current)] {
+            let record = dfs.xattrs_where(self.caller, file, |name| is_record(file, name)).await?.pop_first();
+            ids.push(record.and_then(|(_, record)| binding::version_id(&record, file, bucket.since)));
+        }
+        Ok(ids[0] != ids[1])
     }
 
     /// Ties the entries of unfinished changes to their keys' files, once the tree at `top` has all its files.

@@ -9,6 +9,7 @@ use super::{left_out, path_below, shown};
 use crate::api::dfs::Dfs;
 use crate::error::{Error, Result, unexpected_answer};
 use crate::files::entries::Entries;
+use crate::files::keep::Access;
 use crate::files::reserved::{Purpose, is_secret_xattr};
 
 /// What happened to a name.
@@ -261,6 +262,13 @@ impl Dfs {
                 aspects.permissions |= grants_access(name);
                 aspects.xattrs |= !grants_access(name);
             }
+        }
+        if aspects.permissions
+            && matches!(purpose, Purpose::Change | Purpose::RestoreAsRoot)
+            && let Some(wanted) = Box::pin(self.restored_access(caller, old, new)).await?
+        {
+            let found = Box::pin(Access::read(self, caller, old)).await?;
+            aspects.permissions = Access { default: None, ..found } != Access { default: None, ..wanted };
         }
         Ok(aspects)
     }

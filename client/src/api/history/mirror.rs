@@ -152,8 +152,11 @@ impl Mirror<'_> {
         let base = copy.map(|copy| source.require(copy.pass)).transpose()?.map(Record::root);
         let (newest, copy) = (copy, copy.map(Record::root));
         self.target.remove(target.uncommitted()).await?;
+        let has_buckets = self.source.dfs.is_finalized().await? && dfs.is_finalized().await?;
+        let has_settings = has_buckets && self.has_settings_of(newest, marker).await?;
         if copy.is_some()
-            && let Some(path) = Delta::load(dfs, copy, Some(marker.root())).await?.fingerprint().await?.example
+            && let Some(path) =
+                Delta::load(dfs, copy, Some(marker.root())).await?.fingerprint(has_settings).await?.example
         {
             self.target.remove([marker]).await?;
             self.source.remove([sent]).await?;
@@ -164,14 +167,13 @@ impl Mirror<'_> {
         let seed = target.of_kind(Kind::Saved).last().filter(|_| copy.is_none());
         let seed = seed.map(|saved| Paths::new(dfs, saved.root()));
         let origin = Origin::Remote(Transfer::new(&self.source.dfs, dfs, self.sent_bytes), seed);
-        let has_buckets = self.source.dfs.is_finalized().await? && dfs.is_finalized().await?;
         let purpose = if has_buckets { Purpose::Mirror } else { Purpose::Change };
         let carrier = Carrier::new(&self.source.dfs, dfs, &ROOT, sent.root(), purpose);
-        apply::apply(&delta, (self.target, copy), origin, &carrier, None).await.map_err(explain)?;
-        let wanted = delta.fingerprint().await?;
+        let contents = apply::apply(&delta, (self.target, copy), origin, &carrier, None).await.map_err(explain)?;
+        let wanted = delta.fingerprint(has_settings).await?.written_as(contents);
         drop(delta);
         if carrier.carries_settings() {
-            Box::pin(self.complete_buckets(&carrier, newest, sent)).await.map_err(explain)?;
+            Box::pin(self.complete_buckets(&carrier, has_settings, sent)).await.map_err(explain)?;
         }
         // After a restore of the source, the snapshot's number can belong to another snapshot.
         self.source.records().await?.require(sent.pass)?;
@@ -182,21 +184,24 @@ impl Mirror<'_> {
         Ok(wanted.changes)
     }
 
-    /// Walks the whole tree once if the pass that made `base` did not carry the attributes of buckets.
-    async fn complete_buckets(&self, carrier: &Carrier<'_>, base: Option<&Record>, sent: &Record) -> Result<()> {
-        let (dfs, name) = (&self.target.dfs, XattrName::new(S3_MIRRORED)?);
-        let value = |record: &Record| XattrValue::new(record.pass.name(Kind::Sent));
-        if let Some(base) = base {
-            let stored = match dfs.get_xattr(&ROOT, self.target.directory, &name).await {
-                Err(error) if error.kind == ErrorKind::NoAttribute => None,
-                stored => Some(stored?),
-            };
-            if ![Some(value(base)?), Some(value(sent)?)].contains(&stored) {
-                let whole = Delta::load(&self.source.dfs, None, Some(sent.root())).await?;
-                apply::carry_all(&whole, self.target, carrier).await?;
-            }
+    /// Whether the pass that made `base` carried the attributes of buckets. A first pass has no base to complete.
+    async fn has_settings_of(&self, base: Option<&Record>, marker: &Record) -> Result<bool> {
+        let Some(base) = base else { return Ok(true) };
+        match self.target.dfs.get_xattr(&ROOT, marker.root(), &XattrName::new(S3_MIRRORED)?).await {
+            Err(error) if error.kind == ErrorKind::NoAttribute => Ok(false),
+            stored => Ok(stored?.as_bytes() == base.pass.name(Kind::Sent).as_bytes()),
         }
-        match dfs.set_xattr(&ROOT, self.target.directory, &name, value(sent)?, XattrMode::Set).await {
+    }
+
+    /// Walks the whole tree once, unless the target had the attributes of buckets before the pass.
+    async fn complete_buckets(&self, carrier: &Carrier<'_>, had_settings: bool, sent: &Record) -> Result<()> {
+        let (dfs, name, value) =
+            (&self.target.dfs, XattrName::new(S3_MIRRORED)?, XattrValue::new(sent.pass.name(Kind::Sent))?);
+        if !had_settings {
+            let whole = Delta::load(&self.source.dfs, None, Some(sent.root())).await?;
+            apply::carry_all(&whole, self.target, carrier).await?;
+        }
+        match dfs.set_xattr(&ROOT, self.target.directory, &name, value, XattrMode::Set).await {
             // The directory's own attributes leave no space, so the next pass walks the tree again.
             Err(error) if matches!(error.kind, ErrorKind::TooBig | ErrorKind::NoSpace) => Ok(()),
             set => set.map(drop),

@@ -10,15 +10,16 @@ mod steps;
 
 use std::collections::{BTreeSet, HashMap};
 
-use dfs_proto::msg::history::{Snapshot, present};
-use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, Name};
+use dfs_proto::msg::history::{Snapshot, TreeEntry, present};
+use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, Name, XattrKinds};
 
 use self::settings::Settings;
-use self::steps::Restorer;
 pub(super) use self::steps::fill;
+use self::steps::{PARALLEL, Restorer};
 use super::buckets::Carrier;
-use super::diff::{Aspects, Comparison, Difference};
-use super::pairing::Side;
+use super::diff::{Aspects, Comparison, DiffKind, Difference};
+use super::pairing::{Side, pairs};
+use super::parallel::for_each;
 use super::versions::names_of;
 use super::{shown, unless_missing};
 use crate::api::dfs::Dfs;
@@ -52,7 +53,8 @@ pub struct Restored {
     pub inexact: Vec<Vec<u8>>,
     /// The relative paths of hard links that became separate files, because they are under different quotas now.
     pub separated: Vec<Vec<u8>>,
-    /// The relative paths of restored directories whose quota or policy the caller may not restore in full.
+    /// The relative paths of restored directories whose quota, policy, schedule or subtree keys the
+    /// caller may not restore in full.
     pub settings_incomplete: Vec<Vec<u8>>,
     /// The number of clients and files that did not flush in time. A clone may lack their latest changes, and a restore
     /// may not undo them.
@@ -180,12 +182,57 @@ impl Restore {
         dfs.match_by_name(&caller, purpose, &mut sides).await?;
         dfs.load_removed(&caller, &mut sides).await?;
         let differences = dfs.differences(&caller, purpose, &sides).await?;
-        let restore =
+        let mut restore =
             Restore { dfs: dfs.clone(), caller, place, source, purpose, sides, differences, backup: None, late };
+        if purpose == Purpose::RestoreAsRoot {
+            Box::pin(restore.add_other_versions()).await?;
+        }
         for difference in &restore.differences {
             restore.check(difference).await.map_err(|error| error.context(shown(&difference.entry().path)))?;
         }
         Ok(restore)
+    }
+
+    /// Adds the objects that differ only in their version IDs, as they do after the restore of a single key.
+    async fn add_other_versions(&mut self) -> Result<()> {
+        let (carrier, mut added) =
+            (Carrier::new(&self.dfs, &self.dfs, &self.caller, self.source, self.purpose), Vec::new());
+        for (have, want) in changed_objects(&self.sides) {
+            if !carrier.is_other_version(want, &have.attr).await? {
+                continue;
+            }
+            let start = self.differences.partition_point(|it| it.entry().path < want.path);
+            let mut of_path = self.differences[start..].iter_mut().take_while(|it| it.entry().path == want.path);
+            match of_path.find(|it| it.after.is_some()) {
+                Some(known) => known.xattrs = true,
+                None => added.push(Difference {
+                    kind: DiffKind::Changed,
+                    before: Some(have.clone()),
+                    after: Some(want.clone()),
+                    data: false,
+                    permissions: false,
+                    xattrs: true,
+                    mtime: false,
+                }),
+            }
+        }
+        self.differences.append(&mut added);
+        self.differences.sort_by(|a, b| (&a.entry().path, a.kind).cmp(&(&b.entry().path, b.kind)));
+        Ok(())
+    }
+
+    /// Must precede all steps, because a later S3 ACL would publish the old content, or a file that the restore reopens.
+    async fn end_later_acls(&self) -> Result<()> {
+        let objects = &changed_objects(&self.sides);
+        if self.differences.is_empty() || objects.is_empty() || !self.dfs.is_finalized().await? {
+            return Ok(());
+        }
+        let end = |at: usize| async move {
+            let (have, want) = objects[at];
+            let ended = self.dfs.end_later_acl(&self.caller, &have.attr, &want.attr).await;
+            ended.map_err(|error| error.context(shown(&have.path)))
+        };
+        for_each(0..objects.len(), PARALLEL, end).await
     }
 
     /// Refuses the common causes of a restore that would stop half way.
@@ -218,6 +265,9 @@ impl Restore {
     /// # Errors
     /// `Exists` or `NotEmpty` if it would overwrite or remove what another client has changed since [`Restore::backup`].
     pub async fn run(self) -> Result<Restored> {
+        if self.purpose == Purpose::Change {
+            Box::pin(self.end_later_acls()).await?;
+        }
         let carrier = Carrier::new(&self.dfs, &self.dfs, &self.caller, self.source, self.purpose);
         let mut restorer = Restorer::new(&self.dfs, &self.caller, self.place.as_ref(), &carrier);
         // A clone gets the replication and the settings of its new place.
@@ -241,4 +291,13 @@ impl Restore {
         let reported = all.filter(|(_, (kind, _))| self.purpose == Purpose::Copy || *kind == Reserved::S3History);
         reported.map(|(path, _)| path.clone()).collect::<BTreeSet<_>>().into_iter().collect()
     }
+}
+
+/// The files that stay, can have attributes of the S3 gateway and may have changed, each with the wanted entry.
+fn changed_objects(sides: &[Side; 2]) -> Vec<(&TreeEntry, &TreeEntry)> {
+    let state = |entry: &TreeEntry| (present(entry.attr.inode), entry.attr.ctime);
+    let is_object =
+        |entry: &TreeEntry| entry.attr.kind == FileKind::File && entry.attr.xattrs.contains(XattrKinds::OTHER);
+    let both = pairs(sides).into_iter().filter_map(|[have, want]| have.zip(want));
+    both.filter(|(have, want)| is_object(have) && state(have) != state(want)).collect()
 }

@@ -47,10 +47,13 @@ def test_an_object_that_is_restored_from_a_snapshot_keeps_its_metadata(cluster, 
         assert {field: restored.get(field) for field in [*stored, "ETag"]} == {**stored, "ETag": original["ETag"]}, name
 
 
-@pytest.mark.parametrize("through_mount", [False, True])
-def test_a_copy_never_has_the_etag_of_other_content(cluster, s3, bucket, mounted, through_mount):
+@pytest.mark.parametrize("program", ["dfs", "cp", "tar"])
+def test_a_copy_never_has_the_etag_of_other_content(cluster, s3, bucket, mounted, tmp_path, program):
     def copy(source, target):
-        if through_mount:
+        if program == "tar":
+            run("tar", "--xattrs", "-cf", tmp_path / "archive", "-C", mounted, source)
+            run("tar", "--xattrs", "-xf", tmp_path / "archive", "-C", mounted, f"--transform=s/.*/{target}/")
+        elif program == "cp":
             run("cp", "-a", mounted / source, mounted / target)
         else:
             cluster.dfs("cp", "-a", f"/buckets/{bucket}/{source}", f"/buckets/{bucket}/{target}")

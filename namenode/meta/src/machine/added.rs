@@ -30,6 +30,7 @@ pub enum AddedCommand {
     Losses(super::losses::LossCommand),
     /// Does the next step of a truncation that its client has left incomplete.
     ContinueTruncation(dfs_proto::InodeId),
+    RestoreKeys(super::history::keys::RestoreKeys),
 }
 
 impl From<AddedCommand> for Body {
@@ -57,6 +58,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, command: &AddedCommand) -> Result<Reply, Fa
         AddedCommand::ContinueTruncation(inode) => {
             super::ops::set_attr::continue_truncation(tx, *inode).map(|()| Reply::Done)
         }
+        AddedCommand::RestoreKeys(command) => Ok(command.apply(tx).map(|()| Reply::Done)?),
     }
 }
 

@@ -17,7 +17,7 @@ use crate::machine::ops::{
 use crate::machine::private::{self, Touched};
 use crate::machine::scope::Guard;
 use crate::machine::tx::{Failure, Tx, refuse};
-use crate::machine::{added, backup, chunk_keys, feed, hadoop, history, parents, removal, rules};
+use crate::machine::{added, backup, buckets, chunk_keys, feed, hadoop, history, parents, removal, rules};
 use crate::state::rows::SnapshotRow;
 use crate::state::view::{Fault, View};
 
@@ -141,6 +141,9 @@ fn operate(tx: &mut Tx<'_>, client: &Client<'_>, op: &Op, placement: &[Vec<NodeI
     if let Some((inode, session)) = private::in_the_way(tx.view(), client.session, &touched)?.first() {
         return Err(private::refusal(*inode, *session));
     }
+    if let Some(&Qualifier::Unversioned { bucket }) = client.qualifier {
+        buckets::require_unversioned(tx, client, bucket)?;
+    }
     domain::require_one_quota(tx, op)?;
     if guard.is_some() {
         domain::admit_journal(tx, op, client.session)?;
@@ -235,7 +238,10 @@ pub(crate) fn perform(
         Op::Lease { inode, change } => lease::change(tx, client, *inode, change),
         Op::RenewLeases { holder } => lease::renew(tx, client, holder),
         Op::SetXattr { inode, name, value, mode } => xattr::set(tx, client, *inode, name, value, *mode),
-        Op::RemoveXattr { inode, name } => xattr::remove(tx, client, *inode, name),
+        Op::RemoveXattr { inode, name } => match client.qualifier {
+            Some(&Qualifier::Unshare { source }) => buckets::unshare(tx, client, (*inode, name), source),
+            _ => xattr::remove(tx, client, *inode, name),
+        },
         Op::Open { inode, read, write } => open::apply(tx, client, *inode, *read, *write),
         Op::Reserve { count } => reserve::apply(tx, client, *count),
         Op::Sequence { steps } => sequence::apply(tx, client, steps),

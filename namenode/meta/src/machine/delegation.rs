@@ -7,6 +7,7 @@ use dfs_proto::msg::keys::{Scope, is_restricted};
 use dfs_proto::msg::meta::DirEntry;
 use dfs_proto::{ErrorKind, FileKind, InodeId, SessionId, WireError};
 
+use crate::machine::history::snapshottable;
 use crate::machine::scope::{self, delegable};
 use crate::machine::{private, removal, rules};
 use crate::state::rows::{self, Content, DirIndexRow, InodeRow};
@@ -112,7 +113,10 @@ fn available_directory(
         true => rows::snapshots_row(view)?.is_some_and(|row| row.directory == directory),
         false => directory == InodeId::ROOT || is_domain(view, directory)?,
     };
-    if is_excluded || !delegable::allows(view, scope, directory, &row)? {
+    if is_excluded
+        || snapshottable::is_marked(view, directory, &row)?
+        || !delegable::allows(view, scope, directory, &row)?
+    {
         return Ok(None);
     }
     if let Some(owner) = private

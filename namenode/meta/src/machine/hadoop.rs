@@ -6,6 +6,7 @@ use dfs_proto::msg::hadoop::{CallAttempt, Part};
 use dfs_proto::msg::meta::{Op, OpReply};
 
 use crate::machine::command::{Body, Openers, Reply};
+use crate::machine::rules;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::state::rows::{CallQueueRow, CallRow, QueuedCallRow};
 use crate::state::view::Fault;
@@ -28,6 +29,11 @@ pub fn for_hadoop(body: Body, call: Option<CallAttempt>) -> Body {
         }
         other => other,
     }
+}
+
+/// Whether the command is Hadoop's, and the trash treats a file that it replaces like a removed one.
+pub(crate) fn keeps_replaced(tx: &Tx<'_>) -> Result<bool, Fault> {
+    Ok(tx.for_hadoop && rules::hold(tx.view(), 7)?)
 }
 
 /// Runs `operate`, which applies `op`, unless a later attempt at the call has begun.

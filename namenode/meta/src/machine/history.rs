@@ -1,9 +1,11 @@
 //! The commands for directory snapshots and schedules, and their permissions. See CONSISTENCY.md, section 15.2.
 
+pub mod keys;
 pub mod mounts;
 pub mod places;
 mod roots;
 pub mod schedules;
+pub mod snapshottable;
 pub mod tombstones;
 
 use dfs_proto::msg::hadoop::CallAttempt;

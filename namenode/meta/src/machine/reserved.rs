@@ -1,7 +1,6 @@
-//! The reserved names that the leader protects: a bucket's history, and the snapshots of mirrors. The client's table of
-//! all reserved names takes them from here.
+//! The reserved names that the leader protects or reads. The client's table of all reserved names takes them from here.
 
-use dfs_proto::{Caller, ErrorKind, InodeId, Name, SnapshotId};
+use dfs_proto::{Caller, ErrorKind, InodeId, Name, SnapshotId, XattrName, XattrValue};
 
 use crate::machine::ops::snapshot;
 use crate::machine::tx::{Failure, refuse};
@@ -14,6 +13,23 @@ pub const S3_HISTORY: &[u8] = b".s3-versions\xff";
 
 /// The names of a mirror's snapshots begin with this. `client/MIRROR.md`, section 2, specifies the rest.
 pub const MIRROR_PREFIX: &str = "mirror-";
+
+/// In `/`: the inode numbers of the snapshottable directories.
+pub const HDFS_SNAPSHOTTABLE: &str = ".hdfs-snapshottable";
+
+/// The attribute of a bucket that has or had versioning.
+pub const S3_VERSIONING: &str = "trusted.dfs.s3.versioning";
+
+/// The attribute with the S3 ACL of a bucket or an object.
+pub const S3_ACL: &str = "trusted.dfs.s3.acl";
+
+/// The attribute of a snapshottable directory.
+pub const HDFS_SNAPSHOTTABLE_MARK: &str = "trusted.dfs.hdfs-snapshottable";
+
+pub(crate) fn attribute(view: &dyn View, inode: InodeId, name: &str) -> Result<Option<XattrValue>, Fault> {
+    let name = XattrName::new(name).map_err(|bad| Fault(bad.to_string()))?;
+    Ok(rows::xattr(view, inode, &name)?.map(|row| row.value))
+}
 
 pub(crate) fn is_history(name: &Name, row: &InodeRow) -> bool {
     name.as_bytes() == S3_HISTORY && row.is_directory() && row.uid == 0

@@ -110,6 +110,11 @@ impl Guard {
         }
     }
 
+    /// Refuses an inode that a qualifier names, if the session's key cannot reach it.
+    pub fn require_reach(tx: &Tx<'_>, session: SessionId, inode: InodeId) -> Result<(), Failure> {
+        Guard::of_session(tx, session)?.map_or(Ok(()), |guard| guard.require(tx.view(), &Needs::reads([inode])))
+    }
+
     pub fn is_confined(&self) -> bool {
         self.scope.is_confined()
     }

@@ -143,7 +143,9 @@ pub use files::{
 };
 pub use hashes::HashesRow;
 pub use journals::{JournalRow, journal, journals};
-pub use keys::{ChunkKeysRow, KeyRow, KeyStartRow, RenewalRow, ScopedRow, key_info, key_infos, renewal};
+pub use keys::{
+    ChunkKeysRow, FormerSubtreesRow, KeyRow, KeyStartRow, RenewalRow, ScopedRow, key_info, key_infos, renewal,
+};
 pub use leases::{HeldLease, LeaseHolderRow, LeaseRow};
 pub use locks::{ALL_INODES, LockRow, SessionLocksRow, locked_inodes, locks, session_locks};
 pub use parents::{IndexedRow, LastPlaceRow, ParentRow, parents};

@@ -94,7 +94,7 @@ pub fn warn_of_inexact(context: &Context, top: &DfsPath, restored: &Restored) {
     warn_of_paths(
         context,
         top,
-        "only an administrator can restore the whole quota and policy of",
+        "an administrator must complete the quota, policy, schedule or subtree keys of",
         &restored.settings_incomplete,
     );
 }

@@ -1,9 +1,10 @@
 //! Removes objects, the directories that existed only for them, and buckets.
 
-use dfs_client::{Attr, Caller, ErrorKind, FileKind, InodeId, Name, XattrMode, XattrValue};
+use dfs_client::internal::unlink_unversioned;
+use dfs_client::{Attr, Caller, Condition, ErrorKind, FileKind, InodeId, Name, XattrMode, XattrValue};
 
 use super::permissions::{Difference, is_private_to_root};
-use super::{Store, Target, bucket_name};
+use super::{Store, TRIES, Target, bucket_name};
 use crate::conditions;
 use crate::error::{Error, Result, is_gone};
 use crate::object_key::ObjectKey;
@@ -40,17 +41,32 @@ fn not_empty() -> Error {
 impl Store {
     /// Removes an object or a version if `check` accepts it. One that does not exist is no error.
     pub async fn remove(&self, caller: &Caller, target: Target<'_>, check: Option<Check<'_>>) -> Result<Removed> {
+        for _ in 0..TRIES {
+            if let Some(removed) = self.try_remove(caller, target, check).await? {
+                return Ok(removed);
+            }
+        }
+        Err(Error::contended())
+    }
+
+    /// Returns `None` if the bucket has got versioning meanwhile, or the object's directory is gone.
+    async fn try_remove(
+        &self,
+        caller: &Caller,
+        target: Target<'_>,
+        check: Option<Check<'_>>,
+    ) -> Result<Option<Removed>> {
         let key = ObjectKey::parse(target.key)?;
         let place = self.locate(caller, target.bucket, &key.names).await?;
         if let Some(versioning) = self.versioning(&place).await?.filter(|_| !key.is_directory) {
-            return Box::pin(self.remove_versioned(caller, target, (&place, versioning), check)).await;
+            return Box::pin(self.remove_versioned(caller, target, (&place, versioning), check)).await.map(Some);
         }
         let object = match self.object_at(caller, &place, &key).await {
             Err(error) if is_gone(&error) => None,
             object => object?,
         };
         let Some(object) = object.filter(|_| target.version.is_none_or(|id| id == VersionId::Null)) else {
-            return Ok(Removed::default());
+            return Ok(Some(Removed::default()));
         };
         if check.is_some_and(|check| !check(&object, Rank::Only)) {
             return Err(conditions::failed());
@@ -59,17 +75,21 @@ impl Store {
         let removed = if key.is_directory {
             let is_gone = self.remove_directory_object(caller, parent, key.name(), &object.attr).await;
             is_gone.map(|is_gone| directories.truncate(directories.len() - usize::from(is_gone)))
-        } else if check.is_some() {
-            self.dfs.unlink_if(caller, parent.inode, key.name(), object.attr.inode, object.attr.version).await
         } else {
-            self.dfs.unlink(caller, parent.inode, key.name()).await.map(drop)
+            let unchanged = Condition::Is { inode: object.attr.inode, version: object.attr.version };
+            let condition = if check.is_some() { unchanged } else { Condition::Any };
+            unlink_unversioned(&self.dfs, caller, place.bucket(), (parent.inode, key.name()), condition).await
         };
         match removed {
+            Err(error) if error.kind == ErrorKind::Stale => {
+                self.unversioned.forget(place.bucket());
+                return Ok(None);
+            }
             Err(error) if error.kind == ErrorKind::Exists => return Err(conditions::conflict()),
             Err(error) if !is_gone(&error) => return Err(error.into()),
             _ => self.prune(caller, &directories, &key.names).await,
         }
-        Ok(Removed::default())
+        Ok(Some(Removed::default()))
     }
 
     /// Returns whether the directory is gone. One that stays is no longer an object.

@@ -40,8 +40,8 @@ fn is_valid(record: &Fields, file: &Attr) -> bool {
 /// version ID only if the copy has its bucket's history, whose versioning began at `since`.
 pub fn record(value: &XattrValue, original: &Attr, copy: &Attr, since: Option<Timestamp>) -> XattrValue {
     edit(value, |record| {
-        let (is_valid, is_own) = (is_valid(record, original), names_inode(record, original));
-        let id = record.remove("version_id").filter(|_| is_own);
+        let is_valid = is_valid(record, original);
+        record.remove("version_id");
         record.remove("copy");
         if !is_valid {
             record.remove("stamp");
@@ -49,10 +49,20 @@ pub fn record(value: &XattrValue, original: &Attr, copy: &Attr, since: Option<Ti
             return;
         }
         record.extend([("inode".into(), json!(copy.inode.0)), ("version".into(), json!(copy.version))]);
-        // The gateway knows the version `null` by its creation time, which the copy does not have.
-        let id = since.and_then(|since| id.or((original.crtime < since).then(|| json!("null"))));
+        let id = since.and_then(|since| version_id(value, original, since));
         record.extend(id.map(|id| ("version_id".into(), id)));
     })
+}
+
+/// The ID that the gateway shows for a file with a valid record. Without a recorded one, it follows from the inode, as in
+/// the gateway's `Versioning::id_of`.
+pub fn version_id(value: &XattrValue, file: &Attr, since: Timestamp) -> Option<Value> {
+    let mut record = parse(value).filter(|record| is_valid(record, file))?;
+    let recorded = record.remove("version_id").filter(|_| names_inode(&record, file));
+    let position = u64::try_from(file.crtime.as_millis()).unwrap_or(0).saturating_mul(1000).max(1);
+    let unique = present(file.inode).0 ^ file.version.rotate_left(40);
+    let derived = if file.crtime < since { "null".to_owned() } else { format!("{position:016x}{unique:016x}") };
+    Some(recorded.unwrap_or(Value::String(derived)))
 }
 
 /// What a record has in common with those of its copies. With `file`, that includes whether it is valid.
@@ -165,7 +175,10 @@ mod tests {
         let (numbered, plain) =
             (json!({"inode": 7, "version": 2, "version_id": "1"}), json!({"inode": 7, "version": 2}));
         assert_eq!([Some(1), None].map(|since| id(numbered.clone(), since)), [Some(json!("1")), None]);
-        assert_eq!([Some(9), Some(1)].map(|since| id(plain.clone(), since)), [Some(json!("null")), None]);
+        assert_eq!(
+            [Some(9), Some(1)].map(|since| id(plain.clone(), since)),
+            ["null", "00000000004c4b400000020000000007"].map(|id| Some(json!(id)))
+        );
     }
 
     #[test]

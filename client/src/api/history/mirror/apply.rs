@@ -22,21 +22,21 @@ use crate::files::reserved::MIRROR_IN_PROGRESS;
 type Place = (InodeId, Name);
 
 /// `base` is the target's snapshot that equals the old side of the delta. A directory that the delta removes stays, empty
-/// and unfinished, if the tree `spared` has one at its path.
+/// and unfinished, if the tree `spared` has one at its path. Returns [`Content::written`].
 pub(super) async fn apply(
     delta: &Delta<'_>,
     (target, base): (&Site, Option<InodeId>),
     origin: Origin<'_>,
     carrier: &Carrier<'_>,
     spared: Option<&Paths<'_>>,
-) -> Result<()> {
+) -> Result<u64> {
     let dfs = &target.dfs;
     let it = Applier {
         delta,
         dfs,
         base: Paths::new(dfs, base.unwrap_or(target.directory)),
         live: Paths::new(dfs, target.directory),
-        content: Content { source: delta.dfs, target: dfs, origin },
+        content: Content { source: delta.dfs, target: dfs, origin, written: Default::default() },
     };
     let all = [Vec::from_iter(delta.directories())];
     in_waves(&all, async |change| it.close_directory(change, carrier).await).await?;
@@ -52,7 +52,8 @@ pub(super) async fn apply(
     in_waves(&departing, async |change| it.remove_directory(change).await).await?;
     carrier.finish(target.directory).await?;
     in_waves(&all, async |change| carry(carrier, &it.live, change).await).await?;
-    in_waves(&all, async |change| it.finish_directory(change).await).await
+    in_waves(&all, async |change| it.finish_directory(change).await).await?;
+    Ok(it.content.written.into_inner())
 }
 
 /// Carries the S3 gateway's attributes of a whole tree, which the target has in all other respects.

@@ -1,15 +1,17 @@
 //! Creates and updates single inodes of the target, and refuses those that another client has written.
 
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use dfs_proto::msg::history::{TreeEntry, present};
 use dfs_proto::msg::meta::NewNode;
 use dfs_proto::{Attr, ErrorKind, FileKind, InodeId, Name, SetAttr, SetTime, XattrKinds};
 
 use super::ROOT;
 use super::delta::{Change, OLD};
-use super::fingerprint::is_rewritten;
+use super::fingerprint::{content_id, is_rewritten};
 use super::paths::Paths;
 use super::records::written_to;
-use super::transfer::{Transfer, concurrent_write};
+use super::transfer::{Transfer, concurrent_write, has_same_data};
 use crate::api::dfs::Dfs;
 use crate::api::file::File;
 use crate::api::history::restore::{attributes, fill};
@@ -38,6 +40,8 @@ pub(super) struct Content<'a> {
     pub source: &'a Dfs,
     pub target: &'a Dfs,
     pub origin: Origin<'a>,
+    /// The sum of [`content_id`] over the files whose data the mirror has written or verified.
+    pub written: AtomicU64,
 }
 
 impl Content<'_> {
@@ -56,7 +60,7 @@ impl Content<'_> {
             Err(error) if error.kind == ErrorKind::Exists => (dfs.lookup(&ROOT, parent, &name).await?, None),
             made => made.map(|Made { attr, file, .. }| (attr, file))?,
         };
-        if attr.kind != want.kind || (is_file && !is_unfinished(&attr) && !has_data_of(&attr, want)) {
+        if attr.kind != want.kind || (is_file && !is_unfinished(&attr) && !self.adopt(&attr, want).await?) {
             return Err(written_to("another client has created or changed this entry"));
         }
         if is_file && is_unfinished(&attr) {
@@ -84,7 +88,7 @@ impl Content<'_> {
             false if is_untouched => Ok(false),
             true if is_unfinished(&current) => Ok(true),
             true if is_untouched => self.claim(&current).await.map(|()| true),
-            true if has_data_of(&current, &change.entry().attr) => Ok(false),
+            true if self.adopt(&current, &change.entry().attr).await? => Ok(false),
             _ => Err(written_to("another client has changed this file")),
         }
     }
@@ -136,7 +140,18 @@ impl Content<'_> {
             self.mark_unfinished(file.inode()).await?;
             return Err(concurrent_write());
         }
+        self.written.fetch_add(content_id(&current), Ordering::Relaxed);
         Ok(())
+    }
+
+    /// Accepts a file that an interrupted pass has finished, unless another client has changed it since.
+    async fn adopt(&self, current: &Attr, want: &Attr) -> Result<bool> {
+        let is_equal = (current.size_bytes, current.mtime) == (want.size_bytes, want.mtime)
+            && Box::pin(has_same_data((self.source, want), (self.target, current))).await?;
+        if is_equal {
+            self.written.fetch_add(content_id(current), Ordering::Relaxed);
+        }
+        Ok(is_equal)
     }
 
     async fn equal_file(&self, seed: Option<&Paths<'_>>, new: &TreeEntry) -> Result<Option<Attr>> {
@@ -177,9 +192,4 @@ impl Content<'_> {
 
 fn is_unfinished(attr: &Attr) -> bool {
     (attr.uid, attr.mode) == (0, UNFINISHED)
-}
-
-/// The mirror sets the time after the data, and a later write changes it.
-fn has_data_of(current: &Attr, want: &Attr) -> bool {
-    (current.size_bytes, current.mtime) == (want.size_bytes, want.mtime)
 }

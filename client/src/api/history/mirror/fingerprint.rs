@@ -2,7 +2,7 @@
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use dfs_proto::msg::history::TreeEntry;
+use dfs_proto::msg::history::{TreeEntry, present};
 use dfs_proto::{Attr, FileKind};
 use parking_lot::Mutex;
 
@@ -20,17 +20,45 @@ pub(super) struct Fingerprint {
     pub changes: u64,
     /// The last of their paths, which is an entry rather than its directory.
     pub example: Option<Vec<u8>>,
+    /// It covers the settings of buckets, the S3 ACLs of objects and the entries of old versions.
+    pub has_settings: bool,
     sum: u64,
+    /// The sum of [`content_id`] over the new and the rewritten files. Only this field depends on the cluster.
+    contents: u64,
+}
+
+impl Fingerprint {
+    /// What the target's delta must be after `apply` has returned `contents`.
+    pub fn written_as(self, contents: u64) -> Fingerprint {
+        Fingerprint { contents, ..self }
+    }
+}
+
+/// Any write to the file changes it.
+pub(super) fn content_id(file: &Attr) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    (present(file.inode), file.version).hash(&mut hasher);
+    hasher.finish()
 }
 
 impl Delta<'_> {
-    pub async fn fingerprint(&self) -> Result<Fingerprint> {
-        let total = Mutex::<Fingerprint>::default();
+    pub async fn fingerprint(&self, has_settings: bool) -> Result<Fingerprint> {
+        let total = Mutex::new(Fingerprint { has_settings, ..Fingerprint::default() });
         let include = async |change: &Change| {
-            if self.differs(change).await? {
-                let (hash, mut total) = (self.hash(change).await?, total.lock());
+            let mut settings = <[Xattrs; 2]>::default();
+            for side in [OLD, NEW] {
+                if let Some(entry) = change.first(side).filter(|_| has_settings && change.first(NEW).is_some()) {
+                    settings[side] = self.dfs.comparable_settings(&ROOT, &entry.attr).await?;
+                }
+            }
+            if settings[OLD] != settings[NEW] || self.differs(change).await? {
+                let (hash, mut total) = (self.hash(change, &settings[NEW]).await?, total.lock());
                 total.changes += 1;
                 total.sum = total.sum.wrapping_add(hash);
+                let attr = &change.entry().attr;
+                if attr.kind == FileKind::File && (change.first(OLD).is_none() || is_rewritten(change)) {
+                    total.contents = total.contents.wrapping_add(content_id(attr));
+                }
                 total.example = total.example.take().max(Some(change.entry().path.clone()));
             }
             Ok(())
@@ -53,12 +81,12 @@ impl Delta<'_> {
         self.dfs.comparable_xattrs(&ROOT, &entry.attr, Purpose::Mirror).await
     }
 
-    async fn hash(&self, change: &Change) -> Result<u64> {
+    async fn hash(&self, change: &Change, settings: &Xattrs) -> Result<u64> {
         let mut hasher = DefaultHasher::new();
         change.0.each_ref().map(|names| Vec::from_iter(names.iter().map(|name| &name.path))).hash(&mut hasher);
         if let Some(new) = change.first(NEW) {
             (attributes(new), is_rewritten(change)).hash(&mut hasher);
-            for (name, value) in self.xattrs(new).await? {
+            for (name, value) in self.xattrs(new).await?.iter().chain(settings) {
                 (name.as_bytes(), value.as_bytes()).hash(&mut hasher);
             }
             if new.attr.kind == FileKind::Symlink {

@@ -51,12 +51,12 @@ impl Site {
         let delta = Delta::load(&self.dfs, Some(saved.root()), to.map(Record::root)).await?;
         let purpose = if self.dfs.is_finalized().await? { Purpose::Mirror } else { Purpose::Change };
         let carrier = Carrier::new(&self.dfs, &self.dfs, &ROOT, to.unwrap_or(&saved).root(), purpose);
-        apply(&delta, (self, Some(saved.root())), Origin::Local, &carrier, spared).await?;
-        let wanted = delta.fingerprint().await?;
+        let contents = apply(&delta, (self, Some(saved.root())), Origin::Local, &carrier, spared).await?;
+        let wanted = delta.fingerprint(carrier.carries_settings()).await?.written_as(contents);
         drop(delta);
         if let Some(to) = to {
             self.commit(to.pass, true, Some(saved.root()), &wanted).await?;
         }
-        self.remove((wanted.changes == 0 && !carrier.has_changed_settings()).then_some(&saved)).await
+        self.remove((wanted.changes == 0).then_some(&saved)).await
     }
 }

@@ -91,7 +91,7 @@ impl Site {
         wanted: &Fingerprint,
     ) -> Result<()> {
         let copy = self.take(Kind::Copy, pass, may_repeat).await?;
-        if Delta::load(&self.dfs, base, Some(copy.root())).await?.fingerprint().await? != *wanted {
+        if Delta::load(&self.dfs, base, Some(copy.root())).await?.fingerprint(wanted.has_settings).await? != *wanted {
             self.remove([&copy]).await?;
             return Err(written_to("it has changes that the mirror did not make"));
         }

@@ -139,6 +139,23 @@ pub(super) fn concurrent_write() -> Error {
         .with_hint("stop the programs that write there, and repeat the command")
 }
 
+/// Compares two files of the same size.
+pub(super) async fn has_same_data((source, want): (&Dfs, &Attr), (target, have): (&Dfs, &Attr)) -> Result<bool> {
+    // A hash is usually recorded. It covers the holes too, which can be far larger than the data.
+    if want.mapped_bytes >= want.size_bytes / 2 {
+        return Ok(source.content_hash(&ROOT, want.inode).await? == target.content_hash(&ROOT, have.inode).await?);
+    }
+    let data = [mapped(source, want).await?, mapped(target, have).await?].concat();
+    let original = source.open(&ROOT, want.inode, OpenMode::READ).await?;
+    let copy = target.open(&ROOT, have.inode, OpenMode::READ).await?;
+    for (offset, len) in split(&data, &data).0 {
+        if original.read(offset, len).await? != copy.read(offset, len).await? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
 /// The ranges of a file that are not holes.
 async fn mapped(dfs: &Dfs, attr: &Attr) -> Result<Vec<Range<u64>>> {
     if attr.mapped_bytes == 0 || attr.mapped_bytes == attr.size_bytes {

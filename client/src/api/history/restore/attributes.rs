@@ -11,6 +11,17 @@ use crate::files::keep::{self, Access, Model, Powers, Step};
 /// Returns whether the result is exact. The time of another user's directory does not count.
 /// `want` is an inode of `source`, and `current` one of `dfs`.
 pub async fn copy(source: &Dfs, dfs: &Dfs, caller: &Caller, want: &Attr, current: &Attr) -> Result<bool> {
+    copy_with(source, dfs, caller, (want, None), current).await
+}
+
+/// Like [`copy`]. A `model` takes the place of the permissions of `want`.
+pub async fn copy_with(
+    source: &Dfs,
+    dfs: &Dfs,
+    caller: &Caller,
+    (want, model): (&Attr, Option<Access>),
+    current: &Attr,
+) -> Result<bool> {
     let (mut old, mut new) = (dfs.readable_xattrs(caller, current).await?, source.readable_xattrs(caller, want).await?);
     if caller.uid != 0 && caller.uid != current.uid {
         return Ok(want.kind == FileKind::Directory && old == new);
@@ -18,7 +29,11 @@ pub async fn copy(source: &Dfs, dfs: &Dfs, caller: &Caller, want: &Attr, current
     for xattrs in [&mut old, &mut new] {
         xattrs.retain(|name, _| !is_acl(name.as_bytes()));
     }
-    let (model, state) = (Access::read(source, caller, want).await?, Access::read(dfs, caller, current).await?);
+    let model = match model {
+        Some(model) => model,
+        None => Access::read(source, caller, want).await?,
+    };
+    let state = Access::read(dfs, caller, current).await?;
     let sets_attributes = old != new || want.xattrs.contains(XattrKinds::CAPABILITY);
     let mut plan = keep::plan(Model::Preserve(&model), &state, Powers::of(caller, &model), sets_attributes);
     // The last change of the mode goes with the times. That of a symbolic link grants nothing, so no plan has it.
@@ -38,5 +53,5 @@ pub async fn copy(source: &Dfs, dfs: &Dfs, caller: &Caller, want: &Attr, current
     }
     let (atime, mtime) = (Some(SetTime::At(want.atime)), Some(SetTime::At(want.mtime)));
     let set = SetAttr { mode, atime, mtime, ..SetAttr::default() };
-    Ok(dfs.setattr(caller, now.inode, set, None).await?.mode == want.mode && is_exact)
+    Ok(dfs.setattr(caller, now.inode, set, None).await?.mode == model.mode() && is_exact)
 }

@@ -18,8 +18,8 @@ use crate::error::{Result, unexpected_answer};
 pub enum RestoreRisk {
     /// No datanode can serve a part of the file's data in the snapshot.
     Damaged,
-    /// The restore removes a directory with a quota, a policy or a schedule. Undoing it returns no schedule, and
-    /// only an administrator's key can return every policy.
+    /// The restore removes a directory with a quota, a policy or a schedule. Only an administrator's key is certain to
+    /// return them when the restore is undone.
     LosesSettings,
     /// The restore removes or overwrites a file that the caller cannot read, so the caller cannot undo it.
     Irreversible,

@@ -1,4 +1,4 @@
-//! Gives the directories that a restore creates the quotas and policies that they have in the snapshot.
+//! Gives the directories that a restore creates their quotas, policies, schedules and subtree keys.
 
 use dfs_proto::internal::{QUOTA_DIRECTORIES_MAX, QuotaReply, QuotaRequest};
 use dfs_proto::msg::history::{TreeEntry, present};
@@ -24,7 +24,7 @@ impl<'a> Settings<'a> {
     /// `wanted` is `None` for a clone, which gets no settings.
     pub fn new(dfs: &'a Dfs, caller: &'a Caller, wanted: Option<&'a Side>) -> Settings<'a> {
         let mut waiting = Vec::new();
-        if let Some(wanted) = wanted.filter(|_| dfs.client.is_governed()) {
+        if let Some(wanted) = wanted {
             let directories = wanted.entries.values().filter(|entry| entry.attr.kind == FileKind::Directory);
             waiting.extend(directories.map(|entry| (wanted.identity(entry), entry)));
         }
@@ -62,7 +62,7 @@ impl<'a> Settings<'a> {
                 Ok(_) => return Err(unexpected_answer("RestoreSettings")),
                 // Snapshots record no settings until the upgrade is finalized.
                 Err(error) if error.kind == ErrorKind::NotSupported => return Ok(()),
-                Err(error) => return Err(error.context("cannot restore quotas and policies")),
+                Err(error) => return Err(error.context("cannot restore the settings of directories")),
             };
             self.lack_quota.extend(page.iter().filter(|(target, _)| lack_quota.contains(target)));
             let incomplete = page.iter().filter(|(target, _)| incomplete.contains(target));

@@ -18,6 +18,7 @@ use crate::api::history::parallel::for_each;
 use crate::api::history::shown;
 use crate::api::namespace::MakeOptions;
 use crate::error::{Error, Result};
+use crate::files::keep::Access;
 use crate::files::reserved::S3_HISTORY;
 use crate::mode::OpenMode;
 
@@ -128,7 +129,11 @@ impl<'a> Restorer<'a> {
                 }
                 Box::pin(fill(dfs, caller, &file, attr)).await?;
             }
-            Action::SetAttributes => self.set_attributes(&dfs.getattr(caller, inode).await?, entry).await?,
+            Action::SetAttributes => {
+                let (current, existed) = (dfs.getattr(caller, inode).await?, inode == *identity);
+                let model = if existed { Box::pin(dfs.restored_access(caller, &current, attr)).await? } else { None };
+                self.set_attributes(&current, entry, model).await?;
+            }
         }
         Ok(())
     }
@@ -149,7 +154,7 @@ impl<'a> Restorer<'a> {
                 let file =
                     dfs.create_nameless(caller, parent, NewFile { mode, replication, ..NewFile::default() }).await?;
                 fill(dfs, caller, &file, &want.attr).await?;
-                self.set_attributes(&file.attr(), want).await?;
+                self.set_attributes(&file.attr(), want, None).await?;
                 return Ok(dfs.publish(caller, &file, parent, &name, Condition::Absent, Vec::new()).await?.inode);
             }
             FileKind::Directory => NewNode::Directory,
@@ -160,18 +165,19 @@ impl<'a> Restorer<'a> {
         let made = dfs.make(caller, parent, &name, node, mode, options).await?.attr;
         match made.kind {
             FileKind::Directory => Box::pin(self.carrier.carry(want, &made, true)).await?,
-            _ => self.set_attributes(&made, want).await?,
+            _ => self.set_attributes(&made, want, None).await?,
         }
         Ok(made.inode)
     }
 
-    async fn set_attributes(&self, current: &Attr, want: &TreeEntry) -> Result<()> {
+    async fn set_attributes(&self, current: &Attr, want: &TreeEntry, model: Option<Access>) -> Result<()> {
         // The final mode can take away the write permission that an object's record needs.
         let is_carried = match Box::pin(self.carrier.carry(want, current, false)).await {
             Err(error) if error.kind == ErrorKind::AccessDenied => false,
             carried => carried.map(|()| true)?,
         };
-        if !(Box::pin(attributes::copy(self.dfs, self.dfs, self.caller, &want.attr, current)).await? && is_carried) {
+        let copied = attributes::copy_with(self.dfs, self.dfs, self.caller, (&want.attr, model), current);
+        if !(Box::pin(copied).await? && is_carried) {
             self.result.lock().inexact.push(want.path.clone());
         }
         Ok(())

@@ -1,16 +1,18 @@
-//! Saves the quotas and policies of directories for snapshots, and gives them to restored directories. See CONSISTENCY.md,
-//! section 14.2.
+//! Saves the quotas, policies and schedules of directories for snapshots, and gives them to restored directories. See
+//! CONSISTENCY.md, section 14.2.
 
 use dfs_proto::msg::policy::{Coding, GOVERNED_MAX, Policy, Quota};
 use dfs_proto::{Caller, InodeId, NodeId};
 use serde::{Deserialize, Serialize};
 
 use super::change;
+use crate::machine::history::schedules;
 use crate::machine::past::{self, Past};
 use crate::machine::scope::{self, Guard};
 use crate::machine::tx::{Failure, Tx, settle};
 use crate::machine::{permission, rules, tree};
-use crate::state::rows::{self, DomainRow, PastRow};
+use crate::state::rows::history::{Creator, ScheduleRow};
+use crate::state::rows::{self, PastRow};
 use crate::state::view::{Fault, Table, View};
 
 /// The settings of a directory's own. A past row holds them, in this encoding.
@@ -18,6 +20,7 @@ use crate::state::view::{Fault, Table, View};
 pub(crate) struct Settings {
     pub quota: Quota,
     pub policy: Policy,
+    pub schedule: Option<ScheduleRow>,
 }
 
 impl rows::Row for Settings {
@@ -25,13 +28,14 @@ impl rows::Row for Settings {
 }
 
 impl Settings {
-    fn of(row: Option<DomainRow>) -> Settings {
-        row.map(|row| Settings { quota: row.quota, policy: row.policy }).unwrap_or_default()
+    fn of(view: &dyn View, directory: InodeId) -> Result<Settings, Fault> {
+        let (quota, policy) = rows::domain(view, directory)?.map(|row| (row.quota, row.policy)).unwrap_or_default();
+        Ok(Settings { quota, policy, schedule: rows::get(view, &ScheduleRow::key(directory))? })
     }
 }
 
 /// Must precede each change of a directory's settings, and the directory's deletion.
-pub(super) fn save(tx: &mut Tx<'_>, directory: InodeId) -> Result<(), Fault> {
+pub(crate) fn save(tx: &mut Tx<'_>, directory: InodeId) -> Result<(), Fault> {
     let Some(snapshots) = tx.snapshots.filter(|row| row.count > 0) else { return Ok(()) };
     if !rules::hold(tx.view(), 7)? {
         return Ok(());
@@ -40,7 +44,7 @@ pub(super) fn save(tx: &mut Tx<'_>, directory: InodeId) -> Result<(), Fault> {
     if newest.predates(directory)? || newest.saved_settings(directory)?.is_some() {
         return Ok(());
     }
-    let settings = rows::encode(&Settings::of(rows::domain(tx.view(), directory)?))?;
+    let settings = rows::encode(&Settings::of(tx.view(), directory)?)?;
     let key = PastRow::settings_key(directory, snapshots.newest);
     past::index::insert(tx, snapshots.newest, key.bytes())?;
     tx.put_unnoted(key, &PastRow(Some(settings)))
@@ -51,7 +55,7 @@ pub(crate) fn in_snapshot(view: &dyn View, source: InodeId) -> Result<Settings, 
     let Some((past, directory)) = past::seen(view, source)? else { return Ok(Settings::default()) };
     Ok(match past.saved_settings(directory)? {
         Some(PastRow(Some(saved))) => rows::decode(&directory.0.to_be_bytes(), &saved)?,
-        _ => Settings::of(rows::domain(view, directory)?),
+        _ => Settings::of(view, directory)?,
     })
 }
 
@@ -92,12 +96,13 @@ impl RestoreSettings {
         for inode in [self.source, self.target] {
             scope::check_inode(view, self.key, inode)??;
         }
-        let (saved, present) = (in_snapshot(view, self.source)?, Settings::of(rows::domain(view, self.target)?));
+        let (saved, present) = (in_snapshot(view, self.source)?, Settings::of(view, self.target)?);
         // A directory that is older than the snapshot keeps what an administrator has set or cleared since.
         let is_new = past::seen(view, self.source)?.map_or(Ok(false), |(past, _)| past.predates(self.target))?;
         let lacks_quota = saved.quota.is_set() && !present.quota.is_set();
         let lacks_policy = saved.policy.is_set() && !present.policy.is_set();
-        if !is_new || !lacks_quota && !lacks_policy {
+        let schedule = saved.schedule.filter(|_| present.schedule.is_none());
+        if !is_new || !lacks_quota && !lacks_policy && schedule.is_none() {
             return Ok(SettingsPlan::default());
         }
         if !self.is_admin && !self.may_restore(view)? {
@@ -112,6 +117,12 @@ impl RestoreSettings {
             new.policy = if self.is_admin { saved.policy.clone() } else { for_owner(&saved.policy, &inherited) };
             is_incomplete = new.policy != saved.policy;
         }
+        if let Some(schedule) = schedule {
+            let uid = scope::of_key(view, self.key)??.users.map(&self.caller).uid;
+            new.schedule =
+                schedules::restored(view, Creator { key: self.key, uid, is_admin: self.is_admin }, schedule)?;
+            is_incomplete |= new.schedule.is_none();
+        }
         Ok(SettingsPlan { new: (new != present).then_some(new), lacks_quota, is_incomplete })
     }
 
@@ -124,7 +135,16 @@ impl RestoreSettings {
     }
 
     pub(crate) fn apply(&self, tx: &mut Tx<'_>) -> Result<(), Failure> {
-        let Some(Settings { quota, policy }) = self.decide(tx.view())?.new else { return Ok(()) };
+        let Some(Settings { quota, policy, schedule }) = self.decide(tx.view())?.new else { return Ok(()) };
+        let present = Settings::of(tx.view(), self.target)?;
+        if let Some(schedule) = schedule.filter(|_| present.schedule.is_none()) {
+            save(tx, self.target)?;
+            // It begins in the next period, because the directory is not complete yet.
+            tx.put(ScheduleRow::key(self.target), &ScheduleRow { last: None, waits_since: Some(tx.now), ..schedule })?;
+        }
+        if (&quota, &policy) == (&present.quota, &present.policy) {
+            return Ok(());
+        }
         change(tx, self.target, |row| (row.quota, row.policy) = (quota, policy))
     }
 }

@@ -79,3 +79,15 @@ fn only_the_hadoop_command_of_a_batch_inherits_the_group() {
     rig.apply_batch(batch);
     assert_eq!(["hadoop", "posix"].map(|file| rig.lookup(ROOT, file).unwrap().gid), [0, 7]);
 }
+
+#[test]
+fn the_trash_keeps_an_overwritten_file_from_rules_7() {
+    for rules in [6, 7] {
+        let mut rig = Rig::under_rules(rules);
+        rig.apply(Body::SetTrash(dfs_proto::msg::admin::Trash { keep_s: 1000, min_age_s: 0 })).unwrap();
+        let (old, new) = (rig.create(ROOT, "f").inode, NewFile::default());
+        send(&mut rig, Op::MakeLeased { parent: ROOT, name: name("f"), new, replace: true, holder: "h".into() }, None)
+            .unwrap();
+        assert_eq!(rig.try_attr(old).is_ok_and(|attr| attr.nlink == 1), rules == 7);
+    }
+}

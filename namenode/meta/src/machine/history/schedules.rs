@@ -3,9 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dfs_proto::msg::history::Retention;
+use dfs_proto::settings::Setting;
 use dfs_proto::{ErrorKind, InodeId, Name, SnapshotId, Timestamp};
 
 use super::{Flush, may_remove, require_below_limit, require_may_remove, roots};
+use crate::machine::domain::settings;
 use crate::machine::domain::snapshots::exhausted_limit;
 use crate::machine::links;
 use crate::machine::ops::snapshot;
@@ -86,6 +88,7 @@ pub fn expiring(view: &dyn View) -> Result<Vec<InodeId>, Fault> {
 pub(super) fn set(tx: &mut Tx<'_>, creator: Creator, directory: InodeId, retention: Retention) -> Result<(), Failure> {
     let before = tx.get(&ScheduleRow::key(directory))?;
     before.map_or(Ok(()), |before| require_may_remove(creator, before.creator, "schedule"))?;
+    settings::save(tx, directory)?;
     if retention == Retention::default() {
         tx.delete(ScheduleRow::key(directory));
         return Ok(());
@@ -103,6 +106,23 @@ pub(super) fn set(tx: &mut Tx<'_>, creator: Creator, directory: InodeId, retenti
     let (last, waits_since) = (before.and_then(|before| before.last), (!creator.is_admin).then_some(tx.now));
     Ok(tx
         .put(ScheduleRow::key(directory), &ScheduleRow { retention, creator, last, waits_since, needs_expiry: true })?)
+}
+
+/// The schedule for a directory that `actor` has restored, if the actor could also set one. Only an administrator keeps the
+/// creator, which decides whether the snapshots count against quotas.
+pub(crate) fn restored(view: &dyn View, actor: Creator, saved: ScheduleRow) -> Result<Option<ScheduleRow>, Fault> {
+    let existing: Vec<_> = rows::history::schedules(view)?.into_iter().map(|(_, row)| row.creator).collect();
+    let is_allowed = (actor.is_admin || rows::setting(view, Setting::UserSnapshots)? != 0)
+        && require_below_limit(actor, &existing, SCHEDULES_MAX, "schedules").is_ok();
+    Ok(is_allowed.then_some(ScheduleRow { creator: if actor.is_admin { saved.creator } else { actor }, ..saved }))
+}
+
+/// Saves the schedule of a directory that is about to be deleted, for the snapshots that have the directory.
+pub(crate) fn save(tx: &mut Tx<'_>, directory: InodeId) -> Result<(), Fault> {
+    if tx.snapshots.is_some() && tx.get(&ScheduleRow::key(directory))?.is_some() {
+        settings::save(tx, directory)?;
+    }
+    Ok(())
 }
 
 pub(super) fn take_due(tx: &mut Tx<'_>, name: &Name, flush: Flush) -> Result<(), Failure> {

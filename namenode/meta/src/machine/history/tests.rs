@@ -528,3 +528,56 @@ fn unreadable_data_is_traced_to_a_snapshot_that_has_it() {
         assert_eq!(unreadable(KEY, dead).is_err(), is_whole);
     }
 }
+
+fn set_attribute(rig: &mut Rig, inode: InodeId, text: &str) -> dfs_proto::XattrName {
+    let (name, value) = (dfs_proto::XattrName::new(text).unwrap(), dfs_proto::XattrValue::new("").unwrap());
+    rig.op(Op::SetXattr { inode, name: name.clone(), value, mode: dfs_proto::XattrMode::Set }).unwrap();
+    name
+}
+
+#[test]
+fn a_snapshottable_directory_with_snapshots_stays_from_rules_7() {
+    for (rules, refusal) in [(6, None), (7, Some(ErrorKind::NotEmpty))] {
+        let mut rig = Rig::under_rules(rules);
+        let directory = rig.mkdir(ROOT, "d").inode;
+        set_attribute(&mut rig, directory, reserved::HDFS_SNAPSHOTTABLE_MARK);
+        take(&mut rig, HOLDER, directory, "s").unwrap();
+        assert_eq!(kind_of(rig.rmdir(ROOT, "d")), refusal);
+    }
+}
+
+#[test]
+fn a_restore_removes_only_the_s3_acl_and_only_for_a_writer() {
+    let cases = [
+        (reserved::S3_ACL, 0o666, None),
+        (reserved::S3_ACL, 0o644, REFUSED),
+        ("trusted.other", 0o666, Some(ErrorKind::Malformed)),
+    ];
+    for (text, mode, refusal) in cases {
+        let (mut rig, ours, _) = tenants();
+        let inode = rig.create(ours, "f").inode;
+        rig.chmod(inode, mode).unwrap();
+        let source = inode.in_snapshot(take(&mut rig, HOLDER, ours, "s").unwrap());
+        let name = set_attribute(&mut rig, inode, text);
+        rig.become_user(5, 5);
+        let body = Box::new(rig.client(Op::RemoveXattr { inode, name }, Vec::new()));
+        let qualifier = dfs_proto::internal::Qualifier::Unshare { source };
+        assert_eq!(kind_of(rig.apply(AddedCommand::Qualified { qualifier, body }.into())), refusal);
+        assert_eq!(rig.attr(inode).xattrs.is_empty(), refusal.is_none());
+    }
+}
+
+#[test]
+fn a_key_moves_only_from_a_removed_directory_to_an_unused_one() {
+    let (mut rig, ours, theirs) = tenants();
+    let command = |rig: &Rig, target| keys::OrphanedKeys::find(&rig.state).unwrap().command(ours, target);
+    let new = rig.mkdir(ROOT, "new").inode;
+    rig.create(theirs, "f");
+    rig.unlink(theirs, "f", None).unwrap();
+    assert_eq!(command(&rig, new), None);
+    rig.rmdir(ROOT, "ours").unwrap();
+    for (target, refusal) in [(theirs, DENIED), (new, None)] {
+        rig.apply(AddedCommand::RestoreKeys(command(&rig, target).unwrap()).into()).unwrap();
+        assert_eq!(reach(&rig, target), refusal);
+    }
+}

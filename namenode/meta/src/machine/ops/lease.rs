@@ -11,7 +11,7 @@ use crate::machine::ops::make::NewInode;
 use crate::machine::ops::{lock, unlink};
 use crate::machine::permission::{self, EXECUTE, WRITE};
 use crate::machine::tx::{Failure, Tx, refuse};
-use crate::machine::{rules, tree};
+use crate::machine::{hadoop, rules, tree};
 use crate::state::rows::{self, HeldLease, InodeRow, LeaseHolderRow, LeaseRow};
 use crate::state::view::{Fault, View};
 
@@ -33,7 +33,8 @@ pub(crate) fn make(
             return Err(refuse(ErrorKind::Exists, format!("`{name}` already exists")));
         }
         recover(tx, old.inode)?;
-        unlink::apply_if(tx, client, parent, name, Condition::Any, true)?;
+        let skip_trash = !hadoop::keeps_replaced(tx)?;
+        unlink::apply_if(tx, client, parent, name, Condition::Any, skip_trash)?;
     }
     let (inode, row) = NewInode::file(parent, new).allocate(tx, client, &directory)?;
     tx.put(InodeRow::key(inode), &row)?;

@@ -12,8 +12,8 @@ use crate::machine::ops::make::NewInode;
 use crate::machine::ops::trash::{self, Keeping};
 use crate::machine::ops::{lease, reclaim, xattr};
 use crate::machine::permission::{self, EXECUTE};
-use crate::machine::tree;
 use crate::machine::tx::{Failure, Tx, refuse};
+use crate::machine::{hadoop, tree};
 use crate::state::acl::Which;
 use crate::state::rows::{self, DentryRow, HolderRow, InodeRow, OrphanRow};
 
@@ -105,8 +105,8 @@ pub(super) fn require_permissions(
     }
 }
 
-/// Takes the name `lost` from the file `old`, and lets `redirect` give it to another one. With `Qualifier::Replace`, the
-/// trash can keep `old`. Returns its attributes afterwards.
+/// Takes the name `lost` from the file `old`, and lets `redirect` give it to another one. With a qualifier or for Hadoop,
+/// the trash can keep `old`. Returns its attributes afterwards.
 pub(super) fn replace(
     tx: &mut Tx<'_>,
     client: &Client<'_>,
@@ -115,13 +115,17 @@ pub(super) fn replace(
     hold: Option<InodeId>,
     redirect: impl FnOnce(&mut Tx<'_>) -> Result<(), Failure>,
 ) -> Result<Attr, Failure> {
-    let Some(&Qualifier::Replace { keeps_young, .. }) = client.qualifier else {
-        let gone = tree::drop_link(tx, old, client, hold)?;
-        return redirect(tx).map(|()| gone);
+    let keeping = match client.qualifier {
+        Some(Qualifier::Replace { keeps_young: true, .. }) => Keeping::AtAnyAge,
+        Some(Qualifier::Replace { .. } | Qualifier::Unversioned { .. }) => Keeping::IfOld,
+        _ if hadoop::keeps_replaced(tx)? => Keeping::IfOld,
+        _ => {
+            let gone = tree::drop_link(tx, old, client, hold)?;
+            return redirect(tx).map(|()| gone);
+        }
     };
     redirect(tx)?;
     let mut row = tree::existing(tx.view(), old)?;
-    let keeping = if keeps_young { Keeping::AtAnyAge } else { Keeping::IfOld };
     Ok(match trash::keep(tx, lost, old, &mut row, keeping, client.now)? {
         true => lease::end_for_removed(tx, old).map(|()| row.attr(old))?,
         false => tree::drop_link(tx, old, client, hold)?,

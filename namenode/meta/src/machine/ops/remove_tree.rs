@@ -8,7 +8,7 @@ use dfs_proto::{ErrorKind, FileKind, InodeId, Name, Timestamp};
 
 use crate::machine::apply::{Client, Knowledge};
 use crate::machine::command::{Pruned, Reply};
-use crate::machine::history::tombstones;
+use crate::machine::history::{snapshottable, tombstones};
 use crate::machine::ops::{rmdir, trash, unlink};
 use crate::machine::permission::{self, EXECUTE, READ};
 use crate::machine::private::{self, Touched};
@@ -35,6 +35,7 @@ pub(crate) fn detach(
     let row = tree::directory(tx.view(), top)?;
     permission::require_remove(tx.view(), parent, &directory, &row, client.caller)?;
     trash::require_other(tx, top)?;
+    snapshottable::require_removable(tx, top, &row)?;
     tree::remove(tx, parent, name, &entry, client.now)?;
     if !rows::has_entries(tx.view(), top)? {
         dispose(tx, (parent, name), top, skip_trash, client.now)?;

@@ -5,7 +5,7 @@ use dfs_proto::msg::meta::{OpReply, RenameMode};
 use dfs_proto::{ErrorKind, FileKind, InodeId, Name};
 
 use crate::machine::apply::Client;
-use crate::machine::history::tombstones;
+use crate::machine::history::{snapshottable, tombstones};
 use crate::machine::ops::{publish, rmdir, trash};
 use crate::machine::permission::{self, EXECUTE, WRITE};
 use crate::machine::tx::{Failure, Tx, refuse};
@@ -137,6 +137,7 @@ impl Rename<'_> {
             (true, true) => {
                 let mut gone = tree::existing(tx.view(), to.inode)?;
                 rmdir::require_empty(tx, to.inode, &gone, self.to_name)?;
+                snapshottable::require_removable(tx, to.inode, &gone)?;
                 let lost = (self.to_parent, self.to_name);
                 tombstones::record(tx, lost, to.inode)?;
                 let is_kept = trash::has_kept_entries(tx, to.inode)?

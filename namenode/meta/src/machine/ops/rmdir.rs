@@ -4,7 +4,7 @@ use dfs_proto::msg::meta::OpReply;
 use dfs_proto::{ErrorKind, FileKind, InodeId, Name};
 
 use crate::machine::apply::Client;
-use crate::machine::history::tombstones;
+use crate::machine::history::{schedules, snapshottable, tombstones};
 use crate::machine::ops::{delegate, trash};
 use crate::machine::permission::{self, EXECUTE};
 use crate::machine::tx::{Failure, Tx, refuse};
@@ -23,6 +23,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, client: &Client<'_>, parent: InodeId, name:
         return Err(refuse(ErrorKind::NotADirectory, format!("`{name}` is not a directory")));
     }
     require_empty(tx, entry.inode, &victim, name)?;
+    snapshottable::require_removable(tx, entry.inode, &victim)?;
     tree::remove(tx, parent, name, &entry, client.now)?;
     tombstones::record(tx, (parent, name), entry.inode)?;
     if !trash::keep(tx, (parent, name), entry.inode, &mut victim, trash::Keeping::IfOld, client.now)? {
@@ -44,6 +45,7 @@ pub(crate) fn require_empty(tx: &Tx<'_>, directory: InodeId, row: &InodeRow, nam
 /// Removes the inode of an empty directory whose entry is gone. Nobody can hold one: what a client has
 /// open of it is only a place in its listing. Its extended attributes go at once: their limits bound the work.
 pub(crate) fn forget_directory(tx: &mut Tx<'_>, directory: InodeId, row: &InodeRow) -> Result<(), Fault> {
+    schedules::save(tx, directory)?;
     xattrs::take(tx, directory, row, usize::MAX)?;
     parents::forget(tx, directory)?;
     trash::forget(tx, directory)?;

@@ -1,7 +1,7 @@
 //! The records of keys, their renewed certificates, and the secrets that sign chunk capabilities.
 
 use dfs_proto::msg::keys::{KeyInfo, Renewal};
-use dfs_proto::{CapabilityKey, NodeId, SnapshotId, Timestamp};
+use dfs_proto::{CapabilityKey, InodeId, NodeId, SnapshotId, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::{Key, Row, get, scan};
@@ -14,6 +14,7 @@ pub(super) const CERTIFICATE: u8 = 2;
 pub(super) const REPORT: u8 = 3;
 pub(super) const ROOTS: u8 = 4;
 const START: u8 = 16;
+const FORMER: u8 = 17;
 
 pub(super) fn key_of(kind: u8, id: NodeId) -> Vec<u8> {
     [&[kind][..], &id.0.to_be_bytes()].concat()
@@ -50,6 +51,20 @@ impl KeyStartRow {
 
     pub fn of(view: &dyn View, id: NodeId) -> Result<KeyStartRow, Fault> {
         Ok(get(view, &KeyStartRow::key(id))?.unwrap_or_default())
+    }
+}
+
+/// The removed directories from which restores have moved a subtree key, oldest first. Older snapshots still name them.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
+pub struct FormerSubtreesRow(pub Vec<InodeId>);
+
+impl Row for FormerSubtreesRow {
+    const TABLE: Table = Table::Keys;
+}
+
+impl FormerSubtreesRow {
+    pub fn key(id: NodeId) -> Key<FormerSubtreesRow> {
+        Key::new(key_of(FORMER, id))
     }
 }
 

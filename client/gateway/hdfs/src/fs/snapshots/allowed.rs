@@ -135,5 +135,5 @@ pub(super) fn not_snapshottable(path: &Path) -> Exception {
 }
 
 fn marker() -> XattrName {
-    XattrName::new("trusted.dfs.hdfs-snapshottable").expect("the name is valid")
+    XattrName::new(dfs_client::internal::files::reserved::HDFS_SNAPSHOTTABLE_MARK).expect("the name is valid")
 }

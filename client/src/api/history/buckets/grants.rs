@@ -1,0 +1,73 @@
+//! Keeps a restore from widening what a bucket's present policy and S3 ACLs allow.
+//!
+//! A bucket keeps its present settings, but their effect depends on the POSIX ACL of its directory: the guest's entry
+//! admits granted requests, and an entry without rights carries out a `Deny` for other protocols.
+
+use dfs_meta::internal::S3_GUEST_ID;
+use dfs_proto::internal::Qualifier;
+use dfs_proto::msg::history::present;
+use dfs_proto::msg::meta::Op;
+use dfs_proto::{Attr, Caller, ErrorKind, FileKind, XattrKinds, XattrName};
+
+use crate::api::dfs::Dfs;
+use crate::error::Result;
+use crate::files::acl::{PosixAcl, Who};
+use crate::files::keep::Access;
+use crate::files::reserved::S3_ACL;
+
+const SEARCH: u8 = 1;
+
+impl Dfs {
+    /// The permissions that a restore gives the existing directory `have` in place of those of `want`. `None` unless it
+    /// is a bucket that has had grants.
+    pub(in crate::api::history) async fn restored_access(
+        &self,
+        caller: &Caller,
+        have: &Attr,
+        want: &Attr,
+    ) -> Result<Option<Access>> {
+        if want.kind != FileKind::Directory || [have, want].iter().all(|it| !it.xattrs.contains(XattrKinds::ACCESS_ACL))
+        {
+            return Ok(None);
+        }
+        let (have, want) = (Access::read(self, caller, have).await?, Access::read(self, caller, want).await?);
+        let is_bucket = [&have, &want].iter().any(|it| it.acl.user(S3_GUEST_ID).is_some());
+        Ok(is_bucket.then(|| Access { acl: limited(&want.acl, &have.acl), ..want }))
+    }
+
+    /// Removes the S3 ACL of the file `have` unless `want` has the same. The leader decides, because only root sees it.
+    pub(in crate::api::history) async fn end_later_acl(&self, caller: &Caller, have: &Attr, want: &Attr) -> Result<()> {
+        let op = Op::RemoveXattr { inode: present(have.inode), name: XattrName::new(S3_ACL)? };
+        match self.client.mutate_qualified(caller, op, Some(Qualifier::Unshare { source: want.inode })).await {
+            Err(error) if error.kind == ErrorKind::Stale => Ok(()),
+            ended => ended.map(drop),
+        }
+    }
+}
+
+fn guest_rights(acl: &PosixAcl) -> u8 {
+    acl.user(S3_GUEST_ID).map_or(acl.mode() as u8, |rights| rights & (acl.mode() >> 3) as u8) & 7
+}
+
+/// `want` with the denials of `have`, and with no more rights for the guest than both give.
+fn limited(want: &PosixAcl, have: &PosixAcl) -> PosixAcl {
+    if want == have {
+        return have.clone();
+    }
+    let (mut acl, rights) = (want.clone(), guest_rights(want) & guest_rights(have));
+    for entry in have.entries() {
+        if let (Who::User(uid), 0) = entry
+            && uid != S3_GUEST_ID
+        {
+            // Linux ignores an ACL with an empty mask, and the user would then have the rights of others.
+            if acl.mode() & 0o070 == 0 && acl.mode() & 0o007 != 0 {
+                acl = acl.with_user(uid, SEARCH);
+            }
+            acl = acl.with_user(uid, 0);
+        }
+    }
+    acl = acl.with_user(S3_GUEST_ID, rights);
+    // The order of the named users does not matter.
+    let is_within = |one: &PosixAcl, other: &PosixAcl| one.entries().all(|entry| other.entries().any(|it| it == entry));
+    if is_within(&acl, have) && is_within(have, &acl) { have.clone() } else { acl }
+}
