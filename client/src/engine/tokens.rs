@@ -253,6 +253,10 @@ pub(crate) async fn pin(client: &Arc<Client>, inode: InodeId, call: Use) -> Resu
 async fn pin_shared(client: &Arc<Client>, file: &Arc<FileState>, call: Use) -> Result<Pinned> {
     let needed = || call.token(file.inner.lock().size());
     while file.inner.lock().handles > 0 {
+        // A revoked key gets its error here, instead of waiting for a stream.
+        if client.sessions.current().is_none() {
+            client.session(client.deadline()).await?;
+        }
         let token = needed();
         let pinned = match client.tokens.try_pin(file, token) {
             Attempt::Pinned(pinned) => pinned,

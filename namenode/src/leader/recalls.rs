@@ -6,12 +6,12 @@
 //! which is put into the files right after that.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use dfs_meta::{Fault, View, rows};
 use dfs_proto::{ErrorKind, InodeId, SessionId, WireError};
-use tokio::sync::Notify;
+use tokio::sync::{Mutex, Notify, OwnedMutexGuard};
 use tokio::time::Instant;
 
 use crate::namenode::Namenode;
@@ -26,9 +26,23 @@ const WAIT: Duration = Duration::from_secs(10);
 pub struct Recalls {
     /// Something was shared, or a session has ended.
     progress: Notify,
+    /// The files for whose lock delegations requests are waiting.
+    queues: parking_lot::Mutex<BTreeMap<InodeId, Weak<Mutex<()>>>>,
 }
 
 impl Recalls {
+    /// Waits for the earlier requests for a file's locks, so that sessions get its delegation in turn.
+    pub async fn queue(&self, inode: InodeId) -> OwnedMutexGuard<()> {
+        let queue = {
+            let mut queues = self.queues.lock();
+            queues.retain(|_, queue| queue.strong_count() > 0);
+            let queue = queues.get(&inode).and_then(Weak::upgrade).unwrap_or_default();
+            queues.insert(inode, Arc::downgrade(&queue));
+            queue
+        };
+        queue.lock_owned().await
+    }
+
     pub fn shared(&self) {
         self.progress.notify_waiters();
     }

@@ -136,9 +136,15 @@ pub async fn mutate(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutation
     if touched == Touched::default() || matches!(mutation.op, Op::MakeDelegated { .. }) {
         return mutate_once(namenode, holder, mutation).await;
     }
-    let mut recall = Recall::new(namenode);
+    let (mut recall, mut place) = (Recall::new(namenode), None);
     loop {
         let in_the_way = |view: &dyn dfs_meta::View| private::in_the_way(view, mutation.id.session, &touched);
+        // The holder's own requests must not queue behind those that wait for it.
+        if let ([inode], None) = (&touched.locks[..], &place)
+            && !namenode.read(in_the_way)?.is_empty()
+        {
+            place = Some(namenode.recalls.queue(*inode).await);
+        }
         if recall.shared(in_the_way).await? {
             match mutate_once(namenode, holder, mutation.clone()).await {
                 // Made by another session in between.

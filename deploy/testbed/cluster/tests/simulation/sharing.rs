@@ -22,6 +22,8 @@ use registers::Registers;
 const ROOT: Caller = Caller::ROOT;
 /// The resolution of virtual time. A program makes a fixed number of calls in each.
 const TICK: Duration = Duration::from_millis(1);
+/// Enough for about six turns of each mount.
+const TIME_EACH: Duration = Duration::from_millis(600);
 
 /// A client that uses tokens. It has no kernel, and so no pages to drop.
 async fn mount(bed: &Bed, machine: u64) -> Result<Dfs> {
@@ -52,11 +54,7 @@ impl Team {
 
     /// Calls `work` on all mounts, once per tick, with a different number each time. Returns the calls after a warm-up per
     /// commit, and the number of all calls.
-    async fn compete(
-        &self,
-        time_each: Duration,
-        work: impl AsyncFn(&Dfs, &File, u64) -> Result<()>,
-    ) -> Result<(f64, u64)> {
+    async fn compete(&self, work: impl AsyncFn(&Dfs, &File, u64) -> Result<()>) -> Result<(f64, u64)> {
         let (mounts, all) = (self.members.len() as u64, std::cell::Cell::new(0));
         let run = async |time: Duration| {
             let end = Instant::now() + time;
@@ -71,9 +69,9 @@ impl Team {
             }))
             .await
         };
-        run(time_each * mounts as u32 / 2).await?;
+        run(TIME_EACH * mounts as u32 / 2).await?;
         let before = log_index(&self.bed).await?;
-        let calls = run(time_each * mounts as u32).await?;
+        let calls = run(TIME_EACH * mounts as u32).await?;
         let (commits, sum) = (log_index(&self.bed).await? - before, calls.iter().sum::<u64>());
         println!("{commits} commits for the calls {calls:?}");
         ensure!(calls.iter().all(|calls| 2 * calls * mounts >= sum), "a mount got under half of its share: {calls:?}");
@@ -114,7 +112,7 @@ fn contended_appends_need_one_commit_per_fifty() {
             }
             Ok(())
         };
-        let (per_commit, calls) = team.compete(Duration::from_millis(600), append).await?;
+        let (per_commit, calls) = team.compete(append).await?;
         let mut records: Vec<_> = team.content().await?.as_chunks().0.iter().copied().map(u64::from_le_bytes).collect();
         records.sort_unstable();
         ensure!(records.into_iter().eq(0..calls * PER_TICK), "records are missing or repeated");
@@ -149,7 +147,7 @@ fn contended_updates_under_a_lock_need_less_than_one_commit_each() {
             }
             Ok(dfs.unlock(session, inode, owner, claim.range).await?)
         };
-        let (per_commit, calls) = team.compete(Duration::from_millis(1000), update).await?;
+        let (per_commit, calls) = team.compete(update).await?;
         ensure!(counter(team.content().await?) == calls, "updates were lost");
         ensure!(per_commit > 1.0, "{per_commit} updates per commit");
         Ok(())
@@ -168,7 +166,7 @@ fn contended_changes_of_different_names_need_one_commit_per_twenty() {
             }
             Ok(())
         };
-        let (per_commit, _) = team.compete(Duration::from_millis(600), change).await?;
+        let (per_commit, _) = team.compete(change).await?;
         ensure!(team.bed.observer.read_dir(&ROOT, team.dir, 0, 1, false).await?.entries.is_empty(), "a name is left");
         ensure!(per_commit * 6.0 >= 20.0, "{per_commit} calls per commit");
         Ok(())
