@@ -19,11 +19,13 @@ use super::page_cache::{DropPages, LOCKED_WAIT, REQUEST_WAIT};
 /// No page lies beyond this. The kernel takes signed offsets.
 const OFFSET_MAX: u64 = i64::MAX as u64;
 
+type Entries = HashMap<u64, (InodeId, Holder)>;
+
 /// The requests and releases that can block each other.
 #[derive(Default)]
 pub struct PageLocks {
     /// The last number, and the entries by number.
-    table: Mutex<(u64, HashMap<u64, (InodeId, Holder)>)>,
+    table: Mutex<(u64, Entries)>,
     added: Notify,
 }
 

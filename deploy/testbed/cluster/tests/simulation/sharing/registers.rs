@@ -31,7 +31,9 @@ struct Program {
     /// Without them the mount requests no token, so the leader recalls none.
     recalls: bool,
     history: Vec<(u64, Operation)>,
-    /// If the session has ended: the start of the mount's last call before it was cut off.
+    /// The last time at which the session certainly existed.
+    alive: history::Nanos,
+    /// The same, if it has ended. Later reads may miss the mount's unsynced writes.
     lost_since: Option<history::Nanos>,
 }
 
@@ -46,7 +48,7 @@ impl Registers {
             let file = open_or_create(&dfs, InodeId::ROOT, "cells", OpenMode::READ_WRITE).await?;
             drop(tokens::pin(&dfs, file.inode(), Use::WRITE_ALL).await?);
             let session = dfs.lock_session().await?;
-            programs.push(Program { dfs, file, session, recalls, history: Vec::new(), lost_since: None });
+            programs.push(Program { dfs, file, session, recalls, history: Vec::new(), alive: 0, lost_since: None });
         }
         for (machine, mut program) in (1..).zip(programs) {
             let (stop, mut dice) = (registers.stop.clone(), Dice::apart(seed, &format!("cells {machine}")));
@@ -89,8 +91,9 @@ impl Program {
         let action = done.or(written.map(Action::Write));
         self.history.extend(action.map(|action| (cell, Operation { action, begin, end: done.map(|_| end) })));
         if self.dfs.holds_session(self.session).await != Ok(true) {
-            self.lost_since.get_or_insert(begin);
+            self.lost_since.get_or_insert(self.alive);
         }
+        self.alive = end;
     }
 
     async fn call(&self, offset: u64, written: Option<u64>) -> Result<Action> {
