@@ -40,6 +40,11 @@ impl Files {
         table.values().filter(|file| file.inner.lock().handles > 0).map(|file| file.inode).collect()
     }
 
+    /// Whether a file has lost data that no call has reported yet.
+    pub fn any_untold(&self) -> bool {
+        self.table.lock().values().any(|file| file.inner.lock().failures.is_untold())
+    }
+
     pub fn is_open(&self, inode: InodeId) -> bool {
         self.get(inode).is_some_and(|file| file.inner.lock().handles > 0)
     }

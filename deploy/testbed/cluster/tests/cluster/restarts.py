@@ -297,6 +297,20 @@ def crash_with_loss():
     clear_losses()
 
 
+def lost_file_replaces_nothing():
+    old, new = create(HERE / "old", b"synced"), create(HERE / "new")
+    os.fsync(old)
+    with paused("dn*"):
+        os.write(new, b"lost")
+        os.close(new)
+        # The kernel sends the release before this call.
+        os.listdir(HERE)
+        kill_worker()
+    assert error_of(os.rename, HERE / "new", HERE / "old") == "EIO"
+    assert (HERE / "old").read_bytes() == b"synced"
+    clear_losses()
+
+
 def crash_without_resend():
     file = create(HERE / "file", b"synced")
     os.fsync(file)

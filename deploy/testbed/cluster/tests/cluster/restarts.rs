@@ -47,6 +47,7 @@ fn a_killed_worker_is_replaced_and_its_losses_are_reported() {
         &[
             "crash_without_loss",
             "crash_with_loss",
+            "lost_file_replaces_nothing",
             "each_affected_inode_reports_a_loss",
             "crash_while_stopping",
             "crash_without_resend",
