@@ -135,7 +135,7 @@ impl Dfs {
                 self.client.return_delegation(inode, book).await?;
             }
         }
-        let wait_ms = LOCK_WAIT_MAX_MS;
+        let (wait_ms, began) = (LOCK_WAIT_MAX_MS, Instant::now());
         let request = MetaRequest::AwaitLock { session, inode, claim, detect_deadlock, wait_ms };
         let attempt = ATTEMPT + Duration::from_millis(wait_ms);
         match self.client.group.call(&request, attempt, self.client.deadline()).await {
@@ -144,7 +144,7 @@ impl Dfs {
                     && claim.range == LockRange::ALL
                     && let Some(mut book) = self.book(session, inode).await?
                 {
-                    book.woken();
+                    book.woken(began.elapsed());
                 }
                 Ok(Chance::Now)
             }

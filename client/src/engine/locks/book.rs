@@ -136,8 +136,10 @@ impl Book {
 
     /// The leader has woken a waiter for the whole file. No other session has a lock then, so the delegation costs no more
     /// than that lock, however short the earlier ones were.
-    pub fn woken(&mut self) {
-        self.hot |= self.replicated >= LOCKS_MIN && !self.decides();
+    pub fn woken(&mut self, waited: Duration) {
+        // Among sessions that take turns, each further lock without a delegation would wait for a whole round.
+        let enough = if waited >= TURN { 1 } else { LOCKS_MIN };
+        self.hot |= self.replicated >= enough && !self.decides();
     }
 
     /// A program that `is_busy` opening or storing the file between two locks has not paused.
