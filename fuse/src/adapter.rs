@@ -416,7 +416,7 @@ impl Filesystem for Adapter {
             Err(error) => return reply.error(errno(error)),
         };
         let call = call!("write", request, ino, offset, size);
-        let locked = self.fs.page_locks.write(self.inode(ino), offset.saturating_add(size as u64));
+        let locked = self.fs.page_locks.write(self.inode(ino), offset, size as u64);
         let write = move |fs: Arc<Fs>| async move {
             let _locked = locked;
             fs.write(who, handle, place, synced, payload).await.inspect(|len| TRAFFIC.written.increment((*len).into()))

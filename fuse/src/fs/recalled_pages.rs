@@ -33,7 +33,7 @@ pub struct PageLocks {
 enum Holder {
     /// A read that has no token yet. Its pages are locked and empty.
     Read(Range<u64>),
-    /// A write that ends inside this page. The page is either locked and empty, or unlocked.
+    /// A write that covers only a part of its last page. That page is either locked and empty, or unlocked.
     Write(Range<u64>),
     Release,
 }
@@ -54,8 +54,8 @@ impl PageLocks {
     }
 
     /// Call it when the request arrives.
-    pub fn write(self: &Arc<Self>, inode: InodeId, end: u64) -> PageLock {
-        self.add(inode, Holder::Write(pages_around(end..end)))
+    pub fn write(self: &Arc<Self>, inode: InodeId, offset: u64, len: u64) -> PageLock {
+        self.add(inode, Holder::Write(partial_last_page(offset..offset.saturating_add(len))))
     }
 
     pub(super) async fn await_release(&self, inode: InodeId) {
@@ -120,16 +120,36 @@ impl Holder {
 
 impl Fs {
     pub(super) async fn drop_recalled(&self, inode: InodeId, range: Range<u64>) {
-        let Some(drop_pages) = self.drop_pages.get() else { return };
         self.open_inodes.changed(inode);
         let range = pages_around(range);
         let pages = self.open_inodes.take_cached(inode, range.clone());
-        let _release = self.page_locks.add(inode, Holder::Release);
-        if timeout(REQUEST_WAIT, self.page_locks.drop_around(inode, pages, drop_pages)).await.is_err() {
-            tracing::warn!(%inode, "the kernel is slow to drop the pages of a file that another mount writes");
+        if !self.drop_in_time(inode, pages).await {
             self.open_inodes.cached(inode, range);
         }
     }
+
+    /// For a file that a dead worker had open.
+    pub(super) async fn drop_inherited(&self, inode: InodeId) {
+        let mut all = RangeSet::default();
+        all.insert(0, OFFSET_MAX);
+        self.drop_in_time(inode, all).await;
+    }
+
+    async fn drop_in_time(&self, inode: InodeId, pages: RangeSet) -> bool {
+        let Some(drop_pages) = self.drop_pages.get() else { return true };
+        let _release = self.page_locks.add(inode, Holder::Release);
+        let is_dropped = timeout(REQUEST_WAIT, self.page_locks.drop_around(inode, pages, drop_pages)).await.is_ok();
+        if !is_dropped {
+            tracing::warn!(%inode, "the kernel is slow to drop the pages of a file that another mount writes");
+        }
+        is_dropped
+    }
+}
+
+/// Empty if the range covers its last page.
+fn partial_last_page(range: Range<u64>) -> Range<u64> {
+    let last = pages_around(range.end.saturating_sub(1)..range.end);
+    if range.start <= last.start && range.end == last.end { 0..0 } else { last }
 }
 
 fn page_bytes() -> u64 {
@@ -142,4 +162,16 @@ pub(super) fn pages_around(Range { start, end }: Range<u64>) -> Range<u64> {
 
 pub(super) fn pages_within(Range { start, end }: Range<u64>) -> Range<u64> {
     start.min(OFFSET_MAX).next_multiple_of(page_bytes())..end - end % page_bytes()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_write_that_begins_or_ends_inside_its_last_page_may_lock_it() {
+        let page = page_bytes();
+        let found = [1..page, 0..page + 1, 0..page, 1..2 * page].map(partial_last_page);
+        assert_eq!(found, [0..page, page..2 * page, 0..0, 0..0]);
+    }
 }

@@ -34,7 +34,15 @@ impl Fs {
 
     /// Replaces the session and restores the handles. Waits for the cluster for as long as the mount lasts.
     pub async fn recover(&self, records: Vec<Record>) -> dfs_client::Result<()> {
-        tokio::time::sleep(NAMES_CACHED).await;
+        let records = assess(records);
+        // Other mounts can write as soon as the old session ends. Dirty mapped pages wait for the recovery, which therefore does
+        // not wait for them any longer.
+        let open: HashSet<_> = records
+            .iter()
+            .filter_map(|record| if let Record::File { inode, .. } = record { Some(*inode) } else { None })
+            .collect();
+        let dropped = futures::future::join_all(open.into_iter().map(|inode| self.drop_inherited(inode)));
+        let _ = tokio::join!(tokio::time::timeout(NAMES_CACHED, dropped), tokio::time::sleep(NAMES_CACHED));
         while let Err(error) = self.replace_session(&records).await {
             if !error.kind.retryable() {
                 return Err(error);
@@ -42,7 +50,7 @@ impl Fs {
             tracing::warn!(%error, "cannot reach the cluster after a crash; trying again");
             tokio::time::sleep(RETRY).await;
         }
-        stream::iter(assess(records)).for_each_concurrent(OPENED_AT_ONCE, |record| self.recover_one(record)).await;
+        stream::iter(records).for_each_concurrent(OPENED_AT_ONCE, |record| self.recover_one(record)).await;
         Ok(())
     }
 
@@ -78,12 +86,7 @@ impl Fs {
         // A descriptor keeps its access, whatever the file's mode is now.
         let caller = if self.lacks_root { Caller { uid, gid, groups: Vec::new() } } else { Caller::ROOT };
         match self.dfs.open(&caller, inode, mode).await {
-            Ok(file) => {
-                let open = self.inherit_file(file, (uid, gid));
-                // Other mounts may have written since the old session ended.
-                self.drop_recalled(inode, 0..u64::MAX).await;
-                Handle::File(Arc::new(open))
-            }
+            Ok(file) => Handle::File(Arc::new(self.inherit_file(file, (uid, gid)))),
             Err(error) => {
                 let errno = if error.kind == ErrorKind::Stale { Errno::STALE } else { Errno::IO };
                 Handle::Broken(Broken { inode, errno, had_lock: false })
