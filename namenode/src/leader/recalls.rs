@@ -43,6 +43,10 @@ impl Recalls {
         queue.lock_owned().await
     }
 
+    pub fn has_queue(&self, inode: InodeId) -> bool {
+        self.queues.lock().get(&inode).is_some_and(|queue| queue.strong_count() > 0)
+    }
+
     pub fn shared(&self) {
         self.progress.notify_waiters();
     }

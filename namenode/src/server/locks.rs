@@ -61,6 +61,9 @@ pub async fn wait(
                 }
                 Verdict::Wait => {}
             }
+        } else if namenode.recalls.has_queue(inode) {
+            // Sessions take turns. Waking one waiter per round would starve the rest, so each joins that queue.
+            return Ok(MetaReply::Done);
         } else {
             // Only with the delegation come the locks that there are.
             leader::recall_all(namenode, delegated);

@@ -169,6 +169,11 @@ impl Book {
 
     /// The owner has the lock: given here, or by the cluster.
     pub fn locked(&mut self, claim: LockClaim, now: Instant) {
+        if now >= self.used + LOCK_TURN {
+            // The request has waited for the turns of other sessions, and so would the next ones.
+            self.replicated = self.replicated.max(LOCKS_MIN);
+        }
+
         match self.decides() {
             true => self.given = self.given.saturating_add(1),
             false => (self.hot, self.replicated) = (self.heat.rises(now), self.replicated.saturating_add(1)),
