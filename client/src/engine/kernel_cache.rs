@@ -268,8 +268,10 @@ impl Lent {
         // A thread of its own: the kernel may take its time.
         let asked = tokio::task::spawn_blocking(move || {
             let Some(take_back) = this.take_back.get() else { return false };
+            // Another task may have finished with some of them since.
+            let is_cached = |inode: &InodeId| this.attributes.lock().until.contains_key(inode);
             // All of them, whatever is said of the first.
-            inodes.iter().filter(|(inode, _)| !take_back(*inode)).count() == 0
+            inodes.iter().filter(|(inode, _)| is_cached(inode) && !take_back(*inode)).count() == 0
         });
         if !matches!(asked.await, Ok(true)) {
             wait_until(Some(last)).await;

@@ -146,10 +146,12 @@ impl Tokens {
         self.with_held(inode, |held| held.includes(Token::whole(TokenMode::Read))).unwrap_or(true)
     }
 
-    /// Runs `lend` unless another mount may be changing the size. No recall begins meanwhile.
+    /// Runs `lend` unless another mount may change the size. No recall begins meanwhile. A late invalidation of cached
+    /// attributes would make the kernel ignore the reply with the new size.
     pub fn while_sized(&self, attr: &Attr, lend: impl FnOnce() -> Duration) -> Duration {
         let state = self.state.lock();
-        let is_sized = |file: &SharedFile| file.held.includes(Use::Size.token(attr.size_bytes));
+        let is_sized =
+            |file: &SharedFile| !file.held.is_contended && file.held.includes(Use::Size.token(attr.size_bytes));
         if state.shared.get(&attr.inode).is_none_or(is_sized) { lend() } else { Duration::ZERO }
     }
 

@@ -163,7 +163,7 @@ fn an_append_descriptor_that_gave_up_appending_writes_where_it_is_told() {
 
 #[test]
 fn a_descriptor_that_appends_from_some_moment_on_writes_behind_what_there_is() {
-    let Some(dir) = on_mount("appends at the end that this mount knows") else { return };
+    let Some(dir) = on_mount("also appends at the real end of the file") else { return };
     let path = dir.path().join("log");
     // As `make` does with the file that its output goes to.
     let mut log = File::create(&path).unwrap();
