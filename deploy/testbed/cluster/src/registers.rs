@@ -3,7 +3,7 @@
 //!
 //! Two kinds of register, after two promises of the mount. A *name* is a symbolic link that is replaced by a rename: a
 //! namespace operation that has returned is seen by every other mount at its next look-up, so everybody writes and
-//! everybody reads. *Bytes* are the content of a file: one mount writes, syncs and closes, and
+//! every mount reads. *Bytes* are the content of a file: one mount writes, syncs and closes, and
 //! the others open and read. (On the writing mount a write shows before it is acknowledged, which is promised as well
 //! and is no register.)
 
