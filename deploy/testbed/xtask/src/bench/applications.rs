@@ -11,6 +11,7 @@ use anyhow::{Context, Result, ensure};
 use dfs_cluster::fault::poll_until;
 
 use super::rows::{Row, Rows, Unit, repeat_for};
+use super::user::NOBODY;
 use crate::run::output;
 
 pub const ROWS: [&str; 2] = [PGBENCH, REDIS];
@@ -21,9 +22,6 @@ const REDIS: &str = "Redis everysec, 1 client";
 const CLIENTS: &str = "4";
 
 const START: Duration = Duration::from_secs(60);
-
-/// The user and group `nobody`. PostgreSQL refuses to run as root.
-const NOBODY: u32 = 65534;
 
 /// A database that is initialized once on the local disk, and copied for each measurement.
 #[derive(Clone, Debug)]

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 
 use super::applications::Database;
 use super::everyday::{Mounts, sync_mount};
+use super::user::{NOBODY, as_root, as_user};
 
 /// One piece of a sequential transfer.
 const PIECE: usize = 1 << 20;
@@ -51,7 +52,7 @@ pub enum Part {
     Image,
     /// Changes under an ACL or an attribute and at the top of the mount; O_APPEND, fsync and hard links
     Teams,
-    /// Both mounts in one file or one directory, as an ordinary user
+    /// Both mounts in one file or one directory
     Shared,
     /// Shuffled passes over small files, a mapped file, and the start of Python
     Training,
@@ -141,6 +142,10 @@ pub struct Rows(pub Vec<Row>);
 impl Rows {
     /// Adds the rows of one part. Those for one mount work in a directory that A creates.
     pub fn measure(&mut self, part: Part, mounts: &Mounts, sizes: &Sizes) -> Result<()> {
+        as_user(mounts, || self.measure_as_caller(part, mounts, sizes))
+    }
+
+    fn measure_as_caller(&mut self, part: Part, mounts: &Mounts, sizes: &Sizes) -> Result<()> {
         let own = || fs::create_dir_all(mounts.a.join("rows")).map(|()| mounts.a.join("rows"));
         match part {
             Part::Large => self.large(&own()?, sizes.large_bytes),
@@ -159,7 +164,10 @@ impl Rows {
             Part::Applications => {
                 let dir = mounts.existing("applications")?.a;
                 self.redis(&dir, sizes.duration)?;
-                sizes.database.as_ref().map_or(Ok(()), |database| self.pgbench(&dir, database, sizes.duration))
+                sizes
+                    .database
+                    .as_ref()
+                    .map_or(Ok(()), |database| as_root(|| self.pgbench(&dir, database, sizes.duration)))
             }
             Part::Flat => self.flat(mounts, sizes.flat_files),
         }
@@ -390,6 +398,8 @@ impl SourceTree {
         git(&["init", "-q"])?;
         git(&["add", "--all", "--force"])?;
         git(&["commit", "-q", "-m", "all"])?;
+        // git refuses the repositories of other users.
+        crate::run::must(Command::new("chown").args(["-R", &NOBODY.to_string()]).arg(&repository))?;
         Ok(SourceTree { folder: folder.to_owned(), archive, repository, files })
     }
 }
@@ -450,7 +460,7 @@ pub fn scattered(n: u64, bytes: u64) -> u64 {
 /// sides alike.
 pub fn drop_caches() {
     rustix::fs::sync();
-    let _ = fs::write("/proc/sys/vm/drop_caches", "3");
+    let _ = as_root(|| Ok(fs::write("/proc/sys/vm/drop_caches", "3")?));
 }
 
 #[cfg(test)]

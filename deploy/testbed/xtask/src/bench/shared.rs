@@ -1,22 +1,19 @@
-//! Workloads in which both mounts use the same files or directory, as an ordinary user.
+//! Workloads in which both mounts use the same files or directory.
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
-use std::os::fd::AsRawFd;
-use std::os::unix::fs::{FileExt, chown};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use rustix::fs::{FlockOperation, fcntl_lock, flock};
-use rustix::thread::{Gid, Uid, set_thread_gid, set_thread_groups, set_thread_uid};
 
 use super::everyday::Mounts;
 use super::rows::Unit::{MbPerSecond, PerSecond};
 use super::rows::{Rows, Sizes, at_once, patterned, repeat_for};
 
-const NOBODY: u32 = 65534;
 const RECORD_BYTES: usize = 100;
 const RANKS: u64 = 4;
 const BLOCK_BYTES: u64 = 1 << 20;
@@ -36,22 +33,11 @@ impl Mounts {
 
 impl Rows {
     pub(super) fn shared(&mut self, mounts: &Mounts, sizes: &Sizes) -> Result<()> {
-        // The user may be unable to search the directories above the mounts.
-        let roots = [File::open(&mounts.a)?, File::open(&mounts.b)?];
-        let [a, b] = roots.each_ref().map(|root| format!("/proc/self/fd/{}", root.as_raw_fd()).into());
-        let top = Mounts { a, b }.existing("together")?;
-        [&top.a, &top.b].into_iter().try_for_each(|dir| chown(dir, Some(NOBODY), Some(NOBODY)))?;
-        let as_user = || {
-            set_thread_groups(&[])?;
-            set_thread_gid(Gid::from_raw(NOBODY))?;
-            set_thread_uid(Uid::from_raw(NOBODY))?;
-
-            self.one_file(&top.existing("files")?, sizes.duration)?;
-            self.ranks(&top.existing("ranks")?, sizes.large_bytes / 4)?;
-            self.one_directory(&top.existing("names")?, sizes.files)?;
-            self.short_lived(&top, sizes.duration)
-        };
-        std::thread::scope(|scope| scope.spawn(as_user).join().expect("the workloads do not panic"))
+        let top = mounts.existing("together")?;
+        self.one_file(&top.existing("files")?, sizes.duration)?;
+        self.ranks(&top.existing("ranks")?, sizes.large_bytes / 4)?;
+        self.one_directory(&top.existing("names")?, sizes.files)?;
+        self.short_lived(&top, sizes.duration)
     }
 
     fn one_file(&mut self, dir: &Mounts, duration: Duration) -> Result<()> {

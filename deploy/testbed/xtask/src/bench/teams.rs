@@ -71,9 +71,9 @@ impl Rows {
         if !cluster.output(["quota", "--help"])?.status.success() {
             return Ok(());
         }
-        let dir = mounts.existing("quota")?.a;
+        let dir = mounts.existing("quota")?;
         cluster.run(["quota", "set", "/quota", "--bytes", "1T"])?;
-        self.changes(["quota: create", "quota: rename", "quota: unlink"], &dir, count)
+        super::user::as_user(&dir, || self.changes(["quota: create", "quota: rename", "quota: unlink"], &dir.a, count))
     }
 
     fn changes(&mut self, [create, rename, unlink]: [&'static str; 3], dir: &Path, count: u64) -> Result<()> {
