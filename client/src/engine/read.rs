@@ -35,7 +35,7 @@ use crate::engine::open::Handle;
 use crate::engine::read::fetch::Moved;
 use crate::engine::read::neighbours::Neighbours;
 use crate::error::{Error, Result};
-use crate::inode::readahead::{BLOCK, Front, Reading};
+use crate::inode::readahead::{AHEAD_MAX, BLOCK, Front, Reading};
 use crate::inode::state::FileState;
 
 /// Locations remembered; when there are more all are forgotten and asked again. About 20 MiB.
@@ -161,8 +161,9 @@ impl Client {
         }
         // What is committed after this moment is at least as new as what is laid over it.
         let (end, overlay) = {
-            let inner = file.inner.lock();
+            let mut inner = file.inner.lock();
             let end = inner.end_of_read(offset, len);
+            inner.blocks.note_read(offset, end.max(offset));
             (end, if offset < end { inner.writes.overlay(offset, end) } else { Vec::new() })
         };
         if offset >= end {
@@ -212,9 +213,11 @@ impl Client {
     ) -> Result<Front> {
         let (first, last) = (start / BLOCK, (end - 1) / BLOCK);
         crate::metrics::PREFETCH.count(file.inner.lock().blocks.have(first..=last));
-        let wanted: Vec<_> = (first..=last).map(|index| self.block(file, index)).collect();
+        // The first block of a file is worth fetching again, because that is all of a small one.
+        let wanted: Vec<_> =
+            (first..=last).map(|index| self.block(file, index, index == 0 || index * BLOCK >= start, 0)).collect();
         for index in ahead {
-            if self.block(file, index).is_none() {
+            if self.block(file, index, false, index.saturating_sub(last)).is_none() {
                 break;
             }
         }
@@ -253,15 +256,20 @@ impl Client {
     }
 
     /// The block, whose reading starts if it has not. `None` behind the end of the file, or if there is no
-    /// room to read ahead.
-    fn block(self: &Arc<Self>, file: &Arc<FileState>, index: u64) -> Option<Reading> {
+    /// room to read ahead. A block that a program has begun is fetched only if it `is_needed`. The greater its `distance`
+    /// from the reader, the more room it must leave for the next blocks of other readers.
+    fn block(self: &Arc<Self>, file: &Arc<FileState>, index: u64, is_needed: bool, distance: u64) -> Option<Reading> {
         let mut inner = file.inner.lock();
         if let Some(reading) = inner.blocks.get(index) {
             return Some(reading);
         }
         let start = index * BLOCK;
         let end = inner.attr.size_bytes.min(start + BLOCK);
-        if start >= end {
+        let left_free = self.options.readahead_max_bytes as u64 / (2 * AHEAD_MAX) * distance.saturating_sub(1);
+        if start >= end
+            || !is_needed && inner.blocks.is_begun(index)
+            || (self.reads.ahead.available_permits() as u64) < left_free
+        {
             return None;
         }
         let room = self.reads.ahead.clone().try_acquire_many_owned((end - start) as u32).ok()?;
@@ -273,6 +281,15 @@ impl Client {
         let reading = task.map(move |outcome| outcome.unwrap_or_else(stopped)).boxed().shared();
         inner.blocks.insert(index, reading.clone(), over, room);
         Some(reading)
+    }
+
+    /// Called every second.
+    pub(crate) fn drop_unused_blocks(&self) {
+        if self.reads.ahead.available_permits() < self.options.readahead_max_bytes / 4 * 3 {
+            for file in self.files.open_inodes().into_iter().filter_map(|inode| self.files.get(inode)) {
+                file.inner.lock().blocks.drop_unused(tokio::time::Instant::now());
+            }
+        }
     }
 
     /// The committed bytes of exactly `[start, end)`, or those in front of what cannot be read; zeros where nothing was

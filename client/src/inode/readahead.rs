@@ -3,25 +3,40 @@
 //! One request at a time is limited by latency; several concurrent blocks are limited by bandwidth. Blocks hold
 //! verified, committed data of one version of the file.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, Shared};
 use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::Instant;
 
 use crate::chunk::read_order::{End, Turn};
 use crate::error::{Error, Result};
+use crate::ranges::RangeSet;
 
 /// Bytes of a block: one stream's worth of a datanode's time, and what the kernel asks for at once.
 pub(crate) const BLOCK: u64 = 1 << 20;
 
 /// Blocks ahead at most: 8 MiB, a few round trips at full speed.
-const AHEAD_MAX: u64 = 8;
+pub(crate) const AHEAD_MAX: u64 = 8;
 
-/// Blocks kept of one file. More than are ahead, as several threads of the kernel read out of order.
+/// A file keeps this many blocks however old they are. It keeps more while readers are approaching them.
 const KEPT_MAX: usize = 24;
+
+/// A block that has been in no reader's window for this long is probably not going to be read.
+const UNUSED: Duration = Duration::from_secs(2);
+
+/// The streams of one handle, which threads can share.
+const STREAMS_MAX: usize = 128;
+
+/// A stream that others interrupt must continue exactly this often. Among many random reads, some do so once by chance.
+const CONTINUATIONS_MIN: u32 = 3;
+
+/// Separate runs of blocks that are remembered as read.
+const BEGUN_MAX: usize = 1024;
 
 /// How far from the expected place a read may be and still count as going on: reads of one application
 /// arrive out of order through the kernel's threads. Of long reads, which the kernel makes to read ahead itself, more are
@@ -81,6 +96,15 @@ impl Front {
 /// Where a handle has been reading.
 #[derive(Default, Debug)]
 pub(crate) struct Sequential {
+    latest: Stream,
+    /// Most recent first.
+    earlier: VecDeque<Stream>,
+}
+
+#[derive(Clone, Copy, Default, Debug)]
+struct Stream {
+    /// Reads that began exactly where it ended.
+    continuations: u32,
     /// Where the furthest read ended.
     next: u64,
     /// Blocks to read ahead; doubles while reads go on.
@@ -95,12 +119,41 @@ impl Sequential {
     /// Notes a read of `[start, end)`. Returns which blocks are worth reading ahead if the handle reads in sequence; none
     /// of those that a read has passed already, as nobody would come for them any more.
     pub fn advance(&mut self, start: u64, end: u64) -> Option<Range<u64>> {
-        let slack = if end - start >= LONG { SLACK_OF_LONG } else { SLACK };
-        let goes_on = start + slack >= self.next && start <= self.next + slack;
-        if !goes_on {
-            *self = Sequential { next: end, ahead: 0, doubts: DOUBTS, jumped_to: Some(start) };
+        if self.latest.is_continued(start, end) {
+            return self.latest.advance(start, end);
+        }
+        let found = self.earlier.iter().position(|stream| stream.is_continued(start, end));
+        let found = found.and_then(|index| self.earlier.remove(index));
+        if self.latest.next > 0 {
+            self.earlier.truncate(STREAMS_MAX - 1);
+            self.earlier.push_front(self.latest);
+        }
+        if let Some(stream) = found
+            && !self.latest.is_near(start, end)
+        {
+            self.latest = stream;
+            return self.latest.advance(start, end).filter(|_| self.latest.continuations >= CONTINUATIONS_MIN);
+        }
+        self.latest.advance(start, end)
+    }
+}
+
+impl Stream {
+    /// The kernel can swap neighbouring reads.
+    fn is_continued(&self, start: u64, end: u64) -> bool {
+        start == self.next || self.continuations >= CONTINUATIONS_MIN && start.abs_diff(self.next) <= 2 * (end - start)
+    }
+
+    fn is_near(&self, start: u64, end: u64) -> bool {
+        start.abs_diff(self.next) <= if end - start >= LONG { SLACK_OF_LONG } else { SLACK }
+    }
+
+    fn advance(&mut self, start: u64, end: u64) -> Option<Range<u64>> {
+        if !self.is_near(start, end) {
+            *self = Stream { continuations: 0, next: end, ahead: 0, doubts: DOUBTS, jumped_to: Some(start) };
             return None;
         }
+        self.continuations = self.continuations.saturating_add(u32::from(start == self.next));
         // The first read of a handle at the start of a file may be its only one.
         let first = self.next == 0;
         self.next = self.next.max(end);
@@ -123,12 +176,13 @@ impl Sequential {
 #[derive(Default)]
 pub(crate) struct Blocks {
     blocks: BTreeMap<u64, Block>,
-    clock: u64,
+    /// The blocks whose first byte a program has read. Fetching one of them whole would fetch that part twice.
+    begun: RangeSet,
 }
 
 struct Block {
     reading: Reading,
-    used: u64,
+    used: Instant,
     /// Bytes that nobody has got yet.
     unread: usize,
     /// When the next one may be read from the same disk.
@@ -139,6 +193,36 @@ struct Block {
 impl Blocks {
     pub fn clear(&mut self) {
         self.blocks.clear();
+        self.begun.clear();
+    }
+
+    /// Notes a read of `[start, end)`. One that repeats an earlier read begins another pass over the blocks that follow.
+    pub fn note_read(&mut self, start: u64, end: u64) {
+        let (first, after) = (start.div_ceil(BLOCK), end.div_ceil(BLOCK));
+        if first == after {
+            return;
+        }
+        if let Some((_, run_end)) = self.begun.containing(first) {
+            self.begun.remove(first, run_end);
+        }
+        if self.begun.len() >= BEGUN_MAX {
+            self.begun.clear();
+        }
+        self.begun.insert(first, after);
+    }
+
+    pub fn is_begun(&self, index: u64) -> bool {
+        self.begun.containing(index).is_some()
+    }
+
+    /// Drops the blocks beyond `KEPT_MAX` that no reader is approaching.
+    pub fn drop_unused(&mut self, now: Instant) {
+        while self.blocks.len() >= KEPT_MAX
+            && let Some((&oldest, block)) = self.blocks.iter().min_by_key(|(_, block)| block.used)
+            && now >= block.used + UNUSED
+        {
+            self.blocks.remove(&oldest);
+        }
     }
 
     pub fn remove(&mut self, index: u64) {
@@ -151,9 +235,8 @@ impl Blocks {
     }
 
     pub fn get(&mut self, index: u64) -> Option<Reading> {
-        self.clock += 1;
         let block = self.blocks.get_mut(&index)?;
-        block.used = self.clock;
+        block.used = Instant::now();
         Some(block.reading.clone())
     }
 
@@ -174,13 +257,8 @@ impl Blocks {
     }
 
     pub fn insert(&mut self, index: u64, reading: Reading, end: Arc<End>, room: OwnedSemaphorePermit) {
-        if self.blocks.len() >= KEPT_MAX
-            && let Some(oldest) = self.blocks.iter().min_by_key(|(_, block)| block.used).map(|(&index, _)| index)
-        {
-            self.blocks.remove(&oldest);
-        }
         let unread = room.num_permits();
-        self.blocks.insert(index, Block { reading, used: self.clock, unread, end, _room: room });
+        self.blocks.insert(index, Block { reading, used: Instant::now(), unread, end, _room: room });
     }
 }
 

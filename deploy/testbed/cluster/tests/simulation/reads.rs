@@ -187,3 +187,38 @@ async fn requests(bed: &Bed) -> usize {
     let counters = bed.observer.activity().await.into_iter();
     counters.map(|(_, activity)| activity.expect("every namenode answers").total.requests as usize).sum()
 }
+
+#[test]
+fn readers_of_parts_of_one_file_fetch_it_once() {
+    const BYTES: u64 = 128 << 20;
+    /// What the kernel asks for at once.
+    const PIECE: u64 = 128 << 10;
+    let run = async {
+        let bed = Bed::start(1).await?;
+        let (mount, piece) = (&bed.clients[0].dfs, |offset: u64| offset.to_le_bytes().repeat(PIECE as usize / 8));
+        let content: Vec<_> = (0..BYTES).step_by(PIECE as usize).map(piece).collect();
+        bed.observer.write_file(&ROOT, "/large", content.concat().into()).await?;
+        let sent = async || {
+            sleep(Duration::from_secs(4)).await;
+            let (_, activity) = bed.observer.activity().await.swap_remove(0);
+            anyhow::Ok(activity?.datanodes.iter().map(|node| node.load().read_bytes).sum::<u64>())
+        };
+        for (readers, shares_handle) in [(1, false), (8, false), (8, true), (64, false), (64, true)] {
+            let (open, before) = (async || mount.open_file(&ROOT, "/large", OpenMode::READ).await, sent().await?);
+            let (shared, part) = (open().await?, BYTES / readers);
+            let read_part = async |reader: u64| {
+                let file = if shares_handle { shared.clone() } else { open().await? };
+                for offset in (reader * part..(reader + 1) * part).step_by(PIECE as usize) {
+                    ensure!(file.read(offset, PIECE as usize).await? == piece(offset), "wrong bytes at {offset}");
+                }
+                Ok(())
+            };
+            futures::future::try_join_all((0..readers).map(read_part)).await?;
+            let ratio = (sent().await? - before) as f64 / BYTES as f64;
+            println!("{readers} readers, one handle: {shares_handle}; {ratio:.2} bytes sent per byte read");
+            ensure!((1.0..=1.1).contains(&ratio), "{readers} readers: {ratio} bytes sent per byte read");
+        }
+        bed.stop().await
+    };
+    crate::in_virtual_time(Box::pin(run)).unwrap_or_else(|error| panic!("{error:?}"));
+}
