@@ -9,4 +9,5 @@ mod link;
 mod messages;
 mod status;
 pub mod supervisor;
+mod watchdog;
 pub mod worker;

@@ -50,6 +50,7 @@ pub fn supervise(
             mounted: None,
             ledger: None,
             listener: None,
+            _watchdog: None,
         }
         .run()
         .await
@@ -68,6 +69,7 @@ struct Supervisor {
     /// The ledger of the last worker that served, and the program that can read it.
     ledger: Option<(OwnedFd, Arc<OwnedFd>)>,
     listener: Option<Listener>,
+    _watchdog: Option<std::io::PipeWriter>,
 }
 
 impl Supervisor {
@@ -81,7 +83,7 @@ impl Supervisor {
                     self.worker.send(&Order::Stop, &[]);
                 }
                 report = self.worker.next() => match report {
-                    Some((report, attached)) => self.note(report, attached)?,
+                    Some((report, attached)) => self.note(report, attached).await?,
                     None => {
                         let status = self.worker.end().await;
                         if let Some(status) = died_stopping {
@@ -104,13 +106,17 @@ impl Supervisor {
         }
     }
 
-    fn note(&mut self, report: Report, attached: Attached) -> anyhow::Result<()> {
+    async fn note(&mut self, report: Report, attached: Attached) -> anyhow::Result<()> {
         match report {
             Report::Mounted(mount) => {
                 let [fuse] = attached.take()?;
                 match self.folder.as_ref().map(|folder| Listener::bind(folder, &mount.site.device)).transpose() {
                     Ok(listener) => self.listener = listener,
                     Err(error) => tracing::warn!("this mount cannot be handed over: {error:#}"),
+                }
+                match super::watchdog::start(&mount.site.device).await {
+                    Ok(watchdog) => self._watchdog = Some(watchdog),
+                    Err(error) => tracing::debug!(%error, "the mount has no watchdog"),
                 }
                 self.mounted = Some((mount, fuse));
             }
@@ -160,7 +166,7 @@ impl Supervisor {
             self.worker.end().await;
             bail!("the new worker failed after it took over; the mount recovers as from a crash");
         };
-        self.note(Report::Serving, attached)?;
+        self.note(Report::Serving, attached).await?;
         Ok(self.worker.pid)
     }
 
