@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use dfs_proto::msg::meta::LockClaim;
 use dfs_proto::{InodeId, SessionId};
 
 /// What the next process must know after a crash.
@@ -17,6 +18,8 @@ pub enum Fact {
     Names,
     /// A change of this file or directory is unsent, or was lost and no sync of it has reported that.
     Unsynced(InodeId),
+    /// A program has this lock. `LockClaim::DELEGATION` says that the leader may not know the file's locks.
+    Lock(InodeId, LockClaim),
     /// The mount has losses that no administrator has acknowledged.
     Losses {
         /// The ID under which the leader knows them.
@@ -35,7 +38,7 @@ pub type Recorded = Arc<dyn Send + Sync>;
 pub type Sink = Arc<dyn Fn(Fact) -> Recorded + Send + Sync>;
 
 /// Does nothing until it has a sink.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Recorder(OnceLock<Sink>);
 
 impl Recorder {

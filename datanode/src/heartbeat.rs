@@ -10,6 +10,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dfs_proto::internal::{AddedReply, AddedRequest, Call};
 use dfs_proto::limits::SHARD_PAGE_MAX;
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
 use dfs_proto::msg::node::{Heartbeat, HeartbeatReply, NodeReply, NodeRequest, Skew};
@@ -183,6 +184,14 @@ impl Link {
             return;
         }
         self.classes.after_heartbeat(node, &connection, reply.term);
+        for left in node.outcomes.take_records() {
+            let (leader, request) = (connection.clone(), AddedRequest::LeftRecords(left));
+            tokio::spawn(async move {
+                if let Err(error) = call::<_, AddedReply>(&leader, &request.framed(), CALL_DEADLINE).await {
+                    debug!(%error, "failed to send the records of a journal");
+                }
+            });
+        }
         if self.obeyed.is_multiple_of(group::BEATS) {
             let (node, connection) = (node.clone(), connection.clone());
             tokio::spawn(async move { group::ask(&node, &connection).await });

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dfs_proto::internal::session_journal::FIRST_RECORD;
 use dfs_proto::msg::node::{Order, Outcome};
 use dfs_proto::{ChunkId, Epoch};
 use parking_lot::Mutex;
@@ -313,7 +314,15 @@ async fn end_journal(node: &Arc<Node>, chunk: ChunkId, epoch: Epoch, version: u6
         }
     };
     info!(records = notes.len(), ?fault, "journal closed");
-    Some(Outcome::JournalEnded { chunk, epoch, notes, fault })
+    if version < FIRST_RECORD || notes.is_empty() {
+        return Some(Outcome::JournalEnded { chunk, epoch, notes, fault });
+    }
+    match node.store.blocking(move |store| store.read_records(chunk, epoch, LeftNotes { notes, fault })).await.flatten()
+    {
+        Ok(records) => node.outcomes.push_records(records),
+        Err(error) => warn!(%error, "cannot read the journal's records"),
+    }
+    None
 }
 
 async fn verify(node: &Arc<Node>, chunk: ChunkId, epoch: Epoch, len: u32) -> Option<Outcome> {

@@ -411,17 +411,19 @@ impl Filesystem for Adapter {
             false => Place::At(offset),
         };
         let synced = flags.0 & libc::O_DSYNC != 0;
+        let locked = self.fs.page_locks.write(self.inode(ino), offset, size as u64);
+        // The kernel keeps the pages of a mapping locked until the answer.
+        let copied = (!matches!(place, Place::Mapped(_))).then(|| (self.inode(ino), offset..offset + size as u64));
+        let answer = answer::write(self.fs.clone(), self.runtime.clone(), copied, locked, reply);
         let payload = match self.fs.admission.take(data) {
             Ok(payload) => payload,
-            Err(error) => return reply.error(errno(error)),
+            Err(error) => return answer(Err(error)),
         };
         let call = call!("write", request, ino, offset, size);
-        let locked = self.fs.page_locks.write(self.inode(ino), offset, size as u64);
         let write = move |fs: Arc<Fs>| async move {
-            let _locked = locked;
             fs.write(who, handle, place, synced, payload).await.inspect(|len| TRAFFIC.written.increment((*len).into()))
         };
-        self.start(call, write, written(reply));
+        self.start(call, write, answer);
     }
 
     fn flush(&self, request: &Request, ino: INodeNo, fh: FileHandle, closer: LockOwner, reply: ReplyEmpty) {

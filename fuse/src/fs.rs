@@ -25,6 +25,7 @@ mod page_cache;
 pub mod recalled_pages;
 mod recovery;
 mod rights;
+mod sizes;
 mod sqlite;
 mod squashed;
 mod sync_flag;
@@ -64,6 +65,7 @@ pub struct Fs {
     open_inodes: Arc<OpenInodes>,
     drop_pages: OnceLock<DropPages>,
     pub page_locks: Arc<PageLocks>,
+    pub sizes: sizes::Sizes,
     locks: Locks,
     moves: Moves,
     targets: Targets,
@@ -98,6 +100,7 @@ impl Fs {
             open_inodes,
             drop_pages: OnceLock::new(),
             page_locks: Arc::default(),
+            sizes: Default::default(),
             locks,
             moves: Moves::new(),
             targets,

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use anyhow::{Context, ensure};
 use dfs_client::OpenMode;
 use dfs_client::internal::restart::Fact;
+use dfs_proto::msg::meta::{LockClaim, LockMode, LockOwner, LockRange, LockSpace};
 use dfs_proto::{InodeId, SessionId};
 use memmap2::MmapRaw;
 use parking_lot::Mutex;
@@ -21,7 +22,8 @@ use crate::fs::handles::{Broken, HandleId};
 /// Only the slots in use take memory.
 const SLOTS: usize = 1 << 22;
 
-type Words = [u64; 4];
+const WORDS: usize = 5;
+type Words = [u64; WORDS];
 const SLOT_BYTES: usize = size_of::<Words>();
 
 /// The words of slot 0.
@@ -31,10 +33,16 @@ const OVERFLOWED: usize = 1;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Record {
     Client(Fact),
-    File { handle: HandleId, inode: InodeId, mode: OpenMode, user: (u32, u32) },
+    File {
+        handle: HandleId,
+        inode: InodeId,
+        mode: OpenMode,
+        user: (u32, u32),
+    },
     Directory(HandleId, InodeId),
     Broken(HandleId, Broken),
-    Lock(HandleId),
+    /// An owner has requested a lock through the handle.
+    Lock(HandleId, InodeId, LockOwner, SessionId),
 }
 
 pub struct Ledger {
@@ -89,7 +97,7 @@ impl Ledger {
     }
 
     #[expect(unsafe_code, reason = "a system call per record would slow down every open and close")]
-    fn slots(&self) -> &[[AtomicU64; 4]] {
+    fn slots(&self) -> &[[AtomicU64; WORDS]] {
         // SAFETY: the mapping is page-aligned, writable and lives as long as `self`. No process shrinks the file, and this
         // one accesses it only through these atomics.
         unsafe { std::slice::from_raw_parts(self.memory.as_ptr().cast(), self.memory.len() / SLOT_BYTES) }
@@ -115,7 +123,7 @@ pub fn read(file: &File) -> anyhow::Result<Vec<Record>> {
         let mut bytes = vec![0; count * SLOT_BYTES];
         file.read_exact_at(&mut bytes, (first * SLOT_BYTES) as u64)?;
         let words = bytes.as_chunks::<8>().0;
-        Ok(words.as_chunks::<4>().0.iter().map(|slot| slot.map(u64::from_ne_bytes)).collect())
+        Ok(words.as_chunks::<WORDS>().0.iter().map(|slot| slot.map(u64::from_ne_bytes)).collect())
     };
     let header = slots(0, 1)?[0];
     ensure!(header[OVERFLOWED] == 0 && header[HIGHEST] < SLOTS as u64, "the worker had too many open files");
@@ -126,7 +134,9 @@ pub fn read(file: &File) -> anyhow::Result<Vec<Record>> {
 impl Record {
     fn encode(self) -> Words {
         let flag = |index: u32, is_set: bool| u64::from(is_set) << (8 + index);
-        match self {
+        let space =
+            |owner: LockOwner| flag(0, owner.space == LockSpace::Whole) | flag(1, owner.space == LockSpace::Delegation);
+        let [kind, first, second, third] = match self {
             Record::Client(Fact::Session(session)) => [1, session.0, 0, 0],
             Record::Client(Fact::Data(inode)) => [2, inode.0, 0, 0],
             Record::Client(Fact::WriteError(inode)) => [3, inode.0, 0, 0],
@@ -140,14 +150,27 @@ impl Record {
             Record::Broken(handle, Broken { inode, errno, had_lock }) => {
                 [8 | flag(0, had_lock), handle.0, inode.0, errno.0 as u64]
             }
-            Record::Lock(handle) => [9, handle.0, 0, 0],
+            Record::Lock(handle, inode, owner, session) => {
+                return [9 | space(owner), handle.0, inode.0, owner.number, session.0];
+            }
             Record::Client(Fact::Unsynced(inode)) => [10, inode.0, 0, 0],
-        }
+            Record::Client(Fact::Lock(inode, LockClaim { owner, range, mode, process })) => {
+                let kind = 11 | space(owner) | flag(2, mode == LockMode::Exclusive) | (u64::from(process) << 32);
+                return [kind, range.first, inode.0, owner.number, range.last];
+            }
+        };
+        [kind, first, second, third, 0]
     }
 
-    fn decode([kind, first, second, third]: Words) -> Option<Record> {
+    fn decode([kind, first, second, third, fourth]: Words) -> Option<Record> {
         let flag = |index: u32| (kind >> (8 + index)) & 1 == 1;
         let (handle, inode) = (HandleId(first), InodeId(second));
+        let space = match (flag(0), flag(1)) {
+            (true, _) => LockSpace::Whole,
+            (_, true) => LockSpace::Delegation,
+            _ => LockSpace::Range,
+        };
+        let owner = LockOwner { space, number: third };
         Some(match kind & 0xff {
             1 => Record::Client(Fact::Session(SessionId(first))),
             2 => Record::Client(Fact::Data(InodeId(first))),
@@ -160,8 +183,13 @@ impl Record {
             }
             7 => Record::Directory(handle, inode),
             8 => Record::Broken(handle, Broken { inode, errno: Errno(third as i32), had_lock: flag(0) }),
-            9 => Record::Lock(handle),
+            9 => Record::Lock(handle, inode, owner, SessionId(fourth)),
             10 => Record::Client(Fact::Unsynced(InodeId(first))),
+            11 => {
+                let mode = if flag(2) { LockMode::Exclusive } else { LockMode::Shared };
+                let (range, process) = (LockRange { first, last: fourth }, (kind >> 32) as u32);
+                Record::Client(Fact::Lock(inode, LockClaim { owner, range, mode, process }))
+            }
             _ => return None,
         })
     }
@@ -185,7 +213,8 @@ mod tests {
             Record::File { handle, inode, mode: OpenMode { no_atime: true, ..OpenMode::READ }, user: (0, 0) },
             Record::Directory(handle, inode),
             Record::Broken(handle, Broken { inode, errno: Errno::IO, had_lock: true }),
-            Record::Lock(handle),
+            Record::Lock(handle, InodeId(4), LockOwner { space: LockSpace::Whole, number: 5 }, SessionId(7)),
+            Record::Client(Fact::Lock(InodeId(4), LockClaim { process: 6, ..LockClaim::DELEGATION })),
         ];
         let ledger = Ledger::new().unwrap();
         let mut entries = records.map(|record| ledger.add(record));

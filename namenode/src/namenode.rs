@@ -83,6 +83,16 @@ pub struct Namenode {
 }
 
 impl Namenode {
+    /// Drops the leader's soft state of a session whose rows are gone.
+    pub(crate) fn session_ended(&self, session: dfs_proto::SessionId) {
+        self.sessions.closed(session);
+        self.opens.ended(session);
+        self.term.tokens.session_ended(session);
+        self.term.space.session_ended(session);
+        self.term.losses.session_ended(session);
+        self.recalls.shared();
+    }
+
     pub fn new(
         process: Arc<Process>,
         cluster: ClusterId,

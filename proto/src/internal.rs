@@ -5,6 +5,10 @@ pub use crate::msg::added::*;
 pub use crate::msg::mounts::*;
 pub use crate::msg::quotas::{QUOTA_DIRECTORIES_MAX, QuotaReply, QuotaRequest};
 
+pub mod session_journal {
+    pub use crate::msg::session_journal::*;
+}
+
 pub mod tokens {
     pub use crate::msg::tokens::*;
 }

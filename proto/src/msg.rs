@@ -28,6 +28,7 @@ pub mod policy;
 pub(crate) mod quotas;
 #[doc(hidden)]
 pub mod rotation;
+pub(crate) mod session_journal;
 pub mod stripes;
 pub(crate) mod tokens;
 pub mod upgrade;

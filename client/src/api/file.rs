@@ -7,6 +7,7 @@ use dfs_proto::{Attr, Caller, ErrorKind, InodeId, SetAttr, XattrKinds};
 use tracing::{Instrument, debug_span};
 
 use crate::engine::open::Handle;
+use crate::engine::private::syncs;
 use crate::error::{Error, Result};
 use crate::inode::write_errors::Failures;
 use crate::mode::{Fallocate, OpenMode};
@@ -157,7 +158,7 @@ impl File {
     /// appends, it returns at once, and the client commits the data before, or together with, any later namespace change.
     /// For a small new file in a directory that other clients keep changing, it waits only until the data is durable.
     /// Elsewhere, after a truncation, without reserved space, and while uploads are falling behind, it is a
-    /// [`File::flush`].
+    /// [`File::flush`], unless the session's journal makes the data durable.
     ///
     /// # Errors
     /// Those of [`File::flush`].
@@ -186,6 +187,9 @@ impl File {
         if may_defer && !client.writes.are_behind() && (closes() || Box::pin(client.close_created(file)).await?) {
             let mut inner = file.inner.lock();
             inner.closed_early = inner.closed_early.max(Some(mark));
+            return Ok(());
+        }
+        if private && !may_defer && Box::pin(syncs::sync_held(client, file)).await? {
             return Ok(());
         }
         self.flush_bytes().await

@@ -363,12 +363,12 @@ impl Dfs {
         changed
     }
 
-    /// Like `fsync(2)` on a directory: waits until all of this client's namespace changes are committed.
+    /// Like `fsync(2)` on a directory: waits until all of this client's namespace changes are committed or journaled.
     ///
     /// # Errors
     /// The error with which changes in a delegated directory were lost.
     pub async fn sync_names(&self) -> Result<()> {
-        self.client.told_of_all().await
+        self.client.sync_queue(false).await
     }
 
     async fn removed(&self, caller: &Caller, op: Op) -> Result<Option<Attr>> {

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::api::dfs::Dfs;
 use crate::api::file::File;
 pub use crate::engine::hand_over::SavedClient;
+use crate::engine::locks::inheritance;
 use crate::engine::open::Handle;
 use crate::error::{Error, Result};
 use crate::inode::write_errors::Heard;
@@ -33,6 +34,7 @@ pub fn record_in(dfs: &Dfs, sink: &Sink) {
     let client = &dfs.client;
     client.losses.recorder.connect(sink);
     client.private.record_in(sink);
+    client.locks.recorder.connect(sink);
     client.session_files.recorder.connect(sink);
     if let Some(session) = client.sessions.current() {
         client.session_files.record(session.id());
@@ -73,6 +75,25 @@ pub fn restore_handle(dfs: &Dfs, SavedHandle { inode, mode, heard }: SavedHandle
 /// Reports the changes that a crashed process had not stored as lost. Does not contact the cluster.
 pub fn report_crash(dfs: &Dfs, facts: &[Fact]) {
     dfs.client.report_crash(facts, &crashed());
+}
+
+/// Keeps other clients on this machine from closing the session of a crashed process, while the result lives.
+pub fn protect_crashed(dfs: &Dfs, session: SessionId) -> impl Send + use<> {
+    dfs.client.session_files.lock_shared(session)
+}
+
+/// Takes over the locks of a crashed process, and returns the session that has them now. The caller then closes the old
+/// session, and calls [`return_inherited_delegations`].
+///
+/// # Errors
+/// `NoLocks` if the old session has ended, and `NotSupported` until an upgrade is finalized.
+pub async fn inherit_locks(dfs: &Dfs, from: SessionId, facts: &[Fact]) -> Result<SessionId> {
+    inheritance::inherit(&dfs.client, from, facts).await
+}
+
+/// Tells the leader the locks that the crashed process had granted itself.
+pub async fn return_inherited_delegations(dfs: &Dfs, session: SessionId, facts: &[Fact]) {
+    inheritance::return_delegations(&dfs.client, session, facts).await;
 }
 
 /// Makes the next descriptor of a closed file report that its data was lost in a crash.

@@ -26,3 +26,8 @@ pub async fn pin(dfs: &Dfs, inode: InodeId, call: Use) -> Result<Pinned> {
 pub fn may_read_all(dfs: &Dfs, inode: InodeId) -> bool {
     dfs.client.tokens.may_read_all(inode)
 }
+
+/// Whether another mount may have tokens on this open file.
+pub fn is_contended(dfs: &Dfs, inode: InodeId) -> bool {
+    dfs.client.tokens.is_contended(inode)
+}

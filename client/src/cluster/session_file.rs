@@ -65,11 +65,15 @@ impl SessionFiles {
 
     /// Also locks the file of a session that this process is about to adopt, if there is such a file.
     pub fn share(&self, session: SessionId) {
-        let Some(folder) = &self.folder else { return };
-        let path = folder.join(format!("{}{}", self.whose, session.0));
-        if let Some(file) = File::open(&path).ok().filter(|file| file.try_lock_shared().is_ok()) {
-            *self.own.lock() = Some(SessionFile { session, path, _locked: file });
+        if let Some(file) = self.lock_shared(session) {
+            *self.own.lock() = Some(file);
         }
+    }
+
+    pub fn lock_shared(&self, session: SessionId) -> Option<SessionFile> {
+        let path = self.folder.as_ref()?.join(format!("{}{}", self.whose, session.0));
+        let file = File::open(&path).ok().filter(|file| file.try_lock_shared().is_ok())?;
+        Some(SessionFile { session, path, _locked: file })
     }
 
     /// It has none any more.

@@ -207,7 +207,7 @@ impl Client {
         self.send_mutation(session, caller, op, None, deadline)
     }
 
-    async fn send_mutation(
+    pub async fn send_mutation(
         &self,
         session: &Arc<Session>,
         caller: &Caller,
@@ -365,12 +365,20 @@ impl Client {
         tokens::forget_session(self);
     }
 
+    /// Closes a session as if its process had died, so that the leader replays what it can of the session's journal.
+    pub async fn abandon_session(self: &Arc<Self>, session: SessionId) {
+        self.private.fail_next_sync(session_lost());
+        let other = Arc::new(Session::of_another(session));
+        let _ = self.mutate_in(&other, &Caller::ROOT, Op::CloseSession, Deadline::NEVER).await;
+        self.session_expired(session);
+    }
+
     /// Stops the background tasks, and closes the session and the connections.
     pub async fn close(&self) {
         // Chunks that are not sealed by now are sealed with the session, at the same length.
         self.stopped.cancel();
         if let Some(session) = self.sessions.take() {
-            let is_abandoned = super::loss::activity::has_pending(self);
+            let is_abandoned = super::loss::activity::has_pending(self) || self.private.journaled_bytes() > 0;
             let session = if is_abandoned { Arc::new(Session::of_another(session.id())) } else { session };
             let deadline = Deadline::after(CLOSE_SESSION);
             if let Err(failed) = self.mutate_in(&session, &Caller::ROOT, Op::CloseSession, deadline).await {

@@ -2,5 +2,6 @@
 
 pub(crate) mod book;
 mod delegation;
+pub(crate) mod inheritance;
 
 pub(crate) use delegation::Books;

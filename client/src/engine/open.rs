@@ -162,6 +162,7 @@ impl Client {
 
     /// A grant of the current session; after a session has expired the file is opened again for it.
     pub async fn grant(self: &Arc<Self>, file: &FileState, write: bool) -> Result<Grant> {
+        crate::engine::private::syncs::await_content(self, file.inode, self.deadline()).await?;
         if let Some(session) = self.sessions.current()
             && let Some(grant) = file.inner.lock().grant(write, session.id())
         {
@@ -237,6 +238,12 @@ impl Client {
             return;
         }
         self.end_journal_soon(file);
+        if self.private.has_journal()
+            && let Ok(mut keeping) = file.keeping.try_lock()
+        {
+            // The session's journal suits a file that is opened for each sync.
+            keeping.heat.restart();
+        }
         let (client, file) = (self.clone(), file.clone());
         if is_nameless {
             tokio::spawn(async move { client.close_nameless(&file).await });

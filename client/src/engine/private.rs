@@ -8,10 +8,12 @@ mod clock;
 mod closed;
 mod demand;
 mod hand_over;
+mod journal;
 mod numbers;
 mod queue;
 mod send;
 mod state;
+pub(crate) mod syncs;
 mod turns;
 
 use std::collections::HashSet;
@@ -57,6 +59,7 @@ pub(crate) struct Private {
     filling_up: Notify,
     /// Something was sent or lost, or an inode is free again.
     progress: Notify,
+    journal: journal::SessionJournal,
 }
 
 /// Between two looks at whether the session lasts.
@@ -115,6 +118,7 @@ impl Private {
             work: Notify::new(),
             filling_up: Notify::new(),
             progress: Notify::new(),
+            journal: journal::SessionJournal::new(),
         })
     }
 
@@ -482,11 +486,19 @@ impl Client {
     /// Waits until the namenode knows everything that was done so far. Also reports that something was lost: to
     /// everybody who waits by then, or to the next.
     pub async fn told_of_all(self: &Arc<Self>) -> Result<()> {
+        self.sync_queue(true).await
+    }
+
+    /// As `told_of_all`. Unless the caller `needs_leader`, the changes may be only in the session's journal.
+    pub async fn sync_queue(self: &Arc<Self>, needs_leader: bool) -> Result<()> {
         let (last, mut heard) = {
             let state = self.private.state.read();
             (state.last_step(), state.lost.heard())
         };
-        self.sent(last, self.deadline()).await?;
+        match needs_leader {
+            true => self.sent(last, self.deadline()).await?,
+            false => syncs::await_durable(self, last).await?,
+        }
         self.await_replay(self.deadline()).await?;
         self.private.state.write().lost.tell_sync(&mut heard).map_or(Ok(()), Err)
     }

@@ -266,7 +266,7 @@ impl Client {
         // In this order, bytes that reach a buffer meanwhile are counted twice and not missed.
         let counts = account.counts();
         let buffered: u64 = self.dirty_files_of(account).iter().map(|file| file.inner.lock().writes.bytes()).sum();
-        i128::from(counts.admitted) - i128::from(counts.in_flight + buffered)
+        i128::from(counts.admitted) - i128::from(counts.in_flight + buffered + self.private.journaled_bytes())
     }
 
     /// `stored` says how many of an account's admitted bytes the caller has had committed.

@@ -141,6 +141,10 @@ impl Tokens {
         self.state.lock().shared.contains_key(&inode)
     }
 
+    pub fn is_contended(&self, inode: InodeId) -> bool {
+        self.with_held(inode, |held| held.is_contended) == Some(true)
+    }
+
     /// Whether no other mount can have buffered a write to the file.
     pub fn may_read_all(&self, inode: InodeId) -> bool {
         self.with_held(inode, |held| held.includes(Token::whole(TokenMode::Read))).unwrap_or(true)

@@ -16,6 +16,7 @@ mod hashes;
 pub(crate) mod joint;
 pub(crate) mod journal;
 mod listeners;
+pub(crate) mod record;
 mod reshape;
 mod slot;
 mod space;

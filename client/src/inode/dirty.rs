@@ -222,6 +222,12 @@ impl WriteState {
         self.make_all_due()
     }
 
+    /// As `force`, but the caller stores the data by other means than an upload.
+    pub fn await_all(&mut self) -> Mark {
+        self.awaited = self.sequence;
+        self.mark()
+    }
+
     /// As `force`, but nobody waits: of what is overwritten until then nothing need be stored.
     pub fn make_all_due(&mut self) -> Mark {
         for (start, end) in self.dirty.iter() {

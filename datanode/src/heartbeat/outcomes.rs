@@ -1,5 +1,6 @@
 use std::collections::VecDeque;
 
+use dfs_proto::internal::session_journal::LeftRecords;
 use dfs_proto::msg::node::Outcome;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -22,6 +23,8 @@ const REASON_MAX: usize = 256;
 #[derive(Default)]
 pub struct Outcomes {
     queue: Mutex<Queue>,
+    /// Answers that need a request of their own. They are sent once: the leader repeats an unanswered order.
+    records: Mutex<Vec<LeftRecords>>,
     /// The number of the last one that the leader waits for.
     pressing: watch::Sender<u64>,
 }
@@ -34,6 +37,17 @@ struct Queue {
 }
 
 impl Outcomes {
+    pub fn push_records(&self, left: LeftRecords) {
+        let mut records = self.records.lock();
+        if records.len() < JOURNALS_CARRIED_MAX {
+            records.push(left);
+        }
+    }
+
+    pub fn take_records(&self) -> Vec<LeftRecords> {
+        std::mem::take(&mut self.records.lock())
+    }
+
     /// Adds an outcome, unless the same one is waiting.
     pub fn push(&self, mut outcome: Outcome) {
         if let Outcome::CopyFailed { reason, .. }

@@ -1,5 +1,6 @@
 //! What a writer that is gone has left in a file's journal.
 
+use dfs_proto::internal::session_journal::{LeftRecords, PENDING_BYTES_MAX};
 use dfs_proto::limits::NOTED_RANGES_MAX;
 use dfs_proto::note::{NoteReader, Noted};
 use dfs_proto::{ChunkId, Epoch};
@@ -20,6 +21,35 @@ pub struct LeftNotes {
 }
 
 impl Store {
+    /// Adds the encoded steps to the notes that `end_journal` has found in a session's journal.
+    pub(crate) fn read_records(
+        &self,
+        chunk: ChunkId,
+        epoch: Epoch,
+        left: LeftNotes,
+    ) -> Result<LeftRecords, StoreError> {
+        let (mut records, mut room) = (Vec::new(), PENDING_BYTES_MAX as u64);
+        // The client has had the older ones applied before it wrote more than this.
+        for noted in left.notes.into_iter().rev() {
+            let Some(rest) = room.checked_sub(noted.note.bytes()) else { break };
+            room = rest;
+            let (mut steps, len) = (Vec::new(), noted.note.bytes() as u32);
+            let mut reader = self.reader(chunk, epoch, noted.at, len)?;
+            while let Some(batch) = reader.next_batch()? {
+                for (frame, bytes) in batch.iter() {
+                    if !frame.matches(chunk, &bytes) {
+                        return Ok(LeftRecords { chunk, records: Vec::new(), is_whole: false });
+                    }
+                    steps.extend(bytes.iter().skip(noted.at.saturating_sub(frame.offset) as usize));
+                }
+            }
+            steps.truncate(len as usize);
+            records.push((noted, steps));
+        }
+        records.reverse();
+        Ok(LeftRecords { chunk, records, is_whole: left.fault.is_none() })
+    }
+
     /// Ends the appends to an open chunk for good, syncs what is there, and finds the notes that name at least this
     /// version of their file.
     pub fn end_journal(&self, chunk: ChunkId, epoch: Epoch, version: u64) -> Result<LeftNotes, StoreError> {

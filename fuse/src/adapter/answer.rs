@@ -1,6 +1,7 @@
 //! Replies: how a result of [`crate::fs`] is told to the kernel.
 
 use std::ffi::{OsStr, OsString};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +18,7 @@ use crate::fs::Fs;
 use crate::fs::directory::Listed;
 use crate::fs::errno::Errno;
 use crate::fs::file::Opened;
+use crate::fs::recalled_pages::PageLock;
 
 /// Asked for anew each time.
 const TTL: Duration = Duration::ZERO;
@@ -150,6 +152,27 @@ pub fn written(reply: ReplyWrite) -> impl FnOnce(Result<u32, Errno>) {
     |result| match result {
         Ok(len) => reply.written(len),
         Err(error) => reply.error(errno(error)),
+    }
+}
+
+/// The kernel has `copied` the bytes into its pages, and keeps them there even if the write fails.
+pub fn write(
+    fs: Arc<Fs>,
+    runtime: tokio::runtime::Handle,
+    copied: Option<(InodeId, Range<u64>)>,
+    locked: PageLock,
+    reply: ReplyWrite,
+) -> impl FnOnce(Result<u32, Errno>) {
+    move |result| {
+        let answer = move || {
+            drop(locked);
+            written(reply)(result);
+        };
+        let Some((inode, range)) = copied.filter(|_| result.is_err()) else { return answer() };
+        runtime.spawn(async move {
+            fs.drop_range(inode, range).await;
+            answer();
+        });
     }
 }
 

@@ -20,10 +20,30 @@ pub fn resend(device: &OwnedFd) -> io::Result<()> {
     notify(device, RESEND, &[]).or_else(|error| if is_disconnected(device) { Ok(()) } else { Err(error) })
 }
 
+/// `FUSE_NOTIFY_STORE` of the last byte of `size`, which is not 0. The kernel raises its size first, and then fails to copy
+/// the byte. A real byte could replace that of a concurrent write, and an empty store changes no size.
+#[expect(unsafe_code, reason = "a slice cannot be unreadable")]
+pub(super) fn raise_size(device: &OwnedFd, node: u64, size: u64) {
+    const STORE: i32 = 4;
+    let body = [&node.to_ne_bytes()[..], &(size - 1).to_ne_bytes(), &1u32.to_ne_bytes(), &[0; 4]].concat();
+    let mut head = notification(STORE, &body, 1);
+    let parts = [
+        libc::iovec { iov_base: head.as_mut_ptr().cast(), iov_len: head.len() },
+        libc::iovec { iov_base: std::ptr::null_mut(), iov_len: 1 },
+    ];
+    // SAFETY: the kernel only reads the parts, and answers the null pointer with `EFAULT`.
+    unsafe { libc::writev(device.as_raw_fd(), parts.as_ptr(), 2) };
+}
+
 fn notify(device: &OwnedFd, code: i32, body: &[u8]) -> io::Result<()> {
-    let (len, unique) = (16 + body.len() as u32, 0u64);
-    rustix::io::write(device, &[&len.to_ne_bytes()[..], &code.to_ne_bytes(), &unique.to_ne_bytes(), body].concat())?;
+    rustix::io::write(device, &notification(code, body, 0))?;
     Ok(())
+}
+
+/// A message that `data_len` more bytes follow.
+fn notification(code: i32, body: &[u8], data_len: u32) -> Vec<u8> {
+    let (len, unique) = (16 + body.len() as u32 + data_len, 0u64);
+    [&len.to_ne_bytes()[..], &code.to_ne_bytes(), &unique.to_ne_bytes(), body].concat()
 }
 
 /// Whether the file system was unmounted or its connection aborted.

@@ -121,6 +121,9 @@ impl Connection {
             let node = if inode == root { INodeNo::ROOT } else { convert::node(inode) };
             device::forget_attributes(&fuse, node.0)
         }));
+        let fuse = session.as_fd().try_clone_to_owned()?;
+        let _ =
+            fs.sizes.raise.set(Arc::new(move |inode, size| device::raise_size(&fuse, convert::node(inode).0, size)));
         fs.start_tokens();
         // Dropping it would unmount, which is the job of `mount::point`.
         std::mem::forget(session.spawn()?);

@@ -26,6 +26,9 @@ impl Fs {
         // Otherwise a read of data that was lost in a crash would find the end of the file, and no error.
         handle.map_or(Ok(()), |handle| self.handles.require_intact(handle))?;
         let pinned = self.pin(inode, Use::Size).await?;
+        if let Some(open) = handle.and_then(|handle| self.handles.file(handle).ok()) {
+            self.raise_size(&open).await;
+        }
         let found = self.dfs.getattr(&who.caller(), inode).await;
         drop(pinned);
         match found {
@@ -71,6 +74,9 @@ impl Fs {
             Err(error) if is_refusal(&error) => Box::pin(self.setattr_refused(who, inode, &set, by, error)).await?,
             other => other?,
         };
+        if set.size_bytes.is_some() {
+            self.sizes.settle().await;
+        }
         if set.uid.is_some() || set.gid.is_some() {
             self.known.owner_set(&attr);
         }

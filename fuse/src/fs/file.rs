@@ -10,7 +10,7 @@ use dfs_client::internal::restart::{SavedHandle, restore_handle, save_handle};
 use dfs_client::internal::tokens::Use;
 use dfs_client::internal::{content_tag, temporary};
 use dfs_client::{Dfs, File, MakeOptions, NewFile, OpenMode};
-use dfs_proto::msg::meta::NewNode;
+use dfs_proto::msg::meta::{LockOwner, LockRange, LockSpace, NewNode};
 use dfs_proto::{Attr, Caller, InodeId, Name};
 use serde::{Deserialize, Serialize};
 use tokio::sync::OnceCell;
@@ -43,6 +43,8 @@ pub struct OpenFile {
     open_inodes: Arc<OpenInodes>,
     /// How many changes by others the client had seen when the kernel's pages were dropped last.
     foreign_changes: AtomicU64,
+    /// The same when the kernel's size was last raised.
+    pub(super) sized_at: AtomicU64,
     /// The `Fills::mark` at the open.
     first_fill: u64,
     /// The user and the group that opened it.
@@ -144,6 +146,7 @@ impl Fs {
             self.open_inodes.changed(file.inode());
             let _pinned = self.pin(file.inode(), Use::WRITE_ALL).await?;
             self.drop_privilege(who, &file.set_size(0).await?).await?;
+            self.sizes.settle().await;
         }
         self.distrust_cache_if_shared(file.inode()).await;
         Ok(self.opened(file, (who.uid, who.gid)))
@@ -173,6 +176,7 @@ impl Fs {
             positioned: OnceCell::new(),
             open_inodes: self.open_inodes.clone(),
             foreign_changes: AtomicU64::new(u64::MAX),
+            sized_at: AtomicU64::new(u64::MAX),
             user,
         };
         Opened { file, keep_cache, direct, is_new: false }
@@ -240,7 +244,13 @@ impl Fs {
         if !is_direct {
             self.open_inodes.cached(inode, pages_within(written.clone()));
         }
-        let appending = is_direct.then(|| self.open_inodes.fills(inode, |fills| fills.begin_append(offset)));
+        let appending = is_direct.then(|| {
+            let size = open.file.attr().size_bytes;
+            self.open_inodes.fills(inode, |fills| {
+                fills.append_at = size;
+                fills.begin_append(offset)
+            })
+        });
         let mut is_misplaced = false;
         match place {
             Place::End { .. } if is_direct => open.file.append_buffered(bytes).await?,
@@ -272,6 +282,9 @@ impl Fs {
         if let Some(broken) = self.handles.broken(handle) {
             // This reports the loss, so a program that opens the file again does not fail a second time.
             let _ = dfs_client::internal::take_sync_error(&self.dfs, broken.inode);
+            let _ = self
+                .give_back(broken.inode, LockOwner { space: LockSpace::Range, number: closer }, LockRange::ALL)
+                .await;
         }
         let open = self.handles.file(handle)?;
         let inode = open.file.inode();
@@ -294,10 +307,14 @@ impl Fs {
         match self.handles.remove(handle) {
             Some(Handle::File(open)) => {
                 let flushed = open.store().await;
-                self.unlock_handle(handle, &open).await;
+                self.unlock_handle(handle, open.file.inode(), Some(&open)).await;
                 flushed
             }
-            Some(Handle::Directory(_) | Handle::Broken(_)) => Ok(()),
+            Some(Handle::Broken(broken)) => {
+                self.unlock_handle(handle, broken.inode, None).await;
+                Ok(())
+            }
+            Some(Handle::Directory(_)) => Ok(()),
             None => Err(Errno::BAD_HANDLE),
         }
     }

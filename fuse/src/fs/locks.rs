@@ -137,15 +137,18 @@ impl Locks {
         self.owners.lock().get(&inode)?.get(&owner).cloned()
     }
 
-    fn note(&self, inode: InodeId, owner: LockOwner, handle: HandleId, session: SessionId) {
+    pub(super) fn note(&self, inode: InodeId, owner: LockOwner, handle: HandleId, session: SessionId) {
         let mut owners = self.owners.lock();
         let of_inode = owners.entry(inode).or_default();
         let noted = of_inode.entry(owner).or_insert(Owner { session, handles: BTreeMap::new(), holds: false });
-        noted.handles.entry(handle.0).or_insert_with(|| self.ledger.as_ref()?.add(Record::Lock(handle)).map(Arc::new));
+        noted
+            .handles
+            .entry(handle.0)
+            .or_insert_with(|| self.ledger.as_ref()?.add(Record::Lock(handle, inode, owner, session)).map(Arc::new));
         self.locked.store(owners.len(), Ordering::Release);
     }
 
-    fn held(&self, inode: InodeId, owner: LockOwner) {
+    pub(super) fn held(&self, inode: InodeId, owner: LockOwner) {
         if let Some(noted) = self.owners.lock().get_mut(&inode).and_then(|owners| owners.get_mut(&owner)) {
             noted.holds = true;
         }
@@ -214,6 +217,9 @@ impl Fs {
 
     /// Locks or unlocks, and does not wait.
     pub async fn set_lock(&self, who: Requester, handle: HandleId, request: LockRequest) -> Result<(), Errno> {
+        if let Some(broken) = self.handles.broken(handle).filter(|_| request.mode.is_none()) {
+            self.give_back(broken.inode, request.owner, request.range).await?;
+        }
         let open = self.handles.file(handle)?;
         let inode = open.client_file().inode();
         self.locks.wait_for_ends(inode).await;
@@ -364,7 +370,7 @@ impl Fs {
 
     /// Takes an owner's locks away. Costs nothing if it never had any. Fails with ENOLCK, once, if they were
     /// lost before.
-    async fn give_back(&self, inode: InodeId, owner: LockOwner, range: LockRange) -> Result<(), Errno> {
+    pub(super) async fn give_back(&self, inode: InodeId, owner: LockOwner, range: LockRange) -> Result<(), Errno> {
         let _alone = self.locks.gate(inode).lock().await;
         let Some(noted) = self.locks.owner(inode, owner) else { return Ok(()) };
         let outcome = self.dfs.unlock(noted.session, inode, owner, range).await;
@@ -404,7 +410,10 @@ impl Fs {
         if self.locks.none() {
             return None;
         }
-        let inode = self.handles.file(handle).ok()?.client_file().inode();
+        let inode = match self.handles.broken(handle) {
+            Some(broken) => broken.inode,
+            None => self.handles.file(handle).ok()?.client_file().inode(),
+        };
         if self.locks.through(inode, handle).is_empty() {
             return None;
         }
@@ -414,10 +423,11 @@ impl Fs {
 
     /// Gives back what was locked through a handle that has ended. Nobody hears of an error; the end of the
     /// session takes what is left.
-    pub(super) async fn unlock_handle(&self, handle: HandleId, open: &OpenFile) {
-        let inode = open.client_file().inode();
+    pub(super) async fn unlock_handle(&self, handle: HandleId, inode: InodeId, open: Option<&OpenFile>) {
         for (owner, _) in self.locks.through(inode, handle) {
-            if let Err(error) = self.store_for_next(open, owner).await {
+            if let Some(open) = open
+                && let Err(error) = self.store_for_next(open, owner).await
+            {
                 tracing::warn!(%inode, ?error, "cannot flush a closed file before releasing its locks");
             }
             let mut outcome = self.give_back(inode, owner, LockRange::ALL).await;

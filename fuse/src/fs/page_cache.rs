@@ -37,6 +37,8 @@ pub struct Fills {
     count: u64,
     /// The size that the kernel knew before the latest append, and the end of that append.
     append: Option<(u64, CancellationToken)>,
+    /// Where that append begins in the file.
+    pub append_at: u64,
 }
 
 struct Fill {
@@ -66,6 +68,11 @@ impl Fills {
     /// The append lasts until the guard is dropped.
     pub fn begin_append(&mut self, size: u64) -> DropGuard {
         self.append.insert((size, CancellationToken::new())).1.clone().drop_guard()
+    }
+
+    /// Where the append in progress begins.
+    pub fn append_start(&self) -> Option<u64> {
+        self.racing_append(u64::MAX).map(|_| self.append_at)
     }
 
     /// No cached write is in progress, because the kernel has locked the inode for another change.

@@ -128,10 +128,10 @@ impl Fs {
         }
     }
 
-    /// For a file that a dead worker had open.
-    pub(super) async fn drop_inherited(&self, inode: InodeId) {
-        let mut all = RangeSet::default();
-        all.insert(0, OFFSET_MAX);
+    /// For pages that the mount has no record of: those of a failed write, or of a file that a dead worker had open.
+    pub async fn drop_range(&self, inode: InodeId, range: Range<u64>) {
+        let (mut all, Range { start, end }) = (RangeSet::default(), pages_around(range));
+        all.insert(start, end);
         self.drop_in_time(inode, all).await;
     }
 

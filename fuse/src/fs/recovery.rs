@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dfs_client::OpenMode;
 use dfs_client::internal::restart::{self, Fact};
-use dfs_proto::{Caller, ErrorKind, InodeId};
+use dfs_proto::{Caller, ErrorKind, InodeId, SessionId};
 use futures::stream::{self, StreamExt};
 
 use super::Fs;
@@ -27,22 +27,24 @@ const OPENED_AT_ONCE: usize = 64;
 impl Fs {
     /// Does not contact the cluster.
     pub fn report_crash(&self, records: &[Record]) {
-        let facts =
-            records.iter().filter_map(|record| if let Record::Client(fact) = record { Some(*fact) } else { None });
-        restart::report_crash(&self.dfs, &facts.collect::<Vec<_>>());
+        restart::report_crash(&self.dfs, &facts(records));
     }
 
     /// Replaces the session and restores the handles. Waits for the cluster for as long as the mount lasts.
     pub async fn recover(&self, records: Vec<Record>) -> dfs_client::Result<()> {
-        let records = assess(records);
+        let facts = facts(&records);
+        let old =
+            facts.iter().filter_map(|fact| if let Fact::Session(session) = fact { Some(*session) } else { None }).max();
+        let _protected = old.map(|session| restart::protect_crashed(&self.dfs, session));
         // Other mounts can write as soon as the old session ends. Dirty mapped pages wait for the recovery, which therefore does
         // not wait for them any longer.
         let open: HashSet<_> = records
             .iter()
             .filter_map(|record| if let Record::File { inode, .. } = record { Some(*inode) } else { None })
             .collect();
-        let dropped = futures::future::join_all(open.into_iter().map(|inode| self.drop_inherited(inode)));
+        let dropped = futures::future::join_all(open.into_iter().map(|inode| self.drop_range(inode, 0..u64::MAX)));
         let _ = tokio::join!(tokio::time::timeout(NAMES_CACHED, dropped), tokio::time::sleep(NAMES_CACHED));
+        let heir = self.inherit_locks(old, &records).await;
         while let Err(error) = self.replace_session(&records).await {
             if !error.kind.retryable() {
                 return Err(error);
@@ -50,8 +52,39 @@ impl Fs {
             tracing::warn!(%error, "cannot reach the cluster after a crash; trying again");
             tokio::time::sleep(RETRY).await;
         }
-        stream::iter(records).for_each_concurrent(OPENED_AT_ONCE, |record| self.recover_one(record)).await;
+        if let Some(session) = heir {
+            restart::return_inherited_delegations(&self.dfs, session, &facts).await;
+        }
+        let records = assess(records, heir.is_some());
+        stream::iter(records.clone()).for_each_concurrent(OPENED_AT_ONCE, |record| self.recover_one(record)).await;
+        for record in records {
+            // The worker died while it was closing this handle.
+            if let Record::Lock(handle, inode, ..) = record
+                && matches!(self.handles.file(handle), Err(Errno::BAD_HANDLE))
+            {
+                self.unlock_handle(handle, inode, None).await;
+            }
+        }
         Ok(())
+    }
+
+    /// Returns the session that has the old one's locks, unless they are lost.
+    async fn inherit_locks(&self, old: Option<SessionId>, records: &[Record]) -> Option<SessionId> {
+        let old = old.filter(|_| {
+            records.iter().any(|record| matches!(record, Record::Lock(.., session) if Some(*session) == old))
+        })?;
+        let inherited = restart::inherit_locks(&self.dfs, old, &facts(records)).await;
+        let heir = inherited
+            .inspect_err(|error| tracing::warn!(%error, "the mount's locks did not survive the crash"))
+            .ok()?;
+        for record in records {
+            if let Record::Lock(handle, inode, owner, session) = *record {
+                // Locks of an earlier session were lost before the crash, and their descriptors must still report that.
+                self.locks.note(inode, owner, handle, if session == old { heir } else { session });
+                self.locks.held(inode, owner);
+            }
+        }
+        Some(heir)
     }
 
     async fn replace_session(&self, records: &[Record]) -> dfs_client::Result<()> {
@@ -74,7 +107,7 @@ impl Fs {
                 let _ = restart::fail_next_open(&self.dfs, inode).await;
                 return;
             }
-            Record::Client(_) | Record::Lock(_) => return,
+            Record::Client(_) | Record::Lock(..) => return,
         };
         if let Handle::Broken(Broken { inode, errno, had_lock }) = handle {
             tracing::warn!(%inode, errno = errno.0, had_lock, "an open file did not survive the crash");
@@ -95,14 +128,20 @@ impl Fs {
     }
 }
 
+fn facts(records: &[Record]) -> Vec<Fact> {
+    records.iter().filter_map(|record| if let Record::Client(fact) = record { Some(*fact) } else { None }).collect()
+}
+
 /// Marks the handles that have lost data or a lock as broken. `Fact::Data` stays only for files that have no writer to
 /// report it.
-fn assess(records: Vec<Record>) -> Vec<Record> {
+fn assess(records: Vec<Record>, has_locks: bool) -> Vec<Record> {
+    // A lock can protect any file, as SQLite's do for its log, so after any loss its holder must not continue.
+    let has_loss = records.iter().any(|record| matches!(record, Record::Client(Fact::Data(_) | Fact::Names)));
     let (mut damaged, mut locked, mut open) = (HashSet::new(), HashSet::new(), HashSet::new());
     for record in &records {
         match *record {
             Record::Client(Fact::Data(inode) | Fact::WriteError(inode)) => damaged.insert(inode),
-            Record::Lock(handle) => locked.insert(handle),
+            Record::Lock(handle, ..) if has_loss || !has_locks => locked.insert(handle),
             Record::File { inode, mode, .. } if mode.write => open.insert(inode),
             _ => false,
         };
@@ -130,8 +169,8 @@ mod tests {
             Record::Client(Fact::Data(inode)),
             Record::Broken(handle, Broken { inode, errno: Errno::IO, had_lock: false }),
         );
-        assert_eq!(assess(vec![open(OpenMode::WRITE), data]), [broken]);
-        assert_eq!(assess(vec![open(OpenMode::READ), data]), [broken, data]);
-        assert_eq!(assess(vec![open(OpenMode::WRITE)]), [open(OpenMode::WRITE)]);
+        assert_eq!(assess(vec![open(OpenMode::WRITE), data], true), [broken]);
+        assert_eq!(assess(vec![open(OpenMode::READ), data], true), [broken, data]);
+        assert_eq!(assess(vec![open(OpenMode::WRITE)], true), [open(OpenMode::WRITE)]);
     }
 }

@@ -102,6 +102,24 @@ fn concurrent_writers_of_one_page_see_each_others_finished_writes() {
 }
 
 #[test]
+fn a_mount_that_keeps_writing_reads_what_another_one_adds() {
+    let (_dir, paths) = shared(&[1; 9000]);
+    let [first, second] = paths.each_ref().map(open);
+    std::thread::scope(|scope| {
+        let reader = scope.spawn(|| {
+            for offset in 9000..9040 {
+                second.write_all_at(&[2], offset).unwrap();
+                let mut byte = [0];
+                assert_eq!((first.read_at(&mut byte, offset).unwrap(), byte), (1, [2]), "at {offset}");
+            }
+        });
+        while !reader.is_finished() {
+            first.write_all_at(&[3], 0).unwrap();
+        }
+    });
+}
+
+#[test]
 fn o_append_from_fcntl_appends_at_the_real_end() {
     let (_dir, paths) = shared(b"");
     let mut files = paths.each_ref().map(open);

@@ -52,6 +52,13 @@ pub mod losses {
     pub use crate::state::rows::losses::losses;
 }
 
+/// The journals of sessions.
+pub mod session_journals {
+    pub use crate::machine::ops::sequence::TRUNCATED_BYTES_MAX;
+    pub use crate::machine::ops::session_journal::{Record, ReplaySession};
+    pub use crate::state::rows::session_journals::{open_journal, session_journals};
+}
+
 /// Rotation of the certificate authority.
 pub mod rotation {
     pub use crate::machine::ops::rotation::RotationCommand;

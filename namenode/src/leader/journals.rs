@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use dfs_proto::internal::session_journal::LeftRecords;
 use dfs_proto::{ChunkId, NodeId, Noted};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -21,6 +22,8 @@ struct Left {
     since: Option<Instant>,
     ordered: BTreeMap<NodeId, Instant>,
     answers: BTreeMap<NodeId, JournalAnswer>,
+    /// For a session's journal: the encoded steps, by the number of their record. All replicas have the same ones.
+    steps: BTreeMap<u64, Vec<u8>>,
 }
 
 /// What a node has in its replica, which takes no more appends.
@@ -53,6 +56,22 @@ impl Journals {
         {
             left.answers.insert(node, answer);
         }
+    }
+
+    /// As `answered`, for a session's journal.
+    pub fn records_left(&self, node: NodeId, LeftRecords { chunk, records, is_whole }: LeftRecords) {
+        if let Some(left) = self.0.lock().get_mut(&chunk)
+            && left.ordered.contains_key(&node)
+            && !left.answers.contains_key(&node)
+        {
+            let notes = records.iter().map(|(noted, _)| noted.clone()).collect();
+            left.answers.insert(node, JournalAnswer { notes, whole: is_whole });
+            left.steps.extend(records.into_iter().map(|(noted, steps)| (noted.note.version, steps)));
+        }
+    }
+
+    pub fn steps(&self, chunk: ChunkId, number: u64) -> Option<Vec<u8>> {
+        self.0.lock().get(&chunk)?.steps.get(&number).cloned()
     }
 
     /// How the journal stands that is on `replicas`, `required` of which have synced whatever was promised. Of nodes

@@ -27,7 +27,7 @@ struct Lease {
     renewed: Instant,
     /// This leader has heard from it.
     heard: bool,
-    /// Its certificate was revoked.
+    /// Its certificate was revoked, or it waits for the replay of its journal.
     is_cut: bool,
     /// Where its last renewal came from.
     address: Option<IpAddr>,
@@ -108,6 +108,12 @@ impl Sessions {
     /// Has the leases of these certificates' sessions run out now.
     pub fn cut_short(&self, holders: &[NodeId]) {
         for lease in self.0.lock().sessions.values_mut().filter(|lease| holders.contains(&lease.holder)) {
+            lease.is_cut = true;
+        }
+    }
+
+    pub fn end_lease(&self, session: SessionId) {
+        if let Some(lease) = self.0.lock().sessions.get_mut(&session) {
             lease.is_cut = true;
         }
     }

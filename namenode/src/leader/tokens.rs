@@ -2,7 +2,7 @@
 
 mod table;
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use dfs_proto::internal::tokens::{Claim, FromMount, ToMount, TokenMode};
@@ -43,8 +43,8 @@ impl Tokens {
         self.0.lock().mounts.values_mut().for_each(|stream| stream.sender = mpsc::unbounded_channel().0);
     }
 
-    pub fn await_claims(&self, mounts: BTreeSet<SessionId>, lease: Duration) {
-        self.change(|state, now| state.table = Table::awaiting(mounts, lease, now));
+    pub fn await_claims(&self, mounts: BTreeMap<SessionId, TokenMode>, first_new: InodeId, lease: Duration) {
+        self.change(|state, now| state.table = Table::awaiting(mounts, first_new, lease, now));
     }
 
     pub fn is_mount(&self, session: SessionId) -> bool {

@@ -61,6 +61,9 @@ fn describe(request: &AddedRequest) -> Description {
             is_audited: matches!(request, dfs_proto::internal::QuotaRequest::RestoreSettings { .. }),
             ..Description::of("quota", &[Role::Client, Role::Admin])
         },
+        AddedRequest::LeftRecords(_) => {
+            Description { is_audited: false, ..Description::of("journal", &[Role::Datanode]) }
+        }
         AddedRequest::OpenHistory { .. } => Description::of("open history", &[Role::Admin]),
         AddedRequest::MountState(state) => Description { session: Some(state.session), ..of_mounts("mount_state") },
         AddedRequest::SettleMount { .. } => Description { is_audited: true, ..of_mounts("settle_mount") },
@@ -78,6 +81,10 @@ async fn answer(
 ) -> Result<AddedReply, WireError> {
     match request {
         AddedRequest::Forming => forming::answer(namenode),
+        AddedRequest::LeftRecords(left) => {
+            namenode.term.journals.records_left(connection.peer().id, left);
+            Ok(AddedReply::Done)
+        }
         AddedRequest::KnownRevocations(ids) => keys::revoke_again(namenode, ids).await.map(|()| AddedReply::Done),
         AddedRequest::Quota { caller, request, .. } => {
             Box::pin(super::quotas::answer(namenode, connection.peer(), caller, request)).await

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use dfs_meta::internal::session_journals::open_journal;
 use dfs_meta::internal::{AddedCommand, Effects, for_hadoop};
 use dfs_meta::locks::Holder;
 use dfs_meta::private::{self, Touched};
@@ -62,10 +63,23 @@ pub async fn open_session(
 pub async fn heard(namenode: &Namenode, holder: NodeId, session: SessionId) -> Result<(), WireError> {
     namenode.leading()?;
     let known = namenode.sessions.renew(session, holder, Instant::now());
-    if known.is_err() {
+    if let Err(error) = &known {
         namenode.read_barrier().await?;
+        if error.kind == ErrorKind::SessionExpired {
+            await_replay(namenode, session)?;
+        }
     }
     known
+}
+
+/// Makes a client repeat its request until the journal of its ending session is replayed. It would otherwise go on without
+/// the files that it has synced.
+fn await_replay(namenode: &Namenode, session: SessionId) -> Result<(), WireError> {
+    if namenode.read(|view| open_journal(view, session))?.is_none() {
+        return Ok(());
+    }
+    namenode.sessions.end_lease(session);
+    Err(WireError::new(ErrorKind::Unavailable, format!("the leader is recovering what session {session} has synced")))
 }
 
 /// What a leader of before prolongs is ended by its successor, so the client is told only by one that certainly leads. It is
@@ -234,6 +248,7 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
         _ => None,
     };
     if closes_session && id.number > dfs_proto::internal::ABANDONING_NUMBER {
+        await_replay(namenode, id.session)?;
         Box::pin(super::losses::record_ends(namenode, &[id.session])).await?;
     }
     let turn = allocation_turn(namenode, &op).await;
@@ -303,12 +318,7 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
         namenode.recalls.shared();
     }
     if closes_session {
-        namenode.sessions.closed(id.session);
-        namenode.opens.ended(id.session);
-        namenode.term.tokens.session_ended(id.session);
-        namenode.term.space.session_ended(id.session);
-        namenode.term.losses.session_ended(id.session);
-        namenode.recalls.shared();
+        namenode.session_ended(id.session);
     }
     if let Some((inode, claim)) = locks {
         namenode.term.lock_waits.leave(inode, Holder { session: id.session, owner: claim.owner }, &claim);

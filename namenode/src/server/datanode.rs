@@ -7,6 +7,7 @@ use dfs_meta::chunk_keys::ChunkKeys;
 use dfs_meta::reconcile::{self, Verdict};
 use dfs_meta::{Body, Fault, View, duty, rows};
 use dfs_proto::chunk::{digest_shard, replica_digest};
+use dfs_proto::internal::session_journal::FIRST_RECORD;
 use dfs_proto::limits::{DIGEST_SHARDS, NODE_NAME_MAX, ORDERS_MAX, SHARD_PAGE_MAX};
 use dfs_proto::msg::admin::{Duty, Liveness};
 use dfs_proto::msg::node::{Heartbeat, HeartbeatReply, NodeReply, NodeRequest, Order, Outcome, ReplicaReport};
@@ -141,7 +142,12 @@ fn take_orders(namenode: &Namenode, node: NodeId, scanned: bool, now: Instant) -
     let mut orders = namenode.term.orders.take(node, ORDERS_MAX);
     if namenode.in_safe_mode() {
         // Even a seal would destroy bytes that a newer backup needs.
-        orders.retain(|order| matches!(order, Order::Verify { .. } | Order::Scrub { .. }));
+        orders.retain(|order| {
+            matches!(
+                order,
+                Order::Verify { .. } | Order::Scrub { .. } | Order::EndJournal { version: FIRST_RECORD.., .. }
+            )
+        });
     }
     let deleted = |order: &Order| match order {
         Order::Delete { chunk, .. } => Some(*chunk),

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use dfs_meta::internal::session_journals::session_journals;
 use dfs_meta::{Body, View, duty, rows};
 use dfs_proto::msg::admin::{AdminReply, Balance, Duty, DutyChange, DutyPlan, Liveness};
 use dfs_proto::msg::node::Order;
@@ -49,7 +50,8 @@ async fn set(
 ) -> Result<DutyPlan, WireError> {
     let plan = scans::run(namenode, caller, scans::slot(&namenode.process.scanning), move |me, view| {
         let nodes = me.nodes.for_repair(&me.datanodes(view)?, &rows::duties(view)?, Instant::now());
-        let journals: BTreeSet<_> = rows::journals(view)?.into_iter().map(|(_, journal)| journal.chunk).collect();
+        let mut journals: BTreeSet<_> = rows::journals(view)?.into_iter().map(|(_, journal)| journal.chunk).collect();
+        journals.extend(session_journals(view)?.into_iter().map(|(_, journal)| journal.chunk));
         let failed = me.nodes.with_failed_volume();
         // A datanode does not report the open replicas of a failed volume.
         let bad =

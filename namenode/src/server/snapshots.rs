@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use dfs_meta::internal::history::{self, Buffering, Flush};
+use dfs_meta::internal::session_journals::open_journal;
 use dfs_meta::{Body, Fault, View, rows};
 use dfs_proto::msg::admin::{AdminReply, SnapshotInfo, Snapshots};
 use dfs_proto::{ErrorKind, InodeId, Name, SessionId, WireError};
@@ -52,7 +53,7 @@ pub async fn take_one(
     let mut late = flush(namenode, &taking).await?;
     let (mut recall, mut anyway) = (Recall::new(namenode), false);
     loop {
-        match recall.shared(journals).await {
+        match recall.shared(|view| Ok([journals(view)?, awaiting_replay(namenode, view)?].concat())).await {
             Ok(false) => continue,
             // Of a client that does not answer, or is gone like the datanodes that have what it had synced.
             Err(error) if error.kind == ErrorKind::Timeout => {
@@ -107,6 +108,15 @@ fn clients(namenode: &Namenode) -> Result<BTreeMap<SessionId, bool>, WireError> 
         }
         Ok(clients)
     })
+}
+
+/// The silent sessions that have a journal. It can have synced changes anywhere below the root.
+fn awaiting_replay(namenode: &Namenode, view: &dyn View) -> Result<Vec<(InodeId, SessionId)>, Fault> {
+    let mut found = Vec::new();
+    for session in namenode.sessions.silent(tokio::time::Instant::now()) {
+        found.extend(open_journal(view, session)?.map(|_| (InodeId::ROOT, session)));
+    }
+    Ok(found)
 }
 
 /// Files with a journal, and whose it is.

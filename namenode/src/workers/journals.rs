@@ -9,7 +9,7 @@ use dfs_meta::rows::{self, ChunkRow, ChunkState, JournalRow};
 use dfs_meta::{Body, Fault, View};
 use dfs_proto::msg::admin::Duty;
 use dfs_proto::msg::node::Order;
-use dfs_proto::{ChunkId, InodeId, WireError};
+use dfs_proto::{ChunkId, InodeId, Noted, SessionId, WireError};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tracing::info;
@@ -23,7 +23,7 @@ const BUSY_TICK: Duration = Duration::from_millis(500);
 /// The same otherwise. A look reads every file delegation, and the end of a session that leaves a journal wakes the worker.
 const IDLE_TICK: Duration = Duration::from_secs(30);
 
-const UNREADABLE: &str = "files that a disconnected client synced are unavailable until their journals can be read; \
+pub(super) const UNREADABLE: &str = "files that a disconnected client synced are unavailable until their journals can be read; \
                           start or remove stopped datanodes, and remount or replace failed volumes";
 
 /// A journal that was left.
@@ -34,8 +34,7 @@ struct Left {
     version: u64,
     /// `None` if the chunk was sealed before its writer was gone.
     open: Option<ChunkRow>,
-    /// Replicas that must have synced what was promised.
-    required: usize,
+    session: SessionId,
 }
 
 #[derive(Default)]
@@ -71,33 +70,20 @@ fn left(view: &dyn View) -> Result<Vec<Left>, Fault> {
             continue;
         }
         let open = rows::chunk(view, chunk)?.filter(|row| row.state == ChunkState::Open { session });
-        let min_copies = usize::from(rows::min_copies_of(view, session)?);
-        let required = min_copies.min(open.as_ref().map_or(0, |row| row.replicas.len()));
         let version = rows::inode(view, inode)?.map_or(0, |row| row.version);
-        found.push(Left { inode, chunk, version, open, required });
+        found.push(Left { inode, chunk, version, open, session });
     }
     Ok(found)
 }
 
 /// Asks those who have the journal, or puts what they have told into the file.
 async fn roll_forward(namenode: &Namenode, left: &Left) -> Result<(), WireError> {
-    let &Left { inode, chunk, version, ref open, required } = left;
-    let notes = match open {
-        None => Vec::new(),
-        Some(row) => {
-            let duties = namenode.read(rows::duties)?;
-            let gone = |node| matches!(duties.get(&node), Some(Duty::Removing { .. } | Duty::Removed { .. }));
-            match namenode.term.journals.told(chunk, &row.replicas, required, &gone, Instant::now()) {
-                Told::All(notes) => notes,
-                Told::Ask(nodes) => {
-                    for node in nodes {
-                        namenode.term.orders.push(node, Order::EndJournal { chunk, epoch: row.epoch, version });
-                    }
-                    return Ok(());
-                }
-            }
-        }
+    let &Left { inode, chunk, version, ref open, session } = left;
+    let collected = match open {
+        None => Some(Vec::new()),
+        Some(row) => collect(namenode, session, (chunk, row), version)?,
     };
+    let Some(notes) = collected else { return Ok(()) };
     let extents: ExtentSet = notes.iter().flat_map(|noted| noted.extents(chunk)).collect();
     let mtime = notes.iter().map(|noted| noted.note.mtime).max();
     let extents: Vec<_> = extents.iter().copied().collect();
@@ -112,4 +98,25 @@ async fn roll_forward(namenode: &Namenode, left: &Left) -> Result<(), WireError>
     namenode.term.journals.ended(chunk);
     namenode.recalls.shared();
     Ok(())
+}
+
+/// The journal's notes from `version` on, once enough replicas have answered. Until then it asks them.
+pub(super) fn collect(
+    namenode: &Namenode,
+    session: SessionId,
+    (chunk, row): (ChunkId, &ChunkRow),
+    version: u64,
+) -> Result<Option<Vec<Noted>>, WireError> {
+    let required = usize::from(namenode.read(|view| rows::min_copies_of(view, session))?).min(row.replicas.len());
+    let duties = namenode.read(rows::duties)?;
+    let gone = |node| matches!(duties.get(&node), Some(Duty::Removing { .. } | Duty::Removed { .. }));
+    match namenode.term.journals.told(chunk, &row.replicas, required, &gone, Instant::now()) {
+        Told::All(notes) => Ok(Some(notes)),
+        Told::Ask(nodes) => {
+            for node in nodes {
+                namenode.term.orders.push(node, Order::EndJournal { chunk, epoch: row.epoch, version });
+            }
+            Ok(None)
+        }
+    }
 }

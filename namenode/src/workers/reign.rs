@@ -1,12 +1,15 @@
 //! Takes up and gives up the lead.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dfs_meta::internal::history::{Buffering, buffering};
 use dfs_meta::internal::is_mount;
+use dfs_meta::internal::session_journals::session_journals;
 use dfs_meta::{Body, rows, rules};
 use dfs_proto::WireError;
+use dfs_proto::internal::tokens::TokenMode;
 use dfs_proto::release::Release;
 use dfs_rpc::{Outage, OutageReport};
 use tokio::time::Instant;
@@ -86,16 +89,22 @@ async fn begin(namenode: &Arc<Namenode>, term: u64, clock_deadline: Instant) -> 
         );
     }
     let lease = Duration::from_millis(config.lease_ms);
-    let mut mounts = BTreeSet::new();
+    let mut mounts = BTreeMap::new();
     for (session, _) in &sessions {
-        mounts.extend(namenode.read(|view| is_mount(view, *session))?.then_some(*session));
+        if namenode.read(|view| is_mount(view, *session))? {
+            mounts
+                .insert(*session, TokenMode::of(namenode.read(|view| buffering(view, *session))? != Buffering::Never));
+        }
     }
     namenode.opens.begin(sessions.iter().map(|(session, _)| *session));
     let sessions = sessions.into_iter().map(|(session, row)| (session, row.holder));
     namenode.sessions.begin(sessions, lease, Instant::now());
     namenode.sessions.cut_short(&revoked);
+    for (session, _) in namenode.read(session_journals)?.into_iter().filter(|(_, journal)| journal.is_ending) {
+        namenode.sessions.end_lease(session);
+    }
     namenode.term.reset();
-    namenode.term.tokens.await_claims(mounts, lease);
+    namenode.term.tokens.await_claims(mounts, namenode.read(rows::totals)?.next_inode, lease);
     let standing = namenode.consensus.standing();
     if !standing.leads() || standing.term != term {
         return Ok(false);

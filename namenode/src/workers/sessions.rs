@@ -1,15 +1,19 @@
 //! Ends sessions whose lease has run out.
 
+mod replay;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_meta::{Body, rows};
+use dfs_proto::SessionId;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use crate::namenode::Namenode;
 use crate::server::{losses, opens};
+use replay::Progress;
 
 const TICK: Duration = Duration::from_millis(500);
 /// Sessions ended by one command: each may have many open chunks to seal.
@@ -58,7 +62,17 @@ async fn settle(namenode: &Arc<Namenode>) {
 }
 
 async fn expire(namenode: &Namenode) {
-    let sessions = namenode.sessions.expired(SESSIONS_MAX, Instant::now());
+    let (mut sessions, mut overdue) = (Vec::new(), 0);
+    for session in namenode.sessions.expired(usize::MAX, Instant::now()) {
+        match replay::advance(namenode, session).await {
+            Ok(Progress::NoJournal) => sessions.push(session),
+            Ok(Progress::Collecting { is_overdue }) => overdue += u64::from(is_overdue),
+            Ok(Progress::Ended) => expired(namenode, session),
+            Err(error) => super::log_retry("cannot replay the journal of a session", &error),
+        }
+    }
+    namenode.term.board.job_is_stuck("sessions", [(super::journals::UNREADABLE, overdue)]);
+    sessions.truncate(SESSIONS_MAX);
     if sessions.is_empty() {
         return;
     }
@@ -67,17 +81,15 @@ async fn expire(namenode: &Namenode) {
         return super::log_retry("cannot expire sessions", &error);
     }
     match namenode.propose(Body::ExpireSessions { sessions: sessions.clone() }).await {
-        Ok(_) => {
-            for session in sessions {
-                info!(target: "audit", %session, "session expired");
-                namenode.sessions.closed(session);
-                namenode.opens.ended(session);
-                namenode.term.tokens.session_ended(session);
-                namenode.term.space.session_ended(session);
-                namenode.term.losses.session_ended(session);
-            }
-            namenode.recalls.shared();
-        }
+        Ok(_) => sessions.into_iter().for_each(|session| expired(namenode, session)),
         Err(error) => super::log_retry("cannot expire sessions", &error),
+    }
+}
+
+fn expired(namenode: &Namenode, session: SessionId) {
+    // A session that has just started a journal is still there.
+    if matches!(namenode.read(|view| rows::session(view, session)), Ok(None)) {
+        info!(target: "audit", %session, "session expired");
+        namenode.session_ended(session);
     }
 }

@@ -42,6 +42,8 @@ pub enum AddedRequest {
     TokenStream { session: crate::SessionId },
     /// Reply: `Done`.
     ClaimTokens { session: crate::SessionId, claims: Vec<super::tokens::Claim> },
+    /// From a datanode. Reply: `Done`.
+    LeftRecords(super::session_journal::LeftRecords),
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]
@@ -90,6 +92,11 @@ pub enum Qualifier {
     /// For the `RemoveXattr` of a file's S3 ACL: it does nothing unless the file has another ACL than `source`, which is in
     /// a snapshot. The caller need only own the file or have permission to write to it.
     Unshare { source: crate::InodeId },
+    /// For a `Sequence`, which may then have commits anywhere: `chunk` is the session's journal, and the steps include its
+    /// records before the number `next`.
+    Journaled { chunk: crate::ChunkId, next: u64 },
+    /// For an empty `Release`: the session takes over all locks of another session of its key.
+    InheritLocks { from: crate::SessionId },
 }
 
 impl Qualifier {
@@ -106,6 +113,8 @@ impl Qualifier {
                 matches!(op, Op::Publish { .. } | Op::PublishOver { .. } | Op::UnlinkIf { .. })
             }
             Qualifier::Unshare { .. } => matches!(op, Op::RemoveXattr { .. }),
+            Qualifier::Journaled { .. } => matches!(op, Op::Sequence { .. }),
+            Qualifier::InheritLocks { .. } => matches!(op, Op::Release { inodes } if inodes.is_empty()),
         }
     }
 }

@@ -56,8 +56,6 @@ impl Token {
 pub struct Claim {
     pub inode: InodeId,
     pub mode: TokenMode,
-    /// Another mount may have tokens on the file.
-    pub is_contended: bool,
     /// The proof of the open, if the key is restricted.
     pub grant: Option<Grant>,
 }

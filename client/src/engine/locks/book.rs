@@ -3,14 +3,15 @@
 use std::time::Duration;
 
 use dfs_meta::locks::{self, Held};
-use dfs_proto::SessionId;
 use dfs_proto::msg::meta::{LockClaim, LockOwner, LockRange};
+use dfs_proto::{InodeId, SessionId};
 use serde::{Deserialize, Serialize};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
 use crate::error::Error;
 use crate::heat::Heat;
+use crate::recorder::{Fact, Recorded, Recorder};
 use crate::turn::{DELAY_MAX, TURN, Turn};
 
 /// Locks taken in a short time after which a delegation is worth while. It costs hardly more than a lock, but others wait
@@ -43,6 +44,9 @@ pub(crate) struct Book {
     recalled: Option<Instant>,
     /// The locks that the leader has granted since the file was last idle.
     replicated: u32,
+    recorder: Option<(InodeId, Recorder)>,
+    /// A `Fact::Lock` for each lock in `held`, and one for a delegation from its request until its return.
+    recorded: Vec<(LockClaim, Recorded)>,
 }
 
 /// A lock table without its delegation, as a hand-over passes it on.
@@ -77,7 +81,31 @@ impl Book {
             turn: Turn::begin(now, LOCK_TURN),
             recalled: None,
             replicated: 0,
+            recorder: None,
+            recorded: Vec::new(),
         }
+    }
+
+    /// Records the locks from now on, so that the next process can keep them after a crash.
+    pub fn recording(mut self, inode: InodeId, recorder: &Recorder) -> Book {
+        self.recorder = Some((inode, recorder.clone()));
+        self.recorded = self.held().filter_map(|claim| self.record(claim)).collect();
+        self
+    }
+
+    fn record(&self, claim: LockClaim) -> Option<(LockClaim, Recorded)> {
+        let (inode, recorder) = self.recorder.as_ref()?;
+        Some((claim, recorder.record(Fact::Lock(*inode, claim))?))
+    }
+
+    pub fn request_delegation(&mut self) {
+        self.recorded.extend(self.record(LockClaim::DELEGATION));
+    }
+
+    /// Takes over a lock of a crashed process. That may have been unlocking it, so it must not be taken again.
+    pub fn inherit(&mut self, claim: LockClaim) {
+        self.change(claim.owner, |own| locks::lock(own, claim));
+        self.doubtful = true;
     }
 
     /// To be called before anything is done in a session: with an older one its locks are gone.
@@ -87,6 +115,7 @@ impl Book {
         if self.session != session {
             (self.session, self.delegation) = (session, None);
             self.held.clear();
+            self.recorded.clear();
             self.doubtful = false;
         }
     }
@@ -132,6 +161,7 @@ impl Book {
         // A session that has used its turn asks for the next one at once.
         self.hot = self.decides() && self.recalled.is_some() && self.given >= TURN_LOCKS_MIN;
         self.delegation = None;
+        self.recorded.retain(|(claim, _)| claim.owner != LockOwner::DELEGATION);
     }
 
     /// The leader has woken a waiter for the whole file. No other session has a lock then, so the delegation costs no more
@@ -190,7 +220,12 @@ impl Book {
     fn change(&mut self, owner: LockOwner, change: impl FnOnce(&[LockClaim]) -> locks::Change) {
         let own: Vec<LockClaim> = self.held().filter(|claim| claim.owner == owner).collect();
         let change = change(&own);
-        self.held.retain(|held| held.claim.owner != owner || !change.removed.contains(&held.claim.range.first));
+        let stays = |claim: &LockClaim| claim.owner != owner || !change.removed.contains(&claim.range.first);
+        // The new records come first, so that a crash in between loses no lock.
+        let added: Vec<_> = change.added.iter().filter_map(|claim| self.record(*claim)).collect();
+        self.recorded.retain(|(claim, _)| stays(claim));
+        self.recorded.extend(added);
+        self.held.retain(|held| stays(&held.claim));
         self.held.extend(change.added.into_iter().map(|claim| Held { session: self.session, claim }));
     }
 }

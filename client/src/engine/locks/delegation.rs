@@ -17,6 +17,7 @@ use crate::cluster::session::Session;
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
 use crate::error::{Error, Result};
+use crate::recorder::Recorder;
 use crate::turn::TURN_POLL;
 
 /// Delegations at one time.
@@ -32,6 +33,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 pub(crate) struct Books {
     books: Mutex<HashMap<InodeId, Entry>>,
     room: Arc<Semaphore>,
+    pub recorder: Recorder,
 }
 
 struct Entry {
@@ -43,13 +45,18 @@ struct Entry {
 
 impl Default for Books {
     fn default() -> Books {
-        Books { books: Mutex::default(), room: Arc::new(Semaphore::new(DELEGATIONS_MAX)) }
+        Books {
+            books: Mutex::default(),
+            room: Arc::new(Semaphore::new(DELEGATIONS_MAX)),
+            recorder: Recorder::default(),
+        }
     }
 }
 
 impl Books {
     pub fn restore(&self, inode: InodeId, saved: SavedBook) {
-        let book = Arc::new(tokio::sync::Mutex::new(Book::restored(saved, Instant::now())));
+        let book =
+            Arc::new(tokio::sync::Mutex::new(Book::restored(saved, Instant::now()).recording(inode, &self.recorder)));
         self.books.lock().insert(inode, Entry { book, recalled: false });
     }
 
@@ -58,8 +65,12 @@ impl Books {
     }
 
     pub(crate) fn of(&self, inode: InodeId, session: SessionId) -> Arc<tokio::sync::Mutex<Book>> {
-        let new =
-            || Entry { book: Arc::new(tokio::sync::Mutex::new(Book::new(session, Instant::now()))), recalled: false };
+        let new = || Entry {
+            book: Arc::new(tokio::sync::Mutex::new(
+                Book::new(session, Instant::now()).recording(inode, &self.recorder),
+            )),
+            recalled: false,
+        };
         self.books.lock().entry(inode).or_insert_with(new).book.clone()
     }
 
@@ -83,6 +94,7 @@ impl Client {
             book.not_delegated();
             return Ok(book);
         };
+        book.request_delegation();
         // Without the stream nobody can ask for it back.
         self.watch.life(session.id());
         let client = self.clone();
@@ -123,7 +135,7 @@ impl Client {
         book.map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))
     }
 
-    async fn hand_over(self: &Arc<Self>, inode: InodeId, book: &mut Book) {
+    pub(super) async fn hand_over(self: &Arc<Self>, inode: InodeId, book: &mut Book) {
         let handed_over = async {
             while let Some(session) = self.sessions.current().filter(|current| current.id() == book.session()) {
                 match self.try_to_hand_over(&session, inode, book).await {

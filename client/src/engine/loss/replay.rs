@@ -187,6 +187,10 @@ fn unprotected() -> Error {
     Error::new(ErrorKind::Stale, "a change of permissions conflicts with another client's change")
 }
 
+fn truncated_by(op: &Op) -> Option<InodeId> {
+    if let Op::SetAttr { inode, set, .. } = op { set.size_bytes.map(|_| *inode) } else { None }
+}
+
 /// Whether `op` may take access to an inode with these attributes away from any user.
 fn restricts(op: &Op, attr: &Attr) -> bool {
     match op {
@@ -217,6 +221,8 @@ impl<'a> Replay<'a> {
         let made: HashSet<InodeId> = made.filter_map(|unsent| unsent.step.inode).collect();
         self.numbers = made.iter().map(|inode| (*inode, None)).collect();
         self.withhold_unprotected(&steps[applied..]).await;
+        let truncated: HashSet<_> =
+            steps[applied..].iter().filter_map(|unsent| truncated_by(&unsent.step.op)).collect();
         for (inode, unsaved) in self.files {
             if unsaved.is_removed && unsaved.is_open {
                 self.failed.files.insert(*inode, Error::new(ErrorKind::Stale, "the file has no name"));
@@ -224,6 +230,7 @@ impl<'a> Replay<'a> {
                 // A lock on any file may protect this one, and another client may have that lock now.
                 self.failed.files.insert(*inode, Error::new(ErrorKind::NoLocks, "the mount has lost its locks"));
             } else if !made.contains(inode)
+                && !truncated.contains(inode)
                 && !self.failed.files.contains_key(inode)
                 && let Err(error) = self.write_existing(unsaved).await
             {
@@ -241,7 +248,7 @@ impl<'a> Replay<'a> {
             let file = match unsent.step.op {
                 Op::MakeMasked { .. } => unsent.step.inode,
                 Op::Rename { .. } => unsent.source,
-                _ => None,
+                ref op => truncated_by(op),
             };
             if let Some(file) = file.filter(|file| self.files.contains_key(file)) {
                 self.failed.files.entry(file).or_insert_with(|| error.clone());
@@ -355,6 +362,9 @@ impl<'a> Replay<'a> {
             return Ok(());
         }
         self.outage.clone().map_or(Ok(()), Err)?;
+        if let Some(inode) = truncated_by(op) {
+            return self.rewrite(unsent, inode).await;
+        }
         let mut op = op.clone();
         match &mut op {
             Op::MakeMasked { .. } => return self.make(&unsent.step).await,
@@ -396,6 +406,22 @@ impl<'a> Replay<'a> {
         self.client.mutate(caller, op).await.map(drop)
     }
 
+    /// Truncates a file unless the leader has done so, and then writes its new data.
+    async fn rewrite(&mut self, Unsent { step, states, .. }: &Unsent, inode: InodeId) -> Result<()> {
+        let attr = self.attr(&step.caller, Query::GetAttr { inode }).await?;
+        if !self.judge(inode, &attr) {
+            return Err(conflict());
+        }
+        self.require_no_loss().await?;
+        if states.iter().any(|after| (after.inode, after.ctime) == (inode, step.at) && after.version > attr.version) {
+            self.client.mutate(&step.caller, step.op.clone()).await?;
+        }
+        match self.files.get(&inode).filter(|_| !self.failed.files.contains_key(&inode)) {
+            Some(unsaved) => self.write_existing(unsaved).await,
+            None => Ok(()),
+        }
+    }
+
     async fn make(&mut self, step: &Step) -> Result<()> {
         let (mut op, files) = (step.op.clone(), self.files);
         let (Op::MakeMasked { parent, exclusive, open, private, .. }, Some(inode)) = (&mut op, step.inode) else {
@@ -425,13 +451,17 @@ impl<'a> Replay<'a> {
         if found.inode != self.number(source)? || !self.judge(source, &found) {
             return Err(conflict());
         }
-        // The program may have removed the file because it had made a copy.
+        self.require_no_loss().await.map(|()| true)
+    }
+
+    /// A program may have removed or truncated a file because it had made a copy.
+    async fn require_no_loss(&mut self) -> Result<()> {
         self.commit().await;
         let has_lost_data = self.failed.files.keys().any(|inode| !self.files[inode].is_removed);
         if has_lost_data || !self.failed.steps.is_empty() {
             return Err(dependent());
         }
-        Ok(true)
+        Ok(())
     }
 
     /// `false` if the leader has applied the rename already. `from` and `to` are what the names lead to now.

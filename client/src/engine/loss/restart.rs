@@ -58,7 +58,7 @@ impl Client {
                 Fact::Data(inode) => _ = changes.insert(format!("data written to {}", self.losses.path(inode))),
                 Fact::Names => _ = changes.insert("the most recent changes of names and attributes".to_owned()),
                 Fact::Losses { mount, lost, acknowledged } => earlier = earlier.max(Some((lost, acknowledged, mount))),
-                Fact::Session(_) | Fact::WriteError(_) | Fact::Unsynced(_) => {}
+                Fact::Session(_) | Fact::WriteError(_) | Fact::Unsynced(_) | Fact::Lock(..) => {}
             }
         }
         if let Some((lost, acknowledged, mount)) = earlier {

@@ -172,7 +172,7 @@ impl Client {
             Some(commit) => return self.send_joint(owner, steps, sending, commit).await,
             None if steps.is_empty() && !closed.is_empty() => tokio::time::sleep(RETRY).await,
             None if steps.is_empty() => {}
-            None => match self.mutate_for_private(owner, Op::Sequence { steps }).await? {
+            None => match self.mutate_for_private(owner, Op::Sequence { steps }, None).await? {
                 OpReply::Sequence { grants } => grants.into_iter().for_each(|grant| self.granted(grant)),
                 _ => return Err(unexpected_answer("Sequence")),
             },
@@ -210,7 +210,7 @@ impl Client {
     ) -> Result<()> {
         let op = commit.op().await;
         steps.push(self.private.state.write().commit_step(op));
-        let error = match self.mutate_for_private(owner, Op::Sequence { steps }).await {
+        let error = match self.mutate_for_private(owner, Op::Sequence { steps }, None).await {
             Ok(OpReply::SequenceCommitted { grants, files }) if files.len() == commit.write_times().len() => {
                 grants.into_iter().for_each(|grant| self.granted(grant));
                 let attrs = {

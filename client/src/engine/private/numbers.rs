@@ -48,7 +48,7 @@ impl Client {
             (state.numbers_wanted(), state.owner())
         };
         let Some((wanted, owner)) = wanted.zip(owner) else { return Ok(()) };
-        let reserved = match self.mutate_for_private(owner, Op::Reserve { count: wanted.count }).await {
+        let reserved = match self.mutate_for_private(owner, Op::Reserve { count: wanted.count }, None).await {
             Ok(OpReply::Reserved { first }) => Ok(first),
             Ok(_) => Err(unexpected_answer("Reserve")),
             Err(error) => Err(error),

@@ -96,6 +96,8 @@ pub(super) struct Queue {
     last: u64,
     last_step: u64,
     sent: u64,
+    /// A journal record has taken the data of the closes up to this position.
+    pub taken: u64,
     pub recorder: Recorder,
     /// `Fact::Names`, until the queue is empty.
     recorded: Option<Recorded>,
@@ -129,6 +131,10 @@ impl Queue {
     /// How many numbers are in use that the namenode takes for unused.
     pub fn numbers(&self) -> u64 {
         self.numbers
+    }
+
+    pub fn numbers_of(&self, count: usize) -> u64 {
+        self.steps.iter().take(count).map(|queued| queued.numbers).sum()
     }
 
     /// Whether more may be done before some of this is answered.
@@ -198,6 +204,7 @@ impl Queue {
     /// Queues the close of a file. `false` if the queue is full.
     pub fn push_close(&mut self, inode: InodeId) -> bool {
         if self.closes.back().is_some_and(|close| (close.inode, close.position, close.mark) == (inode, self.last, None))
+            && self.last > self.taken
         {
             return true;
         }

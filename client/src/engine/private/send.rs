@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use dfs_proto::internal::Qualifier;
 use dfs_proto::limits::{DELEGATED_MAX, OPENS_PAGE_MAX, SEQUENCE_MAX};
 use dfs_proto::msg::meta::{MetaRequest, Op, OpReply};
 use dfs_proto::{Caller, ErrorKind, InodeId, SessionId};
@@ -15,8 +16,8 @@ use crate::boxed::Boxed;
 use crate::cluster::leader::ATTEMPT;
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
-use crate::engine::private::Busy;
 use crate::engine::private::state::{REPLACED_KEPT, Recalled};
+use crate::engine::private::{Busy, journal, syncs};
 
 use crate::engine::private::turns::LENGTH_MAX;
 use crate::error::{Error, Result};
@@ -28,7 +29,7 @@ const LOOKS: usize = 2;
 const LOOK: Duration = Duration::from_millis(500);
 
 /// Pause before what was refused or not answered is tried again.
-const PAUSE: Duration = Duration::from_millis(300);
+pub(super) const PAUSE: Duration = Duration::from_millis(300);
 
 impl Client {
     /// Waits until the namenode has answered everything up to this position, or nothing more will be sent.
@@ -48,6 +49,14 @@ impl Client {
     /// again while datanodes acknowledge uploads: a slow link is not a failure.
     pub(super) async fn await_sender(&self, deadline: &mut Deadline, progress: impl Future<Output = ()>) -> Result<()> {
         self.private.work.notify_one();
+        self.await_progress(deadline, progress).await
+    }
+
+    pub(super) async fn await_progress(
+        &self,
+        deadline: &mut Deadline,
+        progress: impl Future<Output = ()>,
+    ) -> Result<()> {
         let uploads = self.writes.uploads_acked();
         let waited = deadline.bound("sending namespace changes to the leader", progress).await;
         if self.writes.uploads_acked() == uploads {
@@ -68,6 +77,10 @@ impl Client {
         self.release_replaced();
         self.make_room();
         self.share_given_up();
+        syncs::fail_untruncated(self);
+        if journal::send_records(self, up_to).await {
+            return true;
+        }
         let ((steps, sending), owner, has_private) = {
             let state = self.private.state.read();
             (state.next(up_to), state.owner(), state.has_private())
@@ -154,7 +167,12 @@ impl Client {
 
     /// Has the namenode do something for the private directories of a session, however long that takes. They are gone if
     /// the session is.
-    pub(super) async fn mutate_for_private(self: &Arc<Self>, owner: SessionId, op: Op) -> Result<OpReply> {
+    pub(super) async fn mutate_for_private(
+        self: &Arc<Self>,
+        owner: SessionId,
+        op: Op,
+        qualifier: Option<&Qualifier>,
+    ) -> Result<OpReply> {
         let lost =
             || Error::new(ErrorKind::SessionExpired, "the session expired before its namespace changes were sent");
         let Some(session) = self.sessions.current().filter(|current| current.id() == owner) else {
@@ -163,7 +181,7 @@ impl Client {
             self.private.session_over(owner, &lost());
             return Err(lost());
         };
-        self.mutate_in(&session, &Caller::ROOT, op, Deadline::NEVER).await.map_err(|failed| {
+        self.send_mutation(&session, &Caller::ROOT, op, qualifier, Deadline::NEVER).await.map_err(|failed| {
             if failed.error.kind == ErrorKind::SessionExpired {
                 self.session_expired(owner);
                 self.private.session_over(owner, &lost());
@@ -362,6 +380,8 @@ enum Wanted {
     /// What nobody waits for, and has been there for long enough.
     Old,
     All,
+    /// What a sync waits for. The journal is enough.
+    Synced,
     /// As much as makes room.
     Front,
 }
@@ -373,11 +393,12 @@ async fn keep_sending(client: Weak<Client>) {
     loop {
         let Some(private) = client.upgrade().map(|client| client.private.clone()) else { return };
         let wanted = tokio::select! {
-            biased;
-            () = tokio::time::sleep_until(look_at) => Wanted::Old,
-            () = private.work.notified() => Wanted::All,
-            () = private.filling_up.notified() => Wanted::Front,
-        };
+                    biased;
+                    () = tokio::time::sleep_until(look_at) => Wanted::Old,
+                    () = private.work.notified() => Wanted::All,
+                    () = private.filling_up.notified() => Wanted::Front,
+        () = private.journal.wanted.notified() => Wanted::Synced,
+                };
         let Some(client) = client.upgrade() else { return };
         let last = private.state.write().shorten();
         let up_to = match wanted {
@@ -393,6 +414,16 @@ async fn keep_sending(client: Weak<Client>) {
             }
             // Changes cost the least when many go together.
             Wanted::All => Some(last),
+            Wanted::Synced => {
+                let is_done = {
+                    let state = private.state.read();
+                    state.durable() >= state.synced_up_to
+                };
+                if is_done || journal::write_record(&client, last).await {
+                    continue;
+                }
+                Some(last)
+            }
             Wanted::Front => None,
         };
         if let Some(up_to) = up_to {

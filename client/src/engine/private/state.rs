@@ -4,6 +4,7 @@
 mod closes;
 mod grants;
 mod hand_over;
+mod journaled;
 mod links;
 mod quotas;
 
@@ -26,6 +27,7 @@ use crate::clock::now as wall_clock;
 use crate::error::Error;
 use crate::inode::write_errors::Failures;
 pub(super) use grants::Need;
+use journaled::{Contents, Journaled};
 
 /// With fewer numbers left for new inodes others are reserved.
 const NUMBERS_LOW: u64 = RESERVE_MAX as u64 / 4;
@@ -105,6 +107,10 @@ pub(super) struct State {
     last_changed: Option<InodeId>,
     /// The last position of a batch that the leader refused while it had the data of several files.
     rejected_up_to: u64,
+    pub journaled: Option<Journaled>,
+    contents: Contents,
+    /// A sync waits until the queue is durable up to this position.
+    pub synced_up_to: u64,
 }
 
 struct Unshared {
@@ -247,11 +253,11 @@ impl State {
     }
 
     pub fn last_step(&self) -> u64 {
-        self.queue.last_step()
+        self.queue.last_step().max(self.journaled.map_or(0, |journaled| journaled.last))
     }
 
     pub fn sent(&self) -> u64 {
-        self.queue.sent()
+        self.journaled.map_or(self.queue.sent(), |journaled| journaled.sent)
     }
 
     /// The session whose directories these are, if there are any.
@@ -274,7 +280,7 @@ impl State {
     /// purpose: what the session may have had before is in nobody's way then.
     pub fn numbers_wanted(&self) -> Option<Reserving> {
         let left = self.tree.as_ref()?.numbers_left();
-        let known = left + self.queue.numbers();
+        let known = left + self.unsent_inodes();
         let room = u64::from(RESERVE_MAX).checked_sub(known)?;
         let count = u32::try_from(room).ok().filter(|_| left < NUMBERS_LOW && room >= NUMBERS_MIN)?;
         (known == 0 || !self.has_unknown_numbers).then_some(Reserving { count, losses: self.losses })
@@ -287,7 +293,7 @@ impl State {
 
     /// Whether those who make changes will soon have to wait unless some are sent.
     pub fn is_filling_up(&self) -> bool {
-        self.queue.len().max(self.queue.numbers() as usize) >= QUEUE_LONG
+        self.queue.len().max(self.unsent_inodes() as usize) >= QUEUE_LONG
     }
 
     pub fn fits_one_batch(&self) -> bool {
@@ -303,7 +309,7 @@ impl State {
 
     /// Marks a file as busy: what to give to `free`. `None` if something of it has not been sent.
     pub fn occupy(&mut self, inode: InodeId) -> Option<Vec<InodeId>> {
-        if self.touched.contains_key(&inode) {
+        if self.touched.contains_key(&inode) || self.contents.untruncated.contains(&inode) {
             return None;
         }
         Some(self.occupy_all(vec![inode]))
@@ -741,6 +747,7 @@ impl State {
         self.queue.drain(count, reach);
         let sent = self.sent();
         self.touched.retain(|_, position| *position > sent);
+        self.contents.drain(self.queue.sent(), sent);
         if let Some(outdated) = &mut self.outdated {
             outdated.extend(self.leaving.keys());
         }
@@ -752,6 +759,7 @@ impl State {
 
     /// What was not sent will not be. From now on the namenode decides about everything.
     pub fn lose(&mut self, error: &Error) {
+        self.contents.lose_truncations();
         let unsent = self.reset();
         if !unsent.is_empty() {
             self.lost.note(error.clone());
@@ -768,6 +776,7 @@ impl State {
         self.replaced.clear();
         self.settling.clear();
         self.losses += 1;
+        self.suspend_reservations();
         self.drain(self.queue.len(), u64::MAX);
         unsent
     }

@@ -61,8 +61,7 @@ fn claim_of(client: &Client, session: SessionId, inode: InodeId) -> Claim {
         let writes = inner.is_writable();
         (writes, inner.grant(writes, session))
     });
-    let is_contended = client.tokens.with_held(inode, |held| held.is_contended).unwrap_or(false);
-    Claim { inode, mode: TokenMode::of(writes), is_contended, grant: grant.filter(|_| client.key.is_restricted()) }
+    Claim { inode, mode: TokenMode::of(writes), grant: grant.filter(|_| client.key.is_restricted()) }
 }
 
 async fn keep_connected(weak: Weak<Client>) {

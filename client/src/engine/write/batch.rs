@@ -9,6 +9,7 @@ use dfs_proto::msg::delegation::EarlierFiles;
 use dfs_proto::msg::meta::{FileCommit, Op};
 
 use crate::chunk::writer::ChunkWriter;
+use crate::engine::client::Client;
 use crate::engine::private::Busy;
 use crate::engine::write::commit::Append;
 use crate::engine::write::hashes::hash_entries;
@@ -68,6 +69,22 @@ impl Batch {
             if let Some(writer) = self.used.get(chunk).or_else(|| self.seals.get(chunk)) {
                 writer.handle_committed(*len);
             }
+        }
+    }
+
+    /// Leaves the data to a later commit. What lies in the chunk `unusable` is uploaded again.
+    pub fn cancel(&self, client: &Arc<Client>, unusable: Option<ChunkId>) {
+        for entry in &self.entries {
+            let mut inner = entry.file.inner.lock();
+            inner.writes.handle_refused();
+            if let Some(chunk) = unusable {
+                inner.writes.handle_taken(chunk);
+            }
+            // The end of the session may have emptied the buffer while a flush waits for this commit.
+            client.unlist_if_clean(&entry.file, &mut inner);
+            drop(inner);
+            entry.file.progress.notify_waiters();
+            client.kick_uploader(&entry.file);
         }
     }
 

@@ -14,6 +14,7 @@ use crate::chunk::writer::{Owner, Piece, Stored};
 use crate::clock::now;
 use crate::deadline::{Deadline, timed_out};
 use crate::engine::client::Client;
+use crate::engine::private::syncs;
 use crate::engine::write::commit::Append;
 use crate::error::{Error, Result, unexpected_answer};
 use crate::inode::dirty::{Lane, Mark, STREAM_MIN, UPLOAD_MAX};
@@ -83,28 +84,30 @@ impl Client {
         file.inner.lock().commit_up_to(mark);
         let stored = |inner: &Inner| inner.writes.is_done(mark);
         self.wait(file, mark, failures, deadline, "storing the file's data", stored).await?;
+        syncs::await_content(self, file.inode, deadline.renewed()).await?;
         // The data may have left the buffer because the session expired.
         self.await_replay(deadline.renewed()).await?;
         file.inner.lock().failures.since(failures).map_or(Ok(()), Err)
     }
 
     /// Everything written so far survives a power cut, and so do the file's names. The bytes are committed too, unless the
-    /// file has a journal: then the commit follows later.
+    /// file or the session has a journal: then the commit follows later.
     pub fn sync<'a>(self: &'a Arc<Self>, file: &'a Arc<FileState>) -> Boxed<'a, Result<()>> {
         Box::pin(async move {
             if !self.sync_by_note(file).await? {
                 let little = (1..STREAM_MIN).contains(&file.inner.lock().writes.bytes());
-                let syncing = Syncing::start(file);
-                self.commit_with_name(file).await?;
-                // The commit of a new file waits until the namenode knows its name.
-                self.private.tell_soon();
-                self.flush(file, self.deadline()).await?;
-                drop(syncing);
+                if !syncs::sync_held(self, file).await? {
+                    let _syncing = Syncing::start(file);
+                    self.commit_with_name(file).await?;
+                    // The commit of a new file waits until the namenode knows its name.
+                    self.private.tell_soon();
+                    self.flush(file, self.deadline()).await?;
+                }
                 if little {
                     self.synced_by_commit(file).await;
                 }
             }
-            self.told_of_all().await
+            self.sync_queue(false).await
         })
     }
 
@@ -149,6 +152,12 @@ impl Client {
             let deadline = self.deadline();
             let _alone = deadline.bound("waiting for writes to the file to finish", file.resize.write()).await?;
             self.end_journal(file, deadline).await?;
+            if through_handle
+                && set == (SetAttr { size_bytes: Some(0), ..SetAttr::default() })
+                && let Some(attr) = syncs::truncate_held(self, caller, file).await?
+            {
+                return Ok(attr);
+            }
             let mut dropped = 0;
             if let Some(size) = set.size_bytes {
                 if !through_handle && file.inner.lock().writes.end() > size {

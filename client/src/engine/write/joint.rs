@@ -75,9 +75,7 @@ impl JointCommit {
     /// Adds the durable bytes of the file, as far as they fit.
     pub fn add(&mut self, client: &Arc<Client>, session: SessionId, file: &Arc<FileState>, busy: Busy) {
         if self.batch.room() > 0 {
-            // The namenode cannot have signed a grant for a file that this sequence creates, and needs none in a step.
-            let unsigned = Grant { inode: file.inode, session, read: false, write: true, key: 0, mac: [0; 32] };
-            let grant = file.inner.lock().grant(true, session).unwrap_or(unsigned);
+            let grant = file.inner.lock().grant(true, session).unwrap_or(unsigned_grant(file.inode, session));
             client.take_into(&mut self.batch, file, file.inner.lock(), grant, busy);
         }
     }
@@ -113,14 +111,11 @@ impl JointCommit {
 
     /// The namenode has applied nothing. The data goes into a later commit.
     pub fn cancel(self, client: &Arc<Client>) {
-        for entry in &self.batch.entries {
-            let mut inner = entry.file.inner.lock();
-            inner.writes.handle_refused();
-            // The end of the session may have emptied the buffer while a flush waits for this commit.
-            client.unlist_if_clean(&entry.file, &mut inner);
-            drop(inner);
-            entry.file.progress.notify_waiters();
-            client.kick_uploader(&entry.file);
-        }
+        self.batch.cancel(client, None);
     }
+}
+
+/// The namenode cannot have signed a grant for a file that a sequence creates, and needs none in a step.
+pub(super) fn unsigned_grant(inode: InodeId, session: SessionId) -> Grant {
+    Grant { inode, session, read: false, write: true, key: 0, mac: [0; 32] }
 }

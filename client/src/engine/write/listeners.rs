@@ -13,7 +13,7 @@ use crate::inode::state::FileState;
 
 impl Client {
     /// Starts the append streams of a new chunk, and registers it to be sealed.
-    pub(super) fn start_writer(
+    pub(crate) fn start_writer(
         self: &Arc<Self>,
         location: ChunkLocation,
         shape: Shape,

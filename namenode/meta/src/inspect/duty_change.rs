@@ -122,7 +122,11 @@ fn weigh(
     let mut weighed = Weighed::default();
     let mut lost = Vec::new();
     let journals = rows::journals(view)?.into_iter();
-    let journals: BTreeMap<_, _> = journals.map(|(inode, journal)| (journal.chunk, (inode, journal.session))).collect();
+    let mut journals: BTreeMap<_, _> =
+        journals.map(|(inode, journal)| (journal.chunk, (Some(inode), journal.session))).collect();
+    for (session, journal) in rows::session_journals::session_journals(view)? {
+        journals.insert(journal.chunk, (None, session));
+    }
     each_replica(view, node, &mut |chunk, row| {
         weighed.chunks += 1;
         weighed.bytes += u64::from(row.len);
@@ -139,7 +143,7 @@ fn weigh(
             && row.replicas.len() - others >= usize::from(rows::min_copies_of(view, *session)?).min(row.replicas.len())
         {
             weighed.lost += 1;
-            weighed.lost_in.extend((weighed.lost_in.len() < FILES_MAX).then_some(*inode));
+            weighed.lost_in.extend(inode.filter(|_| weighed.lost_in.len() < FILES_MAX));
             return Ok(());
         }
         let margin = stripe.as_ref().and_then(|stripe| stripe.margin);

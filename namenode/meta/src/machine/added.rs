@@ -31,6 +31,7 @@ pub enum AddedCommand {
     /// Does the next step of a truncation that its client has left incomplete.
     ContinueTruncation(dfs_proto::InodeId),
     RestoreKeys(super::history::keys::RestoreKeys),
+    ReplaySession(super::ops::session_journal::ReplaySession),
 }
 
 impl From<AddedCommand> for Body {
@@ -54,6 +55,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, command: &AddedCommand) -> Result<Reply, Fa
         AddedCommand::RecountSnapshots => Ok(snapshots::recount(tx).map(|()| Reply::Done)?),
         AddedCommand::RestoreSettings(command) => command.apply(tx).map(|()| Reply::Done),
         AddedCommand::OpenHistory { key } => Ok(crate::machine::ops::keys::open_history(tx, *key)),
+        AddedCommand::ReplaySession(command) => command.apply(tx),
         AddedCommand::Losses(command) => super::losses::apply(tx, command),
         AddedCommand::ContinueTruncation(inode) => {
             super::ops::set_attr::continue_truncation(tx, *inode).map(|()| Reply::Done)

@@ -188,7 +188,10 @@ pub(crate) fn perform(
             }
             set_attr::apply(tx, client, *inode, set, grant.is_some())
         }
-        Op::Release { inodes } => release::apply(tx, client, inodes),
+        Op::Release { inodes } => match client.qualifier {
+            Some(&Qualifier::InheritLocks { from }) => lock::inherit(tx, client.session, from),
+            _ => release::apply(tx, client, inodes),
+        },
         Op::AllocateChunks { count, replication, avoid: _ } => {
             allocate::apply(tx, client, *count, *replication, placement)
         }

@@ -36,6 +36,7 @@ pub(crate) mod rmdir;
 pub(crate) mod rotation;
 pub(crate) mod sequence;
 pub(crate) mod session;
+pub(crate) mod session_journal;
 pub(crate) mod set_attr;
 pub(crate) mod setting;
 pub(crate) mod share;

@@ -93,6 +93,7 @@ mod past_index;
 mod removals;
 pub mod retained;
 pub(crate) mod rotation;
+pub mod session_journals;
 mod sessions;
 mod settings;
 mod snapshots;

@@ -1,6 +1,6 @@
 //! The leader's state machine for tokens. It does no I/O: its messages collect in `outbox`.
 
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::time::Duration;
 
 use dfs_proto::internal::tokens::{Claim, ToMount, Token, TokenMode};
@@ -8,7 +8,7 @@ use dfs_proto::limits::OPENS_PER_SESSION_MAX;
 use dfs_proto::{InodeId, SessionId};
 use tokio::time::Instant;
 
-/// How long a new leader waits for the claims of all mounts. A running mount needs about half of this.
+/// How much longer than a lease a new leader waits for claims. The session of a silent mount has ended by then.
 const GRACE: Duration = Duration::from_secs(2);
 /// A read token ends this long after its recall, so that a reader cannot block writers by renewing its lease.
 const READER_WAIT: Duration = Duration::from_secs(20);
@@ -23,10 +23,10 @@ pub struct Table {
     opened: HashMap<SessionId, HashMap<InodeId, TokenMode>>,
     /// The files with requests or recalls.
     busy: BTreeSet<InodeId>,
-    /// The mounts of earlier terms that have not sent their claims.
-    absent: BTreeSet<SessionId>,
-    /// Until when all files wait for absent mounts, and until when contended files do.
-    waits: Option<(Instant, Instant)>,
+    /// The mounts of earlier terms that have not sent their claims, each with the highest mode that it can hold.
+    absent: BTreeMap<SessionId, TokenMode>,
+    /// Until when files wait for absent mounts, and the first inode that those cannot know.
+    waits: Option<(Instant, InodeId)>,
     last_recall: u64,
     pub outbox: Vec<(SessionId, ToMount)>,
 }
@@ -37,7 +37,6 @@ struct File {
     /// At most one request of each session.
     queue: VecDeque<Request>,
     recalls: Vec<Recall>,
-    is_contended: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -102,13 +101,18 @@ impl File {
 
 impl Table {
     /// The table of a new leader, which knows nothing about the tokens of `mounts`.
-    pub fn awaiting(mounts: BTreeSet<SessionId>, lease: Duration, now: Instant) -> Table {
-        Table { absent: mounts, waits: Some((now + GRACE, now + lease + GRACE)), ..Table::default() }
+    pub fn awaiting(
+        mounts: BTreeMap<SessionId, TokenMode>,
+        first_new: InodeId,
+        lease: Duration,
+        now: Instant,
+    ) -> Table {
+        Table { absent: mounts, waits: Some((now + lease + GRACE, first_new)), ..Table::default() }
     }
 
     /// Gives the session a whole-file token if that needs no wait, and returns whether it did.
     pub fn open(&mut self, session: SessionId, inode: InodeId, mode: TokenMode, now: Instant) -> bool {
-        let is_free = !self.busy.contains(&inode) && !self.awaits_claims(inode, now);
+        let is_free = !self.busy.contains(&inode) && !conflicts(self.unclaimed(inode, now), mode);
         if !self.note_open(session, inode, mode) || !is_free {
             return false;
         }
@@ -125,7 +129,6 @@ impl Table {
             return;
         }
         let (file, token) = (self.files.entry(claim.inode).or_default(), Token::whole(claim.mode));
-        file.is_contended |= claim.is_contended;
         file.give(session, token);
         if file.conflicts(session, token).next().is_some() {
             self.recall_all(claim.inode, now);
@@ -144,7 +147,7 @@ impl Table {
 
     pub fn ready(&mut self, session: SessionId, now: Instant) {
         self.outbox.push((session, ToMount::Ready));
-        if self.absent.remove(&session) && self.absent.is_empty() {
+        if self.absent.remove(&session).is_some() {
             self.tick(now);
         }
     }
@@ -227,9 +230,10 @@ impl Table {
         fits
     }
 
-    fn awaits_claims(&self, inode: InodeId, now: Instant) -> bool {
-        let Some((all, contended)) = self.waits.filter(|_| !self.absent.is_empty()) else { return false };
-        now < all || now < contended && self.files.get(&inode).is_some_and(|file| file.is_contended)
+    /// The highest mode of the tokens that absent mounts may have on the file.
+    fn unclaimed(&self, inode: InodeId, now: Instant) -> Option<TokenMode> {
+        self.waits.filter(|(until, first_new)| now < *until && inode < *first_new)?;
+        self.absent.values().copied().max()
     }
 
     fn recall(&mut self, session: SessionId, inode: InodeId, wanted: Token, since: Instant) {
@@ -242,11 +246,11 @@ impl Table {
 
     /// Grants requests in their order, until one needs a recall.
     fn advance(&mut self, inode: InodeId, now: Instant) {
-        let awaits_claims = self.awaits_claims(inode, now);
+        let unclaimed = self.unclaimed(inode, now);
         let Some(file) = self.files.get_mut(&inode) else { return };
         while let Some(&Request { session, number, token }) = file.queue.front()
             && file.recalls.is_empty()
-            && !awaits_claims
+            && !conflicts(unclaimed, token.mode)
         {
             if let Some(end) = file.conflicts(session, token).map(|(_, held)| held.end).max() {
                 let holders: BTreeSet<_> = file.conflicts(session, token).map(|(holder, _)| holder).collect();
@@ -257,7 +261,7 @@ impl Table {
             file.queue.pop_front();
             self.outbox.push((session, ToMount::Granted { inode, number, token }));
         }
-        if !file.queue.is_empty() || !file.recalls.is_empty() || awaits_claims && file.is_contended {
+        if !file.queue.is_empty() || !file.recalls.is_empty() {
             self.busy.insert(inode);
             return;
         }
@@ -266,6 +270,10 @@ impl Table {
             self.files.remove(&inode);
         }
     }
+}
+
+fn conflicts(unclaimed: Option<TokenMode>, wanted: TokenMode) -> bool {
+    unclaimed.is_some_and(|mode| mode.max(wanted) == TokenMode::Write)
 }
 
 #[cfg(test)]

@@ -18,7 +18,7 @@ impl State {
     }
 
     pub fn unsent_inodes(&self) -> u64 {
-        self.queue.numbers()
+        self.queue.numbers() + self.journaled.map_or(0, |journaled| journaled.numbers)
     }
 
     pub fn inherit_replication(&mut self, replication: u8) {

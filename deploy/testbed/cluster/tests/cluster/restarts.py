@@ -261,8 +261,9 @@ def crash_without_loss():
     assert sorted(os.listdir(directory)) == ["locked", "synced"]
     assert error_of(os.write, unlinked, b"x") == "ESTALE"
     again = create(HERE / "locked")
-    assert error_of(fcntl.flock, again, TRY) == "ENOLCK"
-    assert error_of(os.write, locked, b"x") == error_of(os.close, locked) == "EIO"
+    assert error_of(fcntl.flock, again, TRY) == "EAGAIN"
+    os.write(locked, b"x")
+    os.close(locked)
     wait_until(lambda: error_of(fcntl.flock, again, TRY) is None)
     os.close(holder)
     assert waiting.result() is None
@@ -294,6 +295,71 @@ def crash_with_loss():
     code, said = run(PROGRAM, "umount", MOUNT)
     assert code == 1 and "has lost changes" in said, said
     assert supervisor.wait() == 1
+    clear_losses()
+
+
+def locks_outlive_a_crash():
+    plain, busy, rival, busy_rival = (create(top / name) for top in (HERE, THERE) for name in ("plain", "busy"))
+    dirty = create(HERE / "dirty")
+    fcntl.flock(plain, TRY)
+    # Often enough for a delegation, so that the leader does not know the last lock.
+    for _ in range(8):
+        fcntl.lockf(busy, fcntl.LOCK_UN)
+        fcntl.lockf(busy, TRY, 2, 5)
+    assert sync(MOUNT) is None
+    kill_worker()
+    wait_until(lambda: len(workers()) == 2)
+    assert error_of(fcntl.flock, rival, TRY) == error_of(fcntl.lockf, busy_rival, TRY, 1, 6) == "EAGAIN"
+    fcntl.lockf(busy_rival, TRY, 1, 7)
+    os.write(busy, b"x")
+    os.fsync(busy)
+    with paused("dn*"):
+        os.write(dirty, b"lost")
+        kill_worker()
+    assert error_of(os.write, plain, b"x") == "EIO"
+    assert error_of(fcntl.flock, create(HERE / "plain"), TRY) == "ENOLCK"
+    assert error_of(fcntl.flock, rival, TRY) == error_of(fcntl.lockf, busy_rival, TRY, 1, 6) == "EAGAIN"
+    assert error_of(os.close, plain) == error_of(fcntl.lockf, busy, fcntl.LOCK_UN) == sync(MOUNT) == "EIO"
+    fcntl.flock(rival, fcntl.LOCK_EX)
+    fcntl.lockf(busy_rival, TRY)
+    clear_losses()
+
+
+def journaled_files_outlive_a_crash():
+    for number in range(150):
+        file = create(HERE / str(number % 100), b"%d" % number, os.O_TRUNC)
+        os.fsync(file)
+    kill_worker()
+    assert read(file) == b"149" and not losses()
+    assert sorted(int(path.read_text()) for path in THERE.iterdir()) == list(range(50, 150))
+
+
+def refused_write_is_not_read():
+    file = create(HERE / "file", b"o" * 4096)
+    os.fsync(file)
+    assert run(PROGRAM, "--cluster", CONFIG, "quota", "set", f"/{CASE}", "--bytes", "4096")[0] == 0
+    # The new session knows the quota at once.
+    kill_worker()
+    assert error_of(os.pwrite, file, b"N" * 8192, 0) == "EDQUOT"
+    assert os.pread(file, 4, 0) == b"oooo"
+
+
+def killed_during_an_invalidation():
+    def is_invalidating():
+        return any("folio" in wait.read_text() for wait in Path(f"/proc/{workers()[-1]}/task").glob("*/wchan"))
+
+    (THERE / "file").write_bytes(b"x")
+    assert sync(OTHER) is None
+    file = create(HERE / "file")
+    with paused("dn*"):
+        # The read keeps its page locked, and the first lock of a descriptor drops all pages.
+        reading = blocked(os.pread, file, 1, 0)
+        threads.submit(fcntl.flock, file, TRY)
+        wait_until(is_invalidating)
+        supervisor.kill()
+        assert reading.result(20) in ("ENOTCONN", "ECONNABORTED")
+    # Closes the session.
+    assert run(PROGRAM, "--cluster", CONFIG, "ls", "/")[0] == 0
     clear_losses()
 
 

@@ -56,6 +56,21 @@ fn a_killed_worker_is_replaced_and_its_losses_are_reported() {
 }
 
 #[test]
+fn locks_and_journaled_files_outlive_a_killed_worker() {
+    run(1, &["locks_outlive_a_crash", "journaled_files_outlive_a_crash"]);
+}
+
+#[test]
+fn a_mount_does_not_read_a_write_that_it_has_refused() {
+    run(1, &["refused_write_is_not_read"]);
+}
+
+#[test]
+fn no_call_hangs_when_a_mount_is_killed_during_an_invalidation() {
+    run(1, &["killed_during_an_invalidation"]);
+}
+
+#[test]
 fn no_call_hangs_when_a_worker_is_replaced_during_an_outage() {
     promised("The old worker gives up after 8 seconds.");
     run(3, &["old_worker_cannot_store", "leader_dies", "crash_without_cluster"]);

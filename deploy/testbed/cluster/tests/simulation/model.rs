@@ -10,6 +10,7 @@
 //! * `rotation`: one step of a rotation of the certificate authority in each round.
 //! * `mirror`: a mirror to a second cluster.
 //! * `csi`, `hadoop`, `hand_over`: the CSI controller's volumes, retried HDFS calls, and a client that replaces another.
+//! * `crash`: a client that dies with a journal and a lock.
 //! * `tenant`: a mount with a subtree key.
 //! * `traffic`: concurrent clients that run during outages and check their own histories.
 //! * `layout`, `checks`: where the data is, and what must hold after each round.
@@ -19,6 +20,7 @@ mod admin;
 mod buckets;
 mod checks;
 mod coverage;
+mod crash;
 mod csi;
 mod disasters;
 mod events;
@@ -147,6 +149,7 @@ impl World {
         Box::pin(self.finish_full_backup()).await?;
         if self.features.contains(&Feature::HandOvers) {
             Box::pin(self.hand_client_over()).await.context("check `hand-over`")?;
+            Box::pin(self.crash_client()).await.context("check `crash`")?;
         }
         if self.features.contains(&Feature::RestrictedKeys) {
             Box::pin(self.serve_tenant()).await.context("check `scope`")?;

@@ -1,6 +1,8 @@
 //! Several mounts in one file or directory: what they see, how many commits they need, and whether each gets its share.
 
 pub mod registers;
+pub mod saver;
+mod syncs;
 
 use std::time::Duration;
 
@@ -204,4 +206,31 @@ fn open_files_are_linearizable_under_leader_kills() {
 #[test]
 fn open_files_are_not_linearizable_without_recalls() {
     assert_ne!(under_leader_kills(false), [""; 0]);
+}
+
+#[test]
+fn a_new_leader_waits_for_the_writes_of_a_mount_that_is_cut_off() {
+    let run = async {
+        let mut bed = Bed::start(1).await?;
+        let (writer, reader) = (mount(&bed, 8).await?, mount(&bed, 9).await?);
+        sleep(Duration::from_secs(1)).await;
+        let file = open_or_create(&writer, InodeId::ROOT, "file", OpenMode::WRITE).await?;
+        let pinned = tokens::pin(&writer, file.inode(), Use::WRITE_ALL).await?;
+        file.write(0, "buffered".into()).await?;
+        drop(pinned);
+        crate::faults::part(&bed, &[crate::bed::ip(3, 8)], &bed.machines(), true, true);
+        bed.stop_node(bed.leader().await).await;
+        let read = async {
+            let open = reader.open(&ROOT, file.inode(), OpenMode::READ).await?;
+            let _pinned = tokens::pin(&reader, file.inode(), Use::READ_ALL).await?;
+            open.read(0, 100).await
+        };
+        let mend = async {
+            sleep(Duration::from_secs(7)).await;
+            bed.fabric.mend_all();
+        };
+        ensure!(tokio::join!(read, mend).0? == "buffered");
+        bed.stop().await
+    };
+    in_virtual_time(Box::pin(run)).unwrap_or_else(|error| panic!("{error:?}"));
 }

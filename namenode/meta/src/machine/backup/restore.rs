@@ -7,6 +7,7 @@ use crate::machine::classes;
 use crate::machine::domain::{self, Check};
 use crate::machine::ops::{compact, recover};
 use crate::machine::tx::{Failure, Tx};
+use crate::state::rows::session_journals::{SessionJournalRow, session_journals};
 use crate::state::rows::{
     self, BackupsRow, CapabilityKeys, ChunkKeysRow, ChunkRow, FencingRow, JournalRow, NamenodeIds, Pin, SafeModeRow,
 };
@@ -129,6 +130,9 @@ fn end_sessions(tx: &mut Tx<'_>, floor: Epoch) -> Result<(), Failure> {
             )?;
         }
         tx.delete(JournalRow::key(inode));
+    }
+    for (session, _) in session_journals(tx.view())? {
+        tx.delete(SessionJournalRow::key(session));
     }
     recover::end_sessions_and_skip_ids(tx, floor)
 }

@@ -97,6 +97,22 @@ pub(crate) fn unlock(
     Ok(OpReply::Done)
 }
 
+/// Moves all locks and lock delegations of `from` to `heir`, which has none.
+pub(crate) fn inherit(tx: &mut Tx<'_>, heir: SessionId, from: SessionId) -> Result<OpReply, Failure> {
+    let key_of = |session| rows::session(tx.view(), session).map(|row| row.map(|row| row.holder));
+    if key_of(from)? != key_of(heir)? || rows::session_locks(tx.view(), heir, ALL_INODES)? > 0 {
+        return Err(refuse(ErrorKind::NoLocks, format!("session {heir} cannot take over the locks of session {from}")));
+    }
+    for inode in rows::locked_inodes(tx.view(), from)? {
+        for Held { claim, .. } in rows::locks(tx.view(), inode)?.iter().filter(|held| held.session == from) {
+            tx.put(LockRow::key(inode, heir, claim.owner, claim.range.first), &LockRow::of(claim))?;
+            count(tx, heir, inode, 1)?;
+        }
+    }
+    forget_session(tx, from)?;
+    Ok(OpReply::Done)
+}
+
 /// The session ends, and all of its locks with it.
 pub(crate) fn forget_session(tx: &mut Tx<'_>, session: SessionId) -> Result<(), Fault> {
     for inode in rows::locked_inodes(tx.view(), session)? {

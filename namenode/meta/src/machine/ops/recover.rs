@@ -8,6 +8,7 @@ use crate::machine::command::Reply;
 use crate::machine::ops::{lock, namenode, session};
 use crate::machine::tx::{Failure, Tx};
 use crate::machine::{feed, rules};
+use crate::state::rows::session_journals::{SessionJournalRow, session_journals};
 use crate::state::rows::{self, ChunkRow, NamenodeIds, SafeModeRow};
 
 /// Numbers of chunks, sessions and fencing tokens that are passed over: many more than a group gives out while one of it is behind, however
@@ -45,8 +46,12 @@ pub(crate) fn later_epoch(epoch: Epoch, floor: Epoch) -> Epoch {
 /// Ends all sessions, and skips the numbers that the lost namenodes may have used.
 pub(crate) fn end_sessions_and_skip_ids(tx: &mut Tx<'_>, epoch_floor: Epoch) -> Result<(), Failure> {
     let sessions: Vec<SessionId> = rows::sessions(tx.view())?.into_iter().map(|(session, _)| session).collect();
-    let journals: BTreeSet<ChunkId> =
+    let mut journals: BTreeSet<ChunkId> =
         rows::journals(tx.view())?.into_iter().map(|(_, journal)| journal.chunk).collect();
+    for (session, journal) in session_journals(tx.view())? {
+        journals.insert(journal.chunk);
+        tx.put(SessionJournalRow::key(session), &SessionJournalRow { is_ending: true, ..journal })?;
+    }
     for session in &sessions {
         for chunk in rows::session_chunks(tx.view(), *session)? {
             if let Some(row) = rows::chunk(tx.view(), chunk)?.filter(|_| !journals.contains(&chunk)) {

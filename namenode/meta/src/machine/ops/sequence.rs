@@ -3,17 +3,23 @@
 //!
 //! The last step may commit the bytes of files that were closed during the sequence, so that names never arrive without them.
 
-use dfs_proto::ErrorKind;
+use dfs_proto::internal::Qualifier;
 use dfs_proto::limits::{GROUPS_MAX, SEQUENCE_MAX};
 use dfs_proto::msg::meta::{Op, OpReply, Step};
+use dfs_proto::{ErrorKind, InodeId, SetAttr};
 
 use crate::machine::apply::{Client, perform};
 use crate::machine::domain::{self, Check};
+use crate::machine::ops::commit;
 use crate::machine::private::{self, Touched};
 use crate::machine::scope::Guard;
 use crate::machine::tx::{Failure, Tx, refuse};
-use crate::machine::{feed, rules};
-use crate::state::rows;
+use crate::machine::{feed, hashes, rules, tree};
+use crate::state::rows::session_journals::SessionJournalRow;
+use crate::state::rows::{self, InodeRow};
+
+/// The largest file that a step can truncate. This bounds the extents that the step removes.
+pub const TRUNCATED_BYTES_MAX: u64 = 256 << 10;
 
 pub(crate) fn apply(tx: &mut Tx<'_>, client: &Client<'_>, steps: &[Step]) -> Result<OpReply, Failure> {
     let commits = matches!(steps.last(), Some(Step { op: Op::Commit { .. } | Op::CommitHashed { .. }, .. }))
@@ -24,8 +30,18 @@ pub(crate) fn apply(tx: &mut Tx<'_>, client: &Client<'_>, steps: &[Step]) -> Res
     }
     let mut grants = Vec::new();
     let guard = Guard::of_session(tx, client.session)?;
+    let (may_truncate, is_journaled) = (guard.is_none() && rules::hold(tx.view(), 7)?, client.qualifier.is_some());
+    if let Some(&Qualifier::Journaled { chunk, next }) = client.qualifier {
+        if guard.is_some() {
+            return Err(refuse(ErrorKind::NotSupported, "a restricted key cannot have a session journal"));
+        }
+        commit::open_chunk(tx, client.session, chunk)?;
+        tx.put(SessionJournalRow::key(client.session), &SessionJournalRow { chunk, next, is_ending: false })?;
+    }
     for (index, step) in steps.iter().enumerate() {
-        if index < changes && !may_be_step(&step.op) || step.caller.groups.len() > GROUPS_MAX {
+        let truncated = truncated_by(&step.op).filter(|_| may_truncate);
+        let is_added = truncated.is_some() || is_journaled && matches!(step.op, Op::CommitHashed { .. });
+        if index < changes && !may_be_step(&step.op) && !is_added || step.caller.groups.len() > GROUPS_MAX {
             return Err(refuse(ErrorKind::Malformed, "this operation is not allowed in a sequence"));
         }
         let touched = Touched::by_op(&step.op);
@@ -52,19 +68,46 @@ pub(crate) fn apply(tx: &mut Tx<'_>, client: &Client<'_>, steps: &[Step]) -> Res
             true => Check::Overdraft(client.session),
             false => Check::of(&step.op, true, client.session, guard.is_some()),
         };
-        let performed = admitted.and_then(|()| perform(tx, &by, &step.op, &[]));
+        let performed = admitted.and_then(|()| match truncated {
+            Some(file) => truncate(tx, &by, file, &step.op),
+            None => perform(tx, &by, &step.op, &[]),
+        });
         if performed.is_ok() {
             feed::settle(tx)?;
         }
         match performed.and_then(|reply| domain::settle(tx, check).map(|()| reply)) {
             Ok(OpReply::Made { grant: Some(grant), .. } | OpReply::Opened { grant }) => grants.push(grant),
-            Ok(OpReply::Committed { files }) => return Ok(OpReply::SequenceCommitted { grants, files }),
+            Ok(OpReply::Committed { files }) if !is_journaled => {
+                return Ok(OpReply::SequenceCommitted { grants, files });
+            }
             // It changes nothing, and whoever needs the proof asks for it again.
             Err(Failure::Refused(_)) if matches!(step.op, Op::Open { .. }) => {}
             done => drop(done?),
         }
     }
     Ok(OpReply::Sequence { grants })
+}
+
+/// The file that `op` empties, if it does nothing else.
+fn truncated_by(op: &Op) -> Option<InodeId> {
+    let Op::SetAttr { inode, set, grant: None } = op else { return None };
+    (*set == SetAttr { size_bytes: Some(0), ..SetAttr::default() }).then_some(*inode)
+}
+
+/// Raises the version by at most one however many extents the file has, as the session has done in its copy.
+fn truncate(tx: &mut Tx<'_>, client: &Client<'_>, file: InodeId, op: &Op) -> Result<OpReply, Failure> {
+    let before = tree::live_inode(tx.view(), file)?.attr(file);
+    if before.size_bytes > TRUNCATED_BYTES_MAX {
+        return Err(refuse(ErrorKind::Malformed, format!("inode {file} is too large to be truncated in a sequence")));
+    }
+    while matches!(perform(tx, client, op, &[])?, OpReply::Attr(attr) if attr.size_bytes > 0) {}
+    let row = tree::live_inode(tx.view(), file)?;
+    if row.version > before.version + 1 {
+        hashes::forget(tx, file)?;
+        tx.delete(rows::truncations::TruncationRow::key(file));
+        tx.put(InodeRow::key(file), &InodeRow { version: before.version + 1, ..row })?;
+    }
+    Ok(OpReply::Done)
 }
 
 /// Whether a session may do this by itself: all that it reads and changes is in its copy of its private directories.

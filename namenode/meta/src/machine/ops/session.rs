@@ -11,6 +11,7 @@ use crate::machine::history::mounts;
 use crate::machine::ops::{delegate, lock, reclaim};
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::usage::shifted;
+use crate::state::rows::session_journals::{SessionJournalRow, open_journal};
 use crate::state::rows::{self, ReplyRow, SessionInodesRow, SessionRow};
 use crate::state::view::Fault;
 
@@ -43,10 +44,11 @@ pub(crate) fn close(tx: &mut Tx<'_>, session: SessionId) -> Result<OpReply, Fail
     Ok(OpReply::Done)
 }
 
-/// Ends sessions that were not renewed. One that has ended already is passed over.
+/// Ends sessions that were not renewed. One that has ended already is passed over, and so is one with a journal:
+/// `ReplaySession` ends that.
 pub(crate) fn expire(tx: &mut Tx<'_>, sessions: &[SessionId]) -> Result<Reply, Failure> {
     for session in sessions {
-        if rows::session(tx.view(), *session)?.is_some() {
+        if rows::session(tx.view(), *session)?.is_some() && open_journal(tx.view(), *session)?.is_none() {
             end(tx, *session)?;
         }
     }
@@ -78,6 +80,9 @@ fn end(tx: &mut Tx<'_>, session: SessionId) -> Result<(), Fault> {
     lock::forget_session(tx, session)?;
     delegate::forget_session(tx, session)?;
     mounts::forget_session(tx, session)?;
+    if tx.get(&SessionJournalRow::key(session))?.is_some() {
+        tx.delete(SessionJournalRow::key(session));
+    }
     for number in rows::replies_below(tx.view(), session, 0, u64::MAX)? {
         tx.delete(ReplyRow::key(session, number));
     }

@@ -78,16 +78,17 @@ fn a_silent_reader_loses_its_token_and_a_silent_writer_keeps_it() {
 }
 
 #[test]
-fn a_new_leader_waits_longer_for_an_absent_mount_if_the_file_is_contended() {
-    for (is_contended, wait) in [(false, GRACE), (true, LEASE + GRACE)] {
-        let now = Instant::now();
-        let mut table = Table::awaiting([A, B].into(), LEASE, now);
-        table.claim(A, &Claim { inode: FILE, mode: Read, is_contended, grant: None }, now);
+fn a_new_leader_waits_a_lease_for_the_tokens_that_an_absent_mount_may_have() {
+    let (now, new) = (Instant::now(), InodeId(FILE.0 + 1));
+    for absent in [Read, Write] {
+        let mut table = Table::awaiting([(A, Write), (B, absent)].into(), new, LEASE, now);
         table.ready(A, now);
+        assert!(table.open(A, new, Write, now));
+        assert_eq!(table.open(A, FILE, Read, now), absent == Read);
         table.acquire(FILE, request(A, Write, 0, 1), false, now);
-        table.tick(now + wait - Duration::from_millis(1));
+        table.tick(now + LEASE);
         assert_eq!(settle(&mut table, now), []);
-        table.tick(now + wait);
+        table.tick(now + LEASE + GRACE);
         assert_eq!(settle(&mut table, now), [(A, EVERYTHING)]);
     }
 }

@@ -12,7 +12,7 @@ use crate::bed::ip;
 use crate::faults::part;
 
 const OWNER: LockOwner = LockOwner { space: LockSpace::Range, number: 2 };
-const CLAIM: LockClaim = LockClaim { owner: OWNER, range: LockRange::ALL, mode: LockMode::Exclusive, process: 0 };
+pub const CLAIM: LockClaim = LockClaim { owner: OWNER, range: LockRange::ALL, mode: LockMode::Exclusive, process: 0 };
 const KEY: u64 = 290;
 /// The old client has a machine of its own, because cutting that off stands for the end of its process.
 const OLD_MACHINE: u64 = 90;

@@ -1,0 +1,115 @@
+//! The calls that use the session's journal: syncs, and truncations for a rewrite. See `namenode/CONSISTENCY.md`,
+//! section 17.
+
+use std::sync::Arc;
+
+use dfs_proto::msg::meta::Op;
+use dfs_proto::{Attr, Caller, ErrorKind, InodeId, SetAttr};
+use dfs_rpc::Moment;
+
+use super::Private;
+use super::journal::note_commit;
+use crate::deadline::Deadline;
+use crate::engine::client::Client;
+use crate::error::{Error, Result};
+use crate::inode::dirty::STREAM_MIN;
+use crate::inode::state::FileState;
+
+impl Private {
+    pub fn has_journal(&self) -> bool {
+        self.journal.replication().is_some()
+    }
+
+    /// The size of the journal's records that the leader lacks.
+    pub fn journaled_bytes(&self) -> u64 {
+        self.state.read().journaled.map_or(0, |journaled| journaled.bytes)
+    }
+}
+
+/// Waits until the queue is at the leader or in the journal, up to this position.
+pub(super) async fn await_durable(client: &Client, position: u64) -> Result<()> {
+    let (private, mut deadline) = (&client.private, client.deadline());
+    loop {
+        let progress = private.progress.notified();
+        {
+            let mut state = private.state.write();
+            if state.durable() >= position {
+                return Ok(());
+            }
+            state.synced_up_to = state.synced_up_to.max(position);
+        }
+        if private.has_journal() { &private.journal.wanted } else { &private.work }.notify_one();
+        client.await_progress(&mut deadline, progress).await?;
+    }
+}
+
+/// Waits until the leader knows the file's extents as this client does.
+pub(crate) async fn await_content(client: &Arc<Client>, inode: InodeId, deadline: Deadline) -> Result<()> {
+    let Some(position) = client.private.state.read().content_position(inode) else { return Ok(()) };
+    Box::pin(client.sent(position, deadline)).await
+}
+
+/// Makes the data of a held file durable without a commit, with all earlier changes. `false` if the caller has to flush it.
+pub(crate) async fn sync_held(client: &Arc<Client>, file: &Arc<FileState>) -> Result<bool> {
+    let private = &client.private;
+    let Some(attr) = private.state.read().predictable(file.inode) else { return Ok(false) };
+    let (mark, failures, has_data) = {
+        let mut inner = file.inner.lock();
+        if inner.writes.bytes() >= STREAM_MIN || inner.delegation.registered || !inner.is_reserved() {
+            return Ok(false);
+        }
+        (inner.writes.await_all(), inner.failures.count(), !inner.writes.is_empty())
+    };
+    if private.journal.replication() != Some(attr.replication) {
+        if has_data {
+            note_commit(client, attr.replication);
+        }
+        return Ok(false);
+    }
+    if !client.close_privately(file) {
+        return Ok(false);
+    }
+    let last = private.state.read().last();
+    await_durable(client, last).await?;
+    client.await_replay(client.deadline()).await?;
+    let inner = file.inner.lock();
+    inner.failures.since(failures).map_or(Ok(inner.writes.is_done(mark)), Err)
+}
+
+/// Empties a small file without a request, and returns its attributes. `None` if the leader has to do it. The caller has
+/// locked `FileState::resize`.
+pub(crate) async fn truncate_held(client: &Arc<Client>, caller: &Caller, file: &FileState) -> Result<Option<Attr>> {
+    let (private, inode) = (&client.private, file.inode);
+    let (before, is_clean) = {
+        let inner = file.inner.lock();
+        (inner.attr.clone(), inner.writes.is_empty() && inner.is_writable() && inner.leased_in.is_none())
+    };
+    if !private.wanted || !is_clean || before.size_bytes >= STREAM_MIN || client.tokens.is_contended(inode) {
+        return Ok(None);
+    }
+    if private.journal.replication() != Some(before.replication) {
+        note_commit(client, before.replication);
+        return Ok(None);
+    }
+    let op = |size_bytes| Op::SetAttr { inode, set: SetAttr { size_bytes, ..SetAttr::default() }, grant: None };
+    client.commit_created_before(&op(Some(0))).await;
+    client.acquire_for(&op(None), client.deadline()).await?;
+    client.require_lease(client.deadline()).await?;
+
+    let mut state = private.state.write();
+    let Some(after) = state.truncate(caller, inode, Moment::now()) else { return Ok(None) };
+    let mut inner = file.inner.lock();
+    inner.cut = true;
+    inner.observe(&after);
+    Ok(Some(inner.merged_attr()))
+}
+
+/// Drops the data that was written after a truncation which has been discarded.
+pub(super) fn fail_untruncated(client: &Client) {
+    let inodes = client.private.state.write().untruncated().clone();
+    for file in inodes.iter().filter_map(|inode| client.files.get(*inode)) {
+        client.fail_file(&file, &Error::new(ErrorKind::SessionExpired, "the truncation of the file was lost"));
+        file.inner.lock().is_from_expired_session = true;
+    }
+    client.private.state.write().untruncated().drain(..inodes.len());
+}
