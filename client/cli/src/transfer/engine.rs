@@ -172,7 +172,7 @@ impl Engine {
         let (workers, walkers) = if serial { (1, 1) } else { (workers, if has_trees { WALKERS } else { 0 }) };
         // Under a rate limit, a finished file would wait long for the rest of its batch.
         let queue = Queue::new(workers, self.pace.is_none());
-        let walk = Walk { engine: self, queue: &queue, dirs: Stack::new(), pass };
+        let walk = Walk { engine: self, queue: &queue, dirs: Stack::new(), pass, deferred: Some(Vec::new()).into() };
         thread::scope(|scope| -> Result {
             let _close = OnDrop(|| queue.close());
             for _ in 0..workers {
@@ -180,6 +180,7 @@ impl Engine {
             }
             start(&walk);
             self.in_threads(walkers, || walk.drain())?;
+            walk.finish();
             self.counts.scanned.store(pass.is_last, Ordering::Relaxed);
             Ok(())
         })

@@ -39,6 +39,11 @@ impl<T> Links<T> {
         Links(Mutex::default())
     }
 
+    /// Whether another name of this file has been registered.
+    pub fn knows(&self, source: &Meta) -> bool {
+        self.0.lock().contains_key(&source.id)
+    }
+
     /// Registers one name of a file that has several. `None` if the table is full.
     pub fn register(&self, source: &Meta) -> Option<Role<T>> {
         let mut groups = self.0.lock();

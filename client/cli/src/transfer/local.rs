@@ -1,6 +1,7 @@
 //! The local file system as one side of a copy. A copy holds an `flock` on each temporary file that it writes.
 
 mod file;
+mod long_path;
 
 use std::ffi::{OsStr, OsString};
 use std::fs;
@@ -21,6 +22,7 @@ use rustix::fs::{
 use rustix::io::Errno;
 
 use self::file::{LocalReader, LocalWriter};
+use self::long_path::{reach, reach_both};
 use super::engine::Bridge;
 use super::temporary::{self, RESUME_XATTR};
 use super::tree::{
@@ -41,7 +43,7 @@ impl LocalTree {
 }
 
 pub fn stat(path: &Path, follow: bool) -> io::Result<Node> {
-    let meta = if follow { fs::metadata(path) } else { fs::symlink_metadata(path) }?;
+    let meta = reach(path, |path| if follow { fs::metadata(path) } else { fs::symlink_metadata(path) })?;
     let access = if follow { Access::Followed } else { Access::Direct };
     Ok(Node { path: path.to_owned(), meta: Meta { access, ..meta_of(&meta) } })
 }
@@ -117,7 +119,7 @@ impl Tree for LocalTree {
 
     fn list<'a>(&'a self, dir: &Node, wanted: &'a dyn Fn(&OsStr) -> bool) -> Entries<'a> {
         let path = dir.path.clone();
-        let entries = match fs::read_dir(&path) {
+        let entries = match reach(&path, |path| fs::read_dir(path)) {
             Ok(entries) => entries,
             Err(error) => return Box::new(std::iter::once(Err(failure(&path, error)))),
         };
@@ -136,12 +138,12 @@ impl Tree for LocalTree {
     }
 
     fn first_names(&self, dir: &Node) -> Vec<OsString> {
-        let entries = fs::read_dir(&dir.path).into_iter().flatten().take(READDIR_PAGE_MAX as usize);
+        let entries = reach(&dir.path, |path| fs::read_dir(path)).into_iter().flatten().take(READDIR_PAGE_MAX as usize);
         entries.flatten().map(|entry| entry.file_name()).collect()
     }
 
     fn is_mount_point(&self, dir: &Node, node: &Node) -> bool {
-        match rustix::fs::statx(CWD, &node.path, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::empty()) {
+        match reach(&node.path, |path| rustix::fs::statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::empty())) {
             Ok(stat) if stat.stx_attributes_mask.contains(StatxAttributes::MOUNT_ROOT) => {
                 stat.stx_attributes.contains(StatxAttributes::MOUNT_ROOT)
             }
@@ -151,14 +153,14 @@ impl Tree for LocalTree {
     }
 
     fn read_link(&self, node: &Node) -> Result<Vec<u8>> {
-        let target = fs::read_link(&node.path).map_err(|error| failure(&node.path, error))?;
+        let target = reach(&node.path, |path| fs::read_link(path)).map_err(|error| failure(&node.path, error))?;
         Ok(target.into_os_string().into_vec())
     }
 
     fn xattr_names(&self, node: &Node) -> Result<Vec<Vec<u8>>> {
         let list = |buffer: &mut [u8]| match node.meta.access {
-            Access::Direct => rustix::fs::llistxattr(&node.path, buffer),
-            Access::Followed => rustix::fs::listxattr(&node.path, buffer),
+            Access::Direct => reach(&node.path, |path| rustix::fs::llistxattr(path, buffer)),
+            Access::Followed => reach(&node.path, |path| rustix::fs::listxattr(path, buffer)),
             Access::Stream | Access::Stdin => Ok(0),
         };
         match read_sized(XATTR_LIST_MAX, list) {
@@ -170,8 +172,8 @@ impl Tree for LocalTree {
 
     fn xattr(&self, node: &Node, name: &[u8]) -> Result<Vec<u8>> {
         let get = |buffer: &mut [u8]| match node.meta.access {
-            Access::Direct => rustix::fs::lgetxattr(&node.path, name, buffer),
-            _ => rustix::fs::getxattr(&node.path, name, buffer),
+            Access::Direct => reach(&node.path, |path| rustix::fs::lgetxattr(path, name, buffer)),
+            _ => reach(&node.path, |path| rustix::fs::getxattr(path, name, buffer)),
         };
         read_sized(XATTR_VALUE_MAX, get).map_err(|error| failure(&node.path, error))
     }
@@ -195,12 +197,14 @@ impl Tree for LocalTree {
     fn make(&self, dir: &Node, name: &OsStr, node: NewNode, mode: u16) -> Result<Node> {
         let path = dir.path.join(name);
         let special = |kind, rdev: u32| {
-            rustix::fs::mknodat(CWD, &path, kind, Mode::from_raw_mode(mode.into()), rdev.into())
+            reach(&path, |path| rustix::fs::mknodat(CWD, path, kind, Mode::from_raw_mode(mode.into()), rdev.into()))
                 .map_err(io::Error::from)
         };
         let made = match node {
-            NewNode::Directory => fs::DirBuilder::new().mode(mode.into()).create(&path),
-            NewNode::Symlink(target) => std::os::unix::fs::symlink(OsStr::from_bytes(&target), &path),
+            NewNode::Directory => reach(&path, |path| fs::DirBuilder::new().mode(mode.into()).create(path)),
+            NewNode::Symlink(target) => {
+                reach(&path, |path| std::os::unix::fs::symlink(OsStr::from_bytes(&target), path))
+            }
             NewNode::Special(FileKind::Fifo, _) => special(FileType::Fifo, 0),
             NewNode::Special(FileKind::Socket, _) => special(FileType::Socket, 0),
             NewNode::Special(FileKind::CharDevice, rdev) => special(FileType::CharacterDevice, rdev),
@@ -212,29 +216,32 @@ impl Tree for LocalTree {
 
     fn link(&self, (existing, _): (&Path, FileId), dir: &Node, name: &OsStr) -> Result {
         let path = dir.path.join(name);
-        fs::hard_link(existing, &path).map_err(|error| failure(&path, error))
+        reach_both(existing, &path, |from, to| fs::hard_link(from, to)).map_err(|error| failure(&path, error))
     }
 
     fn rename(&self, dir: &Node, from: &OsStr, to: &OsStr) -> Result {
         let (from, to) = (dir.path.join(from), dir.path.join(to));
-        let renamed = match rustix::fs::renameat_with(CWD, &from, CWD, &to, RenameFlags::NOREPLACE) {
-            // The file system lacks the flag, so the check before the copy has to suffice.
-            Err(Errno::INVAL | Errno::NOSYS) => rustix::fs::rename(&from, &to),
-            renamed => renamed,
-        };
+        let renamed = reach_both(&from, &to, |from, to| {
+            match rustix::fs::renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
+                // The file system lacks the flag, so the check before the copy has to suffice.
+                Err(Errno::INVAL | Errno::NOSYS) => rustix::fs::rename(from, to),
+                renamed => renamed,
+            }
+        });
         renamed.map_err(|error| failure(&to, error))
     }
 
     /// Linux has no rename with a condition, so the caller has read the permissions just before.
     fn replace(&self, dir: &Node, from: &OsStr, to: &OsStr, _: Option<&keep::Access>) -> Result {
         let to = dir.path.join(to);
-        fs::rename(dir.path.join(from), &to).map_err(|error| failure(&to, error))
+        reach_both(&dir.path.join(from), &to, |from, to| fs::rename(from, to)).map_err(|error| failure(&to, error))
     }
 
     fn remove(&self, dir: &Node, entries: &[(OsString, FileKind)]) -> Vec<Result> {
         let remove = |(name, kind): &(OsString, FileKind)| {
             let path = dir.path.join(name);
-            match if *kind == FileKind::Directory { fs::remove_dir(&path) } else { fs::remove_file(&path) } {
+            let is_dir = *kind == FileKind::Directory;
+            match reach(&path, |path| if is_dir { fs::remove_dir(path) } else { fs::remove_file(path) }) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failure(&path, error)),
                 _ => Ok(()),
             }
@@ -253,7 +260,7 @@ impl Tree for LocalTree {
 
     fn change(&self, node: &Node, change: Change) -> Result {
         let (path, direct) = (&node.path, node.meta.access == Access::Direct);
-        let apply = || -> io::Result<()> {
+        let apply = |path: &Path| -> io::Result<()> {
             match (change.uid, change.gid) {
                 (None, None) => {}
                 (uid, gid) if direct => std::os::unix::fs::lchown(path, uid, gid)?,
@@ -270,18 +277,18 @@ impl Tree for LocalTree {
             }
             Ok(())
         };
-        apply().map_err(|error| failure(path, error))
+        reach(path, apply).map_err(|error| failure(path, error))
     }
 
     fn set_xattr(&self, node: &Node, name: &[u8], value: Option<&[u8]>) -> Result {
         let path = &node.path;
-        let set = match (value, node.meta.access) {
+        let set = |path: &Path| match (value, node.meta.access) {
             (Some(value), Access::Direct) => rustix::fs::lsetxattr(path, name, value, XattrFlags::empty()),
             (Some(value), _) => rustix::fs::setxattr(path, name, value, XattrFlags::empty()),
             (None, Access::Direct) => rustix::fs::lremovexattr(path, name),
             (None, _) => rustix::fs::removexattr(path, name),
         };
-        match set {
+        match reach(path, set) {
             Err(Errno::NODATA | Errno::NOTSUP | Errno::NOSYS) if value.is_none() => Ok(()),
             set => set.map_err(|error| failure(path, error)),
         }
@@ -294,7 +301,9 @@ impl Tree for LocalTree {
     fn create(&self, new: NewFile<'_>) -> Result<Box<dyn Writer>> {
         let path = new.dir.path.join(new.name);
         let create = || -> io::Result<(fs::File, Meta)> {
-            let file = fs::OpenOptions::new().write(true).create_new(true).mode(new.mode.into()).open(&path)?;
+            let file = reach(&path, |path| {
+                fs::OpenOptions::new().write(true).create_new(true).mode(new.mode.into()).open(path)
+            })?;
             let contested = matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock));
             let meta = meta_of(&file.metadata()?);
             // Another copy found the file before it was locked, and removes it as abandoned.
@@ -319,7 +328,9 @@ impl Tree for LocalTree {
             return remove();
         }
         let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
-        let file = match fs::OpenOptions::new().read(true).write(true).custom_flags(flags).open(&found.path) {
+        let file = match reach(&found.path, |path| {
+            fs::OpenOptions::new().read(true).write(true).custom_flags(flags).open(path)
+        }) {
             Ok(file) => file,
             // The copy was killed after it had set the final mode.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied && is_own => return remove(),
@@ -349,7 +360,9 @@ impl Tree for LocalTree {
     fn open_stream(&self, node: &Node) -> Result<Box<dyn Writer>> {
         let file = match stdout_if(node.meta.id) {
             Some(stdout) => Ok(stdout),
-            None => fs::OpenOptions::new().write(true).custom_flags(libc::O_NOCTTY).open(&node.path),
+            None => {
+                reach(&node.path, |path| fs::OpenOptions::new().write(true).custom_flags(libc::O_NOCTTY).open(path))
+            }
         };
         Ok(Box::new(LocalWriter::new(file.map_err(|error| failure(&node.path, error))?, node.clone(), true)))
     }

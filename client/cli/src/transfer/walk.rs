@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use dfs_client::internal::files::reserved::Reserved;
 use dfs_proto::limits::PATH_MAX;
 use dfs_proto::{ErrorKind, FileKind};
+use parking_lot::Mutex;
 
 use super::decide::{self, Existing, Keep, Step};
 use super::dir::{self, DEPTH_MAX, Dir};
@@ -31,7 +32,13 @@ pub struct Walk<'a, 'r> {
     pub queue: &'r Queue<Job<'a>>,
     pub dirs: Stack<Arc<Dir<'a>>>,
     pub pass: Pass<'a, 'r>,
+    /// With `-n`, the missing names of files with hard links wait for the end of the walk. It may find another name at
+    /// the target, which it must not replace, and to which these must become links. `None` after the walk.
+    pub deferred: Mutex<Option<Vec<Deferred<'a>>>>,
 }
+
+/// An entry with its directory and its temporary files.
+type Deferred<'a> = (Arc<Dir<'a>>, Entry, Vec<OsString>);
 
 impl<'a> Walk<'a, '_> {
     /// Handles the operands of one round.
@@ -89,6 +96,14 @@ impl<'a> Walk<'a, '_> {
     pub fn resume(&self, unblocked: Vec<Blocked<'a>>) {
         for Blocked { dir, entry, there } in unblocked {
             self.engine.ok(self.entry(&dir, entry, Some(there), Vec::new()));
+        }
+    }
+
+    /// Queues the names that have waited for the end of the walk.
+    pub fn finish(&self) {
+        let deferred = self.deferred.lock().take().unwrap_or_default();
+        for (dir, entry, leftovers) in deferred.into_iter().take_while(|_| self.engine.bridge.check().is_ok()) {
+            self.engine.ok(self.entry(&dir, entry, None, leftovers));
         }
     }
 
@@ -208,6 +223,15 @@ impl<'a> Walk<'a, '_> {
         if !self.pass.copies {
             return Ok(());
         }
+        if (options.existing, options.keep) == (Existing::Skip, Keep::Everything)
+            && there.is_none()
+            && entry.meta.nlink > 1
+            && !self.pass.links.knows(&entry.meta)
+            && let Some(deferred) = self.deferred.lock().as_mut().filter(|deferred| deferred.len() < GROUPS_MAX)
+        {
+            deferred.push((Arc::clone(dir), entry, leftovers));
+            return Ok(());
+        }
         let there = there.map(Box::new);
         let mut item = Item { dir: Arc::clone(dir), entry, there, step: Step::Copy, leftovers, role: None, left: 0 };
         let needs_work = self.choose(&mut item);
@@ -319,11 +343,11 @@ impl<'a> Walk<'a, '_> {
         if source.nlink < 2 || engine.options.keep < Keep::Everything || is_foreign || is_indirect {
             return false;
         }
+        let report_limit = |path: &Path| {
+            engine.not_kept(format!("{}: hard links not kept: the limit is {GROUPS_MAX} files", path.display()));
+        };
         match (self.pass.links.register(source), there) {
-            (None, _) => {
-                let path = item.source().path;
-                engine.not_kept(format!("{}: hard links not kept: the limit is {GROUPS_MAX} files", path.display()));
-            }
+            (None, _) => report_limit(&item.source().path),
             (Some(Role::First(group)), Some(there)) if matches!(item.step, Step::Unchanged | Step::Skip) => {
                 // Another walker may have queued a second name already.
                 for waiting in group.finish(Some((item.target_path().into(), there.id))) {
@@ -334,6 +358,10 @@ impl<'a> Walk<'a, '_> {
             (Some(Role::Other(group)), Some(there))
                 if engine.options.existing == Existing::Skip || group.is_copied_to(there.id) =>
             {
+                let is_full = self.deferred.lock().as_ref().is_some_and(|deferred| deferred.len() == GROUPS_MAX);
+                if is_full && !group.is_copied_to(there.id) {
+                    report_limit(&item.source().path);
+                }
                 item.step = Step::Unchanged;
             }
             (role, _) => item.role = role,

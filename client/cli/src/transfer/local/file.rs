@@ -12,7 +12,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{SeekFrom, seek};
 use rustix::io::Errno;
 
-use super::{failure, meta_of, stdout_if};
+use super::{failure, meta_of, reach, stdout_if};
 use crate::error::{Failure, Result};
 use crate::transfer::engine::Bridge;
 use crate::transfer::pieces::READ_BYTES;
@@ -33,7 +33,11 @@ pub struct LocalReader {
 impl LocalReader {
     pub fn open(node: &Node, bridge: &Bridge) -> Result<LocalReader> {
         let open = || -> io::Result<LocalReader> {
-            let with = |flags| fs::OpenOptions::new().read(true).custom_flags(flags | libc::O_NOCTTY).open(&node.path);
+            let with = |flags: i32| {
+                reach(&node.path, |path| {
+                    fs::OpenOptions::new().read(true).custom_flags(flags | libc::O_NOCTTY).open(path)
+                })
+            };
             let file = match node.meta.access {
                 Access::Stdin => io::stdin().as_fd().try_clone_to_owned()?.into(),
                 Access::Stream => with(libc::O_NONBLOCK)?,
