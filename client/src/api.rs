@@ -31,6 +31,7 @@ pub mod rotation;
 pub(crate) mod stream;
 mod stripes;
 pub mod temporary;
+pub(crate) mod time;
 pub mod tokens;
 pub(crate) mod trees;
 pub(crate) mod upgrade;

@@ -142,6 +142,7 @@ pub mod internal {
     pub use crate::api::file::content_tag;
     pub use crate::api::full_backup;
     pub use crate::api::hadoop::{advance_lease, check_tree_removal, resume_call};
+    pub use crate::api::history::undo::snapshot_of_age;
     pub use crate::api::history::{declare_mount, mirror, rename_snapshot, subtree_trash};
     pub use crate::api::listing::list_keys;
     pub use crate::api::losses::{
@@ -153,6 +154,7 @@ pub mod internal {
     pub use crate::api::restart;
     pub use crate::api::rotation;
     pub use crate::api::temporary;
+    pub use crate::api::time::ClusterTime;
     pub use crate::api::tokens;
     pub use crate::api::upgrade::state_version;
     pub use crate::api::urls;

@@ -10,6 +10,7 @@ mod pairing;
 mod parallel;
 mod ranges;
 pub(crate) mod restore;
+pub(crate) mod undo;
 pub(crate) mod versions;
 
 use dfs_proto::msg::history::{HistoryReply, HistoryRequest, Retention, Schedule, Snapshot, SnapshotChange, TreeEntry};

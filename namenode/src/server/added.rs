@@ -37,7 +37,7 @@ impl Description {
     }
 }
 
-/// These concern only the sessions of the sender's key, or return a mere count.
+/// These concern only the sessions of the sender's key, or return a mere number.
 const fn of_mounts(name: &'static str) -> Description {
     Description {
         allows_restricted_keys: true,
@@ -65,6 +65,7 @@ fn describe(request: &AddedRequest) -> Description {
         AddedRequest::MountState(state) => Description { session: Some(state.session), ..of_mounts("mount_state") },
         AddedRequest::SettleMount { .. } => Description { is_audited: true, ..of_mounts("settle_mount") },
         AddedRequest::UnsettledMounts => of_mounts("unsettled_mounts"),
+        AddedRequest::Time => Description { is_ungated: true, ..of_mounts("time") },
         AddedRequest::TokenStream { session } | AddedRequest::ClaimTokens { session, .. } => {
             Description { session: Some(*session), ..of_mounts("tokens") }
         }
@@ -89,6 +90,11 @@ async fn answer(
         AddedRequest::MountState(state) => super::losses::state_reported(namenode, state).await,
         AddedRequest::SettleMount { session } => super::losses::settle(namenode, connection.peer().id, session).await,
         AddedRequest::UnsettledMounts => super::losses::count_unsettled(namenode).await,
+        AddedRequest::Time => {
+            namenode.leading()?;
+            namenode.read_barrier().await?;
+            Ok(AddedReply::Time { now: namenode.consensus.now(), agreed: namenode.consensus.clock().agreed() })
+        }
         // The caller keeps the stream open.
         AddedRequest::TokenStream { .. } => Ok(AddedReply::Done),
         AddedRequest::ClaimTokens { session, claims } => {

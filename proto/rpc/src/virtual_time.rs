@@ -15,6 +15,8 @@ pub struct VirtualTime(Arc<Inner>);
 struct Inner {
     start: Instant,
     since_1970: Duration,
+    /// How far the wall clock is set ahead.
+    offset_s: Mutex<i64>,
     /// Pieces of work that threads of their own are doing.
     working: Mutex<usize>,
     rest: Condvar,
@@ -33,7 +35,13 @@ impl VirtualTime {
     /// Like [`VirtualTime::start`], for a test that depends on the time of day.
     #[doc(hidden)]
     pub fn start_at(since_1970: Duration) -> VirtualTime {
-        VirtualTime(Arc::new(Inner { start: Instant::now(), since_1970, working: Mutex::new(0), rest: Condvar::new() }))
+        VirtualTime(Arc::new(Inner {
+            start: Instant::now(),
+            since_1970,
+            offset_s: Mutex::new(0),
+            working: Mutex::new(0),
+            rest: Condvar::new(),
+        }))
     }
 
     /// From here on this thread goes by it.
@@ -47,8 +55,20 @@ impl VirtualTime {
     }
 
     pub(crate) fn since_1970() -> Option<Duration> {
-        CLOCK.with_borrow(|clock| clock.as_ref().map(|clock| clock.0.since_1970 + clock.0.start.elapsed()))
+        CLOCK.with_borrow(|clock| {
+            let VirtualTime(inner) = clock.as_ref()?;
+            let time = inner.since_1970 + inner.start.elapsed();
+            Some(Duration::new(time.as_secs().saturating_add_signed(*inner.offset_s.lock()), time.subsec_nanos()))
+        })
     }
+}
+
+/// Sets the wall clock of this thread's simulation ahead of its true time, or behind it. Timers are not affected.
+///
+/// # Panics
+/// Outside a simulation.
+pub fn set_virtual_clock_offset(offset_s: i64) {
+    CLOCK.with_borrow(|clock| *clock.as_ref().expect("the thread uses virtual time").0.offset_s.lock() = offset_s);
 }
 
 pub(crate) fn machine_since_1970() -> Duration {

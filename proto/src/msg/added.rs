@@ -42,6 +42,8 @@ pub enum AddedRequest {
     TokenStream { session: crate::SessionId },
     /// Reply: `Done`.
     ClaimTokens { session: crate::SessionId, claims: Vec<super::tokens::Claim> },
+    /// Reply: `Time`.
+    Time,
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]
@@ -51,6 +53,11 @@ pub enum AddedReply {
     Quota(QuotaReply),
     Term(u64),
     UnsettledMounts(u32),
+    /// The cluster time, and the time on which the machines' clocks agree.
+    Time {
+        now: Timestamp,
+        agreed: Timestamp,
+    },
 }
 
 /// Tells apart the clusters that were formed with the same keys, and so have the same ID. Backups keep it.

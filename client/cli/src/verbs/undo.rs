@@ -1,4 +1,4 @@
-use dfs_client::history::{BEFORE_RESTORE, CLONE_IN_PROGRESS};
+use dfs_client::internal::snapshot_of_age;
 use dfs_proto::ErrorKind;
 
 use super::snapshot::restore;
@@ -33,16 +33,10 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
 
 async fn undo(context: &Context, remote: &Remote, args: &Args) -> Result {
     let (path, age) = (remote.real(&args.path, false).await?, context.out.checked(&args.to));
-    let now_ms = jiff::Timestamp::now().as_millisecond();
-    let mut snapshots = remote.dfs.snapshots_covering(&remote.caller, &path.to_bytes()).await?;
-    snapshots.retain(|snapshot| !snapshot.name.as_bytes().starts_with(CLONE_IN_PROGRESS.as_bytes()));
-    // A repeated command must continue its restore, and not reverse it.
-    snapshots.retain(|snapshot| !snapshot.name.as_bytes().starts_with(BEFORE_RESTORE.as_bytes()));
-    snapshots.retain(|snapshot| now_ms.saturating_sub(snapshot.taken.as_millis()).max(0) as u128 >= age.as_millis());
-    let snapshot = snapshots.last().ok_or_else(|| {
+    let snapshot = snapshot_of_age(&remote.dfs, &remote.caller, &path.to_bytes(), age).await?.ok_or_else(|| {
         Failure::of(ErrorKind::NotFound, format!("no snapshot is at least {} old", units::duration(age)))
             .at(&path)
             .hint("`dfs snapshot list PATH` shows the snapshots, and `dfs trash list` the removed files")
     })?;
-    restore::run(context, remote, snapshot, &path, args.dry_run).await
+    restore::run(context, remote, &snapshot, &path, args.dry_run).await
 }

@@ -87,12 +87,19 @@ pub async fn run(store: &Store) {
     }
 }
 
+/// The time by which objects and uploads expire. A clock that is ahead, here or in the cluster, must delete nothing early.
+pub(crate) async fn expiry_time_s(store: &Store) -> Result<i64> {
+    let time = dfs_client::internal::ClusterTime::read(&store.dfs).await?;
+    Ok(time.agreed.secs.min(jiff::Timestamp::now().as_second()))
+}
+
 async fn sweep(store: &Store) -> Result {
     let root = Caller::ROOT;
+    let now_s = expiry_time_s(store).await?;
     let mut buckets = store.entries(&root, store.find_root(&root).await?, "", "");
     while let Some((bucket, attr)) = buckets.next_bucket().await? {
         if attr.xattrs.contains(XattrKinds::OTHER)
-            && let Err(Error(error)) = sweep_bucket(store, &bucket, &attr, jiff::Timestamp::now().as_second()).await
+            && let Err(Error(error)) = sweep_bucket(store, &bucket, &attr, now_s).await
         {
             warn!(bucket, %error, "cannot apply the lifecycle rules of a bucket");
         }

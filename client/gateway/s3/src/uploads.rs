@@ -259,12 +259,15 @@ pub fn upload_error(error: dfs_client::Error) -> Error {
 pub async fn expire(store: &Store, expiry: Duration) {
     let period = SWEEP_PERIOD.min(expiry);
     loop {
-        let now_s = jiff::Timestamp::now().as_second();
-        let is_due = |entry: &NamedEntry| {
-            let kept = if entry.xattr.is_some() { expiry } else { period };
-            u64::try_from(now_s.saturating_sub(entry.attr.mtime.secs)).is_ok_and(|idle_s| idle_s > kept.as_secs())
+        let purge = async {
+            let now_s = crate::lifecycle::expiry_time_s(store).await?;
+            let is_due = |entry: &NamedEntry| {
+                let kept = if entry.xattr.is_some() { expiry } else { period };
+                u64::try_from(now_s.saturating_sub(entry.attr.mtime.secs)).is_ok_and(|idle_s| idle_s > kept.as_secs())
+            };
+            store.purge_uploads("", is_due).await
         };
-        match store.purge_uploads("", is_due).await {
+        match purge.await {
             Ok(0) => {}
             Ok(uploads) => info!(uploads, "removed abandoned multipart uploads"),
             Err(Error(error)) => debug!(%error, "cannot look for abandoned multipart uploads"),

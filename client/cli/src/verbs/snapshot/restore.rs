@@ -29,9 +29,12 @@ pub async fn run(context: &Context, remote: &Remote, snapshot: &Snapshot, path: 
     }
     let risks = warn_of_risks(context, remote, path, restore.differences()).await?;
     let changes = restore.differences().iter().filter(|difference| diff::is_shown(difference)).count();
-    let restored = restore.run().await.map_err(|error| {
+    let mut restored = restore.run().await.map_err(|error| {
         Failure::from(error).at(path).hint(format!("the restore is incomplete; {} continues it", command(snapshot)))
     })?;
+    if !restored.settings_incomplete.contains(&Vec::new()) && has_lost_schedule(remote, snapshot, path).await? {
+        restored.settings_incomplete.insert(0, Vec::new());
+    }
     warn_of_inexact(context, path, &restored);
     warn_of_paths(context, path, "only root can restore the old versions in", &restored.left_out);
     if !context.out.json {
@@ -49,6 +52,14 @@ pub async fn run(context: &Context, remote: &Remote, snapshot: &Snapshot, path: 
     put_bytes(&mut object, "path", &target);
     put_bytes(&mut object, "snapshot", snapshot.name.as_bytes());
     context.out.object(object)
+}
+
+/// A snapshot from before the upgrade to 0.4.0 has no settings, but shows whether a schedule took it.
+async fn has_lost_schedule(remote: &Remote, snapshot: &Snapshot, path: &DfsPath) -> Result<bool> {
+    Ok(snapshot.scheduled
+        && snapshot.directory_removed
+        && snapshot.path == find::below(path, b"")
+        && remote.dfs.schedules(&remote.caller).await?.iter().all(|schedule| schedule.path != snapshot.path))
 }
 
 /// Returns the number of paths with each risk, by its JSON field.

@@ -1,0 +1,39 @@
+//! The cluster's clock, on which the age of the cluster's timestamps must be measured.
+
+use std::time::Duration;
+
+use dfs_proto::internal::{AddedReply, AddedRequest};
+use dfs_proto::{ErrorKind, Timestamp};
+
+use crate::api::added::ask_leader;
+use crate::api::dfs::Dfs;
+use crate::error::{Result, unexpected_answer};
+
+/// One reading of the leader's clocks.
+#[derive(Clone, Copy, Debug)]
+pub struct ClusterTime {
+    /// The timestamp that a change would get. It never goes back.
+    pub now: Timestamp,
+    /// The time on which the machines' clocks agree. It is behind `now` after they were set back.
+    pub agreed: Timestamp,
+}
+
+impl ClusterTime {
+    /// A leader of version 0.3.0 does not report its time, so the client then reads its own clock.
+    pub async fn read(dfs: &Dfs) -> Result<ClusterTime> {
+        match ask_leader(dfs, AddedRequest::Time).await {
+            Ok(AddedReply::Time { now, agreed }) => Ok(ClusterTime { now, agreed }),
+            Ok(_) => Err(unexpected_answer("Time")),
+            Err(error) if error.kind == ErrorKind::NotSupported => {
+                let now = crate::clock::now();
+                Ok(ClusterTime { now, agreed: now })
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Zero for a timestamp in the future.
+    pub fn since(self, then: Timestamp) -> Duration {
+        Duration::from_millis(self.now.as_millis().saturating_sub(then.as_millis()).max(0) as u64)
+    }
+}
