@@ -9,7 +9,7 @@ use crate::error::{Exit, Failure, Result};
 use crate::output::Tone;
 use crate::text;
 
-/// Check ports, socket buffers, MTU, clocks, disks, encryption, versions and /dev/fuse
+/// Check ports, socket buffers, MTU, clocks, disks, encryption, versions, mirrors and /dev/fuse
 #[derive(clap::Args, Debug)]
 #[command(before_help = "Examples:\n  dfs doctor\n  dfs doctor --json")]
 #[command(after_help = "\

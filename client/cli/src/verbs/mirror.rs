@@ -7,7 +7,8 @@ mod service;
 use std::net::SocketAddr;
 use std::sync::atomic::AtomicU64;
 
-use dfs_client::internal::mirror::Mode;
+use dfs_client::internal::mirror::{KEEP_MAX, Mode, Record, Role};
+use parking_lot::Mutex;
 
 use self::pair::{Pair, with_site};
 use super::gateway::parse_listen;
@@ -44,7 +45,7 @@ enum Task {
         #[arg(long, value_name = "ADDR", value_parser = parse_listen, requires = "every")]
         http: Option<SocketAddr>,
     },
-    /// Show a directory's role, its newest copy and the lag
+    /// Show a directory's role, and its copies and lag or the snapshots that it keeps for targets
     Status {
         /// Source or target of a mirror
         directory: DfsPath,
@@ -77,14 +78,14 @@ pub async fn run(context: &Context, args: Args) -> Result {
         Task::Reset(pair) => Box::pin(once(context, pair, Mode::Reset)).await,
         Task::Status { mut directory } => {
             operands::locate(context, [&mut directory]).await?;
-            let records = with_site(context, &directory, async |site| Ok(site.records().await?)).await?;
-            report::status(context, &directory, &records)
+            let status = with_site(context, &directory, async |site| Ok(site.status().await?)).await?;
+            report::status(context, &directory, &status)
         }
         Task::Promote { mut directory } => {
             operands::locate(context, [&mut directory]).await?;
             let promote = with_site(context, &directory, async |site| {
                 site.promote().await?;
-                Ok(site.records().await?)
+                Ok(site.status().await?)
             });
             report::promoted(context, &directory, &promote.await?)
         }
@@ -93,12 +94,21 @@ pub async fn run(context: &Context, args: Args) -> Result {
 
 async fn once(context: &Context, mut pair: Pair, mode: Mode) -> Result {
     let (source, sent_bytes) = (pair.locate(context).await?, AtomicU64::new(0));
+    let removed = Mutex::new(Vec::new());
+    let on_removed = |role: Role, copy: &Record| removed.lock().push((role, copy.snapshot.name.to_string()));
     let pass = with_site(context, &pair.target, async |target| {
-        Ok((pair.mirror(&source, target, mode, &sent_bytes).await?, target.records().await?))
+        Ok((pair.mirror(&source, target, mode, &sent_bytes, &on_removed).await?, target.status().await?))
     });
-    let (changes, records) = pass.await?;
-    if mode != Mode::Run {
-        report::warn_of_saved(context, &pair.target, &records);
+    let (outcome, removed) = (pass.await, removed.lock().clone());
+    for (role, name) in &removed {
+        context.out.note(format!("copy {name} removed from the {}", report::role(*role)));
     }
-    report::mirrored(context, &pair.target, &records, changes, sent_bytes.into_inner())
+    let (changes, status) = outcome?;
+    if mode != Mode::Run {
+        report::warn_of_saved(context, &pair.target, &status.records);
+    }
+    if pair.keep.or(status.keep).is_none() {
+        context.out.warning(format!("the mirror has no stored `--keep`, so it keeps up to {KEEP_MAX} copies"));
+    }
+    report::mirrored(context, &pair.target, &status, changes, sent_bytes.into_inner(), &removed)
 }

@@ -15,8 +15,8 @@ use parking_lot::Mutex;
 use crate::api::dfs::Dfs;
 use crate::error::Result;
 use crate::files::reserved::{
-    Purpose, S3_ACL, S3_ARRIVAL, S3_LIFECYCLE, S3_MIRRORED, S3_RECORD, S3_VERSION, S3_VERSIONING, is_bucket_xattr,
-    is_secret_xattr,
+    MIRROR_KEEP, Purpose, S3_ACL, S3_ARRIVAL, S3_LIFECYCLE, S3_MIRRORED, S3_RECORD, S3_VERSION, S3_VERSIONING,
+    is_bucket_xattr, is_secret_xattr,
 };
 
 /// The cache of directories starts again at this size.
@@ -34,7 +34,7 @@ pub(super) fn is_record(attr: &Attr, name: &XattrName) -> bool {
 }
 
 fn is_setting(name: &XattrName) -> bool {
-    is_bucket_xattr(name.as_bytes()) && !is(name, S3_MIRRORED)
+    is_bucket_xattr(name.as_bytes()) && !is(name, S3_MIRRORED) && !is(name, MIRROR_KEEP)
 }
 
 /// Whether a difference in this attribute changes who can read the inode.

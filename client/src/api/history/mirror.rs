@@ -5,6 +5,7 @@
 //! * `delta`, `fingerprint`: what differs between two snapshots.
 //! * `apply`, `content`, `transfer`: the changes to the target's names, inodes and data.
 //! * `chains`: the directories that are targets of other mirrors.
+//! * `retention`: the number of copies.
 //! * `rollback`: promotion, and the return to a common snapshot.
 
 mod apply;
@@ -14,6 +15,7 @@ mod delta;
 mod fingerprint;
 mod paths;
 mod records;
+mod retention;
 mod rollback;
 mod site;
 mod transfer;
@@ -28,7 +30,8 @@ use self::delta::Delta;
 use self::paths::Paths;
 pub use self::records::{Kind, Pass, Record, Records, Role};
 use self::records::{RESET_HINT, Start, written_to};
-pub use self::site::Site;
+pub use self::retention::KEEP_MAX;
+pub use self::site::{Site, Status};
 use self::transfer::Transfer;
 use super::buckets::Carrier;
 use super::shown;
@@ -51,8 +54,10 @@ pub struct Mirror<'a> {
     pub source: &'a Site,
     /// The directory that the mirror changes.
     pub target: &'a Site,
-    /// The number of copies that the target keeps.
-    pub keep: usize,
+    /// The number of copies that the mirror keeps from now on. `None` leaves it as it is.
+    pub keep: Option<u8>,
+    /// Gets each copy that the mirror has removed, and the role of its directory.
+    pub on_removed: &'a (dyn Fn(Role, &Record) + Sync),
     /// Accepts a snapshot for which clients of the source did not flush in time.
     pub allow_late: bool,
     /// Grows by the file data that goes from the source to the target.
@@ -80,26 +85,30 @@ impl Mirror<'_> {
     async fn run_locked(&self, mode: Mode) -> Result<u64> {
         let (source, target) = (self.source.records().await?, self.target.records().await?);
         let mut changes = 0;
-        match records::start(mode, &source, &target)? {
-            Start::Fill => self.target.require_empty().await?,
-            Start::Update => {}
-            Start::Resume => changes = Box::pin(self.complete()).await?,
+        let start = records::start(mode, &source, &target)?;
+        if start == Start::Fill {
+            self.target.require_empty().await?;
+        }
+        let keep = self.settle_keep(&source, &target).await?;
+        match start {
+            Start::Fill | Start::Update => {}
+            Start::Resume => changes = Box::pin(self.complete(keep)).await?,
             Start::RollBack(None) => {
                 // The target stays as it is if the source has no usable snapshot to fill it from.
                 let sent = self.prepare_source().await?;
                 self.target.return_to(None, Some(&Paths::new(&self.source.dfs, sent.root()))).await?;
-                return self.pass(Kind::Filling, sent.pass).await;
+                return self.pass(Kind::Filling, sent.pass, keep).await;
             }
             Start::RollBack(common) => self.target.return_to(common, None).await?,
         }
         let has_copy = self.target.records().await?.newest_copy().is_some();
         let sent = self.prepare_source().await?;
-        Ok(changes + self.pass(if has_copy { Kind::Updating } else { Kind::Filling }, sent.pass).await?)
+        Ok(changes + self.pass(if has_copy { Kind::Updating } else { Kind::Filling }, sent.pass, keep).await?)
     }
 
     async fn prepare_source(&self) -> Result<Record> {
         let base = self.target.records().await?.newest_copy().map(|copy| copy.pass);
-        self.source.prune(self.source.records().await?.abandoned(self.link(), base)).await?;
+        self.source.prune(self.source.records().await?.abandoned(self.link(), base), |_| {}).await?;
         let sent = self.snapshot_source().await?;
         let usable = chains::require_apart(&self.source.dfs, &sent.snapshot).await;
         if let Err(error) = usable.and(self.require_free_names(&sent).await) {
@@ -109,14 +118,14 @@ impl Mirror<'_> {
         Ok(sent)
     }
 
-    async fn pass(&self, marker: Kind, sent: Pass) -> Result<u64> {
+    async fn pass(&self, marker: Kind, sent: Pass, keep: usize) -> Result<u64> {
         self.target.take(marker, sent, false).await?;
-        Box::pin(self.complete()).await
+        Box::pin(self.complete(keep)).await
     }
 
     async fn snapshot_source(&self) -> Result<Record> {
         for _ in 0..SNAPSHOT_ATTEMPTS {
-            let sent = self.source.take(Kind::Sent, Pass::new(self.link()), false).await?;
+            let sent = self.source.take(Kind::Sent, self.target.new_pass(self.link()).await?, false).await?;
             if sent.snapshot.late == 0 || self.allow_late {
                 return Ok(sent);
             }
@@ -144,7 +153,7 @@ impl Mirror<'_> {
     }
 
     /// Carries out the pass of the target's marker.
-    async fn complete(&self) -> Result<u64> {
+    async fn complete(&self, keep: usize) -> Result<u64> {
         let (source, target, dfs) = (self.source.records().await?, self.target.records().await?, &self.target.dfs);
         let marker = target.markers().last().ok_or_else(|| written_to("the mirror's snapshots were removed"))?;
         let (sent, copy) =
@@ -179,8 +188,9 @@ impl Mirror<'_> {
         self.source.records().await?.require(sent.pass)?;
         self.target.commit(sent.pass, false, copy, &wanted).await?;
 
-        self.source.prune(source.obsolete_at_source(sent.pass)).await?;
-        self.target.prune(self.target.records().await?.obsolete_at_target(sent.pass.link, self.keep)).await?;
+        let (target, report) = (self.target.records().await?, self.on_removed);
+        self.source.prune(source.obsolete_at_source(sent.pass, &target, keep), |it| report(Role::Source, it)).await?;
+        self.target.prune(target.obsolete_at_target(sent.pass.link, keep), |it| report(Role::Target, it)).await?;
         Ok(wanted.changes)
     }
 

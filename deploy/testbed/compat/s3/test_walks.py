@@ -202,5 +202,9 @@ def test_a_promoted_bucket_has_its_versions_and_settings(cluster, alice, own, pa
         assert described(there, own) == described(alice, own)
         old = versions(there, own, Prefix="d/k")
         assert [put(there, own, "d/k"), *old] == versions(there, own, Prefix="d/k")
+
+        cluster.dfs("mirror", "failback", "--from", west.file, path, path)
+        cluster.dfs("mirror", "promote", path)
+        assert (described(alice, own), settings(alice)) == (described(there, own), settings(there))
     finally:
         west.dfs("down")

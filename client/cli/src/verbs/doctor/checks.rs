@@ -21,6 +21,8 @@ const NAMENODE_SYNC_MAX: Duration = Duration::from_millis(20);
 const DATANODE_SYNC_MAX: Duration = Duration::from_millis(100);
 /// QUIC needs datagrams of 1,200 bytes, and the IP and UDP headers take up to 48 more.
 const MTU_MIN: u32 = 1248;
+/// A daily mirror may miss one pass.
+const MIRROR_AGE_MAX: Duration = Duration::from_secs(2 * 86_400);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Level {
@@ -87,7 +89,35 @@ pub fn all(machine: &Machine, cluster: Option<&Cluster>) -> Vec<Check> {
         versions(&machine.probe.version, nodes),
         fuse(&machine.fuse, machine.needs_fusermount),
         encryption(nodes),
+        mirrors(cluster),
     ]
+}
+
+fn mirrors(cluster: Option<&Cluster>) -> Check {
+    let Some(sent) = cluster.and_then(|cluster| cluster.mirrored.as_ref()) else {
+        return Check::skipped("mirrors", "no leader has listed the snapshots");
+    };
+    let summary = match sent.iter().map(|(_, age)| age.as_secs()).max() {
+        Some(age_s) => {
+            format!("sources keep {}, up to {} old", text::plural(sent.len(), "snapshot"), units::span(age_s))
+        }
+        None => "no directory is the source of a mirror".into(),
+    };
+    let mut check = Check::new("mirrors", summary);
+    for (snapshot, age) in sent.iter().filter(|(snapshot, age)| *age > MIRROR_AGE_MAX || snapshot.directory_removed) {
+        let (path, name) = (text::quote(&snapshot.path), &snapshot.name);
+        check.add(
+            Level::Warning,
+            &path,
+            format!(
+                "the snapshot {name} is {} old, and holds the data that was deleted since",
+                units::span(age.as_secs())
+            ),
+            "its mirror has stopped, or one of the two directories was removed or replaced",
+            &format!("continue the mirror; if it has ended, run `dfs snapshot remove --dir {path} {name}`"),
+        );
+    }
+    check
 }
 
 fn measured(nodes: &[Node]) -> impl Iterator<Item = (&Node, &Measured)> {

@@ -7,12 +7,15 @@ use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::Path;
 use std::time::Duration;
 
+use dfs_client::history::Snapshot;
+use dfs_client::internal::ClusterTime;
+use dfs_client::internal::mirror::{Kind, Record};
 use dfs_client::{ClusterConfig, Dfs, Options};
 use dfs_proto::msg::admin::{AdminReply, AdminRequest, Liveness};
 use dfs_proto::msg::data::{DataRequest, Manage, ManageReply};
 use dfs_proto::msg::diagnose::{DiagnoseReply, DiagnoseRequest, Probe, Protection};
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
-use dfs_proto::{ErrorKind, NodeId, Plane, Role};
+use dfs_proto::{Caller, ErrorKind, NodeId, Plane, Role};
 use dfs_rpc::{Connection, Endpoint, RpcError, Target, Tls, address, call, probe, since_1970};
 use futures::{StreamExt, stream};
 use tokio::time::Instant;
@@ -25,6 +28,8 @@ use crate::node_names::NodeNames;
 /// Nodes that are examined at the same time.
 const PARALLEL: usize = 64;
 const REQUEST: Duration = Duration::from_secs(2);
+/// For the session and the pages of a listing of snapshots.
+const LISTING: Duration = Duration::from_secs(10);
 const CLOSED_PORT: Duration = Duration::from_millis(500);
 /// The clock is read this often, and the quickest round trip counts.
 const CLOCK_SAMPLES: usize = 3;
@@ -86,6 +91,8 @@ pub struct Cluster {
     pub raft_gaps: Vec<(String, String, Option<SocketAddr>)>,
     /// Datanodes whose heartbeats the leader does not receive.
     pub unheard: Vec<String>,
+    /// The snapshots that sources keep for their mirrors, with their ages. `None` if the leader did not list them.
+    pub mirrored: Option<Vec<(Snapshot, Duration)>>,
 }
 
 pub async fn machine(has_cluster: bool) -> Machine {
@@ -157,8 +164,22 @@ pub async fn cluster(config: &ClusterConfig, cluster_file: &Path) -> Result<Clus
         has_leader: status.is_some(),
         is_admin,
         raft_gaps,
+        mirrored: if status.is_some() { mirrored(&dfs).await } else { None },
         unheard: unheard.map(|node| names.of(node.node)).collect(),
     })
+}
+
+async fn mirrored(dfs: &Dfs) -> Option<Vec<(Snapshot, Duration)>> {
+    let list = async {
+        let (snapshots, time) =
+            (dfs.list_snapshots(&Caller::ROOT, None).await.ok()?, ClusterTime::read(dfs).await.ok()?);
+        let sent = snapshots.into_iter().filter_map(Record::parse).filter(|record| record.kind == Kind::Sent);
+        Some(sent.map(|record| (record.snapshot.clone(), time.since(record.snapshot.taken))).collect())
+    };
+    let listed = tokio::time::timeout(LISTING, list).await.ok().flatten();
+    // Otherwise the session expires by itself.
+    let _ = tokio::time::timeout(REQUEST, dfs.clone().shutdown()).await;
+    listed
 }
 
 async fn examine_all(endpoint: &Endpoint, targets: Vec<Target>, disks: bool) -> BTreeMap<NodeId, (Target, Contact)> {

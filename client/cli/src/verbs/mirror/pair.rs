@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicU64;
 
 use dfs_client::Options;
 use dfs_client::internal::discovery::cluster_file;
-use dfs_client::internal::mirror::{Mirror, Mode, Site};
+use dfs_client::internal::mirror::{KEEP_MAX, Mirror, Mode, Record, Role, Site};
 
 use crate::context::Context;
 use crate::error::{Failure, Result};
@@ -23,9 +23,9 @@ pub struct Pair {
     source: DfsPath,
     /// Existing directory in this cluster
     pub target: DfsPath,
-    /// Number of copies that the target keeps as snapshots
-    #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..=200))]
-    keep: u8,
+    /// Number of copies to keep as snapshots, from now on [default: the last value, at first 2]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=i64::from(KEEP_MAX)))]
+    pub keep: Option<u8>,
     /// Accept a snapshot for which clients of the source did not flush in time; it may be inconsistent
     #[arg(long)]
     allow_late: bool,
@@ -46,11 +46,18 @@ impl Pair {
     }
 
     /// Returns the number of changes.
-    pub async fn mirror(&self, source: &Context, target: &Site, mode: Mode, sent_bytes: &AtomicU64) -> Result<u64> {
-        let (keep, allow_late, mut is_open) = (self.keep.into(), self.allow_late, false);
+    pub async fn mirror(
+        &self,
+        source: &Context,
+        target: &Site,
+        mode: Mode,
+        sent_bytes: &AtomicU64,
+        on_removed: &(dyn Fn(Role, &Record) + Sync),
+    ) -> Result<u64> {
+        let (keep, allow_late, mut is_open) = (self.keep, self.allow_late, false);
         let pass = with_site(source, &self.source, async |source| {
             is_open = true;
-            Ok(Mirror { source, target, keep, allow_late, sent_bytes }.run(mode).await?)
+            Ok(Mirror { source, target, keep, on_removed, allow_late, sent_bytes }.run(mode).await?)
         });
         pass.await.map_err(|failure| if is_open { failure } else { failure.at("source") })
     }

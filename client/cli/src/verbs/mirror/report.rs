@@ -1,7 +1,6 @@
 //! The output of the mirror's commands.
 
-use dfs_client::internal::mirror::{Kind, Record, Records, Role};
-use dfs_proto::Timestamp;
+use dfs_client::internal::mirror::{Kind, Record, Records, Role, Status};
 use serde_json::{Value, json};
 
 use crate::context::Context;
@@ -11,13 +10,17 @@ use crate::path::DfsPath;
 use crate::text::plural;
 use crate::units;
 
-pub fn status(context: &Context, directory: &DfsPath, records: &Records) -> Result {
+pub fn status(context: &Context, directory: &DfsPath, status: &Status) -> Result {
     if context.out.json {
-        return context.out.object(object(directory, records));
+        return context.out.object(object(directory, status));
     }
-    let mut rows = vec![("role", role(records).to_owned())];
-    rows.extend(records.newest_copy().into_iter().flat_map(|copy| [("copy", name(copy)), ("as of", time(copy))]));
-    rows.extend(lag_s(records).map(|lag_s| ("lag", units::span(lag_s))));
+    let records = &status.records;
+    let mut rows = vec![("role", role(records.role()).to_owned())];
+    rows.extend(current_copy(records).into_iter().flat_map(|copy| [("copy", name(copy)), ("as of", time(copy))]));
+    rows.extend(lag_s(status).map(|lag_s| ("lag", units::span(lag_s))));
+    rows.extend(records.newest_copy().map(|_| ("copies", records.copies().len().to_string())));
+    rows.extend(keep(status).map(|keep| ("keep", keep.to_string())));
+    rows.extend(sent(status).map(|(name, age_s)| ("sent", format!("{name} ({} old)", units::span(age_s)))));
     rows.extend(
         records.markers().next().map(|it| ("unfinished", format!("running or interrupted since {}", time(it)))),
     );
@@ -25,20 +28,29 @@ pub fn status(context: &Context, directory: &DfsPath, records: &Records) -> Resu
     rows.iter().try_for_each(|(title, text)| context.out.line(context.out.field(title, text)))
 }
 
-pub fn mirrored(context: &Context, target: &DfsPath, records: &Records, changes: u64, sent_bytes: u64) -> Result {
+pub fn mirrored(
+    context: &Context,
+    target: &DfsPath,
+    status: &Status,
+    changes: u64,
+    sent_bytes: u64,
+    removed: &[(Role, String)],
+) -> Result {
     if !context.out.json {
         return context.out.say(format!("{target}: {}, {} sent", plural(changes, "change"), units::human(sent_bytes)));
     }
-    let mut object = object(target, records);
+    let mut object = object(target, status);
+    object["removed"] = removed.iter().map(|(_, name)| name.as_str()).collect();
     object["changes"] = changes.into();
     object["sent_bytes"] = sent_bytes.into();
     context.out.object(object)
 }
 
-pub fn promoted(context: &Context, directory: &DfsPath, records: &Records) -> Result {
+pub fn promoted(context: &Context, directory: &DfsPath, status: &Status) -> Result {
+    let records = &status.records;
     warn_of_saved(context, directory, records);
     if context.out.json {
-        return context.out.object(object(directory, records));
+        return context.out.object(object(directory, status));
     }
     if let Some(copy) = records.newest_copy() {
         context.out.note(format!("changes at the source after {} may be missing", time(copy)));
@@ -53,15 +65,15 @@ pub fn warn_of_saved(context: &Context, directory: &DfsPath, records: &Records) 
     }
 }
 
-pub fn age_s(time_s: i64) -> u64 {
-    jiff::Timestamp::now().as_second().saturating_sub(time_s).max(0) as u64
-}
-
-fn object(directory: &DfsPath, records: &Records) -> Value {
+fn object(directory: &DfsPath, status: &Status) -> Value {
+    let records = &status.records;
     let mut object = json!({
-        "role": role(records),
-        "copy": records.newest_copy().map(name),
-        "lag_s": lag_s(records),
+        "role": role(records.role()),
+        "copy": current_copy(records).map(name),
+        "lag_s": lag_s(status),
+        "copies": records.copies().len(),
+        "keep": keep(status),
+        "sent": Vec::from_iter(sent(status).map(|(name, age_s)| json!({"name": name, "age_s": age_s}))),
         "unfinished": records.markers().next().is_some(),
         "saved": Vec::from_iter(records.of_kind(Kind::Saved).map(name)),
     });
@@ -69,12 +81,26 @@ fn object(directory: &DfsPath, records: &Records) -> Value {
     object
 }
 
-fn lag_s(records: &Records) -> Option<u64> {
-    records.newest_copy().filter(|_| records.role() == Role::Target).map(|copy| age_s(copy.pass.time_s))
+/// The copies of a source are from before a failback.
+fn current_copy(records: &Records) -> Option<&Record> {
+    records.newest_copy().filter(|_| records.role() != Role::Source)
 }
 
-fn role(records: &Records) -> &'static str {
-    match records.role() {
+fn lag_s(status: &Status) -> Option<u64> {
+    status.records.newest_copy().filter(|_| status.records.role() == Role::Target).map(|copy| status.lag_s(copy))
+}
+
+fn keep(status: &Status) -> Option<u8> {
+    status.keep.filter(|_| status.records.role() == Role::Target)
+}
+
+/// The name and the age in seconds of each snapshot that the directory keeps for a target.
+fn sent(status: &Status) -> impl Iterator<Item = (String, u64)> {
+    status.records.of_kind(Kind::Sent).map(|sent| (name(sent), status.time.since(sent.snapshot.taken).as_secs()))
+}
+
+pub fn role(role: Role) -> &'static str {
+    match role {
         Role::Unused => "none",
         Role::Source => "source",
         Role::Target => "target",
@@ -87,5 +113,5 @@ fn name(record: &Record) -> String {
 }
 
 fn time(record: &Record) -> String {
-    units::local_time(Timestamp { secs: record.pass.time_s, nanos: 0 })
+    units::local_time(record.began())
 }

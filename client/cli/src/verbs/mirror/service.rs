@@ -3,16 +3,17 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
-use dfs_client::internal::mirror::{Mode, Site};
+use dfs_client::internal::mirror::{Mode, Record, Role, Site};
 use dfs_metrics::{Listener, Probe, Router, Sample, Server};
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
 use super::pair::{Pair, with_site};
-use super::report::age_s;
+use super::report;
 use crate::context::Context;
 use crate::error::{Exit, Failure, Result};
 use crate::{role, service};
@@ -20,11 +21,10 @@ use crate::{role, service};
 /// After an outage, the next pass does not wait for a long interval.
 const RETRY: Duration = Duration::from_secs(60);
 
-#[derive(Default)]
 struct State {
     interval: Duration,
-    /// The time of the newest copy. Without one, the start of the first pass or of this process.
-    since_s: AtomicI64,
+    /// The age of the newest copy, and when it was read. Without a copy, that of the first pass or of this process.
+    lag_s: Mutex<(u64, Instant)>,
     sent_bytes: AtomicU64,
     failures: AtomicU64,
     has_succeeded: AtomicBool,
@@ -41,7 +41,9 @@ pub async fn run(
         return Err(Failure::usage("--every must be at least 1s"));
     }
     let stop = role::stop_signal()?;
-    let state = Arc::new(State { interval, since_s: jiff::Timestamp::now().as_second().into(), ..State::default() });
+    let (sent_bytes, failures, has_succeeded) = Default::default();
+    let state =
+        Arc::new(State { interval, lag_s: Mutex::new((0, Instant::now())), sent_bytes, failures, has_succeeded });
     let server = http.map(|addr| serve(addr, &pair.target.to_string(), state.clone())).transpose();
     let _server = server.map_err(|error| Failure::failed(format!("{error:#}")))?;
     let _ = service::supervise(&stop).send(());
@@ -61,9 +63,11 @@ pub async fn run(
 /// Returns the time from the start of this pass to that of the next.
 async fn pass(context: &Context, source: &Context, pair: &Pair, state: &State) -> Duration {
     let before = state.sent_bytes.load(Relaxed);
+    let on_removed =
+        |role: Role, copy: &Record| info!(name = %copy.snapshot.name, from = report::role(role), "removed a copy");
     let work = async |target: &Site| {
         state.observe(target).await?;
-        let changes = pair.mirror(source, target, Mode::Run, &state.sent_bytes).await;
+        let changes = pair.mirror(source, target, Mode::Run, &state.sent_bytes, &on_removed).await;
         let observed = state.observe(target).await;
         changes.and_then(|changes| observed.map(|()| changes))
     };
@@ -84,9 +88,9 @@ async fn pass(context: &Context, source: &Context, pair: &Pair, state: &State) -
 
 impl State {
     async fn observe(&self, target: &Site) -> Result {
-        let records = target.records().await?;
-        if let Some(record) = records.newest_copy().or(records.markers().next()) {
-            self.since_s.store(record.pass.time_s, Relaxed);
+        let status = target.status().await?;
+        if let Some(record) = status.records.newest_copy().or(status.records.markers().next()) {
+            *self.lag_s.lock() = (status.lag_s(record), Instant::now());
         }
         Ok(())
     }
@@ -108,8 +112,9 @@ impl Probe for Monitor {
     }
 
     async fn sample(&self, sample: &Sample) {
-        let State { interval, since_s, sent_bytes, failures, .. } = &*self.0;
-        sample.level("dfs_mirror_lag_seconds", "Age of the target's newest copy.", age_s(since_s.load(Relaxed)));
+        let State { interval, lag_s, sent_bytes, failures, .. } = &*self.0;
+        let (lag_s, read) = *lag_s.lock();
+        sample.level("dfs_mirror_lag_seconds", "Age of the target's newest copy.", lag_s + read.elapsed().as_secs());
         sample.level("dfs_mirror_interval_seconds", "Configured time between passes.", interval.as_secs());
         sample.counter("dfs_mirror_sent_bytes_total", "File data sent to the target.", &[], sent_bytes.load(Relaxed));
         sample.counter(

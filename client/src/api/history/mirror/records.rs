@@ -1,7 +1,7 @@
 //! The state in the names of a directory's snapshots, and the decisions that follow from it. See MIRROR.md, section 2.
 
 use dfs_proto::msg::history::Snapshot;
-use dfs_proto::{ErrorKind, InodeId};
+use dfs_proto::{ErrorKind, InodeId, Timestamp};
 
 use super::Mode;
 use crate::error::{Error, Result};
@@ -43,15 +43,15 @@ const KINDS: [(Kind, &str); 7] = [
 /// Identifies one state of the source in both clusters.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Pass {
-    /// When the pass began, in seconds since 1970.
+    /// When the pass began, in seconds since 1970 on the clock of the target's cluster.
     pub time_s: i64,
     pub(super) link: u32,
     random: u32,
 }
 
 impl Pass {
-    pub(super) fn new(link: u32) -> Pass {
-        Pass { time_s: crate::clock::now().secs, link, random: rand::random() }
+    pub(super) fn new(time_s: i64, link: u32) -> Pass {
+        Pass { time_s, link, random: rand::random() }
     }
 
     pub(super) fn name(self, kind: Kind) -> String {
@@ -72,7 +72,8 @@ pub struct Record {
 }
 
 impl Record {
-    fn parse(snapshot: Snapshot) -> Option<Record> {
+    /// `None` unless a mirror took the snapshot.
+    pub fn parse(snapshot: Snapshot) -> Option<Record> {
         let name = std::str::from_utf8(snapshot.name.as_bytes()).ok()?;
         let fields: Vec<_> = name.strip_prefix(MIRROR_PREFIX)?.split('-').collect();
         let [word, time, link, random, ..] = fields[..] else { return None };
@@ -82,6 +83,11 @@ impl Record {
         let rest = name.strip_prefix(&pass.name(kind))?;
         let is_valid = rest.is_empty() || rest.strip_prefix('-')?.parse::<u32>().is_ok();
         is_valid.then_some(Record { kind, pass, snapshot })
+    }
+
+    /// When its pass began. Version 0.3.0 took that time from the mirror's machine, whose clock may have been ahead.
+    pub fn began(&self) -> Timestamp {
+        self.snapshot.taken.min(Timestamp { secs: self.pass.time_s, nanos: 0 })
     }
 
     pub(super) fn root(&self) -> InodeId {
@@ -117,7 +123,11 @@ impl Records {
     /// The directory's role.
     pub fn role(&self) -> Role {
         match self.0.iter().rfind(|it| !matches!(it.kind, Kind::Sent | Kind::Saved)) {
-            Some(newest) if newest.kind == Kind::Promoted => Role::Promoted,
+            Some(newest) if newest.kind == Kind::Promoted => {
+                let reverses =
+                    |sent: &Record| sent.pass.link == newest.pass.link && sent.snapshot.id > newest.snapshot.id;
+                if self.of_kind(Kind::Sent).any(reverses) { Role::Source } else { Role::Promoted }
+            }
             Some(_) => Role::Target,
             None if self.of_kind(Kind::Sent).next().is_some() => Role::Source,
             None => Role::Unused,
@@ -127,6 +137,22 @@ impl Records {
     /// The result of the last complete pass.
     pub fn newest_copy(&self) -> Option<&Record> {
         self.committed().iter().rfind(|it| it.kind == Kind::Copy)
+    }
+
+    /// One copy of each complete pass, newest first. A rollback makes a second copy of a pass.
+    pub fn copies(&self) -> Vec<&Record> {
+        let mut copies: Vec<&Record> = Vec::new();
+        for copy in self.committed().iter().rev().filter(|it| it.kind == Kind::Copy) {
+            if copies.iter().all(|newer| newer.pass != copy.pass) {
+                copies.push(copy);
+            }
+        }
+        copies
+    }
+
+    /// The last promotion, if the directory was the target of this link.
+    pub(super) fn promotion(&self, link: u32) -> Option<&Record> {
+        self.of_kind(Kind::Promoted).last().filter(|it| it.pass.link == link)
     }
 
     /// The markers of work that is running or was interrupted.
@@ -171,22 +197,26 @@ impl Records {
     }
 
     /// A promoted directory keeps its copies for a failback, also while it is the source of a third directory.
-    pub(super) fn obsolete_at_source(&self, pass: Pass) -> impl Iterator<Item = &Record> {
-        let has_failed_back = self.of_kind(Kind::Promoted).last().is_some_and(|it| it.pass.link == pass.link);
-        let former = self.0.iter().filter(move |it| has_failed_back && matches!(it.kind, Kind::Copy | Kind::Promoted));
-        former.chain(self.abandoned(pass.link, Some(pass)))
+    /// After a failback, each new copy at the `target` takes the place of the oldest one here.
+    pub(super) fn obsolete_at_source(&self, pass: Pass, target: &Records, keep: usize) -> Vec<&Record> {
+        let mut obsolete = Vec::new();
+        if let Some(promotion) = self.promotion(pass.link) {
+            let newer = target.copies().iter().take_while(|copy| copy.pass != promotion.pass).count();
+            obsolete.extend(self.surplus(keep.saturating_sub(newer)));
+            obsolete.extend(self.of_kind(Kind::Promoted).filter(|_| newer >= keep));
+        }
+        obsolete.extend(self.abandoned(pass.link, Some(pass)));
+        obsolete
     }
 
     pub(super) fn obsolete_at_target(&self, link: u32, keep: usize) -> Vec<&Record> {
-        let (mut kept, mut obsolete) = (Vec::new(), Vec::from_iter(self.abandoned(link, None)));
-        for record in self.0.iter().rev() {
-            match record.kind {
-                Kind::Copy if kept.len() < keep.max(1) && !kept.contains(&record.pass) => kept.push(record.pass),
-                Kind::Copy | Kind::Promoted => obsolete.push(record),
-                _ => {}
-            }
-        }
-        obsolete
+        self.abandoned(link, None).chain(self.of_kind(Kind::Promoted)).chain(self.surplus(keep.max(1))).collect()
+    }
+
+    fn surplus(&self, keep: usize) -> impl Iterator<Item = &Record> {
+        let mut kept = self.copies();
+        kept.truncate(keep);
+        self.of_kind(Kind::Copy).filter(move |copy| !kept.contains(copy))
     }
 }
 
@@ -241,7 +271,7 @@ pub(super) fn written_to(evidence: &str) -> Error {
 
 #[cfg(test)]
 mod tests {
-    use dfs_proto::{Name, SnapshotId, Timestamp};
+    use dfs_proto::{Name, SnapshotId};
 
     use super::*;
 
@@ -291,6 +321,7 @@ mod tests {
             (Mode::Failback, "sent-1", "copy-1 promoted-1", "must be a promoted"),
             (Mode::Failback, "copy-1 promoted-1", "", "no snapshot in common"),
             (Mode::Failback, "sent-2", "copy-2", "Update"),
+            (Mode::Failback, "copy-1 promoted-1 sent-2", "copy-2 promoted-2", "must be a promoted"),
         ] {
             let found = format!("{:?}", start(mode, &records(source), &records(target)));
             assert!(found.contains(expected), "{mode:?} from `{source}` to `{target}`: {found}");
@@ -300,9 +331,11 @@ mod tests {
     #[test]
     fn pruning_spares_saved_trees_and_other_links() {
         let target = records("copy-1 copy-2 promoted-2 saved-2 copy-2 copy-3");
-        assert_eq!(ids(target.obsolete_at_target(7, 2)), [3, 2, 1]);
+        assert_eq!(ids(target.obsolete_at_target(7, 2)), [3, 1, 2]);
         let source = records("copy-1 saved-1 promoted-1 sent-2 sent-3");
-        assert_eq!(ids(source.obsolete_at_source(source.0[4].pass)), [1, 3, 4]);
-        assert_eq!(source.obsolete_at_source(Pass::new(8)).count(), 0);
+        let target = records("copy-0 copy-1 copy-2 copy-3");
+        assert_eq!(ids(source.obsolete_at_source(source.0[4].pass, &target, 2)), [1, 3, 4]);
+        assert_eq!(ids(source.obsolete_at_source(source.0[4].pass, &target, 3)), [4]);
+        assert!(source.obsolete_at_source(Pass::new(4, 8), &target, 2).is_empty());
     }
 }

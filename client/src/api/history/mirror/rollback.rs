@@ -5,7 +5,7 @@ use super::apply::apply;
 use super::content::Origin;
 use super::delta::Delta;
 use super::paths::Paths;
-use super::records::{Kind, Pass, Record, Role, refusal};
+use super::records::{Kind, Record, Role, refusal};
 use super::site::Site;
 use crate::api::history::buckets::Carrier;
 use crate::error::Result;
@@ -45,7 +45,7 @@ impl Site {
 
     async fn roll_back(&self, to: Option<&Record>, spared: Option<&Paths<'_>>) -> Result<()> {
         self.remove(self.records().await?.uncommitted()).await?;
-        let own = Pass::new(to.map_or(0, |to| to.pass.link));
+        let own = self.new_pass(to.map_or(0, |to| to.pass.link)).await?;
         let saved = self.take(Kind::Saved, own, false).await?;
         self.take(Kind::Resetting, own, false).await?;
         let delta = Delta::load(&self.dfs, Some(saved.root()), to.map(Record::root)).await?;

@@ -7,8 +7,10 @@ use super::ROOT;
 use super::delta::Delta;
 use super::fingerprint::Fingerprint;
 use super::records::{Kind, Pass, RESET_HINT, Record, Records, refusal, written_to};
+use super::retention::known_keep;
 use crate::api::dfs::Dfs;
 use crate::api::history::exclusion::Exclusion;
+use crate::api::time::ClusterTime;
 use crate::error::{Error, Result};
 use crate::files::entries::Entries;
 use crate::files::reserved::Purpose;
@@ -17,6 +19,23 @@ use crate::files::reserved::Purpose;
 pub struct Site {
     pub(super) dfs: Dfs,
     pub(super) directory: InodeId,
+}
+
+/// The state of a directory at one moment.
+pub struct Status {
+    /// Its snapshots.
+    pub records: Records,
+    /// The number of copies that it keeps as a target. `None` if that is unknown, and it keeps the maximum.
+    pub keep: Option<u8>,
+    /// The time of its cluster.
+    pub time: ClusterTime,
+}
+
+impl Status {
+    /// The seconds since the pass of one of the target's records began.
+    pub fn lag_s(&self, record: &Record) -> u64 {
+        self.time.since(record.began()).as_secs()
+    }
 }
 
 impl Site {
@@ -38,6 +57,18 @@ impl Site {
     /// Reads the mirror's state of this directory.
     pub async fn records(&self) -> Result<Records> {
         Ok(Records::new(self.dfs.list_snapshots(&ROOT, Some(self.directory)).await?))
+    }
+
+    /// Reads all that the commands report.
+    pub async fn status(&self) -> Result<Status> {
+        let records = self.records().await?;
+        let keep = known_keep(self.stored_keep().await?, &records);
+        Ok(Status { records, keep, time: ClusterTime::read(&self.dfs).await? })
+    }
+
+    /// A pass has the time of its target, so that the lag is measured on one clock.
+    pub(super) async fn new_pass(&self, link: u32) -> Result<Pass> {
+        Ok(Pass::new(ClusterTime::read(&self.dfs).await?.now.secs, link))
     }
 
     pub(super) fn identity(&self) -> u32 {
@@ -64,7 +95,11 @@ impl Site {
     }
 
     /// Leaves the snapshots that a stronger key took, so that an administrator's command does not stop the service.
-    pub(super) async fn prune<'a>(&self, records: impl IntoIterator<Item = &'a Record>) -> Result<()> {
+    pub(super) async fn prune<'a>(
+        &self,
+        records: impl IntoIterator<Item = &'a Record>,
+        on_copy: impl Fn(&Record),
+    ) -> Result<()> {
         let mut has_left_copy = false;
         for record in records {
             // Without its promotion, an older copy would make the directory a target again.
@@ -76,6 +111,7 @@ impl Site {
                     has_left_copy |= record.kind == Kind::Copy;
                     tracing::warn!(%error, "an obsolete snapshot holds space until an administrator removes it");
                 }
+                Ok(()) if record.kind == Kind::Copy => on_copy(record),
                 removed => removed?,
             }
         }

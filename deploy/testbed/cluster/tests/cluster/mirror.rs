@@ -37,6 +37,11 @@ fn a_mirror_reads_no_target_and_a_reset_keeps_subdirectories() {
 }
 
 #[test]
+fn a_mirror_remembers_how_many_copies_it_keeps() {
+    with_sites(|bed, variables| run_script(bed, variables, "keep"));
+}
+
+#[test]
 fn postgresql_recovers_with_consistent_balances_on_a_promoted_mirror() {
     if !std::path::Path::new("/usr/bin/pgbench").exists() {
         return dfs_rpc::internal::skip_test("it needs Debian's package `postgresql`");

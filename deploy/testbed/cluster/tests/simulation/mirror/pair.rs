@@ -81,7 +81,8 @@ impl<'a> Pair<'a> {
     ) -> Result<Option<u64>> {
         let (from, to) = (self.source.client(50, false, false).await?, self.target.client(50, false, false).await?);
         let (source, target, sent_bytes) = (&self.site(&from).await?, &self.site(&to).await?, AtomicU64::new(0));
-        let mirror = Mirror { source, target, keep: 2, allow_late: false, sent_bytes: &sent_bytes };
+        let mirror =
+            Mirror { source, target, keep: None, on_removed: &|_, _| {}, allow_late: false, sent_bytes: &sent_bytes };
         let mut work = Box::pin(async {
             match command {
                 Command::Mirror(mode) => mirror.run(mode).await.map(drop),
