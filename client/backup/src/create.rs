@@ -1,27 +1,27 @@
 //! A run of a backup: `FORMAT.md`, sections 2 and 3.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
-use std::io::{self, BufReader, Read, Seek, Write};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use dfs_client::internal::ClusterTime;
 use dfs_client::internal::full_backup::{read_chunk, record_run};
 use dfs_client::{Dfs, Error, ErrorKind, Result};
 use dfs_namenode::backup::internal::{Export, Stored};
+use dfs_proto::ClusterId;
 use dfs_proto::msg::backup::{BackupCursor, BackupManifest};
-use dfs_proto::{ChunkId, ClusterId, NodeId};
 use futures::{StreamExt, TryStreamExt, stream};
 use tracing::{info, warn};
 
+use crate::chunk_list::ChunkList;
 use crate::format::{self, BACKUPS, Entry, METADATA, Manifest, PIECE_BYTES, Piece};
 use crate::lock::Lock;
 use crate::repository::Repository;
 use crate::store::Listing;
 use crate::verify::Depth;
-use crate::{PARALLEL, Progress, failed, spawned, temporary_dir, temporary_failed};
+use crate::{PARALLEL, Progress, failed, spawned};
 
-/// An election or a client that does not flush ends an attempt.
+/// An election, a full store or a client that does not flush ends an attempt.
 const ATTEMPTS: usize = 3;
 /// Two pauses outlast the session of a dead client.
 const LATE_PAUSE: Duration = Duration::from_secs(10);
@@ -29,19 +29,22 @@ const LATE_PAUSE: Duration = Duration::from_secs(10);
 /// A backup whose metadata is stored, and whose chunks are pinned.
 pub struct Pinned {
     manifest: Manifest,
-    /// The ID, the length and the home of each chunk, by ID. The list can exceed the memory.
-    chunks: File,
+    chunks: ChunkList,
 }
 
 impl Lock {
-    /// Fixes the moment of a backup, and stores its metadata. The caller must call [`Lock::unpin`] after any outcome.
+    /// Fixes the moment of a backup, stores its metadata, and deletes the leftovers of failed runs that it cannot use.
+    /// The caller must call [`Lock::unpin`] after any outcome.
     pub async fn begin(&self, dfs: &Dfs, cluster: ClusterId) -> Result<Pinned> {
         self.repository.require_writable(cluster)?;
-        let mut attempts = 0;
+        let (mut attempts, mut was_full) = (0, false);
         loop {
             attempts += 1;
             self.unpin(dfs).await?;
-            let begun = dfs.begin_backup(&format::new_name(), &self.pin_location()).await?;
+            // A failed run has no manifest, but its pieces carry its name.
+            let earlier = [self.repository.named(BACKUPS).await?, self.repository.named(METADATA).await?].concat();
+            let name = format::new_name(ClusterTime::read(dfs).await?.agreed, &earlier);
+            let begun = dfs.begin_backup(&name, &self.pin_location()).await?;
             if begun.late > 0 && attempts < ATTEMPTS {
                 tokio::time::sleep(LATE_PAUSE).await;
                 continue;
@@ -49,6 +52,9 @@ impl Lock {
             match self.store_metadata(dfs, begun).await {
                 Err(error) if error.kind == ErrorKind::Stale && attempts < ATTEMPTS => {
                     info!("the leader changed; starting again")
+                }
+                Err(error) if error.kind == ErrorKind::NoSpace && !std::mem::replace(&mut was_full, true) => {
+                    info!("the repository was full; starting again without the leftovers of failed runs")
                 }
                 stored => return stored,
             }
@@ -71,25 +77,38 @@ impl Lock {
     async fn store_metadata(&self, dfs: &Dfs, begun: BackupManifest) -> Result<Pinned> {
         let version = dfs_client::internal::state_version(dfs).await?;
         let (name, mut export) = (&begun.name, Export::of_version(&begun, version).map_err(failed)?);
-        let (mut metadata, mut chunks) =
-            (Vec::new(), tempfile::tempfile_in(temporary_dir()).map_err(temporary_failed)?);
-        let store = async |number: usize, part: Vec<u8>| {
-            let key = self.repository.write_encrypted(METADATA, &format!("{name}_{number}"), vec![part.into()]).await?;
-            self.repository.read(&key).await.map(|_| key)
+        let (mut metadata, mut chunks, mut full) = (Vec::new(), ChunkList::new()?, None);
+        // With a full store the run still reads all rows, because they show which leftovers it can delete.
+        let mut store = async |part: Vec<u8>| {
+            if full.is_none() {
+                let stem = format!("{name}_{}", metadata.len());
+                match self.repository.write_encrypted(METADATA, &stem, vec![part.into()]).await {
+                    Ok(key) => metadata.push(self.repository.read(&key).await.map(|_| key)?),
+                    Err(error) if error.kind == ErrorKind::NoSpace => full = Some(error),
+                    Err(error) => return Err(error),
+                }
+            }
+            Ok(())
         };
         let mut next = Some(BackupCursor::default());
         while let Some(from) = next {
             let page;
             (page, next) = dfs.backup_page(name, &from).await?;
-            write_chunks(&mut chunks, &export.add(&page).map_err(failed)?).map_err(temporary_failed)?;
+            chunks.append(&export.add(&page).map_err(failed)?)?;
             if let Some(part) = export.take(PIECE_BYTES as usize) {
-                metadata.push(store(metadata.len(), part).await?);
+                store(part).await?;
             }
         }
         let (rest, census) = export.finish().map_err(failed)?;
-        metadata.push(store(metadata.len(), rest).await?);
+        store(rest).await?;
         dfs.finish_backup(name).await?;
-        chunks.rewind().map_err(temporary_failed)?;
+        match self.remove_leftovers(&chunks, if full.is_none() { &metadata } else { &[] }).await {
+            // A damaged older backup must not prevent a new one. The pruning after the run reports the error.
+            Err(error) if error.kind != ErrorKind::Unavailable => warn!(%error, "cannot delete what failed runs left"),
+            removed => removed?,
+        }
+        full.map_or(Ok(()), Err)?;
+        self.require_stored().await?;
         let manifest = Manifest {
             name: name.clone(),
             cluster: begun.cluster.to_string(),
@@ -105,6 +124,7 @@ impl Lock {
             metadata,
             indexes: BTreeMap::new(),
             runs: BTreeSet::new(),
+            ordered: true,
         };
         Ok(Pinned { manifest, chunks })
     }
@@ -154,16 +174,8 @@ impl Run {
     async fn store_data(&self, Pinned { mut manifest, chunks }: Pinned, progress: &Progress) -> Result<Manifest> {
         let ancestors = self.ancestors().await?;
         progress.total_bytes.store(manifest.bytes, Ordering::Relaxed);
-        let mut input = BufReader::new(chunks);
-        let mut chunks = (0..manifest.chunks).map(|_| read_stored(&mut input).map_err(temporary_failed)).peekable();
-        while let Some(first) = chunks.next().transpose()? {
-            let (group, mut members) = (format::group_of(first.chunk), vec![first]);
-            while let Some(next) =
-                chunks.next_if(|next| next.as_ref().is_ok_and(|it| format::group_of(it.chunk) == group))
-            {
-                members.push(next?);
-            }
-            let dir = format::group_dir(group);
+        for group in chunks.groups() {
+            let (dir, members) = (format::group_dir(group), chunks.read(group)?);
             let entries =
                 self.store_group(&members, reusable(self.repository.list(&dir).await?, &ancestors), progress).await?;
             manifest.runs.extend(entries.iter().filter_map(|entry| Some(Piece::parse(&entry.key)?.1.to_owned())));
@@ -248,16 +260,4 @@ pub fn reusable(listing: Listing, runs: &BTreeSet<String>) -> BTreeMap<Piece, St
 fn needs_upgrade() -> Error {
     Error::new(ErrorKind::NotSupported, "a full backup needs a finalized upgrade")
         .with_hint("`dfs upgrade status` shows what is left; `dfs backup create` backs up the metadata meanwhile")
-}
-
-fn write_chunks(out: &mut File, chunks: &[Stored]) -> io::Result<()> {
-    let numbers = chunks.iter().flat_map(|it| [it.chunk.0, it.len.into(), it.home.0]);
-    out.write_all(&numbers.flat_map(u64::to_le_bytes).collect::<Vec<_>>())
-}
-
-fn read_stored(input: &mut impl Read) -> io::Result<Stored> {
-    let mut numbers = [[0; 8]; 3];
-    input.read_exact(numbers.as_flattened_mut())?;
-    let [chunk, len, home] = numbers.map(u64::from_le_bytes);
-    Ok(Stored { chunk: ChunkId(chunk), len: len as u32, home: NodeId(home) })
 }

@@ -51,15 +51,15 @@ pub struct Manifest {
     pub(crate) metadata: Vec<String>,
     pub(crate) indexes: BTreeMap<u64, String>,
     pub(crate) runs: BTreeSet<String>,
+    /// The name sorts after those of all earlier backups. Version 0.3.0 named a backup by its machine's clock alone.
+    #[serde(default)]
+    pub(crate) ordered: bool,
 }
 
-/// Names sort by age.
-pub fn new_name() -> String {
-    format!(
-        "{}Z{FULL_BACKUP_MARK}{:08x}",
-        jiff::Timestamp::now().strftime("%Y-%m-%dT%H.%M.%S%.3f"),
-        rand::random::<u32>()
-    )
+/// A name that sorts after the `earlier` stems.
+pub fn new_name(now: Timestamp, earlier: &[(String, String)]) -> String {
+    let time = crate::next_time(now, earlier.iter().map(|(stem, _)| stem));
+    format!("{time}{FULL_BACKUP_MARK}{:08x}", rand::random::<u32>())
 }
 
 pub fn group_of(chunk: ChunkId) -> u64 {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use dfs_client::{Error, ErrorKind, Result};
-use dfs_proto::ClusterId;
+use dfs_proto::{ClusterId, Timestamp};
 
 use crate::crypto::Identity;
 use crate::format::{self, KEYS};
@@ -21,7 +21,10 @@ impl Repository {
     /// Stores an archive of the cluster's directory, and reads it back.
     pub async fn save_keys(&self, cluster: ClusterId, authority: Option<u32>, archive: Bytes) -> Result<()> {
         self.require_writable(cluster)?;
-        let stem = format::new_name() + &authority.map_or(String::new(), |generation| format!("_{generation}"));
+        let now = dfs_rpc::since_1970();
+        let now = Timestamp { secs: now.as_secs() as i64, nanos: now.subsec_nanos() };
+        let stem = format::new_name(now, &self.named(KEYS).await?)
+            + &authority.map_or(String::new(), |generation| format!("_{generation}"));
         self.read(&self.write_encrypted(KEYS, &stem, vec![archive]).await?).await.map(drop)
     }
 

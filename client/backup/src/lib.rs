@@ -2,17 +2,19 @@
 //!
 //! This crate serves the command line and the tests. It is not a stable interface.
 //!
-//! * `config`, `format`, `crypto`, `signature`: the settings, the stored formats, the encryption and the signatures.
+//! * `config`, `format`, `names`, `crypto`, `signature`: the settings, the stored formats, the encryption and the signatures.
 //! * `store`, `repository`, `lock`: objects, their verification, and the exclusion of writers.
-//! * `create`, `prune`, `verify`, `restore`, `archive`, `keys`: the commands.
+//! * `create`, `prune`, `verify`, `restore`, `archive`, `keys`: the commands. `chunk_list` has the chunks of a run.
 
 mod archive;
+mod chunk_list;
 mod config;
 mod create;
 mod crypto;
 mod format;
 mod keys;
 mod lock;
+mod names;
 mod prune;
 mod repository;
 mod restore;
@@ -36,6 +38,8 @@ pub use crypto::Identity;
 pub use format::Manifest;
 pub use keys::{KEYS_BYTES_MAX, SavedKeys};
 pub use lock::Lock;
+#[doc(hidden)]
+pub use names::next_time;
 pub use prune::Pruned;
 pub use repository::Repository;
 pub use store::Throttle;

@@ -5,20 +5,24 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dfs_client::{Error, ErrorKind, Result};
+use parking_lot::Mutex;
 use rustix::process::{Pid, test_kill_process};
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::warn;
 
 use crate::failed;
+use crate::format::BACKUPS;
 use crate::repository::Repository;
-use crate::store::Store;
+use crate::store::{Listing, Store};
 
 const LOCKS: &str = "locks";
 const HEARTBEATS: &str = "heartbeats";
 const HEARTBEAT: Duration = Duration::from_secs(5);
 const LEASE: Duration = Duration::from_secs(60);
+/// A lock that the holder cannot remove in this time expires by itself.
+const RELEASE: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_secs(1);
 
 #[derive(Serialize, Deserialize, Default)]
@@ -51,6 +55,8 @@ pub struct Lock {
     pub(crate) repository: Repository,
     key: String,
     heartbeat: AbortOnDropHandle<()>,
+    /// The manifests at the start, until the store has accepted the lock. Meanwhile the process may only free space.
+    unstored: Mutex<Option<Listing>>,
 }
 
 impl Repository {
@@ -62,33 +68,67 @@ impl Repository {
             store.delete(&[heartbeat_of(&key), key]).await?;
         }
         let key = format!("{LOCKS}/{:016x}", rand::random::<u64>());
-        match store.put(&key, serde_json::to_vec(&Holder::this_process()).map_err(failed)?.into()).await {
-            // An empty file fits on a full disk, where removing a backup is the way to free space.
-            Err(_) if store.is_folder() => store.put(&key, Bytes::new()).await?,
-            written => written?,
-        }
+        let unstored = Mutex::new(Some(store.list(BACKUPS).await?));
         let heartbeat = AbortOnDropHandle::new(tokio::spawn(beat(store.clone(), heartbeat_of(&key))));
-        let lock = Lock { repository: self.clone(), key, heartbeat };
-        let error = match store.list(LOCKS).await {
-            Ok(locks) if locks.keys().eq([&lock.key]) => return Ok(lock),
-            Ok(locks) if locks.is_empty() => failed("the store does not list an object that it has just accepted"),
-            Ok(_) => busy("the repository is locked by another process"),
-            Err(error) => error,
-        };
+        let lock = Lock { repository: self.clone(), key, heartbeat, unstored };
+        let Err(error) = lock.confirm().await else { return Ok(lock) };
         lock.release().await;
         Err(error)
     }
 }
 
 impl Lock {
+    /// Fails if another process may have changed the repository.
     pub(crate) async fn confirm(&self) -> Result<()> {
-        let lost = || busy("the lock on the repository expired, and another process took it");
-        self.repository.store.get(&self.key).await?.map(drop).ok_or_else(lost)
+        match self.require_stored().await {
+            Err(error) if error.kind == ErrorKind::NoSpace => Ok(()),
+            confirmed => confirmed,
+        }
+    }
+
+    /// As [`Lock::confirm`], but also fails with `NoSpace` while the store refuses the lock.
+    pub(crate) async fn require_stored(&self) -> Result<()> {
+        let (store, unstored) = (&self.repository.store, self.unstored.lock().clone());
+        let Some(manifests) = unstored else {
+            let lost = || busy("the lock on the repository expired, and another process took it");
+            return store.get(&self.key).await?.map(drop).ok_or_else(lost);
+        };
+        let written = match self.write().await {
+            Err(error) if error.kind != ErrorKind::NoSpace => return Err(error),
+            written => written,
+        };
+        let locks = store.list(LOCKS).await?;
+        if locks.keys().any(|key| *key != self.key) {
+            return Err(busy("the repository is locked by another process"));
+        }
+        if store.list(BACKUPS).await?.keys().any(|key| !manifests.contains_key(key)) {
+            return Err(busy("another process has written a backup meanwhile"));
+        }
+        written?;
+        if locks.is_empty() {
+            return Err(failed("the store does not list an object that it has just accepted"));
+        }
+        *self.unstored.lock() = None;
+        Ok(())
+    }
+
+    pub(crate) fn is_stored(&self) -> bool {
+        self.unstored.lock().is_none()
+    }
+
+    async fn write(&self) -> Result<()> {
+        let store = &self.repository.store;
+        match store.put(&self.key, serde_json::to_vec(&Holder::this_process()).map_err(failed)?.into()).await {
+            // An empty object often fits in a full store.
+            Err(error) if error.kind == ErrorKind::NoSpace => store.put(&self.key, Bytes::new()).await,
+            written => written,
+        }
     }
 
     pub async fn release(self) {
         drop(self.heartbeat);
-        if let Err(error) = self.repository.store.delete(&[heartbeat_of(&self.key), self.key]).await {
+        let removed = timeout(RELEASE, self.repository.store.delete(&[heartbeat_of(&self.key), self.key])).await;
+        if let Err(error) = removed.unwrap_or_else(|elapsed| Err(failed(elapsed))) {
             warn!(%error, "cannot remove the lock; it will expire");
         }
     }

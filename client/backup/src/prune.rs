@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dfs_client::{Error, ErrorKind, Result};
 
-use crate::format::{self, BACKUPS, DATA, Key, METADATA};
+use crate::chunk_list::ChunkList;
+use crate::format::{self, BACKUPS, DATA, Key, METADATA, Piece};
 use crate::lock::Lock;
 use crate::repository::no_backup;
 
@@ -25,7 +26,7 @@ struct Kept {
 }
 
 impl Lock {
-    /// Keeps the newest `keep` backups. `new` is among them even if the clock has gone back.
+    /// Keeps the newest `keep` backups. `new` is always among them.
     pub async fn rotate(&self, new: &str, keep: usize) -> Result<Pruned> {
         let others = self.repository.backups().await?.into_iter().map(|(name, _)| name).filter(|name| name != new);
         self.remove(others.rev().skip(keep.saturating_sub(1)).collect()).await
@@ -33,13 +34,22 @@ impl Lock {
 
     /// Also deletes what interrupted runs have left.
     pub async fn remove(&self, names: Vec<String>) -> Result<Pruned> {
+        self.prune(names, Kept::default(), None).await
+    }
+
+    /// Deletes what neither a backup nor the run with these chunks and these parts of metadata needs.
+    pub(crate) async fn remove_leftovers(&self, chunks: &ChunkList, metadata: &[String]) -> Result<()> {
+        let kept = Kept { metadata: metadata.iter().cloned().collect(), ..Kept::default() };
+        self.prune(Vec::new(), kept, Some(chunks)).await.map(drop)
+    }
+
+    async fn prune(&self, names: Vec<String>, mut kept: Kept, run: Option<&ChunkList>) -> Result<Pruned> {
         let repository = &self.repository;
         let (doomed, remaining): (Vec<_>, Vec<_>) =
-            repository.backups().await?.into_iter().partition(|(name, _)| names.contains(name));
+            repository.named(BACKUPS).await?.into_iter().partition(|(name, _)| names.contains(name));
         if let Some(name) = names.iter().find(|name| doomed.iter().all(|(found, _)| found != *name)) {
             return Err(no_backup(Some(name)));
         }
-        let mut kept = Kept::default();
         for (name, key) in &remaining {
             self.keep(key, &mut kept).await.map_err(|error| refusal(name, error))?;
         }
@@ -52,7 +62,10 @@ impl Lock {
             for index in needed.clone() {
                 needed.extend(repository.read_index(group, &index).await?.into_iter().map(|entry| entry.key));
             }
-            freed_bytes += self.sweep(&format::group_dir(group), |key| needed.contains(key)).await?;
+            let chunks = run.map(|run| run.read(group)).transpose()?.unwrap_or_default();
+            let wanted: BTreeSet<Piece> = chunks.iter().flat_map(|it| Piece::all_of(it.chunk, it.len)).collect();
+            let is_wanted = |key: &str| Piece::parse(key).is_some_and(|(piece, _)| wanted.contains(&piece));
+            freed_bytes += self.sweep(&format::group_dir(group), |key| needed.contains(key) || is_wanted(key)).await?;
         }
         Ok(Pruned { backups: names, freed_bytes })
     }
@@ -73,8 +86,12 @@ impl Lock {
         let store = &self.repository.store;
         let unused = store.list(dir).await?.into_iter().filter(|(key, _)| Key::parse(key).is_some() && !is_needed(key));
         let (keys, sizes): (Vec<String>, Vec<u64>) = unused.unzip();
-        for batch in keys.chunks(BATCH) {
+        let mut left = &keys[..];
+        while !left.is_empty() {
             self.confirm().await?;
+            // Without a stored lock, each deletion may make space for one.
+            let batch;
+            (batch, left) = left.split_at(if self.is_stored() { BATCH.min(left.len()) } else { 1 });
             store.delete(batch).await?;
         }
         store.tidy(dir).await.map(|()| sizes.into_iter().fold(0, u64::saturating_add))

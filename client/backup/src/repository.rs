@@ -155,7 +155,7 @@ impl Repository {
         Ok(listing)
     }
 
-    /// The stems and the keys of a directory's objects, oldest first.
+    /// The stems and the keys of a directory's objects, in the order of their names.
     pub(crate) async fn named(&self, dir: &str) -> Result<Vec<(String, String)>> {
         let named = |key: String| Some((Key::parse(&key)?.stem.to_owned(), key));
         Ok(self.list(dir).await?.into_keys().filter_map(named).collect())
@@ -163,7 +163,17 @@ impl Repository {
 
     /// The names of the backups with the keys of their manifests, oldest first.
     pub async fn backups(&self) -> Result<Vec<(String, String)>> {
-        self.named(BACKUPS).await
+        let mut backups = Vec::new();
+        for (name, key) in self.named(BACKUPS).await? {
+            // Where the name is unreliable, the leader's time decides. A damaged manifest keeps its place.
+            let taken = match self.read_manifest(&key).await {
+                Err(error) if error.kind == ErrorKind::Corrupt => None,
+                manifest => Some(manifest?).filter(|manifest| !manifest.ordered).map(|manifest| manifest.taken),
+            };
+            backups.push((taken, (name, key)));
+        }
+        backups.split_mut(|(taken, _)| taken.is_none()).for_each(<[_]>::sort);
+        Ok(backups.into_iter().map(|(_, backup)| backup).collect())
     }
 
     pub async fn read_manifest(&self, key: &str) -> Result<Manifest> {
@@ -180,7 +190,8 @@ impl Repository {
 
     /// The manifest of the named backup, or of the newest.
     pub async fn manifest(&self, name: Option<&str>) -> Result<Manifest> {
-        let found = self.backups().await?.into_iter().rfind(|(found, _)| name.is_none_or(|name| name == found));
+        let backups = if name.is_some() { self.named(BACKUPS).await? } else { self.backups().await? };
+        let found = backups.into_iter().rfind(|(found, _)| name.is_none_or(|name| name == found));
         self.read_manifest(&found.ok_or_else(|| no_backup(name))?.1).await
     }
 

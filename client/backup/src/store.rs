@@ -1,17 +1,19 @@
 //! Objects in a bucket or a folder. Only this module uses `object_store`.
 
+mod refusal;
 mod transport;
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
 use bytes::Bytes;
 use dfs_client::{Error, ErrorKind, Result};
 use futures::{StreamExt, TryStreamExt, stream};
-use object_store::aws::{AmazonS3Builder, AwsCredential};
+use object_store::aws::{AmazonS3Builder, AwsCredential, Checksum};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
@@ -20,13 +22,18 @@ use object_store::{BackoffConfig, ObjectStore, ObjectStoreExt, RetryConfig, Stat
 use crate::config::Location;
 use crate::format::{Key, OBJECT_BYTES_MAX};
 use crate::{blocking, damaged, failed, invalid};
+use refusal::{Cause, Refusal};
 use transport::Transport;
 
 /// Eight times the pieces of a full group.
 const LISTED_MAX: usize = 1 << 18;
 const DELETIONS: usize = 16;
-/// With pauses of 0.5 to 15 s.
-const RETRIES: usize = if cfg!(test) { 1 } else { 12 };
+/// Each pause is drawn between the first one and `base` times the last one. With a base of 2, pauses would hardly grow.
+const BACKOFF: BackoffConfig =
+    BackoffConfig { init_backoff: Duration::from_millis(500), max_backoff: Duration::from_secs(15), base: 4.0 };
+/// As many as fit before the deadline.
+const RETRIES: usize = (RETRY_DEADLINE.as_millis() / BACKOFF.init_backoff.as_millis()) as usize;
+/// A retry has the first attempt's signature, which S3 accepts for 15 minutes.
 const RETRY_DEADLINE: Duration = Duration::from_secs(600);
 /// A server's error page can be long.
 const MESSAGE_CHARS: usize = 800;
@@ -40,6 +47,9 @@ pub type Listing = BTreeMap<String, u64>;
 #[derive(Clone)]
 pub struct Store {
     objects: Arc<dyn ObjectStore>,
+    /// The same bucket with a checksum on each upload, which Object Lock requires and some servers refuse.
+    checksummed: Option<Arc<dyn ObjectStore>>,
+    refuses_checksums: Arc<AtomicBool>,
     folder: Option<PathBuf>,
     /// Only for a folder. The transport limits a bucket in smaller steps.
     throttle: Option<Throttle>,
@@ -47,10 +57,17 @@ pub struct Store {
 
 impl Store {
     pub fn open(location: &Location, throttle: Option<Throttle>) -> Result<Store> {
+        let refuses_checksums = Arc::default();
         match location {
             Location::Folder(dir) => {
                 let objects = LocalFileSystem::new_with_prefix(dir).map_err(failed)?.with_fsync(true);
-                Ok(Store { objects: Arc::new(objects), folder: Some(dir.clone()), throttle })
+                Ok(Store {
+                    objects: Arc::new(objects),
+                    checksummed: None,
+                    refuses_checksums,
+                    folder: Some(dir.clone()),
+                    throttle,
+                })
             }
             Location::Bucket { name, prefix, s3 } => {
                 let credential = AwsCredential {
@@ -58,7 +75,6 @@ impl Store {
                     secret_key: s3.secret_access_key.clone(),
                     token: s3.session_token.clone(),
                 };
-                let backoff = BackoffConfig { init_backoff: Duration::from_millis(500), ..BackoffConfig::default() };
                 let bucket = AmazonS3Builder::new()
                     .with_credentials(Arc::new(StaticCredentialProvider::new(credential)))
                     .with_http_connector(Transport::new(s3, throttle)?)
@@ -68,16 +84,14 @@ impl Store {
                     .with_bucket_name(name)
                     // Not every server has it.
                     .with_disable_bulk_delete(true)
-                    .with_retry(RetryConfig { backoff, max_retries: RETRIES, retry_timeout: RETRY_DEADLINE })
-                    .build()
-                    .map_err(failed)?;
-                Ok(Store { objects: Arc::new(PrefixStore::new(bucket, path(prefix)?)), folder: None, throttle: None })
+                    .with_retry(RetryConfig { backoff: BACKOFF, max_retries: RETRIES, retry_timeout: RETRY_DEADLINE });
+                let build = |bucket: AmazonS3Builder| -> Result<Arc<dyn ObjectStore>> {
+                    Ok(Arc::new(PrefixStore::new(bucket.build().map_err(failed)?, path(prefix)?)))
+                };
+                let checksummed = Some(build(bucket.clone().with_checksum_algorithm(Checksum::SHA256))?);
+                Ok(Store { objects: build(bucket)?, checksummed, refuses_checksums, folder: None, throttle: None })
             }
         }
-    }
-
-    pub fn is_folder(&self) -> bool {
-        self.folder.is_some()
     }
 
     /// The object is durable when this returns.
@@ -86,7 +100,19 @@ impl Store {
             return Err(Error::new(ErrorKind::TooBig, format!("{key} exceeds {OBJECT_BYTES_MAX} bytes")));
         }
         self.pace(key, bytes.len()).await;
-        self.objects.put(&path(key)?, bytes.into()).await.map(drop).map_err(|error| self.error("write to", &error))
+        let (path, mut refused) = (path(key)?, None);
+        if let Some(bucket) = self.checksummed.as_ref().filter(|_| !self.refuses_checksums.load(Ordering::Relaxed)) {
+            match bucket.put(&path, bytes.clone().into()).await {
+                Err(error) if cause_of(&error) == Some(Cause::Invalid) => refused = Some(error),
+                written => return written.map(drop).map_err(|error| self.error("write to", &error)),
+            }
+        }
+        self.objects.put(&path, bytes.into()).await.map_err(|error| {
+            let first = refused.filter(|_| cause_of(&error) == Some(Cause::Invalid));
+            self.error("write to", &first.unwrap_or(error))
+        })?;
+        self.refuses_checksums.store(true, Ordering::Relaxed);
+        Ok(())
     }
 
     pub async fn get(&self, key: &str) -> Result<Option<Bytes>> {
@@ -136,7 +162,7 @@ impl Store {
         let Some(dir) = self.folder.as_ref().map(|root| root.join(dir)).filter(|dir| dir.is_dir()) else {
             return Ok(());
         };
-        let tidy = move || -> std::io::Result<()> {
+        let tidy = move || -> io::Result<()> {
             for entry in fs::read_dir(&dir)? {
                 let entry = entry?;
                 let key = format!("/{}", entry.file_name().display());
@@ -161,6 +187,7 @@ impl Store {
 
     fn error(&self, verb: &str, error: &object_store::Error) -> Error {
         let kind = match error {
+            _ if cause_of(error) == Some(Cause::Full) => ErrorKind::NoSpace,
             object_store::Error::PermissionDenied { .. } | object_store::Error::Unauthenticated { .. } => {
                 ErrorKind::AccessDenied
             }
@@ -168,9 +195,22 @@ impl Store {
             _ => ErrorKind::Internal,
         };
         let reason: String = error.to_string().chars().filter(|it| !it.is_control()).take(MESSAGE_CHARS).collect();
-        Error::new(kind, format!("cannot {verb} the repository: {reason}"))
-            .with_hint("check the repository's file and its storage, then run the command again")
+        Error::new(kind, format!("cannot {verb} the repository: {reason}")).with_hint(match kind {
+            ErrorKind::NoSpace => {
+                "the repository is full; add space, or free it with `dfs backup full prune` or `dfs backup full remove`"
+            }
+            _ => "check the repository's file and its storage, then run the command again",
+        })
     }
+}
+
+fn cause_of(error: &object_store::Error) -> Option<Cause> {
+    let is_full =
+        |error: &&io::Error| matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
+    std::iter::successors(std::error::Error::source(error), |&layer| layer.source()).find_map(|layer| {
+        let of_disk = layer.downcast_ref::<io::Error>().filter(is_full).map(|_| Cause::Full);
+        layer.downcast_ref::<Refusal>().map(|refusal| refusal.cause).or(of_disk)
+    })
 }
 
 fn path(key: &str) -> Result<Path> {

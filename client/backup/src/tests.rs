@@ -47,6 +47,7 @@ async fn back_up(lock: &Lock, name: &str, groups: &[u64]) -> Result<Manifest> {
         metadata: vec![repository.write(METADATA, name, "rows".into()).await?],
         indexes,
         runs: BTreeSet::new(),
+        ordered: true,
     };
     lock.commit(&manifest).await.map(|()| manifest)
 }
@@ -132,6 +133,18 @@ async fn pruning_leaves_exactly_the_kept_backups_and_foreign_files() {
     assert_eq!(lock.rotate("a", 2).await.unwrap().backups, ["c", "b"]);
     assert_eq!(objects(dir.path()), kept);
     assert!(notes.exists());
+}
+
+#[tokio::test]
+async fn only_backups_of_the_previous_release_are_ordered_by_the_time_of_the_leader() {
+    let (_dir, lock) = locked().await;
+    let newest = back_up(&lock, "d", &[1]).await.unwrap();
+    for (name, secs) in [("c", 1), ("a", 2), ("b", 3)] {
+        let (name, taken) = (name.into(), Timestamp { secs, nanos: 0 });
+        lock.commit(&Manifest { name, taken, ordered: false, ..newest.clone() }).await.unwrap();
+    }
+    assert_eq!(lock.repository.manifest(None).await.unwrap().name, "d");
+    assert_eq!(lock.rotate("d", 2).await.unwrap().backups, ["a", "c"]);
 }
 
 #[tokio::test]

@@ -3,11 +3,12 @@
 
 use std::io::{self, Read};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use dfs_client::Result;
-use http::{Method, Request, Uri, header};
+use http::{HeaderValue, Method, Request, Response, Uri, header};
 use http_body_util::BodyExt;
 use object_store::ClientOptions;
 use object_store::client::{
@@ -16,6 +17,7 @@ use object_store::client::{
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
 use ureq::{Agent, SendBody};
 
+use super::refusal::{Cause, Refusal};
 use super::{DELETIONS, Throttle};
 use crate::config::S3;
 use crate::format::OBJECT_BYTES_MAX;
@@ -25,6 +27,8 @@ const CONNECT: Duration = Duration::from_secs(15);
 const SILENCE: Duration = Duration::from_secs(60);
 /// Enough for the pieces in flight at 5 KiB/s.
 const REQUEST: Duration = Duration::from_secs(3 * 3600);
+/// An endpoint that has never answered is probably mistyped, so the operator need not wait for the deadline.
+const FIRST_CONTACT_ATTEMPTS: usize = 8;
 /// Under a bandwidth limit.
 const STEP_BYTES: usize = 16 << 10;
 
@@ -33,6 +37,14 @@ pub struct Transport {
     agent: Agent,
     endpoint: Uri,
     throttle: Option<Throttle>,
+    contact: Arc<Contact>,
+}
+
+#[derive(Default)]
+struct Contact {
+    has_answered: AtomicBool,
+    /// Requests that got no complete response.
+    failures: AtomicUsize,
 }
 
 impl Transport {
@@ -54,21 +66,44 @@ impl Transport {
             .timeout_per_read(Some(SILENCE))
             .timeout_per_write(Some(SILENCE))
             .timeout_global(Some(REQUEST));
-        Ok(Transport { agent: config.build().new_agent(), endpoint, throttle })
+        Ok(Transport { agent: config.build().new_agent(), endpoint, throttle, contact: Arc::default() })
     }
 
-    fn send(&self, mut head: http::request::Parts, body: &Bytes) -> std::result::Result<HttpResponse, ureq::Error> {
+    fn send(
+        &self,
+        mut head: http::request::Parts,
+        body: &Bytes,
+    ) -> std::result::Result<Response<Vec<u8>>, ureq::Error> {
         let reader = Paced(io::Cursor::new(body.clone()), self.throttle.clone());
         let has_body = head.method == Method::PUT;
         if has_body {
             head.headers.insert(header::CONTENT_LENGTH, body.len().into());
         }
+        // A server may refuse an upload and close the connection. The client sees why only if it has not sent the body.
+        if body.len() > STEP_BYTES && self.contact.failures.load(Ordering::Relaxed) > 0 {
+            head.headers.insert(header::EXPECT, HeaderValue::from_static("100-continue"));
+        }
         let body = if has_body { SendBody::from_owned_reader(reader) } else { SendBody::none() };
         let (head, body) = self.agent.run(Request::from_parts(head, body))?.into_parts();
+        self.contact.has_answered.store(true, Ordering::Relaxed);
         let mut bytes = Vec::with_capacity(body.content_length().unwrap_or(0).min(OBJECT_BYTES_MAX) as usize);
         Paced(body.into_with_config().limit(OBJECT_BYTES_MAX + 1).reader(), self.throttle.clone())
             .read_to_end(&mut bytes)?;
-        Ok(HttpResponse::from_parts(head, bytes.into()))
+        Ok(Response::from_parts(head, bytes))
+    }
+
+    /// Every request of a backup is idempotent, so it can be repeated after any failure of the connection.
+    fn attempt(&self, head: http::request::Parts, body: &Bytes) -> std::result::Result<HttpResponse, HttpError> {
+        let is_upload = head.method == Method::PUT;
+        let response = self.send(head, body).map_err(|error| {
+            let failures = self.contact.failures.fetch_add(1, Ordering::Relaxed) + 1;
+            let may_exist = self.contact.has_answered.load(Ordering::Relaxed) || failures < FIRST_CONTACT_ATTEMPTS;
+            http_error(may_exist && !is_tls(&error), error)
+        })?;
+        match Refusal::of(is_upload, response.status(), response.body()) {
+            Some(refusal) => Err(http_error(refusal.cause == Cause::Temporary, refusal)),
+            None => Ok(response.map(Into::into)),
+        }
     }
 }
 
@@ -90,13 +125,19 @@ fn origin(uri: &Uri) -> (Option<&str>, Option<String>, u16) {
     (uri.scheme_str(), uri.host().map(str::to_ascii_lowercase), port)
 }
 
-/// Every request of a backup is idempotent, so only a refused certificate ends the retries early.
-fn classify(error: ureq::Error) -> HttpError {
-    let is_tls = match &error {
+fn is_tls(error: &ureq::Error) -> bool {
+    match error {
         ureq::Error::Io(error) => error.get_ref().is_some_and(|cause| cause.is::<rustls::Error>()),
         error => matches!(error, ureq::Error::Rustls(_) | ureq::Error::Tls(_)),
-    };
-    HttpError::new(if is_tls { HttpErrorKind::Unknown } else { HttpErrorKind::Request }, error)
+    }
+}
+
+/// The kind of the error tells `object_store` whether to repeat the request.
+fn http_error(is_temporary: bool, error: impl std::error::Error + Send + Sync + 'static) -> HttpError {
+    if is_temporary {
+        tracing::warn!(error = ?error.to_string(), "a request to the repository failed; retrying");
+    }
+    HttpError::new(if is_temporary { HttpErrorKind::Request } else { HttpErrorKind::Unknown }, error)
 }
 
 #[async_trait::async_trait]
@@ -108,7 +149,7 @@ impl HttpService for Transport {
         }
         let ((head, body), this) = (request.into_parts(), self.clone());
         let body = body.collect().await?.to_bytes();
-        let sent = tokio::task::spawn_blocking(move || this.send(head, &body).map_err(classify)).await;
+        let sent = tokio::task::spawn_blocking(move || this.attempt(head, &body)).await;
         sent.map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))?
     }
 }
@@ -141,7 +182,6 @@ impl<R: Read> Read for Paced<R> {
 mod tests {
     use std::io::{BufRead, BufReader, Write};
     use std::net::TcpListener;
-    use std::sync::atomic::{AtomicUsize, Ordering};
 
     use super::*;
     use crate::config::Location;
@@ -185,6 +225,38 @@ mod tests {
         );
         assert!(Store::open(&bucket(s3), None).unwrap().get("key").await.unwrap_err().message.contains("307"));
         assert_eq!(other.accept().unwrap_err().kind(), io::ErrorKind::WouldBlock);
+    }
+
+    fn refusal(status: u16, code: &str) -> String {
+        format!("{status} No\r\nconnection: close\r\n\r\n<Error><Code>{code}</Code></Error>")
+    }
+
+    async fn put_after(mut answers: Vec<String>) -> Result<()> {
+        answers.push("200 OK\r\netag: \"e\"\r\ncontent-length: 0\r\n\r\n".into());
+        Store::open(&bucket(serve(answers)), None)?.put("key", Bytes::new()).await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_upload_outlasts_many_temporary_errors() {
+        for (status, code) in [(503, "SlowDown"), (400, "RequestTimeout"), (409, "OperationAborted"), (502, "")] {
+            put_after(vec![refusal(status, code); 30]).await.unwrap();
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn lasting_errors_end_an_upload() {
+        use dfs_client::ErrorKind::{AccessDenied, NoSpace, Unavailable};
+        for (status, code, attempts, kind) in [
+            (403, "AccessDenied", 1, AccessDenied),
+            (403, "QuotaExceeded", 1, NoSpace),
+            (507, "", 1, NoSpace),
+            // The second attempt has no checksum.
+            (400, "ExpiredToken", 2, Unavailable),
+            (501, "NotImplemented", 2, Unavailable),
+        ] {
+            assert_eq!(put_after(vec![refusal(status, code); attempts]).await.unwrap_err().kind, kind, "{code}");
+        }
+        assert!(put_after(vec![String::new(); FIRST_CONTACT_ATTEMPTS]).await.is_err());
     }
 
     #[tokio::test]

@@ -7,6 +7,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::Duration;
 
+use dfs_client::internal::ClusterTime;
 use dfs_client::{Dfs, Options};
 use dfs_namenode::backup::Writer;
 use dfs_proto::msg::backup::{BackupCursor, BackupManifest};
@@ -45,11 +46,17 @@ pub async fn run(context: &Context, dir: &Path, keep: Option<u32>) -> Result {
     }
     let location = format!("{}:{}", host_name(), dir.display());
     // Listed before the new backup begins, so that concurrent runs cannot remove each other's backups.
-    let earlier = if keep.is_some() { complete(&dfs, config.cluster, dir, &location).await? } else { BTreeSet::new() };
-    let (mut attempts, mut names_taken, mut began) = (1, 0, jiff::Timestamp::MIN);
+    let earlier = match keep {
+        Some(_) => complete(&dfs, config.cluster, dir, &location).await?,
+        None => {
+            files::names(dir, COMPLETE)?.into_iter().filter(|name| files::belongs_to(name, config.cluster)).collect()
+        }
+    };
+    let (mut attempts, mut names_taken, mut used) = (1, 0, earlier.clone());
     let manifest = loop {
-        began = jiff::Timestamp::now().max(began + Duration::from_millis(1));
-        match attempt(context, &dfs, dir, &location, &files::new_name(config.cluster, began)).await {
+        let name = files::new_name(config.cluster, ClusterTime::read(&dfs).await?.agreed, &used);
+        used.insert(name.clone());
+        match attempt(context, &dfs, dir, &location, &name).await {
             Err(failure) if failure.wire_kind() == Some(ErrorKind::Stale) && attempts < ATTEMPTS => {
                 attempts += 1;
                 context.out.note("the leader changed; starting again");

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use dfs_proto::{ClusterId, ErrorKind};
+use dfs_proto::{ClusterId, ErrorKind, Timestamp};
 
 use crate::error::{Failure, Result};
 
@@ -12,9 +12,9 @@ pub const COMPLETE: &str = ".dfsbackup";
 /// The suffix of a backup that is being written.
 pub const PARTIAL: &str = ".partial";
 
-/// The time comes first, so names sort by age. The start of the cluster ID lets clusters share a directory.
-pub fn new_name(cluster: ClusterId, now: jiff::Timestamp) -> String {
-    format!("{}{:03}Z-{}", now.strftime("%Y-%m-%dT%H.%M.%S."), now.subsec_millisecond(), short(cluster))
+/// A name that sorts after the `earlier` ones. The start of the cluster ID lets clusters share a directory.
+pub fn new_name(cluster: ClusterId, now: Timestamp, earlier: &BTreeSet<String>) -> String {
+    format!("{}-{}", dfs_backup::next_time(now, earlier), short(cluster))
 }
 
 fn short(cluster: ClusterId) -> String {
@@ -70,7 +70,7 @@ pub fn choose(typed: &Path) -> Result<PathBuf> {
     Ok(path(typed, newest, COMPLETE))
 }
 
-/// The backups to remove so that `keep` remain. `new` always remains, even if the clock has gone back.
+/// The backups to remove so that `keep` remain. `new` always remains.
 pub fn surplus(mut names: BTreeSet<String>, new: &str, keep: usize) -> Vec<String> {
     names.remove(new);
     let count = (names.len() + 1).saturating_sub(keep);
@@ -84,7 +84,7 @@ mod tests {
     const CLUSTER: ClusterId = ClusterId([0xab; 16]);
 
     fn name(cluster: ClusterId, second: i64) -> String {
-        new_name(cluster, jiff::Timestamp::new(1_766_613_900 + second, 7_000_000).unwrap())
+        new_name(cluster, Timestamp { secs: 1_766_613_900 + second, nanos: 7_000_000 }, &BTreeSet::new())
     }
 
     #[test]

@@ -88,6 +88,8 @@ enum Task {
         #[arg(value_name = "NAME", required = true)]
         names: Vec<String>,
     },
+    /// Delete what failed and interrupted runs have left, and keep all backups
+    Prune(Repo),
     /// Copy a file or directory out of a backup, as `dfs get -a` does; needs no cluster
     #[command(override_usage = "dfs backup full extract [OPTIONS] -i <FILE> <REPO> <PATH> <LOCAL>")]
     Extract {
@@ -175,6 +177,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
             verify(context, &repo.open(context, limit.bwlimit).await?, name.as_deref(), &depth).await
         }
         Task::Remove { repo, names } => remove(context, &repo.open(context, None).await?, names).await,
+        Task::Prune(repo) => remove(context, &repo.open(context, None).await?, Vec::new()).await,
         Task::Extract { repo, path, local, from, secret, flags } => {
             let (path, identity) = (DfsPath::from_bytes(path.as_bytes())?, load_identity(&secret.identity)?);
             let repository = repo.open(context, flags.options().bytes_per_s).await?;
@@ -212,9 +215,14 @@ async fn list(context: &Context, repository: &Repository) -> Result {
     } else if manifests.is_empty() {
         context.out.note("the repository has no complete backup");
     } else {
-        let mut table = Table::new(["NAME", "FILES", "DATA"]);
+        let mut table = Table::new(["NAME", "FILES", "DATA", "TAKEN"]);
         for manifest in &manifests {
-            table.row([manifest.name.clone(), units::count(manifest.files), units::human(manifest.bytes)]);
+            table.row([
+                manifest.name.clone(),
+                units::count(manifest.files),
+                units::human(manifest.bytes),
+                units::local_time(manifest.taken),
+            ]);
         }
         context.out.table(&table)?;
     }
@@ -238,7 +246,12 @@ async fn remove(context: &Context, repository: &Repository, names: Vec<String>) 
     let lock = repository.lock().await?;
     let pruned = progress::show(context, &Progress::default(), lock.remove(names)).await;
     lock.release().await;
-    pruned.map(|pruned| note_pruned(context, &pruned))
+    let pruned = pruned?;
+    if pruned.backups.is_empty() && pruned.freed_bytes == 0 {
+        context.out.note("the backups need all of the repository's data");
+    }
+    note_pruned(context, &pruned);
+    Ok(())
 }
 
 fn note_pruned(context: &Context, pruned: &Pruned) {

@@ -65,6 +65,17 @@ fn a_repository_reports_unusable_keys_and_frees_space_on_a_full_disk() {
 }
 
 #[test]
+fn wrong_clocks_change_no_order_and_no_age() {
+    let dir = tempfile::tempdir().unwrap();
+    run_with("wrong_clocks.sh", &[Path::new(&dfs_cluster::fault::clock::preload(dir.path()).unwrap())]);
+}
+
+#[test]
+fn a_full_folder_keeps_its_last_backup_and_an_extraction_keeps_links_and_long_paths() {
+    run("backup_limits.sh");
+}
+
+#[test]
 fn pending_changes_outlast_the_safe_mode_after_a_lost_quorum() {
     run("pending_in_safe_mode.sh");
 }

@@ -6,7 +6,7 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use dfs_cluster::fault::network::{Network, between};
-use dfs_cluster::fault::{clock, poll_until, process};
+use dfs_cluster::fault::{poll_until, process};
 use dfs_cluster::{Cluster, Layout};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -52,12 +52,16 @@ fn an_operator_is_protected_on_a_cluster_with_one_replica() {
 }
 
 fn backups_of_the_same_millisecond_get_their_own_names(bed: &Bed) {
-    let (preload, now_s) = (clock::preload(bed.dir.path()).unwrap(), dfs_rpc::since_1970().as_secs());
+    // Each run takes the millisecond after this backup's, which is from the future.
+    let first = bed.cluster.run(["backup", "create", text(&bed.dir.path().join("first"))]).unwrap();
+    let file = text(Path::new(Path::new(first.trim()).file_name().unwrap()));
+    bed.cluster.run(["backup", "remove", file]).unwrap();
+    for dir in ["a", "b", "c"].map(|dir| bed.dir.path().join(dir)) {
+        fs::create_dir(&dir).unwrap();
+        fs::write(dir.join(format!("2996{}", &file[4..])), "").unwrap();
+    }
     let start = |dir: &str| {
         let mut command = bed.cluster.dfs(["backup", "create", text(&bed.dir.path().join(dir))]);
-        // An absolute time stops the clock.
-        command.env("LD_PRELOAD", &preload).env("FAKETIME_FMT", "%s").env("FAKETIME", now_s.to_string());
-        command.env("DONT_FAKE_MONOTONIC", "1").env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
         command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
     };
     let mut outputs = Vec::from(["a", "a", "b"].map(start).map(|run| run.wait_with_output().unwrap()));

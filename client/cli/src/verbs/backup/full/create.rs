@@ -13,7 +13,7 @@ use crate::context::Context;
 use crate::error::{Failure, Result};
 use crate::units;
 
-/// For each step of the cleanup after a failure. The next run does what is left.
+/// For removing the pin after a failure. The next run does what is left.
 const CLEANUP: Duration = Duration::from_secs(10);
 
 /// Write a backup while the cluster serves, and upload only the data that the repository lacks
@@ -40,7 +40,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
         // The first failure is the one to report.
         let _ = tokio::time::timeout(CLEANUP, lock.unpin(&dfs)).await;
     }
-    let _ = tokio::time::timeout(CLEANUP, lock.release()).await;
+    lock.release().await;
     done?;
     keys::check(context, &repository, &Depth::Checksums, keys::oldest_authority(&config)).await
 }
