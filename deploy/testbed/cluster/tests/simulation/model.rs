@@ -6,6 +6,7 @@
 //! * `user`, `gateway`, `buckets`, `admin`: operations, which change the cluster and the model alike.
 //! * `events`, `volumes`, `disasters`: faults, and the operator's responses.
 //! * `history`: a directory snapshot, a restore, diffs and the change feed.
+//! * `clocks`: jumps of the wall clocks, a schedule, and `undo`.
 //! * `full_backup`: backups with data, and the loss of every node.
 //! * `rotation`: one step of a rotation of the certificate authority in each round.
 //! * `mirror`: a mirror to a second cluster.
@@ -18,6 +19,7 @@
 mod admin;
 mod buckets;
 mod checks;
+mod clocks;
 mod coverage;
 mod csi;
 mod disasters;
@@ -136,6 +138,9 @@ impl World {
         self.user.perform_all(&round.operations).await?;
         if self.features.contains(&Feature::History) {
             Box::pin(self.user.damage_and_restore()).await.context("restore a directory")?;
+        }
+        if let Some(jump) = round.jump {
+            Box::pin(self.jump_clocks(jump)).await.context("check `clocks`")?;
         }
         Box::pin(self.rotate()).await.context("rotate the authority")?;
         Box::pin(self.begin_full_backup()).await?;

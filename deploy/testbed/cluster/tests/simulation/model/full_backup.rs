@@ -58,6 +58,8 @@ impl World {
         backups.push((new.name, state));
         let expired: Vec<_> = backups.drain(..backups.len().saturating_sub(KEPT)).map(|(name, _)| name).collect();
         ensure!(removed == expired, "check `backups`: pruning removed {removed:?} instead of {expired:?}");
+        let listed: Vec<_> = repository.backups().await?.into_iter().map(|(name, _)| name).collect();
+        ensure!(listed.iter().eq(backups.iter().map(|(name, _)| name)), "check `backups`: wrong order in {listed:?}");
         for (name, _) in backups {
             let (manifest, depth) = (repository.manifest(Some(name)).await?, Depth::Contents(identity.clone()));
             repository.verify(&manifest, &depth, &progress).await.context("check `backups`")?;

@@ -13,7 +13,8 @@ use crate::history::replica::{Follower, check_diff, read, require_equal};
 
 impl World {
     pub async fn follow_changes(&mut self) -> Result<()> {
-        self.bed.observer.set_setting(Setting::ChangeFeedHours, 24).await?;
+        // Longer than all jumps of the clocks together.
+        self.bed.observer.set_setting(Setting::ChangeFeedHours, 720).await?;
         self.follower = Some(Follower::start(&self.bed.observer).await?);
         Ok(())
     }

@@ -23,7 +23,7 @@ features! {
     Writes, Clones, Delegations, Contention, Quotas, Policies, Erasure, Classes, Compaction, Snapshots, Trash, Backups,
     Restores, Balancing, Decommissioning, FullDisks, Kills, Wipes, BitFlips, Partitions, Losses, Publishing, BatchedOpens,
     Versioning, AbsentDisks, RetiredDisks, Setups, History, FullBackups, Rotation, Mirrors, HandOvers, CsiVolumes,
-    HadoopRetries, RestrictedKeys
+    HadoopRetries, RestrictedKeys, TimeJumps
 }
 
 impl Feature {
@@ -36,7 +36,7 @@ impl Feature {
             // These take the most processor time.
             Delegations | Contention | FullDisks | Kills | Partitions | Mirrors => 3,
             Versioning | Setups | History => 4,
-            CsiVolumes | HadoopRetries => 4,
+            CsiVolumes | HadoopRetries | TimeJumps => 4,
             // These displace wipes and bit flips.
             AbsentDisks | RetiredDisks => 3,
             // A running backup pins all chunks during the events.
@@ -192,7 +192,17 @@ impl<T> Step<T> {
     }
 }
 
+/// How far all wall clocks are ahead of the true time.
+#[derive(Clone, Copy, Debug)]
+pub struct ClockJump {
+    /// For a few seconds. It is above all earlier offsets.
+    pub peak_s: i64,
+    /// Until the next round.
+    pub lasting_s: i64,
+}
+
 pub struct Round {
+    pub jump: Option<ClockJump>,
     pub operations: Vec<Step<Operation>>,
     /// Each with the operations that run during it.
     pub events: Vec<(Step<Event>, Vec<Step<Operation>>)>,
@@ -260,7 +270,7 @@ impl Planner {
                 disasters.push(self.step(*disaster));
             }
         }
-        Round { operations: self.operations(16), events, disasters }
+        Round { jump: None, operations: self.operations(16), events, disasters }
     }
 
     fn outages(&mut self) -> Event {

@@ -63,6 +63,12 @@ fn the_fixed_seeds_have_every_shape_of_outage() {
     assert!(missing.is_empty(), "the fixed seeds lack {missing:?}; choose from:\n{}", choices.join("\n"));
 }
 
+#[test]
+fn a_fixed_seed_restores_backups_after_jumps_of_the_clocks() {
+    let wanted = [Feature::TimeJumps, Feature::FullBackups, Feature::Backups];
+    assert!(SEEDS.iter().any(|seed| wanted.iter().all(|feature| Plan::of(*seed, &[]).features.contains(feature))));
+}
+
 fn run_here(seed: u64) {
     // The runtime would hide the panic of a node's task.
     std::panic::set_hook(Box::new(|panic| report(Err(panic.to_string()))));

@@ -2,7 +2,7 @@
 
 use dfs_cluster::Dice;
 
-use super::{Disaster, Event, Feature, OPERATIONS, Operation, Planner, ROUNDS, Round, Step};
+use super::{ClockJump, Disaster, Event, Feature, OPERATIONS, Operation, Planner, ROUNDS, Round, Step};
 
 type Overlay = fn(&mut Planner, &mut [Round]);
 
@@ -21,6 +21,7 @@ const OVERLAYS: &[(Feature, Overlay)] = &[
     (Feature::RestrictedKeys, |_, _| {}),
     (Feature::CsiVolumes, Planner::add_volumes),
     (Feature::HadoopRetries, Planner::use_hadoop),
+    (Feature::TimeJumps, Planner::jump_clocks),
 ];
 
 pub(super) fn is_overlay(feature: Feature) -> bool {
@@ -100,6 +101,15 @@ impl Planner {
                 Operation::Remove if !self.dice.one_in(3) => Operation::HadoopRemove,
                 other => other,
             };
+        }
+    }
+
+    /// The clocks are ahead in one round, behind in the next, and right in the remaining one.
+    fn jump_clocks(&mut self, rounds: &mut [Round]) {
+        let (mut peak_s, first) = (0, self.dice.between(0, 1) as usize);
+        for (round, sign) in rounds.iter_mut().zip([0, 1, -1].into_iter().cycle().skip(first)) {
+            peak_s += *self.dice.pick(&[2, 72, 216]) * 3600_i64;
+            round.jump = Some(ClockJump { peak_s, lasting_s: sign * peak_s });
         }
     }
 
