@@ -70,6 +70,10 @@ pub struct Node {
     leader: RwLock<Leader>,
 }
 
+/// After this silence of its leader, a datanode follows a leader of any term, as it does after a restart. A restore can
+/// lower the term if a clock was wrong.
+const TERM_MEMORY: Duration = Duration::from_secs(60);
+
 /// What the last leader that was heard of has said.
 #[derive(Default)]
 struct Leader {
@@ -107,10 +111,10 @@ impl Node {
         }
     }
 
-    /// Takes over what a leading namenode says, unless a newer leader has spoken before; whether it was taken.
+    /// Takes over what a leading namenode says, unless a newer leader has replied recently. Returns whether it did.
     pub fn follow(&self, term: u64, keys: Vec<CapabilityKey>, sent: Timestamp) -> bool {
         let mut leader = self.leader.write();
-        if term < leader.term {
+        if term < leader.term && leader.heard.is_some_and(|heard| heard.elapsed() < TERM_MEMORY) {
             return false;
         }
         leader.term = term;

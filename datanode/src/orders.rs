@@ -249,6 +249,7 @@ async fn carry_out(node: &Arc<Node>, order: Order) {
         }
         Order::EndJournal { chunk, epoch, version } => end_journal(node, chunk, epoch, version).await,
         Order::Scrub { wish } => {
+            node.store.distrust_after(clock::now_s() + 1);
             if let Err(error) = node.scrub.ask(wish, clock::now_s()).await {
                 warn!(%error, "cannot save the scrub request; it will not survive a restart");
             }

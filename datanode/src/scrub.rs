@@ -102,7 +102,7 @@ fn next_step(queue: &Queue, period_s: u64, asked_s: u64, now_s: u64) -> Step {
     if *verified_s < asked_s && asked_s <= now_s {
         return Step::Verify(*chunk, Duration::ZERO);
     }
-    // A clock that was set back makes a replica young, not old.
+    // A clock that was set back a little makes a replica young. After a larger step, `run` makes it due.
     if Duration::from_secs(now_s.saturating_sub(*verified_s)) < half {
         return Step::Rest(look);
     }
@@ -139,6 +139,11 @@ async fn run(node: Arc<Node>, volume: usize) {
         };
         queue.refresh(clock::now_s(), is_unchanged, || {
             let mut replicas = node.store.sealed_on(volume);
+            let future_s = clock::now_s() + LOOK_INTERVAL_S;
+            if replicas.iter().any(|(verified_s, _)| *verified_s > future_s) {
+                node.store.distrust_after(future_s);
+                replicas = node.store.sealed_on(volume);
+            }
             replicas.retain(|(_, chunk)| !postponed.contains_key(chunk));
             replicas
         });

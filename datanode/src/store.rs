@@ -234,6 +234,11 @@ impl Store {
         self.chunks.sealed_on(volume)
     }
 
+    /// Makes the replicas due whose last verification is later than `time_s`, because the clock was set back.
+    pub(crate) fn distrust_after(&self, time_s: u64) {
+        self.chunks.distrust_after(time_s);
+    }
+
     /// How single replicas stand; those that are not here are left out.
     pub fn describe(&self, chunks: &[ChunkId]) -> Vec<ReplicaStatus> {
         let one = |chunk: &ChunkId| {

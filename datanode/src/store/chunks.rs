@@ -187,6 +187,19 @@ impl Chunks {
         }
     }
 
+    /// Treats the replicas whose last verification is later than `time_s` as never verified.
+    pub fn distrust_after(&self, time_s: u64) {
+        for shard in &self.shards {
+            let (mut shard, mut has_changed) = (shard.lock(), false);
+            for replica in shard.replicas.values_mut().filter(|replica| replica.verified_s > time_s) {
+                (replica.verified_s, has_changed) = (0, true);
+            }
+            if has_changed {
+                shard.scrubbed = None;
+            }
+        }
+    }
+
     /// Takes the replicas of a volume for never verified.
     pub fn distrust_volume(&self, volume: usize) {
         for shard in &self.shards {

@@ -95,8 +95,8 @@ fn build(
     members: &BTreeMap<u64, Member>,
     homes: Option<&Homes>,
 ) -> anyhow::Result<()> {
-    let now = raft::machine_time().max(reader.manifest.taken);
-    let mark = raft::found_group(config.node, members, &reader.manifest, now, dir)?;
+    let now = raft::machine_time();
+    let mark = raft::found_group(config.node, members, &reader.manifest, now.max(reader.manifest.taken), dir)?;
     let state = StateStore::open(&dir.join("state"))?;
     while let Some(rows) = reader.next_rows()? {
         state.latest().write(&rows, &mark, None)?;

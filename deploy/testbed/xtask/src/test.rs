@@ -54,6 +54,7 @@ const LONG_TESTS: &[&str] = &[
     "large::namenodes_catch_up_from_a_large_snapshot_without_an_election",
     "memory::a_large_copy_does_not_grow_the_mount_past_its_limits",
     "procedures::a_full_backup_in_an_s3_server_restores_a_lost_site",
+    "procedures::a_full_folder_keeps_its_last_backup_and_an_extraction_keeps_links_and_long_paths",
     "procedures::a_laptop_reads_one_directory_until_its_key_is_revoked",
     "procedures::a_new_quota_counts_earlier_versions_and_uploads",
     "procedures::a_rotation_under_load_retires_the_old_authority_also_after_a_restore",

@@ -133,7 +133,7 @@ impl Stage {
         wanted: &Restore<'_>,
         homes: &Homes,
     ) -> Result<(Vec<Change>, Option<Stage>), Fault> {
-        restore::changes(view, wanted.now, |tx| self.change(tx, wanted, homes))
+        restore::changes(view, wanted.time(), |tx| self.change(tx, wanted, homes))
     }
 
     fn change(self, tx: &mut Tx<'_>, wanted: &Restore<'_>, homes: &Homes) -> Result<Option<Stage>, Failure> {

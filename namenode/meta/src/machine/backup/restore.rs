@@ -34,6 +34,16 @@ pub struct Restore<'a> {
     pub secret: [u8; 32],
 }
 
+impl Restore<'_> {
+    /// The time at which the cluster continues. The machine's clock can be behind the backup.
+    pub(super) fn time(&self) -> Timestamp {
+        self.now.max(self.taken)
+    }
+}
+
+/// Limits what a restore skips by a clock that is behind its backup: about 48 days.
+const BEHIND_PERIOD_S: u64 = 1 << 22;
+
 /// The lowest term, epoch, chunk ID, session ID and fencing token after a restore at `now`. It depends on the time and
 /// not on the backup, so a second restore of the same backup does not repeat the numbers of the first.
 pub fn time_floor(now: Timestamp) -> u64 {
@@ -46,7 +56,12 @@ fn seconds(now: Timestamp) -> u64 {
 
 /// Where a counter of the backup continues. A fixed skip alone would give every restore of that backup the same numbers.
 fn unused_from(counter: u64, wanted: &Restore<'_>) -> u64 {
-    let floor = time_floor(wanted.now);
+    let floor = time_floor(wanted.time());
+    if wanted.now < wanted.taken {
+        // All such restores have the backup's time, so only the machine's clock tells them apart.
+        let skipped = (wanted.now.secs.unsigned_abs() % BEHIND_PERIOD_S) << FLOOR_SHIFT;
+        return counter.saturating_add(recover::PASSED_OVER).max(floor).saturating_add(skipped);
+    }
     let since_backup = floor.saturating_sub(time_floor(wanted.taken));
     // A recovery of the quorum or a wrong clock can put a counter ahead of the time.
     let time_is_ahead = since_backup > 0 && counter >> FLOOR_SHIFT <= seconds(wanted.taken);
@@ -55,7 +70,7 @@ fn unused_from(counter: u64, wanted: &Restore<'_>) -> u64 {
 
 /// The changes to the rows of a backup that put the cluster into safe mode.
 pub fn restore(view: &dyn View, wanted: &Restore<'_>) -> Result<Vec<Change>, Fault> {
-    Ok(changes(view, wanted.now, |tx| change(tx, wanted))?.0)
+    Ok(changes(view, wanted.time(), |tx| change(tx, wanted))?.0)
 }
 
 /// Runs `work` outside the log, and returns its changes and its result.
@@ -72,7 +87,7 @@ pub(super) fn changes<T>(
 }
 
 pub(super) fn change(tx: &mut Tx<'_>, wanted: &Restore<'_>) -> Result<(), Failure> {
-    let floor = time_floor(wanted.now);
+    let floor = time_floor(wanted.time());
     let backups = rows::backups(tx.view())?;
     let own = backups.pin(wanted.name).ok_or_else(|| Fault("the backup does not contain its own pin".into()))?;
     let own = Pin { next_chunk: Some(tx.totals.next_chunk), ..own.clone() };
@@ -95,14 +110,14 @@ pub(super) fn change(tx: &mut Tx<'_>, wanted: &Restore<'_>) -> Result<(), Failur
     tx.put(BackupsRow::key(), &BackupsRow { last: backups.last, pins: vec![own] })?;
 
     tx.put(FencingRow::key(), &FencingRow(fencing))?;
-    let age_s = u64::try_from(wanted.now.secs.saturating_sub(wanted.taken.secs)).unwrap_or(0);
+    let age_s = u64::try_from(wanted.time().secs.saturating_sub(wanted.taken.secs)).unwrap_or(0);
     let totals = &mut tx.totals;
     totals.next_inode = InodeId(totals.next_inode.0 + age_s.saturating_mul(INODES_PER_S).min(INODES_SKIPPED_MAX));
     totals.next_chunk = ChunkId(chunk);
     totals.next_session = SessionId(session);
 
     // The old secrets are in the backup file, and clients of the lost cluster hold capabilities signed with them.
-    let number = ChunkKeys::read(tx.view())?.next_number().max(seconds(wanted.now) as u32);
+    let number = ChunkKeys::read(tx.view())?.next_number().max(seconds(wanted.time()) as u32);
     tx.delete(ChunkKeysRow::key());
     tx.put(CapabilityKeys::key(), &CapabilityKeys(vec![CapabilityKey { number, secret: wanted.secret }]))?;
 

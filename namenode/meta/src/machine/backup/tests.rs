@@ -223,7 +223,7 @@ fn restores_of_a_backup_from_a_restored_cluster_repeat_no_number() {
     };
     let at = |later: i64| Timestamp { secs: NOW.secs + later, ..NOW };
     // The clock of the earlier restore was right, or a day ahead.
-    for earlier_restore in [-7200, 86_400] {
+    for earlier_restore in [-3600, 86_400] {
         let rig = restored(&back_up(&mut Rig::new(), "b"), "b", at(earlier_restore));
         let [first, second] = [0, 100].map(|later| numbers(&restored(&rig.state, "b", at(later))));
         for (earlier, later) in [(numbers(&rig), first), (first, second)] {

@@ -91,3 +91,23 @@ eventually refused 1 'v1. is uncertain' dfs undo /t --to 1h --dry-run
 echo "== doctor names only the snapshot that no pass replaces"
 dfs --cluster west mirror run --from dfs-data /m /m
 test "$(dfs --json doctor | grep -o 'mirror-sent[-0-9a-f]*' | sort -u)" = "$stale"
+
+echo "== Two restores of a backup that is ahead of the clock give out different chunk IDs"
+backup=$(dfs backup create metadata)
+dfs -q down
+for round in 1 2; do
+    # Restores differ by the second in which they run.
+    sleep $((round - 1))
+    cp -a dfs-data stopped
+    rm -r dfs-data/nn1/data
+    dfs backup restore "$backup" --config dfs-data/nn1/namenode.toml
+    dfs -q up
+    dfs safe-mode wait
+    dfs safe-mode leave
+    write restored
+    find dfs-data/dn1 -name '*.chunk' -printf '%f\n' | sort | tail -n 1 >"chunk$round"
+    dfs -q down
+    rm -r dfs-data
+    mv stopped dfs-data
+done
+refused 1 differ cmp chunk1 chunk2
