@@ -44,6 +44,8 @@ pub enum AddedRequest {
     ClaimTokens { session: crate::SessionId, claims: Vec<super::tokens::Claim> },
     /// From a datanode. Reply: `Done`.
     LeftRecords(super::session_journal::LeftRecords),
+    /// Reply: `Time`.
+    Time,
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]
@@ -53,6 +55,11 @@ pub enum AddedReply {
     Quota(QuotaReply),
     Term(u64),
     UnsettledMounts(u32),
+    /// The cluster time, and the time on which the machines' clocks agree.
+    Time {
+        now: Timestamp,
+        agreed: Timestamp,
+    },
 }
 
 /// Tells apart the clusters that were formed with the same keys, and so have the same ID. Backups keep it.
