@@ -337,6 +337,10 @@ impl Client {
         let deadline = Deadline::after(self.options.op_deadline);
         let flushed = self.flush_all(deadline).await;
         self.end_all_journals(deadline).await;
+        if self.private.journaled_bytes() > 0 {
+            // The lagging replicas need their streams. After a failure the leader replays the records.
+            let _ = deadline.bound("sending the session's journal", self.send_queued()).await;
+        }
         for writer in self.writes.open_writers() {
             writer.halt();
         }

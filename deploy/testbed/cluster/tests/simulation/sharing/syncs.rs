@@ -78,11 +78,15 @@ fn synced_creates_rewrites_and_transactions_need_one_commit_per_twenty() {
         let transaction = async |_| {
             saver.write_and_sync("journal").await?;
             saver.dfs.sync_names().await?;
-            saver.write_and_sync("database").await?;
+            database.write(0, "page".into()).await?;
+            database.sync().await?;
             saver.remove("journal").await
         };
         require_batched(bed, "transaction", transaction).await?;
         drop(database);
+        saver.remove("database").await?;
+        fill_journal(bed, &mut saver).await?;
+        saver.dfs.clone().shutdown().await?;
         saver.check(&bed.observer).await
     });
 }
