@@ -629,6 +629,7 @@ impl Filesystem for Adapter {
                 Some(value) => Ok(value),
                 None if name == crate::losses::LOSSES_ATTRIBUTE => Ok(fs.loss_summary().into_bytes()),
                 None if name == dfs_client::internal::disk_cache::STATUS_XATTR => Ok(fs.cache_status()),
+                None if name == crate::losses::CLEAN_ATTRIBUTE => Ok(fs.clean_flag().await),
                 None if name == crate::options::OPTIONS_ATTRIBUTE => fs.options().await,
                 None => Ok(Vec::from(fs.guarded(Effect::Reads, fs.get_xattr(who, inode, &name)).await?)),
             }

@@ -122,6 +122,16 @@ impl Fs {
         synced
     }
 
+    /// The value of `CLEAN_ATTRIBUTE`. The kernel may have dirty pages of a file that is open for writing.
+    pub async fn clean_flag(&self) -> Vec<u8> {
+        if self.open_inodes.has_writers() || dfs_client::internal::activity::has_pending(&self.dfs) {
+            return Vec::new();
+        }
+        // The machine may be switched off right after the unmount.
+        dfs_client::internal::activity::report_idle(&self.dfs).await;
+        b"1".to_vec()
+    }
+
     /// The value of `OPTIONS_ATTRIBUTE`.
     pub async fn options(&self) -> Result<Vec<u8>, errno::Errno> {
         self.sync_flag.refresh();

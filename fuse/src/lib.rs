@@ -19,7 +19,7 @@ pub use mount::{MountOptions, fusermount, mountinfo, run};
 /// For the `dfs` command. Not a stable interface.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::losses::{EXIT_REPORT, LOSSES_ATTRIBUTE, set_recovery_directory};
+    pub use crate::losses::{CLEAN_ATTRIBUTE, EXIT_REPORT, LOSSES_ATTRIBUTE, set_recovery_directory};
     pub use crate::mount::set_read_ahead;
     pub use crate::mount::superblock::superblock_options;
     pub use crate::options::{KernelOptions, OPTIONS_ATTRIBUTE, READ_ONLY_KEY, set_options};

@@ -6,7 +6,11 @@ use std::sync::OnceLock;
 /// A virtual extended attribute that describes the mount's losses. It is empty if there are none, and is not listed.
 pub const LOSSES_ATTRIBUTE: &str = "system.dfs.losses";
 
-/// Precedes the same description in the error with which the mount exits. `dfs down` looks for it in the mount's log.
+/// A virtual extended attribute that is `1` if the mount has nothing to store, and otherwise empty. It is not listed.
+pub const CLEAN_ATTRIBUTE: &str = "system.dfs.clean";
+
+/// Precedes the description of the losses in the error with which the mount exits. `dfs down` looks for it in the
+/// mount's log.
 pub const EXIT_REPORT: &str = "the mount has lost changes: ";
 
 static RECOVERY: OnceLock<PathBuf> = OnceLock::new();

@@ -20,6 +20,11 @@ pub async fn report_idle(dfs: &Dfs) {
     Box::pin(activity::report_promptly(&dfs.client)).await;
 }
 
+/// Whether the end of this process would lose an acknowledged change. It does not contact the cluster.
+pub fn has_pending(dfs: &Dfs) -> bool {
+    activity::has_pending(&dfs.client)
+}
+
 /// Commits the pending namespace changes. Unlike [`Dfs::sync_names`], it leaves earlier losses for a sync to report.
 pub async fn store_names(dfs: &Dfs) -> Result<()> {
     dfs.client.send_queued().await

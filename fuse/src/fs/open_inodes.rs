@@ -121,6 +121,10 @@ impl OpenInodes {
         self.inodes.lock().get_mut(&inode)?.fills.as_deref_mut().map(visit)
     }
 
+    pub fn has_writers(&self) -> bool {
+        self.inodes.lock().values().any(|pages| pages.writers > 0)
+    }
+
     /// Whether some handle may write the file.
     pub fn is_writable(&self, inode: InodeId) -> bool {
         self.inodes.lock().get(&inode).is_some_and(|pages| pages.writers > 0)

@@ -136,6 +136,12 @@ fn lost(message: String, losses: String) -> Failure {
 
 /// Fails only if changes are still pending. The mount reports a loss by failing one sync, so a second one decides.
 fn flush(path: &Path) -> Result {
+    // A sync must open the directory, which needs the leader even if nothing is pending.
+    if rustix::fs::getxattr(path, dfs_fuse::internal::CLEAN_ATTRIBUTE, &mut [0; 1][..]) == Ok(1)
+        && losses(path).is_none()
+    {
+        return Ok(());
+    }
     mounts::store(path).or_else(|failure| if losses(path).is_some() { mounts::store(path) } else { Err(failure) })
 }
 
