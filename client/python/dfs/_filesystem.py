@@ -3,10 +3,10 @@
 import errno
 import io
 import os
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Literal, overload
+from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from fsspec import AbstractFileSystem
 from fsspec.callbacks import DEFAULT_CALLBACK, Callback
@@ -15,6 +15,7 @@ from fsspec.core import get_compression
 from fsspec.implementations.local import LocalFileSystem
 
 from . import _operands, _paths, _process, _sides
+from ._appender import COMPRESSIONS, Appender
 from ._download import download
 from ._mapper import Mapper
 from ._namespace import Namespace, Paths
@@ -28,10 +29,15 @@ if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
 
 Offsets = Iterable[int | None] | int | None
+_Handle = TypeVar("_Handle")
 
 # The leader opens so many files for one request.
 _BATCH_FILES = 64
 _TIMEOUT_MAX_S = 86_400
+# Libraries pass these to any file system. This one is synchronous, caches no listings and always creates parents.
+_IGNORED_OPTIONS = frozenset(
+    ("asynchronous", "loop", "batch_size", "use_listings_cache", "listings_expiry_time", "max_paths", "auto_mkdir")
+)
 
 
 class _ClusterVariable:
@@ -45,14 +51,17 @@ class DfsFileSystem(Namespace, Transactions):
     """The fsspec file system for `dfs://`. It can be shared by threads, inherited by `fork`, and pickled.
 
     `cluster` is the cluster file or its directory; by default it is found as the `dfs` command finds it. `timeout` is
-    the number of seconds for which a request is retried while nodes are unreachable.
+    the number of seconds for which a request is retried while nodes are unreachable. fsspec's common options have no
+    effect.
     """
 
     protocol = "dfs"
     _cluster_variable = _ClusterVariable()
     _extra_tokenize_attributes = ("_cluster_variable",)
 
-    def __init__(self, cluster: StrPath | None = None, timeout: float = 30) -> None:
+    def __init__(self, cluster: StrPath | None = None, timeout: float = 30, **options: object) -> None:
+        if unknown := options.keys() - _IGNORED_OPTIONS:
+            raise TypeError(f"dfs has no option {min(unknown)!r}; its options are 'cluster' and 'timeout'")
         if not 0 < timeout <= _TIMEOUT_MAX_S:
             raise ValueError(f"timeout must be more than 0 and at most {_TIMEOUT_MAX_S} seconds, not {timeout}")
         super().__init__(use_listings_cache=False)
@@ -70,45 +79,66 @@ class DfsFileSystem(Namespace, Transactions):
     @overload
     def open(self, path: StrPath, mode: Literal["w", "wt", "x", "xt"], **kwargs: Any) -> TextWriter: ...
     @overload
+    def open(self, path: StrPath, mode: Literal["ab"], **kwargs: Any) -> Appender: ...
+    @overload
     def open(self, path: StrPath, mode: str = "rb", *args: Any, **kwargs: Any) -> Any: ...
 
     def open(self, path: StrPath, mode: str = "rb", *args: Any, **kwargs: Any) -> Any:
-        """Opens a file with the mode `r`, `w` or `x`. fsspec's options for blocks and caches have no effect."""
+        """Opens a file with the mode `r`, `w`, `x` or `a`. fsspec's options for blocks and caches have no effect."""
         kwargs.update(zip(("block_size", "cache_options", "compression"), args, strict=False))
         if mode in ("r", "rt", "rb"):
             return super().open(path, mode, **kwargs)
         compression = get_compression(os.fspath(path), kwargs.get("compression"))
+        text = kwargs.get("encoding"), kwargs.get("errors"), kwargs.get("newline")
+        if mode in ("a", "at", "ab"):
+            appender: Any = self._append(path, kwargs.get("autocommit"), compression)
+            return appender if "b" in mode else io.TextIOWrapper(appender, *text, write_through=True)
         writer = self._create(path, mode, autocommit=kwargs.get("autocommit"))
         try:
             if compression:
                 writer._compress(compr[compression])
             if "b" in mode:
                 return writer
-            return TextWriter(writer, kwargs.get("encoding"), kwargs.get("errors"), kwargs.get("newline"))
+            return TextWriter(writer, *text)
         except BaseException:
             writer.discard()
             raise
 
-    def _open(self, path: str, mode: str = "rb", autocommit: bool = True, **kwargs: Any) -> Reader | Writer:
+    def _open(self, path: str, mode: str = "rb", autocommit: bool = True, **kwargs: Any) -> Reader | Writer | Appender:
+        if mode == "ab":
+            return self._append(path, autocommit, None)
         return Reader(self._client, path) if mode == "rb" else self._create(path, mode, autocommit=autocommit)
 
     def _create(self, path: StrPath, how: str, autocommit: bool | None = None, *, mode: int = 0o666) -> Writer:
         if how not in ("w", "wt", "wb", "x", "xt", "xb"):
-            raise io.UnsupportedOperation(f"dfs writes whole files, so the mode must be r, w or x, and not {how!r}")
-        if _paths.wants_directory(path):
-            raise error(errno.EISDIR, path)
+            raise io.UnsupportedOperation(
+                f"dfs cannot update a file, so the mode must be r, w, x or a, and not {how!r}"
+            )
         create = partial(self._client().create, encode(path), mode, _process.umask(), "x" in how)
         autocommit = not self._intrans if autocommit is None else autocommit
-        writer = None
-        with suppress(FileNotFoundError):
-            writer = Writer(create(), normalize(path), autocommit)
-        if writer is None:
-            self.makedirs(_paths.parent(path), exist_ok=True)
-            writer = Writer(create(), normalize(path), autocommit)
+        writer = Writer(self._with_parents(path, create), normalize(path), autocommit)
         if self._intrans and not writer.autocommit:
             self.transaction.files.append(Deferred(writer))
             self.transaction.paths.add(writer.path)
         return writer
+
+    def _append(self, path: StrPath, autocommit: bool | None, compression: str | None) -> Appender:
+        if self._intrans and normalize(path) in self.transaction.paths:
+            raise error(errno.EBUSY, path, "the transaction has not published the new content of this file yet")
+        if self._intrans if autocommit is None else not autocommit:
+            raise error(errno.EBUSY, path, "a transaction cannot defer an append; pass autocommit=True to append now")
+        if compression and compression not in COMPRESSIONS:
+            raise io.UnsupportedOperation(f"cannot append to a file with the compression {compression!r}")
+        handle = self._with_parents(path, partial(self._client().append, encode(path), _process.umask()))
+        return Appender(handle, normalize(path), compression)
+
+    def _with_parents(self, path: StrPath, create: Callable[[], _Handle]) -> _Handle:
+        if _paths.wants_directory(path):
+            raise error(errno.EISDIR, path)
+        with suppress(FileNotFoundError):
+            return create()
+        self.makedirs(_paths.parent(path), exist_ok=True)
+        return create()
 
     def cat_file(self, path: StrPath, start: int | None = None, end: int | None = None, **kwargs: Any) -> bytes:
         return self._client().open(encode(path), None).read(start or 0, end)

@@ -15,8 +15,14 @@ import tempfile
 import threading
 from contextlib import suppress
 from types import ModuleType
+from typing import Protocol
+from weakref import WeakSet
 
 from . import _native
+
+
+class _File(Protocol):
+    def _close_or_warn(self) -> None: ...
 
 
 class _State:
@@ -25,6 +31,7 @@ class _State:
         self.extension: ModuleType | None = None
         self.has_finalizer = False
         self.clients: dict[tuple[str, float], _native.Client] = {}
+        self.files: WeakSet[_File] = WeakSet()
 
 
 # By process ID, because C code can fork without running Python's handlers.
@@ -52,6 +59,12 @@ def client(cluster: str, timeout: float) -> _native.Client:
             description = f"Python on {os.uname().nodename}, process {os.getpid()}"
             state.clients[key] = _extension().Client(cluster, round(timeout * 1000), description)
         return state.clients[key]
+
+
+def close_at_exit(file: _File) -> None:
+    """Python finalizes open files only after the connections have been closed."""
+    with _state().lock:
+        _state().files.add(file)
 
 
 def umask() -> int:
@@ -100,7 +113,10 @@ def _load_at(path: str) -> ModuleType:
 
 @atexit.register
 def _disconnect() -> None:
-    clients = _state().clients
+    with _state().lock:
+        files, clients = list(_state().files), _state().clients
+    for file in files:
+        file._close_or_warn()
     while clients:
         clients.popitem()[1].close()
 

@@ -19,25 +19,36 @@ _READ_MAX_BYTES = 4 << 20
 
 
 class Reader(io.BufferedReader):
-    """A seekable file. It keeps reading the same file if its path is replaced or removed."""
+    """A seekable file. It and its pickled copies keep reading the same file if its path is replaced or removed."""
 
-    def __init__(self, connect: Callable[[], _native.Client], path: str) -> None:
-        raw = _RawReader(connect, path)
+    def __init__(self, connect: Callable[[], _native.Client], path: str, details: dict[str, Any] | None = None) -> None:
+        raw = _RawReader(connect, path, details)
         super().__init__(raw, _BUFFER_BYTES)
-        self.path = path
+        self.path, self._connect = path, connect
         self.details: dict[str, Any] = raw.details
         self.size: int = raw.details["size"]
+
+    def __reduce_ex__(self, _protocol: object) -> tuple[Any, ...]:
+        if self.closed:
+            raise ValueError("cannot pickle a closed file")
+        return Reader, (self._connect, self.path, self.details), (self.tell(),)
+
+    def __setstate__(self, state: tuple[int]) -> None:
+        self.seek(*state)
 
 
 class _RawReader(io.RawIOBase):
     # There is no `name`, because libraries would open it as a local path.
     mode = "rb"
 
-    def __init__(self, connect: Callable[[], _native.Client], path: str) -> None:
-        handle = connect().open(os.fsencode(path), None)
+    def __init__(self, connect: Callable[[], _native.Client], path: str, details: dict[str, Any] | None) -> None:
+        handle = connect().open(os.fsencode(path), details["ino"] if details else None)
+        # On the machine that unpickles, the cluster file may describe another cluster.
+        if details and handle.info()["created"] != details["created"]:
+            raise _paths.error(errno.ESTALE, path, "the pickled file does not exist in this cluster")
         self._connect, self._path, self._position, self._process = connect, path, 0, os.getpid()
         self._handle: _native.ReadHandle | None = handle
-        self.details: dict[str, Any] = handle.info() | {"name": path}
+        self.details: dict[str, Any] = details or handle.info() | {"name": path}
 
     def readable(self) -> bool:
         return True

@@ -18,6 +18,9 @@ if TYPE_CHECKING:
 # The client uploads in pieces of this size.
 _PIECE_BYTES = 1 << 20
 
+# These end a generator or a loop, and report no failure.
+_CONTROL_FLOW = (GeneratorExit, StopIteration, StopAsyncIteration)
+
 
 class Writer(io.BufferedIOBase):
     """A file without a name, which `close` publishes. After any failure it can no longer be published."""
@@ -58,19 +61,19 @@ class Writer(io.BufferedIOBase):
     def close(self) -> None:
         """Publishes the file, or in a transaction stores its data.
 
-        `fsspec.open`, pandas and other wrappers also call this when their block has failed. If an exception is being
+        `fsspec.open`, pandas and other wrappers also call this when their block has failed. If a failure is being
         handled that arose after the file was opened, this discards the file and raises that exception again.
         """
         handled = sys.exception()
         if self._ignores_close:
             self._ignores_close = False
-        elif handled is None or handled is self._handled_at_open:
+        elif handled is None or not self._is_failure(handled):
             self.__exit__(None)
         elif self._failure or not self._is_closed:
             self._failure = self._failure or (errno.ECANCELED, repr(handled))
             if not self._is_closed:
                 handled.add_note(f"dfs discarded {self.path!r}, which was closed during this exception")
-            self.discard()
+            self._abandon(handled)
             raise handled
 
     def commit(self) -> None:
@@ -82,9 +85,9 @@ class Writer(io.BufferedIOBase):
         self._is_closed = True
         self._release()
 
-    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        if kind is not None:
-            self.discard()
+    def __exit__(self, kind: type[BaseException] | None, raised: BaseException | None = None, *_: object) -> None:
+        if kind is not None and (not issubclass(kind, _CONTROL_FLOW) or self._is_failure(raised)):
+            self._abandon(raised)
         elif self._failure or not self._is_closed:
             self._finish(self.autocommit)
 
@@ -99,6 +102,22 @@ class Writer(io.BufferedIOBase):
     def _dealloc_warn(self, _wrapper: object) -> None:
         """The wrappers of `io` call this when they are garbage-collected, and then call `close`."""
         self._ignores_close = True
+
+    def _is_failure(self, raised: BaseException | None) -> bool:
+        """Control flow counts only if a failure or the end of the process has caused it."""
+        while raised is not None and raised is not self._handled_at_open:
+            if not isinstance(raised, _CONTROL_FLOW) or sys.is_finalizing():
+                return True
+            raised = raised.__context__
+        return False
+
+    def _abandon(self, raised: BaseException | None) -> None:
+        """Warns if Python prints no traceback for the exception, as for `SystemExit` or a cancelled task."""
+        is_lost = self._sink.handle is not None and self._process == os.getpid()
+        self.discard()
+        is_silent = isinstance(raised, _CONTROL_FLOW) or not isinstance(raised, Exception | KeyboardInterrupt)
+        if is_lost and is_silent:
+            warnings.warn(f"dfs discarded {self.path!r}, which {raised!r} interrupted", RuntimeWarning, stacklevel=3)
 
     def _compress(self, codec: Callable[..., Any]) -> None:
         with self._step():
@@ -163,8 +182,8 @@ class TextWriter(io.TextIOWrapper):
         """As `Writer.discard`."""
         self._writer.discard()
 
-    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        self._writer.__exit__(kind)
+    def __exit__(self, kind: type[BaseException] | None, raised: BaseException | None = None, *_: object) -> None:
+        self._writer.__exit__(kind, raised)
 
     def __del__(self) -> None:
         """Does not call `close`, which would publish the file."""

@@ -17,7 +17,7 @@ use tokio::task::block_in_place;
 
 use crate::batch::{self, Slice};
 use crate::convert;
-use crate::files::{ReadHandle, WriteHandle};
+use crate::files::{AppendHandle, ReadHandle, WriteHandle};
 use crate::permissions::{self, Source};
 use crate::remote::Remote;
 use crate::runtime::{Owned, wait};
@@ -165,6 +165,12 @@ impl Client {
         self.call(py, path, |remote, path| async move {
             let upload = Upload::begin(remote, &path, NewFile { mode, umask, replication: None }, exclusive).await?;
             Ok(WriteHandle { upload: Owned::new(upload), path })
+        })
+    }
+
+    fn append(&self, py: Python<'_>, path: &[u8], umask: u16) -> PyResult<AppendHandle> {
+        self.call(py, path, |remote, path| async move {
+            Ok(AppendHandle { file: Owned::new(remote.open_to_append(&path, umask).await?), path })
         })
     }
 

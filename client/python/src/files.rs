@@ -59,3 +59,22 @@ impl WriteHandle {
         wait(py, &self.path, self.upload.get()?.publish())
     }
 }
+
+#[pyclass(frozen, module = "dfs._native")]
+pub struct AppendHandle {
+    pub file: Owned<File>,
+    pub path: Vec<u8>,
+}
+
+#[pymethods]
+impl AppendHandle {
+    fn size(&self) -> PyResult<u64> {
+        Ok(self.file.get()?.attr().size_bytes)
+    }
+
+    /// Returns the offset of the data, which is durable by then.
+    fn append(&self, py: Python<'_>, data: &[u8]) -> PyResult<u64> {
+        let (file, data) = (self.file.get()?, Bytes::copy_from_slice(data));
+        wait(py, &self.path, async move { file.append(data).await })
+    }
+}

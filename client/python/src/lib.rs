@@ -19,5 +19,5 @@ mod _native {
     #[pymodule_export]
     use crate::client::{Client, find_cluster};
     #[pymodule_export]
-    use crate::files::{ReadHandle, WriteHandle};
+    use crate::files::{AppendHandle, ReadHandle, WriteHandle};
 }

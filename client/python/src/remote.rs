@@ -7,7 +7,10 @@ use dfs_client::internal::files::replace::{RACES_MAX, require_file};
 use dfs_client::internal::files::reserved::Purpose;
 use dfs_client::internal::{discovery, urls};
 use dfs_client::proto::limits::PATH_MAX;
-use dfs_client::{Attr, Caller, ClusterConfig, Dfs, Error, ErrorKind, File, FileKind, InodeId, Name, OpenMode, Result};
+use dfs_client::{
+    Attr, Caller, ClusterConfig, Dfs, Error, ErrorKind, File, FileKind, InodeId, MakeOptions, Name, NewNode, OpenMode,
+    Result,
+};
 use parking_lot::Mutex;
 
 #[derive(Clone)]
@@ -49,7 +52,11 @@ impl Remote {
     }
 
     async fn check_word(&self, word: String) -> Result<()> {
-        let refusal = |problem| invalid(problem).with_hint(format!("for the directory, write dfs:///{word}"));
+        let refusal = |problem| {
+            let with_id = format!("dfs://{:.8}/{word}", self.config.cluster.to_string());
+            let hint = format!("for the directory, write dfs:///{word}, or {with_id} if a library drops a slash");
+            invalid(problem).with_hint(hint)
+        };
         let known = self.word.lock().clone().filter(|(known, _)| *known == word);
         let is_node = match known {
             Some((_, is_node)) => is_node,
@@ -118,6 +125,18 @@ impl Remote {
     pub async fn open(&self, path: &[u8]) -> Result<File> {
         let inode = self.find_file(path).await?;
         self.follow_replacement(path, inode, self.dfs.open(&self.caller, inode, OpenMode::READ).await).await
+    }
+
+    /// Creates a missing file, but not the target of a dangling link.
+    pub async fn open_to_append(&self, path: &[u8], umask: u16) -> Result<File> {
+        let Remote { dfs, caller, .. } = self;
+        let (parent, name) = self.place(path).await?;
+        if self.lookup(parent, &name).await?.is_some_and(|attr| attr.kind != FileKind::File) {
+            return dfs.open(caller, self.find_file(path).await?, OpenMode::APPEND).await;
+        }
+        let options = MakeOptions { open: Some(OpenMode::APPEND), umask, ..MakeOptions::default() };
+        let made = dfs.make(caller, parent, &name, NewNode::File, 0o666, options).await?;
+        made.file.ok_or_else(|| invalid("the path is not a regular file"))
     }
 
     /// If `inode` could not be opened and the path leads to another file by now, opens that file.

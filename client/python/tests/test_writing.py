@@ -4,6 +4,7 @@ import multiprocessing
 import os
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 
 import fsspec
 import pytest
@@ -56,6 +57,40 @@ def test_close_in_an_exception_handler_publishes_or_raises(fs, top, mode):
     assert fs.ls(top, detail=False) == [f"{top}/committed", f"{top}/rescued"]
 
 
+def writing(opened):
+    with opened as file:
+        write(file)
+        yield
+
+
+@pytest.mark.parametrize("kind", OPENERS)
+def test_a_closed_generator_publishes_unless_a_failure_closes_it(fs, path, kind):
+    next(generator := writing(OPENERS[kind](fs, path)))
+    with pytest.warns(RuntimeWarning, match="GeneratorExit"), pytest.raises(KeyError), closing(generator):
+        raise KeyError
+    assert not fs.exists(path)
+    with closing(writing(OPENERS[kind](fs, path))) as generator:
+        next(generator)
+    assert fs.read_text(path, compression=kind.split()[0] if "zip" in kind else None) == "new"
+
+
+@pytest.mark.parametrize("ending", [StopIteration, StopAsyncIteration])
+def test_close_at_the_end_of_an_iteration_publishes(fs, path, ending):
+    write(file := fs.open(path, "wb"))
+    try:
+        raise ending
+    except ending:
+        file.close()
+    assert fs.cat(path) == b"new"
+
+
+@pytest.mark.parametrize("kind", ["text", "url"])
+def test_an_exit_inside_the_block_discards_with_a_warning(fs, path, kind):
+    with pytest.warns(RuntimeWarning, match="SystemExit"), pytest.raises(SystemExit), OPENERS[kind](fs, path):
+        sys.exit(0)
+    assert not fs.exists(path)
+
+
 @pytest.mark.parametrize("ending", ["pass", "os._exit(0)"])
 def test_a_process_that_ends_publishes_only_closed_files(fs, top, path, ending):
     python(f"""
@@ -63,6 +98,10 @@ import dfs, os
 fs = dfs.DfsFileSystem()
 file = fs.open("{top}/open", "w")
 file.write("x" * 3_000_000)
+def suspended():
+    with fs.open("{top}/suspended", "w"):
+        yield
+next(generator := suspended())
 fs.pipe("{path}", b"closed")
 {ending}""")
     assert fs.cat(top, recursive=True) == {path: b"closed"}
@@ -120,8 +159,8 @@ def test_a_writer_whose_directory_was_removed_fails(fs, top, path):
         fs.rmdir(top)
 
 
-@pytest.mark.parametrize("mode", ["ab", "r+b", "w+"])
-def test_modes_that_change_a_file_in_place_are_refused(fs, path, mode):
+@pytest.mark.parametrize("mode", ["a+b", "r+b", "w+"])
+def test_modes_that_update_a_file_are_refused(fs, path, mode):
     with pytest.raises(io.UnsupportedOperation):
         fs.open(path, mode)
 

@@ -12,6 +12,8 @@ use crate::run::{cargo, must, target_dir, without_cargo_variables, workspace};
 /// From conda-forge, because PyPI's build of PyTorch brings gigabytes of GPU libraries.
 const TORCH: [&str; 3] = ["python=3.12", "pip", "pytorch-cpu=2.13.0"];
 
+const LIBRARIES: &str = "tests/libraries";
+
 pub fn sources() -> PathBuf {
     workspace().join("client/python")
 }
@@ -23,18 +25,28 @@ pub(super) fn lint(python: &Path) -> Result<()> {
         .try_for_each(|check| must(Command::new(python).arg("-m").args(check.split(' ')).current_dir(sources())))
 }
 
-/// Everything but PyTorch and the installation.
+/// Everything but PyTorch, the installation and the libraries of `libraries`.
 pub(super) fn short(bed: &Bed) -> Result<String> {
-    let mut python = Command::new(python("python", &sources().join("tests/requirements.txt"))?);
-    python.env("PYTHONPATH", assemble(&bed.dir.join("python-package"))?);
-    pytest(bed, "python", &mut python, &[&format!("--ignore={}/tests/long", sources().display())])
+    pytest(bed, "python", &mut with_package(bed, "python", "tests")?, "tests", &["tests/long", LIBRARIES])
 }
 
-/// All tests, with the package as pip installs it.
+/// zarr, xarray, dask, TensorBoard and Hugging Face datasets, which are slow to install and to import.
+pub(super) fn libraries(bed: &Bed) -> Result<String> {
+    pytest(bed, "python-libraries", &mut with_package(bed, "python-libraries", LIBRARIES)?, LIBRARIES, &[])
+}
+
+/// An interpreter that has the package, and the requirements of the directory `tests`.
+fn with_package(bed: &Bed, name: &str, tests: &str) -> Result<Command> {
+    let mut python = Command::new(python(name, &sources().join(tests).join("requirements.txt"))?);
+    python.env("PYTHONPATH", assemble(&bed.dir.join(format!("{name}-package")))?);
+    Ok(python)
+}
+
+/// All tests but those of `libraries`, with the package as pip installs it.
 pub(super) fn long(bed: &Bed) -> Result<String> {
     let python = conda("python-torch", &TORCH)?.join("python");
     install(&python, &sources().join("tests/requirements.txt"))?;
-    pytest(bed, "python-long", &mut builder(&python)?, &[])
+    pytest(bed, "python-long", &mut builder(&python)?, "tests", &[LIBRARIES])
 }
 
 /// The interpreter of an environment that has the optimised package and s3fs.
@@ -45,10 +57,11 @@ pub fn for_benchmark() -> Result<PathBuf> {
     Ok(python)
 }
 
-fn pytest(bed: &Bed, name: &str, python: &mut Command, options: &[&str]) -> Result<String> {
+fn pytest(bed: &Bed, name: &str, python: &mut Command, tests: &str, ignored: &[&str]) -> Result<String> {
     let report = bed.dir.join(name).join("report.xml");
-    python.args(["-m", "pytest", "--basetemp=files", "--junit-xml"]).arg(&report).args(options);
-    python.arg(sources().join("tests")).env("DFS_TEST_PROGRAM", &bed.program);
+    python.args(["-m", "pytest", "--basetemp=files", "--junit-xml"]).arg(&report);
+    python.args(ignored.iter().map(|dir| format!("--ignore={}/{dir}", sources().display())));
+    python.arg(sources().join(tests)).env("DFS_TEST_PROGRAM", &bed.program);
     // As in `.cargo/quick.toml`.
     python.env("RUST_MIN_STACK", "67108864");
     bed.start_suite(name, python)?.finish()?;
