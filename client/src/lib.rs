@@ -161,7 +161,7 @@ pub mod internal {
     pub use crate::engine::loss::MountInfo;
     pub use crate::ranges::RangeSet;
     pub use dfs_meta::internal::is_secret_xattr;
-    pub use dfs_meta::internal::{DISABLED_S3_KEY_PREFIX, QuotaRedirect, S3_GUEST_ID, S3_KEY_PREFIX};
+    pub use dfs_meta::internal::{DISABLED_S3_KEY_PREFIX, NO_TRASH_XATTR, QuotaRedirect, S3_GUEST_ID, S3_KEY_PREFIX};
 
     /// The rules that all front ends follow when they copy and replace files.
     pub mod files {

@@ -1,12 +1,14 @@
 //! `dfs csi`: the three processes of the CSI driver.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use dfs_client::{Dfs, ErrorKind, Options};
-use dfs_csi::internal::{DriverName, NodeConfig, run_controller, run_mounter, run_node};
+use dfs_csi::internal::{DriverName, MounterConfig, NodeConfig, run_controller, run_mounter, run_node};
 use dfs_proto::Role;
 use dfs_rpc::Tls;
 
+use super::mount::options::MountWishes;
 use crate::context::{Context, host_name};
 use crate::error::{Failure, Result};
 use crate::local::mounts;
@@ -42,7 +44,19 @@ enum Task {
         shared: Shared,
     },
     /// Run the mounts of this node; stopping it ends them
-    Mounter(Shared),
+    Mounter {
+        #[command(flatten)]
+        shared: Shared,
+        /// Serve the metrics of all mounts on this address
+        #[arg(long, value_name = "IP:PORT", env = "DFS_CSI_HTTP")]
+        http: Option<SocketAddr>,
+        /// Keep a local cache for all volumes in this directory
+        #[arg(long, value_name = "DIR")]
+        cache_dir: Option<String>,
+        /// The size of that cache; default: 10G
+        #[arg(long, value_name = "SIZE", requires = "cache_dir")]
+        cache_size: Option<String>,
+    },
 }
 
 #[derive(clap::Args, Debug)]
@@ -70,6 +84,28 @@ fn parse_endpoint(text: &str) -> std::result::Result<PathBuf, &'static str> {
     }
 }
 
+fn check_options(options: &[String]) -> std::result::Result<(), String> {
+    let checked = MountWishes::parse(options).and_then(|mut wishes| {
+        // Whether the kernel takes it depends on the machine that mounts.
+        wishes.read_ahead = None;
+        wishes.check(true)
+    });
+    checked.map_err(|failure| [failure.message()].into_iter().chain(failure.causes()).collect::<Vec<_>>().join(": "))
+}
+
+/// The mount options for the mounter's flags.
+fn cache_options(dir: Option<String>, size: Option<String>) -> Result<Vec<String>> {
+    if dir.as_ref().is_some_and(|dir| !dir.starts_with('/')) {
+        return Err(Failure::usage("--cache-dir must be an absolute path"));
+    }
+    if dir.iter().chain(&size).any(|value| value.contains(',')) {
+        return Err(Failure::usage("--cache-dir and --cache-size cannot contain a comma"));
+    }
+    let options = [dir.map(|dir| format!("cache_dir={dir}")), size.map(|size| format!("cache_size={size}"))];
+    let options: Vec<_> = options.into_iter().flatten().collect();
+    MountWishes::parse(&options).map(|_| options)
+}
+
 pub async fn run(context: &Context, args: Args) -> Result {
     let stop = role::stop_signal()?;
     let failed = |error: anyhow::Error| role::failed("the CSI driver failed", &error);
@@ -80,9 +116,10 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let description = format!("CSI driver on {}, process {}", host_name(), std::process::id());
     let connect = Dfs::connect(&config, Options { description, ..Options::default() });
     let (dfs, serving) = match args.task {
-        Task::Mounter(Shared { state_dir }) => {
+        Task::Mounter { shared: Shared { state_dir }, http, cache_dir, cache_size } => {
+            let (cluster_file, options) = (context.global.cluster.clone(), cache_options(cache_dir, cache_size)?);
             mounts::check_device()?;
-            return run_mounter(context.global.cluster.clone(), state_dir, stop).await.map_err(failed);
+            return run_mounter(MounterConfig { cluster_file, state_dir, options, http }, stop).await.map_err(failed);
         }
         Task::Controller(plugin) => {
             if Tls::load(&config.tls).is_ok_and(|tls| tls.identity().role != Role::Admin) {
@@ -93,7 +130,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
                 .hint("create one with `dfs cluster key --admin NAME`"));
             }
             let dfs = connect.await?;
-            (dfs.clone(), run_controller(dfs, plugin.driver_name, plugin.endpoint, stop))
+            (dfs.clone(), run_controller(dfs, plugin.driver_name, plugin.endpoint, check_options, stop))
         }
         Task::Node { plugin, node_id, shared: Shared { state_dir } } => {
             let node_id = node_id.unwrap_or_else(host_name);

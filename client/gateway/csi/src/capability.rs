@@ -8,13 +8,18 @@ use crate::status::{Result, missing};
 /// CSI's access modes, and those among them that only read.
 const MODES: std::ops::RangeInclusive<i32> = 1..=7;
 const READER_MODES: [i32; 2] = [2, 3];
+const SINGLE_NODE_WRITER_MODES: [i32; 3] = [1, 6, 7];
 
 /// The other options of `dfs mount` would select another directory or cluster, or affect the node.
 const OPTIONS: &str = "ro rw hard soft deadline dirsync sync async noatime relatime exec noexec nosuid nodev \
-    root_squash all_squash anonuid anongid threads slow";
+    root_squash all_squash anonuid anongid threads slow readahead";
 
 /// Pods can share a mount that differs in these. They only tune it, always apply, or are checked for each pod.
-const MAY_DIFFER: [&str; 9] = ["ro", "rw", "deadline", "noatime", "relatime", "nosuid", "nodev", "threads", "slow"];
+const MAY_DIFFER: [&str; 10] =
+    ["ro", "rw", "deadline", "noatime", "relatime", "nosuid", "nodev", "threads", "slow", "readahead"];
+
+/// Checks the values of options with the parser of `dfs mount`, and returns its message.
+pub type OptionCheck = fn(&[String]) -> std::result::Result<(), String>;
 
 #[derive(PartialEq, Eq, Debug)]
 pub struct Access {
@@ -22,6 +27,8 @@ pub struct Access {
     pub read_only: bool,
     /// The pod's `fsGroup`.
     pub group: Option<u32>,
+    /// The claim is `ReadWriteOnce` or `ReadWriteOncePod`.
+    pub is_single_node: bool,
 }
 
 impl Access {
@@ -43,7 +50,7 @@ impl Access {
         let group = &mount.volume_mount_group;
         let invalid = |_| Status::invalid_argument(format!("the mount group {group:?} is not a group ID"));
         let group = (!group.is_empty()).then(|| group.parse::<u32>()).transpose().map_err(invalid)?;
-        Ok(Access { options, read_only, group })
+        Ok(Access { options, read_only, group, is_single_node: SINGLE_NODE_WRITER_MODES.contains(&mode) })
     }
 
     /// The options that decide about access and durability, which a shared mount must have too.
@@ -61,8 +68,12 @@ fn allowed(option: &str) -> Result<String> {
     if OPTIONS.split(' ').any(|known| known == name_of(option)) {
         return Ok(option.to_owned());
     }
-    let known = OPTIONS.replace(' ', ", ");
-    Err(Status::invalid_argument(format!("a volume cannot have the mount option {option:?}; the options are {known}")))
+    let advice = match name_of(option) {
+        "cache_dir" | "cache_size" => "the volumes of a machine share one cache; set csi.cache in the chart".to_owned(),
+        "http" => "the mounter serves the metrics of all volumes on its port `http`".to_owned(),
+        _ => format!("the options are {}", OPTIONS.replace(' ', ", ")),
+    };
+    Err(Status::invalid_argument(format!("a volume cannot have the mount option {option:?}; {advice}")))
 }
 
 #[cfg(test)]

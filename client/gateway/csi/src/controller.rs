@@ -1,8 +1,8 @@
 //! The Controller service: creates, expands and deletes dynamic volumes.
 
 mod copies;
-mod notes;
 mod snapshots;
+mod trash;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -15,14 +15,15 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status};
 
 use self::copies::{COPIES_MAX, Source};
-use crate::capability::Access;
+use crate::capability::{Access, OptionCheck};
 use crate::identity::{self, DriverName};
 use crate::locks::Locks;
 use crate::messages::{
     Capabilities, Confirmed, CreateVolume, Created, Empty, ExpandVolume, Expanded, Id, ValidateVolume, Validated,
     Volume, VolumeCapability, signed,
 };
-use crate::parameters::{Parameters, Sizes};
+use crate::notes;
+use crate::parameters::{self, Parameters, Sizes};
 use crate::socket::Listener;
 use crate::status::{Result, missing, of_cluster, unless_missing};
 use crate::volume::{VolumeId, directory};
@@ -38,10 +39,11 @@ pub fn run(
     dfs: Dfs,
     name: DriverName,
     socket: PathBuf,
+    check_options: OptionCheck,
     stop: CancellationToken,
 ) -> BoxFuture<'static, anyhow::Result<()>> {
     Box::pin(async move {
-        let controller = Controller::new(dfs);
+        let controller = Controller::with_check(dfs, check_options);
         let services = [CREATE_DELETE_VOLUME, CREATE_DELETE_SNAPSHOT, LIST_SNAPSHOTS, CLONE_VOLUME, EXPAND_VOLUME];
         let mut server = identity::server(&name);
         server.constant("Controller/ControllerGetCapabilities", Capabilities::of(&services));
@@ -61,16 +63,22 @@ pub struct Controller {
     dfs: Dfs,
     locks: Locks,
     copies: Semaphore,
+    check_options: OptionCheck,
 }
 
 impl Controller {
+    /// A controller that checks only the names of mount options.
     pub fn new(dfs: Dfs) -> Arc<Controller> {
-        Arc::new(Controller { dfs, locks: Locks::default(), copies: Semaphore::new(COPIES_MAX) })
+        Controller::with_check(dfs, |_| Ok(()))
+    }
+
+    fn with_check(dfs: Dfs, check_options: OptionCheck) -> Arc<Controller> {
+        Arc::new(Controller { dfs, locks: Locks::default(), copies: Semaphore::new(COPIES_MAX), check_options })
     }
 
     pub async fn create(self: Arc<Self>, request: CreateVolume) -> Result<Created> {
         let id = VolumeId::of_name(&request.name)?;
-        check_all(&request.volume_capabilities)?;
+        check_all(&request.volume_capabilities, self.check_options)?;
         let source = request.volume_content_source.as_ref().map(Source::parse).transpose()?;
         if !request.mutable_parameters.is_empty() {
             return Err(Status::invalid_argument("the driver has no mutable parameters"));
@@ -82,8 +90,9 @@ impl Controller {
             Box::pin(self.make_or_discard(&id, sizes, &wanted, source.as_ref())).await?;
         }
         let (outer, quota, policy) = self.existing(&id).await?;
+        let skips_trash = notes::read(&self.dfs, outer, notes::NO_TRASH).await?.is_some();
         if !sizes.accepts(quota.bytes)
-            || wanted != (Parameters { policy, quota_files: quota.files })
+            || wanted != (Parameters { policy, quota_files: quota.files, skips_trash })
             || !self.has_source(outer, source.as_ref()).await?
         {
             return Err(Status::already_exists(
@@ -91,6 +100,9 @@ impl Controller {
             ));
         }
         self.remove_temporary_snapshots(&id, outer).await?;
+        if let Some(claim) = parameters::claim(&request.parameters) {
+            notes::write(&self.dfs, outer, notes::CLAIM, claim).await?;
+        }
         let (capacity_bytes, content_source) = (quota.bytes.map_or(0, signed), request.volume_content_source);
         Ok(Created { volume: Some(Volume { capacity_bytes, volume_id: id.as_str().to_owned(), content_source }) })
     }
@@ -125,6 +137,14 @@ impl Controller {
             Some(source) => Box::pin(self.copy(id, outer, source, sizes, wanted.quota_files)).await?,
             None => sizes.of_new_volume(),
         };
+        match wanted.skips_trash {
+            true if bytes.is_none() => {
+                return Err(Status::invalid_argument("the parameter trash needs a volume with a size"));
+            }
+            true => notes::write(dfs, outer, notes::NO_TRASH, "1".to_owned()).await?,
+            // An interrupted request may have had other parameters.
+            false => notes::remove(dfs, outer, notes::NO_TRASH).await?,
+        }
         // After the copy, because its source may have overshot the same quota.
         dfs.set_quota(outer, Quota { bytes, files: wanted.quota_files }).await.map_err(of_cluster)?;
         match source {
@@ -155,7 +175,10 @@ impl Controller {
 
     async fn remove(&self, id: &VolumeId) -> Result {
         let outer = id.outer_path()?;
-        self.remove_temporary_snapshots(id, directory(&self.dfs, &outer).await?.inode).await?;
+        let inode = directory(&self.dfs, &outer).await?.inode;
+        self.remove_temporary_snapshots(id, inode).await?;
+        // First, because only the volume's quota tells which entries came from it.
+        Box::pin(trash::purge(&self.dfs, inode)).await?;
         let (home, name) = self.dfs.parent_and_name(&Caller::ROOT, &outer).await.map_err(of_cluster)?;
         let options = RemoveOptions { skip_trash: true, wait: false };
         self.dfs.remove_tree_with(&Caller::ROOT, home, &name, options).await.map_err(of_cluster)?;
@@ -183,16 +206,18 @@ impl Controller {
             return Err(missing("volume capability"));
         }
         directory(&self.dfs, &VolumeId::parse(&volume_id)?.path()).await?;
-        Ok(match check_all(&volume_capabilities) {
+        Ok(match check_all(&volume_capabilities, self.check_options) {
             Ok(()) => Validated { confirmed: Some(Confirmed { volume_capabilities }), message: String::new() },
             Err(status) => Validated { confirmed: None, message: status.message().to_owned() },
         })
     }
 }
 
-fn check_all(capabilities: &[VolumeCapability]) -> Result {
+fn check_all(capabilities: &[VolumeCapability], check_options: OptionCheck) -> Result {
     if capabilities.is_empty() {
         return Err(missing("volume capability"));
     }
-    capabilities.iter().try_for_each(|capability| Access::of(Some(capability)).map(drop))
+    capabilities.iter().try_for_each(|capability| {
+        check_options(&Access::of(Some(capability))?.options).map_err(Status::invalid_argument)
+    })
 }

@@ -8,6 +8,8 @@ mod locks;
 mod messages;
 mod mounter;
 mod node;
+mod notes;
+mod pages;
 mod parameters;
 mod socket;
 mod state_dir;
@@ -22,6 +24,6 @@ pub mod internal {
     pub use crate::messages::{
         CapacityRange, ContentSource, CreateSnapshot, CreateVolume, Enumerated, ExpandVolume, Id, VolumeCapability,
     };
-    pub use crate::mounter::run as run_mounter;
+    pub use crate::mounter::{MounterConfig, run as run_mounter};
     pub use crate::node::{NodeConfig, run as run_node};
 }

@@ -1,5 +1,8 @@
 //! The parent of a node's mounts. It does little, so that it need not restart when the driver is upgraded.
 
+mod metrics;
+
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::Arc;
@@ -7,6 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 use dfs_fuse::mountinfo;
+use futures::FutureExt;
 use futures::future::BoxFuture;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::de::DeserializeOwned;
@@ -18,6 +22,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use self::metrics::Targets;
 use crate::locks::Locks;
 use crate::socket::Listener;
 use crate::state_dir::StateDir;
@@ -42,6 +47,20 @@ pub struct Request {
     /// Absolute and without symlinks.
     pub dir: PathBuf,
     pub options: Vec<String>,
+    /// The labels of the mount's metrics.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub volume: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub claim: Option<String>,
+}
+
+pub struct MounterConfig {
+    pub cluster_file: PathBuf,
+    pub state_dir: PathBuf,
+    /// Every mount gets these options too.
+    pub options: Vec<String>,
+    /// Where to serve the metrics of the mounts.
+    pub http: Option<SocketAddr>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -58,12 +77,14 @@ pub async fn request(socket: &Path, request: &Request) -> Result<()> {
 }
 
 /// Serves until `stop` is cancelled, and then ends the mounts.
-pub fn run(cluster_file: PathBuf, state_dir: PathBuf, stop: CancellationToken) -> BoxFuture<'static, Result<()>> {
+pub fn run(config: MounterConfig, stop: CancellationToken) -> BoxFuture<'static, Result<()>> {
     Box::pin(async move {
-        let state = StateDir::open(&state_dir)?;
+        let state = StateDir::open(&config.state_dir)?;
         let listener = Listener::bind(&state.mounter_socket()).await?;
+        let targets = Targets::default();
+        let _server = config.http.map(|addr| targets.serve(addr)).transpose()?;
         let mounter =
-            Arc::new(Mounter { cluster_file, state, locks: Locks::default(), tasks: TaskTracker::new(), stop });
+            Arc::new(Mounter { config, targets, state, locks: Locks::default(), tasks: TaskTracker::new(), stop });
         while let Some((stream, slot)) = mounter.stop.run_until_cancelled(listener.accept()).await {
             let answered = mounter.clone().answer(stream);
             tokio::spawn(async move {
@@ -80,7 +101,8 @@ pub fn run(cluster_file: PathBuf, state_dir: PathBuf, stop: CancellationToken) -
 }
 
 struct Mounter {
-    cluster_file: PathBuf,
+    config: MounterConfig,
+    targets: Targets,
     state: StateDir,
     /// A plugin that was restarted can repeat a request that is still in progress.
     locks: Locks,
@@ -96,16 +118,19 @@ impl Mounter {
         send(&mut stream, &Reply { error }).await
     }
 
-    async fn mount(&self, Request { dir, options }: Request) -> Result<()> {
+    async fn mount(&self, Request { dir, mut options, volume, claim }: Request) -> Result<()> {
         let _lock = self.locks.lock(&dir.to_string_lossy()).await.map_err(|busy| anyhow!("{}", busy.message()))?;
         let is_mounted = || mountinfo::mounted_at(&dir).is_ok_and(|top| top.is_some_and(|top| top.fs_type == FS_TYPE));
         if is_mounted() {
             return Ok(());
         }
+        let volume = volume.unwrap_or_else(|| dir.display().to_string());
+        let target = self.config.http.map(|_| self.targets.add(&volume, &claim.unwrap_or_default())).transpose()?;
+        options.extend(self.config.options.iter().cloned().chain(target.iter().map(|target| target.option())));
         let mut command = Command::new(self.state.program());
         command
             .arg("--cluster")
-            .arg(&self.cluster_file)
+            .arg(&self.config.cluster_file)
             .args(["mount", "-f", "-o", &options.join(","), "--"])
             .arg(&dir);
         // In its own group, or Ctrl-C would be a second signal, at which a mount ends without storing its changes.
@@ -113,7 +138,7 @@ impl Mounter {
         let child = command.spawn().with_context(|| format!("cannot run {}", self.state.program().display()))?;
         tracing::info!(mount = child.id(), ?dir, ?options, "starting a mount");
         let stop = self.stop.child_token();
-        let ended = self.tasks.spawn(watch(child, stop.clone()));
+        let ended = self.tasks.spawn(watch(child, stop.clone()).inspect(move |_| drop(target)));
         let mounted = async {
             while !is_mounted() {
                 sleep(POLL).await;

@@ -1,13 +1,14 @@
 //! The Node service: one mount per volume, and a bind of it per pod.
 
 mod commands;
+mod group;
 mod mounts;
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use dfs_client::{Attr, Caller, Dfs, SetAttr};
+use dfs_client::Dfs;
 use dfs_fuse::mountinfo::Mounted;
 use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
@@ -21,6 +22,7 @@ use crate::messages::{
     Capabilities, Empty, NodeInfo, PublishVolume, StageVolume, Usage, VolumeAtPath, VolumeStats, signed,
 };
 use crate::mounter::{self, FS_TYPE};
+use crate::notes;
 use crate::socket::Listener;
 use crate::state_dir::StateDir;
 use crate::status::{Result, missing, of_cluster};
@@ -49,7 +51,7 @@ pub fn run(dfs: Dfs, config: NodeConfig, stop: CancellationToken) -> BoxFuture<'
         state.install_program()?;
         let prefix = format!("{}:", config.name.0);
         tokio::spawn(commands::hand_over_all(state.program(), prefix.clone()));
-        let node = Arc::new(Node { dfs, prefix, state, locks: Locks::default() });
+        let node = Arc::new(Node { dfs, prefix, state, locks: Locks::default(), probes: Locks::default() });
         let mut server = identity::server(&config.name);
         let capabilities = Capabilities::of(&[STAGE_UNSTAGE_VOLUME, GET_VOLUME_STATS, VOLUME_MOUNT_GROUP]);
         server.constant("Node/NodeGetCapabilities", capabilities);
@@ -70,6 +72,8 @@ struct Node {
     prefix: String,
     state: StateDir,
     locks: Locks,
+    /// A mount that does not answer blocks only one thread.
+    probes: Locks,
 }
 
 impl Node {
@@ -105,7 +109,13 @@ impl Node {
             // A `hard` mount would wait for its cluster without a limit.
             "retry=30s".to_owned(),
         ];
-        let request = mounter::Request { dir: staging.to_owned(), options: [&access.options[..], &own[..]].concat() };
+        let claim = match id.outer_path() {
+            Ok(outer) => notes::read(&self.dfs, directory(&self.dfs, &outer).await?.inode, notes::CLAIM).await?,
+            Err(_) => None,
+        };
+        let options = [&access.options[..], &own[..]].concat();
+        let request =
+            mounter::Request { dir: staging.to_owned(), options, volume: Some(id.as_str().to_owned()), claim };
         let mounted = mounter::request(&self.state.mounter_socket(), &request).await;
         mounted.map_err(|error| Status::unavailable(format!("cannot mount the volume: {error:#}")))?;
         tracing::info!(volume = id.as_str(), "staged a volume");
@@ -150,20 +160,11 @@ impl Node {
             mounts::bind_read_only(staged, self.state.temporary_bind(&target), &target).await?;
         } else {
             check_mode(&staged, false)?;
-            self.apply_group(&top, access.group.filter(|_| !id.is_static())).await?;
+            Box::pin(group::apply(&self.dfs, &id, &top, &access)).await?;
             mounts::bind(staged, &target).await?;
         }
         tracing::info!(volume = id.as_str(), path = ?target, read_only, "published a volume");
         Ok(Empty {})
-    }
-
-    /// Gives the top directory to the first `fsGroup` that uses the volume. New files inherit the group from there.
-    async fn apply_group(&self, top: &Attr, gid: Option<u32>) -> Result {
-        if top.gid == 0 && gid.is_some() {
-            let change = SetAttr { gid, mode: Some(top.mode | 0o2070), ..SetAttr::default() };
-            self.dfs.setattr(&Caller::ROOT, top.inode, change, None).await.map_err(of_cluster)?;
-        }
-        Ok(())
     }
 
     async fn unpublish(self: Arc<Self>, request: VolumeAtPath) -> Result<Empty> {
@@ -177,7 +178,7 @@ impl Node {
         Ok(Empty {})
     }
 
-    /// Asks the leader, because a `hard` mount would block one more thread for each call during an outage.
+    /// Asks the leader for the numbers, because a `hard` mount would not answer during an outage.
     async fn stats(self: Arc<Self>, request: VolumeAtPath) -> Result<VolumeStats> {
         if request.path.is_empty() {
             return Err(missing("volume path"));
@@ -186,6 +187,9 @@ impl Node {
         let absent = || Status::not_found(format!("the volume is not mounted on {:?}", request.path));
         let path = mount_point(&request.path, "volume path").map_err(|_| absent())?;
         self.mount_of(id.as_str(), &path, Code::NotFound)?.ok_or_else(absent)?;
+        if mounts::is_dead(&path, self.probes.lock(&request.path).await?).await? {
+            return Err(Status::unavailable("the mount of this volume has ended; delete the pod to get a new one"));
+        }
         let space = self.dfs.space(directory(&self.dfs, &id.path()).await?.inode).await.map_err(of_cluster)?;
         let usage = |unit, used: u64, free: u64| Usage {
             available: signed(free),

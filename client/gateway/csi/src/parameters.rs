@@ -11,7 +11,7 @@ use tonic::Status;
 use crate::messages::CapacityRange;
 use crate::status::Result;
 
-const KEYS: [&str; 7] = ["replication", "ec", "ecAfter", "class", "thenClass", "classAfter", "maxFiles"];
+const KEYS: [&str; 8] = ["replication", "ec", "ecAfter", "class", "thenClass", "classAfter", "maxFiles", "trash"];
 
 /// Each first key has no meaning without the second.
 const NEEDS: [(&str, &str); 3] = [("ecAfter", "ec"), ("thenClass", "classAfter"), ("classAfter", "thenClass")];
@@ -32,6 +32,7 @@ type Parsed<T> = std::result::Result<T, String>;
 pub struct Parameters {
     pub policy: Policy,
     pub quota_files: Option<u64>,
+    pub skips_trash: bool,
 }
 
 impl Parameters {
@@ -53,8 +54,15 @@ impl Parameters {
             .then(|| Storage { class: class.filter(|class| class.as_str() != "any"), then });
         let policy = Policy { replication, coding: erasure.or(replication.map(|_| Coding::Replicated)), storage };
         policy.validate()?;
-        Ok(Parameters { policy, quota_files: value(map, "maxFiles", count)?.map(|max| max.saturating_add(OWN_FILES)) })
+        let quota_files = value(map, "maxFiles", count)?.map(|max| max.saturating_add(OWN_FILES));
+        Ok(Parameters { policy, quota_files, skips_trash: value(map, "trash", boolean)? == Some(false) })
     }
+}
+
+/// `NAMESPACE/NAME`, if the provisioner runs with `--extra-create-metadata`.
+pub fn claim(map: &Map) -> Option<String> {
+    let field = |name: &str| map.get(&format!("{RESERVED}pvc/{name}"));
+    Some(format!("{}/{}", field("namespace")?, field("name")?))
 }
 
 fn value<T>(map: &Map, key: &str, parse: fn(&str) -> Parsed<T>) -> Parsed<Option<T>> {
@@ -64,6 +72,10 @@ fn value<T>(map: &Map, key: &str, parse: fn(&str) -> Parsed<T>) -> Parsed<Option
 
 fn count(text: &str) -> Parsed<u64> {
     text.parse().ok().filter(|count| *count > 0).ok_or_else(|| "write a whole number above 0, in digits".to_owned())
+}
+
+fn boolean(text: &str) -> Parsed<bool> {
+    text.parse().map_err(|_| "write true or false".to_owned())
 }
 
 fn seconds(text: &str) -> Parsed<u64> {
@@ -133,7 +145,7 @@ mod tests {
             storage: Some(Storage { class: "ssd".parse().ok(), then: Some(("hdd".parse().unwrap(), 60)) }),
         };
         let all = "replication= 2;ec=6+3;ecAfter=2 hours;class=SSD;thenClass=hdd;classAfter=60;maxFiles=10";
-        assert_eq!(parse(all), Ok(Parameters { policy, quota_files: Some(12) }));
+        assert_eq!(parse(all), Ok(Parameters { policy, quota_files: Some(12), skips_trash: false }));
         assert_eq!(parse("replication=2").unwrap().policy.coding, Some(Coding::Replicated));
     }
 

@@ -11,7 +11,7 @@ from driver import DEADLINE_S
 from wire import decode, encode
 
 MIB = 1 << 20
-MANY_READERS, MANY_WRITERS = 3, 5
+ONE_NODE, MANY_READERS, MANY_WRITERS = 1, 3, 5
 NUMBERS = itertools.count()
 
 

@@ -22,9 +22,10 @@ def wait_until(condition):
 
 
 class Driver:
-    def __init__(self, directory, mount_key=None):
+    def __init__(self, directory, mount_key=None, mounter_flags=()):
         self.dir = directory
         self.mount_key = mount_key
+        self.mounter_flags = mounter_flags
         # A node plugin hands over every mount of its name on this machine.
         self.name = f"test-{os.getpid()}.csi"
         self.processes = {}
@@ -55,6 +56,8 @@ class Driver:
         command = [PROGRAM, "csi", part]
         if part != "mounter":
             command += ["--endpoint", self.endpoint(part), "--driver-name", self.name]
+        else:
+            command += self.mounter_flags
         if part != "controller":
             command += ["--state-dir", self.dir / "state"]
             command += ["--cluster", self.mount_key] if self.mount_key else []

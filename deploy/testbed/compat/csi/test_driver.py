@@ -145,8 +145,14 @@ def test_a_node_with_a_restricted_key_mounts_what_the_key_allows(driver):
 
 def test_the_error_of_a_mount_reaches_the_caller(driver):
     with refused("UNAVAILABLE", "soon"):
-        Volume(driver, options=["deadline=soon"]).create().stage()
+        Volume(driver, "/", options=["deadline=soon"]).stage()
     assert driver.mounts() == []
+
+
+def test_a_volume_with_a_bad_mount_option_is_not_created(driver):
+    for option in ["deadline=soon", "deadline", "hard=1", "threads=65", "anonuid=x", "readahead=1", "cache_dir=/a"]:
+        with refused("INVALID_ARGUMENT", option.split("=")[0]):
+            Volume(driver, options=[option]).create()
 
 
 def test_a_restarted_plugin_takes_over_a_mount_with_an_open_file(driver):
@@ -190,6 +196,8 @@ def test_a_dead_mount_is_replaced_or_released(driver):
     volume = Volume(driver).create().stage()
     pod = volume.publish()
     kill_mount()
+    with refused("UNAVAILABLE", "delete the pod"):
+        volume.call("NodeGetVolumeStats", {2: pod})
     assert os.listdir(volume.publish(pod)) == []
     kill_mount()
     volume.release(pod)

@@ -36,7 +36,7 @@ pub struct Options {
 type Suite = fn(&Bed) -> Result<String>;
 
 /// Each with the numbers that it must report, because these suites skip tests silently when something is missing.
-const SUITES: [(&str, Suite, &str); 25] = [
+const SUITES: [(&str, Suite, &str); 26] = [
     ("hdfs-contract", hadoop::hdfs_contract, "276 passed, 3 skipped, 1 excluded"),
     ("webhdfs-contract", hadoop::webhdfs_contract, "186 passed, 3 skipped, 42 excluded"),
     ("hdfs-gateways", hadoop::gateways, "49 passed, 0 skipped, 0 excluded"),
@@ -49,10 +49,11 @@ const SUITES: [(&str, Suite, &str); 25] = [
     ("s3a-contract", hadoop::s3a_contract, "195 passed, 4 skipped, 31 excluded"),
     ("mapreduce", hadoop::mapreduce, "2 passed, 0 skipped, 0 excluded"),
     ("distcp-diff", hadoop::distcp, "3 passed, 0 skipped, 0 excluded"),
-    ("csi", csi::driver, "18 passed, 0 skipped"),
+    ("csi", csi::driver, "26 passed, 0 skipped"),
     ("csi-sanity", csi::sanity, "59 passed, 43 skipped"),
-    ("python", package::short, "244 passed, 0 skipped"),
-    ("python-long", package::long, "250 passed, 0 skipped"),
+    ("python", package::short, "267 passed, 0 skipped"),
+    ("python-long", package::long, "273 passed, 0 skipped"),
+    ("python-libraries", package::libraries, "9 passed, 0 skipped"),
     ("spark", applications::spark, "12 passed"),
     ("flink", applications::flink, "8 passed"),
     ("storm", applications::storm, "4 passed"),

@@ -5,18 +5,17 @@ use std::collections::HashSet;
 use dfs_client::{Caller, FileKind, InodeId, RenameMode};
 use tonic::Status;
 
+use super::Controller;
 use super::snapshots::PREFIX;
-use super::{Controller, notes};
 use crate::messages::ContentSource;
+use crate::notes;
+use crate::pages::Pages;
 use crate::parameters::Sizes;
 use crate::status::{Result, of_cluster, unless_missing};
 use crate::volume::{DATA, VolumeId, name};
 
 /// Each copy holds all names of its volume in memory. Kubernetes repeats the calls beyond this number.
 pub const COPIES_MAX: usize = 4;
-
-/// Entries in one listing.
-const PAGE: u32 = 1024;
 
 /// The name of `data` until the copy is complete.
 const PARTIAL: &str = "partial";
@@ -83,22 +82,23 @@ impl Controller {
 
     /// Refuses a source that has more inodes than the new volume's quota, which includes the outer directory and `data`.
     async fn require_few_files(&self, data: InodeId, max_files: u64) -> Result {
-        let (mut files, mut linked, mut open) = (2, HashSet::new(), vec![(data, 0)]);
+        let (mut files, mut linked, mut pages) = (2, HashSet::new(), Pages::of(data));
         while files <= max_files {
-            let Some((directory, after)) = open.pop() else { return Ok(()) };
-            let page = self.dfs.read_dir(&Caller::ROOT, directory, after, PAGE, true).await.map_err(of_cluster)?;
-            open.extend(page.entries.last().filter(|_| !page.end).map(|last| (directory, last.cookie)));
-            for entry in page.entries {
+            let Some((_, entries)) = pages.next(&self.dfs).await? else { return Ok(()) };
+            for entry in entries {
                 let is_directory = entry.kind == FileKind::Directory;
                 let has_one_name = is_directory || entry.attr.is_some_and(|attr| attr.nlink == 1);
                 files += u64::from(has_one_name || linked.insert(entry.inode));
-                open.extend(is_directory.then_some((entry.inode, 0)));
+                if is_directory {
+                    pages.add(entry.inode);
+                }
             }
         }
         Err(Status::out_of_range("the source has more files and directories than maxFiles allows"))
     }
 
     pub(super) async fn publish_copy(&self, outer: InodeId) -> Result {
+        notes::write(&self.dfs, outer, notes::INHERITED_GROUP, "1".to_owned()).await?;
         let (from, to) = (name(PARTIAL)?, name(DATA)?);
         self.dfs
             .rename(&Caller::ROOT, outer, &from, outer, &to, RenameMode::NoReplace)

@@ -8,8 +8,9 @@ use dfs_client::internal::activity::unsettled_mounts;
 use dfs_client::internal::rename_snapshot;
 use tonic::Status;
 
-use super::{Controller, notes};
+use super::Controller;
 use crate::messages::{self as m, CreateSnapshot, Empty, Id, ListSnapshots, SnapshotEntry, Snapshots, signed};
+use crate::notes;
 use crate::parameters::RESERVED;
 use crate::status::{Result, missing, of_cluster, unless_missing};
 use crate::volume::{HOME, VolumeId, id_of, name};

@@ -7,7 +7,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use dfs_fuse::mountinfo::{self, Mounted};
+use rustix::io::Errno;
 use rustix::mount::{MountFlags, UnmountFlags, mount_bind, mount_remount, unmount};
+use tokio::sync::OwnedMutexGuard;
 use tonic::Status;
 
 use crate::status::{Result, missing};
@@ -42,6 +44,16 @@ pub async fn root_inode(path: &Path) -> Result<Option<u64>> {
             Err(error) if error.kind() == ErrorKind::NotConnected => Ok(None),
             Err(error) => Err(error),
         }
+    })
+    .await
+}
+
+/// Whether the mount's processes have ended. A running mount answers without the cluster. Holds `turn` until it has.
+pub async fn is_dead(path: &Path, turn: OwnedMutexGuard<()>) -> Result<bool> {
+    blocking("examine", path, move |path| {
+        let answer = rustix::fs::getxattr(path, dfs_fuse::internal::LOSSES_ATTRIBUTE, &mut [0; 1][..]);
+        drop(turn);
+        Ok(matches!(answer, Err(Errno::NOTCONN | Errno::CONNABORTED)))
     })
     .await
 }

@@ -22,6 +22,9 @@ use crate::history::replica::list;
 
 pub const HOME: &str = "/csi-volumes";
 const SNAPSHOT: &str = "saved";
+/// Each volume loses a file whose name is this and the volume's.
+const REMOVED: &str = "removed-from-";
+const WITHOUT_TRASH: &str = "clone";
 const MANY_WRITERS: i32 = 5;
 
 #[derive(Clone, Default)]
@@ -71,6 +74,10 @@ impl User {
                 self.admin.write_file(&ROOT, format!("{HOME}/{name}/{file}"), bytes.clone()).await?;
                 volume.files.insert(file, bytes);
             }
+            let path = format!("{HOME}/{name}/data/{REMOVED}{name}");
+            self.admin.write_file(&ROOT, &path, Bytes::new()).await?;
+            let (data, removed) = self.admin.parent_and_name(&ROOT, &path).await?;
+            self.admin.unlink(&ROOT, data, &removed).await?;
         }
         Ok(())
     }
@@ -93,6 +100,7 @@ impl User {
             capacity_range: Some(volume.range()),
             volume_capabilities: vec![VolumeCapability { mount: Some(Default::default()), access_mode }],
             volume_content_source: source,
+            parameters: [("trash".to_owned(), (name != WITHOUT_TRASH).to_string())].into(),
             ..CreateVolume::default()
         };
         self.state.volumes.live.insert(name, volume);
@@ -134,6 +142,10 @@ impl Volumes {
             let quota = dfs.governance(outer).await?.own(outer).and_then(|own| own.quota.bytes);
             ensure!(quota == Some(volume.size_bytes as u64), "volume {name} has the quota {quota:?}");
             volume.compare(dfs, outer, name).await?;
+        }
+        for path in files_below(dfs, "/.trash").await?.keys() {
+            let may_stay = |(_, name): (&str, &str)| name != WITHOUT_TRASH && self.live.contains_key(name);
+            ensure!(path.split_once(REMOVED).is_none_or(may_stay), "the trash has {path}");
         }
         let snapshots: Vec<_> = dfs.list_snapshots(&ROOT, None).await?.into_iter().filter(is_of_volume).collect();
         match (&snapshots[..], &self.snapshot) {

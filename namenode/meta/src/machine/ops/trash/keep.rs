@@ -2,14 +2,17 @@
 
 use dfs_proto::trash::Removed;
 use dfs_proto::trash::internal::{History, Record};
-use dfs_proto::{FileKind, InodeId, Name, Timestamp};
+use dfs_proto::{FileKind, InodeId, Name, Timestamp, XattrName};
 
 use super::{bin, is_bin};
 use crate::machine::ops::delegate;
 use crate::machine::tx::Tx;
-use crate::machine::{rules, tree};
+use crate::machine::{domain, rules, tree};
 use crate::state::rows::{self, Content, HistoryRow, InodeRow};
 use crate::state::view::Fault;
+
+/// On a directory with a quota or a policy, this attribute makes the removals below it bypass the trash.
+pub const NO_TRASH_XATTR: &str = "trusted.dfs.no-trash";
 
 /// What the caller of a removal asks of the trash.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -56,7 +59,7 @@ pub(crate) fn keep(
         // A client sets the access time of a young directory that it wants kept.
         _ => row.is_directory() && (row.atime != row.crtime || has_kept_entries(tx, inode)?),
     };
-    if !is_wanted {
+    if !is_wanted || is_off_in(tx, parent)? {
         return note_bypassed(tx, parent, now).map(|()| false);
     }
     if !is_last_name && !is_exact {
@@ -85,6 +88,19 @@ pub(crate) fn keep(
         record(tx, bin, Record::Name(inode), &removed, owner, now)?;
     }
     Ok(true)
+}
+
+fn is_off_in(tx: &Tx<'_>, directory: InodeId) -> Result<bool, Fault> {
+    if !tx.governed || !rules::hold(tx.view(), 7)? {
+        return Ok(false);
+    }
+    let (view, name) = (tx.view(), XattrName::new(NO_TRASH_XATTR).expect("the name is valid"));
+    let mut is_off = Ok(false);
+    domain::chain(view, rows::member(view, directory)?.domain, &mut |domain, _| {
+        is_off = rows::xattr(view, domain, &name).map(|row| row.is_some());
+        matches!(is_off, Ok(false))
+    })?;
+    is_off
 }
 
 /// Whether the trash has kept an entry of this directory. A restore finds such an entry only through the directory.

@@ -6,6 +6,9 @@ use crate::status::{Result, of_cluster};
 
 pub const SOURCE: &str = "trusted.csi.source";
 pub const SIZE: &str = "trusted.csi.size";
+pub const CLAIM: &str = "trusted.csi.claim";
+pub const INHERITED_GROUP: &str = "trusted.csi.inherited-group";
+pub const NO_TRASH: &str = dfs_client::internal::NO_TRASH_XATTR;
 
 pub async fn read(dfs: &Dfs, outer: InodeId, name: &'static str) -> Result<Option<String>> {
     match dfs.get_xattr(&Caller::ROOT, outer, &XattrName::new(name).expect("the name is valid")).await {
@@ -18,4 +21,11 @@ pub async fn write(dfs: &Dfs, outer: InodeId, name: &'static str, text: String) 
     let name = XattrName::new(name).expect("the name is valid");
     let value = XattrValue::new(text.into_bytes()).map_err(|error| of_cluster(error.into()))?;
     dfs.set_xattr(&Caller::ROOT, outer, &name, value, XattrMode::Set).await.map(drop).map_err(of_cluster)
+}
+
+pub async fn remove(dfs: &Dfs, outer: InodeId, name: &'static str) -> Result {
+    match dfs.remove_xattr(&Caller::ROOT, outer, &XattrName::new(name).expect("the name is valid")).await {
+        Err(error) if error.kind == ErrorKind::NoAttribute => Ok(()),
+        removed => removed.map(drop).map_err(of_cluster),
+    }
 }
