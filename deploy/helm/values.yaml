@@ -13,6 +13,8 @@ keys: {}
 cluster:
   # Off: the driver and the gateway use a cluster outside Kubernetes.
   enabled: true
+  # The Job that forms the cluster. `helm upgrade` omits it. With `helm template`, turn it off after the installation.
+  form: true
   # The default replication with which the cluster is formed.
   replication: 3
   # Off: several namenodes or datanodes can share a machine, whose failure can then lose data.
@@ -49,6 +51,14 @@ datanode:
   nodeSelector: {}
   tolerations: []
 
+# The pod for commands, and the Job that forms the cluster.
+admin:
+  resources:
+    requests: {cpu: 10m, memory: 64Mi}
+  nodeSelector: {}
+  # Empty: those of the namenodes.
+  tolerations: []
+
 gateway:
   # 0 turns the S3 gateway off.
   replicas: 0
@@ -74,7 +84,28 @@ csi:
   # For all mounts of a machine together. Reaching a memory limit can end all of them.
   mounterResources:
     requests: {cpu: 100m, memory: 512Mi}
+  # For the node plugin.
+  nodeResources:
+    requests: {cpu: 10m, memory: 64Mi}
+  # Of the node plugin and the mounter, whose eviction would end the volumes of running pods. Empty: none.
+  priorityClassName: system-node-critical
+  # A ResourceQuota that admits a `system-` class to the namespace, which GKE requires.
+  priorityQuota: true
+  # The local cache that all volumes of a machine share.
+  cache:
+    # A directory on each machine. Empty: no cache.
+    hostPath: ""
+    size: 10Gi
+  controller:
+    resources:
+      requests: {cpu: 10m, memory: 64Mi}
+    nodeSelector: {}
+    # Empty: those of the namenodes, and those of `csi.tolerations` that have a key.
+    tolerations: []
   sidecars:
+    # For each of them.
+    resources:
+      requests: {cpu: 10m, memory: 32Mi}
     repository: registry.k8s.io/sig-storage
     provisioner: csi-provisioner:v6.4.1
     resizer: csi-resizer:v2.3.1

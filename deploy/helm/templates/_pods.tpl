@@ -11,12 +11,33 @@ metadata:
   labels: {{ include "dfs.labels" . }}
 {{- end }}
 
+{{/* A component's values as JSON. `helm upgrade --reuse-values` omits the keys that an earlier chart lacked. */}}
+{{- define "dfs.settings" -}}
+{{- $values := (first .).Values -}}
+{{- $component := eq (last .) "form" | ternary "admin" (last .) -}}
+{{- $own := get (eq $component "controller" | ternary $values.csi $values) $component | default dict | deepCopy -}}
+{{- if has $component (list "node" "mounter") -}}
+  {{- $own = set (deepCopy $values.csi) "resources" (get $values.csi (print $component "Resources")) -}}
+{{- else if and (has $component (list "admin" "controller")) (not $own.tolerations) -}}
+  {{- $inherited := $values.namenode.tolerations | default list -}}
+  {{- /* A pod that tolerates every taint would stay on a failed machine. */ -}}
+  {{- range $values.csi.tolerations -}}
+    {{- if and .key (eq $component "controller") }}{{ $inherited = append $inherited . }}{{ end -}}
+  {{- end -}}
+  {{- $own = set $own "tolerations" (uniq $inherited) -}}
+{{- end -}}
+{{ toJson $own }}
+{{- end }}
+
+{{- define "dfs.resources" -}}
+resources: {{ (include "dfs.settings" . | fromJson).resources | default dict | toJson }}
+{{- end }}
+
 {{/* The selector and the start of the pod template, up to the first keys of its `spec`. */}}
 {{- define "dfs.template" -}}
 {{- $ := first . -}}
 {{- $component := last . -}}
-{{- $own := get $.Values $component | default dict -}}
-{{- if has $component (list "node" "mounter") }}{{ $own = $.Values.csi }}{{ end -}}
+{{- $own := include "dfs.settings" . | fromJson -}}
 {{- if ne $component "form" -}}
 selector:
   matchLabels: {{ include "dfs.labels" . }}
@@ -40,6 +61,8 @@ template:
       - name: wait-for-namenodes
         image: {{ include "dfs.image" . }}
         {{- include "dfs.unprivileged" 10001 | nindent 8 }}
+        {{- /* Those of the main container, so that the pod needs no more. */}}
+        {{- include "dfs.resources" . | nindent 8 }}
         command:
           - sh
           - -c
@@ -61,11 +84,16 @@ template:
 {{- $ := first . -}}
 name: dfs
 image: {{ include "dfs.image" . }}
+{{ include "dfs.resources" . }}
 env:
   - {name: DFS_CLUSTER, value: /etc/dfs/cluster.toml}
   - {name: CACHE_DIRECTORY, value: /tmp}
   - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
   - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+  {{- if eq (last .) "mounter" }}
+  {{- /* Not a flag, which an older image would refuse. */}}
+  - {name: DFS_CSI_HTTP, value: "0.0.0.0:9892"}
+  {{- end }}
   {{- range $name, $value := $.Values.env }}
   - {name: {{ quote $name }}, value: {{ include "dfs.text" $value }}}
   {{- end }}

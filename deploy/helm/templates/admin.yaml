@@ -24,15 +24,20 @@ kind: Deployment
 {{ include "dfs.metadata" (list . "admin") }}
 spec:
   {{- include "dfs.adminPod" (list . "admin" (list "sleep" "inf")) | nindent 2 }}
-{{- if .Release.IsInstall }}
+{{- if and .Release.IsInstall (dig "form" true .Values.cluster) }}
+{{- $pod := include "dfs.adminPod" (list . "form" (list "sh" "-c" "until dfs cluster form; do sleep 3; done")) }}
 ---
 # Only at the installation: namenodes that have lost their volumes need a restore, not an empty cluster.
 # It is not a hook, because `helm install --wait` runs those after the nodes are ready.
 apiVersion: batch/v1
 kind: Job
-{{ include "dfs.metadata" (list . "form") }}
+metadata:
+  # Kubernetes refuses changes to a Job's pod, and `helm template` renders the Job for upgrades too.
+  name: {{ .Release.Name }}-form-{{ sha256sum $pod | trunc 8 }}
+  namespace: {{ quote .Release.Namespace }}
+  labels: {{ include "dfs.labels" (list . "form") }}
 spec:
   activeDeadlineSeconds: 86400
-  {{- include "dfs.adminPod" (list . "form" (list "sh" "-c" "until dfs cluster form; do sleep 3; done")) | nindent 2 }}
+  {{- $pod | nindent 2 }}
 {{- end }}
 {{- end }}

@@ -47,8 +47,6 @@ spec:
         - command: [dfs, csi, controller, --endpoint=/csi/csi.sock, --driver-name={{ .Values.csi.driverName }}]
           {{- include "dfs.container" $this | nindent 10 }}
           {{- include "dfs.unprivileged" 10001 | nindent 10 }}
-          resources:
-            requests: {cpu: 10m, memory: 64Mi}
           volumeMounts:
             {{- include "dfs.clientMounts" . | nindent 12 }}
             - {name: socket, mountPath: /csi}
@@ -61,7 +59,11 @@ spec:
             {{- if eq . "resizer" }}
             # Volumes grow while they are in use, so the resizer need not watch pods.
             - --handle-volume-inuse-error=false
+            {{- else if eq . "provisioner" }}
+            # Passes the claim's name, for the console and the metrics.
+            - --extra-create-metadata
             {{- end }}
+          resources: {{ $sidecars.resources | default dict | toJson }}
           {{- include "dfs.unprivileged" 10001 | nindent 10 }}
           volumeMounts:
             - {name: socket, mountPath: /csi}

@@ -5,7 +5,7 @@ metadata:
   name: {{ quote .Values.csi.driverName }}
 spec:
   attachRequired: false
-  # The driver gives a pod's fsGroup to the top directory. The kubelet would change every file.
+  # The driver applies a pod's fsGroup itself. The kubelet would change every file for each new pod.
   fsGroupPolicy: None
   # An inline volume would let a pod choose its directory.
   volumeLifecycleModes: [Persistent]

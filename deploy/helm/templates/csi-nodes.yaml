@@ -2,6 +2,19 @@
 {{- $csi := .Values.csi }}
 {{- $kubelet := clean $csi.kubeletDir }}
 {{- $state := printf "%s/plugins/%s" $kubelet $csi.driverName }}
+{{- $cache := dig "cache" "hostPath" "" $csi }}
+{{- $priority := dig "priorityClassName" "system-node-critical" $csi }}
+{{- if and $csi.priorityQuota (hasPrefix "system-" $priority) }}
+apiVersion: v1
+kind: ResourceQuota
+{{ include "dfs.metadata" (list . "priority") }}
+spec:
+  # The quota only has to exist.
+  hard: {pods: 1M}
+  scopeSelector:
+    matchExpressions:
+      - {scopeName: PriorityClass, operator: In, values: [{{ quote $priority }}]}
+{{- end }}
 {{- range $part, $shared := dict "mounter" (list "plugins") "node" (list "plugins" "pods") }}
 {{- $this := list $ $part }}
 ---
@@ -14,7 +27,9 @@ spec:
   updateStrategy: {type: OnDelete}
   {{- end }}
   {{- include "dfs.template" $this | nindent 2 }}
-      priorityClassName: system-node-critical
+      {{- with $priority }}
+      priorityClassName: {{ quote . }}
+      {{- end }}
       {{- if eq $part "mounter" }}
       # A mount reads its callers' groups from /proc.
       hostPID: true
@@ -23,11 +38,13 @@ spec:
       containers:
         - command: [dfs, csi, {{ $part }}]
           {{- if eq $part "mounter" }}
-          resources: {{ toJson $csi.mounterResources }}
+          {{- if $cache }}
+          args: [--cache-dir=/var/cache/dfs, --cache-size={{ $csi.cache.size | default "10Gi" }}B]
+          {{- end }}
+          ports:
+            - {name: http, containerPort: 9892}
           {{- else }}
           args: [--endpoint=/var/lib/dfs-csi/csi.sock, --driver-name={{ $csi.driverName }}, --node-id=$(NODE_NAME)]
-          resources:
-            requests: {cpu: 10m, memory: 64Mi}
           {{- end }}
           {{- include "dfs.container" $this | nindent 10 }}
           securityContext: {privileged: true, runAsUser: 0, runAsGroup: 0}
@@ -35,6 +52,9 @@ spec:
             {{- include "dfs.clientMounts" . | nindent 12 }}
             - {name: state, mountPath: /var/lib/dfs-csi}
             - {name: run, mountPath: /run/dfs}
+            {{- if and $cache (eq $part "mounter") }}
+            - {name: cache, mountPath: /var/cache/dfs}
+            {{- end }}
             {{- range $shared }}
             - {name: {{ . }}, mountPath: {{ printf "%s/%s" $kubelet . | quote }}, mountPropagation: Bidirectional}
             {{- end }}
@@ -42,6 +62,7 @@ spec:
         - name: registrar
           image: {{ printf "%s/%s" $csi.sidecars.repository $csi.sidecars.registrar | quote }}
           args: [--csi-address=/csi/csi.sock, {{ printf "--kubelet-registration-path=%s/csi.sock" $state | quote }}]
+          resources: {{ $csi.sidecars.resources | default dict | toJson }}
           {{- include "dfs.unprivileged" 0 | nindent 10 }}
           volumeMounts:
             - {name: state, mountPath: /csi, readOnly: true}
@@ -57,6 +78,8 @@ spec:
         {{- end }}
         {{- if eq $part "node" }}
         - {name: registration, hostPath: {path: {{ printf "%s/plugins_registry" $kubelet | quote }}, type: Directory}}
+        {{- else if $cache }}
+        - {name: cache, hostPath: {path: {{ quote $cache }}, type: DirectoryOrCreate}}
         {{- end }}
 {{- end }}
 {{- end }}

@@ -37,7 +37,6 @@ spec:
           {{- include "dfs.container" $this | nindent 10 }}
           {{- include "dfs.unprivileged" 10001 | nindent 10 }}
           {{- include "dfs.probes" . | nindent 10 }}
-          resources: {{ toJson .Values.gateway.resources }}
           ports:
             - {name: s3, containerPort: 9000}
             - {name: http, containerPort: 9002}

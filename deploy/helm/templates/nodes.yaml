@@ -54,7 +54,6 @@ spec:
         {{- end }}
           {{- include "dfs.container" $this | nindent 10 }}
           {{- include "dfs.unprivileged" 10001 | nindent 10 }}
-          resources: {{ toJson $own.resources }}
           ports:
             - {name: http, containerPort: {{ $http }}}
           volumeMounts:

@@ -77,6 +77,20 @@ volumePluginDir: /var/lib/volume-plugins
 volumeStatsAggPeriod: 10s
 EOF
 
+# As in GKE, a namespace needs a quota to use the system's priority classes.
+cat >admission.yaml <<EOF
+apiVersion: apiserver.config.k8s.io/v1
+kind: AdmissionConfiguration
+plugins:
+  - name: ResourceQuota
+    configuration:
+      apiVersion: apiserver.config.k8s.io/v1
+      kind: ResourceQuotaConfiguration
+      limitedResources:
+        - resource: pods
+          matchScopes: [{scopeName: PriorityClass, operator: In, values: [system-node-critical]}]
+EOF
+
 cat >Corefile <<EOF
 . {
     bind $dns
@@ -90,6 +104,7 @@ start etcd --data-dir /run/etcd
 start containerd --config containerd.toml
 start kube-apiserver --etcd-servers http://127.0.0.1:2379 --watch-cache=false --secure-port 443 \
     --advertise-address $node --service-cluster-ip-range 10.96.0.0/16 --allow-privileged \
+    --admission-control-config-file admission.yaml \
     --tls-cert-file cert.pem --tls-private-key-file key.pem --token-auth-file tokens.csv --authorization-mode RBAC \
     --service-account-issuer "https://$api" --service-account-key-file key.pem --service-account-signing-key-file key.pem
 eventually ctr version
@@ -100,6 +115,9 @@ start kube-controller-manager --kubeconfig "$config" --leader-elect=false --secu
 start kube-scheduler --kubeconfig "$config" --leader-elect=false --secure-port 0
 start kubelet --kubeconfig "$config" --config kubelet.yaml --node-ip $node
 start coredns
+kubectl create -f /deploy/crds >/dev/null
+eventually kubectl get volumesnapshots
+start snapshot-controller --kubeconfig "$config"
 eventually kubectl wait --for condition=Ready node/node
 eventually kubectl get serviceaccount default
 step "Kubernetes is ready"

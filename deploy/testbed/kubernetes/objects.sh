@@ -21,17 +21,17 @@ EOF
     done | kubectl create -f -
 }
 
-# claim NAME CLASS SIZE
+# claim NAME CLASS SIZE [DATA_SOURCE]
 claim() {
     kubectl create -f - <<EOF
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata: {name: $1}
-spec: {storageClassName: $2, accessModes: [ReadWriteMany], resources: {requests: {storage: $3}}}
+spec: {storageClassName: $2, accessModes: [ReadWriteMany], resources: {requests: {storage: $3}}, dataSource: ${4:-null}}
 EOF
 }
 
-# pod NAME CLAIM [READ_ONLY]: starts a pod that runs as root, with the volume on /data.
+# pod NAME CLAIM [READ_ONLY [SECURITY_CONTEXT]]: starts a pod, by default as root, with the volume on /data.
 pod() {
     kubectl create -f - <<EOF
 apiVersion: v1
@@ -39,6 +39,7 @@ kind: Pod
 metadata: {name: $1}
 spec:
   terminationGracePeriodSeconds: 1
+  securityContext: ${4:-null}
   containers: [{name: main, image: "localhost/busybox:test", volumeMounts: [{name: data, mountPath: /data}]}]
   volumes: [{name: data, persistentVolumeClaim: {claimName: $2, readOnly: ${3:-false}}}]
 EOF

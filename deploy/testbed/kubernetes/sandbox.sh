@@ -1,5 +1,6 @@
 # shellcheck shell=bash
-# sandbox.sh TOOLS PROGRAM: runs boot.sh in new user, mount, network, PID, IPC and UTS namespaces.
+# sandbox.sh TOOLS PROGRAM SNAPSHOT_CONTROLLER SNAPSHOT_CRDS
+# Runs boot.sh in new user, mount, network, PID, IPC and UTS namespaces.
 # `cargo xtask kubernetes` starts this as root in a new mount namespace, in a directory that has images/.
 #
 # Root in the sandbox is an unprivileged user of this machine, so the kubelet cannot change the machine's
@@ -16,6 +17,8 @@ for dir in bin sbin lib lib64; do [ ! -d "/usr/$dir" ] || ln -s "usr/$dir" "root
 ln -s ../run root/var/run
 cp -R "$(dirname "$0")"/{.,../../helm,../../../docs/kubernetes.md} root/deploy/
 install "$2" root/opt/dfs
+install "$3" root/opt/snapshot-controller
+install -D -t root/deploy/crds "$4"/snapshot.*.yaml
 chown -hR "$first_id:$first_id" root log images
 
 mount --bind root root

@@ -23,6 +23,8 @@ unplaced() { kubectl get pods -o json | grep -c "didn't match pod anti-affinity"
 eventually prints '^5$' unplaced
 helm uninstall spread
 
+source /deploy/managed.sh
+
 step "install the chart and the example"
 disks {1..13}
 helm install dfs /deploy/helm --namespace dfs --create-namespace --values dfs-keys/keys.json "${settings[@]}" \
@@ -33,6 +35,7 @@ healthy
 prints '^[0 ]+$' own get pods -o 'jsonpath={..containerStatuses[?(@.name=="dfs")].restartCount}'
 
 source /deploy/volumes.sh
+source /deploy/snapshots.sh
 source /deploy/faults.sh
 source /deploy/procedures.sh
 

@@ -12,6 +12,7 @@ datanode:
   resources: {requests: {cpu: 10m, memory: 64Mi}}
 gateway: {replicas: 1}
 csi:
+  cache: {hostPath: /var/dfs-cache, size: 64Mi}
   sidecars: {repository: localhost, registrar: "registrar:test"}
 storageClass:
   parameters: {replication: 3, maxFiles: 1000000}

@@ -16,6 +16,15 @@ eventually prints '^8Mi$' kubectl get pvc small -o 'jsonpath={.status.capacity.s
 eventually inside small "$fill"
 eventually prints '^kubelet_volume_stats_used_bytes.*"small"} 6.291456e\+06' kubectl get --raw /api/v1/nodes/node/proxy/metrics
 
+step "the mounter caches reads on the machine, and serves the metrics of each claim"
+mounter=$(own get pod "$(part mounter)" -o 'jsonpath={..podIP}:{..ports[?(@.name=="http")].containerPort}')
+reads_from_cache() {
+    inside small 'dd if=/data/file of=/dev/null bs=1M iflag=direct' &&
+        prints '^dfs_mount_cache_hits_total.*claim="default/small",cache="disk"} [1-9]' curl -sS "http://$mounter/metrics"
+}
+eventually reads_from_cache
+[ -s /var/dfs-cache/dfs-v1-0/usage ]
+
 step "read-only and static volumes"
 pod reader small true
 prints '^6291456$' inside reader 'wc -c </data/file'

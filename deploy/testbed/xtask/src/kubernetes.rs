@@ -46,7 +46,9 @@ pub fn run_chart(program: &Path) -> Result<()> {
     build_images(program, &dir.join("images"))?;
     let mut shell = Command::new("unshare");
     shell.args(["--mount", "bash"]).arg(workspace().join(SOURCES).join("sandbox.sh"));
-    shell.arg(target_dir()?.join("tools")).arg(program).current_dir(&dir).stdin(Stdio::null());
+    shell.arg(target_dir()?.join("tools")).arg(program);
+    shell.arg(go::SNAPSHOT_CONTROLLER.path()?).arg(go::snapshot_client()?.join("config/crd"));
+    shell.current_dir(&dir).stdin(Stdio::null());
     must(&mut shell).with_context(|| format!("the Kubernetes test failed; its logs are in {}/log", dir.display()))?;
     fs::remove_dir_all(&dir).with_context(|| dir.display().to_string())
 }
@@ -66,6 +68,7 @@ fn build_images(program: &Path, dir: &Path) -> Result<()> {
         sidecar(program.name, program.version, &program.path()?)?;
     }
     let registrar = dir.join("registrar");
-    go::build(&workspace().join(SOURCES).join("registrar"), &registrar)?;
+    let package = workspace().join(SOURCES).join("registrar");
+    go::build(&package, &package.join("go.mod"), &registrar)?;
     sidecar("registrar", "test", &registrar)
 }
