@@ -32,9 +32,10 @@ class Appender(io.BufferedIOBase):
         self.path, self._compression = path, compression
         self._handle: _native.AppendHandle | None = handle
         self._pending, self._position = bytearray(), handle.size()
+        self._buffers = True
         self._failure: tuple[int, str] | None = None
         self._lock, self._process = threading.RLock(), os.getpid()
-        _process.close_at_exit(self)
+        _process.flush_at_exit(self)
 
     @property
     def closed(self) -> bool:
@@ -64,6 +65,8 @@ class Appender(io.BufferedIOBase):
                     self._send(append)
                 self._pending += piece
                 self._position += len(piece)
+            if not self._buffers:
+                self._send(append)
             return view.nbytes
 
     def flush(self) -> None:
@@ -84,11 +87,19 @@ class Appender(io.BufferedIOBase):
 
     def __del__(self) -> None:
         if hasattr(self, "_process"):  # Ctrl-C can interrupt `__init__`.
-            self._close_or_warn()
+            self._warn_of_failure(self.close)
 
-    def _close_or_warn(self) -> None:
+    def _stop_buffering(self) -> bool:
+        """The process is ending. Returns whether the file is open."""
+        with self._lock:
+            self._buffers = False
+            if not self.closed:
+                self._warn_of_failure(self.flush)
+            return not self.closed
+
+    def _warn_of_failure(self, action: Callable[[], None]) -> None:
         try:
-            self.close()
+            action()
         except OSError as error:
             warnings.warn(f"dfs could not append to an unclosed file: {error}", RuntimeWarning, stacklevel=2)
 

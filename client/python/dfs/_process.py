@@ -22,7 +22,7 @@ from . import _native
 
 
 class _File(Protocol):
-    def _close_or_warn(self) -> None: ...
+    def _stop_buffering(self) -> bool: ...
 
 
 class _State:
@@ -61,8 +61,8 @@ def client(cluster: str, timeout: float) -> _native.Client:
         return state.clients[key]
 
 
-def close_at_exit(file: _File) -> None:
-    """Python finalizes open files only after the connections have been closed."""
+def flush_at_exit(file: _File) -> None:
+    """Python does not finalize every open file."""
     with _state().lock:
         _state().files.add(file)
 
@@ -115,9 +115,9 @@ def _load_at(path: str) -> ModuleType:
 def _disconnect() -> None:
     with _state().lock:
         files, clients = list(_state().files), _state().clients
-    for file in files:
-        file._close_or_warn()
-    while clients:
+    # Later exit handlers, and wrappers with buffers, can still write to these. Their sessions expire by themselves.
+    still_open = [file for file in files if file._stop_buffering()]
+    while clients and not still_open:
         clients.popitem()[1].close()
 
 

@@ -55,6 +55,15 @@ if os.fork():
     assert fs.cat(path) == b"collected, open"
 
 
+def test_exit_handlers_and_wrappers_can_still_append(fs, path):
+    python(f"""
+import atexit, fsspec
+atexit.register(lambda: file.write("at exit"))
+file = fsspec.open("dfs://{path}", "at").open()
+file.write("in the wrapper, ")""")
+    assert fs.cat(path) == b"in the wrapper, at exit"
+
+
 def test_no_data_follows_a_failed_append(fs, top, path):
     command("quota", "set", top, "--bytes=1M")
     file = fs.open(path, "ab")
