@@ -15,8 +15,14 @@ import tempfile
 import threading
 from contextlib import suppress
 from types import ModuleType
+from typing import Protocol
+from weakref import WeakSet
 
 from . import _native
+
+
+class _File(Protocol):
+    def _stop_buffering(self) -> bool: ...
 
 
 class _State:
@@ -25,6 +31,7 @@ class _State:
         self.extension: ModuleType | None = None
         self.has_finalizer = False
         self.clients: dict[tuple[str, float], _native.Client] = {}
+        self.files: WeakSet[_File] = WeakSet()
 
 
 # By process ID, because C code can fork without running Python's handlers.
@@ -52,6 +59,12 @@ def client(cluster: str, timeout: float) -> _native.Client:
             description = f"Python on {os.uname().nodename}, process {os.getpid()}"
             state.clients[key] = _extension().Client(cluster, round(timeout * 1000), description)
         return state.clients[key]
+
+
+def flush_at_exit(file: _File) -> None:
+    """Python does not finalize every open file."""
+    with _state().lock:
+        _state().files.add(file)
 
 
 def umask() -> int:
@@ -100,8 +113,11 @@ def _load_at(path: str) -> ModuleType:
 
 @atexit.register
 def _disconnect() -> None:
-    clients = _state().clients
-    while clients:
+    with _state().lock:
+        files, clients = list(_state().files), _state().clients
+    # Later exit handlers, and wrappers with buffers, can still write to these. Their sessions expire by themselves.
+    still_open = [file for file in files if file._stop_buffering()]
+    while clients and not still_open:
         clients.popitem()[1].close()
 
 
