@@ -181,6 +181,14 @@ impl Rows {
         self.rate("sequential read, cold", bytes, Unit::MbPerSecond, || read_through(&paths[0], bytes))?;
         self.rate("sequential read, warm", bytes, Unit::MbPerSecond, || read_through(&paths[0], bytes))?;
         drop_caches();
+        self.rate("8 readers of one file, cold", bytes, Unit::MbPerSecond, || {
+            at_once(WORKERS, |worker| {
+                let (file, part, mut memory) = (File::open(&paths[0])?, bytes / WORKERS, Vec::new());
+                let buffer = at_a_page(&mut memory, PIECE);
+                Ok((0..part).step_by(PIECE).try_for_each(|at| file.read_at(buffer, worker * part + at).map(drop))?)
+            })
+        })?;
+        drop_caches();
         self.rate("random read 4 KiB, cold", RANDOM_OPS, Unit::PerSecond, || {
             let file = File::open(&paths[0])?;
             let mut buffer = [0; 4096];
