@@ -13,19 +13,17 @@ const KEEP_DEFAULT: u8 = 2;
 pub const KEEP_MAX: u8 = 200;
 
 impl Mirror<'_> {
-    /// Decides the count of this command, and stores it for the later ones.
+    /// Returns the count of this command. It stores only the count that the mirror already has, because the pass may yet
+    /// be refused.
     pub(super) async fn settle_keep(&self, source: &Records, target: &Records) -> Result<usize> {
         let stored = self.target.stored_keep().await?;
         let mut known = known_keep(stored, target);
-        // A reversed mirror takes over the count of its former target.
-        if source.promotion(self.link()).is_some() && (stored.is_none() || target.role() != Role::Target) {
-            known = known.zip(known_keep(self.source.stored_keep().await?, source)).map(|(own, other)| own.max(other));
+        let reverses = source.role() == Role::Promoted && target.role() != Role::Target;
+        if source.promotion(self.link()).is_some() && (reverses || stored.is_none()) {
+            known = self.source.stored_keep().await?.or(known_keep(None, source).and(known));
         }
-        let Some(keep) = self.keep.or(known) else { return Ok(KEEP_MAX.into()) };
-        if stored != Some(keep) {
-            self.target.store_keep(keep).await?;
-        }
-        Ok(keep.into())
+        self.target.store_keep(known).await?;
+        Ok(self.keep.or(known).unwrap_or(KEEP_MAX).into())
     }
 }
 
@@ -48,7 +46,12 @@ impl Site {
         }
     }
 
-    async fn store_keep(&self, keep: u8) -> Result<()> {
+    /// `None` changes nothing.
+    pub(super) async fn store_keep(&self, keep: Option<u8>) -> Result<()> {
+        let Some(keep) = keep else { return Ok(()) };
+        if self.stored_keep().await? == Some(keep) {
+            return Ok(());
+        }
         // All counts have one length, so a new one fits wherever the old one did.
         let (name, value) = (XattrName::new(MIRROR_KEEP)?, XattrValue::new(format!("{keep:03}"))?);
         match self.dfs.set_xattr(&ROOT, self.directory, &name, value, XattrMode::Set).await {

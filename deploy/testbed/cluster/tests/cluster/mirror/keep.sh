@@ -37,3 +37,11 @@ to_west failback
 test "$(count west) $(count east)" = "4 3"
 for _ in 1 2 3; do to_west run; done
 test "$(count west) $(dfs --cluster east ls /t/.snapshots | cut -d- -f2)" = "4 sent"
+
+# A refused command stores no count, and a failback takes a lower one over too.
+dfs --cluster west touch /t/stray
+refused "written to" to_west run --keep 1
+test "$(status /t keep)" = 4
+to_west reset --keep 1
+dfs --cluster west/t mirror promote /
+test "$(to_east failback --json | field keep)" = 1
