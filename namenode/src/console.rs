@@ -1,25 +1,30 @@
 //! Starts the web console, and gives it this namenode's view of the cluster.
 
 mod browse;
+mod claims;
+mod lost;
 mod observe;
+mod sizes;
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use anyhow::Context;
-use dfs_console::internal::{Certificate, Quotas};
+use dfs_console::internal::{Certificate, Claims, FullRun, LostFiles, Quotas, Size};
 use dfs_console::{Console, Found, HealthInput, HealthRules, Observation, Site, Source};
 use dfs_meta::{internal, rows};
 use dfs_metrics::{Listener, Router, Server, Settings};
 use dfs_proto::msg::admin::{AdminReply, AdminRequest, ClientStatus, NamenodeDisk};
 use dfs_proto::msg::backup::BackupInfo;
 use dfs_proto::msg::console::{ConsoleReply, ConsoleRequest};
-use dfs_proto::msg::history::Overview;
+use dfs_proto::msg::history::{Overview, Snapshot};
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
-use dfs_proto::{ErrorKind, Name, NodeId, PeerIdentity, Plane, Role, WireError};
+use dfs_proto::{ErrorKind, InodeId, Name, NodeId, PeerIdentity, Plane, Role, WireError};
 use dfs_rpc::{Endpoint, Pool, RpcError, Target};
 use futures::future::{BoxFuture, join_all};
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
 use crate::monitoring::{Monitor, inventory};
@@ -49,7 +54,12 @@ pub fn create(
         hosts: settings.http_hosts.clone(),
         aliases: vec![machine, endpoint.identity().to_string()],
     });
-    let source = Local { namenode: namenode.clone(), peers: Pool::new(endpoint.clone()), runtime: Handle::current() };
+    let source = Local {
+        namenode: namenode.clone(),
+        peers: Pool::new(endpoint.clone()),
+        runtime: Handle::current(),
+        sizes: Arc::default(),
+    };
     let console = Arc::new(Console::new(Box::new(source), rules, site));
     namenode.process.console.get_or_init(|| Arc::downgrade(&console));
     console
@@ -93,6 +103,7 @@ struct Local {
     peers: Pool,
     /// The namenode's runtime. Connections must not belong to the HTTP server's, which stops first.
     runtime: Handle,
+    sizes: Arc<Mutex<sizes::Sizes>>,
 }
 
 fn unexpected() -> WireError {
@@ -186,6 +197,34 @@ impl Source for Local {
 
     fn backups(&self) -> BoxFuture<'_, Result<Vec<BackupInfo>, WireError>> {
         Box::pin(self.namenode.read_long(inventory::backups))
+    }
+
+    fn full_runs(&self) -> BoxFuture<'_, Result<Vec<FullRun>, WireError>> {
+        Box::pin(self.namenode.read_long(|view| {
+            let runs = internal::full_backup::runs(view)?.into_iter();
+            Ok(runs.map(|run| FullRun { name: run.name, taken: run.taken, complete: run.complete }).collect())
+        }))
+    }
+
+    fn mirror_snapshots(&self) -> BoxFuture<'_, Result<Vec<Snapshot>, WireError>> {
+        Box::pin(self.namenode.read_long(internal::history::of_mirrors))
+    }
+
+    fn lost_files(&self) -> BoxFuture<'_, Result<LostFiles, WireError>> {
+        Box::pin(lost::files(&self.namenode))
+    }
+
+    fn sizes(&self, directories: Vec<InodeId>) -> BoxFuture<'_, Result<BTreeMap<InodeId, Size>, WireError>> {
+        let sizes = self.sizes.clone();
+        Box::pin(self.namenode.read_long(move |view| sizes.lock().advance(view, &directories)))
+    }
+
+    fn claims(&self) -> BoxFuture<'_, Result<Claims, WireError>> {
+        Box::pin(self.namenode.read_long(claims::read))
+    }
+
+    fn cluster_time_ms(&self) -> Option<u64> {
+        self.namenode.consensus.now().as_millis().try_into().ok()
     }
 
     fn other_leader(&self) -> Option<NodeId> {

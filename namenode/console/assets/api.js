@@ -37,6 +37,12 @@ async function request(method, path, key = setting("session")) {
 
 export const get = (path) => request("GET", path);
 
+/** A page that needs a login, or null without one. */
+export async function getPrivate(path) {
+  if (loggedIn()) await checkSession();
+  return loggedIn() ? get(path) : null;
+}
+
 export async function logIn(token) {
   remember("session", (await request("POST", "login", token)).session);
 }

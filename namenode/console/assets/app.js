@@ -1,13 +1,15 @@
 // The frame of the console: routing, polling, the header and the notices.
 
 import * as api from "./api.js";
+import { backups } from "./backups.js";
 import { badge, h, icon, name, show } from "./dom.js";
 import { files } from "./files.js";
 import { time } from "./format.js";
-import { backups, certificates, quotas, snapshots } from "./inventory.js";
+import { certificates, quotas, snapshots } from "./inventory.js";
 import { clients, events, jobs, nodes } from "./lists.js";
 import { map } from "./map.js";
 import { HEALTH, overview } from "./overview.js";
+import { searches, sortBy } from "./table.js";
 
 // A page has a `title`, a poll interval `everyMs`, `load(route)` and `render(data, cluster)`. It may have `actions`
 // for its buttons, and `draw(data)` for what depends on the layout.
@@ -59,7 +61,14 @@ function renderPage() {
   const { page, data, error, cluster } = state;
   const body = error ? h("p", { class: "notice error" }, icon("error"), error)
     : data && cluster ? page.render(data, cluster) : h("p", { class: "empty" }, "Loading…");
+  const { name: search, selectionStart, selectionEnd } = document.activeElement ?? {};
   show(element("page"), h("h1", { class: "hidden" }, page.title), body);
+  // A card that appears or disappears moves the search field in which the viewer is typing.
+  const [field] = search ? document.getElementsByName(search) : [];
+  if (field && field !== document.activeElement) {
+    field.focus({ preventScroll: true });
+    field.setSelectionRange(selectionStart, selectionEnd);
+  }
   if (!error && data && cluster) page.draw?.(data);
 }
 
@@ -81,6 +90,7 @@ async function navigate() {
   }
   // The link that was followed is about to disappear, and keyboard focus would fall back to the top of the document.
   if (element("page").contains(document.activeElement)) element("page").focus({ preventScroll: true });
+  searches.clear();
   Object.assign(state, { page, data: null, error: null });
   renderFrame();
   renderPage();
@@ -100,7 +110,12 @@ const ACTIONS = {
   skip: () => element("page").focus(),
   pause: () => (paused = !paused),
   theme: () => api.remember("theme", THEMES[(THEMES.indexOf(document.documentElement.dataset.theme) + 1) % THEMES.length]),
-  logOut: () => api.logOut().then(navigate),
+  logOut: () => api.logOut().then(() => {
+    // The reasons can name mounts, and only a poll replaces them.
+    [state.cluster, paused] = [null, false];
+    return navigate();
+  }),
+  sortBy,
   copy: (text) => navigator.clipboard.writeText(text).catch(() => {}),
 };
 
@@ -109,6 +124,11 @@ document.addEventListener("click", async (event) => {
   if (!action) return;
   await (state.page.actions?.[action] ?? ACTIONS[action])(value);
   renderFrame();
+  renderPage();
+});
+
+document.addEventListener("input", ({ target }) => {
+  searches.set(target.name, target.value);
   renderPage();
 });
 

@@ -1,11 +1,14 @@
 // Builds and updates the page. Data only ever becomes a text node or an attribute value, never markup.
 
+import { loggedIn } from "./api.js";
+import { escaped } from "./format.js";
+
 const SVG = "http://www.w3.org/2000/svg";
 
 function setAttribute(element, name, value) {
   // The content security policy allows styles through the object model, but not as attributes.
   if (name === "style") element.style.cssText = value;
-  else element.setAttribute(name, value);
+  else element.setAttribute(name, name === "title" || name === "aria-label" ? escaped(value) : value);
 }
 
 function fill(element, attributes, children) {
@@ -16,14 +19,15 @@ function fill(element, attributes, children) {
   return element;
 }
 
-const present = (children) => children.flat(Infinity).filter((child) => child || child === 0);
+const present = (children) =>
+  children.flat(Infinity).filter((child) => child || child === 0).map((child) => (child instanceof Node ? child : new Text(escaped(child))));
 
 export const h = (tag, attributes, ...children) => fill(document.createElement(tag), attributes, children);
 export const svg = (tag, attributes, ...children) => fill(document.createElementNS(SVG, tag), attributes, children);
 
 /** Makes `parent` show `children`. Nodes are updated in place, so focus, selection and animations survive a poll. */
 export function show(parent, ...children) {
-  const wanted = present(children).map((child) => (child instanceof Node ? child : new Text(child)));
+  const wanted = present(children);
   const existing = [...parent.childNodes];
   wanted.forEach((next, index) => (existing[index] ? update(existing[index], next) : parent.append(next)));
   existing.slice(wanted.length).forEach((node) => node.remove());
@@ -37,11 +41,12 @@ function update(node, next) {
   }
   for (const { name } of [...node.attributes]) if (!next.hasAttribute(name)) node.removeAttribute(name);
   for (const { name, value } of next.attributes) if (node.getAttribute(name) !== value) setAttribute(node, name, value);
+  if (node instanceof HTMLInputElement && node.value !== next.value) node.value = next.value;
   // The owner of such an element fills it after the layout is known.
   if (!next.hasAttribute("data-drawn-later")) show(node, ...next.childNodes);
 }
 
-/** A name chosen by a user. The isolation stops its direction marks from reordering the text around it. */
+/** A name chosen by a user. The isolation stops right-to-left letters from reordering the text around it. */
 export const name = (text) => h("bdi", null, text);
 
 const ICONS = {
@@ -80,13 +85,10 @@ export function meter(fraction, label, level = "busy") {
     h("i", { style: `width: ${percent}%` }));
 }
 
-/** `columns` are `[title, cell(row), class]`. A narrow screen shows each row as a block with the titles as labels. */
-export const table = (columns, rows) =>
-  h("div", { class: "table" }, h("table", null,
-    h("thead", null, h("tr", null, columns.map(([title, , kind]) => h("th", { scope: "col", class: kind }, title)))),
-    h("tbody", null, rows.map((row) =>
-      h("tr", null, columns.map(([title, cell, kind]) =>
-        h("td", { "data-label": title, class: kind }, h("div", null, cell(row) ?? "–"))))))));
+export const loginHint = (what) => !loggedIn() && detail("Log in with ", h("code", null, "dfs console"), ` to see ${what}.`);
+
+/** The Kubernetes claim of a row that belongs to a volume. */
+export const claim = (row) => row.claim && detail("claim ", h("b", { class: "claim" }, name(row.claim)));
 
 /** Heartbeats come every second by default. A machine that is switched off counts as silent only after 3 s. */
 const LATE_MS = 1500;

@@ -1,9 +1,10 @@
 // The file browser. A path stays percent-encoded from the namenode to the link and back, so any bytes survive.
 
 import * as api from "./api.js";
-import { badge, card, command, detail, empty, h, icon, name, stat, table } from "./dom.js";
-import { bytes, count, dateTime, naturally, plural } from "./format.js";
+import { badge, card, claim, command, detail, empty, h, icon, name, stat } from "./dom.js";
+import { bytes, count, dateTime, duration, naturally, plural } from "./format.js";
 import { stripeTable } from "./stripes.js";
+import { numeric, table } from "./table.js";
 
 const link = (path, after) => `#/files${path}${after ? `?after=${after}` : ""}`;
 
@@ -15,13 +16,25 @@ function mode({ kind, mode }) {
   return ({ file: "-", symlink: "l", fifo: "p" }[kind] ?? kind[0]) + letters.join("");
 }
 
-const ENTRY_COLUMNS = [
-  ["Name", (entry) => h("a", { class: "entry", href: link(entry.path) }, icon(entry.kind === "directory" ? "directory" : "file"), name(entry.name))],
-  ["Size", (entry) => (entry.kind === "file" ? bytes(entry.size_bytes) : null), "number"],
+/** A directory's size states its age from this age on. */
+const OLD_COUNT_MS = 30e3;
+
+function size({ kind, size_bytes: length, mapped_bytes: mapped, tree }) {
+  if (kind === "file") return [bytes(length), mapped < length && detail(`${bytes(mapped)} without holes`)];
+  if (!tree) return null;
+  if (tree.age_ms === null) return [`at least ${bytes(tree.bytes)}`, detail("counting")];
+  return [bytes(tree.bytes), tree.age_ms > OLD_COUNT_MS && detail(`${duration(tree.age_ms)} ago`)];
+}
+
+/** Within a volume, the title names the claim instead of every row. */
+const entryColumns = (inVolume) => [
+  ["Name", (entry) => [h("a", { class: "entry", href: link(entry.path) }, icon(entry.kind === "directory" ? "directory" : "file"), name(entry.name)),
+    !inVolume && claim(entry)]],
+  ["Size", size, "number", (entry) => (entry.kind === "file" ? entry.size_bytes : entry.tree?.bytes)],
   ["Replication", (entry) => (entry.kind === "file" ? entry.replication : null), "number minor"],
   ["Mode", (entry) => h("code", null, mode(entry)), "minor"],
   ["Owner", (entry) => `${entry.uid}:${entry.gid}`, "minor"],
-  ["Modified", (entry) => dateTime(entry.modified_ms), "minor"],
+  numeric("Modified", "modified_ms", dateTime, "minor"),
 ];
 
 const sorted = (entries) =>
@@ -48,9 +61,9 @@ function replica({ name: node, rack, state }) {
 
 const CHUNK_COLUMNS = [
   ["Chunk", (chunk) => [h("b", null, chunk.chunk), chunk.stripe && detail(`stripe ${chunk.stripe}`)]],
-  ["File offset", (chunk) => count(chunk.file_offset), "number"],
-  ["Of this file", (chunk) => [bytes(chunk.file_bytes), chunk.extents > 1 && detail(plural(chunk.extents, "extent"))], "number"],
-  ["Chunk size", (chunk) => bytes(chunk.len_bytes), "number"],
+  numeric("File offset", "file_offset", count),
+  ["Of this file", (chunk) => [bytes(chunk.file_bytes), chunk.extents > 1 && detail(plural(chunk.extents, "extent"))], "number", (chunk) => chunk.file_bytes],
+  numeric("Chunk size", "len_bytes", bytes),
   ["Health", chunkHealth],
   ["Replicas", (chunk) => h("span", { class: "replicas" }, chunk.replicas.map(replica))],
 ];
@@ -69,31 +82,31 @@ const loginPrompt = () =>
 function render(data) {
   if (data.login) return loginPrompt();
   const crumb = ({ name: text, path }) => [h("span", { class: "slash" }, "/"), h("a", { href: link(path) }, name(text))];
-  const title = h("span", { class: "crumbs" }, h("a", { href: link("") }, "Root"), data.parents.map(crumb));
+  const owner = claim(data.parents.at(-1) ?? {});
+  const title = [h("span", { class: "crumbs" }, h("a", { href: link("") }, "Root"), data.parents.map(crumb)), owner];
   if (data.problem) return card(title, empty(data.problem));
   const { entry } = data;
   const pager = (data.after || data.next) && h("p", { class: "pager" },
-    data.after && h("a", { href: link(entry.path) }, "First page"), data.next && h("a", { href: link(entry.path, data.next) }, "Next page"));
-  if (data.entries) return card(title, data.entries.length ? h("div", { class: "listing" }, table(ENTRY_COLUMNS, sorted(data.entries))) : empty("This directory is empty."), pager);
+    data.after && h("a", { href: link(entry.path) }, "First page"), data.next && h("a", { href: link(entry.path, data.next) }, "Next page"),
+    h("small", null, "Sorting and searching apply to this page only."));
+  if (data.entries) return card(title, data.entries.length ? h("div", { class: "listing" }, table("files", entryColumns(Boolean(owner)), sorted(data.entries))) : empty("This directory is empty."), pager);
   return [
     card(title, h("dl", { class: "stats wide" },
       stat("Size", bytes(entry.size_bytes), entry.kind === "file" ? protection(data) : entry.kind),
       stat("Mode", mode(entry), `owner ${entry.uid}:${entry.gid}`),
       stat("Modified", dateTime(entry.modified_ms), `inode ${entry.inode}`),
       data.target && stat("Target", name(data.target)))),
-    data.chunks && card("Chunks", data.chunks.length ? table(CHUNK_COLUMNS, data.chunks) : empty("This file has no stored data."), pager),
+    data.chunks && card("Chunks", data.chunks.length ? table("chunks", CHUNK_COLUMNS, data.chunks) : empty("This file has no stored data."), pager),
     data.stripes?.length > 0 && stripeTable(data.stripes, replica),
   ];
 }
 
 export const files = {
   title: "Files",
-  everyMs: 2000,
+  everyMs: 1000,
   async load(route) {
-    if (api.loggedIn()) await api.checkSession();
-    if (!api.loggedIn()) return { login: true };
     const [, path, after = "0"] = route.match(/^(.*?)(?:\?after=(\d+))?$/);
-    return api.get(`files?path=${path.replace(/[&#]/g, encodeURIComponent) || "/"}&after=${after}`);
+    return (await api.getPrivate(`files?path=${path.replace(/[&#]/g, encodeURIComponent) || "/"}&after=${after}`)) ?? { login: true };
   },
   render,
 };

@@ -35,5 +35,13 @@ export function dateTime(ms) {
   return isNaN(at) ? "out of range" : `${at.getFullYear()}-${two(at.getMonth() + 1)}-${two(at.getDate())} ${time(ms)}`;
 }
 
+const SHORT_ESCAPES = { "\n": "\\n", "\r": "\\r", "\t": "\\t" };
+
+/** Writes the characters that would break or reorder a line as the command line does. */
+export const escaped = (text) =>
+  String(text).replace(/[\p{Cc}\p{Bidi_Control}\u2028\u2029]/gu, (control) => SHORT_ESCAPES[control] ?? `\\u{${control.codePointAt(0).toString(16)}}`);
+
+export const ago = (now, then) => `${duration(now - then)} ago`;
+
 /** Orders dn2 before dn10. */
 export const naturally = new Intl.Collator("en", { numeric: true }).compare;

@@ -1,10 +1,9 @@
-// The pages of certificates, quotas, snapshots and backups.
+// The pages of certificates, quotas and snapshots.
 
 import * as api from "./api.js";
-import { badge, card, command, detail, empty, h, meter, name, stat, table } from "./dom.js";
+import { badge, card, claim, command, detail, empty, h, loginHint, meter, name } from "./dom.js";
 import { bytes, count, dateTime, duration, percent, plural } from "./format.js";
-
-const loginHint = (what) => !api.loggedIn() && detail("Log in with ", h("code", null, "dfs console"), ` to see ${what}.`);
+import { defaultOrder, numeric, table } from "./table.js";
 
 const CERTIFICATE_LEVELS = { valid: "ok", temporary: "idle", expiring: "warn", expired: "error" };
 
@@ -12,8 +11,8 @@ const certificateColumns = (now) => [
   ["Holder", (one) => [h("b", null, name(one.name ?? `Key ${one.id}`)), one.name && detail(`ID ${one.id}`)]],
   ["Role", (one) => one.role],
   ["State", (one) => [badge(CERTIFICATE_LEVELS[one.state], one.state), one.outdated && detail("renewed, but not installed yet")]],
-  ["Time left", (one) => (one.expires_ms > now ? duration(one.expires_ms - now) : null), "number"],
-  ["Expires", (one) => dateTime(one.expires_ms)],
+  ["Time left", (one) => (one.expires_ms > now ? duration(one.expires_ms - now) : null), "number", (one) => one.expires_ms],
+  numeric("Expires", "expires_ms", dateTime, null),
 ];
 
 export const certificates = {
@@ -23,8 +22,8 @@ export const certificates = {
   render: ({ certificates, total, due, now_ms: now, warning_ms: warning }, cluster) => [
     due > 0 && card(badge("warn", `${plural(due, "certificate")} expired or expiring within ${duration(warning)}`),
       command("dfs cluster renew"), detail("Revoke the keys that are no longer in use.")),
-    card(["Certificates", h("small", null, "by expiry, temporary keys last")],
-      total ? table(certificateColumns(now), certificates) : empty("No known certificate expires."),
+    card(["Certificates", defaultOrder("by expiry, temporary keys last")],
+      total ? table("certificates", certificateColumns(now), certificates) : empty("No known certificate expires."),
       certificates.length < total && detail(`The first ${certificates.length} of ${count(total)} are shown.`),
       detail(cluster.from_leader ? "Nodes that are down are not listed. " : "Only the leader knows the datanodes' certificates. ",
         h("code", null, "dfs cluster keys --all"), " lists every certificate."),
@@ -36,6 +35,7 @@ export const certificates = {
 const NEARLY_FULL = 0.9;
 
 const share = ({ used, limit }) => (limit === null ? 0 : used >= limit ? 1 : used / limit);
+const fullness = (one) => Math.max(share(one.bytes), share(one.files));
 const quotaState = (part) => (part >= 1 ? ["error", "full"] : part >= NEARLY_FULL ? ["warn", "nearly full"] : ["ok", "below limit"]);
 
 function use(amount, format, label) {
@@ -44,21 +44,31 @@ function use(amount, format, label) {
     `${format(amount.used)} of ${format(amount.limit)}`, amount.limit > 0 && detail(percent(amount.used, amount.limit)));
 }
 
-const DIRECTORY_COLUMN = ["Directory", (one) => [h("b", null, name(one.path ?? `Inode ${one.inode}`)), one.path && detail(`inode ${one.inode}`)]];
+export const DIRECTORY_COLUMN = ["Directory", (one) => [h("b", null, name(one.path ?? `Inode ${one.inode}`)), claim(one), one.path && detail(`inode ${one.inode}`)]];
 
 const QUOTA_COLUMNS = [
   DIRECTORY_COLUMN,
-  ["State", (one) => (one.counting ? badge("busy", "counting") : badge(...quotaState(Math.max(share(one.bytes), share(one.files)))))],
-  ["Data", (one) => use(one.bytes, bytes, "Data")],
-  ["Files", (one) => use(one.files, count, "Files")],
+  ["State", (one) => (one.counting ? badge("busy", "counting") : badge(...quotaState(fullness(one)))), null, fullness],
+  ["Data", (one) => use(one.bytes, bytes, "Data"), null, (one) => one.bytes.used],
+  ["Files", (one) => use(one.files, count, "Files"), null, (one) => one.files.used],
 ];
+
+/** For the overview: the quotas that refuse writes, or soon will. */
+export function fullQuotas({ quotas, total }) {
+  const rows = quotas.filter((one) => one.alert);
+  const amount = `${rows.length === quotas.length && rows.length < total ? "at least " : ""}${plural(rows.length, "directory", "directories")}`;
+  return rows.length > 0 && card(["Full or nearly full quotas", badge(rows.some((one) => one.alert === "full") ? "error" : "warn", amount)],
+    h("div", { class: "short" }, table("full quotas", QUOTA_COLUMNS, rows)),
+    detail("A write that does not fit fails with EDQUOT. Remove files, raise the limit with ", h("code", null, "dfs quota set"), ", or expand a volume's claim."),
+    loginHint("paths"));
+}
 
 export const quotas = {
   title: "Quotas",
   everyMs: 2000,
   load: () => api.get("quotas"),
-  render: ({ quotas, total }) => card(["Quotas", h("small", null, `${plural(total, "directory", "directories")}, fullest first`)],
-    total ? table(QUOTA_COLUMNS, quotas) : empty("No directory has a quota."),
+  render: ({ quotas, total }) => card(["Quotas", h("small", null, plural(total, "directory", "directories"), defaultOrder(", fullest first"))],
+    total ? table("quotas", QUOTA_COLUMNS, quotas) : empty("No directory has a quota."),
     quotas.length < total && detail(`The ${quotas.length} fullest are shown. `, h("code", null, "dfs quota list"), " lists all."),
     total > 0 && loginHint("paths")),
 };
@@ -66,13 +76,13 @@ export const quotas = {
 const scheduleColumns = (now) => [
   DIRECTORY_COLUMN,
   ["Keeps", (one) => ["hourly", "daily", "weekly"].filter((period) => one.keeps[period]).map((period) => `${one.keeps[period]} ${period}`).join(", ")],
-  ["Last snapshot", (one) => (one.last_ms === null ? "None yet" : `${duration(Math.max(0, now - one.last_ms))} ago`)],
+  ["Last snapshot", (one) => (one.last_ms === null ? "None yet" : `${duration(Math.max(0, now - one.last_ms))} ago`), null, (one) => one.last_ms],
 ];
 
 const SNAPSHOT_COLUMNS = [
   DIRECTORY_COLUMN,
   ["Name", (one) => one.name && name(one.name)],
-  ["Taken", (one) => [dateTime(one.taken_ms), detail(one.scheduled ? "by its schedule" : "on request")]],
+  ["Taken", (one) => [dateTime(one.taken_ms), detail(one.scheduled ? "by its schedule" : "on request")], null, (one) => one.taken_ms],
   ["State", (one) => (one.late ? badge("warn", "a client did not flush") : badge("ok", one.directory_removed ? "complete; directory removed" : "complete"))],
 ];
 
@@ -81,39 +91,10 @@ export const snapshots = {
   everyMs: 5000,
   load: () => api.get("snapshots"),
   render: ({ snapshots, schedules, total, kept_bytes: kept, now_ms: now }) => [
-    card("Schedules", schedules.length ? table(scheduleColumns(now), schedules) : empty("No directory has a schedule.")),
+    card("Schedules", schedules.length ? table("schedules", scheduleColumns(now), schedules) : empty("No directory has a schedule.")),
     card(["Snapshots", h("small", null, `${count(total)}, holding up to ${bytes(kept)} of deleted data`)],
-      total ? table(SNAPSHOT_COLUMNS, snapshots) : empty("There are no snapshots."),
+      total ? table("snapshots", SNAPSHOT_COLUMNS, snapshots) : empty("There are no snapshots."),
       snapshots.length < total && detail(`The newest ${snapshots.length} are shown. `, h("code", null, "dfs snapshot list"), " lists all."),
       total > 0 && loginHint("names and paths")),
   ],
-};
-
-/** The age at which the alert DfsBackupOverdue fires. */
-const OVERDUE_MS = 2 * 86400e3;
-
-const backupColumns = (now) => [
-  ["Taken", (one) => [h("b", null, dateTime(one.taken_ms)), detail(`${duration(now - one.taken_ms)} ago`)]],
-  ["State", (one) => (one.complete ? badge("ok", "complete") : badge("busy", "being written"))],
-  ["Name", (one) => one.name && name(one.name)],
-  ["Location", (one) => one.location && name(one.location)],
-];
-
-export const backups = {
-  title: "Backups",
-  everyMs: 2000,
-  load: () => api.get("backups"),
-  render({ backups, limit, now_ms: now }) {
-    const complete = backups.filter((one) => one.complete);
-    if (!backups.length) return card("Metadata backups", empty(badge("warn", "The cluster has no backup")), command("dfs backup create DIR"));
-    const age = (one) => (one ? `${duration(now - one.taken_ms)} ago` : "None");
-    const overdue = !complete.length || now - complete[0].taken_ms > OVERDUE_MS;
-    return [
-      card("Metadata backups", h("dl", { class: "stats wide" },
-        stat("Newest", age(complete[0]), overdue && badge("warn", "none in the last two days")),
-        stat("Oldest", age(complete.at(-1)), "data deleted since then still takes space"),
-        stat("Backups", count(backups.length), `of at most ${limit}`))),
-      card(["All backups", h("small", null, "newest first")], table(backupColumns(now), backups), loginHint("names and locations")),
-    ];
-  },
 };

@@ -1,9 +1,10 @@
 // The pages that are lists: nodes, clients, jobs and events.
 
 import * as api from "./api.js";
-import { badge, card, command, detail, empty, h, icon, meter, name, nodeState, table } from "./dom.js";
+import { badge, card, claim, command, detail, empty, h, icon, loginHint, meter, name, nodeState } from "./dom.js";
 import { byteRate, bytes, count, dateTime, duration, latency, naturally, percent, plural, time } from "./format.js";
 import { totals } from "./stripes.js";
+import { defaultOrder, numeric, searchable, table } from "./table.js";
 
 const byName = (list) => [...list].sort((a, b) => naturally(a.name, b.name));
 const needsLeader = (what) => empty(`Only the leader knows ${what}, and none answers.`);
@@ -19,8 +20,8 @@ const NAMENODE_COLUMNS = [
   ["Name", (node) => [h("b", null, name(node.name)), detail(node.addr)]],
   ["State", (node) => (node.reachable ? badge("ok", node.role) : badge("error", "unreachable"))],
   ["Version", (node) => node.version],
-  ["Log entries behind", (node) => (node.lag === null ? null : count(node.lag)), "number"],
-  ["Disk", (node) => node.disk && disk(node.disk)],
+  numeric("Log entries behind", "lag", count),
+  ["Disk", (node) => node.disk && disk(node.disk), null, (node) => node.disk?.free_bytes],
 ];
 
 const DATANODE_COLUMNS = [
@@ -28,11 +29,12 @@ const DATANODE_COLUMNS = [
   ["State", (node) => [badge(...nodeState(node)), node.state !== "live" && detail(`silent for ${duration(node.silent_ms)}`)]],
   ["Rack", (node) => (node.rack ? name(node.rack) : null)],
   ["Version", (node) => node.version],
-  ["Replicas", (node) => count(node.replicas), "number"],
-  ["Trash", (node) => (node.trash_bytes === null ? null : bytes(node.trash_bytes)), "number"],
-  ["Sync p90", (node) => (node.sync_ms === null ? "idle" : latency(node.sync_ms)), "number"],
-  ["Clock skew", (node) => `${node.skew_ms > 0 ? "+" : ""}${node.skew_ms} ms`, "number"],
-  ["Disks", (node) => (node.disks.length ? node.disks.map(disk) : null)],
+  numeric("Replicas", "replicas", count),
+  numeric("Trash", "trash_bytes", bytes),
+  ["Sync p90", (node) => (node.sync_ms === null ? "idle" : latency(node.sync_ms)), "number", (node) => node.sync_ms],
+  ["Clock skew", (node) => `${node.skew_ms > 0 ? "+" : ""}${node.skew_ms} ms`, "number", (node) => node.skew_ms],
+  ["Disks", (node) => (node.disks.length ? node.disks.map(disk) : null), null,
+    (node) => node.disks.reduce((free, one) => free + (one.failed ? 0 : one.free_bytes), 0)],
 ];
 
 export const nodes = {
@@ -40,30 +42,31 @@ export const nodes = {
   everyMs: 1000,
   load: () => api.get("nodes"),
   render: ({ namenodes, datanodes }) => [
-    card("Namenodes", table(NAMENODE_COLUMNS, byName(namenodes))),
-    card("Datanodes", datanodes.length ? table(DATANODE_COLUMNS, byName(datanodes)) : empty("No datanode has registered yet.")),
+    card("Namenodes", table("namenodes", NAMENODE_COLUMNS, byName(namenodes))),
+    card("Datanodes", datanodes.length ? table("datanodes", DATANODE_COLUMNS, byName(datanodes)) : empty("No datanode has registered yet.")),
   ],
 };
 
 const CLIENT_COLUMNS = [
-  ["Client", (client) => [h("b", null, `Session ${client.session}`), client.description && detail(name(client.description))]],
+  ["Client", (client) => [h("b", null, `Session ${client.session}`), claim(client), client.description && detail(name(client.description))]],
   ["Address", (client) => client.addr],
   ["Certificate", (client) => client.certificate],
-  ["Operations", (client) => `${count(client.ops_per_s)}/s`, "number"],
-  ["Read", (client) => byteRate(client.read_bytes_per_s), "number"],
-  ["Write", (client) => byteRate(client.write_bytes_per_s), "number"],
-  ["Latency", (client) => (client.latency_ms === null ? null : latency(client.latency_ms)), "number"],
-  ["Connected", (client) => [dateTime(client.opened_ms), client.silent && detail(badge("warn", `silent for ${duration(client.silent_ms)}`))]],
+  ["Operations", (client) => `${count(client.ops_per_s)}/s`, "number", (client) => client.ops_per_s],
+  numeric("Read", "read_bytes_per_s", byteRate),
+  numeric("Write", "write_bytes_per_s", byteRate),
+  numeric("Latency", "latency_ms", latency),
+  ["Connected", (client) => [dateTime(client.opened_ms), client.silent && detail(badge("warn", `silent for ${duration(client.silent_ms)}`))],
+    null, (client) => client.opened_ms],
 ];
 
 export const clients = {
   title: "Clients",
   everyMs: 2000,
   load: () => api.get("clients"),
-  render: ({ clients, total }) => card(["Clients", clients && h("small", null, `${plural(total, "session")}, busiest first`)],
-    !clients ? needsLeader("the clients") : clients.length ? table(CLIENT_COLUMNS, clients) : empty("No mount or command is connected."),
+  render: ({ clients, total }) => card(["Clients", clients && h("small", null, plural(total, "session"), defaultOrder(", busiest first"))],
+    !clients ? needsLeader("the clients") : clients.length ? table("clients", CLIENT_COLUMNS, clients) : empty("No mount or command is connected."),
     clients?.length < total && detail(`The ${clients.length} busiest are shown.`),
-    clients?.length > 0 && !api.loggedIn() && detail("Log in with ", h("code", null, "dfs console"), " to see host names and mount points.")),
+    clients?.length > 0 && loginHint("host names and mount points")),
 };
 
 function job({ title, unit, done, left, total, per_s: rate, eta_ms: eta, elapsed_ms: elapsed, note }) {
@@ -86,7 +89,7 @@ function background({ balance, scrub, compaction }, now) {
       `${plural(scrub.damaged_found, "damaged replica")} found`, "dfs scrub"],
     ["Compaction", `${bytes(compaction.dead_bytes)} of dead data in chunks`, `${bytes(compaction.freed_bytes)} freed`, "dfs status"],
   ];
-  return table([["Task", (row) => h("b", null, row[0])], ["State", (row) => row[1]], ["Under this leader", (row) => row[2]],
+  return table("background work", [["Task", (row) => h("b", null, row[0])], ["State", (row) => row[1]], ["Under this leader", (row) => row[2]],
     ["Command", (row) => command(row[3])]], rows);
 }
 
@@ -104,13 +107,15 @@ export const jobs = {
   ],
 };
 
-export function eventList(list, formatTime = time) {
-  const item = ({ at_ms: at, level, text }) =>
-    h("li", null, h("time", null, formatTime(at)), h("span", { class: `sign ${level}`, role: "img", "aria-label": level }, icon(level)), name(text));
-  return list.length ? h("ol", { class: "events" }, list.map(item)) : empty("Nothing yet.");
-}
+const eventItem = (formatTime) => ({ at_ms: at, level, text, path, claim }) =>
+  h("li", null, h("time", null, formatTime(at)), h("span", { class: `sign ${level}`, role: "img", "aria-label": level }, icon(level)),
+    name([text, path && [": ", name(path)], claim && [", claim ", name(claim)]]));
 
-const FILTERS = [["", "All"], ["namenode", "Namenodes"], ["datanode", "Datanodes"], ["replica", "Replicas"], ["job", "Jobs"]];
+const eventItems = (items) => h("ol", { class: "events" }, items);
+
+export const eventList = (list, formatTime = time) => (list.length ? eventItems(list.map(eventItem(formatTime))) : empty("Nothing yet."));
+
+const FILTERS = [["", "All"], ["namenode", "Namenodes"], ["datanode", "Datanodes"], ["replica", "Replicas"], ["job", "Jobs"], ["quota", "Quotas"]];
 let filter = "";
 
 export const events = {
@@ -120,7 +125,8 @@ export const events = {
   actions: { filter: (kind) => (filter = kind) },
   render: (data) => {
     const button = ([kind, label]) => h("button", { "data-action": "filter", "data-value": kind, "aria-pressed": String(kind === filter) }, label);
+    const shown = data.events.filter((event) => !filter || event.kind === filter);
     return card(["Events", h("small", null, "newest first"), h("span", { class: "choice" }, FILTERS.map(button))],
-      eventList(data.events.filter((event) => !filter || event.kind === filter), dateTime));
+      shown.length ? searchable("events", shown.map(eventItem(dateTime)), eventItems) : empty("Nothing yet."));
   },
 };

@@ -2,10 +2,11 @@
 
 import * as api from "./api.js";
 import { PITCH, STATES, allot, centre, grid, scale, swatch, tally, total } from "./cells.js";
-import { badge, card, detail, empty, h, icon, meter, name, nodeState, show, stat, svg, table } from "./dom.js";
+import { badge, card, detail, empty, h, icon, meter, name, nodeState, show, stat, svg } from "./dom.js";
 import { byteRate, bytes, count, duration, naturally, percent, plural } from "./format.js";
 import { eventList } from "./lists.js";
 import { complete, totals } from "./stripes.js";
+import { numeric, table } from "./table.js";
 
 /** Up to so many datanodes: the class of their tiles, and the grids that a tile may have as [columns, rows]. */
 const DENSITIES = [
@@ -102,12 +103,12 @@ function copies(data) {
   const active = shownRoutes(data).filter((route) => route.copying > 0);
   const columns = [
     ["Route", (route) => [nameOf(route.source), " → ", nameOf(route.target)]],
-    ["Copying", (route) => plural(route.copying, "chunk"), "number"],
-    ["Size", (route) => bytes(route.bytes), "number"],
+    ["Copying", (route) => plural(route.copying, "chunk"), "number", (route) => route.copying],
+    numeric("Size", "bytes", bytes),
   ];
   return card(["Copies in flight", node && h("small", null, "to and from ", name(node.name))],
     node && h("p", null, name(node.name), `: ${describe(node)}`),
-    active.length ? h("div", { class: "compact" }, table(columns, active.slice(0, ROUTES_LISTED))) : empty("No chunk is being copied."),
+    active.length ? h("div", { class: "compact" }, table("copies", columns, active.slice(0, ROUTES_LISTED))) : empty("No chunk is being copied."),
     active.length > ROUTES_LISTED && detail(`and ${plural(active.length - ROUTES_LISTED, "more route")}`),
     data.repair?.waits.map(({ reason, chunks }) => detail(`${plural(chunks, "chunk")} waiting: ${reason}`)));
 }

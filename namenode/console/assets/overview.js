@@ -1,9 +1,11 @@
-// The overview: health with its reasons, capacity, and the last hour of activity.
+// The overview: health with its reasons, lost files, full quotas, capacity, and the last hour of activity.
 
 import * as api from "./api.js";
 import { activity, keydown, pointermove, setRange } from "./charts.js";
 import { badge, card, command, detail, empty, h, icon, name, stat } from "./dom.js";
 import { bytes, count, percent, plural } from "./format.js";
+import { fullQuotas } from "./inventory.js";
+import { lostFiles } from "./lost.js";
 
 export const HEALTH = {
   HEALTH_OK: ["ok", "Healthy"],
@@ -46,13 +48,19 @@ const upgrade = () =>
 function capacity({ capacity }) {
   const { total_bytes: total, used_bytes: used, reclaimable_bytes: reclaimable, free_bytes: free } = capacity;
   if (!total) return card("Capacity", empty("No live datanode has reported a disk."));
+  // Only the leader can tell replicas from other data.
+  const own = capacity.replica_bytes ?? null;
+  const other = used - (own ?? used);
   const part = (kind, value) => h("i", { class: kind, style: `width: ${((100 * value) / total).toFixed(2)}%` });
   const key = (kind, label) => [h("i", { class: `swatch ${kind}` }), label];
   return card(["Capacity", h("small", null, `${bytes(total)} on the disks of live datanodes`)],
-    h("div", { class: "capacity", "aria-hidden": "true" }, part("used", used), part("reclaimable", reclaimable)),
+    h("div", { class: "capacity", "aria-hidden": "true" }, part("used", used - other), part("reclaimable", reclaimable), part("other", other)),
     h("dl", { class: "stats wide" },
-      stat(key("used", "Used"), bytes(used), `${percent(used, total)}, including other data on these disks`),
+      own === null ? stat(key("used", "Used"), bytes(used), `${percent(used, total)}, including other data on these disks`)
+        : stat(key("used", "Used by dfs"), bytes(own), [`${percent(own, total)}; replicas and parity of `,
+          h("a", { href: "#/files" }, "files"), ", ", h("a", { href: "#/snapshots" }, "snapshots"), " and the trash"]),
       stat(key("reclaimable", "Reclaimable"), bytes(reclaimable), "dead data in chunks"),
+      own !== null && stat(key("other", "Other data"), bytes(other), "other programs, reserved space and overhead"),
       stat(key("free", "Free"), bytes(free),
         `including ${bytes(capacity.trash_bytes)} of datanode trash; about ${bytes(free / (capacity.replication || 1))} of files at ${plural(capacity.replication, "replica")}`)));
 }
@@ -60,8 +68,10 @@ function capacity({ capacity }) {
 export const overview = {
   title: "Overview",
   everyMs: 2500,
-  load: () => api.get("history"),
-  render: (history, cluster) => [health(cluster), cluster.upgrade_pending && upgrade(), capacity(cluster), activity(history)],
+  // The health must also appear if the namenode cannot provide these lists.
+  load: () => Promise.all([api.get("history"), api.getPrivate("lost").catch(() => null), api.get("quotas").catch(() => null)]),
+  render: ([history, lost, quotas], cluster) =>
+    [health(cluster), lostFiles(lost, cluster), quotas && fullQuotas(quotas), cluster.upgrade_pending && upgrade(), capacity(cluster), activity(history)],
   actions: { range: setRange, allReasons: () => (allReasons = !allReasons) },
   pointermove,
   keydown,

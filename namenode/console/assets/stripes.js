@@ -1,7 +1,8 @@
 // Erasure coding: the cluster's totals, and the stripes of a file.
 
-import { badge, card, detail, h, stat, table } from "./dom.js";
+import { badge, card, detail, h, stat } from "./dom.js";
 import { bytes, count, plural } from "./format.js";
+import { table } from "./table.js";
 
 /** The stripes whose parity is complete. `status` is absent without a leader. */
 export const complete = (status) => (status ? status.counts.coded + status.counts.dissolving : 0);
@@ -31,7 +32,7 @@ function health({ state, margin, parity }) {
 export function stripeTable(stripes, replica) {
   const members = (list) => h("span", { class: "replicas" },
     list.map(({ chunk, replicas }) => h("span", { class: "member" }, `${chunk} `, replicas.map(replica))));
-  return card("Stripes", table([
+  return card("Stripes", table("stripes", [
     ["Stripe", (stripe) => [h("b", null, stripe.stripe), detail(`${stripe.data.length}+${stripe.parity.length}, ${stripe.state}`)]],
     ["Health", health],
     ["Data chunks", (stripe) => members(stripe.data)],

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use dfs_proto::internal::{CLEAR_LOSSES, loss_warning};
 use dfs_proto::msg::console::{ConsoleReply, ConsoleRequest};
+use dfs_proto::msg::write_behind::LostChanges;
 use dfs_proto::{ErrorKind, NodeId, WireError};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -12,16 +13,18 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tracing::{debug, info};
 
+use crate::claims::Claims;
 use crate::history::STEP_MS;
 use crate::http::Site;
 use crate::inventory::{self, Certificate, Quotas};
 use crate::login::{Logins, TOKEN_LIFETIME};
+use crate::lost::{self, LostFiles};
 use crate::record::Record;
 use crate::source::{HealthInput, HealthRules, Observation, Reason, Source};
-use crate::{files, map, pages};
+use crate::{files, map, mirrors, pages, quotas};
 
 /// The pages that browsers may ask for.
-pub const PAGES: [&str; 12] = [
+pub const PAGES: [&str; 14] = [
     "overview",
     "history",
     "map",
@@ -34,7 +37,13 @@ pub const PAGES: [&str; 12] = [
     "snapshots",
     "backups",
     "certificates",
+    "lost",
+    "mirrors",
 ];
+/// The pages that show nothing without a login.
+const PRIVATE_PAGES: [&str; 3] = ["files", "lost", "mirrors"];
+/// The pages whose rows can belong to a Kubernetes volume.
+const PAGES_WITH_CLAIMS: [&str; 7] = ["clients", "events", "files", "lost", "mirrors", "quotas", "snapshots"];
 /// The pages that the namenodes ask each other for.
 const FEED: &str = "feed";
 const OWN_CERTIFICATE: &str = "own-certificate";
@@ -44,6 +53,10 @@ const OBSERVATION_TTL: Duration = Duration::from_millis(100);
 const HEALTH_TTL: Duration = Duration::from_millis(500);
 /// For the pages that read every key record or every quota.
 const INVENTORY_TTL: Duration = Duration::from_secs(1);
+/// For the lost files and the claims, which take up to 100,000 rows.
+const SEARCH_TTL: Duration = Duration::from_secs(2);
+/// How often the leader looks for full quotas, unless reading them takes more than a hundredth of that time.
+const QUOTAS_EVERY: Duration = Duration::from_secs(2);
 /// Pages that are built at the same time, however many browsers ask.
 const PARALLEL_PAGES: usize = 4;
 
@@ -70,6 +83,25 @@ impl<T> Cached<T> {
     }
 }
 
+struct Health {
+    input: HealthInput,
+    reasons: Vec<Reason>,
+    losses: Vec<LostChanges>,
+}
+
+impl Health {
+    /// A mount's description has its host name and mount point, which need a login.
+    fn all_reasons(&self, logged_in: bool) -> Vec<Reason> {
+        let of_mounts = self.losses.iter().map(|lost| Reason {
+            level: "HEALTH_WARN",
+            text: loss_warning(if logged_in { &lost.description } else { "a mount" }, lost.count),
+            command: CLEAR_LOSSES.to_owned(),
+            if_lost: None,
+        });
+        self.reasons.iter().cloned().chain(of_mounts).collect()
+    }
+}
+
 pub struct Console {
     source: Box<dyn Source>,
     rules: HealthRules,
@@ -78,9 +110,11 @@ pub struct Console {
     pub(crate) logins: Mutex<Logins>,
     record: Mutex<Record>,
     observation: Cached<Observation>,
-    health: Cached<(HealthInput, Vec<Reason>)>,
+    health: Cached<Health>,
     certificates: Cached<Vec<Certificate>>,
     quotas: Cached<Quotas>,
+    lost: Cached<LostFiles>,
+    claims: Cached<Claims>,
     building: Semaphore,
 }
 
@@ -106,6 +140,8 @@ impl Console {
             health: Cached::new(),
             certificates: Cached::new(),
             quotas: Cached::new(),
+            lost: Cached::new(),
+            claims: Cached::new(),
             building: Semaphore::new(PARALLEL_PAGES),
         }
     }
@@ -129,7 +165,27 @@ impl Console {
                 futures::future::join_all(pulls).await;
             }
         };
-        tokio::join!(observe, exchange);
+        tokio::join!(observe, exchange, self.log_quotas());
+    }
+
+    async fn log_quotas(&self) {
+        let (mut logged, mut pause) = (quotas::Logged::default(), QUOTAS_EVERY);
+        loop {
+            tokio::time::sleep(pause).await;
+            let Some(seen) = self.observe().await.ok().filter(|seen| seen.lead.is_some()) else { continue };
+            let start = Instant::now();
+            if let Ok(quotas) = self.quotas().await {
+                logged
+                    .update(&quotas.fullest, seen.at_ms)
+                    .into_iter()
+                    .for_each(|event| self.record.lock().log.add(event));
+            }
+            pause = (100 * start.elapsed()).clamp(QUOTAS_EVERY, 15 * QUOTAS_EVERY);
+        }
+    }
+
+    async fn quotas(&self) -> Result<Arc<Quotas>, WireError> {
+        self.quotas.get(INVENTORY_TTL, async { self.source.quotas().await.map(Arc::new) }).await
     }
 
     /// Merges another namenode's history and events. One that runs an older program refuses.
@@ -187,33 +243,43 @@ impl Console {
         self.observation.get(OBSERVATION_TTL, fetch).await
     }
 
-    async fn health(&self, seen: &Observation) -> Result<Arc<(HealthInput, Vec<Reason>)>, WireError> {
+    async fn health(&self, seen: &Observation) -> Result<Arc<Health>, WireError> {
         let fetch = async {
             let input = self.source.health().await?;
             let named = seen.datanodes.iter().filter(|node| node.report.is_some());
-            let mut reasons = (self.rules)(&input, &named.map(|node| (node.node, node.name())).collect());
-            reasons.extend(self.source.losses().await.unwrap_or_default().iter().map(|lost| Reason {
-                level: "HEALTH_WARN",
-                text: loss_warning(&lost.description, lost.count),
-                command: CLEAR_LOSSES.to_owned(),
-                if_lost: None,
-            }));
-            Ok(Arc::new((input, reasons)))
+            let reasons = (self.rules)(&input, &named.map(|node| (node.node, node.name())).collect());
+            let losses = self.source.losses().await.unwrap_or_default();
+            Ok(Arc::new(Health { input, reasons, losses }))
         };
         self.health.get(HEALTH_TTL, fetch).await
     }
 
     async fn build(&self, page: &str, query: &str, logged_in: bool) -> Result<Value, WireError> {
+        if !logged_in && PRIVATE_PAGES.contains(&page) {
+            return Err(WireError::new(ErrorKind::AccessDenied, "Log in with `dfs console` first."));
+        }
         let _turn = self.building.acquire().await;
+        let mut content = self.content(page, query, logged_in).await?;
+        if logged_in
+            && PAGES_WITH_CLAIMS.contains(&page)
+            && let Ok(claims) = self.claims.get(SEARCH_TTL, async { self.source.claims().await.map(Arc::new) }).await
+        {
+            claims.annotate(&mut content);
+        }
+        Ok(content)
+    }
+
+    async fn content(&self, page: &str, query: &str, logged_in: bool) -> Result<Value, WireError> {
         let seen = self.observe().await?;
+        let now_ms = self.source.cluster_time_ms().unwrap_or(seen.at_ms);
         Ok(match page {
             "overview" => {
                 let health = self.health(&seen).await?;
-                pages::overview(&seen, &health.0, &health.1)
+                pages::overview(&seen, &health.input, &health.all_reasons(logged_in))
             }
             "nodes" => {
                 let health = self.health(&seen).await?;
-                pages::nodes(&seen, &health.0, &self.record.lock())
+                pages::nodes(&seen, &health.input, &self.record.lock())
             }
             "clients" => match self.source.sessions().await {
                 Ok(sessions) => {
@@ -222,14 +288,23 @@ impl Console {
                 }
                 Err(_) => json!({"clients": null}),
             },
-            "files" if logged_in => self.files(&seen, query).await?,
-            "files" => return Err(WireError::new(ErrorKind::AccessDenied, "Log in with `dfs console` first.")),
-            "quotas" => {
-                let fetch = async { self.source.quotas().await.map(Arc::new) };
-                inventory::quotas(&*self.quotas.get(INVENTORY_TTL, fetch).await?, logged_in)
+            "events" => {
+                let quotas = if logged_in { self.quotas().await.ok() } else { None };
+                pages::events(&self.record.lock(), quotas.as_deref())
             }
-            "snapshots" => inventory::snapshots(&seen, &self.source.snapshots().await?, logged_in),
-            "backups" => inventory::backups(&seen, &self.source.backups().await?, logged_in),
+            "files" => self.files(&seen, query).await?,
+            "lost" => match self.lost.get(SEARCH_TTL, async { self.source.lost_files().await.map(Arc::new) }).await {
+                Ok(found) => lost::page(&seen, &found),
+                Err(_) => json!({"files": null}),
+            },
+            "mirrors" => mirrors::page(now_ms, &self.source.mirror_snapshots().await?),
+            "quotas" => inventory::quotas(&*self.quotas().await?, logged_in),
+            "snapshots" => inventory::snapshots(now_ms, &self.source.snapshots().await?, logged_in),
+            "backups" => {
+                // In this order, a run that succeeds in between does not appear to have failed.
+                let (pins, runs) = (self.source.backups().await?, self.source.full_runs().await?);
+                inventory::backups(now_ms, &pins, &runs, logged_in)
+            }
             "certificates" => inventory::certificates(&seen, self.all_certificates(&seen).await?, logged_in),
             OWN_CERTIFICATE => json!(self.known_certificates().await?.iter().find(|one| one.id == seen.activity.from)),
             _ => recorded(page, query, &seen, &self.record.lock())?,
@@ -262,9 +337,10 @@ impl Console {
                     ErrorKind::NotFound => "No such file or directory.".to_owned(),
                     _ => format!("This path cannot be shown: {error}."),
                 });
-                files::page(seen, &names, after, found)
+                let directories = found.as_ref().map(files::subdirectories).unwrap_or_default();
+                files::page(seen, &names, after, found, &self.source.sizes(directories).await.unwrap_or_default())
             }
-            Err(problem) => files::page(seen, &[], after, Err(problem)),
+            Err(problem) => files::page(seen, &[], after, Err(problem), &Default::default()),
         })
     }
 }
@@ -274,7 +350,6 @@ fn recorded(page: &str, query: &str, seen: &Observation, record: &Record) -> Res
     Ok(match page {
         "map" => map::map(seen, record),
         "jobs" => pages::jobs(seen, record),
-        "events" => json!({"events": record.log.oldest_first().rev().collect::<Vec<_>>()}),
         "history" => json!({"now_ms": seen.at_ms, "step_ms": STEP_MS, "samples": record.history.since(0)}),
         FEED => json!(record.feed(seen, after(query)?)),
         _ => return Err(WireError::new(ErrorKind::NotFound, "There is no such page.")),

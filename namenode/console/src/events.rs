@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use dfs_proto::InodeId;
 use dfs_proto::msg::admin::{Duty, Liveness};
 use serde::{Deserialize, Serialize};
 
@@ -20,6 +21,7 @@ pub enum Kind {
     Datanode,
     Replica,
     Job,
+    Quota,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -37,6 +39,9 @@ pub struct Event {
     pub kind: Kind,
     pub level: Level,
     pub text: String,
+    /// The directory of a quota. A viewer who has logged in also gets its path.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub directory: Option<InodeId>,
 }
 
 /// The newest events, oldest first.
@@ -79,7 +84,7 @@ pub fn between(before: &Observation, now: &Observation) -> Vec<Event> {
         (Kind::Replica, of_replicas.unwrap_or_default()),
     ];
     let events = |(kind, changes): (Kind, Vec<Change>)| {
-        changes.into_iter().map(move |(level, text)| Event { at_ms: now.at_ms, kind, level, text })
+        changes.into_iter().map(move |(level, text)| Event { at_ms: now.at_ms, kind, level, text, directory: None })
     };
     all.into_iter().flat_map(events).collect()
 }
@@ -202,7 +207,13 @@ mod tests {
 
     #[test]
     fn the_log_is_bounded_and_holds_an_event_of_two_namenodes_once() {
-        let event = |at_ms| Event { at_ms, kind: Kind::Namenode, level: Level::Error, text: "no leader".into() };
+        let event = |at_ms| Event {
+            at_ms,
+            kind: Kind::Namenode,
+            level: Level::Error,
+            text: "no leader".into(),
+            directory: None,
+        };
         let mut log = Log::default();
         log.add(event(60_000));
         [61_000, 1000, 1000].into_iter().for_each(|at_ms| log.merge(event(at_ms)));

@@ -6,10 +6,26 @@ use std::fmt::Write;
 use dfs_proto::limits::PATH_MAX;
 use dfs_proto::msg::admin::{ChunkInfo, FileInfo, Liveness};
 use dfs_proto::msg::stripes::{StripeInfo, StripeState};
-use dfs_proto::{Attr, ChunkId, FileKind, Name, NodeId};
+use dfs_proto::{Attr, ChunkId, FileKind, InodeId, Name, NodeId};
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::source::{Content, Found, Observation, state_name};
+
+/// The file data below a directory.
+#[derive(Serialize)]
+pub struct Size {
+    pub bytes: u64,
+    /// The time since the count ended; `None` while `bytes` is only the part that has been counted.
+    pub age_ms: Option<u64>,
+}
+
+/// The listed directories that get a size. Those in snapshots do not, because they share their data.
+pub fn subdirectories(found: &Found) -> Vec<InodeId> {
+    let Content::Entries(entries) = &found.content else { return Vec::new() };
+    let directories = entries.iter().filter(|(_, attr)| attr.kind == FileKind::Directory);
+    directories.map(|(_, attr)| attr.inode).filter(|inode| inode.snapshot().is_none()).collect()
+}
 
 fn decode(text: &str) -> Option<Vec<u8>> {
     let (mut bytes, mut rest) = (Vec::new(), text.bytes());
@@ -31,9 +47,13 @@ pub fn parse_path(encoded: &str) -> Result<Vec<Name>, String> {
 }
 
 fn join(encoded: &str, name: &Name) -> String {
-    let mut path = format!("{encoded}/");
-    for &byte in name.as_bytes() {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
+    format!("{encoded}/{}", encode(name.as_bytes()))
+}
+
+pub fn encode(bytes: &[u8]) -> String {
+    let mut path = String::new();
+    for &byte in bytes {
+        if byte.is_ascii_alphanumeric() || b"/-._~".contains(&byte) {
             path.push(byte.into());
         } else {
             let _ = write!(path, "%{byte:02X}");
@@ -56,7 +76,7 @@ fn entry(name: String, path: &str, attr: &Attr) -> Value {
     json!({
         "name": name, "path": path, "kind": kind, "inode": attr.inode.to_string(), "size_bytes": attr.size_bytes,
         "mode": attr.mode, "uid": attr.uid, "gid": attr.gid, "replication": attr.replication,
-        "modified_ms": attr.mtime.as_millis(),
+        "modified_ms": attr.mtime.as_millis(), "mapped_bytes": attr.mapped_bytes,
     })
 }
 
@@ -121,7 +141,13 @@ fn chunks(seen: &Observation, info: &FileInfo, stripes: &[StripeInfo]) -> Vec<Va
 }
 
 /// A path that cannot be shown gives a page with a `problem` and the links to its parents.
-pub fn page(seen: &Observation, names: &[Name], after: u64, found: Result<Found, String>) -> Value {
+pub fn page(
+    seen: &Observation,
+    names: &[Name],
+    after: u64,
+    found: Result<Found, String>,
+    sizes: &BTreeMap<InodeId, Size>,
+) -> Value {
     let (mut path, mut parents) = (String::new(), Vec::new());
     for name in names {
         path = join(&path, name);
@@ -139,7 +165,11 @@ pub fn page(seen: &Observation, names: &[Name], after: u64, found: Result<Found,
     });
     match content {
         Content::Entries(entries) => {
-            let entries = entries.iter().map(|(name, attr)| entry(name.to_string(), &join(&path, name), attr));
+            let entries = entries.iter().map(|(name, attr)| {
+                let mut row = entry(name.to_string(), &join(&path, name), attr);
+                row["tree"] = json!(sizes.get(&attr.inode));
+                row
+            });
             page["entries"] = entries.collect();
         }
         Content::Chunks(info, stripes) => {

@@ -23,13 +23,14 @@ macro_rules! asset {
 }
 
 /// The path, content type and content of each file.
-const ASSETS: [(&str, &str, &str); 16] = [
+const ASSETS: [(&str, &str, &str); 19] = [
     ("/", "text/html; charset=utf-8", include_str!("../assets/index.html")),
     asset!("icon.svg", "image/svg+xml"),
     asset!("console.css", "text/css"),
     asset!("map.css", "text/css"),
     asset!("api.js", "text/javascript"),
     asset!("app.js", "text/javascript"),
+    asset!("backups.js", "text/javascript"),
     asset!("cells.js", "text/javascript"),
     asset!("charts.js", "text/javascript"),
     asset!("dom.js", "text/javascript"),
@@ -37,9 +38,11 @@ const ASSETS: [(&str, &str, &str); 16] = [
     asset!("format.js", "text/javascript"),
     asset!("inventory.js", "text/javascript"),
     asset!("lists.js", "text/javascript"),
+    asset!("lost.js", "text/javascript"),
     asset!("map.js", "text/javascript"),
     asset!("overview.js", "text/javascript"),
     asset!("stripes.js", "text/javascript"),
+    asset!("table.js", "text/javascript"),
 ];
 
 /// Only the namenode's own files run, and with trusted types no script can turn a string into markup.

@@ -11,6 +11,8 @@ use serde_json::{Value, json};
 use crate::source::Observation;
 
 const CERTIFICATES_SHOWN: usize = 500;
+/// How the location of a full backup's pin begins. That of a metadata backup is `HOST:PATH`.
+const REPOSITORY_PIN: &str = "repository ";
 
 /// A certificate that has an end.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -31,6 +33,13 @@ pub struct Quotas {
     pub total: u64,
     /// The fullest of them first, with their paths.
     pub fullest: Vec<(Vec<u8>, Governed)>,
+}
+
+/// A run of a full backup, as the cluster has recorded it.
+pub struct FullRun {
+    pub name: String,
+    pub taken: Timestamp,
+    pub complete: bool,
 }
 
 pub fn certificates(seen: &Observation, mut all: Vec<Certificate>, logged_in: bool) -> Value {
@@ -64,17 +73,18 @@ pub fn certificates(seen: &Observation, mut all: Vec<Certificate>, logged_in: bo
 }
 
 pub fn quotas(Quotas { total, fullest }: &Quotas, logged_in: bool) -> Value {
-    let row = |(path, Governed { directory, quota, usage, counting, .. }): &(Vec<u8>, Governed)| {
+    let row = |(path, one): &(Vec<u8>, Governed)| {
+        let Governed { directory, quota, usage, counting, .. } = one;
         json!({
             "inode": directory.to_string(), "path": logged_in.then(|| String::from_utf8_lossy(path)),
             "bytes": {"used": usage.bytes, "limit": quota.bytes}, "files": {"used": usage.files, "limit": quota.files},
-            "counting": counting,
+            "counting": counting, "alert": crate::quotas::alert(one),
         })
     };
     json!({"total": total, "quotas": fullest.iter().map(row).collect::<Vec<_>>()})
 }
 
-pub fn snapshots(seen: &Observation, overview: &Overview, logged_in: bool) -> Value {
+pub fn snapshots(now_ms: u64, overview: &Overview, logged_in: bool) -> Value {
     let text = |bytes: &[u8]| logged_in.then(|| String::from_utf8_lossy(bytes).into_owned());
     let snapshot = |Snapshot { directory, path, name, taken, scheduled, late, directory_removed, .. }: &Snapshot| {
         json!({
@@ -90,19 +100,53 @@ pub fn snapshots(seen: &Observation, overview: &Overview, logged_in: bool) -> Va
         })
     };
     json!({
-        "now_ms": seen.at_ms, "total": overview.total, "kept_bytes": overview.kept_bytes,
+        "now_ms": now_ms, "total": overview.total, "kept_bytes": overview.kept_bytes,
         "snapshots": overview.newest.iter().map(snapshot).collect::<Vec<_>>(),
         "schedules": overview.schedules.iter().map(schedule).collect::<Vec<_>>(),
     })
 }
 
-/// `list` has the oldest backup first.
-pub fn backups(seen: &Observation, list: &[BackupInfo], logged_in: bool) -> Value {
+/// `pins` and `runs` have the oldest first. A full backup has a pin while it runs, and a record once it has stored the
+/// metadata.
+pub fn backups(now_ms: u64, pins: &[BackupInfo], runs: &[FullRun], logged_in: bool) -> Value {
+    let (running, metadata): (Vec<_>, Vec<_>) =
+        pins.iter().rev().partition(|pin| pin.location.starts_with(REPOSITORY_PIN));
     let row = |BackupInfo { name, location, taken, complete }: &BackupInfo| {
         json!({
             "name": logged_in.then_some(name), "location": logged_in.then_some(location),
             "taken_ms": taken.as_millis(), "complete": complete,
         })
     };
-    json!({"now_ms": seen.at_ms, "limit": BACKUPS_MAX, "backups": list.iter().rev().map(row).collect::<Vec<_>>()})
+    let state = |run: &FullRun| match run.complete {
+        true => "complete",
+        false if running.iter().any(|pin| pin.name == run.name) => "unfinished",
+        false => "failed",
+    };
+    let unrecorded = running.iter().filter(|pin| runs.iter().all(|run| run.name != pin.name));
+    let full = unrecorded
+        .map(|pin| (&pin.name, pin.taken, "unfinished"))
+        .chain(runs.iter().rev().map(|run| (&run.name, run.taken, state(run))))
+        .map(|(name, taken, state)| json!({"name": logged_in.then_some(name), "taken_ms": taken.as_millis(), "state": state}));
+    json!({
+        "now_ms": now_ms, "limit": BACKUPS_MAX, "backups": metadata.into_iter().map(row).collect::<Vec<_>>(),
+        "full": full.collect::<Vec<_>>(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_pin_of_a_full_backup_is_an_unfinished_run_and_no_metadata_backup() {
+        let taken = Timestamp::default();
+        let pins = [("m", "host:/backups"), ("c", "repository 1"), ("d", "repository 2")]
+            .map(|(name, location)| BackupInfo { name: name.into(), location: location.into(), taken, complete: true });
+        let runs = ["a", "b", "c"].map(|name| FullRun { name: name.into(), taken, complete: name == "a" });
+        let page = backups(0, &pins, &runs, true);
+        let column =
+            |list: &str, key: &str| Vec::from_iter(page[list].as_array().unwrap().iter().map(|row| row[key].clone()));
+        assert_eq!(column("backups", "name"), ["m"]);
+        assert_eq!(column("full", "state"), ["unfinished", "unfinished", "failed", "complete"]);
+    }
 }

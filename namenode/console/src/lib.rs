@@ -4,6 +4,7 @@
 //! log of events and the progress of jobs, and again whenever a page asks. A follower forwards requests to the leader
 //! and answers from its own observation if that fails. docs/console.md is the manual.
 
+mod claims;
 mod console;
 mod estimate;
 mod events;
@@ -13,8 +14,11 @@ mod http;
 mod inventory;
 mod jobs;
 mod login;
+mod lost;
 mod map;
+mod mirrors;
 mod pages;
+mod quotas;
 mod record;
 mod source;
 #[cfg(test)]
@@ -30,6 +34,9 @@ pub use source::{
 /// For the other crates of dfs. These items may change in any release.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::claims::{Claims, VOLUMES_DIRECTORY};
     pub use crate::estimate::estimate_health;
-    pub use crate::inventory::{Certificate, Quotas};
+    pub use crate::files::Size;
+    pub use crate::inventory::{Certificate, FullRun, Quotas};
+    pub use crate::lost::{LostFile, LostFiles};
 }

@@ -8,6 +8,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::estimate::estimate;
+use crate::events::Kind;
 use crate::jobs::REPAIR;
 use crate::record::Record;
 use crate::source::{Datanode, Observation, Transfer, duty_name, state_name};
@@ -74,7 +75,7 @@ pub fn map(seen: &Observation, record: &Record) -> Value {
         "stripes": seen.lead.as_ref().map(|lead| &lead.stripes),
         "routes": routes,
         "repair": repair,
-        "events": record.log.oldest_first().rev().take(EVENTS_SHOWN).collect::<Vec<_>>(),
+        "events": record.log.oldest_first().rev().filter(|event| event.kind != Kind::Quota).take(EVENTS_SHOWN).collect::<Vec<_>>(),
     })
 }
 

@@ -8,8 +8,9 @@ use dfs_proto::msg::admin::ClientStatus;
 use dfs_proto::msg::node::VolumeStatus;
 use serde_json::{Value, json};
 
-use crate::events::Kind;
+use crate::events::{Event, Kind};
 use crate::history::Rates;
+use crate::inventory::Quotas;
 use crate::record::Record;
 use crate::source::{Datanode, HealthInput, Namenode, Observation, Reason, duty_name, state_name};
 
@@ -45,7 +46,7 @@ pub fn overview(seen: &Observation, input: &HealthInput, reasons: &[Reason]) -> 
 }
 
 /// Splits the working disks of the live datanodes into three parts. As in `dfs status`, the free space includes
-/// the datanodes' trash.
+/// the datanodes' trash. `replica_bytes` is the part of the used space that dfs has; only the leader knows it.
 fn capacity(seen: &Observation, dead_bytes: u64) -> Value {
     let live = || seen.datanodes.iter().filter(|node| node.is_live());
     let sum = |bytes: fn(&VolumeStatus) -> u64| {
@@ -59,9 +60,12 @@ fn capacity(seen: &Observation, dead_bytes: u64) -> Value {
     let coded = seen.lead.as_ref().map_or(0, |lead| lead.stripes.counts.dead_bytes).min(dead_bytes);
     let dead = (dead_bytes - coded).saturating_mul(seen.replication.into()).saturating_add(coded);
     let (trash, dead) = (trash.min(free), dead.min(total - free));
+    let held = live().flat_map(|node| node.held).map(|held| held.bytes).fold(0, u64::saturating_add);
+    let is_counted = seen.lead.as_ref().is_some_and(|lead| lead.count.is_some());
     json!({
         "total_bytes": total, "used_bytes": total - free - dead, "reclaimable_bytes": dead,
         "free_bytes": free, "trash_bytes": trash, "dead_bytes": dead, "replication": seen.replication,
+        "replica_bytes": is_counted.then(|| held.min(total - free).saturating_sub(dead)),
     })
 }
 
@@ -135,6 +139,18 @@ pub fn clients(seen: &Observation, earlier: &Observation, sessions: &[ClientStat
     json!({"total": rows.len(), "clients": rows.iter().take(CLIENTS_SHOWN).map(row).collect::<Vec<_>>()})
 }
 
+/// `quotas` provides the paths, so the caller passes it only for a viewer who has logged in.
+pub fn events(record: &Record, quotas: Option<&Quotas>) -> Value {
+    let row = |event: &Event| {
+        let (mut row, mut known) = (json!(event), quotas.iter().flat_map(|quotas| &quotas.fullest));
+        if let Some((path, _)) = known.find(|(_, one)| Some(one.directory) == event.directory) {
+            row["path"] = String::from_utf8_lossy(path).into();
+        }
+        row
+    };
+    json!({"events": record.log.oldest_first().rev().map(row).collect::<Vec<_>>()})
+}
+
 pub fn jobs(seen: &Observation, record: &Record) -> Value {
     let background = seen.lead.as_ref().map(|lead| {
         let scrubs = seen.datanodes.iter().filter(|node| node.is_live() && node.scrub.chunks > 0);
@@ -178,6 +194,16 @@ mod tests {
         let capacity = capacity(&seen, 10);
         let parts = ["total_bytes", "used_bytes", "reclaimable_bytes", "free_bytes"].map(|key| capacity[key].as_u64());
         assert_eq!(parts, [2000, 770, 30, 1200].map(Some));
+    }
+
+    #[test]
+    fn the_replicas_on_live_datanodes_are_separated_from_other_data() {
+        let mut seen = cluster(3, 10);
+        seen.datanodes[0].liveness = Liveness::Dead;
+        seen.datanodes.iter_mut().flat_map(|node| &mut node.held).for_each(|held| held.bytes = 100);
+        assert_eq!(capacity(&seen, 10)["replica_bytes"], 170);
+        seen.lead = None;
+        assert!(capacity(&seen, 10)["replica_bytes"].is_null());
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use dfs_proto::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::events::{self, Event, Log};
+use crate::events::{self, Event, Kind, Log};
 use crate::history::{History, STEP_MS, Sample};
 use crate::jobs::Jobs;
 use crate::source::Observation;
@@ -34,6 +34,9 @@ pub struct Feed {
     version: String,
     samples: Vec<Sample>,
     events: Vec<Event>,
+    /// Separate, because 0.3.0 discards a feed whose `events` have an unknown kind.
+    #[serde(default)]
+    quota_events: Vec<Event>,
 }
 
 impl Record {
@@ -57,11 +60,14 @@ impl Record {
     }
 
     pub fn feed(&self, seen: &Observation, after_ms: u64) -> Feed {
+        let recent = self.log.oldest_first().filter(|event| event.at_ms >= after_ms).cloned();
+        let (quota_events, events) = recent.partition(|event| event.kind == Kind::Quota);
         Feed {
             now_ms: seen.at_ms,
             version: seen.activity.version.clone(),
             samples: self.history.since(after_ms),
-            events: self.log.oldest_first().filter(|event| event.at_ms >= after_ms).cloned().collect(),
+            events,
+            quota_events,
         }
     }
 
@@ -73,7 +79,7 @@ impl Record {
     pub fn merge(&mut self, peer: NodeId, feed: Feed, now_ms: u64) {
         self.peers.insert(peer, (feed.now_ms, feed.version));
         self.history.add(feed.samples, now_ms);
-        feed.events.into_iter().for_each(|event| self.log.merge(event));
+        feed.events.into_iter().chain(feed.quota_events).for_each(|event| self.log.merge(event));
     }
 
     pub fn version(&self, peer: NodeId) -> Option<&str> {

@@ -12,15 +12,18 @@ use dfs_proto::msg::admin::{
 use dfs_proto::msg::backup::{BackupInfo, SafeMode};
 use dfs_proto::msg::console::{ConsoleReply, ConsoleRequest};
 use dfs_proto::msg::group::GroupStatus;
-use dfs_proto::msg::history::Overview;
+use dfs_proto::msg::history::{Overview, Snapshot};
 use dfs_proto::msg::node::{Pace, ScrubStatus, VolumeStatus};
 use dfs_proto::msg::placement::VolumeLabel;
 use dfs_proto::msg::stripes::{StripeInfo, StripeStatus};
-use dfs_proto::{Attr, ChunkId, ErrorKind, Name, NodeId, WireError};
+use dfs_proto::{Attr, ChunkId, ErrorKind, InodeId, Name, NodeId, WireError};
 use futures::future::BoxFuture;
 use serde::Serialize;
 
-use crate::inventory::{Certificate, Quotas};
+use crate::claims::Claims;
+use crate::files::Size;
+use crate::inventory::{Certificate, FullRun, Quotas};
+use crate::lost::LostFiles;
 
 pub type Answer<'a, T> = BoxFuture<'a, Result<T, WireError>>;
 
@@ -59,10 +62,45 @@ pub trait Source: Send + Sync {
         unsupported()
     }
 
+    /// Oldest first.
+    #[doc(hidden)]
+    fn full_runs(&self) -> Answer<'_, Vec<FullRun>> {
+        unsupported()
+    }
+
+    /// The snapshots of mirrors, by directory and then oldest first.
+    #[doc(hidden)]
+    fn mirror_snapshots(&self) -> Answer<'_, Vec<Snapshot>> {
+        unsupported()
+    }
+
+    /// Only the leader answers.
+    #[doc(hidden)]
+    fn lost_files(&self) -> Answer<'_, LostFiles> {
+        unsupported()
+    }
+
+    /// Continues to count these directories for a moment.
+    #[doc(hidden)]
+    fn sizes(&self, _directories: Vec<InodeId>) -> Answer<'_, BTreeMap<InodeId, Size>> {
+        unsupported()
+    }
+
+    #[doc(hidden)]
+    fn claims(&self) -> Answer<'_, Claims> {
+        unsupported()
+    }
+
     /// The mounts that have lost changes, or may have. Only the leader answers.
     #[doc(hidden)]
     fn losses(&self) -> Answer<'_, Vec<dfs_proto::msg::write_behind::LostChanges>> {
         unsupported()
+    }
+
+    /// The clock that dates snapshots and backups. It can differ from this machine's.
+    #[doc(hidden)]
+    fn cluster_time_ms(&self) -> Option<u64> {
+        None
     }
 
     /// The leader, if that is another namenode and this one is in contact with it.

@@ -4,6 +4,7 @@ pub use crate::inspect::query::domains::with_paths;
 pub use crate::inspect::query::fullest::fullest_quotas;
 pub use crate::inspect::query::keys::walk;
 pub use crate::inspect::query::{needs_grace, reserved_by};
+pub use crate::inspect::tree_size::TreeSize;
 pub use crate::machine::added::AddedCommand;
 pub use crate::machine::backup::credentials::{DISABLED_S3_KEY_PREFIX, S3_KEY_PREFIX};
 pub use crate::machine::domain::redirect::QuotaRedirect;
@@ -53,6 +54,11 @@ pub mod losses {
     pub use crate::state::rows::losses::losses;
 }
 
+/// The files with unreadable data.
+pub mod lost {
+    pub use crate::inspect::lost::{Candidates, File, Report, find};
+}
+
 /// Rotation of the certificate authority.
 pub mod rotation {
     pub use crate::machine::ops::rotation::RotationCommand;
@@ -69,7 +75,7 @@ pub mod retention {
 pub mod history {
     pub use crate::inspect::history::answer;
     pub use crate::inspect::history::damage::{snapshot_paths, unreadable};
-    pub use crate::inspect::history::lists::overview;
+    pub use crate::inspect::history::lists::{of_mirrors, overview};
     pub use crate::machine::feed::needs_trim;
     pub use crate::machine::history::mounts::{Buffering, buffering};
     pub use crate::machine::history::schedules::{due, expiring};

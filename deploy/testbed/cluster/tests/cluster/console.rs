@@ -2,6 +2,8 @@
 
 mod browser;
 mod inventory;
+mod tables;
+mod troubles;
 
 use std::ffi::OsStr;
 use std::io::{Read, Write};

@@ -25,7 +25,7 @@ fn kill_and_mount_again(bed: &Bed) {
 }
 
 /// Kills the mount while it has closed files that no datanode has taken.
-fn kill_with_pending_files(bed: &Bed, name: &str) {
+pub fn kill_with_pending_files(bed: &Bed, name: &str) {
     let directory = bed.mount().join(name);
     fs::create_dir(&directory).unwrap();
     fs::write(directory.join("stored"), "stored").unwrap();

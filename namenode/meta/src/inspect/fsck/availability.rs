@@ -6,6 +6,7 @@ use dfs_proto::{ChunkId, InodeId, NodeId};
 
 use super::nodes::list;
 use super::{Findings, each_chunk};
+use crate::inspect::lost::bytes_beyond;
 use crate::machine::backup::retention::{self, Reason};
 use crate::machine::stripes;
 use crate::plan::erasure;
@@ -129,15 +130,11 @@ fn check_lost_end(view: &dyn View, chunk: ChunkId, found: &mut Findings) -> Resu
     }
     rows::try_scan_prefix::<ChunkFileRow>(view, &chunk.0.to_be_bytes(), &mut |key, _| {
         let inode = InodeId(rows::key_number::<ChunkFileRow>(key, 8)?);
-        let file = rows::inode(view, inode)?.filter(|_| found.covers(Some(inode), Some(chunk)));
-        let Some(file) = file else { return Ok(()) };
-        let mut bytes = 0;
-        rows::extents_past(view, file.span(inode), 0, &mut |extent| {
-            if extent.chunk == chunk {
-                bytes += u64::from(extent.len.saturating_sub(len.saturating_sub(extent.chunk_offset)));
-            }
-            true
-        })?;
+        if !found.covers(Some(inode), Some(chunk)) {
+            return Ok(());
+        }
+        let mut unlimited = usize::MAX;
+        let bytes = bytes_beyond(view, inode, chunk, len, &mut unlimited)?;
         if bytes > 0 {
             let text = format!(
                 "{bytes} bytes of inode {inode} are lost because no replica of chunk {chunk} has them; reading them \

@@ -11,6 +11,7 @@ use crate::machine::links;
 use crate::machine::ops::snapshot::of_whole_tree;
 use crate::machine::ops::trash::restricted;
 use crate::machine::permission::{EXECUTE, READ};
+use crate::machine::reserved::MIRROR_PREFIX;
 use crate::machine::scope::Guard;
 use crate::machine::tx::{Failure, refuse};
 use crate::state::rows::history::RootNameRow;
@@ -86,13 +87,31 @@ pub(super) fn schedules(view: &dyn View, viewer: Viewer<'_>, from: InodeId) -> R
     Ok(HistoryReply::Schedules { list, next: None })
 }
 
-/// The `limit` newest snapshots of the cluster, and a page of its schedules.
-pub fn overview(view: &dyn View, limit: usize) -> Result<Overview, Fault> {
-    let viewer = Viewer { root: InodeId::ROOT, caller: &Caller::ROOT };
+/// All snapshots with their directories.
+fn oldest_first(view: &dyn View) -> Result<Vec<(SnapshotId, InodeId)>, Fault> {
     let roots = rows::history::roots(view, Default::default(), InodeId::LAST, usize::MAX)?;
     let mut all: Vec<_> = roots.into_iter().map(|(directory, id, _)| (id, directory)).collect();
     all.extend(of_whole_tree(view)?.into_iter().map(|(id, _)| (id, InodeId::ROOT)));
     all.sort_unstable();
+    Ok(all)
+}
+
+/// The snapshots that mirrors have taken, by directory and then oldest first.
+pub fn of_mirrors(view: &dyn View) -> Result<Vec<Snapshot>, Fault> {
+    let (viewer, mut found) = (Viewer { root: InodeId::ROOT, caller: &Caller::ROOT }, Vec::new());
+    for (id, directory) in oldest_first(view)? {
+        if rows::snapshot(view, id)?.is_some_and(|row| row.name.as_bytes().starts_with(MIRROR_PREFIX.as_bytes())) {
+            found.extend(describe(view, viewer, directory, id)?);
+        }
+    }
+    found.sort_by_key(|snapshot| snapshot.directory);
+    Ok(found)
+}
+
+/// The `limit` newest snapshots of the cluster, and a page of its schedules.
+pub fn overview(view: &dyn View, limit: usize) -> Result<Overview, Fault> {
+    let viewer = Viewer { root: InodeId::ROOT, caller: &Caller::ROOT };
+    let all = oldest_first(view)?;
     let kept_bytes = rows::snapshots_row(view)?.map_or(0, |row| row.kept_bytes);
     let mut overview = Overview { total: all.len(), kept_bytes, ..Overview::default() };
     for (id, directory) in all.into_iter().rev().take(limit) {

@@ -130,6 +130,9 @@ pub(super) struct Census {
     /// The chunks that one failure could make unreadable, and as many of their ids as fit.
     exposed_count: u64,
     exposed: BTreeSet<ChunkId>,
+    /// The same for the chunks whose data is unreadable now, including open ones.
+    missing_count: u64,
+    missing: BTreeSet<ChunkId>,
 }
 
 impl Census {
@@ -184,14 +187,20 @@ impl Census {
     }
 
     pub fn add(&mut self, chunk: ChunkId, row: &ChunkRow) {
-        if self.count(chunk, row, |count, by| *count += by) && self.exposed.len() < EXPOSED_MAX {
-            self.exposed.insert(chunk);
+        let (is_exposed, is_missing) = self.count(chunk, row, |count, by| *count += by);
+        for (applies, ids) in [(is_exposed, &mut self.exposed), (is_missing, &mut self.missing)] {
+            if applies && ids.len() < EXPOSED_MAX {
+                ids.insert(chunk);
+            }
         }
     }
 
     pub fn subtract(&mut self, chunk: ChunkId, row: &ChunkRow) {
-        if self.count(chunk, row, |count, by| *count = count.saturating_sub(by)) {
-            self.exposed.remove(&chunk);
+        let (is_exposed, is_missing) = self.count(chunk, row, |count, by| *count = count.saturating_sub(by));
+        for (applies, ids) in [(is_exposed, &mut self.exposed), (is_missing, &mut self.missing)] {
+            if applies {
+                ids.remove(&chunk);
+            }
         }
     }
 
@@ -200,13 +209,14 @@ impl Census {
         row.replicas.iter().map(site).collect()
     }
 
-    /// Applies `shift` to every count that the chunk is part of. Returns whether the chunk is exposed.
-    fn count(&mut self, chunk: ChunkId, row: &ChunkRow, shift: impl Fn(&mut u64, u64)) -> bool {
+    /// Applies `shift` to every count that the chunk is part of. Returns whether the chunk is exposed, and whether it
+    /// has data that is missing.
+    fn count(&mut self, chunk: ChunkId, row: &ChunkRow, shift: impl Fn(&mut u64, u64)) -> (bool, bool) {
         if row.is_written_off() {
             for count in [&mut self.health.total, &mut self.health.healthy, &mut self.written_off] {
                 shift(count, 1);
             }
-            return false;
+            return (false, false);
         }
         let (sites, note) = (self.sites(chunk, row), self.notes.get(&chunk));
         let is_good = |(node, site): &(&NodeId, &Site)| site.live && note.is_none_or(|note| !note.bad.contains(node));
@@ -255,7 +265,16 @@ impl Census {
             && row.state != ChunkState::Gathering
             && (good.len() < 2 || share(|site| site.rack) || share(|site| site.machine));
         shift(&mut self.exposed_count, u64::from(is_exposed));
-        is_exposed
+        let has_missing_data = is_missing && row.live_bytes > 0 && row.state != ChunkState::Gathering;
+        shift(&mut self.missing_count, u64::from(has_missing_data));
+        (is_exposed, has_missing_data)
+    }
+
+    /// At most `limit` chunks whose data is unreadable, and whether those are all.
+    pub fn missing(&self, limit: usize) -> (Vec<ChunkId>, bool) {
+        let chunks: Vec<_> = self.missing.iter().copied().take(limit).collect();
+        let are_all = chunks.len() as u64 == self.missing_count;
+        (chunks, are_all)
     }
 
     /// The chunks that the failure of one datanode, machine or named rack could make unreadable; `None` if too many.

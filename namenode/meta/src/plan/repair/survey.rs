@@ -501,6 +501,12 @@ impl Survey {
     pub fn exposed(&self) -> Option<BTreeSet<ChunkId>> {
         self.census.exposed().filter(|_| self.is_current()).cloned()
     }
+
+    /// At most `limit` chunks whose data is unreadable, and whether those are known to be all.
+    pub(crate) fn missing(&self, limit: usize) -> (Vec<ChunkId>, bool) {
+        let (chunks, are_all) = self.census.missing(limit);
+        (chunks, are_all && self.is_current())
+    }
 }
 
 /// The chunks that have replicas on at least two of `nodes`; `None` if they are too many to list.

@@ -310,7 +310,7 @@ proptest! {
             }
         }
         cluster.survey.budget = 4096;
-        let kept = (cluster.catch_up(), cluster.survey.exposed(), cluster.survey.backlog.awaited());
+        let kept = (cluster.catch_up(), cluster.survey.exposed(), cluster.survey.missing(usize::MAX), cluster.survey.backlog.awaited());
 
         let is_live = |node: NodeId| cluster.nodes[node.0 as usize - 1].liveness == Liveness::Live;
         let known = Known { live: &is_live, bad: &|chunk, node| cluster.bad.contains(&(chunk, node)) };
@@ -320,7 +320,7 @@ proptest! {
         prop_assert_eq!(kept.0.health, health);
 
         cluster.survey = Survey::default();
-        prop_assert_eq!(kept, (cluster.catch_up(), cluster.survey.exposed(), cluster.survey.backlog.awaited()));
+        prop_assert_eq!(kept, (cluster.catch_up(), cluster.survey.exposed(), cluster.survey.missing(usize::MAX), cluster.survey.backlog.awaited()));
     }
 }
 

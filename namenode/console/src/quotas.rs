@@ -1,0 +1,95 @@
+//! Decides how full a quota is, and logs the changes. Events are open to all, so their text has no path.
+
+use std::collections::BTreeMap;
+
+use dfs_proto::InodeId;
+use dfs_proto::msg::policy::Governed;
+use serde::Serialize;
+
+use crate::events::{Event, Kind, Level};
+
+/// As for the alert DfsQuotaNearlyFull.
+const NEARLY_FULL_PERCENT: u128 = 90;
+/// A directory that stays near its limit causes no further events until it has fallen below this.
+const RECOVERED_PERCENT: u128 = 80;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Alert {
+    NearlyFull,
+    Full,
+}
+
+/// A limit of 0 closes a directory on purpose, and does not count.
+fn percent(Governed { quota, usage, .. }: &Governed) -> u128 {
+    let of = |used: u64, limit: Option<u64>| (100 * u128::from(used)).checked_div(limit?.into());
+    of(usage.bytes, quota.bytes).max(of(usage.files, quota.files)).unwrap_or(0)
+}
+
+pub fn alert(one: &Governed) -> Option<Alert> {
+    match percent(one) {
+        100.. => Some(Alert::Full),
+        NEARLY_FULL_PERCENT.. => Some(Alert::NearlyFull),
+        _ => None,
+    }
+}
+
+/// The worst state that was logged for each of the fullest directories.
+#[derive(Default)]
+pub struct Logged(BTreeMap<InodeId, Alert>);
+
+impl Logged {
+    pub fn update(&mut self, fullest: &[(Vec<u8>, Governed)], at_ms: u64) -> Vec<Event> {
+        let (before, mut events) = (std::mem::take(&mut self.0), Vec::new());
+        for (_, one) in fullest {
+            let was = before.get(&one.directory).copied();
+            let now = was.max(alert(one)).filter(|_| percent(one) >= RECOVERED_PERCENT);
+            self.0.extend(now.map(|now| (one.directory, now)));
+            let (level, state) = match now {
+                _ if now == was => continue,
+                Some(Alert::Full) => (Level::Error, "is full"),
+                Some(Alert::NearlyFull) => (Level::Warn, "is nearly full"),
+                None => (Level::Ok, "has free space again"),
+            };
+            let text = format!("The quota of inode {} {state}", one.directory);
+            events.push(Event { at_ms, kind: Kind::Quota, level, text, directory: Some(one.directory) });
+        }
+        events
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dfs_proto::msg::policy::{Policy, Quota, Usage};
+
+    use super::*;
+    use crate::record::Record;
+    use crate::testing::cluster;
+
+    fn events(uses: &[u64]) -> Vec<Event> {
+        let (mut logged, quota) = (Logged::default(), Quota { bytes: Some(100), files: Some(0) });
+        let update = |&bytes: &u64| {
+            let usage = Usage { bytes, files: 1, ..Usage::default() };
+            let one = Governed { directory: InodeId(7), quota, policy: Policy::default(), usage, counting: false };
+            logged.update(&[(b"/team".to_vec(), one)], bytes)
+        };
+        uses.iter().flat_map(update).collect()
+    }
+
+    #[test]
+    fn a_directory_that_stays_near_its_limit_is_logged_once() {
+        let found = events(&[0, 89, 90, 85, 95, 100, 99, 120, 79, 85, 101]);
+        let found: Vec<_> = found.iter().map(|event| (event.at_ms, event.level)).collect();
+        assert_eq!(found, [(90, Level::Warn), (100, Level::Error), (79, Level::Ok), (101, Level::Error)]);
+    }
+
+    #[test]
+    fn quota_events_reach_other_namenodes_outside_the_list_that_older_ones_decode() {
+        let (mut leader, mut follower, seen) = (Record::default(), Record::default(), cluster(1, 0));
+        leader.log.add(events(&[100]).remove(0));
+        let feed = serde_json::json!(leader.feed(&seen, 0));
+        assert_eq!(feed["events"], serde_json::json!([]));
+        follower.merge(seen.activity.from, serde_json::from_value(feed).unwrap(), seen.at_ms);
+        assert!(follower.log.oldest_first().eq(&events(&[100])));
+    }
+}

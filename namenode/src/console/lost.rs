@@ -1,0 +1,27 @@
+//! Finds the files with unreadable data, from the chunks that the survey counts as missing.
+
+use std::sync::Arc;
+
+use dfs_console::internal::{LostFile, LostFiles};
+use dfs_meta::internal::lost::{self, Candidates, File, Report};
+use dfs_meta::repair::Known;
+use dfs_proto::WireError;
+use dfs_proto::msg::admin::Liveness;
+
+use crate::namenode::Namenode;
+
+pub async fn files(namenode: &Arc<Namenode>) -> Result<LostFiles, WireError> {
+    namenode.leading()?;
+    let me = namenode.clone();
+    // The survey's lock is taken before the view, as in `survey::step`.
+    let search = tokio::task::spawn_blocking(move || {
+        let candidates = Candidates::of(&me.survey.lock());
+        let live = |node| me.liveness(node) == Liveness::Live;
+        let known = Known { live: &live, bad: &|chunk, node| me.term.board.is_bad(chunk, node) };
+        me.read(|view| lost::find(view, known, candidates))
+    });
+    let Report { files, snapshot_chunks, complete } =
+        search.await.map_err(|error| WireError::new(dfs_proto::ErrorKind::Internal, error.to_string()))??;
+    let files = files.into_iter().map(|(inode, File { path, bytes, down })| LostFile { inode, path, bytes, down });
+    Ok(LostFiles { files: files.collect(), snapshot_chunks, complete })
+}
