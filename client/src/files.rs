@@ -4,6 +4,7 @@
 pub mod acl;
 pub(crate) mod apply;
 pub mod entries;
+pub mod grants;
 pub mod keep;
 pub mod record;
 pub mod replace;

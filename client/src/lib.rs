@@ -161,10 +161,12 @@ pub mod internal {
     pub use crate::engine::loss::MountInfo;
     pub use crate::ranges::RangeSet;
     pub use dfs_meta::internal::is_secret_xattr;
-    pub use dfs_meta::internal::{DISABLED_S3_KEY_PREFIX, QuotaRedirect, S3_GUEST_ID, S3_KEY_PREFIX};
+    pub use dfs_meta::internal::{
+        BLOCK_TOKEN_KEY, DISABLED_S3_KEY_PREFIX, QuotaRedirect, S3_GUEST_ID, S3_KEY_PREFIX, ended_rights,
+    };
 
     /// The rules that all front ends follow when they copy and replace files.
     pub mod files {
-        pub use crate::files::{acl, entries, keep, record, replace, reserved};
+        pub use crate::files::{acl, entries, grants, keep, record, replace, reserved};
     }
 }

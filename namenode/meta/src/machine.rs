@@ -16,6 +16,7 @@ pub mod delegation;
 pub mod domain;
 pub mod effects;
 pub mod feed;
+pub mod grants;
 pub mod hadoop;
 pub mod hashes;
 pub mod history;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use dfs_client::internal::BLOCK_TOKEN_KEY;
 use dfs_client::{Caller, Dfs, ErrorKind, InodeId, XattrMode, XattrName, XattrValue};
 use prost::Message;
 use ring::hmac;
@@ -12,8 +13,6 @@ use crate::exception::Result;
 use crate::messages::Token;
 use crate::server::Shared;
 
-/// The extended attribute of the root directory that holds the key of all gateways. Only root can read it.
-const KEY_XATTR: &str = "trusted.dfs.block-token-key";
 /// As in HDFS. A client asks for a new token when its own is refused.
 pub const LIFETIME: Duration = Duration::from_secs(10 * 3600);
 const TAG_BYTES: usize = 32;
@@ -52,7 +51,7 @@ impl Key {
 
     /// Reads the cluster's key. The first gateway creates it.
     pub async fn load(dfs: &Dfs) -> dfs_client::Result<Key> {
-        let name = XattrName::new(KEY_XATTR)?;
+        let name = XattrName::new(BLOCK_TOKEN_KEY)?;
         let secret = match dfs.get_xattr(&Caller::ROOT, InodeId::ROOT, &name).await {
             Err(error) if error.kind == ErrorKind::NoAttribute => {
                 let new = XattrValue::new(rand::random::<[u8; 32]>())?;

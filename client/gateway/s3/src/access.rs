@@ -193,7 +193,11 @@ impl Store {
             edited = denied.into_iter().fold(edited.with_user(GUEST_ID, 5), |acl, uid| acl.with_user(uid, 0));
         }
         // In this order, so that a policy which `chmod` has ended does not come back in between.
+        let is_grant = json.is_some();
         self.set_setting(bucket, directory.inode, Kind::Policy, json).await?;
+        if is_grant {
+            self.set_setting(bucket, directory.inode, Kind::Ended, None).await?;
+        }
         if edited == acl && !has_changed {
             Ok(())
         } else {
@@ -240,9 +244,20 @@ impl Store {
     }
 
     async fn guest_may(&self, directory: &Attr, settings: &Settings, rights: u8) -> Result<bool> {
+        Ok(!settings.excludes_guest && self.admits_guest(directory, rights).await?)
+    }
+
+    /// Whether all grants have ended. If the guest has lost only the right to list, the others last until it regains that.
+    pub async fn excludes_guest(&self, directory: &Attr, ended: u8) -> Result<bool> {
+        Ok(ended & SEARCH != 0
+            || self.access_acl(directory).await?.user(GUEST_ID) == Some(0)
+            || (ended != 0 && self.admits_guest(directory, ended).await?))
+    }
+
+    async fn admits_guest(&self, directory: &Attr, rights: u8) -> Result<bool> {
         match self.dfs.access(&GUEST, directory.inode, rights).await {
             Err(error) if error.kind == ErrorKind::AccessDenied => Ok(false),
-            allowed => Ok(allowed.map(|()| !settings.excludes_guest)?),
+            allowed => Ok(allowed.map(|()| true)?),
         }
     }
 
@@ -283,6 +298,7 @@ impl Store {
             ));
         }
         self.forget_ended_grants(caller, bucket, directory, settings).await?;
+        self.set_setting(bucket, directory.inode, Kind::Ended, None).await?;
         self.edit_bucket_acl(caller, bucket, directory, |acl| acl.with_user(GUEST_ID, READ | SEARCH)).await
     }
 

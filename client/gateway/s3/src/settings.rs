@@ -4,11 +4,12 @@
 use std::sync::Arc;
 
 use dfs_client::admin::Setting;
+use dfs_client::internal::ended_rights;
 use dfs_client::{Attr, Caller, ErrorKind, InodeId, XattrKinds, XattrMode, XattrName, XattrValue};
 use s3s::dto::{CORSConfiguration, CORSRule, PublicAccessBlockConfiguration};
 
+use crate::access::Audience;
 use crate::access::policy::Policy;
-use crate::access::{Audience, GUEST};
 use crate::error::Result;
 use crate::store::Store;
 use crate::xml;
@@ -20,6 +21,8 @@ pub enum Kind {
     /// Only the directories in a bucket have this one.
     Arrival,
     Cors,
+    /// The rights that a change of permissions has taken from the guest. The leader sets it, and a new grant removes it.
+    Ended,
     Lifecycle,
     /// The bucket's owner has shared an object by its ACL.
     ObjectAcls,
@@ -37,6 +40,7 @@ impl Kind {
             Kind::Acl => "acl",
             Kind::Arrival => "arrival",
             Kind::Cors => "cors",
+            Kind::Ended => "ended",
             Kind::Lifecycle => "lifecycle",
             Kind::ObjectAcls => "object-acls",
             Kind::Policy => "policy",
@@ -57,7 +61,7 @@ pub struct Settings {
     pub cors: Vec<CORSRule>,
     /// Only the ACLs of objects that were set in this generation count. `None` until the owner has shared an object.
     pub object_acls: Option<u64>,
-    /// `chmod` has ended the grants.
+    /// A change of permissions has ended the grants.
     pub excludes_guest: bool,
     pub policy: Policy,
 }
@@ -132,10 +136,11 @@ impl Store {
             return Ok(Settings::default());
         }
         let get = |kind| self.setting(attr, kind);
-        let (acl, block, cors, object_acls, policy) = futures::try_join!(
+        let (acl, block, cors, ended, object_acls, policy) = futures::try_join!(
             get(Kind::Acl),
             get(Kind::PublicAccessBlock),
             get(Kind::Cors),
+            get(Kind::Ended),
             get(Kind::ObjectAcls),
             get(Kind::Policy)
         )?;
@@ -144,7 +149,7 @@ impl Store {
             block: block.map(|xml| xml::decode(&xml)).transpose()?.unwrap_or_default(),
             cors: cors.and_then(|xml| xml::decode::<CORSConfiguration>(&xml).ok()).unwrap_or_default().cors_rules,
             object_acls: object_acls.map(|json| serde_json::from_slice(&json).unwrap_or(0)),
-            excludes_guest: self.access_acl(attr).await?.user(GUEST.uid) == Some(0),
+            excludes_guest: self.excludes_guest(attr, ended_rights(ended.as_deref())).await?,
             policy: policy.and_then(|json| Policy::parse(bucket, &json).ok()).unwrap_or_default(),
         })
     }

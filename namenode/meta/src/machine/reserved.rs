@@ -23,6 +23,12 @@ pub const S3_VERSIONING: &str = "trusted.dfs.s3.versioning";
 /// The attribute with the S3 ACL of a bucket or an object.
 pub const S3_ACL: &str = "trusted.dfs.s3.acl";
 
+/// The attributes with which a bucket grants access.
+pub(crate) const S3_GRANTS: [&str; 3] = [S3_ACL, "trusted.dfs.s3.object-acls", "trusted.dfs.s3.policy"];
+
+/// The attribute with the rights that the guest has lost on a bucket since its last grant, as one octal digit.
+pub(crate) const S3_ENDED: &str = "trusted.dfs.s3.ended";
+
 /// The attribute of a snapshottable directory.
 pub const HDFS_SNAPSHOTTABLE_MARK: &str = "trusted.dfs.hdfs-snapshottable";
 

@@ -11,11 +11,9 @@ use dfs_proto::{Attr, Caller, ErrorKind, FileKind, XattrKinds, XattrName};
 
 use crate::api::dfs::Dfs;
 use crate::error::Result;
-use crate::files::acl::{PosixAcl, Who};
+use crate::files::grants::limited;
 use crate::files::keep::Access;
 use crate::files::reserved::S3_ACL;
-
-const SEARCH: u8 = 1;
 
 impl Dfs {
     /// The permissions that a restore gives the existing directory `have` in place of those of `want`. `None` unless it
@@ -43,31 +41,4 @@ impl Dfs {
             ended => ended.map(drop),
         }
     }
-}
-
-fn guest_rights(acl: &PosixAcl) -> u8 {
-    acl.user(S3_GUEST_ID).map_or(acl.mode() as u8, |rights| rights & (acl.mode() >> 3) as u8) & 7
-}
-
-/// `want` with the denials of `have`, and with no more rights for the guest than both give.
-fn limited(want: &PosixAcl, have: &PosixAcl) -> PosixAcl {
-    if want == have {
-        return have.clone();
-    }
-    let (mut acl, rights) = (want.clone(), guest_rights(want) & guest_rights(have));
-    for entry in have.entries() {
-        if let (Who::User(uid), 0) = entry
-            && uid != S3_GUEST_ID
-        {
-            // Linux ignores an ACL with an empty mask, and the user would then have the rights of others.
-            if acl.mode() & 0o070 == 0 && acl.mode() & 0o007 != 0 {
-                acl = acl.with_user(uid, SEARCH);
-            }
-            acl = acl.with_user(uid, 0);
-        }
-    }
-    acl = acl.with_user(S3_GUEST_ID, rights);
-    // The order of the named users does not matter.
-    let is_within = |one: &PosixAcl, other: &PosixAcl| one.entries().all(|entry| other.entries().any(|it| it == entry));
-    if is_within(&acl, have) && is_within(have, &acl) { have.clone() } else { acl }
 }

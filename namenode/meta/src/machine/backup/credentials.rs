@@ -1,7 +1,7 @@
 //! The gateways' credentials in a backup, or on the survivor of a lost quorum. The lost cluster may have removed any of
 //! them later, so a restore and a recovery disable all.
 
-use dfs_proto::{FileKind, InodeId, Name, Timestamp, XattrName};
+use dfs_proto::{FileKind, InodeId, Name, Timestamp, XattrName, XattrValue};
 
 use super::PAGE;
 use crate::machine::tx::Tx;
@@ -13,12 +13,25 @@ use crate::state::view::Fault;
 pub const S3_KEY_PREFIX: &str = "trusted.dfs.s3-key.";
 /// The same for a key that awaits confirmation. It has the same length, so the attributes stay within their limits.
 pub const DISABLED_S3_KEY_PREFIX: &str = "trusted.dfs.s3-off.";
+/// The attribute of `/` with the key by which HDFS gateways without Kerberos sign block tokens.
+pub const BLOCK_TOKEN_KEY: &str = "trusted.dfs.block-token-key";
 /// The directory in `/` with a file for each delegation token, whose modification time is the token's expiry.
 const TOKENS: &str = ".hdfs-tokens";
 
 pub(crate) fn disable(tx: &mut Tx<'_>) -> Result<(), Fault> {
     disable_s3_keys(tx)?;
     expire_delegation_tokens(tx)
+}
+
+/// Gateways could not create a missing key in safe mode, so a restore derives one from its random `secret`.
+pub(super) fn replace_block_token_key(tx: &mut Tx<'_>, secret: &[u8]) -> Result<(), Fault> {
+    let name = XattrName::new(BLOCK_TOKEN_KEY).map_err(|bad| Fault(bad.to_string()))?;
+    if rows::xattr(tx.view(), InodeId::ROOT, &name)?.is_none() {
+        return Ok(());
+    }
+    let key = XattrValue::new(blake3::derive_key(BLOCK_TOKEN_KEY, secret)).map_err(|bad| Fault(bad.to_string()))?;
+    let mut root = tree::existing(tx.view(), InodeId::ROOT)?;
+    xattrs::put(tx, InodeId::ROOT, &mut root, &name, key)
 }
 
 fn disable_s3_keys(tx: &mut Tx<'_>) -> Result<(), Fault> {

@@ -92,6 +92,7 @@ pub(super) fn change(tx: &mut Tx<'_>, wanted: &Restore<'_>) -> Result<(), Failur
         [tx.totals.next_chunk.0, tx.totals.next_session.0, fencing].map(|counter| unused_from(counter, wanted));
     end_sessions(tx, Epoch(floor))?;
     super::credentials::disable(tx)?;
+    super::credentials::replace_block_token_key(tx, &wanted.secret)?;
     tx.put(BackupsRow::key(), &BackupsRow { last: backups.last, pins: vec![own] })?;
 
     tx.put(FencingRow::key(), &FencingRow(fencing))?;

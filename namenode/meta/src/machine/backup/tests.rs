@@ -160,6 +160,17 @@ fn a_restore_and_a_recovery_disable_s3_keys_and_expire_delegation_tokens() {
 }
 
 #[test]
+fn a_restore_replaces_the_key_of_block_tokens() {
+    let (mut rig, name) = (Rig::new(), "trusted.dfs.block-token-key");
+    rig.set_xattr(ROOT, name, &[7; 32]).unwrap();
+    let mut rig = restored(&back_up(&mut rig, "b"), "b", NOW);
+    rig.open_session();
+    let key: [u8; 32] = rig.xattr(ROOT, name).unwrap().try_into().unwrap();
+    assert_ne!(key, [7; 32]);
+    assert_ne!(key, [1; 32], "the key reveals the secret of capabilities");
+}
+
+#[test]
 fn a_restore_ends_what_was_in_progress_and_keeps_only_its_own_pin() {
     let mut rig = Rig::new();
     [1, 2].into_iter().for_each(|id| drop(rig.apply(Body::AdmitNamenode { node: NodeId(id), disk: id })));

@@ -11,7 +11,7 @@ use crate::machine::permission::{self, MODE_MASK, SET_GID, WRITE, without_set_id
 use crate::machine::private::{self, Touched};
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::usage::{Usage, shifted};
-use crate::machine::{chunks, hashes, rules, tree, xattrs};
+use crate::machine::{chunks, grants, hashes, rules, tree, xattrs};
 use crate::state::rows::truncations::TruncationRow;
 use crate::state::rows::{self, ChunkRow, Content, FileSpan, InodeRow};
 
@@ -103,11 +103,13 @@ fn change_mode(
 ) -> Result<(), Failure> {
     let Some(mode) = set.mode else { return Ok(()) };
     permission::require_owner(before, client.caller)?;
-    row.mode = mode & MODE_MASK;
-    if client.caller.uid != 0 && !client.caller.in_group(row.gid) {
-        row.mode &= !SET_GID;
-    }
-    Ok(xattrs::follow_mode(tx, inode, row)?)
+    grants::track(tx, inode, row, |tx, row| {
+        row.mode = mode & MODE_MASK;
+        if client.caller.uid != 0 && !client.caller.in_group(row.gid) {
+            row.mode &= !SET_GID;
+        }
+        Ok(xattrs::follow_mode(tx, inode, row)?)
+    })
 }
 
 /// "Now" is for whoever may write; any other time for the owner.

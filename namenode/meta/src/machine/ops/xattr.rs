@@ -6,9 +6,9 @@ use dfs_proto::{ErrorKind, FileKind, InodeId, XattrMode, XattrName, XattrValue};
 
 use crate::machine::apply::Client;
 use crate::machine::permission::{self, SET_GID, WRITE};
-use crate::machine::tree;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::xattrs::{self, Namespace};
+use crate::machine::{grants, tree};
 use crate::state::acl::{Acl, Which};
 use crate::state::rows::{self, InodeRow};
 
@@ -25,7 +25,7 @@ pub(crate) fn set(
     if let Namespace::Acl(which) = space {
         // As in Linux, an ACL is set whether or not there is one.
         let acl = Acl::parse(value.as_bytes())?;
-        set_acl(tx, client, inode, &mut row, which, acl)?;
+        grants::track(tx, inode, &mut row, |tx, row| set_acl(tx, client, inode, row, which, acl))?;
         return changed(tx, client, inode, row);
     }
     permission::require_xattr(tx.view(), inode, &row, client.caller, space, WRITE)?;
@@ -54,7 +54,7 @@ pub(crate) fn remove(
     let space = Namespace::of(name)?;
     let mut row = tree::live_inode(tx.view(), inode)?;
     if let Namespace::Acl(which) = space {
-        set_acl(tx, client, inode, &mut row, which, None)?;
+        grants::track(tx, inode, &mut row, |tx, row| set_acl(tx, client, inode, row, which, None))?;
         return changed(tx, client, inode, row);
     }
     permission::require_xattr(tx.view(), inode, &row, client.caller, space, WRITE)?;

@@ -347,3 +347,19 @@ fn raising_the_mask_does_not_admit_the_s3_guest_again_once_the_upgrade_is_finali
         assert_eq!(rig.xattr(bucket, ACCESS).unwrap(), with(guest_rights, "rwx"));
     }
 }
+
+#[test]
+fn closing_a_shared_bucket_is_recorded_once_the_upgrade_is_finalized() {
+    for rules in [6, 7] {
+        let mut rig = Rig::under_rules(rules);
+        let bucket = rig.mkdir(ROOT, "bucket").inode;
+        rig.set_xattr(bucket, "trusted.dfs.s3.policy", b"{}").unwrap();
+        for (mode, ended) in
+            [(0o705, None), (0o711, Some(b"4")), (0o700, Some(b"5")), (0o755, Some(b"5")), (0o711, Some(b"5"))]
+        {
+            rig.chmod(bucket, mode).unwrap();
+            let expected = ended.filter(|_| rules == 7).map(|value| value.to_vec());
+            assert_eq!(rig.xattr(bucket, "trusted.dfs.s3.ended").ok(), expected, "{mode:o}");
+        }
+    }
+}
