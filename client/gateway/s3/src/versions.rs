@@ -3,6 +3,7 @@
 
 pub mod change;
 pub mod entry;
+mod guard;
 pub mod history;
 pub mod id;
 pub mod listing;

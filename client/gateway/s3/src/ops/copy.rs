@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use dfs_client::{Caller, File};
+use dfs_client::{Attr, Caller, File};
 use http::HeaderMap;
 use s3s::dto::{
     self, CopyObjectInput, CopyObjectOutput, CopyObjectResult, CopyPartResult, CopySource, UploadPartCopyInput,
@@ -53,7 +53,7 @@ pub async fn copy_object(
         }
         store.put_directory(caller, &input.bucket, &key, &headers, metadata).await?
     } else {
-        let withheld = store.withheld_from_copy(caller, &source.object.attr, (&input.bucket, &key)).await?;
+        let withheld = source.withheld(store, caller, (&input.bucket, &key)).await?;
         let draft = store.draft(caller, &input.bucket, key, &headers, metadata, withheld).await?;
         source.copy_to(store, caller, &draft.file, 0..source.object.size()).await?;
         let mut record = source.object.record;
@@ -96,7 +96,7 @@ pub async fn upload_part_copy(
     // The ETag of a part is its MD5, so the gateway reads the bytes although it does not write them.
     let digests = transfer::digest(&file, upload.description.algorithm).await?;
     let key = ObjectKey::parse(&input.key)?;
-    let withheld = store.withheld_from_copy(caller, &source.object.attr, (&input.bucket, &key)).await?;
+    let withheld = source.withheld(store, caller, (&input.bucket, &key)).await?;
     let part = store.publish_part(&upload, input.part_number, &file, digests, Some(withheld)).await?;
     let result =
         CopyPartResult { e_tag: Some(part.etag()), last_modified: Some(part.modified()), ..Default::default() };
@@ -126,6 +126,7 @@ struct Source {
     object: Object,
     /// `None` for a directory.
     file: Option<File>,
+    guard: Option<Attr>,
 }
 
 impl Source {
@@ -133,7 +134,7 @@ impl Source {
         let CopySource::Bucket { bucket, key, version_id } = source else {
             return Err(refuse!(NotImplemented, "Access points and outposts are not supported."));
         };
-        let Found { object, file, .. } =
+        let Found { object, file, guard, .. } =
             match store.read_granted(caller, Target::new(bucket, key, version_id.as_deref())?, true).await {
                 Err(error) if error.code() == "MethodNotAllowed" => {
                     return Err(refuse!(InvalidRequest, "The source of a copy cannot be a delete marker."));
@@ -141,9 +142,16 @@ impl Source {
                 found => found?,
             };
         match conditions::of_read(headers, "x-amz-copy-source-", &object.record.etag, &object.modified()) {
-            Verdict::Proceed => Ok(Source { object, file }),
+            Verdict::Proceed => Ok(Source { object, file, guard }),
             Verdict::NotModified | Verdict::Failed => Err(conditions::failed()),
         }
+    }
+
+    /// The permission bits that a copy must not have.
+    async fn withheld(&self, store: &Store, caller: &Caller, target: (&str, &ObjectKey)) -> Result<u16> {
+        let own = store.withheld_from_copy(caller, &self.object.attr, target).await?;
+        let Some(guard) = &self.guard else { return Ok(own) };
+        Ok(own | store.withheld_from_copy(caller, guard, target).await?)
     }
 
     /// Fails if a mount has written to the source meanwhile, because its ETag would not describe the copy.

@@ -1,6 +1,6 @@
 //! Finds an existing object, or one of its versions, to read it or to change its attributes.
 
-use dfs_client::{Caller, File, InodeId, OpenMode, XattrMode};
+use dfs_client::{Attr, Caller, File, InodeId, OpenMode, XattrMode};
 use http::HeaderMap;
 
 use super::{Store, TRIES, Target};
@@ -18,6 +18,8 @@ pub struct Found {
     /// Its record has a version ID exactly if the key is versioned.
     pub object: Object,
     pub file: Option<File>,
+    /// The newer file that a reader of an old version must be allowed to read too.
+    pub guard: Option<Attr>,
     /// For an old version.
     entry: Option<Entry>,
     bucket: InodeId,
@@ -51,7 +53,7 @@ impl Store {
                 object.record.version_id = versioning.map(|versioning| versioning.id_of(object));
             }
             if let Some(object) = current.take_if(|object| target.version.is_none_or(|id| id == object.version_id())) {
-                return Ok(Found { object, file, entry: None, bucket, versioning });
+                return Ok(Found { object, file, guard: None, entry: None, bucket, versioning });
             }
             if versioning.is_none() {
                 return Err(missing(target.version.filter(|id| *id != VersionId::Null)));
@@ -91,12 +93,15 @@ impl Store {
         if old.entry.marker {
             return Err(about_marker(refuse!(MethodNotAllowed, "The version is a delete marker."), id));
         }
+        let mut guard = current.map(|object| object.attr.clone());
         // A delete marker must not open the versions that the key's file kept closed.
         if current.is_none()
             && let Some(last) = history.newest(target.key, None, |entry| !entry.marker).await?
-            && !last.entry.permissions.permit(caller, READ)
         {
-            return Err(refuse!(AccessDenied, "The user may not read the key's newest version."));
+            if !last.entry.permissions.permit(caller, READ) {
+                return Err(refuse!(AccessDenied, "The user may not read the key's newest version."));
+            }
+            guard = Some(last.attr);
         }
         let file = match open {
             true => self.dfs.open(caller, old.attr.inode, OpenMode::READ).await.map(Some),
@@ -106,6 +111,7 @@ impl Store {
             Err(error) if is_gone(&error) => Ok(Err(state)),
             file => Ok(Ok(Found {
                 file: file?,
+                guard,
                 object: old.object_for(caller),
                 entry: Some(old.entry),
                 bucket,

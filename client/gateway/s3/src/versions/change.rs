@@ -31,7 +31,7 @@ pub struct Change<'a> {
     pub(super) current: Option<Object>,
     /// The newest entry of the history.
     pub(super) newest: Option<Archived>,
-    is_enabled: bool,
+    pub(super) is_enabled: bool,
     /// The entries that this change has added.
     prepared: Vec<Archived>,
 }
@@ -67,7 +67,7 @@ impl Store {
         Err(Error::contended())
     }
 
-    async fn permissions(&self, attr: &Attr) -> dfs_client::Result<Permissions> {
+    pub(super) async fn permissions(&self, attr: &Attr) -> dfs_client::Result<Permissions> {
         Ok(Permissions::new(attr, self.xattr(attr, &XattrName::new(ACCESS_ACL)?).await?))
     }
 
@@ -115,6 +115,11 @@ impl<'a> Change<'a> {
         if ![Condition::Any, actual].contains(&condition) {
             return Err(changed());
         }
+        Box::pin(self.require_may_replace_null(caller)).await?;
+        // Only the owner's upload is certain to have the same readers as the file that it replaces.
+        if self.current.as_ref().is_none_or(|current| current.attr.uid != caller.uid) {
+            Box::pin(self.narrow_old_versions()).await?;
+        }
         self.keep_current().await?;
         let published = publish_over(&self.store.dfs, caller, file, (parent, name), (actual, expected), xattrs).await;
         let attr = self.undo_if_refused(published).await?;
@@ -124,6 +129,8 @@ impl<'a> Change<'a> {
 
     /// Makes a delete marker the latest version, and returns its ID.
     pub(super) async fn add_marker(&mut self, caller: &Caller, key: &ObjectKey) -> dfs_client::Result<VersionId> {
+        Box::pin(self.require_may_replace_null(caller)).await?;
+        Box::pin(self.narrow_old_versions()).await?;
         self.keep_current().await?;
         let marked = async {
             let file = self.new_file(None).await?;
@@ -180,7 +187,7 @@ impl<'a> Change<'a> {
             (self.history().scan(names::of_key(&self.key)), Filter::new(self.current.as_ref()));
         self.newest = None;
         // Pending entries are the newest, but a replaced version `null` can be anywhere.
-        while (self.newest.is_none() || filter.has_null)
+        while (self.newest.is_none() || filter.has_null || self.may_have_returned())
             && let Some(old) = scan.next_if(|_| true).await?
         {
             if filter.counts(&old.entry) {
@@ -190,6 +197,12 @@ impl<'a> Change<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Whether the key's file is older than the history, which can then have an entry that is pending on it anywhere.
+    fn may_have_returned(&self) -> bool {
+        let id = self.current.as_ref().map(Object::version_id);
+        matches!(id, Some(VersionId::Numbered { position, .. }) if position <= self.newest_position())
     }
 
     fn newest_position(&self) -> u64 {

@@ -78,14 +78,22 @@ impl Store {
 
     /// The leader's checks for an unlink, in the deepest directory of the key that exists.
     async fn require_may_delete(&self, caller: &Caller, place: &Place, key: &ObjectKey) -> dfs_client::Result<()> {
-        let directory = &place.attrs[(place.directories().len() - 1).min(key.parents().len())];
-        let is_foreign = |attr: &Attr| require_owner(caller, attr).is_err();
-        if directory.mode & STICKY != 0 && is_foreign(directory) && place.complete && is_foreign(place.last()) {
+        let directory = deepest_directory(place, &key.text);
+        if is_sticky_for(caller, directory) && place.complete && require_owner(caller, place.last()).is_err() {
             let message = "the directory is sticky and the file belongs to another user";
             return Err(dfs_client::Error::new(ErrorKind::NotPermitted, message));
         }
         self.dfs.access(caller, directory.inode, WRITE | SEARCH).await
     }
+}
+
+pub(super) fn deepest_directory<'a>(place: &'a Place, key: &str) -> &'a Attr {
+    &place.attrs[(place.directories().len() - 1).min(key.matches('/').count())]
+}
+
+/// Whether the caller may remove only its own entries from the directory.
+pub(super) fn is_sticky_for(caller: &Caller, directory: &Attr) -> bool {
+    directory.mode & STICKY != 0 && require_owner(caller, directory).is_err()
 }
 
 impl Change<'_> {
@@ -118,6 +126,9 @@ impl Change<'_> {
     }
 
     async fn remove_version(&mut self, caller: &Caller, key: &ObjectKey, selected: Selected) -> dfs_client::Result<()> {
+        if selected.old.is_none() || self.current.is_none() {
+            Box::pin(self.narrow_old_versions()).await?;
+        }
         let has_place = self.place.directory_for_file().is_ok();
         let restored =
             selected.previous.filter(|old| has_place && !old.entry.marker && old.entry.parents_permit(caller, SEARCH));
