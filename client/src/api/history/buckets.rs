@@ -215,6 +215,20 @@ impl<'a> Carrier<'a> {
         Ok(value)
     }
 
+    /// A restored bucket keeps a versioning that began after the snapshot, whose objects are then its versions `null`.
+    async fn versioned_since(&self, directory: &Attr) -> Result<Option<Timestamp>> {
+        let since = self.source.versioned_since(self.caller, directory).await?;
+        if since.is_some() || self.purpose != Purpose::RestoreAsRoot {
+            return Ok(since);
+        }
+        match self.target.getattr(self.caller, present(directory.inode)).await {
+            Err(error) if matches!(error.kind, ErrorKind::Stale | ErrorKind::NotFound | ErrorKind::AccessDenied) => {
+                Ok(None)
+            }
+            now => self.target.versioned_since(self.caller, &now?).await,
+        }
+    }
+
     async fn bucket_of(&self, entry: &TreeEntry) -> Result<Option<Bucket>> {
         if !self.carries_settings() || entry.path.is_empty() {
             return Ok(None);
@@ -225,7 +239,7 @@ impl<'a> Carrier<'a> {
         }
         let (mut at, mut names, mut found) = (self.source.getattr(self.caller, self.top).await?, Vec::new(), None);
         for name in entry.path.split(|byte| *byte == b'/') {
-            if let Some(since) = self.source.versioned_since(self.caller, &at).await? {
+            if let Some(since) = self.versioned_since(&at).await? {
                 found = Some(Bucket { names: names.clone(), since });
             }
             let name = Name::new(name)?;

@@ -301,8 +301,8 @@ impl Dfs {
 /// The flags of a [`Difference`].
 #[derive(PartialEq, Default)]
 pub(super) struct Aspects {
-    data: bool,
-    permissions: bool,
+    pub data: bool,
+    pub permissions: bool,
     xattrs: bool,
     mtime: bool,
 }

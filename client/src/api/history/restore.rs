@@ -10,8 +10,8 @@ mod steps;
 
 use std::collections::{BTreeSet, HashMap};
 
-use dfs_proto::msg::history::{Snapshot, TreeEntry, present};
-use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, Name, XattrKinds};
+use dfs_proto::msg::history::{Snapshot, TreeEntry, listing_of, present};
+use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name, XattrKinds};
 
 use self::settings::Settings;
 pub(super) use self::steps::fill;
@@ -142,6 +142,21 @@ impl Dfs {
         Ok(Some((parent.inode, name)))
     }
 
+    /// Gives a changed file a new inode if it has gained hard links outside the tree. They would show its old content to users
+    /// who could never reach that.
+    async fn spare_later_links(&self, caller: &Caller, purpose: Purpose, sides: &mut [Side; 2]) -> Result<()> {
+        let [have, want] = sides.each_ref().map(links_outside);
+        let mut replaced = Vec::new();
+        for (inode, (now, links)) in have {
+            if let Some((then, _)) = want.get(&inode).filter(|(_, before)| links > *before) {
+                let aspects = self.aspects(caller, purpose, now, then).await?;
+                replaced.extend((aspects.data || aspects.permissions).then_some((inode, listing_of(inode))));
+            }
+        }
+        sides[1].aliases.extend(replaced);
+        Ok(())
+    }
+
     /// Lets a new inode stand for the lost one of the same name: any directory, and a file that is equal in every way.
     async fn match_by_name(&self, caller: &Caller, purpose: Purpose, [have, want]: &mut [Side; 2]) -> Result<()> {
         let (existing, mut wanted) = (have.identities(), want.identities());
@@ -180,6 +195,7 @@ impl Restore {
         let late = dfs.flush_for(&caller, current, source).await?;
         let mut sides = dfs.load_sides(&caller, purpose, current, source).await?;
         dfs.match_by_name(&caller, purpose, &mut sides).await?;
+        Box::pin(dfs.spare_later_links(&caller, purpose, &mut sides)).await?;
         dfs.load_removed(&caller, &mut sides).await?;
         let differences = dfs.differences(&caller, purpose, &sides).await?;
         let mut restore =
@@ -291,6 +307,16 @@ impl Restore {
         let reported = all.filter(|(_, (kind, _))| self.purpose == Purpose::Copy || *kind == Reserved::S3History);
         reported.map(|(path, _)| path.clone()).collect::<BTreeSet<_>>().into_iter().collect()
     }
+}
+
+/// The files of a side, each with the number of its names that the side lacks.
+fn links_outside(side: &Side) -> HashMap<InodeId, (&Attr, u32)> {
+    let mut files = HashMap::new();
+    for attr in side.entries.values().map(|entry| &entry.attr).filter(|attr| attr.kind == FileKind::File) {
+        let (_, links) = files.entry(present(attr.inode)).or_insert((attr, attr.nlink));
+        *links = links.saturating_sub(1);
+    }
+    files
 }
 
 /// The files that stay, can have attributes of the S3 gateway and may have changed, each with the wanted entry.

@@ -5,16 +5,18 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use dfs_client::admin::Setting;
 use dfs_client::history::Snapshot;
-use dfs_client::internal::S3_GUEST_ID;
 use dfs_client::internal::files::record;
 use dfs_client::internal::files::reserved::S3_RECORD;
+use dfs_client::internal::mirror::Mode;
+use dfs_client::internal::{AccessAcl, S3_GUEST_ID};
 use dfs_client::{Caller, Dfs, Name, OpenMode, SetAttr, SetTime, XattrMode, XattrName};
 use dfs_proto::msg::listing::KeyRange;
+use dfs_proto::xattr::ACCESS_ACL;
 use dfs_s3::internal::Bucket;
 use tokio::time::sleep;
 
 use crate::bed::Bed;
-use crate::mirror::pair::{poll_at_most, small_cluster};
+use crate::mirror::pair::{Command, Pair, poll_at_most, small_cluster};
 use crate::versions::reference::Request;
 use crate::versions::start;
 
@@ -103,6 +105,72 @@ fn a_restore_revives_no_policy_that_chmod_has_ended() {
     });
 }
 
+/// Replaces the whole ACL, as `setfacl -b`, `setfacl --set` and `cp -a` do.
+async fn set_acl(dfs: &Dfs, path: &str, acl: &AccessAcl) -> Result<()> {
+    let (inode, name) = (dfs.resolve(&ROOT, path).await?.inode, XattrName::new(ACCESS_ACL)?);
+    Ok(dfs.set_xattr(&OWNER, inode, &name, acl.encode()?, XattrMode::Set).await.map(drop)?)
+}
+
+#[test]
+fn ended_grants_stay_ended_whatever_happens_to_the_acl() {
+    on_a_cluster(async |bed| {
+        let (dfs, mount, open) = (&bed.observer, bed.client(10, true, true).await?, AccessAcl::of_mode(0o755));
+        let cases = [
+            "strip close open",
+            "close strip",
+            "close open strip",
+            "strip close restore",
+            "set open",
+            "close open copy",
+        ];
+        for (number, case) in cases.into_iter().enumerate() {
+            let path = &format!("/b{number}");
+            let bucket = create(dfs, path).await?;
+            bucket.put("shared", "first".into()).await?;
+            let old = snapshot(dfs, path, "old").await?;
+            bucket.set_policy(&[allow(path, "key")]).await.and(bucket.share("shared").await)?;
+            // These changes earn the mount a delegation.
+            for number in 0..20 {
+                mount.mkdir_all(&ROOT, format!("{path}/{number}"), 0o755).await?;
+            }
+            for step in case.split(' ') {
+                match step {
+                    "close" => chmod(&mount, path, 0o700).await?,
+                    "open" => chmod(&mount, path, 0o755).await?,
+                    "strip" => set_acl(&mount, path, &open).await?,
+                    "set" => set_acl(&mount, path, &AccessAcl::of_mode(0o750)).await?,
+                    "copy" => set_acl(&mount, path, &open.clone().with_user(S3_GUEST_ID, 5)).await?,
+                    _ => _ = restore(dfs, &ROOT, &old, path).await?,
+                }
+            }
+            let public = async || [is_public(dfs, path, "key").await, is_public(dfs, path, "shared").await];
+            ensure!(public().await == [false, false], "`{case}` has revived a grant");
+            bucket.set_policy(&[allow(path, "key")]).await?;
+            ensure!(public().await == [true, false], "a new policy after `{case}`");
+            set_acl(dfs, path, &open).await?;
+            ensure!(public().await == [true, false], "a bucket that stays open has lost its grant");
+        }
+        Ok(mount.shutdown().await?)
+    });
+}
+
+#[test]
+fn a_mirror_neither_ends_nor_revives_the_grants_of_a_bucket_without_an_acl() {
+    on_a_cluster(async |bed| {
+        let (dfs, target) = (&bed.observer, small_cluster().await?);
+        create(dfs, "/b").await?.set_policy(&[allow("/b", "*")]).await?;
+        target.observer.mkdir_all(&ROOT, "/b", 0o755).await?;
+        for (modes, is_shared) in [(&[][..], true), (&[0o775], true), (&[0o700, 0o775], false)] {
+            for mode in modes {
+                set_acl(dfs, "/b", &AccessAcl::of_mode(*mode)).await?;
+            }
+            Pair { source: bed, target: &target, path: "/b" }.run(Command::Mirror(Mode::Run)).await?;
+            ensure!(is_public(&target.observer, "/b", "key").await == is_shared, "after {modes:?}");
+        }
+        target.stop().await
+    });
+}
+
 #[test]
 fn a_restore_keeps_a_later_denial() {
     on_a_cluster(async |bed| {
@@ -179,6 +247,22 @@ fn a_restored_bucket_has_its_version_ids_after_a_restore_of_single_keys() {
             ensure!(restore(dfs, &ROOT, &snapshot, "/b").await? == 0, "the bucket still differs");
             bucket.put("replaced", "third".into()).await?;
         }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_snapshot_from_before_versioning_returns_the_version_null() {
+    on_a_cluster(async |bed| {
+        let (dfs, bucket) = (&bed.observer, create(&bed.observer, "/b").await?);
+        let (old, expected) = (snapshot(dfs, "/b", "old").await?, bucket.versions(KeyRange::default(), 9).await?);
+        sleep(Duration::from_secs(1)).await;
+        bucket.set_versioning(true).await?;
+        bucket.put("key", "second".into()).await?;
+        restore(dfs, &ROOT, &old, "/b").await?;
+        let found = bucket.versions(KeyRange::default(), 9).await?;
+        ensure!(found == expected, "{found:?} instead of {expected:?}");
+        ensure!(restore(dfs, &ROOT, &old, "/b").await? == 0, "the bucket still differs");
         Ok(())
     });
 }
