@@ -13,4 +13,4 @@ pub use self::glob::{
     destination, expand, expand_all, expand_completely, expand_one, matches, matches_unambiguously, new_name,
 };
 pub use self::locate::{locate, locate_optional};
-pub use self::view::{View, path_of};
+pub use self::view::{View, path_of, require_writable, require_writable_entries};

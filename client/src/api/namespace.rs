@@ -319,7 +319,7 @@ impl Dfs {
         let Answer::Page(mut page) = self.client.watched(caller, query).await? else {
             return Err(unexpected_answer("ReadDir"));
         };
-        self.client.removals.note_listed(inode, &page.entries);
+        self.client.removals.note_listed(inode, page.entries.iter().map(|entry| &entry.name));
         for entry in &mut page.entries {
             if let Some(attr) = &entry.attr {
                 self.client.found(inode, attr);

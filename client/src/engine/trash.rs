@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_proto::msg::admin::Trash;
-use dfs_proto::msg::meta::{Answer, DirEntry, Op, Query};
+use dfs_proto::msg::meta::{Answer, Op, Query};
 use dfs_proto::trash::internal::{KEEP, REPORT_XATTR, Report};
 use dfs_proto::{Attr, Caller, ErrorKind, InodeId, Name, SetAttr, SetTime, XattrName, codec};
 use parking_lot::Mutex;
@@ -38,13 +38,13 @@ pub(crate) struct Removals {
 }
 
 impl Removals {
-    pub fn note_listed(&self, directory: InodeId, entries: &[DirEntry]) {
+    pub fn note_listed<'a>(&self, directory: InodeId, names: impl IntoIterator<Item = &'a Name>) {
         let mut listed = self.listed.lock();
         if listed[0].len() >= LISTED_MAX {
             listed.swap(0, 1);
             listed[0].clear();
         }
-        listed[0].extend(entries.iter().map(|entry| hash(directory, &entry.name)));
+        listed[0].extend(names.into_iter().map(|name| hash(directory, name)));
     }
 
     /// Whether the name was listed. The next file with that name has to be listed again.

@@ -2,7 +2,7 @@
 
 use dfs_proto::limits::READDIR_PAGE_MAX;
 use dfs_proto::msg::meta::DirEntry;
-use dfs_proto::{Caller, InodeId};
+use dfs_proto::{Caller, InodeId, Name};
 
 use super::reserved::{Purpose, Reserved};
 use crate::api::dfs::Dfs;
@@ -60,6 +60,11 @@ impl Entries {
     pub fn left_out(&self) -> &[(Reserved, DirEntry)] {
         &self.left_out
     }
+}
+
+/// Makes the trash keep a scanned entry at any age, as it keeps one from [`Entries::read`]. Call it just before the removal.
+pub fn keep_in_trash(dfs: &Dfs, parent: InodeId, name: &Name) {
+    dfs.client.removals.note_listed(parent, [name]);
 }
 
 /// Like [`Purpose::classify`], for an entry that may lack its attributes. Only a reserved name costs a request.

@@ -61,12 +61,27 @@ impl View {
 
     /// Follows the symbolic links in a cluster path as the kernel does in this mount.
     pub async fn resolve(&self, remote: &Remote, path: &DfsPath, follow_last: bool) -> Result<DfsPath> {
-        let Some(below) = path.names().strip_prefix(self.top.names()) else {
-            return Ok(path.clone().seen_through(None));
+        match self.local_path(path) {
+            Some(local) => self.resolve_local(remote, local, follow_last).await,
+            None => Ok(path.clone().seen_through(None)),
+        }
+    }
+
+    /// A path that cannot be resolved counts for this mount. The command reports that failure later.
+    async fn is_read_only(&self, path: &DfsPath, follow_last: bool) -> bool {
+        let resolved = match self.local_path(path).filter(|_| follow_last) {
+            Some(local) => kernel::resolve(local, true).await.ok(),
+            None => None,
         };
+        let mount = resolved.and_then(|resolved| self.table.covering(&resolved.path)).unwrap_or(&self.mount);
+        mount.options.split(',').any(|option| option == "ro")
+    }
+
+    fn local_path(&self, path: &DfsPath) -> Option<Vec<u8>> {
+        let below = path.names().strip_prefix(self.top.names())?;
         let mut local = self.mount.mountpoint.clone();
         local.extend(below.iter().map(|name| OsStr::from_bytes(name.as_bytes())));
-        self.resolve_local(remote, local.into_os_string().into_vec(), follow_last).await
+        Some(local.into_os_string().into_vec())
     }
 
     /// The path in this mount's cluster that a local path leads to.
@@ -87,6 +102,29 @@ impl View {
         }
         Err(outside(&resolved.path))
     }
+}
+
+/// Refuses located paths that lead into a read-only mount, for a command that follows their last name and changes them.
+pub async fn require_writable<'a>(paths: impl IntoIterator<Item = &'a DfsPath>) -> Result {
+    refuse_read_only(paths.into_iter().collect(), true).await
+}
+
+/// As [`require_writable`], for a command that acts on a symbolic link itself.
+pub async fn require_writable_entries<'a>(paths: impl IntoIterator<Item = &'a DfsPath>) -> Result {
+    refuse_read_only(paths.into_iter().collect(), false).await
+}
+
+async fn refuse_read_only(paths: Vec<&DfsPath>, follow_last: bool) -> Result {
+    for path in paths {
+        if let Some(view) = path.view()
+            && view.is_read_only(path, follow_last).await
+        {
+            return Err(Failure::of(ErrorKind::ReadOnly, "the path leads into a read-only mount")
+                .at(path)
+                .hint("to change it with this command's key, write its cluster path as dfs:/PATH"));
+        }
+    }
+    Ok(())
 }
 
 pub fn outside(resolved: &Path) -> Failure {

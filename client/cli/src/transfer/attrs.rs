@@ -4,6 +4,7 @@
 //! use `-a`. A refused mode or time is an error.
 
 use dfs_client::internal::files::acl::{PosixAcl, is_acl};
+use dfs_client::internal::files::grants;
 use dfs_client::internal::files::keep::{self, Access, Model, Powers, Step};
 use dfs_client::internal::is_secret_xattr;
 use dfs_proto::FileKind;
@@ -60,6 +61,18 @@ pub fn access(engine: &Engine, tree: &dyn Tree, node: &Node) -> Result<Access> {
     Ok(access)
 }
 
+/// The permissions that `-p` gives a target: those of its source, and the denials of a bucket's policy.
+fn preserved(engine: &Engine, source: &Node, target: &Node) -> Result<Access> {
+    let mut wanted = access(engine, &*engine.source, source)?;
+    if target.meta.is_dir() && engine.target.is_cluster() {
+        let present = access(engine, &*engine.target, target)?.acl;
+        if grants::lifts_denial(&wanted.acl, &present) {
+            wanted.acl = grants::limited(&wanted.acl, &present);
+        }
+    }
+    Ok(wanted)
+}
+
 /// Whether a source has an access ACL. Its mode alone would then admit users that the ACL excludes.
 pub fn has_acl(engine: &Engine, source: &Node) -> Result<bool> {
     Ok(source.meta.may_have_acl && engine.source.xattr_names(source)?.iter().any(|name| name == ACCESS_ACL))
@@ -91,7 +104,7 @@ pub fn differ(engine: &Engine, source: &Node, target: &Node) -> Result<bool> {
     let keep = engine.options.keep;
     let acls_differ = || -> Result<bool> {
         let is_link = source.meta.kind == FileKind::Symlink;
-        Ok(!is_link && access(engine, &*engine.source, source)? != access(engine, &*engine.target, target)?)
+        Ok(!is_link && preserved(engine, source, target)? != access(engine, &*engine.target, target)?)
     };
     Ok(decide::attributes_differ(keep, &source.meta, &target.meta)
         || keep >= Keep::Permissions
@@ -106,7 +119,7 @@ pub fn copy(engine: &Engine, source: &Node, target: &Node, age: Age<'_>) -> Resu
         Age::Existing => (None, None),
     };
     let times = decide::keeps_times(keep, &source.meta).then_some((source.meta.atime, source.meta.mtime));
-    let preserved = (keep >= Keep::Permissions).then(|| access(engine, &*engine.source, source)).transpose()?;
+    let preserved = (keep >= Keep::Permissions).then(|| preserved(engine, source, target)).transpose()?;
     let Some(model) = preserved.as_ref().map(Model::Preserve).or(replaced.map(|(_, old)| Model::Replace(old))) else {
         return change(engine, target, Change { mode, times, ..Change::default() });
     };

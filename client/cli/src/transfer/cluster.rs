@@ -266,7 +266,11 @@ impl Tree for ClusterTree {
 
     fn remove(&self, dir: &Node, entries: &[(OsString, FileKind)]) -> Vec<Result> {
         let removals = entries.iter().map(|(name, kind)| async move {
-            let removed = self.remote.remove(inode(dir), &name_in(dir, name)?, *kind).await;
+            let own = name_in(dir, name)?;
+            if temporary::parse(name).is_none() {
+                entries::keep_in_trash(&self.remote.dfs, inode(dir), &own);
+            }
+            let removed = self.remote.remove(inode(dir), &own, *kind).await;
             removed.map_err(|error| failure(&dir.path.join(name), error))
         });
         self.bridge.wait(join_all(removals)).unwrap_or_else(|failure| vec![Err(failure); entries.len()])

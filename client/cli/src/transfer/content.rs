@@ -17,7 +17,7 @@ use super::progress::{Action, add};
 use super::queue::LARGE_BYTES;
 use super::temporary::{self, RESUME_XATTR};
 use super::tree::{Access, Change, FileId, NewFile, Node, Reader, Writer};
-use super::work::{Item, is_exists, may_replace};
+use super::work::{Item, is_exists, may_replace, require_older};
 use crate::error::{Exit, Failure, Result};
 
 /// The permissions that the owner needs to continue a temporary file.
@@ -298,6 +298,9 @@ fn publish(engine: &Engine, draft: &Draft) -> Result<FileId> {
         attrs::copy(engine, &draft.source, &node, Age::New { replaced, mode })?;
         mode = mode.filter(|_| replaced.is_none());
         let expected = there.as_ref().map(|(_, old)| old).filter(|_| keep < Keep::Permissions);
+        if replaces {
+            require_older(engine, &draft.source.meta, dir, &draft.name)?;
+        }
         let renamed = match replaces && (there.is_some() || keep == Keep::Everything) {
             true => target.replace(dir, draft.temporary(), &draft.name, expected),
             false => target.rename(dir, draft.temporary(), &draft.name),

@@ -6,6 +6,7 @@
 
 use std::ffi::OsStr;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use dfs_client::internal::files::keep;
@@ -38,12 +39,27 @@ pub struct Dir<'a> {
     pub existing: Option<Node>,
     /// Set once the target is about to change. `None` if it could not be created.
     target: OnceLock<Option<Node>>,
+    /// Entries in or below the target wait for their deletion.
+    awaits_deletion: AtomicBool,
+    /// This run will not delete all of them.
+    keeps_extraneous: AtomicBool,
 }
 
 impl<'a> Dir<'a> {
     pub fn top(engine: &'a Engine, source: Option<Node>, path: PathBuf, existing: Option<Node>) -> Arc<Dir<'a>> {
-        let (relative, target) = Default::default();
-        Arc::new(Dir { engine, parent: None, source, path, relative, depth: 0, existing, target })
+        let (relative, target, awaits_deletion, keeps_extraneous) = Default::default();
+        Arc::new(Dir {
+            engine,
+            parent: None,
+            source,
+            path,
+            relative,
+            depth: 0,
+            existing,
+            target,
+            awaits_deletion,
+            keeps_extraneous,
+        })
     }
 
     pub fn child(self: &Arc<Self>, source: Node, name: &OsStr, existing: Option<Meta>) -> Arc<Dir<'a>> {
@@ -57,6 +73,8 @@ impl<'a> Dir<'a> {
             relative: self.relative.join(name),
             depth: self.depth + 1,
             target: OnceLock::new(),
+            awaits_deletion: AtomicBool::new(false),
+            keeps_extraneous: AtomicBool::new(false),
         })
     }
 
@@ -67,6 +85,27 @@ impl<'a> Dir<'a> {
     /// The target, ready to be changed. `None` in a dry run, and after a failure that has been reported.
     pub fn target(&self) -> Option<&Node> {
         self.target.get_or_init(|| self.prepare()).as_ref()
+    }
+
+    /// Records that the target has entries to delete, and whether this run has planned to.
+    pub fn note_extraneous(&self, is_planned: bool) {
+        for dir in std::iter::successors(Some(self), |dir| dir.parent.as_deref()) {
+            let flag = if is_planned { &dir.awaits_deletion } else { &dir.keeps_extraneous };
+            flag.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether the source's permissions would let further users reach entries that were to be deleted.
+    fn would_expose(&self, source: &Node, target: &Node) -> Result<bool> {
+        let engine = self.engine;
+        let has_left_any = self.keeps_extraneous.load(Ordering::Relaxed)
+            || self.awaits_deletion.load(Ordering::Relaxed) && engine.has_failed();
+        if !has_left_any || engine.options.keep < Keep::Permissions {
+            return Ok(false);
+        }
+        let present = attrs::access(engine, &*engine.target, target)?;
+        let wanted = attrs::access(engine, &*engine.source, source)?;
+        Ok(present.uid != wanted.uid || keep::excess(&present, &wanted) != 0)
     }
 
     /// Whether the target could not be created.
@@ -126,7 +165,7 @@ impl Drop for Dir<'_> {
             Some(existing) => self.is_opened().then_some(existing.meta.mode),
             None => (source.meta.mode & FILL != FILL).then_some(target.meta.mode & (source.meta.mode | !FILL)),
         };
-        if self.engine.bridge.check().is_ok() {
+        if self.engine.bridge.check().is_ok() && self.engine.ok(self.would_expose(source, target)) == Some(false) {
             attrs::count_omissions(self.engine, source);
             self.engine.ok(attrs::copy(self.engine, source, target, Age::New { replaced: None, mode }));
         }

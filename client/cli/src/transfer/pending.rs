@@ -58,9 +58,10 @@ pub struct Blocked<'a> {
 }
 
 impl State<'_> {
-    fn admit(&mut self, cost: usize) -> bool {
+    fn admit(&mut self, dir: &Dir<'_>, cost: usize) -> bool {
         self.cost += cost;
         self.is_full |= self.cost > NAMES_MAX;
+        dir.note_extraneous(!self.is_full);
         !self.is_full
     }
 }
@@ -80,7 +81,7 @@ impl<'a> Pending<'a> {
         });
         let Some(source) = dir.source.as_ref().filter(|_| !entries.is_empty()) else { return };
         let mut state = self.state.lock();
-        if state.admit(DIRECTORY_COST + entries.len()) {
+        if state.admit(dir, DIRECTORY_COST + entries.len()) {
             let new = || Extraneous { dir: Arc::clone(dir), names: HashMap::new() };
             let names = &mut state.extraneous.entry(source.path.clone()).or_insert_with(new).names;
             names.extend(entries.into_iter().map(|(name, meta)| (name, meta.id)));
@@ -89,7 +90,7 @@ impl<'a> Pending<'a> {
 
     pub fn block(&self, blocked: Blocked<'a>) {
         let mut state = self.state.lock();
-        if state.admit(DIRECTORY_COST) {
+        if state.admit(&blocked.dir, DIRECTORY_COST) {
             state.blocked.push(blocked);
         }
     }

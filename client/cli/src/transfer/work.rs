@@ -143,7 +143,10 @@ impl<'a> Worker<'a, '_> {
         let engine = self.engine;
         let id = match done {
             // The name was taken after the walker had looked.
-            Err(failure) if is_exists(&failure) && engine.options.existing == Existing::Skip => {
+            Err(failure)
+                if is_exists(&failure)
+                    && matches!(engine.options.existing, Existing::Skip | Existing::ReplaceOlder) =>
+            {
                 add(&engine.counts.skipped, 1);
                 None
             }
@@ -247,6 +250,17 @@ pub fn may_replace(engine: &Engine) -> bool {
     matches!(engine.options.existing, Existing::Replace | Existing::ReplaceOlder)
 }
 
+/// For `-u`, just before a replacement: fails with `Exists` if the target has become newer than the source during the copy.
+pub fn require_older(engine: &Engine, source: &Meta, dir: &Node, name: &OsStr) -> Result {
+    if engine.options.existing == Existing::ReplaceOlder
+        && let Some(there) = engine.target.child(dir, name)?
+        && super::decide::step(&engine.options, source, Some(&there.meta)) == Step::Skip
+    {
+        return Err(exists(&there.path));
+    }
+    Ok(())
+}
+
 /// Creates an entry under a temporary name and renames it. If `create` is `atomic` and the name is free, it creates the
 /// entry directly.
 fn place<T>(engine: &Engine, item: &Item<'_>, atomic: bool, create: impl Fn(&OsStr) -> Result<T>) -> Result<T> {
@@ -276,7 +290,9 @@ fn place_once<T>(engine: &Engine, item: &Item<'_>, atomic: bool, create: impl Fn
     let rename =
         || match (item.there.is_none() || !may_replace(engine)).then(|| engine.target.rename(dir, &temporary, name)) {
             Some(renamed) if !(may_replace(engine) && renamed.as_ref().is_err_and(is_exists)) => renamed,
-            _ => engine.target.replace(dir, &temporary, name, None),
+            _ if item.there.is_some() => engine.target.replace(dir, &temporary, name, None),
+            _ => require_older(engine, &item.entry.meta, dir, name)
+                .and_then(|()| engine.target.replace(dir, &temporary, name, None)),
         };
     let placed = created.and_then(|created| rename().map(|()| created));
     // A rename between two names of one file leaves both.

@@ -40,6 +40,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
         inputs.push((source, open_local(source).map_err(|error| Failure::local(source, &error))?));
     }
     operands::locate(context, [&mut path]).await?;
+    operands::require_writable([&path]).await?;
     context
         .with_remote(async |remote| {
             let path = match operands::matches_unambiguously(context, remote, &path).await?.is_empty() {

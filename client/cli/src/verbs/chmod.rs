@@ -25,6 +25,7 @@ pub struct Args {
 
 pub async fn run(context: &Context, mut args: Args) -> Result {
     operands::locate(context, &mut args.paths).await?;
+    operands::require_writable(&args.paths).await?;
     let umask = users::umask();
     let change = |attr: &Attr| {
         // A symlink's own bits mean nothing.

@@ -23,6 +23,7 @@ pub struct Args {
 
 pub async fn run(context: &Context, mut args: Args) -> Result {
     operands::locate(context, &mut args.paths).await?;
+    operands::require_writable(&args.paths).await?;
     let (uid, gid) = parse_owner(&args.owner)?;
     let change = |_: &Attr| Some(SetAttr { uid, gid, ..SetAttr::default() });
     context

@@ -28,6 +28,7 @@ pub struct Args {
 
 pub async fn run(context: &Context, mut args: Args) -> Result {
     operands::locate(context, [&mut args.source, &mut args.destination]).await?;
+    operands::require_writable_entries([&args.destination]).await?;
     context.with_remote(async |remote| clone(context, remote, &args).await).await
 }
 

@@ -21,6 +21,7 @@ pub struct Args {
 
 pub async fn run(context: &Context, mut args: Args) -> Result {
     operands::locate(context, &mut args.paths).await?;
+    operands::require_writable(args.paths.last()).await?;
     let (sources, destination) = transfer::split_operands(&args.paths)?;
     let mut options = args.flags.options();
     options.recursive = args.recursive || options.keep == Keep::Everything;

@@ -29,6 +29,7 @@ pub struct Args {
 pub async fn run(context: &Context, mut args: Args) -> Result {
     let mut target = (!args.symbolic).then(|| DfsPath::parse(&args.target)).transpose()?;
     operands::locate(context, target.iter_mut().chain([&mut args.link])).await?;
+    operands::require_writable_entries([&args.link]).await?;
     context
         .with_remote(async |remote| {
             if let Some(target) = &mut target {

@@ -25,6 +25,7 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
         true => operands::locate_optional(context, &mut args.paths).await?,
         false => operands::locate(context, &mut args.paths).await?,
     }
+    operands::require_writable_entries(&args.paths).await?;
     context
         .with_remote(async |remote| {
             let mut tally = Tally::default();

@@ -11,7 +11,7 @@ mod worker;
 use std::ffi::OsString;
 use std::fs;
 use std::io;
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -236,22 +236,24 @@ fn command_line(context: &Context, args: &Args, cluster: &Path, flag: &str, dir:
     line
 }
 
-/// A log of its own for each mount, made anew so that nobody else's file is written to. It may tell of lost bytes after
-/// the machine was started again, when `/tmp` is empty. That of the mount before stays beside it.
+/// Creates a new log, so that the mount never writes to another user's file. Root's log outlasts a reboot, and its previous
+/// one stays beside it.
 fn make_log(dir: &Path) -> Result<(PathBuf, fs::File)> {
+    // The log names lost files, also those in private directories.
+    let create = |path: &Path| fs::File::options().read(true).write(true).create_new(true).mode(0o600).open(path);
     if rustix::process::geteuid().is_root() {
         let name: Vec<_> = dir.iter().skip(1).map(|part| part.to_string_lossy()).collect();
         let path = Path::new(ROOT_LOGS).join(format!("dfs-mount-{}.log", name.join("-")));
         // There may be none, or a mount of this folder in another namespace may be about to make one.
         let _ = fs::rename(&path, path.with_extension("log.1"));
-        if let Ok(file) = fs::File::create_new(&path) {
+        if let Ok(file) = create(&path) {
             return Ok((path, file));
         }
     }
     let mut number = std::process::id();
     loop {
         let path = std::env::temp_dir().join(format!("dfs-mount-{number}.log"));
-        match fs::File::create_new(&path) {
+        match create(&path) {
             Ok(file) => return Ok((path, file)),
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => number = number.wrapping_add(1 << 22),
             Err(error) => return Err(Failure::local(&path, &error)),

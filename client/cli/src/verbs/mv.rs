@@ -26,6 +26,8 @@ pub struct Args {
 
 pub async fn run(context: &Context, mut args: Args) -> Result {
     operands::locate(context, &mut args.paths).await?;
+    operands::require_writable_entries(&args.paths).await?;
+    operands::require_writable(args.paths.last()).await?;
     let Some((destination, sources)) = args.paths.split_last() else {
         return Err(Failure::usage("name a source and a destination"));
     };

@@ -38,6 +38,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
         paths => Sources::local(context, paths, &options)?.require_any()?,
     };
     operands::locate(context, [&mut destination]).await?;
+    operands::require_writable([&destination]).await?;
     transfer::with_session(context, true, async |remote| {
         let destination = operands::destination(context, remote, &destination, sources.count()).await?;
         let destination = Destination::cluster(&destination);

@@ -44,6 +44,7 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
         true => operands::locate_optional(context, &mut args.paths).await?,
         false => operands::locate(context, &mut args.paths).await?,
     }
+    operands::require_writable_entries(&args.paths).await?;
     args.paths.iter().try_for_each(|path| path.require_entry("remove"))?;
     if args.paths.iter().any(DfsPath::is_root) {
         return Err(Failure::usage("refusing to remove `/`").hint("name its entries instead; `dfs ls /` lists them"));

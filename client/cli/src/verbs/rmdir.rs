@@ -14,6 +14,7 @@ pub struct Args {
 
 pub async fn run(context: &Context, mut args: Args) -> Result {
     operands::locate(context, &mut args.paths).await?;
+    operands::require_writable_entries(&args.paths).await?;
     context
         .with_remote(async |remote| {
             let mut tally = Tally::default();

@@ -79,6 +79,7 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
     };
     let sets_default = change.set.iter().chain(&change.edits).any(|entry| entry.default);
     operands::locate(context, &mut args.paths).await?;
+    operands::require_writable(&args.paths).await?;
     let scope = Scope { recursive: args.recursive, follow: true, purpose: Purpose::Change };
     context
         .with_remote(async |remote| {

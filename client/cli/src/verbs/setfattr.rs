@@ -48,6 +48,7 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
     })?;
     let value = XattrValue::new(value).map_err(|error| Failure::usage(error.to_string()))?;
     operands::locate(context, &mut args.paths).await?;
+    operands::require_writable(&args.paths).await?;
     let scope = Scope { recursive: false, follow: !args.no_dereference, purpose: Purpose::Change };
     context
         .with_remote(async |remote| {

@@ -32,6 +32,7 @@ const POLL: Duration = Duration::from_millis(500);
 
 pub async fn run(context: &Context, mut args: Args) -> Result {
     operands::locate(context, &mut args.paths).await?;
+    operands::require_writable(&args.paths).await?;
     context
         .with_remote(async |remote| {
             let change = |attr: &Attr| {

@@ -95,6 +95,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
             .hint("write a cluster path as dfs:/PATH, for example `dfs sync src/ dfs:/backup`"));
     }
     operands::locate(context, paths.iter_mut().chain(&mut target)).await?;
+    operands::require_writable(target.as_ref().filter(|_| !dry_run)).await?;
     let local = paths.is_empty().then(|| Sources::local(context, sources, &options)?.require_any()).transpose()?;
     transfer::with_session(context, target.is_some() && !dry_run, async |remote| {
         let sources = match local {

@@ -90,6 +90,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
         }
         Some(Task::Restore(mut args)) => {
             operands::locate(context, args.paths.iter_mut().chain(&mut args.to)).await?;
+            operands::require_writable_entries(args.to.as_ref().map_or(&args.paths[..], std::slice::from_ref)).await?;
             context.with_remote(async |remote| restore::run(context, remote, &args).await).await
         }
         Some(Task::Empty) => context.with_remote(async |remote| empty(context, remote).await).await,
@@ -147,9 +148,9 @@ async fn list(context: &Context, remote: &Remote, directory: &DfsPath) -> Result
     // A mount tells what it has done to directories of its own when somebody looks at them.
     remote.find(directory).await?;
     let contents = Contents::load(remote).await?;
-    let inode = contents.directory(remote, directory).await?;
+    let inodes = contents.directories(remote, directory).await?;
     // From directories that are there no longer as well.
-    let (mut open, mut found) = (vec![(directory.clone(), inode)], Vec::new());
+    let (mut open, mut found) = (Vec::from_iter(inodes.iter().map(|inode| (directory.clone(), *inode))), Vec::new());
     while let Some((path, inode)) = open.pop() {
         for kept in contents.from(inode) {
             let path = path.join(&kept.removed.name);
@@ -170,15 +171,21 @@ async fn list(context: &Context, remote: &Remote, directory: &DfsPath) -> Result
     }
     let others = contents.all().count() - found.len();
     if others > 0 {
-        name_others(context, remote, &contents, inode, others).await?;
+        name_others(context, remote, &contents, &inodes, others).await?;
     }
     Ok(())
 }
 
 /// Names the directories that the other entries were removed from, those with the latest removals first.
-async fn name_others(context: &Context, remote: &Remote, contents: &Contents, listed: InodeId, count: usize) -> Result {
+async fn name_others(
+    context: &Context,
+    remote: &Remote,
+    contents: &Contents,
+    listed: &[InodeId],
+    count: usize,
+) -> Result {
     let mut origins = contents.origins();
-    origins.retain(|origin| *origin != listed);
+    origins.retain(|origin| !listed.contains(origin));
     origins.sort_by_cached_key(|origin| std::cmp::Reverse(contents.from(*origin).map(Kept::removed_at).max()));
     let entries = plural(count, "entry");
     let mut lines =
@@ -191,8 +198,8 @@ async fn name_others(context: &Context, remote: &Remote, contents: &Contents, li
         };
         let below = contents.below(*origin);
         // The listed directory may be in the trash itself.
-        let is_above = below.iter().any(|kept| kept.attr.inode == listed);
-        let count = below.len() - if is_above { contents.below(listed).len() } else { 0 };
+        let shown = below.iter().map(|kept| kept.attr.inode).filter(|inode| listed.contains(inode));
+        let count = below.len().saturating_sub(shown.map(|inode| contents.below(inode).len()).sum());
         lines.push(format!("  {} from {place}", plural(count, "entry")));
     }
     if origins.len() > OTHERS_MAX {

@@ -232,3 +232,33 @@ def test_a_new_grant_on_a_closed_bucket_does_not_bring_back_the_others(cluster, 
     assert len(alice.get_object_acl(Bucket=own, Key="shared")["Grants"]) == 1
     alice.put_object_acl(Bucket=own, Key="shared", ACL="public-read")
     assert statuses() == [403, 200, 403]
+
+
+@pytest.mark.parametrize("closed", ["700", "711"])
+def test_a_bucket_without_an_acl_does_not_become_public_again(cluster, gateway, alice, own, closed):
+    alice.put_bucket_acl(Bucket=own, ACL="public-read")
+    for change in ("setfacl", "-b"), ("chmod", "755"):
+        cluster.dfs(*change, f"/buckets/{own}")
+    assert gateway.send("GET", f"/{own}")[0] == 403
+    alice.put_bucket_acl(Bucket=own, ACL="public-read")
+    for change in ("setfacl", "-b"), ("chmod", closed), ("chmod", "755"):
+        cluster.dfs(*change, f"/buckets/{own}")
+    assert gateway.send("GET", f"/{own}")[0] == 403
+    alice.put_bucket_acl(Bucket=own, ACL="public-read")
+    assert gateway.send("GET", f"/{own}")[0] == 200
+
+
+@pytest.mark.parametrize("command", [("sync", "-a"), ("put", "-p")])
+def test_a_copy_into_a_bucket_lifts_no_denial_and_revives_no_grant(cluster, gateway, s3, bucket, tmp_path, command):
+    path = f"dfs:/buckets/{bucket}"
+    tmp_path.chmod(0o755)
+    s3.put_object(Bucket=bucket, Key="k", Body=b"x")
+    public = statement(bucket, "Allow", "s3:GetObject", "*", "*")
+    set_policy(s3, bucket, public, statement(bucket, "Deny", "s3:*"))
+    cluster.dfs(*command, f"{tmp_path}/.", path)
+    assert "user:1602:---" in cluster.dfs("getfacl", path)
+    assert gateway.send("GET", f"/{bucket}/k") == (200, b"x")
+    set_policy(s3, bucket, public)
+    cluster.dfs("chmod", "700", path)
+    cluster.dfs(*command, f"{tmp_path}/.", path)
+    assert gateway.send("GET", f"/{bucket}/k") == DENIED

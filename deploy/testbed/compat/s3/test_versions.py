@@ -241,3 +241,49 @@ def test_a_slow_completion_names_its_version(cluster, alice, own, top):
     finally:
         signal_namenodes(signal.SIGCONT)
     assert [completion.result().get("VersionId")] == versions(alice, own)
+
+
+@pytest.mark.parametrize("change", ["copy", "rollback", "upload", "takeover"])
+def test_a_private_object_keeps_its_old_versions_closed(alice, bob, own, top, change):
+    top.chmod(0o777)
+    ids = [put(alice, own, "k") for _ in range(3)]
+    assert read(bob, own, "k", VersionId=ids[0]) == b"x"
+    (top / "k").chmod(0o600)
+    closed = [("k", version) for version in ids[:2]]
+    if change == "copy":
+        copy = alice.copy_object(Bucket=own, Key="copy", CopySource={"Bucket": own, "Key": "k", "VersionId": ids[0]})
+        closed.append(("copy", copy["VersionId"]))
+    elif change == "rollback":
+        alice.delete_object(Bucket=own, Key="k", VersionId=ids[2])
+    elif change == "takeover":
+        put(bob, own, "k")
+        (top / "k").chmod(0o644)
+    else:
+        alice.delete_object(Bucket=own, Key="k")
+        put(alice, own, "k")
+    for key, version in closed:
+        assert read(alice, own, key, VersionId=version) == b"x"
+        with refused("AccessDenied"):
+            read(bob, own, key, VersionId=version)
+
+
+def test_the_sticky_bit_protects_an_old_version_null(s3, alice, bob, bucket, mounted):
+    mounted.chmod(0o1777)
+    put(alice, bucket, "k")
+    set_versioning(s3, bucket)
+    alice.delete_object(Bucket=bucket, Key="k")
+    s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Suspended"})
+    for call in bob.delete_object, bob.put_object:
+        with refused("AccessDenied"):
+            call(Bucket=bucket, Key="k")
+    assert read(alice, bucket, "k", VersionId="null") == b"x"
+    put(alice, bucket, "k", b"new")
+
+
+def test_a_file_that_returns_to_its_key_is_one_version(alice, own, top):
+    first = put(alice, own, "k")
+    os.link(top / "k", top / "link")
+    others = [put(alice, own, "k") for _ in range(3)]
+    (top / "link").rename(top / "k")
+    last = put(alice, own, "k")
+    assert versions(alice, own) == [last, first, others[1], others[0]]

@@ -204,3 +204,22 @@ def test_a_promoted_bucket_has_its_versions_and_settings(cluster, alice, own, pa
         assert [put(there, own, "d/k"), *old] == versions(there, own, Prefix="d/k")
     finally:
         west.dfs("down")
+
+
+def test_the_trash_returns_old_versions_into_a_new_history(cluster, alice, own, path, as_alice):
+    long_key = "k" * 250
+    for _ in range(2):
+        put(alice, own, long_key)
+    before = versions(alice, own)
+    cluster.dfs("trash", "keep", "1d")
+    try:
+        cluster.dfs("rm", "-r", path)
+        with pytest.raises(AssertionError, match="belong to other users"):
+            as_alice("trash", "restore", path)
+        later = [put(alice, own, key) for key in ("d/k", long_key)]
+        cluster.dfs("trash", "restore", path)
+    finally:
+        cluster.dfs("trash", "keep", "0")
+    assert [version for version in versions(alice, own) if version not in later] == before
+    bodies = [read(alice, own, "d/k", VersionId=version) for version in versions(alice, own, Prefix="d/")]
+    assert bodies == [b"x", b"three", b"two", b"one"]

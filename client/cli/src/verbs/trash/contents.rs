@@ -168,9 +168,14 @@ impl Contents {
         self.0.keys().copied().filter(|directory| !removed.contains(directory)).collect()
     }
 
-    /// What had this name last, or so many before that.
-    pub fn version(&self, directory: InodeId, name: &Name, before: usize) -> Option<&Kept> {
-        self.0.get(&directory)?.get(name)?.get(before)
+    /// What had this name in any of the directories, the newest first.
+    pub fn versions(&self, directories: &[InodeId], name: &Name) -> Vec<&Kept> {
+        let lists = Vec::from_iter(directories.iter().filter_map(|directory| self.0.get(directory)?.get(name)));
+        let mut all = Vec::from_iter(lists.iter().copied().flatten());
+        if lists.len() > 1 {
+            all.sort_by_key(|kept| Reverse(kept.removed_at()));
+        }
+        all
     }
 
     /// Of each name in a directory what had it last, if it was removed since then.
@@ -179,39 +184,35 @@ impl Contents {
         names.filter_map(|versions| versions.first()).filter(move |kept| kept.removed.at_s >= since_s)
     }
 
-    /// The directory that a path leads to, also one that was removed.
-    pub async fn directory(&self, remote: &Remote, path: &DfsPath) -> Result<InodeId> {
-        let attr = match remote.find(path).await? {
-            Some(attr) => attr,
-            None => match self.locate(remote, path).await?.pop() {
-                Some(Place::There(attr)) => attr,
-                Some(Place::Kept(kept)) => kept.attr.clone(),
-                None => return Ok(remote.dfs.root().await?),
-            },
-        };
-        match attr.kind {
-            FileKind::Directory => Ok(attr.inode),
-            _ => Err(Failure::of(ErrorKind::NotADirectory, "not a directory").at(path)),
+    /// The directories that have or had this path, at least one. An existing one comes first.
+    pub async fn directories(&self, remote: &Remote, path: &DfsPath) -> Result<Vec<InodeId>> {
+        let directories = self.locate(remote, path).await?.1;
+        if directories.is_empty() {
+            return Err(Failure::of(ErrorKind::NotADirectory, "not a directory").at(path));
         }
+        Ok(directories)
     }
 
-    /// Where each part of a path leads: to what is there, else to what was there last.
-    pub async fn locate(&self, remote: &Remote, path: &DfsPath) -> Result<Vec<Place<'_>>> {
-        let mut places: Vec<Place<'_>> = Vec::new();
+    /// Where each part of a path leads: to what is there, else to what was there last. Also returns all directories that
+    /// have or had the whole path.
+    pub async fn locate(&self, remote: &Remote, path: &DfsPath) -> Result<(Vec<Place<'_>>, Vec<InodeId>)> {
+        let (mut places, mut directories) = (Vec::new(), vec![remote.dfs.root().await?]);
+        let mut at = DfsPath::root();
         for name in path.names() {
-            let (parent, exists) = match places.last() {
-                None => (remote.dfs.root().await?, true),
-                Some(Place::There(attr)) => (attr.inode, true),
-                Some(Place::Kept(kept)) => (kept.attr.inode, false),
+            at = at.join(name).seen_through(path.view().cloned());
+            let there = match remote.find(&at).await {
+                // A file has taken the name of a directory above.
+                Err(failure) if failure.wire_kind() == Some(ErrorKind::NotADirectory) => None,
+                there => there?,
             };
-            let there =
-                if exists { remote.lookup(parent, name).await.map_err(|failure| failure.at(path))? } else { None };
-            places.push(match there {
-                Some(attr) => Place::There(attr),
-                None => Place::Kept(self.version(parent, name, 0).ok_or_else(|| not_here(path))?),
-            });
+            let mut removed = self.versions(&directories, name);
+            removed.retain(|kept| kept.attr.kind == FileKind::Directory);
+            let existing = there.iter().filter(|attr| attr.kind == FileKind::Directory);
+            directories = existing.chain(removed.iter().map(|kept| &kept.attr)).map(|attr| attr.inode).collect();
+            let place = there.map(Place::There).or(removed.first().copied().map(Place::Kept));
+            places.push(place.ok_or_else(|| not_here(path))?);
         }
-        Ok(places)
+        Ok((places, directories))
     }
 }
 
@@ -273,7 +274,9 @@ mod tests {
     #[test]
     fn of_each_name_the_last_comes_first() {
         let contents = Contents::new(vec![kept(5, 31, "a"), kept(9, 33, "a"), kept(7, 32, "a"), kept(6, 40, "b")]);
-        let version = |before| contents.version(DIRECTORY, &name("a").unwrap(), before).map(|kept| kept.attr.inode.0);
+        let version = |before: usize| {
+            contents.versions(&[DIRECTORY], &name("a").unwrap()).get(before).map(|kept| kept.attr.inode.0)
+        };
         assert_eq!([version(0), version(1), version(2), version(3)], [Some(33), Some(32), Some(31), None]);
         let last = |since_s| contents.last_of(DIRECTORY, since_s).map(|kept| kept.attr.inode.0).collect::<Vec<_>>();
         assert_eq!((last(0), last(7)), (vec![33, 40], vec![33]));

@@ -1,8 +1,9 @@
 //! Moves entries of the trash back, and reports what a restored tree lacks.
 
+use dfs_client::internal::files::reserved::S3_HISTORY;
 use dfs_proto::msg::meta::RenameMode;
 use dfs_proto::trash::internal::{History, REPORT_XATTR, Report};
-use dfs_proto::{ErrorKind, FileKind, InodeId, Name, XattrName, codec};
+use dfs_proto::{Attr, ErrorKind, FileKind, InodeId, Name, XattrName, codec};
 use futures::{StreamExt, stream};
 use serde_json::json;
 
@@ -92,16 +93,17 @@ async fn restore(
         if wave.is_empty() {
             break;
         }
-        let put_back = |back| async move { back_in_place(remote, &back).await.map(|()| back) };
+        let put_back = |back| async move { return_or_merge(remote, &back).await.map(|inode| (back, inode)) };
         let mut under_way = stream::iter(wave).map(put_back).buffer_unordered(rm::PARALLEL);
         let mut next = Vec::new();
         while let Some(done) = under_way.next().await {
             match done {
-                Ok(Return { kept, path, .. }) => {
-                    count += 1;
+                Ok((Return { kept, path, .. }, inode)) => {
+                    count += u64::from(inode == kept.attr.inode);
                     bytes += kept.attr.mapped_bytes;
                     if kept.attr.kind == FileKind::Directory {
-                        next.extend(plan.entries_of(args, contents, (kept.attr.inode, &path), kept.removed.at_s));
+                        let entries = plan.entries_of(args, contents, (kept.attr.inode, &path), kept.removed.at_s);
+                        next.extend(entries.into_iter().map(|back| Return { parent: inode, ..back }));
                         plan.directories.push(Filled { inode: kept.attr.inode, path, was_removed: true });
                     }
                 }
@@ -254,14 +256,10 @@ async fn history(remote: &Remote, directory: InodeId) -> Result<History> {
 /// What had the path's last name.
 async fn last_name<'a>(remote: &Remote, args: &Args, contents: &'a Contents, path: &DfsPath) -> Result<Return<'a>> {
     let (above, name) = path.split().ok_or_else(|| not_here(path))?;
-    let from = match remote.find(&above).await? {
-        Some(attr) => attr.inode,
-        None if args.to.is_some() => contents.directory(remote, &above).await?,
-        None => put_back_directories(remote, contents, &above).await?,
-    };
-    let kept = contents.version(from, name, args.before).ok_or_else(|| not_here(path))?;
+    let versions = contents.versions(&contents.directories(remote, &above).await?, name);
+    let kept = *versions.get(args.before).ok_or_else(|| not_here(path))?;
     let (path, (parent, name)) = match &args.to {
-        None => (path, (from, kept.removed.name.clone())),
+        None => (path, (put_back_directories(remote, contents, &above).await?, kept.removed.name.clone())),
         Some(to) => (to, remote.place(to).await?),
     };
     Ok(Return { kept, path: path.clone(), parent, name })
@@ -270,7 +268,7 @@ async fn last_name<'a>(remote: &Remote, args: &Args, contents: &'a Contents, pat
 /// Puts back the directories of a path that were removed, without what was in them. Answers the last one.
 async fn put_back_directories(remote: &Remote, contents: &Contents, path: &DfsPath) -> Result<InodeId> {
     let (mut parent, mut at) = (remote.dfs.root().await?, DfsPath::root());
-    for (place, name) in contents.locate(remote, path).await?.into_iter().zip(path.names()) {
+    for (place, name) in contents.locate(remote, path).await?.0.into_iter().zip(path.names()) {
         at = at.join(name);
         parent = match place {
             Place::There(attr) => attr.inode,
@@ -281,6 +279,19 @@ async fn put_back_directories(remote: &Remote, contents: &Contents, path: &DfsPa
         };
     }
     Ok(parent)
+}
+
+/// Returns the inode that has the entry's place. If a bucket has returned without its history, a gateway may have begun
+/// another one, which then takes the old versions.
+async fn return_or_merge(remote: &Remote, back: &Return<'_>) -> Result<InodeId> {
+    let is_of_root = |attr: &Attr| attr.kind == FileKind::Directory && attr.uid == 0 && attr.mode & 0o077 == 0;
+    if is_of_root(&back.kept.attr)
+        && back.path.names().iter().any(|name| name.as_bytes() == S3_HISTORY)
+        && let Some(begun) = remote.lookup(back.parent, &back.name).await?.filter(is_of_root)
+    {
+        return Ok(begun.inode);
+    }
+    back_in_place(remote, back).await.map(|()| back.kept.attr.inode)
 }
 
 async fn back_in_place(remote: &Remote, back: &Return<'_>) -> Result {

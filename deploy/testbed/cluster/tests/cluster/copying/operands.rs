@@ -86,6 +86,25 @@ dfs rm sub/f
 is 'cur cur/f last' names $M/moved
 "#;
 
+const READ_ONLY_MOUNT: &str = r#"
+files $M/guarded/f src/new; mkdir $M/guarded/d ro
+dfs snapshot create old --dir /guarded
+dfs mount -o ro,subdir=/guarded ro; trap "dfs umount $PWD/ro" EXIT
+ln -s $PWD/ro/f $M/to-guarded
+for line in 'rm ro/f' 'rmdir ro/d' 'mv ro/f /taken' 'put -f src/new ro/f' 'sync --delete src/ ro' 'cp ro/f ro/g' \
+  'truncate -s 0 ro/f' "truncate -s 0 $M/to-guarded" 'append src/new ro/f' 'chmod 666 ro/f' 'chown 5 ro/f' 'touch ro/g' \
+  'setfacl -m u:5:r ro/f' 'setfattr -n user.a ro/f' 'setrep 1 ro/f' 'mkdir -p ro/g' 'ln -sf x ro/f' 'clone ro/d ro/g' \
+  'undo ro --to 0s' 'snapshot restore old ro' 'trash restore ro/g'; do
+  says 4 'read-only mount' dfs $line
+done
+dfs sync -n --delete src/ ro
+dfs rm $M/to-guarded
+dfs cp ro/f dfs:/guarded/copy
+is 'copy d f' names ro
+is f dfs cat ro/f
+is 600 stat -c %a /var/log/dfs-mount${PWD//\//-}-ro.log
+"#;
+
 const KEY_MOUNT: &str = r#"
 files $M/team/shared/f $M/shared/f
 key=$(dfs --json cluster key member --subtree /team | grep -o '"cluster_file":"[^"]*' | cut -d'"' -f4)
@@ -150,6 +169,7 @@ fn a_path_means_one_thing() {
         ("dots", DOTS),
         ("local_link", LOCAL_LINK),
         ("moved_mount", MOVED_MOUNT),
+        ("read_only_mount", READ_ONLY_MOUNT),
         ("key_mount", KEY_MOUNT),
         ("destinations", DESTINATIONS),
         ("missing_names", MISSING_NAMES),

@@ -82,6 +82,58 @@ dfs trash restore /over/g --to /over/back
 is first cat $M/over/back; is new cat $M/over/g; is '0:0 640' owner $M/over/back
 "#;
 
+const YOUNG_FILES: &str = r#"
+dfs trash keep 1d --min-age 1h; mkdir empty; files $M/young/{f,d/g}
+dfs sync --delete empty/ dfs:/young
+dfs trash restore /young
+is 'd d/g f' names $M/young
+"#;
+
+const DIRECTORY_CREATED_AGAIN: &str = r#"
+dfs trash keep 1d; files $M/again/d/{f,g,e/h}
+dfs rm -r /again/d; dfs mkdir /again/d
+is 4 eval 'dfs --json trash list /again/d | wc -l'
+dfs trash restore /again/d/f /again/d/e/h
+is 'e e/h f' names $M/again/d
+echo later >$M/again/d/g; dfs rm -r /again/d
+dfs trash restore /again/d/g --before 1 --to /again/first
+dfs trash restore /again/d/g
+is $'g\nlater' cat $M/again/{first,d/g}
+"#;
+
+const NEWER_DURING_THE_COPY: &str = r#"
+mkdir $M/newer here; head -c 300K /dev/urandom >big; touch -d 2002-01-01 big; cp -p big $M/big
+during() {
+  dfs "${@:2}" -u --bwlimit 200K &
+  until_true "ls $1 | grep -q _COPYING_"
+  echo mine >$1/f; wait $!
+  is f names $1; cmp $1/f <(echo mine)
+}
+during $M/newer put big /newer/f
+touch -d 2001-01-01 here/f; during here get -a /big here/f
+"#;
+
+const REFUSED_DELETION: &str = r#"
+files refused/d/a $M/refused/d/secret; chmod 755 refused; chmod 700 $M/refused
+for flag in --delete --delete-before; do
+  says 1 'removed nothing' dfs sync -a $flag --max-delete 0 refused dfs:/
+  is '0:0 700' owner $M/refused
+done
+dfs sync -a --delete refused dfs:/
+is '0:0 755' owner $M/refused
+"#;
+
+const LATER_LINK: &str = r#"
+files $M/linked/private/{f,g}; cd $M/linked; ln private/f private/twin; ln private/g earlier
+dfs snapshot create old --dir /linked
+for path in private private/f; do
+  echo redacted | tee private/f >private/g; ln -f private/f later
+  dfs snapshot restore old /linked/$path
+  is $'f\nredacted' cat private/f later
+  [ $path = private/f ] || { is g cat earlier; [ private/f -ef private/twin ]; }
+done
+"#;
+
 #[test]
 fn copies_give_no_other_user_access_and_the_trash_keeps_what_they_replace() {
     let bed = Bed::start_with_default_mounts(1, 3, 1, &[]);
@@ -93,6 +145,11 @@ fn copies_give_no_other_user_access_and_the_trash_keeps_what_they_replace() {
         ("unfinished_directory", UNFINISHED_DIRECTORY),
         ("lost_acl", LOST_ACL),
         ("trash", TRASH),
+        ("young_files", YOUNG_FILES),
+        ("directory_created_again", DIRECTORY_CREATED_AGAIN),
+        ("newer_during_the_copy", NEWER_DURING_THE_COPY),
+        ("refused_deletion", REFUSED_DELETION),
+        ("later_link", LATER_LINK),
     ];
     let scripts = cases.map(|(name, script)| (name, format!("{PRELUDE}{script}")));
     run_cases(&bed, &scripts.each_ref().map(|(name, script)| (*name, script.as_str())));
