@@ -11,6 +11,7 @@
 //! * `mirror`: a mirror to a second cluster.
 //! * `csi`, `hadoop`, `hand_over`: the CSI controller's volumes, retried HDFS calls, and a client that replaces another.
 //! * `tenant`: a mount with a subtree key.
+//! * `safeguards`: replacements through the copy module, and the settings that protect data and history.
 //! * `traffic`: concurrent clients that run during outages and check their own histories.
 //! * `layout`, `checks`: where the data is, and what must hold after each round.
 //! * `coverage`, `runner`: the counts of features, and one process for each seed.
@@ -32,6 +33,7 @@ mod mirror;
 mod plan;
 mod rotation;
 mod runner;
+mod safeguards;
 mod state;
 mod tenant;
 mod traffic;
@@ -133,6 +135,9 @@ impl World {
     }
 
     async fn play(&mut self, round: &Round) -> Result<()> {
+        if let Some(dice) = &round.settings {
+            Box::pin(self.change_settings(&mut dice.clone())).await.context("check `settings`")?;
+        }
         self.user.perform_all(&round.operations).await?;
         if self.features.contains(&Feature::History) {
             Box::pin(self.user.damage_and_restore()).await.context("restore a directory")?;

@@ -23,7 +23,7 @@ features! {
     Writes, Clones, Delegations, Contention, Quotas, Policies, Erasure, Classes, Compaction, Snapshots, Trash, Backups,
     Restores, Balancing, Decommissioning, FullDisks, Kills, Wipes, BitFlips, Partitions, Losses, Publishing, BatchedOpens,
     Versioning, AbsentDisks, RetiredDisks, Setups, History, FullBackups, Rotation, Mirrors, HandOvers, CsiVolumes,
-    HadoopRetries, RestrictedKeys
+    HadoopRetries, RestrictedKeys, Replacements, Settings
 }
 
 impl Feature {
@@ -35,7 +35,7 @@ impl Feature {
             Erasure | Backups => 7,
             // These take the most processor time.
             Delegations | Contention | FullDisks | Kills | Partitions | Mirrors => 3,
-            Versioning | Setups | History => 4,
+            Versioning | Setups | History | Settings => 4,
             CsiVolumes | HadoopRetries => 4,
             // These displace wipes and bit flips.
             AbsentDisks | RetiredDisks => 3,
@@ -61,6 +61,7 @@ pub enum Operation {
     CreateInEachDirectory,
     CreateLarge,
     Overwrite,
+    Replace,
     Append,
     Truncate,
     ShrinkLarge,
@@ -193,6 +194,8 @@ impl<T> Step<T> {
 }
 
 pub struct Round {
+    /// Draws the cluster settings with which the round begins.
+    pub settings: Option<Dice>,
     pub operations: Vec<Step<Operation>>,
     /// Each with the operations that run during it.
     pub events: Vec<(Step<Event>, Vec<Step<Operation>>)>,
@@ -260,7 +263,7 @@ impl Planner {
                 disasters.push(self.step(*disaster));
             }
         }
-        Round { operations: self.operations(16), events, disasters }
+        Round { settings: None, operations: self.operations(16), events, disasters }
     }
 
     fn outages(&mut self) -> Event {

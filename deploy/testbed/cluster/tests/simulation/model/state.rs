@@ -74,6 +74,7 @@ pub struct State {
     /// The pass whose snapshot the mirror keeps in this cluster.
     pub mirrored: Option<dfs_client::internal::mirror::Pass>,
     pub volumes: super::csi::Volumes,
+    pub settings: super::safeguards::Settings,
     pub policies: [Policy; DIRECTORIES],
     /// Files whose data no policy has ever allowed to be encoded.
     pub never_encoded: BTreeSet<FileId>,

@@ -193,6 +193,7 @@ impl User {
             }
             (Operation::Create, _) | (_, None) => self.create(directory, len).await?,
             (Operation::Overwrite, Some(file)) => self.write(file, Some(dice.between(0, size)), len).await?,
+            (Operation::Replace, Some(file)) => Box::pin(self.replace(file, len, dice)).await?,
             (Operation::Append, Some(file)) => self.write(file, None, len).await?,
             (Operation::Truncate, Some(file)) => self.truncate(file, dice.between(0, size + size / 4)).await?,
             (Operation::Move, Some(file)) => self.move_to(file, anywhere).await?,
@@ -240,7 +241,7 @@ impl User {
             draft.note_change(file, before.as_ref(), after.as_ref());
         }
         if let Err(error) = calls(dfs).await.and(dfs.sync_names().await) {
-            let is_atomic = feature == Feature::Publishing;
+            let is_atomic = matches!(feature, Feature::Publishing | Feature::Replacements);
             self.state.tree.uncertain.insert(file, Uncertain { states: [before, after], is_atomic });
             return self.tolerate(error).map(|()| false);
         }

@@ -27,6 +27,7 @@ pub async fn compare(dfs: &Dfs, state: &State) -> Result<Tree> {
     }
     crate::model::history::compare_directory_snapshot(dfs, state).await?;
     state.volumes.compare(dfs).await.context("check `volumes`")?;
+    state.settings.compare(dfs).await.context("check `settings`")?;
     compare_trash(dfs, state).await.context("check `trash`")?;
     Ok(tree)
 }

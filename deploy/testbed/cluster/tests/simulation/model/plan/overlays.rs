@@ -10,6 +10,8 @@ const OVERLAYS: &[(Feature, Overlay)] = &[
     (Feature::Versioning, Planner::use_buckets),
     (Feature::AbsentDisks, |planner, rounds| planner.add_damage(rounds, Event::DetachDisk { returns: true })),
     (Feature::RetiredDisks, |planner, rounds| planner.add_damage(rounds, Event::DetachDisk { returns: false })),
+    (Feature::Replacements, Planner::use_replacements),
+    (Feature::Settings, Planner::draw_settings),
     (Feature::Setups, Planner::add_setups),
     (Feature::FullBackups, Planner::lose_site),
     // It takes one step in each round.
@@ -80,6 +82,23 @@ impl Planner {
             if matches!(step.kind, Create | Overwrite | Append | Truncate | Remove | Read) && self.dice.one_in(2) {
                 step.kind = ChangeObject;
             }
+        }
+    }
+
+    /// Turns half of the overwrites, truncations and reads into replacements.
+    fn use_replacements(&mut self, rounds: &mut [Round]) {
+        use Operation::*;
+        for step in rounds.iter_mut().flat_map(Round::all_operations) {
+            if matches!(step.kind, Overwrite | Truncate | Read) && self.dice.one_in(2) {
+                step.kind = Replace;
+            }
+        }
+    }
+
+    /// The first round has the settings of a new cluster.
+    fn draw_settings(&mut self, rounds: &mut [Round]) {
+        for round in &mut rounds[1..] {
+            round.settings = Some(Dice::new(self.dice.throw()));
         }
     }
 
