@@ -147,7 +147,7 @@ impl Engine {
             self.pass(round, first, |walk| walk.start(&plan, round))?;
             let unblocked = pending.settle(&plan, round, &mut allowance)?;
             if !copies {
-                let is_refused = unblocked.is_none() || self.has_failed();
+                let is_refused = unblocked.is_none();
                 drop(unblocked);
                 // After a refusal, the files that another type would replace wait for a deletion that never comes.
                 let refused = is_refused.then(|| Pending::new(self));

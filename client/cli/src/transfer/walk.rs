@@ -161,6 +161,9 @@ impl<'a> Walk<'a, '_> {
         if let Some(pending) = self.pass.pending {
             pending.census.add(&source.path, sum);
             pending.add(dir, index.entries);
+        } else if engine.options.delete.is_some() && !index.entries.is_empty() {
+            // `--delete-before` may have failed to remove these.
+            dir.note_extraneous(true);
         }
     }
 
