@@ -141,6 +141,13 @@ impl Tokens {
         self.state.lock().shared.contains_key(&inode)
     }
 
+    /// The kernel's pages have data that the client has lost.
+    pub fn drop_pages_soon(&self, inode: InodeId) {
+        if let Some(drop_pages) = self.drop_pages.get() {
+            tokio::spawn(drop_pages(inode, 0..u64::MAX));
+        }
+    }
+
     pub fn is_contended(&self, inode: InodeId) -> bool {
         self.with_held(inode, |held| held.is_contended) == Some(true)
     }

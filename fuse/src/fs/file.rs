@@ -298,7 +298,12 @@ impl Fs {
     pub async fn fsync(&self, handle: HandleId) -> Result<(), Errno> {
         let open = self.handles.file(handle)?;
         self.check_locks(handle, open.file.inode()).await?;
-        open.sync().await
+        let synced = open.sync().await;
+        // After a timeout the data is still buffered.
+        if synced.is_err_and(|errno| errno != Errno::TIMED_OUT) {
+            Box::pin(self.drop_range(open.file.inode(), 0..u64::MAX)).await;
+        }
+        synced
     }
 
     /// The last descriptor is gone. Pages of a shared mapping may have come after the last flush. This one is told of

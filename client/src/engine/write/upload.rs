@@ -154,6 +154,7 @@ impl Client {
         let unsaved = self.private.lose_data(file.inode, error, || self.take_unsaved(file));
         self.data_lost(unsaved, error);
         self.watch.lent.take_back_soon(vec![file.inode]);
+        self.tokens.drop_pages_soon(file.inode);
     }
 
     pub(super) fn free(&self, bytes: u64) {

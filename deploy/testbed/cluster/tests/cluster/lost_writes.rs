@@ -104,6 +104,21 @@ fn two_mounts_that_fill_the_cluster_with_mv_lose_no_file() {
     assert!(moved.contains(&false), "the disks took more than they have space for");
 }
 
+#[test]
+fn a_mount_does_not_read_a_write_that_a_full_disk_has_lost() {
+    use std::os::unix::fs::FileExt;
+    promised("Reads then return the stored data, and not the bytes that were refused or lost.");
+    let bed = Bed::start_with_default_mounts(1, 3, 1, &["--fs", "xfs:400M"]);
+    let file = File::options().read(true).write(true).create_new(true).open(bed.mount().join("file")).unwrap();
+    file.write_all_at(&[1; 4096], 0).and_then(|()| file.sync_all()).unwrap();
+    fill_disks(&bed.cluster, 40 << 20);
+    // The write itself fails if the mount has renewed its reservation since. It is too large for the open chunk.
+    let error = file.write_all_at(&vec![2; 900_000], 0).and_then(|()| file.sync_all()).unwrap_err();
+    let mut byte = [0];
+    file.read_exact_at(&mut byte, 0).unwrap();
+    assert_eq!((error.kind(), byte), (ErrorKind::StorageFull, [1]));
+}
+
 fn pause_datanodes(cluster: &Cluster) -> Vec<Fault<'_>> {
     cluster.datanodes().iter().map(|node| fault::process::pause(cluster, node).unwrap()).collect()
 }
