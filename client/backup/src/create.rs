@@ -150,8 +150,9 @@ impl Lock {
 
     pub(crate) async fn commit(&self, manifest: &Manifest) -> Result<()> {
         let repository = &self.repository;
-        repository.verify(manifest, &Depth::Sizes, &Progress::default()).await?;
-        self.confirm().await?;
+        let verified = repository.verify(manifest, &Depth::Sizes, &Progress::default()).await;
+        // A process that has taken the lock may have deleted the missing objects.
+        self.confirm().await.and(verified)?;
         let key =
             repository.write(BACKUPS, &manifest.name, serde_json::to_vec(manifest).map_err(failed)?.into()).await?;
         let confirmed = repository.read(&key).await.and(self.confirm().await);

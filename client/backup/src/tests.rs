@@ -173,8 +173,9 @@ async fn a_lock_lasts_as_long_as_its_heartbeat() {
 #[tokio::test]
 async fn a_process_that_lost_its_lock_neither_commits_nor_prunes() {
     let (dir, lock) = locked().await;
-    back_up(&lock, "a", &[1]).await.unwrap();
+    let incomplete = Manifest { chunks: 2, ..back_up(&lock, "a", &[1]).await.unwrap() };
     fs::remove_dir_all(dir.path().join("locks")).unwrap();
+    assert_eq!(lock.commit(&incomplete).await.unwrap_err().kind, ErrorKind::Unavailable);
     assert!(back_up(&lock, "b", &[1]).await.is_err() && lock.remove(vec!["a".into()]).await.is_err());
     assert_eq!(lock.repository.backups().await.unwrap().len(), 1);
     verify(&lock, "a").await.unwrap();

@@ -9,6 +9,9 @@ use crate::api::added::ask_leader;
 use crate::api::dfs::Dfs;
 use crate::error::{Result, unexpected_answer};
 
+/// Clocks that differ by no more than this agree, as they do for the leader.
+pub(crate) const TOLERANCE: Duration = Duration::from_secs(30);
+
 /// One reading of the leader's clocks.
 #[derive(Clone, Copy, Debug)]
 pub struct ClusterTime {
@@ -30,6 +33,11 @@ impl ClusterTime {
             }
             Err(error) => Err(error),
         }
+    }
+
+    /// How far the cluster time is ahead of the clocks, if it is. It then runs slower, and stands still during downtime.
+    pub fn lead(self) -> Option<Duration> {
+        Some(self.since(self.agreed)).filter(|lead| *lead > TOLERANCE)
     }
 
     /// Zero for a timestamp in the future.

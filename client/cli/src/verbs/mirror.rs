@@ -79,6 +79,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
         Task::Status { mut directory } => {
             operands::locate(context, [&mut directory]).await?;
             let status = with_site(context, &directory, async |site| Ok(site.status().await?)).await?;
+            super::undo::warn_of_lead(context, status.time);
             report::status(context, &directory, &status)
         }
         Task::Promote { mut directory } => {

@@ -1,4 +1,4 @@
-use dfs_client::internal::snapshot_of_age;
+use dfs_client::internal::{ClusterTime, snapshot_of_age};
 use dfs_proto::ErrorKind;
 
 use super::snapshot::restore;
@@ -33,10 +33,22 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
 
 async fn undo(context: &Context, remote: &Remote, args: &Args) -> Result {
     let (path, age) = (remote.real(&args.path, false).await?, context.out.checked(&args.to));
+    if !age.is_zero() {
+        warn_of_lead(context, ClusterTime::read(&remote.dfs).await?);
+    }
     let snapshot = snapshot_of_age(&remote.dfs, &remote.caller, &path.to_bytes(), age).await?.ok_or_else(|| {
         Failure::of(ErrorKind::NotFound, format!("no snapshot is at least {} old", units::duration(age)))
             .at(&path)
             .hint("`dfs snapshot list PATH` shows the snapshots, and `dfs trash list` the removed files")
     })?;
     restore::run(context, remote, &snapshot, &path, args.dry_run).await
+}
+
+/// For the commands that use the age of a snapshot.
+pub fn warn_of_lead(context: &Context, time: ClusterTime) {
+    if let Some(lead) = time.lead().map(units::duration) {
+        context.out.warning(format!(
+            "the cluster time is {lead} ahead of the clocks, so ages leave out the cluster's downtime since the jump"
+        ));
+    }
 }

@@ -7,12 +7,9 @@ use dfs_proto::{Caller, ErrorKind, Timestamp};
 
 use super::restore::BEFORE_RESTORE;
 use crate::api::dfs::Dfs;
-use crate::api::time::ClusterTime;
+use crate::api::time::{ClusterTime, TOLERANCE};
 use crate::error::{Error, Result};
 use crate::files::reserved::CLONE_IN_PROGRESS;
-
-/// Clocks that differ by no more than this agree, as they do for the leader.
-const TOLERANCE: Duration = Duration::from_secs(30);
 
 /// The newest snapshot that covers the path and is at least `age` old.
 ///
@@ -39,13 +36,13 @@ pub async fn snapshot_of_age(dfs: &Dfs, caller: &Caller, path: &[u8], age: Durat
 
 /// `None` if the answer depends on whether the snapshot is from before or after a jump.
 fn has_age(time: ClusterTime, taken: Timestamp, wanted: Duration) -> Option<bool> {
-    let (age, lead) = (time.since(taken), time.since(time.agreed));
+    let age = time.since(taken);
     if age < wanted {
         // Only the client's own clock, which it reads under an older leader, can be behind a snapshot.
         return (taken.secs <= time.now.secs.saturating_add_unsigned(TOLERANCE.as_secs())).then_some(false);
     }
     // A jump ahead has added the lead to the age of each earlier snapshot.
-    (lead <= TOLERANCE || age.checked_sub(lead).is_none_or(|without_jump| without_jump >= wanted)).then_some(true)
+    time.lead().and_then(|lead| age.checked_sub(lead)).is_none_or(|without_jump| without_jump >= wanted).then_some(true)
 }
 
 #[cfg(test)]

@@ -84,7 +84,7 @@ pub fn all(machine: &Machine, cluster: Option<&Cluster>) -> Vec<Check> {
         cluster.map_or_else(|| local_ports(&machine.taken_ports), ports),
         buffers(&machine.probe, nodes),
         mtu(nodes),
-        clocks(nodes),
+        clocks(nodes, cluster.and_then(|cluster| cluster.lead)),
         disks(&machine.probe, cluster),
         versions(&machine.probe.version, nodes),
         fuse(&machine.fuse, machine.needs_fusermount),
@@ -99,7 +99,11 @@ fn mirrors(cluster: Option<&Cluster>) -> Check {
     };
     let summary = match sent.iter().map(|(_, age)| age.as_secs()).max() {
         Some(age_s) => {
-            format!("sources keep {}, up to {} old", text::plural(sent.len(), "snapshot"), units::span(age_s))
+            format!(
+                "sources keep {}, up to {} old",
+                text::plural(sent.len(), "snapshot"),
+                units::duration(Duration::from_secs(age_s))
+            )
         }
         None => "no directory is the source of a mirror".into(),
     };
@@ -109,10 +113,7 @@ fn mirrors(cluster: Option<&Cluster>) -> Check {
         check.add(
             Level::Warning,
             &path,
-            format!(
-                "the snapshot {name} is {} old, and holds the data that was deleted since",
-                units::span(age.as_secs())
-            ),
+            format!("the snapshot {name} is {} old, and holds the data that was deleted since", units::duration(*age)),
             "its mirror has stopped, or one of the two directories was removed or replaced",
             &format!("continue the mirror; if it has ended, run `dfs snapshot remove --dir {path} {name}`"),
         );
@@ -272,7 +273,7 @@ fn mtu(nodes: &[Node]) -> Check {
 }
 
 /// Compares each clock with the median, so that one wrong clock is blamed and not all the others.
-fn clocks(nodes: &[Node]) -> Check {
+fn clocks(nodes: &[Node], lead: Option<Duration>) -> Check {
     let offsets =
         measured(nodes).map(|(node, it)| (node.name.as_str(), it.offset_ms, it.round_trip.as_millis() as u64 / 2));
     let mut clocks: Vec<_> = offsets.chain([(THIS_MACHINE, 0, 0)]).collect();
@@ -282,6 +283,15 @@ fn clocks(nodes: &[Node]) -> Check {
     };
     let (_, median, median_error_ms) = clocks[clocks.len() / 2];
     let mut check = Check::new("clock skew", format!("the clocks are within {} ms", latest.abs_diff(earliest)));
+    if let Some(lead) = lead {
+        check.add(
+            Level::Warning,
+            "the cluster time",
+            format!("{} ahead of the clocks", units::duration(lead)),
+            "most clocks were set back, and timestamps never go back. New files and snapshots have times in the future",
+            "keep the clocks correct; the cluster time loses 90 minutes a day until it agrees with them",
+        );
+    }
     for (name, offset_ms, error_ms) in clocks {
         let skew_ms = offset_ms.abs_diff(median);
         if skew_ms > SKEW_MAX_MS + error_ms + median_error_ms {

@@ -91,6 +91,8 @@ pub struct Cluster {
     pub raft_gaps: Vec<(String, String, Option<SocketAddr>)>,
     /// Datanodes whose heartbeats the leader does not receive.
     pub unheard: Vec<String>,
+    /// How far the cluster time is ahead of the clocks.
+    pub lead: Option<Duration>,
     /// The snapshots that sources keep for their mirrors, with their ages. `None` if the leader did not list them.
     pub mirrored: Option<Vec<(Snapshot, Duration)>>,
 }
@@ -159,20 +161,24 @@ pub async fn cluster(config: &ClusterConfig, cluster_file: &Path) -> Result<Clus
         is_namenode: target.role == Role::Namenode,
         contact,
     };
+    let time = match status {
+        Some(_) => tokio::time::timeout(LISTING, ClusterTime::read(&dfs)).await.ok().and_then(|time| time.ok()),
+        None => None,
+    };
     Ok(Cluster {
+        lead: time.and_then(ClusterTime::lead),
         nodes: contacts.into_values().map(node).collect(),
         has_leader: status.is_some(),
         is_admin,
         raft_gaps,
-        mirrored: if status.is_some() { mirrored(&dfs).await } else { None },
+        mirrored: if let Some(time) = time { mirrored(&dfs, time).await } else { None },
         unheard: unheard.map(|node| names.of(node.node)).collect(),
     })
 }
 
-async fn mirrored(dfs: &Dfs) -> Option<Vec<(Snapshot, Duration)>> {
+async fn mirrored(dfs: &Dfs, time: ClusterTime) -> Option<Vec<(Snapshot, Duration)>> {
     let list = async {
-        let (snapshots, time) =
-            (dfs.list_snapshots(&Caller::ROOT, None).await.ok()?, ClusterTime::read(dfs).await.ok()?);
+        let snapshots = dfs.list_snapshots(&Caller::ROOT, None).await.ok()?;
         let sent = snapshots.into_iter().filter_map(Record::parse).filter(|record| record.kind == Kind::Sent);
         Some(sent.map(|record| (record.snapshot.clone(), time.since(record.snapshot.taken))).collect())
     };

@@ -17,10 +17,10 @@ pub fn status(context: &Context, directory: &DfsPath, status: &Status) -> Result
     let records = &status.records;
     let mut rows = vec![("role", role(records.role()).to_owned())];
     rows.extend(current_copy(records).into_iter().flat_map(|copy| [("copy", name(copy)), ("as of", time(copy))]));
-    rows.extend(lag_s(status).map(|lag_s| ("lag", units::span(lag_s))));
+    rows.extend(lag_s(status).map(|lag_s| ("lag", age(lag_s))));
     rows.extend(records.newest_copy().map(|_| ("copies", records.copies().len().to_string())));
     rows.extend(keep(status).map(|keep| ("keep", keep.to_string())));
-    rows.extend(sent(status).map(|(name, age_s)| ("sent", format!("{name} ({} old)", units::span(age_s)))));
+    rows.extend(sent(status).map(|(name, age_s)| ("sent", format!("{name} ({} old)", age(age_s)))));
     rows.extend(
         records.markers().next().map(|it| ("unfinished", format!("running or interrupted since {}", time(it)))),
     );
@@ -106,6 +106,10 @@ pub fn role(role: Role) -> &'static str {
         Role::Target => "target",
         Role::Promoted => "promoted",
     }
+}
+
+fn age(secs: u64) -> String {
+    if secs == 0 { "0 seconds".into() } else { units::span(secs) }
 }
 
 fn name(record: &Record) -> String {

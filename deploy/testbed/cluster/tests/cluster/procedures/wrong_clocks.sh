@@ -87,6 +87,8 @@ sleep 1.2
 dfs undo /t --to 1s
 test "$(dfs cat /t/file)" = v3
 eventually refused 1 'v1. is uncertain' dfs undo /t --to 1h --dry-run
+prints 'ahead of the clocks' dfs undo /t --to 1s --dry-run
+prints 'ahead of the clocks' dfs --json doctor
 
 echo "== doctor names only the snapshot that no pass replaces"
 dfs --cluster west mirror run --from dfs-data /m /m
