@@ -3,7 +3,7 @@
 import errno
 import io
 import os
-import threading
+import sys
 import warnings
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from fsspec.compression import compr
 
 from . import _native, _paths, _process
+from ._lock import FileLock
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
@@ -34,7 +35,7 @@ class Appender(io.BufferedIOBase):
         self._pending, self._position = bytearray(), handle.size()
         self._buffers = True
         self._failure: tuple[int, str] | None = None
-        self._lock, self._process = threading.RLock(), os.getpid()
+        self._lock, self._process = FileLock(), os.getpid()
         _process.flush_at_exit(self)
 
     @property
@@ -78,10 +79,10 @@ class Appender(io.BufferedIOBase):
         if self._process != os.getpid():
             self._handle = None
             return
-        with self._lock:
+        with self._lock.held():
             try:
                 if not self.closed:
-                    self.flush()
+                    self._send(self._usable_handle().append)
             finally:
                 self._handle = None
 
@@ -91,10 +92,10 @@ class Appender(io.BufferedIOBase):
 
     def _stop_buffering(self) -> bool:
         """The process is ending. Returns whether the file is open."""
-        with self._lock:
+        with self._lock.held():
             self._buffers = False
             if not self.closed:
-                self._warn_of_failure(self.flush)
+                self._warn_of_failure(lambda: self._send(self._usable_handle().append))
             return not self.closed
 
     def _warn_of_failure(self, action: Callable[[], None]) -> None:
@@ -121,13 +122,19 @@ class Appender(io.BufferedIOBase):
     def _step(self) -> Iterator[Callable[[bytes], int]]:
         if self._process != os.getpid():
             raise _paths.error(errno.EBADF, self.path, "the file was opened for writing by the parent process")
-        with self._lock:
-            if self._handle is None:
-                raise ValueError("I/O operation on closed file")
-            if self._failure:
-                number, cause = self._failure
-                raise _paths.error(number, self.path, f"an earlier append failed; open the file again: {cause}")
-            yield self._handle.append
+        with self._lock.held():
+            yield self._usable_handle().append
+
+    def _usable_handle(self) -> _native.AppendHandle:
+        if self._handle is None:
+            raise ValueError("I/O operation on closed file")
+        if self._failure:
+            number, cause = self._failure
+            # The end of a `with` block must not turn Ctrl-C into an `OSError`.
+            if (handled := sys.exception()) and repr(handled) == cause:
+                raise handled
+            raise _paths.error(number, self.path, f"an earlier append failed; open the file again: {cause}")
+        return self._handle
 
 
 class _Memory(io.BytesIO):

@@ -35,7 +35,7 @@ _Handle = TypeVar("_Handle")
 _BATCH_FILES = 64
 _TIMEOUT_MAX_S = 86_400
 # Libraries pass these to any file system. This one is synchronous, caches no listings and always creates parents.
-_IGNORED_OPTIONS = frozenset(
+_COMMON_OPTIONS = frozenset(
     ("asynchronous", "loop", "batch_size", "use_listings_cache", "listings_expiry_time", "max_paths", "auto_mkdir")
 )
 
@@ -51,8 +51,8 @@ class DfsFileSystem(Namespace, Transactions):
     """The fsspec file system for `dfs://`. It can be shared by threads, inherited by `fork`, and pickled.
 
     `cluster` is the cluster file or its directory; by default it is found as the `dfs` command finds it. `timeout` is
-    the number of seconds for which a request is retried while nodes are unreachable. fsspec's common options have no
-    effect.
+    the number of seconds for which a request is retried while nodes are unreachable. With `asynchronous`, only `glob`
+    expands patterns. fsspec's other common options have no effect.
     """
 
     protocol = "dfs"
@@ -60,17 +60,22 @@ class DfsFileSystem(Namespace, Transactions):
     _extra_tokenize_attributes = ("_cluster_variable",)
 
     def __init__(self, cluster: StrPath | None = None, timeout: float = 30, **options: object) -> None:
-        if unknown := options.keys() - _IGNORED_OPTIONS:
+        if unknown := options.keys() - _COMMON_OPTIONS:
             raise TypeError(f"dfs has no option {min(unknown)!r}; its options are 'cluster' and 'timeout'")
         if not 0 < timeout <= _TIMEOUT_MAX_S:
             raise ValueError(f"timeout must be more than 0 and at most {_TIMEOUT_MAX_S} seconds, not {timeout}")
         super().__init__(use_listings_cache=False)
         self.cluster, self.timeout = _process.find_cluster(cluster), timeout
+        # zarr passes this option, and gives `rm` its keys without escaping them.
+        self._expands_patterns = not options.get("asynchronous")
         # Reports a bad cluster file now. It does not contact the cluster.
         self._client()
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return type(self), (self.cluster, self.timeout)
+        return type(self) if self._expands_patterns else partial(type(self), asynchronous=True), (
+            self.cluster,
+            self.timeout,
+        )
 
     @overload
     def open(self, path: StrPath, mode: Literal["rb"] = "rb") -> Reader: ...

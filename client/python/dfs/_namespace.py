@@ -26,6 +26,7 @@ class Namespace(AbstractFileSystem):
     root_marker = "/"
     cluster: str
     timeout: float
+    _expands_patterns = True
 
     def _client(self) -> _native.Client:
         return _process.client(self.cluster, self.timeout)
@@ -138,7 +139,11 @@ class Namespace(AbstractFileSystem):
         return sorted(found)
 
     def _is_pattern(self, path: StrPath) -> bool:
-        return has_magic(os.fspath(path)) and not self.lexists(path)
+        """A missing file in an existing directory `a*` is not a pattern either."""
+        names = os.fspath(path).split("/")
+        while names and not has_magic(names[-1]):
+            names.pop()
+        return bool(names) and self._expands_patterns and not self.lexists("/".join(names))
 
     def mkdir(
         self, path: StrPath, create_parents: bool = True, mode: int = 0o777, umask: int = 0, **kwargs: Any

@@ -4,13 +4,13 @@ import errno
 import io
 import os
 import sys
-import threading
 import warnings
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any
 
 from . import _native, _paths
+from ._lock import FileLock
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
@@ -34,7 +34,7 @@ class Writer(io.BufferedIOBase):
         self._position = 0
         self._is_closed = self._ignores_close = False
         self._failure: tuple[int, str] | None = None
-        self._process, self._lock = os.getpid(), threading.RLock()
+        self._process, self._lock = os.getpid(), FileLock()
         self._handled_at_open = sys.exception()
 
     @property
@@ -128,6 +128,7 @@ class Writer(io.BufferedIOBase):
             self._sink.drain().copy_from(source)
 
     def _finish(self, publish: bool) -> None:
+        self._lock.refuse_reentry()
         self._is_closed = True
         with self._step():
             if self._sink.handle is None:
@@ -143,7 +144,7 @@ class Writer(io.BufferedIOBase):
     def _step(self) -> Iterator[None]:
         if self._process != os.getpid():
             raise _paths.error(errno.EBADF, self.path, "the file was opened for writing by the parent process")
-        with self._lock:
+        with self._lock.held():
             if self._failure:
                 number, cause = self._failure
                 raise _paths.error(number, self.path, f"the file was discarded after an earlier failure: {cause}")

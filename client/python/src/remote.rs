@@ -6,6 +6,7 @@ use dfs_client::internal::files::entries::Entries;
 use dfs_client::internal::files::replace::{RACES_MAX, require_file};
 use dfs_client::internal::files::reserved::Purpose;
 use dfs_client::internal::{discovery, urls};
+use dfs_client::proto::SnapshotId;
 use dfs_client::proto::limits::PATH_MAX;
 use dfs_client::{
     Attr, Caller, ClusterConfig, Dfs, Error, ErrorKind, File, FileKind, InodeId, MakeOptions, Name, NewNode, OpenMode,
@@ -73,13 +74,17 @@ impl Remote {
         self.resolve(&self.names(path).await?, follow).await
     }
 
-    /// Takes one request unless the path has a symbolic link.
+    /// Takes one request unless the path has a symbolic link, or enters the snapshots of a directory.
     async fn resolve(&self, names: &[Name], follow: bool) -> Result<Attr> {
         let Remote { dfs, caller, .. } = self;
         let resolved = dfs.resolve_from(caller, dfs.root().await?, names, None).await?;
+        // Only a lookup finds a directory's `.snapshots`.
+        let may_be_hidden =
+            !resolved.complete && names.iter().any(|name| name.as_bytes() == SnapshotId::DIRECTORY.as_bytes());
+        let needs_walk = may_be_hidden || resolved.last().kind == FileKind::Symlink;
         match (resolved.last().kind, resolved.complete) {
-            (FileKind::Symlink, _) if follow => Box::pin(dfs.resolve(caller, urls::join(names))).await,
-            (FileKind::Symlink, false) => Box::pin(dfs.resolve_nofollow(caller, urls::join(names))).await,
+            _ if needs_walk && follow => Box::pin(dfs.resolve(caller, urls::join(names))).await,
+            (_, false) if needs_walk => Box::pin(dfs.resolve_nofollow(caller, urls::join(names))).await,
             (_, true) => Ok(resolved.last().clone()),
             (FileKind::Directory, false) => Err(Error::new(ErrorKind::NotFound, "no such file or directory")),
             (_, false) => Err(Error::new(ErrorKind::NotADirectory, "not a directory")),

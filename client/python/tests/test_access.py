@@ -108,3 +108,17 @@ def test_restricted_keys_apply(fs, top, path):
         with fails(errno.EROFS):
             call(path)
     assert reader.cat([path]) == {path: b"new"}
+
+
+def test_the_snapshots_of_a_directory_are_readable(fs, top, path):
+    team = with_key(f"--subtree={top}")
+    fs.pipe(path, b"old")
+    command("snapshot", "create", "saved", "--dir", top)
+    fs.pipe(path, b"new")
+    for reader, snapshots in (fs, f"{top}/.snapshots"), (team, "/.snapshots"):
+        assert reader.cat(f"{snapshots}/saved/file") == b"old" and not reader.exists(f"{snapshots}/missing")
+        assert reader.cat(f"{snapshots}/s*d/*") == {f"{snapshots}/saved/file": b"old"}
+    with fails(errno.EROFS):
+        fs.open(f"{top}/.snapshots/saved/file", "ab")
+    fs.cp(f"{top}/.snapshots/saved/file", path)
+    assert fs.cat(top, recursive=True) == {path: b"old"}

@@ -1,6 +1,7 @@
 import errno
 import io
 import os
+import sys
 from concurrent.futures import ThreadPoolExecutor
 
 import fsspec
@@ -91,3 +92,39 @@ def test_an_append_follows_a_link_and_refuses_what_it_cannot_do(fs, top, path):
     with pytest.raises(io.UnsupportedOperation, match="zip"):
         fs.open(path, "ab", compression="zip")
     assert fs.cat(path) == b"older"
+
+
+def after_native_call(name, handler):
+    """Runs `handler` once, where Python could run a signal handler."""
+
+    def hook(_, event, function):
+        if event == "c_return" and function.__qualname__ == name:
+            sys.setprofile(None)
+            handler()
+
+    sys.setprofile(hook)
+
+
+@pytest.mark.parametrize(("mode", "native"), [("ab", "AppendHandle.append"), ("wb", "WriteHandle.write")])
+def test_a_signal_handler_cannot_enter_an_interrupted_write(fs, path, mode, native):
+    def handler():
+        while calls:
+            with pytest.raises(RuntimeError, match="reentrant"):
+                calls.pop()()
+
+    with fs.open(path, mode) as file:
+        calls = [file.close, lambda: file.write(b"signal")]
+        after_native_call(native, handler)
+        file.write(content := os.urandom(MIB + 1))
+    assert not calls and fs.cat(path) == content
+
+
+@pytest.mark.parametrize("kind", [KeyboardInterrupt, SystemExit])
+def test_closing_does_not_replace_the_exception_that_interrupted_an_append(fs, path, kind):
+    def handler():
+        raise kind
+
+    with pytest.raises(kind), fs.open(path, "a") as file:
+        after_native_call("AppendHandle.append", handler)
+        print("once", file=file, flush=True)
+    assert fs.cat(path) == b"once\n"

@@ -7,10 +7,11 @@ import pytest
 from bed import fails, python
 
 
-def test_another_process_continues_a_pickled_file_whose_path_was_replaced(fs, path):
+def test_another_process_continues_a_pickled_file_whose_path_has_another_file(fs, path):
     fs.pipe(path, b"first")
     with fs.open(path) as file:
         file.read(2)
+        fs.mv(path, f"{path}.old")
         fs.pipe(path, b"second")
         assert python(f"import pickle; print(pickle.loads({pickle.dumps(file)!r}).read())") == "b'rst'\n"
         assert file.read() == b"rst"

@@ -1,6 +1,7 @@
 """Libraries that reach the cluster through fsspec."""
 
 import os
+import pickle
 import re
 
 import dask.dataframe as dd
@@ -34,6 +35,15 @@ def test_zarr_creates_updates_and_replaces_a_group(path, shards):
     group = zarr.open_group(url, mode="r")
     assert list(group) == ["a"] and group["a"][1:7].tolist() == [1, 0, 0, 0, 5, 6]
     assert list(zarr.open_group(url, mode="w")) == []
+
+
+@pytest.mark.parametrize("is_url", [True, False])
+def test_zarr_does_not_take_the_name_of_an_array_for_a_pattern(fs, path, is_url):
+    group = pickle.loads(pickle.dumps(zarr.open_group(f"dfs://{path}" if is_url else fs.get_mapper(path), mode="w")))
+    # zarr removes an array before it overwrites it, and removes a chunk that has only zeros.
+    for name, value in ("u1", 7), ("u*", 0), ("u?", 0):
+        group.create_array(name, shape=(2,), dtype="i4", overwrite=is_url)[:] = value
+    assert group["u1"][:].tolist() == [7, 7]
 
 
 def test_xarray_writes_extends_and_reads_zarr(path):
