@@ -79,6 +79,7 @@ refused 3 'no snapshot is at least' ahead undo /t --to 1d
 has_jumped() { dfs touch /probe && dfs get -fp /probe probe && (($(stat -c %Y probe) > EPOCHSECONDS + 86400)); }
 set_clocks +20d
 eventually has_jumped
+echo WRITTEN-AHEAD | dfs -q put - /ahead
 set_clocks +0
 save v2
 save v3
@@ -94,6 +95,13 @@ echo "== doctor names only the snapshot that no pass replaces"
 dfs --cluster west mirror run --from dfs-data /m /m
 test "$(dfs --json doctor | grep -o 'mirror-sent[-0-9a-f]*' | sort -u)" = "$stale"
 
+echo "== A scrub verifies a replica that was written while the clocks were ahead"
+replica=$(grep -rl --include='*.chunk' WRITTEN-AHEAD dfs-data/dn1)
+printf X | dd status=none conv=notrunc bs=1 seek="$(grep -abo WRITTEN-AHEAD "$replica" | cut -d: -f1)" of="$replica"
+dfs scrub --now
+eventually prints /ahead dfs fsck
+dfs rm /ahead
+
 echo "== Two restores of a backup that is ahead of the clock give out different chunk IDs"
 backup=$(dfs backup create metadata)
 dfs -q down
@@ -105,9 +113,10 @@ for round in 1 2; do
     dfs backup restore "$backup" --config dfs-data/nn1/namenode.toml
     dfs -q up
     dfs safe-mode wait
-    dfs safe-mode leave
+    # The backup may still have the chunk that was damaged above.
+    dfs safe-mode leave --force
     write restored
-    find dfs-data/dn1 -name '*.chunk' -printf '%f\n' | sort | tail -n 1 >"chunk$round"
+    find dfs-data/dn1 -path '*/chunks/*.chunk' -printf '%f\n' | sort | tail -n 1 >"chunk$round"
     dfs -q down
     rm -r dfs-data
     mv stopped dfs-data
