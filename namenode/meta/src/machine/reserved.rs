@@ -29,6 +29,9 @@ pub(crate) const S3_GRANTS: [&str; 3] = [S3_ACL, "trusted.dfs.s3.object-acls", "
 /// The attribute with the rights that the guest has lost on a bucket since its last grant, as one octal digit.
 pub(crate) const S3_ENDED: &str = "trusted.dfs.s3.ended";
 
+/// On a directory with a quota or a policy, this attribute makes the removals below it bypass the trash.
+pub const NO_TRASH_XATTR: &str = "trusted.dfs.no-trash";
+
 /// The attribute of a snapshottable directory.
 pub const HDFS_SNAPSHOTTABLE_MARK: &str = "trusted.dfs.hdfs-snapshottable";
 

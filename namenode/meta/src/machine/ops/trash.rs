@@ -10,7 +10,6 @@ use dfs_proto::trash::internal::Record;
 use dfs_proto::trash::{DIRECTORY, Removed};
 use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, Name, Timestamp};
 
-pub use self::keep::NO_TRASH_XATTR;
 pub(crate) use self::keep::{Keeping, forget, has_kept_entries, keep, note_bypassed};
 use crate::machine::apply::{Client, Knowledge};
 use crate::machine::command::Reply;

@@ -6,13 +6,11 @@ use dfs_proto::{FileKind, InodeId, Name, Timestamp, XattrName};
 
 use super::{bin, is_bin};
 use crate::machine::ops::delegate;
+use crate::machine::reserved::NO_TRASH_XATTR;
 use crate::machine::tx::Tx;
 use crate::machine::{domain, rules, tree};
 use crate::state::rows::{self, Content, HistoryRow, InodeRow};
 use crate::state::view::Fault;
-
-/// On a directory with a quota or a policy, this attribute makes the removals below it bypass the trash.
-pub const NO_TRASH_XATTR: &str = "trusted.dfs.no-trash";
 
 /// What the caller of a removal asks of the trash.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
