@@ -165,6 +165,7 @@ impl Filesystem for Adapter {
             }
         }
         self.terms.get_or_init(|| Terms::new(config, accepted));
+        self.fs.can_map_direct.get_or_init(|| accepted.contains(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP));
         // Both refuse only values out of their range.
         let _ = config.set_max_write(REQUEST_MAX);
         let _ = config.set_max_background(BACKGROUND_MAX);

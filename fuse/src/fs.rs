@@ -66,6 +66,8 @@ pub struct Fs {
     drop_pages: OnceLock<DropPages>,
     pub page_locks: Arc<PageLocks>,
     pub sizes: sizes::Sizes,
+    /// Whether the kernel allows shared mappings of descriptors that bypass its cache.
+    pub can_map_direct: OnceLock<bool>,
     locks: Locks,
     moves: Moves,
     targets: Targets,
@@ -101,6 +103,7 @@ impl Fs {
             drop_pages: OnceLock::new(),
             page_locks: Arc::default(),
             sizes: Default::default(),
+            can_map_direct: OnceLock::new(),
             locks,
             moves: Moves::new(),
             targets,

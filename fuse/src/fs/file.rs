@@ -169,7 +169,7 @@ impl Fs {
     fn opened(&self, file: File, user: (u32, u32)) -> Opened {
         let keep_cache = self.open_inodes.opened(file.inode(), content_tag(&file), file.mode().write);
         // The kernel writes where it believes the file to end, into its cache as well; the bytes may land elsewhere.
-        let direct = file.mode().append;
+        let direct = file.mode().append || !file.mode().write && self.reads_directly(file.inode());
         let file = OpenFile {
             first_fill: self.open_inodes.fills(file.inode(), |fills| fills.mark()).unwrap_or(0),
             file,
@@ -266,7 +266,7 @@ impl Fs {
         }
         drop(pinned);
         if !is_mapped {
-            self.drop_overtaken(inode, who.thread, open.first_fill, written).await;
+            self.drop_overtaken(inode, who.thread, open.first_fill, written, is_direct).await;
         }
         drop(appending);
         // Behind a write that goes through its cache the kernel asks for that itself.

@@ -111,7 +111,14 @@ impl Fs {
     }
 
     /// Called when reads return the `written` bytes, and before the write is answered.
-    pub(super) async fn drop_overtaken(&self, inode: InodeId, thread: u32, opened: u64, written: Range<u64>) {
+    pub(super) async fn drop_overtaken(
+        &self,
+        inode: InodeId,
+        thread: u32,
+        opened: u64,
+        written: Range<u64>,
+        is_direct: bool,
+    ) {
         let racing =
             self.open_inodes.fills(inode, |fills| fills.take_racing(thread, opened, &written)).unwrap_or_default();
         let ranges = racing.iter().map(|fill| fill.range.clone());
@@ -124,13 +131,21 @@ impl Fs {
         // The invalidation starts at once and outlasts the wait, even if the request reaches its deadline.
         let limit = async {
             let _ = timeout(REQUEST_WAIT, reads).await;
-            tokio::time::sleep(LOCKED_WAIT).await;
+            // A direct write locks no page, so its invalidation can always finish first.
+            tokio::time::sleep(if is_direct { REQUEST_WAIT } else { LOCKED_WAIT }).await;
         };
         tokio::select! {
             biased;
             () = self.invalidate(inode, Some(range)) => {}
             () = Box::pin(limit) => {}
         }
+    }
+
+    /// Whether a new reader should bypass the cache, because this mount appends to the file. A cached read takes its pages
+    /// before it checks the size, so an append in between would make it return the zeros that fill the old last page.
+    pub(super) fn reads_directly(&self, inode: InodeId) -> bool {
+        self.can_map_direct.get() == Some(&true)
+            && self.open_inodes.fills(inode, |fills| fills.append.is_some()) == Some(true)
     }
 
     /// Called before the kernel learns a size. With the size of an append in progress, readers would see the zeros that

@@ -26,7 +26,7 @@ fn reads_with_zeros(path: &Path) -> usize {
 /// Calls `write` with each record, which has only digits, and reads the record back at the returned offset. Counts the
 /// records that differ, and the reads by other threads that found zeros.
 fn wrong_reads(path: &Path, records: u64, mut write: impl FnMut(u64, &[u8]) -> u64) -> (usize, usize) {
-    let file = File::open(path).unwrap();
+    let file = &File::open(path).unwrap();
     std::thread::scope(|scope| {
         let readers = [(); READERS].map(|()| {
             let (running, stopped) = channel::<()>();
@@ -34,6 +34,9 @@ fn wrong_reads(path: &Path, records: u64, mut write: impl FnMut(u64, &[u8]) -> u
                 let mut wrong = 0;
                 while stopped.recv_timeout(PAUSE) == Err(RecvTimeoutError::Timeout) {
                     wrong += reads_with_zeros(path);
+                    // New descriptors bypass the cache during appends. This one fills it.
+                    let last = file.metadata().unwrap().len().saturating_sub(1);
+                    assert!(file.read_at(&mut [0], last).unwrap() <= 1);
                 }
                 wrong
             });
