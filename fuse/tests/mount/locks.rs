@@ -350,3 +350,31 @@ fn processes_that_wait_for_each_other_are_told() {
         Err(other) => panic!("{other}"),
     }
 }
+
+#[test]
+fn a_blocked_waiter_does_not_block_the_holder_or_its_children() {
+    let Some((first, second)) = on_two_mounts("A waiter never causes a deadlock") else { return };
+    let script = "
+import fcntl, os, signal, sys, time
+from fcntl import LOCK_EX as EX, LOCK_SH as SH
+def child(path, mode):
+    pid = os.fork()
+    if pid == 0:
+        signal.alarm(30)
+        fcntl.lockf(os.open(path, os.O_RDWR), mode)
+        os._exit(0)
+    return pid
+signal.alarm(30)
+for number, (before, after) in enumerate([(EX, EX), (SH, EX), (EX, SH)]):
+    here, there = (f'{top}/{number}' for top in sys.argv[1:])
+    with open(here, 'w+') as file:
+        fcntl.lockf(file, before)
+        waiter = child(there, EX)
+        # No call shows when the request has reached the leader.
+        time.sleep(0.3)
+        fcntl.lockf(file, after)
+        assert after == EX or os.waitpid(child(here, SH), 0)[1] == 0
+    assert os.waitpid(waiter, 0)[1] == 0
+";
+    assert!(Command::new("python3").args(["-c", script]).arg(first.path()).arg(second).status().unwrap().success());
+}

@@ -23,6 +23,10 @@ const WAITS_PER_SESSION_MAX: usize = 4096;
 /// How long the place of a claim is kept after its request has ended: the client's way to ask again.
 const GRACE: Duration = Duration::from_secs(1);
 
+/// How long a claim that no lock blocks stays behind an earlier one that is blocked. Readers thus do not starve a writer.
+/// The limit prevents a deadlock, because the lock's holder may be waiting for the later program.
+const YIELD_MAX: Duration = Duration::from_secs(1);
+
 /// Owners that one search for a circle looks at. A longer chain is not seen as one, and ends by itself or
 /// when somebody is killed.
 const CHAIN_MAX: usize = 256;
@@ -60,6 +64,9 @@ struct Waiter {
     detect_deadlock: bool,
     /// When its place is given up.
     until: Instant,
+    since: Instant,
+    /// It has waited for `YIELD_MAX`.
+    is_overdue: bool,
 }
 
 impl LockWaits {
@@ -79,7 +86,7 @@ impl LockWaits {
         if let Some(queue) = waits.queues.get_mut(&inode)
             && let Some(waiter) = queue.waiters.iter_mut().find(|waiter| waiter.is(holder, &claim))
         {
-            waiter.until = until;
+            (waiter.until, waiter.is_overdue) = (until, now >= waiter.since + YIELD_MAX);
             return Ok(queue.changed.clone());
         }
         if waits.count >= WAITS_MAX {
@@ -95,7 +102,7 @@ impl LockWaits {
             waits.owners.entry(holder).or_default().push(inode);
         }
         let queue = waits.queues.entry(inode).or_default();
-        queue.waiters.push_back(Waiter { holder, claim, detect_deadlock, until });
+        queue.waiters.push_back(Waiter { holder, claim, detect_deadlock, until, since: now, is_overdue: false });
         Ok(queue.changed.clone())
     }
 
@@ -118,6 +125,11 @@ impl LockWaits {
         if in_the_way(&locks, holder.session, claim).next().is_none() {
             let Some(queue) = waits.queues.get_mut(&inode) else { return Ok(Verdict::Go) };
             let earlier = queue.waiters.iter().take_while(|waiter| !waiter.is(holder, claim));
+            let may_overtake = locks.iter().any(|lock| lock.holder() == holder)
+                || queue.waiters.iter().any(|waiter| waiter.is_overdue && waiter.is(holder, claim));
+            let is_blocked =
+                |waiter: &Waiter| in_the_way(&locks, waiter.holder.session, &waiter.claim).next().is_some();
+            let earlier = earlier.filter(|waiter| !(may_overtake && is_blocked(waiter)));
             let mut earlier = earlier.map(|waiter| (waiter.holder, &waiter.claim));
             return Ok(match earlier.any(|other| conflict(other, (holder, claim))) {
                 true => Verdict::Wait,
