@@ -57,6 +57,8 @@ enum Task {
     Package(package::Options),
     /// Run the commands of the README and of docs/install.md in a sandbox, and check the links between documents
     Manual(manual::Options),
+    /// Build the manual as a searchable site in target/book
+    Book,
     /// Run the package's services under systemd in a container, and renew their certificates
     Systemd(systemd::Options),
     /// Build the container image in target/image, without a container engine
@@ -77,6 +79,7 @@ fn main() -> ExitCode {
         Task::Upgrade(options) => upgrade::run(&options),
         Task::Fixture(options) => fixture::run(&options),
         Task::ReleasedItems(options) => released::run(&options),
+        Task::Book => manual::book::run(),
         Task::Fix => test::fix(),
         Task::Bench(options) => bench::run(&options),
         Task::Package(options) => package::run(&options),

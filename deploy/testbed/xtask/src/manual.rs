@@ -4,6 +4,7 @@
 //! Each page runs in its own mount, network and process namespaces (`manual/sandbox.sh`), so it can install packages and
 //! use the addresses in its examples without changing this machine.
 
+pub mod book;
 mod links;
 
 use std::fs;

@@ -1,4 +1,5 @@
-//! Checks that every relative link in the Markdown documents names an existing file and heading.
+//! Checks that every relative link in the Markdown documents names an existing file and heading, and that the
+//! table of contents lists every document.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -6,6 +7,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 
 use crate::run::workspace;
+
+pub(super) const CONTENTS: &str = "docs/SUMMARY.md";
 
 pub fn check() -> Result<()> {
     let (mut documents, mut broken) = (Vec::new(), Vec::new());
@@ -17,6 +20,14 @@ pub fn check() -> Result<()> {
         broken.extend(bad.map(|link| format!("{}: {link}", document.display())));
     }
     ensure!(broken.is_empty(), "broken links:\n{}", broken.join("\n"));
+    let contents = workspace().join(CONTENTS);
+    let mut listed = vec![contents.canonicalize()?];
+    for link in links(&fs::read_to_string(&contents)?) {
+        listed.push(contents.with_file_name(link).canonicalize()?);
+    }
+    for document in documents {
+        ensure!(listed.contains(&document.canonicalize()?), "{CONTENTS} does not list {}", document.display());
+    }
     Ok(())
 }
 
@@ -56,7 +67,7 @@ fn prose(text: &str) -> impl Iterator<Item = &str> {
 }
 
 /// The targets of the relative links.
-fn links(text: &str) -> Vec<&str> {
+pub(super) fn links(text: &str) -> Vec<&str> {
     let targets = prose(text).flat_map(|line| line.split("](").skip(1)).filter_map(|rest| rest.split_once(')'));
     targets.map(|(target, _)| target).filter(|target| !target.contains("://")).collect()
 }
