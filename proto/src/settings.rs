@@ -39,6 +39,12 @@ pub enum Setting {
     S3StrictQuotas,
     /// Whether an HDFS gateway keeps unknown user names apart from `nobody`, and refuses their changes.
     HdfsStrictUsers,
+    /// Whether an S3 gateway lists only the buckets that the caller can use.
+    S3StrictListing,
+    /// Whether every command that changes files refuses an operand that may be a missing name or a pattern.
+    StrictPatterns,
+    /// Whether `dfs backup create --keep` spares the backups whose files have left its directory.
+    KeepMovedBackups,
 }
 
 /// The pattern for the settings that are on in a new cluster and off in an upgraded one.
@@ -52,6 +58,9 @@ macro_rules! switch {
             | Setting::S3StrictHosts
             | Setting::S3StrictQuotas
             | Setting::HdfsStrictUsers
+            | Setting::S3StrictListing
+            | Setting::StrictPatterns
+            | Setting::KeepMovedBackups
     };
 }
 
@@ -69,11 +78,14 @@ impl Setting {
         Setting::S3PrivateBuckets,
         Setting::S3StrictHosts,
         Setting::S3StrictQuotas,
+        Setting::S3StrictListing,
         Setting::HdfsStrictUsers,
         Setting::UserSnapshots,
         Setting::ChangeFeedHours,
         Setting::QuotaHistory,
         Setting::PrivateHistory,
+        Setting::StrictPatterns,
+        Setting::KeepMovedBackups,
     ];
 
     /// The key on the command line and in the state. It never changes.
@@ -92,6 +104,9 @@ impl Setting {
             Setting::ChangeFeedHours => "change-feed-hours",
             Setting::QuotaHistory => "quota-history",
             Setting::PrivateHistory => "private-history",
+            Setting::S3StrictListing => "s3-strict-listing",
+            Setting::StrictPatterns => "strict-patterns",
+            Setting::KeepMovedBackups => "keep-moved-backups",
         }
     }
 

@@ -41,8 +41,14 @@ Settings:
                           that --s3-domain does not cover.
   s3-strict-quotas        on or off. Parts and old versions count against the
                           quota of their key for all clients.
+  s3-strict-listing       on or off. An S3 access key lists only the buckets
+                          that it can use.
+  strict-patterns         on or off. Commands that change files refuse a name
+                          such as 'Why?' if it only matches one other name.
+  keep-moved-backups      on or off. `backup create --keep` spares a backup
+                          whose file has left the directory.
   hdfs-strict-users       on or off. Unknown HDFS users can only read what all
-                          users may read. These three are on for new clusters,
+                          users may read. These six are on for new clusters,
                           and off for upgraded ones.
   user-snapshots          on or off. A directory's owner can take and schedule
                           its snapshots without an administrator's key. On for
