@@ -7,6 +7,7 @@ mod acquire;
 mod clock;
 mod closed;
 mod demand;
+mod dependents;
 mod hand_over;
 mod journal;
 mod numbers;
@@ -240,7 +241,9 @@ impl Private {
     /// Runs `discard`, which drops the uncommitted data of a file, while no other task can read the file's attributes.
     pub fn lose_data<T>(&self, inode: InodeId, error: &Error, discard: impl FnOnce() -> T) -> T {
         let mut state = self.state.write();
-        state.data_lost(inode, error);
+        if state.data_lost(inode, error) {
+            self.work.notify_one();
+        }
         let discarded = discard();
         drop(state);
         self.progress.notify_waiters();

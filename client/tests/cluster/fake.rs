@@ -328,6 +328,8 @@ pub struct Namenode {
     pub crash_points: Mutex<Option<Vec<BTreeMap<String, Attr>>>>,
     /// The next commits are refused with these errors, the last one first.
     pub commit_refusals: Mutex<Vec<ErrorKind>>,
+    /// All commits of this file are refused.
+    pub refused_file: Mutex<Option<InodeId>>,
     /// While it is held, recursive removals that arrive wait.
     pub removals: tokio::sync::RwLock<()>,
     /// The recursive removals that have arrived.
@@ -370,6 +372,7 @@ impl Namenode {
             sequences: tokio::sync::RwLock::new(()),
             crash_points: Mutex::default(),
             commit_refusals: Mutex::default(),
+            refused_file: Mutex::default(),
             removals: tokio::sync::RwLock::new(()),
             removals_seen: AtomicU32::new(0),
             summary_waits: AtomicBool::new(false),
@@ -517,6 +520,9 @@ impl Namenode {
             }
             MetaRequest::Mutate { op: Op::AllocateChunks { .. }, .. } if self.full.load(Ordering::SeqCst) => {
                 return Err(WireError::new(ErrorKind::NoSpace, "no datanode has room"));
+            }
+            MetaRequest::Mutate { op, .. } if self.refused_file.lock().is_some_and(|file| commits_file(&op, file)) => {
+                return Err(WireError::new(ErrorKind::AccessDenied, "the test refuses this file"));
             }
             MetaRequest::Mutate { op, .. } if commits(&op) && !self.commit_refusals.lock().is_empty() => {
                 return Err(WireError::new(self.commit_refusals.lock().pop().unwrap(), "the test refuses this commit"));
@@ -887,4 +893,12 @@ impl Handler for Datanode {
 fn now() -> Timestamp {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
     Timestamp { secs: since.as_secs() as i64, nanos: since.subsec_nanos() }
+}
+
+fn commits_file(op: &Op, inode: InodeId) -> bool {
+    match op {
+        Op::Sequence { steps } => steps.iter().any(|step| commits_file(&step.op, inode)),
+        Op::Commit { files, .. } | Op::CommitHashed { files, .. } => files.iter().any(|file| file.inode == inode),
+        _ => false,
+    }
 }

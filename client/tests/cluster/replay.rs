@@ -117,6 +117,43 @@ async fn every_kind_of_pending_change_is_stored() {
 }
 
 #[tokio::test]
+async fn a_rename_that_loses_its_data_takes_only_dependent_changes_along() {
+    let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
+    let mount = Mount::start(&cluster, &["saved", "original", "other", "moved", "last"], false).await;
+    let (dfs, directory) = (&mount.dfs, mount.directory);
+    let mkdir = async |text| {
+        let made = dfs.make(&ROOT, directory, &name(text), NewNode::Directory, 0o755, MakeOptions::default()).await;
+        made.unwrap().attr.inode
+    };
+    let held = (cluster.namenode.sequences.write().await, cluster.namenode.commits.write().await);
+    let earlier = mkdir("earlier").await;
+    mount.write("tmp", "lost").await;
+    *cluster.namenode.refused_file.lock() = Some(dfs.lookup(&ROOT, directory, &name("tmp")).await.unwrap().inode);
+    mount.rename("tmp", "saved").await;
+    mount.rename("saved", "last").await;
+    dfs.unlink(&ROOT, directory, &name("original")).await.unwrap();
+    write(dfs, mkdir("original").await, "below", &Bytes::from("below")).await.unwrap();
+    mount.write("tmp", "second save").await;
+    mount.rename("tmp", "other").await;
+    mount.rename("moved", "arrived").await;
+    write(dfs, earlier, "new", &Bytes::from("new")).await.unwrap();
+    drop(held);
+
+    assert_eq!(dfs.sync_names().await.unwrap_err().kind, ErrorKind::AccessDenied);
+    assert!(dfs.store_all().await.is_err());
+    let entries = dfs.read_dir(&ROOT, directory, 0, 100, false).await.unwrap().entries;
+    let mut names: Vec<_> = entries.iter().map(|entry| entry.name.to_string()).collect();
+    names.sort();
+    assert_eq!(names, ["arrived", "earlier", "last", "original", "other", "saved"]);
+    assert_eq!(dfs.read_file(&ROOT, "/own/saved").await.unwrap(), "saved");
+    mount.write("later", "later").await;
+    dfs.store_all().await.unwrap();
+    expect(&cluster, &["saved", "original", "last", "later"].map(|file| (file, file))).await;
+    expect(&cluster, &[("other", "second save"), ("arrived", "moved"), ("earlier/new", "new")]).await;
+    assert_eq!(Vec::from_iter(mount.kept().into_values()), ["lost", "below"]);
+}
+
+#[tokio::test]
 async fn a_batch_whose_reply_was_lost_is_not_applied_twice() {
     let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
     let mount = Mount::start(&cluster, &["log", "log.1"], false).await;

@@ -80,6 +80,22 @@ impl Client {
         }
     }
 
+    /// Withdraws the renames of files that have lost their data. Only the sending task may call it.
+    pub(super) fn withdraw_lost_renames(&self) {
+        let _dropping = self.losses.dropping.lock();
+        let Some(withdrawn) = self.private.state.write().withdraw(&self.files) else { return };
+        let dependents = &withdrawn.dependents;
+        for file in dependents.uncreated.keys().filter_map(|inode| self.writes.dirty_file(*inode)) {
+            self.fail_file(&file, &withdrawn.cause);
+        }
+        for file in dependents.spared.iter().filter_map(|inode| self.files.get(*inode)) {
+            let mut inner = file.inner.lock();
+            (inner.nameless, inner.removed) = (false, false);
+        }
+        self.watch.lent.take_back_soon(withdrawn.left);
+        self.private.progress.notify_waiters();
+    }
+
     /// Whether any close goes with these steps.
     pub(super) fn has_closes(&self, sending: Sending) -> bool {
         self.private.state.write().closes(sending).next().is_some()

@@ -6,9 +6,10 @@ use std::time::Duration;
 use dfs_meta::{Queued, shortened};
 use dfs_proto::limits::{NAME_MAX, SEQUENCE_MAX};
 use dfs_proto::msg::meta::{NewNode, Op, Step};
-use dfs_proto::{Attr, InodeId, Timestamp};
+use dfs_proto::{Attr, Caller, InodeId, Timestamp};
 use dfs_rpc::Moment;
 
+use super::dependents::Dependents;
 use crate::inode::dirty::Mark;
 use crate::recorder::{Fact, Recorded, Recorder};
 
@@ -224,6 +225,26 @@ impl Queue {
 
     pub fn drop_optional_closes(&mut self) {
         self.closes.retain(|close| close.is_required);
+        self.last_closes = self.closes.iter().map(|close| (close.inode, close.position)).collect();
+    }
+
+    /// Removes these steps, and the closes of their files. Not while steps are being sent.
+    pub fn withdraw(&mut self, dependents: &Dependents) {
+        let exists = |inode: &InodeId| !dependents.uncreated.contains_key(inode);
+        for (index, mut queued) in std::mem::take(&mut self.steps).into_iter().enumerate() {
+            match &mut queued.step.op {
+                Op::Release { inodes } => inodes.retain(exists),
+                _ if !dependents.steps.contains(&index) => {}
+                // The leader must still count the inode's number as used.
+                Op::MakeMasked { parent: directory, .. } | Op::Passed { directory, .. } => {
+                    let op = Op::Passed { directory: dependents.existing(*directory), entries: 0, changes: 0 };
+                    (queued.step.op, queued.step.caller) = (op, Caller::ROOT);
+                }
+                _ => continue,
+            }
+            self.steps.push_back(queued);
+        }
+        self.closes.retain(|close| exists(&close.inode) && !dependents.lost.contains(&close.inode));
         self.last_closes = self.closes.iter().map(|close| (close.inode, close.position)).collect();
     }
 

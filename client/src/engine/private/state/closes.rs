@@ -6,7 +6,6 @@ use dfs_rpc::Moment;
 
 use super::{Sending, State};
 use crate::engine::private::queue::Close;
-use crate::error::Error;
 use crate::inode::dirty::Mark;
 
 impl State {
@@ -51,18 +50,9 @@ impl State {
         close.position <= self.rejected_up_to
     }
 
-    /// Whether the queue has been discarded since these steps were taken from it.
+    /// Whether the queue has been discarded since these steps were taken from it, or some must be withdrawn.
     pub fn is_lost(&self, sending: Sending) -> bool {
-        sending.losses != self.losses
-    }
-
-    /// The file's uncommitted data is lost. A queued rename must not replace another file with it, and a step cannot be
-    /// undone, so the whole queue is discarded in that case.
-    pub fn data_lost(&mut self, inode: InodeId, error: &Error) {
-        if self.queue.has_required_close(inode) {
-            tracing::error!(%inode, %error, "discarding namespace changes, because a rename among them has lost its data");
-            self.lose(error);
-        }
+        sending.losses != self.losses || !self.lost_replacements.is_empty()
     }
 
     /// Whether a step that changes the file stays in the queue after `sending`.
