@@ -82,7 +82,31 @@ pub fn protect_crashed(dfs: &Dfs, session: SessionId) -> impl Send + use<> {
     dfs.client.session_files.lock_shared(session)
 }
 
-/// Takes over the locks of a crashed process, and returns the session that has them now. The caller then closes the old
+/// Counts the files of a crashed process as open in this client while the result lives.
+pub async fn hold_files(dfs: &Dfs, inodes: Vec<InodeId>) -> impl Send + use<> {
+    let mut held = Vec::new();
+    for inode in inodes {
+        held.push(dfs.client.opening(inode).await);
+    }
+    held
+}
+
+/// Tells the leader which files are open. It keeps those if they lose their names, and frees the other nameless ones.
+pub async fn announce_files(dfs: &Dfs) -> Result<()> {
+    let session = dfs.client.session(dfs.client.deadline()).await?;
+    dfs.client.announce(&session).await
+}
+
+/// Opens a file of a crashed process, which may have no name.
+pub async fn reopen(dfs: &Dfs, caller: &Caller, inode: InodeId, mode: OpenMode) -> Result<File> {
+    let file = dfs.open(caller, inode, mode).await?;
+    if file.attr().nlink == 0 {
+        dfs.client.lost_its_name(inode).await;
+    }
+    Ok(file)
+}
+
+/// Takes over the locks and the nameless files of a crashed process, and returns this client's session. The caller then closes the old
 /// session, and calls [`return_inherited_delegations`].
 ///
 /// # Errors

@@ -42,11 +42,12 @@ impl Fs {
             .iter()
             .filter_map(|record| if let Record::File { inode, .. } = record { Some(*inode) } else { None })
             .collect();
+        let _held = restart::hold_files(&self.dfs, open.iter().copied().collect()).await;
         let dropped = futures::future::join_all(open.into_iter().map(|inode| self.drop_range(inode, 0..u64::MAX)));
         let _ = tokio::join!(tokio::time::timeout(NAMES_CACHED, dropped), tokio::time::sleep(NAMES_CACHED));
         let heir = self.inherit_locks(old, &records).await;
         while let Err(error) = self.replace_session(&records).await {
-            if !error.kind.retryable() {
+            if !error.kind.retryable() && error.kind != ErrorKind::SessionExpired {
                 return Err(error);
             }
             tracing::warn!(%error, "cannot reach the cluster after a crash; trying again");
@@ -55,7 +56,9 @@ impl Fs {
         if let Some(session) = heir {
             restart::return_inherited_delegations(&self.dfs, session, &facts).await;
         }
-        let records = assess(records, heir.is_some());
+        let has_locks = heir.is_some()
+            && records.iter().any(|record| matches!(record, Record::Lock(.., session) if Some(*session) == old));
+        let records = assess(records, has_locks);
         stream::iter(records.clone()).for_each_concurrent(OPENED_AT_ONCE, |record| self.recover_one(record)).await;
         for record in records {
             // The worker died while it was closing this handle.
@@ -68,14 +71,15 @@ impl Fs {
         Ok(())
     }
 
-    /// Returns the session that has the old one's locks, unless they are lost.
+    /// Returns the session that has the old one's locks and nameless files, unless they are lost.
     async fn inherit_locks(&self, old: Option<SessionId>, records: &[Record]) -> Option<SessionId> {
-        let old = old.filter(|_| {
-            records.iter().any(|record| matches!(record, Record::Lock(.., session) if Some(*session) == old))
-        })?;
+        let old =
+            old.filter(|_| records.iter().any(|record| matches!(record, Record::Lock(..) | Record::File { .. })))?;
         let inherited = restart::inherit_locks(&self.dfs, old, &facts(records)).await;
         let heir = inherited
-            .inspect_err(|error| tracing::warn!(%error, "the mount's locks did not survive the crash"))
+            .inspect_err(
+                |error| tracing::warn!(%error, "the mount's locks and unlinked files did not survive the crash"),
+            )
             .ok()?;
         for record in records {
             if let Record::Lock(handle, inode, owner, session) = *record {
@@ -89,12 +93,15 @@ impl Fs {
 
     async fn replace_session(&self, records: &[Record]) -> dfs_client::Result<()> {
         self.dfs.ready().await?;
+        // Another client may remove an open file as soon as the old session ends.
+        restart::announce_files(&self.dfs).await?;
         for record in records {
             if let Record::Client(Fact::Session(session)) = record {
                 restart::close_session(&self.dfs, *session).await?;
             }
         }
-        Ok(())
+        // This frees the inherited files that no handle needs.
+        restart::announce_files(&self.dfs).await
     }
 
     async fn recover_one(&self, record: Record) {
@@ -118,7 +125,7 @@ impl Fs {
     async fn reopen(&self, inode: InodeId, mode: OpenMode, (uid, gid): (u32, u32)) -> Handle {
         // A descriptor keeps its access, whatever the file's mode is now.
         let caller = if self.lacks_root { Caller { uid, gid, groups: Vec::new() } } else { Caller::ROOT };
-        match self.dfs.open(&caller, inode, mode).await {
+        match restart::reopen(&self.dfs, &caller, inode, mode).await {
             Ok(file) => Handle::File(Arc::new(self.inherit_file(file, (uid, gid)))),
             Err(error) => {
                 let errno = if error.kind == ErrorKind::Stale { Errno::STALE } else { Errno::IO };

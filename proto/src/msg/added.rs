@@ -102,7 +102,8 @@ pub enum Qualifier {
     /// For a `Sequence`, which may then have commits anywhere: `chunk` is the session's journal, and the steps include its
     /// records before the number `next`.
     Journaled { chunk: crate::ChunkId, next: u64 },
-    /// For an empty `Release`: the session takes over all locks of another session of its key.
+    /// For an empty `Release`: the session takes over all locks of another session of its key, and its nameless
+    /// files when that session ends.
     InheritLocks { from: crate::SessionId },
 }
 

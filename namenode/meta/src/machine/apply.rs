@@ -189,7 +189,7 @@ pub(crate) fn perform(
             set_attr::apply(tx, client, *inode, set, grant.is_some())
         }
         Op::Release { inodes } => match client.qualifier {
-            Some(&Qualifier::InheritLocks { from }) => lock::inherit(tx, client.session, from),
+            Some(&Qualifier::InheritLocks { from }) => session::inherit(tx, client.session, from),
             _ => release::apply(tx, client, inodes),
         },
         Op::AllocateChunks { count, replication, avoid: _ } => {

@@ -24,6 +24,7 @@
 //! | `Counters` | `namenodes`, `balance`, `trash`, `snapshots` | [`NamenodeIds`], [`BalanceRow`], [`TrashRow`], [`SnapshotsRow`] |
 //! | `Counters` | `fencing` | [`FencingRow`] |
 //! | `Counters` | `formed` | [`forming::FormedRow`] |
+//! | `Counters` | `heir/`, session | `heirs::HeirRow` |
 //! | `Counters` | `loss/`, session | [`losses::LossRow`] |
 //! | `Counters` | `truncation/`, inode | [`truncations::TruncationRow`] |
 //! | `Counters` | `setting/KEY` | [`SettingRow`]: a cluster setting |
@@ -81,6 +82,7 @@ pub mod feed;
 mod files;
 pub mod forming;
 mod hashes;
+pub(crate) mod heirs;
 pub mod history;
 mod journals;
 mod keys;

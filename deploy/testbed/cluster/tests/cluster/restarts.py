@@ -259,7 +259,7 @@ def crash_without_loss():
     os.fsync(synced)
     assert read(synced) == b"x" * 20 + b"y"
     assert sorted(os.listdir(directory)) == ["locked", "synced"]
-    assert error_of(os.write, unlinked, b"x") == "ESTALE"
+    assert os.write(unlinked, b"x") == 1
     again = create(HERE / "locked")
     assert error_of(fcntl.flock, again, TRY) == "EAGAIN"
     os.write(locked, b"x")
@@ -332,6 +332,37 @@ def journaled_files_outlive_a_crash():
     kill_worker()
     assert read(file) == b"149" and not losses()
     assert sorted(int(path.read_text()) for path in THERE.iterdir()) == list(range(50, 150))
+
+
+def unlinked_files_outlive_a_crash():
+    def files():
+        return int(re.findall(r'"files":(\d+)', run(PROGRAM, "--cluster", CONFIG, "--json", "status")[1])[0])
+
+    def unlinked(name, directory):
+        file = create(HERE / name, name.encode())
+        os.fsync(file)
+        (directory / name).unlink()
+        return file
+
+    before, temporary = files(), os.open(HERE, os.O_RDWR | os.O_TMPFILE)
+    os.write(temporary, b"temporary")
+    os.fsync(temporary)
+    opened = {"foreign": unlinked("foreign", THERE), "own": unlinked("own", HERE), "temporary": temporary}
+    # The last removals are only in the session's journal.
+    (HERE / "new").mkdir()
+    opened |= {f"new/{number}": unlinked(f"new/{number}", HERE) for number in range(40)}
+    assert sync(HERE / "new") is None
+    for crashes in range(2):
+        kill_worker()
+        for name, file in opened.items():
+            assert read(file) == name.encode() + b"+" * crashes, name
+            os.write(file, b"+")
+            os.fsync(file)
+    os.link(str(temporary), HERE / "linked", src_dir_fd=os.open("/proc/self/fd", os.O_RDONLY))
+    for file in opened.values():
+        os.close(file)
+    assert (THERE / "linked").read_bytes() == b"temporary++" and not losses()
+    wait_until(lambda: files() == before + 1)
 
 
 def refused_write_is_not_read():

@@ -61,6 +61,11 @@ fn locks_and_journaled_files_outlive_a_killed_worker() {
 }
 
 #[test]
+fn unlinked_files_outlive_a_killed_worker() {
+    run(1, &["unlinked_files_outlive_a_crash"]);
+}
+
+#[test]
 fn a_mount_does_not_read_a_write_that_it_has_refused() {
     run(1, &["refused_write_is_not_read"]);
 }

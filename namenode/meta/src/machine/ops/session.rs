@@ -6,11 +6,12 @@ use dfs_proto::msg::meta::{OpReply, SessionGrant};
 use dfs_proto::{ChunkId, ErrorKind, NodeId, SessionId, Timestamp};
 
 use crate::machine::chunks;
-use crate::machine::command::{Event, Reply};
+use crate::machine::command::{Event, HolderChange, Reply};
 use crate::machine::history::mounts;
-use crate::machine::ops::{delegate, lock, reclaim};
+use crate::machine::ops::{delegate, lock, reclaim, release};
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::usage::shifted;
+use crate::state::rows::heirs::HeirRow;
 use crate::state::rows::session_journals::{SessionJournalRow, open_journal};
 use crate::state::rows::{self, ReplyRow, SessionInodesRow, SessionRow};
 use crate::state::view::Fault;
@@ -38,6 +39,13 @@ pub(crate) fn open(tx: &mut Tx<'_>, now: Timestamp, description: &str, holder: N
     }))
 }
 
+/// `Qualifier::InheritLocks`.
+pub(crate) fn inherit(tx: &mut Tx<'_>, heir: SessionId, from: SessionId) -> Result<OpReply, Failure> {
+    let reply = lock::inherit(tx, heir, from)?;
+    tx.put(HeirRow::key(from), &HeirRow(heir))?;
+    Ok(reply)
+}
+
 /// The session's own request to end.
 pub(crate) fn close(tx: &mut Tx<'_>, session: SessionId) -> Result<OpReply, Failure> {
     end(tx, session)?;
@@ -57,7 +65,7 @@ pub(crate) fn expire(tx: &mut Tx<'_>, sessions: &[SessionId]) -> Result<Reply, F
 
 /// Seals what the session has open at the committed lengths, gives up what it held, forgets its replies. Journals stay open:
 /// what they end with is still to be found out (`RollForward`).
-fn end(tx: &mut Tx<'_>, session: SessionId) -> Result<(), Fault> {
+fn end(tx: &mut Tx<'_>, session: SessionId) -> Result<(), Failure> {
     let journals: BTreeSet<ChunkId> = {
         let journals = rows::journals(tx.view())?.into_iter();
         journals.filter(|(_, journal)| journal.session == session).map(|(_, journal)| journal.chunk).collect()
@@ -74,7 +82,14 @@ fn end(tx: &mut Tx<'_>, session: SessionId) -> Result<(), Fault> {
         let replicas = row.replicas.clone();
         chunks::seal(tx, chunk, row, replicas)?;
     }
+    let heir = tx.get(&HeirRow::key(session))?;
+    if heir.is_some() {
+        tx.delete(HeirRow::key(session));
+    }
     for inode in rows::orphans(tx.view(), session, usize::MAX)? {
+        if let Some(HeirRow(heir)) = heir {
+            release::change_holders(tx, &[HolderChange { inode, join: vec![heir], leave: Vec::new() }])?;
+        }
         reclaim::leave(tx, inode, session, false)?;
     }
     lock::forget_session(tx, session)?;

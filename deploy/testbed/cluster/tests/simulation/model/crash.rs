@@ -1,8 +1,8 @@
-//! A mount dies with synced changes in its session's journal, and with a lock that its successor keeps.
+//! A mount dies with synced changes in its session's journal, and with a lock and a nameless file that its successor keeps.
 
 use anyhow::{Result, ensure};
-use dfs_client::internal::restart;
-use dfs_client::{ErrorKind, InodeId, Options};
+use dfs_client::internal::{restart, temporary};
+use dfs_client::{Caller, ErrorKind, InodeId, NewFile, OpenMode, Options};
 
 use super::World;
 use super::hand_over::CLAIM;
@@ -23,6 +23,10 @@ impl World {
         saver.link_temporary("locked").await?;
         let locked = saver.files["locked"].1.inode;
         saver.dfs.lock(session, locked, CLAIM).await?;
+        let nameless =
+            temporary::create(&saver.dfs, &Caller::ROOT, InodeId::ROOT, NewFile::default(), OpenMode::WRITE).await?;
+        nameless.write(0, "nameless".into()).await?;
+        nameless.sync().await?;
         // No removals, which would put files into the model's trash.
         for number in 0..24 {
             let file = (number % 20).to_string();
@@ -33,8 +37,12 @@ impl World {
 
         let new = self.bed.client_with(MACHINE + 1, KEY, options()).await?;
         saver.dfs = new.clone();
+        let held = restart::hold_files(&new, vec![nameless.inode()]).await;
         restart::inherit_locks(&new, session, &[]).await?;
         restart::close_session(&new, session).await?;
+        let kept = restart::reopen(&new, &Caller::ROOT, nameless.inode(), OpenMode::READ).await?;
+        ensure!(kept.read(0, 9).await? == "nameless", "a nameless file has changed in a crash");
+        drop((kept, held));
         saver.check(&admin).await?;
         let rival = admin.lock(admin.lock_session().await?, locked, CLAIM).await;
         ensure!(
