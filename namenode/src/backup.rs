@@ -3,6 +3,7 @@
 mod file;
 mod full;
 mod restore;
+mod row_file;
 
 pub use file::{BackupError, Writer, verify};
 pub use restore::restore;

@@ -2,7 +2,7 @@
 //! one step; the steps do nothing on a namenode that does not lead, and nothing is lost when the lead moves between two
 //! steps.
 
-mod backups;
+pub(crate) mod backups;
 mod classes;
 mod compaction;
 mod driver;

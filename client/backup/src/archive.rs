@@ -1,9 +1,9 @@
 //! Reads the files of a backup without a cluster.
 
 use std::collections::VecDeque;
-use std::fs::{File, Permissions};
+use std::fs::File;
 use std::io::Write;
-use std::os::unix::fs::{FileExt, PermissionsExt};
+use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -11,7 +11,6 @@ use dfs_client::Result;
 use dfs_namenode::backup::internal::Catalog;
 use dfs_proto::Extent;
 use parking_lot::Mutex;
-use tempfile::TempDir;
 use tokio::sync::{OnceCell, Semaphore};
 
 use crate::crypto::Identity;
@@ -33,23 +32,16 @@ pub struct Archive {
     indexes: Cache<u64, Vec<Entry>, CACHED_INDEXES>,
     pieces: Cache<Piece, File, CACHED_PIECES>,
     downloads: Semaphore,
-    /// Declared after the catalog, which is in it.
-    dir: TempDir,
 }
 
 impl Archive {
-    /// Loads the metadata into a temporary directory.
+    /// Loads the metadata into a nameless temporary file.
     pub async fn open(repository: Repository, manifest: Manifest, identity: Identity) -> Result<Archive> {
-        let dir = tempfile::Builder::new()
-            .prefix("dfs-extract-")
-            .permissions(Permissions::from_mode(0o700))
-            .tempdir_in(temporary_dir())
-            .map_err(temporary_failed)?;
-        let path = dir.path().join("state");
-        let catalog = repository.with_metadata(&manifest, &identity, move |input| Catalog::load(&path, input)).await?;
+        let file = tempfile::tempfile_in(temporary_dir()).map_err(temporary_failed)?;
+        let catalog = repository.with_metadata(&manifest, &identity, move |input| Catalog::load(file, input)).await?;
         let (indexes, pieces, downloads) =
             (Cache(Mutex::default()), Cache(Mutex::default()), Semaphore::new(DOWNLOADS));
-        Ok(Archive { catalog, repository, manifest, identity, indexes, pieces, downloads, dir })
+        Ok(Archive { catalog, repository, manifest, identity, indexes, pieces, downloads })
     }
 
     /// The front of an extent: at least one byte. It blocks on temporary files.
@@ -68,7 +60,7 @@ impl Archive {
         }
         let fill = || async {
             let bytes = download().await?;
-            tempfile::tempfile_in(&self.dir)
+            tempfile::tempfile_in(temporary_dir())
                 .and_then(|mut file| file.write_all(&bytes).map(|()| file))
                 .map_err(temporary_failed)
         };

@@ -1,7 +1,7 @@
 //! The metadata of a full backup: written as a stream, and read without a cluster.
 
+use std::fs::File;
 use std::io::Read;
-use std::path::Path;
 
 use anyhow::ensure;
 use dfs_meta::internal::full_backup::{Census, Stored, answer_offline};
@@ -13,9 +13,8 @@ use dfs_proto::version::STATE_VERSION;
 use dfs_proto::{ErrorKind, Extent, InodeId, WireError};
 
 use super::file::{Reader, Writer, table_named};
+use super::row_file::RowFile;
 use crate::store::hash::StateHash;
-use crate::store::state::StateStore;
-use crate::store::tuning::{CACHE_BYTES_MIN, Tuning};
 
 /// Turns pages into the bytes of a backup file, and verifies them on the way.
 pub struct Export {
@@ -63,27 +62,26 @@ impl Export {
     }
 }
 
-/// The rows of a backup in a temporary store.
-pub struct Catalog(StateStore);
+/// The rows of a backup in a temporary file.
+pub struct Catalog(RowFile);
 
 impl Catalog {
-    /// Verifies a backup file, and loads it into the empty directory `dir`.
-    pub fn load(dir: &Path, input: impl Read) -> anyhow::Result<Catalog> {
-        let mut reader = Reader::new(input)?;
-        let state = StateStore::open_tuned(dir, Tuning { cache_bytes: CACHE_BYTES_MIN, ..Tuning::default() })?;
+    /// Verifies a backup, and loads it into the empty `file`.
+    pub fn load(file: File, input: impl Read) -> anyhow::Result<Catalog> {
+        let (mut reader, mut stored) = (Reader::new(input)?, RowFile::new(file));
         while let Some(rows) = reader.next_rows()? {
-            state.latest().write(&rows, &[], None)?;
+            stored.append(rows.into_iter().filter_map(|row| Some((row.table, row.key, row.value?))))?;
         }
-        Ok(Catalog(state))
+        Ok(Catalog(stored))
     }
 
     pub fn answer(&self, query: &Query) -> Result<Answer, WireError> {
-        self.0.read(|view| answer_offline(view, query)).map_err(damaged)?
+        answer_offline(&self.0, query).map_err(damaged)?
     }
 
     /// The next extents of a file from the offset `from` on. Empty at its end.
     pub fn extents(&self, inode: InodeId, from: u64) -> Result<Vec<Extent>, WireError> {
-        let page = self.0.read(|view| query::file_info_page(view, inode, from, &|_| Liveness::Live));
+        let page = query::file_info_page(&self.0, inode, from, &|_| Liveness::Live);
         Ok(page.map_err(damaged)??.0.extents)
     }
 }

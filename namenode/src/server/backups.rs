@@ -49,7 +49,13 @@ pub async fn answer(
             namenode.propose(Body::Backup(BackupCommand::RecordRun { name, complete })).await?;
             return Ok(BackupReply::Runs(namenode.read(full_backup::runs)?.into_iter().map(|run| run.name).collect()));
         }
-        BackupRequest::SafeMode => return safe_mode::status(namenode).map(BackupReply::SafeMode),
+        BackupRequest::SafeMode => {
+            let state = safe_mode::status(namenode)?;
+            if state.as_ref().is_some_and(|state| state.unreported.is_empty()) {
+                safe_mode::remove_incomplete_backups(namenode).await?;
+            }
+            return Ok(BackupReply::SafeMode(state));
+        }
         BackupRequest::Finish { name } => finish(namenode, &name).await?,
         BackupRequest::Remove { name } => {
             safe_mode::require_off(namenode)?;
@@ -58,6 +64,7 @@ pub async fn answer(
             info!(target: "audit", ?name, "backup removed");
         }
         BackupRequest::LeaveSafeMode => {
+            safe_mode::remove_incomplete_backups(namenode).await?;
             namenode.propose(Body::Backup(BackupCommand::LeaveSafeMode)).await?;
             info!(target: "audit", "safe mode ended");
             namenode.repair_wanted.notify_one();

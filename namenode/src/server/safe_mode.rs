@@ -18,11 +18,48 @@ use crate::namenode::Namenode;
 /// Corrections of one report that are proposed at a time, so that they share log entries.
 const CORRECTIONS: usize = 64;
 
+/// Retained chunks that one read examines.
+const RETAINED_PAGE: usize = 4096;
+
 pub fn status(namenode: &Namenode) -> Result<Option<SafeMode>, WireError> {
     let Some(row) = namenode.read(rows::safe_mode)? else { return Ok(None) };
     let mut unreported = namenode.read(|view| namenode.datanodes(view))?;
     unreported.retain(|node| !namenode.term.reports.has_reported(*node));
     Ok(Some(SafeMode { backup: row.backup, taken: row.taken, unreported }))
+}
+
+/// Removes the backups before the restored one that need a chunk which no datanode has reported. The lost cluster may
+/// have removed them, and their chunks must not count as missing then.
+pub async fn remove_incomplete_backups(namenode: &Arc<Namenode>) -> Result<(), WireError> {
+    let Some(state) = namenode.read(rows::safe_mode)? else { return Ok(()) };
+    let mut older = namenode.read(rows::backups)?.pins;
+    let Some(restored) = older.iter().position(|pin| pin.name == state.backup) else { return Ok(()) };
+    older.truncate(restored);
+    let (term, mut incomplete, mut next) = (namenode.leading()?, Vec::new(), Some(ChunkId(0)));
+    while let Some(first) = next.filter(|_| !older.is_empty()) {
+        let page = namenode.read_long(move |view| {
+            let retained = rows::retained_from(view, first, RETAINED_PAGE)?.into_iter();
+            retained.map(|(chunk, row)| Ok((chunk, row.last_pin, rows::chunk(view, chunk)?))).collect()
+        });
+        let page: Vec<(ChunkId, u64, Option<ChunkRow>)> = page.await?;
+        next = page.last().map(|(chunk, ..)| ChunkId(chunk.0 + 1));
+        for (chunk, last_pin, row) in page {
+            let has_it =
+                |node: &NodeId| namenode.term.reports.has_reported(*node) && !namenode.term.board.is_bad(chunk, *node);
+            if row.is_some_and(|row| row.live_bytes == 0 && !row.is_written_off() && !row.replicas.iter().any(has_it)) {
+                incomplete.extend(older.extract_if(.., |pin| pin.number <= last_pin && Some(chunk) < pin.next_chunk));
+            }
+        }
+    }
+    // An election discards the reports.
+    if incomplete.is_empty() || namenode.leading()? != term {
+        return Ok(());
+    }
+    for pin in incomplete {
+        warn!(name = ?pin.name, "removing an older backup, because the datanodes no longer have all its data");
+        namenode.propose(Body::Backup(BackupCommand::Unpin { name: pin.name, only_incomplete: false })).await?;
+    }
+    crate::workers::backups::release(namenode, Some(ChunkId(0))).await
 }
 
 pub fn require_off(namenode: &Namenode) -> Result<(), WireError> {

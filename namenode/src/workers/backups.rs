@@ -6,7 +6,7 @@ use std::time::Duration;
 use dfs_meta::backup::{self, BackupCommand};
 use dfs_meta::rows::{self, BackupsRow};
 use dfs_meta::{Body, View};
-use dfs_proto::WireError;
+use dfs_proto::{ChunkId, WireError};
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
@@ -41,7 +41,13 @@ async fn step(namenode: &Arc<Namenode>, swept: &mut BackupsRow) -> Result<(), Wi
         }
     }
     let pins = namenode.read(rows::backups)?;
-    let mut next = backup::first_releasable(swept, &pins);
+    release(namenode, backup::first_releasable(swept, &pins)).await?;
+    *swept = pins;
+    Ok(())
+}
+
+/// Deletes the retained chunks from `next` on that no backup needs.
+pub(crate) async fn release(namenode: &Arc<Namenode>, mut next: Option<ChunkId>) -> Result<(), WireError> {
     while let Some(first) = next {
         let chunks;
         (chunks, next) = namenode.read_long(move |view: &dyn View| backup::releasable(view, first)).await?;
@@ -49,6 +55,5 @@ async fn step(namenode: &Arc<Namenode>, swept: &mut BackupsRow) -> Result<(), Wi
             namenode.propose(Body::Backup(BackupCommand::Release { chunks })).await?;
         }
     }
-    *swept = pins;
     Ok(())
 }

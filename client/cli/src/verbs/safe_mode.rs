@@ -71,10 +71,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
                     check_complete(&dfs, &current, &names).await?;
                 }
                 dfs.leave_safe_mode().await?;
-                context.out.note(match current.backup.is_empty() {
-                    true => "metadata backups that `dfs backup list` does not show are now invalid",
-                    false => "all other metadata backups are now invalid; create a new one with `dfs backup create`",
-                });
+                context.out.note("metadata backups that `dfs backup list` does not show are now invalid");
             }
         }
     }

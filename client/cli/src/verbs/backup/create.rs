@@ -1,23 +1,23 @@
 //! `dfs backup create`: writes a backup, verifies it, and only then removes older ones.
 
-use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::Duration;
 
+use dfs_client::admin::Setting;
 use dfs_client::internal::ClusterTime;
 use dfs_client::{Dfs, Options};
 use dfs_namenode::backup::Writer;
 use dfs_proto::msg::backup::{BackupCursor, BackupManifest};
 use dfs_proto::{ClusterId, ErrorKind};
 
-use super::files::{self, COMPLETE, PARTIAL};
+use super::files::{self, COMPLETE, Earlier, PARTIAL};
 use crate::context::{Context, host_name};
 use crate::error::{Failure, Result};
 use crate::operands::mounts;
-use crate::text::escape;
+use crate::text::{escape, plural};
 
 /// A change of leader ends an attempt.
 const ATTEMPTS: usize = 3;
@@ -46,13 +46,16 @@ pub async fn run(context: &Context, dir: &Path, keep: Option<u32>) -> Result {
     }
     let location = format!("{}:{}", host_name(), dir.display());
     // Listed before the new backup begins, so that concurrent runs cannot remove each other's backups.
-    let earlier = match keep {
-        Some(_) => complete(&dfs, config.cluster, dir, &location).await?,
-        None => {
-            files::names(dir, COMPLETE)?.into_iter().filter(|name| files::belongs_to(name, config.cluster)).collect()
-        }
-    };
-    let (mut attempts, mut names_taken, mut used) = (1, 0, earlier.clone());
+    let mut earlier = Earlier { files: files::names(dir, COMPLETE)?, ..Earlier::default() };
+    earlier.files.retain(|name| files::belongs_to(name, config.cluster));
+    if keep.is_some() {
+        let pins = dfs.backups().await?.list.into_iter();
+        let pins = pins.filter(|pin| pin.complete && files::belongs_to(&pin.name, config.cluster));
+        let own = pins.filter(|pin| pin.location == location || earlier.files.contains(&pin.name));
+        earlier.pinned = own.map(|pin| pin.name).collect();
+        earlier.keeps_moved = dfs.settings().await?.contains(&(Setting::KeepMovedBackups, 1));
+    }
+    let (mut attempts, mut names_taken, mut used) = (1, 0, &earlier.files | &earlier.pinned);
     let manifest = loop {
         let name = files::new_name(config.cluster, ClusterTime::read(&dfs).await?.agreed, &used);
         used.insert(name.clone());
@@ -82,7 +85,14 @@ pub async fn run(context: &Context, dir: &Path, keep: Option<u32>) -> Result {
         context.out.flush()?;
         context.out.note(format!("backed up {}", super::contents(&manifest)));
     }
-    let surplus = keep.map_or_else(Vec::new, |keep| files::surplus(earlier, &manifest.name, keep as usize));
+    let moved = &earlier.pinned - &earlier.files;
+    if let Some(oldest) = moved.first().filter(|_| earlier.keeps_moved) {
+        context.out.warning(format!(
+            "--keep spares {} without a file in this directory; `dfs backup remove {oldest}` releases the oldest",
+            plural(moved.len(), "backup")
+        ));
+    }
+    let surplus = keep.map_or_else(Vec::new, |keep| earlier.surplus(&manifest.name, keep as usize));
     rotate(context, &dfs, config.cluster, dir, &manifest.name, surplus).await
 }
 
@@ -141,15 +151,6 @@ async fn unpin(dfs: &Dfs, name: &str, location: &str, has_begun: bool) -> Result
         dfs.remove_backup(name).await?;
     }
     Ok(())
-}
-
-/// The cluster's complete backups of this directory. One whose file was moved to other storage still counts.
-async fn complete(dfs: &Dfs, cluster: ClusterId, dir: &Path, location: &str) -> Result<BTreeSet<String>> {
-    let pinned = dfs.backups().await?.list;
-    let mut names = files::names(dir, COMPLETE)?;
-    names.extend(pinned.into_iter().filter(|pin| pin.complete && pin.location == location).map(|pin| pin.name));
-    names.retain(|name| files::belongs_to(name, cluster));
-    Ok(names)
 }
 
 /// Removes the partial files of earlier runs that failed, and the `surplus` backups.

@@ -70,8 +70,28 @@ pub fn choose(typed: &Path) -> Result<PathBuf> {
     Ok(path(typed, newest, COMPLETE))
 }
 
+/// The backups of one cluster and directory from before a run.
+#[derive(Default)]
+pub struct Earlier {
+    pub files: BTreeSet<String>,
+    /// Those that can be restored. Their files may have been moved elsewhere.
+    pub pinned: BTreeSet<String>,
+    pub keeps_moved: bool,
+}
+
+impl Earlier {
+    /// The backups to remove. A file without a pin cannot be restored, so it displaces no other backup.
+    pub fn surplus(&self, new: &str, keep: usize) -> Vec<String> {
+        let valid = if self.keeps_moved { &self.pinned & &self.files } else { self.pinned.clone() };
+        let mut removed = surplus(&valid | &self.files, new, keep);
+        removed.retain(|name| !valid.contains(name));
+        removed.extend(surplus(valid, new, keep));
+        removed
+    }
+}
+
 /// The backups to remove so that `keep` remain. `new` always remains.
-pub fn surplus(mut names: BTreeSet<String>, new: &str, keep: usize) -> Vec<String> {
+fn surplus(mut names: BTreeSet<String>, new: &str, keep: usize) -> Vec<String> {
     names.remove(new);
     let count = (names.len() + 1).saturating_sub(keep);
     names.into_iter().take(count).collect()

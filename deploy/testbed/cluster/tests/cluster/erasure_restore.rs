@@ -70,11 +70,12 @@ fn a_restore_survives_a_lost_datanode_whatever_was_encoded_or_dissolved_after_th
         bring_back(cluster, lost);
     }
 
-    // The newer one decodes the chunk without either replica. It needs no spare replicas, so they are dropped.
+    // The newer one decodes the chunk without either replica. The spare replicas go with the older backup.
     restore_without(cluster, &coded, &holders);
     files.verify(cluster).unwrap();
     bring_back(cluster, &holders);
     poll_until(DEADLINE, "safe mode ends", || Ok(cluster.run(["safe-mode", "leave"]).is_ok())).unwrap();
+    cluster.run(["backup", "remove", &replicated]).unwrap();
     let stripes = erasure::settle(cluster, DEADLINE).unwrap();
 
     // The stripe is dissolved, and the data keeps one replica. A backup that knows the stripe still decodes it.

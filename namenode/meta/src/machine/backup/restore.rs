@@ -2,11 +2,12 @@
 
 use dfs_proto::{CapabilityKey, ChunkId, Epoch, InodeId, NodeId, SessionId, Timestamp};
 
+use super::retention::Pins;
 use crate::machine::chunk_keys::ChunkKeys;
-use crate::machine::classes;
 use crate::machine::domain::{self, Check};
 use crate::machine::ops::{compact, recover};
 use crate::machine::tx::{Failure, Tx};
+use crate::machine::{classes, rules};
 use crate::state::rows::session_journals::{SessionJournalRow, session_journals};
 use crate::state::rows::{
     self, BackupsRow, CapabilityKeys, ChunkKeysRow, ChunkRow, FencingRow, JournalRow, NamenodeIds, Pin, SafeModeRow,
@@ -93,10 +94,17 @@ pub(super) fn change(tx: &mut Tx<'_>, wanted: &Restore<'_>) -> Result<(), Failur
     let own = backups.pin(wanted.name).ok_or_else(|| Fault("the backup does not contain its own pin".into()))?;
     let own = Pin { next_chunk: Some(tx.totals.next_chunk), ..own.clone() };
 
-    // The lost cluster may have removed the older backups and deleted their chunks.
-    tx.delete(BackupsRow::key());
+    // The lost cluster may have removed older backups. The leader finds that out from the datanodes' reports, except
+    // in the previous release.
+    let keeps_older = rules::hold(tx.view(), 7)?;
+    let mut kept = backups.clone();
+    kept.pins.retain(|pin| keeps_older && pin.number < own.number && pin.is_complete());
+    tx.put(BackupsRow::key(), &kept)?;
+    let pins = Pins::read(tx.view())?;
     for (chunk, _) in rows::retained_from(tx.view(), ChunkId(0), usize::MAX)? {
-        super::release(tx, chunk)?;
+        if super::is_releasable(tx.view(), &pins, chunk)? {
+            super::release(tx, chunk)?;
+        }
     }
     for chunk in rows::compactions(tx.view())?.into_keys() {
         compact::end(tx, chunk)?;
@@ -109,7 +117,8 @@ pub(super) fn change(tx: &mut Tx<'_>, wanted: &Restore<'_>) -> Result<(), Failur
     end_sessions(tx, Epoch(floor))?;
     super::credentials::disable(tx)?;
     super::credentials::replace_block_token_key(tx, &wanted.secret)?;
-    tx.put(BackupsRow::key(), &BackupsRow { last: backups.last, pins: vec![own] })?;
+    kept.pins.push(own);
+    tx.put(BackupsRow::key(), &kept)?;
 
     tx.put(FencingRow::key(), &FencingRow(fencing))?;
     let age_s = u64::try_from(wanted.time().secs.saturating_sub(wanted.taken.secs)).unwrap_or(0);

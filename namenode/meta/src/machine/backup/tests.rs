@@ -171,7 +171,7 @@ fn a_restore_replaces_the_key_of_block_tokens() {
 }
 
 #[test]
-fn a_restore_ends_what_was_in_progress_and_keeps_only_its_own_pin() {
+fn a_restore_ends_what_was_in_progress_and_keeps_the_older_backups() {
     let mut rig = Rig::new();
     [1, 2].into_iter().for_each(|id| drop(rig.apply(Body::AdmitNamenode { node: NodeId(id), disk: id })));
     let [old, source] = ["old", "source"].map(|name| write(&mut rig, name));
@@ -194,7 +194,7 @@ fn a_restore_ends_what_was_in_progress_and_keeps_only_its_own_pin() {
     let backup = back_up(&mut rig, "b");
 
     let after = restored(&backup, "b", NOW);
-    assert_eq!([old, gathering].map(|chunk| row(&after, chunk)), [None, None]);
+    assert_eq!([old, gathering].map(|chunk| row(&after, chunk)), [row(&rig, old), None]);
     assert_eq!(row(&after, source), row(&rig, source));
     for chunk in journals {
         let row = row(&after, chunk).unwrap();
@@ -202,7 +202,7 @@ fn a_restore_ends_what_was_in_progress_and_keeps_only_its_own_pin() {
     }
     assert!(rows::sessions(&after.state).unwrap().is_empty() && rows::journals(&after.state).unwrap().is_empty());
     let pins = rows::backups(&after.state).unwrap().pins;
-    assert_eq!(pins, rows::backups(&rig.state).unwrap().pins[1..]);
+    assert_eq!(pins, rows::backups(&rig.state).unwrap().pins);
     let NamenodeIds(ids) = rows::namenode_ids(&after.state).unwrap();
     assert_eq!(ids.iter().map(|row| (row.node.0, row.retired)).collect::<Vec<_>>(), [(2, true)]);
     let keys = [after.keys(), ChunkKeys::read(&after.state).unwrap().accepted(NOW)].concat();
@@ -297,6 +297,7 @@ fn a_restore_leaves_no_review_of_a_chunk_that_it_releases() {
     let chunk = write(&mut rig, "a");
     back_up(&mut rig, "first");
     rig.unlink(ROOT, "a", None).unwrap();
+    run(&mut rig, BackupCommand::Unpin { name: "first".into(), only_incomplete: false });
     let backup = back_up(&mut rig, "second");
     let lifecycle = |view: &MemoryView| rows::get(view, &rows::LifecycleRow::key(chunk)).unwrap();
     assert!(lifecycle(&backup).is_some());

@@ -40,6 +40,14 @@ test "$(used_mib)" = 4
 full verify -i key
 dfs rm /large{1..7}
 
+echo "== A killed extraction leaves no temporary file"
+mkdir scratch killed
+TMPDIR=$PWD/scratch dfs backup full extract offsite.toml -i key /second killed/file --bwlimit 100K &
+eventually prints "$PWD/scratch/" ls -l "/proc/$!/fd"
+kill -KILL $!
+wait $! || true
+test -z "$(ls -A scratch)"
+
 echo "== A continued extraction links to either name of a file"
 mkdir -p mnt/t/{a,b} mnt/deep
 for n in {1..12}; do

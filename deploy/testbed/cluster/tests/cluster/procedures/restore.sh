@@ -88,4 +88,28 @@ dfs wait-healthy
 eventually has_replicas 3
 for name in deleted open; do dfs cat "/$name" | cmp - "$name"; done
 dfs fsck
+
+# Rotation spares a backup whose file was moved, and does not count the one that the restore has invalidated.
+third=$(dfs backup create backups --keep 2)
+test -e "$older"
+mv "$third" moved
+dfs rm /new
+refused 0 'spares 1 backup' dfs backup create backups --keep 1
+
+# A restore keeps the older backups.
+lose_namenode
+restore backups
+dfs -q up
+dfs safe-mode wait
+eventually dfs safe-mode leave
+prints "$(basename "$third" .dfsbackup)" dfs backup list
+dfs wait-healthy
+lose_namenode
+restore moved
+dfs -q up
+dfs safe-mode wait
+eventually dfs safe-mode leave
+dfs cat /new | cmp - tail
+dfs config set keep-moved-backups off
+refused 0 "$(basename "$third" .dfsbackup) removed" dfs backup create backups --keep 1
 dfs -q down

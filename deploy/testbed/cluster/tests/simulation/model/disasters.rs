@@ -119,11 +119,19 @@ impl World {
     async fn lose_namenodes(&mut self, dice: &mut Dice) -> Result<()> {
         let mut backups = std::mem::take(&mut self.user.backups);
         self.disconnect_all().await?;
+        let names: Vec<_> = backups.iter().map(|backup| backup.name.clone()).collect();
         dice.shuffle(&mut backups);
-        for backup in backups {
-            self.restore(&backup, dice).await.with_context(|| format!("restore backup {}", backup.name))?;
+        for backup in &backups {
+            self.restore(backup, dice).await.with_context(|| format!("restore backup {}", backup.name))?;
             self.user.exercised.push(Feature::Restores);
-            self.user.state = backup.state;
+            self.user.state = backup.state.clone();
+            let listed = self.bed.observer.backups().await?.list;
+            for older in names.iter().take_while(|name| **name != backup.name) {
+                ensure!(
+                    listed.iter().any(|pin| pin.name == *older),
+                    "check `backups`: the restore has removed {older}"
+                );
+            }
         }
         self.leave_safe_mode().await
     }
