@@ -9,6 +9,7 @@ mod batch;
 mod client;
 mod convert;
 mod files;
+mod implicit;
 mod permissions;
 mod remote;
 mod runtime;

@@ -93,9 +93,14 @@ impl Remote {
 
     /// The inode that holds the path's last name, and that name.
     pub async fn place(&self, path: &[u8]) -> Result<(InodeId, Name)> {
+        self.split(path).await.map(|(directory, _, name)| (directory.inode, name))
+    }
+
+    /// As `place`, with the directory's attributes and the names that lead to it.
+    pub async fn split(&self, path: &[u8]) -> Result<(Attr, Vec<Name>, Name)> {
         let mut names = self.names(path).await?;
         let name = names.pop().ok_or_else(|| invalid("this operation cannot be applied to the root directory"))?;
-        Ok((self.resolve(&names, true).await?.inode, name))
+        Ok((self.resolve(&names, true).await?, names, name))
     }
 
     pub async fn lookup(&self, parent: InodeId, name: &Name) -> Result<Option<Attr>> {

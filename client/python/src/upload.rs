@@ -1,9 +1,10 @@
 //! A file that is written without a name and then published. Replacing a file changes no user's access to its path.
 
-use dfs_client::internal::files::replace::{Authority, Replacement, require_file};
+use dfs_client::internal::files::replace::{Authority, RACES_MAX, Replacement, require_file};
 use dfs_client::internal::urls;
 use dfs_client::{Condition, Error, ErrorKind, File, FileKind, InodeId, Name, NewFile, Result};
 
+use crate::implicit::ImplicitPath;
 use crate::remote::Remote;
 
 /// As in Linux.
@@ -14,6 +15,7 @@ pub struct Upload {
     pub remote: Remote,
     pub file: File,
     parent: InodeId,
+    implicit: ImplicitPath,
     name: Name,
     /// `None` if the name must be free.
     replacement: Option<Replacement>,
@@ -21,31 +23,50 @@ pub struct Upload {
 
 impl Upload {
     pub async fn begin(remote: Remote, path: &[u8], new: NewFile, exclusive: bool) -> Result<Upload> {
-        let (mut parent, mut name) = remote.place(path).await?;
+        let (mut directory, names, mut name) = remote.split(path).await?;
+        let mut parent = directory.inode;
         let mut old = remote.lookup(parent, &name).await?;
         if exclusive && old.is_some() {
             return Err(Error::new(ErrorKind::Exists, "the file already exists"));
         }
         if old.as_ref().is_some_and(|old| old.kind == FileKind::Symlink) {
             (parent, name) = Box::pin(link_target(&remote, path)).await?;
+            directory = remote.dfs.getattr(&remote.caller, parent).await?;
             old = remote.lookup(parent, &name).await?;
         }
         old.iter().try_for_each(require_file)?;
         let new = NewFile { replication: old.as_ref().map(|old| old.replication), ..new };
+        let implicit = ImplicitPath::read(&remote, directory, names).await?;
         let file = remote.dfs.create_nameless(&remote.caller, parent, new).await?;
         let mut replacement = Replacement::new(&remote.dfs, &remote.caller, Authority::User, &file);
         if old.is_some() {
             // The caller learns of a refusal before it writes.
             replacement.prepare((parent, &name)).await?;
         }
-        Ok(Upload { remote, file, parent, name, replacement: (!exclusive).then_some(replacement) })
+        Ok(Upload { remote, file, parent, implicit, name, replacement: (!exclusive).then_some(replacement) })
     }
 
-    pub async fn publish(self) -> Result<()> {
-        let Upload { remote: Remote { dfs, caller, .. }, file, parent, name, replacement } = self;
+    pub async fn publish(mut self) -> Result<()> {
+        let mut result = self.publish_in(self.parent).await;
+        for _ in 0..RACES_MAX {
+            if self.implicit.is_empty() || !result.as_ref().is_err_and(|error| error.kind == ErrorKind::Stale) {
+                break;
+            }
+            match Box::pin(self.implicit.create(&self.remote)).await {
+                Ok(parent) => result = self.publish_in(parent).await,
+                // The gateway has created or removed a directory meanwhile.
+                Err(error) if matches!(error.kind, ErrorKind::Exists | ErrorKind::Stale) => {}
+                Err(_) => break,
+            }
+        }
+        result
+    }
+
+    async fn publish_in(&mut self, parent: InodeId) -> Result<()> {
+        let Upload { remote: Remote { dfs, caller, .. }, file, name, replacement, .. } = self;
         match replacement {
-            Some(mut replacement) => replacement.publish(&file, (parent, &name)).await.map(drop),
-            None => dfs.publish(&caller, &file, parent, &name, Condition::Absent, Vec::new()).await.map(drop),
+            Some(replacement) => replacement.publish(file, (parent, name)).await.map(drop),
+            None => dfs.publish(caller, file, parent, name, Condition::Absent, Vec::new()).await.map(drop),
         }
     }
 }

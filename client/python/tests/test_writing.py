@@ -154,6 +154,28 @@ def test_a_copy_shares_the_extents(fs, top, path):
     assert fs.cat(copy) == content
 
 
+@pytest.mark.parametrize(("name", "mode", "trash"), [("a/b/new", "xb", "0"), ("link/old", "wb", "1d")])
+def test_a_writer_outlasts_the_directories_that_s3_removes(fs, top, name, mode, trash):
+    fs.makedirs(f"{top}/a/b")
+    fs.pipe(f"{top}/a/b/old", b"old")
+    command("ln", "-s", "a/b", f"{top}/link")
+    command("setfattr", "-n", "user.dfs.s3", "-v", "implicit", f"{top}/a", f"{top}/a/b")
+    command("trash", "keep", trash, "--min-age", "0")
+    try:
+        with fs.open(f"{top}/{name}", mode) as file:
+            file.write(b"new")
+            fs.rm(f"{top}/a/b/old")
+            command("rmdir", f"{top}/a/b", f"{top}/a")
+    finally:
+        command("trash", "keep", "0", "--min-age", "10s")
+    assert fs.cat(f"{top}/{name}") == b"new"
+    # The gateway does not remove a private directory, and a new one would be open.
+    command("chmod", "700", f"{top}/a")
+    with fails(errno.ESTALE), fs.open(f"{top}/a/b/secret", "wb"):
+        command("rm", "-r", f"{top}/a")
+    assert not fs.exists(f"{top}/a")
+
+
 def test_a_writer_whose_directory_was_removed_fails(fs, top, path):
     with fails(errno.ESTALE), fs.open(path, "wb"):
         fs.rmdir(top)

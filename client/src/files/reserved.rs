@@ -26,6 +26,8 @@ pub const MIRROR_IN_PROGRESS: &str = ".dfs-mirror-";
 
 /// The attribute with an object's ETag, headers, tags and version ID.
 pub const S3_RECORD: &str = "user.dfs.s3";
+/// Its value on a directory that the S3 gateway removes with the last object in it.
+pub const S3_IMPLICIT: &[u8] = b"implicit";
 /// The attribute of an unfinished copy, with the fingerprint of its source.
 pub const PARTIAL_COPY: &str = "user.dfs.partial";
 /// The attribute that makes a file of a history an old version or a delete marker.

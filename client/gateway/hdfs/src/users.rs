@@ -109,9 +109,10 @@ impl Users {
         Ok(Identity { name: name.to_owned(), caller })
     }
 
-    /// Lets an unknown user act as `nobody` if `hdfs-strict-users` is off.
-    pub async fn relax(&self, dfs: &Dfs, identity: Identity) -> Result<Identity> {
-        if identity.caller.uid != UNKNOWN {
+    /// Lets an unknown user act as `nobody` if `hdfs-strict-users` is off, and drops the groups beyond the limit then.
+    /// Otherwise the leader refuses a user with too many, because an ACL may deny one of them access.
+    pub async fn relax(&self, dfs: &Dfs, mut identity: Identity) -> Result<Identity> {
+        if identity.caller.uid != UNKNOWN && identity.caller.groups.len() <= GROUPS_MAX {
             return Ok(identity);
         }
         let cached = self.is_strict.lock().filter(|(at, _)| at.elapsed() < SETTING_CACHE_TIME);
@@ -120,7 +121,12 @@ impl Users {
             None => (Instant::now(), Box::pin(dfs.settings()).await?.contains(&(Setting::HdfsStrictUsers, 1))),
         };
         *self.is_strict.lock() = Some((at, is_strict));
-        Ok(if is_strict { identity } else { Identity { caller: squash(None), ..identity } })
+        match (is_strict, identity.caller.uid) {
+            (true, _) => {}
+            (false, UNKNOWN) => identity.caller = squash(None),
+            (false, _) => identity.caller.groups.truncate(GROUPS_MAX),
+        }
+        Ok(identity)
     }
 
     /// The user of an authenticated name. Such names must stay apart, so an unknown one does not become `nobody`, and a
@@ -243,7 +249,7 @@ fn account(name: String) -> nix::Result<Option<Caller>> {
     };
     let Some(user) = user else { return Ok(number(&name).map(|uid| Caller { uid, gid: NOBODY, groups: Vec::new() })) };
     let groups = getgrouplist(&CString::new(user.name).map_err(|_| nix::Error::EINVAL)?, user.gid)?;
-    let groups = groups.into_iter().map(Gid::as_raw).take(GROUPS_MAX).collect();
+    let groups = groups.into_iter().map(Gid::as_raw).collect();
     Ok(Some(Caller { uid: user.uid.as_raw(), gid: user.gid.as_raw(), groups }))
 }
 

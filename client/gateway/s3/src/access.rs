@@ -124,6 +124,28 @@ impl Store {
         }
     }
 
+    /// Whether the caller owns a bucket, may enter its directory, or has a grant of its policy or its ACL.
+    pub async fn may_use(&self, caller: &Caller, bucket: &str, directory: &Attr) -> Result<bool> {
+        if caller.uid == directory.uid {
+            return Ok(true);
+        }
+        // The guest cannot enter such a directory either.
+        if directory.mode & 0o011 == 0 {
+            return Ok(false);
+        }
+        let settings = self.recent_settings_of(bucket, directory).await;
+        let may_enter = match self.dfs.access(caller, directory.inode, SEARCH).await {
+            Err(error) if is_gone(&error) => return Ok(false),
+            Err(error) if error.kind == ErrorKind::AccessDenied => false,
+            allowed => allowed.map(|()| true)?,
+        };
+        let settings = settings?.unwrap_or_default();
+        let is_admitted = settings.policy.admits(caller.uid, settings.block.restrict_public_buckets != Some(true));
+        Ok((may_enter && !settings.policy.denied_users().contains(&caller.uid))
+            || (is_admitted && !settings.denies(caller))
+            || settings.acl_grants(caller, settings.acl))
+    }
+
     /// Runs `read` as the caller, or else as the guest if the bucket grants `action` to the caller.
     pub async fn as_reader<'a, T, F: Future<Output = Result<T>>>(
         &self,

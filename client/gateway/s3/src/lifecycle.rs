@@ -115,6 +115,11 @@ pub async fn sweep_bucket(store: &Store, bucket: &str, attr: &Attr, now_s: i64) 
     if dfs_client::internal::mirror::is_in_target(&store.dfs, &names).await? {
         return Ok(());
     }
+    // The lost cluster may have withdrawn the rules, and their owner needs a key to do that again.
+    if !crate::keys::disabled::list_disabled_keys(&store.dfs).await?.is_empty() {
+        warn!(bucket, "lifecycle rules are suspended until all access keys are confirmed or removed");
+        return Ok(());
+    }
     let rules = &rules::parse(&configuration.rules)?;
     let is_abandoned = |entry: &NamedEntry| {
         Description::read(entry).is_some_and(|upload| {
@@ -171,7 +176,7 @@ async fn arrivals(
     let (mut arrivals, mut found) = (Arrivals::new(store, bucket), HashMap::new());
     for (key, version) in items {
         if let Some(Version { object, is_latest: true, is_marker: false, .. }) = version
-            && rules.iter().any(|rule| rule.may_expire(key, object.size(), &object.record.tags))
+            && rules.iter().any(|rule| rule.may_expire(key, object.size(), object.record.tags_for_rules()))
             && let Some(arrived_s) = arrivals.of(key, object).await?
         {
             found.insert(key.clone(), arrived_s);

@@ -19,7 +19,7 @@ use crate::versions::id::VersionId;
 pub static XATTR: LazyLock<XattrName> = LazyLock::new(|| XattrName::new("user.dfs.s3").expect("the name is valid"));
 
 /// The attribute's value on a directory that exists only for the objects in it.
-pub const IMPLICIT: &[u8] = b"implicit";
+pub const IMPLICIT: &[u8] = dfs_client::internal::files::reserved::S3_IMPLICIT;
 /// Its value on such a directory that has outlived its objects, because it has settings of its own. It is no object.
 pub const KEPT: &[u8] = b"kept";
 
@@ -92,6 +92,9 @@ pub struct Record {
     /// When a request last set the tags, in seconds since 1970.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tagged_s: Option<i64>,
+    /// The tags come from an outdated record of version 0.3.0 or earlier, which ignored them.
+    #[serde(skip)]
+    pub has_revived_tags: bool,
 }
 
 /// The inode number that a file also has in every snapshot.
@@ -133,6 +136,19 @@ impl Record {
             }
         };
         (is_current || attr.kind == FileKind::Directory).then_some(record)
+    }
+
+    /// What remains of a record after another protocol has changed the content: all that does not follow from the bytes.
+    fn outdated(xattr: Option<&XattrValue>) -> Record {
+        let stored = xattr.and_then(|xattr| serde_json::from_slice(xattr.as_bytes()).ok());
+        let Record { headers, tags, key_hash, tagged_s, .. } = stored.unwrap_or_default();
+        Record { headers, tags, has_revived_tags: key_hash.is_none() && tagged_s.is_none(), ..Record::default() }
+    }
+
+    /// The tags by which lifecycle rules select the object. An upgrade must not make a file expire.
+    pub fn tags_for_rules(&self) -> &Tags {
+        static NONE: Tags = Tags::new();
+        if self.has_revived_tags { &NONE } else { &self.tags }
     }
 
     pub fn of_directory(Metadata { headers, tags, .. }: Metadata) -> Record {
@@ -187,7 +203,7 @@ impl Object {
     pub fn new(attr: Attr, xattr: Option<&XattrValue>) -> Object {
         let record = Record::read(&attr, xattr).unwrap_or_else(|| match attr.kind {
             FileKind::Directory => Record::of_directory(Metadata::default()),
-            _ => Record::default().for_file(&attr),
+            _ => Record::outdated(xattr).for_file(&attr),
         });
         Object { attr, record }
     }

@@ -96,7 +96,7 @@ impl Server {
             warn!(%listen, "serving S3 without TLS: objects and presigned URLs cross the network unencrypted");
         }
         HeaderValue::try_from(&region).map_err(io::Error::other)?;
-        let store = Store::new(dfs, root, region);
+        let store = Store { upload_expiry: Some(upload_expiry), ..Store::new(dfs, root, region) };
         let gateway = Arc::new(Gateway::new(store.clone(), Domains::new(domains)));
         let connections = Connections { gateway, tls, tasks: store.tasks.clone(), crowded: Arc::default() };
         metrics::register();

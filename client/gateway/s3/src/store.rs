@@ -6,6 +6,7 @@ pub mod permissions;
 pub mod removal;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use dfs_client::internal::files::replace::{Authority, Replacement};
 use dfs_client::{
@@ -38,6 +39,8 @@ pub struct Store {
     /// The path of the directory that holds the buckets.
     pub root: Arc<[Name]>,
     pub region: String,
+    /// What new multipart uploads record as their expiry.
+    pub upload_expiry: Option<Duration>,
     /// Work that the gateway waits for when it stops.
     pub tasks: TaskTracker,
     /// By bucket; `None` for one that does not exist.
@@ -127,6 +130,7 @@ impl Store {
             dfs,
             root: root.into(),
             region,
+            upload_expiry: None,
             tasks: TaskTracker::new(),
             settings: Arc::default(),
             unfinished: Arc::default(),

@@ -43,6 +43,8 @@ pub struct Description {
     pub composite: bool,
     /// The directory against whose quota the leader counts the upload.
     pub quota_directory: Option<u64>,
+    /// The expiry of the gateway that started the upload.
+    pub expiry_s: Option<u64>,
 }
 
 impl Description {
@@ -262,7 +264,9 @@ pub async fn expire(store: &Store, expiry: Duration) {
         let purge = async {
             let now_s = crate::lifecycle::expiry_time_s(store).await?;
             let is_due = |entry: &NamedEntry| {
-                let kept = if entry.xattr.is_some() { expiry } else { period };
+                let own = Description::read(entry).and_then(|upload| upload.expiry_s).map(Duration::from_secs);
+                // A directory without a description may be an upload that another gateway is just starting.
+                let kept = own.unwrap_or(if entry.xattr.is_some() { expiry } else { SWEEP_PERIOD });
                 u64::try_from(now_s.saturating_sub(entry.attr.mtime.secs)).is_ok_and(|idle_s| idle_s > kept.as_secs())
             };
             store.purge_uploads("", is_due).await

@@ -99,6 +99,11 @@ fn is_rolled_back(attr: &Attr, name: &XattrName) -> bool {
     attr.kind == FileKind::File && is_setting(name)
 }
 
+/// A restore keeps or removes the S3 ACL of an object, but never sets one: its owner may have withdrawn it since.
+pub(super) fn is_withheld(purpose: Purpose, attr: &Attr, name: &XattrName) -> bool {
+    purpose == Purpose::RestoreAsRoot && attr.kind == FileKind::File && is(name, S3_ACL)
+}
+
 /// A versioned bucket within the tree that is copied.
 #[derive(Clone)]
 struct Bucket {
@@ -152,6 +157,9 @@ impl<'a> Carrier<'a> {
         };
         let mut old = self.target.xattrs_where(caller, current, is_carried).await?;
         for (name, value) in self.source.xattrs_where(caller, attr, is_carried).await? {
+            if is_withheld(self.purpose, attr, &name) && old.get(&name) != Some(&value) {
+                continue;
+            }
             let value = self.bind(&name, value, want, current).await?;
             if old.remove(&name).as_ref() != Some(&value) {
                 self.target.set_xattr(caller, current.inode, &name, value, XattrMode::Set).await?;

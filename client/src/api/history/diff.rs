@@ -3,7 +3,7 @@
 use dfs_proto::msg::history::{HistoryReply, HistoryRequest, TreeEntry, listing_of, present};
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, XattrName};
 
-use super::buckets::{Xattrs, grants_access, is_record};
+use super::buckets::{Xattrs, grants_access, is_record, is_withheld};
 use super::pairing::{OUTSIDE, Side, pairs};
 use super::{left_out, path_below, shown};
 use crate::api::dfs::Dfs;
@@ -256,8 +256,9 @@ impl Dfs {
         };
         if (present(old.inode), old.ctime) != (present(new.inode), new.ctime) {
             aspects.xattrs = purpose == Purpose::RestoreAsRoot && self.lacks_versioning(caller, old, new).await?;
-            let old = self.comparable_xattrs(caller, old, purpose).await?;
-            let new = self.comparable_xattrs(caller, new, purpose).await?;
+            let (attr, old) = (new, self.comparable_xattrs(caller, old, purpose).await?);
+            let mut new = self.comparable_xattrs(caller, attr, purpose).await?;
+            new.retain(|name, _| old.contains_key(name) || !is_withheld(purpose, attr, name));
             for name in old.keys().chain(new.keys()).filter(|name| old.get(*name) != new.get(*name)) {
                 aspects.permissions |= grants_access(name);
                 aspects.xattrs |= !grants_access(name);

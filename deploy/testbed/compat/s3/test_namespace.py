@@ -108,7 +108,7 @@ def test_the_attributes_of_version_0_2_0_keep_their_meaning(cluster, s3, bucket,
     assert read(s3, bucket, "implicit/k", PartNumber=2) == b"34"
     for field in "inode", "version":
         put(mounted / "implicit/k", {**record, field: record[field] + 1})
-        assert s3.head_object(Bucket=bucket, Key="implicit/k")["Metadata"] == {}
+        assert s3.head_object(Bucket=bucket, Key="implicit/k")["ETag"].endswith('-1"')
     s3.delete_object(Bucket=bucket, Key="implicit/k")
     assert not (mounted / "implicit").exists()
 

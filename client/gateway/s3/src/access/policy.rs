@@ -76,6 +76,12 @@ impl Policy {
         self.0.iter().any(|statement| !statement.is_denial)
     }
 
+    /// Whether a statement allows the user anything. `is_public_allowed` is as in `allows`.
+    pub fn admits(&self, uid: u32, is_public_allowed: bool) -> bool {
+        let mut users = self.0.iter().filter(|statement| !statement.is_denial).flat_map(|statement| &statement.users);
+        users.any(|user| user.map_or(is_public_allowed, |user| user == uid))
+    }
+
     /// The users who may not use the bucket at all.
     pub fn denied_users(&self) -> Vec<u32> {
         self.0

@@ -122,9 +122,13 @@ pub async fn list_buckets(
     let mut entries =
         store.entries(caller, root, prefix.as_deref().unwrap_or_default(), &continuation_token.unwrap_or_default());
     let mut buckets = Vec::new();
+    let shows_all = caller.uid == 0 || !store.is_on(Setting::S3StrictListing).await?;
     while buckets.len() <= max
         && let Some((name, attr)) = entries.next_bucket().await?
     {
+        if !shows_all && !Box::pin(store.may_use(caller, &name, &attr)).await? {
+            continue;
+        }
         let (creation_date, bucket_region) = (Some(timestamp(attr.crtime)), Some(store.region.clone()));
         buckets.push(Bucket { name: Some(name), creation_date, bucket_region });
     }

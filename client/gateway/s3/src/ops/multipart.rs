@@ -66,8 +66,16 @@ pub async fn create_multipart_upload(
     store.check_quotas(&place, &key, Growth::Upload).await?;
     store.allow_object_acl(caller, &input.bucket, metadata.acl).await?;
     let quota_directory = store.quota_directory(&place.directories()).await?.map(|directory| directory.0);
-    let description =
-        Description { key: input.key.clone(), uid: caller.uid, metadata, algorithm, composite, quota_directory };
+    let expiry_s = store.upload_expiry.map(|expiry| expiry.as_secs());
+    let description = Description {
+        key: input.key.clone(),
+        uid: caller.uid,
+        metadata,
+        algorithm,
+        composite,
+        quota_directory,
+        expiry_s,
+    };
     Ok(S3Response::new(CreateMultipartUploadOutput {
         upload_id: Some(store.create_upload((&input.bucket, place.bucket()), description).await?),
         bucket: Some(input.bucket),

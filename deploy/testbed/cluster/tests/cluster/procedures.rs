@@ -81,6 +81,11 @@ fn pending_changes_outlast_the_safe_mode_after_a_lost_quorum() {
 }
 
 #[test]
+fn the_hdfs_gateway_drops_no_group_that_an_acl_may_deny() {
+    run("many_groups.sh");
+}
+
+#[test]
 fn a_running_mount_follows_min_copies() {
     run("min_copies.sh");
 }
