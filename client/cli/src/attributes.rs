@@ -31,7 +31,15 @@ pub async fn for_each(
     visit: impl AsyncFn(&DfsPath, &Attr) -> Result,
 ) -> Result {
     let mut tally = Tally::default();
-    for path in operands::expand_all(context, remote, paths, &mut tally).await? {
+    let paths = match scope.purpose {
+        Purpose::Change => {
+            let paths = operands::expand_all_to_change(context, remote, paths, &mut tally).await?;
+            operands::require_changeable(remote, &paths, scope.follow, scope.recursive).await?;
+            paths
+        }
+        _ => operands::expand_all(context, remote, paths, &mut tally).await?,
+    };
+    for path in paths {
         let mut walk = match remote.walk(&path, scope.follow, scope.purpose).await {
             Ok(walk) => walk,
             Err(failure) => {

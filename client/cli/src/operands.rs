@@ -10,7 +10,8 @@ mod view;
 
 pub use self::ambiguity::require_cluster_path;
 pub use self::glob::{
-    destination, expand, expand_all, expand_completely, expand_one, matches, matches_unambiguously, new_name,
+    destination, expand, expand_all, expand_all_to_change, expand_completely, expand_one, expand_to_change, matches,
+    matches_to_change, matches_unambiguously, new_name,
 };
 pub use self::locate::{locate, locate_optional};
-pub use self::view::{View, path_of, require_writable, require_writable_entries};
+pub use self::view::{View, path_of, require_changeable, require_writable, require_writable_entries};

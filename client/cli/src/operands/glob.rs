@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use dfs_client::admin::Setting;
 use dfs_client::internal::files::reserved::Reserved;
 use dfs_proto::{Attr, ErrorKind, FileKind, Name};
 
@@ -79,11 +80,30 @@ pub async fn expand(context: &Context, remote: &Remote, path: &DfsPath) -> Resul
     require_any(path, matches(context, remote, path).await?)
 }
 
-fn require_unambiguous(path: &DfsPath, paths: Vec<DfsPath>) -> Result<Vec<DfsPath>> {
-    match &paths[..] {
-        [only] if only != path && wildcards_in(path.names()) == Wildcards::Doubtful => Err(ambiguous(path, only)),
-        _ => Ok(paths),
+/// As `expand`, for a command that changes or removes the matches. With `strict-patterns`, the rule of
+/// `matches_unambiguously` applies.
+pub async fn expand_to_change(context: &Context, remote: &Remote, path: &DfsPath) -> Result<Vec<DfsPath>> {
+    require_any(path, matches_to_change(context, remote, path).await?)
+}
+
+/// As `expand_to_change`, but a pattern may match nothing.
+pub async fn matches_to_change(context: &Context, remote: &Remote, path: &DfsPath) -> Result<Vec<DfsPath>> {
+    let paths = matches(context, remote, path).await?;
+    if is_ambiguous(path, &paths) && remote.dfs.settings().await?.contains(&(Setting::StrictPatterns, 1)) {
+        return Err(ambiguous(path, &paths[0]));
     }
+    Ok(paths)
+}
+
+fn is_ambiguous(path: &DfsPath, paths: &[DfsPath]) -> bool {
+    let [only] = paths else { return false };
+    // A directory such as `a*` that exists literally does not make the rest a pattern.
+    let literal = path.names().iter().zip(only.names()).take_while(|(typed, found)| typed == found).count();
+    wildcards_in(&path.names()[literal..]) == Wildcards::Doubtful
+}
+
+fn require_unambiguous(path: &DfsPath, paths: Vec<DfsPath>) -> Result<Vec<DfsPath>> {
+    if is_ambiguous(path, &paths) { Err(ambiguous(path, &paths[0])) } else { Ok(paths) }
 }
 
 fn ambiguous(path: &DfsPath, found: &DfsPath) -> Failure {
@@ -110,6 +130,21 @@ pub async fn expand_all(
     let mut all = Vec::new();
     for path in paths {
         let expanded = expand(context, remote, path).await;
+        context.out.keep_going(tally, expanded.map(|paths| all.extend(paths)))?;
+    }
+    Ok(all)
+}
+
+/// As `expand_all`, by the rule of `expand_to_change`.
+pub async fn expand_all_to_change(
+    context: &Context,
+    remote: &Remote,
+    paths: &[DfsPath],
+    tally: &mut Tally,
+) -> Result<Vec<DfsPath>> {
+    let mut all = Vec::new();
+    for path in paths {
+        let expanded = expand_to_change(context, remote, path).await;
         context.out.keep_going(tally, expanded.map(|paths| all.extend(paths)))?;
     }
     Ok(all)
@@ -144,7 +179,7 @@ pub async fn destination(context: &Context, remote: &Remote, path: &DfsPath, sou
 /// A path that the command creates. Its last name is literal, and a pattern before it must match only one directory.
 pub async fn new_name(context: &Context, remote: &Remote, path: &DfsPath) -> Result<DfsPath> {
     let Some((above, name)) = path.split() else { return Ok(path.clone()) };
-    let parents = matches(context, remote, &above).await?;
+    let parents = matches_to_change(context, remote, &above).await?;
     if parents.iter().all(|parent| *parent == above) {
         return Ok(path.clone());
     }

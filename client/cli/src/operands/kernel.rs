@@ -34,6 +34,13 @@ impl Table {
         top.filter(|mount| mount.fs_type == FUSE_TYPE)
     }
 
+    /// The mount points that hide parts of `mount`.
+    pub fn inside<'a>(&'a self, mount: &'a Mounted) -> impl Iterator<Item = &'a Path> {
+        let later =
+            self.0.iter().rev().take_while(move |other| *other != mount).map(|other| other.mountpoint.as_path());
+        later.filter(|point| point.starts_with(&mount.mountpoint) && *point != mount.mountpoint)
+    }
+
     /// The dfs mounts that no later mount hides.
     pub fn dfs_mounts(&self) -> impl Iterator<Item = &Mounted> {
         self.0.iter().filter(|mount| mount.fs_type == FUSE_TYPE && self.covering(&mount.mountpoint) == Some(*mount))

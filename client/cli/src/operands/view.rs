@@ -74,7 +74,29 @@ impl View {
             None => None,
         };
         let mount = resolved.and_then(|resolved| self.table.covering(&resolved.path)).unwrap_or(&self.mount);
-        mount.options.split(',').any(|option| option == "ro")
+        is_read_only(mount)
+    }
+
+    /// Whether any path can lead to a hidden file or into a read-only mount.
+    fn has_obstacles(&self) -> bool {
+        self.table.inside(&self.mount).next().is_some() || self.table.dfs_mounts().any(is_read_only)
+    }
+
+    /// Refuses a path that another mount hides, or with `is_tree` one that contains such a path. The command would change
+    /// other files than the user sees there.
+    pub fn require_visible(&self, path: &DfsPath, is_tree: bool) -> Result {
+        let Some(local) = self.local_path(path) else { return Ok(()) };
+        let local = Path::new(OsStr::from_bytes(&local));
+        match self
+            .table
+            .inside(&self.mount)
+            .find(|point| local.starts_with(point) || (is_tree && point.starts_with(local)))
+        {
+            None => Ok(()),
+            Some(point) => Err(Failure::usage(format!("another mount covers {}", point.display()))
+                .at(path)
+                .hint("name the entries beside that mount, or write dfs:/PATH to include the files that it hides")),
+        }
     }
 
     fn local_path(&self, path: &DfsPath) -> Option<Vec<u8>> {
@@ -114,6 +136,22 @@ pub async fn require_writable_entries<'a>(paths: impl IntoIterator<Item = &'a Df
     refuse_read_only(paths.into_iter().collect(), false).await
 }
 
+/// For the expanded operands of a command that changes them, and with `is_tree` all below them. `follow` says whether it
+/// follows their last name.
+pub async fn require_changeable(remote: &Remote, paths: &[DfsPath], follow: bool, is_tree: bool) -> Result {
+    for path in paths {
+        let Some(view) = path.view().filter(|view| view.has_obstacles()) else { continue };
+        let followed = path.split().filter(|_| !follow).map_or_else(|| path.clone(), |(parent, _)| parent);
+        refuse_read_only(vec![&followed], true).await?;
+        view.require_visible(path, is_tree)?;
+        // The command reports a path that cannot be resolved.
+        if let Ok(real) = view.resolve(remote, path, follow).await {
+            view.require_visible(&real, is_tree)?;
+        }
+    }
+    Ok(())
+}
+
 async fn refuse_read_only(paths: Vec<&DfsPath>, follow_last: bool) -> Result {
     for path in paths {
         if let Some(view) = path.view()
@@ -125,6 +163,10 @@ async fn refuse_read_only(paths: Vec<&DfsPath>, follow_last: bool) -> Result {
         }
     }
     Ok(())
+}
+
+fn is_read_only(mount: &Mounted) -> bool {
+    mount.options.split(',').any(|option| option == "ro")
 }
 
 pub fn outside(resolved: &Path) -> Failure {

@@ -230,6 +230,15 @@ pub fn plan(engine: &Engine, mut sources: Vec<Source>, operands: usize, destinat
     if let Some(dir) = &dir {
         engine.overlap.add_destination(engine, dir);
     }
+    if let Some((view, dir)) = destination.view.as_ref().zip(dir.as_ref()) {
+        for source in &sources {
+            let target = dir.path.join(source.name.as_deref().unwrap_or_default());
+            // The copy reports a name that the cluster cannot store.
+            if let Ok(target) = DfsPath::from_bytes(target.as_os_str().as_bytes()) {
+                view.require_visible(&target, true)?;
+            }
+        }
+    }
     engine.overlap.add_sources(engine, sources.iter().map(|source| &source.node))?;
     sources.retain(|source| engine.ok(engine.overlap.require_outside(engine, &source.node)).is_some());
     let rounds = rounds(sources, |failure| engine.fail(failure));

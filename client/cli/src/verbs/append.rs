@@ -47,6 +47,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
                 true => operands::new_name(context, remote, &path).await?,
                 false => operands::expand_one(context, remote, &path).await?,
             };
+            operands::require_changeable(remote, std::slice::from_ref(&path), true, false).await?;
             let appended = async {
                 let file = open(remote, &path).await?;
                 let mut copied = Ok(());

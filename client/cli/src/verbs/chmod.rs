@@ -46,7 +46,8 @@ pub async fn set_attrs(
     change: impl Fn(&Attr) -> Option<SetAttr>,
 ) -> Result {
     let mut tally = Tally::default();
-    let paths = operands::expand_all(context, remote, paths, &mut tally).await?;
+    let paths = operands::expand_all_to_change(context, remote, paths, &mut tally).await?;
+    operands::require_changeable(remote, &paths, true, recursive).await?;
     for path in &paths {
         if !recursive {
             let done = match remote.stat(path).await {

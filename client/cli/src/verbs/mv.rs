@@ -35,7 +35,8 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
         .with_remote(async |remote| {
             let mut tally = Tally::default();
             let operand_count = sources.len();
-            let sources = &operands::expand_all(context, remote, sources, &mut tally).await?;
+            let sources = &operands::expand_all_to_change(context, remote, sources, &mut tally).await?;
+            operands::require_changeable(remote, sources, false, false).await?;
             let destination = &operands::destination(context, remote, destination, sources.len()).await?;
             let into = remote.find(destination).await?.is_some_and(|attr| attr.kind == FileKind::Directory);
             if sources.len().max(operand_count) > 1 && !into {

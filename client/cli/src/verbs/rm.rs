@@ -61,7 +61,7 @@ async fn remove_all(context: &Context, args: &Args, remote: &Remote, paths: &[Df
         for path in paths {
             let found = match args.force {
                 true => operands::matches_unambiguously(context, remote, path).await,
-                false => operands::expand(context, remote, path).await,
+                false => operands::expand_to_change(context, remote, path).await,
             };
             removal.report(found.map(|paths| expanded.extend(paths))).await;
         }
@@ -88,6 +88,7 @@ async fn remove_all(context: &Context, args: &Args, remote: &Remote, paths: &[Df
 
 async fn remove_operand(context: &Context, args: &Args, removal: &Arc<Removal>, path: &DfsPath) -> Result {
     let remote = &removal.remote;
+    operands::require_changeable(remote, std::slice::from_ref(path), false, args.recursive).await?;
     let (parent, name, attr) = match remote.entry(path).await {
         Err(failure) if args.force && failure.wire_kind() == Some(ErrorKind::NotFound) => return Ok(()),
         entry => entry?,

@@ -68,7 +68,8 @@ async fn warn_of_erasure_coding(context: &Context, args: &Args, remote: &Remote)
 
 async fn wait(context: &Context, args: &Args, remote: &Remote) -> Result {
     let mut tally = Tally::default();
-    let paths = operands::expand_all(context, remote, &args.paths, &mut tally).await?;
+    let paths = operands::expand_all_to_change(context, remote, &args.paths, &mut tally).await?;
+    operands::require_changeable(remote, &paths, true, true).await?;
     for path in &paths {
         let mut walk = remote.walk(path, true, remote.counting().await?).await?;
         while let Some(visit) = walk.next().await? {

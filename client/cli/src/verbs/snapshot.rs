@@ -104,6 +104,7 @@ async fn perform(context: &Context, remote: &Remote, task: Task) -> Result {
         Task::Diff(args) => diff::run(context, remote, &args).await,
         Task::Restore { name, path, dry_run } => {
             operands::require_writable_entries((!dry_run).then_some(&path)).await?;
+            path.view().filter(|_| !dry_run).map_or(Ok(()), |view| view.require_visible(&path, true))?;
             let path = remote.real(&path, false).await?;
             restore::run(context, remote, &find::named(remote, &name, &path).await?, &path, dry_run).await
         }

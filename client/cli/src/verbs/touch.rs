@@ -32,7 +32,7 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
             let mut paths = Vec::new();
             for path in &args.paths {
                 let expanded = async {
-                    match operands::matches(context, remote, path).await? {
+                    match operands::matches_to_change(context, remote, path).await? {
                         found if found.is_empty() => paths.push(operands::new_name(context, remote, path).await?),
                         found => paths.extend(found),
                     }
@@ -40,6 +40,7 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
                 };
                 context.out.keep_going(&mut tally, expanded.await)?;
             }
+            operands::require_changeable(remote, &paths, true, false).await?;
             for path in &paths {
                 let done = touch(&args, remote, path).await;
                 context.out.keep_going(&mut tally, done)?;

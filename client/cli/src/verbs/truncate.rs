@@ -24,7 +24,8 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
     context
         .with_remote(async |remote| {
             let mut tally = Tally::default();
-            let paths = operands::expand_all(context, remote, &args.paths, &mut tally).await?;
+            let paths = operands::expand_all_to_change(context, remote, &args.paths, &mut tally).await?;
+            operands::require_changeable(remote, &paths, true, false).await?;
             for path in &paths {
                 let done = truncate(&args, remote, path).await;
                 context.out.keep_going(&mut tally, done)?;

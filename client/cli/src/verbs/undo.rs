@@ -29,6 +29,7 @@ pub struct Args {
 pub async fn run(context: &Context, mut args: Args) -> Result {
     operands::locate(context, [&mut args.path]).await?;
     operands::require_writable_entries((!args.dry_run).then_some(&args.path)).await?;
+    args.path.view().filter(|_| !args.dry_run).map_or(Ok(()), |view| view.require_visible(&args.path, true))?;
     context.with_remote(async |remote| undo(context, remote, &args).await).await
 }
 

@@ -20,6 +20,7 @@ use dfs_proto::msg::admin::{ChunkInfo, FileInfo, Liveness};
 use dfs_proto::msg::meta::{Answer, DirEntry, DirPage, LockClaim, Op, OpenedFile, Query, StatFs};
 use dfs_proto::{Caller, ErrorKind, Grant, InodeId, Name, NodeId, Refusal, SessionId, Timestamp, WireError};
 
+use crate::machine::history::places;
 use crate::machine::ops::{lease, lock};
 use crate::machine::permission::{self, EXECUTE, READ, WRITE};
 use crate::machine::private::{self, Touched};
@@ -98,6 +99,11 @@ fn dispatch(
     nodes: &dyn Fn(NodeId) -> Liveness,
 ) -> Result<Answer, Failure> {
     let snapshot = query.inode().and_then(InodeId::snapshot);
+    let needs_no_permission =
+        matches!(query, Query::GetAttr { .. } | Query::Locate { .. } | Query::LocateChunks { .. });
+    if let Some(inode) = query.inode().filter(|_| !needs_no_permission) {
+        places::require_reached_then(view, asker.caller, inode)?;
+    }
     match query {
         // These handle snapshots themselves, because they can pass from the present tree into one.
         Query::Resolve { start, names, xattr } => paths::resolve(view, asker, *start, names, xattr.as_ref()),

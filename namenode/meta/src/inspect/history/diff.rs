@@ -23,6 +23,7 @@ pub(super) fn page(
     tops: [InodeId; 2],
     from: Option<index::Position>,
 ) -> Result<HistoryReply, Failure> {
+    tops.into_iter().try_for_each(|top| places::require_reached_then(view, caller, top))?;
     let pasts = [past::seen(view, tops[0])?, past::seen(view, tops[1])?].map(|seen| seen.map(|(past, _)| past));
     let [a, b] = pasts.each_ref().map(|past| past.as_ref().map_or(SnapshotId(u64::MAX), Past::snapshot));
     let (first, end, top) = (a.min(b), a.max(b), present(tops[0]));

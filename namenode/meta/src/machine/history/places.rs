@@ -1,10 +1,12 @@
 //! Where a caller sees a directory or its snapshot.
 
+use dfs_proto::msg::history::listed_directory;
+use dfs_proto::settings::Setting;
 use dfs_proto::{Caller, ErrorKind, InodeId, Name, SnapshotId};
 
 use super::tombstones;
 use crate::machine::links::{self, Link};
-use crate::machine::past::Past;
+use crate::machine::past::{self, Past, coverage};
 use crate::machine::permission::{self, EXECUTE};
 use crate::machine::tx::{Failure, refuse};
 use crate::state::rows;
@@ -56,6 +58,39 @@ impl Viewer<'_> {
     pub fn may(&self, view: &dyn View, directory: InodeId, access: u8) -> Result<bool, Fault> {
         let Some(row) = rows::inode(view, directory)? else { return Ok(false) };
         Ok(!row.is_directory() || permission::allows(view, directory, &row, self.caller, access)?)
+    }
+}
+
+/// With `private-history`, refuses an inode of a directory's snapshot if a directory above that one kept the caller out
+/// at the time. Otherwise moving the directory, or opening its parent, would expose the files that were removed before.
+pub(crate) fn require_reached_then(view: &dyn View, caller: &Caller, inode: InodeId) -> Result<(), Failure> {
+    if caller.uid == 0 || inode.snapshot().is_none() || listed_directory(inode).is_some() {
+        return Ok(());
+    }
+    let Some((past, own)) = past::seen(view, inode)? else { return Ok(()) };
+    if rows::setting(view, Setting::PrivateHistory)? == 0 || !coverage::is_partial(view, past.snapshot())? {
+        return Ok(());
+    }
+    let viewer = Viewer { root: InodeId::ROOT, caller };
+    let is_open_root = |root: InodeId| -> Result<bool, Fault> {
+        if !past.is_root(root)? {
+            return Ok(false);
+        }
+        for (above, _) in links::path(&past, root)?.unwrap_or_default() {
+            // A key or a mount that begins below a directory passes it, for as long as it stays there and closed.
+            if !viewer.may(&past, above, EXECUTE)?
+                && (viewer.may(view, above, EXECUTE)? || below(view, above, root)?.is_none())
+            {
+                return Ok(rows::inode(&past, root)?.is_some_and(|row| permission::owns(&row, caller)));
+            }
+        }
+        Ok(true)
+    };
+    match is_open_root(own)? || past.lies_below(own, &is_open_root)? {
+        true => Ok(()),
+        false => {
+            Err(refuse(ErrorKind::AccessDenied, "the caller could not reach the directory when the snapshot was taken"))
+        }
     }
 }
 

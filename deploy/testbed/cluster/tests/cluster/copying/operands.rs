@@ -105,6 +105,30 @@ is f dfs cat ro/f
 is 600 stat -c %a /var/log/dfs-mount${PWD//\//-}-ro.log
 "#;
 
+const INNER_MOUNT: &str = r#"
+files $M/outer/{keep,other}/log src/keep/log
+dfs snapshot create old --dir /outer
+mount --bind -o ro $M/outer/keep $M/outer/keep; trap "umount $M/outer/keep" EXIT
+for line in 'rm -r' 'chmod -R 777' 'setfacl -R -m u:5:r' 'sync --delete src/' 'put -f src/keep' 'snapshot restore old'; do
+  says 2 'another mount covers' dfs $line $M/outer
+done
+says 4 'read-only mount' dfs truncate -s 0 "$M/outer/*/log"
+dfs put src/keep/log $M/outer
+dfs rm -r $M/outer/other
+is 'keep keep/log log' names $M/outer
+"#;
+
+const MOVED_SNAPSHOT: &str = r#"
+files $M/closed/project/secret; chmod 700 $M/closed
+dfs snapshot create before --dir /closed/project
+rm $M/closed/project/secret; mv $M/closed/project $M/published; files $M/published/public
+dfs snapshot create after --dir /published
+cd $M/published/.snapshots; stranger='setpriv --reuid 1602 --regid 1602 --clear-groups'
+is secret cat before/secret
+says 1 'Permission denied' $stranger cat before/secret
+is public $stranger cat after/public
+"#;
+
 const KEY_MOUNT: &str = r#"
 files $M/team/shared/f $M/shared/f
 key=$(dfs --json cluster key member --subtree /team | grep -o '"cluster_file":"[^"]*' | cut -d'"' -f4)
@@ -130,6 +154,13 @@ cd $M/miss
 dfs rm -f 'a[1]' 'photos [2024]' 'a{1}' 'a\1'
 says 3 'no such file' dfs truncate -s 0 'a[1]'
 says 2 ambiguous dfs rm -f 'Why?'
+for change in rm 'truncate -s 0' 'chmod 777' 'chown 7' 'setfacl -m u:7:r' 'setfattr -n user.a' touch; do
+  says 2 ambiguous dfs $change 'Why?'
+done
+says 2 ambiguous dfs mv 'Why?' a1
+says 2 ambiguous dfs rm -r 'dir?'
+says 2 ambiguous dfs cp -f a1 'dir?/f'
+is Why1 dfs cat 'Why?'
 says 2 ambiguous dfs rm -f 'b[HD]'
 says 2 ambiguous dfs append /dev/null 'Why?'
 says 2 ambiguous dfs sync --delete 'dfs:/miss/dir?/' $OLDPWD/copy
@@ -170,6 +201,8 @@ fn a_path_means_one_thing() {
         ("local_link", LOCAL_LINK),
         ("moved_mount", MOVED_MOUNT),
         ("read_only_mount", READ_ONLY_MOUNT),
+        ("inner_mount", INNER_MOUNT),
+        ("moved_snapshot", MOVED_SNAPSHOT),
         ("key_mount", KEY_MOUNT),
         ("destinations", DESTINATIONS),
         ("missing_names", MISSING_NAMES),
