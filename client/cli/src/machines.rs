@@ -11,6 +11,7 @@
 //! DIR/laptop/          for a machine that mounts the cluster: cluster.toml and a key of its own
 //! ```
 
+mod encryption;
 mod machine;
 mod setup;
 
@@ -105,6 +106,7 @@ pub fn add(layout: &Layout, config: ClusterConfig, machines: &[Machine], setup: 
         return Err(Failure::usage(format!("a cluster has at most {DATANODES_MAX} datanodes")));
     }
     let authority = Authority::load(&layout.pki())?;
+    let table = encryption::find(layout, Kind::Datanode)?;
     let mut founded = Founded { authority, config, peers: Vec::new(), public_http: setup.public_http };
     for machine in machines {
         let member = Member { kind: Kind::Datanode, index: founded.config.datanodes.len() + 1 };
@@ -112,6 +114,7 @@ pub fn add(layout: &Layout, config: ClusterConfig, machines: &[Machine], setup: 
         founded.config.datanodes.push(NodeAddr { id: member.id(), name: member.name(), addr });
         make_private_dir(&layout.dir.join(&machine.name))?;
         make_node(layout, &founded, machine, member, setup)?;
+        encryption::append(&Layout { dir: layout.dir.join(&machine.name) }.config(member), table.as_deref())?;
         founded.config.save(&layout.cluster_toml())?;
     }
     Ok(founded.config)
@@ -134,9 +137,11 @@ pub fn add_namenode(
     let addr = |port| SocketAddr::new(machine.ip, port);
     let (addr, raft_addr) = (addr(ports::META), addr(ports::RAFT));
     let own = NamenodeAddr { node: member.id(), name: member.name(), addr, raft_addr };
+    let table = encryption::find(layout, Kind::Namenode)?;
     make_private_dir(&folder.dir)?;
     make_private_dir(&folder.folder(member))?;
     namenodes::configure(&folder, &Authority::load(&layout.pki())?, config, group, &own, member, setup.public_http)?;
+    encryption::append(&folder.config(member), table.as_deref())?;
     write_unit(&folder, member, setup)?;
     Ok(own)
 }

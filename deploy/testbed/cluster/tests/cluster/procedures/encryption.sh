@@ -19,6 +19,12 @@ follow "Set up a cluster" 5
 findings() { dfs --json doctor | jq -c '.checks[] | select(.check == "encryption") | [.level, .findings[].subjects]'; }
 test "$(findings)" = '["warning",["nn3:/var/lib/dfs/nn3/data","dn3:/var/lib/dfs/dn3/data/volume1"]]'
 
+echo "== a new node gets the table"
+cp -a dfs-data grown
+dfs --cluster grown/cluster.toml cluster add 10.0.0.5 >/dev/null
+dfs --cluster grown/cluster.toml cluster add --namenode 10.0.0.5 >/dev/null
+test "$(grep -l '^unwrap_command = "age' grown/10.0.0.5*/*/*node.toml | wc -l)" = 2
+
 start_load
 seq -f 'MARKED-CONTENT %g' 100000 >marked
 dfs put marked /MARKED-NAME
