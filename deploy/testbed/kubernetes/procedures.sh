@@ -34,8 +34,8 @@ claim moved dfs 1Mi
 pod moved moved
 
 step "restore a backup after the loss of all namenodes"
-admin dfs backup create backups --keep 7
-admin tar -c backups >backups.tar
+admin dfs backup create backups --keep 7 &&
+    (umask 077 && admin tar -c backups >backups.new) && mv backups.new backups.tar
 kubectl delete pod later moved
 eventually not grep fuse.dfs /proc/self/mountinfo
 upgrade --set namenode.stopped=true
