@@ -31,6 +31,9 @@ pub async fn run(namenode: Arc<Namenode>, mut events: mpsc::Receiver<Event>, shu
             && (!namenode.in_safe_mode() || matches!(event, Event::LocksReleased(_) | Event::JournalLeft))
         {
             act(&namenode, event);
+        } else if let Event::ChunkDeleted { chunk, replicas, .. } = event {
+            // Safe mode releases the missing chunks of removed backups, which then no longer count as damaged.
+            replicas.into_iter().for_each(|node| namenode.term.board.dropped(chunk, node));
         }
     }
 }
