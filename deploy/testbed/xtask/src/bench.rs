@@ -23,6 +23,7 @@ mod shared;
 mod table;
 mod teams;
 mod training;
+mod usage;
 mod user;
 
 use std::fs;

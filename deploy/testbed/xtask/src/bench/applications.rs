@@ -105,7 +105,7 @@ impl Rows {
         super::rows::drop_caches();
         let report = database.pgbench(&data, &["--client", CLIENTS, "--time", &duration.as_secs().to_string()])?;
         let value = transactions_per_second(&report).with_context(|| format!("pgbench reported no rate:\n{report}"))?;
-        self.push(Row { name: PGBENCH, value, unit: Unit::PerSecond });
+        self.push(Row::new(PGBENCH, value, Unit::PerSecond));
         Ok(())
     }
 

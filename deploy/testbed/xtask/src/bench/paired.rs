@@ -53,7 +53,7 @@ mod tests {
 
     #[test]
     fn the_ratio_compares_rates_of_the_same_round() {
-        let rounds = |rates: [f64; 5]| rates.map(|value| Rows(vec![Row { name: "a", value, unit: Unit::PerSecond }]));
+        let rounds = |rates: [f64; 5]| rates.map(|value| Rows(vec![Row::new("a", value, Unit::PerSecond)]));
         // The machine slows down between the two turns of the third round.
         let (ours, theirs) = (rounds([100.0, 110.0, 20.0, 18.0, 20.0]), rounds([100.0, 100.0, 100.0, 20.0, 20.0]));
         let text = render(&[(Side::Dfs, ours.into()), (Side::Before, theirs.into())].into());

@@ -294,6 +294,8 @@ fn print(options: &Options, results: &Results) {
         println!("ratio: dfs over the other side; range: that ratio in the worst and best round");
         print!("{}", table::render(results));
     }
+    println!("\nload of the whole machine; CPU: seconds per GiB or per 1,000 operations");
+    print!("{}", table::render_usage(results));
 }
 
 fn save(file: &Path, options: &Options, results: &Results) -> Result<()> {

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 
 use super::applications::Database;
 use super::everyday::{Mounts, sync_mount};
+use super::usage::{Counters, Usage};
 use super::user::{NOBODY, as_root, as_user};
 
 /// One piece of a sequential transfer.
@@ -32,7 +33,7 @@ const WRITTEN_BEHIND: Duration = Duration::from_secs(3);
 pub enum Part {
     /// Sequential and random I/O on large files
     Large,
-    /// Small writes, each followed by fsync
+    /// Small writes, each followed by fsync, alone and beside a sequential writer
     Synced,
     /// Small-file and metadata operations, one at a time
     Small,
@@ -127,9 +128,35 @@ pub struct Row {
     pub name: &'static str,
     pub value: f64,
     pub unit: Unit,
+    pub usage: Option<Usage>,
 }
 
 impl Row {
+    pub fn new(name: &'static str, value: f64, unit: Unit) -> Row {
+        Row { name, value, unit, usage: None }
+    }
+
+    /// Processor seconds per GiB, or per 1,000 operations.
+    pub fn cpu_seconds(&self) -> Option<f64> {
+        let amount = if self.unit == Unit::MbPerSecond { f64::from(1 << 30) / 1e6 } else { 1e3 };
+        Some(self.usage?.busy_cores / self.value * amount)
+    }
+
+    pub fn idle_share(&self) -> Option<f64> {
+        Some(self.usage?.idle_share)
+    }
+
+    pub fn disk_busy_share(&self) -> Option<f64> {
+        self.usage?.disk_busy_share
+    }
+
+    fn json(&self) -> Value {
+        json!({
+            "value": self.value, "unit": self.unit.text(), "cpu_seconds": self.cpu_seconds(),
+            "idle_share": self.idle_share(), "disk_busy_share": self.disk_busy_share(),
+        })
+    }
+
     pub fn shown(&self) -> String {
         format!("{:.0} {}", self.value, self.unit.text())
     }
@@ -149,7 +176,7 @@ impl Rows {
         let own = || fs::create_dir_all(mounts.a.join("rows")).map(|()| mounts.a.join("rows"));
         match part {
             Part::Large => self.large(&own()?, sizes.large_bytes),
-            Part::Synced => self.synced(&own()?, sizes.duration),
+            Part::Synced => self.synced(&own()?, sizes.duration, sizes.large_bytes),
             Part::Small => self.small(&own()?, sizes.files, sizes.storing),
             Part::AtOnce => self.many_at_once(&own()?, sizes.files, sizes.storing),
             Part::Trees => sizes.tree.as_ref().map_or(Ok(()), |tree| self.trees(&own()?, tree, sizes.storing)),
@@ -216,18 +243,31 @@ impl Rows {
         Ok(paths.iter().try_for_each(fs::remove_file)?)
     }
 
-    fn synced(&mut self, dir: &Path, duration: Duration) -> Result<()> {
+    fn synced(&mut self, dir: &Path, duration: Duration, stream_bytes: u64) -> Result<()> {
         let piece = patterned(4096);
         // The servers may still be deleting the large files, on the same disk.
         std::thread::sleep(WRITTEN_BEHIND);
         rustix::fs::sync();
+        let write = |file: &File, n: u64| {
+            file.write_all_at(&piece, n * 4096)?;
+            anyhow::Ok(file.sync_all()?)
+        };
         self.counted("write 4 KiB + fsync each", || {
             let file = File::create(dir.join("synced"))?;
-            repeat_for(duration, |n| {
-                file.write_all_at(&piece, n * 4096)?;
-                Ok(file.sync_all()?)
+            repeat_for(duration, |n| write(&file, n))
+        })?;
+        let (file, stream) = (File::create(dir.join("beside"))?, dir.join("stream"));
+        self.counted("4 KiB + fsync beside a stream", || {
+            std::thread::scope(|scope| {
+                let (streaming, mut count) = (scope.spawn(|| write_through(&stream, stream_bytes)), 0);
+                while count == 0 || !streaming.is_finished() {
+                    write(&file, count)?;
+                    count += 1;
+                }
+                streaming.join().expect("the sequential writer panicked").map(|()| count)
             })
-        })
+        })?;
+        Ok(fs::remove_file(stream)?)
     }
 
     fn small(&mut self, dir: &Path, count: u64, storing: Storing) -> Result<()> {
@@ -338,11 +378,12 @@ impl Rows {
     }
 
     fn timed(&mut self, name: &'static str, unit: Unit, work: impl FnOnce() -> Result<u64>) -> Result<()> {
-        let start = Instant::now();
+        let (before, start) = (Counters::read(), Instant::now());
         let amount = work().with_context(|| name.to_owned())?;
         let seconds = start.elapsed().max(Duration::from_micros(1)).as_secs_f64();
+        let usage = Counters::read().zip(before).and_then(|(after, before)| after.since(&before, start.elapsed()));
         let scale = if unit == Unit::MbPerSecond { 1e6 } else { 1.0 };
-        self.push(Row { name, value: amount as f64 / seconds / scale, unit });
+        self.push(Row { name, value: amount as f64 / seconds / scale, unit, usage });
         Ok(())
     }
 
@@ -352,7 +393,7 @@ impl Rows {
     }
 
     pub fn json(&self) -> Value {
-        self.0.iter().map(|row| (row.name.to_owned(), json!({ "value": row.value, "unit": row.unit.text() }))).collect()
+        self.0.iter().map(|row| (row.name.to_owned(), row.json())).collect()
     }
 
     fn value(&self, name: &str) -> Option<f64> {
@@ -361,7 +402,13 @@ impl Rows {
 
     /// The median of a row over the rounds that have it.
     pub fn median(rounds: &[Rows], name: &str) -> Option<f64> {
-        let mut values: Vec<f64> = rounds.iter().filter_map(|rows| rows.value(name)).collect();
+        Rows::median_of(rounds, name, |row| Some(row.value))
+    }
+
+    /// As `median`, for another figure of the row.
+    pub fn median_of(rounds: &[Rows], name: &str, figure: fn(&Row) -> Option<f64>) -> Option<f64> {
+        let rows = rounds.iter().filter_map(|rows| rows.0.iter().find(|row| row.name == name));
+        let mut values: Vec<f64> = rows.filter_map(figure).collect();
         values.sort_by(f64::total_cmp);
         values.get(values.len() / 2).copied()
     }
@@ -476,7 +523,7 @@ mod tests {
     use super::*;
 
     fn round(a: f64, b: f64) -> Rows {
-        let row = |name, value| Row { name, value, unit: Unit::PerSecond };
+        let row = |name, value| Row::new(name, value, Unit::PerSecond);
         Rows(vec![row("a", a), row("b", b)])
     }
 

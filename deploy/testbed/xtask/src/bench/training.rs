@@ -70,7 +70,7 @@ impl Rows {
         ] {
             drop_caches();
             let seconds: f64 = output(python(TOUCH).arg(&path).arg(faults.to_string()))?.trim().parse()?;
-            self.push(Row { name, value: amount / seconds, unit });
+            self.push(Row::new(name, amount / seconds, unit));
         }
         Ok(fs::remove_file(path)?)
     }
