@@ -55,6 +55,9 @@ pub struct Node {
     pub revocations: Revocations,
     pub meter: Meter,
     pub read_memory: Semaphore,
+    /// Reads from the page cache on the runtime's own threads. The file system can still wait for its metadata, so a
+    /// hung disk must not get more than half of those threads.
+    pub inline_reads: Semaphore,
     pub decodings: Semaphore,
     pub prefetched: Prefetched,
     pub append_streams: Semaphore,
@@ -100,6 +103,7 @@ impl Node {
             outcomes: Outcomes::default(),
             meter: Meter::default(),
             read_memory: Semaphore::new(READ_MEMORY_BYTES),
+            inline_reads: Semaphore::new(tokio::runtime::Handle::current().metrics().num_workers() / 2),
             decodings: Semaphore::new(DECODINGS_MAX),
             prefetched: Prefetched::default(),
             append_streams: Semaphore::new(APPEND_STREAMS_MAX),

@@ -16,8 +16,11 @@ mod window;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dfs_proto::internal::{AddedDataRequest, AnyDataRequest, Extended};
 use dfs_proto::msg::data::DataRequest;
 use dfs_proto::{ErrorKind, WireError};
+use dfs_rpc::internal::{Cost, is_trusted};
+use dfs_rpc::trace::TraceId;
 use dfs_rpc::{Connection, Handler, RecvStream, SendStream, trace};
 use tokio::time::Instant;
 use tracing::{Instrument, debug, info_span};
@@ -26,6 +29,9 @@ use crate::node::Node;
 
 /// From the opening of a stream to the whole of its request.
 const REQUEST_DEADLINE: Duration = Duration::from_secs(10);
+
+/// How long a stream stays open for another read. Clients close theirs sooner.
+const IDLE_DEADLINE: Duration = Duration::from_secs(60);
 
 pub struct DataService {
     node: Arc<Node>,
@@ -39,29 +45,53 @@ impl DataService {
 
 impl Handler for DataService {
     async fn handle(&self, connection: &Connection, mut send: SendStream, mut recv: RecvStream) {
-        let peer = connection.peer();
-        let (request, id) = match tokio::time::timeout(REQUEST_DEADLINE, recv.recv_request::<DataRequest>()).await {
-            Ok(Ok(request)) => request,
-            Ok(Err(error)) => {
-                debug!(%error, "cannot read the request");
-                return send.reset();
+        Cost::DataStreams.add(1);
+        let (mut request, mut id) =
+            match tokio::time::timeout(REQUEST_DEADLINE, recv.recv_request::<AnyDataRequest>()).await {
+                Ok(Ok(request)) => request,
+                Ok(Err(error)) => {
+                    debug!(%error, "cannot read the request");
+                    return send.reset();
+                }
+                Err(_) => {
+                    debug!("timed out waiting for a request");
+                    return send.reset();
+                }
+            };
+        loop {
+            let read = match request {
+                Extended::Released(request) => return self.serve_last(connection, request, id, send, recv).await,
+                Extended::Added(AddedDataRequest::KeepOpen(read)) => read,
+            };
+            if !read::serve(&self.node, connection.peer(), read, id, &mut send).await {
+                return;
             }
-            Err(_) => {
-                debug!("timed out waiting for a request");
-                return send.reset();
-            }
-        };
-        let (node, request_id) = (&self.node, trace::field(id));
+            let next = tokio::time::timeout(IDLE_DEADLINE, recv.recv_request());
+            (request, id) = match self.node.leaving.run_until_cancelled(next).await {
+                Some(Ok(Ok(next))) if is_trusted(connection) => next,
+                _ => return send.finish(),
+            };
+        }
+    }
+}
+
+impl DataService {
+    /// Serves a request with which its stream ends.
+    async fn serve_last(
+        &self,
+        connection: &Connection,
+        request: DataRequest,
+        id: Option<TraceId>,
+        mut send: SendStream,
+        recv: RecvStream,
+    ) {
+        let (node, peer, request_id) = (&self.node, connection.peer(), trace::field(id));
         match request {
-            DataRequest::Read { chunk, epoch, offset, len, capability } => {
-                let span = info_span!("read", %chunk, offset, len, request_id);
-                let request = read::Request { chunk, epoch, ranges: vec![(offset, len)], capability, sliced: false };
-                trace::scope(id, read::serve(node, peer, vec![request], send)).instrument(span).await;
-            }
-            DataRequest::ReadRanges(chunks) => {
-                let span = info_span!("read", chunk = chunks.first().map(|first| first.chunk.0), request_id);
-                let requests = chunks.into_iter().map(read::Request::from).collect();
-                trace::scope(id, read::serve(node, peer, requests, send)).instrument(span).await;
+            DataRequest::Read { .. } | DataRequest::ReadRanges(_) => {
+                if read::serve(node, peer, request, id, &mut send).await {
+                    // No wait since the last bytes were queued, so the end shares their datagram.
+                    send.finish();
+                }
             }
             DataRequest::ReadDecoded { chunk, offset, len, capability, stripe } => {
                 let span = info_span!("decode", %chunk, offset, len, request_id);

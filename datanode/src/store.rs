@@ -14,6 +14,7 @@ mod choice;
 mod chunk_file;
 mod chunks;
 mod copy;
+mod descriptors;
 mod encrypted;
 mod error;
 mod format;
@@ -61,6 +62,7 @@ use choice::Rotation;
 use chunk_file::ChunkFile;
 use chunks::Chunks;
 use copy::Copying;
+use descriptors::Descriptors;
 use frame_cache::FrameCache;
 use labels::Labels;
 use pace::PaceMeter;
@@ -89,6 +91,7 @@ pub struct Store {
     volumes: RwLock<Vec<Arc<Volume>>>,
     chunks: Chunks,
     frame_cache: FrameCache,
+    descriptors: Descriptors,
     /// Chunks whose files are held open for appending and syncing.
     open: Mutex<HashMap<ChunkId, Arc<OpenChunk>>>,
     copying: Copying,
@@ -165,6 +168,7 @@ impl Store {
             volumes: RwLock::new(volumes),
             chunks: Chunks::default(),
             frame_cache: FrameCache::default(),
+            descriptors: Descriptors::default(),
             open: Mutex::default(),
             copying: Copying::default(),
             gates: (0..GATES).map(|_| Mutex::default()).collect(),
@@ -277,6 +281,7 @@ impl Store {
     /// Looks whether each volume is still there and writable, asks how much is free, and removes what has lain in the
     /// trash since before `trash_before_s`.
     pub fn maintain(&self, trash_before_s: u64) {
+        self.descriptors.sweep(|chunk| self.chunks.get(chunk));
         for volume in self.volumes().into_iter().filter(|volume| volume.is_in_use() && volume.check().is_ok()) {
             if let Err(reason) = self.probe(&volume) {
                 self.fail_volume(&volume, reason);

@@ -4,6 +4,7 @@
 
 pub mod activity;
 pub(crate) mod added;
+pub(crate) mod added_data;
 pub mod admin;
 pub mod backup;
 pub mod console;

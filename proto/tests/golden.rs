@@ -114,7 +114,7 @@ fn samples() -> Samples {
     add!(add_enum: diagnose::DiagnoseRequest, diagnose::DiagnoseReply);
     add!(add_enum: group::GroupRequest, group::GroupReply, group::MemberRole);
     add!(add_enum: data::DataRequest, data::AppendEvent, data::Manage, data::ManageReply);
-    add!(add_enum: data::ReplicaState, data::LocalUse);
+    add!(add_enum: data::ReplicaState, data::LocalUse, internal::AddedDataRequest);
     add!(add_struct: data::ReadReply, data::LocalDoor, data::LocalHello, data::LocalOpen, data::LocalChunk);
     add!(add_enum: Result<meta::MetaReply, WireError>, ErrorKind, FileKind, SetTime, XattrMode, Access, SocketAddr);
     all.add("Attr".to_owned(), &attr());

@@ -5,6 +5,7 @@
 
 mod degraded;
 mod ranges;
+mod streams;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dfs_proto::limits::FRAME_MAX;
-use dfs_proto::msg::data::{ChunkRanges, DataRequest, FRAME_HEADER_LEN, ReadReply};
+use dfs_proto::msg::data::{ChunkRanges, DataRequest, FRAME_HEADER_LEN};
 use dfs_proto::msg::meta::{ChunkLocation, MetaRequest, ReplicaAt};
 use dfs_proto::{Capability, ChunkId, Epoch, ErrorKind, Extent, FrameHeader, NodeId, WireError};
 use dfs_rpc::buffers::Buffer;
@@ -30,12 +31,10 @@ use crate::cluster::datanodes::Datanodes;
 use crate::cluster::leader::{ATTEMPT, Group};
 use crate::deadline::Deadline;
 pub(crate) use ranges::ChunkRead;
+use streams::{Stream, Streams};
 
 /// A replica that delivers nothing for so long is given up.
 const PROGRESS: Duration = Duration::from_secs(5);
-
-/// Smaller reads gain nothing from another way than QUIC.
-const BULK_MIN: u32 = 256 << 10;
 
 /// Shorter reads ask for slices of frames, because whole frames would multiply the bytes on the network.
 const WHOLE_FRAMES_MIN: u32 = FRAME_CUT;
@@ -92,6 +91,7 @@ pub(crate) struct Reader {
     datanodes: Arc<Datanodes>,
     group: Arc<Group>,
     pub local: Local,
+    pub streams: Streams,
     pub stripes: degraded::Stripes,
     /// Only one read at a time is hedged while its bytes are still arriving. If all reads are that slow, the bottleneck
     /// is this machine's link, and hedging them all would triple its load.
@@ -100,7 +100,14 @@ pub(crate) struct Reader {
 
 impl Reader {
     pub fn new(datanodes: Arc<Datanodes>, group: Arc<Group>) -> Reader {
-        Reader { datanodes, group, local: Local::default(), stripes: Default::default(), racing: Semaphore::new(1) }
+        Reader {
+            datanodes,
+            group,
+            local: Local::default(),
+            streams: Streams::default(),
+            stripes: Default::default(),
+            racing: Semaphore::new(1),
+        }
     }
 
     /// Reads the extent from the first replica that delivers all of it, asking each at most once.
@@ -265,36 +272,29 @@ impl Reader {
             // A byte of a chunk is written once: a replica that has it has the right one, at any epoch.
             false => DataRequest::Read { chunk, epoch: Epoch::FIRST, offset, len, capability },
         };
-        let started = within_progress(async {
-            let mut recv = self.send(&replica, &request, len).await?;
-            receive_reply(&mut recv).await?;
-            Ok(recv)
-        });
-        let outcome = match started.await {
-            Ok(mut recv) if sliced => ranges::receive(&mut recv, chunk, offset, len, flows).await,
-            Ok(recv) => receive(recv, chunk, offset, len, flows).await,
-            Err(error) => Err((Bytes::new(), error.into())),
+        let mut stream = match within_progress(self.request(&replica, request, len)).await {
+            Ok(stream) => stream,
+            Err(error) => return (replica, Err((Bytes::new(), error.into()))),
         };
+        let outcome = match sliced {
+            true => ranges::receive(&mut stream.recv, chunk, offset, len, flows).await,
+            false => receive(&mut stream.recv, chunk, offset, len, flows).await,
+        };
+        if outcome.is_ok() {
+            self.streams.keep(stream);
+        }
         (replica, outcome)
     }
 
-    /// Sends a request for `len` bytes, and returns the stream of its response.
-    async fn send(&self, replica: &ReplicaAt, request: &DataRequest, len: u32) -> Result<RecvStream, RpcError> {
-        let connection = self.datanodes.connect(replica).await?;
-        let (mut send, recv) = if len >= BULK_MIN { connection.open_bulk().await? } else { connection.open().await? };
-        send.send_request(request).await?;
-        send.finish();
-        Ok(recv)
+    /// Sends a request for `len` bytes, and returns the stream of its response after the first `ReadReply`.
+    async fn request(&self, replica: &ReplicaAt, request: DataRequest, len: u32) -> Result<Stream, RpcError> {
+        self.streams.request(self.datanodes.connect(replica).await?, request, len).await
     }
-}
-
-async fn receive_reply(recv: &mut RecvStream) -> Result<ReadReply, RpcError> {
-    recv.recv::<Result<ReadReply, WireError>>().await?.map_err(RpcError::Refused)
 }
 
 /// Receives frames until the range is complete; what there is of it comes with the reason why it is not.
 async fn receive(
-    mut recv: RecvStream,
+    recv: &mut RecvStream,
     chunk: ChunkId,
     offset: u32,
     len: u32,
@@ -307,7 +307,7 @@ async fn receive(
         if reached.is_some_and(|reached| reached >= offset + len) {
             break Ok(());
         }
-        match receive_frame(&mut recv, chunk, offset, reached, &mut frames).await {
+        match receive_frame(recv, chunk, offset, reached, &mut frames).await {
             Ok(Some(end)) => reached = Some(end),
             Ok(None) => break Err(Miss::Missing(format!("the replica ends before offset {}", offset + len))),
             Err(miss) => break Err(miss),

@@ -6,13 +6,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use dfs_proto::internal::SHORT_READ_MAX;
 use dfs_proto::limits::{CHUNK_MAX, FRAME_MAX, READ_RANGES_MAX};
 use dfs_proto::msg::activity::Load;
-use dfs_proto::msg::data::{ChunkRanges, ReadReply};
+use dfs_proto::msg::data::{ChunkRanges, DataRequest, ReadReply};
 use dfs_proto::{Access, Capability, ChunkId, Epoch, ErrorKind, PeerIdentity, WireError};
+use dfs_rpc::trace::{self, TraceId};
 use dfs_rpc::{SendStream, framed};
 use tokio::time::Instant;
-use tracing::{debug, info};
+use tracing::{Instrument, debug, info, info_span};
 
 use crate::monitoring::events;
 use crate::node::Node;
@@ -52,21 +54,53 @@ enum Stop {
     Reset,
 }
 
-pub async fn serve(node: &Arc<Node>, peer: PeerIdentity, requests: Vec<Request>, mut send: SendStream) {
+/// Returns whether the response is complete. Otherwise it has ended the stream.
+pub async fn serve(
+    node: &Arc<Node>,
+    peer: PeerIdentity,
+    request: DataRequest,
+    id: Option<TraceId>,
+    send: &mut SendStream,
+) -> bool {
+    let request_id = trace::field(id);
+    let (span, requests) = match request {
+        DataRequest::Read { chunk, epoch, offset, len, capability } => (
+            info_span!("read", %chunk, offset, len, request_id),
+            vec![Request { chunk, epoch, ranges: vec![(offset, len)], capability, sliced: false }],
+        ),
+        DataRequest::ReadRanges(chunks) => (
+            info_span!("read", chunk = chunks.first().map(|first| first.chunk.0), request_id),
+            chunks.into_iter().map(Request::from).collect(),
+        ),
+        _ => {
+            refuse(send, WireError::new(ErrorKind::InvalidArgument, "only a read can keep its stream open")).await;
+            send.finish();
+            return false;
+        }
+    };
+    match trace::scope(id, serve_chunks(node, peer, &requests, send)).instrument(span).await {
+        Ok(()) => return true,
+        Err(Stop::Finish) => send.finish(),
+        Err(Stop::Reset) => send.reset(),
+    }
+    false
+}
+
+async fn serve_chunks(
+    node: &Arc<Node>,
+    peer: PeerIdentity,
+    requests: &[Request],
+    send: &mut SendStream,
+) -> Result<(), Stop> {
     if requests.iter().map(|request| request.ranges.len()).sum::<usize>() > READ_RANGES_MAX {
         let message = format!("more than {READ_RANGES_MAX} ranges in one read request");
-        refuse(&mut send, WireError::new(ErrorKind::InvalidArgument, message)).await;
-        return send.finish();
+        refuse(send, WireError::new(ErrorKind::InvalidArgument, message)).await;
+        return Err(Stop::Finish);
     }
-    for request in &requests {
-        match serve_chunk(node, peer, request, &mut send).await {
-            Ok(()) => {}
-            Err(Stop::Finish) => break,
-            Err(Stop::Reset) => return send.reset(),
-        }
+    for request in requests {
+        serve_chunk(node, peer, request, send).await?;
     }
-    // No wait since the last bytes were queued, so the end shares their datagram.
-    send.finish();
+    Ok(())
 }
 
 async fn refuse(send: &mut SendStream, error: WireError) {
@@ -127,7 +161,7 @@ async fn stream(
         info!(%error, "cannot encode the reply");
         Stop::Reset
     })?;
-    pieces.insert(0, reply);
+    let mut reply = Some(reply);
     loop {
         let is_complete = records.is_complete();
         let next = (!records.is_done()).then(|| {
@@ -136,6 +170,8 @@ async fn stream(
                 (records, next)
             })
         });
+        events::TOTALS.read_bytes.increment(pieces.iter().map(|piece| piece.len() as u64).sum());
+        pieces.splice(..0, reply.take());
         let read_bytes = pieces.iter().map(|piece| piece.len() as u64).sum();
         match tokio::time::timeout(SEND_DEADLINE, send.send_raw_all(&mut pieces)).await {
             Ok(Ok(())) => node.meter.add(Load { read_bytes, ..Load::default() }),
@@ -164,13 +200,31 @@ async fn stream(
     }
 }
 
+/// Reads one short range on this thread, if its file is open and the page cache has all of it.
+fn read_cached(node: &Node, request: &Request) -> Option<(Records, Vec<Bytes>)> {
+    let [(offset, len @ ..=SHORT_READ_MAX)] = request.ranges[..] else { return None };
+    let _thread = node.inline_reads.try_acquire().ok()?;
+    let reader = node.store.nonblocking_reader(request.chunk, request.epoch, offset, len)?;
+    let mut records =
+        Records::new(request.chunk, reader, request.ranges.clone(), request.sliced, request.capability.access);
+    let pieces = records.next_batch().ok()?;
+    records.is_complete().then_some((records, pieces))
+}
+
 async fn open(node: &Arc<Node>, request: &Request) -> Result<(Records, Vec<Bytes>), StoreError> {
+    if let Some(read) = read_cached(node, request) {
+        return Ok(read);
+    }
     let (&Request { chunk, epoch, sliced, .. }, ranges) = (request, request.ranges.clone());
     let access = request.capability.access;
     node.store
         .blocking(move |store| {
             let (offset, len) = ranges[0];
-            let mut records = Records::new(chunk, store.reader(chunk, epoch, offset, len)?, ranges, sliced, access);
+            let reader = match ranges.iter().all(|(_, len)| *len <= SHORT_READ_MAX) {
+                true => store.short_reader(chunk, epoch, offset, len)?,
+                false => store.reader(chunk, epoch, offset, len)?,
+            };
+            let mut records = Records::new(chunk, reader, ranges, sliced, access);
             let first = records.next_batch()?;
             Ok((records, first))
         })

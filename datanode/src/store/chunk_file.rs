@@ -2,7 +2,7 @@
 //! between any two of them costs nothing that was promised, is told in `FORMAT.md`.
 
 use std::fs::{File, OpenOptions};
-use std::io::{self, IoSlice};
+use std::io::{self, IoSlice, IoSliceMut};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use dfs_proto::{ChunkId, FrameHeader};
 use dfs_rpc::cold::{self, COLD_MIN};
 use rustix::buffer::spare_capacity;
 use rustix::fs::Advice;
-use rustix::io::Errno;
+use rustix::io::{Errno, ReadWriteFlags, preadv2};
 
 use super::ahead::Zeros;
 use super::bulk::{Bulk, BulkFile, write_all_vectored_at};
@@ -30,7 +30,9 @@ const BATCH_ENTRIES: u32 = 128;
 /// An open handle on a chunk file. Knows nothing of what is whole in it: callers bring that along.
 #[derive(Debug)]
 pub struct ChunkFile {
-    file: File,
+    file: Arc<File>,
+    /// A read fails unless the page cache has all of its bytes.
+    is_nonblocking: bool,
     /// Where what is large goes past the page cache.
     bulk: Option<BulkFile>,
     /// Bytes that went past it, and how many had when the last sync began.
@@ -45,8 +47,8 @@ pub struct ChunkFile {
     chunk: ChunkId,
 }
 
-/// The device, the inode number and the change time of a file.
-pub type Stamp = (u64, u64, i64, i64);
+/// The device, the inode number, the link count and the change time of a file.
+pub type Stamp = (u64, u64, u64, i64, i64);
 
 /// Frames that lie one behind the other, with their bytes.
 #[derive(Debug, Default)]
@@ -106,9 +108,19 @@ impl ChunkFile {
         ChunkFile { cached_index, ..self }
     }
 
-    fn new(file: File, chunk: ChunkId) -> ChunkFile {
+    /// Another reader of the same descriptor. Neither may be `streamed`, which changes the descriptor's flags.
+    pub fn share(&self) -> ChunkFile {
+        ChunkFile::new(self.file.clone(), self.chunk)
+    }
+
+    pub fn nonblocking(self) -> ChunkFile {
+        ChunkFile { is_nonblocking: true, ..self }
+    }
+
+    fn new(file: impl Into<Arc<File>>, chunk: ChunkId) -> ChunkFile {
         ChunkFile {
-            file,
+            file: file.into(),
+            is_nonblocking: false,
             bulk: None,
             past_cache: AtomicU64::new(0),
             synced_past_cache: AtomicU64::new(0),
@@ -224,7 +236,7 @@ impl ChunkFile {
     }
 
     pub fn stamp(&self) -> io::Result<Stamp> {
-        self.file.metadata().map(|file| (file.dev(), file.ino(), file.ctime(), file.ctime_nsec()))
+        self.file.metadata().map(|file| (file.dev(), file.ino(), file.nlink(), file.ctime(), file.ctime_nsec()))
     }
 
     /// `count` encoded entries of the index, from number `first` on.
@@ -271,7 +283,7 @@ impl ChunkFile {
     }
 
     pub fn into_file(self) -> File {
-        self.file
+        Arc::into_inner(self.file).expect("a shared descriptor is not passed to a client")
     }
 
     /// Reads frames from number `first` on, below number `frames`, until one starts at or behind chunk
@@ -323,8 +335,13 @@ impl ChunkFile {
         self.file.metadata()?.modified()
     }
 
-    /// Reads exactly `len` bytes into fresh memory, which is not zeroed first.
+    /// Reads exactly `len` bytes into new memory.
     fn read_at(&self, offset: u64, len: usize) -> io::Result<Vec<u8>> {
+        if self.is_nonblocking {
+            let mut bytes = vec![0; len];
+            let read = preadv2(&self.file, &mut [IoSliceMut::new(&mut bytes)], offset, ReadWriteFlags::NOWAIT)?;
+            return if read == len { Ok(bytes) } else { Err(io::ErrorKind::WouldBlock.into()) };
+        }
         let mut bytes = Vec::with_capacity(len);
         while bytes.len() < len {
             let at = offset + bytes.len() as u64;

@@ -39,8 +39,8 @@ struct Index {
 
 impl FrameCache {
     /// The encoded index entries of a sealed replica. `None` if they do not fit or cannot be read.
-    pub fn get_or_load(&self, chunk: ChunkId, file: &ChunkFile, frames: u32) -> Option<Bytes> {
-        let (stamp, len) = (file.stamp().ok()?, frames as usize * ENTRY_LEN);
+    pub fn get_or_load(&self, chunk: ChunkId, file: &ChunkFile, stamp: Stamp, frames: u32) -> Option<Bytes> {
+        let len = frames as usize * ENTRY_LEN;
         let mut state = self.0.lock();
         let cached = state.get(chunk, stamp, len);
         if cached.is_some() || !state.make_room(len) {

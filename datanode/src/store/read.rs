@@ -3,15 +3,14 @@
 
 use std::io;
 
+use dfs_proto::internal::SHORT_READ_MAX;
 use dfs_proto::{ChunkId, Epoch, FrameHeader};
+use dfs_rpc::internal::Cost;
 
-use super::chunk_file::{BATCH_BYTES, Batch, ChunkFile, ReadFault};
+use super::chunk_file::{BATCH_BYTES, Batch, ChunkFile, ReadFault, Stamp};
 use super::error::StoreError;
 use super::format::State;
 use super::{Replica, Store};
-
-/// A read up to this length takes its index entries from the cache. For a longer one, the second disk read matters little.
-const SHORT_READ_MAX: u32 = 128 << 10;
 
 /// Goes through the frames that overlap a range. Holds the file: what is deleted meanwhile can be read on.
 pub struct Reader {
@@ -34,7 +33,52 @@ impl Store {
     /// seals the chunk and its own seal order, or for good if it is short or damaged; the bytes it has are the same, so
     /// it serves what it has of the range, and `Short` if that is nothing.
     pub fn reader(&self, chunk: ChunkId, epoch: Epoch, offset: u32, len: u32) -> Result<Reader, StoreError> {
-        let replica = self.check(chunk)?.ok_or_else(|| match self.is_scanned() {
+        let replica = self.readable(chunk, self.check(chunk)?, epoch, offset, len)?;
+        let file = self.open_to_read(chunk, &replica)?;
+        // For a longer read, a second disk read for the index matters little.
+        let stamp = (len <= SHORT_READ_MAX).then(|| file.stamp().ok()).flatten();
+        // A read of more than a batch goes through the page cache, where the kernel reads ahead.
+        let file = if replica.state == State::Sealed && len <= BATCH_BYTES { file.streamed() } else { file };
+        self.reader_of(chunk, replica, file, stamp, offset, len)
+    }
+
+    /// As `reader`, for short ranges. The file stays open for the next read.
+    pub(crate) fn short_reader(
+        &self,
+        chunk: ChunkId,
+        epoch: Epoch,
+        offset: u32,
+        len: u32,
+    ) -> Result<Reader, StoreError> {
+        let replica = self.readable(chunk, self.check(chunk)?, epoch, offset, len)?;
+        if let Some((file, stamp)) = self.descriptors.get(chunk, &replica) {
+            return self.reader_of(chunk, replica, file, Some(stamp), offset, len);
+        }
+        let file = self.open_to_read(chunk, &replica)?;
+        let stamp = file.stamp().ok();
+        if let Some(stamp) = stamp {
+            self.descriptors.insert(chunk, replica, &file, stamp);
+        }
+        self.reader_of(chunk, replica, file, stamp, offset, len)
+    }
+
+    /// As `short_reader`, without waiting for the disk. Its errors say nothing about the replica.
+    pub(crate) fn nonblocking_reader(&self, chunk: ChunkId, epoch: Epoch, offset: u32, len: u32) -> Option<Reader> {
+        // An unchecked replica has no open file.
+        let replica = self.readable(chunk, self.chunks.get(chunk), epoch, offset, len).ok()?;
+        let (file, stamp) = self.descriptors.get(chunk, &replica)?;
+        self.reader_of(chunk, replica, file.nonblocking(), Some(stamp), offset, len).ok()
+    }
+
+    fn readable(
+        &self,
+        chunk: ChunkId,
+        replica: Option<Replica>,
+        epoch: Epoch,
+        offset: u32,
+        len: u32,
+    ) -> Result<Replica, StoreError> {
+        let replica = replica.ok_or_else(|| match self.is_scanned() {
             true => StoreError::NotHere(chunk),
             false => StoreError::NotScanned,
         })?;
@@ -45,19 +89,30 @@ impl Store {
         if replica.state == State::Open && replica.len < end && offset >= replica.len {
             return Err(StoreError::Short { chunk, here: replica.len, asked: end });
         }
-        let file = self.open_to_read(chunk, &replica)?;
-        let is_short = replica.state == State::Sealed && len <= SHORT_READ_MAX;
-        let index = is_short.then(|| self.frame_cache.get_or_load(chunk, &file, replica.frames)).flatten();
+        Ok(replica)
+    }
+
+    /// With the file's `stamp`, the index of a sealed replica comes from the cache.
+    fn reader_of(
+        &self,
+        chunk: ChunkId,
+        replica: Replica,
+        file: ChunkFile,
+        stamp: Option<Stamp>,
+        offset: u32,
+        len: u32,
+    ) -> Result<Reader, StoreError> {
+        let stamp = stamp.filter(|_| replica.state == State::Sealed);
+        let index = stamp.and_then(|stamp| self.frame_cache.get_or_load(chunk, &file, stamp, replica.frames));
         let file = file.with_index(index.unwrap_or_default());
-        // Who wants more than a batch goes through the file, and the kernel reads ahead for him.
-        let file = if replica.state == State::Sealed && len <= BATCH_BYTES { file.streamed() } else { file };
-        let next =
-            file.find_frame(offset, replica.frames, replica.len).map_err(|fault| StoreError::damaged(chunk, &fault))?;
-        Ok(Reader { chunk, file, replica, next, reached: 0, end })
+        let mut reader = Reader { chunk, file, replica, next: 0, reached: 0, end: 0 };
+        reader.seek(offset, len)?;
+        Ok(reader)
     }
 
     /// Opens the file of a replica, and follows it if it has just moved to another volume.
     pub(super) fn open_to_read(&self, chunk: ChunkId, replica: &Replica) -> Result<ChunkFile, StoreError> {
+        Cost::OpenedFiles.add(1);
         let open = |replica: &Replica| ChunkFile::open_read_only(&self.volume_of(replica).chunk_path(chunk), chunk);
         let has_moved = |now: &Replica| now.volume != replica.volume && now.epoch == replica.epoch;
         let opened = open(replica)

@@ -1,11 +1,12 @@
 //! Reads of many ranges in one request.
 
 use dfs_proto::frame_slice::FrameSlice;
+use dfs_proto::internal::{AddedDataRequest, AnyDataRequest};
 use dfs_proto::limits::{FRAME_MAX, READ_RANGES_MAX};
 use dfs_proto::msg::data::{ChunkRanges, DataRequest, FRAME_HEADER_LEN, ReadReply};
-use dfs_proto::{Access, ChunkId, ErrorKind, FrameHeader, WireError};
+use dfs_proto::{Access, Capability, ChunkId, Epoch, ErrorKind, FrameHeader, Timestamp, WireError};
 
-use super::rig::{Rig, frames, within};
+use super::rig::{CLIENT, Rig, frames, within};
 
 const CHUNKS: [ChunkId; 2] = [ChunkId(77), ChunkId(78)];
 const LENS: [u32; 4] = [FRAME_MAX, 100, FRAME_MAX, 4096];
@@ -67,6 +68,33 @@ async fn one_request_reads_ranges_of_several_chunks_and_ends_at_the_first_that_f
     assert_eq!(read(&rig, wrong_capability).await, (front, Some(ErrorKind::Forbidden)));
     for invalid in [&[][..], &[(0, 0)], &[(u32::MAX, 2)], &[(0, 1); READ_RANGES_MAX + 1]] {
         assert_eq!(read(&rig, vec![of(CHUNKS[0], invalid)]).await, (Vec::new(), Some(ErrorKind::InvalidArgument)));
+    }
+    rig.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_read_on_a_kept_stream_is_checked_and_a_refusal_ends_the_stream() {
+    let (rig, chunk) = (Rig::start(1).await, CHUNKS[0]);
+    let frames = frames(chunk, &LENS);
+    rig.write_chunk(chunk, &[1], &frames).await;
+    let read = |offset, capability| DataRequest::Read { chunk, epoch: Epoch::FIRST, offset, len: 1, capability };
+    let keeping = |request| AnyDataRequest::Added(AddedDataRequest::KeepOpen(request));
+    let expired = Capability::sign(&rig.key(), chunk, Access::Read, CLIENT, Timestamp::default());
+    for (refused, kind) in [
+        (read(0, expired), ErrorKind::CapabilityExpired),
+        (read(0, rig.capability(CHUNKS[1], Access::Read)), ErrorKind::Forbidden),
+        (DataRequest::Local, ErrorKind::InvalidArgument),
+    ] {
+        let (mut send, mut recv) = rig.stream(1).await;
+        for (header, bytes) in &frames {
+            send.send(&keeping(read(header.offset, rig.capability(chunk, Access::Read)))).await.unwrap();
+            within(recv.recv::<Result<ReadReply, WireError>>()).await.unwrap().unwrap();
+            let record = within(recv.read_whole(FRAME_HEADER_LEN + bytes.len())).await.unwrap();
+            assert!(record == [&header.to_bytes()[..], bytes].concat());
+        }
+        send.send(&keeping(refused)).await.unwrap();
+        assert_eq!(within(recv.recv::<Result<ReadReply, WireError>>()).await.unwrap().unwrap_err().kind, kind);
+        assert!(!within(recv.read_exact_or_end(&mut [0])).await.unwrap());
     }
     rig.stop().await;
 }

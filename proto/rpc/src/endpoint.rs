@@ -352,3 +352,8 @@ impl Connection {
         self.line.close(0, "closing");
     }
 }
+
+/// Whether the peer's certificate has not expired since the handshake, and its authority has not been retired.
+pub fn is_trusted(connection: &Connection) -> bool {
+    !connection.has_expired() && !connection.is_retired()
+}

@@ -6,9 +6,10 @@ use std::io::Write;
 use parking_lot::Mutex;
 
 pub use crate::address::is_numeric_host;
+pub use crate::endpoint::is_trusted;
 pub use crate::file_lock::FileLock;
 pub use crate::tls::expired;
-pub use crate::virtual_time::set_virtual_clock_offset;
+pub use crate::virtual_time::{Cost, set_virtual_clock_offset};
 
 /// Rotation of the certificate authority.
 pub mod rotation {

@@ -1,6 +1,7 @@
 //! Time that passes only when nothing is left to do, for simulations.
 
 use std::cell::RefCell;
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -20,6 +21,32 @@ struct Inner {
     /// Pieces of work that threads of their own are doing.
     working: Mutex<usize>,
     rest: Condvar,
+    costs: Mutex<HashMap<Cost, u64>>,
+}
+
+/// Work that takes no virtual time, so a simulation counts it.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum Cost {
+    /// Streams that datanodes have accepted.
+    DataStreams,
+    /// Chunk files that datanodes have opened for reading.
+    OpenedFiles,
+}
+
+impl Cost {
+    /// Does nothing outside a simulation.
+    pub fn add(self, amount: u64) {
+        CLOCK.with_borrow(|clock| {
+            if let Some(VirtualTime(inner)) = clock {
+                *inner.costs.lock().entry(self).or_default() += amount;
+            }
+        });
+    }
+
+    /// The amount in this thread's simulation since the last call.
+    pub fn take(self) -> u64 {
+        CLOCK.with_borrow(|clock| clock.as_ref()?.0.costs.lock().remove(&self)).unwrap_or(0)
+    }
 }
 
 thread_local! {
@@ -41,6 +68,7 @@ impl VirtualTime {
             offset_s: Mutex::new(0),
             working: Mutex::new(0),
             rest: Condvar::new(),
+            costs: Mutex::default(),
         }))
     }
 

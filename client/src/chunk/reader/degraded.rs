@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use dfs_proto::internal::Extended;
 use dfs_proto::msg::data::DataRequest;
 use dfs_proto::msg::meta::{ChunkLocation, MetaReply, MetaRequest, ReplicaAt};
 use dfs_proto::msg::stripes::{MemberAt, StripeTicket};
@@ -16,7 +17,8 @@ use dfs_rpc::RpcError;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::{Miss, Reader, Round, receive, receive_reply};
+use super::streams::Stream;
+use super::{Miss, Reader, Round, receive};
 use crate::chunk::read_order::Turn;
 use crate::cluster::leader::ATTEMPT;
 use crate::deadline::Deadline;
@@ -220,18 +222,18 @@ impl Reader {
         let mut decoders = decoder_order(first_member, offset, decoders);
         decoders.sort_by_cached_key(|decoder| self.datanodes.health.is_suspect(decoder.node));
         let (capability, stripe) = (capability.clone(), stripe.clone());
-        let request = DataRequest::ReadDecoded { chunk, offset, len, capability, stripe };
+        let request = Extended::Released(DataRequest::ReadDecoded { chunk, offset, len, capability, stripe });
         let mut miss = Miss::Away("no other chunk of its stripe is readable".into());
         for decoder in decoders.into_iter().take(DECODERS_MAX) {
             let _reading = self.datanodes.health.reading(decoder.node);
             let started = async {
-                let mut recv = super::within_progress(self.send(&decoder, &request, len)).await?;
+                let opening = async { Stream::open(self.datanodes.connect(&decoder).await?, len, false).await };
+                let stream = super::within_progress(opening).await?;
                 let late = |_| Err(RpcError::Timeout(DECODING.as_millis()));
-                tokio::time::timeout(DECODING, receive_reply(&mut recv)).await.unwrap_or_else(late)?;
-                Ok::<_, RpcError>(recv)
+                tokio::time::timeout(DECODING, stream.ask(&request)).await.unwrap_or_else(late)
             };
             miss = match started.await {
-                Ok(recv) => match receive(recv, chunk, offset, len, &AtomicBool::new(false)).await {
+                Ok(mut stream) => match receive(&mut stream.recv, chunk, offset, len, &AtomicBool::new(false)).await {
                     Ok(bytes) => return Ok(bytes),
                     Err(_) => Miss::Away(format!("{} stopped decoding", self.datanodes.name(decoder.node))),
                 },

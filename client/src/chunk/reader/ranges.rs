@@ -15,7 +15,7 @@ use dfs_rpc::RecvStream;
 use futures::future::join_all;
 use tracing::debug;
 
-use super::{Miss, Reader, receive_header, receive_reply, within_progress};
+use super::{Miss, Reader, receive_header, within_progress};
 use crate::boxed::Boxed;
 
 /// Ranges at most this far apart are read as one: the bytes between them cost less than a second look-up and hash.
@@ -139,13 +139,21 @@ impl Reader {
             total = ranges.iter().fold(total, |total, (_, len)| total.saturating_add(*len));
             chunks.extend(read.location.capability.clone().map(|capability| ChunkRanges { chunk, capability, ranges }));
         }
-        let mut recv = self.send(replica, &DataRequest::ReadRanges(chunks), total).await?;
-        for ChunkRead { location, ranges, received } in reads {
-            receive_reply(&mut recv).await?;
+        if chunks.is_empty() {
+            return Ok(());
+        }
+        let mut stream = self.request(replica, DataRequest::ReadRanges(chunks), total).await?;
+        for (number, ChunkRead { location, ranges, received }) in reads.into_iter().enumerate() {
+            if number > 0 {
+                stream.receive_reply().await?;
+            }
             for &(offset, len) in ranges.iter() {
-                received.push(receive(&mut recv, location.chunk, offset, len, flows).await.map_err(|(_, miss)| miss)?);
+                received.push(
+                    receive(&mut stream.recv, location.chunk, offset, len, flows).await.map_err(|(_, miss)| miss)?,
+                );
             }
         }
+        self.streams.keep(stream);
         Ok(())
     }
 }

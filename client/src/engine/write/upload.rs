@@ -269,6 +269,7 @@ impl Client {
     async fn tick(self: &Arc<Self>) {
         self.files.sweep();
         self.drop_unused_blocks();
+        self.reads.reader.streams.close_idle();
         self.expire_cached_opens();
         self.close_idle_books();
         crate::engine::tokens::look_after(self);

@@ -5,7 +5,6 @@ use dfs_proto::frame_slice::FrameSlice;
 use dfs_proto::msg::data::{FRAME_HEADER_LEN, ReadReply};
 use dfs_proto::{Access, ChunkId};
 
-use crate::monitoring::events;
 use crate::serve::trim;
 use crate::store::{Batch, Reader, State, StoreError};
 
@@ -59,7 +58,6 @@ impl Records {
                 Err(_) => break,
             }
         }
-        events::TOTALS.read_bytes.increment(pieces.iter().map(|piece| piece.len() as u64).sum());
         Ok(pieces)
     }
 

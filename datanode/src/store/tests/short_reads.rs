@@ -42,3 +42,41 @@ fn a_replica_that_replaces_another_is_read_with_its_own_index() {
     store.publish(incoming).unwrap();
     assert_eq!(read_all(&store, CHUNK).unwrap(), new);
 }
+
+fn descriptors_of(rig: &Rig) -> usize {
+    let targets = fs::read_dir("/proc/self/fd").unwrap().filter_map(|entry| fs::read_link(entry.ok()?.path()).ok());
+    let volume = &rig.config.volumes[0];
+    targets.filter(|path| ["chunks", "trash"].iter().any(|dir| path.starts_with(volume.join(dir)))).count()
+}
+
+#[test]
+fn an_open_file_is_not_read_after_it_was_replaced_or_removed() {
+    let rig = Rig::with_volumes(1);
+    let (store, old, new) = (rig.open(), frames(CHUNK, &[70, 230]), frames(CHUNK, &[200, 100]));
+    let read = || store.short_reader(CHUNK, FIRST, 0, 1).map(|mut reader| reader.next_batch().unwrap().unwrap().data);
+    sealed(&store, &old);
+    assert_eq!(read().unwrap(), old[0].1);
+    assert_eq!(descriptors_of(&rig), 1);
+    let mut incoming = store.begin_copy(CHUNK, Epoch(9), 300).unwrap();
+    store.copy_frames(&mut incoming, &new).unwrap();
+    store.publish(incoming).unwrap();
+    assert_eq!(read().unwrap(), new[0].1);
+    fs::remove_file(rig.file(CHUNK)).unwrap();
+    assert!(matches!(read(), Err(StoreError::Damaged { .. })));
+    store.chunks.remove(CHUNK);
+    store.maintain(0);
+    assert_eq!(descriptors_of(&rig), 0);
+}
+
+#[test]
+fn a_cached_page_of_an_open_file_is_read_without_blocking() {
+    let rig = Rig::in_folder(tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap(), 1);
+    let (store, all) = (rig.open(), frames(CHUNK, &[4096; 3]));
+    sealed(&store, &all);
+    let probe =
+        preadv2(File::open(rig.file(CHUNK)).unwrap(), &mut [IoSliceMut::new(&mut [0])], 0, ReadWriteFlags::NOWAIT);
+    let read = || Some(store.nonblocking_reader(CHUNK, FIRST, 4096, 4096)?.next_batch().ok()??.data);
+    assert_eq!(read(), None, "opening a file can block");
+    store.short_reader(CHUNK, FIRST, 4096, 4096).unwrap().next_batch().unwrap();
+    assert_eq!(read(), (probe != Err(Errno::OPNOTSUPP)).then(|| all[1].1.clone()));
+}

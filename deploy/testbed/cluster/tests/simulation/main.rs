@@ -6,6 +6,7 @@
 //! * `mirror`: mirrors between two clusters.
 //! * `commits`: how many Raft commits everyday work needs.
 //! * `reads`: how many requests repeated and shuffled reads need.
+//! * `data_path`: what reads and writes cost, and how much of a fast link they use.
 //! * `sharing`: several mounts in one file or directory.
 //! * `versions`: the S3 gateway's versioning, with interrupted requests.
 //! * `buckets`, `removals`: what restores, copies and removals must keep.
@@ -14,6 +15,7 @@
 mod bed;
 mod buckets;
 mod commits;
+mod data_path;
 mod disk;
 mod faults;
 mod history;

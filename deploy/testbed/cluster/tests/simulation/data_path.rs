@@ -1,0 +1,95 @@
+//! What reads and writes cost, and how much of a fast link they use.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use bytes::Bytes;
+use dfs_client::{Caller, OpenMode};
+use dfs_cluster::Dice;
+use dfs_rpc::internal::Cost;
+use tokio::time::{Instant, sleep};
+
+use crate::bed::Bed;
+
+const ROOT: Caller = Caller::ROOT;
+const MIB: u64 = 1 << 20;
+
+/// After this time, a client's chunks are sealed on all datanodes.
+const SEALED: Duration = Duration::from_secs(20);
+
+fn simulate(work: impl Future<Output = Result<()>>) {
+    crate::in_virtual_time(Box::pin(work)).unwrap_or_else(|error| panic!("{error:?}"));
+}
+
+fn noise(len: u64) -> Bytes {
+    let mut bytes = vec![0; len as usize];
+    blake3::Hasher::new().finalize_xof().fill(&mut bytes);
+    bytes.into()
+}
+
+/// The streams and the files that the datanodes have opened since the last call.
+fn opened() -> [u64; 2] {
+    [Cost::DataStreams, Cost::OpenedFiles].map(Cost::take)
+}
+
+#[test]
+fn small_random_reads_reuse_streams_and_descriptors_and_are_still_hedged() {
+    simulate(async {
+        let (bed, content) = (Bed::start(1).await?, noise(32 * MIB));
+        bed.observer.write_file(&ROOT, "/large", content.clone()).await?;
+        sleep(SEALED).await;
+        let file = bed.clients[0].dfs.open_file(&ROOT, "/large", OpenMode::READ).await?;
+        let read = async |number: u64| {
+            let (offset, len) = ((number + 1) * (7 * MIB + 12_345) % (31 * MIB), 4096 << (number % 5));
+            ensure!(file.read(offset, len).await? == content[offset as usize..][..len], "wrong bytes at {offset}");
+            Ok(())
+        };
+        opened();
+        for number in 0..500 {
+            read(number).await?;
+        }
+        let counts = opened();
+        ensure!(counts.iter().all(|count| (1..=3).contains(count)), "{counts:?} streams and opens for 3 replicas");
+
+        // The late responses of each datanode in turn must not reach later reads.
+        let late = Duration::from_millis(300);
+        for node in bed.datanodes() {
+            bed.fabric.delay(bed.nodes[node].ip, bed.clients[0].ip, late..late);
+            for number in 500..510 {
+                let start = Instant::now();
+                read(number).await?;
+                ensure!(start.elapsed() < late, "a read waited for the slow datanode");
+            }
+            bed.fabric.delay_as_usual();
+            sleep(2 * late).await;
+            for number in 0..100 {
+                read(number).await?;
+            }
+        }
+        drop(file);
+        bed.stop().await
+    });
+}
+
+#[test]
+fn a_first_shuffled_pass_over_small_files_reuses_streams_and_descriptors() {
+    simulate(async {
+        let bed = Bed::start(1).await?;
+        let mut files: Vec<_> = (0..200).map(|number| format!("/{number}")).collect();
+        // Too large to be prefetched with its neighbours.
+        let content = noise(100_000);
+        for path in &files {
+            bed.observer.write_file(&ROOT, path, content.clone()).await?;
+        }
+        sleep(SEALED).await;
+        Dice::new(1).shuffle(&mut files);
+        opened();
+        for path in &files {
+            let file = bed.clients[0].dfs.open_file(&ROOT, path, OpenMode::READ).await?;
+            ensure!(file.read(0, content.len()).await? == content, "{path} has other content");
+        }
+        let counts = opened();
+        ensure!(counts.iter().all(|count| (1..=10).contains(count)), "{counts:?} streams and opens for 200 files");
+        bed.stop().await
+    });
+}
