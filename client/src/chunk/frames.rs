@@ -3,6 +3,7 @@
 use bytes::{Bytes, BytesMut};
 use dfs_proto::msg::data::append_item;
 use dfs_proto::{ChunkId, FrameHeader};
+use dfs_rpc::internal::Cost;
 
 use crate::chunk::append::frame_bounds;
 
@@ -29,6 +30,7 @@ pub(crate) fn cut(chunk: ChunkId, mut at: u32, runs: Vec<Vec<Bytes>>) -> Frames 
             headers.extend(frame_bounds(at + start, span_len).map(header));
             spans.push(span);
         }
+        Cost::HashedBytes.add(len.into());
         at += len;
     }
     Frames { headers, spans }

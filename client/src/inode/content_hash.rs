@@ -4,6 +4,7 @@ use bytes::Bytes;
 use dfs_proto::Attr;
 use dfs_proto::content_hash::{self, FileHashes, Span, Subtree};
 use dfs_proto::limits::{HASH_BLOCK, SUBTREES_TARGET};
+use dfs_rpc::internal::Cost;
 
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 
@@ -130,6 +131,7 @@ impl CommitHash {
         if let Some(block) = &mut self.known.block {
             hash_zeros(&mut block.hasher, offset - block.end);
             block.hasher.update(bytes);
+            Cost::HashedBytes.add(bytes.len() as u64);
             (block.end, block.sent) = (offset + bytes.len() as u64, None);
         }
     }

@@ -23,7 +23,7 @@ use tracing::{debug, info};
 
 use super::backlog::{Backlog, Job};
 use super::downstream::Downstream;
-use super::intake::{Frames, Intake, Item};
+use super::intake::{Intake, Item};
 use super::turn::in_one_turn;
 use super::window::{WINDOW_FRAMES, Window};
 use crate::monitoring::events;
@@ -175,17 +175,6 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Up to where the next node has acknowledged, once it has had its time for `wanted`.
-    async fn verified_behind(&self, wanted: Option<&Frames>) -> u32 {
-        let verified = || self.behind_written.load(Ordering::Acquire);
-        while let Some(frames) = wanted
-            && verified() < frames.end()
-            && tokio::time::timeout_at(frames.arrived + VOUCH_PATIENCE, self.behind_moved.notified()).await.is_ok()
-        {
-        }
-        verified()
-    }
-
     /// Bytes written and bytes synced on this node and every one behind it, as far as they are not late, and the syncs
     /// answered.
     fn holds(&self, open: &OpenChunk) -> (u32, u32, u32) {
@@ -244,16 +233,7 @@ async fn write_local(
     let mut early: Option<JoinHandle<()>> = None;
     let (mut backlog, mut is_disk_quick) = (Backlog::default(), false);
     loop {
-        if backlog.len() == 0 {
-            let Some(item) = queue.recv().await else { break };
-            backlog.push(item);
-        }
-        while backlog.len() < QUEUE_ITEMS
-            && let Ok(item) = queue.try_recv()
-        {
-            backlog.push(item);
-        }
-        let verified = if is_vouched_for { progress.verified_behind(backlog.unhurried()).await } else { 0 };
+        let Some(verified) = await_job(&mut backlog, &mut queue, progress, is_vouched_for).await else { break };
         let Job { frames: items, syncs } = backlog.next_job(verified, is_disk_quick);
         if !items.is_empty() {
             let frames: Vec<_> = items.iter().flat_map(|item| item.iter()).collect();
@@ -294,6 +274,38 @@ async fn write_local(
         let _ = tokio::time::timeout(SYNC_DEADLINE, sync).await;
     }
     Ok(())
+}
+
+/// Fills the backlog until its first item is due. Returns up to where the next node has verified the chunk, or `None` at
+/// the end of the stream.
+async fn await_job(
+    backlog: &mut Backlog,
+    queue: &mut mpsc::Receiver<Item>,
+    progress: &Progress,
+    is_vouched_for: bool,
+) -> Option<u32> {
+    if backlog.len() == 0 {
+        backlog.push(queue.recv().await?);
+    }
+    loop {
+        while backlog.len() < QUEUE_ITEMS
+            && let Ok(item) = queue.try_recv()
+        {
+            backlog.push(item);
+        }
+        if !is_vouched_for {
+            return Some(0);
+        }
+        let verified = progress.behind_written.load(Ordering::Acquire);
+        let Some(frames) = backlog.unhurried().filter(|frames| frames.end() > verified) else { return Some(verified) };
+        let until = frames.arrived + VOUCH_PATIENCE;
+        tokio::select! {
+            biased;
+            () = progress.behind_moved.notified() => {}
+            Some(item) = queue.recv(), if backlog.len() < QUEUE_ITEMS => backlog.push(item),
+            () = tokio::time::sleep_until(until) => return Some(verified),
+        }
+    }
 }
 
 /// Waits for work that writes and may then sync. Where the sync is slow, what is written is acknowledged before it:

@@ -1,8 +1,8 @@
 //! What has arrived on an append stream and is not written yet, and which of it is next. Decides and does no IO.
 //!
 //! The next node of a chain gets its bytes out of the very memory that this one writes from. What it has acknowledged is
-//! thereby verified, and need not be hashed here again. So a node that is behind anyway stays a step behind the next one;
-//! one that is not hashes by itself, and nobody waits longer for an answer.
+//! thereby verified, and need not be hashed here again. So in a stream, a node stays a step behind the next one. It hashes
+//! short writes and the last bytes before a sync itself, because the writer is waiting for those.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,6 +14,14 @@ const JOB_BYTES: usize = 1 << 20;
 
 /// The same where more than that waits for a quick disk, which has nothing to do between two jobs.
 const JOB_BYTES_LONG: usize = 4 << 20;
+
+/// Frames of at least this many bytes are part of a stream.
+pub const STREAMED_MIN: usize = 256 << 10;
+
+/// The first job of a chunk may be a whole file, whose writer is waiting.
+fn is_streamed(frames: &Frames) -> bool {
+    frames.bytes.len() >= STREAMED_MIN && frames.end() as usize > JOB_BYTES
+}
 
 #[derive(Default)]
 pub struct Backlog {
@@ -36,14 +44,16 @@ impl Backlog {
         self.items.push_back(item);
     }
 
-    /// The first frames, if more than a job's worth waits in front of any sync: those are in no hurry.
+    /// The first frames, if they can wait for the next node: more than a job's worth precedes any sync, or they are
+    /// part of a stream that has not stopped for one.
     pub fn unhurried(&self) -> Option<&Frames> {
         let mut bytes = 0;
         let is_long = self.before_sync().any(|frames| {
             bytes += frames.bytes.len();
             bytes > JOB_BYTES
         });
-        self.before_sync().next().filter(|_| is_long)
+        let has_stopped = matches!(self.items.back(), Some(Item::Sync));
+        self.before_sync().next().filter(|first| is_long || is_streamed(first) && !has_stopped)
     }
 
     fn before_sync(&self) -> impl Iterator<Item = &Frames> {
@@ -59,13 +69,14 @@ impl Backlog {
         // would only begin its own sync when this one is over.
         let reach = self.unhurried().map(|first| if first.end() <= verified { verified } else { u32::MAX });
         let most = if reach.is_some() && is_disk_quick { JOB_BYTES_LONG } else { JOB_BYTES };
-        let belongs = |item: &mut Item| match item {
+        let belongs = |item: &Item, syncs: u32| match item {
+            Item::Frames(frames) if syncs > 0 && is_streamed(frames) => false,
             Item::Frames(frames) => reach.is_none_or(|reach| frames.end() <= reach),
             Item::Sync => reach.is_none(),
         };
         let (mut job, mut bytes) = (Job::default(), 0);
         while bytes < most
-            && let Some(item) = self.items.pop_front_if(belongs)
+            && let Some(item) = self.items.pop_front_if(|item| belongs(item, job.syncs))
         {
             match item {
                 Item::Frames(frames) => {
@@ -101,6 +112,16 @@ mod tests {
         let mut backlog = backlog(lens);
         let jobs = std::iter::from_fn(|| (backlog.len() > 0).then(|| backlog.next_job(verified, is_disk_quick)));
         jobs.map(|job| (job.frames.len(), job.syncs)).collect()
+    }
+
+    #[test]
+    fn a_stream_waits_for_the_next_node_until_it_stops_for_a_sync() {
+        for (lens, waits) in [(&[MIB, MIB][..], true), (&[MIB, MIB, SYNC, MIB], true), (&[MIB, MIB, SYNC], false)] {
+            let mut backlog = backlog(lens);
+            backlog.next_job(0, false);
+            assert_eq!(backlog.unhurried().is_some(), waits, "{lens:?}");
+        }
+        assert_eq!(jobs(&[MIB, SYNC, MIB], 0, false), [(1, 0), (0, 1), (1, 0)]);
     }
 
     #[test]

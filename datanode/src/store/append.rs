@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use bytes::Bytes;
 use dfs_proto::limits::{CHUNK_FRAMES_MAX, CHUNK_MAX};
 use dfs_proto::{ChunkId, Epoch, FrameHeader};
+use dfs_rpc::internal::Cost;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -129,11 +130,7 @@ impl Store {
     /// chunk's first `verified` bytes are known to be right.
     pub fn append(&self, open: &OpenChunk, frames: &[(FrameHeader, Bytes)], verified: u32) -> Result<u32, StoreError> {
         let chunk = open.chunk;
-        for (frame, bytes) in frames {
-            if frame.end() > verified && !frame.matches(chunk, bytes) {
-                return Err(StoreError::WrongDigest { chunk, offset: frame.offset });
-            }
-        }
+        verify(chunk, frames, verified)?;
         let mut tail = open.tail.lock();
         if open.over.load(Ordering::Acquire) {
             return Err(StoreError::NotOpen(chunk));
@@ -234,6 +231,17 @@ impl Store {
             }
         }
     }
+}
+
+/// Checks the digests of the frames that end after the chunk's first `verified` bytes.
+fn verify(chunk: ChunkId, frames: &[(FrameHeader, Bytes)], verified: u32) -> Result<(), StoreError> {
+    for (frame, bytes) in frames.iter().filter(|(frame, _)| frame.end() > verified) {
+        Cost::HashedBytes.add(frame.len.into());
+        if !frame.matches(chunk, bytes) {
+            return Err(StoreError::WrongDigest { chunk, offset: frame.offset });
+        }
+    }
+    Ok(())
 }
 
 impl OpenChunk {

@@ -31,6 +31,8 @@ pub enum Cost {
     DataStreams,
     /// Chunk files that datanodes have opened for reading.
     OpenedFiles,
+    /// Bytes that writers have hashed for frames and content hashes, and datanodes to verify appends.
+    HashedBytes,
 }
 
 impl Cost {

@@ -93,3 +93,26 @@ fn a_first_shuffled_pass_over_small_files_reuses_streams_and_descriptors() {
         bed.stop().await
     });
 }
+
+#[test]
+fn a_sequential_write_hashes_each_byte_about_three_times() {
+    const PIECES: u64 = 64;
+    simulate(async {
+        let (bed, piece) = (Bed::start(1).await?, noise(MIB));
+        // With pauses, the datanodes never have a backlog.
+        for pause_ms in [0, 20] {
+            let file = bed.clients[1].dfs.create_file(&ROOT, format!("/{pause_ms}")).await?;
+            file.write(0, piece.clone()).await?;
+            file.sync().await?;
+            for number in 1..PIECES {
+                file.write(number * MIB, piece.clone()).await?;
+                sleep(Duration::from_millis(pause_ms)).await;
+            }
+            file.sync().await?;
+            let ratio = Cost::HashedBytes.take() as f64 / (PIECES * MIB) as f64;
+            println!("pauses of {pause_ms} ms: {ratio:.2} bytes hashed per byte");
+            ensure!((3.0..=3.2).contains(&ratio), "{ratio} bytes hashed per byte");
+        }
+        bed.stop().await
+    });
+}
