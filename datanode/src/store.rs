@@ -4,7 +4,7 @@
 //! (`format`, `chunks`, `recover`) is apart from work that touches files; each story has a file of its
 //! own: appending, sealing, reading, copying in, scanning at the start.
 //!
-//! Locks are taken in this order: a chunk's gate, an open chunk's sync lock, its tail, the register,
+//! Locks are taken in this order: a chunk's gate, an open chunk's sync or staging lock, its tail, the register,
 //! the list of volumes, a volume's index, a shard of the table.
 
 mod ahead;
@@ -52,6 +52,8 @@ use dfs_proto::msg::node::{Pace, ReplicaReport, ScrubStatus, VolumeStatus};
 use dfs_proto::{ChunkId, ClusterId, Epoch};
 use dfs_rpc::internal::encryption::Encryption;
 use dfs_rpc::{Home, HomeError};
+use futures::TryFutureExt;
+use futures::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::time::Instant;
 use tracing::{error, warn};
@@ -192,10 +194,17 @@ impl Store {
         self: &Arc<Self>,
         work: impl FnOnce(&Store) -> T + Send + 'static,
     ) -> Result<T, StoreError> {
+        self.start_blocking(work).await
+    }
+
+    /// As `blocking`, but the work starts before the result is polled.
+    pub(crate) fn start_blocking<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Store) -> T + Send + 'static,
+    ) -> BoxFuture<'static, Result<T, StoreError>> {
         let store = self.clone();
-        tokio::task::spawn_blocking(move || work(&store))
-            .await
-            .map_err(|e| StoreError::Io { what: "disk thread", source: io::Error::other(e) })
+        let task = tokio::task::spawn_blocking(move || work(&store));
+        Box::pin(task.map_err(|e| StoreError::Io { what: "disk thread", source: io::Error::other(e) }))
     }
 
     /// Whether every volume has been read: only then does an absent chunk mean anything.

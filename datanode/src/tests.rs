@@ -2,6 +2,7 @@
 
 mod gather;
 mod near;
+pub mod overlap;
 mod ranges;
 mod rig;
 mod stripes;

@@ -8,7 +8,7 @@
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use dfs_proto::limits::REPLICATION_MAX;
@@ -16,12 +16,13 @@ use dfs_proto::msg::data::AppendEvent;
 use dfs_proto::msg::meta::ReplicaAt;
 use dfs_proto::{Access, Capability, ChunkId, Epoch, ErrorKind, NodeId, PeerIdentity, WireError};
 use dfs_rpc::{RecvStream, RpcError, SendStream};
-use tokio::sync::{Notify, mpsc, oneshot};
+use futures::future::BoxFuture;
+use tokio::sync::{Notify, Semaphore, SemaphorePermit, mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tracing::{debug, info};
 
-use super::backlog::{Backlog, Job};
+use super::backlog::{Backlog, Job, STREAMED_MIN};
 use super::downstream::Downstream;
 use super::intake::{Intake, Item};
 use super::turn::in_one_turn;
@@ -32,6 +33,9 @@ use crate::store::{OpenChunk, StoreError, SyncPace};
 
 /// Items in each queue. Syncs count as well, and make the sender wait when the queue is full of them.
 const QUEUE_ITEMS: usize = WINDOW_FRAMES;
+
+/// Jobs of one stream in flight, so that the disk has the next write when it finishes one.
+const JOBS_MAX: u32 = 2;
 
 /// How long after their arrival frames may wait for the next node to verify them (`backlog`).
 const VOUCH_PATIENCE: Duration = Duration::from_millis(250);
@@ -220,8 +224,19 @@ async fn intake(
     Ok(())
 }
 
+/// A job that a disk thread has.
+struct Running<'a> {
+    job: Job,
+    /// Gives the chunk's length after the job.
+    work: BoxFuture<'static, Result<Result<u32, StoreError>, StoreError>>,
+    /// The same before the job's sync.
+    written: oneshot::Receiver<u32>,
+    _places: [Option<SemaphorePermit<'a>>; 2],
+}
+
 /// Verifies and writes what is queued, as much at once as is there, and syncs once for all syncs in it. A sync behind
-/// its bytes is one job with them for the disk's thread, and answered once.
+/// its bytes is one job with them for the disk's thread, and answered once. Long jobs without a sync overlap, and all
+/// others run alone.
 async fn write_local(
     node: &Arc<Node>,
     chunk: ChunkId,
@@ -230,43 +245,83 @@ async fn write_local(
     progress: &Progress,
     is_vouched_for: bool,
 ) -> Result<(), Failure> {
-    let mut early: Option<JoinHandle<()>> = None;
-    let (mut backlog, mut is_disk_quick) = (Backlog::default(), false);
-    loop {
-        let Some(verified) = await_job(&mut backlog, &mut queue, progress, is_vouched_for).await else { break };
-        let Job { frames: items, syncs } = backlog.next_job(verified, is_disk_quick);
-        if !items.is_empty() {
-            let frames: Vec<_> = items.iter().flat_map(|item| item.iter()).collect();
-            let (began, past_cache) = (Instant::now(), local.0.past_cache());
-            let (open, sync) = (local.0.clone(), syncs > 0 && !local.0.is_late());
-            let progress_before = progress.written.load(Ordering::Acquire);
-            let (wrote, written) = oneshot::channel();
-            let work = node.store.blocking(move |store| {
-                let end = store.append(&open, &frames, verified)?;
-                // Nobody listens if it is quick.
+    let (places, is_disk_quick) = (Semaphore::new(JOBS_MAX as usize), AtomicBool::new(false));
+    let (started, running) = mpsc::channel(JOBS_MAX as usize);
+    let start_jobs = async {
+        let (started, mut backlog, mut end, mut previous) = (started, Backlog::default(), 0u32, None);
+        loop {
+            // The semaphore is never closed.
+            let place = places.acquire().await.ok();
+            let Some(verified) = await_job(&mut backlog, &mut queue, progress, is_vouched_for).await else {
+                return Ok(());
+            };
+            let job = backlog.next_job(verified, is_disk_quick.load(Ordering::Relaxed));
+            let frames: Vec<_> = job.frames.iter().flat_map(|item| item.iter()).collect();
+            // By lengths and not by the sender's offsets, so that two jobs never get the same range.
+            let (start, len) = (end, frames.iter().map(|(frame, _)| frame.len).sum::<u32>());
+            end = end.saturating_add(len);
+            let overlaps = job.syncs == 0 && len as usize >= STREAMED_MIN;
+            let other_places = if overlaps { None } else { places.acquire_many(JOBS_MAX - 1).await.ok() };
+            let ((wrote, written), (ends, ended)) = (oneshot::channel(), oneshot::channel::<()>());
+            let (open, sync, previous) =
+                (local.0.clone(), job.syncs > 0 && !local.0.is_late(), previous.replace(ended));
+            let work = node.store.start_blocking(move |store| {
+                let _ends = ends;
+                if overlaps {
+                    let staged = store.stage(&open, start, &frames, verified)?;
+                    // If the previous job has failed, the store refuses these frames.
+                    let _ = previous.map(oneshot::Receiver::blocking_recv);
+                    store.append_staged(&open, &staged)?;
+                } else if len > 0 {
+                    store.append(&open, &frames, verified)?;
+                }
+                // The receiver listens only if the job is slow.
                 let _ = wrote.send(end);
                 if sync { store.sync_open(&open).map(|_| end) } else { Ok(end) }
             });
+            let _ = started.send(Running { job, work, written, _places: [place, other_places] }).await;
+        }
+    };
+    tokio::try_join!(start_jobs, finish_jobs(node, chunk, local, running, progress, &is_disk_quick)).map(drop)
+}
+
+/// Waits for the jobs in order, so that an acknowledgement covers a prefix of the chunk. A job's deadline starts when the
+/// previous job has ended.
+async fn finish_jobs(
+    node: &Arc<Node>,
+    chunk: ChunkId,
+    local: &Local,
+    mut running: mpsc::Receiver<Running<'_>>,
+    progress: &Progress,
+    is_disk_quick: &AtomicBool,
+) -> Result<(), Failure> {
+    let mut early: Option<JoinHandle<()>> = None;
+    let (mut past_cache, mut was_quick) = (0, false);
+    while let Some(Running { job, work, written, _places }) = running.recv().await {
+        let (began, before) = (Instant::now(), progress.written.load(Ordering::Acquire));
+        if !job.frames.is_empty() {
             let end = in_two_steps(node.id(), work, written, progress).await;
             events::finished(&events::WRITE, chunk, began.elapsed(), end.is_err());
             let end = end?;
-            events::TOTALS.written_bytes.increment(end.saturating_sub(progress_before).into());
-            is_disk_quick =
-                (local.0.past_cache() - past_cache) as f64 > QUICK_DISK_RATE * began.elapsed().as_secs_f64();
+            events::TOTALS.written_bytes.increment((end - before).into());
+            // The file's total may include the next job.
+            let direct_bytes = (local.0.past_cache() - past_cache).min((end - before).into());
+            past_cache += direct_bytes;
+            let is_quick = direct_bytes as f64 > QUICK_DISK_RATE * began.elapsed().as_secs_f64();
+            // A job that overlapped a slow one can seem to take no time.
+            is_disk_quick.store(std::mem::replace(&mut was_quick, is_quick) && is_quick, Ordering::Relaxed);
             progress.written.store(end, Ordering::Release);
-            node.meter.wrote(end.saturating_sub(progress_before).into(), began);
+            node.meter.wrote((end - before).into(), began);
             if local.0.is_due_early() && early.as_ref().is_none_or(JoinHandle::is_finished) {
                 let (store, open) = (node.store.clone(), local.0.clone());
-                // Of an error hears who syncs next.
+                // The next sync reports an error of this one.
                 early = Some(tokio::task::spawn_blocking(move || drop(store.sync_open(&open))));
             }
-        } else if syncs > 0 && !local.0.is_late() {
-            let (open, began) = (local.0.clone(), Instant::now());
-            disk(node.id(), SYNC_DEADLINE, node.store.blocking(move |store| store.sync_open(&open))).await?;
+        } else if !local.0.is_late() {
+            disk(node.id(), SYNC_DEADLINE, work).await?;
             node.meter.wrote(0, began);
         }
-        drop(items);
-        progress.syncs.fetch_add(syncs, Ordering::AcqRel);
+        progress.syncs.fetch_add(job.syncs, Ordering::AcqRel);
         progress.moved.notify_one();
     }
     if let Some(sync) = early {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use dfs_proto::limits::{CHUNK_FRAMES_MAX, CHUNK_MAX};
 use dfs_proto::{ChunkId, Epoch, FrameHeader};
 use dfs_rpc::internal::Cost;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
@@ -31,6 +31,21 @@ const NEW_CHUNK_ROOM: u64 = 4 << 20;
 /// later, and takes nothing else meanwhile: that is short enough then for the windows on the way to bridge it.
 const EARLY_BYTES: u64 = 16 << 20;
 
+/// File systems run the direct writes of one file concurrently only if they do not extend it. So a chunk of at least the
+/// first size is preallocated: by its length so far, up to the second size.
+const PREALLOCATED_FROM: u32 = 4 << 20;
+const PREALLOCATED_MAX: u32 = 16 << 20;
+
+/// A volume with less free space than all append streams could preallocate does without.
+const PREALLOCATION_ROOM: u64 = crate::node::APPEND_STREAMS_MAX as u64 * PREALLOCATED_MAX as u64;
+
+/// Verified frames that are not part of their chunk yet.
+pub struct Staged<'a> {
+    frames: &'a [(FrameHeader, Bytes)],
+    /// Their bytes are in the file.
+    is_written: bool,
+}
+
 /// Who sees to it that appended bytes are synced.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SyncPace {
@@ -48,6 +63,10 @@ pub struct OpenChunk {
     /// Held while the file is synced: one caller syncs for all who wait, and an error of the file is
     /// seen by the caller who meets the latch next, not swallowed by whoever asked the kernel first.
     syncing: Mutex<()>,
+    /// Shared by the calls of `stage` that are writing.
+    staging: RwLock<()>,
+    /// Where the preallocated part of the chunk ends.
+    preallocated: AtomicU32,
     /// Held while frames are written.
     tail: Mutex<Tail>,
     /// The append stream has ended, or the chunk was sealed or deleted: no frame is taken any more.
@@ -99,6 +118,8 @@ impl Store {
             volume: volume.clone(),
             file,
             syncing: Mutex::new(()),
+            staging: RwLock::default(),
+            preallocated: AtomicU32::new(0),
             tail: Mutex::default(),
             over: AtomicBool::new(false),
             synced: AtomicU32::new(0),
@@ -129,29 +150,59 @@ impl Store {
     /// Verifies frames and appends them; the chunk's new length. All of them or none. Those that end within the
     /// chunk's first `verified` bytes are known to be right.
     pub fn append(&self, open: &OpenChunk, frames: &[(FrameHeader, Bytes)], verified: u32) -> Result<u32, StoreError> {
-        let chunk = open.chunk;
-        verify(chunk, frames, verified)?;
+        verify(open.chunk, frames, verified)?;
         let mut tail = open.tail.lock();
-        if open.over.load(Ordering::Acquire) {
-            return Err(StoreError::NotOpen(chunk));
-        }
-        let mut end = tail.len;
-        for (frame, _) in frames {
-            if frame.offset != end {
-                return Err(StoreError::NotContiguous { chunk, end, found: frame.offset });
-            }
-            end = frame.end();
-        }
-        let count = tail.frames + frames.len() as u32;
-        if count > CHUNK_FRAMES_MAX || end > CHUNK_MAX {
-            return Err(StoreError::Full(chunk));
-        }
+        let end = open.end_of(frames, tail.len)?;
         open.volume.take_room(u64::from(end - tail.len), Purpose::Data)?;
-        self.write(&open.volume, || open.file.write_frames(tail.frames, frames, open.synced()))?;
-        (tail.frames, tail.len) = (count, end);
+        self.extend(open, &mut tail, &Staged { frames, is_written: false })?;
         self.write_ahead(open, &mut tail)?;
+        Ok(end)
+    }
+
+    /// The first half of `append`, which can run while earlier frames are staged: verifies the frames, and writes their bytes
+    /// if those bypass the page cache. `start` is where the earlier frames end. The caller must not call `append` until it
+    /// has passed all staged frames to `append_staged`.
+    pub(crate) fn stage<'a>(
+        &self,
+        open: &OpenChunk,
+        start: u32,
+        frames: &'a [(FrameHeader, Bytes)],
+        verified: u32,
+    ) -> Result<Staged<'a>, StoreError> {
+        verify(open.chunk, frames, verified)?;
+        let _staging = open.staging.read();
+        let end = open.end_of(frames, start.max(self.chunks.get(open.chunk).map_or(0, |replica| replica.len)))?;
+        open.volume.take_room(u64::from(end - start), Purpose::Data)?;
+        if end > open.preallocated.load(Ordering::Relaxed).max(PREALLOCATED_FROM)
+            && open.volume.free_bytes() >= PREALLOCATION_ROOM
+        {
+            let until = (end + end.min(PREALLOCATED_MAX)).min(CHUNK_MAX);
+            open.preallocated.fetch_max(until, Ordering::Relaxed);
+            open.file.preallocate(start, until);
+        }
+        let is_written = self.write(&open.volume, || open.file.write_direct(frames))?;
+        #[cfg(test)]
+        crate::tests::overlap::delay_write(open.chunk);
+        Ok(Staged { frames, is_written })
+    }
+
+    /// The second half of `append`, in the order of the chunk.
+    pub(crate) fn append_staged(&self, open: &OpenChunk, staged: &Staged<'_>) -> Result<u32, StoreError> {
+        self.extend(open, &mut open.tail.lock(), staged)
+    }
+
+    fn extend(&self, open: &OpenChunk, tail: &mut Tail, staged: &Staged<'_>) -> Result<u32, StoreError> {
+        let (end, count) = (open.end_of(staged.frames, tail.len)?, tail.frames + staged.frames.len() as u32);
+        if count > CHUNK_FRAMES_MAX {
+            return Err(StoreError::Full(open.chunk));
+        }
+        self.write(&open.volume, || match staged.is_written {
+            true => open.file.write_entries(tail.frames, staged.frames, open.synced()),
+            false => open.file.write_frames(tail.frames, staged.frames, open.synced()),
+        })?;
+        (tail.frames, tail.len) = (count, end);
         open.volume.note_append(Instant::now());
-        self.chunks.update(chunk, |replica| (replica.frames, replica.len, replica.whole) = (count, end, end));
+        self.chunks.update(open.chunk, |replica| (replica.frames, replica.len, replica.whole) = (count, end, end));
         Ok(end)
     }
 
@@ -245,6 +296,21 @@ fn verify(chunk: ChunkId, frames: &[(FrameHeader, Bytes)], verified: u32) -> Res
 }
 
 impl OpenChunk {
+    /// Where the frames end, if the chunk can take them at `start`.
+    fn end_of(&self, frames: &[(FrameHeader, Bytes)], start: u32) -> Result<u32, StoreError> {
+        let (chunk, mut end) = (self.chunk, start);
+        if self.over.load(Ordering::Acquire) {
+            return Err(StoreError::NotOpen(chunk));
+        }
+        for (frame, _) in frames {
+            if frame.offset != end {
+                return Err(StoreError::NotContiguous { chunk, end, found: frame.offset });
+            }
+            end = frame.end();
+        }
+        if end > CHUNK_MAX { Err(StoreError::Full(chunk)) } else { Ok(end) }
+    }
+
     /// Bytes from the start of the chunk that survive a power cut.
     pub fn synced(&self) -> u32 {
         self.synced.load(Ordering::Acquire)
@@ -279,6 +345,7 @@ impl OpenChunk {
     /// As `end_of_stream`, and waits for the write under way: nothing is appended behind this.
     pub(super) fn stop(&self) {
         self.end_of_stream();
+        drop(self.staging.write());
         drop(self.tail.lock());
     }
 }

@@ -8,13 +8,14 @@ use std::io::{self, IoSlice};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use dfs_proto::FrameHeader;
 use dfs_rpc::buffers::{Buffer, PAGE};
 use parking_lot::Mutex;
-use rustix::fs::OFlags;
+use rustix::fs::{FallocateFlags, OFlags, fallocate};
 use rustix::io::Errno;
 use tokio::time::Instant;
 use tracing::{debug, info};
@@ -55,6 +56,8 @@ struct BulkPace {
 pub struct BulkFile {
     file: File,
     bulk: Arc<Bulk>,
+    /// Writes in flight.
+    writing: AtomicU32,
 }
 
 impl Bulk {
@@ -65,7 +68,7 @@ impl Bulk {
         }
         let flags = OFlags::DIRECT.bits() as i32;
         match OpenOptions::new().write(true).custom_flags(flags).open(path) {
-            Ok(file) => Some(BulkFile { file, bulk: self.clone() }),
+            Ok(file) => Some(BulkFile { file, bulk: self.clone(), writing: AtomicU32::new(0) }),
             Err(error) => {
                 self.refused(&error);
                 None
@@ -83,6 +86,23 @@ impl Bulk {
 impl BulkFile {
     fn is_direct(&self) -> bool {
         self.bulk.pace.lock().is_direct(Instant::now())
+    }
+
+    /// Extends the file if direct writes are in use. After a failure, the writes extend it themselves.
+    pub fn preallocate(&self, offset: u64, len: u64) {
+        if self.is_direct()
+            && let Err(error) = fallocate(&self.file, FallocateFlags::empty(), offset, len)
+        {
+            debug!(%error, "cannot preallocate a chunk file");
+        }
+    }
+
+    /// Records the duration of a write. Overlapping writes share the disk, which does not make it a slow one.
+    fn timed(&self, len: usize, write: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        let (started, at_start) = (Instant::now(), self.writing.fetch_add(1, Ordering::Relaxed) + 1);
+        let written = write();
+        let sharing = self.writing.fetch_sub(1, Ordering::Relaxed).max(at_start);
+        written.map(|()| self.bulk.pace.lock().took(len, started.elapsed() / sharing, Instant::now()))
     }
 
     /// Writes the frames' bytes one behind the other from `offset` of the file on. Returns whether it did: what is
@@ -113,12 +133,9 @@ impl BulkFile {
 
     /// Writes what lies in memory as the disk wants it.
     fn write_in_place(&self, frames: &[(FrameHeader, Bytes)], offset: u64) -> io::Result<()> {
-        let started = Instant::now();
         let mut slices: Vec<IoSlice> = frames.iter().map(|(_, bytes)| IoSlice::new(bytes)).collect();
         let len = frames.iter().map(|(_, bytes)| bytes.len()).sum();
-        write_all_vectored_at(&self.file, &mut slices, offset)?;
-        self.bulk.pace.lock().took(len, started.elapsed(), Instant::now());
-        Ok(())
+        self.timed(len, || write_all_vectored_at(&self.file, &mut slices, offset))
     }
 
     fn write_pieces(&self, frames: &[(FrameHeader, Bytes)], mut offset: u64) -> io::Result<()> {
@@ -141,10 +158,7 @@ impl BulkFile {
     }
 
     fn write_piece(&self, piece: &[u8], offset: u64) -> io::Result<()> {
-        let started = Instant::now();
-        self.file.write_all_at(piece, offset)?;
-        self.bulk.pace.lock().took(piece.len(), started.elapsed(), Instant::now());
-        Ok(())
+        self.timed(piece.len(), || self.file.write_all_at(piece, offset))
     }
 }
 

@@ -156,17 +156,34 @@ impl ChunkFile {
     /// lives or dies alone. The entries keep that `synced` bytes of the chunk were synced before.
     pub fn write_frames(&self, first: u32, frames: &[(FrameHeader, Bytes)], synced: u32) -> io::Result<()> {
         let Some((head, _)) = frames.first() else { return Ok(()) };
+        if !self.write_direct(frames)? {
+            let mut slices: Vec<IoSlice> = frames.iter().map(|(_, bytes)| IoSlice::new(bytes)).collect();
+            write_all_vectored_at(&self.file, &mut slices, data_offset(head.offset))?;
+        }
+        self.write_entries(first, frames, synced)
+    }
+
+    /// Writes the bytes of contiguous frames if they can bypass the page cache. Returns whether they could.
+    pub fn write_direct(&self, frames: &[(FrameHeader, Bytes)]) -> io::Result<bool> {
+        let (Some((head, _)), Some(bulk)) = (frames.first(), &self.bulk) else { return Ok(false) };
         let offset = data_offset(head.offset);
         // No page goes both ways.
-        let bulk = self.bulk.as_ref().filter(|_| offset >= self.zeros_end.load(Ordering::Relaxed));
-        let bulk = bulk.map(|bulk| bulk.write(frames, offset)).transpose()?;
-        if bulk == Some(true) {
-            let len: usize = frames.iter().map(|(_, bytes)| bytes.len()).sum();
-            self.past_cache.fetch_add(len as u64, Ordering::Relaxed);
-        } else {
-            let mut slices: Vec<IoSlice> = frames.iter().map(|(_, bytes)| IoSlice::new(bytes)).collect();
-            write_all_vectored_at(&self.file, &mut slices, offset)?;
+        let is_written = offset >= self.zeros_end.load(Ordering::Relaxed) && bulk.write(frames, offset)?;
+        if is_written {
+            self.past_cache.fetch_add(frames.iter().map(|(_, bytes)| bytes.len() as u64).sum(), Ordering::Relaxed);
         }
+        Ok(is_written)
+    }
+
+    /// Allocates this range of the chunk for direct writes. It changes no byte that was written.
+    pub fn preallocate(&self, start: u32, end: u32) {
+        if let Some(bulk) = &self.bulk {
+            bulk.preallocate(data_offset(start), (end - start).into());
+        }
+    }
+
+    /// The second half of `write_frames`, for frames whose bytes are written.
+    pub fn write_entries(&self, first: u32, frames: &[(FrameHeader, Bytes)], synced: u32) -> io::Result<()> {
         let mut entries = Vec::with_capacity(frames.len() * ENTRY_LEN);
         for (number, (frame, _)) in (first..).zip(frames) {
             entries.extend_from_slice(&format::encode_entry(self.chunk, number, frame, synced));

@@ -5,6 +5,7 @@ mod crashes;
 mod journal;
 mod reframing;
 mod short_reads;
+mod staging;
 mod start;
 mod volumes;
 
