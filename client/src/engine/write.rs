@@ -7,6 +7,7 @@
 //! `space` reserves space for what is buffered.
 
 mod batch;
+mod budget;
 mod commit;
 mod created;
 mod delegation;
@@ -29,10 +30,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use dfs_proto::{ChunkId, InodeId};
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
 
 use crate::chunk::writer::ChunkWriter;
 use crate::config::Options;
+use crate::engine::write::budget::Budget;
 use crate::engine::write::commit::Committer;
 use crate::engine::write::created::Created;
 use crate::engine::write::delegation::ClosedFiles;
@@ -45,10 +46,7 @@ use crate::inode::state::{FileState, Slot};
 /// The write side of one client. None of its locks is held while another of them, or an `await`, is
 /// waited for; a file's `inner` may be held while `dirty` or `writers` is taken, never the other way round.
 pub(crate) struct Writes {
-    /// Bytes that may still be taken into memory. Permits are forgotten by `write` and come back when
-    /// the bytes are committed, replaced or dropped.
-    budget: Semaphore,
-    budget_max: usize,
+    budget: Budget,
     /// Files with uncommitted bytes. Those that are stored together lie in a chunk in the order in which they were
     /// made, mostly, and that is the order in which files are read.
     dirty: Mutex<BTreeMap<InodeId, Arc<FileState>>>,
@@ -70,11 +68,8 @@ pub(crate) struct Writes {
 
 impl Writes {
     pub fn new(options: &Options) -> Writes {
-        // Less than a few uploads could not make progress.
-        let budget_max = options.dirty_max_bytes.clamp(4 << 20, u32::MAX as usize);
         Writes {
-            budget: Semaphore::new(budget_max),
-            budget_max,
+            budget: Budget::new(options.dirty_max_bytes),
             dirty: Mutex::default(),
             writers: Mutex::default(),
             packs: Mutex::default(),

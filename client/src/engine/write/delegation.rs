@@ -155,7 +155,7 @@ impl Client {
         write: impl FnOnce(bool) -> Option<u64>,
     ) -> Result<bool> {
         let is_reserved = self.reserve_space(file, len, deadline).await?;
-        self.reserve(len, deadline).await?;
+        self.reserve(file, len, deadline).await?;
         let freed = write(is_reserved);
         self.free(freed.unwrap_or(len as u64));
         self.upload_if_due(file);

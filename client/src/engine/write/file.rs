@@ -49,7 +49,7 @@ impl Client {
                 let _ = tokio::time::timeout(LET_THROUGH, self.flush(file, deadline)).await;
             }
             let is_reserved = self.reserve_space(file, len, deadline).await?;
-            self.reserve(len, deadline).await?;
+            self.reserve(file, len, deadline).await?;
             let replaced = {
                 let mut inner = file.inner.lock();
                 let time = inner.write_time();
@@ -68,8 +68,8 @@ impl Client {
 
     /// Called after each write. Stores all of the file if the write buffer is more than half full.
     pub(super) fn upload_if_due(self: &Arc<Self>, file: &Arc<FileState>) {
-        if self.writes.budget.available_permits() < self.writes.budget_max / 2 {
-            self.start_writeback(file);
+        if self.writes.budget.is_half_full() {
+            self.start_writeback_for_memory(file);
         } else {
             self.kick_uploader(file);
         }
@@ -275,18 +275,17 @@ impl Client {
     }
 
     /// Takes room for bytes; it is given back when they are committed.
-    pub(super) async fn reserve(self: &Arc<Self>, len: usize, deadline: Deadline) -> Result<()> {
-        let permit = match self.writes.budget.try_acquire_many(len as u32) {
-            Ok(permit) => permit,
-            Err(_) => {
-                self.start_writeback_of_all();
-                let room = self.writes.budget.acquire_many(len as u32);
-                let room = deadline.bound("waiting for space in the write buffer", room).await?;
-                room.map_err(|_| Error::new(ErrorKind::Internal, "the client has been shut down"))?
-            }
+    pub(super) async fn reserve(self: &Arc<Self>, file: &FileState, len: usize, deadline: Deadline) -> Result<()> {
+        let budget = &self.writes.budget;
+        let is_small = || {
+            let writes = &file.inner.lock().writes;
+            writes.bytes() - writes.acked_bytes() + (len as u64) < STREAM_MIN
         };
-        permit.forget();
-        Ok(())
+        if budget.try_take(len) || is_small() && budget.try_take_reserved(len) {
+            return Ok(());
+        }
+        self.writes.dirty_files().iter().for_each(|file| self.start_writeback_for_memory(file));
+        deadline.bound("waiting for space in the write buffer", budget.take(len)).await
     }
 
     async fn append_once(self: &Arc<Self>, file: &Arc<FileState>, bytes: &Bytes, deadline: Deadline) -> Result<Attr> {

@@ -57,7 +57,7 @@ impl Journals {
         self.0.lock().remove(&file.inode);
     }
 
-    fn is_journaled(&self, inode: InodeId) -> bool {
+    pub(super) fn is_journaled(&self, inode: InodeId) -> bool {
         self.0.lock().get(&inode).is_some_and(|(_, journaled)| *journaled)
     }
 

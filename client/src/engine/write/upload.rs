@@ -133,6 +133,17 @@ impl Client {
         }
     }
 
+    /// As `start_writeback`, to free memory. A few journaled writes are left to the timer, because their next `fsync` would
+    /// have to wait for the commit.
+    pub(super) fn start_writeback_for_memory(self: &Arc<Self>, file: &Arc<FileState>) {
+        let is_small = file.inner.lock().writes.bytes() <= self.writes.budget.reserve_bytes() as u64;
+        if is_small && self.writes.journals.is_journaled(file.inode) {
+            self.kick_uploader(file);
+        } else {
+            self.start_writeback(file);
+        }
+    }
+
     /// Drops what the file has not committed.
     pub fn discard(&self, file: &Arc<FileState>) {
         self.discard_locked(file, file.inner.lock());
@@ -158,7 +169,7 @@ impl Client {
     }
 
     pub(super) fn free(&self, bytes: u64) {
-        self.writes.budget.add_permits(bytes as usize);
+        self.writes.budget.free(bytes as usize);
     }
 
     pub(super) fn list_dirty(&self, file: &Arc<FileState>, inner: &mut Inner) {

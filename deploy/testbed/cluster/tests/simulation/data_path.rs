@@ -1,15 +1,17 @@
 //! What reads and writes cost, and how much of a fast link they use.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
-use dfs_client::{Caller, OpenMode};
+use dfs_client::{Caller, OpenMode, Options};
 use dfs_cluster::Dice;
 use dfs_rpc::internal::Cost;
 use tokio::time::{Instant, sleep};
 
 use crate::bed::Bed;
+use crate::commits::log_index;
 
 const ROOT: Caller = Caller::ROOT;
 const MIB: u64 = 1 << 20;
@@ -113,6 +115,52 @@ fn a_sequential_write_hashes_each_byte_about_three_times() {
             println!("pauses of {pause_ms} ms: {ratio:.2} bytes hashed per byte");
             ensure!((3.0..=3.2).contains(&ratio), "{ratio} bytes hashed per byte");
         }
+        bed.stop().await
+    });
+}
+
+#[test]
+fn small_synced_writes_do_not_wait_for_a_stream_that_has_filled_the_write_buffer() {
+    simulate(async {
+        let (bed, piece) = (Bed::start(1).await?, noise(MIB));
+        let options = Options { remember: true, write_behind: true, dirty_max_bytes: 32 << 20, ..Options::default() };
+        let mount = bed.client_with(4, 204, options).await?;
+        let (log, stream) = (mount.create_file(&ROOT, "/log").await?, mount.create_file(&ROOT, "/stream").await?);
+        let append = async |number: u64| {
+            log.write(number * 4096, piece.slice(..4096)).await?;
+            log.sync().await
+        };
+        for number in 0..20 {
+            append(number).await?;
+        }
+        // Only a chain uses the links between datanodes.
+        let (slow, nodes) = (Duration::from_millis(200), bed.datanodes());
+        for (from, to) in nodes.iter().flat_map(|from| nodes.iter().map(move |to| (*from, *to))) {
+            bed.fabric.delay(bed.nodes[from].ip, bed.nodes[to].ip, slow..slow);
+        }
+        let (written, before) = (Cell::new(0), log_index(&bed).await?);
+        let streaming = async {
+            while written.get() < 48 {
+                stream.write(written.get() * MIB, piece.clone()).await?;
+                written.set(written.get() + 1);
+            }
+            anyhow::Ok(stream.sync().await?)
+        };
+        let syncing = async {
+            while written.get() < 31 {
+                sleep(Duration::from_millis(1)).await;
+            }
+            for number in 20..70 {
+                append(number).await?;
+            }
+            ensure!(written.get() == 31, "the stream wrote {} MiB before 50 syncs had ended", written.get());
+            let entries = log_index(&bed).await? - before;
+            ensure!(entries <= 10, "{entries} log entries for 50 syncs");
+            Ok(())
+        };
+        tokio::try_join!(streaming, syncing)?;
+        drop((log, stream));
+        mount.shutdown().await?;
         bed.stop().await
     });
 }
