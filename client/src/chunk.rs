@@ -7,4 +7,5 @@ pub(crate) mod frames;
 pub(crate) mod read_order;
 pub(crate) mod reader;
 pub(crate) mod short_circuit;
+pub(crate) mod window;
 pub(crate) mod writer;

@@ -60,6 +60,7 @@ mod deadline;
 mod engine;
 mod error;
 mod files;
+mod flow;
 mod heat;
 mod inode;
 mod metrics;

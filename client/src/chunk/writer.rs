@@ -19,16 +19,17 @@ use tracing::{Instrument, info, info_span, warn};
 
 use crate::chunk::append::{AppendState, PieceId, Settled};
 use crate::chunk::frames;
+use crate::chunk::window::WINDOW_MAX;
 use crate::cluster::datanodes::Datanodes;
 use lane::{LaneFailure, LaneHandle, LaneItem, Urgency, run_lane};
 pub(crate) use piece::{ChunkListener, Owner, Piece, PieceListener, Stored};
 
-/// The most unacknowledged bytes in one chunk. Enough for each node of a chain to have a long write in progress while
-/// the client prepares the next.
-const WINDOW: usize = 16 << 20;
+/// The most unacknowledged bytes in a chunk with fan-out, and the smallest window of a stream. Enough for each node of a
+/// chain to have a long write in progress while the client prepares the next.
+pub(super) const WINDOW: usize = 16 << 20;
 
 /// Every piece takes at least this much of the window, which thereby also bounds the queues of the lanes.
-const PIECE_COST_MIN: usize = 4 << 10;
+pub(super) const PIECE_COST_MIN: usize = 4 << 10;
 
 /// Disks that take longer to sync are helped by the others.
 const SYNC_PATIENCE: Duration = Duration::from_millis(20);
@@ -122,7 +123,7 @@ impl ChunkWriter {
                 last_used: Instant::now(),
             }),
             order: tokio::sync::Mutex::new(()),
-            window: Arc::new(Semaphore::new(WINDOW)),
+            window: Arc::new(Semaphore::new(if shape == Shape::Chain { WINDOW_MAX } else { WINDOW })),
             lanes,
             stop: CancellationToken::new(),
             progress: Notify::new(),

@@ -23,6 +23,7 @@ use dfs_rpc::trace;
 use futures::{FutureExt, StreamExt, stream};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
+use tokio::time::Instant;
 
 use crate::boxed::Boxed;
 use crate::chunk::disk_cache::DiskCache;
@@ -35,7 +36,7 @@ use crate::engine::open::Handle;
 use crate::engine::read::fetch::Moved;
 use crate::engine::read::neighbours::Neighbours;
 use crate::error::{Error, Result};
-use crate::inode::readahead::{AHEAD_MAX, BLOCK, Front, Reading};
+use crate::inode::readahead::{AHEAD_USUAL, BLOCK, Front, Reading};
 use crate::inode::state::FileState;
 
 /// Locations remembered; when there are more all are forgotten and asked again. About 20 MiB.
@@ -160,16 +161,24 @@ impl Client {
             self.note_read(file);
         }
         // What is committed after this moment is at least as new as what is laid over it.
-        let (end, overlay) = {
+        let (end, window_bytes, overlay) = {
             let mut inner = file.inner.lock();
             let end = inner.end_of_read(offset, len);
             inner.blocks.note_read(offset, end.max(offset));
-            (end, if offset < end { inner.writes.overlay(offset, end) } else { Vec::new() })
+            (
+                end,
+                inner.blocks.flow.window_bytes(),
+                if offset < end { inner.writes.overlay(offset, end) } else { Vec::new() },
+            )
         };
         if offset >= end {
             return Ok(Front::all(Bytes::new()));
         }
-        let ahead = handle.sequential.lock().advance(offset, end);
+        let ahead = {
+            let mut sequential = handle.sequential.lock();
+            sequential.window_bytes = window_bytes;
+            sequential.advance(offset, end)
+        };
         match &overlay[..] {
             [] => {
                 let in_blocks = || {
@@ -265,7 +274,8 @@ impl Client {
         }
         let start = index * BLOCK;
         let end = inner.attr.size_bytes.min(start + BLOCK);
-        let left_free = self.options.readahead_max_bytes as u64 / (2 * AHEAD_MAX) * distance.saturating_sub(1);
+        let left_free =
+            self.options.readahead_max_bytes as u64 / (2 * AHEAD_USUAL) * distance.saturating_sub(1).min(AHEAD_USUAL);
         if start >= end
             || !is_needed && inner.blocks.is_begun(index)
             || (self.reads.ahead.available_permits() as u64) < left_free
@@ -276,7 +286,15 @@ impl Client {
         let (client, of) = (self.clone(), file.clone());
         let turn = inner.blocks.turn(index);
         let over = turn.end();
-        let task = tokio::spawn(trace::inherit(async move { client.read_in_turn(&of, start, end, Some(turn)).await }));
+        let started = inner.blocks.flow.start(Instant::now());
+        let task = tokio::spawn(trace::inherit(async move {
+            let front = client.read_in_turn(&of, start, end, Some(turn)).await?;
+            // A short block has a lower latency than the others.
+            if front.bytes.len() as u64 == BLOCK {
+                of.inner.lock().blocks.flow.delivered(started, BLOCK, Instant::now());
+            }
+            Ok(front)
+        }));
         let stopped = |_| Err(Error::new(ErrorKind::Internal, "the prefetch was cancelled"));
         let reading = task.map(move |outcome| outcome.unwrap_or_else(stopped)).boxed().shared();
         inner.blocks.insert(index, reading.clone(), over, room);
@@ -287,7 +305,7 @@ impl Client {
     pub(crate) fn drop_unused_blocks(&self) {
         if self.reads.ahead.available_permits() < self.options.readahead_max_bytes / 4 * 3 {
             for file in self.files.open_inodes().into_iter().filter_map(|inode| self.files.get(inode)) {
-                file.inner.lock().blocks.drop_unused(tokio::time::Instant::now());
+                file.inner.lock().blocks.drop_unused(Instant::now());
             }
         }
     }

@@ -15,13 +15,15 @@ use tokio::time::Instant;
 
 use crate::chunk::read_order::{End, Turn};
 use crate::error::{Error, Result};
+use crate::flow::Flow;
 use crate::ranges::RangeSet;
 
 /// Bytes of a block: one stream's worth of a datanode's time, and what the kernel asks for at once.
 pub(crate) const BLOCK: u64 = 1 << 20;
 
-/// Blocks ahead at most: 8 MiB, a few round trips at full speed.
-pub(crate) const AHEAD_MAX: u64 = 8;
+/// Blocks ahead of a reader, unless the file's rate and latency need more.
+pub(crate) const AHEAD_USUAL: u64 = 8;
+const AHEAD_MAX: u64 = 48;
 
 /// A file keeps this many blocks however old they are. It keeps more while readers are approaching them.
 const KEPT_MAX: usize = 24;
@@ -96,6 +98,8 @@ impl Front {
 /// Where a handle has been reading.
 #[derive(Default, Debug)]
 pub(crate) struct Sequential {
+    /// The file's `Flow::window_bytes`.
+    pub window_bytes: u64,
     latest: Stream,
     /// Most recent first.
     earlier: VecDeque<Stream>,
@@ -120,7 +124,7 @@ impl Sequential {
     /// of those that a read has passed already, as nobody would come for them any more.
     pub fn advance(&mut self, start: u64, end: u64) -> Option<Range<u64>> {
         if self.latest.is_continued(start, end) {
-            return self.latest.advance(start, end);
+            return self.latest.advance(start, end, self.window_bytes);
         }
         let found = self.earlier.iter().position(|stream| stream.is_continued(start, end));
         let found = found.and_then(|index| self.earlier.remove(index));
@@ -132,9 +136,12 @@ impl Sequential {
             && !self.latest.is_near(start, end)
         {
             self.latest = stream;
-            return self.latest.advance(start, end).filter(|_| self.latest.continuations >= CONTINUATIONS_MIN);
+            return self
+                .latest
+                .advance(start, end, self.window_bytes)
+                .filter(|_| self.latest.continuations >= CONTINUATIONS_MIN);
         }
-        self.latest.advance(start, end)
+        self.latest.advance(start, end, self.window_bytes)
     }
 }
 
@@ -148,7 +155,7 @@ impl Stream {
         start.abs_diff(self.next) <= if end - start >= LONG { SLACK_OF_LONG } else { SLACK }
     }
 
-    fn advance(&mut self, start: u64, end: u64) -> Option<Range<u64>> {
+    fn advance(&mut self, start: u64, end: u64, window_bytes: u64) -> Option<Range<u64>> {
         if !self.is_near(start, end) {
             *self = Stream { continuations: 0, next: end, ahead: 0, doubts: DOUBTS, jumped_to: Some(start) };
             return None;
@@ -166,8 +173,8 @@ impl Stream {
             return None;
         }
         // The kernel cuts one long random read into many short ones, so after a jump the bytes count, not the reads.
-        let earned = self.jumped_to.map_or(AHEAD_MAX, |start| (self.next - start) / BLOCK);
-        self.ahead = (self.ahead * 2).min(earned).clamp(1, AHEAD_MAX);
+        let earned = self.jumped_to.map_or(AHEAD_USUAL.max(self.next / BLOCK), |start| (self.next - start) / BLOCK);
+        self.ahead = (self.ahead * 2).min(earned).clamp(1, (window_bytes / BLOCK).clamp(AHEAD_USUAL, AHEAD_MAX));
         let behind = end.div_ceil(BLOCK);
         Some(behind.max(self.next / BLOCK)..behind + self.ahead)
     }
@@ -178,6 +185,7 @@ pub(crate) struct Blocks {
     blocks: BTreeMap<u64, Block>,
     /// The blocks whose first byte a program has read. Fetching one of them whole would fetch that part twice.
     begun: RangeSet,
+    pub flow: Flow,
 }
 
 struct Block {

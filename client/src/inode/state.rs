@@ -4,7 +4,7 @@ mod saved;
 
 use std::collections::VecDeque;
 use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use dfs_proto::{Attr, Caller, ChunkId, Extent, Grant, InodeId, SessionId, Timestamp};
 use parking_lot::Mutex;
@@ -13,6 +13,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 
+use crate::chunk::window::Window;
 use crate::chunk::writer::ChunkWriter;
 use crate::error::Error;
 use crate::heat::Heat;
@@ -404,4 +405,6 @@ pub(crate) struct Journal {
 #[derive(Default)]
 pub(crate) struct Slot {
     pub writer: tokio::sync::Mutex<Option<Arc<ChunkWriter>>>,
+    /// Only a file's stream has one.
+    pub window: OnceLock<Arc<Window>>,
 }

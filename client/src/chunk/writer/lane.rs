@@ -40,7 +40,7 @@ const CHECK: Duration = Duration::from_millis(500);
 const SILENT_CHECKS: u32 = 4;
 
 pub(super) struct LaneHandle {
-    /// Unbounded as a type; `WINDOW` bounds what is in it.
+    /// Unbounded as a type; the writer's window bounds what is in it.
     pub queue: mpsc::UnboundedSender<LaneItem>,
     /// The lane owes something from here on.
     pub owing: Notify,

@@ -6,6 +6,7 @@ use std::sync::{Arc, Weak};
 use dfs_proto::msg::meta::ChunkLocation;
 use tokio::time::Instant;
 
+use crate::chunk::window::InFlight;
 use crate::chunk::writer::{ChunkListener, ChunkWriter, Owner, PieceListener, Shape};
 use crate::engine::client::Client;
 use crate::inode::dirty::UploadId;
@@ -27,8 +28,13 @@ impl Client {
     }
 
     /// The owner of a piece that carries this upload.
-    pub(super) fn upload_owner(self: &Arc<Self>, file: &Arc<FileState>, upload: UploadId) -> Owner {
-        Owner::Listener(Box::new(Upload { client: Arc::downgrade(self), file: file.clone(), id: upload }))
+    pub(super) fn upload_owner(
+        self: &Arc<Self>,
+        file: &Arc<FileState>,
+        upload: UploadId,
+        in_flight: Option<InFlight>,
+    ) -> Owner {
+        Owner::Listener(Box::new(Upload { client: Arc::downgrade(self), file: file.clone(), id: upload, in_flight }))
     }
 
     fn upload_acked(self: &Arc<Self>, file: &Arc<FileState>, upload: UploadId, writer: &Arc<ChunkWriter>, at: u32) {
@@ -79,10 +85,14 @@ struct Upload {
     client: Weak<Client>,
     file: Arc<FileState>,
     id: UploadId,
+    in_flight: Option<InFlight>,
 }
 
 impl PieceListener for Upload {
     fn acked(self: Box<Self>, writer: &Arc<ChunkWriter>, at: u32) {
+        if let Some(in_flight) = self.in_flight {
+            in_flight.acked(&writer.location.replicas);
+        }
         if let Some(client) = self.client.upgrade() {
             client.upload_acked(&self.file, self.id, writer, at);
         }

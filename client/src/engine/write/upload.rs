@@ -10,6 +10,7 @@ use parking_lot::MutexGuard;
 use tokio::time::Instant;
 use tracing::debug;
 
+use crate::chunk::window::Window;
 use crate::chunk::writer::Piece;
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
@@ -205,7 +206,15 @@ impl Client {
                     }
                 }
             };
-            let owner = self.upload_owner(file, upload.id);
+            let in_flight = match upload.lane {
+                Lane::Stream => {
+                    // The other half of the buffer holds the bytes that wait for their commit.
+                    let window = file.stream.window.get_or_init(|| Window::new(self.writes.budget.max_bytes / 2));
+                    Some(window.take(upload.runs.iter().flatten().map(|bytes| bytes.len()).sum()).await)
+                }
+                Lane::Pack => None,
+            };
+            let owner = self.upload_owner(file, upload.id, in_flight);
             let piece = Piece { owner, runs: upload.runs, sync };
             let appended = match upload.lane {
                 Lane::Stream => file.stream.append(self, upload.lane, replication, piece).await,

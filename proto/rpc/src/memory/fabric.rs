@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::endpoint::Listener;
 use crate::error::RpcError;
@@ -37,7 +38,20 @@ struct State {
     /// From, to.
     cut: HashSet<(IpAddr, IpAddr)>,
     delays: HashMap<(IpAddr, IpAddr), Range<Duration>>,
+    interfaces: HashMap<IpAddr, Interface>,
     last_port: u16,
+}
+
+/// A machine's full-duplex connection to the network.
+struct Interface {
+    bits_per_s: f64,
+    /// For sending and for receiving.
+    busy_until: [Instant; 2],
+}
+
+/// Limits what a machine sends, and what it receives, to this rate.
+pub fn limit_rate(fabric: &Fabric, machine: IpAddr, bits_per_s: f64) {
+    fabric.0.state.lock().interfaces.insert(machine, Interface { bits_per_s, busy_until: [Instant::now(); 2] });
 }
 
 impl Fabric {
@@ -48,6 +62,7 @@ impl Fabric {
             listeners: HashMap::new(),
             cut: HashSet::new(),
             delays: HashMap::new(),
+            interfaces: HashMap::new(),
             last_port: 40_000,
         };
         Fabric(Arc::new(Inner { state: Mutex::new(state), changes: watch::Sender::new(0) }))
@@ -92,6 +107,18 @@ impl Fabric {
 
     pub(super) fn is_cut(&self, from: IpAddr, to: IpAddr) -> bool {
         self.0.state.lock().cut.contains(&(from, to))
+    }
+
+    /// Queues bytes at both interfaces, and returns when the last of them has passed.
+    pub(super) fn transmit(&self, from: IpAddr, to: IpAddr, bytes: usize) -> Instant {
+        let (mut state, now) = (self.0.state.lock(), Instant::now());
+        let mut pass = |machine, direction: usize| {
+            let Some(Interface { bits_per_s, busy_until }) = state.interfaces.get_mut(&machine) else { return now };
+            busy_until[direction] =
+                busy_until[direction].max(now) + Duration::from_secs_f64(8.0 * bytes as f64 / *bits_per_s);
+            busy_until[direction]
+        };
+        pass(from, 0).max(pass(to, 1))
     }
 
     /// How long the next packet takes.

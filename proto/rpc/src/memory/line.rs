@@ -19,6 +19,9 @@ use crate::transport::STREAMS_MAX;
 /// How often each side asks itself whether it still hears the other one.
 const TICK: Duration = Duration::from_millis(500);
 
+/// Shorter messages do not queue behind the data of other connections.
+const QUEUED_MIN: usize = 1024;
+
 /// One side of a connection. Clones share it, and the streams hold it: it ends when the last of them is dropped.
 #[derive(Clone)]
 pub(crate) struct Connection(Arc<Handle>);
@@ -219,9 +222,14 @@ impl End {
 
 impl Line {
     fn send(&self, side: usize, packet: Packet) {
-        let delay = self.fabric.draw_delay(self.addrs[side].ip(), self.addrs[1 - side].ip());
+        let (from, to) = (self.addrs[side].ip(), self.addrs[1 - side].ip());
+        let delay = self.fabric.draw_delay(from, to);
+        let sent = match &packet {
+            Packet::Data(_, bytes) if bytes.len() >= QUEUED_MIN => self.fabric.transmit(from, to, bytes.len()),
+            _ => Instant::now(),
+        };
         // The task that carries it has ended with both sides.
-        let _ = self.ways[side].send((Instant::now() + delay, packet));
+        let _ = self.ways[side].send((sent + delay, packet));
     }
 
     fn is_cut(&self, from: usize) -> bool {

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
-use dfs_client::{Caller, OpenMode, Options};
+use dfs_client::{Caller, OpenMode, Options, SetAttr};
 use dfs_cluster::Dice;
-use dfs_rpc::internal::Cost;
+use dfs_rpc::internal::{Cost, limit_rate};
 use tokio::time::{Instant, sleep};
 
-use crate::bed::Bed;
+use crate::bed::{Bed, Hardware};
 use crate::commits::log_index;
 
 const ROOT: Caller = Caller::ROOT;
@@ -162,5 +162,77 @@ fn small_synced_writes_do_not_wait_for_a_stream_that_has_filled_the_write_buffer
         drop((log, stream));
         mount.shutdown().await?;
         bed.stop().await
+    });
+}
+
+/// The rate of the client's link, in bits per second.
+const LINK: f64 = 25e9;
+
+/// The rates at which one client writes and syncs a file, and another reads it. Processors and disks take no time.
+async fn rates(datanodes: u64, replicas: u8, datanode_link: f64, round_trip_ms: u64) -> Result<[f64; 2]> {
+    const PIECES: u64 = 512;
+    let bed = Bed::start_on(Hardware { datanodes, disks: |_| &[], raft_slowdown: 1 }, 1).await?;
+    for from in bed.machines() {
+        limit_rate(&bed.fabric, from, if bed.nodes.iter().any(|node| node.ip == from) { datanode_link } else { LINK });
+        for to in bed.machines() {
+            // Timers count whole milliseconds, so one direction has all of the delay.
+            let delay = Duration::from_millis(if from < to { round_trip_ms } else { 0 });
+            bed.fabric.delay(from, to, delay..delay);
+        }
+    }
+    let (writer, reader, content) = (&bed.clients[0].dfs, &bed.clients[1].dfs, noise(MIB + PIECES));
+    let piece = |number: u64| content.slice(number as usize..(number + MIB) as usize);
+    let rate = |start: Instant| (8 * PIECES * MIB) as f64 / start.elapsed().as_secs_f64();
+    // The datanodes register meanwhile.
+    sleep(Duration::from_secs(5)).await;
+    let inode = bed.observer.create_file(&ROOT, "/large").await?.inode();
+    bed.observer.setattr(&ROOT, inode, SetAttr { replication: Some(replicas), ..SetAttr::default() }, None).await?;
+    let (file, start) = (writer.open(&ROOT, inode, OpenMode::WRITE).await?, Instant::now());
+    for number in 0..PIECES {
+        file.write(number * MIB, piece(number)).await?;
+    }
+    file.sync().await?;
+    let written = rate(start);
+    drop(file);
+    let (file, start) = (reader.open_file(&ROOT, "/large", OpenMode::READ).await?, Instant::now());
+    for number in 0..PIECES {
+        ensure!(file.read(number * MIB, MIB as usize).await? == piece(number), "wrong bytes in MiB {number}");
+    }
+    let rates = [written, rate(start)];
+    println!(
+        "{datanodes} datanodes, {round_trip_ms} ms: write and read at {:.1?} Gbit/s",
+        rates.map(|rate| rate / 1e9)
+    );
+    drop(file);
+    bed.stop().await.map(|()| rates)
+}
+
+#[test]
+fn one_writer_and_one_reader_each_fill_80_percent_of_25_gbit_at_1_ms() {
+    simulate(async {
+        let rates = rates(6, 3, LINK, 1).await?;
+        ensure!(rates.iter().all(|rate| (0.8 * LINK..=LINK).contains(rate)), "{rates:?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_fast_writer_fills_chunks_on_several_datanodes_at_once() {
+    simulate(async {
+        let datanode_link = 5e9;
+        // With three replicas, most chains of a small cluster share a datanode.
+        let [written, _] = rates(12, 1, datanode_link, 1).await?;
+        ensure!(written > datanode_link, "written at {written}");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_reader_has_more_than_8_mib_in_flight_on_a_long_link() {
+    simulate(async {
+        let round_trip_ms = 8;
+        let [_, read] = rates(3, 1, LINK, round_trip_ms).await?;
+        ensure!(read > (8 * 8 * MIB * 1000 / round_trip_ms) as f64, "read at {read}");
+        Ok(())
     });
 }
