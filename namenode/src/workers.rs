@@ -13,6 +13,7 @@ mod history;
 mod journals;
 mod keys;
 mod knock;
+mod leased_journals;
 mod lifecycle;
 mod losses;
 mod peer_space;
@@ -65,6 +66,7 @@ pub fn start(
     workers.spawn(reign::run(namenode.clone(), shutdown.clone()));
     workers.spawn(hints::run(namenode.clone(), events, shutdown.clone()));
     workers.spawn(sessions::run(namenode.clone(), shutdown.clone()));
+    workers.spawn(driver::run::<leased_journals::Revoke>(namenode.clone(), shutdown.clone()));
     workers.spawn(driver::run::<journals::Replay>(namenode.clone(), shutdown.clone()));
     workers.spawn_on(knock::run(namenode.clone(), shutdown.clone()), background);
     workers.spawn_on(repair::run(namenode.clone(), shutdown.clone()), background);

@@ -191,6 +191,24 @@ impl LeasedFile {
     }
 }
 
+/// As [`LeasedFile::flush`], but frequent small writes go to a journal and are committed later. They are durable on return,
+/// and any request for the file waits for their commit.
+pub async fn sync_leased(leased: &LeasedFile) -> Result<()> {
+    let is_small = {
+        let writes = &leased.file.handle.file.inner.lock().writes;
+        let journaled_bytes = if writes.has_promises() { writes.acked_bytes() } else { 0 };
+        writes.bytes() - journaled_bytes < STREAM_MIN
+    };
+    if !is_small {
+        return leased.flush().await;
+    }
+    let _current = leased.require_current().await?;
+    let handle = &leased.file.handle;
+    let synced = handle.client.sync(&handle.file).await;
+    // Unlike `fsync`, every later call also reports a lost write.
+    handle.tell(|failures, heard| failures.tell_close(heard)).and(synced)
+}
+
 fn lost(inode: InodeId) -> Error {
     Error::new(ErrorKind::NotPermitted, format!("the writer no longer holds the lease on inode {inode}"))
 }

@@ -329,6 +329,10 @@ impl ChunkWriter {
         ChunkCommit { chunk: self.chunk(), epoch: self.location.epoch, len, replicas, seal }
     }
 
+    pub fn has_committed(&self) -> bool {
+        self.state.lock().committed > 0
+    }
+
     pub fn handle_committed(&self, len: u32) {
         let mut state = self.state.lock();
         state.committed = state.committed.max(len);

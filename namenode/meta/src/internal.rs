@@ -12,6 +12,7 @@ pub use crate::machine::effects::Effects;
 pub use crate::machine::grants::ended_rights;
 pub use crate::machine::hadoop::for_hadoop;
 pub use crate::machine::history::mounts::is_mount;
+pub use crate::machine::ops::journal::leased_journal;
 pub use crate::machine::reserved::NO_TRASH_XATTR;
 pub use crate::machine::scope::claims::allowed_claim;
 pub use crate::machine::scope::departed::departed_delegations;

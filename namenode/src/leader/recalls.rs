@@ -9,8 +9,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use dfs_meta::internal::leased_journal;
 use dfs_meta::{Fault, View, rows};
-use dfs_proto::{ErrorKind, InodeId, SessionId, WireError};
+use dfs_proto::{ChunkId, ErrorKind, InodeId, SessionId, WireError};
 use tokio::sync::{Mutex, Notify, OwnedMutexGuard};
 use tokio::time::Instant;
 
@@ -28,6 +29,8 @@ pub struct Recalls {
     progress: Notify,
     /// The files for whose lock delegations requests are waiting.
     queues: parking_lot::Mutex<BTreeMap<InodeId, Weak<Mutex<()>>>>,
+    /// The leased journals that were recalled since `take_leased`.
+    leased: parking_lot::Mutex<BTreeMap<InodeId, ChunkId>>,
 }
 
 impl Recalls {
@@ -43,6 +46,10 @@ impl Recalls {
         queue.lock_owned().await
     }
 
+    pub fn take_leased(&self) -> BTreeMap<InodeId, ChunkId> {
+        std::mem::take(&mut self.leased.lock())
+    }
+
     pub fn has_queue(&self, inode: InodeId) -> bool {
         self.queues.lock().get(&inode).is_some_and(|queue| queue.strong_count() > 0)
     }
@@ -56,6 +63,9 @@ impl Recalls {
 pub fn recall_all(namenode: &Namenode, private: Vec<(InodeId, SessionId)>) {
     let mut by_session: BTreeMap<SessionId, Vec<InodeId>> = BTreeMap::new();
     for (inode, session) in private {
+        if let Ok(Some(journal)) = namenode.read(|view| leased_journal(view, inode)) {
+            namenode.recalls.leased.lock().insert(inode, journal.chunk);
+        }
         by_session.entry(session).or_default().push(inode);
     }
     for (session, inodes) in by_session {

@@ -85,6 +85,8 @@ struct Life {
     valid_until: Moment,
     sent: u64,
     done: u64,
+    /// When the session last sent anything on the stream.
+    heard: Moment,
     /// The unanswered requests to close files, and when the leader stops waiting for them.
     closing: Option<(usize, Moment)>,
 }
@@ -263,8 +265,16 @@ impl Watches {
         table.last_life += 1;
         let number = table.last_life;
         let revocations = Some(revocations);
-        let life =
-            Life { number, revocations, watched: HashSet::new(), valid_until: now, sent: 0, done: 0, closing: None };
+        let life = Life {
+            number,
+            revocations,
+            watched: HashSet::new(),
+            valid_until: now,
+            sent: 0,
+            done: 0,
+            heard: now,
+            closing: None,
+        };
         table.lives.insert(session, life);
         (number, receiver)
     }
@@ -279,6 +289,7 @@ impl Watches {
     /// The session has forgotten everything up to this revocation.
     pub fn done(&self, session: SessionId, life: u64, number: u64) {
         if let Some(current) = self.table.lock().lives.get_mut(&session).filter(|current| current.number == life) {
+            current.heard = Moment::now();
             current.done = current.done.max(number.min(current.sent));
             if number == 0 {
                 current.closing =
@@ -286,6 +297,11 @@ impl Watches {
             }
         }
         self.progress_of(session).notify_waiters();
+    }
+
+    /// For how long the session has sent nothing on its stream. `None` if it has none.
+    pub fn silence(&self, session: SessionId) -> Option<Duration> {
+        self.table.lock().lives.get(&session).map(|life| Moment::now().since(life.heard))
     }
 
     fn progress_of(&self, session: SessionId) -> &Notify {

@@ -152,7 +152,14 @@ pub async fn mutate(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutation
     }
     let (mut recall, mut place) = (Recall::new(namenode), None);
     loop {
-        let in_the_way = |view: &dyn dfs_meta::View| private::in_the_way(view, mutation.id.session, &touched);
+        let in_the_way = |view: &dyn dfs_meta::View| {
+            let mut held = private::in_the_way(view, mutation.id.session, &touched)?;
+            // A repeated `BeginJournal` must not wait for the leased journal that it has begun.
+            held.retain(|(_, holder)| {
+                *holder != mutation.id.session || !matches!(mutation.op, Op::BeginJournal { .. })
+            });
+            Ok::<_, dfs_meta::Fault>(held)
+        };
         // The holder's own requests must not queue behind those that wait for it.
         if let ([inode], None) = (&touched.locks[..], &place)
             && !namenode.read(in_the_way)?.is_empty()
@@ -223,7 +230,11 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
     check_caller(&caller)?;
     heard(namenode, holder, id.session).await?;
     let effects = Effects::of(&op);
-    let rewritten = tokens::rewritten_by(&op, &effects);
+    let rewritten = match &op {
+        // A mount that has the file open must ask again, which recalls the journal.
+        Op::BeginJournal { inode, .. } => vec![*inode],
+        op => tokens::rewritten_by(op, &effects),
+    };
     let Effects { name, grows, locks, returns_delegation, detaches_tree, closes_session, .. } = effects;
     let watching = life.filter(|_| effects.reports_entries).map(|life| (life, effects.owned_entries()));
     let [opened, unlinked] =

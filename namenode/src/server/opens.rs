@@ -120,7 +120,10 @@ pub async fn opened(namenode: &Arc<Namenode>, session: SessionId, inode: InodeId
     namenode.opens.open(session, inode).await?;
     // It may have been delegated in between, and the steps of its holder do not keep it for other sessions.
     let (mut recall, touched) = (Recall::new(namenode), Touched { inodes: vec![inode], ..Touched::default() });
-    while !recall.shared(|view| private::in_the_way(view, session, &touched)).await? {}
+    let held_by_others = |view: &dyn dfs_meta::View| {
+        Ok(private::in_the_way(view, session, &touched)?.into_iter().filter(|(_, holder)| *holder != session).collect())
+    };
+    while !recall.shared(held_by_others).await? {}
     let held = namenode.read(|view| query::is_kept(view, inode, session))?;
     if !held {
         namenode.opens.closed(session, &[inode]);

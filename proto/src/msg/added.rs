@@ -104,6 +104,8 @@ pub enum Qualifier {
     Journaled { chunk: crate::ChunkId, next: u64 },
     /// For an empty `Release`: the session takes over all locks of another session of its key.
     InheritLocks { from: crate::SessionId },
+    /// For a `BeginJournal`: it fails with `NotPermitted` unless the session writes under the file's lease.
+    Leased,
 }
 
 impl Qualifier {
@@ -121,6 +123,7 @@ impl Qualifier {
             }
             Qualifier::Unshare { .. } => matches!(op, Op::RemoveXattr { .. }),
             Qualifier::Journaled { .. } => matches!(op, Op::Sequence { .. }),
+            Qualifier::Leased => matches!(op, Op::BeginJournal { .. }),
             Qualifier::InheritLocks { .. } => matches!(op, Op::Release { inodes } if inodes.is_empty()),
         }
     }

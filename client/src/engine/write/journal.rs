@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use dfs_proto::internal::Qualifier;
 use dfs_proto::msg::meta::{Op, OpReply};
 use dfs_proto::{Caller, ErrorKind, InodeId, Note};
 use parking_lot::Mutex;
@@ -97,7 +98,9 @@ impl Client {
                 let put = self.put_note(file, &writer, id, &note, bytes);
                 let promised = deadline.bound("waiting for datanodes to sync the journal", put).await?;
                 journal.notes += u32::from(promised);
-                Ok(promised)
+                // The leader may have revoked a leased journal before its replicas existed, and so without closing them. One
+                // commit of the chunk rules that out.
+                Ok(promised && (self.private.is_wanted() || writer.has_committed()))
             }
         }
     }
@@ -138,7 +141,8 @@ impl Client {
 
     /// A sync has had to commit: perhaps the file is worth a journal.
     pub(super) async fn synced_by_commit(self: &Arc<Self>, file: &Arc<FileState>) {
-        if !self.private.is_wanted() || self.writes.journals.is_journaled(file.inode) {
+        let may_journal = self.private.is_wanted() || file.inner.lock().leased_in.is_some();
+        if !may_journal || self.writes.journals.is_journaled(file.inode) {
             return;
         }
         let worth_it = file.keeping.try_lock().is_ok_and(|mut keeping| keeping.heat.rises(Instant::now()));
@@ -168,13 +172,16 @@ impl Client {
         let location = self.new_chunk(replication, false).await?;
         let required = self.required_copies(replication).await?;
         let op = Op::BeginJournal { inode: file.inode, grant, chunk: location.chunk };
+        // Without `write_behind`, only a file under a write lease gets here.
+        let qualifier = (!self.private.is_wanted()).then_some(Qualifier::Leased);
+        self.spawn_watcher();
         if self.register_delegation(&session, file, true).is_none() {
             self.give_back(vec![location]);
             return Ok(());
         }
         // Its nodes make it meanwhile.
         let writer = self.start_writer(location.clone(), Shape::FanOut, required);
-        let begun = self.mutate_in(&session, &ON_BEHALF_OF_GRANTS, op, deadline).await;
+        let begun = self.send_mutation(&session, &ON_BEHALF_OF_GRANTS, op, qualifier.as_ref(), deadline).await;
         let attr = match begun {
             Ok(OpReply::Attr(attr)) => attr,
             other => {

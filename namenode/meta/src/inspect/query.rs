@@ -54,6 +54,10 @@ pub fn private_in_answer(
     answer: &Result<Answer, WireError>,
 ) -> Result<Vec<(InodeId, SessionId)>, Fault> {
     let mut found = private::in_the_way(view, session, &Touched::by_query(query))?;
+    if matches!(query, Query::Open { read: false, .. }) {
+        // A session may need a new grant to commit its leased journal.
+        found.retain(|(_, holder)| *holder != session);
+    }
     if let Ok(answer) = answer {
         found.extend(private::shown(view, session, answer)?);
     }

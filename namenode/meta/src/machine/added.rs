@@ -32,6 +32,11 @@ pub enum AddedCommand {
     ContinueTruncation(dfs_proto::InodeId),
     RestoreKeys(super::history::keys::RestoreKeys),
     ReplaySession(super::ops::session_journal::ReplaySession),
+    /// Takes the journal of a leased file from a session that does not answer its recall.
+    RevokeJournal {
+        inode: dfs_proto::InodeId,
+        chunk: dfs_proto::ChunkId,
+    },
 }
 
 impl From<AddedCommand> for Body {
@@ -56,6 +61,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, command: &AddedCommand) -> Result<Reply, Fa
         AddedCommand::RestoreSettings(command) => command.apply(tx).map(|()| Reply::Done),
         AddedCommand::OpenHistory { key } => Ok(crate::machine::ops::keys::open_history(tx, *key)),
         AddedCommand::ReplaySession(command) => command.apply(tx),
+        AddedCommand::RevokeJournal { inode, chunk } => super::ops::journal::revoke(tx, *inode, *chunk),
         AddedCommand::Losses(command) => super::losses::apply(tx, command),
         AddedCommand::ContinueTruncation(inode) => {
             super::ops::set_attr::continue_truncation(tx, *inode).map(|()| Reply::Done)

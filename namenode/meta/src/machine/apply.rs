@@ -138,7 +138,9 @@ fn operate(tx: &mut Tx<'_>, client: &Client<'_>, op: &Op, placement: &[Vec<NodeI
     }
     let caller = Guard::caller(guard, client.caller);
     let client = &Client { caller: &caller, ..*client };
-    if let Some((inode, session)) = private::in_the_way(tx.view(), client.session, &touched)?.first() {
+    let mut held = private::in_the_way(tx.view(), client.session, &touched)?;
+    held.retain(|(_, holder)| *holder != client.session || !matches!(op, Op::BeginJournal { .. }));
+    if let Some((inode, session)) = held.first() {
         return Err(private::refusal(*inode, *session));
     }
     if let Some(&Qualifier::Unversioned { bucket }) = client.qualifier {

@@ -13,6 +13,7 @@
 use dfs_proto::msg::meta::{Answer, Op, Query};
 use dfs_proto::{ErrorKind, FileKind, InodeId, Name, SessionId};
 
+use crate::machine::ops::journal::leased_journal;
 use crate::machine::tx::{Failure, refuse};
 use crate::state::rows::{self, Content, InodeRow};
 use crate::state::view::{Fault, View};
@@ -121,7 +122,7 @@ pub fn in_the_way(
         });
     }
     for inode in &touched.bytes {
-        found.extend(held_by_another(view, session, *inode)?);
+        found.extend(held_by_another(view, session, *inode)?.filter(|(_, holder)| *holder != session));
     }
     for inode in &touched.locks {
         let delegated = rows::locks(view, *inode)?.into_iter().find(|lock| lock.is_delegation());
@@ -194,7 +195,8 @@ fn owned(
     Ok(rows::session(view, owner)?.map(|_| (inode, owner)))
 }
 
-/// The file and the other session that has its journal or its delegation, if there is one.
+/// The file and the other session that has its journal or its delegation, if there is one. A leased journal also counts against
+/// its own session, because a gateway's other requests are those of other users.
 pub fn held_by_another(
     view: &dyn View,
     session: SessionId,
@@ -202,7 +204,10 @@ pub fn held_by_another(
 ) -> Result<Option<(InodeId, SessionId)>, Fault> {
     match rows::delegation(view, inode)?.filter(|holder| *holder != session) {
         Some(holder) => Ok(Some((inode, holder))),
-        None => has_journal_of_another(view, session, inode),
+        None => Ok(match rows::journal(view, inode)? {
+            Some(row) if row.session != session || leased_journal(view, inode)?.is_some() => Some((inode, row.session)),
+            _ => None,
+        }),
     }
 }
 

@@ -1,13 +1,13 @@
 //! Receiving a block.
 //!
 //! `hflush` leaves no mark on the wire, and a client never sends an acknowledged packet again. So every acknowledgement
-//! follows a flush. Packets go on arriving during a flush, and the next one covers them all.
+//! follows a sync. Packets go on arriving during a sync, and the next one covers them all.
 
 use std::io;
 use std::pin::pin;
 use std::time::Duration;
 
-use dfs_client::internal::advance_lease;
+use dfs_client::internal::{advance_lease, sync_leased};
 use dfs_client::{Caller, InodeId, LeasedFile};
 use prost::Message;
 use tokio::io::AsyncReadExt;
@@ -215,13 +215,13 @@ async fn receive(
     }
 }
 
-/// Runs a write or a flush, and converts its error for an acknowledgement.
+/// Runs a write or a sync, and converts its error for an acknowledgement.
 async fn store(shared: &Shared, work: impl Future<Output = dfs_client::Result<()>>) -> Result<(), (Status, Exception)> {
     let stored = shared.contact.guard(work).await.and_then(|stored| stored.map_err(lease_error));
     stored.map_err(|exception| (Status::Error, exception))
 }
 
-/// Flushes and acknowledges the received packets in groups.
+/// Syncs and acknowledges the received packets in groups.
 async fn acknowledge(
     writer: &mut Writer,
     shared: &Shared,
@@ -232,7 +232,7 @@ async fn acknowledge(
     while packets.recv_many(&mut group, UNACKNOWLEDGED_MAX).await > 0 {
         let mut failure = None;
         if group.iter().any(|packet| packet.outcome == Ok(true)) {
-            failure = store(shared, pin!(file.flush())).await.err();
+            failure = store(shared, pin!(sync_leased(file))).await.err();
         }
         let mut bytes = Vec::new();
         for Received { sequence, outcome } in group.drain(..) {

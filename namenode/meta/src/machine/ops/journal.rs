@@ -1,21 +1,26 @@
 //! File delegations and their journals: a session gets one, and the journal of an ended session becomes part of the file.
 
+use dfs_proto::internal::Qualifier;
 use dfs_proto::limits::NOTED_RANGES_MAX;
 use dfs_proto::msg::meta::OpReply;
-use dfs_proto::{Caller, ChunkId, ErrorKind, Extent, InodeId, NodeId, Timestamp};
+use dfs_proto::{Caller, ChunkId, ErrorKind, Extent, InodeId, NodeId, SessionId, Timestamp};
 
 use crate::machine::apply::Client;
-use crate::machine::command::Reply;
+use crate::machine::command::{Event, Reply};
 use crate::machine::ops::commit::{self, FileChange};
+use crate::machine::ops::lease;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::{chunks, rules, tree};
-use crate::state::rows::{self, ChunkRow, ChunkState, Content, InodeRow, JournalRow};
-use crate::state::view::Fault;
+use crate::state::rows::{self, ChunkRow, ChunkState, Content, InodeRow, JournalRow, SessionChunkRow};
+use crate::state::view::{Fault, View};
 
 pub(crate) fn begin(tx: &mut Tx<'_>, client: &Client<'_>, inode: InodeId, chunk: ChunkId) -> Result<OpReply, Failure> {
     let row = tree::live_inode(tx.view(), inode)?;
     if !matches!(row.content, Content::File { .. }) {
         return Err(refuse(ErrorKind::InvalidArgument, format!("inode {inode} is not a regular file")));
+    }
+    if client.qualifier == Some(&Qualifier::Leased) && !lease::is_writer(tx.view(), client.session, inode)? {
+        return Err(lease::lost(inode));
     }
     // The caller has checked that no other session holds the delegation.
     let journal = rows::journal(tx.view(), inode)?.and_then(|row| row.journal());
@@ -32,6 +37,30 @@ pub(crate) fn begin(tx: &mut Tx<'_>, client: &Client<'_>, inode: InodeId, chunk:
     // Whoever remembers the file hears that it is no longer to be believed.
     tx.put(InodeRow::key(inode), &row)?;
     Ok(OpReply::Attr(row.attr(inode)))
+}
+
+/// The file's journal, if its session writes under the file's lease.
+pub fn leased_journal(view: &dyn View, inode: InodeId) -> Result<Option<JournalRow>, Fault> {
+    let Some(row) = rows::journal(view, inode)?.filter(|row| row.journal().is_some()) else { return Ok(None) };
+    Ok((lease::is_writer(view, row.session, inode)? && rules::hold(view, 7)?).then_some(row))
+}
+
+/// Takes a leased journal from its session, which can then neither commit to the file, seal the chunk nor end the journal.
+/// The leader replays it like that of an ended session.
+pub(crate) fn revoke(tx: &mut Tx<'_>, inode: InodeId, chunk: ChunkId) -> Result<Reply, Failure> {
+    let Some(JournalRow { session, .. }) = leased_journal(tx.view(), inode)?.filter(|row| row.chunk == chunk) else {
+        return Ok(Reply::Done);
+    };
+    let revoked = SessionId(session.0 | JournalRow::REVOKED);
+    lease::fence(tx, session, inode)?;
+    tx.put(JournalRow::key(inode), &JournalRow { session: revoked, chunk })?;
+    if let Some(row) = rows::chunk(tx.view(), chunk)?.filter(|row| row.state == ChunkState::Open { session }) {
+        tx.put(ChunkRow::key(chunk), &ChunkRow { state: ChunkState::Open { session: revoked }, ..row })?;
+        tx.delete(SessionChunkRow::key(session, chunk));
+        tx.put(SessionChunkRow::key(revoked, chunk), &SessionChunkRow)?;
+    }
+    tx.event(Event::JournalLeft);
+    Ok(Reply::Done)
 }
 
 /// The file is gone, and with it what its journal was for.

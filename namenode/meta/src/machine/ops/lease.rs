@@ -109,6 +109,20 @@ pub(crate) fn require_unfenced(view: &dyn View, session: SessionId, inode: Inode
     }
 }
 
+/// Whether the session writes under the file's lease.
+pub(crate) fn is_writer(view: &dyn View, session: SessionId, inode: InodeId) -> Result<bool, Fault> {
+    Ok(load(view, inode)?.held.is_some_and(|held| held.writers.contains(&session)))
+}
+
+/// Fences one writer, and leaves the lease with its holder.
+pub(crate) fn fence(tx: &mut Tx<'_>, session: SessionId, inode: InodeId) -> Result<(), Fault> {
+    let mut row = load(tx.view(), inode)?;
+    if let Some(held) = &mut row.held {
+        row.fenced.extend(held.writers.extract_if(.., |writer| *writer == session));
+    }
+    store(tx, inode, row)
+}
+
 /// The file has lost its last name, but stays open or in the trash. Its writer must not report a complete file.
 pub(crate) fn end_for_removed(tx: &mut Tx<'_>, inode: InodeId) -> Result<(), Fault> {
     if rules::hold(tx.view(), 6)? { recover(tx, inode) } else { Ok(()) }
@@ -231,7 +245,7 @@ fn require_user(held: &HeldLease, client: &Client<'_>) -> Result<(), Failure> {
     }
 }
 
-fn lost(inode: InodeId) -> Failure {
+pub(super) fn lost(inode: InodeId) -> Failure {
     refuse(ErrorKind::NotPermitted, format!("the writer no longer holds the lease on inode {inode}"))
 }
 

@@ -21,6 +21,9 @@ impl Row for JournalRow {
 }
 
 impl JournalRow {
+    /// Set in the `session` of a revoked journal and of its chunk. No such session exists, so it counts as ended.
+    pub(crate) const REVOKED: u64 = 1 << 63;
+
     pub fn journal(&self) -> Option<ChunkId> {
         Some(self.chunk).filter(|chunk| *chunk != ChunkId::NONE)
     }

@@ -51,6 +51,7 @@ pub fn setting(view: &dyn View, setting: Setting) -> Result<u64, Fault> {
 /// The number of replicas that every write of this session is known to have reached.
 pub fn min_copies_of(view: &dyn View, session: SessionId) -> Result<u8, Fault> {
     let current = super::config(view)?.map_or(1, |config| config.min_copies);
+    let session = SessionId(session.0 & !super::JournalRow::REVOKED);
     let earlier = get(view, &DefaultsRow::key())?.filter(|row| session < row.first_session);
     Ok(earlier.map_or(current, |row| row.earlier_min_copies.min(current)))
 }

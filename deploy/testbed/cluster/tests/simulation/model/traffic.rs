@@ -2,6 +2,7 @@
 
 mod appending;
 mod delegating;
+mod flushing;
 mod locking;
 mod project;
 mod work;
@@ -21,6 +22,7 @@ use crate::bed::Bed;
 use crate::sharing::registers::Registers;
 use appending::Appending;
 use delegating::Counting;
+use flushing::Flushing;
 use project::Project;
 use work::Work;
 
@@ -32,16 +34,18 @@ pub struct Traffic {
     delegations: Option<(Counting, Appending)>,
     project: Option<Project>,
     cells: Option<Registers>,
+    flushing: Option<Flushing>,
 }
 
 impl Traffic {
     pub async fn start(bed: &Bed, features: &[Feature], seed: u64) -> Result<Traffic> {
-        let mut traffic = Traffic { contention: None, delegations: None, project: None, cells: None };
+        let mut traffic = Traffic { contention: None, delegations: None, project: None, cells: None, flushing: None };
         if features.contains(&Feature::Contention) {
             traffic.contention = Some(Work::start(bed, seed).await?);
             traffic.cells = Some(Registers::start(bed, seed, Duration::from_secs(1), true).await?);
         }
         if features.contains(&Feature::Delegations) {
+            traffic.flushing = Some(Flushing::start(bed, seed).await?);
             traffic.project = Some(Project::start(bed, seed, features.contains(&Feature::Quotas)).await?);
             traffic.delegations = Some((Counting::start(bed, seed).await?, Appending::start(bed, seed).await?));
         }
@@ -65,6 +69,9 @@ impl Traffic {
             ensure!(violations.is_empty(), "check `histories`: {}", violations.join("; "));
         }
         let mut verdict = Verdict::default();
+        if let Some(flushing) = self.flushing {
+            flushing.finish(bed, &mut verdict).await?;
+        }
         if let Some(project) = self.project {
             project.finish(bed, &mut verdict).await?;
         }

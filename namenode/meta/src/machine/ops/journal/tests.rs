@@ -1,8 +1,10 @@
+use dfs_proto::msg::gateway::LeaseChange;
 use dfs_proto::msg::meta::{ChunkCommit, Op, Query};
 use dfs_proto::settings::Setting;
 use dfs_proto::{Epoch, SessionId};
 
 use super::*;
+use crate::machine::added::AddedCommand;
 use crate::machine::command::{Body, Event};
 use crate::machine::private::{self, Touched};
 use crate::testing::{NODES, Rig, kind_of, name};
@@ -195,4 +197,37 @@ fn delegations_without_a_journal_exclude_other_sessions_and_end_after_their_own(
     rig.apply(Body::ExpireSessions { sessions: vec![owner] }).unwrap();
     assert_eq!(roll_forward(&mut rig, files[0], ChunkId::NONE, 0, Vec::new()), None);
     begin(&mut rig, files[0], ChunkId::NONE).unwrap();
+}
+
+#[test]
+fn a_leased_journal_blocks_its_own_session_which_cannot_discard_it_after_a_revocation() {
+    let mut rig = Rig::new();
+    let (inode, chunk) = (rig.write_new(InodeId::ROOT, "a", 500), rig.allocate(1)[0]);
+    let begin = |rig: &mut Rig| {
+        let op = Op::BeginJournal { inode, grant: rig.grant(inode), chunk };
+        let body = Box::new(rig.client(op, vec![]));
+        kind_of(rig.apply(AddedCommand::Qualified { qualifier: Qualifier::Leased, body }.into()))
+    };
+    let commit = |rig: &mut Rig| {
+        let files = vec![rig.file_commit(inode, vec![])];
+        kind_of(rig.op(Op::Commit { chunks: vec![], files }))
+    };
+    let lease = |rig: &mut Rig, change| rig.op(Op::Lease { inode, change });
+    let acquired = lease(&mut rig, LeaseChange::Acquire { holder: "writer".into() });
+    let Ok(OpReply::Leased { epoch, attr }) = acquired else { panic!("{acquired:?}") };
+    assert_eq!(begin(&mut rig), Some(ErrorKind::NotPermitted));
+    lease(&mut rig, LeaseChange::Open { epoch }).unwrap();
+    assert_eq!((begin(&mut rig), commit(&mut rig)), (None, None));
+    assert_eq!(kind_of(lease(&mut rig, LeaseChange::Recover)), Some(ErrorKind::Private));
+    assert_eq!(kind_of(rig.unlink(InodeId::ROOT, "a", None)), Some(ErrorKind::Private));
+
+    rig.apply(AddedCommand::RevokeJournal { inode, chunk }.into()).unwrap();
+    rig.op(Op::Share { inodes: vec![inode] }).unwrap();
+    assert_eq!(commit(&mut rig), Some(ErrorKind::Private));
+    let seal = ChunkCommit { chunk, epoch: Epoch::FIRST, len: 0, replicas: NODES[..3].to_vec(), seal: true };
+    assert_eq!(kind_of(rig.op(Op::Commit { chunks: vec![seal], files: vec![] })), Some(ErrorKind::StaleEpoch));
+    assert_eq!(roll_forward(&mut rig, inode, chunk, attr.version, vec![extent(500, chunk, 40, 10)]), None);
+    assert_eq!(rig.attr(inode).size_bytes, 510);
+    assert_eq!((begin(&mut rig), commit(&mut rig)), (Some(ErrorKind::NotPermitted), Some(ErrorKind::NotPermitted)));
+    lease(&mut rig, LeaseChange::Advance { epoch }).unwrap();
 }
