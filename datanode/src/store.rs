@@ -4,7 +4,7 @@
 //! (`format`, `chunks`, `recover`) is apart from work that touches files; each story has a file of its
 //! own: appending, sealing, reading, copying in, scanning at the start.
 //!
-//! Locks are taken in this order: a chunk's gate, an open chunk's sync lock, its tail, the register,
+//! Locks are taken in this order: a chunk's gate, an open chunk's sync or staging lock, its tail, the register,
 //! the list of volumes, a volume's index, a shard of the table.
 
 mod ahead;
@@ -14,6 +14,7 @@ mod choice;
 mod chunk_file;
 mod chunks;
 mod copy;
+mod descriptors;
 mod encrypted;
 mod error;
 mod format;
@@ -51,6 +52,8 @@ use dfs_proto::msg::node::{Pace, ReplicaReport, ScrubStatus, VolumeStatus};
 use dfs_proto::{ChunkId, ClusterId, Epoch};
 use dfs_rpc::internal::encryption::Encryption;
 use dfs_rpc::{Home, HomeError};
+use futures::TryFutureExt;
+use futures::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::time::Instant;
 use tracing::{error, warn};
@@ -61,6 +64,7 @@ use choice::Rotation;
 use chunk_file::ChunkFile;
 use chunks::Chunks;
 use copy::Copying;
+use descriptors::Descriptors;
 use frame_cache::FrameCache;
 use labels::Labels;
 use pace::PaceMeter;
@@ -89,6 +93,7 @@ pub struct Store {
     volumes: RwLock<Vec<Arc<Volume>>>,
     chunks: Chunks,
     frame_cache: FrameCache,
+    descriptors: Descriptors,
     /// Chunks whose files are held open for appending and syncing.
     open: Mutex<HashMap<ChunkId, Arc<OpenChunk>>>,
     copying: Copying,
@@ -165,6 +170,7 @@ impl Store {
             volumes: RwLock::new(volumes),
             chunks: Chunks::default(),
             frame_cache: FrameCache::default(),
+            descriptors: Descriptors::default(),
             open: Mutex::default(),
             copying: Copying::default(),
             gates: (0..GATES).map(|_| Mutex::default()).collect(),
@@ -188,10 +194,17 @@ impl Store {
         self: &Arc<Self>,
         work: impl FnOnce(&Store) -> T + Send + 'static,
     ) -> Result<T, StoreError> {
+        self.start_blocking(work).await
+    }
+
+    /// As `blocking`, but the work starts before the result is polled.
+    pub(crate) fn start_blocking<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Store) -> T + Send + 'static,
+    ) -> BoxFuture<'static, Result<T, StoreError>> {
         let store = self.clone();
-        tokio::task::spawn_blocking(move || work(&store))
-            .await
-            .map_err(|e| StoreError::Io { what: "disk thread", source: io::Error::other(e) })
+        let task = tokio::task::spawn_blocking(move || work(&store));
+        Box::pin(task.map_err(|e| StoreError::Io { what: "disk thread", source: io::Error::other(e) }))
     }
 
     /// Whether every volume has been read: only then does an absent chunk mean anything.
@@ -277,6 +290,7 @@ impl Store {
     /// Looks whether each volume is still there and writable, asks how much is free, and removes what has lain in the
     /// trash since before `trash_before_s`.
     pub fn maintain(&self, trash_before_s: u64) {
+        self.descriptors.sweep(|chunk| self.chunks.get(chunk));
         for volume in self.volumes().into_iter().filter(|volume| volume.is_in_use() && volume.check().is_ok()) {
             if let Err(reason) = self.probe(&volume) {
                 self.fail_volume(&volume, reason);

@@ -105,6 +105,8 @@ pub enum Qualifier {
     /// For an empty `Release`: the session takes over all locks of another session of its key, and its nameless
     /// files when that session ends.
     InheritLocks { from: crate::SessionId },
+    /// For a `BeginJournal`: it fails with `NotPermitted` unless the session writes under the file's lease.
+    Leased,
 }
 
 impl Qualifier {
@@ -122,6 +124,7 @@ impl Qualifier {
             }
             Qualifier::Unshare { .. } => matches!(op, Op::RemoveXattr { .. }),
             Qualifier::Journaled { .. } => matches!(op, Op::Sequence { .. }),
+            Qualifier::Leased => matches!(op, Op::BeginJournal { .. }),
             Qualifier::InheritLocks { .. } => matches!(op, Op::Release { inodes } if inodes.is_empty()),
         }
     }

@@ -10,6 +10,7 @@ use parking_lot::MutexGuard;
 use tokio::time::Instant;
 use tracing::debug;
 
+use crate::chunk::window::Window;
 use crate::chunk::writer::Piece;
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
@@ -133,6 +134,17 @@ impl Client {
         }
     }
 
+    /// As `start_writeback`, to free memory. A few journaled writes are left to the timer, because their next `fsync` would
+    /// have to wait for the commit.
+    pub(super) fn start_writeback_for_memory(self: &Arc<Self>, file: &Arc<FileState>) {
+        let is_small = file.inner.lock().writes.bytes() <= self.writes.budget.reserve_bytes() as u64;
+        if is_small && self.writes.journals.is_journaled(file.inode) {
+            self.kick_uploader(file);
+        } else {
+            self.start_writeback(file);
+        }
+    }
+
     /// Drops what the file has not committed.
     pub fn discard(&self, file: &Arc<FileState>) {
         self.discard_locked(file, file.inner.lock());
@@ -158,7 +170,7 @@ impl Client {
     }
 
     pub(super) fn free(&self, bytes: u64) {
-        self.writes.budget.add_permits(bytes as usize);
+        self.writes.budget.free(bytes as usize);
     }
 
     pub(super) fn list_dirty(&self, file: &Arc<FileState>, inner: &mut Inner) {
@@ -194,7 +206,15 @@ impl Client {
                     }
                 }
             };
-            let owner = self.upload_owner(file, upload.id);
+            let in_flight = match upload.lane {
+                Lane::Stream => {
+                    // The other half of the buffer holds the bytes that wait for their commit.
+                    let window = file.stream.window.get_or_init(|| Window::new(self.writes.budget.max_bytes / 2));
+                    Some(window.take(upload.runs.iter().flatten().map(|bytes| bytes.len()).sum()).await)
+                }
+                Lane::Pack => None,
+            };
+            let owner = self.upload_owner(file, upload.id, in_flight);
             let piece = Piece { owner, runs: upload.runs, sync };
             let appended = match upload.lane {
                 Lane::Stream => file.stream.append(self, upload.lane, replication, piece).await,
@@ -269,6 +289,7 @@ impl Client {
     async fn tick(self: &Arc<Self>) {
         self.files.sweep();
         self.drop_unused_blocks();
+        self.reads.reader.streams.close_idle();
         self.expire_cached_opens();
         self.close_idle_books();
         crate::engine::tokens::look_after(self);
