@@ -22,6 +22,7 @@ pub(crate) mod moves;
 pub mod opens;
 pub mod placement;
 mod policy;
+mod protection;
 mod quotas;
 pub mod rotation;
 pub mod safe_mode;

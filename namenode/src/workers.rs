@@ -14,6 +14,7 @@ mod journals;
 mod keys;
 mod knock;
 mod lifecycle;
+mod lock_clock;
 mod losses;
 mod peer_space;
 mod quotas;
@@ -83,6 +84,7 @@ pub fn start(
     workers.spawn(driver::run::<snapshots::Sweeper>(namenode.clone(), shutdown.clone()));
     workers.spawn(driver::run::<history::Upkeep>(namenode.clone(), shutdown.clone()));
     workers.spawn(driver::run::<history::Schedules>(namenode.clone(), shutdown.clone()));
+    workers.spawn(driver::run::<lock_clock::LockClock>(namenode.clone(), shutdown.clone()));
     workers.spawn(driver::run::<snapshots::Trimmer>(namenode.clone(), shutdown.clone()));
     workers.spawn(backups::run(namenode.clone(), shutdown.clone()));
     workers.spawn(group::run(namenode.clone(), shutdown.clone()));

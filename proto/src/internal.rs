@@ -5,6 +5,14 @@ pub use crate::msg::added::*;
 pub use crate::msg::mounts::*;
 pub use crate::msg::quotas::{QUOTA_DIRECTORIES_MAX, QuotaReply, QuotaRequest};
 
+pub mod blame {
+    pub use crate::msg::blame::*;
+}
+
+pub mod protection {
+    pub use crate::msg::protection::*;
+}
+
 pub mod session_journal {
     pub use crate::msg::session_journal::*;
 }

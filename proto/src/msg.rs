@@ -6,6 +6,7 @@ pub mod activity;
 pub(crate) mod added;
 pub mod admin;
 pub mod backup;
+pub(crate) mod blame;
 pub mod console;
 pub mod data;
 pub mod delegation;
@@ -25,6 +26,7 @@ pub mod node;
 pub mod pages;
 pub mod placement;
 pub mod policy;
+pub(crate) mod protection;
 pub(crate) mod quotas;
 #[doc(hidden)]
 pub mod rotation;

@@ -9,6 +9,9 @@ use crate::repair_limit::RepairLimit;
 /// Thirty days.
 const FEED_HOURS_MAX: u64 = 720;
 
+/// A hundred years.
+const RETENTION_DAYS_MAX: u64 = 36_525;
+
 /// A cluster setting. Its value is a number; a switch is 0 or 1.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 #[non_exhaustive]
@@ -39,6 +42,10 @@ pub enum Setting {
     S3StrictQuotas,
     /// Whether an HDFS gateway keeps unknown user names apart from `nobody`, and refuses their changes.
     HdfsStrictUsers,
+    /// The longest period for which a snapshot can be locked.
+    RetentionMaxDays,
+    /// Whether mirrors put a hold on the snapshots that their next pass needs.
+    MirrorHolds,
 }
 
 /// The pattern for the settings that are on in a new cluster and off in an upgraded one.
@@ -52,6 +59,7 @@ macro_rules! switch {
             | Setting::S3StrictHosts
             | Setting::S3StrictQuotas
             | Setting::HdfsStrictUsers
+            | Setting::MirrorHolds
     };
 }
 
@@ -74,6 +82,8 @@ impl Setting {
         Setting::ChangeFeedHours,
         Setting::QuotaHistory,
         Setting::PrivateHistory,
+        Setting::RetentionMaxDays,
+        Setting::MirrorHolds,
     ];
 
     /// The key on the command line and in the state. It never changes.
@@ -92,6 +102,8 @@ impl Setting {
             Setting::ChangeFeedHours => "change-feed-hours",
             Setting::QuotaHistory => "quota-history",
             Setting::PrivateHistory => "private-history",
+            Setting::RetentionMaxDays => "retention-max-days",
+            Setting::MirrorHolds => "mirror-holds",
         }
     }
 
@@ -102,6 +114,7 @@ impl Setting {
             Setting::Repair(_) => 0,
             Setting::Replication => 3,
             Setting::MinCopies => 2,
+            Setting::RetentionMaxDays => 366,
             Setting::Placement | Setting::ChangeFeedHours => 0,
         }
     }
@@ -111,7 +124,7 @@ impl Setting {
         match self {
             switch!() => 1,
             Setting::Repair(_) => 0,
-            Setting::Replication | Setting::MinCopies => self.unset_value(),
+            Setting::Replication | Setting::MinCopies | Setting::RetentionMaxDays => self.unset_value(),
             Setting::Placement | Setting::ChangeFeedHours => 0,
         }
     }
@@ -129,6 +142,7 @@ impl Setting {
             Setting::Replication | Setting::MinCopies => (1..=u64::from(REPLICATION_MAX)).contains(&value),
             Setting::Placement => Rule::from_value(value).is_some(),
             Setting::ChangeFeedHours => value <= FEED_HOURS_MAX,
+            Setting::RetentionMaxDays => (1..=RETENTION_DAYS_MAX).contains(&value),
         }
     }
 
@@ -148,6 +162,10 @@ impl Setting {
                 let value = text.parse().ok().filter(|value| self.allows(*value));
                 value.ok_or_else(|| format!("{} must be `off` or a number up to {FEED_HOURS_MAX}", self.key()))
             }
+            (Setting::RetentionMaxDays, text) => {
+                let value = text.parse().ok().filter(|value| self.allows(*value));
+                value.ok_or_else(|| format!("{} must be a number from 1 to {RETENTION_DAYS_MAX}", self.key()))
+            }
             (Setting::Placement, name) => name.parse().map(|rule: Rule| rule as u64),
         }
     }
@@ -158,7 +176,9 @@ impl Setting {
             switch!() => if value == 0 { "off" } else { "on" }.to_owned(),
             Setting::Repair(_) => RepairLimit::format(value),
             Setting::ChangeFeedHours if value == 0 => "off".to_owned(),
-            Setting::ChangeFeedHours | Setting::Replication | Setting::MinCopies => value.to_string(),
+            Setting::ChangeFeedHours | Setting::Replication | Setting::MinCopies | Setting::RetentionMaxDays => {
+                value.to_string()
+            }
             Setting::Placement => Rule::from_value(value).unwrap_or_default().to_string(),
         }
     }

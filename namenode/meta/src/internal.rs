@@ -79,9 +79,17 @@ pub mod retention {
     pub use crate::plan::retention::{dissolving, loss, purging, space};
 }
 
+/// Locks and holds on snapshots.
+pub mod protection {
+    pub use crate::inspect::history::protection::answer;
+    pub use crate::machine::history::protection::{Protect, TICK_MAX_MS};
+    pub use crate::state::rows::protection::lock_clock;
+}
+
 /// Directory snapshots, schedules, the link index and the change feed.
 pub mod history {
     pub use crate::inspect::history::answer;
+    pub use crate::inspect::history::blame::blame;
     pub use crate::inspect::history::damage::{snapshot_paths, unreadable};
     pub use crate::inspect::history::lists::{of_mirrors, overview};
     pub use crate::machine::feed::needs_trim;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use dfs_meta::query;
+use dfs_proto::internal::protection::ProtectionRequest;
 use dfs_proto::internal::{AddedReply, AddedRequest};
 use dfs_proto::msg::keys::is_restricted;
 use dfs_proto::{ErrorKind, Role, SessionId, WireError};
@@ -64,6 +65,14 @@ fn describe(request: &AddedRequest) -> Description {
         AddedRequest::LeftRecords(_) => {
             Description { is_audited: false, ..Description::of("journal", &[Role::Datanode]) }
         }
+        AddedRequest::Protection { request, .. } => Description {
+            allows_restricted_keys: true,
+            is_audited: matches!(request, ProtectionRequest::Change(_)),
+            ..Description::of("protection", &[Role::Client, Role::Admin])
+        },
+        AddedRequest::Blame { from } => {
+            Description { is_audited: from.is_none(), ..Description::of("blame", &[Role::Admin]) }
+        }
         AddedRequest::OpenHistory { .. } => Description::of("open history", &[Role::Admin]),
         AddedRequest::MountState(state) => Description { session: Some(state.session), ..of_mounts("mount_state") },
         AddedRequest::SettleMount { .. } => Description { is_audited: true, ..of_mounts("settle_mount") },
@@ -89,6 +98,14 @@ async fn answer(
         AddedRequest::KnownRevocations(ids) => keys::revoke_again(namenode, ids).await.map(|()| AddedReply::Done),
         AddedRequest::Quota { caller, request, .. } => {
             Box::pin(super::quotas::answer(namenode, connection.peer(), caller, request)).await
+        }
+        AddedRequest::Protection { caller, request } => {
+            Box::pin(super::protection::answer(namenode, connection.peer(), caller, request)).await
+        }
+        AddedRequest::Blame { from } => {
+            namenode.leading()?;
+            namenode.read_barrier().await?;
+            namenode.read_long(move |view| dfs_meta::internal::history::blame(view, from)).await?.map(AddedReply::Blame)
         }
         AddedRequest::OpenHistory { key } => namenode
             .propose(dfs_meta::internal::AddedCommand::OpenHistory { key }.into())

@@ -46,6 +46,10 @@ pub enum AddedRequest {
     LeftRecords(super::session_journal::LeftRecords),
     /// Reply: `Time`.
     Time,
+    /// Reply: `Protection`.
+    Protection { request: super::protection::ProtectionRequest, caller: crate::Caller },
+    /// A page of the whole change feed with its authors. Without a cursor it is the oldest. Reply: `Blame`.
+    Blame { from: Option<super::history::Cursor> },
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]
@@ -60,6 +64,8 @@ pub enum AddedReply {
         now: Timestamp,
         agreed: Timestamp,
     },
+    Protection(super::protection::ProtectionReply),
+    Blame(super::blame::BlamePage),
 }
 
 /// Tells apart the clusters that were formed with the same keys, and so have the same ID. Backups keep it.

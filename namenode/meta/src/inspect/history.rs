@@ -1,9 +1,11 @@
 //! Answers `HistoryRequest`. See CONSISTENCY.md, section 15.
 
+pub mod blame;
 pub mod damage;
 mod diff;
 mod feed;
 pub mod lists;
+pub mod protection;
 
 use dfs_proto::msg::history::{HistoryReply, HistoryRequest, SnapshotChange};
 use dfs_proto::{Caller, NodeId, SessionId, WireError};

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::machine::command::{Body, Reply};
 use crate::machine::domain::settings::RestoreSettings;
 use crate::machine::domain::snapshots;
-use crate::machine::history::HistoryCommand;
+use crate::machine::history::{HistoryCommand, protection};
 use crate::machine::rules;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::state::view::Fault;
@@ -32,6 +32,11 @@ pub enum AddedCommand {
     ContinueTruncation(dfs_proto::InodeId),
     RestoreKeys(super::history::keys::RestoreKeys),
     ReplaySession(super::ops::session_journal::ReplaySession),
+    Protect(protection::Protect),
+    /// Advances the clock of the snapshots' locks to this value.
+    TickLocks {
+        to_ms: u64,
+    },
 }
 
 impl From<AddedCommand> for Body {
@@ -56,6 +61,8 @@ pub(crate) fn apply(tx: &mut Tx<'_>, command: &AddedCommand) -> Result<Reply, Fa
         AddedCommand::RestoreSettings(command) => command.apply(tx).map(|()| Reply::Done),
         AddedCommand::OpenHistory { key } => Ok(crate::machine::ops::keys::open_history(tx, *key)),
         AddedCommand::ReplaySession(command) => command.apply(tx),
+        AddedCommand::Protect(command) => command.apply(tx).map(|()| Reply::Done),
+        AddedCommand::TickLocks { to_ms } => protection::tick(tx, *to_ms).map(|()| Reply::Done),
         AddedCommand::Losses(command) => super::losses::apply(tx, command),
         AddedCommand::ContinueTruncation(inode) => {
             super::ops::set_attr::continue_truncation(tx, *inode).map(|()| Reply::Done)

@@ -62,14 +62,13 @@ pub fn apply(view: &dyn View, commands: &[Command]) -> Result<Applied, Fault> {
 
 fn apply_one(tx: &mut Tx<'_>, command: &Command) -> Result<Outcome, Fault> {
     let now = command.now;
-    (tx.now, tx.uid) = (now, 0);
+    (tx.now, tx.uid, tx.session) = (now, 0, None);
     let (body, qualifier) = added::unqualified(&command.body);
     tx.for_hadoop = matches!(body, Body::Hadoop { .. });
     match body {
         Body::Client { id, acked_below, caller, op, placement } => {
             let client = Client { session: id.session, caller, now, knowledge: None, chosen: None, qualifier };
-            let commits = matches!(op, Op::Commit { .. } | Op::CommitHashed { .. } | Op::MakeDelegated { .. });
-            let outcome = once(tx, *id, *acked_below, commits, |tx| operate(tx, &client, op, placement))?;
+            let outcome = once(tx, *id, *acked_below, commits_data(op), |tx| operate(tx, &client, op, placement))?;
             Ok(outcome.map(Reply::Op))
         }
         Body::Removal { id, acked_below, caller, op, expected, holders, undecided } => {
@@ -96,6 +95,10 @@ fn apply_one(tx: &mut Tx<'_>, command: &Command) -> Result<Outcome, Fault> {
             domain::settle(tx, Check::Never).map(|()| reply)
         }),
     }
+}
+
+fn commits_data(op: &Op) -> bool {
+    matches!(op, Op::Commit { .. } | Op::CommitHashed { .. } | Op::MakeDelegated { .. })
 }
 
 /// Does a client's request unless it was done before. Who `is_told_of_privacy` does not put the same request again.
@@ -161,7 +164,7 @@ pub(crate) fn perform(
     op: &Op,
     placement: &[Vec<NodeId>],
 ) -> Result<OpReply, Failure> {
-    tx.uid = client.caller.uid;
+    (tx.uid, tx.session, tx.commits_data) = (client.caller.uid, Some(client.session), commits_data(op));
     match op {
         Op::Make { parent, name, node, mode, exclusive, open, replication } => Make {
             parent: *parent,

@@ -3,19 +3,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dfs_proto::internal::blame::Author;
 use dfs_proto::msg::history::ChangeAction;
+use dfs_proto::msg::keys::Users;
 use dfs_proto::settings::Setting;
 use dfs_proto::{FileKind, InodeId, Name, Timestamp, XattrKinds};
 
 use crate::machine::links::{self, Link};
-use crate::machine::tree;
 use crate::machine::tx::{Failure, Tx};
+use crate::machine::{rules, tree};
 use crate::state::acl::Which;
-use crate::state::rows::feed::{ChangeRow, FeedRow, Level, Place};
+use crate::state::rows::feed::{AuthorRow, ChangeRow, FeedRow, Level, Place};
 use crate::state::rows::{self, DentryRow, InodeRow};
 use crate::state::view::{Fault, Table, View};
 
-/// The size of all records: about 1.5 million with paths of three names.
+/// The size of all records: about a million with paths of three names.
 const BYTES_MAX: u64 = if cfg!(test) { 32 << 10 } else { 256 << 20 };
 
 /// The recorded size of one path, and what a level takes besides its name and its ACL.
@@ -143,13 +145,13 @@ fn append_name_changes(tx: &mut Tx<'_>, mut linked: Vec<Named>, unlinked: Vec<Na
             None => append(tx, ChangeAction::Removed, old, None)?,
         }
     }
-    let mut action = ChangeAction::Renamed;
+    let (mut action, mut exchanged) = (ChangeAction::Renamed, None);
     if matches!(&moves[..], [(a, b), (c, d)] if a.is_at(d) || b.is_at(c)) {
         action = ChangeAction::Exchanged;
-        moves.pop();
+        exchanged = moves.pop().map(|(old, _)| old.inode);
     }
     for (old, new) in moves {
-        append(tx, action.clone(), new, Some(old.place))?;
+        append(tx, action.clone(), new, Some((old.place, exchanged)))?;
     }
     for new in linked {
         let is_tree = new.kind == FileKind::Directory && rows::has_entries(tx.view(), new.inode)?;
@@ -191,11 +193,27 @@ fn place_of(view: &dyn View, link: Link) -> Result<Option<Place>, Fault> {
     Ok(Some(Place { levels, cut_at: None }))
 }
 
-fn append(tx: &mut Tx<'_>, action: ChangeAction, named: Named, from: Option<Place>) -> Result<(), Fault> {
+/// `from` is the old place of a move, and the inode that an exchange has put there.
+fn append(
+    tx: &mut Tx<'_>,
+    action: ChangeAction,
+    named: Named,
+    from: Option<(Place, Option<InodeId>)>,
+) -> Result<(), Fault> {
+    let (from, exchanged) = from.unzip();
     let Named { inode, kind, place } = named;
     let record = ChangeRow { time: tx.now, action, inode, kind, place, from };
     let mut feed = tx.get(&FeedRow::key())?.unwrap_or_default();
     tx.put(ChangeRow::key(feed.next), &record)?;
+    if rules::hold(tx.view(), 7)? {
+        let row = AuthorRow {
+            generation: feed.generation,
+            author: author(tx, &record.action)?,
+            exchanged: exchanged.flatten(),
+        };
+        tx.put(AuthorRow::key(feed.next), &row)?;
+        feed.bytes += rows::encode(&row)?.len() as u64;
+    }
     feed.next += 1;
     feed.bytes += rows::encode(&record)?.len() as u64;
     while feed.bytes > BYTES_MAX {
@@ -204,9 +222,27 @@ fn append(tx: &mut Tx<'_>, action: ChangeAction, named: Named, from: Option<Plac
     tx.put(FeedRow::key(), &feed)
 }
 
+fn author(tx: &Tx<'_>, action: &ChangeAction) -> Result<Option<Author>, Fault> {
+    let Some(session) = tx.session else { return Ok(None) };
+    let (key, client) = rows::session(tx.view(), session)?.map(|row| (row.holder, row.description)).unzip();
+    let uid = if tx.commits_data && *action != ChangeAction::Created {
+        match key.map_or(Ok(None), |key| rows::key_info(tx.view(), key))?.map(|info| info.scope.users) {
+            Some(Users::Only { uid, .. }) => Some(uid),
+            _ => None,
+        }
+    } else {
+        Some(tx.uid)
+    };
+    Ok(Some(Author { session, key, uid, client: client.unwrap_or_default() }))
+}
+
 fn delete_first(tx: &mut Tx<'_>, feed: &mut FeedRow) -> Result<(), Fault> {
     feed.bytes = feed.bytes.saturating_sub(rows::encode(&record(tx.view(), feed.first)?)?.len() as u64);
     tx.delete(ChangeRow::key(feed.first));
+    if let Some(row) = tx.get(&AuthorRow::key(feed.first))? {
+        feed.bytes = feed.bytes.saturating_sub(rows::encode(&row)?.len() as u64);
+        tx.delete(AuthorRow::key(feed.first));
+    }
     feed.first += 1;
     Ok(())
 }

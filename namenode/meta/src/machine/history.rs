@@ -3,6 +3,7 @@
 pub mod keys;
 pub mod mounts;
 pub mod places;
+pub mod protection;
 mod roots;
 pub mod schedules;
 pub mod snapshottable;

@@ -62,6 +62,10 @@ pub(crate) struct Tx<'v> {
     pub for_hadoop: bool,
     /// The user whose operation or step is being performed. It is 0 during any other command.
     pub uid: u32,
+    /// The session whose operation or step is being performed, for the change feed.
+    pub session: Option<SessionId>,
+    /// The operation commits data, which any user of that session may have written.
+    pub commits_data: bool,
     /// These two as the rows have them.
     stored: (Totals, Option<SnapshotsRow>),
     /// Whether snapshots may lead to this inode, which was asked last by the same command.
@@ -103,6 +107,8 @@ impl<'v> Tx<'v> {
             now: Timestamp::default(),
             for_hadoop: false,
             uid: 0,
+            session: None,
+            commits_data: false,
             stored: (totals, snapshots),
             was_named: None,
             events: Vec::new(),

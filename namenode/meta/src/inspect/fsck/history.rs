@@ -1,12 +1,14 @@
-//! The link index agrees with the directories, and partial snapshots with their roots.
+//! The link index agrees with the directories, partial snapshots with their roots, and locks with their counts.
 
 use std::collections::BTreeMap;
 
+use dfs_proto::internal::protection::RetentionMode;
 use dfs_proto::{InodeId, SnapshotId};
 
 use super::{Findings, tally};
-use crate::state::rows::history::RootNameRow;
+use crate::state::rows::history::{RootNameRow, RootRow};
 use crate::state::rows::links::{LinkIndexRow, LinkRow, Position, position_at};
+use crate::state::rows::protection::{LockEndRow, due_before, lock_clock, protections};
 use crate::state::rows::{self, DirIndexRow};
 use crate::state::view::{Fault, Table, View};
 
@@ -33,6 +35,7 @@ pub(super) fn check(view: &dyn View, found: &mut Findings) -> Result<(), Fault> 
         let fault = if stored == 0 { "lacks a" } else { "has a surplus" };
         found.broken_inode(inode, format!("the link index {fault} name of inode {inode} in directory {parent}"));
     }
+    check_protections(view, found)?;
     check_roots(view, found)
 }
 
@@ -47,6 +50,25 @@ fn check_roots(view: &dyn View, found: &mut Findings) -> Result<(), Fault> {
     }
     if !rows::history::partials(view)?.into_iter().map(|(id, row)| (id, row.roots)).eq(counted) {
         found.broken("the directory snapshots do not match their stored counts".into());
+    }
+    Ok(())
+}
+
+fn check_protections(view: &dyn View, found: &mut Findings) -> Result<(), Fault> {
+    let (mut locks, mut compliance) = (0, 0);
+    for ((directory, id), row) in protections(view, Default::default(), usize::MAX)? {
+        let has_root = directory == InodeId::ROOT || rows::get(view, &RootRow::key(directory, id))?.is_some();
+        if !has_root || rows::snapshot(view, id)?.is_none() {
+            found.broken(format!("snapshot {id} of directory {directory} has a lock or a hold, but does not exist"));
+        }
+        if let Some(lock) = row.lock {
+            locks += u64::from(rows::get(view, &LockEndRow::key(lock.due_ms, (directory, id)))?.is_some());
+            compliance += u64::from(lock.mode == RetentionMode::Compliance);
+        }
+    }
+    let (clock, indexed) = (lock_clock(view)?, due_before(view, u64::MAX, usize::MAX)?.len() as u64);
+    if (clock.locks, indexed, clock.compliance) != (locks, locks, compliance) {
+        found.broken("the locks of snapshots do not match their index or their stored counts".into());
     }
     Ok(())
 }

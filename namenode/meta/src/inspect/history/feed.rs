@@ -26,10 +26,7 @@ pub(super) fn page(
 ) -> Result<HistoryReply, Failure> {
     viewer.path(view, directory)?.ok_or_else(|| places::denied(directory))?;
     permission::require(view, directory, &tree::directory(view, directory)?, viewer.caller, READ)?;
-    let (Some(feed), true) = (rows::get(view, &FeedRow::key())?, feed::is_on(view)?) else {
-        let text = "the change feed is off; an administrator turns it on with `dfs config set change-feed-hours 24`";
-        return Err(refuse(ErrorKind::NotSupported, text));
-    };
+    let feed = require_on(view)?;
     let generation = feed.generation ^ directory.0.wrapping_mul(SPREAD);
     let mut next = cursor.unwrap_or(Cursor { generation, next: feed.next });
     if next.generation != generation || !(feed.first..=feed.next).contains(&next.next) {
@@ -48,6 +45,14 @@ pub(super) fn page(
         }
     }
     Ok(HistoryReply::Changes { list, next, is_end: next.next == feed.next })
+}
+
+pub(super) fn require_on(view: &dyn View) -> Result<FeedRow, Failure> {
+    let (Some(feed), true) = (rows::get(view, &FeedRow::key())?, feed::is_on(view)?) else {
+        let text = "the change feed is off; an administrator turns it on with `dfs config set change-feed-hours 24`";
+        return Err(refuse(ErrorKind::NotSupported, text));
+    };
+    Ok(feed)
 }
 
 struct Reader<'a> {

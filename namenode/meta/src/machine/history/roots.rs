@@ -5,7 +5,7 @@ use dfs_proto::msg::meta::OpReply;
 use dfs_proto::{ErrorKind, InodeId, Name, SnapshotId};
 
 use super::schedules::SCHEDULED_MARK;
-use super::{Flush, require_below_limit, tombstones};
+use super::{Flush, protection, require_below_limit, tombstones};
 use crate::machine::ops::snapshot;
 use crate::machine::past::Past;
 use crate::machine::tx::{Failure, Tx, refuse};
@@ -58,11 +58,15 @@ pub(super) fn take_partial(
         tx.put(RootNameRow::key(*directory, &row.name), &RootNameRow(snapshot))?;
         domain::snapshots::taken(tx, (*directory, snapshot), *creator)?;
         feed::snapshot_taken(tx, *directory, &row.name)?;
+        if row.mark == SCHEDULED_MARK {
+            protection::lock_scheduled(tx, (*directory, snapshot))?;
+        }
     }
     Ok(())
 }
 
 pub(super) fn remove(tx: &mut Tx<'_>, directory: InodeId, snapshot: SnapshotId, name: &Name) -> Result<(), Failure> {
+    protection::require_unprotected(tx.view(), (directory, snapshot), name)?;
     tx.delete(RootRow::key(directory, snapshot));
     tx.delete(RootNameRow::key(directory, name));
     tombstones::release(tx, directory)?;
@@ -93,6 +97,7 @@ pub(super) fn rename(
     if let Some(RootNameRow(existing)) = tx.get(&RootNameRow::key(directory, name))? {
         return if existing == snapshot { Ok(()) } else { Err(exists(name)) };
     }
+    protection::require_unprotected(tx.view(), (directory, snapshot), &root.name)?;
     tx.delete(RootNameRow::key(directory, &root.name));
     tx.put(RootNameRow::key(directory, name), &RootNameRow(snapshot))?;
     tx.put(RootRow::key(directory, snapshot), &RootRow { name: name.clone(), ..root })?;

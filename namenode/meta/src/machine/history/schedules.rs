@@ -6,13 +6,14 @@ use dfs_proto::msg::history::Retention;
 use dfs_proto::settings::Setting;
 use dfs_proto::{ErrorKind, InodeId, Name, SnapshotId, Timestamp};
 
-use super::{Flush, may_remove, require_below_limit, require_may_remove, roots};
+use super::{Flush, may_remove, protection, require_below_limit, require_may_remove, roots};
 use crate::machine::domain::settings;
 use crate::machine::domain::snapshots::exhausted_limit;
 use crate::machine::links;
 use crate::machine::ops::snapshot;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::state::rows::history::{Creator, RootNameRow, ScheduleRow};
+use crate::state::rows::protection::{ProtectionRow, ScheduleLockRow};
 use crate::state::rows::{self, SnapshotRow};
 use crate::state::view::{Fault, View};
 
@@ -90,11 +91,18 @@ pub(super) fn set(tx: &mut Tx<'_>, creator: Creator, directory: InodeId, retenti
     before.map_or(Ok(()), |before| require_may_remove(creator, before.creator, "schedule"))?;
     settings::save(tx, directory)?;
     if retention == Retention::default() {
-        tx.delete(ScheduleRow::key(directory));
-        return Ok(());
+        return Ok(end(tx, directory)?);
     }
     if periods(retention).iter().map(|(_, count)| count).sum::<usize>() > KEPT_MAX {
         return Err(refuse(ErrorKind::InvalidArgument, format!("a schedule can keep at most {KEPT_MAX} snapshots")));
+    }
+    if let Some(ScheduleLockRow(lock)) = tx.get(&ScheduleLockRow::key(directory))?
+        && periods(retention)
+            .iter()
+            .any(|(length_s, count)| *count > 0 && lock.period_s > *length_s as u64 * KEPT_MAX as u64)
+    {
+        let text = format!("the lock period would keep more than {KEPT_MAX} snapshots of this schedule");
+        return Err(refuse(ErrorKind::InvalidArgument, text));
     }
     if before.is_none() {
         let existing: Vec<_> = rows::history::schedules(tx.view())?.into_iter().map(|(_, row)| row.creator).collect();
@@ -106,6 +114,14 @@ pub(super) fn set(tx: &mut Tx<'_>, creator: Creator, directory: InodeId, retenti
     let (last, waits_since) = (before.and_then(|before| before.last), (!creator.is_admin).then_some(tx.now));
     Ok(tx
         .put(ScheduleRow::key(directory), &ScheduleRow { retention, creator, last, waits_since, needs_expiry: true })?)
+}
+
+fn end(tx: &mut Tx<'_>, directory: InodeId) -> Result<(), Fault> {
+    tx.delete(ScheduleRow::key(directory));
+    if tx.get(&ScheduleLockRow::key(directory))?.is_some() {
+        tx.delete(ScheduleLockRow::key(directory));
+    }
+    Ok(())
 }
 
 /// The schedule for a directory that `actor` has restored, if the actor could also set one. Only an administrator keeps the
@@ -131,7 +147,7 @@ pub(super) fn take_due(tx: &mut Tx<'_>, name: &Name, flush: Flush) -> Result<(),
     for (directory, row) in due(tx.view(), tx.now)? {
         if directory == InodeId::ROOT {
             // The limit on snapshots of the whole tree must not stop the other schedules.
-            whole = tx.attempt(|tx| snapshot::take(tx, &wanted, flush.anyway).map(drop))?;
+            whole = tx.attempt(|tx| take_whole(tx, &wanted, flush))?;
             if whole.is_err() {
                 continue;
             }
@@ -143,11 +159,17 @@ pub(super) fn take_due(tx: &mut Tx<'_>, name: &Name, flush: Flush) -> Result<(),
     if partial.is_empty() { Ok(whole?) } else { roots::take_partial(tx, &wanted, flush, None, &partial) }
 }
 
+fn take_whole(tx: &mut Tx<'_>, wanted: &SnapshotRow, flush: Flush) -> Result<(), Failure> {
+    let before = snapshot::summary(tx)?.last;
+    snapshot::take(tx, wanted, flush.anyway)?;
+    let taken = snapshot::summary(tx)?.last;
+    if taken == before { Ok(()) } else { protection::lock_scheduled(tx, (InodeId::ROOT, taken)) }
+}
+
 pub(super) fn expire(tx: &mut Tx<'_>, directory: InodeId) -> Result<(), Failure> {
     let Some(schedule) = tx.get(&ScheduleRow::key(directory))? else { return Ok(()) };
     if rows::inode(tx.view(), directory)?.is_none() {
-        tx.delete(ScheduleRow::key(directory));
-        return Ok(());
+        return Ok(end(tx, directory)?);
     }
     let mut own = if directory == InodeId::ROOT { snapshot::of_whole_tree(tx.view())? } else { Vec::new() };
     for (_, id, root) in rows::history::roots(tx.view(), (directory, SnapshotId(0)), directory, usize::MAX)? {
@@ -159,6 +181,7 @@ pub(super) fn expire(tx: &mut Tx<'_>, directory: InodeId) -> Result<(), Failure>
     let kept = kept(schedule.retention, &own.iter().map(|(_, row)| row.taken).collect::<Vec<_>>());
     for (_, (id, row)) in own.iter().enumerate().filter(|(position, _)| !kept.contains(position)) {
         match directory {
+            _ if tx.get(&ProtectionRow::key((directory, *id)))?.is_some() => {}
             InodeId::ROOT => drop(snapshot::remove(tx, tx.now, &row.name)?),
             _ => roots::remove(tx, directory, *id, &row.name)?,
         }

@@ -1,3 +1,4 @@
+mod locks;
 mod new_keys;
 
 use dfs_proto::msg::admin::Trash;

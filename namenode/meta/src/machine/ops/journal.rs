@@ -88,6 +88,7 @@ impl RollForward<'_> {
                 let client =
                     Client { session, caller: &Caller::ROOT, now, knowledge: None, chosen: None, qualifier: None };
                 let change = FileChange { inode, extents, mtime, append: false, hashes: None };
+                (tx.session, tx.commits_data) = (Some(session), true);
                 commit::change_files(tx, &client, &[change])?;
                 row = commit::open_chunk(tx, session, chunk)?;
             }

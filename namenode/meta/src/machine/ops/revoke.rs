@@ -4,6 +4,7 @@ use dfs_proto::limits::REVOKED_KEYS_MAX;
 use dfs_proto::{ErrorKind, NodeId};
 
 use crate::machine::command::Reply;
+use crate::machine::history::protection;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::state::rows::{self, RevokedRow};
 
@@ -12,6 +13,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, client: NodeId) -> Result<Reply, Failure> {
     tx.config()?;
     let mut revoked = rows::revoked(tx.view())?;
     let Err(place) = revoked.binary_search(&client) else { return Ok(Reply::Done) };
+    protection::require_revocable(tx.view(), client)?;
     if revoked.len() >= REVOKED_KEYS_MAX {
         let message = format!("the limit of {REVOKED_KEYS_MAX} revoked certificates has been reached");
         return Err(refuse(ErrorKind::NotSupported, message));

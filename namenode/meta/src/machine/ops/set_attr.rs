@@ -7,6 +7,7 @@ use dfs_proto::msg::meta::OpReply;
 use dfs_proto::{Caller, ChunkId, ErrorKind, InodeId, SetAttr, SetTime};
 
 use crate::machine::apply::Client;
+use crate::machine::history::protection;
 use crate::machine::permission::{self, MODE_MASK, SET_GID, WRITE, without_set_id};
 use crate::machine::private::{self, Touched};
 use crate::machine::tx::{Failure, Tx, refuse};
@@ -272,6 +273,7 @@ pub(crate) fn retarget(tx: &mut Tx<'_>, chunk: ChunkId, wanted: u8) -> Result<()
         if rows::kept_of(tx.view(), chunk)?.is_some() || (row.is_sealed() && row.live_bytes == 0) {
             return Ok(());
         }
+        target = target.max(protection::replication_floor(tx.view())?.min(current));
         // Files that share a pack mostly want the same: the first one that keeps the target ends the walk.
         let mut fault = None;
         rows::chunk_files(tx.view(), chunk, &mut |inode, _| {

@@ -7,6 +7,7 @@ use dfs_proto::msg::meta::Op;
 use dfs_proto::{ErrorKind, FileKind, InodeId, Name, SnapshotId, Timestamp};
 
 use crate::machine::command::Reply;
+use crate::machine::history::protection;
 use crate::machine::ops::set_attr;
 use crate::machine::past::coverage;
 use crate::machine::private::{self, Touched};
@@ -106,6 +107,7 @@ pub(crate) fn remove(tx: &mut Tx<'_>, now: Timestamp, name: &Name) -> Result<Rep
     let snapshot = snapshot.ok_or_else(|| {
         Fault(format!("snapshot `{name}` refers to inode {}, which is not in a snapshot", entry.inode))
     })?;
+    protection::require_unprotected(tx.view(), (InodeId::ROOT, snapshot), name)?;
     tree::remove(tx, before.directory, name, &entry, now)?;
     release(tx, snapshot).map(|()| Reply::Done)
 }

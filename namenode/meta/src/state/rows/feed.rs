@@ -1,5 +1,6 @@
 //! The records of the change feed.
 
+use dfs_proto::internal::blame::Author;
 use dfs_proto::msg::history::ChangeAction;
 use dfs_proto::{FileKind, InodeId, Name, Timestamp, XattrValue};
 use serde::{Deserialize, Serialize};
@@ -45,6 +46,27 @@ impl Row for ChangeRow {
 impl ChangeRow {
     pub fn key(number: u64) -> Key<ChangeRow> {
         Key::new(number.to_be_bytes().to_vec())
+    }
+}
+
+/// Accompanies each [`ChangeRow`] under rules 7.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct AuthorRow {
+    /// The feed has a gap after the records of an earlier generation.
+    pub generation: u64,
+    /// `None` for the leader.
+    pub author: Option<Author>,
+    /// The second inode of an exchange.
+    pub exchanged: Option<InodeId>,
+}
+
+impl Row for AuthorRow {
+    const TABLE: Table = Table::Changes;
+}
+
+impl AuthorRow {
+    pub fn key(number: u64) -> Key<AuthorRow> {
+        Key::new([&number.to_be_bytes()[..], &[1]].concat())
     }
 }
 

@@ -15,8 +15,11 @@ const SCHEDULE: u8 = 3;
 const MOUNT: u8 = 4;
 const TOMBSTONE: u8 = 5;
 const TOMBSTONE_CHILD: u8 = 6;
+pub(super) const PROTECTION: u8 = 7;
+pub(super) const LOCK_END: u8 = 8;
+pub(super) const SCHEDULE_LOCK: u8 = 9;
 
-fn key_of<R: Row>(kind: u8, number: u64, rest: &[u8]) -> Key<R> {
+pub(super) fn key_of<R: Row>(kind: u8, number: u64, rest: &[u8]) -> Key<R> {
     Key::new([&[kind][..], &number.to_be_bytes(), rest].concat())
 }
 
@@ -160,7 +163,7 @@ pub fn schedules(view: &dyn View) -> Result<Vec<(InodeId, ScheduleRow)>, Fault> 
     all(view, SCHEDULE, InodeId)
 }
 
-fn all<I, R: Row>(view: &dyn View, kind: u8, id: fn(u64) -> I) -> Result<Vec<(I, R)>, Fault> {
+pub(super) fn all<I, R: Row>(view: &dyn View, kind: u8, id: fn(u64) -> I) -> Result<Vec<(I, R)>, Fault> {
     let mut found = Vec::new();
     try_scan_prefix::<R>(view, &[kind], &mut |key, row| {
         found.push((id(number_at(Table::History, key, 1)?), row));

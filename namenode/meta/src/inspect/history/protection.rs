@@ -1,0 +1,58 @@
+//! The locks and holds that a caller can see.
+
+use dfs_proto::internal::protection::{ProtectionReply, ProtectionRequest, SnapshotProtection};
+use dfs_proto::{Caller, InodeId, NodeId, Timestamp, WireError};
+
+use crate::machine::history::places::Viewer;
+use crate::machine::history::protection::MARGIN_MS;
+use crate::machine::scope;
+use crate::state::rows::KeyStartRow;
+use crate::state::rows::protection::{Lock, ProtectionRow, ScheduleLockRow, lock_clock, protections, schedule_locks};
+use crate::state::view::{Fault, View};
+
+/// With all their holds, so many snapshots fill a third of a reply.
+const PAGE: usize = if cfg!(test) { 3 } else { 256 };
+
+/// The leader has applied a `Change` before.
+pub fn answer(
+    view: &dyn View,
+    (key, caller): (NodeId, &Caller),
+    agreed: Timestamp,
+    request: &ProtectionRequest,
+) -> Result<Result<ProtectionReply, WireError>, Fault> {
+    let scope = match scope::of_key(view, key)? {
+        Ok(scope) => scope,
+        Err(refusal) => return Ok(Err(refusal)),
+    };
+    let viewer = Viewer { root: scope.root(), caller: &scope.users.map(caller) };
+    Ok(Ok(match request {
+        ProtectionRequest::Change(_) => ProtectionReply::Done,
+        ProtectionRequest::Snapshots { from } => {
+            let (first, elapsed_ms) = (KeyStartRow::of(view, key)?.first_snapshot, lock_clock(view)?.elapsed_ms);
+            let (page, mut list) = (protections(view, *from, PAGE + 1)?, Vec::new());
+            let next = page.get(PAGE).map(|(snapshot, _)| *snapshot);
+            for ((directory, id), ProtectionRow { lock, holds }) in page.into_iter().take(PAGE) {
+                let is_hidden = id < first || (directory == InodeId::ROOT && scope.is_confined());
+                if !is_hidden && viewer.path_of_root(view, directory, id)?.is_some() {
+                    let lock = lock.map(|lock| (lock.mode, expected_end(lock, elapsed_ms, agreed)));
+                    let holds = holds.into_iter().map(|(name, _)| name).collect();
+                    list.push(((directory, id), SnapshotProtection { lock, holds }));
+                }
+            }
+            ProtectionReply::Snapshots { list, next }
+        }
+        ProtectionRequest::Schedules => {
+            let mut list = Vec::new();
+            for (directory, ScheduleLockRow(lock)) in schedule_locks(view)? {
+                list.extend(viewer.path(view, directory)?.map(|_| (directory, lock)));
+            }
+            ProtectionReply::Schedules(list)
+        }
+    }))
+}
+
+/// The requested end, unless downtime or a wrong date has moved it by more than the lock clock's own lag.
+fn expected_end(lock: Lock, elapsed_ms: u64, agreed: Timestamp) -> Timestamp {
+    let secs = agreed.secs.saturating_add_unsigned(lock.due_ms.saturating_sub(elapsed_ms) / 1000);
+    if secs.abs_diff(lock.until.secs) <= 3 * MARGIN_MS / 1000 { lock.until } else { Timestamp { secs, nanos: 0 } }
+}
