@@ -143,7 +143,7 @@ pub mod internal {
     pub use crate::api::full_backup;
     pub use crate::api::hadoop::{advance_lease, check_tree_removal, resume_call};
     pub use crate::api::history::undo::snapshot_of_age;
-    pub use crate::api::history::{declare_mount, mirror, rename_snapshot, subtree_trash};
+    pub use crate::api::history::{blame, declare_mount, mirror, protection, rename_snapshot, subtree_trash};
     pub use crate::api::listing::list_keys;
     pub use crate::api::losses::{
         abandon_pending, expired_certificate, loss_summary, lost_changes, serve_mount, take_sync_error,

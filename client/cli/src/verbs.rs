@@ -3,6 +3,7 @@
 mod append;
 mod backup;
 mod balance;
+mod blame;
 mod cat;
 mod changes;
 mod chmod;
@@ -117,6 +118,7 @@ pub enum Verb {
     Trash(trash::Args),
     Snapshot(snapshot::Args),
     Undo(undo::Args),
+    Blame(blame::Args),
     Versions(versions::Args),
     Changes(changes::Args),
     Backup(backup::Args),
@@ -248,6 +250,7 @@ impl Verb {
             Verb::Trash(args) => trash::run(context, args).await,
             Verb::Snapshot(args) => snapshot::run(context, args).await,
             Verb::Undo(args) => undo::run(context, args).await,
+            Verb::Blame(args) => blame::run(context, args).await,
             Verb::Versions(args) => versions::run(context, args).await,
             Verb::Changes(args) => changes::run(context, args).await,
             Verb::Mirror(args) => mirror::run(context, args).await,

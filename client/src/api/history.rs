@@ -1,5 +1,6 @@
 //! Snapshots of directories and their schedules. The submodules compare, restore, clone and mirror trees, and read the feed.
 
+pub mod blame;
 mod buckets;
 mod clone;
 pub(crate) mod diff;
@@ -8,6 +9,7 @@ pub(crate) mod feed;
 pub mod mirror;
 mod pairing;
 mod parallel;
+pub mod protection;
 mod ranges;
 pub(crate) mod restore;
 pub(crate) mod undo;
@@ -39,7 +41,7 @@ impl Dfs {
     /// Removes a snapshot. It succeeds also if the snapshot is gone.
     ///
     /// # Errors
-    /// `NotPermitted` if another user or a key with more rights took it.
+    /// `NotPermitted` if another user or a key with more rights took it, or if it has a lock or a hold.
     pub async fn delete_snapshot(&self, caller: &Caller, snapshot: &Snapshot) -> Result<()> {
         let (directory, change) = (snapshot.directory, SnapshotChange::Remove { snapshot: snapshot.id });
         if directory != InodeId::ROOT {

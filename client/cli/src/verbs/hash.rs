@@ -1,6 +1,7 @@
 use std::ffi::OsString;
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
+use dfs_proto::InodeId;
 use futures::{StreamExt, stream};
 use serde_json::json;
 
@@ -11,7 +12,7 @@ use crate::path::DfsPath;
 use crate::remote::Remote;
 
 /// Files that are hashed at the same time.
-const CONCURRENCY: usize = 8;
+pub const CONCURRENCY: usize = 8;
 
 /// Print the BLAKE3 hash of files, as b3sum does
 ///
@@ -74,24 +75,35 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
 
 async fn hash(remote: &Remote, path: &DfsPath, verify: bool) -> Result<blake3::Hash> {
     let inode = remote.stat(path).await?.inode;
+    hash_inode(remote, inode, verify).await.map_err(|failure| failure.at(path))
+}
+
+pub async fn hash_inode(remote: &Remote, inode: InodeId, verify: bool) -> Result<blake3::Hash> {
     let hash = match verify {
         true => remote.dfs.verify_content_hash(&remote.caller, inode).await,
         false => remote.dfs.content_hash(&remote.caller, inode).await,
     };
-    hash.map(blake3::Hash::from).map_err(|error| Failure::from(error).at(path))
+    hash.map(blake3::Hash::from).map_err(Failure::from)
 }
 
 fn print(context: &Context, name: &str, hash: blake3::Hash) -> Result {
     match context.out.json {
         true => context.out.object(json!({"path": name, "blake3": hash.to_string()})),
-        false => context.out.line(checksum_line(name, hash)),
+        false => context.out.line(checksum_line(name.as_bytes(), hash)),
     }
 }
 
 /// The format of b3sum: a line whose name needs escapes starts with a backslash.
-fn checksum_line(name: &str, hash: blake3::Hash) -> String {
-    let escaped = name.replace('\\', "\\\\").replace('\n', "\\n");
-    format!("{}{hash}  {escaped}", if escaped == name { "" } else { "\\" })
+pub fn checksum_line(name: &[u8], hash: blake3::Hash) -> Vec<u8> {
+    let mut escaped = Vec::new();
+    for byte in name {
+        match byte {
+            b'\\' => escaped.extend_from_slice(b"\\\\"),
+            b'\n' => escaped.extend_from_slice(b"\\n"),
+            _ => escaped.push(*byte),
+        }
+    }
+    [format!("{}{hash}  ", if escaped == name { "" } else { "\\" }).into_bytes(), escaped].concat()
 }
 
 #[cfg(test)]
@@ -101,7 +113,7 @@ mod tests {
     #[test]
     fn names_are_escaped_as_b3sum_does_it() {
         let hash = blake3::hash(b"");
-        assert_eq!(checksum_line("/a b\t", hash), format!("{hash}  /a b\t"));
-        assert_eq!(checksum_line("/a\nb\\n", hash), format!("\\{hash}  /a\\nb\\\\n"));
+        assert_eq!(checksum_line(b"/a b\t", hash), format!("{hash}  /a b\t").as_bytes());
+        assert_eq!(checksum_line(b"/a\nb\\n", hash), format!("\\{hash}  /a\\nb\\\\n").as_bytes());
     }
 }

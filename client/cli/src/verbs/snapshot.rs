@@ -1,9 +1,12 @@
-mod diff;
+pub mod diff;
 pub mod find;
+mod manifest;
+mod protect;
 pub mod restore;
 mod schedule;
 
 use dfs_client::history::Snapshot;
+use dfs_client::internal::protection;
 use dfs_proto::msg::keys::Scope;
 use dfs_proto::{Caller, ErrorKind, InodeId, Name, SnapshotId, Timestamp};
 use serde_json::json;
@@ -27,6 +30,7 @@ Examples:
   dfs snapshot create hourly --keep 24    create hourly-TIME; keep the newest 24
   dfs snapshot create monday --dir /team  only this tree, in /team/.snapshots
   dfs snapshot schedule /team --hourly 24 --daily 7 --weekly 4
+  dfs snapshot lock monday --dir /team --for 30d
   dfs snapshot diff monday . /team        show what has changed since
   dfs snapshot restore monday /team/doc")]
 pub struct Args {
@@ -62,6 +66,16 @@ enum Task {
         #[arg(long, default_value = "/")]
         dir: DfsPath,
     },
+    /// Prevent the removal of snapshots for a period, or extend their locks
+    Lock(protect::LockArgs),
+    /// Lift the governance locks of snapshots
+    Unlock(protect::Targets),
+    /// Prevent the removal of snapshots until a named hold is released
+    Hold(protect::HoldArgs),
+    /// Release a hold
+    Release(protect::HoldArgs),
+    /// Print the BLAKE3 hashes of a snapshot's files for `b3sum --check`, and one digest of all
+    Manifest(manifest::Args),
     /// Show or change the schedules by which the cluster takes and removes snapshots
     Schedule(schedule::Args),
     /// List the paths that were created, removed, renamed or changed between two snapshots
@@ -89,6 +103,10 @@ pub async fn run(context: &Context, args: Args) -> Result {
         Task::List { path } => path.as_mut(),
         Task::Create { dir: path, .. } | Task::Remove { dir: path, .. } | Task::Restore { path, .. } => Some(path),
         Task::Schedule(args) => args.directory.as_mut(),
+        Task::Lock(args) => Some(&mut args.targets.dir),
+        Task::Unlock(targets) => Some(&mut targets.dir),
+        Task::Hold(args) | Task::Release(args) => Some(&mut args.targets.dir),
+        Task::Manifest(args) => Some(&mut args.path),
         Task::Diff(args) => Some(&mut args.path),
     };
     operands::locate(context, path).await?;
@@ -101,6 +119,11 @@ async fn perform(context: &Context, remote: &Remote, task: Task) -> Result {
         Task::Create { name, keep, dir } => create(context, remote, &dir, name, keep).await,
         Task::Remove { names, dir } => remove(context, remote, &dir, &names).await,
         Task::Schedule(args) => schedule::run(context, remote, &args).await,
+        Task::Lock(args) => protect::lock(context, remote, &args).await,
+        Task::Unlock(args) => protect::unlock(context, remote, &args).await,
+        Task::Hold(args) => protect::hold(context, remote, &args).await,
+        Task::Release(args) => protect::release(context, remote, &args).await,
+        Task::Manifest(args) => manifest::run(context, remote, &args).await,
         Task::Diff(args) => diff::run(context, remote, &args).await,
         Task::Restore { name, path, dry_run } => {
             operands::require_writable_entries((!dry_run).then_some(&path)).await?;
@@ -124,10 +147,13 @@ async fn list(context: &Context, remote: &Remote, path: Option<DfsPath>) -> Resu
     if let Some(path) = path.as_ref().filter(|_| snapshots.is_empty()) {
         remote.stat(path).await?;
     }
-    for Snapshot { name, taken, path, scheduled, late, directory_removed, .. } in &snapshots {
+    let protections = protection::of_snapshots(dfs, caller).await?;
+    for Snapshot { id, directory, name, taken, path, scheduled, late, directory_removed } in &snapshots {
+        let protection = protections.get(&(*directory, *id));
         if context.out.json {
             let mut object = json!({"taken": units::utc_time(*taken), "scheduled": scheduled, "late": late});
             object["directory_removed"] = json!(directory_removed);
+            protect::put_fields(&mut object, protection);
             put_bytes(&mut object, "name", name.as_bytes());
             put_bytes(&mut object, "directory", path);
             context.out.object(object)?;
@@ -142,6 +168,9 @@ async fn list(context: &Context, remote: &Remote, path: Option<DfsPath>) -> Resu
             }
             if *late > 0 {
                 line.extend(b"  (not fully flushed)");
+            }
+            if let Some(protection) = protection {
+                line.extend(format!("  ({})", protect::describe(protection)).bytes());
             }
             context.out.line(line)?;
         }
@@ -164,11 +193,7 @@ async fn list(context: &Context, remote: &Remote, path: Option<DfsPath>) -> Resu
 }
 
 async fn remove(context: &Context, remote: &Remote, dir: &DfsPath, names: &[Name]) -> Result {
-    let (Remote { dfs, caller }, directory) = (remote, remote.find(dir).await?.map(|attr| attr.inode));
-    let path = find::below(&remote.real(dir, false).await?, b"");
-    let mut own = dfs.list_snapshots(caller, None).await?;
-    own.retain(|snapshot| Some(snapshot.directory) == directory || snapshot.path == path);
-    own.sort_by_key(|snapshot| !snapshot.directory_removed);
+    let (Remote { dfs, caller }, (directory, mut own)) = (remote, find::of_directory(remote, dir).await?);
     for name in names {
         match own.iter().rposition(|snapshot| snapshot.name == *name) {
             _ if directory == Some(InodeId::ROOT) => {
@@ -218,7 +243,12 @@ async fn create(context: &Context, remote: &Remote, dir: &DfsPath, name: Option<
     let Some(keep) = keep else { return Ok(()) };
     let mut alike = dfs.list_snapshots(caller, Some(directory)).await?;
     alike.retain(|other| !other.scheduled && is_alike(&other.name, &name));
+    let protections = protection::of_snapshots(dfs, caller).await?;
     for old in &alike[..alike.len().saturating_sub(keep as usize)] {
+        if let Some(protection) = protections.get(&(old.directory, old.id)) {
+            context.out.note(format!("snapshot {} stays: {}", old.name, protect::describe(protection)));
+            continue;
+        }
         dfs.delete_snapshot(caller, old).await?;
         context.out.note(format!("snapshot {} removed", old.name));
     }

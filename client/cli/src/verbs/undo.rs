@@ -1,7 +1,12 @@
-use dfs_client::internal::{ClusterTime, snapshot_of_age};
-use dfs_proto::ErrorKind;
+mod selective;
 
-use super::snapshot::restore;
+use dfs_client::history::Snapshot;
+use dfs_client::internal::blame::{Selection, Selector};
+use dfs_client::internal::{ClusterTime, snapshot_of_age};
+use dfs_proto::{ErrorKind, Name};
+
+use super::blame::parse_selector;
+use super::snapshot::{find, parse_name, restore};
 use crate::context::Context;
 use crate::error::{Failure, Result};
 use crate::path::DfsPath;
@@ -14,13 +19,20 @@ use crate::{operands, units};
 #[command(before_help = "\
 Examples:
   dfs undo /team --to 2h --dry-run   show what would change
-  dfs undo /team/plan.md --to 1d     go back at least one day")]
+  dfs undo /team/plan.md --to 1d     go back at least one day
+  dfs undo /team --to 2h --by ci     revert only the changes made with this key")]
 pub struct Args {
     /// File or directory to restore; it may have been removed
     path: DfsPath,
     /// Minimum age of the snapshot, such as 30m, 2h or 1d; 0s selects the newest
-    #[arg(long, value_name = "AGE")]
-    to: TypedDuration,
+    #[arg(long, value_name = "AGE", required_unless_present = "snapshot")]
+    to: Option<TypedDuration>,
+    /// Go back to this snapshot instead
+    #[arg(long, value_name = "NAME", value_parser = parse_name, conflicts_with = "to")]
+    snapshot: Option<Name>,
+    /// Revert only the changes by a key's name or ID, session:N, host:NAME or user:NAME; can be repeated
+    #[arg(long, value_name = "CLIENT", value_parser = parse_selector)]
+    by: Vec<Selector>,
     /// Show the changes without making them
     #[arg(short = 'n', long)]
     dry_run: bool,
@@ -33,16 +45,28 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
 }
 
 async fn undo(context: &Context, remote: &Remote, args: &Args) -> Result {
-    let (path, age) = (remote.real(&args.path, false).await?, context.out.checked(&args.to));
+    let path = remote.real(&args.path, false).await?;
+    let snapshot = select(context, remote, args, &path).await?;
+    if args.by.is_empty() {
+        return restore::run(context, remote, &snapshot, &path, args.dry_run).await;
+    }
+    let selection = Selection { since: &snapshot, path: &path.to_bytes(), by: &args.by };
+    Box::pin(selective::run(context, remote, &selection, &path, args.dry_run)).await
+}
+
+async fn select(context: &Context, remote: &Remote, args: &Args, path: &DfsPath) -> Result<Snapshot> {
+    if let Some(name) = &args.snapshot {
+        return find::named(remote, name, path).await;
+    }
+    let age = args.to.as_ref().map(|age| context.out.checked(age)).unwrap_or_default();
     if !age.is_zero() {
         warn_of_lead(context, ClusterTime::read(&remote.dfs).await?);
     }
-    let snapshot = snapshot_of_age(&remote.dfs, &remote.caller, &path.to_bytes(), age).await?.ok_or_else(|| {
+    snapshot_of_age(&remote.dfs, &remote.caller, &path.to_bytes(), age).await?.ok_or_else(|| {
         Failure::of(ErrorKind::NotFound, format!("no snapshot is at least {} old", units::duration(age)))
-            .at(&path)
+            .at(path)
             .hint("`dfs snapshot list PATH` shows the snapshots, and `dfs trash list` the removed files")
-    })?;
-    restore::run(context, remote, &snapshot, &path, args.dry_run).await
+    })
 }
 
 /// For the commands that use the age of a snapshot.

@@ -171,6 +171,7 @@ impl Mirror<'_> {
             self.source.remove([sent]).await?;
             return Err(written_to(&format!("`{}` differs from the newest copy", shown(&path))));
         }
+        self.source.set_hold(sent, true).await?;
         self.target.store_keep(self.keep).await?;
 
         let delta = Delta::load(&self.source.dfs, base, Some(sent.root())).await?;

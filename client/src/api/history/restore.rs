@@ -5,6 +5,7 @@
 pub(super) mod attributes;
 mod plan;
 pub(crate) mod risks;
+pub(super) mod selective;
 mod settings;
 mod steps;
 
@@ -98,9 +99,7 @@ impl Dfs {
             (Some((parent, _)), ..) => *parent,
             (None, ..) => return Err(Error::new(ErrorKind::IsADirectory, "a file cannot replace the root directory")),
         };
-        let name = Name::new(format!("{BEFORE_RESTORE}{:08x}", rand::random::<u32>()))?;
-        let backup = self.snapshot_directory(caller, directory, &name).await;
-        let backup = backup.map_err(|error| error.context("cannot take a snapshot before the restore"))?;
+        let backup = self.take_backup(caller, directory).await?;
         let planned =
             Restore::plan(self, caller, purpose, place, Some(current.inode.in_snapshot(backup.id)), source).await;
         match planned.map(|restore| Restore { late: backup.late, ..restore }) {
@@ -110,6 +109,12 @@ impl Dfs {
                 unused.and_then(|restore| deleted.map(|()| restore))
             }
         }
+    }
+
+    async fn take_backup(&self, caller: &Caller, directory: InodeId) -> Result<Snapshot> {
+        let name = Name::new(format!("{BEFORE_RESTORE}{:08x}", rand::random::<u32>()))?;
+        let backup = self.snapshot_directory(caller, directory, &name).await;
+        backup.map_err(|error| error.context("cannot take a snapshot before the restore"))
     }
 
     /// Only root can restore old versions, and with a restricted key only after the upgrade is finalized.
@@ -188,13 +193,30 @@ impl Restore {
         current: Option<InodeId>,
         source: InodeId,
     ) -> Result<Restore> {
-        if dfs.client.private.is_wanted() {
-            return Err(Error::new(ErrorKind::NotSupported, "this operation needs a client without `write_behind`"));
-        }
-        let caller = dfs.scope().await?.users.map(caller).into_owned();
+        let caller = Restore::planning_caller(dfs, caller).await?;
         let late = dfs.flush_for(&caller, current, source).await?;
         let mut sides = dfs.load_sides(&caller, purpose, current, source).await?;
         dfs.match_by_name(&caller, purpose, &mut sides).await?;
+        Box::pin(Restore::of_sides(dfs, caller, purpose, place, source, sides, late)).await
+    }
+
+    /// The caller after the key's mapping. Fails if this client cannot restore.
+    async fn planning_caller(dfs: &Dfs, caller: &Caller) -> Result<Caller> {
+        if dfs.client.private.is_wanted() {
+            return Err(Error::new(ErrorKind::NotSupported, "this operation needs a client without `write_behind`"));
+        }
+        Ok(dfs.scope().await?.users.map(caller).into_owned())
+    }
+
+    async fn of_sides(
+        dfs: &Dfs,
+        caller: Caller,
+        purpose: Purpose,
+        place: Option<(InodeId, Name)>,
+        source: InodeId,
+        mut sides: [Side; 2],
+        late: u32,
+    ) -> Result<Restore> {
         Box::pin(dfs.spare_later_links(&caller, purpose, &mut sides)).await?;
         dfs.load_removed(&caller, &mut sides).await?;
         let differences = dfs.differences(&caller, purpose, &sides).await?;

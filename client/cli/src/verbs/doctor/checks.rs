@@ -115,7 +115,7 @@ fn mirrors(cluster: Option<&Cluster>) -> Check {
             &path,
             format!("the snapshot {name} is {} old, and holds the data that was deleted since", units::duration(*age)),
             "its mirror has stopped, or one of the two directories was removed or replaced",
-            &format!("continue the mirror; if it has ended, run `dfs snapshot remove --dir {path} {name}`"),
+            &format!("continue the mirror; if it has ended, release its hold and run `dfs snapshot remove --dir {path} {name}`"),
         );
     }
     check

@@ -1,7 +1,7 @@
 //! Finds snapshots and the paths in them, and shows those paths.
 
 use dfs_client::history::Snapshot;
-use dfs_proto::{Attr, ErrorKind, FileKind, Name, SnapshotId};
+use dfs_proto::{Attr, ErrorKind, FileKind, InodeId, Name, SnapshotId};
 
 use crate::context::Context;
 use crate::error::{Failure, Result};
@@ -16,6 +16,16 @@ pub async fn named(remote: &Remote, name: &Name, path: &DfsPath) -> Result<Snaps
         .filter(|snapshot| snapshot.name == *name)
         .max_by_key(|it| (it.path.len(), !it.directory_removed, it.id));
     nearest.ok_or_else(|| missing(name, path))
+}
+
+/// The directory at a path, and its snapshots after those of the removed directories that had the path.
+pub async fn of_directory(remote: &Remote, dir: &DfsPath) -> Result<(Option<InodeId>, Vec<Snapshot>)> {
+    let (Remote { dfs, caller }, directory) = (remote, remote.find(dir).await?.map(|attr| attr.inode));
+    let path = below(&remote.real(dir, false).await?, b"");
+    let mut own = dfs.list_snapshots(caller, None).await?;
+    own.retain(|snapshot| Some(snapshot.directory) == directory || snapshot.path == path);
+    own.sort_by_key(|snapshot| !snapshot.directory_removed);
+    Ok((directory, own))
 }
 
 pub fn missing(name: &Name, path: &DfsPath) -> Failure {

@@ -1,5 +1,5 @@
 use dfs_client::history::{Difference, RestoreRisk, Restored, Snapshot};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{diff, find};
 use crate::context::Context;
@@ -40,6 +40,17 @@ pub async fn run(context: &Context, remote: &Remote, snapshot: &Snapshot, path: 
     if !context.out.json {
         return context.out.say(format!("{path}: restored with {}", plural(changes, "change")));
     }
+    context.out.object(summary(snapshot, &target, changes, &restored, backup, risks))
+}
+
+pub fn summary(
+    snapshot: &Snapshot,
+    target: &[u8],
+    changes: usize,
+    restored: &Restored,
+    backup: Option<Snapshot>,
+    risks: [(&str, usize); 3],
+) -> Value {
     let backup = backup.map(|backup| backup.name.to_string());
     let mut object =
         json!({"changes": changes, "inexact": restored.inexact.len(), "late": restored.late, "undo_snapshot": backup});
@@ -49,9 +60,9 @@ pub async fn run(context: &Context, remote: &Remote, snapshot: &Snapshot, path: 
     for (field, count) in risks {
         object[field] = json!(count);
     }
-    put_bytes(&mut object, "path", &target);
+    put_bytes(&mut object, "path", target);
     put_bytes(&mut object, "snapshot", snapshot.name.as_bytes());
-    context.out.object(object)
+    object
 }
 
 /// A snapshot from before the upgrade to 0.4.0 has no settings, but shows whether a schedule took it.
@@ -63,7 +74,7 @@ async fn has_lost_schedule(remote: &Remote, snapshot: &Snapshot, path: &DfsPath)
 }
 
 /// Returns the number of paths with each risk, by its JSON field.
-async fn warn_of_risks(
+pub async fn warn_of_risks(
     context: &Context,
     remote: &Remote,
     top: &DfsPath,

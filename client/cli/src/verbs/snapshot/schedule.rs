@@ -1,14 +1,19 @@
+use std::collections::BTreeMap;
+
 use dfs_client::history::{Retention, Schedule};
+use dfs_client::internal::protection::{self, ProtectionChange, ScheduleLock};
+use dfs_proto::InodeId;
 use serde_json::json;
 
+use super::protect::ModeArgs;
 use crate::context::Context;
-use crate::error::Result;
+use crate::error::{Failure, Result};
 use crate::output::put_bytes;
 use crate::path::DfsPath;
 use crate::remote::Remote;
 use crate::table::Table;
 use crate::text::quote;
-use crate::units;
+use crate::units::{self, TypedDuration};
 
 #[derive(clap::Args, Debug)]
 pub struct Args {
@@ -26,38 +31,58 @@ pub struct Args {
     /// End the schedule, and keep its snapshots
     #[arg(long, requires = "directory", conflicts_with_all = ["hourly", "daily", "weekly"])]
     off: bool,
+    /// Lock each future snapshot for this period, such as 7d; 0s ends that
+    #[arg(long, value_name = "PERIOD", requires = "directory", conflicts_with = "off")]
+    lock_for: Option<TypedDuration>,
+    #[command(flatten)]
+    mode: ModeArgs,
 }
 
 pub async fn run(context: &Context, remote: &Remote, args: &Args) -> Result {
     let Remote { dfs, caller } = remote;
+    if args.mode.is_given() && args.lock_for.is_none() {
+        return Err(Failure::usage("--mode needs --lock-for"));
+    }
     let mut schedules = dfs.schedules(caller).await?;
     if let Some(path) = &args.directory {
         let directory = remote.stat(path).await?.inode;
-        if args.off || args.hourly.or(args.daily).or(args.weekly).is_some() {
+        if args.off || args.lock_for.is_some() || args.hourly.or(args.daily).or(args.weekly).is_some() {
             // A count that is left out stays, so that changing one does not expire the snapshots of the others.
             let old = schedules.iter().find(|schedule| schedule.directory == directory && !args.off);
             let Retention { hourly, daily, weekly } = old.map(|old| old.retention).unwrap_or_default();
             let (hourly, daily) = (args.hourly.unwrap_or(hourly), args.daily.unwrap_or(daily));
-            dfs.set_schedule(caller, directory, Retention { hourly, daily, weekly: args.weekly.unwrap_or(weekly) })
-                .await?;
+            let retention = Retention { hourly, daily, weekly: args.weekly.unwrap_or(weekly) };
+            match args.lock_for.as_ref().map(|period| context.out.checked(period)) {
+                Some(period) => {
+                    let present = protection::of_schedules(dfs, caller).await?.get(&directory).map(|lock| lock.mode);
+                    let mode = (!period.is_zero()).then(|| args.mode.confirmed(present)).transpose()?;
+                    let lock = mode.map(|mode| ScheduleLock { period_s: period.as_secs(), mode });
+                    protection::change(dfs, caller, ProtectionChange::Schedule { directory, retention, lock }).await?;
+                }
+                None => dfs.set_schedule(caller, directory, retention).await?,
+            }
             schedules = dfs.schedules(caller).await?;
         }
         schedules.retain(|schedule| schedule.directory == directory);
     }
-    print(context, &schedules)
+    print(context, &schedules, &protection::of_schedules(dfs, caller).await?)
 }
 
-fn print(context: &Context, schedules: &[Schedule]) -> Result {
-    let mut table = Table::new(["DIRECTORY", "HOURLY", "DAILY", "WEEKLY", "LAST"]).right([1, 2, 3]);
-    for Schedule { path, retention: Retention { hourly, daily, weekly }, last, .. } in schedules {
+fn print(context: &Context, schedules: &[Schedule], locks: &BTreeMap<InodeId, ScheduleLock>) -> Result {
+    let mut table = Table::new(["DIRECTORY", "HOURLY", "DAILY", "WEEKLY", "LAST", "LOCK"]).right([1, 2, 3]);
+    for Schedule { path, retention: Retention { hourly, daily, weekly }, last, directory } in schedules {
+        let lock = locks.get(directory);
         if context.out.json {
             let mut object =
                 json!({"hourly": hourly, "daily": daily, "weekly": weekly, "last": last.map(units::utc_time)});
+            object["lock_for_s"] = json!(lock.map(|lock| lock.period_s));
+            object["lock_mode"] = json!(lock.map(|lock| lock.mode.name()));
             put_bytes(&mut object, "directory", path);
             context.out.object(object)?;
         }
         let last = last.map_or("-".into(), units::local_time);
-        table.row([quote(path), hourly.to_string(), daily.to_string(), weekly.to_string(), last]);
+        let lock = lock.map_or("-".into(), |lock| format!("{}, {}", units::span(lock.period_s), lock.mode.name()));
+        table.row([quote(path), hourly.to_string(), daily.to_string(), weekly.to_string(), last, lock]);
     }
     match (context.out.json, schedules.is_empty()) {
         (true, _) => Ok(()),

@@ -10,6 +10,7 @@ use super::records::{Kind, Pass, RESET_HINT, Record, Records, refusal, written_t
 use super::retention::known_keep;
 use crate::api::dfs::Dfs;
 use crate::api::history::exclusion::Exclusion;
+use crate::api::history::protection::{self, MIRROR_HOLD, ProtectionChange};
 use crate::api::time::ClusterTime;
 use crate::error::{Error, Result};
 use crate::files::entries::Entries;
@@ -86,15 +87,33 @@ impl Site {
         Ok(Record { kind, pass, snapshot })
     }
 
+    /// Adds or releases the hold that protects the base of the next pass. The mirror also works without it: before an
+    /// upgrade is finalized, and on a snapshot that is gone, is a stronger key's or has no room for another hold.
+    pub(super) async fn set_hold(&self, record: &Record, is_held: bool) -> Result<()> {
+        use ErrorKind::{NotFound, NotPermitted, NotSupported, TooBig};
+        let snapshot = (record.snapshot.directory, record.snapshot.id);
+        let change = match is_held {
+            true => ProtectionChange::HoldForMirror { snapshot },
+            false => ProtectionChange::Release { snapshot, name: MIRROR_HOLD.into() },
+        };
+        match protection::change(&self.dfs, &ROOT, change).await {
+            Err(error) if matches!(error.kind, NotSupported | NotFound | NotPermitted | TooBig) => Ok(()),
+            changed => changed,
+        }
+    }
+
     pub(super) async fn remove<'a>(&self, records: impl IntoIterator<Item = &'a Record>) -> Result<()> {
-        for Record { snapshot, .. } in records {
+        for record @ Record { snapshot, kind, .. } in records {
+            if matches!(kind, Kind::Sent | Kind::Copy) {
+                self.set_hold(record, false).await?;
+            }
             let removed = self.dfs.delete_snapshot(&ROOT, snapshot).await;
             removed.map_err(|error| error.context(format!("cannot remove the snapshot `{}`", snapshot.name)))?;
         }
         Ok(())
     }
 
-    /// Leaves the snapshots that a stronger key took, so that an administrator's command does not stop the service.
+    /// Leaves the snapshots that are locked or a stronger key's, so that an administrator's command does not stop the service.
     pub(super) async fn prune<'a>(
         &self,
         records: impl IntoIterator<Item = &'a Record>,
@@ -131,7 +150,13 @@ impl Site {
             self.remove([&copy]).await?;
             return Err(written_to("it has changes that the mirror did not make"));
         }
-        self.remove(self.records().await?.markers()).await
+        self.set_hold(&copy, true).await?;
+        let records = self.records().await?;
+        self.remove(records.markers()).await?;
+        match records.newest_copy().filter(|previous| previous.snapshot.id != copy.snapshot.id) {
+            Some(previous) => self.set_hold(previous, false).await,
+            None => Ok(()),
+        }
     }
 
     pub(super) async fn require_empty(&self) -> Result<()> {

@@ -14,9 +14,23 @@ fn the_examples_of_snapshots_print_what_the_manual_shows() {
 
 #[test]
 fn snapshots_respect_users_keys_and_quotas_and_suit_backup_programs() {
+    run_script("history.sh");
+}
+
+#[test]
+fn the_recovery_from_a_stolen_key_works_as_the_manual_shows() {
+    run_examples(&std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/recovery.md")).unwrap());
+}
+
+#[test]
+fn locks_refuse_bad_input_and_a_selective_undo_reports_its_conflicts() {
+    run_script("recovery.sh");
+}
+
+fn run_script(name: &str) {
     let bed = Bed::start_with_default_mounts(1, 3, 1, &[]);
     let (config, mount) = (bed.cluster.config(), bed.mount());
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/history.sh");
+    let script = format!("{}/tests/cluster/{name}", env!("CARGO_MANIFEST_DIR"));
     shell(&bed, bed.dir.path(), &format!("export DFS_CLUSTER={config:?} mnt={mount:?}; source {script:?}"));
 }
 

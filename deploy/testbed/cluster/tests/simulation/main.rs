@@ -22,6 +22,7 @@ mod mirror;
 mod model;
 mod moved;
 mod reads;
+mod recovery;
 mod removals;
 mod restored;
 mod returning;
@@ -196,6 +197,16 @@ fn in_virtual_time_from<T>(since_1970: std::time::Duration, work: impl Future<Ou
         bed::log();
         work.await
     })
+}
+
+#[test]
+fn a_locked_snapshot_lasts_its_period_through_elections_and_a_wrong_date() {
+    in_virtual_time(Box::pin(recovery::lock_under_wrong_date())).unwrap();
+}
+
+#[test]
+fn a_selective_undo_reverts_one_client_and_keeps_the_work_of_another() {
+    in_virtual_time(Box::pin(recovery::random_undos())).unwrap();
 }
 
 #[test]

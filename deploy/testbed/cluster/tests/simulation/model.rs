@@ -7,6 +7,7 @@
 //! * `events`, `volumes`, `disasters`: faults, and the operator's responses.
 //! * `history`: a directory snapshot, a restore, diffs and the change feed.
 //! * `clocks`: jumps of the wall clocks, a schedule, and `undo`.
+//! * `locks`: locked and held snapshots, and a selective undo.
 //! * `full_backup`: backups with data, and the loss of every node.
 //! * `rotation`: one step of a rotation of the certificate authority in each round.
 //! * `mirror`: a mirror to a second cluster.
@@ -33,6 +34,7 @@ mod hadoop;
 mod hand_over;
 mod history;
 mod layout;
+mod locks;
 mod mirror;
 mod plan;
 mod rotation;
@@ -146,8 +148,15 @@ impl World {
         if self.features.contains(&Feature::History) {
             Box::pin(self.user.damage_and_restore()).await.context("restore a directory")?;
         }
+        let protected = match self.features.contains(&Feature::Locks) {
+            true => Some(Box::pin(self.lock_and_damage()).await.context("check `locks`")?),
+            false => None,
+        };
         if let Some(jump) = round.jump {
             Box::pin(self.jump_clocks(jump)).await.context("check `clocks`")?;
+        }
+        if let Some(protected) = protected {
+            Box::pin(self.recover_locked(protected)).await.context("check `locks`")?;
         }
         Box::pin(self.rotate()).await.context("rotate the authority")?;
         Box::pin(self.begin_full_backup()).await?;

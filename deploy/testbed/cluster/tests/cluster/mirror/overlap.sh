@@ -11,6 +11,9 @@ test -z "$(ls "$east/onward"; dfs --cluster west snapshot list | grep 'mirror-se
 
 # A reset without a common snapshot keeps the directories that the source has.
 dfs --cluster west quota set /outer/middle/inner --files 77
+refused "has the hold" dfs --cluster east snapshot remove --dir /origin "$(ls "$east/origin/.snapshots")"
+refused "has the hold" dfs --cluster west snapshot remove --dir /outer/middle "$(ls "$west/outer/middle/.snapshots")"
+dfs --cluster east snapshot release mirror --dir /origin "$(ls "$east/origin/.snapshots")"
 dfs --cluster east snapshot remove --dir /origin "$(ls "$east/origin/.snapshots")"
 rmdir "$east/origin/gone"
 dfs --cluster west mirror reset --from east /origin /outer/middle

@@ -2,6 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use dfs_client::admin::Setting;
+use dfs_client::internal::protection::{self, MIRROR_HOLD, ProtectionChange};
 use dfs_client::{Dfs, Error, ErrorKind, InodeId, RemoveOptions, RenameMode};
 
 use super::csi::is_of_volume;
@@ -85,6 +86,9 @@ impl User {
             .iter()
             .filter(|it| it.directory != InodeId::ROOT && !is_of_volume(it))
         {
+            let release =
+                ProtectionChange::Release { snapshot: (snapshot.directory, snapshot.id), name: MIRROR_HOLD.into() };
+            protection::change(&self.admin, &ROOT, release).await?;
             self.admin.delete_snapshot(&ROOT, snapshot).await?;
         }
         Ok(())

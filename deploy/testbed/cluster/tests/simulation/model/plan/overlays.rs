@@ -19,6 +19,7 @@ const OVERLAYS: &[(Feature, Overlay)] = &[
     // Their steps are the same in every round.
     (Feature::Mirrors, |_, _| {}),
     (Feature::History, |_, _| {}),
+    (Feature::Locks, |_, _| {}),
     (Feature::HandOvers, |_, _| {}),
     (Feature::RestrictedKeys, |_, _| {}),
     (Feature::CsiVolumes, Planner::add_volumes),

@@ -1,0 +1,93 @@
+//! Reads the change feed with its authors, and selects the changes of certain clients.
+
+use std::collections::HashMap;
+
+pub use dfs_proto::internal::blame::{Author, AuthoredChange};
+use dfs_proto::internal::{AddedReply, AddedRequest};
+use dfs_proto::msg::history::Cursor;
+use dfs_proto::{ErrorKind, NodeId, SessionId};
+
+pub use super::restore::selective::{Conflict, Selection, SelectiveUndo};
+use crate::api::added::ask_leader;
+use crate::api::dfs::Dfs;
+use crate::error::{Result, unexpected_answer};
+
+/// A feed at its size limit drops its oldest records while they are read. The reader then continues at the new start.
+const RESTARTS_MAX: usize = 16;
+
+/// Selects changes by their author.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Selector {
+    /// A key, by its recorded name or its ID.
+    Key(String),
+    /// One mount or command.
+    Session(SessionId),
+    /// The host name that clients report.
+    Host(String),
+    /// A user ID.
+    User(u32),
+}
+
+impl Selector {
+    /// `None` if the record does not tell.
+    pub fn matches(&self, change: &AuthoredChange) -> Option<bool> {
+        let author = change.author.as_ref()?;
+        Some(match self {
+            Selector::Key(key) => author.key?.to_string() == *key || change.key_name.as_ref() == Some(key),
+            Selector::Session(session) => author.session == *session,
+            Selector::Host(host) => author.key.map(|_| author.host() == Some(host.as_str()))?,
+            Selector::User(uid) => author.uid? == *uid,
+        })
+    }
+}
+
+/// Reads the whole cluster's feed from its oldest record. It needs an administrator's key.
+pub struct Blame {
+    dfs: Dfs,
+    /// `None` at the end.
+    position: Option<Option<Cursor>>,
+    restarts: usize,
+    /// The key, its name and the description, for the changes that the leader replayed after a session's end.
+    sessions: HashMap<SessionId, (NodeId, Option<String>, String)>,
+}
+
+impl Blame {
+    /// Sends no request yet.
+    pub fn new(dfs: &Dfs) -> Blame {
+        Blame { dfs: dfs.clone(), position: Some(None), restarts: 0, sessions: HashMap::new() }
+    }
+
+    /// Returns the next page, and whether it is the start of the feed. Records are missing before a second such page.
+    ///
+    /// # Errors
+    /// `NotSupported` while the feed is off, and `Stale` if it keeps dropping records faster than they can be read.
+    pub async fn next(&mut self) -> Result<Option<(Vec<AuthoredChange>, bool)>> {
+        while let Some(from) = self.position {
+            match ask_leader(&self.dfs, AddedRequest::Blame { from }).await {
+                Ok(AddedReply::Blame(mut page)) => {
+                    self.position = page.next.map(Some);
+                    page.list.iter_mut().for_each(|change| self.complete(change));
+                    return Ok(Some((page.list, from.is_none())));
+                }
+                Ok(_) => return Err(unexpected_answer("Blame")),
+                Err(error) if error.kind == ErrorKind::Stale && self.restarts < RESTARTS_MAX => {
+                    (self.position, self.restarts) = (Some(None), self.restarts + 1);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(None)
+    }
+
+    fn complete(&mut self, change: &mut AuthoredChange) {
+        let Some(author) = &mut change.author else { return };
+        if let Some(key) = author.key {
+            self.sessions
+                .entry(author.session)
+                .or_insert_with(|| (key, change.key_name.clone(), author.client.clone()));
+        } else if let Some((key, name, client)) = self.sessions.get(&author.session).cloned() {
+            (author.key, change.key_name, author.client) = (Some(key), name, client);
+        }
+    }
+}

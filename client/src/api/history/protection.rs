@@ -1,0 +1,55 @@
+//! Locks and holds on snapshots.
+
+use std::collections::BTreeMap;
+
+pub use dfs_proto::internal::protection::{
+    MIRROR_HOLD, ProtectionChange, RetentionEnd, RetentionMode, ScheduleLock, SnapshotProtection, SnapshotRef,
+};
+use dfs_proto::internal::protection::{ProtectionReply, ProtectionRequest};
+use dfs_proto::internal::{AddedReply, AddedRequest};
+use dfs_proto::{Caller, ErrorKind, InodeId};
+
+use crate::api::added::ask_leader;
+use crate::api::dfs::Dfs;
+use crate::error::{Result, unexpected_answer};
+
+/// Changes a lock or a hold.
+///
+/// # Errors
+/// `NotPermitted` for a change that would shorten a lock or that needs a stronger key, `InvalidArgument` for a bad period
+/// or name, and `NotSupported` until the upgrade is finalized.
+pub async fn change(dfs: &Dfs, caller: &Caller, change: ProtectionChange) -> Result<()> {
+    ask(dfs, caller, ProtectionRequest::Change(change)).await.map(drop)
+}
+
+/// The snapshots with a lock or a hold that the caller can reach.
+pub async fn of_snapshots(dfs: &Dfs, caller: &Caller) -> Result<BTreeMap<SnapshotRef, SnapshotProtection>> {
+    let (mut all, mut position) = (BTreeMap::new(), Some(SnapshotRef::default()));
+    while let Some(from) = position {
+        let reply = match ask(dfs, caller, ProtectionRequest::Snapshots { from }).await {
+            Err(error) if error.kind == ErrorKind::NotSupported => break,
+            reply => reply?,
+        };
+        let ProtectionReply::Snapshots { list, next } = reply else { return Err(unexpected_answer("Snapshots")) };
+        all.extend(list);
+        position = next;
+    }
+    Ok(all)
+}
+
+/// The schedules that lock their snapshots, by directory.
+pub async fn of_schedules(dfs: &Dfs, caller: &Caller) -> Result<BTreeMap<InodeId, ScheduleLock>> {
+    match ask(dfs, caller, ProtectionRequest::Schedules).await {
+        Ok(ProtectionReply::Schedules(list)) => Ok(list.into_iter().collect()),
+        Ok(_) => Err(unexpected_answer("Schedules")),
+        Err(error) if error.kind == ErrorKind::NotSupported => Ok(BTreeMap::new()),
+        Err(error) => Err(error),
+    }
+}
+
+async fn ask(dfs: &Dfs, caller: &Caller, request: ProtectionRequest) -> Result<ProtectionReply> {
+    match Box::pin(ask_leader(dfs, AddedRequest::Protection { request, caller: caller.clone() })).await? {
+        AddedReply::Protection(reply) => Ok(reply),
+        _ => Err(unexpected_answer("Protection")),
+    }
+}

@@ -1,0 +1,187 @@
+//! Builds the result of a selective undo. Each inode has all its names and its content either from the snapshot, and is
+//! then *reverted*, or from the present tree.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+
+use dfs_proto::msg::history::{TreeEntry, present};
+use dfs_proto::{FileKind, InodeId};
+
+use super::Conflict;
+use super::trail::{Authors, Trail};
+use crate::api::history::diff::{DiffKind, Difference};
+use crate::api::history::pairing::{OUTSIDE, Place, Side};
+
+type ByPath<T> = BTreeMap<Vec<u8>, T>;
+
+/// The names of one inode in the present tree, and in the snapshot.
+type Names<'a> = [Vec<&'a TreeEntry>; 2];
+
+struct Merge<'a> {
+    sides: &'a [Side; 2],
+    trail: &'a Trail,
+    /// By identity.
+    inodes: HashMap<InodeId, Names<'a>>,
+    /// The inode that has each name now.
+    occupants: HashMap<Place<'a>, InodeId>,
+    /// The directory of each inode in the snapshot, both by their own numbers.
+    old_parents: HashMap<InodeId, InodeId>,
+    /// New directories that have the name of an old one, but other permissions. They could expose its entries.
+    replaced: HashSet<InodeId>,
+    reverted: HashSet<InodeId>,
+}
+
+/// `sides` are the whole present tree and the whole snapshot. Returns the wanted tree and the conflicts.
+pub(super) fn merge(
+    sides: &[Side; 2],
+    differences: &[Difference],
+    trail: &Trail,
+) -> (ByPath<TreeEntry>, ByPath<Conflict>) {
+    let mut merge = Merge::new(sides, differences, trail);
+    let (mut conflicts, mut successors) = (BTreeMap::new(), HashSet::new());
+    for (inode, (parent, path)) in &trail.last_seen {
+        if trail.of(*inode).any.has_others() && merge.removers(*inode).has_selected() {
+            conflicts.insert(path.clone(), Conflict::Lost);
+            // An editor replaces a file, so the one that has the name now may contain the other client's work.
+            let name = path.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
+            successors.extend(merge.occupants.get(&(*parent, name)).copied());
+        }
+    }
+    let differing: HashSet<_> =
+        differences.iter().filter(|it| !is_directory_time(it)).map(|it| sides[1].identity(it.entry())).collect();
+    let mut candidates = Vec::new();
+    for (identity, names) in &merge.inodes {
+        let authors = merge.authors(names);
+        let reverts = if differing.contains(identity) {
+            candidates.extend((authors != Authors::Others).then_some(*identity));
+            authors == Authors::Selected && !successors.contains(identity)
+        } else {
+            // Only the time of a directory can change.
+            authors.and(trail.of(*identity).entries) == Authors::Selected
+        };
+        merge.reverted.extend(reverts.then_some(*identity));
+    }
+    // Each pass reverts fewer inodes, and the present tree is valid.
+    let tree = loop {
+        match merge.build() {
+            Ok(tree) => break tree,
+            Err(obstacles) => {
+                let before = merge.reverted.len();
+                merge.reverted.retain(|identity| !obstacles.contains(identity));
+                // A preview lists a tree that can change meanwhile, and so may not be valid.
+                if merge.reverted.len() == before {
+                    merge.reverted.clear();
+                    break sides[0].entries.clone();
+                }
+            }
+        }
+    };
+    let paths: HashMap<_, _> = tree.values().map(|entry| (sides[1].identity(entry), &entry.path)).collect();
+    for identity in candidates.iter().filter(|identity| !merge.reverted.contains(*identity)) {
+        let path = paths.get(identity).copied().or(merge.inodes[identity][1].first().map(|old| &old.path));
+        conflicts.extend(path.map(|path| (path.clone(), Conflict::Kept)));
+    }
+    (tree, conflicts)
+}
+
+fn is_directory_time(difference: &Difference) -> bool {
+    let Difference { kind, permissions, xattrs, .. } = difference;
+    *kind == DiffKind::Changed && difference.entry().attr.kind == FileKind::Directory && !permissions && !xattrs
+}
+
+fn number(entry: &TreeEntry) -> InodeId {
+    present(entry.attr.inode)
+}
+
+impl<'a> Merge<'a> {
+    fn new(sides: &'a [Side; 2], differences: &[Difference], trail: &'a Trail) -> Merge<'a> {
+        let mut inodes = HashMap::<_, Names<'a>>::new();
+        for (index, side) in sides.iter().enumerate() {
+            side.entries.values().for_each(|entry| inodes.entry(side.identity(entry)).or_default()[index].push(entry));
+        }
+        let with_permissions = differences.iter().filter(|it| it.permissions);
+        let pairs = with_permissions.filter_map(|it| it.before.as_ref().zip(it.after.as_ref()));
+        Merge {
+            sides,
+            trail,
+            inodes,
+            occupants: sides[0].entries.values().map(|entry| (sides[0].place(entry), number(entry))).collect(),
+            old_parents: sides[1].entries.values().map(|entry| (number(entry), entry.parent)).collect(),
+            replaced: pairs.filter(|(now, old)| number(now) != number(old)).map(|(now, _)| number(now)).collect(),
+            reverted: HashSet::new(),
+        }
+    }
+
+    /// The clients that took an inode out of the tree. The feed records only the top of a removed or moved directory.
+    fn removers(&self, mut inode: InodeId) -> Authors {
+        let mut passed = HashSet::new();
+        while passed.insert(inode) && self.inodes.get(&inode).is_none_or(|[now, _]| now.is_empty()) {
+            let removed = self.trail.of(inode).removed;
+            let parent = self.trail.last_seen.get(&inode).map(|(parent, _)| parent).or(self.old_parents.get(&inode));
+            match parent {
+                Some(parent) if removed == Authors::None => inode = *parent,
+                _ => return removed,
+            }
+        }
+        Authors::None
+    }
+
+    /// The clients whose changes would be undone by reverting the inode.
+    fn authors(&self, [now, old]: &Names<'a>) -> Authors {
+        let Some(changes) = now.first().map(|entry| self.trail.of(number(entry))) else {
+            return old.first().map_or(Authors::None, |entry| self.removers(number(entry)));
+        };
+        let Some(first) = old.first().map(|entry| number(entry)) else {
+            // Removing what was moved into the tree would not return it to its old place.
+            return if changes.created.has_selected() { changes.any } else { changes.any.and(Authors::Others) };
+        };
+        let mut authors = changes.any.and(self.trail.of(first).any).and(self.removers(first));
+        if old.len() > 1 {
+            authors = old.iter().fold(authors, |authors, link| authors.and(self.removers(link.parent)));
+        }
+        let staying = old.iter().filter(|entry| !self.needs_name(entry)).count();
+        // A hard link has arrived with its directory.
+        let has_arrived = now.len() > staying && changes.created.and(changes.moved) == Authors::None;
+        if has_arrived { authors.and(Authors::Others) } else { authors }
+    }
+
+    /// Whether the present tree lacks this name of the inode.
+    fn needs_name(&self, entry: &'a TreeEntry) -> bool {
+        self.occupants.get(&self.sides[1].place(entry)) != Some(&self.sides[1].identity(entry))
+    }
+
+    fn chosen(&self, identity: InodeId) -> &[&'a TreeEntry] {
+        &self.inodes[&identity][usize::from(self.reverted.contains(&identity))]
+    }
+
+    /// Fails with the inodes that cannot be reverted, because a name is taken, a directory is missing or still has entries,
+    /// or directories would contain each other.
+    fn build(&self) -> Result<ByPath<TreeEntry>, HashSet<InodeId>> {
+        let (side, mut obstacles) = (&self.sides[1], HashSet::new());
+        let mut directories = HashMap::<InodeId, HashMap<&[u8], &'a TreeEntry>>::new();
+        for &entry in self.inodes.keys().flat_map(|identity| self.chosen(*identity)) {
+            let ((parent, name), identity) = (side.place(entry), side.identity(entry));
+            if let Some(other) = directories.entry(parent).or_default().insert(name, entry) {
+                obstacles.extend([identity, side.identity(other)]);
+            }
+            if parent != OUTSIDE && self.chosen(parent).is_empty() {
+                obstacles.extend([identity, parent]);
+            } else if self.replaced.contains(&parent) && !self.reverted.contains(&parent) && self.needs_name(entry) {
+                obstacles.insert(identity);
+            }
+        }
+        if !obstacles.is_empty() {
+            return Err(obstacles);
+        }
+        let (mut tree, mut open) = (BTreeMap::new(), vec![(OUTSIDE, Vec::<u8>::new())]);
+        while let Some((directory, above)) = open.pop() {
+            for (name, entry) in directories.remove(&directory).unwrap_or_default() {
+                let path = if above.is_empty() { name.to_vec() } else { [&above[..], b"/", name].concat() };
+                open.push((side.identity(entry), path.clone()));
+                tree.insert(path.clone(), TreeEntry { path, ..entry.clone() });
+            }
+        }
+        let unreached = directories.values().flat_map(HashMap::values).copied();
+        let moved = unreached.filter(|entry| entry.attr.kind == FileKind::Directory && self.needs_name(entry));
+        if directories.is_empty() { Ok(tree) } else { Err(moved.map(|entry| side.identity(entry)).collect()) }
+    }
+}

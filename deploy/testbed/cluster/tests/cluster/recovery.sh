@@ -1,0 +1,107 @@
+# Sourced by history.rs, with `set -e`, an administrator's DFS_CLUSTER and a mount at $mnt.
+
+source "${BASH_SOURCE%/*}/assertions.sh"
+job() { dfs --cluster "$(dirname "$DFS_CLUSTER")/job/cluster.toml" "$@"; }
+as() { (cd "$mnt" && setpriv --reuid "$1" --regid "$1" --clear-groups "${@:2}"); }
+conflicts() { dfs --json undo "$@" | jq -r 'select(.conflict) | .conflict + " " + .path' | xargs; }
+# Creates a tree with the snapshot `good`.
+begin() {
+    mkdir -p "$mnt/$1/sub"
+    for file in a b sub/c; do echo "$file" > "$mnt/$1/$file"; done
+    chmod -R a+rwX "$mnt/$1"
+    dfs snapshot create good --dir "/$1"
+}
+dfs cluster key job
+
+echo "== Bad locks"
+begin locks
+lock() { dfs snapshot lock good --dir /locks "$@"; }
+fails "in the future" lock --until 2001-01-01
+fails "in the future" lock --for 0s
+fails "write a time" lock --until soon
+fails "retention-max-days" lock --for 2y
+fails "--yes" lock --for 1d --mode compliance
+fails "administrator's key" job snapshot lock good --dir /locks --for 1d
+fails "no such hold" dfs snapshot release typo good --dir /locks
+fails "no schedule" dfs snapshot schedule /locks --lock-for 1d
+end=$(date -u -d '2 days' +%FT%H:%M:00Z)
+for _ in 1 2; do equal "$(lock --until "$end" --mode compliance --yes --json | jq -r .locked_until)" "$end"; done
+fails "only be extended" lock --for 1d --yes
+fails "only be extended" lock --for 3d --mode governance
+fails "only be extended" dfs snapshot unlock good --dir /locks
+fails "compliance locks" dfs cluster revoke dn1 --force
+
+echo "== --keep skips a held snapshot, and a schedule locks its first one"
+old=daily-2001-01-01T00.00.00Z
+dfs snapshot create $old
+dfs snapshot hold audit $old
+warns "stays: hold audit" dfs snapshot create daily --keep 1
+dfs snapshot schedule /locks/sub --daily 1 --lock-for 2d
+equal "$(dfs --json snapshot schedule /locks/sub --daily 2 | jq .lock_for_s)" 172800
+until dfs snapshot list | grep auto-; do sleep 0.2; done
+equal "$(dfs --json snapshot schedule /locks/sub --lock-for 0s | jq .lock_for_s)" null
+dfs snapshot list | grep "auto-.*governance lock until"
+
+echo "== A feed that is off, too short or interrupted"
+fails "feed is off" dfs blame /locks
+dfs config set change-feed-hours 1
+job rm /locks/a
+fails "does not reach back" dfs undo /locks --snapshot good --by job
+begin gap
+dfs config set change-feed-hours off
+dfs config set change-feed-hours 1
+job rm /gap/a
+fails "does not reach back" dfs undo /gap --snapshot good --by job
+equal "$(ls "$mnt/gap/.snapshots")" good
+fails "does not allow" job blame /gap
+fails "no such file" dfs blame /typo
+fails "session:N" dfs blame /gap --by rack:1
+
+echo "== A removed top, with another client's work in it"
+begin top
+echo more | tee -a "$mnt/top/a" > "$mnt/top/sub/new"
+rm "$mnt/top/b"
+job rm -r /top
+equal "$(dfs --json blame /top/sub/c | jq -r '[.change, .path, .key_name, .host] | join(" ")' | tail -1)" "removed /top job $(uname -n)"
+fails "has that author" dfs undo /top --snapshot good --by typo
+equal "$(conflicts /top --snapshot good --by job)" "lost /top/a lost /top/sub/new"
+equal "$(cd "$mnt/top" && find . -type f | sort | xargs)" "./a ./sub/c"
+
+echo "== Files do not return into a directory with other permissions, and a moved file is not removed"
+begin again
+job rm -r /again/sub
+job mv /gap/b /again/moved
+mkdir "$mnt/again/sub"
+equal "$(conflicts /again --snapshot good --by job)" "kept /again/moved kept /again/sub kept /again/sub/c"
+chmod 777 "$mnt/again/sub"
+equal "$(conflicts /again --snapshot good --by job)" "kept /again/moved"
+equal "$(cat "$mnt"/again/{moved,sub/c} | xargs)" "b sub/c"
+
+echo "== An undo that stops half way continues"
+begin half
+job rm -r /half/{a,b,sub}
+dfs quota set /half --files 2
+said=$(dfs undo /half --snapshot good --by job 2>&1) && exit 1
+dfs quota set /half --files 100
+equal "$(conflicts /half --snapshot good --by job --by "$(grep -o 'session:[0-9]*' <<< "$said" | tail -1)")" ""
+equal "$(dfs -q snapshot restore good /half --dry-run)" ""
+
+echo "== Two users of one mount"
+begin users
+as 1000 rm -r users/sub
+as 2000 rm users/a
+as 2000 sh -c 'echo more >> users/b'
+equal "$(conflicts /users --to 0s --by user:1000)" "kept /users/b"
+equal "$(cd "$mnt/users" && find . -type f | sort | xargs cat | xargs)" "b more sub/c"
+
+echo "== A manifest equals the output of b3sum"
+mkdir -p "$mnt/names/a"
+for name in - a.b a/b 'back\slash' $'new\nline'; do echo "$name" > "$mnt/names/$name"; done
+: > "$mnt/names/empty"
+ln -s a.b "$mnt/names/link"
+dfs snapshot create good --dir /names
+wanted=$(cd "$mnt/names" && find . -type f -print0 | LC_ALL=C sort -z | xargs -0 b3sum)
+dfs rm -r /names
+equal "$(dfs snapshot manifest good /names)" "$wanted"
+equal "$(dfs snapshot manifest good /names --digest --verify)" "$(b3sum --no-names <<< "$wanted")"
+dfs fsck

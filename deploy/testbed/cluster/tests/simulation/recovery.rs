@@ -1,0 +1,114 @@
+//! Locked snapshots under a wrong date, and the selective undo of random changes.
+
+use std::collections::HashSet;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use dfs_client::admin::Setting;
+use dfs_client::history::{ChangeAction, Snapshot};
+use dfs_client::internal::blame::{Blame, Selection, Selector};
+use dfs_client::internal::protection::{self, ProtectionChange, RetentionEnd, RetentionMode};
+use dfs_client::{Caller, Dfs, ErrorKind, FileKind, InodeId, Name};
+use dfs_cluster::Dice;
+use dfs_rpc::internal::set_virtual_clock_offset;
+use tokio::time::{Instant, sleep};
+
+use crate::bed::Bed;
+use crate::history::replica::{list, read, require_equal};
+use crate::history::{TREE, change_something, first_names};
+
+const ROOT: Caller = Caller::ROOT;
+
+/// In virtual time, so the durations are exact.
+pub async fn lock_under_wrong_date() -> Result<()> {
+    const PERIOD_S: u64 = 60;
+    let bed = Bed::start(1).await?;
+    let dfs = &bed.observer.clone();
+    let snapshot = dfs.snapshot_directory(&ROOT, InodeId::ROOT, &Name::new("locked")?).await?;
+    let (end, mode, begun) = (RetentionEnd::AfterSeconds(PERIOD_S), Some(RetentionMode::Compliance), Instant::now());
+    protection::change(dfs, &ROOT, ProtectionChange::Lock { snapshot: (InodeId::ROOT, snapshot.id), end, mode })
+        .await?;
+    set_virtual_clock_offset(9 * 86_400);
+    for _ in 0..2 {
+        sleep(Duration::from_secs(12)).await;
+        bed.hand_over((bed.leader().await + 1) % 3).await?;
+    }
+    while let Err(error) = dfs.delete_snapshot(&ROOT, &snapshot).await {
+        ensure!(error.kind == ErrorKind::NotPermitted && begun.elapsed().as_secs() < 3 * PERIOD_S, "{error}");
+        sleep(Duration::from_secs(2)).await;
+    }
+    ensure!(begun.elapsed().as_secs() >= PERIOD_S, "the lock ended after {:?}", begun.elapsed());
+    bed.stop().await
+}
+
+/// In every third round, one client changes a tree that nothing enters or leaves, and the undo must give the snapshot. In
+/// the others a second client works too, and must lose nothing through the undo.
+pub async fn random_undos() -> Result<()> {
+    let bed = Bed::start(1).await?;
+    let (dfs, faulty, other) =
+        (&bed.observer.clone(), bed.client(7, true, true).await?, bed.client(8, false, false).await?);
+    dfs.set_setting(Setting::ChangeFeedHours, 1).await?;
+    dfs.mkdir_all(&ROOT, TREE, 0o755).await?;
+    let (mut dice, mut conflicts, mut reverted) = (Dice::new(1), 0, 0);
+    for round in 0..std::env::var("DFS_HISTORY_ROUNDS").map_or(Ok(18), |text| text.parse::<u32>())? {
+        let (is_alone, path) = (round.is_multiple_of(3), if round % 3 == 2 { TREE } else { "/all" });
+        for _ in 0..15 {
+            change_something(dfs, &mut dice).await?;
+        }
+        let top = dfs.resolve(&ROOT, path).await?.inode;
+        let since = &dfs.snapshot_directory(&ROOT, top, &Name::new("good")?).await?;
+        for _ in 0..30 {
+            change_something(if is_alone || !dice.one_in(3) { &faulty } else { &other }, &mut dice).await?;
+        }
+        faulty.store_all().await?;
+        let (old_names, old_tree) = (list(dfs, top).await?, read(dfs, top).await?);
+        let undo =
+            Selection { since, path: path.as_bytes(), by: &[Selector::Key("207".into())] }.prepare(dfs, &ROOT).await?;
+        let (backup, context) = (undo.restore.backup().cloned(), format!("round {round}, with {:?}", undo.conflicts));
+        let changes = undo.restore.run().await.context(context.clone())?.changes;
+        let (names, tree) = (list(dfs, top).await?, read(dfs, top).await?);
+        if is_alone {
+            ensure!(undo.conflicts.is_empty(), "{context}");
+            require_equal(&tree, &read(dfs, since.root()).await?).context(context.clone())?;
+            require_equal(&first_names(dfs, top).await?, &first_names(dfs, since.root()).await?)?;
+        } else {
+            (conflicts, reverted) = (conflicts + undo.conflicts.len(), reverted + changes);
+        }
+        let theirs = changed_by(dfs, Selector::Key("208".into()), since).await?;
+        for (old, attr) in old_names.iter().filter(|(_, attr)| theirs.contains(&attr.inode)) {
+            let is_intact = |new: &String| {
+                new.rsplit('/').next() == old.rsplit('/').next()
+                    && (attr.kind == FileKind::Directory || tree[new] == old_tree[old])
+            };
+            ensure!(
+                names.iter().any(|(new, it)| it.inode == attr.inode && is_intact(new)),
+                "`{old}` changed in {context}"
+            );
+        }
+        if let Some(backup) = backup {
+            dfs.prepare_restore(&ROOT, backup.root(), path.as_bytes()).await?.run().await?;
+        }
+        require_equal(&read(dfs, top).await?, &old_tree).context("after undoing the undo")?;
+        for snapshot in dfs.list_snapshots(&ROOT, None).await? {
+            dfs.delete_snapshot(&ROOT, &snapshot).await?;
+        }
+    }
+    ensure!(conflicts > 0 && reverted > 0, "the shared rounds had {conflicts} conflicts and {reverted} changes");
+    faulty.shutdown().await?;
+    other.shutdown().await?;
+    bed.stop().await
+}
+
+async fn changed_by(dfs: &Dfs, author: Selector, since: &Snapshot) -> Result<HashSet<InodeId>> {
+    let (mut feed, mut inodes) = (Blame::new(dfs), HashSet::new());
+    while let Some((page, _)) = feed.next().await? {
+        for change in page {
+            if change.action == ChangeAction::Snapshot(since.name.clone()) {
+                inodes.clear();
+            } else if author.matches(&change) == Some(true) {
+                inodes.extend(change.exchanged.into_iter().chain([change.inode]));
+            }
+        }
+    }
+    Ok(inodes)
+}
