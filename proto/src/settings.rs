@@ -103,7 +103,7 @@ impl Setting {
             Setting::QuotaHistory => "quota-history",
             Setting::PrivateHistory => "private-history",
             Setting::RetentionMaxDays => "retention-max-days",
-            Setting::MirrorHolds => "mirror-holds",
+            Setting::MirrorHolds => "hold-mirror-base",
         }
     }
 

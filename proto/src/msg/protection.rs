@@ -42,7 +42,7 @@ pub enum ProtectionChange {
         snapshot: SnapshotRef,
         name: String,
     },
-    /// Adds [`MIRROR_HOLD`] in the name of the snapshot's creator, if the setting `mirror-holds` is on.
+    /// Adds [`MIRROR_HOLD`] in the name of the snapshot's creator, if the setting `hold-mirror-base` is on.
     HoldForMirror {
         snapshot: SnapshotRef,
     },

@@ -54,7 +54,7 @@ Settings:
                           snapshots and trash. On for new clusters, off for
                           upgraded ones.
   retention-max-days      1 to 36525. The longest lock on a snapshot.
-  mirror-holds            on or off. Mirrors hold the snapshots that their next
+  hold-mirror-base        on or off. Mirrors hold the snapshots that their next
                           pass needs. On for new clusters, off for upgraded
                           ones.
   change-feed-hours       off or 1 to 720. How long `dfs changes` can resume."
