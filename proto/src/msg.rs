@@ -7,6 +7,7 @@ pub(crate) mod added;
 pub(crate) mod added_data;
 pub mod admin;
 pub mod backup;
+pub(crate) mod blame;
 pub mod console;
 pub mod data;
 pub mod delegation;
@@ -26,6 +27,7 @@ pub mod node;
 pub mod pages;
 pub mod placement;
 pub mod policy;
+pub(crate) mod protection;
 pub(crate) mod quotas;
 #[doc(hidden)]
 pub mod rotation;
