@@ -15,6 +15,7 @@ use dfs_meta::query::{self, Asker};
 use dfs_meta::rows::ChunkRow;
 use dfs_meta::{MemoryView, apply, rows};
 use dfs_proto::frame_slice::FrameSlice;
+use dfs_proto::internal::{AddedDataRequest, AnyDataRequest, Extended};
 use dfs_proto::limits::FRAME_MAX;
 use dfs_proto::msg::admin::{AdminReply, AdminRequest, Liveness};
 use dfs_proto::msg::backup::{BackupReply, BackupRequest};
@@ -854,29 +855,26 @@ impl Datanode {
                     send.send_raw_all(&mut pieces).await?;
                 }
                 if start + len > reply.len {
+                    send.finish();
                     return Ok(());
                 }
             }
         }
         Ok(())
     }
-}
 
-impl Handler for Datanode {
-    async fn handle(&self, _: &Connection, mut send: SendStream, mut recv: RecvStream) {
-        let Ok(request) = recv.recv::<DataRequest>().await else { return };
-        // A client that has gone away is no failure of the datanode.
-        let _ = match request {
+    async fn serve(&self, request: DataRequest, send: &mut SendStream, recv: &mut RecvStream) -> Result<(), RpcError> {
+        match request {
             DataRequest::Append { chunk, capability, chain, .. } => {
                 assert_eq!((capability.chunk, capability.access), (chunk, Access::Append));
                 let nodes = std::iter::once(self.id).chain(chain.iter().map(|replica| replica.node)).collect();
-                self.append(chunk, nodes, &mut send, &mut recv).await
+                self.append(chunk, nodes, send, recv).await
             }
             DataRequest::Read { chunk, offset, len, .. } => {
-                self.read(vec![(chunk, vec![(offset, len)])], false, &mut send).await
+                self.read(vec![(chunk, vec![(offset, len)])], false, send).await
             }
             DataRequest::ReadRanges(chunks) => {
-                self.read(chunks.into_iter().map(|of| (of.chunk, of.ranges)).collect(), true, &mut send).await
+                self.read(chunks.into_iter().map(|of| (of.chunk, of.ranges)).collect(), true, send).await
             }
             // It has no files, and QUIC only.
             DataRequest::Local | DataRequest::Bulk => {
@@ -885,7 +883,20 @@ impl Handler for Datanode {
             }
             DataRequest::ReadDecoded { .. } => panic!("these tests have no stripes"),
             DataRequest::Manage(_) => panic!("no client of these tests manages a datanode"),
-        };
+        }
+    }
+}
+
+impl Handler for Datanode {
+    async fn handle(&self, _: &Connection, mut send: SendStream, mut recv: RecvStream) {
+        while let Ok((request, _)) = recv.recv_request::<AnyDataRequest>().await {
+            let stays_open = matches!(request, Extended::Added(_));
+            let (Extended::Released(request) | Extended::Added(AddedDataRequest::KeepOpen(request))) = request;
+            // A client that has gone away is no failure of the datanode.
+            if self.serve(request, &mut send, &mut recv).await.is_err() || !stays_open {
+                break;
+            }
+        }
         send.finish();
     }
 }

@@ -54,9 +54,9 @@ async fn a_cancelled_write_takes_no_bytes_and_an_accepted_one_is_kept() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client_with(Options { dirty_max_bytes: 4 << 20, ..Options::default() }).await;
     let mut stream = create(&dfs, "file").await.into_stream();
-    let bytes = pattern(1, (4 << 20) + 10);
+    let bytes = pattern(1, 4 << 20);
     let no_commits = cluster.namenode.commits.write().await;
-    // The last ten bytes exceed the buffer, so their write stays in progress.
+    // A part of the buffer is reserved for small writes, so the write of the last piece stays in progress.
     stream.write_all(&bytes).await.unwrap();
     assert!(stream.write(b"cancelled").now_or_never().is_none());
     drop(no_commits);
