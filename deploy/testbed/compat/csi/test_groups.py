@@ -11,7 +11,9 @@ def succeeds(volume, user, group, script, mode=MANY_WRITERS):
     again = Volume(volume.driver, volume.id, mode=mode, group=str(group))
     again.staging = volume.staging
     pod = again.stage().publish()
-    done = subprocess.run(["sh", "-ec", script], cwd=pod, user=user, group=user, extra_groups=[group], check=False)
+    # With `user=`, Python forks, and gRPC's fork handler can deadlock.
+    as_user = ["setpriv", f"--reuid={user}", f"--regid={user}", f"--groups={group}"]
+    done = subprocess.run([*as_user, "sh", "-ec", script], cwd=pod, check=False)
     return done.returncode == 0
 
 
