@@ -39,7 +39,7 @@ def trash():
 def write_and_remove(volume, name):
     pod = volume.stage().publish()
     script = f"mkdir -p a/b c; echo x | tee c/{name} a/b/{'n' * 255} >a/f; ln a/f a/b/link; rm -r a c/*"
-    subprocess.run(["sh", "-ec", script], cwd=pod, user=1000, check=True)
+    subprocess.run(["setpriv", "--reuid=1000", "sh", "-ec", script], cwd=pod, check=True)
     shutil.rmtree(pod / "c")
     volume.release(pod)
 
