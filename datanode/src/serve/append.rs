@@ -249,6 +249,7 @@ async fn write_local(
     let (started, running) = mpsc::channel(JOBS_MAX as usize);
     let start_jobs = async {
         let (started, mut backlog, mut end, mut previous) = (started, Backlog::default(), 0u32, None);
+        let mut last_sync = 0;
         loop {
             // The semaphore is never closed.
             let place = places.acquire().await.ok();
@@ -260,6 +261,9 @@ async fn write_local(
             // By lengths and not by the sender's offsets, so that two jobs never get the same range.
             let (start, len) = (end, frames.iter().map(|(frame, _)| frame.len).sum::<u32>());
             end = end.saturating_add(len);
+            if job.syncs > 0 && (1..STREAMED_MIN as u32).contains(&(end - std::mem::replace(&mut last_sync, end))) {
+                local.0.note_small_sync();
+            }
             let overlaps = job.syncs == 0 && len as usize >= STREAMED_MIN;
             let other_places = if overlaps { None } else { places.acquire_many(JOBS_MAX - 1).await.ok() };
             let ((wrote, written), (ends, ended)) = (oneshot::channel(), oneshot::channel::<()>());

@@ -296,6 +296,11 @@ fn verify(chunk: ChunkId, frames: &[(FrameHeader, Bytes)], verified: u32) -> Res
 }
 
 impl OpenChunk {
+    /// Makes the streams on this chunk's volume give way to its syncs.
+    pub fn note_small_sync(&self) {
+        self.volume.bulk.note_small_sync();
+    }
+
     /// Where the frames end, if the chunk can take them at `start`.
     fn end_of(&self, frames: &[(FrameHeader, Bytes)], start: u32) -> Result<u32, StoreError> {
         let (chunk, mut end) = (self.chunk, start);

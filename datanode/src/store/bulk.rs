@@ -5,7 +5,7 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, IoSlice};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -34,6 +34,12 @@ const PROBATION: Duration = Duration::from_secs(10);
 /// The share of the newest piece in the average.
 const NEWEST: f64 = 1.0 / 32.0;
 
+/// For this long after a small sync, the volume's streams keep the disk's queue short, because the next sync waits in it.
+const YIELDING: Duration = Duration::from_millis(50);
+/// A stream then has one write in flight, of about this duration and at least this size.
+const YIELDING_WRITE: Duration = Duration::from_micros(500);
+const YIELDING_BYTES_MIN: usize = 128 << 10;
+
 /// How the large writes of one volume go.
 #[derive(Default, Debug)]
 pub struct Bulk {
@@ -49,6 +55,7 @@ struct BulkPace {
     cached_until: Option<Instant>,
     /// The file system has none.
     refused: bool,
+    small_sync: Option<Instant>,
 }
 
 /// A chunk file, opened for direct writes as well.
@@ -58,6 +65,8 @@ pub struct BulkFile {
     bulk: Arc<Bulk>,
     /// Writes in flight.
     writing: AtomicU32,
+    /// Held for each short write.
+    yielding: Mutex<()>,
 }
 
 impl Bulk {
@@ -68,12 +77,18 @@ impl Bulk {
         }
         let flags = OFlags::DIRECT.bits() as i32;
         match OpenOptions::new().write(true).custom_flags(flags).open(path) {
-            Ok(file) => Some(BulkFile { file, bulk: self.clone(), writing: AtomicU32::new(0) }),
+            Ok(file) => {
+                Some(BulkFile { file, bulk: self.clone(), writing: AtomicU32::new(0), yielding: Mutex::new(()) })
+            }
             Err(error) => {
                 self.refused(&error);
                 None
             }
         }
+    }
+
+    pub fn note_small_sync(&self) {
+        self.pace.lock().small_sync = Some(Instant::now());
     }
 
     fn refused(&self, error: &io::Error) {
@@ -135,7 +150,7 @@ impl BulkFile {
     fn write_in_place(&self, frames: &[(FrameHeader, Bytes)], offset: u64) -> io::Result<()> {
         let mut slices: Vec<IoSlice> = frames.iter().map(|(_, bytes)| IoSlice::new(bytes)).collect();
         let len = frames.iter().map(|(_, bytes)| bytes.len()).sum();
-        self.timed(len, || write_all_vectored_at(&self.file, &mut slices, offset))
+        self.timed(len, || self.write_slices(&mut slices, offset))
     }
 
     fn write_pieces(&self, frames: &[(FrameHeader, Bytes)], mut offset: u64) -> io::Result<()> {
@@ -158,8 +173,28 @@ impl BulkFile {
     }
 
     fn write_piece(&self, piece: &[u8], offset: u64) -> io::Result<()> {
-        self.timed(piece.len(), || self.file.write_all_at(piece, offset))
+        let mut slices: Vec<_> = piece.chunks(YIELDING_BYTES_MIN).map(IoSlice::new).collect();
+        self.timed(piece.len(), || self.write_slices(&mut slices, offset))
     }
+
+    fn write_slices(&self, mut slices: &mut [IoSlice], mut offset: u64) -> io::Result<()> {
+        while !slices.is_empty() {
+            let limit = self.bulk.pace.lock().write_limit(Instant::now());
+            let (count, len) = prefix(slices, limit.unwrap_or(usize::MAX));
+            let (now, later) = std::mem::take(&mut slices).split_at_mut(count);
+            let _alone = limit.map(|_| self.yielding.lock());
+            write_all_vectored_at(&self.file, now, offset)?;
+            (slices, offset) = (later, offset + len as u64);
+        }
+        Ok(())
+    }
+}
+
+/// The number and the bytes of the first slices that reach `wanted` bytes, or of all.
+fn prefix(slices: &[IoSlice], wanted: usize) -> (usize, usize) {
+    slices
+        .iter()
+        .fold((0, 0), |(count, len), slice| if len < wanted { (count + 1, len + slice.len()) } else { (count, len) })
 }
 
 /// Whether a disk can take the bytes from where they are.
@@ -192,6 +227,13 @@ impl BulkPace {
             *self = BulkPace { refused: self.refused, ..BulkPace::default() };
         }
         !self.refused && self.cached_until.is_none()
+    }
+
+    /// The size of the next write, if small syncs limit it.
+    fn write_limit(&self, now: Instant) -> Option<usize> {
+        self.small_sync.filter(|at| now.saturating_duration_since(*at) < YIELDING)?;
+        let bytes = PIECE as f64 * YIELDING_WRITE.as_secs_f64() / self.average;
+        Some((bytes as usize).clamp(YIELDING_BYTES_MIN, PIECE))
     }
 
     fn took(&mut self, bytes: usize, took: Duration, now: Instant) {
@@ -233,6 +275,18 @@ mod tests {
     }
 
     #[test]
+    fn writes_are_short_only_beside_small_syncs_on_a_busy_disk() {
+        let (now, mut pace) = (Instant::now(), BulkPace { average: 0.01, ..BulkPace::default() });
+        assert_eq!(pace.write_limit(now), None);
+        pace.small_sync = Some(now);
+        assert_eq!((pace.write_limit(now), pace.write_limit(now + YIELDING)), (Some(YIELDING_BYTES_MIN), None));
+        pace.average = 0.0003;
+        assert_eq!(pace.write_limit(now), Some(PIECE));
+        let slices = [IoSlice::new(b"1234"); 3];
+        assert_eq!([1, 8, 99].map(|wanted| prefix(&slices, wanted)), [(1, 4), (2, 8), (3, 12)]);
+    }
+
+    #[test]
     fn large_aligned_frames_are_written_in_their_order_and_all_others_left_to_the_caller() {
         let dir = crate::scratch::folder();
         let path = dir.path().join("file");
@@ -256,6 +310,7 @@ mod tests {
         assert!(!file.write(&[frame(0, BULK_MIN / 2)], 0).unwrap());
         assert_eq!(std::fs::metadata(&path).unwrap().len(), 0);
 
+        *bulk.pace.lock() = BulkPace { average: 0.01, small_sync: Some(Instant::now()), ..BulkPace::default() };
         assert!(file.write(&frames, PAGE as u64).unwrap());
         let found = std::fs::read(&path).unwrap();
         assert_eq!(found.len(), PAGE + end);
