@@ -5,6 +5,7 @@
 //! * `delta`, `fingerprint`: what differs between two snapshots.
 //! * `apply`, `content`, `transfer`: the changes to the target's names, inodes and data.
 //! * `chains`: the directories that are targets of other mirrors.
+//! * `hdfs_names`: the names of the IDs that HDFS gateways have given out.
 //! * `retention`: the number of copies.
 //! * `rollback`: promotion, and the return to a common snapshot.
 
@@ -13,6 +14,7 @@ mod chains;
 mod content;
 mod delta;
 mod fingerprint;
+mod hdfs_names;
 mod paths;
 mod records;
 mod retention;
@@ -110,8 +112,12 @@ impl Mirror<'_> {
         let base = self.target.records().await?.newest_copy().map(|copy| copy.pass);
         self.source.prune(self.source.records().await?.abandoned(self.link(), base), |_| {}).await?;
         let sent = self.snapshot_source().await?;
-        let usable = chains::require_apart(&self.source.dfs, &sent.snapshot).await;
-        if let Err(error) = usable.and(self.require_free_names(&sent).await) {
+        let usable = async {
+            chains::require_apart(&self.source.dfs, &sent.snapshot).await?;
+            self.require_free_names(&sent).await?;
+            self.carry_hdfs_names(&sent).await
+        };
+        if let Err(error) = Box::pin(usable).await {
             self.source.remove([&sent]).await?;
             return Err(error);
         }

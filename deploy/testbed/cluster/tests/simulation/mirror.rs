@@ -33,6 +33,11 @@ fn a_pass_and_a_promotion_can_be_killed_at_every_step() {
 }
 
 #[test]
+fn the_id_of_a_hadoop_user_means_the_same_name_at_the_target() {
+    crate::in_virtual_time(Box::pin(hadoop_names())).unwrap();
+}
+
+#[test]
 fn a_write_to_the_target_reaches_no_copy() {
     crate::in_virtual_time(Box::pin(written_during_a_pass(29, &["still", "a/file", "stray"]))).unwrap();
 }
@@ -366,5 +371,31 @@ async fn locked_and_late() -> Result<()> {
     let refusal = format!("{:?}", pair.run(Command::Promote).await);
     ensure!(refusal.contains("another mirror command"), "{refusal}");
     drop(running);
+    stop(beds).await
+}
+
+async fn hadoop_names() -> Result<()> {
+    let beds = start().await?;
+    let pair = Pair { source: &beds[0], target: &beds[1], path: TREE };
+    let (source, target) = (&beds[0].observer, &beds[1].observer);
+    for (dfs, id, name) in
+        [(source, "70000", "first"), (source, "70001", "owner"), (source, "70005", "east"), (target, "70005", "west")]
+    {
+        let (names, link) =
+            (dfs.mkdir_all(&ROOT, "/.hdfs-names", 0o755).await?, dfs_client::NewNode::Symlink(name.into()));
+        dfs.make(&ROOT, names.inode, &Name::new(id)?, link, 0o755, Default::default()).await?;
+    }
+    change_everything(source, 70001).await?;
+    pair.complete(RUN).await?;
+    for (path, name) in [("/.hdfs-names/70000", "first"), ("/.hdfs-names/70001", "owner")] {
+        ensure!(target.readlink(&ROOT, target.resolve_nofollow(&ROOT, path).await?.inode).await? == name.as_bytes());
+    }
+
+    let before = pair.tree_of(pair.target).await?;
+    change_everything(source, 70005).await?;
+    let refusal = format!("{:?}", pair.run(RUN).await);
+    ensure!(refusal.contains("`west` at the target") && pair.tree_of(pair.target).await? == before, "{refusal}");
+    change_everything(source, 1000).await?;
+    pair.complete(RUN).await?;
     stop(beds).await
 }
