@@ -59,16 +59,18 @@ impl Revocations {
             known.iter().map(|id| format!("{id}\n")).collect()
         };
         self.digest.store(digest, Ordering::Relaxed);
-        let temporary = self.path.with_extension("new");
-        let saved = async {
-            tokio::fs::write(&temporary, text).await?;
-            tokio::fs::File::open(&temporary).await?.sync_all().await?;
-            tokio::fs::rename(&temporary, &self.path).await
-        };
-        if let Err(error) = saved.await {
+        if let Err(error) = replace_file(&self.path, text).await {
             warn!(%error, "cannot save the revocation list; it is fetched again after a restart");
         }
     }
+}
+
+/// A crash leaves the old or the new text.
+pub async fn replace_file(path: &Path, text: String) -> std::io::Result<()> {
+    let temporary = path.with_extension("new");
+    tokio::fs::write(&temporary, text).await?;
+    tokio::fs::File::open(&temporary).await?.sync_all().await?;
+    tokio::fs::rename(&temporary, path).await
 }
 
 /// Sends the list to a new leader, whose rows may come from a backup that is older than some revocations.

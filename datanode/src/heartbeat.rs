@@ -3,6 +3,7 @@
 
 mod forming;
 pub mod group;
+pub mod newest_backup;
 mod outcomes;
 mod skew;
 
@@ -194,7 +195,11 @@ impl Link {
         }
         if self.obeyed.is_multiple_of(group::BEATS) {
             let (node, connection) = (node.clone(), connection.clone());
-            tokio::spawn(async move { group::ask(&node, &connection).await });
+            tokio::spawn(async move {
+                group::ask(&node, &connection).await;
+                // A failed exchange is repeated after a few heartbeats.
+                _ = newest_backup::exchange(&node, &connection).await;
+            });
         }
         let (asker, leader) = (node.clone(), connection.clone());
         tokio::spawn(async move { crate::credentials::refresh(&asker, &leader).await });
@@ -244,6 +249,7 @@ impl Link {
                 // Before the replica reports, for which `dfs safe-mode wait` waits.
                 if leading && self.told_revocations != Some(reply.term) {
                     crate::credentials::report_revocations(&self.node, &connection).await?;
+                    newest_backup::exchange(&self.node, &connection).await?;
                     self.told_revocations = Some(reply.term);
                 }
                 Ok((connection, HeartbeatReply { leading, ..*reply }, carried))

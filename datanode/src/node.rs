@@ -19,6 +19,7 @@ use crate::activity::Meter;
 use crate::clock::LeaderClock;
 use crate::config::{Config, NamenodeAddr};
 use crate::credentials::Revocations;
+use crate::heartbeat::newest_backup::NewestBackup;
 use crate::heartbeat::{Outcomes, group};
 use crate::orders::Orders;
 use crate::scrub::Wish;
@@ -53,6 +54,7 @@ pub struct Node {
     pub outcomes: Outcomes,
     pub scrub: Wish,
     pub revocations: Revocations,
+    pub newest_backup: NewestBackup,
     pub meter: Meter,
     pub read_memory: Semaphore,
     /// Reads from the page cache on the runtime's own threads. The file system can still wait for its metadata, so a
@@ -93,6 +95,7 @@ impl Node {
             me: config.identity(),
             scrub: Wish::load(&config.data_dir),
             revocations: Revocations::load(&config.data_dir),
+            newest_backup: NewestBackup::load(&config.data_dir),
             namenodes: watch::channel(group::first_contacts(&config)).0,
             config,
             addr,

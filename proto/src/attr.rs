@@ -134,7 +134,7 @@ pub enum SetTime {
 pub struct Caller {
     pub uid: u32,
     pub gid: u32,
-    /// Supplementary groups, at most `limits::GROUPS_MAX`.
+    /// Supplementary groups: at most 1,024, or `limits::GROUPS_MAX` for a client with `write_behind`.
     pub groups: Vec<u32>,
 }
 

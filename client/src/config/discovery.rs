@@ -42,9 +42,8 @@ pub fn default_cluster_file() -> PathBuf {
 
 /// The effective user, group and supplementary groups of this process.
 pub fn caller() -> Caller {
-    let mut groups: Vec<u32> =
-        rustix::process::getgroups().unwrap_or_default().into_iter().map(|group| group.as_raw()).collect();
-    groups.truncate(limits::GROUPS_MAX);
+    let groups = rustix::process::getgroups().unwrap_or_default().into_iter().map(|group| group.as_raw()).collect();
+
     Caller { uid: rustix::process::geteuid().as_raw(), gid: rustix::process::getegid().as_raw(), groups }
 }
 

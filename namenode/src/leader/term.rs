@@ -1,5 +1,8 @@
 //! The soft state that is valid for one term only.
 
+use dfs_proto::internal::KnownBackup;
+use parking_lot::Mutex;
+
 use super::{
     Board, CheckIns, DirectoryQueues, Exports, Gatherings, Journals, LockWaits, Losses, Orders, Placer, Reports, Space,
     Tokens,
@@ -18,6 +21,8 @@ pub struct TermState {
     pub gatherings: Gatherings,
     pub journals: Journals,
     pub exports: Exports,
+    /// In safe mode: a backup that datanodes remember and the restored state lacks.
+    pub newer_backup: Mutex<Option<KnownBackup>>,
     pub lock_waits: LockWaits,
     pub check_ins: CheckIns,
     pub tokens: Tokens,
@@ -38,6 +43,7 @@ impl TermState {
             gatherings,
             journals,
             exports,
+            newer_backup,
             lock_waits,
             check_ins,
             tokens,
@@ -53,6 +59,7 @@ impl TermState {
         gatherings.clear();
         journals.clear();
         exports.clear();
+        *newer_backup.lock() = None;
         lock_waits.clear();
         check_ins.clear();
         tokens.clear();

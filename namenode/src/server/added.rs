@@ -53,6 +53,11 @@ fn describe(request: &AddedRequest) -> Description {
         AddedRequest::Forming => {
             Description { is_audited: false, is_ungated: true, ..Description::of("forming", &[Role::Datanode]) }
         }
+        AddedRequest::NewestBackup(_) => Description {
+            is_audited: false,
+            is_ungated: true,
+            ..Description::of("newest_backup", &[Role::Datanode, Role::Admin])
+        },
         AddedRequest::KnownRevocations(_) => {
             Description { is_audited: false, is_ungated: true, ..Description::of("revocations", &[Role::Datanode]) }
         }
@@ -95,6 +100,7 @@ async fn answer(
             namenode.term.journals.records_left(connection.peer().id, left);
             Ok(AddedReply::Done)
         }
+        AddedRequest::NewestBackup(known) => super::safe_mode::newest_backup(namenode, known).await,
         AddedRequest::KnownRevocations(ids) => keys::revoke_again(namenode, ids).await.map(|()| AddedReply::Done),
         AddedRequest::Quota { caller, request, .. } => {
             Box::pin(super::quotas::answer(namenode, connection.peer(), caller, request)).await

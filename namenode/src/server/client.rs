@@ -11,7 +11,8 @@ use dfs_meta::query::{self, Asker};
 use dfs_meta::rows;
 use dfs_meta::{Body, Reply, scope};
 use dfs_proto::internal::Qualifier;
-use dfs_proto::limits::{GROUPS_MAX, LOCATE_SEQUENTIAL, OPEN_AHEAD_MAX};
+use dfs_proto::internal::REQUEST_GROUPS_MAX;
+use dfs_proto::limits::{LOCATE_SEQUENTIAL, OPEN_AHEAD_MAX};
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::hadoop::CallAttempt;
 use dfs_proto::msg::history::listed_directory;
@@ -652,10 +653,10 @@ pub async fn report_bad(
 }
 
 pub(super) fn check_caller(caller: &Caller) -> Result<(), WireError> {
-    if caller.groups.len() > GROUPS_MAX {
+    if caller.groups.len() > REQUEST_GROUPS_MAX {
         return Err(WireError::new(
             ErrorKind::InvalidArgument,
-            format!("the caller is in more than {GROUPS_MAX} groups"),
+            format!("the caller is in more than {REQUEST_GROUPS_MAX} groups"),
         ));
     }
     Ok(())

@@ -6,6 +6,7 @@ use dfs_meta::backup::{self, BackupCommand, Finding};
 use dfs_meta::internal::Effects;
 use dfs_meta::rows::{self, ChunkRow};
 use dfs_meta::{Body, reconcile};
+use dfs_proto::internal::{AddedReply, KnownBackup};
 use dfs_proto::msg::backup::SafeMode;
 use dfs_proto::msg::meta::{Op, Query};
 use dfs_proto::msg::node::ReplicaReport;
@@ -26,6 +27,23 @@ pub fn status(namenode: &Namenode) -> Result<Option<SafeMode>, WireError> {
     let mut unreported = namenode.read(|view| namenode.datanodes(view))?;
     unreported.retain(|node| !namenode.term.reports.has_reported(*node));
     Ok(Some(SafeMode { backup: row.backup, taken: row.taken, unreported }))
+}
+
+/// Tells the datanodes which backup is the newest, and learns it from them in safe mode.
+pub async fn newest_backup(namenode: &Namenode, reported: Option<KnownBackup>) -> Result<AddedReply, WireError> {
+    namenode.leading()?;
+    namenode.read_barrier().await?;
+    let (backups, in_safe_mode) = (namenode.read(rows::backups)?, namenode.in_safe_mode());
+    let backup = if in_safe_mode {
+        let mut newest = namenode.term.newer_backup.lock();
+        let newer = reported.filter(|known| known.number > backups.last);
+        *newest = newest.take().into_iter().chain(newer).max_by_key(|known| known.number);
+        newest.clone()
+    } else {
+        let pin = backups.pins.into_iter().rfind(rows::Pin::is_complete);
+        pin.map(|pin| KnownBackup { number: pin.number, name: pin.name, location: pin.location })
+    };
+    Ok(AddedReply::NewestBackup { backup, in_safe_mode })
 }
 
 /// Removes the backups before the restored one that need a chunk which no datanode has reported. The lost cluster may

@@ -11,6 +11,9 @@ use crate::msg::gateway::FilePermissions;
 use crate::msg::meta::{MetaReply, MetaRequest, Op, RenameMode};
 use crate::msg::quotas::{QuotaReply, QuotaRequest};
 
+/// The supplementary groups of a request's caller. A step of a sequence has at most `limits::GROUPS_MAX`.
+pub const REQUEST_GROUPS_MAX: usize = 1024;
+
 /// What a namenode receives.
 pub type AnyRequest = Extended<MetaRequest, Added>;
 
@@ -28,6 +31,8 @@ pub enum AddedRequest {
     Forming,
     /// A datanode's list of revoked certificates, which a leader in safe mode adds to its own. Reply: `Done`.
     KnownRevocations(Vec<NodeId>),
+    /// A datanode reports the backup that it remembers, and an administrator none. Reply: `NewestBackup`.
+    NewestBackup(Option<KnownBackup>),
     /// Reply: `Quota`.
     Quota { session: crate::SessionId, caller: crate::Caller, request: QuotaRequest },
     /// Lets a subtree key reach the snapshots, trash and changes from before its creation. Reply: `Done`.
@@ -56,6 +61,11 @@ pub enum AddedRequest {
 pub enum AddedReply {
     Done,
     Forming(Forming),
+    /// In safe mode: the newest reported backup that the restored state lacks. Otherwise the newest complete one.
+    NewestBackup {
+        backup: Option<KnownBackup>,
+        in_safe_mode: bool,
+    },
     Quota(QuotaReply),
     Term(u64),
     UnsettledMounts(u32),
@@ -66,6 +76,15 @@ pub enum AddedReply {
     },
     Protection(super::protection::ProtectionReply),
     Blame(super::blame::BlamePage),
+}
+
+/// A metadata backup, which the datanodes remember beyond the loss of the namenodes.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct KnownBackup {
+    /// The number of its pin, which does not depend on a clock.
+    pub number: u64,
+    pub name: String,
+    pub location: String,
 }
 
 /// Tells apart the clusters that were formed with the same keys, and so have the same ID. Backups keep it.

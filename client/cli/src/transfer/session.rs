@@ -19,7 +19,8 @@ pub async fn with_session<T>(
 ) -> Result<T> {
     let options = Options {
         remember: writes,
-        write_behind: writes,
+        // A batch repeats the caller in each step.
+        write_behind: writes && crate::users::caller().groups.len() <= dfs_proto::limits::GROUPS_MAX,
         // Less would force early commits of large files.
         dirty_max_bytes: 160 << 20,
         readahead_max_bytes: 64 << 20,

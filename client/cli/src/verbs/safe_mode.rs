@@ -2,10 +2,12 @@
 
 use std::time::{Duration, Instant};
 
+use dfs_client::internal::ask_leader;
 use dfs_client::{Dfs, Options};
+use dfs_proto::internal::{AddedReply, AddedRequest};
 use dfs_proto::msg::admin::{Liveness, ProblemKind};
 use dfs_proto::msg::backup::SafeMode;
-use dfs_proto::{InodeId, NodeId};
+use dfs_proto::{ErrorKind, InodeId, NodeId};
 use serde_json::{Value, json};
 
 use crate::context::Context;
@@ -41,9 +43,12 @@ enum Task {
     },
     /// Allow writes again; the datanodes then permanently delete all data that the metadata lacks
     Leave {
-        /// Leave even if datanodes have not reported or data is missing
+        /// Leave even if datanodes have not reported, data is missing or a newer backup exists
         #[arg(long)]
         force: bool,
+        /// Leave even if a newer backup than the restored one exists, which becomes invalid
+        #[arg(long)]
+        discard_newer: bool,
     },
 }
 
@@ -65,10 +70,13 @@ pub async fn run(context: &Context, args: Args) -> Result {
                 state = dfs.safe_mode().await?;
             }
         }
-        Some(Task::Leave { force }) => {
+        Some(Task::Leave { force, discard_newer }) => {
             if let Some(current) = state.take() {
                 if !force {
                     check_complete(&dfs, &current, &names).await?;
+                    if !discard_newer {
+                        require_newest(&dfs).await?;
+                    }
                 }
                 dfs.leave_safe_mode().await?;
                 context.out.note("metadata backups that `dfs backup list` does not show are now invalid");
@@ -104,6 +112,18 @@ async fn check_complete(dfs: &Dfs, state: &SafeMode, names: &NodeNames) -> Resul
             ));
     }
     Ok(())
+}
+
+async fn require_newest(dfs: &Dfs) -> Result {
+    match ask_leader(dfs, AddedRequest::NewestBackup(None)).await {
+        Ok(AddedReply::NewestBackup { backup: Some(newer), in_safe_mode: true }) => {
+            Err(Failure::failed("a newer backup exists, and leaving safe mode would delete its data")
+                .cause(format!("{} was written to {}", newer.name.escape_debug(), newer.location.escape_debug()))
+                .hint("restore that backup, or pass --discard-newer"))
+        }
+        Err(error) if error.kind != ErrorKind::NotSupported => Err(error.into()),
+        _ => Ok(()),
+    }
 }
 
 /// Why the cluster is in safe mode.

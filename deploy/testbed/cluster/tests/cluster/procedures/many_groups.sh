@@ -1,4 +1,4 @@
-# An HDFS user with more groups than a request can carry.
+# Users with more than 256 groups.
 # shellcheck shell=bash source=sandbox.sh
 . "$(dirname "$0")/sandbox.sh"
 PATH=/run/program:$PATH
@@ -16,3 +16,16 @@ eventually prints FileStatuses list nobody
 prints 'more than 256 groups' list many
 dfs config set hdfs-strict-users off
 eventually prints FileStatuses list many
+
+# Commands apply an ACL that denies the last group.
+dfs mkdir /open
+dfs chmod 777 /open
+dfs -q cluster key many
+cp -r dfs-data/many /run/many
+chown -R many /run/many
+in_groups() { (cd / && setpriv --reuid 61000 --regid 61000 --groups "$(seq -s, 61001 "$1")" dfs --cluster /run/many "${@:2}"); }
+in_groups 61299 ls /denied
+refused 4 'denied' in_groups 61300 ls /denied
+in_groups 61300 put -r /run/many /open/copy
+prints cluster.toml in_groups 61300 ls /open/copy
+refused 1 'more than 1024 groups' in_groups 62025 ls /open

@@ -31,6 +31,7 @@ test "$(stat -c %a backups "$older" | xargs)" = "700 600"
 eventually prints '"retained_chunks":0' dfs --json backup list
 dfs put later /
 newer=$(dfs backup create backups --keep 2)
+eventually grep -qs "$(basename "$newer" .dfsbackup)" dfs-data/dn1/data/NEWEST_BACKUP
 
 # All data is deleted, and moves to a datanode that the backups do not know.
 dfs rm /deleted /open /later
@@ -82,7 +83,9 @@ lose_namenode
 restore "$older"
 dfs -q up
 dfs safe-mode wait
-eventually dfs safe-mode leave
+eventually dfs fsck
+refused 1 "$(basename "$newer" .dfsbackup)" dfs safe-mode leave
+eventually dfs safe-mode leave --discard-newer
 dfs put tail /new
 dfs wait-healthy
 eventually has_replicas 3
@@ -108,7 +111,7 @@ lose_namenode
 restore moved
 dfs -q up
 dfs safe-mode wait
-eventually dfs safe-mode leave
+eventually dfs safe-mode leave --discard-newer
 dfs cat /new | cmp - tail
 dfs config set keep-moved-backups off
 refused 0 "$(basename "$third" .dfsbackup) removed" dfs backup create backups --keep 1
