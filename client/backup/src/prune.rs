@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dfs_client::{Error, ErrorKind, Result};
+use dfs_client::{Error, ErrorKind, Result, Timestamp};
 
 use crate::chunk_list::ChunkList;
 use crate::format::{self, BACKUPS, DATA, Key, METADATA, Piece};
@@ -28,8 +28,21 @@ struct Kept {
 impl Lock {
     /// Keeps the newest `keep` backups. `new` is always among them.
     pub async fn rotate(&self, new: &str, keep: usize) -> Result<Pruned> {
-        let others = self.repository.backups().await?.into_iter().map(|(name, _)| name).filter(|name| name != new);
-        self.remove(others.rev().skip(keep.saturating_sub(1)).collect()).await
+        self.rotate_since(new, keep, None).await
+    }
+
+    /// As `rotate`, but leaves the backups from before the cluster was `formed`: they hold a lost cluster with the same ID.
+    #[doc(hidden)]
+    pub async fn rotate_since(&self, new: &str, keep: usize, formed: Option<Timestamp>) -> Result<Pruned> {
+        let mut others = Vec::new();
+        for (name, key) in self.repository.backups().await? {
+            let is_spared = match self.repository.read_manifest(&key).await {
+                Err(error) if error.kind == ErrorKind::Corrupt => false,
+                manifest => Some(manifest?.taken) < formed,
+            };
+            others.extend((!is_spared && name != new).then_some(name));
+        }
+        self.remove(others.into_iter().rev().skip(keep.saturating_sub(1)).collect()).await
     }
 
     /// Also deletes what interrupted runs have left.

@@ -101,7 +101,11 @@ pub async fn run(context: &Context, args: Args) -> Result {
         Some(Task::Get { key }) => get(context, key).await,
         Some(Task::Set { key, value }) => {
             let value = key.parse(&value).map_err(Failure::usage)?;
-            Dfs::connect(&context.config()?, Options::default()).await?.set_setting(key, value).await?;
+            let dfs = Dfs::connect(&context.config()?, Options::default()).await?;
+            dfs.set_setting(key, value).await?;
+            if key == Setting::Replication && value > 1 && dfs.settings().await?.contains(&(Setting::MinCopies, 1)) {
+                context.out.warning("a sync still waits for only one disk; run `dfs config set min-copies 2`");
+            }
             match context.out.json {
                 true => context.out.object(object(&[(key, value)])),
                 false => context.out.say(format!("{} is {}", key.key(), key.format(value))),

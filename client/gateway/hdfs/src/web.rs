@@ -1,6 +1,7 @@
 //! WebHDFS: HTTP connections, and the form of responses.
 
 pub mod auth;
+mod browsers;
 mod json;
 mod operations;
 pub mod request;
@@ -16,7 +17,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use dfs_client::internal::HadoopCall;
 use futures::{Stream, TryStreamExt};
-use http::header::{CONTENT_TYPE, HOST, ORIGIN, WWW_AUTHENTICATE, X_CONTENT_TYPE_OPTIONS};
+use http::header::{CONTENT_TYPE, HOST, WWW_AUTHENTICATE, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderValue, Method, StatusCode};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full, StreamBody};
@@ -100,10 +101,7 @@ async fn execute(
     proof: &mut Option<HeaderValue>,
 ) -> Result<(String, Result<Response>)> {
     let (head, body) = request.into_parts();
-    if head.headers.contains_key(ORIGIN) {
-        // Any web page could otherwise make a browser on an allowed machine change files, as any user.
-        return Err(Class::AccessControl.with("requests from web pages are refused"));
-    }
+    browsers::admit(&shared.fs.config, &head.headers, shared.kerberos.is_some())?;
     let request = Request::parse(head.uri.path(), head.uri.query().unwrap_or_default())?;
     let login = auth::log_in(&shared, &request, &head.headers, proof).await?;
     shared.contact.require()?;

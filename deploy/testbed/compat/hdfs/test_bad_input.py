@@ -178,6 +178,9 @@ class BadInput(unittest.TestCase):
         self.assertEqual(web("GET", "/recovered", "OPEN").content, b"onetwo")
 
     def test_webhdfs_refuses_bad_requests_with_a_remote_exception(self):
+        browser, alias = {"User-Agent": "Mozilla/5.0"}, {"Host": "page.example:9870"}
+        for headers in browser, alias:
+            self.assertEqual(web("GET", "/", "LISTSTATUS", headers=headers).status_code, 200)
         for response, status, exception in [
             (web("GET", "/", "NOSUCHOP"), 400, "IllegalArgumentException"),
             (web("GET", "/", "DELETE"), 400, "IllegalArgumentException"),
@@ -186,6 +189,7 @@ class BadInput(unittest.TestCase):
             (web("PUT", "/bad", "MKDIRS", permission="999"), 400, "IllegalArgumentException"),
             (web("PUT", "/bad", "MKDIRS", doas="daemon"), 403, "AuthorizationException"),
             (web("PUT", "/bad", "MKDIRS", headers={"Origin": "null"}), 403, "AccessControlException"),
+            (web("GET", "/", "LISTSTATUS", headers=browser | alias), 403, "AccessControlException"),
         ]:
             self.assertEqual((response.status_code, response.json()["RemoteException"]["exception"]), (status, exception))
         self.assertIn("Location", web("PUT", "/bad", "CREATE", noredirect="true").json())

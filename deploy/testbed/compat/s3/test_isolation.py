@@ -79,6 +79,17 @@ def test_a_copy_of_a_private_file_is_private(cluster, s3, bob, bucket, mounted, 
             read(bob, bucket, key)
 
 
+def test_a_copy_out_of_a_private_directory_is_private(cluster, s3, bob, bucket, mounted):
+    mounted.chmod(0o755)
+    for directory, mode in ("private", "700"), ("open", "755"):
+        s3.put_object(Bucket=bucket, Key=f"{directory}/below/k", Body=b"x")
+        cluster.dfs("chmod", mode, f"/buckets/{bucket}/{directory}")
+        s3.copy_object(Bucket=bucket, Key=f"{directory}-2/below/k", CopySource=f"{bucket}/{directory}/below/k")
+    assert read(bob, bucket, "open-2/below/k") == b"x"
+    with refused("AccessDenied"):
+        read(bob, bucket, "private-2/below/k")
+
+
 @pytest.mark.parametrize("key", ["d/old", "d/"])
 def test_deleting_does_not_remove_a_quota(cluster, s3, alice, own, key):
     alice.put_object(Bucket=own, Key=key)

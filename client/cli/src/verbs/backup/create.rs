@@ -92,8 +92,19 @@ pub async fn run(context: &Context, dir: &Path, keep: Option<u32>) -> Result {
             plural(moved.len(), "backup")
         ));
     }
+    let first = files::new_name(config.cluster, formed(&dfs).await?, &Default::default());
+    let is_of_lost_cluster = |name: &String| *name < first && !earlier.pinned.contains(name);
+    if keep.is_some() && earlier.files.iter().any(is_of_lost_cluster) {
+        context.out.warning("--keep spares the backups from before this cluster was formed, which hold a lost cluster");
+        earlier.files.retain(|name| !is_of_lost_cluster(name));
+    }
     let surplus = keep.map_or_else(Vec::new, |keep| earlier.surplus(&manifest.name, keep as usize));
     rotate(context, &dfs, config.cluster, dir, &manifest.name, surplus).await
+}
+
+/// When the cluster was formed. A restore keeps this time.
+pub(super) async fn formed(dfs: &Dfs) -> Result<dfs_proto::Timestamp> {
+    Ok(dfs.getattr(&dfs_proto::Caller::ROOT, dfs_proto::InodeId::ROOT).await?.crtime)
 }
 
 /// Leaves either a verified file with a complete pin, or neither. Fails with `Exists` if another backup has the name.

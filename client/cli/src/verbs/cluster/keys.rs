@@ -307,6 +307,9 @@ pub async fn revoke(context: &Context, args: Revoke) -> Result {
             .hint(format!("run `dfs datanode decommission {node}` first, or revoke it now with --force")));
     }
     dfs.revoke(client).await?;
+    if !is_restricted(client) && !dfs_s3::keys::list(&dfs).await.is_ok_and(|keys| keys.is_empty()) {
+        context.out.warning("the S3 access keys stay valid; if this key was stolen, replace them (`dfs s3 key list`)");
+    }
     if context.out.json {
         return context.out.object(json!({"client": client, "revoked": true}));
     }

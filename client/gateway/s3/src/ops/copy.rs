@@ -127,6 +127,8 @@ struct Source {
     /// `None` for a directory.
     file: Option<File>,
     guard: Option<Attr>,
+    bucket: String,
+    key: ObjectKey,
 }
 
 impl Source {
@@ -142,14 +144,17 @@ impl Source {
                 found => found?,
             };
         match conditions::of_read(headers, "x-amz-copy-source-", &object.record.etag, &object.modified()) {
-            Verdict::Proceed => Ok(Source { object, file, guard }),
+            Verdict::Proceed => {
+                Ok(Source { object, file, guard, bucket: bucket.to_string(), key: ObjectKey::parse(key)? })
+            }
             Verdict::NotModified | Verdict::Failed => Err(conditions::failed()),
         }
     }
 
     /// The permission bits that a copy must not have.
     async fn withheld(&self, store: &Store, caller: &Caller, target: (&str, &ObjectKey)) -> Result<u16> {
-        let own = store.withheld_from_copy(caller, &self.object.attr, target).await?;
+        let own = store.withheld_from_copy(caller, &self.object.attr, target).await?
+            | store.withheld_by_directories((&self.bucket, &self.key), target).await?;
         let Some(guard) = &self.guard else { return Ok(own) };
         Ok(own | store.withheld_from_copy(caller, guard, target).await?)
     }

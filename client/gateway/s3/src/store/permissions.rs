@@ -8,7 +8,7 @@ use dfs_client::{Attr, Caller, FileKind, Result, XattrKinds, XattrMode, XattrNam
 use super::{Store, UMASK};
 use crate::object_key::ObjectKey;
 use crate::record::XATTR;
-use crate::versions::entry::READ;
+use crate::versions::entry::{READ, SEARCH};
 
 const SET_GID: u16 = 0o2000;
 pub const STICKY: u16 = 0o1000;
@@ -60,6 +60,36 @@ impl Store {
         let directory = Access::read(&self.dfs, &Caller::ROOT, place.last()).await?;
         let excess = keep::excess(&source, &directory.of_new_file((caller.uid, caller.gid), 0o666, UMASK));
         Ok(if excess & 0o040 == 0 { excess & 0o007 } else { 0o077 })
+    }
+
+    /// The permission bits that a copy must not have because it leaves directories that not all users may search. S3 renames
+    /// a directory by copying its files. The bucket does not count, because copying out of one is how S3 users publish.
+    pub async fn withheld_by_directories(
+        &self,
+        source: (&str, &ObjectKey),
+        target: (&str, &ObjectKey),
+    ) -> crate::error::Result<u16> {
+        let (from, to) = (source.1.parents(), target.1.parents());
+        let common = from.iter().zip(to).take_while(|(from, to)| source.0 == target.0 && from == to).count();
+        if common == from.len() {
+            return Ok(0);
+        }
+        let place = self.locate(&Caller::ROOT, source.0, from).await?;
+        let mut withheld = 0;
+        for left in place.attrs.iter().skip(1 + common).filter(|attr| attr.kind == FileKind::Directory) {
+            let left = Access::read(&self.dfs, &Caller::ROOT, left).await?;
+            if !left.acl.permits_all(SEARCH) {
+                // Under a default ACL or in a team's tree, the target is often just as closed.
+                let entered = self.locate(&Caller::ROOT, target.0, target.1.parents()).await?;
+                let mut is_matched = false;
+                for directory in &entered.attrs {
+                    let directory = Access::read(&self.dfs, &Caller::ROOT, directory).await?;
+                    is_matched |= keep::excess(&left, &directory) & 0o011 == 0;
+                }
+                withheld |= if is_matched { 0 } else { 0o077 };
+            }
+        }
+        Ok(withheld)
     }
 
     pub(super) async fn difference(&self, parent: &Attr, directory: &Attr) -> Result<Difference> {

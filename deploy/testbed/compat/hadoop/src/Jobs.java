@@ -9,6 +9,7 @@ import org.apache.hadoop.examples.terasort.TeraSort;
 import org.apache.hadoop.examples.terasort.TeraValidate;
 import org.apache.hadoop.fs.FileStatus;
 import org.apache.hadoop.fs.FileSystem;
+import org.apache.hadoop.fs.FsShell;
 import org.apache.hadoop.fs.Options.ChecksumOpt;
 import org.apache.hadoop.fs.Path;
 import org.apache.hadoop.fs.permission.FsPermission;
@@ -70,11 +71,17 @@ public final class Jobs {
       out.write(data);
     }
     real.createNewFile(new Path("/data/empty"));
+    real.setPermission(new Path("/data"), new FsPermission("750"));
 
-    // The command of docs/hadoop.md. DistCp compares the checksums of both sides.
+    // The commands of docs/hadoop.md. DistCp compares the checksums of both sides.
+    run(new FsShell(), "-Dfs.hdfs.impl.disable.cache=true", "-Dfs.permissions.umask-mode=077", "-mkdir", gateway + "/data");
     run(new DistCp(Main.configuration(gateway), null), "-Ddfs.checksum.combine.mode=COMPOSITE_CRC", "-update",
-        "-pugpctx", real.getUri() + "/data", gateway + "/data");
+        "-pugpactx", real.getUri() + "/data", gateway + "/data");
     FileSystem fs = FileSystem.get(Main.configuration(gateway));
+    assertThat(fs.getFileStatus(new Path("/data")).getPermission()).hasToString("rwx------");
+    run(new DistCp(Main.configuration(gateway), null), "-Ddfs.checksum.combine.mode=COMPOSITE_CRC", "-update",
+        "-pugpactx", "-delete", "-updateRoot", real.getUri() + "/data", gateway + "/data");
+    assertThat(fs.getFileStatus(new Path("/data")).getPermission()).hasToString("rwxr-x---");
     assertThat(DFSTestUtil.readFileAsBytes(fs, file)).isEqualTo(data);
     FileStatus copy = fs.getFileStatus(file);
     assertThat(copy.getOwner() + ":" + copy.getGroup() + " " + copy.getPermission()).isEqualTo("daemon:daemon rw-r-----");

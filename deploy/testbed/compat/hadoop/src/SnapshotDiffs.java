@@ -66,12 +66,12 @@ public final class SnapshotDiffs extends GatewayTest {
     String from = reader.makeQualified(source).toString();
     String into = to.makeQualified(target).toString();
     change(writer, source, FIRST, "s1");
-    distCp("-update", "-pugpctx", from + "/.snapshot/s1", into);
+    distCp("-update", "-pugpactx", from + "/.snapshot/s1", into);
     to.allowSnapshot(target);
     to.createSnapshot(target, "s1");
     change(writer, source, SECOND, "s2");
     change(writer, source, "put too-late, append grows", "s3");
-    distCp("-update", "-pugpctx", "-diff", "s1", "s2", from, into);
+    distCp("-update", "-pugpactx", "-diff", "s1", "s2", from, into);
     assertThat(tree(to, target)).isEqualTo(tree(writer, new Path(source, ".snapshot/s2"))).containsKey("rescued");
     assertThat(Snapshots.lines(to.getSnapshotDiffReport(target, "s1", ""))).contains("R ./renamed -> ./sub/target");
   }

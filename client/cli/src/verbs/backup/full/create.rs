@@ -68,7 +68,8 @@ async fn back_up(context: &Context, args: &Args, lock: &Lock, dfs: &Dfs, cluster
         return Err(Failure::temporary("the backup is stored but may not be current, so no older one was removed")
             .hint("check `dfs clients` and `dfs status`, and run the command again"));
     }
-    let rotation = lock.rotate(&manifest.name, args.keep.map_or(usize::MAX, |keep| keep as usize));
+    let formed = crate::verbs::backup::create::formed(dfs).await?;
+    let rotation = lock.rotate_since(&manifest.name, args.keep.map_or(usize::MAX, |keep| keep as usize), Some(formed));
     super::note_pruned(context, &progress::show(context, &Progress::default(), rotation).await?);
     Ok(())
 }

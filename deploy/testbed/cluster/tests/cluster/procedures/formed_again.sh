@@ -12,7 +12,10 @@ lose_namenode() {
 dfs -q up --namenodes 1 --datanodes 1 --replication 1
 head -c 200000 /dev/urandom >kept
 dfs put kept /
-dfs backup create backups
+backup=$(dfs backup create backups)
+printf 'location = "offsite"\nrecipients = ["%s"]\n' "$(dfs -q backup full keygen key)" >offsite.toml
+dfs backup full init offsite.toml
+full=$(dfs backup full create offsite.toml)
 
 # The second time, the volume has no record of its cluster, like one that only the previous release has used.
 for record in present missing; do
@@ -30,11 +33,16 @@ for record in present missing; do
     replicas | diff before -
     if [ $record = missing ]; then mv FORMING dfs-data/dn1/data/volume1; fi
 
+    # Scheduled backups of the empty cluster displace none of the lost one.
+    dfs backup create backups --keep 1
+    dfs backup full create offsite.toml --keep 1
+    prints "$full" dfs backup full list offsite.toml
+
     # The datanode keeps running, and joins the restored cluster.
     kill "$(cat dfs-data/nn1.pid)"
     eventually test ! -e "/proc/$(cat dfs-data/nn1.pid)/fd/0"
     rm -r dfs-data/nn1/data
-    dfs backup restore backups --config dfs-data/nn1/namenode.toml
+    dfs backup restore "$backup" --config dfs-data/nn1/namenode.toml
     dfs -q up
     dfs safe-mode wait
     dfs cat /kept | cmp - kept

@@ -29,3 +29,5 @@ refused 4 'denied' in_groups 61300 ls /denied
 in_groups 61300 put -r /run/many /open/copy
 prints cluster.toml in_groups 61300 ls /open/copy
 refused 1 'more than 1024 groups' in_groups 62025 ls /open
+dfs s3 key add nobody
+refused 0 'access keys stay valid' dfs cluster revoke many

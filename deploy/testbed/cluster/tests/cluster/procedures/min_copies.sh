@@ -34,3 +34,5 @@ END
 kill -KILL "$(cat dfs-data/dn3.pid)"
 dfs config set min-copies 2
 eventually dd if=/dev/zero of=mnt/other bs=1 count=1 conv=fsync
+dfs config set min-copies 1
+refused 0 'only one disk' dfs config set replication 2
