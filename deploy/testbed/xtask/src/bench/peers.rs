@@ -251,8 +251,13 @@ impl Comparison<'_> {
 
     fn measure(&self, side: Side, [a, b]: [PathBuf; 2], round: u64) -> Result<Rows> {
         let (mut rows, mounts) = (Rows::default(), Mounts { a, b });
-        // The flat directory is compared with itself.
-        let applies = |part: Part| part != Part::Flat || (side, round) == (Side::Dfs, 1);
+        let applies = |part: Part| match part {
+            // The flat directory is compared with itself.
+            Part::Flat => (side, round) == (Side::Dfs, 1),
+            // SeaweedFS 4.18 loses concurrent appends, or hangs.
+            Part::Shared => side != Side::Seaweedfs,
+            _ => true,
+        };
         for &part in Part::value_variants().iter().filter(|part| self.options.wants(**part) && applies(**part)) {
             match rows.measure(part, &mounts, &self.sizes) {
                 Err(error) if matches!(side, Side::Moosefs | Side::Seaweedfs) => eprintln!("  failed: {error:#}"),
