@@ -1,4 +1,4 @@
-//! The numbered procedures of docs/operations.md and the files in `deploy/docker`, run on real processes.
+//! The numbered procedures of the manual and the files in `deploy/docker`, run on real processes.
 //!
 //! Each test runs one shell script of `procedures/` in its own mount, network and process namespaces. `site.sh` there
 //! explains how to write one.

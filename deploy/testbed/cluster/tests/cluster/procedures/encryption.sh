@@ -108,7 +108,7 @@ on 1 systemctl start dfs-nn1
 dfs wait-healthy --timeout 2m
 check_ledger
 
-PAGE=operations.md follow "Recover from the loss of all namenodes"
+PAGE=metadata-backup.md follow "Recover from the loss of all namenodes"
 test "$(findings)" = '["warning",["nn3:/var/lib/dfs/nn3/data","dn3:/var/lib/dfs/dn3/data/volume1"]]'
 dfs cat /MARKED-NAME | cmp - marked
 check_ledger

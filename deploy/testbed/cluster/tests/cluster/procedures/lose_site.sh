@@ -46,7 +46,7 @@ sed -e "/^{hardening}$/{r $units/hardening.in" -e 'd}' -e 's,{program},/run/prog
 systemd-analyze verify ./dfs-full-backup.service "$units/dfs-full-backup.timer"
 scp dfs-full-backup.service "$units/dfs-full-backup.timer" 10.0.0.4:/etc/systemd/system/
 ssh 10.0.0.4 systemd-sysusers "$units/sysusers.conf"
-PAGE=operations.md follow "Schedule backups" 1 1
+PAGE=metadata-backup.md follow "Schedule backups" 1 1
 follow "Schedule full backups"
 
 echo "== The last backup has a journalled file, excludes a second run, and outlasts an election"

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# A site on which the procedures of docs/operations.md run as they are written.
+# A site on which the procedures of the manual run as they are written.
 #
 # The machines 10.0.0.1 to 10.0.0.6 and `laptop` share one network, but each has its own /etc,
 # /var/lib, /mnt and /usr/local/bin. `bin/` has stand-ins for ssh, scp, systemctl and sysctl, which
@@ -52,17 +52,18 @@ install_printed() {
 }
 
 # follow HEADING [FIRST [LAST]]: runs the `sh` blocks of a section, or of some of its numbered steps.
-# PAGE names another page than operations.md.
+# PAGE names the page, if it is not one of those below.
 follow() {
-    local page=docs/${PAGE:-operations.md}
+    local pages=("$CHECKOUT"/docs/{keys,machines,metadata-backup,operations,upgrade}.md)
+    if [ -n "${PAGE:-}" ]; then pages=("$CHECKOUT/docs/$PAGE"); fi
     awk -v heading="$1" -v first="${2:-0}" -v last="${3:-99}" '
         /^ *```/ { fenced = !fenced; shell = fenced && /```sh$/; next }
         !fenced && /^#+ / { title = $0; sub(/^#+ /, "", title); inside = title == heading; step = 0 }
         !fenced && /^[0-9]+\. / { step = $1 + 0 }
         inside && shell && step >= first && step <= last
-    ' "$CHECKOUT/$page" >"$SITE/steps.sh"
+    ' "${pages[@]}" >"$SITE/steps.sh"
     if [ ! -s "$SITE/steps.sh" ]; then
-        echo "$page has no commands under '$*'" >&2
+        echo "there are no commands under '$*' in ${pages[*]}" >&2
         return 1
     fi
     echo "== $* (at $SECONDS s)"
