@@ -104,6 +104,9 @@ impl Store {
             end = frame.end();
             good.push((frame, bytes));
         }
+        // Other writes may have used the space since the copy began, so this purges more trash. Without trash, the copy may
+        // finish in the reserve.
+        _ = incoming.volume.take_room(u64::from(end - incoming.have), Purpose::Data);
         self.write(&incoming.volume, || incoming.file.write_frames(incoming.frames, &good, 0))?;
         (incoming.frames, incoming.have) = (incoming.frames + good.len() as u32, end);
         fault.map_or(Ok(()), Err)

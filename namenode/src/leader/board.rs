@@ -26,7 +26,7 @@ const ASK_AGAIN: Duration = Duration::from_secs(30);
 const READ_LATELY: Duration = Duration::from_secs(600);
 /// A node repeats which replicas it wants to be rid of; one it has not named for so long it wants to keep after all.
 const UNWANTED_REPEATED: Duration = Duration::from_secs(180);
-/// A chunk that could not be put together from damaged replicas is tried again after so long: a disk's reads may go
+/// A chunk that could not be put together from damaged replicas is tried again after at most so long: a disk's reads may go
 /// better later, and a replica may come back that was away.
 const HOPELESS: Duration = Duration::from_secs(600);
 /// A target is avoided this long after a failed copy of a chunk, and twice as long after each further one, up to
@@ -35,11 +35,25 @@ const FAILED_PAUSE: Duration = Duration::from_secs(10);
 /// After failures on this many targets the cause is probably in the chunk, so all attempts are `FAILED_PAUSE` apart.
 const FAILED_TARGETS_UNPAUSED: usize = 3;
 
-/// The failed copies of one chunk to one datanode.
+/// The failed copies of one chunk: to one datanode, or from its damaged replicas.
 struct Failed {
     last: Instant,
     pause: Duration,
     is_avoided: bool,
+}
+
+impl Failed {
+    fn after(before: Option<&Failed>, now: Instant) -> Failed {
+        let pause = before.map_or(FAILED_PAUSE, |before| HOPELESS.min(before.pause * 2));
+        Failed { last: now, pause, is_avoided: true }
+    }
+
+    /// Returns whether to remember the failure.
+    fn age(&mut self, now: Instant) -> bool {
+        let elapsed = now.saturating_duration_since(self.last);
+        self.is_avoided = elapsed < self.pause;
+        elapsed < self.pause + HOPELESS
+    }
 }
 /// Chunks that cannot be moved for so long will not be by waiting. For less, a node that has just come back takes none:
 /// what it was copying is not given up yet, or what it has is not confirmed.
@@ -76,7 +90,7 @@ struct Inner {
     /// Good replicas that their nodes want to be rid of, and when they last said so.
     unwanted: BTreeMap<(ChunkId, NodeId), Instant>,
     /// When a copy last failed of a chunk of which only damaged replicas are left.
-    hopeless: BTreeMap<ChunkId, Instant>,
+    hopeless: BTreeMap<ChunkId, Failed>,
     /// When a copy last failed to get to a node, and not for want of a good source.
     failed: BTreeMap<(ChunkId, NodeId), Failed>,
     deletions: BTreeMap<(ChunkId, NodeId), Instant>,
@@ -232,16 +246,16 @@ impl Board {
         self.0.lock().flights.remove(&(chunk, target));
     }
 
-    /// A copy failed because its sources were bad.
+    /// A copy with bad sources has failed. The cause may have been its target, so the first pause is short.
     pub fn copy_hopeless(&self, chunk: ChunkId, now: Instant) {
-        self.0.lock().hopeless.insert(chunk, now);
+        let hopeless = &mut self.0.lock().hopeless;
+        hopeless.insert(chunk, Failed::after(hopeless.get(&chunk), now));
     }
 
     /// A copy failed although its sources were good: the target has no room, say, or cannot reach them.
     pub fn copy_failed(&self, chunk: ChunkId, target: NodeId, now: Instant) {
         let failed = &mut self.0.lock().failed;
-        let pause = failed.get(&(chunk, target)).map_or(FAILED_PAUSE, |before| HOPELESS.min(before.pause * 2));
-        failed.insert((chunk, target), Failed { last: now, pause, is_avoided: true });
+        failed.insert((chunk, target), Failed::after(failed.get(&(chunk, target)), now));
     }
 
     /// Whether the chunk has failed on several targets, and on one of them a moment ago.
@@ -493,12 +507,8 @@ impl Board {
             let is_running = now.saturating_duration_since(copy.since) < COPY_DEADLINE && !gone(*target);
             is_running || inner.committing.contains_key(&(*target, *chunk))
         });
-        inner.failed.retain(|_, failed| {
-            let elapsed = now.saturating_duration_since(failed.last);
-            failed.is_avoided = elapsed < failed.pause;
-            elapsed < failed.pause + HOPELESS
-        });
-        inner.hopeless.retain(|_, since| now.saturating_duration_since(*since) < HOPELESS);
+        inner.failed.retain(|_, failed| failed.age(now));
+        inner.hopeless.retain(|_, failed| failed.age(now));
         inner.unwanted.retain(|_, said| now.saturating_duration_since(*said) < UNWANTED_REPEATED);
         inner.deletions.retain(|_, since| now.saturating_duration_since(*since) < DELETION_DEADLINE);
         inner.read.retain(|_, at| now.saturating_duration_since(*at) < READ_LATELY);
@@ -527,7 +537,7 @@ impl Board {
         }
         let avoided = inner.failed.range(of_chunk.clone()).filter(|(_, failed)| failed.is_avoided);
         view.failed = avoided.map(|((_, node), _)| *node).collect();
-        view.hopeless = inner.hopeless.contains_key(&view.chunk);
+        view.hopeless = inner.hopeless.get(&view.chunk).is_some_and(|failed| failed.is_avoided);
         let flights = inner.flights.range(of_chunk.clone());
         view.in_flight = flights.map(|((_, target), copy)| Flight { target: *target, source: copy.source }).collect();
         for (_, target) in inner.committed.range(of_chunk.clone()) {

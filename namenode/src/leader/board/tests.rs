@@ -186,6 +186,10 @@ fn what_a_node_wants_to_be_rid_of_and_what_cannot_be_put_together_is_forgotten_i
     board.annotate(&mut view);
     assert_eq!((view.leaving.clone(), view.hopeless), (vec![NodeId(2)], true));
     assert!(board.troubles().contains(&Trouble::Unwanted(ChunkId(1), NodeId(2))));
+    board.sweep(&|_| false, start + FAILED_PAUSE);
+    board.annotate(&mut view);
+    assert!(!view.hopeless, "one failure must not delay the repair for long");
+    (0..6).for_each(|_| board.copy_hopeless(ChunkId(1), start));
     board.sweep(&|_| false, start + UNWANTED_REPEATED);
     board.annotate(&mut view);
     assert_eq!((view.leaving.clone(), view.hopeless), (vec![], true));
