@@ -152,7 +152,7 @@ pub mod internal {
     };
     pub use crate::api::namespace::make_for;
     pub use crate::api::policy::{free_quota, snapshot_bytes};
-    pub use crate::api::publish::{publish_over, unlink_unversioned};
+    pub use crate::api::publish::{publish_locked, publish_over, unlink_unversioned};
     pub use crate::api::restart;
     pub use crate::api::rotation;
     pub use crate::api::temporary;

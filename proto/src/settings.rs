@@ -48,10 +48,12 @@ pub enum Setting {
     StrictPatterns,
     /// Whether `dfs backup create --keep` spares the backups whose files have left its directory.
     KeepMovedBackups,
-    /// The longest period for which a snapshot can be locked.
+    /// The longest period for which a snapshot or a file can be locked.
     RetentionMaxDays,
     /// Whether mirrors put a hold on the snapshots that their next pass needs.
     MirrorHolds,
+    /// Whether S3 versions can get locks and legal holds.
+    S3ObjectLock,
 }
 
 /// The pattern for the settings that are on in a new cluster and off in an upgraded one.
@@ -66,6 +68,7 @@ macro_rules! switch {
             | Setting::S3StrictQuotas
             | Setting::HdfsStrictUsers
             | Setting::S3StrictListing
+            | Setting::S3ObjectLock
             | Setting::StrictPatterns
             | Setting::KeepMovedBackups
             | Setting::MirrorHolds
@@ -87,6 +90,7 @@ impl Setting {
         Setting::S3StrictHosts,
         Setting::S3StrictQuotas,
         Setting::S3StrictListing,
+        Setting::S3ObjectLock,
         Setting::HdfsStrictUsers,
         Setting::UserSnapshots,
         Setting::ChangeFeedHours,
@@ -115,6 +119,7 @@ impl Setting {
             Setting::QuotaHistory => "quota-history",
             Setting::PrivateHistory => "private-history",
             Setting::S3StrictListing => "s3-strict-listing",
+            Setting::S3ObjectLock => "s3-object-lock",
             Setting::StrictPatterns => "strict-patterns",
             Setting::KeepMovedBackups => "keep-moved-backups",
             Setting::RetentionMaxDays => "retention-max-days",

@@ -44,6 +44,7 @@ mod policy;
 mod prepare_service;
 mod put;
 mod quota;
+mod retain;
 mod risk;
 mod rm;
 mod rmdir;
@@ -117,6 +118,7 @@ pub enum Verb {
     Policy(policy::Args),
     Trash(trash::Args),
     Snapshot(snapshot::Args),
+    Retain(retain::Args),
     Undo(undo::Args),
     Blame(blame::Args),
     Versions(versions::Args),
@@ -249,6 +251,7 @@ impl Verb {
             Verb::Policy(args) => policy::run(context, args).await,
             Verb::Trash(args) => trash::run(context, args).await,
             Verb::Snapshot(args) => snapshot::run(context, args).await,
+            Verb::Retain(args) => retain::run(context, args).await,
             Verb::Undo(args) => undo::run(context, args).await,
             Verb::Blame(args) => blame::run(context, args).await,
             Verb::Versions(args) => versions::run(context, args).await,

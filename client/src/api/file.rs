@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use dfs_proto::internal::blame::root_for_writers;
 use dfs_proto::{Attr, Caller, ErrorKind, InodeId, SetAttr, XattrKinds};
 use tracing::{Instrument, debug_span};
 
@@ -226,7 +227,8 @@ impl File {
     pub async fn set_size(&self, size_bytes: u64) -> Result<Attr> {
         self.require(self.handle.mode.write, "writing")?;
         let set = SetAttr { size_bytes: Some(size_bytes), ..SetAttr::default() };
-        self.handle.client.set_size(&Caller::ROOT, &self.handle.file, set, true).await
+        let caller = root_for_writers(vec![self.handle.file.inner.lock().writer]);
+        self.handle.client.set_size(&caller, &self.handle.file, set, true).await
     }
 
     /// Extends the file to cover `len` bytes at `offset`, or zeroes that range. Clears the set-user-ID and set-group-ID

@@ -1,6 +1,7 @@
 //! Changes that other clients see all at once: publishing a finished file, conditional removal and concatenation.
 
 use dfs_proto::internal::Qualifier;
+use dfs_proto::internal::protection::LockedCopy;
 use dfs_proto::limits::{CONCAT_SOURCES_MAX, XATTR_OVERHEAD, XATTRS_MAX};
 use dfs_proto::msg::gateway::{Condition, FilePermissions, NewFile};
 use dfs_proto::msg::meta::{Op, OpReply};
@@ -101,6 +102,22 @@ pub async fn publish_over(
     publish_qualified(dfs, caller, file, place, condition, xattrs, None).await
 }
 
+/// Like [`publish_over`] for the first file. The same command publishes and protects the second, which must be flushed.
+pub async fn publish_locked(
+    dfs: &Dfs,
+    caller: &Caller,
+    [file, copy]: [&File; 2],
+    place: (InodeId, &Name),
+    condition: (Condition, Option<FilePermissions>),
+    xattrs: Vec<(XattrName, XattrValue)>,
+    locked: LockedCopy,
+) -> Result<Attr> {
+    let qualifier = Some(Qualifier::LockedCopy(Box::new(locked)));
+    let attr = publish_qualified(dfs, caller, file, place, condition, xattrs, qualifier).await?;
+    copy.handle.file.inner.lock().nameless = false;
+    Ok(attr)
+}
+
 /// Removes a file of a bucket. Once the upgrade is finalized, it fails with `Stale` if the bucket has versioning.
 pub async fn unlink_unversioned(
     dfs: &Dfs,
@@ -119,7 +136,7 @@ pub async fn unlink_unversioned(
     Ok(())
 }
 
-/// Leaves out the qualifier until the upgrade is finalized.
+/// Leaves out the qualifier until the upgrade is finalized, unless it is a lock.
 pub(crate) async fn publish_qualified(
     dfs: &Dfs,
     caller: &Caller,
@@ -139,6 +156,7 @@ pub(crate) async fn publish_qualified(
         Some(expected) => Op::PublishOver { inode, parent, name, condition, xattrs, expected },
         None => Op::Publish { inode, parent, name, condition, xattrs },
     };
+    let is_required = matches!(qualifier, Some(Qualifier::LockedCopy(_)));
     let qualified = match qualifier {
         Some(_) => Some(dfs.client.mutate_qualified(caller, op.clone(), qualifier).await),
         None => None,
@@ -146,7 +164,7 @@ pub(crate) async fn publish_qualified(
     let attr = match qualified {
         Some(Ok(OpReply::Attr(attr))) => dfs.client.merged(attr),
         Some(Ok(_)) => return Err(unexpected_answer("Publish")),
-        Some(Err(error)) if error.kind != ErrorKind::NotSupported => return Err(error),
+        Some(Err(error)) if is_required || error.kind != ErrorKind::NotSupported => return Err(error),
         _ => dfs.attr_at_leader(caller, op).await?,
     };
     file.handle.file.inner.lock().nameless = false;

@@ -4,8 +4,8 @@
 //! The table applies to what a walk finds. An entry that the user names is never left out.
 
 pub use dfs_meta::internal::reserved::{
-    HDFS_SNAPSHOTTABLE, HDFS_SNAPSHOTTABLE_MARK, MIRROR_PREFIX, S3_ACL, S3_HISTORY, S3_VERSIONING, is_bucket_xattr,
-    is_secret_xattr,
+    HDFS_SNAPSHOTTABLE, HDFS_SNAPSHOTTABLE_MARK, MIRROR_PREFIX, S3_ACL, S3_HISTORY, S3_UPDATE_FIELD, S3_VERSION,
+    S3_VERSIONING, is_bucket_xattr, is_secret_xattr, split_version,
 };
 use dfs_proto::msg::history::present;
 use dfs_proto::{Attr, FileKind, InodeId, trash};
@@ -30,8 +30,7 @@ pub const S3_RECORD: &str = "user.dfs.s3";
 pub const S3_IMPLICIT: &[u8] = b"implicit";
 /// The attribute of an unfinished copy, with the fingerprint of its source.
 pub const PARTIAL_COPY: &str = "user.dfs.partial";
-/// The attribute that makes a file of a history an old version or a delete marker.
-pub const S3_VERSION: &str = "trusted.dfs.s3.version";
+
 /// The attribute with a bucket's lifecycle rules.
 pub const S3_LIFECYCLE: &str = "trusted.dfs.s3.lifecycle";
 /// The attribute with the time since which a directory has had its path, for lifecycle rules.

@@ -74,6 +74,8 @@ pub(crate) struct Inner {
     pub unreported: Option<Error>,
     /// A write or a sync has failed with `NoSpace` since the file was opened.
     pub got_no_space: bool,
+    /// The user of all opens that can have written the uncommitted data. `None` if there are several, or it is unknown.
+    pub writer: Option<u32>,
     /// The last write for which no space is reserved.
     unreserved: Option<Mark>,
     /// The writes up to the last close that did not wait for them.
@@ -231,6 +233,12 @@ impl Inner {
         user.cloned().unwrap_or(Caller::ROOT)
     }
 
+    /// Must precede the other effects of an open for writing.
+    pub fn note_writer(&mut self, uid: u32) {
+        let is_alone = self.write.caller.is_none() || (self.handles == 0 && self.writes.is_empty());
+        self.writer = (is_alone || self.writer == Some(uid)).then_some(uid);
+    }
+
     fn permit(&mut self, write: bool) -> &mut Permit {
         if write { &mut self.write } else { &mut self.read }
     }
@@ -338,6 +346,7 @@ impl FileState {
                 recorded_error: None,
                 unreported: None,
                 got_no_space: false,
+                writer: None,
                 unreserved: None,
                 closed_early: None,
                 handles: 0,

@@ -65,6 +65,9 @@ impl Files {
     /// A handle on a file of which the namenode may not know yet: the grant comes when it does.
     pub fn attach_unproven(&self, attr: &Attr, caller: &Caller, mode: OpenMode) -> Arc<FileState> {
         self.attach_with(attr, |inner| {
+            if mode.write {
+                inner.note_writer(caller.uid);
+            }
             for (wanted, write) in [(mode.read, false), (mode.write, true)] {
                 if wanted {
                     inner.take_unproven_open(caller, write);
@@ -74,7 +77,12 @@ impl Files {
     }
 
     pub fn attach(&self, attr: &Attr, caller: &Caller, grant: &Grant) -> Arc<FileState> {
-        self.attach_with(attr, |inner| inner.take_grant(caller, grant))
+        self.attach_with(attr, |inner| {
+            if grant.write {
+                inner.note_writer(caller.uid);
+            }
+            inner.take_grant(caller, grant);
+        })
     }
 
     /// The files that are open or have an unreported error.

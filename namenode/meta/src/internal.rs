@@ -45,7 +45,8 @@ pub mod quotas {
 /// The reserved names that the leader protects.
 pub mod reserved {
     pub use crate::machine::reserved::{
-        HDFS_SNAPSHOTTABLE, HDFS_SNAPSHOTTABLE_MARK, MIRROR_PREFIX, S3_ACL, S3_HISTORY, S3_VERSIONING,
+        HDFS_SNAPSHOTTABLE, HDFS_SNAPSHOTTABLE_MARK, MIRROR_PREFIX, S3_ACL, S3_HISTORY, S3_UPDATE_FIELD, S3_VERSION,
+        S3_VERSIONING, split_version,
     };
     pub use crate::machine::scope::screen::{is_bucket_xattr, is_secret_xattr};
 }
@@ -80,10 +81,11 @@ pub mod retention {
     pub use crate::plan::retention::{dissolving, loss, purging, space};
 }
 
-/// Locks and holds on snapshots.
+/// Locks and holds on snapshots and files.
 pub mod protection {
     pub use crate::inspect::history::protection::answer;
-    pub use crate::machine::history::protection::{Protect, TICK_MAX_MS};
+    pub use crate::machine::history::protection::files::{delegations, may_have_writers};
+    pub use crate::machine::history::protection::{ENDED_MAX, Protect, TICK_MAX_MS};
     pub use crate::state::rows::protection::lock_clock;
 }
 

@@ -52,7 +52,7 @@ pub struct LocalTree {
     delegated: HashMap<InodeId, InodeId>,
     /// Those of them that came with several names. Some of the names may be in directories that are not here.
     linked: BTreeSet<InodeId>,
-    /// The directories here that have a quota or a policy of their own.
+    /// The directories here that have a quota or a policy of their own, or a locked file below them.
     domains: BTreeSet<InodeId>,
     /// The directory and cookie of an entry of each file, and of each directory that is not here. Only hints: `entry_of`
     /// checks them.
@@ -162,8 +162,18 @@ impl LocalTree {
     pub fn route_op(&self, op: &Op) -> Result<Routed, Fault> {
         let routed = self.route(&Touched::by_op(op))?;
         let needs_leader = routed == Routed::Here
-            && (!may_be_step(op) || self.removed_partial(op)?.is_some() || self.may_form_cycle(op)?);
+            && (!may_be_step(op)
+                || self.removed_partial(op)?.is_some()
+                || self.may_form_cycle(op)?
+                || self.renames_domain(op)?);
         Ok(if needs_leader { Routed::Both } else { routed })
+    }
+
+    /// Only the leader knows whether such a directory contains locked files.
+    fn renames_domain(&self, op: &Op) -> Result<bool, Fault> {
+        let Op::Rename { from_parent, from_name, to_parent, to_name, .. } = op else { return Ok(false) };
+        let entries = [self.entry(*from_parent, from_name)?, self.entry(*to_parent, to_name)?];
+        Ok(entries.iter().flatten().any(|inode| self.domains.contains(inode)))
     }
 
     /// Whether a rename could move a directory below itself through directories that are not here.

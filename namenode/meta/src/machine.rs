@@ -22,6 +22,7 @@ pub mod hashes;
 pub mod history;
 pub mod lifecycle;
 pub mod links;
+pub mod locked;
 pub mod losses;
 pub mod ops;
 pub mod parents;

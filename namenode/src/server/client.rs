@@ -295,7 +295,12 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
     };
     let command = match origin {
         Origin::Session(None) => command,
-        Origin::Session(Some(qualifier)) => AddedCommand::Qualified { qualifier, body: Box::new(command) }.into(),
+        Origin::Session(Some(mut qualifier)) => {
+            if let Qualifier::LockedCopy(copy) = &mut qualifier {
+                copy.agreed = namenode.consensus.clock().agreed();
+            }
+            AddedCommand::Qualified { qualifier, body: Box::new(command) }.into()
+        }
         Origin::Hadoop(call) => for_hadoop(command, call),
     };
     let proposed = namenode.propose_keeping(command, kept).await;

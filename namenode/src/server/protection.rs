@@ -1,15 +1,24 @@
 //! Answers `ProtectionRequest`. `dfs_meta` checks the permissions.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use dfs_meta::internal::AddedCommand;
 use dfs_meta::internal::protection::{self, Protect};
+use dfs_meta::{Body, rows};
 use dfs_proto::internal::AddedReply;
-use dfs_proto::internal::protection::ProtectionRequest;
-use dfs_proto::{Caller, InodeId, PeerIdentity, Role, WireError};
+use dfs_proto::internal::protection::{ProtectionChange, ProtectionRequest};
+use dfs_proto::{Caller, ErrorKind, InodeId, PeerIdentity, Role, WireError};
+use tokio::time::{Instant, sleep};
 
 use super::{client, delegations, safe_mode};
+use crate::leader::Recall;
 use crate::namenode::Namenode;
+use crate::raft::Kept;
+
+/// Clients report closed files after half a second.
+const CLOSE_WAIT: Duration = Duration::from_millis(1500);
+const CLOSE_POLL: Duration = Duration::from_millis(50);
 
 pub async fn answer(
     namenode: &Arc<Namenode>,
@@ -25,9 +34,52 @@ pub async fn answer(
         safe_mode::require_off(namenode)?;
         let is_admin = peer.role == Role::Admin;
         let command = Protect { key, is_admin, caller: caller.clone(), agreed, change: change.clone() };
-        // The first schedule creates the directory of snapshots in the root.
-        delegations::propose_recalling(namenode, InodeId::ROOT, AddedCommand::Protect(command).into()).await?;
+        let command = AddedCommand::Protect(command).into();
+        match change {
+            ProtectionChange::File { file, change } if change.protects() => {
+                protect_file(namenode, *file, is_admin, command).await?
+            }
+            // The first schedule creates the directory of snapshots in the root.
+            _ => delegations::propose_recalling(namenode, InodeId::ROOT, command).await?,
+        }
     }
     let reply = namenode.read_long(move |view| protection::answer(view, (key, &caller), agreed, &request));
     reply.await?.map(AddedReply::Protection)
+}
+
+/// Only an administrator can protect a file that may have writers.
+async fn protect_file(namenode: &Arc<Namenode>, file: InodeId, is_admin: bool, command: Body) -> Result<(), WireError> {
+    let mut recall = Recall::new(namenode);
+    loop {
+        let mut closed = None;
+        if is_admin && namenode.read(|view| protection::may_have_writers(view, file))? {
+            // The holder of a delegation reports its open files when it returns that.
+            while !recall.shared(|view| protection::delegations(view, file)).await? {}
+            closed = Some(await_closed(namenode, file).await?);
+        }
+        match namenode.propose_keeping(command.clone(), closed).await {
+            Err(error) if error.kind == ErrorKind::Private => {}
+            outcome => return outcome.map(drop),
+        }
+        while !recall.shared(|view| protection::delegations(view, file)).await? {}
+    }
+}
+
+/// No client opens the file while the result lives. The leader does not know which opens are for writing.
+async fn await_closed(namenode: &Arc<Namenode>, file: InodeId) -> Result<Kept, WireError> {
+    if !namenode.opens.is_complete() {
+        return Err(WireError::new(ErrorKind::Unavailable, "the new leader does not know all open files yet"));
+    }
+    let end = Instant::now() + CLOSE_WAIT;
+    loop {
+        namenode.watches.ask_to_close(&namenode.opens.of_others(rows::RECLAIM_QUEUE, [file])).await;
+        let (guard, holders) = namenode.opens.settle(file);
+        let Some(session) = holders.first() else { return Ok(Box::new(guard)) };
+        drop(guard);
+        if Instant::now() >= end {
+            let text = format!("session {session} has the file open; `dfs clients` shows its machine");
+            return Err(WireError::new(ErrorKind::WouldBlock, text));
+        }
+        sleep(CLOSE_POLL).await;
+    }
 }

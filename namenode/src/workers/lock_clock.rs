@@ -1,10 +1,10 @@
-//! Advances the clock that ends the locks of snapshots. It reads no date. See CONSISTENCY.md, section 15.7.
+//! Advances the clock that ends locks. It reads no date. See CONSISTENCY.md, section 15.7.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_meta::internal::AddedCommand;
-use dfs_meta::internal::protection::{TICK_MAX_MS, lock_clock};
+use dfs_meta::internal::protection::{ENDED_MAX, TICK_MAX_MS, lock_clock};
 use dfs_proto::WireError;
 use tokio::time::Instant;
 
@@ -18,7 +18,7 @@ pub struct LockClock(Option<(u64, Instant)>);
 impl Worker for LockClock {
     const INTERVAL: Duration = Duration::from_millis(TICK_MAX_MS / 2);
     const RUNS_ON: RunsOn = RunsOn::LeaderOutsideSafeMode;
-    const FAILURE: &'static str = "cannot advance the clock of the snapshots' locks";
+    const FAILURE: &'static str = "cannot advance the clock of the locks";
 
     async fn step(&mut self, namenode: &Arc<Namenode>) -> Result<Step, WireError> {
         let clock = namenode.read(lock_clock)?;
@@ -31,6 +31,8 @@ impl Worker for LockClock {
             }
             None => Some((clock.elapsed_ms, Instant::now())),
         };
-        Ok(Step::Idle)
+        // More locks may be due than one tick ends.
+        let ended = clock.locks.saturating_sub(namenode.read(lock_clock)?.locks);
+        Ok(if ended > ENDED_MAX as u64 / 2 { Step::Busy } else { Step::Idle })
     }
 }

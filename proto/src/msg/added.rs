@@ -113,6 +113,8 @@ pub enum Qualifier {
     InheritLocks { from: crate::SessionId },
     /// For a `BeginJournal`: it fails with `NotPermitted` unless the session writes under the file's lease.
     Leased,
+    /// For a publication: the same command publishes and protects the object's copy, or does neither.
+    LockedCopy(Box<super::protection::LockedCopy>),
 }
 
 impl Qualifier {
@@ -128,6 +130,7 @@ impl Qualifier {
             Qualifier::Unversioned { .. } => {
                 matches!(op, Op::Publish { .. } | Op::PublishOver { .. } | Op::UnlinkIf { .. })
             }
+            Qualifier::LockedCopy(_) => matches!(op, Op::Publish { .. } | Op::PublishOver { .. }),
             Qualifier::Unshare { .. } => matches!(op, Op::RemoveXattr { .. }),
             Qualifier::Journaled { .. } => matches!(op, Op::Sequence { .. }),
             Qualifier::Leased => matches!(op, Op::BeginJournal { .. }),

@@ -633,7 +633,8 @@ pub enum OpReply {
         grant: Grant,
         files: Vec<Attr>,
     },
-    /// The last field lists the newly delegated directories that have a quota or a policy of their own.
+    /// The last field lists the newly delegated directories that have a quota or a policy of their own, or a locked file
+    /// below them.
     DelegatedWithXattrs(Box<Delegation>, DelegatedXattrs, Vec<InodeId>),
 }
 

@@ -1,12 +1,18 @@
-//! Locks and holds on snapshots. `AddedRequest::Protection` carries the requests. See CONSISTENCY.md, section 15.7.
+//! Locks and holds on snapshots and files. `AddedRequest::Protection` carries the requests. See CONSISTENCY.md, 15.7.
 
 use serde::{Deserialize, Serialize};
 
 use crate::msg::history::Retention;
-use crate::{InodeId, SnapshotId, Timestamp};
+use crate::{InodeId, Name, SnapshotId, Timestamp, XattrName, XattrValue};
 
 /// The hold that a mirror puts on the base of its next pass.
 pub const MIRROR_HOLD: &str = "mirror";
+
+/// The hold that stands for the legal hold of an S3 version.
+pub const LEGAL_HOLD: &str = "s3-legal-hold";
+
+/// The inodes in one `ProtectionRequest::Files`.
+pub const FILES_MAX: usize = 256;
 
 /// A directory and one of its snapshots. Scheduled snapshots of different directories can share a number.
 pub type SnapshotRef = (InodeId, SnapshotId);
@@ -19,6 +25,8 @@ pub enum ProtectionRequest {
     Snapshots { from: SnapshotRef },
     /// The lock periods of the schedules that the caller can reach. Reply: `Schedules`.
     Schedules,
+    /// Which of these files are locked or held, and which of these directories have such a file below them. Reply: `Files`.
+    Files(Vec<InodeId>),
 }
 
 /// Each change can be repeated.
@@ -52,6 +60,41 @@ pub enum ProtectionChange {
         retention: Retention,
         lock: Option<ScheduleLock>,
     },
+    File {
+        file: InodeId,
+        change: FileChange,
+    },
+}
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub enum FileChange {
+    /// Sets or extends a lock.
+    Lock(RetentionMode, RetentionEnd),
+    /// Like `Lock`, but it can shorten a governance lock.
+    Replace(RetentionMode, RetentionEnd),
+    /// Lifts a governance lock.
+    Unlock,
+    Hold(String),
+    Release(String),
+}
+
+impl FileChange {
+    pub fn protects(&self) -> bool {
+        !matches!(self, FileChange::Unlock | FileChange::Release(_))
+    }
+}
+
+/// A nameless file of the session that becomes a protected version in a bucket's history.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct LockedCopy {
+    pub file: InodeId,
+    pub directory: InodeId,
+    pub name: Name,
+    pub xattrs: Vec<(XattrName, XattrValue)>,
+    pub lock: Option<(RetentionMode, RetentionEnd)>,
+    pub has_legal_hold: bool,
+    /// The leader overwrites this with the time on which the machines' clocks agree.
+    pub agreed: Timestamp,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -86,12 +129,25 @@ pub struct ScheduleLock {
 #[derive(Clone, Serialize, Deserialize, Debug)]
 pub enum ProtectionReply {
     Done,
-    Snapshots { list: Vec<(SnapshotRef, SnapshotProtection)>, next: Option<SnapshotRef> },
+    Snapshots {
+        list: Vec<(SnapshotRef, Protection)>,
+        next: Option<SnapshotRef>,
+    },
     Schedules(Vec<(InodeId, ScheduleLock)>),
+    /// `None` if no file of the cluster is protected.
+    Files(Option<Vec<(InodeId, FileProtection)>>),
+}
+
+/// It is empty for a directory.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
+pub struct FileProtection {
+    pub state: Protection,
+    /// The end of the lock as it was set.
+    pub until: Option<Timestamp>,
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
-pub struct SnapshotProtection {
+pub struct Protection {
     /// The mode, and the expected end. That includes the downtime so far.
     pub lock: Option<(RetentionMode, Timestamp)>,
     pub holds: Vec<String>,

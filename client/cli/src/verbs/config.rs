@@ -59,7 +59,9 @@ Settings:
   private-history         on or off. A new subtree key cannot read earlier
                           snapshots and trash. On for new clusters, off for
                           upgraded ones.
-  retention-max-days      1 to 36525. The longest lock on a snapshot.
+  retention-max-days      1 to 36525. The longest lock on a snapshot or a file.
+  s3-object-lock          on or off. S3 users can lock versions. On for new
+                          clusters, off for upgraded ones.
   hold-mirror-base        on or off. Mirrors hold the snapshots that their next
                           pass needs. On for new clusters, off for upgraded
                           ones.

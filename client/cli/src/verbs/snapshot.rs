@@ -1,7 +1,7 @@
 pub mod diff;
 pub mod find;
 mod manifest;
-mod protect;
+pub mod protect;
 pub mod restore;
 mod schedule;
 

@@ -249,6 +249,10 @@ impl Store {
         if settings.acl_grants(caller, acl) { Ok(found) } else { result }
     }
 
+    pub async fn require_grant(&self, caller: &Caller, bucket: &str, action: Action<'_>) -> Result {
+        if self.existing_settings(bucket).await?.grants(caller, action) { Ok(()) } else { Err(denied()) }
+    }
+
     async fn existing_settings(&self, bucket: &str) -> Result<Arc<Settings>> {
         self.recent_settings(bucket).await?.ok_or_else(Error::no_such_bucket)
     }

@@ -9,6 +9,7 @@ use crate::access::Audience;
 use crate::error::Error;
 pub use crate::keys::disabled::{confirm_key, list_disabled_keys};
 use crate::object_key::ObjectKey;
+use crate::object_lock::terms::DefaultRetention;
 use crate::record::{Metadata, Record};
 use crate::store::{Store, Target};
 use crate::versions::id::VersionId;
@@ -53,6 +54,18 @@ impl Bucket {
 
     pub async fn set_versioning(&self, enabled: bool) -> Result {
         Ok(Box::pin(self.store.set_versioning(&self.caller, &self.name, enabled)).await?)
+    }
+
+    /// Enables object lock, with the default retention of this `ObjectLockConfiguration`.
+    pub async fn set_object_lock(&self, configuration: &str) -> Result {
+        let rule = xml::decode::<s3s::dto::ObjectLockConfiguration>(configuration.as_bytes())?.rule;
+        let default = rule.map(DefaultRetention::of_rule).transpose()?;
+        Ok(Box::pin(self.store.configure_object_lock(&self.caller, &self.name, default)).await?)
+    }
+
+    /// Lifts the governance lock of a version.
+    pub async fn unlock(&self, key: &str, id: &str) -> Result {
+        Ok(Box::pin(self.store.bypass_retention(&self.caller, Target::new(&self.name, key, Some(id))?)).await?)
     }
 
     /// Each statement is a JSON object.

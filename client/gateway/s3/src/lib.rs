@@ -24,6 +24,7 @@ pub mod keys;
 mod lifecycle;
 mod metrics;
 mod object_key;
+mod object_lock;
 mod ops;
 mod query;
 mod recent;

@@ -35,6 +35,7 @@ mod delete;
 mod get;
 mod list;
 mod multipart;
+mod object_lock;
 pub mod put;
 mod tagging;
 mod unconfigured;
@@ -113,6 +114,12 @@ operations! {
     multipart::list_multipart_uploads(ListMultipartUploadsInput) -> ListMultipartUploadsOutput;
     multipart::list_parts(ListPartsInput) -> ListPartsOutput;
     multipart::upload_part(UploadPartInput) -> UploadPartOutput;
+    object_lock::get_object_legal_hold(GetObjectLegalHoldInput) -> GetObjectLegalHoldOutput;
+    object_lock::get_object_lock_configuration(GetObjectLockConfigurationInput) -> GetObjectLockConfigurationOutput;
+    object_lock::get_object_retention(GetObjectRetentionInput) -> GetObjectRetentionOutput;
+    object_lock::put_object_legal_hold(PutObjectLegalHoldInput) -> PutObjectLegalHoldOutput;
+    object_lock::put_object_lock_configuration(PutObjectLockConfigurationInput) -> PutObjectLockConfigurationOutput;
+    object_lock::put_object_retention(PutObjectRetentionInput) -> PutObjectRetentionOutput;
     put::put_object(PutObjectInput) -> PutObjectOutput;
     tagging::delete_object_tagging(DeleteObjectTaggingInput) -> DeleteObjectTaggingOutput;
     tagging::get_object_tagging(GetObjectTaggingInput) -> GetObjectTaggingOutput;
@@ -132,7 +139,4 @@ operations! {
     unconfigured::get_bucket_replication(GetBucketReplicationInput) -> GetBucketReplicationOutput;
     unconfigured::get_bucket_request_payment(GetBucketRequestPaymentInput) -> GetBucketRequestPaymentOutput;
     unconfigured::get_bucket_website(GetBucketWebsiteInput) -> GetBucketWebsiteOutput;
-    unconfigured::get_object_legal_hold(GetObjectLegalHoldInput) -> GetObjectLegalHoldOutput;
-    unconfigured::get_object_lock_configuration(GetObjectLockConfigurationInput) -> GetObjectLockConfigurationOutput;
-    unconfigured::get_object_retention(GetObjectRetentionInput) -> GetObjectRetentionOutput;
 }

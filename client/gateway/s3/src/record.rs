@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::access::Audience;
 use crate::checksum::Checksum;
 use crate::error::Result;
+use crate::object_lock::Terms;
 use crate::tags::{self, Tags};
 use crate::versions::id::VersionId;
 
@@ -42,6 +43,8 @@ pub struct Metadata {
     pub headers: Headers,
     pub tags: Tags,
     pub acl: Audience,
+    #[serde(skip_serializing_if = "Terms::is_empty")]
+    pub object_lock: Terms,
 }
 
 impl Metadata {
@@ -50,6 +53,7 @@ impl Metadata {
             headers: stored_headers(request)?,
             tags: tags::of_headers(request)?,
             acl: Audience::of_headers(request)?,
+            object_lock: Terms::of_headers(request)?,
         })
     }
 }

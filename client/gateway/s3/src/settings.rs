@@ -28,6 +28,8 @@ pub enum Kind {
     ObjectAcls,
     Policy,
     PublicAccessBlock,
+    /// The default retention of object lock.
+    Retention,
     Tags,
     /// Only the files of a history have this one.
     Version,
@@ -45,6 +47,7 @@ impl Kind {
             Kind::ObjectAcls => "object-acls",
             Kind::Policy => "policy",
             Kind::PublicAccessBlock => "public-access-block",
+            Kind::Retention => "retention",
             Kind::Tags => "tags",
             Kind::Version => "version",
             Kind::Versioning => "versioning",

@@ -18,7 +18,6 @@ use tokio_util::task::TaskTracker;
 
 use crate::access::Audience;
 use crate::access::policy::Action;
-use crate::conditions;
 use crate::error::{Error, Result, is_gone};
 use crate::object_key::ObjectKey;
 use crate::recent::Recent;
@@ -27,6 +26,7 @@ use crate::settings::Settings;
 use crate::uploads::quota::{Amount, Growth};
 use crate::versions::Unversioned;
 use crate::versions::id::VersionId;
+use crate::{conditions, object_lock};
 
 /// How often a request starts again because another one has replaced its file or pruned its directory.
 pub const TRIES: usize = 16;
@@ -224,6 +224,9 @@ impl Store {
             Err(Error::contended())
         };
         let (file, writer, condition) = self.as_writer(caller, (bucket, &key), Action::Put(&key.text), create).await?;
+        if !metadata.object_lock.is_empty() {
+            Box::pin(self.admit_terms((caller, &writer), bucket, &key.text, metadata.object_lock)).await?;
+        }
         if metadata.acl != Audience::Private {
             Box::pin(self.set_object_acl(caller, bucket, &file.attr(), metadata.acl)).await?;
         }
@@ -240,8 +243,16 @@ impl Store {
         for _ in 0..TRIES {
             // Again, because a directory may have been renamed or pruned during the upload.
             let (mut place, mut change) = (self.locate(caller, &bucket, &key.names).await?, None);
-            if let Some(versioning) = self.versioning(&place).await? {
-                let begun = Box::pin(self.begin_change(caller, (&bucket, place.bucket()), &key, versioning)).await?;
+            let versioning = self.versioning(&place).await?;
+            let terms = match versioning.is_some_and(|versioning| versioning.locks) {
+                true => Box::pin(self.with_default_retention(&place, metadata.object_lock)).await?,
+                false if metadata.object_lock.is_empty() => metadata.object_lock,
+                false => return Err(object_lock::not_enabled()),
+            };
+            if let Some(versioning) = versioning {
+                let mut begun =
+                    Box::pin(self.begin_change(caller, (&bucket, place.bucket()), &key, versioning)).await?;
+                begun.terms = terms;
                 (place, change) = (begun.place.clone(), Some(begun));
             }
             replacement.unversioned = change.is_none().then(|| place.bucket());
@@ -281,6 +292,7 @@ impl Store {
                 (ErrorKind::Exists | ErrorKind::NotFound, Condition::Is { .. }) => return Err(conditions::conflict()),
                 // Another client has changed the permissions or the version that were to be kept.
                 (ErrorKind::Exists, Condition::Any) => {}
+                (ErrorKind::InvalidArgument, _) if !terms.is_empty() => return Err(object_lock::refusal(error)),
                 // This includes a bucket that has got versioning meanwhile.
                 _ if is_gone(&error) => self.unversioned.forget(place.bucket()),
                 _ => return Err(error.into()),
@@ -300,6 +312,9 @@ impl Store {
     ) -> Result<Object> {
         if request.contains_key("if-match") || request.contains_key("if-none-match") {
             return Err(refuse!(NotImplemented, "A key that ends in a slash cannot be written conditionally."));
+        }
+        if !metadata.object_lock.is_empty() {
+            return Err(object_lock::is_a_directory());
         }
         let record = &Record::of_directory(metadata);
         let mark = |writer| async move { self.mark_directory(&writer, bucket, key, record.clone()).await };

@@ -8,6 +8,7 @@ pub mod history;
 pub mod id;
 pub mod listing;
 mod lock;
+mod lockable;
 mod names;
 mod quota;
 pub mod removal;
@@ -15,6 +16,7 @@ pub mod removal;
 use std::collections::HashMap;
 use std::time::Duration;
 
+use dfs_client::proto::msg::meta::Op;
 use dfs_client::{Caller, ErrorKind, InodeId, SetAttr, SetTime, Timestamp, XattrKinds, XattrMode};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -35,10 +37,13 @@ const UNVERSIONED_MAX: usize = 65_536;
 const UNVERSIONED_FOR: Duration = Duration::from_secs(1);
 
 /// The setting of a bucket whose versioning is enabled or suspended.
-#[derive(Clone, Copy, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Versioning {
     pub enabled: bool,
     since: Timestamp,
+    /// Object lock is enabled. That is permanent.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub locks: bool,
 }
 
 /// The buckets that had no such setting, each with the change time that their parent had before the gateway asked, and
@@ -53,6 +58,10 @@ impl Unversioned {
 }
 
 impl Versioning {
+    pub fn with_locks(self) -> Versioning {
+        Versioning { enabled: true, locks: true, ..self }
+    }
+
     /// The ID of the version that is a key's file.
     pub fn id_of(self, object: &Object) -> VersionId {
         object.record.version_id.unwrap_or_else(|| match object.attr.crtime < self.since {
@@ -85,14 +94,35 @@ impl Store {
     }
 
     pub async fn set_versioning(&self, caller: &Caller, bucket: &str, enabled: bool) -> Result {
+        self.edit_versioning(caller, bucket, |present| match present.locks && !enabled {
+            true => Err(refuse!(InvalidBucketState, "A bucket with object lock cannot suspend versioning.")),
+            false => Ok(Versioning { enabled, ..present }),
+        })
+        .await
+    }
+
+    /// Changes of the setting take turns, under the lock of the empty key.
+    pub async fn edit_versioning(
+        &self,
+        caller: &Caller,
+        bucket: &str,
+        edit: impl FnOnce(Versioning) -> Result<Versioning>,
+    ) -> Result {
+        let history = self.ensure_history(self.own_bucket(caller, bucket).await?.inode).await?;
+        let mut lock = lock::KeyLock::take(self, history, "").await?;
         let place = self.locate(caller, bucket, &[]).await?;
         require_owner(caller, place.last())?;
-        let since = match self.versioning(&place).await? {
-            Some(versioning) => versioning.since,
-            None => self.prepare_versioning(&place).await?,
-        };
-        let json = to_xattr(&Versioning { enabled, since })?;
-        self.set_setting(bucket, place.bucket(), Kind::Versioning, Some(json.into())).await
+        let present = self.versioning(&place).await?;
+        let wanted = edit(match present {
+            Some(versioning) => versioning,
+            None => Versioning { enabled: false, since: self.prepare_versioning(&place).await?, locks: false },
+        })?;
+        // The leader refuses any change once the bucket has locked versions.
+        if present == Some(wanted) {
+            return Ok(());
+        }
+        let (name, value) = (Kind::Versioning.xattr(), to_xattr(&wanted)?);
+        Ok(lock.mutate(&ROOT, Op::SetXattr { inode: place.bucket(), name, value, mode: XattrMode::Set }).await?)
     }
 
     /// Makes all gateways read the bucket's setting for each request. Returns the time from which files are not `null`.

@@ -1,9 +1,10 @@
-//! Locks and holds on snapshots.
+//! Locks and holds on snapshots and files.
 
 use std::collections::BTreeMap;
 
 pub use dfs_proto::internal::protection::{
-    MIRROR_HOLD, ProtectionChange, RetentionEnd, RetentionMode, ScheduleLock, SnapshotProtection, SnapshotRef,
+    FILES_MAX, FileChange, FileProtection, LEGAL_HOLD, LockedCopy, MIRROR_HOLD, Protection, ProtectionChange,
+    RetentionEnd, RetentionMode, ScheduleLock, SnapshotRef,
 };
 use dfs_proto::internal::protection::{ProtectionReply, ProtectionRequest};
 use dfs_proto::internal::{AddedReply, AddedRequest};
@@ -23,7 +24,7 @@ pub async fn change(dfs: &Dfs, caller: &Caller, change: ProtectionChange) -> Res
 }
 
 /// The snapshots with a lock or a hold that the caller can reach.
-pub async fn of_snapshots(dfs: &Dfs, caller: &Caller) -> Result<BTreeMap<SnapshotRef, SnapshotProtection>> {
+pub async fn of_snapshots(dfs: &Dfs, caller: &Caller) -> Result<BTreeMap<SnapshotRef, Protection>> {
     let (mut all, mut position) = (BTreeMap::new(), Some(SnapshotRef::default()));
     while let Some(from) = position {
         let reply = match ask(dfs, caller, ProtectionRequest::Snapshots { from }).await {
@@ -33,6 +34,21 @@ pub async fn of_snapshots(dfs: &Dfs, caller: &Caller) -> Result<BTreeMap<Snapsho
         let ProtectionReply::Snapshots { list, next } = reply else { return Err(unexpected_answer("Snapshots")) };
         all.extend(list);
         position = next;
+    }
+    Ok(all)
+}
+
+/// Those of the inodes that are files with a lock or a hold, or directories above such a file.
+pub async fn of_files(dfs: &Dfs, caller: &Caller, inodes: &[InodeId]) -> Result<BTreeMap<InodeId, FileProtection>> {
+    let mut all = BTreeMap::new();
+    for page in inodes.chunks(FILES_MAX) {
+        match ask(dfs, caller, ProtectionRequest::Files(page.to_vec())).await {
+            Ok(ProtectionReply::Files(Some(list))) => all.extend(list),
+            Ok(ProtectionReply::Files(None)) => break,
+            Ok(_) => return Err(unexpected_answer("Files")),
+            Err(error) if error.kind == ErrorKind::NotSupported => break,
+            Err(error) => return Err(error),
+        }
     }
     Ok(all)
 }

@@ -3,6 +3,7 @@
 //! Each run compares the trees again, so repeating an interrupted restore completes it.
 
 pub(super) mod attributes;
+mod locked;
 mod plan;
 pub(crate) mod risks;
 pub(super) mod selective;
@@ -225,6 +226,7 @@ impl Restore {
         if purpose == Purpose::RestoreAsRoot {
             Box::pin(restore.add_other_versions()).await?;
         }
+        Box::pin(restore.spare_locked()).await?;
         for difference in &restore.differences {
             restore.check(difference).await.map_err(|error| error.context(shown(&difference.entry().path)))?;
         }

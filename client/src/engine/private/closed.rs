@@ -5,6 +5,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dfs_proto::internal::blame::root_for_writers;
 use dfs_proto::msg::meta::{Op, OpReply, Step};
 use dfs_proto::{ErrorKind, InodeId, SessionId, XattrKinds};
 use tracing::{debug, warn};
@@ -225,7 +226,8 @@ impl Client {
         mut commit: JointCommit,
     ) -> Result<()> {
         let op = commit.op().await;
-        steps.push(self.private.state.write().commit_step(op));
+        let caller = root_for_writers(commit.writers());
+        steps.push(Step { caller, ..self.private.state.write().commit_step(op) });
         let error = match self.mutate_for_private(owner, Op::Sequence { steps }, None).await {
             Ok(OpReply::SequenceCommitted { grants, files }) if files.len() == commit.write_times().len() => {
                 grants.into_iter().for_each(|grant| self.granted(grant));

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_proto::internal::Qualifier;
+use dfs_proto::internal::blame::root_for_writers;
 use dfs_proto::internal::session_journal::{FIRST_RECORD, PENDING_BYTES_MAX};
 use dfs_proto::limits::SEQUENCE_MAX;
 use dfs_proto::msg::meta::{Op, OpReply, Step};
@@ -194,7 +195,8 @@ impl Journal {
         mut steps: Vec<Step>,
         sending: Sending,
     ) -> bool {
-        steps.extend(record.commit().await.map(|commit| client.private.state.write().commit_step(commit)));
+        let (caller, commit) = (root_for_writers(record.writers()), record.commit().await);
+        steps.extend(commit.map(|commit| Step { caller, ..client.private.state.write().commit_step(commit) }));
         if steps.is_empty() {
             return true;
         }

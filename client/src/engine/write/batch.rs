@@ -50,6 +50,11 @@ impl Batch {
         }
     }
 
+    /// The user who wrote each file, for the change feed.
+    pub fn writers(&self) -> Vec<Option<u32>> {
+        self.entries.iter().map(|entry| entry.file.inner.lock().writer).collect()
+    }
+
     pub async fn op(&mut self) -> Op {
         let EarlierFiles { chunks, files, hashes, .. } = self.content().await;
         Op::CommitHashed { chunks, files, hashes }

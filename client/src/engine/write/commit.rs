@@ -12,6 +12,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use dfs_proto::internal::blame::root_for_writers;
 use dfs_proto::limits::COMMIT_CHUNKS_MAX;
 use dfs_proto::msg::meta::{FileCommit, OpReply, Query};
 use dfs_proto::{Attr, ChunkId, ErrorKind, Extent, Grant, InodeId, Timestamp};
@@ -335,10 +336,10 @@ impl Client {
     }
 
     async fn send(&self, session: &Arc<Session>, batch: &mut Batch) -> Result<Vec<Attr>> {
-        let op = batch.op().await;
+        let (caller, op) = (root_for_writers(batch.writers()), batch.op().await);
         let lens = chunk_lens(&op);
         let reply = tokio::select! {
-            reply = self.mutate_in(session, &ON_BEHALF_OF_GRANTS, op, Deadline::NEVER) => reply?,
+            reply = self.mutate_in(session, &caller, op, Deadline::NEVER) => reply?,
             () = self.stopped.cancelled() => {
                 return Err(Error::new(ErrorKind::Unavailable, "the client has been shut down"));
             }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_meta::private::Touched;
+use dfs_proto::internal::blame::creator_for_writers;
 use dfs_proto::limits::DELEGATED_MAX;
 use dfs_proto::msg::gateway::NewFile;
 use dfs_proto::msg::meta::{NewNode, Op, OpReply};
@@ -174,7 +175,8 @@ impl Client {
         }
         let earlier = Box::new(commit.earlier(returned.iter().map(|entry| entry.file.inode).collect()).await);
         let op = Op::MakeDelegated { parent, name, new, read: mode.read, earlier };
-        let outcome = match self.mutate_in(session, &caller, op, Deadline::NEVER).await {
+        let creator = creator_for_writers(caller.clone(), &commit.writers());
+        let outcome = match self.mutate_in(session, &creator, op, Deadline::NEVER).await {
             Ok(OpReply::MadeDelegated { attr, grant, files }) if files.len() == commit.write_times().len() => {
                 commit.committed(self, files);
                 self.writes.created.forget(&returned);

@@ -80,6 +80,10 @@ impl JointCommit {
         }
     }
 
+    pub fn writers(&self) -> Vec<Option<u32>> {
+        self.batch.writers()
+    }
+
     pub async fn op(&mut self) -> Op {
         let op = self.batch.op().await;
         self.lens = chunk_lens(&op);

@@ -71,6 +71,10 @@ impl Record {
         fits
     }
 
+    pub fn writers(&self) -> Vec<Option<u32>> {
+        self.batch.writers()
+    }
+
     /// `None` if the record has no data.
     pub async fn commit(&mut self) -> Option<Op> {
         if self.batch.is_empty() { None } else { Some(self.batch.op().await) }

@@ -189,7 +189,6 @@ def test_unsupported_features_are_refused(gateway, s3, bucket):
         {"ServerSideEncryption": "AES256"},
         {"StorageClass": "GLACIER"},
         {"GrantRead": "id=7"},
-        {"ObjectLockLegalHoldStatus": "ON"},
         {"WriteOffsetBytes": 0},
         {"IfNoneMatch": '"etag"'},
     ]:

@@ -365,6 +365,9 @@ fn open(
         return Err(refuse(ErrorKind::IsADirectory, "cannot open a directory for writing"));
     }
     permission::require(view, inode, &row, asker.caller, READ * u8::from(read) + WRITE * u8::from(write))?;
+    if write {
+        crate::machine::locked::require_unlocked(view, inode)?;
+    }
     if !is_kept(view, inode, asker.session)? {
         return Err(refuse(ErrorKind::Stale, format!("inode {inode} has been deleted")));
     }

@@ -38,7 +38,7 @@ pub enum AddedCommand {
         chunk: dfs_proto::ChunkId,
     },
     Protect(protection::Protect),
-    /// Advances the clock of the snapshots' locks to this value.
+    /// Advances the clock of the locks to this value.
     TickLocks {
         to_ms: u64,
     },

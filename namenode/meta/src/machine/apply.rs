@@ -17,7 +17,7 @@ use crate::machine::ops::{
 use crate::machine::private::{self, Touched};
 use crate::machine::scope::Guard;
 use crate::machine::tx::{Failure, Tx, refuse};
-use crate::machine::{added, backup, buckets, chunk_keys, feed, hadoop, history, parents, removal, rules};
+use crate::machine::{added, backup, buckets, chunk_keys, feed, hadoop, history, locked, parents, removal, rules};
 use crate::state::rows::SnapshotRow;
 use crate::state::view::{Fault, View};
 
@@ -90,6 +90,7 @@ fn apply_one(tx: &mut Tx<'_>, command: &Command) -> Result<Outcome, Fault> {
             Ok(outcome.map(Reply::Op))
         }
         body => tx.attempt(|tx| {
+            locked::admit_command(tx, body)?;
             let reply = administer(tx, now, body)?;
             feed::settle(tx)?;
             domain::settle(tx, Check::Never).map(|()| reply)
@@ -155,6 +156,9 @@ fn operate(tx: &mut Tx<'_>, client: &Client<'_>, op: &Op, placement: &[Vec<NodeI
         domain::admit_move(tx, op)?;
     }
     let reply = perform(tx, client, op, placement)?;
+    if let Some(Qualifier::LockedCopy(copy)) = client.qualifier {
+        history::protection::files::publish_copy(tx, client, copy)?;
+    }
     feed::settle(tx)?;
     domain::settle(tx, Check::of(op, false, client.session, guard.is_some()))?;
     Ok(reply)
@@ -166,7 +170,9 @@ pub(crate) fn perform(
     op: &Op,
     placement: &[Vec<NodeId>],
 ) -> Result<OpReply, Failure> {
-    (tx.uid, tx.session, tx.commits_data) = (client.caller.uid, Some(client.session), commits_data(op));
+    (tx.uid, tx.session) = (client.caller.uid, Some(client.session));
+    feed::note_writers(tx, client.caller, op);
+    locked::admit(tx, op, client.qualifier)?;
     match op {
         Op::Make { parent, name, node, mode, exclusive, open, replication } => Make {
             parent: *parent,

@@ -9,7 +9,7 @@ use dfs_proto::{ErrorKind, FileKind, InodeId, SessionId, WireError};
 
 use crate::machine::history::snapshottable;
 use crate::machine::scope::{self, delegable};
-use crate::machine::{private, removal, rules};
+use crate::machine::{locked, private, removal, rules};
 use crate::state::rows::{self, Content, DirIndexRow, InodeRow};
 use crate::state::view::{Fault, View};
 
@@ -114,6 +114,7 @@ fn available_directory(
         false => directory == InodeId::ROOT || is_domain(view, directory)?,
     };
     if is_excluded
+        || locked::has_locked_versions(view, directory)?
         || snapshottable::is_marked(view, directory, &row)?
         || !delegable::allows(view, scope, directory, &row)?
     {
@@ -213,6 +214,7 @@ impl Selection<'_> {
         let inode = listed.inode;
         if listed.kind == FileKind::Directory
             || !(self.is_unopened)(inode)
+            || rows::protection::of_file(self.view, inode)?.is_some()
             || rows::delegation(self.view, inode)?.is_some()
             || private::held_by_another(self.view, self.session, inode)?.is_some()
         {

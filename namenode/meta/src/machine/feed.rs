@@ -3,11 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dfs_proto::internal::blame::Author;
+use dfs_proto::internal::blame::{self, Author};
 use dfs_proto::msg::history::ChangeAction;
 use dfs_proto::msg::keys::Users;
+use dfs_proto::msg::meta::Op;
 use dfs_proto::settings::Setting;
-use dfs_proto::{FileKind, InodeId, Name, Timestamp, XattrKinds};
+use dfs_proto::{Caller, FileKind, InodeId, Name, Timestamp, XattrKinds};
 
 use crate::machine::links::{self, Link};
 use crate::machine::tx::{Failure, Tx};
@@ -82,6 +83,20 @@ pub(crate) fn note_row(tx: &mut Tx<'_>, table: Table, key: &[u8]) -> Result<(), 
         tx.notes.push(note);
     }
     Ok(())
+}
+
+pub(crate) fn note_writers(tx: &mut Tx<'_>, caller: &Caller, op: &Op) {
+    if !tx.has_feed {
+        return;
+    }
+    let files: Vec<_> = match op {
+        Op::Commit { files, .. } | Op::CommitHashed { files, .. } => files.iter().map(|file| file.inode).collect(),
+        Op::MakeDelegated { earlier, .. } => earlier.files.iter().map(|file| file.inode).collect(),
+        Op::SetAttr { inode, .. } if blame::lists_writers(caller) => vec![*inode],
+        _ => Vec::new(),
+    };
+    tx.writers =
+        files.into_iter().enumerate().map(|(position, file)| (file, blame::writer(caller, position))).collect();
 }
 
 pub(crate) fn note_name(
@@ -206,11 +221,7 @@ fn append(
     let mut feed = tx.get(&FeedRow::key())?.unwrap_or_default();
     tx.put(ChangeRow::key(feed.next), &record)?;
     if rules::hold(tx.view(), 7)? {
-        let row = AuthorRow {
-            generation: feed.generation,
-            author: author(tx, &record.action)?,
-            exchanged: exchanged.flatten(),
-        };
+        let row = AuthorRow { generation: feed.generation, author: author(tx, inode)?, exchanged: exchanged.flatten() };
         tx.put(AuthorRow::key(feed.next), &row)?;
         feed.bytes += rows::encode(&row)?.len() as u64;
     }
@@ -222,13 +233,13 @@ fn append(
     tx.put(FeedRow::key(), &feed)
 }
 
-fn author(tx: &Tx<'_>, action: &ChangeAction) -> Result<Option<Author>, Fault> {
+fn author(tx: &Tx<'_>, inode: InodeId) -> Result<Option<Author>, Fault> {
     let Some(session) = tx.session else { return Ok(None) };
     let (key, client) = rows::session(tx.view(), session)?.map(|row| (row.holder, row.description)).unzip();
-    let uid = if tx.commits_data && *action != ChangeAction::Created {
+    let uid = if let Some(writer) = tx.writers.get(&inode) {
         match key.map_or(Ok(None), |key| rows::key_info(tx.view(), key))?.map(|info| info.scope.users) {
             Some(Users::Only { uid, .. }) => Some(uid),
-            _ => None,
+            _ => *writer,
         }
     } else {
         Some(tx.uid)

@@ -20,6 +20,20 @@ pub const HDFS_SNAPSHOTTABLE: &str = ".hdfs-snapshottable";
 /// The attribute of a bucket that has or had versioning.
 pub const S3_VERSIONING: &str = "trusted.dfs.s3.versioning";
 
+/// The attribute that makes a file of a history an old version or a delete marker.
+pub const S3_VERSION: &str = "trusted.dfs.s3.version";
+
+/// Begins the last field of that attribute, if the version can be locked.
+pub const S3_UPDATE_FIELD: &[u8] = b",\"update\":\"";
+
+/// Splits such an attribute into the part that a lock freezes and the Base64 text of its last field. No value of that
+/// field can change how the rest is parsed.
+pub fn split_version(entry: &[u8]) -> Option<(&[u8], &[u8])> {
+    let open = entry.strip_suffix(b"\"}")?;
+    let quote = open.iter().rposition(|byte| !byte.is_ascii_alphanumeric() && !b"+/=".contains(byte))?;
+    Some(open.split_at(quote + 1)).filter(|(fixed, _)| fixed.ends_with(S3_UPDATE_FIELD))
+}
+
 /// The attribute with the S3 ACL of a bucket or an object.
 pub const S3_ACL: &str = "trusted.dfs.s3.acl";
 

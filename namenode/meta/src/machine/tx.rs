@@ -1,5 +1,7 @@
 //! One batch being applied: typed rows over an overlay, the totals, the events, and a way back.
 
+use std::collections::BTreeMap;
+
 use dfs_proto::{ErrorKind, InodeId, SessionId, SnapshotId, Timestamp, WireError};
 
 use crate::machine::command::Event;
@@ -54,6 +56,8 @@ pub(crate) struct Tx<'v> {
     pub has_links: bool,
     /// Whether the change feed is on.
     pub has_feed: bool,
+    /// Whether a file may have a lock or a hold.
+    pub has_locked_files: bool,
     /// What `feed::settle` has yet to handle.
     pub notes: Vec<feed::Note>,
     /// The leader's time of the current command.
@@ -64,8 +68,8 @@ pub(crate) struct Tx<'v> {
     pub uid: u32,
     /// The session whose operation or step is being performed, for the change feed.
     pub session: Option<SessionId>,
-    /// The operation commits data, which any user of that session may have written.
-    pub commits_data: bool,
+    /// The files that the operation writes for any user of that session, each with that user if it is known.
+    pub writers: BTreeMap<InodeId, Option<u32>>,
     /// These two as the rows have them.
     stored: (Totals, Option<SnapshotsRow>),
     /// Whether snapshots may lead to this inode, which was asked last by the same command.
@@ -103,12 +107,13 @@ impl<'v> Tx<'v> {
             pending: Vec::new(),
             has_links: rows::get(view, &LinkIndexRow::key())?.is_some(),
             has_feed: feed::is_on(view)?,
+            has_locked_files: rows::protection::is_pinned(view, InodeId::ROOT)?,
             notes: Vec::new(),
             now: Timestamp::default(),
             for_hadoop: false,
             uid: 0,
             session: None,
-            commits_data: false,
+            writers: BTreeMap::new(),
             stored: (totals, snapshots),
             was_named: None,
             events: Vec::new(),

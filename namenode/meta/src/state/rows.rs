@@ -64,7 +64,7 @@
 //! | `History` | kind (u8), then a snapshot or a directory | The rows of [`history`]: directory snapshots and schedules |
 //! | `Changes` | number | [`feed::ChangeRow`]: a record of the change feed |
 //! | `Changes` | number, 1 (u8) | [`feed::AuthorRow`]: the author of that record |
-//! | `History`, `Counters` | kind (u8), then numbers; `retention clock` | The rows of [`protection`]: locks and holds on snapshots |
+//! | `History`, `Counters` | kind (u8), then numbers; `retention clock` | The rows of [`protection`]: locks and holds |
 //! | `Counters` | `links`, `feed` | [`links::LinkIndexRow`], [`feed::FeedRow`] |
 //!
 //! Extents are keyed by their end because the first extent that reaches past an offset is then found

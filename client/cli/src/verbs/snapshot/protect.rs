@@ -1,7 +1,7 @@
 //! The commands for locks and holds.
 
 use dfs_client::history::Snapshot;
-use dfs_client::internal::protection::{self, ProtectionChange, RetentionEnd, RetentionMode, SnapshotProtection};
+use dfs_client::internal::protection::{self, Protection, ProtectionChange, RetentionEnd, RetentionMode};
 use dfs_proto::{ErrorKind, Name, Timestamp};
 use serde_json::{Value, json};
 
@@ -27,6 +27,12 @@ pub struct Targets {
 pub struct LockArgs {
     #[command(flatten)]
     pub targets: Targets,
+    #[command(flatten)]
+    terms: LockTerms,
+}
+
+#[derive(clap::Args, Debug)]
+pub struct LockTerms {
     /// Period of the lock from now on, such as 12h or 30d
     #[arg(long = "for", value_name = "PERIOD", required_unless_present = "until", conflicts_with = "until")]
     period: Option<TypedDuration>,
@@ -34,7 +40,14 @@ pub struct LockArgs {
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     until: Option<Timestamp>,
     #[command(flatten)]
-    mode: ModeArgs,
+    pub mode: ModeArgs,
+}
+
+impl LockTerms {
+    pub fn end(&self, context: &Context) -> RetentionEnd {
+        let period_s = self.period.as_ref().map_or(0, |period| context.out.checked(period).as_secs());
+        self.until.map_or(RetentionEnd::AfterSeconds(period_s), RetentionEnd::At)
+    }
 }
 
 #[derive(clap::Args, Debug)]
@@ -91,10 +104,9 @@ fn parse_time(text: &str) -> std::result::Result<Timestamp, String> {
 }
 
 pub async fn lock(context: &Context, remote: &Remote, args: &LockArgs) -> Result {
-    let period_s = args.period.as_ref().map_or(0, |period| context.out.checked(period).as_secs());
-    let (end, mut changes) = (args.until.map_or(RetentionEnd::AfterSeconds(period_s), RetentionEnd::At), Vec::new());
+    let (end, mut changes) = (args.terms.end(context), Vec::new());
     for (snapshot, present) in args.targets.find(remote).await? {
-        let mode = Some(args.mode.confirmed(present.lock.map(|(mode, _)| mode))?);
+        let mode = Some(args.terms.mode.confirmed(present.lock.map(|(mode, _)| mode))?);
         changes.push((ProtectionChange::Lock { snapshot: (snapshot.directory, snapshot.id), end, mode }, snapshot));
     }
     apply(context, remote, changes).await
@@ -126,7 +138,7 @@ pub async fn release(context: &Context, remote: &Remote, HoldArgs { hold, target
 }
 
 impl Targets {
-    async fn find(&self, remote: &Remote) -> Result<Vec<(Snapshot, SnapshotProtection)>> {
+    async fn find(&self, remote: &Remote) -> Result<Vec<(Snapshot, Protection)>> {
         let (_, own) = find::of_directory(remote, &self.dir).await?;
         let all = protection::of_snapshots(&remote.dfs, &remote.caller).await?;
         let named = |name: &Name| -> Result<_> {
@@ -157,14 +169,14 @@ async fn apply(context: &Context, remote: &Remote, changes: Vec<(ProtectionChang
     Ok(())
 }
 
-pub fn put_fields(object: &mut Value, protection: Option<&SnapshotProtection>) {
-    let SnapshotProtection { lock, holds } = protection.cloned().unwrap_or_default();
+pub fn put_fields(object: &mut Value, protection: Option<&Protection>) {
+    let Protection { lock, holds } = protection.cloned().unwrap_or_default();
     object["lock_mode"] = json!(lock.map(|(mode, _)| mode.name()));
     object["locked_until"] = json!(lock.map(|(_, until)| units::utc_time(until)));
     object["holds"] = json!(holds);
 }
 
-pub fn describe(SnapshotProtection { lock, holds }: &SnapshotProtection) -> String {
+pub fn describe(Protection { lock, holds }: &Protection) -> String {
     let lock = lock.map(|(mode, until)| format!("{} lock until {}", mode.name(), units::local_time(until)));
     lock.into_iter().chain(holds.iter().map(|name| format!("hold {name}"))).collect::<Vec<_>>().join(", ")
 }

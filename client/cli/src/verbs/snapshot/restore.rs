@@ -26,6 +26,8 @@ pub async fn run(context: &Context, remote: &Remote, snapshot: &Snapshot, path: 
     let backup = restore.backup().cloned();
     if let Some(backup) = &backup {
         context.out.note(format!("restoring {origin}; {} undoes this", command(backup)));
+    } else {
+        context.out.note(format!("restoring {origin}"));
     }
     let risks = warn_of_risks(context, remote, path, restore.differences()).await?;
     let changes = restore.differences().iter().filter(|difference| diff::is_shown(difference)).count();

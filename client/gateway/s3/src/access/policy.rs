@@ -7,10 +7,19 @@ use crate::error::{Error, Result};
 /// S3's limit.
 const POLICY_BYTES_MAX: usize = 20 << 10;
 
+pub const BYPASS_GOVERNANCE: &str = "s3:bypassgovernanceretention";
+pub const GET_LEGAL_HOLD: &str = "s3:getobjectlegalhold";
+const GET_LOCK_CONFIGURATION: &str = "s3:getbucketobjectlockconfiguration";
+pub const GET_RETENTION: &str = "s3:getobjectretention";
+pub const PUT_LEGAL_HOLD: &str = "s3:putobjectlegalhold";
+pub const PUT_RETENTION: &str = "s3:putobjectretention";
+
 /// The actions that a policy can allow, in lower case.
-const OBJECT_READS: [&str; 2] = ["s3:getobject", "s3:getobjectversion"];
-const OBJECT_WRITES: [&str; 3] = ["s3:deleteobject", "s3:deleteobjectversion", "s3:putobject"];
-const BUCKET_READS: [&str; 3] = ["s3:getbucketlocation", "s3:listbucket", "s3:listbucketversions"];
+const OBJECT_READS: [&str; 4] = [GET_LEGAL_HOLD, GET_RETENTION, "s3:getobject", "s3:getobjectversion"];
+const OBJECT_WRITES: [&str; 6] =
+    [BYPASS_GOVERNANCE, PUT_LEGAL_HOLD, PUT_RETENTION, "s3:deleteobject", "s3:deleteobjectversion", "s3:putobject"];
+const BUCKET_READS: [&str; 4] =
+    [GET_LOCK_CONFIGURATION, "s3:getbucketlocation", "s3:listbucket", "s3:listbucketversions"];
 /// Every user can already do these to their own uploads. Policies for writers usually list them.
 const OWN_UPLOADS: [&str; 3] =
     ["s3:abortmultipartupload", "s3:listbucketmultipartuploads", "s3:listmultipartuploadparts"];
@@ -25,6 +34,9 @@ pub enum Action<'a> {
     List(&'a str),
     ListVersions(&'a str),
     Locate,
+    LockConfiguration,
+    /// An action of object lock, by its name.
+    ObjectLock(&'static str, &'a str),
     Put(&'a str),
 }
 
@@ -159,6 +171,8 @@ impl Statement {
             Action::Get(key) => on_key("s3:getobject", key),
             Action::GetVersion(key) => on_key("s3:getobjectversion", key),
             Action::Locate => may("s3:getbucketlocation"),
+            Action::LockConfiguration => may(GET_LOCK_CONFIGURATION),
+            Action::ObjectLock(name, key) => on_key(name, key),
             Action::Put(key) => on_key("s3:putobject", key),
         }
     }
@@ -238,7 +252,7 @@ fn malformed(cause: impl std::fmt::Display) -> Error {
 fn unsupported(what: &str) -> Error {
     refuse!(
         NotImplemented,
-        "A policy cannot use {what:?}. It can allow getting, putting, deleting and listing objects and versions, the \
+        "A policy cannot use {what:?}. It can allow getting, putting, locking, deleting and listing objects and versions, the \
          last with a condition on s3:prefix. Use `dfs setfacl` for other rights."
     )
 }

@@ -1,4 +1,4 @@
-//! Refuses the requests that ask for something that the gateway does not give, such as encryption or a lock. Other
+//! Refuses the requests that ask for something that the gateway does not give, such as encryption. Other
 //! unknown headers are ignored, as on S3, because SDKs keep adding them.
 
 use http::{HeaderMap, Method};
@@ -10,13 +10,11 @@ use crate::query::{Query, header};
 use crate::versions::id::VersionId;
 
 /// How the names of such headers begin, each with the values that ask for nothing. An empty value never does.
-const UNSUPPORTED: [(&str, &[&str]); 13] = [
+const UNSUPPORTED: [(&str, &[&str]); 11] = [
     ("content-range", &[]),
-    ("x-amz-bucket-object-lock-enabled", &["false"]),
     ("x-amz-copy-source-server-side-encryption", &[]),
     ("x-amz-grant-", &[]),
     ("x-amz-mfa", &[]),
-    ("x-amz-object-lock-", &["OFF"]),
     ("x-amz-object-ownership", &["BucketOwnerEnforced", "ObjectWriter"]),
     ("x-amz-rename-source", &[]),
     ("x-amz-security-token", &[]),
@@ -57,7 +55,14 @@ const SUBRESOURCES: [(&str, &str); 23] = [
     ("website", "Website"),
 ];
 
-const VERSIONED_WRITES: [&str; 4] = ["DeleteObject", "DeleteObjectTagging", "PutObjectAcl", "PutObjectTagging"];
+const VERSIONED_WRITES: [&str; 6] = [
+    "DeleteObject",
+    "DeleteObjectTagging",
+    "PutObjectAcl",
+    "PutObjectLegalHold",
+    "PutObjectRetention",
+    "PutObjectTagging",
+];
 
 pub fn check(operation: &str, method: &Method, query: &Query, headers: &HeaderMap) -> Result {
     if !ops::names().any(|name| name == operation) {

@@ -36,7 +36,7 @@ impl<'a> Selection<'a> {
             let (object, now_s) = (&listed.object, self.now_s);
             let (replaced_s, newer) = if self.previous.0 == key { (self.previous.1, self.previous.2) } else { (0, 0) };
             self.previous = (key.clone(), object.attr.mtime.secs, newer + usize::from(!listed.is_latest));
-            let (size, tags, created_s) = (object.size(), object.record.tags_for_rules(), object.attr.crtime.secs);
+            let (size, tags, created_s) = (object.size(), object.record.tags_for_rules(), listed.ranked_s);
             let has_older = items.peek().is_some_and(|(next, _)| *next == key);
             let is_due = |rule: &Rule| match (listed.is_latest, listed.is_marker) {
                 // A file that was just copied in with its old modification time is still new.
@@ -44,7 +44,6 @@ impl<'a> Selection<'a> {
                     rule.expires_object(&key, size, tags, created_s.max(object.attr.mtime.secs).max(*arrived_s), now_s)
                 }),
                 (true, true) => !has_older && rule.expires_marker(&key, created_s, now_s),
-                // The file of an old version was created when the version became noncurrent.
                 (false, false) => rule.selects(&key, size, tags) && rule.expires_noncurrent(newer, created_s, now_s),
                 (false, true) => {
                     rule.selects(&key, 0, tags) && rule.expires_noncurrent(newer, created_s.max(replaced_s), now_s)

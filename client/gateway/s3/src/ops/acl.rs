@@ -60,10 +60,13 @@ pub async fn put_object_acl(
     caller: &Caller,
     request: S3Request<dto::PutObjectAclInput>,
 ) -> Reply<dto::PutObjectAclOutput> {
-    let (Found { object, .. }, _lock) = store.read_to_edit(caller, target!(request.input)?).await?;
+    let (Found { object, .. }, change) = store.read_to_edit(caller, target!(request.input)?).await?;
     let acl = requested(&request.headers, request.input.access_control_policy, object.attr.uid)?;
     if !object.is_directory() {
         store.set_object_acl(caller, &request.input.bucket, &object.attr, acl).await?;
+    }
+    if let Some(mut change) = change {
+        Box::pin(change.update_copy()).await?;
     }
     Ok(S3Response::new(Default::default()))
 }

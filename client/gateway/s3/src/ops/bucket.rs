@@ -37,6 +37,10 @@ pub async fn create_bucket(
     if disables_acls && acl != Audience::Private {
         return Err(refuse!(InvalidRequest, "A bucket with BucketOwnerEnforced cannot have an ACL."));
     }
+    let locks = request.input.object_lock_enabled_for_bucket == Some(true);
+    if locks {
+        store.require_may_lock(None).await?;
+    }
     let is_private = store.is_on(Setting::S3PrivateBuckets).await?;
     let umask = if is_private { 0o077 } else { UMASK };
     let root = ensure_root(store).await?;
@@ -44,6 +48,9 @@ pub async fn create_bucket(
     match store.ensure_directory(caller, root, &bucket_name(&bucket)?, 0o777, umask).await {
         Ok((attr, true)) => {
             store.settings.forget(&bucket);
+            if locks {
+                Box::pin(store.edit_versioning(caller, &bucket, |new| Ok(new.with_locks()))).await?;
+            }
             if disables_acls {
                 let block = PublicAccessBlockConfiguration { block_public_acls: Some(true), ..Default::default() };
                 store.set_setting(&bucket, attr.inode, Kind::PublicAccessBlock, Some(xml::encode(&block)?)).await?;

@@ -10,13 +10,13 @@ use s3s::{S3Request, S3Response};
 
 use super::Reply;
 use crate::access::policy::Action;
-use crate::conditions;
 use crate::error::Result;
 use crate::object_key::ObjectKey;
 use crate::query::header;
 use crate::record::Object;
 use crate::store::removal::{Check, Rank, Removed};
 use crate::store::{Store, Target};
+use crate::{conditions, object_lock};
 
 /// S3's limit.
 const KEYS_MAX: usize = 1000;
@@ -36,7 +36,8 @@ pub async fn delete_object(
         size: input.if_match_size,
         version_id: input.version_id,
     };
-    let Removed { version, is_marker } = remove(store, caller, &input.bucket, &target).await?;
+    let bypass = input.bypass_governance_retention == Some(true);
+    let Removed { version, is_marker } = remove(store, caller, &input.bucket, &target, bypass).await?;
     Ok(S3Response::new(DeleteObjectOutput {
         delete_marker: is_marker.then_some(true),
         version_id: version.map(String::from),
@@ -54,8 +55,9 @@ pub async fn delete_objects(
         return Err(refuse!(MalformedXML, "A batch must have from 1 to {KEYS_MAX} keys."));
     }
     store.locate(caller, bucket, &[]).await?;
+    let bypass = request.input.bypass_governance_retention == Some(true);
     let removals = futures::stream::iter(delete.objects)
-        .map(|target| async move { (remove(store, caller, bucket, &target).await, target) });
+        .map(|target| async move { (remove(store, caller, bucket, &target, bypass).await, target) });
     let outcomes: Vec<_> = removals.buffered(REMOVALS_AT_ONCE).collect().await;
     let (mut deleted, mut errors) = (Vec::new(), Vec::new());
     for (outcome, ObjectIdentifier { key, version_id, .. }) in outcomes {
@@ -76,7 +78,13 @@ pub async fn delete_objects(
     Ok(S3Response::new(DeleteObjectsOutput { deleted: Some(deleted), errors: Some(errors), request_charged: None }))
 }
 
-async fn remove(store: &Store, caller: &Caller, bucket: &str, target: &ObjectIdentifier) -> Result<Removed> {
+async fn remove(
+    store: &Store,
+    caller: &Caller,
+    bucket: &str,
+    target: &ObjectIdentifier,
+    bypass: bool,
+) -> Result<Removed> {
     let ObjectIdentifier { e_tag, key, last_modified_time, size, version_id } = target;
     let target = Target::new(bucket, key, version_id.as_deref())?;
     let matches = |object: &Object, _: Rank| {
@@ -87,6 +95,13 @@ async fn remove(store: &Store, caller: &Caller, bucket: &str, target: &ObjectIde
     let is_conditional = e_tag.is_some() || last_modified_time.is_some() || size.is_some();
     let check = is_conditional.then_some::<Check<'_>>(&matches);
     let action = if target.version.is_some() { Action::DeleteVersion(key) } else { Action::Delete(key) };
-    let remove = |writer| async move { store.remove(&writer, target, check).await };
+    let remove = |writer| async move {
+        let removed = store.remove(&writer, target, check).await;
+        if !bypass || !removed.as_ref().is_err_and(object_lock::is_protected) {
+            return removed;
+        }
+        Box::pin(store.bypass_retention(caller, target)).await?;
+        Box::pin(store.remove(&writer, target, check)).await
+    };
     store.as_writer(caller, (bucket, &ObjectKey::parse(key)?), action, remove).await
 }

@@ -21,8 +21,11 @@ use crate::transfer;
 
 pub async fn get_object(store: &Store, caller: &Caller, request: S3Request<GetObjectInput>) -> Reply<GetObjectOutput> {
     let input = &request.input;
-    let Found { object, file, .. } = store.read_granted(caller, target!(input)?, true).await?;
-    let (range, headers) = describe(&object, &request, input.range, input.part_number)?;
+    let Found { object, file, lockable, .. } = store.read_granted(caller, target!(input)?, true).await?;
+    let (range, mut headers) = describe(&object, &request, input.range, input.part_number)?;
+    if lockable.is_some() && !is_guest(caller) {
+        Box::pin(store.lock_state(lockable)).await?.add_to(&mut headers);
+    }
     let body = match file {
         Some(file) if !range.is_empty() => Some(transfer::send(file, object.attr.version, range).await?),
         _ => None,
@@ -38,8 +41,11 @@ pub async fn head_object(
     request: S3Request<HeadObjectInput>,
 ) -> Reply<HeadObjectOutput> {
     let input = &request.input;
-    let object = store.read_granted(caller, target!(input)?, false).await?.object;
-    let (_, headers) = describe(&object, &request, input.range, input.part_number)?;
+    let Found { object, lockable, .. } = store.read_granted(caller, target!(input)?, false).await?;
+    let (_, mut headers) = describe(&object, &request, input.range, input.part_number)?;
+    if lockable.is_some() && !is_guest(caller) {
+        Box::pin(store.lock_state(lockable)).await?.add_to(&mut headers);
+    }
     Ok(S3Response::with_headers(HeadObjectOutput::default(), headers))
 }
 

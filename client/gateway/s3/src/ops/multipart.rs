@@ -58,11 +58,14 @@ pub async fn create_multipart_upload(
         match store.dfs.access(&writer, place.directory_for_file()?, 3).await {
             // A directory that was just pruned is no obstacle: the completion checks the permissions again.
             Err(error) if !is_gone(&error) => Err(error.into()),
-            _ => Ok(place),
+            _ => Ok((place, writer)),
         }
     };
-    let place = store.as_writer(caller, (bucket, &key), Action::Put(&input.key), locate).await?;
+    let (place, writer) = store.as_writer(caller, (bucket, &key), Action::Put(&input.key), locate).await?;
     let metadata = Metadata::of(&headers)?;
+    if !metadata.object_lock.is_empty() {
+        Box::pin(store.admit_terms((caller, &writer), bucket, &key.text, metadata.object_lock)).await?;
+    }
     store.check_quotas(&place, &key, Growth::Upload).await?;
     store.allow_object_acl(caller, &input.bucket, metadata.acl).await?;
     let quota_directory = store.quota_directory(&place.directories()).await?.map(|directory| directory.0);

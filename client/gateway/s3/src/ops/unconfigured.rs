@@ -5,7 +5,6 @@ use s3s::{S3Request, S3Response, dto};
 
 use super::Reply;
 use super::configuration::not_configured;
-use crate::error::Error;
 use crate::store::Store;
 
 macro_rules! answers {
@@ -44,14 +43,4 @@ answers! {
         Ok(dto::GetBucketRequestPaymentOutput { payer: Some(dto::Payer::from_static("BucketOwner")) });
     get_bucket_website(GetBucketWebsiteInput) -> GetBucketWebsiteOutput:
         Err(not_configured("NoSuchWebsiteConfiguration"));
-    get_object_legal_hold(GetObjectLegalHoldInput) -> GetObjectLegalHoldOutput:
-        Err(no_object_lock());
-    get_object_lock_configuration(GetObjectLockConfigurationInput) -> GetObjectLockConfigurationOutput:
-        Err(not_configured("ObjectLockConfigurationNotFoundError"));
-    get_object_retention(GetObjectRetentionInput) -> GetObjectRetentionOutput:
-        Err(no_object_lock());
-}
-
-fn no_object_lock() -> Error {
-    refuse!(InvalidRequest, "The bucket has no object lock configuration.")
 }

@@ -12,6 +12,7 @@ use crate::tags::Tags;
 use crate::versions::Versioning;
 use crate::versions::change::Change;
 use crate::versions::entry::{Entry, READ, SEARCH, WRITE};
+use crate::versions::history::Archived;
 use crate::versions::id::VersionId;
 
 pub struct Found {
@@ -20,6 +21,8 @@ pub struct Found {
     pub file: Option<File>,
     /// The newer file that a reader of an old version must be allowed to read too.
     pub guard: Option<Attr>,
+    /// The file of the history that has the version's lock and legal hold, if it can have any.
+    pub lockable: Option<InodeId>,
     /// For an old version.
     entry: Option<Entry>,
     bucket: InodeId,
@@ -49,11 +52,21 @@ impl Store {
                 Err(error) if is_gone(&error) => continue,
                 opened => opened?,
             };
+            let mut copy = None;
             if let Some(object) = &mut current {
                 object.record.version_id = versioning.map(|versioning| versioning.id_of(object));
+                if versioning.is_some_and(|versioning| versioning.locks) {
+                    copy = Box::pin(Box::pin(self.history(bucket)).await?.copy_of(target.key, object)).await?;
+                }
             }
             if let Some(object) = current.take_if(|object| target.version.is_none_or(|id| id == object.version_id())) {
-                return Ok(Found { object, file, guard: None, entry: None, bucket, versioning });
+                let lockable = copy.as_ref().map(|copy| copy.attr.inode);
+                let found = Found { object, file, guard: None, lockable, entry: None, bucket, versioning };
+                let Some(copy) = copy.filter(|_| target.version.is_some()) else { return Ok(found) };
+                match Box::pin(self.read_copy(found, copy)).await {
+                    Err(error) if is_gone(&error) => continue,
+                    found => return Ok(found?),
+                }
             }
             if versioning.is_none() {
                 return Err(missing(target.version.filter(|id| *id != VersionId::Null)));
@@ -66,6 +79,17 @@ impl Store {
             }
         }
         Err(if missed.is_some() { missing(target.version) } else { Error::contended() })
+    }
+
+    /// A read by ID gets the content and the headers that no protocol can change.
+    async fn read_copy(&self, mut found: Found, copy: Archived) -> dfs_client::Result<Found> {
+        let Record { tags, tagged_s, .. } = found.object.record;
+        found.object.record = Record { tags, tagged_s, ..copy.entry.record };
+        if found.file.is_some() {
+            found.file = Some(self.dfs.open(&Caller::ROOT, copy.attr.inode, OpenMode::READ).await?);
+            found.guard = Some(std::mem::replace(&mut found.object.attr, copy.attr));
+        }
+        Ok(found)
     }
 
     /// If the history lacks the version, returns the inodes of the key's file and of its newest entry.
@@ -113,6 +137,7 @@ impl Store {
                 file: file?,
                 guard,
                 object: old.object_for(caller),
+                lockable: old.entry.is_lockable().then_some(old.attr.inode),
                 entry: Some(old.entry),
                 bucket,
                 versioning: None,
@@ -143,7 +168,10 @@ impl Store {
                 self.dfs.access(caller, attr.inode, WRITE).await?;
                 change.rewrite(attr.inode, &Entry { record: record.clone(), ..entry }).await?;
             }
-            (Some(mut change), None) => change.set_xattr(caller, attr.inode, XATTR.clone(), to_xattr(&record)?).await?,
+            (Some(mut change), None) => {
+                change.set_xattr(caller, attr.inode, XATTR.clone(), to_xattr(&record)?).await?;
+                Box::pin(change.update_copy()).await?;
+            }
             (None, _) => {
                 self.dfs.set_xattr(caller, attr.inode, &XATTR, to_xattr(&record)?, XattrMode::Set).await.map(drop)?
             }

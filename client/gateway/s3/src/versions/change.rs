@@ -17,7 +17,8 @@ use super::lock::KeyLock;
 use super::{ROOT, Versioning, names};
 use crate::error::{Error, Result, is_gone};
 use crate::object_key::ObjectKey;
-use crate::record::{Object, Record, encode};
+use crate::object_lock::Terms;
+use crate::record::{Object, Record};
 use crate::settings::Kind;
 use crate::store::{Place, Store, TRIES};
 
@@ -31,6 +32,10 @@ pub struct Change<'a> {
     pub(super) current: Option<Object>,
     /// The newest entry of the history.
     pub(super) newest: Option<Archived>,
+    /// The lockable entry with the content of the key's file.
+    pub(super) copy: Option<Archived>,
+    /// The protection of the version that this change publishes.
+    pub terms: Terms,
     pub(super) is_enabled: bool,
     /// The entries that this change has added.
     prepared: Vec<Archived>,
@@ -51,16 +56,32 @@ impl Store {
             if place.bucket() != inode {
                 break;
             }
-            let current = match place.file() {
+            let mut current = match place.file() {
                 None => None,
                 Some(seen) => match self.identify(versioning, &seen).await {
                     Err(error) if is_gone(&error) => continue,
                     object => Some(object?),
                 },
             };
+            let copy = match current.as_mut().filter(|_| versioning.locks) {
+                Some(current) => {
+                    Box::pin(History::new(&self.dfs, Some(lock.history)).copy_of(&key.text, current)).await?
+                }
+                None => None,
+            };
             let (key, is_enabled) = (key.text.clone(), versioning.enabled);
-            let mut change =
-                Change { store: self, lock, key, place, current, newest: None, is_enabled, prepared: Vec::new() };
+            let mut change = Change {
+                store: self,
+                lock,
+                key,
+                place,
+                current,
+                newest: None,
+                copy,
+                terms: Terms::default(),
+                is_enabled,
+                prepared: Vec::new(),
+            };
             change.clean_up().await?;
             return Ok(change);
         }
@@ -92,7 +113,7 @@ pub(super) fn unchanged(attr: &Attr) -> Condition {
     Condition::Is { inode: attr.inode, version: attr.version }
 }
 
-fn changed() -> dfs_client::Error {
+pub(super) fn changed() -> dfs_client::Error {
     dfs_client::Error::new(ErrorKind::Exists, "another client has changed the file")
 }
 
@@ -121,7 +142,11 @@ impl<'a> Change<'a> {
             Box::pin(self.narrow_old_versions()).await?;
         }
         self.keep_current().await?;
-        let published = publish_over(&self.store.dfs, caller, file, (parent, name), (actual, expected), xattrs).await;
+        let (place, condition) = ((parent, name), (actual, expected));
+        let published = match self.terms.is_empty() {
+            true => publish_over(&self.store.dfs, caller, file, place, condition, xattrs).await,
+            false => Box::pin(self.publish_locked(caller, (file, record), place, condition, xattrs)).await,
+        };
         let attr = self.undo_if_refused(published).await?;
         self.committed(Some(Object { attr: attr.clone(), record: record.clone() })).await;
         Ok(attr)
@@ -158,7 +183,7 @@ impl<'a> Change<'a> {
     }
 
     pub async fn rewrite(&mut self, inode: InodeId, entry: &Entry) -> dfs_client::Result<()> {
-        self.set_xattr(&ROOT, inode, Kind::Version.xattr(), encode(entry)?).await
+        self.set_xattr(&ROOT, inode, Kind::Version.xattr(), entry.encode()?).await
     }
 
     pub(super) fn history(&self) -> History<'a> {
@@ -192,6 +217,8 @@ impl<'a> Change<'a> {
         {
             if filter.counts(&old.entry) {
                 self.newest.get_or_insert(old);
+            } else if old.entry.is_lockable() {
+                self.copy = Some(old);
             } else {
                 self.remove_old(&old).await?;
             }
@@ -209,27 +236,45 @@ impl<'a> Change<'a> {
         self.newest.as_ref().map_or(0, |old| old.entry.position)
     }
 
-    fn latest_position(&self) -> u64 {
+    pub(super) fn latest_position(&self) -> u64 {
         let newest = self.newest_position();
+        if let Some(copy) = &self.copy {
+            return newest.max(copy.entry.position);
+        }
         self.current.as_ref().map_or(newest, |current| current.version_id().position_above(newest))
     }
 
     /// Clones the key's file into the history, unless it is a version `null` that the new one replaces.
     async fn keep_current(&mut self) -> dfs_client::Result<()> {
+        if self.copy.is_some() {
+            return Box::pin(self.update_copy()).await;
+        }
+        self.archive_current().await.map(drop)
+    }
+
+    /// Returns the new entry.
+    pub(super) async fn archive_current(&mut self) -> dfs_client::Result<Option<Archived>> {
         let current = self.current.clone().filter(|current| self.is_enabled || current.version_id() != VersionId::Null);
-        let Some(Object { attr, record }) = current else { return Ok(()) };
+        let Some(Object { attr, record }) = current else { return Ok(None) };
         let (store, acl_name) = (self.store, Kind::Acl.xattr());
         let source = store.dfs.open(&ROOT, attr.inode, OpenMode::READ).await?;
+        let (file, now) = self.clone_file(&source, &attr).await?;
+        let entry = self.entry(record, self.newest_position(), store.permissions(&now).await?).await?;
+        let acl = store.xattr(&now, &acl_name).await?.map(|acl| (acl_name, acl));
+        self.add(&file, entry, SetTime::At(attr.mtime), Vec::from_iter(acl)).await?;
+        Ok(self.prepared.last().cloned())
+    }
+
+    /// Returns a nameless clone and the source's present attributes. Fails if its content is no longer that of `attr`.
+    pub(super) async fn clone_file(&self, source: &File, attr: &Attr) -> dfs_client::Result<(File, Attr)> {
         let file = self.new_file(Some(attr.replication)).await?;
-        let copied = file.copy_all_from(&ROOT, &source, 0, 0, attr.size_bytes).await?;
+        let copied = file.copy_all_from(&ROOT, source, 0, 0, attr.size_bytes).await?;
         file.flush().await?;
-        let now = store.dfs.getattr(&ROOT, attr.inode).await?;
+        let now = self.store.dfs.getattr(&ROOT, attr.inode).await?;
         if copied != attr.size_bytes || now.version != attr.version {
             return Err(changed());
         }
-        let entry = self.entry(record, self.newest_position(), store.permissions(&now).await?).await?;
-        let acl = store.xattr(&now, &acl_name).await?.map(|acl| (acl_name, acl));
-        self.add(&file, entry, SetTime::At(attr.mtime), Vec::from_iter(acl)).await
+        Ok((file, now))
     }
 
     async fn new_file(&self, replication: Option<u8>) -> dfs_client::Result<File> {
@@ -238,12 +283,19 @@ impl<'a> Change<'a> {
         self.lock.require_held().await.map(|()| file)
     }
 
-    async fn entry(&self, record: Record, above: u64, permissions: Permissions) -> dfs_client::Result<Entry> {
+    pub(super) async fn entry(
+        &self,
+        record: Record,
+        above: u64,
+        permissions: Permissions,
+    ) -> dfs_client::Result<Entry> {
         Ok(Entry {
             key: self.key.clone(),
             position: record.version_id.unwrap_or(VersionId::Null).position_above(above),
             record,
             marker: false,
+            fixed: None,
+            promoted: None,
             pending: self.current.as_ref().map(|current| Content::of(&current.attr)),
             permissions,
             parents: self.store.closed_parents(&self.place.attrs, self.key.matches('/').count()).await?,
@@ -257,11 +309,27 @@ impl<'a> Change<'a> {
         mtime: SetTime,
         mut xattrs: Vec<(XattrName, XattrValue)>,
     ) -> dfs_client::Result<()> {
+        let (directory, name) = self.stage(file, &entry, mtime, &mut xattrs).await?;
+        let attr = self
+            .lock
+            .observe(self.store.dfs.publish(&ROOT, file, directory, &name, Condition::Absent, xattrs).await)?;
+        self.prepared.push(Archived { entry, attr, directory, name });
+        Ok(())
+    }
+
+    /// Prepares a nameless file for the history. Completes its attributes, and returns its place.
+    pub(super) async fn stage(
+        &self,
+        file: &File,
+        entry: &Entry,
+        mtime: SetTime,
+        xattrs: &mut Vec<(XattrName, XattrValue)>,
+    ) -> dfs_client::Result<(InodeId, Name)> {
         let (store, Permissions { uid, gid, .. }) = (self.store, &entry.permissions);
         let set = SetAttr { uid: Some(*uid), gid: Some(*gid), mtime: Some(mtime), ..SetAttr::default() };
         store.dfs.setattr(&ROOT, file.inode(), set, None).await?;
         xattrs.push((XattrName::new(ACCESS_ACL)?, entry.permissions.acl()?.encode()?));
-        xattrs.push((Kind::Version.xattr(), encode(&entry)?));
+        xattrs.push((Kind::Version.xattr(), entry.encode()?));
         let ((path, name), mut directory) =
             (names::path(&names::of_version(&self.key, entry.position))?, self.lock.history);
         for name in &path {
@@ -272,17 +340,17 @@ impl<'a> Change<'a> {
             let redirect = QuotaRedirect { inode: file.inode(), parent: directory, directory: quota };
             xattrs.push((QuotaRedirect::name(), redirect.value()));
         }
-        let attr =
-            self.lock.observe(store.dfs.publish(&ROOT, file, directory, &name, Condition::Absent, xattrs).await)?;
-        self.prepared.push(Archived { entry, attr, directory, name });
-        Ok(())
+        Ok((directory, name))
     }
 
     /// Removes the prepared entries if the commit has certainly not happened. Otherwise the key's file decides about them.
     async fn undo_if_refused<T>(&mut self, commit: dfs_client::Result<T>) -> dfs_client::Result<T> {
-        use ErrorKind::{AccessDenied, Exists, IsADirectory, NotFound, NotPermitted, QuotaExceeded, Stale};
+        use ErrorKind::{
+            AccessDenied, Exists, InvalidArgument, IsADirectory, NotFound, NotPermitted, QuotaExceeded, Stale,
+        };
         let commit = self.lock.observe(commit);
-        let refusals = [AccessDenied, Exists, IsADirectory, NotFound, NotPermitted, QuotaExceeded, Stale];
+        let refusals =
+            [AccessDenied, Exists, InvalidArgument, IsADirectory, NotFound, NotPermitted, QuotaExceeded, Stale];
         if commit.as_ref().is_err_and(|error| refusals.contains(&error.kind)) {
             while let Some(old) = self.prepared.pop() {
                 self.remove_old(&old).await?;

@@ -1,11 +1,15 @@
 //! What a history records about an old version or a delete marker, and which of its entries count.
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use dfs_client::internal::AccessAcl;
+use dfs_client::internal::files::reserved::{S3_UPDATE_FIELD, split_version};
 use dfs_client::{Attr, Caller, Timestamp, XattrValue};
 use serde::{Deserialize, Serialize};
 
 use super::id::VersionId;
-use crate::record::{Object, Record, own_number};
+use crate::record::{Object, Record, encode, own_number};
+use crate::tags::Tags;
 
 pub const READ: u8 = 4;
 pub const WRITE: u8 = 2;
@@ -22,6 +26,22 @@ pub struct Entry {
     pub permissions: Permissions,
     /// The directories of the key that were not open to all, by their depth below the bucket.
     pub parents: Vec<(usize, Permissions)>,
+    /// For a *lockable* entry: the start of its attribute, which the leader keeps from changing while it is locked.
+    #[serde(skip)]
+    pub fixed: Option<Vec<u8>>,
+    /// Like `pending`, for the clone with which a lockable version last became current again.
+    #[serde(skip)]
+    pub promoted: Option<Content>,
+}
+
+/// What can change in a lockable entry.
+#[derive(Serialize, Deserialize)]
+struct Update {
+    tags: Tags,
+    tagged_s: Option<i64>,
+    permissions: Permissions,
+    parents: Vec<(usize, Permissions)>,
+    promoted: Option<Content>,
 }
 
 /// A file with certain bytes. The creation time tells it from the same inode number in another cluster.
@@ -40,10 +60,53 @@ pub struct Permissions {
 /// Tells the entries of one key from those that an unfinished change has left. It must see the newest first.
 pub struct Filter {
     current: Option<Content>,
+    current_id: Option<VersionId>,
     pub has_null: bool,
 }
 
 impl Entry {
+    /// An update that is not valid is ignored, so that it cannot hide a locked version.
+    pub fn decode(stored: &[u8]) -> Option<Entry> {
+        let mut entry: Entry = serde_json::from_slice(stored).ok()?;
+        let Some((fixed, text)) = split_version(stored) else { return Some(entry) };
+        entry.fixed = Some(fixed.to_vec());
+        let update = STANDARD.decode(text).ok().and_then(|json| serde_json::from_slice::<Update>(&json).ok());
+        let Some(Update { tags, tagged_s, permissions, mut parents, promoted }) = update else { return Some(entry) };
+        // A mirror clears the inode numbers only in the fixed part.
+        for (_, parent) in &mut parents {
+            if entry.parents.iter().all(|(_, first)| first.inode != parent.inode) {
+                parent.inode = 0;
+            }
+        }
+        Some(Entry { record: Record { tags, tagged_s, ..entry.record }, permissions, parents, promoted, ..entry })
+    }
+
+    pub fn encode(&self) -> dfs_client::Result<XattrValue> {
+        let Some(fixed) = &self.fixed else { return encode(self) };
+        let Entry { record: Record { tags, tagged_s, .. }, permissions, parents, promoted, .. } = self.clone();
+        let text = STANDARD.encode(encode(&Update { tags, tagged_s, permissions, parents, promoted })?.as_bytes());
+        Ok(XattrValue::new([&fixed[..], text.as_bytes(), b"\"}"].concat())?)
+    }
+
+    pub fn into_lockable(self) -> dfs_client::Result<Entry> {
+        let mut fixed = Vec::from(encode(&self)?);
+        fixed.pop();
+        fixed.extend(S3_UPDATE_FIELD);
+        Ok(Entry { fixed: Some(fixed), ..self })
+    }
+
+    pub fn is_lockable(&self) -> bool {
+        self.fixed.is_some()
+    }
+
+    /// Gives the key's file another ID if it has that of this lockable version without being its content. Another protocol
+    /// causes that when it writes to a version `null`, or forges a record.
+    pub fn keep_id_from(&self, current: &mut Object) {
+        if self.is_lockable() && self.id() == current.version_id() && Filter::new(Some(current)).counts(self) {
+            current.record.version_id = Some(VersionId::of_file(&current.attr, self.position));
+        }
+    }
+
     pub fn id(&self) -> VersionId {
         self.record.version_id.unwrap_or(VersionId::Null)
     }
@@ -96,11 +159,16 @@ impl Filter {
     pub fn new(current: Option<&Object>) -> Filter {
         Filter {
             current: current.map(|object| Content::of(&object.attr)),
+            current_id: current.map(Object::version_id),
             has_null: current.is_some_and(|object| object.version_id() == VersionId::Null),
         }
     }
 
     pub fn counts(&mut self, entry: &Entry) -> bool {
+        if entry.is_lockable() {
+            self.has_null |= entry.id() == VersionId::Null;
+            return self.current_id != Some(entry.id()) || ![entry.pending, entry.promoted].contains(&self.current);
+        }
         if self.current.is_some() && entry.pending == self.current {
             return false;
         }

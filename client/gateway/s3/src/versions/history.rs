@@ -134,6 +134,18 @@ impl<'a> History<'a> {
         self.newest(key, current, |entry| entry.id() == id).await
     }
 
+    /// The lockable copy of a key's file. It corrects the file's ID if that belongs to another lockable version.
+    pub async fn copy_of(self, key: &str, current: &mut Object) -> dfs_client::Result<Option<Archived>> {
+        let (id, mut scan) = (current.version_id(), self.scan(names::of_key(key)));
+        while let Some(old) = scan.next_if(|entry| entry.position >= id.position_above(0)).await? {
+            if old.entry.is_lockable() && old.entry.id() == id {
+                old.entry.keep_id_from(current);
+                return Ok(Some(old).filter(|_| current.version_id() == id));
+            }
+        }
+        Ok(None)
+    }
+
     /// Removes the directories of a long key that have become empty.
     pub(super) async fn prune(self, key: &str) -> dfs_client::Result<()> {
         let (path, _) = names::path(&names::of_key(key))?;
@@ -186,7 +198,7 @@ impl Scan<'_> {
                 flat.pop();
                 self.levels.push(Level::new(attr.inode, flat));
             } else if flat > self.after
-                && let Some(entry) = xattr.and_then(|json| serde_json::from_slice::<Entry>(json.as_bytes()).ok())
+                && let Some(entry) = xattr.and_then(|json| Entry::decode(json.as_bytes()))
                 && flat == names::of_version(&entry.key, entry.position)
             {
                 self.after = flat;

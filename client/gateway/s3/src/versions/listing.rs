@@ -21,6 +21,8 @@ pub struct Version {
     pub object: Object,
     pub is_marker: bool,
     pub is_latest: bool,
+    /// The version has had its rank since this time at the earliest.
+    pub ranked_s: i64,
     /// Continues a listing after this version.
     cursor: VersionId,
 }
@@ -129,10 +131,12 @@ impl Merge<'_> {
             if old.as_ref().is_some_and(|old| !filter.counts(&old.entry)) {
                 continue;
             }
-            if let Some(object) = current.take() {
+            if let Some(mut object) = current.take() {
+                old.iter().for_each(|old| old.entry.keep_id_from(&mut object));
                 let position = object.version_id().position_above(old.as_ref().map_or(0, |old| old.entry.position));
                 let cursor = object.record.version_id.map_or(VersionId::Null, |id| id.at(position));
-                let version = Version { object, is_marker: false, is_latest: true, cursor };
+                let version =
+                    Version { ranked_s: object.attr.crtime.secs, object, is_marker: false, is_latest: true, cursor };
                 self.items.extend((position < below).then(|| (key.to_owned(), Some(version))));
             }
             let Some(old) = old else { break };
@@ -141,7 +145,9 @@ impl Merge<'_> {
                 self.scan.skip(names::of_version(key, below));
             } else if self.is_visible(&old.entry)? {
                 let (object, cursor) = (old.object_for(self.caller), old.entry.id().at(old.entry.position));
-                self.items.push((key.to_owned(), Some(Version { object, is_marker, is_latest, cursor })));
+                // A lockable copy is as old as its version, and changes when that is replaced.
+                let ranked_s = if old.entry.is_lockable() { old.attr.ctime.secs } else { old.attr.crtime.secs };
+                self.items.push((key.to_owned(), Some(Version { object, ranked_s, is_marker, is_latest, cursor })));
             }
         }
         Ok(())

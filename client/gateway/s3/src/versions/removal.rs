@@ -1,15 +1,14 @@
 //! Deletes in a versioned bucket: a key gets a marker, and a version goes for good.
 
 use dfs_client::proto::msg::meta::Op;
-use dfs_client::{Attr, Caller, ErrorKind, FileKind, RenameMode, SetAttr};
+use dfs_client::{Attr, Caller, Condition, ErrorKind, File, FileKind, RenameMode, SetAttr};
 use tracing::debug;
 
-use super::change::Change;
+use super::change::{Change, unchanged};
 use super::entry::{Content, Entry, SEARCH, WRITE};
 use super::history::Archived;
 use super::id::VersionId;
 use super::{ROOT, Versioning};
-use crate::conditions;
 use crate::error::{Error, Result, is_gone};
 use crate::object_key::ObjectKey;
 use crate::record::{Object, XATTR, encode};
@@ -17,6 +16,7 @@ use crate::settings::{Kind, require_owner};
 use crate::store::permissions::STICKY;
 use crate::store::removal::{Check, Rank, Removed};
 use crate::store::{Place, Store, TRIES, Target};
+use crate::{conditions, object_lock};
 
 /// The version that a request is about.
 struct Selected {
@@ -65,7 +65,14 @@ impl Store {
                         },
                     )?;
                     let is_marker = selected.old.as_ref().is_some_and(|old| old.entry.marker);
-                    change.remove_version(caller, &key, selected).await.map(|()| Removed { version, is_marker })
+                    let is_lockable =
+                        selected.old.as_ref().map_or(change.copy.is_some(), |old| old.entry.is_lockable());
+                    match Box::pin(change.remove_version(caller, &key, selected)).await {
+                        Err(error) if is_lockable && error.kind == ErrorKind::NotPermitted => {
+                            return Err(object_lock::protected());
+                        }
+                        removed => removed.map(|()| Removed { version, is_marker }),
+                    }
                 }
             };
             match removed {
@@ -126,18 +133,27 @@ impl Change<'_> {
     }
 
     async fn remove_version(&mut self, caller: &Caller, key: &ObjectKey, selected: Selected) -> dfs_client::Result<()> {
+        // This comes first, because the leader refuses it if the version is locked.
+        if let Some(copy) = self.copy.take_if(|_| selected.old.is_none()) {
+            self.remove_old(&copy).await?;
+        }
         if selected.old.is_none() || self.current.is_none() {
             Box::pin(self.narrow_old_versions()).await?;
         }
         let has_place = self.place.directory_for_file().is_ok();
         let restored =
             selected.previous.filter(|old| has_place && !old.entry.marker && old.entry.parents_permit(caller, SEARCH));
-        if let Some(restored) = &restored {
+        if let Some(mut restored) = restored.clone() {
+            let mut clone = None;
+            if restored.entry.is_lockable() {
+                let (file, attr) = Box::pin(self.clone_to_promote(&restored)).await?;
+                (clone, restored.attr) = (Some(file), attr);
+            }
             if let Some(marker) = &selected.old {
                 let pending = Some(Content::of(&restored.attr));
                 self.rewrite(marker.attr.inode, &Entry { pending, ..marker.entry.clone() }).await?;
             }
-            self.restore(caller, key, restored).await?;
+            self.restore(caller, key, &restored, clone.as_ref()).await?;
         }
         match &selected.old {
             Some(old) => self.remove_old(old).await?,
@@ -145,7 +161,7 @@ impl Change<'_> {
             None => {}
         }
         let tidied = async {
-            if let Some(restored) = restored {
+            if let Some(restored) = restored.filter(|old| !old.entry.is_lockable()) {
                 self.lock
                     .mutate(&ROOT, Op::RemoveXattr { inode: restored.attr.inode, name: Kind::Version.xattr() })
                     .await?;
@@ -158,8 +174,14 @@ impl Change<'_> {
         Ok(())
     }
 
-    /// Makes an old version the key's file.
-    async fn restore(&mut self, caller: &Caller, key: &ObjectKey, old: &Archived) -> dfs_client::Result<()> {
+    /// Makes an old version the key's file. For a lockable one, `old` has the attributes of its clone.
+    async fn restore(
+        &mut self,
+        caller: &Caller,
+        key: &ObjectKey,
+        old: &Archived,
+        clone: Option<&File>,
+    ) -> dfs_client::Result<()> {
         let (store, inode, mut directories) = (self.store, old.attr.inode, self.place.directories());
         self.set_xattr(&ROOT, inode, XATTR.clone(), encode(&old.entry.record.clone().for_file(&old.attr))?).await?;
         let moved = async {
@@ -176,6 +198,11 @@ impl Change<'_> {
             ) {
                 let set = SetAttr { mode: Some(old.attr.mode & 0o700), ..SetAttr::default() };
                 self.lock.mutate(&ROOT, Op::SetAttr { inode, set, grant: None }).await?;
+            }
+            if let Some(file) = clone {
+                let condition = self.current.as_ref().map_or(Condition::Absent, |current| unchanged(&current.attr));
+                let published = store.dfs.publish(&ROOT, file, to_parent, key.name(), condition, Vec::new()).await;
+                return self.lock.observe(published).map(drop);
             }
             let mode = if self.current.is_some() { RenameMode::Replace } else { RenameMode::NoReplace };
             let (from_parent, from_name, to_name) = (old.directory, old.name.clone(), key.name().clone());

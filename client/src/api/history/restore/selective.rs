@@ -100,10 +100,14 @@ impl Selection<'_> {
     ) -> Result<SelectiveUndo> {
         let caller = Restore::planning_caller(dfs, caller).await?;
         let place = dfs.target_place(&caller, self.path).await?;
-        let trail = self.read_feed(dfs, [current.unwrap_or(source), source].map(present)).await?;
+        let mut trail = self.read_feed(dfs, [current.unwrap_or(source), source].map(present)).await?;
         let mut sides = list_both(dfs, &caller, current, source).await?;
         dfs.match_by_name(&caller, PURPOSE, &mut sides).await?;
-        let (entries, conflicts) = merge::merge(&sides, &dfs.differences(&caller, PURPOSE, &sides).await?, &trail);
+        let differences = dfs.differences(&caller, PURPOSE, &sides).await?;
+        for locked in super::locked::obstacles(dfs, &caller, &differences).await? {
+            trail.keep(present(locked.attr.inode));
+        }
+        let (entries, conflicts) = merge::merge(&sides, &differences, &trail);
         sides[1].entries = entries;
         let restore = Restore::of_sides(dfs, caller, PURPOSE, place, source, sides, late).await?;
         let session = dfs.client.session(dfs.client.deadline()).await?.id();

@@ -91,8 +91,57 @@ begin users
 as 1000 rm -r users/sub
 as 2000 rm users/a
 as 2000 sh -c 'echo more >> users/b'
-equal "$(conflicts /users --to 0s --by user:1000)" "kept /users/b"
+as 1000 sh -c 'echo mine > users/new; mkdir users/own; for n in $(seq 20); do dd of=users/own/f conv=fsync < users/b; done'
+equal "$(conflicts /users --to 0s --by user:1000)" ""
 equal "$(cd "$mnt/users" && find . -type f | sort | xargs cat | xargs)" "b more sub/c"
+
+begin writers
+as 1000 sh -c 'echo garbage > writers/a; echo garbage >> writers/sub/c; echo garbage >> writers/b'
+as 2000 sh -c 'echo more >> writers/b'
+# One commit has the writes of both users.
+{ echo first; as 1000 sh -c 'echo second >> writers/sub/c'; } >> "$mnt/writers/sub/c"
+equal "$(conflicts /writers --to 0s --by user:1000)" "kept /writers/b kept /writers/sub/c"
+equal "$(cat "$mnt/writers/a")" a
+
+echo "== An undo without changes names its snapshot"
+begin files
+warns "snapshot good" dfs undo /files --to 0s
+
+echo "== Bad locks on files"
+retain() { dfs retain lock --for 1d "$@"; }
+fails "add -R" retain /files
+fails "in the future" dfs retain lock /files/a --until 2001-01-01
+fails "retention-max-days" dfs retain lock /files/a --for 2y
+fails "--yes" retain /files/a --mode compliance
+fails "administrator's key" job retain lock /files/a --for 1d
+fails "no such hold" dfs retain release typo -R /files
+fails "has the file open" retain /files/a 7>> "$mnt/files/a"
+ln "$mnt/files/a" "$mnt/files/link"
+fails "hard links" retain /files/a
+rm "$mnt/files/link"
+
+echo "== A mount that holds the directories cannot change a locked file or its path"
+mkdir -p "$mnt/held/sub"
+echo kept > "$mnt/held/sub/file"
+retain -R /held --mode compliance --yes
+fails "only be extended" dfs retain lock /held/sub/file --for 1h --yes
+fails "only be extended" dfs retain unlock -R /held
+for change in "mv sub moved" "mv sub/file sub/moved" "rm sub/file" "tee sub/file" "chmod 0 sub/file" "rm -r sub"; do
+    (cd "$mnt/held" && touch {.,sub}/n{1..40} && rm {.,sub}/n{1..40} && fails "not permitted" $change < /dev/null)
+done
+fails "lock" dfs rm -r /held
+equal "$(dfs cat /held/sub/file) $(dfs --json retain list | jq -r .path)" "kept /held/sub/file"
+
+echo "== A restore fails before its first change, and a selective undo keeps the locked file"
+job truncate -s 0 /files/a /files/b
+retain /files/b
+fails "would change a locked file" dfs snapshot restore good /files
+equal "$(cat "$mnt/files/a")" ""
+job rm /files/sub/c
+equal "$(conflicts /files --snapshot good --by job)" "kept /files/a kept /files/b"
+dfs retain unlock /files/b
+dfs snapshot restore good /files
+equal "$(cat "$mnt"/files/{a,b,sub/c} | xargs)" "a b sub/c"
 
 echo "== A manifest equals the output of b3sum"
 mkdir -p "$mnt/names/a"

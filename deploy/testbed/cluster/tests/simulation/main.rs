@@ -202,7 +202,12 @@ fn in_virtual_time_from<T>(since_1970: std::time::Duration, work: impl Future<Ou
 }
 
 #[test]
-fn a_locked_snapshot_lasts_its_period_through_elections_and_a_wrong_date() {
+fn an_interrupted_gateway_leaves_no_version_without_its_lock() {
+    in_virtual_time(Box::pin(recovery::interrupted_locks())).unwrap();
+}
+
+#[test]
+fn a_lock_lasts_its_period_through_elections_and_a_wrong_date() {
     in_virtual_time(Box::pin(recovery::lock_under_wrong_date())).unwrap();
 }
 

@@ -7,7 +7,7 @@
 //! * `events`, `volumes`, `disasters`: faults, and the operator's responses.
 //! * `history`: a directory snapshot, a restore, diffs and the change feed.
 //! * `clocks`: jumps of the wall clocks, a schedule, and `undo`.
-//! * `locks`: locked and held snapshots, and a selective undo.
+//! * `locks`: locked and held snapshots, files and S3 versions, and a selective undo.
 //! * `full_backup`: backups with data, and the loss of every node.
 //! * `rotation`: one step of a rotation of the certificate authority in each round.
 //! * `mirror`: a mirror to a second cluster.

@@ -1,4 +1,4 @@
-//! Locked snapshots under a wrong date, and the selective undo of random changes.
+//! Locks under a wrong date, interrupted uploads of locked versions, and the selective undo of random changes.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -7,17 +7,60 @@ use anyhow::{Context, Result, ensure};
 use dfs_client::admin::Setting;
 use dfs_client::history::{ChangeAction, Snapshot};
 use dfs_client::internal::blame::{Blame, Selection, Selector};
-use dfs_client::internal::protection::{self, ProtectionChange, RetentionEnd, RetentionMode};
+use dfs_client::internal::protection::{self, FileChange, ProtectionChange, RetentionEnd, RetentionMode};
 use dfs_client::{Caller, Dfs, ErrorKind, FileKind, InodeId, Name};
 use dfs_cluster::Dice;
+use dfs_proto::msg::listing::KeyRange;
 use dfs_rpc::internal::set_virtual_clock_offset;
+use dfs_s3::internal::Bucket;
 use tokio::time::{Instant, sleep};
 
 use crate::bed::Bed;
 use crate::history::replica::{list, read, require_equal};
 use crate::history::{TREE, change_something, first_names};
+use crate::versions::reference::Request;
+use crate::versions::{IN_FLIGHT, advance, content, start};
 
 const ROOT: Caller = Caller::ROOT;
+
+pub const DEFAULT_RETENTION: &str = "<ObjectLockConfiguration><Rule><DefaultRetention><Mode>GOVERNANCE</Mode>\
+    <Days>1</Days></DefaultRetention></Rule></ObjectLockConfiguration>";
+
+/// A gateway stops at each step of an upload, and then of the deletion that makes the previous version current again.
+pub async fn interrupted_locks() -> Result<()> {
+    let bed = Bed::start(1).await?;
+    bed.observer.mkdir_all(&ROOT, "/bucket", 0o755).await?;
+    let bucket = Bucket::new(bed.client(7, false, false).await?, Vec::new(), "bucket", ROOT);
+    bucket.set_versioning(true).await?;
+    bucket.set_object_lock(DEFAULT_RETENTION).await?;
+    for deletes in [false, true] {
+        for steps in 1.. {
+            let (key, mut request) = (format!("{deletes}-{steps}."), Request::Put(6000));
+            bucket.put(&key, content(5000)).await?;
+            if deletes {
+                request = Request::DeleteVersion(bucket.delete(&key, None).await?);
+            }
+            let answer = advance(&mut start(&bucket, &key, request), steps).await.transpose()?;
+            sleep(IN_FLIGHT).await;
+            let listed = bucket.versions(KeyRange { prefix: key.clone(), ..KeyRange::default() }, 9).await?;
+            let sizes: Vec<_> = listed.iter().map(|version| version.size).collect();
+            let (before, after) = if deletes { (vec![0, 5000], vec![5000]) } else { (vec![5000], vec![6000, 5000]) };
+            ensure!((sizes == after || (sizes == before && answer.is_none())) && listed[0].is_latest, "{listed:?}");
+            for version in listed.iter().filter(|version| !version.is_marker) {
+                let id = version.id.as_deref();
+                ensure!(
+                    bucket.delete(&key, id).await.is_err_and(|it| it.code == "AccessDenied"),
+                    "{version:?} is unlocked"
+                );
+                ensure!(bucket.get(&key, id).await? == content(version.size), "{version:?} has changed");
+            }
+            if answer.is_some() {
+                break;
+            }
+        }
+    }
+    bed.stop().await
+}
 
 /// In virtual time, so the durations are exact.
 pub async fn lock_under_wrong_date() -> Result<()> {
@@ -28,16 +71,24 @@ pub async fn lock_under_wrong_date() -> Result<()> {
     let (end, mode, begun) = (RetentionEnd::AfterSeconds(PERIOD_S), Some(RetentionMode::Compliance), Instant::now());
     protection::change(dfs, &ROOT, ProtectionChange::Lock { snapshot: (InodeId::ROOT, snapshot.id), end, mode })
         .await?;
+    dfs.write_file(&ROOT, "/file", content(1)).await?;
+    let (file, change) = (dfs.resolve(&ROOT, "/file").await?.inode, FileChange::Lock(RetentionMode::Compliance, end));
+    protection::change(dfs, &ROOT, ProtectionChange::File { file, change }).await?;
     set_virtual_clock_offset(9 * 86_400);
     for _ in 0..2 {
         sleep(Duration::from_secs(12)).await;
         bed.hand_over((bed.leader().await + 1) % 3).await?;
     }
-    while let Err(error) = dfs.delete_snapshot(&ROOT, &snapshot).await {
-        ensure!(error.kind == ErrorKind::NotPermitted && begun.elapsed().as_secs() < 3 * PERIOD_S, "{error}");
+    let (name, mut left) = (Name::new("file")?, [true; 2]);
+    while left.contains(&true) {
+        let outcomes =
+            [dfs.delete_snapshot(&ROOT, &snapshot).await.err(), dfs.unlink(&ROOT, InodeId::ROOT, &name).await.err()];
+        left = outcomes.map(|error| error.is_some_and(|error| error.kind == ErrorKind::NotPermitted));
+        ensure!(left == [true; 2] || begun.elapsed().as_secs() >= PERIOD_S, "a lock ended after {:?}", begun.elapsed());
+        ensure!(begun.elapsed().as_secs() < 3 * PERIOD_S, "the locks do not end: {left:?}");
         sleep(Duration::from_secs(2)).await;
     }
-    ensure!(begun.elapsed().as_secs() >= PERIOD_S, "the lock ended after {:?}", begun.elapsed());
+    ensure!(dfs.list_snapshots(&ROOT, None).await?.is_empty() && dfs.resolve(&ROOT, "/file").await.is_err());
     bed.stop().await
 }
 

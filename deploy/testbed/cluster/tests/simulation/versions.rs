@@ -25,7 +25,7 @@ const ROUNDS: u64 = 120;
 /// The longest request waits about 28 times, and more often for a contended lock.
 const STEPS_MAX: u64 = 40;
 /// The message that an interrupted request has sent arrives within this time.
-const IN_FLIGHT: Duration = Duration::from_millis(100);
+pub const IN_FLIGHT: Duration = Duration::from_millis(100);
 const LEASE_EXPIRY: Duration = Duration::from_secs(20);
 /// The bed's own clients have lower numbers.
 const FIRST_GATEWAY: u64 = 10;
@@ -284,7 +284,7 @@ pub fn start<'a>(gateway: &'a Bucket, key: &str, request: Request) -> Running<'a
 }
 
 /// Runs a request until it ends or has waited `steps` times.
-async fn advance(running: &mut Running<'_>, mut steps: u64) -> Option<Result<String>> {
+pub async fn advance(running: &mut Running<'_>, mut steps: u64) -> Option<Result<String>> {
     poll_fn(|context| match steps.checked_sub(1) {
         None => Poll::Ready(None),
         Some(left) => {

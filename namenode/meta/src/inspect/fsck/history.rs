@@ -6,9 +6,12 @@ use dfs_proto::internal::protection::RetentionMode;
 use dfs_proto::{InodeId, SnapshotId};
 
 use super::{Findings, tally};
+use crate::machine::links;
 use crate::state::rows::history::{RootNameRow, RootRow};
 use crate::state::rows::links::{LinkIndexRow, LinkRow, Position, position_at};
-use crate::state::rows::protection::{LockEndRow, due_before, lock_clock, protections};
+use crate::state::rows::protection::{
+    Lock, LockEndRow, Subject, count_ends, lock_clock, pinned, protections, visit_files,
+};
 use crate::state::rows::{self, DirIndexRow};
 use crate::state::view::{Fault, Table, View};
 
@@ -56,19 +59,41 @@ fn check_roots(view: &dyn View, found: &mut Findings) -> Result<(), Fault> {
 
 fn check_protections(view: &dyn View, found: &mut Findings) -> Result<(), Fault> {
     let (mut locks, mut compliance) = (0, 0);
+    let mut count = |subject: Subject, lock: Option<Lock>| -> Result<(), Fault> {
+        if let Some(lock) = lock {
+            locks += u64::from(rows::get(view, &LockEndRow::key(lock.due_ms, subject))?.is_some());
+            compliance += u64::from(lock.mode == RetentionMode::Compliance);
+        }
+        Ok(())
+    };
     for ((directory, id), row) in protections(view, Default::default(), usize::MAX)? {
         let has_root = directory == InodeId::ROOT || rows::get(view, &RootRow::key(directory, id))?.is_some();
         if !has_root || rows::snapshot(view, id)?.is_none() {
             found.broken(format!("snapshot {id} of directory {directory} has a lock or a hold, but does not exist"));
         }
-        if let Some(lock) = row.lock {
-            locks += u64::from(rows::get(view, &LockEndRow::key(lock.due_ms, (directory, id)))?.is_some());
-            compliance += u64::from(lock.mode == RetentionMode::Compliance);
-        }
+        count(Subject::Snapshot((directory, id)), row.lock)?;
     }
-    let (clock, indexed) = (lock_clock(view)?, due_before(view, u64::MAX, usize::MAX)?.len() as u64);
+    let mut counted = BTreeMap::<InodeId, u64>::new();
+    visit_files(view, |file, row| {
+        let path = links::path(view, file)?;
+        if path.is_none() {
+            found.broken_inode(file, format!("inode {file} has a lock or a hold, but has been removed"));
+        }
+        for (directory, _) in path.into_iter().flatten().rev() {
+            let entries = counted.entry(directory).or_default();
+            *entries += 1;
+            if *entries > 1 {
+                break;
+            }
+        }
+        count(Subject::File(file), row.lock)
+    })?;
+    if !pinned(view)?.into_iter().map(|(directory, row)| (directory, row.0)).eq(counted) {
+        found.broken("the locked files do not match the counts of their directories".into());
+    }
+    let (clock, indexed) = (lock_clock(view)?, count_ends(view)?);
     if (clock.locks, indexed, clock.compliance) != (locks, locks, compliance) {
-        found.broken("the locks of snapshots do not match their index or their stored counts".into());
+        found.broken("the locks do not match their index or their stored counts".into());
     }
     Ok(())
 }

@@ -1,13 +1,15 @@
 //! The locks and holds that a caller can see.
 
-use dfs_proto::internal::protection::{ProtectionReply, ProtectionRequest, SnapshotProtection};
-use dfs_proto::{Caller, InodeId, NodeId, Timestamp, WireError};
+use dfs_proto::internal::protection::{FILES_MAX, FileProtection, Protection, ProtectionReply, ProtectionRequest};
+use dfs_proto::{Caller, ErrorKind, InodeId, NodeId, Timestamp, WireError};
 
 use crate::machine::history::places::Viewer;
 use crate::machine::history::protection::MARGIN_MS;
-use crate::machine::scope;
+use crate::machine::{links, scope};
 use crate::state::rows::KeyStartRow;
-use crate::state::rows::protection::{Lock, ProtectionRow, ScheduleLockRow, lock_clock, protections, schedule_locks};
+use crate::state::rows::protection::{
+    Lock, ProtectionRow, ScheduleLockRow, is_pinned, lock_clock, of_file, protections, schedule_locks,
+};
 use crate::state::view::{Fault, View};
 
 /// With all their holds, so many snapshots fill a third of a reply.
@@ -31,16 +33,22 @@ pub fn answer(
             let (first, elapsed_ms) = (KeyStartRow::of(view, key)?.first_snapshot, lock_clock(view)?.elapsed_ms);
             let (page, mut list) = (protections(view, *from, PAGE + 1)?, Vec::new());
             let next = page.get(PAGE).map(|(snapshot, _)| *snapshot);
-            for ((directory, id), ProtectionRow { lock, holds }) in page.into_iter().take(PAGE) {
+            for ((directory, id), row) in page.into_iter().take(PAGE) {
                 let is_hidden = id < first || (directory == InodeId::ROOT && scope.is_confined());
                 if !is_hidden && viewer.path_of_root(view, directory, id)?.is_some() {
-                    let lock = lock.map(|lock| (lock.mode, expected_end(lock, elapsed_ms, agreed)));
-                    let holds = holds.into_iter().map(|(name, _)| name).collect();
-                    list.push(((directory, id), SnapshotProtection { lock, holds }));
+                    list.push(((directory, id), shown(row, elapsed_ms, agreed)));
                 }
             }
             ProtectionReply::Snapshots { list, next }
         }
+        ProtectionRequest::Files(inodes) if inodes.len() > FILES_MAX => {
+            return Ok(Err(WireError::new(
+                ErrorKind::Malformed,
+                format!("more than {FILES_MAX} files in one request"),
+            )));
+        }
+        ProtectionRequest::Files(_) if !is_pinned(view, InodeId::ROOT)? => ProtectionReply::Files(None),
+        ProtectionRequest::Files(inodes) => ProtectionReply::Files(Some(of_files(view, viewer, inodes, agreed)?)),
         ProtectionRequest::Schedules => {
             let mut list = Vec::new();
             for (directory, ScheduleLockRow(lock)) in schedule_locks(view)? {
@@ -49,6 +57,32 @@ pub fn answer(
             ProtectionReply::Schedules(list)
         }
     }))
+}
+
+fn of_files(
+    view: &dyn View,
+    viewer: Viewer<'_>,
+    inodes: &[InodeId],
+    agreed: Timestamp,
+) -> Result<Vec<(InodeId, FileProtection)>, Fault> {
+    let (elapsed_ms, mut list) = (lock_clock(view)?.elapsed_ms, Vec::new());
+    for &inode in inodes {
+        let Some(row) = of_file(view, inode)?.or(is_pinned(view, inode)?.then(ProtectionRow::default)) else {
+            continue;
+        };
+        let above = links::first_name(view, inode)?.filter(|_| inode != viewer.root);
+        if viewer.path(view, above.map_or(inode, |(parent, _)| parent))?.is_some() {
+            let until = row.lock.map(|lock| lock.until);
+            list.push((inode, FileProtection { state: shown(row, elapsed_ms, agreed), until }));
+        }
+    }
+    Ok(list)
+}
+
+fn shown(ProtectionRow { lock, holds }: ProtectionRow, elapsed_ms: u64, agreed: Timestamp) -> Protection {
+    let lock = lock.map(|lock| (lock.mode, expected_end(lock, elapsed_ms, agreed)));
+    let holds = holds.into_iter().map(|(name, _)| name).collect();
+    Protection { lock, holds }
 }
 
 /// The requested end, unless downtime or a wrong date has moved it by more than the lock clock's own lag.

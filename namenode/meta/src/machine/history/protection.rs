@@ -1,4 +1,6 @@
-//! Locks and holds on snapshots, and the clock that ends locks. See CONSISTENCY.md, section 15.7.
+//! Locks and holds on snapshots and files, and the clock that ends locks. See CONSISTENCY.md, section 15.7.
+
+pub mod files;
 
 use dfs_proto::internal::protection::{
     MIRROR_HOLD, ProtectionChange, RetentionEnd, RetentionMode, ScheduleLock, SnapshotRef,
@@ -14,7 +16,7 @@ use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::{links, scope};
 use crate::state::rows::history::{Creator, PartialRow, RootRow, ScheduleRow};
 use crate::state::rows::protection::{
-    Lock, LockClockRow, LockEndRow, ProtectionRow, ScheduleLockRow, due_before, lock_clock,
+    Lock, LockClockRow, LockEndRow, ProtectionRow, ScheduleLockRow, Subject, due_before, lock_clock,
 };
 use crate::state::rows::{self, KeyStartRow};
 use crate::state::view::{Fault, View};
@@ -26,7 +28,7 @@ pub const TICK_MAX_MS: u64 = 10_000;
 pub(crate) const MARGIN_MS: u64 = 2 * TICK_MAX_MS;
 
 /// Locks that one tick ends: as many as all schedules can set at once.
-const ENDED_MAX: usize = 1024;
+pub const ENDED_MAX: usize = 1024;
 
 /// These keep a page of the list within one reply.
 const HOLDS_MAX: usize = 16;
@@ -61,38 +63,29 @@ impl Protect {
             }
             ProtectionChange::Lock { snapshot, end, mode } => {
                 creator_of(tx, viewer, actor, snapshot)?;
-                let period_s = match end {
-                    RetentionEnd::At(until) => until.secs.saturating_sub(self.agreed.secs).max(0) as u64,
-                    RetentionEnd::AfterSeconds(period_s) => period_s,
-                };
-                check_period(tx.view(), period_s)?;
-                lock(tx, snapshot, self.agreed, period_s, mode)
+                check_period(tx.view(), period_s(self.agreed, end))?;
+                lock(tx, Subject::Snapshot(snapshot), self.agreed, end, mode)
             }
+            ProtectionChange::File { file, ref change } => files::change(tx, actor, self.agreed, file, change),
             ProtectionChange::Unlock { snapshot } => {
                 creator_of(tx, viewer, actor, snapshot)?;
-                update(tx, snapshot, |row| match row.lock.take().map(|lock| lock.mode) {
-                    Some(RetentionMode::Compliance) => Err(only_extended()),
-                    _ => Ok(()),
-                })
+                update(tx, Subject::Snapshot(snapshot), unlock)
             }
             ProtectionChange::Hold { snapshot, ref name } => {
                 require_may_remove(actor, creator_of(tx, viewer, actor, snapshot)?, "snapshot")?;
-                update(tx, snapshot, |row| hold(row, name, actor))
+                update(tx, Subject::Snapshot(snapshot), |row| hold(row, name, actor))
             }
             ProtectionChange::HoldForMirror { snapshot } => {
                 let creator = creator_of(tx, viewer, actor, snapshot)?;
                 // A service can continue an administrator's pass, and an administrator that of a service.
                 match may_remove(actor, creator) && rows::setting(tx.view(), Setting::MirrorHolds)? != 0 {
-                    true => update(tx, snapshot, |row| hold(row, MIRROR_HOLD, creator)),
+                    true => update(tx, Subject::Snapshot(snapshot), |row| hold(row, MIRROR_HOLD, creator)),
                     false => Ok(()),
                 }
             }
             ProtectionChange::Release { snapshot, ref name } => {
                 creator_of(tx, viewer, actor, snapshot)?;
-                update(tx, snapshot, |row| match row.holds.iter().position(|(other, _)| other == name) {
-                    Some(position) => require_may_remove(actor, row.holds.remove(position).1, "hold"),
-                    None => Ok(()),
-                })
+                update(tx, Subject::Snapshot(snapshot), |row| release(row, name, actor))
             }
             ProtectionChange::Schedule { directory, retention, lock } => {
                 links::require_complete(tx.view())?;
@@ -131,6 +124,13 @@ fn creator_of(
     is_visible.then_some(root.creator).ok_or_else(|| places::denied(directory))
 }
 
+fn period_s(from: Timestamp, end: RetentionEnd) -> u64 {
+    match end {
+        RetentionEnd::At(until) => until.secs.saturating_sub(from.secs).max(0) as u64,
+        RetentionEnd::AfterSeconds(period_s) => period_s,
+    }
+}
+
 fn check_period(view: &dyn View, period_s: u64) -> Result<(), Failure> {
     let days = rows::setting(view, Setting::RetentionMaxDays)?;
     let text = match period_s {
@@ -147,14 +147,16 @@ fn only_extended() -> Failure {
 
 fn lock(
     tx: &mut Tx<'_>,
-    snapshot: SnapshotRef,
+    subject: Subject,
     from: Timestamp,
-    period_s: u64,
+    end: RetentionEnd,
     mode: Option<RetentionMode>,
 ) -> Result<(), Failure> {
-    let until = Timestamp { secs: from.secs.saturating_add_unsigned(period_s), nanos: 0 };
+    let period_s = period_s(from, end);
+    let nanos = if let RetentionEnd::At(until) = end { until.nanos.min(999_999_999) } else { 0 };
+    let until = Timestamp { secs: from.secs.saturating_add_unsigned(period_s), nanos };
     let due_ms = lock_clock(tx.view())?.elapsed_ms + MARGIN_MS + period_s * 1000;
-    update(tx, snapshot, |row| {
+    update(tx, subject, |row| {
         let mode = mode.or(row.lock.map(|old| old.mode)).unwrap_or(RetentionMode::Governance);
         let new = Lock { mode, until, due_ms };
         row.lock = Some(row.lock.map_or(Ok(new), |old| extended(old, new))?);
@@ -167,7 +169,7 @@ fn extended(old: Lock, new: Lock) -> Result<Lock, Failure> {
     let is_shorter = new.until < old.until && new.due_ms < old.due_ms;
     match old.mode {
         RetentionMode::Compliance if is_shorter || new.mode != old.mode => Err(only_extended()),
-        _ if is_shorter => Err(refuse(ErrorKind::NotPermitted, "the snapshot has a longer lock; unlock it first")),
+        _ if is_shorter => Err(refuse(ErrorKind::NotPermitted, "it has a longer lock; unlock it first")),
         _ => Ok(Lock { due_ms: old.due_ms.max(new.due_ms), ..new }),
     }
 }
@@ -183,18 +185,34 @@ fn hold(row: &mut ProtectionRow, name: &str, actor: Creator) -> Result<(), Failu
         Some(position) if may_remove(actor, row.holds[position].1) => row.holds[position].1 = actor,
         Some(_) => {}
         None if row.holds.len() < HOLDS_MAX => row.holds.push((name.to_owned(), actor)),
-        None => return Err(refuse(ErrorKind::TooBig, format!("a snapshot can have at most {HOLDS_MAX} holds"))),
+        None => {
+            return Err(refuse(ErrorKind::TooBig, format!("a snapshot or a file can have at most {HOLDS_MAX} holds")));
+        }
     }
     Ok(())
 }
 
-/// Changes a snapshot's row, and keeps the index and the counts in step.
+fn release(row: &mut ProtectionRow, name: &str, actor: Creator) -> Result<(), Failure> {
+    match row.holds.iter().position(|(other, _)| other == name) {
+        Some(position) => require_may_remove(actor, row.holds.remove(position).1, "hold"),
+        None => Ok(()),
+    }
+}
+
+fn unlock(row: &mut ProtectionRow) -> Result<(), Failure> {
+    match row.lock.take().map(|lock| lock.mode) {
+        Some(RetentionMode::Compliance) => Err(only_extended()),
+        _ => Ok(()),
+    }
+}
+
+/// Changes a subject's row, and keeps the index and the counts in step.
 fn update(
     tx: &mut Tx<'_>,
-    snapshot: SnapshotRef,
+    subject: Subject,
     change: impl FnOnce(&mut ProtectionRow) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let old = tx.get(&ProtectionRow::key(snapshot))?.unwrap_or_default();
+    let old = tx.get(&subject.key())?.unwrap_or_default();
     let mut new = old.clone();
     change(&mut new)?;
     if new == old {
@@ -203,23 +221,31 @@ fn update(
     if new.lock != old.lock {
         let mut clock = lock_clock(tx.view())?;
         if let Some(lock) = old.lock {
-            tx.delete(LockEndRow::key(lock.due_ms, snapshot));
+            tx.delete(LockEndRow::key(lock.due_ms, subject));
             clock.locks -= 1;
             clock.compliance -= u64::from(lock.mode == RetentionMode::Compliance);
         }
         if let Some(lock) = new.lock {
-            tx.put(LockEndRow::key(lock.due_ms, snapshot), &LockEndRow(snapshot))?;
+            tx.put(LockEndRow::key(lock.due_ms, subject), &LockEndRow(subject))?;
             clock.locks += 1;
             clock.compliance += u64::from(lock.mode == RetentionMode::Compliance);
         }
         tx.put(LockClockRow::key(), &clock)?;
     }
-    if new != ProtectionRow::default() {
-        return Ok(tx.put(ProtectionRow::key(snapshot), &new)?);
+    let [was_protected, is_protected] = [&old, &new].map(|row| *row != ProtectionRow::default());
+    if let Subject::File(file) = subject
+        && was_protected != is_protected
+    {
+        files::count_above(tx, file, is_protected)?;
     }
-    tx.delete(ProtectionRow::key(snapshot));
+    if is_protected {
+        return Ok(tx.put(subject.key(), &new)?);
+    }
+    tx.delete(subject.key());
     // The schedule may have skipped this snapshot.
-    if let Some(schedule) = tx.get(&ScheduleRow::key(snapshot.0))? {
+    if let Subject::Snapshot(snapshot) = subject
+        && let Some(schedule) = tx.get(&ScheduleRow::key(snapshot.0))?
+    {
         tx.put(ScheduleRow::key(snapshot.0), &ScheduleRow { needs_expiry: true, ..schedule })?;
     }
     Ok(())
@@ -228,7 +254,9 @@ fn update(
 /// Gives a snapshot that a schedule has just taken the lock of that schedule.
 pub(super) fn lock_scheduled(tx: &mut Tx<'_>, snapshot: SnapshotRef) -> Result<(), Failure> {
     match tx.get(&ScheduleLockRow::key(snapshot.0))? {
-        Some(ScheduleLockRow(ScheduleLock { period_s, mode })) => lock(tx, snapshot, tx.now, period_s, Some(mode)),
+        Some(ScheduleLockRow(ScheduleLock { period_s, mode })) => {
+            lock(tx, Subject::Snapshot(snapshot), tx.now, RetentionEnd::AfterSeconds(period_s), Some(mode))
+        }
         None => Ok(()),
     }
 }
@@ -238,8 +266,8 @@ pub(crate) fn tick(tx: &mut Tx<'_>, to_ms: u64) -> Result<(), Failure> {
     let (clock, now) = (lock_clock(tx.view())?, tx.now);
     let elapsed_ms = to_ms.clamp(clock.elapsed_ms, clock.elapsed_ms + TICK_MAX_MS);
     tx.put(LockClockRow::key(), &LockClockRow { elapsed_ms, ..clock })?;
-    for snapshot in due_before(tx.view(), elapsed_ms, ENDED_MAX)? {
-        update(tx, snapshot, |row| {
+    for subject in due_before(tx.view(), elapsed_ms, ENDED_MAX)? {
+        update(tx, subject, |row| {
             row.lock = row.lock.filter(|lock| now < lock.until);
             Ok(())
         })?;
@@ -267,8 +295,7 @@ pub(crate) fn require_revocable(view: &dyn View, node: NodeId) -> Result<(), Fai
     {
         return Ok(());
     }
-    let text =
-        format!("datanode {node} has replicas, and snapshots have compliance locks; decommission or remove it first");
+    let text = format!("datanode {node} has replicas, and compliance locks exist; decommission or remove it first");
     Err(refuse(ErrorKind::NotPermitted, text))
 }
 

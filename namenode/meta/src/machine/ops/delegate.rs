@@ -22,7 +22,9 @@ pub(crate) fn apply(tx: &mut Tx<'_>, client: &Client<'_>, request: &DelegationRe
         for inode in directory.into_iter().chain(page.files()) {
             grant(tx, client.session, inode, &mut xattrs)?;
         }
-        if delegation::is_domain(tx.view(), page.attr.inode)? {
+        if delegation::is_domain(tx.view(), page.attr.inode)?
+            || rows::protection::is_pinned(tx.view(), page.attr.inode)?
+        {
             domains.extend(directory);
         }
         // The client will name these files by number without having looked them up at the leader.

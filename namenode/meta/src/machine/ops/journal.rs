@@ -117,7 +117,7 @@ impl RollForward<'_> {
                 let client =
                     Client { session, caller: &Caller::ROOT, now, knowledge: None, chosen: None, qualifier: None };
                 let change = FileChange { inode, extents, mtime, append: false, hashes: None };
-                (tx.session, tx.commits_data) = (Some(session), true);
+                (tx.session, tx.writers) = (Some(session), [(inode, None)].into());
                 commit::change_files(tx, &client, &[change])?;
                 row = commit::open_chunk(tx, session, chunk)?;
             }

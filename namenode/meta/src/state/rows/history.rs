@@ -18,6 +18,8 @@ const TOMBSTONE_CHILD: u8 = 6;
 pub(super) const PROTECTION: u8 = 7;
 pub(super) const LOCK_END: u8 = 8;
 pub(super) const SCHEDULE_LOCK: u8 = 9;
+pub(super) const FILE_PROTECTION: u8 = 10;
+pub(super) const PINNED: u8 = 11;
 
 pub(super) fn key_of<R: Row>(kind: u8, number: u64, rest: &[u8]) -> Key<R> {
     Key::new([&[kind][..], &number.to_be_bytes(), rest].concat())

@@ -1,11 +1,11 @@
-//! Locks and holds on snapshots.
+//! Locks and holds on snapshots and files.
 
 use dfs_proto::internal::protection::{RetentionMode, ScheduleLock, SnapshotRef};
 use dfs_proto::{InodeId, SnapshotId, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::history::{Creator, LOCK_END, PROTECTION, SCHEDULE_LOCK, key_of};
-use super::{Key, Row, get, number_at, pair, scan};
+use super::history::{Creator, FILE_PROTECTION, LOCK_END, PINNED, PROTECTION, SCHEDULE_LOCK, key_of};
+use super::{Key, Row, get, number_at, pair, scan, try_scan_prefix};
 use crate::state::view::{Fault, Table, View};
 
 /// Exists from the first lock on.
@@ -40,7 +40,72 @@ pub struct Lock {
     pub due_ms: u64,
 }
 
-/// Exists while a snapshot has a lock or a hold.
+/// What a lock or a hold protects. A file is stored as its inode with the number 0, which no snapshot has.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[serde(from = "SnapshotRef", into = "SnapshotRef")]
+pub enum Subject {
+    Snapshot(SnapshotRef),
+    File(InodeId),
+}
+
+impl From<SnapshotRef> for Subject {
+    fn from(stored: SnapshotRef) -> Subject {
+        if stored.1 == SnapshotId(0) { Subject::File(stored.0) } else { Subject::Snapshot(stored) }
+    }
+}
+
+impl From<Subject> for SnapshotRef {
+    fn from(subject: Subject) -> SnapshotRef {
+        match subject {
+            Subject::Snapshot(snapshot) => snapshot,
+            Subject::File(file) => (file, SnapshotId(0)),
+        }
+    }
+}
+
+impl Subject {
+    pub fn key(self) -> Key<ProtectionRow> {
+        match self {
+            Subject::Snapshot(snapshot) => ProtectionRow::key(snapshot),
+            Subject::File(file) => key_of(FILE_PROTECTION, file.0, &[]),
+        }
+    }
+}
+
+/// A directory is *pinned* while a protected file lies below it. The row counts its protected and pinned entries.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct PinnedRow(pub u64);
+
+impl Row for PinnedRow {
+    const TABLE: Table = Table::History;
+}
+
+impl PinnedRow {
+    pub fn key(directory: InodeId) -> Key<PinnedRow> {
+        key_of(PINNED, directory.0, &[])
+    }
+}
+
+pub fn is_pinned(view: &dyn View, directory: InodeId) -> Result<bool, Fault> {
+    Ok(get(view, &PinnedRow::key(directory))?.is_some())
+}
+
+pub fn of_file(view: &dyn View, file: InodeId) -> Result<Option<ProtectionRow>, Fault> {
+    get(view, &Subject::File(file).key())
+}
+
+pub fn pinned(view: &dyn View) -> Result<Vec<(InodeId, PinnedRow)>, Fault> {
+    super::history::all(view, PINNED, InodeId)
+}
+
+pub fn visit_files(
+    view: &dyn View,
+    mut visit: impl FnMut(InodeId, ProtectionRow) -> Result<(), Fault>,
+) -> Result<(), Fault> {
+    try_scan_prefix(view, &[FILE_PROTECTION], &mut |key, row| visit(InodeId(number_at(Table::History, key, 1)?), row))
+}
+
+/// Exists while a snapshot or a file has a lock or a hold.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub struct ProtectionRow {
     pub lock: Option<Lock>,
@@ -59,15 +124,16 @@ impl ProtectionRow {
 
 /// Orders the locks by their `due_ms`.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
-pub struct LockEndRow(pub SnapshotRef);
+pub struct LockEndRow(pub Subject);
 
 impl Row for LockEndRow {
     const TABLE: Table = Table::History;
 }
 
 impl LockEndRow {
-    pub fn key(due_ms: u64, (directory, snapshot): SnapshotRef) -> Key<LockEndRow> {
-        key_of(LOCK_END, due_ms, &pair(directory.0, snapshot.0))
+    pub fn key(due_ms: u64, subject: Subject) -> Key<LockEndRow> {
+        let (inode, snapshot) = SnapshotRef::from(subject);
+        key_of(LOCK_END, due_ms, &pair(inode.0, snapshot.0))
     }
 }
 
@@ -103,12 +169,21 @@ pub fn protections(
     found.into_iter().collect()
 }
 
-/// The snapshots whose locks have a `due_ms` below this value.
-pub fn due_before(view: &dyn View, elapsed_ms: u64, limit: usize) -> Result<Vec<SnapshotRef>, Fault> {
+/// The subjects whose locks have a `due_ms` below this value.
+pub fn due_before(view: &dyn View, elapsed_ms: u64, limit: usize) -> Result<Vec<Subject>, Fault> {
     let (mut found, end) = (Vec::new(), key_of::<LockEndRow>(LOCK_END, elapsed_ms, &[]));
-    scan::<LockEndRow>(view, &[LOCK_END], end.bytes(), &mut |_, LockEndRow(snapshot)| {
-        found.push(snapshot);
+    scan::<LockEndRow>(view, &[LOCK_END], end.bytes(), &mut |_, LockEndRow(subject)| {
+        found.push(subject);
         found.len() < limit
     })?;
     Ok(found)
+}
+
+pub fn count_ends(view: &dyn View) -> Result<u64, Fault> {
+    let mut count = 0;
+    super::scan_prefix::<LockEndRow>(view, &[LOCK_END], &mut |_, _| {
+        count += 1;
+        true
+    })?;
+    Ok(count)
 }

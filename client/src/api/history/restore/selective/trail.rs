@@ -76,6 +76,12 @@ impl Trail {
         self.changes.get(&inode).copied().unwrap_or_default()
     }
 
+    /// Keeps the inode from being reverted, as another client's change would.
+    pub fn keep(&mut self, inode: InodeId) {
+        let changes = self.changes.entry(inode).or_default();
+        changes.any = changes.any.and(Authors::Others);
+    }
+
     pub fn add(&mut self, change: &AuthoredChange, by: &[Selector]) {
         let (authors, place, from) = (Authors::of(change, by), &change.place[..], change.from.as_deref());
         self.has_selected |= authors == Authors::Selected;

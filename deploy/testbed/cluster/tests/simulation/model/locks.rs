@@ -1,5 +1,7 @@
 //! A locked snapshot and a held one, which span the round's jump of the clocks, and a selective undo from the first.
 
+mod files;
+
 use anyhow::{Context, Result, ensure};
 use dfs_client::history::Snapshot;
 use dfs_client::internal::blame::{Selection, Selector};
@@ -23,6 +25,7 @@ pub struct Protected {
     locked: Snapshot,
     held: Snapshot,
     image: Image,
+    files: files::Locked,
 }
 
 impl World {
@@ -45,14 +48,17 @@ impl World {
         faulty.remove_tree_with(&ROOT, top, &name("sub"), RemoveOptions { skip_trash: true, wait: true }).await?;
         faulty.shutdown().await?;
         dfs.write_file(&ROOT, format!("{PATH}/other"), content(2, 70)).await?;
-        Ok(Protected { locked, held, image })
+        let files = Box::pin(files::lock(self.bed.client(78, false, false).await?, dfs)).await?;
+        Ok(Protected { locked, held, image, files })
     }
 
-    pub async fn recover_locked(&mut self, Protected { locked, held, image }: Protected) -> Result<()> {
+    pub async fn recover_locked(&mut self, Protected { locked, held, image, files }: Protected) -> Result<()> {
         let (dfs, top) = (&self.user.admin.clone(), locked.directory);
         for snapshot in [&locked, &held] {
             Box::pin(require_immutable(dfs, snapshot)).await?;
         }
+        Box::pin(files.check_and_release(dfs)).await?;
+        self.user.delete_in(InodeId::ROOT, |name| name == files::TOP).await?;
         let mut wanted = image.clone();
         wanted.extend(read(dfs, top).await?.remove_entry("other"));
         let selection = Selection { since: &locked, path: PATH.as_bytes(), by: &[Selector::Key("277".into())] };

@@ -1,3 +1,5 @@
+mod files;
+
 use dfs_proto::SetAttr;
 use dfs_proto::internal::protection::ProtectionChange::{self, Hold, HoldForMirror, Lock, Release, Schedule, Unlock};
 use dfs_proto::internal::protection::RetentionEnd::{AfterSeconds, At};

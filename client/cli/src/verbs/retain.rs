@@ -1,0 +1,207 @@
+use std::collections::BTreeMap;
+
+use dfs_client::internal::files::reserved::Purpose;
+use dfs_client::internal::protection::{self, FileChange, FileProtection, Protection, ProtectionChange};
+use dfs_proto::{ErrorKind, FileKind, InodeId};
+use futures::future::join_all;
+use serde_json::json;
+
+use super::snapshot::protect::{LockTerms, describe, put_fields};
+use crate::context::Context;
+use crate::error::{Failure, Result, Tally};
+use crate::operands;
+use crate::output::put_bytes;
+use crate::path::DfsPath;
+use crate::remote::{Remote, Visit};
+
+/// Enough for the leader to put many changes into one log entry.
+const FILES_AT_ONCE: usize = 64;
+
+/// Lock files against changes and removal
+#[derive(clap::Args, Debug)]
+#[command(before_help = "\
+Examples:
+  dfs retain lock -R /records/2030 --for 90d
+  dfs retain hold audit /records/ledger.csv
+  dfs retain list /records")]
+pub struct Args {
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(clap::Subcommand, Debug)]
+enum Action {
+    /// Lock files for a period, or extend their locks
+    Lock {
+        #[command(flatten)]
+        targets: Targets,
+        #[command(flatten)]
+        terms: LockTerms,
+    },
+    /// Lift governance locks
+    Unlock(Targets),
+    /// Protect files until a named hold is released
+    Hold(HoldArgs),
+    /// Release a hold
+    Release(HoldArgs),
+    /// List the files that have a lock or a hold
+    List {
+        /// Files, or directories to search
+        #[arg(default_value = "/")]
+        paths: Vec<DfsPath>,
+    },
+}
+
+#[derive(clap::Args, Clone, Debug)]
+struct Targets {
+    /// Include the regular files that directories contain now
+    #[arg(short = 'R', short_alias = 'r', long)]
+    recursive: bool,
+    /// Files, or with -R directories
+    #[arg(required = true)]
+    paths: Vec<DfsPath>,
+}
+
+#[derive(clap::Args, Debug)]
+struct HoldArgs {
+    /// Name of the hold
+    hold: String,
+    #[command(flatten)]
+    targets: Targets,
+}
+
+struct Run<'a> {
+    context: &'a Context,
+    remote: &'a Remote,
+    action: &'a Action,
+    /// `None` for a listing.
+    change: Option<FileChange>,
+    tally: Tally,
+    /// The number of files to which the action applied.
+    selected: usize,
+}
+
+pub async fn run(context: &Context, Args { action }: Args) -> Result {
+    let (mut targets, change) = match &action {
+        Action::Lock { targets, terms } => {
+            (targets.clone(), Some(FileChange::Lock(terms.mode.confirmed(None)?, terms.end(context))))
+        }
+        Action::Unlock(targets) => (targets.clone(), Some(FileChange::Unlock)),
+        Action::Hold(args) => (args.targets.clone(), Some(FileChange::Hold(args.hold.clone()))),
+        Action::Release(args) => (args.targets.clone(), Some(FileChange::Release(args.hold.clone()))),
+        Action::List { paths } => (Targets { recursive: true, paths: paths.clone() }, None),
+    };
+    operands::locate(context, &mut targets.paths).await?;
+    if change.is_some() {
+        operands::require_writable(&targets.paths).await?;
+    }
+    context
+        .with_remote(async |remote| {
+            let run = Run { context, remote, action: &action, change, tally: Tally::default(), selected: 0 };
+            Box::pin(run.all(&targets)).await
+        })
+        .await
+}
+
+impl Run<'_> {
+    async fn all(mut self, targets: &Targets) -> Result {
+        let (context, remote) = (self.context, self.remote);
+        let paths = match self.change {
+            Some(_) => operands::expand_all_to_change(context, remote, &targets.paths, &mut self.tally).await?,
+            None => operands::expand_all(context, remote, &targets.paths, &mut self.tally).await?,
+        };
+        if self.change.is_some() {
+            operands::require_changeable(remote, &paths, true, targets.recursive).await?;
+        }
+        for path in &paths {
+            let done = self.tree(path, targets.recursive).await;
+            context.out.keep_going(&mut self.tally, done)?;
+        }
+        self.tally.end()?;
+        match self.action {
+            _ if self.selected > 0 => {}
+            Action::Release(HoldArgs { hold, .. }) => {
+                return Err(Failure::of(ErrorKind::NotFound, format!("no such hold: `{hold}`"))
+                    .hint("`dfs retain list` shows the holds"));
+            }
+            Action::Lock { .. } | Action::Hold(_) => {
+                context.out.warning("found no regular file, so nothing is protected")
+            }
+            Action::Unlock(_) | Action::List { .. } => context.out.note("found no locked file"),
+        }
+        Ok(())
+    }
+
+    fn protects(&self) -> bool {
+        self.change.as_ref().is_some_and(FileChange::protects)
+    }
+
+    async fn tree(&mut self, path: &DfsPath, recursive: bool) -> Result {
+        let remote = self.remote;
+        let purpose = if self.protects() { Purpose::Change } else { remote.counting().await? };
+        let (mut walk, mut files) = (remote.walk(path, true, purpose).await?, Vec::new());
+        while let Some(next) = walk.next().await.transpose() {
+            match next {
+                Err(failure) => self.context.out.keep_going(&mut self.tally, Err(failure))?,
+                Ok(visit) if visit.attr.kind == FileKind::Directory => {
+                    if !recursive {
+                        return Err(Failure::of(ErrorKind::IsADirectory, "is a directory")
+                            .at(path)
+                            .hint("add -R for the files in it"));
+                    }
+                    if !self.protects() && self.states(std::slice::from_ref(&visit)).await?.is_empty() {
+                        walk.skip_below(&visit);
+                    }
+                }
+                Ok(visit) => files.extend(Some(visit).filter(|it| it.depth == 0 || it.attr.kind == FileKind::File)),
+            }
+            if files.len() == FILES_AT_ONCE {
+                self.batch(std::mem::take(&mut files)).await?;
+            }
+        }
+        self.batch(files).await
+    }
+
+    async fn batch(&mut self, mut files: Vec<Visit>) -> Result {
+        let before = self.states(&files).await?;
+        let state = |file: &Visit| before.get(&file.attr.inode).map(|found| &found.state);
+        files.retain(|file| match self.action {
+            Action::Release(args) => state(file).is_some_and(|state| state.holds.contains(&args.hold)),
+            _ => self.protects() || state(file).is_some(),
+        });
+        self.selected += files.len();
+        let outcomes = join_all(files.iter().map(|file| self.apply(file, state(file)))).await;
+        let after = if self.change.is_some() { self.states(&files).await? } else { before };
+        for (file, outcome) in files.iter().zip(outcomes) {
+            let done = outcome.map_err(|failure| failure.at(&file.path));
+            let done =
+                done.and_then(|()| self.print(&file.path, after.get(&file.attr.inode).map(|found| &found.state)));
+            self.context.out.keep_going(&mut self.tally, done)?;
+        }
+        Ok(())
+    }
+
+    async fn apply(&self, file: &Visit, present: Option<&Protection>) -> Result {
+        let Some(mut change) = self.change.clone() else { return Ok(()) };
+        if let (FileChange::Lock(mode, _), Action::Lock { terms, .. }) = (&mut change, self.action) {
+            *mode = terms.mode.confirmed(present.and_then(|state| state.lock).map(|(mode, _)| mode))?;
+        }
+        let change = ProtectionChange::File { file: file.attr.inode, change };
+        Ok(protection::change(&self.remote.dfs, &self.remote.caller, change).await?)
+    }
+
+    async fn states(&self, visits: &[Visit]) -> Result<BTreeMap<InodeId, FileProtection>> {
+        let inodes: Vec<_> = visits.iter().map(|visit| visit.attr.inode).collect();
+        Ok(protection::of_files(&self.remote.dfs, &self.remote.caller, &inodes).await?)
+    }
+
+    fn print(&self, path: &DfsPath, state: Option<&Protection>) -> Result {
+        if !self.context.out.json {
+            return self.context.out.line(format!("{path}: {}", state.map_or("no lock or hold".into(), describe)));
+        }
+        let mut object = json!({});
+        put_fields(&mut object, state);
+        put_bytes(&mut object, "path", &path.to_bytes());
+        self.context.out.object(object)
+    }
+}

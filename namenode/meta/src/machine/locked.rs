@@ -1,0 +1,237 @@
+//! What each operation and command may do to files with a lock or a hold. See CONSISTENCY.md, section 15.9.
+//!
+//! The matches have no wildcard arm, so a new operation, qualifier or command does not compile until it has a rule.
+
+use dfs_proto::internal::Qualifier;
+use dfs_proto::msg::gateway::LeaseChange;
+use dfs_proto::msg::meta::{FileCommit, Op, RenameMode};
+use dfs_proto::xattr::ACCESS_ACL;
+use dfs_proto::{ErrorKind, InodeId, Name, SetAttr, XattrName, XattrValue};
+
+use crate::machine::added::AddedCommand;
+use crate::machine::command::Body;
+use crate::machine::domain::redirect::QuotaRedirect;
+use crate::machine::history::HistoryCommand;
+use crate::machine::links;
+use crate::machine::reserved::{S3_ACL, S3_HISTORY, S3_VERSION, S3_VERSIONING, attribute, split_version};
+use crate::machine::tx::{Failure, Tx, refuse};
+use crate::state::rows;
+use crate::state::rows::protection::{is_pinned, of_file};
+use crate::state::view::{Fault, View};
+
+/// Precedes every operation, including each step of a sequence and of a replayed journal.
+pub(crate) fn admit(tx: &Tx<'_>, op: &Op, qualifier: Option<&Qualifier>) -> Result<(), Failure> {
+    if !tx.has_locked_files {
+        return Ok(());
+    }
+    match qualifier {
+        // The copy is nameless, and takes a free name.
+        Some(Qualifier::LockedCopy(_)) => {}
+        // These change no file that their operation does not name.
+        None
+        | Some(
+            Qualifier::Replace { .. }
+            | Qualifier::Owner { .. }
+            | Qualifier::Unversioned { .. }
+            | Qualifier::Unshare { .. }
+            | Qualifier::Journaled { .. }
+            | Qualifier::InheritLocks { .. }
+            | Qualifier::Leased,
+        ) => {}
+    }
+    let view = tx.view();
+    let committed = |files: &[FileCommit]| files.iter().try_for_each(|file| require_unlocked(view, file.inode));
+    let named = |parent: &InodeId, name: &Name| -> Result<(), Failure> {
+        rows::dentry(view, *parent, name)?.map_or(Ok(()), |entry| require_unlocked(view, entry.inode))
+    };
+    match op {
+        Op::Commit { files, .. } | Op::CommitHashed { files, .. } => committed(files),
+        Op::MakeDelegated { earlier, .. } => committed(&earlier.files),
+        Op::Open { inode, write: true, .. }
+        | Op::Lease {
+            inode,
+            change: LeaseChange::Acquire { .. } | LeaseChange::Open { .. } | LeaseChange::Advance { .. },
+        }
+        | Op::BeginJournal { inode, .. }
+        | Op::Fallocate { inode, .. }
+        | Op::CloneRange { inode, .. }
+        | Op::Link { inode, .. } => require_unlocked(view, *inode),
+        Op::Make { parent, name, exclusive: false, open: Some((_, true)), .. }
+        | Op::MakeMasked { parent, name, exclusive: false, open: Some((_, true)), .. }
+        | Op::MakeLeased { parent, name, replace: true, .. }
+        | Op::Unlink { parent, name, .. }
+        | Op::UnlinkIf { parent, name, .. }
+        | Op::Publish { parent, name, .. }
+        | Op::PublishOver { parent, name, .. } => named(parent, name),
+        Op::Concat { inode, sources } => {
+            require_unlocked(view, *inode)?;
+            sources.iter().try_for_each(|(parent, name)| named(parent, name))
+        }
+        Op::RemoveTree { parent, name, .. } => require_movable(view, *parent, name),
+        Op::Rename { from_parent, from_name, to_parent, to_name, mode, .. } => {
+            require_movable(view, *from_parent, from_name)?;
+            match mode {
+                RenameMode::NoReplace => Ok(()),
+                RenameMode::Replace => named(to_parent, to_name),
+                RenameMode::Exchange => require_movable(view, *to_parent, to_name),
+            }
+        }
+        Op::SetAttr { inode, set, .. } => admit_attributes(view, *inode, set),
+        Op::SetXattr { inode, name, value, .. } => admit_xattr(view, *inode, name, Some(value)),
+        Op::RemoveXattr { inode, name } => admit_xattr(view, *inode, name, None),
+        // These create a file or open one for reading.
+        Op::Make { .. }
+        | Op::MakeMasked { .. }
+        | Op::MakeNameless { .. }
+        | Op::MakeLeased { replace: false, .. }
+        | Op::Open { write: false, .. } => Ok(()),
+        // A pinned directory is not empty, each step is admitted in its turn, and a protected file is not delegated.
+        Op::Rmdir { .. } | Op::Sequence { .. } | Op::Delegate(_) => Ok(()),
+        // These change access times, advisory locks, and what a session holds.
+        Op::Lease { change: LeaseChange::Release { .. } | LeaseChange::Recover, .. }
+        | Op::NoteReads { .. }
+        | Op::Lock { .. }
+        | Op::LockFenced { .. }
+        | Op::Unlock { .. }
+        | Op::RenewLeases { .. }
+        | Op::Release { .. }
+        | Op::AllocateChunks { .. }
+        | Op::Reserve { .. }
+        | Op::Share { .. }
+        | Op::Return { .. }
+        | Op::Passed { .. }
+        | Op::CloseSession => Ok(()),
+    }
+}
+
+/// Precedes every command that is not a client's operation.
+pub(crate) fn admit_command(tx: &Tx<'_>, body: &Body) -> Result<(), Failure> {
+    let written = match body {
+        Body::RollForward { inode, .. } => Some(*inode),
+        Body::History(HistoryCommand::Added(command)) => match command {
+            AddedCommand::ContinueTruncation(inode) => Some(*inode),
+            // Their operations pass `admit`.
+            AddedCommand::Qualified { .. } | AddedCommand::ReplaySession(_) => None,
+            // These set and end the protections.
+            AddedCommand::Protect(_) | AddedCommand::TickLocks { .. } => None,
+            // These change neither the content nor the name of a file.
+            AddedCommand::RecountSnapshots
+            | AddedCommand::RestoreSettings(_)
+            | AddedCommand::OpenHistory { .. }
+            | AddedCommand::Losses(_)
+            | AddedCommand::RestoreKeys(_)
+            | AddedCommand::RevokeJournal { .. } => None,
+        },
+        // Their operations pass `admit`.
+        Body::Client { .. } | Body::Removal { .. } | Body::Hadoop { .. } => None,
+        // These reach only files without a name, in the trash or in a detached tree. A protected file is never there.
+        Body::Reclaim { .. }
+        | Body::Holders { .. }
+        | Body::EmptyTrash { .. }
+        | Body::Prune { .. }
+        | Body::ExpireSessions { .. }
+        | Body::Recover { .. } => None,
+        // These move or encode the same bytes. `protection` keeps their redundancy.
+        Body::AddReplica { .. }
+        | Body::DropReplica { .. }
+        | Body::BeginCompaction { .. }
+        | Body::Relocate { .. }
+        | Body::EndCompaction { .. }
+        | Body::SetCoding { .. }
+        | Body::Stripe(_)
+        | Body::SetClass { .. }
+        | Body::Classes(_)
+        | Body::Domain(_)
+        | Body::SetDuty { .. }
+        | Body::RevokeKey { .. } => None,
+        // These record that no disk has the bytes any more.
+        Body::CutChunk { .. } | Body::WriteOff { .. } => None,
+        // These change no file.
+        Body::History(
+            HistoryCommand::IndexLinks
+            | HistoryCommand::Change { .. }
+            | HistoryCommand::TakeScheduled { .. }
+            | HistoryCommand::Expire { .. }
+            | HistoryCommand::TrimFeed
+            | HistoryCommand::HadoopChange { .. }
+            | HistoryCommand::DeclareMount { .. },
+        )
+        | Body::Genesis { .. }
+        | Body::OpenSession { .. }
+        | Body::PutDatanode { .. }
+        | Body::RotateKey { .. }
+        | Body::AdmitNamenode { .. }
+        | Body::RetireNamenode { .. }
+        | Body::CheckState
+        | Body::SetBalance(_)
+        | Body::SetRules(_)
+        | Body::SetTrash(_)
+        | Body::TakeSnapshot { .. }
+        | Body::RemoveSnapshot { .. }
+        | Body::ForgetPast { .. }
+        | Body::SetSetting { .. }
+        | Body::RegisterKey(_)
+        | Body::PublishCertificate(_)
+        | Body::RotateChunkKey { .. }
+        | Body::IndexDirectory { .. }
+        | Body::Backup(_)
+        | Body::ResumeCall(_)
+        | Body::Rotation(_) => None,
+    };
+    written.map_or(Ok(()), |file| require_unlocked(tx.view(), file))
+}
+
+/// It also precedes an open for writing, so that no client gets a grant or a token to write.
+pub(crate) fn require_unlocked(view: &dyn View, file: InodeId) -> Result<(), Failure> {
+    let row = of_file(view, file)?.unwrap_or_default();
+    let text = match (row.lock, row.holds.first()) {
+        (Some(lock), _) => format!("the file has a {} lock", lock.mode.name()),
+        (None, Some((hold, _))) => format!("the file has the hold `{hold}`"),
+        (None, None) => return Ok(()),
+    };
+    Err(refuse(ErrorKind::NotPermitted, text))
+}
+
+fn require_movable(view: &dyn View, parent: InodeId, name: &Name) -> Result<(), Failure> {
+    let Some(entry) = rows::dentry(view, parent, name)? else { return Ok(()) };
+    if is_pinned(view, entry.inode)? {
+        return Err(refuse(
+            ErrorKind::NotPermitted,
+            "the directory contains locked files; `dfs retain list` shows them",
+        ));
+    }
+    require_unlocked(view, entry.inode)
+}
+
+/// S3 lets the permissions of a locked version change.
+fn admit_attributes(view: &dyn View, inode: InodeId, set: &SetAttr) -> Result<(), Failure> {
+    let SetAttr { mode, uid, gid, size_bytes, mtime, replication, atime: _ } = set;
+    let sets_permissions = mode.is_some() || uid.is_some() || gid.is_some();
+    let sets_content = size_bytes.is_some() || mtime.is_some() || replication.is_some();
+    if sets_content || (sets_permissions && !is_version(view, inode)?) { require_unlocked(view, inode) } else { Ok(()) }
+}
+
+fn admit_xattr(view: &dyn View, inode: InodeId, name: &XattrName, value: Option<&XattrValue>) -> Result<(), Failure> {
+    if name.as_bytes() == S3_VERSIONING.as_bytes() && has_locked_versions(view, inode)? {
+        return Err(refuse(ErrorKind::NotPermitted, "the bucket has locked versions"));
+    }
+    let is_free = if name.as_bytes() == S3_VERSION.as_bytes() {
+        let stored = attribute(view, inode, S3_VERSION)?;
+        let [old, new] = [stored.as_ref(), value].map(|value| Some(split_version(value?.as_bytes())?.0));
+        old == new
+    } else {
+        [ACCESS_ACL, S3_ACL.as_bytes()].contains(&name.as_bytes()) || *name == QuotaRedirect::name()
+    };
+    if is_free && is_version(view, inode)? { Ok(()) } else { require_unlocked(view, inode) }
+}
+
+/// Whether the file is a version in a bucket's history, in the form that can be locked.
+pub(crate) fn is_version(view: &dyn View, file: InodeId) -> Result<bool, Fault> {
+    Ok(attribute(view, file, S3_VERSION)?.is_some_and(|entry| split_version(entry.as_bytes()).is_some())
+        && links::path(view, file)?.iter().flatten().any(|(_, name)| name.as_bytes() == S3_HISTORY))
+}
+
+pub(crate) fn has_locked_versions(view: &dyn View, bucket: InodeId) -> Result<bool, Fault> {
+    let name = Name::new(S3_HISTORY).map_err(|bad| Fault(bad.to_string()))?;
+    rows::dentry(view, bucket, &name)?.map_or(Ok(false), |history| is_pinned(view, history.inode))
+}
