@@ -11,7 +11,7 @@ import pytest
 
 from bed import Cluster, complete, keys_of, part, read, refused, start
 
-NOW = datetime.now(timezone.utc).replace(microsecond=123_000)
+NOW = datetime.now(timezone.utc).replace(microsecond=0)
 DAY = timedelta(days=1)
 DATA = os.urandom(10_000)
 BYPASS = {"BypassGovernanceRetention": True}

@@ -38,6 +38,7 @@ struct Merge<'a> {
     store: &'a Store,
     caller: &'a Caller,
     versioning: Option<Versioning>,
+    history: History<'a>,
     scan: Scan<'a>,
     items: Vec<(String, Option<Version>)>,
     max: usize,
@@ -60,14 +61,14 @@ impl Store {
             None => History::new(&self.dfs, None),
         };
         let scan = history.scan(names::of_prefix(&range.prefix));
-        let mut merge = Merge { store: self, caller, versioning, scan, items: Vec::new(), max, hidden: 0 };
+        let mut merge = Merge { store: self, caller, versioning, history, scan, items: Vec::new(), max, hidden: 0 };
         let key = &range.marker;
         if let Some(after) = after.filter(|_| versioning.is_some())
             && key.starts_with(&range.prefix)
             && range.common_prefix(key).is_none()
             && !key.ends_with('/')
         {
-            merge.resume(bucket, history, key, after).await?;
+            merge.resume(bucket, key, after).await?;
         }
         merge.scan.skip(names::beyond(names::of_key(key)));
         let (mut files, has_more_files) = (page.items.into_iter().peekable(), page.next.is_some());
@@ -94,7 +95,8 @@ impl Store {
 
 impl Merge<'_> {
     /// Adds the versions of `key` that are older than `after`.
-    async fn resume(&mut self, bucket: &str, history: History<'_>, key: &str, after: VersionId) -> Result {
+    async fn resume(&mut self, bucket: &str, key: &str, after: VersionId) -> Result {
+        let history = self.history;
         let range = KeyRange { prefix: key.to_owned(), delimiter: "/".to_owned(), marker: String::new() };
         let first = self.store.list(self.caller, bucket, &range, 1).await?.items.pop();
         let current = self.with_id(first.filter(|(name, _)| name == key).and_then(|(_, object)| object)).await?;
@@ -132,7 +134,12 @@ impl Merge<'_> {
                 continue;
             }
             if let Some(mut object) = current.take() {
-                old.iter().for_each(|old| old.entry.keep_id_from(&mut object));
+                // Only then can a lockable version have the file's ID.
+                if self.versioning.is_some_and(|versioning| versioning.locks)
+                    && old.as_ref().is_some_and(|old| old.entry.position >= object.version_id().position_above(0))
+                {
+                    Box::pin(self.history.copy_of(key, &mut object)).await?;
+                }
                 let position = object.version_id().position_above(old.as_ref().map_or(0, |old| old.entry.position));
                 let cursor = object.record.version_id.map_or(VersionId::Null, |id| id.at(position));
                 let version =

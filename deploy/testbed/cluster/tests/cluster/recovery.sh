@@ -91,7 +91,7 @@ begin users
 as 1000 rm -r users/sub
 as 2000 rm users/a
 as 2000 sh -c 'echo more >> users/b'
-as 1000 sh -c 'echo mine > users/new; mkdir users/own; for n in $(seq 20); do dd of=users/own/f conv=fsync < users/b; done'
+as 1000 sh -c 'echo mine > users/new; mkdir users/own; for n in $(seq 20); do dd of=users/own/f conv=fsync status=none < users/b; done'
 equal "$(conflicts /users --to 0s --by user:1000)" ""
 equal "$(cd "$mnt/users" && find . -type f | sort | xargs cat | xargs)" "b more sub/c"
 
