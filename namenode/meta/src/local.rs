@@ -52,8 +52,10 @@ pub struct LocalTree {
     delegated: HashMap<InodeId, InodeId>,
     /// Those of them that came with several names. Some of the names may be in directories that are not here.
     linked: BTreeSet<InodeId>,
-    /// The directories here that have a quota or a policy of their own, or a locked file below them.
+    /// The directories here that have a quota or a policy of their own.
     domains: BTreeSet<InodeId>,
+    /// Those that came with a locked file below them.
+    pinned: BTreeSet<InodeId>,
     /// The directory and cookie of an entry of each file, and of each directory that is not here. Only hints: `entry_of`
     /// checks them.
     hints: HashMap<InodeId, (InodeId, u64)>,
@@ -73,6 +75,7 @@ impl LocalTree {
             delegated: HashMap::new(),
             linked: BTreeSet::new(),
             domains: BTreeSet::new(),
+            pinned: BTreeSet::new(),
             hints: HashMap::new(),
             numbers: VecDeque::new(),
         };
@@ -165,15 +168,15 @@ impl LocalTree {
             && (!may_be_step(op)
                 || self.removed_partial(op)?.is_some()
                 || self.may_form_cycle(op)?
-                || self.renames_domain(op)?);
+                || self.renames_pinned(op)?);
         Ok(if needs_leader { Routed::Both } else { routed })
     }
 
-    /// Only the leader knows whether such a directory contains locked files.
-    fn renames_domain(&self, op: &Op) -> Result<bool, Fault> {
+    /// Only the leader knows whether such a directory still contains locked files.
+    fn renames_pinned(&self, op: &Op) -> Result<bool, Fault> {
         let Op::Rename { from_parent, from_name, to_parent, to_name, .. } = op else { return Ok(false) };
         let entries = [self.entry(*from_parent, from_name)?, self.entry(*to_parent, to_name)?];
-        Ok(entries.iter().flatten().any(|inode| self.domains.contains(inode)))
+        Ok(entries.iter().flatten().any(|inode| self.pinned.contains(inode)))
     }
 
     /// Whether a rename could move a directory below itself through directories that are not here.
@@ -360,6 +363,7 @@ impl LocalTree {
     /// Drops what came with the delegation of an inode that leaves the copy. Returns whether it was a delegated file.
     fn unlist(&mut self, inode: InodeId) -> bool {
         self.domains.remove(&inode);
+        self.pinned.remove(&inode);
         self.linked.remove(&inode);
         self.delegated.remove(&inode).is_some()
     }

@@ -633,8 +633,8 @@ pub enum OpReply {
         grant: Grant,
         files: Vec<Attr>,
     },
-    /// The last field lists the newly delegated directories that have a quota or a policy of their own, or a locked file
-    /// below them.
+    /// The last field lists the newly delegated directories that have a quota or a policy of their own. Those with a
+    /// locked file below them follow after the number 0.
     DelegatedWithXattrs(Box<Delegation>, DelegatedXattrs, Vec<InodeId>),
 }
 

@@ -7,6 +7,7 @@ use dfs_proto::msg::meta::DirEntry;
 use dfs_proto::{Attr, FileKind, InodeId, Name};
 
 use super::{LocalTree, Partial, row_of};
+use crate::machine::delegation::BEFORE_PINNED;
 use crate::state::rows::{self, Content, DentryRow, DirIndexRow, InodeRow, XattrRow};
 use crate::state::view::Fault;
 
@@ -129,10 +130,13 @@ impl LocalTree {
         self.put(InodeRow::key(directory), &row)
     }
 
-    /// Records which of the directories that were just installed have a quota or a policy of their own.
+    /// Records which of the directories that were just installed have a quota or a policy of their own, or locked files.
     #[doc(hidden)]
     pub fn note_domains(&mut self, domains: &[InodeId]) {
-        self.domains.extend(domains.iter().filter(|domain| self.directories.contains(domain)));
+        let lists = domains.split(|inode| *inode == BEFORE_PINNED);
+        for (known, listed) in [&mut self.domains, &mut self.pinned].into_iter().zip(lists) {
+            known.extend(listed.iter().filter(|directory| self.directories.contains(directory)));
+        }
     }
 
     /// The files here that may have names in directories that are not here.

@@ -16,6 +16,9 @@ use crate::state::view::{Fault, View};
 /// Entries in one page. Pages start at multiples of it, so access in any order loads each page once.
 const PAGE: usize = 1024;
 
+/// Separates the domains in a reply from the directories with locked files below them. No inode has this number.
+pub(crate) const BEFORE_PINNED: InodeId = InodeId(0);
+
 /// Symlinks with longer targets are not delegated.
 const TARGET_MAX: usize = 256;
 

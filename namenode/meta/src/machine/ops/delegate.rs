@@ -16,21 +16,26 @@ pub(crate) fn apply(tx: &mut Tx<'_>, client: &Client<'_>, request: &DelegationRe
     let is_unopened = |inode: InodeId| request.unopened.binary_search(&inode).is_ok();
     let directories = delegation::select(tx.view(), client.session, request, &is_unopened)??;
     let is_confined = Guard::of_session(tx, client.session)?.is_some_and(|guard| guard.is_confined());
-    let (mut xattrs, mut domains) = (Vec::new(), Vec::new());
+    let (mut xattrs, mut domains, mut pinned) = (Vec::new(), Vec::new(), Vec::new());
     for (index, page) in directories.iter().enumerate() {
         let directory = (index > 0 || !request.held).then_some(page.attr.inode);
         for inode in directory.into_iter().chain(page.files()) {
             grant(tx, client.session, inode, &mut xattrs)?;
         }
-        if delegation::is_domain(tx.view(), page.attr.inode)?
-            || rows::protection::is_pinned(tx.view(), page.attr.inode)?
-        {
+        if delegation::is_domain(tx.view(), page.attr.inode)? {
             domains.extend(directory);
+        }
+        if rows::protection::is_pinned(tx.view(), page.attr.inode)? {
+            pinned.extend(directory);
         }
         // The client will name these files by number without having looked them up at the leader.
         for listed in page.entries.iter().filter(|listed| is_confined && listed.entry.attr.is_some()) {
             parents::index_name(tx, page.attr.inode, &listed.entry.name)?;
         }
+    }
+    if !pinned.is_empty() {
+        domains.push(delegation::BEFORE_PINNED);
+        domains.append(&mut pinned);
     }
     xattrs.sort_by_key(|(inode, ..)| *inode);
     let delegation = Box::new(Delegation { at: client.now, directories });

@@ -108,7 +108,10 @@ fn a_lock_waits_for_delegations_and_later_ones_leave_out_only_its_file() {
     let request = DelegationRequest { directory, held: false, name, from: 0, subtrees: false, unopened };
     let reply = rig.op(Op::Delegate(Box::new(request)));
     let Ok(OpReply::DelegatedWithXattrs(granted, _, pinned)) = reply else { panic!("{reply:?}") };
-    assert_eq!((granted.directories[0].files().collect::<Vec<_>>(), pinned), (vec![other], vec![directory]));
+    assert_eq!(
+        (granted.directories[0].files().collect::<Vec<_>>(), pinned),
+        (vec![other], vec![InodeId(0), directory])
+    );
 }
 
 #[test]
