@@ -21,6 +21,8 @@ pub struct Version {
     pub object: Object,
     pub is_marker: bool,
     pub is_latest: bool,
+    /// The version has had its rank since this time at the earliest.
+    pub ranked_s: i64,
     /// Continues a listing after this version.
     cursor: VersionId,
 }
@@ -36,6 +38,7 @@ struct Merge<'a> {
     store: &'a Store,
     caller: &'a Caller,
     versioning: Option<Versioning>,
+    history: History<'a>,
     scan: Scan<'a>,
     items: Vec<(String, Option<Version>)>,
     max: usize,
@@ -58,14 +61,14 @@ impl Store {
             None => History::new(&self.dfs, None),
         };
         let scan = history.scan(names::of_prefix(&range.prefix));
-        let mut merge = Merge { store: self, caller, versioning, scan, items: Vec::new(), max, hidden: 0 };
+        let mut merge = Merge { store: self, caller, versioning, history, scan, items: Vec::new(), max, hidden: 0 };
         let key = &range.marker;
         if let Some(after) = after.filter(|_| versioning.is_some())
             && key.starts_with(&range.prefix)
             && range.common_prefix(key).is_none()
             && !key.ends_with('/')
         {
-            merge.resume(bucket, history, key, after).await?;
+            merge.resume(bucket, key, after).await?;
         }
         merge.scan.skip(names::beyond(names::of_key(key)));
         let (mut files, has_more_files) = (page.items.into_iter().peekable(), page.next.is_some());
@@ -92,7 +95,8 @@ impl Store {
 
 impl Merge<'_> {
     /// Adds the versions of `key` that are older than `after`.
-    async fn resume(&mut self, bucket: &str, history: History<'_>, key: &str, after: VersionId) -> Result {
+    async fn resume(&mut self, bucket: &str, key: &str, after: VersionId) -> Result {
+        let history = self.history;
         let range = KeyRange { prefix: key.to_owned(), delimiter: "/".to_owned(), marker: String::new() };
         let first = self.store.list(self.caller, bucket, &range, 1).await?.items.pop();
         let current = self.with_id(first.filter(|(name, _)| name == key).and_then(|(_, object)| object)).await?;
@@ -129,10 +133,17 @@ impl Merge<'_> {
             if old.as_ref().is_some_and(|old| !filter.counts(&old.entry)) {
                 continue;
             }
-            if let Some(object) = current.take() {
+            if let Some(mut object) = current.take() {
+                // Only then can a lockable version have the file's ID.
+                if self.versioning.is_some_and(|versioning| versioning.locks)
+                    && old.as_ref().is_some_and(|old| old.entry.position >= object.version_id().position_above(0))
+                {
+                    Box::pin(self.history.copy_of(key, &mut object)).await?;
+                }
                 let position = object.version_id().position_above(old.as_ref().map_or(0, |old| old.entry.position));
                 let cursor = object.record.version_id.map_or(VersionId::Null, |id| id.at(position));
-                let version = Version { object, is_marker: false, is_latest: true, cursor };
+                let version =
+                    Version { ranked_s: object.attr.crtime.secs, object, is_marker: false, is_latest: true, cursor };
                 self.items.extend((position < below).then(|| (key.to_owned(), Some(version))));
             }
             let Some(old) = old else { break };
@@ -141,7 +152,9 @@ impl Merge<'_> {
                 self.scan.skip(names::of_version(key, below));
             } else if self.is_visible(&old.entry)? {
                 let (object, cursor) = (old.object_for(self.caller), old.entry.id().at(old.entry.position));
-                self.items.push((key.to_owned(), Some(Version { object, is_marker, is_latest, cursor })));
+                // A lockable copy is as old as its version, and changes when that is replaced.
+                let ranked_s = if old.entry.is_lockable() { old.attr.ctime.secs } else { old.attr.crtime.secs };
+                self.items.push((key.to_owned(), Some(Version { object, ranked_s, is_marker, is_latest, cursor })));
             }
         }
         Ok(())
