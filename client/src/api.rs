@@ -22,6 +22,7 @@ mod locations;
 pub(crate) mod locks;
 pub(crate) mod losses;
 pub(crate) mod namespace;
+pub mod owners;
 pub(crate) mod paths;
 mod placement;
 pub(crate) mod policy;

@@ -151,6 +151,7 @@ pub mod internal {
         abandon_pending, expired_certificate, loss_summary, lost_changes, serve_mount, take_sync_error,
     };
     pub use crate::api::namespace::make_for;
+    pub use crate::api::owners;
     pub use crate::api::policy::{free_quota, snapshot_bytes};
     pub use crate::api::publish::{publish_over, unlink_unversioned};
     pub use crate::api::restart;

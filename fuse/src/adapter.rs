@@ -595,8 +595,8 @@ impl Filesystem for Adapter {
     }
 
     fn statfs(&self, request: &Request, ino: INodeNo, reply: ReplyStatfs) {
-        let (call, inode) = (call!("statfs", request, ino), self.inode(ino));
-        self.start(call, |fs| async move { fs.statfs(inode).await }, statistics(reply));
+        let (call, who, inode) = (call!("statfs", request, ino), self.requester(request), self.inode(ino));
+        self.start(call, |fs| async move { fs.statfs(who, inode).await }, statistics(reply));
     }
 
     fn access(&self, request: &Request, ino: INodeNo, mask: AccessFlags, reply: ReplyEmpty) {

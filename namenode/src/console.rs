@@ -16,6 +16,7 @@ use dfs_console::internal::{Certificate, Claims, FullRun, LostFiles, Quotas, Siz
 use dfs_console::{Console, Found, HealthInput, HealthRules, Observation, Site, Source};
 use dfs_meta::{internal, rows};
 use dfs_metrics::{Listener, Router, Server, Settings};
+use dfs_proto::internal::owners::OwnerUsage;
 use dfs_proto::msg::admin::{AdminReply, AdminRequest, ClientStatus, NamenodeDisk};
 use dfs_proto::msg::backup::BackupInfo;
 use dfs_proto::msg::console::{ConsoleReply, ConsoleRequest};
@@ -189,6 +190,10 @@ impl Source for Local {
             let (total, fullest) = internal::fullest_quotas(view, inventory::QUOTAS_MAX)?;
             Ok(Quotas { total, fullest: internal::with_paths(view, fullest)? })
         }))
+    }
+
+    fn owners(&self, count: usize) -> BoxFuture<'_, Result<Vec<(String, OwnerUsage)>, WireError>> {
+        Box::pin(self.namenode.read_long(move |view| internal::owners::largest(view, count)))
     }
 
     fn snapshots(&self) -> BoxFuture<'_, Result<Overview, WireError>> {

@@ -20,6 +20,7 @@ mod locks;
 pub mod losses;
 pub(crate) mod moves;
 pub mod opens;
+mod owners;
 pub mod placement;
 mod policy;
 mod protection;

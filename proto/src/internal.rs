@@ -10,6 +10,10 @@ pub mod blame {
     pub use crate::msg::blame::*;
 }
 
+pub mod owners {
+    pub use crate::msg::owners::*;
+}
+
 pub mod protection {
     pub use crate::msg::protection::*;
 }

@@ -24,6 +24,7 @@ pub mod listing;
 pub mod meta;
 pub(crate) mod mounts;
 pub mod node;
+pub(crate) mod owners;
 pub mod pages;
 pub mod placement;
 pub mod policy;

@@ -97,6 +97,8 @@ fn samples() -> Samples {
     add!(add_enum: meta::NewNode, meta::RenameMode, meta::LockSpace, meta::LockMode);
     add!(add_enum: gateway::Condition, gateway::LeaseChange);
     add!(add_enum: internal::QuotaRequest, internal::QuotaReply);
+    add!(add_enum: internal::owners::OwnerRequest, internal::owners::OwnerReply, internal::owners::OwnerChange);
+    add!(add_enum: internal::owners::Owner, internal::owners::Subject);
     add!(add_enum: internal::AddedRequest, internal::AddedReply, internal::Qualifier);
     add!(add_enum: internal::tokens::FromMount, internal::tokens::ToMount, internal::tokens::TokenMode);
     add!(add_struct: meta::Revocation, meta::RevocationDone);

@@ -317,7 +317,9 @@ fn hint_for(kind: ErrorKind, message: &str) -> Option<String> {
         }
         ErrorKind::Forbidden => "this needs an administrator's key: pass its cluster file with `--cluster FILE`",
         ErrorKind::NoSpace => "`dfs status` shows which disks are full, and `dfs df -h` the free space",
-        ErrorKind::QuotaExceeded => "`dfs quota get DIR` shows the limits and the usage",
+        ErrorKind::QuotaExceeded => {
+            "`dfs quota get DIR` shows the limits and the usage; for a user or group, use `dfs quota report DIR`"
+        }
         ErrorKind::CrossQuota => "copy the file instead",
         _ => return None,
     };

@@ -6,6 +6,7 @@ use dfs_proto::{Attr, Caller, InodeId, Name, SetAttr, XattrKinds, XattrMode, Xat
 
 use crate::api::dfs::Dfs;
 use crate::api::file::File;
+use crate::engine::quota::changes_owner;
 use crate::engine::write::file::is_part;
 use crate::error::{Result, unexpected_answer};
 use crate::files::record;
@@ -83,6 +84,13 @@ impl Dfs {
     }
 
     async fn change_attr(&self, caller: &Caller, inode: InodeId, set: SetAttr, handle: Option<&File>) -> Result<Attr> {
+        if self.client.quotas.may_change_owner(&set)
+            && let Some(file) = self.client.files.get(inode).filter(|file| !file.inner.lock().writes.is_empty())
+            && self.client.private.attr(inode).is_none_or(|attr| changes_owner(&set, &attr))
+        {
+            // The leader must check the buffered data against the new owner's limit too.
+            self.client.flush(&file, self.client.deadline()).await?;
+        }
         let touches_bytes = set.size_bytes.is_some() || set.mtime.is_some();
         if set.size_bytes.is_none() && self.client.private.holds(inode) {
             return self.set_private_attr(caller, inode, set).await;
@@ -182,7 +190,7 @@ impl Dfs {
             (None, _) => None,
         };
         if let Some(file) = file.as_ref().filter(|_| created) {
-            self.client.inherit_allowance(parent, &file.handle.file);
+            self.client.inherit_allowance(parent, &attr, &file.handle.file);
         }
         Ok(Made { attr: self.client.merged(attr), created, file })
     }

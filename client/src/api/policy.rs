@@ -107,10 +107,21 @@ impl Dfs {
 
     /// Like [`Dfs::statfs`], within the quotas that apply to an inode. [`InodeId::ROOT`] stands for [`Dfs::root`].
     pub async fn space(&self, inode: InodeId) -> Result<Space> {
+        self.space_of(&Caller::ROOT, inode).await
+    }
+
+    pub(crate) async fn space_of(&self, caller: &Caller, inode: InodeId) -> Result<Space> {
         let cluster = self.statfs().await?;
         let inode = if inode == InodeId::ROOT { self.root().await? } else { inode };
-        match self.governance(inode).await {
-            Ok(governance) => Ok(Space::within(cluster, &governance.directories)),
+        let quotas = async {
+            let mut quotas = self.governance(inode).await?.directories;
+            if !quotas.is_empty() && self.client.key.caller(caller).uid != 0 {
+                quotas.extend(self.client.limits_of(caller, inode).await?.iter().flat_map(super::owners::as_quotas));
+            }
+            Result::Ok(quotas)
+        };
+        match quotas.await {
+            Ok(quotas) => Ok(Space::within(cluster, &quotas)),
             Err(error) if error.kind.retryable() => Err(error),
             // The inode was removed, or moved out of the key's reach.
             Err(_) => Ok(Space::within(cluster, &[])),

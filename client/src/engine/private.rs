@@ -363,7 +363,7 @@ impl Client {
                     Box::pin(self.acquire_for(op, deadline)).await?;
                 }
                 let mut admission = match self.is_governed() {
-                    true => Box::pin(self.admit_change(op)).await?,
+                    true => Box::pin(self.admit_change(caller, op)).await?,
                     false => Admission::default(),
                 };
                 admission.needs_leader |= needs_leader;
@@ -447,6 +447,9 @@ impl Client {
 
     /// The namenode has carried out a change for which it was asked at `asked`.
     pub fn changed_there(&self, session: &Session, op: &Op, reply: &OpReply, asked: Moment) {
+        if matches!(op, Op::SetAttr { set, .. } if self.quotas.may_change_owner(set)) {
+            self.quotas.outdate();
+        }
         match (op, reply) {
             (Op::MakeMasked { parent, name, private: true, .. }, OpReply::Made { attr, created: true, .. }) => {
                 self.private.state.write().adopt(&session.grant, *parent, name, attr, asked);

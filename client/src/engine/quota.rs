@@ -2,16 +2,17 @@
 //! The client asks the leader for an allowance, subtracts what it has already buffered, and uses the rest for up to a
 //! second. See `namenode/CONSISTENCY.md`, "Quotas and policies".
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use dfs_proto::internal::owners::{ByteLimit, Owner, OwnerAllowance, OwnerReply, OwnerReport, OwnerRequest, Ownership};
 use dfs_proto::internal::{AddedReply, AddedRequest, QuotaReply, QuotaRequest};
 use dfs_proto::msg::meta::{Answer, Op, Query};
 use dfs_proto::msg::policy::{ALLOWANCE_BYTES_MAX, ALLOWANCE_FILES_MAX, ALLOWANCE_MS, Allowance, Governed};
-use dfs_proto::{Attr, Caller, ErrorKind, InodeId};
+use dfs_proto::{Attr, Caller, ErrorKind, InodeId, SetAttr};
 use futures::stream::{self, StreamExt};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -33,12 +34,14 @@ const FLUSHES: usize = 64;
 
 #[derive(Default)]
 pub(crate) struct Quotas {
-    /// By the outermost directory with a limit on bytes.
-    accounts: Mutex<HashMap<InodeId, Arc<Account>>>,
-    /// The account of the latest allowance. The next one probably has the same.
-    latest: Mutex<Option<Arc<Account>>>,
-    /// By `Private::top_of`.
-    trees: Mutex<HashMap<InodeId, Terms>>,
+    /// By the outermost directory with a limit on bytes, or by owner.
+    accounts: Mutex<HashMap<ByteLimit, Arc<Account>>>,
+    /// The accounts of the latest allowance. The next one probably has the same.
+    latest: Mutex<Vec<Arc<Account>>>,
+    /// By `Private::top_of` and the owners of new files. Root's entry serves all in a tree that does not count by owner.
+    trees: Mutex<HashMap<(InodeId, Ownership), Terms>>,
+    /// The client has had an allowance in a directory that counts by owner.
+    has_met_owners: AtomicBool,
     /// The inodes that this client has tried to create.
     created: AtomicU64,
     /// Allowances that expire up to this time are from before a move or a snapshot, which may have changed their terms.
@@ -49,6 +52,9 @@ pub(crate) struct Quotas {
 #[derive(Clone)]
 struct Terms {
     allowance: Allowance,
+    counts_owners: bool,
+    /// The owner whose limit leaves the fewest bytes, unless that of a directory does.
+    tightest: Option<Owner>,
     bytes: ByteAllowance,
     /// The value up to which `Quotas::created` may rise.
     created_max: u64,
@@ -103,25 +109,50 @@ impl Quotas {
         *self.outdated.lock() = Some(Instant::now() + Duration::from_millis(ALLOWANCE_MS));
     }
 
+    /// Whether this change may move a file's usage to another user or group.
+    pub fn may_change_owner(&self, set: &SetAttr) -> bool {
+        (set.uid.is_some() || set.gid.is_some()) && self.has_met_owners.load(Ordering::Relaxed)
+    }
+
     fn is_current(&self, allowance: &ByteAllowance) -> bool {
         Instant::now() < allowance.expires && *self.outdated.lock() < Some(allowance.expires)
     }
 
-    fn account(&self, directory: InodeId) -> Arc<Account> {
+    fn account(&self, limit: ByteLimit) -> Arc<Account> {
         let mut accounts = self.accounts.lock();
         if accounts.len() >= ENTRIES_MAX {
             accounts.retain(|_, account| Arc::strong_count(account) > 1);
         }
-        accounts.entry(directory).or_default().clone()
+        accounts.entry(limit).or_default().clone()
     }
 
-    fn of_tree(&self, top: InodeId) -> Option<Terms> {
-        self.trees.lock().get(&top).filter(|terms| self.is_current(&terms.bytes)).cloned()
+    fn of_tree(&self, top: InodeId, ownership: Ownership) -> Option<Terms> {
+        let trees = self.trees.lock();
+        let current = |ownership| trees.get(&(top, ownership)).filter(|terms| self.is_current(&terms.bytes));
+        current(Ownership::default()).filter(|terms| !terms.counts_owners).or_else(|| current(ownership)).cloned()
+    }
+
+    fn forget_tree(&self, top: InodeId) {
+        self.trees.lock().retain(|(other, _), _| *other != top);
     }
 }
 
-fn exceeded(needed: u64, free: u64) -> Error {
-    let message = format!("disk quota exceeded: the write needs {needed} bytes, and {free} are left");
+fn ownership_of(attr: &Attr) -> Ownership {
+    Ownership { uid: attr.uid, gid: attr.gid }
+}
+
+/// Whether `set` gives the inode another user or group.
+pub(crate) fn changes_owner(set: &SetAttr, attr: &Attr) -> bool {
+    set.uid.is_some_and(|uid| uid != attr.uid) || set.gid.is_some_and(|gid| gid != attr.gid)
+}
+
+fn value_of<T: Copy>(values: &[(Arc<Account>, T)], account: &Arc<Account>) -> Option<T> {
+    values.iter().find(|(of, _)| Arc::ptr_eq(of, account)).map(|(_, value)| *value)
+}
+
+fn exceeded(needed: u64, free: u64, owner: Option<Owner>) -> Error {
+    let owner = owner.map(|owner| format!(" for {owner}")).unwrap_or_default();
+    let message = format!("disk quota exceeded: the write needs {needed} bytes, and {free} are left{owner}");
     Error::new(ErrorKind::QuotaExceeded, message)
 }
 
@@ -172,11 +203,11 @@ impl Client {
             return Ok(Admitted::default());
         }
         if len > ALLOWANCE_BYTES_MAX {
-            self.require_free_bytes(file.inode, len).await?;
+            self.require_free_bytes(file, len).await?;
         }
-        let (mut stored, mut has_waited, mut counts_overwrites) = (None, false, None);
+        let (mut stored, mut has_waited, mut counts_overwrites) = (Vec::new(), false, None);
         loop {
-            let Terms { allowance, mut bytes, .. } = self.ask_terms(file.inode, stored.as_ref()).await?;
+            let Terms { allowance, mut bytes, tightest, .. } = self.ask_terms(file.inode, None, &stored).await?;
             bytes.counts_overwrites = bytes.counts_overwrites.or(counts_overwrites);
             let is_known = bytes.needed(&file.inner.lock().attr, offset, len).is_some();
             if !is_known {
@@ -191,21 +222,26 @@ impl Client {
             if let Some(admitted) = bytes.admit(needed) {
                 return Ok(admitted);
             }
-            let (Some((account, _)), Some((_, free))) = (bytes.limit, allowance.bytes) else {
+            let Some((_, free)) = allowance.bytes else {
                 return Ok(Admitted::default());
             };
-            if stored.is_some() && free < needed {
+            if !stored.is_empty() && free < needed {
                 if !std::mem::replace(&mut has_waited, true) && self.await_replaced().await? {
                     continue;
                 }
-                return Err(exceeded(needed, free));
+                return Err(exceeded(needed, free, tightest));
             }
             if deadline.passed() {
                 return Err(timed_out("checking the quota"));
             }
             // Buffered data may only replace other data, and queued removals may free space.
-            let counts = account.counts();
-            let flushes = self.dirty_files_of(&account).into_iter();
+            let (mut dirty, mut buffered) = (BTreeMap::new(), Vec::new());
+            for (account, _) in bytes.limits {
+                let counts = account.counts();
+                dirty.extend(self.dirty_files_of(&account).into_iter().map(|file| (file.inode, file)));
+                buffered.push((account, counts.admitted - counts.in_flight));
+            }
+            let flushes = dirty.into_values();
             let flushes = flushes.map(|file| async move { self.flush(&file, deadline).await });
             let flushed: Vec<_> = stream::iter(flushes).buffer_unordered(FLUSHES).collect().await;
             // Data that was lost uses no space, and its own file reports the loss.
@@ -215,17 +251,28 @@ impl Client {
             self.send_queued().await?;
             // A removed file counts until the leader knows that it is closed.
             self.tell_closed_now().await;
-            stored = Some((account, counts.admitted - counts.in_flight));
+            stored = buffered;
         }
     }
 
     /// Checks an append that is larger than any allowance. Unlike a write, it cannot be done in parts.
-    async fn require_free_bytes(self: &Arc<Self>, file: InodeId, needed: u64) -> Result<()> {
+    async fn require_free_bytes(self: &Arc<Self>, file: &FileState, needed: u64) -> Result<()> {
+        let (Ownership { uid, gid }, file) = (ownership_of(&file.inner.lock().attr), file.inode);
+        let report = self.limits_of(&Caller { uid, gid, groups: Vec::new() }, file).await?;
+        let owners = report.into_iter().flat_map(|report| report.owners);
+        let of_owners = owners.filter_map(|usage| Some((usage.free_bytes()?, Some(usage.owner)))).min();
         let Answer::Governance(governance) = self.query_when_sent(Query::Governance { inode: file }).await? else {
             return Err(unexpected_answer("Governance"));
         };
-        match governance.directories.iter().filter_map(Governed::free_bytes).min() {
-            Some(free) if free < needed => Err(exceeded(needed, free)),
+        match governance
+            .directories
+            .iter()
+            .filter_map(Governed::free_bytes)
+            .map(|free| (free, None))
+            .chain(of_owners)
+            .min()
+        {
+            Some((free, owner)) if free < needed => Err(exceeded(needed, free, owner)),
             _ => Ok(()),
         }
     }
@@ -254,6 +301,57 @@ impl Client {
         }
     }
 
+    /// As `query_when_sent`, for the quotas of owners.
+    pub fn ask_about_owners<'a>(
+        self: &'a Arc<Self>,
+        caller: &'a Caller,
+        request: OwnerRequest,
+    ) -> Boxed<'a, Result<OwnerReply>> {
+        Box::pin(async move {
+            let request = QuotaRequest::Owners(request);
+            let mut reply = self.ask_about_quotas(caller, request.clone()).await;
+            if reply.as_ref().is_err_and(|error| matches!(error.kind, ErrorKind::Stale | ErrorKind::AccessDenied)) {
+                self.send_queued().await?;
+                reply = self.ask_about_quotas(caller, request).await;
+            }
+            let QuotaReply::Owners(reply) = reply? else { return Err(unexpected_answer("Owners")) };
+            Ok(reply)
+        })
+    }
+
+    /// The user and the group of a file that the caller would create at `inode`, if a directory counts by owner there.
+    pub async fn limits_of(self: &Arc<Self>, caller: &Caller, inode: InodeId) -> Result<Option<OwnerReport>> {
+        if !self.session(self.deadline()).await?.is_governed() {
+            return Ok(None);
+        }
+        match self.ask_about_owners(caller, OwnerRequest::OfCaller { inode }).await {
+            Ok(OwnerReply::Report(report)) => Ok(report),
+            Ok(_) => Err(unexpected_answer("OfCaller")),
+            Err(error) if error.kind == ErrorKind::NotSupported => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Without `ownership`, the limits of the inode's own user and group apply.
+    pub async fn ask_allowance(
+        self: &Arc<Self>,
+        inode: InodeId,
+        ownership: Option<Ownership>,
+    ) -> Result<OwnerAllowance> {
+        match self.ask_about_owners(&Caller::ROOT, OwnerRequest::Allowance { inode, ownership }).await {
+            Ok(OwnerReply::Allowance(allowance)) => Ok(allowance),
+            Ok(_) => Err(unexpected_answer("Allowance")),
+            // The upgrade is not finalized, so no owner has a limit.
+            Err(error) if error.kind == ErrorKind::NotSupported => {
+                match self.query_when_sent(Query::Allowance { inode }).await? {
+                    Answer::Allowance(allowance) => Ok(allowance.into()),
+                    _ => Err(unexpected_answer("Allowance")),
+                }
+            }
+            Err(error) => Err(error),
+        }
+    }
+
     fn dirty_files_of(&self, account: &Arc<Account>) -> Vec<Arc<FileState>> {
         let mut files = self.writes.dirty_files();
         files.retain(|file| file.inner.lock().allowance.as_ref().is_some_and(|allowance| allowance.is_of(account)));
@@ -273,41 +371,44 @@ impl Client {
     fn ask_terms<'a>(
         self: &'a Arc<Self>,
         inode: InodeId,
-        stored: Option<&'a (Arc<Account>, u64)>,
+        ownership: Option<Ownership>,
+        stored: &'a [(Arc<Account>, u64)],
     ) -> Boxed<'a, Result<Terms>> {
         Box::pin(async move {
             let mut expected = self.quotas.latest.lock().clone();
             loop {
                 let expires = Instant::now() + Duration::from_millis(ALLOWANCE_MS);
-                let committed = expected.as_ref().map_or(0, |account| self.committed_bytes(account));
+                let committed =
+                    Vec::from_iter(expected.iter().map(|account| (account.clone(), self.committed_bytes(account))));
                 let sent = self.quotas.created.load(Ordering::Relaxed).saturating_sub(self.private.unsent_inodes());
-                let allowance = match self.query_when_sent(Query::Allowance { inode }).await {
-                    Ok(Answer::Allowance(allowance)) => allowance,
-                    Ok(_) => return Err(unexpected_answer("Allowance")),
-                    // The change itself reports that.
-                    Err(error) if error.kind == ErrorKind::Stale => Allowance::default(),
-                    Err(error) => return Err(error),
+                let OwnerAllowance { all: allowance, bytes, counts_owners } =
+                    match self.ask_allowance(inode, ownership).await {
+                        // The change itself reports that.
+                        Err(error) if error.kind == ErrorKind::Stale => OwnerAllowance::default(),
+                        answer => answer?,
+                    };
+                self.quotas.has_met_owners.fetch_or(counts_owners, Ordering::Relaxed);
+                expected = bytes.iter().map(|(limit, _)| self.quotas.account(*limit)).collect();
+                let limits = expected.iter().zip(&bytes).map(|(account, (_, free))| {
+                    let committed = value_of(&committed, account)?;
+                    let committed = value_of(stored, account).map_or(committed, |bytes| committed.max(bytes.into()));
+                    Some((account.clone(), u64::try_from(committed + i128::from(*free)).unwrap_or(0)))
+                });
+                // What was buffered must be known from before the question.
+                let Some(limits) = limits.collect::<Option<Vec<_>>>() else {
+                    self.quotas.latest.lock().clone_from(&expected);
+                    continue;
                 };
-                let mut limit = None;
-                if let Some((directory, free)) = allowance.bytes {
-                    let account = self.quotas.account(directory);
-                    // What was buffered must be known from before the question.
-                    if !expected.as_ref().is_some_and(|expected| Arc::ptr_eq(expected, &account)) {
-                        *self.quotas.latest.lock() = Some(account.clone());
-                        expected = Some(account);
-                        continue;
-                    }
-                    let stored = stored.filter(|(of, _)| Arc::ptr_eq(of, &account));
-                    let committed = stored.map_or(committed, |(_, bytes)| committed.max(i128::from(*bytes)));
-                    limit = Some((account, u64::try_from(committed + i128::from(free)).unwrap_or(0)));
-                }
+                let tightest = bytes.iter().min_by_key(|(_, free)| *free).and_then(|((_, owner), _)| *owner);
                 let created_max = allowance.files.map_or(u64::MAX, |free| sent + free);
                 // While a whole allowance is left, overwrites are not worth a request.
                 let counts_overwrites =
                     allowance.bytes.is_none_or(|(_, free)| free >= ALLOWANCE_BYTES_MAX).then_some(false);
                 return Ok(Terms {
                     allowance,
-                    bytes: ByteAllowance { expires, limit, counts_overwrites },
+                    counts_owners,
+                    tightest,
+                    bytes: ByteAllowance { expires, limits, counts_overwrites },
                     created_max,
                 });
             }
@@ -325,57 +426,70 @@ impl Client {
         }
     }
 
-    async fn terms_of_tree(self: &Arc<Self>, top: InodeId) -> Result<Terms> {
-        if let Some(terms) = self.quotas.of_tree(top) {
+    async fn terms_of_tree(self: &Arc<Self>, top: InodeId, ownership: Ownership) -> Result<Terms> {
+        if let Some(terms) = self.quotas.of_tree(top, ownership) {
             return Ok(terms);
         }
-        let terms = self.ask_terms(top, None).await?;
+        let terms = self.ask_terms(top, Some(ownership), &[]).await?;
         let mut trees = self.quotas.trees.lock();
         if trees.len() >= ENTRIES_MAX {
             trees.clear();
         }
-        trees.insert(top, terms.clone());
+        trees.insert((top, if terms.counts_owners { ownership } else { Ownership::default() }), terms.clone());
         Ok(terms)
     }
 
     /// Leaves a change to the leader if it may exceed a quota, or takes an inode to another quota or policy.
-    pub async fn admit_change(self: &Arc<Self>, op: &Op) -> Result<Admission> {
+    pub async fn admit_change(self: &Arc<Self>, caller: &Caller, op: &Op) -> Result<Admission> {
+        let root = Ownership::default();
         match op {
-            Op::MakeMasked { parent, .. } => self.admit_creation(*parent).await,
+            Op::SetAttr { inode, set, .. }
+                if self.private.attr(*inode).is_some_and(|attr| changes_owner(set, &attr)) =>
+            {
+                let terms = match self.private.top_of(*inode).or_else(|| self.private.top_of_file(*inode)) {
+                    Some(top) => self.terms_of_tree(top, root).await?,
+                    None => self.ask_terms(*inode, None, &[]).await?,
+                };
+                Ok(Admission { needs_leader: terms.counts_owners, replication: None })
+            }
+            Op::MakeMasked { parent, .. } => self.admit_creation(caller, *parent).await,
             Op::Rename { from_parent, to_parent, .. } => {
                 let tops = self.private.top_of(*from_parent).zip(self.private.top_of(*to_parent));
                 let Some((from, to)) = tops.filter(|(from, to)| from != to) else { return Ok(Admission::default()) };
-                let (from, to) = (self.terms_of_tree(from).await?, self.terms_of_tree(to).await?);
+                let (from, to) = (self.terms_of_tree(from, root).await?, self.terms_of_tree(to, root).await?);
                 Ok(Admission { needs_leader: from.allowance.directory != to.allowance.directory, replication: None })
             }
             Op::Link { inode, parent, .. } if self.private.holds(*inode) => {
                 let Some(top) = self.private.top_of(*parent) else { return Ok(Admission::default()) };
                 let from = match self.private.top_of_file(*inode) {
                     Some(from) if from == top => return Ok(Admission::default()),
-                    Some(from) => self.terms_of_tree(from).await?,
-                    None => self.ask_terms(*inode, None).await?,
+                    Some(from) => self.terms_of_tree(from, root).await?,
+                    None => self.ask_terms(*inode, None, &[]).await?,
                 };
-                let to = self.terms_of_tree(top).await?;
+                let to = self.terms_of_tree(top, root).await?;
                 Ok(Admission { needs_leader: from.allowance.directory != to.allowance.directory, replication: None })
             }
             _ => Ok(Admission::default()),
         }
     }
 
-    async fn admit_creation(self: &Arc<Self>, parent: InodeId) -> Result<Admission> {
+    async fn admit_creation(self: &Arc<Self>, caller: &Caller, parent: InodeId) -> Result<Admission> {
         let Some(top) = self.private.top_of(parent) else {
             self.quotas.count_creation();
             return Ok(Admission::default());
         };
-        let mut terms = self.terms_of_tree(top).await?;
+        let caller = self.key.caller(caller);
+        let own = Ownership { uid: caller.uid, gid: caller.gid };
+        let ownership = self.private.attr(parent).map_or(own, |parent| own.in_directory(parent.mode, parent.gid));
+        let mut terms = self.terms_of_tree(top, ownership).await?;
         if self.quotas.created.load(Ordering::Relaxed) >= terms.created_max {
             self.send_queued().await?;
-            self.quotas.trees.lock().remove(&top);
-            terms = self.terms_of_tree(top).await?;
+            self.quotas.forget_tree(top);
+            terms = self.terms_of_tree(top, ownership).await?;
         }
         if terms.allowance.files == Some(0) && self.await_replaced().await? {
-            self.quotas.trees.lock().remove(&top);
-            terms = self.terms_of_tree(top).await?;
+            self.quotas.forget_tree(top);
+            terms = self.terms_of_tree(top, ownership).await?;
         }
         let needs_leader = self.quotas.count_creation() >= terms.created_max;
         Ok(Admission { needs_leader, replication: terms.allowance.replication })
@@ -393,13 +507,13 @@ impl Client {
             return;
         };
         let sent = async {
-            let left = self.terms_of_tree(top).await?.allowance;
+            let left = self.terms_of_tree(top, removed.map(ownership_of).unwrap_or_default()).await?.allowance;
             match Urgency::of_removal(&left, removed.map_or(0, |attr| attr.mapped_bytes)) {
                 Urgency::Later => {}
                 Urgency::Soon => self.private.tell_soon(),
                 Urgency::BeforeReturning => {
                     self.send_queued().await?;
-                    self.quotas.trees.lock().remove(&top);
+                    self.quotas.forget_tree(top);
                 }
             }
             Ok::<_, Error>(())
@@ -411,9 +525,10 @@ impl Client {
     }
 
     /// A new file in a delegated directory starts with that directory's allowance, which saves a request.
-    pub fn inherit_allowance(&self, parent: InodeId, file: &FileState) {
+    pub fn inherit_allowance(&self, parent: InodeId, attr: &Attr, file: &FileState) {
         if self.is_governed()
-            && let Some(terms) = self.private.top_of(parent).and_then(|top| self.quotas.of_tree(top))
+            && let Some(terms) =
+                self.private.top_of(parent).and_then(|top| self.quotas.of_tree(top, ownership_of(attr)))
         {
             file.inner.lock().allowance = Some(ByteAllowance { counts_overwrites: Some(false), ..terms.bytes });
         }

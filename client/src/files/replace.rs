@@ -120,6 +120,8 @@ impl Replacement {
         let owner = SetAttr { uid: Some(uid), ..SetAttr::default() };
         match self.dfs.setattr(&Caller::ROOT, published.inode, owner, None).await {
             Err(error) if matches!(error.kind, ErrorKind::Stale | ErrorKind::NotFound) => Ok(published),
+            // The file is already published, so it stays with the writer, whose quota has admitted it.
+            Err(error) if error.kind == ErrorKind::QuotaExceeded => Ok(published),
             attr => attr,
         }
     }

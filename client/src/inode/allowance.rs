@@ -9,7 +9,7 @@ use tokio::time::Instant;
 /// A client writes about this much in the time for which it collects closed files.
 const SHORT_BYTES: u64 = 64 << 20;
 
-/// The writes of this client under one outermost quota.
+/// The writes of this client under one outermost quota, or under the limit of one user or group.
 #[derive(Default)]
 pub(crate) struct Account(Mutex<Counts>);
 
@@ -29,11 +29,11 @@ impl Account {
 
 /// Counts admitted bytes as in flight while it lives.
 #[derive(Default)]
-pub(crate) struct Admitted(Option<(Arc<Account>, u64)>);
+pub(crate) struct Admitted(Vec<(Arc<Account>, u64)>);
 
 impl Drop for Admitted {
     fn drop(&mut self) {
-        if let Some((account, bytes)) = &self.0 {
+        for (account, bytes) in &self.0 {
             account.0.lock().in_flight -= *bytes;
         }
     }
@@ -42,8 +42,8 @@ impl Drop for Admitted {
 #[derive(Clone)]
 pub(crate) struct ByteAllowance {
     pub expires: Instant,
-    /// The account, and the value up to which its `admitted` may rise. `None` if no quota limits the bytes.
-    pub limit: Option<(Arc<Account>, u64)>,
+    /// Each account, and the value up to which its `admitted` may rise. Empty if no quota limits the bytes.
+    pub limits: Vec<(Arc<Account>, u64)>,
     /// Whether overwrites need quota, because a snapshot retains the old data. `None` if the client has to ask.
     pub counts_overwrites: Option<bool>,
 }
@@ -57,25 +57,25 @@ impl ByteAllowance {
 
     /// Takes bytes from the allowance, if it has enough left.
     pub fn admit(&self, bytes: u64) -> Option<Admitted> {
-        let Some((account, limit)) = &self.limit else { return Some(Admitted::default()) };
-        let mut counts = account.0.lock();
-        if bytes > 0 && counts.admitted + bytes > *limit {
+        // Every allowance has its accounts in the same order: directory, user, group.
+        let mut locked: Vec<_> = self.limits.iter().map(|(account, limit)| (account.0.lock(), *limit)).collect();
+        if bytes > 0 && locked.iter().any(|(counts, limit)| counts.admitted + bytes > *limit) {
             return None;
         }
-        counts.admitted += bytes;
-        counts.in_flight += bytes;
-        Some(Admitted(Some((account.clone(), bytes))))
+        for (counts, _) in &mut locked {
+            counts.admitted += bytes;
+            counts.in_flight += bytes;
+        }
+        Some(Admitted(self.limits.iter().map(|(account, _)| (account.clone(), bytes)).collect()))
     }
 
     /// Whether so little is left that another write may soon depend on a removal.
     pub fn is_short(&self) -> bool {
-        self.limit
-            .as_ref()
-            .is_some_and(|(account, limit)| limit.saturating_sub(account.counts().admitted) < SHORT_BYTES)
+        self.limits.iter().any(|(account, limit)| limit.saturating_sub(account.counts().admitted) < SHORT_BYTES)
     }
 
     pub fn is_of(&self, account: &Arc<Account>) -> bool {
-        self.limit.as_ref().is_some_and(|(own, _)| Arc::ptr_eq(own, account))
+        self.limits.iter().any(|(own, _)| Arc::ptr_eq(own, account))
     }
 }
 
@@ -106,10 +106,17 @@ mod tests {
     }
 
     #[test]
+    fn a_write_that_one_account_refuses_uses_nothing_of_the_others() {
+        let limits = vec![(Arc::default(), 10), (Arc::default(), 5)];
+        let allowance = ByteAllowance { expires: Instant::now(), limits, counts_overwrites: None };
+        assert!(allowance.admit(6).is_none() && allowance.admit(5).is_some());
+    }
+
+    #[test]
     fn allowances_of_one_account_cannot_spend_the_same_bytes_twice() {
         let account = Arc::new(Account::default());
         let first =
-            ByteAllowance { expires: Instant::now(), limit: Some((account.clone(), 10)), counts_overwrites: None };
+            ByteAllowance { expires: Instant::now(), limits: vec![(account.clone(), 10)], counts_overwrites: None };
         let second = first.clone();
         let admitted = first.admit(7).unwrap();
         assert!(second.admit(4).is_none());

@@ -147,8 +147,8 @@ impl Fs {
         }
     }
 
-    pub async fn statfs(&self, inode: InodeId) -> Result<Space, Errno> {
-        Ok(self.dfs.space(inode).await?)
+    pub async fn statfs(&self, who: Requester, inode: InodeId) -> Result<Space, Errno> {
+        Ok(dfs_client::internal::owners::space(&self.dfs, &who.caller(), inode).await?)
     }
 }
 

@@ -53,6 +53,8 @@ const QUOTA_COLUMNS = [
   ["Files", (one) => use(one.files, count, "Files"), null, (one) => one.files.used],
 ];
 
+const OWNER_COLUMNS = [["Owner", (one) => h("b", null, one.owner)], ["Directory", (one) => name(one.path)], ...QUOTA_COLUMNS.slice(1)];
+
 /** For the overview: the quotas that refuse writes, or soon will. */
 export function fullQuotas({ quotas, total }) {
   const rows = quotas.filter((one) => one.alert);
@@ -67,10 +69,14 @@ export const quotas = {
   title: "Quotas",
   everyMs: 2000,
   load: () => api.get("quotas"),
-  render: ({ quotas, total }) => card(["Quotas", h("small", null, plural(total, "directory", "directories"), defaultOrder(", fullest first"))],
-    total ? table("quotas", QUOTA_COLUMNS, quotas) : empty("No directory has a quota."),
-    quotas.length < total && detail(`The ${quotas.length} fullest are shown. `, h("code", null, "dfs quota list"), " lists all."),
-    total > 0 && loginHint("paths")),
+  render: ({ quotas, total, owners = [] }) => [
+    card(["Quotas", h("small", null, plural(total, "directory", "directories"), defaultOrder(", fullest first"))],
+      total ? table("quotas", QUOTA_COLUMNS, quotas) : empty("No directory has a quota."),
+      quotas.length < total && detail(`The ${quotas.length} fullest are shown. `, h("code", null, "dfs quota list"), " lists all."),
+      loginHint("paths, and the usage of users and groups")),
+    owners.length > 0 && card("Users and groups", table("owners", OWNER_COLUMNS, owners),
+      detail("These have the most data. ", h("code", null, "dfs quota report DIR"), " lists all, with their names.")),
+  ],
 };
 
 const scheduleColumns = (now) => [

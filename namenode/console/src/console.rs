@@ -113,6 +113,7 @@ pub struct Console {
     health: Cached<Health>,
     certificates: Cached<Vec<Certificate>>,
     quotas: Cached<Quotas>,
+    owners: Cached<Value>,
     lost: Cached<LostFiles>,
     claims: Cached<Claims>,
     building: Semaphore,
@@ -140,6 +141,7 @@ impl Console {
             health: Cached::new(),
             certificates: Cached::new(),
             quotas: Cached::new(),
+            owners: Cached::new(),
             lost: Cached::new(),
             claims: Cached::new(),
             building: Semaphore::new(PARALLEL_PAGES),
@@ -186,6 +188,17 @@ impl Console {
 
     async fn quotas(&self) -> Result<Arc<Quotas>, WireError> {
         self.quotas.get(INVENTORY_TTL, async { self.source.quotas().await.map(Arc::new) }).await
+    }
+
+    async fn quotas_page(&self, logged_in: bool) -> Result<Value, WireError> {
+        let mut page = inventory::quotas(&*self.quotas().await?, logged_in);
+        if logged_in {
+            let read = async {
+                self.source.owners(inventory::OWNERS_SHOWN).await.map(|all| Arc::new(inventory::owners(&all)))
+            };
+            page["owners"] = Value::clone(&*self.owners.get(SEARCH_TTL, read).await?);
+        }
+        Ok(page)
     }
 
     /// Merges another namenode's history and events. One that runs an older program refuses.
@@ -298,7 +311,7 @@ impl Console {
                 Err(_) => json!({"files": null}),
             },
             "mirrors" => mirrors::page(now_ms, &self.source.mirror_snapshots().await?),
-            "quotas" => inventory::quotas(&*self.quotas().await?, logged_in),
+            "quotas" => self.quotas_page(logged_in).await?,
             "snapshots" => inventory::snapshots(now_ms, &self.source.snapshots().await?, logged_in),
             "backups" => {
                 // In this order, a run that succeeds in between does not appear to have failed.

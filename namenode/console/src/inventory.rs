@@ -1,5 +1,6 @@
 //! The JSON of the certificates, quotas, snapshots and backups. Names, paths and locations need a login.
 
+use dfs_proto::internal::owners::OwnerUsage;
 use dfs_proto::msg::backup::{BACKUPS_MAX, BackupInfo};
 use dfs_proto::msg::history::{Overview, Schedule, Snapshot};
 use dfs_proto::msg::keys::{EXPIRY_WARNING_S, expires_soon};
@@ -10,6 +11,7 @@ use serde_json::{Value, json};
 
 use crate::source::Observation;
 
+pub const OWNERS_SHOWN: usize = 200;
 const CERTIFICATES_SHOWN: usize = 500;
 /// How the location of a full backup's pin begins. That of a metadata backup is `HOST:PATH`.
 const REPOSITORY_PIN: &str = "repository ";
@@ -82,6 +84,16 @@ pub fn quotas(Quotas { total, fullest }: &Quotas, logged_in: bool) -> Value {
         })
     };
     json!({"total": total, "quotas": fullest.iter().map(row).collect::<Vec<_>>()})
+}
+
+pub fn owners(largest: &[(String, OwnerUsage)]) -> Value {
+    let row = |(path, OwnerUsage { owner, bytes, files, quota }): &(String, OwnerUsage)| {
+        json!({
+            "path": path, "owner": owner.to_string(),
+            "bytes": {"used": bytes, "limit": quota.bytes}, "files": {"used": files, "limit": quota.files},
+        })
+    };
+    largest.iter().map(row).collect()
 }
 
 pub fn snapshots(now_ms: u64, overview: &Overview, logged_in: bool) -> Value {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use dfs_proto::internal::owners::OwnerUsage;
 use dfs_proto::msg::activity::{Activity, DatanodeReport};
 use dfs_proto::msg::admin::{
     BalanceStatus, ChunkHealth, ClientStatus, CompactionStatus, Drain, Duty, FileInfo, Liveness, NamenodeDisk,
@@ -49,6 +50,12 @@ pub trait Source: Send + Sync {
     #[doc(hidden)]
     fn quotas(&self) -> Answer<'_, Quotas> {
         unsupported()
+    }
+
+    /// The `count` users and groups with the most data, each with the directory that counts it.
+    #[doc(hidden)]
+    fn owners(&self, _count: usize) -> Answer<'_, Vec<(String, OwnerUsage)>> {
+        Box::pin(async { Ok(Vec::new()) })
     }
 
     #[doc(hidden)]

@@ -42,6 +42,12 @@ pub mod quotas {
     pub use crate::state::rows::retained::next_recount;
 }
 
+/// Quotas of users and groups.
+pub mod owners {
+    pub use crate::inspect::query::owners::{Selection, allowance, largest, path_of, report};
+    pub use crate::machine::domain::owner_limits::overlapping;
+}
+
 /// The reserved names that the leader protects.
 pub mod reserved {
     pub use crate::machine::reserved::{

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use dfs_meta::query;
+use dfs_proto::internal::owners::OwnerRequest;
 use dfs_proto::internal::protection::ProtectionRequest;
-use dfs_proto::internal::{AddedReply, AddedRequest};
+use dfs_proto::internal::{AddedReply, AddedRequest, QuotaRequest};
 use dfs_proto::msg::keys::is_restricted;
 use dfs_proto::{ErrorKind, Role, SessionId, WireError};
 use dfs_rpc::Connection;
@@ -56,10 +57,13 @@ fn describe(request: &AddedRequest) -> Description {
         AddedRequest::KnownRevocations(_) => {
             Description { is_audited: false, is_ungated: true, ..Description::of("revocations", &[Role::Datanode]) }
         }
+        AddedRequest::Quota { session, request: QuotaRequest::Owners(OwnerRequest::Change { .. }), .. } => {
+            Description { session: Some(*session), ..Description::of("quota", &[Role::Admin]) }
+        }
         AddedRequest::Quota { session, request, .. } => Description {
             session: Some(*session),
             allows_restricted_keys: true,
-            is_audited: matches!(request, dfs_proto::internal::QuotaRequest::RestoreSettings { .. }),
+            is_audited: matches!(request, QuotaRequest::RestoreSettings { .. }),
             ..Description::of("quota", &[Role::Client, Role::Admin])
         },
         AddedRequest::LeftRecords(_) => {

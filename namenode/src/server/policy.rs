@@ -30,28 +30,30 @@ pub async fn answer(namenode: &Arc<Namenode>, request: PolicyRequest) -> Result<
             namenode.read_long(move |view| domain::list(view, from)).await.map(AdminReply::Governed)
         }
         PolicyRequest::SetQuota { directory, quota } => {
-            change(namenode, directory, quota.is_set(), DomainCommand::SetQuota { directory, quota }).await
+            change(namenode, directory, quota.is_set(), Body::Domain(DomainCommand::SetQuota { directory, quota }))
+                .await
         }
         PolicyRequest::SetPolicy { directory, policy } => {
             policy.validate().map_err(|reason| WireError::new(ErrorKind::InvalidArgument, reason))?;
             require_feasible(namenode, &policy).await?;
-            change(namenode, directory, policy.is_set(), DomainCommand::SetPolicy { directory, policy }).await
+            change(namenode, directory, policy.is_set(), Body::Domain(DomainCommand::SetPolicy { directory, policy }))
+                .await
         }
     }
 }
 
-async fn change(
+pub async fn change(
     namenode: &Arc<Namenode>,
     directory: InodeId,
     is_set: bool,
-    command: DomainCommand,
+    command: Body,
 ) -> Result<AdminReply, WireError> {
     super::safe_mode::require_off(namenode)?;
     namenode.read(|view| domain::check_governable(view, directory))??;
     if is_set {
         enable(namenode).await?;
     }
-    super::delegations::propose_recalling(namenode, directory, Body::Domain(command)).await?;
+    super::delegations::propose_recalling(namenode, directory, command).await?;
     Ok(AdminReply::Done)
 }
 

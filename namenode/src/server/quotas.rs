@@ -20,6 +20,9 @@ pub async fn answer(
     client::check_caller(&caller)?;
     namenode.read_barrier().await?;
     let reply = match request {
+        QuotaRequest::Owners(request) => {
+            QuotaReply::Owners(super::owners::answer(namenode, peer, caller, request).await?)
+        }
         QuotaRequest::SnapshotBytes { directories } => {
             require_few(directories.len())?;
             let of = move |view: &dyn View, directory| match scope::check_inode(view, peer.id, directory)? {

@@ -15,6 +15,8 @@ pub enum QuotaRequest {
     RetainsOverwrites { file: InodeId },
     /// Each pair is a directory in a snapshot, and a newer one that gets its settings. Reply: `Restored`.
     RestoreSettings { pairs: Vec<(InodeId, InodeId)>, with_quota: bool },
+    /// Reply: `Owners`.
+    Owners(super::owners::OwnerRequest),
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]
@@ -27,4 +29,5 @@ pub enum QuotaReply {
         lack_quota: Vec<InodeId>,
         incomplete: Vec<InodeId>,
     },
+    Owners(super::owners::OwnerReply),
 }

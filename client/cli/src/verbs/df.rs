@@ -24,7 +24,8 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
     operands::locate(context, std::slice::from_mut(&mut args.path)).await?;
     context
         .with_remote(async |remote| {
-            let room = remote.dfs.space(remote.stat(&args.path).await?.inode).await?;
+            let inode = remote.stat(&args.path).await?.inode;
+            let room = dfs_client::internal::owners::space(&remote.dfs, &remote.caller, inode).await?;
             let trash = DatanodeTrash::ask(&remote.dfs).await;
             let classes = crate::placement::classes(&remote.dfs).await;
             let cluster = context.config()?.cluster.to_string();

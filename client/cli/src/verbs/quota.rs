@@ -1,5 +1,8 @@
+mod owners;
+
 use std::time::Duration;
 
+use dfs_client::internal::owners::{OwnerChange, UNLIMITED, counts_owners};
 use dfs_proto::msg::policy::{ALLOWANCE_MS, Governed, Quota};
 use serde_json::{Value, json};
 
@@ -11,6 +14,9 @@ use crate::remote::Remote;
 use crate::table::Table;
 use crate::{governed, operands, units};
 
+/// The directories of a listing that are checked for limits of owners, with one request each.
+const NOTED_MAX: usize = 128;
+
 /// Limit the data and the number of files in a directory tree
 #[derive(clap::Args, Debug)]
 #[command(
@@ -19,6 +25,9 @@ Examples:
   dfs quota set /teams/vision --bytes 1T --files 1M
   dfs quota get /teams/vision
   dfs quota list
+  dfs quota set /scratch --each-user --bytes 1T
+  dfs quota set /scratch --user alice --bytes 5T
+  dfs quota report /scratch
   dfs quota clear /teams/vision",
     after_help = "\
 Bytes are counted before replication and without holes. Files include
@@ -33,7 +42,7 @@ pub struct Args {
 
 #[derive(clap::Subcommand, Debug)]
 enum Task {
-    /// Set or change the limits of a directory
+    /// Set or change the limits of a directory, or of users or groups in it
     #[command(group = clap::ArgGroup::new("limit").required(true).multiple(true))]
     Set {
         /// The directory
@@ -44,6 +53,11 @@ enum Task {
         /// Maximum number of files, such as 50k or 1M (a million), or `none`
         #[arg(long, group = "limit", value_name = "COUNT", value_parser = parse_files)]
         files: Option<Limit>,
+        #[command(flatten)]
+        whose: owners::Whose,
+        /// Count the usage of users and groups, without a limit
+        #[arg(long, group = "limit", conflicts_with_all = ["bytes", "files", "subject"])]
+        count_owners: bool,
         /// Return before an existing tree is counted
         #[arg(long)]
         no_wait: bool,
@@ -55,10 +69,20 @@ enum Task {
     },
     /// Show all quotas
     List,
-    /// Remove the quota of a directory
+    /// Show the usage and the limits of users and groups
+    Report {
+        /// A directory that counts by owner, or a path in it
+        path: DfsPath,
+    },
+    /// Remove the quota of a directory, or of users or groups in it
     Clear {
         /// The directory
         dir: DfsPath,
+        #[command(flatten)]
+        whose: owners::Whose,
+        /// Remove the limits of all users and groups, and stop counting by owner
+        #[arg(long, conflicts_with = "subject")]
+        all_owners: bool,
     },
 }
 
@@ -93,13 +117,20 @@ fn parse_files(text: &str) -> std::result::Result<Limit, String> {
 
 pub async fn run(context: &Context, args: Args) -> Result {
     let mut task = args.task.unwrap_or(Task::List);
-    if let Task::Set { dir: path, .. } | Task::Get { path } | Task::Clear { dir: path } = &mut task {
+    if let Task::Set { dir: path, .. } | Task::Get { path } | Task::Report { path } | Task::Clear { dir: path, .. } =
+        &mut task
+    {
         operands::locate(context, std::slice::from_mut(path)).await?;
+    }
+    if let Some((dir, change)) = owner_change(&task)? {
+        let no_wait = matches!(task, Task::Set { no_wait: true, .. });
+        return context.with_remote(async |remote| owners::change(context, remote, dir, change, no_wait).await).await;
     }
     context
         .with_remote(async |remote| match &task {
-            Task::Set { dir, bytes, files, no_wait } => set(context, remote, dir, (*bytes, *files), *no_wait).await,
-            Task::Clear { dir } => set(context, remote, dir, (Some(Limit(None)), Some(Limit(None))), false).await,
+            Task::Report { path } => owners::report(context, remote, path).await,
+            Task::Set { dir, bytes, files, no_wait, .. } => set(context, remote, dir, (*bytes, *files), *no_wait).await,
+            Task::Clear { dir, .. } => set(context, remote, dir, (Some(Limit(None)), Some(Limit(None))), false).await,
             Task::Get { path } => {
                 let governance = remote.dfs.governance(remote.stat(path).await?.inode).await?;
                 let paths = governed::paths(remote, path, &governance).await?;
@@ -111,6 +142,20 @@ pub async fn run(context: &Context, args: Args) -> Result {
             }
         })
         .await
+}
+
+/// What the task changes for users or groups.
+fn owner_change(task: &Task) -> Result<Option<(&DfsPath, OwnerChange)>> {
+    Ok(match task {
+        Task::Set { dir, count_owners: true, .. } => Some((dir, OwnerChange::Count)),
+        Task::Set { dir, whose, bytes, files, .. } => {
+            let [bytes, files] = [bytes, files].map(|limit| limit.map(|limit| limit.0.unwrap_or(UNLIMITED)));
+            whose.subject()?.map(|subject| (dir, OwnerChange::Set(subject, Quota { bytes, files })))
+        }
+        Task::Clear { dir, all_owners: true, .. } => Some((dir, OwnerChange::StopCounting)),
+        Task::Clear { dir, whose, .. } => whose.subject()?.map(|subject| (dir, OwnerChange::Clear(subject))),
+        Task::Get { .. } | Task::List | Task::Report { .. } => None,
+    })
 }
 
 /// A limit that is not given stays as it is.
@@ -145,6 +190,11 @@ async fn set(
 }
 
 async fn print(context: &Context, remote: &Remote, mut quotas: Vec<(Vec<u8>, Governed)>, if_none: &str) -> Result {
+    for (path, governed) in quotas.iter().take(if context.out.json { 0 } else { NOTED_MAX }) {
+        if counts_owners(&remote.dfs, governed.directory).await.unwrap_or(false) {
+            context.out.note(format!("{} counts by owner; see `dfs quota report`", governed::cell(context, path)));
+        }
+    }
     quotas.retain(|(_, governed)| governed.quota.is_set());
     let directories: Vec<_> = quotas.iter().map(|(_, governed)| governed.directory).collect();
     let quotas: Vec<_> =

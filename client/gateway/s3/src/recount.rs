@@ -67,7 +67,9 @@ async fn quotas_by_bucket(store: &Store) -> dfs_client::Result<HashMap<String, Q
     for (mut path, governed) in store.dfs.governed_directories().await? {
         path.push(b'/');
         let below = path.strip_prefix(&root[..]).and_then(|below| str::from_utf8(below).ok()?.split_once('/'));
-        if let Some((bucket, prefix)) = below.filter(|(bucket, _)| !bucket.is_empty() && governed.quota.is_set()) {
+        if let Some((bucket, prefix)) = below.filter(|(bucket, _)| !bucket.is_empty())
+            && store.has_limits(&governed).await?
+        {
             buckets.entry(bucket.to_owned()).or_default().0.insert(prefix.to_owned(), governed.directory);
         }
     }

@@ -158,7 +158,9 @@ impl Store {
 
     async fn check_part(&self, upload: &Upload, growth: Growth) -> Result {
         let key = ObjectKey::parse(&upload.description.key)?;
-        self.check_quotas(&self.locate(&ROOT, &upload.bucket, key.parents()).await?, &key, growth).await
+        let place = self.locate(&ROOT, &upload.bucket, key.parents()).await?;
+        self.check_quotas(&place, &key, growth).await?;
+        Box::pin(self.check_uploader(&place, &key, upload.description.uid, growth)).await
     }
 
     pub async fn draft_part(&self, upload: &Upload, bytes: u64) -> Result<File> {

@@ -221,3 +221,18 @@ def test_an_overwrite_does_not_undo_a_concurrent_chmod(s3, bucket, mounted):
             was_in_time = os.fstat(file.fileno()).st_nlink == 1
         upload.result()
         assert stat.S_IMODE(path.stat().st_mode) == mode or not was_in_time
+
+
+def test_the_limit_of_a_user_counts_objects_old_versions_and_unfinished_uploads(cluster, alice, own):
+    alice.put_bucket_versioning(Bucket=own, VersioningConfiguration={"Status": "Enabled"})
+    alice.put_object(Bucket=own, Key="d/")
+    cluster.dfs("quota", "set", f"/buckets/{own}/d", "--each-user", "--bytes", "1000")
+    for _ in range(2):
+        alice.put_object(Bucket=own, Key="d/k", Body=bytes(200))
+    with pytest.raises(ClientError, match="QuotaExceeded.*user 1601"):
+        alice.put_object(Bucket=own, Key="d/large", Body=bytes(601))
+    upload = start(alice, own, "d/parts")
+    parts = [part(alice, upload, 1, bytes(400))]
+    with pytest.raises(ClientError, match="QuotaExceeded.*user 1601"):
+        part(alice, upload, 2, bytes(400))
+    complete(alice, upload, parts)

@@ -60,7 +60,7 @@ const SUITES: [(&str, Suite, &str); 26] = [
     ("hbase", applications::hbase, "4 passed"),
     ("iceberg", applications::iceberg, "2 passed"),
     ("servers", applications::servers, "8 passed, 0 skipped"),
-    ("s3", s3::short, "164 passed, 0 skipped"),
+    ("s3", s3::short, "165 passed, 0 skipped"),
     ("s3-long", s3::long, "14 passed, 0 skipped"),
     ("s3-defaults", s3::defaults, "7 passed, 0 skipped"),
 ];

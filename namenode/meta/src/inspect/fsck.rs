@@ -14,6 +14,7 @@ mod history;
 mod leases;
 mod locks;
 mod nodes;
+mod owners;
 mod parents;
 mod past_index;
 mod retained;

@@ -1,13 +1,15 @@
 //! Counts a directory before it moves into a quota. `apply` can count only a small one within the rename.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use dfs_proto::internal::owners::Owner;
 use dfs_proto::msg::meta::{Op, RenameMode};
 use dfs_proto::msg::policy::Usage;
 use dfs_proto::{FileKind, InodeId, WireError};
 
 use crate::machine::domain::retained::{is_limited, snapshot_bytes};
-use crate::machine::domain::{Move, WALK_MAX, describe, refusal};
+use crate::machine::domain::{Move, WALK_MAX, describe, owners, refusal};
+use crate::state::rows::owners::{active_domain, counts_owners};
 use crate::state::rows::retained::CountedRootRow;
 use crate::state::rows::{self, Content};
 use crate::state::view::{Fault, View};
@@ -22,6 +24,7 @@ pub struct MoveCount {
     replaces: bool,
 }
 
+#[derive(Default)]
 struct Tree {
     /// The domains with a quota that it enters.
     quotas: Vec<InodeId>,
@@ -30,6 +33,10 @@ struct Tree {
     /// The files with several names that have been counted.
     linked: BTreeSet<InodeId>,
     usage: Usage,
+    /// The directory that it enters and that counts by owner.
+    counting: Option<InodeId>,
+    /// Bytes and files, if either tree of the rename enters such a directory.
+    by_owner: Option<BTreeMap<Owner, (u64, u64)>>,
 }
 
 impl MoveCount {
@@ -40,10 +47,14 @@ impl MoveCount {
             return Ok(None);
         }
         let (mut trees, mut is_needed) = (Vec::new(), false);
-        for moved in Move::all_of(view, op)? {
+        let moves = Move::all_of(view, op)?;
+        let entered: Vec<_> = moves.iter().map(|moved| moved.entered_counting(view)).collect::<Result<_, _>>()?;
+        for (moved, &counting) in moves.iter().zip(&entered) {
             let quotas = moved.entered(view)?.into_iter().map(|(domain, _)| domain).collect();
-            let mut tree = Tree { quotas, open: Vec::new(), linked: BTreeSet::new(), usage: Usage::default() };
-            is_needed |= tree.add(view, moved.inode)? == Some(FileKind::Directory) && !tree.quotas.is_empty();
+            let by_owner = entered.iter().any(Option::is_some).then(BTreeMap::new);
+            let mut tree = Tree { quotas, counting, by_owner, ..Tree::default() };
+            is_needed |= tree.add(view, moved.inode)? == Some(FileKind::Directory)
+                && (!tree.quotas.is_empty() || counting.is_some());
             trees.push(tree);
         }
         let replaces = *mode == RenameMode::Replace && rows::dentry(view, *to_parent, to_name)?.is_some();
@@ -81,6 +92,16 @@ impl MoveCount {
                     return Ok(Err(refusal(governed.quota, lacks_bytes, snapshot_bytes(view, *domain)?)));
                 }
             }
+            let Some(directory) = tree.counting else { continue };
+            for (owner, (bytes, files)) in tree.by_owner.iter().flatten() {
+                let other = self.trees.get(1 - position).and_then(|other| other.by_owner.as_ref()?.get(owner));
+                let (leaving_bytes, leaving_files) = other.copied().unwrap_or((0, freed.files));
+                let used = owners::usage_of(view, directory, *owner)?;
+                let lacks_bytes = used.free_bytes().is_some_and(|free| bytes.saturating_sub(leaving_bytes) > free);
+                if lacks_bytes || used.free_files().is_some_and(|free| files.saturating_sub(leaving_files) > free) {
+                    return Ok(Err(owners::refusal(*owner, used.quota, lacks_bytes)));
+                }
+            }
         }
         Ok(Ok(()))
     }
@@ -92,7 +113,7 @@ impl MoveCount {
 
     /// Whether the usage of the quotas that the trees enter is complete.
     pub fn are_quotas_counted(&self, view: &dyn View) -> Result<bool, Fault> {
-        for domain in self.trees.iter().flat_map(|tree| &tree.quotas) {
+        for domain in self.trees.iter().flat_map(|tree| tree.quotas.iter().chain(&tree.counting)) {
             if rows::domain(view, *domain)?.is_some_and(|row| row.total.walks > 0) {
                 return Ok(false);
             }
@@ -112,12 +133,22 @@ impl Tree {
         };
         self.usage.bytes = self.usage.bytes.saturating_add(bytes);
         self.usage.files += files;
+        if let Some(by_owner) = self.by_owner.as_mut().filter(|_| files > 0)
+            && !(row.is_directory() && counts_owners(view, inode)?)
+        {
+            for owner in owners::ownership(&row).owners() {
+                let sum = by_owner.entry(owner).or_default();
+                *sum = (sum.0.saturating_add(if row.is_directory() { 0 } else { bytes }), sum.1 + 1);
+            }
+        }
         Ok(Some(row.kind()))
     }
 
-    /// Returns the bytes and files that are known without a listing. A counted domain needs none.
+    /// Returns the bytes and files that are known without a listing. A counted domain needs one only for its owners.
     fn add_directory(&mut self, view: &dyn View, directory: InodeId) -> Result<(u64, u64), Fault> {
-        if let Some(row) = rows::domain(view, directory)?.filter(|row| row.is_active() && row.total.walks == 0) {
+        if let Some(row) = active_domain(view, directory)?.filter(|row| row.total.walks == 0)
+            && (self.by_owner.is_none() || counts_owners(view, directory)?)
+        {
             let usage = describe(view, directory, row)?.usage;
             return Ok((usage.bytes, usage.files));
         }

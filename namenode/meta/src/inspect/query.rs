@@ -7,6 +7,7 @@ mod handles;
 pub(crate) mod keys;
 mod locate;
 mod locations;
+pub mod owners;
 mod paths;
 pub(crate) mod snapshots;
 mod summary;

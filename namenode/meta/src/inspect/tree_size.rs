@@ -27,7 +27,7 @@ impl TreeSize {
     /// Counts one page of entries, or a whole tree whose usage is recorded for a quota or a policy.
     pub fn step(&mut self, view: &dyn View) -> Result<(), Fault> {
         let Some((directory, after)) = self.rest.pop() else { return Ok(()) };
-        let recorded = rows::domain(view, directory)?.filter(|row| row.is_active() && row.total.walks == 0);
+        let recorded = rows::owners::active_domain(view, directory)?.filter(|row| row.total.walks == 0);
         if let Some(row) = recorded.filter(|_| after == 0) {
             self.bytes = self.bytes.saturating_add(row.total.usage.bytes);
             return Ok(());

@@ -42,6 +42,10 @@ pub enum AddedCommand {
     TickLocks {
         to_ms: u64,
     },
+    OwnerQuota {
+        directory: dfs_proto::InodeId,
+        change: dfs_proto::internal::owners::OwnerChange,
+    },
 }
 
 impl From<AddedCommand> for Body {
@@ -64,6 +68,9 @@ pub(crate) fn apply(tx: &mut Tx<'_>, command: &AddedCommand) -> Result<Reply, Fa
         AddedCommand::Qualified { .. } => Err(Fault("a qualified mutation has another qualifier".into()).into()),
         AddedCommand::RecountSnapshots => Ok(snapshots::recount(tx).map(|()| Reply::Done)?),
         AddedCommand::RestoreSettings(command) => command.apply(tx).map(|()| Reply::Done),
+        AddedCommand::OwnerQuota { directory, change } => {
+            super::domain::owner_limits::apply(tx, *directory, *change).map(|()| Reply::Done)
+        }
         AddedCommand::OpenHistory { key } => Ok(crate::machine::ops::keys::open_history(tx, *key)),
         AddedCommand::ReplaySession(command) => command.apply(tx),
         AddedCommand::RevokeJournal { inode, chunk } => super::ops::journal::revoke(tx, *inode, *chunk),

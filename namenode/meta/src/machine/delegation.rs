@@ -97,7 +97,7 @@ fn subdirectories(page: &DelegatedDirectory, wanted: impl Fn(u64) -> bool) -> Ve
 
 /// Whether the directory has a quota or a policy of its own.
 pub(crate) fn is_domain(view: &dyn View, directory: InodeId) -> Result<bool, Fault> {
-    Ok(rows::governed(view)?.is_some() && rows::domain(view, directory)?.is_some_and(|row| row.is_active()))
+    Ok(rows::governed(view)?.is_some() && rows::owners::active_domain(view, directory)?.is_some())
 }
 
 /// The row of a directory that can be delegated, and the size of its extended attributes. The namenodes add names to the

@@ -1,5 +1,5 @@
-//! Quotas and policies. A *domain* is a directory that has either, and its *members* are the inodes for which it is the
-//! nearest such directory. See CONSISTENCY.md, "Quotas and policies".
+//! Quotas and policies. A *domain* is a directory that has either or counts by owner, and its *members* are the inodes
+//! for which it is the nearest such directory. See CONSISTENCY.md, "Quotas and policies".
 //!
 //! Operations do not maintain domains themselves. `Tx` notes what they change, and [`settle`] then updates the members and
 //! the totals, and checks the quotas. Nothing is noted in a cluster that has never had a domain.
@@ -7,6 +7,8 @@
 mod allowance;
 mod limits;
 mod members;
+pub mod owner_limits;
+pub(crate) mod owners;
 pub(crate) mod redirect;
 mod restricted;
 pub mod retained;
@@ -24,12 +26,13 @@ pub use self::allowance::policy_of;
 pub(crate) use self::allowance::{allowance, describe, describe_chain, existing_member};
 pub(crate) use self::limits::{Check, refusal, require_one_quota};
 use self::members::Update;
-pub(crate) use self::members::{charge_of, inherited, trash_entry};
+pub(crate) use self::members::{charge_of, inherited, inherited_counting, trash_entry};
 pub(crate) use self::restricted::{Move, admit_journal, admit_move};
 use crate::machine::command::Reply;
 use crate::machine::lifecycle::{self, Reviewed};
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::{private, removal, tree};
+use crate::state::rows::owners::is_active;
 use crate::state::rows::{self, DomainRow, GovernedRow};
 use crate::state::view::{Fault, Table, View};
 
@@ -148,22 +151,38 @@ fn enable(tx: &mut Tx<'_>) -> Result<GovernedRow, Fault> {
 
 fn change(tx: &mut Tx<'_>, directory: InodeId, edit: impl FnOnce(&mut DomainRow)) -> Result<(), Failure> {
     require_governable(tx.view(), directory)?;
-    let mut row = rows::domain(tx.view(), directory)?.unwrap_or_default();
-    let (was_active, old_quota) = (row.is_active(), row.quota);
-    edit(&mut row);
-    if !was_active && !row.is_active() {
+    let mut new = rows::domain(tx.view(), directory)?.unwrap_or_default();
+    let was_active = new.is_active();
+    edit(&mut new);
+    if !was_active && !new.is_active() {
         return Ok(());
     }
+    reconfigure(tx, directory, |_, row| {
+        *row = new;
+        Ok(())
+    })
+}
+
+/// Changes the settings of a governable directory, and starts the walk that applies them to its tree.
+fn reconfigure<'v>(
+    tx: &mut Tx<'v>,
+    directory: InodeId,
+    edit: impl FnOnce(&mut Tx<'v>, &mut DomainRow) -> Result<(), Failure>,
+) -> Result<(), Failure> {
     // A client learns that a directory is a domain only with its delegation.
     private::require_shared(tx.view(), directory)?;
+    let mut row = rows::domain(tx.view(), directory)?.unwrap_or_default();
+    let (was_active, old_quota) = (is_active(tx.view(), directory, &row)?, row.quota);
+    settings::save(tx, directory)?;
+    edit(tx, &mut row)?;
     let mut governed = enable(tx)?;
-    governed.domains = governed.domains.saturating_sub(was_active.into()) + u32::from(row.is_active());
+    governed.domains =
+        governed.domains.saturating_sub(was_active.into()) + u32::from(is_active(tx.view(), directory, &row)?);
     if governed.domains > GOVERNED_MAX {
         let message = format!("at most {GOVERNED_MAX} directories can have a quota or a policy");
         return Err(refuse(ErrorKind::TooBig, message));
     }
     tx.put(GovernedRow::key(), &governed)?;
-    settings::save(tx, directory)?;
     trashed::allow_for_limit(tx, directory, &row, old_quota)?;
     tx.put(DomainRow::key(directory), &DomainRow { overdraft: None, ..row })?;
     let mut update = Update::default();

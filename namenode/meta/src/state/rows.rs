@@ -54,6 +54,7 @@
 //! | `Counters` | `governed`, `defaults` | [`GovernedRow`], [`DefaultsRow`] |
 //! | `Domains` | kind (u8), inode | [`DomainRow`]: a directory's quota, policy and usage; [`WalkRow`] |
 //! | `Domains` | kind (u8), then numbers | The rows of [`retained`]: what snapshots and the trash retain under a quota |
+//! | `Domains` | 13 (u8), kind (u8), inode, for some an owner | The rows of [`owners`]: usage and limits of users and groups |
 //! | `Members` | inode | [`MemberRow`]: its domain and policy |
 //! | `Lifecycle` | kind (u8), for a review its time, chunk | [`LifecycleRow`], [`DueRow`] |
 //! | `Classes` | kind (u8), then a chunk, class or node | [`ClassRow`], [`PendingRow`], [`ClassCountRow`], [`LabelsRow`], [`ReviewRow`], [`RuleHistoryRow`] |
@@ -92,6 +93,7 @@ mod leases;
 pub mod links;
 mod locks;
 pub mod losses;
+pub mod owners;
 mod parents;
 mod past_index;
 pub mod protection;

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use dfs_client::admin::{Governed, Quota};
+use dfs_client::admin::Quota;
 use dfs_client::{Caller, ErrorKind, FileKind, InodeId, LeasedFile};
 
 use super::Fs;
@@ -88,9 +88,9 @@ impl Fs {
         }
     }
 
-    /// How much the file may grow, if a quota limits that.
+    /// How much the file may grow, up to one allowance, if a quota limits that.
     pub async fn quota_left_bytes(&self, file: InodeId) -> Result<Option<u64>> {
-        Ok(self.dfs.governance(file).await?.directories.iter().filter_map(Governed::free_bytes).min())
+        Ok(dfs_client::internal::owners::allowed_bytes(&self.dfs, file).await?)
     }
 }
 

@@ -176,7 +176,8 @@ impl Store {
                 directories.push((directory, entry.name, entry.attr.inode, if is_history { &superuser } else { user }));
             }
             if caller.uid != 0
-                && self.dfs.governance(directory).await?.own(directory).is_some_and(|own| own.quota.is_set())
+                && let Some(own) = self.dfs.governance(directory).await?.own(directory)
+                && self.has_limits(own).await?
             {
                 return Err(refuse!(AccessDenied, "Only root can delete a bucket that has or contains a quota."));
             }

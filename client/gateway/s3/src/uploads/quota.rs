@@ -4,7 +4,7 @@
 //! a completion: the parts and the object that shares their extents would count twice. The gateway counts all other uploads.
 
 use dfs_client::admin::{Governed, Setting};
-use dfs_client::internal::QuotaRedirect;
+use dfs_client::internal::{QuotaRedirect, owners};
 use dfs_client::{Caller, ErrorKind, InodeId, XattrMode};
 
 use super::{Description, ROOT, Upload, name_prefix};
@@ -50,15 +50,39 @@ pub enum Growth {
     },
 }
 
+/// The uploads that count against one limit.
+struct Counted {
+    /// `None` is all buckets.
+    bucket: Option<InodeId>,
+    key_prefix: String,
+    /// For a user's limit.
+    uid: Option<u32>,
+}
+
+/// The key prefix of one of a key's directories.
+fn prefix_of(place: &Place, key: &ObjectKey, directory: InodeId) -> Option<String> {
+    let depth = place.directories().iter().position(|other| *other == directory)?;
+    Some(key.names[..depth].iter().map(|name| String::from_utf8_lossy(name.as_bytes()) + "/").collect())
+}
+
 impl Store {
-    /// The quotas above the deepest of these directories that still exists.
+    /// Whether a directory has a quota, or counts by owner.
+    pub async fn has_limits(&self, governed: &Governed) -> dfs_client::Result<bool> {
+        match governed.quota.is_set() {
+            true => Ok(true),
+            false => match owners::counts_owners(&self.dfs, governed.directory).await {
+                Err(error) if is_gone(&error) => Ok(false),
+                counts => counts,
+            },
+        }
+    }
+
+    /// The quotas and policies above the deepest of these directories that still exists.
     async fn quotas_above(&self, directories: &[InodeId]) -> dfs_client::Result<Vec<Governed>> {
         for directory in directories.iter().rev() {
             match self.dfs.governance(*directory).await {
                 Err(error) if is_gone(&error) => {}
-                found => {
-                    return Ok(found?.directories.into_iter().filter(|governed| governed.quota.is_set()).collect());
-                }
+                found => return Ok(found?.directories),
             }
         }
         Ok(Vec::new())
@@ -66,9 +90,12 @@ impl Store {
 
     /// The deepest of a key's `directories` that has a quota, if the leader is to count the key's parts or old versions there.
     pub async fn quota_directory(&self, directories: &[InodeId]) -> dfs_client::Result<Option<InodeId>> {
-        let quotas = self.quotas_above(directories).await?;
-        let deepest = directories.iter().rfind(|directory| quotas.iter().any(|quota| quota.directory == **directory));
-        Ok(if deepest.is_some() && self.is_on(Setting::S3StrictQuotas).await? { deepest.copied() } else { None })
+        for governed in self.quotas_above(directories).await? {
+            if directories.contains(&governed.directory) && self.has_limits(&governed).await? {
+                return Ok(self.is_on(Setting::S3StrictQuotas).await?.then_some(governed.directory));
+            }
+        }
+        Ok(None)
     }
 
     /// Makes the leader count an upload against its key's quota, or stop that.
@@ -110,45 +137,70 @@ impl Store {
 
     /// Fails if a quota in the bucket, above `key`, lacks the space for its unfinished uploads and for `growth`.
     pub async fn check_quotas(&self, place: &Place, key: &ObjectKey, growth: Growth) -> Result {
-        let directories = place.directories();
-        let quotas = self.quotas_above(&directories).await?;
+        for quota in self.quotas_above(&place.directories()).await? {
+            // A quota above the buckets contains the parts.
+            if let Some(key_prefix) = prefix_of(place, key, quota.directory) {
+                self.require_space(&quota, Counted { bucket: Some(place.bucket()), key_prefix, uid: None }, growth)
+                    .await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// As `check_quotas`, for the limit of the user who has started an upload. The leader counts its parts for root.
+    pub async fn check_uploader(&self, place: &Place, key: &ObjectKey, uid: u32, growth: Growth) -> Result {
+        let user = Caller { uid, ..Caller::ROOT };
+        for directory in place.directories().into_iter().rev() {
+            let report = match owners::limits_of(&self.dfs, &user, directory).await {
+                Err(error) if is_gone(&error) => continue,
+                report => report?,
+            };
+            let Some(quota) = report.iter().flat_map(owners::as_quotas).next() else { break };
+            let (bucket, key_prefix) =
+                prefix_of(place, key, quota.directory).map(|text| (place.bucket(), text)).unzip();
+            let counted = Counted { bucket, key_prefix: key_prefix.unwrap_or_default(), uid: Some(uid) };
+            return self.require_space(&quota, counted, growth).await;
+        }
+        Ok(())
+    }
+
+    async fn require_space(&self, quota: &Governed, counted: Counted, growth: Growth) -> Result {
+        if !quota.quota.is_set() {
+            return Ok(());
+        }
         let (added, write_bytes) = match growth {
             Growth::Upload => (Amount { bytes: 0, files: 1 }, 0),
             Growth::Part { bytes } => (Amount { bytes, files: 0 }, bytes),
             Growth::Stored { bytes } => (Amount::default(), bytes),
         };
         let margin = MARGIN.plus(Amount { bytes: write_bytes.saturating_mul(MARGIN_WRITES), files: 0 });
-        for quota in &quotas {
-            // A quota above the buckets contains the parts.
-            let Some(depth) = directories.iter().position(|directory| *directory == quota.directory) else { continue };
-            let prefix: String =
-                key.names[..depth].iter().map(|name| String::from_utf8_lossy(name.as_bytes()) + "/").collect();
-            let count = || Box::pin(self.unfinished(place.bucket(), &prefix, quota.directory));
-            if margin.fits(quota)
-                && self.unfinished.get(&quota.directory.to_string(), count()).await?.plus(margin).fits(quota)
-            {
-                continue;
-            }
-            let unfinished @ Amount { bytes, files } = count().await?;
-            if !unfinished.plus(added).fits(quota) {
-                let message = format!(
-                    "The request would exceed the quota of the prefix {prefix:?}, which also counts {files} unfinished \
-                     multipart uploads with {bytes} bytes."
-                );
-                return Err(dfs_client::Error::new(ErrorKind::QuotaExceeded, message).into());
-            }
+        let count = || Box::pin(self.unfinished(&counted, quota.directory));
+        let cached = format!("{} {:?}", quota.directory, counted.uid);
+        if margin.fits(quota) && self.unfinished.get(&cached, count()).await?.plus(margin).fits(quota) {
+            return Ok(());
         }
-        Ok(())
+        let unfinished @ Amount { bytes, files } = count().await?;
+        if unfinished.plus(added).fits(quota) {
+            return Ok(());
+        }
+        let subject = counted.uid.map_or(format!("the prefix {:?}", counted.key_prefix), |uid| format!("user {uid}"));
+        let message = format!(
+            "The request would exceed the quota of {subject}, which also counts {files} unfinished multipart uploads with \
+             {bytes} bytes."
+        );
+        Err(dfs_client::Error::new(ErrorKind::QuotaExceeded, message).into())
     }
 
     /// Leaves out the uploads that the leader counts against `quota`.
-    async fn unfinished(&self, bucket: InodeId, key_prefix: &str, quota: InodeId) -> Result<Amount> {
-        let (mut uploads, mut total) = (self.uploads(&name_prefix(bucket)).await?, Amount::default());
+    async fn unfinished(&self, counted: &Counted, quota: InodeId) -> Result<Amount> {
+        let Counted { bucket, key_prefix, uid } = counted;
+        let (mut uploads, mut total) =
+            (self.uploads(&bucket.map(name_prefix).unwrap_or_default()).await?, Amount::default());
         while let Some(entry) = uploads.next().await? {
-            let Some(upload) = Description::read(&entry).filter(|upload| upload.key.starts_with(key_prefix)) else {
-                continue;
-            };
-            let is_counted = upload.quota_directory.is_some()
+            let upload = Description::read(&entry).filter(|upload| upload.key.starts_with(key_prefix));
+            let Some(upload) = upload.filter(|upload| uid.is_none_or(|uid| uid == upload.uid)) else { continue };
+            let is_counted = uid.is_none()
+                && upload.quota_directory.is_some()
                 && self.quotas_above(&[entry.attr.inode]).await?.iter().any(|above| above.directory == quota);
             if !is_counted {
                 match self.dfs.summarize(&Caller::ROOT, entry.attr.inode, u64::MAX).await {

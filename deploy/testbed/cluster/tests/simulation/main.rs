@@ -111,6 +111,11 @@ fn new_subdirectories_under_an_acl_are_batched_and_a_synced_file_needs_one_commi
 }
 
 #[test]
+fn limits_of_owners_keep_creates_batched_and_hold_exactly() {
+    in_virtual_time(commits::teams::under_limits_of_owners()).unwrap_or_else(|error| panic!("{error:?}"));
+}
+
+#[test]
 fn delegated_directories_keep_their_quotas() {
     in_virtual_time(commits::teams::keep_their_quotas()).unwrap_or_else(|error| panic!("{error:?}"));
 }

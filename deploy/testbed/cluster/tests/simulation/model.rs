@@ -13,6 +13,7 @@
 //! * `mirror`: a mirror to a second cluster.
 //! * `csi`, `hadoop`, `hand_over`: the CSI controller's volumes, retried HDFS calls, and a client that replaces another.
 //! * `crash`: a client that dies with a journal and a lock.
+//! * `owners`: quotas of users and groups.
 //! * `tenant`: a mount with a subtree key.
 //! * `safeguards`: replacements through the copy module, and the settings that protect data and history.
 //! * `traffic`: concurrent clients that run during outages and check their own histories.
@@ -36,6 +37,7 @@ mod history;
 mod layout;
 mod locks;
 mod mirror;
+mod owners;
 mod plan;
 mod rotation;
 mod runner;
@@ -172,6 +174,9 @@ impl World {
         }
         if self.features.contains(&Feature::RestrictedKeys) {
             Box::pin(self.serve_tenant()).await.context("check `scope`")?;
+        }
+        if let Some(dice) = &round.owners {
+            Box::pin(self.share_directory(&mut dice.clone())).await.context("check `owners`")?;
         }
         self.finish_events().await?;
         self.check().await?;

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use dfs_proto::InodeId;
 
 use super::Findings;
-use crate::machine::domain::{charge_of, inherited};
+use crate::machine::domain::{charge_of, inherited, inherited_counting};
+use crate::state::rows::owners::{charged_in, is_active};
 use crate::state::rows::{self, Charge, Content, DirIndexRow, DomainRow, DueRow, LifecycleRow, MemberRow, WalkRow};
 use crate::state::view::{Fault, View};
 
@@ -33,11 +34,15 @@ pub(super) fn check(view: &dyn View, found: &mut Findings) -> Result<(), Fault> 
             found.broken_inode(*directory, format!("the domain of directory {directory} has no members"));
         }
     }
-    let active = domains.values().filter(|(row, _)| row.is_active()).count();
+    let mut active = 0;
+    for (directory, (row, _)) in &domains {
+        active += usize::from(is_active(view, *directory, row)?);
+    }
     if active != governed.domains as usize {
         found.broken(format!("{active} directories have a quota or a policy, but the counter is {}", governed.domains));
     }
     check_entries(view, walks, found)?;
+    super::owners::check(view, found)?;
     check_reviews(view, found)
 }
 
@@ -116,7 +121,10 @@ fn check_entry(
     let is_nested_wrongly = checks_nesting
         && member.domain == Some(inode)
         && rows::domain(view, inode)?.is_some_and(|row| row.parent != above.domain);
-    let is_right = inherited(view, &above, inode, entry.kind)? == (member.domain, member.policy);
+    let is_right = inherited(view, &above, inode, entry.kind)? == (member.domain, member.policy)
+        && (member.domain.is_none()
+            || inherited_counting(view, (inode, member.domain), charged_in(view, parent)?)?
+                == charged_in(view, inode)?);
     if is_right && !is_nested_wrongly && member.trashed_bytes.is_none() {
         return Ok(());
     }

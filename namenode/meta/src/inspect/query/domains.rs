@@ -21,7 +21,9 @@ pub(crate) fn governance(view: &dyn View, inode: InodeId) -> Result<Governance, 
 pub fn list(view: &dyn View, from: InodeId) -> Result<GovernedPage, Fault> {
     let mut found = Vec::new();
     rows::domains_from(view, from, &mut |directory, row| {
-        found.extend(row.is_active().then(|| describe(view, directory, row)).transpose()?);
+        found.extend(
+            rows::owners::is_active(view, directory, &row)?.then(|| describe(view, directory, row)).transpose()?,
+        );
         Ok(found.len() <= GOVERNED_PAGE_MAX)
     })?;
     let next = found.get(GOVERNED_PAGE_MAX).map(|governed| governed.directory);

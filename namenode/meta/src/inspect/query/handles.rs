@@ -30,7 +30,9 @@ pub fn needs_grace(view: &dyn View, inode: InodeId, now: Timestamp) -> Result<bo
     if row.is_directory() || row.nlink != 1 || now.secs.saturating_sub(row.ctime.secs) > RECENT_S {
         return Ok(false);
     }
-    let Ok(left) = super::settle(domain::allowance(view, inode))? else { return Ok(false) };
+    let Ok(left) = super::settle(domain::owners::allowance(view, inode, None).map(|left| left.all))? else {
+        return Ok(false);
+    };
     // A client cannot replace a file much more often than this within the grace period.
     let needed = row.attr(inode).mapped_bytes.saturating_mul(ALLOWANCE_FILES_MAX);
     let has_bytes = left.bytes.is_none_or(|(_, free)| free >= needed.min(ALLOWANCE_BYTES_MAX));

@@ -26,7 +26,10 @@ pub(crate) fn describe(view: &dyn View, directory: InodeId, row: DomainRow) -> R
 pub(crate) fn describe_chain(view: &dyn View, nearest: Option<InodeId>, limit: usize) -> Result<Vec<Governed>, Fault> {
     let mut found = Vec::new();
     chain(view, nearest, &mut |directory, row| {
-        found.extend(row.is_active().then(|| describe(view, directory, row)));
+        match rows::owners::is_active(view, directory, &row) {
+            Ok(is_active) => found.extend(is_active.then(|| describe(view, directory, row))),
+            Err(fault) => found.push(Err(fault)),
+        }
         found.len() < limit
     })?;
     found.into_iter().collect()

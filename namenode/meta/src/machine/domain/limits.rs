@@ -7,6 +7,7 @@ use dfs_proto::{ErrorKind, FileKind, InodeId, SessionId, WireError};
 use super::chain;
 use super::retained::snapshot_bytes;
 use crate::machine::tx::{Failure, Tx, refuse};
+use crate::state::rows::owners::counted_in;
 use crate::state::rows::{self, DomainRow, Overdraft};
 use crate::state::view::{Fault, View};
 
@@ -32,6 +33,7 @@ impl Check {
         match op {
             Op::Commit { .. } | Op::CommitHashed { .. } => buffered,
             Op::MakeMasked { .. } if is_step => buffered,
+            Op::SetAttr { set, .. } if is_step && (set.uid.is_some() || set.gid.is_some()) => buffered,
             _ if is_step => Check::Never,
             Op::CloneRange { source, .. } if source.snapshot().is_some() => Check::Restoring,
             // The data is already stored, and the quota may have been filled while it did not count.
@@ -75,16 +77,36 @@ pub(super) fn enforce(
         before.bytes = before.bytes.saturating_add(held.wrapping_sub(moved_bytes));
         after.bytes = after.bytes.saturating_add(held);
     }
+    let judged = judge(tx, check, quota, (before, after), &mut row.overdraft);
+    if judged.map_err(|excess| refusal(quota, excess.lacks_bytes, held))? {
+        tx.put(DomainRow::key(domain), &row)?;
+    }
+    Ok(())
+}
+
+pub(super) struct Excess {
+    /// Otherwise the limit on files is exceeded.
+    pub lacks_bytes: bool,
+}
+
+/// Checks a change of the usage of a domain or an owner. Returns whether it has changed the overdraft.
+pub(super) fn judge(
+    tx: &Tx<'_>,
+    check: Check,
+    quota: Quota,
+    (before, after): (Usage, Usage),
+    overdraft: &mut Option<Overdraft>,
+) -> Result<bool, Excess> {
     let excess =
         |limit: Option<u64>, before: u64, after: u64| limit.map_or(0, |limit| after.saturating_sub(before.max(limit)));
     let (bytes, files) =
         (excess(quota.bytes, before.bytes, after.bytes), excess(quota.files, before.files, after.files));
-    let exceeded = || Failure::from(refusal(quota, bytes > 0, held));
+    let exceeded = || Excess { lacks_bytes: bytes > 0 };
     match check {
         Check::Strict | Check::Restoring if bytes > 0 || files > 0 => return Err(exceeded()),
         Check::Overdraft(session) if bytes > 0 || files > 0 => {
             let new = Overdraft { first_late: tx.totals.next_session, sessions: Vec::new() };
-            let overdraft = row.overdraft.get_or_insert(new);
+            let overdraft = overdraft.get_or_insert(new);
             let session = session.min(overdraft.first_late);
             let earlier = overdraft.sessions.extract_if(.., |(other, ..)| *other == session).last();
             let (_, earlier_bytes, earlier_files) = earlier.unwrap_or((session, 0, 0));
@@ -94,23 +116,22 @@ pub(super) fn enforce(
             }
             overdraft.sessions.push((session, bytes, files));
         }
-        _ if row.overdraft.is_some()
+        _ if overdraft.is_some()
             && excess(quota.bytes, 0, after.bytes) == 0
             && excess(quota.files, 0, after.files) == 0 =>
         {
-            row.overdraft = None;
+            *overdraft = None;
         }
-        _ => return Ok(()),
+        _ => return Ok(false),
     }
-    Ok(tx.put(DomainRow::key(domain), &row)?)
+    Ok(true)
 }
 
-/// Whether a domain exceeds its quota by more than one session may add.
-pub(super) fn is_beyond_margin(row: &DomainRow) -> bool {
+/// Whether a usage exceeds its quota by more than one session may add.
+pub(super) fn is_beyond_margin(quota: Quota, usage: Usage) -> bool {
     let is_beyond =
         |limit: Option<u64>, used: u64, margin| limit.is_some_and(|limit| used.saturating_sub(limit) > margin);
-    is_beyond(row.quota.bytes, row.total.usage.bytes, OVERDRAFT_BYTES_MAX)
-        || is_beyond(row.quota.files, row.total.usage.files, OVERDRAFT_FILES_MAX)
+    is_beyond(quota.bytes, usage.bytes, OVERDRAFT_BYTES_MAX) || is_beyond(quota.files, usage.files, OVERDRAFT_FILES_MAX)
 }
 
 /// Refuses a link or a rename that would give one file names under different quotas.
@@ -135,7 +156,7 @@ pub(crate) fn require_one_quota(tx: &Tx<'_>, op: &Op) -> Result<(), Failure> {
         }
         _ => return Ok(()),
     };
-    match nearest_quota(view, from)? == nearest_quota(view, to)? {
+    match nearest_quota(view, from)? == nearest_quota(view, to)? && counted_in(view, from)? == counted_in(view, to)? {
         true => Ok(()),
         false => Err(refuse(ErrorKind::CrossQuota, "a file cannot have hard links under different quotas")),
     }

@@ -6,10 +6,12 @@ use dfs_proto::msg::policy::{Policy, Usage};
 use dfs_proto::{FileKind, InodeId};
 
 use super::limits::Before;
-use super::{Check, Pending, WALK_MAX, chain, limits, redirect, retained, settings, trashed};
+use super::owners::Charges;
+use super::{Check, Pending, WALK_MAX, chain, limits, owner_limits, redirect, retained, settings, trashed};
 use crate::machine::ops::{set_attr, trash};
 use crate::machine::tx::{Failure, Tx};
 use crate::machine::{lifecycle, parents, rules, stripes};
+use crate::state::rows::owners::{active_domain, charged_in, counts_owners};
 use crate::state::rows::retained::{CountedRootRow, TotalRow};
 use crate::state::rows::{
     self, Charge, Content, DomainRow, GovernedRow, GrownRow, InodeRow, MemberRow, RECLAIM_QUEUE, UNDECIDED, WalkRow,
@@ -45,11 +47,20 @@ pub(crate) fn inherited(
     inode: InodeId,
     kind: FileKind,
 ) -> Result<(Option<InodeId>, Policy), Fault> {
-    let own = if kind == FileKind::Directory { rows::domain(view, inode)? } else { None };
-    Ok(match own.filter(DomainRow::is_active) {
+    let own = if kind == FileKind::Directory { active_domain(view, inode)? } else { None };
+    Ok(match own {
         Some(own) => (Some(inode), own.policy.or(&above.policy)),
         None => (above.domain, above.policy.clone()),
     })
+}
+
+/// The directory in which an inode's owners are charged, if those of its parent are charged in `above`.
+pub(crate) fn inherited_counting(
+    view: &dyn View,
+    (inode, domain): (InodeId, Option<InodeId>),
+    above: Option<InodeId>,
+) -> Result<Option<InodeId>, Fault> {
+    Ok(if domain == Some(inode) && counts_owners(view, inode)? { domain } else { above })
 }
 
 fn mapped_bytes(row: &InodeRow) -> u64 {
@@ -72,6 +83,7 @@ pub(crate) fn trash_entry(member: &MemberRow, row: Option<&InodeRow>) -> Option<
 pub(super) struct Update {
     /// The earlier usage of each domain whose total has changed.
     before: BTreeMap<InodeId, Before>,
+    owners: Charges,
     /// The trash has got an entry.
     has_trashed: bool,
     /// Walks that have been started and can be continued.
@@ -115,7 +127,7 @@ impl Update {
             }
             limits::enforce(tx, check, domain, row, before)?;
         }
-        Ok(())
+        self.owners.finish(tx, check)
     }
 
     /// Follows a changed redirect. A file's row does not name its parent, so a file keeps its domain if the attribute is removed.
@@ -124,10 +136,12 @@ impl Update {
         if let Content::Directory { parent, .. } = row.content {
             return if rules::hold(tx.view(), 7)? { self.place(tx, inode, parent) } else { Ok(()) };
         }
-        let (old, domain) = (rows::member(tx.view(), inode)?, redirect::domain(tx.view(), inode, &row, None)?);
-        if domain.is_none() || row.nlink == 0 || old.trashed_bytes.is_some() {
-            return Ok(());
+        let (old, target) = (rows::member(tx.view(), inode)?, redirect::target(tx.view(), inode, &row, None)?);
+        let Some(target) = target.filter(|_| row.nlink > 0 && old.trashed_bytes.is_none()) else { return Ok(()) };
+        if target.counted_in.is_some() {
+            self.owners.assign(tx, (inode, &row), target.counted_in, old.charge)?;
         }
+        let domain = Some(target.domain);
         self.store(tx, inode, &old, MemberRow { domain, ambiguous: true, ..old.clone() }, Some(&row))
     }
 
@@ -139,6 +153,9 @@ impl Update {
         }
         let Some(row) = rows::inode(tx.view(), inode)? else { return Ok(()) };
         let old = rows::member(tx.view(), inode)?;
+        if let Some(directory) = charged_in(tx.view(), parent)? {
+            self.owners.assign(tx, (inode, &row), Some(directory), old.charge)?;
+        }
         self.store(tx, inode, &old, MemberRow { domain, policy, ..MemberRow::default() }, Some(&row))
     }
 
@@ -185,10 +202,16 @@ impl Update {
             return self.store(tx, inode, &old, new, Some(&row));
         }
         let above = if inode == InodeId::ROOT { MemberRow::default() } else { rows::member(tx.view(), parent)? };
-        let redirected = redirect::domain(tx.view(), inode, &row, Some(parent))?;
-        let above = MemberRow { domain: redirected.or(above.domain), ..above };
+        let redirected = redirect::target(tx.view(), inode, &row, Some(parent))?;
+        let above = MemberRow { domain: redirected.map(|target| target.domain).or(above.domain), ..above };
         let (domain, policy) = inherited(tx.view(), &above, inode, row.kind())?;
-        let moves = (domain, &policy) != (old.domain, &old.policy);
+        let outer =
+            if above.domain.is_some() && inode != InodeId::ROOT { charged_in(tx.view(), parent)? } else { None };
+        let outer = redirected.and_then(|target| target.counted_in).or(outer);
+        let counted_in = inherited_counting(tx.view(), (inode, domain), outer)?;
+        let is_reassigned =
+            domain.or(old.domain).is_some() && self.owners.assign(tx, (inode, &row), counted_in, old.charge)?;
+        let moves = is_reassigned || (domain, &policy) != (old.domain, &old.policy);
         let ambiguous = redirected.is_some() || (!row.is_directory() && row.nlink > 1 && (moves || old.ambiguous));
         let mut new = MemberRow { domain, policy, trashed_bytes: None, ambiguous, ..old.clone() };
         if row.is_directory() {
@@ -240,6 +263,9 @@ impl Update {
         new.charge = row.map_or_else(Charge::default, |row| charge_of(&new, row));
         if old.trashed_bytes.is_some() || new.trashed_bytes.is_some() {
             self.has_trashed |= trashed::track(tx, inode, trash_entry(&new, row))?;
+        }
+        if new.domain.or(old.domain).is_some() {
+            self.owners.update(tx, (inode, row), (old.charge, new.charge))?;
         }
         if new == *old {
             return Ok(());
@@ -387,8 +413,9 @@ fn queue_walk(tx: &mut Tx<'_>, inode: InodeId, is_pending: bool) -> Result<(), F
 
 /// A domain's directory has been deleted. The row stays while removed files are its members.
 fn deactivate(tx: &mut Tx<'_>, domain: InodeId) -> Result<(), Fault> {
-    let Some(row) = rows::domain(tx.view(), domain)?.filter(DomainRow::is_active) else { return Ok(()) };
+    let Some(row) = active_domain(tx.view(), domain)? else { return Ok(()) };
     settings::save(tx, domain)?;
+    owner_limits::remove_all(tx, domain)?;
     if let Some(governed) = rows::governed(tx.view())? {
         tx.put(GovernedRow::key(), &GovernedRow { domains: governed.domains.saturating_sub(1), ..governed })?;
     }

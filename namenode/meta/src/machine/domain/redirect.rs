@@ -29,13 +29,20 @@ impl QuotaRedirect {
     }
 }
 
-/// The domain to which an inode in `parent` is redirected. `None` accepts any parent.
-pub(super) fn domain(
+#[derive(Clone, Copy)]
+pub(super) struct Target {
+    pub domain: InodeId,
+    /// The directory that counts by owner there.
+    pub counted_in: Option<InodeId>,
+}
+
+/// Where an inode in `parent` is redirected to. `None` accepts any parent.
+pub(super) fn target(
     view: &dyn View,
     inode: InodeId,
     row: &InodeRow,
     parent: Option<InodeId>,
-) -> Result<Option<InodeId>, Fault> {
+) -> Result<Option<Target>, Fault> {
     if !row.xattrs.contains(XattrKinds::OTHER) || !rules::hold(view, 7)? {
         return Ok(None);
     }
@@ -46,7 +53,8 @@ pub(super) fn domain(
         [own, above, directory]
             if (own, above) == (inode, parent.unwrap_or(above)) && rows::domain(view, inode)?.is_none() =>
         {
-            Ok(rows::member(view, directory)?.domain)
+            let counted_in = rows::owners::counted_in(view, directory)?;
+            Ok(rows::member(view, directory)?.domain.map(|domain| Target { domain, counted_in }))
         }
         _ => Ok(None),
     }

@@ -3,10 +3,11 @@
 use dfs_proto::msg::meta::{Op, RenameMode};
 use dfs_proto::{ChunkId, ErrorKind, InodeId, SessionId};
 
-use super::chain;
 use super::limits::is_beyond_margin;
+use super::{chain, owners};
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::{removal, rules};
+use crate::state::rows::owners::counted_in;
 use crate::state::rows::{self, DomainRow};
 use crate::state::view::{Fault, View};
 
@@ -20,7 +21,7 @@ pub(crate) fn admit_journal(tx: &Tx<'_>, op: &Op, session: SessionId) -> Result<
     if !tx.governed || *chunk == ChunkId::NONE {
         return Ok(());
     }
-    let Some((_, free)) = super::allowance(tx.view(), *inode)?.bytes else { return Ok(()) };
+    let Some((_, free)) = owners::allowance(tx.view(), *inode, None)?.all.bytes else { return Ok(()) };
     if free == 0 || rules::hold(tx.view(), 6)? && journals_of_key(tx.view(), session)? >= JOURNALS_MAX {
         return Err(refuse(ErrorKind::QuotaExceeded, "disk quota exceeded: no space is left for a journal"));
     }
@@ -47,10 +48,13 @@ pub(crate) fn admit_move(tx: &Tx<'_>, op: &Op) -> Result<bool, Failure> {
     let mut enters = false;
     for moved in Move::all_of(view, op)? {
         let quotas = moved.entered(view)?;
-        if quotas.iter().any(|(_, row)| is_beyond_margin(row)) && moved.has_unknown_size(view)? {
+        let counting = moved.entered_counting(view)?;
+        let is_over = quotas.iter().any(|(_, row)| is_beyond_margin(row.quota, row.total.usage))
+            || counting.map_or(Ok(false), |directory| owners::is_beyond_margin(view, directory, moved.inode))?;
+        if is_over && moved.has_unknown_size(view)? {
             return Err(refuse(ErrorKind::QuotaExceeded, "disk quota exceeded: the destination is over its limit"));
         }
-        enters |= !quotas.is_empty();
+        enters |= !quotas.is_empty() || counting.is_some();
     }
     Ok(enters)
 }
@@ -98,6 +102,22 @@ impl Move {
             }
         }
         Ok(entered)
+    }
+
+    /// The directory in which the inode will count for its owners, and does not yet.
+    pub fn entered_counting(&self, view: &dyn View) -> Result<Option<InodeId>, Fault> {
+        let Some(directory) = counted_in(view, self.to)? else { return Ok(None) };
+        let member = rows::member(view, self.inode)?;
+        let is_inside = match (counted_in(view, self.inode)?, self.from) {
+            _ if member.trashed_bytes.is_some() => false,
+            (Some(present), _) => present == directory || present == self.inode,
+            // A pending walk has yet to reach the inode.
+            (None, Some(from)) if !member.ambiguous => {
+                directory == InodeId::ROOT || removal::lies_in(view, from, &[directory])?
+            }
+            (None, _) => false,
+        };
+        Ok((!is_inside).then_some(directory))
     }
 
     fn has_unknown_size(&self, view: &dyn View) -> Result<bool, Fault> {

@@ -38,7 +38,10 @@ pub(super) fn add(tx: &mut Tx<'_>, nearest: Option<InodeId>, change: TotalRow) -
 
 /// Deletes a domain that has no settings, no members and no retained data. Returns whether it did.
 pub(super) fn delete_if_unused(tx: &mut Tx<'_>, domain: InodeId, row: &DomainRow) -> Result<bool, Fault> {
-    if row.total.members > 0 || row.is_active() || tx.get(&TotalRow::key(domain))?.is_some() {
+    if row.total.members > 0
+        || rows::owners::is_active(tx.view(), domain, row)?
+        || tx.get(&TotalRow::key(domain))?.is_some()
+    {
         return Ok(false);
     }
     tx.delete(DomainRow::key(domain));

@@ -1,11 +1,12 @@
 //! Saves the quotas, policies and schedules of directories for snapshots, and gives them to restored directories. See
 //! CONSISTENCY.md, section 14.2.
 
+use dfs_proto::internal::owners::Subject;
 use dfs_proto::msg::policy::{Coding, GOVERNED_MAX, Policy, Quota};
 use dfs_proto::{Caller, InodeId, NodeId};
 use serde::{Deserialize, Serialize};
 
-use super::change;
+use super::{change, owner_limits, reconfigure, require_governable};
 use crate::machine::history::schedules;
 use crate::machine::past::{self, Past};
 use crate::machine::scope::{self, Guard};
@@ -21,6 +22,16 @@ pub(crate) struct Settings {
     pub quota: Quota,
     pub policy: Policy,
     pub schedule: Option<ScheduleRow>,
+    /// Empty unless the directory counts by owner. The past row then holds a `WithOwners`.
+    #[serde(skip)]
+    pub owners: Vec<(Subject, Quota)>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct WithOwners(Settings, Vec<(Subject, Quota)>);
+
+impl rows::Row for WithOwners {
+    const TABLE: Table = Table::Past;
 }
 
 impl rows::Row for Settings {
@@ -30,7 +41,18 @@ impl rows::Row for Settings {
 impl Settings {
     fn of(view: &dyn View, directory: InodeId) -> Result<Settings, Fault> {
         let (quota, policy) = rows::domain(view, directory)?.map(|row| (row.quota, row.policy)).unwrap_or_default();
-        Ok(Settings { quota, policy, schedule: rows::get(view, &ScheduleRow::key(directory))? })
+        let owners = rows::owners::all_limits(view, directory)?;
+        Ok(Settings { quota, policy, schedule: rows::get(view, &ScheduleRow::key(directory))?, owners })
+    }
+
+    fn encode(mut self) -> Result<Vec<u8>, Fault> {
+        let owners = std::mem::take(&mut self.owners);
+        if owners.is_empty() { rows::encode(&self) } else { rows::encode(&WithOwners(self, owners)) }
+    }
+
+    fn decode(key: &[u8], saved: &[u8]) -> Result<Settings, Fault> {
+        let longer = rows::decode(key, saved).map(|WithOwners(settings, owners)| Settings { owners, ..settings });
+        longer.or_else(|_| rows::decode(key, saved))
     }
 }
 
@@ -44,7 +66,7 @@ pub(crate) fn save(tx: &mut Tx<'_>, directory: InodeId) -> Result<(), Fault> {
     if newest.predates(directory)? || newest.saved_settings(directory)?.is_some() {
         return Ok(());
     }
-    let settings = rows::encode(&Settings::of(tx.view(), directory)?)?;
+    let settings = Settings::of(tx.view(), directory)?.encode()?;
     let key = PastRow::settings_key(directory, snapshots.newest);
     past::index::insert(tx, snapshots.newest, key.bytes())?;
     tx.put_unnoted(key, &PastRow(Some(settings)))
@@ -54,7 +76,7 @@ pub(crate) fn save(tx: &mut Tx<'_>, directory: InodeId) -> Result<(), Fault> {
 pub(crate) fn in_snapshot(view: &dyn View, source: InodeId) -> Result<Settings, Failure> {
     let Some((past, directory)) = past::seen(view, source)? else { return Ok(Settings::default()) };
     Ok(match past.saved_settings(directory)? {
-        Some(PastRow(Some(saved))) => rows::decode(&directory.0.to_be_bytes(), &saved)?,
+        Some(PastRow(Some(saved))) => Settings::decode(&directory.0.to_be_bytes(), &saved)?,
         _ => Settings::of(view, directory)?,
     })
 }
@@ -100,9 +122,10 @@ impl RestoreSettings {
         // A directory that is older than the snapshot keeps what an administrator has set or cleared since.
         let is_new = past::seen(view, self.source)?.map_or(Ok(false), |(past, _)| past.predates(self.target))?;
         let lacks_quota = saved.quota.is_set() && !present.quota.is_set();
+        let lacks_owners = !saved.owners.is_empty() && present.owners.is_empty();
         let lacks_policy = saved.policy.is_set() && !present.policy.is_set();
         let schedule = saved.schedule.filter(|_| present.schedule.is_none());
-        if !is_new || !lacks_quota && !lacks_policy && schedule.is_none() {
+        if !is_new || !lacks_quota && !lacks_policy && !lacks_owners && schedule.is_none() {
             return Ok(SettingsPlan::default());
         }
         if !self.is_admin && !self.may_restore(view)? {
@@ -123,6 +146,13 @@ impl RestoreSettings {
                 schedules::restored(view, Creator { key: self.key, uid, is_admin: self.is_admin }, schedule)?;
             is_incomplete |= new.schedule.is_none();
         }
+        let restores_owners =
+            lacks_owners && self.is_admin && settle(owner_limits::require_countable(view, self.target))?.is_ok();
+        is_incomplete |= lacks_owners && !restores_owners;
+        if restores_owners && self.with_quota {
+            new.owners = saved.owners;
+        }
+        let lacks_quota = lacks_quota || restores_owners;
         Ok(SettingsPlan { new: (new != present).then_some(new), lacks_quota, is_incomplete })
     }
 
@@ -135,12 +165,18 @@ impl RestoreSettings {
     }
 
     pub(crate) fn apply(&self, tx: &mut Tx<'_>) -> Result<(), Failure> {
-        let Some(Settings { quota, policy, schedule }) = self.decide(tx.view())?.new else { return Ok(()) };
+        let Some(Settings { quota, policy, schedule, owners }) = self.decide(tx.view())?.new else { return Ok(()) };
         let present = Settings::of(tx.view(), self.target)?;
         if let Some(schedule) = schedule.filter(|_| present.schedule.is_none()) {
             save(tx, self.target)?;
             // It begins in the next period, because the directory is not complete yet.
             tx.put(ScheduleRow::key(self.target), &ScheduleRow { last: None, waits_since: Some(tx.now), ..schedule })?;
+        }
+        if owners != present.owners {
+            require_governable(tx.view(), self.target)?;
+            reconfigure(tx, self.target, |tx, _| {
+                owners.iter().try_for_each(|(subject, quota)| owner_limits::edit(tx, self.target, *subject, |_| *quota))
+            })?;
         }
         if (&quota, &policy) == (&present.quota, &present.policy) {
             return Ok(());

@@ -1,10 +1,12 @@
 //! `Rig` recounts every domain with `fsck` after each command.
 
 mod moves;
+mod owners;
 mod restricted;
 mod retained;
 mod settings;
 
+use dfs_proto::internal::owners::OwnerChange;
 use dfs_proto::msg::admin::{ProblemKind, Trash};
 use dfs_proto::msg::meta::{NewNode, Op, OpReply, RenameMode, Step};
 use dfs_proto::msg::policy::Usage;
@@ -251,11 +253,19 @@ fn random_changes_keep_every_total_right() {
             rig.apply(Body::SetTrash(Trash { keep_s: 1000, min_age_s: 0 })).unwrap();
         }
         let mut directories = vec![ROOT];
-        for _ in 0..120 {
+        for _ in 0..150 {
             let (from, to) = (directories[below(directories.len())], directories[below(directories.len())]);
             let (text, other) = (["a", "b", "c"][below(3)], ["a", "b", "c"][below(3)]);
             // Many of these are refused, which must change nothing.
-            match below(12) {
+            match below(15) {
+                12 | 13 => {
+                    let change = [OwnerChange::Count, OwnerChange::StopCounting][below(3) / 2];
+                    owners::configure(&mut rig, from, change);
+                }
+                14 => {
+                    let inode = rig.lookup(from, text).map_or(from, |attr| attr.inode);
+                    owners::chown(&mut rig, inode, below(3) as u32, below(3) as u32);
+                }
                 0..=2 => {
                     if let Ok(OpReply::Made { attr, .. }) = rig.op(mkdir(from, text)) {
                         directories.push(attr.inode);

@@ -44,6 +44,7 @@ fn the_console_and_the_metrics_show_snapshots_quotas_backups_and_certificates() 
     cluster.run(["mkdir", "/empty"]).unwrap();
     cluster.run(["quota", "set", "/empty", "--files", "1000"]).unwrap();
     cluster.run(["quota", "set", "/team", "--bytes", "1M"]).unwrap();
+    cluster.run(["quota", "set", "/team", "--count-owners"]).unwrap();
     cluster.run(["mv", "/team", &team]).unwrap();
     cluster.run(["snapshot", "create", "monday"]).unwrap();
 
@@ -85,7 +86,7 @@ fn the_console_and_the_metrics_show_snapshots_quotas_backups_and_certificates() 
 
     for width in [1280, 375] {
         browser.call("Emulation.setDeviceMetricsOverride", screen(width));
-        site.show(browser, "quotas", &[&team, "nearly full", "950 KiB of 1 MiB", "/empty", "1 of 1,000"]);
+        site.show(browser, "quotas", &[&team, "nearly full", "950 KiB of 1 MiB", "/empty", "1 of 1,000", "user 0"]);
         site.show(browser, "snapshots", &[&team, "24 hourly, 4 weekly", "by its schedule", "monday"]);
         site.show(browser, "backups", &[BACKUPS, "complete", "of at most 256"]);
         site.show(browser, "certificates", &["2 certificates expired or", "laptop", "visitor", "dn1", "400 days"]);

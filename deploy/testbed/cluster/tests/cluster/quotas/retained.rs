@@ -22,6 +22,7 @@ fn retained_data_stays_within_quotas_and_permissions() {
         the_trash_is_limited,
         the_trash_opens_no_closed_directory,
         a_new_key_has_no_history,
+        users_and_groups_have_limits,
     ]);
     bed.cluster.run(["fsck"]).unwrap();
 }

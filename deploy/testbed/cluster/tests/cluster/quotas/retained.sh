@@ -117,3 +117,34 @@ a_new_key_has_no_history() {
     equal "$(with replacement cat /.snapshots/earlier/file)" secret
     with replacement trash restore /file
 }
+
+users_and_groups_have_limits() {
+    as() { setpriv --reuid "$1" --regid "$1" --clear-groups "${@:2}"; }
+    used() { dfs --json quota report /scratch | grep -o '{[^{}]*}' | grep "\"$1\"" | grep "\"id\":$2[,}]" | field used_bytes; }
+    mkdir -m 777 "$mnt/scratch"
+    fails --count-owners dfs quota report /scratch
+    fails "no user" dfs quota set /scratch --user no-such-user --bytes 1M
+    fails "cannot be used" dfs quota set /scratch --user 1 --group 1 --bytes 1M
+    dfs quota set /scratch --each-user --bytes 1M --no-wait
+    dfs quota set /scratch --user 1702 --bytes none --no-wait
+    dfs quota set /scratch --group 1750 --bytes 128K
+    dfs cluster key scratcher --subtree /scratch
+    cd "$mnt/scratch"
+    mkdir -m 777 work
+    fails '"/scratch" already counts' dfs quota set /scratch/work --count-owners
+    fails "quota exceeded" as 1701 dd if=/dev/zero of=work/first bs=64K count=17
+    as 1702 dd if=/dev/zero of=work/second bs=64K count=17 status=none
+    fails "quota exceeded" chown 1703 work/second
+    equal "$(used user 1701) $(used user 1702)" "$MIB $((17 * 65536))"
+    equal "$(($(as 1701 stat -f -c '%b * %S' .))) $(as 1701 stat -f -c %a .)" "$MIB 0"
+    echo more | fails "for user 1701" dfs append - /scratch/work/first
+    chown 1703 work/first
+    install -d -m 2777 -g 1750 project
+    fails "quota exceeded" as 1701 dd if=/dev/zero of=project/file bs=64K count=3
+    equal "$(used user 1701) $(used group 1750) $(used user 1703)" "131072 131072 $MIB"
+    dfs quota report /scratch | grep 'user 1703 (full)'
+    equal "$(with scratcher --json quota report / | grep -o '"id":[0-9]*' | sort -u)" '"id":0'
+    fails "" with scratcher quota clear / --all-owners
+    dfs quota clear /scratch --all-owners
+    chown 1703 work/second
+}

@@ -2,6 +2,7 @@
 
 use dfs_client::Options;
 use dfs_client::admin::{KeyInfo, Policy, Quota, Scope, Trash};
+use dfs_client::internal::owners::{self, Owner, OwnerChange, Subject};
 use dfs_cluster::acl;
 use dfs_proto::msg::history::Retention;
 use dfs_proto::msg::keys::RESTRICTED_IDS;
@@ -127,6 +128,40 @@ pub async fn keep_their_quotas() -> Result<()> {
     );
     let link = mount.link(&ROOT, mount.lookup(&ROOT, large, &name("39")).await?.inode, top, &name("link")).await;
     ensure!(link.as_ref().is_err_and(|error| error.kind == ErrorKind::CrossQuota), "a link out of a quota: {link:?}");
+    finish(bed).await
+}
+
+/// Three users of one mount take turns, and the third has a low limit.
+pub async fn under_limits_of_owners() -> Result<()> {
+    let bed = Bed::start(TWO_MOUNTS).await?;
+    let (mount, dir) = (&bed.clients[0].dfs, mkdir(&bed.observer, InodeId::ROOT, "scratch").await?);
+    bed.observer.setattr(&ROOT, dir, SetAttr { mode: Some(0o777), ..SetAttr::default() }, None).await?;
+    let low = Quota { bytes: Some(40), files: Some(15) };
+    for (subject, quota) in [(Subject::EachUser, QUOTA), (Subject::One(Owner::User(3)), low)] {
+        owners::change(&bed.observer, dir, OwnerChange::Set(subject, quota)).await?;
+    }
+    let create = async |number: usize, users: usize| {
+        let user = Caller { uid: (1 + number % users) as u32, gid: 9, groups: Vec::new() };
+        let options = MakeOptions { exclusive: true, open: Some(OpenMode::WRITE), ..MakeOptions::default() };
+        let made = mount.make(&user, dir, &name(&number.to_string()), NewNode::File, 0o644, options).await?;
+        let file = made.file.expect("it was opened");
+        file.write(0, "data".into()).await.and(file.settle().await).and(file.store().await)
+    };
+    let before = log_index(&bed).await?;
+    for number in 0..OPERATIONS {
+        create(number, 2).await?;
+    }
+    mount.store_all().await?;
+    require_batched("two users", log_index(&bed).await? - before, OPERATIONS)?;
+    for number in OPERATIONS..OPERATIONS + 60 {
+        if let Err(error) = create(number, 3).await {
+            ensure!(error.kind == ErrorKind::QuotaExceeded && error.message.ends_with("for user 3"), "{error}");
+        }
+    }
+    mount.store_all().await?;
+    let report = owners::report(&bed.observer, &ROOT, dir).await?.context("no report")?;
+    let used = Vec::from_iter(report.owners[1..4].iter().map(|usage| (usage.bytes, usage.files)));
+    ensure!(used == [(3080, 770), (3080, 770), (40, 15)], "{report:?}");
     finish(bed).await
 }
 

@@ -47,6 +47,9 @@ impl World {
         let reader = self.bed.client(99, false, false).await?;
         self.user.state.tree = contents::compare(&reader, &self.user.state).await?;
         reader.shutdown().await?;
+        if let Some(owned) = &self.user.state.owned {
+            eventually(async || owned.compare(&self.user.admin).await).await.context("check `owners`")?;
+        }
         Box::pin(self.check_history()).await?;
         Box::pin(self.check_mirror()).await.context("check `mirror`")?;
         for directory in 0..self.user.state.policies.len() {

@@ -23,7 +23,7 @@ features! {
     Writes, Clones, Delegations, Contention, Quotas, Policies, Erasure, Classes, Compaction, Snapshots, Trash, Backups,
     Restores, Balancing, Decommissioning, FullDisks, Kills, Wipes, BitFlips, Partitions, Losses, Publishing, BatchedOpens,
     Versioning, AbsentDisks, RetiredDisks, Setups, History, FullBackups, Rotation, Mirrors, HandOvers, CsiVolumes,
-    HadoopRetries, RestrictedKeys, TimeJumps, Replacements, Settings, Locks
+    HadoopRetries, RestrictedKeys, TimeJumps, Replacements, Settings, Locks, OwnerQuotas
 }
 
 impl Feature {
@@ -206,6 +206,8 @@ pub struct Round {
     pub jump: Option<ClockJump>,
     /// Draws the cluster settings with which the round begins.
     pub settings: Option<Dice>,
+    /// Draws the steps of users with limits.
+    pub owners: Option<Dice>,
     pub operations: Vec<Step<Operation>>,
     /// Each with the operations that run during it.
     pub events: Vec<(Step<Event>, Vec<Step<Operation>>)>,
@@ -273,7 +275,7 @@ impl Planner {
                 disasters.push(self.step(*disaster));
             }
         }
-        Round { jump: None, settings: None, operations: self.operations(16), events, disasters }
+        Round { jump: None, settings: None, owners: None, operations: self.operations(16), events, disasters }
     }
 
     fn outages(&mut self) -> Event {

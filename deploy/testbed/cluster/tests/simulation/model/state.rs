@@ -75,6 +75,7 @@ pub struct State {
     pub mirrored: Option<dfs_client::internal::mirror::Pass>,
     pub volumes: super::csi::Volumes,
     pub settings: super::safeguards::Settings,
+    pub owned: Option<super::owners::Owned>,
     pub policies: [Policy; DIRECTORIES],
     /// Files whose data no policy has ever allowed to be encoded.
     pub never_encoded: BTreeSet<FileId>,

@@ -117,3 +117,15 @@ fn only_an_unrestricted_key_gets_a_journal_under_a_quota_that_is_used_up() {
     rig.open_session();
     assert_eq!(begin_journal(&mut rig, team, "b"), None);
 }
+
+#[test]
+fn commits_and_moves_stop_at_the_margin_of_their_owner() {
+    let (mut rig, _) = restricted(Rig::new());
+    let shared = super::owners::shared(&mut rig, 10);
+    let (inside, outside) = (rig.mkdir_delegated(shared, "in"), rig.mkdir_delegated(ROOT, "out"));
+    let (file, chunk) = (rig.write_new(inside, "a", 110), rig.allocate(1)[0]);
+    assert_eq!(kind_of(rig.commit_at(file, chunk, 110, 1, true)), EXCEEDED);
+    rig.write_new(outside, "b", 1);
+    assert_eq!(step(&mut rig, moved((outside, "b"), (inside, "b"), RenameMode::Replace)), EXCEEDED);
+    assert_eq!(begin_journal(&mut rig, shared, "synced"), EXCEEDED);
+}

@@ -12,6 +12,7 @@ const OVERLAYS: &[(Feature, Overlay)] = &[
     (Feature::RetiredDisks, |planner, rounds| planner.add_damage(rounds, Event::DetachDisk { returns: false })),
     (Feature::Replacements, Planner::use_replacements),
     (Feature::Settings, Planner::draw_settings),
+    (Feature::OwnerQuotas, Planner::draw_owners),
     (Feature::Setups, Planner::add_setups),
     (Feature::FullBackups, Planner::lose_site),
     // It takes one step in each round.
@@ -101,6 +102,12 @@ impl Planner {
     fn draw_settings(&mut self, rounds: &mut [Round]) {
         for round in &mut rounds[1..] {
             round.settings = Some(Dice::new(self.dice.throw()));
+        }
+    }
+
+    fn draw_owners(&mut self, rounds: &mut [Round]) {
+        for round in rounds {
+            round.owners = Some(Dice::new(self.dice.throw()));
         }
     }
 

@@ -1,0 +1,67 @@
+//! Quotas of users and groups.
+
+pub use dfs_proto::internal::owners::{Owner, OwnerChange, OwnerReport, OwnerUsage, Subject, UNLIMITED};
+use dfs_proto::internal::owners::{OwnerReply, OwnerRequest};
+use dfs_proto::msg::policy::{Governed, Policy, Usage};
+use dfs_proto::{Caller, InodeId};
+
+use crate::api::dfs::Dfs;
+use crate::api::policy::Space;
+use crate::error::{Result, unexpected_answer};
+
+/// Changes the limits of owners in a directory. Needs an administrator's certificate.
+///
+/// # Errors
+/// Those of [`Dfs::set_quota`], and `InvalidArgument` if a directory above or below this one counts by owner.
+pub async fn change(dfs: &Dfs, directory: InodeId, change: OwnerChange) -> Result<()> {
+    let session = dfs.client.session(dfs.client.deadline()).await?;
+    dfs.client.send_queued().await?;
+    dfs.client.ask_about_owners(&Caller::ROOT, OwnerRequest::Change { directory, change }).await?;
+    session.set_governed();
+    Ok(())
+}
+
+/// Lists all owners for an administrator, and otherwise the caller's user and groups. `None` if no directory at or above
+/// the inode counts by owner.
+pub async fn report(dfs: &Dfs, caller: &Caller, inode: InodeId) -> Result<Option<OwnerReport>> {
+    let (mut owners, mut from) = (Vec::new(), Owner::FIRST);
+    loop {
+        let mut page = match dfs.client.ask_about_owners(caller, OwnerRequest::Report { inode, from }).await? {
+            OwnerReply::Report(Some(page)) if page.next.is_none_or(|next| next > from) => page,
+            OwnerReply::Report(None) => return Ok(None),
+            _ => return Err(unexpected_answer("the report of owners")),
+        };
+        owners.append(&mut page.owners);
+        let Some(next) = page.next else { return Ok(Some(OwnerReport { owners, ..page })) };
+        from = next;
+    }
+}
+
+/// As [`report`], for the user and then the group of a file that the caller would create in `directory`.
+pub async fn limits_of(dfs: &Dfs, caller: &Caller, directory: InodeId) -> Result<Option<OwnerReport>> {
+    dfs.client.limits_of(caller, directory).await
+}
+
+/// Whether this very directory counts by owner.
+pub async fn counts_owners(dfs: &Dfs, directory: InodeId) -> Result<bool> {
+    Ok(limits_of(dfs, &Caller::ROOT, directory).await?.is_some_and(|report| report.directory == directory))
+}
+
+/// Like [`Dfs::space`], within the caller's limits too.
+pub async fn space(dfs: &Dfs, caller: &Caller, inode: InodeId) -> Result<Space> {
+    dfs.space_of(caller, inode).await
+}
+
+/// How much all limits let a file grow, up to one allowance.
+pub async fn allowed_bytes(dfs: &Dfs, file: InodeId) -> Result<Option<u64>> {
+    Ok(dfs.client.ask_allowance(file, None).await?.all.bytes.map(|(_, free)| free))
+}
+
+/// Describes each owner's limit like the quota of a directory.
+pub fn as_quotas(report: &OwnerReport) -> Vec<Governed> {
+    let one = |&OwnerUsage { bytes, files, quota, .. }: &OwnerUsage| {
+        let usage = Usage { bytes, files, ..Usage::default() };
+        Governed { directory: report.directory, quota, policy: Policy::default(), usage, counting: report.counting }
+    };
+    report.owners.iter().map(one).collect()
+}
