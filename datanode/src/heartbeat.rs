@@ -184,6 +184,7 @@ impl Link {
             return;
         }
         self.classes.after_heartbeat(node, &connection, reply.term);
+        crate::compression::after_heartbeat(node, &connection);
         for left in node.outcomes.take_records() {
             let (leader, request) = (connection.clone(), AddedRequest::LeftRecords(left));
             tokio::spawn(async move {

@@ -6,13 +6,14 @@
 //! * `heartbeat`: tells every namenode how the node stands, and hears the leader.
 //! * `orders`, `replicate`, `gather`: what the leader orders, carried out; `source` is how they read of other nodes.
 //! * `stripe`: parity, verification and rebuilding of erasure-coded stripes.
-//! * `scrub`, `upkeep`, `drain`: background work by deadline, by interval, by wish.
+//! * `scrub`, `upkeep`, `drain`, `compression`: background work.
 //!
 //! The formats on disk are drawn in `FORMAT.md`.
 
 mod activity;
 mod classes;
 mod clock;
+mod compression;
 mod config;
 mod credentials;
 mod drain;

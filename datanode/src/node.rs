@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::activity::Meter;
 use crate::clock::LeaderClock;
+use crate::compression::Compression;
 use crate::config::{Config, NamenodeAddr};
 use crate::credentials::Revocations;
 use crate::heartbeat::{Outcomes, group};
@@ -52,6 +53,7 @@ pub struct Node {
     pub orders: Orders,
     pub outcomes: Outcomes,
     pub scrub: Wish,
+    pub compression: Compression,
     pub revocations: Revocations,
     pub meter: Meter,
     pub read_memory: Semaphore,
@@ -101,6 +103,7 @@ impl Node {
             pool,
             orders,
             outcomes: Outcomes::default(),
+            compression: Compression::default(),
             meter: Meter::default(),
             read_memory: Semaphore::new(READ_MEMORY_BYTES),
             inline_reads: Semaphore::new(tokio::runtime::Handle::current().metrics().num_workers() / 2),

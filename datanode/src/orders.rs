@@ -116,6 +116,10 @@ impl Orders {
         }
     }
 
+    pub fn has_copies(&self) -> bool {
+        self.accepted.lock().iter().any(|(kind, _)| *kind == Kind::Copy)
+    }
+
     /// Has a replica verified that could not be read, as if it had been ordered.
     pub fn suspect(&self, chunk: ChunkId) {
         // Epoch and length of any: it is the replica as it stands that is examined.

@@ -120,6 +120,7 @@ async fn live(
     tasks.spawn(upkeep::sync_lazily(node.clone(), background.clone()));
     tasks.spawn(upkeep::maintain_volumes(node.clone(), background.clone()));
     tasks.spawn(upkeep::unlock_volumes(node.clone(), background.clone()));
+    tasks.spawn(crate::compression::run(node.clone(), background.clone()));
     tasks.spawn(drain::run(node.clone(), background.clone()));
     tasks.spawn(scrub::run_all(node.clone(), background.clone()));
     let scan = node.clone();

@@ -19,6 +19,7 @@ mod placer;
 mod recalls;
 mod reign;
 mod reports;
+mod savings;
 mod sessions;
 mod snapshots;
 mod space;

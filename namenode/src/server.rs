@@ -8,6 +8,7 @@ mod audit;
 mod backups;
 mod check;
 mod client;
+mod compression;
 pub(crate) mod datanode;
 mod delegations;
 mod diagnose;

@@ -6,6 +6,10 @@ pub use crate::msg::added_data::*;
 pub use crate::msg::mounts::*;
 pub use crate::msg::quotas::{QUOTA_DIRECTORIES_MAX, QuotaReply, QuotaRequest};
 
+pub mod compression {
+    pub use crate::msg::compression::*;
+}
+
 pub mod blame {
     pub use crate::msg::blame::*;
 }

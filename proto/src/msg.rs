@@ -8,6 +8,7 @@ pub(crate) mod added_data;
 pub mod admin;
 pub mod backup;
 pub(crate) mod blame;
+pub(crate) mod compression;
 pub mod console;
 pub mod data;
 pub mod delegation;

@@ -12,6 +12,11 @@ const FEED_HOURS_MAX: u64 = 720;
 /// A hundred years.
 const RETENTION_DAYS_MAX: u64 = 36_525;
 
+/// A datanode that restarts knows a replica's age only since its last scrub, so a longer one might never be reached.
+const COMPRESS_AFTER_MAX_S: u64 = 7 * 86_400;
+
+const TIME_UNITS: [(char, u64); 4] = [('d', 86_400), ('h', 3600), ('m', 60), ('s', 1)];
+
 /// A cluster setting. Its value is a number; a switch is 0 or 1.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 #[non_exhaustive]
@@ -52,6 +57,8 @@ pub enum Setting {
     RetentionMaxDays,
     /// Whether mirrors put a hold on the snapshots that their next pass needs.
     MirrorHolds,
+    /// The age in seconds at which datanodes compress a sealed replica. 0 turns compression off.
+    CompressAfter,
 }
 
 /// The pattern for the settings that are on in a new cluster and off in an upgraded one.
@@ -96,6 +103,7 @@ impl Setting {
         Setting::KeepMovedBackups,
         Setting::RetentionMaxDays,
         Setting::MirrorHolds,
+        Setting::CompressAfter,
     ];
 
     /// The key on the command line and in the state. It never changes.
@@ -119,6 +127,7 @@ impl Setting {
             Setting::KeepMovedBackups => "keep-moved-backups",
             Setting::RetentionMaxDays => "retention-max-days",
             Setting::MirrorHolds => "hold-mirror-base",
+            Setting::CompressAfter => "compress-after",
         }
     }
 
@@ -130,7 +139,7 @@ impl Setting {
             Setting::Replication => 3,
             Setting::MinCopies => 2,
             Setting::RetentionMaxDays => 366,
-            Setting::Placement | Setting::ChangeFeedHours => 0,
+            Setting::Placement | Setting::ChangeFeedHours | Setting::CompressAfter => 0,
         }
     }
 
@@ -140,7 +149,7 @@ impl Setting {
             switch!() => 1,
             Setting::Repair(_) => 0,
             Setting::Replication | Setting::MinCopies | Setting::RetentionMaxDays => self.unset_value(),
-            Setting::Placement | Setting::ChangeFeedHours => 0,
+            Setting::Placement | Setting::ChangeFeedHours | Setting::CompressAfter => 0,
         }
     }
 
@@ -157,6 +166,7 @@ impl Setting {
             Setting::Replication | Setting::MinCopies => (1..=u64::from(REPLICATION_MAX)).contains(&value),
             Setting::Placement => Rule::from_value(value).is_some(),
             Setting::ChangeFeedHours => value <= FEED_HOURS_MAX,
+            Setting::CompressAfter => value <= COMPRESS_AFTER_MAX_S,
             Setting::RetentionMaxDays => (1..=RETENTION_DAYS_MAX).contains(&value),
         }
     }
@@ -172,7 +182,13 @@ impl Setting {
                 let value = text.parse().ok().filter(|value| self.allows(*value));
                 value.ok_or_else(|| format!("{} must be a number from 1 to {REPLICATION_MAX}", self.key()))
             }
-            (Setting::ChangeFeedHours, "off") => Ok(0),
+            (Setting::ChangeFeedHours | Setting::CompressAfter, "off") => Ok(0),
+            (Setting::CompressAfter, _) => {
+                let in_unit =
+                    |(unit, seconds)| text.strip_suffix::<char>(unit)?.parse::<u64>().ok()?.checked_mul(seconds);
+                let value = TIME_UNITS.into_iter().find_map(in_unit).filter(|value| *value > 0 && self.allows(*value));
+                value.ok_or_else(|| format!("{} must be `off` or a time from 1s to 7d, such as 10m or 1h", self.key()))
+            }
             (Setting::ChangeFeedHours, text) => {
                 let value = text.parse().ok().filter(|value| self.allows(*value));
                 value.ok_or_else(|| format!("{} must be `off` or a number up to {FEED_HOURS_MAX}", self.key()))
@@ -190,7 +206,12 @@ impl Setting {
         match self {
             switch!() => if value == 0 { "off" } else { "on" }.to_owned(),
             Setting::Repair(_) => RepairLimit::format(value),
-            Setting::ChangeFeedHours if value == 0 => "off".to_owned(),
+            Setting::ChangeFeedHours | Setting::CompressAfter if value == 0 => "off".to_owned(),
+            Setting::CompressAfter => {
+                let (unit, seconds) =
+                    TIME_UNITS.into_iter().find(|unit| value.is_multiple_of(unit.1)).unwrap_or(('s', 1));
+                format!("{}{unit}", value / seconds)
+            }
             Setting::ChangeFeedHours | Setting::Replication | Setting::MinCopies | Setting::RetentionMaxDays => {
                 value.to_string()
             }
@@ -202,6 +223,15 @@ impl Setting {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_age_for_compression_needs_a_unit_and_has_limits() {
+        let parsed = |text| Setting::CompressAfter.parse(text).map(|value| Setting::CompressAfter.format(value));
+        assert_eq!(["90s", "120m", "7d"].map(|text| parsed(text).unwrap()), ["90s", "2h", "7d"]);
+        for text in ["", "5", "0s", "8d", "1M", "-1h", "9999999999999999999d"] {
+            assert!(parsed(text).is_err(), "{text}");
+        }
+    }
 
     #[test]
     fn formatted_values_parse_and_other_text_is_refused() {

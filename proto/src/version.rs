@@ -33,7 +33,7 @@ pub const PREVIOUS_STATE_VERSION: u32 = 18;
 
 /// Version of a chunk file, in its header; drawn in `datanode/FORMAT.md`.
 ///
-/// 1: two header slots, frame index region, data region.
+/// 1: two header slots, frame index region, data region. Compressed replicas have the version 2.
 pub const CHUNK_FILE_VERSION: u16 = 1;
 
 /// Version of the `IDENTITY` file that every data folder holds.

@@ -142,6 +142,7 @@ impl Store {
                 short: false,
                 inode: 0,
                 unchecked: false,
+                form: super::Form::Plain,
             },
         );
         Ok(open)

@@ -19,6 +19,7 @@ use rustix::io::{Errno, ReadWriteFlags, preadv2};
 use super::ahead::Zeros;
 use super::bulk::{Bulk, BulkFile, write_all_vectored_at};
 use super::format::{self, ENTRY_LEN, Header, HeaderFault, SLOTS_LEN, data_offset, entry_offset};
+use super::packed::{LAYOUT_LEN, LAYOUT_START, Layout};
 
 /// Bytes read at once by whoever goes through a chunk: large enough to hide the cost of a call, small
 /// enough that a few readers fit in memory.
@@ -44,6 +45,8 @@ pub struct ChunkFile {
     is_streamed: bool,
     /// The first entries of the index, which are then not read from the file.
     cached_index: Bytes,
+    /// Set if the file is compressed.
+    layout: Option<Layout>,
     chunk: ChunkId,
 }
 
@@ -92,16 +95,50 @@ impl ChunkFile {
 
     pub fn open(path: &Path, chunk: ChunkId) -> io::Result<ChunkFile> {
         let file = OpenOptions::new().read(true).write(true).open(path)?;
-        Ok(ChunkFile::new(file, chunk))
+        ChunkFile::new(file, chunk).with_layout()
     }
 
     pub fn open_read_only(path: &Path, chunk: ChunkId) -> io::Result<ChunkFile> {
-        Ok(ChunkFile::new(File::open(path)?, chunk))
+        ChunkFile::new(File::open(path)?, chunk).with_layout()
+    }
+
+    /// As `open_read_only`. It saves a disk read if the file has this inode number, which is known to be a plain file's.
+    pub fn open_expecting(path: &Path, chunk: ChunkId, plain_inode: Option<u64>) -> io::Result<ChunkFile> {
+        let file = ChunkFile::new(File::open(path)?, chunk);
+        if plain_inode.is_some_and(|inode| inode == file.inode()) { Ok(file) } else { file.with_layout() }
+    }
+
+    fn with_layout(self) -> io::Result<ChunkFile> {
+        match self.read_at(LAYOUT_START, LAYOUT_LEN) {
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(self),
+            bytes => Ok(ChunkFile { layout: Layout::decode(&bytes?), ..self }),
+        }
+    }
+
+    pub fn layout(&self) -> Option<Layout> {
+        self.layout
+    }
+
+    pub fn version(&self) -> u16 {
+        if self.layout.is_some() { format::PACKED_VERSION } else { dfs_proto::version::CHUNK_FILE_VERSION }
+    }
+
+    /// For the parts of a compressed file.
+    pub fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.file.write_all_at(bytes, offset)
+    }
+
+    /// The plain bytes of a range of the chunk.
+    pub fn data(&self, offset: u32, len: u32) -> io::Result<Vec<u8>> {
+        match self.layout {
+            Some(layout) => layout.unpack(&|at, len| self.read_at(at, len), offset..offset + len),
+            None => self.read_at(data_offset(offset), len as usize),
+        }
     }
 
     /// For the one reader of a piece of a stream (`cold`).
     pub fn streamed(self) -> ChunkFile {
-        ChunkFile { is_streamed: true, ..self }
+        ChunkFile { is_streamed: self.layout.is_none(), ..self }
     }
 
     pub fn with_index(self, cached_index: Bytes) -> ChunkFile {
@@ -110,7 +147,7 @@ impl ChunkFile {
 
     /// Another reader of the same descriptor. Neither may be `streamed`, which changes the descriptor's flags.
     pub fn share(&self) -> ChunkFile {
-        ChunkFile::new(self.file.clone(), self.chunk)
+        ChunkFile { layout: self.layout, ..ChunkFile::new(self.file.clone(), self.chunk) }
     }
 
     pub fn nonblocking(self) -> ChunkFile {
@@ -127,6 +164,7 @@ impl ChunkFile {
             zeros_end: AtomicU64::new(0),
             is_streamed: false,
             cached_index: Bytes::new(),
+            layout: None,
             chunk,
         }
     }
@@ -148,7 +186,7 @@ impl ChunkFile {
 
     /// Writes the header into its slot. The other slot, with the header before this one, stays.
     pub fn write_header(&self, header: &Header) -> io::Result<()> {
-        self.file.write_all_at(&header.encode(), header.slot_offset())
+        self.file.write_all_at(&header.encode_as(self.version()), header.slot_offset())
     }
 
     /// Writes frames that follow each other, the first of which has number `first`: their bytes, then
@@ -210,6 +248,9 @@ impl ChunkFile {
 
     /// How many bytes the entries and notes say were synced, at least; 0 if none can be read.
     pub fn noted_synced(&self) -> Result<u32, ReadFault> {
+        if self.layout.is_some() {
+            return Ok(0);
+        }
         let mut most = 0;
         let mut entries = vec![0; BATCH_ENTRIES as usize * ENTRY_LEN];
         for first in (0..CHUNK_FRAMES_MAX).step_by(BATCH_ENTRIES as usize) {
@@ -242,9 +283,9 @@ impl ChunkFile {
         self.file.sync_data()
     }
 
-    /// Removes every byte from chunk offset `len` on.
+    /// Removes every byte from chunk offset `len` on. A compressed file keeps them, beyond the length in its header.
     pub fn cut(&self, len: u32) -> io::Result<()> {
-        self.file.set_len(data_offset(len))
+        if self.layout.is_some() { Ok(()) } else { self.file.set_len(data_offset(len)) }
     }
 
     /// The file's inode number, or 0 if it cannot be read.
@@ -262,12 +303,22 @@ impl ChunkFile {
         if range.end <= self.cached_index.len() {
             return Ok(self.cached_index.slice(range));
         }
-        self.read_at(entry_offset(first), range.len()).map(Bytes::from).map_err(|e| ended_early(e, first))
+        // The table of a compressed file follows its last entry, and must not be read as further entries.
+        let stored = self.layout.map_or(count, |layout| count.min(layout.frames.saturating_sub(first)));
+        let mut entries =
+            self.read_at(entry_offset(first), stored as usize * ENTRY_LEN).map_err(|e| ended_early(e, first))?;
+        entries.resize(range.len(), 0);
+        Ok(entries.into())
     }
 
-    /// Bytes of the chunk that the file is long enough to hold.
+    /// Bytes of the chunk that the file is long enough to hold. A truncated compressed file counts as empty.
     pub fn data_len(&self) -> io::Result<u64> {
-        Ok(self.file.metadata()?.len().saturating_sub(format::DATA_START))
+        let file_len = self.file.metadata()?.len();
+        Ok(match self.layout {
+            Some(layout) if file_len >= u64::from(layout.file_len) => layout.len.into(),
+            Some(_) => 0,
+            None => file_len.saturating_sub(format::DATA_START),
+        })
     }
 
     /// The number of the frame that holds byte `offset`, in a chunk of `frames` frames.
@@ -284,7 +335,7 @@ impl ChunkFile {
 
     /// The bytes of one frame, whatever they are.
     pub fn frame_bytes(&self, number: u32, frame: &FrameHeader) -> Result<Vec<u8>, ReadFault> {
-        self.read_at(data_offset(frame.offset), frame.len as usize).map_err(|e| ended_early(e, number))
+        self.data(frame.offset, frame.len).map_err(|e| ended_early(e, number))
     }
 
     /// Reads all entries, which must follow each other from the start of the chunk.
@@ -330,7 +381,7 @@ impl ChunkFile {
             let cold = if self.is_streamed && bytes >= COLD_MIN { cold::read(&self.file, offset, len)? } else { None };
             batch.data = match cold {
                 Some(data) => data,
-                None => self.read_at(offset, len).map_err(|e| ended_early(e, first))?.into(),
+                None => self.data(head.offset, bytes).map_err(|e| ended_early(e, first))?.into(),
             };
         }
         Ok(batch)

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dfs_proto::chunk::{digest_shard, replica_digest};
+use dfs_proto::internal::compression::Saving;
 use dfs_proto::limits::DIGEST_SHARDS;
 use dfs_proto::msg::node::{ReplicaReport, ScrubStatus};
 use dfs_proto::{ChunkId, Epoch};
@@ -13,6 +14,7 @@ use parking_lot::Mutex;
 
 use super::format::State;
 use super::index::Record;
+use super::packed::Layout;
 
 /// What is known of one replica without touching its file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -38,6 +40,33 @@ pub struct Replica {
     pub inode: u64,
     /// Taken from the index at the start, and not yet compared with its file.
     pub unchecked: bool,
+    /// The index does not record `Packed`, so that shows only after the check.
+    pub form: Form,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Form {
+    Plain,
+    /// Plain, and not worth another attempt.
+    Incompressible,
+    Packed {
+        stored_len: u32,
+    },
+}
+
+impl Form {
+    pub fn of(layout: Option<Layout>) -> Form {
+        layout.map_or(Form::Plain, |layout| Form::Packed { stored_len: layout.stored_len() })
+    }
+
+    pub fn is_packed(self) -> bool {
+        matches!(self, Form::Packed { .. })
+    }
+
+    /// What a look at the file has `found`. A plain file does not show that it is incompressible.
+    pub fn updated(self, found: Form) -> Form {
+        if (self, found) == (Form::Incompressible, Form::Plain) { self } else { found }
+    }
 }
 
 pub struct Chunks {
@@ -51,6 +80,7 @@ struct Shard {
     unsealed: BTreeSet<ChunkId>,
     /// XOR of `replica_digest` over what is sealed and not lost.
     digest: u64,
+    saving: Saving,
     /// How many replicas each volume has here.
     counts: BTreeMap<usize, u64>,
     /// The last result of `Shard::scrubbed`, until a sealed replica changes.
@@ -73,12 +103,29 @@ impl Replica {
     /// Its record in the volume's index.
     pub fn record(&self) -> Option<Record> {
         let Replica { inode, epoch, verified_s, frames, len, .. } = *self;
-        (self.state == State::Sealed && inode != 0).then_some(Record { inode, epoch: epoch.0, verified_s, frames, len })
+        let is_incompressible = self.form == Form::Incompressible;
+        (self.state == State::Sealed && inode != 0).then_some(Record {
+            inode,
+            epoch: epoch.0,
+            verified_s,
+            frames,
+            len,
+            is_incompressible,
+        })
     }
 
     /// Whether it is sealed, on this volume, and counts.
     pub fn is_sealed_on(&self, volume: usize) -> bool {
         self.volume == volume && self.state == State::Sealed && !self.lost
+    }
+
+    fn saving(self) -> Saving {
+        match self.form {
+            Form::Packed { stored_len } if !self.lost => {
+                Saving { plain_bytes: self.len.into(), stored_bytes: stored_len.into() }
+            }
+            _ => Saving::default(),
+        }
     }
 
     fn share(&self, chunk: ChunkId) -> u64 {
@@ -99,6 +146,8 @@ impl Shard {
         };
         let share = |replica: Option<Replica>| replica.map_or(0, |replica| replica.share(chunk));
         self.digest ^= share(old) ^ share(new);
+        let [before, after] = [old, new].map(|replica| replica.map(Replica::saving).unwrap_or_default());
+        self.saving = self.saving.minus(before).plus(after);
         if [old, new].iter().flatten().any(|replica| replica.state == State::Sealed) {
             self.scrubbed = None;
         }
@@ -211,12 +260,7 @@ impl Chunks {
 
     /// Every replica of a volume, in whatever state.
     pub fn on_volume(&self, volume: usize) -> Vec<(ChunkId, Replica)> {
-        let mut found = Vec::new();
-        for shard in &self.shards {
-            let shard = shard.lock();
-            found.extend(shard.replicas.iter().filter(|(_, r)| r.volume == volume).map(|(c, r)| (*c, *r)));
-        }
-        found
+        self.matching(|replica| replica.volume == volume)
     }
 
     /// The unchecked replicas of one shard.
@@ -236,6 +280,19 @@ impl Chunks {
             }
         }
         counts
+    }
+
+    pub fn saving(&self) -> Saving {
+        self.shards.iter().fold(Saving::default(), |sum, shard| sum.plus(shard.lock().saving))
+    }
+
+    /// The replicas that `selects` accepts.
+    pub fn matching(&self, selects: impl Fn(&Replica) -> bool) -> Vec<(ChunkId, Replica)> {
+        let mut found = Vec::new();
+        for shard in &self.shards {
+            found.extend(shard.lock().replicas.iter().filter(|(_, replica)| selects(replica)).map(|(c, r)| (*c, *r)));
+        }
+        found
     }
 
     /// Every shard's digest.
@@ -314,6 +371,7 @@ mod tests {
             short: false,
             inode: 0,
             unchecked: false,
+            form: Form::Plain,
         }
     }
 

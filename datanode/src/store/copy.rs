@@ -18,7 +18,7 @@ use super::error::StoreError;
 use super::format::{Header, State};
 use super::volume::{Purpose, Volume};
 use super::volumes::Moved;
-use super::{Replica, Store};
+use super::{Form, Replica, Store};
 use crate::clock;
 
 /// Chunks that something is on its way in of. A copy, a gathering and a move between volumes may come upon the same
@@ -39,9 +39,9 @@ pub struct Incoming {
     /// Bytes the chunk must have.
     pub len: u32,
     volume: Arc<Volume>,
-    path: PathBuf,
-    file: ChunkFile,
-    frames: u32,
+    pub(super) path: PathBuf,
+    pub(super) file: ChunkFile,
+    pub(super) frames: u32,
     have: u32,
     /// Let go of last: what is removed from disk is this copy's own.
     _claim: Claim,
@@ -72,8 +72,18 @@ impl Store {
         purpose: Purpose,
         target: Target<'_>,
     ) -> Result<Incoming, StoreError> {
+        self.begin_on(&self.choose_volume(u64::from(len), target)?, chunk, epoch, len, purpose)
+    }
+
+    pub(super) fn begin_on(
+        &self,
+        volume: &Arc<Volume>,
+        chunk: ChunkId,
+        epoch: Epoch,
+        len: u32,
+        purpose: Purpose,
+    ) -> Result<Incoming, StoreError> {
         let claim = self.copying.claim(chunk).ok_or(StoreError::Copying(chunk))?;
-        let volume = &self.choose_volume(u64::from(len), target)?;
         volume.take_room(u64::from(len), purpose)?;
         let path = volume.incoming_path(chunk);
         let file = self.write(volume, || {
@@ -131,10 +141,16 @@ impl Store {
 
     /// Replaces a replica of this datanode with a complete copy of it. A crash leaves at least one of the two.
     pub(super) fn publish_moved(&self, incoming: Incoming, old: &Replica) -> Result<Moved, StoreError> {
-        let chunk = incoming.chunk;
         self.finish(&incoming)?;
+        self.replace(incoming, old)
+    }
+
+    /// The second half of `publish_moved`, for a copy that is sealed and synced.
+    pub(super) fn replace(&self, incoming: Incoming, old: &Replica) -> Result<Moved, StoreError> {
+        let chunk = incoming.chunk;
         let _gate = self.gate(chunk);
-        let same = |now: Replica| (now.volume, now.epoch, now.state) == (old.volume, old.epoch, old.state);
+        let same =
+            |now: Replica| (now.volume, now.epoch, now.state, now.len) == (old.volume, old.epoch, old.state, old.len);
         if !self.chunks.get(chunk).is_some_and(same) {
             return Ok(Moved::NotNow);
         }
@@ -150,7 +166,7 @@ impl Store {
     }
 
     /// Seals the copy's file and syncs it.
-    fn finish(&self, incoming: &Incoming) -> Result<(), StoreError> {
+    pub(super) fn finish(&self, incoming: &Incoming) -> Result<(), StoreError> {
         let header = Header {
             cluster: self.cluster,
             chunk: incoming.chunk,
@@ -161,6 +177,10 @@ impl Store {
             whole: 0,
             generation: 2,
         };
+        if incoming.file.layout().is_some() {
+            // Neither slot may describe a compressed file as a plain one.
+            self.write(&incoming.volume, || incoming.file.write_header(&Header { generation: 1, ..header }))?;
+        }
         self.write(&incoming.volume, || incoming.file.write_header(&header))?;
         self.sync(&incoming.volume, &incoming.file)
     }
@@ -182,6 +202,7 @@ impl Store {
             short: false,
             inode: incoming.file.inode(),
             unchecked: false,
+            form: Form::of(incoming.file.layout()),
         };
         self.chunks.put(*chunk, replica);
         self.index(*chunk, &replica);

@@ -18,6 +18,8 @@ pub enum StoreError {
     NotOpen(ChunkId),
     #[error("chunk {0} is not sealed")]
     NotSealed(ChunkId),
+    #[error("the replica of chunk {0} is compressed")]
+    Compressed(ChunkId),
     #[error("the replica of chunk {chunk} has epoch {here}, but the request has epoch {asked}")]
     StaleEpoch { chunk: ChunkId, here: Epoch, asked: Epoch },
     #[error("chunk {chunk}: the frame starts at byte {found}, but the previous frame ends at {end}")]
@@ -62,7 +64,7 @@ impl StoreError {
             }
             StoreError::NotContiguous { .. } | StoreError::WrongDigest { .. } => ErrorKind::Malformed,
             StoreError::Full(_) => ErrorKind::FileTooLarge,
-            StoreError::NotSealed(_) => ErrorKind::NotSupported,
+            StoreError::NotSealed(_) | StoreError::Compressed(_) => ErrorKind::NotSupported,
             StoreError::NoSpace => ErrorKind::NoSpace,
             StoreError::NotScanned | StoreError::Copying(_) => ErrorKind::Unavailable,
             StoreError::VolumeFailed { .. } | StoreError::Io { .. } => ErrorKind::Internal,

@@ -15,6 +15,9 @@ pub const ENTRY_LEN: usize = 64;
 /// Where the chunk's bytes start.
 pub const DATA_START: u64 = INDEX_START + CHUNK_FRAMES_MAX as u64 * ENTRY_LEN as u64;
 
+/// The version of a compressed file.
+pub const PACKED_VERSION: u16 = 2;
+
 const MAGIC: &[u8; 8] = b"dfschunk";
 const HEADER_KEY: &[u8; 32] = b"dfs chunk file header v1........";
 const CHECKED_LEN: usize = SLOT_LEN - 32;
@@ -54,7 +57,7 @@ pub enum HeaderFault {
     Blank,
     #[error("not a chunk file")]
     NotAChunkFile,
-    #[error("the chunk file has format version {0}, but this program supports version {CHUNK_FILE_VERSION}")]
+    #[error("the chunk file has format version {0}, but this program supports versions up to {PACKED_VERSION}")]
     UnknownVersion(u16),
     #[error("the header is damaged")]
     Damaged,
@@ -72,9 +75,13 @@ impl Header {
     }
 
     pub fn encode(&self) -> [u8; SLOT_LEN] {
+        self.encode_as(CHUNK_FILE_VERSION)
+    }
+
+    pub(super) fn encode_as(&self, version: u16) -> [u8; SLOT_LEN] {
         let mut slot = [0; SLOT_LEN];
         slot[..8].copy_from_slice(MAGIC);
-        slot[8..10].copy_from_slice(&CHUNK_FILE_VERSION.to_le_bytes());
+        slot[8..10].copy_from_slice(&version.to_le_bytes());
         slot[10] = match self.state {
             State::Open => 1,
             State::Sealed => 2,
@@ -100,7 +107,7 @@ impl Header {
             return Err(HeaderFault::NotAChunkFile);
         }
         let version = u16::from_le_bytes([slot[8], slot[9]]);
-        if version != CHUNK_FILE_VERSION {
+        if ![CHUNK_FILE_VERSION, PACKED_VERSION].contains(&version) {
             return Err(HeaderFault::UnknownVersion(version));
         }
         if slot[CHECKED_LEN..] != *blake3::keyed_hash(HEADER_KEY, &slot[..CHECKED_LEN]).as_bytes() {
@@ -286,8 +293,8 @@ mod tests {
         assert_eq!(Header::newest(&[0; SLOTS_LEN]), Err(HeaderFault::Blank));
         assert_eq!(Header::newest(&slots(&[9; SLOT_LEN], &[0; SLOT_LEN])), Err(HeaderFault::NotAChunkFile));
         let mut newer = b;
-        newer[8] = 2;
-        assert_eq!(Header::newest(&slots(&a, &newer)), Err(HeaderFault::UnknownVersion(2)));
+        newer[8] = 3;
+        assert_eq!(Header::newest(&slots(&a, &newer)), Err(HeaderFault::UnknownVersion(3)));
     }
 
     #[test]

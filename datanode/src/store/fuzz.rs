@@ -1,4 +1,4 @@
-//! The check behind the fuzz target `chunk_file`.
+//! The checks behind the fuzz targets `chunk_file` and `packed`.
 
 use std::fs::File;
 use std::os::fd::AsRawFd;
@@ -10,6 +10,7 @@ use rustix::fs::{MemfdFlags, memfd_create};
 
 use super::chunk_file::ChunkFile;
 use super::format::{self, Header, State};
+use super::packed::{self, BLOCK_LEN, LAYOUT_START, Layout};
 use super::recover::{Tail, Walk};
 use super::verify_file;
 
@@ -80,6 +81,41 @@ pub fn chunk_file(input: &[u8]) {
     }
 }
 
+/// As `chunk_file`, for a compressed file of two blocks: changes its table, its blocks, its length and its layout.
+pub fn packed(input: &[u8]) {
+    let file = File::from(memfd_create("chunk", MemfdFlags::CLOEXEC).expect("a file in memory"));
+    let write = |bytes: &[u8], at: u64| file.write_all_at(bytes, at).expect("a write to memory");
+    let data = b"a line of text\n".repeat(5000);
+    let plain = |at: u64, len: usize| Ok(data[at as usize..][..len].to_vec());
+    let layout = packed::pack(&plain, (2, data.len() as u32), |bytes, at| file.write_all_at(bytes, at));
+    let layout = layout.expect("a write to memory").expect("a read from memory");
+    for (number, bytes) in (0..).zip(data.chunks(BLOCK_LEN as usize - 1)) {
+        let frame = FrameHeader::new(CHUNK, number * (BLOCK_LEN - 1), bytes);
+        write(&format::encode_entry(CHUNK, number, &frame, 0), format::entry_offset(number));
+    }
+
+    let changes = input.as_chunks().0;
+    for &[kind, place, a0, a1, a2, a3] in changes {
+        let (value, at) = (u32::from_le_bytes([a0, a1, a2, a3]), layout.table_offset(0) + u64::from(place));
+        match kind % 6 {
+            0 => write(&[a0], at),
+            1 => write(&value.to_le_bytes(), layout.table_offset(u32::from(place % 3))),
+            2 => file.set_len(at).expect("a resize in memory"),
+            3 => write(&Layout { frames: value, ..layout }.encode(), LAYOUT_START),
+            4 => write(&Layout { len: value, ..layout }.encode(), LAYOUT_START),
+            _ => write(&Layout { file_len: value, ..layout }.encode(), LAYOUT_START),
+        }
+    }
+
+    let path = PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()));
+    let changed = ChunkFile::open_read_only(&path, CHUNK).expect("the file opens");
+    let walk = Walk::whole(&changed, CHUNK, FRAMES);
+    assert!(walk.len == layout.len || !changes.is_empty(), "an unchanged file is whole");
+    if walk.len > 0 {
+        assert!(data.starts_with(&changed.data(0, walk.len).expect("accepted bytes can be read")));
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::collection::vec;
@@ -89,6 +125,7 @@ mod tests {
         #[test]
         fn a_changed_file_yields_only_written_bytes(input in vec(prop_oneof![Just(0), any::<u8>()], 1..42)) {
             super::chunk_file(&input);
+            super::packed(&input);
         }
     }
 }

@@ -29,6 +29,7 @@ pub struct Record {
     pub verified_s: u64,
     pub frames: u32,
     pub len: u32,
+    pub is_incompressible: bool,
 }
 
 pub struct Index {
@@ -137,7 +138,7 @@ fn write_whole(path: &Path, records: &[(ChunkId, Record)]) -> io::Result<()> {
 
 impl Record {
     fn encode(&self, chunk: ChunkId) -> [u8; RECORD_LEN] {
-        let sizes = u64::from(self.frames) | (u64::from(self.len) << 32);
+        let sizes = u64::from(self.frames) | (u64::from(self.is_incompressible) << 31) | (u64::from(self.len) << 32);
         let mut bytes = [0; RECORD_LEN];
         for (place, word) in bytes.chunks_exact_mut(8).zip([chunk.0, self.inode, self.epoch, self.verified_s, sizes]) {
             place.copy_from_slice(&word.to_le_bytes());
@@ -150,7 +151,8 @@ impl Record {
     fn decode(bytes: &[u8; RECORD_LEN]) -> Option<(ChunkId, Record)> {
         let (words, _) = bytes.as_chunks::<8>();
         let [chunk, inode, epoch, verified_s, sizes] = std::array::from_fn(|at| u64::from_le_bytes(words[at]));
-        let record = Record { inode, epoch, verified_s, frames: sizes as u32, len: (sizes >> 32) as u32 };
+        let (frames, is_incompressible) = (sizes as u32 & !(1 << 31), sizes & (1 << 31) != 0);
+        let record = Record { inode, epoch, verified_s, frames, is_incompressible, len: (sizes >> 32) as u32 };
         (record.encode(ChunkId(chunk)) == *bytes).then_some((ChunkId(chunk), record))
     }
 }

@@ -25,6 +25,9 @@ impl Store {
             return Err(StoreError::NotSealed(chunk));
         }
         let file = self.open_to_read(chunk, &replica)?;
+        if file.layout().is_some() {
+            return Err(StoreError::Compressed(chunk));
+        }
         let frames = file.index(replica.frames).map_err(|fault| StoreError::damaged(chunk, &fault))?;
         let described = LocalChunk { len: replica.len, data_start: data_offset(0), frames: replica.frames };
         Ok((described, file.into_file(), frames))

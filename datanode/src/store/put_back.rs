@@ -11,7 +11,7 @@ use super::chunk_file::{ChunkFile, Stamp};
 use super::format::State;
 use super::recover::Walk;
 use super::volume::Volume;
-use super::{Replica, Store};
+use super::{Form, Replica, Store};
 use crate::clock;
 
 /// With more rejected files than this, the datanode forgets them all and reads them again.
@@ -82,6 +82,7 @@ impl Store {
             short: false,
             inode: if is_sealed { file.inode() } else { 0 },
             unchecked: false,
+            form: Form::of(file.layout()),
         };
         Some((replica, stamp))
     }

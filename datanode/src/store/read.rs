@@ -113,7 +113,11 @@ impl Store {
     /// Opens the file of a replica, and follows it if it has just moved to another volume.
     pub(super) fn open_to_read(&self, chunk: ChunkId, replica: &Replica) -> Result<ChunkFile, StoreError> {
         Cost::OpenedFiles.add(1);
-        let open = |replica: &Replica| ChunkFile::open_read_only(&self.volume_of(replica).chunk_path(chunk), chunk);
+        let open = |replica: &Replica| {
+            let plain_inode =
+                (replica.inode != 0 && !replica.unchecked && !replica.form.is_packed()).then_some(replica.inode);
+            ChunkFile::open_expecting(&self.volume_of(replica).chunk_path(chunk), chunk, plain_inode)
+        };
         let has_moved = |now: &Replica| now.volume != replica.volume && now.epoch == replica.epoch;
         let opened = open(replica)
             .or_else(|error| self.chunks.get(chunk).filter(has_moved).map_or(Err(error), |now| open(&now)));

@@ -15,7 +15,7 @@ use super::format::{Header, State};
 use super::index::Record;
 use super::recover::Walk;
 use super::volume::Volume;
-use super::{Replica, Store};
+use super::{Form, Replica, Store};
 use crate::clock;
 
 /// Indexed replicas of each volume that are checked before the datanode serves: about a second on a spinning disk.
@@ -120,7 +120,12 @@ impl Store {
         let found =
             self.examine(&volume, chunk, indexed.inode).map_err(|source| StoreError::Io { what: "opening", source })?;
         let checked = self.chunks.update(chunk, |replica| {
-            *replica = Replica { verified_s: found.verified_s.min(replica.verified_s), lost: replica.lost, ..found };
+            *replica = Replica {
+                verified_s: found.verified_s.min(replica.verified_s),
+                lost: replica.lost,
+                form: replica.form.updated(found.form),
+                ..found
+            };
         });
         self.correct_index(&volume, chunk, indexed.record(), &found);
         Ok(checked)
@@ -210,6 +215,7 @@ impl Store {
         let verified_s =
             file.verified().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok()).map_or(0, |d| d.as_secs());
         let Header { epoch, state, frames, len, whole, .. } = header;
+        let blank = Replica { form: Form::of(file.layout()), ..blank };
         Ok(match state {
             State::Open => self.examine_open(volume, chunk, &file, Replica { epoch, verified_s, ..blank }),
             State::Sealed => {
@@ -276,11 +282,24 @@ fn unreadable_replica(volume: &Volume) -> Replica {
         short: false,
         inode: 0,
         unchecked: false,
+        form: Form::Plain,
     }
 }
 
 fn indexed_replica(volume: &Volume, record: &Record) -> Replica {
-    let Record { inode, epoch, verified_s, frames, len } = *record;
+    let Record { inode, epoch, verified_s, frames, len, is_incompressible } = *record;
+    let form = if is_incompressible { Form::Incompressible } else { Form::Plain };
     let (epoch, state) = (Epoch(epoch), State::Sealed);
-    Replica { epoch, state, frames, len, whole: len, verified_s, inode, unchecked: true, ..unreadable_replica(volume) }
+    Replica {
+        epoch,
+        state,
+        frames,
+        len,
+        whole: len,
+        verified_s,
+        inode,
+        unchecked: true,
+        form,
+        ..unreadable_replica(volume)
+    }
 }

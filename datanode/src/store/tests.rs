@@ -1,6 +1,7 @@
 //! The store's promises, on real files: what survives a crash, what is noticed, what is refused.
 
 mod classes;
+mod compression;
 mod crashes;
 mod journal;
 mod reframing;

@@ -14,7 +14,7 @@ use super::error::{self, StoreError};
 use super::format::{Header, HeaderFault, State};
 use super::recover::Walk;
 use super::volume::chunk_of;
-use super::{Replica, Store};
+use super::{Form, Replica, Store};
 use crate::clock;
 use crate::monitoring::events::TOTALS;
 
@@ -85,9 +85,17 @@ impl Store {
             None if walk.len == examined.len => {
                 let now_s = clock::now_s();
                 let same = |replica: &Replica| (replica.epoch, replica.volume) == (epoch, examined.volume);
+                let inode = file.inode();
+                let note = |replica: &mut Replica| {
+                    replica.verified_s = now_s;
+                    // An administrator may have overwritten the file with a copy in the other form.
+                    if replica.inode == inode {
+                        replica.form = replica.form.updated(Form::of(file.layout()));
+                    }
+                };
                 let gate = self.gate(chunk);
                 if self.chunks.get(chunk).is_some_and(|replica| same(&replica))
-                    && let Some(verified) = self.chunks.update(chunk, |replica| replica.verified_s = now_s)
+                    && let Some(verified) = self.chunks.update(chunk, note)
                 {
                     self.index(chunk, &verified);
                 }
@@ -182,7 +190,10 @@ impl fmt::Display for FileReport {
             State::Damaged => "damaged",
         };
         writeln!(f, "{}", self.path.display())?;
-        writeln!(f, "  chunk file version {}", dfs_proto::version::CHUNK_FILE_VERSION)?;
+        // The report is a released struct, and cannot get a field for this.
+        if let Ok(file) = ChunkFile::open_read_only(&self.path, chunk) {
+            writeln!(f, "  chunk file version {}", file.version())?;
+        }
         writeln!(f, "  cluster    {cluster}")?;
         writeln!(f, "  chunk      {chunk}")?;
         writeln!(f, "  epoch      {epoch}")?;

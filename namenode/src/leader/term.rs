@@ -1,5 +1,6 @@
 //! The soft state that is valid for one term only.
 
+use super::savings::Savings;
 use super::{
     Board, CheckIns, DirectoryQueues, Exports, Gatherings, Journals, LockWaits, Losses, Orders, Placer, Reports, Space,
     Tokens,
@@ -10,6 +11,7 @@ use crate::server::moves::Moves;
 pub struct TermState {
     pub orders: Orders,
     pub reports: Reports,
+    pub savings: Savings,
     pub placer: Placer,
     pub space: Space,
     pub moves: Moves,
@@ -30,6 +32,7 @@ impl TermState {
         let TermState {
             orders,
             reports,
+            savings,
             placer,
             space,
             moves,
@@ -45,6 +48,7 @@ impl TermState {
         } = self;
         orders.clear();
         reports.clear();
+        savings.clear();
         placer.clear();
         space.clear();
         moves.clear();

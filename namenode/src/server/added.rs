@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use dfs_meta::query;
+use dfs_proto::internal::compression::CompressionRequest;
 use dfs_proto::internal::owners::OwnerRequest;
 use dfs_proto::internal::protection::ProtectionRequest;
 use dfs_proto::internal::{AddedReply, AddedRequest, QuotaRequest};
@@ -66,6 +67,14 @@ fn describe(request: &AddedRequest) -> Description {
             is_audited: matches!(request, QuotaRequest::RestoreSettings { .. }),
             ..Description::of("quota", &[Role::Client, Role::Admin])
         },
+        // The setting is off until the upgrade is finalized.
+        AddedRequest::Compression(request) => {
+            let roles: &[Role] = match request {
+                CompressionRequest::Report(_) => &[Role::Datanode],
+                CompressionRequest::Total => &[Role::Client, Role::Admin],
+            };
+            Description { is_audited: false, is_ungated: true, ..Description::of("compression", roles) }
+        }
         AddedRequest::LeftRecords(_) => {
             Description { is_audited: false, ..Description::of("journal", &[Role::Datanode]) }
         }
@@ -95,6 +104,9 @@ async fn answer(
 ) -> Result<AddedReply, WireError> {
     match request {
         AddedRequest::Forming => forming::answer(namenode),
+        AddedRequest::Compression(request) => {
+            super::compression::answer(namenode, connection.peer().id, request).map(AddedReply::Compression)
+        }
         AddedRequest::LeftRecords(left) => {
             namenode.term.journals.records_left(connection.peer().id, left);
             Ok(AddedReply::Done)

@@ -59,6 +59,8 @@ Settings:
   private-history         on or off. A new subtree key cannot read earlier
                           snapshots and trash. On for new clusters, off for
                           upgraded ones.
+  compress-after          off, or 1s to 7d. Datanodes compress sealed replicas
+                          of this age.
   retention-max-days      1 to 36525. The longest lock on a snapshot.
   hold-mirror-base        on or off. Mirrors hold the snapshots that their next
                           pass needs. On for new clusters, off for upgraded

@@ -1,3 +1,7 @@
+use dfs_client::Dfs;
+use dfs_client::internal::ask_leader;
+use dfs_proto::internal::compression::{CompressionReply, CompressionRequest, Saving};
+use dfs_proto::internal::{AddedReply, AddedRequest};
 use serde_json::json;
 
 use crate::context::Context;
@@ -20,6 +24,14 @@ pub struct Args {
     path: DfsPath,
 }
 
+/// `None` if the leader is too old, or the key is restricted.
+async fn saving(dfs: &Dfs) -> Option<Saving> {
+    match ask_leader(dfs, AddedRequest::Compression(CompressionRequest::Total)).await {
+        Ok(AddedReply::Compression(CompressionReply::Total(saving))) => Some(saving),
+        _ => None,
+    }
+}
+
 pub async fn run(context: &Context, mut args: Args) -> Result {
     operands::locate(context, std::slice::from_mut(&mut args.path)).await?;
     context
@@ -28,6 +40,7 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
             let room = dfs_client::internal::owners::space(&remote.dfs, &remote.caller, inode).await?;
             let trash = DatanodeTrash::ask(&remote.dfs).await;
             let classes = crate::placement::classes(&remote.dfs).await;
+            let saving = saving(&remote.dfs).await;
             let cluster = context.config()?.cluster.to_string();
             let used = room.total_bytes.saturating_sub(room.free_bytes);
             let percent =
@@ -41,6 +54,7 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
                     "files": room.files,
                     "datanode_trash_bytes": trash.bytes(),
                     "classes": classes,
+                    "compression": saving,
                 }));
             }
             let size = |bytes| units::size(bytes, args.human_readable);
@@ -66,6 +80,11 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
                 }
                 context.out.line("")?;
                 context.out.table(&table)?;
+            }
+            if let Some(saving) = saving.filter(|saving| saving.plain_bytes > 0) {
+                let [saved, plain, stored] =
+                    [saving.saved_bytes(), saving.plain_bytes, saving.stored_bytes].map(units::human);
+                context.out.note(format!("compression saves {saved}: {plain} of replicas take {stored}"));
             }
             if let Some(sentence) = trash.sentence() {
                 context.out.note(sentence);

@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 use crate::run::{must, target_dir, workspace};
 use crate::tools::CARGO_FUZZ;
 
-const TARGETS: [&str; 8] = ["wire", "fragments", "framing", "chunk_file", "journal", "acl", "s3", "hdfs"];
+const TARGETS: [&str; 9] = ["wire", "fragments", "framing", "chunk_file", "packed", "journal", "acl", "s3", "hdfs"];
 
 #[derive(clap::Args)]
 pub struct Options {

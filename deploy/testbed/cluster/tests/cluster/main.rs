@@ -5,6 +5,7 @@ mod bad_input;
 mod bed;
 mod classes;
 mod command_line;
+mod compression;
 mod console;
 mod containers;
 mod copying;

@@ -12,6 +12,7 @@
 //! * `rotation`: one step of a rotation of the certificate authority in each round.
 //! * `mirror`: a mirror to a second cluster.
 //! * `csi`, `hadoop`, `hand_over`: the CSI controller's volumes, retried HDFS calls, and a client that replaces another.
+//! * `compression`: compressed replicas.
 //! * `crash`: a client that dies with a journal and a lock.
 //! * `owners`: quotas of users and groups.
 //! * `tenant`: a mount with a subtree key.
@@ -24,6 +25,7 @@ mod admin;
 mod buckets;
 mod checks;
 mod clocks;
+mod compression;
 mod coverage;
 mod crash;
 mod csi;
@@ -113,6 +115,9 @@ impl World {
         let rule = *Dice::apart(seed, "placement").pick(&Rule::ALL);
         info!("placement: {rule}");
         bed.observer.set_setting(Setting::Placement, rule as u64).await?;
+        if features.contains(&Feature::Compression) {
+            bed.observer.set_setting(Setting::CompressAfter, 1).await?;
+        }
         let user = User::start(&bed, features.contains(&Feature::Trash)).await?;
         let mut world = World {
             bed,

@@ -201,7 +201,8 @@ impl World {
         const DATA_START: u64 = 1_052_672;
         let len = dfs_datanode::verify_file(&replica.path).map_or(0, |report| report.header.len);
         let (Ok(file), 1..) = (File::options().read(true).write(true).open(&replica.path), len) else { return Ok(()) };
-        let (at, mut byte) = (DATA_START + dice.between(0, u64::from(len) - 1), [0]);
+        let data = super::compression::stored_range(&file)?.unwrap_or(DATA_START..DATA_START + u64::from(len));
+        let (at, mut byte) = (dice.between(data.start, data.end - 1), [0]);
         file.read_exact_at(&mut byte, at)?;
         file.write_all_at(&[byte[0] ^ (1 << dice.between(0, 7))], at)?;
         info!("  flipped a bit of chunk={} on datanode {}", replica.chunk, replica.node);

@@ -23,7 +23,7 @@ features! {
     Writes, Clones, Delegations, Contention, Quotas, Policies, Erasure, Classes, Compaction, Snapshots, Trash, Backups,
     Restores, Balancing, Decommissioning, FullDisks, Kills, Wipes, BitFlips, Partitions, Losses, Publishing, BatchedOpens,
     Versioning, AbsentDisks, RetiredDisks, Setups, History, FullBackups, Rotation, Mirrors, HandOvers, CsiVolumes,
-    HadoopRetries, RestrictedKeys, TimeJumps, Replacements, Settings, Locks, OwnerQuotas
+    HadoopRetries, RestrictedKeys, TimeJumps, Replacements, Settings, Locks, OwnerQuotas, Compression
 }
 
 impl Feature {

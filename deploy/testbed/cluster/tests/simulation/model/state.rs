@@ -166,10 +166,14 @@ pub fn file_of(path: &str) -> Option<FileId> {
     path.rsplit_once("model-")?.1.parse().ok()
 }
 
-/// Pseudorandom bytes. A shorter result for the same key is a prefix of a longer one.
+/// Pseudorandom bytes, which three keys in four make compressible. A shorter result for the same key is a prefix of a
+/// longer one.
 pub fn content(key: u64, len: usize) -> Bytes {
     let mut bytes = vec![0; len];
     blake3::Hasher::new().update(&key.to_le_bytes()).finalize_xof().fill(&mut bytes);
+    if !key.is_multiple_of(4) {
+        bytes.iter_mut().for_each(|byte| *byte |= 0xe0);
+    }
     bytes.into()
 }
 

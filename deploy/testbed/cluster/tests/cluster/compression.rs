@@ -1,0 +1,32 @@
+//! Compression, through the command line and a mount on the datanodes' machine.
+
+use std::fs;
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+
+use crate::bed::{Bed, DEADLINE};
+
+#[test]
+fn source_text_takes_less_than_half_its_space_and_reads_the_same() {
+    let bed = Bed::start_with_default_mounts(1, 3, 1, &[]);
+    bed.cluster.run(["config", "set", "compress-after", "1s"]).unwrap();
+    let sources = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster")).unwrap();
+    let text: String = sources.filter_map(|entry| fs::read_to_string(entry.unwrap().path()).ok()).collect();
+    let input = bed.dir.path().join("sources");
+    fs::write(&input, &text).unwrap();
+    bed.cluster.run(["put", input.to_str().unwrap(), "/sources"]).unwrap();
+
+    let (plain_bytes, begun) = (3 * text.len() as u64, Instant::now());
+    let stored_bytes = loop {
+        let df: Value = serde_json::from_str(&bed.cluster.run(["--json", "df"]).unwrap()).unwrap();
+        if df["compression"]["plain_bytes"] == plain_bytes {
+            break df["compression"]["stored_bytes"].as_u64().unwrap();
+        }
+        assert!(begun.elapsed() < 2 * DEADLINE, "{df}");
+        std::thread::sleep(Duration::from_millis(500));
+    };
+    assert!(100 * stored_bytes <= 45 * plain_bytes, "{stored_bytes} of {plain_bytes} bytes");
+    assert!(bed.cluster.run(["cat", "/sources"]).unwrap() == text);
+    assert!(fs::read_to_string(bed.mount().join("sources")).unwrap() == text);
+}
