@@ -140,6 +140,9 @@ pub async fn under_limits_of_owners() -> Result<()> {
     for (subject, quota) in [(Subject::EachUser, QUOTA), (Subject::One(Owner::User(3)), low)] {
         owners::change(&bed.observer, dir, OwnerChange::Set(subject, quota)).await?;
     }
+    // The commits with which a cluster starts must not count.
+    create(&bed.observer, InodeId::ROOT, "first").await?;
+    sleep(IDLE).await;
     let create = async |number: usize, users: usize| {
         let user = Caller { uid: (1 + number % users) as u32, gid: 9, groups: Vec::new() };
         let options = MakeOptions { exclusive: true, open: Some(OpenMode::WRITE), ..MakeOptions::default() };
