@@ -3,6 +3,7 @@
 use dfs_proto::internal::KnownBackup;
 use parking_lot::Mutex;
 
+use super::savings::Savings;
 use super::{
     Board, CheckIns, DirectoryQueues, Exports, Gatherings, Journals, LockWaits, Losses, Orders, Placer, Reports, Space,
     Tokens,
@@ -13,6 +14,7 @@ use crate::server::moves::Moves;
 pub struct TermState {
     pub orders: Orders,
     pub reports: Reports,
+    pub savings: Savings,
     pub placer: Placer,
     pub space: Space,
     pub moves: Moves,
@@ -35,6 +37,7 @@ impl TermState {
         let TermState {
             orders,
             reports,
+            savings,
             placer,
             space,
             moves,
@@ -51,6 +54,7 @@ impl TermState {
         } = self;
         orders.clear();
         reports.clear();
+        savings.clear();
         placer.clear();
         space.clear();
         moves.clear();

@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use dfs_meta::query;
+use dfs_proto::internal::compression::CompressionRequest;
+use dfs_proto::internal::owners::OwnerRequest;
 use dfs_proto::internal::protection::ProtectionRequest;
-use dfs_proto::internal::{AddedReply, AddedRequest};
+use dfs_proto::internal::{AddedReply, AddedRequest, QuotaRequest};
 use dfs_proto::msg::keys::is_restricted;
 use dfs_proto::{ErrorKind, Role, SessionId, WireError};
 use dfs_rpc::Connection;
@@ -61,12 +63,23 @@ fn describe(request: &AddedRequest) -> Description {
         AddedRequest::KnownRevocations(_) => {
             Description { is_audited: false, is_ungated: true, ..Description::of("revocations", &[Role::Datanode]) }
         }
+        AddedRequest::Quota { session, request: QuotaRequest::Owners(OwnerRequest::Change { .. }), .. } => {
+            Description { session: Some(*session), ..Description::of("quota", &[Role::Admin]) }
+        }
         AddedRequest::Quota { session, request, .. } => Description {
             session: Some(*session),
             allows_restricted_keys: true,
-            is_audited: matches!(request, dfs_proto::internal::QuotaRequest::RestoreSettings { .. }),
+            is_audited: matches!(request, QuotaRequest::RestoreSettings { .. }),
             ..Description::of("quota", &[Role::Client, Role::Admin])
         },
+        // The setting is off until the upgrade is finalized.
+        AddedRequest::Compression(request) => {
+            let roles: &[Role] = match request {
+                CompressionRequest::Report(_) => &[Role::Datanode],
+                CompressionRequest::Total => &[Role::Client, Role::Admin],
+            };
+            Description { is_audited: false, is_ungated: true, ..Description::of("compression", roles) }
+        }
         AddedRequest::LeftRecords(_) => {
             Description { is_audited: false, ..Description::of("journal", &[Role::Datanode]) }
         }
@@ -96,6 +109,9 @@ async fn answer(
 ) -> Result<AddedReply, WireError> {
     match request {
         AddedRequest::Forming => forming::answer(namenode),
+        AddedRequest::Compression(request) => {
+            super::compression::answer(namenode, connection.peer().id, request).map(AddedReply::Compression)
+        }
         AddedRequest::LeftRecords(left) => {
             namenode.term.journals.records_left(connection.peer().id, left);
             Ok(AddedReply::Done)

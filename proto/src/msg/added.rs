@@ -55,6 +55,8 @@ pub enum AddedRequest {
     Protection { request: super::protection::ProtectionRequest, caller: crate::Caller },
     /// A page of the whole change feed with its authors. Without a cursor it is the oldest. Reply: `Blame`.
     Blame { from: Option<super::history::Cursor> },
+    /// Reply: `Compression`.
+    Compression(super::compression::CompressionRequest),
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]
@@ -76,6 +78,7 @@ pub enum AddedReply {
     },
     Protection(super::protection::ProtectionReply),
     Blame(super::blame::BlamePage),
+    Compression(super::compression::CompressionReply),
 }
 
 /// A metadata backup, which the datanodes remember beyond the loss of the namenodes.

@@ -59,6 +59,8 @@ Settings:
   private-history         on or off. A new subtree key cannot read earlier
                           snapshots and trash. On for new clusters, off for
                           upgraded ones.
+  compress-after          off, or 1s to 7d. Datanodes compress sealed replicas
+                          of this age.
   retention-max-days      1 to 36525. The longest lock on a snapshot or a file.
   s3-object-lock          on or off. S3 users can lock versions. On for new
                           clusters, off for upgraded ones.

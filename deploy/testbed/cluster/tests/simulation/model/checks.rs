@@ -42,11 +42,15 @@ impl World {
         self.user.draft = None;
         let layout = self.await_rest().await?;
         self.bed.check_nodes()?;
+        Box::pin(self.check_compression()).await.context("check `compression`")?;
         Box::pin(self.check_authorities()).await.context("check `authorities`")?;
         // A new client has nothing in its caches.
         let reader = self.bed.client(99, false, false).await?;
         self.user.state.tree = contents::compare(&reader, &self.user.state).await?;
         reader.shutdown().await?;
+        if let Some(owned) = &self.user.state.owned {
+            eventually(async || owned.compare(&self.user.admin).await).await.context("check `owners`")?;
+        }
         Box::pin(self.check_history()).await?;
         Box::pin(self.check_mirror()).await.context("check `mirror`")?;
         for directory in 0..self.user.state.policies.len() {
