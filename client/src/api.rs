@@ -12,6 +12,7 @@ pub mod disk_cache;
 pub(crate) mod fencing;
 pub(crate) mod file;
 pub mod full_backup;
+pub mod groups;
 pub(crate) mod hadoop;
 pub(crate) mod history;
 mod kernel_cache;

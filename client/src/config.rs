@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use dfs_proto::internal::groups::GroupId;
 use dfs_proto::limits::REPLICATION_MAX;
 use dfs_proto::{ClusterId, ErrorKind, NodeId};
 use dfs_rpc::address::require_resolved;
@@ -61,6 +62,10 @@ pub struct MountDir {
     pub options: Vec<String>,
 }
 
+pub(crate) fn group_of(namenodes: &[NodeAddr]) -> GroupId {
+    namenodes.first().map_or(GroupId::FIRST, |node| GroupId::of_namenode(node.id))
+}
+
 /// The file as it is written.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -105,9 +110,13 @@ impl ClusterConfig {
         if toml.namenodes.is_empty() {
             return Err(invalid("no namenodes are listed".into()));
         }
+        let group = group_of(&toml.namenodes);
+        if toml.namenodes.iter().any(|node| GroupId::of_namenode(node.id) != group) {
+            return Err(invalid("the namenodes belong to different metadata groups".into()));
+        }
         let cluster: ClusterId = toml.cluster.parse().map_err(|e| invalid(format!("cluster: {e}")))?;
         if toml.namenodes.iter().all(|node| require_resolved(node.addr).is_err())
-            && Remembered::of(cluster, &folder.join(&toml.tls.cert)).load().is_empty()
+            && Remembered::of(cluster, group, &folder.join(&toml.tls.cert)).load().is_empty()
         {
             require_resolved(toml.namenodes[0].addr).map_err(invalid)?;
         }

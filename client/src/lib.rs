@@ -142,6 +142,7 @@ pub mod internal {
     pub use crate::api::fencing::mutate_in_session;
     pub use crate::api::file::content_tag;
     pub use crate::api::full_backup;
+    pub use crate::api::groups;
     pub use crate::api::hadoop::{advance_lease, check_tree_removal, resume_call};
     pub use crate::api::history::undo::snapshot_of_age;
     pub use crate::api::history::{blame, declare_mount, mirror, protection, rename_snapshot, subtree_trash};

@@ -4,22 +4,25 @@
 mod forming;
 pub mod group;
 mod outcomes;
+mod sharing;
 mod skew;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dfs_proto::internal::groups::GroupId;
 use dfs_proto::internal::{AddedReply, AddedRequest, Call};
 use dfs_proto::limits::SHARD_PAGE_MAX;
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
 use dfs_proto::msg::node::{Heartbeat, HeartbeatReply, NodeReply, NodeRequest, Skew};
 use dfs_proto::{Plane, Role};
+use dfs_rpc::internal::DeletionGuard;
 use dfs_rpc::{Connection, Outage, OutageReport, RpcError, Target, call};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
-use tracing::{debug, info, warn};
+use tracing::{debug, error, info, warn};
 
 use crate::activity::Reporter;
 use crate::classes::Announcer;
@@ -27,7 +30,8 @@ use crate::clock;
 use crate::config::NamenodeAddr;
 use crate::node::Node;
 
-pub use outcomes::Outcomes;
+pub use outcomes::GroupOutcomes;
+pub use sharing::Sharing;
 use skew::Samples;
 
 /// For the answer to a heartbeat or a page of a report.
@@ -41,6 +45,9 @@ const UNSEALED_MAX: usize = 4096;
 
 /// Least time between two heartbeats to the leader, however much there is to tell and to be told.
 const GAP: Duration = Duration::from_millis(50);
+
+/// Least time between two exchanges of promised space with a namenode.
+const SHARE_GAP: Duration = Duration::from_millis(500);
 
 /// For the answer to `AwaitOrders`: the leader gives one after ten seconds at the latest.
 const AWAIT_DEADLINE: Duration = Duration::from_secs(15);
@@ -68,6 +75,10 @@ struct Link {
     node: Arc<Node>,
     name: String,
     target: Target,
+    /// The connection verifies the ID in the certificate, and the ID names the group.
+    group: GroupId,
+    /// When this namenode last got the promises of the other groups.
+    shared: Option<Instant>,
     /// Where the configuration says that it is, if that is elsewhere: what the group says of itself may be older.
     configured: Option<SocketAddr>,
     /// Whether the last heartbeat was answered.
@@ -101,6 +112,8 @@ impl Link {
             node,
             name,
             target,
+            group: GroupId::of_namenode(namenode.id),
+            shared: None,
             configured,
             reached: false,
             outage: Outage::default(),
@@ -170,7 +183,7 @@ impl Link {
         tokio::time::sleep(GAP).await;
         tokio::select! {
             () = tokio::time::sleep_until(due) => {}
-            () = self.node.outcomes.pressing() => {}
+            () = self.node.outcomes.of(self.group).pressing() => {}
             () = answered(&mut self.awaiting) => {}
             () = scan_ended(&self.node), if !self.scanned => {}
         }
@@ -179,12 +192,12 @@ impl Link {
     /// Does what the leader says. `carried` tells which outcomes it has taken in.
     fn obey(&mut self, connection: Connection, reply: HeartbeatReply, carried: u64) {
         let node = &self.node;
-        if !node.follow(reply.term, reply.keys, reply.sent) {
+        if !node.follow(self.group, reply.term, reply.keys, reply.sent) {
             debug!(namenode = self.name, term = reply.term, "ignoring a reply from a leader of an earlier term");
             return;
         }
         self.classes.after_heartbeat(node, &connection, reply.term);
-        for left in node.outcomes.take_records() {
+        for left in node.outcomes.of(self.group).take_records() {
             let (leader, request) = (connection.clone(), AddedRequest::LeftRecords(left));
             tokio::spawn(async move {
                 if let Err(error) = call::<_, AddedReply>(&leader, &request.framed(), CALL_DEADLINE).await {
@@ -194,14 +207,27 @@ impl Link {
         }
         if self.obeyed.is_multiple_of(group::BEATS) {
             let (node, connection) = (node.clone(), connection.clone());
-            tokio::spawn(async move { group::ask(&node, &connection).await });
+            tokio::spawn(async move {
+                group::ask(&node, &connection).await;
+                if !node.sharing.has_several_groups()
+                    && let Err(error) = sharing::exchange(&node, &connection).await
+                {
+                    debug!(%error, "cannot ask for the metadata groups");
+                }
+            });
         }
-        let (asker, leader) = (node.clone(), connection.clone());
-        tokio::spawn(async move { crate::credentials::refresh(&asker, &leader).await });
+        if self.group.is_first() {
+            let (asker, leader) = (node.clone(), connection.clone());
+            tokio::spawn(async move { crate::credentials::refresh(&asker, &leader).await });
+        }
         self.obeyed = self.obeyed.wrapping_add(1);
-        node.outcomes.acknowledged(carried);
+        node.outcomes.of(self.group).acknowledged(carried);
         for order in reply.orders {
-            node.orders.accept(order);
+            if crate::orders::is_within(&order, self.group) || !DeletionGuard::Orders.is_on(&node.config.network) {
+                node.orders.accept(order);
+            } else {
+                error!(namenode = self.name, "refusing a command that names a chunk of another metadata group");
+            }
         }
         if self.awaiting.is_none() {
             let connection = connection.clone();
@@ -223,7 +249,7 @@ impl Link {
     /// that follow it can say who it is.
     fn ask_a_follower(&self, connection: Connection) {
         let patience = Duration::from_millis(self.node.config.heartbeat_interval_ms) * group::BEATS;
-        if self.node.is_unled_for(patience) {
+        if self.node.is_unled_for(self.group, patience) {
             let node = self.node.clone();
             tokio::spawn(async move { group::ask(&node, &connection).await });
         }
@@ -233,7 +259,13 @@ impl Link {
     async fn send(&mut self) -> Result<(Connection, HeartbeatReply, u64), RpcError> {
         let connection = self.node.pool.get(&self.target).await?;
         let may_obey = self.forming.run(&self.node, &connection).await?;
-        let (heartbeat, carried) = compose(&self.node, self.clocks.best());
+        // A leader learns its share before it learns of free space, and a restored leader the groups before the replicas.
+        if may_obey && self.node.sharing.has_several_groups() && self.shared.is_none_or(|at| at.elapsed() >= SHARE_GAP)
+        {
+            sharing::exchange(&self.node, &connection).await?;
+            self.shared = Some(Instant::now());
+        }
+        let (heartbeat, carried) = compose(&self.node, self.group, self.clocks.best());
         self.scanned = heartbeat.scanned;
         let sent = heartbeat.now;
         let request = MetaRequest::Node(NodeRequest::Heartbeat(Box::new(heartbeat)));
@@ -272,18 +304,18 @@ async fn answered(awaiting: &mut Option<AbortOnDropHandle<Result<MetaReply, RpcE
 }
 
 /// How the node stands, and the number of the last outcome in it.
-fn compose(node: &Node, skew: Option<Skew>) -> (Heartbeat, u64) {
+fn compose(node: &Node, group: GroupId, skew: Option<Skew>) -> (Heartbeat, u64) {
     // Asked first: digests that are complete now were complete for every line below.
     let scanned = node.store.is_scanned();
-    let (outcomes, carried) = node.outcomes.pending();
+    let (outcomes, carried) = node.outcomes.of(group).pending();
     let heartbeat = Heartbeat {
         boot: node.boot,
         addr: node.addr,
         volumes: node.store.volume_status(),
-        digests: node.store.digests(),
-        open: node.store.unsealed(UNSEALED_MAX),
+        digests: node.store.digests_of(reported(node, group)),
+        open: node.store.unsealed_of(reported(node, group), UNSEALED_MAX),
         outcomes,
-        copying: node.orders.copying(),
+        copying: node.orders.copying().into_iter().filter(|chunk| GroupId::of_chunk(*chunk) == group).collect(),
         scanned,
         leaving: node.leaving.is_cancelled(),
         now: clock::now(),
@@ -297,8 +329,9 @@ fn compose(node: &Node, skew: Option<Skew>) -> (Heartbeat, u64) {
 
 /// Sends what the node has in each of the shards.
 async fn report(node: &Node, connection: &Connection, shards: &[u16]) -> Result<(), RpcError> {
+    let only = reported(node, GroupId::of_namenode(connection.peer().id));
     for shard in shards {
-        let Some(view) = node.store.shard(usize::from(*shard)) else { continue };
+        let Some(view) = node.store.shard(only, usize::from(*shard)) else { continue };
         // An empty shard is a page as well: it says that nothing is there.
         let pages = view.replicas.len().div_ceil(SHARD_PAGE_MAX).max(1);
         for page in 0..pages {
@@ -315,4 +348,9 @@ async fn report(node: &Node, connection: &Connection, shards: &[u16]) -> Result<
         }
     }
     Ok(())
+}
+
+/// The group whose replicas a namenode of `group` hears of. `None` means all, and occurs only in a simulation.
+fn reported(node: &Node, group: GroupId) -> Option<GroupId> {
+    DeletionGuard::Reports.is_on(&node.config.network).then_some(group)
 }

@@ -6,6 +6,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use dfs_metrics::{Probe, Sample};
+use dfs_proto::internal::groups::GroupId;
 
 use crate::clock;
 use crate::node::{APPEND_STREAMS_MAX, Node};
@@ -25,7 +26,7 @@ impl Probe for Monitor {
             (node.leaving.is_cancelled(), "the datanode is stopping"),
             (!node.store.is_scanned(), "the volumes have not been scanned yet"),
             (node.store.usable_volumes().is_empty(), "no volume is usable"),
-            (node.is_unled_for(silence), "no leader answers this datanode's heartbeats"),
+            (node.is_unled_for(GroupId::FIRST, silence), "no leader answers this datanode's heartbeats"),
         ];
         problems.into_iter().find(|(applies, _)| *applies).map_or(Ok(()), |(_, reason)| Err(reason.to_owned()))
     }

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dfs_proto::internal::groups::{GROUPS_MAX, GroupId};
 use dfs_proto::msg::meta::ReplicaAt;
 use dfs_proto::{
     Access, Capability, CapabilityKey, ChunkId, ErrorKind, NodeId, PeerIdentity, Plane, Refusal, Role, Timestamp,
@@ -19,7 +20,7 @@ use crate::activity::Meter;
 use crate::clock::LeaderClock;
 use crate::config::{Config, NamenodeAddr};
 use crate::credentials::Revocations;
-use crate::heartbeat::{Outcomes, group};
+use crate::heartbeat::{GroupOutcomes, Sharing, group};
 use crate::orders::Orders;
 use crate::scrub::Wish;
 use crate::serve::door::Door;
@@ -50,7 +51,8 @@ pub struct Node {
     pub store: Arc<Store>,
     pub pool: Pool,
     pub orders: Orders,
-    pub outcomes: Outcomes,
+    pub outcomes: GroupOutcomes,
+    pub sharing: Sharing,
     pub scrub: Wish,
     pub revocations: Revocations,
     pub meter: Meter,
@@ -64,20 +66,20 @@ pub struct Node {
     pub append_spare: Arc<Semaphore>,
     /// For clients on this machine.
     pub door: Door,
-    /// The namenodes, as far as they are known.
+    /// The namenodes of all metadata groups, as far as they are known.
     pub namenodes: watch::Sender<Vec<NamenodeAddr>>,
     /// Turns true when the volumes have been read.
     pub scanned: watch::Sender<bool>,
     /// Cancelled when the node is about to stop in order.
     pub leaving: CancellationToken,
-    leader: RwLock<Leader>,
+    leaders: [RwLock<Leader>; GROUPS_MAX],
 }
 
 /// After this silence of its leader, a datanode follows a leader of any term, as it does after a restart. A restore can
 /// lower the term if a clock was wrong.
 const TERM_MEMORY: Duration = Duration::from_secs(60);
 
-/// What the last leader that was heard of has said.
+/// The last reply of one metadata group's leader.
 #[derive(Default)]
 struct Leader {
     term: u64,
@@ -92,6 +94,7 @@ impl Node {
         Node {
             me: config.identity(),
             scrub: Wish::load(&config.data_dir),
+            sharing: Sharing::load(&config.data_dir),
             revocations: Revocations::load(&config.data_dir),
             namenodes: watch::channel(group::first_contacts(&config)).0,
             config,
@@ -100,7 +103,7 @@ impl Node {
             store,
             pool,
             orders,
-            outcomes: Outcomes::default(),
+            outcomes: GroupOutcomes::default(),
             meter: Meter::default(),
             read_memory: Semaphore::new(READ_MEMORY_BYTES),
             inline_reads: Semaphore::new(tokio::runtime::Handle::current().metrics().num_workers() / 2),
@@ -111,13 +114,13 @@ impl Node {
             door: Door::new(),
             scanned: watch::channel(false).0,
             leaving: CancellationToken::new(),
-            leader: RwLock::default(),
+            leaders: Default::default(),
         }
     }
 
     /// Takes over what a leading namenode says, unless a newer leader has replied recently. Returns whether it did.
-    pub fn follow(&self, term: u64, keys: Vec<CapabilityKey>, sent: Timestamp) -> bool {
-        let mut leader = self.leader.write();
+    pub fn follow(&self, group: GroupId, term: u64, keys: Vec<CapabilityKey>, sent: Timestamp) -> bool {
+        let mut leader = self.leaders[group.index()].write();
         if term < leader.term && leader.heard.is_some_and(|heard| heard.elapsed() < TERM_MEMORY) {
             return false;
         }
@@ -132,13 +135,13 @@ impl Node {
     }
 
     /// `None` until a leader has answered.
-    pub fn leader_clock(&self) -> Option<LeaderClock> {
-        self.leader.read().clock
+    pub fn leader_clock(&self, group: GroupId) -> Option<LeaderClock> {
+        self.leaders[group.index()].read().clock
     }
 
     /// Whether no leader has spoken for so long.
-    pub fn is_unled_for(&self, time: Duration) -> bool {
-        self.leader.read().heard.is_none_or(|heard| heard.elapsed() >= time)
+    pub fn is_unled_for(&self, group: GroupId, time: Duration) -> bool {
+        self.leaders[group.index()].read().heard.is_none_or(|heard| heard.elapsed() >= time)
     }
 
     /// Whether `peer` may access `chunk` with this capability.
@@ -155,7 +158,7 @@ impl Node {
         self.revocations.check(peer.id)?;
         // Another datanode may forward the append of a revoked client.
         self.revocations.check(capability.holder)?;
-        let leader = self.leader.read();
+        let leader = self.leaders[GroupId::of_chunk(chunk).index()].read();
         let Some(clock) = leader.clock.filter(|_| !leader.keys.is_empty()) else {
             return Err(WireError::new(
                 ErrorKind::Unavailable,
@@ -171,8 +174,8 @@ impl Node {
         })
     }
 
-    pub fn capability_key(&self, number: u32) -> Option<CapabilityKey> {
-        self.leader.read().keys.iter().find(|key| key.number == number).cloned()
+    pub fn capability_key(&self, group: GroupId, number: u32) -> Option<CapabilityKey> {
+        self.leaders[group.index()].read().keys.iter().find(|key| key.number == number).cloned()
     }
 
     pub fn id(&self) -> NodeId {

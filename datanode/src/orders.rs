@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dfs_proto::internal::groups::GroupId;
 use dfs_proto::internal::session_journal::FIRST_RECORD;
 use dfs_proto::msg::node::{Order, Outcome};
 use dfs_proto::{ChunkId, Epoch};
@@ -156,6 +157,29 @@ fn key(order: &Order) -> (Kind, ChunkId) {
         Order::Scrub { .. } => (Kind::Scrub, ChunkId(0)),
         Order::Gather { chunk, .. } => (Kind::Gather, *chunk),
         Order::EndJournal { chunk, .. } => (Kind::EndJournal, *chunk),
+    }
+}
+
+/// Whether every chunk that the order names belongs to `group`. No wildcard arm: a new order must list its chunks.
+pub fn is_within(order: &Order, group: GroupId) -> bool {
+    let is_own = |chunk: &ChunkId| GroupId::of_chunk(*chunk) == group;
+    match order {
+        Order::Scrub { .. } => true,
+        Order::Seal { chunk, .. }
+        | Order::Delete { chunk, .. }
+        | Order::Verify { chunk, .. }
+        | Order::EndAppends { chunk, .. }
+        | Order::EndJournal { chunk, .. }
+        | Order::MoveToClass { chunk, .. } => is_own(chunk),
+        Order::Copy { chunk, capability, .. } | Order::CopyToClass { chunk, capability, .. } => {
+            is_own(chunk) && is_own(&capability.chunk)
+        }
+        Order::Gather { chunk, sources, .. } => is_own(chunk) && sources.iter().all(|source| is_own(&source.chunk)),
+        Order::Encode { chunk, stripe, .. }
+        | Order::Rebuild { chunk, stripe, .. }
+        | Order::CheckStripe { id: chunk, stripe } => {
+            is_own(chunk) && stripe.layout.members.iter().all(|member| is_own(&member.chunk))
+        }
     }
 }
 
@@ -392,5 +416,29 @@ mod tests {
         orders.done((Kind::Delete, chunk));
         orders.accept(copy);
         assert_eq!(orders.copying(), [chunk]);
+    }
+
+    #[test]
+    fn an_order_is_foreign_if_a_source_or_a_stripe_member_is() {
+        use dfs_proto::msg::node::GatherSource;
+        use dfs_proto::msg::stripes::{MemberAt, StripeLayout, StripeTicket};
+
+        let (group, epoch, key) = (GroupId::new(1).unwrap(), Epoch(2), CapabilityKey { number: 1, secret: [0; 32] });
+        let own = ChunkId(group.counter_base() + 1);
+        for chunk in [own, ChunkId(1)] {
+            let capability = Capability::sign(&key, chunk, Access::Read, NodeId(1), Timestamp::default());
+            let members = [own, chunk].map(|chunk| MemberAt { chunk, epoch, len: 1, replicas: Vec::new() }).into();
+            let sources = vec![GatherSource { chunk, epoch, replicas: Vec::new(), capability }];
+            let orders = [
+                Order::Seal { chunk, epoch, len: 0 },
+                Order::Gather { chunk: own, epoch, pieces: Vec::new(), sources },
+                Order::Encode {
+                    chunk: own,
+                    epoch,
+                    stripe: StripeTicket::sign(&key, StripeLayout { data: 1, members }),
+                },
+            ];
+            assert_eq!(orders.map(|order| is_within(&order, group)), [chunk == own; 3]);
+        }
     }
 }

@@ -47,6 +47,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use anyhow::{Context, bail};
+use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::data::{ReplicaState, ReplicaStatus};
 use dfs_proto::msg::node::{Pace, ReplicaReport, ScrubStatus, VolumeStatus};
 use dfs_proto::{ChunkId, ClusterId, Epoch};
@@ -222,18 +223,27 @@ impl Store {
         self.get(chunk).is_some_and(|replica| (replica.state, replica.epoch, replica.len, replica.lost) == wanted)
     }
 
+    pub fn digests_of(&self, only: Option<GroupId>) -> Vec<u64> {
+        self.chunks.digests(only)
+    }
+
+    #[cfg(test)]
     pub fn digests(&self) -> Vec<u64> {
-        self.chunks.digests()
+        self.digests_of(None)
     }
 
     /// Open and damaged replicas, at most `max`.
     pub fn unsealed(&self, max: usize) -> Vec<ReplicaReport> {
-        self.chunks.unsealed(max)
+        self.unsealed_of(None, max)
+    }
+
+    pub fn unsealed_of(&self, only: Option<GroupId>, max: usize) -> Vec<ReplicaReport> {
+        self.chunks.unsealed(only, max)
     }
 
     /// What the node has in one shard of the digest.
-    pub fn shard(&self, shard: usize) -> Option<ShardView> {
-        self.chunks.view(shard)
+    pub fn shard(&self, only: Option<GroupId>, shard: usize) -> Option<ShardView> {
+        self.chunks.view(only, shard)
     }
 
     /// Numbers of the volumes that can be used.

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dfs_proto::internal::groups::GroupId;
 use dfs_proto::limits::DIGEST_SHARDS;
 use futures::future::join_all;
 use tokio::time::{Instant, Interval, MissedTickBehavior};
@@ -51,7 +52,8 @@ pub async fn maintain_volumes(node: Arc<Node>, stop: CancellationToken) {
     let mut rounds = Rounds::every(node.config.heartbeat_interval_ms, stop);
     while rounds.next().await {
         // The trash does not expire by a clock that has not been compared with the leader's.
-        let now_s = node.leader_clock().map_or(0, |clock| u64::try_from(clock.earliest().secs).unwrap_or(0));
+        let times = GroupId::all().filter_map(|group| Some(node.leader_clock(group)?.earliest().secs));
+        let now_s = times.min().map_or(0, |secs| u64::try_from(secs).unwrap_or(0));
         let trash_before_s = now_s.saturating_sub(node.config.trash_delay_s);
         let (period_s, asked_s) = (node.config.scrub_period_s, node.scrub.asked_s());
         let config = node.config.clone();

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::keys::{EXPIRY_WARNING_S, Expiring};
 use dfs_proto::{NodeId, PeerIdentity};
 use dfs_rpc::{Connection, Handler, RecvStream, SendStream, Tls};
@@ -78,7 +79,7 @@ impl Credentials {
     }
 }
 
-/// Keeps revoked namenodes away from the Raft port.
+/// Keeps revoked namenodes, and those of other metadata groups, away from the Raft port.
 pub struct RaftGuard<H> {
     pub inner: H,
     pub namenode: Arc<Namenode>,
@@ -86,7 +87,7 @@ pub struct RaftGuard<H> {
 
 impl<H: Handler> Handler for RaftGuard<H> {
     fn admits(&self, peer: &PeerIdentity) -> bool {
-        self.inner.admits(peer)
+        self.inner.admits(peer) && GroupId::of_namenode(peer.id) == self.namenode.group()
     }
 
     async fn handle(&self, connection: &Connection, send: SendStream, recv: RecvStream) {

@@ -23,6 +23,7 @@ use crate::leader::{
 };
 use crate::process::Process;
 use crate::raft::{Consensus, Kept};
+use crate::server::groups::Groups;
 use crate::server::upgrade::DatanodeReleases;
 use crate::store::state::{Roster, StateStore};
 
@@ -56,6 +57,7 @@ pub struct Namenode {
     pub snapshots: Snapshots,
     pub opens: Arc<Opens>,
     pub changes: Changes,
+    pub groups: Groups,
     pub accounts: Accounts,
     /// Limits the shard reports that are compared with the rows at the same time.
     pub reconciling: Semaphore,
@@ -99,6 +101,7 @@ impl Namenode {
         consensus: Consensus,
         state: Arc<StateStore>,
         watches: Arc<Watches>,
+        groups: Groups,
     ) -> Self {
         let nodes = Nodes::new(process.config.timers.patience(), Instant::now());
         Namenode {
@@ -121,6 +124,7 @@ impl Namenode {
             snapshots: Snapshots::default(),
             opens: Arc::default(),
             changes: Changes::default(),
+            groups,
             accounts: Accounts::new(Instant::now()),
             repair_wanted: Notify::new(),
             reclaim_wanted: Notify::new(),

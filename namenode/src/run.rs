@@ -9,7 +9,7 @@ use dfs_meta::Event;
 use dfs_metrics::{Listener, Settings};
 use dfs_proto::{NodeId, Plane, Role};
 use dfs_rpc::internal::encryption::contents;
-use dfs_rpc::{Endpoint, Home, Tls};
+use dfs_rpc::{Endpoint, Home, Pool, Tls};
 use futures::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
@@ -26,6 +26,7 @@ use crate::namenode::Namenode;
 use crate::process::Process;
 use crate::raft::{Consensus, Links, Options, RaftServer};
 use crate::server::Server;
+use crate::server::groups::Groups;
 use crate::store::StoreError;
 use crate::store::reserve::Reserve;
 use crate::store::state::StateStore;
@@ -91,7 +92,7 @@ async fn live(
     let background = Background::start(&config.network).context("cannot start the background threads")?;
     let fail = FailStop::default();
     let tasks = CancellationToken::new();
-    let built = build(config.clone(), home.disk(), &raft, &fail, &tasks).await;
+    let built = build(config.clone(), home.disk(), &raft, Groups::new(Pool::new(meta.clone())), &fail, &tasks).await;
     let (namenode, raft_server, events) = built.map_err(|error| {
         let (folder, name) = (config.data_dir.display(), &config.name);
         // A full disk, or rows of a newer program, are no reason to give up what is there.
@@ -152,6 +153,7 @@ async fn build(
     config: Config,
     disk: u64,
     endpoint: &Endpoint,
+    groups: Groups,
     fail: &FailStop,
     tasks: &CancellationToken,
 ) -> anyhow::Result<(Arc<Namenode>, RaftServer, mpsc::Receiver<Event>)> {
@@ -178,7 +180,7 @@ async fn build(
     let (consensus, raft_server) =
         Consensus::start(options, &config.data_dir, state.clone(), links, hints, watches.clone(), fail.clone()).await?;
     let process = Arc::new(Process::new(config, endpoint.tls().clone(), fail.clone()));
-    let namenode = Namenode::new(process, endpoint.tls().identity().cluster, consensus, state, watches);
+    let namenode = Namenode::new(process, endpoint.tls().identity().cluster, consensus, state, watches, groups);
     namenode.process.credentials.set_revoked(namenode.read(dfs_meta::rows::revoked)?);
     Ok((Arc::new(namenode), raft_server, events))
 }

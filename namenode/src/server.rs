@@ -11,9 +11,10 @@ mod client;
 pub(crate) mod datanode;
 mod delegations;
 mod diagnose;
-mod duties;
+pub mod duties;
 mod forming;
 pub mod group;
+pub mod groups;
 mod history;
 pub mod keys;
 mod locks;
@@ -189,6 +190,7 @@ impl Server {
         let (namenode, peer) = (&self.namenode, connection.peer());
         match request {
             MetaRequest::OpenSession { description } => {
+                groups::require_joined(namenode)?;
                 let reply = client::open_session(namenode, peer.id, description).await?;
                 if let MetaReply::Session(grant) | MetaReply::GovernedSession(grant) = &reply {
                     namenode.sessions.heard_from(grant.session, connection.peer_ip(), connection.release());
@@ -247,7 +249,12 @@ impl Server {
             MetaRequest::ReportLoss { session, report } => losses::reported(namenode, peer.id, session, report).await,
             MetaRequest::Node(request) => datanode::answer(namenode, peer.id, request).await.map(MetaReply::Node),
             MetaRequest::Admin(request) => {
-                admin::answer(namenode, connection, send, request).await.map(|reply| MetaReply::Admin(Box::new(reply)))
+                let is_copied = groups::admit(namenode, &request)?;
+                let reply = admin::answer(namenode, connection, send, request).await?;
+                if is_copied {
+                    Box::pin(groups::spread::confirm(namenode)).await?;
+                }
+                Ok(MetaReply::Admin(Box::new(reply)))
             }
         }
     }

@@ -8,6 +8,7 @@ mod compaction;
 mod driver;
 mod duty;
 mod group;
+mod groups;
 mod hints;
 mod history;
 mod journals;
@@ -90,6 +91,7 @@ pub fn start(
     workers.spawn(driver::run::<snapshots::Trimmer>(namenode.clone(), shutdown.clone()));
     workers.spawn(backups::run(namenode.clone(), shutdown.clone()));
     workers.spawn(group::run(namenode.clone(), shutdown.clone()));
+    workers.spawn(driver::run::<groups::SharedState>(namenode.clone(), shutdown.clone()));
     workers.spawn(driver::run::<peer_space::PeerSpace>(namenode.clone(), shutdown.clone()));
     workers.spawn(room::run(namenode.clone(), shutdown.clone()));
     workers.spawn(driver::run::<keys::Keys>(namenode.clone(), shutdown.clone()));

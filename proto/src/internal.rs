@@ -10,6 +10,10 @@ pub mod blame {
     pub use crate::msg::blame::*;
 }
 
+pub mod groups {
+    pub use crate::msg::groups::*;
+}
+
 pub mod protection {
     pub use crate::msg::protection::*;
 }

@@ -14,6 +14,7 @@ pub mod delegation;
 pub mod diagnose;
 pub mod gateway;
 pub mod group;
+pub(crate) mod groups;
 #[doc(hidden)]
 pub mod hadoop;
 #[doc(hidden)]

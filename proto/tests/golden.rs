@@ -113,6 +113,7 @@ fn samples() -> Samples {
     add!(add_enum: keys::KeyRequest, keys::KeyReply, keys::Users);
     add!(add_enum: diagnose::DiagnoseRequest, diagnose::DiagnoseReply);
     add!(add_enum: group::GroupRequest, group::GroupReply, group::MemberRole);
+    add!(add_enum: internal::groups::GroupsRequest, internal::groups::GroupsReply, internal::groups::SharedItem);
     add!(add_enum: data::DataRequest, data::AppendEvent, data::Manage, data::ManageReply);
     add!(add_enum: data::ReplicaState, data::LocalUse, internal::AddedDataRequest);
     add!(add_struct: data::ReadReply, data::LocalDoor, data::LocalHello, data::LocalOpen, data::LocalChunk);

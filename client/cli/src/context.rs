@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
+use dfs_client::internal::groups::group_of;
 use dfs_client::{ClusterConfig, Dfs, Options};
 use tokio_util::sync::CancellationToken;
 
@@ -21,6 +22,11 @@ pub struct Context {
     config: OnceLock<ClusterConfig>,
     /// Replaces the default cluster file when an operand is below a mount point.
     mount_cluster: OnceLock<PathBuf>,
+    /// Whether the command works with the cluster file of a metadata group other than group 0.
+    pub accepts_any_group: bool,
+    /// Replaces the cluster file while a command runs for each group.
+    group: Option<ClusterConfig>,
+    one_tree: OnceLock<()>,
 }
 
 impl Context {
@@ -32,7 +38,32 @@ impl Context {
             interrupt: CancellationToken::new(),
             config: OnceLock::new(),
             mount_cluster: OnceLock::new(),
+            accepts_any_group: false,
+            group: None,
+            one_tree: OnceLock::new(),
         }
+    }
+
+    /// The context in which the command runs for another metadata group.
+    pub fn for_group(&self, config: ClusterConfig) -> Context {
+        let mut context =
+            Context { interrupt: self.interrupt.clone(), accepts_any_group: true, ..Context::new(self.global.clone()) };
+        context.out.metadata_group = Some(group_of(&config).index());
+        Context { group: Some(config), ..context }
+    }
+
+    /// Whether the command has already run for group 0.
+    pub fn is_repeated(&self) -> bool {
+        self.group.is_some()
+    }
+
+    /// Keeps the command from running for the other metadata groups.
+    pub fn limit_to_one_tree(&self) {
+        self.one_tree.get_or_init(|| ());
+    }
+
+    pub fn is_about_one_tree(&self) -> bool {
+        self.one_tree.get().is_some()
     }
 
     /// Reads the cluster file.
@@ -47,7 +78,15 @@ impl Context {
 
     /// Reads the file of the cluster that the command works on.
     pub fn config_at(&self, path: &Path) -> Result<ClusterConfig> {
-        let config = load_config(path)?;
+        let config = self.group.clone().map_or_else(|| load_config(path), Ok)?;
+        if !self.accepts_any_group && !group_of(&config).is_first() {
+            let text = format!(
+                "this command needs metadata group 0, but {} is the file of group {}",
+                path.display(),
+                group_of(&config)
+            );
+            return Err(Failure::usage(text).hint("use cluster.toml"));
+        }
         self.config.get_or_init(|| config.clone());
         self.out.use_node_names(NodeNames::new(&config));
         Ok(config)

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! DIR/cluster.toml     what every client verb reads; written last, so a folder with it is complete
+//! DIR/group1.toml      the cluster file of a further metadata group, whose namenodes are nn1-g1 and so on
 //! DIR/up.toml          what `dfs up` was asked for
 //! DIR/initialized      the namenode group has been formed, which happens once
 //! DIR/pki/             the cluster's authority and the administrator's certificate
@@ -12,6 +13,7 @@
 //! ```
 
 pub mod gateway;
+pub mod groups;
 pub mod images;
 pub mod layout;
 pub mod mounts;

@@ -8,6 +8,7 @@
 //! DIR/10.0.0.1/        for that machine: nn1/ and dn1/, each with configuration, certificate and data, and
 //!                      dfs-nn1.service and dfs-dn1.service for systemd, and 60-dfs.conf for sysctl
 //! DIR/10.0.0.4-nn4/    for that machine as well: a namenode that came later
+//! DIR/10.0.0.5-g1/     for that machine as well: a namenode of metadata group 1, whose cluster file is DIR/group1.toml
 //! DIR/laptop/          for a machine that mounts the cluster: cluster.toml and a key of its own
 //! ```
 
@@ -19,14 +20,17 @@ use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
+use dfs_client::internal::groups::group_of;
 use dfs_client::{ClusterConfig, NodeAddr, TlsFiles};
 use dfs_proto::NodeId;
+use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::group::{GroupStatus, NamenodeAddr};
 use dfs_proto::msg::keys::{RESTRICTED_IDS, Scope};
 use dfs_rpc::pki::{Authority, DEFAULT_LIFETIME, Issued};
 
 use crate::context::load_config;
 use crate::error::{Failure, Result};
+use crate::local::groups::NewGroup;
 use crate::local::layout::{ADMIN_ID, Kind, Layout, Member, PKI};
 use crate::local::namenodes;
 use crate::local::ports::{self, Ports};
@@ -44,6 +48,9 @@ const SYSCTL: &str = include_str!("../../../deploy/sysctl/60-dfs.conf");
 
 /// Their numbers end where that of the administrator is.
 const DATANODES_MAX: usize = (ADMIN_ID.0 - 101) as usize;
+
+/// The distance between the ports of two metadata groups.
+pub const GROUP_PORT_STEP: u16 = 100;
 
 /// The address of a datanode that was removed.
 pub const NOWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
@@ -134,8 +141,7 @@ pub fn add_namenode(
         member.index += 1;
     }
     let folder = Layout { dir: layout.dir.join(format!("{}-{}", machine.name, member.name())) };
-    let addr = |port| SocketAddr::new(machine.ip, port);
-    let (addr, raft_addr) = (addr(ports::META), addr(ports::RAFT));
+    let (addr, raft_addr) = namenode_addrs(machine, group_of(config));
     let own = NamenodeAddr { node: member.id(), name: member.name(), addr, raft_addr };
     let table = encryption::find(layout, Kind::Namenode)?;
     make_private_dir(&folder.dir)?;
@@ -144,6 +150,36 @@ pub fn add_namenode(
     encryption::append(&folder.config(member), table.as_deref())?;
     write_unit(&folder, member, setup)?;
     Ok(own)
+}
+
+/// Each group has its own ports, so that one machine can have a namenode of each.
+fn namenode_addrs(machine: &Machine, group: GroupId) -> (SocketAddr, SocketAddr) {
+    let addr = |port| SocketAddr::new(machine.ip, port + GROUP_PORT_STEP * group.index() as u16);
+    (addr(ports::META), addr(ports::RAFT))
+}
+
+/// Creates `DIR/MACHINE-gN` with a namenode for each machine, and then the group's cluster file.
+pub fn add_group(
+    layout: &Layout,
+    first: &ClusterConfig,
+    group: GroupId,
+    machines: &[Machine],
+    setup: &Setup,
+) -> Result<NewGroup> {
+    let renamed = |machine: &Machine| Machine { name: format!("{}-g{group}", machine.name), ..machine.clone() };
+    let machines: Vec<_> = machines.iter().map(renamed).collect();
+    check_new(layout, &machines)?;
+    let new = NewGroup::new(first, group, machines.iter().map(|machine| namenode_addrs(machine, group)).collect());
+    let (authority, table) = (Authority::load(&layout.pki())?, encryption::find(layout, Kind::Namenode)?);
+    for (machine, own) in machines.iter().zip(&new.peers) {
+        let (folder, member) = (Layout { dir: layout.dir.join(&machine.name) }, Member::namenode(own.node));
+        make_private_dir(&folder.dir)?;
+        new.write_node(&folder, &authority, own, setup.public_http)?;
+        encryption::append(&folder.config(member), table.as_deref())?;
+        write_unit(&folder, member, setup)?;
+    }
+    new.config.save(&layout.group_toml(group))?;
+    Ok(new)
 }
 
 /// Whether some machine has a folder for this later namenode.
@@ -188,6 +224,9 @@ pub fn save_key(folder: &Path, config: &ClusterConfig, authority: &Authority, ke
 
 /// Writes the namenodes into the cluster files of the keys in the cluster's directory, so that a copy of a key is current.
 pub fn update_keys(layout: &Layout, config: &ClusterConfig) -> Result {
+    if !group_of(config).is_first() {
+        return Ok(());
+    }
     let stored = certificates::find(&layout.dir, config.cluster);
     for key in stored.iter().filter(|stored| stored.path.ends_with("client.pem")) {
         let path = key.path.with_file_name("cluster.toml");

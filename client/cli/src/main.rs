@@ -9,6 +9,7 @@ mod datanode_trash;
 mod error;
 mod global;
 mod governed;
+mod groups;
 mod leader_notice;
 mod local;
 mod logging;
@@ -61,16 +62,18 @@ fn main() -> ExitCode {
         }
     }
     let json = typed.iter().any(|arg| arg == "--json");
-    let cli = match args::parse(typed) {
+    let cli = match args::parse(typed.clone()) {
         Ok(cli) => cli,
         Err(error) => return refused(&error, json),
     };
-    let context = Context::new(cli.global);
+    let again = || args::parse(typed.clone()).map(|cli| cli.verb).map_err(|error| Failure::usage(error.to_string()));
+    let mut context = Context::new(cli.global);
+    context.accepts_any_group = cli.verb.accepts_any_group();
     let ended = prepare(&context.global, &cli.verb).and_then(|runtime| {
         // A role's store must be closed before the process ends. Other verbs may hang in a read of a terminal
         // or a pipe, which cannot be cancelled and is not worth waiting for.
         let patience = Duration::from_millis(if cli.verb.is_role() { 10_000 } else { 100 });
-        let ended = runtime.block_on(run(&context, cli.verb));
+        let ended = runtime.block_on(run(&context, cli.verb, &again));
         runtime.shutdown_timeout(patience);
         ended
     });
@@ -107,7 +110,7 @@ fn raise_file_limit() {
 }
 
 /// Runs a verb until it ends or is told to stop. Roles stop by their own rules.
-async fn run(context: &Context, verb: Verb) -> Result {
+async fn run(context: &Context, verb: Verb, again: &dyn Fn() -> Result<Verb>) -> Result {
     if verb.is_role() {
         return verb.run(context, args::command).await;
     }
@@ -116,7 +119,7 @@ async fn run(context: &Context, verb: Verb) -> Result {
     role::interrupt_by_signals(&context.interrupt)?;
     tokio::select! {
         never = leader_notice::announce_outages(context), if announces => match never {},
-        ended = verb.run(context, args::command) => ended,
+        ended = groups::run(context, verb, again) => ended,
         () = async { context.interrupt.cancelled().await; tokio::time::sleep(grace).await } => Err(Failure::interrupted()),
     }
 }

@@ -24,6 +24,8 @@ pub struct Output {
     pub verbose: bool,
     pub stdout_is_terminal: bool,
     pub stderr_is_terminal: bool,
+    /// Added to every JSON object while a command runs for a metadata group other than group 0.
+    pub metadata_group: Option<usize>,
     colour: bool,
     node_names: OnceLock<NodeNames>,
     stdout: Mutex<BufWriter<Stdout>>,
@@ -46,6 +48,7 @@ impl Output {
             stdout_is_terminal,
             stderr_is_terminal: io::stderr().is_terminal(),
             colour: global.color.applies_to(&io::stdout()),
+            metadata_group: None,
             node_names: OnceLock::new(),
             stdout: Mutex::new(BufWriter::with_capacity(BUFFER_BYTES, io::stdout())),
         }
@@ -103,6 +106,7 @@ impl Output {
     pub fn object(&self, mut object: Value) -> Result {
         if let Value::Object(map) = &mut object {
             map.insert("schema".into(), 1.into());
+            map.extend(self.metadata_group.map(|group| ("metadata_group".to_owned(), group.into())));
         }
         self.line(object.to_string())
     }

@@ -28,6 +28,7 @@ pub mod gateway;
 mod get;
 mod getfacl;
 mod getfattr;
+mod group;
 mod hash;
 mod head;
 mod info;
@@ -82,6 +83,7 @@ use clap::Subcommand;
 
 use crate::context::Context;
 use crate::error::Result;
+use crate::groups::Coverage;
 
 #[derive(Subcommand, Debug)]
 pub enum Verb {
@@ -107,6 +109,7 @@ pub enum Verb {
     S3(s3::Args),
     Csi(csi::Args),
     Namenode(namenode::Args),
+    Group(group::Args),
     Datanode(datanode::Args),
     Scrub(scrub::Args),
     Volume(volume::Args),
@@ -200,6 +203,32 @@ impl Verb {
         }
     }
 
+    pub fn coverage(&self) -> Coverage {
+        match self {
+            Verb::SafeMode(args) if args.covers_each_group() => Coverage::Each,
+            Verb::Backup(args) if args.covers_each_group() => Coverage::Each,
+            Verb::Fsck(_) | Verb::Risk(_) | Verb::WhatIf(_) | Verb::Clients(_) | Verb::Upgrade(_) => Coverage::Each,
+            Verb::WaitHealthy(_) | Verb::Doctor(_) => Coverage::EachWithoutLeader,
+            Verb::Top(_) | Verb::Watch(_) | Verb::Console(_) => Coverage::First,
+            _ => Coverage::Own,
+        }
+    }
+
+    /// Mounts, gateways and mirrors identify a tree by its cluster's ID, so they serve only group 0.
+    pub fn accepts_any_group(&self) -> bool {
+        match self {
+            Verb::Cluster(args) => args.adds_namenode(),
+            Verb::Mount(_)
+            | Verb::Gateway(_)
+            | Verb::S3(_)
+            | Verb::Csi(_)
+            | Verb::Mirror(_)
+            | Verb::Group(_)
+            | Verb::Volume(_) => false,
+            _ => true,
+        }
+    }
+
     /// How long an interrupted verb gets to remove what it left half done.
     pub fn interrupt_grace(&self) -> Duration {
         match self {
@@ -239,6 +268,7 @@ impl Verb {
             Verb::Csi(args) => csi::run(context, args).await,
             Verb::S3(args) => s3::run(context, args).await,
             Verb::Namenode(args) => namenode::run(context, args).await,
+            Verb::Group(args) => group::run(context, args).await,
             Verb::Datanode(args) => datanode::run(context, args).await,
             Verb::Scrub(args) => scrub::run(context, args).await,
             Verb::Volume(args) => volume::run(context, args).await,

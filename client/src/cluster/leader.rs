@@ -27,7 +27,7 @@ use tracing::debug;
 use crate::boxed::Boxed;
 use crate::cluster::check_in::CheckIns;
 use crate::config::remembered::Remembered;
-use crate::config::{ClusterConfig, NodeAddr};
+use crate::config::{ClusterConfig, NodeAddr, group_of};
 use crate::deadline::Deadline;
 use crate::error::Error;
 
@@ -174,7 +174,8 @@ impl From<CallError> for Error {
 
 impl Group {
     pub fn new(pool: Pool, config: &ClusterConfig, network: &Network) -> Group {
-        let file = matches!(network, Network::Udp).then(|| Remembered::of(config.cluster, &config.tls.cert));
+        let file = matches!(network, Network::Udp)
+            .then(|| Remembered::of(config.cluster, group_of(&config.namenodes), &config.tls.cert));
         let remembered = file.as_ref().map(Remembered::load).unwrap_or_default();
         let members = Members::new(&config.namenodes, &remembered);
         let first = members.0.iter().position(|known| remembered.iter().any(|node| node.id == known.node));

@@ -10,6 +10,7 @@ use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use dfs_proto::internal::groups::GroupId;
 use dfs_proto::limits::NAMENODES_MAX;
 use dfs_proto::{ClusterId, NodeId};
 use serde::{Deserialize, Serialize, Serializer};
@@ -46,19 +47,21 @@ fn without_host_names<S: Serializer>(namenodes: &[NodeAddr], serializer: S) -> R
 #[derive(Clone)]
 pub(crate) struct Remembered {
     cluster: ClusterId,
+    group: GroupId,
     /// In order of preference for writing.
     directories: Vec<PathBuf>,
 }
 
 impl Remembered {
     /// The file is beside the certificate or, if the client cannot write there, in the user's cache directory.
-    pub fn of(cluster: ClusterId, certificate: &Path) -> Remembered {
+    pub fn of(cluster: ClusterId, group: GroupId, certificate: &Path) -> Remembered {
         let beside = std::path::absolute(certificate).ok().and_then(|path| path.parent().map(Path::to_owned));
-        Remembered { cluster, directories: beside.into_iter().chain(cache_directory()).collect() }
+        Remembered { cluster, group, directories: beside.into_iter().chain(cache_directory()).collect() }
     }
 
     fn path_in(&self, directory: &Path) -> PathBuf {
-        directory.join(format!("namenodes-{}.toml", self.cluster))
+        let suffix = if self.group.is_first() { String::new() } else { format!("-g{}", self.group) };
+        directory.join(format!("namenodes-{}{suffix}.toml", self.cluster))
     }
 
     /// The list in the newest valid file; empty if there is none.
@@ -136,7 +139,11 @@ mod tests {
     }
 
     fn remembered(cluster: u8, directories: &[&Path]) -> Remembered {
-        Remembered { cluster: ClusterId([cluster; 16]), directories: directories.iter().map(PathBuf::from).collect() }
+        Remembered {
+            cluster: ClusterId([cluster; 16]),
+            group: GroupId::FIRST,
+            directories: directories.iter().map(PathBuf::from).collect(),
+        }
     }
 
     #[test]

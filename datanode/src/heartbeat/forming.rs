@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use dfs_proto::internal::groups::GroupId;
 use dfs_proto::internal::{AddedReply, AddedRequest, Call};
 use dfs_proto::release::Release;
 use dfs_proto::{ErrorKind, WireError};
@@ -42,14 +43,26 @@ impl Check {
                 Err(error) => return Err(error),
             },
         };
-        let refusal = match node.store.blocking(move |store| store.join(cluster)).await {
-            Ok(Ok(is_recorded)) => {
+        let group = GroupId::of_namenode(connection.peer().id);
+        let joined = match node.sharing.formed(group) {
+            _ if group.is_first() => {
+                let joined =
+                    node.store.blocking(move |store| store.join(cluster).map_err(|foreign| foreign.to_string()));
+                joined.await.unwrap_or_else(|error| Err(error.to_string()))
+            }
+            Some(at) if cluster.is_some_and(|forming| forming.at == at) => Ok(true),
+            Some(_) => {
+                Err(format!("group {group} was formed a second time; empty its namenodes and restore its backup"))
+            }
+            None => Err(format!("group 0 has not listed group {group}")),
+        };
+        let refusal = match joined {
+            Ok(is_recorded) => {
                 let due = now + if is_recorded { RENEW_EVERY } else { RENEW_EVERY / 10 };
                 self.passed = Some((connection.clone(), due));
                 return Ok(true);
             }
-            Ok(Err(foreign)) => foreign.to_string(),
-            Err(error) => error.to_string(),
+            Err(refusal) => refusal,
         };
         if self.complained.is_none_or(|at| now >= at + COMPLAIN_EVERY) {
             self.complained = Some(now);

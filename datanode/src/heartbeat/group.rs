@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use dfs_proto::internal::groups::GroupId;
 use dfs_proto::limits::NAMENODES_MAX;
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::group::{GroupReply, GroupRequest, GroupStatus};
@@ -74,9 +75,18 @@ pub async fn ask(node: &Node, connection: &Connection) {
     let request = MetaRequest::Admin(AdminRequest::Group(GroupRequest::Show));
     let Ok(MetaReply::Admin(reply)) = call(connection, &request, super::CALL_DEADLINE).await else { return };
     let AdminReply::Group(GroupReply::Members(status)) = *reply else { return };
+    update(node, GroupId::of_namenode(connection.peer().id), |known| after(known, &status)).await;
+}
+
+/// Replaces the namenodes of one metadata group, unless `change` returns `None` or a namenode of another group.
+pub async fn update(node: &Node, group: GroupId, change: impl FnOnce(&[NamenodeAddr]) -> Option<Vec<NamenodeAddr>>) {
+    let _saving = node.sharing.saving.lock().await;
     let mut members = Vec::new();
     let changed = node.namenodes.send_if_modified(|known| {
-        members = after(known, &status).unwrap_or_else(|| known.clone());
+        let is_member = |namenode: &NamenodeAddr| GroupId::of_namenode(namenode.id) == group;
+        let (own, others): (Vec<_>, Vec<_>) = known.iter().cloned().partition(is_member);
+        members = [change(&own).filter(|new| new.iter().all(is_member)).unwrap_or(own), others].concat();
+        members.sort_by_key(|namenode| GroupId::of_namenode(namenode.id));
         let changed = *known != members;
         known.clone_from(&members);
         changed

@@ -1,5 +1,6 @@
 use std::collections::VecDeque;
 
+use dfs_proto::internal::groups::{GROUPS_MAX, GroupId};
 use dfs_proto::internal::session_journal::LeftRecords;
 use dfs_proto::msg::node::Outcome;
 use parking_lot::Mutex;
@@ -115,6 +116,38 @@ fn is_pressing(outcome: &Outcome) -> bool {
         outcome,
         Outcome::Deleted { .. } | Outcome::Unwanted { .. } | Outcome::CopyFailed { .. } | Outcome::GatherFailed { .. }
     )
+}
+
+/// One queue for each metadata group, so that a leader gets only the outcomes of its own chunks.
+#[derive(Default)]
+pub struct GroupOutcomes([Outcomes; GROUPS_MAX]);
+
+impl GroupOutcomes {
+    pub fn of(&self, group: GroupId) -> &Outcomes {
+        &self.0[group.index()]
+    }
+
+    pub fn push_records(&self, left: LeftRecords) {
+        self.of(GroupId::of_chunk(left.chunk)).push_records(left);
+    }
+
+    pub fn push(&self, outcome: Outcome) {
+        let (Outcome::Copied { chunk, .. }
+        | Outcome::CopyFailed { chunk, .. }
+        | Outcome::Bad { chunk, .. }
+        | Outcome::Verified { chunk, .. }
+        | Outcome::Deleted { chunk, .. }
+        | Outcome::Unwanted { chunk, .. }
+        | Outcome::Short { chunk, .. }
+        | Outcome::Gathered { chunk, .. }
+        | Outcome::GatherFailed { chunk, .. }
+        | Outcome::JournalEnded { chunk, .. }
+        | Outcome::Encoded { chunk, .. }
+        | Outcome::Suspected { chunk, .. }
+        | Outcome::Class { chunk, .. }
+        | Outcome::StripeChecked { stripe: chunk, .. }) = outcome;
+        self.of(GroupId::of_chunk(chunk)).push(outcome);
+    }
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dfs_proto::chunk::{digest_shard, replica_digest};
+use dfs_proto::internal::groups::{GROUPS_MAX, GroupId};
 use dfs_proto::limits::DIGEST_SHARDS;
 use dfs_proto::msg::node::{ReplicaReport, ScrubStatus};
 use dfs_proto::{ChunkId, Epoch};
@@ -49,8 +50,8 @@ struct Shard {
     replicas: BTreeMap<ChunkId, Replica>,
     /// Those that are open or damaged: reported with every heartbeat.
     unsealed: BTreeSet<ChunkId>,
-    /// XOR of `replica_digest` over what is sealed and not lost.
-    digest: u64,
+    /// XOR of `replica_digest` over what is sealed and not lost, for each metadata group.
+    digests: [u64; GROUPS_MAX],
     /// How many replicas each volume has here.
     counts: BTreeMap<usize, u64>,
     /// The last result of `Shard::scrubbed`, until a sealed replica changes.
@@ -92,13 +93,20 @@ impl Replica {
 }
 
 impl Shard {
+    fn digest(&self, only: Option<GroupId>) -> u64 {
+        only.map_or_else(
+            || self.digests.iter().fold(0, |sum, digest| sum ^ digest),
+            |group| self.digests[group.index()],
+        )
+    }
+
     fn set(&mut self, chunk: ChunkId, new: Option<Replica>) -> Option<Replica> {
         let old = match new {
             Some(replica) => self.replicas.insert(chunk, replica),
             None => self.replicas.remove(&chunk),
         };
         let share = |replica: Option<Replica>| replica.map_or(0, |replica| replica.share(chunk));
-        self.digest ^= share(old) ^ share(new);
+        self.digests[GroupId::of_chunk(chunk).index()] ^= share(old) ^ share(new);
         if [old, new].iter().flatten().any(|replica| replica.state == State::Sealed) {
             self.scrubbed = None;
         }
@@ -238,27 +246,31 @@ impl Chunks {
         counts
     }
 
-    /// Every shard's digest.
-    pub fn digests(&self) -> Vec<u64> {
-        self.shards.iter().map(|shard| shard.lock().digest).collect()
+    /// Every shard's digest, over the replicas of one group or of all.
+    pub fn digests(&self, only: Option<GroupId>) -> Vec<u64> {
+        self.shards.iter().map(|shard| shard.lock().digest(only)).collect()
     }
 
     /// Replicas that are open or damaged, at most `max`.
-    pub fn unsealed(&self, max: usize) -> Vec<ReplicaReport> {
+    pub fn unsealed(&self, only: Option<GroupId>, max: usize) -> Vec<ReplicaReport> {
         let mut reports = Vec::new();
         for shard in &self.shards {
             let shard = shard.lock();
-            let there = shard.unsealed.iter().filter_map(|chunk| Some(shard.replicas.get(chunk)?.report(*chunk)));
+            let there = shard
+                .unsealed
+                .iter()
+                .filter(|chunk| is_in(only, **chunk))
+                .filter_map(|chunk| Some(shard.replicas.get(chunk)?.report(*chunk)));
             reports.extend(there.take(max - reports.len()));
         }
         reports
     }
 
     /// All replicas of one shard, by id, with the digest of its sealed ones; `None` if there is no such shard.
-    pub fn view(&self, shard: usize) -> Option<ShardView> {
+    pub fn view(&self, only: Option<GroupId>, shard: usize) -> Option<ShardView> {
         let shard = self.shards.get(shard)?.lock();
-        let counted = shard.replicas.iter().filter(|(_, replica)| !replica.lost);
-        Some(ShardView { digest: shard.digest, replicas: counted.map(|(chunk, r)| r.report(*chunk)).collect() })
+        let counted = shard.replicas.iter().filter(|(chunk, replica)| !replica.lost && is_in(only, **chunk));
+        Some(ShardView { digest: shard.digest(only), replicas: counted.map(|(chunk, r)| r.report(*chunk)).collect() })
     }
 
     /// The sealed replicas of a volume that count, with the time at which each last matched.
@@ -294,6 +306,10 @@ impl Chunks {
     }
 }
 
+fn is_in(only: Option<GroupId>, chunk: ChunkId) -> bool {
+    only.is_none_or(|group| GroupId::of_chunk(chunk) == group)
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -320,7 +336,7 @@ mod tests {
     fn recomputed(chunks: &Chunks) -> Vec<u64> {
         (0..DIGEST_SHARDS)
             .map(|shard| {
-                let view = chunks.view(shard).unwrap();
+                let view = chunks.view(None, shard).unwrap();
                 let sealed = view.replicas.iter().filter(|report| report.sealed);
                 sealed.fold(0, |digest, r| digest ^ replica_digest(r.chunk, r.epoch, r.len))
             })
@@ -360,13 +376,13 @@ mod tests {
                     Change::Lose(v) => chunks.lose_volume(v),
                 }
             }
-            prop_assert_eq!(chunks.digests(), recomputed(&chunks));
+            prop_assert_eq!(chunks.digests(None), recomputed(&chunks));
             let mut unsealed: Vec<_> = (0..DIGEST_SHARDS)
-                .flat_map(|shard| chunks.view(shard).unwrap().replicas)
+                .flat_map(|shard| chunks.view(None, shard).unwrap().replicas)
                 .filter(|report| !report.sealed)
                 .map(|report| report.chunk)
                 .collect();
-            let mut listed: Vec<_> = chunks.unsealed(usize::MAX).iter().map(|report| report.chunk).collect();
+            let mut listed: Vec<_> = chunks.unsealed(None, usize::MAX).iter().map(|report| report.chunk).collect();
             unsealed.sort();
             listed.sort();
             prop_assert_eq!(listed, unsealed);
@@ -379,9 +395,9 @@ mod tests {
         chunks.put(ChunkId(1), replica(0, 1, true, 5));
         chunks.put(ChunkId(257), replica(1, 1, true, 5));
         chunks.lose_volume(0);
-        assert_eq!(chunks.view(1).unwrap().replicas.len(), 1);
+        assert_eq!(chunks.view(None, 1).unwrap().replicas.len(), 1);
         assert!(chunks.get(ChunkId(1)).unwrap().lost);
-        assert_eq!(chunks.digests()[1], replica_digest(ChunkId(257), Epoch(1), 5));
+        assert_eq!(chunks.digests(None)[1], replica_digest(ChunkId(257), Epoch(1), 5));
     }
 
     #[test]
@@ -407,6 +423,6 @@ mod tests {
             chunks.put(ChunkId(id), replica(0, 1, false, 5));
         }
         assert_eq!(chunks.counts(2), [1000, 0]);
-        assert_eq!(chunks.unsealed(300).len(), 300);
+        assert_eq!(chunks.unsealed(None, 300).len(), 300);
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dfs_proto::erasure::{BLOCK, Code, CodeError, Combination};
+use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::stripes::{StripeLayout, StripeTicket};
 use dfs_proto::{Access, Capability, CapabilityKey, ChunkId, ErrorKind, Timestamp, WireError};
 use parking_lot::Mutex;
@@ -42,7 +43,12 @@ impl Members {
     pub fn new(node: &Arc<Node>, ticket: StripeTicket) -> Result<Members, WireError> {
         let unknown =
             || WireError::new(ErrorKind::CapabilityExpired, "the stripe layout is signed with an unknown key");
-        let key = node.capability_key(ticket.key).ok_or_else(unknown)?;
+        let mut groups = ticket.layout.members.iter().map(|member| GroupId::of_chunk(member.chunk));
+        let group = groups.next().unwrap_or_default();
+        if groups.any(|other| other != group) {
+            return Err(WireError::new(ErrorKind::Forbidden, "the stripe has chunks of several metadata groups"));
+        }
+        let key = node.capability_key(group, ticket.key).ok_or_else(unknown)?;
         if !ticket.is_valid(&key) {
             return Err(WireError::new(ErrorKind::Forbidden, "the stripe layout has an invalid signature"));
         }
@@ -138,7 +144,7 @@ impl Members {
     fn start(&self, reads: &mut Reads, at: usize, offset: u32, len: u32, sealed_only: bool) {
         let (node, member) = (self.node.clone(), self.layout.members[at].clone());
         let range = Range { chunk: member.chunk, offset, len: len.min(member.len.saturating_sub(offset)), sealed_only };
-        let now = node.leader_clock().map_or_else(clock::now, LeaderClock::latest);
+        let now = node.leader_clock(GroupId::of_chunk(member.chunk)).map_or_else(clock::now, LeaderClock::latest);
         let expires = Timestamp { secs: now.secs.saturating_add(CAPABILITY_SECS), ..now };
         let capability = Capability::sign(&self.key, member.chunk, Access::Read, node.id(), expires);
         reads.spawn(async move { (at, read(&node, &member, range, &capability).await) }.instrument(Span::current()));

@@ -31,6 +31,15 @@ pub mod full_backup {
     pub use crate::machine::backup::full::{Census, Homes, Stage, Stored, runs};
 }
 
+/// Metadata groups.
+pub mod groups {
+    pub use crate::machine::admin_state::leaves;
+    pub use crate::machine::groups::{GroupsCommand, formed_again, group_of, may_revoke};
+    pub use crate::plan::groups::{add_to_plan, admin_states, next_admin_state, shared_items};
+    pub use crate::plan::reconcile::judge_own;
+    pub use crate::state::rows::groups::list;
+}
+
 /// What snapshots, the trash and moves add to quotas.
 pub mod quotas {
     pub use crate::inspect::moves::MoveCount;

@@ -17,6 +17,7 @@ pub mod domain;
 pub mod effects;
 pub mod feed;
 pub mod grants;
+pub(crate) mod groups;
 pub mod hadoop;
 pub mod hashes;
 pub mod history;

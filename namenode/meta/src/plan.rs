@@ -4,6 +4,7 @@
 pub mod compaction;
 pub mod duty;
 pub mod erasure;
+pub(crate) mod groups;
 pub mod placement;
 pub mod reconcile;
 pub mod repair;

@@ -8,7 +8,9 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 use dfs_meta::backup::{self, Restore};
 use dfs_meta::internal::full_backup::{Homes, Stage};
+use dfs_meta::internal::groups::group_of;
 use dfs_proto::NodeId;
+use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::backup::BackupManifest;
 use dfs_rpc::internal::encryption::contents;
 use dfs_rpc::internal::rotation::generations;
@@ -101,6 +103,8 @@ fn build(
     while let Some(rows) = reader.next_rows()? {
         state.latest().write(&rows, &mark, None)?;
     }
+    let (group, own) = (group_of(&state.read(dfs_meta::rows::totals)?), GroupId::of_namenode(NodeId(config.node)));
+    ensure!(group == own, "the backup belongs to metadata group {group}, but {} belongs to group {own}", config.name);
     require_current_roots(config, &state)?;
     let namenodes: Vec<_> = members.keys().copied().map(NodeId).collect();
     let BackupManifest { name, taken, .. } = &reader.manifest;

@@ -54,6 +54,14 @@ struct Ledger {
     uploaded: VecDeque<(u64, Instant)>,
     chunks: HashMap<ChunkId, Recent>,
     swept: Option<Instant>,
+    /// The datanodes that serve several metadata groups. Followers keep this too, so it outlasts an election.
+    shares: HashMap<NodeId, Share>,
+}
+
+struct Share {
+    groups: u64,
+    /// What the other groups have promised to their clients.
+    promised_bytes: u64,
 }
 
 struct Recent {
@@ -90,7 +98,22 @@ pub struct Capacity {
 
 impl Space {
     pub fn clear(&self) {
-        *self.ledger.lock() = Ledger::default();
+        let mut ledger = self.ledger.lock();
+        *ledger = Ledger { shares: std::mem::take(&mut ledger.shares), ..Ledger::default() };
+    }
+
+    /// Notes how many metadata groups a datanode serves, and what the other groups have promised.
+    pub fn share(&self, node: NodeId, groups: u64, promised_bytes: u64) {
+        if groups > 1 {
+            self.ledger.lock().shares.insert(node, Share { groups, promised_bytes });
+        }
+    }
+
+    /// The bytes that the other groups must leave free on each datanode.
+    pub fn promised_bytes(&self, now: Instant) -> u64 {
+        let mut ledger = self.ledger.lock();
+        ledger.sweep(now);
+        ledger.reserved()
     }
 
     /// Replaces the session's reservation, and returns the bytes that it gets in addition to those that it holds.
@@ -130,11 +153,22 @@ impl Space {
             return Some(Allocating(self, 0));
         }
         let is_free =
-            ledger.reservations.is_empty() || self.spare(&ledger, &capacity()) >= ledger.reserved() + count * CHUNK;
+            (ledger.reservations.is_empty() && ledger.shares.is_empty()) || self.fits(&ledger, &capacity(), count);
         is_free.then(|| {
             self.allocating.fetch_add(count, Ordering::Relaxed);
             Allocating(self, count)
         })
+    }
+
+    fn fits(&self, ledger: &Ledger, capacity: &Capacity, count: u64) -> bool {
+        let live = capacity.nodes.iter().filter(|(view, _)| view.liveness == Liveness::Live);
+        let is_promised =
+            live.filter_map(|(view, _)| ledger.shares.get(&view.node)).any(|share| share.promised_bytes > 0);
+        if is_promised || !ledger.reservations.is_empty() {
+            return self.spare(ledger, capacity) >= ledger.reserved() + count * CHUNK;
+        }
+        // Another group may have made a promise since the last heartbeat, unless the shares are too small for one.
+        self.spare(ledger, capacity) > 0 || least_share(ledger, capacity, |_, _| 0) <= 2 * CHUNK
     }
 
     pub fn allocated(&self, session: SessionId, chunk: ChunkId, nodes: Vec<NodeId>, now: Instant) {
@@ -168,25 +202,36 @@ impl Space {
     /// The file bytes that can still be written if every open chunk without a reservation fills up. A datanode gets at
     /// most one replica of each byte, so writes succeed for as long as `min_copies` datanodes have space.
     fn spare(&self, ledger: &Ledger, capacity: &Capacity) -> u64 {
-        // Datanodes on one machine with disks of the same size may share a file system, as those of `dfs up` do.
-        // Those on a loopback address have no `machine`, and are all on the leader's.
-        let disk = |view: &NodeView| (view.place.machine, view.total_bytes);
-        let mut sharing = HashMap::new();
-        for disk in capacity.nodes.iter().map(|(view, _)| disk(view)) {
-            *sharing.entry(disk).or_insert(0u64) += 1;
-        }
         let (allocating, recent) = (self.allocating.load(Ordering::Relaxed), ledger.by_node());
         let uploaded: u64 = ledger.uploaded.iter().map(|(bytes, _)| bytes).sum();
-        let spare = |(view, space): &(NodeView, NodeSpace)| {
+        least_share(ledger, capacity, |view, space| {
             let unseen = recent.get(&view.node).copied().unwrap_or_default();
             let growing = unseen.open.max(space.growing.saturating_sub(unseen.open_covered)) + allocating;
-            let share = space.usable_bytes / sharing[&disk(view)];
-            share.saturating_sub(growing * CHUNK + unseen.sealed_bytes + uploaded)
-        };
-        let accepts = |(view, _): &&(NodeView, NodeSpace)| view.liveness == Liveness::Live && view.writable;
-        let spares = descending(capacity.nodes.iter().filter(accepts).map(spare).collect());
-        spares.get(capacity.min_copies.max(1) - 1).copied().unwrap_or(0)
+            growing * CHUNK + unseen.sealed_bytes + uploaded
+        })
     }
+}
+
+/// The space that this group has on each of `min_copies` datanodes, without the bytes that are `taken` there.
+fn least_share(ledger: &Ledger, capacity: &Capacity, taken: impl Fn(&NodeView, &NodeSpace) -> u64) -> u64 {
+    // Datanodes on one machine with disks of the same size may share a file system, as those of `dfs up` do.
+    // Those on a loopback address have no `machine`, and are all on the leader's.
+    let disk = |view: &NodeView| (view.place.machine, view.total_bytes);
+    let mut sharing = HashMap::new();
+    for disk in capacity.nodes.iter().map(|(view, _)| disk(view)) {
+        *sharing.entry(disk).or_insert(0u64) += 1;
+    }
+    let spare = |(view, space): &(NodeView, NodeSpace)| {
+        let usable = space.usable_bytes / sharing[&disk(view)];
+        let own = ledger
+            .shares
+            .get(&view.node)
+            .map_or(usable, |share| usable.saturating_sub(share.promised_bytes) / share.groups);
+        own.saturating_sub(taken(view, space))
+    };
+    let accepts = |(view, _): &&(NodeView, NodeSpace)| view.liveness == Liveness::Live && view.writable;
+    let spares = descending(capacity.nodes.iter().filter(accepts).map(spare).collect());
+    spares.get(capacity.min_copies.max(1) - 1).copied().unwrap_or(0)
 }
 
 impl Ledger {
@@ -339,5 +384,19 @@ mod tests {
         assert_eq!(writable_bytes(vec![900, 0, 0], 3, 2), 0);
         assert_eq!(writable_bytes(vec![900, 0, 0], 1, 2), 900);
         assert_eq!(writable_bytes(Vec::new(), 3, 2), 0);
+    }
+
+    #[test]
+    fn a_group_promises_only_its_share_and_leaves_what_another_group_has_promised() {
+        let (first, second, now) = (Space::default(), Space::default(), Instant::now());
+        let tell = |space: &Space, promised| (1..=3).for_each(|node| space.share(NodeId(node), 2, promised));
+        tell(&first, 0);
+        first.clear();
+        assert_eq!(first.reserve(MOUNT, &request(0, 4), &capacity(&[10; 3]), now), 3 * CHUNK);
+        tell(&second, first.promised_bytes(now));
+        let admits = |chunks| second.admit(OTHER, 1, || capacity(&[chunks; 3]), now).is_some();
+        assert_eq!([5, 4, 1].map(admits), [true, false, false]);
+        tell(&second, 0);
+        assert_eq!([5, 4, 1].map(admits), [true; 3]);
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use dfs_meta::query;
+use dfs_proto::internal::groups::GroupsRequest;
 use dfs_proto::internal::protection::ProtectionRequest;
 use dfs_proto::internal::{AddedReply, AddedRequest};
 use dfs_proto::msg::keys::is_restricted;
@@ -62,6 +63,12 @@ fn describe(request: &AddedRequest) -> Description {
             is_audited: matches!(request, dfs_proto::internal::QuotaRequest::RestoreSettings { .. }),
             ..Description::of("quota", &[Role::Client, Role::Admin])
         },
+        AddedRequest::Groups(request) => Description {
+            allows_restricted_keys: matches!(request, GroupsRequest::List),
+            is_audited: matches!(request, GroupsRequest::Add(_)),
+            is_ungated: matches!(request, GroupsRequest::List | GroupsRequest::Share { .. }),
+            ..Description::of("groups", super::groups::roles(request))
+        },
         AddedRequest::LeftRecords(_) => {
             Description { is_audited: false, ..Description::of("journal", &[Role::Datanode]) }
         }
@@ -94,6 +101,9 @@ async fn answer(
         AddedRequest::LeftRecords(left) => {
             namenode.term.journals.records_left(connection.peer().id, left);
             Ok(AddedReply::Done)
+        }
+        AddedRequest::Groups(request) => {
+            Box::pin(super::groups::answer(namenode, connection.peer().id, request)).await.map(AddedReply::Groups)
         }
         AddedRequest::KnownRevocations(ids) => keys::revoke_again(namenode, ids).await.map(|()| AddedReply::Done),
         AddedRequest::Quota { caller, request, .. } => {

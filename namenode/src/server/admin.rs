@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use dfs_meta::internal::groups::GroupsCommand;
 use dfs_meta::rows::{self, SessionRow};
 use dfs_meta::{Body, query};
 use dfs_proto::limits::{CLIENTS_MAX, CONTROL_FRAME_MAX, NAMENODES_MAX, REPLICATION_MAX};
@@ -107,7 +108,10 @@ pub async fn answer(
         AdminRequest::Losses { acknowledge } => {
             super::losses::list(namenode, acknowledge).await.map(AdminReply::Losses)
         }
-        AdminRequest::Revoke { client } => keys::revoke(namenode, client).await.map(|()| AdminReply::Done),
+        AdminRequest::Revoke { client } => {
+            Box::pin(super::groups::spread::require_revocable(namenode, client)).await?;
+            keys::revoke(namenode, client).await.map(|()| AdminReply::Done)
+        }
         AdminRequest::Keys(request) => keys::answer(namenode, connection.peer(), request).await.map(AdminReply::Keys),
         AdminRequest::Activity { detail } => {
             let directories = detail && connection.peer().role == Role::Admin;
@@ -227,6 +231,9 @@ async fn initialize(
     if !namenode.consensus.wait_to_lead(GENESIS_DEADLINE).await {
         let text = "the group was formed, but this namenode was not elected in time; repeat the request";
         return Err(WireError::new(ErrorKind::Unavailable, text));
+    }
+    if !namenode.group().is_first() {
+        namenode.propose(GroupsCommand::Assign(NodeId(namenode.process.config.node)).into()).await?;
     }
     super::settings::initialize(namenode).await?;
     namenode.propose(command).await?;

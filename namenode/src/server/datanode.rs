@@ -12,6 +12,7 @@ use dfs_proto::limits::{DIGEST_SHARDS, NODE_NAME_MAX, ORDERS_MAX, SHARD_PAGE_MAX
 use dfs_proto::msg::admin::{Duty, Liveness};
 use dfs_proto::msg::node::{Heartbeat, HeartbeatReply, NodeReply, NodeRequest, Order, Outcome, ReplicaReport};
 use dfs_proto::{ChunkId, Epoch, ErrorKind, NodeId, Noted, WireError};
+use dfs_rpc::internal::DeletionGuard;
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
@@ -250,14 +251,14 @@ async fn look_at_open(namenode: &Arc<Namenode>, node: NodeId, open: Vec<ReplicaR
     let judge = namenode.clone();
     let (left, doubtful) = namenode
         .read_long(move |view| {
-            let next_chunk = rows::totals(view)?.next_chunk;
+            let (next_chunk, verdict_on) = (rows::totals(view)?.next_chunk, judging(&judge));
             let (mut agreement, now) = (judge.agreement(view), Instant::now());
             let (mut left, mut doubtful) = (Vec::new(), Vec::new());
             for replica in open.iter().filter(|replica| !is_changing(&judge, node, replica.chunk)) {
                 let (chunk, shard) = (replica.chunk, digest_shard(replica.chunk));
                 let row = rows::chunk(view, chunk)?;
                 let good = |other| judge.liveness(other) == Liveness::Live && !judge.term.board.is_bad(chunk, other);
-                let Verdict::Delete { epoch } = reconcile::judge(row.as_ref(), next_chunk, node, replica, &good) else {
+                let Verdict::Delete { epoch } = verdict_on(row.as_ref(), next_chunk, node, replica, &good) else {
                     continue;
                 };
                 let mut sealed = true;
@@ -411,7 +412,7 @@ async fn report_came(
     let (judge, permit) = (namenode.clone(), namenode.reconciling.acquire().await);
     let (verdicts, missing) = namenode
         .read_long(move |view| {
-            let next_chunk = rows::totals(view)?.next_chunk;
+            let (next_chunk, verdict_on) = (rows::totals(view)?.next_chunk, judging(&judge));
             let mut verdicts = Vec::new();
             for replica in &reconcile::suspects(view, node, usize::from(shard), &report)? {
                 if is_changing(&judge, node, replica.chunk) {
@@ -420,7 +421,7 @@ async fn report_came(
                 let row = rows::chunk(view, replica.chunk)?;
                 let good =
                     |other| judge.liveness(other) == Liveness::Live && !judge.term.board.is_bad(replica.chunk, other);
-                let verdict = reconcile::judge(row.as_ref(), next_chunk, node, replica, &good);
+                let verdict = verdict_on(row.as_ref(), next_chunk, node, replica, &good);
                 verdicts.push((*replica, verdict, row.map(|row| (replica.chunk, row.epoch, row.len))));
             }
             let reported: Vec<ChunkId> = report.iter().map(|replica| replica.chunk).collect();
@@ -457,4 +458,13 @@ async fn report_came(
     adoption::replicas_found(namenode, node, whole).await;
     namenode.repair_wanted.notify_one();
     Ok(())
+}
+
+type Judge = fn(Option<&rows::ChunkRow>, ChunkId, NodeId, &ReplicaReport, &dyn Fn(NodeId) -> bool) -> Verdict;
+
+fn judging(namenode: &Namenode) -> Judge {
+    match DeletionGuard::Verdicts.is_on(&namenode.process.config.network) {
+        true => reconcile::judge,
+        false => dfs_meta::internal::groups::judge_own,
+    }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use dfs_meta::internal::session_journals::session_journals;
-use dfs_meta::{Body, View, duty, rows};
+use dfs_meta::{Body, Fault, View, duty, rows};
 use dfs_proto::msg::admin::{AdminReply, Balance, Duty, DutyChange, DutyPlan, Liveness};
 use dfs_proto::msg::node::Order;
 use dfs_proto::msg::stripes::AcceptedLoss;
@@ -48,17 +48,11 @@ async fn set(
     change: DutyChange,
     mode: Mode,
 ) -> Result<DutyPlan, WireError> {
-    let plan = scans::run(namenode, caller, scans::slot(&namenode.process.scanning), move |me, view| {
-        let nodes = me.nodes.for_repair(&me.datanodes(view)?, &rows::duties(view)?, Instant::now());
-        let mut journals: BTreeSet<_> = rows::journals(view)?.into_iter().map(|(_, journal)| journal.chunk).collect();
-        journals.extend(session_journals(view)?.into_iter().map(|(_, journal)| journal.chunk));
-        let failed = me.nodes.with_failed_volume();
-        // A datanode does not report the open replicas of a failed volume.
-        let bad =
-            |chunk, node| me.term.board.is_bad(chunk, node) || (journals.contains(&chunk) && failed.contains(&node));
-        duty::plan(view, node, change, &nodes, &bad, me.consensus.now())
-    })
-    .await??;
+    let slot = scans::slot(&namenode.process.scanning);
+    let mut plan = scans::run(namenode, caller, slot, move |me, view| plan(me, view, node, change)).await??;
+    if mode == Mode::DryRun || matches!(change, DutyChange::Decommission | DutyChange::Remove) {
+        super::groups::spread::weigh(namenode, node, &mut plan).await?;
+    }
     let DutyPlan { before, after, lost, .. } = plan;
     if mode == Mode::DryRun || before == after {
         return Ok(plan);
@@ -68,6 +62,26 @@ async fn set(
             format!("the only good replicas of {lost} chunks are on datanode {node}; removing it would lose them");
         return Err(WireError::new(ErrorKind::NotEmpty, message));
     }
+    commit(namenode, node, before, after).await.map(|()| plan)
+}
+
+/// What a change would mean for this group.
+pub fn plan(
+    me: &Namenode,
+    view: &dyn View,
+    node: NodeId,
+    change: DutyChange,
+) -> Result<Result<DutyPlan, WireError>, Fault> {
+    let nodes = me.nodes.for_repair(&me.datanodes(view)?, &rows::duties(view)?, Instant::now());
+    let mut journals: BTreeSet<_> = rows::journals(view)?.into_iter().map(|(_, journal)| journal.chunk).collect();
+    journals.extend(session_journals(view)?.into_iter().map(|(_, journal)| journal.chunk));
+    let failed = me.nodes.with_failed_volume();
+    // A datanode does not report the open replicas of a failed volume.
+    let bad = |chunk, node| me.term.board.is_bad(chunk, node) || (journals.contains(&chunk) && failed.contains(&node));
+    duty::plan(view, node, change, &nodes, &bad, me.consensus.now())
+}
+
+pub async fn commit(namenode: &Namenode, node: NodeId, before: Duty, after: Duty) -> Result<(), WireError> {
     namenode.propose(Body::SetDuty { node, before, after }).await?;
     info!(
         target: "audit", %node, before = duty::name(&before), after = duty::name(&after),
@@ -77,7 +91,7 @@ async fn set(
         namenode.nodes.forget(node);
     }
     namenode.repair_wanted.notify_one();
-    Ok(plan)
+    Ok(())
 }
 
 /// `StripeRequest::AcceptLoss`. Repeating it after a failure completes it.

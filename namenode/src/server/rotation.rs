@@ -63,6 +63,9 @@ pub async fn publish_roots(namenode: &Namenode, bundle: RootBundle) -> Result<()
             format!("the leader refuses the bundle of root certificates: {cause}"),
         )
     })?;
+    if span.0 != span.1 {
+        super::groups::require_single(namenode, "a rotation without an outage would cut off all but group 0")?;
+    }
     namenode.propose(Body::Rotation(RotationCommand::Roots(RootsRow { span, bundle }))).await?;
     info!(target: "audit", oldest = span.0, newest = span.1, "root certificates published");
     Ok(())

@@ -12,10 +12,10 @@ use dfs_proto::msg::admin::{Duty, Liveness};
 use dfs_proto::msg::node::Order;
 use dfs_proto::{NodeId, WireError};
 use tokio::time::Instant;
-use tracing::info;
 
 use super::driver::{RunsOn, Step, Worker};
 use crate::namenode::Namenode;
+use crate::server::{duties, groups};
 
 const TICK: Duration = Duration::from_secs(1);
 /// Writers that are asked to move by one step; the next step asks the rest, and again those that have not moved.
@@ -50,12 +50,22 @@ async fn step(namenode: &Arc<Namenode>) -> Result<(), WireError> {
     for (node, chunk, row) in writers {
         namenode.term.orders.push(node, Order::EndAppends { chunk, epoch: row.epoch });
     }
+    let mut emptied = Vec::new();
     for body in due {
-        let Body::SetDuty { node, after, .. } = body else { continue };
-        namenode.propose(body).await?;
-        info!(target: "audit", %node, admin_state = duty::name(&after), "datanode admin state changed");
-        if let Duty::Removed { .. } = after {
-            namenode.nodes.forget(node);
+        let Body::SetDuty { node, before, after } = body else { continue };
+        match after {
+            Duty::Serving => duties::commit(namenode, node, before, after).await?,
+            _ => emptied.push((node, before, after)),
+        }
+    }
+    // The other groups take these steps when they copy group 0's admin states.
+    if emptied.is_empty() || !namenode.group().is_first() {
+        return Ok(());
+    }
+    let released = groups::spread::to_all(namenode).await?;
+    for (node, before, after) in emptied {
+        if released.iter().all(|nodes| nodes.contains(&node)) {
+            duties::commit(namenode, node, before, after).await?;
         }
     }
     Ok(())

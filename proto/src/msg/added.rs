@@ -50,6 +50,8 @@ pub enum AddedRequest {
     Protection { request: super::protection::ProtectionRequest, caller: crate::Caller },
     /// A page of the whole change feed with its authors. Without a cursor it is the oldest. Reply: `Blame`.
     Blame { from: Option<super::history::Cursor> },
+    /// Reply: `Groups`.
+    Groups(super::groups::GroupsRequest),
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]
@@ -66,6 +68,7 @@ pub enum AddedReply {
     },
     Protection(super::protection::ProtectionReply),
     Blame(super::blame::BlamePage),
+    Groups(super::groups::GroupsReply),
 }
 
 /// Tells apart the clusters that were formed with the same keys, and so have the same ID. Backups keep it.

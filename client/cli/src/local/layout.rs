@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use dfs_proto::internal::groups::GroupId;
 use dfs_proto::{NodeId, Role};
 use dfs_rpc::internal::FileLock;
 
@@ -21,7 +22,7 @@ pub enum Kind {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Member {
     pub kind: Kind,
-    /// From 1.
+    /// From 1. For a namenode it is the ID, which also names the metadata group.
     pub index: usize,
 }
 
@@ -41,8 +42,16 @@ impl Member {
         match id.0 as usize {
             index @ 1..=100 => Some(Member { kind: Kind::Namenode, index }),
             id @ 101..1000 => Some(Member { kind: Kind::Datanode, index: id - 100 }),
-            _ => None,
+            _ => Some(Member::namenode(id)).filter(|member| !member.group().is_first()),
         }
+    }
+
+    pub fn namenode(id: NodeId) -> Member {
+        Member { kind: Kind::Namenode, index: id.0 as usize }
+    }
+
+    fn group(self) -> GroupId {
+        GroupId::of_namenode(self.id())
     }
 
     /// The datanode with a name such as `dn4`, in any case.
@@ -58,7 +67,10 @@ impl Member {
             Kind::Mount => "m",
             Kind::Gateway => "gw",
         };
-        format!("{prefix}{}", self.index)
+        match self.group() {
+            GroupId::FIRST => format!("{prefix}{}", self.index),
+            group => format!("{prefix}{}-g{group}", self.id().0 - group.namenode(0).0),
+        }
     }
 
     /// Namenodes from 1, datanodes from 101, mounts from 1001, gateways from 1901: no number is used twice.
@@ -113,6 +125,11 @@ impl Layout {
 
     pub fn cluster_toml(&self) -> PathBuf {
         self.dir.join("cluster.toml")
+    }
+
+    /// The cluster file of one metadata group.
+    pub fn group_toml(&self, group: GroupId) -> PathBuf {
+        if group.is_first() { self.cluster_toml() } else { self.dir.join(format!("group{group}.toml")) }
     }
 
     pub fn up_toml(&self) -> PathBuf {

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use dfs_client::internal::groups::group_of;
 use dfs_client::{ClusterConfig, NodeAddr};
 use dfs_proto::NodeId;
 use dfs_proto::msg::group::{GroupStatus, MemberRole, NamenodeAddr};
@@ -57,7 +58,10 @@ pub fn start_new(
 
 fn make(layout: &Layout, config: &ClusterConfig, group: &GroupStatus, settings: &Settings, member: Member) -> Result {
     let taken = group.members.iter().flat_map(|member| [Some(member.addr), member.raft_addr]).flatten().collect();
-    let (addr, raft_addr) = ports::pick_for_namenode(config, &taken)?;
+    let (addr, raft_addr) = match group_of(config).is_first() {
+        true => ports::pick_for_namenode(config, &taken)?,
+        false => ports::pick_for_group(config, &super::groups::addresses(layout)?)?,
+    };
     match settings.fs {
         Some(fs) => images::make(layout, member, fs)?,
         None if !layout.folder(member).is_dir() => scaffold::make_private_dir(&layout.folder(member))?,
@@ -143,15 +147,19 @@ async fn stop_old(layout: &Layout, node: NodeId) -> Result {
 fn write_down(layout: &Layout, config: &mut ClusterConfig, group: &GroupStatus) -> Result {
     let members = known(group);
     config.namenodes = addresses(group);
-    config.save(&layout.cluster_toml())?;
+    config.save(&layout.group_toml(group_of(config)))?;
+    for member in scaffold::namenodes(config) {
+        replace_tables(&layout.config(member), "peers", scaffold::peer_tables(&members))?;
+    }
+    // Datanodes and clients learn the other groups from group 0.
+    if !group_of(config).is_first() {
+        return Ok(());
+    }
     let mut settings = Settings::load(layout)?;
     settings.namenodes = config.namenodes.len();
     settings.save(layout)?;
-    for member in scaffold::nodes(config) {
-        match member.kind {
-            Kind::Namenode => replace_tables(&layout.config(member), "peers", scaffold::peer_tables(&members))?,
-            _ => replace_tables(&layout.config(member), "namenodes", scaffold::namenode_tables(&config.namenodes))?,
-        }
+    for member in scaffold::members(config, Kind::Datanode) {
+        replace_tables(&layout.config(member), "namenodes", scaffold::namenode_tables(&config.namenodes))?;
     }
     let gateway = super::gateway::exists(layout).then_some(super::gateway::MEMBER);
     for client in scaffold::members(config, Kind::Mount).into_iter().chain(gateway) {

@@ -97,15 +97,29 @@ pub fn pick_above(port: u16) -> Result<SocketAddr> {
 
 /// A meta and a Raft address for one more namenode: the first free ones of those that are kept for namenodes.
 pub fn pick_for_namenode(config: &ClusterConfig, taken: &BTreeSet<SocketAddr>) -> Result<(SocketAddr, SocketAddr)> {
-    // The first datanode's port says where the block begins; without one the first namenode's does.
-    let data = config.datanodes.first().map(|node| usize::from(node.addr.port()).saturating_sub(DATA_OFFSET));
-    let base = data.or(config.namenodes.first().map(|node| node.addr.port().into())).unwrap_or(DEFAULT_BASE.into());
+    let base = base_of(config);
     let free = |offset: usize| {
         (base + offset..base + offset + RAFT_OFFSET)
             .find_map(|port| choose_one(port).ok().filter(|addr| !taken.contains(addr)))
     };
     let none = || Failure::failed(format!("all UDP ports for namenodes from {base} are in use"));
     Ok((free(0).ok_or_else(none)?, free(RAFT_OFFSET).ok_or_else(none)?))
+}
+
+/// Two adjacent addresses for a namenode of a further metadata group, from the end of the cluster's block downwards.
+pub fn pick_for_group(config: &ClusterConfig, taken: &BTreeSet<SocketAddr>) -> Result<(SocketAddr, SocketAddr)> {
+    let base = base_of(config);
+    let ports = (base + DATA_OFFSET + config.datanodes.len()..base + usize::from(BLOCK) - 1).rev().step_by(2);
+    let mut pairs = ports.filter_map(|port| choose_one(port).ok().zip(choose_one(port + 1).ok()));
+    pairs
+        .find(|(addr, _)| !taken.contains(addr))
+        .ok_or_else(|| Failure::failed(format!("the {BLOCK} UDP ports from {base} leave no room for another namenode")))
+}
+
+/// The first datanode's port says where the block begins; without one the first namenode's does.
+fn base_of(config: &ClusterConfig) -> usize {
+    let data = config.datanodes.first().map(|node| usize::from(node.addr.port()).saturating_sub(DATA_OFFSET));
+    data.or(config.namenodes.first().map(|node| node.addr.port().into())).unwrap_or(DEFAULT_BASE.into())
 }
 
 /// Whether a node that is about to start will get its port.

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use dfs_client::internal::discovery::unless_stuck;
+use dfs_client::internal::groups::group_of;
 use dfs_client::{ClusterConfig, Dfs, Options};
 use dfs_fuse::mountinfo::Mounted;
 use dfs_proto::{ErrorKind, Name};
@@ -94,6 +95,11 @@ async fn translate(
     }
     if places.iter().all(Option::is_none) {
         return Ok(());
+    }
+    if !group_of(&context.config()?).is_first() {
+        return Err(Failure::usage(
+            "a path below a mount point is in metadata group 0, but the cluster file names another group",
+        ));
     }
     context
         .with_remote(async |remote| {

@@ -83,6 +83,12 @@ their data directories must be empty. If one namenode still has its disk, use
     Full(Box<full::Args>),
 }
 
+impl Args {
+    pub fn covers_each_group(&self) -> bool {
+        matches!(self.task, Task::Create { .. } | Task::List)
+    }
+}
+
 pub async fn run(context: &Context, args: Args) -> Result {
     match args.task {
         Task::Create { dir, keep } => create::run(context, &dir, keep).await,

@@ -8,6 +8,7 @@ mod rotate;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use dfs_client::internal::groups::group_of;
 use dfs_client::{ClusterConfig, Dfs, Options};
 use dfs_proto::msg::admin::{Liveness, Status, Trash};
 use dfs_proto::msg::group::NamenodeAddr;
@@ -16,6 +17,7 @@ use serde_json::json;
 use crate::context::{Context, load_config};
 use crate::error::{Exit, Failure, Result};
 use crate::local::layout::{Layout, Member};
+use crate::local::ports;
 use crate::local::settings::{check_group, check_replication};
 use crate::local::{ready, scaffold};
 use crate::machines::{self, Machine, Setup, Wishes};
@@ -54,7 +56,7 @@ enum Task {
     New(New),
     /// Initialise the namenodes' Raft group (needed only once), and wait until every node has joined
     Form,
-    /// Generate directories for more datanode machines, or for one more namenode
+    /// Generate directories for more datanode machines, one more namenode, or a metadata group
     Add(Add),
     /// Generate a directory with the key, certificate and cluster file that a client machine needs
     Key(keys::Key),
@@ -94,6 +96,9 @@ struct Add {
     /// Add a namenode instead of a datanode; takes one machine, which may already run a datanode
     #[arg(long, conflicts_with = "bulk_tcp")]
     namenode: bool,
+    /// Add a metadata group with a namenode on each of 1, 3 or 5 machines, which may already run other nodes
+    #[arg(long, conflicts_with_all = ["bulk_tcp", "namenode"])]
+    group: bool,
     /// Host names or addresses of the machines; write RACK/MACHINE to assign a rack
     #[arg(value_name = "MACHINE", required = true)]
     machines: Vec<Machine>,
@@ -111,6 +116,10 @@ const TRASH_KEEP_S: u64 = 86_400;
 impl Args {
     pub fn creates_directory(&self) -> bool {
         matches!(self.task, Task::New(_) | Task::Helm(_))
+    }
+
+    pub fn adds_namenode(&self) -> bool {
+        matches!(self.task, Task::Add(Add { namenode: true, .. }))
     }
 
     pub fn reports_progress(&self) -> bool {
@@ -175,6 +184,9 @@ async fn add(context: &Context, args: &Add) -> Result {
     let _lock = layout.lock_folder()?;
     let config = load_config(&layout.cluster_toml())?;
     let (machines, setup) = (&args.machines[..], &Setup::of(&layout, &args.wishes)?);
+    if args.group {
+        return add_group(context, &layout, &config, machines, setup).await;
+    }
     if !args.namenode {
         let mut config = config;
         // One that is not formed yet has no others.
@@ -196,6 +208,8 @@ async fn add(context: &Context, args: &Add) -> Result {
     let [machine] = machines else {
         return Err(Failure::usage("--namenode takes one machine: namenodes are added one at a time"));
     };
+    let config = load_config(&layout.group_toml(group_of(&context.config()?)))?;
+    let dfs = crate::groups::program(context, group_of(&config));
     let group = Dfs::connect(&config, Options::default()).await?.group_members().await?;
     let new = machines::add_namenode(&layout, &config, &group, machine, setup)?;
     let made = Made { context, layout: &layout, config: &config, machines, setup, later: Some(&new) };
@@ -205,11 +219,36 @@ async fn add(context: &Context, args: &Add) -> Result {
     made.list()?;
     let NamenodeAddr { node, name, addr, raft_addr } = &new;
     context.out.say("When it is running, add it to the Raft group:")?;
-    context.out.command(format!("dfs namenode add {name} {addr} {raft_addr} --id {node}"))?;
+    context.out.command(format!("{dfs} namenode add {name} {addr} {raft_addr} --id {node}"))?;
     context.out.say(
         "Or replace the lost namenode OLD. If both share a machine, first disable and stop the service of OLD there:",
     )?;
-    context.out.command(format!("dfs namenode replace OLD {name} {addr} {raft_addr} --id {node}"))
+    context.out.command(format!("{dfs} namenode replace OLD {name} {addr} {raft_addr} --id {node}"))
+}
+
+async fn add_group(
+    context: &Context,
+    layout: &Layout,
+    first: &ClusterConfig,
+    machines: &[Machine],
+    setup: &Setup,
+) -> Result {
+    if check_group(machines.len()).is_err() {
+        return Err(Failure::usage("--group takes 1, 3 or 5 machines"));
+    }
+    let group = super::group::next_number(&Dfs::connect(first, Options::default()).await?).await?;
+    if layout.group_toml(group).exists() {
+        return Err(Failure::usage(format!("group {group} is prepared, but has not joined the cluster"))
+            .hint(format!("start its namenodes, then run `dfs group add {group}`")));
+    }
+    let new = machines::add_group(layout, first, group, machines, setup)?;
+    let made = Made { context, layout, config: &new.config, machines, setup, later: None };
+    if context.out.json {
+        return made.object();
+    }
+    made.list()?;
+    context.out.say("When all of them are running:")?;
+    context.out.command(format!("dfs group add {group}"))
 }
 
 /// The folder of `dfs cluster new`, by its cluster file.
@@ -250,7 +289,11 @@ impl Made<'_> {
     }
 
     fn suffix(&self) -> String {
-        self.later.map_or(String::new(), |node| format!("-{}", node.name))
+        match (self.later, group_of(self.config)) {
+            (Some(node), _) => format!("-{}", node.name),
+            (None, group) if group.is_first() => String::new(),
+            (None, group) => format!("-g{group}"),
+        }
     }
 
     fn nodes(&self, machine: &Machine) -> Vec<String> {
@@ -270,12 +313,14 @@ impl Made<'_> {
         out.table(&table)?;
         out.say("Copy each directory and this program to its machine, and start the services:")?;
         out.line(machines::installation(self.layout, self.machines, &self.suffix(), &this_program()?, self.setup))?;
-        out.note("firewalls must allow UDP ports 8020 and 8030 (namenodes) and 9866 (datanodes)");
+        let step = machines::GROUP_PORT_STEP * group_of(self.config).index() as u16;
+        let (meta, raft) = (ports::META + step, ports::RAFT + step);
+        out.note(format!("firewalls must allow UDP ports {meta} and {raft} (namenodes) and 9866 (datanodes)"));
         if self.setup.bulk_tcp {
             out.note("--bulk-tcp has no effect: data travels between machines over QUIC");
         }
         if self.setup.public_http {
-            out.note("metrics and the console use TCP ports 9890 (namenodes) and 9891 (datanodes)");
+            out.note(format!("metrics and the console use TCP ports {} (namenodes) and 9891 (datanodes)", 9890 + step));
         }
         Ok(())
     }
@@ -286,7 +331,7 @@ impl Made<'_> {
             json!({"name": machine.name, "ip": machine.ip, "dir": folder, "nodes": self.nodes(machine)})
         };
         let machines: Vec<_> = self.machines.iter().map(machine).collect();
-        let (cluster, file) = (self.config.cluster.to_string(), self.layout.cluster_toml());
+        let (cluster, file) = (self.config.cluster.to_string(), self.layout.group_toml(group_of(self.config)));
         let mut object = json!({"cluster": cluster, "cluster_file": file, "machines": machines});
         if let Some(node) = self.later {
             object["namenode"] =

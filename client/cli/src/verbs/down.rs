@@ -44,6 +44,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let _lock = layout.lock_folder()?;
     let config = load_config(&layout.cluster_toml())?;
     let settings = Settings::load(&layout)?;
+    let groups = crate::local::groups::configs(&layout)?;
     let start = Instant::now();
     let mut tally = Tally::default();
     let mut stopped = 0;
@@ -56,7 +57,9 @@ pub async fn run(context: &Context, args: Args) -> Result {
     ] {
         let began = Instant::now();
         let grace = if kind == Kind::Mount { MOUNT_GRACE } else { GRACE };
-        let ended = stop_all(context, &layout, &scaffold::members(&config, kind), grace, &mut tally).await?;
+        let mut members = scaffold::members(&config, kind);
+        members.extend(groups.iter().filter(|_| kind == Kind::Namenode).flat_map(scaffold::namenodes));
+        let ended = stop_all(context, &layout, &members, grace, &mut tally).await?;
         if ended > 0 && !context.out.json && !context.out.quiet {
             context
                 .out

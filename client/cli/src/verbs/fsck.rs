@@ -41,12 +41,18 @@ enum Verdict {
 }
 
 pub async fn run(context: &Context, mut args: Args) -> Result {
+    if context.is_repeated() {
+        args.path = DfsPath::from_bytes(b"/")?;
+    }
     operands::locate(context, [&mut args.path]).await?;
     let names = NodeNames::new(&context.config()?);
     context
         .with_remote(async |remote| {
             args.path = operands::expand_one(context, remote, &args.path).await?;
             let attr = remote.stat(&args.path).await?;
+            if attr.inode != InodeId::ROOT {
+                context.limit_to_one_tree();
+            }
             if args.accept_loss {
                 report_loss(context, &remote.dfs.accept_loss(None).await.map_err(Failure::from)?);
             }

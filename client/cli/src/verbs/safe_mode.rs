@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use dfs_client::internal::groups::group_of;
 use dfs_client::{Dfs, Options};
 use dfs_proto::msg::admin::{Liveness, ProblemKind};
 use dfs_proto::msg::backup::SafeMode;
@@ -47,6 +48,13 @@ enum Task {
     },
 }
 
+impl Args {
+    /// Leaving deletes data, so the administrator does that for one metadata group at a time.
+    pub fn covers_each_group(&self) -> bool {
+        !matches!(self.task, Some(Task::Leave { .. }))
+    }
+}
+
 const POLL: Duration = Duration::from_millis(500);
 
 pub async fn run(context: &Context, args: Args) -> Result {
@@ -82,7 +90,10 @@ pub async fn run(context: &Context, args: Args) -> Result {
     context.out.say(format!("safe mode is on: {}", origin(&state)))?;
     match waiting_for(&state, &names) {
         Some(waiting) => context.out.say(waiting),
-        None => context.out.say("all datanodes have reported; check the files, then run `dfs safe-mode leave`"),
+        None => {
+            let dfs = crate::groups::program(context, group_of(&config));
+            context.out.say(format!("all datanodes have reported; check the files, then run `{dfs} safe-mode leave`"))
+        }
     }
 }
 

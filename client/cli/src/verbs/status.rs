@@ -1,6 +1,7 @@
 mod certificates;
 mod damage;
 mod gateways;
+pub mod groups;
 mod health;
 pub mod losses;
 mod report;
@@ -9,6 +10,7 @@ mod stuck;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use dfs_client::internal::groups::group_of;
 use dfs_client::{ClusterConfig, Dfs, Options};
 use dfs_proto::Timestamp;
 use dfs_proto::msg::admin::{DatanodeStatus, Duty, Liveness, NamenodeDisk, Status};
@@ -51,36 +53,23 @@ pub async fn run(context: &Context, args: Args) -> Result {
     loop {
         let done = match ask(&dfs).await {
             Ok(status) => {
-                // Members that the cluster file does not name yet have names all the same.
-                let group = tokio::time::timeout(DEADLINE, dfs.group_members());
-                let (group, disks, trash, safe_mode, certificates, upgrade) = tokio::join!(
-                    group,
-                    dfs.namenode_disks(),
-                    DatanodeTrash::ask(&dfs),
-                    ask_safe_mode(&dfs, &status),
-                    Certificates::ask(&dfs),
-                    dfs.upgrade_status()
-                );
-                let stripes = stripes::ask(&dfs, &status).await;
                 let has_leader = status.leader == Some(status.from) && status.cluster.is_some();
-                let classes = if has_leader { crate::placement::classes(&dfs).await } else { Vec::new() };
-                let losses = if has_leader { losses::ask(&dfs).await } else { Vec::new() };
-                let group = group.ok().and_then(std::result::Result::ok);
-                let names = names.clone().with_members(group.as_ref());
+                let others = async {
+                    match has_leader && group_of(&config).is_first() {
+                        true => groups::Report::of_others(context, &dfs).await,
+                        false => Ok(Vec::new()),
+                    }
+                };
+                let (details, others) = tokio::join!(Details::ask(&dfs, &status), Box::pin(others));
+                // Members that the cluster file does not name yet have names all the same.
+                let names = names.clone().with_members(details.group.as_ref());
                 if !args.watch {
                     warn_of_ignored_replication(context, &config, &status);
                 }
                 if !args.watch && has_leader {
                     gateways::warnings(&dfs).await.into_iter().for_each(|text| context.out.warning(text));
                 }
-                let upgrade = upgrade.ok().filter(|_| status.cluster.is_some());
-                print(
-                    context,
-                    &args,
-                    &names,
-                    &status,
-                    &Details { stripes, group, disks, trash, safe_mode, certificates, upgrade, classes, losses },
-                )
+                print(context, &args, &names, &status, &details, &others)
             }
             Err(failure) => Err(unreachable(&config, failure)),
         };
@@ -145,19 +134,55 @@ struct Details {
     upgrade: Option<Option<UpgradeStatus>>,
 }
 
-fn print(context: &Context, args: &Args, names: &NodeNames, status: &Status, details: &Details) -> Result {
+impl Details {
+    async fn ask(dfs: &Dfs, status: &Status) -> Details {
+        let group = tokio::time::timeout(DEADLINE, dfs.group_members());
+        let (group, disks, trash, safe_mode, certificates, upgrade) = tokio::join!(
+            group,
+            dfs.namenode_disks(),
+            DatanodeTrash::ask(dfs),
+            ask_safe_mode(dfs, status),
+            Certificates::ask(dfs),
+            dfs.upgrade_status()
+        );
+        let stripes = stripes::ask(dfs, status).await;
+        let has_leader = status.leader == Some(status.from) && status.cluster.is_some();
+        let classes = if has_leader { crate::placement::classes(dfs).await } else { Vec::new() };
+        let losses = if has_leader { losses::ask(dfs).await } else { Vec::new() };
+        let group = group.ok().and_then(std::result::Result::ok);
+        let upgrade = upgrade.ok().filter(|_| status.cluster.is_some());
+        Details { stripes, group, disks, trash, safe_mode, certificates, upgrade, classes, losses }
+    }
+
+    fn health(&self, status: &Status, names: &NodeNames) -> Health {
+        let now_s = dfs_rpc::since_1970().as_secs() as i64;
+        judge(status, self.group.as_ref(), &self.disks, names)
+            .with_stripes(self.stripes.as_ref())
+            .with_expiring(&self.certificates.expiring, &self.certificates.command, now_s, names)
+            .with_losses(&self.losses)
+            .with_safe_mode(self.safe_mode.as_ref(), names)
+    }
+}
+
+fn print(
+    context: &Context,
+    args: &Args,
+    names: &NodeNames,
+    status: &Status,
+    details: &Details,
+    others: &Result<Vec<groups::Report>>,
+) -> Result {
     let Details { stripes, group, disks, trash, safe_mode, certificates, upgrade, classes, losses } = details;
     let (group, safe_mode) = (group.as_ref(), safe_mode.as_ref());
-    let now_s = dfs_rpc::since_1970().as_secs() as i64;
-    let mut health = judge(status, group, disks, names)
-        .with_stripes(stripes.as_ref())
-        .with_expiring(&certificates.expiring, &certificates.command, now_s, names)
-        .with_losses(losses)
-        .with_safe_mode(safe_mode, names);
+    let mut health = details.health(status, names);
     health.reasons.extend(certificates.unsaved_warning());
+    if !others.as_ref().is_ok_and(Vec::is_empty) {
+        groups::add_problems(&mut health, status, others);
+    }
     if context.out.json {
         let mut object = object(status, &health, names);
         object["group"] = group.map_or(Value::Null, group_object);
+        object["other_groups"] = others.iter().flatten().map(groups::Report::object).collect();
         object["namenode_disks"] = json!(disks);
         object["lost_changes"] = json!(losses);
         object["classes"] = json!(classes);
@@ -174,6 +199,8 @@ fn print(context: &Context, args: &Args, names: &NodeNames, status: &Status, det
         let mut last_rows = upgrade.as_ref().map(|upgrade| super::upgrade::rows(upgrade.as_ref())).unwrap_or_default();
         last_rows.splice(..0, stripes.as_ref().and_then(stripes::sentence).map(|text| ("stripes", text)));
         last_rows.splice(..0, classes.iter().map(|class| ("class", crate::placement::class_summary(class))));
+        last_rows
+            .extend(others.iter().flatten().map(|report| ("group", format!("{}: {}", report.group, report.summary()))));
         for line in report::lines(&context.out, status, &health, names, trash, last_rows) {
             context.out.line(line)?;
         }

@@ -35,6 +35,9 @@ pub struct Args {
     /// Number of datanodes; default 4
     #[arg(long, value_name = "N")]
     datanodes: Option<usize>,
+    /// Number of metadata groups, each with its own namenodes: 1 to 8; default 1; a higher number adds groups
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=8), conflicts_with_all = ["fs", "netns"])]
+    groups: Option<u8>,
     /// Number of replicas of each chunk; default 3
     #[arg(long, value_name = "N")]
     replication: Option<u8>,
@@ -79,6 +82,9 @@ pub async fn run(context: &Context, args: Args) -> Result {
 
     let start = Instant::now();
     let mut started = start_members(&layout, &settings, &config, Kind::Namenode, log, &[])?;
+    for group in crate::local::groups::configs(&layout)? {
+        started += start_members(&layout, &settings, &group, Kind::Namenode, log, &[])?;
+    }
     let dfs = Dfs::connect(&config, Options::default()).await?;
     let waiter = Waiter { layout: &layout, config: &config, dfs: &dfs, removed: Vec::new() };
     waiter.initialize().await?;
@@ -104,6 +110,13 @@ pub async fn run(context: &Context, args: Args) -> Result {
     super::status::warn_of_ignored_replication(context, &config, &status);
     ready::claim_root(&config).await?;
     report.datanodes(&status, start_datanodes.elapsed())?;
+
+    let start_groups = Instant::now();
+    started += Box::pin(super::group::bring_up(context, &layout, &dfs, args.groups.map(usize::from))).await?;
+    let groups = 1 + crate::local::groups::configs(&layout)?.len();
+    if groups > 1 {
+        report.line("groups", format!("{groups}/{groups} ready"), start_groups.elapsed())?;
+    }
 
     let start_mounts = Instant::now();
     let mounted = async {
@@ -227,7 +240,7 @@ fn make_mount_point(dir: &Path) -> Result<PathBuf> {
 }
 
 /// Starts those that do not run and were not removed from the cluster; how many that were.
-fn start_members(
+pub fn start_members(
     layout: &Layout,
     settings: &Settings,
     config: &ClusterConfig,

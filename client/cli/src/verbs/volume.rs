@@ -107,6 +107,11 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let has_failed = !matches!(request, Manage::AddVolume { .. }) && guard::has_failed(&dfs, node, &path).await?;
     if matches!(request, Manage::ReplaceVolume { .. }) && !may_lose {
         if has_failed {
+            for config in dfs_client::internal::groups::others(&dfs).await? {
+                let group = Dfs::connect(&config, Options::default()).await?;
+                group.leader().await?;
+                guard::require_no_loss(&group, &status, node, &path, &names).await?;
+            }
             guard::require_no_loss(&dfs, &status, node, &path, &names).await?;
         } else if node.volumes.iter().any(|volume| Path::new(&volume.path) == Path::new(&path)) {
             // The request is not sent, because the volume could fail before the datanode receives it.

@@ -1,6 +1,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use dfs_client::internal::groups::others;
 use dfs_proto::msg::admin::{Duty, Liveness};
 use dfs_proto::msg::diagnose::{Amount, Forecast};
 use dfs_proto::{ErrorKind, NodeId};
@@ -77,7 +78,13 @@ struct Outcome {
 
 pub async fn run(context: &Context, args: Args) -> Result {
     let cluster = Cluster::ask(context).await?;
-    let failed = failed_nodes(&cluster, &args)?;
+    let elsewhere = others(&cluster.dfs).await?.into_iter().flat_map(|config| config.namenodes);
+    let elsewhere: Vec<_> = elsewhere.map(|node| (node.id, node.name, Some(node.addr))).collect();
+    let failed = failed_nodes(&cluster, &args, elsewhere, context.is_repeated())?;
+    if failed.is_empty() {
+        context.out.note("none of these nodes serves this group");
+        return Ok(());
+    }
     let (dead, left): (Vec<_>, Vec<_>) = cluster.status.datanodes.iter().partition(|node| failed.contains(&node.node));
     let dead: Vec<NodeId> = dead.iter().map(|node| node.node).collect();
     let (mut unavailable, mut already_unavailable) = (Loss::default(), Loss::default());
@@ -105,15 +112,24 @@ pub async fn run(context: &Context, args: Args) -> Result {
     if context.out.json { print_json(context, &cluster, &outcome) } else { print(context, &cluster, &outcome) }
 }
 
-fn failed_nodes(cluster: &Cluster, args: &Args) -> Result<BTreeSet<NodeId>> {
+/// `elsewhere` has the namenodes of the other metadata groups. The names are checked in the run for group 0.
+fn failed_nodes(
+    cluster: &Cluster,
+    args: &Args,
+    elsewhere: Vec<node_names::Candidate>,
+    are_checked: bool,
+) -> Result<BTreeSet<NodeId>> {
     let namenodes = cluster.group.members.iter().map(|member| (member.node, member.addr));
     let datanodes = cluster.status.datanodes.iter().map(|node| (node.node, node.addr));
-    let nodes: Vec<_> =
-        namenodes.chain(datanodes).map(|(node, addr)| (node, cluster.names.of(node), Some(addr))).collect();
+    let nodes: Vec<_> = namenodes
+        .chain(datanodes)
+        .map(|(node, addr)| (node, cluster.names.of(node), Some(addr)))
+        .chain(elsewhere)
+        .collect();
     let mut failed = BTreeSet::new();
     for typed in args.kill.iter().map(|typed| typed.trim()).filter(|typed| !typed.is_empty()) {
         let found = node_names::find_all(typed, &nodes);
-        if found.is_empty() {
+        if found.is_empty() && !are_checked {
             return Err(Failure::of(ErrorKind::NotFound, format!("the cluster has no node `{typed}`"))
                 .hint("`dfs datanode list` and `dfs namenode list` show the nodes"));
         }
@@ -121,13 +137,13 @@ fn failed_nodes(cluster: &Cluster, args: &Args) -> Result<BTreeSet<NodeId>> {
     }
     for rack in &args.rack {
         let nodes = cluster.topology.nodes_in(&Domain::Rack(rack.clone()));
-        if nodes.is_empty() {
+        if nodes.is_empty() && !are_checked {
             return Err(Failure::of(ErrorKind::NotFound, format!("no datanode is in the rack `{rack}`"))
                 .hint("`dfs datanode list` shows the racks"));
         }
         failed.extend(nodes);
     }
-    if failed.is_empty() { Err(Failure::usage("--kill needs at least one node")) } else { Ok(failed) }
+    if failed.is_empty() && !are_checked { Err(Failure::usage("--kill needs at least one node")) } else { Ok(failed) }
 }
 
 impl Outcome {

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::machine::command::{Body, Reply};
 use crate::machine::domain::settings::RestoreSettings;
 use crate::machine::domain::snapshots;
+use crate::machine::groups::{self, GroupsCommand};
 use crate::machine::history::{HistoryCommand, protection};
 use crate::machine::rules;
 use crate::machine::tx::{Failure, Tx, refuse};
@@ -42,6 +43,7 @@ pub enum AddedCommand {
     TickLocks {
         to_ms: u64,
     },
+    Groups(GroupsCommand),
 }
 
 impl From<AddedCommand> for Body {
@@ -59,8 +61,12 @@ pub(crate) fn unqualified(body: &Body) -> (&Body, Option<&Qualifier>) {
 }
 
 pub(crate) fn apply(tx: &mut Tx<'_>, command: &AddedCommand) -> Result<Reply, Failure> {
-    require_rules(tx)?;
+    // A new group has no rules before its genesis.
+    if !matches!(command, AddedCommand::Groups(GroupsCommand::Assign(_))) {
+        require_rules(tx)?;
+    }
     match command {
+        AddedCommand::Groups(command) => groups::apply(tx, command),
         AddedCommand::Qualified { .. } => Err(Fault("a qualified mutation has another qualifier".into()).into()),
         AddedCommand::RecountSnapshots => Ok(snapshots::recount(tx).map(|()| Reply::Done)?),
         AddedCommand::RestoreSettings(command) => command.apply(tx).map(|()| Reply::Done),

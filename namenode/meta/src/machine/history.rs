@@ -60,7 +60,8 @@ pub struct Flush {
 }
 
 pub(crate) fn apply(tx: &mut Tx<'_>, command: &HistoryCommand) -> Result<Reply, Failure> {
-    if !rules::hold(tx.view(), 6)? {
+    // An added command checks its own rules.
+    if !matches!(command, HistoryCommand::Added(_)) && !rules::hold(tx.view(), 6)? {
         return Err(refuse(ErrorKind::NotSupported, "this feature is off until the upgrade is finalized"));
     }
     match command {

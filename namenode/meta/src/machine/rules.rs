@@ -8,9 +8,9 @@ use dfs_proto::codec;
 
 use crate::machine::command::Reply;
 use crate::machine::tx::{Failure, Tx};
-use crate::machine::{dedup, links};
+use crate::machine::{dedup, groups, links};
 use crate::state::rows::forming::FormedRow;
-use crate::state::rows::{self, Row, RulesRow, Totals};
+use crate::state::rows::{self, Row, RulesRow};
 use crate::state::view::{Change, Fault, Table, View};
 
 /// The newest rules that this program knows. `dfs upgrade finalize` puts them in force. `STATE_VERSION`
@@ -77,7 +77,7 @@ pub(crate) fn set(tx: &mut Tx<'_>, rules: u32) -> Result<Reply, Failure> {
     }
     if !hold(tx.view(), rules)? {
         let has_links = hold(tx.view(), 6)?;
-        if rules >= 7 && tx.totals.next_chunk == Totals::default().next_chunk {
+        if rules >= 7 && tx.totals.next_chunk == groups::first_totals(groups::group_of(&tx.totals)).next_chunk {
             tx.put(FormedRow::key(), &FormedRow)?;
         }
         tx.put(RulesRow::key(), &RulesRow(rules))?;

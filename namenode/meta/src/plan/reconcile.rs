@@ -5,6 +5,7 @@
 //! round: a sealed replica never grows, a deleted chunk never comes back.
 
 use dfs_proto::chunk::{digest_shard, replica_digest};
+use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::node::ReplicaReport;
 use dfs_proto::{ChunkId, Epoch, NodeId};
 
@@ -35,6 +36,20 @@ pub enum Verdict {
 /// Copies that have just been completed (`Outcome::Copied`) must be proposed before the same node's
 /// report is judged, and chunks with a copy under way to `node` must not be judged at all.
 pub fn judge(
+    row: Option<&ChunkRow>,
+    next_chunk: ChunkId,
+    node: NodeId,
+    report: &ReplicaReport,
+    good: &dyn Fn(NodeId) -> bool,
+) -> Verdict {
+    if GroupId::of_chunk(report.chunk) != GroupId::of_chunk(next_chunk) {
+        return Verdict::Ignore;
+    }
+    judge_own(row, next_chunk, node, report, good)
+}
+
+/// As [`judge`], for a replica that is known to belong to this metadata group.
+pub fn judge_own(
     row: Option<&ChunkRow>,
     next_chunk: ChunkId,
     node: NodeId,

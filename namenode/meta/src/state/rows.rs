@@ -24,6 +24,7 @@
 //! | `Counters` | `namenodes`, `balance`, `trash`, `snapshots` | [`NamenodeIds`], [`BalanceRow`], [`TrashRow`], [`SnapshotsRow`] |
 //! | `Counters` | `fencing` | [`FencingRow`] |
 //! | `Counters` | `formed` | [`forming::FormedRow`] |
+//! | `Counters` | `groups` | [`groups::GroupsRow`] |
 //! | `Counters` | `heir/`, session | `heirs::HeirRow` |
 //! | `Counters` | `loss/`, session | [`losses::LossRow`] |
 //! | `Counters` | `truncation/`, inode | [`truncations::TruncationRow`] |
@@ -83,6 +84,7 @@ mod duties;
 pub mod feed;
 mod files;
 pub mod forming;
+pub mod groups;
 mod hashes;
 pub(crate) mod heirs;
 pub mod history;

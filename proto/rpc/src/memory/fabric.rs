@@ -40,6 +40,7 @@ struct State {
     delays: HashMap<(IpAddr, IpAddr), Range<Duration>>,
     interfaces: HashMap<IpAddr, Interface>,
     last_port: u16,
+    disabled_guards: Vec<DeletionGuard>,
 }
 
 /// A machine's full-duplex connection to the network.
@@ -54,6 +55,32 @@ pub fn limit_rate(fabric: &Fabric, machine: IpAddr, bits_per_s: f64) {
     fabric.0.state.lock().interfaces.insert(machine, Interface { bits_per_s, busy_until: [Instant::now(); 2] });
 }
 
+/// A check that keeps one metadata group from deleting another's chunks. The switches are part of the simulated network,
+/// so that no node on a real network can run without a guard.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum DeletionGuard {
+    /// A datanode reports to each group only that group's replicas.
+    Reports,
+    /// A leader passes no verdict on another group's replica.
+    Verdicts,
+    /// A datanode refuses an order that names another group's chunk.
+    Orders,
+}
+
+impl DeletionGuard {
+    /// Disables these guards in a simulation, and enables the others.
+    pub fn disable(fabric: &Fabric, guards: &[DeletionGuard]) {
+        fabric.0.state.lock().disabled_guards = guards.to_vec();
+    }
+
+    pub fn is_on(self, network: &Network) -> bool {
+        match network {
+            Network::Udp => true,
+            Network::Memory(host) => !host.fabric.0.state.lock().disabled_guards.contains(&self),
+        }
+    }
+}
+
 impl Fabric {
     /// A network whose delays follow from `seed`.
     pub fn new(seed: u64) -> Fabric {
@@ -64,6 +91,7 @@ impl Fabric {
             delays: HashMap::new(),
             interfaces: HashMap::new(),
             last_port: 40_000,
+            disabled_guards: Vec::new(),
         };
         Fabric(Arc::new(Inner { state: Mutex::new(state), changes: watch::Sender::new(0) }))
     }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use dfs_client::admin::Setting;
 use dfs_client::internal::ClusterTime;
+use dfs_client::internal::groups::group_of;
 use dfs_client::{Dfs, Options};
 use dfs_namenode::backup::Writer;
 use dfs_proto::msg::backup::{BackupCursor, BackupManifest};
@@ -34,6 +35,8 @@ pub async fn run(context: &Context, dir: &Path, keep: Option<u32>) -> Result {
         return Err(failure.at(dir.display()));
     }
     let config = context.config()?;
+    let group = group_of(&config);
+    let dir = &if group.is_first() { dir.to_owned() } else { dir.join(format!("group{group}")) };
     let dfs = Dfs::connect(&config, Options::default()).await?;
     let failed = |error: io::Error| Failure::local(dir, &error);
     DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(failed)?;

@@ -5,12 +5,13 @@ use std::time::{Duration, Instant};
 
 use dfs_client::{Dfs, Options};
 use dfs_proto::NodeId;
+use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::group::{GroupMember, GroupReply, GroupRequest, GroupStatus, MemberRole, NamenodeAddr};
 use serde_json::json;
 
 use crate::context::{Context, load_config};
 use crate::error::{Failure, Result};
-use crate::local::layout::Layout;
+use crate::local::layout::{Layout, Member};
 use crate::local::namenodes;
 use crate::node_names::{self, NodeNames};
 use crate::table::Table;
@@ -171,8 +172,8 @@ impl Change {
             return Err(Failure::usage("a namenode can be created here only for a cluster of `dfs up`")
                 .hint("to prepare a machine, run `dfs cluster add --namenode MACHINE`"));
         };
-        let config = load_config(&layout.cluster_toml())?;
-        let expected = format!("nn{}", namenodes::next_id(&self.group));
+        let config = load_config(&layout.group_toml(GroupId::of_namenode(self.group.from)))?;
+        let expected = Member::namenode(NodeId(namenodes::next_id(&self.group))).name();
         let is_half = |member: &GroupMember| member.role != MemberRole::Voter;
         let half_added = |name: &String| {
             self.group.members.iter().any(|member| member.name.eq_ignore_ascii_case(name) && is_half(member))
@@ -207,7 +208,7 @@ impl Change {
     ) -> Result {
         let group = self.members_by_now().await?;
         if let Some((layout, _lock)) = &self.local {
-            let mut config = load_config(&layout.cluster_toml())?;
+            let mut config = load_config(&layout.group_toml(GroupId::of_namenode(self.group.from)))?;
             namenodes::settle(layout, &mut config, &group, touched).await?;
             machines::update_keys(layout, &config)?;
         }

@@ -20,6 +20,7 @@ mod faults;
 mod file_verbs;
 mod fixtures;
 mod gateway_api;
+mod groups;
 mod hashes_and_locks;
 mod hdfs_namespace;
 mod history;

@@ -1,5 +1,7 @@
 //! The machines: each node of the cluster on one of its own, and each client.
 
+mod groups;
+
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
@@ -53,6 +55,8 @@ pub struct Bed {
     pub fabric: Fabric,
     pub nodes: Vec<Node>,
     pub clients: Vec<Client>,
+    /// The metadata groups other than group 0. Their namenodes are not in `nodes`.
+    pub groups: Vec<groups::Group>,
     /// Sees everything, from a machine that nothing is done to.
     pub observer: Dfs,
     hardware: Hardware,
@@ -150,6 +154,7 @@ impl Bed {
             fabric,
             nodes: Vec::new(),
             clients: Vec::new(),
+            groups: Vec::new(),
             observer,
             hardware,
             seed,
@@ -359,7 +364,7 @@ impl Bed {
     /// Fails if a node has ended by itself or with an error.
     pub fn check_nodes(&self) -> Result<()> {
         ensure!(self.ended.is_empty(), "{:?}", self.ended);
-        for node in &self.nodes {
+        for node in self.nodes.iter().chain(self.groups.iter().flat_map(|group| &group.nodes)) {
             ensure!(!node.running.as_ref().is_some_and(|(_, task)| task.is_finished()), "{} has exited", node.name);
         }
         Ok(())
@@ -373,6 +378,9 @@ impl Bed {
         // Datanodes tell the namenodes that they leave.
         for node in self.nodes.iter_mut().rev() {
             node.stop().await?;
+        }
+        for group in &mut self.groups {
+            group.stop().await?;
         }
         match self.ended.first() {
             Some(why) => bail!("{why}"),

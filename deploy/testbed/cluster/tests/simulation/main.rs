@@ -3,6 +3,7 @@
 //! * `bed`, `disk`: the machines, their nodes, disks and clients.
 //! * `faults`: partitions, slow links and stopped nodes.
 //! * `model`: the seeded test of all features together.
+//! * `groups`: metadata groups that share the datanodes.
 //! * `mirror`: mirrors between two clusters.
 //! * `commits`: how many Raft commits everyday work needs.
 //! * `reads`: how many requests repeated and shuffled reads need.
@@ -18,6 +19,7 @@ mod commits;
 mod data_path;
 mod disk;
 mod faults;
+mod groups;
 mod history;
 mod lifecycle;
 mod mirror;

@@ -10,6 +10,7 @@
 //! * `locks`: locked and held snapshots, and a selective undo.
 //! * `full_backup`: backups with data, and the loss of every node.
 //! * `rotation`: one step of a rotation of the certificate authority in each round.
+//! * `groups`: a second metadata group, whose files share the datanodes during the events.
 //! * `mirror`: a mirror to a second cluster.
 //! * `csi`, `hadoop`, `hand_over`: the CSI controller's volumes, retried HDFS calls, and a client that replaces another.
 //! * `crash`: a client that dies with a journal and a lock.
@@ -30,6 +31,7 @@ mod disasters;
 mod events;
 mod full_backup;
 mod gateway;
+mod groups;
 mod hadoop;
 mod hand_over;
 mod history;
@@ -107,7 +109,10 @@ impl World {
             // The first datanode has to send chunks to the others, which can move them between their own disks.
             hardware.disks = |number| if number == 1 { &["hdd"] } else { &["hdd", "ssd"] };
         }
-        let bed = Bed::start_on(hardware, seed).await?;
+        let mut bed = Bed::start_on(hardware, seed).await?;
+        if features.contains(&Feature::Groups) {
+            Box::pin(bed.add_group(1)).await?;
+        }
         let rule = *Dice::apart(seed, "placement").pick(&Rule::ALL);
         info!("placement: {rule}");
         bed.observer.set_setting(Setting::Placement, rule as u64).await?;
@@ -160,6 +165,7 @@ impl World {
         }
         Box::pin(self.rotate()).await.context("rotate the authority")?;
         Box::pin(self.begin_full_backup()).await?;
+        Box::pin(self.fill_second_group()).await.context("write to group 1")?;
         for (event, operations) in &round.events {
             self.user.set_up(&event.setup).await?;
             info!("{:?}", event.kind);
@@ -174,6 +180,7 @@ impl World {
             Box::pin(self.serve_tenant()).await.context("check `scope`")?;
         }
         self.finish_events().await?;
+        Box::pin(self.check_second_group()).await.context("check `groups`")?;
         self.check().await?;
         for disaster in &round.disasters {
             if !disaster.setup.is_empty() {

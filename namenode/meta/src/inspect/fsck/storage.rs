@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use dfs_proto::internal::groups::GroupId;
 use dfs_proto::limits::{CHUNK_MAX, REPLICATION_MAX};
 use dfs_proto::msg::admin::ProblemKind;
 use dfs_proto::{ChunkId, Extent, InodeId};
@@ -211,7 +212,7 @@ fn check_chunk(
     {
         found.broken_chunk(chunk, format!("chunk {chunk} has an invalid replica list: [{}]", list(&row.replicas)));
     }
-    if chunk >= next_chunk {
+    if chunk >= next_chunk || GroupId::of_chunk(chunk) != GroupId::of_chunk(next_chunk) {
         found.broken_chunk(chunk, format!("chunk {chunk} has an ID that was never allocated"));
     }
     if row.state == ChunkState::Gathering {

@@ -1,13 +1,13 @@
 //! Turns the rows of a backup into the state of a cluster that has lost everything after it.
 
-use dfs_proto::{CapabilityKey, ChunkId, Epoch, InodeId, NodeId, SessionId, Timestamp};
+use dfs_proto::{CapabilityKey, ChunkId, Epoch, NodeId, SessionId, Timestamp};
 
 use super::retention::Pins;
 use crate::machine::chunk_keys::ChunkKeys;
 use crate::machine::domain::{self, Check};
 use crate::machine::ops::{compact, recover};
 use crate::machine::tx::{Failure, Tx};
-use crate::machine::{classes, rules};
+use crate::machine::{classes, groups, rules};
 use crate::state::rows::session_journals::{SessionJournalRow, session_journals};
 use crate::state::rows::{
     self, BackupsRow, CapabilityKeys, ChunkKeysRow, ChunkRow, FencingRow, JournalRow, NamenodeIds, Pin, SafeModeRow,
@@ -112,8 +112,10 @@ pub(super) fn change(tx: &mut Tx<'_>, wanted: &Restore<'_>) -> Result<(), Failur
     // The lost cluster may have moved replicas between the volumes of a datanode.
     classes::review_all(tx)?;
     let fencing = tx.get(&FencingRow::key())?.unwrap_or_default().0;
-    let [chunk, session, fencing] =
-        [tx.totals.next_chunk.0, tx.totals.next_session.0, fencing].map(|counter| unused_from(counter, wanted));
+    let base = groups::group_of(&tx.totals).counter_base();
+    let [chunk, session] =
+        [tx.totals.next_chunk.0, tx.totals.next_session.0].map(|counter| base + unused_from(counter - base, wanted));
+    let fencing = unused_from(fencing, wanted);
     end_sessions(tx, Epoch(floor))?;
     super::credentials::disable(tx)?;
     super::credentials::replace_block_token_key(tx, &wanted.secret)?;
@@ -122,8 +124,8 @@ pub(super) fn change(tx: &mut Tx<'_>, wanted: &Restore<'_>) -> Result<(), Failur
 
     tx.put(FencingRow::key(), &FencingRow(fencing))?;
     let age_s = u64::try_from(wanted.time().secs.saturating_sub(wanted.taken.secs)).unwrap_or(0);
+    groups::skip_inodes(tx, age_s.saturating_mul(INODES_PER_S).min(INODES_SKIPPED_MAX))?;
     let totals = &mut tx.totals;
-    totals.next_inode = InodeId(totals.next_inode.0 + age_s.saturating_mul(INODES_PER_S).min(INODES_SKIPPED_MAX));
     totals.next_chunk = ChunkId(chunk);
     totals.next_session = SessionId(session);
 

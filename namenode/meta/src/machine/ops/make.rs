@@ -142,14 +142,7 @@ impl NewInode<'_> {
 
         let inode = match client.chosen {
             Some(chosen) => reserve::take(tx, client.session, chosen)?,
-            None => {
-                let next = tx.totals.next_inode;
-                if next >= InodeId::LAST {
-                    return Err(refuse(ErrorKind::NoSpace, "the cluster has run out of inode numbers"));
-                }
-                tx.totals.next_inode = InodeId(next.0 + 1);
-                next
-            }
+            None => crate::machine::groups::take_inodes(tx, 1)?,
         };
         let counts = &mut tx.totals.counts;
         match kind {

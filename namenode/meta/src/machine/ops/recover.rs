@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use dfs_proto::{ChunkId, Epoch, InodeId, NodeId, SessionId};
+use dfs_proto::{ChunkId, Epoch, NodeId, SessionId};
 
 use crate::machine::command::Reply;
 use crate::machine::ops::{lock, namenode, session};
 use crate::machine::tx::{Failure, Tx};
-use crate::machine::{feed, rules};
+use crate::machine::{feed, groups, rules};
 use crate::state::rows::session_journals::{SessionJournalRow, session_journals};
 use crate::state::rows::{self, ChunkRow, NamenodeIds, SafeModeRow};
 
@@ -68,8 +68,8 @@ pub(crate) fn end_sessions_and_skip_ids(tx: &mut Tx<'_>, epoch_floor: Epoch) -> 
     if tx.has_feed {
         feed::begin_generation(tx)?;
     }
+    groups::skip_inodes(tx, INODES_PASSED_OVER)?;
     let totals = &mut tx.totals;
-    totals.next_inode = InodeId(totals.next_inode.0 + INODES_PASSED_OVER);
     totals.next_chunk = ChunkId(totals.next_chunk.0 + PASSED_OVER);
     totals.next_session = SessionId(totals.next_session.0 + PASSED_OVER);
     Ok(())
@@ -80,6 +80,7 @@ mod tests {
     use super::*;
     use crate::machine::command::Body;
     use crate::testing::Rig;
+    use dfs_proto::InodeId;
 
     #[test]
     fn nothing_that_the_others_may_have_given_out_is_given_out_again() {

@@ -22,12 +22,8 @@ pub(crate) fn apply(tx: &mut Tx<'_>, client: &Client<'_>, count: u32) -> Result<
             tx.delete(SessionInodesRow::key(client.session, first));
         }
     }
-    let first = tx.totals.next_inode;
-    let end = InodeId(first.0 + u64::from(count));
-    if end > InodeId::LAST {
-        return Err(refuse(ErrorKind::NoSpace, "the cluster has run out of inode numbers"));
-    }
-    tx.totals.next_inode = end;
+    let first = crate::machine::groups::take_inodes(tx, count.into())?;
+    let end = tx.totals.next_inode;
     tx.put(SessionInodesRow::key(client.session, first), &SessionInodesRow { next: first, end })?;
     Ok(OpReply::Reserved { first })
 }

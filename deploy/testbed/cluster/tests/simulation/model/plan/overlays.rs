@@ -25,6 +25,7 @@ const OVERLAYS: &[(Feature, Overlay)] = &[
     (Feature::CsiVolumes, Planner::add_volumes),
     (Feature::HadoopRetries, Planner::use_hadoop),
     (Feature::TimeJumps, Planner::jump_clocks),
+    (Feature::Groups, |_, _| {}),
 ];
 
 pub(super) fn is_overlay(feature: Feature) -> bool {
@@ -70,7 +71,10 @@ impl Planner {
     pub(super) fn apply_overlays(&mut self, seed: u64, without: &[Feature], rounds: &mut [Round]) {
         for (feature, overlay) in OVERLAYS {
             self.dice = Dice::apart(seed, &format!("{feature:?}"));
-            if feature.is_drawn(&mut self.dice) && !without.contains(feature) {
+            // A cluster with several groups refuses these two features.
+            let is_excluded = *feature == Feature::Groups
+                && [Feature::FullBackups, Feature::Rotation].iter().any(|other| self.features.contains(other));
+            if feature.is_drawn(&mut self.dice) && !is_excluded && !without.contains(feature) {
                 self.features.push(*feature);
                 overlay(self, rounds);
             }

@@ -1,0 +1,98 @@
+//! The state of each metadata group, for `dfs status` and `dfs group list`.
+
+use dfs_client::internal::groups::{group_of, others};
+use dfs_client::{ClusterConfig, Dfs, Options};
+use dfs_proto::internal::groups::GroupId;
+use dfs_proto::msg::admin::{Liveness, Status};
+use futures::future::join_all;
+use serde_json::{Value, json};
+
+use super::health::{Health, Reason, Word};
+use super::{DEADLINE, Details, NodeNames, ask_leader};
+use crate::context::Context;
+use crate::error::{Failure, Result};
+use crate::text::plural;
+
+pub struct Report {
+    pub group: GroupId,
+    /// `None` if no leader has answered.
+    pub status: Option<Status>,
+    health: Health,
+    config: ClusterConfig,
+    names: NodeNames,
+    /// The command that shows the group alone.
+    command: String,
+}
+
+impl Report {
+    /// The groups other than group 0, whose leader `dfs` has just reached.
+    pub async fn of_others(context: &Context, dfs: &Dfs) -> Result<Vec<Report>> {
+        let listed = tokio::time::timeout(DEADLINE, others(dfs)).await;
+        let configs = listed.map_err(|_| Failure::temporary("the leader did not respond"))??;
+        Ok(Report::of_all(context, configs).await)
+    }
+
+    pub async fn of_all(context: &Context, configs: Vec<ClusterConfig>) -> Vec<Report> {
+        join_all(configs.into_iter().map(|config| Report::of(context, config))).await
+    }
+
+    async fn of(context: &Context, config: ClusterConfig) -> Report {
+        let (group, names) = (group_of(&config), NodeNames::new(&config).with_starts(&context.global.cluster));
+        let command = format!("{} status", crate::groups::program(context, group));
+        let asked = async {
+            let dfs = Dfs::connect(&config, Options::default()).await?;
+            let status = ask_leader(&dfs).await?;
+            let health = Details::ask(&dfs, &status).await.health(&status, &names);
+            Result::Ok((Some(status), health))
+        };
+        let (status, health) = asked.await.unwrap_or_else(|failure| {
+            let text = format!("its files are unavailable: {failure}");
+            (None, Health { reasons: vec![Reason { word: Word::Err, text, command: command.clone(), if_lost: None }] })
+        });
+        Report { group, status, health, config, names, command }
+    }
+
+    pub fn summary(&self) -> String {
+        let Some(status) = &self.status else { return "not responding".to_owned() };
+        let reachable = status.namenodes.iter().filter(|node| node.reachable).count();
+        let (files, chunks) = (plural(status.counts.files, "file"), plural(status.counts.chunks, "chunk"));
+        format!(
+            "{reachable}/{} namenodes, leader {}, {files}, {chunks}",
+            status.namenodes.len(),
+            self.names.of(status.from)
+        )
+    }
+
+    pub fn object(&self) -> Value {
+        let namenodes =
+            self.config.namenodes.iter().map(|node| json!({"node": node.id, "name": node.name, "addr": node.addr}));
+        json!({
+            "metadata_group": self.group.index(),
+            "health": self.health.word().text(),
+            "namenodes": namenodes.collect::<Vec<_>>(),
+            "status": self.status.as_ref().map(|status| super::object(status, &self.health, &self.names)),
+        })
+    }
+}
+
+/// Adds the problems of the other groups to those of group 0, whose status is `first`.
+pub fn add_problems(health: &mut Health, first: &Status, reports: &Result<Vec<Report>>) {
+    let mut add = |word, text, command: &str| {
+        health.reasons.push(Reason { word, text, command: command.to_owned(), if_lost: None })
+    };
+    if let Err(failure) = reports {
+        add(Word::Err, format!("cannot list the metadata groups: {failure}"), "dfs group list");
+    }
+    for Report { group, status, health, names, command, .. } in reports.iter().flatten() {
+        for reason in &health.reasons {
+            add(reason.word, format!("group {group}: {}", reason.text), command);
+        }
+        let Some(status) = status else { continue };
+        for node in first.datanodes.iter().filter(|node| node.liveness == Liveness::Live) {
+            if status.datanodes.iter().all(|known| known.node != node.node) {
+                add(Word::Warn, format!("group {group}: {} has not registered", names.of(node.node)), "dfs doctor");
+            }
+        }
+    }
+    health.reasons.sort_by_key(|reason| std::cmp::Reverse(reason.word));
+}

@@ -1,0 +1,212 @@
+//! Requests about metadata groups, and the requests that only group 0 may serve. `consistency/groups.md`.
+
+mod copy;
+pub mod spread;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use dfs_meta::internal::groups::{GroupsCommand, list, may_revoke};
+use dfs_proto::internal::groups::{Contact, GROUPS_MAX, GroupEntry, GroupId, GroupsReply, GroupsRequest};
+use dfs_proto::msg::admin::{AdminRequest, DutyChange};
+use dfs_proto::msg::backup::{BackupRequest, FULL_BACKUP_MARK};
+use dfs_proto::msg::group::GroupRequest;
+use dfs_proto::msg::keys::KeyRequest;
+use dfs_proto::msg::stripes::StripeRequest;
+use dfs_proto::{ErrorKind, NodeId, Role, Timestamp, WireError};
+use dfs_rpc::Pool;
+use dfs_rpc::internal::rotation::generations;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use tracing::info;
+
+use crate::namenode::Namenode;
+
+/// A namenode's soft state about the other groups.
+pub struct Groups {
+    pool: Pool,
+    /// Group 0 sends one copy to a group at a time.
+    sending: [tokio::sync::Mutex<()>; GROUPS_MAX],
+    received: tokio::sync::Mutex<copy::Received>,
+    /// Groups that a datanode serves, and that group 0 does not list.
+    unlisted: Mutex<BTreeMap<GroupId, GroupEntry>>,
+}
+
+impl Groups {
+    pub fn new(pool: Pool) -> Groups {
+        Groups { pool, sending: Default::default(), received: Default::default(), unlisted: Mutex::default() }
+    }
+}
+
+impl Namenode {
+    pub fn group(&self) -> GroupId {
+        GroupId::of_namenode(NodeId(self.process.config.node))
+    }
+
+    /// The groups that copy this group's shared state. Only group 0 has any.
+    pub fn following_groups(&self) -> Result<Vec<GroupEntry>, WireError> {
+        if self.group().is_first() { self.read(list) } else { Ok(Vec::new()) }
+    }
+}
+
+pub fn roles(request: &GroupsRequest) -> &'static [Role] {
+    match request {
+        GroupsRequest::List => &[Role::Client, Role::Admin, Role::Datanode, Role::Namenode],
+        GroupsRequest::Add(_) => &[Role::Admin],
+        GroupsRequest::Share { .. } => &[Role::Datanode],
+        GroupsRequest::Probe | GroupsRequest::Copy { .. } | GroupsRequest::Weigh(_) | GroupsRequest::MayRevoke(_) => {
+            &[Role::Namenode]
+        }
+    }
+}
+
+pub async fn answer(namenode: &Arc<Namenode>, peer: NodeId, request: GroupsRequest) -> Result<GroupsReply, WireError> {
+    if roles(&request) == [Role::Namenode] && (namenode.group().is_first() || !GroupId::of_namenode(peer).is_first()) {
+        return Err(WireError::new(
+            ErrorKind::Forbidden,
+            "only group 0 may send this request, and only to another group",
+        ));
+    }
+    if !matches!(request, GroupsRequest::Share { .. }) {
+        namenode.leading()?;
+        namenode.read_barrier().await?;
+    }
+    match request {
+        GroupsRequest::List => namenode.read(list).map(GroupsReply::List),
+        GroupsRequest::Add(namenodes) => add(namenode, namenodes).await.map(|()| GroupsReply::Done),
+        GroupsRequest::Share { groups, promised_bytes } => share(namenode, peer, groups, promised_bytes).await,
+        GroupsRequest::Probe => copy::probed(namenode).await,
+        GroupsRequest::Copy { ticket, items, digest } => copy::receive(namenode, ticket, items, digest).await,
+        GroupsRequest::Weigh(node) => {
+            let (me, slot) = (namenode.clone(), super::scans::slot(&namenode.process.scanning).await?);
+            let plan = namenode.read_long(move |view| {
+                let _slot = slot;
+                // This change is refused only for a datanode that the group does not have.
+                super::duties::plan(&me, view, node, DutyChange::Recommission)
+            });
+            Ok(GroupsReply::Weighed(plan.await?.ok()))
+        }
+        GroupsRequest::MayRevoke(node) => namenode.read(|view| may_revoke(view, node))?.map(|()| GroupsReply::Done),
+    }
+}
+
+async fn add(namenode: &Arc<Namenode>, namenodes: Vec<Contact>) -> Result<(), WireError> {
+    require_first(namenode)?;
+    let named = GroupEntry { formed: Timestamp::default(), namenodes };
+    if !named.is_valid() {
+        return Err(WireError::new(
+            ErrorKind::InvalidArgument,
+            "the namenodes must belong to one group other than group 0",
+        ));
+    }
+    let published = namenode.read(dfs_meta::internal::rotation::roots)?.map(|row| row.span);
+    let (oldest, newest) = published.unwrap_or_default().max(generations(&namenode.process.credentials.tls).roots);
+    if oldest != newest {
+        let text = "the certificate authority is being rotated; finish that before you add a group";
+        return Err(WireError::new(ErrorKind::NotSupported, text));
+    }
+    let entry = spread::probe(namenode, &named).await?.entry;
+    // Until the datanodes have reported, a restored list can lack the group that had this number.
+    if namenode.read(list)?.iter().all(|known| known.group() != entry.group()) {
+        super::safe_mode::require_off(namenode)?;
+    }
+    namenode.propose(GroupsCommand::Put(entry.clone()).into()).await?;
+    info!(target: "audit", group = %entry.group(), "metadata group recorded");
+    spread::to_group(namenode, &entry).await.map(drop)
+}
+
+async fn share(
+    namenode: &Namenode,
+    node: NodeId,
+    served: Vec<GroupEntry>,
+    promised_bytes: u64,
+) -> Result<GroupsReply, WireError> {
+    if served.len() >= GROUPS_MAX || !served.iter().all(GroupEntry::is_valid) {
+        return Err(WireError::new(ErrorKind::Malformed, "the datanode's list of groups is invalid"));
+    }
+    let groups = namenode.read(list)?;
+    namenode.term.space.share(node, 1 + served.len().max(groups.len()) as u64, promised_bytes);
+    if namenode.leading().is_err() {
+        return Ok(GroupsReply::Done);
+    }
+    for entry in served {
+        if !namenode.group().is_first() || groups.iter().any(|known| known.group() == entry.group()) {
+            continue;
+        }
+        if namenode.in_safe_mode() && namenode.is_finalized() {
+            namenode.propose(GroupsCommand::Put(entry).into()).await?;
+        } else {
+            namenode.groups.unlisted.lock().insert(entry.group(), entry);
+        }
+    }
+    Ok(GroupsReply::Shared { groups, promised_bytes: namenode.term.space.promised_bytes(Instant::now()) })
+}
+
+/// Lists the groups that a restore has dropped. Outside safe mode, a datanode's report counts only if the group confirms it.
+pub async fn recover_unlisted(namenode: &Namenode) -> Result<(), WireError> {
+    let unlisted = std::mem::take(&mut *namenode.groups.unlisted.lock());
+    for entry in unlisted.into_values().filter(|_| namenode.is_finalized()) {
+        if let Ok(leader) = spread::find_leader(namenode, &entry).await {
+            namenode.propose(GroupsCommand::Put(leader.entry).into()).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Refuses an administrator's request that does not suit this group. Returns whether the other groups must copy its result.
+pub fn admit(namenode: &Namenode, request: &AdminRequest) -> Result<bool, WireError> {
+    let is_copied = match request {
+        AdminRequest::SetSetting { .. }
+        | AdminRequest::SetBalance(_)
+        | AdminRequest::SetTrash(_)
+        | AdminRequest::Revoke { .. }
+        | AdminRequest::ChangeDuty { dry_run: false, .. }
+        | AdminRequest::Stripes(StripeRequest::AcceptLoss { remove: Some(_) }) => true,
+        AdminRequest::Keys(KeyRequest::Register(key)) => !key.scope.is_confined(),
+        AdminRequest::Keys(KeyRequest::Publish(renewal)) => !GroupId::of_namenode(renewal.id).is_first(),
+        AdminRequest::Keys(KeyRequest::PublishRoots(_)) => false,
+        AdminRequest::Backup(BackupRequest::Begin { name, .. }) if name.contains(FULL_BACKUP_MARK) => {
+            let reason = "a full backup would cover only one; `dfs backup create` backs up the metadata of all";
+            return require_single(namenode, reason).map(|()| false);
+        }
+        AdminRequest::Initialize { members, .. } => {
+            return members.iter().try_for_each(|member| require_own(namenode, member.node)).map(|()| false);
+        }
+        AdminRequest::Group(GroupRequest::Add(new) | GroupRequest::Replace { new, .. }) => {
+            return require_own(namenode, new.node).map(|()| false);
+        }
+        _ => return Ok(false),
+    };
+    require_first(namenode).map(|()| is_copied)
+}
+
+fn require_first(namenode: &Namenode) -> Result<(), WireError> {
+    let text = "only group 0 changes keys, settings, admin states and the list of groups; use cluster.toml";
+    namenode.group().is_first().then_some(()).ok_or_else(|| WireError::new(ErrorKind::NotSupported, text))
+}
+
+fn require_own(namenode: &Namenode, node: NodeId) -> Result<(), WireError> {
+    let (own, other) = (namenode.group(), GroupId::of_namenode(node));
+    let text = || format!("the ID {node} belongs to metadata group {other}, not to group {own}");
+    (own == other).then_some(()).ok_or_else(|| WireError::new(ErrorKind::InvalidArgument, text()))
+}
+
+pub fn require_single(namenode: &Namenode, reason: &str) -> Result<(), WireError> {
+    if namenode.group().is_first() && namenode.read(list)?.is_empty() {
+        return Ok(());
+    }
+    Err(WireError::new(ErrorKind::NotSupported, format!("the cluster has several metadata groups, and {reason}")))
+}
+
+/// A new group does not know the revoked keys until it has its first copy.
+pub fn require_joined(namenode: &Namenode) -> Result<(), WireError> {
+    let group = namenode.group();
+    if group.is_first() || !namenode.read(list)?.is_empty() {
+        return Ok(());
+    }
+    namenode.leading()?;
+    Err(WireError::new(
+        ErrorKind::Unavailable,
+        format!("group {group} has not joined the cluster; run `dfs group add {group}`"),
+    ))
+}

@@ -1,0 +1,182 @@
+//! Metadata groups: their number ranges and their messages. `namenode/consistency/groups.md`.
+
+use std::fmt;
+use std::net::SocketAddr;
+
+use serde::{Deserialize, Serialize};
+
+use crate::attr::Timestamp;
+use crate::ids::{ChunkId, NodeId};
+use crate::limits::{NAMENODES_MAX, NODE_NAME_MAX};
+use crate::msg::admin::{Balance, Duty, DutyPlan, Trash};
+use crate::msg::keys::{KeyInfo, Renewal};
+use crate::settings::Setting;
+
+pub const GROUPS_MAX: usize = 8;
+
+/// The inode numbers of one group.
+pub const GROUP_INODES: u64 = 1 << 41;
+
+/// Chunk and session IDs have their group in the top byte.
+const COUNTER_SHIFT: u32 = 56;
+
+/// The namenodes of group N have the IDs after N times this number, which is above the IDs of all keys.
+const NAMENODE_STEP: u64 = 10_000_000_000_000;
+const NAMENODE_IDS: u64 = 100_000;
+
+/// One Raft group of namenodes. Every number outside the ranges of the groups 1 to 7 belongs to group 0.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
+pub struct GroupId(u8);
+
+impl GroupId {
+    /// The group that every cluster has. It owns the shared state.
+    pub const FIRST: GroupId = GroupId(0);
+
+    pub fn new(number: u64) -> Option<GroupId> {
+        (number < GROUPS_MAX as u64).then_some(GroupId(number as u8))
+    }
+
+    pub fn all() -> impl Iterator<Item = GroupId> {
+        (0..GROUPS_MAX as u8).map(GroupId)
+    }
+
+    pub fn of_chunk(chunk: ChunkId) -> GroupId {
+        GroupId::new(chunk.0 >> COUNTER_SHIFT).unwrap_or_default()
+    }
+
+    pub fn of_namenode(node: NodeId) -> GroupId {
+        GroupId::new(node.0 / NAMENODE_STEP).filter(|_| node.0 % NAMENODE_STEP < NAMENODE_IDS).unwrap_or_default()
+    }
+
+    pub fn is_first(self) -> bool {
+        self == GroupId::FIRST
+    }
+
+    pub fn index(self) -> usize {
+        self.0.into()
+    }
+
+    /// The ID of the group's namenode with this number, counted from 1.
+    pub fn namenode(self, number: u64) -> NodeId {
+        NodeId(u64::from(self.0) * NAMENODE_STEP + number)
+    }
+
+    /// Where the group's chunk and session IDs begin.
+    pub fn counter_base(self) -> u64 {
+        u64::from(self.0) << COUNTER_SHIFT
+    }
+
+    pub fn inode_base(self) -> u64 {
+        u64::from(self.0) * GROUP_INODES
+    }
+}
+
+impl fmt::Display for GroupId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// A group other than group 0.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct GroupEntry {
+    /// The `Forming::at` of the group's genesis. It never changes.
+    pub formed: Timestamp,
+    pub namenodes: Vec<Contact>,
+}
+
+/// A namenode and the address of its meta plane.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct Contact {
+    pub node: NodeId,
+    pub name: String,
+    pub addr: SocketAddr,
+}
+
+impl GroupEntry {
+    pub fn group(&self) -> GroupId {
+        self.namenodes.first().map_or(GroupId::FIRST, |contact| GroupId::of_namenode(contact.node))
+    }
+
+    pub fn is_valid(&self) -> bool {
+        let group = self.group();
+        let fits =
+            |contact: &Contact| GroupId::of_namenode(contact.node) == group && contact.name.len() <= NODE_NAME_MAX;
+        !group.is_first() && self.namenodes.len() <= NAMENODES_MAX && self.namenodes.iter().all(fits)
+    }
+}
+
+#[derive(Clone, Serialize, Deserialize, Debug)]
+pub enum GroupsRequest {
+    /// Reply: `List`.
+    List,
+    /// To group 0: records a formed group, or the new addresses of a known one. Reply: `Done`.
+    Add(Vec<Contact>),
+    /// From a datanode to any namenode: the groups that it serves, and the bytes that the other groups have promised to
+    /// their clients. Reply: `Shared` from a leader, and otherwise `Done`.
+    Share { groups: Vec<GroupEntry>, promised_bytes: u64 },
+    /// From group 0's leader, like the following requests. Reply: `Probed`.
+    Probe,
+    /// A page of the shared state. The receiver refuses any `ticket` but its current one, which it then increments. The
+    /// last page has the digest of all pages. Reply: `Copied`.
+    Copy { ticket: u64, items: Vec<SharedItem>, digest: Option<[u8; 32]> },
+    /// What depends on a datanode in the receiver's group. Reply: `Weighed`.
+    Weigh(NodeId),
+    /// Fails if a compliance lock forbids the revocation of this datanode. Reply: `Done`.
+    MayRevoke(NodeId),
+}
+
+#[derive(Clone, Serialize, Deserialize, Debug)]
+pub enum GroupsReply {
+    Done,
+    List(Vec<GroupEntry>),
+    /// The leader's list, and the bytes that it has promised.
+    Shared {
+        groups: Vec<GroupEntry>,
+        promised_bytes: u64,
+    },
+    /// `digest` is that of the last complete copy in the leader's term.
+    Probed {
+        entry: GroupEntry,
+        ticket: u64,
+        digest: Option<[u8; 32]>,
+    },
+    /// The leaving datanodes of the page that the group no longer needs.
+    Copied {
+        released: Vec<NodeId>,
+    },
+    Weighed(Option<DutyPlan>),
+}
+
+/// A part of the state that group 0 owns, and the other groups copy.
+#[derive(Clone, Serialize, Deserialize, Debug)]
+pub enum SharedItem {
+    Revoked(Vec<NodeId>),
+    Settings(Vec<(Setting, u64)>),
+    Balance(Balance),
+    Trash(Trash),
+    Key(KeyInfo),
+    Certificate(Renewal),
+    Groups(Vec<GroupEntry>),
+    /// All datanodes that are not in service. A removed one has no address.
+    AdminStates(Vec<(NodeId, Option<SocketAddr>, Duty)>),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::InodeId;
+    use crate::msg::keys::RESTRICTED_IDS;
+
+    #[test]
+    fn numbers_name_their_group_and_existing_numbers_belong_to_group_0() {
+        for group in GroupId::all() {
+            assert_eq!(GroupId::of_namenode(group.namenode(3)), group);
+            assert_eq!(GroupId::of_chunk(ChunkId(group.counter_base() + (1 << 55))), group);
+            assert!(group.inode_base() + (GROUP_INODES - 1) <= InodeId::LAST.0);
+        }
+        for id in [1, 1000, RESTRICTED_IDS.end, NAMENODE_STEP + NAMENODE_IDS, u64::MAX] {
+            assert!(GroupId::of_namenode(NodeId(id)).is_first());
+        }
+    }
+}
