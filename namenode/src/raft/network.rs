@@ -22,7 +22,7 @@ use super::links::{Attempt, Link, Links};
 use super::log_store::Disk;
 use super::node::Standing;
 use super::presence::{Opinion, Presence, Presences};
-use super::snapshot_transfer::{self, SnapshotOffer};
+use super::snapshot_transfer::{self, Digests, SnapshotOffer};
 use super::types::{
     AppendRequest, AppendResponse, Entry, LogId, Member, Raft, Snapshot, SnapshotResponse, TypeConfig, Vote,
     VoteRequest, VoteResponse,
@@ -65,6 +65,10 @@ pub enum RaftRequest {
     Version,
     /// Asks whether the receiver's disk is nearly full.
     Space,
+    /// Asks for the digests of the files that the receiver has kept from an interrupted snapshot.
+    KeptFiles,
+    /// As `Snapshot`, without the bytes of the files that have these digests.
+    RestOfSnapshot(SnapshotOffer, Digests),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -77,6 +81,7 @@ pub enum RaftReply {
     PreVote { agreed: bool },
     Version(String),
     Space { is_short: bool },
+    KeptFiles(Digests),
 }
 
 /// One request to the node, on the connection there is.
@@ -425,14 +430,24 @@ impl RaftServer {
                 }
                 Ok(RaftReply::Vote(response))
             }
-            RaftRequest::Snapshot(offer) => {
-                let _one = self.receiving.try_lock().map_err(|_| failed("already receiving a Raft snapshot".into()))?;
-                let (vote, snapshot) = self.ear.at_work(snapshot_transfer::receive(&self.raft, offer, recv)).await?;
-                let installed = self.ear.at_work(self.raft.install_full_snapshot(vote, snapshot)).await;
-                let response = installed.map_err(|e| failed(e.to_string()))?;
-                Ok(RaftReply::Snapshot(response))
-            }
+            RaftRequest::KeptFiles => snapshot_transfer::kept(&self.raft).await.map(RaftReply::KeptFiles),
+            RaftRequest::Snapshot(offer) => self.install(offer, Digests::new(), recv).await,
+            RaftRequest::RestOfSnapshot(offer, skipped) => self.install(offer, skipped, recv).await,
         }
+    }
+
+    async fn install(
+        &self,
+        offer: SnapshotOffer,
+        skipped: Digests,
+        recv: &mut RecvStream,
+    ) -> Result<RaftReply, WireError> {
+        let failed = |error: String| WireError::new(ErrorKind::Unavailable, error);
+        let _one = self.receiving.try_lock().map_err(|_| failed("already receiving a Raft snapshot".into()))?;
+        let (vote, snapshot) = self.ear.at_work(snapshot_transfer::receive(&self.raft, offer, &skipped, recv)).await?;
+        let installed = self.ear.at_work(self.raft.install_full_snapshot(vote, snapshot)).await;
+        let response = installed.map_err(|e| failed(e.to_string()))?;
+        Ok(RaftReply::Snapshot(response))
     }
 }
 

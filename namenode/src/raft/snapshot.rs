@@ -18,6 +18,8 @@ use crate::store::state::{StateStore, mark_of_checkpoint};
 
 const META: &str = "META";
 const DB: &str = "db";
+/// In `incoming/`: the verified table files of an unfinished transfer, named by their digests.
+const KEPT: &str = "kept";
 
 /// Version of `META`. 1: version and openraft's snapshot metadata.
 const META_VERSION: u32 = 1;
@@ -30,6 +32,11 @@ impl SnapshotFiles {
     /// The folder with the database's files.
     pub fn db(&self) -> PathBuf {
         self.0.path().join(DB)
+    }
+
+    /// For a snapshot that is being received: where its table files outlast an interruption.
+    pub fn kept(&self) -> PathBuf {
+        self.0.path().with_file_name(KEPT)
     }
 }
 
@@ -47,10 +54,12 @@ pub struct Snapshots {
 }
 
 impl Snapshots {
-    /// Finds the newest complete snapshot and removes everything else.
+    /// Finds the newest complete snapshot and removes everything else but the kept table files.
     pub fn open(data_dir: &Path) -> Result<Snapshots, StoreError> {
         let (dir, incoming) = (data_dir.join("snapshots"), data_dir.join("incoming"));
-        remove_dir(&incoming)?;
+        for entry in fs::read_dir(&incoming).into_iter().flatten().flatten().filter(|entry| entry.file_name() != KEPT) {
+            remove_dir(&entry.path())?;
+        }
         let io = |source| StoreError::Io { path: dir.clone(), source };
         fs::create_dir_all(&dir).and_then(|()| fs::create_dir_all(&incoming)).map_err(io)?;
         let mut current: Option<(SnapshotMeta, SnapshotFiles)> = None;
@@ -130,6 +139,8 @@ impl Snapshots {
         write_durably(&folder.path().join(META), &bytes)?;
         sync_dir(&self.dir)?;
         folder.keep();
+        // This node has caught up. A transfer can be adding a file, so the next snapshot tries again after a failure.
+        let _ = remove_dir(&self.incoming.join(KEPT));
         let files = SnapshotFiles(Arc::new(folder));
         let mut current = self.current.lock();
         match &*current {

@@ -1,13 +1,17 @@
 //! A snapshot's way from the leader to a follower that is behind the log: an offer that lists the
 //! files, then their bytes, on one stream. The receiver verifies each file and syncs it before anything
-//! is installed.
+//! is installed. It keeps the table files of an interrupted transfer, and the next transfer leaves them out.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use dfs_proto::release::Release;
 use dfs_proto::{ErrorKind, WireError};
 use dfs_rpc::{Connection, RecvStream, RpcError, SendStream};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::fs::File;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -22,8 +26,18 @@ const PIECE: usize = 256 << 10;
 const STALL: Duration = Duration::from_secs(15);
 /// How long the receiver may take to install what it has received.
 const INSTALL_DEADLINE: Duration = Duration::from_secs(120);
+/// The further time for each file, which the receiver links and opens.
+const INSTALL_PER_FILE: Duration = Duration::from_millis(200);
 /// Files of one snapshot; RocksDB's tables are at least some MiB each.
 const FILES_MAX: usize = 16_384;
+
+pub type Digests = BTreeSet<[u8; 32]>;
+
+/// The name, device, inode number, length and modification time of a table file.
+type TableFile = (String, u64, u64, u64, SystemTime);
+
+/// The digests of the table files in the last offer. Those never change, and later snapshots link to most of them.
+static HASHED: Mutex<BTreeMap<TableFile, [u8; 32]>> = Mutex::new(BTreeMap::new());
 
 /// What is about to be sent.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -51,30 +65,70 @@ pub async fn send(connection: &Connection, vote: Vote, snapshot: &Snapshot) -> R
         .await
         .map_err(|e| disk(&dir, e))?
         .map_err(|e| disk(&dir, e))?;
-    let bytes: u64 = files.iter().map(|file| file.len).sum();
+    let mut skipped = ask_for_kept(connection).await?;
+    skipped = files.iter().map(|file| file.digest).filter(|digest| skipped.contains(digest)).collect();
+    let missing: Vec<_> = files.iter().filter(|file| !skipped.contains(&file.digest)).collect();
+    let bytes: u64 = missing.iter().map(|file| file.len).sum();
     tracing::info!(
-        peer = %connection.peer().id, snapshot = %snapshot.meta, files = files.len(), bytes,
+        peer = %connection.peer().id, snapshot = %snapshot.meta, files = missing.len(),
+        skipped = skipped.len(), bytes,
         "sending a Raft snapshot"
     );
     let (mut stream, mut recv) = connection.open().await?;
     let offer = SnapshotOffer { vote, meta: snapshot.meta.clone(), files: files.clone() };
-    moving(stream.send(&RaftRequest::Snapshot(offer))).await?;
-    for file in &files {
+    let request =
+        if skipped.is_empty() { RaftRequest::Snapshot(offer) } else { RaftRequest::RestOfSnapshot(offer, skipped) };
+    moving(stream.send(&request)).await?;
+    for file in missing {
         send_file(&mut stream, &dir.join(&file.name), file.len).await?;
     }
     stream.finish();
-    let reply = tokio::time::timeout(INSTALL_DEADLINE, recv.recv::<Result<RaftReply, WireError>>())
+    let deadline = INSTALL_DEADLINE + INSTALL_PER_FILE * files.len() as u32;
+    let reply = tokio::time::timeout(deadline, recv.recv::<Result<RaftReply, WireError>>())
         .await
-        .map_err(|_| RpcError::Timeout(INSTALL_DEADLINE.as_millis()))??;
+        .map_err(|_| RpcError::Timeout(deadline.as_millis()))??;
     match reply.map_err(RpcError::Refused)? {
         RaftReply::Snapshot(response) => Ok(response),
         _ => Err(RpcError::Malformed("unexpected reply to a Raft snapshot".into())),
     }
 }
 
+async fn ask_for_kept(connection: &Connection) -> Result<Digests, RpcError> {
+    if connection.release() == Release::Previous {
+        return Ok(Digests::new());
+    }
+    let (mut stream, mut recv) = connection.open().await?;
+    moving(stream.send(&RaftRequest::KeptFiles)).await?;
+    stream.finish();
+    match moving(recv.recv::<Result<RaftReply, WireError>>()).await?.map_err(RpcError::Refused)? {
+        RaftReply::KeptFiles(digests) => Ok(digests),
+        _ => Err(RpcError::Malformed("unexpected reply about the files of a Raft snapshot".into())),
+    }
+}
+
+/// The digests of the files that this node has kept from an interrupted transfer.
+pub async fn kept(raft: &Raft) -> Result<Digests, WireError> {
+    let files = raft.begin_receiving_snapshot().await.map_err(|e| internal(e.to_string()))?;
+    Ok(digests_in(&files.kept()))
+}
+
+fn digests_in(kept: &Path) -> Digests {
+    let names = std::fs::read_dir(kept).into_iter().flatten().flatten().map(|entry| entry.file_name());
+    names
+        .filter_map(|name| blake3::Hash::from_hex(name.as_encoded_bytes()).ok())
+        .map(Into::into)
+        .take(FILES_MAX)
+        .collect()
+}
+
+fn is_table(name: &str) -> bool {
+    name.ends_with(".sst")
+}
+
 /// Lists the files of a checkpoint with their lengths and digests.
 fn list(dir: &Path) -> std::io::Result<Vec<OfferedFile>> {
     let mut files = Vec::new();
+    let (mut hashed, mut tables) = (HASHED.lock(), BTreeMap::new());
     for entry in std::fs::read_dir(dir)? {
         let entry = entry?;
         let name = entry.file_name().into_string().map_err(|_| std::io::Error::other("a file name is not UTF-8"))?;
@@ -82,10 +136,16 @@ fn list(dir: &Path) -> std::io::Result<Vec<OfferedFile>> {
         if name == "LOCK" {
             continue;
         }
-        let mut hasher = blake3::Hasher::new();
-        let len = std::io::copy(&mut std::fs::File::open(entry.path())?, &mut hasher)?;
-        files.push(OfferedFile { name, len, digest: *hasher.finalize().as_bytes() });
+        let found = entry.metadata()?;
+        let identity = (name.clone(), found.dev(), found.ino(), found.len(), found.modified()?);
+        let digest = match hashed.get(&identity) {
+            Some(digest) => *digest,
+            None => blake3::Hasher::new().update_reader(std::fs::File::open(entry.path())?)?.finalize().into(),
+        };
+        tables.extend(is_table(&name).then_some((identity, digest)));
+        files.push(OfferedFile { name, len: found.len(), digest });
     }
+    *hashed = tables;
     Ok(files)
 }
 
@@ -106,7 +166,12 @@ async fn send_file(stream: &mut SendStream, path: &Path, len: u64) -> Result<(),
 /// # Errors
 /// `Malformed` for an offer or bytes that do not agree, `Timeout` when the transfer stands still,
 /// `Internal` when the disk fails.
-pub async fn receive(raft: &Raft, offer: SnapshotOffer, recv: &mut RecvStream) -> Result<(Vote, Snapshot), WireError> {
+pub async fn receive(
+    raft: &Raft,
+    offer: SnapshotOffer,
+    skipped: &Digests,
+    recv: &mut RecvStream,
+) -> Result<(Vote, Snapshot), WireError> {
     if offer.files.len() > FILES_MAX || offer.files.iter().any(|file| !is_plain_name(&file.name)) {
         return Err(WireError::new(
             ErrorKind::Malformed,
@@ -114,9 +179,24 @@ pub async fn receive(raft: &Raft, offer: SnapshotOffer, recv: &mut RecvStream) -
         ));
     }
     let files = raft.begin_receiving_snapshot().await.map_err(|e| internal(e.to_string()))?;
-    let dir = files.db();
+    let (dir, kept) = (files.db(), files.kept());
+    let failed = |e: std::io::Error| internal(format!("{}: {e}", kept.display()));
+    let kept_as = |digest: [u8; 32]| kept.join(blake3::Hash::from_bytes(digest).to_string());
+    tokio::fs::create_dir_all(&kept).await.map_err(failed)?;
+    for unused in &digests_in(&kept) - skipped {
+        tokio::fs::remove_file(kept_as(unused)).await.map_err(failed)?;
+    }
     for file in &offer.files {
-        receive_file(recv, dir.join(&file.name), file).await?;
+        let path = dir.join(&file.name);
+        if skipped.contains(&file.digest) {
+            tokio::fs::hard_link(kept_as(file.digest), path).await.map_err(failed)?;
+            continue;
+        }
+        receive_file(recv, path.clone(), file).await?;
+        if is_table(&file.name) {
+            // Without hard links, an interrupted transfer starts again.
+            let _ = tokio::fs::hard_link(path, kept_as(file.digest)).await;
+        }
     }
     sync_dir(&dir).map_err(|e| internal(e.to_string()))?;
     tracing::info!(snapshot = %offer.meta, files = offer.files.len(), "Raft snapshot received");

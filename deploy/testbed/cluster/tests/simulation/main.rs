@@ -4,6 +4,7 @@
 //! * `faults`: partitions, slow links and stopped nodes.
 //! * `model`: the seeded test of all features together.
 //! * `groups`: metadata groups that share the datanodes.
+//! * `resuming`: long operations that continue after an interruption.
 //! * `mirror`: mirrors between two clusters.
 //! * `commits`: how many Raft commits everyday work needs.
 //! * `reads`: how many requests repeated and shuffled reads need.
@@ -29,6 +30,7 @@ mod reads;
 mod recovery;
 mod removals;
 mod restored;
+mod resuming;
 mod returning;
 mod rewritten;
 mod sessions;
