@@ -33,7 +33,7 @@ pub use check_ins::CheckIns;
 pub use compaction_hints::{CompactionHints, Hinted};
 pub use directory_queues::DirectoryQueues;
 pub use encodings::{Encodings, Progress, Task};
-pub use exports::{Exports, Frozen, page as export_page};
+pub use exports::{Exports, page as export_page};
 pub use gatherings::{Gatherings, Next};
 pub use journals::{JournalAnswer, Journals, Told};
 pub use lock_waits::{LockWaits, Verdict};

@@ -213,7 +213,7 @@ async fn stop(
     namenode.watches.break_streams();
     namenode.term.tokens.break_streams();
     namenode.term.orders.stop();
-    namenode.term.exports.clear();
+    namenode.consensus.exports.clear();
     while servers.join_next().await.is_some() {}
     // A worker may be waiting for a quorum that is gone; what it proposes can be proposed again.
     let _ = tokio::time::timeout(DRAIN, async { while workers.join_next().await.is_some() {} }).await;

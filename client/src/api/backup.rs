@@ -27,7 +27,7 @@ impl Dfs {
     /// Returns a page of a backup's rows, and the start of the next page. The rows contain the cluster's secrets.
     ///
     /// # Errors
-    /// `Stale` if the leader has changed. The caller must then begin another backup.
+    /// `Stale` if the leader has restarted since the backup began. The caller must then begin another backup.
     pub async fn backup_page(&self, name: &str, from: &BackupCursor) -> Result<(BackupPage, Option<BackupCursor>)> {
         match self.backup(BackupRequest::Page { name: name.to_owned(), from: from.clone() }, QUICK).await? {
             BackupReply::Page { page, next } if next.as_ref().is_none_or(|next| next > from) => Ok((page, next)),

@@ -1,11 +1,12 @@
 //! The format of a backup file: `CONSISTENCY.md`, section 13.2.
 
-use std::io::{self, Read, Write};
+use std::fs::File;
+use std::io::{self, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
 
 use dfs_meta::{Change, Table};
 use dfs_proto::codec;
 use dfs_proto::limits::CONTROL_FRAME_MAX;
-use dfs_proto::msg::backup::{BackupManifest, BackupPage};
+use dfs_proto::msg::backup::{BackupCursor, BackupManifest, BackupPage};
 use dfs_proto::version::STATE_VERSION;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -158,6 +159,28 @@ pub fn verify(input: impl Read) -> Result<BackupManifest, BackupError> {
     let mut reader = Reader::new(input)?;
     while reader.next_rows()?.is_some() {}
     Ok(reader.manifest)
+}
+
+/// Cuts an unfinished file after its last intact page. Returns a writer that continues there, and the next row to fetch.
+pub fn resume(mut file: &File) -> Result<(Writer<BufWriter<&File>>, BackupManifest, BackupCursor), BackupError> {
+    file.rewind()?;
+    let (mut reader, mut next) = (Reader::new(BufReader::new(file))?, BackupCursor::default());
+    let (end, hasher) = loop {
+        let intact = (reader.blocks.offset, reader.blocks.hasher.clone());
+        let last = match reader.next_rows() {
+            Ok(Some(mut rows)) => rows.pop(),
+            Ok(None) | Err(BackupError::Damaged(_)) => break intact,
+            Err(error) => return Err(error),
+        };
+        if let Some(Change { table, key, .. }) = last {
+            let before =
+                Table::ALL.into_iter().filter(|other| *other != Table::Meta).take_while(|other| *other != table);
+            next = BackupCursor { table: before.count() as u32, key: [&key[..], &[0]].concat() };
+        }
+    };
+    file.set_len(end)?;
+    file.seek(SeekFrom::Start(end))?;
+    Ok((Writer { out: BufWriter::new(file), hasher }, reader.manifest, next))
 }
 
 #[cfg(test)]

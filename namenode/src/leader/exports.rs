@@ -1,4 +1,6 @@
 //! Frozen views of the rows, from which backups are read page by page.
+//!
+//! Every namenode freezes its view right after the log entry of the backup's pin, so any later leader serves the same rows.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -30,10 +32,16 @@ type Read = Box<dyn FnOnce(&dyn View) + Send>;
 pub struct Frozen(SyncSender<Read>);
 
 impl Frozen {
-    /// The moment is between this call and the end of the first read.
+    /// Blocks until the thread has its view.
     pub fn new(state: Arc<StateStore>) -> Frozen {
-        let (sender, reads) = mpsc::sync_channel::<Read>(READS_MAX);
-        std::thread::spawn(move || state.read(|view| reads.iter().for_each(|read| read(view))));
+        let ((sender, reads), (ready, is_ready)) = (mpsc::sync_channel::<Read>(READS_MAX), mpsc::channel::<()>());
+        std::thread::spawn(move || {
+            state.read(|view| {
+                drop(ready);
+                reads.iter().for_each(|read| read(view))
+            })
+        });
+        let _ = is_ready.recv();
         Frozen(sender)
     }
 
@@ -74,10 +82,33 @@ impl Exports {
         Ok(())
     }
 
-    pub fn start(&self, name: &str, rows: Frozen) {
-        if let Some(export) = self.0.lock().get_mut(name) {
-            export.rows = Some(rows);
+    /// A follower that has too many views skips this one, and the backup starts again if that follower is elected.
+    pub fn freeze(&self, name: &str, state: &Arc<StateStore>) -> Result<(), Fault> {
+        self.end_finished(state)?;
+        let mut exports = self.0.lock();
+        if exports.len() < EXPORTS_MAX || exports.contains_key(name) {
+            exports.insert(name.to_owned(), Export { rows: Some(Frozen::new(state.clone())), used: Instant::now() });
         }
+        Ok(())
+    }
+
+    /// Drops the views of the backups that were completed or removed.
+    pub fn end_finished(&self, state: &StateStore) -> Result<(), Fault> {
+        let mut exports = self.0.lock();
+        let backups = state.read(dfs_meta::rows::backups)?;
+        exports.retain(|name, export| {
+            export.rows.is_none() || backups.pin(name).is_some_and(|pin| pin.next_chunk.is_none())
+        });
+        Ok(())
+    }
+
+    /// Restarts the idle times in a new term. The previous release freezes its view at another moment, so no view is kept
+    /// until the upgrade is finalized.
+    pub fn take_over(&self, is_finalized: bool) {
+        self.0.lock().retain(|_, export| {
+            export.used = Instant::now();
+            is_finalized && export.rows.is_some()
+        });
     }
 
     pub fn rows(&self, name: &str) -> Result<Frozen, WireError> {
@@ -85,7 +116,7 @@ impl Exports {
             export.used = Instant::now();
             export.rows.clone()
         });
-        rows.ok_or_else(|| WireError::new(ErrorKind::Stale, "the leader changed, or the backup was removed"))
+        rows.ok_or_else(|| WireError::new(ErrorKind::Stale, "the leader has restarted, or the backup was removed"))
     }
 
     pub fn contains(&self, name: &str) -> bool {
@@ -142,7 +173,7 @@ mod tests {
         written.push(put(Table::Retained, 9));
         state.latest().write(&written, b"mark", None).unwrap();
         let frozen = Frozen::new(state.clone());
-        frozen.read(|_| Ok(())).await.unwrap();
+
         state.latest().write(&[put(Table::Inodes, 7)], b"mark", None).unwrap();
 
         let (mut next, mut pages) = (Some(BackupCursor::default()), Vec::new());

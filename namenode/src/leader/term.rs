@@ -1,8 +1,7 @@
 //! The soft state that is valid for one term only.
 
 use super::{
-    Board, CheckIns, DirectoryQueues, Exports, Gatherings, Journals, LockWaits, Losses, Orders, Placer, Reports, Space,
-    Tokens,
+    Board, CheckIns, DirectoryQueues, Gatherings, Journals, LockWaits, Losses, Orders, Placer, Reports, Space, Tokens,
 };
 use crate::server::moves::Moves;
 
@@ -17,7 +16,6 @@ pub struct TermState {
     pub board: Board,
     pub gatherings: Gatherings,
     pub journals: Journals,
-    pub exports: Exports,
     pub lock_waits: LockWaits,
     pub check_ins: CheckIns,
     pub tokens: Tokens,
@@ -37,7 +35,6 @@ impl TermState {
             board,
             gatherings,
             journals,
-            exports,
             lock_waits,
             check_ins,
             tokens,
@@ -52,7 +49,6 @@ impl TermState {
         board.clear();
         gatherings.clear();
         journals.clear();
-        exports.clear();
         lock_waits.clear();
         check_ins.clear();
         tokens.clear();

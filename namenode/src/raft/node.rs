@@ -30,7 +30,7 @@ use super::snapshot::Snapshots;
 use super::state_machine::StateMachine;
 use super::types::{Member, Metrics, Raft};
 use crate::fail_stop::FailStop;
-use crate::leader::Watches;
+use crate::leader::{Exports, Watches};
 use crate::store::log::LogDb;
 use crate::store::state::StateStore;
 
@@ -146,6 +146,7 @@ impl Standing {
 /// This node's part in the group. Cheap to clone.
 #[derive(Clone)]
 pub struct Consensus {
+    pub exports: Arc<Exports>,
     pub(super) raft: Raft,
     pub(super) batcher: Batcher,
     barrier: Barrier,
@@ -182,6 +183,7 @@ impl Consensus {
         let snapshots = Snapshots::open(data_dir)?;
         let disk = log.disk();
         let machine = StateMachine::new(state.clone(), &log, snapshots, clock.clone(), events, watches, fail.clone())?;
+        let exports = machine.exports();
         let log = log.kept_for(machine.applied());
         let timeouts = Timeouts {
             heartbeat: Duration::from_millis(options.heartbeat_interval_ms),
@@ -233,6 +235,7 @@ impl Consensus {
             drop(pause);
         });
         let consensus = Consensus {
+            exports,
             lease: lease.clone(),
             batcher,
             barrier: Barrier::start(raft.clone()),

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dfs_meta::backup::BackupCommand;
 use dfs_meta::{Body, Command, Event, Fault, rules};
 use dfs_proto::codec;
 use dfs_rpc::Moment;
@@ -18,7 +19,7 @@ use super::types::{
 };
 use crate::cores::Restricted;
 use crate::fail_stop::FailStop;
-use crate::leader::{Changed, Watches};
+use crate::leader::{Changed, Exports, Watches};
 use crate::store::StoreError;
 use crate::store::state::StateStore;
 
@@ -49,6 +50,7 @@ struct Inner {
     watches: Arc<Watches>,
     fail: FailStop,
     mark: watch::Sender<AppliedMark>,
+    exports: Arc<Exports>,
 }
 
 impl StateMachine {
@@ -73,7 +75,21 @@ impl StateMachine {
         }
         clock.observe(mark.now);
         let (log, mark) = (log.clone(), watch::channel(mark).0);
-        Ok(StateMachine(Arc::new(Inner { state, log, snapshots, clock, events, watches, fail, mark })))
+        Ok(StateMachine(Arc::new(Inner {
+            state,
+            log,
+            snapshots,
+            clock,
+            events,
+            watches,
+            fail,
+            mark,
+            exports: Arc::default(),
+        })))
+    }
+
+    pub fn exports(&self) -> Arc<Exports> {
+        self.0.exports.clone()
     }
 
     /// Follows how far the log has been applied.
@@ -111,7 +127,7 @@ impl Inner {
         let mut replies = Vec::with_capacity(entries.len());
         let mut group = Group::default();
         for entry in entries {
-            let mut count = 0;
+            let (mut count, mut has_pin) = (0, false);
             let log_id = entry.log_id;
             match entry.payload {
                 EntryPayload::Blank => group.last_applied = Some(log_id),
@@ -124,6 +140,7 @@ impl Inner {
                         .decode()
                         .map_err(|e| StoreError::Damaged(format!("cannot decode Raft log entry {}: {e}", log_id)))?;
                     count = commands.len();
+                    has_pin = commands.iter().any(|command| pinned(command).is_some());
                     if commands.iter().any(|command| command.body == Body::CheckState) {
                         // However the log is cut into batches, the hash is that of everything before this entry.
                         self.apply_group(std::mem::take(&mut group), &mut replies)?;
@@ -134,7 +151,8 @@ impl Inner {
                 }
             }
             group.counts.push(count);
-            if group.commands.len() >= COMMANDS_MAX {
+            // A backup's view ends with the entry of its pin on every namenode.
+            if has_pin || group.commands.len() >= COMMANDS_MAX {
                 self.apply_group(std::mem::take(&mut group), &mut replies)?;
             }
         }
@@ -169,6 +187,11 @@ impl Inner {
         let notices = self.watches.about_to_change(changed, Moment::now());
         latest.write(&applied.changes, &bytes, check)?;
         self.watches.tell(notices);
+        for (command, outcome) in group.commands.iter().zip(&applied.outcomes) {
+            if let (Some(name), Ok(_)) = (pinned(command), outcome) {
+                self.exports.freeze(name, &self.state).map_err(damaged)?;
+            }
+        }
         self.clock.observe(next.now);
         self.mark.send_replace(next);
         for event in applied.events {
@@ -180,6 +203,10 @@ impl Inner {
         replies.extend(group.counts.iter().map(|count| Outcomes { each: outcomes.by_ref().take(*count).collect() }));
         Ok(())
     }
+}
+
+fn pinned(command: &Command) -> Option<&str> {
+    if let Body::Backup(BackupCommand::Pin { name, .. }) = &command.body { Some(name) } else { None }
 }
 
 /// Entries that are applied together.
@@ -264,6 +291,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     ) -> Result<(), StorageError> {
         let (meta, last) = (meta.clone(), meta.last_log_id);
         self.on_disk("failed to install a Raft snapshot", move |inner| {
+            inner.exports.clear();
             let mark = inner.snapshots.install(&meta, &snapshot, &inner.state)?;
             inner.clock.observe(mark.now);
             inner.mark.send_replace(mark);

@@ -14,7 +14,7 @@ use tracing::info;
 
 use super::{safe_mode, scans, snapshots};
 use crate::config::Config;
-use crate::leader::{Frozen, Recall, export_page};
+use crate::leader::{Recall, export_page};
 use crate::namenode::Namenode;
 use crate::raft::{self, Member};
 use crate::store::state::mark_and_hash;
@@ -31,7 +31,7 @@ pub async fn answer(
             return begin(namenode, name, location).await.map(|manifest| BackupReply::Begun(Box::new(manifest)));
         }
         BackupRequest::Page { name, from } => {
-            let found = namenode.term.exports.rows(&name)?.read(move |view| export_page(view, &from)).await?;
+            let found = namenode.consensus.exports.rows(&name)?.read(move |view| export_page(view, &from)).await?;
             let (page, next) = found.ok_or_else(|| WireError::new(ErrorKind::Malformed, "there is no such page"))?;
             return Ok(BackupReply::Page { page, next });
         }
@@ -60,7 +60,7 @@ pub async fn answer(
         BackupRequest::Remove { name } => {
             safe_mode::require_off(namenode)?;
             namenode.propose(Body::Backup(BackupCommand::Unpin { name: name.clone(), only_incomplete: false })).await?;
-            namenode.term.exports.end(&name);
+            namenode.consensus.exports.end(&name);
             info!(target: "audit", ?name, "backup removed");
         }
         BackupRequest::LeaveSafeMode => {
@@ -93,16 +93,16 @@ async fn begin(namenode: &Arc<Namenode>, name: String, location: String) -> Resu
             _ => break,
         }
     }
-    namenode.term.exports.reserve(&name)?;
+    namenode.consensus.exports.end_finished(&namenode.state).map_err(|fault| namenode.faulted(&fault))?;
+    namenode.consensus.exports.reserve(&name)?;
     let begun = async {
         namenode.propose(Body::Backup(BackupCommand::Pin { name: name.clone(), location })).await?;
-        let frozen = Frozen::new(namenode.state.clone());
+        let frozen = namenode.consensus.exports.rows(&name)?;
         let (config, cluster, pinned) = (namenode.process.config.clone(), namenode.cluster, name.clone());
         let manifest = frozen.read(move |view| manifest(view, &config, cluster, pinned, late)).await?;
-        namenode.term.exports.start(&name, frozen);
         manifest.ok_or_else(|| WireError::new(ErrorKind::Stale, "the backup was removed while it began"))
     };
-    begun.await.inspect_err(|_| namenode.term.exports.end(&name))
+    begun.await.inspect_err(|_| namenode.consensus.exports.end(&name))
 }
 
 /// `None` if the view lacks the backup's pin.
@@ -144,10 +144,10 @@ async fn finish(namenode: &Namenode, name: &str) -> Result<(), WireError> {
     namenode.read_barrier().await?;
     // The reply to an earlier attempt may have been lost.
     if namenode.read(rows::backups)?.pin(name).is_none_or(|pin| pin.next_chunk.is_none()) {
-        let next_chunk = namenode.term.exports.rows(name)?.read(rows::totals).await?.next_chunk;
+        let next_chunk = namenode.consensus.exports.rows(name)?.read(rows::totals).await?.next_chunk;
         namenode.propose(Body::Backup(BackupCommand::Complete { name: name.to_owned(), next_chunk })).await?;
         info!(target: "audit", ?name, "backup completed");
     }
-    namenode.term.exports.end(name);
+    namenode.consensus.exports.end(name);
     Ok(())
 }

@@ -24,18 +24,22 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
             () = namenode.backups_changed.notified() => {}
             () = tokio::time::sleep(TICK) => {}
         }
+        if let Err(fault) = namenode.consensus.exports.end_finished(&namenode.state) {
+            namenode.faulted(&fault);
+        }
         if namenode.leading().is_err() {
-            namenode.term.exports.clear();
-        } else if let Some(Err(error)) = shutdown.run_until_cancelled(step(&namenode, &mut swept)).await {
+            continue;
+        }
+        if let Some(Err(error)) = shutdown.run_until_cancelled(step(&namenode, &mut swept)).await {
             super::log_retry("cannot release the chunks of removed backups", &error);
         }
     }
 }
 
 async fn step(namenode: &Arc<Namenode>, swept: &mut BackupsRow) -> Result<(), WireError> {
-    namenode.term.exports.end_idle();
+    namenode.consensus.exports.end_idle();
     for pin in namenode.read(rows::backups)?.pins {
-        if pin.next_chunk.is_none() && !namenode.term.exports.contains(&pin.name) {
+        if pin.next_chunk.is_none() && !namenode.consensus.exports.contains(&pin.name) {
             info!(name = ?pin.name, "removing the pin of an abandoned backup");
             namenode.propose(Body::Backup(BackupCommand::Unpin { name: pin.name, only_incomplete: true })).await?;
         }

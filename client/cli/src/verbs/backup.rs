@@ -49,6 +49,9 @@ enum Task {
         /// Keep only the newest N backups of this cluster in DIR, and unpin the chunks of the others
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
         keep: Option<u32>,
+        /// Continue an interrupted backup in DIR, which shows the time at which it began; keep this one if it is interrupted
+        #[arg(long)]
+        resume: bool,
     },
     /// List the backups that pin chunks, and the space that they hold
     List,
@@ -91,7 +94,7 @@ impl Args {
 
 pub async fn run(context: &Context, args: Args) -> Result {
     match args.task {
-        Task::Create { dir, keep } => create::run(context, &dir, keep).await,
+        Task::Create { dir, keep, resume } => create::run(context, &dir, keep, resume).await,
         Task::List => list(context).await,
         Task::Verify { backup } => verify(context, &files::choose(&backup)?).await,
         Task::Remove { names } => remove(context, &names).await,

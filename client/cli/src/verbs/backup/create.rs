@@ -10,17 +10,17 @@ use dfs_client::admin::Setting;
 use dfs_client::internal::ClusterTime;
 use dfs_client::internal::groups::group_of;
 use dfs_client::{Dfs, Options};
-use dfs_namenode::backup::Writer;
+use dfs_namenode::backup::{BackupError, Writer, internal};
 use dfs_proto::msg::backup::{BackupCursor, BackupManifest};
 use dfs_proto::{ClusterId, ErrorKind};
 
 use super::files::{self, COMPLETE, Earlier, PARTIAL};
 use crate::context::{Context, host_name};
-use crate::error::{Failure, Result};
+use crate::error::{Exit, Failure, Result};
 use crate::operands::mounts;
 use crate::text::{escape, plural};
 
-/// A change of leader ends an attempt.
+/// An attempt ends if the leader lacks the backup's view, because it has restarted.
 const ATTEMPTS: usize = 3;
 
 /// A run that finds its name in use takes that of a later millisecond. This is far more than can run at a time.
@@ -29,7 +29,7 @@ const NAMES_TAKEN_MAX: usize = 64;
 /// For removing the pin of a failed attempt. Otherwise the leader removes it later.
 const UNPIN_DEADLINE: Duration = Duration::from_secs(2);
 
-pub async fn run(context: &Context, dir: &Path, keep: Option<u32>) -> Result {
+pub async fn run(context: &Context, dir: &Path, keep: Option<u32>, resume: bool) -> Result {
     if dir.starts_with("dfs:") {
         let failure = Failure::usage("a backup needs a local directory, not a path in the cluster");
         return Err(failure.at(dir.display()));
@@ -59,13 +59,17 @@ pub async fn run(context: &Context, dir: &Path, keep: Option<u32>) -> Result {
         earlier.keeps_moved = dfs.settings().await?.contains(&(Setting::KeepMovedBackups, 1));
     }
     let (mut attempts, mut names_taken, mut used) = (1, 0, &earlier.files | &earlier.pinned);
+    let mut unfinished = if resume { find_unfinished(&dfs, dir, &location).await? } else { None };
     let manifest = loop {
-        let name = files::new_name(config.cluster, ClusterTime::read(&dfs).await?.agreed, &used);
+        let (name, file) = match unfinished.take() {
+            Some((name, file)) => (name, Some(file)),
+            None => (files::new_name(config.cluster, ClusterTime::read(&dfs).await?.agreed, &used), None),
+        };
         used.insert(name.clone());
-        match attempt(context, &dfs, dir, &location, &name).await {
+        match attempt(context, &dfs, dir, &location, &name, file, resume).await {
             Err(failure) if failure.wire_kind() == Some(ErrorKind::Stale) && attempts < ATTEMPTS => {
                 attempts += 1;
-                context.out.note("the leader changed; starting again");
+                context.out.note("the backup cannot be continued; starting again");
             }
             Err(failure) if failure.wire_kind() == Some(ErrorKind::Exists) && names_taken < NAMES_TAKEN_MAX => {
                 names_taken += 1;
@@ -99,28 +103,61 @@ pub async fn run(context: &Context, dir: &Path, keep: Option<u32>) -> Result {
     rotate(context, &dfs, config.cluster, dir, &manifest.name, surplus).await
 }
 
-/// Leaves either a verified file with a complete pin, or neither. Fails with `Exists` if another backup has the name.
-async fn attempt(context: &Context, dfs: &Dfs, dir: &Path, location: &str, name: &str) -> Result<BackupManifest> {
+/// The newest backup in `dir` that is pinned and that no process is writing, with its locked file.
+async fn find_unfinished(dfs: &Dfs, dir: &Path, location: &str) -> Result<Option<(String, File)>> {
+    let (pins, partial) = (dfs.backups().await?.list, files::names(dir, PARTIAL)?);
+    let mut own =
+        pins.into_iter().rev().filter(|pin| !pin.complete && pin.location == location && partial.contains(&pin.name));
+    Ok(own.find_map(|pin| {
+        let file = File::options().read(true).write(true).open(files::path(dir, &pin.name, PARTIAL)).ok()?;
+        file.try_lock().is_ok().then_some((pin.name, file))
+    }))
+}
+
+/// Leaves either a verified file with a complete pin, or neither, unless it `is_resumable` and is interrupted. Fails with
+/// `Exists` if another backup has the name.
+async fn attempt(
+    context: &Context,
+    dfs: &Dfs,
+    dir: &Path,
+    location: &str,
+    name: &str,
+    unfinished: Option<File>,
+    is_resumable: bool,
+) -> Result<BackupManifest> {
     let partial = files::path(dir, name, PARTIAL);
     let failed = |error: io::Error| Failure::local(&partial, &error);
     let taken = || Failure::of(ErrorKind::Exists, format!("backup `{name}` already exists"));
     // The rows contain the capability secret and every file name.
-    let file = match File::options().write(true).create_new(true).mode(0o600).open(&partial) {
+    let create = || File::options().write(true).create_new(true).mode(0o600).open(&partial);
+    let mut has_begun = unfinished.is_some();
+    let file = match unfinished.map_or_else(create, Ok) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Err(taken()),
         opened => opened.map_err(failed)?,
     };
     // Keeps other runs from removing the file before it has a pin. Not every file system has locks.
     let _ = file.try_lock();
-    let mut has_begun = false;
     let write = async {
         if files::path(dir, name, COMPLETE).exists() {
             return Err(taken());
         }
-        let manifest = dfs.begin_backup(name, location).await?;
-        has_begun = true;
-        let version = dfs_client::internal::state_version(dfs).await?;
-        let mut writer = Writer::new(io::BufWriter::new(&file), &manifest, version).map_err(failed)?;
-        let mut next = Some(BackupCursor::default());
+        let (mut writer, manifest, first) = if has_begun {
+            context.out.note(format!("continuing backup {name}"));
+            internal::resume(&file).map_err(|error| match error {
+                BackupError::Io(error) => failed(error),
+                other => Failure::of(ErrorKind::Stale, other.to_string()),
+            })?
+        } else {
+            let manifest = dfs.begin_backup(name, location).await?;
+            has_begun = true;
+            let version = dfs_client::internal::state_version(dfs).await?;
+            (
+                Writer::new(io::BufWriter::new(&file), &manifest, version).map_err(failed)?,
+                manifest,
+                BackupCursor::default(),
+            )
+        };
+        let mut next = Some(first);
         while let Some(from) = next {
             let page;
             (page, next) = dfs.backup_page(name, &from).await?;
@@ -137,6 +174,9 @@ async fn attempt(context: &Context, dfs: &Dfs, dir: &Path, location: &str, name:
     let written: Result<_> =
         context.interrupt.run_until_cancelled(write).await.unwrap_or_else(|| Err(Failure::interrupted()));
     if let Err(failure) = &written {
+        if is_resumable && has_begun && matches!(failure.exit, Exit::Temporary | Exit::Interrupted) {
+            return written;
+        }
         // The first failure is the one to report.
         let _ = fs::remove_file(&partial);
         if failure.wire_kind() != Some(ErrorKind::Exists) {

@@ -1,11 +1,16 @@
 //! Long operations continue after an interruption.
 
 use std::fs;
+use std::io::{Seek, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use dfs_client::Dfs;
+use dfs_client::admin::BackupCursor;
+use dfs_namenode::backup::{self, Writer};
+use dfs_proto::version::STATE_VERSION;
 use dfs_rpc::internal::limit_rate;
 use tokio::time::{sleep, timeout};
 
@@ -62,5 +67,41 @@ fn a_restarted_follower_installs_the_files_that_it_received_before() {
             ensure!(file.metadata()?.nlink() > 0, "a file was sent twice");
         }
         make(&bed.observer, "after").await
+    });
+}
+
+async fn download(dfs: &Dfs, mut writer: Writer<impl Write>, from: BackupCursor) -> Result<()> {
+    let mut next = Some(from);
+    while let Some(from) = next {
+        let page;
+        (page, next) = dfs.backup_page("backup", &from).await?;
+        writer.page(&page)?;
+    }
+    Ok(writer.finish()?.flush()?)
+}
+
+#[test]
+fn a_backup_continues_from_a_torn_file_under_each_new_leader() {
+    run(async |bed| {
+        let (dfs, mut file) = (bed.observer.clone(), tempfile::tempfile()?);
+        let manifest = dfs.begin_backup("backup", "memory").await?;
+        download(&dfs, Writer::new(&file, &manifest, STATE_VERSION)?, BackupCursor::default()).await?;
+        let first = bed.leader().await;
+        bed.stop_node(first).await;
+        for step in [1, 2] {
+            make(&dfs, &step.to_string()).await?;
+            bed.hand_over((first + step) % 3).await?;
+            // The leader looks for abandoned backups meanwhile.
+            sleep(Duration::from_secs(11)).await;
+            file.set_len(file.metadata()?.len() * step as u64 / 3)?;
+            let (writer, _, next) = backup::internal::resume(&file)?;
+            ensure!(next > BackupCursor::default());
+            download(&dfs, writer, next).await?;
+            file.rewind()?;
+            ensure!(backup::verify(&file)? == manifest);
+        }
+        dfs.finish_backup("backup").await?;
+        ensure!(dfs.backups().await?.list[0].complete);
+        Ok(())
     });
 }
