@@ -5,6 +5,7 @@ pub(crate) mod added;
 pub(crate) mod admin;
 mod backup;
 pub(crate) mod bulk;
+pub(crate) mod check;
 pub(crate) mod content_hash;
 pub(crate) mod dfs;
 pub(crate) mod diagnose;

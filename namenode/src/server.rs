@@ -285,7 +285,7 @@ impl Handler for Server {
             }
             Ok((Extended::Added(Added::Request(request)), id)) => {
                 let streaming = if let AddedRequest::TokenStream { session } = request { Some(session) } else { None };
-                let reply = Box::pin(added::serve(&self.namenode, connection, request, id)).await;
+                let reply = Box::pin(added::serve(&self.namenode, connection, &mut send, request, id)).await;
                 if let Some(session) = streaming.filter(|_| reply.is_ok()) {
                     return Box::pin(tokens::stream(&self.namenode, peer.id, session, send, recv)).await;
                 }

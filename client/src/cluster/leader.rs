@@ -273,15 +273,16 @@ impl Group {
             let mut reason = None;
             // The leader fails a scan that makes no progress, and the connection ends if the leader dies. So the
             // deadline limits only the search for a leader that runs the scan.
-            let is_scan = matches!(
-                request.released(),
-                Some(MetaRequest::Admin(
-                    AdminRequest::Fsck { .. }
-                        | AdminRequest::ChangeDuty { .. }
-                        | AdminRequest::Backup(BackupRequest::List)
-                        | AdminRequest::Stripes(StripeRequest::AcceptLoss { .. })
-                ))
-            );
+            let is_scan = request.is_scan()
+                || matches!(
+                    request.released(),
+                    Some(MetaRequest::Admin(
+                        AdminRequest::Fsck { .. }
+                            | AdminRequest::ChangeDuty { .. }
+                            | AdminRequest::Backup(BackupRequest::List)
+                            | AdminRequest::Stripes(StripeRequest::AcceptLoss { .. })
+                    ))
+                );
             let is_long = is_scan || matches!(request.released(), Some(MetaRequest::Admin(AdminRequest::Diagnose(_))));
             loop {
                 let at = route.at();

@@ -31,6 +31,11 @@ pub mod full_backup {
     pub use crate::machine::backup::full::{Census, Homes, Stage, Stored, runs};
 }
 
+/// The check of the whole state, in steps.
+pub mod fsck {
+    pub use crate::inspect::fsck::{STEPS, check_step, merge};
+}
+
 /// Metadata groups.
 pub mod groups {
     pub use crate::machine::admin_state::leaves;

@@ -1,15 +1,16 @@
 //! Admits and dispatches the requests that are newer than version 0.3.0.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use dfs_meta::query;
 use dfs_proto::internal::groups::GroupsRequest;
 use dfs_proto::internal::protection::ProtectionRequest;
-use dfs_proto::internal::{AddedReply, AddedRequest};
+use dfs_proto::internal::{AddedReply, AddedRequest, Call};
 use dfs_proto::msg::keys::is_restricted;
 use dfs_proto::{ErrorKind, Role, SessionId, WireError};
-use dfs_rpc::Connection;
 use dfs_rpc::trace::{self, TraceId};
+use dfs_rpc::{Connection, SendStream};
 use tokio::time::Instant;
 use tracing::{Instrument, info_span};
 
@@ -63,6 +64,9 @@ fn describe(request: &AddedRequest) -> Description {
             is_audited: matches!(request, dfs_proto::internal::QuotaRequest::RestoreSettings { .. }),
             ..Description::of("quota", &[Role::Client, Role::Admin])
         },
+        AddedRequest::Check { .. } => {
+            Description { is_audited: false, ..Description::of("fsck", &[Role::Client, Role::Admin]) }
+        }
         AddedRequest::Groups(request) => Description {
             allows_restricted_keys: matches!(request, GroupsRequest::List),
             is_audited: matches!(request, GroupsRequest::Add(_)),
@@ -94,6 +98,7 @@ fn describe(request: &AddedRequest) -> Description {
 async fn answer(
     namenode: &Arc<Namenode>,
     connection: &Connection,
+    send: &mut SendStream,
     request: AddedRequest,
 ) -> Result<AddedReply, WireError> {
     match request {
@@ -104,6 +109,9 @@ async fn answer(
         }
         AddedRequest::Groups(request) => {
             Box::pin(super::groups::answer(namenode, connection.peer().id, request)).await.map(AddedReply::Groups)
+        }
+        AddedRequest::Check { from, budget_ms } => {
+            Box::pin(super::check::run_steps(namenode, send, from, budget_ms)).await
         }
         AddedRequest::KnownRevocations(ids) => keys::revoke_again(namenode, ids).await.map(|()| AddedReply::Done),
         AddedRequest::Quota { caller, request, .. } => {
@@ -141,18 +149,20 @@ async fn answer(
 pub async fn serve(
     namenode: &Arc<Namenode>,
     connection: &Connection,
+    send: &mut SendStream,
     request: AddedRequest,
     id: Option<TraceId>,
 ) -> Result<AddedReply, WireError> {
     let (about, began) = (describe(&request), Instant::now());
     let session = about.session.map(|session| session.0);
     let audited = audit::Pending::of_added(about.name, about.session, about.is_audited.then_some(&request));
+    let deadline = if request.is_scan() { Duration::MAX } else { ANSWER_DEADLINE };
     let served = async {
         admit(namenode, connection, &request, &about).await?;
-        answer(namenode, connection, request).await
+        answer(namenode, connection, send, request).await
     };
     let span = info_span!("request", kind = about.name, session, request_id = trace::field(id));
-    let reply = tokio::time::timeout(ANSWER_DEADLINE, served.instrument(span)).await;
+    let reply = tokio::time::timeout(deadline, served.instrument(span)).await;
     let reply = reply.unwrap_or_else(|_| Err(WireError::new(ErrorKind::Timeout, "the request timed out")));
     audited.record_outcome(namenode, connection, reply.as_ref().err());
     let operation = events::operation_of_added(connection.peer().role, session.is_some());

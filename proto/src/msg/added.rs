@@ -52,6 +52,8 @@ pub enum AddedRequest {
     Blame { from: Option<super::history::Cursor> },
     /// Reply: `Groups`.
     Groups(super::groups::GroupsRequest),
+    /// Runs steps of `fsck /`, and starts no further one after `budget_ms`. Reply: `Checked`.
+    Check { from: u32, budget_ms: u32 },
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]
@@ -69,6 +71,12 @@ pub enum AddedReply {
     Protection(super::protection::ProtectionReply),
     Blame(super::blame::BlamePage),
     Groups(super::groups::GroupsReply),
+    /// The findings of the steps before `next`. The check is complete when that equals `steps`.
+    Checked {
+        report: Box<super::admin::FsckReport>,
+        next: u32,
+        steps: u32,
+    },
 }
 
 /// Tells apart the clusters that were formed with the same keys, and so have the same ID. Backups keep it.
@@ -149,6 +157,11 @@ pub trait Call: Sync {
     fn released(&self) -> Option<&MetaRequest> {
         None
     }
+
+    /// Whether this is an added request that has no deadline for as long as it makes progress.
+    fn is_scan(&self) -> bool {
+        false
+    }
 }
 
 impl Call for MetaRequest {
@@ -165,6 +178,10 @@ impl Call for MetaRequest {
 
 impl Call for AddedRequest {
     type Reply = AddedReply;
+
+    fn is_scan(&self) -> bool {
+        matches!(self, AddedRequest::Check { .. })
+    }
 
     fn framed(&self) -> impl Serialize + Send + Sync {
         AnyRequest::Added(Added::Request(self.clone()))

@@ -1,3 +1,7 @@
+mod steps;
+
+use std::path::PathBuf;
+
 use dfs_proto::msg::admin::{FsckReport, ProblemKind};
 use dfs_proto::msg::stripes::AcceptedLoss;
 use dfs_proto::{FileKind, InodeId};
@@ -27,6 +31,9 @@ pub struct Args {
     /// First give up for good the unreadable data that only snapshots, backups or removed datanodes have
     #[arg(long, conflicts_with = "path")]
     accept_loss: bool,
+    /// Save the progress of a check of / in this local directory, and continue from there after an interruption
+    #[arg(long, value_name = "DIR")]
+    resume: Option<PathBuf>,
     /// File or directory to check
     #[arg(default_value = "/")]
     path: DfsPath,
@@ -59,7 +66,11 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
             if args.files || args.locations {
                 print_files(context, &args, remote, &names).await?;
             }
-            let mut report = remote.dfs.fsck(attr.inode).await.map_err(Failure::from)?;
+            let mut report = match (attr.inode, args.resume.as_deref()) {
+                (InodeId::ROOT, dir) => steps::check(context, &remote.dfs, dir).await?,
+                (inode, None) => remote.dfs.fsck(inode).await?,
+                (_, Some(_)) => return Err(Failure::usage("--resume works only for a check of /")),
+            };
             name_operand(&mut report, attr.inode, &args.path);
             print(context, &args.path, &report, &names)
         })

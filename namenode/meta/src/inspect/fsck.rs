@@ -45,15 +45,11 @@ const PROBLEMS_MAX: usize = 1000;
 /// Checks the state. `root` limits the check to one file or to what lies below one directory; the cluster's root means
 /// everything.
 pub fn check(view: &dyn View, root: InodeId, known: Known<'_>) -> Result<FsckReport, Fault> {
-    let live_nodes = rows::datanodes(view)?.iter().filter(|(node, _)| (known.live)(*node)).count();
+    let live_nodes = live_nodes(view, known)?;
     let (mut report, mut found) = (FsckReport::default(), Findings::default());
     if root == InodeId::ROOT {
         check_rows(view, known, &mut found)?;
-        rows::inodes(view, &mut |_, row| count_inode(&mut report.counts, &row))?;
-        each_chunk(view, &mut |chunk, row| count_chunk(view, &mut report, chunk, &row, known, live_nodes))?;
-        report.counts.sessions = rows::sessions(view)?.len() as u64;
-        report.chunks.dead_bytes = report.chunks.dead_bytes.saturating_sub(rows::stripe_counts(view)?.parity_bytes);
-        check_counters(view, &report.counts, &mut found)?;
+        report = recount(view, known, &mut found)?;
     } else if rows::inode(view, root)?.is_none() {
         found.inode(ProblemKind::Missing, root, format!("inode {root} does not exist"));
     } else {
@@ -76,6 +72,50 @@ pub fn check(view: &dyn View, root: InodeId, known: Known<'_>) -> Result<FsckRep
             check_rows(view, known, &mut found)?;
         }
     }
+    finish(view, root, report, found)
+}
+
+/// The number of steps in the check of the whole state.
+pub const STEPS: usize = TREE_CHECKS.len() + CLUSTER_CHECKS.len() + 1;
+
+/// One step of the check of the whole state. The steps are independent, so each can have a view of another moment. The
+/// last one has the counts.
+pub fn check_step(view: &dyn View, step: usize, known: Known<'_>) -> Result<FsckReport, Fault> {
+    let mut found = Findings::default();
+    let report = match TREE_CHECKS.iter().chain(CLUSTER_CHECKS).nth(step) {
+        Some(check) => check(view, known, &mut found).map(|()| FsckReport::default())?,
+        None => recount(view, known, &mut found)?,
+    };
+    finish(view, InodeId::ROOT, report, found)
+}
+
+/// Adds the result of later steps to a report.
+pub fn merge(report: &mut FsckReport, later: FsckReport) {
+    if later.counts != Counts::default() {
+        (report.counts, report.chunks) = (later.counts, later.chunks);
+    }
+    report.problems_total += later.problems_total;
+    report.problems.extend(later.problems);
+    report.problems.sort_by_key(|problem| problem.kind == ProblemKind::UnderReplicated);
+    report.problems.truncate(PROBLEMS_MAX);
+}
+
+fn live_nodes(view: &dyn View, known: Known<'_>) -> Result<usize, Fault> {
+    Ok(rows::datanodes(view)?.iter().filter(|(node, _)| (known.live)(*node)).count())
+}
+
+fn recount(view: &dyn View, known: Known<'_>, found: &mut Findings) -> Result<FsckReport, Fault> {
+    let (mut report, live_nodes) = (FsckReport::default(), live_nodes(view, known)?);
+    rows::inodes(view, &mut |_, row| count_inode(&mut report.counts, &row))?;
+    each_chunk(view, &mut |chunk, row| count_chunk(view, &mut report, chunk, &row, known, live_nodes))?;
+    report.counts.sessions = rows::sessions(view)?.len() as u64;
+    report.chunks.dead_bytes = report.chunks.dead_bytes.saturating_sub(rows::stripe_counts(view)?.parity_bytes);
+    check_counters(view, &report.counts, found)?;
+    Ok(report)
+}
+
+/// Adds the findings, with their paths.
+fn finish(view: &dyn View, root: InodeId, mut report: FsckReport, found: Findings) -> Result<FsckReport, Fault> {
     report.problems_total = found.total;
     report.problems = found.into_problems();
     let inodes: Vec<InodeId> = report.problems.iter().filter_map(|problem| problem.inode).collect();
@@ -101,26 +141,34 @@ fn name_snapshots(view: &dyn View, problems: &mut [Problem]) -> Result<(), Fault
     Ok(())
 }
 
+type Check = fn(&dyn View, Known<'_>, &mut Findings) -> Result<(), Fault>;
+
+const TREE_CHECKS: &[Check] = &[
+    |view, _, found| tree::check(view, found),
+    |view, _, found| storage::check(view, found),
+    |view, _, found| nodes::check(view, found),
+    availability::check,
+    |view, _, found| stripes::check(view, found),
+    |view, _, found| sessions::check(view, found),
+    |view, _, found| locks::check(view, found),
+    |view, _, found| xattrs::check(view, found),
+    |view, _, found| hashes::check(view, found),
+    |view, _, found| delegations::check(view, found),
+    |view, _, found| domains::check(view, found),
+    |view, _, found| parents::check(view, found),
+];
+
+/// These need rows from outside a directory tree.
+const CLUSTER_CHECKS: &[Check] = &[
+    |view, _, found| past_index::check(view, found),
+    |view, _, found| history::check(view, found),
+    |view, _, found| leases::check(view, found),
+    |view, _, found| retained::check(view, found),
+];
+
 fn check_rows(view: &dyn View, known: Known<'_>, found: &mut Findings) -> Result<(), Fault> {
-    tree::check(view, found)?;
-    storage::check(view, found)?;
-    nodes::check(view, found)?;
-    availability::check(view, known, found)?;
-    stripes::check(view, found)?;
-    sessions::check(view, found)?;
-    locks::check(view, found)?;
-    xattrs::check(view, found)?;
-    hashes::check(view, found)?;
-    delegations::check(view, found)?;
-    domains::check(view, found)?;
-    parents::check(view, found)?;
-    if !found.is_partial() {
-        past_index::check(view, found)?;
-        history::check(view, found)?;
-        leases::check(view, found)?;
-        retained::check(view, found)?;
-    }
-    Ok(())
+    let further = if found.is_partial() { &[] } else { CLUSTER_CHECKS };
+    TREE_CHECKS.iter().chain(further).try_for_each(|check| check(view, known, found))
 }
 
 fn check_counters(view: &dyn View, recounted: &Counts, found: &mut Findings) -> Result<(), Fault> {

@@ -9,13 +9,16 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use dfs_client::Dfs;
 use dfs_client::admin::BackupCursor;
+use dfs_client::internal::Check;
 use dfs_namenode::backup::{self, Writer};
 use dfs_proto::version::STATE_VERSION;
+use dfs_proto::{Caller, InodeId};
 use dfs_rpc::internal::limit_rate;
 use tokio::time::{sleep, timeout};
 
 use crate::bed::Bed;
 use crate::faults::part;
+use crate::groups::until;
 use crate::in_virtual_time;
 use crate::returning::make;
 
@@ -102,6 +105,31 @@ fn a_backup_continues_from_a_torn_file_under_each_new_leader() {
         }
         dfs.finish_backup("backup").await?;
         ensure!(dfs.backups().await?.list[0].complete);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_check_keeps_its_findings_and_repeats_no_step_across_elections() {
+    run(async |bed| {
+        let (dfs, writer) = (bed.observer.clone(), bed.client(7, false, false).await?);
+        writer.write_file(&Caller::ROOT, "/file", "data".into()).await?;
+        writer.shutdown().await?;
+        for at in bed.datanodes() {
+            bed.stop_node(at).await;
+        }
+        until("the file is missing", async || Ok(dfs.fsck(InodeId::ROOT).await?.chunks.missing == 1)).await?;
+        let (mut check, mut requests) = (Check::default(), 1);
+        while check.advance(&dfs, 0).await? {
+            requests += 1;
+            check = serde_json::from_slice(&serde_json::to_vec(&check)?)?;
+            if requests % 4 == 0 {
+                bed.hand_over((bed.leader().await + 1) % 3).await?;
+            }
+        }
+        let whole = dfs.fsck(InodeId::ROOT).await?;
+        ensure!(requests == check.steps && requests > 10 && whole.problems_total > 0);
+        ensure!(serde_json::json!(check.report) == serde_json::json!(whole), "{:?} is not {whole:?}", check.report);
         Ok(())
     });
 }

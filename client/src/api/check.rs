@@ -1,0 +1,63 @@
+//! `fsck /` in steps, so that an election or an interruption repeats only the current one.
+
+use std::time::Duration;
+
+use dfs_meta::internal::fsck::merge;
+use dfs_proto::internal::{AddedReply, AddedRequest};
+use dfs_proto::msg::admin::FsckReport;
+use dfs_proto::{ErrorKind, InodeId};
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use crate::api::dfs::Dfs;
+use crate::deadline::Deadline;
+use crate::error::{Result, unexpected_answer};
+
+/// For a leader to start a step. Another check may be running.
+const PATIENCE: Duration = Duration::from_secs(600);
+
+/// How often one long step may lose its leader.
+const ATTEMPTS: u32 = 3;
+
+/// The progress of a check of the whole state.
+#[derive(Serialize, Deserialize, Default)]
+pub struct Check {
+    /// The findings so far.
+    pub report: FsckReport,
+    /// The number of completed steps.
+    pub done: u32,
+    /// The number of all steps, or 0 before the first.
+    pub steps: u32,
+}
+
+impl Check {
+    /// Runs at least one step, and further ones for `budget_ms`. Returns whether steps remain.
+    pub async fn advance(&mut self, dfs: &Dfs, budget_ms: u32) -> Result<bool> {
+        match ask(dfs, AddedRequest::Check { from: self.done, budget_ms }).await {
+            // This leader runs a version with other steps.
+            Ok(AddedReply::Checked { steps, .. }) if self.done > 0 && steps != self.steps => *self = Check::default(),
+            Ok(AddedReply::Checked { report, next, steps }) if next > self.done => {
+                merge(&mut self.report, *report);
+                (self.done, self.steps) = (next, steps);
+            }
+            Ok(_) => return Err(unexpected_answer("Check")),
+            Err(error) if error.kind == ErrorKind::NotSupported => {
+                *self = Check { report: dfs.fsck(InodeId::ROOT).await?, done: 1, steps: 1 };
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(self.done == 0 || self.done < self.steps)
+    }
+}
+
+async fn ask(dfs: &Dfs, request: AddedRequest) -> Result<AddedReply> {
+    let mut attempts = 1;
+    loop {
+        let begun = Instant::now();
+        match dfs.client.group.call(&request, PATIENCE, Deadline::after(PATIENCE)).await {
+            // The step itself has used up the time for finding another leader.
+            Err(failed) if failed.unknown && begun.elapsed() > PATIENCE && attempts < ATTEMPTS => attempts += 1,
+            reply => return Ok(reply?),
+        }
+    }
+}
