@@ -40,4 +40,5 @@ pub use synthetic::synthesize;
 pub mod internal {
     pub use crate::config::load_config;
     pub use crate::recover::prepare_directory;
+    pub use crate::synthetic::files::synthesize_files;
 }

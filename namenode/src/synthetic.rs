@@ -1,5 +1,7 @@
 //! Writes the metadata of full chunks that have no data into a stopped namenode, for `cargo xtask bench scale`.
 
+pub mod files;
+
 use std::collections::BTreeMap;
 
 use anyhow::{Context, anyhow, ensure};

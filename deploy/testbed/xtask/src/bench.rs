@@ -6,6 +6,7 @@ mod applications;
 mod copy;
 mod erasure;
 mod everyday;
+mod files;
 mod group;
 mod hdfs;
 mod heal;
@@ -62,6 +63,8 @@ enum With {
     Group(group::Options),
     /// Measure one namenode with up to thousands of simulated datanodes: memory, status, and repair after a death
     Scale(scale::Options),
+    /// Measure one metadata group with millions of small files: rates, memory, restart, fsck and a new namenode
+    Files(files::Options),
     /// Compare put, get, rm and sync with cp, rm and rsync on a mount, and measure their peak memory
     Copy(copy::Options),
     /// Compare the HDFS gateway with real HDFS, through Hadoop's client
@@ -118,6 +121,7 @@ pub fn run(options: &Options) -> Result<()> {
         Some(With::Leader(options)) => leader::run(options),
         Some(With::Erasure(options)) => erasure::run(options),
         Some(With::Group(options)) => group::run(options),
+        Some(With::Files(options)) => files::run(options),
         Some(With::Scale(options)) => scale::run(options),
         Some(With::Copy(options)) => copy::run(options),
         Some(With::Hdfs(options)) => hdfs::run(options),

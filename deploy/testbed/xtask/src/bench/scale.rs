@@ -68,20 +68,21 @@ impl Size {
     }
 }
 
+pub(super) fn number(text: &str) -> Option<u64> {
+    let factor = if text.ends_with('M') {
+        1_000_000
+    } else if text.ends_with('k') {
+        1000
+    } else {
+        1
+    };
+    text.strip_suffix(['k', 'M']).unwrap_or(text).parse::<u64>().ok()?.checked_mul(factor)
+}
+
 impl FromStr for Size {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Size, String> {
-        let number = |text: &str| {
-            let factor = if text.ends_with('M') {
-                1_000_000
-            } else if text.ends_with('k') {
-                1000
-            } else {
-                1
-            };
-            text.strip_suffix(['k', 'M']).unwrap_or(text).parse::<u64>().ok()?.checked_mul(factor)
-        };
         match text.split_once('x').map(|(nodes, chunks)| (number(nodes), number(chunks))) {
             Some((Some(nodes @ 5..=10_000), Some(chunks @ 1000..=1_000_000_000))) => {
                 Ok(Size { nodes: nodes as usize, chunks })
@@ -140,17 +141,21 @@ pub fn run(options: &Options) -> Result<()> {
 
 /// The results for one size: the JSON key, the label and the value. Each is printed as soon as it is known.
 #[derive(Default)]
-struct Figures(Vec<(String, String, Option<f64>)>);
+pub(super) struct Figures(Vec<(String, String, Option<f64>)>);
 
 impl Figures {
-    fn add(&mut self, key: impl Into<String>, label: impl Into<String>, value: impl Into<Option<f64>>) {
+    pub(super) fn add(&mut self, key: impl Into<String>, label: impl Into<String>, value: impl Into<Option<f64>>) {
         let (label, value) = (label.into(), value.into());
         println!("  {label:<48} {:>12}", shown(value));
         self.0.push((key.into(), label, value));
     }
 
+    pub(super) fn object(&self) -> Map<String, Value> {
+        self.0.iter().map(|(key, _, value)| (key.clone(), json!(value))).collect()
+    }
+
     fn json(&self, size: Size) -> Value {
-        let mut object: Map<_, _> = self.0.iter().map(|(key, _, value)| (key.clone(), json!(value))).collect();
+        let mut object = self.object();
         object.extend([("datanodes".to_owned(), json!(size.nodes)), ("chunks".to_owned(), json!(size.chunks))]);
         object.into()
     }
