@@ -122,6 +122,19 @@ fn folders_that_are_brought_to_machines_make_a_cluster_that_grows_and_is_mounted
     machines.dfs(["namenode", "replace", "nn3", "nn4", addr, raft_addr, "--id", "4"]);
     assert!(machines.dfs(["cluster", "form"]).contains("3 namenodes and 4 datanodes"));
 
+    assert!(machines.dfs(["cluster", "add", "--group", a]).contains("dfs group add 1"));
+    assert_eq!(machines.start(&format!("{a}-g1")), 1, "a namenode");
+    machines.dfs(["group", "add", "1"]);
+    assert!(machines.dfs(["group", "list"]).contains("leader nn1-g1"));
+    let certificate = || fs::read(home.join("nn1-g1/nn1-g1.pem")).unwrap();
+    let before = certificate();
+    machines.dfs(["cluster", "renew", "nn1-g1", "--expires", "3000d"]);
+    let deadline = std::time::Instant::now() + crate::bed::DEADLINE;
+    while certificate() == before {
+        assert!(std::time::Instant::now() < deadline, "nn1-g1 has not installed its new certificate");
+        std::thread::sleep(std::time::Duration::from_millis(100));
+    }
+
     machines.dfs(["cluster", "key", "laptop"]);
     let elsewhere = machines.dir.path().join("laptop");
     fs::rename(data.join("laptop"), &elsewhere).unwrap();

@@ -45,6 +45,7 @@ mod procedures;
 mod quotas;
 mod racks;
 mod restarts;
+mod resuming;
 mod safeguards;
 mod samples;
 mod snapshots;

@@ -1,8 +1,10 @@
 //! Two metadata groups on the same datanodes.
 
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use bytes::Bytes;
 use dfs_client::internal::groups;
 use dfs_client::{Caller, Dfs, Options};
 use dfs_proto::internal::groups::{GROUP_INODES, GroupId};
@@ -13,7 +15,7 @@ use dfs_proto::msg::keys::{KeyInfo, RESTRICTED_IDS, Scope};
 use dfs_proto::settings::Setting;
 use dfs_proto::{ChunkId, ErrorKind, InodeId, NodeId, Role};
 use dfs_rpc::internal::DeletionGuard::{self, Orders, Reports, Verdicts};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::bed::{Bed, Hardware, download_backup};
 use crate::faults::part;
@@ -143,7 +145,8 @@ fn keys_and_settings_reach_every_group_and_a_silent_group_is_named() {
         let to = bed.groups[0].nodes[2].id;
         second.change_group(GroupRequest::HandOver { to }).await?;
         first.revoke(NodeId(302)).await?;
-        ensure!(write(&user, "/revoked").await.is_err());
+        ensure!(second.revoked_keys().await?.contains(&NodeId(302)));
+        until("the session has ended", async || Ok(write(&user, "/revoked").await.is_err())).await?;
         ensure!(kind(first.revoke(to).await) == Some(ErrorKind::InvalidArgument));
         ensure!(kind(second.revoke(NodeId(9)).await) == Some(ErrorKind::NotSupported));
         ensure!(kind(first.begin_backup("a-full-b", "memory").await) == Some(ErrorKind::NotSupported));
@@ -248,8 +251,53 @@ fn each_group_is_restored_alone_and_a_second_genesis_is_refused() {
         let later = write(&second, "/later").await?;
         ensure!(later > chunk && GroupId::of_chunk(later) == GroupId::of_chunk(chunk));
         for (dfs, path) in [(&bed.observer, "/first"), (&second, "/second")] {
-            ensure!(dfs.read_file(&ROOT, path).await? == path && dfs.fsck(InodeId::ROOT).await?.problems_total == 0);
+            ensure!(dfs.read_file(&ROOT, path).await? == path);
+            until("the group is healthy", async || Ok(dfs.fsck(InodeId::ROOT).await?.problems_total == 0)).await?;
         }
         Ok(())
     });
+}
+
+#[test]
+fn a_group_that_fills_the_disk_leaves_the_space_for_the_buffered_writes_of_another() {
+    const TEST: &str = "groups::a_group_that_fills_the_disk_leaves_the_space_for_the_buffered_writes_of_another";
+    if std::env::var_os("DFS_SIM_CHILD").is_some() {
+        crate::disk::mount_tmpfs("/dev/shm".as_ref(), "size=1g").unwrap();
+        return in_virtual_time(Box::pin(fill_the_disk())).unwrap();
+    }
+    let mut child = Command::new("unshare");
+    child.arg("--mount").args((!rustix::process::geteuid().is_root()).then_some("--map-root-user"));
+    let output =
+        child.arg(std::env::current_exe().unwrap()).args(["--exact", TEST]).env("DFS_SIM_CHILD", "1").output().unwrap();
+    let printed = String::from_utf8_lossy(&output.stdout);
+    assert!(printed.contains(" 1 passed"), "{printed}");
+}
+
+async fn fill_the_disk() -> Result<()> {
+    const BUFFERED_MIB: u64 = 150;
+    let mut bed = Bed::start_on(Hardware { datanodes: 1, disks: |_| &["hdd"], raft_slowdown: 2 }, 1).await?;
+    bed.observer.set_setting(Setting::MinCopies, 1).await?;
+    bed.observer.set_setting(Setting::Replication, 1).await?;
+    // This leaves about 750 MiB.
+    bed.nodes[3].disks[0].crowd(2)?;
+    let (second, mount, mebibyte) = (bed.add_group(1).await?, &bed.clients[0], Bytes::from(vec![7; 1 << 20]));
+    sleep(Duration::from_secs(2)).await;
+    part(&bed, &[mount.ip], &[bed.nodes[3].ip], true, true);
+    let buffered = mount.dfs.create_file(&ROOT, "/buffered").await?;
+    for at in 0..BUFFERED_MIB {
+        buffered.write(at << 20, mebibyte.clone()).await?;
+    }
+    let (large, mut written_mib) = (Bytes::from(vec![8; 16 << 20]), 0);
+    let fill = async {
+        while second.write_file(&ROOT, format!("/{written_mib}"), large.clone()).await.is_ok() {
+            written_mib += 16;
+        }
+    };
+    let _ = timeout(Duration::from_secs(12), fill).await;
+    ensure!((64..600).contains(&written_mib), "group 1 has written {written_mib} MiB");
+    bed.make_whole();
+    buffered.close().await?;
+    bed.clients[0].dfs.store_all().await?;
+    ensure!(bed.observer.resolve(&ROOT, "/buffered").await?.mapped_bytes == BUFFERED_MIB << 20);
+    bed.stop().await
 }
