@@ -12,9 +12,10 @@ mod compression;
 pub(crate) mod datanode;
 mod delegations;
 mod diagnose;
-mod duties;
+pub mod duties;
 mod forming;
 pub mod group;
+pub mod groups;
 mod history;
 pub mod keys;
 mod locks;
@@ -191,6 +192,7 @@ impl Server {
         let (namenode, peer) = (&self.namenode, connection.peer());
         match request {
             MetaRequest::OpenSession { description } => {
+                groups::require_joined(namenode)?;
                 let reply = client::open_session(namenode, peer.id, description).await?;
                 if let MetaReply::Session(grant) | MetaReply::GovernedSession(grant) = &reply {
                     namenode.sessions.heard_from(grant.session, connection.peer_ip(), connection.release());
@@ -249,7 +251,12 @@ impl Server {
             MetaRequest::ReportLoss { session, report } => losses::reported(namenode, peer.id, session, report).await,
             MetaRequest::Node(request) => datanode::answer(namenode, peer.id, request).await.map(MetaReply::Node),
             MetaRequest::Admin(request) => {
-                admin::answer(namenode, connection, send, request).await.map(|reply| MetaReply::Admin(Box::new(reply)))
+                let is_copied = groups::admit(namenode, &request)?;
+                let reply = admin::answer(namenode, connection, send, request).await?;
+                if is_copied {
+                    Box::pin(groups::spread::confirm(namenode)).await?;
+                }
+                Ok(MetaReply::Admin(Box::new(reply)))
             }
         }
     }
@@ -280,7 +287,7 @@ impl Handler for Server {
             }
             Ok((Extended::Added(Added::Request(request)), id)) => {
                 let streaming = if let AddedRequest::TokenStream { session } = request { Some(session) } else { None };
-                let reply = Box::pin(added::serve(&self.namenode, connection, request, id)).await;
+                let reply = Box::pin(added::serve(&self.namenode, connection, &mut send, request, id)).await;
                 if let Some(session) = streaming.filter(|_| reply.is_ok()) {
                     return Box::pin(tokens::stream(&self.namenode, peer.id, session, send, recv)).await;
                 }

@@ -14,6 +14,10 @@ pub mod blame {
     pub use crate::msg::blame::*;
 }
 
+pub mod groups {
+    pub use crate::msg::groups::*;
+}
+
 pub mod owners {
     pub use crate::msg::owners::*;
 }

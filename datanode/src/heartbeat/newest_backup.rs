@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use dfs_proto::internal::groups::GroupId;
 use dfs_proto::internal::{AddedReply, AddedRequest, Call, KnownBackup};
 use dfs_proto::release::Release;
 use dfs_rpc::{Connection, RpcError, call};
@@ -12,16 +13,17 @@ use crate::credentials::replace_file;
 use crate::node::Node;
 
 /// Reports the remembered backup to the leader, and remembers the leader's newest one instead.
-pub async fn exchange(node: &Node, leader: &Connection) -> Result<(), RpcError> {
+pub async fn exchange(node: &Node, group: GroupId, leader: &Connection) -> Result<(), RpcError> {
     if leader.release() == Release::Previous {
         return Ok(());
     }
-    let known = node.newest_backup.known.lock().clone();
+    let newest = &node.newest_backups[group.index()];
+    let known = newest.known.lock().clone();
     let reply = call(leader, &AddedRequest::NewestBackup(known.clone()).framed(), CALL_DEADLINE).await?;
     if let AddedReply::NewestBackup { backup, in_safe_mode: false } = reply
         && backup != known
     {
-        node.newest_backup.store(backup);
+        newest.store(backup);
     }
     Ok(())
 }
@@ -33,8 +35,9 @@ pub struct NewestBackup {
 
 impl NewestBackup {
     /// A file that cannot be read names no backup.
-    pub fn load(data_dir: &std::path::Path) -> NewestBackup {
-        let path = data_dir.join("NEWEST_BACKUP");
+    pub fn load(data_dir: &std::path::Path, group: GroupId) -> NewestBackup {
+        let suffix = if group.is_first() { String::new() } else { format!(".{}", group.index()) };
+        let path = data_dir.join(format!("NEWEST_BACKUP{suffix}"));
         let known = std::fs::read_to_string(&path).ok().and_then(|text| {
             let mut lines = text.splitn(3, '\n');
             Some(KnownBackup {

@@ -23,12 +23,27 @@ pub use crate::state::acl::access::{AccessAcl, PosixAcl};
 pub use crate::state::acl::guest::S3_GUEST_ID;
 pub use crate::state::rows::forming::forming;
 pub use crate::state::rows::grown;
+pub use crate::state::rows::links::LinkRow;
 pub use crate::state::rows::truncations::{TruncationRow, truncations};
 
 /// Full backups: their chunks, their runs and their restore.
 pub mod full_backup {
     pub use crate::inspect::query::full_backup::{answer_offline, locate_chunk};
     pub use crate::machine::backup::full::{Census, Homes, Stage, Stored, runs};
+}
+
+/// The check of the whole state, in steps.
+pub mod fsck {
+    pub use crate::inspect::fsck::{STEPS, check_step, merge};
+}
+
+/// Metadata groups.
+pub mod groups {
+    pub use crate::machine::admin_state::leaves;
+    pub use crate::machine::groups::{GroupsCommand, formed_again, group_of, may_revoke};
+    pub use crate::plan::groups::{add_to_plan, admin_states, next_admin_state, shared_items};
+    pub use crate::plan::reconcile::judge_own;
+    pub use crate::state::rows::groups::list;
 }
 
 /// What snapshots, the trash and moves add to quotas.

@@ -5,8 +5,7 @@ use parking_lot::Mutex;
 
 use super::savings::Savings;
 use super::{
-    Board, CheckIns, DirectoryQueues, Exports, Gatherings, Journals, LockWaits, Losses, Orders, Placer, Reports, Space,
-    Tokens,
+    Board, CheckIns, DirectoryQueues, Gatherings, Journals, LockWaits, Losses, Orders, Placer, Reports, Space, Tokens,
 };
 use crate::server::moves::Moves;
 
@@ -22,7 +21,6 @@ pub struct TermState {
     pub board: Board,
     pub gatherings: Gatherings,
     pub journals: Journals,
-    pub exports: Exports,
     /// In safe mode: a backup that datanodes remember and the restored state lacks.
     pub newer_backup: Mutex<Option<KnownBackup>>,
     pub lock_waits: LockWaits,
@@ -45,7 +43,6 @@ impl TermState {
             board,
             gatherings,
             journals,
-            exports,
             newer_backup,
             lock_waits,
             check_ins,
@@ -62,7 +59,6 @@ impl TermState {
         board.clear();
         gatherings.clear();
         journals.clear();
-        exports.clear();
         *newer_backup.lock() = None;
         lock_waits.clear();
         check_ins.clear();

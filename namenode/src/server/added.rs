@@ -1,16 +1,18 @@
 //! Admits and dispatches the requests that are newer than version 0.3.0.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use dfs_meta::query;
 use dfs_proto::internal::compression::CompressionRequest;
+use dfs_proto::internal::groups::GroupsRequest;
 use dfs_proto::internal::owners::OwnerRequest;
 use dfs_proto::internal::protection::ProtectionRequest;
-use dfs_proto::internal::{AddedReply, AddedRequest, QuotaRequest};
+use dfs_proto::internal::{AddedReply, AddedRequest, Call, QuotaRequest};
 use dfs_proto::msg::keys::is_restricted;
 use dfs_proto::{ErrorKind, Role, SessionId, WireError};
-use dfs_rpc::Connection;
 use dfs_rpc::trace::{self, TraceId};
+use dfs_rpc::{Connection, SendStream};
 use tokio::time::Instant;
 use tracing::{Instrument, info_span};
 
@@ -80,6 +82,15 @@ fn describe(request: &AddedRequest) -> Description {
             };
             Description { is_audited: false, is_ungated: true, ..Description::of("compression", roles) }
         }
+        AddedRequest::Check { .. } => {
+            Description { is_audited: false, ..Description::of("fsck", &[Role::Client, Role::Admin]) }
+        }
+        AddedRequest::Groups(request) => Description {
+            allows_restricted_keys: matches!(request, GroupsRequest::List),
+            is_audited: matches!(request, GroupsRequest::Add(_)),
+            is_ungated: matches!(request, GroupsRequest::List | GroupsRequest::Share { .. }),
+            ..Description::of("groups", super::groups::roles(request))
+        },
         AddedRequest::LeftRecords(_) => {
             Description { is_audited: false, ..Description::of("journal", &[Role::Datanode]) }
         }
@@ -105,6 +116,7 @@ fn describe(request: &AddedRequest) -> Description {
 async fn answer(
     namenode: &Arc<Namenode>,
     connection: &Connection,
+    send: &mut SendStream,
     request: AddedRequest,
 ) -> Result<AddedReply, WireError> {
     match request {
@@ -117,6 +129,12 @@ async fn answer(
             Ok(AddedReply::Done)
         }
         AddedRequest::NewestBackup(known) => super::safe_mode::newest_backup(namenode, known).await,
+        AddedRequest::Groups(request) => {
+            Box::pin(super::groups::answer(namenode, connection.peer().id, request)).await.map(AddedReply::Groups)
+        }
+        AddedRequest::Check { from, budget_ms } => {
+            Box::pin(super::check::run_steps(namenode, send, from, budget_ms)).await
+        }
         AddedRequest::KnownRevocations(ids) => keys::revoke_again(namenode, ids).await.map(|()| AddedReply::Done),
         AddedRequest::Quota { caller, request, .. } => {
             Box::pin(super::quotas::answer(namenode, connection.peer(), caller, request)).await
@@ -153,18 +171,20 @@ async fn answer(
 pub async fn serve(
     namenode: &Arc<Namenode>,
     connection: &Connection,
+    send: &mut SendStream,
     request: AddedRequest,
     id: Option<TraceId>,
 ) -> Result<AddedReply, WireError> {
     let (about, began) = (describe(&request), Instant::now());
     let session = about.session.map(|session| session.0);
     let audited = audit::Pending::of_added(about.name, about.session, about.is_audited.then_some(&request));
+    let deadline = if request.is_scan() { Duration::MAX } else { ANSWER_DEADLINE };
     let served = async {
         admit(namenode, connection, &request, &about).await?;
-        answer(namenode, connection, request).await
+        answer(namenode, connection, send, request).await
     };
     let span = info_span!("request", kind = about.name, session, request_id = trace::field(id));
-    let reply = tokio::time::timeout(ANSWER_DEADLINE, served.instrument(span)).await;
+    let reply = tokio::time::timeout(deadline, served.instrument(span)).await;
     let reply = reply.unwrap_or_else(|_| Err(WireError::new(ErrorKind::Timeout, "the request timed out")));
     audited.record_outcome(namenode, connection, reply.as_ref().err());
     let operation = events::operation_of_added(connection.peer().role, session.is_some());

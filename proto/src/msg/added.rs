@@ -57,6 +57,10 @@ pub enum AddedRequest {
     Blame { from: Option<super::history::Cursor> },
     /// Reply: `Compression`.
     Compression(super::compression::CompressionRequest),
+    /// Reply: `Groups`.
+    Groups(super::groups::GroupsRequest),
+    /// Runs steps of `fsck /`, and starts no further one after `budget_ms`. Reply: `Checked`.
+    Check { from: u32, budget_ms: u32 },
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]
@@ -79,6 +83,13 @@ pub enum AddedReply {
     Protection(super::protection::ProtectionReply),
     Blame(super::blame::BlamePage),
     Compression(super::compression::CompressionReply),
+    Groups(super::groups::GroupsReply),
+    /// The findings of the steps before `next`. The check is complete when that equals `steps`.
+    Checked {
+        report: Box<super::admin::FsckReport>,
+        next: u32,
+        steps: u32,
+    },
 }
 
 /// A metadata backup, which the datanodes remember beyond the loss of the namenodes.
@@ -171,6 +182,11 @@ pub trait Call: Sync {
     fn released(&self) -> Option<&MetaRequest> {
         None
     }
+
+    /// Whether this is an added request that has no deadline for as long as it makes progress.
+    fn is_scan(&self) -> bool {
+        false
+    }
 }
 
 impl Call for MetaRequest {
@@ -187,6 +203,10 @@ impl Call for MetaRequest {
 
 impl Call for AddedRequest {
     type Reply = AddedReply;
+
+    fn is_scan(&self) -> bool {
+        matches!(self, AddedRequest::Check { .. })
+    }
 
     fn framed(&self) -> impl Serialize + Send + Sync {
         AnyRequest::Added(Added::Request(self.clone()))

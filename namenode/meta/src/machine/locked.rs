@@ -120,6 +120,8 @@ pub(crate) fn admit_command(tx: &Tx<'_>, body: &Body) -> Result<(), Failure> {
             | AddedCommand::OpenHistory { .. }
             | AddedCommand::Losses(_)
             | AddedCommand::RestoreKeys(_)
+            | AddedCommand::OwnerQuota { .. }
+            | AddedCommand::Groups(_)
             | AddedCommand::RevokeJournal { .. } => None,
         },
         // Their operations pass `admit`.

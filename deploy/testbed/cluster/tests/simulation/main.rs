@@ -3,6 +3,8 @@
 //! * `bed`, `disk`: the machines, their nodes, disks and clients.
 //! * `faults`: partitions, slow links and stopped nodes.
 //! * `model`: the seeded test of all features together.
+//! * `groups`: metadata groups that share the datanodes.
+//! * `resuming`: long operations that continue after an interruption.
 //! * `mirror`: mirrors between two clusters.
 //! * `commits`: how many Raft commits everyday work needs.
 //! * `reads`: how many requests repeated and shuffled reads need.
@@ -18,6 +20,7 @@ mod commits;
 mod data_path;
 mod disk;
 mod faults;
+mod groups;
 mod history;
 mod lifecycle;
 mod mirror;
@@ -27,6 +30,7 @@ mod reads;
 mod recovery;
 mod removals;
 mod restored;
+mod resuming;
 mod returning;
 mod rewritten;
 mod sessions;
