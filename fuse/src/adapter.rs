@@ -9,166 +9,46 @@
 
 mod answer;
 mod call;
+mod capabilities;
 mod convert;
 pub mod device;
+mod dispatch;
+mod locks;
 pub mod session;
 mod task;
+mod xattrs;
 
 use std::ffi::OsStr;
-use std::future::Future;
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, LazyLock, OnceLock};
+use std::sync::Arc;
 use std::time::SystemTime;
 
-use dashmap::DashMap;
+use dfs_proto::SetAttr;
 use dfs_proto::msg::meta::LockSpace;
-use dfs_proto::{InodeId, SetAttr};
 use fuser::{
-    AccessFlags, BsdFileFlags, CopyFileRangeFlags, FileHandle, Filesystem, INodeNo, InitFlags, IoctlFlags,
-    KernelConfig, LockOwner, OpenFlags, Owner, PollEvents, PollFlags, PollNotifier, RenameFlags, ReplyAttr,
-    ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock,
-    ReplyLseek, ReplyOpen, ReplyPoll, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, RequestId, StatxMask,
-    TimeOrNow, WriteFlags,
+    AccessFlags, BsdFileFlags, CopyFileRangeFlags, FileHandle, Filesystem, INodeNo, IoctlFlags, KernelConfig,
+    LockOwner, OpenFlags, Owner, PollEvents, PollFlags, PollNotifier, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
+    ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen,
+    ReplyPoll, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, RequestId, StatxMask, TimeOrNow, WriteFlags,
 };
-use tokio::runtime::Handle;
-use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::fs::Fs;
-use crate::fs::admission::Gate;
-use crate::fs::caller::{Requester, Squash};
 use crate::fs::errno::Errno;
 use crate::fs::file::Place;
 use crate::fs::file_ranges::Start;
 use crate::fs::guard::Effect;
-use crate::fs::handles::HandleId;
-use crate::fs::locks::LockRequest;
 use answer::{
     attr, created, data, directory, directory_plus, empty, entry, linked, opened, opened_directory, place,
     queried_attr, sized, statistics, tested, written,
 };
-use call::{Call, TRAFFIC, call};
+use call::{TRAFFIC, call};
 use convert::{errno, handle_in, lock_request, set_time};
-use session::Terms;
-
-/// The largest request: what the kernel allows without a change of `fs.fuse.max_pages_limit`.
-const REQUEST_MAX: u32 = 1 << 20;
-
-/// Requests that no thread waits for (read-ahead, write-back, releases) in the kernel's queue at one time. At 1 MiB
-/// each they cover the cluster's latency; its own default of 12 does not.
-const BACKGROUND_MAX: u16 = 64;
-
-/// Requested if the kernel offers them. The writeback cache is left out, because the kernel would then own the size and
-/// the mtime of files that other mounts write.
-const CAPABILITIES: [InitFlags; 14] = [
-    InitFlags::FUSE_ASYNC_READ,
-    InitFlags::FUSE_PARALLEL_DIROPS,
-    InitFlags::FUSE_DO_READDIRPLUS,
-    InitFlags::FUSE_READDIRPLUS_AUTO,
-    InitFlags::FUSE_ASYNC_DIO,
-    // The kernel looks up `.` and `..` to resolve file handles of inodes that it has dropped.
-    InitFlags::FUSE_EXPORT_SUPPORT,
-    // Targets of symlinks never change.
-    InitFlags::FUSE_CACHE_SYMLINKS,
-    // One request for open and truncate, so that the truncation has the right of the open.
-    InitFlags::FUSE_ATOMIC_O_TRUNC,
-    // Append handles bypass the cache and may still be mapped.
-    InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP,
-    // fcntl and flock come here; otherwise they would not reach other mounts.
-    InitFlags::FUSE_POSIX_LOCKS,
-    InitFlags::FUSE_FLOCK_LOCKS,
-    // The umask comes with the request instead of being taken away from the mode: a default ACL takes its place.
-    InitFlags::FUSE_DONT_MASK,
-    // The kernel asks for ACLs and decides by them as the namenode does.
-    InitFlags::FUSE_POSIX_ACL,
-    // Set-id bits and capabilities of a changed file are ours to take away; the kernel then need not ask for the
-    // capability before each write. The caller's uid decides whether they are removed.
-    InitFlags::FUSE_HANDLE_KILLPRIV_V2,
-];
-
-pub struct Adapter {
-    fs: Arc<Fs>,
-    runtime: Handle,
-    /// The requests that wait for a lock. No other request can be interrupted.
-    waiting: Arc<DashMap<RequestId, CancellationToken>>,
-    /// Set by `INIT`.
-    terms: Arc<OnceLock<Terms>>,
-    /// The previous worker died, and may have executed the requests that the kernel resends.
-    follows_crash: bool,
-    /// Says that no request will come any more, when the session drops the adapter.
-    _ended: DropGuard,
-}
-
-impl Adapter {
-    /// Must be called within a tokio runtime, which then runs the requests.
-    pub fn new(fs: Arc<Fs>, follows_crash: bool, ended: DropGuard) -> Adapter {
-        LazyLock::force(&TRAFFIC);
-        let watched = Arc::downgrade(&fs);
-        dfs_metrics::on_scrape(move |sample| {
-            if let Some(fs) = watched.upgrade() {
-                fs.admission.sample(sample);
-            }
-        });
-        Adapter {
-            fs,
-            runtime: Handle::current(),
-            waiting: Arc::default(),
-            terms: Arc::default(),
-            follows_crash,
-            _ended: ended,
-        }
-    }
-
-    /// Who asks, as far as this mount says it to the cluster.
-    fn requester(&self, request: &Request) -> Requester {
-        // An ID is missing if the mount's user namespace does not map it. No file has this owner.
-        let (uid, gid) = (request.uid().unwrap_or(u32::MAX), request.gid().unwrap_or(u32::MAX));
-        self.fs.squash.apply(Requester::new(uid, gid, request.pid()))
-    }
-
-    /// The kernel's number of an inode is the cluster's, but for the top of the mount: that is always 1 to the kernel.
-    /// In the other direction only `.` and `..` lead to the top; see [`linked`].
-    fn inode(&self, number: INodeNo) -> InodeId {
-        if number == INodeNo::ROOT { self.fs.root } else { InodeId(number.0) }
-    }
-
-    /// Runs an operation and answers with its result: at once if it need not wait, otherwise as a task.
-    fn start<T, O, F>(&self, call: Call, operation: O, answer: impl FnOnce(Result<T, Errno>) + Send + 'static)
-    where
-        T: Send + 'static,
-        O: FnOnce(Arc<Fs>) -> F,
-        F: Future<Output = Result<T, Errno>> + Send + 'static,
-    {
-        let (fs, answer) = (self.fs.clone(), call.timed(answer));
-        // Some are of many KiB, and would be copied from one future into the next around it.
-        let operation = Box::pin(operation(self.fs.clone()));
-        let (gate, effect) = (call.gate, call.effect);
-        let is_in_doubt = call.is_resent && effect == Effect::Changes && self.follows_crash;
-        let run = async move {
-            let operation = async { if is_in_doubt { Err(Errno::IO) } else { fs.guarded(effect, operation).await } };
-            fs.admission.run(gate, operation, answer).await;
-        };
-        // What is known here is answered without waking another thread, which would take several times as long.
-        task::start(&self.runtime, call.traced(run));
-    }
-}
+pub use dispatch::Adapter;
 
 impl Filesystem for Adapter {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
-        // With ACLs the kernel checks permissions, for users that are somebody else to the cluster.
-        let unwanted = |capability| capability == InitFlags::FUSE_POSIX_ACL && matches!(self.fs.squash, Squash::All(_));
-        let mut accepted = InitFlags::empty();
-        for capability in CAPABILITIES.into_iter().filter(|capability| !unwanted(*capability)) {
-            match config.add_capabilities(capability) {
-                Ok(()) => accepted |= capability,
-                Err(_) => tracing::debug!(?capability, "kernel lacks a capability"),
-            }
-        }
-        self.terms.get_or_init(|| Terms::new(config, accepted));
-        self.fs.can_map_direct.get_or_init(|| accepted.contains(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP));
-        // Both refuse only values out of their range.
-        let _ = config.set_max_write(REQUEST_MAX);
-        let _ = config.set_max_background(BACKGROUND_MAX);
+        self.negotiate(config);
         Ok(())
     }
 
@@ -581,7 +461,8 @@ impl Filesystem for Adapter {
     }
 
     fn releasedir(&self, request: &Request, ino: INodeNo, fh: FileHandle, _flags: OpenFlags, reply: ReplyEmpty) {
-        self.release_handle(call!("releasedir", request, ino), handle_in(fh), reply);
+        let (call, handle) = (call!("releasedir", request, ino), handle_in(fh));
+        self.start(call, |fs| async move { fs.release(handle).await }, empty(reply));
     }
 
     fn fsyncdir(&self, request: &Request, ino: INodeNo, _: FileHandle, _datasync: bool, reply: ReplyEmpty) {
@@ -627,17 +508,7 @@ impl Filesystem for Adapter {
     fn getxattr(&self, request: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
         let (who, inode, name) = (self.requester(request), self.inode(ino), name.to_owned());
         let call = call!("getxattr", request, inode);
-        let operation = |fs: Arc<Fs>| async move {
-            match crate::origin::value(&name) {
-                Some(value) => Ok(value),
-                None if name == crate::losses::LOSSES_ATTRIBUTE => Ok(fs.loss_summary().into_bytes()),
-                None if name == dfs_client::internal::disk_cache::STATUS_XATTR => Ok(fs.cache_status()),
-                None if name == crate::losses::CLEAN_ATTRIBUTE => Ok(fs.clean_flag().await),
-                None if name == crate::options::OPTIONS_ATTRIBUTE => fs.options().await,
-                None => Ok(Vec::from(fs.guarded(Effect::Reads, fs.get_xattr(who, inode, &name)).await?)),
-            }
-        };
-        self.start(call, operation, sized(reply, size));
+        self.start(call, |fs| async move { xattrs::value(&fs, who, inode, &name).await }, sized(reply, size));
     }
 
     fn listxattr(&self, request: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
@@ -688,37 +559,5 @@ impl Filesystem for Adapter {
         reply: ReplyPoll,
     ) {
         reply.error(errno(Errno::UNKNOWN_REQUEST));
-    }
-}
-
-impl Adapter {
-    fn lock(
-        &self,
-        request: &Request,
-        ino: INodeNo,
-        fh: FileHandle,
-        asked: Option<LockRequest>,
-        sleep: bool,
-        reply: ReplyEmpty,
-    ) {
-        let (who, handle) = (self.requester(request), handle_in(fh));
-        let Some(asked) = asked else { return reply.error(errno(Errno::INVALID)) };
-        let call = Call { gate: Gate::Locks, ..call!("setlk", request, ino) };
-        if !sleep {
-            return self.start(call, move |fs| async move { fs.set_lock(who, handle, asked).await }, empty(reply));
-        }
-        // A waiter has no deadline and does not count as a running operation, or it could keep the holder from running.
-        let (fs, waiting, answer) = (self.fs.clone(), self.waiting.clone(), empty(reply));
-        let (id, interrupt) = (request.request_id(), CancellationToken::new());
-        waiting.insert(id, interrupt.clone());
-        self.runtime.spawn(call.traced(async move {
-            let mut pass = None;
-            answer(fs.wait_for_lock(who, handle, asked, &interrupt, &mut pass).await);
-            waiting.remove(&id);
-        }));
-    }
-
-    fn release_handle(&self, call: Call, handle: HandleId, reply: ReplyEmpty) {
-        self.start(call, |fs| async move { fs.release(handle).await }, empty(reply));
     }
 }

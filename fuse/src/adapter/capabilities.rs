@@ -1,0 +1,61 @@
+//! What the mount asks of the kernel in `INIT`.
+
+use fuser::{InitFlags, KernelConfig};
+
+use super::Adapter;
+use super::session::Terms;
+use crate::fs::caller::Squash;
+
+/// The largest request: what the kernel allows without a change of `fs.fuse.max_pages_limit`.
+const REQUEST_MAX: u32 = 1 << 20;
+
+/// Requests that no thread waits for (read-ahead, write-back, releases) in the kernel's queue at one time. At 1 MiB
+/// each they cover the cluster's latency; its own default of 12 does not.
+const BACKGROUND_MAX: u16 = 64;
+
+/// Requested if the kernel offers them. The writeback cache is left out, because the kernel would then own the size and
+/// the mtime of files that other mounts write.
+const CAPABILITIES: [InitFlags; 14] = [
+    InitFlags::FUSE_ASYNC_READ,
+    InitFlags::FUSE_PARALLEL_DIROPS,
+    InitFlags::FUSE_DO_READDIRPLUS,
+    InitFlags::FUSE_READDIRPLUS_AUTO,
+    InitFlags::FUSE_ASYNC_DIO,
+    // The kernel looks up `.` and `..` to resolve file handles of inodes that it has dropped.
+    InitFlags::FUSE_EXPORT_SUPPORT,
+    // Targets of symlinks never change.
+    InitFlags::FUSE_CACHE_SYMLINKS,
+    // One request for open and truncate, so that the truncation has the right of the open.
+    InitFlags::FUSE_ATOMIC_O_TRUNC,
+    // Append handles bypass the cache and may still be mapped.
+    InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP,
+    // fcntl and flock come here; otherwise they would not reach other mounts.
+    InitFlags::FUSE_POSIX_LOCKS,
+    InitFlags::FUSE_FLOCK_LOCKS,
+    // The umask comes with the request instead of being taken away from the mode: a default ACL takes its place.
+    InitFlags::FUSE_DONT_MASK,
+    // The kernel asks for ACLs and decides by them as the namenode does.
+    InitFlags::FUSE_POSIX_ACL,
+    // Set-id bits and capabilities of a changed file are ours to take away; the kernel then need not ask for the
+    // capability before each write. The caller's uid decides whether they are removed.
+    InitFlags::FUSE_HANDLE_KILLPRIV_V2,
+];
+
+impl Adapter {
+    pub(super) fn negotiate(&self, config: &mut KernelConfig) {
+        // With ACLs the kernel checks permissions, which is wrong if all users are squashed.
+        let unwanted = |capability| capability == InitFlags::FUSE_POSIX_ACL && matches!(self.fs.squash, Squash::All(_));
+        let mut accepted = InitFlags::empty();
+        for capability in CAPABILITIES.into_iter().filter(|capability| !unwanted(*capability)) {
+            match config.add_capabilities(capability) {
+                Ok(()) => accepted |= capability,
+                Err(_) => tracing::debug!(?capability, "kernel lacks a capability"),
+            }
+        }
+        self.terms.get_or_init(|| Terms::new(config, accepted));
+        self.fs.can_map_direct.get_or_init(|| accepted.contains(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP));
+        // Both refuse only values out of their range.
+        let _ = config.set_max_write(REQUEST_MAX);
+        let _ = config.set_max_background(BACKGROUND_MAX);
+    }
+}

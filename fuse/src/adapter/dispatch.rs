@@ -1,0 +1,88 @@
+//! The state that all requests share, and the steps that each of them passes through.
+
+use std::sync::{Arc, LazyLock, OnceLock};
+
+use dashmap::DashMap;
+use dfs_proto::InodeId;
+use fuser::{INodeNo, Request, RequestId};
+use tokio::runtime::Handle;
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use super::call::{Call, TRAFFIC};
+use super::session::Terms;
+use super::task;
+use crate::fs::Fs;
+use crate::fs::caller::Requester;
+use crate::fs::errno::Errno;
+use crate::fs::guard::Effect;
+
+pub struct Adapter {
+    pub(super) fs: Arc<Fs>,
+    pub(super) runtime: Handle,
+    /// The requests that wait for a lock. No other request can be interrupted.
+    pub(super) waiting: Arc<DashMap<RequestId, CancellationToken>>,
+    /// Set by `INIT`.
+    pub(super) terms: Arc<OnceLock<Terms>>,
+    /// The previous worker died, and may have executed the requests that the kernel resends.
+    follows_crash: bool,
+    /// Says that no request will come any more, when the session drops the adapter.
+    _ended: DropGuard,
+}
+
+impl Adapter {
+    /// Must be called within a tokio runtime, which then runs the requests.
+    pub fn new(fs: Arc<Fs>, follows_crash: bool, ended: DropGuard) -> Adapter {
+        LazyLock::force(&TRAFFIC);
+        let watched = Arc::downgrade(&fs);
+        dfs_metrics::on_scrape(move |sample| {
+            if let Some(fs) = watched.upgrade() {
+                fs.admission.sample(sample);
+            }
+        });
+        Adapter {
+            fs,
+            runtime: Handle::current(),
+            waiting: Arc::default(),
+            terms: Arc::default(),
+            follows_crash,
+            _ended: ended,
+        }
+    }
+
+    /// The caller, as this mount reports it to the cluster.
+    pub(super) fn requester(&self, request: &Request) -> Requester {
+        // An ID is missing if the mount's user namespace does not map it. No file has this owner.
+        let (uid, gid) = (request.uid().unwrap_or(u32::MAX), request.gid().unwrap_or(u32::MAX));
+        self.fs.squash.apply(Requester::new(uid, gid, request.pid()))
+    }
+
+    /// The kernel's number of an inode is the cluster's, but for the top of the mount: that is always 1 to the kernel.
+    /// In the other direction only `.` and `..` lead to the top; see [`super::answer::linked`].
+    pub(super) fn inode(&self, number: INodeNo) -> InodeId {
+        if number == INodeNo::ROOT { self.fs.root } else { InodeId(number.0) }
+    }
+
+    /// Runs an operation and answers with its result: at once if it need not wait, otherwise as a task.
+    pub(super) fn start<T, O, F>(
+        &self,
+        call: Call,
+        operation: O,
+        answer: impl FnOnce(Result<T, Errno>) + Send + 'static,
+    ) where
+        T: Send + 'static,
+        O: FnOnce(Arc<Fs>) -> F,
+        F: Future<Output = Result<T, Errno>> + Send + 'static,
+    {
+        let (fs, answer) = (self.fs.clone(), call.timed(answer));
+        // Some are of many KiB, and would be copied from one future into the next around it.
+        let operation = Box::pin(operation(self.fs.clone()));
+        let (gate, effect) = (call.gate, call.effect);
+        let is_in_doubt = call.is_resent && effect == Effect::Changes && self.follows_crash;
+        let run = async move {
+            let operation = async { if is_in_doubt { Err(Errno::IO) } else { fs.guarded(effect, operation).await } };
+            fs.admission.run(gate, operation, answer).await;
+        };
+        // What is known here is answered without waking another thread, which would take several times as long.
+        task::start(&self.runtime, call.traced(run));
+    }
+}

@@ -1,0 +1,22 @@
+//! The virtual extended attributes through which commands query a mount.
+
+use std::ffi::OsStr;
+
+use dfs_proto::InodeId;
+
+use crate::fs::Fs;
+use crate::fs::caller::Requester;
+use crate::fs::errno::Errno;
+use crate::fs::guard::Effect;
+
+/// The value of a virtual attribute, or else that of the stored one.
+pub async fn value(fs: &Fs, who: Requester, inode: InodeId, name: &OsStr) -> Result<Vec<u8>, Errno> {
+    match crate::origin::value(name) {
+        Some(value) => Ok(value),
+        None if name == crate::losses::LOSSES_ATTRIBUTE => Ok(fs.loss_summary().into_bytes()),
+        None if name == dfs_client::internal::disk_cache::STATUS_XATTR => Ok(fs.cache_status()),
+        None if name == crate::losses::CLEAN_ATTRIBUTE => Ok(fs.clean_flag().await),
+        None if name == crate::options::OPTIONS_ATTRIBUTE => fs.options().await,
+        None => Ok(Vec::from(fs.guarded(Effect::Reads, fs.get_xattr(who, inode, name)).await?)),
+    }
+}
