@@ -90,6 +90,13 @@ impl Filesystem for Adapter {
         );
     }
 
+    /// The kernel sends this instead of `getattr` if the caller asks for the birth time.
+    fn statx(&self, request: &Request, ino: INodeNo, fh: Option<FileHandle>, _: u32, _: StatxMask, reply: ReplyStatx) {
+        let (who, inode) = (self.requester(request), self.inode(ino));
+        let (call, answer) = (call!("getattr", request, inode), answer::statx(self.fs.clone(), reply));
+        self.start(call, |fs| async move { fs.getattr(who, inode, fh.map(handle_in)).await }, answer);
+    }
+
     fn setattr(
         &self,
         request: &Request,
@@ -525,10 +532,6 @@ impl Filesystem for Adapter {
 
     // What this file system does not have. The kernel then answers by itself, mostly with EOPNOTSUPP, and does
     // not ask again.
-
-    fn statx(&self, _: &Request, _: INodeNo, _: Option<FileHandle>, _: u32, _: StatxMask, reply: ReplyStatx) {
-        reply.error(errno(Errno::UNKNOWN_REQUEST));
-    }
 
     fn syncfs(&self, _: &Request, _: INodeNo, reply: ReplyEmpty) {
         reply.error(errno(Errno::UNKNOWN_REQUEST));

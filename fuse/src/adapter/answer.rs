@@ -10,7 +10,7 @@ use dfs_proto::msg::meta::LockClaim;
 use dfs_proto::{Attr, InodeId};
 use fuser::{
     FopenFlags, INodeNo, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry,
-    ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr,
+    ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, StatxAttr,
 };
 
 use super::convert::{self, errno, file_attr, file_type, generation, handle_out, node};
@@ -73,13 +73,30 @@ pub fn attr(fs: Arc<Fs>, reply: ReplyAttr) -> impl FnOnce(Result<Attr, Errno>) {
 pub fn queried_attr(fs: Arc<Fs>, reply: ReplyAttr) -> impl FnOnce(Result<Attr, Errno>) {
     move |result| match result {
         Ok(attr) => {
-            fs.known.told(&attr, 0);
-            match convert::stable_number(&attr) {
-                Some(ino) => reply.attr(&TTL, &fuser::FileAttr { ino, ..file_attr(&attr) }),
-                None => reply.attr(&fs.queried_attr_ttl(&attr), &file_attr(&attr)),
-            }
+            let (ttl, attr) = queried(&fs, &attr);
+            reply.attr(&ttl, &attr);
         }
         Err(error) => reply.error(errno(error)),
+    }
+}
+
+/// As `queried_attr`, with the birth time.
+pub fn statx(fs: Arc<Fs>, reply: ReplyStatx) -> impl FnOnce(Result<Attr, Errno>) {
+    move |result| match result {
+        Ok(attr) => {
+            let (ttl, attr) = queried(&fs, &attr);
+            reply.statx(&ttl, &StatxAttr { btime: Some(attr.crtime), ..StatxAttr::from(attr) });
+        }
+        Err(error) => reply.error(errno(error)),
+    }
+}
+
+/// Records that the kernel gets these attributes, and returns them with the time for which it may cache them.
+fn queried(fs: &Fs, attr: &Attr) -> (Duration, fuser::FileAttr) {
+    fs.known.told(attr, 0);
+    match convert::stable_number(attr) {
+        Some(ino) => (TTL, fuser::FileAttr { ino, ..file_attr(attr) }),
+        None => (fs.queried_attr_ttl(attr), file_attr(attr)),
     }
 }
 

@@ -5,6 +5,7 @@
 //! mounts made by root. Each test works in a directory of its own and leaves nothing behind.
 
 mod acls;
+mod birth_time;
 mod by_number;
 mod coherence;
 mod content;
