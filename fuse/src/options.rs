@@ -15,6 +15,8 @@ pub struct KernelOptions {
     pub sync: bool,
     pub no_atime: bool,
     pub allow_root: bool,
+    /// An inode with an access ACL shows no permissions for its group and for others.
+    pub private_acl: bool,
 }
 
 static OPTIONS: OnceLock<(Vec<String>, KernelOptions)> = OnceLock::new();

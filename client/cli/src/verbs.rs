@@ -53,6 +53,7 @@ mod scrub;
 mod setfacl;
 mod setfattr;
 mod setrep;
+mod share;
 mod snapshot;
 mod stat;
 pub mod status;
@@ -105,6 +106,7 @@ pub enum Verb {
     Warmup(warmup::Args),
     Gateway(Box<gateway::Args>),
     S3(s3::Args),
+    Share(share::Args),
     Csi(csi::Args),
     Namenode(namenode::Args),
     Datanode(datanode::Args),
@@ -178,6 +180,7 @@ impl Verb {
             Verb::Datanode(args) => args.is_role(),
             Verb::Mount(args) => args.is_role(),
             Verb::Mirror(args) => args.is_role(),
+            Verb::Share(args) => args.is_role(),
             Verb::Gateway(_) | Verb::Csi(_) => true,
             _ => false,
         }
@@ -237,6 +240,7 @@ impl Verb {
             Verb::Warmup(args) => warmup::run(context, args).await,
             Verb::Gateway(args) => gateway::run(context, *args).await,
             Verb::Csi(args) => csi::run(context, args).await,
+            Verb::Share(args) => share::run(context, args).await,
             Verb::S3(args) => s3::run(context, args).await,
             Verb::Namenode(args) => namenode::run(context, args).await,
             Verb::Datanode(args) => datanode::run(context, args).await,

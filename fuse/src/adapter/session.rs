@@ -147,7 +147,7 @@ fn config(options: &MountOptions) -> Config {
     if !matches!(options.squash, Squash::All(_)) {
         config.mount_options.push(MountOption::DefaultPermissions);
     }
-    let KernelOptions { sync, no_atime, allow_root } = kernel_options();
+    let KernelOptions { sync, no_atime, allow_root, .. } = kernel_options();
     config.mount_options.extend(sync.then_some(MountOption::Sync));
     config.mount_options.extend(no_atime.then_some(MountOption::NoAtime));
     config.acl = match (options.allow_other, allow_root) {

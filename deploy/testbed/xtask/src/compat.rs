@@ -9,6 +9,7 @@ mod hadoop;
 pub mod java;
 pub mod package;
 mod s3;
+mod shares;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -36,7 +37,7 @@ pub struct Options {
 type Suite = fn(&Bed) -> Result<String>;
 
 /// Each with the numbers that it must report, because these suites skip tests silently when something is missing.
-const SUITES: [(&str, Suite, &str); 26] = [
+const SUITES: [(&str, Suite, &str); 27] = [
     ("hdfs-contract", hadoop::hdfs_contract, "276 passed, 3 skipped, 1 excluded"),
     ("webhdfs-contract", hadoop::webhdfs_contract, "186 passed, 3 skipped, 42 excluded"),
     ("hdfs-gateways", hadoop::gateways, "49 passed, 0 skipped, 0 excluded"),
@@ -60,6 +61,7 @@ const SUITES: [(&str, Suite, &str); 26] = [
     ("hbase", applications::hbase, "4 passed"),
     ("iceberg", applications::iceberg, "2 passed"),
     ("servers", applications::servers, "8 passed, 0 skipped"),
+    ("shares", shares::run, "16 passed, 0 skipped"),
     ("s3", s3::short, "164 passed, 0 skipped"),
     ("s3-long", s3::long, "14 passed, 0 skipped"),
     ("s3-defaults", s3::defaults, "7 passed, 0 skipped"),
@@ -68,9 +70,9 @@ const SUITES: [(&str, Suite, &str); 26] = [
 /// The suites of `cargo xtask test` without `--long`.
 const SHORT: [&str; 7] = ["hdfs-contract", "hdfs-gateways", "hdfs-clients", "kerberos", "csi", "python", "s3"];
 
-/// The suites that start the servers of HDFS, YARN or HBase, some of which listen on all interfaces. They get
-/// their own cluster, in a network namespace.
-const ISOLATED: [&str; 5] = ["hdfs-shell", "kerberos-yarn", "mapreduce", "distcp-diff", "hbase"];
+/// The suites that start the servers of HDFS, YARN, HBase, SMB or NFS, some of which listen on all interfaces.
+/// They get their own cluster, in a network namespace.
+const ISOLATED: [&str; 6] = ["hdfs-shell", "kerberos-yarn", "mapreduce", "distcp-diff", "hbase", "shares"];
 
 pub fn run(options: &Options) -> Result<()> {
     let only = &options.only;

@@ -40,21 +40,26 @@ pub struct Options {
 }
 
 pub fn run(options: &Options) -> Result<()> {
-    prerequisites::install_for_package()?;
     let program = program(options.program.as_deref())?;
     let out = target_dir()?.join("package");
     if out.exists() {
         fs::remove_dir_all(&out).with_context(|| out.display().to_string())?;
     }
-    let work = out.join("work");
-    let root = work.join("root");
-    stage(&program, &root.join("usr"))?;
-    let files = [tarball(&root, &out)?, deb(&work, &root, &out)?];
-    fs::remove_dir_all(&work)?;
-    for file in files {
+    for file in build(&program, &out)? {
         println!("{} ({} MB)", file.display(), fs::metadata(&file)?.len().div_ceil(1_000_000));
     }
     Ok(())
+}
+
+/// Writes the tarball and the Debian package into `out`.
+pub fn build(program: &Path, out: &Path) -> Result<[PathBuf; 2]> {
+    prerequisites::install_for_package()?;
+    let work = out.join("work");
+    let root = work.join("root");
+    stage(program, &root.join("usr"))?;
+    let files = [tarball(&root, out)?, deb(&work, &root, out)?];
+    fs::remove_dir_all(&work)?;
+    Ok(files)
 }
 
 /// Writes everything that is installed below `/usr`.
@@ -105,6 +110,8 @@ fn units() -> Result<Vec<(String, String)>> {
         ("dfs-backup.service".to_owned(), fill("backup.service.in", "")?),
         ("dfs-full-backup.service".to_owned(), fill("full-backup.service.in", "")?),
         ("dfs-mirror@.service".to_owned(), fill("mirror.service.in", "")?),
+        ("dfs-smb@.service".to_owned(), fill("share.service.in", "smb")?),
+        ("dfs-nfs@.service".to_owned(), fill("share.service.in", "nfs")?),
         ("dfs-gateway.service".to_owned(), fill("gateway.service.in", "")?),
     ])
 }
@@ -137,7 +144,7 @@ Architecture: {architecture}
 Maintainer: The dfs project
 Installed-Size: {size_kib}
 Depends: {}, fuse3
-Suggests: libgssapi-krb5-2
+Suggests: libgssapi-krb5-2, samba, samba-vfs-modules, nfs-ganesha, nfs-ganesha-vfs
 Section: admin
 Priority: optional
 Description: distributed file system

@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, ensure};
 
 use crate::run::{must, program, workspace};
-use crate::{package, prerequisites};
+use crate::{package, prerequisites, tools};
 
 const SCRIPTS: &str = "deploy/testbed/xtask/src/systemd";
 
@@ -34,7 +34,7 @@ pub fn run_units(program: &Path) -> Result<()> {
     fs::create_dir(&dir).with_context(|| dir.display().to_string())?;
     package::stage(program, &dir.join("package/usr"))?;
     let mut shell = Command::new("unshare");
-    shell.args(["--mount", "--net", "bash"]).arg(workspace().join(SCRIPTS).join("boot.sh"));
+    shell.args(["--mount", "--net", "bash"]).arg(workspace().join(SCRIPTS).join("boot.sh")).arg(tools::file_servers()?);
     must(shell.current_dir(&dir).stdin(Stdio::null()))
         .with_context(|| format!("the systemd test failed; its files are in {}", dir.display()))?;
     fs::remove_dir_all(&dir).with_context(|| dir.display().to_string())

@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::{Context, Result};
 
 use crate::prerequisites;
-use crate::run::{cargo, must, target_dir};
+use crate::run::{cargo, must, output, target_dir};
 
 /// A program from the crate registry.
 pub struct Tool {
@@ -61,7 +61,23 @@ pub fn unpacked(package: &str) -> Result<PathBuf> {
 /// The root of the files of Debian packages. They are unpacked, because installing them would start a server on this
 /// machine.
 pub fn unpacked_with(package: &str, others: &[&str]) -> Result<PathBuf> {
-    let root = target_dir()?.join("tools").join(package);
+    unpack(package, &[&[package], others].concat())
+}
+
+/// The root of the files of Samba, NFS-Ganesha and their clients, and of the dependencies that this machine lacks.
+pub fn file_servers() -> Result<PathBuf> {
+    prerequisites::update_package_lists()?;
+    let mut apt = Command::new("apt-get");
+    apt.args(["install", "--simulate", "--reinstall", "--no-install-recommends"]);
+    apt.args(["samba", "samba-vfs-modules", "smbclient", "nfs-ganesha", "nfs-ganesha-vfs", "libnfs-utils"]);
+    let plan = output(&mut apt)?;
+    let packages: Vec<_> = plan.lines().filter_map(|line| line.strip_prefix("Inst ")?.split(' ').next()).collect();
+    let hash = blake3::hash(packages.join(" ").as_bytes()).to_hex();
+    unpack(&format!("file-servers-{}", &hash[..12]), &packages)
+}
+
+fn unpack(name: &str, packages: &[&str]) -> Result<PathBuf> {
+    let root = target_dir()?.join("tools").join(name);
     if !root.exists() {
         prerequisites::update_package_lists()?;
         let download = root.with_extension("partial");
@@ -69,7 +85,7 @@ pub fn unpacked_with(package: &str, others: &[&str]) -> Result<PathBuf> {
         fs::create_dir_all(&download)?;
         let script =
             r#"set -e; apt-get download -qq "$@"; for deb in ./*.deb; do dpkg-deb --extract "$deb" files; done"#;
-        must(Command::new("sh").args(["-c", script, "sh", package]).args(others).current_dir(&download))?;
+        must(Command::new("sh").args(["-c", script, "sh"]).args(packages).current_dir(&download))?;
         fs::rename(download.join("files"), &root)?;
         fs::remove_dir_all(&download)?;
     }

@@ -45,6 +45,7 @@ pub struct MountWishes {
     read_only: bool,
     allow_other: Option<bool>,
     allow_root: bool,
+    private_acl: bool,
     suid: bool,
     dev: bool,
     noexec: bool,
@@ -81,7 +82,7 @@ const IGNORED: [&str; 18] = [
 const KNOWN: &str = "ro, rw, cluster=FILE, subdir=DIR, allow_other, noallow_other, noatime, sync, dirsync, \
     root_squash, all_squash, anonuid=N, anongid=N, hard, soft, deadline=TIME, bg, fg, retry=MINUTES, \
     suid, dev, noexec, fsname=NAME, threads=N, http=HOST:PORT, slow=TIME, recovery=DIR, remount, \
-    cache_dir=DIR, cache_size=SIZE, readahead=SIZE, and the generic fstab options";
+    cache_dir=DIR, cache_size=SIZE, readahead=SIZE, private_acl, and the generic fstab options";
 
 /// An eviction must free a segment of 1 MiB, and lists all segments in memory.
 const CACHE_SIZES: RangeInclusive<u64> = 16 << 20..=16 << 40;
@@ -116,6 +117,7 @@ impl MountWishes {
             ("allow_other" | "allow_root" | "noallow_other", None) => {
                 (self.allow_other, self.allow_root) = (Some(name == "allow_other"), name == "allow_root");
             }
+            ("private_acl", None) => self.private_acl = true,
             ("suid", None) => self.suid = true,
             ("nosuid", None) => self.suid = false,
             ("dev", None) => self.dev = true,
@@ -188,6 +190,7 @@ impl MountWishes {
             let text = |value: &dyn std::fmt::Debug| format!("{value:?}");
             [
                 ("root_squash, all_squash, anonuid or anongid", text(&mount.squash)),
+                ("private_acl", text(&wishes.private_acl)),
                 ("allow_other or allow_root", text(&(mount.allow_other, wishes.kernel_options().allow_root))),
                 ("dirsync", text(&(wishes.dirsync || !wishes.remember()))),
                 ("subdir", text(&mount.subdir.components().collect::<PathBuf>())),
@@ -211,7 +214,7 @@ impl MountWishes {
     pub fn kernel_options(&self) -> KernelOptions {
         // Root's own mount needs no exception for root.
         let allow_root = self.allow_root && !rustix::process::geteuid().is_root();
-        KernelOptions { sync: self.sync, no_atime: self.no_atime, allow_root }
+        KernelOptions { sync: self.sync, no_atime: self.no_atime, allow_root, private_acl: self.private_acl }
     }
 
     /// Whether names may be remembered whoever looked them up: where the kernel checks who may search what. It

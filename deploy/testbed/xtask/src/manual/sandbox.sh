@@ -50,8 +50,9 @@ check_installed() {
     test -s /usr/lib/systemd/system/dfs-full-backup.timer
     for unit in /usr/lib/systemd/system/dfs-*.service; do
         id "$(sed -n 's/^User=//p' "$unit")" >/dev/null
-        # The threshold is in tenths.
-        systemd-analyze security --offline=true --threshold=30 "$unit" | tail -n 1
+        # The threshold is in tenths. The servers of shares need root.
+        case $unit in *dfs-smb@* | *dfs-nfs@*) threshold=60 ;; *) threshold=30 ;; esac
+        systemd-analyze security --offline=true --threshold=$threshold "$unit" | tail -n 1
     done
 }
 

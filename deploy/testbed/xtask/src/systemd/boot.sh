@@ -1,6 +1,7 @@
 # shellcheck shell=bash
 # Boots a container that runs services.sh. `cargo xtask systemd` starts this in new mount and network
-# namespaces, in a directory that has the package's files in package/usr.
+# namespaces, in a directory that has the package's files in package/usr. Its argument is the directory
+# with the unpacked Samba and NFS-Ganesha.
 #
 # The container has this machine's /usr with the package on top, and its own /etc and /var, so it
 # starts none of this machine's services. Its only network interface is its own loopback.
@@ -13,15 +14,17 @@ mount -t tmpfs layers layers
 # systemd-nspawn keeps its locks here.
 mount -t tmpfs run /run
 mkdir layers/{upper,work}
+[ ! -d "$1/lib" ] || cp -a "$1/lib" layers/upper/
 # A copy, whose mode the container may change.
 cp -a /dev/fuse layers/
-mount -t overlay overlay -o "lowerdir=$PWD/package/usr:/usr,upperdir=$PWD/layers/upper,workdir=$PWD/layers/work" root/usr
+mount -t overlay overlay -o "lowerdir=$PWD/package/usr:$1/usr:/usr,upperdir=$PWD/layers/upper,workdir=$PWD/layers/work" root/usr
 mount -t tmpfs -o mode=755 local root/usr/local
 mkdir root/usr/local/bin
 for dir in bin sbin lib lib64; do [ ! -d "/usr/$dir" ] || ln -s "usr/$dir" "root/$dir"; done
 ln -s ../usr/lib/os-release root/etc/os-release
 # Without an ID, systemd would take this for a first boot and enable every service in /usr.
 tr -d - </proc/sys/kernel/random/uuid >root/etc/machine-id
+cp /etc/netconfig root/etc/ 2>/dev/null || cp "$1/etc/netconfig" root/etc/
 systemd-sysusers --root "$PWD/root" 2>results/sysusers
 cp "$(dirname "$0")/services.sh" results/
 : >results/output

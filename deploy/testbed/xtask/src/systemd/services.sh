@@ -129,6 +129,28 @@ eventually has_more_backups_than "$count"
 systemctl stop dfs-backup.timer
 dfs backup verify /var/lib/dfs-backup
 
+step "share a directory over SMB and NFS"
+mkdir -p /etc/dfs-share/team /etc/samba /var/lib/samba/private /var/{log,cache}/samba /run/samba
+touch /etc/samba/smb.conf
+systemd-sysusers --inline 'u member 52001'
+printf 'secret\nsecret\n' | smbpasswd -s -a member
+dfs chown 52001 /team
+dfs mkdir -p /share-state/team
+for key in data:/team state:/share-state/team; do
+    dfs -q cluster key "team-${key%:*}" --subtree "${key#*:}" >/dev/null
+    cp -rp "dfs-data/team-${key%:*}" "/etc/dfs-share/team/${key%:*}"
+done
+for protocol in smb nfs; do dfs -q share $protocol /team --allow 127.0.0.1 >/etc/dfs-share/team/$protocol.conf; done
+systemctl -q enable --now dfs-smb@team dfs-nfs@team
+eventually smbclient //127.0.0.1/team -U member%secret -c 'put file shared'
+reads_over_nfs() { nfs-cat 'nfs://127.0.0.1/team/shared?version=4' | cmp file -; }
+eventually reads_over_nfs
+for unit in dfs-smb@team dfs-nfs@team; do
+    test "$(systemctl show --value -p NRestarts $unit)" = 0
+    systemctl stop $unit
+    test "$(systemctl show --value -p Result $unit)" = success
+done
+
 step "run a full backup"
 offsite=/etc/dfs-backup/offsite.toml
 printf 'location = "/var/backups/offsite"\nrecipients = ["%s"]\n' "$(dfs -q backup full keygen backup.key)" >$offsite

@@ -1,0 +1,106 @@
+import json
+import os
+import re
+import subprocess
+
+import pytest
+
+from clients import ClientError, Smb, client_of
+from machines import ADDRESS, TEAM, USERS, Share, dfs, wait_until
+
+DENIED = "ACCESS|PERM"
+
+
+def test_clients_have_the_permissions_of_their_users_and_root_has_none(share: Share) -> None:
+    share.start()
+    client_of(share).put("file", b"data")
+    file = share.directory / "file"
+    assert (file.stat().st_uid, file.stat().st_gid) == (USERS["member"], TEAM)
+    file.chmod(0o664)
+    assert client_of(share, "outsider").get("file") == b"data"
+    file.chmod(0o660)
+    for user in ["outsider", "root"]:
+        with pytest.raises(ClientError, match=DENIED):
+            client_of(share, user).get("file")
+        with pytest.raises(ClientError, match=DENIED):
+            client_of(share, user).put("new", b"")
+
+
+def test_access_control_lists_bind_clients(share: Share) -> None:
+    lists = {"named": f"g::rw-,u:{USERS['member']}:---", "masked": "g::---,o::---,u:1:rw-"}
+    for name, entries in lists.items():
+        (share.directory / name).write_bytes(b"data")
+        os.chown(share.directory / name, USERS["outsider"], TEAM)
+        dfs("setfacl", "-m", entries, f"/{share.name}/{name}")
+    share.start()
+    for name in lists:
+        with pytest.raises(ClientError, match=DENIED):
+            client_of(share).get(name)
+        with pytest.raises(ClientError, match=DENIED):
+            client_of(share).put(name, b"changed")
+        assert client_of(share, "outsider").get(name) == b"data"
+
+
+def test_a_read_only_share_on_one_address_shows_the_changes_of_other_mounts_at_once(share: Share) -> None:
+    share.configure("--allow", "127.0.0.9/8,fd00::/64,::1", "--listen", ADDRESS, "--read-only")
+    share.start()
+    assert not share.is_listening("127.0.0.2")
+    client = client_of(share)
+    for data in [b"first", b"the second", b"third"]:
+        assert "report" not in client.listing()
+        for content in [data, data * 2]:
+            (share.directory / "report").write_bytes(content)
+            assert "report" in client.listing() and client.get("report") == content
+        (share.directory / "report").unlink()
+    with pytest.raises(ClientError, match="ACCESS_DENIED|ROFS"):
+        client.put("new", b"")
+
+
+def test_other_networks_are_refused(share: Share) -> None:
+    share.configure("--allow", "127.1.0.0/16")
+    share.start()
+    with pytest.raises(ClientError, match="negotiation failed|NOENT|ACCESS"):
+        client_of(share).listing()
+
+
+@pytest.mark.parametrize("protocol", ["smb"])
+def test_scheduled_snapshots_are_previous_versions(share: Share) -> None:
+    share.configure("--allow", ADDRESS, "--exclusive", "--case-sensitive")
+    share.start()
+    client = Smb(share)
+    client.mkdir("docs")
+    client.put("docs/plan", b"old")
+    dfs("snapshot", "schedule", f"/{share.name}", "--weekly", "2")
+    wait_until(lambda: json.loads(dfs("--json", "snapshot", "schedule", f"/{share.name}"))["last"])
+    client.put("docs/plan", b"new")
+    client.put("docs/PLAN", b"another file")
+    listed = subprocess.run([*client.line, "-c", "allinfo docs/plan"], capture_output=True, text=True, check=False)
+    version = min(re.findall(r"@GMT-[0-9.-]+", listed.stdout))
+    assert (client.get(f"{version}/docs/plan"), client.get("docs/plan")) == (b"old", b"new")
+
+
+@pytest.mark.parametrize("protocol", ["nfs"])
+def test_bad_names_directories_networks_and_keys_are_refused(share: Share) -> None:
+    def refused(*arguments: str) -> str:
+        return dfs("share", *arguments, code=2)
+
+    path, allow = f"/{share.name}", f"--allow={ADDRESS}"
+    for name in ["a\nb", 'a"b', "%U", "a]b", "a;b", "a b", "a\\", "{run}", "-a", "Global", "homes", "x" * 41]:
+        (share.directory / name).mkdir()
+        assert "--name" in refused("smb", f"{path}/{name}", allow)
+        assert "--name" in refused("nfs", path, allow, f"--name={name}")
+        assert "<NAME>" in refused("serve", "smb", "--", name)
+    assert "%U" not in dfs("share", "smb", f"{path}/%U", allow, "--name=plain")
+    (share.directory / "file").touch()
+    assert "not a directory" in refused("smb", f"{path}/file", allow)
+    assert "no such directory" in refused("smb", f"{path}/missing", allow)
+    assert "root directory" in refused("smb", "/", allow)
+    for flags in [[], ["--allow="], ["--allow=*"], ["--allow=0.0.0.0"], ["--allow=::/0"]]:
+        assert "--allow" in refused("nfs", path, *flags)
+
+    share.install_key("state", "--subtree", f"{path}/homes")
+    assert "inside the shared directory" in refused("serve", "nfs", share.name)
+    share.install_key("data")
+    assert "not limited to a subtree" in refused("serve", "nfs", share.name)
+    share.configure(allow, "--name=other")
+    assert "does not export" in refused("serve", "nfs", share.name)
