@@ -58,6 +58,25 @@ pub fn of_dfs(program: &Path, file: &Path) -> Result<()> {
     image.finish("dfs", VERSION, &config)
 }
 
+/// The names and versions of the Debian packages from which that image has files.
+pub fn packages() -> Result<Vec<(&'static str, String)>> {
+    let help = output(Command::new(busybox()?.1).arg("--help"))?;
+    let version = help.split(['(', ')']).nth(1).and_then(|build| build.split(' ').next_back());
+    let mut packages = vec![("busybox-static", version.context("BusyBox printed no version")?.to_owned())];
+    for name in LIBRARY_PACKAGES {
+        let versions = output(Command::new("dpkg-query").args(["--show", "--showformat=${Version}\n", name]))?;
+        packages.extend(versions.lines().map(|version| (name, version.to_owned())));
+    }
+    Ok(packages)
+}
+
+/// The unpacked package, and the program in it.
+fn busybox() -> Result<(PathBuf, PathBuf)> {
+    let package = tools::unpacked_with("busybox-static", &[])?;
+    let paths = ["bin/busybox", "usr/bin/busybox"].map(|path| package.join(path));
+    Ok((package, paths.into_iter().find(|path| path.exists()).context("the package has no busybox")?))
+}
+
 /// An image of one layer. Its archive has the OCI layout, and the `manifest.json` that `docker load` reads.
 pub struct Image {
     file: PathBuf,
@@ -79,10 +98,8 @@ impl Image {
     }
 
     pub fn add_busybox(&self) -> Result<()> {
-        let package = tools::unpacked_with("busybox-static", &[])?;
-        let program = ["bin/busybox", "usr/bin/busybox"].map(|path| package.join(path));
-        let program = program.iter().find(|path| path.exists()).context("the package has no busybox")?;
-        self.copy(program, "bin/busybox")?;
+        let (package, program) = busybox()?;
+        self.copy(&program, "bin/busybox")?;
         for applet in output(Command::new(program).arg("--list"))?.lines().filter(|applet| *applet != "busybox") {
             symlink("busybox", self.place(&format!("bin/{applet}"))?)?;
         }

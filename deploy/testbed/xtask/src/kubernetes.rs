@@ -17,8 +17,10 @@ use crate::{go, prerequisites, tools};
 
 const SOURCES: &str = "deploy/testbed/kubernetes";
 
+pub const HELM: &str = "kubernetes-helm=4.2.0";
+
 const FROM_CONDA: [&str; 5] =
-    ["kubernetes-server=1.34.3", "kubernetes-client=1.34.3", "kubernetes-helm=4.2.0", "runc=1.4.1", "coredns=1.8.4"];
+    ["kubernetes-server=1.34.3", "kubernetes-client=1.34.3", HELM, "runc=1.4.1", "coredns=1.8.4"];
 
 const FROM_DEBIAN: [&str; 3] = ["containerd", "containernetworking-plugins", "etcd-server"];
 

@@ -13,6 +13,7 @@ mod loopback;
 mod manual;
 mod package;
 mod programs;
+mod release;
 mod released;
 mod systemd;
 mod test;
@@ -55,6 +56,10 @@ enum Task {
     Bench(bench::Options),
     /// Build a Debian package and a tarball in target/package
     Package(package::Options),
+    /// Build the package, tarball, image, chart and wheel in target/dist, with checksums and a list of dependencies
+    Release(release::Options),
+    /// Check the GitHub workflows with actionlint
+    Workflows,
     /// Run the commands of the README and of docs/install.md in a sandbox, and check the links between documents
     Manual(manual::Options),
     /// Build the manual as a searchable site in target/book
@@ -83,6 +88,8 @@ fn main() -> ExitCode {
         Task::Fix => test::fix(),
         Task::Bench(options) => bench::run(&options),
         Task::Package(options) => package::run(&options),
+        Task::Release(options) => release::run(&options),
+        Task::Workflows => release::check_workflows(),
         Task::Manual(options) => manual::run(&options),
         Task::Systemd(options) => systemd::run(&options),
         Task::Image(options) => image::run(&options),

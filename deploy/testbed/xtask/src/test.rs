@@ -168,6 +168,7 @@ fn run_steps(options: &Options, steps: &mut Steps) -> Result<()> {
         steps.check("programs under restarts", || programs::run_under_restarts(&program))?;
         steps.check("services under systemd", || systemd::run_units(&program))?;
         steps.check("chart in Kubernetes", || kubernetes::run_chart(&program))?;
+        steps.check("workflows", crate::release::check_workflows)?;
         steps.check("demo", || must(&mut cargo(["xtask", "demo", "--once"])))?;
     }
     Ok(())
