@@ -26,7 +26,8 @@ for dir in /run /var/{lib,log,cache} /etc/{samba,dfs-share}; do mount -t tmpfs -
 mkdir -p /var/lib/samba/private /var/{log,cache}/samba /run/samba
 : >/etc/samba/smb.conf
 echo '127.0.0.1 localhost' >/etc/hosts
-# NFS-Ganesha cannot resolve any address to listen on while the machine has only 127.0.0.1.
+# NFS-Ganesha listens on a given address only if the machine has an IPv6 address besides ::1.
+[ ! -e /proc/net/if_inet6 ] || ip address replace fd00::1/128 dev lo
 ip address replace 127.0.0.2/8 dev lo
 
 groupadd --gid 52000 share-team

@@ -42,7 +42,7 @@ def test_access_control_lists_bind_clients(share: Share) -> None:
 
 
 def test_a_read_only_share_on_one_address_shows_the_changes_of_other_mounts_at_once(share: Share) -> None:
-    share.configure("--allow", "127.0.0.9/8,fd00::/64,::1", "--listen", ADDRESS, "--read-only")
+    share.configure("--allow", "127.0.0.9/8,fd00::/64,fd01::/99,::1", "--listen", ADDRESS, "--read-only")
     share.start()
     assert not share.is_listening("127.0.0.2")
     client = client_of(share)
