@@ -69,10 +69,11 @@ add_group /sys/fs/cgroup/systemd name=systemd
 status=0
 (
     for group in "${groups[@]}"; do echo "$BASHPID" >"$group/cgroup.procs"; done
+    # NFS-Ganesha opens files by their handles.
     exec timeout --foreground --kill-after=120 900 systemd-nspawn --quiet --directory root --machine "dfs-$$" \
         --register=no --keep-unit --private-network --console=pipe --link-journal=no --resolv-conf=off \
         --timezone=off --bind "$PWD/layers/fuse:/dev/fuse" --bind "$PWD/results:/test" \
-        --boot systemd.unit=test.service
+        --system-call-filter=open_by_handle_at --boot systemd.unit=test.service
 ) >results/console 2>&1 || status=$?
 cat results/output
 if [ ! -e results/passed ]; then
