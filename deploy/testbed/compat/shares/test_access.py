@@ -6,7 +6,7 @@ import subprocess
 import pytest
 
 from clients import ClientError, Smb, client_of
-from machines import ADDRESS, TEAM, USERS, Share, dfs, wait_until
+from machines import ADDRESS, DEADLINE_S, PROGRAM, TEAM, USERS, Share, dfs, wait_until
 
 DENIED = "ACCESS|PERM"
 
@@ -95,12 +95,17 @@ def test_bad_names_directories_networks_and_keys_are_refused(share: Share) -> No
     assert "not a directory" in refused("smb", f"{path}/file", allow)
     assert "no such directory" in refused("smb", f"{path}/missing", allow)
     assert "root directory" in refused("smb", "/", allow)
-    for flags in [[], ["--allow="], ["--allow=*"], ["--allow=0.0.0.0"], ["--allow=::/0"]]:
+    for flags in [[], ["--allow="], ["--allow=*"], ["--allow=0.0.0.0"], ["--allow=::/0"], ["--allow=fd00::/120"]]:
         assert "--allow" in refused("nfs", path, *flags)
 
     share.install_key("state", "--subtree", f"{path}/homes")
     assert "inside the shared directory" in refused("serve", "nfs", share.name)
     share.install_key("data")
     assert "not limited to a subtree" in refused("serve", "nfs", share.name)
+    if os.path.exists("/proc/net/if_inet6"):
+        share.configure(allow, "--listen", ADDRESS)
+        command = ["unshare", "--net", PROGRAM, "share", "serve", "nfs", share.name]
+        done = subprocess.run(command, capture_output=True, timeout=DEADLINE_S, check=False)
+        assert b"no IPv6 address" in done.stderr
     share.configure(allow, "--name=other")
     assert "does not export" in refused("serve", "nfs", share.name)

@@ -118,5 +118,8 @@ pub fn parse_allowed(text: &str) -> Result<IpNet, String> {
     if network.addr().is_unspecified() {
         return Err("name the networks of the clients, such as 10.0.0.0/24".to_owned());
     }
+    if (100..128).contains(&network.prefix_len()) {
+        return Err("NFS-Ganesha cannot parse a prefix of 100 to 127 bits; list the addresses instead".to_owned());
+    }
     Ok(network)
 }

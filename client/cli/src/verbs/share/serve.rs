@@ -71,10 +71,20 @@ fn check_installation(share: &Share) -> Result {
     let hint =
         format!("create it with `dfs share {} DIR --name {} --allow NETWORKS`", share.protocol.name(), share.name);
     match fs::read_to_string(&file) {
+        Ok(text) if text.contains("Bind_Addr") && ganesha_ignores_address() => {
+            Err(Failure::usage("NFS-Ganesha would listen on all addresses, because this machine has no IPv6 address")
+                .hint(format!("add one, which can be link-local, or remove Bind_Addr from {file}")))
+        }
         Ok(text) if text.contains(&mount_point) => Ok(()),
         Ok(_) => Err(Failure::usage(format!("{file} does not export {mount_point}")).hint(hint)),
         Err(error) => Err(Failure::local(Path::new(&file), &error).hint(hint)),
     }
+}
+
+/// Whether the kernel has IPv6, but no address other than `::1`.
+fn ganesha_ignores_address() -> bool {
+    let loopback = format!("{:032x}", 1);
+    fs::read_to_string("/proc/net/if_inet6").is_ok_and(|table| table.lines().all(|line| line.starts_with(&loopback)))
 }
 
 fn restart_under_lock(context: &Context, share: &Share) -> Result {
