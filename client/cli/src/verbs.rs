@@ -55,6 +55,7 @@ mod scrub;
 mod setfacl;
 mod setfattr;
 mod setrep;
+mod share;
 mod snapshot;
 mod stat;
 pub mod status;
@@ -108,6 +109,7 @@ pub enum Verb {
     Warmup(warmup::Args),
     Gateway(Box<gateway::Args>),
     S3(s3::Args),
+    Share(share::Args),
     Csi(csi::Args),
     Namenode(namenode::Args),
     Group(group::Args),
@@ -183,6 +185,7 @@ impl Verb {
             Verb::Datanode(args) => args.is_role(),
             Verb::Mount(args) => args.is_role(),
             Verb::Mirror(args) => args.is_role(),
+            Verb::Share(args) => args.is_role(),
             Verb::Gateway(_) | Verb::Csi(_) => true,
             _ => false,
         }
@@ -268,6 +271,7 @@ impl Verb {
             Verb::Warmup(args) => warmup::run(context, args).await,
             Verb::Gateway(args) => gateway::run(context, *args).await,
             Verb::Csi(args) => csi::run(context, args).await,
+            Verb::Share(args) => share::run(context, args).await,
             Verb::S3(args) => s3::run(context, args).await,
             Verb::Namenode(args) => namenode::run(context, args).await,
             Verb::Group(args) => group::run(context, args).await,
