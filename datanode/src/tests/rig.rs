@@ -482,6 +482,12 @@ impl Handler for Namenode {
                 let _ = send.send(&Ok::<_, WireError>(AddedReply::Forming(forming))).await;
                 return send.finish();
             }
+            Ok(Extended::Added(Added::Request(AddedRequest::NewestBackup(_)))) => {
+                let _ = send
+                    .send(&Ok::<_, WireError>(AddedReply::NewestBackup { backup: None, in_safe_mode: false }))
+                    .await;
+                return send.finish();
+            }
             // Anything else is refused, as by a namenode that does not know it.
             _ => return send.reset(),
         };
