@@ -5,6 +5,7 @@ mod buckets;
 mod clone;
 pub(crate) mod diff;
 mod exclusion;
+mod exposure;
 pub(crate) mod feed;
 pub mod mirror;
 mod pairing;

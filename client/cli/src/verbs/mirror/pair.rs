@@ -1,7 +1,7 @@
 //! The two directories of a mirror, and the connections to their clusters.
 
 use std::path::PathBuf;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use dfs_client::Options;
 use dfs_client::internal::discovery::cluster_file;
@@ -29,6 +29,8 @@ pub struct Pair {
     /// Accept a snapshot for which clients of the source did not flush in time; it may be inconsistent
     #[arg(long)]
     allow_late: bool,
+    #[arg(skip)]
+    is_access_compared: AtomicBool,
 }
 
 impl Pair {
@@ -55,9 +57,20 @@ impl Pair {
         on_removed: &(dyn Fn(Role, &Record) + Sync),
     ) -> Result<u64> {
         let (keep, allow_late, mut is_open) = (self.keep, self.allow_late, false);
+        let out = &source.out;
         let pass = with_site(source, &self.source, async |source| {
             is_open = true;
-            Ok(Mirror { source, target, keep, on_removed, allow_late, sent_bytes }.run(mode).await?)
+            let changes = Mirror { source, target, keep, on_removed, allow_late, sent_bytes }.run(mode).await?;
+            if !self.is_access_compared.swap(true, Ordering::Relaxed)
+                && source.is_closed(&self.source.to_bytes()).await?
+                && !target.is_closed(&self.target.to_bytes()).await?
+            {
+                out.warning(format!(
+                    "every user can enter {}, but a parent directory protects the source; close a parent here too",
+                    self.target
+                ));
+            }
+            Ok(changes)
         });
         pass.await.map_err(|failure| if is_open { failure } else { failure.at("source") })
     }

@@ -40,6 +40,17 @@ impl Status {
 }
 
 impl Site {
+    /// Whether the directory at `path`, or one above it, keeps some users out.
+    pub async fn is_closed(&self, path: &[u8]) -> Result<bool> {
+        let above = (1..path.len()).filter(|end| path[end - 1] == b'/');
+        for end in above.chain([path.len()]) {
+            if crate::api::history::exposure::is_closed(&self.dfs.resolve(&ROOT, &path[..end]).await?) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Fails unless the path leads to a directory and the key can act as root.
     pub async fn open(dfs: &Dfs, path: &[u8]) -> Result<Site> {
         if dfs.scope().await?.users != Users::Any {

@@ -77,6 +77,16 @@ chmod 777 "$mnt/again/sub"
 equal "$(conflicts /again --snapshot good --by job)" "kept /again/moved"
 equal "$(cat "$mnt"/again/{moved,sub/c} | xargs)" "b sub/c"
 
+echo "== A directory that protects another client's work stays closed"
+mkdir -p "$mnt"/closed/{moved,unused,vault}
+begin closed
+chmod 700 "$mnt/closed/vault"
+job chmod 700 /closed/{sub,unused}
+job mv /closed/moved /closed/vault/moved
+touch "$mnt"/closed/{sub,vault/moved}/secret
+equal "$(conflicts /closed --snapshot good --by job)" "kept /closed/sub kept /closed/vault/moved"
+equal "$(stat -c %a "$mnt"/closed/{sub,unused} | xargs)" "700 777"
+
 echo "== An undo that stops half way continues"
 begin half
 job rm -r /half/{a,b,sub}

@@ -9,6 +9,7 @@ use dfs_proto::{FileKind, InodeId};
 use super::Conflict;
 use super::trail::{Authors, Trail};
 use crate::api::history::diff::{DiffKind, Difference};
+use crate::api::history::exposure::{is_closed, may_open};
 use crate::api::history::pairing::{OUTSIDE, Place, Side};
 
 type ByPath<T> = BTreeMap<Vec<u8>, T>;
@@ -27,6 +28,8 @@ struct Merge<'a> {
     old_parents: HashMap<InodeId, InodeId>,
     /// New directories that have the name of an old one, but other permissions. They could expose its entries.
     replaced: HashSet<InodeId>,
+    /// The directories whose old permissions may let more users in.
+    opening: HashSet<InodeId>,
     reverted: HashSet<InodeId>,
 }
 
@@ -106,6 +109,11 @@ impl<'a> Merge<'a> {
             inodes,
             occupants: sides[0].entries.values().map(|entry| (sides[0].place(entry), number(entry))).collect(),
             old_parents: sides[1].entries.values().map(|entry| (number(entry), entry.parent)).collect(),
+            opening: pairs
+                .clone()
+                .filter(|(now, old)| may_open(&now.attr, &old.attr))
+                .map(|(now, _)| number(now))
+                .collect(),
             replaced: pairs.filter(|(now, old)| number(now) != number(old)).map(|(now, _)| number(now)).collect(),
             reverted: HashSet::new(),
         }
@@ -153,8 +161,37 @@ impl<'a> Merge<'a> {
         &self.inodes[&identity][usize::from(self.reverted.contains(&identity))]
     }
 
+    /// The directories above an entry, from the nearest, in the present tree or in the wanted one.
+    fn above(&self, entry: &'a TreeEntry, is_wanted: bool) -> Vec<InodeId> {
+        let parent =
+            |entry: &'a TreeEntry| Some(self.sides[1].place(entry).0).filter(|it| self.inodes.contains_key(it));
+        let next = |directory: &InodeId| {
+            let names = if is_wanted { self.chosen(*directory) } else { &self.inodes[directory][0][..] };
+            parent(names.first().copied()?)
+        };
+        std::iter::successors(parent(entry), next).take(self.inodes.len()).collect()
+    }
+
+    /// The directories whose reversal would take another client's work out of a closed directory, or open that directory.
+    fn exposing(&self) -> HashSet<InodeId> {
+        let mut found = HashSet::new();
+        for entry in self.sides[0].entries.values().filter(|entry| self.trail.of(number(entry)).any.has_others()) {
+            let (now, wanted) = (self.above(entry, false), self.above(entry, true));
+            let closed = now.iter().filter(|it| self.inodes[*it][0].iter().any(|it| is_closed(&it.attr)));
+            for directory in closed {
+                if !wanted.contains(directory) {
+                    // The last one that both chains share has moved.
+                    found.extend(now.iter().zip(&wanted).take_while(|(a, b)| a == b).last().map(|(moved, _)| *moved));
+                } else if self.opening.contains(directory) {
+                    found.insert(*directory);
+                }
+            }
+        }
+        &found & &self.reverted
+    }
+
     /// Fails with the inodes that cannot be reverted, because a name is taken, a directory is missing or still has entries,
-    /// or directories would contain each other.
+    /// directories would contain each other, or another client's work would be exposed.
     fn build(&self) -> Result<ByPath<TreeEntry>, HashSet<InodeId>> {
         let (side, mut obstacles) = (&self.sides[1], HashSet::new());
         let mut directories = HashMap::<InodeId, HashMap<&[u8], &'a TreeEntry>>::new();
@@ -182,6 +219,10 @@ impl<'a> Merge<'a> {
         }
         let unreached = directories.values().flat_map(HashMap::values).copied();
         let moved = unreached.filter(|entry| entry.attr.kind == FileKind::Directory && self.needs_name(entry));
-        if directories.is_empty() { Ok(tree) } else { Err(moved.map(|entry| side.identity(entry)).collect()) }
+        if !directories.is_empty() {
+            return Err(moved.map(|entry| side.identity(entry)).collect());
+        }
+        let exposing = self.exposing();
+        if exposing.is_empty() { Ok(tree) } else { Err(exposing) }
     }
 }
