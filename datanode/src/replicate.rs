@@ -77,14 +77,14 @@ async fn fetch(
     });
     let mut incoming = begin.await.and_then(|incoming| incoming).map_err(|error| error.to_string())?;
     let mut reasons = Vec::new();
-    let sources: Vec<_> = order.sources.iter().filter(|source| source.node != node.id()).collect();
+    // This datanode is a source too if every replica is damaged.
     // Round after round, as long as a round brings something: a source that is damaged in one place may
     // be the good one for the next.
     let mut before_round = None;
     while incoming.have() < len && before_round != Some(incoming.have()) {
         before_round = Some(incoming.have());
         reasons.clear();
-        for source in &sources {
+        for source in &order.sources {
             let (back, result) = fetch_from(node, order, source, incoming).await;
             incoming = back.ok_or("the disk I/O task failed")?;
             match result {

@@ -246,6 +246,14 @@ impl Board {
         self.0.lock().flights.remove(&(chunk, target));
     }
 
+    /// Whether a copy is under way, and none has failed lately. It may still assemble the chunk from damaged replicas.
+    pub fn is_first_attempt(&self, chunk: ChunkId) -> bool {
+        let is_copying = !self.arriving(chunk).is_empty();
+        let inner = self.0.lock();
+        let mut failed = inner.failed.range((chunk, NodeId(0))..=(chunk, NodeId(u64::MAX)));
+        is_copying && !inner.hopeless.contains_key(&chunk) && failed.next().is_none()
+    }
+
     /// A copy with bad sources has failed. The cause may have been its target, so the first pause is short.
     pub fn copy_hopeless(&self, chunk: ChunkId, now: Instant) {
         let hopeless = &mut self.0.lock().hopeless;

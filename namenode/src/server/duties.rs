@@ -109,6 +109,13 @@ pub async fn accept_loss(
     }
     let scan = move |me: &Namenode, view: &dyn View| loss_plan(me, view, usize::MAX, remove.is_none());
     let plan = scans::run(namenode, caller, scans::slot(&namenode.process.scanning), scan).await?;
+    let may_heal = |command: &Body| matches!(command, Body::WriteOff { chunk, .. } if namenode.term.board.is_first_attempt(*chunk));
+    if remove.is_none() && plan.with_data.iter().any(|(_, command)| may_heal(command)) {
+        return Err(WireError::new(
+            ErrorKind::Unavailable,
+            "repair is still assembling chunks from their damaged replicas",
+        ));
+    }
     (accepted.in_files, accepted.may_return) = (plan.in_files, plan.may_return);
     let commands = plan.with_data.into_iter().chain(plan.drops.into_iter().map(|command| (0, command)));
     let commands: Vec<(u64, Body)> = commands.collect();

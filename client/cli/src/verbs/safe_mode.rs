@@ -61,6 +61,7 @@ impl Args {
 }
 
 const POLL: Duration = Duration::from_millis(500);
+const NEWER_EXISTS: &str = "a newer backup exists, and leaving safe mode would delete its data";
 
 pub async fn run(context: &Context, args: Args) -> Result {
     let config = context.config()?;
@@ -81,15 +82,23 @@ pub async fn run(context: &Context, args: Args) -> Result {
         Some(Task::Leave { force, discard_newer }) => {
             if let Some(current) = state.take() {
                 if !force {
-                    check_complete(&dfs, &current, &names).await?;
-                    if !discard_newer {
-                        require_newest(&dfs).await?;
+                    // The other refusals advise --force, so this one comes first.
+                    if !discard_newer && let Some(newer) = newer_backup(&dfs).await? {
+                        return Err(Failure::failed(NEWER_EXISTS)
+                            .cause(newer)
+                            .hint("restore that backup, or pass --discard-newer"));
                     }
+                    check_complete(&dfs, &current, &names).await?;
                 }
                 dfs.leave_safe_mode().await?;
                 context.out.note("metadata backups that `dfs backup list` does not show are now invalid");
             }
         }
+    }
+    if state.is_some()
+        && let Ok(Some(newer)) = newer_backup(&dfs).await
+    {
+        context.out.warning(format!("{NEWER_EXISTS}: {newer}"));
     }
     if context.out.json {
         return context.out.object(json!({"safe_mode": object(state.as_ref())}));
@@ -125,15 +134,14 @@ async fn check_complete(dfs: &Dfs, state: &SafeMode, names: &NodeNames) -> Resul
     Ok(())
 }
 
-async fn require_newest(dfs: &Dfs) -> Result {
+/// Describes a backup that the datanodes know and the restored state lacks.
+async fn newer_backup(dfs: &Dfs) -> Result<Option<String>> {
     match ask_leader(dfs, AddedRequest::NewestBackup(None)).await {
         Ok(AddedReply::NewestBackup { backup: Some(newer), in_safe_mode: true }) => {
-            Err(Failure::failed("a newer backup exists, and leaving safe mode would delete its data")
-                .cause(format!("{} was written to {}", newer.name.escape_debug(), newer.location.escape_debug()))
-                .hint("restore that backup, or pass --discard-newer"))
+            Ok(Some(format!("{} was written to {}", newer.name.escape_debug(), newer.location.escape_debug())))
         }
         Err(error) if error.kind != ErrorKind::NotSupported => Err(error.into()),
-        _ => Ok(()),
+        _ => Ok(None),
     }
 }
 

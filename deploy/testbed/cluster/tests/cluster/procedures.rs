@@ -86,6 +86,11 @@ fn the_hdfs_gateway_drops_no_group_that_an_acl_may_deny() {
 }
 
 #[test]
+fn damaged_replicas_heal_in_place_and_a_newer_backup_is_named_first() {
+    run("last_chances.sh");
+}
+
+#[test]
 fn a_running_mount_follows_min_copies() {
     run("min_copies.sh");
 }

@@ -189,7 +189,7 @@ fn check_copies(chunk: &ChunkView, nodes: &[NodeView], copies: &[&CopyPlan]) -> 
         if !target.is_some_and(|view| view.writable && view.liveness == Liveness::Live) {
             return Err(format!("node {} accepts no replicas", copy.target));
         }
-        let taken = chunk.replicas.contains(&copy.target)
+        let taken = (chunk.replicas.contains(&copy.target) && !salvage)
             || chunk.busy.contains(&copy.target)
             || chunk.in_flight.iter().any(|flight| flight.target == copy.target);
         if taken || !targets.insert(copy.target) {

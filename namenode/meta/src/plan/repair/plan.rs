@@ -287,7 +287,9 @@ impl<'a> Planner<'a> {
             Some(node) if used(&self.copies_in, node) >= self.policy.copies_in(urgent) => {
                 Err(Reason::BudgetUsedUp(node))
             }
-            Some(node) if job.chunk.failed.contains(&node) => self.target(job.chunk, urgent).or(Ok(node)),
+            Some(node) if job.chunk.failed.contains(&node) || job.chunk.to_rebuild().is_none() => {
+                self.target(job.chunk, urgent).or(Ok(node))
+            }
             Some(node) => Ok(node),
             None => self.target(job.chunk, urgent),
         }?;
@@ -399,7 +401,7 @@ impl<'a> Planner<'a> {
     }
 
     /// The live holders of damaged replicas, by id.
-    fn damaged(&self, chunk: &ChunkView) -> Vec<NodeId> {
+    pub(super) fn damaged(&self, chunk: &ChunkView) -> Vec<NodeId> {
         let live = |node: &NodeId| self.nodes.get(node).is_some_and(|view| view.liveness == Liveness::Live);
         let mut found: Vec<NodeId> =
             chunk.bad.iter().copied().filter(|n| chunk.replicas.contains(n) && live(n)).collect();

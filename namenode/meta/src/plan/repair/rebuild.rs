@@ -66,10 +66,14 @@ impl Planner<'_> {
         }
     }
 
-    /// The datanode whose damaged replica the rebuilt one can replace. A stripe may span every machine, so there need not
-    /// be another.
+    /// The datanode whose damaged replica a rebuilt or assembled one can replace. A stripe or a chunk may span every
+    /// machine, so there need not be another.
     pub(super) fn in_place(&self, chunk: &ChunkView) -> Option<NodeId> {
-        chunk.to_rebuild()?;
+        let is_assembled =
+            || self.damaged(chunk).len() > 1 && self.with(chunk, |node| node.liveness == Liveness::Live).is_empty();
+        if chunk.to_rebuild().is_none() && !is_assembled() {
+            return None;
+        }
         let holders = chunk.bad.iter().filter(|node| !chunk.busy.contains(node));
         let fits =
             |node: &&NodeView| node.liveness == Liveness::Live && node.writable && self.has_room(node, chunk.len);

@@ -280,6 +280,8 @@ fn damaged_replicas_are_put_together_when_nothing_better_is_left_and_not_over_an
     let plan = planned(std::slice::from_ref(&hurt), &nodes(4, &[(3, Liveness::Dead)]));
     assert_eq!((copies(&plan), drops(&plan)), (vec![(1, 4, Risk::OneCopyLeft)], vec![]));
     assert_eq!(plan.copies[0].sources, [NodeId(1), NodeId(2)]);
+    let plan = planned(std::slice::from_ref(&hurt), &nodes(3, &[]));
+    assert_eq!((copies(&plan), plan.copies[0].sources.len()), (vec![(1, 1, Risk::OneCopyLeft)], 3), "in place");
     let hopeless = ChunkView { hopeless: true, ..hurt };
     let plan = planned(&[hopeless], &nodes(4, &[]));
     assert_eq!((copies(&plan), drops(&plan), reasons(&plan)), (vec![], vec![], vec![(1, Reason::NoLiveSource)]));
