@@ -9,3 +9,4 @@ pub mod keep;
 pub mod record;
 pub mod replace;
 pub mod reserved;
+pub mod version_names;

@@ -175,6 +175,6 @@ pub mod internal {
 
     /// The rules that all front ends follow when they copy and replace files.
     pub mod files {
-        pub use crate::files::{acl, entries, grants, keep, record, replace, reserved};
+        pub use crate::files::{acl, entries, grants, keep, record, replace, reserved, version_names};
     }
 }

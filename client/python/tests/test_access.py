@@ -122,3 +122,19 @@ def test_the_snapshots_of_a_directory_are_readable(fs, top, path):
         fs.open(f"{top}/.snapshots/saved/file", "ab")
     fs.cp(f"{top}/.snapshots/saved/file", path)
     assert fs.cat(top, recursive=True) == {path: b"old"}
+
+
+def test_a_locked_file_survives_every_change(fs, top, path):
+    fs.pipe_file(path, b"kept")
+    command("retain", "hold", "audit", path)
+    for change in [
+        lambda: fs.pipe_file(path, b"new"),
+        lambda: fs.open(path, "ab").close(),
+        lambda: fs.mv(path, f"{top}/moved"),
+        lambda: fs.rm(path),
+        lambda: fs.rm(top, recursive=True),
+    ]:
+        with pytest.raises(PermissionError):
+            change()
+    assert fs.cat_file(path) == b"kept"
+    command("retain", "release", "audit", path)

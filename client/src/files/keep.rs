@@ -4,7 +4,7 @@
 //! copy, or the file that is replaced. The only exception is a default ACL at the destination of a new copy.
 
 use dfs_proto::xattr::CAPABILITY;
-use dfs_proto::{Caller, FileKind};
+use dfs_proto::{Attr, Caller, FileKind, XattrKinds};
 
 use super::acl::{PosixAcl, Who, is_acl};
 use super::reserved::{describes_content, is_secret_xattr};
@@ -79,6 +79,11 @@ pub struct Plan {
     pub steps: Vec<Step>,
     /// The permissions after the last step. Where they differ from the model's, a power was missing.
     pub result: Access,
+}
+
+/// The attributes of a model that gives no permission to the group, to others or through an access ACL.
+pub fn private_to_owner(attr: &Attr) -> Attr {
+    Attr { mode: attr.mode & 0o700, xattrs: attr.xattrs.without(XattrKinds::ACCESS_ACL), ..attr.clone() }
 }
 
 impl Powers {

@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use dfs_client::internal::files::reserved::Purpose;
+use dfs_client::internal::files::reserved::{Purpose, S3_HISTORY};
 use dfs_client::internal::protection::{self, FileChange, FileProtection, Protection, ProtectionChange};
 use dfs_proto::{ErrorKind, FileKind, InodeId};
 use futures::future::join_all;
@@ -79,6 +79,7 @@ struct Run<'a> {
     tally: Tally,
     /// The number of files to which the action applied.
     selected: usize,
+    has_skipped_versions: bool,
 }
 
 pub async fn run(context: &Context, Args { action }: Args) -> Result {
@@ -97,10 +98,24 @@ pub async fn run(context: &Context, Args { action }: Args) -> Result {
     }
     context
         .with_remote(async |remote| {
-            let run = Run { context, remote, action: &action, change, tally: Tally::default(), selected: 0 };
+            let run = Run {
+                context,
+                remote,
+                action: &action,
+                change,
+                tally: Tally::default(),
+                selected: 0,
+                has_skipped_versions: false,
+            };
             Box::pin(run.all(&targets)).await
         })
         .await
+}
+
+/// The bucket, if the walk has found this directory and it is a bucket's history.
+fn bucket_of_history(directory: &Visit) -> Option<DfsPath> {
+    let (bucket, name) = directory.path.split()?;
+    (directory.depth > 0 && directory.attr.uid == 0 && name.as_bytes() == S3_HISTORY).then_some(bucket)
 }
 
 impl Run<'_> {
@@ -127,6 +142,7 @@ impl Run<'_> {
             Action::Lock { .. } | Action::Hold(_) => {
                 context.out.warning("found no regular file, so nothing is protected")
             }
+            _ if self.has_skipped_versions => {}
             Action::Unlock(_) | Action::List { .. } => context.out.note("found no locked file"),
         }
         Ok(())
@@ -138,7 +154,9 @@ impl Run<'_> {
 
     async fn tree(&mut self, path: &DfsPath, recursive: bool) -> Result {
         let remote = self.remote;
-        let purpose = if self.protects() { Purpose::Change } else { remote.counting().await? };
+        // Both purposes list the histories of buckets, so that none is skipped without a warning.
+        let purpose = if self.protects() { Purpose::RestoreAsRoot } else { Purpose::All };
+        let skips_versions = self.protects() || remote.counting().await? != Purpose::All;
         let (mut walk, mut files) = (remote.walk(path, true, purpose).await?, Vec::new());
         while let Some(next) = walk.next().await.transpose() {
             match next {
@@ -149,7 +167,10 @@ impl Run<'_> {
                             .at(path)
                             .hint("add -R for the files in it"));
                     }
-                    if !self.protects() && self.states(std::slice::from_ref(&visit)).await?.is_empty() {
+                    if let Some(bucket) = bucket_of_history(&visit).filter(|_| skips_versions) {
+                        self.warn_of_versions(&bucket);
+                        walk.skip_below(&visit);
+                    } else if !self.protects() && self.states(std::slice::from_ref(&visit)).await?.is_empty() {
                         walk.skip_below(&visit);
                     }
                 }
@@ -160,6 +181,16 @@ impl Run<'_> {
             }
         }
         self.batch(files).await
+    }
+
+    fn warn_of_versions(&mut self, bucket: &DfsPath) {
+        self.has_skipped_versions = true;
+        self.context.out.warning(match self.protects() {
+            true => {
+                format!("{bucket}: this does not protect old S3 versions; use object lock, or lock or hold a snapshot")
+            }
+            false => format!("{bucket}: skipped the S3 versions, because only root can list their locks"),
+        });
     }
 
     async fn batch(&mut self, mut files: Vec<Visit>) -> Result {

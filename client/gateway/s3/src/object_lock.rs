@@ -181,7 +181,12 @@ impl Store {
             return Err(is_a_directory());
         }
         // Before the key's lock too, so that a user who may not change the version cannot delay those who may.
-        self.own_version(writer, &place, target).await?;
+        let seen = self.own_version(writer, &place, target).await?;
+        // A mount may still buffer a part of a file that it has written.
+        let may_be_partial = seen.entry.is_none() && seen.lockable.is_none() && seen.object.lacks_record();
+        if may_be_partial && Box::pin(protection::flush_writers(&self.dfs, seen.object.attr.inode)).await? > 0 {
+            return Err(refuse!(SlowDown, "A mount did not store its buffered writes in time. Try again."));
+        }
         let mut change = self.begin_change(writer, (target.bucket, place.bucket()), key, versioning).await?;
         let found = self.own_version(writer, &place, target).await?;
         let (asked, needed) = decide(self.lock_state(found.lockable).await?, wanted)?;

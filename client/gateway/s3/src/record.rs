@@ -212,6 +212,11 @@ impl Object {
         Object { attr, record }
     }
 
+    /// Whether its ETag follows from the inode, as after a write through another protocol.
+    pub fn lacks_record(&self) -> bool {
+        self.record.etag == Object::new(self.attr.clone(), None).record.etag
+    }
+
     pub fn is_directory(&self) -> bool {
         self.attr.kind == FileKind::Directory
     }

@@ -9,13 +9,13 @@ pub mod id;
 pub mod listing;
 mod lock;
 mod lockable;
-mod names;
 mod quota;
 pub mod removal;
 
 use std::collections::HashMap;
 use std::time::Duration;
 
+use dfs_client::internal::files::version_names as names;
 use dfs_client::proto::msg::meta::Op;
 use dfs_client::{Caller, ErrorKind, InodeId, SetAttr, SetTime, Timestamp, XattrKinds, XattrMode};
 use parking_lot::Mutex;
@@ -145,7 +145,7 @@ impl Store {
 
     /// A key's file with its whole record and its version ID. The leader gives the record only to a user who may read it.
     async fn identify(&self, versioning: Versioning, seen: &Object) -> dfs_client::Result<Object> {
-        let mut object = match seen.record.etag == Object::new(seen.attr.clone(), None).record.etag {
+        let mut object = match seen.lacks_record() {
             true => Object::new(seen.attr.clone(), self.xattr(&seen.attr, &XATTR).await?.as_ref()),
             false => seen.clone(),
         };

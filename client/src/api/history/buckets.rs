@@ -3,6 +3,7 @@
 
 mod binding;
 mod grants;
+mod lockable;
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -110,6 +111,7 @@ struct Bucket {
     /// From the top of the tree.
     names: Vec<Name>,
     since: Timestamp,
+    has_locks: bool,
 }
 
 pub(super) struct Carrier<'a> {
@@ -123,13 +125,15 @@ pub(super) struct Carrier<'a> {
     /// By the directories in them.
     buckets: Mutex<HashMap<InodeId, Option<Bucket>>>,
     /// The copied entries of changes that were unfinished in the snapshot, each with the path of its key.
-    pending: Mutex<Vec<(InodeId, XattrValue, Vec<Name>)>>,
+    pending: Mutex<Vec<(InodeId, Vec<Name>)>>,
+    /// The copied objects of buckets with object lock, each with the depth of its bucket.
+    lockable: Mutex<Vec<(TreeEntry, usize)>>,
 }
 
 impl<'a> Carrier<'a> {
     pub fn new(source: &'a Dfs, target: &'a Dfs, caller: &'a Caller, top: InodeId, purpose: Purpose) -> Carrier<'a> {
-        let (buckets, pending) = Default::default();
-        Carrier { source, target, caller, top, purpose, buckets, pending }
+        let (buckets, pending, lockable) = Default::default();
+        Carrier { source, target, caller, top, purpose, buckets, pending, lockable }
     }
 
     pub fn carries_settings(&self) -> bool {
@@ -161,6 +165,8 @@ impl<'a> Carrier<'a> {
                 continue;
             }
             let value = self.bind(&name, value, want, current).await?;
+            let entry = old.get(&name).filter(|_| is(&name, S3_VERSION));
+            let value = entry.and_then(|have| binding::updated_entry(have, &value)).unwrap_or(value);
             if old.remove(&name).as_ref() != Some(&value) {
                 self.target.set_xattr(caller, current.inode, &name, value, XattrMode::Set).await?;
             }
@@ -182,14 +188,23 @@ impl<'a> Carrier<'a> {
         Ok(ids[0] != ids[1])
     }
 
-    /// Ties the entries of unfinished changes to their keys' files, once the tree at `top` has all its files.
+    /// Ties the entries of unfinished changes and of lockable versions to their keys' files, once the tree at `top` has all its files.
     pub async fn finish(&self, top: InodeId) -> Result<()> {
         let pending = std::mem::take(&mut *self.pending.lock());
-        for (inode, entry, key) in pending {
-            if let Some(file) = self.target.resolve_from(self.caller, top, &key, None).await?.target() {
-                let (name, value) = (XattrName::new(S3_VERSION)?, binding::pending_on(&entry, file));
-                self.target.set_xattr(self.caller, inode, &name, value, XattrMode::Set).await?;
-            }
+        for (entry, key) in pending {
+            self.tie(top, entry, &key).await?;
+        }
+        Box::pin(self.tie_lockable(top)).await
+    }
+
+    async fn tie(&self, top: InodeId, entry: InodeId, key: &[Name]) -> Result<()> {
+        let (dfs, name) = (self.target, XattrName::new(S3_VERSION)?);
+        let found = dfs.resolve_from(self.caller, top, key, None).await?;
+        let Some(file) = found.target() else { return Ok(()) };
+        let stored = dfs.get_xattr(self.caller, entry, &name).await?;
+        let tied = binding::pending_on(&stored, file);
+        if tied != stored {
+            dfs.set_xattr(self.caller, entry, &name, tied, XattrMode::Set).await?;
         }
         Ok(())
     }
@@ -200,7 +215,11 @@ impl<'a> Carrier<'a> {
             if is_local && (present(want.attr.inode), want.attr.version) == (current.inode, current.version) {
                 return Ok(value);
             }
-            let since = self.bucket_of(want).await?.map(|bucket| bucket.since);
+            let bucket = self.bucket_of(want).await?;
+            if let Some(bucket) = bucket.as_ref().filter(|bucket| bucket.has_locks) {
+                self.lockable.lock().push((want.clone(), bucket.names.len()));
+            }
+            let since = bucket.map(|bucket| bucket.since);
             return Ok(binding::record(&value, &want.attr, current, since));
         }
         if is(name, S3_LIFECYCLE) {
@@ -217,7 +236,7 @@ impl<'a> Carrier<'a> {
             let key = [bucket.names, key].concat();
             let found = self.source.resolve_from(self.caller, self.top, &key, None).await?;
             if found.target().is_some_and(|file| binding::is_pending_on(&value, file)) {
-                self.pending.lock().push((current.inode, value.clone(), key));
+                self.pending.lock().push((current.inode, key));
             }
         }
         Ok(value)
@@ -248,7 +267,12 @@ impl<'a> Carrier<'a> {
         let (mut at, mut names, mut found) = (self.source.getattr(self.caller, self.top).await?, Vec::new(), None);
         for name in entry.path.split(|byte| *byte == b'/') {
             if let Some(since) = self.versioned_since(&at).await? {
-                found = Some(Bucket { names: names.clone(), since });
+                let versioning = self.source.xattrs_where(self.caller, &at, |name| is(name, S3_VERSIONING)).await?;
+                found = Some(Bucket {
+                    names: names.clone(),
+                    since,
+                    has_locks: versioning.values().any(binding::has_locks),
+                });
             }
             let name = Name::new(name)?;
             at = self.source.lookup(self.caller, at.inode, &name).await?;

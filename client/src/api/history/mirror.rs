@@ -6,6 +6,7 @@
 //! * `apply`, `content`, `transfer`: the changes to the target's names, inodes and data.
 //! * `chains`: the directories that are targets of other mirrors.
 //! * `hdfs_names`: the names of the IDs that HDFS gateways have given out.
+//! * `locked`: the check for locked files at the target.
 //! * `retention`: the number of copies.
 //! * `rollback`: promotion, and the return to a common snapshot.
 
@@ -15,6 +16,7 @@ mod content;
 mod delta;
 mod fingerprint;
 mod hdfs_names;
+mod locked;
 mod paths;
 mod records;
 mod retention;
@@ -91,6 +93,10 @@ impl Mirror<'_> {
         if start == Start::Fill {
             self.target.require_empty().await?;
         }
+        if let Start::RollBack(common) = start {
+            self.target.require_unlocked_rollback(common).await?;
+            self.require_unlocked_pass(common, self.source.directory).await?;
+        }
         let keep = self.settle_keep(&source, &target).await?;
         match start {
             Start::Fill | Start::Update => {}
@@ -103,8 +109,12 @@ impl Mirror<'_> {
             }
             Start::RollBack(common) => self.target.return_to(common, None).await?,
         }
-        let has_copy = self.target.records().await?.newest_copy().is_some();
-        let sent = self.prepare_source().await?;
+        let (target, sent) = (self.target.records().await?, self.prepare_source().await?);
+        if let Err(error) = self.require_unlocked_pass(target.newest_copy(), sent.root()).await {
+            self.source.remove([&sent]).await?;
+            return Err(error);
+        }
+        let has_copy = target.newest_copy().is_some();
         Ok(changes + self.pass(if has_copy { Kind::Updating } else { Kind::Filling }, sent.pass, keep).await?)
     }
 

@@ -23,6 +23,11 @@ pub async fn change(dfs: &Dfs, caller: &Caller, change: ProtectionChange) -> Res
     ask(dfs, caller, ProtectionRequest::Change(change)).await.map(drop)
 }
 
+/// Makes all mounts flush before a file is cloned and locked. Returns the number of those that did not.
+pub async fn flush_writers(dfs: &Dfs, file: InodeId) -> Result<u32> {
+    dfs.flush_for(&Caller::ROOT, None, file).await
+}
+
 /// The snapshots with a lock or a hold that the caller can reach.
 pub async fn of_snapshots(dfs: &Dfs, caller: &Caller) -> Result<BTreeMap<SnapshotRef, Protection>> {
     let (mut all, mut position) = (BTreeMap::new(), Some(SnapshotRef::default()));

@@ -61,6 +61,21 @@ class Safeguards(unittest.TestCase):
         web("DELETE", "/guarded/a/b/data", "DELETESNAPSHOT", snapshotname="s").raise_for_status()
         self.assertTrue(web("DELETE", "/guarded", "DELETE", recursive="true").json()["boolean"])
 
+    def test_a_locked_file_survives_every_change(self):
+        path = "/retained/file"
+        web("PUT", path, "CREATE", data=b"kept").raise_for_status()
+        dfs("retain", "hold", "audit", path)
+        self.addCleanup(dfs, "retain", "release", "audit", path)
+        for response in [
+            web("PUT", path, "CREATE", data=b"new", overwrite="true"),
+            web("POST", path, "APPEND", data=b"more"),
+            web("POST", path, "TRUNCATE", newlength=0),
+            web("PUT", path, "RENAME", destination="/retained/moved"),
+            web("DELETE", "/retained", "DELETE", recursive="true"),
+        ]:
+            self.assertEqual(exception(response), "AccessControlException", response.url)
+        self.assertEqual(dfs("cat", path), b"kept")
+
     def test_the_trash_loses_only_what_its_user_may_delete(self):
         trash = "/user/54322/.Trash"
         foreign, with_snapshots, own = (f"{trash}/20010100000{number}" for number in range(3))

@@ -2,7 +2,9 @@
 
 import json
 import os
+import subprocess
 import uuid
+from collections.abc import Iterator
 from datetime import datetime, timedelta, timezone
 from pathlib import Path
 from typing import Any
@@ -15,6 +17,9 @@ NOW = datetime.now(timezone.utc).replace(microsecond=0)
 DAY = timedelta(days=1)
 DATA = os.urandom(10_000)
 BYPASS = {"BypassGovernanceRetention": True}
+
+# A second cluster and its S3 client.
+Remote = tuple[Cluster, Any]
 
 
 @pytest.fixture
@@ -41,15 +46,15 @@ def put(s3: Any, bucket: str, key: str = "d/k", **options: Any) -> dict[str, str
     return {"Bucket": bucket, "Key": key, "VersionId": created.get("VersionId", "null")}
 
 
-def ids(s3: Any, bucket: str) -> list[str]:
-    return [version["VersionId"] for version in s3.list_object_versions(Bucket=bucket).get("Versions", [])]
+def ids(s3: Any, bucket: str, prefix: str = "") -> list[str]:
+    return [it["VersionId"] for it in s3.list_object_versions(Bucket=bucket, Prefix=prefix).get("Versions", [])]
 
 
 def require_protected(s3: Any, version: dict[str, str], **options: Any) -> None:
     with refused("AccessDenied"):
         s3.delete_object(**version, **options)
     assert s3.get_object(**version)["Body"].read() == DATA
-    assert ids(s3, version["Bucket"]).count(version["VersionId"]) == 1
+    assert ids(s3, version["Bucket"], version["Key"]).count(version["VersionId"]) == 1
 
 
 def test_only_a_governance_lock_can_be_weakened(s3: Any, vault: str) -> None:
@@ -185,3 +190,129 @@ def test_another_user_needs_a_grant_for_each_action(alice: Any, bob: Any, vault:
         grant(action)
         request()
     assert keys_of(alice, vault) == ["other"]
+
+
+def test_a_version_is_private_once_a_mount_removes_its_file(cluster: Cluster, alice: Any, bob: Any, vault: str) -> None:
+    top = cluster.mount / "buckets" / vault
+    top.chmod(0o777)
+    hidden = [put(alice, vault, key, **lock()) for key in ["d/k", "removed", "removed", "promoted"]]
+    hidden.append(put(alice, vault, "held"))
+    alice.put_object_legal_hold(**hidden[-1], LegalHold={"Status": "ON"})
+    alice.delete_object(**put(alice, vault, "promoted"))
+    with refused("AccessDenied"):
+        put(bob, vault, "d/k")
+    (top / "d").chmod(0o700)
+    (top / "d").rename(top / "moved")
+    for key in ["removed", "promoted", "held"]:
+        (top / key).chmod(0o600)
+        (top / key).unlink()
+    assert "Versions" not in bob.list_object_versions(Bucket=vault, Prefix="d/")
+    for version in hidden:
+        with refused("AccessDenied"):
+            bob.get_object(**version)
+        require_protected(alice, version)
+    for version in hidden[1:]:
+        bob.delete_object(**put(bob, vault, version["Key"]))
+        with refused("AccessDenied"):
+            bob.get_object(**version)
+    shared = put(alice, vault, "shared", **lock())
+    alice.delete_object(Bucket=vault, Key="shared")
+    assert bob.get_object(**shared)["Body"].read() == DATA
+
+
+def test_a_restore_makes_a_locked_version_current_again(cluster: Cluster, alice: Any, vault: str) -> None:
+    path = f"/buckets/{vault}"
+    cluster.dfs("snapshot", "create", "empty", "--dir", path)
+    versions = [put(alice, vault, key, **lock()) for key in ["d/k", "k" * 250]] + [put(alice, vault, "late")]
+    cluster.dfs("snapshot", "create", "full", "--dir", path)
+    alice.put_object_retention(**versions[-1], Retention=retention("GOVERNANCE", 2))
+    later = put(alice, vault, **lock())
+    before = sorted(ids(alice, vault))
+    for snapshots in [["full"], ["empty", "full"]]:
+        for snapshot in snapshots:
+            cluster.dfs("snapshot", "restore", snapshot, path)
+        assert sorted(ids(alice, vault)) == before
+        for version in versions:
+            head = alice.head_object(Bucket=vault, Key=version["Key"])
+            assert head.items() >= {"VersionId": version["VersionId"], **lock()}.items()
+        require_protected(alice, later)
+
+
+@pytest.fixture(scope="module")
+def remote(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Remote]:
+    west = Cluster(tmp_path_factory.mktemp("west"))
+    try:
+        yield west, west.up("--namenodes", 1, "--datanodes", 1, "--replication", 1, "--gateway").client()
+    finally:
+        west.dfs("down")
+
+
+def mirror(verb: str, source: Cluster, target: Cluster, bucket: str) -> None:
+    path = f"/buckets/{bucket}"
+    target.dfs("mkdir", "-p", path)
+    target.dfs("mirror", verb, "--from", source.file, path, path)
+
+
+def test_a_mirror_keeps_the_id_of_a_promoted_version(cluster: Cluster, s3: Any, vault: str, remote: Remote) -> None:
+    west, there = remote
+    version = put(s3, vault, **lock())
+    for _ in range(2):
+        s3.delete_object(**put(s3, vault))
+        mirror("run", cluster, west, vault)
+        assert ids(there, vault) == [version["VersionId"]]
+
+
+def test_a_mirror_checks_locks_before_its_first_change(cluster: Cluster, s3: Any, vault: str, remote: Remote) -> None:
+    west, there = remote
+
+    def require_refusal(*verbs: str) -> None:
+        def state() -> object:
+            return ids(s3, vault), keys_of(s3, vault), set(os.listdir(cluster.mount / f"buckets/{vault}/.snapshots"))
+
+        before = state()
+        for verb in verbs:
+            with pytest.raises(AssertionError, match="would change or remove locked data"):
+                mirror(verb, west, cluster, vault)
+        assert state() == before
+
+    sent, _ = put(s3, vault, **lock()), put(s3, vault, "plain")
+    mirror("run", cluster, west, vault)
+    put(s3, vault)
+    unsent = put(s3, vault, "unsent", **lock())
+    west.dfs("mirror", "promote", f"/buckets/{vault}")
+    require_refusal("failback", "reset")
+    s3.delete_object(**unsent, **BYPASS)
+    cluster.dfs("retain", "hold", "audit", f"/buckets/{vault}/plain")
+    put(there, vault, "plain")
+    require_refusal("failback", "reset")
+    cluster.dfs("retain", "release", "audit", f"/buckets/{vault}/plain")
+    mirror("failback", west, cluster, vault)
+    assert ids(s3, vault) == ids(there, vault)
+
+    # A lock permits that its version gets other permissions and becomes noncurrent.
+    west.dfs("chmod", "600", f"/buckets/{vault}/d/k")
+    put(there, vault)
+    mirror("run", west, cluster, vault)
+    assert ids(s3, vault) == ids(there, vault)
+    there.delete_object(**sent)
+    require_refusal("run")
+    require_protected(s3, sent)
+
+
+@pytest.mark.parametrize("verb", ["hold", "list"])
+def test_retain_warns_of_the_versions_that_it_skips(cluster: Cluster, alice: Any, vault: str, verb: str) -> None:
+    put(alice, vault, **lock())
+    owner = json.loads(cluster.dfs("--json", "cluster", "key", vault, "--user", "1601:1601"))["cluster_file"]
+    key, options = (cluster.file, ["audit", "-R"]) if verb == "hold" else (owner, [])
+    command = [cluster.program, "--cluster", key, "retain", verb, *options, f"/buckets/{vault}"]
+    said = subprocess.run(command, capture_output=True, text=True, timeout=60, check=True).stderr
+    assert "S3 versions" in said
+    assert "no locked file" not in said
+
+
+def test_a_legal_hold_covers_the_buffered_writes_of_a_mount(cluster: Cluster, s3: Any, vault: str) -> None:
+    with (cluster.mount / "buckets" / vault / "k").open("wb", buffering=0) as file:
+        file.write(DATA)
+        s3.put_object_legal_hold(Bucket=vault, Key="k", LegalHold={"Status": "ON"})
+    (held,) = ids(s3, vault)
+    require_protected(s3, {"Bucket": vault, "Key": "k", "VersionId": held})

@@ -24,7 +24,7 @@ pub struct Found {
     /// The file of the history that has the version's lock and legal hold, if it can have any.
     pub lockable: Option<InodeId>,
     /// For an old version.
-    entry: Option<Entry>,
+    pub entry: Option<Entry>,
     bucket: InodeId,
     versioning: Option<Versioning>,
 }
@@ -114,6 +114,12 @@ impl Store {
         if !old.entry.parents_permit(caller, SEARCH) {
             return Err(refuse!(AccessDenied, "The version was in a directory that the user could not search."));
         }
+        if old.entry.is_withheld_from(caller) {
+            return Err(refuse!(
+                AccessDenied,
+                "Another protocol changed or removed the version's file, so only its owner and root can read it."
+            ));
+        }
         if old.entry.marker {
             return Err(about_marker(refuse!(MethodNotAllowed, "The version is a delete marker."), id));
         }
@@ -122,10 +128,10 @@ impl Store {
         if current.is_none()
             && let Some(last) = history.newest(target.key, None, |entry| !entry.marker).await?
         {
-            if !last.entry.permissions.permit(caller, READ) {
+            if !last.entry.is_readable_by(caller) {
                 return Err(refuse!(AccessDenied, "The user may not read the key's newest version."));
             }
-            guard = Some(last.attr);
+            guard = Some(last.effective_attr());
         }
         let file = match open {
             true => self.dfs.open(caller, old.attr.inode, OpenMode::READ).await.map(Some),

@@ -113,6 +113,15 @@ pub(super) fn unchanged(attr: &Attr) -> Condition {
     Condition::Is { inode: attr.inode, version: attr.version }
 }
 
+/// Whether the change that failed has certainly not happened.
+pub(super) fn is_refusal(error: &dfs_client::Error) -> bool {
+    use ErrorKind::{
+        AccessDenied, Exists, InvalidArgument, IsADirectory, NotFound, NotPermitted, QuotaExceeded, Stale,
+    };
+    [AccessDenied, Exists, InvalidArgument, IsADirectory, NotFound, NotPermitted, QuotaExceeded, Stale]
+        .contains(&error.kind)
+}
+
 pub(super) fn changed() -> dfs_client::Error {
     dfs_client::Error::new(ErrorKind::Exists, "another client has changed the file")
 }
@@ -247,7 +256,7 @@ impl<'a> Change<'a> {
     /// Clones the key's file into the history, unless it is a version `null` that the new one replaces.
     async fn keep_current(&mut self) -> dfs_client::Result<()> {
         if self.copy.is_some() {
-            return Box::pin(self.update_copy()).await;
+            return Box::pin(self.write_copy(false)).await;
         }
         self.archive_current().await.map(drop)
     }
@@ -296,6 +305,7 @@ impl<'a> Change<'a> {
             marker: false,
             fixed: None,
             promoted: None,
+            is_copy: false,
             pending: self.current.as_ref().map(|current| Content::of(&current.attr)),
             permissions,
             parents: self.store.closed_parents(&self.place.attrs, self.key.matches('/').count()).await?,
@@ -345,13 +355,11 @@ impl<'a> Change<'a> {
 
     /// Removes the prepared entries if the commit has certainly not happened. Otherwise the key's file decides about them.
     async fn undo_if_refused<T>(&mut self, commit: dfs_client::Result<T>) -> dfs_client::Result<T> {
-        use ErrorKind::{
-            AccessDenied, Exists, InvalidArgument, IsADirectory, NotFound, NotPermitted, QuotaExceeded, Stale,
-        };
         let commit = self.lock.observe(commit);
-        let refusals =
-            [AccessDenied, Exists, InvalidArgument, IsADirectory, NotFound, NotPermitted, QuotaExceeded, Stale];
-        if commit.as_ref().is_err_and(|error| refusals.contains(&error.kind)) {
+        if commit.as_ref().is_err_and(is_refusal) {
+            if let Some(copy) = self.copy.clone() {
+                Box::pin(self.rewrite(copy.attr.inode, &Entry { is_copy: true, ..copy.entry })).await?;
+            }
             while let Some(old) = self.prepared.pop() {
                 self.remove_old(&old).await?;
             }

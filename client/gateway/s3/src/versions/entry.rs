@@ -32,6 +32,10 @@ pub struct Entry {
     /// Like `pending`, for the clone with which a lockable version last became current again.
     #[serde(skip)]
     pub promoted: Option<Content>,
+    /// The gateway last saw this lockable version as the key's file. If the entry counts, another protocol has changed or
+    /// removed that file, whose last permissions are unknown. The version is then private to its owner.
+    #[serde(skip)]
+    pub is_copy: bool,
 }
 
 /// What can change in a lockable entry.
@@ -42,6 +46,8 @@ struct Update {
     permissions: Permissions,
     parents: Vec<(usize, Permissions)>,
     promoted: Option<Content>,
+    #[serde(default)]
+    is_copy: bool,
 }
 
 /// A file with certain bytes. The creation time tells it from the same inode number in another cluster.
@@ -71,20 +77,30 @@ impl Entry {
         let Some((fixed, text)) = split_version(stored) else { return Some(entry) };
         entry.fixed = Some(fixed.to_vec());
         let update = STANDARD.decode(text).ok().and_then(|json| serde_json::from_slice::<Update>(&json).ok());
-        let Some(Update { tags, tagged_s, permissions, mut parents, promoted }) = update else { return Some(entry) };
+        let Some(Update { tags, tagged_s, permissions, mut parents, promoted, is_copy }) = update else {
+            return Some(entry);
+        };
         // A mirror clears the inode numbers only in the fixed part.
         for (_, parent) in &mut parents {
             if entry.parents.iter().all(|(_, first)| first.inode != parent.inode) {
                 parent.inode = 0;
             }
         }
-        Some(Entry { record: Record { tags, tagged_s, ..entry.record }, permissions, parents, promoted, ..entry })
+        Some(Entry {
+            record: Record { tags, tagged_s, ..entry.record },
+            permissions,
+            parents,
+            promoted,
+            is_copy,
+            ..entry
+        })
     }
 
     pub fn encode(&self) -> dfs_client::Result<XattrValue> {
         let Some(fixed) = &self.fixed else { return encode(self) };
-        let Entry { record: Record { tags, tagged_s, .. }, permissions, parents, promoted, .. } = self.clone();
-        let text = STANDARD.encode(encode(&Update { tags, tagged_s, permissions, parents, promoted })?.as_bytes());
+        let Entry { record: Record { tags, tagged_s, .. }, permissions, parents, promoted, is_copy, .. } = self.clone();
+        let text =
+            STANDARD.encode(encode(&Update { tags, tagged_s, permissions, parents, promoted, is_copy })?.as_bytes());
         Ok(XattrValue::new([&fixed[..], text.as_bytes(), b"\"}"].concat())?)
     }
 
@@ -109,6 +125,15 @@ impl Entry {
 
     pub fn id(&self) -> VersionId {
         self.record.version_id.unwrap_or(VersionId::Null)
+    }
+
+    /// Whether [`Entry::is_copy`] keeps the caller from this old version.
+    pub fn is_withheld_from(&self, caller: &Caller) -> bool {
+        self.is_copy && ![0, self.permissions.uid].contains(&caller.uid)
+    }
+
+    pub fn is_readable_by(&self, caller: &Caller) -> bool {
+        !self.is_withheld_from(caller) && self.permissions.permit(caller, READ)
     }
 
     pub fn parents_permit(&self, caller: &Caller, rights: u8) -> bool {

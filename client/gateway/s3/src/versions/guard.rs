@@ -32,7 +32,9 @@ impl Change<'_> {
         let guard = match &self.current {
             _ if self.newest.is_none() => None,
             Some(current) => Some(current.attr.clone()),
-            None => self.history().newest(&self.key, None, |entry| !entry.marker).await?.map(|last| last.attr),
+            None => {
+                self.history().newest(&self.key, None, |entry| !entry.marker).await?.map(|last| last.effective_attr())
+            }
         };
         let Some(guard) = guard else { return Ok(()) };
         let (store, guard) = (self.store, Access::read(&self.store.dfs, &ROOT, &guard).await?);

@@ -3,10 +3,11 @@
 use std::collections::VecDeque;
 use std::sync::LazyLock;
 
+use dfs_client::internal::files::keep::private_to_owner;
 use dfs_client::internal::files::reserved::S3_HISTORY;
 use dfs_client::{Attr, Caller, Dfs, ErrorKind, FileKind, InodeId, Name, NamedEntry};
 
-use super::entry::{Entry, Filter, READ};
+use super::entry::{Entry, Filter};
 use super::id::VersionId;
 use super::{ROOT, names};
 use crate::error::{Result, is_gone};
@@ -60,10 +61,15 @@ struct Level {
 }
 
 impl Archived {
+    /// The attributes with the permissions that apply to it as an old version.
+    pub fn effective_attr(&self) -> Attr {
+        if self.entry.is_copy { private_to_owner(&self.attr) } else { self.attr.clone() }
+    }
+
     /// As for a current version, only a user who may read it sees its record.
     pub fn object_for(&self, caller: &Caller) -> Object {
-        let mut object = Object::new(self.attr.clone(), None);
-        if self.entry.permissions.permit(caller, READ) {
+        let mut object = Object::new(self.effective_attr(), None);
+        if self.entry.is_readable_by(caller) {
             object.record = self.entry.record.clone();
         }
         object.record.version_id = Some(self.entry.id());

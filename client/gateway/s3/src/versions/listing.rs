@@ -43,6 +43,7 @@ struct Merge<'a> {
     items: Vec<(String, Option<Version>)>,
     max: usize,
     hidden: usize,
+    owns_bucket: bool,
 }
 
 impl Store {
@@ -61,7 +62,9 @@ impl Store {
             None => History::new(&self.dfs, None),
         };
         let scan = history.scan(names::of_prefix(&range.prefix));
-        let mut merge = Merge { store: self, caller, versioning, history, scan, items: Vec::new(), max, hidden: 0 };
+        let owns_bucket = place.attrs[0].uid == caller.uid;
+        let mut merge =
+            Merge { store: self, caller, versioning, history, scan, items: Vec::new(), max, hidden: 0, owns_bucket };
         let key = &range.marker;
         if let Some(after) = after.filter(|_| versioning.is_some())
             && key.starts_with(&range.prefix)
@@ -170,7 +173,8 @@ impl Merge<'_> {
     }
 
     fn is_visible(&mut self, entry: &Entry) -> Result<bool> {
-        let is_visible = entry.parents_permit(self.caller, READ | SEARCH);
+        let may_have_been_closed = entry.is_withheld_from(self.caller) && entry.key.contains('/') && !self.owns_bucket;
+        let is_visible = !may_have_been_closed && entry.parents_permit(self.caller, READ | SEARCH);
         self.hidden += usize::from(!is_visible);
         if self.hidden > HIDDEN_MAX {
             return Err(refuse!(AccessDenied, "The range has over {HIDDEN_MAX} versions that the user may not list."));

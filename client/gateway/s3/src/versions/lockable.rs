@@ -35,7 +35,7 @@ impl Change<'_> {
             None => store.permissions(&attr).await?,
         };
         let mut entry = self.entry(record.clone(), self.latest_position(), permissions).await?;
-        entry.pending = Some(Content::of(&attr));
+        (entry.pending, entry.is_copy) = (Some(Content::of(&attr)), true);
         // The upload has created directories.
         if self.place.directories().last() != Some(&place.0) {
             let names = self.key.split('/').map(Name::new).collect::<std::result::Result<Vec<_>, _>>()?;
@@ -52,7 +52,9 @@ impl Change<'_> {
 
     /// Gives a version its lockable file, which it lacks so far.
     pub async fn make_lockable(&mut self, id: VersionId) -> Result<InodeId> {
-        let old = match self.current.clone().filter(|current| current.version_id() == id) {
+        let current = self.current.clone().filter(|current| current.version_id() == id);
+        let is_copy = current.is_some();
+        let old = match current {
             Some(Object { attr, record }) => {
                 // A mirror carries only the IDs that are recorded.
                 self.set_xattr(&ROOT, attr.inode, XATTR.clone(), encode(&record.for_file(&attr))?).await?;
@@ -61,19 +63,29 @@ impl Change<'_> {
             None => self.history().find(&self.key, self.current.as_ref(), id).await?,
         };
         let Archived { entry, attr, .. } = old.ok_or_else(changed)?;
-        self.rewrite(attr.inode, &entry.into_lockable()?).await.map(|()| attr.inode)
+        self.rewrite(attr.inode, &Entry { is_copy, ..entry }.into_lockable()?).await.map(|()| attr.inode)
     }
 
     /// Gives the copy the tags and the permissions that the key's file has now.
     pub async fn update_copy(&mut self) -> Result<()> {
+        self.write_copy(true).await
+    }
+
+    /// The same. `is_copy` is false if this change is about to replace the key's file.
+    pub(super) async fn write_copy(&mut self, is_copy: bool) -> Result<()> {
         let (Some(copy), Some(current), store) = (self.copy.clone(), &self.current, self.store) else { return Ok(()) };
         let attr = store.dfs.getattr(&ROOT, current.attr.inode).await?;
         let Record { tags, tagged_s, .. } =
             Object::new(attr.clone(), store.xattr(&attr, &XATTR).await?.as_ref()).record;
         let permissions = self.copy_access(&attr, copy.attr.inode).await?;
         let parents = store.closed_parents(&self.place.attrs, self.key.matches('/').count()).await?;
-        let entry =
-            Entry { record: Record { tags, tagged_s, ..copy.entry.record }, permissions, parents, ..copy.entry };
+        let entry = Entry {
+            record: Record { tags, tagged_s, ..copy.entry.record },
+            permissions,
+            parents,
+            is_copy,
+            ..copy.entry
+        };
         self.rewrite(copy.attr.inode, &entry).await
     }
 
@@ -85,8 +97,11 @@ impl Change<'_> {
         let permissions = self.copy_access(&now, file.inode()).await?;
         let set = SetAttr { mtime: Some(SetTime::At(now.mtime)), ..SetAttr::default() };
         let attr = store.dfs.setattr(&ROOT, file.inode(), set, None).await?;
-        self.rewrite(now.inode, &Entry { promoted: Some(Content::of(&attr)), permissions, ..old.entry.clone() })
-            .await?;
+        self.rewrite(
+            now.inode,
+            &Entry { promoted: Some(Content::of(&attr)), permissions, is_copy: true, ..old.entry.clone() },
+        )
+        .await?;
         Ok((file, attr))
     }
 

@@ -4,7 +4,7 @@ use dfs_client::proto::msg::meta::Op;
 use dfs_client::{Attr, Caller, Condition, ErrorKind, File, FileKind, RenameMode, SetAttr};
 use tracing::debug;
 
-use super::change::{Change, unchanged};
+use super::change::{Change, is_refusal, unchanged};
 use super::entry::{Content, Entry, SEARCH, WRITE};
 use super::history::Archived;
 use super::id::VersionId;
@@ -144,7 +144,7 @@ impl Change<'_> {
         let restored =
             selected.previous.filter(|old| has_place && !old.entry.marker && old.entry.parents_permit(caller, SEARCH));
         if let Some(mut restored) = restored.clone() {
-            let mut clone = None;
+            let (mut clone, archived) = (None, restored.attr.inode);
             if restored.entry.is_lockable() {
                 let (file, attr) = Box::pin(self.clone_to_promote(&restored)).await?;
                 (clone, restored.attr) = (Some(file), attr);
@@ -153,7 +153,11 @@ impl Change<'_> {
                 let pending = Some(Content::of(&restored.attr));
                 self.rewrite(marker.attr.inode, &Entry { pending, ..marker.entry.clone() }).await?;
             }
-            self.restore(caller, key, &restored, clone.as_ref()).await?;
+            let commit = self.restore(caller, key, &restored, clone.as_ref()).await;
+            if clone.is_some() && commit.as_ref().is_err_and(is_refusal) {
+                self.rewrite(archived, &restored.entry).await?;
+            }
+            commit?;
         }
         match &selected.old {
             Some(old) => self.remove_old(old).await?,
@@ -191,11 +195,13 @@ impl Change<'_> {
             let to_parent =
                 parent.ok_or_else(|| dfs_client::Error::new(ErrorKind::Stale, "the directory was removed"))?.inode;
             store.dfs.access(caller, to_parent, WRITE | SEARCH).await?;
-            if !old.entry.is_protected_by(
-                &store.closed_parents(&path.attrs, key.parents().len()).await?,
-                &path.attrs,
-                caller,
-            ) {
+            if old.entry.is_copy
+                || !old.entry.is_protected_by(
+                    &store.closed_parents(&path.attrs, key.parents().len()).await?,
+                    &path.attrs,
+                    caller,
+                )
+            {
                 let set = SetAttr { mode: Some(old.attr.mode & 0o700), ..SetAttr::default() };
                 self.lock.mutate(&ROOT, Op::SetAttr { inode, set, grant: None }).await?;
             }

@@ -3,9 +3,13 @@
 
 use std::collections::BTreeMap;
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use dfs_proto::msg::history::present;
 use dfs_proto::{Attr, InodeId, Timestamp, XattrValue};
 use serde_json::{Value, json};
+
+use crate::files::reserved::split_version;
 
 type Fields = BTreeMap<String, Value>;
 
@@ -100,7 +104,40 @@ pub fn remote_entry(value: &XattrValue) -> XattrValue {
 
 /// What an entry has in common with those of its copies in the same cluster.
 pub fn unbound_entry(value: &XattrValue) -> XattrValue {
-    edit(value, |entry| _ = entry.remove("pending"))
+    let value = edit_update(value, |update| update.retain(|field, _| field != "promoted" && field != "is_copy"));
+    edit(&value, |entry| _ = entry.remove("pending"))
+}
+
+/// Whether a bucket has object lock.
+pub fn has_locks(versioning: &XattrValue) -> bool {
+    parse(versioning).is_some_and(|versioning| versioning.get("locks") == Some(&json!(true)))
+}
+
+pub fn is_lockable(entry: &XattrValue) -> bool {
+    split_version(entry.as_bytes()).is_some()
+}
+
+/// The part of a lockable entry that can change under a lock.
+fn update_of(entry: &XattrValue) -> Option<Fields> {
+    serde_json::from_slice(&STANDARD.decode(split_version(entry.as_bytes())?.1).ok()?).ok()
+}
+
+fn with_update(entry: &XattrValue, text: &[u8]) -> Option<XattrValue> {
+    XattrValue::new([split_version(entry.as_bytes())?.0, text, b"\"}"].concat()).ok()
+}
+
+fn edit_update(entry: &XattrValue, change: impl FnOnce(&mut Fields)) -> XattrValue {
+    let edited = update_of(entry).and_then(|mut update| {
+        change(&mut update);
+        with_update(entry, STANDARD.encode(serde_json::to_vec(&update).ok()?).as_bytes())
+    });
+    edited.unwrap_or_else(|| entry.clone())
+}
+
+/// The entry `have` with the update of `want`, which a lock permits. `None` unless they describe one lockable version.
+pub fn updated_entry(have: &XattrValue, want: &XattrValue) -> Option<XattrValue> {
+    let updated = with_update(have, split_version(want.as_bytes())?.1)?;
+    (unbound_entry(&remote_entry(&updated)) == unbound_entry(&remote_entry(want))).then_some(updated)
 }
 
 fn content(file: &Attr) -> Value {
@@ -109,15 +146,22 @@ fn content(file: &Attr) -> Value {
 
 /// The key of an entry that does not count while a certain file is that key's.
 pub fn pending_key(entry: &XattrValue) -> Option<String> {
-    let entry = parse(entry).filter(|entry| entry.get("pending").is_some_and(|pending| !pending.is_null()))?;
+    let entry = parse(entry).filter(|entry| {
+        entry.contains_key("update") || entry.get("pending").is_some_and(|pending| !pending.is_null())
+    })?;
     entry.get("key")?.as_str().map(str::to_owned)
 }
 
 pub fn is_pending_on(entry: &XattrValue, file: &Attr) -> bool {
     parse(entry).is_some_and(|entry| entry.get("pending") == Some(&content(file)))
+        || update_of(entry).is_some_and(|update| update.get("promoted") == Some(&content(file)))
 }
 
 pub fn pending_on(entry: &XattrValue, file: &Attr) -> XattrValue {
+    if is_lockable(entry) {
+        let fields = [("promoted".into(), content(file)), ("is_copy".into(), json!(true))];
+        return edit_update(entry, |update| update.extend(fields));
+    }
     edit(entry, |entry| _ = entry.insert("pending".into(), content(file)))
 }
 

@@ -44,6 +44,7 @@ impl Site {
     }
 
     async fn roll_back(&self, to: Option<&Record>, spared: Option<&Paths<'_>>) -> Result<()> {
+        self.require_unlocked_rollback(to).await?;
         self.remove(self.records().await?.uncommitted()).await?;
         let own = self.new_pass(to.map_or(0, |to| to.pass.link)).await?;
         let saved = self.take(Kind::Saved, own, false).await?;

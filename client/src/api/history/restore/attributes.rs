@@ -1,6 +1,6 @@
 //! Gives an inode the attributes of another, as far as the caller may, by the rule in `files::keep`.
 
-use dfs_proto::{Attr, Caller, FileKind, SetAttr, SetTime, XattrKinds};
+use dfs_proto::{Attr, Caller, ErrorKind, FileKind, SetAttr, SetTime, XattrKinds};
 
 use crate::api::dfs::Dfs;
 use crate::error::Result;
@@ -53,5 +53,12 @@ pub async fn copy_with(
     }
     let (atime, mtime) = (Some(SetTime::At(want.atime)), Some(SetTime::At(want.mtime)));
     let set = SetAttr { mode, atime, mtime, ..SetAttr::default() };
-    Ok(dfs.setattr(caller, now.inode, set, None).await?.mode == model.mode() && is_exact)
+    let result = match dfs.setattr(caller, now.inode, set.clone(), None).await {
+        // A locked version accepts permissions, but no modification time.
+        Err(error) if error.kind == ErrorKind::NotPermitted && now.mtime == want.mtime => {
+            Box::pin(dfs.setattr(caller, now.inode, SetAttr { mtime: None, ..set }, None)).await?
+        }
+        result => result?,
+    };
+    Ok(result.mode == model.mode() && is_exact)
 }

@@ -27,6 +27,11 @@ fn locks_refuse_bad_input_and_a_selective_undo_reports_its_conflicts() {
     run_script("recovery.sh");
 }
 
+#[test]
+fn a_selective_undo_keeps_closed_entries_private_and_names_missing_links() {
+    run_script("undo_conflicts.sh");
+}
+
 fn run_script(name: &str) {
     let bed = Bed::start_with_default_mounts(1, 3, 1, &[]);
     let (config, mount) = (bed.cluster.config(), bed.mount());

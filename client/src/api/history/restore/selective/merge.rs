@@ -11,6 +11,7 @@ use super::trail::{Authors, Trail};
 use crate::api::history::diff::{DiffKind, Difference};
 use crate::api::history::exposure::{is_closed, may_open};
 use crate::api::history::pairing::{OUTSIDE, Place, Side};
+use crate::files::keep::private_to_owner;
 
 type ByPath<T> = BTreeMap<Vec<u8>, T>;
 
@@ -64,7 +65,7 @@ pub(super) fn merge(
         merge.reverted.extend(reverts.then_some(*identity));
     }
     // Each pass reverts fewer inodes, and the present tree is valid.
-    let tree = loop {
+    let mut tree = loop {
         match merge.build() {
             Ok(tree) => break tree,
             Err(obstacles) => {
@@ -78,10 +79,20 @@ pub(super) fn merge(
             }
         }
     };
+    for entry in tree.values_mut().filter(|entry| entry.attr.kind != FileKind::Symlink) {
+        // The feed does not tell which permissions the other client chose.
+        if merge.inodes[&sides[1].identity(entry)][0].is_empty() && trail.of(number(entry)).access.has_others() {
+            entry.attr = private_to_owner(&entry.attr);
+            conflicts.insert(entry.path.clone(), Conflict::Lost);
+        }
+    }
     let paths: HashMap<_, _> = tree.values().map(|entry| (sides[1].identity(entry), &entry.path)).collect();
     for identity in candidates.iter().filter(|identity| !merge.reverted.contains(*identity)) {
         let path = paths.get(identity).copied().or(merge.inodes[identity][1].first().map(|old| &old.path));
         conflicts.extend(path.map(|path| (path.clone(), Conflict::Kept)));
+        let [now, old] = &merge.inodes[identity];
+        let missing_links = old.iter().filter(|link| now.len() < old.len() && merge.needs_name(link));
+        conflicts.extend(missing_links.map(|link| (link.path.clone(), Conflict::Kept)));
     }
     (tree, conflicts)
 }
@@ -103,6 +114,17 @@ impl<'a> Merge<'a> {
         }
         let with_permissions = differences.iter().filter(|it| it.permissions);
         let pairs = with_permissions.filter_map(|it| it.before.as_ref().zip(it.after.as_ref()));
+        let mut replaced: HashSet<_> =
+            pairs.clone().filter(|(now, old)| number(now) != number(old)).map(|(now, _)| number(now)).collect();
+        for (now, old) in inodes.values().filter_map(|[now, old]| now.first().zip(old.first())) {
+            // Another client may have closed the old directory, so only a private one can take its entries.
+            if number(now) != number(old) && trail.of(number(old)).access.has_others() {
+                match (now.attr.uid, now.attr.mode & 0o077) == (old.attr.uid, 0) {
+                    true => replaced.remove(&number(now)),
+                    false => replaced.insert(number(now)),
+                };
+            }
+        }
         Merge {
             sides,
             trail,
@@ -114,7 +136,7 @@ impl<'a> Merge<'a> {
                 .filter(|(now, old)| may_open(&now.attr, &old.attr))
                 .map(|(now, _)| number(now))
                 .collect(),
-            replaced: pairs.filter(|(now, old)| number(now) != number(old)).map(|(now, _)| number(now)).collect(),
+            replaced,
             reverted: HashSet::new(),
         }
     }

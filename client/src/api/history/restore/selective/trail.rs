@@ -50,6 +50,8 @@ pub(super) struct Changes {
     pub any: Authors,
     pub created: Authors,
     pub moved: Authors,
+    /// Its attributes or its place changed, which can keep users out.
+    pub access: Authors,
     /// A name was removed, or moved out of the tree.
     pub removed: Authors,
     /// The directory gained or lost an entry.
@@ -104,9 +106,12 @@ impl Trail {
             Some(_) => is_top || (before.is_some() && after.is_none()),
             None => change.action == ChangeAction::Removed && (is_top || after.is_some()),
         };
-        let Changes { any, created, moved, removed, .. } = self.changes.entry(inode).or_default();
+        let Changes { any, created, moved, access, removed, .. } = self.changes.entry(inode).or_default();
         let is_created = change.action == ChangeAction::Created;
-        for (field, applies) in [(any, true), (created, is_created), (moved, from.is_some()), (removed, is_removed)] {
+        let sets_access = from.is_some() || change.action == ChangeAction::Attributes;
+        for (field, applies) in
+            [(access, sets_access), (any, true), (created, is_created), (moved, from.is_some()), (removed, is_removed)]
+        {
             if applies {
                 *field = field.and(authors);
             }

@@ -1,8 +1,8 @@
-//! The names in a history. They sort by key, and then from the newest version to the oldest.
+//! The names in a bucket's history. They sort by key, and then from the newest version to the oldest.
 //!
 //! A *flat name* has any length. [`path`] splits it into directories and a file, and keeps the order.
 
-use dfs_client::{BadName, Name};
+use crate::{BadName, Name};
 
 /// Leaves space for a position within the 255 bytes of a name.
 pub const PIECE_LEN: usize = 200;
@@ -28,6 +28,7 @@ pub fn of_key(key: &str) -> Vec<u8> {
     [of_prefix(key), vec![END]].concat()
 }
 
+/// The flat name of one version.
 pub fn of_version(key: &str, position: u64) -> Vec<u8> {
     [of_key(key), format!("{:016x}", !position).into_bytes()].concat()
 }
