@@ -251,10 +251,10 @@ pub fn is_fatal(failure: &Failure) -> bool {
     matches!(failure.exit, Exit::Temporary | Exit::Interrupted)
 }
 
-/// Turns a refusal into a warning.
+/// Turns a refusal into a warning, except that of a quota: the file would then escape its owner's limit.
 fn tolerate<T>(engine: &Engine, what: &str, result: Result<T>) -> Result<Option<T>> {
     match result {
-        Err(failure) if !is_fatal(&failure) => {
+        Err(failure) if !is_fatal(&failure) && failure.wire_kind() != Some(dfs_proto::ErrorKind::QuotaExceeded) => {
             engine.not_kept(format!("{what} not kept: {failure}"));
             Ok(None)
         }

@@ -44,6 +44,7 @@ pub struct Args {
 enum Task {
     /// Set or change the limits of a directory, or of users or groups in it
     #[command(group = clap::ArgGroup::new("limit").required(true).multiple(true))]
+    #[command(override_usage = "dfs quota set [OPTIONS] <--bytes|--files|--count-owners> <DIR>")]
     Set {
         /// The directory
         dir: DfsPath,

@@ -73,6 +73,8 @@ pub(crate) enum Pending {
         parent: InodeId,
         name: Name,
     },
+    /// The inode has lost a name.
+    Unnamed(InodeId),
     Inode(InodeId),
     /// The attribute of a [`redirect`] has changed.
     Redirected(InodeId),

@@ -23,6 +23,9 @@ pub(crate) fn add(tx: &mut Tx<'_>, parent: InodeId, entry: &DentryRow) -> Result
 }
 
 pub(crate) fn remove(tx: &mut Tx<'_>, parent: InodeId, entry: &DentryRow) -> Result<(), Fault> {
+    if tx.governed {
+        tx.pending.push(super::domain::Pending::Unnamed(entry.inode));
+    }
     match tx.has_links && entry.inode.snapshot().is_none() {
         true => tx.remove(LinkRow::key(entry.inode, (parent, entry.cookie))),
         false => Ok(()),

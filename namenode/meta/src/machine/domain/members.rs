@@ -10,7 +10,7 @@ use super::owners::Charges;
 use super::{Check, Pending, WALK_MAX, chain, limits, owner_limits, redirect, retained, settings, trashed};
 use crate::machine::ops::{set_attr, trash};
 use crate::machine::tx::{Failure, Tx};
-use crate::machine::{lifecycle, parents, rules, stripes};
+use crate::machine::{lifecycle, links, parents, rules, stripes};
 use crate::state::rows::owners::{active_domain, charged_in, counts_owners};
 use crate::state::rows::retained::{CountedRootRow, TotalRow};
 use crate::state::rows::{
@@ -20,6 +20,9 @@ use crate::state::view::{Fault, View};
 
 /// Extents that are visited when a file's policy changes. A walk visits the others.
 const EXTENTS_AT_ONCE: usize = if cfg!(test) { 2 } else { 16 };
+
+/// The names of a file that are compared with its domain when it loses another.
+const NAMES_COMPARED: usize = 16;
 
 /// What an inode adds to its domain.
 pub(crate) fn charge_of(member: &MemberRow, row: &InodeRow) -> Charge {
@@ -86,6 +89,8 @@ pub(super) struct Update {
     owners: Charges,
     /// The trash has got an entry.
     has_trashed: bool,
+    /// Inodes that have lost a name.
+    unnamed: Vec<InodeId>,
     /// Walks that have been started and can be continued.
     started: Vec<InodeId>,
     /// Entries and extents.
@@ -103,6 +108,7 @@ impl Update {
                             self.place(tx, entry.inode, parent)?;
                         }
                     }
+                    Pending::Unnamed(inode) => self.unnamed.push(inode),
                     Pending::Inode(inode) => self.recharge(tx, inode)?,
                     Pending::Redirected(inode) => self.redirect(tx, inode)?,
                     Pending::ChunkUsed(chunk, inode) => lifecycle::used(tx, chunk, inode)?,
@@ -127,7 +133,33 @@ impl Update {
             }
             limits::enforce(tx, check, domain, row, before)?;
         }
-        self.owners.finish(tx, check)
+        self.owners.finish(tx, check)?;
+        if self.unnamed.is_empty() || !rules::hold(tx.view(), 7)? {
+            return Ok(());
+        }
+        // No quota refuses a removal.
+        let mut update = Update::default();
+        self.unnamed.iter().try_for_each(|inode| update.follow_names(tx, *inode))?;
+        update.finish(tx, Check::Never)
+    }
+
+    /// A file that has lost its last name in its domain joins that of a remaining name.
+    fn follow_names(&mut self, tx: &mut Tx<'_>, inode: InodeId) -> Result<(), Fault> {
+        let member = rows::member(tx.view(), inode)?;
+        if !member.ambiguous || member.trashed_bytes.is_some() {
+            return Ok(());
+        }
+        let mut elsewhere = None;
+        for parent in links::parents(tx.view(), inode, NAMES_COMPARED)? {
+            if trash::is_any_bin(tx, parent)? {
+                continue;
+            }
+            if rows::member(tx.view(), parent)?.domain == member.domain {
+                return Ok(());
+            }
+            elsewhere = Some(parent);
+        }
+        elsewhere.map_or(Ok(()), |parent| self.place(tx, inode, parent))
     }
 
     /// Follows a changed redirect. A file's row does not name its parent, so a file keeps its domain if the attribute is removed.

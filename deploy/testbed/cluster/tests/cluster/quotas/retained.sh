@@ -145,6 +145,14 @@ users_and_groups_have_limits() {
     dfs quota report /scratch | grep 'user 1703 (full)'
     equal "$(with scratcher --json quota report / | grep -o '"id":[0-9]*' | sort -u)" '"id":0'
     fails "" with scratcher quota clear / --all-owners
+    mkdir work/leaving
+    install -o 1704 project/file work/leaving/linked
+    ln work/leaving/linked work/linked
+    mv work/leaving ../left
+    rm -r ../left
+    sync .
+    equal "$(used user 1704)" 131072
+    fails "for user 1703" dfs cp -a /scratch/work/first /scratch/work/copy
     dfs quota clear /scratch --all-owners
     chown 1703 work/second
 }
