@@ -11,6 +11,7 @@ use super::errno::Errno;
 use super::handles::HandleId;
 use super::page_cache::Fills;
 use super::rights::{is_refusal, owner_of};
+use crate::options::kernel_options;
 
 const SET_USER_ID: u16 = 0o4000;
 pub(super) const SET_GROUP_ID: u16 = 0o2000;
@@ -76,6 +77,9 @@ impl Fs {
         };
         if set.size_bytes.is_some() {
             self.sizes.settle().await;
+            if kernel_options().private_acl {
+                Box::pin(self.drop_privilege(who, &attr)).await?;
+            }
         }
         if set.uid.is_some() || set.gid.is_some() {
             self.known.owner_set(&attr);
@@ -126,7 +130,8 @@ impl Fs {
     /// for a file that has none, as `attr` knows it; one that has got them since loses them when the bytes are
     /// committed.
     pub async fn drop_privilege(&self, who: Requester, attr: &Attr) -> Result<(), Errno> {
-        if who.uid == 0 || privilege(attr.mode) == 0 {
+        // The server for which `private_acl` exists acts as root for all its users.
+        if privilege(attr.mode) == 0 || (who.uid == 0 && !kernel_options().private_acl) {
             return Ok(());
         }
         // The other bits stay as they are now, not as they were when the file was opened.

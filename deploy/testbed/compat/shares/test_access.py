@@ -18,6 +18,10 @@ def test_clients_have_the_permissions_of_their_users_and_root_has_none(share: Sh
     assert (file.stat().st_uid, file.stat().st_gid) == (USERS["member"], TEAM)
     file.chmod(0o664)
     assert client_of(share, "outsider").get("file") == b"data"
+    if share.protocol == "nfs":
+        file.chmod(0o4777)
+        client_of(share, "outsider").put("file", b"")
+        assert file.stat().st_mode & 0o7777 == 0o777
     file.chmod(0o660)
     for user in ["outsider", "root"]:
         with pytest.raises(ClientError, match=DENIED):

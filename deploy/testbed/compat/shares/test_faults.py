@@ -115,6 +115,8 @@ def test_a_client_continues_its_open_file_on_a_standby_with_another_device_numbe
 
 def test_the_server_stops_when_its_mount_is_killed_or_unmounted(share: Share) -> None:
     machine = share.start()
+    with open(f"/proc/{machine.process.pid}/mounts") as outside:
+        assert share.mount_point not in outside.read(), "local accounts can reach the mount"
     subprocess.run(["nsenter", "-at", str(machine.server()), "umount", "-il", share.mount_point], check=True)
     assert machine.process.wait(DEADLINE_S) == 1
     machine = share.start()

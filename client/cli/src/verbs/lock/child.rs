@@ -58,11 +58,7 @@ impl Child {
             unix::signal(SignalKind::child()).map_err(|error| Failure::io("cannot listen for signals", &error))?;
         let mut command = std::process::Command::new(program);
         command.args(arguments).env("DFS_FENCING_TOKEN", token.to_string()).env_remove(SOCKET_VARIABLE);
-        // SAFETY: the closure makes one system call and does not allocate, which is allowed between fork and exec.
-        #[allow(unsafe_code)]
-        unsafe {
-            command.pre_exec(|| Ok(process::set_parent_process_death_signal(Some(Signal::KILL))?));
-        }
+        die_with_parent(&mut command);
         let pid = command.spawn().map(|child| Pid::from_child(&child)).map_err(|error| {
             let mut failure = Failure::io(format!("cannot run {}", program.display()), &error);
             failure.exit = Exit::Code(if error.kind() == io::ErrorKind::NotFound { 127 } else { 126 });
@@ -185,5 +181,14 @@ fn signal_all(processes: &[(Pid, OwnedFd)], signal: Signal) {
     for (_, handle) in processes {
         // The process may have just ended.
         let _ = process::pidfd_send_signal(handle, signal);
+    }
+}
+
+/// Has the kernel kill the process when the thread that starts it ends.
+pub fn die_with_parent(command: &mut std::process::Command) {
+    // SAFETY: the closure makes one system call and does not allocate, which is allowed between fork and exec.
+    #[allow(unsafe_code)]
+    unsafe {
+        command.pre_exec(|| Ok(process::set_parent_process_death_signal(Some(Signal::KILL))?));
     }
 }

@@ -19,7 +19,7 @@ use crate::context::Context;
 use crate::error::{Failure, Result};
 use crate::local::mounts;
 use crate::role;
-use crate::verbs::lock::child::{adopt_orphans, kill_descendants};
+use crate::verbs::lock::child::{adopt_orphans, die_with_parent, kill_descendants};
 
 /// SMB clients rarely flush, and NFS clients resend unstable writes only after a restart of the server. Only `sync`
 /// therefore keeps an acknowledged write when the mount dies. `retry` limits the wait for the cluster to a minute.
@@ -92,7 +92,12 @@ fn restart_under_lock(context: &Context, share: &Share) -> Result {
     tracing::info!(share = %share.name, protocol, "standing by until the share's lock is free");
     let mut command = dfs_with_key(share, "state")?;
     let program = command.get_program().to_owned();
-    command.arg("lock").arg(format!("dfs:/{protocol}.lock")).arg("--").arg(program).args(crate::logging::format_flag());
+    command.arg("lock").arg(format!("dfs:/{protocol}.lock")).arg("--");
+    // Local accounts must not reach the mounts. The units have a namespace of their own, and may not create another.
+    if !std::env::var("RUNTIME_DIRECTORY").is_ok_and(|directory| directory == share.run_directory()) {
+        command.args(["unshare", "--mount", "--propagation", "slave"]);
+    }
+    command.arg(program).args(crate::logging::format_flag());
     command.args(["share", "serve", "--locked", protocol]).arg(&share.name);
     command.envs(context.global.log.iter().map(|filter| ("DFS_LOG", filter)));
     Err(Failure::io("cannot run `dfs lock`", &command.exec()))
@@ -170,6 +175,7 @@ struct Processes(Vec<(&'static str, Child)>);
 
 impl Processes {
     fn start(&mut self, name: &'static str, command: &mut Command) -> Result {
+        die_with_parent(command);
         // Samba signals its whole process group when it ends.
         let child = command.stdin(Stdio::null()).process_group(0).spawn();
         self.0.push((name, child.map_err(|error| Failure::io(format!("cannot start {name}"), &error))?));
