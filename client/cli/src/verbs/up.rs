@@ -74,6 +74,9 @@ pub async fn run(context: &Context, args: Args) -> Result {
         mounts::check_device()
             .map_err(|failure| failure.cause("nothing was started; `dfs up` also works without --mount"))?;
     }
+    if args.fs.is_some_and(|fs| fs.size_bytes < 256 << 20) {
+        context.out.warning("a namenode can fill an image below 256 MiB at once, and then refuses changes");
+    }
     layout.claim()?;
     let _lock = layout.lock_folder()?;
     let (settings, mut config, _claim) = prepare(&args, &layout)?;
