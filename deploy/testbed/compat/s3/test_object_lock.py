@@ -195,6 +195,8 @@ def test_another_user_needs_a_grant_for_each_action(alice: Any, bob: Any, vault:
 def test_a_version_is_private_once_a_mount_removes_its_file(cluster: Cluster, alice: Any, bob: Any, vault: str) -> None:
     top = cluster.mount / "buckets" / vault
     top.chmod(0o777)
+    grant = {"Effect": "Allow", "Principal": "*", "Resource": f"arn:aws:s3:::{vault}/removed"}
+    alice.put_bucket_policy(Bucket=vault, Policy=json.dumps({"Statement": {**grant, "Action": "s3:GetObjectVersion"}}))
     hidden = [put(alice, vault, key, **lock()) for key in ["d/k", "removed", "removed", "promoted"]]
     hidden.append(put(alice, vault, "held"))
     alice.put_object_legal_hold(**hidden[-1], LegalHold={"Status": "ON"})
