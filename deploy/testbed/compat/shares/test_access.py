@@ -20,7 +20,7 @@ def test_clients_have_the_permissions_of_their_users_and_root_has_none(share: Sh
     assert client_of(share, "outsider").get("file") == b"data"
     if share.protocol == "nfs":
         file.chmod(0o4777)
-        client_of(share, "outsider").put("file", b"")
+        client_of(share).put("file", b"")
         assert file.stat().st_mode & 0o7777 == 0o777
     file.chmod(0o660)
     for user in ["outsider", "root"]:
