@@ -15,7 +15,7 @@ fn dfs(bed: &Bed, args: &[&str]) -> (i32, String) {
 
 #[test]
 fn every_mistake_has_its_exit_code_and_says_what_to_do() {
-    let bed = Bed::start(1, 3, &[]);
+    let bed = Bed::start_with_default_mounts(1, 3, 1, &[]);
     let data = bed.cluster.dir().to_str().unwrap().to_owned();
     let long_name = format!("/{}", "x".repeat(256));
     let local = bed.dir.path().join("local");
@@ -57,7 +57,7 @@ fn a_config_of_another_shape_is_refused_with_the_key_that_is_wrong() {
 
 #[test]
 fn a_second_process_on_a_node_s_folder_and_a_foreign_folder_are_refused() {
-    let bed = Bed::start(1, 3, &[]);
+    let bed = Bed::start_with_default_mounts(1, 3, 1, &[]);
     let config = bed.cluster.dir().join("dn1").join("datanode.toml");
     let output = Command::new(program()).arg("datanode").arg("--config").arg(&config).output().unwrap();
     let stderr = String::from_utf8(output.stderr).unwrap();

@@ -13,7 +13,7 @@ use crate::bed::{Bed, DEADLINE, program};
 
 #[test]
 fn what_was_put_recursively_is_got_back_the_same() {
-    let bed = Bed::start(1, 3, &[]);
+    let bed = Bed::start_with_default_mounts(1, 3, 1, &[]);
     let source = bed.dir.path().join("source");
     for n in 0..40usize {
         let folder = source.join(format!("folder{}", n % 5));
@@ -46,7 +46,7 @@ fn what_was_put_recursively_is_got_back_the_same() {
 
 #[test]
 fn data_goes_to_stdout_and_json_is_json() {
-    let bed = Bed::start(1, 3, &[]);
+    let bed = Bed::start_with_default_mounts(1, 3, 1, &[]);
     fs::write(bed.mount().join("file"), "line 1\nline 2\nline 3\n").unwrap();
     assert_eq!(bed.cluster.run(["cat", "/file"]).unwrap(), "line 1\nline 2\nline 3\n");
     assert_eq!(bed.cluster.run(["tail", "-n", "1", "/file"]).unwrap(), "line 3\n");
@@ -63,7 +63,7 @@ fn data_goes_to_stdout_and_json_is_json() {
 
 #[test]
 fn modes_links_times_and_sizes_are_set_and_shown() {
-    let bed = Bed::start(1, 3, &[]);
+    let bed = Bed::start_with_default_mounts(1, 3, 1, &[]);
     bed.cluster.run(["mkdir", "-p", "/a/b"]).unwrap();
     bed.cluster.run(["touch", "/a/b/file"]).unwrap();
     bed.cluster.run(["chmod", "640", "/a/b/file"]).unwrap();
@@ -82,7 +82,7 @@ fn modes_links_times_and_sizes_are_set_and_shown() {
 
 #[test]
 fn get_copies_what_a_file_has_when_its_turn_comes() {
-    let bed = Bed::start(1, 3, &[]);
+    let bed = Bed::start_with_default_mounts(1, 3, 1, &[]);
     let file = bed.mount().join("grows");
     fs::write(&file, "short").unwrap();
     let into = bed.dir.path().join("into");
@@ -120,7 +120,7 @@ fn names(dir: &Path) -> Vec<String> {
 
 #[test]
 fn a_copy_that_is_told_to_stop_leaves_nothing_and_nohup_keeps_it_going() {
-    let bed = Bed::start(1, 3, &[]);
+    let bed = Bed::start_with_default_mounts(1, 3, 1, &[]);
     let send = |child: &Child, signal| kill_process(Pid::from_child(child), signal).unwrap();
     for signal in [Signal::TERM, Signal::HUP, Signal::INT] {
         // These tests may have been started by `nohup` themselves.

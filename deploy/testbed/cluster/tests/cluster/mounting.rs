@@ -137,7 +137,7 @@ fn a_subdir_is_all_that_its_mount_shows() {
     promised(
         "nothing outside that directory can be reached through the mount, and `..` at the top is the directory that holds the mount point.",
     );
-    let bed = Bed::start(1, 3, &[]);
+    let bed = Bed::start_with_default_mounts(1, 3, 1, &[]);
     let whole = bed.mount();
     fs::create_dir_all(whole.join("a/b/inside")).unwrap();
     fs::write(whole.join("a/secret"), b"outside").unwrap();
@@ -182,7 +182,7 @@ fn a_mount_that_was_unmounted_leaves_the_next_mount_alone() {
     if !is_root() {
         return;
     }
-    let bed = Bed::start(1, 3, &[]);
+    let bed = Bed::start_with_default_mounts(1, 3, 1, &[]);
     let (worker, next) = (bed.cluster.worker_pid("m1").unwrap(), Mount::point(&bed, "next"));
     kill_process(worker, Signal::STOP).unwrap();
     let unmounted = Command::new("umount").args(["-i", "-c", "-l"]).arg(bed.mount()).output();
@@ -199,7 +199,7 @@ fn squashed_users_are_somebody_else_to_the_cluster() {
     if !is_root() {
         return;
     }
-    let bed = Bed::start(1, 3, &[]);
+    let bed = Bed::start_with_default_mounts(1, 3, 1, &[]);
     set_mode(bed.dir.path(), 0o755);
     set_mode(&bed.mount(), 0o1777);
     fs::write(bed.mount().join("of-root"), b"secret").unwrap();
@@ -251,7 +251,7 @@ fn a_squashed_user_cannot_remove_set_id_bits_or_capabilities_of_others() {
     if !is_root() {
         return;
     }
-    let bed = Bed::start(1, 3, &[]);
+    let bed = Bed::start_with_default_mounts(1, 3, 1, &[]);
     let (project, program) = (bed.mount().join("project"), bed.mount().join("program"));
     fs::create_dir(&project).unwrap();
     fs::write(&program, b"").unwrap();

@@ -10,7 +10,7 @@ use crate::manual::shell;
 
 #[test]
 fn a_killed_backup_and_a_saved_check_continue_where_they_stopped() {
-    let bed = Bed::start(1, 3, &[]);
+    let bed = Bed::start_with_default_mounts(1, 3, 1, &[]);
     let (cluster, dir) = (&bed.cluster, bed.dir.path());
     let run = |script: &str| shell(&bed, dir, &format!("export DFS_CLUSTER='{}'; {script}", cluster.dir().display()));
     run("seq 10000 > source; dfs put source /source");
