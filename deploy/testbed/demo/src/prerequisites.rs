@@ -191,6 +191,10 @@ pub fn install_for_change_feed() -> Result<()> {
     install_missing(&[("kcat", &["/usr/bin/kcat"]), ("jq", &["/usr/bin/jq"])])
 }
 
+pub fn install_curl() -> Result<()> {
+    install_missing(&[("curl", &["/usr/bin/curl"])])
+}
+
 pub fn install_browser() -> Result<()> {
     install_missing(&[CHROMIUM])
 }

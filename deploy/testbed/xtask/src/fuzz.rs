@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 use crate::run::{must, target_dir, workspace};
 use crate::tools::CARGO_FUZZ;
 
-const TARGETS: [&str; 9] = ["wire", "fragments", "framing", "chunk_file", "packed", "journal", "acl", "s3", "hdfs"];
+pub const TARGETS: [&str; 9] = ["wire", "fragments", "framing", "chunk_file", "packed", "journal", "acl", "s3", "hdfs"];
 
 #[derive(clap::Args)]
 pub struct Options {
@@ -19,6 +19,11 @@ pub struct Options {
     /// How long to run each target
     #[arg(long, value_name = "N", default_value_t = 600, value_parser = clap::value_parser!(u64).range(1..))]
     seconds: u64,
+}
+
+/// Runs one target for long enough to show that it builds and accepts the simplest inputs.
+pub fn run_briefly(target: &str) -> Result<()> {
+    run(&Options { targets: vec![target.to_owned()], seconds: 20 })
 }
 
 pub fn run(options: &Options) -> Result<()> {
@@ -47,4 +52,18 @@ fn seed_with_golden_messages(corpus: &Path) -> Result<()> {
         fs::write(corpus.join(format!("golden-{number}")), bytes.collect::<Result<Vec<u8>, _>>()?)?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn every_fuzz_target_is_listed() {
+        let files = fs::read_dir(workspace().join("deploy/testbed/fuzz/targets")).unwrap();
+        let files: BTreeSet<_> = files.map(|file| file.unwrap().file_name().into_string().unwrap()).collect();
+        assert_eq!(files, BTreeSet::from(TARGETS.map(|target| format!("{target}.rs"))));
+    }
 }

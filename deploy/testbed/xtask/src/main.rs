@@ -15,7 +15,10 @@ mod package;
 mod programs;
 mod release;
 mod released;
+mod server;
+mod soak;
 mod systemd;
+mod tables;
 mod test;
 mod tools;
 mod torture;
@@ -44,6 +47,8 @@ enum Task {
     Compat(compat::Options),
     /// Inject crashes, partitions, full disks and corruption into a local cluster, and check its guarantees
     Torture(torture::Options),
+    /// Run mixed work under random faults for a given time, and check the data and that resource use levels off
+    Soak(soak::Options),
     /// Upgrade a cluster from the previous release under load, roll it back, upgrade it again and finalize
     Upgrade(upgrade::Options),
     /// Save a data directory in the current format, as a fixture that later versions must be able to open
@@ -62,6 +67,8 @@ enum Task {
     Workflows,
     /// Run the commands of the README and of docs/install.md in a sandbox, and check the links between documents
     Manual(manual::Options),
+    /// Rewrite the manual's tables of flags, settings and metrics from the program
+    Tables(tables::Options),
     /// Build the manual as a searchable site in target/book
     Book,
     /// Run the package's services under systemd in a container, and renew their certificates
@@ -81,9 +88,11 @@ fn main() -> ExitCode {
         Task::Programs(options) => programs::run(&options),
         Task::Compat(options) => compat::run(&options),
         Task::Torture(options) => torture::run(&options),
+        Task::Soak(options) => soak::run(&options),
         Task::Upgrade(options) => upgrade::run(&options),
         Task::Fixture(options) => fixture::run(&options),
         Task::ReleasedItems(options) => released::run(&options),
+        Task::Tables(options) => tables::run(&options),
         Task::Book => manual::book::run(),
         Task::Fix => test::fix(),
         Task::Bench(options) => bench::run(&options),

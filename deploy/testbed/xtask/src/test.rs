@@ -1,17 +1,19 @@
 //! `cargo xtask test`: what must pass before a change lands.
 
 mod executables;
+mod progress;
 mod steps;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use dfs_cluster::{Cluster, Layout};
 
-use crate::run::{cargo, must, output, program, workspace};
-use crate::{compat, kubernetes, manual, prerequisites, programs, systemd, tools, torture};
-use executables::{Build, Executable};
+use crate::run::{cargo, must, output, program, target_dir, workspace};
+use crate::{compat, fuzz, kubernetes, manual, prerequisites, programs, systemd, tables, tools, torture};
+use executables::{ALL_TARGETS, Build, Executable};
+use progress::Progress;
 use steps::{Steps, all};
 
 /// Tests that run only with `--long`, because they are slow or need an optimised build.
@@ -84,21 +86,38 @@ const CLUSTERS_AT_ONCE: usize = 3;
 /// The programs that run on a mount without `--long`.
 const SHORT_PROGRAMS: [&str; 5] = ["tar", "rsync", "sqlite-wal", "pjdfstest", "fsck"];
 
+const MODEL_TEST: &str = "model::runner::the_cluster_agrees_with_the_model";
+
+/// How many seeds of the model test a long run adds to the fixed ones.
+const FRESH_SEEDS: u64 = 5;
+
 #[derive(clap::Args)]
 pub struct Options {
     /// Skip the tests that start clusters and mounts
     #[arg(long)]
     quick: bool,
-    /// Optimise the tests, and add the slow tests, all programs on the mount, more faults and the demo
+    /// Optimise the tests, and add the slow tests, all programs on the mount, more faults, fuzzing and the demo
     #[arg(long, conflicts_with = "quick")]
     long: bool,
+    /// Skip the parts that passed in an earlier long run of the same files
+    #[arg(long, requires = "long", conflicts_with_all = ["quick", "only"])]
+    resume: bool,
+    /// Run only the cluster test of this name, or else those whose names contain it
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["quick", "long"])]
+    only: Option<String>,
+    /// With --only, use this dfs binary instead of building one
+    #[arg(long, value_name = "FILE", requires = "only", conflicts_with_all = ["quick", "long"])]
+    program: Option<PathBuf>,
 }
 
 pub fn run(options: &Options) -> Result<()> {
     // A long run takes hours, so it reports every failure.
     let mut steps = Steps::new(options.long);
     let skipped = executables::skipped_list();
-    let result = run_steps(options, &mut steps);
+    let result = match &options.only {
+        Some(name) => steps.step("cluster tests", || run_selected(name, options.program.as_deref())),
+        None => run_steps(options, &progress(options)?, &mut steps),
+    };
     let result = all([steps.finish(), result]);
     // The file exists only if a test could not run.
     if let Ok(list) = std::fs::read_to_string(&skipped) {
@@ -108,14 +127,50 @@ pub fn run(options: &Options) -> Result<()> {
     result
 }
 
-fn run_steps(options: &Options, steps: &mut Steps) -> Result<()> {
+fn progress(options: &Options) -> Result<Progress> {
+    let seed = torture::seed_of_now();
+    if options.long && workspace().join(".git").exists() {
+        return Progress::open(&workspace(), &target_dir()?.join("long-tests"), options.resume, seed);
+    }
+    ensure!(!options.resume, "--resume needs a git checkout");
+    Ok(Progress::unrecorded(seed))
+}
+
+/// The mount tests and the cluster tests also use the tools of the other suites.
+fn install_for_clusters() -> Result<()> {
+    prerequisites::install_for_programs()?;
+    prerequisites::install_for_torture()?;
+    prerequisites::install_for_cluster_tests()
+}
+
+fn find<'a>(executables: &'a [Executable], package: &str, name: &str) -> Result<&'a Executable> {
+    executables.iter().find(|tests| tests.is(package, name)).with_context(|| format!("the {name} tests are missing"))
+}
+
+fn run_selected(name: &str, ready: Option<&Path>) -> Result<()> {
+    prerequisites::install()?;
+    install_for_clusters()?;
+    let executables = executables::build(Build::Quick, &[&["--test", "cluster"]])?;
+    let cluster = find(&executables, "deploy/testbed/cluster", "cluster")?;
+    let tests = cluster.tests()?;
+    let arguments = [vec!["--exact"], select(&tests, name)?].concat();
+    cluster_tests(&program(ready)?, cluster, &arguments)
+}
+
+fn select<'a>(tests: &'a [String], name: &str) -> Result<Vec<&'a str>> {
+    let mut selected: Vec<_> = tests.iter().map(String::as_str).filter(|test| test.contains(name)).collect();
+    ensure!(!selected.is_empty(), "no cluster test has `{name}` in its name");
+    if selected.contains(&name) {
+        selected.retain(|test| *test == name);
+    }
+    Ok(selected)
+}
+
+fn run_steps(options: &Options, progress: &Progress, steps: &mut Steps) -> Result<()> {
     steps.step("prerequisites", || {
         prerequisites::install()?;
-        // All of it now: the mount tests run some of the programs, too.
         if !options.quick {
-            prerequisites::install_for_programs()?;
-            prerequisites::install_for_torture()?;
-            prerequisites::install_for_cluster_tests()?;
+            install_for_clusters()?;
         }
         if options.long {
             prerequisites::install_applications()?;
@@ -136,16 +191,18 @@ fn run_steps(options: &Options, steps: &mut Steps) -> Result<()> {
         steps.step("clippy", clippy)?;
     }
     let build = if options.long { Build::Optimised } else { Build::Quick };
-    let executables = steps.step("build the tests", || executables::build(build))?;
+    let executables = steps.step("build the tests", || executables::build(build, ALL_TARGETS))?;
     let skipped = if options.long { Vec::new() } else { skip_long_tests(&executables)? };
-    let find = |package, name| executables.iter().find(|tests| tests.is(package, name)).context("tests are missing");
-    let (cluster, mount) = (find("deploy/testbed/cluster", "cluster")?, find("fuse", "mount")?);
-    steps.check("documentation tests", || must(build.cargo_test().arg("--doc")))?;
+    let cluster = find(&executables, "deploy/testbed/cluster", "cluster")?;
+    let mount = find(&executables, "fuse", "mount")?;
+    let check_once =
+        |steps: &mut Steps, name, work: &dyn Fn() -> Result<()>| steps.check(name, || progress.once(name, work));
+    check_once(steps, "documentation tests", &|| must(build.cargo_test().arg("--doc")))?;
     let unit_tests = || {
         let is_unit = |tests: &&Executable| ![cluster, mount].iter().any(|other| std::ptr::eq(*tests, *other));
         // Without arguments, a micro-benchmark runs once.
         let run = |tests: &Executable| must(tests.command().args(if tests.is_benchmark { &[] } else { &skipped[..] }));
-        all(executables.iter().filter(is_unit).map(run))
+        all(executables.iter().filter(is_unit).map(|tests| progress.once(&tests.file_name(), || run(tests))))
     };
     if options.quick {
         return steps.step("unit tests", unit_tests);
@@ -154,24 +211,45 @@ fn run_steps(options: &Options, steps: &mut Steps) -> Result<()> {
     steps
         .check("unit tests and the program", || beside(unit_tests, || program(None).map(|path| built = Some(path))))?;
     let program = built.context("the program was not built")?;
+    check_once(steps, "tables of the manual", &|| tables::check(&program))?;
     steps.check("cluster, mount and clippy", || {
-        beside(|| cluster_and_mount_tests(&program, cluster, mount, &skipped), clippy)
+        let cluster = || progress.once("cluster tests", || cluster_tests(&program, cluster, &skipped));
+        let mount = || progress.once("mount tests", || mount_tests(&program, mount).context("mount tests"));
+        beside(|| side_by_side(cluster, mount), || progress.once("clippy", clippy))
     })?;
-    steps.check("package and manual", || manual::run_pages(&program, true))?;
+    check_once(steps, "package and manual", &|| manual::run_pages(&program, true))?;
     let only: &[&str] = if options.long { &[] } else { &SHORT_PROGRAMS };
     steps.check("programs and faults", || {
+        let programs = || progress.once("programs", || programs::run_named(&program, only));
+        let gateways = || progress.once("gateways", || compat::run_for_test(&program, options.long));
+        let faults = || progress.once("faults", || torture::run_for_test(&program, options.long));
         // Both mostly wait. The cells have their own disks and network namespaces.
-        let programs = || all([programs::run_named(&program, only), compat::run_for_test(&program, options.long)]);
-        side_by_side(programs, || torture::run_for_test(&program, options.long).context("fault injection"))
+        side_by_side(|| all([programs(), gateways()]), || faults().context("fault injection"))
     })?;
     if options.long {
-        steps.check("programs under restarts", || programs::run_under_restarts(&program))?;
-        steps.check("services under systemd", || systemd::run_units(&program))?;
-        steps.check("chart in Kubernetes", || kubernetes::run_chart(&program))?;
-        steps.check("workflows", crate::release::check_workflows)?;
-        steps.check("demo", || must(&mut cargo(["xtask", "demo", "--once"])))?;
+        let simulation = find(&executables, "deploy/testbed/cluster", "simulation")?;
+        steps.check("model with fresh seeds", || fresh_seeds(simulation, progress))?;
+        let fuzz = |target| progress.once(&format!("fuzz target {target}"), || fuzz::run_briefly(target));
+        steps.check("fuzz targets", || all(fuzz::TARGETS.map(fuzz)))?;
+        check_once(steps, "programs under restarts", &|| programs::run_under_restarts(&program))?;
+        check_once(steps, "services under systemd", &|| systemd::run_units(&program))?;
+        check_once(steps, "chart in Kubernetes", &|| kubernetes::run_chart(&program))?;
+        check_once(steps, "workflows", &crate::release::check_workflows)?;
+        check_once(steps, "demo", &|| must(&mut cargo(["xtask", "demo", "--once"])))?;
     }
     Ok(())
+}
+
+fn fresh_seeds(simulation: &Executable, progress: &Progress) -> Result<()> {
+    ensure!(simulation.tests()?.iter().any(|test| test == MODEL_TEST), "the test {MODEL_TEST} does not exist");
+    let seeds: Vec<_> = (progress.seed..progress.seed + FRESH_SEEDS).collect();
+    eprintln!("seeds {seeds:?}");
+    let run = |seed: u64| {
+        let mut test = simulation.command();
+        test.args(["--exact", MODEL_TEST, "--nocapture"]).env("DFS_SIM_SEED", seed.to_string());
+        must(test.env_remove("DFS_SIM_SEEDS")).with_context(|| format!("seed {seed}"))
+    };
+    all(seeds.into_iter().map(|seed| progress.once(&format!("seed {seed}"), || run(seed))))
 }
 
 /// Runs tests, which mostly wait, and gives a compiler the processor time that they leave.
@@ -192,8 +270,7 @@ fn side_by_side(first: impl FnOnce() -> Result<()>, second: impl FnOnce() -> Res
 }
 
 fn clippy() -> Result<()> {
-    // `--all-targets` leaves out the mount tests, which run only when asked for by name.
-    for targets in [&["--all-targets"][..], &["--test", "mount"]] {
+    for &targets in ALL_TARGETS {
         let mut clippy = cargo(["clippy", "--release", "--workspace"]);
         clippy.args(targets).args(["--", "--deny", "warnings"]);
         // The output is captured, so that warnings appear in the error and not between the lines of the tests.
@@ -202,13 +279,12 @@ fn clippy() -> Result<()> {
     Ok(())
 }
 
-fn cluster_and_mount_tests(program: &Path, cluster: &Executable, mount: &Executable, skipped: &[&str]) -> Result<()> {
+fn cluster_tests(program: &Path, cluster: &Executable, arguments: &[&str]) -> Result<()> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let path = std::env::join_paths([tools::prometheus()?].into_iter().chain(std::env::split_paths(&path)))?;
     let mut tests = cluster.command();
-    tests.arg(format!("--test-threads={CLUSTERS_AT_ONCE}")).args(skipped);
-    tests.env("DFS_TEST_PROGRAM", program).env("PATH", path);
-    side_by_side(|| must(&mut tests), || mount_tests(program, mount).context("mount tests"))
+    tests.arg(format!("--test-threads={CLUSTERS_AT_ONCE}")).args(arguments);
+    must(tests.env("DFS_TEST_PROGRAM", program).env("PATH", path))
 }
 
 /// The arguments that skip `LONG_TESTS`. A name that matches no test is an error.
@@ -258,4 +334,17 @@ fn mount_tests(program: &Path, tests: &Executable) -> Result<()> {
 
 fn mount_tests_on(tests: &Executable, first: &Path, second: &Path) -> Result<()> {
     must(tests.command().env("DFS_TEST_MOUNT", first).env("DFS_TEST_MOUNT2", second))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_name_selects_one_test_and_an_unknown_name_is_an_error() {
+        let tests = ["trash::restores", "trash::restores_links", "keys::expire"].map(str::to_owned);
+        assert_eq!(select(&tests, "trash::restores").unwrap(), ["trash::restores"]);
+        assert_eq!(select(&tests, "trash::").unwrap(), ["trash::restores", "trash::restores_links"]);
+        assert!(select(&tests, "quotas").is_err());
+    }
 }

@@ -134,7 +134,7 @@ fn find(name: &str) -> Result<&'static Cell> {
     cell.with_context(|| format!("there is no cell {name}; there are {}", names.join(", ")))
 }
 
-fn seed_of_now() -> u64 {
+pub fn seed_of_now() -> u64 {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     now.as_secs()
 }

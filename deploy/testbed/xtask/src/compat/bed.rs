@@ -1,17 +1,16 @@
 //! A local cluster with three HDFS gateways and a mount.
 
 use std::fs;
-use std::net::{SocketAddr, TcpStream};
-use std::os::unix::process::CommandExt;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use dfs_cluster::{Cluster, Layout, ReservedPort};
-use serde_json::Value;
 
-use crate::programs::run::{Running, kill_group};
+use crate::programs::run::Running;
+use crate::server::{S3Key, Server};
 
 const START_DEADLINE: Duration = Duration::from_secs(60);
 const HEALTH_DEADLINE: Duration = Duration::from_secs(180);
@@ -20,22 +19,13 @@ const SUITE_DEADLINE: Duration = Duration::from_secs(1200);
 
 pub struct Bed {
     /// Before the cluster, so that they are dropped first.
-    gateways: Vec<Gateway>,
+    gateways: Vec<Server>,
     pub cluster: Cluster,
     pub program: PathBuf,
     /// For logs and local files.
     pub dir: PathBuf,
     /// The environment variables by which the suites find the gateways and the mount.
     variables: Vec<(String, String)>,
-}
-
-/// Killed when it is dropped.
-pub struct Gateway(std::process::Child);
-
-impl Drop for Gateway {
-    fn drop(&mut self) {
-        kill_group(&mut self.0).unwrap_or_else(|error| eprintln!("{error:#}"));
-    }
 }
 
 impl Bed {
@@ -79,28 +69,19 @@ impl Bed {
     }
 
     /// Starts a gateway that serves only S3, creates a bucket, and gives the client the address and a key.
-    pub fn start_s3_gateway(&self, bucket: &str, client: &mut Command) -> Result<Gateway> {
+    pub fn start_s3_gateway(&self, bucket: &str, client: &mut Command) -> Result<Server> {
         let port = ReservedPort::reserve()?;
         let addr = port.addr;
         let gateway = self.spawn_gateway("S3", &mut self.cluster.dfs(["gateway", &format!("--s3={addr}")]), &[addr])?;
         self.cluster.run(["mkdir", "-p", &format!("/buckets/{bucket}")])?;
-        let key: Value = serde_json::from_str(&self.cluster.run(["s3", "key", "add", "root", "--json"])?)?;
-        for (variable, field) in [("S3_ACCESS_KEY", "access_key"), ("S3_SECRET_KEY", "secret_key")] {
-            client.env(variable, key[field].as_str().with_context(|| format!("the new key has no {field}"))?);
-        }
+        let key = S3Key::add(&self.cluster)?;
+        client.env("S3_ACCESS_KEY", key.access).env("S3_SECRET_KEY", key.secret);
         client.env("S3_ADDRESS", addr.to_string()).env("AWS_EC2_METADATA_DISABLED", "true");
         Ok(gateway)
     }
 
-    fn spawn_gateway(&self, name: &str, command: &mut Command, addrs: &[SocketAddr]) -> Result<Gateway> {
-        let log = fs::File::create(self.dir.join(format!("gateway-{name}.log")))?;
-        let mut gateway = Gateway(command.stdout(log.try_clone()?).stderr(log).process_group(0).spawn()?);
-        let end = Instant::now() + START_DEADLINE;
-        while !addrs.iter().all(|addr| TcpStream::connect(addr).is_ok()) {
-            ensure!(gateway.0.try_wait()?.is_none() && Instant::now() < end, "gateway {name} did not start");
-            std::thread::sleep(Duration::from_millis(20));
-        }
-        Ok(gateway)
+    fn spawn_gateway(&self, name: &str, command: &mut Command, addrs: &[SocketAddr]) -> Result<Server> {
+        Server::start(command, &self.dir.join(format!("gateway-{name}.log")), addrs)
     }
 
     /// Starts a suite in a new directory, with its output in a log.

@@ -41,6 +41,11 @@ impl Executable {
         self.package.ends_with(package) && self.name == name
     }
 
+    /// Unlike the target's name, this is unique in the workspace.
+    pub fn file_name(&self) -> String {
+        self.path.file_name().unwrap_or_default().to_string_lossy().into_owned()
+    }
+
     pub fn command(&self) -> Command {
         eprintln!("-- {} in {}", self.name, self.package.display());
         self.silent_command()
@@ -66,10 +71,13 @@ pub fn skipped_list() -> PathBuf {
     std::env::temp_dir().join(format!("dfs-skipped-tests-{}", std::process::id()))
 }
 
-pub fn build(build: Build) -> Result<Vec<Executable>> {
+/// `--all-targets` leaves out the mount tests, which run only when asked for by name.
+pub const ALL_TARGETS: &[&[&str]] = &[&["--all-targets"], &["--test", "mount"]];
+
+/// Runs cargo once for each selection of targets.
+pub fn build(build: Build, selections: &[&[&str]]) -> Result<Vec<Executable>> {
     let mut executables = Vec::new();
-    // `--all-targets` leaves out the mount tests, which run only when asked for by name.
-    for targets in [&["--all-targets"][..], &["--test", "mount"]] {
+    for &targets in selections {
         let mut cargo = build.cargo_test();
         cargo.args(["--no-run", "--message-format=json-render-diagnostics"]).args(targets);
         let built = cargo.stderr(Stdio::inherit()).output().context("cargo test --no-run")?;

@@ -1,0 +1,128 @@
+//! Measures the processes, the metadata and the disks during a soak test.
+
+use std::collections::HashMap;
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use rustix::process::{Pid, getpid};
+use serde_json::Value;
+
+use super::bed::{Bed, MEASURED};
+use super::report::Report;
+use super::trend::{COUNT, DISK, MEMORY, MEMORY_WITHOUT_ROCKSDB, METADATA, NAMENODE_MEMORY};
+use crate::server::{http_addr, metrics};
+
+const INTERVAL: Duration = Duration::from_secs(15);
+const MIB: f64 = (1 << 20) as f64;
+
+pub fn run(bed: &Bed, report: &Report) -> Result<()> {
+    let pids = MEASURED.iter().map(|name| bed.pid(name)).collect::<Result<Vec<_>>>()?;
+    let mut ticks = processor_ticks(bed);
+    let ticks_before: u64 = ticks.values().sum();
+    let (mut stripes, mut saved_bytes) = (0.0_f64, 0.0_f64);
+    loop {
+        let continues = report.wait(INTERVAL);
+        for (name, pid) in MEASURED.iter().zip(&pids) {
+            ensure!(bed.pid(name)? == *pid, "{name} has restarted:\n{}", bed.cluster.log_tail(name, 5));
+            report.check(name, sample_process(bed, report, name, *pid));
+        }
+        report.check("metadata backup", sample_metadata(bed, report));
+        if let Some(found) = report.check("sampling", sample_cluster(bed, report)) {
+            (stripes, saved_bytes) = (stripes.max(found.0), saved_bytes.max(found.1));
+        }
+        ticks.extend(processor_ticks(bed));
+        if !continues {
+            break;
+        }
+    }
+    let busy_s = ticks.values().sum::<u64>().saturating_sub(ticks_before) / rustix::param::clock_ticks_per_second();
+    println!("the cluster and the workloads used {:.2} cores", busy_s as f64 / report.elapsed().as_secs_f64());
+    println!("up to {stripes} stripes existed, and compression saved up to {:.1} MiB", saved_bytes / MIB);
+    ensure!(stripes > 0.0 && saved_bytes > 0.0, "erasure coding or compression did not take effect");
+    Ok(())
+}
+
+fn proc_dir(pid: Pid) -> PathBuf {
+    format!("/proc/{}", pid.as_raw_nonzero()).into()
+}
+
+/// The processor time of each running process and of this one, with their finished children.
+fn processor_ticks(bed: &Bed) -> HashMap<Pid, u64> {
+    let ticks = |pid| {
+        let stat = fs::read_to_string(proc_dir(pid).join("stat")).ok()?;
+        let fields = stat.rsplit_once(')')?.1.split_whitespace().skip(11).take(4);
+        Some((pid, fields.filter_map(|field| field.parse::<u64>().ok()).sum()))
+    };
+    bed.processes().iter().filter_map(|name| bed.pid(name).ok()).chain([getpid()]).filter_map(ticks).collect()
+}
+
+/// The number after `name` at the start of a line.
+fn number_after(text: &str, name: &str) -> Option<f64> {
+    text.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next()?.parse().ok())
+}
+
+fn sample_process(bed: &Bed, report: &Report, name: &str, pid: Pid) -> Result<()> {
+    let status = fs::read_to_string(proc_dir(pid).join("status"))?;
+    let field = |field| number_after(&status, field).context("the process has exited");
+    report.sample(&format!("descriptors: {name}"), COUNT, fs::read_dir(proc_dir(pid).join("fd"))?.count() as f64);
+    report.sample(&format!("threads: {name}"), COUNT, field("Threads:")?);
+    // This leaves out the program's own pages, which the kernel loads and evicts.
+    let bytes = 1024.0 * (field("RssAnon:")? + field("RssShmem:")? + field("VmSwap:")?);
+    let is_namenode = name.starts_with("nn");
+    report.sample(&format!("memory: {name}"), if is_namenode { NAMENODE_MEMORY } else { MEMORY }, bytes / MIB);
+    if is_namenode && let Some(buffers) = rocksdb_bytes(bed, name) {
+        report.sample(&format!("memory: {name} without RocksDB"), MEMORY_WITHOUT_ROCKSDB, (bytes - buffers) / MIB);
+    }
+    Ok(())
+}
+
+/// RocksDB's buffers have fixed limits, but take hours to fill at this load. `None` if a fault prevents the scrape.
+fn rocksdb_bytes(bed: &Bed, name: &str) -> Option<f64> {
+    let page = metrics(http_addr(&bed.cluster, name).ok()?).ok()?;
+    // No metric covers the memtable of the Raft log. It holds the same entries as that database's write-ahead log.
+    let files = files_below(&bed.cluster.dir().join(name).join("data/log"));
+    let log: u64 = files.iter().filter(|(path, _)| has_extension(path, "log")).map(|(_, file)| file.len()).sum();
+    let memtables = number_after(&page, "dfs_rocksdb_memtable_bytes ")?;
+    Some(memtables + number_after(&page, "dfs_rocksdb_block_cache_bytes ")? + log as f64)
+}
+
+/// A backup has every live row, so its size does not depend on when RocksDB compacts.
+fn sample_metadata(bed: &Bed, report: &Report) -> Result<()> {
+    let backup: Value = serde_json::from_str(&bed.dfs("backup create backups --keep=1 --json")?)?;
+    let file = bed.dir.join(backup["path"].as_str().context("the backup has no path")?);
+    report.sample("metadata: size of a backup", METADATA, file.metadata()?.len() as f64 / 1024.0);
+    Ok(())
+}
+
+/// Returns the number of stripes, and the bytes that compression saves.
+fn sample_cluster(bed: &Bed, report: &Report) -> Result<(f64, f64)> {
+    let allocated = |dir: &Path| files_below(dir).iter().map(|(_, file)| file.blocks() as f64 * 512.0).sum::<f64>();
+    let datanodes: f64 = bed.cluster.datanodes().iter().map(|name| allocated(&bed.cluster.dir().join(name))).sum();
+    report.sample("disk: datanodes", DISK, datanodes / MIB);
+    report.sample("disk: backup repository", DISK, allocated(&bed.dir.join("repository")) / MIB);
+    let space: Value = serde_json::from_str(&bed.dfs("df --json")?)?;
+    // There may be no status during an election.
+    let status = bed.cluster.status().unwrap_or_default();
+    for name in ["files", "directories", "chunks", "sessions"] {
+        if let Some(count) = status["counts"][name].as_f64() {
+            report.sample(&format!("metadata: {name}"), COUNT, count);
+        }
+    }
+    let number = |value: &Value| value.as_f64().unwrap_or(0.0);
+    let saved_bytes = number(&space["compression"]["plain_bytes"]) - number(&space["compression"]["stored_bytes"]);
+    Ok((number(&status["erasure_coding"]["coded"]), saved_bytes))
+}
+
+fn has_extension(path: &Path, wanted: &str) -> bool {
+    path.extension().is_some_and(|extension| extension == wanted)
+}
+
+/// Skips the files that are deleted during the walk.
+fn files_below(dir: &Path) -> Vec<(PathBuf, fs::Metadata)> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    let entries = entries.filter_map(|entry| Some((entry.path(), entry.metadata().ok()?)));
+    entries.flat_map(|(path, file)| if file.is_dir() { files_below(&path) } else { vec![(path, file)] }).collect()
+}
