@@ -16,7 +16,7 @@ use dfs_proto::msg::history::{Snapshot, TreeEntry, listing_of, present};
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name, XattrKinds};
 
 use self::settings::Settings;
-pub(super) use self::steps::fill;
+pub use self::steps::fill;
 use self::steps::{PARALLEL, Restorer};
 use super::buckets::Carrier;
 use super::diff::{Aspects, Comparison, DiffKind, Difference};

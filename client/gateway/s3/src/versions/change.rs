@@ -286,7 +286,7 @@ impl<'a> Change<'a> {
         Ok((file, now))
     }
 
-    async fn new_file(&self, replication: Option<u8>) -> dfs_client::Result<File> {
+    pub(super) async fn new_file(&self, replication: Option<u8>) -> dfs_client::Result<File> {
         let new = NewFile { mode: 0o600, umask: 0, replication };
         let file = self.store.dfs.create_nameless(&ROOT, self.lock.history, new).await?;
         self.lock.require_held().await.map(|()| file)

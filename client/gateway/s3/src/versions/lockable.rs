@@ -2,12 +2,12 @@
 //! current, that file is a *copy* of the key's file, so the version survives whatever other protocols do to the key.
 
 use dfs_client::internal::protection::LockedCopy;
-use dfs_client::internal::publish_locked;
+use dfs_client::internal::{publish_locked, share_content};
 use dfs_client::proto::msg::gateway::FilePermissions;
 use dfs_client::proto::msg::meta::Op;
 use dfs_client::proto::xattr::ACCESS_ACL;
 use dfs_client::{
-    Attr, Caller, Condition, File, InodeId, Name, OpenMode, Result, SetAttr, SetTime, Timestamp, XattrName, XattrValue,
+    Attr, Caller, Condition, File, InodeId, Name, Result, SetAttr, SetTime, Timestamp, XattrName, XattrValue,
 };
 
 use super::ROOT;
@@ -92,8 +92,10 @@ impl Change<'_> {
     /// Returns a nameless file with which a lockable version can become current, and its attributes.
     pub(super) async fn clone_to_promote(&mut self, old: &Archived) -> Result<(File, Attr)> {
         let store = self.store;
-        let source = store.dfs.open(&ROOT, old.attr.inode, OpenMode::READ).await?;
-        let (file, now) = self.clone_file(&source, &old.attr).await?;
+        // Even a small file shares its data, so that a deletion works in a full cluster.
+        let file = self.new_file(Some(old.attr.replication)).await?;
+        share_content(&store.dfs, &ROOT, &file, &old.attr).await?;
+        let now = store.dfs.getattr(&ROOT, old.attr.inode).await?;
         let permissions = self.copy_access(&now, file.inode()).await?;
         let set = SetAttr { mtime: Some(SetTime::At(now.mtime)), ..SetAttr::default() };
         let attr = store.dfs.setattr(&ROOT, file.inode(), set, None).await?;
