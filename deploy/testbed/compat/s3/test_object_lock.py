@@ -5,7 +5,7 @@ import os
 import subprocess
 import uuid
 from collections.abc import Iterator
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
@@ -13,7 +13,7 @@ import pytest
 
 from bed import Cluster, complete, keys_of, part, read, refused, start
 
-NOW = datetime.now(timezone.utc).replace(microsecond=0)
+NOW = datetime.now(UTC).replace(microsecond=0)
 DAY = timedelta(days=1)
 DATA = os.urandom(10_000)
 BYPASS = {"BypassGovernanceRetention": True}
