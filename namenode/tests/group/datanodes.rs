@@ -330,7 +330,11 @@ fn a_replica_that_turns_up_when_the_others_are_gone_is_kept() {
     let file = write_file(&client, &mut datanodes);
     until_all_agree(&client, &mut datanodes);
     let replica = datanodes[0].sealed[&file.chunk.chunk];
-    datanodes[..3].iter_mut().for_each(|node| node.sealed.clear());
+    for node in &mut datanodes[..3] {
+        node.sealed.clear();
+        // With space, this fake would report a repair in place although no source has the data.
+        node.free_gib = 0;
+    }
     datanodes[3].sealed.insert(file.chunk.chunk, replica);
     until("the last replica counts", || {
         datanodes.iter_mut().for_each(|node| node.beat(0));
