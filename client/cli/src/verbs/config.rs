@@ -18,7 +18,7 @@ Examples:
 Settings:
   replication             1 to 8. The replicas of new files without a policy.
   min-copies              The replicas that a write needs, up to `replication`.
-                          Running mounts and gateways keep their value.
+                          Running mounts and gateways follow within 5 s.
   directory-delegations   on or off. Lets a mount that is the only client
                           changing a directory commit its changes in batches,
                           and one that appends to a file alone buffer its data.
