@@ -13,26 +13,36 @@ pub(crate) const DELAY_MAX: Duration = Duration::from_millis(150);
 pub(crate) const TURN_POLL: Duration = Duration::from_millis(1);
 /// A holder that pauses for this long is idle.
 const PAUSE: Duration = Duration::from_millis(2);
+/// The turn and the pause of a holder that also makes requests to the leader between its calls.
+const SLOW_TURN: Duration = Duration::from_millis(125);
+const SLOW_PAUSE: Duration = Duration::from_millis(10);
 
 #[derive(Clone, Copy)]
 pub(crate) struct Turn {
     length: Duration,
-    /// Set by the end of the first call, which completes the hand-over.
-    end: Option<Instant>,
+    pause: Duration,
+    /// The end of the first call, which completes the hand-over.
+    start: Option<Instant>,
     used: Instant,
 }
 
 impl Turn {
     pub fn begin(now: Instant, length: Duration) -> Turn {
-        Turn { length, end: None, used: now }
+        Turn { length, pause: PAUSE, start: None, used: now }
     }
 
     pub fn call_ended(&mut self, now: Instant) {
-        self.end.get_or_insert(now + self.length);
+        self.start.get_or_insert(now);
         self.used = now;
     }
 
+    /// The holder waits for the leader. An ordinary turn would have too few calls to pay for the hand-over.
+    pub fn waits_for_leader(&mut self, now: Instant) {
+        (self.length, self.pause) = (SLOW_TURN, SLOW_PAUSE);
+        self.call_ended(now);
+    }
+
     pub fn lasts(&self, now: Instant, is_in_use: bool) -> bool {
-        self.end.is_none_or(|end| now < end) && (is_in_use || now <= self.used + PAUSE)
+        self.start.is_none_or(|start| now < start + self.length) && (is_in_use || now <= self.used + self.pause)
     }
 }

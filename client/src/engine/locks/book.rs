@@ -175,7 +175,7 @@ impl Book {
     /// A program that `is_busy` opening or storing the file between two locks has not paused.
     pub fn recall(&mut self, is_busy: bool, now: Instant) {
         if is_busy {
-            self.turn.call_ended(now);
+            self.turn.waits_for_leader(now);
         }
         self.recalled.get_or_insert(now);
     }

@@ -17,7 +17,7 @@ use futures::future::try_join_all;
 use tokio::time::{Instant, sleep};
 
 use crate::bed::Bed;
-use crate::commits::{create, log_index, mkdir, name, open_or_create};
+use crate::commits::{create, log_index, mkdir, name, open_or_create, read};
 use crate::in_virtual_time;
 use registers::Registers;
 
@@ -123,37 +123,92 @@ fn contended_appends_need_one_commit_per_fifty() {
     });
 }
 
-#[test]
-fn contended_updates_under_a_lock_need_less_than_one_commit_each() {
+fn counter(bytes: &[u8]) -> u64 {
+    bytes.first_chunk().copied().map_or(0, u64::from_le_bytes)
+}
+
+async fn increment_under_lock(dfs: &Dfs, file: &File) -> Result<()> {
     let owner = LockOwner { space: LockSpace::Whole, number: 1 };
     let claim = LockClaim { owner, range: LockRange::ALL, mode: LockMode::Exclusive, process: 0 };
-    let counter = |bytes: Bytes| bytes.first_chunk().copied().map_or(0, u64::from_le_bytes);
+    let (session, inode) = (dfs.lock_session().await?, file.inode());
+    loop {
+        while dfs.await_lock(session, inode, claim, false).await? == Chance::NotYet {}
+        match dfs.lock(session, inode, claim).await {
+            Err(error) if error.kind == ErrorKind::WouldBlock => {}
+            locked => break locked.map(|_| dfs.stop_waiting(session, inode, claim))?,
+        }
+    }
+    let pinned = tokens::pin(dfs, inode, Use::Read(0, 8)).await?;
+    let next = counter(&file.read(0, 8).await?) + 1;
+    drop(pinned);
+    let pinned = tokens::pin(dfs, inode, Use::Write(0, 8)).await?;
+    file.write(0, next.to_le_bytes().to_vec().into()).await?;
+    drop(pinned);
+    if !dfs.gives_locks(inode) {
+        file.store().await?;
+    }
+    Ok(dfs.unlock(session, inode, owner, claim.range).await?)
+}
+
+#[test]
+fn contended_updates_under_a_lock_need_less_than_one_commit_each() {
     with_two_and_eight_mounts(async |team| {
-        let update = async |dfs: &Dfs, file: &File, _| {
-            let (session, inode) = (dfs.lock_session().await?, file.inode());
-            loop {
-                while dfs.await_lock(session, inode, claim, false).await? == Chance::NotYet {}
-                match dfs.lock(session, inode, claim).await {
-                    Err(error) if error.kind == ErrorKind::WouldBlock => {}
-                    locked => break locked.map(|_| dfs.stop_waiting(session, inode, claim))?,
-                }
-            }
-            let pinned = tokens::pin(dfs, inode, Use::Read(0, 8)).await?;
-            let next = counter(file.read(0, 8).await?) + 1;
-            drop(pinned);
-            let pinned = tokens::pin(dfs, inode, Use::Write(0, 8)).await?;
-            file.write(0, next.to_le_bytes().to_vec().into()).await?;
-            drop(pinned);
-            if !dfs.gives_locks(inode) {
-                file.store().await?;
-            }
-            Ok(dfs.unlock(session, inode, owner, claim.range).await?)
-        };
-        let (per_commit, calls) = team.compete(update).await?;
-        ensure!(counter(team.content().await?) == calls, "updates were lost");
+        let (per_commit, calls) = team.compete(async |dfs, file, _| increment_under_lock(dfs, file).await).await?;
+        ensure!(counter(&team.content().await?) == calls, "updates were lost");
         ensure!(per_commit > 1.0, "{per_commit} updates per commit");
         Ok(())
     });
+}
+
+#[test]
+fn contended_updates_that_reopen_the_file_need_less_than_two_commits_each() {
+    with_two_and_eight_mounts(async |team| {
+        let update = async |dfs: &Dfs, _: &File, _| {
+            // The kernel's calls for the path.
+            sleep(2 * TICK).await;
+            let inode = dfs.lookup(&ROOT, InodeId::ROOT, &name("file")).await?.inode;
+            let file = dfs.open(&ROOT, inode, OpenMode::READ_WRITE).await?;
+            increment_under_lock(dfs, &file).await?;
+            Ok(file.settle().await?)
+        };
+        let (per_commit, calls) = team.compete(update).await?;
+        ensure!(counter(&team.content().await?) == calls, "updates were lost");
+        // Each close commits. Without turns, so would each lock and each unlock.
+        ensure!(per_commit > 0.5, "{per_commit} updates per commit");
+        Ok(())
+    });
+}
+
+#[test]
+fn passing_a_file_on_needs_one_commit_per_step_and_no_timer() {
+    const FILES: u32 = 200;
+    let run = async {
+        let team = Team::start(2).await?;
+        let (producer, consumer, dir) = (&team.members[0].0, &team.members[1].0, team.dir);
+        let (before, mut longest) = (log_index(&team.bed).await?, Duration::ZERO);
+        for number in 0..FILES {
+            let (text, begun) = (number.to_string(), Instant::now());
+            let file = open_or_create(producer, dir, "new", OpenMode::READ_WRITE).await?;
+            file.write(0, text.clone().into()).await?;
+            file.settle().await?;
+            drop(file);
+            producer.rename(&ROOT, dir, &name("new"), dir, &name(&text), RenameMode::Replace).await?;
+            ensure!(read(consumer, dir, &text).await? == text, "file {number} differs");
+            consumer.unlink(&ROOT, dir, &name(&text)).await?;
+            // The first file waits for the datanodes to register.
+            if number > 0 {
+                longest = longest.max(begun.elapsed());
+            }
+        }
+        let commits = log_index(&team.bed).await? - before;
+        println!("{commits} commits; the longest pass took {longest:?}");
+        // The create, the data, the rename and the removal, and occasionally the return of a delegation.
+        ensure!(commits as f64 <= 4.3 * f64::from(FILES), "{commits} commits");
+        // Virtual time. The shortest timer on this path repeats a recall.
+        ensure!(longest < Duration::from_millis(100), "a pass took {longest:?}");
+        team.stop().await
+    };
+    in_virtual_time(Box::pin(run)).unwrap();
 }
 
 #[test]
