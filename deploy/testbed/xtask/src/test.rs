@@ -170,6 +170,7 @@ fn run_steps(options: &Options, progress: &Progress, steps: &mut Steps) -> Resul
     steps.step("prerequisites", || {
         prerequisites::install()?;
         if !options.quick {
+            check_free_space()?;
             install_for_clusters()?;
         }
         if options.long {
@@ -284,7 +285,23 @@ fn cluster_tests(program: &Path, cluster: &Executable, arguments: &[&str]) -> Re
     let path = std::env::join_paths([tools::prometheus()?].into_iter().chain(std::env::split_paths(&path)))?;
     let mut tests = cluster.command();
     tests.arg(format!("--test-threads={CLUSTERS_AT_ONCE}")).args(arguments);
-    must(tests.env("DFS_TEST_PROGRAM", program).env("PATH", path))
+    let result = must(tests.env("DFS_TEST_PROGRAM", program).env("PATH", path));
+    // The builds may have filled the disk since the first check.
+    if result.is_err() { all([result, check_free_space()]) } else { result }
+}
+
+/// A cluster stops converting stripes on a nearly full disk, and the erasure tests would time out.
+fn check_free_space() -> Result<()> {
+    let dir = std::env::temp_dir();
+    let disk = rustix::fs::statvfs(&dir).with_context(|| dir.display().to_string())?;
+    let [free, total] = [disk.f_bavail, disk.f_blocks].map(|blocks| (blocks * disk.f_frsize) >> 20);
+    let needed = (total / 10).min(64 << 10) + (2 << 10);
+    ensure!(
+        free >= needed,
+        "{} has {free} MiB free, but the cluster tests need {needed} MiB; free some space, or set TMPDIR",
+        dir.display()
+    );
+    Ok(())
 }
 
 /// The arguments that skip `LONG_TESTS`. A name that matches no test is an error.
