@@ -79,12 +79,24 @@ fn damaged(bed: &Bed) -> Result<Vec<DiskReplica>> {
     Ok(damaged)
 }
 
-/// Damages so many copies of every chunk that has more.
+/// The sealed replicas, once every chunk has more than `copies`. The disks are read in turn, so a chunk that is sealed
+/// or deleted meanwhile appears on only some of them.
+fn sealed_with_more_than(bed: &Bed, copies: usize) -> Result<BTreeMap<u64, Vec<DiskReplica>>> {
+    let mut chunks = BTreeMap::new();
+    let is_short = |replicas: &Vec<DiskReplica>| replicas.len() <= copies;
+    wait("every sealed chunk has enough replicas", DEADLINE, || {
+        chunks = sealed(bed)?;
+        Ok(!chunks.values().any(is_short))
+    })
+    .with_context(|| format!("{:?}", chunks.values().find(|replicas| is_short(replicas))))?;
+    Ok(chunks)
+}
+
+/// Damages this many replicas of every sealed chunk.
 fn damage_copies(bed: &Bed, copies: usize, dice: &mut Dice) -> Result<Vec<String>> {
     let mut done = Vec::new();
-    for mut replicas in sealed(bed)?.into_values() {
+    for mut replicas in sealed_with_more_than(bed, copies)?.into_values() {
         dice.shuffle(&mut replicas);
-        ensure!(replicas.len() > copies, "chunk {} has {} replicas", replicas[0].chunk, replicas.len());
         for replica in &replicas[..copies] {
             done.push(damage::damage(replica, *dice.pick(&Damage::ALL), dice)?);
         }
