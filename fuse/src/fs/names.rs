@@ -165,7 +165,7 @@ impl Fs {
 
     pub async fn link(&self, who: Requester, inode: InodeId, parent: InodeId, name: &OsStr) -> Result<Attr, Errno> {
         let name = &parse(name)?;
-        self.may_link(who, inode).await?;
+        self.may_link(who, inode, parent).await?;
         let link = move |caller: Caller| async move { temporary::link(&self.dfs, &caller, inode, parent, name).await };
         match self.permitted(who, link).await {
             // If it is the file that is gone, ESTALE makes the kernel look its name up again.

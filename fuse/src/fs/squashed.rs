@@ -1,13 +1,15 @@
-//! The checks that the kernel leaves out on a mount that maps all users to one, and that the namenode does not make.
+//! The checks that the kernel leaves out on a mount that maps all users to one, or whose server acts as root for them. The
+//! namenode does not make them either.
 
 use std::sync::LazyLock;
 
-use dfs_proto::{FileKind, InodeId};
+use dfs_proto::{Attr, FileKind, InodeId, XattrKinds};
 
 use super::Fs;
 use super::attributes::privilege;
 use super::caller::{Requester, Squash};
 use super::errno::Errno;
+use crate::options::kernel_options;
 
 /// Often only root can read the setting. Distributions turn it on.
 static PROTECTS_HARD_LINKS: LazyLock<bool> =
@@ -25,7 +27,13 @@ impl Fs {
     }
 
     /// The rule of `fs.protected_hardlinks`.
-    pub(super) async fn may_link(&self, who: Requester, inode: InodeId) -> Result<(), Errno> {
+    pub(super) async fn may_link(&self, who: Requester, inode: InodeId, parent: InodeId) -> Result<(), Errno> {
+        if who.uid == 0 && kernel_options().private_acl {
+            let file = self.dfs.getattr(&who.caller(), inode).await?;
+            let directory =
+                self.dfs.getattr(&who.caller(), parent).await.map_err(|error| self.in_directory(parent, error))?;
+            return if all_writers_may_link(&file, &directory) { Ok(()) } else { Err(Errno(libc::EPERM)) };
+        }
         if !matches!(self.squash, Squash::All(_)) || who.uid == 0 || !*PROTECTS_HARD_LINKS {
             return Ok(());
         }
@@ -40,4 +48,15 @@ impl Fs {
             Err(errno) => Err(errno),
         }
     }
+}
+
+/// A server that acts as root does not say which user wants the link, only that this user may write to the directory. Every
+/// such user must therefore own the file, or be able to read and write it.
+fn all_writers_may_link(file: &Attr, directory: &Attr) -> bool {
+    // With `private_acl`, an ACL leaves the group and others no permissions.
+    let has = |attr: &Attr, bits: u16| attr.mode & bits == bits && !attr.xattrs.contains(XattrKinds::ACCESS_ACL);
+    let shares = |bits| file.kind == FileKind::File && privilege(file.mode) == 0 && has(file, bits);
+    let owner_may = [0, file.uid].contains(&directory.uid);
+    let group_may = !has(directory, 0o020) || (directory.gid == file.gid && shares(0o060));
+    shares(0o066) || (owner_may && group_may && !has(directory, 0o002))
 }

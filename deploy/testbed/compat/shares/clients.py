@@ -59,6 +59,9 @@ class Nfs:
     def mkdir(self, path: str) -> None:
         run(*self.line, "mkdir", f"/{path}")
 
+    def link(self, path: str, new: str) -> None:
+        run(*self.line, "link", f"/{path}", data=f"/{new}".encode())
+
     def put(self, path: str, data: bytes) -> None:
         run(*self.line, "put", f"/{path}", data=data[:LIBNFS_WRITE_MAX])
         if len(data) > LIBNFS_WRITE_MAX:

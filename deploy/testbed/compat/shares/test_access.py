@@ -2,10 +2,11 @@ import json
 import os
 import re
 import subprocess
+from contextlib import nullcontext
 
 import pytest
 
-from clients import ClientError, Smb, client_of
+from clients import ClientError, Nfs, Smb, client_of
 from machines import ADDRESS, DEADLINE_S, PROGRAM, TEAM, USERS, Share, dfs, wait_until
 
 DENIED = "ACCESS|PERM"
@@ -43,6 +44,31 @@ def test_access_control_lists_bind_clients(share: Share) -> None:
         with pytest.raises(ClientError, match=DENIED):
             client_of(share).put(name, b"changed")
         assert client_of(share, "outsider").get(name) == b"data"
+
+
+@pytest.mark.parametrize("protocol", ["nfs"])
+def test_a_user_links_only_files_that_it_owns_or_may_read_and_write(share: Share) -> None:
+    member, outsider = USERS["member"], USERS["outsider"]
+    files = {"own": 0o400, "private": 0o600, "readable": 0o644, "team": 0o660, "all": 0o666, "setuid": 0o4666}
+    for name, mode in files.items():
+        (share.directory / name).touch()
+        os.chown(share.directory / name, member if name == "own" else outsider, TEAM)
+        (share.directory / name).chmod(mode)
+    share.start()
+    for owner, mode, allowed in [
+        (member, 0o755, {"own", "all"}),
+        (0, 0o775, {"team", "all"}),
+        (outsider, 0o1777, {"all"}),
+        (outsider, 0o711, set()),
+    ]:
+        directory = share.directory / f"{mode:o}"
+        directory.mkdir()
+        os.chown(directory, owner, TEAM)
+        directory.chmod(mode)
+        for name in files:
+            with nullcontext() if name in allowed else pytest.raises(ClientError, match=DENIED):
+                Nfs(share).link(name, f"{directory.name}/{name}")
+        assert set(os.listdir(directory)) == allowed
 
 
 def test_a_read_only_share_on_one_address_shows_the_changes_of_other_mounts_at_once(share: Share) -> None:
