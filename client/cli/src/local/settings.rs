@@ -15,8 +15,11 @@ use crate::units::parse_size;
 /// mkfs.xfs refuses anything smaller.
 const XFS_MIN_BYTES: u64 = 300 << 20;
 
-/// RocksDB, or one chunk with its index, and some room.
+/// The settings of an existing cluster can have this size.
 const EXT4_MIN_BYTES: u64 = 128 << 20;
+
+/// A namenode's log and reserve fill a smaller image, and the namenode then refuses every change.
+const NEW_IMAGE_MIN_BYTES: u64 = 192 << 20;
 
 /// Their numbers end where those of the mounts begin.
 pub const DATANODES_MAX: usize = 64;
@@ -76,6 +79,10 @@ impl Settings {
             return Err(Failure::usage(format!("--datanodes must be from 1 to {DATANODES_MAX}")));
         }
         check_replication(settings.replication)?;
+        if settings.fs.is_some_and(|fs| fs.size_bytes < NEW_IMAGE_MIN_BYTES) {
+            let min = NEW_IMAGE_MIN_BYTES >> 20;
+            return Err(Failure::usage(format!("--fs needs at least {min} MiB: a namenode fills a smaller image")));
+        }
         Ok(settings)
     }
 
@@ -187,7 +194,7 @@ impl FromStr for Filesystem {
         };
         let size_bytes = parse_size(size)?;
         if size_bytes < min {
-            return Err(format!("{} needs at least {} MiB", kind.name(), min >> 20));
+            return Err(format!("{} needs at least {} MiB", kind.name(), min.max(NEW_IMAGE_MIN_BYTES) >> 20));
         }
         Ok(Filesystem { kind, size_bytes })
     }
@@ -229,6 +236,12 @@ mod tests {
         for bad in ["xfs", "xfs:100M", "btrfs:1G", "xfs:lots"] {
             assert!(bad.parse::<Filesystem>().is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn a_new_cluster_needs_images_that_a_namenode_does_not_fill() {
+        let is_accepted = |fs: &str| Settings::new(&Wishes { fs: fs.parse().ok(), ..Wishes::default() }).is_ok();
+        assert_eq!(["ext4:128M", "ext4:191M", "ext4:192M"].map(is_accepted), [false, false, true]);
     }
 
     #[test]
