@@ -2,6 +2,7 @@
 //! CONSISTENCY.md, section 14.2.
 
 use dfs_proto::internal::owners::Subject;
+use dfs_proto::internal::protection::ScheduleLock;
 use dfs_proto::msg::policy::{Coding, GOVERNED_MAX, Policy, Quota};
 use dfs_proto::{Caller, InodeId, NodeId};
 use serde::{Deserialize, Serialize};
@@ -13,6 +14,7 @@ use crate::machine::scope::{self, Guard};
 use crate::machine::tx::{Failure, Tx, settle};
 use crate::machine::{permission, rules, tree};
 use crate::state::rows::history::{Creator, ScheduleRow};
+use crate::state::rows::protection::ScheduleLockRow;
 use crate::state::rows::{self, PastRow};
 use crate::state::view::{Fault, Table, View};
 
@@ -25,6 +27,16 @@ pub(crate) struct Settings {
     /// Empty unless the directory counts by owner. The past row then holds a `WithOwners`.
     #[serde(skip)]
     pub owners: Vec<(Subject, Quota)>,
+    /// The lock period of the schedule. With one, the past row holds a `WithLock`.
+    #[serde(skip)]
+    pub lock: Option<ScheduleLock>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct WithLock(WithOwners, ScheduleLock);
+
+impl rows::Row for WithLock {
+    const TABLE: Table = Table::Past;
 }
 
 #[derive(Serialize, Deserialize)]
@@ -42,15 +54,23 @@ impl Settings {
     fn of(view: &dyn View, directory: InodeId) -> Result<Settings, Fault> {
         let (quota, policy) = rows::domain(view, directory)?.map(|row| (row.quota, row.policy)).unwrap_or_default();
         let owners = rows::owners::all_limits(view, directory)?;
-        Ok(Settings { quota, policy, schedule: rows::get(view, &ScheduleRow::key(directory))?, owners })
+        let lock = rows::get(view, &ScheduleLockRow::key(directory))?.map(|row| row.0);
+        Ok(Settings { quota, policy, schedule: rows::get(view, &ScheduleRow::key(directory))?, owners, lock })
     }
 
     fn encode(mut self) -> Result<Vec<u8>, Fault> {
         let owners = std::mem::take(&mut self.owners);
-        if owners.is_empty() { rows::encode(&self) } else { rows::encode(&WithOwners(self, owners)) }
+        match self.lock {
+            Some(lock) => rows::encode(&WithLock(WithOwners(self, owners), lock)),
+            None if owners.is_empty() => rows::encode(&self),
+            None => rows::encode(&WithOwners(self, owners)),
+        }
     }
 
     fn decode(key: &[u8], saved: &[u8]) -> Result<Settings, Fault> {
+        if let Ok(WithLock(WithOwners(settings, owners), lock)) = rows::decode(key, saved) {
+            return Ok(Settings { owners, lock: Some(lock), ..settings });
+        }
         let longer = rows::decode(key, saved).map(|WithOwners(settings, owners)| Settings { owners, ..settings });
         longer.or_else(|_| rows::decode(key, saved))
     }
@@ -144,7 +164,8 @@ impl RestoreSettings {
             let uid = scope::of_key(view, self.key)??.users.map(&self.caller).uid;
             new.schedule =
                 schedules::restored(view, Creator { key: self.key, uid, is_admin: self.is_admin }, schedule)?;
-            is_incomplete |= new.schedule.is_none();
+            new.lock = saved.lock.filter(|_| self.is_admin && new.schedule.is_some());
+            is_incomplete |= new.schedule.is_none() || new.lock != saved.lock;
         }
         let restores_owners =
             lacks_owners && self.is_admin && settle(owner_limits::require_countable(view, self.target))?.is_ok();
@@ -165,12 +186,17 @@ impl RestoreSettings {
     }
 
     pub(crate) fn apply(&self, tx: &mut Tx<'_>) -> Result<(), Failure> {
-        let Some(Settings { quota, policy, schedule, owners }) = self.decide(tx.view())?.new else { return Ok(()) };
+        let Some(Settings { quota, policy, schedule, owners, lock }) = self.decide(tx.view())?.new else {
+            return Ok(());
+        };
         let present = Settings::of(tx.view(), self.target)?;
         if let Some(schedule) = schedule.filter(|_| present.schedule.is_none()) {
             save(tx, self.target)?;
             // It begins in the next period, because the directory is not complete yet.
             tx.put(ScheduleRow::key(self.target), &ScheduleRow { last: None, waits_since: Some(tx.now), ..schedule })?;
+            if let Some(lock) = lock {
+                tx.put(ScheduleLockRow::key(self.target), &ScheduleLockRow(lock))?;
+            }
         }
         if owners != present.owners {
             require_governable(tx.view(), self.target)?;

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::places::{self, Viewer};
 use super::{may_remove, require_may_remove, require_owner, schedules};
+use crate::machine::domain::settings;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::{links, scope};
 use crate::state::rows::history::{Creator, PartialRow, RootRow, ScheduleRow};
@@ -90,6 +91,7 @@ impl Protect {
             ProtectionChange::Schedule { directory, retention, lock } => {
                 links::require_complete(tx.view())?;
                 require_owner(tx, viewer, actor, directory)?;
+                settings::save(tx, directory)?;
                 match lock {
                     Some(_) if retention == Retention::default() => {
                         return Err(refuse(ErrorKind::InvalidArgument, "the directory has no schedule to lock"));
