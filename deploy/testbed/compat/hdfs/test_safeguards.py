@@ -76,6 +76,29 @@ class Safeguards(unittest.TestCase):
             self.assertEqual(exception(response), "AccessControlException", response.url)
         self.assertEqual(dfs("cat", path), b"kept")
 
+    def test_the_limit_of_a_group_binds_writes_and_concat(self):
+        client = hdfs_native.Client(f"hdfs://{os.environ['GATEWAY_A_RPC']}")
+
+        def write(name, size):
+            with client.create(f"/owners/{name}") as file:
+                file.write(bytes(size))
+
+        dfs("mkdir", "/owners")
+        write("foreign", 101)
+        dfs("chown", "0:54330", "/owners")
+        dfs("quota", "set", "/owners", "--each-group", "--bytes=1000", "--files=4")
+        write("first", 400)
+        write("second", 500)
+        # The data protocol has no status for a full quota.
+        with self.assertRaisesRegex(Exception, "DataTransferError"):
+            write("large", 101)
+        with self.assertRaisesRegex(Exception, "group 54330"):
+            client.mkdirs("/owners/fifth")
+        self.assertIsNone(exception(web("POST", "/owners/first", "CONCAT", sources="/owners/second")))
+        refusal = web("POST", "/owners/first", "CONCAT", sources="/owners/foreign")
+        self.assertEqual(exception(refusal), "DSQuotaExceededException")
+        self.assertEqual(len(dfs("cat", "/owners/first", "/owners/large")), 900)
+
     def test_the_trash_loses_only_what_its_user_may_delete(self):
         trash = "/user/54322/.Trash"
         foreign, with_snapshots, own = (f"{trash}/20010100000{number}" for number in range(3))

@@ -31,7 +31,7 @@ pub(crate) use self::restricted::{Move, admit_journal, admit_move};
 use crate::machine::command::Reply;
 use crate::machine::lifecycle::{self, Reviewed};
 use crate::machine::tx::{Failure, Tx, refuse};
-use crate::machine::{private, removal, tree};
+use crate::machine::{private, removal, rules, tree};
 use crate::state::rows::owners::is_active;
 use crate::state::rows::{self, DomainRow, GovernedRow};
 use crate::state::view::{Fault, Table, View};
@@ -108,10 +108,12 @@ pub(crate) fn settle(tx: &mut Tx<'_>, check: Check) -> Result<(), Failure> {
     if tx.pending.is_empty() {
         return Ok(());
     }
+    let is_redirected =
+        tx.pending.iter().any(|pending| matches!(pending, Pending::Redirected(_))) && rules::hold(tx.view(), 7)?;
     let mut update = Update::default();
     update.handle_pending(tx)?;
-    if matches!(check, Check::Strict | Check::Restoring) {
-        // A small directory that is moved is counted before the quota is checked.
+    if is_redirected || matches!(check, Check::Strict | Check::Restoring) {
+        // A small directory that is moved or redirected is counted before the next check of the quota.
         update.walk(tx, &[])?;
     }
     update.finish(tx, check)

@@ -204,8 +204,12 @@ impl Update {
         // A file that has left the trash counts like any other removed file that is still open.
         let is_held = old.trashed_bytes.is_some()
             && row.orphan.is_some_and(|holder| ![RECLAIM_QUEUE, UNDECIDED].contains(&holder))
-            && retained::is_limited(tx.view())?;
-        let trashed_bytes = old.trashed_bytes.filter(|_| !is_final && !is_held);
+            && rules::hold(tx.view(), 7)?;
+        // A removed file that no session is known to have open is free in the same way. After an election, the leader can
+        // need a whole lease to be certain.
+        let is_unused = row.orphan == Some(UNDECIDED) && rules::hold(tx.view(), 7)?;
+        let trashed_bytes =
+            old.trashed_bytes.filter(|_| !is_final && !is_held).or(is_unused.then(|| mapped_bytes(&row)));
         self.store(tx, inode, &old, MemberRow { trashed_bytes, ..old.clone() }, Some(&row))
     }
 

@@ -14,7 +14,7 @@ use dfs_proto::{Caller, SetAttr, WireError};
 
 use super::*;
 use crate::inspect::query::domains::{governance, list};
-use crate::machine::command::Body;
+use crate::machine::command::{Body, HolderChange};
 use crate::state::view::Change;
 use crate::testing::{Rig, kind_of, mkdir, name};
 
@@ -311,4 +311,21 @@ fn domains_can_swap_places_before_their_walks_end() {
     rename(&mut rig, (ROOT, "outer"), (inner, "outer")).unwrap();
     finish_walks(&mut rig);
     assert_eq!([used(&rig, inner), used(&rig, outer)], [(0, 2), (0, 1)]);
+}
+
+#[test]
+fn a_removed_file_counts_only_once_a_session_is_known_to_hold_it() {
+    for (rules, undecided_usage) in [(6, (10, 2)), (7, (0, 1))] {
+        let mut rig = Rig::under_rules(rules);
+        let team = limited(&mut rig, ROOT, "team", 10);
+        let inode = rig.write_new(team, "f", 10);
+        let op = Op::Unlink { parent: team, name: name("f"), hold: None };
+        let Body::Client { id, acked_below, caller, op, .. } = rig.client(op, Vec::new()) else { panic!() };
+        let (expected, holders) = (Some(inode), Vec::new());
+        rig.apply(Body::Removal { id, acked_below, caller, op, expected, holders, undecided: true }).unwrap();
+        assert_eq!(used(&rig, team), undecided_usage);
+        let change = HolderChange { inode, leave: vec![rows::UNDECIDED], join: vec![rig.session] };
+        rig.apply(Body::Holders { changes: vec![change] }).unwrap();
+        assert_eq!(used(&rig, team), (10, 2));
+    }
 }

@@ -68,7 +68,8 @@ pub fn broken(losses: &Losses<'_>, stripe: &StripeRow) -> Result<Option<Broken>,
     if lost.iter().filter(|(_, fate)| *fate != Fate::MayReturn).count() <= parity {
         for (chunk, _) in lost {
             for inode in rows::chunk_files_from(view, chunk, InodeId(0), usize::MAX)? {
-                if rows::member(view, inode)?.trashed_bytes.is_none() {
+                let may_be_open = rows::inode(view, inode)?.is_some_and(|row| row.orphan == Some(rows::UNDECIDED));
+                if may_be_open || rows::member(view, inode)?.trashed_bytes.is_none() {
                     return Ok(Some(Broken::ForNow));
                 }
             }

@@ -119,7 +119,7 @@ pub struct MemberRow {
     pub charge: Charge,
     /// Set while the inode's entries or chunks have yet to follow it: the cookie or file offset reached so far.
     pub walk: Option<u64>,
-    /// Set in the trash: the inode is free of charge while it has no more data than this.
+    /// Set in the trash, and while only `UNDECIDED` holds the inode: it is free of charge while it has no more data than this.
     pub trashed_bytes: Option<u64>,
     /// The file changed its domain or policy while it had several names, so these may disagree about it. Also set for
     /// an inode that counts in another directory's domain.

@@ -149,3 +149,17 @@ fn fsck_finds_a_wrong_usage() {
     let report = crate::inspect::fsck::check(&rig.state, ROOT, crate::plan::repair::Known::ALL_WELL).unwrap();
     assert!(report.problems.iter().any(|found| found.kind == ProblemKind::Inconsistent && found.inode == Some(top)));
 }
+
+#[test]
+fn concat_needs_space_only_for_the_data_that_changes_its_owner() {
+    let mut rig = Rig::new();
+    let top = shared(&mut rig, 10);
+    limit(&mut rig, top, Some(11), None);
+    let inode = owned(&mut rig, top, "target", 4);
+    owned(&mut rig, top, "own", 6);
+    rig.write_new(top, "foreign", 1);
+    let outcomes =
+        ["own", "foreign"].map(|text| kind_of(rig.op(Op::Concat { inode, sources: vec![(top, name(text))] })));
+    assert_eq!(outcomes, [None, EXCEEDED]);
+    assert_eq!(usage_of(&rig.state, top, User(1)).unwrap().bytes, 10);
+}
