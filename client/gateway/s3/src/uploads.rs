@@ -28,7 +28,7 @@ static DIRECTORY: LazyLock<Name> = LazyLock::new(|| Name::new(".uploads").expect
 static ROOT: Caller = Caller::ROOT;
 
 const PAGE: u32 = 1000;
-const REMOVALS_AT_ONCE: usize = 16;
+const CHANGES_AT_ONCE: usize = 16;
 const SWEEP_PERIOD: Duration = Duration::from_secs(600);
 
 /// The attribute of an upload's directory. Removing it ends the upload.
@@ -36,6 +36,8 @@ const SWEEP_PERIOD: Duration = Duration::from_secs(600);
 pub struct Description {
     pub key: String,
     pub uid: u32,
+    /// The user and the group that own the parts. Those of version 0.3.0 belong to root.
+    pub owner: Option<(u32, u32)>,
     #[serde(flatten)]
     pub metadata: Metadata,
     pub algorithm: Option<Algorithm>,
@@ -50,6 +52,11 @@ pub struct Description {
 impl Description {
     pub fn read(entry: &NamedEntry) -> Option<Description> {
         serde_json::from_slice(entry.xattr.as_ref()?.as_bytes()).ok()
+    }
+
+    /// The user against whose limit the parts count.
+    fn charged_user(&self) -> u32 {
+        self.owner.map_or(self.uid, |(uid, _)| uid)
     }
 
     pub fn is_visible_to(&self, caller: &Caller, bucket: &Attr) -> bool {
@@ -160,13 +167,15 @@ impl Store {
         let key = ObjectKey::parse(&upload.description.key)?;
         let place = self.locate(&ROOT, &upload.bucket, key.parents()).await?;
         self.check_quotas(&place, &key, growth).await?;
-        Box::pin(self.check_uploader(&place, &key, upload.description.uid, growth)).await
+        Box::pin(self.check_uploader(&place, &key, upload.description.charged_user(), growth)).await
     }
 
     pub async fn draft_part(&self, upload: &Upload, bytes: u64) -> Result<File> {
         self.check_part(upload, Growth::Part { bytes }).await?;
         let new = NewFile { mode: 0o600, ..NewFile::default() };
-        self.dfs.create_nameless(&ROOT, upload.directory, new).await.map_err(upload_error)
+        let file = self.dfs.create_nameless(&ROOT, upload.directory, new).await.map_err(upload_error)?;
+        Box::pin(self.set_owner(&file.attr(), upload.description.owner.unwrap_or_default())).await?;
+        Ok(file)
     }
 
     /// Adds a part, or replaces the one with this number.
@@ -196,9 +205,9 @@ impl Store {
     }
 
     async fn remove_part(&self, directory: InodeId, name: &Name, part: InodeId) -> dfs_client::Result<()> {
-        // Emptied first, so that the trash does not keep the data.
-        let emptied =
-            self.dfs.setattr(&ROOT, part, SetAttr { size_bytes: Some(0), ..SetAttr::default() }, None).await?;
+        // Emptied first, so that the trash does not keep the data, and returned to root, so that no user's trash lists it.
+        let set = SetAttr { size_bytes: Some(0), uid: Some(0), gid: Some(0), ..SetAttr::default() };
+        let emptied = self.dfs.setattr(&ROOT, part, set, None).await?;
         self.dfs.unlink_if(&ROOT, directory, name, part, emptied.version).await
     }
 
@@ -250,7 +259,7 @@ impl Store {
             }
             let removals = futures::stream::iter(parts)
                 .map(|part| async move { self.remove_part(directory, &part.name, part.attr.inode).await });
-            removals.buffer_unordered(REMOVALS_AT_ONCE).try_collect::<()>().await?;
+            removals.buffer_unordered(CHANGES_AT_ONCE).try_collect::<()>().await?;
         }
     }
 }

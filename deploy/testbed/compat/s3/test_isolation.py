@@ -247,3 +247,29 @@ def test_the_limit_of_a_user_counts_objects_old_versions_and_unfinished_uploads(
     with pytest.raises(ClientError, match="QuotaExceeded.*user 1601"):
         part(alice, upload, 2, bytes(400))
     complete(alice, upload, parts)
+
+
+@pytest.mark.parametrize(
+    ("subject", "is_above", "strict"), [("--user", False, "off"), ("--group", False, "on"), ("--user", True, "on")]
+)
+def test_parts_and_files_share_the_limit_of_their_owner(cluster, gateway, request, subject, is_above, strict):
+    root = f"/parts{subject}-{strict}"
+    cluster.dfs("config", "set", "s3-strict-quotas", strict)
+    request.addfinalizer(lambda: cluster.dfs("config", "set", "s3-strict-quotas", "on"))
+    cluster.dfs("mkdir", "-p", f"{root}/own")
+    cluster.dfs("chown", "1601", f"{root}/own")
+    cluster.dfs("quota", "set", root if is_above else f"{root}/own", subject, 1601, "--bytes", 1000)
+    with cluster.gateway(gateway.key, "--s3-root", root) as second:
+        alice = second.client(cluster.add_key("1601:1601"))
+        alice.put_object(Bucket="own", Key="k", Body=bytes(100))
+        upload = start(alice, "own", "k")
+        parts = [part(alice, upload, 1, bytes(800))]
+        for _ in range(2):
+            with refused("QuotaExceeded"):
+                alice.put_object(Bucket="own", Key="more", Body=bytes(101))
+            with refused("QuotaExceeded"):
+                part(alice, upload, 2, bytes(101))
+            with refused("PreconditionFailed"):
+                complete(alice, upload, parts, IfNoneMatch="*")
+        complete(alice, upload, parts)
+        alice.put_object(Bucket="own", Key="more", Body=bytes(100))

@@ -92,7 +92,7 @@ async fn complete(
     let withheld = parts.iter().filter_map(|part| part.record.withheld).fold(0, |all, bits| all | bits);
     let (key, metadata) = (ObjectKey::parse(&input.key)?, upload.description.metadata.clone());
     let published = async {
-        store.set_counted(&upload, false).await?;
+        Box::pin(store.set_charged(&upload, false)).await?;
         let mut draft = store.draft(caller, &input.bucket, key, headers, metadata, withheld).await?;
         draft.is_reserved = true;
         join(store, caller, parts, &draft.file).await?;
@@ -100,7 +100,7 @@ async fn complete(
     };
     let published = Box::pin(published).await;
     if published.is_err()
-        && let Err(error) = store.set_counted(&upload, true).await
+        && let Err(Error(error)) = Box::pin(store.set_charged(&upload, true)).await
     {
         debug!(%error, "only the gateways now count an upload against its quota");
     }

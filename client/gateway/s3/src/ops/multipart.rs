@@ -19,7 +19,7 @@ use crate::object_key::ObjectKey;
 use crate::record::{Metadata, owner, timestamp};
 use crate::store::Store;
 use crate::transfer::Incoming;
-use crate::uploads::quota::Growth;
+use crate::uploads::quota::{Growth, owner_of_new};
 use crate::uploads::{Description, name_prefix};
 
 pub const PARTS_MAX: usize = 10_000;
@@ -73,6 +73,7 @@ pub async fn create_multipart_upload(
     let description = Description {
         key: input.key.clone(),
         uid: caller.uid,
+        owner: Some(owner_of_new(&place, &writer)),
         metadata,
         algorithm,
         composite,

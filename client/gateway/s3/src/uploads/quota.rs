@@ -2,12 +2,14 @@
 //!
 //! The parts lie outside the bucket. With `s3-strict-quotas`, the leader counts them against the key's quota, except during
 //! a completion: the parts and the object that shares their extents would count twice. The gateway counts all other uploads.
+//! Parts have the owners of a new object, so the leader counts them against the limits of those too.
 
 use dfs_client::admin::{Governed, Setting};
 use dfs_client::internal::{QuotaRedirect, owners};
-use dfs_client::{Caller, ErrorKind, InodeId, XattrMode};
+use dfs_client::{Attr, Caller, ErrorKind, FileKind, InodeId, SetAttr, XattrMode};
+use futures::{StreamExt, TryStreamExt};
 
-use super::{Description, ROOT, Upload, name_prefix};
+use super::{CHANGES_AT_ONCE, Description, ROOT, Upload, name_prefix};
 use crate::error::{Result, is_gone};
 use crate::object_key::ObjectKey;
 use crate::record::{XATTR, to_xattr};
@@ -18,6 +20,8 @@ use crate::store::{Place, Store};
 /// writes of the same size. An exact count takes one request to the leader for each upload.
 const MARGIN: Amount = Amount { bytes: 1 << 30, files: 10_000 };
 const MARGIN_WRITES: u64 = 128;
+
+const SET_GROUP_ID: u16 = 0o2000;
 
 #[derive(Clone, Copy, Default)]
 pub struct Amount {
@@ -65,15 +69,33 @@ fn prefix_of(place: &Place, key: &ObjectKey, directory: InodeId) -> Option<Strin
     Some(key.names[..depth].iter().map(|name| String::from_utf8_lossy(name.as_bytes()) + "/").collect())
 }
 
+/// The user and the group of a file that `writer` would create at a place.
+pub fn owner_of_new(place: &Place, writer: &Caller) -> (u32, u32) {
+    let directory = place.attrs.iter().rfind(|attr| attr.kind == FileKind::Directory);
+    (writer.uid, directory.filter(|attr| attr.mode & SET_GROUP_ID != 0).map_or(writer.gid, |attr| attr.gid))
+}
+
 impl Store {
     /// Whether a directory has a quota, or counts by owner.
     pub async fn has_limits(&self, governed: &Governed) -> dfs_client::Result<bool> {
-        match governed.quota.is_set() {
-            true => Ok(true),
-            false => match owners::counts_owners(&self.dfs, governed.directory).await {
-                Err(error) if is_gone(&error) => Ok(false),
-                counts => counts,
-            },
+        Ok(governed.quota.is_set() || self.counts_owners(governed.directory).await?)
+    }
+
+    /// Whether the leader is to count parts and old versions in a directory. `is_strict` is the setting `s3-strict-quotas`. Limits
+    /// of owners do not need it, because no release had them without this counting.
+    pub async fn counts_strictly(&self, governed: &Governed, is_strict: bool) -> dfs_client::Result<bool> {
+        Ok((governed.quota.is_set() && is_strict) || self.counts_owners(governed.directory).await?)
+    }
+
+    async fn counts_owners(&self, directory: InodeId) -> dfs_client::Result<bool> {
+        Ok(self.counting_directory(directory).await? == Some(directory))
+    }
+
+    /// The directory in which the leader counts an inode for its owners.
+    async fn counting_directory(&self, inode: InodeId) -> dfs_client::Result<Option<InodeId>> {
+        match owners::limits_of(&self.dfs, &ROOT, inode).await {
+            Err(error) if is_gone(&error) => Ok(None),
+            report => Ok(report?.map(|report| report.directory)),
         }
     }
 
@@ -91,8 +113,10 @@ impl Store {
     /// The deepest of a key's `directories` that has a quota, if the leader is to count the key's parts or old versions there.
     pub async fn quota_directory(&self, directories: &[InodeId]) -> dfs_client::Result<Option<InodeId>> {
         for governed in self.quotas_above(directories).await? {
-            if directories.contains(&governed.directory) && self.has_limits(&governed).await? {
-                return Ok(self.is_on(Setting::S3StrictQuotas).await?.then_some(governed.directory));
+            if directories.contains(&governed.directory)
+                && self.counts_strictly(&governed, self.is_on(Setting::S3StrictQuotas).await?).await?
+            {
+                return Ok(Some(governed.directory));
             }
         }
         Ok(None)
@@ -111,6 +135,27 @@ impl Store {
             Err(error) if error.kind != ErrorKind::NoAttribute && !is_gone(&error) => Err(error),
             _ => Ok(()),
         }
+    }
+
+    /// As `set_counted`, around a completion. Parts cannot leave a directory above all buckets, so if that counts by owner,
+    /// they belong to root meanwhile.
+    pub async fn set_charged(&self, upload: &Upload, is_charged: bool) -> Result {
+        self.set_counted(upload, is_charged).await?;
+        if self.counting_directory(upload.parent).await?.is_none() {
+            return Ok(());
+        }
+        let owner = upload.description.owner.filter(|_| is_charged).unwrap_or_default();
+        let changes = futures::stream::iter(self.parts(upload, 0, usize::MAX).await?)
+            .map(|(_, part)| async move { self.set_owner(&part.attr, owner).await });
+        changes.buffer_unordered(CHANGES_AT_ONCE).try_collect().await
+    }
+
+    pub(super) async fn set_owner(&self, part: &Attr, (uid, gid): (u32, u32)) -> Result {
+        if (part.uid, part.gid) != (uid, gid) {
+            let set = SetAttr { uid: Some(uid), gid: Some(gid), ..SetAttr::default() };
+            self.dfs.setattr(&ROOT, part.inode, set, None).await.map_err(super::upload_error)?;
+        }
+        Ok(())
     }
 
     /// Assigns a bucket's existing uploads to the quotas of their keys.
@@ -147,7 +192,7 @@ impl Store {
         Ok(())
     }
 
-    /// As `check_quotas`, for the limit of the user who has started an upload. The leader counts its parts for root.
+    /// As `check_quotas`, for the limit of the user who owns an upload's parts.
     pub async fn check_uploader(&self, place: &Place, key: &ObjectKey, uid: u32, growth: Growth) -> Result {
         let user = Caller { uid, ..Caller::ROOT };
         for directory in place.directories().into_iter().rev() {
@@ -191,6 +236,20 @@ impl Store {
         Err(dfs_client::Error::new(ErrorKind::QuotaExceeded, message).into())
     }
 
+    /// The parts of an upload that the leader does not count for their user in the directory `quota`.
+    async fn uncharged_parts(&self, upload: InodeId, quota: InodeId) -> Result<Amount> {
+        let is_counted = self.counting_directory(upload).await? == Some(quota);
+        let (mut parts, mut total) = (self.entries(&ROOT, Some(upload), "", ""), Amount::default());
+        loop {
+            match parts.next().await {
+                Ok(Some(part)) if is_counted && part.attr.uid != 0 => {}
+                Ok(Some(part)) => total = Amount { bytes: total.bytes.saturating_add(part.attr.size_bytes), files: 1 },
+                Err(error) if !is_gone(&error) => return Err(error.into()),
+                Ok(None) | Err(_) => return Ok(total),
+            }
+        }
+    }
+
     /// Leaves out the uploads that the leader counts against `quota`.
     async fn unfinished(&self, counted: &Counted, quota: InodeId) -> Result<Amount> {
         let Counted { bucket, key_prefix, uid } = counted;
@@ -198,9 +257,14 @@ impl Store {
             (self.uploads(&bucket.map(name_prefix).unwrap_or_default()).await?, Amount::default());
         while let Some(entry) = uploads.next().await? {
             let upload = Description::read(&entry).filter(|upload| upload.key.starts_with(key_prefix));
-            let Some(upload) = upload.filter(|upload| uid.is_none_or(|uid| uid == upload.uid)) else { continue };
-            let is_counted = uid.is_none()
-                && upload.quota_directory.is_some()
+            let Some(upload) = upload.filter(|upload| uid.is_none_or(|uid| uid == upload.charged_user())) else {
+                continue;
+            };
+            if uid.is_some() {
+                total = total.plus(self.uncharged_parts(entry.attr.inode, quota).await?);
+                continue;
+            }
+            let is_counted = upload.quota_directory.is_some()
                 && self.quotas_above(&[entry.attr.inode]).await?.iter().any(|above| above.directory == quota);
             if !is_counted {
                 match self.dfs.summarize(&Caller::ROOT, entry.attr.inode, u64::MAX).await {
