@@ -18,6 +18,8 @@ pub struct Error(pub S3Error);
 pub type Result<T = ()> = std::result::Result<T, Error>;
 
 impl Error {
+    const CONTENDED: &str = "Other clients changed the path during the request. Try again.";
+
     /// An error whose code s3s does not know.
     pub fn custom(status: StatusCode, code: &'static str, message: impl Into<String>) -> Error {
         let mut error = S3Error::with_message(S3ErrorCode::Custom(code.into()), message.into());
@@ -52,7 +54,11 @@ impl Error {
     }
 
     pub fn contended() -> Error {
-        refuse!(SlowDown, "Other clients changed the path during the request. Try again.")
+        refuse!(SlowDown, "{}", Error::CONTENDED)
+    }
+
+    pub fn is_contended(&self) -> bool {
+        self.0.message() == Some(Error::CONTENDED)
     }
 }
 

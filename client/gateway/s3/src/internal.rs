@@ -9,6 +9,7 @@ use crate::access::Audience;
 use crate::error::Error;
 pub use crate::keys::disabled::{confirm_key, list_disabled_keys};
 use crate::object_key::ObjectKey;
+use crate::object_lock::Wanted;
 use crate::object_lock::terms::DefaultRetention;
 use crate::record::{Metadata, Record};
 use crate::store::{Store, Target};
@@ -61,6 +62,12 @@ impl Bucket {
         let rule = xml::decode::<s3s::dto::ObjectLockConfiguration>(configuration.as_bytes())?.rule;
         let default = rule.map(DefaultRetention::of_rule).transpose()?;
         Ok(Box::pin(self.store.configure_object_lock(&self.caller, &self.name, default)).await?)
+    }
+
+    /// Puts a legal hold on the current version.
+    pub async fn hold(&self, key: &str) -> Result {
+        let target = Target::new(&self.name, key, None)?;
+        Ok(Box::pin(self.store.protect(&self.caller, target, Wanted::LegalHold(true))).await?)
     }
 
     /// Lifts the governance lock of a version.

@@ -16,7 +16,7 @@ use crate::object_key::ObjectKey;
 use crate::record::to_xattr;
 use crate::settings::{Kind, require_owner};
 use crate::store::object::Found;
-use crate::store::{Place, Store, Target};
+use crate::store::{Place, Store, TRIES, Target};
 use crate::versions::Versioning;
 
 const PROTECTED: &str = "The version is protected by object lock.";
@@ -165,7 +165,16 @@ impl Store {
     pub async fn protect(&self, caller: &Caller, target: Target<'_>, wanted: Wanted) -> Result {
         let key = &ObjectKey::parse(target.key)?;
         let name = if matches!(wanted, Wanted::LegalHold(_)) { PUT_LEGAL_HOLD } else { PUT_RETENTION };
-        let protect = |writer| async move { Box::pin(self.protect_as((caller, &writer), target, key, wanted)).await };
+        let protect = |writer| async move {
+            // The key's lock does not keep other protocols from changing the file while the gateway clones it.
+            for _ in 0..TRIES {
+                match Box::pin(self.protect_as((caller, &writer), target, key, wanted)).await {
+                    Err(error) if error.is_contended() => {}
+                    outcome => return outcome,
+                }
+            }
+            Err(Error::contended())
+        };
         self.as_writer(caller, (target.bucket, key), Action::ObjectLock(name, target.key), protect).await
     }
 
