@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use dfs_client::internal::files::reserved::{Purpose, S3_HISTORY};
+use dfs_client::internal::files::reserved::{Purpose, Reserved, S3_HISTORY};
 use dfs_client::internal::protection::{self, FileChange, FileProtection, Protection, ProtectionChange};
 use dfs_proto::{ErrorKind, FileKind, InodeId};
 use futures::future::join_all;
@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::snapshot::protect::{LockTerms, describe, put_fields};
 use crate::context::Context;
-use crate::error::{Failure, Result, Tally};
+use crate::error::{Exit, Failure, Result, Tally};
 use crate::operands;
 use crate::output::put_bytes;
 use crate::path::DfsPath;
@@ -37,11 +37,18 @@ enum Action {
         targets: Targets,
         #[command(flatten)]
         terms: LockTerms,
+        #[command(flatten)]
+        versions: Versions,
     },
     /// Lift governance locks
     Unlock(Targets),
     /// Protect files until a named hold is released
-    Hold(HoldArgs),
+    Hold {
+        #[command(flatten)]
+        args: HoldArgs,
+        #[command(flatten)]
+        versions: Versions,
+    },
     /// Release a hold
     Release(HoldArgs),
     /// List the files that have a lock or a hold
@@ -70,6 +77,13 @@ struct HoldArgs {
     targets: Targets,
 }
 
+#[derive(clap::Args, Debug)]
+struct Versions {
+    /// Protect the current files of versioned S3 buckets, and leave their old versions unprotected
+    #[arg(long, requires = "recursive")]
+    skip_versions: bool,
+}
+
 struct Run<'a> {
     context: &'a Context,
     remote: &'a Remote,
@@ -84,11 +98,11 @@ struct Run<'a> {
 
 pub async fn run(context: &Context, Args { action }: Args) -> Result {
     let (mut targets, change) = match &action {
-        Action::Lock { targets, terms } => {
+        Action::Lock { targets, terms, .. } => {
             (targets.clone(), Some(FileChange::Lock(terms.mode.confirmed(None)?, terms.end(context))))
         }
         Action::Unlock(targets) => (targets.clone(), Some(FileChange::Unlock)),
-        Action::Hold(args) => (args.targets.clone(), Some(FileChange::Hold(args.hold.clone()))),
+        Action::Hold { args, .. } => (args.targets.clone(), Some(FileChange::Hold(args.hold.clone()))),
         Action::Release(args) => (args.targets.clone(), Some(FileChange::Release(args.hold.clone()))),
         Action::List { paths } => (Targets { recursive: true, paths: paths.clone() }, None),
     };
@@ -128,6 +142,15 @@ impl Run<'_> {
         if self.change.is_some() {
             operands::require_changeable(remote, &paths, true, targets.recursive).await?;
         }
+        // Before the first change, because a compliance lock cannot be lifted.
+        if let Action::Lock { versions, .. } | Action::Hold { versions, .. } = self.action
+            && targets.recursive
+            && !versions.skip_versions
+        {
+            for path in &paths {
+                self.require_unversioned(path).await?;
+            }
+        }
         for path in &paths {
             let done = self.tree(path, targets.recursive).await;
             context.out.keep_going(&mut self.tally, done)?;
@@ -139,7 +162,7 @@ impl Run<'_> {
                 return Err(Failure::of(ErrorKind::NotFound, format!("no such hold: `{hold}`"))
                     .hint("`dfs retain list` shows the holds"));
             }
-            Action::Lock { .. } | Action::Hold(_) => {
+            Action::Lock { .. } | Action::Hold { .. } => {
                 context.out.warning("found no regular file, so nothing is protected")
             }
             _ if self.has_skipped_versions => {}
@@ -154,9 +177,8 @@ impl Run<'_> {
 
     async fn tree(&mut self, path: &DfsPath, recursive: bool) -> Result {
         let remote = self.remote;
-        // Both purposes list the histories of buckets, so that none is skipped without a warning.
-        let purpose = if self.protects() { Purpose::RestoreAsRoot } else { Purpose::All };
-        let skips_versions = self.protects() || remote.counting().await? != Purpose::All;
+        let purpose = if self.protects() { Purpose::Change } else { Purpose::All };
+        let skips_versions = !self.protects() && remote.counting().await? != Purpose::All;
         let (mut walk, mut files) = (remote.walk(path, true, purpose).await?, Vec::new());
         while let Some(next) = walk.next().await.transpose() {
             match next {
@@ -185,12 +207,45 @@ impl Run<'_> {
 
     fn warn_of_versions(&mut self, bucket: &DfsPath) {
         self.has_skipped_versions = true;
-        self.context.out.warning(match self.protects() {
-            true => {
-                format!("{bucket}: this does not protect old S3 versions; use object lock, or lock or hold a snapshot")
+        self.context.out.warning(format!("{bucket}: skipped the S3 versions, because only root can list their locks"));
+    }
+
+    /// Refuses a directory that contains a versioned bucket or lies in one. The gateway must be able to change old versions
+    /// that have no object lock, so this command cannot lock them.
+    async fn require_unversioned(&self, path: &DfsPath) -> Result {
+        let Remote { dfs, caller, .. } = self.remote;
+        let refusal = |bucket: &DfsPath| {
+            Err(Failure::of(ErrorKind::InvalidArgument, "cannot protect the old S3 versions of this bucket")
+                .at(bucket)
+                .hint("use object lock, lock or hold a snapshot, or pass `--skip-versions`"))
+        };
+        // The walk that changes the files reports what is missing or out of reach.
+        let unless_temporary = |failure: Failure| if failure.exit == Exit::Temporary { Err(failure) } else { Ok(()) };
+        let mut walk = match self.remote.walk(path, true, Purpose::RestoreAsRoot).await {
+            Ok(walk) => walk,
+            Err(failure) => return unless_temporary(failure),
+        };
+        while let Some(next) = walk.next().await.transpose() {
+            match next {
+                Ok(visit) if visit.attr.kind == FileKind::Directory => {
+                    bucket_of_history(&visit).as_ref().map_or(Ok(()), refusal)?;
+                }
+                Ok(visit) if visit.depth == 0 => return Ok(()),
+                Ok(_) => {}
+                Err(failure) => unless_temporary(failure)?,
             }
-            false => format!("{bucket}: skipped the S3 versions, because only root can list their locks"),
-        });
+        }
+        let parent = |path: &DfsPath| path.split().map(|(parent, _)| parent);
+        for above in Vec::from_iter(std::iter::successors(parent(path), parent)) {
+            match dfs.resolve(caller, [&above.to_bytes()[..], b"/", S3_HISTORY].concat()).await {
+                Ok(history) if Reserved::S3History.fits(history.kind, history.uid, history.mode) => {
+                    return refusal(&above);
+                }
+                Err(error) if error.kind != ErrorKind::NotFound => return Err(error.into()),
+                _ => {}
+            }
+        }
+        Ok(())
     }
 
     async fn batch(&mut self, mut files: Vec<Visit>) -> Result {
