@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::msg::gateway::FilePermissions;
 use crate::msg::history::Retention;
 use crate::{InodeId, Name, SnapshotId, Timestamp, XattrName, XattrValue};
 
@@ -27,6 +28,9 @@ pub enum ProtectionRequest {
     Schedules,
     /// Which of these files are locked or held, and which of these directories have such a file below them. Reply: `Files`.
     Files(Vec<InodeId>),
+    /// The directories above this one that some user may not search, also outside the key's subtree. Only root may ask.
+    /// Reply: `ClosedParents`.
+    ClosedParents(InodeId),
 }
 
 /// Each change can be repeated.
@@ -136,6 +140,7 @@ pub enum ProtectionReply {
     Schedules(Vec<(InodeId, ScheduleLock)>),
     /// `None` if no file of the cluster is protected.
     Files(Option<Vec<(InodeId, FileProtection)>>),
+    ClosedParents(Vec<FilePermissions>),
 }
 
 /// It is empty for a directory.

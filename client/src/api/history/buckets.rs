@@ -16,8 +16,8 @@ use parking_lot::Mutex;
 use crate::api::dfs::Dfs;
 use crate::error::Result;
 use crate::files::reserved::{
-    MIRROR_KEEP, Purpose, S3_ACL, S3_ARRIVAL, S3_LIFECYCLE, S3_MIRRORED, S3_RECORD, S3_VERSION, S3_VERSIONING,
-    is_bucket_xattr, is_secret_xattr,
+    Purpose, S3_ACL, S3_ARRIVAL, S3_LIFECYCLE, S3_MIRRORED, S3_RECORD, S3_VERSION, S3_VERSIONING, is_bucket_xattr,
+    is_secret_xattr,
 };
 
 /// The cache of directories starts again at this size.
@@ -34,8 +34,9 @@ pub(super) fn is_record(attr: &Attr, name: &XattrName) -> bool {
     attr.kind == FileKind::File && is(name, S3_RECORD)
 }
 
+/// A mirror's own attributes are not settings.
 fn is_setting(name: &XattrName) -> bool {
-    is_bucket_xattr(name.as_bytes()) && !is(name, S3_MIRRORED) && !is(name, MIRROR_KEEP)
+    is_bucket_xattr(name.as_bytes()) && !name.as_bytes().starts_with(S3_MIRRORED.as_bytes())
 }
 
 /// Whether a difference in this attribute changes who can read the inode.

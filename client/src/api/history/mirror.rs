@@ -7,6 +7,8 @@
 //! * `chains`: the directories that are targets of other mirrors.
 //! * `hdfs_names`: the names of the IDs that HDFS gateways have given out.
 //! * `locked`: the check for locked files at the target.
+//! * `kept`: the locked S3 versions that only the target has.
+//! * `parents`: the check that the target is not more open than the source.
 //! * `retention`: the number of copies.
 //! * `rollback`: promotion, and the return to a common snapshot.
 
@@ -16,7 +18,9 @@ mod content;
 mod delta;
 mod fingerprint;
 mod hdfs_names;
+mod kept;
 mod locked;
+mod parents;
 mod paths;
 mod records;
 mod retention;

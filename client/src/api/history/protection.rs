@@ -8,6 +8,7 @@ pub use dfs_proto::internal::protection::{
 };
 use dfs_proto::internal::protection::{ProtectionReply, ProtectionRequest};
 use dfs_proto::internal::{AddedReply, AddedRequest};
+use dfs_proto::msg::gateway::FilePermissions;
 use dfs_proto::{Caller, ErrorKind, InodeId};
 
 use crate::api::added::ask_leader;
@@ -65,6 +66,14 @@ pub async fn of_schedules(dfs: &Dfs, caller: &Caller) -> Result<BTreeMap<InodeId
         Ok(_) => Err(unexpected_answer("Schedules")),
         Err(error) if error.kind == ErrorKind::NotSupported => Ok(BTreeMap::new()),
         Err(error) => Err(error),
+    }
+}
+
+/// The directories above this one that may keep users out. Fails with `NotSupported` until the upgrade is finalized.
+pub(super) async fn closed_parents(dfs: &Dfs, directory: InodeId) -> Result<Vec<FilePermissions>> {
+    match ask(dfs, &Caller::ROOT, ProtectionRequest::ClosedParents(directory)).await? {
+        ProtectionReply::ClosedParents(list) => Ok(list),
+        _ => Err(unexpected_answer("ClosedParents")),
     }
 }
 

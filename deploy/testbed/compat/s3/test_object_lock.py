@@ -3,15 +3,18 @@
 import json
 import os
 import subprocess
+import urllib.request
 import uuid
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
+from urllib.error import HTTPError
 
 import pytest
+from botocore.exceptions import ClientError
 
-from bed import Cluster, complete, keys_of, part, read, refused, start
+from bed import Cluster, Gateway, complete, keys_of, part, read, refused, reserved_port, start, wait_until
 
 NOW = datetime.now(UTC).replace(microsecond=0)
 DAY = timedelta(days=1)
@@ -264,7 +267,9 @@ def test_a_mirror_keeps_the_id_of_a_promoted_version(cluster: Cluster, s3: Any, 
         assert ids(there, vault) == [version["VersionId"]]
 
 
-def test_a_mirror_checks_locks_before_its_first_change(cluster: Cluster, s3: Any, vault: str, remote: Remote) -> None:
+def test_a_mirror_keeps_locked_versions_and_refuses_locked_files(
+    cluster: Cluster, s3: Any, vault: str, remote: Remote
+) -> None:
     west, there = remote
 
     def require_refusal(*verbs: str) -> None:
@@ -280,33 +285,42 @@ def test_a_mirror_checks_locks_before_its_first_change(cluster: Cluster, s3: Any
     sent, _ = put(s3, vault, **lock()), put(s3, vault, "plain")
     mirror("run", cluster, west, vault)
     put(s3, vault)
-    unsent = put(s3, vault, "unsent", **lock())
+    unsent = put(s3, vault, "unsent", **lock("COMPLIANCE"))
     west.dfs("mirror", "promote", f"/buckets/{vault}")
-    require_refusal("failback", "reset")
-    s3.delete_object(**unsent, **BYPASS)
     cluster.dfs("retain", "hold", "audit", f"/buckets/{vault}/plain")
     put(there, vault, "plain")
     require_refusal("failback", "reset")
     cluster.dfs("retain", "release", "audit", f"/buckets/{vault}/plain")
     mirror("failback", west, cluster, vault)
-    assert ids(s3, vault) == ids(there, vault)
+    assert ids(s3, vault) == [*ids(there, vault), unsent["VersionId"]]
+    require_protected(s3, unsent, **BYPASS)
 
     # A lock permits that its version gets other permissions and becomes noncurrent.
     west.dfs("chmod", "600", f"/buckets/{vault}/d/k")
     put(there, vault)
     mirror("run", west, cluster, vault)
-    assert ids(s3, vault) == ids(there, vault)
+    assert ids(s3, vault) == [*ids(there, vault), unsent["VersionId"]]
     there.delete_object(**sent)
-    require_refusal("run")
+    mirror("run", west, cluster, vault)
     require_protected(s3, sent)
 
 
-@pytest.mark.parametrize("verb", ["hold", "list"])
-def test_retain_warns_of_the_versions_that_it_skips(cluster: Cluster, alice: Any, vault: str, verb: str) -> None:
+def test_retain_refuses_to_leave_old_versions_unprotected(cluster: Cluster, s3: Any, vault: str, bucket: str) -> None:
+    path, plain = f"/buckets/{vault}", f"/buckets/{bucket}"
+    for name in [vault, vault, bucket]:
+        put(s3, name)
+    for action in [["hold", "audit"], ["lock", "--for=1d"]]:
+        for directory in [path, f"{path}/d"]:
+            with pytest.raises(AssertionError, match="cannot protect the old S3 versions"):
+                cluster.dfs("retain", *action, "-R", plain, directory)
+    assert cluster.dfs("retain", "list", plain, path) == ""
+    assert cluster.dfs("retain", "hold", "audit", "-R", "--skip-versions", path) == f"{path}/d/k: hold audit\n"
+
+
+def test_retain_warns_of_the_versions_that_it_cannot_list(cluster: Cluster, alice: Any, vault: str) -> None:
     put(alice, vault, **lock())
     owner = json.loads(cluster.dfs("--json", "cluster", "key", vault, "--user", "1601:1601"))["cluster_file"]
-    key, options = (cluster.file, ["audit", "-R"]) if verb == "hold" else (owner, [])
-    command = [cluster.program, "--cluster", key, "retain", verb, *options, f"/buckets/{vault}"]
+    command = [cluster.program, "--cluster", owner, "retain", "list", f"/buckets/{vault}"]
     said = subprocess.run(command, capture_output=True, text=True, timeout=60, check=True).stderr
     assert "S3 versions" in said
     assert "no locked file" not in said
@@ -318,3 +332,65 @@ def test_a_legal_hold_covers_the_buffered_writes_of_a_mount(cluster: Cluster, s3
         s3.put_object_legal_hold(Bucket=vault, Key="k", LegalHold={"Status": "ON"})
     (held,) = ids(s3, vault)
     require_protected(s3, {"Bucket": vault, "Key": "k", "VersionId": held})
+
+
+@pytest.fixture
+def webhdfs(cluster: Cluster, gateway: Gateway) -> Iterator[str]:
+    with reserved_port() as port, cluster.gateway(gateway.key, "--webhdfs", port, "--hdfs-superuser=hdfs"):
+        yield f"http://127.0.0.1:{port}/webhdfs/v1"
+
+
+def test_a_locked_version_survives_hdfs(webhdfs: str, s3: Any, vault: str) -> None:
+    def hdfs(method: str, path: str, query: str) -> None:
+        url = f"{webhdfs}/buckets/{vault}{path}?user.name=hdfs&op={query}"
+        if query.startswith(("CREATE", "APPEND")):
+            with urllib.request.urlopen(urllib.request.Request(f"{url}&noredirect=true", method=method)) as reply:
+                url = json.load(reply)["Location"]
+        urllib.request.urlopen(urllib.request.Request(url, b"garbage", method=method)).close()
+
+    changes = [
+        ("DELETE", "DELETE&recursive=true"),
+        ("PUT", f"RENAME&destination=/buckets/{vault}-moved"),
+        ("PUT", "CREATE&overwrite=true"),
+        ("POST", "APPEND"),
+        ("POST", "TRUNCATE&newlength=1"),
+    ]
+    versions = [put(s3, vault, str(number), **lock()) for number in range(len(changes))]
+    for method, query in changes[:2]:
+        with pytest.raises(HTTPError, match="403"):
+            hdfs(method, "", query)
+    for version, (method, query) in zip(versions, changes, strict=True):
+        hdfs(method, f"/{version['Key']}", query)
+        require_protected(s3, version)
+    assert [read(s3, vault, key) for key in keys_of(s3, vault)] == [b"garbage", DATA + b"garbage", DATA[:1]]
+
+
+def test_versions_can_be_deleted_in_a_full_cluster(tmp_path: Path, request: pytest.FixtureRequest) -> None:
+    full = Cluster(tmp_path)
+    request.addfinalizer(lambda: full.dfs("down"))
+    s3 = full.up("--namenodes", 1, "--datanodes", 1, "--replication", 1, "--gateway", "--fs", "xfs:400M").client()
+    s3.create_bucket(Bucket="vault", ObjectLockEnabledForBucket=True)
+    versions = []
+    for options in [{}, lock()]:
+        for body in [b"small", DATA, b"latest"]:
+            versions.append((s3.put_object(Bucket="vault", Key="k", Body=body, **options)["VersionId"], body))
+    with (tmp_path / "data/dn1/ballast").open("wb") as ballast:
+        space = os.fstatvfs(ballast.fileno())
+        os.posix_fallocate(ballast.fileno(), 0, space.f_bavail * space.f_frsize - (8 << 20))
+
+    # A new gateway has no open chunk that could take more data.
+    def is_full() -> bool:
+        with full.gateway(full.started["gateway"]) as probe:
+            try:
+                probe.client().put_object(Bucket="vault", Key="probe", Body=b"x")
+            except ClientError as error:
+                return error.response["Error"]["Code"] == "InsufficientStorage"
+        return False
+
+    wait_until("the cluster is full", is_full)
+    with full.gateway(full.started["gateway"]) as second:
+        s3 = second.client()
+        for version, body in reversed(versions):
+            assert read(s3, "vault", "k") == body
+            s3.delete_object(Bucket="vault", Key="k", VersionId=version, **BYPASS)
+        assert ids(s3, "vault", "k") == []

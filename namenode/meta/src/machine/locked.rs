@@ -13,7 +13,7 @@ use crate::machine::command::Body;
 use crate::machine::domain::redirect::QuotaRedirect;
 use crate::machine::history::HistoryCommand;
 use crate::machine::links;
-use crate::machine::reserved::{S3_ACL, S3_HISTORY, S3_VERSION, S3_VERSIONING, attribute, split_version};
+use crate::machine::reserved::{MIRROR_KEPT, S3_ACL, S3_HISTORY, S3_VERSION, S3_VERSIONING, attribute, split_version};
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::state::rows;
 use crate::state::rows::protection::{is_pinned, of_file};
@@ -222,7 +222,8 @@ fn admit_xattr(view: &dyn View, inode: InodeId, name: &XattrName, value: Option<
         let [old, new] = [stored.as_ref(), value].map(|value| Some(split_version(value?.as_bytes())?.0));
         old == new
     } else {
-        [ACCESS_ACL, S3_ACL.as_bytes()].contains(&name.as_bytes()) || *name == QuotaRedirect::name()
+        [ACCESS_ACL, S3_ACL.as_bytes(), MIRROR_KEPT.as_bytes()].contains(&name.as_bytes())
+            || *name == QuotaRedirect::name()
     };
     if is_free && is_version(view, inode)? { Ok(()) } else { require_unlocked(view, inode) }
 }

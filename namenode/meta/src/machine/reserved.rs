@@ -14,6 +14,9 @@ pub const S3_HISTORY: &[u8] = b".s3-versions\xff";
 /// The names of a mirror's snapshots begin with this. `client/MIRROR.md`, section 2, specifies the rest.
 pub const MIRROR_PREFIX: &str = "mirror-";
 
+/// Marks an entry of a history that a lock has kept a mirror from removing. See `client/MIRROR.md`, section 3.5.
+pub const MIRROR_KEPT: &str = "trusted.dfs.s3.mirrored.kept";
+
 /// In `/`: the inode numbers of the snapshottable directories.
 pub const HDFS_SNAPSHOTTABLE: &str = ".hdfs-snapshottable";
 

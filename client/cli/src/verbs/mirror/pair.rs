@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use dfs_client::Options;
 use dfs_client::internal::discovery::cluster_file;
 use dfs_client::internal::mirror::{KEEP_MAX, Mirror, Mode, Record, Role, Site};
+use dfs_client::{ErrorKind, Options};
 
 use crate::context::Context;
 use crate::error::{Failure, Result};
@@ -29,8 +29,11 @@ pub struct Pair {
     /// Accept a snapshot for which clients of the source did not flush in time; it may be inconsistent
     #[arg(long)]
     allow_late: bool,
+    /// Start a mirror although the target's parent directories admit users that those of the source keep out
+    #[arg(long)]
+    allow_wider_access: bool,
     #[arg(skip)]
-    is_access_compared: AtomicBool,
+    has_warned: AtomicBool,
 }
 
 impl Pair {
@@ -57,22 +60,30 @@ impl Pair {
         on_removed: &(dyn Fn(Role, &Record) + Sync),
     ) -> Result<u64> {
         let (keep, allow_late, mut is_open) = (self.keep, self.allow_late, false);
-        let out = &source.out;
+        let context = source;
         let pass = with_site(source, &self.source, async |source| {
             is_open = true;
-            let changes = Mirror { source, target, keep, on_removed, allow_late, sent_bytes }.run(mode).await?;
-            if !self.is_access_compared.swap(true, Ordering::Relaxed)
-                && source.is_closed(&self.source.to_bytes()).await?
-                && !target.is_closed(&self.target.to_bytes()).await?
-            {
-                out.warning(format!(
-                    "every user can enter {}, but a parent directory protects the source; close a parent here too",
-                    self.target
-                ));
-            }
-            Ok(changes)
+            let mirror = Mirror { source, target, keep, on_removed, allow_late, sent_bytes };
+            Box::pin(self.check_access(context, &mirror)).await?;
+            Ok(mirror.run(mode).await?)
         });
         pass.await.map_err(|failure| if is_open { failure } else { failure.at("source") })
+    }
+
+    /// An existing mirror continues: its target has the data already, and a failover needs a recent copy.
+    async fn check_access(&self, context: &Context, mirror: &Mirror<'_>) -> Result {
+        if self.allow_wider_access || self.has_warned.load(Ordering::Relaxed) || !mirror.widens_access().await? {
+            return Ok(());
+        }
+        let problem = "a parent directory protects the source, and the target may be open to more users";
+        let remedy =
+            "give a parent of the target the same owner, group and permissions, or pass `--allow-wider-access`";
+        if mirror.is_new().await? {
+            return Err(Failure::of(ErrorKind::NotPermitted, problem).hint(remedy));
+        }
+        self.has_warned.store(true, Ordering::Relaxed);
+        context.out.warning(format!("{problem}; {remedy}"));
+        Ok(())
     }
 }
 

@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use dfs_proto::msg::gateway::Condition;
 use dfs_proto::msg::history::{TreeEntry, present};
-use dfs_proto::msg::meta::{Op, RenameMode};
+use dfs_proto::msg::meta::RenameMode;
 use dfs_proto::{Attr, ErrorKind, FileKind, InodeId, Name, XattrKinds};
 
 use super::content::{Content, Origin};
@@ -33,6 +32,7 @@ pub(super) async fn apply(
     let dfs = &target.dfs;
     let it = Applier {
         delta,
+        site: target,
         dfs,
         base: Paths::new(dfs, base.unwrap_or(target.directory)),
         live: Paths::new(dfs, target.directory),
@@ -96,6 +96,7 @@ async fn in_waves(waves: &[Vec<&Change>], step: impl AsyncFn(&Change) -> Result<
 
 struct Applier<'a> {
     delta: &'a Delta<'a>,
+    site: &'a Site,
     dfs: &'a Dfs,
     /// For old paths.
     base: Paths<'a>,
@@ -132,9 +133,10 @@ impl Applier<'_> {
             if number < moves {
                 self.rename((parent, name), (parent, aside(&base, number)?)).await?;
             } else {
-                // A snapshot has the file, so the trash would only keep its space for longer.
-                let condition = Condition::Is { inode: present(base.inode), version: base.version };
-                self.dfs.mutate_at_leader(&ROOT, Op::UnlinkIf { parent, name, condition, skip_trash: true }).await?;
+                match self.site.unlink(parent, name, &base).await {
+                    Err(error) if error.kind == ErrorKind::NotPermitted && self.keep(old).await? => {}
+                    removed => removed?,
+                }
             }
         }
         if change.first(NEW).is_some() && !grows(change) { self.content.update(change, &base).await } else { Ok(()) }
@@ -153,6 +155,10 @@ impl Applier<'_> {
                 Err(error) if error.kind == ErrorKind::NotEmpty => {}
                 removed => return removed,
             }
+            if self.keep(change.entry()).await? {
+                return Ok(());
+            }
+            Box::pin(self.site.remove_kept(present(base.inode))).await?;
         }
         self.rename((parent, name), (parent, aside(&base, 0)?)).await
     }
@@ -161,7 +167,7 @@ impl Applier<'_> {
         let to = self.live.place(&change.entry().path).await?;
         match change.first(OLD) {
             Some(old) => self.complete_move(old, &self.counterpart(change).await?, 0, to).await,
-            None => self.content.create(to, change.entry()).await.map(drop),
+            None => self.create(to, change.entry()).await.map(drop),
         }
     }
 
@@ -169,7 +175,7 @@ impl Applier<'_> {
         let mut gained = change.only(NEW);
         let inode = if change.first(OLD).is_none() {
             let first = gained.remove(0);
-            self.content.create(self.live.place(&first.path).await?, first).await?
+            self.create(self.live.place(&first.path).await?, first).await?
         } else if gained.is_empty() && !grows(change) {
             return Ok(());
         } else {
@@ -206,6 +212,15 @@ impl Applier<'_> {
     async fn finish_directory(&self, change: &Change) -> Result<()> {
         let Some(new) = change.first(NEW) else { return Ok(()) };
         self.content.set_attributes(&new.attr, &self.live.attr(&new.path).await?).await
+    }
+
+    async fn create(&self, place: Place, new: &TreeEntry) -> Result<InodeId> {
+        Box::pin(self.site.free_name(&place, &new.path)).await?;
+        self.content.create(place, new).await
+    }
+
+    async fn keep(&self, old: &TreeEntry) -> Result<bool> {
+        Box::pin(self.site.keep(&self.base, &old.path)).await
     }
 
     /// The inode in the target's snapshot, for a change that has an old name.

@@ -8,6 +8,7 @@ use dfs_proto::{ErrorKind, FileKind, InodeId};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
+use super::kept::{bucket_of, is_kept};
 use super::{ROOT, STEPS};
 use crate::api::dfs::Dfs;
 use crate::api::history::pairing::OUTSIDE;
@@ -195,7 +196,7 @@ impl<'a> Delta<'a> {
             };
             let mut page = Changes::new();
             for ((side, top), entries) in [(OLD, old), (NEW, new)].into_iter().zip(sides) {
-                for entry in entries {
+                for entry in self.without_kept(entries).await? {
                     if left_out((self.dfs, &ROOT), Purpose::Mirror, top.attr.inode, &entry).await?.is_none() {
                         add(&mut page, side, entry);
                     }
@@ -205,6 +206,21 @@ impl<'a> Delta<'a> {
             position = next.map(Some);
         }
         Ok(())
+    }
+
+    async fn without_kept(&self, mut entries: Vec<TreeEntry>) -> Result<Vec<TreeEntry>> {
+        let kept = Mutex::new(HashSet::new());
+        let note = async |entry: &TreeEntry| {
+            if is_kept(self.dfs, &entry.path, &entry.attr).await? {
+                kept.lock().insert(entry.attr.inode);
+            }
+            Ok(())
+        };
+        let versions = entries.iter().filter(|entry| bucket_of(&entry.path).is_some());
+        for_each(versions, STEPS, |entry| Box::pin(note(entry))).await?;
+        let kept = kept.into_inner();
+        entries.retain(|entry| !kept.contains(&entry.attr.inode));
+        Ok(entries)
     }
 
     async fn walk_both(&self, visit: impl Fn(usize, &TreeEntry)) -> Result<()> {
@@ -240,7 +256,7 @@ impl<'a> Delta<'a> {
                 let path = path_below(&directory.path, &entry.name);
                 Ok(TreeEntry { path, parent, attr: entry.attr.ok_or_else(|| unexpected_answer("ReadDir"))? })
             });
-            visit(entries.collect::<Result<_>>()?).await?;
+            visit(self.without_kept(entries.collect::<Result<_>>()?).await?).await?;
         }
         Ok(())
     }

@@ -1,19 +1,21 @@
 //! Refuses a pass or a rollback before its first change if a lock or a hold at the target would stop it half way.
 //!
-//! A mirror cannot leave a locked file in place, because each delta needs a copy that equals the source's snapshot.
+//! A mirror can leave only S3 versions in place, because their names are unique. The source may reuse any other name.
 
-use dfs_proto::msg::history::present;
-use dfs_proto::{ErrorKind, FileKind, InodeId};
+use dfs_proto::msg::history::{TreeEntry, present};
+use dfs_proto::{ErrorKind, FileKind, InodeId, Name, XattrName};
 
 use super::delta::{Change, Delta, NEW, OLD};
 use super::fingerprint::is_rewritten;
+use super::kept::{bucket_of, is_kept};
 use super::paths::Paths;
 use super::records::Record;
 use super::site::Site;
 use super::{Mirror, ROOT};
 use crate::api::dfs::Dfs;
-use crate::api::history::{protection, shown};
+use crate::api::history::{path_below, protection, shown};
 use crate::error::{Error, Result};
+use crate::files::reserved::{S3_HISTORY, S3_VERSIONING};
 
 impl Mirror<'_> {
     /// Checks the pass that takes the target from its snapshot `base` to the source's tree `to`.
@@ -36,9 +38,18 @@ impl Site {
         }
         dfs.flush_for(&ROOT, to, from).await?;
         let (delta, base) = (Delta::load(dfs, Some(from), to).await?, Paths::new(&self.dfs, base));
+        let live = Paths::new(&self.dfs, self.directory);
         let check = async |change: &Change| {
-            let Some(old) = change.first(OLD).filter(|old| !old.path.is_empty()) else { return Ok(()) };
-            if !self.is_protected(base.attr(&old.path).await?.inode).await? || is_permitted(&delta, change).await? {
+            let is_possible = match change.first(OLD) {
+                None => self.can_create(dfs, (&base, &live), change.entry()).await?,
+                Some(old) if !self.is_protected(base.attr(&old.path).await?.inode).await? => true,
+                // Without a common snapshot, the mirror would have to create the same versions again.
+                Some(old) if change.first(NEW).is_none() => {
+                    old.path.is_empty() || (to.is_some() && can_keep(dfs, old).await?)
+                }
+                Some(_) => is_permitted(&delta, change).await? && !self.changes_versioning(dfs, &live, change).await?,
+            };
+            if is_possible {
                 return Ok(());
             }
             Err(Error::new(ErrorKind::NotPermitted, "the mirror would change or remove locked data at the target").with_hint(
@@ -48,17 +59,56 @@ impl Site {
         for change in delta.directories() {
             check(change).await.map_err(|error| error.context(shown(&change.entry().path)))?;
         }
-        Box::pin(delta.for_each_file(&[OLD], check)).await
+        Box::pin(delta.for_each_file(&[OLD, NEW], check)).await
     }
 
-    async fn is_protected(&self, inode: InodeId) -> Result<bool> {
+    /// Whether the name of a new entry of `dfs` is free, or belongs to a kept entry that can stand for it.
+    async fn can_create(&self, dfs: &Dfs, (base, live): (&Paths<'_>, &Paths<'_>), new: &TreeEntry) -> Result<bool> {
+        if bucket_of(&new.path).is_none() {
+            return Ok(true);
+        }
+        let Some(found) = live.find(&new.path).await? else { return Ok(true) };
+        if !self.is_protected(found.inode).await? {
+            return Ok(true);
+        }
+        if [found.kind, new.attr.kind] != [FileKind::Directory; 2] {
+            return Ok(std::ptr::eq(dfs, &self.dfs) && present(new.attr.inode) == found.inode);
+        }
+        let Some(before) = base.find(&new.path).await? else { return Ok(true) };
+        is_kept(&self.dfs, &new.path, &before).await
+    }
+
+    /// Whether the change gives another versioning to a bucket with locked versions.
+    async fn changes_versioning(&self, dfs: &Dfs, live: &Paths<'_>, change: &Change) -> Result<bool> {
+        let (Some(old), Some(new)) = (change.first(OLD), change.first(NEW)) else { return Ok(false) };
+        let is_wanted = |name: &XattrName| name.as_bytes() == S3_VERSIONING.as_bytes();
+        if old.attr.kind != FileKind::Directory
+            || dfs.xattrs_where(&ROOT, &old.attr, is_wanted).await?
+                == dfs.xattrs_where(&ROOT, &new.attr, is_wanted).await?
+        {
+            return Ok(false);
+        }
+        let Some(history) = live.find(&path_below(&old.path, &Name::new(S3_HISTORY)?)).await? else { return Ok(false) };
+        self.is_protected(history.inode).await
+    }
+
+    pub(super) async fn is_protected(&self, inode: InodeId) -> Result<bool> {
         Ok(!protection::of_files(&self.dfs, &ROOT, &[present(inode)]).await?.is_empty())
     }
+}
+
+/// Whether the leader accepts the mark of a kept entry.
+async fn can_keep(dfs: &Dfs, TreeEntry { path, attr, .. }: &TreeEntry) -> Result<bool> {
+    Ok(bucket_of(path).is_some()
+        && (attr.kind == FileKind::Directory || dfs.is_same_lockable(&ROOT, attr, attr).await?))
 }
 
 /// Whether the leader accepts this change for a locked file, or for a directory above one.
 async fn is_permitted(delta: &Delta<'_>, change: &Change) -> Result<bool> {
     let (Some(old), Some(new)) = (change.first(OLD), change.first(NEW)) else { return Ok(false) };
+    if old.path.is_empty() {
+        return Ok(true);
+    }
     let (dfs, old, new) = (delta.dfs, &old.attr, &new.attr);
     if is_rewritten(change) || [OLD, NEW].iter().any(|side| !change.only(*side).is_empty()) {
         return Ok(false);

@@ -33,11 +33,15 @@ impl<'a> Paths<'a> {
         self.dfs.client.lookup(&ROOT, parent, &name).await
     }
 
-    pub async fn is_directory(&self, path: &[u8]) -> Result<bool> {
+    pub async fn find(&self, path: &[u8]) -> Result<Option<Attr>> {
         match self.attr(path).await {
-            Err(error) if matches!(error.kind, ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(false),
-            found => Ok(found?.kind == FileKind::Directory),
+            Err(error) if matches!(error.kind, ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
+            found => found.map(Some),
         }
+    }
+
+    pub async fn is_directory(&self, path: &[u8]) -> Result<bool> {
+        Ok(self.find(path).await?.is_some_and(|found| found.kind == FileKind::Directory))
     }
 
     /// The directory and the last name of a path.

@@ -34,7 +34,7 @@ pub(super) fn known_keep(stored: Option<u8>, records: &Records) -> Option<u8> {
 }
 
 /// A subtree key cannot reach the attribute until the upgrade to 0.4.0 is finalized.
-fn is_out_of_reach(kind: ErrorKind) -> bool {
+pub(super) fn is_out_of_reach(kind: ErrorKind) -> bool {
     matches!(kind, ErrorKind::NotPermitted | ErrorKind::AccessDenied | ErrorKind::Forbidden)
 }
 

@@ -25,6 +25,7 @@ impl Site {
                 _ => return Err(refusal("the directory is not the target of a mirror")),
             };
             Box::pin(self.roll_back(Some(copy), None)).await?;
+            Box::pin(self.unmark_all()).await?;
             self.take(Kind::Promoted, copy.pass, true).await.map(drop)
         };
         self.locked(Box::pin(work)).await

@@ -20,6 +20,7 @@ use crate::files::reserved::Purpose;
 pub struct Site {
     pub(super) dfs: Dfs,
     pub(super) directory: InodeId,
+    pub(super) path: Vec<u8>,
 }
 
 /// The state of a directory at one moment.
@@ -40,17 +41,6 @@ impl Status {
 }
 
 impl Site {
-    /// Whether the directory at `path`, or one above it, keeps some users out.
-    pub async fn is_closed(&self, path: &[u8]) -> Result<bool> {
-        let above = (1..path.len()).filter(|end| path[end - 1] == b'/');
-        for end in above.chain([path.len()]) {
-            if crate::api::history::exposure::is_closed(&self.dfs.resolve(&ROOT, &path[..end]).await?) {
-                return Ok(true);
-            }
-        }
-        Ok(false)
-    }
-
     /// Fails unless the path leads to a directory and the key can act as root.
     pub async fn open(dfs: &Dfs, path: &[u8]) -> Result<Site> {
         if dfs.scope().await?.users != Users::Any {
@@ -63,7 +53,7 @@ impl Site {
                 Error::new(ErrorKind::NotADirectory, "not a directory").context(crate::api::history::shown(path))
             );
         }
-        Ok(Site { dfs: dfs.clone(), directory: attr.inode })
+        Ok(Site { dfs: dfs.clone(), directory: attr.inode, path: path.to_vec() })
     }
 
     /// Reads the mirror's state of this directory.

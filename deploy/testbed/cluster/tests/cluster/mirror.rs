@@ -37,6 +37,11 @@ fn a_mirror_reads_no_target_and_a_reset_keeps_subdirectories() {
 }
 
 #[test]
+fn a_new_mirror_refuses_a_target_that_is_more_open_than_its_source() {
+    with_sites(|bed, variables| run_script(bed, variables, "parents"));
+}
+
+#[test]
 fn a_mirror_remembers_how_many_copies_it_keeps() {
     with_sites(|bed, variables| run_script(bed, variables, "keep"));
 }

@@ -1,19 +1,25 @@
 //! The locks and holds that a caller can see.
 
 use dfs_proto::internal::protection::{FILES_MAX, FileProtection, Protection, ProtectionReply, ProtectionRequest};
-use dfs_proto::{Caller, ErrorKind, InodeId, NodeId, Timestamp, WireError};
+use dfs_proto::msg::gateway::FilePermissions;
+use dfs_proto::xattr::ACCESS_ACL;
+use dfs_proto::{Caller, ErrorKind, InodeId, NodeId, Timestamp, WireError, XattrName};
 
-use crate::machine::history::places::Viewer;
+use crate::machine::history::places::{Viewer, denied};
 use crate::machine::history::protection::MARGIN_MS;
-use crate::machine::{links, scope};
-use crate::state::rows::KeyStartRow;
+use crate::machine::tx::{Failure, refuse, settle};
+use crate::machine::{links, scope, tree};
 use crate::state::rows::protection::{
     Lock, ProtectionRow, ScheduleLockRow, is_pinned, lock_clock, of_file, protections, schedule_locks,
 };
+use crate::state::rows::{self, KeyStartRow};
 use crate::state::view::{Fault, View};
 
 /// With all their holds, so many snapshots fill a third of a reply.
 const PAGE: usize = if cfg!(test) { 3 } else { 256 };
+
+/// Keeps the permissions of closed parents within one reply.
+const PARENTS_BYTES_MAX: usize = 256 << 10;
 
 /// The leader has applied a `Change` before.
 pub fn answer(
@@ -56,7 +62,30 @@ pub fn answer(
             }
             ProtectionReply::Schedules(list)
         }
+        ProtectionRequest::ClosedParents(directory) => {
+            return settle(closed_parents(view, viewer, *directory).map(ProtectionReply::ClosedParents));
+        }
     }))
+}
+
+/// Includes every parent that has an ACL.
+fn closed_parents(view: &dyn View, viewer: Viewer<'_>, directory: InodeId) -> Result<Vec<FilePermissions>, Failure> {
+    if viewer.caller.uid != 0 || viewer.path(view, directory)?.is_none() {
+        return Err(denied(directory));
+    }
+    let name = XattrName::new(ACCESS_ACL).map_err(|bad| Fault(bad.to_string()))?;
+    let (mut closed, mut bytes) = (Vec::new(), 0);
+    for (parent, _) in links::path(view, directory)?.unwrap_or_default() {
+        let (row, acl) = (tree::existing(view, parent)?, rows::xattr(view, parent, &name)?.map(|row| row.value));
+        if row.mode & 0o011 != 0o011 || acl.is_some() {
+            bytes += size_of::<FilePermissions>() + acl.as_ref().map_or(0, |acl| acl.as_bytes().len());
+            closed.push(FilePermissions::new(&row.attr(parent), acl));
+        }
+        if bytes > PARENTS_BYTES_MAX {
+            return Err(refuse(ErrorKind::TooBig, "the permissions of the parent directories do not fit in a reply"));
+        }
+    }
+    Ok(closed)
 }
 
 fn of_files(

@@ -7,8 +7,9 @@ use dfs_proto::internal::protection::RetentionMode::{Compliance, Governance};
 use dfs_proto::internal::protection::{ProtectionReply, ProtectionRequest, ScheduleLock, SnapshotRef};
 
 use super::*;
+use crate::machine::domain::settings::RestoreSettings;
 use crate::machine::history::protection::Protect;
-use crate::state::rows::protection::lock_clock;
+use crate::state::rows::protection::{ScheduleLockRow, lock_clock};
 
 const INVALID: Option<ErrorKind> = Some(ErrorKind::InvalidArgument);
 const FAR_FUTURE_S: i64 = 1 << 40;
@@ -160,4 +161,36 @@ fn a_subtree_key_sees_only_the_locks_of_its_tree() {
         }
         assert_eq!(count, expected);
     }
+}
+
+#[test]
+fn an_administrator_restores_a_schedule_with_the_lock_period_of_the_snapshot() {
+    let (mut rig, ..) = tenants();
+    let (directory, retention) = (rig.mkdir(ROOT, "team").inode, Retention { hourly: 1, ..Retention::default() });
+    let lock = Some(ScheduleLock { period_s: 10, mode: Compliance });
+    assert_eq!(protect(&mut rig, HOLDER, Schedule { directory, retention, lock }), None);
+    let source = directory.in_snapshot(take(&mut rig, HOLDER, directory, "s").unwrap());
+    assert_eq!(protect(&mut rig, HOLDER, Schedule { directory, retention, lock: None }), None);
+    rig.rmdir(ROOT, "team").unwrap();
+    for (is_admin, expected) in [(false, None), (true, lock)] {
+        let target = rig.mkdir(ROOT, &is_admin.to_string()).inode;
+        let restore = RestoreSettings { key: HOLDER, is_admin, caller: Caller::ROOT, source, target, with_quota: true };
+        assert_eq!(restore.plan(&rig.state).unwrap().unwrap().is_incomplete, !is_admin);
+        rig.apply(AddedCommand::RestoreSettings(restore).into()).unwrap();
+        assert_eq!(rows::get(&rig.state, &ScheduleLockRow::key(target)).unwrap().map(|row| row.0), expected);
+    }
+}
+
+#[test]
+fn only_root_learns_the_closed_parents_and_only_of_a_directory_in_its_reach() {
+    let (mut rig, ours, theirs) = tenants();
+    rig.chmod(ROOT, 0o750).unwrap();
+    let ask = |uid, directory| {
+        let (caller, request) = (Caller { uid, ..Caller::ROOT }, ProtectionRequest::ClosedParents(directory));
+        crate::internal::protection::answer(&rig.state, (KEY, &caller), rig.now(), &request).unwrap()
+    };
+    assert!(
+        matches!(ask(0, ours), Ok(ProtectionReply::ClosedParents(list)) if list.len() == 1 && list[0].mode == 0o750)
+    );
+    assert_eq!([ask(0, theirs), ask(5, ours)].map(kind_of), [Some(ErrorKind::AccessDenied); 2]);
 }
