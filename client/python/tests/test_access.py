@@ -2,7 +2,8 @@ import errno
 
 import pytest
 
-from bed import command, fails, python, report, with_key
+from bed import command, fails, output, python, report, with_key
+from dfs import DfsFileSystem
 
 
 @pytest.fixture(scope="module")
@@ -138,3 +139,42 @@ def test_a_locked_file_survives_every_change(fs, top, path):
             change()
     assert fs.cat_file(path) == b"kept"
     command("retain", "release", "audit", path)
+
+
+def test_the_limit_of_a_user_binds_writes_appends_and_copies(fs, user, top, path):
+    command("quota", "set", top, "--each-user", "--bytes=1000")
+    user.pipe(path, bytes(600))
+    with fails(errno.EDQUOT, "user 1000"):
+        user.pipe(f"{top}/more", bytes(401))
+    with fails(errno.EDQUOT, "user 1000"):
+        user.cp(path, f"{top}/copy")
+    with fails(errno.EDQUOT, "user 1000"), fs.open(path, "ab") as file:
+        file.write(bytes(401))
+    assert fs.du(top) == 600
+    user.pipe(f"{top}/more", bytes(400))
+
+
+def test_a_locked_s3_version_survives_every_change(tmp_path, request):
+    cluster = tmp_path / "data/cluster.toml"
+    request.addfinalizer(lambda: command("down", f"--cluster={cluster}"))
+    layout = ["--namenodes=1", "--datanodes=1", "--replication=1", "--gateway"]
+    gateway, fs = report("up", f"--cluster={cluster}", *layout)["gateway"], DfsFileSystem(str(cluster))
+
+    def s3(target, *options):
+        signed = ["--aws-sigv4", "aws:amz:us-east-1:s3", "-Hx-amz-content-sha256:UNSIGNED-PAYLOAD"]
+        key = f"-u{gateway['access_key']}:{gateway['secret_key']}"
+        return output("curl", "-fsS", "--noproxy", "*", *signed, key, *options, f"{gateway['s3']}/vault{target}")
+
+    def append(path):
+        with fs.open(path, "ab") as file:
+            file.write(b"more")
+
+    s3("", "-XPUT", "-Hx-amz-bucket-object-lock-enabled:true")
+    for change in (append, fs.touch, fs.rm, lambda path: fs.mv(path, "/moved")):
+        version = s3("/k", "-XPUT", "-dkept", "-Hx-amz-object-lock-legal-hold:ON", "-w%header{x-amz-version-id}")
+        change("/buckets/vault/k")
+        with pytest.raises(PermissionError):
+            fs.mv("/buckets/vault", "/elsewhere", recursive=True)
+        with pytest.raises(PermissionError):
+            fs.rm("/buckets/vault", recursive=True)
+        assert s3(f"/k?versionId={version}") == "kept"

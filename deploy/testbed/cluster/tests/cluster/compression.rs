@@ -8,8 +8,8 @@ use serde_json::Value;
 use crate::bed::{Bed, DEADLINE};
 
 #[test]
-fn source_text_takes_less_than_half_its_space_and_reads_the_same() {
-    let bed = Bed::start_with_default_mounts(1, 3, 1, &[]);
+fn source_text_takes_less_than_half_its_space_reads_the_same_and_is_budgeted_at_its_plain_size() {
+    let bed = Bed::start_with_default_mounts(1, 4, 1, &[]);
     bed.cluster.run(["config", "set", "compress-after", "1s"]).unwrap();
     let sources = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster")).unwrap();
     let text: String = sources.filter_map(|entry| fs::read_to_string(entry.unwrap().path()).ok()).collect();
@@ -29,4 +29,11 @@ fn source_text_takes_less_than_half_its_space_and_reads_the_same() {
     assert!(100 * stored_bytes <= 45 * plain_bytes, "{stored_bytes} of {plain_bytes} bytes");
     assert!(bed.cluster.run(["cat", "/sources"]).unwrap() == text);
     assert!(fs::read_to_string(bed.mount().join("sources")).unwrap() == text);
+
+    // `what-if` runs the repair planner, which takes these bytes from the free space of the targets.
+    let to_copy = ["dn1", "dn2", "dn3", "dn4"].map(|node| {
+        let forecast = bed.cluster.run(["--json", "what-if", "--kill", node]).unwrap();
+        serde_json::from_str::<Value>(&forecast).unwrap()["copy_bytes"].as_u64().unwrap()
+    });
+    assert_eq!(to_copy.iter().sum::<u64>(), plain_bytes);
 }

@@ -183,7 +183,7 @@ pub async fn after_changes() -> Result<()> {
 }
 
 /// The queries and changes that the namenodes have served.
-async fn requests(bed: &Bed) -> usize {
+pub async fn requests(bed: &Bed) -> usize {
     let counters = bed.observer.activity().await.into_iter();
     counters.map(|(_, activity)| activity.expect("every namenode answers").total.requests as usize).sum()
 }
