@@ -6,11 +6,12 @@ mod defragment;
 mod fetch;
 mod fragments;
 mod locate;
+mod locations;
 mod neighbours;
 mod report;
 mod seek;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
@@ -18,7 +19,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use dfs_proto::msg::meta::ChunkLocation;
-use dfs_proto::{Access, ChunkId, ErrorKind, Extent, InodeId, NodeId};
+use dfs_proto::{ChunkId, ErrorKind, Extent, InodeId, NodeId};
 use dfs_rpc::trace;
 use futures::{FutureExt, StreamExt, stream};
 use parking_lot::Mutex;
@@ -34,13 +35,11 @@ use crate::deadline::timed_out;
 use crate::engine::client::Client;
 use crate::engine::open::Handle;
 use crate::engine::read::fetch::Moved;
+use crate::engine::read::locations::{LOCATIONS_MAX, Locations};
 use crate::engine::read::neighbours::Neighbours;
 use crate::error::{Error, Result};
 use crate::inode::readahead::{AHEAD_USUAL, BLOCK, Front, Reading};
 use crate::inode::state::FileState;
-
-/// Locations remembered; when there are more all are forgotten and asked again. About 20 MiB.
-const LOCATIONS_MAX: usize = 64 << 10;
 
 /// Pieces of one read that are fetched at the same time.
 const FETCHES: usize = 16;
@@ -54,9 +53,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 
 /// The read side of one client.
 pub(crate) struct Reads {
-    locations: Mutex<HashMap<ChunkId, ChunkLocation>>,
-    /// Locations whose capability covers only a part of the chunk, by the start of that part. Restricted keys get them.
-    partial: Mutex<BTreeMap<(ChunkId, u32), ChunkLocation>>,
+    locations: Mutex<Locations>,
     /// Where chunks end whose end was cut off, as the namenode has said: what a file has behind that is lost. An end
     /// never comes back, so nothing here is ever out of date in a way that matters.
     ends: Mutex<HashMap<ChunkId, u32>>,
@@ -76,7 +73,6 @@ impl Reads {
     pub fn new(options: &Options, reader: Reader) -> Reads {
         Reads {
             locations: Mutex::default(),
-            partial: Mutex::default(),
             ends: Mutex::default(),
             reader,
             disk_cache: OnceLock::new(),
@@ -90,30 +86,12 @@ impl Reads {
     }
 
     pub fn remember(&self, location: ChunkLocation) {
-        if let Some(Access::Range { offset, .. }) = location.capability.as_ref().map(|capability| capability.access)
-            && location.is_partial()
-        {
-            // An older location of the whole chunk would be tried first, with its expired capability.
-            self.locations.lock().remove(&location.chunk);
-            let mut partial = self.partial.lock();
-            if partial.len() >= LOCATIONS_MAX {
-                partial.clear();
-            }
-            partial.insert((location.chunk, offset), location);
-            return;
-        }
-        let mut locations = self.locations.lock();
-        if locations.len() >= LOCATIONS_MAX {
-            locations.clear();
-        }
-        locations.insert(location.chunk, location);
+        self.locations.lock().remember(location);
     }
 
     /// Only these replicas count from here on.
     pub fn replicas_are(&self, chunk: ChunkId, nodes: &[NodeId]) {
-        if let Some(location) = self.locations.lock().get_mut(&chunk) {
-            location.replicas.retain(|replica| nodes.contains(&replica.node));
-        }
+        self.locations.lock().keep_replicas(chunk, nodes);
     }
 
     /// The chunk has no more bytes than this, although files name some behind them.
@@ -129,18 +107,8 @@ impl Reads {
         self.ends.lock().get(&chunk).copied()
     }
 
-    fn location(&self, chunk: ChunkId) -> Option<ChunkLocation> {
-        self.locations.lock().get(&chunk).cloned()
-    }
-
-    /// A location whose capability covers the extent, and possibly no more of its chunk.
     fn location_of(&self, extent: &Extent) -> Option<ChunkLocation> {
-        let covers = |location: &ChunkLocation| location.covers(extent.chunk_offset, extent.len);
-        self.location(extent.chunk).filter(covers).or_else(|| {
-            let partial = self.partial.lock();
-            let (_, nearest) = partial.range((extent.chunk, 0)..=(extent.chunk, extent.chunk_offset)).next_back()?;
-            covers(nearest).then(|| nearest.clone())
-        })
+        self.locations.lock().of(extent)
     }
 }
 

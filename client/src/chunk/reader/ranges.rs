@@ -70,7 +70,7 @@ impl Reader {
             for read in reads {
                 let mut order = self.datanodes.read_order(read.chunk(), read.ranges[0].0, &read.location.replicas);
                 let Some(&best) = order.first() else { continue };
-                if self.read_locally(&best, read).await {
+                if !read.location.is_partial() && self.read_locally(&best, read).await {
                     continue;
                 }
                 order.retain(|replica| *replica == best || !self.datanodes.health.is_suspect(replica.node));

@@ -57,13 +57,18 @@ impl Client {
             let mut bad_rounds = 0;
             // Of the last round in which every replica had its say.
             let mut verdict = None;
+            // The location of the last round, and whether all its replicas were bad.
+            let (mut failed, mut all_bad) = (None, false);
             let rest = loop {
-                let (location, fresh) = match known.take() {
-                    Some(known) => known,
-                    None => match self.relocate(file, &left).await {
-                        Ok(location) => (location.ok_or(Moved)?, true),
-                        Err(error) => break Some(verdict.unwrap_or(error)),
-                    },
+                let located = match known.take() {
+                    Some(known) => Ok(Some(known)),
+                    // Only an answer to this reader's own request can show that data is lost.
+                    None if all_bad => self.relocate(file, &left, 0).await.map(|it| it.map(|it| (it, true))),
+                    None => Box::pin(self.relocate_together(file, &left, failed.as_ref(), deadline)).await,
+                };
+                let (location, fresh) = match located {
+                    Ok(located) => located.ok_or(Moved)?,
+                    Err(error) => break Some(verdict.unwrap_or(error)),
                 };
                 // What is asked about now was committed before.
                 if fresh && left.chunk_end() > location.len {
@@ -98,6 +103,7 @@ impl Client {
                     (known, pause, bad_rounds, verdict) = (Some((location, fresh)), PAUSE_MIN, 0, None);
                     continue;
                 }
+                (failed, all_bad) = (Some(location), round.all_bad);
                 if verdict.is_none() || !round.cut_short {
                     verdict = Some(gave_up(&left, &round));
                 }

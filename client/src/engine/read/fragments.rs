@@ -1,10 +1,10 @@
 //! Reads the many short extents of a fragmented file together.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use dfs_proto::Extent;
 use dfs_proto::limits::READ_RANGES_MAX;
-use dfs_proto::{ChunkId, Extent};
+use dfs_proto::msg::meta::ChunkLocation;
 
 use crate::chunk::reader::ChunkRead;
 use crate::deadline::Deadline;
@@ -35,8 +35,8 @@ impl Client {
             // After a timeout, the caller's next attempt reports it.
             let _ = deadline.bound("reading from the datanodes", self.reads.reader.fetch_ranges(&mut reads)).await;
             for extent in window {
-                let read = reads.iter().find(|read| read.chunk() == extent.chunk);
-                match read.and_then(|read| read.get(extent.chunk_offset, extent.len)) {
+                let mut of_chunk = reads.iter().filter(|read| read.chunk() == extent.chunk);
+                match of_chunk.find_map(|read| read.get(extent.chunk_offset, extent.len)) {
                     Some(bytes) => {
                         buffer[(extent.file_offset - start) as usize..][..bytes.len()].copy_from_slice(bytes);
                         read_bytes += bytes.len();
@@ -49,15 +49,21 @@ impl Client {
         left
     }
 
-    /// Leaves out the extents of chunks whose location is unknown or whose tail is lost.
+    /// One read for each capability. Leaves out the extents of chunks whose location is unknown or whose tail is lost.
     fn plan_fragments(&self, extents: &[Extent]) -> Vec<ChunkRead> {
-        let mut by_chunk: BTreeMap<ChunkId, Vec<(u32, u32)>> = BTreeMap::new();
+        let mut reads: Vec<(ChunkLocation, Vec<(u32, u32)>)> = Vec::new();
         for extent in extents.iter().filter(|extent| is_short(extent)) {
-            by_chunk.entry(extent.chunk).or_default().push((extent.chunk_offset, extent.len));
+            let &Extent { chunk, chunk_offset: offset, len, .. } = extent;
+            match reads.iter_mut().find(|(location, _)| location.chunk == chunk && location.covers(offset, len)) {
+                Some((_, ranges)) => ranges.push((offset, len)),
+                None => reads.extend(self.reads.location_of(extent).map(|location| (location, vec![(offset, len)]))),
+            }
         }
-        by_chunk.retain(|chunk, _| !self.reads.reader.stripes.is_degraded(*chunk));
-        let whole = by_chunk.into_iter().filter(|(chunk, _)| self.reads.end_of(*chunk).is_none());
-        whole.filter_map(|(chunk, ranges)| Some(ChunkRead::new(self.reads.location(chunk)?, ranges))).collect()
+        reads.retain(|(at, _)| {
+            !self.reads.reader.stripes.is_degraded(at.chunk) && self.reads.end_of(at.chunk).is_none()
+        });
+        reads.sort_by_key(|(location, _)| location.chunk);
+        reads.into_iter().map(|(location, ranges)| ChunkRead::new(location, ranges)).collect()
     }
 }
 

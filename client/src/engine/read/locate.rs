@@ -5,13 +5,16 @@ use std::sync::Arc;
 use dfs_proto::msg::meta::{Answer, ChunkLocation, FileMap, Query};
 use dfs_proto::{Caller, ChunkId, ErrorKind, Extent, Grant};
 
-use crate::deadline::timed_out;
+use crate::deadline::{Deadline, timed_out};
 use crate::engine::client::Client;
 use crate::error::{Result, unexpected_answer};
 use crate::inode::state::FileState;
 
 /// Bytes of the file that one question covers, if the read does not want more: four chunks.
 const LOCATE_BYTES: u64 = 256 << 20;
+
+/// Bytes of the file whose capabilities a restricted key renews with one request.
+const RENEW_BYTES: u32 = 4 << 20;
 
 impl Client {
     /// The extents in `[start, end)`, cut to it.
@@ -42,25 +45,40 @@ impl Client {
         }
     }
 
+    /// As `relocate`, but the file's readers ask one at a time, and take an answer that another has just received if it
+    /// differs from the location that `failed`. The flag says whether this call asked the leader.
+    pub(super) async fn relocate_together(
+        self: &Arc<Self>,
+        file: &Arc<FileState>,
+        extent: &Extent,
+        failed: Option<&ChunkLocation>,
+        deadline: Deadline,
+    ) -> Result<Option<(ChunkLocation, bool)>> {
+        let _one = deadline.bound("locating the file's data", file.locating.lock()).await?;
+        match self.reads.location_of(extent).filter(|known| Some(known) != failed) {
+            Some(known) => Ok(Some((known, false))),
+            None => Ok(self.relocate(file, extent, RENEW_BYTES).await?.map(|location| (location, true))),
+        }
+    }
+
     /// Where the extent's chunk is by now. `None` if the file has nothing in it any more.
     pub(super) async fn relocate(
         self: &Arc<Self>,
         file: &Arc<FileState>,
         extent: &Extent,
+        renew_bytes: u32,
     ) -> Result<Option<ChunkLocation>> {
         let (inode, &Extent { file_offset, chunk, chunk_offset, len }) = (file.inode, extent);
         // A restricted key gets capabilities only for the bytes of a range of the file.
         let ask = |grant| match self.key.is_restricted() {
-            true => Query::Locate { inode, grant, offset: file_offset, len: u64::from(len) },
+            true => Query::Locate { inode, grant, offset: file_offset, len: u64::from(len.max(renew_bytes)) },
             false => Query::LocateChunks { inode, grant, chunks: vec![chunk] },
         };
         match self.ask_about(file, ask).await {
             Ok(Answer::Chunks(locations) | Answer::Map(FileMap { chunks: locations, .. })) => {
-                let fits = |location: &ChunkLocation| location.chunk == chunk && location.covers(chunk_offset, len);
-                let location = locations.into_iter().find(fits);
-                if let Some(location) = &location {
-                    self.reads.remember(location.clone());
-                }
+                let fits = |location: &&ChunkLocation| location.chunk == chunk && location.covers(chunk_offset, len);
+                let location = locations.iter().find(fits).cloned();
+                locations.into_iter().for_each(|location| self.reads.remember(location));
                 Ok(location)
             }
             Ok(_) => Err(unexpected_answer("LocateChunks")),

@@ -5,13 +5,15 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
-use dfs_client::{Caller, OpenMode, Options, SetAttr};
+use dfs_client::{Caller, InodeId, OpenMode, Options, SetAttr};
 use dfs_cluster::Dice;
 use dfs_rpc::internal::{Cost, limit_rate};
 use tokio::time::{Instant, sleep};
 
 use crate::bed::{Bed, Hardware};
-use crate::commits::log_index;
+use crate::commits::teams::subtree_mount;
+use crate::commits::{log_index, mkdir};
+use crate::reads::requests;
 
 const ROOT: Caller = Caller::ROOT;
 const MIB: u64 = 1 << 20;
@@ -234,5 +236,38 @@ fn a_reader_has_more_than_8_mib_in_flight_on_a_long_link() {
         let [_, read] = rates(3, 1, LINK, round_trip_ms).await?;
         ensure!(read > (8 * 8 * MIB * 1000 / round_trip_ms) as f64, "read at {read}");
         Ok(())
+    });
+}
+
+#[test]
+fn readers_of_a_fragmented_file_share_their_requests_for_locations() {
+    const PAGE: usize = 4096;
+    const PAGES: usize = 1000;
+    /// After this time, the capabilities that a client has cached have expired.
+    const EXPIRED: Duration = Duration::from_secs(700);
+    simulate(async {
+        let bed = Bed::start(1).await?;
+        let dir = mkdir(&bed.observer, InodeId::ROOT, "volume").await?;
+        let mut content = noise((PAGES * PAGE) as u64).to_vec();
+        bed.observer.write_file(&ROOT, "/volume/image", content.clone().into()).await?;
+        let file = bed.observer.open_file(&ROOT, "/volume/image", OpenMode::WRITE).await?;
+        for (number, page) in content.chunks_mut(PAGE).enumerate().step_by(2) {
+            page.reverse();
+            file.write((number * PAGE) as u64, page.to_vec().into()).await?;
+        }
+        file.flush().await?;
+        drop(file);
+        let restricted = subtree_mount(&bed, 3, dir, "/volume").await?;
+        let file = restricted.open_file(&ROOT, "/image", OpenMode::READ).await?;
+        // This locates the rest of the file.
+        file.read(MIB, PAGE).await?;
+        sleep(EXPIRED).await;
+        let (before, half) = (requests(&bed).await, content.len() / 2);
+        ensure!(file.read(half as u64, half).await? == content[half..], "wrong bytes");
+        let needed = requests(&bed).await - before;
+        ensure!(needed <= 20, "{needed} requests to the leader for {} extents", PAGES / 2);
+        drop(file);
+        restricted.shutdown().await?;
+        bed.stop().await
     });
 }
