@@ -282,7 +282,7 @@ impl Health {
                 "dfs volume list",
             );
         }
-        if (is_low || is_full) && status.snapshots > 0 {
+        if (is_low || is_full) && status.snapshots > 0 && status.kept_bytes > 0 {
             let kept = units::human(status.kept_bytes);
             self.warn(format!("snapshots hold up to {kept} of deleted data"), "dfs snapshot");
         }
