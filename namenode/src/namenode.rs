@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use dfs_meta::internal::transactions::is_client_change;
 use dfs_meta::repair::Survey;
 use dfs_meta::rows::NodeDigestRow;
 use dfs_meta::{Body, Fault, Outcome, Reply, View, rows};
@@ -24,6 +25,7 @@ use crate::leader::{
 use crate::process::Process;
 use crate::raft::{Consensus, Kept};
 use crate::server::groups::Groups;
+use crate::server::transactions::Transactions;
 use crate::server::upgrade::DatanodeReleases;
 use crate::store::state::{Roster, StateStore};
 
@@ -58,6 +60,7 @@ pub struct Namenode {
     pub opens: Arc<Opens>,
     pub changes: Changes,
     pub groups: Groups,
+    pub transactions: Transactions,
     pub accounts: Accounts,
     /// Limits the shard reports that are compared with the rows at the same time.
     pub reconciling: Semaphore,
@@ -125,6 +128,7 @@ impl Namenode {
             opens: Arc::default(),
             changes: Changes::default(),
             groups,
+            transactions: Transactions::default(),
             accounts: Accounts::new(Instant::now()),
             repair_wanted: Notify::new(),
             reclaim_wanted: Notify::new(),
@@ -234,6 +238,14 @@ impl Namenode {
             && self.read(rows::config)?.is_some()
         {
             return Err(variant.refusal());
+        }
+        if let Some(end) = self.transactions.pause.end().filter(|_| is_client_change(&body)) {
+            let term = self.leading()?;
+            Box::pin(self.transactions.pause.wait(end)).await;
+            // The command may rest on the soft state of that term.
+            if self.leading()? != term {
+                return Err(WireError::new(ErrorKind::Unavailable, "the leader has changed"));
+            }
         }
         let outcome: Outcome = self.consensus.propose(body, kept).await?;
         outcome

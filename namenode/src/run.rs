@@ -189,6 +189,7 @@ fn options(config: &Config, disk: u64) -> Options {
     Options {
         node: config.node,
         cluster: config.cluster.clone(),
+        command_cost: dfs_rpc::internal::Simulated::of(&config.network).command_cost,
         heartbeat_interval_ms: config.timers.heartbeat_interval_ms,
         election_timeout_min_ms: config.timers.election_timeout_min_ms,
         election_timeout_max_ms: config.timers.election_timeout_max_ms,

@@ -17,6 +17,7 @@ mod forming;
 pub mod group;
 pub mod groups;
 mod history;
+mod junctions;
 pub mod keys;
 mod locks;
 pub mod losses;
@@ -35,6 +36,7 @@ pub mod snapshots;
 pub mod status;
 pub mod stripes;
 mod tokens;
+pub mod transactions;
 pub mod upgrade;
 mod write_behind;
 

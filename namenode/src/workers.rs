@@ -30,6 +30,7 @@ mod scopes;
 mod sessions;
 mod snapshots;
 mod stripes;
+mod transactions;
 mod trash;
 mod truncations;
 
@@ -92,6 +93,7 @@ pub fn start(
     workers.spawn(backups::run(namenode.clone(), shutdown.clone()));
     workers.spawn(group::run(namenode.clone(), shutdown.clone()));
     workers.spawn(driver::run::<groups::SharedState>(namenode.clone(), shutdown.clone()));
+    workers.spawn(driver::run::<transactions::Outcomes>(namenode.clone(), shutdown.clone()));
     workers.spawn(driver::run::<peer_space::PeerSpace>(namenode.clone(), shutdown.clone()));
     workers.spawn(room::run(namenode.clone(), shutdown.clone()));
     workers.spawn(driver::run::<keys::Keys>(namenode.clone(), shutdown.clone()));

@@ -18,6 +18,10 @@ pub mod groups {
     pub use crate::msg::groups::*;
 }
 
+pub mod junctions {
+    pub use crate::msg::junctions::*;
+}
+
 pub mod owners {
     pub use crate::msg::owners::*;
 }

@@ -20,6 +20,7 @@ pub(crate) mod groups;
 pub mod hadoop;
 #[doc(hidden)]
 pub mod history;
+pub(crate) mod junctions;
 pub mod keys;
 #[doc(hidden)]
 pub mod listing;

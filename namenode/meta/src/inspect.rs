@@ -4,6 +4,7 @@ pub mod audit;
 pub mod duty_change;
 pub mod fsck;
 pub mod history;
+pub mod junctions;
 pub mod lost;
 pub mod moves;
 pub mod query;

@@ -46,6 +46,24 @@ pub mod groups {
     pub use crate::state::rows::groups::list;
 }
 
+/// Junctions, and the snapshots that span them.
+pub mod junctions {
+    pub use crate::inspect::junctions::{containing, delegations, list, targets};
+    pub use crate::machine::junctions::below;
+    pub use crate::machine::junctions::spans::{Span, free_number};
+    pub use crate::machine::junctions::stubs::{Action, JunctionChange, id_for};
+    pub use crate::machine::junctions::targets::Prepare;
+    pub use crate::machine::scope::of_key as scope_of;
+    pub use crate::state::rows::junctions::SpanRow;
+}
+
+/// The two-phase commit between metadata groups.
+pub mod transactions {
+    pub use crate::machine::transactions::outcomes::{Inquiry, Outcomes};
+    pub use crate::machine::transactions::{Decision, TransactionCommand, is_client_change, next_id};
+    pub use crate::state::rows::junctions::{TransactionId, span, transactions as state};
+}
+
 /// What snapshots, the trash and moves add to quotas.
 pub mod quotas {
     pub use crate::inspect::moves::MoveCount;
@@ -118,10 +136,10 @@ pub mod history {
     pub use crate::inspect::history::lists::{of_mirrors, overview};
     pub use crate::machine::feed::needs_trim;
     pub use crate::machine::history::mounts::{Buffering, buffering};
-    pub use crate::machine::history::schedules::{due, expiring};
+    pub use crate::machine::history::schedules::{due, expiring, spanning};
     pub use crate::machine::history::{Flush, HistoryCommand};
     pub use crate::machine::links::complete_from;
     pub use crate::machine::ops::snapshot::of_whole_tree;
-    pub use crate::machine::past::coverage::tags_to_reuse;
+    pub use crate::machine::past::coverage::{reused_tag, tags_to_reuse};
     pub use crate::machine::past::sweep::Uncovered;
 }

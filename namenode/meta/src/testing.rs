@@ -59,7 +59,11 @@ impl Rig {
 
     /// As `new`, with this rules version in force.
     pub fn under_rules(rules: u32) -> Rig {
-        let mut rig = Rig::empty();
+        Rig::empty().formed(rules)
+    }
+
+    pub fn formed(self, rules: u32) -> Rig {
+        let mut rig = self;
         let key = CapabilityKey { number: 1, secret: [7; 32] };
         let cluster = ClusterId([1; 16]);
         let genesis = Body::Genesis { cluster, default_replication: 3, min_copies: 2, lease_ms: 10_000, key };

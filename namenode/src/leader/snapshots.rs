@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use dfs_proto::internal::junctions::SPANNING_FLUSHES;
 use dfs_proto::{SessionId, WireError};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit};
@@ -22,6 +23,8 @@ pub struct Snapshots {
     turn: Semaphore,
     /// No journal may begin.
     taking: AtomicBool,
+    /// The snapshot or backup covers several metadata groups, so no session journal may begin either.
+    spans_groups: AtomicBool,
     /// The number of the latest flush, and the sessions that have confirmed it.
     asked: Mutex<(u64, BTreeSet<SessionId>)>,
     /// The sessions that have ended with pending changes, each with whether a snapshot or a backup has counted it.
@@ -34,6 +37,7 @@ impl Default for Snapshots {
         Snapshots {
             turn: Semaphore::new(1),
             taking: AtomicBool::new(false),
+            spans_groups: AtomicBool::new(false),
             asked: Mutex::default(),
             ended: Mutex::default(),
             progress: Notify::new(),
@@ -62,6 +66,10 @@ impl Snapshots {
         Some(Taking { snapshots: self, _turn: turn })
     }
 
+    pub fn spans_groups(&self) -> bool {
+        self.spans_groups.load(Ordering::Acquire)
+    }
+
     pub fn is_taking(&self) -> bool {
         self.taking.load(Ordering::Acquire)
     }
@@ -76,6 +84,10 @@ impl Snapshots {
 }
 
 impl Taking<'_> {
+    pub fn span_groups(&self) {
+        self.snapshots.spans_groups.store(true, Ordering::Release);
+    }
+
     /// A snapshot or a backup has counted these sessions. The next one omits those that have ended, so that a dead mount
     /// cannot block backups and mirrors.
     pub fn reported(&self, late: &BTreeSet<SessionId>) {
@@ -91,7 +103,8 @@ impl Taking<'_> {
         clients: impl Fn() -> Result<BTreeMap<SessionId, bool>, WireError>,
         unsettled: impl Fn() -> Result<Vec<SessionId>, WireError>,
     ) -> Result<BTreeSet<SessionId>, WireError> {
-        let (number, mut streams) = (rand::random::<u64>().max(1), BTreeMap::new());
+        let numbers = if self.snapshots.spans_groups() { SPANNING_FLUSHES..u64::MAX } else { 1..SPANNING_FLUSHES };
+        let (number, mut streams) = (rand::random_range(numbers), BTreeMap::new());
         *self.snapshots.asked.lock() = (number, BTreeSet::new());
         let until = Instant::now() + STORE;
         let is_unconfirmed = |session: &SessionId| !self.snapshots.asked.lock().1.contains(session);
@@ -119,6 +132,7 @@ impl Taking<'_> {
 
 impl Drop for Taking<'_> {
     fn drop(&mut self) {
+        self.snapshots.spans_groups.store(false, Ordering::Release);
         self.snapshots.taking.store(false, Ordering::Release);
     }
 }

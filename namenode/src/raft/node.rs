@@ -60,6 +60,8 @@ pub struct Options {
     pub disk: u64,
     /// Where it is reached, as its configuration says.
     pub member: Member,
+    /// Zero outside a simulation.
+    pub command_cost: Duration,
 }
 
 /// Why a proposal or a read was not carried out here.
@@ -183,6 +185,7 @@ impl Consensus {
         let snapshots = Snapshots::open(data_dir)?;
         let disk = log.disk();
         let machine = StateMachine::new(state.clone(), &log, snapshots, clock.clone(), events, watches, fail.clone())?;
+        let machine = machine.charging(options.command_cost);
         let exports = machine.exports();
         let log = log.kept_for(machine.applied());
         let timeouts = Timeouts {

@@ -36,9 +36,9 @@ const HERE_BYTES_MAX: usize = 2 << 10;
 /// Short commands, such as those of a repair, can each read several rows from the disk while requests wait.
 const HERE_COMMANDS_MAX: usize = 8;
 
-/// Cheap to clone; clones share the state.
+/// Cheap to clone; clones share the state. The duration is what a simulation charges for each command.
 #[derive(Clone)]
-pub struct StateMachine(Arc<Inner>);
+pub struct StateMachine(Arc<Inner>, Duration);
 
 struct Inner {
     state: Arc<StateStore>,
@@ -75,17 +75,14 @@ impl StateMachine {
         }
         clock.observe(mark.now);
         let (log, mark) = (log.clone(), watch::channel(mark).0);
-        Ok(StateMachine(Arc::new(Inner {
-            state,
-            log,
-            snapshots,
-            clock,
-            events,
-            watches,
-            fail,
-            mark,
-            exports: Arc::default(),
-        })))
+        Ok(StateMachine(
+            Arc::new(Inner { state, log, snapshots, clock, events, watches, fail, mark, exports: Arc::default() }),
+            Duration::ZERO,
+        ))
+    }
+
+    pub fn charging(self, command_cost: Duration) -> StateMachine {
+        StateMachine(self.0, command_cost)
     }
 
     pub fn exports(&self) -> Arc<Exports> {
@@ -266,6 +263,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 _ => None,
             })
         };
+        if !self.1.is_zero() {
+            tokio::time::sleep(self.1 * batches().map(|batch| batch.count() as u32).sum()).await;
+        }
         let few = batches().map(|batch| batch.len()).sum::<usize>() <= HERE_BYTES_MAX
             && batches().map(|batch| batch.count()).sum::<usize>() <= HERE_COMMANDS_MAX;
         if few && self.0.state.takes_writes() {

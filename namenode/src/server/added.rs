@@ -91,6 +91,11 @@ fn describe(request: &AddedRequest) -> Description {
             is_ungated: matches!(request, GroupsRequest::List | GroupsRequest::Share { .. }),
             ..Description::of("groups", super::groups::roles(request))
         },
+        AddedRequest::Junctions(request) => Description {
+            allows_restricted_keys: true,
+            is_audited: super::junctions::is_audited(request),
+            ..Description::of("junctions", super::junctions::roles(request))
+        },
         AddedRequest::LeftRecords(_) => {
             Description { is_audited: false, ..Description::of("journal", &[Role::Datanode]) }
         }
@@ -131,6 +136,9 @@ async fn answer(
         AddedRequest::NewestBackup(known) => super::safe_mode::newest_backup(namenode, known).await,
         AddedRequest::Groups(request) => {
             Box::pin(super::groups::answer(namenode, connection.peer().id, request)).await.map(AddedReply::Groups)
+        }
+        AddedRequest::Junctions(request) => {
+            Box::pin(super::junctions::answer(namenode, connection.peer().id, request)).await.map(AddedReply::Junctions)
         }
         AddedRequest::Check { from, budget_ms } => {
             Box::pin(super::check::run_steps(namenode, send, from, budget_ms)).await

@@ -74,15 +74,12 @@ pub async fn answer(
     Ok(BackupReply::Done)
 }
 
-async fn begin(namenode: &Arc<Namenode>, name: String, location: String) -> Result<BackupManifest, WireError> {
+pub async fn begin(namenode: &Arc<Namenode>, name: String, location: String) -> Result<BackupManifest, WireError> {
     safe_mode::require_off(namenode)?;
     let another = || WireError::new(ErrorKind::Unavailable, "a snapshot or another backup is being taken");
     // No journal begins until this is dropped.
     let taking = namenode.snapshots.begin().ok_or_else(another)?;
-    // A client that repeats its request sends the same location.
-    if namenode.read(rows::backups)?.pin(&name).is_some_and(|pin| pin.location != location) {
-        return Err(WireError::new(ErrorKind::Exists, format!("backup `{name}` already exists")));
-    }
+    require_unused(namenode, &name, &location)?;
     let late = snapshots::flush(namenode, &taking).await?;
     let mut recall = Recall::new(namenode);
     loop {
@@ -93,6 +90,20 @@ async fn begin(namenode: &Arc<Namenode>, name: String, location: String) -> Resu
             _ => break,
         }
     }
+    pin(namenode, name, location, late).await
+}
+
+fn require_unused(namenode: &Namenode, name: &str, location: &str) -> Result<(), WireError> {
+    // A client that repeats its request sends the same location.
+    if namenode.read(rows::backups)?.pin(name).is_some_and(|pin| pin.location != location) {
+        return Err(WireError::new(ErrorKind::Exists, format!("backup `{name}` already exists")));
+    }
+    Ok(())
+}
+
+/// Pins the chunks and freezes the rows, after a flush that missed `late` clients.
+pub async fn pin(namenode: &Namenode, name: String, location: String, late: u32) -> Result<BackupManifest, WireError> {
+    require_unused(namenode, &name, &location)?;
     namenode.consensus.exports.end_finished(&namenode.state).map_err(|fault| namenode.faulted(&fault))?;
     namenode.consensus.exports.reserve(&name)?;
     let begun = async {

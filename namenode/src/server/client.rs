@@ -225,7 +225,12 @@ async fn commit(
 async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutation) -> Result<MetaReply, WireError> {
     let Mutation { id, acked_below, caller, mut op, life, from, origin } = mutation;
     namenode.leading()?;
-    if matches!(op, Op::BeginJournal { .. }) && namenode.snapshots.is_taking() {
+    let hinders_snapshot = match (&op, &origin) {
+        (Op::BeginJournal { .. }, _) => namenode.snapshots.is_taking(),
+        (Op::Sequence { steps }, Origin::Session(Some(_))) => steps.is_empty() && namenode.snapshots.spans_groups(),
+        _ => false,
+    };
+    if hinders_snapshot {
         return Err(WireError::new(ErrorKind::NotPermitted, "cannot start a journal while a snapshot is being taken"));
     }
     check_caller(&caller)?;

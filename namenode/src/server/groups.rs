@@ -61,11 +61,8 @@ pub fn roles(request: &GroupsRequest) -> &'static [Role] {
 }
 
 pub async fn answer(namenode: &Arc<Namenode>, peer: NodeId, request: GroupsRequest) -> Result<GroupsReply, WireError> {
-    if roles(&request) == [Role::Namenode] && (namenode.group().is_first() || !GroupId::of_namenode(peer).is_first()) {
-        return Err(WireError::new(
-            ErrorKind::Forbidden,
-            "only group 0 may send this request, and only to another group",
-        ));
+    if roles(&request) == [Role::Namenode] {
+        require_from_first(namenode, peer)?;
     }
     if !matches!(request, GroupsRequest::Share { .. }) {
         namenode.leading()?;
@@ -180,8 +177,18 @@ pub fn admit(namenode: &Namenode, request: &AdminRequest) -> Result<bool, WireEr
     require_first(namenode).map(|()| is_copied)
 }
 
-fn require_first(namenode: &Namenode) -> Result<(), WireError> {
-    let text = "only group 0 changes keys, settings, admin states and the list of groups; use cluster.toml";
+pub fn require_from_first(namenode: &Namenode, peer: NodeId) -> Result<(), WireError> {
+    if namenode.group().is_first() || !GroupId::of_namenode(peer).is_first() {
+        return Err(WireError::new(
+            ErrorKind::Forbidden,
+            "only group 0 may send this request, and only to another group",
+        ));
+    }
+    Ok(())
+}
+
+pub fn require_first(namenode: &Namenode) -> Result<(), WireError> {
+    let text = "only group 0 changes keys, settings, admin states, junctions and the list of groups; use cluster.toml";
     namenode.group().is_first().then_some(()).ok_or_else(|| WireError::new(ErrorKind::NotSupported, text))
 }
 

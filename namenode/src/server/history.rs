@@ -90,7 +90,7 @@ async fn apply(
     };
     if let SnapshotChange::Take { name, .. } = &change {
         if snapshots::would_take(&namenode, command).await? {
-            snapshots::take_one(&namenode, namenode.snapshots.begin(), name, command).await?;
+            snapshots::take_one(&namenode, namenode.snapshots.begin(), (Some(directory), name), command).await?;
         }
     } else {
         // The first schedule creates the directory of snapshots in the root.

@@ -7,7 +7,7 @@ use dfs_meta::internal::AddedCommand;
 use dfs_meta::internal::protection::{self, Protect};
 use dfs_meta::{Body, rows};
 use dfs_proto::internal::AddedReply;
-use dfs_proto::internal::protection::{ProtectionChange, ProtectionRequest};
+use dfs_proto::internal::protection::{ProtectionChange, ProtectionRequest, RetentionMode};
 use dfs_proto::{Caller, ErrorKind, InodeId, PeerIdentity, Role, WireError};
 use tokio::time::{Instant, sleep};
 
@@ -41,6 +41,9 @@ pub async fn answer(
             }
             // The first schedule creates the directory of snapshots in the root.
             _ => delegations::propose_recalling(namenode, InodeId::ROOT, command).await?,
+        }
+        if let ProtectionChange::Lock { snapshot: (_, snapshot), mode: Some(RetentionMode::Compliance), .. } = change {
+            super::transactions::confirm_lock(namenode, *snapshot).await?;
         }
     }
     let reply = namenode.read_long(move |view| protection::answer(view, (key, &caller), agreed, &request));

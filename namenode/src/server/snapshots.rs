@@ -4,12 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use dfs_meta::internal::history::{self, Buffering, Flush};
+use dfs_meta::internal::junctions;
 use dfs_meta::internal::session_journals::open_journal;
 use dfs_meta::{Body, Fault, View, rows};
 use dfs_proto::msg::admin::{AdminReply, SnapshotInfo, Snapshots};
-use dfs_proto::{ErrorKind, InodeId, Name, SessionId, WireError};
+use dfs_proto::{ErrorKind, InodeId, Name, SessionId, SnapshotId, WireError};
 use tracing::info;
 
+use super::transactions::instant;
 use crate::leader::{Recall, Taking};
 use crate::namenode::Namenode;
 
@@ -26,7 +28,7 @@ pub async fn take(namenode: &Arc<Namenode>, name: Name, mark: u64) -> Result<Adm
         let (me, name) = (namenode.clone(), name.clone());
         let done = tokio::spawn(async move {
             let command = |Flush { late, anyway }| Body::TakeSnapshot { name: name.clone(), mark, late, anyway };
-            take_one(&me, me.snapshots.begin(), &name, command).await
+            take_one(&me, me.snapshots.begin(), (Some(InodeId::ROOT), &name), command).await
         })
         .await;
         done.map_err(|error| WireError::new(ErrorKind::Internal, error.to_string()))??;
@@ -39,41 +41,66 @@ pub(super) fn another_is_running() -> WireError {
     WireError::new(ErrorKind::Unavailable, "another snapshot is being taken")
 }
 
-/// Flushes all clients and journals, and then proposes a command that takes a snapshot.
+/// Flushes all clients and journals, and then proposes a command that takes a snapshot of `directory`. Without a directory,
+/// the command leaves out the trees that contain junctions.
 pub async fn take_one(
     namenode: &Arc<Namenode>,
     taking: Option<Taking<'_>>,
-    name: &Name,
+    (directory, name): (Option<InodeId>, &Name),
     command: impl Fn(Flush) -> Body,
 ) -> Result<(), WireError> {
     let taking = taking.ok_or_else(another_is_running)?;
-    for reused in namenode.read(history::tags_to_reuse)? {
-        namenode.watches.break_streams_with(|inode| inode.snapshot().is_some_and(|(tag, _)| tag == reused));
-    }
-    let mut late = flush(namenode, &taking).await?;
-    let (mut recall, mut anyway) = (Recall::new(namenode), false);
-    loop {
-        match recall.shared(|view| Ok([journals(view)?, awaiting_replay(namenode, view)?].concat())).await {
-            Ok(false) => continue,
-            // Of a client that does not answer, or is gone like the datanodes that have what it had synced.
-            Err(error) if error.kind == ErrorKind::Timeout => {
-                late += namenode.read(journals)?.len() as u32;
-                anyway = true;
-            }
-            shared => drop(shared?),
+    namenode.read(history::tags_to_reuse)?.into_iter().for_each(|tag| end_watches(namenode, tag));
+    let mut flushed = None;
+    let late = loop {
+        let junctions = directory.map_or(Ok(Vec::new()), |top| namenode.read(|view| junctions::below(view, top)))?;
+        if !junctions.is_empty() {
+            break Box::pin(instant::take_snapshot(namenode, &taking, (name, junctions), command)).await?;
         }
-        match namenode.propose(command(Flush { late, anyway })).await {
-            // A journal had begun before, or this is the first snapshot, which changes the root.
+        let (late, recall) = match &mut flushed {
+            Some(flushed) => flushed,
+            None => flushed.insert((flush(namenode, &taking).await?, Recall::new(namenode))),
+        };
+        let flush = recall_journals(namenode, recall, *late).await?;
+        match namenode.propose(command(flush)).await {
+            // A journal had begun before, a junction has arrived, or this is the first snapshot, which changes the root.
             Err(error) if error.kind == ErrorKind::Private => {
                 super::delegations::recall_directory(&mut Recall::new(namenode), InodeId::ROOT).await?;
             }
-            outcome => {
-                outcome?;
-                info!(target: "audit", %name, timed_out_clients = late, "snapshot taken");
-                return names_are_known(namenode).await;
+            outcome => break outcome.map(|_| flush.late)?,
+        }
+    };
+    info!(target: "audit", %name, timed_out_clients = late, "snapshot taken");
+    names_are_known(namenode).await
+}
+
+/// Ends the journals after a flush that missed `late` clients.
+pub(super) async fn recall_journals(
+    namenode: &Namenode,
+    recall: &mut Recall<'_>,
+    late: u32,
+) -> Result<Flush, WireError> {
+    loop {
+        match recall.shared(|view| Ok([journals(view)?, awaiting_replay(namenode, view)?].concat())).await {
+            Ok(false) => {}
+            // Of a client that does not answer, or is gone like the datanodes that have what it had synced.
+            Err(error) if error.kind == ErrorKind::Timeout => {
+                return Ok(Flush { late: late + namenode.read(journals)?.len() as u32, anyway: true });
             }
+            shared => return shared.map(|_| Flush { late, anyway: false }),
         }
     }
+}
+
+/// Makes clients drop what they cache of an earlier snapshot with the same tag.
+pub(super) fn forget_tag(namenode: &Namenode, number: SnapshotId) {
+    if let Some(tag) = history::reused_tag(number) {
+        end_watches(namenode, tag);
+    }
+}
+
+fn end_watches(namenode: &Namenode, reused: SnapshotId) {
+    namenode.watches.break_streams_with(|inode| inode.snapshot().is_some_and(|(tag, _)| tag == reused));
 }
 
 /// Waits until nobody believes any more that the names of snapshots are what they were.
@@ -145,10 +172,14 @@ pub async fn list(namenode: &Namenode) -> Result<AdminReply, WireError> {
 /// Tries a command without storing the result, so that one which is refused or repeated flushes no client.
 pub async fn would_take(namenode: &Arc<Namenode>, command: impl Fn(Flush) -> Body) -> Result<bool, WireError> {
     namenode.process.reserve.admit_growth()?;
-    let trial = dfs_meta::Command { now: namenode.consensus.now(), body: command(Flush { late: 0, anyway: true }) };
+    would_change(namenode, command(Flush { late: 0, anyway: true })).await
+}
+
+pub(super) async fn would_change(namenode: &Arc<Namenode>, body: Body) -> Result<bool, WireError> {
+    let trial = dfs_meta::Command { now: namenode.consensus.now(), body };
     let mut applied = namenode.read_long(move |view| dfs_meta::apply(view, &[trial])).await?;
     match applied.outcomes.remove(0) {
-        // `take_one` recalls the delegation.
+        // `take_one` recalls the delegation, or starts a transaction.
         Err(error) if error.kind == ErrorKind::Private => Ok(true),
         outcome => outcome.map(|_| !applied.changes.is_empty()),
     }

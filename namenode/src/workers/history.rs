@@ -1,17 +1,22 @@
 //! Builds the link index, trims the change feed, and runs the snapshot schedules.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use dfs_meta::Body;
 use dfs_meta::internal::history::{self, Flush, HistoryCommand};
+use dfs_meta::internal::junctions;
+use dfs_meta::internal::transactions::TransactionCommand;
+use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::history::SCHEDULED_PREFIX;
-use dfs_proto::{ErrorKind, Name, WireError};
+use dfs_proto::{ErrorKind, InodeId, Name, WireError};
 use tracing::info;
 
 use super::driver::{RunsOn, Step, Worker};
 use crate::namenode::Namenode;
 use crate::server::snapshots;
+use crate::server::transactions::Participant;
 
 const TICK: Duration = Duration::from_secs(5);
 
@@ -62,10 +67,47 @@ impl Worker for Schedules {
             let time = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(now.secs.max(0) as u64));
             let name = Name::new(format!("{SCHEDULED_PREFIX}{time}").replace(':', "."))
                 .map_err(|error| WireError::new(ErrorKind::Internal, error.to_string()))?;
-            let command = |flush: Flush| Body::History(HistoryCommand::TakeScheduled { name: name.clone(), flush });
-            snapshots::would_take(namenode, command).await?;
-            snapshots::take_one(namenode, namenode.snapshots.begin_next().await, &name, command).await?;
+            let spanning = namenode.read_long(history::spanning).await?;
+            let (above, others): (Vec<_>, Vec<_>) = due.iter().map(|due| due.0).partition(|top| spanning.contains(top));
+            let (mut result, mut silent) = (Ok(()), BTreeSet::new());
+            if !others.is_empty() {
+                let command = |flush| Body::History(HistoryCommand::TakeScheduled { name: name.clone(), flush });
+                result = take(namenode, None, &name, command).await;
+            }
+            for directory in above {
+                result = result.and(take_spanning(namenode, directory, &name, &mut silent).await);
+            }
+            result?;
         }
         Ok(Step::Idle)
     }
+}
+
+async fn take(
+    namenode: &Arc<Namenode>,
+    directory: Option<InodeId>,
+    name: &Name,
+    command: impl Fn(Flush) -> Body + Copy,
+) -> Result<(), WireError> {
+    snapshots::would_take(namenode, command).await?;
+    snapshots::take_one(namenode, namenode.snapshots.begin_next().await, (directory, name), command).await
+}
+
+/// Skips a directory that needs one of the groups that this pass has found `silent`.
+async fn take_spanning(
+    namenode: &Arc<Namenode>,
+    directory: InodeId,
+    name: &Name,
+    silent: &mut BTreeSet<GroupId>,
+) -> Result<(), WireError> {
+    // The wait for a silent group must not keep other snapshots and journals from starting.
+    let below = namenode.read_long(move |view| junctions::below(view, directory)).await?;
+    for group in below.iter().map(|junction| junction.group()).collect::<BTreeSet<_>>() {
+        if silent.contains(&group) {
+            return Ok(());
+        }
+        Participant::find(namenode, group).await.inspect_err(|_| _ = silent.insert(group))?;
+    }
+    let command = |flush| TransactionCommand::TakeScheduled { directory, name: name.clone(), flush }.into();
+    take(namenode, Some(directory), name, command).await
 }

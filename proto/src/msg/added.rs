@@ -61,6 +61,8 @@ pub enum AddedRequest {
     Groups(super::groups::GroupsRequest),
     /// Runs steps of `fsck /`, and starts no further one after `budget_ms`. Reply: `Checked`.
     Check { from: u32, budget_ms: u32 },
+    /// Reply: `Junctions`.
+    Junctions(super::junctions::JunctionRequest),
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]
@@ -90,6 +92,7 @@ pub enum AddedReply {
         next: u32,
         steps: u32,
     },
+    Junctions(super::junctions::JunctionReply),
 }
 
 /// A metadata backup, which the datanodes remember beyond the loss of the namenodes.

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 
 use crate::attr::Timestamp;
-use crate::ids::{ChunkId, NodeId};
+use crate::ids::{ChunkId, InodeId, NodeId};
 use crate::limits::{NAMENODES_MAX, NODE_NAME_MAX};
 use crate::msg::admin::{Balance, Duty, DutyPlan, Trash};
 use crate::msg::keys::{KeyInfo, Renewal};
@@ -42,6 +42,11 @@ impl GroupId {
 
     pub fn of_chunk(chunk: ChunkId) -> GroupId {
         GroupId::new(chunk.0 >> COUNTER_SHIFT).unwrap_or_default()
+    }
+
+    /// It means nothing in a cluster with one group, which can use all inode numbers.
+    pub fn of_inode(inode: InodeId) -> GroupId {
+        GroupId(((inode.0 & InodeId::LAST.0) / GROUP_INODES) as u8)
     }
 
     pub fn of_namenode(node: NodeId) -> GroupId {
@@ -165,7 +170,6 @@ pub enum SharedItem {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::InodeId;
     use crate::msg::keys::RESTRICTED_IDS;
 
     #[test]

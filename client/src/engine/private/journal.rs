@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use dfs_proto::internal::Qualifier;
 use dfs_proto::internal::blame::root_for_writers;
+use dfs_proto::internal::junctions::{FLUSH_VALID_S, SPANNING_FLUSHES};
 use dfs_proto::internal::session_journal::{FIRST_RECORD, PENDING_BYTES_MAX};
 use dfs_proto::limits::SEQUENCE_MAX;
 use dfs_proto::msg::meta::{Op, OpReply, Step};
@@ -56,6 +57,8 @@ struct Demand {
     open: Option<(Arc<ChunkWriter>, u8)>,
     /// The commits that it has saved.
     saved: u32,
+    /// The latest flush for a snapshot or a backup of several metadata groups.
+    spanning_flush: Option<Instant>,
 }
 
 struct Journal {
@@ -86,8 +89,20 @@ impl Pending {
 
 impl SessionJournal {
     pub fn new() -> SessionJournal {
-        let demand = Demand { heat: Heat::new(COMMITS_MIN), is_starting: false, open: None, saved: 0 };
+        let demand =
+            Demand { heat: Heat::new(COMMITS_MIN), is_starting: false, open: None, saved: 0, spanning_flush: None };
         SessionJournal { current: Default::default(), demand: Mutex::new(demand), wanted: Notify::new() }
+    }
+
+    /// A snapshot of several groups would lack a record, but could have a later sync in another group.
+    pub fn note_flush(&self, number: u64) {
+        if number >= SPANNING_FLUSHES {
+            self.demand.lock().spanning_flush = Some(Instant::now());
+        }
+    }
+
+    fn is_suspended(&self) -> bool {
+        self.demand.lock().spanning_flush.is_some_and(|flush| flush.elapsed().as_secs() <= FLUSH_VALID_S)
     }
 
     /// The replication of the files that the journal takes. `None` if there is no journal.
@@ -103,7 +118,11 @@ impl SessionJournal {
 /// A call needs a commit that a journal would save. Starts one if that happens often.
 pub(super) fn note_commit(client: &Arc<Client>, replication: u8) {
     let journal = &client.private.journal;
-    if journal.replication().is_some() || client.key.is_restricted() || client.writes.are_behind() {
+    if journal.replication().is_some()
+        || journal.is_suspended()
+        || client.key.is_restricted()
+        || client.writes.are_behind()
+    {
         return;
     }
     let mut demand = journal.demand.lock();
@@ -160,6 +179,7 @@ pub(super) async fn write_record(client: &Arc<Client>, up_to: u64) -> bool {
     };
     let mut record = Record::new(journal.session, journal.writer.chunk(), journal.end);
     let is_written = owner == Some(journal.session)
+        && !client.private.journal.is_suspended()
         && journal.fill(client, &mut record, sending)
         && journal.write(client, &mut record, steps, sending).await;
     if !is_written {

@@ -236,6 +236,7 @@ impl Client {
     /// number.
     pub(crate) fn store_all_soon(self: &Arc<Self>, session: SessionId, number: u64) {
         self.quotas.outdate();
+        self.private.journal.note_flush(number);
         let (client, stopped) = (self.clone(), self.stopped.clone());
         let store = async move {
             let deadline = Deadline::after(client.options.op_deadline);

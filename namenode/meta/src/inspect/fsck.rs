@@ -11,6 +11,7 @@ mod delegations;
 mod domains;
 mod hashes;
 mod history;
+mod junctions;
 mod leases;
 mod locks;
 mod nodes;

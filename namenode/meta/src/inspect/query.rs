@@ -27,7 +27,7 @@ use crate::machine::permission::{self, EXECUTE, READ, WRITE};
 use crate::machine::private::{self, Touched};
 use crate::machine::scope::Guard;
 use crate::machine::tx::{Failure, refuse, settle};
-use crate::machine::{domain, hashes, past, removal, tree};
+use crate::machine::{domain, hashes, junctions, past, removal, tree};
 use crate::plan::placement::NodeView;
 use crate::state::locks;
 use crate::state::rows::{self, Content, UNDECIDED};
@@ -107,6 +107,7 @@ fn dispatch(
     let needs_no_permission =
         matches!(query, Query::GetAttr { .. } | Query::Locate { .. } | Query::LocateChunks { .. });
     if let Some(inode) = query.inode().filter(|_| !needs_no_permission) {
+        junctions::require_no_stub(view, inode)?;
         places::require_reached_then(view, asker.caller, inode)?;
     }
     match query {

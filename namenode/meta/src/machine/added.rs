@@ -48,6 +48,7 @@ pub enum AddedCommand {
         change: dfs_proto::internal::owners::OwnerChange,
     },
     Groups(GroupsCommand),
+    Transaction(Box<super::transactions::TransactionCommand>),
 }
 
 impl From<AddedCommand> for Body {
@@ -71,6 +72,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, command: &AddedCommand) -> Result<Reply, Fa
     }
     match command {
         AddedCommand::Groups(command) => groups::apply(tx, command),
+        AddedCommand::Transaction(command) => super::transactions::apply(tx, command).map(|()| Reply::Done),
         AddedCommand::Qualified { .. } => Err(Fault("a qualified mutation has another qualifier".into()).into()),
         AddedCommand::RecountSnapshots => Ok(snapshots::recount(tx).map(|()| Reply::Done)?),
         AddedCommand::RestoreSettings(command) => command.apply(tx).map(|()| Reply::Done),

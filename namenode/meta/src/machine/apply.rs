@@ -17,7 +17,9 @@ use crate::machine::ops::{
 use crate::machine::private::{self, Touched};
 use crate::machine::scope::Guard;
 use crate::machine::tx::{Failure, Tx, refuse};
-use crate::machine::{added, backup, buckets, chunk_keys, feed, hadoop, history, locked, parents, removal, rules};
+use crate::machine::{
+    added, backup, buckets, chunk_keys, feed, hadoop, history, junctions, locked, parents, removal, rules, transactions,
+};
 use crate::state::rows::SnapshotRow;
 use crate::state::view::{Fault, View};
 
@@ -65,6 +67,7 @@ fn apply_one(tx: &mut Tx<'_>, command: &Command) -> Result<Outcome, Fault> {
     (tx.now, tx.uid, tx.session) = (now, 0, None);
     let (body, qualifier) = added::unqualified(&command.body);
     tx.for_hadoop = matches!(body, Body::Hadoop { .. });
+    transactions::note_command(tx, body)?;
     match body {
         Body::Client { id, acked_below, caller, op, placement } => {
             let client = Client { session: id.session, caller, now, knowledge: None, chosen: None, qualifier };
@@ -150,6 +153,7 @@ fn operate(tx: &mut Tx<'_>, client: &Client<'_>, op: &Op, placement: &[Vec<NodeI
     if let Some(&Qualifier::Unversioned { bucket }) = client.qualifier {
         buckets::require_unversioned(tx, client, bucket)?;
     }
+    junctions::admit_move(tx, op)?;
     domain::require_one_quota(tx, op)?;
     if guard.is_some() {
         domain::admit_journal(tx, op, client.session)?;
@@ -173,6 +177,7 @@ pub(crate) fn perform(
     (tx.uid, tx.session) = (client.caller.uid, Some(client.session));
     feed::note_writers(tx, client.caller, op);
     locked::admit(tx, op, client.qualifier)?;
+    junctions::admit(tx, op)?;
     match op {
         Op::Make { parent, name, node, mode, exclusive, open, replication } => Make {
             parent: *parent,
@@ -270,7 +275,7 @@ pub(crate) fn perform(
     }
 }
 
-fn administer(tx: &mut Tx<'_>, now: Timestamp, body: &Body) -> Result<Reply, Failure> {
+pub(super) fn administer(tx: &mut Tx<'_>, now: Timestamp, body: &Body) -> Result<Reply, Failure> {
     match body {
         Body::Genesis { cluster, default_replication, min_copies, lease_ms, key } => {
             genesis::apply(tx, now, *cluster, *default_replication, *min_copies, *lease_ms, key)

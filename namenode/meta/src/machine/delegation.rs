@@ -9,7 +9,7 @@ use dfs_proto::{ErrorKind, FileKind, InodeId, SessionId, WireError};
 
 use crate::machine::history::snapshottable;
 use crate::machine::scope::{self, delegable};
-use crate::machine::{locked, private, removal, rules};
+use crate::machine::{junctions, locked, private, removal, rules};
 use crate::state::rows::{self, Content, DirIndexRow, InodeRow};
 use crate::state::view::{Fault, View};
 
@@ -117,6 +117,7 @@ fn available_directory(
         false => directory == InodeId::ROOT || is_domain(view, directory)?,
     };
     if is_excluded
+        || junctions::is_closed(view, directory)?
         || locked::has_locked_versions(view, directory)?
         || snapshottable::is_marked(view, directory, &row)?
         || !delegable::allows(view, scope, directory, &row)?

@@ -31,7 +31,7 @@ pub(crate) use self::restricted::{Move, admit_journal, admit_move};
 use crate::machine::command::Reply;
 use crate::machine::lifecycle::{self, Reviewed};
 use crate::machine::tx::{Failure, Tx, refuse};
-use crate::machine::{private, removal, tree};
+use crate::machine::{junctions, private, removal, tree};
 use crate::state::rows::owners::is_active;
 use crate::state::rows::{self, DomainRow, GovernedRow};
 use crate::state::view::{Fault, Table, View};
@@ -177,6 +177,9 @@ fn reconfigure<'v>(
     let (was_active, old_quota) = (is_active(tx.view(), directory, &row)?, row.quota);
     settings::save(tx, directory)?;
     edit(tx, &mut row)?;
+    if tx.has_transactions && (row.quota.is_set() || rows::owners::counts_owners(tx.view(), directory)?) {
+        junctions::require_countable(tx.view(), directory)?;
+    }
     let mut governed = enable(tx)?;
     governed.domains =
         governed.domains.saturating_sub(was_active.into()) + u32::from(is_active(tx.view(), directory, &row)?);
@@ -206,6 +209,7 @@ fn require_governable(view: &dyn View, directory: InodeId) -> Result<(), Failure
         return Err(refuse(ErrorKind::NotADirectory, "only a directory can have a quota or a policy"));
     }
     removal::require_attached(view, [directory])?;
+    junctions::require_no_stub(view, directory)?;
     let trash = rows::trash(view)?.and_then(|row| row.directory);
     match removal::lies_in(view, directory, trash.as_slice())? {
         true => Err(refuse(ErrorKind::NotPermitted, "the trash cannot have a quota or a policy")),

@@ -30,7 +30,7 @@ pub enum HistoryCommand {
     IndexLinks,
     /// A client's request. `is_admin` is the role of its key.
     Change { key: NodeId, is_admin: bool, caller: Caller, directory: InodeId, change: SnapshotChange, flush: Flush },
-    /// Takes the snapshots of all schedules that are due.
+    /// Takes the snapshots of all schedules that are due and have no junction below them.
     TakeScheduled { name: Name, flush: Flush },
     /// Removes the snapshots that a schedule no longer keeps, or the schedule if its directory is gone.
     Expire { directory: InodeId },
@@ -67,7 +67,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, command: &HistoryCommand) -> Result<Reply, 
     match command {
         HistoryCommand::Added(command) => return added::apply(tx, command),
         HistoryCommand::IndexLinks => links::build(tx)?,
-        HistoryCommand::TakeScheduled { name, flush } => schedules::take_due(tx, name, *flush)?,
+        HistoryCommand::TakeScheduled { name, flush } => schedules::take_due(tx, None, name, *flush)?,
         HistoryCommand::Expire { directory } => schedules::expire(tx, *directory)?,
         HistoryCommand::TrimFeed => feed::trim(tx)?,
         HistoryCommand::DeclareMount { session, is_writable } => mounts::declare(tx, *session, *is_writable)?,
@@ -145,6 +145,7 @@ fn require_owner(tx: &Tx<'_>, viewer: Viewer<'_>, creator: Creator, directory: I
         return Err(refuse(ErrorKind::ReadOnly, "a directory in a snapshot cannot have snapshots"));
     }
     viewer.path(tx.view(), directory)?.ok_or_else(|| places::denied(directory))?;
+    super::junctions::require_no_stub(tx.view(), directory)?;
     let row = tree::directory(tx.view(), directory)?;
     let text = if creator.is_admin {
         return Ok(());

@@ -122,6 +122,7 @@ pub(crate) fn admit_command(tx: &Tx<'_>, body: &Body) -> Result<(), Failure> {
             | AddedCommand::RestoreKeys(_)
             | AddedCommand::OwnerQuota { .. }
             | AddedCommand::Groups(_)
+            | AddedCommand::Transaction(_)
             | AddedCommand::RevokeJournal { .. } => None,
         },
         // Their operations pass `admit`.

@@ -4,7 +4,7 @@ use dfs_proto::{Caller, ErrorKind, InodeId, Name, SnapshotId, XattrName, XattrVa
 
 use crate::machine::ops::snapshot;
 use crate::machine::tx::{Failure, refuse};
-use crate::machine::{links, rules};
+use crate::machine::{junctions, links, rules};
 use crate::state::rows::{self, InodeRow};
 use crate::state::view::{Fault, View};
 
@@ -86,6 +86,12 @@ pub(crate) fn require_may_name_snapshot(
         let text = format!("names that begin with `{MIRROR_PREFIX}` are reserved for mirrors");
         return Err(refuse(ErrorKind::InvalidArgument, text));
     }
+    junctions::require_none_below(
+        view,
+        directory,
+        ErrorKind::NotSupported,
+        "a mirror covers one group; mirror each part",
+    )?;
     if mirror_kind(name) == Some("sent") {
         for (above, _) in links::path(view, directory)?.unwrap_or_default() {
             if is_mirror_target(view, above)? {

@@ -58,6 +58,12 @@ pub(crate) struct Tx<'v> {
     pub has_feed: bool,
     /// Whether a file may have a lock or a hold.
     pub has_locked_files: bool,
+    /// Whether the group has taken part in a transaction, and so may have junctions.
+    pub has_transactions: bool,
+    /// False if no transaction watches for clients' changes.
+    pub may_be_paused: bool,
+    /// What the other groups have prepared for the snapshot that the command takes.
+    pub span: Option<super::junctions::spans::Span>,
     /// What `feed::settle` has yet to handle.
     pub notes: Vec<feed::Note>,
     /// The leader's time of the current command.
@@ -96,6 +102,7 @@ impl<'v> Tx<'v> {
         let config = rows::config(view)?;
         let trash = rows::trash(view)?;
         let snapshots = rows::snapshots_row(view)?;
+        let transactions = rows::junctions::transactions(view)?;
         Ok(Tx {
             rows: Overlay::new(view),
             config,
@@ -108,6 +115,9 @@ impl<'v> Tx<'v> {
             has_links: rows::get(view, &LinkIndexRow::key())?.is_some(),
             has_feed: feed::is_on(view)?,
             has_locked_files: rows::protection::is_pinned(view, InodeId::ROOT)?,
+            has_transactions: transactions.is_some(),
+            may_be_paused: transactions.is_some_and(|row| row.paused.is_some()),
+            span: None,
             notes: Vec::new(),
             now: Timestamp::default(),
             for_hadoop: false,

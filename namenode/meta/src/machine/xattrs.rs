@@ -10,6 +10,25 @@ use crate::state::acl::{self, Acl, Which};
 use crate::state::rows::{self, InodeRow, XattrRow};
 use crate::state::view::{Fault, View};
 
+/// Gives a new inode its permissions from `mode` and its directory's default ACL.
+pub(crate) fn inherit_acl(
+    tx: &mut Tx<'_>,
+    inode: InodeId,
+    row: &mut InodeRow,
+    mode: u16,
+    default: &Acl,
+) -> Result<(), Fault> {
+    let (mode, access) = default.inherited(mode);
+    row.mode = mode;
+    if access.is_some() {
+        put_acl(tx, inode, row, Which::Access, access.as_ref())?;
+    }
+    if row.is_directory() {
+        put_acl(tx, inode, row, Which::Default, Some(default))?;
+    }
+    Ok(())
+}
+
 /// What the name of an attribute begins with decides who may see and change it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Namespace {

@@ -25,6 +25,7 @@
 //! | `Counters` | `fencing` | [`FencingRow`] |
 //! | `Counters` | `formed` | [`forming::FormedRow`] |
 //! | `Counters` | `groups` | [`groups::GroupsRow`] |
+//! | `Counters` | `transactions`, `junction marks` | `junctions::TransactionsRow`, `junctions::MarksRow` |
 //! | `Counters` | `heir/`, session | `heirs::HeirRow` |
 //! | `Counters` | `loss/`, session | [`losses::LossRow`] |
 //! | `Counters` | `truncation/`, inode | [`truncations::TruncationRow`] |
@@ -90,6 +91,7 @@ mod hashes;
 pub(crate) mod heirs;
 pub mod history;
 mod journals;
+pub(crate) mod junctions;
 mod keys;
 mod leases;
 pub mod links;

@@ -34,12 +34,17 @@ const PAGE_BYTES: usize = 128 << 10;
 /// A group's leader, and its answer to a probe.
 pub struct Leader {
     pub entry: GroupEntry,
-    contact: Contact,
+    pub contact: Contact,
     ticket: u64,
     digest: Option<[u8; 32]>,
 }
 
-async fn call<C: Call>(namenode: &Namenode, to: &Contact, request: C, within: Duration) -> Result<C::Reply, WireError> {
+pub async fn call<C: Call>(
+    namenode: &Namenode,
+    to: &Contact,
+    request: C,
+    within: Duration,
+) -> Result<C::Reply, WireError> {
     let (pool, target) =
         (&namenode.groups.pool, Target { plane: Plane::Meta, role: Role::Namenode, node: to.node, addr: to.addr });
     let asked = async {
@@ -65,7 +70,7 @@ async fn ask(
     }
 }
 
-fn unexpected() -> WireError {
+pub fn unexpected() -> WireError {
     WireError::new(ErrorKind::Malformed, "another group sent an unexpected reply")
 }
 
@@ -115,7 +120,7 @@ pub async fn find_leader(namenode: &Namenode, listed: &GroupEntry) -> Result<Lea
 }
 
 /// Repeats an attempt during an election in the other group.
-async fn patiently<T, F: Future<Output = Result<T, WireError>>>(
+pub async fn patiently<T, F: Future<Output = Result<T, WireError>>>(
     group: GroupId,
     attempt: impl Fn() -> F,
 ) -> Result<T, WireError> {

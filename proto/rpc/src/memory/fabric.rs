@@ -41,6 +41,7 @@ struct State {
     interfaces: HashMap<IpAddr, Interface>,
     last_port: u16,
     disabled_guards: Vec<DeletionGuard>,
+    simulated: Simulated,
 }
 
 /// A machine's full-duplex connection to the network.
@@ -81,6 +82,34 @@ impl DeletionGuard {
     }
 }
 
+/// What a simulation adds to the work of namenodes.
+#[derive(Clone, Default)]
+pub struct Simulated {
+    /// The virtual time for each applied command. A namenode reads it when it starts.
+    pub command_cost: Duration,
+    /// Runs after each logged step of a transaction between metadata groups.
+    pub after_step: Option<Arc<dyn Fn() + Send + Sync>>,
+}
+
+impl Simulated {
+    pub fn install(self, fabric: &Fabric) {
+        fabric.0.state.lock().simulated = self;
+    }
+
+    pub fn of(network: &Network) -> Simulated {
+        match network {
+            Network::Udp => Simulated::default(),
+            Network::Memory(host) => host.fabric.0.state.lock().simulated.clone(),
+        }
+    }
+
+    pub fn step_logged(network: &Network) {
+        if let Some(after_step) = Simulated::of(network).after_step {
+            after_step();
+        }
+    }
+}
+
 impl Fabric {
     /// A network whose delays follow from `seed`.
     pub fn new(seed: u64) -> Fabric {
@@ -92,6 +121,7 @@ impl Fabric {
             interfaces: HashMap::new(),
             last_port: 40_000,
             disabled_guards: Vec::new(),
+            simulated: Simulated::default(),
         };
         Fabric(Arc::new(Inner { state: Mutex::new(state), changes: watch::Sender::new(0) }))
     }

@@ -6,7 +6,7 @@ use dfs_proto::internal::protection::RetentionMode;
 use dfs_proto::{InodeId, SnapshotId};
 
 use super::{Findings, tally};
-use crate::machine::links;
+use crate::machine::{groups, links};
 use crate::state::rows::history::{RootNameRow, RootRow};
 use crate::state::rows::links::{LinkIndexRow, LinkRow, Position, position_at};
 use crate::state::rows::protection::{
@@ -39,6 +39,7 @@ pub(super) fn check(view: &dyn View, found: &mut Findings) -> Result<(), Fault> 
         found.broken_inode(inode, format!("the link index {fault} name of inode {inode} in directory {parent}"));
     }
     check_protections(view, found)?;
+    super::junctions::check(view, found)?;
     check_roots(view, found)
 }
 
@@ -50,6 +51,9 @@ fn check_roots(view: &dyn View, found: &mut Findings) -> Result<(), Fault> {
         if named != Some(RootNameRow(id)) || rows::snapshot(view, id)?.is_none() {
             found.broken(format!("snapshot `{}` of directory {directory} lacks its name or its record", root.name));
         }
+    }
+    if !groups::group_of(&rows::totals(view)?).is_first() {
+        counted.extend(rows::junctions::spans(view)?.into_iter().map(|(id, _)| (id, 0)));
     }
     if !rows::history::partials(view)?.into_iter().map(|(id, row)| (id, row.roots)).eq(counted) {
         found.broken("the directory snapshots do not match their stored counts".into());

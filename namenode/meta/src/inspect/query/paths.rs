@@ -9,11 +9,12 @@ use dfs_proto::{ErrorKind, InodeId, Name, XattrName, XattrValue};
 use super::{Asker, dispatch, xattrs};
 use crate::machine::permission::{self, EXECUTE, READ};
 use crate::machine::tx::{Failure, refuse};
-use crate::machine::{past, tree};
+use crate::machine::{junctions, past, tree};
 use crate::state::rows::{self, InodeRow};
 use crate::state::view::{Fault, View};
 
-/// A lack of permission is part of the answer, so that the leader recalls the directory before it reports that.
+/// A lack of permission is part of the answer, so that the leader recalls the directory before it reports that. The
+/// answer ends at a stub.
 pub(super) fn resolve(
     view: &dyn View,
     asker: &Asker<'_>,
@@ -31,7 +32,10 @@ pub(super) fn resolve(
             Ok(Answer::Attr(attr)) => resolved.attrs.push(attr),
             Ok(_) => return Err(Fault("unexpected answer to a lookup".into()).into()),
             Err(Failure::Refused(error))
-                if matches!(error.kind, ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::AccessDenied) =>
+                if matches!(
+                    error.kind,
+                    ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::AccessDenied | ErrorKind::CrossQuota
+                ) =>
             {
                 return Ok(Answer::Resolved { resolved, denied: error.kind == ErrorKind::AccessDenied });
             }
@@ -51,6 +55,7 @@ pub(super) fn list(
     limit: u32,
     xattr: Option<&XattrName>,
 ) -> Result<NamePage, Failure> {
+    junctions::require_no_stub(view, inode)?;
     let limit = limit.clamp(1, READDIR_PAGE_MAX) as usize;
     let listed = past::within(view, inode, |view, inode| {
         permission::require(view, inode, &tree::directory(view, inode)?, asker.caller, READ | EXECUTE)?;

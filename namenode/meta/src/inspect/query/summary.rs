@@ -10,7 +10,7 @@ use super::paths::{row, seen_from};
 use crate::machine::permission::{self, EXECUTE, READ};
 use crate::machine::private::{self, Touched};
 use crate::machine::tx::{Failure, refuse};
-use crate::machine::{past, tree};
+use crate::machine::{junctions, past, tree};
 use crate::state::rows::{self, Content, InodeRow};
 use crate::state::view::View;
 
@@ -30,18 +30,24 @@ pub(super) fn part(
             format!("more than {SUMMARY_DIRECTORIES_MAX} directories in one query"),
         ));
     }
+    rest.iter().try_for_each(|next| junctions::require_no_stub(view, next.directory))?;
     let mut part = SummaryPart { rest: rest.to_vec(), ..SummaryPart::default() };
     if rest.is_empty() {
         count(&mut part, top, &row(view, top)?);
     }
     let mut visited = Touched::default();
-    let mut outcome = Ok(());
+    let (mut outcome, mut stubs) = (Ok(()), Vec::new());
     while outcome.is_ok()
         && visited.inodes.len() < ENTRIES_MAX
         && let Some(next) = part.rest.pop()
     {
-        outcome = visit(view, asker, next, removal, &mut part, &mut visited.inodes);
+        match rows::junctions::is_stub(view, next.directory)? {
+            true => stubs.push(next),
+            false => outcome = visit(view, asker, next, removal, &mut part, &mut visited.inodes),
+        }
     }
+    // The client continues in their targets.
+    part.rest.append(&mut stubs);
     part.delegated = private::in_the_way(view, asker.session, &visited)?.into_iter().map(|(inode, _)| inode).collect();
     match outcome {
         // The refusal may rest on rows that a delegation has outdated.

@@ -5,6 +5,7 @@ use dfs_proto::settings::Setting;
 use dfs_proto::{Caller, ErrorKind, InodeId, Name, SnapshotId};
 
 use super::tombstones;
+use crate::machine::junctions::gates;
 use crate::machine::links::{self, Link};
 use crate::machine::past::{self, Past, coverage};
 use crate::machine::permission::{self, EXECUTE};
@@ -76,12 +77,17 @@ pub(crate) fn require_reached_then(view: &dyn View, caller: &Caller, inode: Inod
         if !past.is_root(root)? {
             return Ok(false);
         }
-        for (above, _) in links::path(&past, root)?.unwrap_or_default() {
+        let is_owner = || Ok(rows::inode(&past, root)?.is_some_and(|row| permission::owns(&row, caller)));
+        let path = links::path(&past, root)?.unwrap_or_default();
+        if !gates::admitted(view, caller, path.get(1).map_or(root, |(top, _)| *top), past.snapshot())? {
+            return is_owner();
+        }
+        for (above, _) in path {
             // A key or a mount that begins below a directory passes it, for as long as it stays there and closed.
             if !viewer.may(&past, above, EXECUTE)?
                 && (viewer.may(view, above, EXECUTE)? || below(view, above, root)?.is_none())
             {
-                return Ok(rows::inode(&past, root)?.is_some_and(|row| permission::owns(&row, caller)));
+                return is_owner();
             }
         }
         Ok(true)

@@ -289,9 +289,7 @@ pub(crate) fn require_unprotected(view: &dyn View, snapshot: SnapshotRef, name: 
 /// A revocation is permanent, so revoking all datanodes of a chunk would lose it. Safe mode must be able to repeat the
 /// revocations that a restore has undone.
 pub(crate) fn require_revocable(view: &dyn View, node: NodeId) -> Result<(), Failure> {
-    if lock_clock(view)?.compliance == 0
-        || rows::node_chunks(view, node, 1)?.is_empty()
-        || rows::safe_mode(view)?.is_some()
+    if !has_compliance_locks(view)? || rows::node_chunks(view, node, 1)?.is_empty() || rows::safe_mode(view)?.is_some()
     {
         return Ok(());
     }
@@ -302,5 +300,11 @@ pub(crate) fn require_revocable(view: &dyn View, node: NodeId) -> Result<(), Fai
 /// The replication below which no existing chunk is lowered. A snapshot shares its chunks with files, whose replication
 /// their owners and policies can change.
 pub(crate) fn replication_floor(view: &dyn View) -> Result<u8, Fault> {
-    Ok(if lock_clock(view)?.compliance > 0 { 2 } else { 1 })
+    Ok(if has_compliance_locks(view)? { 2 } else { 1 })
+}
+
+/// Group 0 has the locks of the snapshots that span groups.
+fn has_compliance_locks(view: &dyn View) -> Result<bool, Fault> {
+    Ok(lock_clock(view)?.compliance > 0
+        || rows::junctions::transactions(view)?.is_some_and(|row| row.has_compliance_locks))
 }

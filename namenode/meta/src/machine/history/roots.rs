@@ -42,7 +42,7 @@ pub(super) fn take(
     take_partial(tx, &row, flush, Some(creator), &[(directory, creator)])
 }
 
-/// None of the directories has a snapshot of this name.
+/// None of the directories has a snapshot of this name. There is at least one, and exactly one if it has junctions.
 pub(super) fn take_partial(
     tx: &mut Tx<'_>,
     row: &SnapshotRow,
@@ -50,7 +50,7 @@ pub(super) fn take_partial(
     creator: Option<Creator>,
     roots: &[(InodeId, Creator)],
 ) -> Result<(), Failure> {
-    let snapshot = snapshot::next_number(tx, flush.anyway)?;
+    let snapshot = snapshot::next_number(tx, roots[0].0, flush.anyway)?;
     snapshot::record(tx, snapshot, row)?;
     tx.put(PartialRow::key(snapshot), &PartialRow { roots: roots.len() as u32, creator })?;
     for (directory, creator) in roots {

@@ -9,9 +9,9 @@ use dfs_proto::{ErrorKind, InodeId, Name, SnapshotId, Timestamp};
 use super::{Flush, may_remove, protection, require_below_limit, require_may_remove, roots};
 use crate::machine::domain::settings;
 use crate::machine::domain::snapshots::exhausted_limit;
-use crate::machine::links;
 use crate::machine::ops::snapshot;
 use crate::machine::tx::{Failure, Tx, refuse};
+use crate::machine::{junctions, links};
 use crate::state::rows::history::{Creator, RootNameRow, ScheduleRow};
 use crate::state::rows::protection::{ProtectionRow, ScheduleLockRow};
 use crate::state::rows::{self, SnapshotRow};
@@ -67,6 +67,7 @@ pub fn due(view: &dyn View, now: Timestamp) -> Result<Vec<(InodeId, ScheduleRow)
     for (directory, row) in rows::history::schedules(view)? {
         if is_due(&row, now)
             && links::path(view, directory)?.is_some()
+            && !junctions::is_closed(view, directory)?
             && exhausted_limit(view, directory, row.creator)?.is_none()
         {
             found.push((directory, row));
@@ -141,10 +142,22 @@ pub(crate) fn save(tx: &mut Tx<'_>, directory: InodeId) -> Result<(), Fault> {
     Ok(())
 }
 
-pub(super) fn take_due(tx: &mut Tx<'_>, name: &Name, flush: Flush) -> Result<(), Failure> {
+/// The directories with a junction below them. Each of their snapshots needs a transaction of its own.
+pub fn spanning(view: &dyn View) -> Result<BTreeSet<InodeId>, Fault> {
+    let mut found = BTreeSet::new();
+    for junction in rows::junctions::stubs(view)? {
+        found.extend(links::path(view, junction.stub())?.into_iter().flatten().map(|(above, _)| above));
+    }
+    Ok(found)
+}
+
+/// Serves the schedule of `only`, or else all that have no junction below them.
+pub(crate) fn take_due(tx: &mut Tx<'_>, only: Option<InodeId>, name: &Name, flush: Flush) -> Result<(), Failure> {
     let wanted = SnapshotRow { name: name.clone(), taken: tx.now, mark: SCHEDULED_MARK, late: flush.late };
     let (mut partial, mut whole) = (Vec::new(), Ok(()));
-    for (directory, row) in due(tx.view(), tx.now)? {
+    let (mut due, spanning) = (due(tx.view(), tx.now)?, spanning(tx.view())?);
+    due.retain(|(directory, _)| only.map_or(!spanning.contains(directory), |only| only == *directory));
+    for (directory, row) in due {
         if directory == InodeId::ROOT {
             // The limit on snapshots of the whole tree must not stop the other schedules.
             whole = tx.attempt(|tx| take_whole(tx, &wanted, flush))?;

@@ -5,7 +5,7 @@ use dfs_proto::{ErrorKind, InodeId, Name, SnapshotId, XattrKinds};
 
 use crate::machine::reserved::{HDFS_SNAPSHOTTABLE, HDFS_SNAPSHOTTABLE_MARK, attribute};
 use crate::machine::tx::{Failure, Tx, refuse};
-use crate::machine::{links, removal, rules};
+use crate::machine::{groups, links, removal, rules};
 use crate::state::rows::{self, InodeRow};
 use crate::state::view::{Fault, View};
 
@@ -45,8 +45,8 @@ pub(crate) fn require_removable(tx: &Tx<'_>, top: InodeId, row: &InodeRow) -> Re
     Ok(())
 }
 
-/// The gateway creates its index before the first mark.
+/// The gateway creates its index before the first mark, but only in group 0.
 fn may_have_marks(view: &dyn View) -> Result<bool, Fault> {
     let index = Name::new(HDFS_SNAPSHOTTABLE).map_err(|bad| Fault(bad.to_string()))?;
-    Ok(rows::dentry(view, InodeId::ROOT, &index)?.is_some())
+    Ok(rows::dentry(view, InodeId::ROOT, &index)?.is_some() || !groups::group_of(&rows::totals(view)?).is_first())
 }

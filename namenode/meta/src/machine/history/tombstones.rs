@@ -81,7 +81,7 @@ pub(super) fn release(tx: &mut Tx<'_>, mut directory: InodeId) -> Result<(), Fau
     Ok(())
 }
 
-fn is_needed(view: &dyn View, directory: InodeId) -> Result<bool, Fault> {
+pub(crate) fn is_needed(view: &dyn View, directory: InodeId) -> Result<bool, Fault> {
     let has_snapshots = !rows::history::roots(view, (directory, SnapshotId(0)), directory, 1)?.is_empty();
     Ok(has_snapshots || rows::history::has_tombstones_in(view, directory)?)
 }

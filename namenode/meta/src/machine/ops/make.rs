@@ -173,15 +173,7 @@ impl NewInode<'_> {
             return Ok(());
         }
         let default = acl::stored(tx.view(), self.parent, Which::Default)?;
-        let (mode, access) = default.inherited(row.mode);
-        row.mode = mode;
-        if access.is_some() {
-            xattrs::put_acl(tx, inode, row, Which::Access, access.as_ref())?;
-        }
-        if row.is_directory() {
-            xattrs::put_acl(tx, inode, row, Which::Default, Some(&default))?;
-        }
-        Ok(())
+        xattrs::inherit_acl(tx, inode, row, row.mode, &default)
     }
 
     fn content(&self, tx: &Tx<'_>, client: &Client<'_>) -> Result<Content, Failure> {

@@ -14,8 +14,8 @@ use crate::machine::permission::{self, EXECUTE, READ};
 use crate::machine::private::{self, Touched};
 use crate::machine::removal::{self, STEP_MAX};
 use crate::machine::scope::Guard;
-use crate::machine::tree;
 use crate::machine::tx::{Failure, Tx, refuse};
+use crate::machine::{junctions, tree};
 use crate::state::rows::{self, Content, InodeRow, RECLAIM_QUEUE, RemovalRow, RemovalsRow};
 use crate::state::view::Fault;
 
@@ -36,6 +36,10 @@ pub(crate) fn detach(
     permission::require_remove(tx.view(), parent, &directory, &row, client.caller)?;
     trash::require_other(tx, top)?;
     snapshottable::require_removable(tx, top, &row)?;
+    if tx.has_transactions {
+        // This follows the checks of permissions, so a client can rely on those before it empties the junctions.
+        junctions::require_none_below(tx.view(), top, ErrorKind::CrossQuota, "each group removes only its own part")?;
+    }
     tree::remove(tx, parent, name, &entry, client.now)?;
     if !rows::has_entries(tx.view(), top)? {
         dispose(tx, (parent, name), top, skip_trash, client.now)?;
@@ -125,6 +129,8 @@ fn remove(tx: &mut Tx<'_>, now: Timestamp, removal: &RemovalRow, pruned: &Pruned
     if rows::has_entries(tx.view(), entry.inode)? {
         return Ok(false);
     }
+    // The holder of a delegation may have moved a junction into the tree.
+    junctions::require_no_stub(tx.view(), entry.inode)?;
     let (directory, row) = (tree::existing(tx.view(), parent)?, tree::existing(tx.view(), entry.inode)?);
     permission::require_remove(tx.view(), parent, &directory, &row, &removal.caller)?;
     tree::remove(tx, parent, name, &entry, now)?;

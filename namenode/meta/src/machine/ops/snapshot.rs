@@ -8,6 +8,7 @@ use dfs_proto::{ErrorKind, FileKind, InodeId, Name, SnapshotId, Timestamp};
 
 use crate::machine::command::Reply;
 use crate::machine::history::protection;
+use crate::machine::junctions::spans;
 use crate::machine::ops::set_attr;
 use crate::machine::past::coverage;
 use crate::machine::private::{self, Touched};
@@ -36,7 +37,7 @@ pub(crate) fn take(tx: &mut Tx<'_>, wanted: &SnapshotRow, anyway: bool) -> Resul
             format!("the limit of {count} snapshots has been reached; remove one first"),
         ));
     }
-    let snapshot = next_number(tx, anyway)?;
+    let snapshot = next_number(tx, InodeId::ROOT, anyway)?;
     tree::insert(tx, before.directory, name, InodeId::ROOT.in_snapshot(snapshot), FileKind::Directory, *taken)?;
     record(tx, snapshot, wanted)?;
     feed::snapshot_taken(tx, InodeId::ROOT, name)?;
@@ -59,16 +60,27 @@ pub(crate) fn summary(tx: &mut Tx<'_>) -> Result<SnapshotsRow, Failure> {
     Ok(row)
 }
 
-/// The number for a new snapshot. See `take` for `anyway`.
-pub(crate) fn next_number(tx: &mut Tx<'_>, anyway: bool) -> Result<SnapshotId, Failure> {
+/// Refuses a new snapshot that cannot be taken now. See `take` for `anyway`.
+pub(crate) fn require_ready(tx: &mut Tx<'_>, anyway: bool) -> Result<(), Failure> {
     if let Some((inode, journal)) = rows::journals(tx.view())?.first().filter(|_| !anyway) {
         return Err(private::refusal(*inode, journal.session));
     }
-    let SnapshotsRow { last, count, .. } = summary(tx)?;
-    // The search for a free tag must end.
-    if u64::from(count) > SnapshotId::LAST.0 / 2 {
+    let count = summary(tx)?.count;
+    // The search for a free tag must end. With several groups, it can be limited to every second tag.
+    let has_groups = !rows::groups::list(tx.view())?.is_empty();
+    if u64::from(count) > SnapshotId::LAST.0 / if has_groups { 4 } else { 2 } {
         return Err(refuse(ErrorKind::TooBig, format!("the cluster has {count} snapshots; remove one first")));
     }
+    Ok(())
+}
+
+/// The number for a new snapshot of a directory.
+pub(crate) fn next_number(tx: &mut Tx<'_>, directory: InodeId, anyway: bool) -> Result<SnapshotId, Failure> {
+    require_ready(tx, anyway)?;
+    if let Some(agreed) = spans::claim(tx, directory)? {
+        return Ok(agreed);
+    }
+    let last = summary(tx)?.last;
     Ok(if rules::hold(tx.view(), 6)? { coverage::number_after(tx.view(), last)? } else { SnapshotId(last.0 + 1) })
 }
 
@@ -116,6 +128,9 @@ pub(crate) fn remove(tx: &mut Tx<'_>, now: Timestamp, name: &Name) -> Result<Rep
 pub(crate) fn release(tx: &mut Tx<'_>, snapshot: SnapshotId) -> Result<(), Failure> {
     let mut row = summary(tx)?;
     tx.delete(SnapshotRow::key(snapshot));
+    if tx.has_transactions {
+        tx.delete(rows::junctions::SpanRow::key(snapshot));
+    }
     if row.newest == snapshot {
         row.newest = rows::snapshots(tx.view())?.last().map_or(SnapshotId(0), |(snapshot, _)| *snapshot);
     }

@@ -15,8 +15,8 @@ use crate::machine::apply::{Client, Knowledge};
 use crate::machine::command::Reply;
 use crate::machine::ops::rmdir;
 use crate::machine::private::{self, Touched};
-use crate::machine::tree;
 use crate::machine::tx::{Failure, Tx, refuse};
+use crate::machine::{junctions, tree};
 use crate::state::rows::{self, Content, InodeRow, RECLAIM_QUEUE, TrashRow};
 use crate::state::view::Fault;
 
@@ -54,8 +54,10 @@ pub(crate) fn require_other(tx: &Tx<'_>, inode: InodeId) -> Result<(), Failure> 
 }
 
 /// Refuses to add a name in the trash, where nobody but `keep` does: so names there say the truth, and nothing goes from
-/// there that was not removed. Directories in it are empty, and for whoever still has one open they are gone.
+/// there that was not removed. Directories in it are empty, and for whoever still has one open they are gone. The same
+/// holds for the target of a removed junction.
 pub(crate) fn require_outside(tx: &Tx<'_>, parent: InodeId, row: &InodeRow) -> Result<(), Failure> {
+    junctions::require_open(tx.view(), parent)?;
     let (Some(trash), Content::Directory { parent: above, .. }) = (directory(tx), &row.content) else { return Ok(()) };
     if parent == trash || *above == trash {
         return Err(refuse(ErrorKind::NotPermitted, "cannot create or move files into the trash; remove them instead"));

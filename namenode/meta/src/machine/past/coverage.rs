@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use dfs_proto::internal::junctions::JunctionId;
 use dfs_proto::{ErrorKind, InodeId, SnapshotId};
 
 use super::Past;
-use crate::machine::links;
 use crate::machine::tx::{Failure, refuse};
+use crate::machine::{groups, links};
 use crate::state::rows::history::{PartialRow, RootRow};
 use crate::state::rows::{self, Content};
 use crate::state::view::{Fault, View};
@@ -29,10 +30,19 @@ pub(crate) fn tagged(view: &dyn View, tag: SnapshotId) -> Result<Option<Snapshot
     Ok(None)
 }
 
-/// The first number after `last` whose tag is free.
+/// The first number after `last` whose tag is free. The other groups leave the even numbers to the snapshots that span
+/// groups, so that a restored group cannot give such a number another content.
 pub(crate) fn number_after(view: &dyn View, last: SnapshotId) -> Result<SnapshotId, Fault> {
+    let is_first = groups::group_of(&rows::totals(view)?).is_first();
+    free_after(view, last, |number| is_first || !number.is_multiple_of(2))
+}
+
+pub(crate) fn free_after(view: &dyn View, last: SnapshotId, suits: impl Fn(u64) -> bool) -> Result<SnapshotId, Fault> {
     let mut next = SnapshotId(last.0 + 1);
-    while [SnapshotId(0), SnapshotId::LAST].contains(&tag_of(next)) || tagged(view, tag_of(next))?.is_some() {
+    while !suits(next.0)
+        || [SnapshotId(0), SnapshotId::LAST].contains(&tag_of(next))
+        || tagged(view, tag_of(next))?.is_some()
+    {
         next.0 += 1;
     }
     Ok(next)
@@ -41,7 +51,12 @@ pub(crate) fn number_after(view: &dyn View, last: SnapshotId) -> Result<Snapshot
 /// The tags that the next command may use for a second time. It takes at most two snapshots.
 pub fn tags_to_reuse(view: &dyn View) -> Result<Vec<SnapshotId>, Fault> {
     let first = number_after(view, rows::snapshots_row(view)?.map_or(SnapshotId(0), |row| row.last))?;
-    Ok([first, number_after(view, first)?].into_iter().filter(|next| next.0 > TAGS).map(tag_of).collect())
+    Ok([first, number_after(view, first)?].into_iter().filter_map(reused_tag).collect())
+}
+
+/// The tag of a number, if an earlier number had it too.
+pub fn reused_tag(snapshot: SnapshotId) -> Option<SnapshotId> {
+    (snapshot.0 > TAGS).then(|| tag_of(snapshot))
 }
 
 pub(crate) fn is_partial(view: &dyn View, snapshot: SnapshotId) -> Result<bool, Fault> {
@@ -50,6 +65,11 @@ pub(crate) fn is_partial(view: &dyn View, snapshot: SnapshotId) -> Result<bool, 
 
 impl Past<'_> {
     pub fn is_root(&self, directory: InodeId) -> Result<bool, Fault> {
+        if let Some(junction) = JunctionId::of_target(directory)
+            && let Some(part) = rows::junctions::span(self.view, self.snapshot)?
+        {
+            return Ok(part.junctions.contains(&junction));
+        }
         Ok(rows::get(self.view, &RootRow::key(directory, self.snapshot))?.is_some())
     }
 

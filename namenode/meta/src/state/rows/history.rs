@@ -20,6 +20,9 @@ pub(super) const LOCK_END: u8 = 8;
 pub(super) const SCHEDULE_LOCK: u8 = 9;
 pub(super) const FILE_PROTECTION: u8 = 10;
 pub(super) const PINNED: u8 = 11;
+pub(super) const TARGET: u8 = 12;
+pub(super) const SPAN: u8 = 13;
+pub(super) const GATES: u8 = 14;
 
 pub(super) fn key_of<R: Row>(kind: u8, number: u64, rest: &[u8]) -> Key<R> {
     Key::new([&[kind][..], &number.to_be_bytes(), rest].concat())

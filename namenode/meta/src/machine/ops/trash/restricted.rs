@@ -37,7 +37,10 @@ pub(super) fn is_needed(tx: &Tx<'_>, mut directory: InodeId, owner: u32) -> Resu
     }
     for _ in 0..DEPTH_MAX {
         let Some(row) = rows::inode(tx.view(), directory)? else { break };
-        if !admits_in_any_group(tx.view(), directory, &row, owner)? {
+        // Only group 0 knows the directories above a junction.
+        if rows::junctions::target(tx.view(), directory)?.is_some()
+            || !admits_in_any_group(tx.view(), directory, &row, owner)?
+        {
             break;
         }
         match above(tx.view(), directory, Some(row))? {

@@ -1,0 +1,163 @@
+//! The rows of junctions and of transactions between metadata groups. A stub has only its inode's rows.
+
+use dfs_proto::internal::groups::{GROUP_INODES, GroupId};
+use dfs_proto::internal::junctions::{JunctionId, TargetState};
+use dfs_proto::{InodeId, SnapshotId};
+use serde::{Deserialize, Serialize};
+
+use super::history::{GATES, SPAN, TARGET, all, key_of};
+use super::{InodeRow, Key, Row, XattrRow, get};
+use crate::state::view::{Fault, Table, View};
+
+/// Later transactions have higher IDs, also after a restore.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Debug, Default)]
+pub struct TransactionId(pub u64);
+
+/// Exists from a group's first transaction on.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
+pub struct TransactionsRow {
+    /// No client has changed anything since this transaction's `Pause`.
+    pub paused: Option<TransactionId>,
+    /// In group 0: the latest transaction. All earlier ones are decided.
+    pub last: TransactionId,
+    pub is_undecided: bool,
+    /// In group 0: the serial number of the latest junction.
+    pub serial: u32,
+    /// In the other groups: whether group 0 has compliance locks.
+    pub has_compliance_locks: bool,
+    /// In the other groups: the last snapshot before the latest copy of the gates.
+    pub gated: SnapshotId,
+}
+
+impl Row for TransactionsRow {
+    const TABLE: Table = Table::Counters;
+}
+
+impl TransactionsRow {
+    pub fn key() -> Key<TransactionsRow> {
+        Key::new(b"transactions".to_vec())
+    }
+
+    pub fn undecided(&self) -> Option<TransactionId> {
+        self.is_undecided.then_some(self.last)
+    }
+}
+
+/// The marks of the latest requests that added junctions, oldest first.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
+pub struct MarksRow(pub Vec<(u64, JunctionId)>);
+
+impl Row for MarksRow {
+    const TABLE: Table = Table::Counters;
+}
+
+impl MarksRow {
+    pub fn key() -> Key<MarksRow> {
+        Key::new(b"junction marks".to_vec())
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct TargetRow {
+    pub state: TargetState,
+    /// The latest transaction that prepared the target.
+    pub transaction: TransactionId,
+    pub path: Vec<u8>,
+}
+
+impl Row for TargetRow {
+    const TABLE: Table = Table::History;
+}
+
+impl TargetRow {
+    pub fn key(junction: JunctionId) -> Key<TargetRow> {
+        key_of(TARGET, junction.0, &[])
+    }
+
+    pub fn is_prepared(&self) -> bool {
+        matches!(self.state, TargetState::Opening | TargetState::Closing)
+    }
+
+    pub fn takes_entries(&self) -> bool {
+        matches!(self.state, TargetState::Opening | TargetState::Open)
+    }
+}
+
+/// A snapshot that spans groups. Group 0 lists all its junctions, and another group its own.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct SpanRow {
+    pub transaction: TransactionId,
+    pub junctions: Vec<JunctionId>,
+}
+
+impl Row for SpanRow {
+    const TABLE: Table = Table::History;
+}
+
+impl SpanRow {
+    pub fn key(snapshot: SnapshotId) -> Key<SpanRow> {
+        key_of(SPAN, snapshot.0, &[])
+    }
+}
+
+/// The permissions of a directory above a stub that some users may not search. The default admits only root.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
+pub struct Gate {
+    pub mode: u16,
+    pub uid: u32,
+    pub gid: u32,
+    pub acl: Option<XattrRow>,
+}
+
+/// The gates of a target, each with the first and the last snapshot to which it applies.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
+pub struct GatesRow(pub Vec<(Gate, SnapshotId, SnapshotId)>);
+
+impl Row for GatesRow {
+    const TABLE: Table = Table::History;
+}
+
+impl GatesRow {
+    pub fn key(junction: JunctionId) -> Key<GatesRow> {
+        key_of(GATES, junction.0, &[])
+    }
+}
+
+pub fn transactions(view: &dyn View) -> Result<Option<TransactionsRow>, Fault> {
+    get(view, &TransactionsRow::key())
+}
+
+/// In a cluster with one group, an ordinary inode can have a stub's number.
+pub fn is_stub(view: &dyn View, inode: InodeId) -> Result<bool, Fault> {
+    Ok(JunctionId::of_stub(inode).is_some() && transactions(view)?.is_some())
+}
+
+/// The junctions of the present tree, in order.
+pub fn stubs(view: &dyn View) -> Result<Vec<JunctionId>, Fault> {
+    let mut found = Vec::new();
+    if transactions(view)?.is_some() {
+        let [start, end] = [JunctionId::new(GroupId::FIRST, 0).stub(), InodeId(GROUP_INODES)].map(InodeRow::key);
+        view.scan(Table::Inodes, start.bytes(), end.bytes(), &mut |key, _| {
+            found.extend(InodeRow::inode_of_key(key).and_then(JunctionId::of_stub));
+            true
+        })?;
+    }
+    Ok(found)
+}
+
+/// Reads nothing unless the inode has a target's number.
+pub fn target(view: &dyn View, inode: InodeId) -> Result<Option<TargetRow>, Fault> {
+    JunctionId::of_target(inode).map_or(Ok(None), |junction| get(view, &TargetRow::key(junction)))
+}
+
+pub fn targets(view: &dyn View) -> Result<Vec<(JunctionId, TargetRow)>, Fault> {
+    all(view, TARGET, JunctionId)
+}
+
+pub fn span(view: &dyn View, snapshot: SnapshotId) -> Result<Option<SpanRow>, Fault> {
+    get(view, &SpanRow::key(snapshot))
+}
+
+pub fn spans(view: &dyn View) -> Result<Vec<(SnapshotId, SpanRow)>, Fault> {
+    all(view, SPAN, SnapshotId)
+}

@@ -1,0 +1,113 @@
+//! Requests about junctions. `consistency/groups.md`, section 18.7.
+
+use std::sync::Arc;
+
+use dfs_meta::internal::junctions::{self, Action, JunctionChange};
+use dfs_meta::internal::transactions::Decision;
+use dfs_meta::{Fault, View};
+use dfs_proto::internal::groups::GroupId;
+use dfs_proto::internal::junctions::{JunctionId, JunctionReply, JunctionRequest};
+use dfs_proto::{Caller, ErrorKind, NodeId, Role, WireError};
+use tracing::info;
+
+use super::transactions::{self, Participant, Step, StepReply, Transaction, instant, participant};
+use super::{client, delegations, groups, keys, safe_mode};
+use crate::leader::Recall;
+use crate::namenode::Namenode;
+
+pub fn roles(request: &JunctionRequest) -> &'static [Role] {
+    use JunctionRequest::*;
+    match request {
+        Add { .. } | Attach { .. } | BeginBackup { .. } => &[Role::Admin],
+        Remove { .. } | List { .. } | Targets { .. } | Containing(_) => &[Role::Client, Role::Admin],
+        Step(_) => &[Role::Namenode],
+    }
+}
+
+pub fn is_audited(request: &JunctionRequest) -> bool {
+    roles(request) == [Role::Admin] || matches!(request, JunctionRequest::Remove { .. })
+}
+
+pub async fn answer(
+    namenode: &Arc<Namenode>,
+    key: NodeId,
+    request: JunctionRequest,
+) -> Result<JunctionReply, WireError> {
+    namenode.leading()?;
+    namenode.read_barrier().await?;
+    let scope = namenode.read(|view| junctions::scope_of(view, key))??;
+    match request {
+        JunctionRequest::List { caller, below, from } => {
+            client::check_caller(&caller)?;
+            let mut recall = Recall::new(namenode);
+            while !scope.is_confined() && below.snapshot().is_none() && !recall.shared(junctions::delegations).await? {}
+            namenode.read_long(move |view| junctions::list(view, (key, &caller), below, from)).await?
+        }
+        _ if scope.is_confined() => Err(keys::refusal()),
+        JunctionRequest::Targets { from } => namenode.read_long(move |view| junctions::targets(view, from)).await,
+        JunctionRequest::Containing(inodes) => {
+            namenode.read_long(move |view| junctions::containing(view, &inodes)).await?
+        }
+        _ if scope.read_only => Err(WireError::new(ErrorKind::ReadOnly, "this key is read-only")),
+        JunctionRequest::Add { caller, parent, name, group, mode, umask, mark } => {
+            let (group, now) = (GroupId::new(group.into()).unwrap_or_default(), namenode.consensus.now());
+            let action = Action::Add { parent, name, mode, umask, mark };
+            let id = |view: &dyn View| junctions::id_for(view, group, mark, now);
+            change(namenode, caller, action, id).await.map(JunctionReply::Added)
+        }
+        JunctionRequest::Attach { parent, name, junction } => {
+            let action = Action::Attach { parent, name };
+            change(namenode, Caller::ROOT, action, |_| Ok(junction)).await.map(JunctionReply::Added)
+        }
+        JunctionRequest::Remove { caller, junction } => {
+            change(namenode, caller, Action::Remove, |_| Ok(junction)).await.map(|_| JunctionReply::Done)
+        }
+        JunctionRequest::BeginBackup { name, locations } => {
+            instant::begin_backup(namenode, &name, &locations).await.map(JunctionReply::Begun)
+        }
+        JunctionRequest::Step(step) => {
+            groups::require_from_first(namenode, key)?;
+            let reply = participant::answer(namenode, transactions::decode(&step)?).await?;
+            transactions::encode(&reply).map(JunctionReply::Step)
+        }
+    }
+}
+
+async fn change(
+    namenode: &Arc<Namenode>,
+    caller: Caller,
+    action: Action,
+    id: impl Fn(&dyn View) -> Result<JunctionId, Fault>,
+) -> Result<JunctionId, WireError> {
+    client::check_caller(&caller)?;
+    safe_mode::require_off(namenode)?;
+    if action != Action::Remove {
+        namenode.process.reserve.admit_growth()?;
+    }
+    // A silent group must not keep the turn from the transactions of other groups.
+    let participant = Participant::find(namenode, namenode.read(&id)?.group()).await?;
+    let newest = participant.inquire().await?.newest;
+    let turn = transactions::turn(namenode).await;
+    let change = JunctionChange { junction: namenode.read(&id)?, caller, action };
+    let (junction, mut result) = (change.junction, Ok(()));
+    if let Some((parent, name)) = namenode.read(|view| change.place(view))? {
+        delegations::recall_directory(&mut Recall::new(namenode), parent).await?;
+        let prepared = Box::new(namenode.read(|view| change.plan(view))?.map_err(transactions::repeatable)?);
+        let is_new = matches!(change.action, Action::Add { .. });
+        let transaction = Transaction::begin(namenode, turn, newest, is_new.then_some(junction)).await?;
+        let is_removed = change.action == Action::Remove;
+        let vote = match participant.ask(Step::Prepare(transaction.id, prepared.clone())).await {
+            Ok(StepReply::Prepared { owner }) => Ok(Decision::Junction { change, prepared, owner }),
+            other => Err(transactions::failure(other)),
+        };
+        result = transaction.decide(vote, Some(parent)).await;
+        if result.is_ok() {
+            info!(target: "audit", %junction, %parent, %name, is_removed, "junction changed");
+        }
+    } else {
+        drop(turn);
+    }
+    transactions::try_finish(&[participant]).await;
+    namenode.watches.all_settled().await;
+    result.map(|()| junction)
+}
