@@ -11,6 +11,7 @@ use dfs_client::admin::BackupCursor;
 use dfs_client::{ClusterConfig, Dfs, NodeAddr, Options};
 use dfs_namenode::backup::Writer;
 use dfs_proto::msg::admin::Member;
+use dfs_proto::msg::backup::BackupManifest;
 use dfs_proto::msg::group::{GroupReply, GroupRequest};
 use dfs_proto::msg::meta::ReplicaAt;
 use dfs_proto::version::STATE_VERSION;
@@ -113,7 +114,7 @@ impl Node {
         self.running = Some((stop, task));
     }
 
-    async fn stop(&mut self) -> Result<()> {
+    pub async fn stop(&mut self) -> Result<()> {
         let Some((stop, task)) = self.running.take() else { return Ok(()) };
         stop.cancel();
         let ended = timeout(STOP, task).await.with_context(|| format!("{} does not stop", self.name))?;
@@ -392,7 +393,11 @@ impl Bed {
 pub async fn download_backup(admin: &Dfs, name: &str) -> Result<Vec<u8>> {
     // An earlier attempt may have left its pin.
     admin.remove_backup(name).await?;
-    let mut writer = Writer::new(Vec::new(), &admin.begin_backup(name, "memory").await?, STATE_VERSION)?;
+    download_begun(admin, &admin.begin_backup(name, "memory").await?).await
+}
+
+pub async fn download_begun(admin: &Dfs, manifest: &BackupManifest) -> Result<Vec<u8>> {
+    let (name, mut writer) = (&manifest.name, Writer::new(Vec::new(), manifest, STATE_VERSION)?);
     let mut next = Some(BackupCursor::default());
     while let Some(from) = next {
         let page;

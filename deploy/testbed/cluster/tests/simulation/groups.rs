@@ -37,7 +37,7 @@ pub async fn until(what: &str, is_done: impl AsyncFn() -> Result<bool>) -> Resul
     }
 }
 
-fn run(scenario: impl AsyncFnOnce(&mut Bed) -> Result<()>) {
+pub fn run(scenario: impl AsyncFnOnce(&mut Bed) -> Result<()>) {
     let whole = async {
         let mut bed = Bed::start_on(Hardware { datanodes: 4, disks: |_| &[], raft_slowdown: 2 }, 1).await?;
         scenario(&mut bed).await?;
@@ -207,7 +207,7 @@ fn a_datanode_leaves_only_when_no_group_needs_it() {
     });
 }
 
-async fn leave_safe_mode(dfs: &Dfs) -> Result<()> {
+pub async fn leave_safe_mode(dfs: &Dfs) -> Result<()> {
     until("the datanodes have reported", async || {
         Ok(dfs.safe_mode().await?.is_some_and(|it| it.unreported.is_empty()))
     })

@@ -28,7 +28,7 @@ const TICK: Duration = Duration::from_millis(1);
 const TIME_EACH: Duration = Duration::from_millis(600);
 
 /// A client that uses tokens. It has no kernel, and so no pages to drop.
-async fn mount(bed: &Bed, machine: u64) -> Result<Dfs> {
+pub async fn mount(bed: &Bed, machine: u64) -> Result<Dfs> {
     let dfs = bed.client(machine, true, true).await?;
     dfs_client::internal::declare_mount(&dfs, true);
     dfs.ready().await?;

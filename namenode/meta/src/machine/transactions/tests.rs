@@ -9,6 +9,7 @@ use dfs_proto::msg::delegation::DelegationRequest;
 use dfs_proto::msg::history::SnapshotChange;
 use dfs_proto::msg::meta::{Answer, Op, Query, RenameMode};
 use dfs_proto::msg::policy::{Policy, Quota};
+use dfs_proto::settings::Setting;
 use dfs_proto::{Caller, SetAttr, SnapshotId, WireError};
 
 use super::TransactionCommand::*;
@@ -41,7 +42,12 @@ impl Pair {
     fn new() -> Pair {
         let (mut first, mut second) = (Rig::new(), Rig::empty());
         second.apply(GroupsCommand::Assign(group().namenode(1)).into()).unwrap();
-        Pair { teams: first.mkdir(ROOT, "teams").inode, first, second: second.formed(rules::NEWEST) }
+        let mut second = second.formed(rules::NEWEST);
+        for setting in [Setting::DirectoryDelegations, Setting::PrivateHistory] {
+            first.apply(Body::SetSetting { setting, value: 1 }).unwrap();
+            second.apply(Body::SetSetting { setting, value: 1 }).unwrap();
+        }
+        Pair { teams: first.mkdir(ROOT, "teams").inode, first, second }
     }
 
     fn with_junction() -> (Pair, JunctionId) {

@@ -1,6 +1,6 @@
 //! Further metadata groups.
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use dfs_client::internal::groups;
 use dfs_client::{ClusterConfig, Dfs, NodeAddr, Options};
 use dfs_proto::Role;
@@ -47,6 +47,18 @@ impl Group {
 }
 
 impl Bed {
+    pub fn admin(&self, group: usize) -> &Dfs {
+        if group == 0 { &self.observer } else { &self.groups[group - 1].admin }
+    }
+
+    pub async fn leader_of(&mut self, group: usize) -> Result<&mut Node> {
+        let answers = self.admin(group).each_namenode().await.into_iter();
+        let leader = answers.filter(|answer| answer.leader == Some(answer.from)).max_by_key(|answer| answer.term);
+        let leader = leader.context("the group has no leader")?.from;
+        let mut nodes = self.nodes.iter_mut().chain(self.groups.iter_mut().flat_map(|group| &mut group.nodes));
+        nodes.find(|node| node.id == leader).context("the leader is unknown")
+    }
+
     /// Adds a group, and returns its administrator's client once all datanodes serve it.
     pub async fn add_group(&mut self, namenodes: u64) -> Result<Dfs> {
         let id = GroupId::new(self.groups.len() as u64 + 1).expect("a free number");
