@@ -44,6 +44,7 @@
 //! | `AccessDenied` | The caller lacks permission, or the inode is outside the key's scope. |
 //! | `Stale` | The inode no longer exists. |
 //! | `QuotaExceeded` | The call would exceed a directory's quota. Earlier writes are not affected. |
+//! | `CrossQuota` | A rename, link, concatenation or publication would leave its metadata group. |
 //! | `ReadOnly` | The call would change a snapshot, or the key is read-only. |
 //!
 //! This crate re-exports every type that its signatures use, so an application needs only `dfs-client` and `tokio`.
@@ -147,7 +148,8 @@ pub mod internal {
     pub use crate::api::hadoop::{advance_lease, check_tree_removal, resume_call};
     pub use crate::api::history::restore::fill as share_content;
     pub use crate::api::history::undo::snapshot_of_age;
-    pub use crate::api::history::{blame, declare_mount, mirror, protection, rename_snapshot, subtree_trash};
+    pub use crate::api::history::{blame, declare_mount, mirror, moving, protection, rename_snapshot, subtree_trash};
+    pub use crate::api::junctions;
     pub use crate::api::leases::sync_leased;
     pub use crate::api::listing::list_keys;
     pub use crate::api::losses::{

@@ -430,10 +430,10 @@ impl Filesystem for Adapter {
     fn copy_file_range(
         &self,
         request: &Request,
-        ino_in: INodeNo,
+        _ino_in: INodeNo,
         fh_in: FileHandle,
         offset_in: u64,
-        _ino_out: INodeNo,
+        ino_out: INodeNo,
         fh_out: FileHandle,
         offset_out: u64,
         len: u64,
@@ -443,7 +443,7 @@ impl Filesystem for Adapter {
         let who = self.requester(request);
         let from = Start { handle: handle_in(fh_in), offset: offset_in };
         let to = Start { handle: handle_in(fh_out), offset: offset_out };
-        let call = call!("copy_file_range", request, ino_in);
+        let call = call!("copy_file_range", request, ino_out);
         self.start(call, |fs| async move { fs.copy_range(who, from, to, len).await }, written(reply));
     }
 
@@ -477,7 +477,7 @@ impl Filesystem for Adapter {
         // The kernel passes on no `syncfs`, and says nothing before it unmounts.
         let all = ino == INodeNo::ROOT;
         let sync = move |fs: Arc<Fs>| async move {
-            fs.end_sync(inode, if all { fs.store_all().await } else { fs.sync_names().await })
+            fs.end_sync(inode, if all { fs.store_all().await } else { fs.sync_names(inode).await })
         };
         self.start(call, sync, empty(reply));
     }

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use anyhow::{Context, ensure};
 use dfs_client::OpenMode;
 use dfs_client::internal::restart::Fact;
+use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::meta::{LockClaim, LockMode, LockOwner, LockRange, LockSpace};
 use dfs_proto::{InodeId, SessionId};
 use memmap2::MmapRaw;
@@ -26,13 +27,17 @@ const WORDS: usize = 5;
 type Words = [u64; WORDS];
 const SLOT_BYTES: usize = size_of::<Words>();
 
+/// The position of the metadata group in the first word of a record.
+const GROUP_SHIFT: u32 = 16;
+
 /// The words of slot 0.
 const HIGHEST: usize = 0;
 const OVERFLOWED: usize = 1;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Record {
-    Client(Fact),
+    /// A fact of the client of this metadata group.
+    Client(GroupId, Fact),
     File {
         handle: HandleId,
         inode: InodeId,
@@ -133,15 +138,16 @@ pub fn read(file: &File) -> anyhow::Result<Vec<Record>> {
 
 impl Record {
     fn encode(self) -> Words {
+        let group = if let Record::Client(group, _) = self { (group.index() as u64) << GROUP_SHIFT } else { 0 };
         let flag = |index: u32, is_set: bool| u64::from(is_set) << (8 + index);
         let space =
             |owner: LockOwner| flag(0, owner.space == LockSpace::Whole) | flag(1, owner.space == LockSpace::Delegation);
         let [kind, first, second, third] = match self {
-            Record::Client(Fact::Session(session)) => [1, session.0, 0, 0],
-            Record::Client(Fact::Data(inode)) => [2, inode.0, 0, 0],
-            Record::Client(Fact::WriteError(inode)) => [3, inode.0, 0, 0],
-            Record::Client(Fact::Names) => [4, 0, 0, 0],
-            Record::Client(Fact::Losses { mount, lost, acknowledged }) => [5, mount, lost, acknowledged],
+            Record::Client(_, Fact::Session(session)) => [1, session.0, 0, 0],
+            Record::Client(_, Fact::Data(inode)) => [2, inode.0, 0, 0],
+            Record::Client(_, Fact::WriteError(inode)) => [3, inode.0, 0, 0],
+            Record::Client(_, Fact::Names) => [4, 0, 0, 0],
+            Record::Client(_, Fact::Losses { mount, lost, acknowledged }) => [5, mount, lost, acknowledged],
             Record::File { handle, inode, mode, user: (uid, gid) } => {
                 let flags = flag(0, mode.read) | flag(1, mode.write) | flag(2, mode.append) | flag(3, mode.no_atime);
                 [6 | flags, handle.0, inode.0, (u64::from(uid) << 32) | u64::from(gid)]
@@ -153,16 +159,17 @@ impl Record {
             Record::Lock(handle, inode, owner, session) => {
                 return [9 | space(owner), handle.0, inode.0, owner.number, session.0];
             }
-            Record::Client(Fact::Unsynced(inode)) => [10, inode.0, 0, 0],
-            Record::Client(Fact::Lock(inode, LockClaim { owner, range, mode, process })) => {
+            Record::Client(_, Fact::Unsynced(inode)) => [10, inode.0, 0, 0],
+            Record::Client(_, Fact::Lock(inode, LockClaim { owner, range, mode, process })) => {
                 let kind = 11 | space(owner) | flag(2, mode == LockMode::Exclusive) | (u64::from(process) << 32);
-                return [kind, range.first, inode.0, owner.number, range.last];
+                return [kind | group, range.first, inode.0, owner.number, range.last];
             }
         };
-        [kind, first, second, third, 0]
+        [kind | group, first, second, third, 0]
     }
 
     fn decode([kind, first, second, third, fourth]: Words) -> Option<Record> {
+        let group = GroupId::new((kind >> GROUP_SHIFT) & 0xff)?;
         let flag = |index: u32| (kind >> (8 + index)) & 1 == 1;
         let (handle, inode) = (HandleId(first), InodeId(second));
         let space = match (flag(0), flag(1)) {
@@ -172,11 +179,11 @@ impl Record {
         };
         let owner = LockOwner { space, number: third };
         Some(match kind & 0xff {
-            1 => Record::Client(Fact::Session(SessionId(first))),
-            2 => Record::Client(Fact::Data(InodeId(first))),
-            3 => Record::Client(Fact::WriteError(InodeId(first))),
-            4 => Record::Client(Fact::Names),
-            5 => Record::Client(Fact::Losses { mount: first, lost: second, acknowledged: third }),
+            1 => Record::Client(group, Fact::Session(SessionId(first))),
+            2 => Record::Client(group, Fact::Data(InodeId(first))),
+            3 => Record::Client(group, Fact::WriteError(InodeId(first))),
+            4 => Record::Client(group, Fact::Names),
+            5 => Record::Client(group, Fact::Losses { mount: first, lost: second, acknowledged: third }),
             6 => {
                 let mode = OpenMode { read: flag(0), write: flag(1), append: flag(2), no_atime: flag(3) };
                 Record::File { handle, inode, mode, user: ((third >> 32) as u32, third as u32) }
@@ -184,11 +191,11 @@ impl Record {
             7 => Record::Directory(handle, inode),
             8 => Record::Broken(handle, Broken { inode, errno: Errno(third as i32), had_lock: flag(0) }),
             9 => Record::Lock(handle, inode, owner, SessionId(fourth)),
-            10 => Record::Client(Fact::Unsynced(InodeId(first))),
+            10 => Record::Client(group, Fact::Unsynced(InodeId(first))),
             11 => {
                 let mode = if flag(2) { LockMode::Exclusive } else { LockMode::Shared };
                 let (range, process) = (LockRange { first, last: fourth }, (kind >> 32) as u32);
-                Record::Client(Fact::Lock(inode, LockClaim { owner, range, mode, process }))
+                Record::Client(group, Fact::Lock(inode, LockClaim { owner, range, mode, process }))
             }
             _ => return None,
         })
@@ -201,20 +208,21 @@ mod tests {
 
     #[test]
     fn every_record_can_be_read_until_its_entry_is_dropped() {
+        let group = GroupId::new(7).unwrap();
         let (handle, inode) = (HandleId(3 << 40), InodeId(u64::MAX));
         let records = [
-            Record::Client(Fact::Session(SessionId(4))),
-            Record::Client(Fact::Data(inode)),
-            Record::Client(Fact::WriteError(inode)),
-            Record::Client(Fact::Names),
-            Record::Client(Fact::Unsynced(inode)),
-            Record::Client(Fact::Losses { mount: 5, lost: 7, acknowledged: 6 }),
+            Record::Client(group, Fact::Session(SessionId(4))),
+            Record::Client(group, Fact::Data(inode)),
+            Record::Client(group, Fact::WriteError(inode)),
+            Record::Client(group, Fact::Names),
+            Record::Client(group, Fact::Unsynced(inode)),
+            Record::Client(group, Fact::Losses { mount: 5, lost: 7, acknowledged: 6 }),
             Record::File { handle, inode, mode: OpenMode::APPEND, user: (u32::MAX, 8) },
             Record::File { handle, inode, mode: OpenMode { no_atime: true, ..OpenMode::READ }, user: (0, 0) },
             Record::Directory(handle, inode),
             Record::Broken(handle, Broken { inode, errno: Errno::IO, had_lock: true }),
             Record::Lock(handle, InodeId(4), LockOwner { space: LockSpace::Whole, number: 5 }, SessionId(7)),
-            Record::Client(Fact::Lock(InodeId(4), LockClaim { process: 6, ..LockClaim::DELEGATION })),
+            Record::Client(group, Fact::Lock(InodeId(4), LockClaim { process: 6, ..LockClaim::DELEGATION })),
         ];
         let ledger = Ledger::new().unwrap();
         let mut entries = records.map(|record| ledger.add(record));
@@ -225,7 +233,7 @@ mod tests {
 
     #[test]
     fn slots_are_reused_and_a_ledger_that_has_overflowed_is_refused() {
-        let (ledger, record) = (Ledger::with_slots(2).unwrap(), Record::Client(Fact::Names));
+        let (ledger, record) = (Ledger::with_slots(2).unwrap(), Record::Client(GroupId::FIRST, Fact::Names));
         drop(ledger.add(record).unwrap());
         let _entry = ledger.add(record).unwrap();
         assert!(ledger.add(record).is_none());

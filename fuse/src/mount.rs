@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use dfs_client::Dfs;
-use dfs_client::internal::restart::{Recorded, Sink, record_in};
+use dfs_client::internal::restart::{Recorded, Sink, record_by_group};
 use dfs_client::internal::{MountInfo, abandon_pending, activity, declare_mount, loss_summary, serve_mount};
 use dfs_proto::msg::keys::Users;
 use dfs_proto::{Caller, FileKind, InodeId};
@@ -182,8 +182,10 @@ impl Mount {
     pub fn at(site: Site, dfs: Dfs, options: &mut MountOptions, generation: u64, ledger: Option<Arc<Ledger>>) -> Mount {
         options.squash = options.squash.within(site.users);
         if let Some(ledger) = ledger.clone() {
-            let sink: Sink = Arc::new(move |fact| -> Recorded { Arc::new(ledger.add(Record::Client(fact))) });
-            record_in(&dfs, &sink);
+            record_by_group(&dfs, move |group| -> Sink {
+                let ledger = ledger.clone();
+                Arc::new(move |fact| -> Recorded { Arc::new(ledger.add(Record::Client(group, fact))) })
+            });
         }
         let (root, lacks_root, mountpoint) = (site.root, site.users != Users::Any, site.path().to_owned());
         let deadline = options.op_deadline.map(|deadline| deadline + DEADLINE_MARGIN);

@@ -1,5 +1,7 @@
 //! Lets the leader know whether a mount that ends has pending changes. These functions are not a stable interface.
 
+use dfs_proto::InodeId;
+
 use crate::api::dfs::Dfs;
 use crate::engine::loss::activity;
 pub use crate::engine::loss::activity::Change;
@@ -7,7 +9,7 @@ use crate::error::Result;
 
 /// Makes the client report when it is idle. From then on, every call that may buffer a change needs a [`Change`].
 pub fn track(dfs: &Dfs) {
-    activity::track(&dfs.client);
+    dfs.set_up("activity", activity::track);
 }
 
 /// Waits for the leader if it regards the mount as idle.
@@ -15,19 +17,25 @@ pub async fn begin_change(dfs: &Dfs) -> Result<Change> {
     activity::begin_change(&dfs.client).await
 }
 
+/// As [`begin_change`], in the metadata group of `inode`.
+pub async fn begin_change_at(dfs: &Dfs, inode: InodeId) -> Result<Change> {
+    begin_change(dfs.at(inode).await?).await
+}
+
 /// Reports now if nothing is pending, and not only after a pause.
 pub async fn report_idle(dfs: &Dfs) {
-    Box::pin(activity::report_promptly(&dfs.client)).await;
+    futures::future::join_all(dfs.group_clients().map(activity::report_promptly)).await;
 }
 
 /// Whether the end of this process would lose an acknowledged change. It does not contact the cluster.
 pub fn has_pending(dfs: &Dfs) -> bool {
-    activity::has_pending(&dfs.client)
+    dfs.group_clients().any(|client| activity::has_pending(client))
 }
 
-/// Commits the pending namespace changes. Unlike [`Dfs::sync_names`], it leaves earlier losses for a sync to report.
-pub async fn store_names(dfs: &Dfs) -> Result<()> {
-    dfs.client.send_queued().await
+/// Commits the pending namespace changes in the metadata group of `inode`.
+/// Unlike [`Dfs::sync_names`], it leaves earlier losses for a sync to report.
+pub async fn store_names(dfs: &Dfs, inode: InodeId) -> Result<()> {
+    dfs.local(inode).client.send_queued().await
 }
 
 /// The number of mounts whose sessions have ended with pending changes that are neither stored nor reported as lost, and

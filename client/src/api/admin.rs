@@ -254,11 +254,12 @@ impl Dfs {
         }
     }
 
-    /// Checks `root` and everything below it. Problems are listed in the report; they are not errors. The call
+    /// Checks `root` and everything below it in the same metadata group.
+    /// Problems are listed in the report; they are not errors. The call
     /// waits for as long as the check makes progress; dropping it stops the check. If `root` is a file, its problems
     /// may have no path in a large cluster.
     pub async fn fsck(&self, root: InodeId) -> Result<FsckReport> {
-        match self.admin(AdminRequest::Fsck { root }, THOROUGH).await? {
+        match self.at(root).await?.admin(AdminRequest::Fsck { root }, THOROUGH).await? {
             AdminReply::Fsck(report) => Ok(report),
             _ => Err(unexpected_answer("Fsck")),
         }
@@ -267,13 +268,14 @@ impl Dfs {
     /// Returns a file's extents and their replicas. They are read in pages, so the result for a large file that is
     /// being written is not a snapshot.
     pub async fn file_info(&self, inode: InodeId) -> Result<FileInfo> {
+        let dfs = self.at(inode).await?;
         let (mut extents, mut chunks) = (Vec::new(), BTreeMap::new());
         let mut next = Some(0);
         while let Some(from) = next {
-            let reply = match self.admin(AdminRequest::FileInfoPage { inode, from }, STATUS).await {
+            let reply = match dfs.admin(AdminRequest::FileInfoPage { inode, from }, STATUS).await {
                 // An older namenode cannot decode the request.
                 Err(error) if from == 0 && error.kind == ErrorKind::Malformed => {
-                    self.admin(AdminRequest::FileInfo { inode }, STATUS).await?
+                    dfs.admin(AdminRequest::FileInfo { inode }, STATUS).await?
                 }
                 reply => reply?,
             };
@@ -365,7 +367,10 @@ impl Dfs {
     pub async fn take_snapshot(&self, name: &Name) -> Result<u32> {
         let request = AdminRequest::TakeSnapshot { name: name.clone(), mark: rand::random() };
         // A leader that dies meanwhile says nothing: soon asked again, whoever leads then knows the request by its mark.
-        match self.admin_until(request, SNAPSHOT_ATTEMPT, Deadline::after(SNAPSHOT)).await? {
+        match self
+            .admin_until(request, self.spanning_attempt(SNAPSHOT_ATTEMPT).await?, Deadline::after(SNAPSHOT))
+            .await?
+        {
             AdminReply::SnapshotTaken { late } => Ok(late),
             _ => Err(unexpected_answer("TakeSnapshot")),
         }

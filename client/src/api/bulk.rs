@@ -2,10 +2,12 @@
 
 use std::collections::HashMap;
 
+use dfs_proto::internal::groups::GroupId;
 use dfs_proto::limits::{OPEN_AHEAD_MAX, READDIR_PAGE_MAX};
 use dfs_proto::msg::meta::{Answer, DirPage, OpenedFile, Query};
 use dfs_proto::{Caller, InodeId};
 
+use crate::api::crossing::Silence;
 use crate::api::dfs::Dfs;
 use crate::api::file::File;
 use crate::error::{Result, unexpected_answer};
@@ -13,22 +15,26 @@ use crate::mode::OpenMode;
 
 impl Dfs {
     /// As [`Dfs::read_dir`] with the largest page, but the client does not cache the entries, and the leader does not
-    /// have to track them.
+    /// have to track them. With `attrs`, it fails if the group of a junction in the page does not answer.
     pub async fn scan_dir(&self, caller: &Caller, inode: InodeId, after: u64, attrs: bool) -> Result<DirPage> {
+        let dfs = self.at(inode).await?;
         let query = Query::ReadDir { inode, after, limit: READDIR_PAGE_MAX, attrs };
-        let Answer::Page(mut page) = self.client.query(caller, query).await? else {
+        let Answer::Page(mut page) = dfs.client.query(caller, query).await? else {
             return Err(unexpected_answer("ReadDir"));
         };
         for entry in &mut page.entries {
-            entry.attr = entry.attr.take().map(|attr| self.client.merged(attr));
+            entry.attr = entry.attr.take().map(|attr| dfs.client.merged(attr));
         }
+        self.cross_page(caller, inode, &mut page, Silence::Fails).await?;
         Ok(page)
     }
 
     /// Opens regular files for reading, with one request for up to 64 of them. Returns a result for each, in order.
     pub async fn open_all(&self, caller: &Caller, inodes: &[InodeId]) -> Vec<Result<File>> {
         let mut files = Vec::with_capacity(inodes.len());
-        for inodes in inodes.chunks(OPEN_AHEAD_MAX) {
+        let runs = inodes.chunk_by(|a, b| GroupId::of_inode(*a) == GroupId::of_inode(*b));
+        let batches: Vec<_> = runs.flat_map(|run| run.chunks(OPEN_AHEAD_MAX)).collect();
+        for inodes in batches {
             let mut opened = self.open_batch(caller, inodes).await;
             for inode in inodes {
                 files.push(match opened.as_mut().map(|opened| opened.remove(inode)) {
@@ -45,7 +51,7 @@ impl Dfs {
 
     /// The files that the leader opens without a delay or a refusal.
     async fn open_batch(&self, caller: &Caller, inodes: &[InodeId]) -> Result<HashMap<InodeId, File>> {
-        let client = &self.client;
+        let client = &self.at(inodes[0]).await?.client;
         let shared = inodes.iter().filter(|inode| !client.private.holds(**inode));
         // While a guard lives, the client does not tell the leader that the file is closed.
         let (inodes, _guards): (Vec<InodeId>, Vec<_>) =

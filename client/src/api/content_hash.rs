@@ -67,10 +67,11 @@ impl Dfs {
     }
 
     async fn recorded_hashes(&self, caller: &Caller, inode: InodeId) -> Result<FileHashes> {
-        if let Some(file) = self.client.writes.dirty_file(inode) {
-            self.client.flush(&file, self.client.deadline()).await?;
+        let dfs = self.at(inode).await?;
+        if let Some(file) = dfs.client.writes.dirty_file(inode) {
+            dfs.client.flush(&file, dfs.client.deadline()).await?;
         }
-        match self.client.query(caller, Query::Hashes { inode }).await? {
+        match dfs.client.query(caller, Query::Hashes { inode }).await? {
             Answer::Hashes(hashes) => Ok(hashes),
             _ => Err(unexpected_answer("Hashes")),
         }

@@ -6,16 +6,23 @@ use dfs_proto::msg::meta::{Answer, Op, OpReply, Query};
 use dfs_proto::{Caller, ErrorKind, SessionId};
 use tracing::{debug, info};
 
+use crate::api::router::{Router, group_of_session};
 use crate::cluster::session::Session;
-use crate::config::{ClusterConfig, Options};
+use crate::config::{ClusterConfig, Options, group_of};
 use crate::deadline::Deadline;
 use crate::engine::client::{CLOSE_SESSION, Client};
 use crate::error::{Error, Result};
 
 /// A connection to one cluster. Clones are cheap and share the session, caches and write buffer.
+///
+/// If the cluster has several metadata groups, it shows them as one tree, and opens a session in each at first use.
+/// Administrative methods without an inode or a chunk address the group whose namenodes the configuration lists.
 #[derive(Clone)]
 pub struct Dfs {
+    /// The client of the configuration's metadata group. A method that takes an inode must use [`Dfs::at`].
     pub(crate) client: Arc<Client>,
+    /// `None` for a handle of one group.
+    pub(crate) router: Option<Arc<Router>>,
 }
 
 impl Dfs {
@@ -25,7 +32,8 @@ impl Dfs {
     /// # Errors
     /// `Forbidden` if the certificates are unusable or belong to another cluster.
     pub async fn connect(config: &ClusterConfig, options: Options) -> Result<Dfs> {
-        Ok(Dfs { client: Client::new(config, options)? })
+        let router = group_of(&config.namenodes).is_first().then(Arc::default);
+        Ok(Dfs { client: Client::new(config, options)?, router })
     }
 
     /// Opens the session, and closes those that killed processes on this machine left in [`Options::session_folder`].
@@ -56,8 +64,18 @@ impl Dfs {
 
     async fn close_left_sessions(&self) {
         let deadline = Deadline::after(CLOSE_SESSION);
-        for left in self.client.session_files.left() {
-            if let Err(error) = self.close_session_of_killed(left.session, deadline).await {
+        let mut sessions =
+            self.client.session_files.left(|session| self.is_routing() || group_of_session(session) == self.group_id());
+        // A silent group must not use up group 0's time.
+        sessions.sort_by_key(|left| left.session);
+        for left in sessions {
+            let close = async {
+                self.in_group(group_of_session(left.session))
+                    .await?
+                    .close_session_of_killed(left.session, deadline)
+                    .await
+            };
+            if let Err(error) = close.await {
                 debug!(session = %left.session, %error, "failed to close the session of a killed process");
             }
         }
@@ -80,8 +98,7 @@ impl Dfs {
     /// The first error of [`File::flush`](crate::File::flush) or [`Dfs::sync_names`]. With
     /// [`Options::write_behind`], it also fails once after the client has lost the data of a closed file.
     pub async fn store_all(&self) -> Result<()> {
-        let stored = self.client.flush_all(self.client.deadline()).await.and(self.client.told_of_all().await);
-        stored.and(self.client.check_losses().await)
+        self.on_all(store_all).await
     }
 
     /// Stores everything like [`Dfs::store_all`], then closes the session and the connections. Clones of this `Dfs` and
@@ -90,15 +107,26 @@ impl Dfs {
     /// # Errors
     /// The first error that lost data. The connections are closed in any case.
     pub async fn shutdown(self) -> Result<()> {
-        let drained = self.client.drain_writes().await;
-        let tell_reads =
-            async || Deadline::after(CLOSE_SESSION).bound("updating access times", self.client.tell_reads()).await.ok();
-        // Twice: some can only be told when the namenode knows of the open.
-        tell_reads().await;
-        let outcome = drained.and(self.client.told_of_all().await).and(self.client.check_losses().await);
-        tell_reads().await;
-        self.client.report_reads().await;
-        self.client.close().await;
+        let outcome = self.on_all(shut_down).await;
+        self.client.disconnect().await;
         outcome
     }
+}
+
+async fn store_all(client: &Arc<Client>) -> Result<()> {
+    let stored = client.flush_all(client.deadline()).await.and(client.told_of_all().await);
+    stored.and(client.check_losses().await)
+}
+
+async fn shut_down(client: &Arc<Client>) -> Result<()> {
+    let drained = client.drain_writes().await;
+    let tell_reads =
+        async || Deadline::after(CLOSE_SESSION).bound("updating access times", client.tell_reads()).await.ok();
+    // Twice: some can only be told when the namenode knows of the open.
+    tell_reads().await;
+    let outcome = drained.and(client.told_of_all().await).and(client.check_losses().await);
+    tell_reads().await;
+    client.report_reads().await;
+    client.close().await;
+    outcome
 }

@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use dfs_proto::Caller;
+use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::activity::Activity;
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::diagnose::{CHUNKS_MAX, DiagnoseReply, DiagnoseRequest, ExposedChunk, Forecast, INODES_MAX};
@@ -11,6 +13,7 @@ use dfs_proto::{ChunkId, ErrorKind, InodeId, NodeId};
 use futures::future::join_all;
 
 use crate::api::dfs::Dfs;
+use crate::api::junctions::Paths;
 use crate::deadline::Deadline;
 use crate::error::{Error, Result, unexpected_answer};
 
@@ -55,8 +58,11 @@ impl Dfs {
     pub async fn files_of_chunks(&self, mut chunks: &[ChunkId], enough: usize) -> Result<(BTreeSet<InodeId>, bool)> {
         let (mut files, mut from) = (BTreeSet::new(), InodeId(0));
         while !chunks.is_empty() && files.len() < enough {
-            let page = &chunks[..chunks.len().min(CHUNKS_MAX)];
-            let reply = self.diagnose(DiagnoseRequest::Files { chunks: page.to_vec(), from }).await?;
+            let group = GroupId::of_chunk(chunks[0]);
+            let page =
+                &chunks[..chunks.iter().take(CHUNKS_MAX).take_while(|it| GroupId::of_chunk(**it) == group).count()];
+            let reply =
+                self.in_group(group).await?.diagnose(DiagnoseRequest::Files { chunks: page.to_vec(), from }).await?;
             let DiagnoseReply::Files { inodes, next } = reply else { return Err(unexpected_answer("Files")) };
             let (done, first) = next.map_or((page.len(), InodeId(0)), |(index, first)| (index as usize, first));
             if done > page.len() || (done, first) <= (0, from) {
@@ -70,27 +76,46 @@ impl Dfs {
 
     /// For each chunk, the path of one file in a snapshot that keeps deleted data in it. Needs an administrator's certificate.
     pub async fn snapshot_paths_of(&self, chunks: &[ChunkId]) -> Result<Vec<Option<Vec<u8>>>> {
-        self.paths_by_pages(chunks, CHUNKS_MAX, |chunks| DiagnoseRequest::SnapshotPaths { chunks }).await
+        self.paths_by_pages(chunks, GroupId::of_chunk, CHUNKS_MAX, |chunks| DiagnoseRequest::SnapshotPaths { chunks })
+            .await
     }
 
     /// One path for each inode; `None` for a file without a name. Needs an administrator's certificate.
     pub async fn paths_of(&self, inodes: &[InodeId]) -> Result<Vec<Option<Vec<u8>>>> {
-        self.paths_by_pages(inodes, INODES_MAX, |inodes| DiagnoseRequest::Paths { inodes }).await
+        for inode in inodes {
+            self.at(*inode).await?;
+        }
+        self.paths_by_pages(
+            inodes,
+            |inode| self.local(inode).group_id(),
+            INODES_MAX,
+            |inodes| DiagnoseRequest::Paths { inodes },
+        )
+        .await
     }
 
     async fn paths_by_pages<T: Copy>(
         &self,
         ids: &[T],
+        group_of: impl Fn(T) -> GroupId,
         page_max: usize,
         request: fn(Vec<T>) -> DiagnoseRequest,
     ) -> Result<Vec<Option<Vec<u8>>>> {
         let mut paths = Vec::new();
         while paths.len() < ids.len() {
-            let page: Vec<_> = ids[paths.len()..].iter().copied().take(page_max).collect();
+            let group = group_of(ids[paths.len()]);
+            let page: Vec<_> =
+                ids[paths.len()..].iter().copied().take(page_max).take_while(|id| group_of(*id) == group).collect();
             let asked = page.len();
-            match self.diagnose(request(page)).await? {
+            match self.in_group(group).await?.diagnose(request(page)).await? {
                 DiagnoseReply::Paths(found) if (1..=asked).contains(&found.len()) => paths.extend(found),
                 _ => return Err(unexpected_answer("Paths")),
+            }
+        }
+        if ids.iter().any(|id| group_of(*id) != self.group_id()) {
+            let junctions = Paths::load(self, &Caller::ROOT).await?;
+            for (id, path) in ids.iter().zip(&mut paths) {
+                *path = path.take().and_then(|path| junctions.translate(group_of(*id), &path));
             }
         }
         Ok(paths)

@@ -14,6 +14,7 @@ const POLL: Duration = Duration::from_millis(50);
 /// Makes a change only while `session`, and therefore its locks, lasts. The methods of [`Dfs`] would continue in a new
 /// session. It is for clients without `write_behind`, and fails with `NoLocks` if the session has ended.
 pub async fn mutate_in_session(dfs: &Dfs, session: SessionId, caller: &Caller, op: Op) -> Result<()> {
+    let dfs = dfs.of_session(session);
     let current = dfs.current(session)?;
     let reply = dfs.client.mutate_in(&current, caller, op.clone(), dfs.client.deadline()).await;
     let reply = reply.map_err(|failed| dfs.lock_error(session, failed.error))?;
@@ -25,18 +26,19 @@ pub async fn mutate_in_session(dfs: &Dfs, session: SessionId, caller: &Caller, o
 
 impl Dfs {
     /// Takes a lock like [`Dfs::lock`], and returns a fencing token: a number that is higher than every token that the
-    /// cluster has granted before.
+    /// file's metadata group has granted before.
     ///
     /// # Errors
     /// `WouldBlock` if another owner holds a conflicting lock, and `NoLocks` if the session has ended.
     pub async fn lock_fenced(&self, session: SessionId, inode: InodeId, claim: LockClaim) -> Result<u64> {
-        let current = self.current(session)?;
+        let dfs = self.for_lock(session, inode).await?;
+        let current = dfs.current(session)?;
         // Only the namenode has tokens, so this client must not grant the lock by itself.
-        let mut book = match self.book(session, inode).await? {
-            Some(book) => Some(self.client.return_delegation(inode, book).await?),
+        let mut book = match dfs.book(session, inode).await? {
+            Some(book) => Some(dfs.client.return_delegation(inode, book).await?),
             None => None,
         };
-        let reply = self.change_locks(&current, inode, Op::LockFenced { inode, claim }).await;
+        let reply = dfs.change_locks(&current, inode, Op::LockFenced { inode, claim }).await;
         match (&mut book, &reply) {
             (Some(book), Ok(_)) => book.locked(claim, tokio::time::Instant::now()),
             (Some(book), Err(error)) => book.doubt_after(error),
@@ -51,19 +53,20 @@ impl Dfs {
     /// Waits until the session has ended, or until its lease could not be renewed and only 20 % of it is left. Returns 20 %
     /// of the lease: the time in which the caller should stop all work that relies on the session's locks.
     pub async fn lock_at_risk(&self, session: SessionId) -> Duration {
-        let Ok(current) = self.current(session) else { return Duration::ZERO };
+        let dfs = self.of_session(session);
+        let Ok(current) = dfs.current(session) else { return Duration::ZERO };
         let lease = Duration::from_millis(current.grant.lease_ms);
         let at_risk = async {
-            while self.current(session).is_ok() && current.lease_left() > lease / 5 {
+            while dfs.current(session).is_ok() && current.lease_left() > lease / 5 {
                 tokio::time::sleep(POLL).await;
             }
         };
         // The regular renewal pauses after a failure, for longer than the margin here allows.
         let renew = async {
-            while current.lease_left() > lease / 2 || self.client.sessions.renew(&current).await.is_ok() {
+            while current.lease_left() > lease / 2 || dfs.client.sessions.renew(&current).await.is_ok() {
                 tokio::time::sleep(POLL).await;
             }
-            self.client.session_expired(session);
+            dfs.client.session_expired(session);
         };
         tokio::select! {
             () = at_risk => {}

@@ -1,15 +1,15 @@
-//! Metadata groups. A `Dfs` works with the one group whose namenodes its configuration lists.
+//! Metadata groups. A `Dfs` of group 0 reaches all of them, and any other `Dfs` only its own.
 
 use std::time::Duration;
 
-use dfs_proto::ErrorKind;
 use dfs_proto::internal::groups::{Contact, GroupEntry, GroupId, GroupsReply, GroupsRequest};
 use dfs_proto::internal::{AddedReply, AddedRequest};
+use dfs_proto::{ErrorKind, InodeId};
 
 use crate::api::added::ask_leader;
 use crate::api::dfs::Dfs;
 use crate::config::{ClusterConfig, NodeAddr};
-use crate::error::{Result, unexpected_answer};
+use crate::error::{Error, Result, unexpected_answer};
 
 /// For one attempt to add a group, which includes the first copy of the shared state.
 const ADD: Duration = Duration::from_secs(10);
@@ -22,8 +22,7 @@ pub fn group_of(config: &ClusterConfig) -> GroupId {
 /// Returns a configuration for each group other than group 0, with the key of `dfs`.
 pub async fn others(dfs: &Dfs) -> Result<Vec<ClusterConfig>> {
     let config = |entry: GroupEntry| {
-        let namenodes =
-            entry.namenodes.into_iter().map(|Contact { node, name, addr }| NodeAddr { id: node, name, addr });
+        let namenodes = entry.namenodes.into_iter().map(address);
         ClusterConfig { namenodes: namenodes.collect(), mounts: Vec::new(), ..ClusterConfig::clone(&dfs.client.config) }
     };
     match ask_leader(dfs, AddedRequest::Groups(GroupsRequest::List)).await {
@@ -39,8 +38,46 @@ pub async fn others(dfs: &Dfs) -> Result<Vec<ClusterConfig>> {
 
 /// Joins a formed group to the cluster, or records its new addresses. `dfs` is an administrator's client of group 0.
 pub async fn add(dfs: &Dfs, group: &ClusterConfig) -> Result<()> {
-    let contact = |node: &NodeAddr| Contact { node: node.id, name: node.name.clone(), addr: node.addr };
     let request = AddedRequest::Groups(GroupsRequest::Add(group.namenodes.iter().map(contact).collect()));
     dfs.client.group.call(&request, ADD, dfs.client.deadline()).await?;
     Ok(())
+}
+
+/// The group that has an inode.
+pub async fn of_inode(dfs: &Dfs, inode: InodeId) -> Result<GroupId> {
+    Ok(dfs.at(inode).await?.group_id())
+}
+
+/// The group that calls without an inode address.
+pub fn home(dfs: &Dfs) -> GroupId {
+    dfs.group_id()
+}
+
+/// A handle of one group. It crosses no junction, and its paths begin at that group's root. It shares the session and the
+/// connections of `dfs`, so it needs no shutdown.
+pub async fn handle(dfs: &Dfs, group: GroupId) -> Result<Dfs> {
+    let found = dfs.in_group(group).await?;
+    if found.group_id() != group {
+        let text = format!("this client reaches only metadata group {}, and not group {group}", found.group_id());
+        return Err(Error::new(ErrorKind::InvalidArgument, text));
+    }
+    Ok(found.unrouted())
+}
+
+/// The [`handle`] of the group that has an inode.
+pub async fn handle_at(dfs: &Dfs, inode: InodeId) -> Result<Dfs> {
+    Ok(dfs.at(inode).await?.unrouted())
+}
+
+/// The [`handle`] of each group in which the key is valid, in order.
+pub async fn handles(dfs: &Dfs) -> Result<Vec<(GroupId, Dfs)>> {
+    Ok(dfs.all_groups().await?.into_iter().map(|dfs| (dfs.group_id(), dfs.unrouted())).collect())
+}
+
+pub(super) fn contact(node: &NodeAddr) -> Contact {
+    Contact { node: node.id, name: node.name.clone(), addr: node.addr }
+}
+
+pub(super) fn address(Contact { node, name, addr }: Contact) -> NodeAddr {
+    NodeAddr { id: node, name, addr }
 }

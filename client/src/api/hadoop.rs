@@ -32,7 +32,7 @@ pub async fn resume_call(dfs: &Dfs, call: CallAttempt) -> Result<Option<OpReply>
 /// Gives a write lease a new epoch, and fences every client that writes under `epoch`. Fails with `NotPermitted` if that
 /// is not the lease's epoch, and with `NotSupported` until the upgrade is finalized.
 pub async fn advance_lease(dfs: &Dfs, caller: &Caller, inode: InodeId, epoch: u64) -> Result<Leased> {
-    dfs.leased(caller, Op::Lease { inode, change: LeaseChange::Advance { epoch } }).await
+    dfs.at(inode).await?.leased(caller, Op::Lease { inode, change: LeaseChange::Advance { epoch } }).await
 }
 
 /// Fails as [`Dfs::remove_tree`] would if the caller may not remove an entry below `directory`. It changes nothing.

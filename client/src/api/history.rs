@@ -8,6 +8,7 @@ mod exclusion;
 mod exposure;
 pub(crate) mod feed;
 pub mod mirror;
+pub mod moving;
 mod pairing;
 mod parallel;
 pub mod protection;
@@ -16,11 +17,14 @@ pub(crate) mod restore;
 pub(crate) mod undo;
 pub(crate) mod versions;
 
+use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::history::{HistoryReply, HistoryRequest, Retention, Schedule, Snapshot, SnapshotChange, TreeEntry};
 use dfs_proto::msg::meta::DirEntry;
 use dfs_proto::{Caller, ErrorKind, InodeId, Name, SnapshotId};
 
 use crate::api::dfs::Dfs;
+use crate::api::junctions::Paths;
+use crate::cluster::leader::ATTEMPT;
 use crate::error::{Result, unexpected_answer};
 use crate::files::reserved::{Purpose, Reserved};
 
@@ -32,9 +36,16 @@ impl Dfs {
     /// `Exists` if the name is taken, `NotPermitted` unless the caller owns the directory or has an administrator's key,
     /// `TooBig` at a limit, and `NotSupported` until an upgrade from 0.2.0 is complete.
     pub async fn snapshot_directory(&self, caller: &Caller, directory: InodeId, name: &Name) -> Result<Snapshot> {
+        let dfs = self.at(directory).await?;
+        let group = dfs.group_id();
+        let paths = if group == self.group_id() { None } else { Some(Box::pin(Paths::load(self, caller)).await?) };
         let change = SnapshotChange::Take { name: name.clone(), mark: rand::random::<u64>() >> 1 };
-        match self.client.history(caller, HistoryRequest::Change { directory, change }).await? {
-            HistoryReply::Taken(snapshot) => Ok(snapshot),
+        let attempt = dfs.spanning_attempt(ATTEMPT).await?;
+        match dfs.client.history_within(caller, HistoryRequest::Change { directory, change }, attempt).await? {
+            HistoryReply::Taken(snapshot) => {
+                let path = paths.and_then(|paths| paths.translate(group, &snapshot.path));
+                Ok(Snapshot { path: path.unwrap_or(snapshot.path), ..snapshot })
+            }
             _ => Err(unexpected_answer("Take")),
         }
     }
@@ -46,7 +57,13 @@ impl Dfs {
     pub async fn delete_snapshot(&self, caller: &Caller, snapshot: &Snapshot) -> Result<()> {
         let (directory, change) = (snapshot.directory, SnapshotChange::Remove { snapshot: snapshot.id });
         if directory != InodeId::ROOT {
-            return self.client.history(caller, HistoryRequest::Change { directory, change }).await.map(drop);
+            return self
+                .at(directory)
+                .await?
+                .client
+                .history(caller, HistoryRequest::Change { directory, change })
+                .await
+                .map(drop);
         }
         // That request takes a name, which a later snapshot may have.
         let list = self.snapshots().await?.list;
@@ -56,6 +73,34 @@ impl Dfs {
 
     /// Lists the snapshots of one directory, or all that the caller can reach, oldest first.
     pub async fn list_snapshots(&self, caller: &Caller, directory: Option<InodeId>) -> Result<Vec<Snapshot>> {
+        let dfs = self.at(directory.unwrap_or(InodeId::ROOT)).await?;
+        let mut all = dfs.snapshots_in_group(caller, directory).await?;
+        if directory.is_none() {
+            let paths = Box::pin(Paths::load(self, caller)).await?;
+            for group in paths.groups() {
+                Box::pin(self.add_snapshots(caller, &paths, group, &mut all)).await?;
+            }
+        } else if dfs.group_id() != self.group_id() && !all.is_empty() {
+            all = translated(&Box::pin(Paths::load(self, caller)).await?, dfs.group_id(), all);
+        }
+        Ok(all)
+    }
+
+    async fn add_snapshots(
+        &self,
+        caller: &Caller,
+        paths: &Paths,
+        group: GroupId,
+        all: &mut Vec<Snapshot>,
+    ) -> Result<()> {
+        let own = self.in_group(group).await?.snapshots_in_group(caller, None).await;
+        all.extend(translated(paths, group, own.map_err(|error| error.context(format!("metadata group {group}")))?));
+        // Each group numbers its own snapshots.
+        all.sort_by_key(|snapshot| snapshot.taken);
+        Ok(())
+    }
+
+    async fn snapshots_in_group(&self, caller: &Caller, directory: Option<InodeId>) -> Result<Vec<Snapshot>> {
         let (first, last) = directory.map_or((InodeId::ROOT, InodeId::LAST), |directory| (directory, directory));
         let (mut all, mut position) = (Vec::new(), Some((first, SnapshotId(0))));
         while let Some(from) = position {
@@ -102,11 +147,23 @@ impl Dfs {
     /// Those of [`Dfs::snapshot_directory`], and `InvalidArgument` if the counts exceed 512 together.
     pub async fn set_schedule(&self, caller: &Caller, directory: InodeId, retention: Retention) -> Result<()> {
         let change = SnapshotChange::Schedule(retention);
-        self.client.history(caller, HistoryRequest::Change { directory, change }).await.map(drop)
+        self.at(directory).await?.client.history(caller, HistoryRequest::Change { directory, change }).await.map(drop)
     }
 
     /// Lists the schedules of the directories that the caller can reach.
     pub async fn schedules(&self, caller: &Caller) -> Result<Vec<Schedule>> {
+        let (mut all, paths) = (self.schedules_in_group(caller).await?, Paths::load(self, caller).await?);
+        for group in paths.groups() {
+            let own = self.in_group(group).await?.schedules_in_group(caller).await?.into_iter();
+            all.extend(
+                own.filter(|it| it.directory != InodeId::ROOT)
+                    .filter_map(|it| Some(Schedule { path: paths.translate(group, &it.path)?, ..it })),
+            );
+        }
+        Ok(all)
+    }
+
+    async fn schedules_in_group(&self, caller: &Caller) -> Result<Vec<Schedule>> {
         let (mut all, mut position) = (Vec::new(), Some(InodeId::ROOT));
         while let Some(from) = position {
             let reply = self.client.history(caller, HistoryRequest::Schedules { from }).await?;
@@ -118,15 +175,26 @@ impl Dfs {
     }
 }
 
+/// Leaves out the snapshots of the group's own root, whose number stands for the root of group 0.
+fn translated(paths: &Paths, group: GroupId, own: Vec<Snapshot>) -> Vec<Snapshot> {
+    let below = own.into_iter().filter(|it| it.directory != InodeId::ROOT);
+    below.filter_map(|it| Some(Snapshot { path: paths.translate(group, &it.path)?, ..it })).collect()
+}
+
 /// Makes the client declare its sessions as those of a mount, from its next request on.
 pub fn declare_mount(dfs: &Dfs, is_writable: bool) {
-    dfs.client.become_mount(is_writable);
+    dfs.set_up("declaration", move |client| client.become_mount(is_writable));
 }
 
 /// Renames a manual snapshot of a directory other than the root. The caller must be allowed to remove it.
 pub async fn rename_snapshot(dfs: &Dfs, caller: &Caller, snapshot: &Snapshot, name: &Name) -> Result<()> {
     let change = SnapshotChange::Rename { snapshot: snapshot.id, name: name.clone() };
-    dfs.client.history(caller, HistoryRequest::Change { directory: snapshot.directory, change }).await.map(drop)
+    dfs.at(snapshot.directory)
+        .await?
+        .client
+        .history(caller, HistoryRequest::Change { directory: snapshot.directory, change })
+        .await
+        .map(drop)
 }
 
 /// The entries of the trash that were removed from the key's subtree, each with its bin.

@@ -53,7 +53,10 @@ impl Dfs {
         replace: bool,
         holder: &str,
     ) -> Result<Leased> {
-        self.leased(caller, Op::MakeLeased { parent, name: name.clone(), new, replace, holder: holder.into() }).await
+        self.at(parent)
+            .await?
+            .leased(caller, Op::MakeLeased { parent, name: name.clone(), new, replace, holder: holder.into() })
+            .await
     }
 
     /// Takes the lease of a file that the caller may write. An expired lease is recovered first.
@@ -61,12 +64,27 @@ impl Dfs {
     /// # Errors
     /// `WouldBlock` if the file has a live lease, even one of this holder.
     pub async fn acquire_lease(&self, caller: &Caller, inode: InodeId, holder: &str) -> Result<Leased> {
-        self.leased(caller, Op::Lease { inode, change: LeaseChange::Acquire { holder: holder.into() } }).await
+        self.at(inode)
+            .await?
+            .leased(caller, Op::Lease { inode, change: LeaseChange::Acquire { holder: holder.into() } })
+            .await
     }
 
-    /// Renews all leases of the holder, if it has any.
+    /// Renews all leases of the holder, if it has any. Those in a silent metadata group other than group 0 can expire.
     pub async fn renew_leases(&self, caller: &Caller, holder: &str) -> Result<()> {
-        self.mutate_at_leader(caller, Op::RenewLeases { holder: holder.into() }).await.map(drop)
+        let op = &Op::RenewLeases { holder: holder.into() };
+        self.mutate_at_leader(caller, op.clone()).await?;
+        let mut renewals = Vec::new();
+        for dfs in self.all_groups().await?.split_off(1) {
+            renewals.push(async move {
+                // An error would make the holder give up its files in all groups.
+                if let Err(error) = dfs.briefly(dfs.mutate_at_leader(caller, op.clone())).await {
+                    tracing::warn!(group = %dfs.group_id(), %error, "failed to renew write leases");
+                }
+            });
+        }
+        futures::future::join_all(renewals).await;
+        Ok(())
     }
 
     /// Ends the holder's lease. It fences no writer, so flush first. A repeated call succeeds.
@@ -86,7 +104,7 @@ impl Dfs {
 
     /// Returns the committed attributes of a file, and its lease.
     pub async fn lease(&self, caller: &Caller, inode: InodeId) -> Result<(Attr, Option<Lease>)> {
-        match self.client.query(caller, Query::Lease { inode }).await? {
+        match self.at(inode).await?.client.query(caller, Query::Lease { inode }).await? {
             Answer::Lease { attr, lease } => Ok((attr, lease)),
             _ => Err(unexpected_answer("Lease")),
         }
@@ -98,19 +116,20 @@ impl Dfs {
     /// `NotPermitted` if `epoch` is not that of the current lease, and `AccessDenied` if the caller is neither root nor the
     /// user who took it.
     pub async fn open_leased(&self, caller: &Caller, inode: InodeId, epoch: u64) -> Result<LeasedFile> {
-        let (client, current) = (&self.client, self.client.epochs.of(inode));
+        let dfs = self.at(inode).await?;
+        let (client, current) = (&dfs.client, dfs.client.epochs.of(inode));
         let mut guard = client.deadline().bound("waiting for writes to the file to finish", current.write()).await?;
         let before = *guard;
         if epoch < before {
             return Err(lost(inode));
         }
         if epoch > before {
-            self.drain(inode).await?;
+            dfs.drain(inode).await?;
             // The command lifts the session's fence, even if its reply never arrives.
             *guard = 0;
         }
         let _opening = client.opening(inode).await;
-        let reply = self.mutate_at_leader(caller, Op::Lease { inode, change: LeaseChange::Open { epoch } }).await;
+        let reply = dfs.mutate_at_leader(caller, Op::Lease { inode, change: LeaseChange::Open { epoch } }).await;
         if reply.as_ref().is_err_and(|error| matches!(error.kind, ErrorKind::NotPermitted | ErrorKind::AccessDenied)) {
             *guard = before;
         }
@@ -145,7 +164,7 @@ impl Dfs {
 
     /// The size excludes this client's buffered writes, which a fenced client cannot commit.
     async fn committed_attr(&self, caller: &Caller, inode: InodeId, change: LeaseChange) -> Result<Attr> {
-        match self.mutate_at_leader(caller, Op::Lease { inode, change }).await? {
+        match self.at(inode).await?.mutate_at_leader(caller, Op::Lease { inode, change }).await? {
             OpReply::Attr(attr) => Ok(attr),
             _ => Err(unexpected_answer("Lease")),
         }

@@ -7,17 +7,18 @@ use dfs_proto::msg::listing::{KeyListing, KeyNode, KeyPage};
 use dfs_proto::msg::meta::{Answer, Query};
 use dfs_proto::{Caller, ErrorKind, InodeId, XattrName};
 
+use crate::api::crossing::Silence;
 use crate::api::dfs::Dfs;
 use crate::error::{Error, Result, unexpected_answer};
 
 /// Returns one page of the keys below `start`, which is the directory of the range's prefix. That takes one query, or
-/// one for each directory while an upgrade is not finalized.
+/// one for each directory if the tree has a junction or an upgrade is not finalized.
 pub async fn list_keys(dfs: &Dfs, caller: &Caller, start: &KeyNode, listing: &KeyListing) -> Result<KeyPage> {
     let query = Query::ListKeys { inode: start.0.inode, listing: Box::new(listing.clone()) };
-    match dfs.query_leader(caller, query).await {
+    match dfs.at(start.0.inode).await?.query_leader(caller, query).await {
         Ok(Answer::Keys(page)) => Ok(page),
         Ok(_) => Err(unexpected_answer("ListKeys")),
-        Err(error) if error.kind == ErrorKind::NotSupported => {
+        Err(error) if matches!(error.kind, ErrorKind::NotSupported | ErrorKind::CrossQuota) => {
             walk::page(
                 &mut Queries { dfs: dfs.clone(), caller: caller.clone(), xattr: listing.xattr.clone() },
                 start,
@@ -41,7 +42,11 @@ impl Directories for Queries {
     const BATCH: u32 = READDIR_PAGE_MAX;
 
     async fn list(&mut self, directory: InodeId, after: &[u8], prefix: &[u8], limit: u32) -> Result<Option<NamePage>> {
-        match self.dfs.list_by_name(&self.caller, directory, after, prefix, limit, Some(&self.xattr)).await {
+        match self
+            .dfs
+            .list_names(&self.caller, directory, (after, prefix), limit, Some(&self.xattr), Silence::Fails)
+            .await
+        {
             Err(error) if matches!(error.kind, ErrorKind::NotFound | ErrorKind::Stale) => Ok(None),
             page => page.map(Some),
         }

@@ -21,11 +21,12 @@ impl Dfs {
         offset: u64,
         len: u64,
     ) -> Result<Vec<RangeLocation>> {
+        let dfs = self.at(inode).await?;
         let (end, mut from) = (offset.saturating_add(len), Some(offset));
         let mut all: Vec<RangeLocation> = Vec::new();
         while let Some(offset) = from {
             let query = Query::Locations { inode, offset, len: end.saturating_sub(offset) };
-            let Answer::Locations { ranges, next } = self.client.query(caller, query).await? else {
+            let Answer::Locations { ranges, next } = dfs.client.query(caller, query).await? else {
                 return Err(unexpected_answer("Locations"));
             };
             for range in ranges {
@@ -51,6 +52,6 @@ impl File {
         let caller = self.handle.file.inner.lock().reopener(false).filter(|_| self.mode().read);
         let caller =
             caller.ok_or_else(|| Error::new(ErrorKind::InvalidArgument, "the file is not open for reading"))?;
-        Dfs { client: self.handle.client.clone() }.locations(&caller, self.inode(), offset, len).await
+        Dfs { client: self.handle.client.clone(), router: None }.locations(&caller, self.inode(), offset, len).await
     }
 }

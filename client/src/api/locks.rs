@@ -37,26 +37,41 @@ impl Dfs {
         self.client.session(self.client.deadline()).await.map(|session| session.id())
     }
 
+    /// Like [`Dfs::lock_session`], in the metadata group of `inode`. A lock below a junction needs this session.
+    pub async fn lock_session_for(&self, inode: InodeId) -> Result<SessionId> {
+        self.at(inode).await?.lock_session().await
+    }
+
+    pub(super) async fn for_lock(&self, session: SessionId, inode: InodeId) -> Result<&Dfs> {
+        let dfs = self.at(inode).await?;
+        if Arc::ptr_eq(&dfs.client, &self.of_session(session).client) {
+            return Ok(dfs);
+        }
+        let text = format!("the file is in metadata group {}, but the lock's session is not", dfs.group_id());
+        Err(Error::new(ErrorKind::InvalidArgument, text).with_hint("get the session from `Dfs::lock_session_for`"))
+    }
+
     /// Takes a lock without waiting. Returns `true` if the client granted it locally, under a delegation.
     ///
     /// # Errors
     /// `WouldBlock` if a conflicting lock is held, and `NoLocks` if `session` has ended or holds too many locks.
     pub async fn lock(&self, session: SessionId, inode: InodeId, claim: LockClaim) -> Result<bool> {
-        let current = self.current(session)?;
-        let Some(mut book) = self.book(session, inode).await? else {
-            return self.change_locks(&current, inode, Op::Lock { inode, claim }).await.map(|_| false);
+        let dfs = self.for_lock(session, inode).await?;
+        let current = dfs.current(session)?;
+        let Some(mut book) = dfs.book(session, inode).await? else {
+            return dfs.change_locks(&current, inode, Op::Lock { inode, claim }).await.map(|_| false);
         };
         if book.is_full() || book.is_due(Instant::now()) {
-            book = self.client.return_delegation(inode, book).await?;
+            book = dfs.client.return_delegation(inode, book).await?;
         }
         if !book.decides() && book.wants_delegation() {
-            self.client.told_of(inode).await?;
-            book = self.client.take_delegation(current.clone(), inode, book).await?;
+            dfs.client.told_of(inode).await?;
+            book = dfs.client.take_delegation(current.clone(), inode, book).await?;
         }
         if !book.decides() {
-            let locked = self.change_locks(&current, inode, Op::Lock { inode, claim }).await;
+            let locked = dfs.change_locks(&current, inode, Op::Lock { inode, claim }).await;
             locked.inspect_err(|error| book.doubt_after(error))?;
-        } else if !self.holds_session(session).await? {
+        } else if !dfs.holds_session(session).await? {
             return Err(lost());
         } else if book.in_the_way(&claim).is_some() {
             return Err(Error::new(ErrorKind::WouldBlock, format!("a conflicting lock is held on inode {inode}")));
@@ -70,14 +85,15 @@ impl Dfs {
     /// # Errors
     /// `NoLocks` if `session` has ended.
     pub async fn unlock(&self, session: SessionId, inode: InodeId, owner: LockOwner, range: LockRange) -> Result<()> {
-        let current = self.current(session)?;
-        let Some(mut book) = self.book(session, inode).await? else {
-            return self.change_locks(&current, inode, Op::Unlock { inode, owner, range }).await.map(drop);
+        let dfs = self.for_lock(session, inode).await?;
+        let current = dfs.current(session)?;
+        let Some(mut book) = dfs.book(session, inode).await? else {
+            return dfs.change_locks(&current, inode, Op::Unlock { inode, owner, range }).await.map(drop);
         };
         if !book.decides() {
-            let unlocked = self.change_locks(&current, inode, Op::Unlock { inode, owner, range }).await;
+            let unlocked = dfs.change_locks(&current, inode, Op::Unlock { inode, owner, range }).await;
             unlocked.inspect_err(|error| book.doubt_after(error))?;
-        } else if !self.holds_session(session).await? {
+        } else if !dfs.holds_session(session).await? {
             return Err(lost());
         }
         book.unlocked(owner, range);
@@ -87,24 +103,25 @@ impl Dfs {
     /// Whether the file's locks are delegated to this client. If so, the caller need not flush before unlocking: the
     /// client stores the file's data before it returns the delegation.
     pub fn gives_locks(&self, inode: InodeId) -> bool {
-        self.client.locks.decide(inode)
+        self.local(inode).client.locks.decide(inode)
     }
 
     /// Returns the first lock that conflicts with `claim`, and whether this client holds it.
     pub async fn test_lock(&self, inode: InodeId, claim: LockClaim) -> Result<Option<(LockClaim, bool)>> {
-        let own = self.client.sessions.current().map(|session| session.id());
+        let dfs = self.at(inode).await?;
+        let own = dfs.client.sessions.current().map(|session| session.id());
         // Held until there is an answer: with a delegation the cluster no longer knows of locks here.
-        let book = match own.filter(|_| self.client.locks.has(inode)) {
-            Some(session) => self.book(session, inode).await?.map(|book| (session, book)),
+        let book = match own.filter(|_| dfs.client.locks.has(inode)) {
+            Some(session) => dfs.book(session, inode).await?.map(|book| (session, book)),
             None => None,
         };
         if let Some((session, book)) = &book
             && book.decides()
-            && self.holds_session(*session).await?
+            && dfs.holds_session(*session).await?
         {
             return Ok(book.in_the_way(&claim).map(|claim| (claim, true)));
         }
-        match self.client.query(&Caller::ROOT, Query::TestLock { inode, claim }).await? {
+        match dfs.client.query(&Caller::ROOT, Query::TestLock { inode, claim }).await? {
             Answer::Lock(found) => Ok(found.map(|(session, claim)| (claim, Some(session) == own))),
             _ => Err(unexpected_answer("TestLock")),
         }
@@ -122,9 +139,10 @@ impl Dfs {
         claim: LockClaim,
         detect_deadlock: bool,
     ) -> Result<Chance> {
-        self.current(session)?;
-        if self.client.locks.has(inode)
-            && let Some(book) = self.book(session, inode).await?
+        let dfs = self.for_lock(session, inode).await?;
+        dfs.current(session)?;
+        if dfs.client.locks.has(inode)
+            && let Some(book) = dfs.book(session, inode).await?
         {
             // A place in the queue would be left behind by who gets the delegation.
             if book.wants_delegation() || book.decides() && book.in_the_way(&claim).is_none() {
@@ -132,17 +150,17 @@ impl Dfs {
             }
             // Whoever waits does so in the cluster's queue, where circles are noticed.
             if book.decides() {
-                self.client.return_delegation(inode, book).await?;
+                dfs.client.return_delegation(inode, book).await?;
             }
         }
         let (wait_ms, began) = (LOCK_WAIT_MAX_MS, Instant::now());
         let request = MetaRequest::AwaitLock { session, inode, claim, detect_deadlock, wait_ms };
         let attempt = ATTEMPT + Duration::from_millis(wait_ms);
-        match self.client.group.call(&request, attempt, self.client.deadline()).await {
+        match dfs.client.group.call(&request, attempt, dfs.client.deadline()).await {
             Ok(MetaReply::Done) => {
                 if claim.mode == LockMode::Exclusive
                     && claim.range == LockRange::ALL
-                    && let Some(mut book) = self.book(session, inode).await?
+                    && let Some(mut book) = dfs.book(session, inode).await?
                 {
                     book.woken(began.elapsed());
                 }
@@ -150,13 +168,13 @@ impl Dfs {
             }
             Ok(_) => Err(unexpected_answer("AwaitLock")),
             Err(failed) if failed.error.kind == ErrorKind::WouldBlock => Ok(Chance::NotYet),
-            Err(failed) => Err(self.lock_error(session, failed.error)),
+            Err(failed) => Err(dfs.lock_error(session, failed.error)),
         }
     }
 
     /// Tells the leader, in the background, that the caller no longer waits for `claim`.
     pub fn stop_waiting(&self, session: SessionId, inode: InodeId, claim: LockClaim) {
-        let client = self.client.clone();
+        let client = self.of_session(session).client.clone();
         tokio::spawn(async move {
             let request = MetaRequest::AwaitLock { session, inode, claim, detect_deadlock: false, wait_ms: 0 };
             if let Err(failed) = client.group.call(&request, ATTEMPT, Deadline::after(ATTEMPT)).await {
@@ -171,18 +189,19 @@ impl Dfs {
     /// # Errors
     /// `Timeout` if the lease may have expired and the leader does not answer.
     pub async fn holds_session(&self, session: SessionId) -> Result<bool> {
-        let Some(current) = self.client.sessions.current().filter(|current| current.id() == session) else {
+        let dfs = self.of_session(session);
+        let Some(current) = dfs.client.sessions.current().filter(|current| current.id() == session) else {
             return Ok(false);
         };
         if current.lease_lasts() {
             return Ok(true);
         }
-        let deadline = self.client.deadline();
+        let deadline = dfs.client.deadline();
         while !current.lease_lasts() {
             // What is open is announced with the next renewal.
-            if let Err(error) = self.client.sessions.renew(&current).await {
+            if let Err(error) = dfs.client.sessions.renew(&current).await {
                 debug!(%session, %error, "the session expired and its locks are lost");
-                self.client.session_expired(session);
+                dfs.client.session_expired(session);
                 return Ok(false);
             }
             if deadline.passed() {

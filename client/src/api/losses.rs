@@ -7,7 +7,7 @@ use dfs_proto::msg::write_behind::LostChanges;
 use dfs_proto::{ErrorKind, InodeId};
 
 use crate::api::dfs::Dfs;
-use crate::engine::loss::MountInfo;
+use crate::engine::loss::{Mount, MountInfo};
 use crate::error::{Error, Result, unexpected_answer};
 
 const ATTEMPT: Duration = Duration::from_secs(3);
@@ -15,7 +15,8 @@ const ATTEMPT: Duration = Duration::from_secs(3);
 /// Makes the client log lost changes by path, keep their data and report them to the leader, and makes it replay the
 /// pending changes of an expired session.
 pub fn serve_mount(dfs: &Dfs, info: MountInfo) {
-    dfs.client.losses.serve_mount(info);
+    let mount = Mount::new(info);
+    dfs.set_up("losses", move |client| mount.add(client));
 }
 
 /// A sentence about the mount's losses that no administrator has acknowledged.
@@ -25,12 +26,15 @@ pub fn loss_summary(dfs: &Dfs) -> Option<String> {
 
 /// Fails once after a change of this file or directory was lost. A mount calls it at the end of each sync.
 pub fn take_sync_error(dfs: &Dfs, inode: InodeId) -> Result<()> {
-    dfs.client.take_sync_error(inode)
+    dfs.local(inode).client.take_sync_error(inode)
 }
 
 /// Moves whatever [`Dfs::shutdown`] could not store to the recovery folder.
 pub async fn abandon_pending(dfs: &Dfs) {
-    dfs.client.abandon_pending(&Error::new(ErrorKind::Unavailable, "the mount ended before it was stored")).await;
+    let cause = Error::new(ErrorKind::Unavailable, "the mount ended before it was stored");
+    for client in dfs.group_clients() {
+        client.abandon_pending(&cause).await;
+    }
 }
 
 /// Lists the mounts with losses. `acknowledge` ends the warning about them, and needs an administrator's certificate.

@@ -4,6 +4,7 @@ use dfs_proto::internal::Qualifier;
 use dfs_proto::msg::meta::{Answer, DirPage, NewNode, Op, OpReply, Query, RenameMode, StatFs};
 use dfs_proto::{Attr, Caller, InodeId, Name, SetAttr, XattrKinds, XattrMode, XattrName, XattrValue};
 
+use crate::api::crossing::Silence;
 use crate::api::dfs::Dfs;
 use crate::api::file::File;
 use crate::engine::quota::changes_owner;
@@ -46,7 +47,10 @@ pub async fn make_for(
     options: MakeOptions,
 ) -> Result<Made> {
     let (root, options) = (Caller { uid: 0, ..owner.clone() }, MakeOptions { exclusive: true, ..options });
-    dfs.make_qualified(&root, place, node, mode, options, Some(Qualifier::Owner { uid: owner.uid })).await
+    dfs.at(place.0)
+        .await?
+        .make_qualified(&root, place, node, mode, options, Some(Qualifier::Owner { uid: owner.uid }))
+        .await
 }
 
 impl Dfs {
@@ -55,17 +59,29 @@ impl Dfs {
     /// # Errors
     /// `NotFound` if there is no such name, and `NotADirectory` if `parent` is not a directory.
     pub async fn lookup(&self, caller: &Caller, parent: InodeId, name: &Name) -> Result<Attr> {
-        match self.client.lookup(caller, parent, name).await {
-            Err(error) => self.client.look_up_hidden(caller, parent, name, error).await,
-            found => found.inspect(|attr| self.client.note_name(parent, name, attr)),
-        }
+        let client = &self.at(parent).await?.client;
+        let attr = match client.lookup(caller, parent, name).await {
+            Ok(attr) if self.may_be_stub(attr.inode) => {
+                self.note_place(attr.inode, parent, name);
+                Box::pin(self.enter(caller, attr)).await?
+            }
+            Ok(attr) => attr,
+            Err(error) => {
+                return match self.trash_named(name, &error) {
+                    Some(group) => Box::pin(self.look_up_trash(caller, parent, group, error)).await,
+                    None => client.look_up_hidden(caller, parent, name, error).await,
+                };
+            }
+        };
+        client.note_name(parent, name, &attr);
+        Ok(attr)
     }
 
     /// Returns the attributes of an inode, including the effect of this client's uncommitted writes.
     /// [`InodeId::ROOT`] stands for [`Dfs::root`].
     pub async fn getattr(&self, caller: &Caller, inode: InodeId) -> Result<Attr> {
         let inode = if inode == InodeId::ROOT { self.root().await? } else { inode };
-        self.client.getattr(caller, inode).await
+        self.at(inode).await?.client.getattr(caller, inode).await
     }
 
     /// Changes attributes and returns the new ones. If `handle` is open for writing, it permits a change of size
@@ -75,7 +91,7 @@ impl Dfs {
     /// `NotPermitted` if the change is reserved for the owner or root.
     pub async fn setattr(&self, caller: &Caller, inode: InodeId, set: SetAttr, handle: Option<&File>) -> Result<Attr> {
         let sets_time = set.mtime.is_some();
-        let attr = self.change_attr(caller, inode, set, handle).await?;
+        let attr = self.at(inode).await?.change_attr(caller, inode, set, handle).await?;
         match sets_time.then(|| record::take_early(self, &attr)).flatten() {
             // After a failure the record does not count, which is safe.
             Some(early) => Ok(Box::pin(record::bind_early(self, caller, inode, early)).await.unwrap_or(attr)),
@@ -114,7 +130,7 @@ impl Dfs {
     /// # Errors
     /// `AccessDenied` if a permission is missing.
     pub async fn access(&self, caller: &Caller, inode: InodeId, mask: u8) -> Result<()> {
-        self.attr_answer(caller, Query::Access { inode, mask }).await.map(|_| ())
+        self.at(inode).await?.attr_answer(caller, Query::Access { inode, mask }).await.map(|_| ())
     }
 
     /// Creates a file, directory, symlink or special file.
@@ -131,7 +147,7 @@ impl Dfs {
         mode: u16,
         options: MakeOptions,
     ) -> Result<Made> {
-        self.make_qualified(caller, (parent, name), node, mode, options, None).await
+        self.at(parent).await?.make_qualified(caller, (parent, name), node, mode, options, None).await
     }
 
     async fn make_qualified(
@@ -208,16 +224,17 @@ impl Dfs {
         value: XattrValue,
         mode: XattrMode,
     ) -> Result<Attr> {
-        if self.client.key.is_restricted() {
+        let dfs = self.at(inode).await?;
+        if dfs.client.key.is_restricted() {
             dfs_meta::internal::require_unreserved(name)?;
         }
         if name.kind() == XattrKinds::CAPABILITY
-            && let Some(file) = self.client.files.get(inode).filter(|file| !file.inner.lock().writes.is_empty())
+            && let Some(file) = dfs.client.files.get(inode).filter(|file| !file.inner.lock().writes.is_empty())
         {
             // Bytes take it away, and these were written before.
-            self.client.flush(&file, self.client.deadline()).await?;
+            dfs.client.flush(&file, dfs.client.deadline()).await?;
         }
-        self.attr_reply(caller, Op::SetXattr { inode, name: name.clone(), value, mode }).await
+        dfs.attr_reply(caller, Op::SetXattr { inode, name: name.clone(), value, mode }).await
     }
 
     /// Removes an extended attribute.
@@ -225,7 +242,7 @@ impl Dfs {
     /// # Errors
     /// `NoAttribute` if it does not exist.
     pub async fn remove_xattr(&self, caller: &Caller, inode: InodeId, name: &XattrName) -> Result<Attr> {
-        self.attr_reply(caller, Op::RemoveXattr { inode, name: name.clone() }).await
+        self.at(inode).await?.attr_reply(caller, Op::RemoveXattr { inode, name: name.clone() }).await
     }
 
     /// Returns the value of an extended attribute.
@@ -233,12 +250,12 @@ impl Dfs {
     /// # Errors
     /// `NoAttribute` if it does not exist.
     pub async fn get_xattr(&self, caller: &Caller, inode: InodeId, name: &XattrName) -> Result<XattrValue> {
-        self.client.get_xattr(caller, inode, name).await
+        self.at(inode).await?.client.get_xattr(caller, inode, name).await
     }
 
     /// Lists the extended attributes that the caller may see.
     pub async fn list_xattrs(&self, caller: &Caller, inode: InodeId) -> Result<Vec<XattrName>> {
-        match self.client.query(caller, Query::ListXattrs { inode }).await? {
+        match self.at(inode).await?.client.query(caller, Query::ListXattrs { inode }).await? {
             Answer::XattrNames(names) => Ok(names),
             _ => Err(unexpected_answer("ListXattrs")),
         }
@@ -249,7 +266,7 @@ impl Dfs {
     /// # Errors
     /// `Exists` if the name is taken, and `TooManyLinks` at the link limit.
     pub async fn link(&self, caller: &Caller, inode: InodeId, parent: InodeId, name: &Name) -> Result<Attr> {
-        self.attr_reply(caller, Op::Link { inode, parent, name: name.clone() }).await
+        self.at_both(inode, parent).await?.attr_reply(caller, Op::Link { inode, parent, name: name.clone() }).await
     }
 
     /// Removes a name, and returns the inode's attributes afterwards. A file that any client has open stays until its
@@ -258,20 +275,24 @@ impl Dfs {
     /// # Errors
     /// `NotFound` if there is no such name, and `IsADirectory` for a directory.
     pub async fn unlink(&self, caller: &Caller, parent: InodeId, name: &Name) -> Result<Option<Attr>> {
-        let hold = self.client.prepare_unlink(parent, name).await;
-        let removed = self.removed(caller, Op::Unlink { parent, name: name.clone(), hold }).await?;
-        self.client.free_quota(parent, removed.as_ref()).await;
+        let dfs = self.at(parent).await?;
+        let hold = dfs.client.prepare_unlink(parent, name).await;
+        let removed = dfs.removed(caller, Op::Unlink { parent, name: name.clone(), hold }).await?;
+        dfs.client.free_quota(parent, removed.as_ref()).await;
         Ok(removed)
     }
 
-    /// Removes an empty directory.
+    /// Removes an empty directory or junction.
     ///
     /// # Errors
     /// `NotFound`, `NotADirectory` or `NotEmpty`.
     pub async fn rmdir(&self, caller: &Caller, parent: InodeId, name: &Name) -> Result<()> {
-        Box::pin(self.client.prepare_rmdir(caller, parent, name)).await;
-        self.client.mutate(caller, Op::Rmdir { parent, name: name.clone() }).await?;
-        self.client.free_quota(parent, None).await;
+        let client = &self.at(parent).await?.client;
+        Box::pin(client.prepare_rmdir(caller, parent, name)).await;
+        if let Err(refusal) = client.mutate(caller, Op::Rmdir { parent, name: name.clone() }).await {
+            return Box::pin(self.rmdir_junction(caller, parent, name, refusal)).await;
+        }
+        client.free_quota(parent, None).await;
         Ok(())
     }
 
@@ -289,13 +310,20 @@ impl Dfs {
         to_name: &Name,
         mode: RenameMode,
     ) -> Result<Option<Attr>> {
+        let dfs = self.at_both(from_parent, to_parent).await?;
         let (from, to) = ((from_parent, from_name), (to_parent, to_name));
+        if self.may_move_junction(caller, from_parent) {
+            Box::pin(self.require_movable(caller, from, to_parent)).await?;
+            if mode == RenameMode::Exchange {
+                Box::pin(self.require_movable(caller, to, from_parent)).await?;
+            }
+        }
         if mode == RenameMode::Replace {
-            self.client.store_replacement(caller, from, to).await?;
+            dfs.client.store_replacement(caller, from, to).await?;
         }
         let (from_name, to_name) = (from_name.clone(), to_name.clone());
         let op = Op::Rename { from_parent, from_name, to_parent, to_name, mode, hold: None };
-        self.removed(caller, op).await.inspect(|_| self.client.note_rename(from, to, mode == RenameMode::Exchange))
+        dfs.removed(caller, op).await.inspect(|_| dfs.client.note_rename(from, to, mode == RenameMode::Exchange))
     }
 
     /// Returns the target of a symlink.
@@ -303,7 +331,7 @@ impl Dfs {
     /// # Errors
     /// `InvalidArgument` if the inode is not a symlink.
     pub async fn readlink(&self, caller: &Caller, inode: InodeId) -> Result<Vec<u8>> {
-        match self.client.query(caller, Query::ReadLink { inode }).await? {
+        match self.at(inode).await?.client.query(caller, Query::ReadLink { inode }).await? {
             Answer::Target(target) => Ok(target),
             _ => Err(unexpected_answer("ReadLink")),
         }
@@ -311,7 +339,7 @@ impl Dfs {
 
     /// Returns one page of a directory: the entries after the cookie `after`, which is 0 for the first page. A page has
     /// at most `limit` entries, and at most [`READDIR_PAGE_MAX`](dfs_proto::limits::READDIR_PAGE_MAX). `attrs` asks for
-    /// their attributes too.
+    /// their attributes too. A junction lacks them if its group does not answer or refuses the key.
     ///
     /// # Errors
     /// `NotADirectory` if the inode is not a directory.
@@ -323,18 +351,20 @@ impl Dfs {
         limit: u32,
         attrs: bool,
     ) -> Result<DirPage> {
+        let dfs = self.at(inode).await?;
         let query = Query::ReadDir { inode, after, limit, attrs };
-        let Answer::Page(mut page) = self.client.watched(caller, query).await? else {
+        let Answer::Page(mut page) = dfs.client.watched(caller, query).await? else {
             return Err(unexpected_answer("ReadDir"));
         };
-        self.client.removals.note_listed(inode, page.entries.iter().map(|entry| &entry.name));
+        dfs.client.removals.note_listed(inode, page.entries.iter().map(|entry| &entry.name));
         for entry in &mut page.entries {
             if let Some(attr) = &entry.attr {
-                self.client.found(inode, attr);
-                self.client.note_name(inode, &entry.name, attr);
+                dfs.client.found(inode, attr);
+                dfs.client.note_name(inode, &entry.name, attr);
             }
-            entry.attr = entry.attr.take().map(|attr| self.client.merged(attr));
+            entry.attr = entry.attr.take().map(|attr| dfs.client.merged(attr));
         }
+        self.cross_page(caller, inode, &mut page, Silence::Omits).await?;
         Ok(page)
     }
 
@@ -343,11 +373,19 @@ impl Dfs {
     /// # Errors
     /// `TooManyOpen` at the limit of open files.
     pub async fn open(&self, caller: &Caller, inode: InodeId, mode: OpenMode) -> Result<File> {
-        self.client.open(caller, inode, mode).await.map(File::new)
+        self.at(inode).await?.client.open(caller, inode, mode).await.map(File::new)
     }
 
-    /// Returns the cluster's capacity, free space and number of files.
+    /// Returns the cluster's capacity, free space and number of files. It asks every metadata group.
     pub async fn statfs(&self) -> Result<StatFs> {
+        let mut total = self.statfs_of_group().await?;
+        for dfs in self.all_groups().await?.split_off(1) {
+            total.files += dfs.statfs_of_group().await?.files;
+        }
+        Ok(total)
+    }
+
+    pub(super) async fn statfs_of_group(&self) -> Result<StatFs> {
         match self.client.query(&Caller::ROOT, Query::StatFs).await? {
             Answer::StatFs(statfs) => Ok(statfs),
             _ => Err(unexpected_answer("StatFs")),
@@ -376,7 +414,7 @@ impl Dfs {
     /// # Errors
     /// The error with which changes in a delegated directory were lost.
     pub async fn sync_names(&self) -> Result<()> {
-        self.client.sync_queue(false).await
+        self.on_all(|client| client.sync_queue(false)).await
     }
 
     async fn removed(&self, caller: &Caller, op: Op) -> Result<Option<Attr>> {

@@ -14,6 +14,7 @@ use crate::error::{Result, unexpected_answer};
 /// # Errors
 /// Those of [`Dfs::set_quota`], and `InvalidArgument` if a directory above or below this one counts by owner.
 pub async fn change(dfs: &Dfs, directory: InodeId, change: OwnerChange) -> Result<()> {
+    let dfs = dfs.at(directory).await?;
     let session = dfs.client.session(dfs.client.deadline()).await?;
     dfs.client.send_queued().await?;
     dfs.client.ask_about_owners(&Caller::ROOT, OwnerRequest::Change { directory, change }).await?;
@@ -24,6 +25,7 @@ pub async fn change(dfs: &Dfs, directory: InodeId, change: OwnerChange) -> Resul
 /// Lists all owners for an administrator, and otherwise the caller's user and groups. `None` if no directory at or above
 /// the inode counts by owner.
 pub async fn report(dfs: &Dfs, caller: &Caller, inode: InodeId) -> Result<Option<OwnerReport>> {
+    let dfs = dfs.at(inode).await?;
     let (mut owners, mut from) = (Vec::new(), Owner::FIRST);
     loop {
         let mut page = match dfs.client.ask_about_owners(caller, OwnerRequest::Report { inode, from }).await? {
@@ -39,7 +41,7 @@ pub async fn report(dfs: &Dfs, caller: &Caller, inode: InodeId) -> Result<Option
 
 /// As [`report`], for the user and then the group of a file that the caller would create in `directory`.
 pub async fn limits_of(dfs: &Dfs, caller: &Caller, directory: InodeId) -> Result<Option<OwnerReport>> {
-    dfs.client.limits_of(caller, directory).await
+    dfs.at(directory).await?.client.limits_of(caller, directory).await
 }
 
 /// Whether this very directory counts by owner.
@@ -54,7 +56,7 @@ pub async fn space(dfs: &Dfs, caller: &Caller, inode: InodeId) -> Result<Space> 
 
 /// How much all limits let a file grow, up to one allowance.
 pub async fn allowed_bytes(dfs: &Dfs, file: InodeId) -> Result<Option<u64>> {
-    Ok(dfs.client.ask_allowance(file, None).await?.all.bytes.map(|(_, free)| free))
+    Ok(dfs.at(file).await?.client.ask_allowance(file, None).await?.all.bytes.map(|(_, free)| free))
 }
 
 /// Describes each owner's limit like the quota of a directory.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::placement::{
     ChunkPlacement, ClassStatus, EXPLAINED_MAX, PlacementReply, PlacementRequest, VolumeLabel,
@@ -50,8 +51,11 @@ impl Dfs {
     /// As [`Dfs::storage_classes`], and `Forbidden` for a restricted key.
     pub async fn chunk_placement(&self, chunks: &[ChunkId]) -> Result<Vec<ChunkPlacement>> {
         let mut found = Vec::new();
-        for page in chunks.chunks(EXPLAINED_MAX) {
-            match self.ask_placement(PlacementRequest::Chunks(page.to_vec())).await? {
+        let runs = chunks.chunk_by(|a, b| GroupId::of_chunk(*a) == GroupId::of_chunk(*b));
+        let pages: Vec<_> = runs.flat_map(|run| run.chunks(EXPLAINED_MAX)).collect();
+        for page in pages {
+            let dfs = self.in_group(GroupId::of_chunk(page[0])).await?;
+            match dfs.ask_placement(PlacementRequest::Chunks(page.to_vec())).await? {
                 PlacementReply::Chunks(chunks) => found.extend(chunks),
                 _ => return Err(unexpected_answer("Chunks")),
             }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use dfs_proto::internal::groups::GroupId;
 use dfs_proto::internal::{QUOTA_DIRECTORIES_MAX, QuotaReply, QuotaRequest};
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::meta::{Answer, Query, StatFs};
@@ -9,6 +10,7 @@ use dfs_proto::msg::policy::{Governance, Governed, Policy, PolicyRequest, Quota}
 use dfs_proto::{Caller, ErrorKind, InodeId};
 
 use crate::api::dfs::Dfs;
+use crate::api::junctions::Paths;
 use crate::error::{Result, unexpected_answer};
 
 /// For one attempt. The leader may wait for other clients.
@@ -23,7 +25,7 @@ pub struct Space {
     pub total_bytes: u64,
     /// What both the quotas and the cluster leave free.
     pub free_bytes: u64,
-    /// The inodes in use.
+    /// The inodes in use under the quota, or else in the metadata group.
     pub files: u64,
     /// The inodes that the quotas leave, if one limits them.
     pub free_files: Option<u64>,
@@ -56,18 +58,21 @@ impl Dfs {
     /// # Errors
     /// `NotADirectory`, and `NotSupported` until an upgrade is finalized.
     pub async fn set_quota(&self, directory: InodeId, quota: Quota) -> Result<()> {
-        self.govern(PolicyRequest::SetQuota { directory, quota }).await
+        self.at(directory).await?.govern(PolicyRequest::SetQuota { directory, quota }).await
     }
 
     /// Replaces a directory's own policy; the default value removes it. Needs an administrator's certificate.
+    /// A junction below it follows in each setting that it had in common with its parent.
     ///
     /// # Errors
     /// Those of [`Dfs::set_quota`], and `InvalidArgument` if the cluster's datanodes cannot fulfil the policy.
     pub async fn set_policy(&self, directory: InodeId, policy: Policy) -> Result<()> {
-        self.govern(PolicyRequest::SetPolicy { directory, policy }).await
+        let heirs = Box::pin(self.policy_heirs(directory)).await?;
+        self.at(directory).await?.govern(PolicyRequest::SetPolicy { directory, policy }).await?;
+        Box::pin(self.pass_policy_on(heirs)).await
     }
 
-    async fn govern(&self, request: PolicyRequest) -> Result<()> {
+    pub(super) async fn govern(&self, request: PolicyRequest) -> Result<()> {
         let session = self.client.session(self.client.deadline()).await?;
         self.client.send_queued().await?;
         self.admin(AdminRequest::Policy(request), ATTEMPT).await?;
@@ -77,9 +82,14 @@ impl Dfs {
 
     /// Returns the quotas and the policy that apply to an inode. The usage lacks what clients have only buffered.
     pub async fn governance(&self, inode: InodeId) -> Result<Governance> {
-        if !self.client.session(self.client.deadline()).await?.is_governed() {
+        let dfs = self.at(inode).await?;
+        if !dfs.client.session(dfs.client.deadline()).await?.is_governed() {
             return Ok(Governance::default());
         }
+        dfs.ask_governance(inode).await
+    }
+
+    pub(super) async fn ask_governance(&self, inode: InodeId) -> Result<Governance> {
         match self.client.query_when_sent(Query::Governance { inode }).await? {
             Answer::Governance(governance) => Ok(governance),
             _ => Err(unexpected_answer("Governance")),
@@ -88,6 +98,17 @@ impl Dfs {
 
     /// Lists every directory that has a quota or a policy, with its path. A restricted key cannot do this.
     pub async fn governed_directories(&self) -> Result<Vec<(Vec<u8>, Governed)>> {
+        let mut found = self.governed_in_group().await?;
+        let paths = Paths::load(self, &Caller::ROOT).await?;
+        for group in paths.groups() {
+            let own = self.in_group(group).await?.governed_in_group().await?;
+            found.extend(own.into_iter().filter_map(|(path, it)| Some((paths.translate(group, &path)?, it))));
+        }
+        found.sort_by(|a, b| a.0.cmp(&b.0));
+        Ok(found)
+    }
+
+    async fn governed_in_group(&self) -> Result<Vec<(Vec<u8>, Governed)>> {
         let (mut found, mut next) = (Vec::new(), Some(InodeId(0)));
         while let Some(from) = next {
             match self.admin(AdminRequest::Policy(PolicyRequest::List { from }), ATTEMPT).await {
@@ -101,7 +122,6 @@ impl Dfs {
                 Err(error) => return Err(error),
             }
         }
-        found.sort_by(|a, b| a.0.cmp(&b.0));
         Ok(found)
     }
 
@@ -111,12 +131,13 @@ impl Dfs {
     }
 
     pub(crate) async fn space_of(&self, caller: &Caller, inode: InodeId) -> Result<Space> {
-        let cluster = self.statfs().await?;
-        let inode = if inode == InodeId::ROOT { self.root().await? } else { inode };
+        let dfs = self.at(inode).await?;
+        let cluster = dfs.statfs_of_group().await?;
+        let inode = if inode == InodeId::ROOT { dfs.root().await? } else { inode };
         let quotas = async {
-            let mut quotas = self.governance(inode).await?.directories;
-            if !quotas.is_empty() && self.client.key.caller(caller).uid != 0 {
-                quotas.extend(self.client.limits_of(caller, inode).await?.iter().flat_map(super::owners::as_quotas));
+            let mut quotas = dfs.governance(inode).await?.directories;
+            if !quotas.is_empty() && dfs.client.key.caller(caller).uid != 0 {
+                quotas.extend(dfs.client.limits_of(caller, inode).await?.iter().flat_map(super::owners::as_quotas));
             }
             Result::Ok(quotas)
         };
@@ -131,10 +152,13 @@ impl Dfs {
 
 /// Waits until the closed files that this client has removed or replaced use no quota.
 pub async fn free_quota(dfs: &Dfs) -> Result<()> {
-    dfs.client.await_replaced().await?;
-    dfs.client.send_queued().await?;
-    dfs.client.tell_closed_now().await;
-    Ok(())
+    dfs.on_all(|client| async move {
+        client.await_replaced().await?;
+        client.send_queued().await?;
+        client.tell_closed_now().await;
+        Ok(())
+    })
+    .await
 }
 
 /// How much of the usage of each of these directories with a quota their users' snapshots hold.
@@ -143,9 +167,11 @@ pub async fn free_quota(dfs: &Dfs) -> Result<()> {
 /// Those of any request to the leader.
 pub async fn snapshot_bytes(dfs: &Dfs, directories: &[InodeId]) -> Result<Vec<u64>> {
     let mut all = Vec::new();
-    for page in directories.chunks(QUOTA_DIRECTORIES_MAX) {
+    let runs = directories.chunk_by(|a, b| GroupId::of_inode(*a) == GroupId::of_inode(*b));
+    let pages: Vec<_> = runs.flat_map(|run| run.chunks(QUOTA_DIRECTORIES_MAX)).collect();
+    for page in pages {
         let request = QuotaRequest::SnapshotBytes { directories: page.to_vec() };
-        match dfs.client.ask_about_quotas(&Caller::ROOT, request).await {
+        match dfs.at(page[0]).await?.client.ask_about_quotas(&Caller::ROOT, request).await {
             Ok(QuotaReply::SnapshotBytes(bytes)) if bytes.len() == page.len() => all.extend(bytes),
             Ok(_) => return Err(unexpected_answer("SnapshotBytes")),
             // Snapshots do not count until the upgrade is finalized.

@@ -20,8 +20,9 @@ impl Dfs {
     /// `AccessDenied` if the caller may not create files in `dir`, and `NotSupported` with
     /// [`Options::write_behind`](crate::Options::write_behind).
     pub async fn create_nameless(&self, caller: &Caller, dir: InodeId, new: NewFile) -> Result<File> {
-        let reply = self.mutate_at_leader(caller, Op::MakeNameless { directory: dir, new }).await?;
-        super::temporary::nameless_file(self, caller, reply, OpenMode::READ_WRITE)
+        let dfs = self.at(dir).await?;
+        let reply = dfs.mutate_at_leader(caller, Op::MakeNameless { directory: dir, new }).await?;
+        super::temporary::nameless_file(dfs, caller, reply, OpenMode::READ_WRITE)
     }
 
     /// Flushes a file from [`Dfs::create_nameless`]. One atomic command then checks `condition`, sets up to 64 extended
@@ -62,7 +63,7 @@ impl Dfs {
     ) -> Result<()> {
         let condition = Condition::Is { inode, version };
         let op = Op::UnlinkIf { parent, name: name.clone(), condition, skip_trash: false };
-        self.mutate_at_leader(caller, op).await.map(drop)
+        self.at(parent).await?.mutate_at_leader(caller, op).await.map(drop)
     }
 
     /// Appends the committed content of `sources`, each given by directory and name, to `target`, and removes those names.
@@ -79,7 +80,10 @@ impl Dfs {
                 format!("cannot concatenate more than {CONCAT_SOURCES_MAX} files"),
             ));
         }
-        self.attr_at_leader(caller, Op::Concat { inode: target, sources: sources.to_vec() }).await
+        for (directory, _) in sources {
+            self.at_both(*directory, target).await?;
+        }
+        self.at(target).await?.attr_at_leader(caller, Op::Concat { inode: target, sources: sources.to_vec() }).await
     }
 
     pub(crate) async fn attr_at_leader(&self, caller: &Caller, op: Op) -> Result<Attr> {
@@ -126,6 +130,7 @@ pub async fn unlink_unversioned(
     (parent, name): (InodeId, &Name),
     condition: Condition,
 ) -> Result<()> {
+    let dfs = dfs.at(parent).await?;
     let op = Op::UnlinkIf { parent, name: name.clone(), condition, skip_trash: false };
     let reply = match dfs.client.mutate_qualified(caller, op.clone(), Some(Qualifier::Unversioned { bucket })).await {
         Err(error) if error.kind == ErrorKind::NotSupported => dfs.mutate_at_leader(caller, op).await?,
@@ -146,6 +151,7 @@ pub(crate) async fn publish_qualified(
     xattrs: Vec<(XattrName, XattrValue)>,
     qualifier: Option<Qualifier>,
 ) -> Result<Attr> {
+    let dfs = dfs.at_both(file.inode(), parent).await?;
     let sizes = xattrs.iter().map(|(name, value)| name.as_bytes().len() + value.as_bytes().len() + XATTR_OVERHEAD);
     if sizes.sum::<usize>() > XATTRS_MAX {
         return Err(Error::new(ErrorKind::TooBig, format!("the extended attributes exceed {XATTRS_MAX} bytes")));

@@ -1,12 +1,20 @@
 //! What a mount needs to replace its process: see `fuse/RESTART.md`. These functions are not a stable interface.
+//!
+//! A hand-over covers all metadata groups. The recovery from a crash takes the handle of one group at a time.
 
+use std::sync::Arc;
+
+use dfs_proto::internal::groups::GroupId;
 use dfs_proto::{Caller, ClusterId, ErrorKind, InodeId, NodeId, SessionId};
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, try_join_all};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::api::dfs::Dfs;
 use crate::api::file::File;
+use crate::api::groups::{address, contact};
+use crate::config::group_of;
+use crate::engine::client::Client;
 pub use crate::engine::hand_over::SavedClient;
 use crate::engine::locks::inheritance;
 use crate::engine::open::Handle;
@@ -31,7 +39,16 @@ pub fn identity(dfs: &Dfs) -> (ClusterId, NodeId) {
 
 /// Makes the client record its facts. Call it before the first change.
 pub fn record_in(dfs: &Dfs, sink: &Sink) {
-    let client = &dfs.client;
+    let sink = sink.clone();
+    record_by_group(dfs, move |_| sink.clone());
+}
+
+/// As [`record_in`], with a sink for each metadata group.
+pub fn record_by_group(dfs: &Dfs, sink_of: impl Fn(GroupId) -> Sink + Send + Sync + 'static) {
+    dfs.set_up("facts", move |client| connect(client, &sink_of(group_of(&client.config.namenodes))));
+}
+
+fn connect(client: &Arc<Client>, sink: &Sink) {
     client.losses.recorder.connect(sink);
     client.private.record_in(sink);
     client.locks.recorder.connect(sink);
@@ -44,7 +61,14 @@ pub fn record_in(dfs: &Dfs, sink: &Sink) {
 /// Stores all changes, returns all delegations and seals all chunks. The caller makes no other call meanwhile, and sets the
 /// deadline. The client stays usable, also if the future is dropped.
 pub fn save(dfs: &Dfs) -> BoxFuture<'_, Result<SavedClient>> {
-    Box::pin(dfs.client.save())
+    Box::pin(async move {
+        let clients = dfs.group_clients();
+        let mut all = try_join_all(clients.clone().map(Client::save)).await?;
+        let namenodes = clients.skip(1).map(|client| client.config.namenodes.iter().map(contact).collect());
+        let mut first = all.remove(0);
+        first.groups = namenodes.zip(all).collect();
+        Ok(first)
+    })
 }
 
 /// Call it after [`save`].
@@ -57,15 +81,24 @@ pub fn protect_session(dfs: &Dfs, saved: &SavedClient) {
     if let Some(session) = &saved.session {
         dfs.client.session_files.share(session.grant.session);
     }
+    for (namenodes, saved) in &saved.groups {
+        protect_session(dfs.join(namenodes.iter().cloned().map(address).collect()), saved);
+    }
 }
 
 /// Makes an unused client continue the work of one whose process has ended. `open_handles` calls [`restore_handle`].
-pub fn restore<T>(dfs: &Dfs, saved: SavedClient, open_handles: impl FnOnce() -> T) -> T {
-    dfs.client.restore(saved, open_handles)
+pub fn restore<T>(dfs: &Dfs, mut saved: SavedClient, open_handles: impl FnOnce() -> T) -> T {
+    let mut inner: Box<dyn FnOnce() -> T + '_> = Box::new(open_handles);
+    for (namenodes, saved) in std::mem::take(&mut saved.groups) {
+        let client = &dfs.join(namenodes.into_iter().map(address).collect()).client;
+        inner = Box::new(move || client.restore(saved, inner));
+    }
+    dfs.client.restore(saved, inner)
 }
 
 /// Fails if the saved client did not have the file open.
 pub fn restore_handle(dfs: &Dfs, SavedHandle { inode, mode, heard }: SavedHandle) -> Result<File> {
+    let dfs = dfs.local(inode);
     let missing = || Error::new(ErrorKind::Malformed, format!("the saved state lacks the open inode {inode}"));
     let attr = dfs.client.files.get(inode).ok_or_else(missing)?.inner.lock().attr.clone();
     let (client, file) = (dfs.client.clone(), dfs.client.files.attach_with(&attr, |_| {}));
@@ -99,6 +132,7 @@ pub async fn announce_files(dfs: &Dfs) -> Result<()> {
 
 /// Opens a file of a crashed process, which may have no name.
 pub async fn reopen(dfs: &Dfs, caller: &Caller, inode: InodeId, mode: OpenMode) -> Result<File> {
+    let dfs = dfs.at(inode).await?;
     let file = dfs.open(caller, inode, mode).await?;
     if file.attr().nlink == 0 {
         dfs.client.lost_its_name(inode).await;
@@ -122,6 +156,7 @@ pub async fn return_inherited_delegations(dfs: &Dfs, session: SessionId, facts: 
 
 /// Makes the next descriptor of a closed file report that its data was lost in a crash.
 pub async fn fail_next_open(dfs: &Dfs, inode: InodeId) -> Result<()> {
+    let dfs = dfs.at(inode).await?;
     let attr = dfs.getattr(&Caller::ROOT, inode).await?;
     let file = dfs.client.files.attach_with(&attr, |inner| inner.failures.note(crashed()));
     dfs.client.files.detach(&file);
@@ -134,6 +169,13 @@ pub async fn close_session(dfs: &Dfs, session: SessionId) -> Result<()> {
     dfs.client.losses.activity.take_over(session);
     crate::engine::loss::activity::settle(&dfs.client).await;
     Ok(())
+}
+
+/// Stops renewing this client's session, so that the locks which it may have inherited expire.
+pub fn abandon_session(dfs: &Dfs) {
+    if let Some(session) = dfs.client.sessions.current() {
+        dfs.client.session_expired(session.id());
+    }
 }
 
 fn crashed() -> Error {

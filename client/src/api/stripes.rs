@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::stripes::{
     AcceptedLoss, STORED_FILES_MAX, STRIPE_CHUNKS_MAX, Share, StripeInfo, StripeReply, StripeRequest, StripeStatus,
@@ -29,7 +30,7 @@ impl Dfs {
     pub async fn stripes_of(&self, inode: InodeId, chunks: &[ChunkId]) -> Result<Vec<StripeInfo>> {
         let mut found = BTreeMap::new();
         for chunks in chunks.chunks(STRIPE_CHUNKS_MAX) {
-            match self.ask_stripes(StripeRequest::OfChunks { inode, chunks: chunks.to_vec() }).await? {
+            match self.at(inode).await?.ask_stripes(StripeRequest::OfChunks { inode, chunks: chunks.to_vec() }).await? {
                 Some(StripeReply::Stripes(stripes)) => {
                     found.extend(stripes.into_iter().map(|info| (info.stripe, info)))
                 }
@@ -47,8 +48,9 @@ impl Dfs {
     pub async fn coded_shares(&self, inodes: &[InodeId]) -> Result<Vec<Share>> {
         let mut shares = Vec::with_capacity(inodes.len());
         while shares.len() < inodes.len() {
-            let page = inodes[shares.len()..].iter().copied().take(STORED_FILES_MAX).collect();
-            match self.ask_stripes(StripeRequest::StoredBytes { inodes: page }).await? {
+            let (first, left) = (inodes[shares.len()], inodes[shares.len()..].iter().copied().take(STORED_FILES_MAX));
+            let page = left.take_while(|inode| GroupId::of_inode(*inode) == GroupId::of_inode(first)).collect();
+            match self.at(first).await?.ask_stripes(StripeRequest::StoredBytes { inodes: page }).await? {
                 Some(StripeReply::StoredBytes(more)) if !more.is_empty() => shares.extend(more),
                 Some(_) => return Err(unexpected_answer("Stripes")),
                 None => shares.resize(inodes.len(), Share::default()),

@@ -11,6 +11,7 @@ use crate::mode::OpenMode;
 
 /// Like [`Dfs::create_nameless`], in any mode and with write-behind.
 pub async fn create(dfs: &Dfs, caller: &Caller, directory: InodeId, new: NewFile, mode: OpenMode) -> Result<File> {
+    let dfs = dfs.at(directory).await?;
     let client = &dfs.client;
     let before = client.tokens.before_open(client.group.leader());
     let file = nameless_file(dfs, caller, client.mutate(caller, Op::MakeNameless { directory, new }).await?, mode)?;
@@ -28,6 +29,7 @@ pub(super) fn nameless_file(dfs: &Dfs, caller: &Caller, reply: OpReply, mode: Op
 /// Like [`Dfs::link`], but also gives a file from [`create`] its first name, after storing its data. The kernel refuses to
 /// link the other files that this client has left without a name.
 pub async fn link(dfs: &Dfs, caller: &Caller, inode: InodeId, parent: InodeId, name: &Name) -> Result<Attr> {
+    let dfs = dfs.at_both(inode, parent).await?;
     let client = &dfs.client;
     let Some(file) = client.files.get(inode).filter(|file| file.inner.lock().nameless) else {
         return dfs.link(caller, inode, parent, name).await;

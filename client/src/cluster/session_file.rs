@@ -82,15 +82,21 @@ impl SessionFiles {
     }
 
     /// Sessions of processes that have ended without closing them.
-    pub fn left(&self) -> Vec<SessionFile> {
+    pub fn left(&self, is_wanted: impl Fn(SessionId) -> bool) -> Vec<SessionFile> {
         let Some(entries) = self.folder.as_ref().and_then(|folder| fs::read_dir(folder).ok()) else {
             return Vec::new();
         };
-        entries.flatten().filter_map(|entry| self.left_in(&entry.path())).collect()
+        entries.flatten().filter_map(|entry| self.left_in(&entry.path(), &is_wanted)).collect()
     }
 
-    fn left_in(&self, path: &Path) -> Option<SessionFile> {
-        let session = path.file_name()?.to_str()?.strip_prefix(&self.whose)?.parse().ok()?;
+    fn left_in(&self, path: &Path, is_wanted: impl Fn(SessionId) -> bool) -> Option<SessionFile> {
+        let session = path
+            .file_name()?
+            .to_str()?
+            .strip_prefix(&self.whose)?
+            .parse()
+            .ok()
+            .filter(|id| is_wanted(SessionId(*id)))?;
         let file = File::open(path).ok()?;
         // Fails as long as its process lives.
         file.try_lock().ok()?;
@@ -130,7 +136,7 @@ mod tests {
     }
 
     fn left(files: &SessionFiles) -> Vec<u64> {
-        files.left().iter().map(|file| file.session.0).collect()
+        files.left(|_| true).iter().map(|file| file.session.0).collect()
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The state that all clones of a `Dfs` share, and the basic requests to the leader.
+//! The state of a `Dfs` for one metadata group, and the basic requests to the leader.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::cluster::key::Key;
 use crate::cluster::leader::{ATTEMPT, Answered, CallError, Group};
 use crate::cluster::session::{Renewed, Session, Sessions, Ticket, session_lost};
 use crate::cluster::session_file::SessionFiles;
-use crate::config::{ClusterConfig, Options};
+use crate::config::{ClusterConfig, NodeAddr, Options};
 use crate::deadline::Deadline;
 use crate::engine::cache::Watch;
 use crate::engine::declaration::Declaration;
@@ -30,7 +30,7 @@ use crate::engine::open::prefetch::OpenedAhead;
 use crate::engine::open::tracking::Holding;
 use crate::engine::private::{Change, Private};
 use crate::engine::quota::Quotas;
-use crate::engine::read::Reads;
+use crate::engine::read::{Reads, SharedReads};
 use crate::engine::tokens::{self, Tokens};
 use crate::engine::trash::Removals;
 use crate::engine::write::Writes;
@@ -87,6 +87,24 @@ impl Client {
         let meta = Pool::new(Endpoint::client_on(&options.network, &tls)?);
         let datanodes =
             Arc::new(Datanodes::new(Pool::new(Endpoint::client_on(&options.network, &tls)?), &config.datanodes));
+        let shared = SharedReads::new(&options);
+        Ok(Client::start(config, options, &tls, meta, datanodes, shared))
+    }
+
+    /// A client of another metadata group. It shares this one's sockets, read-ahead budget and local cache.
+    pub fn for_group(&self, namenodes: Vec<NodeAddr>) -> Arc<Client> {
+        let (config, shared) = (ClusterConfig { namenodes, ..self.config.clone() }, self.reads.shared());
+        Client::start(&config, self.options.clone(), &self.key.tls, self.meta.clone(), self.datanodes.clone(), shared)
+    }
+
+    fn start(
+        config: &ClusterConfig,
+        options: Options,
+        tls: &Tls,
+        meta: Pool,
+        datanodes: Arc<Datanodes>,
+        shared: SharedReads,
+    ) -> Arc<Client> {
         let group = Arc::new(Group::new(meta.clone(), config, &options.network));
         let client = Arc::new(Client {
             key: Key::new(tls.clone(), group.clone()),
@@ -105,7 +123,7 @@ impl Client {
             quotas: Quotas::default(),
             removals: Removals::default(),
             early_records: Default::default(),
-            reads: Reads::new(&options, Reader::new(datanodes.clone(), group.clone())),
+            reads: Reads::new(shared, Reader::new(datanodes.clone(), group.clone())),
             watch: Arc::new(Watch::new()),
             // Without the stream on which they are told nobody could ask for a directory.
             private: Private::new(options.write_behind && options.remember),
@@ -123,7 +141,7 @@ impl Client {
         client.start_sending_names();
         client.start_telling();
         client.reads.reader.local.start_closing_idle(client.stopped.clone());
-        Ok(client)
+        client
     }
 
     pub fn deadline(&self) -> Deadline {
@@ -373,7 +391,7 @@ impl Client {
         self.session_expired(session);
     }
 
-    /// Stops the background tasks, and closes the session and the connections.
+    /// Stops the background tasks, and closes the session.
     pub async fn close(&self) {
         // Chunks that are not sealed by now are sealed with the session, at the same length.
         self.stopped.cancel();
@@ -386,6 +404,10 @@ impl Client {
             }
             self.session_files.clear();
         }
+    }
+
+    /// Closes the connections, which the clients of all groups share.
+    pub async fn disconnect(&self) {
         self.datanodes.close().await;
         self.meta.endpoint().close().await;
     }

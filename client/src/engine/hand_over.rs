@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_proto::InodeId;
+use dfs_proto::internal::groups::Contact;
 use serde::{Deserialize, Serialize};
 use tracing::debug;
 
@@ -28,6 +29,9 @@ pub struct SavedClient {
     locks: Vec<(InodeId, SavedBook)>,
     losses: SavedLosses,
     sync_errors: Failures,
+    /// The clients of the other metadata groups, each with its namenodes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) groups: Vec<(Vec<Contact>, SavedClient)>,
 }
 
 impl Client {
@@ -48,6 +52,7 @@ impl Client {
             .concat(),
             locks,
             sync_errors: self.private.sync_errors(),
+            groups: Vec::new(),
         })
     }
 

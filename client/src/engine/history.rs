@@ -21,9 +21,19 @@ const FLUSH_DEADLINE: Duration = Duration::from_secs(60);
 
 impl Client {
     pub async fn history(self: &Arc<Self>, caller: &Caller, request: HistoryRequest) -> Result<HistoryReply> {
+        self.history_within(caller, request, ATTEMPT).await
+    }
+
+    /// `attempt` applies to a change.
+    pub async fn history_within(
+        self: &Arc<Self>,
+        caller: &Caller,
+        request: HistoryRequest,
+        attempt: Duration,
+    ) -> Result<HistoryReply> {
         let long = Deadline::after(FLUSH_DEADLINE.max(self.options.op_deadline));
         let (attempt, deadline) = match request {
-            HistoryRequest::Change { .. } | HistoryRequest::HadoopChange { .. } => (ATTEMPT, long),
+            HistoryRequest::Change { .. } | HistoryRequest::HadoopChange { .. } => (attempt, long),
             HistoryRequest::Differing { .. } | HistoryRequest::Flush | HistoryRequest::Unreadable { .. } => {
                 (FLUSH_ATTEMPT, long)
             }

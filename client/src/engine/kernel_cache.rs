@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use dfs_proto::internal::groups::GROUPS_MAX;
 use dfs_proto::msg::meta::Query;
 use dfs_proto::{Attr, Caller, FileKind, InodeId, Name};
 use dfs_rpc::Moment;
@@ -59,7 +60,7 @@ const RENEWAL_DEADLINE: Duration = Duration::from_secs(1);
 
 /// A generation of the metadata cache; see [`Dfs::mark`](crate::Dfs::mark).
 #[derive(Clone, Copy, Debug)]
-pub struct Mark(pub(crate) Asked);
+pub struct Mark(pub(crate) [Option<Asked>; GROUPS_MAX]);
 
 #[derive(Default)]
 pub(crate) struct Lent {
@@ -312,10 +313,10 @@ impl Client {
         self.private.while_named(parent, name, attr.inode, lend)
     }
 
-    pub fn is_latest(&self, attr: &Attr, since: Mark) -> bool {
+    pub fn is_latest(&self, attr: &Attr, since: Asked) -> bool {
         match self.private.while_held(attr, &self.files, || ()) {
             Some(latest) => latest.is_some(),
-            None => self.watch.may_learn(since.0, attr.inode),
+            None => self.watch.may_learn(since, attr.inode),
         }
     }
 

@@ -15,7 +15,7 @@ mod sync_errors;
 
 use std::collections::HashMap;
 use std::path::PathBuf;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -54,14 +54,33 @@ pub struct MountInfo {
     pub holds_locks: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
-struct Mount {
+/// The clients of all metadata groups share it.
+pub(crate) struct Mount {
+    clients: Mutex<Vec<Weak<Client>>>,
     paths: Mutex<Paths>,
     folder: Arc<Folder>,
     holds_locks: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
+impl Mount {
+    pub fn new(MountInfo { root, mountpoint, recovery, holds_locks }: MountInfo) -> Arc<Mount> {
+        let (paths, folder) = (Mutex::new(Paths::new(root, &mountpoint)), Arc::new(Folder::new(recovery)));
+        Arc::new(Mount { clients: Mutex::default(), paths, folder, holds_locks })
+    }
+
+    pub fn add(self: &Arc<Self>, client: &Arc<Client>) {
+        client.losses.tally.lock().mount = rand::random();
+        client.losses.mount.get_or_init(|| self.clone());
+        self.clients.lock().push(Arc::downgrade(client));
+    }
+
+    fn clients(&self) -> Vec<Arc<Client>> {
+        self.clients.lock().iter().filter_map(Weak::upgrade).collect()
+    }
+}
+
 pub(crate) struct Losses {
-    mount: OnceLock<Mount>,
+    mount: OnceLock<Arc<Mount>>,
     /// Held from the moment at which changes are dropped until their loss or their replay is recorded. Taken before any
     /// other lock.
     pub dropping: ReentrantMutex<()>,
@@ -121,13 +140,6 @@ impl Losses {
             recorder: Recorder::default(),
             activity: activity::Activity::default(),
         }
-    }
-
-    pub fn serve_mount(&self, info: MountInfo) {
-        let MountInfo { root, mountpoint, recovery, holds_locks } = info;
-        let (paths, folder) = (Mutex::new(Paths::new(root, &mountpoint)), Arc::new(Folder::new(recovery)));
-        self.tally.lock().mount = rand::random();
-        self.mount.get_or_init(|| Mount { paths, folder, holds_locks });
     }
 
     pub fn is_mount(&self) -> bool {
@@ -191,8 +203,11 @@ impl Client {
     pub(crate) fn note_name(&self, parent: InodeId, name: &Name, attr: &Attr) {
         let Some(mount) = self.losses.mount.get() else { return };
         if mount.paths.lock().note(parent, name, attr) {
-            let mut in_use = self.files.open_inodes();
-            in_use.extend(self.writes.dirty_files().iter().map(|file| file.inode));
+            let mut in_use = Vec::new();
+            for client in mount.clients() {
+                in_use.extend(client.files.open_inodes());
+                in_use.extend(client.writes.dirty_files().iter().map(|file| file.inode));
+            }
             mount.paths.lock().evict(&in_use);
         }
     }
@@ -320,9 +335,12 @@ impl Client {
 
     /// A sentence about the losses that no administrator has acknowledged. It names no file.
     pub(crate) fn loss_summary(&self) -> Option<String> {
-        let tally = self.losses.tally.lock();
-        let count = tally.failures.count() - tally.acknowledged;
-        let folder = self.losses.mount.get()?.folder.path();
+        let (mount, mut count) = (self.losses.mount.get()?, 0);
+        for client in mount.clients() {
+            let tally = client.losses.tally.lock();
+            count += tally.failures.count() - tally.acknowledged;
+        }
+        let folder = mount.folder.path();
         let kept = folder.map_or_else(String::new, |folder| format!("; the recovery folder is {}", folder.display()));
         let changes = if count == 1 { "change" } else { "changes" };
         (count > 0).then(|| format!("{count} acknowledged {changes} could not be stored{kept}"))

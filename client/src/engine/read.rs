@@ -61,7 +61,7 @@ pub(crate) struct Reads {
     /// never comes back, so nothing here is ever out of date in a way that matters.
     ends: Mutex<HashMap<ChunkId, u32>>,
     pub reader: Reader,
-    pub disk_cache: OnceLock<DiskCache>,
+    pub disk_cache: Arc<OnceLock<DiskCache>>,
     neighbours: Mutex<Neighbours>,
     fragmented: Mutex<defragment::Fragmented>,
     /// Bytes that may be read ahead.
@@ -72,21 +72,40 @@ pub(crate) struct Reads {
     unreported: Mutex<report::Unreported>,
 }
 
+/// What the clients of all metadata groups have in common.
+pub(crate) struct SharedReads {
+    disk_cache: Arc<OnceLock<DiskCache>>,
+    ahead: Arc<Semaphore>,
+}
+
+impl SharedReads {
+    pub fn new(options: &Options) -> SharedReads {
+        SharedReads {
+            disk_cache: Arc::default(),
+            ahead: Arc::new(Semaphore::new(options.readahead_max_bytes.min(Semaphore::MAX_PERMITS))),
+        }
+    }
+}
+
 impl Reads {
-    pub fn new(options: &Options, reader: Reader) -> Reads {
+    pub fn new(SharedReads { disk_cache, ahead }: SharedReads, reader: Reader) -> Reads {
         Reads {
             locations: Mutex::default(),
             partial: Mutex::default(),
             ends: Mutex::default(),
             reader,
-            disk_cache: OnceLock::new(),
+            disk_cache,
             neighbours: Mutex::default(),
             fragmented: Mutex::default(),
-            ahead: Arc::new(Semaphore::new(options.readahead_max_bytes.min(Semaphore::MAX_PERMITS))),
+            ahead,
             noted: Mutex::default(),
             telling: AtomicBool::new(false),
             unreported: Mutex::default(),
         }
+    }
+
+    pub fn shared(&self) -> SharedReads {
+        SharedReads { disk_cache: self.disk_cache.clone(), ahead: self.ahead.clone() }
     }
 
     pub fn remember(&self, location: ChunkLocation) {

@@ -85,6 +85,11 @@ impl Writes {
         }
     }
 
+    /// Leaves the rest of the write buffer to the clients of other metadata groups.
+    pub fn shrink_buffer(&self, max_bytes: usize) {
+        self.budget.shrink(max_bytes);
+    }
+
     pub fn dirty_files(&self) -> Vec<Arc<FileState>> {
         self.dirty.lock().values().cloned().collect()
     }

@@ -64,7 +64,7 @@ impl Entries {
 
 /// Makes the trash keep a scanned entry at any age, as it keeps one from [`Entries::read`]. Call it just before the removal.
 pub fn keep_in_trash(dfs: &Dfs, parent: InodeId, name: &Name) {
-    dfs.client.removals.note_listed(parent, [name]);
+    dfs.local(parent).client.removals.note_listed(parent, [name]);
 }
 
 /// Like [`Purpose::classify`], for an entry that may lack its attributes. Only a reserved name costs a request.

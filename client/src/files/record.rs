@@ -81,6 +81,7 @@ fn stamp(value: &XattrValue) -> Option<(u64, i64, u32)> {
 
 /// The version counts only committed writes.
 async fn committed(dfs: &Dfs, caller: &Caller, inode: InodeId) -> Result<Attr> {
+    let dfs = dfs.at(inode).await?;
     if let Some(file) = dfs.client.writes.dirty_file(inode) {
         dfs.client.flush(&file, dfs.client.deadline()).await?;
     }

@@ -187,6 +187,7 @@ pub async fn rename_over(
     to: (InodeId, &Name),
     expected: Option<&Access>,
 ) -> Result<()> {
+    let dfs = dfs.at_both(from.0, to.0).await?;
     let (client, mode) = (&dfs.client, RenameMode::Replace);
     client.store_replacement(caller, from, to).await?;
     let (from_name, to_name) = (from.1.clone(), to.1.clone());

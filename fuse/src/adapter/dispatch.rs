@@ -76,10 +76,11 @@ impl Adapter {
         let (fs, answer) = (self.fs.clone(), call.timed(answer));
         // Some are of many KiB, and would be copied from one future into the next around it.
         let operation = Box::pin(operation(self.fs.clone()));
-        let (gate, effect) = (call.gate, call.effect);
+        let (gate, effect, inode) = (call.gate, call.effect, self.inode(INodeNo(call.inode)));
         let is_in_doubt = call.is_resent && effect == Effect::Changes && self.follows_crash;
         let run = async move {
-            let operation = async { if is_in_doubt { Err(Errno::IO) } else { fs.guarded(effect, operation).await } };
+            let operation =
+                async { if is_in_doubt { Err(Errno::IO) } else { fs.guarded(effect, inode, operation).await } };
             fs.admission.run(gate, operation, answer).await;
         };
         // What is known here is answered without waking another thread, which would take several times as long.

@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use dfs_client::internal::files::entries::classify;
 use dfs_client::internal::files::reserved::Purpose;
+use dfs_client::internal::{groups, junctions};
 use dfs_client::{Dfs, Error, Mark};
+use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::meta::{DirEntry, DirPage};
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId};
 use parking_lot::Mutex;
@@ -138,7 +140,7 @@ impl Fs {
         let after = if position <= DOT_DOT { 0 } else { position };
         let fetched = match directory.fetched_ahead(caller, after, attrs).await {
             Some(page) => page,
-            None => Page::fetch(&self.dfs, caller, directory.inode, after, attrs).await?,
+            None => Page::fetch(&self.dfs, self.root, caller, directory.inode, after, attrs).await?,
         };
         let page = Arc::new(fetched);
         *directory.page.lock() = Some(page.clone());
@@ -151,8 +153,8 @@ impl Fs {
         if ahead.as_ref().is_some_and(|ahead| ahead.is(caller, after, attrs)) {
             return;
         }
-        let (dfs, inode, asker) = (self.dfs.clone(), directory.inode, caller.clone());
-        let fetch = async move { Page::fetch(&dfs, &asker, inode, after, attrs).await };
+        let (dfs, root, inode, asker) = (self.dfs.clone(), self.root, directory.inode, caller.clone());
+        let fetch = async move { Page::fetch(&dfs, root, &asker, inode, after, attrs).await };
         *ahead = Some(Ahead { caller: caller.clone(), after, attrs, fetch: tokio::spawn(fetch) });
     }
 
@@ -178,6 +180,15 @@ impl Fs {
             attr: None,
         };
         let Some(asked) = asked else { return Ok(Some(listed)) };
+        if entry.attr.is_none() && junctions::is_junction(&self.dfs, entry.inode) {
+            // Its group is silent or refuses the key. These attributes get no TTL, so each use of the entry reports that.
+            // Another birth time would make the kernel discard the inode that programs are using.
+            let crtime = self.known.removed_directory(entry.inode).map(|last| last.crtime).unwrap_or_default();
+            return Ok(Some(Listed {
+                attr: Some(Attr { crtime, ..junctions::closed_directory(entry.inode) }),
+                ..listed
+            }));
+        }
         let is_latest = |attr: &Attr| !self.open_inodes.is_writable(entry.inode) && self.dfs.is_latest(attr, asked);
         let is_gone = |error: &Error| matches!(error.kind, ErrorKind::NotFound | ErrorKind::Stale);
         let fresh = match entry.attr.as_ref().filter(|attr| is_latest(attr)) {
@@ -218,8 +229,18 @@ impl Ahead {
 }
 
 impl Page {
-    async fn fetch(dfs: &Dfs, caller: &Caller, inode: InodeId, after: u64, attrs: bool) -> Result<Page, Errno> {
+    async fn fetch(
+        dfs: &Dfs,
+        root: InodeId,
+        caller: &Caller,
+        inode: InodeId,
+        after: u64,
+        attrs: bool,
+    ) -> Result<Page, Errno> {
         let asked = Some(dfs.mark());
+        // A mount of a junction does not show its parent, so it need not depend on group 0.
+        let is_inside = inode == root && !GroupId::of_inode(root).is_first();
+        let dfs = if is_inside { &groups::handle_at(dfs, root).await? } else { dfs };
         let content = dfs.read_dir(caller, inode, after, PAGE_ENTRIES, attrs).await?;
         Ok(Page { after, attrs, asked, content })
     }

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use dfs_client::internal::{activity, expired_certificate};
+use dfs_proto::InodeId;
 
 use super::Fs;
 use super::errno::Errno;
@@ -16,9 +17,11 @@ pub enum Effect {
 }
 
 impl Fs {
+    /// `inode` selects the metadata group in which the operation can leave pending changes.
     pub async fn guarded<T>(
         &self,
         effect: Effect,
+        inode: InodeId,
         operation: impl Future<Output = Result<T, Errno>>,
     ) -> Result<T, Errno> {
         if effect != Effect::Local && self.is_locked_out() {
@@ -26,10 +29,11 @@ impl Fs {
         }
         let (is_change, is_synced) = (effect == Effect::Changes, self.sync_flag.is_set());
         let done = async {
-            let _change = if is_change && !is_synced { Some(activity::begin_change(&self.dfs).await?) } else { None };
+            let _change =
+                if is_change && !is_synced { Some(activity::begin_change_at(&self.dfs, inode).await?) } else { None };
             let value = operation.await?;
             if is_change && is_synced {
-                Box::pin(activity::store_names(&self.dfs)).await?;
+                Box::pin(activity::store_names(&self.dfs, inode)).await?;
             }
             Ok(value)
         };

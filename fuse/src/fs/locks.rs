@@ -304,7 +304,7 @@ impl Fs {
         if self.handles.has_lost_lock(inode) {
             return Err(Errno::NO_LOCKS);
         }
-        let Some(noted) = self.locks.owner(inode, owner) else { return Ok(self.dfs.lock_session().await?) };
+        let Some(noted) = self.locks.owner(inode, owner) else { return Ok(self.dfs.lock_session_for(inode).await?) };
         if self.dfs.holds_session(noted.session).await? { Ok(noted.session) } else { Err(Errno::NO_LOCKS) }
     }
 

@@ -4,7 +4,7 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::time::Instant;
 
-use dfs_client::internal::temporary;
+use dfs_client::internal::{groups, temporary};
 use dfs_client::{Error, MakeOptions};
 use dfs_proto::msg::meta::{NewNode, RenameMode};
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name};
@@ -177,9 +177,9 @@ impl Fs {
         }
     }
 
-    /// What was done to names is synced on a majority of namenodes, if it is not already.
-    pub async fn sync_names(&self) -> Result<(), Errno> {
-        Ok(self.dfs.sync_names().await?)
+    /// Makes the namespace changes in the directory's metadata group durable.
+    pub async fn sync_names(&self, directory: InodeId) -> Result<(), Errno> {
+        Ok(groups::handle_at(&self.dfs, directory).await?.sync_names().await?)
     }
 
     /// As `sync_names`, and the bytes of every file of this mount are stored.

@@ -1,11 +1,13 @@
 //! Continues a mount from the ledger of a worker that has died.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_client::OpenMode;
+use dfs_client::internal::groups;
 use dfs_client::internal::restart::{self, Fact};
+use dfs_client::{Dfs, OpenMode};
+use dfs_proto::internal::groups::GroupId;
 use dfs_proto::{Caller, ErrorKind, InodeId, SessionId};
 use futures::stream::{self, StreamExt};
 
@@ -22,43 +24,61 @@ const NAMES_CACHED: Duration = Duration::from_millis(700);
 /// The pause between two attempts to reach the cluster.
 const RETRY: Duration = Duration::from_millis(500);
 
+/// A `soft` mount waits this long for a metadata group other than group 0, and then gives up its open files there.
+const OTHER_GROUP: Duration = Duration::from_secs(15);
+
 const OPENED_AT_ONCE: usize = 64;
 
+/// Reports the losses of a group to group 0's client, unless the recovery gets as far as the group's own.
+struct Unreported<'a>(&'a Dfs, Vec<Fact>);
+
+impl Drop for Unreported<'_> {
+    fn drop(&mut self) {
+        restart::report_crash(self.0, &self.1);
+    }
+}
+
 impl Fs {
-    /// Does not contact the cluster.
+    /// Does not contact the cluster. `recover` reports the losses in other metadata groups.
     pub fn report_crash(&self, records: &[Record]) {
-        restart::report_crash(&self.dfs, &facts(records));
+        let home = groups::home(&self.dfs);
+        restart::report_crash(&self.dfs, &facts(&by_group(records, home)[&home]));
     }
 
-    /// Replaces the session and restores the handles. Waits for the cluster for as long as the mount lasts.
+    /// Replaces the sessions and restores the handles. Waits for the cluster for as long as the mount lasts.
     pub async fn recover(&self, records: Vec<Record>) -> dfs_client::Result<()> {
-        let facts = facts(&records);
-        let old =
-            facts.iter().filter_map(|fact| if let Fact::Session(session) = fact { Some(*session) } else { None }).max();
-        let _protected = old.map(|session| restart::protect_crashed(&self.dfs, session));
+        let parts = by_group(&records, groups::home(&self.dfs));
+        let sessions = parts.values().filter_map(|records| last_session(records));
+        let _protected: Vec<_> = sessions.map(|session| restart::protect_crashed(&self.dfs, session)).collect();
+        let has_loss = records.iter().any(|record| matches!(record, Record::Client(_, Fact::Data(_) | Fact::Names)));
+        let recoveries = parts.into_iter().map(|(group, records)| self.recover_group(group, records, has_loss));
+        futures::future::try_join_all(recoveries).await.map(drop)
+    }
+
+    async fn recover_group(&self, group: GroupId, records: Vec<Record>, has_loss: bool) -> dfs_client::Result<()> {
+        let is_home = group == groups::home(&self.dfs);
+        let mut unreported = Unreported(&self.dfs, if is_home { Vec::new() } else { facts(&records) });
+        let dfs = &retry(|| groups::handle(&self.dfs, group)).await?;
+        restart::report_crash(dfs, &std::mem::take(&mut unreported.1));
         // Other mounts can write as soon as the old session ends. Dirty mapped pages wait for the recovery, which therefore does
         // not wait for them any longer.
         let open: HashSet<_> = records
             .iter()
             .filter_map(|record| if let Record::File { inode, .. } = record { Some(*inode) } else { None })
             .collect();
-        let _held = restart::hold_files(&self.dfs, open.iter().copied().collect()).await;
+        let _held = restart::hold_files(dfs, open.iter().copied().collect()).await;
         let dropped = futures::future::join_all(open.into_iter().map(|inode| self.drop_range(inode, 0..u64::MAX)));
         let _ = tokio::join!(tokio::time::timeout(NAMES_CACHED, dropped), tokio::time::sleep(NAMES_CACHED));
-        let heir = self.inherit_locks(old, &records).await;
-        while let Err(error) = self.replace_session(&records).await {
-            if !error.kind.retryable() && error.kind != ErrorKind::SessionExpired {
-                return Err(error);
+        let patience = if is_home || !self.admission.has_deadline() { Duration::MAX } else { OTHER_GROUP };
+        let records = match tokio::time::timeout(patience, self.take_over(dfs, &records)).await {
+            // A lock can protect any file, as SQLite's do for its log, so after any loss its holder must not continue.
+            Ok(has_locks) => assess(records, has_locks? && !has_loss),
+            Err(_) => {
+                tracing::warn!(%group, "a metadata group does not answer after a crash; its open files fail");
+                restart::abandon_session(dfs);
+                assess(records, false).into_iter().filter_map(give_up).collect()
             }
-            tracing::warn!(%error, "cannot reach the cluster after a crash; trying again");
-            tokio::time::sleep(RETRY).await;
-        }
-        if let Some(session) = heir {
-            restart::return_inherited_delegations(&self.dfs, session, &facts).await;
-        }
-        let has_locks = heir.is_some()
-            && records.iter().any(|record| matches!(record, Record::Lock(.., session) if Some(*session) == old));
-        let records = assess(records, has_locks);
+        };
         stream::iter(records.clone()).for_each_concurrent(OPENED_AT_ONCE, |record| self.recover_one(record)).await;
         for record in records {
             // The worker died while it was closing this handle.
@@ -71,11 +91,21 @@ impl Fs {
         Ok(())
     }
 
+    /// Replaces the session in one group. Returns whether the new one has the locks of the old one.
+    async fn take_over(&self, dfs: &Dfs, records: &[Record]) -> dfs_client::Result<bool> {
+        let old = last_session(records);
+        let heir = self.inherit_locks(dfs, old, records).await;
+        retry(|| Fs::replace_session(dfs, records)).await?;
+        let Some(heir) = heir else { return Ok(false) };
+        restart::return_inherited_delegations(dfs, heir, &facts(records)).await;
+        Ok(records.iter().any(|record| matches!(record, Record::Lock(.., session) if Some(*session) == old)))
+    }
+
     /// Returns the session that has the old one's locks and nameless files, unless they are lost.
-    async fn inherit_locks(&self, old: Option<SessionId>, records: &[Record]) -> Option<SessionId> {
+    async fn inherit_locks(&self, dfs: &Dfs, old: Option<SessionId>, records: &[Record]) -> Option<SessionId> {
         let old =
             old.filter(|_| records.iter().any(|record| matches!(record, Record::Lock(..) | Record::File { .. })))?;
-        let inherited = restart::inherit_locks(&self.dfs, old, &facts(records)).await;
+        let inherited = restart::inherit_locks(dfs, old, &facts(records)).await;
         let heir = inherited
             .inspect_err(
                 |error| tracing::warn!(%error, "the mount's locks and unlinked files did not survive the crash"),
@@ -91,17 +121,17 @@ impl Fs {
         Some(heir)
     }
 
-    async fn replace_session(&self, records: &[Record]) -> dfs_client::Result<()> {
-        self.dfs.ready().await?;
+    async fn replace_session(dfs: &Dfs, records: &[Record]) -> dfs_client::Result<()> {
+        dfs.ready().await?;
         // Another client may remove an open file as soon as the old session ends.
-        restart::announce_files(&self.dfs).await?;
+        restart::announce_files(dfs).await?;
         for record in records {
-            if let Record::Client(Fact::Session(session)) = record {
-                restart::close_session(&self.dfs, *session).await?;
+            if let Record::Client(_, Fact::Session(session)) = record {
+                restart::close_session(dfs, *session).await?;
             }
         }
         // This frees the inherited files that no handle needs.
-        restart::announce_files(&self.dfs).await
+        restart::announce_files(dfs).await
     }
 
     async fn recover_one(&self, record: Record) {
@@ -109,12 +139,12 @@ impl Fs {
             Record::File { handle, inode, mode, user } => (handle, self.reopen(inode, mode, user).await),
             Record::Directory(handle, inode) => (handle, Handle::Directory(Arc::new(OpenDirectory::new(inode)))),
             Record::Broken(handle, broken) => (handle, Handle::Broken(broken)),
-            Record::Client(Fact::Data(inode)) => {
+            Record::Client(_, Fact::Data(inode)) => {
                 // This fails if the file's creation was lost too.
                 let _ = restart::fail_next_open(&self.dfs, inode).await;
                 return;
             }
-            Record::Client(_) | Record::Lock(..) => return,
+            Record::Client(..) | Record::Lock(..) => return,
         };
         if let Handle::Broken(Broken { inode, errno, had_lock }) = handle {
             tracing::warn!(%inode, errno = errno.0, had_lock, "an open file did not survive the crash");
@@ -135,20 +165,66 @@ impl Fs {
     }
 }
 
+async fn retry<T, F: Future<Output = dfs_client::Result<T>>>(attempt: impl Fn() -> F) -> dfs_client::Result<T> {
+    loop {
+        match attempt().await {
+            Err(error) if error.kind.retryable() || error.kind == ErrorKind::SessionExpired => {
+                tracing::warn!(%error, "cannot reach the cluster after a crash; trying again");
+            }
+            done => return done,
+        }
+        tokio::time::sleep(RETRY).await;
+    }
+}
+
+/// An inode belongs to `home` unless the worker had a client of the group that its number names.
+fn by_group(records: &[Record], home: GroupId) -> BTreeMap<GroupId, Vec<Record>> {
+    let clients =
+        records.iter().filter_map(|record| if let Record::Client(group, _) = record { Some(*group) } else { None });
+    let mut parts: BTreeMap<_, Vec<_>> = clients.chain([home]).map(|group| (group, Vec::new())).collect();
+    for record in records {
+        let group = match *record {
+            Record::Client(group, _) => group,
+            Record::File { inode, .. } | Record::Lock(_, inode, ..) | Record::Broken(_, Broken { inode, .. }) => {
+                GroupId::of_inode(inode)
+            }
+            Record::Directory(..) => home,
+        };
+        parts.entry(if parts.contains_key(&group) { group } else { home }).or_default().push(*record);
+    }
+    parts
+}
+
+fn last_session(records: &[Record]) -> Option<SessionId> {
+    facts(records)
+        .into_iter()
+        .filter_map(|fact| if let Fact::Session(session) = fact { Some(session) } else { None })
+        .max()
+}
+
+/// What remains of a record whose group does not answer.
+fn give_up(record: Record) -> Option<Record> {
+    match record {
+        Record::File { handle, inode, .. } => {
+            Some(Record::Broken(handle, Broken { inode, errno: Errno::IO, had_lock: false }))
+        }
+        Record::Client(..) => None,
+        other => Some(other),
+    }
+}
+
 fn facts(records: &[Record]) -> Vec<Fact> {
-    records.iter().filter_map(|record| if let Record::Client(fact) = record { Some(*fact) } else { None }).collect()
+    records.iter().filter_map(|record| if let Record::Client(_, fact) = record { Some(*fact) } else { None }).collect()
 }
 
 /// Marks the handles that have lost data or a lock as broken. `Fact::Data` stays only for files that have no writer to
 /// report it.
 fn assess(records: Vec<Record>, has_locks: bool) -> Vec<Record> {
-    // A lock can protect any file, as SQLite's do for its log, so after any loss its holder must not continue.
-    let has_loss = records.iter().any(|record| matches!(record, Record::Client(Fact::Data(_) | Fact::Names)));
     let (mut damaged, mut locked, mut open) = (HashSet::new(), HashSet::new(), HashSet::new());
     for record in &records {
         match *record {
-            Record::Client(Fact::Data(inode) | Fact::WriteError(inode)) => damaged.insert(inode),
-            Record::Lock(handle, ..) if has_loss || !has_locks => locked.insert(handle),
+            Record::Client(_, Fact::Data(inode) | Fact::WriteError(inode)) => damaged.insert(inode),
+            Record::Lock(handle, ..) if !has_locks => locked.insert(handle),
             Record::File { inode, mode, .. } if mode.write => open.insert(inode),
             _ => false,
         };
@@ -157,7 +233,7 @@ fn assess(records: Vec<Record>, has_locks: bool) -> Vec<Record> {
         Record::File { handle, inode, .. } if damaged.contains(&inode) || locked.contains(&handle) => {
             Some(Record::Broken(handle, Broken { inode, errno: Errno::IO, had_lock: locked.contains(&handle) }))
         }
-        Record::Client(Fact::Data(inode)) if open.contains(&inode) => None,
+        Record::Client(_, Fact::Data(inode)) if open.contains(&inode) => None,
         other => Some(other),
     };
     records.into_iter().filter_map(assess).collect()
@@ -173,7 +249,7 @@ mod tests {
         let (handle, inode) = (HandleId(1), InodeId(7));
         let open = |mode| Record::File { handle, inode, mode, user: (0, 0) };
         let (data, broken) = (
-            Record::Client(Fact::Data(inode)),
+            Record::Client(GroupId::FIRST, Fact::Data(inode)),
             Record::Broken(handle, Broken { inode, errno: Errno::IO, had_lock: false }),
         );
         assert_eq!(assess(vec![open(OpenMode::WRITE), data], true), [broken]);

@@ -42,7 +42,7 @@ impl Selector {
     }
 }
 
-/// Reads the whole cluster's feed from its oldest record. It needs an administrator's key.
+/// Reads the feed of one metadata group from its oldest record. It needs an administrator's key.
 pub struct Blame {
     dfs: Dfs,
     /// `None` at the end.

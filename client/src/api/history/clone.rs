@@ -46,12 +46,7 @@ impl Dfs {
                 .run()
                 .await;
         }
-        let digest = blake3::Hasher::new().update(&parent.0.to_be_bytes()).update(name.as_bytes()).finalize();
-        let temporary = &Name::new(format!("{CLONE_IN_PROGRESS}{}", &digest.to_hex()[..16]))?;
-        let byte = FIRST_LOCKED_BYTE | u64::from_be_bytes(std::array::from_fn(|at| digest.as_bytes()[at]));
-        let lock = Exclusion::take(self, parent, byte).await?.ok_or_else(|| {
-            Error::new(ErrorKind::WouldBlock, format!("another command is making a clone named `{name}`"))
-        })?;
+        let (lock, ref temporary) = self.lock_destination(parent, name).await?;
         let mut cancellation = Cancellation(Some(lock.clone()));
         let work = async {
             self.require_free(caller, parent, name).await?;
@@ -63,6 +58,17 @@ impl Dfs {
         let cloned = lock.run(Box::pin(work)).await;
         cancellation.0 = None;
         cloned
+    }
+
+    /// Returns the lock and the temporary name for a clone or a move to this place.
+    pub(super) async fn lock_destination(&self, parent: InodeId, name: &Name) -> Result<(Exclusion, Name)> {
+        let digest = blake3::Hasher::new().update(&parent.0.to_be_bytes()).update(name.as_bytes()).finalize();
+        let temporary = Name::new(format!("{CLONE_IN_PROGRESS}{}", &digest.to_hex()[..16]))?;
+        let byte = FIRST_LOCKED_BYTE | u64::from_be_bytes(std::array::from_fn(|at| digest.as_bytes()[at]));
+        let lock = Exclusion::take(self, parent, byte).await?.ok_or_else(|| {
+            Error::new(ErrorKind::WouldBlock, format!("another command is making a clone named `{name}`"))
+        })?;
+        Ok((lock, temporary))
     }
 
     async fn require_free(&self, caller: &Caller, parent: InodeId, name: &Name) -> Result<()> {
@@ -105,6 +111,10 @@ impl Dfs {
                 self.delete_snapshot(caller, &snapshot).await?;
             }
         }
+        self.remove_temporary(caller, parent, temporary).await
+    }
+
+    pub(super) async fn remove_temporary(&self, caller: &Caller, parent: InodeId, temporary: &Name) -> Result<()> {
         let Some(left) = unless_missing(self.lookup(caller, parent, temporary).await)? else { return Ok(()) };
         // Another user may have given this name to a tree that the caller can delete.
         if left.uid != self.client.key.caller(caller).uid || left.mode & 0o077 != 0 {

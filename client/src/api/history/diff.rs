@@ -1,5 +1,7 @@
 //! Compares two states of a tree. See CONSISTENCY.md, section 15.3.
 
+use std::collections::BTreeSet;
+
 use dfs_proto::msg::history::{HistoryReply, HistoryRequest, TreeEntry, listing_of, present};
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, XattrName};
 
@@ -7,6 +9,7 @@ use super::buckets::{Xattrs, grants_access, is_record, is_withheld};
 use super::pairing::{OUTSIDE, Side, pairs};
 use super::{left_out, path_below, shown};
 use crate::api::dfs::Dfs;
+use crate::api::junctions::target_below;
 use crate::error::{Error, Result, unexpected_answer};
 use crate::files::entries::Entries;
 use crate::files::keep::Access;
@@ -90,9 +93,22 @@ impl Dfs {
 
     /// Makes all mounts flush if a side is in the present tree. Returns the number of those that did not.
     pub(super) async fn flush_for(&self, caller: &Caller, before: Option<InodeId>, after: InodeId) -> Result<u32> {
-        if before.into_iter().chain([after]).all(|side| side.snapshot().is_some()) {
-            return Ok(0);
+        let (mut groups, mut late) = (BTreeSet::new(), 0);
+        for side in [before, Some(after)] {
+            let Some(side) = side.filter(|side| side.snapshot().is_none()) else { continue };
+            groups.insert(self.at(side).await?.group_id());
+            match self.junctions_below(caller, side).await {
+                Err(error) if matches!(error.kind, ErrorKind::NotADirectory | ErrorKind::Stale) => {}
+                junctions => groups.extend(junctions?.iter().map(|junction| junction.id.group())),
+            }
         }
+        for group in groups {
+            late += self.in_group(group).await?.flush_group(caller).await?;
+        }
+        Ok(late)
+    }
+
+    async fn flush_group(&self, caller: &Caller) -> Result<u32> {
         match self.client.history(caller, HistoryRequest::Flush).await {
             Ok(HistoryReply::Flushed { late }) => Ok(late),
             Ok(_) => Err(unexpected_answer("Flush")),
@@ -139,25 +155,26 @@ impl Dfs {
         tops: [InodeId; 2],
         sides: &mut [Side; 2],
     ) -> Result<bool> {
-        let mut position = Some(None);
-        while let Some(from) = position {
-            let reply = match self.client.history(caller, HistoryRequest::Differing { sides: tops, from }).await {
-                Err(error) if error.kind == ErrorKind::NotSupported => return Ok(false),
-                reply => reply?,
-            };
-            let HistoryReply::Differing { sides: found, next } = reply else {
-                return Err(unexpected_answer("Differing"));
-            };
-            for ((side, top), entries) in sides.iter_mut().zip(tops).zip(found) {
-                for entry in entries {
-                    match left_out((self, caller), purpose, top, &entry).await? {
-                        None => side.add(entry),
-                        Some((reserved, true)) => _ = side.left_out.insert(entry.path.clone(), (reserved, entry)),
-                        Some((_, false)) => {}
+        let Some(parts) = Box::pin(self.parts(caller, purpose, tops, sides)).await? else { return Ok(false) };
+        for part in parts {
+            let (client, mut position) = (&self.at(part.tops[0]).await?.client, Some(None));
+            while let Some(from) = position {
+                let reply = match client.history(caller, HistoryRequest::Differing { sides: part.tops, from }).await {
+                    Err(error) if error.kind == ErrorKind::NotSupported => return Ok(false),
+                    reply => reply?,
+                };
+                let HistoryReply::Differing { sides: found, next } = reply else {
+                    return Err(unexpected_answer("Differing"));
+                };
+                for (at, entries) in found.into_iter().enumerate() {
+                    for entry in entries {
+                        if let Some(entry) = part.placed(at, entry) {
+                            self.add_entry(caller, purpose, tops[at], &mut sides[at], entry).await?;
+                        }
                     }
                 }
+                position = next.map(Some);
             }
-            position = next.map(Some);
         }
         let others = [sides[1].identities(), sides[0].identities()];
         for (side, other) in sides.iter_mut().zip(others) {
@@ -169,6 +186,51 @@ impl Dfs {
             }
         }
         Ok(true)
+    }
+
+    /// Adds the junctions that both trees have to the sides. Returns `None` if the caller cannot reach one.
+    async fn parts(
+        &self,
+        caller: &Caller,
+        purpose: Purpose,
+        tops: [InodeId; 2],
+        sides: &mut [Side; 2],
+    ) -> Result<Option<Vec<Part>>> {
+        let (mut parts, before) =
+            (vec![Part { tops, paths: Default::default() }], self.junctions_below(caller, tops[0]).await?);
+        let after = if before.is_empty() { Vec::new() } else { self.junctions_below(caller, tops[1]).await? };
+        for old in before {
+            let Some(new) = after.iter().find(|new| new.id == old.id) else { continue };
+            let Some(paths) = old.path.zip(new.path.clone()) else { return Ok(None) };
+            let part = Part { tops: tops.map(|top| target_below(top, old.id)), paths: paths.into() };
+            for (at, parent) in [old.parent, new.parent].into_iter().enumerate() {
+                let entry = TreeEntry {
+                    path: part.paths[at].clone(),
+                    parent,
+                    attr: self.getattr(caller, part.tops[at]).await?,
+                };
+                self.add_entry(caller, purpose, tops[at], &mut sides[at], entry).await?;
+            }
+            parts.push(part);
+        }
+        Ok(Some(parts))
+    }
+
+    async fn add_entry(
+        &self,
+        caller: &Caller,
+        purpose: Purpose,
+        top: InodeId,
+        side: &mut Side,
+        mut entry: TreeEntry,
+    ) -> Result<()> {
+        entry.attr = self.enter(caller, entry.attr).await?;
+        match left_out((self, caller), purpose, top, &entry).await? {
+            None => side.add(entry),
+            Some((reserved, true)) => _ = side.left_out.insert(entry.path.clone(), (reserved, entry)),
+            Some((_, false)) => {}
+        }
+        Ok(())
     }
 
     /// Adds the entries that the side lacks, with their trees. Returns whether one is a file with several names.
@@ -296,6 +358,23 @@ impl Dfs {
             }
         }
         Ok(all)
+    }
+}
+
+/// Two states of a directory that one leader compares: the top of the trees, or a junction in both.
+struct Part {
+    tops: [InodeId; 2],
+    paths: [Vec<u8>; 2],
+}
+
+impl Part {
+    /// Makes the entry's path relative to the whole tree. Returns `None` for a junction itself.
+    fn placed(&self, side: usize, entry: TreeEntry) -> Option<TreeEntry> {
+        match &self.paths[side][..] {
+            [] => Some(entry),
+            _ if entry.path.is_empty() => None,
+            above => Some(TreeEntry { path: [above, b"/", &entry.path].concat(), ..entry }),
+        }
     }
 }
 

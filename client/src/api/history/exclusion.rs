@@ -25,7 +25,7 @@ pub(super) struct Exclusion {
 impl Exclusion {
     /// Returns `None` if another command has held the lock for the whole wait.
     pub async fn take(dfs: &Dfs, directory: InodeId, byte: u64) -> Result<Option<Exclusion>> {
-        let (session, end) = (dfs.lock_session().await?, Instant::now() + WAIT);
+        let (session, end) = (dfs.lock_session_for(directory).await?, Instant::now() + WAIT);
         let owner = LockOwner { space: LockSpace::Range, number: rand::random() };
         let range = LockRange { first: byte, last: byte };
         let claim = LockClaim { owner, range, mode: LockMode::Exclusive, process: std::process::id() };

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use dfs_proto::msg::history::{Change, Cursor, HistoryReply, HistoryRequest};
+use dfs_proto::msg::history::{Change, ChangeAction, Cursor, HistoryReply, HistoryRequest};
 use dfs_proto::{Caller, InodeId};
 
 use crate::api::dfs::Dfs;
@@ -11,6 +11,8 @@ use crate::error::{Result, unexpected_answer};
 
 /// The pause of a reader that has reached the end.
 const POLL: Duration = Duration::from_millis(200);
+
+const FEATURE: &str = "the change feed";
 
 /// The changes below one directory, in the order of their commits. After an error or a cancelled call, the next call
 /// continues at the same event.
@@ -33,9 +35,10 @@ impl Dfs {
     ///
     /// # Errors
     /// `Stale` if the cursor has expired, `NotSupported` while the setting `change-feed-hours` is off, and `AccessDenied`
-    /// if the directory is gone or the caller may not list it.
+    /// if the directory is gone or the caller may not list it. `InvalidArgument` if a junction lies below it.
     pub async fn changes(&self, caller: &Caller, directory: InodeId, cursor: Option<Cursor>) -> Result<Changes> {
         let mut page = fetch(self, caller, directory, cursor).await?;
+        Box::pin(self.require_one_group(caller, directory, FEATURE)).await?;
         page.is_end = false;
         Ok(Changes { dfs: self.clone(), caller: caller.clone(), directory, cursor: cursor.unwrap_or(page.next), page })
     }
@@ -78,8 +81,13 @@ impl Changes {
 }
 
 async fn fetch(dfs: &Dfs, caller: &Caller, directory: InodeId, cursor: Option<Cursor>) -> Result<Page> {
-    match dfs.client.history(caller, HistoryRequest::Changes { directory, cursor }).await? {
-        HistoryReply::Changes { list, next, is_end } => Ok(Page { changes: list.into(), next, is_end }),
-        _ => Err(unexpected_answer("Changes")),
+    let reply = dfs.at(directory).await?.client.history(caller, HistoryRequest::Changes { directory, cursor }).await?;
+    let HistoryReply::Changes { list, next, is_end } = reply else { return Err(unexpected_answer("Changes")) };
+    // A junction can be created in the tree, or move in with a directory, at any time.
+    if list.iter().any(|change| {
+        dfs.may_be_stub(change.inode) || matches!(change.action, ChangeAction::Rescan | ChangeAction::Exchanged)
+    }) {
+        Box::pin(dfs.require_one_group(caller, directory, FEATURE)).await?;
     }
+    Ok(Page { changes: list.into(), next, is_end })
 }

@@ -83,6 +83,9 @@ pub enum Mode {
 impl Mirror<'_> {
     /// Completes an interrupted pass and makes a new one. Returns the number of inodes that they changed.
     pub async fn run(&self, mode: Mode) -> Result<u64> {
+        for site in [self.source, self.target] {
+            site.dfs.require_one_group(&ROOT, site.directory, "a mirror").await?;
+        }
         self.target.locked(Box::pin(self.run_locked(mode))).await
     }
 

@@ -10,8 +10,9 @@ use dfs_proto::internal::protection::{ProtectionReply, ProtectionRequest};
 use dfs_proto::internal::{AddedReply, AddedRequest};
 use dfs_proto::{Caller, ErrorKind, InodeId};
 
-use crate::api::added::ask_leader;
 use crate::api::dfs::Dfs;
+use crate::api::junctions::Paths;
+use crate::cluster::leader::ATTEMPT;
 use crate::error::{Result, unexpected_answer};
 
 /// Changes a lock or a hold.
@@ -20,7 +21,16 @@ use crate::error::{Result, unexpected_answer};
 /// `NotPermitted` for a change that would shorten a lock or that needs a stronger key, `InvalidArgument` for a bad period
 /// or name, and `NotSupported` until the upgrade is finalized.
 pub async fn change(dfs: &Dfs, caller: &Caller, change: ProtectionChange) -> Result<()> {
-    ask(dfs, caller, ProtectionRequest::Change(change)).await.map(drop)
+    use ProtectionChange::{File, Hold, HoldForMirror, Lock, Release, Schedule, Unlock};
+    let inode = match &change {
+        Lock { snapshot, .. }
+        | Unlock { snapshot }
+        | Hold { snapshot, .. }
+        | Release { snapshot, .. }
+        | HoldForMirror { snapshot } => snapshot.0,
+        Schedule { directory: inode, .. } | File { file: inode, .. } => *inode,
+    };
+    ask(dfs.at(inode).await?, caller, ProtectionRequest::Change(change)).await.map(drop)
 }
 
 /// Makes all mounts flush before a file is cloned and locked. Returns the number of those that did not.
@@ -30,6 +40,17 @@ pub async fn flush_writers(dfs: &Dfs, file: InodeId) -> Result<u32> {
 
 /// The snapshots with a lock or a hold that the caller can reach.
 pub async fn of_snapshots(dfs: &Dfs, caller: &Caller) -> Result<BTreeMap<SnapshotRef, Protection>> {
+    let (mut all, paths) = (snapshots_in_group(dfs, caller).await?, Paths::load(dfs, caller).await?);
+    for group in paths.groups() {
+        let dfs = dfs.in_group(group).await?;
+        let own =
+            snapshots_in_group(dfs, caller).await?.into_iter().filter(|it| it.0.0 != InodeId::ROOT).collect::<Vec<_>>();
+        all.extend(paths.reachable(dfs, own, |it| it.0.0).await?);
+    }
+    Ok(all)
+}
+
+async fn snapshots_in_group(dfs: &Dfs, caller: &Caller) -> Result<BTreeMap<SnapshotRef, Protection>> {
     let (mut all, mut position) = (BTreeMap::new(), Some(SnapshotRef::default()));
     while let Some(from) = position {
         let reply = match ask(dfs, caller, ProtectionRequest::Snapshots { from }).await {
@@ -43,16 +64,18 @@ pub async fn of_snapshots(dfs: &Dfs, caller: &Caller) -> Result<BTreeMap<Snapsho
     Ok(all)
 }
 
-/// Those of the inodes that are files with a lock or a hold, or directories above such a file.
+/// Those of the inodes that are files with a lock or a hold, or directories above such a file in the same group.
 pub async fn of_files(dfs: &Dfs, caller: &Caller, inodes: &[InodeId]) -> Result<BTreeMap<InodeId, FileProtection>> {
     let mut all = BTreeMap::new();
-    for page in inodes.chunks(FILES_MAX) {
-        match ask(dfs, caller, ProtectionRequest::Files(page.to_vec())).await {
-            Ok(ProtectionReply::Files(Some(list))) => all.extend(list),
-            Ok(ProtectionReply::Files(None)) => break,
-            Ok(_) => return Err(unexpected_answer("Files")),
-            Err(error) if error.kind == ErrorKind::NotSupported => break,
-            Err(error) => return Err(error),
+    for (dfs, inodes) in dfs.by_group(inodes.to_vec(), |inode| *inode).await? {
+        for page in inodes.chunks(FILES_MAX) {
+            match ask(dfs, caller, ProtectionRequest::Files(page.to_vec())).await {
+                Ok(ProtectionReply::Files(Some(list))) => all.extend(list),
+                Ok(ProtectionReply::Files(None)) => break,
+                Ok(_) => return Err(unexpected_answer("Files")),
+                Err(error) if error.kind == ErrorKind::NotSupported => break,
+                Err(error) => return Err(error),
+            }
         }
     }
     Ok(all)
@@ -60,6 +83,17 @@ pub async fn of_files(dfs: &Dfs, caller: &Caller, inodes: &[InodeId]) -> Result<
 
 /// The schedules that lock their snapshots, by directory.
 pub async fn of_schedules(dfs: &Dfs, caller: &Caller) -> Result<BTreeMap<InodeId, ScheduleLock>> {
+    let (mut all, paths) = (schedules_in_group(dfs, caller).await?, Paths::load(dfs, caller).await?);
+    for group in paths.groups() {
+        let dfs = dfs.in_group(group).await?;
+        let own =
+            schedules_in_group(dfs, caller).await?.into_iter().filter(|it| it.0 != InodeId::ROOT).collect::<Vec<_>>();
+        all.extend(paths.reachable(dfs, own, |it| it.0).await?);
+    }
+    Ok(all)
+}
+
+async fn schedules_in_group(dfs: &Dfs, caller: &Caller) -> Result<BTreeMap<InodeId, ScheduleLock>> {
     match ask(dfs, caller, ProtectionRequest::Schedules).await {
         Ok(ProtectionReply::Schedules(list)) => Ok(list.into_iter().collect()),
         Ok(_) => Err(unexpected_answer("Schedules")),
@@ -69,7 +103,11 @@ pub async fn of_schedules(dfs: &Dfs, caller: &Caller) -> Result<BTreeMap<InodeId
 }
 
 async fn ask(dfs: &Dfs, caller: &Caller, request: ProtectionRequest) -> Result<ProtectionReply> {
-    match Box::pin(ask_leader(dfs, AddedRequest::Protection { request, caller: caller.clone() })).await? {
+    let may_span =
+        matches!(&request, ProtectionRequest::Change(change) if !matches!(change, ProtectionChange::File { .. }));
+    let attempt = if may_span { dfs.spanning_attempt(ATTEMPT).await? } else { ATTEMPT };
+    let request = AddedRequest::Protection { request, caller: caller.clone() };
+    match dfs.client.group.call(&request, attempt, dfs.client.deadline()).await? {
         AddedReply::Protection(reply) => Ok(reply),
         _ => Err(unexpected_answer("Protection")),
     }

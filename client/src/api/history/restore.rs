@@ -3,6 +3,7 @@
 //! Each run compares the trees again, so repeating an interrupted restore completes it.
 
 pub(super) mod attributes;
+mod boundaries;
 mod locked;
 mod plan;
 pub(crate) mod risks;
@@ -223,6 +224,7 @@ impl Restore {
         let differences = dfs.differences(&caller, purpose, &sides).await?;
         let mut restore =
             Restore { dfs: dfs.clone(), caller, place, source, purpose, sides, differences, backup: None, late };
+        restore.require_same_junctions()?;
         if purpose == Purpose::RestoreAsRoot {
             Box::pin(restore.add_other_versions()).await?;
         }

@@ -5,6 +5,7 @@ use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name};
 
 use super::{shown, unless_missing};
 use crate::api::dfs::Dfs;
+use crate::api::junctions::Paths;
 use crate::api::paths::components;
 use crate::error::{Error, Result};
 
@@ -23,7 +24,11 @@ pub struct Version {
 impl Dfs {
     /// Lists the snapshots of a path and of the directories above it, oldest first. The path need not exist any more.
     pub async fn snapshots_covering(&self, caller: &Caller, path: &[u8]) -> Result<Vec<Snapshot>> {
-        let (names, mut all) = (names_of(path)?, self.list_snapshots(caller, None).await?);
+        let (names, mut all) = (names_of(path)?, self.snapshots_in_group(caller, None).await?);
+        let paths = Box::pin(Paths::load(self, caller)).await?;
+        if let Some(group) = paths.group_of(&names) {
+            Box::pin(self.add_snapshots(caller, &paths, group, &mut all)).await?;
+        }
         all.retain(|snapshot| names_of(&snapshot.path).is_ok_and(|top| names.starts_with(&top)));
         Ok(all)
     }

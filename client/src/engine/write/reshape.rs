@@ -7,6 +7,7 @@ use std::sync::Arc;
 use dfs_proto::msg::meta::{Op, OpReply};
 use dfs_proto::{Caller, ErrorKind};
 
+use crate::config::group_of;
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
 use crate::engine::open::Handle;
@@ -76,12 +77,12 @@ impl Client {
             return Err(Error::new(ErrorKind::InvalidArgument, "the source and target ranges overlap"));
         }
         if left >= SHARE_MIN {
-            let shared = self.share(caller, &from.file, source_offset, to, offset, left).await?;
+            let shared = self.share(caller, from, source_offset, to, offset, left).await?;
             if shared > 0 {
                 return Ok(shared);
             }
             // What is copied byte by byte would make a hole real.
-            let data = self.seek_data(&from.file, source_offset).await?;
+            let data = from.client.seek_data(&from.file, source_offset).await?;
             // Not `end`: it may have been heard only now that somebody has cut the file.
             let data = data.unwrap_or_else(|| from.file.inner.lock().merged_attr().size_bytes);
             let hole = data.saturating_sub(source_offset).min(left);
@@ -97,12 +98,17 @@ impl Client {
     pub async fn share(
         self: &Arc<Self>,
         caller: &Caller,
-        from: &Arc<FileState>,
+        from: &Handle,
         source_offset: u64,
         to: &Arc<FileState>,
         offset: u64,
         len: u64,
     ) -> Result<u64> {
+        // A chunk belongs to one metadata group.
+        if group_of(&from.client.config.namenodes) != group_of(&self.config.namenodes) {
+            return Ok(0);
+        }
+        let from = &from.file;
         let deadline = self.deadline();
         // Only one of the two files is locked, so that copies to and fro do not wait for each other.
         let _alone = deadline.bound("waiting for writes to the file to finish", to.resize.write()).await?;
@@ -150,7 +156,7 @@ impl Client {
     ) -> Result<u64> {
         let mut done = 0;
         while done < len {
-            let bytes = self.read(from, source_offset + done, (len - done).min(UPLOAD_MAX) as usize).await?;
+            let bytes = from.client.read(from, source_offset + done, (len - done).min(UPLOAD_MAX) as usize).await?;
             let bytes = bytes.complete()?;
             if bytes.is_empty() {
                 break;

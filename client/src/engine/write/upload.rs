@@ -209,7 +209,7 @@ impl Client {
             let in_flight = match upload.lane {
                 Lane::Stream => {
                     // The other half of the buffer holds the bytes that wait for their commit.
-                    let window = file.stream.window.get_or_init(|| Window::new(self.writes.budget.max_bytes / 2));
+                    let window = file.stream.window.get_or_init(|| Window::new(self.writes.budget.max_bytes() / 2));
                     Some(window.take(upload.runs.iter().flatten().map(|bytes| bytes.len()).sum()).await)
                 }
                 Lane::Pack => None,

@@ -36,7 +36,13 @@ impl Dfs {
     /// Removes the S3 ACL of the file `have` unless `want` has the same. The leader decides, because only root sees it.
     pub(in crate::api::history) async fn end_later_acl(&self, caller: &Caller, have: &Attr, want: &Attr) -> Result<()> {
         let op = Op::RemoveXattr { inode: present(have.inode), name: XattrName::new(S3_ACL)? };
-        match self.client.mutate_qualified(caller, op, Some(Qualifier::Unshare { source: want.inode })).await {
+        match self
+            .at(have.inode)
+            .await?
+            .client
+            .mutate_qualified(caller, op, Some(Qualifier::Unshare { source: want.inode }))
+            .await
+        {
             Err(error) if error.kind == ErrorKind::Stale => Ok(()),
             ended => ended.map(drop),
         }

@@ -134,7 +134,11 @@ impl Applier<'_> {
             } else {
                 // A snapshot has the file, so the trash would only keep its space for longer.
                 let condition = Condition::Is { inode: present(base.inode), version: base.version };
-                self.dfs.mutate_at_leader(&ROOT, Op::UnlinkIf { parent, name, condition, skip_trash: true }).await?;
+                self.dfs
+                    .at(parent)
+                    .await?
+                    .mutate_at_leader(&ROOT, Op::UnlinkIf { parent, name, condition, skip_trash: true })
+                    .await?;
             }
         }
         if change.first(NEW).is_some() && !grows(change) { self.content.update(change, &base).await } else { Ok(()) }

@@ -88,6 +88,7 @@ impl<'a> Delta<'a> {
             (Delta { dfs, tops: [None, None], known: Known::default() }, Mutex::<Known>::default());
         for (side, top) in [(OLD, old), (NEW, new)] {
             let Some(top) = top else { continue };
+            dfs.require_one_group(&ROOT, top, "a mirror").await?;
             let top = TreeEntry { path: Vec::new(), parent: OUTSIDE, attr: dfs.getattr(&ROOT, top).await? };
             add(&mut known.lock().directories, side, top.clone());
             delta.tops[side] = Some(top);
@@ -190,7 +191,9 @@ impl<'a> Delta<'a> {
         let mut position = Some(None);
         while let Some(from) = position {
             let request = HistoryRequest::Differing { sides: [old.attr.inode, new.attr.inode], from };
-            let HistoryReply::Differing { sides, next } = self.dfs.client.history(&ROOT, request).await? else {
+            let HistoryReply::Differing { sides, next } =
+                self.dfs.at(new.attr.inode).await?.client.history(&ROOT, request).await?
+            else {
                 return Err(unexpected_answer("Differing"));
             };
             let mut page = Changes::new();

@@ -30,7 +30,7 @@ impl<'a> Paths<'a> {
             return self.dfs.getattr(&ROOT, self.top).await;
         }
         let (parent, name) = self.place(path).await?;
-        self.dfs.client.lookup(&ROOT, parent, &name).await
+        self.dfs.at(parent).await?.client.lookup(&ROOT, parent, &name).await
     }
 
     pub async fn is_directory(&self, path: &[u8]) -> Result<bool> {
@@ -49,7 +49,7 @@ impl<'a> Paths<'a> {
             let known = self.directories.lock().get(&key).copied();
             at = match known {
                 Some(inode) => inode,
-                None => self.dfs.client.lookup(&ROOT, at, &key.1).await?.inode,
+                None => self.dfs.at(at).await?.client.lookup(&ROOT, at, &key.1).await?.inode,
             };
             let mut directories = self.directories.lock();
             if directories.len() >= CACHED_MAX {
@@ -63,5 +63,5 @@ impl<'a> Paths<'a> {
 
 /// Unlike [`Dfs::lookup`], this does not find a directory's list of snapshots.
 pub(super) async fn entry(dfs: &Dfs, parent: InodeId, name: &Name) -> Result<Option<Attr>> {
-    unless_missing(dfs.client.lookup(&ROOT, parent, name).await)
+    unless_missing(dfs.at(parent).await?.client.lookup(&ROOT, parent, name).await)
 }

@@ -79,15 +79,17 @@ impl Dfs {
             differences.iter().filter(|it| it.data || it.before.is_none()).map(Difference::entry).collect();
         written.retain(|entry| entry.attr.kind == FileKind::File && entry.attr.mapped_bytes > 0);
         let mut found = Vec::new();
-        for page in written.chunks(UNREADABLE_MAX) {
-            let files = page.iter().map(|entry| entry.attr.inode).collect();
-            let reply = match self.client.history(caller, HistoryRequest::Unreadable { files }).await {
-                Err(error) if error.kind == ErrorKind::NotSupported => break,
-                reply => reply?,
-            };
-            let HistoryReply::Unreadable(files) = reply else { return Err(unexpected_answer("Unreadable")) };
-            let damaged = page.iter().filter(|entry| files.contains(&entry.attr.inode));
-            found.extend(damaged.map(|entry| (RestoreRisk::Damaged, entry.path.clone())));
+        for (dfs, written) in self.by_group(written, |entry| entry.attr.inode).await? {
+            for page in written.chunks(UNREADABLE_MAX) {
+                let files = page.iter().map(|entry| entry.attr.inode).collect();
+                let reply = match dfs.client.history(caller, HistoryRequest::Unreadable { files }).await {
+                    Err(error) if error.kind == ErrorKind::NotSupported => break,
+                    reply => reply?,
+                };
+                let HistoryReply::Unreadable(files) = reply else { return Err(unexpected_answer("Unreadable")) };
+                let damaged = page.iter().filter(|entry| files.contains(&entry.attr.inode));
+                found.extend(damaged.map(|entry| (RestoreRisk::Damaged, entry.path.clone())));
+            }
         }
         Ok(found)
     }

@@ -58,7 +58,7 @@ impl Selection<'_> {
     /// `InvalidArgument` if the feed does not reach back to the snapshot, and `NotFound` if it has no selected change.
     pub async fn preview(&self, dfs: &Dfs, caller: &Caller) -> Result<SelectiveUndo> {
         let (current, source) = self.tops(dfs, caller).await?;
-        let late = dfs.flush_for(caller, Some(current.unwrap_or(InodeId::ROOT)), source).await?;
+        let late = dfs.flush_for(caller, Some(current.unwrap_or(present(source))), source).await?;
         Box::pin(self.plan(dfs, caller, (current, source), late)).await
     }
 
@@ -88,6 +88,15 @@ impl Selection<'_> {
             return Err(Error::new(ErrorKind::NotADirectory, "only a directory can be undone by client")
                 .with_hint("check a file with `dfs blame`, and restore it with `dfs snapshot restore`"));
         }
+        for top in current.iter().chain([&source]) {
+            dfs.require_one_group(caller, top.inode, "an undo by client").await?;
+        }
+        let group = dfs.at(current.as_ref().unwrap_or(&source).inode).await?.group_id();
+        if dfs.at(self.since.directory).await?.group_id() != group {
+            let text = format!("snapshot `{}` is not in the change feed of metadata group {group}", self.since.name);
+            return Err(Error::new(ErrorKind::InvalidArgument, text)
+                .with_hint("choose a snapshot of the junction, or of a directory below it"));
+        }
         Ok((current.map(|attr| attr.inode), source.inode))
     }
 
@@ -100,7 +109,7 @@ impl Selection<'_> {
     ) -> Result<SelectiveUndo> {
         let caller = Restore::planning_caller(dfs, caller).await?;
         let place = dfs.target_place(&caller, self.path).await?;
-        let mut trail = self.read_feed(dfs, [current.unwrap_or(source), source].map(present)).await?;
+        let mut trail = self.read_feed(dfs.at(source).await?, [current.unwrap_or(source), source].map(present)).await?;
         let mut sides = list_both(dfs, &caller, current, source).await?;
         dfs.match_by_name(&caller, PURPOSE, &mut sides).await?;
         let differences = dfs.differences(&caller, PURPOSE, &sides).await?;
@@ -110,7 +119,7 @@ impl Selection<'_> {
         let (entries, conflicts) = merge::merge(&sides, &differences, &trail);
         sides[1].entries = entries;
         let restore = Restore::of_sides(dfs, caller, PURPOSE, place, source, sides, late).await?;
-        let session = dfs.client.session(dfs.client.deadline()).await?.id();
+        let session = dfs.lock_session_for(source).await?;
         Ok(SelectiveUndo { restore, conflicts, late, session })
     }
 

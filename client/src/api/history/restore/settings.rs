@@ -54,10 +54,21 @@ impl<'a> Settings<'a> {
     }
 
     async fn send(&mut self, directories: &[(InodeId, &'a TreeEntry)], with_quota: bool) -> Result<()> {
+        for (dfs, mut own) in self.dfs.by_group(directories.to_vec(), |(target, _)| *target).await? {
+            // A leader cannot read the settings in another group's snapshot.
+            let foreign =
+                own.extract_if(.., |(_, entry)| self.dfs.local(entry.attr.inode).group_id() != dfs.group_id());
+            self.incomplete.extend(foreign.map(|(_, entry)| entry.path.clone()));
+            self.send_to(dfs, &own, with_quota).await?;
+        }
+        Ok(())
+    }
+
+    async fn send_to(&mut self, dfs: &Dfs, directories: &[(InodeId, &'a TreeEntry)], with_quota: bool) -> Result<()> {
         for page in directories.chunks(QUOTA_DIRECTORIES_MAX) {
             let pairs = page.iter().map(|(target, entry)| (entry.attr.inode, *target)).collect();
             let request = QuotaRequest::RestoreSettings { pairs, with_quota };
-            let (lack_quota, incomplete) = match self.dfs.client.ask_about_quotas(self.caller, request).await {
+            let (lack_quota, incomplete) = match dfs.client.ask_about_quotas(self.caller, request).await {
                 Ok(QuotaReply::Restored { lack_quota, incomplete }) => (lack_quota, incomplete),
                 Ok(_) => return Err(unexpected_answer("RestoreSettings")),
                 // Snapshots record no settings until the upgrade is finalized.

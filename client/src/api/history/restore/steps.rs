@@ -90,7 +90,10 @@ impl<'a> Restorer<'a> {
                 // In the trash, its owner could read an old version whatever the permissions of its key.
                 ((parent, name), _) if entry.path.split(|byte| *byte == b'/').any(|above| above == S3_HISTORY) => {
                     let condition = Condition::Is { inode, version: attr.version };
-                    dfs.mutate_at_leader(caller, Op::UnlinkIf { parent, name, condition, skip_trash: true }).await?;
+                    dfs.at(parent)
+                        .await?
+                        .mutate_at_leader(caller, Op::UnlinkIf { parent, name, condition, skip_trash: true })
+                        .await?;
                 }
                 ((parent, name), _) => dfs.unlink_if(caller, parent, &name, inode, attr.version).await?,
             },
@@ -209,8 +212,8 @@ pub async fn fill(dfs: &Dfs, caller: &Caller, file: &File, want: &Attr) -> Resul
     }
     let mut at = 0;
     while at < want.size_bytes {
-        let (from, to, left) = (&source.handle.file, &file.handle.file, want.size_bytes - at);
-        let done = match dfs.client.share(caller, from, at, to, at, left).await? {
+        let (from, to, left) = (&source.handle, &file.handle.file, want.size_bytes - at);
+        let done = match file.handle.client.share(caller, from, at, to, at, left).await? {
             0 => file.copy_from(caller, &source, at, at, left).await?,
             shared => shared,
         };

@@ -1,0 +1,186 @@
+//! Adds, removes and lists junctions: the directories that are assigned to another metadata group.
+
+mod paths;
+mod policies;
+mod removal;
+
+use std::time::Duration;
+
+use dfs_proto::internal::groups::GroupId;
+use dfs_proto::internal::junctions::{self as wire, JunctionId, JunctionReply, JunctionRequest};
+use dfs_proto::internal::{AddedReply, AddedRequest};
+use dfs_proto::msg::backup::BackupManifest;
+use dfs_proto::msg::history::listed_directory;
+use dfs_proto::{Attr, Caller, ErrorKind, InodeId, Name};
+
+pub use self::paths::Paths;
+pub use crate::api::crossing::closed_directory;
+use crate::api::dfs::Dfs;
+use crate::api::paths::shown;
+use crate::cluster::leader::ATTEMPT;
+use crate::deadline::Deadline;
+use crate::error::{Error, Result, unexpected_answer};
+
+/// Longer than the coordinator of a transaction waits for votes.
+const TRANSACTION: Duration = Duration::from_secs(45);
+
+/// A directory in a group other than group 0.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Junction {
+    /// Absolute from [`list`], and relative from [`below`].
+    pub path: Vec<u8>,
+    /// The group that has the directory.
+    pub group: GroupId,
+    /// The directory.
+    pub target: InodeId,
+}
+
+/// Whether an inode that this client has returned is a junction.
+pub fn is_junction(dfs: &Dfs, inode: InodeId) -> bool {
+    dfs.stub_before(inode).is_some()
+}
+
+/// Creates a directory in `group`. Needs an administrator's certificate.
+pub async fn add(
+    dfs: &Dfs,
+    caller: &Caller,
+    parent: InodeId,
+    name: &Name,
+    group: GroupId,
+    mode: u16,
+    umask: u16,
+) -> Result<Attr> {
+    let (caller, name, group, mark) = (caller.clone(), name.clone(), group.index() as u8, rand::random());
+    create(dfs, parent, JunctionRequest::Add { caller, parent, name, group, mode, umask, mark }).await
+}
+
+/// Gives a name to a target that has no stub. Needs an administrator's certificate.
+pub async fn attach(dfs: &Dfs, caller: &Caller, parent: InodeId, name: &Name, target: InodeId) -> Result<Attr> {
+    let junction = JunctionId::of_target(target).ok_or_else(not_a_junction)?;
+    dfs.access(caller, parent, removal::WRITE | removal::SEARCH).await?;
+    create(dfs, parent, JunctionRequest::Attach { parent, name: name.clone(), junction }).await
+}
+
+async fn create(dfs: &Dfs, parent: InodeId, request: JunctionRequest) -> Result<Attr> {
+    let group = dfs.at(parent).await?.group_id();
+    if !group.is_first() {
+        let text = format!("junctions cannot be nested: the parent directory is in metadata group {group}");
+        return Err(Error::new(ErrorKind::InvalidArgument, text));
+    }
+    let JunctionReply::Added(id) = ask(dfs, request).await? else { return Err(unexpected_answer("a new junction")) };
+    dfs.getattr(&Caller::ROOT, id.target()).await
+}
+
+/// Removes an empty junction, or one whose target is missing.
+pub async fn remove(dfs: &Dfs, caller: &Caller, parent: InodeId, name: &Name) -> Result<()> {
+    let junction = dfs.junction_at(caller, parent, name).await?.ok_or_else(not_a_junction)?;
+    dfs.remove_junction(caller, junction).await
+}
+
+/// [`Dfs::begin_backup`] in all groups at one instant, with a location for each. After an error, pins may remain.
+pub async fn begin_backup(dfs: &Dfs, name: &str, locations: Vec<String>) -> Result<Vec<BackupManifest>> {
+    let groups = locations.len();
+    match ask(dfs, JunctionRequest::BeginBackup { name: name.to_owned(), locations }).await? {
+        JunctionReply::Begun(manifests) if manifests.len() == groups => Ok(manifests),
+        _ => Err(unexpected_answer("BeginBackup")),
+    }
+}
+
+/// Lists all junctions by path. It asks only group 0.
+pub async fn list(dfs: &Dfs) -> Result<Vec<Junction>> {
+    let mut all = below(dfs, &Caller::ROOT, dfs.root().await?).await?;
+    all.iter_mut().for_each(|junction| junction.path.insert(0, b'/'));
+    Ok(all)
+}
+
+/// Lists the junctions below a directory, which can be in a snapshot.
+///
+/// # Errors
+/// `AccessDenied` if the caller cannot reach one of them.
+pub async fn below(dfs: &Dfs, caller: &Caller, directory: InodeId) -> Result<Vec<Junction>> {
+    let mut all = Vec::new();
+    for wire::Junction { id, path, .. } in dfs.junctions_below(caller, directory).await? {
+        let path =
+            path.ok_or_else(|| Error::new(ErrorKind::AccessDenied, "permission denied on the way to a junction"))?;
+        all.push(Junction { path, group: id.group(), target: target_below(directory, id) });
+    }
+    all.sort_by(|a, b| a.path.cmp(&b.path));
+    Ok(all)
+}
+
+/// The target in the same snapshot as the directory.
+pub(super) fn target_below(directory: InodeId, junction: JunctionId) -> InodeId {
+    directory.snapshot().map_or(junction.target(), |(snapshot, _)| junction.target().in_snapshot(snapshot))
+}
+
+impl Dfs {
+    pub(super) async fn junctions_below(&self, caller: &Caller, below: InodeId) -> Result<Vec<wire::Junction>> {
+        let may_have_any =
+            self.is_routing() && GroupId::of_inode(below).is_first() && listed_directory(below).is_none();
+        if !may_have_any || !self.has_groups().await? {
+            return Ok(Vec::new());
+        }
+        let (mut all, mut position) = (Vec::new(), Some(JunctionId(0)));
+        while let Some(from) = position {
+            match Box::pin(ask(self, JunctionRequest::List { caller: caller.clone(), below, from })).await? {
+                JunctionReply::List { list, next } if next.is_none_or(|next| next > from) => {
+                    all.extend(list);
+                    position = next;
+                }
+                _ => return Err(unexpected_answer("the list of junctions")),
+            }
+        }
+        Ok(all)
+    }
+
+    async fn has_groups(&self) -> Result<bool> {
+        Ok(self.knows_groups() || !Box::pin(self.list_groups(None)).await?.is_empty())
+    }
+
+    /// The time for one attempt at a request that needs a transaction if its tree has a junction.
+    pub(super) async fn spanning_attempt(&self, usual: Duration) -> Result<Duration> {
+        Ok(if self.has_groups().await? { TRANSACTION } else { usual })
+    }
+
+    /// Fails if a junction lies below the directory. `feature` is the subject of the message.
+    pub(super) async fn require_one_group(&self, caller: &Caller, directory: InodeId, feature: &str) -> Result<()> {
+        let Some(junction) = self.junctions_below(caller, directory).await?.into_iter().next() else { return Ok(()) };
+        let which = junction.path.map_or_else(|| "a directory".into(), |path| format!("`{}`", shown(&path)));
+        let text = format!(
+            "{feature} covers one metadata group, but {which} in this tree is a junction to group {}",
+            junction.id.group()
+        );
+        Err(Error::new(ErrorKind::InvalidArgument, text)
+            .with_hint("use it on each junction, and on directories without one; `dfs junction list` shows them"))
+    }
+
+    async fn junction_at(&self, caller: &Caller, parent: InodeId, name: &Name) -> Result<Option<JunctionId>> {
+        let stored = self.at(parent).await?.client.lookup(caller, parent, name).await?.inode;
+        Ok(self
+            .target_behind(stored)
+            .await?
+            .filter(|target| target.snapshot().is_none())
+            .and_then(JunctionId::of_target))
+    }
+}
+
+async fn ask(dfs: &Dfs, request: JunctionRequest) -> Result<JunctionReply> {
+    let (attempt, deadline) = match request {
+        JunctionRequest::Add { .. }
+        | JunctionRequest::Attach { .. }
+        | JunctionRequest::Remove { .. }
+        | JunctionRequest::BeginBackup { .. } => {
+            (TRANSACTION, Deadline::after(TRANSACTION.max(dfs.client.options.op_deadline)))
+        }
+        _ => (ATTEMPT, dfs.client.deadline()),
+    };
+    dfs.client.send_queued().await?;
+    match dfs.client.group.call(&AddedRequest::Junctions(request), attempt, deadline).await? {
+        AddedReply::Junctions(reply) => Ok(reply),
+        _ => Err(unexpected_answer("a request about junctions")),
+    }
+}
+
+fn not_a_junction() -> Error {
+    Error::new(ErrorKind::InvalidArgument, "not a junction")
+}

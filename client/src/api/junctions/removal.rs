@@ -1,0 +1,145 @@
+//! Removes junctions and the trees around them. It also makes the permission checks that need both groups, because a stub
+//! has neither the owner nor the mode of its target.
+
+use std::collections::BTreeSet;
+
+use dfs_proto::internal::groups::GroupId;
+use dfs_proto::internal::junctions::{JunctionId, JunctionRequest};
+use dfs_proto::{Attr, Caller, ErrorKind, InodeId, Name, XattrName};
+use futures::future::BoxFuture;
+use futures::{StreamExt, TryStreamExt, stream};
+
+use crate::api::dfs::Dfs;
+use crate::api::history::protection;
+use crate::api::trees::RemoveOptions;
+use crate::error::{Error, Result};
+use crate::files::entries::Entries;
+use crate::files::reserved::{HDFS_SNAPSHOTTABLE_MARK, Purpose};
+
+pub(super) const WRITE: u8 = 2;
+pub(super) const SEARCH: u8 = 1;
+const STICKY: u16 = 0o1000;
+
+/// The entries of a junction that are being removed at one time.
+const PARALLEL: usize = 16;
+
+impl Dfs {
+    /// Continues an `rmdir` that the leader has refused.
+    pub(in crate::api) async fn rmdir_junction(
+        &self,
+        caller: &Caller,
+        parent: InodeId,
+        name: &Name,
+        refusal: Error,
+    ) -> Result<()> {
+        if refusal.kind != ErrorKind::CrossQuota {
+            return Err(refusal);
+        }
+        let junction = self.junction_at(caller, parent, name).await?.ok_or(refusal)?;
+        self.remove_junction(caller, junction).await
+    }
+
+    pub(super) async fn remove_junction(&self, caller: &Caller, junction: JunctionId) -> Result<()> {
+        self.at(junction.target()).await?.client.send_queued().await?;
+        super::ask(self, JunctionRequest::Remove { caller: caller.clone(), junction }).await.map(drop)
+    }
+
+    async fn require_removable(&self, caller: &Caller, parent: InodeId, inode: InodeId) -> Result<()> {
+        self.access(caller, parent, WRITE | SEARCH).await?;
+        let directory = self.getattr(caller, parent).await?;
+        if directory.mode & STICKY == 0
+            || [0, directory.uid, self.getattr(caller, inode).await?.uid].contains(&caller.uid)
+        {
+            return Ok(());
+        }
+        Err(Error::new(ErrorKind::NotPermitted, "only its owner can remove an entry of a sticky directory"))
+    }
+
+    /// Whether a rename out of this directory needs [`Dfs::require_movable`].
+    pub(in crate::api) fn may_move_junction(&self, caller: &Caller, parent: InodeId) -> bool {
+        caller.uid != 0 && self.knows_groups() && GroupId::of_inode(parent).is_first()
+    }
+
+    pub(in crate::api) async fn require_movable(
+        &self,
+        caller: &Caller,
+        (parent, name): (InodeId, &Name),
+        to: InodeId,
+    ) -> Result<()> {
+        let junction = match self.junction_at(caller, parent, name).await {
+            Ok(Some(junction)) => junction,
+            Err(error) if error.kind.retryable() => return Err(error),
+            // The rename reports other errors in their usual order.
+            _ => return Ok(()),
+        };
+        self.require_removable(caller, parent, junction.target()).await?;
+        if parent == to { Ok(()) } else { self.access(caller, junction.target(), WRITE).await }
+    }
+
+    /// Empties and removes the junctions at or below `top`, unless a part of the tree must stay. The caller has checked
+    /// the permissions of all other entries.
+    pub(in crate::api) fn remove_junctions<'a>(
+        &'a self,
+        caller: &'a Caller,
+        top: &'a Attr,
+        skip_trash: bool,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let junctions = self.junctions_below(caller, self.as_entry(top).inode).await?;
+            let mut tops = Vec::new();
+            for junction in &junctions {
+                self.require_removable(caller, junction.parent, junction.id.target()).await?;
+                tops.push(junction.id.target());
+            }
+            if !protection::of_files(self, caller, &tops).await?.is_empty() {
+                return Err(Error::new(ErrorKind::NotPermitted, "the tree contains a file with a lock or a hold"));
+            }
+            for (dfs, targets) in self.by_group(tops, |target| *target).await? {
+                dfs.unrouted().require_no_hdfs_snapshots(&targets).await?;
+            }
+            for junction in junctions {
+                self.empty(caller, junction.id.target(), RemoveOptions { skip_trash, wait: true }).await?;
+                self.remove_junction(caller, junction.id).await?;
+            }
+            Ok(())
+        })
+    }
+
+    /// The leader would refuse such a directory only when the removal reaches it.
+    async fn require_no_hdfs_snapshots(&self, targets: &[InodeId]) -> Result<()> {
+        let mut directories = BTreeSet::new();
+        for snapshot in self.list_snapshots(&Caller::ROOT, None).await? {
+            let junction = snapshot.path.split(|byte| *byte == b'/').nth(1).and_then(JunctionId::of_target_name);
+            if !snapshot.directory_removed && junction.is_some_and(|id| targets.contains(&id.target())) {
+                directories.insert(snapshot.directory);
+            }
+        }
+        for directory in directories {
+            match self.get_xattr(&Caller::ROOT, directory, &XattrName::new(HDFS_SNAPSHOTTABLE_MARK)?).await {
+                Err(error) if matches!(error.kind, ErrorKind::NoAttribute | ErrorKind::Stale) => {}
+                Err(error) => return Err(error),
+                Ok(_) => {
+                    let text = "a snapshottable directory in the tree has snapshots; remove them first";
+                    return Err(Error::new(ErrorKind::NotEmpty, text));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn empty(&self, caller: &Caller, directory: InodeId, options: RemoveOptions) -> Result<()> {
+        let mut entries = Entries::read(self, caller, directory, Purpose::All, false);
+        while let Some(page) = entries.next().await? {
+            let removals = stream::iter(page).map(Ok).try_for_each_concurrent(PARALLEL, |entry| async move {
+                let removed = match entry.kind == dfs_proto::FileKind::Directory || options.skip_trash {
+                    true => self.remove_tree_with(caller, directory, &entry.name, options).await,
+                    // The trash keeps a listed file at any age, as it does in a removed tree.
+                    false => self.unlink(caller, directory, &entry.name).await.map(drop),
+                };
+                removed.or_else(|error| if error.kind == ErrorKind::NotFound { Ok(()) } else { Err(error) })
+            });
+            removals.await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,197 @@
+//! Chooses the client of the metadata group that has an inode, a chunk or a session. See `client/ROUTER.md`.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use dfs_proto::internal::groups::{GROUPS_MAX, GroupId};
+use dfs_proto::{Caller, ChunkId, ErrorKind, InodeId, Name, SessionId};
+use futures::future::{BoxFuture, join_all};
+use parking_lot::Mutex;
+
+use crate::api::dfs::Dfs;
+use crate::api::groups::others;
+use crate::config::{ClusterConfig, NodeAddr, group_of};
+use crate::engine::client::Client;
+use crate::error::{Error, Result};
+
+type Setup = Box<dyn Fn(&Arc<Client>) + Send + Sync>;
+
+/// The clients of the groups other than group 0.
+#[derive(Default)]
+pub(crate) struct Router {
+    handles: [OnceLock<Dfs>; GROUPS_MAX],
+    /// What each new client gets before its first use, by purpose. The lock also orders the creation of clients.
+    setups: Mutex<Vec<(&'static str, Setup)>>,
+    /// The directory and the name at which each stub was last found.
+    pub(super) places: Mutex<BTreeMap<InodeId, (InodeId, Name)>>,
+    /// No group is ever removed.
+    has_groups: AtomicBool,
+    /// Group 0 has used inode numbers beyond its range, so the cluster can never get another group.
+    is_alone: AtomicBool,
+}
+
+/// Session IDs have their group where chunk IDs do.
+pub(crate) fn group_of_session(session: SessionId) -> GroupId {
+    GroupId::of_chunk(ChunkId(session.0))
+}
+
+impl Dfs {
+    /// `None` for a handle of one group, and if inode numbers do not name groups.
+    fn routing(&self) -> Option<&Router> {
+        self.router.as_deref().filter(|router| !router.is_alone.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn is_routing(&self) -> bool {
+        self.routing().is_some()
+    }
+
+    /// Whether this client crosses junctions, and has seen that the cluster has several groups.
+    pub(crate) fn knows_groups(&self) -> bool {
+        self.routing().is_some_and(|router| router.has_groups.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn group_id(&self) -> GroupId {
+        group_of(&self.client.config.namenodes)
+    }
+
+    /// A handle of this client's own group, which crosses no junction.
+    pub(crate) fn unrouted(&self) -> Dfs {
+        Dfs { client: self.client.clone(), router: None }
+    }
+
+    fn existing(&self, group: GroupId) -> Option<&Dfs> {
+        match self.routing().filter(|_| !group.is_first()) {
+            Some(router) => router.handles[group.index()].get(),
+            None => Some(self),
+        }
+    }
+
+    /// The `Dfs` whose client serves the inode. That is `self` for group 0.
+    pub(crate) async fn at(&self, inode: InodeId) -> Result<&Dfs> {
+        let group = GroupId::of_inode(inode);
+        match self.existing(group) {
+            Some(dfs) => Ok(dfs),
+            None => self.discover(group, Some(inode)).await,
+        }
+    }
+
+    /// As `at`, for two inodes that one command must change.
+    pub(crate) async fn at_both(&self, first: InodeId, second: InodeId) -> Result<&Dfs> {
+        let (from, to) = (self.at(first).await?, self.at(second).await?);
+        if Arc::ptr_eq(&from.client, &to.client) {
+            return Ok(from);
+        }
+        let (from, to) = (from.group_id(), to.group_id());
+        let text = format!("the source is in metadata group {from}, and the destination is in group {to}");
+        Err(Error::new(ErrorKind::CrossQuota, text).with_hint("copy the data instead"))
+    }
+
+    pub(crate) async fn in_group(&self, group: GroupId) -> Result<&Dfs> {
+        match self.existing(group) {
+            Some(dfs) => Ok(dfs),
+            None => self.discover(group, None).await,
+        }
+    }
+
+    /// As `at`, for local state. If the group has no client yet, it returns one that knows nothing of the inode.
+    pub(crate) fn local(&self, inode: InodeId) -> &Dfs {
+        self.existing(GroupId::of_inode(inode)).unwrap_or(self)
+    }
+
+    pub(crate) fn of_session(&self, session: SessionId) -> &Dfs {
+        self.existing(group_of_session(session)).unwrap_or(self)
+    }
+
+    /// Sorts items by the group of their inodes, and keeps their order within each.
+    pub(crate) async fn by_group<T>(&self, items: Vec<T>, inode: fn(&T) -> InodeId) -> Result<Vec<(&Dfs, Vec<T>)>> {
+        let mut parts = BTreeMap::new();
+        for item in items {
+            let dfs = self.at(inode(&item)).await?;
+            parts.entry(dfs.group_id()).or_insert((dfs, Vec::new())).1.push(item);
+        }
+        Ok(parts.into_values().collect())
+    }
+
+    /// Whether the key is valid only in group 0, because no other group can check its restrictions.
+    pub(crate) async fn is_confined(&self) -> Result<bool> {
+        Ok(self.scope().await?.is_confined())
+    }
+
+    /// Asks group 0 for the other groups. If there is none although it has the inode `beyond`, whose number is outside
+    /// its range, this client stops routing.
+    pub(crate) async fn list_groups(&self, beyond: Option<InodeId>) -> Result<Vec<ClusterConfig>> {
+        let Some(router) = self.routing() else { return Ok(Vec::new()) };
+        let groups = others(self).await?;
+        if !groups.is_empty() {
+            router.has_groups.store(true, Ordering::Relaxed);
+        } else if let Some(inode) = beyond
+            && self.client.getattr(&Caller::ROOT, inode).await.is_ok()
+        {
+            router.is_alone.store(true, Ordering::Relaxed);
+        }
+        Ok(groups)
+    }
+
+    fn discover(&self, group: GroupId, inode: Option<InodeId>) -> BoxFuture<'_, Result<&Dfs>> {
+        Box::pin(async move {
+            let groups = self.list_groups(inode).await?;
+            match groups.into_iter().find(|config| group_of(&config.namenodes) == group) {
+                Some(_) if self.is_confined().await? => Err(confined(group)),
+                Some(config) => Ok(self.join(config.namenodes)),
+                // Group 0 has the inode, or reports that it does not exist.
+                None if inode.is_some() => Ok(self),
+                None => Err(Error::new(ErrorKind::NotFound, format!("the cluster has no metadata group {group}"))),
+            }
+        })
+    }
+
+    /// Creates the client of the group with these namenodes, unless it exists. It sends no request.
+    pub(crate) fn join(&self, namenodes: Vec<NodeAddr>) -> &Dfs {
+        let Some(router) = &self.router else { return self };
+        let setups = router.setups.lock();
+        router.has_groups.store(true, Ordering::Relaxed);
+        router.handles[group_of(&namenodes).index()].get_or_init(|| {
+            let client = self.client.for_group(namenodes);
+            setups.iter().for_each(|(_, setup)| setup(&client));
+            let share = client.options.dirty_max_bytes / (self.group_clients().count() + 1);
+            self.group_clients().chain([&client]).for_each(|client| client.writes.shrink_buffer(share));
+            Dfs { client, router: None }
+        })
+    }
+
+    /// This group, and the others in which the key is valid.
+    pub(crate) async fn all_groups(&self) -> Result<Vec<&Dfs>> {
+        let others = if self.is_confined().await? { Vec::new() } else { Box::pin(self.list_groups(None)).await? };
+        Ok([self].into_iter().chain(others.into_iter().map(|config| self.join(config.namenodes))).collect())
+    }
+
+    /// The clients that exist, beginning with this group's.
+    pub(crate) fn group_clients(&self) -> std::vec::IntoIter<&Arc<Client>> {
+        let others = self.router.iter().flat_map(|router| &router.handles).filter_map(OnceLock::get);
+        [self].into_iter().chain(others).map(|dfs| &dfs.client).collect::<Vec<_>>().into_iter()
+    }
+
+    /// Runs `work` for all existing clients at once, so that a silent group holds up no other. Returns the first error.
+    pub(crate) async fn on_all<'a, F>(&'a self, work: impl FnMut(&'a Arc<Client>) -> F) -> Result<()>
+    where
+        F: Future<Output = Result<()>>,
+    {
+        join_all(self.group_clients().map(work)).await.into_iter().collect()
+    }
+
+    /// Applies `setup` to the existing clients. Later ones get the first setup of each `purpose`.
+    pub(crate) fn set_up(&self, purpose: &'static str, setup: impl Fn(&Arc<Client>) + Send + Sync + 'static) {
+        let setups = self.router.as_ref().map(|router| router.setups.lock());
+        self.group_clients().for_each(&setup);
+        if let Some(mut setups) = setups.filter(|setups| setups.iter().all(|(known, _)| *known != purpose)) {
+            setups.push((purpose, Box::new(setup)));
+        }
+    }
+}
+
+fn confined(group: GroupId) -> Error {
+    let text =
+        format!("permission denied: a key with a subtree or a user mapping is not valid in metadata group {group}");
+    Error::new(ErrorKind::AccessDenied, text)
+}
