@@ -3,6 +3,7 @@
 //! The mount is made as an administrator makes it: by `mount -t dfs`, with options as in fstab.
 
 mod everyday;
+mod junction;
 mod load;
 mod parallel;
 mod python;
@@ -44,6 +45,9 @@ pub struct Options {
     /// Keep replacing the mount's worker; without --only, run fsx, fio, SQLite and git
     #[arg(long, value_name = "HOW")]
     restart: Option<Restart>,
+    /// Run each program in a junction to a second metadata group
+    #[arg(long)]
+    second_group: bool,
 }
 
 /// Where a program runs, and what it may use.
@@ -63,7 +67,7 @@ struct Place<'a> {
 type Check = fn(&Place) -> Result<String>;
 
 /// In this order. The last one leaves a namenode dead.
-const CHECKS: [(&str, Check); 18] = [
+const CHECKS: [(&str, Check); 19] = [
     ("git", everyday::git),
     ("cargo", everyday::cargo_build),
     ("tar", everyday::tar),
@@ -80,6 +84,7 @@ const CHECKS: [(&str, Check); 18] = [
     ("python", python::own_tests),
     ("mpi", parallel::jobs),
     ("pjdfstest", suites::pjdfstest),
+    ("junction", junction::boundary),
     ("fsck", fsck),
     // pjdfstest again; a short name, because it becomes part of the paths of sockets, which have 108 bytes.
     ("degraded", suites::pjdfstest_with_a_namenode_down),
@@ -92,17 +97,24 @@ pub fn run(options: &Options) -> Result<()> {
 
 /// Runs the named programs, or all of them if `only` is empty.
 pub fn run_named(program: &Path, only: &[&str]) -> Result<()> {
-    run_with(program, only, None)
+    run_with(program, only, None, false)
 }
 
 pub fn run_under_restarts(program: &Path) -> Result<()> {
-    [Restart::HandOver, Restart::Kill].into_iter().try_for_each(|how| run_with(program, &[], Some(how)))
+    [Restart::HandOver, Restart::Kill].into_iter().try_for_each(|how| run_with(program, &[], Some(how), false))
 }
 
-fn run_with(program: &Path, only: &[&str], restart: Option<Restart>) -> Result<()> {
+pub fn run_in_second_group(program: &Path) -> Result<()> {
+    run_with(program, &["pjdfstest", "junction", "fsck"], None, true)
+}
+
+fn run_with(program: &Path, only: &[&str], restart: Option<Restart>, second_group: bool) -> Result<()> {
     let fsx_operations = suites::FSX_OPERATIONS;
     let (mount_options, only) = (Vec::new(), only.iter().map(|name| (*name).to_owned()).collect());
-    run_on(program, &Options { program: None, mount_options, only, fsx_operations, kill_datanodes: false, restart })
+    run_on(
+        program,
+        &Options { program: None, mount_options, only, fsx_operations, kill_datanodes: false, restart, second_group },
+    )
 }
 
 fn run_on(program: &Path, options: &Options) -> Result<()> {
@@ -127,14 +139,16 @@ fn on_a_mount(program: &Path, options: &Options, dir: &Path) -> Result<()> {
     let (mount, logs) = (dir.join("mount"), dir.join("logs"));
     fs::create_dir_all(&mount)?;
     fs::create_dir_all(&logs)?;
+    let has_groups = options.second_group || options.only.iter().any(|name| name == "junction");
+    let extra = if has_groups { vec!["--groups=2".to_owned()] } else { Vec::new() };
     // With a mount that may be killed, as mounts are by default.
-    let layout = Layout { mounts: vec![dir.join("own")], mount_options: Vec::new(), ..Layout::default() };
+    let layout = Layout { mounts: vec![dir.join("own")], mount_options: Vec::new(), extra, ..Layout::default() };
     let cluster = Cluster::up(program, &dir.join("data"), layout).context("start the cluster")?;
     let _helper = MountHelper::install(program)?;
     let mounted = Mounted::new(&cluster, mount, &options.mount_options, &logs)?;
     for (name, check) in CHECKS {
         let is_default = options.only.is_empty() && (options.restart.is_none() || restarts::PROGRAMS.contains(&name));
-        if !is_default && options.only.iter().all(|only| only != name) {
+        if !is_default && options.only.iter().all(|only| only != name) || name == "junction" && !has_groups {
             continue;
         }
         let place = Place {
@@ -145,7 +159,11 @@ fn on_a_mount(program: &Path, options: &Options, dir: &Path) -> Result<()> {
             options,
             mounted: &mounted,
         };
-        fs::create_dir(&place.dir)?;
+        if options.second_group && name != "junction" {
+            cluster.run(["junction", "add", &format!("/{name}"), "--group", "1"])?;
+        } else {
+            fs::create_dir(&place.dir)?;
+        }
         fs::create_dir_all(&place.local)?;
         let start = Instant::now();
         let said = restarts::run(name, check, &place).with_context(|| format!("{name} on the mount"))?;

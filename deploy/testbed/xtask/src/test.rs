@@ -84,7 +84,7 @@ const LONG_TESTS: &[&str] = &[
 const CLUSTERS_AT_ONCE: usize = 3;
 
 /// The programs that run on a mount without `--long`.
-const SHORT_PROGRAMS: [&str; 5] = ["tar", "rsync", "sqlite-wal", "pjdfstest", "fsck"];
+const SHORT_PROGRAMS: [&str; 6] = ["tar", "rsync", "sqlite-wal", "pjdfstest", "junction", "fsck"];
 
 const MODEL_TEST: &str = "model::runner::the_cluster_agrees_with_the_model";
 
@@ -232,6 +232,7 @@ fn run_steps(options: &Options, progress: &Progress, steps: &mut Steps) -> Resul
         let fuzz = |target| progress.once(&format!("fuzz target {target}"), || fuzz::run_briefly(target));
         steps.check("fuzz targets", || all(fuzz::TARGETS.map(fuzz)))?;
         check_once(steps, "programs under restarts", &|| programs::run_under_restarts(&program))?;
+        check_once(steps, "programs in a second group", &|| programs::run_in_second_group(&program))?;
         check_once(steps, "services under systemd", &|| systemd::run_units(&program))?;
         check_once(steps, "chart in Kubernetes", &|| kubernetes::run_chart(&program))?;
         check_once(steps, "workflows", &crate::release::check_workflows)?;

@@ -4,6 +4,8 @@
 //! * `faults`: partitions, slow links and stopped nodes.
 //! * `model`: the seeded test of all features together.
 //! * `groups`: metadata groups that share the datanodes.
+//! * `transactions`: the two-phase commit between groups, and how groups scale.
+//! * `moves`: moves between groups.
 //! * `resuming`: long operations that continue after an interruption.
 //! * `mirror`: mirrors between two clusters.
 //! * `commits`: how many Raft commits everyday work needs.
@@ -22,10 +24,12 @@ mod disk;
 mod faults;
 mod groups;
 mod history;
+mod junctions;
 mod lifecycle;
 mod mirror;
 mod model;
 mod moved;
+mod moves;
 mod reads;
 mod recovery;
 mod removals;
@@ -35,6 +39,7 @@ mod returning;
 mod rewritten;
 mod sessions;
 mod sharing;
+mod transactions;
 mod versions;
 
 use std::sync::{Arc, OnceLock};

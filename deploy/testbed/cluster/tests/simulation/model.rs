@@ -10,7 +10,7 @@
 //! * `locks`: locked and held snapshots, files and S3 versions, and a selective undo.
 //! * `full_backup`: backups with data, and the loss of every node.
 //! * `rotation`: one step of a rotation of the certificate authority in each round.
-//! * `groups`: a second metadata group, whose files share the datanodes during the events.
+//! * `groups`: a junction to a second metadata group, which exists during the events.
 //! * `mirror`: a mirror to a second cluster.
 //! * `csi`, `hadoop`, `hand_over`: the CSI controller's volumes, retried HDFS calls, and a client that replaces another.
 //! * `compression`: compressed replicas.
@@ -78,6 +78,7 @@ struct World {
     detached: Option<volumes::Detached>,
     needs_scrub: bool,
     follower: Option<Follower>,
+    junction: Option<groups::Junction>,
     second_site: Option<mirror::SecondSite>,
     /// The term, and the compactions and moves of its leader, at the last check.
     counted: (u64, u64, u64),
@@ -134,6 +135,7 @@ impl World {
             detached: None,
             needs_scrub: false,
             follower: None,
+            junction: None,
             second_site: None,
             counted: (0, 0, 0),
         };
@@ -172,11 +174,12 @@ impl World {
         }
         Box::pin(self.rotate()).await.context("rotate the authority")?;
         Box::pin(self.begin_full_backup()).await?;
-        Box::pin(self.fill_second_group()).await.context("write to group 1")?;
+        Box::pin(self.add_junction()).await.context("add a junction")?;
         for (event, operations) in &round.events {
             self.user.set_up(&event.setup).await?;
             info!("{:?}", event.kind);
             self.inject(event, operations).await.with_context(|| format!("{:?}", event.kind))?;
+            Box::pin(self.change_junction()).await.context("check `groups`")?;
         }
         Box::pin(self.finish_full_backup()).await?;
         if self.features.contains(&Feature::HandOvers) {
@@ -190,7 +193,7 @@ impl World {
             Box::pin(self.share_directory(&mut dice.clone())).await.context("check `owners`")?;
         }
         self.finish_events().await?;
-        Box::pin(self.check_second_group()).await.context("check `groups`")?;
+        Box::pin(self.check_junction()).await.context("check `groups`")?;
         self.check().await?;
         for disaster in &round.disasters {
             if !disaster.setup.is_empty() {

@@ -1,45 +1,111 @@
-//! A second metadata group keeps files on the datanodes while the events of a round strike them.
+//! A junction to a second metadata group exists during the events of each round. The model's clients change its files
+//! between the events, and the snapshots of that time span both groups.
+
+use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
-use dfs_client::Options;
+use dfs_client::internal::junctions;
+use dfs_client::{Dfs, RemoveOptions, RenameMode};
 use dfs_proto::InodeId;
 
+use super::layout::files_below;
 use super::plan::Feature;
-use super::{ROOT, World};
+use super::state::content;
+use super::{ROOT, World, name};
 use crate::groups::until;
 
-const FILES: u8 = 4;
-const KEY: u64 = 390;
+pub const JUNCTION: &str = "junction";
+const FILES: u64 = 4;
 
-fn contents(number: u8) -> Bytes {
-    vec![number; 20_000].into()
+type Files = BTreeMap<u64, Bytes>;
+
+/// The model of the junction.
+#[derive(Default)]
+pub struct Junction {
+    files: Files,
+    /// By the name of the snapshot. `None` for one without the junction.
+    snapshots: BTreeMap<String, Option<Files>>,
+    writes: u64,
+}
+
+async fn compare(dfs: &Dfs, root: &str, files: &Files) -> Result<()> {
+    let top = format!("{root}/{JUNCTION}");
+    ensure!(files_below(dfs, &top).await?.len() == files.len(), "{top} has other files than the model");
+    for (number, bytes) in files {
+        ensure!(dfs.read_file(&ROOT, format!("{top}/{number}")).await? == bytes, "{top}/{number} differs");
+    }
+    Ok(())
 }
 
 impl World {
-    pub async fn fill_second_group(&self) -> Result<()> {
-        for number in (0..FILES).filter(|_| !self.bed.groups.is_empty()) {
-            // Each session has its own chunk.
-            let dfs = self.bed.group_client(KEY, Options::default()).await?;
-            dfs.write_file(&ROOT, &format!("/{number}"), contents(number)).await?;
-            dfs.shutdown().await?;
+    pub async fn add_junction(&mut self) -> Result<()> {
+        if self.bed.groups.is_empty() {
+            return Ok(());
+        }
+        crate::junctions::add(&self.user.admin, InodeId::ROOT, JUNCTION).await?;
+        let snapshots = self.user.state.snapshots.keys().map(|label| (label.clone(), None)).collect();
+        self.junction = Some(Junction { snapshots, ..Junction::default() });
+        self.change_junction().await
+    }
+
+    /// Each client checks the files, and replaces one.
+    pub async fn change_junction(&mut self) -> Result<()> {
+        let Some(model) = &mut self.junction else { return Ok(()) };
+        for label in self.user.state.snapshots.keys() {
+            model.snapshots.entry(label.clone()).or_insert_with(|| Some(model.files.clone()));
+        }
+        for dfs in &self.user.clients {
+            compare(dfs, "", &model.files).await?;
+            model.writes += 1;
+            let (number, bytes) = (model.writes % FILES, content(model.writes, 20_000));
+            let top = dfs.lookup(&ROOT, InodeId::ROOT, &name(JUNCTION)).await?.inode;
+            // After full disks, a leader needs a few heartbeats to see the free space.
+            let write =
+                async || Ok(dfs.write_file(&ROOT, format!("/{JUNCTION}/new"), bytes.clone()).await.map(|_| true)?);
+            until("group 1 takes a write", write).await?;
+            dfs.rename(&ROOT, top, &name("new"), top, &name(&number.to_string()), RenameMode::Replace).await?;
+            dfs.sync_names().await?;
+            model.files.insert(number, bytes);
         }
         Ok(())
     }
 
-    /// Also empties the files, because a disaster can destroy all their replicas.
-    pub async fn check_second_group(&mut self) -> Result<()> {
-        let Some(group) = self.bed.groups.first() else { return Ok(()) };
-        let dfs = &group.admin;
-        until("group 1 is repaired", async || Ok(dfs.fsck(InodeId::ROOT).await?.problems_total == 0)).await?;
-        ensure!(dfs.settings().await? == self.bed.observer.settings().await?, "the settings differ");
-        for number in 0..FILES {
-            let path = format!("/{number}");
-            ensure!(dfs.read_file(&ROOT, &path).await? == contents(number), "{path} has changed");
-            dfs.write_file(&ROOT, &path, Bytes::new()).await?;
+    /// Also removes the junction, because a disaster can destroy all replicas of its files.
+    pub async fn check_junction(&mut self) -> Result<()> {
+        let Some(model) = self.junction.take() else { return Ok(()) };
+        let (second, dfs) = (self.bed.groups[0].admin.clone(), &self.user.admin);
+        until("group 1 is repaired", async || Ok(second.fsck(InodeId::ROOT).await?.problems_total == 0)).await?;
+        ensure!(second.settings().await? == dfs.settings().await?, "the settings differ");
+        compare(dfs, "", &model.files).await?;
+        for label in self.user.state.snapshots.keys() {
+            if let Some(Some(files)) = model.snapshots.get(label) {
+                compare(dfs, &format!("/.snapshots/{label}"), files).await?;
+            }
         }
-        until("group 1 has freed its chunks", async || Ok(dfs.status_any().await?.counts.chunks == 0)).await?;
+        dfs.remove_tree_with(&ROOT, InodeId::ROOT, &name(JUNCTION), RemoveOptions { skip_trash: true, wait: true })
+            .await?;
+        self.remove_traces_of_junction().await?;
+        until("group 1 has freed its chunks", async || Ok(second.status_any().await?.counts.chunks == 0)).await?;
         self.user.exercised.push(Feature::Groups);
+        Ok(())
+    }
+
+    /// Removes the snapshots that have the junction, and the stub that a restore of group 0 has brought back.
+    pub async fn remove_traces_of_junction(&mut self) -> Result<()> {
+        if self.bed.groups.is_empty() {
+            return Ok(());
+        }
+        let dfs = self.bed.observer.clone();
+        for snapshot in dfs.list_snapshots(&ROOT, Some(InodeId::ROOT)).await? {
+            if !junctions::below(&dfs, &ROOT, snapshot.root()).await?.is_empty() {
+                dfs.delete_snapshot(&ROOT, &snapshot).await?;
+                self.user.state.snapshots.remove(&snapshot.name.to_string());
+            }
+        }
+        if !junctions::list(&dfs).await?.is_empty() {
+            junctions::remove(&dfs, &ROOT, InodeId::ROOT, &name(JUNCTION)).await?;
+        }
         Ok(())
     }
 }

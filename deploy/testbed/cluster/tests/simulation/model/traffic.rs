@@ -96,7 +96,7 @@ impl Traffic {
         let violations: Vec<_> = verdict.violations.iter().take(10).map(ToString::to_string).collect();
         ensure!(violations.is_empty(), "check `histories`: {}", violations.join("; "));
         let is_modelled = |name: &str| {
-            [".trash", "owned", &super::csi::HOME[1..]].contains(&name)
+            [".trash", "owned", super::groups::JUNCTION, &super::csi::HOME[1..]].contains(&name)
                 || (0..DIRECTORIES).any(|number| top(number)[1..] == *name)
         };
         user.delete_in(InodeId::ROOT, |name| !is_modelled(name)).await

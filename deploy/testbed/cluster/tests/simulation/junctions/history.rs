@@ -1,0 +1,134 @@
+//! Snapshots, diffs, restores and the change feed at a junction.
+
+use anyhow::{Result, ensure};
+use dfs_client::admin::Setting;
+use dfs_client::history::Retention;
+use dfs_client::internal::mirror::{Mirror, Mode, Site};
+use dfs_client::internal::protection::{self, ProtectionChange};
+use dfs_client::{Dfs, ErrorKind, InodeId, RenameMode};
+
+use super::{INSIDE, ROOT, TREE, USER, add, chmod, kind, name, paths, run};
+
+async fn diff(dfs: &Dfs, before: InodeId, after: InodeId) -> Result<Vec<String>> {
+    let all = dfs.diff(&ROOT, before, after).await?;
+    Ok(all.iter().map(|it| format!("{:?} {}", it.kind, String::from_utf8_lossy(&it.entry().path))).collect())
+}
+
+fn names_junction<T>(result: dfs_client::Result<T>) -> bool {
+    result.is_err_and(|error| error.kind == ErrorKind::InvalidArgument && error.message.contains("junction"))
+}
+
+#[test]
+fn a_diff_and_a_restore_cover_both_groups() {
+    run(async |bed, dfs, top, junction| {
+        let then = dfs.snapshot_directory(&ROOT, top, &name("s")).await?.root();
+        ensure!(diff(dfs, then, top).await?.is_empty());
+        let mount = bed.client(5, true, true).await?;
+        dfs_client::internal::declare_mount(&mount, true);
+        let unflushed = mount.open_file(&ROOT, INSIDE, dfs_client::OpenMode::WRITE).await?;
+        unflushed.write(0, "changed".into()).await?;
+        ensure!(diff(dfs, then, top).await? == ["Changed j/d/in"]);
+        ensure!(dfs.read_file(&ROOT, "/top/.snapshots/s/j/../j/d/in").await? == INSIDE);
+        ensure!(dfs.versions(&ROOT, INSIDE.as_bytes()).await?.len() == 2);
+
+        dfs.remove_tree(&ROOT, junction, &name("d")).await?;
+        dfs.rename(&ROOT, top, &name("j"), top, &name("k"), RenameMode::NoReplace).await?;
+        dfs.write_file(&ROOT, "/top/k/new", "new".into()).await?;
+        let found = diff(dfs, then, top).await?;
+        ensure!(found == ["Changed ", "Removed j/d", "Removed j/d/in", "Renamed k", "Created k/new"], "{found:?}");
+        dfs.prepare_restore(&ROOT, then, b"/top").await?.run().await?;
+        ensure!(paths(dfs, top).await? == TREE);
+        ensure!(dfs.read_file(&ROOT, INSIDE).await? == INSIDE && dfs.resolve(&ROOT, "/top/j").await?.inode == junction);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_restore_neither_creates_nor_removes_a_junction() {
+    run(async |_, dfs, top, _| {
+        let then = dfs.snapshot_directory(&ROOT, top, &name("s")).await?.root();
+        add(dfs, top, "later").await?;
+        ensure!(names_junction(dfs.prepare_restore(&ROOT, then, b"/top").await));
+        dfs.rmdir(&ROOT, top, &name("later")).await?;
+        dfs.remove_tree(&ROOT, top, &name("j")).await?;
+        ensure!(names_junction(dfs.prepare_restore(&ROOT, then, b"/top").await));
+        let old = dfs.lookup(&ROOT, then, &name("j")).await?.inode;
+        ensure!(names_junction(dfs.prepare_restore(&ROOT, old, b"/top/j").await));
+        ensure!(paths(dfs, top).await? == ["", "out"] && dfs.list_snapshots(&ROOT, None).await?.len() == 1);
+
+        for is_junction in [true, false] {
+            let new = if is_junction {
+                add(dfs, top, "j").await?
+            } else {
+                dfs.mkdir_all(&ROOT, "/top/j", 0o777).await?.inode
+            };
+            dfs.prepare_restore(&ROOT, then, b"/top").await?.run().await?;
+            ensure!(dfs.read_file(&ROOT, INSIDE).await? == INSIDE && dfs.resolve(&ROOT, "/top/j").await?.inode == new);
+            dfs.remove_tree(&ROOT, top, &name("j")).await?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_closed_directory_above_a_junction_hides_its_snapshots() {
+    run(async |_, dfs, top, junction| {
+        let taken = dfs.snapshot_directory(&ROOT, junction, &name("s")).await?;
+        ensure!(taken.path == b"/top/j");
+        ensure!(paths(dfs, dfs.resolve(&ROOT, "/top/j/.snapshots").await?.inode).await? == ["", "s", "s/d", "s/d/in"]);
+        protection::change(dfs, &ROOT, ProtectionChange::Hold { snapshot: (junction, taken.id), name: "h".into() })
+            .await?;
+        dfs.set_schedule(&ROOT, junction, Retention { weekly: 1, ..Retention::default() }).await?;
+        // The user still reaches the group.
+        add(dfs, InodeId::ROOT, "open").await?;
+        for (mode, is_visible) in [(0o755, true), (0o700, false)] {
+            chmod(dfs, top, mode).await?;
+            let seen = [
+                dfs.list_snapshots(&USER, None).await?.iter().any(|it| it.id == taken.id),
+                !dfs.list_snapshots(&USER, Some(junction)).await?.is_empty(),
+                dfs.snapshots_covering(&USER, INSIDE.as_bytes()).await?.contains(&taken),
+                !dfs.schedules(&USER).await?.is_empty(),
+                !protection::of_snapshots(dfs, &USER).await?.is_empty(),
+                dfs.read_file(&USER, "/top/j/.snapshots/s/d/in").await.is_ok(),
+            ];
+            ensure!(seen == [is_visible; 6], "{seen:?}");
+        }
+        ensure!(kind(dfs.delete_snapshot(&ROOT, &taken).await) == Some(ErrorKind::NotPermitted));
+        Ok(())
+    });
+}
+
+#[test]
+fn feeds_and_mirrors_work_in_a_junction_and_refuse_above_one() {
+    run(async |_, dfs, top, junction| {
+        dfs.set_setting(Setting::ChangeFeedHours, 1).await?;
+        ensure!(names_junction(dfs.changes(&ROOT, top, None).await));
+        let mut feed = dfs.changes(&ROOT, junction, None).await?;
+        dfs.mkdir_all(&ROOT, "/top/j/new", 0o755).await?;
+        ensure!(feed.try_next().await?.is_some_and(|change| change.path == b"new"));
+
+        let copy = dfs.mkdir_all(&ROOT, "/copy", 0o755).await?.inode;
+        let mirror = async |from: &str| {
+            let (source, target) = (&Site::open(dfs, from.as_bytes()).await?, &Site::open(dfs, b"/copy").await?);
+            let sent_bytes = &Default::default();
+            Mirror { source, target, keep: None, on_removed: &|_, _| {}, allow_late: false, sent_bytes }
+                .run(Mode::Run)
+                .await
+        };
+        ensure!(names_junction(mirror("/top").await));
+        for content in ["first", "second"] {
+            dfs.write_file(&ROOT, INSIDE, content.into()).await?;
+            mirror("/top/j").await?;
+            ensure!(dfs.read_file(&ROOT, "/copy/d/in").await? == content);
+        }
+
+        let mut feed = dfs.changes(&ROOT, copy, None).await?;
+        add(dfs, copy, "added").await?;
+        ensure!(names_junction(feed.try_next().await));
+        dfs.rmdir(&ROOT, copy, &name("added")).await?;
+        let mut feed = dfs.changes(&ROOT, copy, None).await?;
+        dfs.rename(&ROOT, InodeId::ROOT, &name("top"), copy, &name("moved"), RenameMode::NoReplace).await?;
+        ensure!(names_junction(feed.try_next().await));
+        Ok(())
+    });
+}

@@ -1,0 +1,108 @@
+//! A client that caches and writes behind, in two groups.
+
+use std::time::Duration;
+
+use anyhow::ensure;
+use dfs_client::internal::restart::{self, SavedClient, SavedHandle};
+use dfs_client::internal::{MountInfo, abandon_pending, activity, loss_summary, serve_mount};
+use dfs_client::{ErrorKind, InodeId, LockClaim, LockMode, LockOwner, LockRange, LockSpace, OpenMode, Options};
+
+use super::{INSIDE, ROOT, add, chmod, kind, name, run};
+use crate::bed::ip;
+use crate::faults::part;
+
+const OWNER: LockOwner = LockOwner { space: LockSpace::Range, number: 2 };
+const CLAIM: LockClaim = LockClaim { owner: OWNER, range: LockRange::ALL, mode: LockMode::Exclusive, process: 0 };
+
+fn options() -> Options {
+    Options { remember: true, write_behind: true, ..Options::default() }
+}
+
+#[test]
+fn cached_and_delegated_directories_follow_their_junctions() {
+    run(async |bed, admin, _, _| {
+        let dfs = bed.client(5, true, true).await?;
+        let parent = dfs.mkdir_all(&ROOT, "/delegated", 0o755).await?.inode;
+        for round in 0..2 {
+            ensure!(kind(dfs.resolve(&ROOT, "/delegated/j").await) == Some(ErrorKind::NotFound));
+            let junction = add(admin, parent, "j").await?;
+            for mode in [0o700, 0o750] {
+                chmod(admin, junction, mode).await?;
+                ensure!(dfs.resolve(&ROOT, "/delegated/j").await?.mode == mode);
+            }
+            // Repeated changes earn the delegations of both directories.
+            for number in 0..100 {
+                dfs.mkdir_all(&ROOT, format!("/delegated/{round}-{number}"), 0o755).await?;
+                dfs.mkdir_all(&ROOT, format!("/delegated/j/{number}"), 0o755).await?;
+            }
+            ensure!(kind(dfs.rmdir(&ROOT, parent, &name("j")).await) == Some(ErrorKind::NotEmpty));
+            for number in 0..100 {
+                dfs.rmdir(&ROOT, junction, &name(&number.to_string())).await?;
+            }
+            [&dfs, admin][round].rmdir(&ROOT, parent, &name("j")).await?;
+        }
+        ensure!(kind(dfs.resolve(&ROOT, "/delegated/j").await) == Some(ErrorKind::NotFound));
+        Ok(dfs.shutdown().await?)
+    });
+}
+
+#[test]
+fn a_hand_over_and_a_shutdown_cover_every_group() {
+    run(async |bed, admin, _, _| {
+        let old = bed.client_with(5, 205, options()).await?;
+        let file = old.open_file(&ROOT, INSIDE, OpenMode::WRITE).await?;
+        let (inode, session) = (file.inode(), old.lock_session_for(file.inode()).await?);
+        ensure!(kind(old.lock(old.lock_session().await?, inode, CLAIM).await) == Some(ErrorKind::InvalidArgument));
+        old.lock(session, inode, CLAIM).await?;
+        file.write(0, "before, ".into()).await?;
+        let state = serde_json::to_vec(&(restart::save(&old).await?, restart::save_handle(&file)))?;
+        part(bed, &[ip(3, 5)], &[bed.machines(), vec![bed.groups[0].nodes[0].ip]].concat(), true, true);
+
+        let new = bed.client_with(6, 205, options()).await?;
+        let (client, handle): (SavedClient, SavedHandle) = serde_json::from_slice(&state)?;
+        let file = restart::restore(&new, client, || restart::restore_handle(&new, handle))?;
+        tokio::time::sleep(Duration::from_secs(40)).await;
+        let rival = admin.lock_session_for(inode).await?;
+        ensure!(
+            new.holds_session(session).await?
+                && kind(admin.lock(rival, inode, CLAIM).await) == Some(ErrorKind::WouldBlock)
+        );
+        file.write(8, "after".into()).await?;
+        new.shutdown().await?;
+        admin.lock(rival, inode, CLAIM).await?;
+        ensure!(admin.read_file(&ROOT, INSIDE).await? == "before, after");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_silent_group_fills_only_its_share_of_the_write_buffer_and_its_loss_is_reported() {
+    run(async |bed, _, _, _| {
+        let options = Options { dirty_max_bytes: 8 << 20, op_deadline: Duration::from_secs(3), ..Options::default() };
+        let dfs = bed.client_with(5, 205, options).await?;
+        serve_mount(
+            &dfs,
+            MountInfo {
+                root: InodeId::ROOT,
+                mountpoint: "/mnt".into(),
+                recovery: None,
+                holds_locks: Box::new(|| false),
+            },
+        );
+        activity::track(&dfs);
+        let file = dfs.open_file(&ROOT, INSIDE, OpenMode::WRITE).await?;
+        bed.groups[0].stop().await?;
+        let mut buffered = 0;
+        while buffered < 9 && file.write(buffered << 20, vec![1; 1 << 20].into()).await.is_ok() {
+            buffered += 1;
+        }
+        ensure!(buffered == 3);
+        dfs.write_file(&ROOT, "/top/out", vec![2; 2 << 20].into()).await?;
+        ensure!(activity::has_pending(&dfs) && dfs.store_all().await.is_err());
+        abandon_pending(&dfs).await;
+        ensure!(loss_summary(&dfs).is_some_and(|text| text.starts_with("1 acknowledged change")));
+        let reported = dfs.store_all().await;
+        ensure!(reported.as_ref().is_err_and(|error| error.message.contains("/mnt/top/j/d/in")), "{reported:?}");
+        Ok(())
+    });
+}
