@@ -4,16 +4,24 @@ groups:
   - name: dfs
     rules:
       - alert: DfsNoLeader
-        expr: max by (cluster) (dfs_raft_leader) == 0
+        expr: max by (cluster, metadata_group) (dfs_raft_leader) == 0
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "Cluster {{ $labels.cluster }} has no leader and serves no requests."
+          summary: "Cluster {{ $labels.cluster }}{{ with $labels.metadata_group }} (group {{ . }}){{ end }} has no leader and serves no requests."
           runbook_url: docs/operations.md#dfsnoleader
+
+      - alert: DfsGroupUnreachable
+        expr: max by (cluster, group) (dfs_cluster_group_up) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Metadata group {{ $labels.group }} of cluster {{ $labels.cluster }} does not respond."
+          runbook_url: docs/operations.md#dfsgroupunreachable
 
       - alert: DfsQuorumAtRisk
         expr: |
-          max by (cluster) (
+          max by (cluster, metadata_group) (
             dfs_raft_reachable_voters < dfs_raft_voters
             and dfs_raft_reachable_voters == floor(dfs_raft_voters / 2) + 1
             and dfs_raft_leader == 1
@@ -21,14 +29,14 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "Cluster {{ $labels.cluster }} stops if one more namenode fails."
+          summary: "Cluster {{ $labels.cluster }}{{ with $labels.metadata_group }} (group {{ . }}){{ end }} stops if one more namenode fails."
           runbook_url: docs/operations.md#dfsquorumatrisk
 
       - alert: DfsFrequentElections
-        expr: max by (cluster) (changes(dfs_raft_term[15m])) > 3
+        expr: max by (cluster, metadata_group) (changes(dfs_raft_term[15m])) > 3
         labels: {severity: warning}
         annotations:
-          summary: "Cluster {{ $labels.cluster }} had more than three elections in 15 minutes."
+          summary: "Cluster {{ $labels.cluster }}{{ with $labels.metadata_group }} (group {{ . }}){{ end }} had more than three elections in 15 minutes."
           runbook_url: docs/operations.md#dfsfrequentelections
 
       - alert: DfsNamenodeLagging
@@ -58,7 +66,7 @@ groups:
           runbook_url: docs/operations.md#dfsdatanodedown
 
       - alert: DfsChunksMissing
-        expr: max by (cluster) (dfs_cluster_missing_chunks) > 0
+        expr: max by (cluster, metadata_group) (dfs_cluster_missing_chunks) > 0
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -67,8 +75,8 @@ groups:
 
       - alert: DfsRepairStalled
         expr: |
-          max by (cluster) (dfs_cluster_under_replicated_chunks) > 0
-          unless sum by (cluster) (increase(dfs_repair_copied_chunks_total[5m])) > 0
+          max by (cluster, metadata_group) (dfs_cluster_under_replicated_chunks) > 0
+          unless sum by (cluster, metadata_group) (increase(dfs_repair_copied_chunks_total[5m])) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -124,7 +132,7 @@ groups:
           runbook_url: docs/operations.md#dfsscruboverdue
 
       - alert: DfsBackupOverdue
-        expr: max by (cluster) (dfs_cluster_newest_backup_age_seconds) > 2 * 86400 or max by (cluster) (dfs_cluster_backups) == 0
+        expr: max by (cluster, metadata_group) (dfs_cluster_newest_backup_age_seconds) > 2 * 86400 or max by (cluster, metadata_group) (dfs_cluster_backups) == 0
         for: 1h
         labels: {severity: warning}
         annotations:
@@ -140,7 +148,7 @@ groups:
           runbook_url: docs/operations.md#dfsfullbackupoverdue
 
       - alert: DfsBackupLimitNear
-        expr: max by (cluster) (dfs_cluster_backups) >= 240
+        expr: max by (cluster, metadata_group) (dfs_cluster_backups) >= 240
         for: 1h
         labels: {severity: warning}
         annotations:
@@ -148,11 +156,11 @@ groups:
           runbook_url: docs/operations.md#dfsbackuplimitnear
 
       - alert: DfsSafeMode
-        expr: max by (cluster) (dfs_cluster_safe_mode) == 1
+        expr: max by (cluster, metadata_group) (dfs_cluster_safe_mode) == 1
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: "Cluster {{ $labels.cluster }} is still read-only after a restore."
+          summary: "Cluster {{ $labels.cluster }}{{ with $labels.metadata_group }} (group {{ . }}){{ end }} is still read-only after a restore."
           runbook_url: docs/operations.md#dfssafemode
 
       # A certificate that never expires has the value 0.

@@ -410,3 +410,29 @@ tests:
             exp_annotations:
               summary: "Prometheus cannot scrape dfs-datanode at dn1."
               runbook_url: docs/operations.md#dfstargetdown
+
+  # The leader of group 0 does not hide that group 1 has none.
+  - interval: 1m
+    input_series:
+      - series: 'dfs_raft_leader{cluster="c",instance="nn1"}'
+        values: 1x60
+      - series: 'dfs_raft_leader{cluster="c",instance="nn1-g1",metadata_group="1"}'
+        values: 1x9 0x50
+      - series: 'dfs_cluster_group_up{cluster="c",instance="nn1",group="1"}'
+        values: 1x9 0x50
+    alert_rule_test:
+      - {alertname: DfsGroupUnreachable, eval_time: 9m, exp_alerts: []}
+      - alertname: DfsGroupUnreachable
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {cluster: "c", group: "1", severity: "critical"}
+            exp_annotations:
+              summary: "Metadata group 1 of cluster c does not respond."
+              runbook_url: docs/operations.md#dfsgroupunreachable
+      - alertname: DfsNoLeader
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {cluster: "c", metadata_group: "1", severity: "critical"}
+            exp_annotations:
+              summary: "Cluster c (group 1) has no leader and serves no requests."
+              runbook_url: docs/operations.md#dfsnoleader

@@ -16,6 +16,8 @@ use dfs_console::internal::{Certificate, Claims, FullRun, LostFiles, Quotas, Siz
 use dfs_console::{Console, Found, HealthInput, HealthRules, Observation, Site, Source};
 use dfs_meta::{internal, rows};
 use dfs_metrics::{Listener, Router, Server, Settings};
+use dfs_proto::internal::groups::{GroupEntry, GroupId};
+use dfs_proto::internal::junctions::JunctionId;
 use dfs_proto::internal::owners::OwnerUsage;
 use dfs_proto::msg::admin::{AdminReply, AdminRequest, ClientStatus, NamenodeDisk};
 use dfs_proto::msg::backup::BackupInfo;
@@ -30,6 +32,7 @@ use tokio::runtime::Handle;
 
 use crate::monitoring::{Monitor, inventory};
 use crate::namenode::Namenode;
+use crate::server::groups::spread::find_leader;
 use crate::server::{admin, group, safe_mode, status, stripes};
 
 /// For another namenode to provide a page. It may itself wait for a quorum and for the others' disks.
@@ -116,8 +119,16 @@ impl Local {
         let member = self.namenode.consensus.standing().members.remove(&node.0);
         let member = self.namenode.process.config.peer(node.0).or(member);
         let member = member.ok_or_else(|| WireError::new(ErrorKind::NotFound, "that namenode has been removed"))?;
-        let (peers, target) =
-            (self.peers.clone(), Target { plane: Plane::Meta, role: Role::Namenode, node, addr: member.addr });
+        self.call_at((node, member.addr), request, deadline).await
+    }
+
+    async fn call_at(
+        &self,
+        (node, addr): (NodeId, SocketAddr),
+        request: AdminRequest,
+        deadline: Duration,
+    ) -> Result<AdminReply, WireError> {
+        let (peers, target) = (self.peers.clone(), Target { plane: Plane::Meta, role: Role::Namenode, node, addr });
         let called = self.runtime.spawn(async move {
             let request = MetaRequest::Admin(request);
             let call = async { dfs_rpc::call_large(&peers.get(&target).await?, &request, deadline).await };
@@ -240,6 +251,29 @@ impl Source for Local {
     fn ask(&self, namenode: NodeId, request: ConsoleRequest) -> BoxFuture<'_, Result<ConsoleReply, WireError>> {
         Box::pin(async move {
             match self.call(namenode, AdminRequest::Console(request), PAGE_DEADLINE).await? {
+                AdminReply::Console(reply) => Ok(reply),
+                _ => Err(unexpected()),
+            }
+        })
+    }
+
+    fn other_groups(&self) -> Result<Vec<GroupId>, WireError> {
+        Ok(self.namenode.following_groups()?.iter().map(GroupEntry::group).collect())
+    }
+
+    fn junctions(&self) -> BoxFuture<'_, Result<Vec<(JunctionId, Vec<u8>)>, WireError>> {
+        Box::pin(async move { self.namenode.read_long(browse::junctions).await? })
+    }
+
+    fn ask_group(&self, group: GroupId, request: ConsoleRequest) -> BoxFuture<'_, Result<ConsoleReply, WireError>> {
+        Box::pin(async move {
+            let entry = self.namenode.following_groups()?.into_iter().find(|entry| entry.group() == group);
+            let entry =
+                entry.ok_or_else(|| WireError::new(ErrorKind::InvalidArgument, "this namenode does not list it"))?;
+            let me = self.namenode.clone();
+            let found = self.runtime.spawn(async move { find_leader(&me, &entry).await }).await;
+            let leader = found.map_err(|error| WireError::new(ErrorKind::Unavailable, error.to_string()))??.contact;
+            match self.call_at((leader.node, leader.addr), AdminRequest::Console(request), PAGE_DEADLINE).await? {
                 AdminReply::Console(reply) => Ok(reply),
                 _ => Err(unexpected()),
             }

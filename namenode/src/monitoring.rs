@@ -8,8 +8,11 @@ use std::sync::{Arc, LazyLock};
 
 use dfs_metrics::{Probe, Sample};
 use dfs_proto::NodeId;
+use dfs_proto::internal::groups::GroupId;
+use futures::future::join_all;
 
 use crate::namenode::Namenode;
+use crate::server::groups::spread::find_leader;
 use crate::server::status::status;
 
 /// A namenode that has more log entries than this to apply is not ready.
@@ -38,6 +41,11 @@ impl Probe for Monitor {
 
     async fn sample(&self, sample: &Sample) {
         let namenode = &self.0;
+        // Group 0 has no label, so that a second group renames no series.
+        let sample = &match namenode.group() {
+            GroupId::FIRST => sample.clone(),
+            group => sample.with_label("metadata_group", group.to_string()),
+        };
         // A follower exports these too, as zeros.
         LazyLock::force(&events::RAFT);
         raft(namenode, sample);
@@ -59,9 +67,21 @@ impl Probe for Monitor {
             cluster::sample(&status, sample);
             crate::server::stripes::status(namenode).iter().for_each(|status| cluster::stripes(status, sample));
             let (local, into) = (namenode.clone(), sample.clone());
-            let _ = namenode.read_long(move |view| inventory::sample(&local, view, &into)).await;
+            let inventory = namenode.read_long(move |view| inventory::sample(&local, view, &into));
+            let _ = tokio::join!(inventory, groups(namenode, sample));
         }
         let _ = stored.await;
+    }
+}
+
+/// Group 0's leader reports on all groups, because a group whose namenodes are down exports nothing.
+async fn groups(namenode: &Namenode, sample: &Sample) {
+    let (true, Ok(others)) = (namenode.group().is_first(), namenode.following_groups()) else { return };
+    let probes: Vec<_> = others.iter().map(|entry| find_leader(namenode, entry)).collect();
+    let found = others.iter().zip(join_all(probes).await).map(|(entry, leader)| (entry.group(), leader.is_ok()));
+    for (group, is_up) in found.chain([(GroupId::FIRST, true)]) {
+        let help = "1 if the leader of group 0 reaches a leader of this metadata group.";
+        sample.gauge("dfs_cluster_group_up", help, &[("group", &group.to_string())], u8::from(is_up).into());
     }
 }
 

@@ -35,7 +35,11 @@ async function request(method, path, key = setting("session")) {
   throw new Refusal(body.error);
 }
 
-export const get = (path) => request("GET", path);
+/** The metadata group whose pages are shown. The overview, the lost files and the file browser cover all groups. */
+export const selection = { group: 0 };
+
+export const get = (path) =>
+  request("GET", selection.group && !/^(overview|lost|files)/.test(path) ? `${path}?group=${selection.group}` : path);
 
 /** A page that needs a login, or null without one. */
 export async function getPrivate(path) {

@@ -49,8 +49,13 @@ function renderFrame() {
     lostAt && notice("error", `This namenode has not answered since ${time(lostAt)}, so the page is out of date. `,
       "The console of another namenode shows the same cluster."),
     !lostAt && cluster && !cluster.from_leader && notice("warn",
-      cluster.leader ? "The leader does not answer. " : "The cluster has no leader. ", "This is what ",
+      cluster.leader ? "The leader does not answer. " : `${cluster.groups ? "Group 0" : "The cluster"} has no leader. `, "This is what ",
       name(cluster.from), " knows by itself. Chunk health, clients and jobs need a leader."),
+    cluster?.metadata_group > 0 && notice("info",
+      `This console shows only metadata group ${cluster.metadata_group}. The consoles of group 0 show all groups.`),
+    cluster?.groups && state.page !== files && notice("info", state.page === overview ? "Activity and quotas of " : "This page shows ",
+      h("span", { class: "choice" }, cluster.groups.map(({ group }) =>
+        h("button", { "data-action": "group", "data-value": String(group), "aria-pressed": String(group === api.selection.group) }, `group ${group}`)))),
     loginError && notice("error", loginError),
     paused && notice("info", "Updates are paused."));
   show(element("footer"), session && ["Served by ", name(session.namenode), ` · dfs ${session.version} · read-only`],
@@ -115,6 +120,10 @@ const ACTIONS = {
     [state.cluster, paused] = [null, false];
     return navigate();
   }),
+  group: (number) => {
+    api.selection.group = Number(number);
+    return navigate();
+  },
   sortBy,
   copy: (text) => navigator.clipboard.writeText(text).catch(() => {}),
 };

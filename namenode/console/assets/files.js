@@ -19,9 +19,11 @@ function mode({ kind, mode }) {
 /** A directory's size states its age from this age on. */
 const OLD_COUNT_MS = 30e3;
 
-function size({ kind, size_bytes: length, mapped_bytes: mapped, tree }) {
+function size({ kind, size_bytes: length, mapped_bytes: mapped, tree, junction, has_junctions: hasJunctions }) {
+  if (junction) return detail(`junction to group ${junction}`);
   if (kind === "file") return [bytes(length), mapped < length && detail(`${bytes(mapped)} without holes`)];
   if (!tree) return null;
+  if (hasJunctions) return [`at least ${bytes(tree.bytes)}`, detail("without its junctions")];
   if (tree.age_ms === null) return [`at least ${bytes(tree.bytes)}`, detail("counting")];
   return [bytes(tree.bytes), tree.age_ms > OLD_COUNT_MS && detail(`${duration(tree.age_ms)} ago`)];
 }
@@ -32,8 +34,8 @@ const entryColumns = (inVolume) => [
     !inVolume && claim(entry)]],
   ["Size", size, "number", (entry) => (entry.kind === "file" ? entry.size_bytes : entry.tree?.bytes)],
   ["Replication", (entry) => (entry.kind === "file" ? entry.replication : null), "number minor"],
-  ["Mode", (entry) => h("code", null, mode(entry)), "minor"],
-  ["Owner", (entry) => `${entry.uid}:${entry.gid}`, "minor"],
+  ["Mode", (entry) => (entry.junction ? null : h("code", null, mode(entry))), "minor"],
+  ["Owner", (entry) => (entry.junction ? null : `${entry.uid}:${entry.gid}`), "minor"],
   numeric("Modified", "modified_ms", dateTime, "minor"),
 ];
 

@@ -6,6 +6,7 @@ import { badge, card, command, detail, empty, h, icon, name, stat } from "./dom.
 import { bytes, count, percent, plural } from "./format.js";
 import { fullQuotas } from "./inventory.js";
 import { lostFiles } from "./lost.js";
+import { numeric, table } from "./table.js";
 
 export const HEALTH = {
   HEALTH_OK: ["ok", "Healthy"],
@@ -29,7 +30,7 @@ function health(cluster) {
         h("h2", null, reasons.length ? `${plural(reasons.length, "problem needs", "problems need")} attention` : "The cluster is healthy"),
         detail(cluster.health, " · ", cluster.leader ? ["leader ", name(cluster.leader)] : "no leader", ` · term ${cluster.term}`))),
     h("dl", { class: "stats" },
-      stat("Namenodes", `${namenodes.reachable} of ${namenodes.total}`, "reachable"),
+      namenodes ? stat("Namenodes", `${namenodes.reachable} of ${namenodes.total}`, "reachable") : stat("Namenodes", "–", "unknown"),
       stat("Datanodes", `${datanodes.live} of ${datanodes.total}`, "live"),
       chunks ? stat("Chunks", count(chunks.total), chunks.missing ? `${count(chunks.missing)} missing` : chunks.under_replicated ? `${count(chunks.under_replicated)} under-replicated` : "all healthy")
         : stat("Chunks", "–", "unknown"),
@@ -39,6 +40,17 @@ function health(cluster) {
     reasons.length > REASONS_SHOWN &&
       h("button", { class: "more", "data-action": "allReasons" }, allReasons ? "Show fewer" : `Show all ${reasons.length}`));
 }
+
+const GROUP_COLUMNS = [
+  ["Group", ({ group }) => String(group)],
+  ["Health", (group) => badge(...HEALTH[group.health])],
+  ["Leader", ({ leader }) => (leader ? name(leader) : "none responds")],
+  ["Namenodes", ({ namenodes }) => namenodes && `${namenodes.reachable} of ${namenodes.total}`],
+  numeric("Files", "files", count),
+  numeric("Chunks", "chunks", count),
+];
+
+const groups = (cluster) => cluster.groups && card("Metadata groups", table("groups", GROUP_COLUMNS, cluster.groups));
 
 const upgrade = () =>
   card("Upgrade not finalized",
@@ -65,13 +77,16 @@ function capacity({ capacity }) {
         `including ${bytes(capacity.trash_bytes)} of datanode trash; about ${bytes(free / (capacity.replication || 1))} of files at ${plural(capacity.replication, "replica")}`)));
 }
 
+/** The health must appear even if the selected group is silent. */
+const loadHistory = () => api.get("history").catch((error) => (api.selection.group ? null : Promise.reject(error)));
+
 export const overview = {
   title: "Overview",
   everyMs: 2500,
   // The health must also appear if the namenode cannot provide these lists.
-  load: () => Promise.all([api.get("history"), api.getPrivate("lost").catch(() => null), api.get("quotas").catch(() => null)]),
+  load: () => Promise.all([loadHistory(), api.getPrivate("lost").catch(() => null), api.get("quotas").catch(() => null)]),
   render: ([history, lost, quotas], cluster) =>
-    [health(cluster), lostFiles(lost, cluster), quotas && fullQuotas(quotas), cluster.upgrade_pending && upgrade(), capacity(cluster), activity(history)],
+    [health(cluster), groups(cluster), lostFiles(lost, cluster), quotas && fullQuotas(quotas), cluster.upgrade_pending && upgrade(), capacity(cluster), history && activity(history)],
   actions: { range: setRange, allReasons: () => (allReasons = !allReasons) },
   pointermove,
   keydown,

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dfs_proto::internal::groups::GroupId;
 use dfs_proto::internal::{CLEAR_LOSSES, loss_warning};
 use dfs_proto::msg::console::{ConsoleReply, ConsoleRequest};
 use dfs_proto::msg::write_behind::LostChanges;
@@ -17,11 +18,12 @@ use crate::claims::Claims;
 use crate::history::STEP_MS;
 use crate::http::Site;
 use crate::inventory::{self, Certificate, Quotas};
+use crate::junctions::Junctions;
 use crate::login::{Logins, TOKEN_LIFETIME};
 use crate::lost::{self, LostFiles};
 use crate::record::Record;
 use crate::source::{HealthInput, HealthRules, Observation, Reason, Source};
-use crate::{files, map, mirrors, pages, quotas};
+use crate::{files, groups, map, mirrors, pages, quotas};
 
 /// The pages that browsers may ask for.
 pub const PAGES: [&str; 14] = [
@@ -127,6 +129,23 @@ fn parameter<'a>(query: &'a str, key: &str) -> Option<&'a str> {
 fn after(query: &str) -> Result<u64, WireError> {
     let parsed = parameter(query, "after").map_or(Ok(0), str::parse);
     parsed.map_err(|_| WireError::new(ErrorKind::InvalidArgument, "`after` must be the `next` of an earlier page."))
+}
+
+fn selected_group(query: &str) -> Result<Option<GroupId>, WireError> {
+    let invalid = || WireError::new(ErrorKind::InvalidArgument, "`group` must be the number of a metadata group.");
+    parameter(query, "group").map(|text| text.parse().ok().and_then(GroupId::new).ok_or_else(invalid)).transpose()
+}
+
+fn of_group(group: GroupId, error: WireError) -> WireError {
+    WireError { message: format!("Metadata group {group}: {error}"), ..error }
+}
+
+fn malformed() -> WireError {
+    WireError::new(ErrorKind::Malformed, "another namenode sent an invalid page")
+}
+
+fn parse(text: &str) -> Result<Value, WireError> {
+    serde_json::from_str(text).ok().filter(Value::is_object).ok_or_else(malformed)
 }
 
 impl Console {
@@ -235,8 +254,61 @@ impl Console {
         holder.is_some_and(|holder| !self.source.is_revoked(holder))
     }
 
-    /// The leader's JSON for a page, or this namenode's own if the leader does not provide it.
+    /// The overview and the lost files cover all metadata groups. `group=N` selects one for any page.
     pub(crate) async fn page(&self, page: &str, query: &str, logged_in: bool) -> Result<String, WireError> {
+        if let Some(group) = selected_group(query)?.filter(|group| !group.is_first()) {
+            let content = self.page_of_group(group, page, query, logged_in).await;
+            return content.map(|content| content.to_string()).map_err(|error| of_group(group, error));
+        }
+        let (own, others) = (self.own_page(page, query, logged_in), self.source.other_groups()?);
+        let join = match page {
+            _ if others.is_empty() => return own.await,
+            "files" if logged_in => return Ok(self.files_of_any_group(query).await?.to_string()),
+            "overview" => groups::join_overviews,
+            "lost" => groups::join_lost,
+            _ => return own.await,
+        };
+        let asked: Vec<_> = others.iter().map(|group| self.page_of_group(*group, page, query, logged_in)).collect();
+        let (own, parts) = tokio::join!(own, futures::future::join_all(asked));
+        let mut content = parse(&own?)?;
+        join(&mut content, others.into_iter().zip(parts).collect());
+        Ok(content.to_string())
+    }
+
+    async fn page_of_group(
+        &self,
+        group: GroupId,
+        page: &str,
+        query: &str,
+        logged_in: bool,
+    ) -> Result<Value, WireError> {
+        let request = ConsoleRequest::Page { page: page.to_owned(), query: query.to_owned(), logged_in };
+        let ConsoleReply::Json(text) = self.source.ask_group(group, request).await? else { return Err(malformed()) };
+        let mut content = parse(&text)?;
+        // Only these pages have paths.
+        if logged_in && PAGES_WITH_CLAIMS.contains(&page) {
+            Junctions(self.source.junctions().await?).translate(&mut content, page == "files");
+        }
+        Ok(content)
+    }
+
+    async fn files_of_any_group(&self, query: &str) -> Result<Value, WireError> {
+        let names = files::parse_path(parameter(query, "path").unwrap_or_default()).unwrap_or_default();
+        let junctions = Junctions(self.source.junctions().await?);
+        let Some((id, within)) = junctions.route(&names) else {
+            let mut content = parse(&self.own_page("files", query, true).await?)?;
+            junctions.mark(&mut content);
+            return Ok(content);
+        };
+        let asked =
+            self.page_of_group(id.group(), "files", &format!("path={within}&after={}", after(query)?), true).await;
+        let mut content = asked.unwrap_or_else(|error| json!({"problem": of_group(id.group(), error).message}));
+        content["parents"] = files::parents(&names).1.into();
+        Ok(content)
+    }
+
+    /// The leader's JSON for a page, or this namenode's own if the leader does not provide it.
+    async fn own_page(&self, page: &str, query: &str, logged_in: bool) -> Result<String, WireError> {
         if let Some(leader) = self.source.other_leader() {
             let request = ConsoleRequest::Page { page: page.to_owned(), query: query.to_owned(), logged_in };
             match self.source.ask(leader, request).await {

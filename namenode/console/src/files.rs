@@ -140,6 +140,16 @@ fn chunks(seen: &Observation, info: &FileInfo, stripes: &[StripeInfo]) -> Vec<Va
     rows.into_iter().map(row).collect()
 }
 
+/// The encoded path, and a link to each of its components.
+pub fn parents(names: &[Name]) -> (String, Vec<Value>) {
+    let (mut path, mut parents) = (String::new(), Vec::new());
+    for name in names {
+        path = join(&path, name);
+        parents.push(json!({"name": name.to_string(), "path": path}));
+    }
+    (path, parents)
+}
+
 /// A path that cannot be shown gives a page with a `problem` and the links to its parents.
 pub fn page(
     seen: &Observation,
@@ -148,11 +158,7 @@ pub fn page(
     found: Result<Found, String>,
     sizes: &BTreeMap<InodeId, Size>,
 ) -> Value {
-    let (mut path, mut parents) = (String::new(), Vec::new());
-    for name in names {
-        path = join(&path, name);
-        parents.push(json!({"name": name.to_string(), "path": path}));
-    }
+    let (path, parents) = parents(names);
     let Found { attr, content, next } = match found {
         Ok(found) => found,
         Err(problem) => return json!({"parents": parents, "problem": problem}),

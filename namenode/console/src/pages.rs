@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use dfs_proto::SessionId;
+use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::activity::{ClientActivity, Load};
 use dfs_proto::msg::admin::ClientStatus;
 use dfs_proto::msg::node::VolumeStatus;
@@ -26,6 +27,7 @@ pub fn overview(seen: &Observation, input: &HealthInput, reasons: &[Reason]) -> 
         "cluster": status.cluster.map(|cluster| cluster.to_string()),
         "from": seen.name(status.from),
         "from_leader": from_leader,
+        "metadata_group": GroupId::of_namenode(status.from).index(),
         "leader": status.leader.map(|leader| seen.name(leader)),
         "term": status.term,
         "health": reasons.first().map_or("HEALTH_OK", |reason| reason.level),

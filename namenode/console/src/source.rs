@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use dfs_proto::internal::groups::GroupId;
+use dfs_proto::internal::junctions::JunctionId;
 use dfs_proto::internal::owners::OwnerUsage;
 use dfs_proto::msg::activity::{Activity, DatanodeReport};
 use dfs_proto::msg::admin::{
@@ -108,6 +110,24 @@ pub trait Source: Send + Sync {
     #[doc(hidden)]
     fn cluster_time_ms(&self) -> Option<u64> {
         None
+    }
+
+    /// The other metadata groups. Only a namenode of group 0 lists any.
+    #[doc(hidden)]
+    fn other_groups(&self) -> Result<Vec<GroupId>, WireError> {
+        Ok(Vec::new())
+    }
+
+    /// The junctions with their absolute paths.
+    #[doc(hidden)]
+    fn junctions(&self) -> Answer<'_, Vec<(JunctionId, Vec<u8>)>> {
+        unsupported()
+    }
+
+    /// Sends a request to the leader of another group, with a deadline.
+    #[doc(hidden)]
+    fn ask_group(&self, _group: GroupId, _request: ConsoleRequest) -> Answer<'_, ConsoleReply> {
+        unsupported()
     }
 
     /// The leader, if that is another namenode and this one is in contact with it.

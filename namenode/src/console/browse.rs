@@ -4,9 +4,10 @@
 use std::sync::Arc;
 
 use dfs_console::{Content, Found};
-use dfs_meta::{Fault, View, query};
+use dfs_meta::{Fault, View, internal, query};
+use dfs_proto::internal::junctions::{JunctionId, JunctionReply};
 use dfs_proto::msg::meta::{Answer, DirPage, Query};
-use dfs_proto::{ErrorKind, FileKind, InodeId, Name, WireError};
+use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, Name, NodeId, WireError};
 
 use crate::namenode::Namenode;
 use crate::server::admin::mark_damaged;
@@ -18,8 +19,28 @@ pub async fn browse(namenode: &Arc<Namenode>, path: Vec<Name>, after: u64) -> Re
     namenode.read_long(move |view| find(&me, view, path, after)).await?
 }
 
+type Paths = Vec<(JunctionId, Vec<u8>)>;
+
+/// All junctions with their absolute paths.
+pub fn junctions(view: &dyn View) -> Result<Result<Paths, WireError>, Fault> {
+    let (mut all, mut position) = (Vec::new(), Some(JunctionId(0)));
+    while let Some(from) = position {
+        match internal::junctions::list(view, (NodeId(0), &Caller::ROOT), InodeId::ROOT, from)? {
+            Ok(JunctionReply::List { list, next }) => {
+                all.extend(list.into_iter().filter_map(|it| Some((it.id, [b"/", &it.path?[..]].concat()))));
+                position = next;
+            }
+            other => return Ok(Err(other.err().unwrap_or_else(unexpected))),
+        }
+    }
+    Ok(Ok(all))
+}
+
+fn unexpected() -> WireError {
+    WireError::new(ErrorKind::Internal, "a query returned an unexpected answer")
+}
+
 fn find(namenode: &Namenode, view: &dyn View, path: Vec<Name>, after: u64) -> Result<Result<Found, WireError>, Fault> {
-    let unexpected = || WireError::new(ErrorKind::Internal, "a query returned an unexpected answer");
     let mut found = query::inspect(view, &Query::GetAttr { inode: InodeId::ROOT })?;
     for name in path {
         let Ok(Answer::Attr(parent)) = &found else { break };

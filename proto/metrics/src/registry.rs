@@ -91,17 +91,27 @@ pub fn histogram(name: &'static str, help: &'static str, labels: &[(&'static str
 /// The state of a process at one scrape. It starts empty, so the series of a removed datanode or of a former leader
 /// disappear with the next scrape.
 #[derive(Clone)]
-pub struct Sample(Arc<PrometheusRecorder>);
+pub struct Sample(Arc<PrometheusRecorder>, Option<(&'static str, String)>);
 
 impl Sample {
     pub(crate) fn new() -> Sample {
-        let sample = Sample(Arc::new(PrometheusBuilder::new().build_recorder()));
+        let sample = Sample(Arc::new(PrometheusBuilder::new().build_recorder()), None);
         SAMPLERS.lock().iter().for_each(|sampler| sampler(&sample));
         sample
     }
 
+    /// A handle to the same sample that adds this label to every series.
+    #[doc(hidden)]
+    pub fn with_label(&self, key: &'static str, value: String) -> Sample {
+        Sample(self.0.clone(), Some((key, value)))
+    }
+
+    fn all_labels<'a>(&'a self, labels: &[(&'static str, &'a str)]) -> Vec<(&'static str, &'a str)> {
+        labels.iter().copied().chain(self.1.as_ref().map(|(key, value)| (*key, value.as_str()))).collect()
+    }
+
     pub fn gauge(&self, name: &'static str, help: &'static str, labels: &[(&'static str, &str)], value: f64) {
-        gauge_in(&self.0, name, help, labels).set(value);
+        gauge_in(&self.0, name, help, &self.all_labels(labels)).set(value);
     }
 
     /// A gauge without labels whose value is a count or a size.
@@ -111,7 +121,7 @@ impl Sample {
 
     /// A total that the role keeps itself.
     pub fn counter(&self, name: &'static str, help: &'static str, labels: &[(&'static str, &str)], value: u64) {
-        counter_in(&self.0, name, help, labels).absolute(value);
+        counter_in(&self.0, name, help, &self.all_labels(labels)).absolute(value);
     }
 
     pub(crate) fn render(&self) -> String {

@@ -1,0 +1,96 @@
+//! Joins the pages of several metadata groups.
+
+use dfs_proto::WireError;
+use dfs_proto::internal::groups::GroupId;
+use serde_json::{Value, json};
+
+/// A group's page, or why it has sent none.
+pub type Part = (GroupId, Result<Value, WireError>);
+
+/// Adds numbers, also within objects. A sum with an unknown term is unknown.
+fn add(total: &mut Value, more: &Value) {
+    match (&mut *total, more) {
+        (Value::Object(fields), Value::Object(_)) => fields.iter_mut().for_each(|(key, field)| add(field, &more[key])),
+        _ => *total = json!(total.as_u64().zip(more.as_u64()).map(|(a, b)| a.saturating_add(b))),
+    }
+}
+
+fn rows(list: &Value) -> Vec<Value> {
+    list.as_array().cloned().unwrap_or_default()
+}
+
+fn summary(group: GroupId, page: &Value) -> Value {
+    json!({
+        "group": group.index(), "health": page["health"], "leader": page["leader"], "namenodes": page["namenodes"],
+        "files": page["counts"]["files"], "chunks": page["chunks"]["total"],
+    })
+}
+
+/// Adds the other groups' problems and counts to the overview of group 0.
+pub fn join_overviews(page: &mut Value, others: Vec<Part>) {
+    let (own, mut groups) = (rows(&page["reasons"]), vec![summary(GroupId::FIRST, page)]);
+    let mut reasons = own.clone();
+    for (group, other) in others {
+        let other = other.unwrap_or_else(|error| {
+            let text = format!("its files are unavailable: {error}");
+            json!({"health": "HEALTH_ERR", "reasons": [{"level": "HEALTH_ERR", "text": text}]})
+        });
+        groups.push(summary(group, &other));
+        // Every group reports the problems of the shared datanodes.
+        reasons.extend(rows(&other["reasons"]).iter().filter(|reason| !own.contains(reason)).map(|reason| {
+            let text = format!("group {group}: {}", reason["text"].as_str().unwrap_or_default());
+            json!({"level": reason["level"], "text": text, "command": "dfs status", "if_lost": null})
+        }));
+        for key in ["namenodes", "counts", "chunks"] {
+            add(&mut page[key], &other[key]);
+        }
+        join_capacities(&mut page["capacity"], &other["capacity"]);
+    }
+    reasons.sort_by_key(|reason| reason["level"] != "HEALTH_ERR");
+    page["health"] = reasons.first().map_or(json!("HEALTH_OK"), |reason| reason["level"].clone());
+    (page["reasons"], page["groups"]) = (reasons.into(), groups.into());
+}
+
+/// The groups share the disks, but each knows only its own replicas.
+fn join_capacities(total: &mut Value, more: &Value) {
+    let used = total["used_bytes"].as_u64().unwrap_or(0);
+    let dead = more["dead_bytes"].as_u64().unwrap_or(0).min(used);
+    total["used_bytes"] = (used - dead).into();
+    add(&mut total["dead_bytes"], &dead.into());
+    add(&mut total["reclaimable_bytes"], &dead.into());
+    add(&mut total["replica_bytes"], &more["replica_bytes"]);
+    total["replica_bytes"] = json!(total["replica_bytes"].as_u64().map(|bytes| bytes.min(used - dead)));
+}
+
+/// The list of lost files is incomplete unless every group has sent a complete one.
+pub fn join_lost(page: &mut Value, others: Vec<Part>) {
+    for (_, other) in others {
+        let other = other.unwrap_or_default();
+        page["files"] = [rows(&page["files"]), rows(&other["files"])].concat().into();
+        page["complete"] = (page["complete"] == true && other["complete"] == true).into();
+        add(&mut page["snapshot_chunks"], &other["snapshot_chunks"]);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dfs_proto::ErrorKind;
+
+    use super::*;
+
+    #[test]
+    fn a_silent_group_is_an_error_and_makes_the_totals_unknown() {
+        let warning = json!({"level": "HEALTH_WARN", "text": "dn1 is dead"});
+        let own = json!({"health": "HEALTH_WARN", "reasons": [warning], "counts": {"files": 2}});
+        let second = GroupId::new(1).unwrap();
+        let mut page = own.clone();
+        join_overviews(&mut page, vec![(second, Ok(own.clone()))]);
+        assert_eq!((&page["counts"]["files"], &page["reasons"]), (&json!(4), &own["reasons"]));
+
+        let silent = || vec![(second, Err(WireError::new(ErrorKind::Unavailable, "no leader responds")))];
+        let (mut page, mut lost) = (own, json!({"files": [], "complete": true}));
+        join_overviews(&mut page, silent());
+        join_lost(&mut lost, silent());
+        assert_eq!(json!([page["health"], page["counts"], lost["complete"]]), json!(["HEALTH_ERR", null, false]));
+    }
+}
