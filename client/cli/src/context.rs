@@ -26,6 +26,7 @@ pub struct Context {
     pub accepts_any_group: bool,
     /// Replaces the cluster file while a command runs for each group.
     group: Option<ClusterConfig>,
+    first_group: Option<ClusterConfig>,
     one_tree: OnceLock<()>,
 }
 
@@ -40,6 +41,7 @@ impl Context {
             mount_cluster: OnceLock::new(),
             accepts_any_group: false,
             group: None,
+            first_group: None,
             one_tree: OnceLock::new(),
         }
     }
@@ -49,7 +51,12 @@ impl Context {
         let mut context =
             Context { interrupt: self.interrupt.clone(), accepts_any_group: true, ..Context::new(self.global.clone()) };
         context.out.metadata_group = Some(group_of(&config).index());
-        Context { group: Some(config), ..context }
+        Context { group: Some(config), first_group: self.loaded_config().cloned(), ..context }
+    }
+
+    /// The configuration of group 0, while the command runs for another group.
+    pub fn first_group(&self) -> Option<&ClusterConfig> {
+        self.first_group.as_ref()
     }
 
     /// Whether the command has already run for group 0.

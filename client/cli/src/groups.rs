@@ -1,12 +1,12 @@
-//! Runs a command for each metadata group, or says that it covers only one.
+//! Runs a command for each metadata group.
 
 use std::time::Duration;
 
-use dfs_client::internal::groups::{group_of, others};
+use dfs_client::internal::groups::{group_of, handles, others};
 use dfs_client::{ClusterConfig, Dfs, Options};
 use dfs_proto::internal::groups::GroupId;
 
-use crate::context::{Context, load_config};
+use crate::context::Context;
 use crate::error::{Exit, Failure, Result, Tally};
 use crate::verbs::Verb;
 use crate::{args, cluster_status, text};
@@ -23,8 +23,6 @@ pub enum Coverage {
     Each,
     /// As `Each`, for a command that reports a missing leader itself.
     EachWithoutLeader,
-    /// It shows only group 0, and warns of that.
-    First,
 }
 
 /// The start of a printed command that addresses one group.
@@ -33,22 +31,59 @@ pub fn program(context: &Context, group: GroupId) -> String {
     if group.is_first() { "dfs".to_owned() } else { format!("dfs --cluster {}", text::quote_path(&file)) }
 }
 
-async fn list(config: &ClusterConfig, options: Options) -> Result<Vec<ClusterConfig>> {
+/// The other groups, if the configuration is that of group 0.
+pub async fn list(config: &ClusterConfig, options: Options) -> Result<Vec<ClusterConfig>> {
     if !group_of(config).is_first() {
         return Ok(Vec::new());
     }
     Ok(others(&Dfs::connect(config, options).await?).await?)
 }
 
+/// Bounds a short request to one of several groups, and names the group if it is silent.
+pub async fn promptly<T, E: Into<Failure>>(
+    group: GroupId,
+    request: impl Future<Output = std::result::Result<T, E>>,
+) -> Result<T> {
+    let silent =
+        |_| Failure::temporary(format!("metadata group {group} has no leader that responds")).hint("dfs status");
+    tokio::time::timeout(cluster_status::DEADLINE, request).await.map_err(silent)?.map_err(Into::into)
+}
+
+/// The groups other than group 0 that this client can use. A key with a subtree or a user mapping has none.
+pub async fn further(dfs: &Dfs) -> Result<Vec<(GroupId, Dfs)>> {
+    Ok(handles(dfs).await?.into_iter().skip(1).collect())
+}
+
+/// A client of each group, for a command that keeps running. The group of the cluster file is first.
+pub struct Clients {
+    pub all: Vec<(ClusterConfig, Dfs)>,
+}
+
+impl Clients {
+    pub async fn connect(config: &ClusterConfig) -> Result<Clients> {
+        Ok(Clients { all: vec![(config.clone(), Dfs::connect(config, Options::default()).await?)] })
+    }
+
+    /// Appends the groups that have joined since the last call. It needs a leader in group 0.
+    pub async fn refresh(&mut self) -> Result {
+        let (config, first) = &self.all[0];
+        if !group_of(config).is_first() {
+            return Ok(());
+        }
+        let listed = tokio::time::timeout(LIST_DEADLINE, others(first)).await;
+        for config in listed.map_err(|_| Failure::temporary("the leader did not list the metadata groups"))?? {
+            if self.all.iter().all(|(known, _)| group_of(known) != group_of(&config)) {
+                let dfs = Dfs::connect(&config, Options::default()).await?;
+                self.all.push((config, dfs));
+            }
+        }
+        Ok(())
+    }
+}
+
 /// `again` parses the command line once more.
 pub async fn run(context: &Context, verb: Verb, again: &dyn Fn() -> Result<Verb>) -> Result {
     let (coverage, brief) = (verb.coverage(), || Options { op_deadline: LIST_DEADLINE, ..Options::default() });
-    if coverage == Coverage::First
-        && let Ok(config) = load_config(&context.global.cluster)
-        && list(&config, brief()).await.is_ok_and(|groups| !groups.is_empty())
-    {
-        context.out.warning("this shows only metadata group 0; for group N, pass its groupN.toml with --cluster");
-    }
     let first = Box::pin(verb.run(context, args::command)).await;
     // A command that has printed a bad verdict continues with the other groups.
     let has_answered = first.is_ok() || first == Err(Failure::silent(Exit::Failed));

@@ -32,6 +32,7 @@ mod group;
 mod hash;
 mod head;
 mod info;
+mod junction;
 mod ln;
 mod lock;
 mod ls;
@@ -113,6 +114,7 @@ pub enum Verb {
     Csi(csi::Args),
     Namenode(namenode::Args),
     Group(group::Args),
+    Junction(junction::Args),
     Datanode(datanode::Args),
     Scrub(scrub::Args),
     Volume(volume::Args),
@@ -214,12 +216,11 @@ impl Verb {
             Verb::Backup(args) if args.covers_each_group() => Coverage::Each,
             Verb::Fsck(_) | Verb::Risk(_) | Verb::WhatIf(_) | Verb::Clients(_) | Verb::Upgrade(_) => Coverage::Each,
             Verb::WaitHealthy(_) | Verb::Doctor(_) => Coverage::EachWithoutLeader,
-            Verb::Top(_) | Verb::Watch(_) | Verb::Console(_) => Coverage::First,
             _ => Coverage::Own,
         }
     }
 
-    /// Mounts, gateways and mirrors identify a tree by its cluster's ID, so they serve only group 0.
+    /// Mounts, gateways and mirrors identify a tree by its cluster's ID, so they start from group 0.
     pub fn accepts_any_group(&self) -> bool {
         match self {
             Verb::Cluster(args) => args.adds_namenode(),
@@ -229,6 +230,7 @@ impl Verb {
             | Verb::Csi(_)
             | Verb::Mirror(_)
             | Verb::Group(_)
+            | Verb::Junction(_)
             | Verb::Volume(_) => false,
             _ => true,
         }
@@ -239,6 +241,8 @@ impl Verb {
         match self {
             Verb::Put(_) | Verb::Get(_) | Verb::Cp(_) | Verb::Sync(_) => Duration::from_secs(3),
             Verb::Backup(_) => Duration::from_secs(3),
+            // It ends at once unless it has a copy to remove.
+            Verb::Mv(_) => Duration::from_secs(10),
             // It stores what it has read.
             Verb::Append(_) => Duration::from_secs(10),
             // It forwards the signal, and holds the lock until its command has ended.
@@ -275,6 +279,7 @@ impl Verb {
             Verb::S3(args) => s3::run(context, args).await,
             Verb::Namenode(args) => namenode::run(context, args).await,
             Verb::Group(args) => group::run(context, args).await,
+            Verb::Junction(args) => junction::run(context, args).await,
             Verb::Datanode(args) => datanode::run(context, args).await,
             Verb::Scrub(args) => scrub::run(context, args).await,
             Verb::Volume(args) => volume::run(context, args).await,

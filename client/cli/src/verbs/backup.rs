@@ -52,6 +52,9 @@ enum Task {
         /// Continue an interrupted backup in DIR, which shows the time at which it began; keep this one if it is interrupted
         #[arg(long)]
         resume: bool,
+        /// Back up only this metadata group; default: all groups, at one instant
+        #[arg(long, value_name = "N")]
+        group: Option<u8>,
     },
     /// List the backups that pin chunks, and the space that they hold
     List,
@@ -88,13 +91,13 @@ their data directories must be empty. If one namenode still has its disk, use
 
 impl Args {
     pub fn covers_each_group(&self) -> bool {
-        matches!(self.task, Task::Create { .. } | Task::List)
+        matches!(self.task, Task::List)
     }
 }
 
 pub async fn run(context: &Context, args: Args) -> Result {
     match args.task {
-        Task::Create { dir, keep, resume } => create::run(context, &dir, keep, resume).await,
+        Task::Create { dir, keep, resume, group } => create::run(context, &dir, keep, resume, group).await,
         Task::List => list(context).await,
         Task::Verify { backup } => verify(context, &files::choose(&backup)?).await,
         Task::Remove { names } => remove(context, &names).await,

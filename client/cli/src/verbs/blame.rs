@@ -1,3 +1,6 @@
+use std::collections::BTreeMap;
+
+use dfs_client::Dfs;
 use dfs_client::history::ChangeAction;
 use dfs_client::internal::ClusterTime;
 use dfs_client::internal::blame::{Author, AuthoredChange, Blame, Selector};
@@ -55,17 +58,24 @@ async fn blame(context: &Context, remote: &Remote, args: &Args) -> Result {
     let inode = remote.dfs.find_in(&remote.caller, None, &path.to_bytes()).await?.map(|attr| attr.inode);
     let (time, since) =
         (ClusterTime::read(&remote.dfs).await?, args.since.as_ref().map(|age| context.out.checked(age)));
-    let (mut feed, mut start, mut is_known) = (Blame::new(&remote.dfs), None, inode.is_some());
-    while let Some((page, is_start)) = feed.next().await? {
-        start = start.filter(|_| !is_start).or(page.iter().find(|change| change.is_continuous).map(|first| first.time));
-        for change in page.iter().filter(|change| concerns(change, path.names(), inode)) {
-            is_known = true;
-            let is_selected = args.by.is_empty() || args.by.iter().any(|by| by.matches(change) == Some(true));
-            if is_selected && since.is_none_or(|since| time.since(change.time) <= since) {
-                print(context, change)?;
+    let (mut starts, mut is_known) = (Vec::new(), inode.is_some());
+    for (dfs, prefixes) in feeds(remote, &path).await? {
+        let (mut feed, mut start) = (Blame::new(&dfs), None);
+        while let Some((mut page, is_start)) = feed.next().await? {
+            start =
+                start.filter(|_| !is_start).or(page.iter().find(|change| change.is_continuous).map(|first| first.time));
+            page.retain_mut(|change| prefixes.is_empty() || translate(change, &prefixes));
+            for change in page.iter().filter(|change| concerns(change, path.names(), inode)) {
+                is_known = true;
+                let is_selected = args.by.is_empty() || args.by.iter().any(|by| by.matches(change) == Some(true));
+                if is_selected && since.is_none_or(|since| time.since(change.time) <= since) {
+                    print(context, change)?;
+                }
             }
         }
+        starts.extend(start);
     }
+    let start = starts.into_iter().max();
     let reach = match start {
         Some(start) => format!("the change feed reaches back to {}", units::local_time(start)),
         None => "the change feed has no recent records".to_owned(),
@@ -78,6 +88,37 @@ async fn blame(context: &Context, remote: &Remote, args: &Args) -> Result {
         false => context.out.note(reach),
     }
     Ok(())
+}
+
+/// The paths of a group's junctions, by their names in that group's root.
+type Prefixes = BTreeMap<Name, DfsPath>;
+
+/// The feed of the cluster file's group, and then those of the groups with a junction above or below the path.
+async fn feeds(remote: &Remote, path: &DfsPath) -> Result<Vec<(Dfs, Prefixes)>> {
+    let mut feeds = vec![(remote.dfs.clone(), Prefixes::new())];
+    for (group, dfs) in crate::groups::further(&remote.dfs).await? {
+        let named = crate::junctions::named(&remote.dfs, group).await?.into_iter();
+        let prefixes =
+            named.map(|it| Ok((it.id.target_name(), DfsPath::from_bytes(&it.path)?))).collect::<Result<Prefixes>>()?;
+        if prefixes.values().any(|prefix| prefix.names().iter().zip(path.names()).all(|(a, b)| a == b)) {
+            feeds.push((dfs, prefixes));
+        }
+    }
+    Ok(feeds)
+}
+
+/// Gives a change of another group the paths that users see. Returns false if it lies in no junction.
+fn translate(change: &mut AuthoredChange, prefixes: &Prefixes) -> bool {
+    let mut is_visible = change.is_cut;
+    for levels in change.from.iter_mut().chain([&mut change.place]) {
+        if let Some(prefix) =
+            levels.first().filter(|(above, _)| *above == InodeId::ROOT).and_then(|(_, top)| prefixes.get(top))
+        {
+            levels.splice(..1, prefix.names().iter().map(|name| (InodeId::ROOT, name.clone())));
+            is_visible = true;
+        }
+    }
+    is_visible
 }
 
 /// Whether the change is at or below the path, or at or below its present inode, or took a directory above the path away.

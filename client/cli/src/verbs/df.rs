@@ -1,5 +1,8 @@
 use dfs_client::Dfs;
+use dfs_client::admin::ClassStatus;
 use dfs_client::internal::ask_leader;
+use dfs_client::internal::groups::handle_at;
+use dfs_proto::InodeId;
 use dfs_proto::internal::compression::{CompressionReply, CompressionRequest, Saving};
 use dfs_proto::internal::{AddedReply, AddedRequest};
 use serde_json::json;
@@ -10,7 +13,7 @@ use crate::error::Result;
 use crate::operands;
 use crate::path::DfsPath;
 use crate::table::Table;
-use crate::units;
+use crate::{groups, placement, units};
 
 /// Show capacity and free space, adjusted for replication
 #[derive(clap::Args, Debug)]
@@ -32,15 +35,33 @@ async fn saving(dfs: &Dfs) -> Option<Saving> {
     }
 }
 
+/// The groups share the volumes of a class, but each has its own chunks.
+fn add_chunks(classes: &mut Vec<ClassStatus>, of_group: Vec<ClassStatus>) {
+    for more in of_group {
+        match classes.iter_mut().find(|known| known.class == more.class) {
+            Some(known) => {
+                known.chunks += more.chunks;
+                known.pending_chunks += more.pending_chunks;
+            }
+            None => classes.push(more),
+        }
+    }
+}
+
 pub async fn run(context: &Context, mut args: Args) -> Result {
     operands::locate(context, std::slice::from_mut(&mut args.path)).await?;
     context
         .with_remote(async |remote| {
             let inode = remote.stat(&args.path).await?.inode;
-            let room = dfs_client::internal::owners::space(&remote.dfs, &remote.caller, inode).await?;
+            let mut room = dfs_client::internal::owners::space(&remote.dfs, &remote.caller, inode).await?;
             let trash = DatanodeTrash::ask(&remote.dfs).await;
-            let classes = crate::placement::classes(&remote.dfs).await;
-            let saving = saving(&remote.dfs).await;
+            let own = handle_at(&remote.dfs, inode).await?;
+            let (mut classes, mut saving) = (placement::classes(&own).await, saving(&own).await);
+            for (group, dfs) in if inode == InodeId::ROOT { groups::further(&remote.dfs).await? } else { Vec::new() } {
+                room.files += groups::promptly(group, dfs.statfs()).await?.files;
+                saving = saving.zip(self::saving(&dfs).await).map(|(total, more)| total.plus(more));
+                add_chunks(&mut classes, placement::classes(&dfs).await);
+            }
             let cluster = context.config()?.cluster.to_string();
             let used = room.total_bytes.saturating_sub(room.free_bytes);
             let percent =

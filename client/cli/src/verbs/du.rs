@@ -104,6 +104,7 @@ struct Coded {
 impl Coded {
     async fn new(remote: &Remote) -> Coded {
         let has_stripes = remote.dfs.stripe_status().await.is_ok_and(|status| status.counts.coded > 0);
+        let has_stripes = has_stripes || crate::groups::further(&remote.dfs).await.is_ok_and(|all| !all.is_empty());
         // A restricted key may not ask about any file.
         let is_possible = has_stripes && remote.dfs.coded_shares(&[InodeId::ROOT]).await.is_ok();
         Coded { is_possible, files: Vec::new() }
@@ -137,6 +138,10 @@ async fn recorded(remote: &Remote, path: &DfsPath) -> Result<Option<Sum>> {
     let Some(usage) = governance.own(inode).filter(|own| !own.counting).map(|own| own.usage) else { return Ok(None) };
     // The total counts replicas, so only a walk shows what erasure coding saves.
     if is_coded(&governance.policy) || has_coded_subtree(remote, inode).await {
+        return Ok(None);
+    }
+    // The total covers one metadata group.
+    if crate::junctions::lie_below(&remote.dfs, inode).await? {
         return Ok(None);
     }
     let is_readable = remote.dfs.access(&remote.caller, inode, 5).await.is_ok();

@@ -1,3 +1,4 @@
+mod junctions;
 mod steps;
 
 use std::path::PathBuf;
@@ -63,7 +64,8 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
             if args.accept_loss {
                 report_loss(context, &remote.dfs.accept_loss(None).await.map_err(Failure::from)?);
             }
-            if args.files || args.locations {
+            // The walk in group 0 has already crossed the junctions.
+            if (args.files || args.locations) && !context.is_repeated() {
                 print_files(context, &args, remote, &names).await?;
             }
             let mut report = match (attr.inode, args.resume.as_deref()) {
@@ -71,6 +73,7 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
                 (inode, None) => remote.dfs.fsck(inode).await?,
                 (_, Some(_)) => return Err(Failure::usage("--resume works only for a check of /")),
             };
+            junctions::complete(context, &remote.dfs, attr.inode, &mut report).await?;
             name_operand(&mut report, attr.inode, &args.path);
             print(context, &args.path, &report, &names)
         })

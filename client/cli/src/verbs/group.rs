@@ -49,7 +49,7 @@ const CONSEQUENCES: &str =
 const DEADLINE: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(200);
 
-fn parse_number(text: &str) -> std::result::Result<GroupId, String> {
+pub fn parse_number(text: &str) -> std::result::Result<GroupId, String> {
     let group = text.parse().ok().and_then(GroupId::new).filter(|group| !group.is_first());
     group.ok_or_else(|| format!("give a number from 1 to {}", GROUPS_MAX - 1))
 }
@@ -68,7 +68,9 @@ pub async fn run(context: &Context, args: Args) -> Result {
     if context.out.json {
         return context.out.object(json!({"metadata_group": group.index(), "cluster_file": layout.group_toml(group)}));
     }
-    context.out.say(format!("group {group} has joined the cluster"))
+    context.out.say(format!(
+        "group {group} has joined the cluster; `dfs junction add DIR --group {group}` gives it a directory"
+    ))
 }
 
 /// The lowest number that no group has.

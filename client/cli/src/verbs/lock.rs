@@ -127,12 +127,12 @@ async fn acquire(remote: &Remote, args: &Args) -> Result<Held> {
     let owner = LockOwner { space: LockSpace::Whole, number: 1 };
     let claim = LockClaim { owner, range: LockRange::ALL, mode, process: std::process::id() };
     loop {
-        let session = dfs.lock_session().await?;
         let file = match open(remote, &args.path).await {
             Err(failure) if failure.wire_kind() == Some(ErrorKind::Stale) => continue,
             opened => opened?,
         };
         let inode = file.inode();
+        let session = dfs.lock_session_for(inode).await?;
         let token = loop {
             match dfs.lock_fenced(session, inode, claim).await {
                 Ok(token) => break token,

@@ -1,10 +1,13 @@
 use std::cmp::Reverse;
 
+use dfs_client::internal::junctions::is_junction;
+use dfs_proto::internal::groups::GroupId;
 use dfs_proto::{Attr, FileKind};
 use serde_json::Value;
 
 use crate::context::Context;
 use crate::error::{Failure, Result, Tally};
+use crate::groups::promptly;
 use crate::operands;
 use crate::output::put_bytes;
 use crate::path::DfsPath;
@@ -114,7 +117,7 @@ async fn list_operand(
         }
         first = false;
         let mut below = Vec::new();
-        let done = list_directory(context, args, remote, &path, &attr, &mut below).await;
+        let done = list_directory(context, args, remote, &path, &attr, &mut below, &mut tally).await;
         context.out.keep_going(&mut tally, done.map_err(|failure| failure.at(&path)))?;
         below.reverse();
         left.append(&mut below);
@@ -129,6 +132,7 @@ async fn list_directory(
     path: &DfsPath,
     directory: &Attr,
     below: &mut Vec<(DfsPath, Attr)>,
+    tally: &mut Tally,
 ) -> Result {
     // Entries come in the directory's own order. Without a wish for another one, and where nobody looks
     // at aligned columns, they are printed as they arrive: a directory may have millions.
@@ -141,7 +145,16 @@ async fn list_directory(
                 continue;
             }
             let path = path.join(&entry.name);
-            let Some(attr) = remote.attr_of(directory.inode, &entry).await? else { continue };
+            let asked = remote.attr_of(directory.inode, &entry);
+            let mut attr = None;
+            if is_junction(&remote.dfs, entry.inode) {
+                // A junction whose group is silent, or closed to this key, must not hide the other entries.
+                let asked = promptly(GroupId::of_inode(entry.inode), asked).await.map_err(|failure| failure.at(&path));
+                context.out.keep_going(tally, asked.map(|found| attr = found))?;
+            } else {
+                attr = asked.await?;
+            }
+            let Some(attr) = attr else { continue };
             if args.recursive && attr.kind == FileKind::Directory {
                 below.push((path.clone(), attr.clone()));
             }

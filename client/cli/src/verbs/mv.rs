@@ -1,6 +1,8 @@
+use std::cell::Cell;
 use std::collections::HashSet;
 
 use dfs_client::internal::files::replace::rename_over;
+use dfs_client::internal::moving::{Move, crosses_groups};
 use dfs_proto::msg::meta::RenameMode;
 use dfs_proto::{ErrorKind, FileKind, InodeId, Name};
 
@@ -12,7 +14,8 @@ use crate::remote::Remote;
 
 /// Rename or move files and directories
 #[derive(clap::Args, Debug)]
-#[command(after_help = "An existing file is replaced unless you pass -n. It goes to the trash, if that is on.")]
+#[command(after_help = "An existing file is replaced unless you pass -n. It goes to the trash, if that is on. \
+A move to another metadata group copies the data, and then removes the source.")]
 #[command(override_usage = "dfs mv [OPTIONS] <SOURCE>... <DESTINATION>")]
 #[command(before_help = "Examples:\n  dfs mv /a.txt /b.txt\n  dfs mv /a /b /directory\n  dfs mv -n /a.txt /b.txt")]
 pub struct Args {
@@ -24,7 +27,18 @@ pub struct Args {
     paths: Vec<DfsPath>,
 }
 
-pub async fn run(context: &Context, mut args: Args) -> Result {
+pub async fn run(context: &Context, args: Args) -> Result {
+    let has_copied = Cell::new(false);
+    let mut work = Box::pin(move_all(context, args, &has_copied));
+    match context.interrupt.run_until_cancelled(&mut work).await {
+        Some(done) => done,
+        // A move between groups first removes its unfinished copy.
+        None if has_copied.get() => work.await,
+        None => Err(Failure::interrupted()),
+    }
+}
+
+async fn move_all(context: &Context, mut args: Args, has_copied: &Cell<bool>) -> Result {
     operands::locate(context, &mut args.paths).await?;
     operands::require_writable_entries(&args.paths).await?;
     operands::require_writable(args.paths.last()).await?;
@@ -44,22 +58,31 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
             }
             let mut moved = HashSet::new();
             for source in sources {
-                let done = rename(&args, remote, source, destination, into, &mut moved).await;
+                let stop = || {
+                    has_copied.set(true);
+                    context.interrupt.cancelled()
+                };
+                let done = rename(&args, remote, source, destination, into, &mut moved, stop).await;
                 context.out.keep_going(&mut tally, done.map_err(|failure| failure.at(source)))?;
+                if context.interrupt.is_cancelled() {
+                    return Err(Failure::interrupted());
+                }
             }
             tally.end()
         })
         .await
 }
 
-/// `moved`: where something has been moved to by now, which is not replaced by the next.
-async fn rename(
+/// `moved`: where something has been moved to by now, which is not replaced by the next. Only a move between groups
+/// calls `stop`.
+async fn rename<F: Future<Output = ()>>(
     args: &Args,
     remote: &Remote,
     source: &DfsPath,
     destination: &DfsPath,
     into: bool,
     moved: &mut HashSet<(InodeId, Name)>,
+    stop: impl FnOnce() -> F,
 ) -> Result {
     source.require_entry("move")?;
     let (from_parent, from_name, attr) = remote.entry(source).await?;
@@ -83,9 +106,13 @@ async fn rename(
         }
     }
     let Remote { dfs, caller, .. } = remote;
+    let (from, to) = ((from_parent, &from_name), (to_parent, &to_name));
     match args.no_clobber {
+        _ if crosses_groups(dfs, from_parent, to_parent).await? => {
+            Box::pin(Move { dfs, caller, from, to, replaces: !args.no_clobber }.run(stop())).await?
+        }
         true => _ = dfs.rename(caller, from_parent, &from_name, to_parent, &to_name, RenameMode::NoReplace).await?,
-        false => rename_over(dfs, caller, (from_parent, &from_name), (to_parent, &to_name), None).await?,
+        false => rename_over(dfs, caller, from, to, None).await?,
     }
     moved.insert((to_parent, to_name));
     Ok(())

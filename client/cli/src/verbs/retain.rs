@@ -170,7 +170,10 @@ impl Run<'_> {
                     if let Some(bucket) = bucket_of_history(&visit).filter(|_| skips_versions) {
                         self.warn_of_versions(&bucket);
                         walk.skip_below(&visit);
-                    } else if !self.protects() && self.states(std::slice::from_ref(&visit)).await?.is_empty() {
+                    } else if !self.protects()
+                        && self.states(std::slice::from_ref(&visit)).await?.is_empty()
+                        && !crate::junctions::lie_below(&remote.dfs, visit.attr.inode).await?
+                    {
                         walk.skip_below(&visit);
                     }
                 }

@@ -1,6 +1,7 @@
 use std::sync::Arc;
 
 use dfs_client::RemoveOptions;
+use dfs_client::internal::junctions::is_junction;
 use dfs_proto::msg::meta::DirEntry;
 use dfs_proto::{ErrorKind, FileKind, InodeId, Name};
 use futures::future::BoxFuture;
@@ -103,6 +104,10 @@ async fn remove_operand(context: &Context, args: &Args, removal: &Arc<Removal>, 
             Err(error) if error.kind.retryable() => return Err(Failure::from(error).at(path)),
             // The tree has a snapshottable directory with snapshots.
             Err(error) if error.kind == ErrorKind::NotEmpty => return Err(Failure::from(error).at(path)),
+            // A tree in several metadata groups is removed completely or not at all.
+            Err(error) if error.kind != ErrorKind::NotFound && spans_groups(remote, attr.inode).await? => {
+                return Err(Failure::from(error).at(path));
+            }
             // The leader removes only whole trees. The walk below removes what it can, and names each entry that stays.
             Err(error) if error.kind != ErrorKind::NotFound => {}
             _ => {
@@ -117,6 +122,10 @@ async fn remove_operand(context: &Context, args: &Args, removal: &Arc<Removal>, 
         context.out.detail(format!("removed {path}"));
     }
     Ok(())
+}
+
+async fn spans_groups(remote: &Remote, directory: InodeId) -> Result<bool> {
+    Ok(is_junction(&remote.dfs, directory) || crate::junctions::lie_below(&remote.dfs, directory).await?)
 }
 
 struct Removal {

@@ -6,6 +6,7 @@ pub mod restore;
 mod schedule;
 
 use dfs_client::history::Snapshot;
+use dfs_client::internal::groups::handle_at;
 use dfs_client::internal::protection;
 use dfs_proto::msg::keys::Scope;
 use dfs_proto::{Caller, ErrorKind, InodeId, Name, SnapshotId, Timestamp};
@@ -178,7 +179,7 @@ async fn list(context: &Context, remote: &Remote, path: Option<DfsPath>) -> Resu
     }
     // The figure is about the whole cluster, so a restricted key does not get it.
     let kept_bytes = match dfs.scope().await? == Scope::default() {
-        true => Some(dfs.snapshots().await?.kept_bytes),
+        true => Some(kept_bytes(remote).await?),
         false => None,
     };
     if context.out.json {
@@ -191,6 +192,14 @@ async fn list(context: &Context, remote: &Remote, path: Option<DfsPath>) -> Resu
     let above = if snapshots.iter().all(|snapshot| snapshot.path == b"/") { "" } else { "DIRECTORY" };
     let kept = kept_bytes.map(|bytes| format!(" and hold up to {} of deleted data", units::human(bytes)));
     context.out.line(format!("snapshots are in {above}/{}{}", SnapshotId::DIRECTORY, kept.unwrap_or_default()))
+}
+
+async fn kept_bytes(remote: &Remote) -> Result<u64> {
+    let mut bytes = remote.dfs.snapshots().await?.kept_bytes;
+    for (_, group) in crate::groups::further(&remote.dfs).await? {
+        bytes += group.snapshots().await?.kept_bytes;
+    }
+    Ok(bytes)
 }
 
 async fn remove(context: &Context, remote: &Remote, dir: &DfsPath, names: &[Name]) -> Result {
@@ -232,7 +241,7 @@ async fn create(context: &Context, remote: &Remote, dir: &DfsPath, name: Option<
             "the snapshot may lack the latest changes of clients or files that did not flush in time ({late})"
         ));
     }
-    super::status::losses::warn_of_unsettled_mounts(context, dfs, "snapshot").await;
+    super::status::losses::warn_of_unsettled_mounts(context, &handle_at(dfs, directory).await?, "snapshot").await;
     match context.out.json {
         true => {
             let mut object = json!({"late": late});

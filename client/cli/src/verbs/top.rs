@@ -7,9 +7,13 @@ use std::path::Path;
 use std::pin::pin;
 use std::time::Duration;
 
-use dfs_client::{ClusterConfig, Dfs, Options};
-use dfs_proto::{NodeId, Role};
+use dfs_client::internal::groups::group_of;
+use dfs_client::internal::junctions::Paths;
+use dfs_client::{ClusterConfig, Dfs};
+use dfs_proto::internal::groups::GroupId;
+use dfs_proto::{Caller, NodeId, Role};
 use dfs_rpc::{Tls, TlsFiles};
+use futures::future::join_all;
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -17,6 +21,7 @@ use self::report::{Names, Report, Sample, Sort, headers};
 use self::screen::{Screen, View};
 use crate::context::Context;
 use crate::error::{Exit, Failure, Result};
+use crate::groups::{Clients, promptly};
 use crate::node_names::NodeNames;
 use crate::table::Table;
 use crate::{text, units};
@@ -57,19 +62,56 @@ fn parse_interval(text: &str) -> std::result::Result<Duration, String> {
 }
 
 struct Sampler {
-    dfs: Dfs,
-    names: NodeNames,
+    clients: Clients,
+    /// In the order of `clients`.
+    groups: Vec<GroupSampler>,
+    paths: Option<Paths>,
     keys: BTreeMap<NodeId, String>,
-    /// The samples within the window, oldest first.
-    samples: VecDeque<(Instant, Sample)>,
 }
 
 impl Sampler {
     /// Takes a sample `interval` after the last one. Fails if no namenode reports its counters.
     async fn next(&mut self, interval: Duration) -> Result<Report> {
-        if let Some((last, _)) = self.samples.back() {
+        if let Some((last, _)) = self.groups[0].samples.back() {
             tokio::time::sleep_until(*last + interval).await;
         }
+        let first = self.groups[0].next(&self.keys, None).await;
+        if first.as_ref().is_ok_and(|report| report.leader.is_some()) {
+            self.clients.refresh().await?;
+            self.groups.extend(self.clients.all[self.groups.len()..].iter().map(GroupSampler::new));
+            if self.groups.len() > 1 {
+                self.paths = Some(promptly(GroupId::FIRST, Paths::load(&self.groups[0].dfs, &Caller::ROOT)).await?);
+            }
+        }
+        if self.groups.len() == 1 {
+            return first;
+        }
+        let others =
+            join_all(self.groups[1..].iter_mut().map(|group| group.next(&self.keys, self.paths.as_ref()))).await;
+        let mut joined = Report::default();
+        for ((config, _), report) in self.clients.all.iter().zip([first].into_iter().chain(others)) {
+            match report {
+                Err(failure) if failure.exit != Exit::Temporary => return Err(failure),
+                report => joined.add(group_of(config), report.unwrap_or_default()),
+            }
+        }
+        Ok(joined)
+    }
+}
+
+struct GroupSampler {
+    dfs: Dfs,
+    names: NodeNames,
+    /// The samples within the window, oldest first.
+    samples: VecDeque<(Instant, Sample)>,
+}
+
+impl GroupSampler {
+    fn new((config, dfs): &(ClusterConfig, Dfs)) -> GroupSampler {
+        GroupSampler { dfs: dfs.clone(), names: NodeNames::new(config), samples: VecDeque::new() }
+    }
+
+    async fn next(&mut self, keys: &BTreeMap<NodeId, String>, paths: Option<&Paths>) -> Result<Report> {
         let now = Instant::now();
         let mut answers = self.dfs.activity().await;
         let responding = || answers.iter().filter_map(|(_, answer)| answer.as_ref().ok());
@@ -78,6 +120,15 @@ impl Sampler {
             let group = self.dfs.group_members().await.ok();
             self.names = self.names.clone().with_members(group.as_ref());
             answers = self.dfs.activity().await;
+        }
+        for activity in answers.iter_mut().flat_map(|(_, answer)| answer) {
+            for directory in &mut activity.directories {
+                if let Some(path) =
+                    paths.and_then(|paths| paths.translate(GroupId::of_namenode(activity.from), &directory.path))
+                {
+                    directory.path = path;
+                }
+            }
         }
         let failure = answers.iter().all(|(_, answer)| answer.is_err()).then(|| {
             let failures = answers.iter().filter_map(|(_, answer)| answer.clone().err()).map(Failure::from);
@@ -94,7 +145,7 @@ impl Sampler {
             self.samples.pop_front();
         }
         let (sample, before) = (sample.collect(), self.samples.front().map(|(_, sample)| sample));
-        let report = Report::new(before, &sample, &Names { node: &|node| self.names.of(node), keys: &self.keys });
+        let report = Report::new(before, &sample, &Names { node: &|node| self.names.of(node), keys });
         self.samples.push_back((now, sample));
         failure.map_or(Ok(report), Err)
     }
@@ -105,18 +156,15 @@ pub async fn run(context: &Context, args: Args) -> Result {
     if Tls::load(&config.tls).is_ok_and(|tls| tls.identity().role != Role::Admin) {
         context.out.note("note: directories are shown only with an administrator's certificate");
     }
-    let mut sampler = Sampler {
-        dfs: Dfs::connect(&config, Options::default()).await?,
-        names: NodeNames::new(&config),
-        keys: key_names(&config, &context.global.cluster),
-        samples: VecDeque::new(),
-    };
+    let (clients, keys) = (Clients::connect(&config).await?, key_names(&config, &context.global.cluster));
+    let mut sampler = Sampler { groups: vec![GroupSampler::new(&clients.all[0])], paths: None, clients, keys };
     let interval = args.interval.unwrap_or(if args.once { WINDOW } else { Duration::from_secs(1) });
     let view = View { sort: args.sort, totals: args.totals, only: None };
     let first = sampler.next(interval).await?;
     if args.once {
         let report = if args.totals { first } else { sampler.next(interval).await? };
-        return print(context, &report, &view);
+        print(context, &report, &view)?;
+        return report.silence().map_or(Ok(()), |text| Err(Failure::temporary(text).hint("dfs status")));
     }
     let can_draw = std::env::var_os("TERM").is_some_and(|term| term != "dumb");
     if context.out.stdout_is_terminal && io::stdin().is_terminal() && can_draw && !context.out.json {
@@ -159,7 +207,8 @@ fn print(context: &Context, report: &Report, view: &View) -> Result {
             lists.map(|(_, rows)| rows.iter().map(|row| row.object()).collect::<Vec<_>>());
         return out.object(json!({
             "time": jiff::Timestamp::now().to_string(), "leader": report.leader,
-            "total": report.total.as_ref().map(|total| total.object()),
+            "total": report.total.as_ref().filter(|_| report.silent.is_empty()).map(|total| total.object()),
+            "silent_groups": report.silent.iter().map(|group| group.index()).collect::<Vec<_>>(),
             "clients": clients, "nodes": nodes, "directories": directories,
         }));
     }

@@ -1,5 +1,6 @@
 mod contents;
 mod directories;
+mod groups;
 mod restore;
 mod span;
 
@@ -103,7 +104,8 @@ async fn show(context: &Context) -> Result {
     let (wanted, is_short) = (status.trash, status.trash_is_short);
     let (count, bytes) = context
         .with_remote(async |remote| {
-            let contents = Contents::load(remote).await?;
+            let contents = Contents::load(remote, &[DfsPath::root()]).await?;
+            contents.require_complete()?;
             Ok((contents.all().count() as u64, contents.all().map(|kept| kept.attr.mapped_bytes).sum::<u64>()))
         })
         .await?;
@@ -147,11 +149,17 @@ pub(super) fn sentence(wanted: Option<Trash>) -> String {
 async fn list(context: &Context, remote: &Remote, directory: &DfsPath) -> Result {
     // A mount tells what it has done to directories of its own when somebody looks at them.
     remote.find(directory).await?;
-    let contents = Contents::load(remote).await?;
-    let inodes = contents.directories(remote, directory).await?;
+    let contents = Contents::load(remote, std::slice::from_ref(directory)).await?;
+    let mut inodes = contents.directories(remote, directory).await?;
     // From directories that are there no longer as well.
     let (mut open, mut found) = (Vec::from_iter(inodes.iter().map(|inode| (directory.clone(), *inode))), Vec::new());
     while let Some((path, inode)) = open.pop() {
+        for junction in contents.junctions.iter().filter(|junction| junction.was_in(&path)) {
+            if !inodes.contains(&junction.target) {
+                inodes.push(junction.target);
+                open.push((junction.path.clone(), junction.target));
+            }
+        }
         for kept in contents.from(inode) {
             let path = path.join(&kept.removed.name);
             if kept.attr.kind == FileKind::Directory {
@@ -173,7 +181,7 @@ async fn list(context: &Context, remote: &Remote, directory: &DfsPath) -> Result
     if others > 0 {
         name_others(context, remote, &contents, &inodes, others).await?;
     }
-    Ok(())
+    contents.require_complete()
 }
 
 /// Names the directories that the other entries were removed from, those with the latest removals first.
@@ -192,8 +200,14 @@ async fn name_others(
         vec![format!("the trash also holds {entries} from other directories; see `dfs trash list DIRECTORY`:")];
     let mut directories = Directories::new(remote);
     for origin in origins.iter().take(OTHERS_MAX) {
-        let place = match directories.path_below((remote.dfs.root().await?, &DfsPath::root()), *origin).await? {
+        let is_junction = contents.is_removed_junction(remote, *origin);
+        let path = match is_junction {
+            true => contents.junctions.iter().find(|it| it.target == *origin).map(|it| it.path.clone()),
+            false => directories.path_below((remote.dfs.root().await?, &DfsPath::root()), *origin).await?,
+        };
+        let place = match path {
             Some(path) => quote(path.to_bytes()),
+            None if is_junction => "a detached junction; see `dfs junction list`".to_owned(),
             None => format!("a deleted or unreadable directory; see /{}/*/*.{}.*", trash::DIRECTORY, origin.0),
         };
         let below = contents.below(*origin);
@@ -235,7 +249,7 @@ async fn empty(context: &Context, remote: &Remote) -> Result {
     let mut tally = Tally::default();
     if remote.dfs.scope().await?.subtree.is_some() {
         // An entry belongs to the key only while the directory that it was removed from exists, so directories go last.
-        let contents = Contents::load(remote).await?;
+        let contents = Contents::load(remote, &[]).await?;
         for kept in contents.origins().into_iter().flat_map(|origin| contents.below(origin).into_iter().rev()) {
             if let Some(record) = &kept.name_record {
                 context.out.keep_going(&mut tally, remote.remove(kept.bin, record, FileKind::Symlink).await)?;
@@ -244,12 +258,33 @@ async fn empty(context: &Context, remote: &Remote) -> Result {
         }
         return tally.end();
     }
+    let trash = DfsPath::root().join(&contents::name(trash::DIRECTORY)?);
+    empty_group(context, remote, &trash, contents::restricted_entries(remote).await?, &mut tally).await?;
+    for (group, own) in groups::concerned(remote, &[DfsPath::root()]).await? {
+        let emptied = async {
+            crate::groups::promptly(group, own.dfs.leader()).await?;
+            let trash = trash.join(&contents::name(&format!("@{group}"))?);
+            empty_group(context, &own, &trash, groups::reachable_entries(remote, &own).await?, &mut tally).await
+        };
+        let emptied = emptied.await;
+        context.out.keep_going(&mut tally, emptied)?;
+    }
+    tally.end()
+}
+
+async fn empty_group(
+    context: &Context,
+    remote: &Remote,
+    trash: &DfsPath,
+    restricted: Vec<(InodeId, DirEntry)>,
+    tally: &mut Tally,
+) -> Result {
     // In the order of their removal, because an entry is the caller's only while its former directory exists.
-    for (bin, entry) in contents::restricted_entries(remote).await? {
-        context.out.keep_going(&mut tally, remote.remove(bin, &entry.name, entry.kind).await)?;
+    for (bin, entry) in restricted {
+        context.out.keep_going(tally, remote.remove(bin, &entry.name, entry.kind).await)?;
     }
     for (uid, bin) in contents::bins(remote).await? {
-        let path = DfsPath::root().join(&contents::name(trash::DIRECTORY)?).join(&uid);
+        let path = trash.join(&uid);
         let mut listing = remote.list(bin, false);
         while let Some(page) = listing.next().await? {
             let remove = |entry: DirEntry| {
@@ -258,9 +293,9 @@ async fn empty(context: &Context, remote: &Remote) -> Result {
             };
             let mut removals = stream::iter(page).map(remove).buffer_unordered(rm::PARALLEL);
             while let Some(done) = removals.next().await {
-                context.out.keep_going(&mut tally, done)?;
+                context.out.keep_going(tally, done)?;
             }
         }
     }
-    tally.end()
+    Ok(())
 }

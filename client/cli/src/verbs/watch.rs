@@ -1,12 +1,16 @@
 use std::time::{Duration, Instant};
 
-use dfs_client::{Dfs, Options};
+use dfs_client::ClusterConfig;
+use dfs_client::internal::groups::group_of;
 use dfs_proto::NodeId;
+use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::admin::{ChunkHealth, Liveness, Status};
+use futures::future::join_all;
 use serde_json::json;
 
 use crate::context::Context;
 use crate::error::{Exit, Result};
+use crate::groups::Clients;
 use crate::output::{Output, Tone};
 use crate::text::{self, plural};
 use crate::units;
@@ -27,59 +31,102 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const BAR_WIDTH: u64 = 12;
 
 pub async fn run(context: &Context, args: Args) -> Result {
-    let config = context.config()?;
-    let dfs = Dfs::connect(&config, Options::default()).await?;
-    let names = NodeNames::new(&config);
-    let start = Instant::now();
-    let mut settling = Settling::new(start);
-    let mut pace = Pace::default();
-    let mut ticks = tokio::time::interval(INTERVAL);
-    let mut shown = String::new();
+    let mut clients = Clients::connect(&context.config()?).await?;
+    let (start, mut ticks, mut watchers) = (Instant::now(), tokio::time::interval(INTERVAL), Vec::new());
     loop {
         ticks.tick().await;
-        let status = match ask(&dfs).await {
-            Ok(status) => status,
-            Err(failure) if failure.exit == Exit::Temporary => {
-                context.out.failure(&failure);
-                continue;
-            }
-            Err(failure) => return Err(failure),
-        };
-        let left = left_to_do(&status, &names, settling.observe(&status, Instant::now()));
-        let rate = pace.observe(&status, Instant::now());
-        if context.out.json {
-            context.out.event(json!({
-                "elapsed_ms": start.elapsed().as_millis() as u64,
-                "healthy": left.is_empty(),
-                "waiting_for": left,
-                "leader": status.leader,
-                "live_datanodes": live(&status),
-                "chunks": status.chunks,
-                "repair": repair_object(&status, &names),
-                "rate_bytes_per_s": rate,
-            }))?;
-        } else {
-            print(&context.out, &status, left.is_empty(), rate, start.elapsed())?;
-            // Printed when more than its numbers change.
-            let situation = situation(&status, &left, &names);
-            let gist = format!("{} {}", live(&status), situation.replace(|c: char| c.is_ascii_digit(), ""));
-            if gist != shown {
-                context.out.line(text::wrap("     ", &text::escape(&situation), context.out.columns()))?;
-                shown = gist;
-            }
-            context.out.flush()?;
+        let first = ask(&clients.all[0].1).await;
+        let leads = first.as_ref().is_ok_and(|status| status.leader == Some(status.from));
+        let mut is_healthy = leads && unless_temporary(context, clients.refresh().await)?.is_some();
+        let others = join_all(clients.all[1..].iter().map(|(_, dfs)| ask(dfs))).await;
+        watchers.extend(clients.all[watchers.len()..].iter().map(|(config, _)| Watcher::new(config, start)));
+        let has_groups = watchers.len() > 1;
+        for (watcher, status) in watchers.iter_mut().zip([first].into_iter().chain(others)) {
+            let status = status
+                .map_err(|failure| if has_groups { failure.at(format!("group {}", watcher.group)) } else { failure });
+            is_healthy &= match unless_temporary(context, status)? {
+                Some(status) => watcher.report(&context.out, &status, has_groups)?,
+                None => false,
+            };
         }
-        if args.until_healthy && left.is_empty() {
+        if args.until_healthy && is_healthy {
             return Ok(());
         }
     }
 }
 
+/// Prints a temporary failure, after which the command continues.
+fn unless_temporary<T>(context: &Context, result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(failure) if failure.exit == Exit::Temporary => {
+            context.out.failure(&failure);
+            Ok(None)
+        }
+        result => result.map(Some),
+    }
+}
+
+/// The repair in one metadata group.
+struct Watcher {
+    group: GroupId,
+    names: NodeNames,
+    start: Instant,
+    settling: Settling,
+    pace: Pace,
+    shown: String,
+}
+
+impl Watcher {
+    fn new(config: &ClusterConfig, start: Instant) -> Watcher {
+        let (group, names) = (group_of(config), NodeNames::new(config));
+        Watcher {
+            group,
+            names,
+            start,
+            settling: Settling::new(Instant::now()),
+            pace: Pace::default(),
+            shown: String::new(),
+        }
+    }
+
+    /// Returns whether nothing is left to repair.
+    fn report(&mut self, out: &Output, status: &Status, has_groups: bool) -> Result<bool> {
+        let left = left_to_do(status, &self.names, self.settling.observe(status, Instant::now()));
+        let (rate, elapsed) = (self.pace.observe(status, Instant::now()), self.start.elapsed());
+        if out.json {
+            let mut event = json!({
+                "elapsed_ms": elapsed.as_millis() as u64,
+                "healthy": left.is_empty(),
+                "waiting_for": left,
+                "leader": status.leader,
+                "live_datanodes": live(status),
+                "chunks": status.chunks,
+                "repair": repair_object(status, &self.names),
+                "rate_bytes_per_s": rate,
+            });
+            if !self.group.is_first() {
+                event["metadata_group"] = self.group.index().into();
+            }
+            return out.event(event).map(|()| left.is_empty());
+        }
+        let group = if has_groups { format!(" group {}:", self.group) } else { String::new() };
+        print(out, status, left.is_empty(), rate, &format!("{:>3}s{group}", elapsed.as_secs()))?;
+        // Printed when more than its numbers change.
+        let situation = situation(status, &left, &self.names);
+        let gist = format!("{} {}", live(status), situation.replace(|c: char| c.is_ascii_digit(), ""));
+        if gist != self.shown {
+            out.line(text::wrap("     ", &text::escape(&situation), out.columns()))?;
+            self.shown = gist;
+        }
+        out.flush().map(|()| left.is_empty())
+    }
+}
+
 /// The progress in numbers, which fits into 80 columns.
-fn line(status: &Status, rate: u64, elapsed: Duration, bar: &str) -> String {
+fn line(status: &Status, rate: u64, label: &str, bar: &str) -> String {
     let (chunks, repair) = (&status.chunks, &status.repair);
     let (done, sealed) = replicated(chunks, repair.queued + repair.copying.len() as u64);
-    let mut line = format!("{:>3}s {bar}{done}/{sealed} replicated", elapsed.as_secs());
+    let mut line = format!("{label} {bar}{done}/{sealed} replicated");
     for (number, what) in
         [(chunks.missing, "missing"), (repair.copying.len() as u64, "copying"), (repair.queued, "queued")]
     {
@@ -106,9 +153,9 @@ fn bar((done, sealed): (u64, u64), finished: bool) -> String {
     format!("[{}{}]", "#".repeat(filled as usize), "-".repeat((BAR_WIDTH - filled) as usize))
 }
 
-fn print(out: &Output, status: &Status, finished: bool, rate: u64, elapsed: Duration) -> Result {
+fn print(out: &Output, status: &Status, finished: bool, rate: u64, label: &str) -> Result {
     if status.leader != Some(status.from) {
-        return out.line(format!("{:>3}s no leader", elapsed.as_secs()));
+        return out.line(format!("{label} no leader"));
     }
     let tone = match (status.chunks.missing, finished) {
         (1.., _) => Tone::Bad,
@@ -117,7 +164,7 @@ fn print(out: &Output, status: &Status, finished: bool, rate: u64, elapsed: Dura
     };
     let counts = replicated(&status.chunks, status.repair.queued + status.repair.copying.len() as u64);
     let bar = if out.stdout_is_terminal { out.paint(tone, &bar(counts, finished)) + " " } else { String::new() };
-    out.line(text::wrap("", &line(status, rate, elapsed, &bar), out.columns()))
+    out.line(text::wrap("", &line(status, rate, label, &bar), out.columns()))
 }
 
 /// How many datanodes are live, and what holds up the repair.

@@ -1,22 +1,26 @@
 //! `dfs backup create`: writes a backup, verifies it, and only then removes older ones.
 
+use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use dfs_client::admin::Setting;
 use dfs_client::internal::ClusterTime;
 use dfs_client::internal::groups::group_of;
-use dfs_client::{Dfs, Options};
+use dfs_client::internal::junctions;
+use dfs_client::{ClusterConfig, Dfs, Options};
 use dfs_namenode::backup::{BackupError, Writer, internal};
 use dfs_proto::msg::backup::{BackupCursor, BackupManifest};
 use dfs_proto::{ClusterId, ErrorKind};
+use futures::future::{join_all, try_join_all};
 
 use super::files::{self, COMPLETE, Earlier, PARTIAL};
 use crate::context::{Context, host_name};
 use crate::error::{Exit, Failure, Result};
+use crate::groups;
 use crate::operands::mounts;
 use crate::text::{escape, plural};
 
@@ -29,15 +33,75 @@ const NAMES_TAKEN_MAX: usize = 64;
 /// For removing the pin of a failed attempt. Otherwise the leader removes it later.
 const UNPIN_DEADLINE: Duration = Duration::from_secs(2);
 
-pub async fn run(context: &Context, dir: &Path, keep: Option<u32>, resume: bool) -> Result {
+/// The backup of one metadata group.
+struct Part {
+    config: ClusterConfig,
+    dfs: Dfs,
+    dir: PathBuf,
+    location: String,
+    earlier: Earlier,
+}
+
+/// Where the writing of a part starts.
+enum Start {
+    New,
+    /// Together with the other groups.
+    Begun(BackupManifest),
+    /// From this locked file.
+    Unfinished(File),
+    /// The interrupted run has finished this part.
+    Complete,
+}
+
+pub async fn run(context: &Context, dir: &Path, keep: Option<u32>, resume: bool, only: Option<u8>) -> Result {
     if dir.starts_with("dfs:") {
         let failure = Failure::usage("a backup needs a local directory, not a path in the cluster");
         return Err(failure.at(dir.display()));
     }
     let config = context.config()?;
+    let mut configs = [vec![config.clone()], groups::list(&config, Options::default()).await?].concat();
+    configs.retain(|config| only.is_none_or(|number| group_of(config).index() == usize::from(number)));
+    let mut parts = Vec::new();
+    for config in configs {
+        let dfs = Dfs::connect(&config, Options::default()).await?;
+        if !parts.is_empty() {
+            let reached = groups::promptly(group_of(&config), dfs.leader()).await;
+            reached.map_err(|failure| failure.hint("`--group N` backs up one of the other groups by itself"))?;
+        }
+        parts.push(prepare(context, config, dfs, dir, keep).await?);
+    }
+    let first = parts
+        .first()
+        .ok_or_else(|| Failure::usage("--group names no group of this cluster file").hint("dfs group list"))?;
+    let mut used: BTreeSet<_> = parts.iter().flat_map(|part| &part.earlier.files | &part.earlier.pinned).collect();
+    let (mut attempts, mut names_taken) = (1, 0);
+    let mut unfinished = if resume { find_resumable(&parts).await? } else { None };
+    let manifests = loop {
+        let (name, starts) = match unfinished.take() {
+            Some((name, starts)) => (name, Some(starts)),
+            None => (files::new_name(config.cluster, ClusterTime::read(&first.dfs).await?.agreed, &used), None),
+        };
+        used.insert(name.clone());
+        match attempt_all(context, &parts, &name, starts, resume).await {
+            Err(failure) if failure.wire_kind() == Some(ErrorKind::Stale) && attempts < ATTEMPTS => {
+                attempts += 1;
+                context.out.note("the backup cannot be continued; starting again");
+            }
+            Err(failure) if failure.wire_kind() == Some(ErrorKind::Exists) && names_taken < NAMES_TAKEN_MAX => {
+                names_taken += 1;
+            }
+            written => break written?,
+        }
+    };
+    for (part, manifest) in parts.into_iter().zip(manifests) {
+        conclude(context, part, manifest, keep).await?;
+    }
+    Ok(())
+}
+
+async fn prepare(context: &Context, config: ClusterConfig, dfs: Dfs, dir: &Path, keep: Option<u32>) -> Result<Part> {
     let group = group_of(&config);
     let dir = &if group.is_first() { dir.to_owned() } else { dir.join(format!("group{group}")) };
-    let dfs = Dfs::connect(&config, Options::default()).await?;
     let failed = |error: io::Error| Failure::local(dir, &error);
     DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(failed)?;
     let dir = &dir.canonicalize().map_err(failed)?;
@@ -58,25 +122,15 @@ pub async fn run(context: &Context, dir: &Path, keep: Option<u32>, resume: bool)
         earlier.pinned = own.map(|pin| pin.name).collect();
         earlier.keeps_moved = dfs.settings().await?.contains(&(Setting::KeepMovedBackups, 1));
     }
-    let (mut attempts, mut names_taken, mut used) = (1, 0, &earlier.files | &earlier.pinned);
-    let mut unfinished = if resume { find_unfinished(&dfs, dir, &location).await? } else { None };
-    let manifest = loop {
-        let (name, file) = match unfinished.take() {
-            Some((name, file)) => (name, Some(file)),
-            None => (files::new_name(config.cluster, ClusterTime::read(&dfs).await?.agreed, &used), None),
-        };
-        used.insert(name.clone());
-        match attempt(context, &dfs, dir, &location, &name, file, resume).await {
-            Err(failure) if failure.wire_kind() == Some(ErrorKind::Stale) && attempts < ATTEMPTS => {
-                attempts += 1;
-                context.out.note("the backup cannot be continued; starting again");
-            }
-            Err(failure) if failure.wire_kind() == Some(ErrorKind::Exists) && names_taken < NAMES_TAKEN_MAX => {
-                names_taken += 1;
-            }
-            written => break written?,
-        }
-    };
+    Ok(Part { config, dfs, dir: dir.clone(), location, earlier })
+}
+
+/// Reports a complete backup, and removes older ones.
+async fn conclude(context: &Context, part: Part, manifest: BackupManifest, keep: Option<u32>) -> Result {
+    let Part { config, dfs, ref dir, mut earlier, .. } = part;
+    // A resumed run has listed the parts that were already complete.
+    earlier.files.remove(&manifest.name);
+    earlier.pinned.remove(&manifest.name);
     if manifest.late > 0 {
         context.out.warning(format!(
             "the backup may lack the latest changes of clients or files that did not flush in time ({})",
@@ -86,7 +140,11 @@ pub async fn run(context: &Context, dir: &Path, keep: Option<u32>, resume: bool)
     crate::verbs::status::losses::warn_of_unsettled_mounts(context, &dfs, "backup").await;
     let path = files::path(dir, &manifest.name, COMPLETE);
     if context.out.json {
-        context.out.object(super::object(&path, &manifest))?;
+        let mut object = super::object(&path, &manifest);
+        if !group_of(&config).is_first() {
+            object["metadata_group"] = group_of(&config).index().into();
+        }
+        context.out.object(object)?;
     } else {
         context.out.line(escape(&path.to_string_lossy()).as_bytes())?;
         context.out.flush()?;
@@ -125,17 +183,74 @@ async fn find_unfinished(dfs: &Dfs, dir: &Path, location: &str) -> Result<Option
     }))
 }
 
+/// The newest unfinished backup, if every group can continue it or has completed it.
+async fn find_resumable(parts: &[Part]) -> Result<Option<(String, Vec<Start>)>> {
+    let found = try_join_all(parts.iter().map(|part| find_unfinished(&part.dfs, &part.dir, &part.location))).await?;
+    let Some(name) = found.iter().flatten().map(|(name, _)| name.clone()).max() else { return Ok(None) };
+    let starts = parts.iter().zip(found).map(|(part, found)| match found {
+        Some((own, file)) if own == name => Some(Start::Unfinished(file)),
+        _ => part.earlier.files.contains(&name).then_some(Start::Complete),
+    });
+    Ok(starts.collect::<Option<_>>().map(|starts| (name, starts)))
+}
+
+/// Several groups begin at one instant, by a transaction.
+async fn begin(context: &Context, parts: &[Part], name: &str) -> Result<Vec<Start>> {
+    let [first, _, ..] = parts else { return Ok(vec![Start::New]) };
+    let locations = parts.iter().map(|part| part.location.clone()).collect();
+    let begun = context.interrupt.run_until_cancelled(junctions::begin_backup(&first.dfs, name, locations)).await;
+    let begun = begun.map_or_else(|| Err(Failure::interrupted()), |begun| Ok(begun?));
+    if begun.as_ref().is_err_and(|failure| failure.wire_kind() != Some(ErrorKind::Exists)) {
+        let unpinned = join_all(parts.iter().map(|part| unpin(&part.dfs, name, &part.location, false)));
+        let _ = tokio::time::timeout(UNPIN_DEADLINE, unpinned).await;
+    }
+    Ok(begun?.into_iter().map(Start::Begun).collect())
+}
+
+/// As `attempt`, for all parts or none.
+async fn attempt_all(
+    context: &Context,
+    parts: &[Part],
+    name: &str,
+    starts: Option<Vec<Start>>,
+    is_resumable: bool,
+) -> Result<Vec<BackupManifest>> {
+    let starts = match starts {
+        Some(starts) => starts,
+        None => begin(context, parts, name).await?,
+    };
+    let written =
+        join_all(parts.iter().zip(starts).map(|(part, start)| attempt(context, part, name, start, is_resumable))).await;
+    if written.iter().any(|part| part.as_ref().is_err_and(|failure| !(is_resumable && may_pass(failure)))) {
+        for (part, _) in parts.iter().zip(&written).filter(|(_, written)| written.is_ok()) {
+            // The first failure is the one to report.
+            if fs::remove_file(files::path(&part.dir, name, COMPLETE)).is_ok() {
+                let _ = tokio::time::timeout(UNPIN_DEADLINE, part.dfs.remove_backup(name)).await;
+            }
+        }
+    }
+    written.into_iter().collect()
+}
+
+fn may_pass(failure: &Failure) -> bool {
+    matches!(failure.exit, Exit::Temporary | Exit::Interrupted)
+}
+
 /// Leaves either a verified file with a complete pin, or neither, unless it `is_resumable` and is interrupted. Fails with
 /// `Exists` if another backup has the name.
 async fn attempt(
     context: &Context,
-    dfs: &Dfs,
-    dir: &Path,
-    location: &str,
+    Part { dfs, dir, location, .. }: &Part,
     name: &str,
-    unfinished: Option<File>,
+    start: Start,
     is_resumable: bool,
 ) -> Result<BackupManifest> {
+    let (begun, unfinished) = match start {
+        Start::New => (None, None),
+        Start::Begun(manifest) => (Some(manifest), None),
+        Start::Unfinished(file) => (None, Some(file)),
+        Start::Complete => return super::verified(&files::path(dir, name, COMPLETE)).await,
+    };
     let partial = files::path(dir, name, PARTIAL);
     let failed = |error: io::Error| Failure::local(&partial, &error);
     let taken = || Failure::of(ErrorKind::Exists, format!("backup `{name}` already exists"));
@@ -159,7 +274,10 @@ async fn attempt(
                 other => Failure::of(ErrorKind::Stale, other.to_string()),
             })?
         } else {
-            let manifest = dfs.begin_backup(name, location).await?;
+            let manifest = match begun {
+                Some(manifest) => manifest,
+                None => dfs.begin_backup(name, location).await?,
+            };
             has_begun = true;
             let version = dfs_client::internal::state_version(dfs).await?;
             (
@@ -185,7 +303,7 @@ async fn attempt(
     let written: Result<_> =
         context.interrupt.run_until_cancelled(write).await.unwrap_or_else(|| Err(Failure::interrupted()));
     if let Err(failure) = &written {
-        if is_resumable && has_begun && matches!(failure.exit, Exit::Temporary | Exit::Interrupted) {
+        if is_resumable && has_begun && may_pass(failure) {
             return written;
         }
         // The first failure is the one to report.

@@ -153,9 +153,18 @@ async fn scope(config: &ClusterConfig, args: &Key) -> Result<Scope> {
     let mut subtree = None;
     if let Some(path) = &args.subtree {
         let remote = Remote::new(Dfs::connect(config, Options::default()).await?, Caller::ROOT);
-        let found = remote.stat(path).await;
+        let find = async {
+            let attr = remote.stat(path).await?;
+            Result::Ok((dfs_client::internal::groups::of_inode(&remote.dfs, attr.inode).await?, attr))
+        };
+        let found = find.await;
         remote.close().await?;
-        let attr = found?;
+        let (group, attr) = found?;
+        if !group.is_first() {
+            let text =
+                format!("a key with a subtree works only in metadata group 0, but this path is in group {group}");
+            return Err(Failure::failed(text).at(path));
+        }
         if attr.kind != FileKind::Directory {
             return Err(Failure::of(ErrorKind::NotADirectory, "not a directory").at(path));
         }

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use crate::context::Context;
 use crate::error::Result;
+use crate::junctions::WholeTree;
 use crate::{output, text, units};
 
 /// Files are counted up to this number, unless more are to be listed.
@@ -97,7 +98,8 @@ impl Loss {
 /// each request reads every name.
 pub async fn find_files(context: &Context, dfs: &Dfs, mut losses: Vec<&mut Loss>, listing: &Listing) -> Result {
     let limit = if listing.all { usize::MAX } else { listing.limit };
-    let mut wanted = BTreeSet::new();
+    let (mut wanted, tree) = (BTreeSet::new(), WholeTree::of(context).await?);
+    let shown = |path: &[u8]| tree.as_ref().map_or_else(|| path.to_vec(), |tree| tree.path(path));
     for loss in &mut losses {
         let chunks: Vec<ChunkId> = loss.chunks.iter().map(|(chunk, _)| *chunk).collect();
         let (files, is_complete) = dfs.files_of_chunks(&chunks, limit.max(COUNTED_MAX)).await?;
@@ -108,7 +110,8 @@ pub async fn find_files(context: &Context, dfs: &Dfs, mut losses: Vec<&mut Loss>
                 Err(error) if matches!(error.kind, ErrorKind::Forbidden | ErrorKind::NotSupported) => Vec::new(),
                 paths => paths?,
             };
-            loss.in_snapshots = paths.iter().flatten().map(|path| String::from_utf8_lossy(path).into_owned()).collect();
+            loss.in_snapshots =
+                paths.iter().flatten().map(|path| String::from_utf8_lossy(&shown(path)).into_owned()).collect();
         }
         wanted.extend(loss.listed.iter().map(|(inode, _)| *inode));
     }
@@ -122,7 +125,11 @@ pub async fn find_files(context: &Context, dfs: &Dfs, mut losses: Vec<&mut Loss>
         Err(error) => return Err(error.into()),
     };
     for loss in losses {
-        loss.listed = loss.listed.iter().filter_map(|(inode, _)| Some((*inode, paths.get(inode)?.clone()))).collect();
+        loss.listed = loss
+            .listed
+            .iter()
+            .filter_map(|(inode, _)| Some((*inode, paths.get(inode)?.as_deref().map(shown))))
+            .collect();
         loss.listed.sort_by(|a, b| a.1.cmp(&b.1));
     }
     Ok(())

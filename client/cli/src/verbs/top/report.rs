@@ -1,10 +1,11 @@
 //! Turns samples of the namenodes' counters into the three lists of `dfs top`.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dfs_proto::NodeId;
+use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::activity::{Activity, ClientActivity, DatanodeActivity, DirectoryActivity, Load};
 use serde_json::{Value, json};
 
@@ -51,6 +52,9 @@ pub struct Report {
     pub clients: Vec<Row>,
     pub nodes: Vec<Row>,
     pub directories: Vec<Row>,
+    /// The groups without a leader that responds, if the cluster has several.
+    pub silent: Vec<GroupId>,
+    groups: usize,
 }
 
 /// The leader's counters; without a leader, any namenode's.
@@ -69,6 +73,18 @@ impl Row {
     fn new(label: String, fields: Value, total: Load, earlier: Option<(Load, u64)>) -> Row {
         let recent = earlier.map(|(load, span_ms)| (total.since(load), Duration::from_millis(span_ms.max(1))));
         Row { label, fields, total, recent, is_idle: false }
+    }
+
+    /// Each leader measures its own span, so the other's work is scaled to this one.
+    fn add(&mut self, other: &Row) {
+        self.total += other.total;
+        self.recent = self.recent.zip(other.recent).map(|((mut load, span), (more, other_span))| {
+            let [operations, requests, latency_us, read_bytes, written_bytes] =
+                [more.operations, more.requests, more.latency_us, more.read_bytes, more.written_bytes]
+                    .map(|count| (count as f64 * span.div_duration_f64(other_span)).round() as u64);
+            load += Load { operations, requests, latency_us, read_bytes, written_bytes };
+            (load, span)
+        });
     }
 
     fn load(&self, totals: bool) -> Option<Load> {
@@ -142,6 +158,35 @@ impl Report {
         report
     }
 
+    /// Adds the report of one of several metadata groups.
+    pub fn add(&mut self, group: GroupId, mut other: Report) {
+        self.groups += 1;
+        match (&mut self.total, other.total) {
+            (_, None) => self.silent.push(group),
+            (Some(total), Some(more)) => total.add(&more),
+            (total, first) => *total = first,
+        }
+        if group.is_first() {
+            self.leader = other.leader;
+        } else {
+            for row in other.clients.iter_mut().chain(&mut other.directories) {
+                row.label.push_str(&format!(" (group {group})"));
+                row.fields["metadata_group"] = group.index().into();
+            }
+        }
+        // A datanode reports all of its work to every group.
+        let known: BTreeSet<_> = self.nodes.iter().map(|row| row.fields["node"].as_u64()).collect();
+        self.nodes.extend(other.nodes.into_iter().filter(|row| !known.contains(&row.fields["node"].as_u64())));
+        self.clients.append(&mut other.clients);
+        self.directories.append(&mut other.directories);
+    }
+
+    pub fn silence(&self) -> Option<String> {
+        let groups: Vec<_> = self.silent.iter().map(|group| format!("group {group}")).collect();
+        (!groups.is_empty())
+            .then(|| format!("no leader responds in {}, so the report is incomplete", groups.join(", ")))
+    }
+
     /// The lists with their titles, the busiest rows first. Rates leave out the clients that have long been idle.
     pub fn lists(&self, sort: Sort, totals: bool) -> [(&'static str, Vec<&Row>); 3] {
         let key = |row: &&Row| {
@@ -162,15 +207,19 @@ impl Report {
     }
 
     pub fn headline(&self, totals: bool) -> String {
+        if let Some(text) = self.silence() {
+            return text;
+        }
         let (Some(leader), Some(total)) = (&self.leader, &self.total) else {
             return "no leader responds; `dfs doctor` shows why".into();
         };
         let ([operations, read, written, latency], per) = (total.cells(totals), if totals { "" } else { "/s" });
+        let source = if self.groups > 1 { format!("{} groups", self.groups) } else { format!("leader {leader}") };
         match total.load(totals) {
-            Some(_) => format!(
-                "leader {leader}: {operations} ops{per}, read {read}{per}, write {written}{per}, latency {latency}"
-            ),
-            None => format!("leader {leader}: measuring"),
+            Some(_) => {
+                format!("{source}: {operations} ops{per}, read {read}{per}, write {written}{per}, latency {latency}")
+            }
+            None => format!("{source}: measuring"),
         }
     }
 }
@@ -293,6 +342,16 @@ pub mod tests {
             ["nn1 1.2.3 leader", "nn2 (no counters)"]
         );
         assert_eq!(report.lists(Sort::Ops, true)[2].1[0].label, "/d0");
+    }
+
+    #[test]
+    fn the_rates_of_groups_add_up_unless_one_is_silent() {
+        let (mut joined, groups) = (Report::default(), Vec::from_iter(GroupId::all()));
+        joined.add(groups[0], report(&sample(1000, &[0]), &sample(3000, &[20])));
+        joined.add(groups[1], report(&sample(1000, &[0]), &sample(5000, &[20])));
+        assert!(joined.headline(false).starts_with("2 groups: 15 ops/s"), "{}", joined.headline(false));
+        joined.add(groups[2], Report::default());
+        assert!(joined.headline(false).starts_with("no leader responds in group 2"));
     }
 
     #[test]

@@ -3,13 +3,16 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap, HashSet};
 
+use dfs_client::internal::junctions::is_junction;
 use dfs_proto::msg::meta::DirEntry;
 use dfs_proto::trash::internal::Record;
 use dfs_proto::trash::{DIRECTORY, Removed};
 use dfs_proto::{Attr, ErrorKind, FileKind, InodeId, Name, Timestamp};
 
 use super::directories::visible;
-use crate::error::{Failure, Result};
+use super::groups;
+use crate::error::{Exit, Failure, Result};
+use crate::junctions::{Entry, State, survey};
 use crate::path::{DfsPath, parse_name};
 use crate::remote::Remote;
 
@@ -43,11 +46,32 @@ pub enum Place<'a> {
     /// Nothing was removed there, or something has that name again.
     There(Attr),
     Kept(&'a Kept),
+    Junction(&'a RemovedJunction),
 }
 
-/// By the directory that it was in and its name there, the newest first.
+pub struct RemovedJunction {
+    pub path: DfsPath,
+    pub target: InodeId,
+    pub at: Timestamp,
+}
+
+impl RemovedJunction {
+    pub fn was_in(&self, directory: &DfsPath) -> bool {
+        self.path.names().split_last().is_some_and(|(_, above)| above == directory.names())
+    }
+}
+
 #[derive(Default)]
-pub struct Contents(BTreeMap<InodeId, BTreeMap<Name, Vec<Kept>>>);
+pub struct Contents {
+    /// By the directory that it was in and its name there, the newest first.
+    places: BTreeMap<InodeId, BTreeMap<Name, Vec<Kept>>>,
+    /// The newest first.
+    pub junctions: Vec<RemovedJunction>,
+    /// The directories of the junctions that have a name.
+    attached: HashSet<InodeId>,
+    /// Why the entries of a metadata group are missing.
+    silence: Option<Failure>,
+}
 
 pub fn name(text: &str) -> Result<Name> {
     parse_name(text.as_bytes())
@@ -58,7 +82,11 @@ pub async fn entries(remote: &Remote) -> Result<Vec<(InodeId, DirEntry)>> {
     if remote.dfs.scope().await?.subtree.is_some() {
         return Ok(dfs_client::internal::subtree_trash(&remote.dfs, &remote.caller).await?);
     }
-    let mut all = restricted_entries(remote).await?;
+    Ok([restricted_entries(remote).await?, entries_of_bins(remote).await?].concat())
+}
+
+async fn entries_of_bins(remote: &Remote) -> Result<Vec<(InodeId, DirEntry)>> {
+    let mut all = Vec::new();
     for (_, bin) in bins(remote).await? {
         let mut listing = remote.list(bin, true);
         while let Some(page) = listing.next().await? {
@@ -96,10 +124,51 @@ pub async fn bins(remote: &Remote) -> Result<Vec<(Name, InodeId)>> {
 }
 
 impl Contents {
-    /// All that the caller may see of it.
-    pub async fn load(remote: &Remote) -> Result<Contents> {
+    /// All that the caller may see in the metadata groups that can have entries from `paths`.
+    pub async fn load(remote: &Remote, paths: &[DfsPath]) -> Result<Contents> {
+        let (mut all, mut rest) = (entries(remote).await?, Contents::default());
+        for (group, own) in groups::concerned(remote, paths).await? {
+            let junctions = match survey(&remote.dfs, group).await {
+                Err(failure) if failure.exit == Exit::Temporary => {
+                    rest.silence = Some(failure.at("a part of the trash is unavailable"));
+                    continue;
+                }
+                junctions => junctions?,
+            };
+            for Entry { id, path, state } in junctions {
+                match state {
+                    State::Removed(at) => rest.junctions.push(RemovedJunction {
+                        path: DfsPath::from_bytes(&path)?,
+                        target: id.target(),
+                        at,
+                    }),
+                    State::Detached => {}
+                    _ => _ = rest.attached.insert(id.target()),
+                }
+            }
+            all.extend(groups::reachable_entries(remote, &own).await?);
+            all.extend(entries_of_bins(&own).await?);
+        }
+        rest.junctions.sort_by_key(|junction| Reverse(junction.at));
+        Ok(Contents { places: Contents::of_entries(remote, all).await?.places, ..rest })
+    }
+
+    /// Fails if a metadata group has not responded.
+    pub fn require_complete(&self) -> Result {
+        self.silence.clone().map_or(Ok(()), Err)
+    }
+
+    pub fn not_here(&self, path: &DfsPath) -> Failure {
+        self.silence.clone().unwrap_or_else(|| not_here(path))
+    }
+
+    pub fn is_removed_junction(&self, remote: &Remote, directory: InodeId) -> bool {
+        is_junction(&remote.dfs, directory) && !self.attached.contains(&directory)
+    }
+
+    async fn of_entries(remote: &Remote, entries: Vec<(InodeId, DirEntry)>) -> Result<Contents> {
         let (mut kept, mut long_names) = (Vec::new(), HashMap::new());
-        for (bin, entry) in entries(remote).await? {
+        for (bin, entry) in entries {
             // The namenodes give no other names there.
             let Some(mut removed) = Removed::parse(&entry.name) else { continue };
             let Some(attr) = remote.attr_of(bin, &entry).await? else { continue };
@@ -132,10 +201,10 @@ impl Contents {
     fn new(kept: Vec<Kept>) -> Contents {
         let mut contents = Contents::default();
         for kept in kept {
-            let place = contents.0.entry(kept.removed.parent).or_default();
+            let place = contents.places.entry(kept.removed.parent).or_default();
             place.entry(kept.removed.name.clone()).or_default().push(kept);
         }
-        for versions in contents.0.values_mut().flat_map(BTreeMap::values_mut) {
+        for versions in contents.places.values_mut().flat_map(BTreeMap::values_mut) {
             // The versions of different owners lie in different directories, whose positions cannot be compared.
             let is_one_bin = versions.iter().all(|kept| kept.bin == versions[0].bin);
             versions.sort_by_key(|kept| Reverse((is_one_bin.then_some(kept.cookie), kept.removed_at())));
@@ -144,12 +213,12 @@ impl Contents {
     }
 
     pub fn all(&self) -> impl Iterator<Item = &Kept> {
-        self.0.values().flat_map(BTreeMap::values).flatten()
+        self.places.values().flat_map(BTreeMap::values).flatten()
     }
 
     /// All that was removed from a directory.
     pub fn from(&self, directory: InodeId) -> impl Iterator<Item = &Kept> {
-        self.0.get(&directory).into_iter().flat_map(BTreeMap::values).flatten()
+        self.places.get(&directory).into_iter().flat_map(BTreeMap::values).flatten()
     }
 
     /// All that was removed from a directory, and from the directories that were removed from it.
@@ -165,12 +234,12 @@ impl Contents {
     /// The directories that have lost entries and are not in the trash themselves.
     pub fn origins(&self) -> Vec<InodeId> {
         let removed: HashSet<InodeId> = self.all().map(|kept| kept.attr.inode).collect();
-        self.0.keys().copied().filter(|directory| !removed.contains(directory)).collect()
+        self.places.keys().copied().filter(|directory| !removed.contains(directory)).collect()
     }
 
     /// What had this name in any of the directories, the newest first.
     pub fn versions(&self, directories: &[InodeId], name: &Name) -> Vec<&Kept> {
-        let lists = Vec::from_iter(directories.iter().filter_map(|directory| self.0.get(directory)?.get(name)));
+        let lists = Vec::from_iter(directories.iter().filter_map(|directory| self.places.get(directory)?.get(name)));
         let mut all = Vec::from_iter(lists.iter().copied().flatten());
         if lists.len() > 1 {
             all.sort_by_key(|kept| Reverse(kept.removed_at()));
@@ -180,7 +249,7 @@ impl Contents {
 
     /// Of each name in a directory what had it last, if it was removed since then.
     pub fn last_of(&self, directory: InodeId, since_s: i64) -> impl Iterator<Item = &Kept> {
-        let names = self.0.get(&directory).into_iter().flat_map(BTreeMap::values);
+        let names = self.places.get(&directory).into_iter().flat_map(BTreeMap::values);
         names.filter_map(|versions| versions.first()).filter(move |kept| kept.removed.at_s >= since_s)
     }
 
@@ -209,8 +278,12 @@ impl Contents {
             removed.retain(|kept| kept.attr.kind == FileKind::Directory);
             let existing = there.iter().filter(|attr| attr.kind == FileKind::Directory);
             directories = existing.chain(removed.iter().map(|kept| &kept.attr)).map(|attr| attr.inode).collect();
-            let place = there.map(Place::There).or(removed.first().copied().map(Place::Kept));
-            places.push(place.ok_or_else(|| not_here(path))?);
+            let junctions = Vec::from_iter(self.junctions.iter().filter(|it| it.path.names() == at.names()));
+            directories.extend(junctions.iter().map(|junction| junction.target));
+            let junction = junctions.first().filter(|it| removed.first().is_none_or(|kept| kept.removed_at() < it.at));
+            let place = there.map(Place::There).or(junction.copied().map(Place::Junction));
+            let place = place.or(removed.first().copied().map(Place::Kept));
+            places.push(place.ok_or_else(|| self.not_here(path))?);
         }
         Ok((places, directories))
     }
@@ -225,7 +298,7 @@ async fn recorded_name(remote: &Remote, record: &Attr, start: &[u8]) -> Result<O
     visible(target.map_err(Failure::from))?.map(|target| parse_name(&target)).transpose()
 }
 
-pub fn not_here(path: &DfsPath) -> Failure {
+fn not_here(path: &DfsPath) -> Failure {
     Failure::of(ErrorKind::NotFound, "not found in the trash")
         .at(path)
         .hint("`dfs trash list DIRECTORY` lists removed entries, and `dfs trash` shows the retention period")

@@ -1,13 +1,15 @@
 //! Moves entries of the trash back, and reports what a restored tree lacks.
 
 use dfs_client::internal::files::reserved::S3_HISTORY;
+use dfs_client::internal::{groups, junctions};
+use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::meta::RenameMode;
 use dfs_proto::trash::internal::{History, REPORT_XATTR, Report};
-use dfs_proto::{Attr, ErrorKind, FileKind, InodeId, Name, XattrName, codec};
+use dfs_proto::{Attr, ErrorKind, FileKind, InodeId, Name, Timestamp, XattrName, codec};
 use futures::{StreamExt, stream};
 use serde_json::json;
 
-use super::contents::{Contents, Kept, Place, not_here};
+use super::contents::{Contents, Kept, Place};
 use super::directories::Directories;
 use super::span::{Gap, Span};
 use crate::context::Context;
@@ -55,7 +57,7 @@ pub async fn run(context: &Context, remote: &Remote, args: &Args) -> Result {
     for path in &args.paths {
         remote.find(path).await?;
     }
-    let contents = Contents::load(remote).await?;
+    let contents = Contents::load(remote, &args.paths).await?;
     let mut tally = Tally::default();
     for path in &args.paths {
         let restored = restore(context, remote, args, &contents, path, &mut tally).await;
@@ -73,6 +75,15 @@ async fn restore(
     tally: &mut Tally,
 ) -> Result {
     let is_in_place = args.to.is_none() && args.before == 0;
+    let is_junction = contents.junctions.iter().any(|junction| junction.path.names() == path.names())
+        && matches!(contents.locate(remote, path).await?.0.last(), Some(Place::Junction(_)));
+    if is_junction && is_in_place {
+        put_back_directories(remote, contents, path).await?;
+    } else if is_junction && args.before == 0 {
+        return Err(Failure::failed("--to cannot restore a junction")
+            .at(path)
+            .hint("give it a path with `dfs junction attach`, and restore that path"));
+    }
     let existing = remote.find(path).await?.filter(|attr| attr.kind == FileKind::Directory && is_in_place);
     let plan = match existing {
         Some(attr) => Plan::inside(remote, args, contents, (attr.inode, path)).await?,
@@ -80,11 +91,17 @@ async fn restore(
     };
     let mut plan = match plan {
         Some(plan) => plan,
+        None if is_junction && is_in_place => Plan::empty(Span::around(Timestamp::default(), std::iter::empty())),
         None => Plan::of_entry(last_name(remote, args, contents, path).await?, contents),
     };
-    let (mut count, mut bytes, mut is_complete) = (0u64, 0, true);
+    let (mut count, mut bytes, mut is_complete) = (u64::from(is_junction && is_in_place), 0, true);
     let (mut wave, mut links) = (std::mem::take(&mut plan.first), Vec::new());
     loop {
+        if wave.is_empty() {
+            let attached;
+            (attached, wave) = plan.attach_junctions(remote, args, contents, path).await?;
+            count += attached;
+        }
         // Links come last, because their files may return with the tree.
         links.extend(wave.extract_if(.., |back| back.kept.is_link));
         if wave.is_empty() {
@@ -116,6 +133,14 @@ async fn restore(
         wave = next;
     }
     is_complete &= report_gaps(context, remote, &plan, tally).await?;
+    // A directory of group 0 may have had a junction to the silent group.
+    if plan.directories.iter().any(|filled| GroupId::of_inode(filled.inode).is_first()) {
+        plan.failures.extend(contents.require_complete().err().map(|failure| failure.at(path)));
+    }
+    for failure in std::mem::take(&mut plan.failures) {
+        is_complete = false;
+        context.out.keep_going(tally, Err(failure))?;
+    }
     if plan.earlier > 0 {
         context
             .out
@@ -144,6 +169,10 @@ struct Plan<'a> {
     earlier: usize,
     /// Entries that stay because another removal took them from a subdirectory that still exists.
     elsewhere: usize,
+    /// The removed junctions that have been attached or skipped.
+    junctions: Vec<InodeId>,
+    /// Why junctions have not returned.
+    failures: Vec<Failure>,
 }
 
 /// A directory that gets its entries back.
@@ -154,10 +183,60 @@ struct Filled {
 }
 
 impl<'a> Plan<'a> {
+    fn empty(span: Span) -> Plan<'a> {
+        Plan {
+            first: Vec::new(),
+            span,
+            directories: Vec::new(),
+            earlier: 0,
+            elsewhere: 0,
+            junctions: Vec::new(),
+            failures: Vec::new(),
+        }
+    }
+
+    /// Attaches the removed junctions of the directories that have returned. Returns their number and their entries.
+    async fn attach_junctions(
+        &mut self,
+        remote: &Remote,
+        args: &Args,
+        contents: &'a Contents,
+        top: &DfsPath,
+    ) -> Result<(u64, Vec<Return<'a>>)> {
+        let (mut count, mut entries, new_top) = (0, Vec::new(), args.to.as_ref().unwrap_or(top));
+        for junction in &contents.junctions {
+            let Some([between @ .., name]) = junction.path.names().strip_prefix(top.names()) else { continue };
+            let above = between.iter().fold(new_top.clone(), |path, name| path.join(name));
+            let Some(parent) = self.directories.iter().find(|filled| filled.path.names() == above.names()) else {
+                continue;
+            };
+            if self.junctions.contains(&junction.target) {
+                continue;
+            }
+            self.junctions.push(junction.target);
+            let is_recent = args.all || junction.at.secs >= self.span.first.secs.saturating_sub(TOGETHER_S);
+            if !(parent.was_removed || between.is_empty() || self.span.contains(junction.at)) {
+                self.elsewhere += 1;
+            } else if !is_recent || remote.lookup(parent.inode, name).await?.is_some() {
+                self.earlier += 1;
+            } else {
+                let (inode, path) = (junction.target, above.join(name));
+                if let Err(failure) = attach(remote, (parent.inode, name), inode, &path).await {
+                    self.failures.push(failure);
+                    continue;
+                }
+                entries.extend(self.entries_of(args, contents, (inode, &path), junction.at.secs));
+                self.directories.push(Filled { inode, path, was_removed: true });
+                count += 1;
+            }
+        }
+        Ok((count, entries))
+    }
+
     fn of_entry(back: Return<'a>, contents: &Contents) -> Plan<'a> {
         let times = contents.below(back.kept.attr.inode).into_iter().map(Kept::removed_at);
         let span = Span::around(back.kept.removed_at(), times);
-        Plan { first: vec![back], span, directories: Vec::new(), earlier: 0, elsewhere: 0 }
+        Plan { first: vec![back], ..Plan::empty(span) }
     }
 
     /// For a directory that exists. An interrupted `rm -r` leaves some subdirectories too, and they get back what the same
@@ -169,15 +248,19 @@ impl<'a> Plan<'a> {
         top: (InodeId, &DfsPath),
     ) -> Result<Option<Plan<'a>>> {
         let (mut directories, mut origins) = (Directories::new(remote), Vec::new());
-        for origin in contents.origins() {
+        for origin in
+            contents.origins().into_iter().filter(|it| *it == top.0 || !contents.is_removed_junction(remote, *it))
+        {
             origins.extend(directories.path_below(top, origin).await?.map(|path| (origin, path)));
         }
         let times = || origins.iter().flat_map(|(origin, _)| contents.below(*origin)).map(Kept::removed_at);
-        let Some(anchor) = contents.from(top.0).map(Kept::removed_at).max().or_else(|| times().max()) else {
+        let junctions = contents.junctions.iter().filter(|junction| junction.was_in(top.1)).map(|junction| junction.at);
+        let Some(anchor) = contents.from(top.0).map(Kept::removed_at).chain(junctions).max().or_else(|| times().max())
+        else {
             return Ok(None);
         };
         let span = Span::around(anchor, times());
-        let mut plan = Plan { first: Vec::new(), span, directories: Vec::new(), earlier: 0, elsewhere: 0 };
+        let mut plan = Plan::empty(span);
         plan.first = plan.entries_of(args, contents, top, anchor.secs);
         plan.directories.push(Filled { inode: top.0, path: top.1.clone(), was_removed: false });
         for (inode, path) in origins.into_iter().filter(|(origin, _)| *origin != top.0) {
@@ -255,9 +338,9 @@ async fn history(remote: &Remote, directory: InodeId) -> Result<History> {
 
 /// What had the path's last name.
 async fn last_name<'a>(remote: &Remote, args: &Args, contents: &'a Contents, path: &DfsPath) -> Result<Return<'a>> {
-    let (above, name) = path.split().ok_or_else(|| not_here(path))?;
+    let (above, name) = path.split().ok_or_else(|| contents.not_here(path))?;
     let versions = contents.versions(&contents.directories(remote, &above).await?, name);
-    let kept = *versions.get(args.before).ok_or_else(|| not_here(path))?;
+    let kept = *versions.get(args.before).ok_or_else(|| contents.not_here(path))?;
     let (path, (parent, name)) = match &args.to {
         None => (path, (put_back_directories(remote, contents, &above).await?, kept.removed.name.clone())),
         Some(to) => (to, remote.place(to).await?),
@@ -272,6 +355,7 @@ async fn put_back_directories(remote: &Remote, contents: &Contents, path: &DfsPa
         at = at.join(name);
         parent = match place {
             Place::There(attr) => attr.inode,
+            Place::Junction(junction) => attach(remote, (parent, name), junction.target, &at).await?,
             Place::Kept(kept) => {
                 back_in_place(remote, &Return { kept, path: at.clone(), parent, name: name.clone() }).await?;
                 kept.attr.inode
@@ -279,6 +363,11 @@ async fn put_back_directories(remote: &Remote, contents: &Contents, path: &DfsPa
         };
     }
     Ok(parent)
+}
+
+async fn attach(remote: &Remote, (parent, name): (InodeId, &Name), target: InodeId, path: &DfsPath) -> Result<InodeId> {
+    let attached = junctions::attach(&remote.dfs, &remote.caller, parent, name, target).await;
+    attached.map(|attr| attr.inode).map_err(|error| Failure::from(error.context("cannot attach the junction")).at(path))
 }
 
 /// Returns the inode that has the entry's place. If a bucket has returned without its history, a gateway may have begun
@@ -296,6 +385,11 @@ async fn return_or_merge(remote: &Remote, back: &Return<'_>) -> Result<InodeId> 
 
 async fn back_in_place(remote: &Remote, back: &Return<'_>) -> Result {
     let (Return { kept, path, parent, name }, Remote { dfs, caller }) = (back, remote);
+    if groups::of_inode(dfs, kept.bin).await? != groups::of_inode(dfs, *parent).await? {
+        return Err(Failure::of(ErrorKind::CrossQuota, "the entry is in the trash of another metadata group")
+            .at(path)
+            .hint("restore it within its own group, and then use `dfs mv`"));
+    }
     let renamed = match kept.is_link {
         true => None,
         false => Some(dfs.rename(caller, kept.bin, &kept.listed, *parent, name, RenameMode::NoReplace).await),

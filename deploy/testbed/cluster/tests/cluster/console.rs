@@ -25,14 +25,14 @@ const FILE: &[u8] = b"\"><img src=x onerror=alert(3)>\xff";
 const FILE_TEXT: &str = "\"><img src=x onerror=alert(3)>\u{fffd}";
 
 /// The console of one namenode.
-struct Site {
+pub struct Site {
     base: String,
     /// A fresh login link.
     link: String,
 }
 
 impl Site {
-    fn of(cluster: &Cluster, namenode: &str) -> Site {
+    pub fn of(cluster: &Cluster, namenode: &str) -> Site {
         let mut printed = None;
         wait_until("`dfs console` prints a link", || {
             printed = cluster.run(["console", namenode]).ok();
@@ -43,7 +43,7 @@ impl Site {
     }
 
     /// The status code and the body.
-    fn request(&self, method: &str, path: &str, host: &str, key: &str) -> (u16, String) {
+    pub fn request(&self, method: &str, path: &str, host: &str, key: &str) -> (u16, String) {
         let mut stream = TcpStream::connect(self.base.split('/').nth(2).unwrap()).unwrap();
         stream.set_read_timeout(Some(DEADLINE)).unwrap();
         let head = format!("{method} {path} HTTP/1.0\r\nHost: {host}\r\nAuthorization: Bearer {key}\r\n\r\n");
@@ -53,7 +53,16 @@ impl Site {
         (response[9..12].parse().unwrap(), response.split_once("\r\n\r\n").unwrap().1.to_owned())
     }
 
-    fn api(&self, page: &str) -> Value {
+    /// Uses up the login link.
+    pub fn private_api(&self, page: &str) -> Value {
+        let ask = |method, path: &str, key: &str| {
+            serde_json::from_str::<Value>(&self.request(method, path, "localhost", key).1).unwrap()
+        };
+        let login = ask("POST", "/api/login", self.link.split_once("#login=").unwrap().1);
+        ask("GET", &format!("/api/{page}"), login["session"].as_str().unwrap())
+    }
+
+    pub fn api(&self, page: &str) -> Value {
         serde_json::from_str(&self.request("GET", &format!("/api/{page}"), "localhost", "").1).unwrap()
     }
 

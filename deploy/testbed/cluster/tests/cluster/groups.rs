@@ -1,6 +1,31 @@
 //! The commands of a local cluster with two metadata groups.
 
 use crate::bed::{Bed, DEADLINE};
+use crate::console::Site;
+use crate::hdfs_namespace::hadoop::{Gateway, SUPERUSER};
+use crate::manual::shell;
+
+#[test]
+fn mounts_commands_and_the_hdfs_gateway_cross_a_junction() {
+    let bed = Bed::start_with_default_mounts(1, 3, 1, &["--groups", "2"]);
+    let (config, mount) = (bed.cluster.config(), bed.mount());
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/junctions.sh");
+    shell(&bed, bed.dir.path(), &format!("export DFS_CLUSTER={config:?} mnt={mount:?}; source {script:?}"));
+
+    let gateway = Gateway::start(&bed.cluster);
+    let mut hdfs = gateway.connect(SUPERUSER);
+    hdfs.create("/b/dir/file", false).unwrap();
+    assert_eq!(hdfs.rename("/b/dir/file", "/b/file"), Ok(true));
+    let other = Gateway::start(&bed.cluster);
+    assert_eq!(other.connect(SUPERUSER).retrying().rename("/b/dir/file", "/b/file"), Ok(true));
+    assert_eq!(hdfs.rename("/b/file", "/file").unwrap_err(), "IOException");
+    assert_eq!(hdfs.delete("/b", true).unwrap_err(), "IOException");
+    assert_eq!(hdfs.rename("/b/file", "/user/ana/.Trash/Current/b/file"), Ok(true));
+    assert_eq!(hdfs.stat("/b/file"), Ok(None));
+    bed.cluster.run(["trash", "restore", "/b/file"]).unwrap();
+    assert_eq!(hdfs.stat("/b/file"), Ok(Some(0)));
+    bed.expect_healthy();
+}
 
 #[test]
 fn commands_cover_every_group_and_fail_when_one_is_silent() {
@@ -8,7 +33,8 @@ fn commands_cover_every_group_and_fail_when_one_is_silent() {
     let cluster = &bed.cluster;
     let (file, backups) = (cluster.dir().join("group1.toml"), bed.dir.path().join("backups"));
     let (second, backups) = (file.to_str().unwrap(), backups.to_str().unwrap());
-    cluster.run(["--cluster", second, "put", second, "/file"]).unwrap();
+    cluster.run(["junction", "add", "/b", "--group=1"]).unwrap();
+    cluster.run(["put", second, "/b/file"]).unwrap();
     cluster.wait_healthy(DEADLINE).unwrap();
     let status = cluster.status().unwrap();
     assert_eq!([&status["counts"]["files"], &status["other_groups"][0]["status"]["counts"]["files"]], [0, 1]);
@@ -21,11 +47,31 @@ fn commands_cover_every_group_and_fail_when_one_is_silent() {
     assert!(cluster.run(["backup", "create", backups]).unwrap().lines().nth(1).unwrap().contains("/group1/"));
     let refusal = cluster.run(["cluster", "rotate-ca", "begin"]).unwrap_err().to_string();
     assert!(refusal.contains("several metadata groups"), "{refusal}");
+    assert!(cluster.run(["top", "--once", "--totals"]).unwrap().contains("/b (group 1)"));
+    assert!(cluster.run(["watch", "--until-healthy"]).unwrap().contains("group 1: "));
+    let console = Site::of(cluster, "nn1");
+    assert_eq!(console.api("overview")["counts"]["files"], 1);
+    assert_eq!(console.private_api("files?path=/b")["entries"][0]["path"], "/b/file");
 
     cluster.kill("nn1-g1").unwrap();
     std::thread::scope(|scope| {
         scope.spawn(|| assert_eq!(cluster.status().unwrap()["health"], "HEALTH_ERR"));
-        for command in [["group", "list"], ["fsck", "/"], ["backup", "list"], ["wait-healthy", "--timeout=5"]] {
+        scope.spawn(|| assert_eq!(console.api("overview")["health"], "HEALTH_ERR"));
+        scope.spawn(|| {
+            assert!(console.request("GET", "/metrics", "localhost", "").1.contains("group_up{group=\"1\"} 0"))
+        });
+        scope.spawn(|| cluster.run(["backup", "create", "--group=0", backups]).unwrap());
+        for command in [
+            ["group", "list"],
+            ["junction", "list"],
+            ["trash", "list"],
+            ["df", "/"],
+            ["ls", "/"],
+            ["top", "--once"],
+            ["fsck", "/"],
+            ["backup", "list"],
+            ["wait-healthy", "--timeout=5"],
+        ] {
             scope.spawn(move || {
                 let output = cluster.output(command).unwrap();
                 assert_eq!(output.status.code(), Some(5), "{command:?}: {output:?}");
@@ -34,7 +80,7 @@ fn commands_cover_every_group_and_fail_when_one_is_silent() {
     });
 
     cluster.start_all().unwrap();
-    assert_eq!(cluster.run(["--cluster", second, "cat", "/file"]).unwrap(), std::fs::read_to_string(second).unwrap());
+    assert_eq!(cluster.run(["cat", "/b/file"]).unwrap(), std::fs::read_to_string(second).unwrap());
     cluster.run(["--cluster", second, "namenode", "add"]).unwrap();
     assert_eq!(cluster.namenodes(), ["nn1"]);
     assert!(cluster.is_running("nn2-g1"));

@@ -1,6 +1,6 @@
 //! What the HDFS gateway's namespace operations cost the leader, and that its cache of paths changes no answer.
 
-mod hadoop;
+pub mod hadoop;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

@@ -129,8 +129,6 @@ impl JunctionChange {
             Action::Remove => {
                 let (entry, row) = (tree::entry(tx.view(), parent, &name)?, tree::existing(tx.view(), stub)?);
                 tree::remove(tx, parent, &name, &entry, tx.now)?;
-                // A restore of the parent from the trash then reports that it is incomplete.
-                trash::note_bypassed(tx, parent, tx.now)?;
                 return Ok(rmdir::forget_directory(tx, stub, &row)?);
             }
             Action::Add { mark, .. } => {

@@ -31,7 +31,7 @@ impl Gateway {
     }
 
     pub fn connect(&self, user: &str) -> Client {
-        let mut client = Client(TcpStream::connect(self.ports[0].addr).unwrap());
+        let mut client = Client(TcpStream::connect(self.ports[0].addr).unwrap(), 0);
         client.0.set_nodelay(true).unwrap();
         client.0.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
         client.0.write_all(b"hrpc\x09\0\0").unwrap();
@@ -51,9 +51,14 @@ impl Drop for Gateway {
 /// The error is the simple name of the exception's class.
 pub type Reply<T> = Result<T, String>;
 
-pub struct Client(TcpStream);
+pub struct Client(TcpStream, u64);
 
 impl Client {
+    /// Marks the following calls as retries.
+    pub fn retrying(self) -> Client {
+        Client(self.0, self.1 + 1)
+    }
+
     /// Creates and closes an empty file.
     pub fn create(&mut self, path: &str, overwrite: bool) -> Reply<()> {
         let (path, flags) = (bytes(1, path.as_bytes()), if overwrite { 3 } else { 1 });
@@ -95,7 +100,8 @@ impl Client {
     }
 
     fn send(&mut self, call_id: u64, messages: &[Vec<u8>]) {
-        let mut frame = delimited(&[number(1, 2), number(3, call_id), bytes(4, &[1; 16])].concat());
+        let mut frame =
+            delimited(&[number(1, 2), number(3, call_id), bytes(4, &[1; 16]), number(5, 2 * self.1)].concat());
         frame.extend(messages.iter().flat_map(|message| delimited(message)));
         self.0.write_all(&[&(frame.len() as u32).to_be_bytes()[..], &frame[..]].concat()).unwrap();
     }

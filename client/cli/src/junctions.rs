@@ -1,0 +1,152 @@
+//! What commands need to know about junctions: their state, and the paths that users see.
+
+use dfs_client::internal::groups::{self, group_of};
+use dfs_client::internal::{ask_leader, junctions};
+use dfs_client::{Dfs, Options};
+use dfs_proto::internal::groups::GroupId;
+use dfs_proto::internal::junctions::{JunctionId, JunctionReply, JunctionRequest, Target, TargetState};
+use dfs_proto::internal::{AddedReply, AddedRequest};
+use dfs_proto::{Caller, ErrorKind, InodeId, Timestamp};
+
+use crate::context::Context;
+use crate::error::{Failure, Result};
+use crate::groups::promptly;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum State {
+    Ok,
+    /// A transaction is adding or removing it.
+    Changing,
+    /// Its group does not respond.
+    Unavailable,
+    /// Group 0 has the name, but the other group lacks the directory.
+    Missing,
+    /// The other group has the directory, but group 0 lacks the name.
+    Detached,
+    /// The directory stays for the entries that the trash has from it.
+    Removed(Timestamp),
+}
+
+impl State {
+    pub fn name(self) -> &'static str {
+        match self {
+            State::Ok => "ok",
+            State::Changing => "changing",
+            State::Unavailable => "unavailable",
+            State::Missing => "missing",
+            State::Detached => "detached",
+            State::Removed(_) => "removed",
+        }
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Entry {
+    pub id: JunctionId,
+    /// The last known path, if the junction has none now.
+    pub path: Vec<u8>,
+    pub state: State,
+}
+
+pub fn unexpected() -> Failure {
+    Failure::of(ErrorKind::Malformed, "the leader sent an unexpected reply about junctions")
+}
+
+/// Whether the tree of this directory continues in another group.
+pub async fn lie_below(dfs: &Dfs, directory: InodeId) -> Result<bool> {
+    Ok(!junctions::below(dfs, &Caller::ROOT, directory).await?.is_empty())
+}
+
+/// The junctions to a group that have a name in group 0. This does not ask the group.
+pub async fn named(dfs: &Dfs, group: GroupId) -> Result<Vec<Entry>> {
+    let own = junctions::list(dfs).await?.into_iter().filter(|junction| junction.group == group);
+    Ok(own
+        .filter_map(|it| {
+            Some(Entry { id: JunctionId::of_target(it.target)?, path: it.path, state: State::Unavailable })
+        })
+        .collect())
+}
+
+/// All junctions to a group.
+pub async fn survey(dfs: &Dfs, group: GroupId) -> Result<Vec<Entry>> {
+    let once = async || {
+        let named = named(dfs, group).await?;
+        let targets = promptly(group, targets(&groups::handle(dfs, group).await?)).await?;
+        Result::Ok(pair(named, targets))
+    };
+    let first = once().await?;
+    let is_broken = |entry: &Entry| matches!(entry.state, State::Missing | State::Detached);
+    if !first.iter().any(is_broken) {
+        return Ok(first);
+    }
+    // A transaction may have ended between the two requests.
+    let mut second = once().await?;
+    second.iter_mut().filter(|it| is_broken(it) && !first.contains(it)).for_each(|it| it.state = State::Changing);
+    Ok(second)
+}
+
+async fn targets(group: &Dfs) -> Result<Vec<Target>> {
+    let (mut all, mut position) = (Vec::new(), Some(JunctionId(0)));
+    while let Some(from) = position {
+        match ask_leader(group, AddedRequest::Junctions(JunctionRequest::Targets { from })).await? {
+            AddedReply::Junctions(JunctionReply::Targets { list, next }) if next.is_none_or(|next| next > from) => {
+                all.extend(list);
+                position = next;
+            }
+            _ => return Err(unexpected()),
+        }
+    }
+    Ok(all)
+}
+
+fn pair(mut entries: Vec<Entry>, targets: Vec<Target>) -> Vec<Entry> {
+    entries.iter_mut().for_each(|entry| entry.state = State::Missing);
+    for Target { id, state, path } in targets {
+        let (with_name, without) = match state {
+            TargetState::Open => (State::Ok, State::Detached),
+            TargetState::Opening | TargetState::Closing => (State::Changing, State::Changing),
+            TargetState::Removed(at) => (State::Missing, State::Removed(at)),
+        };
+        match entries.iter_mut().find(|entry| entry.id == id) {
+            Some(entry) => entry.state = with_name,
+            None => entries.push(Entry { id, path, state: without }),
+        }
+    }
+    entries
+}
+
+/// The whole tree, for a command that is being repeated for another group than group 0.
+pub struct WholeTree {
+    pub dfs: Dfs,
+    pub group: GroupId,
+    paths: junctions::Paths,
+}
+
+impl WholeTree {
+    pub async fn of(context: &Context) -> Result<Option<WholeTree>> {
+        let Some(first) = context.first_group() else { return Ok(None) };
+        let dfs = Dfs::connect(first, Options::default()).await?;
+        let paths = junctions::Paths::load(&dfs, &Caller::ROOT).await?;
+        Ok(Some(WholeTree { dfs, group: group_of(&context.config()?), paths }))
+    }
+
+    /// The path that users see, or else the path within the group.
+    pub fn path(&self, within: &[u8]) -> Vec<u8> {
+        self.paths.translate(self.group, within).unwrap_or_else(|| within.to_vec())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_or_a_directory_without_its_partner_is_reported() {
+        let named = [1, 2, 3].map(|id| Entry { id: JunctionId(id), path: Vec::new(), state: State::Unavailable });
+        let (open, removed) = (TargetState::Open, TargetState::Removed(Timestamp::default()));
+        let targets = [(1, open), (3, removed), (4, open), (5, removed), (6, TargetState::Opening)];
+        let targets = targets.map(|(id, state)| Target { id: JunctionId(id), state, path: Vec::new() });
+        let states: Vec<_> = pair(named.into(), targets.into()).iter().map(|entry| entry.state.name()).collect();
+        assert_eq!(states, ["ok", "missing", "missing", "detached", "removed", "changing"]);
+    }
+}

@@ -1,0 +1,58 @@
+//! The part of a check that concerns several metadata groups.
+
+use dfs_client::Dfs;
+use dfs_client::internal::{groups, junctions};
+use dfs_proto::msg::admin::{FsckReport, Problem, ProblemKind};
+use dfs_proto::{Caller, InodeId};
+
+use crate::context::Context;
+use crate::error::{Failure, Result};
+use crate::groups::promptly;
+use crate::junctions::{Entry, State, WholeTree, survey};
+use crate::text::quote;
+
+/// A check of `/` runs for each group, and pairs that group's junctions. Any other check continues in the junctions below.
+pub async fn complete(context: &Context, dfs: &Dfs, top: InodeId, report: &mut FsckReport) -> Result {
+    if let Some(tree) = WholeTree::of(context).await? {
+        for path in report.problems.iter_mut().flat_map(|problem| &mut problem.path) {
+            *path = String::from_utf8_lossy(&tree.path(path.as_bytes())).into_owned();
+        }
+        for problem in survey(&tree.dfs, tree.group).await?.iter().filter_map(problem) {
+            report.problems.push(problem);
+            report.problems_total += 1;
+        }
+        return Ok(tree.dfs.shutdown().await?);
+    }
+    let below = if top == InodeId::ROOT { Vec::new() } else { junctions::below(dfs, &Caller::ROOT, top).await? };
+    for junction in below {
+        promptly(junction.group, groups::handle(dfs, junction.group).await?.leader()).await?;
+        add(report, dfs.fsck(junction.target).await.map_err(|error| Failure::from(error).at(quote(&junction.path)))?);
+        // Both groups have counted the junction.
+        report.counts.directories = report.counts.directories.saturating_sub(1);
+    }
+    Ok(())
+}
+
+fn problem(Entry { id, path, state }: &Entry) -> Option<Problem> {
+    let (group, quoted) = (id.group(), quote(path));
+    let text = match state {
+        State::Missing => format!(
+            "group {group} lacks this junction's directory; restore a newer backup of the group, or run `dfs junction remove {quoted}`"
+        ),
+        State::Detached => format!("group 0 lacks this junction's name; run `dfs junction attach {id} {quoted}`"),
+        _ => return None,
+    };
+    let path = Some(String::from_utf8_lossy(path).into_owned());
+    Some(Problem { kind: ProblemKind::Inconsistent, text, inode: Some(id.target()), chunk: None, path })
+}
+
+fn add(report: &mut FsckReport, more: FsckReport) {
+    macro_rules! sum {
+        ($part:ident: $($field:ident),+) => { $(report.$part.$field += more.$part.$field;)+ };
+    }
+    sum!(counts: files, directories, symlinks_and_specials, mapped_bytes, chunks, sessions);
+    sum!(chunks: total, open, healthy, under_replicated, one_copy, missing, over_replicated, crowded);
+    sum!(chunks: lacking_nodes, lost_ends, dead_bytes);
+    report.problems.extend(more.problems);
+    report.problems_total += more.problems_total;
+}
