@@ -7,6 +7,7 @@ use std::time::Duration;
 use dfs_client::internal::discovery;
 use dfs_client::internal::files::keep::{self, Access};
 use dfs_client::internal::files::replace::rename_over;
+use dfs_client::internal::moving::{Move, crosses_groups};
 use dfs_client::{
     ClusterConfig, Dfs, Error, InodeId, MakeOptions, NewFile, NewNode, OpenMode, Options, RemoveOptions, Result,
 };
@@ -147,7 +148,18 @@ impl Client {
         let to = self.call(py, target, |remote, path| async move { remote.place(&path).await })?;
         self.call(py, source, |remote, path| async move {
             let from = remote.place(&path).await?;
-            rename_over(&remote.dfs, &remote.caller, (from.0, &from.1), (to.0, &to.1), None).await
+            if !crosses_groups(&remote.dfs, from.0, to.0).await? {
+                return rename_over(&remote.dfs, &remote.caller, (from.0, &from.1), (to.0, &to.1), None).await;
+            }
+            // Ctrl-C drops this future and the sender. The task then removes its unfinished copy.
+            let (_sender, dropped) = futures::channel::oneshot::channel::<()>();
+            let task = tokio::spawn(async move {
+                let (from, to) = ((from.0, &from.1), (to.0, &to.1));
+                Move { dfs: &remote.dfs, caller: &remote.caller, from, to, replaces: true }
+                    .run(async { _ = dropped.await })
+                    .await
+            });
+            task.await.expect("a move does not panic")
         })
     }
 

@@ -1,6 +1,7 @@
 //! The Controller service: creates, expands and deletes dynamic volumes.
 
 mod copies;
+mod junctions;
 mod snapshots;
 mod trash;
 
@@ -92,7 +93,8 @@ impl Controller {
         let (outer, quota, policy) = self.existing(&id).await?;
         let skips_trash = notes::read(&self.dfs, outer, notes::NO_TRASH).await?.is_some();
         if !sizes.accepts(quota.bytes)
-            || wanted != (Parameters { policy, quota_files: quota.files, skips_trash })
+            || wanted
+                != (Parameters { policy, quota_files: quota.files, skips_trash, group: self.group_parameter(outer) })
             || !self.has_source(outer, source.as_ref()).await?
         {
             return Err(Status::already_exists(
@@ -127,11 +129,11 @@ impl Controller {
     async fn make(&self, id: &VolumeId, sizes: Sizes, wanted: &Parameters, source: Option<&Source>) -> Result {
         let (dfs, path) = (&self.dfs, id.outer_path()?);
         if let Some(begun) = unless_missing(directory(dfs, &path).await)?
-            && !self.has_source(begun.inode, source).await?
+            && (self.group_parameter(begun.inode) != wanted.group || !self.has_source(begun.inode, source).await?)
         {
             self.remove(id).await?;
         }
-        let outer = dfs.mkdir_all(&Caller::ROOT, &path, 0o700).await.map_err(of_cluster)?.inode;
+        let outer = Box::pin(self.make_outer(&path, wanted.group)).await?;
         dfs.set_policy(outer, wanted.policy.clone()).await.map_err(of_cluster)?;
         let bytes = match source {
             Some(source) => Box::pin(self.copy(id, outer, source, sizes, wanted.quota_files)).await?,
@@ -179,9 +181,13 @@ impl Controller {
         self.remove_temporary_snapshots(id, inode).await?;
         // First, because only the volume's quota tells which entries came from it.
         Box::pin(trash::purge(&self.dfs, inode)).await?;
-        let (home, name) = self.dfs.parent_and_name(&Caller::ROOT, &outer).await.map_err(of_cluster)?;
-        let options = RemoveOptions { skip_trash: true, wait: false };
-        self.dfs.remove_tree_with(&Caller::ROOT, home, &name, options).await.map_err(of_cluster)?;
+        if self.group_parameter(inode).is_first() {
+            let (home, name) = self.dfs.parent_and_name(&Caller::ROOT, &outer).await.map_err(of_cluster)?;
+            let options = RemoveOptions { skip_trash: true, wait: false };
+            self.dfs.remove_tree_with(&Caller::ROOT, home, &name, options).await.map_err(of_cluster)?;
+        } else {
+            Box::pin(self.empty_junction(&outer, inode)).await?;
+        }
         tracing::info!(volume = id.as_str(), "deleted a volume");
         Ok(())
     }

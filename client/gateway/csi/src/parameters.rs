@@ -5,13 +5,15 @@ use std::collections::BTreeMap;
 use dfs_client::admin::{Coding, Policy, Storage};
 use dfs_client::proto::class::Class;
 use dfs_client::proto::erasure::Scheme;
+use dfs_client::proto::internal::groups::{GROUPS_MAX, GroupId};
 use dfs_rpc::quantity;
 use tonic::Status;
 
 use crate::messages::CapacityRange;
 use crate::status::Result;
 
-const KEYS: [&str; 8] = ["replication", "ec", "ecAfter", "class", "thenClass", "classAfter", "maxFiles", "trash"];
+const KEYS: [&str; 9] =
+    ["replication", "ec", "ecAfter", "class", "thenClass", "classAfter", "maxFiles", "trash", "metadataGroup"];
 
 /// Each first key has no meaning without the second.
 const NEEDS: [(&str, &str); 3] = [("ecAfter", "ec"), ("thenClass", "classAfter"), ("classAfter", "thenClass")];
@@ -33,6 +35,8 @@ pub struct Parameters {
     pub policy: Policy,
     pub quota_files: Option<u64>,
     pub skips_trash: bool,
+    /// In any group but group 0, the volume is a junction.
+    pub group: GroupId,
 }
 
 impl Parameters {
@@ -55,7 +59,8 @@ impl Parameters {
         let policy = Policy { replication, coding: erasure.or(replication.map(|_| Coding::Replicated)), storage };
         policy.validate()?;
         let quota_files = value(map, "maxFiles", count)?.map(|max| max.saturating_add(OWN_FILES));
-        Ok(Parameters { policy, quota_files, skips_trash: value(map, "trash", boolean)? == Some(false) })
+        let group = value(map, "metadataGroup", group)?.unwrap_or_default();
+        Ok(Parameters { policy, quota_files, group, skips_trash: value(map, "trash", boolean)? == Some(false) })
     }
 }
 
@@ -63,6 +68,10 @@ impl Parameters {
 pub fn claim(map: &Map) -> Option<String> {
     let field = |name: &str| map.get(&format!("{RESERVED}pvc/{name}"));
     Some(format!("{}/{}", field("namespace")?, field("name")?))
+}
+
+fn group(text: &str) -> Parsed<GroupId> {
+    text.parse().ok().and_then(GroupId::new).ok_or_else(|| format!("expected a number from 0 to {}", GROUPS_MAX - 1))
 }
 
 fn value<T>(map: &Map, key: &str, parse: fn(&str) -> Parsed<T>) -> Parsed<Option<T>> {
@@ -145,7 +154,7 @@ mod tests {
             storage: Some(Storage { class: "ssd".parse().ok(), then: Some(("hdd".parse().unwrap(), 60)) }),
         };
         let all = "replication= 2;ec=6+3;ecAfter=2 hours;class=SSD;thenClass=hdd;classAfter=60;maxFiles=10";
-        assert_eq!(parse(all), Ok(Parameters { policy, quota_files: Some(12), skips_trash: false }));
+        assert_eq!(parse(all), Ok(Parameters { policy, quota_files: Some(12), ..Parameters::default() }));
         assert_eq!(parse("replication=2").unwrap().policy.coding, Some(Coding::Replicated));
     }
 

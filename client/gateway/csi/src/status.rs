@@ -12,8 +12,10 @@ pub fn of_cluster(error: dfs_client::Error) -> Status {
         ErrorKind::InvalidArgument | ErrorKind::NameTooLong => Code::InvalidArgument,
         ErrorKind::AccessDenied | ErrorKind::NotPermitted | ErrorKind::Forbidden => Code::PermissionDenied,
         ErrorKind::NoSpace | ErrorKind::QuotaExceeded | ErrorKind::TooBig => Code::ResourceExhausted,
-        ErrorKind::NotSupported | ErrorKind::ReadOnly => Code::FailedPrecondition,
+        ErrorKind::NotSupported | ErrorKind::ReadOnly | ErrorKind::CrossQuota => Code::FailedPrecondition,
         ErrorKind::Exists => Code::Aborted,
+        // Another metadata group is silent.
+        ErrorKind::WouldBlock => Code::Unavailable,
         kind if kind.retryable() || kind == ErrorKind::SessionExpired => Code::Unavailable,
         _ => Code::Internal,
     };

@@ -3,6 +3,7 @@
 pub mod acl;
 mod attributes;
 mod blocks;
+mod junctions;
 mod leases;
 mod namespace;
 pub mod own;

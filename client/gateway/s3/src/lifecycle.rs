@@ -21,7 +21,7 @@ use crate::record::Object;
 use crate::settings::{Kind, require_owner};
 use crate::store::removal::Rank;
 use crate::store::{Store, Target};
-use crate::uploads::{Description, name_prefix};
+use crate::uploads::Description;
 use crate::versions::listing::Version;
 use crate::xml;
 
@@ -126,7 +126,7 @@ pub async fn sweep_bucket(store: &Store, bucket: &str, attr: &Attr, now_s: i64) 
             rules.iter().any(|rule| rule.expires_upload(&upload.key, entry.attr.crtime.secs, now_s))
         })
     };
-    let uploads = store.purge_uploads(&name_prefix(attr.inode), is_abandoned).await?;
+    let uploads = store.purge_uploads(attr.inode, is_abandoned).await?;
     let (mut objects, mut not_removed) = (0, 0);
     'prefixes: for prefix in rules::prefixes(rules) {
         let (mut next, mut selection) = (Some((String::new(), None)), Selection::new(rules, now_s));

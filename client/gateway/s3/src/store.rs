@@ -1,5 +1,6 @@
 //! Buckets and objects as directories and files. No path follows a symlink.
 
+mod junctions;
 pub mod listing;
 pub mod object;
 pub mod permissions;
@@ -50,6 +51,7 @@ pub struct Store {
     pub unversioned: Arc<Unversioned>,
     /// The cluster's settings that are on or off.
     pub switches: Arc<Recent<bool>>,
+    pub listed: Arc<junctions::Listed>,
 }
 
 /// An object, or one of its versions.
@@ -136,6 +138,7 @@ impl Store {
             unfinished: Arc::default(),
             unversioned: Arc::default(),
             switches: Arc::default(),
+            listed: Arc::default(),
         }
     }
 
@@ -147,6 +150,7 @@ impl Store {
         let root = root.filter(|_| attrs.first().is_some_and(|bucket| bucket.kind == FileKind::Directory));
         let root = root.ok_or_else(Error::no_such_bucket)?;
         self.require_not_denied(caller, bucket, &attrs[0]).await?;
+        self.require_one_group(&attrs[1..])?;
         Ok(Place { root, attrs, complete: found.complete, xattr: found.xattr })
     }
 

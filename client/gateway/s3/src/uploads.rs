@@ -1,5 +1,7 @@
 //! Unfinished multipart uploads. Each is a directory in `.uploads` beside the buckets, with one file for each part.
 //!
+//! An object shares the extents of its parts, so a bucket that is a junction uses `.uploads` in the root of its own group.
+//!
 //! Only root may enter `.uploads`, so the gateway works there as root and checks itself who owns an upload.
 
 pub mod quota;
@@ -7,8 +9,9 @@ pub mod quota;
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use dfs_client::internal::{groups, junctions};
 use dfs_client::{
-    Attr, Caller, Condition, ErrorKind, File, InodeId, Name, NamedEntry, NewFile, RenameMode, SetAttr, XattrMode,
+    Attr, Caller, Condition, Dfs, ErrorKind, File, InodeId, Name, NamedEntry, NewFile, RenameMode, SetAttr, XattrMode,
 };
 use futures::{StreamExt, TryStreamExt};
 use serde::{Deserialize, Serialize};
@@ -83,41 +86,62 @@ fn part_name(number: i32) -> String {
     format!("{number:05}")
 }
 
-impl Store {
-    async fn find_uploads_directory(&self) -> Result<Option<InodeId>> {
-        let path = [&self.root[..], std::slice::from_ref(&*DIRECTORY)].concat();
+/// The directory that contains a `.uploads`.
+struct Home<'a> {
+    dfs: Dfs,
+    path: &'a [Name],
+}
+
+impl Home<'_> {
+    async fn find_uploads(&self) -> Result<Option<InodeId>> {
+        let path = [self.path, std::slice::from_ref(&*DIRECTORY)].concat();
         let found = self.dfs.resolve_from(&ROOT, InodeId::ROOT, &path, None).await?;
         Ok(found.target().filter(|attr| is_private_to_root(attr)).map(|attr| attr.inode))
     }
+}
+
+impl Store {
+    fn common_home(&self) -> Home<'_> {
+        Home { dfs: self.dfs.clone(), path: &self.root }
+    }
+
+    async fn home(&self, bucket: InodeId) -> Result<Home<'_>> {
+        Ok(match junctions::is_junction(&self.dfs, bucket) {
+            true => Home { dfs: Box::pin(groups::handle_at(&self.dfs, bucket)).await?, path: &[] },
+            false => self.common_home(),
+        })
+    }
 
     /// Every user can create names beside the buckets, so this moves an entry aside that is not root's private directory.
-    async fn ensure_uploads_directory(&self) -> Result<InodeId> {
-        if let Some(directory) = self.find_uploads_directory().await? {
+    async fn ensure_uploads_directory(&self, bucket: InodeId) -> Result<InodeId> {
+        let home = self.home(bucket).await?;
+        if let Some(directory) = home.find_uploads().await? {
             return Ok(directory);
         }
-        let root = self.find_root(&ROOT).await?.ok_or_else(Error::contended)?;
-        let found = self.dfs.resolve_from(&ROOT, root, std::slice::from_ref(&*DIRECTORY), None).await?;
+        let store = Store { dfs: home.dfs, root: home.path.into(), ..self.clone() };
+        let root = store.find_root(&ROOT).await?.ok_or_else(Error::contended)?;
+        let found = store.dfs.resolve_from(&ROOT, root, std::slice::from_ref(&*DIRECTORY), None).await?;
         if let Some(other) = found.target().filter(|attr| !is_private_to_root(attr)) {
             // The name depends on the time of the parent's last change, so a user cannot occupy it in advance. Gateways that
             // race choose the same one, so the slower cannot move the new directory.
             let name = format!(".uploads-displaced-{}", found.attrs[0].ctime.nanos);
             let name = Name::new(name).map_err(dfs_client::Error::from)?;
-            if self.dfs.rename(&ROOT, root, &DIRECTORY, root, &name, RenameMode::NoReplace).await.is_ok() {
+            if store.dfs.rename(&ROOT, root, &DIRECTORY, root, &name, RenameMode::NoReplace).await.is_ok() {
                 warn!(%name, uid = other.uid, "renamed .uploads, which was not a directory of root with mode 0700");
             }
         }
-        let (directory, _) = self.ensure_directory(&ROOT, root, &DIRECTORY, 0o700, 0).await?;
+        let (directory, _) = store.ensure_directory(&ROOT, root, &DIRECTORY, 0o700, 0).await?;
         is_private_to_root(&directory).then_some(directory.inode).ok_or_else(Error::contended)
     }
 
-    /// The directories of the uploads whose names begin with `prefix`.
-    pub async fn uploads(&self, prefix: &str) -> Result<Entries<'_>> {
-        Ok(self.entries(&ROOT, self.find_uploads_directory().await?, prefix, ""))
+    /// The directories of the uploads whose names begin with `prefix`, among those that are stored with the bucket's.
+    pub async fn uploads(&self, bucket: InodeId, prefix: &str) -> Result<Entries<'_>> {
+        Ok(self.entries(&ROOT, self.home(bucket).await?.find_uploads().await?, prefix, ""))
     }
 
     /// Returns the new upload's ID. IDs sort by time.
     pub async fn create_upload(&self, (bucket, inode): (&str, InodeId), description: Description) -> Result<String> {
-        let parent = self.ensure_uploads_directory().await?;
+        let parent = self.ensure_uploads_directory(inode).await?;
         let id = format!("{:016x}{:016x}", jiff::Timestamp::now().as_microsecond(), rand::random::<u64>());
         let name = Name::new(name_prefix(inode) + &id).map_err(dfs_client::Error::from)?;
         let (directory, _) = self.ensure_directory(&ROOT, parent, &name, 0o700, 0).await?;
@@ -130,11 +154,12 @@ impl Store {
     pub async fn find_upload(&self, caller: &Caller, bucket_name: &str, key: &str, id: &str) -> Result<Upload> {
         let bucket = self.locate(caller, bucket_name, &[]).await?.last().clone();
         let name = Name::new(name_prefix(bucket.inode) + id).map_err(|_| no_such_upload())?;
-        let path = [&self.root[..], &[DIRECTORY.clone(), name.clone()]].concat();
-        let found = self.dfs.resolve_from(&ROOT, InodeId::ROOT, &path, Some(&XATTR)).await?;
+        let home = self.home(bucket.inode).await?;
+        let path = [home.path, &[DIRECTORY.clone(), name.clone()]].concat();
+        let found = home.dfs.resolve_from(&ROOT, InodeId::ROOT, &path, Some(&XATTR)).await?;
         let description = found.xattr.as_ref().and_then(|xattr| serde_json::from_slice(xattr.as_bytes()).ok());
         let description: Description = description.ok_or_else(no_such_upload)?;
-        let parent = &found.attrs[self.root.len() + 1];
+        let parent = &found.attrs[home.path.len() + 1];
         if description.key != key || !is_private_to_root(parent) {
             return Err(no_such_upload());
         }
@@ -230,9 +255,18 @@ impl Store {
         Ok(())
     }
 
-    /// Removes the uploads whose names begin with `prefix` and that `is_due` selects. Returns their number.
-    pub async fn purge_uploads(&self, prefix: &str, is_due: impl Fn(&NamedEntry) -> bool + Send) -> Result<usize> {
-        let Some(parent) = self.find_uploads_directory().await? else { return Ok(0) };
+    /// Removes the bucket's uploads that `is_due` selects. Returns their number.
+    pub async fn purge_uploads(&self, bucket: InodeId, is_due: impl Fn(&NamedEntry) -> bool + Send) -> Result<usize> {
+        self.purge_in(self.home(bucket).await?, &name_prefix(bucket), is_due).await
+    }
+
+    async fn purge_in(
+        &self,
+        home: Home<'_>,
+        prefix: &str,
+        is_due: impl Fn(&NamedEntry) -> bool + Send,
+    ) -> Result<usize> {
+        let Some(parent) = home.find_uploads().await? else { return Ok(0) };
         let (mut uploads, mut purged) = (self.entries(&ROOT, Some(parent), prefix, ""), 0);
         while let Some(entry) = uploads.next().await? {
             if is_due(&entry) {
@@ -271,7 +305,14 @@ pub async fn expire(store: &Store, expiry: Duration) {
                 let kept = own.unwrap_or(if entry.xattr.is_some() { expiry } else { SWEEP_PERIOD });
                 u64::try_from(now_s.saturating_sub(entry.attr.mtime.secs)).is_ok_and(|idle_s| idle_s > kept.as_secs())
             };
-            store.purge_uploads("", is_due).await
+            let mut purged = store.purge_in(store.common_home(), "", is_due).await?;
+            for (group, dfs) in groups::handles(&store.dfs).await?.into_iter().skip(1) {
+                match store.purge_in(Home { dfs, path: &[] }, "", is_due).await {
+                    Ok(more) => purged += more,
+                    Err(Error(error)) => debug!(%error, %group, "cannot look for abandoned multipart uploads"),
+                }
+            }
+            Ok(purged)
         };
         match purge.await {
             Ok(0) => {}

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from calls import MIB, Volume, refused
+from calls import MIB, Volume, call, refused
 from driver import DEADLINE_S, Driver, dfs, wait_until
 
 CLAIM = {"csi.storage.k8s.io/pvc/namespace": "team", "csi.storage.k8s.io/pvc/name": "data"}
@@ -117,3 +117,28 @@ def test_during_an_outage_only_pending_writes_prevent_unstaging(driver):
             os.kill(namenode, signal.SIGCONT)
         assert driver.mounts() == [pending.staging]
     assert dfs("cat", f"/csi-volumes/{synced.id}/data/file") == "synced"
+
+
+def test_a_volume_in_another_metadata_group_is_a_junction_that_stays_for_its_snapshots(driver):
+    def junctions():
+        return re.findall(r" ok +/csi-volumes/(\S+)", dfs("junction", "list"))
+
+    with refused("INVALID_ARGUMENT", "no metadata group 1"):
+        Volume(driver).create(metadataGroup="1")
+    dfs("group", "add")
+    volume = Volume(driver).create(metadataGroup="1").create(metadataGroup="1").stage()
+    pod = volume.publish()
+    (pod / "file").write_text("saved")
+    volume.call("CreateSnapshot", {2: "far"})
+    volume.release(pod)
+    volume.call("DeleteVolume", {})
+    assert junctions() == [volume.id]
+
+    source = {1: {1: "far"}}
+    with refused("INVALID_ARGUMENT", "metadataGroup 1"):
+        Volume(driver).create(MIB, source)
+    copy = Volume(driver).create(MIB, source, metadataGroup="1")
+    assert dfs("cat", f"/csi-volumes/{copy.id}/data/file") == "saved"
+    call(driver, "DeleteSnapshot", {1: "far"})
+    copy.call("DeleteVolume", {})
+    assert junctions() == []

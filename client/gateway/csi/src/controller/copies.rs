@@ -64,6 +64,12 @@ impl Controller {
                 found.ok_or_else(|| Status::not_found(format!("there is no snapshot {snapshot:?}")))?
             }
         };
+        let group = self.group_parameter(snapshot.directory);
+        if group != self.group_parameter(outer) {
+            return Err(Status::invalid_argument(format!(
+                "a copy shares the data of its source, so it needs a class with metadataGroup {group}"
+            )));
+        }
         let bytes = sizes.of_copy(self.size_in(&snapshot).await?)?;
         let _turn = self
             .copies

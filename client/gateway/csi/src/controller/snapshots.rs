@@ -54,15 +54,18 @@ impl Controller {
         };
         let matches =
             |wanted: &str, found: Option<&str>| found.is_some_and(|found| wanted.is_empty() || wanted == found);
+        // Each metadata group numbers its own snapshots.
+        let position = |it: &Snapshot| self.group_parameter(it.directory).counter_base() + it.id.0;
         let (mut all, mut page) = (self.snapshots().await?, Snapshots::default());
         all.retain(|it| {
-            it.id.0 >= first
+            position(it) >= first
                 && matches(&request.snapshot_id, snapshot_id(it))
                 && matches(&request.source_volume_id, volume_id(it))
         });
+        all.sort_by_key(position);
         for snapshot in all {
             if limit > 0 && page.entries.len() == limit {
-                page.next_token = snapshot.id.0.to_string();
+                page.next_token = position(&snapshot).to_string();
                 break;
             }
             page.entries.extend(unless_missing(self.describe(&snapshot).await)?);
@@ -109,6 +112,7 @@ impl Controller {
         };
         for snapshot in self.snapshots().await?.iter().filter(is_named) {
             self.dfs.delete_snapshot(&Caller::ROOT, snapshot).await.map_err(of_cluster)?;
+            Box::pin(self.release_junction(&snapshot.path, snapshot.directory)).await?;
             tracing::info!(snapshot = label, "deleted a snapshot");
         }
         Ok(())

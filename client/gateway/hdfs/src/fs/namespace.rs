@@ -87,6 +87,9 @@ impl Fs {
         };
         self.require_removable(&attr, from).await?;
         self.check_move_to_trash(caller, &attr, from, to).await?;
+        if Box::pin(self.remove_instead(caller, (from_parent, from_name), from, to)).await? {
+            return Ok(true);
+        }
         if let (Some(parent), Some(name)) = (self.parent_of_uncached(caller, to), to.name()) {
             let attempt = self.dfs.rename(caller, from_parent, from_name, parent, name, RenameMode::NoReplace);
             let renamed = Box::pin(attempt).await;
@@ -125,6 +128,9 @@ impl Fs {
         };
         self.require_removable(&attr, from).await?;
         self.check_move_to_trash(caller, &attr, from, to).await?;
+        if Box::pin(self.remove_instead(caller, (from_parent, from_name), from, to)).await? {
+            return Ok(());
+        }
         let may_replace_directory = overwrite && attr.kind == FileKind::Directory;
         let to_parent = match self.parent_of_uncached(caller, to).filter(|_| !may_replace_directory) {
             Some(parent) => parent,
@@ -164,6 +170,10 @@ impl Fs {
             return if refused { Err(not_empty()) } else { Ok(false) };
         };
         self.require_removable(&attr, path).await?;
+        match self.require_no_junction(&attr, path).await {
+            Err(exception) if matches!(exception.class, Class::FileNotFound) => return Ok(false),
+            checked => checked?,
+        }
         let removed = match (attr.kind, recursive) {
             (FileKind::Directory, true) => self.dfs.remove_tree(caller, parent, name).await,
             (FileKind::Directory, false) => self.dfs.rmdir(caller, parent, name).await,

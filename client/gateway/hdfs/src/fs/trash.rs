@@ -63,7 +63,11 @@ impl Fs {
         to: &Path,
     ) -> exception::Result<()> {
         let is_in_trash = |path: &Path| path.names().iter().any(|name| name.as_bytes() == DIRECTORY.as_bytes());
-        if caller.uid != 0 && moved.kind == FileKind::Directory && is_in_trash(to) && !is_in_trash(from) {
+        if moved.kind != FileKind::Directory || !is_in_trash(to) || is_in_trash(from) {
+            return Ok(());
+        }
+        self.require_no_junction(moved, from).await?;
+        if caller.uid != 0 {
             unless_raced(Box::pin(check_tree_removal(&self.dfs, caller, moved.inode)).await).at(from)?;
         }
         Ok(())

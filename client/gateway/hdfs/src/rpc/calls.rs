@@ -5,7 +5,6 @@ mod snapshots;
 mod tokens;
 
 use bytes::Bytes;
-use dfs_client::internal::resume_call;
 use dfs_client::proto::msg::hadoop::CallAttempt;
 use dfs_client::proto::msg::meta::OpReply;
 use dfs_client::{Attr, Caller, FileKind, InodeId};
@@ -118,7 +117,9 @@ impl Call<'_> {
 
     /// Answers as the earlier attempt that made the change would have, or runs the call if there was none.
     pub async fn retry(&self, method: &str, attempt: CallAttempt) -> Reply {
-        match (method, resume_call(&self.fs.dfs, attempt).await?) {
+        // The first field of every such call is a path.
+        let path: Text = self.argument()?;
+        match (method, Box::pin(self.fs.resume(attempt, &path.text)).await?) {
             (_, None) => self.run(method).await,
             ("create", Some(OpReply::Leased { attr, .. })) => self.created(&self.argument()?, attr).await,
             ("append", Some(OpReply::Leased { attr, .. })) => self.appended(attr).await,

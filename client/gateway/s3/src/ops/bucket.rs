@@ -16,7 +16,6 @@ use crate::error::Result;
 use crate::record::{owner, timestamp};
 use crate::settings::Kind;
 use crate::store::{Store, UMASK, bucket_name};
-use crate::uploads::name_prefix;
 use crate::xml;
 
 /// S3's limit for one page.
@@ -90,7 +89,7 @@ pub async fn delete_bucket(
     let bucket = store.remove_bucket(caller, &request.input.bucket).await?;
     let background = store.clone();
     // What this leaves behind expires.
-    store.tasks.spawn(async move { background.purge_uploads(&name_prefix(bucket), |_| true).await.is_ok() });
+    store.tasks.spawn(async move { background.purge_uploads(bucket, |_| true).await.is_ok() });
     Ok(S3Response::new(DeleteBucketOutput {}))
 }
 
@@ -133,7 +132,7 @@ pub async fn list_buckets(
     while buckets.len() <= max
         && let Some((name, attr)) = entries.next_bucket().await?
     {
-        if !shows_all && !Box::pin(store.may_use(caller, &name, &attr)).await? {
+        if !shows_all && !Box::pin(store.is_listed_for(caller, &name, &attr)).await? {
             continue;
         }
         let (creation_date, bucket_region) = (Some(timestamp(attr.crtime)), Some(store.region.clone()));

@@ -115,8 +115,8 @@ impl Store {
 
     /// Assigns a bucket's existing uploads to the quotas of their keys.
     pub async fn recount_uploads(&self, (bucket, inode): (&str, InodeId), quotas: &Quotas) -> Result {
-        let Some(parent) = self.find_uploads_directory().await? else { return Ok(()) };
-        let mut uploads = self.uploads(&name_prefix(inode)).await?;
+        let Some(parent) = self.home(inode).await?.find_uploads().await? else { return Ok(()) };
+        let mut uploads = self.uploads(inode, &name_prefix(inode)).await?;
         while let Some(entry) = uploads.next().await? {
             let Some(mut description) = Description::read(&entry) else { continue };
             let Some(InodeId(nearest)) = quotas.nearest(&description.key) else { continue };
@@ -194,8 +194,10 @@ impl Store {
     /// Leaves out the uploads that the leader counts against `quota`.
     async fn unfinished(&self, counted: &Counted, quota: InodeId) -> Result<Amount> {
         let Counted { bucket, key_prefix, uid } = counted;
-        let (mut uploads, mut total) =
-            (self.uploads(&bucket.map(name_prefix).unwrap_or_default()).await?, Amount::default());
+        let (mut uploads, mut total) = (
+            self.uploads(bucket.unwrap_or(InodeId::ROOT), &bucket.map(name_prefix).unwrap_or_default()).await?,
+            Amount::default(),
+        );
         while let Some(entry) = uploads.next().await? {
             let upload = Description::read(&entry).filter(|upload| upload.key.starts_with(key_prefix));
             let Some(upload) = upload.filter(|upload| uid.is_none_or(|uid| uid == upload.uid)) else { continue };

@@ -39,7 +39,7 @@ impl<'a> KeyLock<'a> {
             mode: LockMode::Exclusive,
             process: std::process::id(),
         };
-        let (session, end) = (store.dfs.lock_session().await?, Instant::now() + WAIT_DEADLINE);
+        let (session, end) = (store.dfs.lock_session_for(history).await?, Instant::now() + WAIT_DEADLINE);
         let mut lock = KeyLock { store, history, session, claim, is_in_doubt: false };
         while Instant::now() < end {
             match lock.observe(store.dfs.lock(session, history, claim).await) {
