@@ -137,7 +137,12 @@ impl Site {
     /// Removes a file if it is unchanged. A snapshot has it, so the trash would only keep its space for longer.
     pub(super) async fn unlink(&self, parent: InodeId, name: Name, file: &Attr) -> Result<()> {
         let condition = Condition::Is { inode: present(file.inode), version: file.version };
-        self.dfs.mutate_at_leader(&ROOT, Op::UnlinkIf { parent, name, condition, skip_trash: true }).await.map(drop)
+        self.dfs
+            .at(parent)
+            .await?
+            .mutate_at_leader(&ROOT, Op::UnlinkIf { parent, name, condition, skip_trash: true })
+            .await
+            .map(drop)
     }
 
     /// Lists entries with their marks. `after` is `None` at the end.
