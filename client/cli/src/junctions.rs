@@ -6,11 +6,15 @@ use dfs_client::{Dfs, Options};
 use dfs_proto::internal::groups::GroupId;
 use dfs_proto::internal::junctions::{JunctionId, JunctionReply, JunctionRequest, Target, TargetState};
 use dfs_proto::internal::{AddedReply, AddedRequest};
-use dfs_proto::{Caller, ErrorKind, InodeId, Timestamp};
+use dfs_proto::msg::meta::DirEntry;
+use dfs_proto::{Attr, Caller, ErrorKind, InodeId, Timestamp};
 
 use crate::context::Context;
-use crate::error::{Failure, Result};
+use crate::error::{Failure, Result, Tally};
 use crate::groups::promptly;
+use crate::path::DfsPath;
+use crate::remote::Remote;
+use crate::text::quote;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum State {
@@ -19,6 +23,10 @@ pub enum State {
     Changing,
     /// Its group does not respond.
     Unavailable,
+    /// The key is not valid in its group.
+    Unknown,
+    /// Group 0 has the name, because it was restored to a time before the junction's removal.
+    Outdated,
     /// Group 0 has the name, but the other group lacks the directory.
     Missing,
     /// The other group has the directory, but group 0 lacks the name.
@@ -33,7 +41,8 @@ impl State {
             State::Ok => "ok",
             State::Changing => "changing",
             State::Unavailable => "unavailable",
-            State::Missing => "missing",
+            State::Unknown => "unknown",
+            State::Missing | State::Outdated => "missing",
             State::Detached => "detached",
             State::Removed(_) => "removed",
         }
@@ -46,6 +55,48 @@ pub struct Entry {
     /// The last known path, if the junction has none now.
     pub path: Vec<u8>,
     pub state: State,
+}
+
+impl Entry {
+    /// What a restore has broken, and how to repair it.
+    pub fn fault(&self) -> Option<String> {
+        let (id, group, path) = (self.id, self.id.group(), quote(&self.path));
+        Some(match self.state {
+            State::Missing => format!(
+                "group {group} lacks this junction's directory; run `dfs junction remove {path}`, or restore a backup of the group that has it"
+            ),
+            State::Outdated => format!(
+                "this junction was removed after the backup of group 0; run `dfs junction remove {path}`, and then `dfs trash restore {path}` for its files"
+            ),
+            State::Detached => format!("group 0 lacks this junction's name; run `dfs junction attach {id} {path}`"),
+            _ => return None,
+        })
+    }
+}
+
+/// Gives the path and the remedy if a leader has refused a request because of a broken junction, which it names by ID.
+pub async fn explain(dfs: &Dfs, failure: Failure) -> Failure {
+    let id = failure.message().rsplit_once("junction ").and_then(|(_, id)| id.parse().ok()).map(JunctionId);
+    let (Some(id), Some(kind)) = (id, failure.wire_kind()) else { return failure };
+    let entry = survey(dfs, id.group()).await.unwrap_or_default().into_iter().find(|entry| entry.id == id);
+    entry.and_then(|entry| Some(Failure::of(kind, entry.fault()?).at(quote(&entry.path)))).unwrap_or(failure)
+}
+
+/// As `Remote::attr_of`, but it reports and skips a junction that is out of reach, which must not hide the other entries.
+pub async fn attr_or_report(
+    context: &Context,
+    remote: &Remote,
+    (parent, entry): (InodeId, &DirEntry),
+    path: &DfsPath,
+    tally: &mut Tally,
+) -> Result<Option<Attr>> {
+    let (asked, mut attr) = (remote.attr_of(parent, entry), None);
+    if !junctions::is_junction(&remote.dfs, entry.inode) {
+        return asked.await;
+    }
+    let asked = promptly(GroupId::of_inode(entry.inode), asked).await.map_err(|failure| failure.at(path));
+    context.out.keep_going(tally, asked.map(|found| attr = found))?;
+    Ok(attr)
 }
 
 pub fn unexpected() -> Failure {
@@ -75,7 +126,7 @@ pub async fn survey(dfs: &Dfs, group: GroupId) -> Result<Vec<Entry>> {
         Result::Ok(pair(named, targets))
     };
     let first = once().await?;
-    let is_broken = |entry: &Entry| matches!(entry.state, State::Missing | State::Detached);
+    let is_broken = |entry: &Entry| entry.fault().is_some();
     if !first.iter().any(is_broken) {
         return Ok(first);
     }
@@ -105,7 +156,7 @@ fn pair(mut entries: Vec<Entry>, targets: Vec<Target>) -> Vec<Entry> {
         let (with_name, without) = match state {
             TargetState::Open => (State::Ok, State::Detached),
             TargetState::Opening | TargetState::Closing => (State::Changing, State::Changing),
-            TargetState::Removed(at) => (State::Missing, State::Removed(at)),
+            TargetState::Removed(at) => (State::Outdated, State::Removed(at)),
         };
         match entries.iter_mut().find(|entry| entry.id == id) {
             Some(entry) => entry.state = with_name,

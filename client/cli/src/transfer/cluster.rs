@@ -12,8 +12,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use dfs_client::internal::files::{entries, keep, record, replace};
+use dfs_client::internal::junctions::is_junction;
 use dfs_client::{File, MakeOptions, OpenMode};
-use dfs_proto::msg::meta::{DirEntry, LockClaim, LockMode, LockOwner, LockRange, LockSpace, NewNode, RenameMode};
+use dfs_proto::internal::groups::GroupId;
+use dfs_proto::msg::meta::{
+    DirEntry, DirPage, LockClaim, LockMode, LockOwner, LockRange, LockSpace, NewNode, RenameMode,
+};
 use dfs_proto::{
     Attr, ErrorKind, FileKind, InodeId, Name, SessionId, SetAttr, SetTime, XattrKinds, XattrMode, XattrName, XattrValue,
 };
@@ -26,9 +30,10 @@ use super::path_of;
 use super::temporary::{self, RESUME_XATTR};
 use super::tree::{Access, Change, Entries, FileId, Meta, NewFile, Node, Reader, Readers, Tree, Writer};
 use crate::error::{Failure, Result};
+use crate::groups::promptly;
 use crate::operands::View;
 use crate::path::{DfsPath, parse_name};
-use crate::remote::{Purpose, Remote};
+use crate::remote::Remote;
 use crate::users;
 
 /// Attempts to find a token that no running copy has.
@@ -142,10 +147,28 @@ impl ClusterTree {
         Box::new(ClusterWriter { remote: self.remote.clone(), bridge: self.bridge.clone(), file, node, session, _name })
     }
 
+    /// The page lacks attributes if a junction in it is out of reach, so that only the junction fails.
+    async fn page(&self, directory: InodeId, after: u64) -> Result<DirPage> {
+        let Remote { dfs, caller } = &self.remote;
+        match dfs.scan_dir(caller, directory, after, true).await {
+            Err(error) if error.kind.retryable() || error.kind == ErrorKind::Corrupt => {
+                let names = promptly(GroupId::FIRST, Box::pin(dfs.scan_dir(caller, directory, after, false))).await;
+                let has_junction = |page: &DirPage| page.entries.iter().any(|entry| is_junction(dfs, entry.inode));
+                names.ok().filter(has_junction).ok_or_else(|| error.into())
+            }
+            page => Ok(page?),
+        }
+    }
+
     fn entry(&self, dir: &Node, entry: DirEntry) -> Result<Option<(OsString, Meta)>> {
         let name = OsString::from_vec(entry.name.into());
         let meta = match entry.attr {
             Some(attr) => Some(meta_of(&attr)),
+            None if is_junction(&self.remote.dfs, entry.inode) => {
+                let own = name_in(dir, &name)?;
+                let asked = promptly(GroupId::of_inode(entry.inode), self.remote.lookup(inode(dir), &own));
+                self.ask(&dir.path.join(&name), asked)?.as_ref().map(meta_of)
+            }
             // The directory may be read but not searched, or the entry is gone.
             None => self.child(dir, &name)?.map(|node| node.meta),
         };
@@ -177,8 +200,7 @@ impl Tree for ClusterTree {
     fn list<'a>(&'a self, dir: &Node, wanted: &'a dyn Fn(&OsStr) -> bool) -> Entries<'a> {
         let dir = dir.clone();
         // The engine applies the table of reserved names, because a local tree can be a mount.
-        let listing = entries::Entries::scan(&self.remote.dfs, &self.remote.caller, inode(&dir), Purpose::All);
-        let (mut page, mut listing) = (Vec::<DirEntry>::new().into_iter(), Some(listing));
+        let (mut page, mut after) = (Vec::<DirEntry>::new().into_iter(), Some(0));
         Box::new(std::iter::from_fn(move || {
             loop {
                 if let Some(entry) = page.find(|entry| wanted(OsStr::from_bytes(entry.name.as_bytes()))) {
@@ -187,9 +209,12 @@ impl Tree for ClusterTree {
                         found => return found,
                     }
                 }
-                match self.ask(&dir.path, listing.as_mut()?.next()) {
-                    Ok(next) => page = next?.into_iter(),
-                    Err(failure) => return listing.take().map(|_| Err(failure)),
+                match self.ask(&dir.path, self.page(inode(&dir), after.take()?)) {
+                    Ok(next) => {
+                        after = next.entries.last().filter(|_| !next.end).map(|last| last.cookie);
+                        page = next.entries.into_iter();
+                    }
+                    Err(failure) => return Some(Err(failure)),
                 }
             }
         }))

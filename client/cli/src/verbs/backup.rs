@@ -3,6 +3,7 @@
 mod create;
 mod files;
 mod full;
+mod parts;
 
 use std::fs::File;
 use std::io::BufReader;
@@ -10,12 +11,13 @@ use std::path::{Path, PathBuf};
 
 use dfs_client::{Dfs, Options};
 use dfs_namenode::backup::BackupError;
-use dfs_proto::ErrorKind;
+use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::backup::BackupManifest;
+use dfs_proto::{ErrorKind, NodeId};
 use serde_json::{Value, json};
 
 use crate::context::Context;
-use crate::error::{Failure, Result};
+use crate::error::{Failure, Result, Tally};
 use crate::table::Table;
 use crate::text::{escape, plural};
 use crate::{role, service, units};
@@ -99,7 +101,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
     match args.task {
         Task::Create { dir, keep, resume, group } => create::run(context, &dir, keep, resume, group).await,
         Task::List => list(context).await,
-        Task::Verify { backup } => verify(context, &files::choose(&backup)?).await,
+        Task::Verify { backup } => verify(context, &backup).await,
         Task::Remove { names } => remove(context, &names).await,
         Task::Restore { backup, config, alone } => restore(context, &files::choose(&backup)?, &config, alone).await,
         Task::Full(args) => Box::pin(full::run(context, *args)).await,
@@ -146,13 +148,58 @@ async fn remove(context: &Context, names: &[String]) -> Result {
     Ok(())
 }
 
-async fn verify(context: &Context, path: &Path) -> Result {
-    let manifest = verified(path).await?;
+/// A directory stands for the files of all metadata groups.
+async fn verify(context: &Context, typed: &Path) -> Result {
+    let path = files::choose(typed)?;
+    let manifest = verified(&path).await?;
+    report_intact(context, &path, &manifest)?;
+    if !parts::group_of(&manifest).is_first() || !path.is_file() {
+        return Ok(());
+    }
+    let others = blocking(move || parts::other_groups(&path).map_err(|error| Failure::local(&path, &error))).await??;
+    if !typed.is_dir() && !others.is_empty() {
+        context.out.note("this file has only metadata group 0; pass its directory to verify all groups");
+        return Ok(());
+    }
+    let mut tally = Tally::default();
+    for group in others {
+        let done = verify_part(context, typed, &manifest.name, group).await;
+        context.out.keep_going(&mut tally, done)?;
+    }
+    tally.end()
+}
+
+async fn verify_part(context: &Context, dir: &Path, name: &str, group: GroupId) -> Result {
+    let dir = dir.join(format!("group{group}"));
+    let path = files::path(&dir, name, files::COMPLETE);
+    let lacking = || {
+        Failure::of(ErrorKind::NotFound, format!("the backup lacks metadata group {group}"))
+            .cause(format!("expected it in {}", path.display()))
+            .hint("to verify a backup that was created with --group, pass its file")
+    };
+    if matches!(path.try_exists(), Ok(false)) {
+        return Err(lacking());
+    }
+    let manifest = verified(&path).await?;
+    if manifest.name != name || parts::group_of(&manifest) != group {
+        return Err(lacking());
+    }
+    report_intact(context, &path, &manifest)?;
+    // A restore from the group's directory would take its newest file.
+    let newest = files::choose(&dir)?;
+    if newest == path { Ok(()) } else { report_intact(context, &newest, &verified(&newest).await?) }
+}
+
+fn report_intact(context: &Context, path: &Path, manifest: &BackupManifest) -> Result {
     if context.out.json {
-        return context.out.object(object(path, &manifest));
+        let (mut object, group) = (object(path, manifest), parts::group_of(manifest));
+        if !group.is_first() {
+            object["metadata_group"] = group.index().into();
+        }
+        return context.out.object(object);
     }
     context.out.line(format!("{}: intact", escape(&path.to_string_lossy())))?;
-    context.out.say(format!("cluster {}, {}", &manifest.cluster.to_string()[..8], contents(&manifest)))
+    context.out.say(format!("cluster {}, {}", &manifest.cluster.to_string()[..8], contents(manifest)))
 }
 
 async fn verified(path: &Path) -> Result<BackupManifest> {
@@ -163,6 +210,11 @@ async fn verified(path: &Path) -> Result<BackupManifest> {
 async fn restore(context: &Context, path: &Path, config_path: &Path, alone: bool) -> Result {
     let (config, _, encryption) =
         dfs_namenode::internal::load_config(config_path).map_err(|error| role::bad_config(config_path, &error))?;
+    let own = GroupId::of_namenode(NodeId(config.node));
+    if let Some(group) = parts::own_group(path).filter(|group| *group != own) {
+        let text = format!("the backup belongs to metadata group {group}, but {} belongs to group {own}", config.name);
+        return Err(Failure::failed(text).hint("group 0's backups are in DIR, and those of group N in DIR/groupN"));
+    }
     let (input, node) = (open(path)?, config.clone());
     let restored = blocking(move || {
         dfs_namenode::internal::prepare_directory(&node, &encryption)?;

@@ -4,6 +4,7 @@ use dfs_client::Dfs;
 use dfs_client::history::ChangeAction;
 use dfs_client::internal::ClusterTime;
 use dfs_client::internal::blame::{Author, AuthoredChange, Blame, Selector};
+use dfs_proto::internal::junctions::JunctionId;
 use dfs_proto::{ErrorKind, InodeId, Name, SessionId};
 use serde_json::json;
 
@@ -59,11 +60,15 @@ async fn blame(context: &Context, remote: &Remote, args: &Args) -> Result {
     let (time, since) =
         (ClusterTime::read(&remote.dfs).await?, args.since.as_ref().map(|age| context.out.checked(age)));
     let (mut starts, mut is_known) = (Vec::new(), inode.is_some());
-    for (dfs, prefixes) in feeds(remote, &path).await? {
+    let (mut feeds, mut removed) = (vec![(remote.dfs.clone(), Prefixes::new())], BTreeMap::new());
+    while let Some((dfs, prefixes)) = feeds.pop() {
         let (mut feed, mut start) = (Blame::new(&dfs), None);
         while let Some((mut page, is_start)) = feed.next().await? {
             start =
                 start.filter(|_| !is_start).or(page.iter().find(|change| change.is_continuous).map(|first| first.time));
+            for change in page.iter().filter(|change| change.action == ChangeAction::Removed && !change.is_cut) {
+                removed.extend(JunctionId::of_stub(change.inode).map(|id| (id, absolute(&change.place))));
+            }
             page.retain_mut(|change| prefixes.is_empty() || translate(change, &prefixes));
             for change in page.iter().filter(|change| concerns(change, path.names(), inode)) {
                 is_known = true;
@@ -74,6 +79,10 @@ async fn blame(context: &Context, remote: &Remote, args: &Args) -> Result {
             }
         }
         starts.extend(start);
+        if prefixes.is_empty() {
+            feeds = further_feeds(remote, &path, &removed).await?;
+            feeds.reverse();
+        }
     }
     let start = starts.into_iter().max();
     let reach = match start {
@@ -93,13 +102,20 @@ async fn blame(context: &Context, remote: &Remote, args: &Args) -> Result {
 /// The paths of a group's junctions, by their names in that group's root.
 type Prefixes = BTreeMap<Name, DfsPath>;
 
-/// The feed of the cluster file's group, and then those of the groups with a junction above or below the path.
-async fn feeds(remote: &Remote, path: &DfsPath) -> Result<Vec<(Dfs, Prefixes)>> {
-    let mut feeds = vec![(remote.dfs.clone(), Prefixes::new())];
+/// The feeds of the groups with a junction above or below the path. `removed` has the last paths of removed junctions.
+async fn further_feeds(
+    remote: &Remote,
+    path: &DfsPath,
+    removed: &BTreeMap<JunctionId, Vec<u8>>,
+) -> Result<Vec<(Dfs, Prefixes)>> {
+    let mut feeds = Vec::new();
     for (group, dfs) in crate::groups::further(&remote.dfs).await? {
-        let named = crate::junctions::named(&remote.dfs, group).await?.into_iter();
-        let prefixes =
-            named.map(|it| Ok((it.id.target_name(), DfsPath::from_bytes(&it.path)?))).collect::<Result<Prefixes>>()?;
+        let (named, mut prefixes) = (crate::junctions::named(&remote.dfs, group).await?, Prefixes::new());
+        for (id, path) in
+            removed.iter().filter(|(id, _)| id.group() == group).chain(named.iter().map(|it| (&it.id, &it.path)))
+        {
+            prefixes.insert(id.target_name(), DfsPath::from_bytes(path)?);
+        }
         if prefixes.values().any(|prefix| prefix.names().iter().zip(path.names()).all(|(a, b)| a == b)) {
             feeds.push((dfs, prefixes));
         }

@@ -139,8 +139,9 @@ async fn may_see(remote: &Remote, entry: &Entry) -> Result<bool> {
 async fn list(context: &Context, remote: &Remote) -> Result {
     let (groups, mut entries, mut tally) = (groups(remote).await?, Vec::new(), Tally::default());
     for (group, found) in groups.iter().zip(join_all(groups.iter().map(|group| survey(&remote.dfs, *group))).await) {
-        if found.is_err() {
-            entries.extend(named(&remote.dfs, *group).await?);
+        if let Err(failure) = &found {
+            let state = if failure.exit == Exit::Permission { State::Unknown } else { State::Unavailable };
+            entries.extend(named(&remote.dfs, *group).await?.into_iter().map(|entry| Entry { state, ..entry }));
         }
         context.out.keep_going(&mut tally, found.map(|found| entries.extend(found)))?;
     }

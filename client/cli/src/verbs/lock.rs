@@ -5,7 +5,8 @@ mod witness;
 use std::ffi::OsString;
 use std::time::Duration;
 
-use dfs_client::{Chance, File, MakeOptions, OpenMode};
+use dfs_client::internal::groups;
+use dfs_client::{Chance, Dfs, File, MakeOptions, OpenMode};
 use dfs_proto::msg::meta::{LockClaim, LockMode, LockOwner, LockRange, LockSpace, NewNode};
 use dfs_proto::{ErrorKind, FileKind, SessionId};
 use tokio::time::Instant;
@@ -121,6 +122,9 @@ async fn hold(context: &Context, child: &mut Child, mut front: Front) -> u8 {
 
 async fn acquire(remote: &Remote, args: &Args) -> Result<Held> {
     let dfs = &remote.dfs;
+    if !groups::home(dfs).is_first() {
+        return Err(Failure::usage("fencing tokens come from metadata group 0").hint("pass cluster.toml to --cluster"));
+    }
     let wait = if args.nonblock { Some(Duration::ZERO) } else { args.wait };
     let give_up = wait.and_then(|wait| Instant::now().checked_add(wait));
     let mode = if args.shared { LockMode::Shared } else { LockMode::Exclusive };
@@ -133,7 +137,7 @@ async fn acquire(remote: &Remote, args: &Args) -> Result<Held> {
         };
         let inode = file.inode();
         let session = dfs.lock_session_for(inode).await?;
-        let token = loop {
+        let mut token = loop {
             match dfs.lock_fenced(session, inode, claim).await {
                 Ok(token) => break token,
                 Err(error) if error.kind == ErrorKind::WouldBlock => {}
@@ -152,12 +156,30 @@ async fn acquire(remote: &Remote, args: &Args) -> Result<Held> {
                 })??,
             }
         };
+        if !groups::of_inode(dfs, inode).await?.is_first() {
+            token = Box::pin(token_of_first_group(dfs)).await?;
+            // This fails if the lock has ended meanwhile, in which case its next holder may have a lower token.
+            dfs.lock_fenced(session, inode, claim).await?;
+        }
         // The previous holder may have removed the file. A lock on it would not exclude clients that open the path now.
         if remote.find(&args.path).await?.is_some_and(|attr| attr.inode == inode) {
             return Ok(Held { session, token, _file: file });
         }
         dfs.unlock(session, inode, owner, LockRange::ALL).await?;
     }
+}
+
+/// Each metadata group counts its own tokens, so only those of one group are ordered.
+async fn token_of_first_group(dfs: &Dfs) -> Result<u64> {
+    // A byte of the root directory beyond those that `fcntl` and copies lock.
+    const BYTE: u64 = (1 << 63) + (1 << 32);
+    let (owner, range) = (LockOwner { space: LockSpace::Range, number: 1 }, LockRange { first: BYTE, last: BYTE });
+    let claim = LockClaim { owner, range, mode: LockMode::Shared, process: std::process::id() };
+    let root = dfs.root().await?;
+    let session = dfs.lock_session_for(root).await?;
+    let token = dfs.lock_fenced(session, root, claim).await?;
+    dfs.unlock(session, root, owner, range).await?;
+    Ok(token)
 }
 
 fn conflict(args: &Args) -> Failure {

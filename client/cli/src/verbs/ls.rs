@@ -1,13 +1,11 @@
 use std::cmp::Reverse;
 
-use dfs_client::internal::junctions::is_junction;
-use dfs_proto::internal::groups::GroupId;
 use dfs_proto::{Attr, FileKind};
 use serde_json::Value;
 
 use crate::context::Context;
 use crate::error::{Failure, Result, Tally};
-use crate::groups::promptly;
+use crate::junctions::attr_or_report;
 use crate::operands;
 use crate::output::put_bytes;
 use crate::path::DfsPath;
@@ -145,15 +143,7 @@ async fn list_directory(
                 continue;
             }
             let path = path.join(&entry.name);
-            let asked = remote.attr_of(directory.inode, &entry);
-            let mut attr = None;
-            if is_junction(&remote.dfs, entry.inode) {
-                // A junction whose group is silent, or closed to this key, must not hide the other entries.
-                let asked = promptly(GroupId::of_inode(entry.inode), asked).await.map_err(|failure| failure.at(&path));
-                context.out.keep_going(tally, asked.map(|found| attr = found))?;
-            } else {
-                attr = asked.await?;
-            }
+            let attr = attr_or_report(context, remote, (directory.inode, &entry), &path, tally).await?;
             let Some(attr) = attr else { continue };
             if args.recursive && attr.kind == FileKind::Directory {
                 below.push((path.clone(), attr.clone()));

@@ -93,6 +93,9 @@ pub async fn run(context: &Context, args: Args) -> Result {
                 dfs.leave_safe_mode().await?;
                 context.out.note("metadata backups that `dfs backup list` does not show are now invalid");
             }
+            if group_of(&config).is_first() {
+                Box::pin(warn_of_other_groups(context, &dfs)).await;
+            }
         }
     }
     if state.is_some()
@@ -111,6 +114,21 @@ pub async fn run(context: &Context, args: Args) -> Result {
             let dfs = crate::groups::program(context, group_of(&config));
             context.out.say(format!("all datanodes have reported; check the files, then run `{dfs} safe-mode leave`"))
         }
+    }
+}
+
+async fn warn_of_other_groups(context: &Context, dfs: &Dfs) {
+    let others = crate::groups::further(dfs).await.unwrap_or_else(|failure| {
+        context.out.warning(format!("cannot list the metadata groups: {failure}"));
+        Vec::new()
+    });
+    for (group, own) in others {
+        let program = crate::groups::program(context, group);
+        context.out.warning(match crate::groups::promptly(group, own.safe_mode()).await {
+            Ok(None) => continue,
+            Ok(Some(_)) => format!("metadata group {group} is still read-only; run `{program} safe-mode leave`"),
+            Err(failure) => format!("metadata group {group} may still be in safe mode: {failure}"),
+        });
     }
 }
 

@@ -232,9 +232,17 @@ async fn create(context: &Context, remote: &Remote, dir: &DfsPath, name: Option<
             stamped(prefix.as_ref(), Timestamp { secs: now, nanos: 0 })?
         }
     };
-    let late = match directory {
-        InodeId::ROOT => dfs.take_snapshot(&name).await?,
-        _ => dfs.snapshot_directory(caller, directory, &name).await.map_err(|error| Failure::from(error).at(dir))?.late,
+    let taken = match directory {
+        InodeId::ROOT => dfs.take_snapshot(&name).await.map_err(Failure::from),
+        _ => {
+            let taken = dfs.snapshot_directory(caller, directory, &name).await;
+            taken.map(|taken| taken.late).map_err(|error| Failure::from(error).at(dir))
+        }
+    };
+    let late = match taken {
+        // Other users may not be allowed to see the junction's path.
+        Err(failure) if remote.caller.uid == 0 => return Err(Box::pin(crate::junctions::explain(dfs, failure)).await),
+        taken => taken?,
     };
     if late > 0 {
         context.out.warning(format!(

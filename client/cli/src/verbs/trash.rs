@@ -207,7 +207,7 @@ async fn name_others(
         };
         let place = match path {
             Some(path) => quote(path.to_bytes()),
-            None if is_junction => "a detached junction; see `dfs junction list`".to_owned(),
+            None if is_junction => "a detached or missing junction; see `dfs junction list`".to_owned(),
             None => format!("a deleted or unreadable directory; see /{}/*/*.{}.*", trash::DIRECTORY, origin.0),
         };
         let below = contents.below(*origin);

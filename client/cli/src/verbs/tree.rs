@@ -2,6 +2,7 @@ use dfs_proto::{Attr, FileKind};
 
 use crate::context::Context;
 use crate::error::{Failure, Result, Tally};
+use crate::junctions::attr_or_report;
 use crate::operands;
 use crate::path::DfsPath;
 use crate::remote::{Purpose, Remote};
@@ -50,7 +51,8 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
                 *(if is_directory { &mut directories } else { &mut files }) += 1;
                 let mut done = print(context, &args, remote, &node).await;
                 if done.is_ok() && is_directory && args.level.is_none_or(|level| node.is_last.len() < level as usize) {
-                    done = children(&args, remote, &node).await.map(|children| left.extend(children));
+                    done =
+                        children(context, &args, remote, &node, &mut tally).await.map(|children| left.extend(children));
                 }
                 context.out.keep_going(&mut tally, done.map_err(|failure| failure.at(&node.path)))?;
             }
@@ -64,7 +66,13 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
 }
 
 /// The entries of a directory, last name first.
-async fn children(args: &Args, remote: &Remote, parent: &Node) -> Result<Vec<Node>> {
+async fn children(
+    context: &Context,
+    args: &Args,
+    remote: &Remote,
+    parent: &Node,
+    tally: &mut Tally,
+) -> Result<Vec<Node>> {
     let mut entries: Vec<(DfsPath, Attr)> = Vec::new();
     let mut listing = remote.list_for(Purpose::Show, parent.attr.inode, true);
     while let Some(page) = listing.next().await? {
@@ -73,8 +81,9 @@ async fn children(args: &Args, remote: &Remote, parent: &Node) -> Result<Vec<Nod
             if is_hidden || args.directories && entry.kind != FileKind::Directory {
                 continue;
             }
-            let attr = remote.attr_of(parent.attr.inode, &entry).await?;
-            entries.extend(attr.map(|attr| (parent.path.join(&entry.name), attr)));
+            let path = parent.path.join(&entry.name);
+            let attr = attr_or_report(context, remote, (parent.attr.inode, &entry), &path, tally).await?;
+            entries.extend(attr.map(|attr| (path, attr)));
         }
     }
     entries.sort_by(|a, b| b.0.cmp(&a.0));

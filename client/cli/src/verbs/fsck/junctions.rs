@@ -8,7 +8,7 @@ use dfs_proto::{Caller, InodeId};
 use crate::context::Context;
 use crate::error::{Failure, Result};
 use crate::groups::promptly;
-use crate::junctions::{Entry, State, WholeTree, survey};
+use crate::junctions::{Entry, WholeTree, survey};
 use crate::text::quote;
 
 /// A check of `/` runs for each group, and pairs that group's junctions. Any other check continues in the junctions below.
@@ -33,15 +33,8 @@ pub async fn complete(context: &Context, dfs: &Dfs, top: InodeId, report: &mut F
     Ok(())
 }
 
-fn problem(Entry { id, path, state }: &Entry) -> Option<Problem> {
-    let (group, quoted) = (id.group(), quote(path));
-    let text = match state {
-        State::Missing => format!(
-            "group {group} lacks this junction's directory; restore a newer backup of the group, or run `dfs junction remove {quoted}`"
-        ),
-        State::Detached => format!("group 0 lacks this junction's name; run `dfs junction attach {id} {quoted}`"),
-        _ => return None,
-    };
+fn problem(entry: &Entry) -> Option<Problem> {
+    let (Entry { id, path, .. }, text) = (entry, entry.fault()?);
     let path = Some(String::from_utf8_lossy(path).into_owned());
     Some(Problem { kind: ProblemKind::Inconsistent, text, inode: Some(id.target()), chunk: None, path })
 }

@@ -10,8 +10,12 @@ use serde_json::{Value, json};
 use super::health::{Health, Reason, Word};
 use super::{DEADLINE, Details, NodeNames, ask_leader};
 use crate::context::Context;
-use crate::error::{Failure, Result};
+use crate::error::{Exit, Failure, Result};
+use crate::junctions::{Entry, survey};
 use crate::text::plural;
+
+/// Unlike the other advice, it needs the cluster file of group 0.
+const LIST_JUNCTIONS: &str = "dfs junction list";
 
 pub struct Report {
     pub group: GroupId,
@@ -29,7 +33,22 @@ impl Report {
     pub async fn of_others(context: &Context, dfs: &Dfs) -> Result<Vec<Report>> {
         let listed = tokio::time::timeout(DEADLINE, others(dfs)).await;
         let configs = listed.map_err(|_| Failure::temporary("the leader did not respond"))??;
-        Ok(Report::of_all(context, configs).await)
+        let mut reports = Report::of_all(context, configs).await;
+        join_all(reports.iter_mut().filter(|it| it.status.is_some()).map(|it| it.check_junctions(dfs))).await;
+        Ok(reports)
+    }
+
+    async fn check_junctions(&mut self, dfs: &Dfs) {
+        let surveyed = tokio::time::timeout(DEADLINE, Box::pin(survey(dfs, self.group))).await;
+        let broken = surveyed.map(|all| all.map(|all| all.iter().filter_map(Entry::fault).count()));
+        let (word, text) = match broken {
+            Ok(Ok(0)) => return,
+            Ok(Err(failure)) if failure.exit == Exit::Permission => return,
+            Ok(Ok(count)) => (Word::Err, format!("{} missing or detached", plural(count, "junction"))),
+            _ => (Word::Warn, "the state of its junctions is unknown".to_owned()),
+        };
+        self.health.reasons.push(Reason { word, text, command: LIST_JUNCTIONS.to_owned(), if_lost: None });
+        self.health.reasons.sort_by_key(|reason| std::cmp::Reverse(reason.word));
     }
 
     pub async fn of_all(context: &Context, configs: Vec<ClusterConfig>) -> Vec<Report> {
@@ -85,6 +104,7 @@ pub fn add_problems(health: &mut Health, first: &Status, reports: &Result<Vec<Re
     }
     for Report { group, status, health, names, command, .. } in reports.iter().flatten() {
         for reason in &health.reasons {
+            let command = if reason.command == LIST_JUNCTIONS { &reason.command } else { command };
             add(reason.word, format!("group {group}: {}", reason.text), command);
         }
         let Some(status) = status else { continue };

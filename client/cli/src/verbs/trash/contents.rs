@@ -67,6 +67,10 @@ pub struct Contents {
     places: BTreeMap<InodeId, BTreeMap<Name, Vec<Kept>>>,
     /// The newest first.
     pub junctions: Vec<RemovedJunction>,
+    /// The junctions that have a name but no open directory, each with its remedy.
+    pub broken: Vec<(DfsPath, String)>,
+    /// Whether the trash of a group other than group 0 is included.
+    pub spans_groups: bool,
     /// The directories of the junctions that have a name.
     attached: HashSet<InodeId>,
     /// Why the entries of a metadata group are missing.
@@ -135,7 +139,9 @@ impl Contents {
                 }
                 junctions => junctions?,
             };
-            for Entry { id, path, state } in junctions {
+            rest.spans_groups = true;
+            for entry in junctions {
+                let (fault, Entry { id, path, state }) = (entry.fault(), entry);
                 match state {
                     State::Removed(at) => rest.junctions.push(RemovedJunction {
                         path: DfsPath::from_bytes(&path)?,
@@ -143,6 +149,9 @@ impl Contents {
                         at,
                     }),
                     State::Detached => {}
+                    State::Missing | State::Outdated => {
+                        rest.broken.push((DfsPath::from_bytes(&path)?, fault.unwrap_or_default()))
+                    }
                     _ => _ = rest.attached.insert(id.target()),
                 }
             }

@@ -9,6 +9,7 @@ describe() (
 )
 states() { dfs junction list | awk 'NR > 1 { print $3, $4 }' | xargs; }
 
+dfs config set change-feed-hours 24
 dfs trash keep 1d --min-age 0
 dfs mkdir /teams
 fails 'no metadata group 2' dfs junction add /teams/b --group 2
@@ -44,7 +45,14 @@ rm -r "$mnt/clone" "$mnt/synced"
 warns 'files        2' dfs fsck /teams
 fails junction dfs quota set /teams --bytes 1G
 fails 'only in metadata group 0' dfs cluster key team --subtree /teams/b
-dfs lock /teams/b/held -- true
+dfs -q cluster key teams --subtree /teams
+confined() { dfs --cluster "${DFS_CLUSTER%/*}/teams" "$@" 2>/dev/null; }
+fails tree confined ls /
+fails symlink confined tree /
+fails unknown confined junction list
+tokens=$(for file in /held /held /teams/b/held /held; do dfs lock $file -- printenv DFS_FENCING_TOKEN; done)
+equal "$(sort -nu <<<"$tokens")" "$tokens"
+equal "$(wc -l <<<"$tokens")" 4
 dfs snapshot create --dir /teams before
 rm -r "$mnt/teams/b/tree"
 dfs snapshot restore before /teams
@@ -59,6 +67,7 @@ dfs retain release -R case /teams
 fails 'not empty' dfs junction remove /teams/b
 dfs rm -r /teams
 equal "$(states)" 'removed /teams/b'
+warns /teams/b/tree/symlink dfs blame /teams
 equal "$(dfs trash restore /teams 2>&1 >/dev/null)" ''
 cmp "$mnt/teams/b/tree/link" "$tree/sub/file"
 rm -r "$mnt/teams"

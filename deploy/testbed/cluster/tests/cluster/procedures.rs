@@ -81,6 +81,11 @@ fn pending_changes_outlast_the_safe_mode_after_a_lost_quorum() {
 }
 
 #[test]
+fn commands_report_what_the_restore_of_one_group_has_broken() {
+    run("restored_group.sh");
+}
+
+#[test]
 fn the_hdfs_gateway_drops_no_group_that_an_acl_may_deny() {
     run("many_groups.sh");
 }

@@ -1,0 +1,55 @@
+# Backups of two metadata groups, and the commands' answers after the restore of only one.
+# shellcheck shell=bash source=sandbox.sh
+. "$(dirname "$0")/sandbox.sh"
+PATH=/run/program:$PATH
+
+restore() {
+    dfs -q down
+    rm -r "dfs-data/$1/data"
+    dfs backup restore "$2" --config "dfs-data/$1/namenode.toml"
+    dfs -q up
+    dfs safe-mode wait
+}
+
+dfs -q up --namenodes 1 --datanodes 1 --replication 1 --groups 2
+dfs trash keep 1d --min-age 0
+dfs junction add /gone --group 1
+dfs mkdir /t
+dfs touch /gone/file /t/plain
+dfs backup create backups
+refused 0 'group1/.*intact' dfs backup verify backups
+refused 0 'only metadata group 0' dfs backup verify backups/*.dfsbackup
+cp -r backups damaged
+truncate -s 100 damaged/group1/*
+refused 6 'truncated' dfs backup verify damaged
+rm -r damaged/group1
+refused 3 'lacks metadata group 1' dfs backup verify damaged
+refused 1 'belongs to metadata group 1' dfs backup restore backups/group1 --config dfs-data/nn1/namenode.toml
+
+# Group 1 loses a junction's directory.
+dfs junction add /t/late --group 1
+restore nn1-g1 backups/group1
+refused 0 'group 1 is still read-only' dfs safe-mode leave
+dfs --cluster dfs-data/group1.toml safe-mode leave
+prints '1 junction missing' dfs status
+refused 3 '/t/late: group 1 lacks' dfs snapshot create whole
+mkdir -p copy/late
+touch copy/late/kept
+refused 6 '/t/late' dfs sync -a --delete dfs:/t/ copy
+ls copy/plain copy/late/kept
+dfs junction remove /t/late
+
+# Group 0 gets the name of a removed junction back.
+dfs rm -r /gone
+restore nn1 backups
+dfs safe-mode leave
+refused 1 'removed after the backup' dfs fsck
+refused 1 'removed after the backup' dfs trash restore /gone
+dfs junction remove /gone
+dfs trash restore /gone
+dfs stat /gone/file
+
+kill -9 "$(cat dfs-data/nn1-g1.pid)"
+refused 5 ' t$' dfs ls -l / &
+refused 5 'plain' dfs tree /
+wait $!
