@@ -18,7 +18,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use dfs_client::Dfs;
 use dfs_client::internal::restart::{Recorded, Sink, record_by_group};
-use dfs_client::internal::{MountInfo, abandon_pending, activity, declare_mount, loss_summary, serve_mount};
+use dfs_client::internal::{MountInfo, abandon_pending, activity, declare_mount, groups, loss_summary, serve_mount};
 use dfs_proto::msg::keys::Users;
 use dfs_proto::{Caller, FileKind, InodeId};
 use futures::future::BoxFuture;
@@ -174,6 +174,8 @@ impl Mount {
         (mount.site.id, mount.site.device) = point::identify(&path)?;
         read_ahead(&mount.site.device);
         mount.follow_sync_flag();
+        let client = mount.dfs.clone();
+        tokio::spawn(async move { groups::refresh(&client).await });
         tracing::info!(mountpoint = %path.display(), device = mount.site.device, "mounted");
         Ok((mount, connection))
     }

@@ -126,7 +126,7 @@ impl Dfs {
     }
 
     /// The parent of a target, or of another group's trash. `own` is the parent in that group.
-    async fn parent_of_top(&self, directory: InodeId, own: InodeId) -> Result<InodeId> {
+    pub(super) async fn parent_of_top(&self, directory: InodeId, own: InodeId) -> Result<InodeId> {
         if listed_directory(directory).is_some() {
             return Ok(own);
         }
@@ -235,6 +235,10 @@ fn group_named(name: &Name) -> Option<GroupId> {
 pub(super) fn missing_target(target: InodeId, error: Error) -> Error {
     let group = GroupId::of_inode(target);
     match error.kind {
+        ErrorKind::Stale | ErrorKind::NotFound if target.snapshot().is_some() => {
+            Error::new(ErrorKind::Corrupt, format!("metadata group {group} lacks its part of this snapshot"))
+                .with_hint("if the group was restored from an older backup, use the paths outside its junctions")
+        }
         ErrorKind::Stale | ErrorKind::NotFound => {
             Error::new(ErrorKind::Corrupt, format!("metadata group {group} lacks the directory of this junction"))
                 .with_hint("if a group was restored from a backup, `dfs fsck /` lists such junctions")

@@ -43,6 +43,11 @@ pub async fn add(dfs: &Dfs, group: &ClusterConfig) -> Result<()> {
     Ok(())
 }
 
+/// Finds out whether the cluster has several groups, so that renames check the junctions that they move.
+pub async fn refresh(dfs: &Dfs) -> Result<()> {
+    if dfs.knows_groups() { Ok(()) } else { dfs.refresh_groups().await }
+}
+
 /// The group that has an inode.
 pub async fn of_inode(dfs: &Dfs, inode: InodeId) -> Result<GroupId> {
     Ok(dfs.at(inode).await?.group_id())

@@ -81,7 +81,8 @@ impl Dfs {
                 Box::pin(self.add_snapshots(caller, &paths, group, &mut all)).await?;
             }
         } else if dfs.group_id() != self.group_id() && !all.is_empty() {
-            all = translated(&Box::pin(Paths::load(self, caller)).await?, dfs.group_id(), all);
+            let paths = Box::pin(Paths::load(self, caller)).await?;
+            all = Box::pin(translated(&paths, dfs, all)).await?;
         }
         Ok(all)
     }
@@ -93,8 +94,11 @@ impl Dfs {
         group: GroupId,
         all: &mut Vec<Snapshot>,
     ) -> Result<()> {
-        let own = self.in_group(group).await?.snapshots_in_group(caller, None).await;
-        all.extend(translated(paths, group, own.map_err(|error| error.context(format!("metadata group {group}")))?));
+        let dfs = self.in_group(group).await?;
+        let own = dfs.snapshots_in_group(caller, None).await;
+        all.extend(
+            translated(paths, dfs, own.map_err(|error| error.context(format!("metadata group {group}")))?).await?,
+        );
         // Each group numbers its own snapshots.
         all.sort_by_key(|snapshot| snapshot.taken);
         Ok(())
@@ -176,9 +180,13 @@ impl Dfs {
 }
 
 /// Leaves out the snapshots of the group's own root, whose number stands for the root of group 0.
-fn translated(paths: &Paths, group: GroupId, own: Vec<Snapshot>) -> Vec<Snapshot> {
-    let below = own.into_iter().filter(|it| it.directory != InodeId::ROOT);
-    below.filter_map(|it| Some(Snapshot { path: paths.translate(group, &it.path)?, ..it })).collect()
+async fn translated(paths: &Paths, handle: &Dfs, own: Vec<Snapshot>) -> Result<Vec<Snapshot>> {
+    let (group, former) = (handle.group_id(), paths.former(handle).await?);
+    let translate = |it: Snapshot| match former.translate(group, &it.path) {
+        Some(path) => Some(Snapshot { path, directory_removed: true, ..it }),
+        None => Some(Snapshot { path: paths.translate(group, &it.path)?, ..it }),
+    };
+    Ok(own.into_iter().filter(|it| it.directory != InodeId::ROOT).filter_map(translate).collect())
 }
 
 /// Makes the client declare its sessions as those of a mount, from its next request on.

@@ -3,6 +3,7 @@
 mod paths;
 mod policies;
 mod removal;
+mod renames;
 
 use std::time::Duration;
 
@@ -58,7 +59,9 @@ pub async fn add(
 pub async fn attach(dfs: &Dfs, caller: &Caller, parent: InodeId, name: &Name, target: InodeId) -> Result<Attr> {
     let junction = JunctionId::of_target(target).ok_or_else(not_a_junction)?;
     dfs.access(caller, parent, removal::WRITE | removal::SEARCH).await?;
-    create(dfs, parent, JunctionRequest::Attach { parent, name: name.clone(), junction }).await
+    let attr = create(dfs, parent, JunctionRequest::Attach { parent, name: name.clone(), junction }).await?;
+    let inherited = Box::pin(dfs.inherit_policy(target, parent)).await;
+    inherited.map(|()| attr).map_err(|error| error.context("the junction is attached, but still has its old policy"))
 }
 
 async fn create(dfs: &Dfs, parent: InodeId, request: JunctionRequest) -> Result<Attr> {
@@ -106,6 +109,18 @@ pub async fn below(dfs: &Dfs, caller: &Caller, directory: InodeId) -> Result<Vec
     }
     all.sort_by(|a, b| a.path.cmp(&b.path));
     Ok(all)
+}
+
+/// The junction in which each directory is, or was. `handle` is their group's.
+pub(super) async fn containing(handle: &Dfs, directories: &[InodeId]) -> Result<Vec<Option<JunctionId>>> {
+    let mut found = Vec::new();
+    for page in directories.chunks(wire::CONTAINING_MAX) {
+        match ask(handle, JunctionRequest::Containing(page.to_vec())).await? {
+            JunctionReply::Containing(ids) if ids.len() == page.len() => found.extend(ids),
+            _ => return Err(unexpected_answer("Containing")),
+        }
+    }
+    Ok(found)
 }
 
 /// The target in the same snapshot as the directory.

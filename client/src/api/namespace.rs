@@ -312,11 +312,11 @@ impl Dfs {
     ) -> Result<Option<Attr>> {
         let dfs = self.at_both(from_parent, to_parent).await?;
         let (from, to) = ((from_parent, from_name), (to_parent, to_name));
-        if self.may_move_junction(caller, from_parent) {
+        if self.may_move_junction(from, to_parent) {
             Box::pin(self.require_movable(caller, from, to_parent)).await?;
-            if mode == RenameMode::Exchange {
-                Box::pin(self.require_movable(caller, to, from_parent)).await?;
-            }
+        }
+        if mode == RenameMode::Exchange && self.may_move_junction(to, from_parent) {
+            Box::pin(self.require_movable(caller, to, from_parent)).await?;
         }
         if mode == RenameMode::Replace {
             dfs.client.store_replacement(caller, from, to).await?;

@@ -10,7 +10,7 @@ use dfs_proto::msg::policy::{Governance, Governed, Policy, PolicyRequest, Quota}
 use dfs_proto::{Caller, ErrorKind, InodeId};
 
 use crate::api::dfs::Dfs;
-use crate::api::junctions::Paths;
+use crate::api::junctions::{Paths, is_junction};
 use crate::error::{Result, unexpected_answer};
 
 /// For one attempt. The leader may wait for other clients.
@@ -62,14 +62,12 @@ impl Dfs {
     }
 
     /// Replaces a directory's own policy; the default value removes it. Needs an administrator's certificate.
-    /// A junction below it follows in each setting that it had in common with its parent.
+    /// The junctions below it inherit the policy, one after the other.
     ///
     /// # Errors
     /// Those of [`Dfs::set_quota`], and `InvalidArgument` if the cluster's datanodes cannot fulfil the policy.
     pub async fn set_policy(&self, directory: InodeId, policy: Policy) -> Result<()> {
-        let heirs = Box::pin(self.policy_heirs(directory)).await?;
-        self.at(directory).await?.govern(PolicyRequest::SetPolicy { directory, policy }).await?;
-        Box::pin(self.pass_policy_on(heirs)).await
+        Box::pin(self.set_policy_across(directory, policy)).await
     }
 
     pub(super) async fn govern(&self, request: PolicyRequest) -> Result<()> {
@@ -86,7 +84,13 @@ impl Dfs {
         if !dfs.client.session(dfs.client.deadline()).await?.is_governed() {
             return Ok(Governance::default());
         }
-        dfs.ask_governance(inode).await
+        let mut governance = dfs.ask_governance(inode).await?;
+        let has_policy = governance.own(inode).is_some_and(|own| own.policy.is_set());
+        // A restricted key cannot read which parts are the junction's own.
+        if has_policy && is_junction(self, inode) && !self.client.key.is_restricted() {
+            Box::pin(self.separate_inherited(&mut governance)).await?;
+        }
+        Ok(governance)
     }
 
     pub(super) async fn ask_governance(&self, inode: InodeId) -> Result<Governance> {

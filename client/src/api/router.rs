@@ -3,17 +3,22 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use dfs_proto::internal::groups::{GROUPS_MAX, GroupId};
 use dfs_proto::{Caller, ChunkId, ErrorKind, InodeId, Name, SessionId};
 use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use crate::api::dfs::Dfs;
 use crate::api::groups::others;
 use crate::config::{ClusterConfig, NodeAddr, group_of};
 use crate::engine::client::Client;
 use crate::error::{Error, Result};
+
+/// How long renames rely on the answer that the cluster has one group.
+const LIST_VALID: Duration = Duration::from_secs(1);
 
 type Setup = Box<dyn Fn(&Arc<Client>) + Send + Sync>;
 
@@ -25,6 +30,8 @@ pub(crate) struct Router {
     setups: Mutex<Vec<(&'static str, Setup)>>,
     /// The directory and the name at which each stub was last found.
     pub(super) places: Mutex<BTreeMap<InodeId, (InodeId, Name)>>,
+    /// When `refresh_groups` last got an answer.
+    refreshed: Mutex<Option<Instant>>,
     /// No group is ever removed.
     has_groups: AtomicBool,
     /// Group 0 has used inode numbers beyond its range, so the cluster can never get another group.
@@ -131,6 +138,17 @@ impl Dfs {
             router.is_alone.store(true, Ordering::Relaxed);
         }
         Ok(groups)
+    }
+
+    /// Updates [`Dfs::knows_groups`], unless the last answer is recent.
+    pub(super) async fn refresh_groups(&self) -> Result<()> {
+        let Some(router) = self.routing() else { return Ok(()) };
+        let last = *router.refreshed.lock();
+        if last.is_none_or(|last| last.elapsed() >= LIST_VALID) {
+            Box::pin(self.list_groups(None)).await?;
+            *router.refreshed.lock() = Some(Instant::now());
+        }
+        Ok(())
     }
 
     fn discover(&self, group: GroupId, inode: Option<InodeId>) -> BoxFuture<'_, Result<&Dfs>> {

@@ -188,6 +188,9 @@ pub async fn rename_over(
     expected: Option<&Access>,
 ) -> Result<()> {
     let dfs = dfs.at_both(from.0, to.0).await?;
+    if dfs.may_move_junction(from, to.0) {
+        Box::pin(dfs.require_movable(caller, from, to.0)).await?;
+    }
     let (client, mode) = (&dfs.client, RenameMode::Replace);
     client.store_replacement(caller, from, to).await?;
     let (from_name, to_name) = (from.1.clone(), to.1.clone());

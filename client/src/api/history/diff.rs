@@ -8,6 +8,7 @@ use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, XattrName};
 use super::buckets::{Xattrs, grants_access, is_record, is_withheld};
 use super::pairing::{OUTSIDE, Side, pairs};
 use super::{left_out, path_below, shown};
+use crate::api::crossing::missing_target;
 use crate::api::dfs::Dfs;
 use crate::api::junctions::target_below;
 use crate::error::{Error, Result, unexpected_answer};
@@ -207,7 +208,10 @@ impl Dfs {
                 let entry = TreeEntry {
                     path: part.paths[at].clone(),
                     parent,
-                    attr: self.getattr(caller, part.tops[at]).await?,
+                    attr: self
+                        .getattr(caller, part.tops[at])
+                        .await
+                        .map_err(|error| missing_target(part.tops[at], error))?,
                 };
                 self.add_entry(caller, purpose, tops[at], &mut sides[at], entry).await?;
             }

@@ -42,8 +42,9 @@ pub struct Move<'a> {
     pub replaces: bool,
 }
 
-/// Whether the two directories are in different groups.
+/// Whether the two directories are in different groups. A rename after this call checks the junctions that it moves.
 pub async fn crosses_groups(dfs: &Dfs, from: InodeId, to: InodeId) -> Result<bool> {
+    groups::refresh(dfs).await?;
     Ok(groups::of_inode(dfs, from).await? != groups::of_inode(dfs, to).await?)
 }
 
@@ -166,9 +167,11 @@ impl Move<'_> {
         let group = groups::handle_at(self.dfs, self.from.0).await?;
         let governed = group.governed_directories().await?.into_iter().map(|(_, governed)| governed.directory);
         let scheduled = group.schedules(&Caller::ROOT).await?.into_iter().map(|schedule| schedule.directory);
-        let bound: HashSet<_> = governed.chain(scheduled).collect();
+        let (keys, revoked) = (self.dfs.keys().await?, self.dfs.revoked_keys().await?);
+        let subtrees = keys.iter().filter(|key| !revoked.contains(&key.id)).filter_map(|key| key.scope.subtree);
+        let bound: HashSet<_> = governed.chain(scheduled).chain(subtrees).collect();
         match source.entries.values().find(|entry| bound.contains(&entry.attr.inode)) {
-            Some(entry) => Err(refusal(&entry.path, "would lose its quota, policy or snapshot schedule")),
+            Some(entry) => Err(refusal(&entry.path, "would lose its quota, policy, snapshot schedule or subtree key")),
             None => Ok(()),
         }
     }

@@ -12,9 +12,9 @@ use dfs_proto::msg::gateway::FilePermissions;
 use dfs_proto::{Caller, ErrorKind, InodeId};
 
 use crate::api::dfs::Dfs;
-use crate::api::junctions::Paths;
+use crate::api::junctions::{self, Paths};
 use crate::cluster::leader::ATTEMPT;
-use crate::error::{Result, unexpected_answer};
+use crate::error::{Error, Result, unexpected_answer};
 
 /// Changes a lock or a hold.
 ///
@@ -105,6 +105,18 @@ async fn schedules_in_group(dfs: &Dfs, caller: &Caller) -> Result<BTreeMap<Inode
 
 /// The directories above this one that may keep users out. Fails with `NotSupported` until the upgrade is finalized.
 pub(super) async fn closed_parents(dfs: &Dfs, directory: InodeId) -> Result<Vec<FilePermissions>> {
+    let group = dfs.at(directory).await?;
+    let mut all = closed_in_group(group, directory).await?;
+    if group.group_id() != dfs.group_id() {
+        let junction = junctions::containing(group, &[directory]).await?.pop().flatten();
+        let junction =
+            junction.ok_or_else(|| Error::new(ErrorKind::InvalidArgument, "no junction leads to the directory"))?;
+        all.extend(closed_in_group(dfs, junction.stub()).await?);
+    }
+    Ok(all)
+}
+
+async fn closed_in_group(dfs: &Dfs, directory: InodeId) -> Result<Vec<FilePermissions>> {
     match ask(dfs, &Caller::ROOT, ProtectionRequest::ClosedParents(directory)).await? {
         ProtectionReply::ClosedParents(list) => Ok(list),
         _ => Err(unexpected_answer("ClosedParents")),

@@ -26,8 +26,14 @@ impl Dfs {
     pub async fn snapshots_covering(&self, caller: &Caller, path: &[u8]) -> Result<Vec<Snapshot>> {
         let (names, mut all) = (names_of(path)?, self.snapshots_in_group(caller, None).await?);
         let paths = Box::pin(Paths::load(self, caller)).await?;
-        if let Some(group) = paths.group_of(&names) {
-            Box::pin(self.add_snapshots(caller, &paths, group, &mut all)).await?;
+        for group in paths.groups() {
+            let had_path = Box::pin(async {
+                Result::Ok(paths.former(self.in_group(group).await?).await?.group_of(&names).is_some())
+            });
+            // A silent group must not fail the paths outside its junctions.
+            if paths.group_of(&names) == Some(group) || self.briefly(had_path).await.unwrap_or(false) {
+                Box::pin(self.add_snapshots(caller, &paths, group, &mut all)).await?;
+            }
         }
         all.retain(|snapshot| names_of(&snapshot.path).is_ok_and(|top| names.starts_with(&top)));
         Ok(all)

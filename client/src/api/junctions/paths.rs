@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dfs_proto::internal::groups::GroupId;
-use dfs_proto::internal::junctions::{CONTAINING_MAX, JunctionId, JunctionReply, JunctionRequest};
+use dfs_proto::internal::junctions::{JunctionId, JunctionReply, JunctionRequest};
 use dfs_proto::{Caller, InodeId, trash};
 
 use crate::api::dfs::Dfs;
@@ -28,6 +28,23 @@ impl Paths {
         let is_root = caller.uid == 0;
         groups.retain(|group| is_root || junctions.keys().any(|id| id.group() == *group));
         Ok(Paths { home: dfs.group_id(), is_root, junctions, groups })
+    }
+
+    /// The last paths of a group's removed and detached junctions. Only root gets any, because the permissions of the
+    /// directories that were above them are unknown.
+    pub(in crate::api) async fn former(&self, handle: &Dfs) -> Result<Paths> {
+        let (mut junctions, mut position) = (BTreeMap::new(), self.is_root.then_some(JunctionId(0)));
+        while let Some(from) = position {
+            match super::ask(handle, JunctionRequest::Targets { from }).await? {
+                JunctionReply::Targets { list, next } if next.is_none_or(|next| next > from) => {
+                    junctions.extend(list.into_iter().map(|target| (target.id, target.path)));
+                    position = next;
+                }
+                _ => return Err(unexpected_answer("Targets")),
+            }
+        }
+        junctions.retain(|id, path| path.starts_with(b"/") && !self.junctions.contains_key(id));
+        Ok(Paths { home: self.home, is_root: false, junctions, groups: BTreeSet::new() })
     }
 
     /// The other groups in which the caller can reach anything.
@@ -67,13 +84,8 @@ impl Paths {
         if self.is_root || handle.group_id() == self.home {
             return Ok(items);
         }
-        let (directories, mut found) = (items.iter().map(directory).collect::<Vec<_>>(), Vec::new());
-        for page in directories.chunks(CONTAINING_MAX) {
-            match super::ask(handle, JunctionRequest::Containing(page.to_vec())).await? {
-                JunctionReply::Containing(ids) if ids.len() == page.len() => found.extend(ids),
-                _ => return Err(unexpected_answer("Containing")),
-            }
-        }
+        let directories: Vec<_> = items.iter().map(directory).collect();
+        let found = super::containing(handle, &directories).await?;
         let kept = items.into_iter().zip(found).filter(|(_, id)| id.is_some_and(|id| self.junctions.contains_key(&id)));
         Ok(kept.map(|(item, _)| item).collect())
     }

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 
-use dfs_proto::internal::groups::GroupId;
 use dfs_proto::internal::junctions::{JunctionId, JunctionRequest};
 use dfs_proto::{Attr, Caller, ErrorKind, InodeId, Name, XattrName};
 use futures::future::BoxFuture;
@@ -44,7 +43,7 @@ impl Dfs {
         super::ask(self, JunctionRequest::Remove { caller: caller.clone(), junction }).await.map(drop)
     }
 
-    async fn require_removable(&self, caller: &Caller, parent: InodeId, inode: InodeId) -> Result<()> {
+    pub(super) async fn require_removable(&self, caller: &Caller, parent: InodeId, inode: InodeId) -> Result<()> {
         self.access(caller, parent, WRITE | SEARCH).await?;
         let directory = self.getattr(caller, parent).await?;
         if directory.mode & STICKY == 0
@@ -53,27 +52,6 @@ impl Dfs {
             return Ok(());
         }
         Err(Error::new(ErrorKind::NotPermitted, "only its owner can remove an entry of a sticky directory"))
-    }
-
-    /// Whether a rename out of this directory needs [`Dfs::require_movable`].
-    pub(in crate::api) fn may_move_junction(&self, caller: &Caller, parent: InodeId) -> bool {
-        caller.uid != 0 && self.knows_groups() && GroupId::of_inode(parent).is_first()
-    }
-
-    pub(in crate::api) async fn require_movable(
-        &self,
-        caller: &Caller,
-        (parent, name): (InodeId, &Name),
-        to: InodeId,
-    ) -> Result<()> {
-        let junction = match self.junction_at(caller, parent, name).await {
-            Ok(Some(junction)) => junction,
-            Err(error) if error.kind.retryable() => return Err(error),
-            // The rename reports other errors in their usual order.
-            _ => return Ok(()),
-        };
-        self.require_removable(caller, parent, junction.target()).await?;
-        if parent == to { Ok(()) } else { self.access(caller, junction.target(), WRITE).await }
     }
 
     /// Empties and removes the junctions at or below `top`, unless a part of the tree must stay. The caller has checked

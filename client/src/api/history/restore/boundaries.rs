@@ -20,7 +20,9 @@ impl Restore {
         for difference in &self.differences {
             if let Some((problem, hint)) = self.obstacle(difference) {
                 let error = Error::new(ErrorKind::InvalidArgument, problem).with_hint(hint);
-                return Err(error.context(shown(&difference.entry().path)));
+                let path = &difference.entry().path[..];
+                let top = self.place.as_ref().filter(|_| path.is_empty());
+                return Err(error.context(shown(top.map_or(path, |(_, name)| name.as_bytes()))));
             }
         }
         Ok(())

@@ -33,10 +33,7 @@ impl Dfs {
         differences: &[Difference],
     ) -> Result<Vec<(RestoreRisk, Vec<u8>)>> {
         let caller = &self.scope().await?.users.map(caller).into_owned();
-        let scheduled: &HashSet<_> = &match self.schedules(caller).await {
-            Err(error) if error.kind == ErrorKind::NotSupported => HashSet::new(),
-            schedules => schedules?.iter().map(|schedule| schedule.directory).collect(),
-        };
+        let scheduled = &self.scheduled_near(caller, differences).await?;
         let found = &Mutex::new(self.damaged(caller, differences).await?);
         let examine = |at: usize| async move {
             let Difference { before, after, data, .. } = &differences[at];
@@ -52,6 +49,19 @@ impl Dfs {
         let mut found = std::mem::take(&mut *found.lock());
         found.sort_unstable();
         Ok(found)
+    }
+
+    /// The directories with a schedule, in the groups in which the restore changes an entry.
+    async fn scheduled_near(&self, caller: &Caller, differences: &[Difference]) -> Result<HashSet<InodeId>> {
+        let changed: Vec<_> = differences.iter().filter_map(|it| Some(it.before.as_ref()?.attr.inode)).collect();
+        let mut scheduled = HashSet::new();
+        for (dfs, _) in self.by_group(changed, |inode| *inode).await? {
+            match dfs.schedules_in_group(caller).await {
+                Err(error) if error.kind == ErrorKind::NotSupported => {}
+                schedules => scheduled.extend(schedules?.iter().map(|schedule| schedule.directory)),
+            }
+        }
+        Ok(scheduled)
     }
 
     async fn risk_of_losing(

@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use dfs_client::admin::{KeyInfo, Policy, Quota, Scope, Trash, Users};
+use dfs_client::internal::files::replace::rename_over;
+use dfs_client::internal::moving::Move;
 use dfs_client::internal::protection::{self, FileChange, ProtectionChange};
 use dfs_client::internal::{groups, junctions, list_keys};
 use dfs_client::{
@@ -140,6 +142,10 @@ fn names_stay_in_their_group_and_copies_cross() {
         let elsewhere = dfs.resolve(&ROOT, "/new").await?.inode;
         chmod(dfs, sibling, 0o755).await?;
         ensure!(kind(dfs.rename(&USER, top, &name("k"), elsewhere, new, mode).await) == Some(ErrorKind::AccessDenied));
+        ensure!(
+            kind(rename_over(dfs, &USER, (top, &name("k")), (elsewhere, new), None).await)
+                == Some(ErrorKind::AccessDenied)
+        );
         dfs.rename(&ROOT, top, &name("k"), elsewhere, new, mode).await?;
         ensure!(dfs.read_file(&ROOT, "/new/new/../new/new/in").await? == INSIDE);
         Ok(())
@@ -168,6 +174,13 @@ fn a_tree_with_a_junction_is_removed_whole_or_left_whole() {
             let change = async |change| protection::change(dfs, &ROOT, ProtectionChange::File { file, change }).await;
             change(FileChange::Hold("case".into())).await?;
             ensure!(refusal(&ROOT).await? == ErrorKind::NotPermitted);
+            let renamed =
+                dfs.rename(&ROOT, InodeId::ROOT, &name("top"), InodeId::ROOT, &name("x"), RenameMode::Replace).await;
+            ensure!(kind(renamed) == Some(ErrorKind::NotPermitted));
+            if path == INSIDE {
+                let swapped = dfs.rename(&ROOT, top, &name("out"), top, &name("j"), RenameMode::Exchange).await;
+                ensure!(kind(swapped) == Some(ErrorKind::NotPermitted));
+            }
             change(FileChange::Release("case".into())).await?;
         }
         dfs.snapshot_directory(&ROOT, junction, &name("kept")).await?;
@@ -225,6 +238,12 @@ fn a_silent_group_fails_only_its_own_trees() {
         ensure!(failures.iter().all(|kind| kind.is_some_and(ErrorKind::retryable)), "{failures:?}");
         dfs.write_file(&ROOT, "/top/out", "new".into()).await?;
         ensure!(dfs.versions(&ROOT, b"/top/out").await?.len() == 1);
+        let plain = dfs.mkdir_all(&ROOT, "/plain", 0o755).await?.inode;
+        let then = dfs.snapshot_directory(&ROOT, plain, &name("s")).await?.root();
+        dfs.mkdir_all(&ROOT, "/plain/new", 0o755).await?;
+        let restore = dfs.prepare_restore(&ROOT, then, b"/plain").await?;
+        ensure!(dfs.restore_risks(&ROOT, restore.differences()).await?.is_empty());
+        restore.run().await?;
         dfs.renew_leases(&ROOT, "holder").await?;
         dfs.space(top).await?;
         dfs.store_all().await?;
@@ -271,6 +290,11 @@ fn only_keys_that_every_group_can_check_cross_a_junction() {
             ensure!(dfs.list_snapshots(&ROOT, None).await?.is_empty());
             ensure!(groups::handles(&dfs).await?.len() == 1 + usize::from(refusal.is_none()));
         }
+        admin.rename(&ROOT, top, &name("j"), InodeId::ROOT, &name("j"), RenameMode::Replace).await?;
+        let (dfs, subtree) = (&bed.client(6, false, false).await?, &name("top"));
+        let moving =
+            Move { dfs, caller: &ROOT, from: (InodeId::ROOT, subtree), to: (junction, subtree), replaces: false };
+        ensure!(moving.run(std::future::pending()).await.is_err_and(|error| error.message.contains("subtree key")));
         Ok(())
     });
 }
@@ -279,18 +303,53 @@ fn only_keys_that_every_group_can_check_cross_a_junction() {
 fn a_policy_reaches_a_junction_and_a_quota_above_it_is_refused() {
     run(async |_, dfs, top, junction| {
         let policy = |replication| Policy { replication, ..Policy::default() };
-        for (directory, set, expected) in
-            [(top, Some(2), Some(2)), (top, None, None), (junction, Some(3), Some(3)), (top, Some(2), Some(3))]
-        {
+        for (directory, set, expected) in [
+            (top, Some(2), Some(2)),
+            (top, None, None),
+            (junction, Some(3), Some(3)),
+            (top, Some(3), Some(3)),
+            (top, Some(1), Some(3)),
+            (junction, None, Some(1)),
+            (top, Some(2), Some(2)),
+        ] {
             dfs.set_policy(directory, policy(set)).await?;
             ensure!(dfs.governance(junction).await?.policy == policy(expected));
         }
+        let sources = dfs.governance(junction).await?.directories.into_iter().map(|it| it.policy.replication);
+        ensure!(sources.eq([None, Some(2)]));
         let quota = Quota { bytes: Some(1 << 20), files: None };
         ensure!(dfs.set_quota(top, quota).await.is_err_and(|error| error.message.contains("junction")));
         dfs.set_quota(junction, quota).await?;
         ensure!(dfs.space(junction).await?.total_bytes == 1 << 20);
         let governed: Vec<_> = dfs.governed_directories().await?.into_iter().map(|(path, _)| path).collect();
         ensure!(governed == [&b"/top"[..], b"/top/j"]);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_junction_never_keeps_the_policy_of_its_old_place() {
+    run(async |bed, dfs, top, junction| {
+        let policy = |replication| Policy { replication, ..Policy::default() };
+        let safe = dfs.mkdir_all(&ROOT, "/safe", 0o777).await?.inode;
+        dfs.set_policy(safe, policy(Some(3))).await?;
+        // This client has not seen a junction.
+        let other = bed.client(5, false, false).await?;
+        let moved = async |from, text: &str| {
+            other.rename(&ROOT, from, &name(text), safe, &name(text), RenameMode::Replace).await
+        };
+        ensure!(kind(moved(InodeId::ROOT, "top").await) == Some(ErrorKind::NotSupported));
+        dfs.set_policy(top, policy(Some(1))).await?;
+        ensure!(kind(moved(top, "j").await) == Some(ErrorKind::NotSupported));
+
+        let empty = add(dfs, top, "empty").await?;
+        dfs.rmdir(&ROOT, top, &name("empty")).await?;
+        junctions::attach(dfs, &ROOT, safe, &name("empty"), empty).await?;
+        ensure!(dfs.governance(empty).await?.policy == policy(Some(3)));
+
+        moved(InodeId::ROOT, "top").await?;
+        dfs.set_policy(top, policy(None)).await?;
+        ensure!(dfs.governance(junction).await?.policy == policy(Some(3)));
         Ok(())
     });
 }

@@ -1,7 +1,7 @@
 //! Snapshots, diffs, restores and the change feed at a junction.
 
 use anyhow::{Result, ensure};
-use dfs_client::admin::Setting;
+use dfs_client::admin::{Policy, Setting};
 use dfs_client::history::Retention;
 use dfs_client::internal::mirror::{Mirror, Mode, Site};
 use dfs_client::internal::protection::{self, ProtectionChange};
@@ -129,6 +129,45 @@ fn feeds_and_mirrors_work_in_a_junction_and_refuse_above_one() {
         let mut feed = dfs.changes(&ROOT, copy, None).await?;
         dfs.rename(&ROOT, InodeId::ROOT, &name("top"), copy, &name("moved"), RenameMode::NoReplace).await?;
         ensure!(names_junction(feed.try_next().await));
+        Ok(())
+    });
+}
+
+#[test]
+fn a_mirror_compares_the_parents_on_both_sides_of_a_junction() {
+    run(async |_, dfs, top, junction| {
+        dfs.mkdir_all(&ROOT, "/copy", 0o755).await?;
+        let (source, target) = (&Site::open(dfs, b"/top/j/d").await?, &Site::open(dfs, b"/copy").await?);
+        let sent_bytes = &Default::default();
+        let mirror = Mirror { source, target, keep: None, on_removed: &|_, _| {}, allow_late: false, sent_bytes };
+        for closed in [top, junction] {
+            ensure!(!mirror.widens_access().await?);
+            chmod(dfs, closed, 0o700).await?;
+            ensure!(mirror.widens_access().await?);
+            chmod(dfs, closed, 0o755).await?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn root_restores_a_removed_junction_from_its_own_snapshot() {
+    run(async |_, dfs, top, junction| {
+        let policy = |replicas| Policy { replication: Some(replicas), ..Policy::default() };
+        dfs.set_policy(junction, policy(3)).await?;
+        let then = dfs.snapshot_directory(&ROOT, junction, &name("s")).await?.root();
+        dfs.remove_tree(&ROOT, top, &name("j")).await?;
+        let listed = dfs.list_snapshots(&ROOT, None).await?;
+        ensure!(listed.len() == 1 && listed[0].path == b"/top/j" && listed[0].directory_removed);
+        ensure!(dfs.versions(&ROOT, INSIDE.as_bytes()).await?.len() == 1);
+        ensure!(dfs.prepare_restore(&ROOT, then, b"/top/j").await.is_err_and(|error| error.message.starts_with("j: ")));
+
+        let new = add(dfs, top, "j").await?;
+        ensure!(dfs.snapshots_covering(&USER, b"/top/j").await?.is_empty());
+        dfs.prepare_restore(&ROOT, then, b"/top/j").await?.run().await?;
+        ensure!(dfs.read_file(&ROOT, INSIDE).await? == INSIDE);
+        dfs.set_policy(top, policy(1)).await?;
+        ensure!(dfs.governance(new).await?.policy == policy(3));
         Ok(())
     });
 }
