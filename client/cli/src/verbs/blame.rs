@@ -125,6 +125,12 @@ async fn further_feeds(
 
 /// Gives a change of another group the paths that users see. Returns false if it lies in no junction.
 fn translate(change: &mut AuthoredChange, prefixes: &Prefixes) -> bool {
+    // Group 0 records when a junction was added and removed. Its own group deletes the directory later.
+    if JunctionId::of_target(change.inode).is_some()
+        && matches!(change.action, ChangeAction::Created | ChangeAction::Removed)
+    {
+        return false;
+    }
     let mut is_visible = change.is_cut;
     for levels in change.from.iter_mut().chain([&mut change.place]) {
         if let Some(prefix) =

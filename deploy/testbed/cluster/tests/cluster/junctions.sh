@@ -68,6 +68,7 @@ fails 'not empty' dfs junction remove /teams/b
 dfs rm -r /teams
 equal "$(states)" 'removed /teams/b'
 warns /teams/b/tree/symlink dfs blame /teams
+equal "$(dfs blame /teams | grep -c 'created  /teams/b/$')" 1
 equal "$(dfs trash restore /teams 2>&1 >/dev/null)" ''
 cmp "$mnt/teams/b/tree/link" "$tree/sub/file"
 rm -r "$mnt/teams"
