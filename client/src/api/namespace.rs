@@ -275,7 +275,7 @@ impl Dfs {
     /// # Errors
     /// `NotFound` if there is no such name, and `IsADirectory` for a directory.
     pub async fn unlink(&self, caller: &Caller, parent: InodeId, name: &Name) -> Result<Option<Attr>> {
-        let dfs = self.at(parent).await?;
+        let dfs = self.at_for_removal(parent).await?;
         let hold = dfs.client.prepare_unlink(parent, name).await;
         let removed = dfs.removed(caller, Op::Unlink { parent, name: name.clone(), hold }).await?;
         dfs.client.free_quota(parent, removed.as_ref()).await;
@@ -287,7 +287,7 @@ impl Dfs {
     /// # Errors
     /// `NotFound`, `NotADirectory` or `NotEmpty`.
     pub async fn rmdir(&self, caller: &Caller, parent: InodeId, name: &Name) -> Result<()> {
-        let client = &self.at(parent).await?.client;
+        let client = &self.at_for_removal(parent).await?.client;
         Box::pin(client.prepare_rmdir(caller, parent, name)).await;
         if let Err(refusal) = client.mutate(caller, Op::Rmdir { parent, name: name.clone() }).await {
             return Box::pin(self.rmdir_junction(caller, parent, name, refusal)).await;

@@ -190,6 +190,18 @@ impl Dfs {
         [self].into_iter().chain(others).map(|dfs| &dfs.client).collect::<Vec<_>>().into_iter()
     }
 
+    /// As `at`, after storing the pending changes of the other groups. A move between groups is a copy and a removal,
+    /// and a crash must not keep only the removal.
+    pub(crate) async fn at_for_removal(&self, parent: InodeId) -> Result<&Dfs> {
+        let dfs = self.at(parent).await?;
+        if self.knows_groups() && self.client.options.write_behind {
+            for other in self.group_clients().filter(|client| !Arc::ptr_eq(client, &dfs.client)) {
+                Box::pin(other.store_pending()).await?;
+            }
+        }
+        Ok(dfs)
+    }
+
     /// Runs `work` for all existing clients at once, so that a silent group holds up no other. Returns the first error.
     pub(crate) async fn on_all<'a, F>(&'a self, work: impl FnMut(&'a Arc<Client>) -> F) -> Result<()>
     where

@@ -495,6 +495,16 @@ impl Client {
         self.sync_queue(true).await
     }
 
+    /// Stores all data and names. It fails if that loses any, and leaves the report of the loss to the next sync.
+    pub(crate) async fn store_pending(self: &Arc<Self>) -> Result<()> {
+        let (losses, deadline) = (self.private.state.read().lost.count(), self.deadline());
+        self.flush_all(deadline).await?;
+        let last = self.private.state.read().last_step();
+        self.sent(last, deadline).await?;
+        self.await_replay(deadline).await?;
+        self.private.state.read().lost.since(losses).map_or(Ok(()), Err)
+    }
+
     /// As `told_of_all`. Unless the caller `needs_leader`, the changes may be only in the session's journal.
     pub async fn sync_queue(self: &Arc<Self>, needs_leader: bool) -> Result<()> {
         let (last, mut heard) = {

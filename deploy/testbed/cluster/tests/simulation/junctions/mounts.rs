@@ -9,6 +9,7 @@ use dfs_client::{ErrorKind, InodeId, LockClaim, LockMode, LockOwner, LockRange, 
 
 use super::{INSIDE, ROOT, add, chmod, kind, name, run};
 use crate::bed::ip;
+use crate::commits::{create, mkdir, read};
 use crate::faults::part;
 
 const OWNER: LockOwner = LockOwner { space: LockSpace::Range, number: 2 };
@@ -103,6 +104,22 @@ fn a_silent_group_fills_only_its_share_of_the_write_buffer_and_its_loss_is_repor
         ensure!(loss_summary(&dfs).is_some_and(|text| text.starts_with("1 acknowledged change")));
         let reported = dfs.store_all().await;
         ensure!(reported.as_ref().is_err_and(|error| error.message.contains("/mnt/top/j/d/in")), "{reported:?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_removal_waits_until_the_copy_in_another_group_is_stored() {
+    run(async |bed, admin, top, junction| {
+        let dfs = bed.client(5, true, true).await?;
+        let target = mkdir(&dfs, junction, "target").await?;
+        for number in 0..30 {
+            create(&dfs, target, &number.to_string()).await?;
+        }
+        create(&dfs, target, "out").await?;
+        dfs.unlink(&ROOT, top, &name("out")).await?;
+        abandon_pending(&dfs).await;
+        ensure!(read(admin, target, "out").await? == "out", "the copy is incomplete");
         Ok(())
     });
 }
