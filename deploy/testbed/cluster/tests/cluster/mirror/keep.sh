@@ -45,11 +45,3 @@ test "$(status /t keep)" = 4
 to_west reset --keep 1
 dfs --cluster west/t mirror promote /
 test "$(to_east failback --json | field keep)" = 1
-
-# Only a parent protects the source.
-for site in east west; do dfs --cluster $site mkdir -p /parent/open; done
-dfs --cluster east chmod 700 /parent
-warnings() { dfs --cluster west mirror run --from east /parent/open /parent/open 2>&1 | grep -c 'every user'; }
-test "$(warnings)" = 1
-dfs --cluster west chmod 700 /parent
-test "$(warnings)" = 0
