@@ -121,15 +121,22 @@ fn interrupt_each_step(
     run(async |bed| {
         let witness = spread(bed, 2, 3).await?[1];
         let admins = [0, 1].map(|group| bed.admin(group).clone());
-        for place in (0..2).flat_map(|group| (1..=steps[0] + 1).map(move |step| (group, step))) {
-            let in_creation = interrupt(bed, place, create(&admins)).await?;
-            require_agreement(bed, witness).await?;
-            let in_removal = interrupt(bed, place, remove(&admins)).await?;
-            require_agreement(bed, witness).await?;
-            ensure!(
-                [in_creation, in_removal] == steps.map(|steps| place.1 <= steps),
-                "{place:?}: {in_creation}, {in_removal}"
-            );
+        for group in 0..2 {
+            // The leaders' background work can add steps, so this continues until both operations run uninterrupted.
+            for step in 1.. {
+                let in_creation = interrupt(bed, (group, step), create(&admins)).await?;
+                require_agreement(bed, witness).await?;
+                let in_removal = interrupt(bed, (group, step), remove(&admins)).await?;
+                require_agreement(bed, witness).await?;
+                let is_expected = |reached, steps| if reached { step <= steps + 2 } else { step > steps };
+                ensure!(
+                    is_expected(in_creation, steps[0]) && is_expected(in_removal, steps[1]),
+                    "group {group}, step {step}: {in_creation}, {in_removal}"
+                );
+                if !in_creation && !in_removal {
+                    break;
+                }
+            }
         }
         Ok(())
     });
