@@ -53,8 +53,8 @@ pub(crate) fn require_other(tx: &Tx<'_>, inode: InodeId) -> Result<(), Failure> 
     }
 }
 
-/// Refuses to add a name in the trash, where nobody but `keep` does: so names there say the truth, and nothing goes from
-/// there that was not removed. Directories in it are empty, and for whoever still has one open they are gone. The same
+/// Refuses to add a name in the trash. Only `keep` does that, so the names there are accurate, and a purge deletes only
+/// removed entries. Directories in the trash are empty, and appear deleted to a client that still has one open. The same
 /// holds for the target of a removed junction.
 pub(crate) fn require_outside(tx: &Tx<'_>, parent: InodeId, row: &InodeRow) -> Result<(), Failure> {
     junctions::require_open(tx.view(), parent)?;
