@@ -67,7 +67,7 @@ fn number_after(text: &str, name: &str) -> Option<f64> {
 fn sample_process(bed: &Bed, report: &Report, name: &str, pid: Pid) -> Result<()> {
     let status = fs::read_to_string(proc_dir(pid).join("status"))?;
     let field = |field| number_after(&status, field).context("the process has exited");
-    report.sample(&format!("descriptors: {name}"), COUNT, fs::read_dir(proc_dir(pid).join("fd"))?.count() as f64);
+    report.sample(&format!("descriptors: {name}"), COUNT, descriptors(pid)? as f64);
     report.sample(&format!("threads: {name}"), COUNT, field("Threads:")?);
     // This leaves out the program's own pages, which the kernel loads and evicts.
     let bytes = 1024.0 * (field("RssAnon:")? + field("RssShmem:")? + field("VmSwap:")?);
@@ -77,6 +77,12 @@ fn sample_process(bed: &Bed, report: &Report, name: &str, pid: Pid) -> Result<()
         report.sample(&format!("memory: {name} without RocksDB"), MEMORY_WITHOUT_ROCKSDB, (bytes - buffers) / MIB);
     }
     Ok(())
+}
+
+/// Leaves out RocksDB's table files, whose number rises and falls with its compactions. A deleted one still counts.
+fn descriptors(pid: Pid) -> Result<usize> {
+    let files = fs::read_dir(proc_dir(pid).join("fd"))?.flatten().filter_map(|entry| fs::read_link(entry.path()).ok());
+    Ok(files.filter(|file| !has_extension(file, "sst")).count())
 }
 
 /// RocksDB's buffers have fixed limits, but take hours to fill at this load. `None` if a fault prevents the scrape.
