@@ -152,7 +152,7 @@ async fn targets(group: &Dfs) -> Result<Vec<Target>> {
 
 fn pair(mut entries: Vec<Entry>, targets: Vec<Target>) -> Vec<Entry> {
     entries.iter_mut().for_each(|entry| entry.state = State::Missing);
-    for Target { id, state, path } in targets {
+    for Target { id, state, path, .. } in targets {
         let (with_name, without) = match state {
             TargetState::Open => (State::Ok, State::Detached),
             TargetState::Opening | TargetState::Closing => (State::Changing, State::Changing),
@@ -196,7 +196,12 @@ mod tests {
         let named = [1, 2, 3].map(|id| Entry { id: JunctionId(id), path: Vec::new(), state: State::Unavailable });
         let (open, removed) = (TargetState::Open, TargetState::Removed(Timestamp::default()));
         let targets = [(1, open), (3, removed), (4, open), (5, removed), (6, TargetState::Opening)];
-        let targets = targets.map(|(id, state)| Target { id: JunctionId(id), state, path: Vec::new() });
+        let targets = targets.map(|(id, state)| Target {
+            id: JunctionId(id),
+            state,
+            path: Vec::new(),
+            own_policy: Default::default(),
+        });
         let states: Vec<_> = pair(named.into(), targets.into()).iter().map(|entry| entry.state.name()).collect();
         assert_eq!(states, ["ok", "missing", "missing", "detached", "removed", "changing"]);
     }

@@ -1,6 +1,7 @@
 //! Replaces stubs by their targets in the replies of group 0, and leads from `/.trash/@N` to the trash of group N.
 
 use std::borrow::Cow;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use dfs_proto::internal::groups::GroupId;
@@ -51,10 +52,14 @@ impl Dfs {
 
     /// The attributes of the target if these are a stub's, and otherwise the same.
     pub(super) async fn enter(&self, caller: &Caller, attr: Attr) -> Result<Attr> {
-        match self.target_behind(attr.inode).await? {
-            Some(target) => self.getattr(caller, target).await.map_err(|error| missing_target(target, error)),
-            None => Ok(attr),
-        }
+        let Some((target, router)) = self.target_behind(attr.inode).await?.zip(self.router.as_ref()) else {
+            return Ok(attr);
+        };
+        // The kernel locks the parent during a lookup, so a mount waits in full only once for each outage.
+        let (is_silent, asked) = (&router.silent[GroupId::of_inode(target).index()], self.getattr(caller, target));
+        let found = if is_silent.load(Ordering::Relaxed) { self.briefly(asked).await } else { asked.await };
+        is_silent.store(found.as_ref().is_err_and(|error| error.kind.retryable()), Ordering::Relaxed);
+        found.map_err(|error| missing_target(target, error))
     }
 
     pub(super) async fn briefly<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {

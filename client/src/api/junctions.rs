@@ -4,6 +4,7 @@ mod paths;
 mod policies;
 mod removal;
 mod renames;
+mod sources;
 
 use std::time::Duration;
 
@@ -59,9 +60,7 @@ pub async fn add(
 pub async fn attach(dfs: &Dfs, caller: &Caller, parent: InodeId, name: &Name, target: InodeId) -> Result<Attr> {
     let junction = JunctionId::of_target(target).ok_or_else(not_a_junction)?;
     dfs.access(caller, parent, removal::WRITE | removal::SEARCH).await?;
-    let attr = create(dfs, parent, JunctionRequest::Attach { parent, name: name.clone(), junction }).await?;
-    let inherited = Box::pin(dfs.inherit_policy(target, parent)).await;
-    inherited.map(|()| attr).map_err(|error| error.context("the junction is attached, but still has its old policy"))
+    create(dfs, parent, JunctionRequest::Attach { parent, name: name.clone(), junction }).await
 }
 
 async fn create(dfs: &Dfs, parent: InodeId, request: JunctionRequest) -> Result<Attr> {

@@ -275,7 +275,7 @@ impl Dfs {
     /// # Errors
     /// `NotFound` if there is no such name, and `IsADirectory` for a directory.
     pub async fn unlink(&self, caller: &Caller, parent: InodeId, name: &Name) -> Result<Option<Attr>> {
-        let dfs = self.at_for_removal(parent).await?;
+        let dfs = self.at_for_removal(caller, parent, name).await?;
         let hold = dfs.client.prepare_unlink(parent, name).await;
         let removed = dfs.removed(caller, Op::Unlink { parent, name: name.clone(), hold }).await?;
         dfs.client.free_quota(parent, removed.as_ref()).await;
@@ -287,7 +287,7 @@ impl Dfs {
     /// # Errors
     /// `NotFound`, `NotADirectory` or `NotEmpty`.
     pub async fn rmdir(&self, caller: &Caller, parent: InodeId, name: &Name) -> Result<()> {
-        let client = &self.at_for_removal(parent).await?.client;
+        let client = &self.at_for_removal(caller, parent, name).await?.client;
         Box::pin(client.prepare_rmdir(caller, parent, name)).await;
         if let Err(refusal) = client.mutate(caller, Op::Rmdir { parent, name: name.clone() }).await {
             return Box::pin(self.rmdir_junction(caller, parent, name, refusal)).await;
@@ -312,10 +312,10 @@ impl Dfs {
     ) -> Result<Option<Attr>> {
         let dfs = self.at_both(from_parent, to_parent).await?;
         let (from, to) = ((from_parent, from_name), (to_parent, to_name));
-        if self.may_move_junction(from, to_parent) {
+        if self.may_move_junction(from) {
             Box::pin(self.require_movable(caller, from, to_parent)).await?;
         }
-        if mode == RenameMode::Exchange && self.may_move_junction(to, from_parent) {
+        if mode == RenameMode::Exchange && self.may_move_junction(to) {
             Box::pin(self.require_movable(caller, to, from_parent)).await?;
         }
         if mode == RenameMode::Replace {

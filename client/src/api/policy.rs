@@ -62,12 +62,12 @@ impl Dfs {
     }
 
     /// Replaces a directory's own policy; the default value removes it. Needs an administrator's certificate.
-    /// The junctions below it inherit the policy, one after the other.
+    /// The junctions below it inherit the policy.
     ///
     /// # Errors
     /// Those of [`Dfs::set_quota`], and `InvalidArgument` if the cluster's datanodes cannot fulfil the policy.
     pub async fn set_policy(&self, directory: InodeId, policy: Policy) -> Result<()> {
-        Box::pin(self.set_policy_across(directory, policy)).await
+        self.at(directory).await?.govern(PolicyRequest::SetPolicy { directory, policy }).await
     }
 
     pub(super) async fn govern(&self, request: PolicyRequest) -> Result<()> {
@@ -81,13 +81,12 @@ impl Dfs {
     /// Returns the quotas and the policy that apply to an inode. The usage lacks what clients have only buffered.
     pub async fn governance(&self, inode: InodeId) -> Result<Governance> {
         let dfs = self.at(inode).await?;
-        if !dfs.client.session(dfs.client.deadline()).await?.is_governed() {
+        if !self.knows_groups() && !dfs.client.session(dfs.client.deadline()).await?.is_governed() {
             return Ok(Governance::default());
         }
         let mut governance = dfs.ask_governance(inode).await?;
         let has_policy = governance.own(inode).is_some_and(|own| own.policy.is_set());
-        // A restricted key cannot read which parts are the junction's own.
-        if has_policy && is_junction(self, inode) && !self.client.key.is_restricted() {
+        if has_policy && is_junction(self, inode) {
             Box::pin(self.separate_inherited(&mut governance)).await?;
         }
         Ok(governance)

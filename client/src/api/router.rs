@@ -30,6 +30,8 @@ pub(crate) struct Router {
     setups: Mutex<Vec<(&'static str, Setup)>>,
     /// The directory and the name at which each stub was last found.
     pub(super) places: Mutex<BTreeMap<InodeId, (InodeId, Name)>>,
+    /// The groups that did not answer the last lookup of one of their junctions.
+    pub(super) silent: [AtomicBool; GROUPS_MAX],
     /// When `refresh_groups` last got an answer.
     refreshed: Mutex<Option<Instant>>,
     /// No group is ever removed.
@@ -188,18 +190,6 @@ impl Dfs {
     pub(crate) fn group_clients(&self) -> std::vec::IntoIter<&Arc<Client>> {
         let others = self.router.iter().flat_map(|router| &router.handles).filter_map(OnceLock::get);
         [self].into_iter().chain(others).map(|dfs| &dfs.client).collect::<Vec<_>>().into_iter()
-    }
-
-    /// As `at`, after storing the pending changes of the other groups. A move between groups is a copy and a removal,
-    /// and a crash must not keep only the removal.
-    pub(crate) async fn at_for_removal(&self, parent: InodeId) -> Result<&Dfs> {
-        let dfs = self.at(parent).await?;
-        if self.knows_groups() && self.client.options.write_behind {
-            for other in self.group_clients().filter(|client| !Arc::ptr_eq(client, &dfs.client)) {
-                Box::pin(other.store_pending()).await?;
-            }
-        }
-        Ok(dfs)
     }
 
     /// Runs `work` for all existing clients at once, so that a silent group holds up no other. Returns the first error.

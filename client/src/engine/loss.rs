@@ -100,6 +100,8 @@ struct Tally {
     recorded: Option<Recorded>,
     /// What `store_all` reports.
     failures: Failures,
+    /// When this process learned of the last one.
+    last_at: Option<Instant>,
     /// How many of them an administrator has acknowledged.
     acknowledged: u64,
     /// How many of them the leader has recorded.
@@ -180,8 +182,12 @@ impl Losses {
 
     fn change_tally(&self, change: impl FnOnce(&mut Tally)) {
         let mut tally = self.tally.lock();
+        let before = tally.failures.count();
         change(&mut tally);
         let (mount, lost, acknowledged) = (tally.mount, tally.failures.count(), tally.acknowledged);
+        if lost > before {
+            tally.last_at = Some(Instant::now());
+        }
         let fact = Fact::Losses { mount, lost, acknowledged };
         tally.recorded = if lost > acknowledged { self.recorder.record(fact) } else { None };
         if lost == acknowledged {
@@ -344,6 +350,16 @@ impl Client {
         let kept = folder.map_or_else(String::new, |folder| format!("; the recovery folder is {}", folder.display()));
         let changes = if count == 1 { "change" } else { "changes" };
         (count > 0).then(|| format!("{count} acknowledged {changes} could not be stored{kept}"))
+    }
+
+    /// The age of a mount's latest loss, unless an administrator has acknowledged it.
+    pub(crate) fn time_since_loss(&self) -> Option<Duration> {
+        self.record_dropped_steps();
+        let tally = self.losses.tally.lock();
+        tally
+            .last_at
+            .filter(|_| self.losses.is_mount() && tally.failures.count() > tally.acknowledged)
+            .map(|at| at.elapsed())
     }
 
     /// Called periodically.

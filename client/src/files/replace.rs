@@ -188,7 +188,7 @@ pub async fn rename_over(
     expected: Option<&Access>,
 ) -> Result<()> {
     let dfs = dfs.at_both(from.0, to.0).await?;
-    if dfs.may_move_junction(from, to.0) {
+    if dfs.may_move_junction(from) {
         Box::pin(dfs.require_movable(caller, from, to.0)).await?;
     }
     let (client, mode) = (&dfs.client, RenameMode::Replace);

@@ -39,8 +39,6 @@ pub const S3_ARRIVAL: &str = "trusted.dfs.s3.arrival";
 pub const S3_MIRRORED: &str = "trusted.dfs.s3.mirrored";
 /// The attribute of a mirror's target with the number of copies to keep. Subtree keys reach only this part of `trusted.dfs`.
 pub const MIRROR_KEEP: &str = "trusted.dfs.s3.mirrored.keep";
-/// The attribute of a junction that names the parts of its policy which it does not inherit. See `client/ROUTER.md`.
-pub const OWN_POLICY: &str = "trusted.dfs.own-policy";
 
 /// Whether dfs describes a file's present content in this attribute, so that new content must not inherit it.
 pub fn describes_content(xattr: &[u8]) -> bool {

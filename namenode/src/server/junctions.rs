@@ -11,7 +11,7 @@ use dfs_proto::{Caller, ErrorKind, NodeId, Role, WireError};
 use tracing::info;
 
 use super::transactions::{self, Participant, Step, StepReply, Transaction, instant, participant};
-use super::{client, delegations, groups, keys, safe_mode};
+use super::{client, delegations, groups, keys, policy, safe_mode};
 use crate::leader::Recall;
 use crate::namenode::Namenode;
 
@@ -86,6 +86,13 @@ async fn change(
     }
     // A silent group must not keep the turn from the transactions of other groups.
     let participant = Participant::find(namenode, namenode.read(&id)?.group()).await?;
+    if action == Action::Remove {
+        // The removal deletes the junction's former gates.
+        participant.finish().await?;
+    } else {
+        // From then on, every client looks for other groups before it renames a directory.
+        policy::enable(namenode).await?;
+    }
     let newest = participant.inquire().await?.newest;
     let turn = transactions::turn(namenode).await;
     let change = JunctionChange { junction: namenode.read(&id)?, caller, action };

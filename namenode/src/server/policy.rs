@@ -4,12 +4,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_meta::domain::{self, DomainCommand};
+use dfs_meta::internal::junctions;
 use dfs_meta::{Body, View, rows, stripes};
 use dfs_proto::msg::admin::{AdminReply, Duty};
 use dfs_proto::msg::policy::{Coding, Policy, PolicyRequest};
 use dfs_proto::{ErrorKind, InodeId, Role, WireError};
+use futures::future::try_join_all;
 use tokio::time::Instant;
 
+use super::groups::spread;
+use super::transactions::Participant;
 use crate::namenode::Namenode;
 
 /// Allows for a renewal that is late.
@@ -36,10 +40,18 @@ pub async fn answer(namenode: &Arc<Namenode>, request: PolicyRequest) -> Result<
         PolicyRequest::SetPolicy { directory, policy } => {
             policy.validate().map_err(|reason| WireError::new(ErrorKind::InvalidArgument, reason))?;
             require_feasible(namenode, &policy).await?;
-            change(namenode, directory, policy.is_set(), Body::Domain(DomainCommand::SetPolicy { directory, policy }))
-                .await
+            Box::pin(set_policy(namenode, directory, policy)).await
         }
     }
+}
+
+/// Waits until the junctions below have the policy too. A silent group fails the request before any change.
+async fn set_policy(namenode: &Arc<Namenode>, directory: InodeId, policy: Policy) -> Result<AdminReply, WireError> {
+    let below = namenode.read_long(move |view| junctions::below(view, directory)).await?;
+    let groups = Participant::of_junctions(namenode, &below).await?;
+    change(namenode, directory, policy.is_set(), Body::Domain(DomainCommand::SetPolicy { directory, policy })).await?;
+    let sent = try_join_all(groups.iter().map(Participant::send_policies)).await;
+    sent.map(|_| AdminReply::Done).map_err(spread::not_in_force)
 }
 
 pub async fn change(
@@ -59,7 +71,7 @@ pub async fn change(
 
 /// Before the cluster's first quota or policy, waits until the other clients have renewed their leases and so know that
 /// they must ask for allowances.
-async fn enable(namenode: &Arc<Namenode>) -> Result<(), WireError> {
+pub(super) async fn enable(namenode: &Arc<Namenode>) -> Result<(), WireError> {
     if namenode.read(rows::governed)?.is_none() {
         namenode.propose(Body::Domain(DomainCommand::Enable)).await?;
     }

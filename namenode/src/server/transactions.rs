@@ -7,12 +7,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::internal::junctions::{Prepare, Span};
+use dfs_meta::internal::junctions::{self, Prepare, Span};
 use dfs_meta::internal::transactions::{self, Decision, Inquiry, Outcomes, TransactionCommand, TransactionId};
-use dfs_proto::internal::groups::{Contact, GroupId};
+use dfs_proto::internal::groups::{Contact, GROUPS_MAX, GroupId};
 use dfs_proto::internal::junctions::{JunctionId, JunctionReply, JunctionRequest};
 use dfs_proto::internal::{AddedReply, AddedRequest};
 use dfs_proto::msg::backup::BackupManifest;
+use dfs_proto::msg::policy::Policy;
 use dfs_proto::{ErrorKind, InodeId, Name, SnapshotId, WireError, codec};
 use futures::future::{join_all, try_join_all};
 use serde::de::DeserializeOwned;
@@ -21,7 +22,7 @@ use tokio::sync::{Mutex, MutexGuard};
 
 use super::delegations;
 use super::groups::{self, spread};
-use crate::leader::{PAUSE_MAX, WritePause};
+use crate::leader::{PAUSE_MAX, Recall, WritePause};
 use crate::namenode::Namenode;
 
 /// For a step that flushes clients or recalls delegations, each of which can take 10 s.
@@ -32,6 +33,8 @@ const SLOW_STEP: Duration = Duration::from_secs(25);
 pub struct Transactions {
     /// The coordinator runs one transaction at a time.
     turn: Mutex<()>,
+    /// Keeps an older policy from overtaking a newer one on its way to a group.
+    sending_policies: [Mutex<()>; GROUPS_MAX],
     flushed: parking_lot::Mutex<Option<participant::Flushed>>,
     pub pause: WritePause,
 }
@@ -58,6 +61,8 @@ pub enum Step {
     /// Reply: `Inquiry`.
     Inquire,
     Finish(Outcomes),
+    /// Copies the policy of a junction's parent.
+    Inherit(JunctionId, Policy),
 }
 
 #[derive(Serialize, Deserialize, Debug)]
@@ -167,7 +172,8 @@ impl Participant {
     }
 
     pub async fn ask(&self, step: Step) -> Result<StepReply, WireError> {
-        let within = if matches!(step, Step::Prepare(..) | Step::Flush(_)) { SLOW_STEP } else { PAUSE_MAX };
+        let within =
+            if matches!(step, Step::Prepare(..) | Step::Flush(_) | Step::Inherit(..)) { SLOW_STEP } else { PAUSE_MAX };
         let request = AddedRequest::Junctions(JunctionRequest::Step(encode(&step)?));
         match spread::call(&self.namenode, &self.contact, request, within).await {
             Ok(AddedReply::Junctions(JunctionReply::Step(reply))) => decode(&reply),
@@ -183,14 +189,31 @@ impl Participant {
         Ok(inquiry)
     }
 
-    /// Tells the group the outcomes of all that it has prepared.
+    /// Tells the group the outcomes of all that it has prepared, and what has changed above its junctions.
     pub async fn finish(&self) -> Result<(), WireError> {
         let (namenode, group) = (&self.namenode, self.group);
         let inquiry = self.inquire().await?;
         namenode.leading()?;
         namenode.read_barrier().await?;
-        let outcomes = namenode.read_long(move |view| inquiry.answer(view, group)).await?;
-        self.ask(Step::Finish(outcomes)).await.map(drop)
+        if inquiry.awaits_gates {
+            let mut recall = Recall::new(namenode);
+            while !recall.shared(junctions::delegations).await? {}
+        }
+        let (policies, outcomes) =
+            namenode.read_long(move |view| Ok((inquiry.new_policies(view)?, inquiry.answer(view, group)?))).await?;
+        self.ask(Step::Finish(outcomes)).await?;
+        if policies.is_empty() { Ok(()) } else { self.send_policies().await }
+    }
+
+    /// Gives each of the group's junctions the present policy of its parent.
+    pub async fn send_policies(&self) -> Result<(), WireError> {
+        let _alone = self.namenode.transactions.sending_policies[self.group.index()].lock().await;
+        let inquiry = self.inquire().await?;
+        self.namenode.read_barrier().await?;
+        for (junction, policy) in self.namenode.read_long(move |view| inquiry.new_policies(view)).await? {
+            self.ask(Step::Inherit(junction, policy)).await?;
+        }
+        Ok(())
     }
 }
 

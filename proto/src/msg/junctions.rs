@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::msg::backup::BackupManifest;
 use crate::msg::groups::{GROUP_INODES, GroupId};
 use crate::msg::history::present;
+use crate::msg::policy::Policy;
 use crate::{Caller, InodeId, Name, Timestamp};
 
 pub const JUNCTIONS_MAX: usize = 1024;
@@ -136,6 +137,8 @@ pub struct Target {
     pub state: TargetState,
     /// The junction's absolute path when it was last added, attached or removed, cut at `limits::PATH_MAX`.
     pub path: Vec<u8>,
+    /// The parts of its policy that it does not inherit.
+    pub own_policy: Policy,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]

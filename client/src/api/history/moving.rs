@@ -116,6 +116,9 @@ impl Move<'_> {
             return Err(Error::new(
                 ErrorKind::WouldBlock,
                 "a client that may have changed the source did not flush in time",
+            )
+            .with_hint(
+                "`dfs clients` names it; if it was killed, an administrator must run `dfs clients --clear-losses`",
             ));
         }
         let [_, side] = dfs.load_sides(caller, Purpose::Copy, None, top.inode).await?;

@@ -1,7 +1,7 @@
 //! The checks of a rename that group 0 cannot make, because they concern the targets of the junctions that it moves.
 
 use dfs_proto::internal::groups::GroupId;
-use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, Name};
+use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name};
 
 use super::removal::WRITE;
 use crate::api::dfs::Dfs;
@@ -9,12 +9,16 @@ use crate::api::history::protection;
 use crate::error::{Error, Result};
 
 impl Dfs {
-    /// Whether the move of this entry to the directory `to` needs [`Dfs::require_movable`]. It sends no request.
-    pub(crate) fn may_move_junction(&self, (parent, name): (InodeId, &Name), to: InodeId) -> bool {
+    /// Whether the move of this entry needs [`Dfs::require_movable`]. It sends no request.
+    pub(crate) fn may_move_junction(&self, (parent, name): (InodeId, &Name)) -> bool {
         self.is_routing()
             && GroupId::of_inode(parent).is_first()
-            && (self.knows_groups() || parent != to)
-            && self.client.private.entry(parent, name).is_none_or(|attr| attr.kind == FileKind::Directory)
+            && self.client.private.entry(parent, name).is_none_or(|attr| self.may_hold_junction(&attr))
+    }
+
+    /// A directory with two links has no subdirectory.
+    fn may_hold_junction(&self, attr: &Attr) -> bool {
+        attr.kind == FileKind::Directory && (attr.nlink != 2 || self.may_be_stub(attr.inode))
     }
 
     pub(crate) async fn require_movable(
@@ -23,6 +27,7 @@ impl Dfs {
         (parent, name): (InodeId, &Name),
         to: InodeId,
     ) -> Result<()> {
+        // The first junction makes all sessions governed.
         if !self.knows_groups() && self.client.session(self.client.deadline()).await?.is_governed() {
             self.refresh_groups().await?;
         }
@@ -38,21 +43,22 @@ impl Dfs {
                     self.access(caller, target, WRITE).await?;
                 }
             }
-            // A directory with two links has no subdirectory.
-            None if moved.kind != FileKind::Directory || moved.nlink == 2 => return Ok(()),
+            None if !self.may_hold_junction(&moved) => return Ok(()),
             _ => {}
         }
-        let viewer = if self.is_confined().await? { caller.clone() } else { Caller::ROOT };
-        let junctions = unless_refused(self.junctions_below(&viewer, moved.inode).await)?.unwrap_or_default();
-        let targets: Vec<_> = junctions.iter().map(|junction| junction.id.target()).collect();
-        if !protection::of_files(self, &Caller::ROOT, &targets).await?.is_empty() {
+        if self.has_locked_junction(caller, moved.inode).await? {
             let text = "the directory contains locked files; `dfs retain list` shows them";
             return Err(Error::new(ErrorKind::NotPermitted, text));
         }
-        if parent == to || junctions.is_empty() {
-            return Ok(());
-        }
-        self.require_same_policy(&junctions, parent, to).await
+        Ok(())
+    }
+
+    /// Whether a junction at or below this entry of group 0 has a locked file.
+    pub(in crate::api) async fn has_locked_junction(&self, caller: &Caller, top: InodeId) -> Result<bool> {
+        let viewer = if self.is_confined().await? { caller.clone() } else { Caller::ROOT };
+        let junctions = unless_refused(self.junctions_below(&viewer, top).await)?.unwrap_or_default();
+        let targets: Vec<_> = junctions.iter().map(|junction| junction.id.target()).collect();
+        Ok(!protection::of_files(self, &Caller::ROOT, &targets).await?.is_empty())
     }
 }
 

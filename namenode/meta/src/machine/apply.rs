@@ -178,6 +178,7 @@ pub(crate) fn perform(
     feed::note_writers(tx, client.caller, op);
     locked::admit(tx, op, client.qualifier)?;
     junctions::admit(tx, op)?;
+    junctions::gates::save_former(tx, op)?;
     match op {
         Op::Make { parent, name, node, mode, exclusive, open, replication } => Make {
             parent: *parent,

@@ -18,6 +18,7 @@ pub mod snapshots;
 mod tests;
 pub mod trashed;
 
+use dfs_proto::internal::junctions::JunctionId;
 use dfs_proto::msg::policy::{GOVERNED_MAX, Policy, Quota};
 use dfs_proto::{ChunkId, ErrorKind, FileKind, InodeId, Name};
 use serde::{Deserialize, Serialize};
@@ -157,14 +158,26 @@ fn change(tx: &mut Tx<'_>, directory: InodeId, edit: impl FnOnce(&mut DomainRow)
     require_governable(tx.view(), directory)?;
     let mut new = rows::domain(tx.view(), directory)?.unwrap_or_default();
     let was_active = new.is_active();
-    edit(&mut new);
-    if !was_active && !new.is_active() {
-        return Ok(());
+    let mut target = rows::junctions::target(tx.view(), directory)?;
+    if let Some(target) = &target {
+        new.policy = target.own_policy.clone();
     }
-    reconfigure(tx, directory, |_, row| {
-        *row = new;
-        Ok(())
-    })
+    edit(&mut new);
+    if let Some(target) = &mut target {
+        target.own_policy = new.policy.clone();
+        new.policy = new.policy.or(&target.inherited.policy);
+    }
+    if was_active || new.is_active() {
+        reconfigure(tx, directory, |_, row| {
+            *row = new;
+            Ok(())
+        })?;
+    }
+    // `reconfigure` has saved the target's old policy for snapshots.
+    if let Some((junction, row)) = JunctionId::of_target(directory).zip(target) {
+        tx.put(rows::junctions::TargetRow::key(junction), &row)?;
+    }
+    Ok(())
 }
 
 /// Changes the settings of a governable directory, and starts the walk that applies them to its tree.

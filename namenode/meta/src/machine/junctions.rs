@@ -7,6 +7,7 @@ pub mod targets;
 
 use dfs_proto::internal::junctions::{JunctionId, TargetState};
 use dfs_proto::msg::meta::{Op, RenameMode};
+use dfs_proto::msg::policy::Policy;
 use dfs_proto::{ErrorKind, FileKind, InodeId, Name};
 
 use crate::machine::domain::Pending;
@@ -118,6 +119,15 @@ pub(crate) fn is_under_quota(view: &dyn View, directory: InodeId) -> Result<bool
         }
     }
     Ok(false)
+}
+
+/// The policy that applies in a directory. It follows the names too, and so does not wait for the walk of a large tree.
+pub(crate) fn policy_at(view: &dyn View, directory: InodeId) -> Result<Policy, Fault> {
+    let mut policy = Policy::default();
+    for above in links::path(view, directory)?.into_iter().flatten().map(|(above, _)| above).chain([directory]) {
+        policy = rows::domain(view, above)?.unwrap_or_default().policy.or(&policy);
+    }
+    Ok(policy)
 }
 
 /// Stores a new stub or target under a free name.

@@ -3,6 +3,7 @@
 pub mod outcomes;
 
 use dfs_proto::internal::junctions::JunctionId;
+use dfs_proto::msg::policy::Policy;
 use dfs_proto::{ErrorKind, InodeId, Name, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +14,7 @@ use crate::machine::command::Body;
 use crate::machine::history::{Flush, HistoryCommand, schedules};
 use crate::machine::junctions::spans::Span;
 use crate::machine::junctions::stubs::JunctionChange;
-use crate::machine::junctions::targets::Prepare;
+use crate::machine::junctions::targets::{self, Prepare};
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::state::rows::junctions::{TransactionId, TransactionsRow, transactions};
 use crate::state::view::{Fault, View};
@@ -45,6 +46,8 @@ pub enum TransactionCommand {
         name: Name,
         flush: Flush,
     },
+    /// Another group copies the policy of a junction's parent.
+    Inherit(JunctionId, Policy),
 }
 
 #[derive(Clone, PartialEq, Serialize, Deserialize, Debug)]
@@ -90,6 +93,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, command: &TransactionCommand) -> Result<(),
             commit(tx, decision)?;
         }
         TransactionCommand::Abort(id) => row.is_undecided &= row.last != *id,
+        TransactionCommand::Inherit(junction, policy) => targets::inherit(tx, *junction, policy)?,
         TransactionCommand::Finish(outcomes) => outcomes.apply(tx, &mut row)?,
         TransactionCommand::TakeScheduled { directory, name, flush } => {
             return schedules::take_due(tx, Some(*directory), name, *flush);

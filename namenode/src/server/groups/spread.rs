@@ -195,10 +195,12 @@ pub async fn to_all(namenode: &Arc<Namenode>) -> Result<Vec<Vec<NodeId>>, WireEr
 
 /// Waits until all groups have copied a change.
 pub async fn confirm(namenode: &Arc<Namenode>) -> Result<(), WireError> {
-    to_all(namenode).await.map(drop).map_err(|error| WireError {
-        message: format!("group 0 has made the change and keeps sending it, but it is not yet in force in {error}"),
-        ..error
-    })
+    to_all(namenode).await.map(drop).map_err(not_in_force)
+}
+
+pub fn not_in_force(error: WireError) -> WireError {
+    let message = format!("group 0 has made the change and keeps sending it, but it is not yet in force in {error}");
+    WireError { message, ..error }
 }
 
 /// Adds what depends on a datanode in the other groups.

@@ -15,7 +15,7 @@ use super::instant::{self, FLUSH_VALID};
 use super::{Step, StepReply, log};
 use crate::leader::Paused;
 use crate::namenode::Namenode;
-use crate::server::{backups, safe_mode, snapshots};
+use crate::server::{backups, policy, safe_mode, snapshots};
 
 const TERM_POLL: Duration = Duration::from_millis(200);
 
@@ -54,6 +54,10 @@ pub async fn answer(namenode: &Arc<Namenode>, step: Step) -> Result<StepReply, W
         Step::Resume(id) => {
             let _flushed = take(namenode, id).ok_or_else(forgotten)?;
             log(namenode, TransactionCommand::Resume(id), None).await?;
+        }
+        Step::Inherit(junction, inherited) => {
+            let (is_set, command) = (inherited.is_set(), TransactionCommand::Inherit(junction, inherited));
+            policy::change(namenode, junction.target(), is_set, command.into()).await?;
         }
         Step::Cancel(id) => drop(take(namenode, id)),
         Step::Inquire => return namenode.read_long(Inquiry::read).await.map(StepReply::Inquiry),

@@ -69,8 +69,6 @@ pub struct Contents {
     pub junctions: Vec<RemovedJunction>,
     /// The junctions that have a name but no open directory, each with its remedy.
     pub broken: Vec<(DfsPath, String)>,
-    /// Whether the trash of a group other than group 0 is included.
-    pub spans_groups: bool,
     /// The directories of the junctions that have a name.
     attached: HashSet<InodeId>,
     /// Why the entries of a metadata group are missing.
@@ -139,7 +137,6 @@ impl Contents {
                 }
                 junctions => junctions?,
             };
-            rest.spans_groups = true;
             for entry in junctions {
                 let (fault, Entry { id, path, state }) = (entry.fault(), entry);
                 match state {

@@ -1,7 +1,7 @@
 //! Moves entries of the trash back, and reports what a restored tree lacks.
 
 use dfs_client::internal::files::reserved::S3_HISTORY;
-use dfs_client::internal::{ClusterTime, groups, junctions};
+use dfs_client::internal::{groups, junctions};
 use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::meta::RenameMode;
 use dfs_proto::trash::internal::{History, REPORT_XATTR, Report};
@@ -142,13 +142,6 @@ async fn restore(
         let is_filled = |above: &DfsPath| plan.directories.iter().any(|filled| filled.path.names() == above.names());
         let broken = contents.broken.iter().filter(|(it, _)| it.split().is_some_and(|(above, _)| is_filled(&above)));
         plan.failures.extend(broken.map(|(junction, fault)| Failure::failed(fault).at(junction)));
-        if contents.spans_groups
-            && ClusterTime::read(&remote.dfs).await?.since(plan.span.first).as_secs() >= EMPTY_JUNCTION_KEPT_S
-        {
-            context.out.note(
-                "the trash keeps an empty junction for only two minutes; if this tree had one, run `dfs junction add`",
-            );
-        }
     }
     for failure in std::mem::take(&mut plan.failures) {
         is_complete = false;
@@ -171,9 +164,6 @@ async fn restore(
     let but = if is_complete { "" } else { "; the restore is incomplete" };
     context.out.say(format!("{path}: restored {}, {}{but}", plural(count, "entry"), units::human(bytes)))
 }
-
-/// After this time, a group deletes a removed junction that has nothing in the trash.
-const EMPTY_JUNCTION_KEPT_S: u64 = 120;
 
 /// The restore of one operand.
 struct Plan<'a> {

@@ -19,8 +19,17 @@ pub(super) async fn obstacles(dfs: &Dfs, caller: &Caller, differences: &[Differe
         changed.extend(before.as_ref().filter(|it| *kind != DiffKind::Changed || it.attr.kind == FileKind::File));
     }
     let inodes: Vec<_> = changed.iter().map(|entry| present(entry.attr.inode)).collect();
-    let locked = protection::of_files(dfs, caller, &inodes).await?;
-    Ok(changed.into_iter().filter(|entry| locked.contains_key(&present(entry.attr.inode))).cloned().collect())
+    let mut locked: HashSet<_> = protection::of_files(dfs, caller, &inodes).await?.into_keys().collect();
+    for Difference { kind, before, .. } in differences {
+        if let (DiffKind::Renamed, Some(TreeEntry { attr, .. })) = (kind, before)
+            && attr.kind == FileKind::Directory
+            && dfs.knows_groups()
+            && dfs.has_locked_junction(caller, present(attr.inode)).await?
+        {
+            locked.insert(present(attr.inode));
+        }
+    }
+    Ok(changed.into_iter().filter(|entry| locked.contains(&present(entry.attr.inode))).cloned().collect())
 }
 
 impl Restore {

@@ -6,7 +6,6 @@ use dfs_proto::{Caller, ErrorKind, FileKind, InodeId};
 
 use crate::api::dfs::Dfs;
 use crate::api::history::pairing::Side;
-use crate::api::junctions::is_junction;
 use crate::error::{Result, unexpected_answer};
 
 /// A policy returns as soon as its directory exists, so that it applies to the files. A quota returns last, because the
@@ -61,11 +60,6 @@ impl<'a> Settings<'a> {
                 own.extract_if(.., |(_, entry)| self.dfs.local(entry.attr.inode).group_id() != dfs.group_id());
             self.incomplete.extend(foreign.map(|(_, entry)| entry.path.clone()));
             self.send_to(dfs, &own, with_quota).await?;
-            for (target, _) in own {
-                if is_junction(self.dfs, target) {
-                    self.dfs.mark_restored_policy(target).await?;
-                }
-            }
         }
         Ok(())
     }

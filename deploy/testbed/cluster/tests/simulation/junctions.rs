@@ -338,18 +338,35 @@ fn a_junction_never_keeps_the_policy_of_its_old_place() {
         let moved = async |from, text: &str| {
             other.rename(&ROOT, from, &name(text), safe, &name(text), RenameMode::Replace).await
         };
-        ensure!(kind(moved(InodeId::ROOT, "top").await) == Some(ErrorKind::NotSupported));
         dfs.set_policy(top, policy(Some(1))).await?;
-        ensure!(kind(moved(top, "j").await) == Some(ErrorKind::NotSupported));
-
         let empty = add(dfs, top, "empty").await?;
         dfs.rmdir(&ROOT, top, &name("empty")).await?;
         junctions::attach(dfs, &ROOT, safe, &name("empty"), empty).await?;
         ensure!(dfs.governance(empty).await?.policy == policy(Some(3)));
 
-        moved(InodeId::ROOT, "top").await?;
-        dfs.set_policy(top, policy(None)).await?;
-        ensure!(dfs.governance(junction).await?.policy == policy(Some(3)));
+        tokio::try_join!(moved(top, "j"), dfs.set_policy(safe, policy(Some(2))))?;
+        let has_policy = async || Ok(dfs.resolve(&ROOT, "/safe/j/d/in").await?.replication == 2);
+        crate::groups::until("the file has the new policy", has_policy).await?;
+        ensure!(dfs.governance(junction).await?.policy == policy(Some(2)));
+        Ok(())
+    });
+}
+
+#[test]
+fn neither_a_new_client_nor_a_restore_renames_a_directory_above_a_locked_file() {
+    run(async |bed, dfs, top, _| {
+        let above = dfs.mkdir_all(&ROOT, "/top/above", 0o777).await?.inode;
+        dfs.rename(&ROOT, top, &name("j"), above, &name("j"), RenameMode::Replace).await?;
+        let then = dfs.snapshot_directory(&ROOT, top, &name("s")).await?.root();
+        dfs.rename(&ROOT, top, &name("above"), top, &name("k"), RenameMode::Replace).await?;
+        let (file, change) = (dfs.resolve(&ROOT, "/top/k/j/d/in").await?.inode, FileChange::Hold("case".into()));
+        protection::change(dfs, &ROOT, ProtectionChange::File { file, change }).await?;
+        let new = bed.client(5, false, false).await?;
+        let refusals = [
+            kind(dfs.prepare_restore(&ROOT, then, b"/top").await),
+            kind(new.rename(&ROOT, InodeId::ROOT, &name("top"), InodeId::ROOT, &name("x"), RenameMode::Replace).await),
+        ];
+        ensure!(refusals == [Some(ErrorKind::NotPermitted); 2], "{refusals:?}");
         Ok(())
     });
 }

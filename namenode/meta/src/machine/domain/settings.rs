@@ -53,6 +53,7 @@ impl rows::Row for Settings {
 impl Settings {
     fn of(view: &dyn View, directory: InodeId) -> Result<Settings, Fault> {
         let (quota, policy) = rows::domain(view, directory)?.map(|row| (row.quota, row.policy)).unwrap_or_default();
+        let policy = rows::junctions::target(view, directory)?.map_or(policy, |row| row.own_policy);
         let owners = rows::owners::all_limits(view, directory)?;
         let lock = rows::get(view, &ScheduleLockRow::key(directory))?.map(|row| row.0);
         Ok(Settings { quota, policy, schedule: rows::get(view, &ScheduleRow::key(directory))?, owners, lock })

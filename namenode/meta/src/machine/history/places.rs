@@ -73,13 +73,16 @@ pub(crate) fn require_reached_then(view: &dyn View, caller: &Caller, inode: Inod
         return Ok(());
     }
     let viewer = Viewer { root: InodeId::ROOT, caller };
+    let must_wait = std::cell::Cell::new(false);
     let is_open_root = |root: InodeId| -> Result<bool, Fault> {
         if !past.is_root(root)? {
             return Ok(false);
         }
         let is_owner = || Ok(rows::inode(&past, root)?.is_some_and(|row| permission::owns(&row, caller)));
         let path = links::path(&past, root)?.unwrap_or_default();
-        if !gates::admitted(view, caller, path.get(1).map_or(root, |(top, _)| *top), past.snapshot())? {
+        let top = path.get(1).map_or(root, |(top, _)| *top);
+        must_wait.set(gates::are_unknown(view, top, past.snapshot())?);
+        if must_wait.get() || !gates::admitted(view, caller, top, past.snapshot())? {
             return is_owner();
         }
         for (above, _) in path {
@@ -94,6 +97,9 @@ pub(crate) fn require_reached_then(view: &dyn View, caller: &Caller, inode: Inod
     };
     match is_open_root(own)? || past.lies_below(own, &is_open_root)? {
         true => Ok(()),
+        false if must_wait.get() => {
+            Err(refuse(ErrorKind::Unavailable, "metadata group 0 has not yet reported who may read this snapshot"))
+        }
         false => {
             Err(refuse(ErrorKind::AccessDenied, "the caller could not reach the directory when the snapshot was taken"))
         }

@@ -1,13 +1,15 @@
 //! Applies `private-history` to the directories above a junction. `consistency/groups.md`, section 18.10.
 
 use dfs_proto::internal::junctions::JunctionId;
+use dfs_proto::msg::meta::Op;
 use dfs_proto::{Caller, InodeId, SnapshotId, Timestamp, XattrKinds};
+use serde::{Deserialize, Serialize};
 
-use crate::machine::links;
 use crate::machine::permission::{self, EXECUTE};
 use crate::machine::tx::Tx;
+use crate::machine::{groups, links};
 use crate::state::acl::Which;
-use crate::state::rows::junctions::{Gate, GatesRow};
+use crate::state::rows::junctions::{FormerGatesRow, Gate, GatesRow};
 use crate::state::rows::{self, InodeRow, XattrRow};
 use crate::state::view::{Fault, Overlay, Table, View};
 
@@ -20,35 +22,116 @@ const FIXED_BYTES: usize = 20;
 
 const NO_END: SnapshotId = SnapshotId(u64::MAX);
 
+/// What group 0 tells a target about its gates.
+#[derive(Clone, PartialEq, Serialize, Deserialize, Debug, Default)]
+pub(crate) struct Update {
+    present: Vec<Gate>,
+    /// The gates that have ended since the last update.
+    former: Vec<Gate>,
+    /// The number of the last of those.
+    pub number: Option<u64>,
+}
+
+impl Update {
+    /// `seen` is the last number that the target has applied.
+    pub fn read(view: &dyn View, junction: JunctionId, seen: u64) -> Result<Update, Fault> {
+        let present = above(view, junction)?;
+        let FormerGatesRow(mut former) = rows::get(view, &FormerGatesRow::key(junction))?.unwrap_or_default();
+        let is_restored = former.last().is_some_and(|(number, _)| *number < seen);
+        former.retain(|(number, gate)| (is_restored || *number > seen) && !present.contains(gate));
+        let number = former.last().map(|(number, _)| *number);
+        let former: Vec<_> = former.into_iter().map(|(_, gate)| gate).collect();
+        let former = if fit(present.iter().chain(&former)) { former } else { vec![Gate::default()] };
+        Ok(Update { present, former, number })
+    }
+}
+
+fn fit<'a>(gates: impl IntoIterator<Item = &'a Gate>) -> bool {
+    let bytes = |gate: &Gate| FIXED_BYTES + gate.acl.as_ref().map_or(0, |acl| acl.value.as_bytes().len());
+    gates.into_iter().map(bytes).sum::<usize>() <= BYTES_MAX
+}
+
+fn is_gate(row: &InodeRow) -> bool {
+    row.mode & 0o111 != 0o111 || row.xattrs.contains(XattrKinds::ACCESS_ACL)
+}
+
 /// In group 0: the present gates of a junction.
-pub(crate) fn above(view: &dyn View, junction: JunctionId) -> Result<Vec<Gate>, Fault> {
-    let (mut gates, mut bytes) = (Vec::new(), 0);
+fn above(view: &dyn View, junction: JunctionId) -> Result<Vec<Gate>, Fault> {
+    let mut gates = Vec::new();
     for (directory, _) in links::path(view, junction.stub())?.unwrap_or_default() {
-        let Some(InodeRow { mode, uid, gid, .. }) = rows::inode(view, directory)? else { continue };
+        let Some(InodeRow { mode, uid, gid, .. }) = rows::inode(view, directory)?.filter(is_gate) else { continue };
         let gate = Gate { mode, uid, gid, acl: rows::xattr(view, directory, &Which::Access.name()?)? };
-        if (mode & 0o111 != 0o111 || gate.acl.is_some()) && !gates.contains(&gate) {
-            bytes += FIXED_BYTES + gate.acl.as_ref().map_or(0, |acl| acl.value.as_bytes().len());
+        if !gates.contains(&gate) {
             gates.push(gate);
         }
     }
-    Ok(if bytes > BYTES_MAX { vec![Gate::default()] } else { gates })
+    Ok(if fit(&gates) { gates } else { vec![Gate::default()] })
 }
 
-/// Both the old and the new gates apply to the snapshots after `gated`, because the time of the change is unknown.
-pub(crate) fn record(tx: &mut Tx<'_>, junction: JunctionId, present: &[Gate], gated: SnapshotId) -> Result<(), Fault> {
+/// Precedes every operation, and saves the gates that it may end.
+pub(crate) fn save_former(tx: &mut Tx<'_>, op: &Op) -> Result<(), Fault> {
+    if !tx.has_transactions || !groups::group_of(&tx.totals).is_first() {
+        return Ok(());
+    }
+    let directories = match op {
+        Op::SetAttr { inode, .. } | Op::SetXattr { inode, .. } | Op::RemoveXattr { inode, .. } => {
+            let row = rows::inode(tx.view(), *inode)?;
+            [row.filter(|row| row.is_directory() && is_gate(row)).map(|_| *inode), None]
+        }
+        Op::Rename { from_parent, from_name, to_parent, to_name, .. } if from_parent != to_parent => [
+            super::directory_named(tx.view(), *from_parent, from_name)?,
+            super::directory_named(tx.view(), *to_parent, to_name)?,
+        ],
+        _ => return Ok(()),
+    };
+    for directory in directories.into_iter().flatten() {
+        for junction in super::below(tx.view(), directory)? {
+            let (key, present) = (FormerGatesRow::key(junction), above(tx.view(), junction)?);
+            if !present.is_empty() {
+                let row = with_gates(tx.get(&key)?.unwrap_or_default(), present, tx.now);
+                tx.put(key, &row)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The numbers follow the time, so that a restored group 0 does not repeat them.
+fn with_gates(FormerGatesRow(mut all): FormerGatesRow, gates: Vec<Gate>, now: Timestamp) -> FormerGatesRow {
+    let number = all.last().map_or(1, |(last, _)| last + 1).max(now.as_millis().max(0) as u64);
+    all.retain(|(_, gate)| !gates.contains(gate));
+    all.extend(gates.into_iter().map(|gate| (number, gate)));
+    let mut dropped = None;
+    while !fit(all.iter().map(|(_, gate)| gate)) {
+        dropped = Some((all.remove(0).0, Gate::default()));
+    }
+    FormerGatesRow(dropped.into_iter().chain(all).collect())
+}
+
+/// All old and new gates apply to the snapshots after `gated`, because the times of the changes are unknown.
+pub(crate) fn record(tx: &mut Tx<'_>, junction: JunctionId, update: &Update, gated: SnapshotId) -> Result<(), Fault> {
+    let Update { present, former, .. } = update;
     let GatesRow(old) = tx.get(&GatesRow::key(junction))?.unwrap_or_default();
     let (current, mut gates): (Vec<_>, Vec<_>) = old.into_iter().partition(|(.., last)| *last == NO_END);
-    if current.iter().map(|(gate, ..)| gate).eq(present) {
+    if former.is_empty() && current.iter().map(|(gate, ..)| gate).eq(present) {
         return Ok(());
     }
     let (newest, live) = (tx.snapshots.map_or(SnapshotId(0), |row| row.last), rows::snapshots(tx.view())?);
     gates.extend(current.into_iter().map(|(gate, first, _)| (gate, first, newest)));
+    gates.extend(former.iter().map(|gate| (gate.clone(), SnapshotId(gated.0 + 1), newest)));
     gates.retain(|(_, first, last)| live.iter().any(|(snapshot, _)| (first..=last).contains(&snapshot)));
     if gates.len() > ENDED_MAX {
         gates = vec![(Gate::default(), SnapshotId(0), newest)];
     }
     gates.extend(present.iter().map(|gate| (gate.clone(), SnapshotId(gated.0 + 1), NO_END)));
     tx.put(GatesRow::key(junction), &GatesRow(gates))
+}
+
+/// Whether group 0 has yet to report the gates that this directory had when the snapshot was taken.
+pub(crate) fn are_unknown(view: &dyn View, directory: InodeId, at: SnapshotId) -> Result<bool, Fault> {
+    Ok(JunctionId::of_target(directory).is_some()
+        && rows::junctions::transactions(view)?.is_some_and(|row| at > row.gated)
+        && rows::junctions::span(view, at)?.is_none())
 }
 
 /// Whether the caller could reach this directory from group 0 when the snapshot was taken. Only a target has gates. For a

@@ -10,9 +10,9 @@ use super::targets::{NewTarget, Prepare, TargetChange};
 use crate::machine::history::places::joined;
 use crate::machine::ops::{rmdir, trash};
 use crate::machine::tx::{Failure, Tx, refuse, settle};
-use crate::machine::{domain, links, permission, private, removal, transactions, tree};
+use crate::machine::{links, permission, private, removal, transactions, tree};
 use crate::state::acl::Which;
-use crate::state::rows::junctions::MarksRow;
+use crate::state::rows::junctions::{FormerGatesRow, MarksRow};
 use crate::state::rows::{self, InodeRow};
 use crate::state::view::{Fault, View};
 
@@ -82,7 +82,7 @@ impl JunctionChange {
             Action::Add { mode, umask, .. } => {
                 let (gid, mode) = permission::of_new(&directory, caller, mode, true);
                 let default_acl = rows::xattr(view, parent, &Which::Default.name()?)?.map(|row| row.value);
-                let policy = domain::policy_of(view, parent)?;
+                let policy = super::policy_at(view, parent)?;
                 TargetChange::Create(NewTarget { uid: caller.uid, gid, mode, umask, default_acl, policy })
             }
             Action::Attach { .. } => TargetChange::Reopen,
@@ -129,6 +129,7 @@ impl JunctionChange {
             Action::Remove => {
                 let (entry, row) = (tree::entry(tx.view(), parent, &name)?, tree::existing(tx.view(), stub)?);
                 tree::remove(tx, parent, &name, &entry, tx.now)?;
+                tx.delete(FormerGatesRow::key(self.junction));
                 return Ok(rmdir::forget_directory(tx, stub, &row)?);
             }
             Action::Add { mark, .. } => {

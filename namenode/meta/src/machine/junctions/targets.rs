@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::machine::domain::{self, Check, DomainCommand};
 use crate::machine::history::{snapshottable, tombstones};
-use crate::machine::ops::{rmdir, trash};
+use crate::machine::ops::rmdir;
 use crate::machine::tx::{Failure, Tx, refuse, settle};
 use crate::machine::{groups, private, transactions, tree, xattrs};
 use crate::state::acl::Acl;
@@ -67,6 +67,7 @@ impl Prepare {
             Some(old) if old.transaction >= transaction => return Err(transactions::overtaken()),
             _ => private::require_shared(tx.view(), self.directory())?,
         }
+        let (own_policy, inherited) = old.clone().map(|old| (old.own_policy, old.inherited)).unwrap_or_default();
         let state = match (&self.change, old) {
             (TargetChange::Create(new), None) => create(tx, junction, new).map(|()| TargetState::Opening)?,
             (TargetChange::Create(_), Some(_)) => return Err(transactions::overtaken()),
@@ -85,8 +86,18 @@ impl Prepare {
                 require_removable(tx, target, *owner).map(|()| TargetState::Closing)?
             }
         };
-        Ok(tx.put(TargetRow::key(junction), &TargetRow { state, transaction, path: self.path.clone() })?)
+        let row = TargetRow { state, transaction, path: self.path.clone(), own_policy, inherited };
+        tx.put(TargetRow::key(junction), &row)?;
+        if let TargetChange::Create(new) = &self.change { inherit(tx, junction, &new.policy) } else { Ok(()) }
     }
+}
+
+/// Gives a target the policy of its stub's directory.
+pub(crate) fn inherit(tx: &mut Tx<'_>, junction: JunctionId, policy: &Policy) -> Result<(), Failure> {
+    let mut row = tx.get(&TargetRow::key(junction))?.ok_or_else(|| missing(junction))?;
+    row.inherited.policy = policy.clone();
+    tx.put(TargetRow::key(junction), &row)?;
+    domain::apply(tx, &DomainCommand::SetPolicy { directory: junction.target(), policy: row.own_policy }).map(drop)
 }
 
 pub(super) fn missing(junction: JunctionId) -> Failure {
@@ -108,8 +119,7 @@ fn create(tx: &mut Tx<'_>, junction: JunctionId, new: &NewTarget) -> Result<(), 
         xattrs::inherit_acl(tx, directory, &mut row, new.mode, &default)?;
     }
     super::insert(tx, (InodeId::ROOT, &name), directory, &row)?;
-    domain::settle(tx, Check::Never)?;
-    domain::apply(tx, &DomainCommand::SetPolicy { directory, policy: new.policy.clone() }).map(drop)
+    domain::settle(tx, Check::Never)
 }
 
 fn require_removable(tx: &Tx<'_>, target: InodeId, owner: Option<u32>) -> Result<(), Failure> {
@@ -142,7 +152,7 @@ fn is_in_use(tx: &Tx<'_>, target: InodeId) -> Result<bool, Fault> {
 /// Deletes a removed target once neither the trash nor a snapshot of its own needs it.
 pub(crate) fn purge(tx: &mut Tx<'_>, junction: JunctionId, row: &TargetRow) -> Result<(), Failure> {
     let (TargetState::Removed(since), target) = (row.state, junction.target()) else { return Ok(()) };
-    let trash_s = if trash::has_kept_entries(tx, target)? { tx.trash.map_or(0, |row| row.wanted.keep_s) } else { 0 };
+    let trash_s = tx.trash.map_or(0, |row| row.wanted.keep_s);
     if tx.now.secs < since.secs.saturating_add_unsigned(KEPT_MIN_S + trash_s)
         || tombstones::is_needed(tx.view(), target)?
         || is_in_use(tx, target)?

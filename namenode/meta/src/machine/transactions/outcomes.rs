@@ -4,12 +4,15 @@ use std::collections::BTreeMap;
 
 use dfs_proto::SnapshotId;
 use dfs_proto::internal::groups::GroupId;
-use dfs_proto::internal::junctions::JunctionId;
+use dfs_proto::internal::junctions::{JunctionId, TargetState};
+use dfs_proto::msg::policy::Policy;
+use dfs_proto::settings::Setting;
 use serde::{Deserialize, Serialize};
 
-use crate::machine::junctions::{gates, spans, targets};
+use crate::machine::junctions::{gates, policy_at, spans, targets};
+use crate::machine::links;
 use crate::machine::tx::{Failure, Tx};
-use crate::state::rows::junctions::{self, Gate, TransactionId, TransactionsRow};
+use crate::state::rows::junctions::{self, Inherited, TargetRow, TransactionId, TransactionsRow};
 use crate::state::rows::{self, protection};
 use crate::state::view::{Fault, View};
 
@@ -23,6 +26,9 @@ pub struct Inquiry {
     pub newest: TransactionId,
     prepared: Vec<(JunctionId, TransactionId)>,
     parts: Vec<(SnapshotId, TransactionId)>,
+    inherited: BTreeMap<JunctionId, Inherited>,
+    /// A snapshot awaits its gates, so group 0 must first recall the delegations that can hide a change of them.
+    pub awaits_gates: bool,
     last_snapshot: SnapshotId,
 }
 
@@ -32,7 +38,7 @@ pub struct Outcomes {
     targets: Vec<(JunctionId, TransactionId, bool)>,
     dropped: Vec<(SnapshotId, TransactionId)>,
     has_compliance_locks: bool,
-    gates: BTreeMap<JunctionId, Vec<Gate>>,
+    gates: BTreeMap<JunctionId, gates::Update>,
     last_snapshot: SnapshotId,
 }
 
@@ -40,13 +46,30 @@ impl Inquiry {
     pub fn read(view: &dyn View) -> Result<Inquiry, Fault> {
         let targets = junctions::targets(view)?;
         let newest = targets.iter().map(|(_, row)| row.transaction).max().unwrap_or_default();
+        let open = targets.iter().filter(|(_, row)| !matches!(row.state, TargetState::Removed(_)));
+        let inherited = open.map(|(junction, row)| (*junction, row.inherited.clone())).collect();
+        let last_snapshot = rows::snapshots_row(view)?.map_or(SnapshotId(0), |row| row.last);
+        let has_new = junctions::transactions(view)?.is_some_and(|row| row.gated < last_snapshot);
         let prepared = targets.into_iter().filter(|(_, row)| row.is_prepared());
         Ok(Inquiry {
             newest,
             prepared: prepared.map(|(junction, row)| (junction, row.transaction)).collect(),
             parts: junctions::spans(view)?.into_iter().map(|(number, row)| (number, row.transaction)).collect(),
-            last_snapshot: rows::snapshots_row(view)?.map_or(SnapshotId(0), |row| row.last),
+            inherited,
+            awaits_gates: has_new && rows::setting(view, Setting::PrivateHistory)? != 0,
+            last_snapshot,
         })
+    }
+
+    /// In group 0: the junctions whose targets must inherit another policy.
+    pub fn new_policies(&self, view: &dyn View) -> Result<Vec<(JunctionId, Policy)>, Fault> {
+        let mut found = Vec::new();
+        for (junction, inherited) in &self.inherited {
+            let Some((parent, _)) = links::first_name(view, junction.stub())? else { continue };
+            let policy = policy_at(view, parent)?;
+            found.extend((policy != inherited.policy).then_some((*junction, policy)));
+        }
+        Ok(found)
     }
 
     /// Group 0 must have passed a read barrier after it got the inquiry.
@@ -59,9 +82,10 @@ impl Inquiry {
             }
         }
         for junction in stubs.iter().filter(|junction| junction.group() == group) {
-            gates.insert(*junction, gates::above(view, *junction)?);
+            let seen = self.inherited.get(junction).map_or(0, |inherited| inherited.former_gates);
+            gates.insert(*junction, gates::Update::read(view, *junction, seen)?);
         }
-        gates.retain(|_, gates| !gates.is_empty());
+        gates.retain(|_, update| *update != gates::Update::default());
         let decided = self.prepared.into_iter().filter(|(_, id)| Some(*id) != undecided);
         Ok(Outcomes {
             targets: decided.map(|(junction, id)| (junction, id, stubs.contains(&junction))).collect(),
@@ -81,8 +105,13 @@ impl Outcomes {
         for &(number, id) in &self.dropped {
             spans::drop_part(tx, number, id)?;
         }
-        for (junction, target) in junctions::targets(tx.view())? {
-            gates::record(tx, junction, self.gates.get(&junction).map_or(&[], Vec::as_slice), row.gated)?;
+        for (junction, mut target) in junctions::targets(tx.view())? {
+            let update = self.gates.get(&junction).cloned().unwrap_or_default();
+            gates::record(tx, junction, &update, row.gated)?;
+            if let Some(number) = update.number {
+                target.inherited.former_gates = number;
+                tx.put(TargetRow::key(junction), &target)?;
+            }
             targets::purge(tx, junction, &target)?;
         }
         (row.has_compliance_locks, row.gated) = (self.has_compliance_locks, self.last_snapshot);

@@ -403,3 +403,37 @@ fn a_restored_group_0_attaches_a_target_although_its_clock_is_behind() {
     pair.run(&pair.change(junction, Action::Attach { parent: ROOT, name: name("found") })).unwrap();
     assert_eq!(pair.first.lookup(ROOT, "found").unwrap().inode, junction.stub());
 }
+
+#[test]
+fn an_empty_junction_stays_as_long_as_the_trash_keeps_its_parent() {
+    let (mut pair, junction) = Pair::with_junction();
+    pair.second.apply(Body::SetTrash(Trash { keep_s: 50, min_age_s: 0 })).unwrap();
+    pair.run(&pair.change(junction, Action::Remove)).unwrap();
+    for (seconds, stays) in [(160, true), (20, false)] {
+        (0..seconds).for_each(|_| pair.finish());
+        assert_eq!(pair.state(junction).is_some(), stays);
+    }
+}
+
+#[test]
+fn a_gate_that_many_later_ones_have_displaced_still_protects_its_snapshot() {
+    let (mut pair, junction) = Pair::with_junction();
+    pair.second.create(junction.target(), "f");
+    pair.first.chmod(pair.teams, 0o700).unwrap();
+    let mut refusals = Vec::new();
+    for (text, changes) in [("closed", 100), ("open", 0)] {
+        pair.second.become_root();
+        pair.second.apply(take(junction.target(), text)).unwrap();
+        for gid in 100..100 + changes {
+            pair.first
+                .set_attr(pair.teams, SetAttr { mode: Some(0o705), gid: Some(gid), ..SetAttr::default() })
+                .unwrap();
+        }
+        let then = junction.target().in_snapshot(rows::snapshots_row(&pair.second.state).unwrap().unwrap().last);
+        pair.second.become_user(5, 5);
+        assert_eq!(kind_of(pair.second.lookup(then, "f")), Some(ErrorKind::Unavailable));
+        pair.finish();
+        refusals.push(kind_of(pair.second.lookup(then, "f")));
+    }
+    assert_eq!(refusals, [Some(ErrorKind::AccessDenied), None]);
+}

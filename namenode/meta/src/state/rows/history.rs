@@ -23,6 +23,7 @@ pub(super) const PINNED: u8 = 11;
 pub(super) const TARGET: u8 = 12;
 pub(super) const SPAN: u8 = 13;
 pub(super) const GATES: u8 = 14;
+pub(super) const FORMER_GATES: u8 = 15;
 
 pub(super) fn key_of<R: Row>(kind: u8, number: u64, rest: &[u8]) -> Key<R> {
     Key::new([&[kind][..], &number.to_be_bytes(), rest].concat())

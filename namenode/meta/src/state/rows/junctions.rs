@@ -2,10 +2,11 @@
 
 use dfs_proto::internal::groups::{GROUP_INODES, GroupId};
 use dfs_proto::internal::junctions::{JunctionId, TargetState};
+use dfs_proto::msg::policy::Policy;
 use dfs_proto::{InodeId, SnapshotId};
 use serde::{Deserialize, Serialize};
 
-use super::history::{GATES, SPAN, TARGET, all, key_of};
+use super::history::{FORMER_GATES, GATES, SPAN, TARGET, all, key_of};
 use super::{InodeRow, Key, Row, XattrRow, get};
 use crate::state::view::{Fault, Table, View};
 
@@ -63,6 +64,17 @@ pub struct TargetRow {
     /// The latest transaction that prepared the target.
     pub transaction: TransactionId,
     pub path: Vec<u8>,
+    /// What was set on the junction itself. The target's domain has this policy, completed by the inherited one.
+    pub own_policy: Policy,
+    pub inherited: Inherited,
+}
+
+/// What a target has copied from the directories above its stub.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
+pub struct Inherited {
+    pub policy: Policy,
+    /// The highest number in the junction's `FormerGatesRow` that the target has applied.
+    pub former_gates: u64,
 }
 
 impl Row for TargetRow {
@@ -120,6 +132,20 @@ impl Row for GatesRow {
 impl GatesRow {
     pub fn key(junction: JunctionId) -> Key<GatesRow> {
         key_of(GATES, junction.0, &[])
+    }
+}
+
+/// In group 0: the gates that a junction had before its latest changes, each with an increasing number.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
+pub struct FormerGatesRow(pub Vec<(u64, Gate)>);
+
+impl Row for FormerGatesRow {
+    const TABLE: Table = Table::History;
+}
+
+impl FormerGatesRow {
+    pub fn key(junction: JunctionId) -> Key<FormerGatesRow> {
+        key_of(FORMER_GATES, junction.0, &[])
     }
 }
 

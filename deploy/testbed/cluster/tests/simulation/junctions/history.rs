@@ -171,3 +171,32 @@ fn root_restores_a_removed_junction_from_its_own_snapshot() {
         Ok(())
     });
 }
+
+#[test]
+fn a_snapshot_stays_private_if_its_junction_was_closed_for_only_a_moment() {
+    run(async |bed, dfs, top, junction| {
+        dfs.set_setting(Setting::PrivateHistory, 1).await?;
+        let closed = dfs.mkdir_all(&ROOT, "/closed", 0o700).await?.inode;
+        let (mount, j) = (bed.client(5, true, true).await?, &name("j"));
+        let mut refusals = Vec::new();
+        for case in ["open", "chmod", "delegated", "moved", "open again"] {
+            tokio::time::sleep(std::time::Duration::from_secs(3)).await;
+            for number in 0..if case == "delegated" { 100 } else { 0 } {
+                mount.mkdir_all(&ROOT, format!("/top/{number}"), 0o755).await?;
+            }
+            let change = async |mode, from, to| match case {
+                "chmod" => chmod(dfs, top, mode).await,
+                "delegated" => chmod(&mount, top, mode).await,
+                "moved" => Ok(dfs.rename(&ROOT, from, j, to, j, RenameMode::Replace).await.map(drop)?),
+                _ => Ok(()),
+            };
+            change(0o700, top, closed).await?;
+            let then = dfs.snapshot_directory(&ROOT, junction, &name(case)).await?.root();
+            change(0o755, closed, top).await?;
+            refusals.push(kind(dfs.lookup(&USER, then, &name("d")).await));
+        }
+        let denied = Some(ErrorKind::AccessDenied);
+        ensure!(refusals == [None, denied, denied, denied, None], "{refusals:?}");
+        Ok(())
+    });
+}

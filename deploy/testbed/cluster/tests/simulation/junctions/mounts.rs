@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use dfs_client::internal::restart::{self, SavedClient, SavedHandle};
-use dfs_client::internal::{MountInfo, abandon_pending, activity, loss_summary, serve_mount};
-use dfs_client::{ErrorKind, InodeId, LockClaim, LockMode, LockOwner, LockRange, LockSpace, OpenMode, Options};
+use dfs_client::internal::{MountInfo, abandon_pending, activity, groups, loss_summary, lost_changes, serve_mount};
+use dfs_client::{Dfs, ErrorKind, InodeId, LockClaim, LockMode, LockOwner, LockRange, LockSpace, OpenMode, Options};
 
 use super::{INSIDE, ROOT, add, chmod, kind, name, run};
 use crate::bed::ip;
@@ -17,6 +17,11 @@ const CLAIM: LockClaim = LockClaim { owner: OWNER, range: LockRange::ALL, mode: 
 
 fn options() -> Options {
     Options { remember: true, write_behind: true, ..Options::default() }
+}
+
+fn as_mount(dfs: &Dfs) {
+    let holds_locks = Box::new(|| false);
+    serve_mount(dfs, MountInfo { root: InodeId::ROOT, mountpoint: "/mnt".into(), recovery: None, holds_locks });
 }
 
 #[test]
@@ -81,15 +86,7 @@ fn a_silent_group_fills_only_its_share_of_the_write_buffer_and_its_loss_is_repor
     run(async |bed, _, _, _| {
         let options = Options { dirty_max_bytes: 8 << 20, op_deadline: Duration::from_secs(3), ..Options::default() };
         let dfs = bed.client_with(5, 205, options).await?;
-        serve_mount(
-            &dfs,
-            MountInfo {
-                root: InodeId::ROOT,
-                mountpoint: "/mnt".into(),
-                recovery: None,
-                holds_locks: Box::new(|| false),
-            },
-        );
+        as_mount(&dfs);
         activity::track(&dfs);
         let file = dfs.open_file(&ROOT, INSIDE, OpenMode::WRITE).await?;
         bed.groups[0].stop().await?;
@@ -121,5 +118,43 @@ fn a_removal_waits_until_the_copy_in_another_group_is_stored() {
         abandon_pending(&dfs).await;
         ensure!(read(admin, target, "out").await? == "out", "the copy is incomplete");
         Ok(())
+    });
+}
+
+#[test]
+fn a_source_stays_until_the_loss_of_its_copy_in_another_group_is_cleared() {
+    run(async |bed, admin, top, _| {
+        let dfs = bed.client_with(5, 205, options()).await?;
+        as_mount(&dfs);
+        let copy = dfs.create_file(&ROOT, "/top/j/out").await?;
+        copy.write(0, "copy".into()).await?;
+        abandon_pending(&dfs).await;
+        // Another program takes the error.
+        ensure!(dfs.store_all().await.is_err());
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        ensure!(dfs.unlink(&ROOT, top, &name("out")).await.is_err(), "the source was removed");
+        create(&dfs, top, "lock").await?;
+        dfs.unlink(&ROOT, top, &name("lock")).await?;
+
+        for (_, group) in groups::handles(admin).await? {
+            lost_changes(&group, true).await?;
+        }
+        let is_removed = async || Ok(dfs.unlink(&ROOT, top, &name("out")).await.is_ok());
+        crate::groups::until("the removal works", is_removed).await
+    });
+}
+
+#[test]
+fn only_the_first_lookup_waits_in_full_for_a_silent_group() {
+    run(async |bed, _, top, _| {
+        let dfs = bed.client_with(5, 205, options()).await?;
+        bed.groups[0].stop().await?;
+        for is_first in [true, false] {
+            let start = tokio::time::Instant::now();
+            ensure!(kind(dfs.lookup(&ROOT, top, &name("j")).await).is_some_and(ErrorKind::retryable));
+            ensure!((start.elapsed() > Duration::from_secs(5)) == is_first);
+        }
+        bed.groups[0].start();
+        crate::groups::until("group 1 is back", async || Ok(dfs.lookup(&ROOT, top, &name("j")).await.is_ok())).await
     });
 }
