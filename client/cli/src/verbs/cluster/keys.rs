@@ -202,6 +202,7 @@ fn explain(context: &Context, layout: &Layout, info: &KeyInfo, folder: &Path) ->
     let (out, name) = (&context.out, &info.name);
     let end = info.expires.map(|time| format!("; expires {}", units::local_time(time))).unwrap_or_default();
     out.say(format!("Key {name}: {}{end}", escape(&access(info))))?;
+    out.say(format!("Its ID is {}.", info.id))?;
     if layout.up_toml().exists() {
         out.say("Use it on this machine:")?;
         out.command(format!("dfs --cluster {} ls /", quote_path(&folder.join("cluster.toml"))))?;
@@ -220,10 +221,18 @@ fn explain(context: &Context, layout: &Layout, info: &KeyInfo, folder: &Path) ->
     Ok(())
 }
 
+/// The cluster refuses a restricted key whose record a restore has dropped.
+fn is_forgotten(info: &KeyInfo) -> bool {
+    is_restricted(info.id) && info.scope == Scope::default()
+}
+
 /// What a key allows, in a few words.
 fn access(info: &KeyInfo) -> String {
     if info.role != Role::Client {
         return info.role.as_str().to_owned();
+    }
+    if is_forgotten(info) {
+        return "none (the cluster has no record)".to_owned();
     }
     let mut parts = vec![if info.scope.read_only { "read-only" } else { "read-write" }.to_owned()];
     parts.extend(info.scope.subtree.map(|_| info.subtree_path.clone()));
@@ -263,6 +272,7 @@ pub async fn list(context: &Context, args: Keys) -> Result {
         let key = |holder: &Holder| {
             let mut key = object(&holder.info);
             key["revoked"] = json!(holder.is_revoked);
+            key["forgotten"] = json!(is_forgotten(&holder.info));
             key
         };
         return context.out.object(json!({"keys": holders.iter().map(key).collect::<Vec<_>>()}));
@@ -322,9 +332,36 @@ pub async fn revoke(context: &Context, args: Revoke) -> Result {
     if context.out.json {
         return context.out.object(json!({"client": client, "revoked": true}));
     }
-    context.out.say(format!("key {} is revoked: namenodes reject it now, and datanodes within seconds", escape(name)))
+    context
+        .out
+        .say(format!("key {} is revoked: namenodes reject it now, and datanodes within seconds", escape(name)))?;
+    context.out.say(format!("keep its ID, {client}: a restore of an older full backup forgets the revocation"))
 }
 
 async fn is_in_use_or_revoked(dfs: &Dfs, id: NodeId) -> Result<bool> {
     Ok(dfs.clients().await?.iter().any(|session| session.client == id) || dfs.revoked_keys().await?.contains(&id))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restricted_key_without_a_record_is_not_listed_as_unrestricted() {
+        let (restricted, none) = (Scope { read_only: true, ..Scope::default() }, Scope::default());
+        let listed = |issued: &Scope, recorded: &Scope| {
+            let (id, name, subtree_path) = (new_key_id(issued), String::new(), String::new());
+            access(&KeyInfo {
+                id,
+                name,
+                role: Role::Client,
+                scope: *recorded,
+                subtree_path,
+                expires: None,
+                temporary: false,
+            })
+        };
+        assert_eq!([listed(&none, &none), listed(&restricted, &restricted)], ["read-write", "read-only"]);
+        assert!(listed(&restricted, &none).starts_with("none"));
+    }
 }

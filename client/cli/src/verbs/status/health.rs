@@ -282,6 +282,9 @@ impl Health {
                 "dfs volume list",
             );
         }
+        if (is_low || is_full) && status.trash.is_some_and(|trash| trash.keep_s > 0) {
+            self.warn("removed files keep their space while they are in the trash".to_owned(), "dfs trash");
+        }
         if (is_low || is_full) && status.snapshots > 0 && status.kept_bytes > 0 {
             let kept = units::human(status.kept_bytes);
             self.warn(format!("snapshots hold up to {kept} of deleted data"), "dfs snapshot");
