@@ -7,7 +7,7 @@ use dfs_proto::internal::groups::GroupId;
 use dfs_proto::internal::junctions::{JunctionId, JunctionReply, JunctionRequest, Target, TargetState};
 use dfs_proto::internal::{AddedReply, AddedRequest};
 use dfs_proto::msg::meta::DirEntry;
-use dfs_proto::{Attr, Caller, ErrorKind, InodeId, Timestamp};
+use dfs_proto::{Attr, Caller, ErrorKind, InodeId, Name, Timestamp};
 
 use crate::context::Context;
 use crate::error::{Failure, Result, Tally};
@@ -55,6 +55,8 @@ pub struct Entry {
     /// The last known path, if the junction has none now.
     pub path: Vec<u8>,
     pub state: State,
+    /// The last directory and name, if the junction has none now.
+    pub place: Option<(InodeId, Name)>,
 }
 
 impl Entry {
@@ -113,7 +115,7 @@ pub async fn named(dfs: &Dfs, group: GroupId) -> Result<Vec<Entry>> {
     let own = junctions::list(dfs).await?.into_iter().filter(|junction| junction.group == group);
     Ok(own
         .filter_map(|it| {
-            Some(Entry { id: JunctionId::of_target(it.target)?, path: it.path, state: State::Unavailable })
+            Some(Entry { id: JunctionId::of_target(it.target)?, path: it.path, state: State::Unavailable, place: None })
         })
         .collect())
 }
@@ -152,7 +154,7 @@ async fn targets(group: &Dfs) -> Result<Vec<Target>> {
 
 fn pair(mut entries: Vec<Entry>, targets: Vec<Target>) -> Vec<Entry> {
     entries.iter_mut().for_each(|entry| entry.state = State::Missing);
-    for Target { id, state, path, .. } in targets {
+    for Target { id, state, path, place, .. } in targets {
         let (with_name, without) = match state {
             TargetState::Open => (State::Ok, State::Detached),
             TargetState::Opening | TargetState::Closing => (State::Changing, State::Changing),
@@ -160,7 +162,7 @@ fn pair(mut entries: Vec<Entry>, targets: Vec<Target>) -> Vec<Entry> {
         };
         match entries.iter_mut().find(|entry| entry.id == id) {
             Some(entry) => entry.state = with_name,
-            None => entries.push(Entry { id, path, state: without }),
+            None => entries.push(Entry { id, path, state: without, place: Some(place) }),
         }
     }
     entries
@@ -193,13 +195,15 @@ mod tests {
 
     #[test]
     fn a_name_or_a_directory_without_its_partner_is_reported() {
-        let named = [1, 2, 3].map(|id| Entry { id: JunctionId(id), path: Vec::new(), state: State::Unavailable });
+        let named =
+            [1, 2, 3].map(|id| Entry { id: JunctionId(id), path: Vec::new(), state: State::Unavailable, place: None });
         let (open, removed) = (TargetState::Open, TargetState::Removed(Timestamp::default()));
         let targets = [(1, open), (3, removed), (4, open), (5, removed), (6, TargetState::Opening)];
         let targets = targets.map(|(id, state)| Target {
             id: JunctionId(id),
             state,
             path: Vec::new(),
+            place: (InodeId::ROOT, Name::new("j").unwrap()),
             own_policy: Default::default(),
         });
         let states: Vec<_> = pair(named.into(), targets.into()).iter().map(|entry| entry.state.name()).collect();

@@ -382,6 +382,10 @@ impl Client {
             let request =
                 MetaRequest::WatchedQuery { session: session.id(), caller: caller.clone(), query: query.clone(), life };
             let (answer, valid_ms) = match self.group.call(&request, ATTEMPT, deadline).await {
+                // The leader cannot answer yet, and a plain query waits for it.
+                Ok(MetaReply::Watched { answer: Err(error), .. }) if error.kind.retryable() => {
+                    return self.query(caller, query).await;
+                }
                 Ok(MetaReply::Watched { answer, valid_ms }) => (answer, valid_ms),
                 Ok(_) => return Err(unexpected_answer("WatchedQuery")),
                 Err(failed) if failed.error.kind == ErrorKind::SessionExpired => {

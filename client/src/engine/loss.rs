@@ -374,7 +374,7 @@ impl Client {
         }
     }
 
-    async fn report_losses(self: &Arc<Self>) {
+    pub(crate) async fn report_losses(self: &Arc<Self>) {
         if !self.losses.is_mount() {
             return;
         }

@@ -137,6 +137,8 @@ pub struct Target {
     pub state: TargetState,
     /// The junction's absolute path when it was last added, attached or removed, cut at `limits::PATH_MAX`.
     pub path: Vec<u8>,
+    /// The stub's directory and name at that time.
+    pub place: (InodeId, Name),
     /// The parts of its policy that it does not inherit.
     pub own_policy: Policy,
 }

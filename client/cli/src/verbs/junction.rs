@@ -114,7 +114,7 @@ async fn remove(context: &Context, remote: &Remote, path: &DfsPath) -> Result {
     Ok(())
 }
 
-fn object(Entry { id, path, state }: &Entry) -> Value {
+fn object(Entry { id, path, state, .. }: &Entry) -> Value {
     let mut object = json!({"id": id, "metadata_group": id.group().index(), "state": state.name()});
     put_bytes(&mut object, "path", path);
     object
@@ -123,7 +123,7 @@ fn object(Entry { id, path, state }: &Entry) -> Value {
 fn report(context: &Context, path: &DfsPath, attr: &Attr) -> Result {
     let id = JunctionId::of_target(attr.inode).ok_or_else(unexpected)?;
     match context.out.json {
-        true => context.out.object(object(&Entry { id, path: path.to_bytes(), state: State::Ok })),
+        true => context.out.object(object(&Entry { id, path: path.to_bytes(), state: State::Ok, place: None })),
         false => context.out.say(format!("{path} is in metadata group {}", id.group())),
     }
 }
@@ -155,7 +155,7 @@ async fn list(context: &Context, remote: &Remote) -> Result {
         context.out.line("there are no junctions; `dfs junction add` creates one")?;
     } else {
         let mut table = Table::new(["ID", "GROUP", "STATE", "PATH"]);
-        for Entry { id, path, state } in &entries {
+        for Entry { id, path, state, .. } in &entries {
             table.row([id.to_string(), id.group().to_string(), state.name().into(), governed::cell(context, path)]);
         }
         context.out.table(&table)?;

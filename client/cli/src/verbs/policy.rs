@@ -1,3 +1,4 @@
+use dfs_client::internal::junctions::is_junction;
 use dfs_proto::class::Class;
 use dfs_proto::erasure::Scheme;
 use dfs_proto::limits::REPLICATION_MAX;
@@ -169,7 +170,11 @@ fn small_classes(policy: &Policy, datanodes_with: impl Fn(&Class) -> usize) -> V
 }
 
 async fn get(context: &Context, remote: &Remote, path: &DfsPath) -> Result {
-    let governance = remote.dfs.governance(remote.stat(path).await?.inode).await?;
+    let mut governance = remote.dfs.governance(remote.stat(path).await?.inode).await?;
+    // Only the answer for a junction itself says which parts it inherits.
+    if let Some(top) = governance.directories.pop_if(|top| is_junction(&remote.dfs, top.directory)) {
+        governance.directories.extend(remote.dfs.governance(top.directory).await?.directories);
+    }
     if context.out.json {
         return context.out.object(object(&path.to_bytes(), &governance.policy));
     }

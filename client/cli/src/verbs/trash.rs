@@ -154,10 +154,10 @@ async fn list(context: &Context, remote: &Remote, directory: &DfsPath) -> Result
     // From directories that are there no longer as well.
     let (mut open, mut found) = (Vec::from_iter(inodes.iter().map(|inode| (directory.clone(), *inode))), Vec::new());
     while let Some((path, inode)) = open.pop() {
-        for junction in contents.junctions.iter().filter(|junction| junction.was_in(&path)) {
+        for junction in contents.junctions.iter().filter(|junction| junction.parent == inode) {
             if !inodes.contains(&junction.target) {
                 inodes.push(junction.target);
-                open.push((junction.path.clone(), junction.target));
+                open.push((path.join(&junction.name), junction.target));
             }
         }
         for kept in contents.from(inode) {

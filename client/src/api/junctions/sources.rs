@@ -22,6 +22,10 @@ impl Dfs {
     async fn require_stored_copies(&self, own: &Dfs, caller: &Caller, parent: InodeId, name: &Name) -> Result<()> {
         for other in self.group_clients().filter(|client| !Arc::ptr_eq(client, &own.client)) {
             other.store_pending().await?;
+            if other.time_since_loss().is_some() {
+                // The reply says whether an administrator has cleared it.
+                other.report_losses().await;
+            }
             let Some(since_loss) = other.time_since_loss() else { continue };
             // A lock file or a journal that is newer than the loss was not the source of a lost copy.
             let created = own.client.lookup(caller, parent, name).await?.crtime;

@@ -21,7 +21,7 @@ use crate::state::view::{Fault, View};
 const PAGE_BYTES: usize = 256 << 10;
 
 /// More than an entry's encoded size without its path.
-const ENTRY_BYTES: usize = 256;
+const ENTRY_BYTES: usize = 512;
 
 pub fn list(
     view: &dyn View,
@@ -74,7 +74,7 @@ pub fn targets(view: &dyn View, from: JunctionId) -> Result<JunctionReply, Fault
             return Ok(JunctionReply::Targets { list, next: Some(id) });
         }
         bytes += ENTRY_BYTES + row.path.len();
-        list.push(Target { id, state: row.state, path: row.path, own_policy: row.own_policy });
+        list.push(Target { id, state: row.state, path: row.path, place: row.place, own_policy: row.own_policy });
     }
     Ok(JunctionReply::Targets { list, next: None })
 }

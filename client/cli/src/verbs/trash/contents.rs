@@ -1,7 +1,7 @@
 //! What is in the trash, found by where it was.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use dfs_client::internal::junctions::is_junction;
 use dfs_proto::msg::meta::DirEntry;
@@ -50,15 +50,12 @@ pub enum Place<'a> {
 }
 
 pub struct RemovedJunction {
+    /// Only for messages, because another directory may have its parent's path now.
     pub path: DfsPath,
+    pub parent: InodeId,
+    pub name: Name,
     pub target: InodeId,
     pub at: Timestamp,
-}
-
-impl RemovedJunction {
-    pub fn was_in(&self, directory: &DfsPath) -> bool {
-        self.path.names().split_last().is_some_and(|(_, above)| above == directory.names())
-    }
 }
 
 #[derive(Default)]
@@ -138,13 +135,18 @@ impl Contents {
                 junctions => junctions?,
             };
             for entry in junctions {
-                let (fault, Entry { id, path, state }) = (entry.fault(), entry);
+                let (fault, Entry { id, path, state, place }) = (entry.fault(), entry);
                 match state {
-                    State::Removed(at) => rest.junctions.push(RemovedJunction {
-                        path: DfsPath::from_bytes(&path)?,
-                        target: id.target(),
-                        at,
-                    }),
+                    State::Removed(at) => {
+                        let (path, target) = (DfsPath::from_bytes(&path)?, id.target());
+                        rest.junctions.extend(place.map(|(parent, name)| RemovedJunction {
+                            path,
+                            parent,
+                            name,
+                            target,
+                            at,
+                        }));
+                    }
                     State::Detached => {}
                     State::Missing | State::Outdated => {
                         rest.broken.push((DfsPath::from_bytes(&path)?, fault.unwrap_or_default()))
@@ -237,6 +239,27 @@ impl Contents {
         found
     }
 
+    /// The times of those removals, including the junctions among them and their contents.
+    pub fn times_below(&self, directory: InodeId) -> Vec<Timestamp> {
+        let below = self.below(directory);
+        let parents: HashSet<_> = below.iter().map(|kept| kept.attr.inode).chain([directory]).collect();
+        let mut times: Vec<_> = below.into_iter().map(Kept::removed_at).collect();
+        for junction in self.junctions.iter().filter(|junction| parents.contains(&junction.parent)) {
+            times.extend(self.below(junction.target).into_iter().map(Kept::removed_at).chain([junction.at]));
+        }
+        times
+    }
+
+    /// The directories that have lost junctions, and are neither among `origins` nor in the trash.
+    pub fn origins_of_junctions(&self) -> BTreeSet<InodeId> {
+        let mut parents: BTreeSet<_> = self.junctions.iter().map(|junction| junction.parent).collect();
+        for kept in self.all() {
+            parents.remove(&kept.attr.inode);
+            parents.remove(&kept.removed.parent);
+        }
+        parents
+    }
+
     /// The directories that have lost entries and are not in the trash themselves.
     pub fn origins(&self) -> Vec<InodeId> {
         let removed: HashSet<InodeId> = self.all().map(|kept| kept.attr.inode).collect();
@@ -250,6 +273,21 @@ impl Contents {
         if lists.len() > 1 {
             all.sort_by_key(|kept| Reverse(kept.removed_at()));
         }
+        all
+    }
+
+    fn junctions_named(&self, directories: &[InodeId], name: &Name) -> Vec<&RemovedJunction> {
+        self.junctions.iter().filter(|it| it.name == *name && directories.contains(&it.parent)).collect()
+    }
+
+    /// As `versions`, with the junctions among them.
+    pub fn all_versions(&self, directories: &[InodeId], name: &Name) -> Vec<Place<'_>> {
+        let (mut junctions, mut all) = (self.junctions_named(directories, name), Vec::new());
+        for kept in self.versions(directories, name) {
+            all.extend(junctions.extract_if(.., |it| it.at > kept.removed_at()).map(Place::Junction));
+            all.push(Place::Kept(kept));
+        }
+        all.extend(junctions.into_iter().map(Place::Junction));
         all
     }
 
@@ -280,11 +318,11 @@ impl Contents {
                 Err(failure) if failure.wire_kind() == Some(ErrorKind::NotADirectory) => None,
                 there => there?,
             };
+            let junctions = self.junctions_named(&directories, name);
             let mut removed = self.versions(&directories, name);
             removed.retain(|kept| kept.attr.kind == FileKind::Directory);
             let existing = there.iter().filter(|attr| attr.kind == FileKind::Directory);
             directories = existing.chain(removed.iter().map(|kept| &kept.attr)).map(|attr| attr.inode).collect();
-            let junctions = Vec::from_iter(self.junctions.iter().filter(|it| it.path.names() == at.names()));
             directories.extend(junctions.iter().map(|junction| junction.target));
             let junction = junctions.first().filter(|it| removed.first().is_none_or(|kept| kept.removed_at() < it.at));
             let place = there.map(Place::There).or(junction.copied().map(Place::Junction));

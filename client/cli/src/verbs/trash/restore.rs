@@ -5,7 +5,7 @@ use dfs_client::internal::{groups, junctions};
 use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::meta::RenameMode;
 use dfs_proto::trash::internal::{History, REPORT_XATTR, Report};
-use dfs_proto::{Attr, ErrorKind, FileKind, InodeId, Name, Timestamp, XattrName, codec};
+use dfs_proto::{Attr, ErrorKind, FileKind, InodeId, Name, XattrName, codec};
 use futures::{StreamExt, stream};
 use serde_json::json;
 
@@ -78,15 +78,6 @@ async fn restore(
         return Err(Failure::failed(fault).at(junction));
     }
     let is_in_place = args.to.is_none() && args.before == 0;
-    let is_junction = contents.junctions.iter().any(|junction| junction.path.names() == path.names())
-        && matches!(contents.locate(remote, path).await?.0.last(), Some(Place::Junction(_)));
-    if is_junction && is_in_place {
-        put_back_directories(remote, contents, path).await?;
-    } else if is_junction && args.before == 0 {
-        return Err(Failure::failed("--to cannot restore a junction")
-            .at(path)
-            .hint("give it a path with `dfs junction attach`, and restore that path"));
-    }
     let existing = remote.find(path).await?.filter(|attr| attr.kind == FileKind::Directory && is_in_place);
     let plan = match existing {
         Some(attr) => Plan::inside(remote, args, contents, (attr.inode, path)).await?,
@@ -94,10 +85,9 @@ async fn restore(
     };
     let mut plan = match plan {
         Some(plan) => plan,
-        None if is_junction && is_in_place => Plan::empty(Span::around(Timestamp::default(), std::iter::empty())),
-        None => Plan::of_entry(last_name(remote, args, contents, path).await?, contents),
+        None => Plan::of_version(remote, args, contents, path).await?,
     };
-    let (mut count, mut bytes, mut is_complete) = (u64::from(is_junction && is_in_place), 0, true);
+    let (mut count, mut bytes, mut is_complete) = (plan.junctions.len() as u64, 0, true);
     let (mut wave, mut links) = (std::mem::take(&mut plan.first), Vec::new());
     loop {
         if wave.is_empty() {
@@ -209,19 +199,16 @@ impl<'a> Plan<'a> {
         contents: &'a Contents,
         top: &DfsPath,
     ) -> Result<(u64, Vec<Return<'a>>)> {
-        let (mut count, mut entries, new_top) = (0, Vec::new(), args.to.as_ref().unwrap_or(top));
+        let (mut count, mut entries) = (0, Vec::new());
         for junction in &contents.junctions {
-            let Some([between @ .., name]) = junction.path.names().strip_prefix(top.names()) else { continue };
-            let above = between.iter().fold(new_top.clone(), |path, name| path.join(name));
-            let Some(parent) = self.directories.iter().find(|filled| filled.path.names() == above.names()) else {
-                continue;
-            };
+            let Some(parent) = self.directories.iter().find(|filled| filled.inode == junction.parent) else { continue };
+            let (above, name) = (&parent.path, &junction.name);
             if self.junctions.contains(&junction.target) {
                 continue;
             }
             self.junctions.push(junction.target);
             let is_recent = args.all || junction.at.secs >= self.span.first.secs.saturating_sub(TOGETHER_S);
-            if !(parent.was_removed || between.is_empty() || self.span.contains(junction.at)) {
+            if !(parent.was_removed || above.names() == top.names() || self.span.contains(junction.at)) {
                 self.elsewhere += 1;
             } else if !is_recent || remote.lookup(parent.inode, name).await?.is_some() {
                 self.earlier += 1;
@@ -239,8 +226,29 @@ impl<'a> Plan<'a> {
         Ok((count, entries))
     }
 
+    /// For what had the path's last name. It attaches a junction at once.
+    async fn of_version(remote: &Remote, args: &Args, contents: &'a Contents, path: &DfsPath) -> Result<Plan<'a>> {
+        let (above, name) = path.split().ok_or_else(|| contents.not_here(path))?;
+        let versions = contents.all_versions(&contents.directories(remote, &above).await?, name);
+        let version = versions.get(args.before).ok_or_else(|| contents.not_here(path))?;
+        let (path, (parent, name)) = match &args.to {
+            None => (path, (put_back_directories(remote, contents, &above).await?, name.clone())),
+            Some(to) => (to, remote.place(to).await?),
+        };
+        match *version {
+            Place::Kept(kept) => Ok(Plan::of_entry(Return { kept, path: path.clone(), parent, name }, contents)),
+            Place::Junction(junction) => {
+                let target = attach(remote, (parent, &name), junction.target, path).await?;
+                let plan = Plan::inside(remote, args, contents, (target, path)).await?;
+                let empty = || Plan::empty(Span::around(junction.at, std::iter::empty()));
+                Ok(Plan { junctions: vec![target], ..plan.unwrap_or_else(empty) })
+            }
+            Place::There(_) => Err(contents.not_here(path)),
+        }
+    }
+
     fn of_entry(back: Return<'a>, contents: &Contents) -> Plan<'a> {
-        let times = contents.below(back.kept.attr.inode).into_iter().map(Kept::removed_at);
+        let times = contents.times_below(back.kept.attr.inode).into_iter();
         let span = Span::around(back.kept.removed_at(), times);
         Plan { first: vec![back], ..Plan::empty(span) }
     }
@@ -254,13 +262,13 @@ impl<'a> Plan<'a> {
         top: (InodeId, &DfsPath),
     ) -> Result<Option<Plan<'a>>> {
         let (mut directories, mut origins) = (Directories::new(remote), Vec::new());
-        for origin in
-            contents.origins().into_iter().filter(|it| *it == top.0 || !contents.is_removed_junction(remote, *it))
-        {
+        let all = contents.origins().into_iter().chain(contents.origins_of_junctions());
+        for origin in all.filter(|it| *it == top.0 || !contents.is_removed_junction(remote, *it)) {
             origins.extend(directories.path_below(top, origin).await?.map(|path| (origin, path)));
         }
-        let times = || origins.iter().flat_map(|(origin, _)| contents.below(*origin)).map(Kept::removed_at);
-        let junctions = contents.junctions.iter().filter(|junction| junction.was_in(top.1)).map(|junction| junction.at);
+        let times = || origins.iter().flat_map(|(origin, _)| contents.times_below(*origin));
+        let junctions =
+            contents.junctions.iter().filter(|junction| junction.parent == top.0).map(|junction| junction.at);
         let Some(anchor) = contents.from(top.0).map(Kept::removed_at).chain(junctions).max().or_else(|| times().max())
         else {
             return Ok(None);
@@ -340,18 +348,6 @@ async fn history(remote: &Remote, directory: InodeId) -> Result<History> {
         Err(error) if error.kind == ErrorKind::NotSupported => Ok(History::default()),
         Err(error) => Err(error.into()),
     }
-}
-
-/// What had the path's last name.
-async fn last_name<'a>(remote: &Remote, args: &Args, contents: &'a Contents, path: &DfsPath) -> Result<Return<'a>> {
-    let (above, name) = path.split().ok_or_else(|| contents.not_here(path))?;
-    let versions = contents.versions(&contents.directories(remote, &above).await?, name);
-    let kept = *versions.get(args.before).ok_or_else(|| contents.not_here(path))?;
-    let (path, (parent, name)) = match &args.to {
-        None => (path, (put_back_directories(remote, contents, &above).await?, kept.removed.name.clone())),
-        Some(to) => (to, remote.place(to).await?),
-    };
-    Ok(Return { kept, path: path.clone(), parent, name })
 }
 
 /// Puts back the directories of a path that were removed, without what was in them. Answers the last one.

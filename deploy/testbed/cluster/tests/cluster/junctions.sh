@@ -74,3 +74,32 @@ cmp "$mnt/teams/b/tree/link" "$tree/sub/file"
 rm -r "$mnt/teams"
 dfs junction attach "$(dfs junction list | awk 'NR == 2 { print $1 }')" /b
 equal "$(states)" 'ok /b'
+
+# A removed junction belongs to its directory, and not to that directory's path.
+dfs mkdir /private
+for version in first second; do
+    dfs junction add /private/j --group 1
+    echo $version | dfs append - /private/j/file
+    dfs rm -r /private/j
+done
+dfs mv /private /renamed
+dfs mkdir /private
+fails 'not found in the trash' dfs trash restore /private
+dfs trash restore /renamed/j
+dfs trash restore /renamed/j --to /renamed/older
+equal "$(dfs cat /renamed/j/file /renamed/older/file | xargs)" 'second first'
+dfs rm -r /renamed/j
+dfs mkdir /renamed/j
+dfs rm -r /renamed/j
+dfs trash restore /renamed/j --before 1
+equal "$(dfs cat /renamed/j/file)" second
+
+# An interrupted removal leaves the junction's parent in place.
+dfs mkdir -p /cut/inner
+dfs mv /renamed/older /cut/inner
+dfs rm -r /cut/inner/older
+dfs trash restore /cut
+equal "$(dfs cat /cut/inner/older/file)" first
+
+dfs policy set /renamed --replication 2
+equal "$(dfs policy get /renamed/j/file | grep -c '^replication.* /renamed$')" 1

@@ -59,10 +59,10 @@ impl JunctionChange {
 
     /// Checks the change, and returns what the target's group must prepare.
     pub fn plan(&self, view: &dyn View) -> Result<Result<Prepare, WireError>, Fault> {
-        settle(self.check(&Tx::open(view)?).map(|(_, prepare)| prepare))
+        settle(self.check(&Tx::open(view)?))
     }
 
-    fn check(&self, tx: &Tx<'_>) -> Result<(links::Link, Prepare), Failure> {
+    fn check(&self, tx: &Tx<'_>) -> Result<Prepare, Failure> {
         let (view, caller) = (tx.view(), &self.caller);
         links::require_complete(view)?;
         let (parent, name) = self.place(view)?.ok_or_else(transactions::overtaken)?;
@@ -94,7 +94,7 @@ impl JunctionChange {
         let above = links::path(view, parent)?.unwrap_or_default();
         let relative = joined(above.iter().map(|(_, name)| name).chain([&name]));
         let path = [b'/'].into_iter().chain(relative).take(PATH_MAX).collect();
-        Ok(((parent, name), Prepare { junction: self.junction, path, change }))
+        Ok(Prepare { junction: self.junction, path, place: (parent, name), change })
     }
 
     fn require_free(&self, tx: &Tx<'_>, (parent, name): (InodeId, &Name), row: &InodeRow) -> Result<(), Failure> {
@@ -120,8 +120,8 @@ impl JunctionChange {
 
     /// The name is not locked during the vote, so the checks run again. `owner` is the target's.
     pub(crate) fn commit(&self, tx: &mut Tx<'_>, prepared: &Prepare, owner: u32) -> Result<(), Failure> {
-        let (((parent, name), needed), stub) = (self.check(tx)?, self.junction.stub());
-        if needed != *prepared {
+        let ((parent, name), stub) = (prepared.place.clone(), self.junction.stub());
+        if self.check(tx)? != *prepared {
             return Err(transactions::overtaken());
         }
         tx.uid = self.caller.uid;
@@ -129,6 +129,7 @@ impl JunctionChange {
             Action::Remove => {
                 let (entry, row) = (tree::entry(tx.view(), parent, &name)?, tree::existing(tx.view(), stub)?);
                 tree::remove(tx, parent, &name, &entry, tx.now)?;
+                trash::note_kept(tx, parent, owner, tx.now)?;
                 tx.delete(FormerGatesRow::key(self.junction));
                 return Ok(rmdir::forget_directory(tx, stub, &row)?);
             }

@@ -2,7 +2,7 @@
 
 use dfs_proto::internal::junctions::{JUNCTIONS_MAX, JunctionId, TargetState};
 use dfs_proto::msg::policy::Policy;
-use dfs_proto::{ErrorKind, InodeId, XattrValue};
+use dfs_proto::{ErrorKind, InodeId, Name, XattrValue};
 use serde::{Deserialize, Serialize};
 
 use crate::machine::domain::{self, Check, DomainCommand};
@@ -25,6 +25,8 @@ const KEPT_MIN_S: u64 = 120;
 pub struct Prepare {
     pub junction: JunctionId,
     pub path: Vec<u8>,
+    /// The stub's directory and name.
+    pub place: (InodeId, Name),
     pub change: TargetChange,
 }
 
@@ -86,7 +88,8 @@ impl Prepare {
                 require_removable(tx, target, *owner).map(|()| TargetState::Closing)?
             }
         };
-        let row = TargetRow { state, transaction, path: self.path.clone(), own_policy, inherited };
+        let (path, place) = (self.path.clone(), self.place.clone());
+        let row = TargetRow { state, transaction, path, place, own_policy, inherited };
         tx.put(TargetRow::key(junction), &row)?;
         if let TargetChange::Create(new) = &self.change { inherit(tx, junction, &new.policy) } else { Ok(()) }
     }

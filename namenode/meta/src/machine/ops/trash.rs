@@ -10,7 +10,7 @@ use dfs_proto::trash::internal::Record;
 use dfs_proto::trash::{DIRECTORY, Removed};
 use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, Name, Timestamp};
 
-pub(crate) use self::keep::{Keeping, forget, has_kept_entries, keep, note_bypassed};
+pub(crate) use self::keep::{Keeping, forget, has_kept_entries, keep, note_bypassed, note_kept};
 use crate::machine::apply::{Client, Knowledge};
 use crate::machine::command::Reply;
 use crate::machine::ops::rmdir;

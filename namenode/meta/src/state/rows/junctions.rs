@@ -3,7 +3,7 @@
 use dfs_proto::internal::groups::{GROUP_INODES, GroupId};
 use dfs_proto::internal::junctions::{JunctionId, TargetState};
 use dfs_proto::msg::policy::Policy;
-use dfs_proto::{InodeId, SnapshotId};
+use dfs_proto::{InodeId, Name, SnapshotId};
 use serde::{Deserialize, Serialize};
 
 use super::history::{FORMER_GATES, GATES, SPAN, TARGET, all, key_of};
@@ -64,6 +64,7 @@ pub struct TargetRow {
     /// The latest transaction that prepared the target.
     pub transaction: TransactionId,
     pub path: Vec<u8>,
+    pub place: (InodeId, Name),
     /// What was set on the junction itself. The target's domain has this policy, completed by the inherited one.
     pub own_policy: Policy,
     pub inherited: Inherited,

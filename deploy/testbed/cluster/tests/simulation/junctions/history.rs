@@ -178,6 +178,7 @@ fn a_snapshot_stays_private_if_its_junction_was_closed_for_only_a_moment() {
         dfs.set_setting(Setting::PrivateHistory, 1).await?;
         let closed = dfs.mkdir_all(&ROOT, "/closed", 0o700).await?.inode;
         let (mount, j) = (bed.client(5, true, true).await?, &name("j"));
+        mount.resolve(&ROOT, INSIDE).await?;
         let mut refusals = Vec::new();
         for case in ["open", "chmod", "delegated", "moved", "open again"] {
             tokio::time::sleep(std::time::Duration::from_secs(3)).await;
@@ -193,7 +194,7 @@ fn a_snapshot_stays_private_if_its_junction_was_closed_for_only_a_moment() {
             change(0o700, top, closed).await?;
             let then = dfs.snapshot_directory(&ROOT, junction, &name(case)).await?.root();
             change(0o755, closed, top).await?;
-            refusals.push(kind(dfs.lookup(&USER, then, &name("d")).await));
+            refusals.push(kind(mount.lookup(&USER, then, &name("d")).await));
         }
         let denied = Some(ErrorKind::AccessDenied);
         ensure!(refusals == [None, denied, denied, denied, None], "{refusals:?}");

@@ -139,8 +139,7 @@ fn a_source_stays_until_the_loss_of_its_copy_in_another_group_is_cleared() {
         for (_, group) in groups::handles(admin).await? {
             lost_changes(&group, true).await?;
         }
-        let is_removed = async || Ok(dfs.unlink(&ROOT, top, &name("out")).await.is_ok());
-        crate::groups::until("the removal works", is_removed).await
+        Ok(dfs.unlink(&ROOT, top, &name("out")).await.map(drop)?)
     });
 }
 

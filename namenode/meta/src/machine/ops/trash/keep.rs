@@ -66,7 +66,7 @@ pub(crate) fn keep(
     let bin = bin(tx, trash, (parent, row.uid), now)?;
     let removed = Removed { at_s: now.secs, parent, inode, name: name.clone() };
     let owner = row.uid;
-    note(tx, parent, |history| history.note_kept(owner, now.secs))?;
+    note_kept(tx, parent, owner, now)?;
     if !is_last_name {
         // A second name in the trash would change the link count that programs see.
         return record(tx, bin, Record::Link(inode), &removed, owner, now).map(|()| false);
@@ -104,6 +104,11 @@ fn is_off_in(tx: &Tx<'_>, directory: InodeId) -> Result<bool, Fault> {
 /// Whether the trash has kept an entry of this directory. A restore finds such an entry only through the directory.
 pub(crate) fn has_kept_entries(tx: &Tx<'_>, directory: InodeId) -> Result<bool, Fault> {
     Ok(tx.trash.is_some() && rows::history(tx.view(), directory)?.kept.is_some())
+}
+
+/// An entry of the directory can be restored.
+pub(crate) fn note_kept(tx: &mut Tx<'_>, directory: InodeId, owner: u32, now: Timestamp) -> Result<(), Fault> {
+    note(tx, directory, |history| history.note_kept(owner, now.secs))
 }
 
 /// An entry of the directory was deleted without the trash, although its caller did not ask for that.
