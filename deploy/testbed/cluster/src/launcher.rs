@@ -55,7 +55,9 @@ impl Launcher {
             let number = orders.last;
             locked(&self.waiting).insert(number, sender);
             let line = quoted.join(" ");
-            writeln!(orders.stdin, "{{ {line} </dev/null >&2; echo {number} $?; }} &").context("order a start")?;
+            // `jobs` makes the shell reap its earlier children.
+            writeln!(orders.stdin, "{{ {line} </dev/null >&2; echo {number} $?; }} & jobs >/dev/null")
+                .context("order a start")?;
         }
         let code = outcome.recv_timeout(DEADLINE).map_err(|_| anyhow!("{} did not end", words.join(" ")))?;
         ensure!(code == 0, "{} ended with {code}", words.join(" "));

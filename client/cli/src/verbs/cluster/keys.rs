@@ -345,6 +345,7 @@ async fn is_in_use_or_revoked(dfs: &Dfs, id: NodeId) -> Result<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::machines::new_key_id;
 
     #[test]
     fn a_restricted_key_without_a_record_is_not_listed_as_unrestricted() {

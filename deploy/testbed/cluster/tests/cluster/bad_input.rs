@@ -115,7 +115,7 @@ fn without_a_quorum_calls_end_with_an_error_and_the_mount_can_be_taken_down() {
 
 #[test]
 fn garbage_on_every_port_disturbs_nobody() {
-    let bed = Bed::start(3, 3, &[]);
+    let bed = Bed::start_with_default_mounts(3, 3, 1, &[]);
     let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     for port in bed.cluster.ports().unwrap() {
         for seed in 0..300usize {

@@ -54,7 +54,7 @@ fn locks_exclude_each_other_when_one_mount_cannot_see_its_callers() {
     if !is_root() {
         return;
     }
-    let bed = Bed::start(1, 3, &[]);
+    let bed = Bed::start_with_default_mounts(1, 3, 1, &[]);
     let contained = Contained::start(&bed);
     let pair = |name| (open(&bed.mount(), name), open(&contained.mount.0, name));
 
@@ -229,7 +229,7 @@ fn groups_capabilities_and_user_namespaces_work_as_on_a_local_file_system() {
     if !is_root() {
         return;
     }
-    let bed = Bed::start(1, 3, &[]);
+    let bed = Bed::start_with_default_mounts(1, 3, 1, &[]);
     set_mode(bed.dir.path(), 0o755);
     let contained = Contained::start(&bed);
     let (plain, contained) = (&bed.mount(), &contained.mount.0);

@@ -23,7 +23,7 @@ fn some_files(dir: &std::path::Path) -> Tree {
 
 #[test]
 fn a_killed_datanode_is_healed_and_its_return_leaves_no_superfluous_replica() {
-    let bed = Bed::start(3, 4, &[]);
+    let bed = Bed::start_with_default_mounts(3, 4, 1, &[]);
     let written = some_files(&bed.mount().join("files"));
     bed.cluster.wait_healthy(DEADLINE).unwrap();
 
@@ -60,7 +60,7 @@ const LEADER_KILLS: &str = "DFS_TEST_LEADER_KILLS";
 
 #[test]
 fn killing_leader_after_leader_under_load_loses_nothing_and_shows_no_error() {
-    let bed = Bed::start(3, 3, &[]);
+    let bed = Bed::start_with_default_mounts(3, 3, 1, &[]);
     let ledger = Ledger::start(&bed.mount(), 3, 1).unwrap();
     let kills = std::env::var(LEADER_KILLS).map_or(4, |kills| kills.parse().unwrap());
     for round in 0..kills {
@@ -88,7 +88,7 @@ fn killing_leader_after_leader_under_load_loses_nothing_and_shows_no_error() {
 
 #[test]
 fn a_leader_whose_disk_hangs_is_succeeded_by_another_one() {
-    let bed = Bed::start(3, 3, &[]);
+    let bed = Bed::start_with_default_mounts(3, 3, 1, &[]);
     let leader = bed.cluster.leader(DEADLINE).unwrap();
     let hangs = calls::sync_is_slow(&bed.cluster, &leader, 10 * DEADLINE).unwrap();
     std::thread::scope(|scope| {
@@ -144,7 +144,7 @@ fn a_namenode_that_was_away_longer_than_the_log_reaches_catches_up() {
 
 #[test]
 fn a_datanode_killed_in_mid_stream_does_not_show_at_the_writer() {
-    let bed = Bed::start(1, 4, &[]);
+    let bed = Bed::start_with_default_mounts(1, 4, 1, &[]);
     let path = bed.mount().join("stream");
     let mut file = fs::File::create(&path).unwrap();
     let mut hasher = blake3::Hasher::new();

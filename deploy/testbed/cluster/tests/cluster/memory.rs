@@ -16,7 +16,7 @@ const FILE_MIB: u64 = 2048;
 #[test]
 fn a_large_copy_does_not_grow_the_mount_past_its_limits() {
     promised("The mount's process has a limit to its memory, however much passes through it");
-    let bed = Bed::start(1, 3, &[]);
+    let bed = Bed::start_with_default_mounts(1, 3, 1, &[]);
     let path = bed.mount().join("large");
     let mut piece = vec![0; 1 << 20];
     let mut written = blake3::Hasher::new();

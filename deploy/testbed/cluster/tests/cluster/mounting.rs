@@ -86,7 +86,7 @@ fn an_fstab_line_is_mounted_remounted_and_unmounted_by_the_usual_commands() {
     if !is_root() {
         return;
     }
-    let bed = Bed::start(1, 3, &[]);
+    let bed = Bed::start_with_default_mounts(1, 3, 1, &[]);
     fs::create_dir_all(bed.mount().join("projects/inner")).unwrap();
     fs::write(bed.mount().join("projects/file"), b"there").unwrap();
     let _helper = MountHelper::install(&program()).unwrap();

@@ -104,7 +104,7 @@ impl Drop for Ends<'_> {
 /// As a database does it: what is synced second builds on what was synced first.
 #[test]
 fn of_what_is_synced_a_snapshot_has_all_up_to_some_moment_also_while_the_leader_dies() {
-    let bed = Bed::start_with_mounts(3, 3, 2, &[]);
+    let bed = Bed::start_with_default_mounts(3, 3, 2, &[]);
     let file = |mount, name| fs::File::create(bed.cluster.mount(mount).join(name)).unwrap();
     let (log, table) = (file(0, "log"), file(1, "table"));
     let (done, mut whole) = (AtomicBool::new(false), Vec::new());
@@ -156,7 +156,7 @@ fn of_what_is_synced_a_snapshot_has_all_up_to_some_moment_also_while_the_leader_
 
 #[test]
 fn a_timer_keeps_as_many_as_it_wants() {
-    let bed = Bed::start(1, 3, &[]);
+    let bed = Bed::start_with_default_mounts(1, 3, 1, &[]);
     for name in ["mine", "often-2026-01-01T00.00.00Z", "often-2026-01-01T01.00.00Z"] {
         bed.cluster.run(["snapshot", "create", name]).unwrap();
     }

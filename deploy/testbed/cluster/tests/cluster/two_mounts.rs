@@ -34,7 +34,7 @@ fn holder(dir: &Path) -> Child {
 
 #[test]
 fn a_waiting_lock_is_had_when_the_other_mount_is_killed_and_its_lease_has_ended() {
-    let bed = Bed::start_with_mounts(3, 3, 2, &[]);
+    let bed = Bed::start_with_default_mounts(3, 3, 2, &[]);
     let (here, there) = (bed.cluster.mount(0).to_owned(), bed.cluster.mount(1).to_owned());
     let mut holds = holder(&there);
     let waits = std::thread::spawn(move || {
@@ -89,7 +89,7 @@ fn what_a_killed_mount_has_synced_is_there_when_its_lease_has_ended_and_its_lock
 
 #[test]
 fn locks_and_files_without_a_name_outlive_the_leader() {
-    let bed = Bed::start_with_mounts(3, 3, 2, &[]);
+    let bed = Bed::start_with_default_mounts(3, 3, 2, &[]);
     let (here, there) = (bed.cluster.mount(0), bed.cluster.mount(1));
     fs::write(here.join("file"), b"before").unwrap();
     let file = open(&here.join("file"));

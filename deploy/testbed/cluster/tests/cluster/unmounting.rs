@@ -47,7 +47,7 @@ fn after_a_lazy_unmount_programs_go_on_and_then_the_process_ends() {
     promised(
         "After `umount -l` programs go on with what they have open, and the process behind the mount ends when they are done.",
     );
-    let bed = Bed::start(1, 3, &[]);
+    let bed = Bed::start_with_default_mounts(1, 3, 1, &[]);
     let mounted = Mount::point(&bed, "lazy");
     let pid = mount(&bed, &mounted);
     let mut file = File::create(mounted.path("file")).unwrap();
@@ -81,7 +81,7 @@ fn require_stored(bed: &Bed, mounted: &Mount, pid: Pid, end: impl FnOnce()) {
 fn what_was_done_on_a_mount_is_stored_when_dfs_umount_has_returned() {
     promised("When `dfs umount` has returned success, everything that was done on the mount before is stored");
     promised("`sync /mnt` before has the same effect as `dfs umount`.");
-    let bed = Bed::start(1, 3, &[]);
+    let bed = Bed::start_with_default_mounts(1, 3, 1, &[]);
     let mounted = Mount::point(&bed, "unmounted");
     require_stored(&bed, &mounted, mount(&bed, &mounted), || {
         must(bed.cluster.output(["umount", mounted.0.to_str().unwrap()]).unwrap());
@@ -95,7 +95,7 @@ fn umount_waits_for_what_is_to_be_stored_where_it_knows_the_program() {
     if !is_root() {
         return;
     }
-    let bed = Bed::start(1, 3, &[]);
+    let bed = Bed::start_with_default_mounts(1, 3, 1, &[]);
     let mounted = Mount::point(&bed, "helped");
     let _helper = MountHelper::install(&program()).unwrap();
     let mut mount = Command::new("mount");
@@ -112,7 +112,7 @@ fn umount_waits_for_what_is_to_be_stored_where_it_knows_the_program() {
 #[test]
 fn sigterm_detaches_a_mount_in_use_and_flushes_what_was_written() {
     promised("the mount is detached, what was written is flushed, and the programs get `ENOTCONN`, or `ECONNABORTED`");
-    let bed = Bed::start(1, 3, &[]);
+    let bed = Bed::start_with_default_mounts(1, 3, 1, &[]);
     let mounted = Mount::point(&bed, "term");
     let pid = mount(&bed, &mounted);
     let mut file = File::create(mounted.path("file")).unwrap();
@@ -128,7 +128,7 @@ fn sigterm_detaches_a_mount_in_use_and_flushes_what_was_written() {
 
 #[test]
 fn sighup_stores_and_unmounts_alone_or_together_with_sigterm() {
-    let bed = Bed::start(1, 3, &[]);
+    let bed = Bed::start_with_default_mounts(1, 3, 1, &[]);
     let mounted = Mount::point(&bed, "hangup");
     for signals in [&[Signal::HUP][..], &[Signal::TERM, Signal::HUP], &[Signal::HUP, Signal::TERM]] {
         let pid = mount(&bed, &mounted);
@@ -142,7 +142,7 @@ fn sighup_stores_and_unmounts_alone_or_together_with_sigterm() {
 
 #[test]
 fn a_foreground_mount_stores_and_unmounts_when_its_terminal_has_closed() {
-    let bed = Bed::start(1, 3, &[]);
+    let bed = Bed::start_with_default_mounts(1, 3, 1, &[]);
     let mounted = Mount::point(&bed, "terminal");
     let mut command = Command::new("env");
     command.arg("--default-signal=HUP").arg(program()).arg("--cluster").arg(bed.cluster.config());
@@ -163,7 +163,7 @@ fn a_foreground_mount_stores_and_unmounts_when_its_terminal_has_closed() {
 fn sigkill_ends_every_call_and_the_folder_can_be_mounted_again_at_once() {
     promised("a new `dfs mount` on the same directory works at once.");
     promised("so other clients no longer wait for its locks and files.");
-    let bed = Bed::start(1, 3, &[]);
+    let bed = Bed::start_with_default_mounts(1, 3, 1, &[]);
     let mounted = Mount::point(&bed, "killed");
     let pid = mount(&bed, &mounted);
     fs::write(mounted.path("file"), b"synced").unwrap();
@@ -209,7 +209,7 @@ fn expect_cut_off(error: &io::Error) {
 #[test]
 fn a_mount_that_dies_leaves_what_it_has_synced_and_its_directories_to_everybody() {
     promised("`fsync` of any file or directory stores all names and attributes that were changed before");
-    let bed = Bed::start(3, 3, &[]);
+    let bed = Bed::start_with_default_mounts(3, 3, 1, &[]);
     let mounted = Mount::point(&bed, "dies");
     let pid = mount_with(&bed, &mounted, "rw");
     let (top, there) = (mounted.path("top"), bed.mount().join("top"));
@@ -240,7 +240,7 @@ fn a_mount_that_dies_leaves_what_it_has_synced_and_its_directories_to_everybody(
 #[test]
 fn private_directories_outlive_the_leader_and_are_seen_whole_after_it() {
     promised("Before another client sees anything in a delegated directory, all of it is committed");
-    let bed = Bed::start(3, 3, &[]);
+    let bed = Bed::start_with_default_mounts(3, 3, 1, &[]);
     let mounted = Mount::point(&bed, "private");
     mount_with(&bed, &mounted, "rw");
     let (here, there) = (mounted.path("top"), bed.mount().join("top"));
