@@ -53,18 +53,22 @@ pub async fn remount(path: &Path, flags: MountFlags) -> Result {
 
 /// Whether a mount of ours is there and answers within the deadline.
 pub async fn answers(path: &Path, deadline: Duration) -> bool {
-    if !matches!(mounted_at(path), Ok(Some(kind)) if kind == FUSE_TYPE) {
-        return false;
-    }
+    let Ok(Mounted { device, .. }) = dfs_mount_at(path) else { return false };
     let (done, answer) = tokio::sync::oneshot::channel();
     let path = path.to_owned();
     // A thread of its own: a call that hangs in the kernel would hold up the end of the runtime.
     std::thread::spawn(move || {
-        let answered = rustix::fs::statvfs(&path).is_ok() && fs::metadata(&path).is_ok();
+        let answered = answers_from(&path, &device);
         // Nobody may be waiting any more.
         let _ = done.send(answered);
     });
     matches!(tokio::time::timeout(deadline, answer).await, Ok(Ok(true)))
+}
+
+/// A new mount process may just have removed the dead mount that the table showed. The directory below must not answer for it.
+fn answers_from(path: &Path, device: &str) -> bool {
+    let is_device = |number| format!("{}:{}", rustix::fs::major(number), rustix::fs::minor(number)) == device;
+    rustix::fs::statvfs(path).is_ok() && rustix::fs::stat(path).is_ok_and(|root| is_device(root.st_dev))
 }
 
 /// Has a mount of ours store what was written and done to names there. Returns when the mount has answered, and until
@@ -176,6 +180,12 @@ pub fn resolve(path: &Path) -> Result<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_directory_of_another_file_system_does_not_answer_for_a_mount() {
+        let device = topmost(Path::new("/proc")).unwrap().unwrap().device;
+        assert_eq!(["/proc", "/"].map(|path| answers_from(Path::new(path), &device)), [true, false]);
+    }
 
     #[test]
     fn an_unusable_fuse_device_is_named_with_its_remedy() {
