@@ -112,6 +112,7 @@ fn a_mount_obeys_its_options_or_fails() {
     let _helper = MountHelper::install(&program()).unwrap();
     Bed::start_with_default_mounts(1, 3, 1, &[]).run_all(cases![
         sync_makes_every_change_durable,
+        the_command_waits_for_the_mount_that_replaces_a_dead_one,
         a_remount_refuses_what_it_cannot_change,
         no_all_squash_does_not_cancel_root_squash,
         calls_fail_at_once_while_the_certificate_is_expired,
@@ -132,6 +133,21 @@ fn mount(bed: &Bed, on: &Mount, options: &str) -> Pid {
 
 fn remount(on: &Mount, options: &str) -> std::process::Output {
     Command::new("mount").args(["-o", &format!("remount,{options}")]).arg(&on.0).output().unwrap()
+}
+
+fn the_command_waits_for_the_mount_that_replaces_a_dead_one(bed: &Bed) {
+    let mounted = Mount::point(bed, "replaced");
+    let pid = mount(bed, &mounted, "sync");
+    fs::create_dir(mounted.path("in-the-cluster")).unwrap();
+    kill_process(pid, Signal::KILL).unwrap();
+    wait_until("the mount ends", || !is_alive(pid));
+    // The delays put the command's probe between the removal of the dead mount and the new mount.
+    let mut slow = Command::new("strace");
+    slow.args(["-Df", "--seccomp-bpf", "-o/dev/null", "--trace=statfs,mount"]);
+    slow.args(["--inject=statfs:delay_enter=400ms", "--inject=mount:delay_enter=2s"]);
+    slow.arg(program()).args(["mount", "--cluster"]).arg(bed.cluster.config()).arg(&mounted.0);
+    assert!(slow.status().unwrap().success());
+    assert!(mounted.path("in-the-cluster").is_dir());
 }
 
 fn sync_makes_every_change_durable(bed: &Bed) {
