@@ -23,7 +23,7 @@ jobs:
         with:
           persist-credentials: false
       - uses: ./.github/actions/tools
-      - run: cargo xtask release --tag "$GITHUB_REF_NAME"
+      - run: cargo xtask release --arm64 --tag "$GITHUB_REF_NAME"
       - uses: actions/upload-artifact@v4
         with:
           name: dist

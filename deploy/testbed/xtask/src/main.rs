@@ -1,5 +1,6 @@
 //! `cargo xtask`: the project's own commands. `demo` and `test` are the two that the README names.
 
+mod arm64;
 mod bench;
 mod compat;
 mod fixture;
@@ -63,6 +64,8 @@ enum Task {
     Package(package::Options),
     /// Build the package, tarball, image, chart and wheel in target/dist, with checksums and a list of dependencies
     Release(release::Options),
+    /// Cross-build the arm64 package, and run the demo and open the fixtures with it under qemu
+    Arm64(arm64::Options),
     /// Check the GitHub workflows with actionlint
     Workflows,
     /// Run the commands of the README and of docs/install.md in a sandbox, and check the links between documents
@@ -98,6 +101,7 @@ fn main() -> ExitCode {
         Task::Bench(options) => bench::run(&options),
         Task::Package(options) => package::run(&options),
         Task::Release(options) => release::run(&options),
+        Task::Arm64(options) => arm64::run(&options),
         Task::Workflows => release::check_workflows(),
         Task::Manual(options) => manual::run(&options),
         Task::Systemd(options) => systemd::run(&options),

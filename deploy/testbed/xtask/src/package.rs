@@ -7,8 +7,8 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use crate::prerequisites;
 use crate::run::{must, output, program, target_dir, workspace};
+use crate::{arm64, prerequisites};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
@@ -32,6 +32,44 @@ const COPIED: [(&str, &str); 7] = [
     ("LICENSE", "share/doc/dfs/copyright"),
 ];
 
+/// The machines that a program was built for.
+#[derive(Clone, Copy)]
+pub enum Platform {
+    Native,
+    /// Cross-built.
+    Arm64,
+}
+
+impl Platform {
+    pub fn command(self, program: &Path) -> Result<Command> {
+        match self {
+            Platform::Native => Ok(Command::new(program)),
+            Platform::Arm64 => arm64::emulated(program),
+        }
+    }
+
+    fn strip(self) -> Command {
+        Command::new(match self {
+            Platform::Native => "strip",
+            Platform::Arm64 => "aarch64-linux-gnu-strip",
+        })
+    }
+
+    fn kernel_name(self) -> &'static str {
+        match self {
+            Platform::Native => std::env::consts::ARCH,
+            Platform::Arm64 => "aarch64",
+        }
+    }
+
+    fn debian_name(self) -> Result<String> {
+        match self {
+            Platform::Native => Ok(output(Command::new("dpkg").arg("--print-architecture"))?.trim().to_owned()),
+            Platform::Arm64 => Ok("arm64".to_owned()),
+        }
+    }
+}
+
 #[derive(clap::Args)]
 pub struct Options {
     /// Use this dfs binary instead of building one
@@ -45,31 +83,31 @@ pub fn run(options: &Options) -> Result<()> {
     if out.exists() {
         fs::remove_dir_all(&out).with_context(|| out.display().to_string())?;
     }
-    for file in build(&program, &out)? {
+    for file in build(Platform::Native, &program, &out)? {
         println!("{} ({} MB)", file.display(), fs::metadata(&file)?.len().div_ceil(1_000_000));
     }
     Ok(())
 }
 
 /// Writes the tarball and the Debian package into `out`.
-pub fn build(program: &Path, out: &Path) -> Result<[PathBuf; 2]> {
+pub fn build(platform: Platform, program: &Path, out: &Path) -> Result<[PathBuf; 2]> {
     prerequisites::install_for_package()?;
     let work = out.join("work");
     let root = work.join("root");
-    stage(program, &root.join("usr"))?;
-    let files = [tarball(&root, out)?, deb(&work, &root, out)?];
+    stage(platform, program, &root.join("usr"))?;
+    let files = [tarball(platform, &root, out)?, deb(platform, &work, &root, out)?];
     fs::remove_dir_all(&work)?;
     Ok(files)
 }
 
 /// Writes everything that is installed below `/usr`.
-pub fn stage(program: &Path, usr: &Path) -> Result<()> {
+pub fn stage(platform: Platform, program: &Path, usr: &Path) -> Result<()> {
     let place = |relative: &str| -> Result<PathBuf> {
         let path = usr.join(relative);
         fs::create_dir_all(path.parent().context("a path below /usr")?)?;
         Ok(path)
     };
-    must(Command::new("strip").arg("-o").arg(place("bin/dfs")?).arg(program))?;
+    must(platform.strip().arg("-o").arg(place("bin/dfs")?).arg(program))?;
     for helper in MOUNT_HELPERS {
         symlink("../bin/dfs", place(&format!("sbin/{helper}"))?)?;
     }
@@ -80,11 +118,11 @@ pub fn stage(program: &Path, usr: &Path) -> Result<()> {
         must(Command::new("cp").arg("-r").arg(workspace().join(source)).arg(place(target)?))?;
     }
     for (shell, target) in COMPLETIONS {
-        fs::write(place(target)?, output(Command::new(program).args(["completion", shell]))?)?;
+        fs::write(place(target)?, output(platform.command(program)?.args(["completion", shell]))?)?;
     }
     let pages = place("share/man/man1")?;
     fs::create_dir(&pages)?;
-    output(Command::new(program).arg("manpages").arg(&pages))?;
+    output(platform.command(program)?.arg("manpages").arg(&pages))?;
     must(Command::new("gzip").args(["--best", "--no-name", "--recursive"]).arg(&pages))?;
     // The modes must not depend on the builder's umask.
     must(Command::new("chmod").args(["-R", "u=rwX,go=rX"]).arg(usr.join("..")))
@@ -116,8 +154,8 @@ fn units() -> Result<Vec<(String, String)>> {
     ])
 }
 
-fn tarball(root: &Path, out: &Path) -> Result<PathBuf> {
-    let name = format!("dfs-{VERSION}-linux-{}", std::env::consts::ARCH);
+fn tarball(platform: Platform, root: &Path, out: &Path) -> Result<PathBuf> {
+    let name = format!("dfs-{VERSION}-linux-{}", platform.kernel_name());
     let file = out.join(format!("{name}.tar.gz"));
     let mut tar = Command::new("tar");
     tar.args(["--owner=0", "--group=0", "--sort=name", &format!("--transform=s,^usr,{name},"), "-czf"]).arg(&file);
@@ -133,8 +171,8 @@ if [ \"$1\" = configure ] && command -v systemd-sysusers >/dev/null; then
 fi
 ";
 
-fn deb(work: &Path, root: &Path, out: &Path) -> Result<PathBuf> {
-    let architecture = output(Command::new("dpkg").arg("--print-architecture"))?.trim().to_owned();
+fn deb(platform: Platform, work: &Path, root: &Path, out: &Path) -> Result<PathBuf> {
+    let architecture = platform.debian_name()?;
     let size = output(Command::new("du").args(["-sk", "--apparent-size"]).arg(root))?;
     let size_kib = size.split_whitespace().next().context("du printed nothing")?;
     let control = format!(
@@ -151,7 +189,7 @@ Description: distributed file system
  dfs stores checksummed, replicated files across machines. It is mounted with
  FUSE or used through the dfs command. One binary runs every role.
 ",
-        shared_libraries(work, &root.join("usr/bin/dfs"))?
+        shared_libraries(platform, work, &root.join("usr/bin/dfs"))?
     );
     fs::create_dir(root.join("DEBIAN"))?;
     fs::write(root.join("DEBIAN/control"), control)?;
@@ -164,10 +202,16 @@ Description: distributed file system
 }
 
 /// The packages, with their oldest usable versions, that hold the libraries which the program links to.
-fn shared_libraries(work: &Path, program: &Path) -> Result<String> {
+fn shared_libraries(platform: Platform, work: &Path, program: &Path) -> Result<String> {
     // dpkg-shlibdeps runs only in a source package.
     fs::create_dir(work.join("debian"))?;
     fs::write(work.join("debian/control"), "Source: dfs\n\nPackage: dfs\nArchitecture: any\n")?;
-    let line = output(Command::new("dpkg-shlibdeps").arg("-O").arg(program).current_dir(work))?;
-    Ok(line.trim().strip_prefix("shlibs:Depends=").context("dpkg-shlibdeps named no library")?.to_owned())
+    let mut search = Command::new("dpkg-shlibdeps");
+    if let Platform::Arm64 = platform {
+        search.arg(format!("-l{}/lib", arm64::SYSROOT)).env("DEB_HOST_ARCH", "arm64");
+    }
+    let line = output(search.arg("-O").arg(program).current_dir(work))?;
+    let list = line.trim().strip_prefix("shlibs:Depends=").context("dpkg-shlibdeps named no library")?;
+    // The cross compiler's copies of the libraries have other package names.
+    Ok(list.replace("-arm64-cross", "").replace(":arm64", ""))
 }

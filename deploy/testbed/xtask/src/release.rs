@@ -8,8 +8,9 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 
 use crate::compat::{self, conda};
+use crate::package::Platform;
 use crate::run::{cargo, must, output, program, target_dir, workspace};
-use crate::{image, kubernetes, package, prerequisites};
+use crate::{arm64, image, kubernetes, package, prerequisites};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
@@ -18,6 +19,9 @@ pub struct Options {
     /// Use this dfs binary instead of building one
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
+    /// Also cross-build the package and the tarball for arm64, or make them from this arm64 binary
+    #[arg(long, value_name = "FILE")]
+    arm64: Option<Option<PathBuf>>,
     /// Use this wheel instead of building one
     #[arg(long, value_name = "FILE")]
     wheel: Option<PathBuf>,
@@ -32,15 +36,19 @@ pub fn run(options: &Options) -> Result<()> {
     }
     prerequisites::install()?;
     let program = program(options.program.as_deref())?;
-    let version = output(Command::new(&program).arg("--version"))?;
-    ensure!(version.split_whitespace().nth(1) == Some(VERSION), "the program is {}, not {VERSION}", version.trim());
+    require_version(Platform::Native, &program)?;
     // A failed run must not leave a directory that looks like a release.
     let (out, complete) = (target_dir()?.join("dist.partial"), target_dir()?.join("dist"));
     remove(&out)?;
     fs::create_dir(&out)?;
     wheel(options.wheel.as_deref(), &out)?;
     chart(&out)?;
-    let [_, deb] = package::build(&program, &out)?;
+    let [_, deb] = package::build(Platform::Native, &program, &out)?;
+    if let Some(ready) = &options.arm64 {
+        let program = arm64::cross_program(ready.as_deref())?;
+        require_version(Platform::Arm64, &program)?;
+        package::build(Platform::Arm64, &program, &out)?;
+    }
     image::of_dfs(&program, &out.join(format!("dfs-{VERSION}-image-{}.tar", std::env::consts::ARCH)))?;
     fs::write(out.join("DEPENDENCIES.tsv"), dependencies(&deb)?)?;
     let names = fs::read_dir(&out)?.map(|entry| Ok(entry?.file_name())).collect::<Result<BTreeSet<_>>>()?;
@@ -57,6 +65,12 @@ pub fn check_workflows() -> Result<()> {
     let tools = conda("actionlint", &["actionlint=1.7", "shellcheck"])?;
     let mut lint = Command::new(tools.join("actionlint"));
     must(lint.arg("-shellcheck").arg(tools.join("shellcheck")).current_dir(workspace()))
+}
+
+fn require_version(platform: Platform, program: &Path) -> Result<()> {
+    let version = output(platform.command(program)?.arg("--version"))?;
+    ensure!(version.split_whitespace().nth(1) == Some(VERSION), "the program is {}, not {VERSION}", version.trim());
+    Ok(())
 }
 
 fn remove(dir: &Path) -> Result<()> {

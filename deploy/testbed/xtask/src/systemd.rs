@@ -32,7 +32,7 @@ pub fn run_units(program: &Path) -> Result<()> {
     prerequisites::install_for_systemd()?;
     let dir = std::env::temp_dir().join(format!("dfs-systemd-{}", std::process::id()));
     fs::create_dir(&dir).with_context(|| dir.display().to_string())?;
-    package::stage(program, &dir.join("package/usr"))?;
+    package::stage(package::Platform::Native, program, &dir.join("package/usr"))?;
     let mut shell = Command::new("unshare");
     shell.args(["--mount", "--net", "bash"]).arg(workspace().join(SCRIPTS).join("boot.sh")).arg(tools::file_servers()?);
     must(shell.current_dir(&dir).stdin(Stdio::null()))

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use dfs_cluster::{Cluster, Layout};
+use dfs_cluster::{Cluster, DIRSYNC, Layout};
 
 use crate::run::{cargo, must, output, program, target_dir, workspace};
 use crate::{compat, fuzz, kubernetes, manual, prerequisites, programs, systemd, tables, tools, torture};
@@ -155,6 +155,14 @@ fn run_selected(name: &str, ready: Option<&Path>) -> Result<()> {
     let tests = cluster.tests()?;
     let arguments = [vec!["--exact"], select(&tests, name)?].concat();
     cluster_tests(&program(ready)?, cluster, &arguments)
+}
+
+/// Builds the cluster tests, which must include `test`. Returns their executable and their package's directory.
+pub fn cluster_executable(test: &str) -> Result<(PathBuf, PathBuf)> {
+    let executables = executables::build(Build::Quick, &[&["--test", "cluster"]])?;
+    let cluster = find(&executables, "deploy/testbed/cluster", "cluster")?;
+    ensure!(cluster.tests()?.iter().any(|name| name == test), "the test {test} does not exist");
+    Ok((cluster.path.clone(), cluster.package.clone()))
 }
 
 fn select<'a>(tests: &'a [String], name: &str) -> Result<Vec<&'a str>> {
@@ -324,24 +332,24 @@ pub fn fix() -> Result<()> {
     must(&mut cargo(["fmt", "--all"]))
 }
 
-/// The promises of `fuse/SEMANTICS.md`, checked on two mounts of a real cluster that commit names before they answer;
-/// and again where the first is a mount as it is by default.
+/// Checks the promises of `fuse/SEMANTICS.md` on two default mounts, and again with `dirsync` on the first.
 fn mount_tests(program: &Path, tests: &Executable) -> Result<()> {
     let dir = std::env::temp_dir().join(format!("dfs-mount-tests-{}", std::process::id()));
     std::fs::create_dir_all(&dir)?;
     let mounts = vec![dir.join("mount1"), dir.join("mount2")];
-    let result = Cluster::up(program, &dir.join("data"), Layout { mounts, ..Layout::default() })
-        .context("start the cluster")
-        .and_then(|cluster| {
-            mount_tests_on(tests, cluster.mount(0), cluster.mount(1))?;
-            let behind = dir.join("default");
-            std::fs::create_dir(&behind)?;
-            let on = behind.to_str().context("a folder with a name in UTF-8")?;
-            cluster.run(["mount", on])?;
-            let tested = mount_tests_on(tests, &behind, cluster.mount(1));
-            let unmounted = cluster.run(["umount", on]);
-            tested.and(unmounted.map(|_| ()))
-        });
+    let result =
+        Cluster::up(program, &dir.join("data"), Layout { mounts, mount_options: Vec::new(), ..Layout::default() })
+            .context("start the cluster")
+            .and_then(|cluster| {
+                mount_tests_on(tests, cluster.mount(0), cluster.mount(1))?;
+                let synced = dir.join(DIRSYNC);
+                std::fs::create_dir(&synced)?;
+                let on = synced.to_str().context("a folder with a name in UTF-8")?;
+                cluster.run(["mount", "-o", DIRSYNC, on])?;
+                let tested = mount_tests_on(tests, &synced, cluster.mount(1));
+                let unmounted = cluster.run(["umount", on]);
+                tested.and(unmounted.map(|_| ()))
+            });
     // With the cluster stopped; on a failure its logs stay for whoever looks.
     match &result {
         Ok(()) => std::fs::remove_dir_all(&dir)?,

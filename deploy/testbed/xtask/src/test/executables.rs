@@ -28,8 +28,8 @@ impl Build {
 }
 
 pub struct Executable {
-    path: PathBuf,
-    package: PathBuf,
+    pub path: PathBuf,
+    pub package: PathBuf,
     /// The name of the target.
     name: String,
     pub is_benchmark: bool,
