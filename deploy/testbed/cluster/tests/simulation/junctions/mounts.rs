@@ -131,6 +131,7 @@ fn a_source_stays_until_the_loss_of_its_copy_in_another_group_is_cleared() {
         abandon_pending(&dfs).await;
         // Another program takes the error.
         ensure!(dfs.store_all().await.is_err());
+        // This advances virtual time, so that the lock file below is newer than the loss.
         tokio::time::sleep(Duration::from_secs(5)).await;
         ensure!(dfs.unlink(&ROOT, top, &name("out")).await.is_err(), "the source was removed");
         create(&dfs, top, "lock").await?;
