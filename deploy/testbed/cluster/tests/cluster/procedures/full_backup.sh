@@ -42,7 +42,7 @@ printf damage | dd status=none conv=notrunc bs=1 seek=900 of="$piece"
 refused 6 'wrong checksum' full verify
 refused 6 'wrong checksum' full extract -i key /cold damaged
 dfs wait-healthy
-holder=$(find dfs-data/dn* -name "$(printf %016x "$(basename "$piece" | cut -d_ -f1)").chunk" | cut -d/ -f2)
+holder=$(find dfs-data/dn* -ignore_readdir_race -name "$(printf %016x "$(basename "$piece" | cut -d_ -f1)").chunk" | cut -d/ -f2)
 kill -KILL "$(cat "dfs-data/$holder.pid")"
 prints '"uploaded_bytes":300000' full create --json --verify --keep 1
 test ! -e "$piece"

@@ -10,7 +10,7 @@ dfs put file /file
 dfs wait-healthy
 dfs -q down
 for n in 1 2 3; do
-    replica=$(find dfs-data/dn$n -name '*.chunk' -size +7M)
+    replica=$(find dfs-data/dn$n -ignore_readdir_race -name '*.chunk' -size +7M)
     echo DAMAGED-HERE | dd of="$replica" bs=1M seek=$((2 * n)) conv=notrunc status=none
 done
 dfs -q up

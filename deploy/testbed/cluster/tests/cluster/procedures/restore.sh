@@ -3,7 +3,7 @@
 . "$(dirname "$0")/sandbox.sh"
 PATH=/run/program:$PATH
 
-replicas() { find dfs-data/dn*/data/volume1/chunks -type f -printf '%p %s\n' | sort; }
+replicas() { find dfs-data/dn*/data/volume1/chunks -ignore_readdir_race -type f -printf '%p %s\n' | sort; }
 has_replicas() { [ "$(replicas | wc -l)" = "$1" ]; }
 restore() { dfs backup restore "$1" --config dfs-data/nn1/namenode.toml "${@:2}"; }
 lose_namenode() {

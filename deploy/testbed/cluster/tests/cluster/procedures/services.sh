@@ -25,7 +25,8 @@ dfs put file /before
 
 ssh 10.0.0.1 "cd /var/lib/dfs && systemctl stop *.service && systemd-sysusers $units/sysusers.conf &&
     cp *.service /etc/systemd/system/ && systemctl start *.service"
-test -z "$(ssh 10.0.0.1 find /var/lib/dfs/?n1 /mnt/disk ! -user dfs)"
+# A negated test matches a file that has just vanished, so `-links` excludes such files first.
+test -z "$(ssh 10.0.0.1 find /var/lib/dfs/?n1 /mnt/disk -ignore_readdir_race -links +0 ! -user dfs)"
 dfs wait-healthy
 dfs put file /after
 for name in before after; do dfs cat "/$name" | cmp - file; done
@@ -36,7 +37,7 @@ for node in nn1 dn1; do
 done
 # Other users cannot reach chunk files by name, but can reopen a descriptor that the datanode passes.
 refused 2 'Permission denied' ssh 10.0.0.1 setpriv --reuid 4321 --regid 4321 --clear-groups ls /mnt/disk/chunks
-test -z "$(ssh 10.0.0.1 "find /mnt/disk -name '*.chunk' ! -perm -o=r")"
+test -z "$(ssh 10.0.0.1 "find /mnt/disk -ignore_readdir_race -name '*.chunk' -links +0 ! -perm -o=r")"
 
 # Root does not act on a configuration that the service can edit.
 ssh 10.0.0.1 "mkdir /mnt/foreign && sed -i '1i volumes = [\"/mnt/foreign\"]' /var/lib/dfs/dn1/datanode.toml &&

@@ -3,7 +3,7 @@
 . "$(dirname "$0")/sandbox.sh"
 PATH=/run/program:$PATH
 
-replicas() { find dfs-data/dn1/data/volume1/chunks -type f -printf '%p %s\n' | sort; }
+replicas() { find dfs-data/dn1/data/volume1/chunks -ignore_readdir_race -type f -printf '%p %s\n' | sort; }
 
 dfs -q up --namenodes 1 --datanodes 1 --replication 1
 dfs -q cluster key laptop

@@ -116,7 +116,7 @@ for round in 1 2; do
     # The backup may still have the chunk that was damaged above.
     dfs safe-mode leave --force
     write restored
-    find dfs-data/dn1 -path '*/chunks/*.chunk' -printf '%f\n' | sort | tail -n 1 >"chunk$round"
+    find dfs-data/dn1 -ignore_readdir_race -path '*/chunks/*.chunk' -printf '%f\n' | sort | tail -n 1 >"chunk$round"
     dfs -q down
     rm -r dfs-data
     mv stopped dfs-data
