@@ -87,6 +87,8 @@ fn without_a_quorum_calls_end_with_an_error_and_the_mount_can_be_taken_down() {
     fs::write(bed.mount().join("before"), "bytes").unwrap();
     let hard = Mount::point(&bed, "hard");
     must(bed.cluster.output(["mount", "-o", "hard", hard.0.to_str().unwrap()]).unwrap());
+    // A mount that has nothing pending and no file open for writing unmounts without the cluster.
+    let _open = [bed.mount().join("soft"), hard.path("hard")].map(|path| fs::File::create(path).unwrap());
     for name in ["nn1", "nn2"] {
         bed.cluster.kill(name).unwrap();
     }
@@ -102,7 +104,7 @@ fn without_a_quorum_calls_end_with_an_error_and_the_mount_can_be_taken_down() {
     for refused in mounts.each_ref().map(|dir| umount(&[], dir)) {
         let refused = refused.wait_with_output().unwrap();
         assert!(!refused.status.success());
-        assert!(String::from_utf8_lossy(&refused.stderr).contains("--force"), "{refused:?}");
+        assert!(String::from_utf8_lossy(&refused.stderr).contains("--force to discard"), "{refused:?}");
     }
     mounts.iter().for_each(|dir| must(umount(&["--force"], dir).wait_with_output().unwrap()));
     assert_eq!(hard.in_table(), None);

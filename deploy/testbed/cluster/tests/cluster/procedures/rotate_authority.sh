@@ -63,7 +63,9 @@ dfs backup create "$SITE/newer"
 refused 1 'was retired' dfs --json backup restore "$SITE/newer" --config "$SITE/before/10.0.0.1/nn1/namenode.toml"
 
 # This backup knows neither the rotation nor the revocation.
-follow "Recover from the loss of all namenodes"
+follow "Recover from the loss of all namenodes" 1 5
+dfs safe-mode leave --discard-newer
+dfs wait-healthy --timeout 2m
 cp "$SITE/ledger.backed-up" "$SITE/ledger"
 check_ledger
 dfs cluster renew
