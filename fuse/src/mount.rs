@@ -212,7 +212,7 @@ impl Mount {
         let path = self.site.path();
         tokio::select! {
             () = shutdown.cancelled() => tracing::info!(mountpoint = %path.display(), "unmounting"),
-            () = self.ended.cancelled() => tracing::info!(mountpoint = %path.display(), "unmounted by another process"),
+            () = self.ended.cancelled() => tracing::info!(mountpoint = %path.display(), "unmounted by another process, or aborted"),
         }
     }
 

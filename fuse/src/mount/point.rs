@@ -82,7 +82,7 @@ pub fn locate(id: u64, device: &str) -> Option<PathBuf> {
 /// Unmounts `device` from `path` if it is still there. If programs use it, detaches it: they keep what they have open
 /// and nobody else gets in.
 pub async fn release(path: &Path, device: &str, is_connected: &(dyn Fn() -> bool + Sync)) -> anyhow::Result<()> {
-    if !is_ours(path, device, is_connected).await? {
+    if !is_ours(path, device, is_connected)? {
         return Ok(());
     }
     let target = path.to_owned();
@@ -93,18 +93,20 @@ pub async fn release(path: &Path, device: &str, is_connected: &(dyn Fn() -> bool
         }
         Ok(None) | Err(_) => tracing::warn!(mountpoint = %path.display(), "unmount timed out; detaching the mount"),
     }
-    if !is_ours(path, device, is_connected).await? {
+    if !is_ours(path, device, is_connected)? {
         return Ok(());
     }
     detach(path).with_context(|| format!("cannot unmount {}", path.display()))
 }
 
 /// After an unmount, the kernel gives the device number and the mount ID to the next mount of any type. They identify this
-/// mount only if its connection has outlasted the reading of the table. An aborted connection leaves a dead mount.
-async fn is_ours(path: &Path, device: &str, is_connected: &(dyn Fn() -> bool + Sync)) -> anyhow::Result<bool> {
+/// mount only if its connection has outlasted the reading of the table.
+///
+/// An aborted connection leaves a dead mount. It must stay, or programs would write to the local directory below it.
+fn is_ours(path: &Path, device: &str, is_connected: &(dyn Fn() -> bool + Sync)) -> anyhow::Result<bool> {
     let mounted = mounted_at(path).context("cannot read the mount table")?;
     let has_number = mounted.is_some_and(|mounted| mounted.device == device && mounted.fs_type == FS_TYPE);
-    Ok(has_number && (is_connected() || is_dead(path).await))
+    Ok(has_number && is_connected())
 }
 
 /// Without symlinks. Only the parent is resolved when the mount point itself cannot be read any more.

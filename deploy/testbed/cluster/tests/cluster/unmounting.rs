@@ -10,6 +10,7 @@ use std::time::Instant;
 use dfs_cluster::{MountHelper, is_alive};
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
+use rustix::mount::{UnmountFlags, unmount};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::bed::{Bed, DEADLINE, program, promised};
@@ -198,6 +199,22 @@ fn sigkill_ends_every_call_and_the_folder_can_be_mounted_again_at_once() {
     umount(&[], &mounted.0);
     assert_eq!(mounted.in_table(), None, "the dead mount below is gone as well");
     wait_for_end(again);
+}
+
+#[test]
+fn an_aborted_mount_keeps_hiding_the_local_directory() {
+    promised("A mount that is killed or aborted stays in the mount table");
+    if !is_root() {
+        return;
+    }
+    let bed = Bed::start_with_default_mounts(1, 3, 1, &[]);
+    let mounted = Mount::point(&bed, "aborted");
+    let pid = mount(&bed, &mounted);
+    let _open = File::open(&mounted.0).unwrap();
+    assert_eq!(unmount(&mounted.0, UnmountFlags::FORCE), Err(Errno::BUSY));
+    wait_for_end(pid);
+    expect_errno(fs::write(mounted.path("file"), b"lost"), Errno::NOTCONN);
+    umount(&["-l"], &mounted.0);
 }
 
 /// The mount's process is gone, or went while the call was under way.
