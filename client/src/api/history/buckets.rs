@@ -45,12 +45,6 @@ pub(super) fn grants_access(name: &XattrName) -> bool {
 }
 
 impl Dfs {
-    /// Whether the cluster applies this release's rules, under which a key that can act as root reaches the attributes of
-    /// buckets, and gateways expire nothing in a mirror's target.
-    pub(super) async fn is_finalized(&self) -> Result<bool> {
-        Ok(self.upgrade_status().await?.is_some_and(|status| status.finalized))
-    }
-
     /// The attributes that an inode has in common with an exact copy that was made for this purpose.
     pub(super) async fn comparable_xattrs(&self, caller: &Caller, attr: &Attr, purpose: Purpose) -> Result<Xattrs> {
         let is_restored = |name: &XattrName| purpose == Purpose::RestoreAsRoot && is_rolled_back(attr, name);

@@ -184,8 +184,7 @@ impl Mirror<'_> {
         let base = copy.map(|copy| source.require(copy.pass)).transpose()?.map(Record::root);
         let (newest, copy) = (copy, copy.map(Record::root));
         self.target.remove(target.uncommitted()).await?;
-        let has_buckets = self.source.dfs.is_finalized().await? && dfs.is_finalized().await?;
-        let has_settings = has_buckets && self.has_settings_of(newest, marker).await?;
+        let has_settings = self.has_settings_of(newest, marker).await?;
         if copy.is_some()
             && let Some(path) =
                 Delta::load(dfs, copy, Some(marker.root())).await?.fingerprint(has_settings).await?.example
@@ -201,14 +200,11 @@ impl Mirror<'_> {
         let seed = target.of_kind(Kind::Saved).last().filter(|_| copy.is_none());
         let seed = seed.map(|saved| Paths::new(dfs, saved.root()));
         let origin = Origin::Remote(Transfer::new(&self.source.dfs, dfs, self.sent_bytes), seed);
-        let purpose = if has_buckets { Purpose::Mirror } else { Purpose::Change };
-        let carrier = Carrier::new(&self.source.dfs, dfs, &ROOT, sent.root(), purpose);
+        let carrier = Carrier::new(&self.source.dfs, dfs, &ROOT, sent.root(), Purpose::Mirror);
         let contents = apply::apply(&delta, (self.target, copy), origin, &carrier, None).await.map_err(explain)?;
         let wanted = delta.fingerprint(has_settings).await?.written_as(contents);
         drop(delta);
-        if carrier.carries_settings() {
-            Box::pin(self.complete_buckets(&carrier, has_settings, sent)).await.map_err(explain)?;
-        }
+        Box::pin(self.complete_buckets(&carrier, has_settings, sent)).await.map_err(explain)?;
         // After a restore of the source, the snapshot's number can belong to another snapshot.
         self.source.records().await?.require(sent.pass)?;
         self.target.commit(sent.pass, false, copy, &wanted).await?;

@@ -119,11 +119,10 @@ impl Dfs {
         backup.map_err(|error| error.context("cannot take a snapshot before the restore"))
     }
 
-    /// Only root can restore old versions, and with a restricted key only after the upgrade is finalized.
+    /// Only root can restore old versions.
     async fn restore_purpose(&self, caller: &Caller) -> Result<Purpose> {
         let is_root = self.scope().await?.users.map(caller).uid == 0;
-        let reaches_versions = is_root && (!self.client.key.is_restricted() || self.is_finalized().await?);
-        Ok(if reaches_versions { Purpose::RestoreAsRoot } else { Purpose::Change })
+        Ok(if is_root { Purpose::RestoreAsRoot } else { Purpose::Change })
     }
 
     /// A directory that the restore removes takes its reserved entries along.
@@ -266,7 +265,7 @@ impl Restore {
     /// Must precede all steps, because a later S3 ACL would publish the old content, or a file that the restore reopens.
     async fn end_later_acls(&self) -> Result<()> {
         let objects = &changed_objects(&self.sides);
-        if self.differences.is_empty() || objects.is_empty() || !self.dfs.is_finalized().await? {
+        if self.differences.is_empty() || objects.is_empty() {
             return Ok(());
         }
         let end = |at: usize| async move {

@@ -36,7 +36,7 @@ impl Mirror<'_> {
         }
         let base = match self.target.records().await?.newest_copy() {
             // A pass of version 0.3.0 has carried no names.
-            Some(copy) if target.is_finalized().await? && self.has_settings_of(Some(copy), copy).await? => {
+            Some(copy) if self.has_settings_of(Some(copy), copy).await? => {
                 self.source.records().await?.require(copy.pass).ok().map(Record::root)
             }
             _ => None,
