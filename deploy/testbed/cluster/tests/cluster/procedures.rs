@@ -121,6 +121,11 @@ fn recorded_snapshots_versions_and_mirrors_keep_working() {
 }
 
 #[test]
+fn recorded_junctions_locks_owner_quotas_journals_and_compressed_chunks_keep_working() {
+    run("old_features.sh");
+}
+
+#[test]
 fn a_datanode_keeps_its_chunks_from_a_cluster_that_was_formed_again() {
     run("formed_again.sh");
 }

@@ -1,0 +1,90 @@
+# Uses the clusters that record_features.sh has recorded, before and after finalizing their upgrade.
+# shellcheck shell=bash source=features.sh
+. "$(dirname "$0")/features.sh"
+
+# as USER GROUP COMMAND...
+as() { setpriv --reuid "$1" --regid "$2" --clear-groups "${@:3}"; }
+
+check_journal() {
+    test "$(cat $mnt/journaled/late-{1..3} | xargs)" = "late 1 late 2 late 3"
+    for number in {1..40}; do test "$(cat "$mnt/journaled/early-$number")" = "early $number"; done
+}
+
+check_junction() {
+    prints ' 1 +ok +/teams/vision$' dfs junction list
+    test "$(cat $mnt/teams/vision/plan $mnt/teams/.snapshots/monday/{notes,vision/plan} | xargs)" = "second first first"
+    echo "$1" >"$mnt/teams/vision/$1"
+    refused 1 'cross-device' ln "$mnt/teams/vision/$1" "$mnt/teams/$1"
+    dfs snapshot create "$1" --dir /teams
+    test "$(dfs cat "/teams/.snapshots/$1/vision/$1")" = "$1"
+    dfs junction add "/teams/$1" --group 1
+    dfs junction remove "/teams/$1"
+}
+
+check_locks() {
+    for file in /records/{governance,compliance,held} /teams/vision/locked; do
+        refused 1 'not permitted' rm -f "$mnt$file"
+        refused 1 'not permitted' truncate -s 0 "$mnt$file"
+        test "$(cat "$mnt$file")" = "${file##*/}"
+    done
+    prints 'hold audit' dfs retain list /records/held
+    refused 4 compliance dfs retain unlock /records/compliance
+    refused 4 lock dfs snapshot remove monday --dir /teams
+
+    version_ids report | diff expected/version-ids -
+    for id in $(tail -2 expected/version-ids); do refused 22 AccessDenied s3 DELETE "bucket/report?versionId=$id"; done
+    s3 GET "bucket/report?retention=&versionId=$(tail -1 expected/version-ids)" | cmp expected/retention -
+    test "$(contents_of_versions report | xargs)" = "current held locked"
+}
+
+check_quotas() {
+    eventually has_recorded_usage
+    refused 1 'quota exceeded' as 1001 1001 dd if=/dev/zero of=$mnt/scratch/large bs=40000 count=1 conv=fsync
+    refused 1 'quota exceeded' as 1002 1002 touch $mnt/scratch/fourth
+    refused 1 'quota exceeded' as 1004 2000 touch $mnt/scratch/third
+    as 1004 1004 touch $mnt/scratch/first
+    sync $mnt/scratch
+    dfs --json quota report /scratch | jq -e 'any(.owners[]; .kind == "user" and .id == 1004 and .used_files == 1)'
+    rm -f $mnt/scratch/{large,first}
+}
+
+# Later versions may add fields to the report, and the owners' names depend on the machine.
+has_recorded_usage() {
+    dfs --json quota report /scratch |
+        jq -e --slurpfile recorded expected/quota-report 'contains($recorded[0] | del(.owners[].name))'
+}
+
+check() {
+    check_journal
+    check_junction "$1"
+    check_locks
+    check_quotas
+    for file in /text /teams/vision/text; do
+        dfs cat $file | cmp - <(text $file)
+        cmp "$mnt$file" <(text $file)
+    done
+    dfs fsck
+}
+
+# Other users must be able to reach the mount.
+mnt=/run/mnt
+mkdir $mnt
+for fixture in "$CHECKOUT"/deploy/testbed/fixtures/features-*.tar.gz; do
+    cd "$(mktemp -d -p "$SITE")"
+    tar --numeric-owner --warning=no-timestamp -xzf "$fixture"
+    # shellcheck source=/dev/null
+    . ./s3-key
+    test "$(compressed_replicas)" -ge 4
+    start_cluster
+    eventually grep -E 'replayed the journal .*records=[1-9]' dfs-data/nn1.log
+    dfs -q mount -o allow_other $mnt
+    check before
+    dfs upgrade finalize --timeout 1m
+    check after
+
+    dfs retain unlock /records/governance /teams/vision/locked
+    dfs retain release audit /records/held
+    rm $mnt/records/{governance,held} $mnt/teams/vision/locked
+    dfs umount $mnt
+    dfs -q down
+done
