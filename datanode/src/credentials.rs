@@ -8,7 +8,6 @@ use std::time::Duration;
 use dfs_proto::internal::{AddedReply, AddedRequest, Call};
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
-use dfs_proto::release::Release;
 use dfs_proto::{ErrorKind, NodeId, WireError};
 use dfs_rpc::internal::rotation::{apply, check_in};
 use dfs_rpc::{Connection, RpcError, call};
@@ -76,7 +75,7 @@ pub async fn replace_file(path: &Path, text: String) -> std::io::Result<()> {
 /// Sends the list to a new leader, whose rows may come from a backup that is older than some revocations.
 pub async fn report_revocations(node: &Node, leader: &Connection) -> Result<(), RpcError> {
     let ids = Vec::from_iter(node.revocations.ids.read().iter().copied());
-    if ids.is_empty() || leader.release() == Release::Previous {
+    if ids.is_empty() {
         return Ok(());
     }
     call::<_, AddedReply>(leader, &AddedRequest::KnownRevocations(ids).framed(), CALL_DEADLINE).await.map(drop)

@@ -100,7 +100,8 @@ fn samples() -> Samples {
     add!(add_enum: internal::QuotaRequest, internal::QuotaReply);
     add!(add_enum: internal::owners::OwnerRequest, internal::owners::OwnerReply, internal::owners::OwnerChange);
     add!(add_enum: internal::owners::Owner, internal::owners::Subject);
-    add!(add_enum: internal::AddedRequest, internal::AddedReply, internal::Qualifier);
+    add!(add_enum: internal::protection::FileChange, internal::junctions::TargetState);
+    add!(add_enum: internal::Added, internal::AddedRequest, internal::AddedReply, internal::Qualifier);
     add!(add_enum: internal::tokens::FromMount, internal::tokens::ToMount, internal::tokens::TokenMode);
     add!(add_struct: meta::Revocation, meta::RevocationDone);
     add!(add_enum: node::NodeRequest, node::NodeReply, node::Order, node::Outcome);
@@ -200,8 +201,8 @@ fn the_table_of_the_previous_release_matches_the_messages() {
         assert!(is_foreign(name) || release::previous_variants(name).is_some(), "{name} is not in PREVIOUS_ENUMS");
     }
     // These belong to the namenode's crates.
-    let is_elsewhere =
-        |name: &str| name.ends_with("Command") || ["Body", "Next", "RaftReply", "RaftRequest"].contains(&name);
+    let elsewhere = ["Action", "Body", "Decision", "Next", "RaftReply", "RaftRequest", "TargetChange"];
+    let is_elsewhere = |name: &str| name.ends_with("Command") || elsewhere.contains(&name);
     for (name, variants, last) in PREVIOUS_ENUMS.iter().filter(|(name, ..)| !is_elsewhere(name)) {
         let tag = |sample: &Sample| u32::from_le_bytes(*sample.bytes.first_chunk().unwrap());
         if *variants > 0 {

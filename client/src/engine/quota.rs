@@ -193,66 +193,73 @@ impl Client {
         };
         match admitted {
             Some(admitted) => Ok(admitted),
-            None => Box::pin(self.ask_and_admit(file, offset, len as u64)).await,
+            None => self.ask_and_admit(file, offset, len as u64).await,
         }
     }
 
-    async fn ask_and_admit(self: &Arc<Self>, file: &FileState, offset: Option<u64>, len: u64) -> Result<Admitted> {
-        let deadline = self.deadline();
-        if !self.session(deadline).await?.is_governed() {
-            return Ok(Admitted::default());
-        }
-        if len > ALLOWANCE_BYTES_MAX {
-            self.require_free_bytes(file, len).await?;
-        }
-        let (mut stored, mut has_waited, mut counts_overwrites) = (Vec::new(), false, None);
-        loop {
-            let Terms { allowance, mut bytes, tightest, .. } = self.ask_terms(file.inode, None, &stored).await?;
-            bytes.counts_overwrites = bytes.counts_overwrites.or(counts_overwrites);
-            let is_known = bytes.needed(&file.inner.lock().attr, offset, len).is_some();
-            if !is_known {
-                counts_overwrites = Some(self.retains_overwrites(file.inode).await?);
-                bytes.counts_overwrites = counts_overwrites;
-            }
-            let needed = {
-                let mut inner = file.inner.lock();
-                inner.allowance = Some(bytes.clone());
-                bytes.needed(&inner.attr, offset, len).unwrap_or(len).min(ALLOWANCE_BYTES_MAX)
-            };
-            if let Some(admitted) = bytes.admit(needed) {
-                return Ok(admitted);
-            }
-            let Some((_, free)) = allowance.bytes else {
+    fn ask_and_admit<'a>(
+        self: &'a Arc<Self>,
+        file: &'a FileState,
+        offset: Option<u64>,
+        len: u64,
+    ) -> Boxed<'a, Result<Admitted>> {
+        Box::pin(async move {
+            let deadline = self.deadline();
+            if !self.session(deadline).await?.is_governed() {
                 return Ok(Admitted::default());
-            };
-            if !stored.is_empty() && free < needed {
-                if !std::mem::replace(&mut has_waited, true) && self.await_replaced().await? {
-                    continue;
+            }
+            if len > ALLOWANCE_BYTES_MAX {
+                self.require_free_bytes(file, len).await?;
+            }
+            let (mut stored, mut has_waited, mut counts_overwrites) = (Vec::new(), false, None);
+            loop {
+                let Terms { allowance, mut bytes, tightest, .. } = self.ask_terms(file.inode, None, &stored).await?;
+                bytes.counts_overwrites = bytes.counts_overwrites.or(counts_overwrites);
+                let is_known = bytes.needed(&file.inner.lock().attr, offset, len).is_some();
+                if !is_known {
+                    counts_overwrites = Some(self.retains_overwrites(file.inode).await?);
+                    bytes.counts_overwrites = counts_overwrites;
                 }
-                return Err(exceeded(needed, free, tightest));
+                let needed = {
+                    let mut inner = file.inner.lock();
+                    inner.allowance = Some(bytes.clone());
+                    bytes.needed(&inner.attr, offset, len).unwrap_or(len).min(ALLOWANCE_BYTES_MAX)
+                };
+                if let Some(admitted) = bytes.admit(needed) {
+                    return Ok(admitted);
+                }
+                let Some((_, free)) = allowance.bytes else {
+                    return Ok(Admitted::default());
+                };
+                if !stored.is_empty() && free < needed {
+                    if !std::mem::replace(&mut has_waited, true) && self.await_replaced().await? {
+                        continue;
+                    }
+                    return Err(exceeded(needed, free, tightest));
+                }
+                if deadline.passed() {
+                    return Err(timed_out("checking the quota"));
+                }
+                // Buffered data may only replace other data, and queued removals may free space.
+                let (mut dirty, mut buffered) = (BTreeMap::new(), Vec::new());
+                for (account, _) in bytes.limits {
+                    let counts = account.counts();
+                    dirty.extend(self.dirty_files_of(&account).into_iter().map(|file| (file.inode, file)));
+                    buffered.push((account, counts.admitted - counts.in_flight));
+                }
+                let flushes = dirty.into_values();
+                let flushes = flushes.map(|file| async move { self.flush(&file, deadline).await });
+                let flushed: Vec<_> = stream::iter(flushes).buffer_unordered(FLUSHES).collect().await;
+                // Data that was lost uses no space, and its own file reports the loss.
+                if let Some(error) = flushed.into_iter().filter_map(Result::err).find(|error| error.kind.retryable()) {
+                    return Err(error);
+                }
+                self.send_queued().await?;
+                // A removed file counts until the leader knows that it is closed.
+                self.tell_closed_now().await;
+                stored = buffered;
             }
-            if deadline.passed() {
-                return Err(timed_out("checking the quota"));
-            }
-            // Buffered data may only replace other data, and queued removals may free space.
-            let (mut dirty, mut buffered) = (BTreeMap::new(), Vec::new());
-            for (account, _) in bytes.limits {
-                let counts = account.counts();
-                dirty.extend(self.dirty_files_of(&account).into_iter().map(|file| (file.inode, file)));
-                buffered.push((account, counts.admitted - counts.in_flight));
-            }
-            let flushes = dirty.into_values();
-            let flushes = flushes.map(|file| async move { self.flush(&file, deadline).await });
-            let flushed: Vec<_> = stream::iter(flushes).buffer_unordered(FLUSHES).collect().await;
-            // Data that was lost uses no space, and its own file reports the loss.
-            if let Some(error) = flushed.into_iter().filter_map(Result::err).find(|error| error.kind.retryable()) {
-                return Err(error);
-            }
-            self.send_queued().await?;
-            // A removed file counts until the leader knows that it is closed.
-            self.tell_closed_now().await;
-            stored = buffered;
-        }
+        })
     }
 
     /// Checks an append that is larger than any allowance. Unlike a write, it cannot be done in parts.
@@ -281,12 +288,10 @@ impl Client {
         match Box::pin(self.ask_about_quotas(&Caller::ROOT, QuotaRequest::RetainsOverwrites { file })).await {
             Ok(QuotaReply::RetainsOverwrites(retains)) => Ok(retains),
             Ok(_) => Err(unexpected_answer("RetainsOverwrites")),
-            Err(error) if error.kind == ErrorKind::NotSupported => Ok(false),
             Err(error) => Err(error),
         }
     }
 
-    /// Fails with `NotSupported` until the upgrade is finalized.
     pub async fn ask_about_quotas(self: &Arc<Self>, caller: &Caller, request: QuotaRequest) -> Result<QuotaReply> {
         let deadline = self.deadline();
         loop {
@@ -327,7 +332,6 @@ impl Client {
         match self.ask_about_owners(caller, OwnerRequest::OfCaller { inode }).await {
             Ok(OwnerReply::Report(report)) => Ok(report),
             Ok(_) => Err(unexpected_answer("OfCaller")),
-            Err(error) if error.kind == ErrorKind::NotSupported => Ok(None),
             Err(error) => Err(error),
         }
     }
@@ -341,13 +345,6 @@ impl Client {
         match self.ask_about_owners(&Caller::ROOT, OwnerRequest::Allowance { inode, ownership }).await {
             Ok(OwnerReply::Allowance(allowance)) => Ok(allowance),
             Ok(_) => Err(unexpected_answer("Allowance")),
-            // The upgrade is not finalized, so no owner has a limit.
-            Err(error) if error.kind == ErrorKind::NotSupported => {
-                match self.query_when_sent(Query::Allowance { inode }).await? {
-                    Answer::Allowance(allowance) => Ok(allowance.into()),
-                    _ => Err(unexpected_answer("Allowance")),
-                }
-            }
             Err(error) => Err(error),
         }
     }
@@ -496,32 +493,34 @@ impl Client {
     }
 
     /// Makes the quota that a removal frees available to all clients. `removed` is `None` for a directory.
-    pub async fn free_quota(self: &Arc<Self>, parent: InodeId, removed: Option<&Attr>) {
-        if !self.is_governed() {
-            return;
-        }
-        let Some(top) = self.private.top_of(parent) else {
-            if removed.is_some_and(|attr| attr.nlink == 0 && self.holding.is_untold(attr.inode)) {
-                self.tell_closed_now().await;
+    pub fn free_quota<'a>(self: &'a Arc<Self>, parent: InodeId, removed: Option<&'a Attr>) -> Boxed<'a, ()> {
+        Box::pin(async move {
+            if !self.is_governed() {
+                return;
             }
-            return;
-        };
-        let sent = async {
-            let left = self.terms_of_tree(top, removed.map(ownership_of).unwrap_or_default()).await?.allowance;
-            match Urgency::of_removal(&left, removed.map_or(0, |attr| attr.mapped_bytes)) {
-                Urgency::Later => {}
-                Urgency::Soon => self.private.tell_soon(),
-                Urgency::BeforeReturning => {
-                    self.send_queued().await?;
-                    self.quotas.forget_tree(top);
+            let Some(top) = self.private.top_of(parent) else {
+                if removed.is_some_and(|attr| attr.nlink == 0 && self.holding.is_untold(attr.inode)) {
+                    self.tell_closed_now().await;
                 }
+                return;
+            };
+            let sent = async {
+                let left = self.terms_of_tree(top, removed.map(ownership_of).unwrap_or_default()).await?.allowance;
+                match Urgency::of_removal(&left, removed.map_or(0, |attr| attr.mapped_bytes)) {
+                    Urgency::Later => {}
+                    Urgency::Soon => self.private.tell_soon(),
+                    Urgency::BeforeReturning => {
+                        self.send_queued().await?;
+                        self.quotas.forget_tree(top);
+                    }
+                }
+                Ok::<_, Error>(())
+            };
+            // The removal itself has succeeded, and stays in the queue.
+            if let Err(error) = Box::pin(sent).await {
+                debug!(%error, "failed to send a removal that frees quota");
             }
-            Ok::<_, Error>(())
-        };
-        // The removal itself has succeeded, and stays in the queue.
-        if let Err(error) = Box::pin(sent).await {
-            debug!(%error, "failed to send a removal that frees quota");
-        }
+        })
     }
 
     /// A new file in a delegated directory starts with that directory's allowance, which saves a request.

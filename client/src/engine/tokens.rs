@@ -45,7 +45,7 @@ struct State {
 
 #[derive(Default)]
 enum Link {
-    /// The client is not a mount, or the cluster's upgrade is not finalized.
+    /// The client is not a mount.
     #[default]
     Unused,
     Down,

@@ -1,7 +1,5 @@
 //! Replaces a file: reads its permissions after the new data is stored, passes them on, publishes if they are unchanged,
 //! and otherwise repeats. The trash keeps the old file.
-//!
-//! Until an upgrade from 0.3.0 is finalized, the trash does not, and a rename cannot compare the permissions.
 
 use std::collections::BTreeMap;
 
@@ -41,7 +39,7 @@ pub struct Replacement {
     new: Attr,
     /// From the last file that had the name. It still applies if that file is removed meanwhile.
     inherited: Option<Inheritance>,
-    /// The publication fails with `Stale` if this bucket has versioning, once the upgrade is finalized.
+    /// The publication fails with `Stale` if this bucket has versioning.
     pub unversioned: Option<InodeId>,
 }
 
@@ -189,7 +187,7 @@ pub async fn rename_over(
 ) -> Result<()> {
     let dfs = dfs.at_both(from.0, to.0).await?;
     if dfs.may_move_junction(from) {
-        Box::pin(dfs.require_movable(caller, from, to.0)).await?;
+        dfs.require_movable(caller, from, to.0).await?;
     }
     let (client, mode) = (&dfs.client, RenameMode::Replace);
     client.store_replacement(caller, from, to).await?;
@@ -202,9 +200,6 @@ pub async fn rename_over(
             Ok(())
         }
         Ok(_) => Err(unexpected_answer("a rename")),
-        Err(error) if error.kind == ErrorKind::NotSupported => {
-            Box::pin(dfs.rename(caller, from.0, from.1, to.0, to.1, mode)).await.map(drop)
-        }
         Err(error) => Err(error),
     }
 }

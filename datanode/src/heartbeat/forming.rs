@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use dfs_proto::internal::groups::GroupId;
 use dfs_proto::internal::{AddedReply, AddedRequest, Call};
-use dfs_proto::release::Release;
 use dfs_proto::{ErrorKind, WireError};
 use dfs_rpc::{Connection, RpcError, call};
 use tokio::time::Instant;
@@ -34,14 +33,11 @@ impl Check {
         if self.passed.as_ref().is_some_and(|(checked, due)| checked.is_same(connection) && now < *due) {
             return Ok(true);
         }
-        let cluster = match connection.release() {
-            Release::Previous => None,
-            Release::Current => match call(connection, &AddedRequest::Forming.framed(), CALL_DEADLINE).await {
-                Ok(AddedReply::Forming(forming)) => Some(forming),
-                Ok(other) => return Err(RpcError::Malformed(format!("unexpected reply about the cluster: {other:?}"))),
-                Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
-                Err(error) => return Err(error),
-            },
+        let cluster = match call(connection, &AddedRequest::Forming.framed(), CALL_DEADLINE).await {
+            Ok(AddedReply::Forming(forming)) => forming,
+            Ok(other) => return Err(RpcError::Malformed(format!("unexpected reply about the cluster: {other:?}"))),
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
+            Err(error) => return Err(error),
         };
         let group = GroupId::of_namenode(connection.peer().id);
         let joined = match node.sharing.formed(group) {
@@ -50,7 +46,7 @@ impl Check {
                     node.store.blocking(move |store| store.join(cluster).map_err(|foreign| foreign.to_string()));
                 joined.await.unwrap_or_else(|error| Err(error.to_string()))
             }
-            Some(at) if cluster.is_some_and(|forming| forming.at == at) => Ok(true),
+            Some(at) if cluster.at == at => Ok(true),
             Some(_) => {
                 Err(format!("group {group} was formed a second time; empty its namenodes and restore its backup"))
             }

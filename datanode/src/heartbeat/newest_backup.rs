@@ -4,7 +4,6 @@ use std::path::PathBuf;
 
 use dfs_proto::internal::groups::GroupId;
 use dfs_proto::internal::{AddedReply, AddedRequest, Call, KnownBackup};
-use dfs_proto::release::Release;
 use dfs_rpc::{Connection, RpcError, call};
 use tracing::warn;
 
@@ -14,9 +13,6 @@ use crate::node::Node;
 
 /// Reports the remembered backup to the leader, and remembers the leader's newest one instead.
 pub async fn exchange(node: &Node, group: GroupId, leader: &Connection) -> Result<(), RpcError> {
-    if leader.release() == Release::Previous {
-        return Ok(());
-    }
     let newest = &node.newest_backups[group.index()];
     let known = newest.known.lock().clone();
     let reply = call(leader, &AddedRequest::NewestBackup(known.clone()).framed(), CALL_DEADLINE).await?;

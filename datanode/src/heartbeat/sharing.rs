@@ -10,7 +10,6 @@ use dfs_proto::Timestamp;
 use dfs_proto::internal::groups::{GROUPS_MAX, GroupEntry, GroupId, GroupsReply, GroupsRequest};
 use dfs_proto::internal::{AddedReply, AddedRequest, Call};
 use dfs_proto::limits::NAMENODES_MAX;
-use dfs_proto::release::Release;
 use dfs_rpc::{Connection, RpcError, call};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -83,9 +82,6 @@ fn merged(mut known: Vec<GroupEntry>, listed: Vec<GroupEntry>) -> Vec<GroupEntry
 
 /// Tells a namenode about the other groups. A leader answers with its promise, and that of group 0 with the list.
 pub async fn exchange(node: &Node, connection: &Connection) -> Result<(), RpcError> {
-    if connection.release() == Release::Previous {
-        return Ok(());
-    }
     let group = GroupId::of_namenode(connection.peer().id);
     let request = node.sharing.request_to(group);
     let reply = call(connection, &request.framed(), CALL_DEADLINE).await?;

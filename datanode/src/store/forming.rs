@@ -29,26 +29,25 @@ struct Record {
 )]
 pub struct ForeignVolume(PathBuf);
 
-/// Whether the chunks of a volume with this record belong to the cluster. `None` is a namenode of the previous release.
-fn belongs(record: Option<Record>, cluster: Option<Forming>) -> bool {
-    match (record, cluster) {
-        (Some(record), Some(cluster)) if record.at == cluster.at => true,
-        (Some(Record { is_finalized: true, .. }), _) => false,
-        // The previous release may have stored chunks since the record was written, and keeps no record itself.
-        (_, cluster) => cluster.is_none_or(|cluster| cluster.is_upgraded),
+/// Whether the chunks of a volume with this record belong to the cluster.
+fn belongs(record: Option<Record>, cluster: Forming) -> bool {
+    match record {
+        Some(record) if record.at == cluster.at => true,
+        Some(Record { is_finalized: true, .. }) => false,
+        // A version before 0.4.0 may have stored chunks since the record was written, and keeps no record itself.
+        _ => cluster.is_upgraded,
     }
 }
 
 impl Store {
     /// Checks every usable volume against a namenode's cluster, and then records the forming on each. Returns whether all
     /// have recorded it.
-    pub fn join(&self, cluster: Option<Forming>) -> Result<bool, ForeignVolume> {
+    pub fn join(&self, cluster: Forming) -> Result<bool, ForeignVolume> {
         // No volume is added meanwhile.
         let _register = self.register.lock();
         let mut volumes = self.volumes();
         volumes.retain(|volume| volume.is_in_use() && volume.check().is_ok());
         volumes.iter().try_for_each(|volume| require_belonging(volume, cluster))?;
-        let Some(cluster) = cluster else { return Ok(true) };
         *self.forming.lock() = Some(cluster);
         Ok(volumes.iter().filter(|volume| !record(volume, cluster)).count() == 0)
     }
@@ -56,7 +55,7 @@ impl Store {
     /// As `join`, for a volume that comes while the datanode runs. The caller holds the register.
     pub(super) fn join_volume(&self, volume: &Volume) -> Result<(), ForeignVolume> {
         let Some(cluster) = *self.forming.lock() else { return Ok(()) };
-        require_belonging(volume, Some(cluster))?;
+        require_belonging(volume, cluster)?;
         record(volume, cluster);
         Ok(())
     }
@@ -70,7 +69,7 @@ impl Store {
     }
 }
 
-fn require_belonging(volume: &Volume, cluster: Option<Forming>) -> Result<(), ForeignVolume> {
+fn require_belonging(volume: &Volume, cluster: Forming) -> Result<(), ForeignVolume> {
     match belongs(read(volume), cluster) || volume.chunk_files().is_ok_and(|chunks| chunks.is_empty()) {
         true => Ok(()),
         false => Err(ForeignVolume(volume.path().to_owned())),
@@ -108,13 +107,12 @@ mod tests {
     fn chunks_belong_to_the_recorded_forming_or_to_a_cluster_that_is_older_than_the_records() {
         let [first, second] = [1, 2].map(|secs| Timestamp { secs, nanos: 0 });
         let record = |is_finalized| Some(Record { is_finalized, at: first });
-        let cluster = |at, is_upgraded| Some(Forming { at, is_upgraded, is_finalized: true });
-        let clusters =
-            [cluster(first, false), cluster(first, true), cluster(second, false), cluster(second, true), None];
+        let cluster = |at, is_upgraded| Forming { at, is_upgraded, is_finalized: true };
+        let clusters = [cluster(first, false), cluster(first, true), cluster(second, false), cluster(second, true)];
         for (record, expected) in [
-            (None, [false, true, false, true, true]),
-            (record(false), [true, true, false, true, true]),
-            (record(true), [true, true, false, false, false]),
+            (None, [false, true, false, true]),
+            (record(false), [true, true, false, true]),
+            (record(true), [true, true, false, false]),
         ] {
             assert_eq!(clusters.map(|cluster| belongs(record, cluster)), expected, "{record:?}");
         }

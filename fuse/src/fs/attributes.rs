@@ -14,8 +14,8 @@ use super::rights::{is_refusal, owner_of};
 use crate::options::kernel_options;
 
 const SET_USER_ID: u16 = 0o4000;
-pub(super) const SET_GROUP_ID: u16 = 0o2000;
-pub(super) const SUID_SGID: u16 = SET_USER_ID | SET_GROUP_ID;
+const SET_GROUP_ID: u16 = 0o2000;
+const SUID_SGID: u16 = SET_USER_ID | SET_GROUP_ID;
 const GROUP_EXECUTE: u16 = 0o0010;
 
 /// One bit of an access mask: write.

@@ -12,10 +12,9 @@ use std::time::Instant;
 
 use dfs_client::{Error, Made, MakeOptions};
 use dfs_proto::msg::meta::NewNode;
-use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name, SetAttr};
+use dfs_proto::{Attr, Caller, ErrorKind, InodeId, Name};
 
 use super::Fs;
-use super::attributes::{SET_GROUP_ID, SUID_SGID};
 use super::caller::{Requester, Squash};
 use super::errno::Errno;
 
@@ -132,36 +131,6 @@ impl Fs {
                 done => return done,
             }
         }
-        match dfs_client::internal::make_for(&self.dfs, &caller, (parent, name), node.clone(), mode, options).await {
-            Err(error) if error.kind == ErrorKind::NotSupported => {}
-            done => return done,
-        }
-        // Until the upgrade is finalized, it takes two steps. The inode has no set-id bits while it belongs to root.
-        let root = Caller { gid: caller.gid, ..Caller::ROOT };
-        let made = self.dfs.make(&root, parent, name, node, mode & !SUID_SGID, options).await?;
-        let set = handed_over(&made.attr, &caller, mode);
-        let attr = self.dfs.setattr(&Caller::ROOT, made.attr.inode, set, None).await?;
-        Ok(Made { attr, ..made })
-    }
-}
-
-/// The change that gives an inode created by root to `caller`, with the set-id bits of `mode` that it may have.
-fn handed_over(made: &Attr, caller: &Caller, mode: u16) -> SetAttr {
-    let allowed = if caller.in_group(made.gid) { SUID_SGID } else { SUID_SGID & !SET_GROUP_ID };
-    let set_id = if made.kind == FileKind::Symlink { 0 } else { mode & allowed };
-    SetAttr { uid: Some(caller.uid), mode: (set_id != 0).then_some(made.mode | set_id), ..SetAttr::default() }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::fs::attributes::tests::attr;
-
-    #[test]
-    fn a_file_is_handed_over_with_set_group_id_only_for_a_group_of_the_caller() {
-        let (made, caller) = (Attr { gid: 50, ..attr(0o750) }, Caller { uid: 7, gid: 7, groups: Vec::new() });
-        assert_eq!(handed_over(&made, &caller, 0o777), SetAttr { uid: Some(7), ..SetAttr::default() });
-        assert_eq!(handed_over(&made, &caller, 0o6777).mode, Some(0o4750));
-        assert_eq!(handed_over(&made, &Caller { gid: 50, ..caller }, 0o6777).mode, Some(0o6750));
+        dfs_client::internal::make_for(&self.dfs, &caller, (parent, name), node, mode, options).await
     }
 }

@@ -102,12 +102,11 @@ impl Exports {
         Ok(())
     }
 
-    /// Restarts the idle times in a new term. The previous release freezes its view at another moment, so no view is kept
-    /// until the upgrade is finalized.
-    pub fn take_over(&self, is_finalized: bool) {
+    /// Restarts the idle times in a new term.
+    pub fn take_over(&self) {
         self.0.lock().retain(|_, export| {
             export.used = Instant::now();
-            is_finalized && export.rows.is_some()
+            export.rows.is_some()
         });
     }
 

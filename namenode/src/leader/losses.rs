@@ -2,7 +2,6 @@
 
 use std::collections::HashMap;
 
-use dfs_meta::internal::losses::LossList;
 use dfs_proto::SessionId;
 use dfs_proto::internal::MountState;
 use parking_lot::Mutex;
@@ -11,8 +10,6 @@ use parking_lot::Mutex;
 pub struct Losses {
     /// The number of each session's latest report, and whether the mount is idle.
     states: Mutex<HashMap<SessionId, (u64, bool)>>,
-    /// Takes the place of the rows until the upgrade is finalized.
-    pub unreplicated: Mutex<LossList>,
 }
 
 impl Losses {
@@ -34,7 +31,6 @@ impl Losses {
 
     pub fn clear(&self) {
         self.states.lock().clear();
-        self.unreplicated.lock().clear();
     }
 }
 

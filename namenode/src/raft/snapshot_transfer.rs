@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use dfs_proto::release::Release;
 use dfs_proto::{ErrorKind, WireError};
 use dfs_rpc::{Connection, RecvStream, RpcError, SendStream};
 use parking_lot::Mutex;
@@ -94,9 +93,6 @@ pub async fn send(connection: &Connection, vote: Vote, snapshot: &Snapshot) -> R
 }
 
 async fn ask_for_kept(connection: &Connection) -> Result<Digests, RpcError> {
-    if connection.release() == Release::Previous {
-        return Ok(Digests::new());
-    }
     let (mut stream, mut recv) = connection.open().await?;
     moving(stream.send(&RaftRequest::KeptFiles)).await?;
     stream.finish();

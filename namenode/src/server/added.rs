@@ -31,14 +31,12 @@ struct Description {
     allows_restricted_keys: bool,
     /// The audit log records it also when it succeeds.
     is_audited: bool,
-    /// It changes nothing that the previous release would misread, so it need not wait for `dfs upgrade finalize`.
-    is_ungated: bool,
 }
 
 impl Description {
     /// The defaults are the strictest.
     const fn of(name: &'static str, roles: &'static [Role]) -> Description {
-        Description { name, roles, session: None, allows_restricted_keys: false, is_audited: true, is_ungated: false }
+        Description { name, roles, session: None, allows_restricted_keys: false, is_audited: true }
     }
 }
 
@@ -54,16 +52,12 @@ const fn of_mounts(name: &'static str) -> Description {
 /// No wildcard arm: a new request must be described.
 fn describe(request: &AddedRequest) -> Description {
     match request {
-        AddedRequest::Forming => {
-            Description { is_audited: false, is_ungated: true, ..Description::of("forming", &[Role::Datanode]) }
+        AddedRequest::Forming => Description { is_audited: false, ..Description::of("forming", &[Role::Datanode]) },
+        AddedRequest::NewestBackup(_) => {
+            Description { is_audited: false, ..Description::of("newest_backup", &[Role::Datanode, Role::Admin]) }
         }
-        AddedRequest::NewestBackup(_) => Description {
-            is_audited: false,
-            is_ungated: true,
-            ..Description::of("newest_backup", &[Role::Datanode, Role::Admin])
-        },
         AddedRequest::KnownRevocations(_) => {
-            Description { is_audited: false, is_ungated: true, ..Description::of("revocations", &[Role::Datanode]) }
+            Description { is_audited: false, ..Description::of("revocations", &[Role::Datanode]) }
         }
         AddedRequest::Quota { session, request: QuotaRequest::Owners(OwnerRequest::Change { .. }), .. } => {
             Description { session: Some(*session), ..Description::of("quota", &[Role::Admin]) }
@@ -74,13 +68,12 @@ fn describe(request: &AddedRequest) -> Description {
             is_audited: matches!(request, QuotaRequest::RestoreSettings { .. }),
             ..Description::of("quota", &[Role::Client, Role::Admin])
         },
-        // The setting is off until the upgrade is finalized.
         AddedRequest::Compression(request) => {
             let roles: &[Role] = match request {
                 CompressionRequest::Report(_) => &[Role::Datanode],
                 CompressionRequest::Total => &[Role::Client, Role::Admin],
             };
-            Description { is_audited: false, is_ungated: true, ..Description::of("compression", roles) }
+            Description { is_audited: false, ..Description::of("compression", roles) }
         }
         AddedRequest::Check { .. } => {
             Description { is_audited: false, ..Description::of("fsck", &[Role::Client, Role::Admin]) }
@@ -88,7 +81,6 @@ fn describe(request: &AddedRequest) -> Description {
         AddedRequest::Groups(request) => Description {
             allows_restricted_keys: matches!(request, GroupsRequest::List),
             is_audited: matches!(request, GroupsRequest::Add(_)),
-            is_ungated: matches!(request, GroupsRequest::List | GroupsRequest::Share { .. }),
             ..Description::of("groups", super::groups::roles(request))
         },
         AddedRequest::Junctions(request) => Description {
@@ -111,7 +103,7 @@ fn describe(request: &AddedRequest) -> Description {
         AddedRequest::MountState(state) => Description { session: Some(state.session), ..of_mounts("mount_state") },
         AddedRequest::SettleMount { .. } => Description { is_audited: true, ..of_mounts("settle_mount") },
         AddedRequest::UnsettledMounts => of_mounts("unsettled_mounts"),
-        AddedRequest::Time => Description { is_ungated: true, ..of_mounts("time") },
+        AddedRequest::Time => of_mounts("time"),
         AddedRequest::TokenStream { session } | AddedRequest::ClaimTokens { session, .. } => {
             Description { session: Some(*session), ..of_mounts("tokens") }
         }
@@ -213,9 +205,7 @@ async fn admit(
     if is_restricted(peer.id) && !about.allows_restricted_keys {
         return Err(keys::refusal());
     }
-    if !about.is_ungated {
-        upgrade::require_known(namenode, request)?;
-    }
+    upgrade::admit_added(namenode, connection, request)?;
     if let Some(session) = about.session {
         client::heard(namenode, peer.id, session).await?;
         namenode.read(|view| query::check_session(view, session, peer.id))??;

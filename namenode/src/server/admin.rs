@@ -98,7 +98,7 @@ pub async fn answer(
         AdminRequest::Backup(request) => {
             backups::answer(namenode, connection.peer().id, caller, request).await.map(AdminReply::Backup)
         }
-        AdminRequest::Upgrade(request) => super::upgrade::answer(namenode, connection.peer().id, request).await,
+        AdminRequest::Upgrade(request) => super::upgrade::answer(namenode, connection, request).await,
         AdminRequest::Snapshots => snapshots::list(namenode).await,
         AdminRequest::Disk => {
             let disk = namenode.process.reserve.disk(NodeId(namenode.process.config.node));

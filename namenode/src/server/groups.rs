@@ -106,6 +106,11 @@ async fn add(namenode: &Arc<Namenode>, namenodes: Vec<Contact>) -> Result<(), Wi
     // Until the datanodes have reported, a restored list can lack the group that had this number.
     if namenode.read(list)?.iter().all(|known| known.group() != entry.group()) {
         super::safe_mode::require_off(namenode)?;
+        // A new group has the newest rules, so it would refuse the previous release and prevent a rollback.
+        if !namenode.is_finalized() {
+            let text = "a group can be added only after the upgrade is finalized; run `dfs upgrade finalize`";
+            return Err(WireError::new(ErrorKind::NotSupported, text));
+        }
     }
     namenode.propose(GroupsCommand::Put(entry.clone()).into()).await?;
     info!(target: "audit", group = %entry.group(), "metadata group recorded");
@@ -130,7 +135,7 @@ async fn share(
         if !namenode.group().is_first() || groups.iter().any(|known| known.group() == entry.group()) {
             continue;
         }
-        if namenode.in_safe_mode() && namenode.is_finalized() {
+        if namenode.in_safe_mode() {
             namenode.propose(GroupsCommand::Put(entry).into()).await?;
         } else {
             namenode.groups.unlisted.lock().insert(entry.group(), entry);
@@ -142,7 +147,7 @@ async fn share(
 /// Lists the groups that a restore has dropped. Outside safe mode, a datanode's report counts only if the group confirms it.
 pub async fn recover_unlisted(namenode: &Namenode) -> Result<(), WireError> {
     let unlisted = std::mem::take(&mut *namenode.groups.unlisted.lock());
-    for entry in unlisted.into_values().filter(|_| namenode.is_finalized()) {
+    for entry in unlisted.into_values() {
         if let Ok(leader) = spread::find_leader(namenode, &entry).await {
             namenode.propose(GroupsCommand::Put(leader.entry).into()).await?;
         }

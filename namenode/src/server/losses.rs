@@ -2,7 +2,7 @@
 
 use dfs_meta::internal::AddedCommand;
 use dfs_meta::internal::history::{Buffering, buffering};
-use dfs_meta::internal::losses::{LossCommand, LossList, MountSession, losses, row_of_mount};
+use dfs_meta::internal::losses::{LossCommand, MountSession, losses, row_of_mount};
 use dfs_meta::rows;
 use dfs_proto::internal::{AddedReply, MountState};
 use dfs_proto::msg::meta::MetaReply;
@@ -13,27 +13,12 @@ use tracing::warn;
 use super::client::heard;
 use crate::namenode::Namenode;
 
-/// The rows, and what this leader was told before the upgrade was finalized.
-fn current(namenode: &Namenode) -> Result<LossList, WireError> {
-    let mut list = namenode.read(losses)?;
-    for (session, row) in namenode.term.losses.unreplicated.lock().iter() {
-        if row.mount.is_none_or(|mount| row_of_mount(&list, row.holder, mount).is_none()) {
-            list.entry(*session).or_insert_with(|| row.clone());
-        }
-    }
-    Ok(list)
-}
-
 /// Proposes nothing that would leave the rows as they are, because mounts repeat their reports.
 async fn change(namenode: &Namenode, command: LossCommand) -> Result<(), WireError> {
-    let is_finalized = namenode.is_finalized();
-    if !is_finalized || matches!(command, LossCommand::Settle { .. } | LossCommand::Acknowledge(_)) {
-        command.change(&mut namenode.term.losses.unreplicated.lock());
-    }
     let before = namenode.read(losses)?;
     let mut after = before.clone();
     command.change(&mut after);
-    if is_finalized && after != before {
+    if after != before {
         namenode.propose(AddedCommand::Losses(command).into()).await?;
     }
     Ok(())
@@ -82,7 +67,7 @@ pub async fn reported(
             // A revoked key reports for the session that the revocation has ended. It may be stolen, so it cannot raise
             // the warning again.
             let is_revoked = error.kind == ErrorKind::SessionExpired && namenode.read(rows::revoked)?.contains(&holder);
-            let list = current(namenode)?;
+            let list = namenode.read(losses)?;
             let own = list.get(&session).filter(|row| row.holder == holder);
             let known = row_of_mount(&list, holder, report.mount).map(|(_, row)| row);
             let row = known.or(own).filter(|_| is_revoked).ok_or(error)?;
@@ -96,16 +81,15 @@ pub async fn reported(
     };
     let mount = report.mount;
     change(namenode, LossCommand::Report(MountSession { session, holder, description }, report)).await?;
-    let acknowledged = row_of_mount(&current(namenode)?, holder, mount).map_or(0, |(_, row)| row.acknowledged);
+    let acknowledged = row_of_mount(&namenode.read(losses)?, holder, mount).map_or(0, |(_, row)| row.acknowledged);
     Ok(MetaReply::LossesAcknowledged(acknowledged))
 }
 
 /// The ended sessions whose pending changes are neither stored nor reported as lost.
 pub fn unsettled(namenode: &Namenode) -> Result<Vec<SessionId>, WireError> {
-    Ok(current(namenode)?.into_iter().filter(|(_, row)| row.is_unsettled).map(|(session, _)| session).collect())
+    Ok(namenode.read(losses)?.into_iter().filter(|(_, row)| row.is_unsettled).map(|(session, _)| session).collect())
 }
 
-/// Counts only the rows. Before the upgrade is finalized, a mount can say neither that it is idle nor that it has returned.
 pub async fn count_unsettled(namenode: &Namenode) -> Result<AddedReply, WireError> {
     namenode.leading()?;
     namenode.read_barrier().await?;
@@ -117,8 +101,8 @@ pub async fn count_unsettled(namenode: &Namenode) -> Result<AddedReply, WireErro
 pub async fn list(namenode: &Namenode, acknowledge: bool) -> Result<Vec<LostChanges>, WireError> {
     namenode.leading()?;
     namenode.read_barrier().await?;
-    let (mut list, replicated) = (current(namenode)?, namenode.read(losses)?);
-    list.retain(|session, row| row.lost > row.acknowledged || replicated.get(session).is_some_and(|row| row.warns()));
+    let mut list = namenode.read(losses)?;
+    list.retain(|_, row| row.warns());
     if acknowledge {
         let seen = list.iter().map(|(session, row)| (*session, row.lost, row.is_unsettled)).collect();
         change(namenode, LossCommand::Acknowledge(seen)).await?;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use dfs_meta::{Body, Fault, View, rows, rules};
+use dfs_proto::internal::AddedRequest;
 use dfs_proto::msg::admin::{AdminReply, AdminRequest, Duty, Liveness};
 use dfs_proto::msg::keys::is_restricted;
 use dfs_proto::msg::meta::MetaRequest;
@@ -48,6 +49,14 @@ pub fn admit(namenode: &Namenode, connection: &Connection, request: &MetaRequest
     }
 }
 
+/// As [`admit`], for an added request.
+pub fn admit_added(namenode: &Namenode, connection: &Connection, request: &AddedRequest) -> Result<(), WireError> {
+    match connection.release() {
+        Release::Previous if namenode.is_finalized() => Err(too_old()),
+        _ => require_known(namenode, request),
+    }
+}
+
 /// Refuses a message that the previous release does not have, until the upgrade is finalized.
 pub fn require_known(namenode: &Namenode, message: &impl Serialize) -> Result<(), WireError> {
     let Some(variant) = release::new_variant(message).filter(|_| !namenode.is_finalized()) else { return Ok(()) };
@@ -74,11 +83,20 @@ pub fn require_current(namenode: &Namenode, node: u64) -> Result<(), WireError> 
     Ok(())
 }
 
-pub async fn answer(namenode: &Arc<Namenode>, key: NodeId, request: UpgradeRequest) -> Result<AdminReply, WireError> {
+pub async fn answer(
+    namenode: &Arc<Namenode>,
+    connection: &Connection,
+    request: UpgradeRequest,
+) -> Result<AdminReply, WireError> {
     match request {
         UpgradeRequest::Status => {
             let mut status = status(namenode).await?;
+            // The previous release means the upgrade to itself, and turns its own features off unless that is finalized.
+            if connection.release() == Release::Previous {
+                status.finalized = namenode.read(|view| rules::hold(view, rules::PREVIOUS))?;
+            }
             // A restricted key may not list the sessions.
+            let key = connection.peer().id;
             status.pending.retain(|process| process.kind != ProcessKind::Client || !is_restricted(key));
             Ok(AdminReply::Upgrade(status))
         }

@@ -104,7 +104,7 @@ async fn begin(namenode: &Arc<Namenode>, term: u64, clock_deadline: Instant) -> 
         namenode.sessions.end_lease(session);
     }
     namenode.term.reset();
-    namenode.consensus.exports.take_over(namenode.is_finalized());
+    namenode.consensus.exports.take_over();
     namenode.term.tokens.await_claims(mounts, namenode.read(rows::totals)?.next_inode, lease);
     let standing = namenode.consensus.standing();
     if !standing.leads() || standing.term != term {

@@ -109,9 +109,9 @@ pub struct KnownBackup {
 pub struct Forming {
     /// The creation time of the root directory. Only equality matters.
     pub at: Timestamp,
-    /// Datanodes of an earlier release may have stored chunks without recording `at`.
+    /// Datanodes older than version 0.4.0 may have stored chunks without recording `at`.
     pub is_upgraded: bool,
-    /// The previous release cannot run the cluster any more.
+    /// Rules 7 or later are in force, so no release that omits the record of `at` can run the cluster any more.
     pub is_finalized: bool,
 }
 

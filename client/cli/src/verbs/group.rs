@@ -73,13 +73,17 @@ pub async fn run(context: &Context, args: Args) -> Result {
     ))
 }
 
+/// A new group has the newest rules, so it would refuse the previous release and prevent a rollback.
+async fn require_finalized(dfs: &Dfs) -> Result {
+    if dfs.upgrade_status().await?.is_some_and(|status| status.finalized) {
+        return Ok(());
+    }
+    Err(Failure::failed("a group can be added only after the upgrade is finalized").hint("dfs upgrade finalize"))
+}
+
 /// The lowest number that no group has.
 pub async fn next_number(dfs: &Dfs) -> Result<GroupId> {
-    if !dfs.upgrade_status().await?.is_some_and(|status| status.finalized) {
-        return Err(
-            Failure::failed("a group can be added only after the upgrade is finalized").hint("dfs upgrade finalize")
-        );
-    }
+    require_finalized(dfs).await?;
     if dfs.safe_mode().await?.is_some() {
         return Err(Failure::failed("a group cannot be added in safe mode").hint("dfs safe-mode"));
     }
@@ -137,12 +141,16 @@ async fn add(context: &Context, layout: &Layout, dfs: &Dfs, group: GroupId) -> R
 
 async fn join(first: &Dfs, config: &ClusterConfig, is_listed: bool) -> Result {
     let (own, deadline) = (Dfs::connect(config, Options::default()).await?, Instant::now() + DEADLINE);
+    // A restored group 0 gets its list back from the datanodes.
+    let is_new = !is_listed && first.safe_mode().await?.is_none();
+    if is_new {
+        require_finalized(first).await?;
+    }
     // A listed group whose namenodes are empty needs its backup, not a second genesis.
     if !is_listed {
         ready::form(&own, config).await?;
     }
-    // A restored group 0 gets its list back from the datanodes.
-    if is_listed || first.safe_mode().await?.is_none() {
+    if is_listed || is_new {
         groups::add(first, config).await?;
     }
     let live = |status: Status| status.datanodes.iter().filter(|node| node.liveness == Liveness::Live).count();

@@ -8,7 +8,7 @@ use dfs_client::{Dfs, Options};
 use dfs_proto::internal::{AddedReply, AddedRequest};
 use dfs_proto::msg::admin::{Liveness, ProblemKind};
 use dfs_proto::msg::backup::SafeMode;
-use dfs_proto::{ErrorKind, InodeId, NodeId};
+use dfs_proto::{InodeId, NodeId};
 use serde_json::{Value, json};
 
 use crate::context::Context;
@@ -154,11 +154,10 @@ async fn check_complete(dfs: &Dfs, state: &SafeMode, names: &NodeNames) -> Resul
 
 /// Describes a backup that the datanodes know and the restored state lacks.
 async fn newer_backup(dfs: &Dfs) -> Result<Option<String>> {
-    match ask_leader(dfs, AddedRequest::NewestBackup(None)).await {
-        Ok(AddedReply::NewestBackup { backup: Some(newer), in_safe_mode: true }) => {
+    match ask_leader(dfs, AddedRequest::NewestBackup(None)).await? {
+        AddedReply::NewestBackup { backup: Some(newer), in_safe_mode: true } => {
             Ok(Some(format!("{} was written to {}", newer.name.escape_debug(), newer.location.escape_debug())))
         }
-        Err(error) if error.kind != ErrorKind::NotSupported => Err(error.into()),
         _ => Ok(None),
     }
 }

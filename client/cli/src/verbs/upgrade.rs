@@ -2,7 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use dfs_client::{Dfs, Options};
+use dfs_client::internal::groups::group_of;
+use dfs_client::{ClusterConfig, Dfs, Options};
 use dfs_proto::msg::upgrade::{Process, ProcessKind, Program, UpgradeStatus};
 use dfs_proto::release::Release;
 use dfs_proto::{ErrorKind, NodeId};
@@ -10,6 +11,7 @@ use serde_json::{Value, json};
 
 use crate::context::Context;
 use crate::error::{Failure, Result};
+use crate::groups;
 use crate::node_names::NodeNames;
 use crate::table::Table;
 use crate::text::{escape, plural};
@@ -46,6 +48,9 @@ enum Task {
 
 const POLL: Duration = Duration::from_millis(500);
 
+const PENDING_HINT: &str =
+    "upgrade or start these processes, or remove nodes that are permanently lost; `dfs upgrade status` lists them";
+
 const ALL_PREVIOUS: &str = "the namenodes run the previous release";
 
 pub async fn run(context: &Context, args: Args) -> Result {
@@ -53,7 +58,14 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let dfs = Dfs::connect(&config, Options::default()).await?;
     let names = NodeNames::new(&config).with_members(Some(&dfs.group_members().await?));
     if let Some(Task::Finalize { timeout }) = args.task {
-        finalize(&dfs, &names, context.out.checked(&timeout)).await?;
+        let timeout = context.out.checked(&timeout);
+        // A finalized group cannot be rolled back, so group 0 waits until all others are ready too.
+        for other in groups::list(&config, Options::default()).await? {
+            require_ready(&other, timeout)
+                .await
+                .map_err(|failure| failure.at(format!("group {}", group_of(&other))))?;
+        }
+        finalize(&dfs, &names, timeout).await?;
         if !context.out.json {
             return context.out.line("the upgrade is finalized");
         }
@@ -80,30 +92,55 @@ pub async fn run(context: &Context, args: Args) -> Result {
     context.out.table(&table)
 }
 
-async fn finalize(dfs: &Dfs, names: &NodeNames, timeout: Duration) -> Result {
+/// Waits until the leader knows the release of every process, or one is known to be old.
+async fn settled_status(dfs: &Dfs, timeout: Duration) -> Result<UpgradeStatus> {
     let start = Instant::now();
     // A new leader learns the release of each session with its next renewal, and the session of a dead client expires.
-    let status = loop {
+    loop {
         let Some(status) = dfs.upgrade_status().await? else {
             return Err(Failure::failed(format!("cannot finalize the upgrade: {ALL_PREVIOUS}")));
         };
         let is_blocked = status.pending.iter().any(|process| process.program.release.is_some());
         let is_ready = status.leading && status.pending.is_empty();
         if status.finalized || is_blocked || is_ready || start.elapsed() >= timeout {
-            break status;
+            return Ok(status);
         }
         tokio::time::sleep(POLL).await;
+    }
+}
+
+/// Fails unless this metadata group is finalized, or could be now.
+async fn require_ready(config: &ClusterConfig, timeout: Duration) -> Result {
+    let dfs = Dfs::connect(config, Options::default()).await?;
+    let status = settled_status(&dfs, timeout).await?;
+    if status.finalized {
+        return Ok(());
+    }
+    let reason = match status.pending.first() {
+        Some(process) => {
+            let state =
+                if process.program.release.is_some() { "runs the previous release" } else { "is not responding" };
+            format!("{} {} {state}", process.kind.as_str(), escape(&name(process, &NodeNames::new(config))))
+        }
+        None if !status.leading => "the leader did not respond".to_owned(),
+        None if dfs.safe_mode().await?.is_some() => {
+            return Err(Failure::failed("cannot finalize the upgrade in safe mode").hint("dfs safe-mode"));
+        }
+        None => return Ok(()),
     };
-    let hint =
-        "upgrade or start these processes, or remove nodes that are permanently lost; `dfs upgrade status` lists them";
+    Err(Failure::failed(format!("cannot finalize the upgrade: {reason}")).hint(PENDING_HINT))
+}
+
+async fn finalize(dfs: &Dfs, names: &NodeNames, timeout: Duration) -> Result {
+    let status = settled_status(dfs, timeout).await?;
     // The leader may be one of these, and would not understand the request.
     let is_old = |process: &&Process| process.kind == ProcessKind::Namenode && process.program.release.is_some();
     if let Some(old) = status.pending.iter().find(is_old).filter(|_| !status.finalized) {
         let text = format!("cannot finalize the upgrade: namenode {} runs the previous release", name(old, names));
-        return Err(Failure::failed(text).hint(hint));
+        return Err(Failure::failed(text).hint(PENDING_HINT));
     }
     dfs.finalize_upgrade().await.map_err(Failure::from).map_err(|failure| match failure.wire_kind() {
-        Some(ErrorKind::InvalidArgument) => failure.hint(hint),
+        Some(ErrorKind::InvalidArgument) => failure.hint(PENDING_HINT),
         _ => failure,
     })
 }

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use dfs_proto::internal::{AddedDataRequest, AnyDataRequest, SHORT_READ_MAX};
 use dfs_proto::msg::data::{DataRequest, ReadReply};
-use dfs_proto::release::Release;
 use dfs_proto::{NodeId, WireError};
 use dfs_rpc::{Connection, RecvStream, RpcError, SendStream};
 use parking_lot::Mutex;
@@ -39,7 +38,7 @@ impl Streams {
         request: DataRequest,
         len: u32,
     ) -> Result<Stream, RpcError> {
-        let stays_open = len <= SHORT_READ_MAX && connection.release() == Release::Current;
+        let stays_open = len <= SHORT_READ_MAX;
         let request = match stays_open {
             true => AnyDataRequest::Added(AddedDataRequest::KeepOpen(request)),
             false => AnyDataRequest::Released(request),

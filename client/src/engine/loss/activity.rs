@@ -101,8 +101,8 @@ async fn wake(client: &Arc<Client>) -> Result<()> {
         let request = activity.state.lock().report(session, false);
         match client.group.call(&request, ATTEMPT, deadline).await {
             Err(failed) if failed.error.kind == ErrorKind::SessionExpired => client.session_expired(session),
-            Err(failed) if failed.error.kind != ErrorKind::NotSupported => return Err(failed.error),
-            _ => activity.state.lock().may_seem_idle = false,
+            Err(failed) => return Err(failed.error),
+            Ok(_) => activity.state.lock().may_seem_idle = false,
         }
     }
     Ok(())
@@ -161,10 +161,6 @@ async fn report_idle(client: &Arc<Client>) {
         match client.group.call(&request, PATIENCE, Deadline::after(PATIENCE)).await {
             Ok(AddedReply::Term(term)) if std::mem::replace(&mut activity.state.lock().term, term) != term => {}
             Ok(_) => return,
-            Err(failed) if failed.error.kind == ErrorKind::NotSupported => {
-                activity.state.lock().may_seem_idle = false;
-                return;
-            }
             Err(failed) => return debug!(error = %failed.error, "failed to report that the mount is idle"),
         }
     }
@@ -222,7 +218,6 @@ pub(crate) async fn count_unsettled(client: &Client) -> Result<u32> {
     match client.group.call(&AddedRequest::UnsettledMounts, ATTEMPT, client.deadline()).await {
         Ok(AddedReply::UnsettledMounts(count)) => Ok(count),
         Ok(_) => Err(unexpected_answer("UnsettledMounts")),
-        Err(failed) if failed.error.kind == ErrorKind::NotSupported => Ok(0),
         Err(failed) => Err(failed.error),
     }
 }

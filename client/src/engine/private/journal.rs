@@ -39,7 +39,7 @@ const COPIES_MIN: usize = 2;
 /// The pause between two checks of the lagging replicas.
 const LAG_POLL: Duration = Duration::from_millis(1);
 
-/// The pause after the leader has refused a journal, as it does until an upgrade is finalized.
+/// The pause after the leader has refused a journal.
 const REFUSED_PAUSE: Duration = Duration::from_secs(30);
 
 pub(super) struct SessionJournal {

@@ -22,7 +22,7 @@ use crate::error::{Error, Result};
 const SILENCE: Duration = ALIVE_INTERVAL.saturating_add(Duration::from_millis(200));
 /// The pause before the next stream.
 const RETRY: Duration = Duration::from_millis(20);
-/// The pause after a refusal, as before the upgrade is finalized.
+/// The pause after a refusal.
 const REFUSED_RETRY: Duration = Duration::from_secs(2);
 
 type Sender = mpsc::UnboundedSender<FromMount>;
@@ -47,10 +47,8 @@ pub(crate) async fn claim(client: &Client, session: SessionId, inodes: &[InodeId
     for page in inodes.chunks(CLAIMS_MAX) {
         let present = page.iter().filter(|inode| inode.snapshot().is_none());
         let claims = present.map(|inode| claim_of(client, session, *inode)).collect();
-        match client.group.call(&AddedRequest::ClaimTokens { session, claims }, ATTEMPT, deadline).await {
-            Err(failed) if failed.error.kind != ErrorKind::NotSupported => return Err(failed.error),
-            _ => {}
-        }
+        let request = AddedRequest::ClaimTokens { session, claims };
+        client.group.call(&request, ATTEMPT, deadline).await.map_err(|failed| failed.error)?;
     }
     Ok(())
 }
@@ -71,7 +69,7 @@ async fn keep_connected(weak: Weak<Client>) {
         let Some(tokens) = weak.upgrade().map(|client| client.tokens.clone()) else { return };
         let kind = ended.err().map(|error| error.kind);
         if tokens.is_used() {
-            tokens.state.lock().set_link(if kind == Some(ErrorKind::NotSupported) { Link::Unused } else { Link::Down });
+            tokens.state.lock().set_link(Link::Down);
         }
         let is_refused = kind.is_some_and(|kind| !kind.retryable() && kind != ErrorKind::SessionExpired);
         sleep(if is_refused { REFUSED_RETRY } else { RETRY }).await;

@@ -42,7 +42,7 @@ pub struct Options {
 }
 
 pub fn run(options: &Options) -> Result<()> {
-    let (target, mut document) = (target_dir()?, cargo(["doc", "--release", "--workspace", "--lib", "--no-deps"]));
+    let (target, mut document) = (target_dir()?, cargo(["doc", "--workspace", "--lib", "--no-deps"]));
     let rustdoc = target.join("rustdoc-json");
     fs::write(&rustdoc, RUSTDOC)?;
     fs::set_permissions(&rustdoc, fs::Permissions::from_mode(0o755))?;

@@ -1,7 +1,7 @@
 //! `cargo xtask upgrade`: follows the procedures for upgrading and rolling back, with two real builds and under load.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
@@ -10,7 +10,7 @@ use dfs_proto::release::PREVIOUS_COMMIT;
 use crate::prerequisites;
 use crate::run::{cargo, must, program, target_dir, workspace};
 
-const SCRIPT: &str = "deploy/testbed/cluster/tests/cluster/procedures/upgrade.sh";
+const PROCEDURES: &str = "deploy/testbed/cluster/tests/cluster/procedures";
 
 #[derive(clap::Args)]
 pub struct Options {
@@ -30,15 +30,19 @@ pub fn run(options: &Options) -> Result<()> {
         None => build_previous()?,
     };
     let current = program(options.program.as_deref())?;
+    ["upgrade.sh", "upgrade_groups.sh"].into_iter().try_for_each(|script| run_script(script, &previous, &current))
+}
+
+fn run_script(script: &str, previous: &Path, current: &Path) -> Result<()> {
     let dir = std::env::temp_dir().join(format!("dfs-upgrade-{}", std::process::id()));
     fs::create_dir(&dir).with_context(|| dir.display().to_string())?;
     let mut shell = Command::new("timeout");
     shell.args(["--foreground", "--signal=KILL", "1800"]);
     shell.args(["unshare", "--mount", "--net", "--pid", "--mount-proc", "--kill-child", "bash"]);
-    shell.arg(workspace().join(SCRIPT)).current_dir(&dir).stdin(Stdio::null());
+    shell.arg(workspace().join(PROCEDURES).join(script)).current_dir(&dir).stdin(Stdio::null());
     shell.env("DFS_TEST_PROGRAM", current).env("DFS_PREVIOUS_PROGRAM", previous);
     must(shell.env_remove("DFS_CLUSTER").env_remove("DFS_LOG"))
-        .with_context(|| format!("the upgrade test failed; its files are in {}", dir.display()))?;
+        .with_context(|| format!("{script} failed; its files are in {}", dir.display()))?;
     fs::remove_dir_all(&dir).with_context(|| dir.display().to_string())
 }
 

@@ -44,7 +44,7 @@ pub fn row_of_mount(list: &LossList, holder: NodeId, mount: u64) -> Option<(Sess
 }
 
 impl LossCommand {
-    /// Until an upgrade is finalized, the leader applies this to a list in its memory.
+    /// The leader also calls this on a copy of the rows, to find out whether it must propose the command.
     pub fn change(&self, list: &mut LossList) {
         match self {
             LossCommand::End(sessions) => sessions.iter().for_each(|ended| row_for(list, ended).is_unsettled = true),

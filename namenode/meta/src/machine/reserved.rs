@@ -132,7 +132,7 @@ mod tests {
     use crate::testing::{Rig, kind_of, name};
 
     #[test]
-    fn a_user_renames_no_history_once_the_upgrade_is_finalized() {
+    fn a_user_renames_no_history_under_rules_7() {
         let (root, history) = (InodeId::ROOT, Name::new(S3_HISTORY).unwrap());
         let rename = |from_name: &Name, to_name: &Name, mode| {
             let (from_name, to_name) = (from_name.clone(), to_name.clone());

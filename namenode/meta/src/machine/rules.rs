@@ -25,10 +25,10 @@ use crate::state::view::{Change, Fault, Table, View};
 /// 3: stored replies contain no error texts; files have recorded content hashes; locks have fencing tokens.
 ///
 /// 4 and later: see CONSISTENCY.md, section 11.4.
-pub const NEWEST: u32 = 7;
+pub const NEWEST: u32 = 8;
 
 /// The rules of the previous release. While they are in force, that release can run beside this one.
-pub const PREVIOUS: u32 = 6;
+pub const PREVIOUS: u32 = 7;
 
 /// Rules 5 have so many of `Table::ALL`. Rules 6 have all, and later rules add none, because `Table` is a released enum.
 const TABLES_OF_RULES_5: usize = 43;
@@ -90,21 +90,19 @@ pub(crate) fn set(tx: &mut Tx<'_>, rules: u32) -> Result<Reply, Failure> {
 
 #[cfg(test)]
 mod tests {
-    use dfs_proto::SessionId;
-
     use super::*;
     use crate::machine::apply;
     use crate::machine::command::{Body, Command};
-    use crate::machine::history::HistoryCommand;
+    use crate::machine::transactions::TransactionCommand;
+    use crate::state::rows::junctions::TransactionId;
     use crate::testing::Rig;
 
     #[test]
     fn commands_of_the_previous_release_keep_their_positions() {
-        let declare = HistoryCommand::DeclareMount { session: SessionId(1), is_writable: true };
-        let encoded = codec::encode(&Body::History(declare)).unwrap();
+        let encoded = codec::encode(&Body::from(TransactionCommand::Abort(TransactionId(1)))).unwrap();
         let variants = |name| dfs_proto::release::previous_variants(name).unwrap();
-        let tags = [variants("Body") - 2, variants("HistoryCommand") - 1];
-        assert_eq!(encoded[..8], tags.map(u32::to_le_bytes).concat());
+        let tags = [variants("Body") - 2, variants("HistoryCommand") - 1, variants("AddedCommand") - 1];
+        assert_eq!(encoded[..12], tags.map(u32::to_le_bytes).concat());
     }
 
     #[test]

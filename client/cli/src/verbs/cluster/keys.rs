@@ -175,11 +175,8 @@ async fn scope(config: &ClusterConfig, args: &Key) -> Result<Scope> {
 
 async fn open_history(config: &ClusterConfig, key: NodeId) -> Result {
     let dfs = Dfs::connect(config, Options::default()).await?;
-    match dfs_client::internal::ask_leader(&dfs, AddedRequest::OpenHistory { key }).await {
-        // Every key has all history until the upgrade is finalized.
-        Err(error) if error.kind != ErrorKind::NotSupported => Err(error.into()),
-        _ => Ok(()),
-    }
+    dfs_client::internal::ask_leader(&dfs, AddedRequest::OpenHistory { key }).await?;
+    Ok(())
 }
 
 /// An ordinary key can be created before the cluster runs.

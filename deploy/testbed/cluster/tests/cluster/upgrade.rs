@@ -5,7 +5,8 @@ use std::time::Duration;
 use dfs_client::{ClusterConfig, Dfs, Options, XattrName};
 use dfs_cluster::Cluster;
 use dfs_cluster::fixture::Fixture;
-use dfs_proto::msg::admin::AdminRequest;
+use dfs_proto::internal::{AddedRequest, Call};
+use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::listing::{KeyListing, KeyRange};
 use dfs_proto::msg::meta::{MetaReply, MetaRequest, Op};
 use dfs_proto::msg::upgrade::UpgradeRequest;
@@ -20,7 +21,7 @@ use tokio::runtime::Runtime;
 use crate::bed::{DEADLINE, program};
 
 /// Sends one request to the leader, with the protocol version of the previous release.
-fn ask_as_previous(cluster: &Cluster, request: &MetaRequest) -> Result<MetaReply, RpcError> {
+fn ask_as_previous<C: Call>(cluster: &Cluster, request: &C) -> Result<C::Reply, RpcError> {
     let (config, leader) = (ClusterConfig::load(&cluster.config()).unwrap(), cluster.leader(DEADLINE).unwrap());
     let node = config.namenodes.iter().find(|node| node.name == leader).unwrap();
     let target = Target { plane: Plane::Meta, role: Role::Namenode, node: node.id, addr: node.addr };
@@ -28,7 +29,7 @@ fn ask_as_previous(cluster: &Cluster, request: &MetaRequest) -> Result<MetaReply
         let tls = Tls::load(&config.tls).unwrap().posing_as_previous_release();
         let connection = Endpoint::client(&tls)?.connect(&target).await?;
         assert_eq!(connection.release(), Release::Previous);
-        dfs_rpc::call(&connection, request, Duration::from_secs(30)).await
+        dfs_rpc::call(&connection, &request.framed(), Duration::from_secs(30)).await
     })
 }
 
@@ -73,9 +74,14 @@ fn an_upgrade_is_finalized_only_on_request_and_without_the_previous_release() {
     assert!(cluster.run(["status"]).unwrap().contains("not finalized"));
     assert_eq!(backup_version(), PREVIOUS_STATE_VERSION);
 
-    let new_feature = || cluster.run(["config", "set", "quota-history", "on"]);
-    expect_error(new_feature(), "`dfs upgrade finalize`");
-    // The features of the previous release stay on.
+    expect_error(cluster.run(["group", "add"]), "dfs upgrade finalize");
+    // The features of the previous release stay on, also in its own clients, which ask for the status to decide that.
+    let status = MetaRequest::Admin(AdminRequest::Upgrade(UpgradeRequest::Status));
+    let Ok(MetaReply::Admin(reply)) = ask_as_previous(&cluster, &status) else { panic!("no status") };
+    assert!(matches!(&*reply, AdminReply::Upgrade(status) if status.finalized), "{reply:?}");
+    ask_as_previous(&cluster, &AddedRequest::UnsettledMounts).unwrap();
+    cluster.run(["config", "set", "compress-after", "1h"]).unwrap();
+    cluster.run(["retain", "hold", "audit", "/one-byte"]).unwrap();
     cluster.run(["fsck", "--accept-loss"]).unwrap();
     enable_versioning(&cluster).unwrap();
     cluster.run(["config", "set", "repair-copies", "3"]).unwrap();
@@ -108,11 +114,12 @@ fn an_upgrade_is_finalized_only_on_request_and_without_the_previous_release() {
     }
     assert_eq!(cluster.status().unwrap()["upgrade"]["finalized"], true);
     assert_eq!(backup_version(), STATE_VERSION);
-    assert_eq!(cluster.run(["config", "get", "quota-history"]).unwrap().trim(), "off");
-    new_feature().unwrap();
+    assert_eq!(cluster.run(["config", "get", "compress-after"]).unwrap().trim(), "1h");
     assert_eq!(keys(&cluster), listed_before);
-    let refusal = ask_as_previous(&cluster, &open).unwrap_err();
-    assert!(refusal.to_string().contains("too old for the cluster"), "{refusal}");
+    let added = ask_as_previous(&cluster, &AddedRequest::UnsettledMounts).unwrap_err();
+    for refusal in [ask_as_previous(&cluster, &open).unwrap_err(), added] {
+        assert!(refusal.to_string().contains("too old for the cluster"), "{refusal}");
+    }
     assert_eq!(old_diff().trim(), "renamed  /folder/nested/ -> /folder/moved/");
     cluster.run(["snapshot", "restore", "moved", "/folder"]).unwrap();
     assert_eq!(cluster.run(["snapshot", "diff", "moved", ".", "/folder"]).unwrap().trim(), "");

@@ -95,7 +95,7 @@ pub(super) fn change(tx: &mut Tx<'_>, wanted: &Restore<'_>) -> Result<(), Failur
     let own = Pin { next_chunk: Some(tx.totals.next_chunk), ..own.clone() };
 
     // The lost cluster may have removed older backups. The leader finds that out from the datanodes' reports, except
-    // in the previous release.
+    // under rules before 7.
     let keeps_older = rules::hold(tx.view(), 7)?;
     let mut kept = backups.clone();
     kept.pins.retain(|pin| keeps_older && pin.number < own.number && pin.is_complete());

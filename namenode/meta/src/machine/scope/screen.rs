@@ -30,8 +30,8 @@ pub fn is_bucket_xattr(name: &[u8]) -> bool {
     name.starts_with(BUCKET_PREFIX)
 }
 
-/// Whether an attribute is out of a restricted key's reach. A mirror with a subtree key needs those of buckets. A leader
-/// of version 0.3.0 hides them, so all leaders do until the upgrade is finalized.
+/// Whether an attribute is out of a restricted key's reach. A mirror with a subtree key needs those of buckets, which
+/// it reaches from rules 7 on.
 pub(super) fn is_out_of_reach(view: &dyn View, name: &XattrName) -> Result<bool, Fault> {
     Ok(is_secret_xattr(name.as_bytes()) && !(is_bucket_xattr(name.as_bytes()) && rules::hold(view, 7)?))
 }

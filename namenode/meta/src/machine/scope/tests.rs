@@ -478,8 +478,8 @@ fn the_rest_of_a_removed_tree_stays_in_the_subtree_when_its_parent_is_gone() {
 }
 
 #[test]
-fn secrets_are_out_of_reach_before_and_after_an_upgrade_is_finalized() {
-    for rules in [crate::machine::rules::PREVIOUS, crate::machine::rules::NEWEST] {
+fn secrets_are_out_of_reach_and_rules_7_open_the_attributes_of_buckets() {
+    for rules in [6, 7] {
         let mut t = Tenants::in_rig(Rig::under_rules(rules), |_| subtree(ROOT));
         let name = xattr_name("trusted.dfs.block-token-key");
         t.rig.set_xattr(ROOT, "trusted.dfs.block-token-key", b"secret").unwrap();
@@ -496,10 +496,10 @@ fn secrets_are_out_of_reach_before_and_after_an_upgrade_is_finalized() {
         assert_eq!(screened(&batch(remove(ROOT))), Some(ErrorKind::NotPermitted));
         assert_eq!(screened(&batch(remove(t.ours))), None, "a client of version 0.2 may have acknowledged it");
 
-        let (name, is_finalized) = (xattr_name("trusted.dfs.s3.policy"), rules == crate::machine::rules::NEWEST);
-        assert_eq!(screened(&Op::RemoveXattr { inode: t.ours, name: name.clone() }).is_none(), is_finalized);
+        let (name, is_reachable) = (xattr_name("trusted.dfs.s3.policy"), rules == 7);
+        assert_eq!(screened(&Op::RemoveXattr { inode: t.ours, name: name.clone() }).is_none(), is_reachable);
         t.rig.set_xattr(t.ours, "trusted.dfs.s3.policy", b"{}").unwrap();
-        assert_eq!(t.query(Query::GetXattr { inode: t.ours, name }).is_ok(), is_finalized);
+        assert_eq!(t.query(Query::GetXattr { inode: t.ours, name }).is_ok(), is_reachable);
     }
 }
 

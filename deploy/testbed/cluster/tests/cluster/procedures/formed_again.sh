@@ -17,7 +17,7 @@ printf 'location = "offsite"\nrecipients = ["%s"]\n' "$(dfs -q backup full keyge
 dfs backup full init offsite.toml
 full=$(dfs backup full create offsite.toml)
 
-# The second time, the volume has no record of its cluster, like one that only the previous release has used.
+# The second time, the volume has no record of its cluster, like one that only versions before 0.4.0 have used.
 for record in present missing; do
     lose_namenode
     if [ $record = missing ]; then mv dfs-data/dn1/data/volume1/FORMING .; fi

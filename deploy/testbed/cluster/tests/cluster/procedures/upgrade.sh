@@ -19,8 +19,9 @@ settle() {
     new/dfs wait-healthy --under-load --timeout 2m
 }
 
+# Something that waits for finalizing.
 new_feature() {
-    new/dfs config set quota-history on
+    new/dfs cluster add --group 10.0.0.5
 }
 
 # all_run old|new: every node runs that program.
@@ -34,8 +35,8 @@ all_run() {
 exercise() {
     local dir=$SITE/mnt/$1
     cp -r "$CHECKOUT/proto/src" "$dir"
-    # The rules for quotas, the trash, stripes and backups differ between the releases.
     old/dfs -q quota set "/$1" --bytes 1G
+    new/dfs -q quota set "/$1" --each-user --files 1000
     old/dfs -q mkdir "/$1/coded"
     new/dfs -q policy set "/$1/coded" --ec 2+1 --after 1s
     new/dfs -q put "$SITE/sample" "/$1/coded/file"
@@ -51,11 +52,16 @@ exercise() {
         "$release/dfs" -q cp "/$1/$release" "/$1/$release-copy"
         "$release/dfs" -q setrep 2 "/$1/$release-copy"
         "$release/dfs" -q snapshot create "$1-$release"
-        for command in status df "du /" "info /$1/$release" "config get" "datanode list" "volume list" risk; do
+        "$release/dfs" -q retain hold audit "/$1/$release"
+        refused 1 'not permitted' rm -f "$dir/$release"
+        for command in status df "du /" "info /$1/$release" "config get" "datanode list" "volume list" risk \
+            "quota report /$1"; do
             # shellcheck disable=SC2086
             "$release/dfs" $command >/dev/null
         done
     done
+    old/dfs -q retain release audit "/$1/new"
+    new/dfs -q retain release audit "/$1/old"
     old/dfs cat "/$1/new-copy" | cmp - "$SITE/sample"
     new/dfs cat "/$1/old-copy" | cmp - "$SITE/sample"
     new/dfs -q rm -r "/$1/moved"
@@ -74,6 +80,7 @@ head -c 3000000 /dev/urandom >"$SITE/sample"
 use old
 install_cluster
 dfs trash keep 1h
+dfs config set compress-after 1s
 start_load
 all_run old
 prints 'namenodes run the previous release' new/dfs upgrade status
@@ -91,6 +98,7 @@ for leader in nn2 nn1; do
     exercise "under-$leader"
     refused 1 'dfs upgrade finalize' new_feature
     dfs backup full create offsite.toml
+    old/dfs backup full create offsite.toml
     old/dfs backup full verify offsite.toml -i backup.key
     dfs doctor
     dfs -q cluster renew

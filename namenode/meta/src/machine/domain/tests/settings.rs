@@ -35,8 +35,8 @@ fn each_snapshot_has_the_quota_of_its_time_until_it_is_removed() {
 }
 
 #[test]
-fn the_previous_rules_save_no_settings() {
-    let mut rig = Rig::under_rules(crate::machine::rules::PREVIOUS);
+fn rules_6_save_no_settings() {
+    let mut rig = Rig::under_rules(6);
     let team = limited(&mut rig, ROOT, "team", 10);
     let root = rig.snapshot_root("s");
     rig.rmdir(ROOT, "team").unwrap();

@@ -334,7 +334,7 @@ fn the_names_of_acls_are_those_of_the_kernel() {
 }
 
 #[test]
-fn raising_the_mask_does_not_admit_the_s3_guest_again_once_the_upgrade_is_finalized() {
+fn raising_the_mask_does_not_admit_the_s3_guest_again_under_rules_7() {
     for (rules, guest_rights) in [(6, "rx"), (7, "")] {
         let mut rig = Rig::under_rules(rules);
         let with = |guest, mask| acl(&format!("u::rwx,u:7:rx,u:4294967290:{guest},g::,m::{mask},o::"));
@@ -349,7 +349,7 @@ fn raising_the_mask_does_not_admit_the_s3_guest_again_once_the_upgrade_is_finali
 }
 
 #[test]
-fn closing_a_shared_bucket_is_recorded_once_the_upgrade_is_finalized() {
+fn closing_a_shared_bucket_is_recorded_under_rules_7() {
     for rules in [6, 7] {
         let mut rig = Rig::under_rules(rules);
         let bucket = rig.mkdir(ROOT, "bucket").inode;

@@ -1,0 +1,62 @@
+# shellcheck shell=bash source=sandbox.sh
+# Upgrades a cluster of two metadata groups. `cargo xtask upgrade` runs this after upgrade.sh.
+. "$(dirname "$0")/sandbox.sh"
+ln -s /run/releases/{old,new} .
+
+# restart old|new NODE...: `dfs up` starts the stopped nodes with its own program.
+restart() {
+    for node in "${@:2}"; do
+        pid=$(cat "dfs-data/$node.pid")
+        kill "$pid"
+        eventually test ! -e "/proc/$pid/exe"
+        "$1/dfs" -q up
+        test "/proc/$(cat "dfs-data/$node.pid")/exe" -ef "$1/dfs"
+    done
+}
+
+# exercise NAME: runs the operations that involve both groups, with both programs.
+exercise() {
+    for release in old new; do
+        dfs=$release/dfs name=$1-$release
+        $dfs -q junction add "/teams/$name" --group 1
+        echo "$name" | $dfs -q put - "/teams/$name/file"
+        $dfs -q snapshot create "$name" --dir /teams
+        $dfs -q mv "/teams/$name/file" "/teams/$name.moved"
+        $dfs -q junction remove "/teams/$name"
+        test "$($dfs cat "/teams/.snapshots/$name/$name/file" "/teams/$name.moved" | xargs)" = "$name $name"
+        $dfs config set retention-max-days $((++days))
+        test "$($dfs --cluster dfs-data/group1.toml config get retention-max-days)" = "$days"
+        $dfs backup create backups --keep 1
+        old/dfs backup verify backups
+        $dfs fsck
+    done
+}
+
+days=400
+old/dfs -q up --namenodes 1 --datanodes 1 --replication 1 --groups 2
+old/dfs mkdir /teams
+
+echo "== Only group 1 runs the previous release, and keeps group 0 from being finalized"
+restart new nn1 dn1
+exercise first-upgraded
+refused 1 'group 1: .*previous release' new/dfs upgrade finalize
+prints 'not finalized' new/dfs upgrade status
+
+echo "== Group 0 is rolled back, and group 1 is upgraded"
+restart old nn1
+restart new nn1-g1
+exercise second-upgraded
+
+echo "== Both groups are upgraded, and a third one waits for finalizing"
+restart new nn1
+exercise upgraded
+refused 1 'dfs upgrade finalize' new/dfs group add
+# A command of the previous release may have left a session, which must expire first.
+eventually new/dfs upgrade finalize
+for config in cluster group1; do
+    refused 1 'too old for the cluster' old/dfs --cluster "dfs-data/$config.toml" config get
+done
+new/dfs group add
+test "$(new/dfs cat /teams/.snapshots/first-upgraded-old/first-upgraded-old/file)" = first-upgraded-old
+new/dfs fsck
+new/dfs -q down
