@@ -3,6 +3,9 @@
 //!
 //! Fixed-width little-endian integers, a byte limit that holds *before* memory is taken (without it a
 //! hostile length aborts the process), and no byte left over after decoding.
+//!
+//! The functions are `#[inline(never)]`, so that a crate reuses the instances that its dependencies have compiled
+//! (see `instances.rs`).
 
 use std::cell::Cell;
 
@@ -24,6 +27,7 @@ pub enum CodecError {
 }
 
 /// Encodes any value. Fails only for one that is longer than anything that is ever read: `limits::RAFT_FRAME_MAX` bytes.
+#[inline(never)]
 pub fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, CodecError> {
     let mut bytes = SCRATCH.take();
     bytes.clear();
@@ -51,11 +55,13 @@ thread_local! {
 const SCRATCH_MAX: usize = 16 << 10;
 
 /// Decodes a control message or a row: at most `limits::CONTROL_FRAME_MAX` bytes.
+#[inline(never)]
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     decode_limited::<T, CONTROL_FRAME_MAX>(bytes)
 }
 
 /// Decodes a Raft message or log entry: at most `limits::RAFT_FRAME_MAX` bytes.
+#[inline(never)]
 pub fn decode_large<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     decode_limited::<T, RAFT_FRAME_MAX>(bytes)
 }

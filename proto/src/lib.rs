@@ -17,6 +17,7 @@ pub mod frame_slice;
 pub mod fuzz;
 pub mod identity;
 pub mod ids;
+mod instances;
 #[doc(hidden)]
 pub mod internal;
 pub mod limits;

@@ -19,6 +19,7 @@ use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 
 use crate::api::dfs::Dfs;
+use crate::boxed::Boxed;
 use crate::config::NodeAddr;
 use crate::deadline::Deadline;
 use crate::error::{Error, Result, unexpected_answer};
@@ -70,37 +71,39 @@ impl Dfs {
     }
 
     /// As `status_any`, among the namenodes at their known addresses; with the index of the one that answered.
-    async fn status_of_known(&self) -> Result<(usize, Status)> {
-        let group = &self.client.group;
-        let ask = |index| async move { (index, self.status_page(index, StatusCursor::default()).await) };
-        let mut answers: FuturesUnordered<_> =
-            (0..group.len()).filter(|index| !group.is_gone(*index)).map(ask).collect();
-        let mut best = None;
-        let mut failure = Error::new(ErrorKind::Unavailable, "none is known");
-        let mut grace = Deadline::NEVER;
-        while let Ok(Some((index, answer))) = grace.bound("waiting for the leader's status", answers.next()).await {
-            let whole = match answer {
-                Ok((first, next)) => self.join_status(index, first, next).await,
-                Err(error) => Err(error),
-            };
-            match whole {
-                Ok(status) if status.leader == Some(status.from) => {
-                    drop(answers);
-                    group.leader_answered(index).await;
-                    return Ok((index, status));
-                }
-                Ok(status) => {
-                    if best.is_none() {
-                        grace = Deadline::after(LEADER_GRACE);
+    fn status_of_known(&self) -> Boxed<'_, Result<(usize, Status)>> {
+        Box::pin(async move {
+            let group = &self.client.group;
+            let ask = |index| async move { (index, self.status_page(index, StatusCursor::default()).await) };
+            let mut answers: FuturesUnordered<_> =
+                (0..group.len()).filter(|index| !group.is_gone(*index)).map(ask).collect();
+            let mut best = None;
+            let mut failure = Error::new(ErrorKind::Unavailable, "none is known");
+            let mut grace = Deadline::NEVER;
+            while let Ok(Some((index, answer))) = grace.bound("waiting for the leader's status", answers.next()).await {
+                let whole = match answer {
+                    Ok((first, next)) => self.join_status(index, first, next).await,
+                    Err(error) => Err(error),
+                };
+                match whole {
+                    Ok(status) if status.leader == Some(status.from) => {
+                        drop(answers);
+                        group.leader_answered(index).await;
+                        return Ok((index, status));
                     }
-                    best.get_or_insert((index, status));
+                    Ok(status) => {
+                        if best.is_none() {
+                            grace = Deadline::after(LEADER_GRACE);
+                        }
+                        best.get_or_insert((index, status));
+                    }
+                    Err(error) => failure = error.context(group.name(index)),
                 }
-                Err(error) => failure = error.context(group.name(index)),
             }
-        }
-        best.ok_or_else(|| {
-            Error::new(ErrorKind::Unavailable, format!("no namenode is reachable: {failure}"))
-                .with_hint("check that the namenodes are running; `dfs up` starts a local cluster")
+            best.ok_or_else(|| {
+                Error::new(ErrorKind::Unavailable, format!("no namenode is reachable: {failure}"))
+                    .with_hint("check that the namenodes are running; `dfs up` starts a local cluster")
+            })
         })
     }
 

@@ -7,6 +7,7 @@ use dfs_proto::{Caller, ErrorKind, SessionId};
 use tracing::{debug, info};
 
 use crate::api::router::{Router, group_of_session};
+use crate::boxed::Boxed;
 use crate::cluster::session::Session;
 use crate::config::{ClusterConfig, Options, group_of};
 use crate::deadline::Deadline;
@@ -55,11 +56,13 @@ impl Dfs {
     }
 
     /// Sends a query that can reach inodes which it does not name, after this client's pending changes.
-    pub(crate) async fn query_leader(&self, caller: &Caller, query: Query) -> Result<Answer> {
-        if self.client.private.is_wanted() {
-            self.client.told_of_all().await?;
-        }
-        self.client.query(caller, query).await
+    pub(crate) fn query_leader<'a>(&'a self, caller: &'a Caller, query: Query) -> Boxed<'a, Result<Answer>> {
+        Box::pin(async move {
+            if self.client.private.is_wanted() {
+                self.client.told_of_all().await?;
+            }
+            self.client.query(caller, query).await
+        })
     }
 
     async fn close_left_sessions(&self) {
@@ -118,15 +121,17 @@ async fn store_all(client: &Arc<Client>) -> Result<()> {
     stored.and(client.check_losses().await)
 }
 
-async fn shut_down(client: &Arc<Client>) -> Result<()> {
-    let drained = client.drain_writes().await;
-    let tell_reads =
-        async || Deadline::after(CLOSE_SESSION).bound("updating access times", client.tell_reads()).await.ok();
-    // Twice: some can only be told when the namenode knows of the open.
-    tell_reads().await;
-    let outcome = drained.and(client.told_of_all().await).and(client.check_losses().await);
-    tell_reads().await;
-    client.report_reads().await;
-    client.close().await;
-    outcome
+fn shut_down(client: &Arc<Client>) -> Boxed<'_, Result<()>> {
+    Box::pin(async move {
+        let drained = client.drain_writes().await;
+        let tell_reads =
+            async || Deadline::after(CLOSE_SESSION).bound("updating access times", client.tell_reads()).await.ok();
+        // Twice: some can only be told when the namenode knows of the open.
+        tell_reads().await;
+        let outcome = drained.and(client.told_of_all().await).and(client.check_losses().await);
+        tell_reads().await;
+        client.report_reads().await;
+        client.close().await;
+        outcome
+    })
 }

@@ -7,6 +7,7 @@ use dfs_proto::{Attr, Caller, InodeId, Name, SetAttr, XattrKinds, XattrMode, Xat
 use crate::api::crossing::Silence;
 use crate::api::dfs::Dfs;
 use crate::api::file::File;
+use crate::boxed::Boxed;
 use crate::engine::quota::changes_owner;
 use crate::engine::write::file::is_part;
 use crate::error::{Result, unexpected_answer};
@@ -150,65 +151,68 @@ impl Dfs {
         self.at(parent).await?.make_qualified(caller, (parent, name), node, mode, options, None).await
     }
 
-    async fn make_qualified(
-        &self,
-        caller: &Caller,
-        (parent, name): (InodeId, &Name),
+    fn make_qualified<'a>(
+        &'a self,
+        caller: &'a Caller,
+        (parent, name): (InodeId, &'a Name),
         node: NewNode,
         mode: u16,
         options: MakeOptions,
         qualifier: Option<Qualifier>,
-    ) -> Result<Made> {
-        let op = Op::MakeMasked {
-            parent,
-            name: name.clone(),
-            node,
-            mode,
-            umask: options.umask,
-            exclusive: options.exclusive,
-            open: options.open.map(|open| (open.read, open.write)),
-            replication: options.replication,
-            private: false,
-        };
-        let (tokens, group) = (&self.client.tokens, &self.client.group);
-        let before = tokens.before_open(group.leader());
-        if let Some(open) = options.open.filter(|_| qualifier.is_none())
-            && let Some((attr, handle)) = self.client.create_delegated(caller, &op, open).await?
-        {
-            tokens.opened(attr.inode, before, group.leader());
-            self.client.quotas.count_creation();
-            self.client.note_name(parent, name, &attr);
-            return Ok(Made { attr, created: true, file: Some(File::new(handle)) });
-        }
-        let OpReply::Made { attr, created, grant } = self.client.mutate_qualified(caller, op, qualifier).await? else {
-            return Err(unexpected_answer("Make"));
-        };
-        self.client.note_name(parent, name, &attr);
-        let file = match (options.open, grant) {
-            (Some(mode), Some(grant)) => {
-                let handle = self.client.opened(caller, &attr, &grant, mode);
-                match created {
-                    true => tokens.opened(attr.inode, before, group.leader()),
-                    // The report of an earlier close may have crossed the request.
-                    false => tokens.doubt_open(attr.inode),
-                }
-                Some(File::new(handle))
+    ) -> Boxed<'a, Result<Made>> {
+        Box::pin(async move {
+            let op = Op::MakeMasked {
+                parent,
+                name: name.clone(),
+                node,
+                mode,
+                umask: options.umask,
+                exclusive: options.exclusive,
+                open: options.open.map(|open| (open.read, open.write)),
+                replication: options.replication,
+                private: false,
+            };
+            let (tokens, group) = (&self.client.tokens, &self.client.group);
+            let before = tokens.before_open(group.leader());
+            if let Some(open) = options.open.filter(|_| qualifier.is_none())
+                && let Some((attr, handle)) = self.client.create_delegated(caller, &op, open).await?
+            {
+                tokens.opened(attr.inode, before, group.leader());
+                self.client.quotas.count_creation();
+                self.client.note_name(parent, name, &attr);
+                return Ok(Made { attr, created: true, file: Some(File::new(handle)) });
             }
-            // The namenode has not heard of it yet; or it has by now, and may be asked.
-            (Some(mode), None) => match self.client.opened_privately(caller, &attr, mode, created)? {
-                Some(handle) => Some(File::new(handle)),
-                None => {
-                    // Whoever makes a file may open it then, whatever its mode says.
-                    let opener = if created && !self.client.key.lacks_root() { &Caller::ROOT } else { caller };
-                    Some(File::new(self.client.open(opener, attr.inode, mode).await?))
+            let OpReply::Made { attr, created, grant } = self.client.mutate_qualified(caller, op, qualifier).await?
+            else {
+                return Err(unexpected_answer("Make"));
+            };
+            self.client.note_name(parent, name, &attr);
+            let file = match (options.open, grant) {
+                (Some(mode), Some(grant)) => {
+                    let handle = self.client.opened(caller, &attr, &grant, mode);
+                    match created {
+                        true => tokens.opened(attr.inode, before, group.leader()),
+                        // The report of an earlier close may have crossed the request.
+                        false => tokens.doubt_open(attr.inode),
+                    }
+                    Some(File::new(handle))
                 }
-            },
-            (None, _) => None,
-        };
-        if let Some(file) = file.as_ref().filter(|_| created) {
-            self.client.inherit_allowance(parent, &attr, &file.handle.file);
-        }
-        Ok(Made { attr: self.client.merged(attr), created, file })
+                // The namenode has not heard of it yet; or it has by now, and may be asked.
+                (Some(mode), None) => match self.client.opened_privately(caller, &attr, mode, created)? {
+                    Some(handle) => Some(File::new(handle)),
+                    None => {
+                        // Whoever makes a file may open it then, whatever its mode says.
+                        let opener = if created && !self.client.key.lacks_root() { &Caller::ROOT } else { caller };
+                        Some(File::new(self.client.open(opener, attr.inode, mode).await?))
+                    }
+                },
+                (None, _) => None,
+            };
+            if let Some(file) = file.as_ref().filter(|_| created) {
+                self.client.inherit_allowance(parent, &attr, &file.handle.file);
+            }
+            Ok(Made { attr: self.client.merged(attr), created, file })
+        })
     }
 
     /// Sets an extended attribute. An ACL must be in the kernel's binary format.
@@ -313,10 +317,10 @@ impl Dfs {
         let dfs = self.at_both(from_parent, to_parent).await?;
         let (from, to) = ((from_parent, from_name), (to_parent, to_name));
         if self.may_move_junction(from) {
-            Box::pin(self.require_movable(caller, from, to_parent)).await?;
+            self.require_movable(caller, from, to_parent).await?;
         }
         if mode == RenameMode::Exchange && self.may_move_junction(to) {
-            Box::pin(self.require_movable(caller, to, from_parent)).await?;
+            self.require_movable(caller, to, from_parent).await?;
         }
         if mode == RenameMode::Replace {
             dfs.client.store_replacement(caller, from, to).await?;

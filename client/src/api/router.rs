@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use dfs_proto::internal::groups::{GROUPS_MAX, GroupId};
 use dfs_proto::{Caller, ChunkId, ErrorKind, InodeId, Name, SessionId};
-use futures::future::{BoxFuture, join_all};
+use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::api::dfs::Dfs;
 use crate::api::groups::others;
+use crate::boxed::Boxed;
 use crate::config::{ClusterConfig, NodeAddr, group_of};
 use crate::engine::client::Client;
 use crate::error::{Error, Result};
@@ -153,7 +154,7 @@ impl Dfs {
         Ok(())
     }
 
-    fn discover(&self, group: GroupId, inode: Option<InodeId>) -> BoxFuture<'_, Result<&Dfs>> {
+    fn discover(&self, group: GroupId, inode: Option<InodeId>) -> Boxed<'_, Result<&Dfs>> {
         Box::pin(async move {
             let groups = self.list_groups(inode).await?;
             match groups.into_iter().find(|config| group_of(&config.namenodes) == group) {

@@ -229,15 +229,17 @@ impl Group {
     }
 
     /// As `learn_from`. Returns whether that namenode answered as the leader.
-    pub(super) async fn learn_within(&self, index: usize, within: Duration) -> bool {
-        let request = MetaRequest::Admin(AdminRequest::Group(GroupRequest::Show));
-        if let Ok(MetaReply::Admin(reply)) = self.attempt(index, &request, within).await
-            && let AdminReply::Group(GroupReply::Members(status)) = *reply
-        {
-            self.learn(&status).await;
-            return status.leader == Some(status.from);
-        }
-        false
+    pub(super) fn learn_within(&self, index: usize, within: Duration) -> Boxed<'_, bool> {
+        Box::pin(async move {
+            let request = MetaRequest::Admin(AdminRequest::Group(GroupRequest::Show));
+            if let Ok(MetaReply::Admin(reply)) = self.attempt(index, &request, within).await
+                && let AdminReply::Group(GroupReply::Members(status)) = *reply
+            {
+                self.learn(&status).await;
+                return status.leader == Some(status.from);
+            }
+            false
+        })
     }
 
     pub async fn learn(&self, status: &GroupStatus) {
@@ -254,12 +256,13 @@ impl Group {
         attempt: Duration,
         deadline: Deadline,
     ) -> Result<C::Reply, CallError> {
-        Ok(Box::pin(self.call_noting(request, attempt, deadline)).await?.reply)
+        Ok(self.call_noting(request, attempt, deadline).await?.reply)
     }
 
     /// As `call`, and says whether the request may have been carried out by an earlier attempt. Its future is large,
     /// and better in a box: otherwise it is a part of every operation that may come to ask, of those too that are
     /// answered here. What it seldom needs is in boxes of its own, as it is copied for each request.
+    #[inline(never)]
     pub fn call_noting<'a, C: Call>(
         &'a self,
         request: &'a C,
@@ -369,7 +372,7 @@ impl Group {
             let count = self.len();
             for index in (1..count).map(|step| (at + step) % count).filter(|index| !self.is_gone(*index)) {
                 // Its silence would say little in so short a time, and is not remembered.
-                let answer = Box::pin(self.attempt(index, request, deadline.cap(LOOK))).await;
+                let answer = self.attempt(index, request, deadline.cap(LOOK)).await;
                 if let Err(error) = &answer {
                     match Turn::after(error, |id| self.index_of(id)) {
                         Some(Turn::Leader(named)) if named != at => return Found::Leader(named),
@@ -447,6 +450,7 @@ impl Group {
         Ok(connection.unwrap_or(Err(RpcError::Timeout(within.as_millis())))?.release())
     }
 
+    #[inline(never)]
     pub(super) fn attempt<'a, C: Call>(
         &'a self,
         index: usize,

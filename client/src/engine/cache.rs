@@ -25,6 +25,7 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
+use crate::boxed::Boxed;
 use crate::cluster::leader::{ATTEMPT, Group};
 use crate::engine::client::Client;
 use crate::engine::kernel_cache::Lent;
@@ -265,16 +266,23 @@ fn moves_from(op: &Op) -> Vec<InodeId> {
 
 impl Client {
     /// What a name leads to, as this client's applications see it.
-    pub async fn lookup(self: &Arc<Self>, caller: &Caller, parent: InodeId, name: &Name) -> Result<Attr> {
-        let query = Query::Lookup { parent, name: name.clone() };
-        let attr = match self.answer_privately(caller, &query).await? {
-            // With all that was changed here but for bytes.
-            Some(answer) => self.files.merge(attr_in(Ok(answer))?),
-            None => self.merged(self.look_up(caller, parent, name, query).await?),
-        };
-        self.found(parent, &attr);
-        self.private.looked_up(parent, name, &attr);
-        Ok(attr)
+    pub fn lookup<'a>(
+        self: &'a Arc<Self>,
+        caller: &'a Caller,
+        parent: InodeId,
+        name: &'a Name,
+    ) -> Boxed<'a, Result<Attr>> {
+        Box::pin(async move {
+            let query = Query::Lookup { parent, name: name.clone() };
+            let attr = match self.answer_privately(caller, &query).await? {
+                // With all that was changed here but for bytes.
+                Some(answer) => self.files.merge(attr_in(Ok(answer))?),
+                None => self.merged(self.look_up(caller, parent, name, query).await?),
+            };
+            self.found(parent, &attr);
+            self.private.looked_up(parent, name, &attr);
+            Ok(attr)
+        })
     }
 
     async fn look_up(self: &Arc<Self>, caller: &Caller, parent: InodeId, name: &Name, query: Query) -> Result<Attr> {
@@ -363,63 +371,69 @@ impl Client {
     }
 
     /// Asks, and remembers the answer where that is allowed.
-    pub async fn watched(self: &Arc<Self>, caller: &Caller, query: Query) -> Result<Answer> {
-        if !self.options.remember && !matches!(query, Query::Resolve { .. }) {
-            return self.query(caller, query).await;
-        }
-        if let Some(answer) = self.answer_privately(caller, &query).await? {
-            return Ok(answer);
-        }
-        let deadline = self.deadline();
-        loop {
-            let session = self.session(deadline).await?;
-            // Before the life is looked at: see `Watch::over`.
-            let asked = self.watch.memory.lock().ask(Moment::now());
-            let Some(life) = self.watch.life(session.id()) else {
+    pub fn watched<'a>(self: &'a Arc<Self>, caller: &'a Caller, query: Query) -> Boxed<'a, Result<Answer>> {
+        Box::pin(async move {
+            if !self.options.remember && !matches!(query, Query::Resolve { .. }) {
                 return self.query(caller, query).await;
-            };
-            self.settle_doubt_soon(&session);
-            let request =
-                MetaRequest::WatchedQuery { session: session.id(), caller: caller.clone(), query: query.clone(), life };
-            let (answer, valid_ms) = match self.group.call(&request, ATTEMPT, deadline).await {
-                // The leader cannot answer yet, and a plain query waits for it.
-                Ok(MetaReply::Watched { answer: Err(error), .. }) if error.kind.retryable() => {
+            }
+            if let Some(answer) = self.answer_privately(caller, &query).await? {
+                return Ok(answer);
+            }
+            let deadline = self.deadline();
+            loop {
+                let session = self.session(deadline).await?;
+                // Before the life is looked at: see `Watch::over`.
+                let asked = self.watch.memory.lock().ask(Moment::now());
+                let Some(life) = self.watch.life(session.id()) else {
                     return self.query(caller, query).await;
-                }
-                Ok(MetaReply::Watched { answer, valid_ms }) => (answer, valid_ms),
-                Ok(_) => return Err(unexpected_answer("WatchedQuery")),
-                Err(failed) if failed.error.kind == ErrorKind::SessionExpired => {
-                    self.session_expired(session.id());
-                    continue;
-                }
-                Err(failed) => return Err(failed.error),
-            };
-            if valid_ms > 0 {
-                let until = asked.at() + Duration::from_millis(valid_ms.into());
-                let mut memory = self.watch.memory.lock();
-                match (&query, &answer) {
-                    (Query::Lookup { parent, name }, Ok(Answer::Attr(attr))) => {
-                        memory.learn_name(asked, *parent, name, Some(attr), until);
+                };
+                self.settle_doubt_soon(&session);
+                let request = MetaRequest::WatchedQuery {
+                    session: session.id(),
+                    caller: caller.clone(),
+                    query: query.clone(),
+                    life,
+                };
+                let (answer, valid_ms) = match self.group.call(&request, ATTEMPT, deadline).await {
+                    // The leader cannot answer yet, and a plain query waits for it.
+                    Ok(MetaReply::Watched { answer: Err(error), .. }) if error.kind.retryable() => {
+                        return self.query(caller, query).await;
                     }
-                    (Query::Lookup { parent, name }, Err(error)) if error.kind == ErrorKind::NotFound => {
-                        memory.learn_name(asked, *parent, name, None, until);
+                    Ok(MetaReply::Watched { answer, valid_ms }) => (answer, valid_ms),
+                    Ok(_) => return Err(unexpected_answer("WatchedQuery")),
+                    Err(failed) if failed.error.kind == ErrorKind::SessionExpired => {
+                        self.session_expired(session.id());
+                        continue;
                     }
-                    (Query::ReadDir { inode, .. }, Ok(Answer::Page(page))) => {
-                        for entry in &page.entries {
-                            if entry.attr.is_some() {
-                                memory.learn_name(asked, *inode, &entry.name, entry.attr.as_ref(), until);
+                    Err(failed) => return Err(failed.error),
+                };
+                if valid_ms > 0 {
+                    let until = asked.at() + Duration::from_millis(valid_ms.into());
+                    let mut memory = self.watch.memory.lock();
+                    match (&query, &answer) {
+                        (Query::Lookup { parent, name }, Ok(Answer::Attr(attr))) => {
+                            memory.learn_name(asked, *parent, name, Some(attr), until);
+                        }
+                        (Query::Lookup { parent, name }, Err(error)) if error.kind == ErrorKind::NotFound => {
+                            memory.learn_name(asked, *parent, name, None, until);
+                        }
+                        (Query::ReadDir { inode, .. }, Ok(Answer::Page(page))) => {
+                            for entry in &page.entries {
+                                if entry.attr.is_some() {
+                                    memory.learn_name(asked, *inode, &entry.name, entry.attr.as_ref(), until);
+                                }
                             }
                         }
+                        (Query::Resolve { names, .. }, Ok(Answer::Resolved { resolved, denied: false })) => {
+                            paths::learn(&mut memory, asked, names, resolved, until);
+                        }
+                        (_, Ok(Answer::Attr(attr))) => memory.learn_attr(asked, attr, until),
+                        _ => {}
                     }
-                    (Query::Resolve { names, .. }, Ok(Answer::Resolved { resolved, denied: false })) => {
-                        paths::learn(&mut memory, asked, names, resolved, until);
-                    }
-                    (_, Ok(Answer::Attr(attr))) => memory.learn_attr(asked, attr, until),
-                    _ => {}
                 }
+                return answer.map_err(Error::from);
             }
-            return answer.map_err(Error::from);
-        }
+        })
     }
 
     /// Keeps the stream open from when it is first wanted, until the client is shut down or dropped.

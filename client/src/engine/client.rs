@@ -149,23 +149,25 @@ impl Client {
     }
 
     /// The session, opened and kept alive from then on.
-    pub async fn session(self: &Arc<Self>, deadline: Deadline) -> Result<Arc<Session>> {
-        self.key.scope(deadline).await?;
-        self.await_replay(deadline).await?;
-        let (session, opened) = self.sessions.ensure(deadline).await?;
-        if opened {
-            self.session_files.keep(session.id());
-            tokio::spawn(keep_alive(Arc::downgrade(self), session.clone()));
-            if self.files.any_open() {
-                // From an earlier session, which has expired. Files that still have a name are kept from here on.
-                let (client, session) = (self.clone(), session.clone());
-                tokio::spawn(async move { client.announce(&session).await });
+    pub fn session(self: &Arc<Self>, deadline: Deadline) -> Boxed<'_, Result<Arc<Session>>> {
+        Box::pin(async move {
+            self.key.scope(deadline).await?;
+            self.await_replay(deadline).await?;
+            let (session, opened) = self.sessions.ensure(deadline).await?;
+            if opened {
+                self.session_files.keep(session.id());
+                tokio::spawn(keep_alive(Arc::downgrade(self), session.clone()));
+                if self.files.any_open() {
+                    // From an earlier session, which has expired. Files that still have a name are kept from here on.
+                    let (client, session) = (self.clone(), session.clone());
+                    tokio::spawn(async move { client.announce(&session).await });
+                }
             }
-        }
-        if self.declaration.is_untried(session.id()) {
-            Box::pin(self.declare(session.id(), deadline)).await;
-        }
-        Ok(session)
+            if self.declaration.is_untried(session.id()) {
+                Box::pin(self.declare(session.id(), deadline)).await;
+            }
+            Ok(session)
+        })
     }
 
     /// A change of the namespace, done exactly once. If the session has expired before anything was sent
@@ -215,66 +217,68 @@ impl Client {
     }
 
     /// One mutation of this very session, retried under its request number until the deadline.
-    pub fn mutate_in(
-        &self,
-        session: &Arc<Session>,
-        caller: &Caller,
+    pub fn mutate_in<'a>(
+        &'a self,
+        session: &'a Arc<Session>,
+        caller: &'a Caller,
         op: Op,
         deadline: Deadline,
-    ) -> impl Future<Output = std::result::Result<OpReply, CallError>> + Send {
+    ) -> Boxed<'a, std::result::Result<OpReply, CallError>> {
         self.send_mutation(session, caller, op, None, deadline)
     }
 
-    pub async fn send_mutation(
-        &self,
-        session: &Arc<Session>,
-        caller: &Caller,
+    pub fn send_mutation<'a>(
+        &'a self,
+        session: &'a Arc<Session>,
+        caller: &'a Caller,
         op: Op,
-        qualifier: Option<&Qualifier>,
+        qualifier: Option<&'a Qualifier>,
         deadline: Deadline,
-    ) -> std::result::Result<OpReply, CallError> {
-        // Until its end, whatever that is.
-        let mut changing = self.watch.changing(&op);
-        self.watch.lent.take_back_for_change(changing.inodes(), changing.removed(), changing.moves_from()).await;
-        let reads = if let Op::NoteReads { reads } = &op { Some(reads.clone()) } else { None };
-        let ticket = session.begin();
-        let (id, acked_below, caller) = (ticket.id(), ticket.acked_below(), caller.clone());
-        let told = (self.options.remember || self.watch.caches_paths()) && changing.names_any();
-        let request = match told.then(|| self.watch.life(session.id())).flatten() {
-            Some(life) => MetaRequest::WatchedMutate { id, acked_below, caller, op, life },
-            None => MetaRequest::Mutate { id, acked_below, caller, op },
-        };
-        changing.in_doubt = Some(id);
-        let answered = self.ask_for_change(hadoop::mark(request), qualifier, &ticket, deadline).await;
-        changing.in_doubt = answered.as_ref().is_err_and(|failed| failed.unknown).then_some(id);
-        let answered = answered.inspect_err(|failed| {
-            if failed.unknown {
+    ) -> Boxed<'a, std::result::Result<OpReply, CallError>> {
+        Box::pin(async move {
+            // Until its end, whatever that is.
+            let mut changing = self.watch.changing(&op);
+            self.watch.lent.take_back_for_change(changing.inodes(), changing.removed(), changing.moves_from()).await;
+            let reads = if let Op::NoteReads { reads } = &op { Some(reads.clone()) } else { None };
+            let ticket = session.begin();
+            let (id, acked_below, caller) = (ticket.id(), ticket.acked_below(), caller.clone());
+            let told = (self.options.remember || self.watch.caches_paths()) && changing.names_any();
+            let request = match told.then(|| self.watch.life(session.id())).flatten() {
+                Some(life) => MetaRequest::WatchedMutate { id, acked_below, caller, op, life },
+                None => MetaRequest::Mutate { id, acked_below, caller, op },
+            };
+            changing.in_doubt = Some(id);
+            let answered = self.ask_for_change(hadoop::mark(request), qualifier, &ticket, deadline).await;
+            changing.in_doubt = answered.as_ref().is_err_and(|failed| failed.unknown).then_some(id);
+            let answered = answered.inspect_err(|failed| {
+                if failed.unknown {
+                    self.watch.anything_may_have_changed();
+                }
+            })?;
+            self.watch.settled_below(RequestId { number: acked_below, ..id });
+            if answered.repeated {
+                // What the first attempt changed is not told again.
                 self.watch.anything_may_have_changed();
             }
-        })?;
-        self.watch.settled_below(RequestId { number: acked_below, ..id });
-        if answered.repeated {
-            // What the first attempt changed is not told again.
-            self.watch.anything_may_have_changed();
-        }
-        match answered.reply {
-            MetaReply::Mutated(reply) => Ok(reply),
-            MetaReply::MutatedWatched { reply, changed } => {
-                if let Some(reads) = reads {
-                    self.watch.reads_noted(&reads);
-                } else {
-                    self.watch.changed(&changed, &changing);
-                    self.drop_opens(&changed);
+            match answered.reply {
+                MetaReply::Mutated(reply) => Ok(reply),
+                MetaReply::MutatedWatched { reply, changed } => {
+                    if let Some(reads) = reads {
+                        self.watch.reads_noted(&reads);
+                    } else {
+                        self.watch.changed(&changed, &changing);
+                        self.drop_opens(&changed);
+                    }
+                    Ok(reply)
                 }
-                Ok(reply)
+                MetaReply::MutatedTold { reply, changed, told, valid_ms } => {
+                    self.watch.told(&changed, changing, &told, Duration::from_millis(valid_ms.into()));
+                    self.drop_opens(&changed);
+                    Ok(reply)
+                }
+                _ => Err(CallError { error: unexpected_answer("Mutate"), unknown: true }),
             }
-            MetaReply::MutatedTold { reply, changed, told, valid_ms } => {
-                self.watch.told(&changed, changing, &told, Duration::from_millis(valid_ms.into()));
-                self.drop_opens(&changed);
-                Ok(reply)
-            }
-            _ => Err(CallError { error: unexpected_answer("Mutate"), unknown: true }),
-        }
+        })
     }
 
     /// Asks until the deadline, and says anew now and then which other requests of the session have been answered: the

@@ -7,6 +7,7 @@ use dfs_proto::msg::history::{HistoryReply, HistoryRequest};
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
 use dfs_proto::{Attr, Caller, ErrorKind, InodeId, Name, SnapshotId};
 
+use crate::boxed::Boxed;
 use crate::cluster::hadoop::mark_history;
 use crate::cluster::leader::ATTEMPT;
 use crate::deadline::Deadline;
@@ -25,32 +26,35 @@ impl Client {
     }
 
     /// `attempt` applies to a change.
-    pub async fn history_within(
-        self: &Arc<Self>,
-        caller: &Caller,
+    pub fn history_within<'a>(
+        self: &'a Arc<Self>,
+        caller: &'a Caller,
         request: HistoryRequest,
         attempt: Duration,
-    ) -> Result<HistoryReply> {
-        let long = Deadline::after(FLUSH_DEADLINE.max(self.options.op_deadline));
-        let (attempt, deadline) = match request {
-            HistoryRequest::Change { .. } | HistoryRequest::HadoopChange { .. } => (attempt, long),
-            HistoryRequest::Differing { .. } | HistoryRequest::Flush | HistoryRequest::Unreadable { .. } => {
-                (FLUSH_ATTEMPT, long)
+    ) -> Boxed<'a, Result<HistoryReply>> {
+        Box::pin(async move {
+            let long = Deadline::after(FLUSH_DEADLINE.max(self.options.op_deadline));
+            let (attempt, deadline) = match request {
+                HistoryRequest::Change { .. } | HistoryRequest::HadoopChange { .. } => (attempt, long),
+                HistoryRequest::Differing { .. } | HistoryRequest::Flush | HistoryRequest::Unreadable { .. } => {
+                    (FLUSH_ATTEMPT, long)
+                }
+                _ => (ATTEMPT, self.deadline()),
+            };
+            self.send_queued().await?;
+            let request = mark_history(request);
+            loop {
+                let session = self.session(deadline).await?.id();
+                let request =
+                    MetaRequest::History { session, caller: caller.clone(), request: Box::new(request.clone()) };
+                match self.group.call(&request, attempt, deadline).await {
+                    Ok(MetaReply::History(reply)) => return Ok(*reply),
+                    Ok(_) => return Err(unexpected_answer("History")),
+                    Err(failed) if failed.error.kind == ErrorKind::SessionExpired => self.session_expired(session),
+                    Err(failed) => return Err(failed.error),
+                }
             }
-            _ => (ATTEMPT, self.deadline()),
-        };
-        self.send_queued().await?;
-        let request = mark_history(request);
-        loop {
-            let session = self.session(deadline).await?.id();
-            let request = MetaRequest::History { session, caller: caller.clone(), request: Box::new(request.clone()) };
-            match self.group.call(&request, attempt, deadline).await {
-                Ok(MetaReply::History(reply)) => return Ok(*reply),
-                Ok(_) => return Err(unexpected_answer("History")),
-                Err(failed) if failed.error.kind == ErrorKind::SessionExpired => self.session_expired(session),
-                Err(failed) => return Err(failed.error),
-            }
-        }
+        })
     }
 
     /// Continues a lookup that has failed. A directory's `.snapshots` is not an entry, so no cache or delegation has it.

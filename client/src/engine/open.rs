@@ -161,51 +161,53 @@ impl Client {
     }
 
     /// A grant of the current session; after a session has expired the file is opened again for it.
-    pub async fn grant(self: &Arc<Self>, file: &FileState, write: bool) -> Result<Grant> {
-        crate::engine::private::syncs::await_content(self, file.inode, self.deadline()).await?;
-        if let Some(session) = self.sessions.current()
-            && let Some(grant) = file.inner.lock().grant(write, session.id())
-        {
-            return Ok(grant);
-        }
-        // It may come with the answer to what is still to be sent.
-        self.told_of(file.inode).await?;
-        if let Some(session) = self.sessions.current()
-            && let Some(grant) = file.inner.lock().grant(write, session.id())
-        {
-            return Ok(grant);
-        }
-        let caller = {
+    pub fn grant<'a>(self: &'a Arc<Self>, file: &'a FileState, write: bool) -> Boxed<'a, Result<Grant>> {
+        Box::pin(async move {
+            crate::engine::private::syncs::await_content(self, file.inode, self.deadline()).await?;
+            if let Some(session) = self.sessions.current()
+                && let Some(grant) = file.inner.lock().grant(write, session.id())
+            {
+                return Ok(grant);
+            }
+            // It may come with the answer to what is still to be sent.
+            self.told_of(file.inode).await?;
+            if let Some(session) = self.sessions.current()
+                && let Some(grant) = file.inner.lock().grant(write, session.id())
+            {
+                return Ok(grant);
+            }
+            let caller = {
+                let mut inner = file.inner.lock();
+                inner.reopener(write).map(|root| if self.key.lacks_root() { inner.opener(write) } else { root })
+            };
+            let caller = caller.ok_or_else(|| {
+                let access = if write { "writing" } else { "reading" };
+                Error::new(ErrorKind::InvalidArgument, format!("the file is not open for {access}"))
+            })?;
+            if !write
+                && let Some(session) = self.sessions.current()
+                && let Some(grant) = self.grant_from_ahead(file, &caller, session.id())
+            {
+                return Ok(grant);
+            }
+            debug!(inode = %file.inode, write, "requesting a new grant for an open file");
+            let OpenedFile { attr, grant, front } = match write {
+                false => self.open_with_next(&caller, file.inode).await?,
+                true => match self.query(&caller, Query::Open { inode: file.inode, read: false, write }).await? {
+                    Answer::Opened(opened) => opened,
+                    _ => return Err(unexpected_answer("Open")),
+                },
+            };
             let mut inner = file.inner.lock();
-            inner.reopener(write).map(|root| if self.key.lacks_root() { inner.opener(write) } else { root })
-        };
-        let caller = caller.ok_or_else(|| {
-            let access = if write { "writing" } else { "reading" };
-            Error::new(ErrorKind::InvalidArgument, format!("the file is not open for {access}"))
-        })?;
-        if !write
-            && let Some(session) = self.sessions.current()
-            && let Some(grant) = self.grant_from_ahead(file, &caller, session.id())
-        {
-            return Ok(grant);
-        }
-        debug!(inode = %file.inode, write, "requesting a new grant for an open file");
-        let OpenedFile { attr, grant, front } = match write {
-            false => self.open_with_next(&caller, file.inode).await?,
-            true => match self.query(&caller, Query::Open { inode: file.inode, read: false, write }).await? {
-                Answer::Opened(opened) => opened,
-                _ => return Err(unexpected_answer("Open")),
-            },
-        };
-        let mut inner = file.inner.lock();
-        if write && inner.leased_in.is_some_and(|session| session != grant.session) {
-            return Err(session_lost());
-        }
-        inner.observe(&attr);
-        inner.take_grant(&caller, &grant);
-        drop(inner);
-        self.learn_front(file, front);
-        Ok(grant)
+            if write && inner.leased_in.is_some_and(|session| session != grant.session) {
+                return Err(session_lost());
+            }
+            inner.observe(&attr);
+            inner.take_grant(&caller, &grant);
+            drop(inner);
+            self.learn_front(file, front);
+            Ok(grant)
+        })
     }
 
     /// The attributes as this client's applications see them: with what it has changed and the namenode does not know.

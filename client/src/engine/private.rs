@@ -463,17 +463,23 @@ impl Client {
     }
 
     /// The answer if all that the query touches is private. Otherwise waits until the namenode knows enough to answer.
-    pub async fn answer_privately(self: &Arc<Self>, caller: &Caller, query: &Query) -> Result<Option<Answer>> {
-        let mut answered = self.private.state.read().answer(&self.key.caller(caller), query);
-        if matches!(answered, Answered::Here(_)) && !self.lease_lasts() {
-            self.require_lease(self.deadline()).await?;
-            answered = self.private.state.read().answer(&self.key.caller(caller), query);
-        }
-        match answered {
-            Answered::Here(answer) => Ok(Some(answer?)),
-            Answered::Ask { after: 0 } => Ok(None),
-            Answered::Ask { after } => self.sent(after, self.deadline()).await.map(|()| None),
-        }
+    pub fn answer_privately<'a>(
+        self: &'a Arc<Self>,
+        caller: &'a Caller,
+        query: &'a Query,
+    ) -> Boxed<'a, Result<Option<Answer>>> {
+        Box::pin(async move {
+            let mut answered = self.private.state.read().answer(&self.key.caller(caller), query);
+            if matches!(answered, Answered::Here(_)) && !self.lease_lasts() {
+                self.require_lease(self.deadline()).await?;
+                answered = self.private.state.read().answer(&self.key.caller(caller), query);
+            }
+            match answered {
+                Answered::Here(answer) => Ok(Some(answer?)),
+                Answered::Ask { after: 0 } => Ok(None),
+                Answered::Ask { after } => self.sent(after, self.deadline()).await.map(|()| None),
+            }
+        })
     }
 
     /// Waits until the namenode knows what was changed of the inode.

@@ -200,55 +200,57 @@ impl Client {
     }
 
     /// Committed bytes, through the blocks that are read ahead, to which those of `ahead` are added.
-    async fn read_in_blocks(
-        self: &Arc<Self>,
-        file: &Arc<FileState>,
+    fn read_in_blocks<'a>(
+        self: &'a Arc<Self>,
+        file: &'a Arc<FileState>,
         start: u64,
         end: u64,
         ahead: Range<u64>,
-    ) -> Result<Front> {
-        let (first, last) = (start / BLOCK, (end - 1) / BLOCK);
-        crate::metrics::PREFETCH.count(file.inner.lock().blocks.have(first..=last));
-        // The first block of a file is worth fetching again, because that is all of a small one.
-        let wanted: Vec<_> =
-            (first..=last).map(|index| self.block(file, index, index == 0 || index * BLOCK >= start, 0)).collect();
-        for index in ahead {
-            if self.block(file, index, false, index.saturating_sub(last)).is_none() {
-                break;
-            }
-        }
-        let mut parts = Vec::with_capacity(wanted.len());
-        for (index, block) in (first..=last).zip(wanted) {
-            let from = start.max(index * BLOCK);
-            let to = end.min((index + 1) * BLOCK);
-            let in_block = (from - index * BLOCK) as usize..(to - index * BLOCK) as usize;
-            let front = match block {
-                Some(block) => block.await,
-                None => Ok(Front::all(Bytes::new())),
-            };
-            let part = match front {
-                Ok(front) if front.bytes.len() >= in_block.end => {
-                    file.inner.lock().blocks.was_read(index, in_block.len());
-                    Front::all(front.bytes.slice(in_block))
+    ) -> Boxed<'a, Result<Front>> {
+        Box::pin(async move {
+            let (first, last) = (start / BLOCK, (end - 1) / BLOCK);
+            crate::metrics::PREFETCH.count(file.inner.lock().blocks.have(first..=last));
+            // The first block of a file is worth fetching again, because that is all of a small one.
+            let wanted: Vec<_> =
+                (first..=last).map(|index| self.block(file, index, index == 0 || index * BLOCK >= start, 0)).collect();
+            for index in ahead {
+                if self.block(file, index, false, index.saturating_sub(last)).is_none() {
+                    break;
                 }
-                // No room to read ahead, the file has grown since, or the attempt failed.
-                other => {
-                    // A block with lost bytes stays: to read it again would take as long again, and would not help the
-                    // pieces of it that are good.
-                    let lost = |error: &Error| error.kind == ErrorKind::Corrupt;
-                    if !other.is_ok_and(|front| front.rest.as_ref().is_some_and(lost)) {
-                        file.inner.lock().blocks.remove(index);
+            }
+            let mut parts = Vec::with_capacity(wanted.len());
+            for (index, block) in (first..=last).zip(wanted) {
+                let from = start.max(index * BLOCK);
+                let to = end.min((index + 1) * BLOCK);
+                let in_block = (from - index * BLOCK) as usize..(to - index * BLOCK) as usize;
+                let front = match block {
+                    Some(block) => block.await,
+                    None => Ok(Front::all(Bytes::new())),
+                };
+                let part = match front {
+                    Ok(front) if front.bytes.len() >= in_block.end => {
+                        file.inner.lock().blocks.was_read(index, in_block.len());
+                        Front::all(front.bytes.slice(in_block))
                     }
-                    self.read_committed(file, from, to).await?
+                    // No room to read ahead, the file has grown since, or the attempt failed.
+                    other => {
+                        // A block with lost bytes stays: to read it again would take as long again, and would not help the
+                        // pieces of it that are good.
+                        let lost = |error: &Error| error.kind == ErrorKind::Corrupt;
+                        if !other.is_ok_and(|front| front.rest.as_ref().is_some_and(lost)) {
+                            file.inner.lock().blocks.remove(index);
+                        }
+                        self.read_committed(file, from, to).await?
+                    }
+                };
+                let ends = part.rest.is_some();
+                parts.push(part);
+                if ends {
+                    break;
                 }
-            };
-            let ends = part.rest.is_some();
-            parts.push(part);
-            if ends {
-                break;
             }
-        }
-        Ok(Front::join(parts))
+            Ok(Front::join(parts))
+        })
     }
 
     /// The block, whose reading starts if it has not. `None` behind the end of the file, or if there is no

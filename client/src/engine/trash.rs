@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::debug;
 
+use crate::boxed::Boxed;
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
 
@@ -112,18 +113,22 @@ impl Client {
         }
     }
 
-    async fn trash_settings(self: &Arc<Self>) -> Trash {
-        let known = *self.removals.settings.lock();
-        if let Some((settings, _)) = known.filter(|(_, until)| Instant::now() < *until) {
-            return settings;
-        }
-        let (settings, valid) = match Box::pin(self.ask_trash_settings()).await {
-            Some(settings) => (settings, SETTINGS_VALID),
-            // Preparing for a trash that is off loses nothing.
-            None => (known.map_or(Trash { keep_s: 1, ..Trash::default() }, |(settings, _)| settings), SETTINGS_RETRY),
-        };
-        *self.removals.settings.lock() = Some((settings, Instant::now() + valid));
-        settings
+    fn trash_settings(self: &Arc<Self>) -> Boxed<'_, Trash> {
+        Box::pin(async move {
+            let known = *self.removals.settings.lock();
+            if let Some((settings, _)) = known.filter(|(_, until)| Instant::now() < *until) {
+                return settings;
+            }
+            let (settings, valid) = match Box::pin(self.ask_trash_settings()).await {
+                Some(settings) => (settings, SETTINGS_VALID),
+                // Preparing for a trash that is off loses nothing.
+                None => {
+                    (known.map_or(Trash { keep_s: 1, ..Trash::default() }, |(settings, _)| settings), SETTINGS_RETRY)
+                }
+            };
+            *self.removals.settings.lock() = Some((settings, Instant::now() + valid));
+            settings
+        })
     }
 
     async fn ask_trash_settings(&self) -> Option<Trash> {

@@ -11,6 +11,7 @@ use super::{left_out, path_below, shown};
 use crate::api::crossing::missing_target;
 use crate::api::dfs::Dfs;
 use crate::api::junctions::target_below;
+use crate::boxed::Boxed;
 use crate::error::{Error, Result, unexpected_answer};
 use crate::files::entries::Entries;
 use crate::files::keep::Access;
@@ -118,34 +119,36 @@ impl Dfs {
         }
     }
 
-    pub(super) async fn load_sides(
-        &self,
-        caller: &Caller,
+    pub(super) fn load_sides<'a>(
+        &'a self,
+        caller: &'a Caller,
         purpose: Purpose,
         before: Option<InodeId>,
         after: InodeId,
-    ) -> Result<[Side; 2]> {
-        let (mut sides, mut directories) = (<[Side; 2]>::default(), Vec::new());
-        for (side, top) in sides.iter_mut().zip([before, Some(after)]) {
-            let Some(top) = top else { continue };
-            let attr = self.getattr(caller, top).await?;
-            directories.extend((attr.kind == FileKind::Directory).then_some(attr.inode));
-            side.add(TreeEntry { path: Vec::new(), parent: OUTSIDE, attr });
-        }
-        if let [old, new] = directories[..] {
-            if present(old) != present(new) {
-                // The tops count as one directory. The first may also occur inside the second tree, as another one.
-                sides[1].aliases.extend([(present(new), present(old)), (present(old), listing_of(present(old)))]);
-            } else if self.load_changed(caller, purpose, [old, new], &mut sides).await? {
-                return Ok(sides);
+    ) -> Boxed<'a, Result<[Side; 2]>> {
+        Box::pin(async move {
+            let (mut sides, mut directories) = (<[Side; 2]>::default(), Vec::new());
+            for (side, top) in sides.iter_mut().zip([before, Some(after)]) {
+                let Some(top) = top else { continue };
+                let attr = self.getattr(caller, top).await?;
+                directories.extend((attr.kind == FileKind::Directory).then_some(attr.inode));
+                side.add(TreeEntry { path: Vec::new(), parent: OUTSIDE, attr });
             }
-        }
-        for side in &mut sides {
-            let top = side.entries.first_key_value().map(|(_, top)| top.clone());
-            side.entries = top.iter().map(|top| (Vec::new(), top.clone())).collect();
-            self.load_below(caller, purpose, side, Vec::from_iter(top)).await?;
-        }
-        Ok(sides)
+            if let [old, new] = directories[..] {
+                if present(old) != present(new) {
+                    // The tops count as one directory. The first may also occur inside the second tree, as another one.
+                    sides[1].aliases.extend([(present(new), present(old)), (present(old), listing_of(present(old)))]);
+                } else if self.load_changed(caller, purpose, [old, new], &mut sides).await? {
+                    return Ok(sides);
+                }
+            }
+            for side in &mut sides {
+                let top = side.entries.first_key_value().map(|(_, top)| top.clone());
+                side.entries = top.iter().map(|top| (Vec::new(), top.clone())).collect();
+                self.load_below(caller, purpose, side, Vec::from_iter(top)).await?;
+            }
+            Ok(sides)
+        })
     }
 
     /// Returns false if both trees must be listed in full.
@@ -238,41 +241,46 @@ impl Dfs {
     }
 
     /// Adds the entries that the side lacks, with their trees. Returns whether one is a file with several names.
-    pub(super) async fn load_below(
-        &self,
-        caller: &Caller,
+    pub(super) fn load_below<'a>(
+        &'a self,
+        caller: &'a Caller,
         purpose: Purpose,
-        side: &mut Side,
+        side: &'a mut Side,
         mut open: Vec<TreeEntry>,
-    ) -> Result<bool> {
-        let mut has_links = false;
-        open.retain(|entry| entry.attr.kind == FileKind::Directory);
-        while let Some(TreeEntry { path: above, attr: directory, .. }) = open.pop() {
-            let (parent, mut entries) =
-                (present(directory.inode), Entries::scan(self, caller, directory.inode, purpose));
-            let failed = |error: Error| error.context(shown(&above));
-            while let Some(page) = entries.next().await.map_err(failed)? {
-                for (reserved, entry) in entries.left_out() {
-                    let (path, Some(attr)) = (path_below(&above, &entry.name), entry.attr.clone()) else { continue };
-                    side.left_out.insert(path.clone(), (*reserved, TreeEntry { path, parent, attr }));
-                }
-                for entry in page {
-                    let path = path_below(&above, &entry.name);
-                    if side.entries.contains_key(&path) {
-                        continue;
+    ) -> Boxed<'a, Result<bool>> {
+        Box::pin(async move {
+            let mut has_links = false;
+            open.retain(|entry| entry.attr.kind == FileKind::Directory);
+            while let Some(TreeEntry { path: above, attr: directory, .. }) = open.pop() {
+                let (parent, mut entries) =
+                    (present(directory.inode), Entries::scan(self, caller, directory.inode, purpose));
+                let failed = |error: Error| error.context(shown(&above));
+                while let Some(page) = entries.next().await.map_err(failed)? {
+                    for (reserved, entry) in entries.left_out() {
+                        let (path, Some(attr)) = (path_below(&above, &entry.name), entry.attr.clone()) else {
+                            continue;
+                        };
+                        side.left_out.insert(path.clone(), (*reserved, TreeEntry { path, parent, attr }));
                     }
-                    let attr =
-                        entry.attr.ok_or_else(|| failed(Error::new(ErrorKind::AccessDenied, "permission denied")))?;
-                    let entry = TreeEntry { path, parent, attr };
-                    match entry.attr.kind {
-                        FileKind::Directory => open.push(entry.clone()),
-                        _ => has_links |= entry.attr.nlink > 1,
+                    for entry in page {
+                        let path = path_below(&above, &entry.name);
+                        if side.entries.contains_key(&path) {
+                            continue;
+                        }
+                        let attr = entry
+                            .attr
+                            .ok_or_else(|| failed(Error::new(ErrorKind::AccessDenied, "permission denied")))?;
+                        let entry = TreeEntry { path, parent, attr };
+                        match entry.attr.kind {
+                            FileKind::Directory => open.push(entry.clone()),
+                            _ => has_links |= entry.attr.nlink > 1,
+                        }
+                        side.add(entry);
                     }
-                    side.add(entry);
                 }
             }
-        }
-        Ok(has_links)
+            Ok(has_links)
+        })
     }
 
     pub(super) async fn differences(

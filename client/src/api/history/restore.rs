@@ -26,6 +26,7 @@ use super::parallel::for_each;
 use super::versions::names_of;
 use super::{shown, unless_missing};
 use crate::api::dfs::Dfs;
+use crate::boxed::Boxed;
 use crate::error::{Error, Result};
 use crate::files::reserved::{Purpose, Reserved};
 
@@ -186,19 +187,21 @@ impl Dfs {
 }
 
 impl Restore {
-    pub(super) async fn plan(
-        dfs: &Dfs,
-        caller: &Caller,
+    pub(super) fn plan<'a>(
+        dfs: &'a Dfs,
+        caller: &'a Caller,
         purpose: Purpose,
         place: Option<(InodeId, Name)>,
         current: Option<InodeId>,
         source: InodeId,
-    ) -> Result<Restore> {
-        let caller = Restore::planning_caller(dfs, caller).await?;
-        let late = dfs.flush_for(&caller, current, source).await?;
-        let mut sides = dfs.load_sides(&caller, purpose, current, source).await?;
-        dfs.match_by_name(&caller, purpose, &mut sides).await?;
-        Box::pin(Restore::of_sides(dfs, caller, purpose, place, source, sides, late)).await
+    ) -> Boxed<'a, Result<Restore>> {
+        Box::pin(async move {
+            let caller = Restore::planning_caller(dfs, caller).await?;
+            let late = dfs.flush_for(&caller, current, source).await?;
+            let mut sides = dfs.load_sides(&caller, purpose, current, source).await?;
+            dfs.match_by_name(&caller, purpose, &mut sides).await?;
+            Box::pin(Restore::of_sides(dfs, caller, purpose, place, source, sides, late)).await
+        })
     }
 
     /// The caller after the key's mapping. Fails if this client cannot restore.

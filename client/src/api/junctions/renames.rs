@@ -6,6 +6,7 @@ use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name};
 use super::removal::WRITE;
 use crate::api::dfs::Dfs;
 use crate::api::history::protection;
+use crate::boxed::Boxed;
 use crate::error::{Error, Result};
 
 impl Dfs {
@@ -21,36 +22,38 @@ impl Dfs {
         attr.kind == FileKind::Directory && (attr.nlink != 2 || self.may_be_stub(attr.inode))
     }
 
-    pub(crate) async fn require_movable(
-        &self,
-        caller: &Caller,
-        (parent, name): (InodeId, &Name),
+    pub(crate) fn require_movable<'a>(
+        &'a self,
+        caller: &'a Caller,
+        (parent, name): (InodeId, &'a Name),
         to: InodeId,
-    ) -> Result<()> {
-        // The first junction makes all sessions governed.
-        if !self.knows_groups() && self.client.session(self.client.deadline()).await?.is_governed() {
-            self.refresh_groups().await?;
-        }
-        if !self.knows_groups() {
-            return Ok(());
-        }
-        let Some(moved) = unless_refused(self.client.lookup(caller, parent, name).await)? else { return Ok(()) };
-        match self.target_behind(moved.inode).await? {
-            _ if moved.inode.snapshot().is_some() => return Ok(()),
-            Some(target) if caller.uid != 0 => {
-                self.require_removable(caller, parent, target).await?;
-                if parent != to {
-                    self.access(caller, target, WRITE).await?;
-                }
+    ) -> Boxed<'a, Result<()>> {
+        Box::pin(async move {
+            // The first junction makes all sessions governed.
+            if !self.knows_groups() && self.client.session(self.client.deadline()).await?.is_governed() {
+                self.refresh_groups().await?;
             }
-            None if !self.may_hold_junction(&moved) => return Ok(()),
-            _ => {}
-        }
-        if self.has_locked_junction(caller, moved.inode).await? {
-            let text = "the directory contains locked files; `dfs retain list` shows them";
-            return Err(Error::new(ErrorKind::NotPermitted, text));
-        }
-        Ok(())
+            if !self.knows_groups() {
+                return Ok(());
+            }
+            let Some(moved) = unless_refused(self.client.lookup(caller, parent, name).await)? else { return Ok(()) };
+            match self.target_behind(moved.inode).await? {
+                _ if moved.inode.snapshot().is_some() => return Ok(()),
+                Some(target) if caller.uid != 0 => {
+                    self.require_removable(caller, parent, target).await?;
+                    if parent != to {
+                        self.access(caller, target, WRITE).await?;
+                    }
+                }
+                None if !self.may_hold_junction(&moved) => return Ok(()),
+                _ => {}
+            }
+            if self.has_locked_junction(caller, moved.inode).await? {
+                let text = "the directory contains locked files; `dfs retain list` shows them";
+                return Err(Error::new(ErrorKind::NotPermitted, text));
+            }
+            Ok(())
+        })
     }
 
     /// Whether a junction at or below this entry of group 0 has a locked file.

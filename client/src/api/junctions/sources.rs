@@ -7,16 +7,24 @@ use tracing::warn;
 
 use crate::api::dfs::Dfs;
 use crate::api::time::ClusterTime;
+use crate::boxed::Boxed;
 use crate::error::{Error, Result};
 
 impl Dfs {
     /// As `at`, once no copy of the entry in another group can be pending or lost.
-    pub(in crate::api) async fn at_for_removal(&self, caller: &Caller, parent: InodeId, name: &Name) -> Result<&Dfs> {
-        let dfs = self.at(parent).await?;
-        if self.knows_groups() && self.client.options.write_behind {
-            Box::pin(self.require_stored_copies(dfs, caller, parent, name)).await?;
-        }
-        Ok(dfs)
+    pub(in crate::api) fn at_for_removal<'a>(
+        &'a self,
+        caller: &'a Caller,
+        parent: InodeId,
+        name: &'a Name,
+    ) -> Boxed<'a, Result<&'a Dfs>> {
+        Box::pin(async move {
+            let dfs = self.at(parent).await?;
+            if self.knows_groups() && self.client.options.write_behind {
+                Box::pin(self.require_stored_copies(dfs, caller, parent, name)).await?;
+            }
+            Ok(dfs)
+        })
     }
 
     async fn require_stored_copies(&self, own: &Dfs, caller: &Caller, parent: InodeId, name: &Name) -> Result<()> {

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use tracing::{debug, warn};
 
 use super::book::{Book, SavedBook};
+use crate::boxed::Boxed;
 use crate::cluster::session::Session;
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
@@ -135,20 +136,22 @@ impl Client {
         book.map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))
     }
 
-    pub(super) async fn hand_over(self: &Arc<Self>, inode: InodeId, book: &mut Book) {
-        let handed_over = async {
-            while let Some(session) = self.sessions.current().filter(|current| current.id() == book.session()) {
-                match self.try_to_hand_over(&session, inode, book).await {
-                    Ok(()) => break,
-                    Err(error) if error.kind == ErrorKind::SessionExpired => break,
-                    Err(error) => warn!(%inode, %error, "failed to return the lock delegation; will retry"),
+    pub(super) fn hand_over<'a>(self: &'a Arc<Self>, inode: InodeId, book: &'a mut Book) -> Boxed<'a, ()> {
+        Box::pin(async move {
+            let handed_over = async {
+                while let Some(session) = self.sessions.current().filter(|current| current.id() == book.session()) {
+                    match self.try_to_hand_over(&session, inode, book).await {
+                        Ok(()) => break,
+                        Err(error) if error.kind == ErrorKind::SessionExpired => break,
+                        Err(error) => warn!(%inode, %error, "failed to return the lock delegation; will retry"),
+                    }
+                    tokio::time::sleep(PAUSE).await;
                 }
-                tokio::time::sleep(PAUSE).await;
-            }
-        };
-        self.stopped.run_until_cancelled(handed_over).await;
-        book.not_delegated();
-        debug!(%inode, "returned the lock delegation");
+            };
+            self.stopped.run_until_cancelled(handed_over).await;
+            book.not_delegated();
+            debug!(%inode, "returned the lock delegation");
+        })
     }
 
     async fn try_to_hand_over(self: &Arc<Self>, session: &Arc<Session>, inode: InodeId, book: &Book) -> Result<()> {

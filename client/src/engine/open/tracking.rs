@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tracing::debug;
 
+use crate::boxed::Boxed;
 use crate::cluster::leader::ATTEMPT;
 use crate::cluster::session::Session;
 use crate::deadline::Deadline;
@@ -138,34 +139,36 @@ impl Client {
         let _ = tokio::spawn(async move { client.tell_closed().await }).await;
     }
 
-    async fn tell_closed(self: &Arc<Self>) {
-        let Some(session) = self.sessions.current() else { return };
-        let _alone = self.holding.telling.lock().await;
-        loop {
-            let page = self.take_closed();
-            if page.is_empty() {
-                return;
-            }
-            let request = MetaRequest::Closed { session: session.id(), inodes: page.clone() };
-            let told = self.group.call(&request, ATTEMPT, Deadline::after(ATTEMPT)).await;
-            self.tokens.closed(&page);
-            self.holding.inodes.lock().telling.clear();
-            self.holding.told.notify_waiters();
-            if let Err(failed) = told {
-                // Told again with the next that closes; a new leader asks for everything anyway.
-                debug!(error = %failed.error, "failed to report closed files to the leader");
-                self.holding.inodes.lock().closed.extend(page);
-                return;
-            }
-            // One that was found by its name and opened meanwhile, which nothing could keep apart.
-            let again: Vec<_> = page.into_iter().filter(|inode| self.holds(*inode)).collect();
-            if !again.is_empty() {
-                let request = MetaRequest::Announce { session: session.id(), inodes: again, last: false };
-                if let Err(failed) = self.group.call(&request, ATTEMPT, Deadline::after(ATTEMPT)).await {
-                    debug!(error = %failed.error, "failed to report reopened files to the leader");
+    fn tell_closed(self: &Arc<Self>) -> Boxed<'_, ()> {
+        Box::pin(async move {
+            let Some(session) = self.sessions.current() else { return };
+            let _alone = self.holding.telling.lock().await;
+            loop {
+                let page = self.take_closed();
+                if page.is_empty() {
+                    return;
+                }
+                let request = MetaRequest::Closed { session: session.id(), inodes: page.clone() };
+                let told = self.group.call(&request, ATTEMPT, Deadline::after(ATTEMPT)).await;
+                self.tokens.closed(&page);
+                self.holding.inodes.lock().telling.clear();
+                self.holding.told.notify_waiters();
+                if let Err(failed) = told {
+                    // Told again with the next that closes; a new leader asks for everything anyway.
+                    debug!(error = %failed.error, "failed to report closed files to the leader");
+                    self.holding.inodes.lock().closed.extend(page);
+                    return;
+                }
+                // One that was found by its name and opened meanwhile, which nothing could keep apart.
+                let again: Vec<_> = page.into_iter().filter(|inode| self.holds(*inode)).collect();
+                if !again.is_empty() {
+                    let request = MetaRequest::Announce { session: session.id(), inodes: again, last: false };
+                    if let Err(failed) = self.group.call(&request, ATTEMPT, Deadline::after(ATTEMPT)).await {
+                        debug!(error = %failed.error, "failed to report reopened files to the leader");
+                    }
                 }
             }
-        }
+        })
     }
 
     /// A page of closed inodes, which opens wait for from here on. What is open again is left out. Of a file without a
@@ -190,31 +193,33 @@ impl Client {
     }
 
     /// Tells a leader that is new what is open here.
-    pub(crate) async fn announce(self: &Arc<Self>, session: &Session) -> Result<()> {
-        let _alone = self.holding.telling.lock().await;
-        // Before the handles that somebody may be making of them.
-        let mut open = [self.ahead.inodes(), self.cached_opens.inodes()].concat();
-        open.extend(self.files.open_inodes());
-        {
-            let inodes = self.holding.inodes.lock();
-            open.extend(inodes.opening.keys());
-            // Without a name it would be gone before what was done to it arrives, which would be refused with all that
-            // comes behind.
-            open.extend(inodes.closed.iter().filter(|inode| self.private.keeps(**inode)));
-        }
-        open.extend(self.private.replaced());
-        open.sort_unstable();
-        open.dedup();
-        let mut pages = open.chunks(OPENS_PAGE_MAX).peekable();
-        loop {
-            let inodes = pages.next().unwrap_or_default().to_vec();
-            let last = pages.peek().is_none();
-            let request = MetaRequest::Announce { session: session.id(), inodes, last };
-            self.group.call(&request, ATTEMPT, Deadline::after(ATTEMPT)).await?;
-            if last {
-                return Ok(());
+    pub(crate) fn announce<'a>(self: &'a Arc<Self>, session: &'a Session) -> Boxed<'a, Result<()>> {
+        Box::pin(async move {
+            let _alone = self.holding.telling.lock().await;
+            // Before the handles that somebody may be making of them.
+            let mut open = [self.ahead.inodes(), self.cached_opens.inodes()].concat();
+            open.extend(self.files.open_inodes());
+            {
+                let inodes = self.holding.inodes.lock();
+                open.extend(inodes.opening.keys());
+                // Without a name it would be gone before what was done to it arrives, which would be refused with all that
+                // comes behind.
+                open.extend(inodes.closed.iter().filter(|inode| self.private.keeps(**inode)));
             }
-        }
+            open.extend(self.private.replaced());
+            open.sort_unstable();
+            open.dedup();
+            let mut pages = open.chunks(OPENS_PAGE_MAX).peekable();
+            loop {
+                let inodes = pages.next().unwrap_or_default().to_vec();
+                let last = pages.peek().is_none();
+                let request = MetaRequest::Announce { session: session.id(), inodes, last };
+                self.group.call(&request, ATTEMPT, Deadline::after(ATTEMPT)).await?;
+                if last {
+                    return Ok(());
+                }
+            }
+        })
     }
 }
 

@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::debug;
 
+use crate::boxed::Boxed;
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
 use crate::engine::write::file::require_size;
@@ -171,43 +172,45 @@ impl Client {
         self.sessions.current().is_some_and(|session| file.inner.lock().delegation.is_held(session.id()))
     }
 
-    async fn request_delegation(self: &Arc<Self>, file: &Arc<FileState>) -> Result<()> {
-        let deadline = self.deadline();
-        let _shared = deadline.bound("waiting for a change of the file's size", file.resize.read()).await?;
-        let _no_append = deadline.bound("waiting for an append to the file", file.appending.lock()).await?;
-        let keeping = deadline.bound("waiting for a sync of the file", file.keeping.lock()).await?;
-        let session = self.session(deadline).await?;
-        // An append that timed out may still be committed, and move the end of the file.
-        let is_unsettled = file.appends.load(Ordering::Acquire) > 0
-            || keeping.journal.as_ref().is_some_and(|journal| journal.session != session.id());
-        if is_unsettled || self.holds_delegation(file) {
-            return Ok(());
-        }
-        self.told_of(file.inode).await?;
-        let op = Op::BeginJournal { inode: file.inode, grant: self.grant(file, true).await?, chunk: ChunkId::NONE };
-        let Some(is_new) = self.register_delegation(&session, file, false) else { return Ok(()) };
-        let failure = match self.mutate_in(&session, &ON_BEHALF_OF_GRANTS, op, deadline).await {
-            Ok(OpReply::Attr(attr)) => {
-                let mut inner = file.inner.lock();
-                // Otherwise this client may know of changes to the mode or the times that the leader does not.
-                if attr.version > inner.attr.version {
-                    inner.observe(&attr);
-                }
-                inner.delegation.granted(session.id(), Instant::now());
-                debug!(inode = %file.inode, "received the file's delegation");
+    fn request_delegation<'a>(self: &'a Arc<Self>, file: &'a Arc<FileState>) -> Boxed<'a, Result<()>> {
+        Box::pin(async move {
+            let deadline = self.deadline();
+            let _shared = deadline.bound("waiting for a change of the file's size", file.resize.read()).await?;
+            let _no_append = deadline.bound("waiting for an append to the file", file.appending.lock()).await?;
+            let keeping = deadline.bound("waiting for a sync of the file", file.keeping.lock()).await?;
+            let session = self.session(deadline).await?;
+            // An append that timed out may still be committed, and move the end of the file.
+            let is_unsettled = file.appends.load(Ordering::Acquire) > 0
+                || keeping.journal.as_ref().is_some_and(|journal| journal.session != session.id());
+            if is_unsettled || self.holds_delegation(file) {
                 return Ok(());
             }
-            Ok(_) => unexpected_answer("BeginJournal"),
-            Err(failed) if failed.unknown => failed.error,
-            Err(failed) => {
-                if is_new {
-                    self.writes.journals.remove(file);
+            self.told_of(file.inode).await?;
+            let op = Op::BeginJournal { inode: file.inode, grant: self.grant(file, true).await?, chunk: ChunkId::NONE };
+            let Some(is_new) = self.register_delegation(&session, file, false) else { return Ok(()) };
+            let failure = match self.mutate_in(&session, &ON_BEHALF_OF_GRANTS, op, deadline).await {
+                Ok(OpReply::Attr(attr)) => {
+                    let mut inner = file.inner.lock();
+                    // Otherwise this client may know of changes to the mode or the times that the leader does not.
+                    if attr.version > inner.attr.version {
+                        inner.observe(&attr);
+                    }
+                    inner.delegation.granted(session.id(), Instant::now());
+                    debug!(inode = %file.inode, "received the file's delegation");
+                    return Ok(());
                 }
-                return Err(failed.error);
-            }
-        };
-        self.end_journal_soon(file);
-        Err(failure)
+                Ok(_) => unexpected_answer("BeginJournal"),
+                Err(failed) if failed.unknown => failed.error,
+                Err(failed) => {
+                    if is_new {
+                        self.writes.journals.remove(file);
+                    }
+                    return Err(failed.error);
+                }
+            };
+            self.end_journal_soon(file);
+            Err(failure)
+        })
     }
 
     /// Closes a file without waiting for its buffered appends. `false` if the caller has to commit them.

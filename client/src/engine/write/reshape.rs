@@ -7,6 +7,7 @@ use std::sync::Arc;
 use dfs_proto::msg::meta::{Op, OpReply};
 use dfs_proto::{Caller, ErrorKind};
 
+use crate::boxed::Boxed;
 use crate::config::group_of;
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
@@ -146,26 +147,28 @@ impl Client {
         }
     }
 
-    async fn copy(
-        self: &Arc<Self>,
-        from: &Handle,
+    fn copy<'a>(
+        self: &'a Arc<Self>,
+        from: &'a Handle,
         source_offset: u64,
-        to: &Arc<FileState>,
+        to: &'a Arc<FileState>,
         offset: u64,
         len: u64,
-    ) -> Result<u64> {
-        let mut done = 0;
-        while done < len {
-            let bytes = from.client.read(from, source_offset + done, (len - done).min(UPLOAD_MAX) as usize).await?;
-            let bytes = bytes.complete()?;
-            if bytes.is_empty() {
-                break;
+    ) -> Boxed<'a, Result<u64>> {
+        Box::pin(async move {
+            let mut done = 0;
+            while done < len {
+                let bytes = from.client.read(from, source_offset + done, (len - done).min(UPLOAD_MAX) as usize).await?;
+                let bytes = bytes.complete()?;
+                if bytes.is_empty() {
+                    break;
+                }
+                let read = bytes.len() as u64;
+                self.write_within_quota(to, offset + done, bytes).await?;
+                done += read;
             }
-            let read = bytes.len() as u64;
-            self.write_within_quota(to, offset + done, bytes).await?;
-            done += read;
-        }
-        Ok(done)
+            Ok(done)
+        })
     }
 }
 

@@ -10,6 +10,7 @@ use parking_lot::MutexGuard;
 use tokio::time::Instant;
 use tracing::debug;
 
+use crate::boxed::Boxed;
 use crate::chunk::window::Window;
 use crate::chunk::writer::Piece;
 use crate::deadline::Deadline;
@@ -328,9 +329,11 @@ impl Client {
 
     /// Everything that was written so far, to whatever file, is on enough datanodes and committed. Returns the first
     /// error that lost bytes.
-    pub async fn flush_all(self: &Arc<Self>, deadline: Deadline) -> Result<()> {
-        let files = self.writes.dirty_files();
-        join_all(files.iter().map(|file| self.flush(file, deadline))).await.into_iter().collect()
+    pub fn flush_all(self: &Arc<Self>, deadline: Deadline) -> Boxed<'_, Result<()>> {
+        Box::pin(async move {
+            let files = self.writes.dirty_files();
+            join_all(files.iter().map(|file| self.flush(file, deadline))).await.into_iter().collect()
+        })
     }
 
     /// Commits all data, and begins to return the delegations of files and to seal all chunks. Returns whether nothing of
