@@ -49,7 +49,18 @@ use crate::verbs::mount::helper::{self, Helper};
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
+/// The stack of each thread outside a release, where unoptimised futures overflow the default of 2 MiB.
+const UNOPTIMISED_STACK_BYTES: usize = 32 << 20;
+
 fn main() -> ExitCode {
+    if cfg!(debug_assertions) {
+        // Only this variable also reaches the threads that fuser starts.
+        // SAFETY: the process has no other thread yet.
+        #[allow(unsafe_code)]
+        unsafe {
+            std::env::set_var("RUST_MIN_STACK", UNOPTIMISED_STACK_BYTES.to_string());
+        }
+    }
     let mut typed: Vec<_> = std::env::args_os().collect();
     let helper = Helper::of(typed.first());
     if let Some(helper) = helper {

@@ -3,8 +3,7 @@
 
 version=$(dfs --version | cut -d ' ' -f 2)
 image=localhost/dfs:$version
-# An unoptimised program needs larger stacks.
-settings=(--values /deploy/values.yaml --set "image=$image" ${RUST_MIN_STACK:+"--set=env.RUST_MIN_STACK=$RUST_MIN_STACK"})
+settings=(--values /deploy/values.yaml --set "image=$image")
 
 own() {
     kubectl --namespace dfs "$@"

@@ -52,4 +52,4 @@ kill "$holder"
 # The kernel kills every process in the sandbox when boot.sh ends.
 exec timeout --foreground --signal=KILL 3600 nsenter --user=/proc/self/fd/3 \
     unshare --mount --net --pid --ipc --uts --kill-child --mount-proc \
-    env -i HOME=/root ${RUST_MIN_STACK:+"RUST_MIN_STACK=$RUST_MIN_STACK"} bash /deploy/boot.sh
+    env -i HOME=/root bash /deploy/boot.sh

@@ -39,6 +39,17 @@ pub fn create(layout: &Layout, settings: &Settings, ports: &Ports) -> Result<Clu
     Ok(founded.config)
 }
 
+/// Sets the session lease of a cluster whose namenodes have not started yet.
+pub fn set_lease(layout: &Layout, config: &ClusterConfig, lease_ms: u32) -> Result {
+    for member in Member::all(Kind::Namenode, config.namenodes.len()) {
+        let path = layout.config(member);
+        fs::read_to_string(&path)
+            .and_then(|text| fs::write(&path, format!("{text}\n[timers]\nsession_lease_ms = {lease_ms}\n")))
+            .map_err(|error| Failure::local(&path, &error))?;
+    }
+    Ok(())
+}
+
 /// What the nodes of a cluster are made from.
 pub struct Founded {
     pub authority: Authority,

@@ -63,6 +63,9 @@ pub struct Args {
     /// node serves HTTP on the TCP port 1870 above its own
     #[arg(long, value_name = "N")]
     base_port: Option<u16>,
+    /// For tests: the session lease of a cluster that this command creates
+    #[arg(long, value_name = "N", hide = true, value_parser = clap::value_parser!(u32).range(1000..))]
+    test_lease_ms: Option<u32>,
 }
 
 pub async fn run(context: &Context, args: Args) -> Result {
@@ -189,6 +192,9 @@ fn prepare(args: &Args, layout: &Layout) -> Result<(Settings, ClusterConfig, Opt
     };
     let created = scaffold::create(layout, &settings, &ports);
     let config = created.inspect_err(|_| scaffold::discard(layout, &settings))?;
+    if let Some(lease_ms) = args.test_lease_ms {
+        scaffold::set_lease(layout, &config, lease_ms)?;
+    }
     Ok((settings, config, claim))
 }
 

@@ -1,32 +1,35 @@
 //! `mount -t dfs` and `umount`: the links in `/sbin` by which they find the program, for as long as a test needs them.
 
-use std::fs;
+use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use parking_lot::{Mutex, MutexGuard};
 
 /// mount(8) looks for the first when it is asked for the type `dfs`, and for the second when it remounts, because that
 /// is the type in the mount table, by which umount(8) finds the third.
 const LINKS: [&str; 3] = ["/sbin/mount.dfs", "/sbin/mount.fuse.dfs", "/sbin/umount.fuse.dfs"];
 
-/// Held by whoever has made the links: another one would find them there, and then gone.
-static TURN: Mutex<()> = Mutex::new(());
-
-/// Links that were made here and are removed with this. Those that somebody has installed are left alone. There is one
-/// at a time in a process; meanwhile `umount` finds the program everywhere, unless it is called with `-i`.
+/// Links that were made here and are removed with this. The links of an installed package are left alone. There is one
+/// at a time on a machine; meanwhile `umount` finds the program everywhere, unless it is called with `-i`.
 pub struct MountHelper {
     made: Vec<PathBuf>,
-    _turn: MutexGuard<'static, ()>,
+    _turn: File,
 }
 
 impl MountHelper {
+    /// Waits until no test has made the links, and keeps tests from making them until the file is closed.
+    pub fn exclude() -> Result<File> {
+        let dir = File::open("/sbin")?;
+        dir.lock().context("cannot lock /sbin")?;
+        Ok(dir)
+    }
+
     /// Waits for its turn, and makes the links that are not there, or that lead nowhere. Needs root.
     pub fn install(program: &Path) -> Result<MountHelper> {
         let program = program.canonicalize().with_context(|| program.display().to_string())?;
-        let mut helper = MountHelper { made: Vec::new(), _turn: TURN.lock() };
+        let mut helper = MountHelper { made: Vec::new(), _turn: MountHelper::exclude()? };
         for link in LINKS.map(Path::new) {
             if link.exists() {
                 continue;

@@ -11,7 +11,7 @@ use anyhow::{Context, Result, bail, ensure};
 use dfs_cluster::{Cluster, Layout, Tree, copy_file, copy_tree, digest_file};
 
 use crate::prerequisites;
-use crate::run::program;
+use crate::run::Build;
 pub use input::Input;
 
 /// Run a demo on a local cluster: copy files in, kill nodes and watch the cluster recover
@@ -20,6 +20,9 @@ pub struct Options {
     /// Use this dfs binary instead of building one
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
+    /// Build the optimised program, which is faster but takes much longer to compile
+    #[arg(long, conflicts_with = "program")]
+    optimised: bool,
     /// Exit after the summary instead of leaving the cluster running
     #[arg(long)]
     once: bool,
@@ -45,7 +48,8 @@ pub fn run(options: &Options) -> Result<()> {
     if options.program.is_none() {
         println!("building dfs; the first time, librocksdb-sys takes several minutes without output");
     }
-    let program = program(options.program.as_deref())?;
+    let build = if options.optimised { Build::Optimised } else { Build::Unoptimised };
+    let program = build.program(options.program.as_deref())?;
     let (interrupt, interrupted) = mpsc::channel();
     ctrlc::set_handler(move || {
         // The receiver is gone only when the demo is over.
@@ -53,7 +57,7 @@ pub fn run(options: &Options) -> Result<()> {
     })?;
     let dir = fresh_folder(&options.dir)?;
     let mount = dir.join("mnt");
-    let mut show = Show::default();
+    let mut show = Show { lines: Vec::new(), is_unoptimised: build == Build::Unoptimised && options.program.is_none() };
     let input =
         show.step("collect the input", || Input::collect(&dir.join("input"), options.files, options.large_mib))?;
     println!(
@@ -283,8 +287,10 @@ fn indent(text: &str) -> String {
 }
 
 /// Prints each step as it goes and remembers how long it took.
-#[derive(Default)]
-struct Show(Vec<Line>);
+struct Show {
+    lines: Vec<Line>,
+    is_unoptimised: bool,
+}
 
 struct Line {
     name: &'static str,
@@ -307,15 +313,20 @@ impl Show {
         let start = Instant::now();
         let result = work().with_context(|| name.to_owned());
         let line = Line { name, time: start.elapsed(), bytes, passed: result.is_ok() };
-        println!("    {}", line.figures());
-        self.0.push(line);
+        let caveat = if self.is_unoptimised && bytes.is_some() { " (unoptimised build)" } else { "" };
+        println!("    {}{caveat}", line.figures());
+        self.lines.push(line);
         result
     }
 
     fn summary(&self) {
         println!("\n{:<52} {:>8}  rate", "step", "time");
-        for line in &self.0 {
+        for line in &self.lines {
             println!("{:<52} {}", line.name, line.figures());
+        }
+        if self.is_unoptimised {
+            println!("\nThese are the rates of an unoptimised build. For those of a release, run:");
+            println!("\n    cargo xtask demo --optimised");
         }
     }
 }

@@ -1,12 +1,11 @@
 //! The program behind `cargo xtask`. It runs the demo itself, so that a first run does not compile the test suites and
 //! benchmarks. For any other task it builds and runs the `xtask` crate.
 
-use std::os::unix::process::CommandExt;
 use std::process::ExitCode;
 
-use anyhow::Context;
 use clap::Parser;
-use dfs_demo::{demo, run};
+use dfs_demo::demo;
+use dfs_demo::run::{self, Build};
 
 #[derive(Parser)]
 #[command(bin_name = "cargo xtask")]
@@ -20,8 +19,5 @@ fn main() -> ExitCode {
         let Task::Demo(options) = Task::parse();
         return run::exit_code(demo::run(&options));
     }
-    let mut xtask = run::cargo(["run", "--release", "--bin", "xtask", "--manifest-path"]);
-    // Relative paths among the arguments start at the caller's directory.
-    xtask.arg(run::workspace().join("Cargo.toml")).arg("--").args(arguments).current_dir(".");
-    run::exit_code(Err(xtask.exec()).context("cannot run cargo"))
+    run::exit_code(run::exec(Build::Unoptimised, "xtask", arguments))
 }

@@ -1,9 +1,11 @@
 //! Running other programs, and where the project's own are.
 
+use std::ffi::OsString;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 
 /// Runs a command with our own terminal; an exit code other than 0 is an error.
 pub fn must(command: &mut Command) -> Result<()> {
@@ -60,30 +62,60 @@ pub fn workspace() -> PathBuf {
     Path::new(&here).ancestors().nth(3).expect("xtask is three folders below the workspace").to_owned()
 }
 
-/// Cargo's target directory: this program is in its `release` directory.
+/// Cargo's target directory. This program is in the directory of one of its profiles.
 pub fn target_dir() -> Result<PathBuf> {
     std::env::current_exe()?.ancestors().nth(2).map(Path::to_owned).context("cannot find the target directory")
 }
 
-/// Where the one binary is: `ready` if given, otherwise it is built.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Build {
+    /// Cargo's `dev` profile, which compiles fastest. For the demo and for xtask.
+    Unoptimised,
+    /// The `test` profile, which is lightly optimised.
+    Quick,
+    /// The `release` profile, for packages, benchmarks and long tests.
+    Optimised,
+}
+
+impl Build {
+    /// A cargo command with this profile.
+    pub fn cargo(self, command: &str) -> Command {
+        let profile = match self {
+            Build::Unoptimised => "dev",
+            Build::Quick => "test",
+            Build::Optimised => "release",
+        };
+        cargo([command, "--profile", profile])
+    }
+
+    pub fn dir(self) -> Result<PathBuf> {
+        Ok(target_dir()?.join(if self == Build::Optimised { "release" } else { "debug" }))
+    }
+
+    /// The `dfs` program: `ready` if given, and otherwise a new build.
+    pub fn program(self, ready: Option<&Path>) -> Result<PathBuf> {
+        match ready {
+            Some(path) => path.canonicalize().with_context(|| path.display().to_string()),
+            None => self.binary("dfs"),
+        }
+    }
+
+    /// Builds a binary of the workspace, and returns its path.
+    pub fn binary(self, name: &str) -> Result<PathBuf> {
+        must(self.cargo("build").args(["--bin", name]))?;
+        let path = self.dir()?.join(name);
+        ensure!(path.exists(), "{} is not there after the build", path.display());
+        Ok(path)
+    }
+}
+
+/// The `dfs` program for a test: `ready` if given, and otherwise the quick build.
 pub fn program(ready: Option<&Path>) -> Result<PathBuf> {
-    match ready {
-        Some(path) => path.canonicalize().with_context(|| path.display().to_string()),
-        None => build_dfs(),
-    }
+    Build::Quick.program(ready)
 }
 
-fn build_dfs() -> Result<PathBuf> {
-    must(&mut cargo(["build", "--release", "--bin", "dfs"]))?;
-    built_dfs()
-}
-
-/// Where a build has left the one binary.
-fn built_dfs() -> Result<PathBuf> {
-    // This program was built by the same cargo into the same folder.
-    let program = std::env::current_exe()?.with_file_name("dfs");
-    if !program.exists() {
-        bail!("{} is not there after the build", program.display());
-    }
-    Ok(program)
+/// Builds a binary and replaces this process with it. Returns only an error.
+pub fn exec(build: Build, binary: &str, arguments: impl IntoIterator<Item = OsString>) -> Result<()> {
+    let path = build.binary(binary)?;
+    Err(Command::new(&path).args(arguments).exec()).with_context(|| path.display().to_string())
 }

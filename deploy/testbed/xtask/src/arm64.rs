@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 
 use crate::compat::conda;
 use crate::package::{self, Platform};
-use crate::run::{cargo, must, output, program, target_dir, without_cargo_variables, workspace};
+use crate::run::{Build, cargo, must, output, program, target_dir, without_cargo_variables, workspace};
 use crate::{prerequisites, test, tools};
 
 const TARGET: &str = "aarch64-unknown-linux-gnu";
@@ -43,9 +43,10 @@ fn check(built: &Path, dir: &Path) -> Result<()> {
     let program = dir.join("usr/bin/dfs");
     let mut demo = with_emulation(std::env::current_exe()?)?;
     must(demo.args(["demo", "--once", "--files=300", "--large-mib=160", "--program"]).arg(&program).current_dir(dir))?;
-    let (tests, package) = test::cluster_executable(FIXTURE_TEST)?;
-    let mut fixtures = with_emulation(tests)?;
-    fixtures.args(["--exact", FIXTURE_TEST, "--nocapture"]).env("CARGO_MANIFEST_DIR", package);
+    let tests = test::Executable::build(Build::Quick, test::CLUSTER)?;
+    let mut fixtures = with_emulation(&tests.path)?;
+    fixtures.args(["--exact", "--nocapture"]).args(tests.select(FIXTURE_TEST)?);
+    fixtures.env("CARGO_MANIFEST_DIR", workspace().join(&tests.package));
     must(fixtures.env("DFS_TEST_PROGRAM", program))
 }
 

@@ -21,7 +21,7 @@ use anyhow::{Context, Result, ensure};
 use self::bed::Bed;
 use crate::prerequisites::PYTHON;
 use crate::run::{must, program, target_dir, workspace};
-use crate::{loopback, prerequisites};
+use crate::{loopback, prerequisites, tools};
 
 #[derive(clap::Args)]
 pub struct Options {
@@ -36,39 +36,48 @@ pub struct Options {
 /// Fails if a test fails, and returns the numbers of tests otherwise.
 type Suite = fn(&Bed) -> Result<String>;
 
-/// Each with the numbers that it must report, because these suites skip tests silently when something is missing.
-const SUITES: [(&str, Suite, &str); 27] = [
-    ("hdfs-contract", hadoop::hdfs_contract, "276 passed, 3 skipped, 1 excluded"),
-    ("webhdfs-contract", hadoop::webhdfs_contract, "186 passed, 3 skipped, 42 excluded"),
-    ("hdfs-gateways", hadoop::gateways, "49 passed, 0 skipped, 0 excluded"),
-    ("hdfs-outages", hadoop::outages, "4 passed, 0 skipped, 0 excluded"),
-    ("hdfs-shell", hadoop::shell, "94 passed, 0 skipped, 0 excluded"),
-    ("hdfs-clients", clients::run, "23 passed, 0 skipped, 0 excluded"),
-    ("kerberos", hadoop::kerberos, "27 passed, 0 skipped, 0 excluded"),
-    ("kerberos-failover", hadoop::kerberos_failover, "4 passed, 0 skipped, 0 excluded"),
-    ("kerberos-yarn", hadoop::kerberos_yarn, "1 passed, 0 skipped, 0 excluded"),
-    ("s3a-contract", hadoop::s3a_contract, "195 passed, 4 skipped, 31 excluded"),
-    ("mapreduce", hadoop::mapreduce, "2 passed, 0 skipped, 0 excluded"),
-    ("distcp-diff", hadoop::distcp, "3 passed, 0 skipped, 0 excluded"),
-    ("csi", csi::driver, "27 passed, 0 skipped"),
-    ("csi-sanity", csi::sanity, "59 passed, 43 skipped"),
-    ("python", package::short, "279 passed, 0 skipped"),
-    ("python-long", package::long, "285 passed, 0 skipped"),
-    ("python-libraries", package::libraries, "11 passed, 0 skipped"),
-    ("spark", applications::spark, "12 passed"),
-    ("flink", applications::flink, "8 passed"),
-    ("storm", applications::storm, "4 passed"),
-    ("hbase", applications::hbase, "4 passed"),
-    ("iceberg", applications::iceberg, "2 passed"),
-    ("servers", applications::servers, "8 passed, 0 skipped"),
-    ("shares", shares::run, "17 passed, 0 skipped"),
-    ("s3", s3::short, "186 passed, 0 skipped"),
-    ("s3-long", s3::long, "14 passed, 0 skipped"),
-    ("s3-defaults", s3::defaults, "7 passed, 0 skipped"),
+const APPLICATIONS: &str = "deploy/testbed/compat/applications";
+const CLIENTS: &str = "deploy/testbed/compat/hdfs";
+const CSI: &str = "deploy/testbed/compat/csi";
+const HADOOP: &str = "deploy/testbed/compat/hadoop";
+const PYTHON_PACKAGE: &str = "client/python";
+const S3: &str = "deploy/testbed/compat/s3";
+const SHARES: &str = "deploy/testbed/compat/shares";
+
+/// Each with the directory of its files, and the numbers that it must report, because these suites skip tests silently
+/// when something is missing.
+const SUITES: [(&str, Suite, &str, &str); 27] = [
+    ("hdfs-contract", hadoop::hdfs_contract, HADOOP, "276 passed, 3 skipped, 1 excluded"),
+    ("webhdfs-contract", hadoop::webhdfs_contract, HADOOP, "186 passed, 3 skipped, 42 excluded"),
+    ("hdfs-gateways", hadoop::gateways, HADOOP, "49 passed, 0 skipped, 0 excluded"),
+    ("hdfs-outages", hadoop::outages, HADOOP, "4 passed, 0 skipped, 0 excluded"),
+    ("hdfs-shell", hadoop::shell, HADOOP, "94 passed, 0 skipped, 0 excluded"),
+    ("hdfs-clients", clients::run, CLIENTS, "23 passed, 0 skipped, 0 excluded"),
+    ("kerberos", hadoop::kerberos, HADOOP, "27 passed, 0 skipped, 0 excluded"),
+    ("kerberos-failover", hadoop::kerberos_failover, HADOOP, "4 passed, 0 skipped, 0 excluded"),
+    ("kerberos-yarn", hadoop::kerberos_yarn, HADOOP, "1 passed, 0 skipped, 0 excluded"),
+    ("s3a-contract", hadoop::s3a_contract, HADOOP, "195 passed, 4 skipped, 31 excluded"),
+    ("mapreduce", hadoop::mapreduce, HADOOP, "2 passed, 0 skipped, 0 excluded"),
+    ("distcp-diff", hadoop::distcp, HADOOP, "3 passed, 0 skipped, 0 excluded"),
+    ("csi", csi::driver, CSI, "27 passed, 0 skipped"),
+    ("csi-sanity", csi::sanity, CSI, "59 passed, 43 skipped"),
+    ("python", package::short, PYTHON_PACKAGE, "279 passed, 0 skipped"),
+    ("python-long", package::long, PYTHON_PACKAGE, "285 passed, 0 skipped"),
+    ("python-libraries", package::libraries, PYTHON_PACKAGE, "11 passed, 0 skipped"),
+    ("spark", applications::spark, APPLICATIONS, "12 passed"),
+    ("flink", applications::flink, APPLICATIONS, "8 passed"),
+    ("storm", applications::storm, APPLICATIONS, "4 passed"),
+    ("hbase", applications::hbase, APPLICATIONS, "4 passed"),
+    ("iceberg", applications::iceberg, APPLICATIONS, "2 passed"),
+    ("servers", applications::servers, APPLICATIONS, "8 passed, 0 skipped"),
+    ("shares", shares::run, SHARES, "17 passed, 0 skipped"),
+    ("s3", s3::short, S3, "186 passed, 0 skipped"),
+    ("s3-long", s3::long, S3, "14 passed, 0 skipped"),
+    ("s3-defaults", s3::defaults, S3, "7 passed, 0 skipped"),
 ];
 
 /// The suites of `cargo xtask test` without `--long`.
-const SHORT: [&str; 7] = ["hdfs-contract", "hdfs-gateways", "hdfs-clients", "kerberos", "csi", "python", "s3"];
+pub const SHORT: [&str; 7] = ["hdfs-contract", "hdfs-gateways", "hdfs-clients", "kerberos", "csi", "python", "s3"];
 
 /// The suites that start the servers of HDFS, YARN, HBase, SMB or NFS, some of which listen on all interfaces.
 /// They get their own cluster, in a network namespace.
@@ -79,9 +88,14 @@ pub fn run(options: &Options) -> Result<()> {
     run_suites(&program(options.program.as_deref())?, |name| only.is_empty() || only.iter().any(|only| only == name))
 }
 
-/// The step of `cargo xtask test`.
-pub fn run_for_test(program: &Path, long: bool) -> Result<()> {
-    run_suites(program, |name| long || SHORT.contains(&name))
+/// The suites that `cargo xtask test --long` adds.
+pub fn long_suites() -> impl Iterator<Item = &'static str> {
+    SUITES.into_iter().map(|(name, ..)| name).filter(|name| !SHORT.contains(name))
+}
+
+/// Where the files of a suite are.
+pub fn directory(suite: &str) -> &'static str {
+    SUITES.iter().find(|(name, ..)| *name == suite).expect("the suite exists").2
 }
 
 /// Runs ruff on the Python code, and mypy on the package.
@@ -106,12 +120,12 @@ fn run_suites(program: &Path, is_wanted: impl Fn(&str) -> bool) -> Result<()> {
     Ok(())
 }
 
-fn run_on_cluster(program: &Path, label: &str, suites: &[(&str, Suite, &str)]) -> Result<()> {
+fn run_on_cluster(program: &Path, label: &str, suites: &[(&str, Suite, &str, &str)]) -> Result<()> {
     let dir = std::env::temp_dir().join(format!("dfs-{label}-{}", std::process::id()));
     fs::create_dir_all(&dir)?;
     let result = Bed::start(program, &dir).and_then(|bed| {
         let mut failed = Vec::new();
-        for &(name, suite, expected) in suites {
+        for &(name, suite, _, expected) in suites {
             let start = Instant::now();
             let checked = suite(&bed).and_then(|counts| {
                 ensure!(counts == expected, "{counts}; expected {expected}");
@@ -160,6 +174,7 @@ pub fn s5cmd() -> Result<PathBuf> {
 
 /// The directory with the programs of these conda-forge packages.
 pub fn conda(name: &str, packages: &[&str]) -> Result<PathBuf> {
+    let _turn = tools::exclusively(name)?;
     dfs_cluster::conda::install(&target_dir()?.join("tools").join(name), packages)
 }
 
@@ -175,6 +190,7 @@ fn installed(name: &str, list: &Path) -> Result<PathBuf> {
 fn python(name: &str, requirements: &Path) -> Result<PathBuf> {
     prerequisites::install_for_gateway_clients()?;
     let venv = installed(name, requirements)?;
+    let _turn = tools::exclusively(name)?;
     let (python, complete) = (venv.join("bin/python"), venv.join("complete"));
     if !complete.exists() {
         eprintln!("installing {name} with pip");

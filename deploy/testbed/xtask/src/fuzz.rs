@@ -21,11 +21,6 @@ pub struct Options {
     seconds: u64,
 }
 
-/// Runs one target for long enough to show that it builds and accepts the simplest inputs.
-pub fn run_briefly(target: &str) -> Result<()> {
-    run(&Options { targets: vec![target.to_owned()], seconds: 20 })
-}
-
 pub fn run(options: &Options) -> Result<()> {
     let (tool, dir) = (CARGO_FUZZ.program()?, workspace().join("deploy/testbed/fuzz"));
     // Fuzz the versions of the dependencies that the program is built with.

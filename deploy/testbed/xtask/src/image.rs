@@ -8,7 +8,7 @@ use std::process::Command;
 use anyhow::{Context, Result, bail};
 use serde_json::{Value, json};
 
-use crate::run::{must, output, program, target_dir, workspace};
+use crate::run::{Build, must, output, target_dir, workspace};
 use crate::{prerequisites, tools};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -31,7 +31,7 @@ pub struct Options {
 
 pub fn run(options: &Options) -> Result<()> {
     let file = target_dir()?.join("image/dfs.tar");
-    of_dfs(&program(options.program.as_deref())?, &file)?;
+    of_dfs(&Build::Optimised.program(options.program.as_deref())?, &file)?;
     println!("{} ({} MB)", file.display(), fs::metadata(&file)?.len().div_ceil(1_000_000));
     Ok(())
 }

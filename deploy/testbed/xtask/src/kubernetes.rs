@@ -35,7 +35,7 @@ pub fn run(options: &Options) -> Result<()> {
     run_chart(&program(options.program.as_deref())?)
 }
 
-pub fn run_chart(program: &Path) -> Result<()> {
+fn run_chart(program: &Path) -> Result<()> {
     ensure!(rustix::process::geteuid().is_root(), "the Kubernetes test needs root to create its namespaces");
     prerequisites::install()?;
     prerequisites::install_for_kubernetes()?;

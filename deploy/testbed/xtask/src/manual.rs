@@ -12,13 +12,14 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use dfs_cluster::MountHelper;
 
 use crate::prerequisites;
-use crate::run::{must, program, target_dir, without_cargo_variables, workspace};
+use crate::run::{Build, must, program, target_dir, without_cargo_variables, workspace};
 
 pub use links::check as check_links;
 
-const PAGES: [&str; 2] = ["README.md", "docs/install.md"];
+pub const PAGES: [&str; 2] = ["README.md", "docs/install.md"];
 
 /// What the test does around a command. The functions that it names are in `sandbox.sh`.
 enum Step {
@@ -48,22 +49,32 @@ const STEPS: [(&str, Step); 13] = [
 
 #[derive(clap::Args)]
 pub struct Options {
-    /// Use this dfs binary instead of building one, and skip the pages' `cargo build`
+    /// Use this dfs binary instead of building one
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
+    /// Let the pages' cargo commands build the optimised program, instead of giving them a binary
+    #[arg(long, conflicts_with = "program")]
+    optimised: bool,
 }
 
 pub fn run(options: &Options) -> Result<()> {
     check_links()?;
-    run_pages(&program(options.program.as_deref())?, options.program.is_none())
+    prerequisites::install()?;
+    if options.optimised {
+        // The pages have no network, and only minutes.
+        Build::Optimised.program(None)?;
+        return run_pages(None);
+    }
+    run_pages(Some(&program(options.program.as_deref())?))
 }
 
-/// With `build`, the pages' `cargo` commands run in the checkout; without it, they use `program`.
-pub fn run_pages(program: &Path, build: bool) -> Result<()> {
+/// Without a program, the pages' `cargo` commands run in the checkout.
+fn run_pages(program: Option<&Path>) -> Result<()> {
     ensure!(rustix::process::geteuid().is_root(), "installing the package needs root");
-    prerequisites::install()?;
     prerequisites::install_for_package()?;
     prerequisites::install_for_manual()?;
+    // Links that a test adds to /sbin would show through the overlay.
+    let _turn = MountHelper::exclude()?;
     let pages = PAGES.iter().map(|page| Ok(commands(&fs::read_to_string(workspace().join(page))?)));
     let pages = pages.collect::<Result<Vec<_>>>()?;
     for (start, _) in &STEPS {
@@ -77,7 +88,7 @@ pub fn run_pages(program: &Path, build: bool) -> Result<()> {
         sandbox.args(["--signal=KILL", "900", "unshare", "--mount", "--net", "--pid", "--mount-proc", "--kill-child"]);
         sandbox.args(["bash", "page.sh"]).current_dir(&dir).env_remove("DFS_CLUSTER");
         sandbox.env("CHECKOUT", workspace()).env("TARGET", target_dir()?).env("XTASK", std::env::current_exe()?);
-        if !build {
+        if let Some(program) = program {
             sandbox.env("DFS_PACKAGE_PROGRAM", program);
         }
         must(without_cargo_variables(&mut sandbox))

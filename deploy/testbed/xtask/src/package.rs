@@ -7,7 +7,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use crate::run::{must, output, program, target_dir, workspace};
+use crate::run::{Build, must, output, target_dir, workspace};
 use crate::{arm64, prerequisites};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -78,7 +78,7 @@ pub struct Options {
 }
 
 pub fn run(options: &Options) -> Result<()> {
-    let program = program(options.program.as_deref())?;
+    let program = Build::Optimised.program(options.program.as_deref())?;
     let out = target_dir()?.join("package");
     if out.exists() {
         fs::remove_dir_all(&out).with_context(|| out.display().to_string())?;

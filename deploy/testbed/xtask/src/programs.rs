@@ -95,28 +95,6 @@ pub fn run(options: &Options) -> Result<()> {
     run_on(&program(options.program.as_deref())?, options)
 }
 
-/// Runs the named programs, or all of them if `only` is empty.
-pub fn run_named(program: &Path, only: &[&str]) -> Result<()> {
-    run_with(program, only, None, false)
-}
-
-pub fn run_under_restarts(program: &Path) -> Result<()> {
-    [Restart::HandOver, Restart::Kill].into_iter().try_for_each(|how| run_with(program, &[], Some(how), false))
-}
-
-pub fn run_in_second_group(program: &Path) -> Result<()> {
-    run_with(program, &["pjdfstest", "junction", "fsck"], None, true)
-}
-
-fn run_with(program: &Path, only: &[&str], restart: Option<Restart>, second_group: bool) -> Result<()> {
-    let fsx_operations = suites::FSX_OPERATIONS;
-    let (mount_options, only) = (Vec::new(), only.iter().map(|name| (*name).to_owned()).collect());
-    run_on(
-        program,
-        &Options { program: None, mount_options, only, fsx_operations, kill_datanodes: false, restart, second_group },
-    )
-}
-
 fn run_on(program: &Path, options: &Options) -> Result<()> {
     if let Some(name) = options.only.iter().find(|only| CHECKS.iter().all(|(name, _)| name != only)) {
         let names: Vec<&str> = CHECKS.iter().map(|(name, _)| *name).collect();

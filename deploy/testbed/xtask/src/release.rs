@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 
 use crate::compat::{self, conda};
 use crate::package::Platform;
-use crate::run::{cargo, must, output, program, target_dir, workspace};
+use crate::run::{Build, cargo, must, output, target_dir, workspace};
 use crate::{arm64, image, kubernetes, package, prerequisites};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -35,7 +35,7 @@ pub fn run(options: &Options) -> Result<()> {
         ensure!(tag.strip_prefix('v') == Some(VERSION), "the tag is {tag}, but the version is {VERSION}");
     }
     prerequisites::install()?;
-    let program = program(options.program.as_deref())?;
+    let program = Build::Optimised.program(options.program.as_deref())?;
     require_version(Platform::Native, &program)?;
     // A failed run must not leave a directory that looks like a release.
     let (out, complete) = (target_dir()?.join("dist.partial"), target_dir()?.join("dist"));

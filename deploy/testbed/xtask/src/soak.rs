@@ -17,7 +17,7 @@ use anyhow::{Context, Result, ensure};
 use dfs_cluster::fault::poll_until;
 use dfs_cluster::{Dice, Verdict, check_at_rest};
 
-use crate::run::program;
+use crate::run::Build;
 use crate::{prerequisites, torture};
 use bed::{Bed, DEADLINE, MOUNTS};
 use report::Report;
@@ -57,7 +57,7 @@ pub fn run(options: &Options) -> Result<()> {
     prerequisites::install()?;
     prerequisites::install_for_torture()?;
     prerequisites::install_curl()?;
-    let program = program(options.program.as_deref())?;
+    let program = Build::Optimised.program(options.program.as_deref())?;
     let seed = options.seed.unwrap_or_else(torture::seed_of_now);
     let dir = std::env::temp_dir().join(format!("dfs-soak-{}", std::process::id()));
     fs::create_dir(&dir).with_context(|| dir.display().to_string())?;

@@ -25,7 +25,7 @@ pub fn run(options: &Options) -> Result<()> {
 }
 
 /// Fails if the container cannot be started.
-pub fn run_units(program: &Path) -> Result<()> {
+fn run_units(program: &Path) -> Result<()> {
     ensure!(rustix::process::geteuid().is_root(), "the systemd test needs root for its container");
     prerequisites::install()?;
     prerequisites::install_for_package()?;

@@ -42,7 +42,7 @@ pub fn run(options: &Options) -> Result<()> {
     Ok(())
 }
 
-pub fn check(program: &Path) -> Result<()> {
+fn check(program: &Path) -> Result<()> {
     let stale = stale_pages(program)?;
     ensure!(stale.is_empty(), "run `cargo xtask tables` to update the tables in {:?}", stale.keys());
     Ok(())

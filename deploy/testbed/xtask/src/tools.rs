@@ -1,6 +1,6 @@
 //! Tools that are built or unpacked once, and kept in cargo's target directory.
 
-use std::fs;
+use std::fs::{self, File};
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -33,6 +33,7 @@ impl Tool {
         // One directory per version, so that another version is never used by mistake.
         let root = target_dir()?.join("tools").join(format!("{}-{}", self.name, self.version));
         let program = root.join("bin").join(self.name);
+        let _turn = exclusively(self.name)?;
         // Cargo renames the program into place at the end of the build.
         if !program.exists() {
             eprintln!("building {} {}", self.name, self.version);
@@ -46,6 +47,15 @@ impl Tool {
         }
         Ok(program)
     }
+}
+
+/// Waits until no other task installs this tool, and keeps others waiting until the file is closed.
+pub fn exclusively(tool: &str) -> Result<File> {
+    let dir = target_dir()?.join("tools/locks");
+    fs::create_dir_all(&dir)?;
+    let file = File::create(dir.join(tool))?;
+    file.lock().with_context(|| format!("cannot lock the installation of {tool}"))?;
+    Ok(file)
 }
 
 /// The directory with `prometheus` and `promtool`.
@@ -78,6 +88,7 @@ pub fn file_servers() -> Result<PathBuf> {
 
 fn unpack(name: &str, packages: &[&str]) -> Result<PathBuf> {
     let root = target_dir()?.join("tools").join(name);
+    let _turn = exclusively(name)?;
     if !root.exists() {
         prerequisites::update_package_lists()?;
         let download = root.with_extension("partial");

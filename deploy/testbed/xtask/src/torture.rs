@@ -16,7 +16,7 @@ use anyhow::{Context, Result, bail, ensure};
 use dfs_cluster::{Dice, Verdict};
 
 use crate::prerequisites;
-use crate::run::{cargo, must, program};
+use crate::run::{Build, must};
 use cells::{CELLS, Cell};
 use run::{Done, Run};
 
@@ -82,7 +82,7 @@ pub fn run(options: &Options) -> Result<()> {
         [] => CELLS.iter().collect(),
         names => names.iter().map(|name| find(name)).collect::<Result<_>>()?,
     };
-    let program = program(options.program.as_deref())?;
+    let program = Build::Optimised.program(options.program.as_deref())?;
     let seed = options.seed.unwrap_or_else(seed_of_now);
     let other =
         options.other_program.as_ref().map(|path| path.canonicalize().with_context(|| path.display().to_string()));
@@ -100,26 +100,21 @@ pub fn run(options: &Options) -> Result<()> {
 
 /// Needs neither root nor the program: the nodes are part of the test.
 fn simulate(seed: u64, seeds: u64) -> Result<()> {
-    let mut tests = cargo(["test", "--release", "--workspace", "--test", "simulation"]);
-    tests.args(["--", "--nocapture", "model::"]);
+    let mut tests = Build::Optimised.cargo("test");
+    tests.args(["--workspace", "--test", "simulation", "--", "--nocapture", "model::"]);
     must(tests.env("DFS_SIM_SEED", seed.to_string()).env("DFS_SIM_SEEDS", seeds.to_string()))
 }
 
 /// The cells of which every `cargo xtask test` runs one round: a power cut, and a partition.
 const CELLS_IN_EVERY_TEST: [&str; 2] = ["M4", "M12"];
 
-/// The fixed part that `cargo xtask test` runs.
-pub fn run_for_test(program: &Path, long: bool) -> Result<()> {
-    require_root()?;
-    prerequisites::install_for_torture()?;
-    let rounds = |cell: &Cell| {
+/// The cells and their rounds that every `cargo xtask test` runs, or those that `--long` adds.
+pub fn cells_for_test(long: bool) -> impl Iterator<Item = (&'static str, u64)> {
+    CELLS.iter().filter_map(move |cell| {
         let always = CELLS_IN_EVERY_TEST.contains(&cell.name).then_some(1);
-        cell.rounds_in_tests.filter(|_| long).or(always)
-    };
-    let torture = Torture::new(program.to_owned(), None, 1)?;
-    torture.in_order(CELLS.iter().filter_map(|cell| Some((cell, rounds(cell)?))))?;
-    ensure!(!torture.interrupted.load(Ordering::Relaxed), "interrupted");
-    Ok(())
+        let rounds = if long { cell.rounds_in_tests.filter(|rounds| Some(*rounds) != always) } else { always };
+        Some((cell.name, rounds?))
+    })
 }
 
 fn require_root() -> Result<()> {

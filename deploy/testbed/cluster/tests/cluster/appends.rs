@@ -8,7 +8,8 @@ use std::path::Path;
 use dfs_cluster::fault::process;
 use rustix::fs::{FallocateFlags, fallocate};
 
-use crate::bed::{Bed, promised};
+use crate::bed::Bed;
+use crate::promises::promised;
 
 fn open(path: &Path) -> File {
     OpenOptions::new().append(true).create(true).open(path).unwrap()

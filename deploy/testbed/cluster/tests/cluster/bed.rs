@@ -9,6 +9,9 @@ use tempfile::TempDir;
 /// Far more than anything here should take on a crowded machine; passing it means "never".
 pub const DEADLINE: Duration = Duration::from_secs(180);
 
+/// An argument of `dfs up`, for a test that waits for a session to expire. The default lease is 15 s.
+pub const SHORT_LEASE: &str = "--test-lease-ms=6000";
+
 /// A part of a test, with its name.
 pub type Case = (&'static str, fn(&Bed));
 
@@ -77,10 +80,8 @@ pub fn program() -> PathBuf {
         .expect("run these tests by `cargo xtask test`, or set DFS_TEST_PROGRAM to the dfs program")
 }
 
-const SEMANTICS: &str = include_str!("../../../../../fuse/SEMANTICS.md");
-
-/// Fails unless the mount's promises contain this: what a test proves of them stays in both places.
-pub fn promised(quote: &str) {
-    let squeezed = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
-    assert!(squeezed(SEMANTICS).contains(&squeezed(quote)), "SEMANTICS.md does not promise: {quote}");
+/// A page of the manual, by its path in the checkout. `cargo xtask test` finds a test's pages by their names in its module.
+pub fn page(path: &str) -> String {
+    let package = std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
+    std::fs::read_to_string(PathBuf::from(package).join("../../..").join(path)).expect(path)
 }

@@ -9,7 +9,13 @@ use std::time::{Duration, Instant};
 use dfs_cluster::Tree;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::bed::{Bed, DEADLINE, program};
+use crate::bed::{Bed, DEADLINE, page, program};
+use crate::manual::run_examples;
+
+#[test]
+fn the_examples_of_the_manual_print_what_it_shows() {
+    run_examples(&page("docs/cli.md"));
+}
 
 #[test]
 fn what_was_put_recursively_is_got_back_the_same() {

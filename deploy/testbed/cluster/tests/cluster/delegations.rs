@@ -10,7 +10,8 @@ use std::time::Instant;
 use dfs_cluster::fault::process;
 use dfs_cluster::fixture::expect_fsck_clean;
 
-use crate::bed::{Bed, DEADLINE, promised};
+use crate::bed::{Bed, DEADLINE};
+use crate::promises::promised;
 
 const FILES: usize = 1500;
 

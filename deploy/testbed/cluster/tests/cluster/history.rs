@@ -4,12 +4,12 @@ use std::io::Write;
 
 use dfs_cluster::fault::process;
 
-use crate::bed::Bed;
+use crate::bed::{Bed, page};
 use crate::manual::{run_examples, shell};
 
 #[test]
 fn the_examples_of_snapshots_print_what_the_manual_shows() {
-    run_examples(&std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/snapshots.md")).unwrap());
+    run_examples(&page("docs/snapshots.md"));
 }
 
 #[test]
@@ -19,7 +19,7 @@ fn snapshots_respect_users_keys_and_quotas_and_suit_backup_programs() {
 
 #[test]
 fn the_recovery_from_a_stolen_key_works_as_the_manual_shows() {
-    run_examples(&std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/recovery.md")).unwrap());
+    run_examples(&page("docs/recovery.md"));
 }
 
 #[test]

@@ -11,8 +11,9 @@ use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-use crate::bed::{Bed, DEADLINE, cases, program, promised};
+use crate::bed::{Bed, DEADLINE, SHORT_LEASE, cases, program};
 use crate::mounting::{Mount, expect_errno, is_root, must, wait_until};
+use crate::promises::promised;
 
 fn losses(bed: &Bed) -> Value {
     bed.cluster.status().unwrap()["lost_changes"].clone()
@@ -39,7 +40,7 @@ pub fn kill_with_pending_files(bed: &Bed, name: &str) {
 
 #[test]
 fn a_killed_mount_raises_a_warning_only_if_it_may_have_lost_changes() {
-    Bed::start_with_default_mounts(1, 3, 1, &[]).run_all(cases![
+    Bed::start_with_default_mounts(1, 3, 1, &[SHORT_LEASE]).run_all(cases![
         a_new_or_synced_mount_leaves_no_warning,
         a_mount_that_has_become_idle_leaves_no_warning,
         the_next_mount_on_the_machine_does_not_hide_the_loss,

@@ -9,7 +9,8 @@ use std::process::{Command, Stdio};
 use dfs_cluster::fault::{self, poll_until};
 use dfs_cluster::{Cluster, Fault};
 
-use crate::bed::{Bed, DEADLINE, promised};
+use crate::bed::{Bed, DEADLINE, SHORT_LEASE};
+use crate::promises::promised;
 
 fn content(number: usize, len: usize) -> Vec<u8> {
     let mut bytes = vec![0; len];
@@ -126,7 +127,7 @@ fn pause_datanodes(cluster: &Cluster) -> Vec<Fault<'_>> {
 #[test]
 fn a_paused_mount_stores_what_no_other_client_changed_and_reports_the_rest() {
     promised("it stores its pending changes in a new session, except those that conflict with another client's");
-    let bed = Bed::start_with_default_mounts(1, 3, 2, &[]);
+    let bed = Bed::start_with_default_mounts(1, 3, 2, &[SHORT_LEASE]);
     let (cluster, here, there) = (&bed.cluster, bed.mount().join("d"), bed.cluster.mount(1).join("d"));
     fs::create_dir(&here).unwrap();
     fs::write(here.join("saved"), "old").unwrap();

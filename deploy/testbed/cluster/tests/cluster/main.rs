@@ -43,6 +43,7 @@ mod offline_disks;
 mod operator;
 mod operator_input;
 mod procedures;
+mod promises;
 mod quotas;
 mod racks;
 mod restarts;

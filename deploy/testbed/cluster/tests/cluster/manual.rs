@@ -1,4 +1,4 @@
-//! Runs the `sh` blocks of docs/cli.md in order, against one cluster.
+//! Runs scripts, and the `sh` blocks of a page in order, against one cluster.
 
 use std::fs;
 use std::path::Path;
@@ -7,8 +7,6 @@ use std::process::{Command, Stdio};
 use dfs_cluster::output_within;
 
 use crate::bed::{Bed, DEADLINE, program};
-
-const PAGE: &str = include_str!("../../../../../docs/cli.md");
 
 /// Runs a bash script in `dir`, with `dfs` on the path and no cluster named. Every command must succeed.
 /// Returns the standard output.
@@ -26,11 +24,6 @@ pub fn shell(bed: &Bed, dir: &Path, script: &str) -> String {
     let [stdout, stderr] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes).into_owned());
     assert!(output.status.success(), "{script}\n{stdout}\n{stderr}");
     stdout
-}
-
-#[test]
-fn the_examples_of_the_manual_print_what_it_shows() {
-    run_examples(PAGE);
 }
 
 /// Runs the `sh` blocks of a page, and compares their output with the `text` blocks that follow them.

@@ -3,7 +3,8 @@
 use std::fs::{self, File};
 use std::io::{Read, Write};
 
-use crate::bed::{Bed, promised};
+use crate::bed::Bed;
+use crate::promises::promised;
 
 /// What a mount may hold, in MiB: the client's write-back buffer (256) and read-ahead (128), writes that wait for room
 /// in the buffer (256), the kernel's background requests (64 of 1 MiB) each with its reply, and what the process is

@@ -2,7 +2,7 @@
 
 use dfs_cluster::ReservedPort;
 
-use crate::bed::Bed;
+use crate::bed::{Bed, page};
 use crate::manual::{run_blocks, shell};
 
 /// Gives `work` the first cluster, and the shell variables of docs/mirror.md.
@@ -24,7 +24,7 @@ fn run_script(bed: &Bed, variables: &str, name: &str) {
 
 #[test]
 fn a_mirror_follows_the_manual_equals_its_source_and_sends_only_changes() {
-    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/mirror.md")).unwrap();
+    let page = page("docs/mirror.md");
     with_sites(|bed, variables| {
         run_blocks(bed, bed.dir.path(), variables, &page);
         run_script(bed, variables, "trees");

@@ -13,7 +13,8 @@ use rustix::fs::{FlockOperation, fcntl_lock, flock};
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::bed::{Bed, DEADLINE, program, promised};
+use crate::bed::{Bed, DEADLINE, program};
+use crate::promises::promised;
 
 /// A mount in a folder of the bed; unmounted with it, also when the test fails.
 pub struct Mount(pub PathBuf);

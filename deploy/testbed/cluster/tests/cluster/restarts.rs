@@ -7,8 +7,9 @@ use std::process::Command;
 
 use dfs_cluster::{ReservedPort, output_within};
 
-use crate::bed::{Bed, DEADLINE, program, promised};
+use crate::bed::{Bed, DEADLINE, program};
 use crate::mounting::{Mount, is_root};
+use crate::promises::promised;
 
 /// Gives each case a new mount, and the bed's mount as a second one.
 fn run(namenodes: usize, cases: &[&str]) {

@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 
 use rustix::io::Errno;
 
-use crate::bed::{Bed, DEADLINE, promised};
+use crate::bed::{Bed, DEADLINE};
+use crate::promises::promised;
 
 #[test]
 fn a_snapshot_has_what_was_done_before_on_any_mount_and_nothing_after() {

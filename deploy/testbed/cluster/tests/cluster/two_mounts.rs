@@ -9,14 +9,14 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use dfs_cluster::{Cluster, Fault, Layout, fault};
+use dfs_cluster::{Fault, fault};
 use nix::fcntl::{FcntlArg, fcntl};
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
-use tempfile::TempDir;
 
-use crate::bed::{Bed, DEADLINE, program, promised};
+use crate::bed::{Bed, DEADLINE, SHORT_LEASE};
 use crate::mounting::expect_errno;
+use crate::promises::promised;
 
 fn open(path: &Path) -> File {
     OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path).unwrap()
@@ -34,7 +34,7 @@ fn holder(dir: &Path) -> Child {
 
 #[test]
 fn a_waiting_lock_is_had_when_the_other_mount_is_killed_and_its_lease_has_ended() {
-    let bed = Bed::start_with_default_mounts(3, 3, 2, &[]);
+    let bed = Bed::start_with_default_mounts(3, 3, 2, &[SHORT_LEASE]);
     let (here, there) = (bed.cluster.mount(0).to_owned(), bed.cluster.mount(1).to_owned());
     let mut holds = holder(&there);
     let waits = std::thread::spawn(move || {
@@ -53,12 +53,8 @@ fn a_waiting_lock_is_had_when_the_other_mount_is_killed_and_its_lease_has_ended(
 fn what_a_killed_mount_has_synced_is_there_when_its_lease_has_ended_and_its_locks_are_free() {
     promised("What was synced is seen by every other mount that opens the file or asks for its attributes after that");
     promised("the call may wait until that mount's lease has expired and enough datanodes have reported");
-    let dir = TempDir::new().unwrap();
-    let mounts = vec![dir.path().join("mnt1"), dir.path().join("mnt2")];
     // As they are by default: with `dirsync` no file gets a journal.
-    let layout = Layout { datanodes: 3, mounts, mount_options: Vec::new(), ..Layout::default() };
-    let cluster = Cluster::up(&program(), &dir.path().join("data"), layout).unwrap();
-    let bed = Bed { cluster, dir };
+    let bed = Bed::start_with_default_mounts(3, 3, 2, &[SHORT_LEASE]);
     let (file, there) = (open(&bed.mount().join("log")), bed.cluster.mount(1).join("log"));
     let mut expected = Vec::new();
     let mut append = |number: u8| {
@@ -149,7 +145,7 @@ fn a_mount_that_stood_still_beyond_its_lease_says_what_it_has_lost() {
     promised(
         "A mount that was cut off for longer than its lease loses such files: its descriptors then fail with `ESTALE`.",
     );
-    let bed = Bed::start_with_mounts(3, 3, 2, &[]);
+    let bed = Bed::start_with_mounts(3, 3, 2, &[SHORT_LEASE]);
     let (here, there) = (bed.cluster.mount(0), bed.cluster.mount(1));
     let before = |name: &str| {
         fs::write(here.join(name), b"before").unwrap();

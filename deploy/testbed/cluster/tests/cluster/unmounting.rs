@@ -13,8 +13,9 @@ use rustix::io::Errno;
 use rustix::mount::{UnmountFlags, unmount};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::bed::{Bed, DEADLINE, program, promised};
+use crate::bed::{Bed, DEADLINE, SHORT_LEASE, program};
 use crate::mounting::{Mount, expect_errno, is_root, must, wait_until};
+use crate::promises::promised;
 
 /// Mounts, and returns the process that serves it.
 fn mount(bed: &Bed, on: &Mount) -> Pid {
@@ -226,7 +227,7 @@ fn expect_cut_off(error: &io::Error) {
 #[test]
 fn a_mount_that_dies_leaves_what_it_has_synced_and_its_directories_to_everybody() {
     promised("`fsync` of any file or directory stores all names and attributes that were changed before");
-    let bed = Bed::start_with_default_mounts(3, 3, 1, &[]);
+    let bed = Bed::start_with_default_mounts(3, 3, 1, &[SHORT_LEASE]);
     let mounted = Mount::point(&bed, "dies");
     let pid = mount_with(&bed, &mounted, "rw");
     let (top, there) = (mounted.path("top"), bed.mount().join("top"));

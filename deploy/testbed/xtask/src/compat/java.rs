@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 
 use super::{installed, sources};
 use crate::run::{must, output};
-use crate::{loopback, prerequisites};
+use crate::{loopback, prerequisites, tools};
 
 /// The optimising compiler costs more time than it saves in runs as short as these.
 const QUICK_START: &str = "-XX:TieredStopAtLevel=1";
@@ -22,6 +22,7 @@ pub fn libraries(project: &str, profile: &str) -> Result<String> {
 
 fn download(project: &str, profile: &str) -> Result<String> {
     prerequisites::install_for_hadoop()?;
+    let _turn = tools::exclusively("maven")?;
     let dir = sources().join(project);
     let list = installed(&format!("{project}{profile}"), &dir.join("pom.xml"))?;
     let is_complete = |jars: &str| jars.split(':').all(|jar| fs::exists(jar).unwrap_or(false));

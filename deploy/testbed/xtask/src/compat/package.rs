@@ -7,7 +7,8 @@ use std::process::Command;
 use anyhow::Result;
 
 use super::{Bed, conda, pytest_counts, python};
-use crate::run::{cargo, must, target_dir, without_cargo_variables, workspace};
+use crate::run::{Build, must, target_dir, without_cargo_variables, workspace};
+use crate::test::STACK_BYTES;
 
 /// From conda-forge, because PyPI's build of PyTorch brings gigabytes of GPU libraries.
 const TORCH: [&str; 3] = ["python=3.12", "pip", "pytorch-cpu=2.13.0"];
@@ -69,22 +70,21 @@ fn pytest(bed: &Bed, name: &str, python: &mut Command, tests: &str, ignored: &[&
     python.args(["-m", "pytest", "--basetemp=files", "--junit-xml"]).arg(&report);
     python.args(ignored.iter().map(|dir| format!("--ignore={}/{dir}", sources().display())));
     python.arg(sources().join(tests)).env("DFS_TEST_PROGRAM", &bed.program);
-    // As in `.cargo/quick.toml`.
-    python.env("RUST_MIN_STACK", "67108864");
+    // The threads of the unoptimised extension need large stacks.
+    python.env("RUST_MIN_STACK", STACK_BYTES);
     bed.start_suite(name, python)?.finish()?;
     pytest_counts(&report)
 }
 
-/// Lays out the package in `site` as pip would, but compiles only the extension's own crate, without optimisation.
+/// Lays out the package in `site` as pip would, with the quick build of the extension.
 fn assemble(site: &Path) -> Result<&Path> {
     // With the default members selected, the dependencies are those that the program was built with.
-    let mut build = cargo(["build", "--release", "--lib", "--package=dfs", "--package=xtask", "--package=dfs-python"]);
-    must(build.arg("--config=profile.release.package.dfs-python.opt-level=0"))?;
+    must(Build::Quick.cargo("build").args(["--lib", "--package=dfs", "--package=xtask", "--package=dfs-python"]))?;
     let metadata = site.join("dfs_fsspec-0.dist-info");
     fs::create_dir_all(&metadata)?;
     fs::write(metadata.join("entry_points.txt"), "[fsspec.specs]\ndfs = dfs:DfsFileSystem\n")?;
     must(Command::new("cp").arg("-r").arg(sources().join("dfs")).arg(site))?;
-    fs::copy(target_dir()?.join("release/libdfs_python.so"), site.join("dfs/_native.abi3.so"))?;
+    fs::copy(Build::Quick.dir()?.join("libdfs_python.so"), site.join("dfs/_native.abi3.so"))?;
     Ok(site)
 }
 

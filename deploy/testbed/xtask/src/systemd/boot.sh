@@ -44,11 +44,6 @@ WorkingDirectory=/root
 ExecStart=/bin/bash /test/services.sh
 StandardOutput=append:/test/output
 UNIT
-if [ -n "${RUST_MIN_STACK:-}" ]; then
-    # An unoptimised program needs larger stacks.
-    printf '[Manager]\nDefaultEnvironment=RUST_MIN_STACK=%s\nDefaultLimitSTACK=%s\n' \
-        "$RUST_MIN_STACK" "$RUST_MIN_STACK" >root/etc/systemd/system.conf
-fi
 
 # This machine need not run systemd, so the script itself gives the container a control group in each
 # hierarchy that systemd manages.

@@ -6,7 +6,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use dfs_client::{ClusterConfig, ClusterId};
 use dfs_cluster::fault::poll_until;
 use dfs_cluster::{Cluster, Layout, ReservedPort};
 
@@ -66,11 +65,10 @@ fn scrape(program: &Path, dir: &Path) -> Result<Metrics> {
     let _gateway = Server::start(&mut command, &dir.join("gateway.log"), &[gateway, s3, webhdfs])?;
 
     // A mirror exports its metrics even if its source refuses it, so a second cluster is not needed.
-    let (id, source) = (ClusterConfig::load(&cluster.config())?.cluster, cluster.dir().join("source.toml"));
-    fs::write(
-        &source,
-        fs::read_to_string(cluster.config())?.replace(&id.to_string(), &ClusterId([1; 16]).to_string()),
-    )?;
+    let (config, source) = (fs::read_to_string(cluster.config())?, cluster.dir().join("source.toml"));
+    let id = config.lines().find_map(|line| line.strip_prefix("cluster = \"")?.strip_suffix('"'));
+    let id = id.context("cluster.toml has no cluster id")?;
+    fs::write(&source, config.replace(id, &id.replace(|c: char| c.is_ascii_hexdigit(), "1")))?;
     let mut command = cluster.dfs(["mirror", "run", "/", "/", "--every=1h", &format!("--http={mirror}"), "--from"]);
     let _mirror = Server::start(command.arg(&source), &dir.join("mirror.log"), &[mirror])?;
 

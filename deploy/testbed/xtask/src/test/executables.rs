@@ -1,102 +1,120 @@
-//! Builds the test executables of the whole workspace at once, and runs them as cargo would.
+//! Builds test executables, and runs them as cargo would.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
-use dfs_rpc::internal::SKIPPED_TESTS_VARIABLE;
 use serde_json::Value;
 
-use crate::run::cargo;
+use crate::run::{Build, output, workspace};
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Build {
-    /// The project's crates without optimisation (`.cargo/quick.toml`), in a fifth of the time.
-    Quick,
-    Optimised,
+/// An integration test.
+#[derive(Clone, Copy)]
+pub struct Target {
+    /// The package's directory in the workspace.
+    package: &'static str,
+    name: &'static str,
 }
 
-impl Build {
-    /// `cargo test` for the whole workspace. Selecting one package could change the features of its dependencies.
-    pub fn cargo_test(self) -> Command {
-        let mut test = cargo(["test", "--release", "--workspace"]);
-        if self == Build::Quick {
-            test.args(["--config", ".cargo/quick.toml"]);
-        }
-        test
-    }
-}
+pub const CLUSTER: Target = Target { package: "deploy/testbed/cluster", name: "cluster" };
+pub const SIMULATION: Target = Target { package: "deploy/testbed/cluster", name: "simulation" };
+pub const MOUNT: Target = Target { package: "fuse", name: "mount" };
 
+/// As in `.cargo/config.toml`.
+pub const STACK_BYTES: &str = "67108864";
+
+#[derive(Clone)]
 pub struct Executable {
     pub path: PathBuf,
-    pub package: PathBuf,
+    /// The package's directory in the workspace.
+    pub package: String,
     /// The name of the target.
-    name: String,
+    pub name: String,
     pub is_benchmark: bool,
 }
 
 impl Executable {
-    /// Whether this is the integration test `name` of the package in this directory of the workspace.
-    pub fn is(&self, package: &str, name: &str) -> bool {
-        self.package.ends_with(package) && self.name == name
+    pub fn build(build: Build, target: Target) -> Result<Executable> {
+        find(&build_targets(build, &["--test", target.name])?, target)
     }
 
-    /// Unlike the target's name, this is unique in the workspace.
-    pub fn file_name(&self) -> String {
-        self.path.file_name().unwrap_or_default().to_string_lossy().into_owned()
+    /// An executable that has been built already.
+    pub fn at(path: &Path, target: Target) -> Result<Executable> {
+        let path = path.canonicalize().with_context(|| path.display().to_string())?;
+        Ok(Executable { path, package: target.package.to_owned(), name: target.name.to_owned(), is_benchmark: false })
+    }
+
+    pub fn is(&self, target: Target) -> bool {
+        self.package == target.package && self.name == target.name
     }
 
     pub fn command(&self) -> Command {
-        eprintln!("-- {} in {}", self.name, self.package.display());
-        self.silent_command()
-    }
-
-    fn silent_command(&self) -> Command {
-        let mut command = Command::new(&self.path);
-        command.current_dir(&self.package).env("CARGO_MANIFEST_DIR", &self.package);
-        // As in `.cargo/quick.toml`.
-        command.env("RUST_MIN_STACK", "67108864");
-        command.env(SKIPPED_TESTS_VARIABLE, skipped_list());
+        let (mut command, package) = (Command::new(&self.path), workspace().join(&self.package));
+        command.current_dir(&package).env("CARGO_MANIFEST_DIR", &package).env("RUST_MIN_STACK", STACK_BYTES);
         command
     }
 
     pub fn tests(&self) -> Result<Vec<String>> {
-        let list = crate::run::output(self.silent_command().args(["--list", "--format=terse"]))?;
+        let list = output(self.command().args(["--list", "--format=terse"]))?;
         Ok(list.lines().filter_map(|line| line.strip_suffix(": test")).map(str::to_owned).collect())
     }
+
+    /// The test of this name, or else those whose names contain it.
+    pub fn select(&self, name: &str) -> Result<Vec<String>> {
+        let selected = select(self.tests()?, name);
+        ensure!(!selected.is_empty(), "no {} test has `{name}` in its name", self.name);
+        Ok(selected)
+    }
 }
 
-/// The file to which a test adds a line if it cannot run on this machine.
-pub fn skipped_list() -> PathBuf {
-    std::env::temp_dir().join(format!("dfs-skipped-tests-{}", std::process::id()))
+fn select(mut tests: Vec<String>, name: &str) -> Vec<String> {
+    let is_full_name = tests.iter().any(|test| test == name);
+    tests.retain(|test| if is_full_name { test == name } else { test.contains(name) });
+    tests
 }
 
-/// `--all-targets` leaves out the mount tests, which run only when asked for by name.
-pub const ALL_TARGETS: &[&[&str]] = &[&["--all-targets"], &["--test", "mount"]];
+pub fn find(executables: &[Executable], target: Target) -> Result<Executable> {
+    let found = executables.iter().find(|tests| tests.is(target));
+    found.cloned().with_context(|| format!("the {} tests are missing", target.name))
+}
 
-/// Runs cargo once for each selection of targets.
-pub fn build(build: Build, selections: &[&[&str]]) -> Result<Vec<Executable>> {
+/// Builds these targets, and returns the test executables among them.
+pub fn build_targets(build: Build, targets: &[&str]) -> Result<Vec<Executable>> {
+    let mut cargo = build.cargo("build");
+    // Selecting one package could change the features of its dependencies.
+    cargo.args(["--workspace", "--message-format=json-render-diagnostics"]).args(targets);
+    let built = cargo.stderr(Stdio::inherit()).output().context("cannot run cargo")?;
+    ensure!(built.status.success(), "cargo build {}: {}", targets.join(" "), built.status);
     let mut executables = Vec::new();
-    for &targets in selections {
-        let mut cargo = build.cargo_test();
-        cargo.args(["--no-run", "--message-format=json-render-diagnostics"]).args(targets);
-        let built = cargo.stderr(Stdio::inherit()).output().context("cargo test --no-run")?;
-        ensure!(built.status.success(), "{cargo:?}: {}", built.status);
-        for line in built.stdout.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
-            executables.extend(executable(&serde_json::from_slice(line).context("cargo printed invalid JSON")?));
-        }
+    for line in built.stdout.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
+        executables.extend(executable(&serde_json::from_slice(line).context("cargo printed invalid JSON")?));
     }
     executables.sort_by(|a, b| a.path.cmp(&b.path));
-    executables.dedup_by(|a, b| a.path == b.path);
     Ok(executables)
 }
 
 fn executable(message: &Value) -> Option<Executable> {
     message["profile"]["test"].as_bool().filter(|is_test| *is_test)?;
+    let package = Path::new(message["manifest_path"].as_str()?).parent()?;
+    // A test must not go missing because the workspace has another path here.
+    let package = package.strip_prefix(workspace()).unwrap_or(package);
     Some(Executable {
         path: message["executable"].as_str()?.into(),
-        package: Path::new(message["manifest_path"].as_str()?).parent()?.to_owned(),
+        package: package.to_string_lossy().into_owned(),
         name: message["target"]["name"].as_str()?.to_owned(),
         is_benchmark: message["target"]["kind"][0] == "bench",
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_name_selects_one_test_and_a_part_selects_all_that_contain_it() {
+        let tests = || ["trash::restores", "trash::restores_links", "keys::expire"].map(str::to_owned).to_vec();
+        assert_eq!(select(tests(), "trash::restores"), ["trash::restores"]);
+        assert_eq!(select(tests(), "trash::"), ["trash::restores", "trash::restores_links"]);
+        assert!(select(tests(), "quotas").is_empty());
+    }
 }

@@ -9,14 +9,13 @@ use serde_json::Value;
 
 use super::http::get;
 use super::{Monitored, ReservedPort, wait_until};
+use crate::bed::page;
 
 const DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../monitoring");
 const SCRAPE: &str = include_str!("../../../../../monitoring/prometheus.yml");
 const RULES: &str = include_str!("../../../../../monitoring/rules.yml");
 const RULE_TESTS: &str = include_str!("../../../../../monitoring/rules_test.yml");
 const DASHBOARD: &str = include_str!("../../../../../monitoring/dashboard.json");
-const MONITORING: &str = include_str!("../../../../../../docs/monitoring.md");
-const OPERATIONS: &str = include_str!("../../../../../../docs/operations.md");
 
 const MISSING: &str = "these tests need Debian's package `prometheus`";
 
@@ -30,12 +29,13 @@ fn promtool(command: &mut Command) {
 fn every_alert_passes_its_test_and_has_a_runbook() {
     promtool(Command::new("promtool").args(["check", "config", "prometheus.yml"]).current_dir(DIR));
     promtool(Command::new("promtool").args(["test", "rules", "rules_test.yml"]).current_dir(DIR));
+    let operations = page("docs/operations.md");
     let alerts: Vec<_> = RULES.split("- alert: ").skip(1).collect();
     assert!(!alerts.is_empty());
     for alert in alerts {
         let name = alert.lines().next().unwrap();
         assert!(alert.contains(&format!("runbook_url: docs/operations.md#{}\n", name.to_lowercase())), "{name}");
-        assert!(OPERATIONS.contains(&format!("\n### {name}\n")), "operations.md has no heading {name}");
+        assert!(operations.contains(&format!("\n### {name}\n")), "operations.md has no heading {name}");
         assert!(RULE_TESTS.contains(&format!("- alertname: {name}\n")), "{name} has no test");
     }
 }
@@ -69,7 +69,7 @@ pub fn files_name_exactly_what_is_exported(bed: &Monitored) {
     }
     let exported: BTreeSet<_> =
         pages.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()).collect();
-    let tables: String = MONITORING.lines().filter(|line| line.starts_with('|')).collect();
+    let tables: String = page("docs/monitoring.md").lines().filter(|line| line.starts_with('|')).collect();
     let differing: Vec<_> = names_in(&tables).symmetric_difference(&exported).copied().collect();
     assert!(differing.is_empty(), "either exported or in docs/monitoring.md, but not both: {differing:?}");
 }

@@ -54,7 +54,7 @@ install_printed() {
 # follow HEADING [FIRST [LAST]]: runs the `sh` blocks of a section, or of some of its numbered steps.
 # PAGE names the page, if it is not one of those below.
 follow() {
-    local pages=("$CHECKOUT"/docs/{keys,machines,metadata-backup,operations,upgrade}.md)
+    local pages=("$CHECKOUT"/docs/{keys.md,machines.md,metadata-backup.md,operations.md,upgrade.md})
     if [ -n "${PAGE:-}" ]; then pages=("$CHECKOUT/docs/$PAGE"); fi
     awk -v heading="$1" -v first="${2:-0}" -v last="${3:-99}" '
         /^ *```/ { fenced = !fenced; shell = fenced && /```sh$/; next }

@@ -8,7 +8,8 @@ use std::process::Command;
 use std::sync::Barrier;
 use std::thread;
 
-use crate::bed::{Bed, cases, promised};
+use crate::bed::{Bed, cases};
+use crate::promises::promised;
 
 #[test]
 fn races_between_mounts_end_as_on_a_local_file_system() {

@@ -29,20 +29,24 @@ mod user;
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use clap::Parser;
 use dfs_cluster::{Cluster, Layout};
+use dfs_demo::run::Build;
+use dfs_demo::{demo, prerequisites, run};
 use serde_json::json;
+use xtask::{compat, programs};
 
-use crate::prerequisites;
-use crate::run::program;
 use everyday::Mounts;
 use rows::{Part, Rows, Sizes, Storing, Unit, drop_caches, write_through};
 
-#[derive(clap::Args)]
-#[command(args_conflicts_with_subcommands = true)]
-pub struct Options {
+/// Benchmark the mount and the command line against the local disk
+#[derive(Parser)]
+#[command(bin_name = "cargo xtask bench", args_conflicts_with_subcommands = true)]
+struct Options {
     #[command(subcommand)]
     with: Option<With>,
     #[command(flatten)]
@@ -89,7 +93,7 @@ struct Place {
 impl Place {
     /// The program, built if need be, and the folder, made and empty.
     fn take(&self) -> Result<(PathBuf, PathBuf)> {
-        let program = program(self.program.as_deref())?;
+        let program = Build::Optimised.program(self.program.as_deref())?;
         ensure!(!self.dir.exists(), "{} exists; remove it or choose another by --dir", self.dir.display());
         fs::create_dir_all(&self.dir)?;
         Ok((program, self.dir.canonicalize()?))
@@ -114,7 +118,11 @@ struct OwnOptions {
     json: bool,
 }
 
-pub fn run(options: &Options) -> Result<()> {
+fn main() -> ExitCode {
+    run::exit_code(benchmark(&Options::parse()))
+}
+
+fn benchmark(options: &Options) -> Result<()> {
     match &options.with {
         Some(With::Peers(options)) => peers::run(options),
         Some(With::Heal(options)) => heal::run(options),

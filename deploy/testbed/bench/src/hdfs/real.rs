@@ -11,7 +11,7 @@ use anyhow::{Context, Result, ensure};
 use dfs_cluster::ReservedPort;
 
 use super::{DATANODES, DEADLINE, Hadoop};
-use crate::bench::heal::{Healed, poll};
+use crate::heal::{Healed, poll};
 use crate::programs::run::Running;
 
 const NAMENODE: &str = "org.apache.hadoop.hdfs.server.namenode.NameNode";

@@ -1,0 +1,10 @@
+//! Ties tests to the promises of the mount.
+
+use crate::bed::page;
+
+/// Fails unless SEMANTICS.md contains this, so that a promise and its test change together.
+pub fn promised(quote: &str) {
+    let squeezed = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
+    let promises = squeezed(&page("fuse/SEMANTICS.md"));
+    assert!(promises.contains(&squeezed(quote)), "SEMANTICS.md does not promise: {quote}");
+}

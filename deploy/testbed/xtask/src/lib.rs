@@ -1,0 +1,130 @@
+//! `cargo xtask`: the project's own commands. `demo` and `test` are the two that the README names.
+//!
+//! This crate links no server and no client, so that a task starts without compiling them. The benchmarks, which do,
+//! are in `dfs-bench`.
+
+mod arm64;
+pub mod compat;
+mod fixture;
+mod fuzz;
+mod go;
+mod image;
+mod kubernetes;
+#[cfg(test)]
+mod layers;
+mod lint;
+mod loopback;
+mod manual;
+mod mount_tests;
+mod package;
+pub mod programs;
+mod release;
+mod released;
+mod server;
+mod soak;
+mod systemd;
+mod tables;
+mod test;
+mod tools;
+mod torture;
+mod upgrade;
+
+use std::ffi::OsString;
+use std::process::ExitCode;
+
+use clap::{Parser, Subcommand};
+use dfs_demo::{demo, prerequisites, run};
+
+#[derive(Parser)]
+#[command(name = "cargo xtask", about = "Build, demonstrate, test and benchmark dfs")]
+struct Args {
+    #[command(subcommand)]
+    task: Task,
+}
+
+#[derive(Subcommand)]
+enum Task {
+    Demo(demo::Options),
+    /// Check formatting and lints, and run the unit, property, cluster and mount tests
+    Test(test::Options),
+    /// Run only the checks of formatting, lints, links and licences
+    Lint(lint::Options),
+    /// Run only the tests of the mount's promises, on two mounts of a local cluster
+    MountTests(mount_tests::Options),
+    /// Run git, sqlite, rsync, fio, pjdfstest, fsx and other programs on a mount
+    Programs(programs::Options),
+    /// Run Hadoop, Spark, S3 clients, databases and other programs on the gateways and a mount
+    Compat(compat::Options),
+    /// Inject crashes, partitions, full disks and corruption into a local cluster, and check its guarantees
+    Torture(torture::Options),
+    /// Run mixed work under random faults for a given time, and check the data and that resource use levels off
+    Soak(soak::Options),
+    /// Upgrade a cluster from the previous release under load, roll it back, upgrade it again and finalize
+    Upgrade(upgrade::Options),
+    /// Save a data directory in the current format, as a fixture that later versions must be able to open
+    Fixture(fixture::Options),
+    /// List the public Rust items of a release, which later versions must keep
+    ReleasedItems(released::Options),
+    /// Apply clippy's suggested fixes and format the code
+    Fix,
+    /// Benchmark the mount and the command line against the local disk
+    #[command(disable_help_flag = true)]
+    Bench {
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        arguments: Vec<OsString>,
+    },
+    /// Build a Debian package and a tarball in target/package
+    Package(package::Options),
+    /// Build the package, tarball, image, chart and wheel in target/dist, with checksums and a list of dependencies
+    Release(release::Options),
+    /// Cross-build the arm64 package, and run the demo and open the fixtures with it under qemu
+    Arm64(arm64::Options),
+    /// Check the GitHub workflows with actionlint
+    Workflows,
+    /// Run the commands of the README and of docs/install.md in a sandbox, and check the links between documents
+    Manual(manual::Options),
+    /// Rewrite the manual's tables of flags, settings and metrics from the program
+    Tables(tables::Options),
+    /// Build the manual as a searchable site in target/book
+    Book,
+    /// Run the package's services under systemd in a container, and renew their certificates
+    Systemd(systemd::Options),
+    /// Build the container image in target/image, without a container engine
+    Image(image::Options),
+    /// Install the Helm chart in a one-node Kubernetes in its own namespaces, and use volumes under faults
+    Kubernetes(kubernetes::Options),
+    /// Fuzz the parsers with cargo-fuzz
+    Fuzz(fuzz::Options),
+}
+
+pub fn main() -> ExitCode {
+    let result = match Args::parse().task {
+        Task::Demo(options) => demo::run(&options),
+        Task::Test(options) => test::run(&options),
+        Task::Lint(options) => lint::run(&options),
+        Task::MountTests(options) => mount_tests::run(&options),
+        Task::Programs(options) => programs::run(&options),
+        Task::Compat(options) => compat::run(&options),
+        Task::Torture(options) => torture::run(&options),
+        Task::Soak(options) => soak::run(&options),
+        Task::Upgrade(options) => upgrade::run(&options),
+        Task::Fixture(options) => fixture::run(&options),
+        Task::ReleasedItems(options) => released::run(&options),
+        Task::Tables(options) => tables::run(&options),
+        Task::Book => manual::book::run(),
+        Task::Fix => lint::fix(),
+        Task::Bench { arguments } => {
+            prerequisites::install().and_then(|()| run::exec(run::Build::Optimised, "xtask-bench", arguments))
+        }
+        Task::Package(options) => package::run(&options),
+        Task::Release(options) => release::run(&options),
+        Task::Arm64(options) => arm64::run(&options),
+        Task::Workflows => release::check_workflows(),
+        Task::Manual(options) => manual::run(&options),
+        Task::Systemd(options) => systemd::run(&options),
+        Task::Image(options) => image::run(&options),
+        Task::Kubernetes(options) => kubernetes::run(&options),
+        Task::Fuzz(options) => fuzz::run(&options),
+    };
+    run::exit_code(result)
+}

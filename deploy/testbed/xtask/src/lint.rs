@@ -1,0 +1,65 @@
+//! `cargo xtask lint`: the checks that run none of the project's code.
+
+use std::process::Command;
+
+use anyhow::Result;
+use clap::ValueEnum;
+
+use crate::run::{cargo, must, workspace};
+use crate::{compat, manual, prerequisites, tools};
+
+/// `--all-targets` leaves out the mount tests, which run only when asked for by name.
+const ALL_TARGETS: [&[&str]; 2] = [&["--all-targets"], &["--test", "mount"]];
+
+#[derive(clap::Args)]
+pub struct Options {
+    /// Run only these checks
+    #[arg(value_name = "CHECK")]
+    lints: Vec<Lint>,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+enum Lint {
+    /// The format of the Rust sources
+    Rustfmt,
+    /// The links between documents
+    Links,
+    /// Ruff and mypy
+    Python,
+    /// Clippy, with warnings denied
+    Clippy,
+    /// The dependencies' licences and sources
+    Licences,
+}
+
+pub fn run(options: &Options) -> Result<()> {
+    let lints = if options.lints.is_empty() { Lint::value_variants() } else { &options.lints };
+    lints.iter().try_for_each(|lint| match lint {
+        Lint::Rustfmt => rustfmt(),
+        Lint::Links => manual::check_links(),
+        Lint::Python => compat::lint(),
+        Lint::Clippy => clippy(&["--", "--deny", "warnings"]),
+        Lint::Licences => licences(),
+    })
+}
+
+/// `cargo xtask fix`
+pub fn fix() -> Result<()> {
+    clippy(&["--fix", "--allow-dirty", "--allow-staged"])?;
+    must(&mut cargo(["fmt", "--all"]))
+}
+
+fn rustfmt() -> Result<()> {
+    must(&mut cargo(["fmt", "--all", "--check"]))?;
+    must(&mut cargo(["fmt", "--check", "--manifest-path", "deploy/testbed/fuzz/Cargo.toml"]))
+}
+
+fn clippy(arguments: &[&str]) -> Result<()> {
+    prerequisites::install()?;
+    ALL_TARGETS.iter().try_for_each(|targets| must(cargo(["clippy", "--workspace"]).args(*targets).args(arguments)))
+}
+
+fn licences() -> Result<()> {
+    let mut deny = Command::new(tools::CARGO_DENY.program()?);
+    must(deny.args(["--workspace", "--locked", "check", "licenses", "bans", "sources"]).current_dir(workspace()))
+}

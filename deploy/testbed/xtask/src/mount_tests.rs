@@ -1,0 +1,60 @@
+//! `cargo xtask mount-tests`: checks the promises of `fuse/SEMANTICS.md` on two mounts of a local cluster.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+use dfs_cluster::{Cluster, DIRSYNC, Layout};
+
+use crate::run::{Build, must};
+use crate::test::{self, Executable};
+
+#[derive(clap::Args)]
+pub struct Options {
+    /// Run only the tests whose names contain this
+    #[arg(value_name = "NAME")]
+    filter: Option<String>,
+    /// Mount the first of the two mounts with `dirsync`
+    #[arg(long)]
+    dirsync: bool,
+    /// Use this dfs binary instead of building one
+    #[arg(long, value_name = "FILE")]
+    program: Option<PathBuf>,
+    /// Use this executable of the tests instead of building one
+    #[arg(long, value_name = "FILE")]
+    tests: Option<PathBuf>,
+}
+
+pub fn run(options: &Options) -> Result<()> {
+    test::install_for_clusters()?;
+    let program = Build::Quick.program(options.program.as_deref())?;
+    let tests = match &options.tests {
+        Some(path) => Executable::at(path, test::MOUNT)?,
+        None => Executable::build(Build::Quick, test::MOUNT)?,
+    };
+    let selected = tests.select(options.filter.as_deref().unwrap_or_default())?;
+    let dir = std::env::temp_dir().join(format!("dfs-mount-tests-{}", std::process::id()));
+    fs::create_dir_all(&dir)?;
+    with_mounts(&program, &dir, options.dirsync, |first, second| {
+        let mut command = tests.command();
+        command.arg("--exact").args(&selected).env("DFS_TEST_MOUNT", first).env("DFS_TEST_MOUNT2", second);
+        anyhow::ensure!(command.status()?.success(), "a mount test failed");
+        Ok(())
+    })
+    .with_context(|| format!("the cluster's logs are in {}", dir.display()))?;
+    Ok(fs::remove_dir_all(&dir)?)
+}
+
+fn with_mounts(program: &Path, dir: &Path, dirsync: bool, work: impl FnOnce(&Path, &Path) -> Result<()>) -> Result<()> {
+    let mounts = vec![dir.join("mount1"), dir.join("mount2")];
+    let layout = Layout { mounts, mount_options: Vec::new(), ..Layout::default() };
+    let cluster = Cluster::up(program, &dir.join("data"), layout).context("start the cluster")?;
+    if !dirsync {
+        return work(cluster.mount(0), cluster.mount(1));
+    }
+    let synced = dir.join(DIRSYNC);
+    fs::create_dir(&synced)?;
+    must(cluster.dfs(["mount", "-o", DIRSYNC]).arg(&synced))?;
+    let tested = work(&synced, cluster.mount(1));
+    tested.and(must(cluster.dfs(["umount"]).arg(&synced)))
+}

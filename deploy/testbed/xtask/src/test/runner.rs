@@ -1,0 +1,206 @@
+//! Runs checks side by side, each as a process with its own log, and skips those that have passed with the same inputs.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail, ensure};
+
+use super::records::Records;
+use super::report::{Outcome, Verdict};
+use crate::programs::run::wait;
+
+/// Names the file to which a test adds a line if it cannot run on this machine. See `skip_test` in dfs-rpc.
+const SKIPPED_TESTS_VARIABLE: &str = "DFS_TEST_SKIPPED";
+
+/// How much of a failed check's log is printed.
+const LOG_LINES: usize = 120;
+
+pub struct Check {
+    pub suite: &'static str,
+    /// Unique in the suite.
+    pub name: String,
+    pub command: Command,
+    /// The files that decide its result.
+    pub inputs: Vec<PathBuf>,
+}
+
+pub struct Runner {
+    pub records: Records,
+    trusts_records: bool,
+    logs: PathBuf,
+    /// For one check.
+    deadline: Duration,
+    outcomes: Mutex<Vec<Outcome>>,
+}
+
+impl Runner {
+    pub fn new(records: Records, trusts_records: bool, logs: &Path, deadline: Duration) -> Result<Runner> {
+        fs::create_dir_all(logs).with_context(|| logs.display().to_string())?;
+        Ok(Runner { records, trusts_records, logs: logs.to_owned(), deadline, outcomes: Mutex::default() })
+    }
+
+    /// Runs work that checks depend on, such as a build. Returns `None` if it fails.
+    pub fn prepare<T>(&self, name: &str, work: impl FnOnce() -> Result<T>) -> Option<T> {
+        let start = Instant::now();
+        let result = work();
+        let verdict = result.as_ref().map_or_else(|error| Verdict::Failed(format!("{error:#}")), |_| Verdict::Passed);
+        self.report(Outcome { suite: "prepare", name: name.to_owned(), time: start.elapsed(), verdict });
+        result.ok()
+    }
+
+    /// Runs all checks, also after a failure.
+    ///
+    /// A quarter of the threads take checks from the front, and the others from the back. If the checks that compute
+    /// come first, they thus run beside those that mostly wait.
+    pub fn run(&self, checks: Vec<Check>, at_once: usize) {
+        let queue = Mutex::new(checks.into_iter());
+        let next = |thread| {
+            let mut queue = queue.lock().expect("taking a check does not panic");
+            if thread % 4 == 0 { queue.next() } else { queue.next_back() }
+        };
+        std::thread::scope(|scope| {
+            for thread in 0..at_once {
+                scope.spawn(move || {
+                    while let Some(mut check) = next(thread) {
+                        let start = Instant::now();
+                        let verdict = self.judge(&mut check);
+                        let verdict = verdict.unwrap_or_else(|error| Verdict::Failed(format!("{error:#}")));
+                        self.report(Outcome { suite: check.suite, name: check.name, time: start.elapsed(), verdict });
+                    }
+                });
+            }
+        });
+    }
+
+    pub fn outcomes(self) -> Vec<Outcome> {
+        self.outcomes.into_inner().expect("reporting does not panic")
+    }
+
+    fn report(&self, outcome: Outcome) {
+        if outcome.verdict != Verdict::Unchanged {
+            eprintln!("{outcome}");
+        }
+        self.outcomes.lock().expect("reporting does not panic").push(outcome);
+    }
+
+    fn judge(&self, check: &mut Check) -> Result<Verdict> {
+        let id = format!("{}-{}", check.suite, check.name).replace("::", ".").replace([' ', '/'], "-");
+        let [log, skipped] = ["log", "skipped"].map(|extension| self.logs.join(format!("{id}.{extension}")));
+        check.command.env(SKIPPED_TESTS_VARIABLE, &skipped);
+        let key = self.records.key(&check.command, &check.inputs)?;
+        if self.trusts_records && self.records.has_passed(&id, key) {
+            return Ok(Verdict::Unchanged);
+        }
+        self.records.remove(&id)?;
+        fs::write(&skipped, "")?;
+        let ended = self.execute(&mut check.command, &log);
+        let reasons = fs::read_to_string(&skipped)?;
+        fs::remove_file(&skipped)?;
+        if let Err(error) = ended {
+            eprintln!("{}", tail(&String::from_utf8_lossy(&fs::read(&log)?), LOG_LINES));
+            bail!("{error:#}; see {}", log.display());
+        }
+        // An input that changed during the check may have been read in either state.
+        if reasons.is_empty() && self.records.key(&check.command, &check.inputs)? == key {
+            self.records.add(&id, key)?;
+        }
+        Ok(if reasons.is_empty() { Verdict::Passed } else { Verdict::Incomplete(reasons) })
+    }
+
+    fn execute(&self, command: &mut Command, log: &Path) -> Result<()> {
+        let log = File::create(log)?;
+        let mut child = command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()?;
+        let Some(status) = wait(&mut child, Instant::now() + self.deadline)? else {
+            child.kill()?;
+            child.wait()?;
+            bail!("killed after {} s", self.deadline.as_secs());
+        };
+        ensure!(status.success(), "{status}");
+        Ok(())
+    }
+}
+
+fn tail(text: &str, count: usize) -> String {
+    let lines: Vec<_> = text.lines().collect();
+    lines[lines.len().saturating_sub(count)..].join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    struct Bed(tempfile::TempDir);
+
+    impl Bed {
+        fn new() -> Bed {
+            let bed = Bed(tempfile::tempdir().unwrap());
+            ["a", "b"].into_iter().for_each(|name| bed.write(name, "true"));
+            bed
+        }
+
+        fn write(&self, name: &str, script: &str) {
+            // A rename makes the change visible even within one tick of the file system's clock.
+            fs::write(self.0.path().join("new"), script).unwrap();
+            fs::rename(self.0.path().join("new"), self.0.path().join(name)).unwrap();
+        }
+
+        /// Runs the scripts `a` and `b` as checks, and returns the first words of their verdicts.
+        fn run_within(&self, trusts_records: bool, deadline: Duration) -> Vec<&'static str> {
+            let dir = self.0.path();
+            let check = |name: &str| {
+                let mut command = Command::new("sh");
+                command.arg(name).current_dir(dir);
+                Check { suite: "suite", name: name.to_owned(), command, inputs: vec![dir.join(name)] }
+            };
+            let records = Records::open(&dir.join("records"), String::new()).unwrap();
+            let runner = Runner::new(records, trusts_records, &dir.join("logs"), deadline).unwrap();
+            runner.run(vec![check("a"), check("b")], 1);
+            runner.outcomes().iter().map(|outcome| outcome.verdict.word()).collect()
+        }
+
+        fn run(&self, trusts_records: bool) -> Vec<&'static str> {
+            self.run_within(trusts_records, Duration::from_secs(600))
+        }
+    }
+
+    #[test]
+    fn a_run_continues_after_a_failure_and_the_next_repeats_only_what_failed_or_changed() {
+        let bed = Bed::new();
+        bed.write("a", "test -e repaired");
+        assert_eq!(bed.run(true), ["FAILED", "ok"]);
+        bed.write("repaired", "");
+        assert_eq!(bed.run(true), ["ok", "unchanged"]);
+        bed.write("b", "true # edited");
+        assert_eq!(bed.run(true), ["unchanged", "ok"]);
+    }
+
+    #[test]
+    fn a_run_that_trusts_no_record_repeats_everything_and_its_failure_ends_the_record() {
+        let bed = Bed::new();
+        bed.write("a", "test ! -e broken");
+        assert_eq!(bed.run(true), ["ok", "ok"]);
+        bed.write("broken", "");
+        assert_eq!(bed.run(false), ["FAILED", "ok"]);
+        assert_eq!(bed.run(true), ["FAILED", "unchanged"]);
+    }
+
+    #[test]
+    fn a_check_is_not_recorded_if_it_skipped_a_test_or_its_input_changed_meanwhile() {
+        let (bed, edits_itself) = (Bed::new(), "echo true >other; mv other b");
+        bed.write("a", "echo 'no IPv6' >>\"$DFS_TEST_SKIPPED\"");
+        for _ in 0..2 {
+            bed.write("b", edits_itself);
+            assert_eq!(bed.run(true), ["skipped", "ok"]);
+        }
+    }
+
+    #[test]
+    fn a_check_that_hangs_is_killed() {
+        let bed = Bed::new();
+        ["a", "b"].into_iter().for_each(|name| bed.write(name, "exec sleep 1000"));
+        assert_eq!(bed.run_within(true, Duration::from_millis(50)), ["FAILED", "FAILED"]);
+    }
+}

@@ -1,0 +1,237 @@
+//! The checks of `cargo xtask test`: the command and the inputs of each.
+
+use std::collections::HashMap;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+
+use super::checkout::Checkout;
+use super::executables::{CLUSTER, Executable, MOUNT, SIMULATION};
+use super::long::LONG_TESTS;
+use super::runner::Check;
+use crate::run::{Build, cargo, workspace};
+use crate::{compat, fuzz, manual, tools, torture};
+
+/// The programs that run on a mount without `--long`.
+const SHORT_PROGRAMS: [&str; 6] = ["tar", "rsync", "sqlite-wal", "pjdfstest", "junction", "fsck"];
+
+const MODEL_TEST: &str = "model::runner::the_cluster_agrees_with_the_model";
+
+/// How many seeds of the model test a long run adds to the fixed ones.
+const FRESH_SEEDS: u64 = 5;
+
+/// The endings of the files that the compiler and its linters read.
+const RUST: [&str; 3] = [".rs", ".toml", "Cargo.lock"];
+
+const FIXTURES: &str = "deploy/testbed/fixtures";
+
+/// What the packages contain besides the program.
+const PACKAGED: [&str; 8] = [
+    "deploy/config",
+    "deploy/docker",
+    "deploy/helm",
+    "deploy/monitoring",
+    "deploy/shares",
+    "deploy/sysctl",
+    "deploy/systemd",
+    "LICENSE",
+];
+
+/// The scripts that xtask's own tasks run.
+const TASK_SCRIPTS: &str = "deploy/testbed/xtask/src";
+
+pub struct Suites {
+    pub checkout: Checkout,
+    pub build: Build,
+    /// Whether to include the slow checks.
+    pub long: bool,
+    /// This program, which runs most checks as its own tasks.
+    pub xtask: PathBuf,
+    pub program: PathBuf,
+}
+
+impl Suites {
+    pub fn lints(&self) -> Vec<Check> {
+        vec![
+            self.lint("rustfmt", self.checkout.ending_in(&RUST)),
+            self.lint("clippy", self.checkout.ending_in(&RUST)),
+            self.lint("licences", self.checkout.ending_in(&[".toml", "Cargo.lock"])),
+            self.lint("python", self.checkout.ending_in(&[".py", ".pyi", ".toml", ".txt", "/systemctl"])),
+            // A link can lead to any file.
+            self.lint("links", self.checkout.files(|_| true)),
+        ]
+    }
+
+    pub fn simulation(&self, tests: &Executable) -> Result<Vec<Check>> {
+        let mut names = self.wanted(tests.tests()?);
+        // The longest starts first.
+        names.sort_by_key(|name| name != MODEL_TEST);
+        Ok(names.iter().map(|name| one_test("simulation", tests, name)).collect())
+    }
+
+    /// A check for each executable that needs no cluster, and one for the examples in the API documentation.
+    pub fn unit_tests(&self, executables: &[Executable]) -> Vec<Check> {
+        let is_unit = |tests: &&Executable| ![CLUSTER, MOUNT, SIMULATION].iter().any(|target| tests.is(*target));
+        let mut checks: Vec<_> = executables.iter().filter(is_unit).map(|tests| self.executable(tests)).collect();
+        let mut command = self.build.cargo("test");
+        command.args(["--workspace", "--doc"]);
+        let inputs =
+            self.checkout.files(|name| is_product(name) && name.ends_with(".rs") || name.starts_with("Cargo."));
+        checks.push(Check { suite: "unit", name: "documentation".to_owned(), command, inputs });
+        checks
+    }
+
+    fn executable(&self, tests: &Executable) -> Check {
+        let mut command = tests.command();
+        // Without arguments, a micro-benchmark runs once.
+        if !self.long && !tests.is_benchmark {
+            command.arg("--exact").args(LONG_TESTS.iter().flat_map(|test| ["--skip", test]));
+        }
+        let mut inputs = self.checkout.data(&[&tests.package, FIXTURES]);
+        inputs.push(tests.path.clone());
+        // These check the layers and the reserved names by reading the sources.
+        if ["xtask", "dfs_client"].contains(&&*tests.name) {
+            let is_source = |name: &str| name.ends_with(".rs") || name.ends_with(".py");
+            let is_read = |name: &str| is_product(name) || name.starts_with("deploy/testbed/fuzz/");
+            inputs.extend(self.checkout.files(|name| is_source(name) && is_read(name)));
+        }
+        Check { suite: "unit", name: format!("{} in {}", tests.name, tests.package), command, inputs }
+    }
+
+    pub fn wanted(&self, mut tests: Vec<String>) -> Vec<String> {
+        tests.retain(|test| self.long || !LONG_TESTS.contains(&&**test));
+        tests
+    }
+
+    pub fn cluster_tests(&self, cluster: &Executable, names: &[String]) -> Result<Vec<Check>> {
+        let path = std::env::var_os("PATH").unwrap_or_default();
+        let path = std::env::join_paths([tools::prometheus()?].into_iter().chain(std::env::split_paths(&path)))?;
+        let dir = format!("{}/tests/{}", cluster.package, cluster.name);
+        let shared = [self.checkout.data(&[&dir, FIXTURES]), self.checkout.data(&PACKAGED)].concat();
+        let mut pages = HashMap::new();
+        let check = |name: &String| {
+            let module = name.split("::").next().unwrap_or(name);
+            let pages = pages.entry(module.to_owned()).or_insert_with(|| self.checkout.pages_of_module(&dir, module));
+            let mut check = one_test("cluster", cluster, name);
+            check.command.env("DFS_TEST_PROGRAM", &self.program).env("PATH", &path);
+            check.inputs.extend(shared.iter().chain(&*pages).chain([&self.program]).cloned());
+            check
+        };
+        Ok(names.iter().map(check).collect())
+    }
+
+    /// The checks of every run that start their own clusters, except for the cluster tests. The longest come first.
+    pub fn tasks(&self, mount: &Executable) -> Vec<Check> {
+        let only: Vec<_> = SHORT_PROGRAMS.iter().flat_map(|name| ["--only", name]).collect();
+        let mut checks = vec![self.programs("short", &only)];
+        checks.extend(compat::SHORT.map(|name| self.gateway(name)));
+        for (name, flags) in [("default", &[][..]), ("dirsync", &["--dirsync"])] {
+            let mut check =
+                self.on_program("mount", name, &[&["mount-tests"], flags].concat(), vec![mount.path.clone()]);
+            check.command.arg("--tests").arg(&mount.path);
+            checks.push(check);
+        }
+        checks.extend(torture::cells_for_test(false).map(|(cell, rounds)| self.cell(cell, rounds)));
+        checks.push(self.on_program("manual", "commands", &["manual"], self.manual_inputs()));
+        let has_table =
+            |page: &PathBuf| std::fs::read_to_string(page).is_ok_and(|text| text.contains("<!-- cargo xtask"));
+        let pages = self.checkout.ending_in(&[".md"]).into_iter().filter(has_table).collect();
+        checks.push(self.on_program("manual", "tables", &["tables", "--check"], pages));
+        checks
+    }
+
+    /// The checks of a long run that two at a time can run.
+    pub fn long_tasks(&self, simulation: &Executable, first_seed: u64) -> Result<Vec<Check>> {
+        let mut checks = vec![self.programs("all", &[])];
+        checks.extend(compat::long_suites().map(|name| self.gateway(name)));
+        checks.extend(torture::cells_for_test(true).map(|(cell, rounds)| self.cell(cell, rounds)));
+        ensure!(simulation.tests()?.iter().any(|test| test == MODEL_TEST), "the test {MODEL_TEST} does not exist");
+        for number in 0..FRESH_SEEDS {
+            let mut check = one_test("simulation", simulation, MODEL_TEST);
+            check.command.env("DFS_SIM_SEED", (first_seed + number).to_string()).env_remove("DFS_SIM_SEEDS");
+            checks.push(Check { name: format!("fresh seed {}", number + 1), ..check });
+        }
+        Ok(checks)
+    }
+
+    /// The checks of a long run that need the machine to themselves.
+    pub fn solitary_tasks(&self) -> Vec<Check> {
+        let sources = || self.checkout.ending_in(&RUST);
+        let scripts = |dir| [self.checkout.scripts(&[dir]), self.checkout.data(&PACKAGED)].concat();
+        let fuzz = |target| self.task("fuzz", target, &["fuzz", target, "--seconds=20"], sources());
+        let mut checks = Vec::from(fuzz::TARGETS.map(fuzz));
+        let built = [self.manual_inputs(), vec![self.program.clone()]].concat();
+        checks.extend([
+            self.programs("under hand-overs", &["--restart=hand-over"]),
+            self.programs("under kills", &["--restart=kill"]),
+            self.programs(
+                "in a second group",
+                &["--second-group", "--only=pjdfstest", "--only=junction", "--only=fsck"],
+            ),
+            self.task("manual", "builds", &["manual", "--optimised"], built),
+            self.on_program("deployment", "systemd", &["systemd"], scripts(TASK_SCRIPTS)),
+            self.on_program("deployment", "kubernetes", &["kubernetes"], scripts("deploy/testbed/kubernetes")),
+            self.task("lint", "workflows", &["workflows"], self.checkout.data(&[".github"])),
+        ]);
+        let demo = cargo(["xtask", "demo", "--once"]);
+        checks.push(Check { suite: "manual", name: "demo".to_owned(), command: demo, inputs: sources() });
+        checks
+    }
+
+    fn manual_inputs(&self) -> Vec<PathBuf> {
+        [self.checkout.files(|name| manual::PAGES.contains(&name)), self.checkout.data(&PACKAGED)].concat()
+    }
+
+    fn lint(&self, name: &str, inputs: Vec<PathBuf>) -> Check {
+        self.task("lint", name, &["lint", name], inputs)
+    }
+
+    fn programs(&self, name: &str, flags: &[&str]) -> Check {
+        self.on_program("programs", name, &[&["programs"], flags].concat(), self.checkout.data(&[TASK_SCRIPTS]))
+    }
+
+    fn gateway(&self, name: &str) -> Check {
+        let mut inputs = self.checkout.scripts(&[compat::directory(name)]);
+        if name.starts_with("python") {
+            // The program stands for the crates that it shares with the extension.
+            inputs.extend(self.checkout.files(|name| name.starts_with("client/python/src/") || name == "Cargo.lock"));
+        }
+        self.on_program("gateways", name, &["compat", "--only", name], inputs)
+    }
+
+    fn cell(&self, cell: &str, rounds: u64) -> Check {
+        let (name, rounds) = (format!("{cell} x{rounds}"), format!("--rounds={rounds}"));
+        self.on_program(
+            "faults",
+            &name,
+            &["torture", "--seed=1", "--cell", cell, &rounds],
+            self.checkout.data(&[FIXTURES]),
+        )
+    }
+
+    fn on_program(&self, suite: &'static str, name: &str, arguments: &[&str], inputs: Vec<PathBuf>) -> Check {
+        let mut check = self.task(suite, name, arguments, inputs);
+        check.command.arg("--program").arg(&self.program);
+        check.inputs.push(self.program.clone());
+        check
+    }
+
+    fn task(&self, suite: &'static str, name: &str, arguments: &[&str], mut inputs: Vec<PathBuf>) -> Check {
+        let mut command = Command::new(&self.xtask);
+        // The program must run with the stack size that users get.
+        command.args(arguments).current_dir(workspace()).env_remove("RUST_MIN_STACK");
+        inputs.push(self.xtask.clone());
+        Check { suite, name: name.to_owned(), command, inputs }
+    }
+}
+
+fn one_test(suite: &'static str, tests: &Executable, name: &str) -> Check {
+    let mut command = tests.command();
+    command.args(["--exact", name, "--nocapture"]);
+    Check { suite, name: name.to_owned(), command, inputs: vec![tests.path.clone()] }
+}
+
+fn is_product(name: &str) -> bool {
+    ["client", "datanode", "fuse", "namenode", "proto"].iter().any(|top| Path::new(name).starts_with(top))
+}
