@@ -2,7 +2,7 @@
 //! without any compiler error.
 //!
 //! `golden/messages.txt` holds one sample of every variant. After adding a variant, regenerate it with
-//! `DFS_UPDATE_GOLDEN=1 cargo test --release --workspace --test golden`. The diff may only add lines. A changed line
+//! `DFS_UPDATE_GOLDEN=1 cargo test --workspace --test golden`. The diff may only add lines. A changed line
 //! means that the encoding changed, unless a field or variant was only renamed.
 
 #[path = "golden/sample.rs"]

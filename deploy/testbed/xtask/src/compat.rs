@@ -76,8 +76,8 @@ const SUITES: [(&str, Suite, &str, &str); 27] = [
     ("s3-defaults", s3::defaults, S3, "7 passed, 0 skipped"),
 ];
 
-/// The suites of `cargo xtask test` without `--long`.
-pub const SHORT: [&str; 7] = ["hdfs-contract", "hdfs-gateways", "hdfs-clients", "kerberos", "csi", "python", "s3"];
+/// The suites of `cargo xtask test` without `--long`, the longest first.
+pub const SHORT: [&str; 7] = ["s3", "python", "hdfs-gateways", "csi", "hdfs-contract", "kerberos", "hdfs-clients"];
 
 /// The suites that start the servers of HDFS, YARN, HBase, SMB or NFS, some of which listen on all interfaces.
 /// They get their own cluster, in a network namespace.

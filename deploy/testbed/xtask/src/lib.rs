@@ -81,7 +81,7 @@ enum Task {
     Arm64(arm64::Options),
     /// Check the GitHub workflows with actionlint
     Workflows,
-    /// Run the commands of the README and of docs/install.md in a sandbox, and check the links between documents
+    /// Run the commands of the README and of docs/install.md in a sandbox
     Manual(manual::Options),
     /// Rewrite the manual's tables of flags, settings and metrics from the program
     Tables(tables::Options),

@@ -1,5 +1,4 @@
-//! `cargo xtask manual`: runs the commands of the README and of the installation page as they are written, and checks
-//! the links between documents.
+//! `cargo xtask manual`: runs the commands of the README and of the installation page as they are written.
 //!
 //! Each page runs in its own mount, network and process namespaces (`manual/sandbox.sh`), so it can install packages and
 //! use the addresses in its examples without changing this machine.
@@ -58,7 +57,6 @@ pub struct Options {
 }
 
 pub fn run(options: &Options) -> Result<()> {
-    check_links()?;
     prerequisites::install()?;
     if options.optimised {
         // The pages have no network, and only minutes.

@@ -103,24 +103,24 @@ fn run_selected(runner: &Runner, suites: &Suites, options: &Options, name: &str)
 fn run_all(runner: &Runner, suites: &Suites, options: &Options) -> Option<()> {
     runner.prepare("Debian packages", || install(options))?;
     runner.run(suites.lints(), cores());
-    let executables = runner.prepare("the tests", || {
+    let (executables, checks) = runner.prepare("the tests", || {
         let executables = build_targets(suites.build, &["--bin=dfs", "--tests", "--benches", "--examples"])?;
         check_long_tests(&executables)?;
-        Ok(executables)
+        let mut checks = suites.simulation(&find(&executables, SIMULATION)?)?;
+        checks.extend(suites.unit_tests(&executables));
+        Ok((executables, checks))
     })?;
-    runner.run(suites.unit_tests(&executables), cores());
-    let checks = runner.prepare("the other checks", || {
-        let simulation = suites.simulation(&find(&executables, SIMULATION)?)?;
-        if options.quick {
-            return Ok(simulation);
-        }
+    runner.run(checks, cores() + 1);
+    if options.quick {
+        return Some(());
+    }
+    let checks = runner.prepare("the checks with clusters", || {
         let (cluster, mount) = (find(&executables, CLUSTER)?, Executable::build(suites.build, MOUNT)?);
         let mut checks = suites.tasks(&mount);
-        checks.extend(simulation);
         checks.extend(suites.cluster_tests(&cluster, &suites.wanted(cluster.tests()?))?);
         Ok(checks)
     })?;
-    runner.run(checks, if options.quick { cores() } else { clusters_at_once(options) });
+    runner.run(checks, clusters_at_once(options));
     if options.long {
         let checks = runner.prepare("fresh seeds", || {
             let simulation = find(&executables, SIMULATION)?;

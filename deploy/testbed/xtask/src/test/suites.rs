@@ -74,6 +74,8 @@ impl Suites {
     pub fn unit_tests(&self, executables: &[Executable]) -> Vec<Check> {
         let is_unit = |tests: &&Executable| ![CLUSTER, MOUNT, SIMULATION].iter().any(|target| tests.is(*target));
         let mut checks: Vec<_> = executables.iter().filter(is_unit).map(|tests| self.executable(tests)).collect();
+        // The integration tests wait longest, and the runner starts such checks from the back.
+        checks.sort_by_key(|check| !check.name.starts_with("dfs"));
         let mut command = self.build.cargo("test");
         command.args(["--workspace", "--doc"]);
         let inputs =
@@ -96,7 +98,8 @@ impl Suites {
             let is_read = |name: &str| is_product(name) || name.starts_with("deploy/testbed/fuzz/");
             inputs.extend(self.checkout.files(|name| is_source(name) && is_read(name)));
         }
-        Check { suite: "unit", name: format!("{} in {}", tests.name, tests.package), command, inputs }
+        let kind = if tests.is_benchmark { "benchmark " } else { "" };
+        Check { suite: "unit", name: format!("{kind}{} in {}", tests.name, tests.package), command, inputs }
     }
 
     pub fn wanted(&self, mut tests: Vec<String>) -> Vec<String> {
@@ -123,15 +126,16 @@ impl Suites {
 
     /// The checks of every run that start their own clusters, except for the cluster tests. The longest come first.
     pub fn tasks(&self, mount: &Executable) -> Vec<Check> {
-        let only: Vec<_> = SHORT_PROGRAMS.iter().flat_map(|name| ["--only", name]).collect();
-        let mut checks = vec![self.programs("short", &only)];
-        checks.extend(compat::SHORT.map(|name| self.gateway(name)));
+        let mut checks = Vec::new();
         for (name, flags) in [("default", &[][..]), ("dirsync", &["--dirsync"])] {
             let mut check =
                 self.on_program("mount", name, &[&["mount-tests"], flags].concat(), vec![mount.path.clone()]);
             check.command.arg("--tests").arg(&mount.path);
             checks.push(check);
         }
+        checks.extend(compat::SHORT.map(|name| self.gateway(name)));
+        let only: Vec<_> = SHORT_PROGRAMS.iter().flat_map(|name| ["--only", name]).collect();
+        checks.push(self.programs("short", &only));
         checks.extend(torture::cells_for_test(false).map(|(cell, rounds)| self.cell(cell, rounds)));
         checks.push(self.on_program("manual", "commands", &["manual"], self.manual_inputs()));
         let has_table =
