@@ -151,7 +151,7 @@ pub fn rows(status: Option<&UpgradeStatus>) -> Vec<(&'static str, String)> {
     let mut rows = vec![("versions", versions(status))];
     if !status.finalized {
         let next = match status.pending_count() {
-            0 if status.leading => "run `dfs upgrade finalize` to turn on the new features".to_owned(),
+            0 if status.leading => "run `dfs upgrade finalize` once every metadata group is ready".to_owned(),
             0 => "the leader did not respond".to_owned(),
             count => format!("{} pending", plural(count, "process")),
         };
