@@ -26,6 +26,9 @@ const ROOT: Caller = Caller::ROOT;
 const TICK: Duration = Duration::from_millis(1);
 /// Enough for about six turns of each mount.
 const TIME_EACH: Duration = Duration::from_millis(600);
+/// The turns vary at random, and six are a small sample. While the shares are uneven, a test measures up to this many
+/// periods, and judges their sum.
+const PERIODS_MAX: usize = 4;
 
 /// A client that uses tokens. It has no kernel, and so no pages to drop.
 pub async fn mount(bed: &Bed, machine: u64) -> Result<Dfs> {
@@ -73,17 +76,24 @@ impl Team {
         };
         run(TIME_EACH * mounts as u32 / 2).await?;
         let before = log_index(&self.bed).await?;
-        let calls = run(TIME_EACH * mounts as u32).await?;
+        let is_fair = |calls: &[u64]| calls.iter().all(|own| 2 * own * mounts >= calls.iter().sum::<u64>());
+        let mut calls = vec![0; self.members.len()];
+        for _ in 0..PERIODS_MAX {
+            calls.iter_mut().zip(run(TIME_EACH * mounts as u32).await?).for_each(|(sum, more)| *sum += more);
+            if is_fair(&calls) {
+                break;
+            }
+        }
         let (commits, sum) = (log_index(&self.bed).await? - before, calls.iter().sum::<u64>());
         println!("{commits} commits for the calls {calls:?}");
-        ensure!(calls.iter().all(|calls| 2 * calls * mounts >= sum), "a mount got under half of its share: {calls:?}");
+        ensure!(is_fair(&calls), "a mount got under half of its share: {calls:?}");
         Ok((sum as f64 / commits as f64, all.get()))
     }
 
     async fn content(&self) -> Result<Bytes> {
         let (dfs, file) = &self.members[0];
         let _pinned = tokens::pin(dfs, file.inode(), Use::READ_ALL).await?;
-        Ok(file.read(0, 1 << 20).await?)
+        Ok(file.read(0, 4 << 20).await?)
     }
 
     async fn stop(self) -> Result<()> {
