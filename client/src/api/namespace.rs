@@ -201,7 +201,7 @@ impl Dfs {
                 (Some(mode), None) => match self.client.opened_privately(caller, &attr, mode, created)? {
                     Some(handle) => Some(File::new(handle)),
                     None => {
-                        // Whoever makes a file may open it then, whatever its mode says.
+                        // The creator of a file may open it, whatever its mode says.
                         let opener = if created && !self.client.key.lacks_root() { &Caller::ROOT } else { caller };
                         Some(File::new(self.client.open(opener, attr.inode, mode).await?))
                     }

@@ -196,7 +196,7 @@ impl Client {
     pub(crate) fn announce<'a>(self: &'a Arc<Self>, session: &'a Session) -> Boxed<'a, Result<()>> {
         Box::pin(async move {
             let _alone = self.holding.telling.lock().await;
-            // Before the handles that somebody may be making of them.
+            // Before the handles that another task may be making of them.
             let mut open = [self.ahead.inodes(), self.cached_opens.inodes()].concat();
             open.extend(self.files.open_inodes());
             {
