@@ -33,11 +33,12 @@ const NEEDED: [Package; 5] = [
 ];
 
 /// What `programs` runs on the mount. libacl1-dev is what pjdfstest is linked with.
-const FOR_PROGRAMS: [Package; 11] = [
+const FOR_PROGRAMS: [Package; 12] = [
     ("acl", &["/usr/bin/setfacl", "/bin/setfacl"]),
     ("attr", &["/usr/bin/setfattr", "/bin/setfattr"]),
     ("git", &["/usr/bin/git", "/usr/local/bin/git"]),
     ("python3", &[PYTHON]),
+    ("python3-lmdb", &["/usr/lib/python3/dist-packages/lmdb/__init__.py"]),
     ("sqlite3", &["/usr/bin/sqlite3"]),
     ("rsync", &["/usr/bin/rsync"]),
     ("time", &["/usr/bin/time"]),

@@ -104,7 +104,8 @@ pub fn lint() -> Result<()> {
     package::lint(&python)?;
     let mut ruff = Command::new(python);
     ruff.args(["-m", "ruff", "check", "--no-cache", "compat", "cluster/tests/cluster/procedures/bin/systemctl"]);
-    ruff.args(["cluster/tests/cluster/restarts.py", "xtask/src/programs/parallel.py"]);
+    ruff.args(["cluster/tests/cluster/restarts.py", "kernel", "xtask/src/programs/parallel.py"]);
+    ruff.arg("xtask/src/programs/lmdb_transfers.py");
     must(ruff.current_dir(workspace().join("deploy/testbed")))
 }
 

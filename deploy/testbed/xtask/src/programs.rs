@@ -4,6 +4,7 @@
 
 mod everyday;
 mod junction;
+mod lmdb;
 mod load;
 mod parallel;
 mod python;
@@ -67,7 +68,7 @@ struct Place<'a> {
 type Check = fn(&Place) -> Result<String>;
 
 /// In this order. The last one leaves a namenode dead.
-const CHECKS: [(&str, Check); 19] = [
+const CHECKS: [(&str, Check); 20] = [
     ("git", everyday::git),
     ("cargo", everyday::cargo_build),
     ("tar", everyday::tar),
@@ -77,6 +78,7 @@ const CHECKS: [(&str, Check); 19] = [
     ("mv", everyday::mv),
     ("sqlite-delete", sqlite::rollback_journal),
     ("sqlite-wal", sqlite::write_ahead_log),
+    ("lmdb", lmdb::transfers_under_flock),
     ("fio", load::fio),
     ("stress-ng", load::stress_ng),
     ("dbench", load::dbench),

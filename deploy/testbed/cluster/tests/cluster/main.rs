@@ -26,6 +26,7 @@ mod hashes_and_locks;
 mod hdfs_namespace;
 mod history;
 mod interrupted;
+mod kernel;
 mod keys;
 mod killed_mounts;
 mod large;

@@ -26,6 +26,9 @@ const RUST: [&str; 3] = [".rs", ".toml", "Cargo.lock"];
 
 const FIXTURES: &str = "deploy/testbed/fixtures";
 
+/// The scripts that the cluster tests of the module `kernel` run.
+const KERNEL_TEST: &str = "deploy/testbed/kernel";
+
 /// What the packages contain besides the program.
 const PACKAGED: [&str; 8] = [
     "deploy/config",
@@ -119,6 +122,9 @@ impl Suites {
             let mut check = one_test("cluster", cluster, name);
             check.command.env("DFS_TEST_PROGRAM", &self.program).env("PATH", &path);
             check.inputs.extend(shared.iter().chain(&*pages).chain([&self.program]).cloned());
+            if module == "kernel" {
+                check.inputs.extend(self.checkout.data(&[KERNEL_TEST]));
+            }
             check
         };
         Ok(names.iter().map(check).collect())

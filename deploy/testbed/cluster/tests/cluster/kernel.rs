@@ -1,0 +1,44 @@
+//! Three default mounts, tested through the kernel by the scripts in `deploy/testbed/kernel`.
+
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+use crate::bed::program;
+use crate::mounting::is_root;
+
+/// Seed 3 has tiny caches and leader kills, and seed 4 has paused mounts.
+const FIXED_SEEDS: &str = "--seed 3 4";
+
+/// Sets no deadline: the script has one for each call, and could not stop its cluster if it were killed.
+fn run(arguments: &str) {
+    if !is_root() {
+        return;
+    }
+    let package = std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
+    let mut python = Command::new("python3");
+    python.arg("-B").arg(PathBuf::from(package).join("../kernel/run.py")).arg("--program").arg(program());
+    let output = python.args(arguments.split(' ')).stdin(Stdio::null()).output().unwrap();
+    let (report, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    assert!(output.status.success(), "{}\n{report}{errors}", output.status);
+}
+
+#[test]
+fn no_directed_case_loses_a_write_or_shows_stale_data() {
+    run("--part faults");
+}
+
+#[test]
+fn random_calls_have_the_same_results_as_on_a_local_file_system() {
+    run(&format!("--part model {FIXED_SEEDS}"));
+}
+
+#[test]
+fn concurrent_calls_are_linearizable() {
+    run(&format!("--part races {FIXED_SEEDS}"));
+}
+
+#[test]
+fn fresh_seeds_pass_the_model_and_the_races() {
+    // Eight consecutive seeds have every combination of faults.
+    run("--part model --part races --fresh 8");
+}

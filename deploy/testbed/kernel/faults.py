@@ -1,0 +1,295 @@
+"""The part `faults`: short directed cases, each of an input that has lost a write or shown stale data."""
+
+import errno
+import functools
+import time
+
+import races
+from agent import FIRST, ROOT, SECOND, SHARED_GROUP
+from calls import PAGE
+from verdict import expect, expect_error, require
+
+CASES = {}
+SET_TIME_NS = 1_000_000_000_123_000_000
+# A kernel learns of another mount's growth within this time, even if no call asks for it.
+GROWTH_DELAY_S = 3
+
+
+def case(name, *variants):
+    """Registers a function as the case NAME, or as NAME-VARIANT for each variant, which it gets as an argument."""
+
+    def register(function):
+        if not variants:
+            CASES[name] = function
+        for variant in variants:
+            CASES[f"{name}-{variant}"] = functools.partial(function, variant=variant)
+        return function
+
+    return register
+
+
+def expect_everywhere(bed, path, content):
+    for mount in (1, 2, 0):
+        expect(f"the content on m{mount + 1}", bed.agent(mount, ROOT).read_file(path), content)
+
+
+def buffered_write(bed):
+    """Extends an existing file on m1 without syncing it, and returns the writer and its descriptor."""
+    bed.clients["command"].replace("f", b"first\n")
+    bed.clients["command"].chown("f", FIRST.uid, FIRST.gid)
+    writer = bed.agent(0)
+    fd = writer.open_file("f", "+")
+    writer.pwrite(fd, b"second\n", 6)
+    return writer, fd
+
+
+@case("growing-file", "fstat", "stat", "listing")
+def records_survive_watchers(bed, variant):
+    races.growing_file(bed, [variant] * 2, seconds=3)
+
+
+@case("removed-log", "unlink", "rename-over", "close-first", "other-mount", "command", "s3", "pwrite", "fallocate")
+def a_reader_gets_all_of_a_removed_file(bed, variant):
+    writer, reader = bed.agent(0), bed.agent(1)
+    reader.write_file("log", b"")
+    reading = reader.open_file("log", "r")
+    fd, content = writer.open_file("log", "+" if variant in ("pwrite", "fallocate") else "a"), b""
+    for number in range(100):
+        line = f"line {number}\n".encode()
+        if variant == "fallocate":
+            line = bytes(len(line))
+            writer.fallocate(fd, 0, len(content), len(line))
+        elif variant == "pwrite":
+            writer.pwrite(fd, line, len(content))
+        else:
+            writer.write(fd, line)
+        content += line
+    if variant == "close-first":
+        writer.close(fd)
+    if variant == "rename-over":
+        writer.write_file("new", b"new")
+        writer.rename("new", "log")
+    elif variant in ("command", "s3"):
+        bed.clients[variant].remove("log")
+    else:
+        (bed.agent(2) if variant == "other-mount" else writer).unlink("log")
+    if variant != "close-first":
+        writer.close(fd)
+    expect("the removed file on m2", reader.read_all(reading), content)
+    expect("its size", reader.stat(reading).size, len(content))
+
+
+@case("election", "read", "extend")
+def a_write_after_an_election_reaches_other_mounts(bed, variant):
+    first, second = bed.agent(0), bed.agent(1)
+    first.write_file("f", b"old", True)
+    reading = second.open_file("f", "r")
+    second.read_all(reading)
+    writing = first.open_file("f", "w")
+    first.pwrite(writing, b"one", 0)
+    first.fsync(writing)
+    expect("m1's own write", first.read_file("f"), b"one")
+    first.close(writing)
+    second.close(reading)
+    first.create_many("others", 1200)
+    first.open_file("f", "r")
+    bed.kill_leader()
+    fd = second.open_file("f", "+" if variant == "extend" else "r")
+    expect("m2 after the election", second.read_all(fd), b"one")
+    writing = first.open_file("f", "w")
+    first.pwrite(writing, b"two", 0)
+    first.fsync(writing)
+    first.close(writing)
+    if variant == "extend":
+        second.pwrite(fd, second.read_all(fd) + b" more", 0)
+        second.close(fd)
+        expect_everywhere(bed, "f", b"two more")
+    else:
+        expect("m2 after m1's write", second.read_all(fd), b"two")
+
+
+@case("mapping", "ftruncate", "truncate", "futimens", "two-mounts")
+def a_dirty_mapping_neither_stalls_nor_undoes_a_write(bed, variant):
+    if variant == "two-mounts":
+        races.mapped_pages(bed, [0, 2], [1], ["ftruncate"], seconds=3)
+    else:
+        races.mapped_pages(bed, [0], [1], [variant], seconds=5 if variant == "ftruncate" else 2)
+
+
+@case("later-append", "command", "webhdfs", "mount")
+def an_append_follows_a_buffered_write(bed, variant):
+    writer, fd = buffered_write(bed)
+    if variant == "mount":
+        other = bed.agent(1)
+        other.write(other.open_file("f", "a"), b"third\n")
+    else:
+        bed.clients[variant].append("f", b"third\n")
+    writer.close(fd)
+    expect_everywhere(bed, "f", b"first\nsecond\nthird\n")
+
+
+@case("later-truncate", "command", "webhdfs", "mount", "open")
+def a_truncation_follows_a_buffered_write(bed, variant):
+    writer, fd = buffered_write(bed)
+    if variant == "open":
+        bed.agent(1).open_file("f", "wt")
+    else:
+        (bed.agent(1) if variant == "mount" else bed.clients[variant]).truncate("f", 3)
+    writer.close(fd)
+    expect_everywhere(bed, "f", b"" if variant == "open" else b"fir")
+
+
+@case("later-replace", "command", "s3")
+def a_replacement_follows_a_buffered_write(bed, variant):
+    writer, fd = buffered_write(bed)
+    bed.clients[variant].replace("f", b"new")
+    expect("the replaced file", writer.read_all(fd), b"first\nsecond\n")
+    writer.close(fd)
+    expect_everywhere(bed, "f", b"new")
+
+
+@case("later-time", "path", "descriptor", "webhdfs")
+def a_time_that_is_set_follows_a_buffered_write(bed, variant):
+    writer, fd = buffered_write(bed)
+    other = bed.clients[variant] if variant == "webhdfs" else bed.agent(1)
+    other.set_mtime(other.open_file("f", "r") if variant == "descriptor" else "f", SET_TIME_NS)
+    writer.close(fd)
+    expect_everywhere(bed, "f", b"first\nsecond\n")
+    for mount in range(3):
+        expect(f"the mtime on m{mount + 1}", bed.agent(mount).stat("f").mtime_ns, SET_TIME_NS)
+
+
+@case("later-setuid", "mount", "command")
+def a_set_user_id_bit_follows_a_buffered_write(bed, variant):
+    writer, fd = buffered_write(bed)
+    (bed.agent(1) if variant == "mount" else bed.clients[variant]).chmod("f", 0o4755)
+    writer.close(fd)
+    expect_everywhere(bed, "f", b"first\nsecond\n")
+    for mount in range(3):
+        expect(f"the mode on m{mount + 1}", oct(bed.agent(mount).stat("f").mode & 0o7777), oct(0o4755))
+
+
+@case("growth", "open", "lock", "read", "fstat", "wait")
+def calls_that_trust_the_size_see_growth(bed, variant):
+    """Each call has its own file, so that none of them updates the size for another."""
+    writer, reader = bed.agent(0), bed.agent(1)
+    names, old, new = ["copy_file_range", "sendfile", "splice", "mapping"], b"a" * PAGE, b"b" * PAGE
+    descriptors = {}
+    for name in names:
+        writer.write_file(name, old, True)
+        descriptors[name] = reader.open_file(name, "r")
+        expect("the first page", reader.load(descriptors[name], 0, PAGE), old)
+    for name in names:
+        fd = writer.open_file(name, "a")
+        writer.lock(fd, "flock", "exclusive")
+        writer.write(fd, new)
+        writer.fsync(fd)
+        writer.lock(fd, "flock", "unlock")
+        writer.close(fd)
+    if variant == "wait":
+        time.sleep(GROWTH_DELAY_S)
+    for name, fd in descriptors.items():
+        if variant == "open":
+            reader.open_file(name, "r")
+        elif variant == "lock":
+            reader.lock(fd, "flock", "exclusive", 0, 0, True)
+        elif variant == "read":
+            reader.pread(fd, 1, PAGE)
+        elif variant == "fstat":
+            reader.stat(fd)
+        if name == "copy_file_range":
+            reader.copy_range(fd, reader.open_file("copy", "wc"), 0, 0, 1 << 20)
+            found = reader.read_file("copy")
+        elif name == "mapping":
+            found = reader.load(fd, 0, 2 * PAGE)
+        else:
+            found = reader.send_all(fd) if name == "sendfile" else reader.splice_all(fd)
+        expect(name, found, old + new)
+
+
+@case("mapped-growth", "flock", "posix", "ofd")
+def a_mapping_grows_under_a_lock(bed, variant):
+    agents = [bed.agent(0), bed.agent(1)]
+    agents[0].write_file("f", b"\1" * PAGE, True)
+    descriptors = [agent.open_file("f", "+") for agent in agents]
+    for page in range(1, 12):
+        agent, fd = agents[page % 2], descriptors[page % 2]
+        agent.lock(fd, variant, "exclusive", 0, 0, True)
+        expect(f"page {page - 1}", agent.load(fd, (page - 1) * PAGE, PAGE), bytes([page]) * PAGE)
+        agent.pwrite(fd, bytes([page + 1]) * PAGE, page * PAGE)
+        agent.lock(fd, variant, "unlock")
+
+
+def private_file_under_quota(bed, flag):
+    """Returns the owner's agent. The file is in a new directory, which is delegated to m1."""
+    bed.agent(0, ROOT).mkdir("scratch", 0o777)
+    bed.set_quota("scratch", flag)
+    owner = bed.agent(0)
+    owner.mkdir("scratch/d", 0o777)
+    owner.write_file("scratch/d/f", b"secret\n")
+    return owner
+
+
+@case("owner-quota-chown", "path", "descriptor")
+def a_new_owner_applies_at_once(bed, variant):
+    old, path = private_file_under_quota(bed, "--each-user"), "scratch/d/f"
+    root, new = bed.agent(0, ROOT), bed.agent(0, SECOND)
+    old.chmod(path, 0o600)
+    root.chown(root.open_file(path, "r") if variant == "descriptor" else path, SECOND.uid, -1)
+    expect("the owner on m1", root.stat(path).uid, SECOND.uid)
+    expect("the new owner's read", new.read_file(path), b"secret\n")
+    expect_error("the old owner's open", errno.EACCES, old.open_file, path, "a")
+    expect_error("the old owner's chmod", errno.EPERM, old.chmod, path, 0o666)
+    root.fsync(root.open_file(".", "r"))
+    expect("the owner on m2", bed.agent(1).stat(path).uid, SECOND.uid)
+
+
+@case("owner-quota-chgrp", "each-user", "each-group")
+def a_new_group_applies_at_once(bed, variant):
+    owner, path = private_file_under_quota(bed, f"--{variant}"), "scratch/d/f"
+    owner.chmod(path, 0o640)
+    owner.chown(path, -1, SHARED_GROUP)
+    expect("the group on m1", owner.stat(path).gid, SHARED_GROUP)
+    expect("a member's read", bed.agent(0, SECOND).read_file(path), b"secret\n")
+    expect("the group on m2", bed.agent(1).stat(path).gid, SHARED_GROUP)
+
+
+@case("unsynced", "stat", "listing", "command-stat", "command", "s3", "webhdfs")
+def a_client_without_the_file_open_sees_a_returned_write(bed, variant):
+    """The first look at each write is the one under test, because any look can make the writer store its data."""
+    (writer, fd), other, content = buffered_write(bed), bed.agent(1), b"first\nsecond\n"
+    for number in range(4):
+        if variant in ("stat", "listing"):
+            found = other.stat("f") if variant == "stat" else other.list_long(".")["f"]
+            expect("the size on m2", found.size, len(content))
+            expect("the mtime on m2 and on m1", found.mtime_ns, writer.stat(fd).mtime_ns)
+        elif variant == "command-stat":
+            expect("the mtime of `dfs stat`", bed.clients["command"].mtime_ns("f"), writer.stat(fd).mtime_ns)
+        elif number % 2:
+            expect("the size", bed.clients[variant].size("f"), len(content))
+        else:
+            expect("the content", bed.clients[variant].read("f"), content)
+        before = writer.stat(fd).mtime_ns
+        # Longer than a tick of the kernel's clock.
+        time.sleep(0.011)
+        writer.pwrite(fd, b"more\n", len(content))
+        content += b"more\n"
+        require(writer.stat(fd).mtime_ns > before, "a write did not advance the mtime")
+
+
+@case("open-descriptor", "command", "webhdfs")
+def an_open_descriptor_sees_another_client_at_once(bed, variant):
+    client, reader, content = bed.clients[variant], bed.agent(1), b"first\n"
+    bed.agent(0).write_file("f", content, True)
+    fd = reader.open_file("f", "r")
+    for number in range(4):
+        expect("the content", reader.read_all(fd), content)
+        client.append("f", b"second\n")
+        content += b"second\n"
+        expect("the content after an append", reader.read_all(fd), content)
+        content = content[:-3]
+        client.truncate("f", len(content))
+        expect("the mapping after a truncation", reader.load(fd, 0, PAGE), content.ljust(PAGE, b"\0"))
+        expect("the size after a truncation", reader.stat(fd).size, len(content))
+        client.chmod("f", 0o644 + number)
+        expect("the mode", oct(reader.stat(fd).mode & 0o777), oct(0o644 + number))

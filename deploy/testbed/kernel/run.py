@@ -1,0 +1,143 @@
+"""Tests three default mounts of a local cluster through the kernel. It needs root, and starts the cluster itself.
+
+A seed's lowest three bits turn on tiny caches (1), leader kills (2) and paused mounts (4).
+"""
+
+import argparse
+import contextlib
+import fnmatch
+import itertools
+import os
+import random
+import shutil
+import signal
+import sys
+import tempfile
+import time
+import traceback
+from pathlib import Path
+
+import faults
+import model
+import races
+from bed import Bed, Conditions, Site
+from cluster import Cluster
+from verdict import Failure
+
+PARTS = {"faults": faults.CASES, "model": model.CASES, "races": races.CASES}
+TRACE_LINES = 25
+
+
+def parse_arguments():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--program", type=Path, help="the dfs program to test")
+    parser.add_argument("--part", choices=PARTS, action="append", help="can be repeated; default: all parts")
+    parser.add_argument("--seed", type=int, nargs="+", action="extend", default=[], metavar="N", help="default: 0")
+    parser.add_argument("--fresh", type=int, default=0, metavar="COUNT", help="add consecutive seeds from a random one")
+    parser.add_argument("--only", action="append", metavar="CASE", help="a case's name or a pattern; can be repeated")
+    parser.add_argument("--list", action="store_true", help="print the names of the cases")
+    parser.add_argument(
+        "--mounts",
+        choices=["three", "one", "local"],
+        default="three",
+        help="to check the test itself, make all calls on one mount or in a local directory",
+    )
+    options = parser.parse_args()
+    if not options.list:
+        if os.geteuid() != 0:
+            parser.error("the test needs root, to mount and to act as other users")
+        if options.mounts != "local" and not (options.program and options.program.is_file()):
+            parser.error("--program must name the dfs program")
+    options.cases = {part: selected(PARTS[part], options.only) for part in options.part or PARTS}
+    if not any(options.cases.values()):
+        parser.error("--only matches no case; --list prints their names")
+    return options
+
+
+def selected(cases, patterns):
+    return {name: case for name, case in cases.items() if any(fnmatch.fnmatch(name, p) for p in patterns or ["*"])}
+
+
+def run_case(site, part, seed, name, case, options):
+    """Returns whether the case passed. Its random numbers do not depend on the cases before it."""
+    start, bed = time.monotonic(), Bed(site, name, random.Random(f"{seed} {name}"))
+    try:
+        with contextlib.closing(bed):
+            case(bed)
+    except (Failure, OSError) as error:
+        print(f"FAILED {part} {name}, seed {seed}: {error}")
+        if part == "faults" or isinstance(error, OSError):
+            for frame in traceback.extract_tb(error.__traceback__):
+                if Path(frame.filename).stem in ("faults", "races", "model"):
+                    print(f"    {Path(frame.filename).name}:{frame.lineno}: {frame.line}")
+        print_trace(bed.trace, site.directory / f"{name}.trace")
+        target = f"--program {options.program}" if options.program else ""
+        target += f" --mounts {options.mounts}" if options.mounts != "three" else ""
+        print(f"    replay: python3 {sys.argv[0]} {target.strip()} --part {part} --seed {seed} --only {name}")
+        return False
+    print(f"ok     {part} {name} ({time.monotonic() - start:.1f} s)")
+    return True
+
+
+def print_trace(trace, file):
+    """Shows the last steps. Of a run of the same call by the same process it shows only the last."""
+    file.write_text("".join(f"{line}\n" for line in trace))
+    runs = [list(lines) for _, lines in itertools.groupby(trace, lambda line: line.partition(",")[0])]
+    for lines in runs[-TRACE_LINES:]:
+        print(f"    {lines[-1]}" + (f"  [the last of {len(lines)}]" if len(lines) > 1 else ""))
+
+
+def run_part(part, seed, options):
+    """Runs a part's cases on a new cluster, and returns the names of those that failed."""
+    conditions = Conditions.of(seed)
+    print(f"== {part}, seed {seed} ({conditions})")
+    directory = Path(tempfile.mkdtemp(prefix="dfs-kernel-")).resolve()
+    directory.chmod(0o755)
+    cluster, mounts, failed = None, [directory / "m1"] * 3, []
+    try:
+        try:
+            if options.mounts != "local":
+                cluster = Cluster(options.program.resolve(), directory, conditions.tiny_caches)
+                cluster.start()
+                mounts = cluster.mounts if options.mounts == "three" else mounts
+            site = Site(directory, cluster, mounts, conditions)
+            for name, case in options.cases[part].items():
+                if not run_case(site, part, seed, name, case, options):
+                    failed.append(name)
+        finally:
+            if cluster:
+                cluster.stop()
+    except Failure as error:
+        print(f"FAILED {part}, seed {seed}: {error}")
+        failed.append("the cluster")
+    if failed:
+        for folder in directory.glob("data/[nd]n[0-9]"):
+            shutil.rmtree(folder)
+        print(f"The logs and the full traces are in {directory}")
+    else:
+        shutil.rmtree(directory)
+    return [f"{part} {name}, seed {seed}" for name in failed]
+
+
+def main():
+    options = parse_arguments()
+    if options.list:
+        print("\n".join(f"{part} {name}" for part, cases in options.cases.items() for name in cases))
+        return 0
+    sys.stdout.reconfigure(line_buffering=True)
+    os.umask(0o022)
+    for number in (signal.SIGTERM, signal.SIGHUP):
+        signal.signal(number, signal.default_int_handler)
+    first = random.randrange(1_000_000)
+    seeds = [*options.seed, *range(first, first + options.fresh)] or [0]
+    failed = []
+    for part, cases in options.cases.items():
+        # The directed cases draw no random numbers.
+        for seed in seeds[:1] if part == "faults" else seeds:
+            failed += run_part(part, seed, options) if cases else []
+    print("\n  ".join([f"{len(failed)} failed:", *failed]) if failed else "All cases passed.")
+    return 1 if failed else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,39 @@
+"""Failures, and how they show values."""
+
+import os
+
+SHOWN_BYTES = 24
+
+
+class Failure(Exception):
+    """The file system broke a promise."""
+
+
+def brief(value):
+    if isinstance(value, bytes) and len(value) > SHOWN_BYTES:
+        return f"<{len(value)} bytes>"
+    return repr(value)
+
+
+def expect(what, found, wanted):
+    if found == wanted:
+        return
+    message = f"{what}: found {brief(found)}, expected {brief(wanted)}"
+    if isinstance(found, bytes) and isinstance(wanted, bytes) and max(len(found), len(wanted)) > SHOWN_BYTES:
+        at = len(os.path.commonprefix([found, wanted]))
+        message += f"; from offset {at}: {found[at : at + 8]!r} instead of {wanted[at : at + 8]!r}"
+    raise Failure(message)
+
+
+def require(condition, message):
+    if not condition:
+        raise Failure(message)
+
+
+def expect_error(what, code, call, *arguments):
+    try:
+        call(*arguments)
+    except OSError as error:
+        expect(what, os.strerror(error.errno), os.strerror(code))
+    else:
+        raise Failure(f"{what}: succeeded, expected {os.strerror(code)!r}")
