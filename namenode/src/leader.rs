@@ -52,7 +52,7 @@ pub use sessions::Sessions;
 pub use snapshots::{Snapshots, Taking};
 pub use space::{Allocating, Capacity, Space, writable_bytes};
 pub use term::TermState;
-pub use tokens::Tokens;
+pub use tokens::{Access, Purpose, Tokens};
 pub use watches::{Changed, Watches};
 
 /// How long the leader may take to answer a request; longer than a proposal's own deadline.

@@ -1,5 +1,6 @@
 //! The meta plane: requests of clients, administrators and datanodes.
 
+mod accesses;
 pub mod activity;
 mod added;
 pub mod admin;

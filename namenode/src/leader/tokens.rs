@@ -3,25 +3,52 @@
 mod table;
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_proto::internal::tokens::{Claim, FromMount, ToMount, TokenMode};
+use dfs_proto::internal::tokens::{Claim, FromMount, ToMount, Token, TokenMode};
+
 use dfs_proto::{InodeId, SessionId};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
+pub use table::Purpose;
 use table::{Request, Table};
 
-#[derive(Default)]
-pub struct Tokens(Mutex<State>);
+#[derive(Clone, Default)]
+pub struct Tokens(Arc<Mutex<State>>);
+
+/// A request that is ordered with the tokens on a file, until this is dropped.
+pub struct Access {
+    tokens: Tokens,
+    inode: InodeId,
+    number: u64,
+    /// `State::terms` at the start. The numbers of a new table begin again.
+    term: u64,
+}
+
+impl Drop for Access {
+    fn drop(&mut self) {
+        self.tokens.change(|state, now| {
+            if state.terms == self.term {
+                state.waiting.remove(&self.number);
+                state.table.end_access(self.inode, self.number, now);
+            }
+        });
+    }
+}
 
 #[derive(Default)]
 struct State {
     table: Table,
     /// The sessions that have had a stream in this term.
     mounts: HashMap<SessionId, Stream>,
+    /// The accesses that are not admitted yet. Each has a request that waits for it.
+    waiting: HashMap<u64, oneshot::Sender<()>>,
     last_number: u64,
+    /// How often the table was replaced.
+    terms: u64,
 }
 
 struct Stream {
@@ -35,7 +62,9 @@ struct Stream {
 impl Tokens {
     /// Forgets all tokens, and ends all streams.
     pub fn clear(&self) {
-        self.change(|state, _| *state = State { last_number: state.last_number, ..State::default() });
+        self.change(|state, _| {
+            *state = State { last_number: state.last_number, terms: state.terms + 1, ..State::default() }
+        });
     }
 
     /// Ends all streams, because this process stops. The tokens stay.
@@ -44,11 +73,20 @@ impl Tokens {
     }
 
     pub fn await_claims(&self, mounts: BTreeMap<SessionId, TokenMode>, first_new: InodeId, lease: Duration) {
-        self.change(|state, now| state.table = Table::awaiting(mounts, first_new, lease, now));
+        self.change(|state, now| {
+            (state.table, state.terms) = (Table::awaiting(mounts, first_new, lease, now), state.terms + 1);
+            state.waiting.clear();
+        });
     }
 
     pub fn is_mount(&self, session: SessionId) -> bool {
         self.0.lock().mounts.contains_key(&session)
+    }
+
+    /// As `is_mount`, and also true of a mount that has yet to connect to this leader.
+    pub fn uses_tokens(&self, session: SessionId) -> bool {
+        let state = self.0.lock();
+        state.mounts.contains_key(&session) || state.table.is_absent(session)
     }
 
     /// Replaces the session's stream. Returns the number of the new one, and its messages.
@@ -89,6 +127,7 @@ impl Tokens {
             if let Some(stream) = state.mounts.get_mut(&session) {
                 stream.opens.retain(|_, open| !open.is_closed());
                 stream.opens.insert(state.last_number, noted);
+                state.table.told(session, inode);
                 state.table.outbox.push((session, ToMount::Shared { inode, number: state.last_number }));
             }
         });
@@ -99,11 +138,41 @@ impl Tokens {
         self.change(|state, now| claims.iter().for_each(|claim| state.table.claim(session, claim, now)));
     }
 
-    /// A session has changed the content of these files. Unless it uses tokens, the mounts' caches are outdated.
-    pub fn changed(&self, session: SessionId, inodes: &[InodeId]) {
-        if !inodes.is_empty() && !self.is_mount(session) {
-            self.change(|state, now| inodes.iter().for_each(|inode| state.table.recall_all(*inode, now)));
+    /// A mount has committed these ranges of files.
+    pub fn committed(&self, session: SessionId, files: Vec<(InodeId, Vec<Token>)>) {
+        for (inode, ranges) in files {
+            self.change(|state, now| state.table.committed(session, inode, ranges.into_iter(), now));
         }
+    }
+
+    /// The receiver gets a value when the request may go ahead, and an error if the term ends first.
+    pub fn access(&self, session: SessionId, inode: InodeId, purpose: Purpose) -> (Access, oneshot::Receiver<()>) {
+        let (sender, admitted) = oneshot::channel();
+        self.change(|state, now| {
+            let number = state.table.begin_access(session, inode, purpose, now);
+            state.waiting.insert(number, sender);
+            (Access { tokens: self.clone(), inode, number, term: state.terms }, admitted)
+        })
+    }
+
+    /// The files among these to which another mount may have buffered writes that a query of the session would miss.
+    pub fn written_by_others(&self, session: SessionId, mut inodes: Vec<InodeId>) -> Vec<InodeId> {
+        let (state, now) = (self.0.lock(), Instant::now());
+        inodes.retain(|inode| state.table.is_written_by_others(session, *inode, now));
+        inodes
+    }
+
+    /// While this stays the same, no mount has given up a write token.
+    pub fn releases(&self) -> u64 {
+        self.0.lock().table.releases()
+    }
+
+    /// Those of the `watchers` that would keep using their cached attributes of a file that `writer` may write.
+    pub fn unaware(&self, writer: SessionId, inode: InodeId, mut watchers: Vec<SessionId>) -> Vec<SessionId> {
+        let table = &self.0.lock().table;
+        watchers
+            .retain(|watcher| *watcher != writer && table.may_write(writer, inode) && !table.is_told(*watcher, inode));
+        watchers
     }
 
     pub fn closed(&self, session: SessionId, inodes: &[InodeId]) {
@@ -127,6 +196,9 @@ impl Tokens {
         for (session, message) in state.table.outbox.drain(..) {
             // A mount without a stream gets its recalls on the next one.
             let _ = state.mounts.get(&session).map(|stream| stream.sender.send(message));
+        }
+        for number in state.table.admitted.drain(..) {
+            let _ = state.waiting.remove(&number).map(|request| request.send(()));
         }
         result
     }

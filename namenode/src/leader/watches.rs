@@ -72,6 +72,8 @@ struct Table {
     /// What these requests have to wait for before they are answered, and which inodes their own session has to forget.
     /// Kept until they are.
     by_request: HashMap<RequestId, Consequence>,
+    /// Revocations that must not overtake those of the rows that are being written.
+    deferred: Notices,
     sweep_at: usize,
 }
 
@@ -126,6 +128,7 @@ pub struct Changed<'a> {
 }
 
 /// Revocations for the streams, to be sent once the rows are written.
+#[derive(Default)]
 pub struct Notices(Vec<(mpsc::Sender<Revocation>, SessionId, u64, Revocation)>);
 
 impl Table {
@@ -149,10 +152,10 @@ impl Table {
         debts.filter(counts).find(|debt| debt.is_owed(&self.lives, now)).copied()
     }
 
-    /// Whoever watches an inode, but for the author of its change, watches it no more and owes an answer. Returns who.
-    fn revoke(&mut self, inode: InodeId, author: Option<SessionId>, now: Moment) -> Vec<SessionId> {
+    /// The chosen watchers of an inode stop watching it, and owe an answer. Returns them.
+    fn revoke(&mut self, inode: InodeId, is_chosen: impl Fn(SessionId) -> bool, now: Moment) -> Vec<SessionId> {
         let Some(watchers) = self.watchers.get_mut(&inode) else { return Vec::new() };
-        let others: Vec<SessionId> = watchers.extract_if(.., |watcher| Some(*watcher) != author).collect();
+        let others: Vec<SessionId> = watchers.extract_if(.., |watcher| is_chosen(*watcher)).collect();
         if watchers.is_empty() {
             self.watchers.remove(&inode);
         }
@@ -165,6 +168,36 @@ impl Table {
             self.by_inode.entry(inode).or_default().push(debt);
         }
         others
+    }
+
+    /// Makes the revocations for the sessions that have just got debts for these inodes.
+    fn number(&mut self, notices: HashMap<SessionId, Vec<InodeId>>) -> Notices {
+        let mut ready = Vec::with_capacity(notices.len());
+        for (session, inodes) in notices {
+            let Some(life) = self.lives.get_mut(&session) else { continue };
+            // All of it has one number, that of the last piece.
+            life.sent += 1;
+            let number = life.sent;
+            let mut pieces: VecDeque<_> = inodes.chunks(REVOKED_MAX).collect();
+            let Some(stream) = &life.revocations else { continue };
+            while let Some(piece) = pieces.pop_front() {
+                let number = if pieces.is_empty() { number } else { number - 1 };
+                let revocation = Revocation { number, inodes: piece.to_vec(), recalled: Vec::new(), store: 0 };
+                ready.push((stream.clone(), session, life.number, revocation));
+            }
+        }
+        Notices(ready)
+    }
+
+    /// A session whose queue is full loses its stream.
+    fn send(&mut self, notices: Notices) {
+        for (stream, session, life, revocation) in notices.0 {
+            if stream.try_send(revocation).is_err()
+                && let Some(current) = self.lives.get_mut(&session).filter(|current| current.number == life)
+            {
+                current.revocations = None;
+            }
+        }
     }
 
     /// Notes what follows for a request from its change of an inode, after the others were noted as owing an answer.
@@ -360,7 +393,7 @@ impl Watches {
                     // Once is enough for all changes that are written together.
                     table.owed(*inode, now);
                 }
-                for watcher in table.revoke(*inode, author, now) {
+                for watcher in table.revoke(*inode, |watcher| Some(watcher) != author, now) {
                     notices.entry(watcher).or_default().push(*inode);
                 }
                 if let Some(request) = change.request {
@@ -368,21 +401,7 @@ impl Watches {
                 }
             }
         }
-        let mut ready = Vec::with_capacity(notices.len());
-        for (session, inodes) in notices {
-            let Some(life) = table.lives.get_mut(&session) else { continue };
-            // All of it has one number, that of the last piece.
-            life.sent += 1;
-            let number = life.sent;
-            let mut pieces: VecDeque<_> = inodes.chunks(REVOKED_MAX).collect();
-            let Some(stream) = &life.revocations else { continue };
-            while let Some(piece) = pieces.pop_front() {
-                let number = if pieces.is_empty() { number } else { number - 1 };
-                let revocation = Revocation { number, inodes: piece.to_vec(), recalled: Vec::new(), store: 0 };
-                ready.push((stream.clone(), session, life.number, revocation));
-            }
-        }
-        Notices(ready)
+        table.number(notices)
     }
 
     /// Asks a session to share directories that it has for itself, if it can be reached now.
@@ -439,17 +458,27 @@ impl Watches {
         self.table.lock().lives.get(&session).is_some_and(|life| life.revocations.is_some())
     }
 
-    /// The rows are written. Tells the sessions; one whose queue is full loses its stream.
+    /// The rows are written. Tells the sessions.
     pub fn tell(&self, notices: Notices) {
-        {
-            let mut table = self.table.lock();
-            table.writing.clear();
-            table.writes += 1;
-        }
-        for (stream, session, life, revocation) in notices.0 {
-            if stream.try_send(revocation).is_err() {
-                self.end(session, life);
-            }
+        let mut table = self.table.lock();
+        table.writing.clear();
+        table.writes += 1;
+        let deferred = std::mem::take(&mut table.deferred);
+        [notices, deferred].into_iter().for_each(|notices| table.send(notices));
+    }
+
+    pub fn watchers(&self, inode: InodeId) -> Vec<SessionId> {
+        self.table.lock().watchers.get(&inode).cloned().unwrap_or_default()
+    }
+
+    /// Makes these sessions forget an inode whose row stays the same. `settled` waits for their answers.
+    pub fn invalidate(&self, inode: InodeId, sessions: &[SessionId]) {
+        let mut table = self.table.lock();
+        let watchers = table.revoke(inode, |watcher| sessions.contains(&watcher), Moment::now());
+        let notices = table.number(watchers.into_iter().map(|watcher| (watcher, vec![inode])).collect());
+        match table.writing.is_empty() {
+            true => table.send(notices),
+            false => table.deferred.0.extend(notices.0),
         }
     }
 

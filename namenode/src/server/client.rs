@@ -29,7 +29,7 @@ use crate::leader::{self, Knowledge, Recall};
 use crate::namenode::Namenode;
 use crate::raft::Kept;
 use crate::server::placement::{allocation_turn, place};
-use crate::server::{moves, opens, tokens, write_behind};
+use crate::server::{accesses, moves, opens, tokens, write_behind};
 
 /// A session's description, for people.
 const DESCRIPTION_MAX: usize = 255;
@@ -236,12 +236,9 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
     check_caller(&caller)?;
     heard(namenode, holder, id.session).await?;
     let effects = Effects::of(&op);
-    let rewritten = match &op {
-        // A mount that has the file open must ask again, which recalls the journal.
-        Op::BeginJournal { inode, .. } => vec![*inode],
-        op => tokens::rewritten_by(op, &effects),
-    };
     let Effects { name, grows, locks, returns_delegation, detaches_tree, closes_session, .. } = effects;
+    let is_committing_mount = !effects.commits.is_empty() && namenode.term.tokens.uses_tokens(id.session);
+    let committed = if is_committing_mount { tokens::written_ranges(effects.commits) } else { Vec::new() };
     let watching = life.filter(|_| effects.reports_entries).map(|life| (life, effects.owned_entries()));
     let [opened, unlinked] =
         [effects.opens, effects.unlinks].map(|entry| entry.map(|(parent, name)| (parent, name.clone())));
@@ -260,6 +257,7 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
         })?
         .inspect_err(refused)?;
     super::safe_mode::check(namenode, &op).inspect_err(refused)?;
+    let accesses = Arc::new(Box::pin(accesses::admit_change(namenode, id.session, &op, &effects)).await?);
     let large_move = match op {
         Op::Rename { .. } => Box::pin(moves::admit(namenode, id, &caller, &op)).await.inspect_err(refused)?,
         _ => None,
@@ -309,7 +307,7 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
         }
         Origin::Hadoop(call) => for_hadoop(command, call),
     };
-    let proposed = namenode.propose_keeping(command, kept).await;
+    let proposed = namenode.propose_keeping(command, Some(Box::new((kept, accesses.clone())))).await;
     drop(turn);
     if let Some(directory) = queued {
         namenode.term.directory_queues.leave(directory, id.session);
@@ -348,7 +346,8 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
     debug!(target: "audit", request = id.number, session = %id.session, uid = caller.uid, op = name, "mutation done");
     let changed = namenode.watches.consequences(id).await;
     // Not earlier, or a mount could get its token back and still find the old version in its cache.
-    namenode.term.tokens.changed(id.session, &rewritten);
+    drop(accesses);
+    namenode.term.tokens.committed(id.session, committed);
     if matches!(reply, OpReply::Chunks(_)) {
         let asker = Asker { caller: &caller, session: id.session, holder, now: namenode.consensus.now() };
         namenode.read(|view| query::sign_reply(view, &asker, &mut reply, &|node| namenode.liveness(node)))?;
@@ -398,6 +397,10 @@ async fn tell(
             Some(again) => told = again,
             None => return Ok(None),
         }
+    }
+    let files = told.iter().flat_map(|told| &told.leads_to).filter(|attr| accesses::is_file(attr));
+    if !accesses::may_cache(namenode, session, files.map(|attr| attr.inode).collect()) {
+        return Ok(None);
     }
     namenode.watches.settled(&inodes).await;
     Ok(Some((told, u32::try_from(valid.as_millis()).unwrap_or(0))))
@@ -478,6 +481,8 @@ pub async fn watched_query(
     if let Some(inodes) = remembered(&query, &answer) {
         let now = Moment::now();
         valid = namenode.watches.watch(session, life, &inodes, namenode.lease(now), now);
+        let files = answer.as_ref().map(accesses::files_in).unwrap_or_default();
+        valid = valid.filter(|_| accesses::may_cache(namenode, session, files));
         if valid.is_some() && namenode.watches.writes() != writes {
             // What was read before the session was noted may have changed in between unseen.
             answer = read(namenode, holder, session, &caller, &query).await?;
@@ -588,10 +593,10 @@ async fn read(
             Ok((answer, private, unindexed))
         }
     };
-    let mut recall = Recall::new(namenode);
+    let (mut recall, mut reading) = (Recall::new(namenode), accesses::Reading::begin(namenode, session));
     let mut by_number = if let Query::GetAttr { inode } = query { Some(*inode) } else { None };
     loop {
-        let (answer, private, unindexed) = match long {
+        let (mut answer, private, unindexed) = match long {
             true => namenode.read_long(answer.clone()).await?,
             false => namenode.read(&answer)?,
         };
@@ -599,8 +604,14 @@ async fn read(
             // The query is repeated in any case: the creation may have arrived since the answer was read.
             Box::pin(opens::await_creation(namenode, session, inode)).await?;
         } else if recall.shared(|_| Ok(private)).await? {
-            let Some((directory, names)) = unindexed else { return Ok(answer) };
-            Box::pin(namenode.propose(Body::IndexDirectory { directory, names })).await?;
+            if let Some((directory, names)) = unindexed {
+                Box::pin(namenode.propose(Body::IndexDirectory { directory, names })).await?;
+            } else if match &mut answer {
+                Ok(answer) => reading.is_current(query, answer).await?,
+                Err(_) => true,
+            } {
+                return Ok(answer);
+            }
         }
         // What is read next is read under a lease of its own.
         namenode.read_barrier().await?;

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use dfs_meta::internal::{Effects, allowed_claim};
+use dfs_meta::internal::allowed_claim;
 use dfs_meta::rows;
 use dfs_proto::internal::AddedReply;
-use dfs_proto::internal::tokens::{ALIVE_INTERVAL, CLAIMS_MAX, Claim, ToMount, TokenMode};
+use dfs_proto::internal::tokens::{ALIVE_INTERVAL, CLAIMS_MAX, Claim, ToMount, Token, TokenMode};
 use dfs_proto::msg::keys::is_restricted;
-use dfs_proto::msg::meta::{Answer, Op};
-use dfs_proto::{Attr, ErrorKind, FileKind, Grant, InodeId, NodeId, SessionId, WireError};
+use dfs_proto::msg::meta::{Answer, FileCommit};
+use dfs_proto::{Attr, ErrorKind, Extent, FileKind, Grant, InodeId, NodeId, SessionId, WireError};
 use dfs_rpc::{RecvStream, RpcError, SendStream};
 use tokio::time::timeout;
 use tracing::debug;
@@ -26,6 +26,11 @@ pub async fn stream(namenode: &Namenode, key: NodeId, session: SessionId, mut se
     let sending = async {
         send.send(&Ok::<_, WireError>(AddedReply::Done)).await?;
         while let Some(message) = timeout(ALIVE_INTERVAL, messages.recv()).await.unwrap_or(Some(ToMount::Alive)) {
+            if let ToMount::Granted { inode, token, .. } = message
+                && token.mode == TokenMode::Write
+            {
+                end_caching(namenode, session, inode).await;
+            }
             namenode.leading().map_err(RpcError::Refused)?;
             // A leader that is cut off from the others stays silent, so that its mounts look for the next one.
             if message != ToMount::Alive || !namenode.lease(dfs_rpc::Moment::now()).is_zero() {
@@ -84,6 +89,9 @@ pub async fn admit_answer(namenode: &Namenode, answer: &mut Answer) -> Result<()
 /// Returns when the open has a token, or its mount knows that it has none.
 pub async fn admit(namenode: &Namenode, attr: &Attr, grant: &Grant) -> Result<(), WireError> {
     if is_covered(namenode, attr, grant) {
+        if grant.write {
+            end_caching(namenode, grant.session, attr.inode).await;
+        }
         return Ok(());
     }
     match timeout(NOTED_WAIT, namenode.term.tokens.tell_shared(grant.session, attr.inode)).await {
@@ -103,11 +111,21 @@ fn is_covered(namenode: &Namenode, attr: &Attr, grant: &Grant) -> bool {
         && matches!(namenode.read(|view| rows::inode(view, inode)), Ok(Some(row)) if row.version == attr.version)
 }
 
-/// The files whose content an operation changes.
-pub fn rewritten_by(op: &Op, effects: &Effects<'_>) -> Vec<InodeId> {
-    match op {
-        Op::SetAttr { inode, set, .. } if set.size_bytes.is_some() => vec![*inode],
-        Op::Fallocate { inode, .. } | Op::CloneRange { inode, .. } | Op::Concat { inode, .. } => vec![*inode],
-        _ => effects.commits.iter().map(|file| file.inode).collect(),
+/// Called between the grant of a write token and its use. Other sessions then stop answering `stat` from their caches.
+async fn end_caching(namenode: &Namenode, writer: SessionId, inode: InodeId) {
+    let watchers = namenode.term.tokens.unaware(writer, inode, namenode.watches.watchers(inode));
+    if !watchers.is_empty() {
+        namenode.watches.invalidate(inode, &watchers);
     }
+    namenode.watches.settled(&[inode]).await;
+}
+
+/// The ranges that commits write. The extents of an append have no offsets yet, and a mount makes none without a token.
+pub fn written_ranges(commits: &[FileCommit]) -> Vec<(InodeId, Vec<Token>)> {
+    let range = |extent: &Extent| {
+        let end = extent.file_offset.saturating_add(extent.len.into());
+        Token { mode: TokenMode::Write, start: extent.file_offset, end }
+    };
+    let positioned = commits.iter().filter(|commit| !commit.append);
+    positioned.map(|commit| (commit.inode, commit.extents.iter().map(range).collect())).collect()
 }

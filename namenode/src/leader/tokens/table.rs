@@ -1,5 +1,7 @@
 //! The leader's state machine for tokens. It does no I/O: its messages collect in `outbox`.
 
+mod access;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::time::Duration;
 
@@ -7,6 +9,9 @@ use dfs_proto::internal::tokens::{Claim, ToMount, Token, TokenMode};
 use dfs_proto::limits::OPENS_PER_SESSION_MAX;
 use dfs_proto::{InodeId, SessionId};
 use tokio::time::Instant;
+
+use access::Access;
+pub use access::Purpose;
 
 /// How much longer than a lease a new leader waits for claims. The session of a silent mount has ended by then.
 const GRACE: Duration = Duration::from_secs(2);
@@ -19,23 +24,38 @@ const EVERYTHING: Token = Token::whole(TokenMode::Write);
 #[derive(Default)]
 pub struct Table {
     files: HashMap<InodeId, File>,
-    /// The files of each session, each with the highest mode in which it has opened them.
-    opened: HashMap<SessionId, HashMap<InodeId, TokenMode>>,
-    /// The files with requests or recalls.
+    /// The files of each session.
+    opened: HashMap<SessionId, HashMap<InodeId, Opened>>,
+    /// The files with requests, accesses or recalls.
     busy: BTreeSet<InodeId>,
     /// The mounts of earlier terms that have not sent their claims, each with the highest mode that it can hold.
     absent: BTreeMap<SessionId, TokenMode>,
     /// Until when files wait for absent mounts, and the first inode that those cannot know.
     waits: Option<(Instant, InodeId)>,
-    last_recall: u64,
+    /// Numbers the recalls, and orders the requests and the accesses.
+    last_number: u64,
+    /// Goes up when a session may have given up a write token.
+    releases: u64,
     pub outbox: Vec<(SessionId, ToMount)>,
+    /// The numbers of the accesses that may go ahead.
+    pub admitted: Vec<u64>,
+}
+
+#[derive(Clone, Copy)]
+struct Opened {
+    /// The highest mode in which the session has opened the file.
+    mode: TokenMode,
+    /// The mount knows that the file is shared, and so takes a token before it uses the attributes.
+    is_told: bool,
 }
 
 #[derive(Default)]
 struct File {
     held: Vec<(SessionId, Token)>,
-    /// At most one request of each session.
-    queue: VecDeque<Request>,
+    /// At most one request of each session, with its place in the order of arrival.
+    queue: VecDeque<(u64, Request)>,
+    /// In the order of arrival.
+    accesses: Vec<Access>,
     recalls: Vec<Recall>,
 }
 
@@ -67,6 +87,10 @@ impl File {
 
     fn tokens_of(&self, session: SessionId) -> impl Iterator<Item = Token> {
         self.held.iter().filter(move |(holder, _)| *holder == session).map(|(_, token)| *token)
+    }
+
+    fn is_written_by(&self, session: SessionId) -> bool {
+        self.tokens_of(session).any(|token| token.mode == TokenMode::Write)
     }
 
     /// The largest token around `token` that conflicts with no other session's.
@@ -131,7 +155,8 @@ impl Table {
         let (file, token) = (self.files.entry(claim.inode).or_default(), Token::whole(claim.mode));
         file.give(session, token);
         if file.conflicts(session, token).next().is_some() {
-            self.recall_all(claim.inode, now);
+            let holders: BTreeSet<_> = file.held.iter().map(|(holder, _)| *holder).collect();
+            holders.into_iter().for_each(|holder| self.recall(holder, claim.inode, EVERYTHING, now));
         }
     }
 
@@ -139,7 +164,7 @@ impl Table {
     pub fn connected(&mut self, session: SessionId) {
         for inode in &self.busy {
             let Some(file) = self.files.get_mut(inode) else { continue };
-            file.queue.retain(|request| request.session != session);
+            file.queue.retain(|(_, request)| request.session != session);
             let own = file.recalls.iter().filter(|recall| recall.session == session);
             self.outbox.extend(own.map(|recall| recall.message(*inode)));
         }
@@ -148,6 +173,7 @@ impl Table {
     pub fn ready(&mut self, session: SessionId, now: Instant) {
         self.outbox.push((session, ToMount::Ready));
         if self.absent.remove(&session).is_some() {
+            self.releases += 1;
             self.tick(now);
         }
     }
@@ -155,7 +181,7 @@ impl Table {
     pub fn acquire(&mut self, inode: InodeId, mut request: Request, is_restricted: bool, now: Instant) {
         let Request { session, number, token } = request;
         let is_allowed = match is_restricted {
-            true => self.opened.get(&session).and_then(|files| files.get(&inode)) >= Some(&token.mode),
+            true => self.opened_by(session, inode).is_some_and(|opened| opened.mode >= token.mode),
             false => self.note_open(session, inode, token.mode),
         };
         if !is_allowed || token.start >= token.end {
@@ -165,8 +191,10 @@ impl Table {
         if file.tokens_of(session).count() >= TOKENS_MAX {
             request.token = Token::whole(file.tokens_of(session).map(|held| held.mode).fold(token.mode, Ord::max));
         }
-        file.queue.retain(|earlier| earlier.session != session);
-        file.queue.push_back(request);
+        file.queue.retain(|(_, earlier)| earlier.session != session);
+        self.last_number += 1;
+        file.queue.push_back((self.last_number, request));
+        self.told(session, inode);
         self.advance(inode, now);
     }
 
@@ -175,18 +203,45 @@ impl Table {
         if let Some(index) = file.recalls.iter().position(|recall| (recall.session, recall.number) == (session, number))
         {
             let recall = file.recalls.remove(index);
+            self.releases += u64::from(file.is_written_by(session));
             file.take(session, recall.wanted);
             self.advance(inode, now);
         }
     }
 
-    pub fn recall_all(&mut self, inode: InodeId, now: Instant) {
-        let Some(file) = self.files.get(&inode) else { return };
-        let mut holders: BTreeSet<_> = file.held.iter().map(|(holder, _)| *holder).collect();
-        for recall in file.recalls.iter().filter(|recall| recall.wanted == EVERYTHING) {
-            holders.remove(&recall.session);
+    /// A mount has committed these ranges. Recalls the tokens of other sessions on them, which exist only if the mount wrote
+    /// without a token: a page of a mapping, or the data of its expired session.
+    pub fn committed(&mut self, session: SessionId, inode: InodeId, ranges: impl Iterator<Item = Token>, now: Instant) {
+        let Some(file) = self.files.get(&inode).filter(|file| file.conflicts(session, EVERYTHING).next().is_some())
+        else {
+            return;
+        };
+        let holders = ranges.flat_map(|range| file.conflicts(session, range)).map(|(holder, _)| holder);
+        holders.collect::<BTreeSet<_>>().into_iter().for_each(|holder| self.recall(holder, inode, EVERYTHING, now));
+    }
+
+    /// The mount has been sent a message that marks the file as shared.
+    pub fn told(&mut self, session: SessionId, inode: InodeId) {
+        if let Some(opened) = self.opened.get_mut(&session).and_then(|files| files.get_mut(&inode)) {
+            opened.is_told = true;
         }
-        holders.into_iter().for_each(|holder| self.recall(holder, inode, EVERYTHING, now));
+    }
+
+    /// Whether the session's cached attributes can stay although another session may buffer writes.
+    pub fn is_told(&self, session: SessionId, inode: InodeId) -> bool {
+        self.opened_by(session, inode).is_some_and(|opened| opened.is_told)
+    }
+
+    pub fn may_write(&self, session: SessionId, inode: InodeId) -> bool {
+        self.files.get(&inode).is_some_and(|file| file.is_written_by(session))
+    }
+
+    pub fn is_absent(&self, session: SessionId) -> bool {
+        self.absent.contains_key(&session)
+    }
+
+    pub fn releases(&self) -> u64 {
+        self.releases
     }
 
     pub fn closed(&mut self, session: SessionId, inode: InodeId, now: Instant) {
@@ -194,8 +249,9 @@ impl Table {
             files.remove(&inode);
         }
         let Some(file) = self.files.get_mut(&inode) else { return };
+        self.releases += u64::from(file.is_written_by(session));
         file.held.retain(|(holder, _)| *holder != session);
-        file.queue.retain(|request| request.session != session);
+        file.queue.retain(|(_, request)| request.session != session);
         file.recalls.retain(|recall| recall.session != session);
         self.advance(inode, now);
     }
@@ -220,12 +276,17 @@ impl Table {
         }
     }
 
+    fn opened_by(&self, session: SessionId, inode: InodeId) -> Option<&Opened> {
+        self.opened.get(&session)?.get(&inode)
+    }
+
     /// Returns false if the session has too many files.
     fn note_open(&mut self, session: SessionId, inode: InodeId, mode: TokenMode) -> bool {
         let files = self.opened.entry(session).or_default();
         let fits = files.len() < 2 * OPENS_PER_SESSION_MAX || files.contains_key(&inode);
         if fits {
-            files.entry(inode).and_modify(|highest| *highest = mode.max(*highest)).or_insert(mode);
+            let opened = files.entry(inode).or_insert(Opened { mode, is_told: false });
+            opened.mode = mode.max(opened.mode);
         }
         fits
     }
@@ -236,32 +297,30 @@ impl Table {
         self.absent.values().copied().max()
     }
 
+    /// Does nothing if the same recall is unanswered.
     fn recall(&mut self, session: SessionId, inode: InodeId, wanted: Token, since: Instant) {
-        self.last_recall += 1;
-        let recall = Recall { session, number: self.last_recall, wanted, since };
-        self.files.entry(inode).or_default().recalls.push(recall);
+        let recalls = &mut self.files.entry(inode).or_default().recalls;
+        if recalls.iter().any(|recall| (recall.session, recall.wanted) == (session, wanted)) {
+            return;
+        }
+        self.last_number += 1;
+        let recall = Recall { session, number: self.last_number, wanted, since };
+        recalls.push(recall);
         self.busy.insert(inode);
+        self.told(session, inode);
         self.outbox.push(recall.message(inode));
     }
 
-    /// Grants requests in their order, until one needs a recall.
+    /// Serves requests and accesses in their order, until one has to wait.
     fn advance(&mut self, inode: InodeId, now: Instant) {
-        let unclaimed = self.unclaimed(inode, now);
-        let Some(file) = self.files.get_mut(&inode) else { return };
-        while let Some(&Request { session, number, token }) = file.queue.front()
-            && file.recalls.is_empty()
-            && !conflicts(unclaimed, token.mode)
-        {
-            if let Some(end) = file.conflicts(session, token).map(|(_, held)| held.end).max() {
-                let holders: BTreeSet<_> = file.conflicts(session, token).map(|(holder, _)| holder).collect();
-                return holders.into_iter().for_each(|holder| self.recall(holder, inode, Token { end, ..token }, now));
+        loop {
+            self.admit_accesses(inode, now);
+            if !self.grant_next(inode, now) {
+                break;
             }
-            let token = file.widened(session, token);
-            file.give(session, token);
-            file.queue.pop_front();
-            self.outbox.push((session, ToMount::Granted { inode, number, token }));
         }
-        if !file.queue.is_empty() || !file.recalls.is_empty() {
+        let Some(file) = self.files.get(&inode) else { return };
+        if !file.queue.is_empty() || !file.accesses.is_empty() || !file.recalls.is_empty() {
             self.busy.insert(inode);
             return;
         }
@@ -269,6 +328,28 @@ impl Table {
         if file.held.is_empty() {
             self.files.remove(&inode);
         }
+    }
+
+    /// Grants the first request, or recalls what conflicts with it. Returns whether it has granted one.
+    fn grant_next(&mut self, inode: InodeId, now: Instant) -> bool {
+        let unclaimed = self.unclaimed(inode, now);
+        let Some(file) = self.files.get_mut(&inode) else { return false };
+        let Some(&(place, Request { session, number, token })) = file.queue.front() else { return false };
+        if !file.recalls.is_empty() || conflicts(unclaimed, token.mode) || file.has_access_before(place) {
+            return false;
+        }
+        if let Some(end) = file.conflicts(session, token).map(|(_, held)| held.end).max() {
+            let holders: BTreeSet<_> = file.conflicts(session, token).map(|(holder, _)| holder).collect();
+            holders.into_iter().for_each(|holder| self.recall(holder, inode, Token { end, ..token }, now));
+            // A recalled holder's own access may now overtake the request.
+            self.admit_accesses(inode, now);
+            return false;
+        }
+        let token = file.widened(session, token);
+        file.give(session, token);
+        file.queue.pop_front();
+        self.outbox.push((session, ToMount::Granted { inode, number, token }));
+        true
     }
 }
 

@@ -101,3 +101,79 @@ fn a_restricted_reader_cannot_take_the_tokens_of_other_readers() {
     table.acquire(FILE, request(B, Write, 0, 1), true, now);
     assert!(table.outbox.iter().all(|(session, _)| *session == B) && table.open(A, FILE, Read, now));
 }
+
+const C: SessionId = SessionId(3);
+
+fn recalled(table: &Table) -> Vec<(SessionId, TokenMode)> {
+    let recall = |(session, message): &(SessionId, ToMount)| match message {
+        ToMount::Recall { wanted, .. } => Some((*session, wanted.mode)),
+        _ => None,
+    };
+    table.outbox.iter().filter_map(recall).collect()
+}
+
+#[test]
+fn a_query_waits_for_a_writer_and_not_for_a_reader() {
+    for mode in [Read, Write] {
+        let (mut table, now) = (Table::default(), Instant::now());
+        table.open(A, FILE, mode, now);
+        assert_eq!(table.is_written_by_others(C, FILE, now), mode == Write);
+        let query = table.begin_access(C, FILE, Purpose::Query, now);
+        assert_eq!(table.admitted.is_empty(), mode == Write);
+        settle(&mut table, now);
+        assert_eq!(table.admitted, [query]);
+        assert!(!table.is_written_by_others(C, FILE, now) && table.open(B, FILE, Read, now));
+    }
+}
+
+#[test]
+fn no_token_is_granted_during_a_change() {
+    let (mut table, now) = (Table::default(), Instant::now());
+    table.open(A, FILE, Read, now);
+    let change = table.begin_access(C, FILE, Purpose::Content, now);
+    table.acquire(FILE, request(B, Read, 0, 1), false, now);
+    assert!(table.admitted.is_empty() && settle(&mut table, now).is_empty());
+    assert_eq!(table.admitted, [change]);
+    assert!(!table.open(A, FILE, Read, now));
+    table.end_access(FILE, change, now);
+    assert_eq!(settle(&mut table, now), [(B, Token::whole(Read))]);
+}
+
+#[test]
+fn the_truncation_of_a_recalled_mount_overtakes_the_request_that_waits_for_it() {
+    let (mut table, now) = (Table::default(), Instant::now());
+    table.open(A, FILE, Read, now);
+    table.acquire(FILE, request(B, Write, 0, 1), false, now);
+    let later = table.begin_access(C, FILE, Purpose::Content, now);
+    let truncation = table.begin_access(A, FILE, Purpose::Content, now);
+    assert_eq!(table.admitted, [truncation]);
+    table.end_access(FILE, truncation, now);
+    assert_eq!(settle(&mut table, now), [(B, EVERYTHING)]);
+    assert_eq!(table.admitted, [truncation, later]);
+}
+
+#[test]
+fn two_truncations_wait_for_each_others_writes_and_not_for_each_others_pages() {
+    let (mut table, now) = (Table::default(), Instant::now());
+    table.open(A, FILE, Write, now);
+    table.acquire(FILE, request(B, Write, 100, 101), false, now);
+    settle(&mut table, now);
+    let truncations = [A, B].map(|session| table.begin_access(session, FILE, Purpose::Content, now));
+    assert_eq!(recalled(&table), [(B, Write), (B, Read), (A, Write), (A, Read)]);
+    assert!(table.admitted.is_empty());
+    table.outbox.retain(|(_, message)| matches!(message, ToMount::Recall { wanted, .. } if wanted.mode == Read));
+    settle(&mut table, now);
+    assert_eq!(table.admitted, truncations);
+}
+
+#[test]
+fn a_commit_without_a_token_recalls_only_the_tokens_on_its_ranges() {
+    let (mut table, now) = (Table::default(), Instant::now());
+    table.open(A, FILE, Write, now);
+    table.acquire(FILE, request(B, Write, 100, 101), false, now);
+    settle(&mut table, now);
+    table.committed(A, FILE, [request(A, Write, 0, 100).token].into_iter(), now);
+    assert_eq!(recalled(&table), []);
+    table.committed(A, FILE, [request(A, Write, 99, 101).token].into_iter(), now);
+    assert_eq!(recalled(&table), [(B, Write)]);
+}
