@@ -450,6 +450,9 @@ impl Client {
         if matches!(op, Op::SetAttr { set, .. } if self.quotas.may_change_owner(set)) {
             self.quotas.outdate();
         }
+        if let (Op::SetAttr { set, .. }, OpReply::Attr(attr)) = (op, reply) {
+            self.private.state.write().leader_set(set, attr);
+        }
         match (op, reply) {
             (Op::MakeMasked { parent, name, private: true, .. }, OpReply::Made { attr, created: true, .. }) => {
                 self.private.state.write().adopt(&session.grant, *parent, name, attr, asked);

@@ -5,6 +5,7 @@ pub use crate::inspect::query::fullest::fullest_quotas;
 pub use crate::inspect::query::keys::walk;
 pub use crate::inspect::query::{needs_grace, reserved_by};
 pub use crate::inspect::tree_size::TreeSize;
+pub use crate::local::follow_leader;
 pub use crate::machine::added::AddedCommand;
 pub use crate::machine::backup::credentials::{BLOCK_TOKEN_KEY, DISABLED_S3_KEY_PREFIX, S3_KEY_PREFIX};
 pub use crate::machine::domain::redirect::QuotaRedirect;

@@ -8,7 +8,8 @@ use dfs_proto::limits::READDIR_PAGE_MAX;
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::meta::{Answer, Op, OpReply, Query, RenameMode};
 use dfs_proto::{
-    Attr, Caller, ClusterId, FileKind, InodeId, Name, NodeId, SessionId, SnapshotId, Timestamp, WireError, XattrKinds,
+    Attr, Caller, ClusterId, FileKind, InodeId, Name, NodeId, SessionId, SetAttr, SnapshotId, Timestamp, WireError,
+    XattrKinds,
 };
 
 use crate::inspect::query::{self, Asker};
@@ -507,6 +508,19 @@ impl LocalTree {
         self.view.write(vec![Change { table: R::TABLE, key: key.into_bytes(), value }]);
         Ok(())
     }
+}
+
+/// Repeats a change of attributes that the leader has decided, and takes its result. No step has changed the inode meanwhile.
+pub fn follow_leader(tree: &mut LocalTree, set: &SetAttr, attr: &Attr) -> Result<(), Fault> {
+    let Some(Attr { version, .. }) = tree.attr(attr.inode)?.filter(|held| held.kind != FileKind::Directory) else {
+        return Ok(());
+    };
+    // This has the effects on the ACL and the capability, which the reply lacks. `observe` takes the size.
+    let (inode, set) = (attr.inode, SetAttr { size_bytes: None, replication: None, ..set.clone() });
+    let _ = tree.apply(&Caller::ROOT, attr.ctime, &Op::SetAttr { inode, set, grant: None })?;
+    let Some(row) = rows::inode(&tree.view, inode)? else { return Ok(()) };
+    let Attr { mode, uid, gid, atime, mtime, ctime, .. } = *attr;
+    tree.put(InodeRow::key(inode), &InodeRow { mode, uid, gid, atime, mtime, ctime, version, ..row })
 }
 
 fn without_open(op: &Op) -> Op {

@@ -1,8 +1,8 @@
 //! What quotas and policies need of the delegated directories.
 
 use dfs_meta::Routed;
-use dfs_proto::InodeId;
 use dfs_proto::msg::meta::Op;
+use dfs_proto::{Attr, InodeId, SetAttr};
 
 use super::{Decided, Opens, State};
 
@@ -23,6 +23,13 @@ impl State {
 
     pub fn inherit_replication(&mut self, replication: u8) {
         if let Some(Err(fault)) = self.tree.as_mut().map(|tree| tree.inherit_replication(replication)) {
+            self.damaged(&fault);
+        }
+    }
+
+    /// The leader has changed these attributes of an inode that may be in the copy.
+    pub fn leader_set(&mut self, set: &SetAttr, attr: &Attr) {
+        if let Some(Err(fault)) = self.tree.as_mut().map(|tree| dfs_meta::internal::follow_leader(tree, set, attr)) {
             self.damaged(&fault);
         }
     }
