@@ -21,6 +21,7 @@ pub(crate) mod open;
 pub(crate) mod private;
 pub(crate) mod quota;
 pub(crate) mod read;
+pub(crate) mod rights;
 pub(crate) mod tokens;
 pub(crate) mod trash;
 pub(crate) mod write;

@@ -53,6 +53,7 @@
 
 mod api;
 mod boxed;
+mod capacity;
 mod chunk;
 mod clock;
 mod cluster;
@@ -68,6 +69,7 @@ mod metrics;
 mod mode;
 mod ranges;
 mod recorder;
+mod rights;
 mod turn;
 
 pub use api::dfs::Dfs;
@@ -166,6 +168,7 @@ pub mod internal {
     pub use crate::api::tokens;
     pub use crate::api::upgrade::state_version;
     pub use crate::api::urls;
+    pub use crate::capacity::capacity;
     pub use crate::cluster::hadoop::{HadoopCall, Sent};
     pub use crate::config::discovery;
     pub use crate::engine::loss::MountInfo;

@@ -1,16 +1,19 @@
 //! What a mount needs to keep open files coherent with other mounts. See `namenode/CONSISTENCY.md`, section 16.
 
+use std::ops::Range;
 use std::sync::Arc;
 
-use dfs_proto::InodeId;
+use dfs_proto::{Attr, Caller, InodeId};
 
 use crate::api::dfs::Dfs;
 use crate::engine::tokens;
+pub use crate::engine::tokens::stale::StalePages;
 pub use crate::engine::tokens::{DropPages, Pinned};
 use crate::error::Result;
-pub use crate::inode::tokens::Use;
+pub use crate::rights::tokens::Use;
 
-/// Makes the client use tokens. From then on, the caller must [`pin`] one for each use of a file's content.
+/// Makes the client use tokens. From then on, the caller must [`pin`] one for each use of a file's content, except for a
+/// truncation.
 pub fn start(dfs: &Dfs, drop_pages: DropPages) {
     let drop_pages = Arc::new(drop_pages);
     dfs.set_up("tokens", move |client| {
@@ -28,12 +31,32 @@ pub async fn pin(dfs: &Dfs, inode: InodeId, call: Use) -> Result<Pinned> {
     tokens::pin(&dfs.local(inode).client, inode, call).await
 }
 
-/// Whether no other mount can have buffered a write to this open file.
-pub fn may_read_all(dfs: &Dfs, inode: InodeId) -> bool {
-    dfs.local(inode).client.tokens.may_read_all(inode)
+/// As [`Dfs::getattr`], with every write that has returned on any mount.
+pub async fn stat(dfs: &Dfs, caller: &Caller, inode: InodeId) -> Result<Attr> {
+    let inode = if inode == InodeId::ROOT { dfs.root().await? } else { inode };
+    tokens::stat(&dfs.at(inode).await?.client, caller, inode).await
 }
 
-/// Whether another mount may have tokens on this open file.
-pub fn is_contended(dfs: &Dfs, inode: InodeId) -> bool {
-    dfs.local(inode).client.tokens.is_contended(inode)
+/// Whether a call on this open file could run without a request.
+pub fn has_token(dfs: &Dfs, inode: InodeId, call: Use) -> bool {
+    let token = call.token(known_size(dfs, inode).unwrap_or(0));
+    dfs.local(inode).client.rights.with(|table| table.has_token(inode, token))
+}
+
+/// The size of an open file as the client last saw it, with its buffered writes.
+pub fn known_size(dfs: &Dfs, inode: InodeId) -> Option<u64> {
+    dfs.local(inode).client.files.get(inode).map(|file| file.inner.lock().size())
+}
+
+/// Call it before a token is given up while the kernel may still have these pages.
+pub fn mark_stale(dfs: &Dfs, inode: InodeId, pages: Range<u64>) -> StalePages {
+    tokens::stale::mark(&dfs.local(inode).client, inode, pages)
+}
+
+/// Call it before pages of a mapping are written.
+///
+/// # Errors
+/// `Stale` if they have outlived their token, and another client has changed the file since.
+pub async fn require_fresh(dfs: &Dfs, inode: InodeId, pages: Range<u64>) -> Result<()> {
+    tokens::stale::require_fresh(&dfs.local(inode).client, inode, pages).await
 }

@@ -31,6 +31,7 @@ use crate::engine::open::tracking::Holding;
 use crate::engine::private::{Change, Private};
 use crate::engine::quota::Quotas;
 use crate::engine::read::{Reads, SharedReads};
+use crate::engine::rights::Rights;
 use crate::engine::tokens::{self, Tokens};
 use crate::engine::trash::Removals;
 use crate::engine::write::Writes;
@@ -55,6 +56,7 @@ pub(crate) struct Client {
     pub ahead: OpenedAhead,
     pub cached_opens: CachedOpens,
     pub locks: Books,
+    pub rights: Arc<Rights>,
     pub tokens: Arc<Tokens>,
     pub epochs: Epochs,
     pub writes: Writes,
@@ -106,6 +108,7 @@ impl Client {
         shared: SharedReads,
     ) -> Arc<Client> {
         let group = Arc::new(Group::new(meta.clone(), config, &options.network));
+        let rights = Arc::new(Rights::default());
         let client = Arc::new(Client {
             key: Key::new(tls.clone(), group.clone()),
             sessions: Sessions::new(group.clone(), &options.description),
@@ -116,7 +119,8 @@ impl Client {
             ahead: OpenedAhead::default(),
             cached_opens: CachedOpens::default(),
             locks: Books::default(),
-            tokens: Arc::default(),
+            tokens: Arc::new(Tokens::new(rights.clone())),
+            rights,
             epochs: Epochs::default(),
             writes: Writes::new(&options),
             losses: Losses::new(),

@@ -22,6 +22,7 @@ use tracing::debug;
 
 use crate::engine::cache::Asked;
 use crate::engine::client::Client;
+use crate::rights::tokens::Use;
 use listed::Listed;
 use walked::Walked;
 
@@ -298,8 +299,13 @@ async fn wait_until(over: Option<Moment>) {
 impl Client {
     pub fn lend(&self, attr: &Attr, at_most: Duration) -> Duration {
         let now = Moment::now();
-        let lend =
-            |believed| self.tokens.while_sized(attr, || self.watch.lent.lend(attr.inode, now, believed, at_most));
+        // No recall begins meanwhile. A late invalidation would make the kernel ignore the reply with another mount's size.
+        let lend = |believed| {
+            self.rights.with(|table| {
+                let is_alone = !table.is_contended(attr.inode) && table.has_token(attr.inode, Use::READ_ALL.token(0));
+                if is_alone { self.watch.lent.lend(attr.inode, now, believed, at_most) } else { Duration::ZERO }
+            })
+        };
         match self.private.while_held(attr, &self.files, || lend(self.lease_ends(now))) {
             Some(lent) => lent.unwrap_or_default(),
             None => self.watch.while_believed(attr, now, lend).unwrap_or_default(),

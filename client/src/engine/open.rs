@@ -224,8 +224,7 @@ impl Client {
             inner.handles > 0
         };
         if !still_open {
-            self.release(&file).await;
-            self.discard_removed(&file);
+            Box::pin(self.close_nameless(&file)).await;
         }
     }
 
@@ -269,6 +268,10 @@ impl Client {
                 file.inner.lock().nameless = true;
                 return;
             }
+        } else {
+            // Another client may have the file open. The file reports an error to its next user, if it has one.
+            let _ = self.end_journal(file, self.deadline()).await;
+            let _ = self.flush(file, self.deadline()).await;
         }
         self.discard_removed(file);
         file.stream.close().await;

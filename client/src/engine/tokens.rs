@@ -1,14 +1,14 @@
-//! The tokens of a mount: which files are shared, and which calls may run. `stream` speaks to the leader, and `release`
-//! answers recalls. See `namenode/CONSISTENCY.md`, section 16.
+//! Lets a mount's calls run under tokens. The table of rights has the tokens, `stream` speaks to the leader, and `release` gives
+//! them up. See `namenode/CONSISTENCY.md`, section 16.
 
-mod release;
+pub(crate) mod release;
+pub(crate) mod stale;
 pub(crate) mod stream;
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
-use dfs_proto::internal::tokens::{FromMount, Token, TokenMode};
+use dfs_proto::internal::tokens::{FromMount, Token};
 use dfs_proto::{Attr, Caller, InodeId};
 use dfs_rpc::Moment;
 use parking_lot::Mutex;
@@ -17,60 +17,45 @@ use tokio::time::Instant;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::engine::client::Client;
+
+use crate::engine::rights::Rights;
 use crate::error::Result;
 use crate::inode::state::FileState;
-use crate::inode::tokens::{Held, Use};
+use crate::rights::Table;
+use crate::rights::tokens::{EVERYTHING, OPEN_MAX, Pin, Use};
 pub use release::DropPages;
 pub(crate) use release::{forget_session, look_after};
 
-/// An open that takes longer may have outlived the record that its file is shared.
-const OPEN_MAX: Duration = Duration::from_secs(5);
-const EVERYTHING: Token = Token::whole(TokenMode::Write);
-
-#[derive(Default)]
 pub(crate) struct Tokens {
-    /// Lock order: this, then a file's `calls` or the kernel's cache.
+    rights: Arc<Rights>,
+    /// Lock order: this, then the table of rights.
     state: Mutex<State>,
     /// Set if the client uses tokens.
     drop_pages: OnceLock<DropPages>,
+    stale: stale::Marks,
 }
 
 #[derive(Default)]
 struct State {
-    link: Link,
-    /// Any other open file has the token that came with its open.
-    shared: HashMap<InodeId, SharedFile>,
-    last_number: u64,
-}
-
-#[derive(Default)]
-enum Link {
-    /// The client is not a mount.
-    #[default]
-    Unused,
-    Down,
-    /// The queue has at most one request for each open file, and the answers to the leader's messages.
-    Up {
-        number: u64,
-        leader: usize,
-        sender: mpsc::UnboundedSender<FromMount>,
-    },
-}
-
-struct SharedFile {
-    held: Held,
-    /// The number of the request in flight, and when it was sent.
-    asked: Option<(u64, Instant)>,
+    link: Option<Link>,
+    last_stream: u64,
     /// A call whose sender is dropped starts again.
-    waiting: Vec<Waiting>,
-    /// Held during a release.
-    releasing: Arc<tokio::sync::Mutex<()>>,
-    used: Moment,
+    waiting: HashMap<InodeId, Vec<Waiting>>,
+}
+
+/// The stream to the leader.
+struct Link {
+    number: u64,
+    leader: usize,
+    /// The queue has at most one request for each open file, and the answers to the leader's messages.
+    sender: mpsc::UnboundedSender<FromMount>,
+    /// The leader has all claims.
+    is_ready: bool,
 }
 
 struct Waiting {
     token: Token,
-    file: Arc<FileState>,
+    file: Option<Arc<FileState>>,
     sender: oneshot::Sender<Pinned>,
 }
 
@@ -79,14 +64,21 @@ struct Waiting {
 #[must_use]
 pub struct Pinned {
     _call: Option<TaskTrackerToken>,
-    shared: Option<(Arc<Tokens>, InodeId)>,
+    shared: Option<(Arc<Rights>, InodeId)>,
     unrefreshed: Option<u64>,
+}
+
+impl Pinned {
+    /// Counts as a running call. A release that begins after the token is checked therefore waits for it.
+    fn running(file: Option<&Arc<FileState>>) -> Pinned {
+        Pinned { _call: file.map(|file| file.calls.lock().token()), shared: None, unrefreshed: None }
+    }
 }
 
 impl Drop for Pinned {
     fn drop(&mut self) {
-        if let Some((tokens, inode)) = &self.shared {
-            tokens.with_held(*inode, |held| held.unpin(Instant::now()));
+        if let Some((rights, inode)) = &self.shared {
+            rights.with(|table| table.unpin(*inode, Instant::now()));
         }
     }
 }
@@ -95,50 +87,13 @@ impl Drop for Pinned {
 #[derive(Clone, Copy)]
 pub(crate) struct BeforeOpen(Option<u64>, Moment);
 
-impl State {
-    fn share(&mut self, inode: InodeId) -> &mut SharedFile {
-        let used = Moment::now();
-        let new =
-            || SharedFile { held: Held::default(), asked: None, waiting: Vec::new(), releasing: Arc::default(), used };
-        self.shared.entry(inode).and_modify(|file| file.used = used).or_insert_with(new)
-    }
-
-    fn set_link(&mut self, link: Link) {
-        self.link = link;
-        self.shared.values_mut().for_each(SharedFile::cancel_request);
-        if matches!(self.link, Link::Unused) {
-            self.shared.clear();
-        }
-    }
-
-    fn stream_to(&self, current: usize) -> Option<u64> {
-        match self.link {
-            Link::Up { number, leader, .. } if leader == current => Some(number),
-            _ => None,
-        }
-    }
-}
-
-impl SharedFile {
-    fn cancel_request(&mut self) {
-        self.asked = None;
-        self.waiting.clear();
-    }
-
-    fn pin(&mut self, tokens: &Arc<Tokens>, file: &FileState, token: Token) -> Pinned {
-        self.held.pin(token);
-        let shared = Some((tokens.clone(), file.inode));
-        Pinned { _call: Some(file.calls.lock().token()), shared, unrefreshed: self.held.unrefreshed }
-    }
-}
-
 impl Tokens {
-    pub fn is_used(&self) -> bool {
-        !matches!(self.state.lock().link, Link::Unused)
+    pub fn new(rights: Arc<Rights>) -> Tokens {
+        Tokens { rights, state: Mutex::default(), drop_pages: OnceLock::new(), stale: stale::Marks::default() }
     }
 
-    pub fn is_shared(&self, inode: InodeId) -> bool {
-        self.state.lock().shared.contains_key(&inode)
+    pub fn is_used(&self) -> bool {
+        self.drop_pages.get().is_some()
     }
 
     /// The kernel's pages have data that the client has lost.
@@ -148,149 +103,164 @@ impl Tokens {
         }
     }
 
-    pub fn is_contended(&self, inode: InodeId) -> bool {
-        self.with_held(inode, |held| held.is_contended) == Some(true)
-    }
-
-    /// Whether no other mount can have buffered a write to the file.
-    pub fn may_read_all(&self, inode: InodeId) -> bool {
-        self.with_held(inode, |held| held.includes(Token::whole(TokenMode::Read))).unwrap_or(true)
-    }
-
-    /// Runs `lend` unless another mount may change the size. No recall begins meanwhile. A late invalidation of cached
-    /// attributes would make the kernel ignore the reply with the new size.
-    pub fn while_sized(&self, attr: &Attr, lend: impl FnOnce() -> Duration) -> Duration {
-        let state = self.state.lock();
-        let is_sized =
-            |file: &SharedFile| !file.held.is_contended && file.held.includes(Use::Size.token(attr.size_bytes));
-        if state.shared.get(&attr.inode).is_none_or(is_sized) { lend() } else { Duration::ZERO }
-    }
-
-    /// The time that the client spends on getting a delegation does not count against its turn.
-    pub fn restart_turn(&self, inode: InodeId) {
-        self.with_held(inode, |held| held.restart_turn(Instant::now()));
-    }
-
     pub fn before_open(&self, leader: usize) -> BeforeOpen {
-        BeforeOpen(self.state.lock().stream_to(leader), Moment::now())
+        BeforeOpen(self.stream_to(leader), Moment::now())
     }
 
     /// Call it when the file has its handle, so that a later stream claims it.
     pub fn opened(&self, inode: InodeId, BeforeOpen(stream, began): BeforeOpen, leader: usize) {
-        if stream.is_none() || stream != self.state.lock().stream_to(leader) || Moment::now().since(began) > OPEN_MAX {
+        if stream.is_none() || stream != self.stream_to(leader) || Moment::now().since(began) > OPEN_MAX {
             self.doubt_open(inode);
         }
     }
 
     /// The open of this file may have come without a token.
     pub fn doubt_open(&self, inode: InodeId) {
-        let mut state = self.state.lock();
-        if !matches!(state.link, Link::Unused) && inode.snapshot().is_none() {
-            state.share(inode);
+        if self.is_used() && inode.snapshot().is_none() {
+            self.rights.with(|table| table.share(inode, Instant::now()));
         }
     }
 
-    /// The leader ends the tokens of closed files.
-    pub fn closed(&self, inodes: &[InodeId]) {
-        let mut state = self.state.lock();
-        for inode in inodes {
-            if let Some(file) = state.shared.get_mut(inode) {
-                file.held.yield_to(EVERYTHING);
-                file.cancel_request();
+    /// The leader ends the tokens of closed files. Returns those that were shared.
+    pub fn closed(&self, inodes: &[InodeId]) -> Vec<InodeId> {
+        let (mut state, mut shared) = (self.state.lock(), inodes.to_vec());
+        self.rights.with(|table| {
+            shared.retain(|inode| table.is_shared(*inode));
+            shared.iter().for_each(|inode| table.tokens_ended(*inode));
+        });
+        shared.iter().for_each(|inode| drop(state.waiting.remove(inode)));
+        shared
+    }
+
+    fn stream_to(&self, leader: usize) -> Option<u64> {
+        let state = self.state.lock();
+        state.link.as_ref().filter(|link| link.is_ready && link.leader == leader).map(|link| link.number)
+    }
+
+    /// Changes the stream, and makes the waiting calls start again.
+    fn relink<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+        let state = &mut *self.state.lock();
+        self.rights.with(Table::stream_changed);
+        state.waiting.clear();
+        change(state)
+    }
+
+    /// Does nothing if that stream has ended. The leader then repeats its message on the next one.
+    fn answer(&self, stream: u64, message: FromMount) {
+        if let Some(link) = self.state.lock().link.as_ref().filter(|link| link.number == stream) {
+            let _ = link.sender.send(message);
+        }
+    }
+
+    /// `None` if the mount lacks the token.
+    fn try_pin(&self, inode: InodeId, file: Option<&Arc<FileState>>, token: Token) -> Option<Pinned> {
+        let mut pinned = Pinned::running(file);
+        match self.rights.with(|table| table.pin(inode, token)) {
+            Pin::Missing => return None,
+            Pin::Unshared => {}
+            Pin::Pinned { unrefreshed } => {
+                (pinned.shared, pinned.unrefreshed) = (Some((self.rights.clone(), inode)), unrefreshed)
             }
         }
+        Some(pinned)
     }
 
-    fn with_held<T>(&self, inode: InodeId, visit: impl FnOnce(&mut Held) -> T) -> Option<T> {
-        self.state.lock().shared.get_mut(&inode).map(|file| visit(&mut file.held))
-    }
-
-    /// Pins the token, or requests it.
-    fn try_pin(self: &Arc<Self>, file: &Arc<FileState>, token: Token) -> Attempt {
-        let State { link, shared, last_number } = &mut *self.state.lock();
-        let Some(shared) = shared.get_mut(&file.inode) else { return Attempt::Pinned(pin_unshared(file)) };
-        if shared.held.includes(token) {
-            return Attempt::Pinned(shared.pin(self, file, token));
-        }
-        if let (None, Link::Up { sender, .. }) = (shared.asked, link) {
-            *last_number += 1;
-            shared.asked = Some((*last_number, Instant::now()));
-            // The end of the stream restarts the call.
-            let _ = sender.send(FromMount::Acquire { inode: file.inode, number: *last_number, token });
-        }
-        let (sender, receiver) = oneshot::channel();
-        shared.waiting.retain(|call| !call.sender.is_closed());
-        shared.waiting.push(Waiting { token, file: file.clone(), sender });
-        Attempt::Requested(receiver)
+    /// Pins the token, or requests it. `None` if the call has to start again.
+    async fn acquire(&self, inode: InodeId, file: Option<&Arc<FileState>>, token: Token) -> Option<Pinned> {
+        let receiver = {
+            let State { link, waiting, .. } = &mut *self.state.lock();
+            if let Some(pinned) = self.try_pin(inode, file, token) {
+                return Some(pinned);
+            }
+            if let Some(link) = link.as_ref().filter(|link| link.is_ready)
+                && let Some(number) = self.rights.with(|table| table.ask_for_token(inode, Instant::now()))
+            {
+                // The end of the stream restarts the call.
+                let _ = link.sender.send(FromMount::Acquire { inode, number, token });
+            }
+            let ((sender, receiver), calls) = (oneshot::channel(), waiting.entry(inode).or_default());
+            calls.retain(|call| !call.sender.is_closed());
+            calls.push(Waiting { token, file: file.cloned(), sender });
+            receiver
+        };
+        receiver.await.ok()
     }
 
     /// Pins the token for the waiting calls at once, so that they run even if the next message recalls it.
-    fn granted(self: &Arc<Self>, inode: InodeId, number: u64, token: Token) {
-        let (mut state, mut pins) = (self.state.lock(), Vec::new());
-        let Some(file) = state.shared.get_mut(&inode) else { return };
-        let Some((_, since)) = file.asked.take_if(|(asked, _)| *asked == number) else { return };
-        file.held.grant(number, token, since.elapsed(), Instant::now());
-        for call in std::mem::take(&mut file.waiting) {
-            if file.held.includes(call.token) {
-                pins.push((call.sender, file.pin(self, &call.file, call.token)));
+    fn granted(&self, inode: InodeId, number: u64, token: Token) {
+        let mut state = self.state.lock();
+        if self.rights.with(|table| table.token_granted(inode, number, token, Instant::now())) {
+            for call in state.waiting.remove(&inode).unwrap_or_default() {
+                let _ = self.try_pin(inode, call.file.as_ref(), call.token).map(|pinned| call.sender.send(pinned));
             }
         }
-        // Dropping the pin of a call that has timed out takes the lock.
-        drop(state);
-        pins.into_iter().for_each(|(sender, pinned)| drop(sender.send(pinned)));
     }
 }
 
-enum Attempt {
-    Pinned(Pinned),
-    Requested(oneshot::Receiver<Pinned>),
-}
-
-fn pin_unshared(file: &FileState) -> Pinned {
-    Pinned { _call: Some(file.calls.lock().token()), shared: None, unrefreshed: None }
-}
-
-/// Waits until the mount has the token for a call, and knows what other mounts have written under theirs.
+/// Waits until the mount has the token for a call on an open file, and knows what other mounts have written under theirs.
 pub(crate) async fn pin(client: &Arc<Client>, inode: InodeId, call: Use) -> Result<Pinned> {
     let Some(file) = client.files.get(inode) else { return Ok(Pinned::default()) };
-    // Before the check: a release either finds this call, or has marked the file as shared.
-    let unshared = pin_unshared(&file);
-    if !client.tokens.is_shared(inode) || client.private.holds(inode) {
+    let unshared = Pinned::running(Some(&file));
+    if !needs_tokens(client, inode) {
         return Ok(unshared);
     }
     drop(unshared);
-    let what = "waiting for another mount to release the file";
-    Box::pin(client.deadline().bound(what, pin_shared(client, &file, call))).await?
+    pin_shared(client, inode, Some(&file), call).await
 }
 
-async fn pin_shared(client: &Arc<Client>, file: &Arc<FileState>, call: Use) -> Result<Pinned> {
-    let needed = || call.token(file.inner.lock().size());
-    while file.inner.lock().handles > 0 {
-        // A revoked key gets its error here, instead of waiting for a stream.
-        if client.sessions.current().is_none() {
-            client.session(client.deadline()).await?;
-        }
-        let token = needed();
-        let pinned = match client.tokens.try_pin(file, token) {
-            Attempt::Pinned(pinned) => pinned,
-            Attempt::Requested(receiver) => match receiver.await {
-                Ok(pinned) => pinned,
-                Err(_) => continue,
-            },
-        };
-        if let Some(number) = pinned.unrefreshed {
-            // The call itself reports a file that is gone.
-            if let Err(error) = client.getattr(&Caller::ROOT, file.inode).await
-                && error.kind.retryable()
-            {
-                return Err(error);
-            }
-            client.tokens.with_held(file.inode, |held| held.unrefreshed.take_if(|last| *last == number));
-        }
-        // Otherwise the file has become shorter.
-        if token.includes(needed()) {
-            return Ok(pinned);
+/// Pins the write token on the whole file, if that needs no request. A client that takes no tokens always has it.
+pub(crate) fn pin_if_alone(client: &Client, file: &Arc<FileState>) -> Option<Pinned> {
+    match client.private.holds(file.inode) {
+        true => Some(Pinned::running(Some(file))),
+        false => client.tokens.try_pin(file.inode, Some(file), EVERYTHING),
+    }
+}
+
+/// The attributes with every write that has returned on any mount. The leader sees to that only for a session that has no token on
+/// the file, so a mount that may have one takes the rest.
+pub(crate) async fn stat(client: &Arc<Client>, caller: &Caller, inode: InodeId) -> Result<Attr> {
+    let may_have_token = || needs_tokens(client, inode) && client.is_open_at_leader(inode);
+    if !may_have_token() {
+        let attr = client.getattr(caller, inode).await?;
+        if !may_have_token() {
+            return Ok(attr);
         }
     }
-    Ok(Pinned::default())
+    // This keeps the client from reporting the file as closed, which would end the token.
+    let _opening = Box::pin(client.deadline().bound("reporting closed files", client.opening(inode))).await?;
+    let _pinned = pin_shared(client, inode, None, Use::READ_ALL).await?;
+    client.getattr(caller, inode).await
+}
+
+fn needs_tokens(client: &Client, inode: InodeId) -> bool {
+    client.rights.with(|table| table.is_shared(inode)) && !client.private.holds(inode)
+}
+
+async fn pin_shared(client: &Arc<Client>, inode: InodeId, file: Option<&Arc<FileState>>, call: Use) -> Result<Pinned> {
+    let needed = || call.token(file.map_or(0, |file| file.inner.lock().size()));
+    let pinning = async {
+        while file.is_none_or(|file| file.inner.lock().handles > 0) {
+            // A revoked key gets its error here, instead of waiting for a stream.
+            if client.sessions.current().is_none() {
+                client.session(client.deadline()).await?;
+            }
+            let token = needed();
+            let Some(pinned) = client.tokens.acquire(inode, file, token).await else { continue };
+            if let Some(number) = pinned.unrefreshed {
+                // The call itself reports a file that is gone.
+                if let Err(error) = client.getattr(&Caller::ROOT, inode).await
+                    && error.kind.retryable()
+                {
+                    return Err(error);
+                }
+                client.rights.with(|table| table.refreshed(inode, number));
+            }
+            // Otherwise the file has become shorter.
+            if token.includes(needed()) {
+                return Ok(pinned);
+            }
+        }
+        Ok(Pinned::default())
+    };
+    Box::pin(client.deadline().bound("waiting for another mount to release the file", pinning)).await?
 }

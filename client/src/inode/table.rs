@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use dfs_proto::{Attr, Caller, Grant, InodeId};
 use parking_lot::Mutex;
 
+use crate::capacity::capacity;
 use crate::inode::state::{FileState, Inner, SavedFile};
 use crate::mode::OpenMode;
 
@@ -143,7 +144,7 @@ impl Files {
     /// Forgets the closed files if there are too many.
     pub fn sweep(&self) {
         let mut table = self.table.lock();
-        if table.len() > self.open.load(Ordering::Relaxed) + CLOSED_MAX {
+        if table.len() > self.open.load(Ordering::Relaxed) + capacity(CLOSED_MAX) {
             let mut untold = 0;
             table.retain(|_, file| {
                 let inner = file.inner.lock();

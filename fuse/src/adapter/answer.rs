@@ -47,7 +47,7 @@ pub fn entry(
 pub fn linked(fs: Arc<Fs>, reply: ReplyEntry) -> impl FnOnce(Result<Attr, Errno>) {
     move |result| match result {
         Ok(attr) => {
-            fs.known.told(&attr, 1);
+            fs.told(&attr, 1);
             let is_top = attr.inode == fs.root;
             let mut attr = file_attr(&attr);
             if is_top {
@@ -62,7 +62,7 @@ pub fn linked(fs: Arc<Fs>, reply: ReplyEntry) -> impl FnOnce(Result<Attr, Errno>
 pub fn attr(fs: Arc<Fs>, reply: ReplyAttr) -> impl FnOnce(Result<Attr, Errno>) {
     move |result| match result {
         Ok(attr) => {
-            fs.known.told(&attr, 0);
+            fs.told(&attr, 0);
             reply.attr(&fs.attr_ttl(&attr), &file_attr(&attr));
         }
         Err(error) => reply.error(errno(error)),
@@ -93,7 +93,7 @@ pub fn statx(fs: Arc<Fs>, reply: ReplyStatx) -> impl FnOnce(Result<Attr, Errno>)
 
 /// Records that the kernel gets these attributes, and returns them with the time for which it may cache them.
 fn queried(fs: &Fs, attr: &Attr) -> (Duration, fuser::FileAttr) {
-    fs.known.told(attr, 0);
+    fs.told(attr, 0);
     match convert::stable_number(attr) {
         Some(ino) => (TTL, fuser::FileAttr { ino, ..file_attr(attr) }),
         None => (fs.queried_attr_ttl(attr), file_attr(attr)),
@@ -156,7 +156,7 @@ pub fn created(
             let handle = handle_out(fs.admit(opened));
             match name {
                 Some(name) => fs.told_name(parent, &name, &attr),
-                None => fs.known.told(&attr, 1),
+                None => fs.told(&attr, 1),
             }
             let attr = file_attr(&attr);
             reply.created_with_ttls(&attributes, &TTL, &attr, generation(&attr), handle, flags);

@@ -1,7 +1,7 @@
 //! Attributes of inodes and of the whole file system.
 
 use dfs_client::Space;
-use dfs_client::internal::tokens::Use;
+use dfs_client::internal::tokens::{self, Use};
 use dfs_client::{Error, File};
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, SetAttr};
 
@@ -26,25 +26,39 @@ impl Fs {
     pub async fn getattr(&self, who: Requester, inode: InodeId, handle: Option<HandleId>) -> Result<Attr, Errno> {
         // Otherwise a read of data that was lost in a crash would find the end of the file, and no error.
         handle.map_or(Ok(()), |handle| self.handles.require_intact(handle))?;
-        let pinned = self.pin(inode, Use::Size).await?;
-        if let Some(open) = handle.and_then(|handle| self.handles.file(handle).ok()) {
-            self.raise_size(&open).await;
-        }
-        let found = self.dfs.getattr(&who.caller(), inode).await;
-        drop(pinned);
+        // The kernel names a handle only if it needs the size for a read or a seek.
+        let found = match handle {
+            Some(_) => {
+                let _pinned = self.pin(inode, Use::Size).await?;
+                self.dfs.getattr(&who.caller(), inode).await
+            }
+            None => tokens::stat(&self.dfs, &who.caller(), inode).await,
+        };
         match found {
             // A program may still be in a removed directory, or have it open.
             Err(error) if error.kind == ErrorKind::Stale => self.known.removed_directory(inode).ok_or(Errno::STALE),
             Err(error) => Err(error.into()),
             Ok(attr) => {
-                self.await_append(&attr).await;
+                self.prepare_size(who, &attr, handle.is_some()).await;
                 Ok(attr)
             }
         }
     }
 
+    /// Records attributes before they are sent. `lookups` is 1 for a reply that gives the kernel a reference, else 0.
+    pub fn told(&self, attr: &Attr, lookups: u64) {
+        self.known.told(attr, lookups);
+        // Only a call on an open file makes the kernel ignore a reply and go on with its old size.
+        if attr.kind == FileKind::File && !self.open_inodes.is_open(attr.inode) {
+            self.known.bounds(attr.inode, |bounds| bounds.set(attr.size_bytes));
+        }
+    }
+
     /// `handle` is the open file by which the caller asks (ftruncate): its right to change the size is that of
     /// the open.
+    ///
+    /// A truncation pins no token. The kernel writes back no page until it is answered, so a release could not finish, and the
+    /// leader makes the other mounts give way instead.
     pub async fn setattr(
         &self,
         who: Requester,
@@ -58,10 +72,9 @@ impl Fs {
             self.open_inodes.fills(inode, Fills::clear);
         }
         let by = file.as_deref().map(|file| file.client_file());
-        let _pinned = match set.size_bytes {
-            Some(_) => Some(Box::pin(self.pin_truncation(who, inode, by)).await?),
-            None => None,
-        };
+        // Writes of a mapping wait for a new time, so that must not wait for other mounts while they have a token pinned.
+        let sets_time = set.mtime.is_some() && set.size_bytes.is_none();
+        let _pinned = if sets_time { Some(self.pin(inode, Use::READ_ALL).await?) } else { None };
         let mut caller = who.caller();
         // The kernel has removed set-group-id from the mode unless the caller may set it. The namenode would remove it
         // silently for a group or capability that it does not know of.
@@ -76,7 +89,7 @@ impl Fs {
             other => other?,
         };
         if set.size_bytes.is_some() {
-            self.sizes.settle().await;
+            self.truncated(&attr).await;
             if kernel_options().private_acl {
                 Box::pin(self.drop_privilege(who, &attr)).await?;
             }

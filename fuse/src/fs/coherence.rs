@@ -1,13 +1,14 @@
 //! Pins the tokens that keep open files coherent with other mounts. `namenode/CONSISTENCY.md`, section 16.
 
+use std::ops::Range;
 use std::sync::Arc;
 
+use dfs_client::File;
 use dfs_client::internal::tokens::{self, Pinned, Use};
-use dfs_client::{File, OpenMode};
-use dfs_proto::{Caller, InodeId};
+use dfs_proto::{ErrorKind, InodeId};
 
 use super::Fs;
-use super::caller::Requester;
+
 use super::errno::Errno;
 
 impl Fs {
@@ -19,6 +20,7 @@ impl Fs {
             Box::pin(async move {
                 if let Some(fs) = fs {
                     fs.drop_recalled(inode, range).await;
+                    fs.follow_size(inode);
                 }
             })
         });
@@ -30,16 +32,26 @@ impl Fs {
     }
 
     /// For the pages of a mapping. A release may be waiting for them, so they do not wait for it.
-    pub(super) async fn pin_mapped(&self, file: &File, call: Use) -> Result<Pinned, Errno> {
-        tokio::select! {
+    pub(super) async fn pin_mapped(&self, file: &File, pages: Range<u64>) -> Result<Pinned, Errno> {
+        let (inode, call) = (file.inode(), Use::Write(pages.start, pages.end - pages.start));
+        let pinned = tokio::select! {
             biased;
-            pinned = self.pin(file.inode(), call) => return pinned,
-            () = self.page_locks.await_release(file.inode()) => {}
+            pinned = self.pin(inode, call) => Some(pinned?),
+            () = self.page_locks.await_release(inode) => None,
+        };
+        match tokens::require_fresh(&self.dfs, inode, pages).await {
+            Err(error) if error.kind == ErrorKind::Stale => {
+                tracing::warn!(%inode, %error, "refused the write-back of a mapping");
+                return Err(Errno::IO);
+            }
+            checked => checked?,
         }
-        // This makes the other mounts drop these pages.
-        let (dfs, file) = (self.dfs.clone(), file.clone());
-        tokio::spawn(async move { drop(tokens::pin(&dfs, file.inode(), call).await) });
-        Ok(Pinned::default())
+        if pinned.is_none() {
+            // This makes the other mounts drop these pages.
+            let (dfs, file) = (self.dfs.clone(), file.clone());
+            tokio::spawn(async move { drop(tokens::pin(&dfs, file.inode(), call).await) });
+        }
+        Ok(pinned.unwrap_or_default())
     }
 
     pub(super) async fn pin_copy(&self, source: InodeId, target: InodeId) -> Result<[Pinned; 2], Errno> {
@@ -51,24 +63,9 @@ impl Fs {
         })
     }
 
-    /// Only an open file has tokens, so a truncation by path opens it.
-    pub(super) async fn pin_truncation(
-        &self,
-        who: Requester,
-        inode: InodeId,
-        by: Option<&File>,
-    ) -> Result<(Pinned, File), Errno> {
-        let open = move |caller: Caller| async move { self.dfs.open(&caller, inode, OpenMode::WRITE).await };
-        let file = match by {
-            Some(file) => file.clone(),
-            None => self.permitted(who, open).await?,
-        };
-        Ok((self.pin(inode, Use::WRITE_ALL).await?, file))
-    }
-
     /// Another mount may have buffered writes that the version of a newly opened file does not show.
     pub(super) async fn distrust_cache_if_shared(&self, inode: InodeId) {
-        if !tokens::may_read_all(&self.dfs, inode) {
+        if !tokens::has_token(&self.dfs, inode, Use::READ_ALL) {
             self.open_inodes.changed(inode);
             self.dfs.take_back(inode).await;
         }

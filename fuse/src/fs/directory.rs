@@ -113,7 +113,9 @@ impl Fs {
             }
             let entries = &entries[..entries.len().min(ANSWER_ENTRIES)];
             for entry in entries {
-                if let Some(entry) = self.listed(&caller, directory.inode, entry, page.asked.filter(|_| attrs)).await? {
+                if let Some(entry) =
+                    self.listed(who, &caller, directory.inode, entry, page.asked.filter(|_| attrs)).await?
+                {
                     listed.push(entry);
                 }
             }
@@ -163,6 +165,7 @@ impl Fs {
     /// lose pages of a shared mapping that are not written back yet.
     async fn listed(
         &self,
+        who: Requester,
         caller: &Caller,
         directory: InodeId,
         entry: &DirEntry,
@@ -193,6 +196,12 @@ impl Fs {
         let is_gone = |error: &Error| matches!(error.kind, ErrorKind::NotFound | ErrorKind::Stale);
         let fresh = match entry.attr.as_ref().filter(|attr| is_latest(attr)) {
             Some(attr) => Ok(attr.clone()),
+            // Another mount may be writing the file. Unlike `getattr`, a look-up does not wait for it, and its result gets no TTL.
+            None if entry.attr.is_none()
+                && let Ok(attr) = self.dfs.lookup(caller, directory, &entry.name).await =>
+            {
+                Ok(attr)
+            }
             None => match self.dfs.getattr(caller, entry.inode).await {
                 // Since the page was read the name may have been given to another file. Who lists a directory need not be
                 // allowed to look names up in it.
@@ -202,7 +211,7 @@ impl Fs {
         };
         match fresh {
             Ok(attr) => {
-                self.await_append(&attr).await;
+                self.prepare_size(who, &attr, false).await;
                 (listed.inode, listed.kind) = (attr.inode, attr.kind);
                 listed.attr = Some(attr);
                 Ok(Some(listed))

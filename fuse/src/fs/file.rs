@@ -43,8 +43,6 @@ pub struct OpenFile {
     open_inodes: Arc<OpenInodes>,
     /// How many changes by others the client had seen when the kernel's pages were dropped last.
     foreign_changes: AtomicU64,
-    /// The same when the kernel's size was last raised.
-    pub(super) sized_at: AtomicU64,
     /// The `Fills::mark` at the open.
     first_fill: u64,
     /// The user and the group that opened it.
@@ -120,7 +118,11 @@ impl Fs {
         };
         let opened = Opened { is_new: made.created, ..self.finish_open(who, file, flags, !made.created).await? };
         // A new file may have been given to its owner after it was opened.
-        Ok((if made.created { made.attr } else { opened.file.file.attr() }, opened))
+        let attr = if made.created { made.attr } else { opened.file.file.attr() };
+        if !made.created {
+            self.prepare_size(who, &attr, false).await;
+        }
+        Ok((attr, opened))
     }
 
     /// `O_TMPFILE`.
@@ -141,14 +143,19 @@ impl Fs {
         Ok((file.attr(), self.opened(file, (who.uid, who.gid))))
     }
 
-    async fn finish_open(&self, who: Requester, file: File, flags: i32, may_truncate: bool) -> Result<Opened, Errno> {
-        if may_truncate && flags & libc::O_TRUNC != 0 && file.mode().write {
+    async fn finish_open(&self, who: Requester, file: File, flags: i32, has_existed: bool) -> Result<Opened, Errno> {
+        if has_existed && flags & libc::O_TRUNC != 0 && file.mode().write {
             self.open_inodes.changed(file.inode());
+            // Unlike `ftruncate`, this leaves the inode unlocked. Pinned writes would wait for it, and keep a release waiting.
             let _pinned = self.pin(file.inode(), Use::WRITE_ALL).await?;
-            self.drop_privilege(who, &file.set_size(0).await?).await?;
-            self.sizes.settle().await;
+            let attr = file.set_size(0).await?;
+            self.drop_privilege(who, &attr).await?;
+            self.truncated(&attr).await;
         }
         self.distrust_cache_if_shared(file.inode()).await;
+        if has_existed && file.mode().read {
+            self.refresh_size(file.inode()).await?;
+        }
         Ok(self.opened(file, (who.uid, who.gid)))
     }
 
@@ -167,7 +174,7 @@ impl Fs {
     }
 
     fn opened(&self, file: File, user: (u32, u32)) -> Opened {
-        let keep_cache = self.open_inodes.opened(file.inode(), content_tag(&file), file.mode().write);
+        let keep_cache = self.open_inodes.opened(file.inode(), content_tag(&file), file.mode());
         // The kernel writes where it believes the file to end, into its cache as well; the bytes may land elsewhere.
         let direct = file.mode().append || !file.mode().write && self.reads_directly(file.inode());
         let file = OpenFile {
@@ -176,7 +183,7 @@ impl Fs {
             positioned: OnceCell::new(),
             open_inodes: self.open_inodes.clone(),
             foreign_changes: AtomicU64::new(u64::MAX),
-            sized_at: AtomicU64::new(u64::MAX),
+
             user,
         };
         Opened { file, keep_cache, direct, is_new: false }
@@ -201,6 +208,7 @@ impl Fs {
         let inode = open.file.inode();
         self.check_locks(handle, inode).await?;
         let _pinned = self.pin(inode, Use::Read(offset, len.into())).await?;
+        let is_cached = cached_by.is_some();
         let _filling = cached_by.map(|(thread, locked)| {
             drop(locked);
             self.open_inodes.cached(inode, pages_around(range.clone()));
@@ -213,6 +221,9 @@ impl Fs {
             true => open.file.read(offset, len as usize).await?,
             false => open.file.read_front(offset, len as usize).await?,
         };
+        if is_cached && bytes.len() < len as usize {
+            self.known.bounds(inode, |bounds| bounds.read_ended_at(offset + bytes.len() as u64));
+        }
         Ok(bytes)
     }
 
@@ -235,10 +246,14 @@ impl Fs {
         let inode = open.file.inode();
         let is_mapped = matches!(place, Place::Mapped(_));
         let is_direct = open.file.mode().append && !is_mapped;
-        let (written, call) = (offset..offset + u64::from(len), Use::Write(offset, len.into()));
+        let written = offset..offset + u64::from(len);
+        if !is_direct && !is_mapped {
+            self.require_uncleared(who, inode, offset, &bytes)?;
+            self.drop_cleared(inode, offset).await;
+        }
         let pinned = match place {
-            Place::At(_) => self.pin(inode, call).await?,
-            Place::Mapped(_) => self.pin_mapped(&open.file, call).await?,
+            Place::At(_) => self.pin(inode, Use::Write(offset, len.into())).await?,
+            Place::Mapped(_) => self.pin_mapped(&open.file, written.clone()).await?,
             Place::End { .. } => self.pin(inode, Use::Append).await?,
         };
         if !is_direct {
@@ -261,10 +276,13 @@ impl Fs {
             }
             _ => open.positioned(&self.dfs).await?.write(offset, bytes).await?,
         }
-        if is_misplaced {
-            Box::pin(self.drop_recalled(inode, 0..u64::MAX)).await;
-        }
         drop(pinned);
+        if !is_mapped {
+            self.known.bounds(inode, |bounds| bounds.grown(written.end));
+        }
+        if is_misplaced {
+            Box::pin(self.drop_range(inode, 0..u64::MAX)).await;
+        }
         if !is_mapped {
             self.drop_overtaken(inode, who.thread, open.first_fill, written, is_direct).await;
         }
@@ -401,7 +419,7 @@ impl OpenFile {
 
 impl Drop for OpenFile {
     fn drop(&mut self) {
-        self.open_inodes.closed(self.file.inode(), self.file.mode().write);
+        self.open_inodes.closed(self.file.inode(), self.file.mode());
     }
 }
 

@@ -35,8 +35,10 @@ impl Fs {
         let file = open.client_file();
         self.drop_privilege(who, &file.attr()).await?;
         self.open_inodes.changed(file.inode());
+        self.raise_size(file.inode()).await;
         let _pinned = self.pin(file.inode(), Use::WRITE_ALL).await?;
         file.fallocate(&who.caller(), offset, len, how).await?;
+        self.known.bounds(file.inode(), |bounds| bounds.grown(if how.keep_size { 0 } else { offset + len }));
         if self.sync_flag.is_set() { open.sync().await } else { Ok(()) }
     }
 
@@ -61,8 +63,10 @@ impl Fs {
         self.drop_privilege(who, &file.attr()).await?;
         self.open_inodes.changed(file.inode());
         let len = len.min(COPY_MAX);
+        self.raise_size(file.inode()).await;
         let _pinned = self.pin_copy(source.client_file().inode(), file.inode()).await?;
         let done = file.copy_from(&who.caller(), source.client_file(), from.offset, to.offset, len).await?;
+        self.known.bounds(file.inode(), |bounds| bounds.grown(if done == 0 { 0 } else { to.offset + done }));
         if self.sync_flag.is_set() {
             target.sync().await?;
         }

@@ -9,6 +9,8 @@ use dashmap::mapref::entry::Entry;
 use dfs_proto::{Attr, FileKind, InodeId, Name};
 use serde::{Deserialize, Serialize};
 
+use super::sizes::Bounds;
+
 /// How long after the kernel has learned of a new owner a request may arrive that it checked against the former one.
 const IN_FLIGHT: Duration = Duration::from_secs(1);
 
@@ -22,6 +24,10 @@ pub struct Known {
     lookups: u64,
     /// User and group.
     owner: (u32, u32),
+    #[serde(skip)]
+    mode: u16,
+    #[serde(skip)]
+    size: Bounds,
     /// The user that another mount took the inode from, and when the kernel was told.
     #[serde(skip)]
     former_owner: Option<Box<(u32, Instant)>>,
@@ -59,7 +65,8 @@ impl KnownInodes {
         if known.owner.0 != attr.uid {
             known.former_owner = Some(Box::new((known.owner.0, Instant::now())));
         }
-        known.owner = owner;
+        (known.owner, known.mode) = (owner, attr.mode);
+        known.size.offered(attr.size_bytes);
         if attr.kind == FileKind::Directory {
             known.directory = Some(Box::new(attr.clone()));
         }
@@ -70,6 +77,15 @@ impl KnownInodes {
         if let Some(mut known) = self.table.get_mut(&attr.inode) {
             (known.owner, known.former_owner) = ((attr.uid, attr.gid), None);
         }
+    }
+
+    /// Whether the kernel was last told this owner and mode.
+    pub fn has_permissions(&self, attr: &Attr) -> bool {
+        self.table.get(&attr.inode).is_some_and(|known| (known.owner, known.mode) == ((attr.uid, attr.gid), attr.mode))
+    }
+
+    pub fn bounds<T>(&self, inode: InodeId, visit: impl FnOnce(&mut Bounds) -> T) -> Option<T> {
+        self.table.get_mut(&inode).map(|mut known| visit(&mut known.size))
     }
 
     pub fn contains(&self, inode: InodeId) -> bool {

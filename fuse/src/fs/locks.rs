@@ -350,6 +350,7 @@ impl Fs {
         if open.saw_foreign_change() {
             self.drop_pages(inode).await;
         }
+        self.raise_size(inode).await;
     }
 
     /// To be called before an owner gives up a lock, or a part of what it excludes: whoever gets one next must find what was

@@ -26,7 +26,7 @@ impl Fs {
     pub async fn lookup(&self, who: Requester, parent: InodeId, name: &OsStr) -> Result<Attr, Errno> {
         let (place, began) = (Place::new(parent, name), Instant::now());
         let attr = self.find(who, parent, name).await.inspect_err(|_| self.moves.missing(who.thread, place))?;
-        self.await_append(&attr).await;
+        self.prepare_size(who, &attr, false).await;
         if self.moves.has_moved(&attr, place, began) && who.may_be_renaming().await {
             let is_cached = self.moves.inode_at(place).is_some_and(|inode| self.known.contains(inode));
             if self.moves.refuse(who.thread, place, is_cached, Instant::now()) {
@@ -38,7 +38,7 @@ impl Fs {
 
     /// Records a name before the reply that gives the kernel a reference to its inode.
     pub fn told_name(&self, parent: InodeId, name: &OsStr, attr: &Attr) {
-        self.known.told(attr, 1);
+        self.told(attr, 1);
         self.moves.told(Place::new(parent, name), attr.inode, Instant::now());
         if let Some(database) = super::sqlite::database_of(name) {
             self.known.set_database(attr.inode, parent, database);
@@ -71,6 +71,7 @@ impl Fs {
     /// The inode that a file handle names, for a kernel that has dropped it from its cache.
     pub async fn lookup_by_number(&self, inode: InodeId) -> Result<Attr, Errno> {
         let attr = self.dfs.getattr(&Caller::ROOT, inode).await?;
+        self.prepare_size(Requester::new(0, 0, 0), &attr, false).await;
         if attr.nlink == 0 { Err(Errno::STALE) } else { Ok(attr) }
     }
 

@@ -3,7 +3,8 @@
 use std::collections::HashMap;
 use std::ops::Range;
 
-use dfs_client::internal::RangeSet;
+use dfs_client::OpenMode;
+use dfs_client::internal::{RangeSet, capacity};
 use dfs_proto::InodeId;
 use parking_lot::Mutex;
 
@@ -37,6 +38,9 @@ struct Pages {
     handles: usize,
     /// Those of the handles that may write.
     writers: usize,
+    readers: usize,
+    /// While a task follows the file's size: whether a token was recalled since it last looked.
+    following: Option<bool>,
     /// `None` while the file has no writer.
     fills: Option<Box<Fills>>,
     /// The pages that the kernel may have. `None` stands for all, until the first recall.
@@ -46,9 +50,9 @@ struct Pages {
 impl OpenInodes {
     /// Counts a handle that was opened at `version`. Answers whether the cached pages are of it; if not, the
     /// kernel must drop them, which it does before the open returns.
-    pub fn opened(&self, inode: InodeId, version: u64, writes: bool) -> bool {
+    pub fn opened(&self, inode: InodeId, version: u64, mode: OpenMode) -> bool {
         let mut inodes = self.inodes.lock();
-        if inodes.len() >= 2 * CLOSED_MAX {
+        if inodes.len() >= 2 * capacity(CLOSED_MAX) {
             forget_closed(&mut inodes);
         }
         let pages = inodes.entry(inode).or_default();
@@ -58,19 +62,21 @@ impl OpenInodes {
             pages.dropping = (pages.handles == 0 || pages.dropping == Some(version)).then_some(version);
         }
         pages.handles += 1;
-        if writes {
+        if mode.write {
             pages.fills.get_or_insert_default();
         }
-        pages.writers += usize::from(writes);
+        pages.writers += usize::from(mode.write);
+        pages.readers += usize::from(mode.read);
         keep
     }
 
     /// Uncounts a handle.
-    pub fn closed(&self, inode: InodeId, writes: bool) {
+    pub fn closed(&self, inode: InodeId, mode: OpenMode) {
         let mut inodes = self.inodes.lock();
         let Some(pages) = inodes.get_mut(&inode) else { return };
         pages.handles = pages.handles.saturating_sub(1);
-        pages.writers = pages.writers.saturating_sub(usize::from(writes));
+        pages.writers = pages.writers.saturating_sub(usize::from(mode.write));
+        pages.readers = pages.readers.saturating_sub(usize::from(mode.read));
         pages.fills.take_if(|_| pages.writers == 0);
         if let Some(version) = pages.dropping.take() {
             pages.version = Some(version);
@@ -100,6 +106,13 @@ impl OpenInodes {
         }
     }
 
+    /// Whether the kernel may have a page with some of these bytes.
+    pub fn may_cache(&self, inode: InodeId, range: &Range<u64>) -> bool {
+        let overlaps = |cached: &RangeSet| cached.next_from(range.start).is_some_and(|(start, _)| start < range.end);
+        !range.is_empty()
+            && self.inodes.lock().get(&inode).is_some_and(|pages| pages.cached.as_deref().is_none_or(overlaps))
+    }
+
     /// The pages in `range` that the kernel may have. The caller drops them.
     pub fn take_cached(&self, inode: InodeId, Range { start, end }: Range<u64>) -> RangeSet {
         let mut inodes = self.inodes.lock();
@@ -121,6 +134,32 @@ impl OpenInodes {
         self.inodes.lock().get_mut(&inode)?.fills.as_deref_mut().map(visit)
     }
 
+    /// Returns whether the caller has to start a task that follows the file's size.
+    pub fn begin_following(&self, inode: InodeId) -> bool {
+        let mut inodes = self.inodes.lock();
+        let Some(pages) = inodes.get_mut(&inode).filter(|pages| pages.readers > 0) else { return false };
+        let is_first = pages.following.is_none();
+        pages.following = Some(!is_first);
+        is_first
+    }
+
+    /// Returns whether that task has to go on. `is_current`: it found the token for the size in place.
+    pub fn keep_following(&self, inode: InodeId, is_current: bool) -> bool {
+        let mut inodes = self.inodes.lock();
+        let Some(pages) = inodes.get_mut(&inode) else { return false };
+        let goes_on = pages.readers > 0 && pages.following.is_some_and(|is_recalled| is_recalled || !is_current);
+        pages.following = goes_on.then_some(false);
+        goes_on
+    }
+
+    pub fn is_open(&self, inode: InodeId) -> bool {
+        self.inodes.lock().get(&inode).is_some_and(|pages| pages.handles > 0)
+    }
+
+    pub fn is_readable(&self, inode: InodeId) -> bool {
+        self.inodes.lock().get(&inode).is_some_and(|pages| pages.readers > 0)
+    }
+
     pub fn has_writers(&self) -> bool {
         self.inodes.lock().values().any(|pages| pages.writers > 0)
     }
@@ -133,7 +172,7 @@ impl OpenInodes {
 
 /// Drops closed files until `CLOSED_MAX` are left of all, in no order: it is a cache.
 fn forget_closed(inodes: &mut HashMap<InodeId, Pages>) {
-    let mut excess = inodes.len() - CLOSED_MAX;
+    let mut excess = inodes.len() - capacity(CLOSED_MAX);
     inodes.retain(|_, pages| {
         let drop = excess > 0 && pages.handles == 0;
         excess -= usize::from(drop);
@@ -150,86 +189,86 @@ mod tests {
     #[test]
     fn pages_are_kept_only_at_the_version_they_were_read_at() {
         let open = OpenInodes::default();
-        assert!(!open.opened(FILE, 1, false));
-        open.closed(FILE, false);
-        assert!(open.opened(FILE, 1, false));
-        open.closed(FILE, false);
-        assert!(!open.opened(FILE, 2, false));
-        open.closed(FILE, false);
-        assert!(open.opened(FILE, 2, false));
+        assert!(!open.opened(FILE, 1, OpenMode::READ));
+        open.closed(FILE, OpenMode::READ);
+        assert!(open.opened(FILE, 1, OpenMode::READ));
+        open.closed(FILE, OpenMode::READ);
+        assert!(!open.opened(FILE, 2, OpenMode::READ));
+        open.closed(FILE, OpenMode::READ);
+        assert!(open.opened(FILE, 2, OpenMode::READ));
     }
 
     #[test]
     fn a_handle_of_an_older_version_spoils_the_pages_until_all_are_closed() {
         let open = OpenInodes::default();
-        open.opened(FILE, 1, false);
-        assert!(!open.opened(FILE, 2, false));
-        assert!(!open.opened(FILE, 2, false), "the first handle may have filled pages of version 1 again");
+        open.opened(FILE, 1, OpenMode::READ);
+        assert!(!open.opened(FILE, 2, OpenMode::READ));
+        assert!(!open.opened(FILE, 2, OpenMode::READ), "the first handle may have filled pages of version 1 again");
         for _ in 0..3 {
-            open.closed(FILE, false);
+            open.closed(FILE, OpenMode::READ);
         }
-        assert!(!open.opened(FILE, 2, false));
-        open.closed(FILE, false);
-        assert!(open.opened(FILE, 2, false));
+        assert!(!open.opened(FILE, 2, OpenMode::READ));
+        open.closed(FILE, OpenMode::READ);
+        assert!(open.opened(FILE, 2, OpenMode::READ));
     }
 
     #[test]
     fn an_open_does_not_rely_on_pages_that_another_open_is_about_to_drop() {
         let open = OpenInodes::default();
-        open.opened(FILE, 1, false);
-        open.closed(FILE, false);
+        open.opened(FILE, 1, OpenMode::READ);
+        open.closed(FILE, OpenMode::READ);
         // Two opens find version 2 at the same time. The kernel may get the second answer first.
-        assert!(!open.opened(FILE, 2, false));
-        assert!(!open.opened(FILE, 2, false), "pages of version 1 may still be there");
-        open.closed(FILE, false);
-        assert!(open.opened(FILE, 2, false));
-        open.closed(FILE, false);
+        assert!(!open.opened(FILE, 2, OpenMode::READ));
+        assert!(!open.opened(FILE, 2, OpenMode::READ), "pages of version 1 may still be there");
+        open.closed(FILE, OpenMode::READ);
+        assert!(open.opened(FILE, 2, OpenMode::READ));
+        open.closed(FILE, OpenMode::READ);
         // A newer version comes up while one of these is still open.
-        assert!(!open.opened(FILE, 3, false));
-        open.closed(FILE, false);
-        assert!(!open.opened(FILE, 3, false), "the handle of version 2 may have read pages of its own");
+        assert!(!open.opened(FILE, 3, OpenMode::READ));
+        open.closed(FILE, OpenMode::READ);
+        assert!(!open.opened(FILE, 3, OpenMode::READ), "the handle of version 2 may have read pages of its own");
     }
 
     #[test]
     fn own_writes_spoil_the_pages() {
         let open = OpenInodes::default();
-        open.opened(FILE, 1, true);
+        open.opened(FILE, 1, OpenMode::WRITE);
         open.changed(FILE);
-        assert!(!open.opened(FILE, 1, false));
-        open.closed(FILE, false);
-        open.closed(FILE, true);
-        assert!(!open.opened(FILE, 2, false));
-        open.closed(FILE, false);
-        assert!(open.opened(FILE, 2, false));
+        assert!(!open.opened(FILE, 1, OpenMode::READ));
+        open.closed(FILE, OpenMode::READ);
+        open.closed(FILE, OpenMode::WRITE);
+        assert!(!open.opened(FILE, 2, OpenMode::READ));
+        open.closed(FILE, OpenMode::READ);
+        assert!(open.opened(FILE, 2, OpenMode::READ));
     }
 
     #[test]
     fn a_change_of_a_closed_file_is_noticed() {
         let open = OpenInodes::default();
-        open.opened(FILE, 1, false);
-        open.closed(FILE, false);
+        open.opened(FILE, 1, OpenMode::READ);
+        open.closed(FILE, OpenMode::READ);
         open.changed(FILE);
-        assert!(!open.opened(FILE, 1, false));
+        assert!(!open.opened(FILE, 1, OpenMode::READ));
     }
 
     #[test]
     fn writers_are_counted() {
         let open = OpenInodes::default();
-        open.opened(FILE, 1, true);
-        open.opened(FILE, 1, false);
+        open.opened(FILE, 1, OpenMode::WRITE);
+        open.opened(FILE, 1, OpenMode::READ);
         assert!(open.is_writable(FILE));
-        open.closed(FILE, true);
+        open.closed(FILE, OpenMode::WRITE);
         assert!(!open.is_writable(FILE));
     }
 
     #[test]
     fn closed_files_are_forgotten_beyond_the_limit_and_open_ones_never() {
         let open = OpenInodes::default();
-        open.opened(FILE, 1, true);
+        open.opened(FILE, 1, OpenMode::WRITE);
         for number in 0..3 * CLOSED_MAX as u64 {
             let inode = InodeId(100 + number);
-            open.opened(inode, 1, false);
-            open.closed(inode, false);
+            open.opened(inode, 1, OpenMode::READ);
+            open.closed(inode, OpenMode::READ);
         }
         assert!(open.inodes.lock().len() <= 2 * CLOSED_MAX);
         assert!(open.is_writable(FILE));

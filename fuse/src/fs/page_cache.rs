@@ -123,6 +123,10 @@ impl Fs {
             self.open_inodes.fills(inode, |fills| fills.take_racing(thread, opened, &written)).unwrap_or_default();
         let ranges = racing.iter().map(|fill| fill.range.clone());
         let Some(range) = ranges.reduce(|all, next| all.start.min(next.start)..all.end.max(next.end)) else { return };
+        // A recall has dropped those pages, and this write may have one of them locked.
+        if !self.open_inodes.may_cache(inode, &range) {
+            return;
+        }
         let reads = async {
             for fill in &racing {
                 fill.ended.cancelled().await;

@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use dfs_client::internal::RangeSet;
+use dfs_client::internal::tokens::{self, StalePages};
 use dfs_proto::InodeId;
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -58,6 +59,16 @@ impl PageLocks {
         self.add(inode, Holder::Write(partial_last_page(offset..offset.saturating_add(len))))
     }
 
+    pub(super) fn is_reading(&self, inode: InodeId, range: &Range<u64>) -> bool {
+        let overlaps = |pages: &Range<u64>| pages.start < range.end && range.start < pages.end;
+        !range.is_empty()
+            && self.of(inode).iter().any(|holder| matches!(holder, Holder::Read(pages) if overlaps(pages)))
+    }
+
+    pub(super) fn is_writing(&self, inode: InodeId) -> bool {
+        self.of(inode).iter().any(|holder| matches!(holder, Holder::Write(_)))
+    }
+
     pub(super) async fn await_release(&self, inode: InodeId) {
         self.until(inode, |holder| matches!(holder, Holder::Release)).await;
     }
@@ -85,7 +96,13 @@ impl PageLocks {
     }
 
     /// Starts again without the pages of each request that arrives meanwhile. The earlier attempt ends after that request.
-    async fn drop_around(&self, inode: InodeId, mut pages: RangeSet, drop_pages: &DropPages) {
+    async fn drop_around(
+        &self,
+        inode: InodeId,
+        mut pages: RangeSet,
+        drop_pages: &DropPages,
+        mark: impl Fn(Range<u64>) -> StalePages,
+    ) {
         let start = |ranges: Vec<(u64, u64)>| {
             let drop_pages = drop_pages.clone();
             spawn_blocking(move || ranges.into_iter().for_each(|(start, end)| drop_pages(inode, Some(start..end))))
@@ -96,7 +113,8 @@ impl PageLocks {
                 let Some(range) = holder.locked_among(&pages) else { continue };
                 pages.remove(range.start, range.end);
                 if matches!(holder, Holder::Write(_)) {
-                    perhaps_locked.push(start(vec![(range.start, range.end)]));
+                    let (dropped, stale) = (start(vec![(range.start, range.end)]), mark(range));
+                    perhaps_locked.push(tokio::spawn(async move { drop((dropped.await, stale)) }));
                 }
             }
             if pages.is_empty() {
@@ -119,12 +137,16 @@ impl Holder {
 }
 
 impl Fs {
+    /// Waits for as long as the kernel takes. A changed page that outlived its token could undo the next holder's writes.
     pub(super) async fn drop_recalled(&self, inode: InodeId, range: Range<u64>) {
         self.open_inodes.changed(inode);
         let range = pages_around(range);
-        let pages = self.open_inodes.take_cached(inode, range.clone());
-        if !self.drop_in_time(inode, pages).await {
-            self.open_inodes.cached(inode, range);
+        let mut dropping = std::pin::pin!(self.drop_set(inode, self.open_inodes.take_cached(inode, range.clone())));
+        if timeout(REQUEST_WAIT, &mut dropping).await.is_err() {
+            tracing::warn!(%inode, "the kernel is slow to drop the pages of a file that another mount writes");
+            // The leader takes a read token away in the end.
+            let _stale = tokens::mark_stale(&self.dfs, inode, range);
+            dropping.await;
         }
     }
 
@@ -132,17 +154,17 @@ impl Fs {
     pub async fn drop_range(&self, inode: InodeId, range: Range<u64>) {
         let (mut all, Range { start, end }) = (RangeSet::default(), pages_around(range));
         all.insert(start, end);
-        self.drop_in_time(inode, all).await;
+        if timeout(REQUEST_WAIT, self.drop_set(inode, all)).await.is_err() {
+            tracing::warn!(%inode, "the kernel is slow to drop the pages of a file");
+        }
     }
 
-    async fn drop_in_time(&self, inode: InodeId, pages: RangeSet) -> bool {
-        let Some(drop_pages) = self.drop_pages.get() else { return true };
+    async fn drop_set(&self, inode: InodeId, pages: RangeSet) {
+        let Some(drop_pages) = self.drop_pages.get() else { return };
         let _release = self.page_locks.add(inode, Holder::Release);
-        let is_dropped = timeout(REQUEST_WAIT, self.page_locks.drop_around(inode, pages, drop_pages)).await.is_ok();
-        if !is_dropped {
-            tracing::warn!(%inode, "the kernel is slow to drop the pages of a file that another mount writes");
-        }
-        is_dropped
+        self.page_locks
+            .drop_around(inode, pages, drop_pages, |range| tokens::mark_stale(&self.dfs, inode, range))
+            .await;
     }
 }
 
@@ -152,7 +174,7 @@ fn partial_last_page(range: Range<u64>) -> Range<u64> {
     if range.start <= last.start && range.end == last.end { 0..0 } else { last }
 }
 
-fn page_bytes() -> u64 {
+pub(super) fn page_bytes() -> u64 {
     rustix::param::page_size() as u64
 }
 

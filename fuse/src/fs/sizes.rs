@@ -1,19 +1,34 @@
-//! Makes the kernel accept the size of a file that another mount has extended. `namenode/CONSISTENCY.md`, section 16.4.
+//! Keeps the kernel's size of an open file right, without damage to concurrent writes. `namenode/CONSISTENCY.md`, section 16.4.
 //!
-//! The kernel asks for the size before a read beyond the end. It ignores the reply if a write or an invalidation has
-//! happened meanwhile, and the read then ends at the old size.
+//! The kernel ignores a reply with a size if a write or an invalidation has overtaken it. If it accepts a new size, it clears
+//! the rest of the last page, even while a write has its bytes there. A notification has neither effect, so the mount raises the
+//! size with one before it replies. No notification lowers it.
+//!
+//! A write beyond the kernel's size also clears the last page from that size on, where a read may have put another mount's bytes.
+//! The mount therefore drops that page before the size grows.
 
-use std::sync::atomic::Ordering;
-use std::sync::{Arc, OnceLock};
+mod bounds;
 
-use dfs_client::internal::tokens;
-use dfs_proto::InodeId;
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::{Duration, Instant};
+
+use dfs_client::Dfs;
+use dfs_client::internal::tokens::{self, Use};
+use dfs_proto::{Attr, Caller, FileKind, InodeId};
 use tokio::sync::{RwLock, oneshot};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::Fs;
-use super::file::OpenFile;
-use super::page_cache::LOCKED_WAIT;
+use super::caller::Requester;
+use super::errno::Errno;
+use super::open_inodes::OpenInodes;
+use super::page_cache::{LOCKED_WAIT, REQUEST_WAIT};
+use super::recalled_pages::{page_bytes, pages_around};
+pub use bounds::Bounds;
+
+/// How long after a recall the mount first asks for the size. Each time costs the writer a commit, so the pause doubles.
+const FOLLOW_FIRST: Duration = Duration::from_millis(100);
+const FOLLOW_MAX: Duration = Duration::from_secs(1);
 
 /// Raises the kernel's size of a file, and then waits for the lock of its last page.
 pub type RaiseSize = Arc<dyn Fn(InodeId, u64) + Send + Sync>;
@@ -22,39 +37,134 @@ pub type RaiseSize = Arc<dyn Fn(InodeId, u64) + Send + Sync>;
 pub struct Sizes {
     pub raise: OnceLock<RaiseSize>,
     /// Shared from reading a size until the kernel has it.
-    raising: RwLock<()>,
-}
-
-impl Sizes {
-    /// Called between a truncation and its reply, so that no earlier size reaches the kernel afterwards.
-    pub(super) async fn settle(&self) {
-        drop(self.raising.write().await);
-    }
+    raising: Arc<RwLock<()>>,
 }
 
 impl Fs {
-    /// The caller has pinned the token for the size.
-    pub(super) async fn raise_size(&self, open: &OpenFile) {
-        let file = open.client_file();
-        let changes = file.foreign_changes();
-        if open.sized_at.load(Ordering::Relaxed) == changes || !tokens::is_contended(&self.dfs, file.inode()) {
+    /// Called before a reply with attributes, unless the kernel holds the inode's lock. With `is_for_size`, the kernel has asked
+    /// because a read or a seek depends on the size. The caller has no token pinned.
+    pub(super) async fn prepare_size(&self, who: Requester, attr: &Attr, is_for_size: bool) {
+        if attr.kind != FileKind::File {
             return;
         }
-        let _raising = self.sizes.raising.read().await;
-        let mut attr = file.attr();
-        // A cached page may lack an append of this mount that is in progress.
-        if let Some(start) = self.open_inodes.fills(attr.inode, |fills| fills.append_start()).flatten() {
-            attr.size_bytes = attr.size_bytes.min(start);
+        self.await_append(attr).await;
+        let is_written = self.open_inodes.is_writable(attr.inode);
+        if !is_written && !is_for_size {
+            return;
         }
-        let Some(raise) = self.sizes.raise.get().cloned().filter(|_| attr.size_bytes > 0) else { return };
-        let (started, has_started) = oneshot::channel::<()>();
+        // After a notification the kernel ignores the reply, and so would miss new permissions.
+        if is_for_size || self.known.has_permissions(attr) {
+            self.raise_size(attr.inode).await;
+        }
+        if let Some(size) =
+            tokens::known_size(&self.dfs, attr.inode).filter(|size| is_written && *size == attr.size_bytes)
+        {
+            let is_writing = self.page_locks.is_writing(attr.inode);
+            self.known.bounds(attr.inode, |bounds| bounds.replying(size, who.thread, is_writing, Instant::now()));
+        }
+    }
+
+    /// Gives the kernel the size that the client knows, if the kernel's may be lower. The caller has no token pinned.
+    pub(super) async fn raise_size(&self, inode: InodeId) {
+        let Some((least, raise)) = self.lagging_size(inode).zip(self.sizes.raise.get().cloned()) else { return };
+        let tail = least..least.next_multiple_of(page_bytes());
+        let may_be_cached = || self.open_inodes.may_cache(inode, &tail) || self.page_locks.is_reading(inode, &tail);
+        let drop_pages =
+            self.drop_pages.get().filter(|_| self.open_inodes.is_writable(inode) && may_be_cached()).cloned();
+        let (dfs, open_inodes, raising) = (self.dfs.clone(), self.open_inodes.clone(), self.sizes.raising.clone());
+        let (started, has_started) = oneshot::channel();
+        // One thread does both, so that the page is hardly ever read again in between.
         let raised = tokio::task::spawn_blocking(move || {
-            drop(started);
-            raise(attr.inode, attr.size_bytes);
+            drop_pages.inspect(|drop_pages| drop_pages(inode, Some(tail)));
+            let guard = tokio::runtime::Handle::current().block_on(raising.read_owned());
+            if let Some(size) = visible_size(&dfs, &open_inodes, inode).filter(|size| *size > 0)
+                && started.send((size, guard)).is_ok()
+            {
+                raise(inode, size);
+            }
         });
-        let _ = has_started.await;
+        let Ok(Ok((size, _raising))) = Box::pin(timeout(REQUEST_WAIT, has_started)).await else { return };
         // The last page may belong to a call that waits for a token.
-        let _ = timeout(LOCKED_WAIT, raised).await;
-        open.sized_at.store(changes, Ordering::Relaxed);
+        let _ = Box::pin(timeout(LOCKED_WAIT, raised)).await;
+        self.known.bounds(inode, |bounds| bounds.grown(size));
+    }
+
+    /// Called when a write at `offset` arrives. Drops the pages in which the kernel may have cleared another mount's bytes.
+    pub(super) async fn drop_cleared(&self, inode: InodeId, offset: u64) {
+        let Some(gap) = self.lagging_size(inode).map(|least| least..offset) else { return };
+        if self.open_inodes.may_cache(inode, &gap) {
+            Box::pin(self.drop_range(inode, pages_around(gap))).await;
+        }
+    }
+
+    /// The lowest size that the kernel may have, if the file is larger.
+    fn lagging_size(&self, inode: InodeId) -> Option<u64> {
+        let least = self.known.bounds(inode, |bounds| bounds.least())?;
+        (least < visible_size(&self.dfs, &self.open_inodes, inode)?).then_some(least)
+    }
+
+    /// Called between a truncation and its reply, so that no earlier size reaches the kernel afterwards.
+    pub(super) async fn truncated(&self, attr: &Attr) {
+        drop(self.sizes.raising.write().await);
+        self.known.bounds(attr.inode, |bounds| bounds.set(attr.size_bytes));
+    }
+
+    /// Fails if the kernel may have cleared a part of these bytes, which it has copied into its pages.
+    pub(super) fn require_uncleared(
+        &self,
+        who: Requester,
+        inode: InodeId,
+        offset: u64,
+        bytes: &[u8],
+    ) -> Result<(), Errno> {
+        let is_cleared =
+            |bounds: &mut Bounds| bounds.may_have_cleared(offset, bytes, who.thread, page_bytes(), Instant::now());
+        if self.known.bounds(inode, is_cleared) == Some(true) {
+            tracing::warn!(%inode, offset, "refused a write that the kernel may have cleared for another mount's truncation");
+            return Err(Errno::IO);
+        }
+        Ok(())
+    }
+
+    /// Keeps raising the size of a file that is open for reading while other mounts write it. Mappings, `copy_file_range` and
+    /// `splice` end at the kernel's size without asking.
+    pub(super) fn follow_size(self: &Arc<Self>, inode: InodeId) {
+        if self.open_inodes.begin_following(inode) {
+            tokio::spawn(follow(Arc::downgrade(self), inode));
+        }
+    }
+
+    /// Takes the token for the size, which the next writer beyond the end has to recall, and raises the kernel's size.
+    pub(super) async fn refresh_size(&self, inode: InodeId) -> Result<(), Errno> {
+        if !tokens::has_token(&self.dfs, inode, Use::Size) {
+            let _pinned = Box::pin(self.pin(inode, Use::Size)).await?;
+            self.dfs.getattr(&Caller::ROOT, inode).await?;
+        }
+        self.raise_size(inode).await;
+        Ok(())
+    }
+}
+
+/// Leaves out an append of this mount that is in progress, because a cached page may lack it.
+fn visible_size(dfs: &Dfs, open_inodes: &OpenInodes, inode: InodeId) -> Option<u64> {
+    let size = tokens::known_size(dfs, inode)?;
+    Some(open_inodes.fills(inode, |fills| fills.append_start()).flatten().map_or(size, |start| start.min(size)))
+}
+
+async fn follow(fs: Weak<Fs>, inode: InodeId) {
+    let mut pause = FOLLOW_FIRST;
+    loop {
+        sleep(pause).await;
+        let Some(fs) = fs.upgrade() else { return };
+        let is_current = tokens::has_token(&fs.dfs, inode, Use::Size);
+        if fs.open_inodes.is_readable(inode)
+            && let Err(errno) = fs.refresh_size(inode).await
+        {
+            tracing::debug!(%inode, ?errno, "cannot refresh the size of a file that another mount writes");
+        }
+        if !fs.open_inodes.keep_following(inode, is_current) {
+            return;
+        }
+        pause = (2 * pause).min(FOLLOW_MAX);
     }
 }

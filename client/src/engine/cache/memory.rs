@@ -334,7 +334,7 @@ impl Memory {
     }
 
     fn make_room(&mut self) {
-        if self.entries + self.whole.len() >= ENTRIES_MAX {
+        if self.entries + self.whole.len() >= crate::capacity::capacity(ENTRIES_MAX) {
             self.attrs.clear();
             self.acls.clear();
             self.names.clear();

@@ -15,6 +15,7 @@ use dfs_rpc::Moment;
 use parking_lot::Mutex;
 
 use super::scan::Scan;
+use crate::capacity::capacity;
 use crate::engine::client::Client;
 
 /// About as many as the metadata cache has files, in about 30 MiB. A full cache keeps its files, because replacing them
@@ -99,7 +100,7 @@ impl Client {
         let is_delegated = self.private.holds(inode);
         let files = &mut self.cached_opens.0.lock().files;
         let is_open = !is_delegated && self.watch.has_attr(inode);
-        if (is_open || is_delegated) && (files.len() < FILES_MAX || files.contains_key(&inode)) {
+        if (is_open || is_delegated) && (files.len() < capacity(FILES_MAX) || files.contains_key(&inode)) {
             files.insert(inode, Cached { file, caller: caller.clone(), since: Moment::now(), is_open });
         }
     }
@@ -163,7 +164,7 @@ impl Client {
         }
         let page = {
             let State { files, scan, .. } = &mut *self.cached_opens.0.lock();
-            if !scan.missed(inode, Moment::now()) || files.len() >= FILES_MAX {
+            if !scan.missed(inode, Moment::now()) || files.len() >= capacity(FILES_MAX) {
                 return false;
             }
             scan.next_page(directory)

@@ -127,6 +127,11 @@ impl Client {
         self.ahead.holds(inode) || self.cached_opens.holds(inode) || self.files.is_open(inode)
     }
 
+    /// Whether the leader may count the inode as open in this session.
+    pub(crate) fn is_open_at_leader(&self, inode: InodeId) -> bool {
+        self.holding.is_opening(inode) || self.holds(inode) || self.holding.is_untold(inode)
+    }
+
     /// Starts the task that tells what is closed. Must be called within a tokio runtime.
     pub(crate) fn start_telling(self: &Arc<Self>) {
         let (client, stopped) = (Arc::downgrade(self), self.stopped.clone());
@@ -150,7 +155,8 @@ impl Client {
                 }
                 let request = MetaRequest::Closed { session: session.id(), inodes: page.clone() };
                 let told = self.group.call(&request, ATTEMPT, Deadline::after(ATTEMPT)).await;
-                self.tokens.closed(&page);
+                // The leader has left these in the cache while other mounts could write them.
+                self.tokens.closed(&page).into_iter().for_each(|inode| self.watch.forget(inode));
                 self.holding.inodes.lock().telling.clear();
                 self.holding.told.notify_waiters();
                 if let Err(failed) = told {
@@ -182,7 +188,9 @@ impl Client {
             if inodes.opening.contains_key(&inode) || self.holds(inode) {
                 continue;
             }
-            if self.private.keeps(inode) { later.push(inode) } else { page.push(inode) }
+            // The report ends the file's tokens, which its buffered writes still need.
+            let is_needed = self.private.keeps(inode) || self.writes.dirty_file(inode).is_some();
+            if is_needed { later.push(inode) } else { page.push(inode) }
         }
         if !later.is_empty() {
             inodes.closed.extend(later);

@@ -84,7 +84,11 @@ pub(crate) async fn truncate_held(client: &Arc<Client>, caller: &Caller, file: &
         let inner = file.inner.lock();
         (inner.attr.clone(), inner.writes.is_empty() && inner.is_writable() && inner.leased_in.is_none())
     };
-    if !private.wanted || !is_clean || before.size_bytes >= STREAM_MIN || client.tokens.is_contended(inode) {
+    if !private.wanted
+        || !is_clean
+        || before.size_bytes >= STREAM_MIN
+        || client.rights.with(|table| table.is_contended(inode))
+    {
         return Ok(None);
     }
     if private.journal.replication() != Some(before.replication) {

@@ -8,14 +8,14 @@ use dfs_proto::internal::{AddedReply, AddedRequest, Call};
 use dfs_proto::{ErrorKind, InodeId, SessionId, WireError};
 use dfs_rpc::{RecvStream, RpcError, SendStream};
 use tokio::sync::{Notify, mpsc};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::debug;
 
-use super::release::release;
 use super::{DropPages, Link};
 use crate::cluster::leader::ATTEMPT;
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
+use crate::engine::rights::{self, Recall};
 use crate::error::{Error, Result};
 
 /// After this much silence, the mount looks for another leader.
@@ -25,14 +25,11 @@ const RETRY: Duration = Duration::from_millis(20);
 /// The pause after a refusal.
 const REFUSED_RETRY: Duration = Duration::from_secs(2);
 
-type Sender = mpsc::UnboundedSender<FromMount>;
-
 /// Makes the client use tokens until it is shut down or dropped. Only the first call has an effect.
 pub(crate) fn start(client: &Arc<Client>, drop_pages: DropPages) {
     if client.tokens.drop_pages.set(drop_pages).is_err() {
         return;
     }
-    client.tokens.state.lock().set_link(Link::Down);
     // An earlier worker has opened them.
     client.files.open_inodes().into_iter().for_each(|inode| client.tokens.doubt_open(inode));
     let (weak, stopped) = (Arc::downgrade(client), client.stopped.clone());
@@ -53,13 +50,18 @@ pub(crate) async fn claim(client: &Client, session: SessionId, inodes: &[InodeId
     Ok(())
 }
 
+/// The mount keeps only the tokens that this claim covers. A file that the client has forgotten has no buffered writes, and a
+/// restricted key could not prove that it was open.
 fn claim_of(client: &Client, session: SessionId, inode: InodeId) -> Claim {
     let (writes, grant) = client.files.get(inode).map_or((false, None), |file| {
         let inner = file.inner.lock();
         let writes = inner.is_writable();
         (writes, inner.grant(writes, session))
     });
-    Claim { inode, mode: TokenMode::of(writes), grant: grant.filter(|_| client.key.is_restricted()) }
+    let (mode, is_restricted) = (TokenMode::of(writes), client.key.is_restricted());
+    let is_accepted = grant.is_some() || !is_restricted;
+    client.rights.with(|table| table.claim(inode, is_accepted.then_some(mode)));
+    Claim { inode, mode, grant: grant.filter(|_| is_restricted) }
 }
 
 async fn keep_connected(weak: Weak<Client>) {
@@ -68,9 +70,7 @@ async fn keep_connected(weak: Weak<Client>) {
         debug!(?ended, "the token stream ended");
         let Some(tokens) = weak.upgrade().map(|client| client.tokens.clone()) else { return };
         let kind = ended.err().map(|error| error.kind);
-        if tokens.is_used() {
-            tokens.state.lock().set_link(Link::Down);
-        }
+        tokens.relink(|state| state.link = None);
         let is_refused = kind.is_some_and(|kind| !kind.retryable() && kind != ErrorKind::SessionExpired);
         sleep(if is_refused { REFUSED_RETRY } else { RETRY }).await;
     }
@@ -83,9 +83,13 @@ async fn serve(weak: &Weak<Client>) -> Result<()> {
     find_leader(&client, session).await?;
     let (leader, mut send, mut recv) =
         Deadline::after(ATTEMPT).bound("opening the token stream", open(&client, session)).await??;
-    client.tokens.state.lock().set_link(Link::Down);
-    drop(client);
     let ((sender, mut outgoing), heard) = (mpsc::unbounded_channel(), Notify::new());
+    let stream = client.tokens.relink(|state| {
+        state.last_stream += 1;
+        state.link = Some(Link { number: state.last_stream, leader, sender: sender.clone(), is_ready: false });
+        state.last_stream
+    });
+    drop(client);
     let sending = async {
         while let Some(message) = outgoing.recv().await {
             send.send(&message).await?;
@@ -99,7 +103,7 @@ async fn serve(weak: &Weak<Client>) -> Result<()> {
             if client.sessions.current().is_none_or(|current| current.id() != session) {
                 break;
             }
-            receive(client, leader, &sender, message);
+            receive(&client, stream, message);
         }
         Ok(())
     };
@@ -158,29 +162,17 @@ async fn claim_all(client: &Client, session: SessionId) -> Result<()> {
     claim(client, session, &inodes, Deadline::after(client.options.op_deadline)).await
 }
 
-fn receive(client: Arc<Client>, leader: usize, sender: &Sender, message: ToMount) {
-    let sender = sender.clone();
-    if let ToMount::Recall { inode, .. } | ToMount::Shared { inode, .. } = message {
-        client.tokens.state.lock().share(inode).held.is_contended = true;
-    }
+fn receive(client: &Arc<Client>, stream: u64, message: ToMount) {
     match message {
         ToMount::Alive => {}
-        ToMount::Ready => {
-            let mut state = client.tokens.state.lock();
-            state.last_number += 1;
-            let number = state.last_number;
-            state.set_link(Link::Up { number, leader, sender });
-        }
+        ToMount::Ready => client.tokens.relink(|state| state.link.iter_mut().for_each(|link| link.is_ready = true)),
         ToMount::Granted { inode, number, token } => client.tokens.granted(inode, number, token),
         ToMount::Recall { inode, number, wanted } => {
-            let (stopped, released) = (client.stopped.clone(), release(client, inode, wanted));
-            tokio::spawn(async move {
-                if stopped.run_until_cancelled(released).await.is_some() {
-                    // The leader repeats the recall on the next stream.
-                    let _ = sender.send(FromMount::Released { inode, number });
-                }
-            });
+            rights::recall(client, Recall::Token { inode, wanted, stream, number })
         }
-        ToMount::Shared { number, .. } => drop(sender.send(FromMount::Noted { number })),
+        ToMount::Shared { inode, number } => {
+            client.rights.with(|table| table.contend(inode, Instant::now()));
+            client.tokens.answer(stream, FromMount::Noted { number });
+        }
     }
 }

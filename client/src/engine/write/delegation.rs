@@ -45,7 +45,7 @@ impl Client {
     pub async fn append_buffered(self: &Arc<Self>, file: &Arc<FileState>, bytes: Bytes) -> Result<()> {
         if self.private.is_wanted() && (1..=UPLOAD_MAX).contains(&(bytes.len() as u64)) {
             // Mounts take turns, and each turn is worth a delegation.
-            if !self.tokens.is_shared(file.inode) {
+            if !self.rights.with(|table| table.is_shared(file.inode)) {
                 let mut inner = file.inner.lock();
                 let foreign_changes = inner.foreign_changes;
                 inner.delegation.require_alone(foreign_changes);
@@ -118,14 +118,14 @@ impl Client {
     ) -> Result<bool> {
         let deadline = self.deadline();
         if !self.holds_delegation(file) {
-            let (takes_turns, now) = (self.tokens.is_shared(file.inode), Instant::now());
+            let (takes_turns, now) = (self.rights.with(|table| table.is_shared(file.inode)), Instant::now());
             let is_wanted = |delegation: &mut Delegation| {
                 takes_turns && delegation.is_wanted_again(now) || delegation.is_wanted(now)
             };
             if !is_wanted(&mut file.inner.lock().delegation) || self.writes.journals.len() >= DELEGATIONS_MAX {
                 return Ok(false);
             }
-            self.tokens.restart_turn(file.inode);
+            self.rights.with(|table| table.restart_turn(file.inode, now));
             // Goes on if the caller stops waiting, so that the client never loses track of a delegation.
             let (client, wanted) = (self.clone(), file.clone());
             let requested = tokio::spawn(async move {

@@ -15,6 +15,7 @@ use crate::clock::now;
 use crate::deadline::{Deadline, timed_out};
 use crate::engine::client::Client;
 use crate::engine::private::syncs;
+use crate::engine::tokens;
 use crate::engine::write::commit::Append;
 use crate::error::{Error, Result, unexpected_answer};
 use crate::inode::dirty::{Lane, Mark, STREAM_MIN, UPLOAD_MAX};
@@ -158,15 +159,19 @@ impl Client {
             {
                 return Ok(attr);
             }
-            let mut dropped = 0;
             if let Some(size) = set.size_bytes {
+                let mut inner = file.inner.lock();
+                inner.cut |= inner.size() > size;
+            }
+            // Buffered data beyond the new size is dropped only if no other mount can read the file before it is truncated.
+            let (mut dropped, alone) = (0, set.size_bytes.and_then(|_| tokens::pin_if_alone(self, file)));
+            if let Some(size) = set.size_bytes.filter(|_| alone.is_some()) {
                 if !through_handle && file.inner.lock().writes.end() > size {
                     // Bytes are dropped only for a caller that may do that.
                     self.query(caller, Query::Access { inode: file.inode, mask: 2 }).await?;
                 }
                 dropped = {
                     let mut inner = file.inner.lock();
-                    inner.cut |= inner.merged_attr().size_bytes > size;
                     let dropped = inner.writes.truncate(size);
                     self.unlist_if_clean(file, &mut inner);
                     dropped

@@ -1,0 +1,103 @@
+//! What the mount knows of the kernel's size of one file. Does no I/O and reads no clock.
+
+use std::time::{Duration, Instant};
+
+/// How long after a reply the calling thread may still be clearing the last page.
+const CLEARING: Duration = Duration::from_millis(500);
+
+/// The mount cannot tell whether the kernel has accepted a reply, so it knows only a range.
+#[derive(Clone, Default)]
+pub struct Bounds {
+    least: u64,
+    most: u64,
+    clearing: Option<Box<Clearing>>,
+}
+
+/// A reply that makes the kernel clear the last page from `size` on.
+#[derive(Clone)]
+struct Clearing {
+    size: u64,
+    thread: u32,
+    until: Instant,
+}
+
+impl Bounds {
+    /// The kernel takes this size for certain.
+    pub fn set(&mut self, size: u64) {
+        (self.least, self.most) = (size, size);
+    }
+
+    /// The kernel may take this size.
+    pub fn offered(&mut self, size: u64) {
+        (self.least, self.most) = (self.least.min(size), self.most.max(size));
+    }
+
+    /// The kernel's size is at least this.
+    pub fn grown(&mut self, size: u64) {
+        (self.least, self.most) = (self.least.max(size), self.most.max(size));
+    }
+
+    /// A short read may lower the kernel's size to this, and clears nothing.
+    pub fn read_ended_at(&mut self, size: u64) {
+        self.least = self.least.min(size);
+    }
+
+    pub fn least(&self) -> u64 {
+        self.least
+    }
+
+    /// `thread` gets the file's current size in a reply, which the kernel ignores if it `is_writing`.
+    pub fn replying(&mut self, size: u64, thread: u32, is_writing: bool, now: Instant) {
+        if (self.least, self.most) != (size, size) {
+            self.clearing = Some(Box::new(Clearing { size, thread, until: now + CLEARING }));
+        }
+        if !is_writing {
+            self.set(size);
+        }
+    }
+
+    /// Whether the write looks as it would if the kernel had cleared it. A thread cannot race with itself.
+    pub fn may_have_cleared(&mut self, offset: u64, bytes: &[u8], thread: u32, page: u64, now: Instant) -> bool {
+        self.clearing.take_if(|clearing| now >= clearing.until);
+        self.clearing.as_ref().filter(|clearing| clearing.thread != thread || thread == 0).is_some_and(|clearing| {
+            let index = |at: u64| at.saturating_sub(offset).min(bytes.len() as u64) as usize;
+            let cleared = &bytes[index(clearing.size)..index(clearing.size.next_multiple_of(page))];
+            !cleared.is_empty() && cleared.iter().all(|byte| *byte == 0)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_zeros_of_another_thread_in_the_cleared_part_are_refused() {
+        let (mut bounds, now) = (Bounds::default(), Instant::now());
+        bounds.set(100);
+        bounds.replying(10, 1, false, now);
+        let mut is_refused =
+            |offset, bytes: &[u8], thread, now| bounds.may_have_cleared(offset, bytes, thread, 16, now);
+        assert!(is_refused(8, b"ab\0\0", 2, now) && is_refused(14, b"\0\0cd", 2, now));
+        assert!(!is_refused(8, b"ab\0d", 2, now) && !is_refused(8, b"ab\0\0", 1, now));
+        assert!(!is_refused(8, b"\0\0", 2, now) && !is_refused(16, b"\0\0", 2, now));
+        assert!(!is_refused(8, b"ab\0\0", 2, now + CLEARING));
+    }
+
+    #[test]
+    fn a_reply_with_the_kernels_size_clears_nothing() {
+        let (mut bounds, now) = (Bounds::default(), Instant::now());
+        bounds.set(4);
+        bounds.grown(10);
+        bounds.replying(10, 1, false, now);
+        assert!(bounds.least() == 10 && !bounds.may_have_cleared(10, b"\0", 2, 16, now));
+    }
+
+    #[test]
+    fn a_size_that_the_kernel_may_have_ignored_is_raised_again() {
+        let mut bounds = Bounds::default();
+        bounds.set(4);
+        bounds.offered(10);
+        assert_eq!(bounds.least(), 4);
+    }
+}
