@@ -1,21 +1,24 @@
 //! The table of what this client may do without asking the leader, and of when it gives that back. It does no I/O and reads no
 //! clock: its decisions collect in `returns`, and `engine::rights` carries them out. See `namenode/CONSISTENCY.md`, section 17.
 
+pub(crate) mod delegations;
 pub(crate) mod tokens;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
-use dfs_proto::InodeId;
 use dfs_proto::internal::tokens::Token;
+use dfs_proto::{InodeId, SessionId};
 use tokio::time::Instant;
 
 use crate::turn::TURN_POLL;
+use delegations::{Delegation, Kind};
 use tokens::SharedFile;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Right {
     /// The tokens that conflict with this one.
     Bytes(Token),
+    Delegation(Kind),
 }
 
 /// Why a right is returned.
@@ -23,6 +26,8 @@ pub(crate) enum Right {
 pub(crate) enum Cause {
     /// The leader has recalled a token on this stream, and waits for an answer with this number.
     TokenRecall { stream: u64, number: u64 },
+    /// The leader has recalled a delegation.
+    Recall,
     /// The client gives the right up by itself.
     Own,
 }
@@ -33,6 +38,8 @@ pub(crate) struct Return {
     pub right: Right,
     pub inodes: Vec<InodeId>,
     pub cause: Cause,
+    /// The session that holds a delegation. Tokens belong to the current one.
+    pub session: Option<SessionId>,
 }
 
 /// A return that has not begun.
@@ -57,7 +64,8 @@ enum Readiness {
 pub(crate) struct Table {
     /// Any other open file has the token that came with its open.
     files: HashMap<InodeId, SharedFile>,
-    /// Bounded by the rights: the leader repeats a recall only if it cannot add an entry here.
+    delegations: BTreeMap<(Kind, InodeId), Delegation>,
+    /// At most one for each delegation, and one for each unanswered recall of a token.
     pending: Vec<Pending>,
     last_number: u64,
     pub returns: Vec<Return>,
@@ -81,20 +89,25 @@ impl Table {
     pub fn returned(&mut self, right: Right, inodes: &[InodeId]) {
         match right {
             Right::Bytes(wanted) => inodes.iter().for_each(|inode| self.released(*inode, wanted)),
+            Right::Delegation(kind) => inodes.iter().for_each(|inode| self.forget(kind, *inode)),
         }
     }
 
     fn readiness(&self, pending: &Pending, now: Instant) -> Readiness {
         match pending.right {
             Right::Bytes(wanted) => self.files[&pending.inode].readiness(wanted, pending.since, now),
+            Right::Delegation(kind) => self.delegation_readiness(kind, pending.inode, pending.since, now),
         }
     }
 
     fn begin_return(&mut self, Pending { inode, right, cause, .. }: Pending) {
         match right {
-            Right::Bytes(wanted) => self.begin_release(inode, wanted),
+            Right::Bytes(wanted) => {
+                self.begin_release(inode, wanted);
+                self.returns.push(Return { right, inodes: vec![inode], cause, session: None });
+            }
+            Right::Delegation(kind) => self.order_return(kind, inode),
         }
-        self.returns.push(Return { right, inodes: vec![inode], cause });
     }
 
     fn next_number(&mut self) -> u64 {

@@ -7,6 +7,7 @@ use dfs_proto::{Caller, InodeId, SessionId};
 
 use crate::api::dfs::Dfs;
 use crate::error::{Result, unexpected_answer};
+use crate::rights::delegations::Kind;
 
 /// How often `lock_at_risk` looks at the lease.
 const POLL: Duration = Duration::from_millis(50);
@@ -34,13 +35,10 @@ impl Dfs {
         let dfs = self.for_lock(session, inode).await?;
         let current = dfs.current(session)?;
         // Only the namenode has tokens, so this client must not grant the lock by itself.
-        let mut book = match dfs.book(session, inode).await? {
-            Some(book) => Some(dfs.client.return_delegation(inode, book).await?),
-            None => None,
-        };
+        let mut book = dfs.book_after_return(session, inode, |_| dfs.client.rights.has(Kind::Locks, inode)).await?;
         let reply = dfs.change_locks(&current, inode, Op::LockFenced { inode, claim }).await;
         match (&mut book, &reply) {
-            (Some(book), Ok(_)) => book.locked(claim, tokio::time::Instant::now()),
+            (Some(book), Ok(_)) => book.locked(claim, false, tokio::time::Instant::now()),
             (Some(book), Err(error)) => book.doubt_after(error),
             (None, _) => {}
         }

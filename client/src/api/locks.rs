@@ -17,7 +17,9 @@ use crate::cluster::leader::ATTEMPT;
 use crate::cluster::session::Session;
 use crate::deadline::Deadline;
 use crate::engine::locks::book::Book;
+use crate::engine::locks::delegation::{self, decides};
 use crate::error::{Error, Result, unexpected_answer};
+use crate::rights::delegations::Kind;
 
 /// The result of [`Dfs::await_lock`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -58,17 +60,16 @@ impl Dfs {
     pub async fn lock(&self, session: SessionId, inode: InodeId, claim: LockClaim) -> Result<bool> {
         let dfs = self.for_lock(session, inode).await?;
         let current = dfs.current(session)?;
-        let Some(mut book) = dfs.book(session, inode).await? else {
+        let is_due = |book: &Book| delegation::is_due(&dfs.client, inode, book);
+        let Some(mut book) = dfs.book_after_return(session, inode, is_due).await? else {
             return dfs.change_locks(&current, inode, Op::Lock { inode, claim }).await.map(|_| false);
         };
-        if book.is_full() || book.is_due(Instant::now()) {
-            book = dfs.client.return_delegation(inode, book).await?;
-        }
-        if !book.decides() && book.wants_delegation() {
+        if !decides(&dfs.client, inode, &book) && book.wants_delegation() {
             dfs.client.told_of(inode).await?;
-            book = dfs.client.take_delegation(current.clone(), inode, book).await?;
+            book = delegation::ask(&dfs.client, current.clone(), inode, book).await?;
         }
-        if !book.decides() {
+        let is_local = decides(&dfs.client, inode, &book);
+        if !is_local {
             let locked = dfs.change_locks(&current, inode, Op::Lock { inode, claim }).await;
             locked.inspect_err(|error| book.doubt_after(error))?;
         } else if !dfs.holds_session(session).await? {
@@ -76,8 +77,11 @@ impl Dfs {
         } else if book.in_the_way(&claim).is_some() {
             return Err(Error::new(ErrorKind::WouldBlock, format!("a conflicting lock is held on inode {inode}")));
         }
-        book.locked(claim, Instant::now());
-        Ok(book.decides())
+        book.locked(claim, is_local, Instant::now());
+        if is_local {
+            delegation::locked(&dfs.client, inode);
+        }
+        Ok(is_local)
     }
 
     /// Releases the locks of `owner` in `range`.
@@ -90,20 +94,23 @@ impl Dfs {
         let Some(mut book) = dfs.book(session, inode).await? else {
             return dfs.change_locks(&current, inode, Op::Unlock { inode, owner, range }).await.map(drop);
         };
-        if !book.decides() {
+        if !decides(&dfs.client, inode, &book) {
             let unlocked = dfs.change_locks(&current, inode, Op::Unlock { inode, owner, range }).await;
             unlocked.inspect_err(|error| book.doubt_after(error))?;
         } else if !dfs.holds_session(session).await? {
             return Err(lost());
         }
         book.unlocked(owner, range);
+        delegation::unlocked(&dfs.client, inode, &book);
         Ok(())
     }
 
     /// Whether the file's locks are delegated to this client. If so, the caller need not flush before unlocking: the
     /// client stores the file's data before it returns the delegation.
     pub fn gives_locks(&self, inode: InodeId) -> bool {
-        self.local(inode).client.locks.decide(inode)
+        let client = &self.local(inode).client;
+        let session = client.sessions.current().map(|session| session.id());
+        session.is_some_and(|session| client.rights.with(|table| table.holds(Kind::Locks, inode, session)))
     }
 
     /// Returns the first lock that conflicts with `claim`, and whether this client holds it.
@@ -116,7 +123,7 @@ impl Dfs {
             None => None,
         };
         if let Some((session, book)) = &book
-            && book.decides()
+            && decides(&dfs.client, inode, book)
             && dfs.holds_session(*session).await?
         {
             return Ok(book.in_the_way(&claim).map(|claim| (claim, true)));
@@ -145,12 +152,13 @@ impl Dfs {
             && let Some(book) = dfs.book(session, inode).await?
         {
             // A place in the queue would be left behind by who gets the delegation.
-            if book.wants_delegation() || book.decides() && book.in_the_way(&claim).is_none() {
+            if book.wants_delegation() || decides(&dfs.client, inode, &book) && book.in_the_way(&claim).is_none() {
                 return Ok(Chance::Here);
             }
             // Whoever waits does so in the cluster's queue, where circles are noticed.
-            if book.decides() {
-                dfs.client.return_delegation(inode, book).await?;
+            if decides(&dfs.client, inode, &book) {
+                drop(book);
+                delegation::give_back(&dfs.client, inode).await?;
             }
         }
         let (wait_ms, began) = (LOCK_WAIT_MAX_MS, Instant::now());
@@ -161,6 +169,7 @@ impl Dfs {
                 if claim.mode == LockMode::Exclusive
                     && claim.range == LockRange::ALL
                     && let Some(mut book) = dfs.book(session, inode).await?
+                    && !decides(&dfs.client, inode, &book)
                 {
                     book.woken(began.elapsed());
                 }
@@ -231,6 +240,22 @@ impl Dfs {
         self.current(session)?;
         book.enter(session, Instant::now());
         Ok(Some(book))
+    }
+
+    /// As `book`, and first returns the file's delegation if `must_return` says so.
+    pub(super) async fn book_after_return(
+        &self,
+        session: SessionId,
+        inode: InodeId,
+        must_return: impl Fn(&Book) -> bool,
+    ) -> Result<Option<OwnedMutexGuard<Book>>> {
+        loop {
+            match self.book(session, inode).await? {
+                Some(book) if must_return(&book) => drop(book),
+                book => return Ok(book),
+            }
+            delegation::give_back(&self.client, inode).await?;
+        }
     }
 
     pub(super) async fn change_locks(&self, session: &Arc<Session>, inode: InodeId, op: Op) -> Result<OpReply> {

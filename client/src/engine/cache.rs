@@ -29,6 +29,7 @@ use crate::boxed::Boxed;
 use crate::cluster::leader::{ATTEMPT, Group};
 use crate::engine::client::Client;
 use crate::engine::kernel_cache::Lent;
+use crate::engine::rights::{self, Recall};
 use crate::error::{Error, Result, unexpected_answer};
 use crate::metrics;
 pub(crate) use memory::Asked;
@@ -531,7 +532,7 @@ async fn hear(
         }
         watch.lent.take_back_for_others(&inodes).await;
         if let Some(client) = client.upgrade().filter(|_| !recalled.is_empty()) {
-            client.share_recalled(session, recalled);
+            rights::recall(&client, Recall::Delegations { session, inodes: recalled });
         }
         if let Some(client) = client.upgrade().filter(|_| store != 0) {
             client.store_all_soon(session, store);

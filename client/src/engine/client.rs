@@ -31,7 +31,7 @@ use crate::engine::open::tracking::Holding;
 use crate::engine::private::{Change, Private};
 use crate::engine::quota::Quotas;
 use crate::engine::read::{Reads, SharedReads};
-use crate::engine::rights::Rights;
+use crate::engine::rights::{self, Rights};
 use crate::engine::tokens::{self, Tokens};
 use crate::engine::trash::Removals;
 use crate::engine::write::Writes;
@@ -388,6 +388,7 @@ impl Client {
         } else {
             return;
         }
+        rights::change(self, |table, now| table.session_ended(session, now));
         tokens::forget_session(self);
     }
 

@@ -12,6 +12,7 @@ use crate::cluster::session::SavedSession;
 use crate::deadline::Deadline;
 use crate::engine::client::{Client, keep_alive};
 use crate::engine::locks::book::SavedBook;
+use crate::engine::locks::delegation;
 use crate::engine::loss::SavedLosses;
 use crate::error::Result;
 use crate::inode::state::{FileState, SavedFile};
@@ -36,7 +37,7 @@ pub struct SavedClient {
 
 impl Client {
     pub(crate) async fn save(self: &Arc<Self>) -> Result<SavedClient> {
-        let (locks, ()) = tokio::try_join!(self.save_locks(), self.wind_down())?;
+        let (locks, ()) = tokio::try_join!(delegation::save(self), self.wind_down())?;
         // The next process does not know what the kernel has cached.
         self.watch.lent.take_all_back().await;
         Ok(SavedClient {

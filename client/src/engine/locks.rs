@@ -1,7 +1,8 @@
-//! File locks that this client tracks, and the delegations that let it grant them without asking the leader.
+//! File locks that the client grants itself.
 
 pub(crate) mod book;
-mod delegation;
+mod books;
+pub(crate) mod delegation;
 pub(crate) mod inheritance;
 
-pub(crate) use delegation::Books;
+pub(crate) use books::Books;

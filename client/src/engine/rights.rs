@@ -7,14 +7,18 @@ use std::time::Duration;
 use dfs_proto::internal::tokens::Token;
 use dfs_proto::{ErrorKind, InodeId, SessionId};
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::{debug, warn};
 
 use crate::cluster::session::Session;
 use crate::engine::client::Client;
+use crate::engine::locks::delegation::{self as locks, LockReturn};
 use crate::engine::tokens::release::Release;
 use crate::error::Result;
+use crate::rights::delegations::Kind;
 use crate::rights::{Cause, Return, Right, Table};
+use crate::turn::Turn;
 
 /// The pause between two attempts to return a right.
 const RETRY: Duration = Duration::from_millis(100);
@@ -23,6 +27,8 @@ const RETRY: Duration = Duration::from_millis(100);
 #[derive(Default)]
 pub(crate) struct Rights {
     state: Mutex<State>,
+    /// The table has had an event.
+    changed: Notify,
 }
 
 #[derive(Default)]
@@ -33,7 +39,17 @@ struct State {
 
 /// What the leader wants back.
 pub(crate) enum Recall {
-    Token { inode: InodeId, wanted: Token, stream: u64, number: u64 },
+    Token {
+        inode: InodeId,
+        wanted: Token,
+        stream: u64,
+        number: u64,
+    },
+    /// The leader names only the inodes, whatever kinds of delegation the session has on them.
+    Delegations {
+        session: SessionId,
+        inodes: Vec<InodeId>,
+    },
 }
 
 /// How one kind of right is returned. The driver runs the steps in this order, after the holder's turn has ended.
@@ -50,9 +66,56 @@ pub(crate) trait Steps: Sized + Send + Sync {
 
     /// Tells the leader.
     fn send(&self, client: &Arc<Client>, session: &Arc<Session>) -> impl Future<Output = Result<()>> + Send;
+
+    /// Clears the client's own state. The value is dropped after the table has forgotten the right.
+    fn finish(&mut self, _client: &Arc<Client>) {}
+}
+
+/// A request for a delegation. If it is dropped without an answer, the client returns what it may have been granted.
+pub(crate) struct Asking {
+    client: Arc<Client>,
+    kind: Kind,
+    inode: InodeId,
+    is_answered: bool,
+}
+
+impl Asking {
+    /// `None` if the client must not ask now.
+    pub fn begin(client: &Arc<Client>, session: SessionId, kind: Kind, inode: InodeId) -> Option<Asking> {
+        // Recalls arrive on this stream.
+        client.watch.life(session);
+        let may_ask = client.rights.with(|table| table.ask(kind, inode, session, Instant::now()));
+        may_ask.then(|| Asking { client: client.clone(), kind, inode, is_answered: false })
+    }
+
+    pub fn granted(mut self, turn: Option<Turn>) {
+        self.is_answered = true;
+        change(&self.client, |table, now| table.granted(self.kind, self.inode, turn, now));
+    }
+
+    pub fn refused(mut self) {
+        self.is_answered = true;
+        change(&self.client, |table, _| table.refused(self.kind, self.inode));
+    }
+}
+
+impl Drop for Asking {
+    fn drop(&mut self) {
+        // Without a runtime the process is ending, and the session with it.
+        if !self.is_answered && tokio::runtime::Handle::try_current().is_ok() {
+            change(&self.client, |table, now| table.unanswered(self.kind, self.inode, now));
+        }
+    }
 }
 
 impl Rights {
+    pub fn has(&self, kind: Kind, inode: InodeId) -> bool {
+        self.with(|table| table.has(kind, inode))
+    }
+
+    pub fn inodes(&self, kind: Kind) -> Vec<InodeId> {
+        self.with(|table| table.inodes(kind).collect())
+    }
     /// For questions, and for events that begin no return.
     pub fn with<T>(&self, visit: impl FnOnce(&mut Table) -> T) -> T {
         visit(&mut self.state.lock().table)
@@ -66,7 +129,52 @@ pub(crate) fn recall(client: &Arc<Client>, recall: Recall) {
             table.contend(inode, now);
             table.release(inode, wanted, Cause::TokenRecall { stream, number }, now);
         }),
+        Recall::Delegations { session, inodes } => {
+            client
+                .rights
+                .with(|table| inodes.iter().for_each(|inode| table.recall(Kind::Locks, *inode, Instant::now())));
+            advance(client);
+            client.share_recalled(session, inodes);
+        }
     }
+}
+
+/// Begins to return a delegation, if the client has it.
+pub(crate) fn give_up(client: &Arc<Client>, kind: Kind, inode: InodeId) -> Option<u64> {
+    change(client, |table, now| {
+        table.give_up(kind, inode, now);
+        table.number(kind, inode)
+    })
+}
+
+/// As `give_up`, and waits for the end of the return, which goes on if the caller stops waiting.
+pub(crate) async fn give_back(client: &Arc<Client>, kind: Kind, inode: InodeId) {
+    let Some(number) = give_up(client, kind, inode) else { return };
+    loop {
+        let changed = client.rights.changed.notified();
+        if client.rights.with(|table| table.number(kind, inode)) != Some(number) {
+            return;
+        }
+        changed.await;
+    }
+}
+
+/// Called every second.
+pub(crate) fn look_after(client: &Arc<Client>) {
+    let has_delegations = change(client, |table, now| {
+        table.give_up_idle(now);
+        table.has_delegations()
+    });
+    if let Some(session) = client.sessions.current().filter(|_| has_delegations) {
+        // The stream for recalls may have ended.
+        client.watch.life(session.id());
+    }
+}
+
+/// Starts the returns whose turns have ended.
+pub(crate) fn advance(client: &Arc<Client>) {
+    locks::prolong_turns(client);
+    change(client, |_, _| ());
 }
 
 /// Reports an event to the table, and starts the returns that are due afterwards.
@@ -74,15 +182,18 @@ pub(crate) fn change<T>(client: &Arc<Client>, event: impl FnOnce(&mut Table, Ins
     let (state, now) = (&mut *client.rights.state.lock(), Instant::now());
     let result = event(&mut state.table, now);
     dispatch(client, state, now);
+    client.rights.changed.notify_waiters();
     result
 }
 
 fn dispatch(client: &Arc<Client>, state: &mut State, now: Instant) {
     state.table.advance(now);
     for order in state.table.returns.drain(..) {
-        let (client, session) = (client.clone(), client.sessions.current().map(|session| session.id()));
+        let session = order.session.or_else(|| client.sessions.current().map(|session| session.id()));
+        let client = client.clone();
         match order.right {
             Right::Bytes(_) => tokio::spawn(carry_out::<Release>(client, session, order)),
+            Right::Delegation(Kind::Locks) => tokio::spawn(carry_out::<LockReturn>(client, session, order)),
         };
     }
     if let Some(time) = state.table.next_timeout(now).filter(|_| !state.has_timer) {
@@ -93,14 +204,13 @@ fn dispatch(client: &Arc<Client>, state: &mut State, now: Instant) {
 
 async fn wake_at(client: Arc<Client>, time: Instant) {
     sleep_until(time).await;
-    let state = &mut *client.rights.state.lock();
-    state.has_timer = false;
-    dispatch(&client, state, Instant::now());
+    client.rights.state.lock().has_timer = false;
+    advance(&client);
 }
 
 /// Goes on until the leader has the right back, or `session` has ended and the right with it.
 async fn carry_out<S: Steps>(client: Arc<Client>, session: Option<SessionId>, order: Return) {
-    let steps = S::drain(&client, &order).await;
+    let mut steps = S::drain(&client, &order).await;
     let returning = async {
         steps.drop_kernel_cache(&client).await;
         while let Some(session) = client.sessions.current().filter(|current| Some(current.id()) == session) {
@@ -119,5 +229,6 @@ async fn carry_out<S: Steps>(client: Arc<Client>, session: Option<SessionId>, or
     };
     client.stopped.run_until_cancelled(returning).await;
     debug!(right = ?order.right, inodes = ?order.inodes, cause = ?order.cause, "returned a right");
+    steps.finish(&client);
     change(&client, |table, _| table.returned(order.right, &order.inodes));
 }

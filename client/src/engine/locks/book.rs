@@ -6,13 +6,14 @@ use dfs_meta::locks::{self, Held};
 use dfs_proto::msg::meta::{LockClaim, LockOwner, LockRange};
 use dfs_proto::{InodeId, SessionId};
 use serde::{Deserialize, Serialize};
-use tokio::sync::OwnedSemaphorePermit;
+
 use tokio::time::Instant;
 
 use crate::error::Error;
 use crate::heat::Heat;
 use crate::recorder::{Fact, Recorded, Recorder};
-use crate::turn::{DELAY_MAX, TURN, Turn};
+use crate::rights::delegations::Usage;
+use crate::turn::TURN;
 
 /// Locks taken in a short time after which a delegation is worth while. It costs hardly more than a lock, but others wait
 /// for it.
@@ -20,7 +21,7 @@ const LOCKS_MIN: u32 = 4;
 /// A turn costs as many commits as one lock without a delegation.
 const TURN_LOCKS_MIN: u32 = 2;
 /// Both the delegation and the file's token change hands.
-const LOCK_TURN: Duration = TURN.saturating_mul(2);
+pub(super) const LOCK_TURN: Duration = TURN.saturating_mul(2);
 
 /// A file with more locks is left to the cluster: whoever wants a lock on it waits until all of them are handed over.
 const HELD_MAX: usize = 64;
@@ -34,14 +35,7 @@ pub(crate) struct Book {
     hot: bool,
     /// Of some change it is not known whether the cluster has made it.
     doubtful: bool,
-    /// Locks given since the delegation is here.
-    given: u32,
     used: Instant,
-    /// While the delegation is here.
-    delegation: Option<OwnedSemaphorePermit>,
-    turn: Turn,
-    /// Since when another session waits for the delegation.
-    recalled: Option<Instant>,
     /// The locks that the leader has granted since the file was last idle.
     replicated: u32,
     recorder: Option<(InodeId, Recorder)>,
@@ -75,11 +69,7 @@ impl Book {
             heat,
             hot: false,
             doubtful: false,
-            given: 0,
             used: now,
-            delegation: None,
-            turn: Turn::begin(now, LOCK_TURN),
-            recalled: None,
             replicated: 0,
             recorder: None,
             recorded: Vec::new(),
@@ -113,7 +103,7 @@ impl Book {
         self.used = now;
 
         if self.session != session {
-            (self.session, self.delegation) = (session, None);
+            self.session = session;
             self.held.clear();
             self.recorded.clear();
             self.doubtful = false;
@@ -124,9 +114,8 @@ impl Book {
         self.session
     }
 
-    /// Whether locks are given and taken here, and nobody else is asked.
-    pub fn decides(&self) -> bool {
-        self.delegation.is_some()
+    pub fn is_empty(&self) -> bool {
+        self.held.is_empty()
     }
 
     pub fn is_full(&self) -> bool {
@@ -149,18 +138,15 @@ impl Book {
         self.doubtful |= error.kind.retryable();
     }
 
-    /// The delegation is here. `room` is for one.
-    pub fn delegated(&mut self, room: OwnedSemaphorePermit) {
-        (self.delegation, self.given, self.hot) = (Some(room), 0, false);
-        (self.turn, self.recalled) = (Turn::begin(Instant::now(), LOCK_TURN), None);
+    pub fn delegated(&mut self) {
+        self.hot = false;
     }
 
     /// The delegation was refused, or is given back.
-    pub fn not_delegated(&mut self) {
-        self.heat.ended(if self.decides() { self.given } else { 0 });
+    pub fn not_delegated(&mut self, usage: Usage) {
+        self.heat.ended(usage.uses);
         // A session that has used its turn asks for the next one at once.
-        self.hot = self.decides() && self.recalled.is_some() && self.given >= TURN_LOCKS_MIN;
-        self.delegation = None;
+        self.hot = usage.was_recalled && usage.uses >= TURN_LOCKS_MIN;
         self.recorded.retain(|(claim, _)| claim.owner != LockOwner::DELEGATION);
     }
 
@@ -169,24 +155,7 @@ impl Book {
     pub fn woken(&mut self, waited: Duration) {
         // Among sessions that take turns, each further lock without a delegation would wait for a whole round.
         let enough = if waited >= TURN { 1 } else { LOCKS_MIN };
-        self.hot |= self.replicated >= enough && !self.decides();
-    }
-
-    /// A program that `is_busy` opening or storing the file between two locks has not paused.
-    pub fn recall(&mut self, is_busy: bool, now: Instant) {
-        if is_busy {
-            self.turn.waits_for_leader(now);
-        }
-        self.recalled.get_or_insert(now);
-    }
-
-    /// Whether to return a recalled delegation now. A lock that is held then would have to be replicated, and would keep the
-    /// next session from getting the delegation.
-    pub fn is_due(&self, now: Instant) -> bool {
-        self.recalled.is_some_and(|since| match self.held.is_empty() {
-            true => !self.turn.lasts(now, false),
-            false => now >= since + DELAY_MAX,
-        })
+        self.hot |= self.replicated >= enough;
     }
 
     pub fn held(&self) -> impl Iterator<Item = LockClaim> {
@@ -197,16 +166,15 @@ impl Book {
         locks::in_the_way(&self.held, self.session, claim).next().map(|held| held.claim)
     }
 
-    /// The owner has the lock: given here, or by the cluster.
-    pub fn locked(&mut self, claim: LockClaim, now: Instant) {
+    /// The owner has the lock, from this book if it `is_local` and otherwise from the leader.
+    pub fn locked(&mut self, claim: LockClaim, is_local: bool, now: Instant) {
         if now >= self.used + LOCK_TURN {
             // The request has waited for the turns of other sessions, and so would the next ones.
             self.replicated = self.replicated.max(LOCKS_MIN);
         }
 
-        match self.decides() {
-            true => self.given = self.given.saturating_add(1),
-            false => (self.hot, self.replicated) = (self.heat.rises(now), self.replicated.saturating_add(1)),
+        if !is_local {
+            (self.hot, self.replicated) = (self.heat.rises(now), self.replicated.saturating_add(1));
         }
         self.change(claim.owner, |own| locks::lock(own, claim));
     }
@@ -214,7 +182,6 @@ impl Book {
     pub fn unlocked(&mut self, owner: LockOwner, range: LockRange) {
         self.change(owner, |own| locks::unlock(own, range));
         self.doubtful &= !self.held.is_empty();
-        self.turn.call_ended(Instant::now());
     }
 
     fn change(&mut self, owner: LockOwner, change: impl FnOnce(&[LockClaim]) -> locks::Change) {
@@ -232,11 +199,9 @@ impl Book {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
 
     use dfs_proto::ErrorKind;
     use dfs_proto::msg::meta::{LockMode, LockSpace};
-    use tokio::sync::Semaphore;
 
     use super::*;
 
@@ -251,7 +216,7 @@ mod tests {
     fn locks_exclude_each_other_and_are_cut_as_in_the_cluster() {
         let now = Instant::now();
         let mut book = Book::new(SESSION, now);
-        book.locked(claim(1, 0, 9, LockMode::Exclusive), now);
+        book.locked(claim(1, 0, 9, LockMode::Exclusive), false, now);
         let other = claim(2, 4, 4, LockMode::Shared);
         assert_eq!(book.in_the_way(&other), Some(claim(1, 0, 9, LockMode::Exclusive)));
         assert_eq!(book.in_the_way(&claim(1, 0, 99, LockMode::Shared)), None);
@@ -269,25 +234,25 @@ mod tests {
         let mine = claim(1, 0, 9, LockMode::Shared);
         for _ in 0..LOCKS_MIN {
             assert!(!book.wants_delegation());
-            book.locked(mine, now);
+            book.locked(mine, false, now);
         }
         assert!(book.wants_delegation());
         book.doubt_after(&Error::new(ErrorKind::Timeout, ""));
         assert!(!book.wants_delegation());
         book.unlocked(mine.owner, mine.range);
         assert!(book.wants_delegation());
-        book.not_delegated();
+        book.not_delegated(Usage::default());
         assert!(!book.wants_delegation());
     }
 
     #[test]
-    fn a_new_session_has_neither_locks_nor_the_delegation() {
+    fn a_new_session_has_no_locks() {
         let now = Instant::now();
         let mut book = Book::new(SESSION, now);
-        book.delegated(Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap());
-        book.locked(claim(1, 0, 9, LockMode::Exclusive), now);
-        assert!(book.decides() && !book.is_idle(now));
+
+        book.locked(claim(1, 0, 9, LockMode::Exclusive), false, now);
+        assert!(!book.is_idle(now));
         book.enter(SessionId(8), now);
-        assert!(!book.decides() && book.held.is_empty());
+        assert!(book.is_empty());
     }
 }

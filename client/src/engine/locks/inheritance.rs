@@ -10,8 +10,10 @@ use futures::future::join_all;
 
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
+use crate::engine::rights::{self, Asking};
 use crate::error::Result;
 use crate::recorder::Fact;
+use crate::rights::delegations::Kind;
 
 /// Moves the locks of the session `from` to this client's, which it returns. Waits for as long as the cluster is
 /// unreachable.
@@ -37,7 +39,9 @@ pub(crate) async fn return_delegations(client: &Arc<Client>, session: SessionId,
         _ => None,
     });
     let returns = delegated.collect::<BTreeSet<_>>().into_iter().map(|inode| async move {
-        client.hand_over(inode, &mut *client.locks.of(inode, session).lock_owned().await).await;
+        // The crashed process may have had only its request in flight.
+        drop(Asking::begin(client, session, Kind::Locks, inode));
+        rights::give_back(client, Kind::Locks, inode).await;
     });
     join_all(returns).await;
 }

@@ -222,7 +222,6 @@ impl Client {
     }
 
     fn return_recalled(self: &Arc<Self>, session: SessionId, mut inodes: Vec<InodeId>) {
-        self.return_soon(&inodes);
         let files = inodes.iter().copied().filter(|inode| self.writes.journals.has(*inode)).collect();
         self.share_files(files);
         self.recall_created(&mut inodes);

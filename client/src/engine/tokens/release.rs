@@ -31,7 +31,7 @@ pub(crate) struct Release {
 
 impl Steps for Release {
     async fn drain(client: &Arc<Client>, order: &Return) -> Release {
-        let Right::Bytes(wanted) = order.right;
+        let Right::Bytes(wanted) = order.right else { unreachable!("the driver chooses the steps by the right") };
         let (inode, cause) = (order.inodes[0], order.cause);
         let file = client.files.get(inode);
         if let Some(file) = &file {

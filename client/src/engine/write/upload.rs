@@ -292,7 +292,8 @@ impl Client {
         self.drop_unused_blocks();
         self.reads.reader.streams.close_idle();
         self.expire_cached_opens();
-        self.close_idle_books();
+        self.locks.close_idle(self);
+        crate::engine::rights::look_after(self);
         crate::engine::tokens::look_after(self);
         let client = self.clone();
         tokio::spawn(async move { client.tell_reads().await });

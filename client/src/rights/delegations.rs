@@ -1,0 +1,252 @@
+//! The delegations in the table of rights. When to ask for one is decided by the code that uses it.
+
+use std::time::Duration;
+
+use dfs_proto::{InodeId, SessionId};
+use tokio::time::Instant;
+
+use super::{Cause, Pending, Readiness, Return, Right, Table};
+use crate::turn::{DELAY_MAX, Turn};
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Kind {
+    /// The client grants the locks of a file.
+    Locks,
+}
+
+impl Kind {
+    /// A recall waits at most this long for the holder.
+    fn delay_max(self) -> Duration {
+        match self {
+            Kind::Locks => DELAY_MAX,
+        }
+    }
+
+    /// An unused delegation is returned after this time, because a dead holder makes other clients wait for its lease.
+    fn idle(self) -> Duration {
+        match self {
+            Kind::Locks => Duration::from_secs(5),
+        }
+    }
+}
+
+pub(super) struct Delegation {
+    /// Tells it from later delegations of the same inode.
+    number: u64,
+    session: SessionId,
+    phase: Phase,
+    turn: Option<Turn>,
+    /// Something that outlasts a call depends on it, such as a lock that a program holds.
+    is_in_use: bool,
+    used: Instant,
+    /// The requests to the leader that it has saved.
+    uses: u32,
+    is_recalled: bool,
+    /// The client wants to return it without finishing its turn.
+    is_given_up: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Phase {
+    /// The request is in flight. A recall that overtakes the grant waits for it.
+    Asked,
+    Held,
+    /// The request has no answer, so the client returns the delegation without having used it.
+    InDoubt,
+    Returning {
+        was_held: bool,
+    },
+}
+
+/// What a delegation was worth.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub(crate) struct Usage {
+    pub uses: u32,
+    pub was_recalled: bool,
+}
+
+impl Table {
+    /// Call it before the request is sent, and then `granted`, `refused` or `unanswered`. Returns false if the client must not
+    /// ask now, because a return on its way could end the new delegation unnoticed.
+    pub fn ask(&mut self, kind: Kind, inode: InodeId, session: SessionId, now: Instant) -> bool {
+        let delegation = self.entry(kind, inode, session, Phase::Asked, now);
+        delegation.session == session && matches!(delegation.phase, Phase::Asked | Phase::Held)
+    }
+
+    pub fn granted(&mut self, kind: Kind, inode: InodeId, turn: Option<Turn>, now: Instant) {
+        let Some(delegation) = self.delegations.get_mut(&(kind, inode)) else { return };
+        delegation.used = now;
+        if delegation.phase == Phase::Asked {
+            (delegation.phase, delegation.turn) = (Phase::Held, turn);
+            let waiting = self.pending.iter_mut().filter(|pending| pending.is_for(kind, inode));
+            waiting.for_each(|pending| pending.since = now);
+        }
+    }
+
+    pub fn refused(&mut self, kind: Kind, inode: InodeId) {
+        if self.phase(kind, inode) == Some(Phase::Asked) {
+            self.forget(kind, inode);
+        }
+    }
+
+    pub fn unanswered(&mut self, kind: Kind, inode: InodeId, now: Instant) {
+        if let Some(delegation) = self.delegations.get_mut(&(kind, inode)).filter(|held| held.phase == Phase::Asked) {
+            delegation.phase = Phase::InDoubt;
+        }
+        self.give_up(kind, inode, now);
+    }
+
+    /// Whether the leader may count the delegation as this client's.
+    pub fn has(&self, kind: Kind, inode: InodeId) -> bool {
+        self.delegations.contains_key(&(kind, inode))
+    }
+
+    /// Whether a call may use the delegation.
+    pub fn holds(&self, kind: Kind, inode: InodeId, session: SessionId) -> bool {
+        self.delegations.get(&(kind, inode)).is_some_and(|held| held.session == session && held.phase == Phase::Held)
+    }
+
+    /// As `holds`, and also true until the return has finished.
+    pub fn has_held(&self, kind: Kind, inode: InodeId, session: SessionId) -> bool {
+        self.delegations.get(&(kind, inode)).is_some_and(|held| {
+            held.session == session && matches!(held.phase, Phase::Held | Phase::Returning { was_held: true })
+        })
+    }
+
+    pub fn is_returning(&self, kind: Kind, inode: InodeId) -> bool {
+        matches!(self.phase(kind, inode), Some(Phase::Returning { .. }))
+    }
+
+    pub fn number(&self, kind: Kind, inode: InodeId) -> Option<u64> {
+        self.delegations.get(&(kind, inode)).map(|delegation| delegation.number)
+    }
+
+    pub fn inodes(&self, kind: Kind) -> impl Iterator<Item = InodeId> {
+        self.delegations.range((kind, InodeId(0))..=(kind, InodeId(u64::MAX))).map(|((_, inode), _)| *inode)
+    }
+
+    /// The delegations of this kind whose recalls wait for the holder.
+    pub fn waiting(&self, kind: Kind) -> Vec<InodeId> {
+        self.pending
+            .iter()
+            .filter(|pending| pending.right == Right::Delegation(kind))
+            .map(|pending| pending.inode)
+            .collect()
+    }
+
+    pub fn has_delegations(&self) -> bool {
+        !self.delegations.is_empty()
+    }
+
+    pub fn usage(&self, kind: Kind, inode: InodeId) -> Usage {
+        let usage = |held: &Delegation| Usage { uses: held.uses, was_recalled: held.is_recalled };
+        self.delegations.get(&(kind, inode)).map(usage).unwrap_or_default()
+    }
+
+    /// A call has used the delegation instead of the leader.
+    pub fn used(&mut self, kind: Kind, inode: InodeId, now: Instant) {
+        if let Some(delegation) = self.delegations.get_mut(&(kind, inode)) {
+            (delegation.used, delegation.uses) = (now, delegation.uses.saturating_add(1));
+        }
+    }
+
+    pub fn set_in_use(&mut self, kind: Kind, inode: InodeId, is_in_use: bool) {
+        if let Some(delegation) = self.delegations.get_mut(&(kind, inode)) {
+            delegation.is_in_use = is_in_use;
+        }
+    }
+
+    pub fn turn(&mut self, kind: Kind, inode: InodeId) -> Option<&mut Turn> {
+        self.delegations.get_mut(&(kind, inode))?.turn.as_mut()
+    }
+
+    /// The leader wants the delegation back. It repeats that until it has it.
+    pub fn recall(&mut self, kind: Kind, inode: InodeId, now: Instant) {
+        self.want_back(kind, inode, Cause::Recall, now);
+    }
+
+    pub fn give_up(&mut self, kind: Kind, inode: InodeId, now: Instant) {
+        self.want_back(kind, inode, Cause::Own, now);
+    }
+
+    /// Called every second.
+    pub fn give_up_idle(&mut self, now: Instant) {
+        self.give_up_where(now, |kind, held| {
+            held.phase == Phase::Held && !held.is_in_use && now >= held.used + kind.idle()
+        });
+    }
+
+    /// The driver then only clears the client's own state, because the leader has ended these delegations.
+    pub fn session_ended(&mut self, session: SessionId, now: Instant) {
+        self.give_up_where(now, |_, held| held.session == session);
+    }
+
+    fn give_up_where(&mut self, now: Instant, is_chosen: impl Fn(Kind, &Delegation) -> bool) {
+        let chosen = self.delegations.iter().filter(|((kind, _), held)| is_chosen(*kind, held));
+        for (kind, inode) in chosen.map(|(key, _)| *key).collect::<Vec<_>>() {
+            self.give_up(kind, inode, now);
+        }
+    }
+
+    fn want_back(&mut self, kind: Kind, inode: InodeId, cause: Cause, now: Instant) {
+        let Some(held) = self.delegations.get_mut(&(kind, inode)) else { return };
+        if matches!(held.phase, Phase::Returning { .. }) {
+            return;
+        }
+        if !held.is_recalled && !held.is_given_up {
+            self.pending.push(Pending { inode, right: Right::Delegation(kind), cause, since: now });
+        }
+        *(if cause == Cause::Own { &mut held.is_given_up } else { &mut held.is_recalled }) = true;
+    }
+
+    pub(super) fn delegation_readiness(&self, kind: Kind, inode: InodeId, since: Instant, now: Instant) -> Readiness {
+        let held = &self.delegations[&(kind, inode)];
+        let is_busy = held.is_in_use || held.turn.is_some_and(|turn| turn.lasts(now, false));
+        if held.phase == Phase::Asked {
+            Readiness::Blocked
+        } else if is_busy && !held.is_given_up && now < since + kind.delay_max() {
+            Readiness::InTurn
+        } else {
+            Readiness::Due
+        }
+    }
+
+    pub(super) fn order_return(&mut self, kind: Kind, inode: InodeId) {
+        let Some(held) = self.delegations.get_mut(&(kind, inode)) else { return };
+        held.phase = Phase::Returning { was_held: held.phase == Phase::Held };
+        let (right, session) = (Right::Delegation(kind), Some(held.session));
+        let cause = if held.is_recalled { Cause::Recall } else { Cause::Own };
+        self.returns.push(Return { right, inodes: vec![inode], cause, session });
+    }
+
+    pub(super) fn forget(&mut self, kind: Kind, inode: InodeId) {
+        self.delegations.remove(&(kind, inode));
+        self.pending.retain(|pending| !pending.is_for(kind, inode));
+    }
+
+    fn phase(&self, kind: Kind, inode: InodeId) -> Option<Phase> {
+        self.delegations.get(&(kind, inode)).map(|delegation| delegation.phase)
+    }
+
+    /// A new entry begins in `phase`.
+    fn entry(&mut self, kind: Kind, inode: InodeId, session: SessionId, phase: Phase, now: Instant) -> &mut Delegation {
+        let number = self.next_number();
+        self.delegations.entry((kind, inode)).or_insert(Delegation {
+            number,
+            session,
+            phase,
+            turn: None,
+            is_in_use: false,
+            used: now,
+            uses: 0,
+            is_recalled: false,
+            is_given_up: false,
+        })
+    }
+}
+
+impl Pending {
+    fn is_for(&self, kind: Kind, inode: InodeId) -> bool {
+        (self.right, self.inode) == (Right::Delegation(kind), inode)
+    }
+}
