@@ -15,11 +15,13 @@ use tracing::debug;
 use crate::boxed::Boxed;
 use crate::cluster::session::session_lost;
 use crate::engine::client::Client;
+use crate::engine::rights;
 use crate::error::{Error, Result, unexpected_answer};
 use crate::inode::readahead::Sequential;
 use crate::inode::state::FileState;
 use crate::inode::write_errors::{Failures, Heard};
 use crate::mode::OpenMode;
+use crate::rights::delegations::Kind;
 
 /// One open of a file.
 pub(crate) struct Handle {
@@ -238,7 +240,7 @@ impl Client {
             // It will probably be opened again. Timers commit its data, close its chunk and return its delegation.
             return;
         }
-        self.end_journal_soon(file);
+        rights::give_up(self, Kind::Size, file.inode);
         if self.private.has_journal()
             && let Ok(mut keeping) = file.keeping.try_lock()
         {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use dfs_proto::internal::tokens::Token;
 use dfs_proto::{ErrorKind, InodeId, SessionId};
+use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -15,6 +16,7 @@ use crate::cluster::session::Session;
 use crate::engine::client::Client;
 use crate::engine::locks::delegation::{self as locks, LockReturn};
 use crate::engine::tokens::release::Release;
+use crate::engine::write::delegation::SizeReturn;
 use crate::error::Result;
 use crate::rights::delegations::Kind;
 use crate::rights::{Cause, Return, Right, Table};
@@ -85,6 +87,11 @@ impl Asking {
         // Recalls arrive on this stream.
         client.watch.life(session);
         let may_ask = client.rights.with(|table| table.ask(kind, inode, session, Instant::now()));
+        // A late recall could end the new delegation unnoticed. Recalls from now on find it in the table.
+        if may_ask && kind == Kind::Size && client.private.is_sharing(inode) {
+            change(client, |table, _| table.refused(kind, inode));
+            return None;
+        }
         may_ask.then(|| Asking { client: client.clone(), kind, inode, is_answered: false })
     }
 
@@ -130,9 +137,11 @@ pub(crate) fn recall(client: &Arc<Client>, recall: Recall) {
             table.release(inode, wanted, Cause::TokenRecall { stream, number }, now);
         }),
         Recall::Delegations { session, inodes } => {
-            client
-                .rights
-                .with(|table| inodes.iter().for_each(|inode| table.recall(Kind::Locks, *inode, Instant::now())));
+            client.rights.with(|table| {
+                for kind in [Kind::Locks, Kind::Size] {
+                    inodes.iter().for_each(|inode| table.recall(kind, *inode, Instant::now()));
+                }
+            });
             advance(client);
             client.share_recalled(session, inodes);
         }
@@ -157,6 +166,10 @@ pub(crate) async fn give_back(client: &Arc<Client>, kind: Kind, inode: InodeId) 
         }
         changed.await;
     }
+}
+
+pub(crate) async fn give_back_all(client: &Arc<Client>, kind: Kind) {
+    join_all(client.rights.inodes(kind).into_iter().map(|inode| give_back(client, kind, inode))).await;
 }
 
 /// Called every second.
@@ -194,6 +207,7 @@ fn dispatch(client: &Arc<Client>, state: &mut State, now: Instant) {
         match order.right {
             Right::Bytes(_) => tokio::spawn(carry_out::<Release>(client, session, order)),
             Right::Delegation(Kind::Locks) => tokio::spawn(carry_out::<LockReturn>(client, session, order)),
+            Right::Delegation(Kind::Size) => tokio::spawn(carry_out::<SizeReturn>(client, session, order)),
         };
     }
     if let Some(time) = state.table.next_timeout(now).filter(|_| !state.has_timer) {

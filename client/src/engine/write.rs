@@ -10,7 +10,7 @@ mod batch;
 mod budget;
 mod commit;
 mod created;
-mod delegation;
+pub(crate) mod delegation;
 mod failing;
 pub(crate) mod file;
 mod hashes;
@@ -38,7 +38,7 @@ use crate::engine::write::commit::Committer;
 use crate::engine::write::created::Created;
 use crate::engine::write::delegation::ClosedFiles;
 use crate::engine::write::failing::Failing;
-use crate::engine::write::journal::Journals;
+
 use crate::engine::write::space::Reservation;
 use crate::engine::write::stock::Stock;
 use crate::inode::state::{FileState, Slot};
@@ -61,7 +61,7 @@ pub(crate) struct Writes {
     uploads_acked: AtomicU64,
     failing: Mutex<Failing>,
     committer: Committer,
-    pub journals: Journals,
+
     closed: ClosedFiles,
     pub created: Created,
 }
@@ -79,7 +79,7 @@ impl Writes {
             uploads_acked: AtomicU64::new(0),
             failing: Mutex::default(),
             committer: Committer::default(),
-            journals: Journals::default(),
+
             closed: ClosedFiles::default(),
             created: Created::default(),
         }

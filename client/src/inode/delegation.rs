@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use dfs_proto::Timestamp;
 use dfs_proto::limits::FILE_MAX;
-use dfs_proto::{SessionId, Timestamp};
 use tokio::time::Instant;
 
 use crate::heat::Heat;
@@ -16,8 +16,8 @@ use crate::ranges::RangeSet;
 /// Calls in a short time after which the client asks: getting and returning a delegation costs two commits.
 const CALLS_MIN: u32 = 3;
 
-/// An unused delegation is returned after this time, because a dead holder makes other clients wait for its lease.
-const IDLE: Duration = Duration::from_secs(3);
+/// A client that had a useful delegation so long ago asks again at the first call of its turn.
+const RECENT: Duration = Duration::from_secs(3);
 
 /// The backoff from short-lived delegations is forgotten after this time without another.
 const BACKOFF_KEPT: Duration = Duration::from_secs(30);
@@ -29,9 +29,8 @@ const REFUSED_PAUSE: Duration = Duration::from_secs(10);
 const ZERO_RANGES_MAX: usize = 64;
 
 pub(crate) struct Delegation {
-    /// The leader may consider the file delegated to this client, with or without a journal.
-    pub registered: bool,
-    held: Option<Box<Held>>,
+    /// From the grant until the return begins.
+    buffering: Option<Box<Buffering>>,
     heat: Heat,
     ended: Option<Instant>,
     refused: Option<Instant>,
@@ -43,11 +42,7 @@ pub(crate) struct Delegation {
     held_append: Option<Mark>,
 }
 
-struct Held {
-    session: SessionId,
-    used: Instant,
-    /// Calls that needed no commit.
-    spared: u32,
+struct Buffering {
     has_appends: bool,
     /// Ranges that were added by extensions and not written since.
     zeros: RangeSet,
@@ -59,8 +54,7 @@ impl Default for Delegation {
     fn default() -> Delegation {
         let heat = Heat::new(CALLS_MIN);
         Delegation {
-            registered: false,
-            held: None,
+            buffering: None,
             heat,
             ended: None,
             refused: None,
@@ -72,17 +66,13 @@ impl Default for Delegation {
 }
 
 impl Delegation {
-    pub fn is_held(&self, session: SessionId) -> bool {
-        self.held.as_ref().is_some_and(|held| held.session == session)
-    }
-
-    pub fn is_in_use(&self, now: Instant) -> bool {
-        self.held.as_ref().is_some_and(|held| now.duration_since(held.used) < IDLE)
+    pub fn is_buffering(&self) -> bool {
+        self.buffering.is_some()
     }
 
     /// Whether the client has buffered appends under it. It then outlasts `close`.
     pub fn has_appends(&self) -> bool {
-        self.held.as_ref().is_some_and(|held| held.has_appends)
+        self.buffering.as_ref().is_some_and(|buffering| buffering.has_appends)
     }
 
     /// Counts a call that a delegation would speed up. Returns whether to ask for one now.
@@ -95,7 +85,7 @@ impl Delegation {
 
     /// Whether to ask at the first call of a turn.
     pub fn is_wanted_again(&mut self, now: Instant) -> bool {
-        std::mem::take(&mut self.was_useful) && self.ended.is_some_and(|ended| now.duration_since(ended) < IDLE)
+        std::mem::take(&mut self.was_useful) && self.ended.is_some_and(|ended| now.duration_since(ended) < RECENT)
     }
 
     /// Starts counting again if another client has changed the file since the last call.
@@ -105,40 +95,35 @@ impl Delegation {
         }
     }
 
-    pub fn granted(&mut self, session: SessionId, now: Instant) {
-        let zeros = RangeSet::default();
-        self.held = Some(Box::new(Held { session, used: now, spared: 0, has_appends: false, zeros, last_byte: None }));
+    pub fn granted(&mut self) {
+        self.buffering = Some(Box::new(Buffering { has_appends: false, zeros: RangeSet::default(), last_byte: None }));
     }
 
     pub fn refused(&mut self, now: Instant) {
         self.refused = Some(now);
     }
 
-    /// Stops buffering. Returns whether the delegation was held.
-    pub fn end(&mut self, now: Instant) -> bool {
-        let Some(held) = self.held.take() else { return false };
-        self.heat.ended(held.spared);
-        self.was_useful = held.spared >= 4 * CALLS_MIN;
+    /// Stops buffering, after that has saved `uses` commits. Returns whether the client was buffering.
+    pub fn end(&mut self, uses: u32, now: Instant) -> bool {
+        if self.buffering.take().is_none() {
+            return false;
+        }
+        self.heat.ended(uses);
+        self.was_useful = uses >= 4 * CALLS_MIN;
         self.ended = Some(now);
         true
     }
 
     /// The application has written `[start, end)`.
     pub fn written(&mut self, start: u64, end: u64) {
-        if let Some(held) = &mut self.held {
-            held.zeros.remove(start, end);
-            held.limit_zeros();
+        if let Some(buffering) = &mut self.buffering {
+            buffering.zeros.remove(start, end);
+            buffering.limit_zeros();
         }
-    }
-
-    fn use_in(&mut self, session: SessionId, now: Instant) -> Option<&mut Held> {
-        let held = self.held.as_deref_mut().filter(|held| held.session == session)?;
-        (held.used, held.spared) = (now, held.spared.saturating_add(1));
-        Some(held)
     }
 }
 
-impl Held {
+impl Buffering {
     fn limit_zeros(&mut self) {
         if let Some((start, end)) = self.zeros.first().filter(|_| self.zeros.len() > ZERO_RANGES_MAX) {
             self.zeros.remove(start, end);
@@ -149,10 +134,10 @@ impl Held {
 impl Inner {
     /// Buffers `bytes` at the end of the file. Returns the bytes of buffer space that this frees, or `None` if the leader
     /// has to place them.
-    pub fn append_delegated(&mut self, session: SessionId, bytes: Bytes, time: Timestamp, now: Instant) -> Option<u64> {
+    pub fn append_delegated(&mut self, bytes: Bytes, time: Timestamp) -> Option<u64> {
         let size = self.size();
         let end = size.checked_add(bytes.len() as u64).filter(|end| *end <= FILE_MAX)?;
-        self.delegation.use_in(session, now)?.has_appends = true;
+        self.delegation.buffering.as_mut()?.has_appends = true;
         self.delegation.written(size, end);
         Some(self.writes.write(size, bytes, time))
     }
@@ -176,31 +161,25 @@ impl Inner {
     /// range.
     pub fn only_extends(&self, start: u64, end: u64, zero: bool) -> bool {
         let inside = (if zero { start } else { end - 1 }, end.min(self.size()));
-        inside.0 >= inside.1 || self.delegation.held.as_ref().is_some_and(|held| held.zeros.covers(inside.0, inside.1))
+        inside.0 >= inside.1
+            || self.delegation.buffering.as_ref().is_some_and(|buffering| buffering.zeros.covers(inside.0, inside.1))
     }
 
     /// Buffers an extension as a write of the range's last byte, so that commits and journals carry the size. Returns as
     /// `append_delegated` does.
-    pub fn extend_delegated(
-        &mut self,
-        session: SessionId,
-        (start, end): (u64, u64),
-        zero: bool,
-        time: Timestamp,
-        now: Instant,
-    ) -> Option<u64> {
+    pub fn extend_delegated(&mut self, (start, end): (u64, u64), zero: bool, time: Timestamp) -> Option<u64> {
         let size = self.size();
         if !self.only_extends(start, end, zero) {
             return None;
         }
-        let held = self.delegation.use_in(session, now)?;
-        held.zeros.insert(size, end);
-        held.limit_zeros();
-        let earlier = held.last_byte.take_if(|_| end > size);
+        let buffering = self.delegation.buffering.as_mut()?;
+        buffering.zeros.insert(size, end);
+        buffering.limit_zeros();
+        let earlier = buffering.last_byte.take_if(|_| end > size);
         let mut freed = earlier.map_or(0, |(offset, write)| self.writes.retract_byte(offset, write));
         freed += self.writes.write(end - 1, Bytes::from_static(&[0]), time);
         if end > size {
-            held.last_byte = Some((end - 1, self.writes.mark()));
+            buffering.last_byte = Some((end - 1, self.writes.mark()));
         }
         Some(freed)
     }
@@ -218,20 +197,18 @@ mod tests {
     use crate::inode::state::FileState;
     use crate::inode::test_attr;
 
-    const SESSION: SessionId = SessionId(4);
-
     fn delegated(size_bytes: u64) -> Inner {
         let mut inner = FileState::new(Attr { size_bytes, ..test_attr(InodeId(9)) }).inner.into_inner();
-        inner.delegation.granted(SESSION, Instant::now());
+        inner.delegation.granted();
         inner
     }
 
-    fn append(inner: &mut Inner, session: SessionId) -> bool {
-        inner.append_delegated(session, Bytes::from_static(b"line"), Timestamp::default(), Instant::now()).is_some()
+    fn append(inner: &mut Inner) -> bool {
+        inner.append_delegated(Bytes::from_static(b"line"), Timestamp::default()).is_some()
     }
 
     fn extend(inner: &mut Inner, range: (u64, u64), zero: bool) -> bool {
-        inner.extend_delegated(SESSION, range, zero, Timestamp::default(), Instant::now()).is_some()
+        inner.extend_delegated(range, zero, Timestamp::default()).is_some()
     }
 
     fn calls_until_wanted(delegation: &mut Delegation, now: Instant) -> Option<u32> {
@@ -239,12 +216,12 @@ mod tests {
     }
 
     #[test]
-    fn appends_are_buffered_only_in_the_holding_session_and_within_the_size_limit() {
+    fn appends_are_buffered_only_under_the_delegation_and_within_the_size_limit() {
         let mut inner = delegated(10);
-        assert!(append(&mut inner, SESSION) && append(&mut inner, SESSION) && !append(&mut inner, SessionId(5)));
+        assert!(append(&mut inner) && append(&mut inner));
         assert_eq!(inner.writes.ranges(0, 99), [(10, 18)]);
-        assert!(inner.delegation.end(Instant::now()) && !append(&mut inner, SESSION));
-        assert!(!append(&mut delegated(FILE_MAX - 3), SESSION));
+        assert!(inner.delegation.end(0, Instant::now()) && !append(&mut inner));
+        assert!(!append(&mut delegated(FILE_MAX - 3)));
     }
 
     #[test]
@@ -282,9 +259,8 @@ mod tests {
     fn short_lived_delegations_and_refusals_delay_the_next_request_for_a_while() {
         let (mut delegation, now) = (Delegation::default(), Instant::now());
         assert_eq!(calls_until_wanted(&mut delegation, now), Some(CALLS_MIN));
-        delegation.granted(SESSION, now);
-        assert!(delegation.is_in_use(now) && !delegation.is_in_use(now + IDLE));
-        delegation.end(now);
+        delegation.granted();
+        delegation.end(0, now);
         assert_eq!(calls_until_wanted(&mut delegation, now), Some(2 * CALLS_MIN));
         let later = now + BACKOFF_KEPT;
         assert_eq!(calls_until_wanted(&mut delegation, later), Some(CALLS_MIN));

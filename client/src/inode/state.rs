@@ -116,8 +116,7 @@ pub(crate) struct Inner {
     pub promised_by: Weak<ChunkWriter>,
     /// Another client has the file for itself: until then it is not committed again.
     pub commit_after: Option<Instant>,
-    /// Another client waits for the end of the delegation.
-    pub recalled: bool,
+
     /// The file has lost its last name, and keeps its uncommitted bytes only until its queued close is sent.
     pub removed: bool,
     /// The next commit waits until these chunks are synced up to these offsets.
@@ -368,7 +367,7 @@ impl FileState {
                 journal_ends: false,
                 promised_by: Weak::new(),
                 commit_after: None,
-                recalled: false,
+
                 removed: false,
                 awaits_sync: Vec::new(),
             }),

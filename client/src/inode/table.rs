@@ -142,7 +142,7 @@ impl Files {
     }
 
     /// Forgets the closed files if there are too many.
-    pub fn sweep(&self) {
+    pub fn sweep(&self, is_delegated: impl Fn(InodeId) -> bool) {
         let mut table = self.table.lock();
         if table.len() > self.open.load(Ordering::Relaxed) + capacity(CLOSED_MAX) {
             let mut untold = 0;
@@ -150,7 +150,7 @@ impl Files {
                 let inner = file.inner.lock();
                 untold += usize::from(inner.failures.is_untold());
                 let has_to_tell = inner.failures.is_untold() && untold <= UNTOLD_MAX;
-                inner.handles > 0 || !inner.writes.is_empty() || inner.delegation.registered || has_to_tell
+                inner.handles > 0 || !inner.writes.is_empty() || is_delegated(file.inode) || has_to_tell
             });
         }
     }
@@ -185,7 +185,7 @@ mod tests {
         let known = |inode| files.get(inode).is_some();
         let heard = files.get(told).unwrap().inner.lock().failures.heard();
         files.get(told).unwrap().inner.lock().failures.tell_close(&heard).unwrap();
-        files.sweep();
+        files.sweep(|_| false);
         assert!(known(lost) && !known(told) && !known(InodeId(12)));
     }
 }

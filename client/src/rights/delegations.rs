@@ -12,6 +12,8 @@ use crate::turn::{DELAY_MAX, Turn};
 pub(crate) enum Kind {
     /// The client grants the locks of a file.
     Locks,
+    /// No other client changes a file, so the client can buffer appends and keep a journal.
+    Size,
 }
 
 impl Kind {
@@ -19,6 +21,8 @@ impl Kind {
     fn delay_max(self) -> Duration {
         match self {
             Kind::Locks => DELAY_MAX,
+            // The turn is that of the token for the end of the file.
+            Kind::Size => Duration::ZERO,
         }
     }
 
@@ -26,6 +30,7 @@ impl Kind {
     fn idle(self) -> Duration {
         match self {
             Kind::Locks => Duration::from_secs(5),
+            Kind::Size => Duration::from_secs(3),
         }
     }
 }
@@ -36,7 +41,7 @@ pub(super) struct Delegation {
     session: SessionId,
     phase: Phase,
     turn: Option<Turn>,
-    /// Something that outlasts a call depends on it, such as a lock that a program holds.
+    /// Something that outlasts a call depends on it, such as a lock that a program holds, or a journal.
     is_in_use: bool,
     used: Instant,
     /// The requests to the leader that it has saved.
@@ -148,6 +153,10 @@ impl Table {
         if let Some(delegation) = self.delegations.get_mut(&(kind, inode)) {
             (delegation.used, delegation.uses) = (now, delegation.uses.saturating_add(1));
         }
+    }
+
+    pub fn is_in_use(&self, kind: Kind, inode: InodeId) -> bool {
+        self.delegations.get(&(kind, inode)).is_some_and(|delegation| delegation.is_in_use)
     }
 
     pub fn set_in_use(&mut self, kind: Kind, inode: InodeId, is_in_use: bool) {

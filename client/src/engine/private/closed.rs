@@ -19,6 +19,7 @@ use crate::engine::write::joint::JointCommit;
 use crate::error::{Result, unexpected_answer};
 use crate::inode::dirty::Mark;
 use crate::inode::state::FileState;
+use crate::rights::delegations::Kind;
 
 /// The pause before the next attempt, if the first close in the queue had nothing to commit yet.
 const RETRY: Duration = Duration::from_millis(5);
@@ -43,7 +44,7 @@ impl Client {
     /// Makes the bytes of a held file durable on the datanodes, and queues their commit in front of the rename that
     /// replaces another file with it. `false` if the caller has to commit them itself.
     pub(super) async fn queue_replacement(self: &Arc<Self>, file: &Arc<FileState>) -> bool {
-        if !self.private.holds(file.inode) || self.writes.journals.has(file.inode) || self.writes.are_behind() {
+        if !self.private.holds(file.inode) || self.rights.has(Kind::Size, file.inode) || self.writes.are_behind() {
             return false;
         }
         let _syncing = Syncing::start(file);
@@ -57,7 +58,7 @@ impl Client {
     /// one commit. The caller flushes what is left.
     pub(crate) async fn commit_with_name(self: &Arc<Self>, file: &Arc<FileState>) -> Result<()> {
         let is_plain = self.private.attr(file.inode).is_some_and(|attr| !attr.xattrs.contains(XattrKinds::CAPABILITY));
-        if !is_plain || !self.private.keeps(file.inode) || self.writes.journals.has(file.inode) {
+        if !is_plain || !self.private.keeps(file.inode) || self.rights.has(Kind::Size, file.inode) {
             return Ok(());
         }
         // Before the close is queued, so that other changes do not wait for the upload.

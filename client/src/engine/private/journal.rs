@@ -203,7 +203,7 @@ impl Journal {
         closed.into_iter().filter_map(|inode| client.writes.dirty_file(inode)).all(|file| {
             let Some(before) = client.private.state.write().add_to_record(sending, file.inode) else { return false };
             let busy = Busy { private: client.private.clone(), inodes: vec![file.inode] };
-            before.replication == self.replication && record.add(&file, &before, busy)
+            before.replication == self.replication && record.add(client, &file, &before, busy)
         })
     }
 

@@ -18,6 +18,7 @@ use crate::deadline::Deadline;
 use crate::engine::client::Client;
 use crate::engine::private::state::{REPLACED_KEPT, Recalled};
 use crate::engine::private::{Busy, journal, syncs};
+use crate::rights::delegations::Kind;
 
 use crate::engine::private::turns::LENGTH_MAX;
 use crate::error::{Error, Result};
@@ -222,12 +223,11 @@ impl Client {
     }
 
     fn return_recalled(self: &Arc<Self>, session: SessionId, mut inodes: Vec<InodeId>) {
-        let files = inodes.iter().copied().filter(|inode| self.writes.journals.has(*inode)).collect();
-        self.share_files(files);
         self.recall_created(&mut inodes);
         let delegated = self.private.state.write().recalled_by_leader(&inodes, Moment::now());
-        inodes
-            .retain(|inode| delegated.contains(inode) || !self.locks.has(*inode) && !self.writes.journals.has(*inode));
+        inodes.retain(|inode| {
+            delegated.contains(inode) || !self.locks.has(*inode) && !self.rights.has(Kind::Size, *inode)
+        });
         self.share_directories(session, inodes);
     }
 
@@ -322,7 +322,7 @@ impl Client {
                 let returned: HashSet<_> = recalled.delegated.iter().copied().collect();
                 let mut directories = recalled.directories.clone();
                 directories.retain(|inode| {
-                    !returned.contains(inode) && !self.writes.journals.has(*inode) && !self.private.holds(*inode)
+                    !returned.contains(inode) && !self.rights.has(Kind::Size, *inode) && !self.private.holds(*inode)
                 });
                 if recalled.files.is_none() {
                     // An unknown inode may be a file of a grant whose reply was lost.

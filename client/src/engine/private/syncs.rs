@@ -14,6 +14,7 @@ use crate::engine::client::Client;
 use crate::error::{Error, Result};
 use crate::inode::dirty::STREAM_MIN;
 use crate::inode::state::FileState;
+use crate::rights::delegations::Kind;
 
 impl Private {
     pub fn has_journal(&self) -> bool {
@@ -55,7 +56,7 @@ pub(crate) async fn sync_held(client: &Arc<Client>, file: &Arc<FileState>) -> Re
     let Some(attr) = private.state.read().predictable(file.inode) else { return Ok(false) };
     let (mark, failures, has_data) = {
         let mut inner = file.inner.lock();
-        if inner.writes.bytes() >= STREAM_MIN || inner.delegation.registered || !inner.is_reserved() {
+        if inner.writes.bytes() >= STREAM_MIN || client.rights.has(Kind::Size, file.inode) || !inner.is_reserved() {
             return Ok(false);
         }
         (inner.writes.await_all(), inner.failures.count(), !inner.writes.is_empty())

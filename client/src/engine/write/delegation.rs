@@ -1,32 +1,40 @@
 //! Write-behind for appends and extensions. Both depend on the file's size, so they need the file's delegation: the
-//! exclusive use that also comes with a journal, and that `journal` returns. See `namenode/CONSISTENCY.md`, section 4.3.
+//! exclusive use that also comes with a journal. See `namenode/CONSISTENCY.md`, section 4.3.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::Bytes;
 use dfs_meta::private::Touched;
 use dfs_proto::msg::meta::{Op, OpReply};
-use dfs_proto::{ChunkId, InodeId, SessionId, Timestamp, XattrKinds};
+use dfs_proto::{Caller, ChunkId, InodeId, Timestamp, XattrKinds};
 use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::debug;
 
 use crate::boxed::Boxed;
+use crate::cluster::session::{Session, session_lost};
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
+use crate::engine::rights::{Asking, Steps};
 use crate::engine::write::file::require_size;
 use crate::engine::write::upload::ON_BEHALF_OF_GRANTS;
 use crate::error::{Result, unexpected_answer};
 use crate::inode::delegation::Delegation;
 use crate::inode::dirty::{Mark, UPLOAD_MAX};
-use crate::inode::state::{FileState, Inner};
+use crate::inode::state::{FileState, Inner, Journal};
 use crate::mode::Fallocate;
+use crate::rights::Return;
+use crate::rights::delegations::Kind;
 
 /// Delegated files at one time. The end of any session scans all of them.
 const DELEGATIONS_MAX: usize = 256;
+
+/// How often a return that waits for a commit checks whether its session has ended.
+const SESSION_POLL: Duration = Duration::from_millis(100);
 
 const SET_ID_BITS: u16 = 0o6000;
 
@@ -50,9 +58,8 @@ impl Client {
                 let foreign_changes = inner.foreign_changes;
                 inner.delegation.require_alone(foreign_changes);
             }
-            let append =
-                |inner: &mut Inner, session, time| inner.append_delegated(session, bytes.clone(), time, Instant::now());
-            let needs_own = self.writes.journals.has(file.inode) || !self.private.holds(file.inode);
+            let append = |inner: &mut Inner, time| inner.append_delegated(bytes.clone(), time);
+            let needs_own = self.rights.has(Kind::Size, file.inode) || !self.private.holds(file.inode);
             if needs_own && self.buffer_delegated(file, bytes.len(), append).await?
                 || self.append_held(file, &bytes).await?
             {
@@ -102,9 +109,7 @@ impl Client {
             let inner = file.inner.lock();
             !is_privileged(&inner) && inner.only_extends(offset, end, how.zero)
         };
-        let extend = |inner: &mut Inner, session, time| {
-            inner.extend_delegated(session, (offset, end), how.zero, time, Instant::now())
-        };
+        let extend = |inner: &mut Inner, time| inner.extend_delegated((offset, end), how.zero, time);
         Ok(is_simple && self.buffer_delegated(file, 1, extend).await?)
     }
 
@@ -114,15 +119,16 @@ impl Client {
         self: &Arc<Self>,
         file: &Arc<FileState>,
         len: usize,
-        write: impl FnOnce(&mut Inner, SessionId, Timestamp) -> Option<u64>,
+        write: impl FnOnce(&mut Inner, Timestamp) -> Option<u64>,
     ) -> Result<bool> {
         let deadline = self.deadline();
-        if !self.holds_delegation(file) {
+        if !may_buffer(self, &file.inner.lock()) {
             let (takes_turns, now) = (self.rights.with(|table| table.is_shared(file.inode)), Instant::now());
             let is_wanted = |delegation: &mut Delegation| {
                 takes_turns && delegation.is_wanted_again(now) || delegation.is_wanted(now)
             };
-            if !is_wanted(&mut file.inner.lock().delegation) || self.writes.journals.len() >= DELEGATIONS_MAX {
+            if !is_wanted(&mut file.inner.lock().delegation) || self.rights.inodes(Kind::Size).len() >= DELEGATIONS_MAX
+            {
                 return Ok(false);
             }
             self.rights.with(|table| table.restart_turn(file.inode, now));
@@ -139,9 +145,11 @@ impl Client {
         self.buffer(file, len, deadline, |is_reserved| {
             let mut inner = file.inner.lock();
             let time = inner.write_time();
-            // Under the file's lock: the end of the session either comes first, or finds these bytes and drops them.
-            let session = self.sessions.current()?.id();
-            write(&mut inner, session, time).inspect(|_| self.note_buffered(file, &mut inner, is_reserved))
+            // Under the file's lock: a return or the end of the session either comes first, or finds these bytes.
+            let freed = may_buffer(self, &inner).then(|| write(&mut inner, time))??;
+            self.rights.with(|table| table.used(Kind::Size, file.inode, Instant::now()));
+            self.note_buffered(file, &mut inner, is_reserved);
+            Some(freed)
         })
         .await
     }
@@ -168,10 +176,6 @@ impl Client {
         self.list_dirty(file, inner);
     }
 
-    fn holds_delegation(&self, file: &FileState) -> bool {
-        self.sessions.current().is_some_and(|session| file.inner.lock().delegation.is_held(session.id()))
-    }
-
     fn request_delegation<'a>(self: &'a Arc<Self>, file: &'a Arc<FileState>) -> Boxed<'a, Result<()>> {
         Box::pin(async move {
             let deadline = self.deadline();
@@ -182,34 +186,32 @@ impl Client {
             // An append that timed out may still be committed, and move the end of the file.
             let is_unsettled = file.appends.load(Ordering::Acquire) > 0
                 || keeping.journal.as_ref().is_some_and(|journal| journal.session != session.id());
-            if is_unsettled || self.holds_delegation(file) {
+            if is_unsettled || may_buffer(self, &file.inner.lock()) {
                 return Ok(());
             }
             self.told_of(file.inode).await?;
             let op = Op::BeginJournal { inode: file.inode, grant: self.grant(file, true).await?, chunk: ChunkId::NONE };
-            let Some(is_new) = self.register_delegation(&session, file, false) else { return Ok(()) };
-            let failure = match self.mutate_in(&session, &ON_BEHALF_OF_GRANTS, op, deadline).await {
+            let Some(asking) = Asking::begin(self, session.id(), Kind::Size, file.inode) else { return Ok(()) };
+            match self.mutate_in(&session, &ON_BEHALF_OF_GRANTS, op, deadline).await {
                 Ok(OpReply::Attr(attr)) => {
                     let mut inner = file.inner.lock();
                     // Otherwise this client may know of changes to the mode or the times that the leader does not.
                     if attr.version > inner.attr.version {
                         inner.observe(&attr);
                     }
-                    inner.delegation.granted(session.id(), Instant::now());
+                    inner.delegation.granted();
                     debug!(inode = %file.inode, "received the file's delegation");
-                    return Ok(());
+                    asking.granted(None);
+                    Ok(())
                 }
-                Ok(_) => unexpected_answer("BeginJournal"),
-                Err(failed) if failed.unknown => failed.error,
+                Ok(_) => Err(unexpected_answer("BeginJournal")),
                 Err(failed) => {
-                    if is_new {
-                        self.writes.journals.remove(file);
+                    if !failed.unknown {
+                        asking.refused();
                     }
-                    return Err(failed.error);
+                    Err(failed.error)
                 }
-            };
-            self.end_journal_soon(file);
-            Err(failure)
+            }
         })
     }
 
@@ -242,6 +244,72 @@ impl Client {
                 waiting.remove(&file.inode);
             }
         }
+    }
+}
+
+fn may_buffer(client: &Client, inner: &Inner) -> bool {
+    let session = client.sessions.current().filter(|_| inner.delegation.is_buffering()).map(|session| session.id());
+    session.is_some_and(|session| client.rights.with(|table| table.holds(Kind::Size, inner.attr.inode, session)))
+}
+
+pub(crate) struct SizeReturn {
+    inode: InodeId,
+    file: Option<Arc<FileState>>,
+    /// Buffered appends have fixed offsets, so the writes up to here must be in the file before another client can append.
+    buffered: Option<Mark>,
+}
+
+impl Steps for SizeReturn {
+    async fn drain(client: &Arc<Client>, order: &Return) -> SizeReturn {
+        let inode = order.inodes[0];
+        let Some(file) = client.files.get(inode) else { return SizeReturn { inode, file: None, buffered: None } };
+        let mut keeping = file.keeping.lock().await;
+        let uses = client.rights.with(|table| table.usage(Kind::Size, inode).uses);
+        let buffered = {
+            let mut inner = file.inner.lock();
+            let buffered = inner.delegation.end(uses, Instant::now()).then(|| inner.writes.force());
+            buffered.inspect(|mark| inner.commit_up_to(*mark))
+        };
+        client.kick_uploader(&file);
+        if let Some(Journal { writer, notes, .. }) = keeping.journal.take() {
+            keeping.heat.ended(notes);
+            writer.close().await;
+        }
+        drop(keeping);
+        SizeReturn { inode, file: Some(file), buffered }
+    }
+
+    /// Commits the journaled writes and the buffered appends.
+    async fn store(&self, client: &Arc<Client>, session: &Arc<Session>) -> Result<()> {
+        let Some(file) = &self.file else { return Ok(()) };
+        loop {
+            let progress = file.progress.notified();
+            let owes_promises = {
+                let mut inner = file.inner.lock();
+                inner.journal_ends = inner.writes.owes_promises();
+                inner.journal_ends
+            };
+            if !owes_promises {
+                client.fail_if_upload_failed(file);
+                if self.buffered.is_none_or(|mark| file.inner.lock().writes.is_done(mark)) {
+                    return Ok(());
+                }
+            }
+            if client.sessions.current().is_none_or(|current| current.id() != session.id()) {
+                return Err(session_lost());
+            }
+            client.commit_soon();
+            let _ = tokio::time::timeout(SESSION_POLL, progress).await;
+        }
+    }
+
+    async fn send(&self, client: &Arc<Client>, session: &Arc<Session>) -> Result<()> {
+        client.mutate_in(session, &Caller::ROOT, Op::Share { inodes: vec![self.inode] }, client.deadline()).await?;
+        Ok(())
+    }
+
+    fn finish(&mut self, _: &Arc<Client>) {
+        self.file.iter().for_each(|file| file.inner.lock().journal_ends = false);
     }
 }
 

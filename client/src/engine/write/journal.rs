@@ -2,75 +2,55 @@
 //! record ("note") that gives its place in the file. `fsync` then waits only for datanodes, and the next flush or
 //! write-back commits the data. `namenode/CONSISTENCY.md`, section 4.1, shows why no acknowledged write is lost.
 //!
-//! A journal comes with the file's delegation. This module also returns the delegations that have no journal.
+//! A journal comes with the delegation of the file's size, and ends when `delegation` returns that.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use bytes::Bytes;
 use dfs_proto::internal::Qualifier;
 use dfs_proto::msg::meta::{Op, OpReply};
-use dfs_proto::{Caller, ErrorKind, InodeId, Note};
-use parking_lot::Mutex;
+use dfs_proto::{InodeId, Note};
 use tokio::time::Instant;
-use tracing::{debug, warn};
+use tracing::debug;
 
-use crate::boxed::Boxed;
 use crate::chunk::writer::{ChunkWriter, Shape};
 use crate::clock::now;
-use crate::cluster::session::Session;
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
+use crate::engine::rights::{self, Asking};
 use crate::engine::write::upload::ON_BEHALF_OF_GRANTS;
-use crate::error::{Error, Result, unexpected_answer};
-use crate::inode::dirty::{Mark, Noting, UploadId};
+use crate::error::{Result, unexpected_answer};
+use crate::inode::dirty::{Noting, UploadId};
 use crate::inode::state::{FileState, Journal, Keeping};
+use crate::rights::delegations::Kind;
 
 /// Files with a journal at one time: each has append streams of its own.
 const JOURNALS_MAX: usize = 16;
 
-/// Between two attempts to give a file back to everybody.
-const PAUSE: Duration = Duration::from_millis(100);
+/// Whether the file has a journal, or is about to get one.
+pub(super) fn is_journaled(client: &Client, inode: InodeId) -> bool {
+    client.rights.with(|table| table.is_in_use(Kind::Size, inode))
+}
 
-/// The files that are delegated to this client, each with whether it has a journal. Locked after a file's `inner`.
-#[derive(Default)]
-pub(crate) struct Journals(Mutex<BTreeMap<InodeId, (Arc<FileState>, bool)>>);
+fn journal_count(client: &Client) -> usize {
+    client.rights.with(|table| table.inodes(Kind::Size).filter(|inode| table.is_in_use(Kind::Size, *inode)).count())
+}
 
-impl Journals {
-    /// Whether the file is delegated.
-    pub fn has(&self, inode: InodeId) -> bool {
-        self.0.lock().contains_key(&inode)
-    }
-
-    pub(super) fn len(&self) -> usize {
-        self.0.lock().len()
-    }
-
-    pub(super) fn files(&self) -> Vec<Arc<FileState>> {
-        self.0.lock().values().map(|(file, _)| file.clone()).collect()
-    }
-
-    pub(super) fn remove(&self, file: &FileState) {
-        let mut inner = file.inner.lock();
-        (inner.recalled, inner.journal_ends, inner.delegation.registered) = (false, false, false);
-        self.0.lock().remove(&file.inode);
-    }
-
-    pub(super) fn is_journaled(&self, inode: InodeId) -> bool {
-        self.0.lock().get(&inode).is_some_and(|(_, journaled)| *journaled)
-    }
-
-    fn journaled_count(&self) -> usize {
-        self.0.lock().values().filter(|(_, journaled)| *journaled).count()
+/// Called every second. Ends the journals whose chunks are closed.
+pub(super) fn end_closed(client: &Arc<Client>) {
+    for file in client.rights.inodes(Kind::Size).into_iter().filter_map(|inode| client.files.get(inode)) {
+        let is_closed = |keeping: &Keeping| keeping.journal.as_ref().is_some_and(|journal| journal.writer.is_closed());
+        if file.keeping.try_lock().is_ok_and(|keeping| is_closed(&keeping)) {
+            rights::give_up(client, Kind::Size, file.inode);
+        }
     }
 }
 
 impl Client {
     /// `sync` of a file with a journal. `false` if it has none, or has to commit.
     pub(super) async fn sync_by_note(self: &Arc<Self>, file: &Arc<FileState>) -> Result<bool> {
-        if !self.writes.journals.is_journaled(file.inode) {
+        if !is_journaled(self, file.inode) {
             return Ok(false);
         }
         let deadline = self.deadline();
@@ -120,7 +100,7 @@ impl Client {
         let (head_len, len) = (head.len() as u32, bytes.iter().map(Bytes::len).sum::<usize>() as u32);
         bytes.insert(0, head.into());
         let Some(stored) = writer.append_note(bytes).await else {
-            self.end_journal_soon(file);
+            rights::give_up(self, Kind::Size, file.inode);
             return false;
         };
         let end = stored.at + head_len + len;
@@ -142,11 +122,11 @@ impl Client {
     /// A sync has had to commit: perhaps the file is worth a journal.
     pub(super) async fn synced_by_commit(self: &Arc<Self>, file: &Arc<FileState>) {
         let may_journal = self.private.is_wanted() || file.inner.lock().leased_in.is_some();
-        if !may_journal || self.writes.journals.is_journaled(file.inode) {
+        if !may_journal || is_journaled(self, file.inode) {
             return;
         }
         let worth_it = file.keeping.try_lock().is_ok_and(|mut keeping| keeping.heat.rises(Instant::now()));
-        if worth_it && self.writes.journals.journaled_count() < JOURNALS_MAX {
+        if worth_it && journal_count(self) < JOURNALS_MAX {
             let (client, file) = (self.clone(), file.clone());
             tokio::spawn(async move {
                 if let Err(error) = client.begin_journal(&file).await {
@@ -175,10 +155,11 @@ impl Client {
         // Without `write_behind`, only a file under a write lease gets here.
         let qualifier = (!self.private.is_wanted()).then_some(Qualifier::Leased);
         self.spawn_watcher();
-        if self.register_delegation(&session, file, true).is_none() {
+        let Some(asking) = Asking::begin(self, session.id(), Kind::Size, file.inode) else {
             self.give_back(vec![location]);
             return Ok(());
-        }
+        };
+        self.rights.with(|table| table.set_in_use(Kind::Size, file.inode, true));
         // Its nodes make it meanwhile.
         let writer = self.start_writer(location.clone(), Shape::FanOut, required);
         let begun = self.send_mutation(&session, &ON_BEHALF_OF_GRANTS, op, qualifier.as_ref(), deadline).await;
@@ -187,8 +168,7 @@ impl Client {
             other => {
                 writer.close().await;
                 keeping.heat.ended(0);
-                drop(keeping);
-                self.end_journal_soon(file);
+
                 return Err(other.map_or_else(|failed| failed.error, |_| unexpected_answer("BeginJournal")));
             }
         };
@@ -199,164 +179,14 @@ impl Client {
         debug!(inode = %file.inode, chunk = %location.chunk, "journal started");
         self.reads.remember(location);
         keeping.journal = Some(Journal { session: session.id(), writer, notes: 0 });
+        asking.granted(None);
         Ok(())
-    }
-
-    /// Records that the file may be delegated from now on, and so has to be returned. Returns whether that is new,
-    /// or `None` if the client must not ask for the delegation now.
-    pub(super) fn register_delegation(
-        &self,
-        session: &Session,
-        file: &Arc<FileState>,
-        journaled: bool,
-    ) -> Option<bool> {
-        // The leader sends recalls on this stream.
-        self.watch.life(session.id());
-        let mut inner = file.inner.lock();
-        let is_new = !std::mem::replace(&mut inner.delegation.registered, true);
-        inner.recalled &= !is_new;
-        self.writes.journals.0.lock().entry(file.inode).or_insert_with(|| (file.clone(), false)).1 |= journaled;
-        drop(inner);
-        // A late recall could end the new delegation unnoticed. Recalls from now on find the entry above.
-        if is_new && self.private.is_sharing(file.inode) {
-            self.writes.journals.remove(file);
-            return None;
-        }
-        Some(is_new)
     }
 
     /// Returns the file's delegation, after committing its journaled writes and its buffered appends and extensions. Must
     /// be called before this client changes the file in any other way than by writing.
-    pub(crate) fn end_journal<'a>(
-        self: &'a Arc<Self>,
-        file: &'a Arc<FileState>,
-        deadline: Deadline,
-    ) -> Boxed<'a, Result<()>> {
-        Box::pin(async move {
-            if !self.writes.journals.has(file.inode) {
-                return Ok(());
-            }
-            // Goes on when nobody waits for it any more.
-            let (client, file) = (self.clone(), file.clone());
-            let ended = tokio::spawn(async move { client.give_up_journal(&file).await });
-            let ended = deadline.bound("committing the file's journal", ended).await?;
-            ended.map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))
-        })
-    }
-
-    /// Somebody else wants to see these files.
-    pub(crate) fn share_files(self: &Arc<Self>, inodes: Vec<InodeId>) {
-        for inode in inodes {
-            let file = self.writes.journals.0.lock().get(&inode).map(|(file, _)| file.clone());
-            // Asked for again and again until it is done.
-            if let Some(file) = file.filter(|file| !std::mem::replace(&mut file.inner.lock().recalled, true)) {
-                self.end_journal_soon(&file);
-            }
-        }
-    }
-
-    pub(crate) fn end_journal_soon(self: &Arc<Self>, file: &Arc<FileState>) {
-        if self.writes.journals.has(file.inode) {
-            let (client, file) = (self.clone(), file.clone());
-            tokio::spawn(async move { client.give_up_journal(&file).await });
-        }
-    }
-
-    async fn give_up_journal(self: &Arc<Self>, file: &Arc<FileState>) {
-        let mut keeping = file.keeping.lock().await;
-        if !self.writes.journals.has(file.inode) {
-            return;
-        }
-        let journal = keeping.journal.take();
-        // Buffered appends have fixed offsets, so they must be in the file before another client can append.
-        let buffered = {
-            let mut inner = file.inner.lock();
-            let buffered = inner.delegation.end(Instant::now()).then(|| inner.writes.force());
-            buffered.inspect(|mark| inner.commit_up_to(*mark))
-        };
-        self.kick_uploader(file);
-        if let Some(Journal { writer, notes, .. }) = &journal {
-            keeping.heat.ended(*notes);
-            writer.close().await;
-        }
-        let given_up = async {
-            while let Some(session) = self.sessions.current() {
-                if journal.as_ref().is_some_and(|journal| journal.session != session.id()) {
-                    break;
-                }
-                match self.share_file(&session, file, buffered).await {
-                    Ok(()) => break,
-                    Err(error) if error.kind == ErrorKind::SessionExpired => break,
-                    Err(error) => warn!(inode = %file.inode, %error, "failed to end the file's journal; will retry"),
-                }
-                tokio::time::sleep(PAUSE).await;
-            }
-        };
-        self.stopped.run_until_cancelled(given_up).await;
-        self.writes.journals.remove(file);
-        debug!(inode = %file.inode, "returned the file's delegation");
-    }
-
-    /// Commits the journaled writes and all writes up to `buffered`, and lets other clients see the file.
-    async fn share_file(
-        self: &Arc<Self>,
-        session: &Arc<Session>,
-        file: &Arc<FileState>,
-        buffered: Option<Mark>,
-    ) -> Result<()> {
-        loop {
-            let progress = file.progress.notified();
-            tokio::pin!(progress);
-            progress.as_mut().enable();
-            let owes_promises = {
-                let mut inner = file.inner.lock();
-                inner.journal_ends = inner.writes.owes_promises();
-                inner.journal_ends
-            };
-            if !owes_promises {
-                self.fail_if_upload_failed(file);
-                if buffered.is_none_or(|mark| file.inner.lock().writes.is_done(mark)) {
-                    break;
-                }
-            }
-            if self.sessions.current().is_none_or(|current| current.id() != session.id()) {
-                return Ok(());
-            }
-            self.commit_soon();
-            // Nothing tells that the session has ended.
-            let _ = tokio::time::timeout(PAUSE, progress).await;
-        }
-        let op = Op::Share { inodes: vec![file.inode] };
-        self.mutate_in(session, &Caller::ROOT, op, self.deadline()).await?;
-        Ok(())
-    }
-
-    /// Called periodically. Reopens the stream for recalls, and returns the delegations that are idle or whose journal chunk
-    /// is closed.
-    pub(super) fn look_after_journals(self: &Arc<Self>) {
-        let files = self.writes.journals.files();
-        if let Some(session) = self.sessions.current().filter(|_| !files.is_empty()) {
-            self.watch.life(session.id());
-        }
-        for file in files {
-            let is_over = |keeping: &Keeping| match &keeping.journal {
-                Some(journal) => journal.writer.is_closed(),
-                None => !file.inner.lock().delegation.is_in_use(Instant::now()),
-            };
-            if file.keeping.try_lock().is_ok_and(|keeping| is_over(&keeping)) {
-                self.end_journal_soon(&file);
-            }
-        }
-    }
-
-    /// Ends all journals, as far as the cluster answers.
-    pub(super) async fn end_all_journals(self: &Arc<Self>, deadline: Deadline) {
-        for file in self.writes.journals.files() {
-            if let Err(error) = self.end_journal(&file, deadline).await {
-                // The namenodes put it into the file a moment after the session has ended.
-                debug!(inode = %file.inode, %error, "failed to end a journal; the leader will replay it");
-            }
-        }
+    pub(crate) async fn end_journal(self: &Arc<Self>, file: &FileState, deadline: Deadline) -> Result<()> {
+        deadline.bound("committing the file's journal", rights::give_back(self, Kind::Size, file.inode)).await
     }
 }
 

@@ -14,6 +14,7 @@ use crate::engine::write::batch::{Batch, Entry};
 use crate::engine::write::joint::unsigned_grant;
 use crate::inode::dirty::{Limits, Noting, UPLOAD_MAX};
 use crate::inode::state::FileState;
+use crate::rights::delegations::Kind;
 
 /// Its files count as being committed until `committed` or `cancel`.
 pub(crate) struct Record {
@@ -48,10 +49,10 @@ impl Record {
     }
 
     /// Takes all buffered data of a file that has the attributes `before`. After `false`, the caller cancels the record.
-    pub fn add(&mut self, file: &Arc<FileState>, before: &Attr, busy: Busy) -> bool {
+    pub fn add(&mut self, client: &Client, file: &Arc<FileState>, before: &Attr, busy: Busy) -> bool {
         let mut inner = file.inner.lock();
         let fits = self.batch.room() > 0 && self.len() + inner.writes.bytes() <= UPLOAD_MAX;
-        if !fits || inner.removed || inner.delegation.registered || inner.attr.version != before.version {
+        if !fits || inner.removed || client.rights.has(Kind::Size, file.inode) || inner.attr.version != before.version {
             return false;
         }
         match inner.writes.begin_note(self.chunk) {

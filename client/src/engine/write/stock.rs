@@ -14,8 +14,10 @@ use crate::clock::now;
 use crate::cluster::session::Session;
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
+use crate::engine::rights;
 use crate::engine::write::upload::ON_BEHALF_OF_GRANTS;
 use crate::error::{Error, Result, unexpected_answer};
+use crate::rights::delegations::Kind;
 
 /// Chunks kept ahead for each number of copies.
 const AHEAD: usize = 1;
@@ -184,7 +186,9 @@ impl Client {
         for pause in [Duration::ZERO, PAUSE] {
             tokio::time::sleep(pause).await;
             self.give_back(self.writes.stock.take_all());
-            self.writes.journals.files().iter().for_each(|file| self.end_journal_soon(file));
+            for inode in self.rights.inodes(Kind::Size) {
+                rights::give_up(self, Kind::Size, inode);
+            }
             futures::future::join_all(self.writes.open_writers().iter().map(|writer| writer.close())).await;
         }
     }

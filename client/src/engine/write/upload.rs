@@ -15,10 +15,13 @@ use crate::chunk::window::Window;
 use crate::chunk::writer::Piece;
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
+use crate::engine::rights;
+use crate::engine::write::journal;
 use crate::error::{Error, Result};
 use crate::inode::dirty::{Lane, Mark, UploadId};
 use crate::inode::state::{FileState, Inner};
 use crate::recorder::Fact;
+use crate::rights::delegations::Kind;
 
 /// How often files with uncommitted bytes are looked at: what was there already at the last look is
 /// stored. So a crash of the client loses at most two seconds of writes that nobody flushed.
@@ -139,7 +142,7 @@ impl Client {
     /// have to wait for the commit.
     pub(super) fn start_writeback_for_memory(self: &Arc<Self>, file: &Arc<FileState>) {
         let is_small = file.inner.lock().writes.bytes() <= self.writes.budget.reserve_bytes() as u64;
-        if is_small && self.writes.journals.is_journaled(file.inode) {
+        if is_small && journal::is_journaled(self, file.inode) {
             self.kick_uploader(file);
         } else {
             self.start_writeback(file);
@@ -261,8 +264,8 @@ impl Client {
         self.writes.reservation.clear();
         self.writes.committer.fail_appends(error);
         // From here on no append is buffered that the loop below would miss.
-        for file in self.writes.journals.files() {
-            file.inner.lock().delegation.end(Instant::now());
+        for file in self.rights.inodes(Kind::Size).into_iter().filter_map(|inode| self.files.get(inode)) {
+            file.inner.lock().delegation.end(0, Instant::now());
         }
         // Before the chunks end: otherwise their bytes would be sent again.
         for file in self.writes.dirty_files() {
@@ -288,12 +291,12 @@ impl Client {
     }
 
     async fn tick(self: &Arc<Self>) {
-        self.files.sweep();
+        self.files.sweep(|inode| self.rights.has(Kind::Size, inode));
         self.drop_unused_blocks();
         self.reads.reader.streams.close_idle();
         self.expire_cached_opens();
         self.locks.close_idle(self);
-        crate::engine::rights::look_after(self);
+        rights::look_after(self);
         crate::engine::tokens::look_after(self);
         let client = self.clone();
         tokio::spawn(async move { client.tell_reads().await });
@@ -318,7 +321,7 @@ impl Client {
                 writer.close().await;
             }
         }
-        self.look_after_journals();
+        journal::end_closed(self);
         self.return_old_created();
         self.writes.closed.forget_committed();
         self.give_unused_chunks_back();
@@ -344,12 +347,12 @@ impl Client {
         let unused = writes.stock.take_all();
         let is_done = unused.is_empty()
             && writes.dirty_files().is_empty()
-            && writes.journals.files().is_empty()
+            && self.rights.inodes(Kind::Size).is_empty()
             && writes.open_writers().is_empty();
         self.give_back(unused);
         // The files keep their errors for their descriptors.
         let _ = self.flush_all(Deadline::NEVER).await;
-        join_all(writes.journals.files().iter().map(|file| self.end_journal(file, Deadline::NEVER))).await;
+        rights::give_back_all(self, Kind::Size).await;
         for writer in writes.open_writers() {
             writer.close().await;
         }
@@ -362,7 +365,8 @@ impl Client {
         // Also of a `hard` client: who stops it wants it to end.
         let deadline = Deadline::after(self.options.op_deadline);
         let flushed = self.flush_all(deadline).await;
-        self.end_all_journals(deadline).await;
+        // The leader replays a journal that outlives the session.
+        let _ = deadline.bound("committing the journals", rights::give_back_all(self, Kind::Size)).await;
         if self.private.journaled_bytes() > 0 {
             // The lagging replicas need their streams. After a failure the leader replays the records.
             let _ = deadline.bound("sending the session's journal", self.send_queued()).await;
