@@ -2,8 +2,8 @@
 //!
 //! The modules here add methods to `Client` and depend on each other in a cycle, because the protocol does:
 //!
-//! 1. `cache` receives the leader's invalidations and recalls.
-//! 2. To answer a recall, `private`, `locks` or `write::journal` returns a delegation, and must flush first.
+//! 1. `cache` and `tokens` receive the leader's invalidations and recalls.
+//! 2. To answer a recall, `rights` has `private`, `locks`, `write` or `tokens` return a right, which must flush first.
 //! 3. A flush makes `write` commit. The commit of a new file waits until `private` has sent its name.
 //! 4. A commit changes attributes, so it updates `cache` and invalidates `kernel_cache`.
 //!

@@ -9,6 +9,9 @@ use tokio::time::Instant;
 pub(crate) const TURN: Duration = Duration::from_millis(25);
 /// However long its calls take, a turn delays a recall by at most this.
 pub(crate) const DELAY_MAX: Duration = Duration::from_millis(150);
+/// The longest turn with a directory, whose hand-over costs more.
+pub(crate) const DIRECTORY_TURN_MAX: Duration = Duration::from_millis(300);
+
 /// How often a recall checks whether the turn has ended.
 pub(crate) const TURN_POLL: Duration = Duration::from_millis(1);
 /// A holder that pauses for this long is idle.
@@ -29,6 +32,20 @@ pub(crate) struct Turn {
 impl Turn {
     pub fn begin(now: Instant, length: Duration) -> Turn {
         Turn { length, pause: PAUSE, start: None, used: now }
+    }
+
+    /// A turn that counts from now, for a holder that is idle after `pause`.
+    pub fn started(now: Instant, length: Duration, pause: Duration) -> Turn {
+        Turn { length, pause, start: Some(now), used: now }
+    }
+
+    /// The holder has got more of the same, which would have earned it the turn `further`.
+    pub fn prolong(&mut self, further: Turn, now: Instant) {
+        (self.length, self.used) = (self.length.max(further.length), now);
+    }
+
+    pub fn spent(&self, now: Instant) -> Duration {
+        self.start.map_or(Duration::ZERO, |start| (now - start).min(self.length))
     }
 
     pub fn call_ended(&mut self, now: Instant) {

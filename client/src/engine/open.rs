@@ -253,7 +253,7 @@ impl Client {
             return;
         }
         file.inner.lock().writes.handle_stream_closed();
-        if !self.private.holds(file.inode) && !self.writes.created.has(file.inode) {
+        if !self.private.holds(file.inode) && !self.rights.has(Kind::NewFile, file.inode) {
             self.start_writeback(&file);
         }
         if file.stream.is_in_use(&file) {

@@ -12,12 +12,13 @@ mod hand_over;
 mod journal;
 mod numbers;
 mod queue;
+pub(crate) mod returning;
 mod send;
 mod state;
 pub(crate) mod syncs;
 mod turns;
 
-use std::collections::HashSet;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,6 +39,7 @@ use crate::engine::quota::Admission;
 use crate::error::{Error, Result};
 use crate::inode::state::FileState;
 use crate::inode::table::Files;
+use crate::rights::delegations::Kind;
 use acquire::Lookups;
 pub(crate) use queue::Unsent;
 use state::{Answered, Decided, Opens, State};
@@ -52,8 +54,7 @@ pub(crate) struct Private {
     /// Held while a delegation is requested: the client makes one such request at a time.
     acquiring: Arc<tokio::sync::Mutex<()>>,
     lookups: Mutex<Lookups>,
-    /// Directories that are being shared.
-    sharing: Mutex<HashSet<InodeId>>,
+
     /// There is something to send that somebody waits for.
     work: Notify,
     /// There is so much to send that those who make changes will soon have to wait.
@@ -95,7 +96,10 @@ pub(crate) struct Asking {
 impl Drop for Asking {
     fn drop(&mut self) {
         if self.is_in_doubt {
-            self.busy.private.state.write().demand.change_in_doubt(Moment::now());
+            let mut state = self.busy.private.state.write();
+            state.demand.change_in_doubt(Moment::now());
+            state.doubted.extend(&self.busy.inodes);
+            self.busy.private.work.notify_one();
         }
     }
 }
@@ -115,7 +119,7 @@ impl Private {
             reserving: tokio::sync::Mutex::default(),
             acquiring: Arc::default(),
             lookups: Mutex::default(),
-            sharing: Mutex::default(),
+
             work: Notify::new(),
             filling_up: Notify::new(),
             progress: Notify::new(),
@@ -174,9 +178,9 @@ impl Private {
         self.state.read().has_changes()
     }
 
-    /// Whether a `Share` of the inode may be on its way because of a recall.
-    pub fn is_sharing(&self, inode: InodeId) -> bool {
-        self.sharing.lock().contains(&inode)
+    /// Those of the inodes that are directories or delegated files of the copy, or have left it and are not returned yet.
+    pub fn delegated_among(&self, inodes: &[InodeId]) -> BTreeSet<InodeId> {
+        self.state.read().delegated_among(inodes)
     }
 
     /// Begins to tell the namenode what it has not been told, if there is anything. Whoever will wait for it can do other
@@ -427,6 +431,13 @@ impl Client {
             if state.hasten_return(op, Moment::now()) {
                 self.private.work.notify_one();
             }
+        }
+        for directory in std::mem::take(&mut state.changed_in_turn) {
+            let now = tokio::time::Instant::now();
+            self.rights.with(|table| {
+                table.used(Kind::Directory, directory, now);
+                table.turn(Kind::Directory, directory).into_iter().for_each(|turn| turn.call_ended(now));
+            });
         }
         if state.is_filling_up() {
             self.private.filling_up.notify_one();

@@ -15,7 +15,9 @@ use tracing::{debug, warn};
 use crate::cluster::session::Session;
 use crate::engine::client::Client;
 use crate::engine::locks::delegation::{self as locks, LockReturn};
+use crate::engine::private::returning::DirectoryReturn;
 use crate::engine::tokens::release::Release;
+use crate::engine::write::created::NewFileReturn;
 use crate::engine::write::delegation::SizeReturn;
 use crate::error::Result;
 use crate::rights::delegations::Kind;
@@ -87,11 +89,6 @@ impl Asking {
         // Recalls arrive on this stream.
         client.watch.life(session);
         let may_ask = client.rights.with(|table| table.ask(kind, inode, session, Instant::now()));
-        // A late recall could end the new delegation unnoticed. Recalls from now on find it in the table.
-        if may_ask && kind == Kind::Size && client.private.is_sharing(inode) {
-            change(client, |table, _| table.refused(kind, inode));
-            return None;
-        }
         may_ask.then(|| Asking { client: client.clone(), kind, inode, is_answered: false })
     }
 
@@ -137,13 +134,24 @@ pub(crate) fn recall(client: &Arc<Client>, recall: Recall) {
             table.release(inode, wanted, Cause::TokenRecall { stream, number }, now);
         }),
         Recall::Delegations { session, inodes } => {
+            client.writes.created.note_recall(&inodes);
+            let (in_tree, now) = (client.private.delegated_among(&inodes), Instant::now());
+            // A repeated recall can arrive after the return. Any other unknown inode may be part of a grant whose reply was lost.
+            let was_locked: Vec<_> = inodes.iter().map(|inode| client.locks.has(*inode)).collect();
             client.rights.with(|table| {
-                for kind in [Kind::Locks, Kind::Size] {
-                    inodes.iter().for_each(|inode| table.recall(kind, *inode, Instant::now()));
+                let mut directories = Vec::new();
+                for (inode, was_locked) in inodes.into_iter().zip(was_locked) {
+                    [Kind::Locks, Kind::Size, Kind::NewFile]
+                        .into_iter()
+                        .for_each(|kind| table.recall(kind, inode, now));
+                    let is_known = was_locked || table.has(Kind::Size, inode);
+                    if !table.has(Kind::NewFile, inode) && (in_tree.contains(&inode) || !is_known) {
+                        directories.push(inode);
+                    }
                 }
+                table.return_directories(session, &directories, Cause::Recall, now);
             });
             advance(client);
-            client.share_recalled(session, inodes);
         }
     }
 }
@@ -208,6 +216,8 @@ fn dispatch(client: &Arc<Client>, state: &mut State, now: Instant) {
             Right::Bytes(_) => tokio::spawn(carry_out::<Release>(client, session, order)),
             Right::Delegation(Kind::Locks) => tokio::spawn(carry_out::<LockReturn>(client, session, order)),
             Right::Delegation(Kind::Size) => tokio::spawn(carry_out::<SizeReturn>(client, session, order)),
+            Right::Delegation(Kind::NewFile) => tokio::spawn(carry_out::<NewFileReturn>(client, session, order)),
+            Right::Delegation(Kind::Directory) => tokio::spawn(carry_out::<DirectoryReturn>(client, session, order)),
         };
     }
     if let Some(time) = state.table.next_timeout(now).filter(|_| !state.has_timer) {

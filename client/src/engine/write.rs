@@ -9,7 +9,7 @@
 mod batch;
 mod budget;
 mod commit;
-mod created;
+pub(crate) mod created;
 pub(crate) mod delegation;
 mod failing;
 pub(crate) mod file;

@@ -6,7 +6,7 @@ use dfs_proto::{InodeId, SessionId};
 use tokio::time::Instant;
 
 use super::{Cause, Pending, Readiness, Return, Right, Table};
-use crate::turn::{DELAY_MAX, Turn};
+use crate::turn::{DELAY_MAX, DIRECTORY_TURN_MAX, Turn};
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Kind {
@@ -14,6 +14,11 @@ pub(crate) enum Kind {
     Locks,
     /// No other client changes a file, so the client can buffer appends and keep a journal.
     Size,
+    /// A file that the client has created in a directory that other clients use too.
+    NewFile,
+    /// A directory, or a file that came with one. The local tree says which of these the client holds, so the table has an
+    /// entry only during a turn or a return.
+    Directory,
 }
 
 impl Kind {
@@ -22,16 +27,24 @@ impl Kind {
         match self {
             Kind::Locks => DELAY_MAX,
             // The turn is that of the token for the end of the file.
-            Kind::Size => Duration::ZERO,
+            Kind::Size | Kind::NewFile => Duration::ZERO,
+            Kind::Directory => DIRECTORY_TURN_MAX,
         }
     }
 
     /// An unused delegation is returned after this time, because a dead holder makes other clients wait for its lease.
     fn idle(self) -> Duration {
         match self {
-            Kind::Locks => Duration::from_secs(5),
+            Kind::Locks | Kind::Directory => Duration::from_secs(5),
             Kind::Size => Duration::from_secs(3),
+            // The next create usually returns it earlier.
+            Kind::NewFile => Duration::from_millis(500),
         }
+    }
+
+    /// Whether one request returns several of them.
+    fn is_batched(self) -> bool {
+        matches!(self, Kind::NewFile | Kind::Directory)
     }
 }
 
@@ -68,12 +81,18 @@ enum Phase {
 pub(crate) struct Usage {
     pub uses: u32,
     pub was_recalled: bool,
+    /// How much of its turn the client has had.
+    pub turn: Option<Duration>,
 }
 
 impl Table {
     /// Call it before the request is sent, and then `granted`, `refused` or `unanswered`. Returns false if the client must not
     /// ask now, because a return on its way could end the new delegation unnoticed.
     pub fn ask(&mut self, kind: Kind, inode: InodeId, session: SessionId, now: Instant) -> bool {
+        // The request that returns a directory also ends the delegation of a file's size.
+        if kind == Kind::Size && self.is_returning(Kind::Directory, inode) {
+            return false;
+        }
         let delegation = self.entry(kind, inode, session, Phase::Asked, now);
         delegation.session == session && matches!(delegation.phase, Phase::Asked | Phase::Held)
     }
@@ -85,7 +104,14 @@ impl Table {
             (delegation.phase, delegation.turn) = (Phase::Held, turn);
             let waiting = self.pending.iter_mut().filter(|pending| pending.is_for(kind, inode));
             waiting.for_each(|pending| pending.since = now);
+        } else if let Some((current, further)) = delegation.turn.as_mut().zip(turn) {
+            current.prolong(further, now);
         }
+    }
+
+    /// The delegation has come with a reply that also made the inode.
+    pub fn hold(&mut self, kind: Kind, inode: InodeId, session: SessionId, now: Instant) {
+        self.entry(kind, inode, session, Phase::Held, now);
     }
 
     pub fn refused(&mut self, kind: Kind, inode: InodeId) {
@@ -143,8 +169,12 @@ impl Table {
         !self.delegations.is_empty()
     }
 
-    pub fn usage(&self, kind: Kind, inode: InodeId) -> Usage {
-        let usage = |held: &Delegation| Usage { uses: held.uses, was_recalled: held.is_recalled };
+    pub fn usage(&self, kind: Kind, inode: InodeId, now: Instant) -> Usage {
+        let usage = |held: &Delegation| Usage {
+            uses: held.uses,
+            was_recalled: held.is_recalled,
+            turn: held.turn.map(|turn| turn.spent(now)),
+        };
         self.delegations.get(&(kind, inode)).map(usage).unwrap_or_default()
     }
 
@@ -178,6 +208,46 @@ impl Table {
         self.want_back(kind, inode, Cause::Own, now);
     }
 
+    /// Returns directories, whether or not the table has them. If the client is in its turn with a recalled one, its files go
+    /// with it, and the leader repeats the recall of anything else.
+    pub fn return_directories(&mut self, session: SessionId, inodes: &[InodeId], cause: Cause, now: Instant) {
+        let is_in_turn = |inode: &&InodeId| {
+            cause == Cause::Recall
+                && self.has(Kind::Directory, **inode)
+                && !self.is_returning(Kind::Directory, **inode)
+                && self.delegation_readiness(Kind::Directory, **inode, now, now) != Readiness::Due
+        };
+        for inode in inodes.iter().find(is_in_turn).map_or(inodes, std::slice::from_ref) {
+            self.hold(Kind::Directory, *inode, session, now);
+            self.want_back(Kind::Directory, *inode, cause, now);
+        }
+    }
+
+    /// The caller returns these together with something else, and then calls `returned` or `return_after_all`. The result leaves
+    /// out those whose return has begun already.
+    pub fn take_along(
+        &mut self,
+        kind: Kind,
+        session: SessionId,
+        mut inodes: Vec<InodeId>,
+        now: Instant,
+    ) -> Vec<InodeId> {
+        inodes.retain(|inode| {
+            let held = self.entry(kind, *inode, session, Phase::Held, now);
+            let is_taken = !matches!(held.phase, Phase::Returning { .. });
+            if is_taken {
+                held.phase = Phase::Returning { was_held: held.phase == Phase::Held };
+                self.pending.retain(|pending| !pending.is_for(kind, *inode));
+            }
+            is_taken
+        });
+        inodes
+    }
+
+    pub fn return_after_all(&mut self, kind: Kind, inodes: &[InodeId]) {
+        inodes.iter().for_each(|inode| self.order_return(kind, *inode));
+    }
+
     /// Called every second.
     pub fn give_up_idle(&mut self, now: Instant) {
         self.give_up_where(now, |kind, held| {
@@ -193,7 +263,11 @@ impl Table {
     fn give_up_where(&mut self, now: Instant, is_chosen: impl Fn(Kind, &Delegation) -> bool) {
         let chosen = self.delegations.iter().filter(|((kind, _), held)| is_chosen(*kind, held));
         for (kind, inode) in chosen.map(|(key, _)| *key).collect::<Vec<_>>() {
-            self.give_up(kind, inode, now);
+            match kind {
+                // Only the turn ends. The local tree gives the directory up.
+                Kind::Directory if self.phase(kind, inode) == Some(Phase::Held) => self.forget(kind, inode),
+                _ => self.give_up(kind, inode, now),
+            }
         }
     }
 
@@ -211,7 +285,8 @@ impl Table {
     pub(super) fn delegation_readiness(&self, kind: Kind, inode: InodeId, since: Instant, now: Instant) -> Readiness {
         let held = &self.delegations[&(kind, inode)];
         let is_busy = held.is_in_use || held.turn.is_some_and(|turn| turn.lasts(now, false));
-        if held.phase == Phase::Asked {
+        // The leader makes a request for a directory wait for its other holders, which may be waiting for this recall.
+        if held.phase == Phase::Asked && kind != Kind::Directory {
             Readiness::Blocked
         } else if is_busy && !held.is_given_up && now < since + kind.delay_max() {
             Readiness::InTurn
@@ -225,7 +300,14 @@ impl Table {
         held.phase = Phase::Returning { was_held: held.phase == Phase::Held };
         let (right, session) = (Right::Delegation(kind), Some(held.session));
         let cause = if held.is_recalled { Cause::Recall } else { Cause::Own };
-        self.returns.push(Return { right, inodes: vec![inode], cause, session });
+        match self
+            .returns
+            .last_mut()
+            .filter(|last| kind.is_batched() && (last.right, last.cause, last.session) == (right, cause, session))
+        {
+            Some(batch) => batch.inodes.push(inode),
+            None => self.returns.push(Return { right, inodes: vec![inode], cause, session }),
+        }
     }
 
     pub(super) fn forget(&mut self, kind: Kind, inode: InodeId) {

@@ -150,6 +150,6 @@ impl Steps for LockReturn {
     }
 
     fn finish(&mut self, client: &Arc<Client>) {
-        self.book.not_delegated(client.rights.with(|table| table.usage(Kind::Locks, self.inode)));
+        self.book.not_delegated(client.rights.with(|table| table.usage(Kind::Locks, self.inode, Instant::now())));
     }
 }

@@ -7,14 +7,17 @@ use dfs_proto::msg::delegation::DelegationRequest;
 use dfs_proto::msg::meta::{Op, OpReply};
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name};
 use dfs_rpc::Moment;
+use tokio::time::Instant;
 use tracing::debug;
 
 use super::state::Need;
-use super::{Busy, Private};
+use super::{Busy, Private, turns};
 use crate::cluster::session::Session;
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
+use crate::engine::rights::Asking;
 use crate::error::Result;
+use crate::rights::delegations::Kind;
 
 /// A rename can need two directories, a look-up or a page in each, and the rest of a directory that it replaces.
 const ROUNDS_MAX: usize = 8;
@@ -139,13 +142,20 @@ impl Client {
         Ok(())
     }
 
-    async fn request_directory(&self, session: &Arc<Session>, request: DelegationRequest) {
+    async fn request_directory(self: &Arc<Self>, session: &Arc<Session>, request: DelegationRequest) {
         // Recalls arrive on this stream.
         self.watch.life(session.id());
         let (directory, held) = (request.directory, request.held);
+        let asking = self
+            .private
+            .takes_turns(directory)
+            .then(|| Asking::begin(self, session.id(), Kind::Directory, directory))
+            .flatten();
+        self.rights.with(|table| table.set_in_use(Kind::Directory, directory, true));
+        let asked = Instant::now();
         let began = (self.private.state.write().request_begins(), Moment::now());
         let reply = self.mutate_in(session, &Caller::ROOT, Op::Delegate(Box::new(request)), Deadline::NEVER).await;
-        let mut state = self.private.state.write();
+        let (mut state, is_granted) = (self.private.state.write(), reply.is_ok());
         // Checked under the lock, which the end of the session takes afterwards.
         let is_current = self.sessions.current().is_some_and(|current| current.id() == session.id());
         let reply = reply.map(|reply| match reply {
@@ -167,5 +177,13 @@ impl Client {
             }
         }
         state.request_ended();
+        self.rights.with(|table| table.set_in_use(Kind::Directory, directory, false));
+        match asking {
+            Some(asking) if is_granted && state.holds(directory) => {
+                asking.granted(Some(turns::turn_after(asked, Instant::now())))
+            }
+            Some(asking) => asking.refused(),
+            None => {}
+        }
     }
 }

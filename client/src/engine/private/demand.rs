@@ -8,6 +8,7 @@ use dfs_proto::msg::meta::Op;
 use dfs_rpc::Moment;
 
 use super::turns::Turns;
+use crate::rights::delegations::Usage;
 
 /// The client asks after so many changes that the leader had to commit one by one. A delegation costs about four commits.
 const STREAK: u32 = 8;
@@ -185,9 +186,9 @@ impl Demand {
     }
 
     /// Another client has accessed a directory that this client held.
-    pub fn recalled(&mut self, directory: InodeId, was_granted: bool, now: Moment) {
+    pub fn recalled(&mut self, directory: InodeId, was_granted: bool, usage: Usage, now: Moment) {
         self.changes.remove(&directory);
-        if self.turns.recalled(directory, now) {
+        if self.turns.recalled(directory, usage, now) {
             return;
         }
         self.back_off(directory, Backoff::after_recall(self.backoffs.get(&directory).copied(), now), now);
@@ -269,10 +270,10 @@ mod tests {
     #[test]
     fn only_a_recall_during_the_removal_of_a_tree_suspends_the_requests_for_subtrees() {
         let (rmdir, mut demand) = (Op::Rmdir { parent: DIR, name: Name::new("name").unwrap() }, Demand::default());
-        (0..3).for_each(|_| demand.recalled(InodeId(9), true, at(0)));
+        (0..3).for_each(|_| demand.recalled(InodeId(9), true, Usage::default(), at(0)));
         (0..STREAK).for_each(|_| demand.changed(&rmdir, true, at(0)));
         assert!(demand.wants_subtrees(&rmdir, at(0)));
-        (0..2).for_each(|_| demand.recalled(DIR, true, at(0)));
+        (0..2).for_each(|_| demand.recalled(DIR, true, Usage::default(), at(0)));
         assert!(!demand.wants_subtrees(&rmdir, at(0)));
     }
 
@@ -280,12 +281,12 @@ mod tests {
     fn repeated_recalls_lengthen_the_backoff_until_they_stop() {
         let (mut demand, mut now) = (Demand::default(), 0);
         for pause in [0, 1000, 4000, 16_000, 64_000, 64_000] {
-            demand.recalled(DIR, true, at(now));
+            demand.recalled(DIR, true, Usage::default(), at(now));
             assert!(pause == 0 || !demand.may_ask(DIR, at(now + pause - 1)));
             now += pause;
             assert!(demand.may_ask(DIR, at(now)));
         }
-        demand.recalled(DIR, true, at(now + 10_000));
+        demand.recalled(DIR, true, Usage::default(), at(now + 10_000));
         assert!(demand.may_ask(DIR, at(now + 10_000)));
     }
 

@@ -4,8 +4,11 @@ use std::sync::Arc;
 
 use super::Private;
 use crate::engine::client::Client;
+use crate::engine::rights;
 use crate::inode::write_errors::Failures;
 use crate::recorder::Sink;
+use crate::rights::Cause;
+use crate::rights::delegations::Kind;
 
 impl Private {
     pub fn record_in(&self, sink: &Sink) {
@@ -33,8 +36,10 @@ impl Client {
             self.private.work.notify_one();
         }
         let Some(session) = self.sessions.current() else { return is_sent };
-        let is_done = is_sent && held.is_empty() && self.private.sharing.lock().is_empty();
-        self.share_directories(session.id(), held);
-        is_done
+        rights::change(self, |table, now| {
+            let is_returning = table.inodes(Kind::Directory).any(|inode| table.is_returning(Kind::Directory, inode));
+            table.return_directories(session.id(), &held, Cause::Own, now);
+            is_sent && held.is_empty() && !is_returning
+        })
     }
 }

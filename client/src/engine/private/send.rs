@@ -1,28 +1,26 @@
-//! Sends the queued changes to the leader, and returns delegations when the leader recalls them.
+//! Sends the queued changes to the leader.
 
-use std::collections::HashSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use dfs_proto::internal::Qualifier;
-use dfs_proto::limits::{DELEGATED_MAX, OPENS_PAGE_MAX, SEQUENCE_MAX};
+use dfs_proto::limits::OPENS_PAGE_MAX;
 use dfs_proto::msg::meta::{MetaRequest, Op, OpReply};
 use dfs_proto::{Caller, ErrorKind, InodeId, SessionId};
-use dfs_rpc::Moment;
+
 use tokio::time::Instant;
-use tracing::{debug, error, warn};
+use tracing::{debug, error};
 
 use crate::boxed::Boxed;
 use crate::cluster::leader::ATTEMPT;
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
-use crate::engine::private::state::{REPLACED_KEPT, Recalled};
-use crate::engine::private::{Busy, journal, syncs};
-use crate::rights::delegations::Kind;
+use crate::engine::private::state::REPLACED_KEPT;
+use crate::engine::private::{journal, syncs};
+use crate::rights::Cause;
 
-use crate::engine::private::turns::LENGTH_MAX;
+use crate::engine::rights;
 use crate::error::{Error, Result};
-use crate::turn::TURN_POLL;
 
 /// What nobody waits for is sent when it was there at so many looks, with this time between them. What is removed again
 /// until then need not be sent at all.
@@ -202,33 +200,8 @@ impl Client {
     fn share_given_up(self: &Arc<Self>) {
         let directories = self.private.state.write().ready_to_share(&self.files);
         if let Some(session) = self.sessions.current().filter(|_| !directories.is_empty()) {
-            self.share_directories(session.id(), directories);
+            rights::change(self, |table, now| table.return_directories(session.id(), &directories, Cause::Own, now));
         }
-    }
-
-    /// Another client wants to see these directories and files, or locks on them.
-    pub(crate) fn share_recalled(self: &Arc<Self>, session: SessionId, inodes: Vec<InodeId>) {
-        let is_in_turn = |client: &Client, inode| client.private.state.read().is_in_turn(inode, Moment::now());
-        let Some(directory) = inodes.iter().copied().find(|inode| is_in_turn(self, *inode)) else {
-            return self.return_recalled(session, inodes);
-        };
-        // Its files go with it, and the leader repeats the recall of anything else.
-        let (client, end) = (self.clone(), Instant::now() + LENGTH_MAX);
-        tokio::spawn(async move {
-            while Instant::now() < end && is_in_turn(&client, directory) {
-                tokio::time::sleep(TURN_POLL).await;
-            }
-            client.return_recalled(session, vec![directory]);
-        });
-    }
-
-    fn return_recalled(self: &Arc<Self>, session: SessionId, mut inodes: Vec<InodeId>) {
-        self.recall_created(&mut inodes);
-        let delegated = self.private.state.write().recalled_by_leader(&inodes, Moment::now());
-        inodes.retain(|inode| {
-            delegated.contains(inode) || !self.locks.has(*inode) && !self.rights.has(Kind::Size, *inode)
-        });
-        self.share_directories(session, inodes);
     }
 
     /// Stores and syncs, in the background, everything that was done so far, and tells the leader, who has asked for it under this
@@ -255,97 +228,6 @@ impl Client {
         tokio::spawn(async move { stopped.run_until_cancelled(store).await });
     }
 
-    /// Shares directories, with everything that was done in and below them. Does so in the background, and for each
-    /// directory once at a time.
-    pub(crate) fn share_directories(self: &Arc<Self>, session: SessionId, mut inodes: Vec<InodeId>) {
-        {
-            let mut sharing = self.private.sharing.lock();
-            inodes.retain(|inode| sharing.insert(*inode));
-        }
-        if inodes.is_empty() {
-            return;
-        }
-        let (client, stopped) = (self.clone(), self.stopped.clone());
-        tokio::spawn(async move {
-            let recalled = {
-                let mut state = client.private.state.write();
-                state.recall(&inodes, &client.files).map(|recalled| {
-                    let returned = state.occupy_all([&recalled.directories[..], &recalled.delegated].concat());
-                    (recalled, returned)
-                })
-            };
-            match recalled {
-                Ok((recalled, returned)) => {
-                    // Also those below, which another client may access meanwhile.
-                    inodes.extend(&returned);
-                    // This return could end a new delegation of the same inodes.
-                    let _busy = Busy { private: client.private.clone(), inodes: returned };
-                    client.private.sharing.lock().extend(&inodes);
-                    let shared = stopped.run_until_cancelled(client.share_now(session, recalled)).await;
-                    if let Some(Err(error)) = shared {
-                        warn!(%session, %error, "failed to return directory delegations");
-                    }
-                }
-                Err(fault) => warn!(%session, %fault, "failed to return directory delegations"),
-            }
-            let mut sharing = client.private.sharing.lock();
-            for inode in &inodes {
-                sharing.remove(inode);
-            }
-        });
-    }
-
-    async fn share_now(self: &Arc<Self>, session: SessionId, recalled: Recalled) -> Result<()> {
-        debug!(%session, directories = recalled.directories.len(), "returning directory delegations");
-        // The namenodes can catch up while the kernel is waited for.
-        self.private.tell_soon();
-        // Changes by others are not told of before this session has asked again.
-        if recalled.files.is_none() {
-            self.watch.lent.take_all_back().await;
-        }
-        let files = recalled.files.as_deref().unwrap_or_default();
-        self.watch.lent.take_back_with_names(&[&recalled.directories[..], files].concat()).await;
-        // Until it is done, or the session is over: what was taken out of the copy is not found there again.
-        loop {
-            let Some(current) = self.sessions.current().filter(|current| current.id() == session) else {
-                return Ok(());
-            };
-            let shared = async {
-                self.sent(recalled.last, Deadline::NEVER).await?;
-                self.make_known(session, recalled.files.as_deref()).await?;
-                self.private.state.write().settled(&recalled.directories);
-                for files in recalled.delegated.chunks(DELEGATED_MAX) {
-                    self.mutate_in(&current, &Caller::ROOT, Op::Return { inodes: files.to_vec() }, Deadline::NEVER)
-                        .await?;
-                }
-                // `Share` would also end the journal of a file, or the delegation of one that was granted again.
-                let returned: HashSet<_> = recalled.delegated.iter().copied().collect();
-                let mut directories = recalled.directories.clone();
-                directories.retain(|inode| {
-                    !returned.contains(inode) && !self.rights.has(Kind::Size, *inode) && !self.private.holds(*inode)
-                });
-                if recalled.files.is_none() {
-                    // An unknown inode may be a file of a grant whose reply was lost.
-                    for inodes in directories.chunks(DELEGATED_MAX) {
-                        let op = Op::Return { inodes: inodes.to_vec() };
-                        self.mutate_in(&current, &Caller::ROOT, op, Deadline::NEVER).await?;
-                    }
-                }
-                for directories in directories.chunks(SEQUENCE_MAX) {
-                    let op = Op::Share { inodes: directories.to_vec() };
-                    self.mutate_in(&current, &Caller::ROOT, op, Deadline::NEVER).await?;
-                }
-                Ok::<_, Error>(())
-            };
-            match shared.await {
-                Ok(()) => return Ok(()),
-                Err(error) if error.kind == ErrorKind::SessionExpired => return Ok(()),
-                Err(error) => debug!(%error, "failed to return directory delegations; will retry"),
-            }
-            tokio::time::sleep(PAUSE).await;
-        }
-    }
-
     /// Tells the leader which of these are open here. Where the copy said who may open them it has not heard of it, and
     /// would let them go with their last name.
     pub(super) async fn announce_open(&self, session: SessionId, files: &[InodeId], deadline: Deadline) -> Result<()> {
@@ -356,23 +238,6 @@ impl Client {
             self.group.call(&request, ATTEMPT, deadline).await?;
         }
         crate::engine::tokens::stream::claim(self, session, &open, deadline).await
-    }
-
-    /// What others will find in these files, or in any, and that they are open here.
-    async fn make_known(self: &Arc<Self>, session: SessionId, files: Option<&[InodeId]>) -> Result<()> {
-        match files {
-            Some(files) => self.announce_open(session, files, Deadline::after(ATTEMPT)).await?,
-            None => self.announce_open(session, &self.files.open_inodes(), Deadline::after(ATTEMPT)).await?,
-        }
-        // Others wait for this, who need not be as patient as programs on a `hard` mount.
-        let deadline = Deadline::after(self.options.op_deadline);
-        match files {
-            Some(files) => self.store_all_of(files, deadline).await,
-            None => {
-                let dirty: Vec<_> = self.writes.dirty_files().iter().map(|file| file.inode).collect();
-                self.store_all_of(&dirty, deadline).await
-            }
-        }
     }
 }
 

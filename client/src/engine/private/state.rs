@@ -98,6 +98,10 @@ pub(super) struct State {
     losses: u64,
     clock: Clock,
     pub demand: Demand,
+    /// Inodes that the leader may still change for a request without an answer. The sending task takes them out of the copy.
+    pub doubted: Vec<InodeId>,
+    /// The directories that the last step has changed, as far as the client takes turns with them.
+    pub changed_in_turn: Vec<InodeId>,
     /// Existing directories that were granted, and when this client last changed them.
     granted: HashMap<InodeId, Moment>,
     /// New directories that entered the copy. Some may have left it.
@@ -531,6 +535,9 @@ impl State {
     /// Returns the inodes that have left the copy.
     pub fn make_room(&mut self, opens: &dyn Opens) -> Vec<InodeId> {
         let left = self.give_up_idle(opens, Moment::now()).and_then(|mut left| {
+            let mut doubted = std::mem::take(&mut self.doubted);
+            doubted.retain(|inode| self.attr(*inode).is_some_and(|attr| attr.kind != FileKind::Directory));
+            left.extend(self.give_up(&doubted, opens)?);
             left.extend(self.evict(opens)?);
             left.extend(self.try_make_room(opens)?);
             Ok(left)

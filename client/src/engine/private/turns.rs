@@ -6,13 +6,15 @@ use std::time::Duration;
 
 use dfs_proto::InodeId;
 use dfs_rpc::Moment;
+use tokio::time::Instant;
 
-use crate::turn::TURN;
+use crate::rights::delegations::Usage;
+use crate::turn::{DIRECTORY_TURN_MAX, TURN, Turn};
 
 /// Passing a directory on takes four commits, and can move a thousand entries.
 const LENGTH_PER_REQUEST: u32 = 8;
 const LENGTH_MIN: Duration = TURN.saturating_mul(3);
-pub(super) const LENGTH_MAX: Duration = Duration::from_millis(300);
+
 /// A holder that pauses for this long is idle. One change can include a request to the leader or a sync.
 const PAUSE: Duration = Duration::from_millis(15);
 /// Turns begin when other clients have changed the directory during this many of the client's own changes. Programs that
@@ -40,14 +42,11 @@ struct Directory {
     waste: u32,
     /// The client does not ask before this.
     next: Moment,
-    turn: Option<Current>,
 }
 
-struct Current {
-    began: Moment,
-    length: Duration,
-    used: Moment,
-    changes: u32,
+/// The turn that a request has earned, which was sent at `asked`.
+pub(super) fn turn_after(asked: Instant, now: Instant) -> Turn {
+    Turn::started(now, ((now - asked) * LENGTH_PER_REQUEST).clamp(LENGTH_MIN, DIRECTORY_TURN_MAX), PAUSE)
 }
 
 impl Directory {
@@ -73,7 +72,7 @@ impl Turns {
         if self.0.len() >= DIRECTORIES_MAX {
             self.0.clear();
         }
-        let new = Directory { overlaps: 0, contended: now, waste: 0, next: now, turn: None };
+        let new = Directory { overlaps: 0, contended: now, waste: 0, next: now };
         let directory = self.0.entry(inode).or_insert(new);
         let earlier = if now.since(directory.contended) < ALONE { directory.overlaps } else { 0 };
         (directory.overlaps, directory.contended) = (earlier.saturating_add(u32::from(now >= directory.next)), now);
@@ -84,35 +83,13 @@ impl Turns {
         self.0.get(&inode).filter(|directory| directory.is_active(now)).map(|directory| now >= directory.next)
     }
 
-    /// The client has got the directory or more of its entries, for which it had `asked`.
-    pub fn granted(&mut self, inode: InodeId, asked: Moment, now: Moment) {
-        if let Some(directory) = self.0.get_mut(&inode) {
-            let length = (now.since(asked) * LENGTH_PER_REQUEST).clamp(LENGTH_MIN, LENGTH_MAX);
-            let turn = directory.turn.get_or_insert(Current { began: now, length, used: now, changes: 0 });
-            (turn.used, turn.length) = (now, turn.length.max(length));
-        }
-    }
-
-    pub fn changed(&mut self, inode: InodeId, now: Moment) {
-        if let Some(turn) = self.0.get_mut(&inode).and_then(|directory| directory.turn.as_mut()) {
-            (turn.used, turn.changes) = (now, turn.changes.saturating_add(1));
-        }
-    }
-
-    /// Whether a recall should wait. It can overtake the reply to the request that `is_asking`.
-    pub fn lasts(&self, inode: InodeId, is_asking: bool, now: Moment) -> bool {
-        let lasts = |turn: &Current| now.since(turn.began) < turn.length && now.since(turn.used) < PAUSE;
-        let active = self.0.get(&inode).filter(|directory| directory.is_active(now));
-        active.is_some_and(|directory| is_asking || directory.turn.as_ref().is_some_and(lasts))
-    }
-
     /// Returns whether the client takes turns with the directory. It then leaves it to the others for as long as it had it,
     /// because they may be clients without delegations.
-    pub fn recalled(&mut self, inode: InodeId, now: Moment) -> bool {
+    pub fn recalled(&mut self, inode: InodeId, usage: Usage, now: Moment) -> bool {
         let Some(directory) = self.0.get_mut(&inode) else { return false };
-        let Some(turn) = directory.turn.take().filter(|_| directory.is_active(now)) else { return false };
-        directory.next = now + now.since(turn.began).min(turn.length);
-        match turn.changes >= CHANGES_MIN {
+        let Some(spent) = usage.turn.filter(|_| directory.is_active(now)) else { return false };
+        directory.next = now + spent;
+        match usage.uses >= CHANGES_MIN {
             true => (directory.waste, directory.contended) = (0, now),
             false => directory.wasted(SHORT_TURN_WASTE, now),
         }

@@ -10,7 +10,7 @@ use dfs_proto::internal::blame::creator_for_writers;
 use dfs_proto::limits::DELEGATED_MAX;
 use dfs_proto::msg::gateway::NewFile;
 use dfs_proto::msg::meta::{NewNode, Op, OpReply};
-use dfs_proto::{Attr, Caller, ErrorKind, InodeId, Name, SessionId, XattrKinds};
+use dfs_proto::{Attr, Caller, ErrorKind, InodeId, Name, XattrKinds};
 use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -21,14 +21,14 @@ use crate::cluster::session::Session;
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
 use crate::engine::open::Handle;
+use crate::engine::rights::{self, Steps};
 use crate::engine::write::file::Syncing;
 use crate::error::{Error, Result, unexpected_answer};
 use crate::inode::dirty::{Mark, STREAM_MIN};
 use crate::inode::state::FileState;
 use crate::mode::OpenMode;
-
-/// The write-back clock returns the delegations that no create has returned within this time.
-const KEPT: Duration = Duration::from_millis(500);
+use crate::rights::delegations::Kind;
+use crate::rights::{Cause, Return, Right};
 
 /// The pause after a recall, which costs a commit and delays the other client.
 const RECALLED_PAUSE: Duration = Duration::from_secs(1);
@@ -36,55 +36,33 @@ const RECALLED_PAUSE: Duration = Duration::from_secs(1);
 /// The pause after the leader has said that it delegates no new files.
 const UNSUPPORTED_PAUSE: Duration = Duration::from_secs(10);
 
-/// No other lock is taken while this one is held.
+/// Lock order: this, then the table of rights.
 #[derive(Default)]
 pub(crate) struct Created(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    files: BTreeMap<InodeId, Entry>,
+    /// The delegated files that were closed without waiting for their commit, each with its writes up to the last close.
+    closed: BTreeMap<InodeId, (Arc<FileState>, Mark)>,
     /// While a create is in flight: the inodes that were recalled since it began. The new file may be among them.
     recalled: Option<HashSet<InodeId>>,
     paused_until: Option<Instant>,
 }
 
-#[derive(Clone)]
-struct Entry {
-    file: Arc<FileState>,
-    session: SessionId,
-    since: Instant,
-    /// The writes up to the last close that did not wait for their commit.
-    closed: Option<Mark>,
-    /// The delegation is being returned, so a close after further writes must wait.
-    is_returning: bool,
-}
-
 impl Created {
-    pub fn has(&self, inode: InodeId) -> bool {
-        self.0.lock().files.contains_key(&inode)
+    /// Call it before the table of rights gets the recall.
+    pub fn note_recall(&self, inodes: &[InodeId]) {
+        self.0.lock().recalled.iter_mut().for_each(|recalled| recalled.extend(inodes));
     }
 
-    fn forget(&self, entries: &[Entry]) {
-        let mut state = self.0.lock();
-        for entry in entries {
-            state.files.remove(&entry.file.inode);
-        }
+    fn forget(&self, inodes: &[InodeId]) {
+        self.0.lock().closed.retain(|inode, _| !inodes.contains(inode));
     }
 }
 
 impl State {
-    /// Marks the chosen delegations as being returned, unless they already are. The caller must return them.
-    fn begin_return(&mut self, is_chosen: impl Fn(&Entry) -> bool) -> Vec<Entry> {
-        let mut chosen = Vec::new();
-        for entry in self.files.values_mut().filter(|entry| !entry.is_returning && is_chosen(entry)) {
-            entry.is_returning = true;
-            chosen.push(entry.clone());
-        }
-        chosen
-    }
-
     fn closed(&self) -> Vec<(Arc<FileState>, Mark)> {
-        self.files.values().filter_map(|entry| Some((entry.file.clone(), entry.closed?))).collect()
+        self.closed.values().cloned().collect()
     }
 
     fn pause(&mut self, time: Duration) {
@@ -100,7 +78,7 @@ impl Creating {
     fn begin(client: &Arc<Client>) -> Option<Creating> {
         let mut state = client.writes.created.0.lock();
         let is_paused = state.paused_until.is_some_and(|until| Instant::now() < until);
-        if is_paused || state.recalled.is_some() || state.files.len() >= DELEGATED_MAX {
+        if is_paused || state.recalled.is_some() || client.rights.inodes(Kind::NewFile).len() >= DELEGATED_MAX {
             return None;
         }
         state.recalled = Some(HashSet::new());
@@ -160,9 +138,14 @@ impl Client {
         let Request { caller, parent, name, new, mode } = request;
         let mut commit = self.begin_joint_commit().await;
         let (closed, returned) = {
-            let mut state = self.writes.created.0.lock();
-            (state.closed(), state.begin_return(|entry| entry.closed.is_some()))
+            let state = self.writes.created.0.lock();
+            let inodes = state.closed.keys().copied().collect();
+            (
+                state.closed(),
+                self.rights.with(|table| table.take_along(Kind::NewFile, session.id(), inodes, Instant::now())),
+            )
         };
+        let return_after_all = || rights::change(self, |table, _| table.return_after_all(Kind::NewFile, &returned));
         for (file, _) in &closed {
             if let Some(busy) = self.private.unless_held(file.inode) {
                 commit.add(self, session.id(), file, busy);
@@ -170,22 +153,22 @@ impl Client {
         }
         if !closed.iter().all(|(file, mark)| file.inner.lock().writes.is_taken(*mark)) {
             commit.cancel(self);
-            self.return_created(returned);
+            return_after_all();
             return Ok(None);
         }
-        let earlier = Box::new(commit.earlier(returned.iter().map(|entry| entry.file.inode).collect()).await);
+        let earlier = Box::new(commit.earlier(returned.clone()).await);
         let op = Op::MakeDelegated { parent, name, new, read: mode.read, earlier };
         let creator = creator_for_writers(caller.clone(), &commit.writers());
         let outcome = match self.mutate_in(session, &creator, op, Deadline::NEVER).await {
             Ok(OpReply::MadeDelegated { attr, grant, files }) if files.len() == commit.write_times().len() => {
                 commit.committed(self, files);
                 self.writes.created.forget(&returned);
+                rights::change(self, |table, _| table.returned(Right::Delegation(Kind::NewFile), &returned));
                 let handle = self.opened(&caller, &attr, &grant, mode);
-                let (file, session, since) = (handle.file.clone(), session.id(), Instant::now());
-                let mut state = self.writes.created.0.lock();
+                let state = self.writes.created.0.lock();
                 // Otherwise the client has returned it already, as it does with any inode that it does not know.
                 if state.recalled.as_ref().is_some_and(|recalled| !recalled.contains(&attr.inode)) {
-                    state.files.insert(attr.inode, Entry { file, session, since, closed: None, is_returning: false });
+                    self.rights.with(|table| table.hold(Kind::NewFile, attr.inode, session.id(), Instant::now()));
                 }
                 return Ok(Some((attr, handle)));
             }
@@ -200,20 +183,29 @@ impl Client {
             }
         };
         commit.cancel(self);
-        self.return_created(returned);
+        return_after_all();
         outcome
     }
 
     /// Closes a small file from `create_delegated` as soon as its data is durable. `false` if the caller has to commit it.
     pub(crate) async fn close_created(self: &Arc<Self>, file: &Arc<FileState>) -> Result<bool> {
-        let Some(entry) = self.writes.created.0.lock().files.get(&file.inode).cloned() else { return Ok(false) };
+        if !self.rights.has(Kind::NewFile, file.inode) {
+            return Ok(false);
+        }
+        // Once the return has begun, a close after further writes must wait.
+        let is_held = || {
+            self.sessions
+                .current()
+                .is_some_and(|session| self.rights.with(|table| table.holds(Kind::NewFile, file.inode, session.id())))
+        };
+        let closed = self.writes.created.0.lock().closed.get(&file.inode).map(|(_, mark)| *mark);
         {
             let inner = file.inner.lock();
-            if entry.closed == Some(inner.writes.mark()) {
+            if closed == Some(inner.writes.mark()) {
                 return Ok(true);
             }
             let has_capability = inner.attr.xattrs.contains(XattrKinds::CAPABILITY);
-            if entry.is_returning || has_capability || inner.writes.bytes() >= STREAM_MIN {
+            if !is_held() || has_capability || inner.writes.bytes() >= STREAM_MIN {
                 return Ok(false);
             }
         }
@@ -222,12 +214,13 @@ impl Client {
         if let Err(error) = self.make_durable(&[(file.clone(), mark)]).await {
             return if self.options.hard { Ok(false) } else { Err(error) };
         }
-        let session = self.sessions.current().map(|session| session.id());
         let mut state = self.writes.created.0.lock();
-        let is_held = |entry: &&mut Entry| !entry.is_returning && Some(entry.session) == session;
-        let Some(entry) = state.files.get_mut(&file.inode).filter(is_held) else { return Ok(false) };
+        if !is_held() {
+            return Ok(false);
+        }
         // Two descriptors may be closed at once.
-        entry.closed = entry.closed.max(Some(mark));
+        let (_, closed) = state.closed.entry(file.inode).or_insert((file.clone(), mark));
+        *closed = mark.max(*closed);
         Ok(true)
     }
 
@@ -246,60 +239,38 @@ impl Client {
         let deadline = Deadline::after(self.options.op_deadline);
         join_all(files.iter().map(|file| self.flush(file, deadline))).await;
     }
+}
 
-    /// Returns the delegations of the new files among these recalled inodes, and takes them out of the list.
-    pub(crate) fn recall_created(self: &Arc<Self>, inodes: &mut Vec<InodeId>) {
-        let mut state = self.writes.created.0.lock();
-        if let Some(recalled) = &mut state.recalled {
-            recalled.extend(inodes.iter());
-        }
-        let returned = state.begin_return(|entry| inodes.contains(&entry.file.inode));
-        if !returned.is_empty() {
+pub(crate) struct NewFileReturn {
+    inodes: Vec<InodeId>,
+    closed: Vec<Arc<FileState>>,
+}
+
+impl Steps for NewFileReturn {
+    async fn drain(client: &Arc<Client>, order: &Return) -> NewFileReturn {
+        let mut state = client.writes.created.0.lock();
+        if order.cause == Cause::Recall {
             state.pause(RECALLED_PAUSE);
         }
-        inodes.retain(|inode| !state.files.contains_key(inode));
-        drop(state);
-        self.return_created(returned);
+        let closed =
+            order.inodes.iter().filter_map(|inode| state.closed.get(inode)).map(|(file, _)| file.clone()).collect();
+        NewFileReturn { inodes: order.inodes.clone(), closed }
     }
 
-    /// Returns whether there were none.
-    pub(super) fn return_all_created(self: &Arc<Self>) -> bool {
-        let mut state = self.writes.created.0.lock();
-        let (is_done, all) = (state.files.is_empty(), state.begin_return(|_| true));
-        drop(state);
-        self.return_created(all);
-        is_done
+    async fn store(&self, client: &Arc<Client>, _: &Arc<Session>) -> Result<()> {
+        client.commit_files(self.closed.clone()).await;
+        Ok(())
     }
 
-    pub(super) fn return_old_created(self: &Arc<Self>) {
-        let old = self.writes.created.0.lock().begin_return(|entry| entry.since.elapsed() >= KEPT);
-        self.return_created(old);
+    async fn send(&self, client: &Arc<Client>, session: &Arc<Session>) -> Result<()> {
+        // The request must not end a later delegation of the same file together with its directory.
+        let (inodes, _busy): (Vec<_>, Vec<_>) =
+            self.inodes.iter().filter_map(|inode| Some((*inode, client.private.unless_held(*inode)?))).unzip();
+        client.mutate_in(session, &Caller::ROOT, Op::Return { inodes }, Deadline::NEVER).await?;
+        Ok(())
     }
 
-    /// Commits the closed files among these and returns their delegations, in the background.
-    fn return_created(self: &Arc<Self>, entries: Vec<Entry>) {
-        if entries.is_empty() {
-            return;
-        }
-        let (client, stopped) = (self.clone(), self.stopped.clone());
-        let returning = async move {
-            let closed: Vec<_> =
-                entries.iter().filter(|entry| entry.closed.is_some()).map(|entry| entry.file.clone()).collect();
-            client.commit_files(closed).await;
-            // The request must not end a later delegation of the same file together with its directory.
-            let (inodes, _busy): (Vec<_>, Vec<_>) = entries
-                .iter()
-                .filter_map(|entry| Some((entry.file.inode, client.private.unless_held(entry.file.inode)?)))
-                .unzip();
-            if let Some(session) = client.sessions.current()
-                && let Err(failed) =
-                    client.mutate_in(&session, &Caller::ROOT, Op::Return { inodes }, Deadline::NEVER).await
-            {
-                // The leader recalls them when another client needs them.
-                debug!(error = %failed.error, "failed to return the delegations of new files");
-            }
-            client.writes.created.forget(&entries);
-        };
-        tokio::spawn(async move { stopped.run_until_cancelled(returning).await });
+    fn finish(&mut self, client: &Arc<Client>) {
+        client.writes.created.forget(&self.inodes);
     }
 }

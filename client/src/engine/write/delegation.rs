@@ -264,7 +264,7 @@ impl Steps for SizeReturn {
         let inode = order.inodes[0];
         let Some(file) = client.files.get(inode) else { return SizeReturn { inode, file: None, buffered: None } };
         let mut keeping = file.keeping.lock().await;
-        let uses = client.rights.with(|table| table.usage(Kind::Size, inode).uses);
+        let uses = client.rights.with(|table| table.usage(Kind::Size, inode, Instant::now()).uses);
         let buffered = {
             let mut inner = file.inner.lock();
             let buffered = inner.delegation.end(uses, Instant::now()).then(|| inner.writes.force());

@@ -322,7 +322,7 @@ impl Client {
             }
         }
         journal::end_closed(self);
-        self.return_old_created();
+
         self.writes.closed.forget_committed();
         self.give_unused_chunks_back();
         self.look_after_losses();
@@ -348,6 +348,7 @@ impl Client {
         let is_done = unused.is_empty()
             && writes.dirty_files().is_empty()
             && self.rights.inodes(Kind::Size).is_empty()
+            && self.rights.inodes(Kind::NewFile).is_empty()
             && writes.open_writers().is_empty();
         self.give_back(unused);
         // The files keep their errors for their descriptors.
@@ -356,7 +357,8 @@ impl Client {
         for writer in writes.open_writers() {
             writer.close().await;
         }
-        self.return_all_created() && is_done
+        rights::give_back_all(self, Kind::NewFile).await;
+        is_done
     }
 
     /// Stores everything and ends the append streams. What is on datanodes and committed by then needs no

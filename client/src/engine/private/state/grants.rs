@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use super::{Opens, ROWS_CROWDED, ROWS_GIVEN_UP, ROWS_MAX, State, Unshared};
 use crate::clock::now as wall_clock;
+use crate::rights::delegations::Usage;
 
 /// A granted directory is returned when this client has not changed it for so long. Other clients then need no recall,
 /// and do not depend on this client staying alive.
@@ -150,11 +151,6 @@ impl State {
         }
     }
 
-    /// Whether a recall of the inode should wait for the end of this client's turn.
-    pub fn is_in_turn(&self, inode: InodeId, now: Moment) -> bool {
-        self.demand.turns.lasts(inode, self.outdated.is_some(), now)
-    }
-
     /// Whether no request concerns the inode, and it is not waiting to be returned.
     fn is_free(&self, inode: InodeId) -> bool {
         !self.busy.contains_key(&inode) && !self.unshared.contains_key(&inode)
@@ -218,7 +214,7 @@ impl State {
         for directory in &directories {
             if let Some(changed) = self.granted.get_mut(directory) {
                 (*changed, is_granted) = (now, true);
-                self.demand.turns.changed(*directory, now);
+                self.changed_in_turn.extend(self.demand.turns.is_due(*directory, now).map(|_| *directory));
             }
         }
         if let Op::SetAttr { inode, .. } | Op::SetXattr { inode, .. } | Op::RemoveXattr { inode, .. } = op
@@ -291,9 +287,6 @@ impl State {
         let new = delegation.directories.iter().skip(usize::from(held)).map(|page| page.attr.inode);
         let new: Vec<_> = new.filter(|directory| !directories.contains(directory)).collect();
         self.granted.extend(new.iter().map(|directory| (*directory, now)));
-        if let Some(page) = delegation.directories.first().filter(|page| self.holds_directory(page.attr.inode)) {
-            self.demand.turns.granted(page.attr.inode, asked, now);
-        }
         for directory in directories {
             self.demand.refused(directory, now);
             self.unshared.entry(directory).or_insert_with(|| Unshared::new(Vec::new()));
@@ -318,15 +311,16 @@ impl State {
         self.unshared.iter().find(|(_, left)| left.delegated.contains(&file)).map(|(key, _)| *key)
     }
 
-    /// The leader recalls these for another client. Returns the files among them that have a delegation of their own.
-    pub fn recalled_by_leader(&mut self, inodes: &[InodeId], now: Moment) -> BTreeSet<InodeId> {
-        for inode in inodes {
-            if self.holds_directory(*inode) {
-                self.demand.recalled(*inode, self.granted.contains_key(inode), now);
-            }
+    /// The leader recalls an inode for another client.
+    pub fn recalled_by_leader(&mut self, inode: InodeId, usage: Usage, now: Moment) {
+        if self.holds_directory(inode) {
+            self.demand.recalled(inode, self.granted.contains_key(&inode), usage, now);
         }
+    }
+
+    pub fn delegated_among(&self, inodes: &[InodeId]) -> BTreeSet<InodeId> {
         let is_delegated = |inode: &InodeId| {
-            self.tree.as_ref().is_some_and(|tree| tree.is_delegated(*inode))
+            self.tree.as_ref().is_some_and(|tree| tree.is_delegated(*inode) || tree.is_directory(*inode))
                 || self.unshared.contains_key(inode)
                 || self.returned_with(*inode).is_some()
         };
