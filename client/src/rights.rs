@@ -1,5 +1,5 @@
 //! The table of what this client may do without asking the leader, and of when it gives that back. It does no I/O and reads no
-//! clock: its decisions collect in `returns`, and `engine::rights` carries them out. See `namenode/CONSISTENCY.md`, section 17.
+//! clock: its decisions collect in `returns`, and `engine::rights` carries them out. See `namenode/CONSISTENCY.md`, section 19.
 
 pub(crate) mod delegations;
 pub(crate) mod tokens;

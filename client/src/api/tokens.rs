@@ -12,8 +12,7 @@ pub use crate::engine::tokens::{DropPages, Pinned};
 use crate::error::Result;
 pub use crate::rights::tokens::Use;
 
-/// Makes the client use tokens. From then on, the caller must [`pin`] one for each use of a file's content, except for a
-/// truncation.
+/// Makes the client use tokens. From then on, the caller must [`pin`] one for each use of a file's content.
 pub fn start(dfs: &Dfs, drop_pages: DropPages) {
     let drop_pages = Arc::new(drop_pages);
     dfs.set_up("tokens", move |client| {
@@ -35,6 +34,11 @@ pub async fn pin(dfs: &Dfs, inode: InodeId, call: Use) -> Result<Pinned> {
 pub async fn stat(dfs: &Dfs, caller: &Caller, inode: InodeId) -> Result<Attr> {
     let inode = if inode == InodeId::ROOT { dfs.root().await? } else { inode };
     tokens::stat(&dfs.at(inode).await?.client, caller, inode).await
+}
+
+/// Whether the caller has to pin a token for a truncation, because the leader may run version 0.4.0.
+pub fn truncation_needs_pin(dfs: &Dfs, inode: InodeId) -> bool {
+    !dfs.local(inode).client.tokens.leader_recalls()
 }
 
 /// Whether a call on this open file could run without a request.

@@ -1,5 +1,5 @@
 //! Drives the table of rights: takes the leader's recalls, and returns every right by the same steps. See
-//! `namenode/CONSISTENCY.md`, section 17.
+//! `namenode/CONSISTENCY.md`, section 19.
 
 use std::sync::Arc;
 use std::time::Duration;

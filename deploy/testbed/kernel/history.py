@@ -7,6 +7,8 @@ from typing import Any, NamedTuple
 
 from verdict import Failure, require
 
+CLEARED_READS_MAX = 0.005
+
 
 class Call(NamedTuple):
     name: str
@@ -104,6 +106,7 @@ def check_growth(writes, sizes, reads, record_bytes):
             raise violation(f"a size is below {least}, which the file had reached before", call, *cause)
         if call.value > started.before(call.end)[0]:
             raise violation("a size is beyond every write", call)
+    cleared = []
     for call, length in reads:
         least, *cause = written.before(call.start)
         if len(call.value) < min(length, least - call.offset):
@@ -119,7 +122,15 @@ def check_growth(writes, sizes, reads, record_bytes):
             if write.end < call.start or not is_partial:
                 during = [other for other in writes if other.start < call.end and call.start < other.end]
                 message = f"a read returned {found[:16].hex()} for the record at {write.offset}"
-                raise violation(message, call, write, *during)
+                failure = violation(message, call, write, *during)
+                # The kernel clears its page in front of a write beyond its size, before the mount hears of that write.
+                if not is_partial or not any(own.mount == call.mount and own.offset > write.offset for own in during):
+                    raise failure
+                cleared.append(failure)
+                break
+    # That takes a preempted writer, so it is rare. It is frequent if the mount leaves such a page in the cache.
+    if len(cleared) > 1 + len(reads) * CLEARED_READS_MAX:
+        raise cleared[0]
 
 
 def place_appends(appends, content, record_bytes):

@@ -56,9 +56,6 @@ impl Fs {
 
     /// `handle` is the open file by which the caller asks (ftruncate): its right to change the size is that of
     /// the open.
-    ///
-    /// A truncation pins no token. The kernel writes back no page until it is answered, so a release could not finish, and the
-    /// leader makes the other mounts give way instead.
     pub async fn setattr(
         &self,
         who: Requester,
@@ -72,6 +69,10 @@ impl Fs {
             self.open_inodes.fills(inode, Fills::clear);
         }
         let by = file.as_deref().map(|file| file.client_file());
+        let _truncating = match set.size_bytes {
+            Some(_) => Box::pin(self.pin_truncation(who, inode, by)).await?,
+            None => None,
+        };
         // Writes of a mapping wait for a new time, so that must not wait for other mounts while they have a token pinned.
         let sets_time = set.mtime.is_some() && set.size_bytes.is_none();
         let _pinned = if sets_time { Some(self.pin(inode, Use::READ_ALL).await?) } else { None };

@@ -45,6 +45,8 @@ struct Pages {
     fills: Option<Box<Fills>>,
     /// The pages that the kernel may have. `None` stands for all, until the first recall.
     cached: Option<Box<RangeSet>>,
+    /// How often pages were added to them.
+    cached_count: u64,
 }
 
 impl OpenInodes {
@@ -103,6 +105,18 @@ impl OpenInodes {
         if let Some(pages) = self.inodes.lock().get_mut(&inode) {
             pages.cached.iter_mut().for_each(|cached| cached.insert(range.start, range.end));
             pages.cached.take_if(|cached| cached.len() > RANGES_MAX);
+            pages.cached_count += 1;
+        }
+    }
+
+    pub fn cached_count(&self, inode: InodeId) -> u64 {
+        self.inodes.lock().get(&inode).map_or(0, |pages| pages.cached_count)
+    }
+
+    /// The kernel has dropped these pages, unless it has cached some since `cached_count` returned `count`.
+    pub fn dropped(&self, inode: InodeId, range: Range<u64>, count: u64) {
+        if let Some(pages) = self.inodes.lock().get_mut(&inode).filter(|pages| pages.cached_count == count) {
+            pages.cached.iter_mut().for_each(|cached| cached.remove(range.start, range.end));
         }
     }
 

@@ -65,8 +65,23 @@ impl PageLocks {
             && self.of(inode).iter().any(|holder| matches!(holder, Holder::Read(pages) if overlaps(pages)))
     }
 
+    fn is_releasing(&self, inode: InodeId) -> bool {
+        self.of(inode).iter().any(|holder| matches!(holder, Holder::Release))
+    }
+
     pub(super) fn is_writing(&self, inode: InodeId) -> bool {
         self.of(inode).iter().any(|holder| matches!(holder, Holder::Write(_)))
+    }
+
+    /// Returns when a release has waited a long time for the kernel.
+    pub(super) async fn await_stuck_release(&self, inode: InodeId) {
+        loop {
+            self.await_release(inode).await;
+            tokio::time::sleep(REQUEST_WAIT).await;
+            if self.is_releasing(inode) {
+                return;
+            }
+        }
     }
 
     pub(super) async fn await_release(&self, inode: InodeId) {
@@ -137,6 +152,11 @@ impl Holder {
 }
 
 impl Fs {
+    /// Whether the kernel may have a page with some of these bytes. A running release has taken its pages off the record.
+    pub(super) fn may_cache(&self, inode: InodeId, range: &Range<u64>) -> bool {
+        !range.is_empty() && (self.open_inodes.may_cache(inode, range) || self.page_locks.is_releasing(inode))
+    }
+
     /// Waits for as long as the kernel takes. A changed page that outlived its token could undo the next holder's writes.
     pub(super) async fn drop_recalled(&self, inode: InodeId, range: Range<u64>) {
         self.open_inodes.changed(inode);

@@ -68,14 +68,18 @@ impl Fs {
     pub(super) async fn raise_size(&self, inode: InodeId) {
         let Some((least, raise)) = self.lagging_size(inode).zip(self.sizes.raise.get().cloned()) else { return };
         let tail = least..least.next_multiple_of(page_bytes());
-        let may_be_cached = || self.open_inodes.may_cache(inode, &tail) || self.page_locks.is_reading(inode, &tail);
+        let may_be_cached = || self.may_cache(inode, &tail) || self.page_locks.is_reading(inode, &tail);
         let drop_pages =
             self.drop_pages.get().filter(|_| self.open_inodes.is_writable(inode) && may_be_cached()).cloned();
         let (dfs, open_inodes, raising) = (self.dfs.clone(), self.open_inodes.clone(), self.sizes.raising.clone());
         let (started, has_started) = oneshot::channel();
         // One thread does both, so that the page is hardly ever read again in between.
         let raised = tokio::task::spawn_blocking(move || {
-            drop_pages.inspect(|drop_pages| drop_pages(inode, Some(tail)));
+            if let Some(drop_pages) = drop_pages {
+                let fills = open_inodes.cached_count(inode);
+                drop_pages(inode, Some(tail.clone()));
+                open_inodes.dropped(inode, pages_around(tail), fills);
+            }
             let guard = tokio::runtime::Handle::current().block_on(raising.read_owned());
             if let Some(size) = visible_size(&dfs, &open_inodes, inode).filter(|size| *size > 0)
                 && started.send((size, guard)).is_ok()
@@ -86,14 +90,17 @@ impl Fs {
         let Ok(Ok((size, _raising))) = Box::pin(timeout(REQUEST_WAIT, has_started)).await else { return };
         // The last page may belong to a call that waits for a token.
         let _ = Box::pin(timeout(LOCKED_WAIT, raised)).await;
-        self.known.bounds(inode, |bounds| bounds.grown(size));
+        self.known.bounds(inode, |bounds| bounds.raised(size));
     }
 
     /// Called when a write at `offset` arrives. Drops the pages in which the kernel may have cleared another mount's bytes.
     pub(super) async fn drop_cleared(&self, inode: InodeId, offset: u64) {
-        let Some(gap) = self.lagging_size(inode).map(|least| least..offset) else { return };
-        if self.open_inodes.may_cache(inode, &gap) {
-            Box::pin(self.drop_range(inode, pages_around(gap))).await;
+        let Some(lowest) = self.known.bounds(inode, |bounds| bounds.lowest()).filter(|lowest| *lowest < offset) else {
+            return;
+        };
+        let gap = lowest..offset.min(tokens::known_size(&self.dfs, inode).unwrap_or(0));
+        if self.may_cache(inode, &gap) {
+            Box::pin(self.drop_range(inode, gap)).await;
         }
     }
 

@@ -147,7 +147,9 @@ impl<'a> Reading<'a> {
             && tokens.uses_tokens(self.session)
         {
             let written = tokens.written_by_others(self.session, files);
-            page.entries.iter_mut().for_each(|entry| drop(entry.attr.take_if(|attr| written.contains(&attr.inode))));
+            for entry in &mut page.entries {
+                entry.attr.take_if(|attr| written.contains(&attr.inode));
+            }
         }
     }
 }

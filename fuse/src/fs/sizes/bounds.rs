@@ -10,6 +10,8 @@ const CLEARING: Duration = Duration::from_millis(500);
 pub struct Bounds {
     least: u64,
     most: u64,
+    /// The lowest size since the last call that had the inode locked. The next write may have seen any size since.
+    lowest: u64,
     clearing: Option<Box<Clearing>>,
 }
 
@@ -24,22 +26,33 @@ struct Clearing {
 impl Bounds {
     /// The kernel takes this size for certain.
     pub fn set(&mut self, size: u64) {
-        (self.least, self.most) = (size, size);
+        (self.lowest, self.least, self.most) = (size, size, size);
     }
 
     /// The kernel may take this size.
     pub fn offered(&mut self, size: u64) {
-        (self.least, self.most) = (self.least.min(size), self.most.max(size));
+        self.read_ended_at(size);
+        self.most = self.most.max(size);
     }
 
-    /// The kernel's size is at least this.
+    /// A call that has the inode locked has made the kernel's size at least this.
     pub fn grown(&mut self, size: u64) {
+        self.raised(size);
+        self.lowest = self.least;
+    }
+
+    /// A notification has made the kernel's size at least this.
+    pub fn raised(&mut self, size: u64) {
         (self.least, self.most) = (self.least.max(size), self.most.max(size));
     }
 
     /// A short read may lower the kernel's size to this, and clears nothing.
     pub fn read_ended_at(&mut self, size: u64) {
-        self.least = self.least.min(size);
+        (self.lowest, self.least) = (self.lowest.min(size), self.least.min(size));
+    }
+
+    pub fn lowest(&self) -> u64 {
+        self.lowest
     }
 
     pub fn least(&self) -> u64 {
@@ -52,7 +65,7 @@ impl Bounds {
             self.clearing = Some(Box::new(Clearing { size, thread, until: now + CLEARING }));
         }
         if !is_writing {
-            self.set(size);
+            (self.lowest, self.least, self.most) = (self.lowest.min(size), size, size);
         }
     }
 
@@ -88,8 +101,9 @@ mod tests {
     fn a_reply_with_the_kernels_size_clears_nothing() {
         let (mut bounds, now) = (Bounds::default(), Instant::now());
         bounds.set(4);
-        bounds.grown(10);
+        bounds.raised(10);
         bounds.replying(10, 1, false, now);
+        assert_eq!(bounds.lowest(), 4);
         assert!(bounds.least() == 10 && !bounds.may_have_cleared(10, b"\0", 2, 16, now));
     }
 
