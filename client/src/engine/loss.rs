@@ -122,6 +122,8 @@ pub(crate) struct Unsaved {
     /// The file's size with the pieces, and its version without them.
     size_bytes: u64,
     version: u64,
+    /// The mode, the owner and the group under which the pieces were written.
+    permissions: (u16, u32, u32),
     mtime: Option<Timestamp>,
     is_open: bool,
     /// A `close` has returned without waiting for the data.
@@ -233,6 +235,7 @@ impl Client {
             in_doubt: inner.writes.in_doubt(),
             size_bytes: inner.merged_attr().size_bytes,
             version: inner.attr.version,
+            permissions: (inner.attr.mode, inner.attr.uid, inner.attr.gid),
             mtime: inner.writes.mtime(),
             is_open: inner.handles > 0,
             is_closed: inner.handles == 0 || inner.closed_early.is_some_and(|mark| !inner.writes.is_done(mark)),

@@ -154,7 +154,8 @@ impl Inner {
             attr.atime = attr.atime.max(read_at);
         }
         if let Some(mtime) = self.writes.mtime() {
-            attr.mtime = attr.mtime.max(mtime);
+            // Only a time that was set lies after the ctime, and the client commits its writes before that.
+            attr.mtime = if attr.mtime > attr.ctime { mtime } else { attr.mtime.max(mtime) };
             attr.ctime = attr.ctime.max(mtime);
         }
         attr

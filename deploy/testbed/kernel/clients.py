@@ -81,6 +81,10 @@ class CommandLine:
     def size(self, path):
         return self._stat(path)["size_bytes"]
 
+    def listed_size(self, name):
+        entries = [json.loads(line) for line in self.run("--json", "ls", "-l", self.directory).splitlines()]
+        return next(entry["size_bytes"] for entry in entries if entry["path"].endswith(f"/{name}"))
+
     def mtime_ns(self, path):
         seconds, _, fraction = self._stat(path)["modified"].removesuffix("Z").partition(".")
         return calendar.timegm(time.strptime(seconds, "%Y-%m-%dT%H:%M:%S")) * 10**9 + int(fraction.ljust(9, "0"))

@@ -293,3 +293,38 @@ def an_open_descriptor_sees_another_client_at_once(bed, variant):
         expect("the size after a truncation", reader.stat(fd).size, len(content))
         client.chmod("f", 0o644 + number)
         expect("the mode", oct(reader.stat(fd).mode & 0o777), oct(0o644 + number))
+
+
+@case("set-id", "pwrite", "append", "fallocate", "copy")
+def a_write_removes_the_set_id_bit_that_another_mount_has_set(bed, variant):
+    writer, root = bed.agent(0), bed.agent(1, ROOT)
+    writer.write_file("f", b"")
+    writer.write_file("source", b"copied")
+    fd, source = writer.open_file("f", "a" if variant == "append" else "+"), writer.open_file("source", "r")
+    writer.write(fd, b"first")
+    root.chown("f", 0, 0)
+    root.chmod("f", 0o4755)
+    if variant == "fallocate":
+        writer.fallocate(fd, 0, 0, PAGE)
+    elif variant == "copy":
+        writer.copy_range(source, fd, 0, 0, 6)
+    else:
+        writer.write(fd, b"second")
+    writer.close(fd)
+    expect("the mode", oct(root.stat("f").mode & 0o7777), oct(0o755))
+
+
+@case("future-mtime")
+def a_write_replaces_a_time_in_the_future(bed):
+    writer, fd = buffered_write(bed)
+    future_ns = time.time_ns() + 3600 * 10**9
+    bed.agent(1).set_mtime("f", future_ns)
+    writer.pwrite(fd, b"third", 0)
+    require(writer.stat(fd).mtime_ns < future_ns, "the writing mount still shows the time that was set")
+
+
+@case("paused-writer")
+def a_listing_waits_for_a_writer_that_is_slow_to_answer(bed):
+    buffered_write(bed)
+    bed.pause(0, 3)
+    expect("the size in `dfs ls`", bed.clients["command"].listed_size("f"), len(b"first\nsecond\n"))

@@ -18,6 +18,9 @@ const SET_GROUP_ID: u16 = 0o2000;
 const SUID_SGID: u16 = SET_USER_ID | SET_GROUP_ID;
 const GROUP_EXECUTE: u16 = 0o0010;
 
+/// How often the set-ID bits can return before one write gives up.
+const MODE_CHANGES_MAX: usize = 8;
+
 /// One bit of an access mask: write.
 const WRITE: u8 = 2;
 
@@ -141,11 +144,9 @@ impl Fs {
     }
 
     /// Takes from a file the set-id bits that a change of its bytes by another than root takes away. It costs nothing
-    /// for a file that has none, as `attr` knows it; one that has got them since loses them when the bytes are
-    /// committed.
+    /// for a file that has none, as `attr` knows it.
     pub async fn drop_privilege(&self, who: Requester, attr: &Attr) -> Result<(), Errno> {
-        // The server for which `private_acl` exists acts as root for all its users.
-        if privilege(attr.mode) == 0 || (who.uid == 0 && !kernel_options().private_acl) {
+        if !loses_privilege(who, attr) {
             return Ok(());
         }
         // The other bits stay as they are now, not as they were when the file was opened.
@@ -159,6 +160,31 @@ impl Fs {
         Ok(())
     }
 
+    /// Runs `pin` for a change of the file's bytes, and removes the set-ID bits. Another client's `chmod` recalls the write
+    /// tokens, so the mode is current only once the token is pinned. Removing the bits may wait for other mounts, and so
+    /// happens without it.
+    pub(super) async fn pin_for_change<T, F>(
+        &self,
+        who: Requester,
+        file: &File,
+        pin: impl Fn() -> F,
+    ) -> Result<T, Errno>
+    where
+        F: Future<Output = Result<T, Errno>>,
+    {
+        for _ in 0..MODE_CHANGES_MAX {
+            let pinned = pin().await?;
+            let attr = file.attr();
+            if !loses_privilege(who, &attr) {
+                return Ok(pinned);
+            }
+            drop(pinned);
+            Box::pin(self.drop_privilege(who, &attr)).await?;
+        }
+        tracing::warn!(inode = %file.inode(), "refused a write, because another client keeps setting the set-ID bits");
+        Err(Errno::IO)
+    }
+
     pub async fn access(&self, who: Requester, inode: InodeId, mask: u8) -> Result<(), Errno> {
         match self.dfs.access(&who.caller(), inode, mask).await {
             Err(error) => Err(self.in_directory(inode, error)),
@@ -169,6 +195,11 @@ impl Fs {
     pub async fn statfs(&self, who: Requester, inode: InodeId) -> Result<Space, Errno> {
         Ok(dfs_client::internal::owners::space(&self.dfs, &who.caller(), inode).await?)
     }
+}
+
+/// The server for which `private_acl` exists acts as root for all its users.
+fn loses_privilege(who: Requester, attr: &Attr) -> bool {
+    privilege(attr.mode) != 0 && (who.uid != 0 || kernel_options().private_acl)
 }
 
 /// The bits by which running a file gives its runner more rights. Set-group-id on a file that the group cannot

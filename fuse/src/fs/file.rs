@@ -207,12 +207,12 @@ impl Fs {
         let range = offset..offset.saturating_add(len.into());
         let inode = open.file.inode();
         self.check_locks(handle, inode).await?;
-        let _pinned = self.pin(inode, Use::Read(offset, len.into())).await?;
+        let pinned = self.pin(inode, Use::Read(offset, len.into())).await?;
         let is_cached = cached_by.is_some();
-        let _filling = cached_by.map(|(thread, locked)| {
-            drop(locked);
+        let _filling = cached_by.as_ref().map(|(thread, locked)| {
+            locked.fill(offset);
             self.open_inodes.cached(inode, pages_around(range.clone()));
-            self.open_inodes.fills(inode, |fills| fills.begin(thread, range))
+            self.open_inodes.fills(inode, |fills| fills.begin(*thread, range))
         });
         // To the kernel's page cache a short answer is the end of the file, and what follows it in the page is zeros.
         // It asks for whole pages; anything else is a direct read, which may be given what there is.
@@ -223,6 +223,10 @@ impl Fs {
         };
         if is_cached && bytes.len() < len as usize {
             self.known.bounds(inode, |bounds| bounds.read_ended_at(offset + bytes.len() as u64));
+            if offset > open.file.attr().size_bytes {
+                drop(pinned);
+                Box::pin(self.let_earlier_reads_end(inode, offset)).await;
+            }
         }
         Ok(bytes)
     }
@@ -241,7 +245,6 @@ impl Fs {
         let (bytes, _room) = payload.into_parts();
         let len = bytes.len() as u32;
         self.open_inodes.changed(open.file.inode());
-        self.drop_privilege(who, &open.file.attr()).await?;
         let (Place::At(offset) | Place::Mapped(offset) | Place::End { seen: offset }) = place;
         let inode = open.file.inode();
         let is_mapped = matches!(place, Place::Mapped(_));
@@ -251,11 +254,14 @@ impl Fs {
             self.require_uncleared(who, inode, offset, &bytes)?;
             self.drop_cleared(inode, offset).await;
         }
-        let pinned = match place {
-            Place::At(_) => self.pin(inode, Use::Write(offset, len.into())).await?,
-            Place::Mapped(_) => self.pin_mapped(&open.file, written.clone()).await?,
-            Place::End { .. } => self.pin(inode, Use::Append).await?,
+        let pin = || async {
+            match place {
+                Place::At(_) => self.pin(inode, Use::Write(offset, len.into())).await,
+                Place::Mapped(_) => self.pin_mapped(&open.file, written.clone()).await,
+                Place::End { .. } => self.pin(inode, Use::Append).await,
+            }
         };
+        let pinned = self.pin_for_change(who, &open.file, pin).await?;
         if !is_direct {
             self.open_inodes.cached(inode, pages_within(written.clone()));
         }
@@ -278,7 +284,7 @@ impl Fs {
         }
         drop(pinned);
         if !is_mapped {
-            self.known.bounds(inode, |bounds| bounds.grown(written.end));
+            self.written(who, inode, written.end).await;
         }
         if is_misplaced {
             Box::pin(self.drop_range(inode, 0..u64::MAX)).await;

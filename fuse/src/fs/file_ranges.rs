@@ -33,10 +33,10 @@ impl Fs {
         offset.checked_add(len).filter(|&end| end <= FILE_MAX).ok_or(Errno::TOO_LARGE)?;
         let open = self.handles.file(handle)?;
         let file = open.client_file();
-        self.drop_privilege(who, &file.attr()).await?;
+
         self.open_inodes.changed(file.inode());
         self.raise_size(file.inode()).await;
-        let _pinned = self.pin(file.inode(), Use::WRITE_ALL).await?;
+        let _pinned = self.pin_for_change(who, file, || self.pin(file.inode(), Use::WRITE_ALL)).await?;
         file.fallocate(&who.caller(), offset, len, how).await?;
         self.known.bounds(file.inode(), |bounds| bounds.grown(if how.keep_size { 0 } else { offset + len }));
         if self.sync_flag.is_set() { open.sync().await } else { Ok(()) }
@@ -60,11 +60,12 @@ impl Fs {
         let source = self.handles.file(from.handle)?;
         let target = self.handles.file(to.handle)?;
         let file = target.client_file();
-        self.drop_privilege(who, &file.attr()).await?;
+
         self.open_inodes.changed(file.inode());
         let len = len.min(COPY_MAX);
         self.raise_size(file.inode()).await;
-        let _pinned = self.pin_copy(source.client_file().inode(), file.inode()).await?;
+        let _pinned =
+            self.pin_for_change(who, file, || self.pin_copy(source.client_file().inode(), file.inode())).await?;
         let done = file.copy_from(&who.caller(), source.client_file(), from.offset, to.offset, len).await?;
         self.known.bounds(file.inode(), |bounds| bounds.grown(if done == 0 { 0 } else { to.offset + done }));
         if self.sync_flag.is_set() {

@@ -34,6 +34,8 @@ pub struct PageLocks {
 enum Holder {
     /// A read that has no token yet. Its pages are locked and empty.
     Read(Range<u64>),
+    /// A read from this offset that has its token.
+    Filling(u64),
     /// A write that covers only a part of its last page. That page is either locked and empty, or unlocked.
     Write(Range<u64>),
     Release,
@@ -41,6 +43,13 @@ enum Holder {
 
 /// An entry of [`PageLocks`], until it is dropped.
 pub struct PageLock(Arc<PageLocks>, u64);
+
+impl PageLock {
+    /// The read has its token, so a release waits for it anyway.
+    pub fn fill(&self, offset: u64) {
+        self.0.table.lock().1.entry(self.1).and_modify(|(_, holder)| *holder = Holder::Filling(offset));
+    }
+}
 
 impl Drop for PageLock {
     fn drop(&mut self) {
@@ -67,6 +76,16 @@ impl PageLocks {
 
     fn is_releasing(&self, inode: InodeId) -> bool {
         self.of(inode).iter().any(|holder| matches!(holder, Holder::Release))
+    }
+
+    pub(super) fn has_read_before(&self, inode: InodeId, offset: u64) -> bool {
+        self.of(inode).iter().any(
+            |holder| matches!(holder, Holder::Read(Range { start, .. }) | Holder::Filling(start) if *start < offset),
+        )
+    }
+
+    pub(super) async fn await_write(&self, inode: InodeId) {
+        self.until(inode, |holder| matches!(holder, Holder::Write(_))).await;
     }
 
     pub(super) fn is_writing(&self, inode: InodeId) -> bool {

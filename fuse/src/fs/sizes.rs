@@ -30,6 +30,11 @@ pub use bounds::Bounds;
 const FOLLOW_FIRST: Duration = Duration::from_millis(100);
 const FOLLOW_MAX: Duration = Duration::from_secs(1);
 
+/// How long a reply that lowers the size waits for the next write of a busy writer.
+const WRITE_WAIT: Duration = Duration::from_millis(20);
+/// The time in which the kernel takes a reply in, or sends a further request of the same call.
+const KERNEL_DELAY: Duration = Duration::from_millis(2);
+
 /// Raises the kernel's size of a file, and then waits for the lock of its last page.
 pub type RaiseSize = Arc<dyn Fn(InodeId, u64) + Send + Sync>;
 
@@ -59,6 +64,12 @@ impl Fs {
         if let Some(size) =
             tokens::known_size(&self.dfs, attr.inode).filter(|size| is_written && *size == attr.size_bytes)
         {
+            // A write that the mount has received is safe, and keeps the next one from starting until `written` lets it return.
+            if self.known.bounds(attr.inode, |bounds| bounds.may_hit_write(size, who.thread, Instant::now()))
+                == Some(true)
+            {
+                let _ = Box::pin(timeout(WRITE_WAIT, self.page_locks.await_write(attr.inode))).await;
+            }
             let is_writing = self.page_locks.is_writing(attr.inode);
             self.known.bounds(attr.inode, |bounds| bounds.replying(size, who.thread, is_writing, Instant::now()));
         }
@@ -108,6 +119,28 @@ impl Fs {
     fn lagging_size(&self, inode: InodeId) -> Option<u64> {
         let least = self.known.bounds(inode, |bounds| bounds.least())?;
         (least < visible_size(&self.dfs, &self.open_inodes, inode)?).then_some(least)
+    }
+
+    /// Called before the reply to a write. Gives the kernel time to clear its last page before the next write can begin.
+    pub(super) async fn written(&self, who: Requester, inode: InodeId, end: u64) {
+        if let Some(pause) =
+            self.known.bounds(inode, |bounds| bounds.written(end, who.thread, Instant::now())).flatten()
+        {
+            Box::pin(sleep(pause)).await;
+        }
+    }
+
+    /// Called before the reply to a read that begins beyond the end. The kernel takes its size from the first short read, and
+    /// ignores the concurrent ones. It would show zeros between the real end and this offset.
+    pub(super) async fn let_earlier_reads_end(&self, inode: InodeId, offset: u64) {
+        let end = Instant::now() + LOCKED_WAIT;
+        loop {
+            let has_earlier = self.page_locks.has_read_before(inode, offset);
+            sleep(KERNEL_DELAY).await;
+            if !has_earlier && !self.page_locks.has_read_before(inode, offset) || Instant::now() >= end {
+                return;
+            }
+        }
     }
 
     /// Called between a truncation and its reply, so that no earlier size reaches the kernel afterwards.

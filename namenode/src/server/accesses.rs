@@ -12,12 +12,10 @@ use tokio::time::timeout;
 use crate::leader::{Access, Purpose};
 use crate::namenode::Namenode;
 
-/// After this time the client has to send its request again.
-const WAIT: Duration = Duration::from_secs(10);
+/// Shorter than a client's attempt, so that the client learns the cause before it sends the request again.
+const WAIT: Duration = Duration::from_secs(2);
 /// A client commits one batch at a time, so a commit that waits also delays its other files.
 const COMMIT_WAIT: Duration = Duration::from_millis(500);
-/// One file of a dead mount must not stall a whole listing.
-const LISTING_WAIT: Duration = Duration::from_secs(1);
 
 /// Waits until the mounts have made way for an operation. The caller keeps the result until the operation is applied, and the
 /// caches that it outdates are invalidated.
@@ -78,7 +76,10 @@ async fn enter(
     match timeout(wait, try_join_all(admissions)).await {
         Ok(Ok(_)) => Ok(accesses),
         Ok(Err(_)) => Err(WireError::new(ErrorKind::Unavailable, "the leader has changed")),
-        Err(_) => Err(WireError::new(ErrorKind::Timeout, "a mount has the file open and is not responding")),
+        Err(_) => Err(WireError::new(
+            ErrorKind::Timeout,
+            "a mount has the file open, and is not responding or cannot store its writes",
+        )),
     }
 }
 
@@ -119,11 +120,7 @@ impl<'a> Reading<'a> {
         }
         let is_current = written.is_empty();
         if !is_current {
-            let wait = if is_listing { LISTING_WAIT } else { WAIT };
-            match enter(self.namenode, self.session, &written, Purpose::Query, wait).await {
-                Err(error) if !is_listing => return Err(error),
-                _ => {}
-            }
+            enter(self.namenode, self.session, &written, Purpose::Query, WAIT).await?;
         }
         // A writer may have committed and released the file since it was read.
         let releases = std::mem::replace(&mut self.releases, tokens.releases());

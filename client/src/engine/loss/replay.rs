@@ -26,6 +26,8 @@ use crate::engine::private::Unsent;
 use crate::error::{Error, Result, unexpected_answer};
 use crate::mode::OpenMode;
 
+const SET_ID_BITS: u16 = 0o6000;
+
 /// Files that are written before the replay waits for their commit.
 const WRITTEN_MAX: usize = 256;
 
@@ -305,6 +307,10 @@ impl<'a> Replay<'a> {
         };
         let attr = handle.file.inner.lock().attr.clone();
         self.judge(inode, &attr);
+        // Another client has made the file a set-ID program, and has seen it without these bytes.
+        if attr.mode & SET_ID_BITS != 0 && (attr.mode, attr.uid, attr.gid) != unsaved.permissions {
+            return Err(conflict());
+        }
         if attr.version != unsaved.version {
             // One more version may come from the last commit of the expired session, or from its journal.
             let is_next = attr.version == unsaved.version + 1 && !unsaved.in_doubt.is_empty();

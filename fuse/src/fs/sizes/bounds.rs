@@ -5,6 +5,11 @@ use std::time::{Duration, Instant};
 /// How long after a reply the calling thread may still be clearing the last page.
 const CLEARING: Duration = Duration::from_millis(500);
 
+/// How long after such a reply the kernel has usually finished.
+const CLEARED: Duration = Duration::from_millis(10);
+/// A thread that has written within this time will probably write again.
+const BUSY: Duration = Duration::from_millis(100);
+
 /// The mount cannot tell whether the kernel has accepted a reply, so it knows only a range.
 #[derive(Clone, Default)]
 pub struct Bounds {
@@ -13,6 +18,8 @@ pub struct Bounds {
     /// The lowest size since the last call that had the inode locked. The next write may have seen any size since.
     lowest: u64,
     clearing: Option<Box<Clearing>>,
+    /// The thread and the time of the last write.
+    last_write: Option<Box<(u32, Instant)>>,
 }
 
 /// A reply that makes the kernel clear the last page from `size` on.
@@ -20,7 +27,7 @@ pub struct Bounds {
 struct Clearing {
     size: u64,
     thread: u32,
-    until: Instant,
+    since: Instant,
 }
 
 impl Bounds {
@@ -59,10 +66,24 @@ impl Bounds {
         self.least
     }
 
+    /// A write by `thread` has ended there. Returns how long its reply should wait for the kernel to clear the last page.
+    pub fn written(&mut self, end: u64, thread: u32, now: Instant) -> Option<Duration> {
+        self.grown(end);
+        **self.last_write.get_or_insert_with(|| Box::new((thread, now))) = (thread, now);
+        let clearing = self.clearing.as_ref().filter(|clearing| clearing.thread != thread || thread == 0)?;
+        (clearing.since + CLEARED).checked_duration_since(now)
+    }
+
+    /// Whether a reply to `thread` with this size could make the kernel clear the next write of another thread.
+    pub fn may_hit_write(&self, size: u64, thread: u32, now: Instant) -> bool {
+        let is_busy = |(writer, time): &(u32, Instant)| (*writer != thread || thread == 0) && now < *time + BUSY;
+        (self.least, self.most) != (size, size) && self.last_write.as_deref().is_some_and(is_busy)
+    }
+
     /// `thread` gets the file's current size in a reply, which the kernel ignores if it `is_writing`.
     pub fn replying(&mut self, size: u64, thread: u32, is_writing: bool, now: Instant) {
         if (self.least, self.most) != (size, size) {
-            self.clearing = Some(Box::new(Clearing { size, thread, until: now + CLEARING }));
+            self.clearing = Some(Box::new(Clearing { size, thread, since: now }));
         }
         if !is_writing {
             (self.lowest, self.least, self.most) = (self.lowest.min(size), size, size);
@@ -71,7 +92,7 @@ impl Bounds {
 
     /// Whether the write looks as it would if the kernel had cleared it. A thread cannot race with itself.
     pub fn may_have_cleared(&mut self, offset: u64, bytes: &[u8], thread: u32, page: u64, now: Instant) -> bool {
-        self.clearing.take_if(|clearing| now >= clearing.until);
+        self.clearing.take_if(|clearing| now >= clearing.since + CLEARING);
         self.clearing.as_ref().filter(|clearing| clearing.thread != thread || thread == 0).is_some_and(|clearing| {
             let index = |at: u64| at.saturating_sub(offset).min(bytes.len() as u64) as usize;
             let cleared = &bytes[index(clearing.size)..index(clearing.size.next_multiple_of(page))];
@@ -95,6 +116,20 @@ mod tests {
         assert!(!is_refused(8, b"ab\0d", 2, now) && !is_refused(8, b"ab\0\0", 1, now));
         assert!(!is_refused(8, b"\0\0", 2, now) && !is_refused(16, b"\0\0", 2, now));
         assert!(!is_refused(8, b"ab\0\0", 2, now + CLEARING));
+    }
+
+    #[test]
+    fn a_smaller_size_is_ordered_with_the_writes_of_another_thread() {
+        let (mut bounds, now) = (Bounds::default(), Instant::now());
+        assert_eq!(bounds.written(100, 2, now), None);
+        assert!(bounds.may_hit_write(10, 1, now));
+        assert!(
+            !bounds.may_hit_write(10, 2, now)
+                && !bounds.may_hit_write(100, 1, now)
+                && !bounds.may_hit_write(10, 1, now + BUSY)
+        );
+        bounds.replying(10, 1, true, now);
+        assert_eq!([now, now + 2 * CLEARED].map(|time| bounds.written(50, 2, time)), [Some(CLEARED), None]);
     }
 
     #[test]
