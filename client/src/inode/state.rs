@@ -161,6 +161,13 @@ impl Inner {
         attr
     }
 
+    /// Makes the next commit of the buffered writes set at least this mtime.
+    pub fn redate_writes(&mut self, time: Timestamp) {
+        if let Some(written) = self.writes.mtime() {
+            self.writes.replace_mtime(Some(written.max(time)));
+        }
+    }
+
     /// Call after each write.
     pub fn note_write(&mut self, is_reserved: bool) {
         if !is_reserved {

@@ -328,3 +328,13 @@ def a_listing_waits_for_a_writer_that_is_slow_to_answer(bed):
     buffered_write(bed)
     bed.pause(0, 3)
     expect("the size in `dfs ls`", bed.clients["command"].listed_size("f"), len(b"first\nsecond\n"))
+
+
+@case("allocation-mtime")
+def a_buffered_write_does_not_turn_back_the_time_of_a_later_allocation(bed):
+    writer, fd = buffered_write(bed)
+    time.sleep(0.011)
+    writer.fallocate(fd, 0, 0, PAGE)
+    allocated_ns = writer.stat(fd).mtime_ns
+    writer.close(fd)
+    expect("the mtime after the close", bed.agent(1).stat("f").mtime_ns, allocated_ns)

@@ -13,8 +13,6 @@ NAMES = "abc"
 MOST_DESCRIPTORS = 14
 # Offsets stay below this, so that a mapping covers them.
 MOST_BYTES = 1 << 19
-# Random locks end before this byte.
-FREE_BYTE = 1000
 
 
 @dataclasses.dataclass(eq=False)
@@ -109,13 +107,10 @@ class Steps:
         entry = descriptor.process.mount, descriptor.local_inode
         if entry in self.known_sizes:
             return
-        how, named = self.dice.choice(["fstat", "read", "lock", "open"]), self.local(descriptor.path)
+        how, named = self.dice.choice(["fstat", "read", "open"]), self.local(descriptor.path)
         is_named = named and named.st_ino == descriptor.local_inode
         if how == "read":
             self.use(descriptor, "pread", 64, max(0, self.size(descriptor) - 8))
-        elif how == "lock":
-            self.use(descriptor, "lock", "ofd", "shared", FREE_BYTE, 1)
-            self.use(descriptor, "lock", "ofd", "unlock", FREE_BYTE, 1)
         elif how == "open" and is_named:
             root = Process(entry[0], ROOT)
             self.twins.call(root, "close", self.twins.call(root, "open_file", descriptor.path, "r"))

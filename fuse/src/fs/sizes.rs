@@ -25,15 +25,11 @@ use super::open_inodes::OpenInodes;
 use super::page_cache::{LOCKED_WAIT, REQUEST_WAIT};
 use super::recalled_pages::{page_bytes, pages_around};
 pub use bounds::Bounds;
+use bounds::KERNEL_DELAY;
 
 /// How long after a recall the mount first asks for the size. Each time costs the writer a commit, so the pause doubles.
 const FOLLOW_FIRST: Duration = Duration::from_millis(100);
 const FOLLOW_MAX: Duration = Duration::from_secs(1);
-
-/// How long a reply that lowers the size waits for the next write of a busy writer.
-const WRITE_WAIT: Duration = Duration::from_millis(20);
-/// The time in which the kernel takes a reply in, or sends a further request of the same call.
-const KERNEL_DELAY: Duration = Duration::from_millis(2);
 
 /// Raises the kernel's size of a file, and then waits for the lock of its last page.
 pub type RaiseSize = Arc<dyn Fn(InodeId, u64) + Send + Sync>;
@@ -65,10 +61,12 @@ impl Fs {
             tokens::known_size(&self.dfs, attr.inode).filter(|size| is_written && *size == attr.size_bytes)
         {
             // A write that the mount has received is safe, and keeps the next one from starting until `written` lets it return.
-            if self.known.bounds(attr.inode, |bounds| bounds.may_hit_write(size, who.thread, Instant::now()))
-                == Some(true)
+            if let Some(wait) = self
+                .known
+                .bounds(attr.inode, |bounds| bounds.wait_for_write(size, who.thread, Instant::now()))
+                .flatten()
             {
-                let _ = Box::pin(timeout(WRITE_WAIT, self.page_locks.await_write(attr.inode))).await;
+                let _ = Box::pin(timeout(wait, self.page_locks.await_write(attr.inode))).await;
             }
             let is_writing = self.page_locks.is_writing(attr.inode);
             self.known.bounds(attr.inode, |bounds| bounds.replying(size, who.thread, is_writing, Instant::now()));

@@ -8,6 +8,7 @@ use dfs_proto::msg::meta::{Op, OpReply};
 use dfs_proto::{Caller, ErrorKind};
 
 use crate::boxed::Boxed;
+use crate::clock::now;
 use crate::config::group_of;
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
@@ -51,7 +52,15 @@ impl Client {
                 zero: how.zero,
                 keep_size: how.keep_size,
             };
-            match self.ranged(caller, file, op).await {
+            // A later commit of earlier writes must not turn the mtime back.
+            file.inner.lock().redate_writes(now());
+            let allocated = self.ranged(caller, file, op).await;
+            if allocated.is_ok() {
+                let mut inner = file.inner.lock();
+                let mtime = inner.attr.mtime;
+                inner.redate_writes(mtime);
+            }
+            match allocated {
                 Ok(0) => return Err(unexpected_answer("Fallocate")),
                 Ok(more) => done += more,
                 Err(error) => open_again(error, &[file], deadline)?,

@@ -7,6 +7,10 @@ const CLEARING: Duration = Duration::from_millis(500);
 
 /// How long after such a reply the kernel has usually finished.
 const CLEARED: Duration = Duration::from_millis(10);
+/// The time in which a request that the kernel has begun reaches the mount.
+pub const KERNEL_DELAY: Duration = Duration::from_millis(2);
+/// How long a reply that lowers the size waits for the next write of a busy thread.
+const WRITE_WAIT: Duration = Duration::from_millis(20);
 /// A thread that has written within this time will probably write again.
 const BUSY: Duration = Duration::from_millis(100);
 
@@ -74,10 +78,11 @@ impl Bounds {
         (clearing.since + CLEARED).checked_duration_since(now)
     }
 
-    /// Whether a reply to `thread` with this size could make the kernel clear the next write of another thread.
-    pub fn may_hit_write(&self, size: u64, thread: u32, now: Instant) -> bool {
+    /// How long a reply to `thread` with this size should wait for a write that the kernel could clear.
+    pub fn wait_for_write(&self, size: u64, thread: u32, now: Instant) -> Option<Duration> {
         let is_busy = |(writer, time): &(u32, Instant)| (*writer != thread || thread == 0) && now < *time + BUSY;
-        (self.least, self.most) != (size, size) && self.last_write.as_deref().is_some_and(is_busy)
+        let wait = if self.last_write.as_deref().is_some_and(is_busy) { WRITE_WAIT } else { KERNEL_DELAY };
+        ((self.least, self.most) != (size, size)).then_some(wait)
     }
 
     /// `thread` gets the file's current size in a reply, which the kernel ignores if it `is_writing`.
@@ -122,12 +127,9 @@ mod tests {
     fn a_smaller_size_is_ordered_with_the_writes_of_another_thread() {
         let (mut bounds, now) = (Bounds::default(), Instant::now());
         assert_eq!(bounds.written(100, 2, now), None);
-        assert!(bounds.may_hit_write(10, 1, now));
-        assert!(
-            !bounds.may_hit_write(10, 2, now)
-                && !bounds.may_hit_write(100, 1, now)
-                && !bounds.may_hit_write(10, 1, now + BUSY)
-        );
+        let replies = [(10, 1, now), (10, 2, now), (10, 1, now + BUSY), (100, 1, now)];
+        let waits = replies.map(|(size, thread, time)| bounds.wait_for_write(size, thread, time));
+        assert_eq!(waits, [Some(WRITE_WAIT), Some(KERNEL_DELAY), Some(KERNEL_DELAY), None]);
         bounds.replying(10, 1, true, now);
         assert_eq!([now, now + 2 * CLEARED].map(|time| bounds.written(50, 2, time)), [Some(CLEARED), None]);
     }
