@@ -190,6 +190,10 @@ impl Inner {
             self.foreign_changes += 1;
             self.map.clear();
             self.blocks.clear();
+            // Another mount may have written a different range after the writes that are still buffered here.
+            if attr.mtime <= attr.ctime {
+                self.redate_writes(attr.mtime);
+            }
         }
         self.attr = attr.clone();
     }

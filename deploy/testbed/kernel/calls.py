@@ -218,8 +218,8 @@ def set_acl(path, name, uid, permissions, others):
 
 
 def reset_permissions(path, uid, gid):
-    """Removes the ACL, and sets the owner and the mode 666."""
-    if ACCESS_ACL in os.listxattr(path):
-        os.removexattr(path, ACCESS_ACL)
+    """Removes the attributes that a replacement can inherit, and sets the owner and the mode 666."""
+    for name in {ACCESS_ACL, "user.note"}.intersection(os.listxattr(path)):
+        os.removexattr(path, name)
     os.chown(path, uid, gid)
     os.chmod(path, 0o666)

@@ -338,3 +338,17 @@ def a_buffered_write_does_not_turn_back_the_time_of_a_later_allocation(bed):
     allocated_ns = writer.stat(fd).mtime_ns
     writer.close(fd)
     expect("the mtime after the close", bed.agent(1).stat("f").mtime_ns, allocated_ns)
+
+
+@case("two-writers-mtime")
+def a_buffered_write_does_not_turn_back_the_time_of_a_later_write(bed):
+    first, second = bed.agent(0), bed.agent(1)
+    first.write_file("f", bytes(4 * PAGE), True)
+    fd, other = first.open_file("f", "+"), second.open_file("f", "+")
+    second.pwrite(other, b"takes the end", 3 * PAGE)
+    first.pwrite(fd, b"earlier", 0)
+    time.sleep(0.011)
+    second.pwrite(other, b"later", 3 * PAGE)
+    second.close(other)
+    shown_ns = first.stat(fd).mtime_ns
+    expect("the mtime on m3 and on m1", bed.agent(2).stat("f").mtime_ns, shown_ns)

@@ -191,6 +191,8 @@ class Steps:
         if self.dice.random() < 0.7:
             self.twins.call(self.owner(mount, path), "set_mtime", path, self.past_time_ns())
         elif descriptor := self.descriptor(mount, path, "r+"):
+            # The kernel checks ownership against its cached attributes.
+            self.use(descriptor, "stat")
             self.use(descriptor, "set_mtime", self.past_time_ns())
 
     def chmod(self, mount, path):
