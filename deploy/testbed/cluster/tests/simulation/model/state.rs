@@ -68,6 +68,8 @@ pub struct Snapshot {
 pub struct State {
     pub tree: Tree,
     pub trash: BTreeMap<FileId, Trashed>,
+    /// The hash of each version that a replacement may have moved to the trash.
+    pub replaced: BTreeSet<(FileId, [u8; 32])>,
     pub snapshots: BTreeMap<String, Snapshot>,
     /// Its root and its content.
     pub directory_snapshot: Option<(InodeId, Image)>,

@@ -240,8 +240,11 @@ impl User {
         if let Some(draft) = &mut self.draft {
             draft.note_change(file, before.as_ref(), after.as_ref());
         }
+        let is_atomic = matches!(feature, Feature::Publishing | Feature::Replacements);
+        if is_atomic {
+            self.state.replaced.extend(before.as_ref().map(|old| (file, blake3::hash(&old.bytes).into())));
+        }
         if let Err(error) = calls(dfs).await.and(dfs.sync_names().await) {
-            let is_atomic = matches!(feature, Feature::Publishing | Feature::Replacements);
             self.state.tree.uncertain.insert(file, Uncertain { states: [before, after], is_atomic });
             return self.tolerate(error).map(|()| false);
         }

@@ -76,7 +76,10 @@ pub async fn compare_trash(dfs: &Dfs, state: &State) -> Result<()> {
             let path = newest_in_trash(&entries, *file).context("it was purged early")?;
             anyhow::Ok(dfs.read_file(&ROOT, path).await?)
         };
+        let is_replaced = |bytes: &[u8]| state.replaced.contains(&(*file, blake3::hash(bytes).into()));
         match read.await {
+            // Full disks can purge this entry, and spare that of a replaced version whose chunks a backup holds.
+            Ok(bytes) if Instant::now() >= expected.expires && is_replaced(&bytes) => {}
             Ok(bytes) => ensure!(bytes == expected.bytes, "file {file} differs from the model"),
             Err(error) => ensure!(Instant::now() >= expected.expires, "file {file}: {error}"),
         }
