@@ -60,7 +60,7 @@ pub struct Fs {
     pub squash: Squash,
     /// The key does not allow root, as which the mount otherwise does its own work.
     lacks_root: bool,
-    pub known: KnownInodes,
+    pub known: Arc<KnownInodes>,
     handles: Handles,
     open_inodes: Arc<OpenInodes>,
     drop_pages: OnceLock<DropPages>,
@@ -97,7 +97,7 @@ impl Fs {
             root,
             squash,
             lacks_root,
-            known: KnownInodes::default(),
+            known: Arc::default(),
             handles,
             open_inodes,
             drop_pages: OnceLock::new(),

@@ -8,6 +8,7 @@
 //! The mount therefore drops that page before the size grows.
 
 mod bounds;
+mod threads;
 
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
@@ -21,15 +22,22 @@ use tokio::time::{sleep, timeout};
 use super::Fs;
 use super::caller::Requester;
 use super::errno::Errno;
+use super::known::KnownInodes;
 use super::open_inodes::OpenInodes;
 use super::page_cache::{LOCKED_WAIT, REQUEST_WAIT};
 use super::recalled_pages::{page_bytes, pages_around};
 pub use bounds::Bounds;
 use bounds::KERNEL_DELAY;
+use threads::Progress;
 
 /// How long after a recall the mount first asks for the size. Each time costs the writer a commit, so the pause doubles.
 const FOLLOW_FIRST: Duration = Duration::from_millis(100);
 const FOLLOW_MAX: Duration = Duration::from_secs(1);
+
+/// How often the mount looks at a thread that may be clearing a page.
+const CLEARING_POLL: Duration = Duration::from_millis(50);
+/// How long it waits instead if `/proc` does not show the thread.
+const UNSEEN_CLEARING: Duration = Duration::from_secs(2);
 
 /// Raises the kernel's size of a file, and then waits for the lock of its last page.
 pub type RaiseSize = Arc<dyn Fn(InodeId, u64) + Send + Sync>;
@@ -68,8 +76,11 @@ impl Fs {
             {
                 let _ = Box::pin(timeout(wait, self.page_locks.await_write(attr.inode))).await;
             }
-            let is_writing = self.page_locks.is_writing(attr.inode);
-            self.known.bounds(attr.inode, |bounds| bounds.replying(size, who.thread, is_writing, Instant::now()));
+            let (is_writing, now) = (self.page_locks.is_writing(attr.inode), Instant::now());
+            if self.known.bounds(attr.inode, |bounds| bounds.replying(size, who.thread, is_writing, now)) == Some(true)
+            {
+                tokio::spawn(await_clearing(self.known.clone(), attr.inode, who.thread, Progress::of(who.thread), now));
+            }
         }
     }
 
@@ -155,8 +166,10 @@ impl Fs {
         offset: u64,
         bytes: &[u8],
     ) -> Result<(), Errno> {
-        let is_cleared =
-            |bounds: &mut Bounds| bounds.may_have_cleared(offset, bytes, who.thread, page_bytes(), Instant::now());
+        let delay = || Progress::of(who.thread).map_or(Duration::ZERO, |writer| writer.delay);
+        let is_cleared = |bounds: &mut Bounds| {
+            bounds.may_have_cleared((offset, bytes), who.thread, delay, page_bytes(), Instant::now())
+        };
         if self.known.bounds(inode, is_cleared) == Some(true) {
             tracing::warn!(%inode, offset, "refused a write that the kernel may have cleared for another mount's truncation");
             return Err(Errno::IO);
@@ -187,6 +200,24 @@ impl Fs {
 fn visible_size(dfs: &Dfs, open_inodes: &OpenInodes, inode: InodeId) -> Option<u64> {
     let size = tokens::known_size(dfs, inode)?;
     Some(open_inodes.fills(inode, |fills| fills.append_start()).flatten().map_or(size, |start| start.min(size)))
+}
+
+/// Waits until the thread has finished with a reply that changes the size. No timer can tell that, because the thread may be
+/// preempted. `before` is its progress before the reply.
+async fn await_clearing(
+    known: Arc<KnownInodes>,
+    inode: InodeId,
+    thread: u32,
+    before: Option<Progress>,
+    since: Instant,
+) {
+    sleep(if before.is_some() { CLEARING_POLL } else { UNSEEN_CLEARING }).await;
+    while known.contains(inode)
+        && Progress::of(thread).zip(before).is_some_and(|(now, before)| !now.is_past_reply(before))
+    {
+        sleep(CLEARING_POLL).await;
+    }
+    known.bounds(inode, |bounds| bounds.cleared(thread, since, Instant::now()));
 }
 
 async fn follow(fs: Weak<Fs>, inode: InodeId) {

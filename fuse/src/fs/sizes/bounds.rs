@@ -2,8 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-/// How long after a reply the calling thread may still be clearing the last page.
-const CLEARING: Duration = Duration::from_millis(500);
+/// The longest time that a write needs to reach the mount, apart from its thread's wait for a processor.
+const WRITE_TRANSIT: Duration = Duration::from_millis(500);
+const CLEARINGS_MAX: usize = 16;
 
 /// How long after such a reply the kernel has usually finished.
 const CLEARED: Duration = Duration::from_millis(10);
@@ -21,7 +22,7 @@ pub struct Bounds {
     most: u64,
     /// The lowest size since the last call that had the inode locked. The next write may have seen any size since.
     lowest: u64,
-    clearing: Option<Box<Clearing>>,
+    clearings: Vec<Clearing>,
     /// The thread and the time of the last write.
     last_write: Option<Box<(u32, Instant)>>,
 }
@@ -32,6 +33,15 @@ struct Clearing {
     size: u64,
     thread: u32,
     since: Instant,
+    /// When the mount saw that the thread had finished with the reply.
+    ended: Option<Instant>,
+}
+
+impl Clearing {
+    /// A thread cannot race with itself.
+    fn concerns(&self, thread: u32) -> bool {
+        self.thread != thread || thread == 0
+    }
 }
 
 impl Bounds {
@@ -74,7 +84,7 @@ impl Bounds {
     pub fn written(&mut self, end: u64, thread: u32, now: Instant) -> Option<Duration> {
         self.grown(end);
         **self.last_write.get_or_insert_with(|| Box::new((thread, now))) = (thread, now);
-        let clearing = self.clearing.as_ref().filter(|clearing| clearing.thread != thread || thread == 0)?;
+        let clearing = self.clearings.iter().rfind(|clearing| clearing.concerns(thread))?;
         (clearing.since + CLEARED).checked_duration_since(now)
     }
 
@@ -85,24 +95,49 @@ impl Bounds {
         ((self.least, self.most) != (size, size)).then_some(wait)
     }
 
-    /// `thread` gets the file's current size in a reply, which the kernel ignores if it `is_writing`.
-    pub fn replying(&mut self, size: u64, thread: u32, is_writing: bool, now: Instant) {
-        if (self.least, self.most) != (size, size) {
-            self.clearing = Some(Box::new(Clearing { size, thread, since: now }));
+    /// `thread` gets the file's current size in a reply, which the kernel ignores if it `is_writing`. Returns whether the thread
+    /// may clear the last page. The caller then reports the end of that with `cleared`.
+    pub fn replying(&mut self, size: u64, thread: u32, is_writing: bool, now: Instant) -> bool {
+        let may_clear = (self.least, self.most) != (size, size);
+        if may_clear {
+            if self.clearings.len() >= CLEARINGS_MAX {
+                self.clearings.remove(self.clearings.iter().position(|clearing| clearing.ended.is_some()).unwrap_or(0));
+            }
+            self.clearings.push(Clearing { size, thread, since: now, ended: None });
         }
         if !is_writing {
             (self.lowest, self.least, self.most) = (self.lowest.min(size), size, size);
         }
+        may_clear
     }
 
-    /// Whether the write looks as it would if the kernel had cleared it. A thread cannot race with itself.
-    pub fn may_have_cleared(&mut self, offset: u64, bytes: &[u8], thread: u32, page: u64, now: Instant) -> bool {
-        self.clearing.take_if(|clearing| now >= clearing.since + CLEARING);
-        self.clearing.as_ref().filter(|clearing| clearing.thread != thread || thread == 0).is_some_and(|clearing| {
+    /// The thread has finished with the reply that it got at `since`.
+    pub fn cleared(&mut self, thread: u32, since: Instant, now: Instant) {
+        let finished =
+            self.clearings.iter_mut().filter(|clearing| (clearing.thread, clearing.since) == (thread, since));
+        finished.for_each(|clearing| clearing.ended = Some(now));
+    }
+
+    /// Whether the write looks as it would if the kernel had cleared it, and may have begun before the clearing ended. `delay`
+    /// returns how long its thread can have waited for a processor.
+    pub fn may_have_cleared(
+        &mut self,
+        (offset, bytes): (u64, &[u8]),
+        thread: u32,
+        delay: impl Fn() -> Duration,
+        page: u64,
+        now: Instant,
+    ) -> bool {
+        let is_suspect = self.clearings.iter().filter(|clearing| clearing.concerns(thread)).any(|clearing| {
             let index = |at: u64| at.saturating_sub(offset).min(bytes.len() as u64) as usize;
             let cleared = &bytes[index(clearing.size)..index(clearing.size.next_multiple_of(page))];
-            !cleared.is_empty() && cleared.iter().all(|byte| *byte == 0)
-        })
+            !cleared.is_empty()
+                && cleared.iter().all(|byte| *byte == 0)
+                && clearing.ended.is_none_or(|ended| now < ended + WRITE_TRANSIT + delay())
+        });
+        // The kernel begins the next write only after the reply to this one.
+        self.clearings.retain(|clearing| clearing.ended.is_none());
+        is_suspect
     }
 }
 
@@ -115,12 +150,26 @@ mod tests {
         let (mut bounds, now) = (Bounds::default(), Instant::now());
         bounds.set(100);
         bounds.replying(10, 1, false, now);
-        let mut is_refused =
-            |offset, bytes: &[u8], thread, now| bounds.may_have_cleared(offset, bytes, thread, 16, now);
+        let mut is_refused = |offset, bytes: &[u8], thread, now| {
+            bounds.may_have_cleared((offset, bytes), thread, Duration::default, 16, now)
+        };
         assert!(is_refused(8, b"ab\0\0", 2, now) && is_refused(14, b"\0\0cd", 2, now));
         assert!(!is_refused(8, b"ab\0d", 2, now) && !is_refused(8, b"ab\0\0", 1, now));
         assert!(!is_refused(8, b"\0\0", 2, now) && !is_refused(16, b"\0\0", 2, now));
-        assert!(!is_refused(8, b"ab\0\0", 2, now + CLEARING));
+        assert!(is_refused(8, b"ab\0\0", 2, now + 100 * WRITE_TRANSIT), "the other thread is still preempted");
+    }
+
+    #[test]
+    fn after_a_clearing_only_a_write_that_may_have_been_waiting_since_is_refused() {
+        let (mut bounds, now) = (Bounds::default(), Instant::now());
+        bounds.set(100);
+        assert!(bounds.replying(10, 1, false, now));
+        bounds.cleared(1, now, now);
+        let is_refused = |bounds: &mut Bounds, delay, now| bounds.may_have_cleared((10, b"\0"), 2, || delay, 16, now);
+        let later = now + 10 * WRITE_TRANSIT;
+        assert!(!is_refused(&mut bounds.clone(), Duration::ZERO, later));
+        assert!(is_refused(&mut bounds, 10 * WRITE_TRANSIT, later));
+        assert!(!is_refused(&mut bounds, 10 * WRITE_TRANSIT, later), "this write began after the last one");
     }
 
     #[test]
@@ -141,7 +190,7 @@ mod tests {
         bounds.raised(10);
         bounds.replying(10, 1, false, now);
         assert_eq!(bounds.lowest(), 4);
-        assert!(bounds.least() == 10 && !bounds.may_have_cleared(10, b"\0", 2, 16, now));
+        assert!(bounds.least() == 10 && !bounds.may_have_cleared((10, b"\0"), 2, Duration::default, 16, now));
     }
 
     #[test]

@@ -1,0 +1,60 @@
+//! What `/proc` shows of the progress of a calling thread.
+
+use std::fs;
+use std::time::Duration;
+
+/// A thread that has run for this long since a reply has finished with it.
+const REPLY_WORK: Duration = Duration::from_millis(20);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Progress {
+    /// It has a processor, waits for one, or waits for a lock in the kernel.
+    is_active: bool,
+    run_time: Duration,
+    /// How long it has waited for a processor since it started.
+    pub delay: Duration,
+}
+
+impl Progress {
+    /// `None` if the thread has exited, or `/proc` does not show it.
+    pub fn of(thread: u32) -> Option<Progress> {
+        let read = |name: &str| fs::read(format!("/proc/{thread}/task/{thread}/{name}")).ok();
+        Progress::parse(&String::from_utf8_lossy(&read("stat")?), &String::from_utf8_lossy(&read("schedstat")?))
+    }
+
+    fn parse(stat: &str, schedstat: &str) -> Option<Progress> {
+        // The thread's name is in parentheses, and can contain any character.
+        let state = stat.rsplit_once(')')?.1.trim_start().chars().next()?;
+        let mut times = schedstat.split_ascii_whitespace().map(|time| time.parse().map(Duration::from_nanos));
+        Some(Progress {
+            is_active: matches!(state, 'R' | 'D'),
+            run_time: times.next()?.ok()?,
+            delay: times.next()?.ok()?,
+        })
+    }
+
+    /// Whether the thread has processed a reply that was sent after `before`.
+    pub fn is_past_reply(self, before: Progress) -> bool {
+        let worked = self.run_time.saturating_sub(before.run_time);
+        worked >= REPLY_WORK || !self.is_active && (!worked.is_zero() || self.run_time.is_zero())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_thread_is_past_a_reply_when_it_has_run_and_then_sleeps_or_keeps_running() {
+        let at = |state: char, ms: u64| Progress::parse(&format!("7 (a) S (b) {state} 1"), &format!("{ms}000000 5 9"));
+        let samples = [('R', 10), ('D', 11), ('S', 10), ('S', 11), ('R', 30)];
+        let past = samples.map(|(state, ms)| at(state, ms).unwrap().is_past_reply(at('S', 10).unwrap()));
+        assert_eq!(past, [false, false, false, true, true]);
+    }
+
+    #[test]
+    fn a_running_thread_is_shown_and_a_missing_one_is_not() {
+        assert!(Progress::of(std::process::id()).is_some());
+        assert_eq!([0, u32::MAX].map(Progress::of), [None, None]);
+    }
+}
