@@ -4,6 +4,7 @@
 
 mod applications;
 mod copy;
+mod crowd;
 mod erasure;
 mod everyday;
 mod files;

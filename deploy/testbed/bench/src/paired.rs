@@ -11,7 +11,7 @@ use super::rows::{Part, Rows, Sizes};
 use super::table::{Results, line};
 
 /// The parts that cannot be repeated in a subdirectory, or are too long for a turn.
-pub const EXCLUDED: [Part; 2] = [Part::Teams, Part::Flat];
+pub const EXCLUDED: [Part; 3] = [Part::Teams, Part::Flat, Part::Crowd];
 
 /// Measures one round in a new directory of each cluster. The clusters swap places from round to round.
 pub fn round(number: u64, clusters: &[Mounts; 2], parts: &[Part], sizes: &Sizes) -> Result<[Rows; 2]> {

@@ -10,6 +10,7 @@ use dfs_cluster::{Cluster, DIRSYNC, Layout, fault};
 use serde_json::json;
 
 use super::applications::Database;
+use super::crowd::{self, Crowd, Work};
 use super::everyday::Mounts;
 use super::moosefs::{MooseFs, Setup};
 use super::rows::{Part, Rows, Sizes, SourceTree, Storing, drop_caches};
@@ -43,6 +44,12 @@ pub struct Options {
     /// Run only these groups of workloads
     #[arg(long, value_name = "PARTS", value_delimiter = ',')]
     only: Vec<Part>,
+    /// Numbers of mounts in the part `crowd`
+    #[arg(long, value_name = "COUNTS", value_delimiter = ',', default_value = "2,8,32", value_parser = value_parser!(u8).range(2..=64))]
+    crowds: Vec<u8>,
+    /// Run only these workloads of the part `crowd`
+    #[arg(long, value_name = "WORKLOADS", value_delimiter = ',')]
+    crowd_work: Vec<Work>,
     /// Size of the sequential file, in MiB; the image has a quarter of it
     #[arg(long, default_value_t = 1024, value_parser = value_parser!(u64).range(4..=1 << 20))]
     large_mib: u64,
@@ -55,7 +62,7 @@ pub struct Options {
     /// Number of files in the flat directory
     #[arg(long, default_value_t = 300_000, value_parser = value_parser!(u64).range(10..))]
     flat_files: u64,
-    /// Duration of the synced writes, the appends and the applications
+    /// Duration of the synced writes, the appends and the applications; the part `crowd` takes twice as long
     #[arg(long, default_value_t = 2, value_parser = value_parser!(u64).range(1..))]
     seconds: u64,
     /// Run all processes in one network namespace, instead of each in its own on a bridge
@@ -117,7 +124,7 @@ struct Comparison<'a> {
 pub fn run(options: &Options) -> Result<()> {
     ensure!(rustix::process::geteuid().is_root(), "the comparison needs root: for network namespaces and cold caches");
     let is_excluded = |part| options.paired && paired::EXCLUDED.contains(part);
-    ensure!(!options.only.iter().any(is_excluded), "--paired cannot measure the parts `teams` and `flat`");
+    ensure!(!options.only.iter().any(is_excluded), "--paired cannot measure the parts `teams`, `flat` and `crowd`");
     prerequisites::install()?;
     prerequisites::install_peers()?;
     let resolve = |path: &Option<PathBuf>| path.as_deref().map(|path| crate::run::program(Some(path))).transpose();
@@ -127,11 +134,25 @@ pub fn run(options: &Options) -> Result<()> {
     }
     let (program, dir) = options.place.take()?;
     let comparison = Comparison { options, sizes: sizes(options, &dir)?, dir };
-    let results = match before {
-        Some(before) if options.paired => comparison.paired(&program, &before)?,
-        _ => comparison.one_at_a_time(program, before, weed)?,
-    };
-    print(options, &results);
+    let mut results = Results::new();
+    if options.only != [Part::Crowd] {
+        results = match &before {
+            Some(before) if options.paired => comparison.paired(&program, before)?,
+            _ => comparison.one_at_a_time(program.clone(), before.clone(), weed)?,
+        };
+        print(options, &results);
+    }
+    if options.wants(Part::Crowd) && !options.paired {
+        let crowds = comparison.crowds(&program, before.as_deref())?;
+        println!(
+            "\none program on each mount, on one machine of {} cores; median of {} rounds",
+            cores(),
+            options.rounds
+        );
+        println!("rate: operations a second; requests: to the leader of dfs, per operation");
+        print!("{}", crowd::table::render(&crowds));
+        options.save.iter().try_for_each(|file| save(file, options, &results, &crowds))?;
+    }
     Ok(fs::remove_dir_all(&comparison.dir)?)
 }
 
@@ -180,7 +201,7 @@ impl Comparison<'_> {
             sides.swap(0, 1);
             // Now, and not at the end: a comparison takes long, and may be broken off.
             if let Some(file) = &options.save {
-                save(file, options, &results)?;
+                save(file, options, &results, &Default::default())?;
             }
         }
         Ok(results)
@@ -201,11 +222,45 @@ impl Comparison<'_> {
                 results.entry(side).or_default().push(rows);
             }
             if let Some(file) = &options.save {
-                save(file, options, &results)?;
+                save(file, options, &results, &Default::default())?;
             }
         }
         for cluster in clusters {
             cluster.down()?;
+        }
+        Ok(results)
+    }
+
+    /// Each number of mounts gets a new cluster, and the sides follow each other directly.
+    fn crowds(&self, program: &Path, before: Option<&Path>) -> Result<crowd::table::Results> {
+        let (options, mut results) = (self.options, crowd::table::Results::new());
+        let mut sides = vec![(Side::Dfs, Some(program))];
+        sides.extend(before.map(|before| (Side::Before, Some(before))));
+        sides.extend((!options.skip.contains(&Side::Moosefs)).then_some((Side::Moosefs, None)));
+        let works = if options.crowd_work.is_empty() { Work::value_variants() } else { &options.crowd_work };
+        for (round, count) in
+            (1..=options.rounds).flat_map(|round| options.crowds.iter().map(move |count| (round, *count)))
+        {
+            for (side, program) in &sides {
+                eprintln!("round {round} of {}: {}", options.rounds, side.name());
+                let home = self.dir.join(format!("{}-crowd", side.name()));
+                let mounts: Vec<_> =
+                    (1..=count).map(|mount| self.dir.join(format!("{}-m{mount}", side.name()))).collect();
+                let setup =
+                    Setup { chunk_servers: 3, apart: (!options.local).then_some(options.mtu), synced: options.synced };
+                let cluster = program.map(|program| self.start_dfs(program, &home, &mounts, false)).transpose()?;
+                let moosefs = cluster.is_none().then(|| MooseFs::start(&home, &mounts, setup)).transpose()?;
+                let crowd = Crowd { mounts: &mounts, duration: 2 * self.sizes.duration, cluster: cluster.as_ref() };
+                for work in works {
+                    match crowd.measure(*work) {
+                        Err(error) if *side != Side::Dfs => eprintln!("  failed: {error:#}"),
+                        row => results.entry(*side).or_default().push(row?),
+                    }
+                }
+                drop(moosefs);
+                cluster.map(|cluster| cluster.down()).transpose()?;
+                fs::remove_dir_all(&home)?;
+            }
         }
         Ok(results)
     }
@@ -254,6 +309,7 @@ impl Comparison<'_> {
         let applies = |part: Part| match part {
             // The flat directory is compared with itself.
             Part::Flat => (side, round) == (Side::Dfs, 1),
+            Part::Crowd => false,
             // SeaweedFS 4.18 loses concurrent appends, or hangs.
             Part::Shared => side != Side::Seaweedfs,
             _ => true,
@@ -303,7 +359,7 @@ fn print(options: &Options, results: &Results) {
     print!("{}", table::render_usage(results));
 }
 
-fn save(file: &Path, options: &Options, results: &Results) -> Result<()> {
+fn save(file: &Path, options: &Options, results: &Results, crowds: &crowd::table::Results) -> Result<()> {
     let rounds: serde_json::Map<_, _> = results
         .iter()
         .map(|(side, rounds)| (side.name().to_owned(), rounds.iter().map(Rows::json).collect()))
@@ -311,6 +367,7 @@ fn save(file: &Path, options: &Options, results: &Results) -> Result<()> {
     let report = json!({
         "schema": 4, "machine": { "cores": cores() }, "remote": !options.local, "mtu": options.mtu,
         "bulk_tcp": false, "moosefs_synced": options.synced, "paired": options.paired, "rounds": rounds,
+        "crowd": crowd::table::json(crowds),
     });
     Ok(fs::write(file, serde_json::to_string_pretty(&report)? + "\n")?)
 }

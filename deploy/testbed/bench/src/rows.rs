@@ -61,6 +61,8 @@ pub enum Part {
     Applications,
     /// Many files in one directory; dfs only, in the first round
     Flat,
+    /// Ten kinds of work on 2, 8 and 32 mounts, with the slowest operation and the requests per operation
+    Crowd,
 }
 
 /// What to measure, and with how much.
@@ -197,6 +199,7 @@ impl Rows {
                     .map_or(Ok(()), |database| as_root(|| self.pgbench(&dir, database, sizes.duration)))
             }
             Part::Flat => self.flat(mounts, sizes.flat_files),
+            Part::Crowd => unreachable!("this part starts its own mounts"),
         }
     }
 

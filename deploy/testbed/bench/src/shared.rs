@@ -140,7 +140,7 @@ impl Rows {
     }
 }
 
-fn increment(file: &File) -> Result<()> {
+pub fn increment(file: &File) -> Result<()> {
     let mut counter = [0; 8];
     flock(file, FlockOperation::LockExclusive)?;
     file.read_exact_at(&mut counter, 0)?;

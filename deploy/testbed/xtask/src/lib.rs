@@ -20,7 +20,7 @@ mod package;
 pub mod programs;
 mod release;
 mod released;
-mod server;
+pub mod server;
 mod soak;
 mod systemd;
 mod tables;

@@ -79,6 +79,13 @@ pub fn metrics(addr: SocketAddr) -> Result<String> {
     output(&mut curl(&format!("http://{addr}/metrics")))
 }
 
+/// The metrics of a namenode or datanode, also if it has its own network namespace.
+pub fn metrics_inside(cluster: &Cluster, node: &str) -> Result<String> {
+    let request = curl(&format!("http://{}/metrics", http_addr(cluster, node)?));
+    let namespace = format!("--net=/proc/{}/ns/net", cluster.pid(node)?.as_raw_nonzero());
+    output(Command::new("nsenter").arg(namespace).arg(request.get_program()).args(request.get_args()))
+}
+
 /// The HTTP address of a namenode or datanode.
 pub fn http_addr(cluster: &Cluster, node: &str) -> Result<SocketAddr> {
     let file = if node.starts_with("nn") { "namenode.toml" } else { "datanode.toml" };
