@@ -18,7 +18,7 @@ pub mod groups;
 pub(crate) mod hadoop;
 pub(crate) mod history;
 pub mod junctions;
-mod kernel_cache;
+pub(crate) mod kernel_cache;
 pub(crate) mod keys;
 pub(crate) mod leases;
 pub(crate) mod listing;

@@ -9,6 +9,8 @@ use tokio::time::Instant;
 pub(crate) const TURN: Duration = Duration::from_millis(25);
 /// However long its calls take, a turn delays a recall by at most this.
 pub(crate) const DELAY_MAX: Duration = Duration::from_millis(150);
+/// The turns of all mounts that wait for a lock take at most this together, apart from the hand-overs.
+pub(crate) const ROUND: Duration = Duration::from_millis(600);
 /// The longest turn with a directory, whose hand-over costs more.
 pub(crate) const DIRECTORY_TURN_MAX: Duration = Duration::from_millis(300);
 

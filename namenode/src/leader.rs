@@ -4,7 +4,6 @@
 mod board;
 mod check_ins;
 mod compaction_hints;
-mod directory_queues;
 mod encodings;
 mod exports;
 mod gatherings;
@@ -33,7 +32,6 @@ use std::time::Duration;
 pub use board::{Board, CopyInFlight};
 pub use check_ins::CheckIns;
 pub use compaction_hints::{CompactionHints, Hinted};
-pub use directory_queues::DirectoryQueues;
 pub use encodings::{Encodings, Progress, Task};
 pub use exports::{Exports, page as export_page};
 pub use gatherings::{Gatherings, Next};
@@ -53,7 +51,7 @@ pub use snapshots::{Snapshots, Taking};
 pub use space::{Allocating, Capacity, Space, writable_bytes};
 pub use term::TermState;
 pub use tokens::{Access, Purpose, Tokens};
-pub use watches::{Changed, Watches};
+pub use watches::{Changed, Lease, Shown, Watches};
 
 /// How long the leader may take to answer a request; longer than a proposal's own deadline.
 pub const ANSWER_DEADLINE: Duration = Duration::from_secs(60);

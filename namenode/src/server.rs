@@ -7,6 +7,7 @@ pub mod admin;
 mod adoption;
 mod audit;
 mod backups;
+mod caching;
 mod check;
 mod client;
 mod compression;
@@ -46,6 +47,7 @@ use std::time::Duration;
 
 use dfs_meta::internal::Effects;
 use dfs_meta::rows;
+use dfs_proto::internal::watches::PartialReply;
 use dfs_proto::internal::{Added, AddedRequest, AnyRequest, Extended, Qualified, Qualifier};
 use dfs_proto::msg::admin::AdminRequest;
 use dfs_proto::msg::backup::BackupRequest;
@@ -56,7 +58,7 @@ use dfs_proto::msg::keys::is_restricted;
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
 use dfs_proto::msg::stripes::StripeRequest;
 use dfs_proto::msg::upgrade::UpgradeRequest;
-use dfs_proto::{ErrorKind, PeerIdentity, Role, WireError};
+use dfs_proto::{ErrorKind, InodeId, PeerIdentity, Role, WireError};
 use dfs_rpc::trace::{self, TraceId};
 use dfs_rpc::{Connection, Handler, RecvStream, SendStream};
 use serde::Serialize;
@@ -75,6 +77,14 @@ const REQUEST_DEADLINE: Duration = Duration::from_secs(10);
 const DIAGNOSE_DEADLINE: Duration = Duration::from_secs(600);
 /// How long a peer may take to take its answer.
 const SEND_DEADLINE: Duration = Duration::from_secs(30);
+
+/// What the envelope of an added request says about the released request in it.
+#[derive(Default)]
+struct Envelope<'a> {
+    qualifier: Option<Qualifier>,
+    /// For a `PartialQuery`: receives the directories that the lease leaves out.
+    crowded: Option<&'a mut Vec<InodeId>>,
+}
 
 pub struct Server {
     namenode: Arc<Namenode>,
@@ -98,7 +108,7 @@ impl Server {
         connection: &Connection,
         send: &mut SendStream,
         request: MetaRequest,
-        qualifier: Option<Qualifier>,
+        envelope: Envelope<'_>,
         id: Option<TraceId>,
     ) -> Result<MetaReply, WireError> {
         let span = span_of(&request, id);
@@ -107,7 +117,10 @@ impl Server {
         let mut audited = audit::Pending::of(&self.namenode, &request);
         let reply = async {
             self.admit(connection, &request)?;
-            if let Some(qualifier) = &qualifier {
+            if envelope.crowded.is_some() && !matches!(request, MetaRequest::WatchedQuery { .. }) {
+                return Err(WireError::new(ErrorKind::Malformed, "only a watched query can accept a partial lease"));
+            }
+            if let Some(qualifier) = &envelope.qualifier {
                 if !matches!(request, MetaRequest::Mutate { .. } | MetaRequest::WatchedMutate { .. }) {
                     return Err(WireError::new(ErrorKind::Malformed, "only a mutation can have a qualifier"));
                 }
@@ -125,7 +138,7 @@ impl Server {
                 MetaRequest::Admin(AdminRequest::Diagnose(_)) => DIAGNOSE_DEADLINE,
                 _ => ANSWER_DEADLINE,
             };
-            tokio::time::timeout(deadline, self.dispatch(connection, send, request, qualifier))
+            tokio::time::timeout(deadline, self.dispatch(connection, send, request, envelope))
                 .await
                 .unwrap_or_else(|_| Err(WireError::new(ErrorKind::Timeout, "the request timed out")))
         }
@@ -171,7 +184,7 @@ impl Server {
         connection: &Connection,
         send: &mut SendStream,
         request: MetaRequest,
-        qualifier: Option<Qualifier>,
+        Envelope { qualifier, crowded }: Envelope<'_>,
     ) -> Result<MetaReply, WireError> {
         let (namenode, peer) = (&self.namenode, connection.peer());
         match request {
@@ -179,7 +192,13 @@ impl Server {
                 client::query(namenode, peer.id, session, caller, query).await
             }
             MetaRequest::WatchedQuery { session, caller, query, life } => {
-                client::watched_query(namenode, peer.id, session, caller, query, life).await
+                let partial =
+                    caching::watched_query(namenode, peer.id, (session, life), caller, query, crowded.is_some())
+                        .await?;
+                if let Some(crowded) = crowded {
+                    *crowded = partial.crowded;
+                }
+                Ok(partial.reply)
             }
             other => Box::pin(self.carry_out(connection, send, other, qualifier)).await,
         }
@@ -274,27 +293,45 @@ impl Handler for Server {
         let peer = connection.peer();
         let reply = match self.receive(&mut recv).await {
             Ok((Extended::Released(request @ MetaRequest::Watch { session }), id)) => {
-                match self.admit(connection, &request) {
+                let admitted = async {
+                    self.admit(connection, &request)?;
+                    client::heard(&self.namenode, peer.id, session).await
+                };
+                match admitted.await {
                     Ok(()) => {
-                        let span = span_of(&request, id);
-                        let watch = client::watch(&self.namenode, peer.id, session, send, recv);
-                        return Box::pin(watch.instrument(span)).await;
+                        let stream = caching::stream(&self.namenode, session, false, send, recv);
+                        return Box::pin(stream.instrument(span_of(&request, id))).await;
                     }
                     Err(error) => Err(error),
                 }
             }
-            Ok((Extended::Released(request), id)) => self.answer(connection, &mut send, request, None, id).await,
+            Ok((Extended::Released(request), id)) => {
+                self.answer(connection, &mut send, request, Envelope::default(), id).await
+            }
             Ok((Extended::Added(Added::Qualified(qualified)), id)) => {
                 let Qualified { qualifier, request } = *qualified;
-                Box::pin(self.answer(connection, &mut send, request, Some(qualifier), id)).await
+                let envelope = Envelope { qualifier: Some(qualifier), crowded: None };
+                Box::pin(self.answer(connection, &mut send, request, envelope, id)).await
+            }
+            Ok((Extended::Added(Added::PartialQuery(query)), id)) => {
+                let mut crowded = Vec::new();
+                let envelope = Envelope { qualifier: None, crowded: Some(&mut crowded) };
+                let reply = self.answer(connection, &mut send, query.0, envelope, id).await;
+                return send_reply(peer, send, reply.map(|reply| PartialReply { reply, crowded })).await;
             }
             Ok((Extended::Added(Added::Request(request)), id)) => {
-                let streaming = if let AddedRequest::TokenStream { session } = request { Some(session) } else { None };
+                let is_stream = matches!(request, AddedRequest::TokenStream { .. } | AddedRequest::WatchStream { .. });
+                let stream = is_stream.then(|| request.clone());
                 let reply = Box::pin(added::serve(&self.namenode, connection, &mut send, request, id)).await;
-                if let Some(session) = streaming.filter(|_| reply.is_ok()) {
-                    return Box::pin(tokens::stream(&self.namenode, peer.id, session, send, recv)).await;
-                }
-                return Box::pin(send_reply(peer, send, reply)).await;
+                return match stream.filter(|_| reply.is_ok()) {
+                    Some(AddedRequest::TokenStream { session }) => {
+                        Box::pin(tokens::stream(&self.namenode, peer.id, session, send, recv)).await
+                    }
+                    Some(AddedRequest::WatchStream { session }) => {
+                        Box::pin(caching::stream(&self.namenode, session, true, send, recv)).await
+                    }
+                    _ => Box::pin(send_reply(peer, send, reply)).await,
+                };
             }
             Err(error) => Err(error),
         };

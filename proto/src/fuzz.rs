@@ -16,6 +16,7 @@ pub fn wire(input: &[u8]) {
     }
     check!(meta::MetaRequest, meta::MetaReply, Result<meta::MetaReply, WireError>, meta::Op, meta::Query);
     check!(added::AnyRequest, added::AddedReply, tokens::FromMount, tokens::ToMount);
+    check!(crate::msg::watches::Invalidation, crate::msg::watches::PartialReply);
     check!(meta::OpReply, meta::Answer, meta::Revocation, node::NodeRequest, node::NodeReply);
     check!(admin::AdminRequest, admin::AdminReply, group::GroupRequest, group::GroupReply);
     check!(data::DataRequest, data::AppendEvent, data::ReadReply, data::ManageReply, data::LocalOpen);

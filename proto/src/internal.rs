@@ -37,3 +37,7 @@ pub mod session_journal {
 pub mod tokens {
     pub use crate::msg::tokens::*;
 }
+
+pub mod watches {
+    pub use crate::msg::watches::*;
+}

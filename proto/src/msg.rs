@@ -39,4 +39,5 @@ pub(crate) mod session_journal;
 pub mod stripes;
 pub(crate) mod tokens;
 pub mod upgrade;
+pub(crate) mod watches;
 pub mod write_behind;

@@ -104,6 +104,7 @@ fn samples() -> Samples {
     add!(add_enum: internal::Added, internal::AddedRequest, internal::AddedReply, internal::Qualifier);
     add!(add_enum: internal::tokens::FromMount, internal::tokens::ToMount, internal::tokens::TokenMode);
     add!(add_struct: meta::Revocation, meta::RevocationDone);
+    add!(add_struct: internal::watches::Invalidation, internal::watches::PartialReply);
     add!(add_enum: node::NodeRequest, node::NodeReply, node::Order, node::Outcome);
     add!(add_enum: admin::AdminRequest, admin::AdminReply, admin::Duty, admin::DutyChange);
     add!(add_enum: admin::Liveness, admin::ProblemKind);

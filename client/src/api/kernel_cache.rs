@@ -3,11 +3,34 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dfs_proto::msg::meta::Query;
 use dfs_proto::{Attr, InodeId, Name};
 
 use crate::api::dfs::Dfs;
 use crate::config::group_of;
 use crate::engine::kernel_cache::{Mark, TakeBack};
+
+/// The owner, the mode and the kinds of extended attributes of a busy directory, if the cache has these but [`Dfs::getattr`]
+/// would need a request. The other fields may be outdated, so the result is only good for a permission check.
+pub fn only_permissions(dfs: &Dfs, directory: InodeId) -> Option<Attr> {
+    let client = &dfs.local(directory).client;
+    client
+        .watch
+        .only_permissions(directory)
+        .filter(|_| client.private.leaves_to_leader(&Query::GetAttr { inode: directory }))
+}
+
+/// As [`only_permissions`], instead of [`Dfs::lookup`].
+pub fn only_subdirectory(dfs: &Dfs, parent: InodeId, name: &Name) -> Option<Attr> {
+    let client = &dfs.local(parent).client;
+    let attr = client.watch.only_subdirectory(parent, name).filter(|attr| !dfs.may_be_stub(attr.inode))?;
+    let queries = [Query::Lookup { parent, name: name.clone() }, Query::GetAttr { inode: attr.inode }];
+    if !queries.iter().all(|query| client.private.leaves_to_leader(query)) {
+        return None;
+    }
+    client.note_name(parent, name, &attr);
+    Some(attr)
+}
 
 impl Dfs {
     /// Registers the callback that invalidates the kernel's cached attributes. Until then every TTL is zero. Only the

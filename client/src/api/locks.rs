@@ -32,6 +32,18 @@ pub enum Chance {
     NotYet,
 }
 
+/// As [`Dfs::lock`], after [`Dfs::await_lock`] has returned `chance`. After `Chance::Here` it fails with `WouldBlock` if the
+/// delegation has ended since, because the caller would overtake the leader's queue.
+pub async fn lock_in_turn(
+    dfs: &Dfs,
+    session: SessionId,
+    inode: InodeId,
+    claim: LockClaim,
+    chance: Chance,
+) -> Result<bool> {
+    dfs.take_lock(session, inode, claim, chance != Chance::Here).await
+}
+
 impl Dfs {
     /// Returns the session in which to take locks, and opens one if necessary. Locks end with their session, so check
     /// [`Dfs::holds_session`] before relying on one.
@@ -58,12 +70,19 @@ impl Dfs {
     /// # Errors
     /// `WouldBlock` if a conflicting lock is held, and `NoLocks` if `session` has ended or holds too many locks.
     pub async fn lock(&self, session: SessionId, inode: InodeId, claim: LockClaim) -> Result<bool> {
+        self.take_lock(session, inode, claim, true).await
+    }
+
+    async fn take_lock(&self, session: SessionId, inode: InodeId, claim: LockClaim, may_ask: bool) -> Result<bool> {
         let dfs = self.for_lock(session, inode).await?;
         let current = dfs.current(session)?;
         let is_due = |book: &Book| delegation::is_due(&dfs.client, inode, book);
         let Some(mut book) = dfs.book_after_return(session, inode, is_due).await? else {
             return dfs.change_locks(&current, inode, Op::Lock { inode, claim }).await.map(|_| false);
         };
+        if !may_ask && !decides(&dfs.client, inode, &book) {
+            return Err(Error::new(ErrorKind::WouldBlock, format!("other clients wait for a lock on inode {inode}")));
+        }
         if !decides(&dfs.client, inode, &book) && book.wants_delegation() {
             dfs.client.told_of(inode).await?;
             book = delegation::ask(&dfs.client, current.clone(), inode, book).await?;
@@ -151,8 +170,7 @@ impl Dfs {
         if dfs.client.locks.has(inode)
             && let Some(book) = dfs.book(session, inode).await?
         {
-            // A place in the queue would be left behind by who gets the delegation.
-            if book.wants_delegation() || decides(&dfs.client, inode, &book) && book.in_the_way(&claim).is_none() {
+            if decides(&dfs.client, inode, &book) && book.in_the_way(&claim).is_none() {
                 return Ok(Chance::Here);
             }
             // Whoever waits does so in the cluster's queue, where circles are noticed.

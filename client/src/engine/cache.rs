@@ -2,34 +2,31 @@
 //! leader becomes unreachable, the cache's lease expires a fraction of a second after its last reply.
 
 mod ahead;
+mod directories;
 mod doubt;
 mod memory;
 mod paths;
+mod stream;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use dfs_meta::internal::Effects;
+use dfs_proto::internal::watches::PartialQuery;
 use dfs_proto::limits::READDIR_PAGE_MAX;
-use dfs_proto::msg::meta::{
-    Answer, FileRead, MetaReply, MetaRequest, Op, Query, RenameMode, Revocation, RevocationDone, Told,
-};
+use dfs_proto::msg::meta::{Answer, FileRead, MetaReply, MetaRequest, Op, Query, RenameMode, Told};
 use dfs_proto::{
-    Attr, Caller, ErrorKind, FileKind, InodeId, Name, RequestId, SessionId, WireError, XattrKinds, XattrName,
-    XattrValue,
+    Attr, Caller, ErrorKind, FileKind, InodeId, Name, RequestId, SessionId, XattrKinds, XattrName, XattrValue,
 };
-use dfs_rpc::{Moment, RecvStream, RpcError, SendStream};
+use dfs_rpc::Moment;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio_util::sync::CancellationToken;
-use tracing::debug;
 
 use crate::boxed::Boxed;
-use crate::cluster::leader::{ATTEMPT, Group};
+use crate::cluster::leader::ATTEMPT;
 use crate::engine::client::Client;
 use crate::engine::kernel_cache::Lent;
-use crate::engine::rights::{self, Recall};
 use crate::error::{Error, Result, unexpected_answer};
 use crate::metrics;
 pub(crate) use memory::Asked;
@@ -59,6 +56,8 @@ pub(crate) struct Watch {
 struct Life {
     session: SessionId,
     number: u64,
+    /// The stream carries `Invalidation`s. A leader of version 0.4.0 sends only `Revocation`s.
+    knows_aspects: bool,
 }
 
 impl Watch {
@@ -137,7 +136,8 @@ impl Watch {
         work: impl FnOnce(Moment) -> T,
     ) -> Option<T> {
         let memory = self.memory.lock();
-        let leads_there = memory.target(parent, name, now) == Some(Some(inode));
+        let leads_there = memory.subdirectory(parent, name, now) == Some(inode)
+            || memory.target(parent, name, now) == Some(Some(inode));
         leads_there.then(|| work(memory.valid_until()))
     }
 
@@ -202,11 +202,28 @@ impl Watch {
 
     /// The number under which the namenode knows the session's stream.
     pub fn life(&self, session: SessionId) -> Option<u64> {
-        let number = self.life.lock().filter(|life| life.session == session).map(|life| life.number);
-        if number.is_none() {
+        self.stream(session).map(|life| life.number)
+    }
+
+    fn stream(&self, session: SessionId) -> Option<Life> {
+        let life = self.life.lock().filter(|life| life.session == session);
+        if life.is_none() {
             self.wanted.notify_one();
         }
-        number
+        life
+    }
+
+    /// The cached permissions of a directory whose other attributes are not cached. Its times may be outdated.
+    pub fn only_permissions(&self, directory: InodeId) -> Option<Attr> {
+        let (memory, now) = (self.memory.lock(), Moment::now());
+        memory.permissions(directory, now).filter(|_| memory.attr(directory, now).is_none()).cloned()
+    }
+
+    /// As `only_permissions`, of the directory with this name. Only the name has to be missing from the full cache.
+    pub fn only_subdirectory(&self, parent: InodeId, name: &Name) -> Option<Attr> {
+        let (memory, now) = (self.memory.lock(), Moment::now());
+        let directory = memory.subdirectory(parent, name, now).filter(|_| memory.name(parent, name, now).is_none())?;
+        memory.permissions(directory, now).cloned()
     }
 }
 
@@ -362,7 +379,7 @@ impl Client {
             if let Some(acl) = memory.acl(inode, Moment::now()).filter(|_| is_acl) {
                 return Ok(acl.clone());
             }
-            (is_acl && self.options.remember && memory.has_attr(inode)).then(|| memory.ask(Moment::now()))
+            (is_acl && self.options.remember && memory.has_permissions(inode)).then(|| memory.ask(Moment::now()))
         };
         let Answer::Xattr(value) = self.query(caller, query).await? else { return Err(unexpected_answer("GetXattr")) };
         if let Some(asked) = asked {
@@ -385,7 +402,7 @@ impl Client {
                 let session = self.session(deadline).await?;
                 // Before the life is looked at: see `Watch::over`.
                 let asked = self.watch.memory.lock().ask(Moment::now());
-                let Some(life) = self.watch.life(session.id()) else {
+                let Some(life) = self.watch.stream(session.id()) else {
                     return self.query(caller, query).await;
                 };
                 self.settle_doubt_soon(&session);
@@ -393,9 +410,21 @@ impl Client {
                     session: session.id(),
                     caller: caller.clone(),
                     query: query.clone(),
-                    life,
+                    life: life.number,
                 };
-                let (answer, valid_ms) = match self.group.call(&request, ATTEMPT, deadline).await {
+                let mut crowded = Vec::new();
+                let reply = match life.knows_aspects {
+                    true => self.group.call(&PartialQuery(request), ATTEMPT, deadline).await.map(|partial| {
+                        crowded = partial.crowded;
+                        partial.reply
+                    }),
+                    false => self.group.call(&request, ATTEMPT, deadline).await,
+                };
+                let (answer, valid_ms) = match reply {
+                    // The stream is that of an earlier leader, and the present one runs version 0.4.0.
+                    Err(failed) if failed.error.kind == ErrorKind::NotSupported && life.knows_aspects => {
+                        return self.query(caller, query).await;
+                    }
                     // The leader cannot answer yet, and a plain query waits for it.
                     Ok(MetaReply::Watched { answer: Err(error), .. }) if error.kind.retryable() => {
                         return self.query(caller, query).await;
@@ -431,7 +460,10 @@ impl Client {
                         (_, Ok(Answer::Attr(attr))) => memory.learn_attr(asked, attr, until),
                         _ => {}
                     }
+                    memory.drop_contents(&crowded);
                 }
+                // No invalidation says that other clients keep changing these.
+                self.private.others_changed(&crowded);
                 return answer.map_err(Error::from);
             }
         })
@@ -449,7 +481,7 @@ impl Client {
             return;
         }
         let (group, watch, stopped) = (self.group.clone(), self.watch.clone(), self.stopped.clone());
-        tokio::spawn(keep_watching(Arc::downgrade(self), group, watch, stopped));
+        tokio::spawn(stream::keep_watching(Arc::downgrade(self), group, watch, stopped));
     }
 }
 
@@ -458,88 +490,6 @@ fn attr_in(answer: Result<Answer>) -> Result<Attr> {
         Answer::Attr(attr) => Ok(attr),
         _ => Err(unexpected_answer("an attribute query")),
     }
-}
-
-async fn keep_watching(client: Weak<Client>, group: Arc<Group>, watch: Arc<Watch>, stopped: CancellationToken) {
-    loop {
-        tokio::select! {
-            () = stopped.cancelled() => return,
-            () = watch.wanted.notified() => {}
-        }
-        // Not held while the stream lives: that would keep the client from being dropped.
-        let session = match client.upgrade() {
-            Some(client) => client.sessions.current(),
-            None => return,
-        };
-        if let Some(session) = session {
-            let ended = tokio::select! {
-                () = stopped.cancelled() => return,
-                ended = watch_once(&client, &group, &watch, session.id()) => ended,
-            };
-            debug!(session = %session.id(), ?ended, "the cache invalidation stream ended");
-            watch.over();
-            // The next stream begins with nothing that it would have to be told of.
-            watch.lent.take_all_back().await;
-            // Without one the leader cannot ask this client for anything, to store what it has done for one.
-            watch.wanted.notify_one();
-        }
-        tokio::select! {
-            () = stopped.cancelled() => return,
-            () = tokio::time::sleep(PAUSE) => {}
-        }
-    }
-}
-
-/// Hears what to forget until the stream ends for whatever reason.
-async fn watch_once(
-    client: &Weak<Client>,
-    group: &Group,
-    watch: &Watch,
-    session: SessionId,
-) -> std::result::Result<(), RpcError> {
-    let (leader, connection) = group.leader_connection().await?;
-    let (mut send, mut recv) = connection.open().await?;
-    send.send(&MetaRequest::Watch { session }).await?;
-    let opened = tokio::time::timeout(ATTEMPT, recv.recv::<std::result::Result<MetaReply, WireError>>());
-    let opened = opened.await.unwrap_or(Err(RpcError::Timeout(ATTEMPT.as_millis())))?;
-    let MetaReply::Watching { life } = opened.map_err(RpcError::Refused)? else {
-        return Err(RpcError::Malformed("unexpected reply to Watch".into()));
-    };
-    *watch.life.lock() = Some(Life { session, number: life });
-    tokio::select! {
-        ended = hear(client, watch, session, &mut send, &mut recv) => ended,
-        // A dead leader's stream says nothing, not even that it has ended.
-        next = group.other_leader(leader) => {
-            debug!(next, "the leader has changed");
-            Ok(())
-        }
-        () = watch.broken.notified() => Ok(()),
-    }
-}
-
-async fn hear(
-    client: &Weak<Client>,
-    watch: &Watch,
-    session: SessionId,
-    send: &mut SendStream,
-    recv: &mut RecvStream,
-) -> std::result::Result<(), RpcError> {
-    while let Some(Revocation { number, inodes, recalled, store }) = recv.recv_optional().await? {
-        watch.memory.lock().forget(&inodes);
-        if let Some(client) = client.upgrade() {
-            client.private.others_changed(&inodes);
-            client.close_invalidated(&inodes, number == 0).await;
-        }
-        watch.lent.take_back_for_others(&inodes).await;
-        if let Some(client) = client.upgrade().filter(|_| !recalled.is_empty()) {
-            rights::recall(&client, Recall::Delegations { session, inodes: recalled });
-        }
-        if let Some(client) = client.upgrade().filter(|_| store != 0) {
-            client.store_all_soon(session, store);
-        }
-        send.send(&RevocationDone { number }).await?;
-    }
-    Ok(())
 }
 
 #[cfg(test)]

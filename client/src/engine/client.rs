@@ -243,6 +243,9 @@ impl Client {
             // Until its end, whatever that is.
             let mut changing = self.watch.changing(&op);
             self.watch.lent.take_back_for_change(changing.inodes(), changing.removed(), changing.moves_from()).await;
+            if self.options.remember && matches!(op, Op::Rename { .. }) {
+                self.holding.hurry_if_written();
+            }
             let reads = if let Op::NoteReads { reads } = &op { Some(reads.clone()) } else { None };
             let ticket = session.begin();
             let (id, acked_below, caller) = (ticket.id(), ticket.acked_below(), caller.clone());

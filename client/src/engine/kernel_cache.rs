@@ -30,6 +30,9 @@ use walked::Walked;
 /// processor.
 const LATE: Duration = Duration::from_millis(200);
 
+/// The pause before an invalidation is repeated for an inode that the kernel is about to get or to forget.
+const ASK_AGAIN: Duration = Duration::from_millis(5);
+
 /// So much earlier than this client the kernel stops to believe names: they cannot be taken back, and the leader waits
 /// for nobody longer than he may believe. If the program that has asked gets a processor later than that, the kernel
 /// believes a name that others see changed.
@@ -236,10 +239,11 @@ impl Lent {
         walked.max(self.listed.lock().take_for_removal(directories, now))
     }
 
-    /// As `take_back`, for a change of somebody else's, also of names in those that are directories.
-    pub async fn take_back_for_others(self: &Arc<Self>, inodes: &[InodeId]) {
+    /// As `take_back`, for another client's change, and also of the listed names in these inodes. The name of a traversed
+    /// directory ends only if its parent is among `parents`, or the directory has `moved`.
+    pub async fn take_back_for_others(self: &Arc<Self>, inodes: &[InodeId], parents: &[InodeId], moved: &[InodeId]) {
         let now = Moment::now();
-        let walked = self.walked.lock().take_in(inodes, now);
+        let walked = self.walked.lock().take_in(parents, moved, now);
         let last = walked.max(self.listed.lock().take_for_others(inodes, now));
         self.take_back(inodes).await;
         wait_until(last).await;
@@ -265,18 +269,23 @@ impl Lent {
     }
 
     async fn end(self: &Arc<Self>, lent: Vec<(InodeId, Moment)>) {
-        let Some(last) = lent.iter().map(|(_, until)| *until).max() else { return };
-        let (this, inodes) = (self.clone(), lent.clone());
-        // A thread of its own: the kernel may take its time.
-        let asked = tokio::task::spawn_blocking(move || {
-            let Some(take_back) = this.take_back.get() else { return false };
-            // Another task may have finished with some of them since.
-            let is_cached = |inode: &InodeId| this.attributes.lock().until.contains_key(inode);
-            // All of them, whatever is said of the first.
-            inodes.iter().filter(|(inode, _)| is_cached(inode) && !take_back(*inode)).count() == 0
-        });
-        if !matches!(asked.await, Ok(true)) {
-            wait_until(Some(last)).await;
+        let mut left = lent.clone();
+        while !left.is_empty() {
+            let (this, mut inodes) = (self.clone(), left.clone());
+            // A thread of its own: the kernel may take its time.
+            let asked = tokio::task::spawn_blocking(move || {
+                let Some(take_back) = this.take_back.get() else { return inodes };
+                // Another task may have finished with some of them since.
+                let is_cached = |inode: &InodeId| this.attributes.lock().until.contains_key(inode);
+                inodes.retain(|(inode, _)| is_cached(inode) && !take_back(*inode));
+                inodes
+            });
+            left = asked.await.unwrap_or(left);
+            if !left.is_empty() {
+                tokio::time::sleep(ASK_AGAIN).await;
+                let now = Moment::now();
+                left.retain(|(_, until)| *until > now);
+            }
         }
         let mut attributes = self.attributes.lock();
         for (inode, until) in lent {
@@ -473,11 +482,19 @@ mod tests {
         lent.lend(FILE, now, now + LONG, time);
         lent.take_all_back().await;
         assert!(Moment::now().since(now) >= time, "until nobody believes it");
-        assert_eq!(asked.load(Ordering::Relaxed), 1);
+        assert!(asked.swap(0, Ordering::Relaxed) > 1);
         lent.lend(FILE, now, now + LONG, Duration::from_nanos(1));
         tokio::time::sleep(LATE + MARGIN).await;
         lent.take_all_back().await;
-        assert_eq!(asked.load(Ordering::Relaxed), 1, "it is over anyway");
+        assert_eq!(asked.load(Ordering::Relaxed), 0, "it is over anyway");
+    }
+
+    #[tokio::test]
+    async fn an_invalidation_ends_as_soon_as_the_kernel_has_got_or_forgotten_the_inode() {
+        let (lent, now, asked) = (Arc::new(Lent::default()), Moment::now(), AtomicUsize::new(0));
+        assert!(lent.take_back.set(Box::new(move |_| asked.fetch_add(1, Ordering::Relaxed) >= 2)).is_ok());
+        lent.lend(FILE, now, now + LONG, LONG);
+        assert!(tokio::time::timeout(LONG / 100, lent.take_back(&[FILE])).await.is_ok());
     }
 
     const DIR: InodeId = InodeId(3);
@@ -498,12 +515,14 @@ mod tests {
         assert!(lent.take_back(&[parent, DIR]).now_or_never().is_some(), "attributes alone");
         let other = [(parent, Name::new("other").unwrap()), (DIR, name.clone())];
         assert!(lent.take_back_for_change(&[parent], &other, &[]).now_or_never().is_some(), "another name");
-        assert!(lent.take_back_for_others(&[DIR]).now_or_never().is_some(), "what is in it may change");
+        assert!(lent.take_back_for_others(&[DIR], &[DIR], &[]).now_or_never().is_some(), "what is in it may change");
+        assert!(lent.take_back_for_others(&[parent], &[], &[]).now_or_never().is_some(), "another entry of its parent");
+        assert!(lent.take_back_for_others(&[], &[], &[DIR]).now_or_never().is_none());
         assert!(lent.take_all_back().now_or_never().is_none());
         assert!(lent.take_back_for_change(&[], &[(parent, name.clone())], &[]).now_or_never().is_none());
-        lent.take_back_for_others(&[parent]).await;
+        lent.take_back_for_others(&[parent], &[parent], &[]).await;
         assert!(Moment::now().since(now) >= TTL);
-        assert!(lent.take_back_for_others(&[parent]).now_or_never().is_some(), "it is over");
+        assert!(lent.take_back_for_others(&[parent], &[parent], &[]).now_or_never().is_some(), "it is over");
         assert_eq!(walk(Moment::now()), Duration::ZERO, "and not lent again for a while");
     }
 

@@ -51,7 +51,10 @@ impl Drop for Handle {
             return;
         }
         self.client.record_unreported(&self.file);
-        self.client.holding.closed(self.file.inode);
+        match self.mode.write {
+            true => self.client.holding.closed_written(self.file.inode),
+            false => self.client.holding.closed(self.file.inode),
+        }
         if self.mode.write && is_short_of_quota(&self.file) {
             self.client.holding.hurry();
         }

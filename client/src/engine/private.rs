@@ -163,6 +163,11 @@ impl Private {
         state.attr(inode).map(work)
     }
 
+    /// Whether the leader's answer is current, because neither the copy nor a queued step concerns the query.
+    pub fn leaves_to_leader(&self, query: &Query) -> bool {
+        matches!(self.state.read().answer(&Caller::ROOT, query), Answered::Ask { after: 0 })
+    }
+
     /// Whether the client takes turns with the directory, and so must be able to return it at once.
     pub fn takes_turns(&self, directory: InodeId) -> bool {
         self.state.read().demand.turns.is_due(directory, Moment::now()).is_some()

@@ -53,6 +53,8 @@ pub(crate) enum Recall {
     Delegations {
         session: SessionId,
         inodes: Vec<InodeId>,
+        /// How many requests wait for their locks, or 0.
+        lock_waiters: u32,
     },
 }
 
@@ -133,7 +135,7 @@ pub(crate) fn recall(client: &Arc<Client>, recall: Recall) {
             table.contend(inode, now);
             table.release(inode, wanted, Cause::TokenRecall { stream, number }, now);
         }),
-        Recall::Delegations { session, inodes } => {
+        Recall::Delegations { session, inodes, lock_waiters } => {
             client.writes.created.note_recall(&inodes);
             let (in_tree, now) = (client.private.delegated_among(&inodes), Instant::now());
             // A repeated recall can arrive after the return. Any other unknown inode may be part of a grant whose reply was lost.
@@ -141,6 +143,7 @@ pub(crate) fn recall(client: &Arc<Client>, recall: Recall) {
             client.rights.with(|table| {
                 let mut directories = Vec::new();
                 for (inode, was_locked) in inodes.into_iter().zip(was_locked) {
+                    table.share_turn(Kind::Locks, inode, lock_waiters);
                     [Kind::Locks, Kind::Size, Kind::NewFile]
                         .into_iter()
                         .for_each(|kind| table.recall(kind, inode, now));

@@ -6,7 +6,7 @@ use dfs_proto::{InodeId, SessionId};
 use tokio::time::Instant;
 
 use super::{Cause, Pending, Readiness, Return, Right, Table};
-use crate::turn::{DELAY_MAX, DIRECTORY_TURN_MAX, Turn};
+use crate::turn::{DELAY_MAX, DIRECTORY_TURN_MAX, ROUND, Turn};
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Kind {
@@ -60,6 +60,8 @@ pub(super) struct Delegation {
     /// The requests to the leader that it has saved.
     uses: u32,
     is_recalled: bool,
+    /// The requests of other clients that wait for it, as far as the leader has said.
+    waiters: u32,
     /// The client wants to return it without finishing its turn.
     is_given_up: bool,
 }
@@ -199,6 +201,13 @@ impl Table {
         self.delegations.get_mut(&(kind, inode))?.turn.as_mut()
     }
 
+    /// Shortens the turn, so that the turns of all waiters fit into `ROUND`.
+    pub fn share_turn(&mut self, kind: Kind, inode: InodeId, waiters: u32) {
+        if let Some(delegation) = self.delegations.get_mut(&(kind, inode)) {
+            delegation.waiters = waiters;
+        }
+    }
+
     /// The leader wants the delegation back. It repeats that until it has it.
     pub fn recall(&mut self, kind: Kind, inode: InodeId, now: Instant) {
         self.want_back(kind, inode, Cause::Recall, now);
@@ -284,7 +293,8 @@ impl Table {
 
     pub(super) fn delegation_readiness(&self, kind: Kind, inode: InodeId, since: Instant, now: Instant) -> Readiness {
         let held = &self.delegations[&(kind, inode)];
-        let is_busy = held.is_in_use || held.turn.is_some_and(|turn| turn.lasts(now, false));
+        let share = ROUND / held.waiters.max(1);
+        let is_busy = held.is_in_use || held.turn.is_some_and(|turn| turn.lasts(now, false) && turn.spent(now) < share);
         // The leader makes a request for a directory wait for its other holders, which may be waiting for this recall.
         if held.phase == Phase::Asked && kind != Kind::Directory {
             Readiness::Blocked
@@ -331,6 +341,7 @@ impl Table {
             used: now,
             uses: 0,
             is_recalled: false,
+            waiters: 0,
             is_given_up: false,
         })
     }

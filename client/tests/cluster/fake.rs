@@ -15,7 +15,7 @@ use dfs_meta::query::{self, Asker};
 use dfs_meta::rows::ChunkRow;
 use dfs_meta::{MemoryView, apply, rows};
 use dfs_proto::frame_slice::FrameSlice;
-use dfs_proto::internal::{AddedDataRequest, AnyDataRequest, Extended};
+use dfs_proto::internal::{Added, AddedDataRequest, AddedRequest, AnyDataRequest, AnyRequest, Extended};
 use dfs_proto::limits::FRAME_MAX;
 use dfs_proto::msg::admin::{AdminReply, AdminRequest, Liveness};
 use dfs_proto::msg::backup::{BackupReply, BackupRequest};
@@ -180,7 +180,15 @@ struct Seat {
 impl Handler for Seat {
     async fn handle(&self, connection: &Connection, mut send: SendStream, mut recv: RecvStream) {
         let peer = connection.peer();
-        let Ok(request) = recv.recv::<MetaRequest>().await else { return };
+        let request = match recv.recv::<AnyRequest>().await {
+            Ok(Extended::Released(request)) => request,
+            // As a leader of version 0.4.0.
+            Ok(Extended::Added(Added::Request(AddedRequest::WatchStream { .. }))) => {
+                let refusal = WireError::new(ErrorKind::NotSupported, "an unknown request");
+                return drop(send.send(&Err::<MetaReply, _>(refusal)).await);
+            }
+            _ => return,
+        };
         let group = self.namenode.group.lock().clone();
         if group.silent == Some(self.id) {
             let held = Held::new(&self.namenode);

@@ -31,7 +31,7 @@ class Conditions(NamedTuple):
 
 
 class Site:
-    """What the cases of one run share. Without a cluster, the three mounts are one local directory."""
+    """What the cases of one run share. Without a cluster, all mounts are one local directory."""
 
     def __init__(self, directory, cluster, mounts, conditions):
         self.directory, self.cluster, self.mounts, self.conditions = directory, cluster, mounts, conditions
@@ -46,7 +46,7 @@ class Site:
 class Bed:
     def __init__(self, site, name, dice):
         self.site, self.dice, self.conditions = site, dice, site.conditions
-        self.trace = []
+        self.mounts, self.trace = range(len(site.mounts)), []
         self._agents = []
         self._cluster, self._path = site.cluster, f"{BUCKET}/{name}"
         self.local = site.directory / "local" / name
@@ -67,7 +67,7 @@ class Bed:
             self.clients = dict.fromkeys(CLIENT_KINDS, StandIn(root))
 
     def agent(self, mount, user=FIRST):
-        """A new process on mount 0, 1 or 2."""
+        """A new process on a mount. They are numbered from 0."""
         return self._start(f"m{mount + 1}", self.site.mounts[mount] / self._path, user)
 
     def local_agent(self, user):
@@ -106,7 +106,7 @@ class Bed:
         if self.dice.choice(kinds) == "kill":
             self.kill_leader()
         else:
-            self.pause(self.dice.randrange(3), self.dice.uniform(0.2, 1.2))
+            self.pause(self.dice.randrange(len(self.mounts)), self.dice.uniform(0.2, 1.2))
 
     def check_duration(self, what, start, end):
         if end - start > STALL_S:

@@ -1,4 +1,4 @@
-"""A local cluster with three default mounts and a gateway, and the faults that the test injects into it."""
+"""A local cluster with default mounts and a gateway, and the faults that the test injects into it."""
 
 import contextlib
 import os
@@ -19,10 +19,10 @@ PORT_BASES, USED_PORTS, HTTP_OFFSET = range(20_020, 30_000, 100), 40, 1850
 
 
 class Cluster:
-    def __init__(self, program, directory, tiny_caches):
+    def __init__(self, program, directory, mounts, tiny_caches):
         self.program, self.directory = program, directory
         self.data = directory / "data"
-        self.mounts = [directory / f"m{number}" for number in (1, 2, 3)]
+        self.mounts = [directory / f"m{number}" for number in range(1, mounts + 1)]
         self.environment = dict(os.environ, DFS_CLUSTER=str(self.data / "cluster.toml"))
         if tiny_caches:
             self.environment["DFS_TEST_CACHE_ENTRIES"] = "4"

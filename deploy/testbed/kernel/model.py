@@ -1,4 +1,4 @@
-"""The part `model`: random calls, one at a time, on three mounts and on a local file system.
+"""The part `model`: random calls, one at a time, on the mounts and on a local file system.
 
 Each case is a round: a series of phases. In most, one mount repeats a call until it has a delegation. Then random steps of any
 client follow, and at the end the phase looks at its file from all sides.
@@ -7,7 +7,7 @@ client follow, and at the end the phase looks at its file from all sides.
 import calls
 import steps
 from agent import FIRST, ROOT, SECOND, SHARED_GROUP
-from steps import MOUNTS, NAMES, Steps
+from steps import NAMES, Steps
 from twins import Process
 
 PHASES_PER_ROUND = 8
@@ -19,6 +19,7 @@ AFTERMATH = (
     | {name: 2 * weight for name, weight in (steps.ATTRIBUTE_CHANGES | steps.NAME_CHANGES).items()}
     | {"outside_change": 14, "outside_read": 4, "lock": 3, "read_without_asking": 6, "stat": 3}
 )
+CROWD = {"replace": 4, "rewrite": 1, "unlink": 1, "rename": 1, "read_file": 3, "stat": 1, "list_long": 1}
 
 
 class Round:
@@ -44,13 +45,13 @@ class Round:
 
     def play(self, with_churn=False):
         phases = [self.mixed, self.alone, self.new_directory, self.busy_directory, self.appends, self.appends]
-        phases += [self.extension, self.extension, self.locks, self.journal]
+        phases += [self.extension, self.extension, self.locks, self.journal, self.crowded_directory]
         plan = self.dice.choices(phases, k=PHASES_PER_ROUND)
         if with_churn:
             plan[self.dice.randrange(len(plan))] = self.churn
         fault_at = self.dice.randrange(2 * len(plan))
         for number, phase in enumerate(plan):
-            mount, path = self.dice.choice(MOUNTS), f"{self.dice.choice(self.directories)}/{self.dice.choice(NAMES)}"
+            mount, path = self.dice.choice(self.bed.mounts), f"{self.dice.choice(self.directories)}/{self.dice.choice(NAMES)}"
             self.bed.trace.append(f"-- {phase.__name__} on m{mount + 1} with {path}")
             self.is_fault_due = number == fault_at
             self.count += 1
@@ -60,10 +61,10 @@ class Round:
         for descriptor in list(self.steps.descriptors):
             self.steps.close(descriptor)
         for directory in sorted(set(self.directories)):
-            for mount in MOUNTS:
+            for mount in self.bed.mounts:
                 self.call(Process(mount, ROOT), "list_long", directory)
             for name in NAMES:
-                self.call(Process(self.dice.choice(MOUNTS), ROOT), "read_file", f"{directory}/{name}")
+                self.call(Process(self.dice.choice(self.bed.mounts), ROOT), "read_file", f"{directory}/{name}")
 
     def step(self, weights, mount, path):
         getattr(self.steps, self.dice.choices(list(weights), list(weights.values()))[0])(mount, path)
@@ -74,10 +75,10 @@ class Round:
     def prepare(self, mount, path):
         """Often starts with a new file, and with readers on other mounts."""
         if self.dice.random() < 0.5:
-            self.steps.unlink(self.dice.choice(MOUNTS), path)
+            self.steps.unlink(self.dice.choice(self.bed.mounts), path)
             content = self.dice.choice([b"", self.steps.data()])
-            self.call(self.steps.process(self.dice.choice(MOUNTS)), "write_file", path, content)
-        for other in MOUNTS:
+            self.call(self.steps.process(self.dice.choice(self.bed.mounts)), "write_file", path, content)
+        for other in self.bed.mounts:
             if other != mount and self.dice.random() < 0.6:
                 descriptor = self.steps.open(other, path, self.dice.choice("r+"))
                 if descriptor and self.dice.random() < 0.5:
@@ -87,7 +88,7 @@ class Round:
         if self.is_fault_due:
             self.bed.inject_fault()
         for _ in range(self.dice.choice([0, 1, 1, 1, 2, 4])):
-            self.step(AFTERMATH, self.dice.choice([mount, *MOUNTS]), path)
+            self.step(AFTERMATH, self.dice.choice([mount, *self.bed.mounts]), path)
         if self.dice.random() < 0.7:
             for descriptor in self.steps.opened_as(path):
                 if descriptor.process.mount == mount:
@@ -95,17 +96,17 @@ class Round:
 
     def inspect(self, path):
         for _ in range(2):
-            self.step(steps.OBSERVATIONS | {"outside_read": 3}, self.dice.choice(MOUNTS), path)
+            self.step(steps.OBSERVATIONS | {"outside_read": 3}, self.dice.choice(self.bed.mounts), path)
         for descriptor in self.steps.opened_as(path):
             if descriptor.flags[0] in "r+":
                 self.steps.use(descriptor, "read_all")
             self.steps.use(descriptor, "stat")
-        for mount in self.dice.sample(MOUNTS, 3):
+        for mount in self.dice.sample(self.bed.mounts, 3):
             self.steps.stat(mount, path)
 
     def mixed(self, _mount, path):
         for _ in range(30):
-            self.step(steps.ON_MOUNTS | steps.OUTSIDE, self.dice.choice(MOUNTS), self.near(path))
+            self.step(steps.ON_MOUNTS | steps.OUTSIDE, self.dice.choice(self.bed.mounts), self.near(path))
 
     def alone(self, mount, path):
         self.prepare(mount, path)
@@ -130,9 +131,30 @@ class Round:
         for _ in range(30):
             self.step({"replace": 3, "rewrite": 1, "unlink": 1, "rename": 1}, mount, self.near(path))
             if is_contended and self.dice.random() < 0.3:
-                self.steps.list_long((mount + 1) % 3, path)
+                self.steps.list_long((mount + 1) % len(self.bed.mounts), path)
         self.steps.unlink(mount, path)
         self.steps.rewrite(mount, path)
+
+    def crowded_directory(self, _mount, path):
+        """All mounts change one directory, so they cache only its permissions and its name. Those change too."""
+        directory = f"{path.partition('/')[0]}/crowd{self.count}"
+
+        def as_root(*call):
+            self.call(Process(self.dice.choice(self.bed.mounts), ROOT), *call)
+
+        as_root("mkdir", directory, 0o777)
+        as_root("write_file", f"{directory}/keep", b"")
+        for mount in self.dice.choices(self.bed.mounts, k=40):
+            self.step(CROWD, mount, f"{directory}/{self.dice.choice(NAMES)}")
+            if self.dice.random() < 0.15:
+                as_root("chmod", directory, self.dice.choice([0o700, 0o755, 0o1777, 0o777, 0o777]))
+            elif self.dice.random() < 0.1:
+                as_root("rename", directory, f"{directory}+")
+                self.steps.read_file(self.dice.choice(self.bed.mounts), f"{directory}/keep")
+                directory += "+"
+        as_root("chmod", directory, 0o777)
+        self.directories.append(directory)
+        return f"{directory}/{NAMES[0]}"
 
     def appends(self, mount, path):
         self.prepare(mount, path)
@@ -161,7 +183,7 @@ class Round:
                 self.steps.use(descriptor, "pwrite", self.dice.randbytes(300), self.steps.size(descriptor))
             self.steps.note_change(mount)
             for _ in range(4):
-                self.steps.lock(self.dice.choice(MOUNTS), path)
+                self.steps.lock(self.dice.choice(self.bed.mounts), path)
 
     def journal(self, mount, path):
         self.prepare(mount, path)
@@ -174,9 +196,9 @@ class Round:
 
     def churn(self, mount, path):
         """Two mounts share a file before and after one of them has used many others."""
-        other, opened = (mount + self.dice.choice([1, 2])) % 3, self.steps.opened_as
+        other, opened = (mount + self.dice.choice([1, 2])) % len(self.bed.mounts), self.steps.opened_as
         self.steps.unlink(mount, path)
-        self.call(Process(self.dice.choice(MOUNTS), FIRST), "write_file", path, self.steps.data(), True)
+        self.call(Process(self.dice.choice(self.bed.mounts), FIRST), "write_file", path, self.steps.data(), True)
         for is_first in (True, False):
             if reader := self.steps.open(other, path, "r"):
                 self.steps.use(reader, "read_all")

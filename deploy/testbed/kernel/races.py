@@ -10,8 +10,8 @@ from history import Call
 from verdict import Failure, expect, require
 from workers import FILE, RECORD_BYTES, REGISTER_BYTES
 
-MOUNTS = range(3)
 SECONDS = 1.5
+JOBS = 100
 READ_BYTES = 200 * RECORD_BYTES
 SIZE_CALLS = ["fstat", "stat", "listing", "lseek"]
 
@@ -45,7 +45,7 @@ class Race:
         slowest = max(self.calls, key=lambda call: call.end - call.start)
         bed.check_duration(str(slowest), slowest.start, slowest.end)
         self.content = bed.agent(0).read_file(FILE)
-        for mount in MOUNTS[1:]:
+        for mount in bed.mounts[1:]:
             expect(f"the final content on m{mount + 1} and on m1", bed.agent(mount).read_file(FILE), self.content)
         expect("the final content of `dfs cat` and on m1", bed.clients["command"].read(FILE), self.content)
 
@@ -66,7 +66,7 @@ class Race:
 
 def add_register_users(race, offsets):
     dice = race.bed.dice
-    for mount in MOUNTS:
+    for mount in race.bed.mounts:
         race.add(mount, dice.choice([0.001, 0.005]), workers.write_registers, offsets, dice.choice([0, 0, 0.2]))
         race.add(mount, 0.001, workers.read_registers, offsets, dice.choice([0, 0.05]), user=SECOND)
 
@@ -77,7 +77,7 @@ def registers(bed):
     least = offsets[-1] + 64
     race = Race(bed, bytes(least))
     add_register_users(race, offsets)
-    for mount in bed.dice.sample(MOUNTS, bed.dice.randrange(3)):
+    for mount in bed.dice.sample(bed.mounts, bed.dice.randrange(3)):
         race.add(mount, 0.02, workers.resize, least)
         race.add(mount, 0.005, workers.watch_size, bed.dice.choice(SIZE_CALLS))
     race.run(SECONDS, with_fault=True)
@@ -103,7 +103,7 @@ def mapped_pages(bed, mappers, writers, followers, seconds, with_fault=False):
 
 
 def mappings(bed):
-    mounts, count = bed.dice.sample(MOUNTS, 3), bed.dice.choice([1, 1, 2])
+    mounts, count = bed.dice.sample(bed.mounts, 3), bed.dice.choice([1, 1, 2])
     followers = bed.dice.sample(["ftruncate", "truncate", "fallocate", "futimens", "fchmod", "msync"], 2)
     mapped_pages(bed, mounts[:count], mounts[count:], followers, SECONDS, with_fault=bed.dice.random() < 0.3)
 
@@ -126,14 +126,14 @@ def growing_file(bed, size_calls, seconds, with_fault=False):
 
 
 def records(bed):
-    growing_file(bed, [bed.dice.choice(SIZE_CALLS) for _ in MOUNTS], SECONDS, with_fault=bed.dice.random() < 0.5)
+    growing_file(bed, [bed.dice.choice(SIZE_CALLS) for _ in bed.mounts], SECONDS, with_fault=bed.dice.random() < 0.5)
 
 
 def appends(bed):
     race, dice = Race(bed, b""), bed.dice
-    for mount in dice.sample(MOUNTS, dice.randint(1, 3)):
+    for mount in dice.sample(bed.mounts, dice.randint(1, len(bed.mounts))):
         race.add(mount, dice.choice([0.0005, 0.003]), workers.append_records, dice.choice([0, 0.1]))
-    for mount in MOUNTS:
+    for mount in bed.mounts:
         # Rare watchers let the writers keep their delegation.
         race.add(mount, dice.choice([0.002, 0.1]), workers.read_end, READ_BYTES, user=SECOND)
         race.add(mount, dice.choice([0.002, 0.1]), workers.watch_size, dice.choice(SIZE_CALLS), user=SECOND)
@@ -144,7 +144,7 @@ def appends(bed):
 def counters(bed):
     race, dice = Race(bed, bytes(workers.entry_offset(0) + 8)), bed.dice
     families = dice.choice([["flock"], ["posix", "ofd"]])
-    for mount in [*MOUNTS, dice.choice(MOUNTS)]:
+    for mount in [*bed.mounts, dice.choice(bed.mounts)]:
         race.add(
             mount, dice.choice([0.001, 0.01]), workers.count_under_lock, dice.choice(families), dice.random() < 0.5
         )
@@ -156,4 +156,33 @@ def counters(bed):
     expect("the final count", int.from_bytes(race.content[:8], "big"), len(reads))
 
 
-CASES = {case.__name__: case for case in (records, appends, registers, counters, mappings)}
+def replacements(bed):
+    """The name of the file is a register, which a rename writes and an open reads."""
+    race, dice = Race(bed, bytes(REGISTER_BYTES)), bed.dice
+    for mount in dice.sample(bed.mounts, dice.choice([1, 2])):
+        race.add(mount, 0.005, workers.replace_file)
+    for mount in bed.mounts:
+        race.add(mount, dice.choice([0.002, 0.05]), workers.poll_file, user=SECOND)
+    race.add(dice.choice(bed.mounts), 0.1, workers.keep_replaced_files, user=SECOND)
+    race.run(SECONDS, with_fault=dice.random() < 0.5)
+    race.check_registers([0])
+
+
+def claims(bed):
+    """All mounts try to claim the same jobs by rename."""
+    race, first = Race(bed, b""), bed.agent(0)
+    for directory in ("todo", "done"):
+        first.mkdir(directory, 0o777)
+    for job in range(JOBS):
+        first.write_file(f"todo/{job}", b"")
+    for mount in bed.mounts:
+        race.add(mount, 0.001, workers.claim_jobs, JOBS)
+    race.run(SECONDS, with_fault=bed.dice.random() < 0.5)
+    tried, won = {call.offset for call in race.named("claim")}, [call for call in race.named("claim") if call.value]
+    expect("the jobs that were claimed once", sorted(call.offset for call in won), sorted(tried))
+    for agent in map(bed.agent, bed.mounts):
+        expect("the claimed jobs", set(agent.list_long("done")), {call.value for call in won})
+        expect("the remaining jobs", set(map(int, agent.list_long("todo"))), set(range(JOBS)) - tried)
+
+
+CASES = {case.__name__: case for case in (records, appends, registers, counters, mappings, replacements, claims)}

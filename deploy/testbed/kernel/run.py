@@ -1,4 +1,4 @@
-"""Tests three default mounts of a local cluster through the kernel. It needs root, and starts the cluster itself.
+"""Tests the default mounts of a local cluster through the kernel. It needs root, and starts the cluster itself.
 
 A seed's lowest three bits turn on tiny caches (1), leader kills (2) and paused mounts (4).
 """
@@ -17,6 +17,7 @@ import time
 import traceback
 from pathlib import Path
 
+import crowds
 import faults
 import model
 import races
@@ -24,7 +25,7 @@ from bed import Bed, Conditions, Site
 from cluster import Cluster
 from verdict import Failure
 
-PARTS = {"faults": faults.CASES, "model": model.CASES, "races": races.CASES}
+PARTS = {"faults": faults.CASES | crowds.CASES, "model": model.CASES, "races": races.CASES}
 TRACE_LINES = 25
 
 
@@ -38,9 +39,9 @@ def parse_arguments():
     parser.add_argument("--list", action="store_true", help="print the names of the cases")
     parser.add_argument(
         "--mounts",
-        choices=["three", "one", "local"],
+        choices=["three", "eight", "one", "local"],
         default="three",
-        help="to check the test itself, make all calls on one mount or in a local directory",
+        help="default: three; `one` and `local` check the test itself, on one mount or in a local directory",
     )
     options = parser.parse_args()
     if not options.list:
@@ -68,7 +69,7 @@ def run_case(site, part, seed, name, case, options):
         print(f"FAILED {part} {name}, seed {seed}: {error}")
         if part == "faults" or isinstance(error, OSError):
             for frame in traceback.extract_tb(error.__traceback__):
-                if Path(frame.filename).stem in ("faults", "races", "model"):
+                if Path(frame.filename).stem in ("faults", "crowds", "races", "model"):
                     print(f"    {Path(frame.filename).name}:{frame.lineno}: {frame.line}")
         print_trace(bed.trace, site.directory / f"{name}.trace")
         target = f"--program {options.program}" if options.program else ""
@@ -97,9 +98,10 @@ def run_part(part, seed, options):
     try:
         try:
             if options.mounts != "local":
-                cluster = Cluster(options.program.resolve(), directory, conditions.tiny_caches)
+                count = 8 if options.mounts == "eight" else 3
+                cluster = Cluster(options.program.resolve(), directory, count, conditions.tiny_caches)
                 cluster.start()
-                mounts = cluster.mounts if options.mounts == "three" else mounts
+                mounts = mounts if options.mounts == "one" else cluster.mounts
             site = Site(directory, cluster, mounts, conditions)
             for name, case in options.cases[part].items():
                 if not run_case(site, part, seed, name, case, options):

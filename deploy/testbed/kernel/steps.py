@@ -8,7 +8,6 @@ from bed import CLIENT_KINDS
 from calls import PAGE
 from twins import Process, Refusal, Twins
 
-MOUNTS = range(3)
 NAMES = "abc"
 MOST_DESCRIPTORS = 14
 # Offsets stay below this, so that a mapping covers them.
@@ -203,9 +202,9 @@ class Steps:
         owner = self.owner(mount, path)
         if self.twins.call(owner, "chmod", path, 0o4777) is None:
             if self.dice.random() < 0.5:
-                self.pwrite(self.dice.choice(MOUNTS), path)
-            self.close_one(self.dice.choice(MOUNTS), path)
-            self.stat(self.dice.choice(MOUNTS), path)
+                self.pwrite(self.dice.choice(self.bed.mounts), path)
+            self.close_one(self.dice.choice(self.bed.mounts), path)
+            self.stat(self.dice.choice(self.bed.mounts), path)
             self.twins.call(owner, "chmod", path, 0o666)
 
     def chown(self, mount, path):

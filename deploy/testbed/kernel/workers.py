@@ -14,6 +14,8 @@ FILE = "file"
 RECORD_BYTES = 50
 REGISTER_BYTES = 8
 ENTRY_BYTES = 1024
+# Longer than the leader keeps a replaced file that no mount has open.
+GRACE_S = 1.5
 
 
 class Loop:
@@ -65,6 +67,39 @@ def read_registers(loop, offsets, reopen_share):
             loop.record("close", 0, calls.close, fd)
             fd = loop.record("open", 0, calls.open_file, FILE, "r")
     calls.close(fd)
+
+
+def replace_file(loop):
+    for count in loop:
+        new, value = f"new{loop.number}", struct.pack(">II", loop.number, count)
+        calls.write_file(new, value)
+        loop.record("write", 0, os.rename, new, FILE, value=value)
+
+
+def poll_file(loop):
+    for _ in loop:
+        loop.record("read", 0, calls.read_file, FILE)
+
+
+def keep_replaced_files(loop):
+    """Reads each version only at the end, when most have had no name for longer than their grace period."""
+    opened = [(time.monotonic(), calls.open_file(FILE, "r"), time.monotonic()) for _ in loop]
+    time.sleep(GRACE_S)
+    for start, fd, end in opened:
+        loop.calls.append(Call("read", loop.mount, start, end, 0, os.pread(fd, REGISTER_BYTES, 0)))
+        calls.close(fd)
+
+
+def claim_jobs(loop, jobs):
+    def claim(job):
+        try:
+            os.rename(f"todo/{job}", f"done/{job}-{loop.number}")
+        except FileNotFoundError:
+            return ""
+        return f"{job}-{loop.number}"
+
+    for job, _ in zip(range(jobs), loop, strict=False):
+        loop.record("claim", job, claim, job)
 
 
 def store_and_call(loop, offset, size, names):

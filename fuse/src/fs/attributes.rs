@@ -1,6 +1,7 @@
 //! Attributes of inodes and of the whole file system.
 
 use dfs_client::Space;
+use dfs_client::internal::only_permissions;
 use dfs_client::internal::tokens::{self, Use};
 use dfs_client::{Error, File};
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, SetAttr};
@@ -29,6 +30,10 @@ impl Fs {
     pub async fn getattr(&self, who: Requester, inode: InodeId, handle: Option<HandleId>) -> Result<Attr, Errno> {
         // Otherwise a read of data that was lost in a crash would find the end of the file, and no error.
         handle.map_or(Ok(()), |handle| self.handles.require_intact(handle))?;
+        // The kernel uses the same request for `stat` and for its permission checks.
+        if let Some(attr) = only_permissions(&self.dfs, inode).filter(|_| who.only_resolves_paths()) {
+            return Ok(attr);
+        }
         // The kernel names a handle only if it needs the size for a read or a seek.
         let found = match handle {
             Some(_) => {

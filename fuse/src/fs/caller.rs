@@ -93,33 +93,76 @@ const RENAME_CALLS: &[i64] = &[libc::SYS_rename, libc::SYS_renameat, libc::SYS_r
 #[cfg(not(target_arch = "x86_64"))]
 const RENAME_CALLS: &[i64] = &[38, libc::SYS_renameat2];
 
+/// Calls that check the permissions of directories, and show no attributes. None has the number of a `stat` call that
+/// today's 32-bit programs make.
+const PATH_CALLS: &[i64] = &[
+    libc::SYS_openat,
+    libc::SYS_mkdirat,
+    libc::SYS_unlinkat,
+    libc::SYS_linkat,
+    libc::SYS_symlinkat,
+    libc::SYS_readlinkat,
+    libc::SYS_faccessat,
+    libc::SYS_fchmodat,
+    libc::SYS_fchownat,
+    libc::SYS_utimensat,
+    libc::SYS_chdir,
+    #[cfg(target_arch = "x86_64")]
+    libc::SYS_open,
+    #[cfg(target_arch = "x86_64")]
+    libc::SYS_mkdir,
+    #[cfg(target_arch = "x86_64")]
+    libc::SYS_unlink,
+    #[cfg(target_arch = "x86_64")]
+    libc::SYS_rmdir,
+    #[cfg(target_arch = "x86_64")]
+    libc::SYS_link,
+    #[cfg(target_arch = "x86_64")]
+    libc::SYS_access,
+];
+
+/// How often the mount gives up the processor to let a caller reach its wait, before it asks the leader instead.
+const YIELDS: u32 = 3;
+
 /// How often a caller is looked at that has not come to rest yet, a millisecond apart: it is about to wait for us.
 const LOOKS: u32 = 50;
 
 impl Requester {
-    /// Whether the thread is in a rename, or cannot be seen.
-    pub async fn may_be_renaming(self) -> bool {
-        let number = |call: String| call.split_ascii_whitespace().next()?.parse::<i64>().ok();
-        self.system_call().await.and_then(number).is_none_or(|number| RENAME_CALLS.contains(&number))
+    /// Whether the thread is certainly in a call that shows no attributes to the program.
+    pub fn only_resolves_paths(self) -> bool {
+        for _ in 0..=YIELDS {
+            let Some(call) = self.read_system_call() else { return false };
+            if let Some(number) = call_number(&call) {
+                return PATH_CALLS.contains(&number) || RENAME_CALLS.contains(&number);
+            }
+            std::thread::yield_now();
+        }
+        false
     }
 
-    /// The call that the thread is in. It waits in it for our answer, so it can be seen there.
-    async fn system_call(self) -> Option<String> {
-        if self.thread == 0 {
-            return None;
-        }
+    /// Whether the thread is in a rename, or cannot be seen.
+    pub async fn may_be_renaming(self) -> bool {
+        // The thread is about to wait for the reply, and its call can be seen then.
         for _ in 0..LOOKS {
-            match fs::read_to_string(format!("/proc/{}/syscall", self.thread)) {
-                Ok(call) if call.starts_with("running") => tokio::time::sleep(Duration::from_millis(1)).await,
-                Ok(call) => return Some(call),
-                Err(error) => {
-                    tracing::debug!(thread = self.thread, %error, "cannot read the caller's current system call");
-                    return None;
-                }
+            let Some(call) = self.read_system_call() else { break };
+            if let Some(number) = call_number(&call) {
+                return RENAME_CALLS.contains(&number);
             }
+            tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        None
+        true
     }
+
+    fn read_system_call(self) -> Option<String> {
+        let thread = Some(self.thread).filter(|thread| *thread != 0)?;
+        let call = fs::read_to_string(format!("/proc/{thread}/syscall"));
+        call.inspect_err(|error| tracing::debug!(thread, %error, "cannot read the caller's current system call")).ok()
+    }
+}
+
+/// `None` while the thread is running.
+fn call_number(call: &str) -> Option<i64> {
+    call.split_ascii_whitespace().next()?.parse().ok()
 }
 
 /// Whether a thread acts as `uid`, has no capabilities, and has no more groups than a `Caller` holds. A request under

@@ -192,7 +192,7 @@ impl Fs {
                 ..listed
             }));
         }
-        let is_latest = |attr: &Attr| !self.open_inodes.is_writable(entry.inode) && self.dfs.is_latest(attr, asked);
+        let is_latest = |attr: &Attr| !self.open_inodes.is_open(entry.inode) && self.dfs.is_latest(attr, asked);
         let is_gone = |error: &Error| matches!(error.kind, ErrorKind::NotFound | ErrorKind::Stale);
         let fresh = match entry.attr.as_ref().filter(|attr| is_latest(attr)) {
             Some(attr) => Ok(attr.clone()),

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use dfs_client::Chance;
+use dfs_client::internal::lock_in_turn;
 use dfs_proto::msg::meta::{LockClaim, LockMode, LockOwner, LockRange, LockSpace};
 use dfs_proto::{Caller, ErrorKind, InodeId, SessionId};
 use parking_lot::Mutex;
@@ -229,7 +230,7 @@ impl Fs {
         if let Some(database) = &database {
             self.require_only_mount(inode, claim, database).await?;
         }
-        self.take(handle, &open, session, claim).await?;
+        self.take(handle, &open, session, claim, Chance::Now).await?;
         if let Some(database) = &database
             && let Err(error) = Box::pin(self.join_database(who, inode, claim, database)).await
         {
@@ -260,7 +261,7 @@ impl Fs {
         let is_flock = claim.owner.space == LockSpace::Whole;
         if is_flock && self.locks.owner(inode, claim.owner).is_some() {
             // flock(2): a lock that is converted is given up first if the new one is not to be had at once.
-            match self.take(handle, &open, session, claim).await {
+            match self.take(handle, &open, session, claim, Chance::Now).await {
                 Err(Errno::WOULD_BLOCK) => self.unlock(&open, claim.owner, claim.range).await?,
                 done => return done.map(drop),
             }
@@ -286,7 +287,7 @@ impl Fs {
                 continue;
             }
             *pass = Some(self.admission.pass(Gate::Locks).await);
-            let is_local = match self.take(handle, &open, session, claim).await {
+            let is_local = match self.take(handle, &open, session, claim, chance).await {
                 Err(Errno::WOULD_BLOCK) => continue,
                 taken => taken?,
             };
@@ -315,6 +316,7 @@ impl Fs {
         open: &OpenFile,
         session: SessionId,
         claim: LockClaim,
+        chance: Chance,
     ) -> Result<bool, Errno> {
         let inode = open.client_file().inode();
         if claim.mode == LockMode::Shared {
@@ -324,7 +326,7 @@ impl Fs {
         let _alone = self.locks.gate(inode).lock().await;
         // Before the request goes out: it may be done although no answer comes.
         self.locks.note(inode, claim.owner, handle, session);
-        let outcome = self.dfs.lock(session, inode, claim).await;
+        let outcome = lock_in_turn(&self.dfs, session, inode, claim, chance).await;
         if let Err(error) = &outcome {
             let refused = !matches!(error.kind, ErrorKind::Timeout | ErrorKind::Unavailable);
             if refused && self.locks.owner(inode, claim.owner).is_some_and(|noted| !noted.holds) {

@@ -4,7 +4,7 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::time::Instant;
 
-use dfs_client::internal::{groups, temporary};
+use dfs_client::internal::{groups, only_subdirectory, temporary};
 use dfs_client::{Error, MakeOptions};
 use dfs_proto::msg::meta::{NewNode, RenameMode};
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name};
@@ -49,6 +49,10 @@ impl Fs {
     /// may have put a new one in its place by then.
     async fn find(&self, who: Requester, parent: InodeId, name: &OsStr) -> Result<Attr, Errno> {
         let name = &parse(name)?;
+        // Outdated attributes get no TTL, so the kernel asks again before it shows them.
+        if let Some(attr) = only_subdirectory(&self.dfs, parent, name) {
+            return Ok(attr);
+        }
         let look_up = move |caller: Caller| async move { self.dfs.lookup(&caller, parent, name).await };
         let failed = |error| self.in_directory(parent, error);
         let mut attr = self.permitted(who, look_up).await.map_err(failed)?;

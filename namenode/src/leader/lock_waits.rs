@@ -10,7 +10,7 @@ use std::time::Duration;
 use dfs_meta::Fault;
 use dfs_meta::locks::{Held, Holder, conflict, in_the_way};
 use dfs_proto::limits::LOCK_WAIT_MAX_MS;
-use dfs_proto::msg::meta::LockClaim;
+use dfs_proto::msg::meta::{LockClaim, LockMode};
 use dfs_proto::{ErrorKind, InodeId, SessionId, WireError};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -30,6 +30,9 @@ const YIELD_MAX: Duration = Duration::from_secs(1);
 /// Owners that one search for a circle looks at. A longer chain is not seen as one, and ends by itself or
 /// when somebody is killed.
 const CHAIN_MAX: usize = 256;
+
+/// The different claims with which `Queue::wake` compares each waiter.
+const COMPARED_MAX: usize = 8;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verdict {
@@ -55,7 +58,23 @@ struct Waits {
 #[derive(Default)]
 struct Queue {
     waiters: VecDeque<Waiter>,
-    changed: Arc<Notify>,
+}
+
+impl Queue {
+    /// Wakes the waiters whose verdict can have changed. One that wants the same exclusive lock as an earlier one has no
+    /// chance before that one, so a long queue costs no more than a short one.
+    fn wake(&self) {
+        let mut exclusive: Vec<&Waiter> = Vec::new();
+        for waiter in &self.waiters {
+            if !waiter.has_lock && exclusive.iter().any(|earlier| waiter.repeats(earlier)) {
+                continue;
+            }
+            if waiter.claim.mode == LockMode::Exclusive && exclusive.len() < COMPARED_MAX {
+                exclusive.push(waiter);
+            }
+            waiter.changed.notify_waiters();
+        }
+    }
 }
 
 struct Waiter {
@@ -67,6 +86,9 @@ struct Waiter {
     since: Instant,
     /// It has waited for `YIELD_MAX`.
     is_overdue: bool,
+    /// Its owner had a lock on the file when it was last judged, and so can overtake.
+    has_lock: bool,
+    changed: Arc<Notify>,
 }
 
 impl LockWaits {
@@ -87,7 +109,7 @@ impl LockWaits {
             && let Some(waiter) = queue.waiters.iter_mut().find(|waiter| waiter.is(holder, &claim))
         {
             (waiter.until, waiter.is_overdue) = (until, now >= waiter.since + YIELD_MAX);
-            return Ok(queue.changed.clone());
+            return Ok(waiter.changed.clone());
         }
         if waits.count >= WAITS_MAX {
             waits.prune_all(now);
@@ -101,9 +123,30 @@ impl LockWaits {
         if detect_deadlock {
             waits.owners.entry(holder).or_default().push(inode);
         }
-        let queue = waits.queues.entry(inode).or_default();
-        queue.waiters.push_back(Waiter { holder, claim, detect_deadlock, until, since: now, is_overdue: false });
-        Ok(queue.changed.clone())
+        let changed = Arc::new(Notify::new());
+        waits.queues.entry(inode).or_default().waiters.push_back(Waiter {
+            holder,
+            claim,
+            detect_deadlock,
+            until,
+            since: now,
+            is_overdue: false,
+            has_lock: false,
+            changed: changed.clone(),
+        });
+        Ok(changed)
+    }
+
+    pub fn count(&self, inode: InodeId) -> usize {
+        self.0.lock().queues.get(&inode).map_or(0, |queue| queue.waiters.len())
+    }
+
+    /// Whether no earlier waiter wants the same exclusive lock.
+    pub fn is_first(&self, inode: InodeId, holder: Holder, claim: &LockClaim) -> bool {
+        let waits = self.0.lock();
+        let Some(Queue { waiters }) = waits.queues.get(&inode) else { return true };
+        let Some(at) = waiters.iter().position(|waiter| waiter.is(holder, claim)) else { return true };
+        !waiters.range(..at).any(|earlier| waiters[at].repeats(earlier))
     }
 
     /// Gives the place up, because the lock is had or no longer wanted.
@@ -122,11 +165,14 @@ impl LockWaits {
     ) -> Result<Verdict, Fault> {
         let mut waits = self.0.lock();
         let locks = held(inode)?;
+        let has_lock = locks.iter().any(|lock| lock.holder() == holder);
+        let waiters = waits.queues.get_mut(&inode).into_iter().flat_map(|queue| &mut queue.waiters);
+        waiters.filter(|waiter| waiter.is(holder, claim)).for_each(|waiter| waiter.has_lock = has_lock);
         if in_the_way(&locks, holder.session, claim).next().is_none() {
             let Some(queue) = waits.queues.get_mut(&inode) else { return Ok(Verdict::Go) };
             let earlier = queue.waiters.iter().take_while(|waiter| !waiter.is(holder, claim));
-            let may_overtake = locks.iter().any(|lock| lock.holder() == holder)
-                || queue.waiters.iter().any(|waiter| waiter.is_overdue && waiter.is(holder, claim));
+            let may_overtake =
+                has_lock || queue.waiters.iter().any(|waiter| waiter.is_overdue && waiter.is(holder, claim));
             let is_blocked =
                 |waiter: &Waiter| in_the_way(&locks, waiter.holder.session, &waiter.claim).next().is_some();
             let earlier = earlier.filter(|waiter| !(may_overtake && is_blocked(waiter)));
@@ -150,20 +196,26 @@ impl LockWaits {
     /// A lock of the inode has gone.
     pub fn released(&self, inode: InodeId) {
         if let Some(queue) = self.0.lock().queues.get(&inode) {
-            queue.changed.notify_waiters();
+            queue.wake();
         }
     }
 
     /// Another reign: whoever waits asks again.
     pub fn clear(&self) {
         let waits = std::mem::take(&mut *self.0.lock());
-        waits.queues.values().for_each(|queue| queue.changed.notify_waiters());
+        waits.queues.values().flat_map(|queue| &queue.waiters).for_each(|waiter| waiter.changed.notify_waiters());
     }
 }
 
 impl Waiter {
     fn is(&self, holder: Holder, claim: &LockClaim) -> bool {
         self.holder == holder && self.claim.range == claim.range && self.claim.mode == claim.mode
+    }
+
+    fn repeats(&self, earlier: &Waiter) -> bool {
+        earlier.claim.mode == LockMode::Exclusive
+            && (earlier.claim.owner.space, earlier.claim.range, earlier.claim.mode)
+                == (self.claim.owner.space, self.claim.range, self.claim.mode)
     }
 }
 
@@ -190,7 +242,7 @@ impl Waits {
             !gone
         });
         if queue.waiters.len() < before {
-            queue.changed.notify_waiters();
+            queue.wake();
         }
         if queue.waiters.is_empty() {
             self.queues.remove(&inode);

@@ -50,8 +50,9 @@ impl Recalls {
         std::mem::take(&mut self.leased.lock())
     }
 
-    pub fn has_queue(&self, inode: InodeId) -> bool {
-        self.queues.lock().get(&inode).is_some_and(|queue| queue.strong_count() > 0)
+    /// How many requests are in `queue`.
+    pub fn queued(&self, inode: InodeId) -> usize {
+        self.queues.lock().get(&inode).map_or(0, Weak::strong_count)
     }
 
     pub fn shared(&self) {
@@ -69,7 +70,9 @@ pub fn recall_all(namenode: &Namenode, private: Vec<(InodeId, SessionId)>) {
         by_session.entry(session).or_default().push(inode);
     }
     for (session, inodes) in by_session {
-        namenode.watches.recall(session, &inodes);
+        let waiters =
+            inodes.iter().map(|inode| namenode.term.lock_waits.count(*inode) + namenode.recalls.queued(*inode)).max();
+        namenode.watches.recall(session, &inodes, u32::try_from(waiters.unwrap_or(0)).unwrap_or(u32::MAX));
     }
 }
 

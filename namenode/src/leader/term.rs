@@ -4,9 +4,7 @@ use dfs_proto::internal::KnownBackup;
 use parking_lot::Mutex;
 
 use super::savings::Savings;
-use super::{
-    Board, CheckIns, DirectoryQueues, Gatherings, Journals, LockWaits, Losses, Orders, Placer, Reports, Space, Tokens,
-};
+use super::{Board, CheckIns, Gatherings, Journals, LockWaits, Losses, Orders, Placer, Reports, Space, Tokens};
 use crate::server::moves::Moves;
 
 #[derive(Default)]
@@ -26,7 +24,6 @@ pub struct TermState {
     pub lock_waits: LockWaits,
     pub check_ins: CheckIns,
     pub tokens: Tokens,
-    pub directory_queues: DirectoryQueues,
 }
 
 impl TermState {
@@ -47,7 +44,6 @@ impl TermState {
             lock_waits,
             check_ins,
             tokens,
-            directory_queues,
         } = self;
         orders.clear();
         reports.clear();
@@ -63,6 +59,5 @@ impl TermState {
         lock_waits.clear();
         check_ins.clear();
         tokens.clear();
-        directory_queues.clear();
     }
 }

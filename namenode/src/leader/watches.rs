@@ -10,9 +10,13 @@
 //! Validity is never longer than the leader's own lease. Whoever leads next has therefore nothing to
 //! revoke: when it can be elected, all validities that its predecessor gave have run out.
 
-use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
+mod crowds;
+mod index;
+
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
 
+use dfs_proto::internal::watches::Invalidation;
 use dfs_proto::limits::REVOKED_MAX;
 use dfs_proto::msg::meta::Revocation;
 use dfs_proto::{InodeId, RequestId, SessionId};
@@ -21,6 +25,8 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
 
 use super::ANSWER_DEADLINE;
+use crowds::Crowds;
+use index::{Aspects, Index};
 
 /// Inodes that one session may watch. One that asks for more loses its stream and begins anew with nothing.
 const WATCHED_MAX: usize = 1 << 18;
@@ -61,8 +67,8 @@ impl Default for Watches {
 struct Table {
     last_life: u64,
     lives: HashMap<SessionId, Life>,
-    watchers: HashMap<InodeId, Vec<SessionId>>,
-    watched: usize,
+    watched: Index,
+    crowds: Crowds,
     /// Inodes whose rows are being written: a reader cannot know which of the two states it gets.
     writing: HashSet<InodeId>,
     /// Goes up before rows are written, and when they are.
@@ -81,8 +87,9 @@ struct Table {
 struct Life {
     number: u64,
     /// `None` once the stream is broken: its session may not know that yet, and nobody can tell it.
-    revocations: Option<mpsc::Sender<Revocation>>,
-    watched: HashSet<InodeId>,
+    revocations: Option<mpsc::Sender<Invalidation>>,
+    /// Otherwise the session watches only the contents of inodes, as a client of version 0.4.0 does.
+    knows_aspects: bool,
     /// Until then the session may believe what it remembers.
     valid_until: Moment,
     sent: u64,
@@ -125,11 +132,36 @@ pub struct Changed<'a> {
     /// Who asked for it, if it was a client.
     pub request: Option<RequestId>,
     pub inodes: &'a [InodeId],
+    /// Those of `inodes` in which it has changed only entries.
+    pub parents: Vec<InodeId>,
+}
+
+/// What an answer shows.
+#[derive(Default, PartialEq, Eq, Debug)]
+pub struct Shown {
+    pub inodes: Vec<InodeId>,
+    /// Those of `inodes` that are directories, and whose names it shows.
+    pub named: Vec<InodeId>,
+}
+
+#[derive(PartialEq, Eq, Debug)]
+pub struct Lease {
+    pub valid: Duration,
+    /// The directories whose contents it does not cover.
+    pub crowded: Vec<InodeId>,
+}
+
+/// What one session has to drop. The fields are those of an `Invalidation`.
+#[derive(Default)]
+struct Outdated {
+    inodes: Vec<InodeId>,
+    entries: Vec<InodeId>,
+    moved: Vec<InodeId>,
 }
 
 /// Revocations for the streams, to be sent once the rows are written.
 #[derive(Default)]
-pub struct Notices(Vec<(mpsc::Sender<Revocation>, SessionId, u64, Revocation)>);
+pub struct Notices(Vec<(mpsc::Sender<Invalidation>, SessionId, u64, Invalidation)>);
 
 impl Table {
     /// What is still owed before something about this inode may be said. What is settled is dropped.
@@ -152,38 +184,52 @@ impl Table {
         debts.filter(counts).find(|debt| debt.is_owed(&self.lives, now)).copied()
     }
 
-    /// The chosen watchers of an inode stop watching it, and owe an answer. Returns them.
-    fn revoke(&mut self, inode: InodeId, is_chosen: impl Fn(SessionId) -> bool, now: Moment) -> Vec<SessionId> {
-        let Some(watchers) = self.watchers.get_mut(&inode) else { return Vec::new() };
-        let others: Vec<SessionId> = watchers.extract_if(.., |watcher| is_chosen(*watcher)).collect();
-        if watchers.is_empty() {
-            self.watchers.remove(&inode);
+    /// The chosen watchers stop watching these aspects of an inode, and owe an answer. Returns whether there were any.
+    /// Answers about `parents` wait for those that may still use the inode's name.
+    fn revoke(
+        &mut self,
+        (inode, aspects, parents): (InodeId, Aspects, &[InodeId]),
+        is_chosen: impl Fn(SessionId) -> bool,
+        notices: &mut HashMap<SessionId, Outdated>,
+        now: Moment,
+    ) -> bool {
+        let mut watchers = self.watched.watchers(inode, aspects);
+        watchers.retain(|watcher| is_chosen(*watcher));
+        for &session in &watchers {
+            let Some(life) = self.lives.get(&session) else { continue };
+            let held = self.watched.get(session, inode);
+            let (lost, kept, outdated) =
+                (held.only(aspects), held.without(aspects), notices.entry(session).or_default());
+            self.watched.set(session, inode, kept);
+            if kept.has(Aspects::PERMISSIONS) {
+                outdated.entries.push(inode);
+            } else if lost != Aspects::NAME {
+                outdated.inodes.push(inode);
+            }
+            outdated.moved.extend(lost.has(Aspects::NAME).then_some(inode));
+            let debt = Debt { session, life: life.number, number: life.sent + 1, since: now, until: life.valid_until };
+            for inode in parents.iter().filter(|_| lost.has(Aspects::NAME)).chain([&inode]) {
+                self.by_inode.entry(*inode).or_default().push(debt);
+            }
         }
-        for session in &others {
-            let Some(life) = self.lives.get_mut(session) else { continue };
-            life.watched.remove(&inode);
-            self.watched -= 1;
-            let (number, until) = (life.sent + 1, life.valid_until);
-            let debt = Debt { session: *session, life: life.number, number, since: now, until };
-            self.by_inode.entry(inode).or_default().push(debt);
-        }
-        others
+        !watchers.is_empty()
     }
 
-    /// Makes the revocations for the sessions that have just got debts for these inodes.
-    fn number(&mut self, notices: HashMap<SessionId, Vec<InodeId>>) -> Notices {
+    /// Makes the invalidations for the sessions that have just got debts.
+    fn number(&mut self, notices: HashMap<SessionId, Outdated>) -> Notices {
         let mut ready = Vec::with_capacity(notices.len());
-        for (session, inodes) in notices {
+        for (session, Outdated { inodes, entries, moved }) in notices {
             let Some(life) = self.lives.get_mut(&session) else { continue };
             // All of it has one number, that of the last piece.
             life.sent += 1;
-            let number = life.sent;
-            let mut pieces: VecDeque<_> = inodes.chunks(REVOKED_MAX).collect();
             let Some(stream) = &life.revocations else { continue };
-            while let Some(piece) = pieces.pop_front() {
-                let number = if pieces.is_empty() { number } else { number - 1 };
-                let revocation = Revocation { number, inodes: piece.to_vec(), recalled: Vec::new(), store: 0 };
-                ready.push((stream.clone(), session, life.number, revocation));
+            let pieces = inodes.len().max(entries.len()).max(moved.len()).div_ceil(REVOKED_MAX);
+            for piece in 0..pieces {
+                let of = |all: &[InodeId]| all.chunks(REVOKED_MAX).nth(piece).unwrap_or_default().to_vec();
+                let number = if piece + 1 == pieces { life.sent } else { life.sent - 1 };
+                let revocation = Revocation { number, inodes: of(&inodes), recalled: Vec::new(), store: 0 };
+                let invalidation = Invalidation { entries: of(&entries), moved: of(&moved), ..revocation.into() };
+                ready.push((stream.clone(), session, life.number, invalidation));
             }
         }
         Notices(ready)
@@ -206,7 +252,7 @@ impl Table {
         let others = debts.iter().any(|debt| debt.session != request.session);
         // It goes on watching, because of a directory it keeps the names that this change has not touched. And what it
         // has to forget for another's sake has perhaps not reached it when this answer does.
-        let own = self.lives.get(&request.session).is_some_and(|life| life.watched.contains(&inode))
+        let own = self.watched.get(request.session, inode) != Aspects::default()
             || debts.iter().any(|debt| debt.session == request.session);
         if !others && !own {
             return;
@@ -219,16 +265,8 @@ impl Table {
 
     /// The session remembers nothing any more.
     fn remove(&mut self, session: SessionId) {
-        let Some(life) = self.lives.remove(&session) else { return };
-        self.watched -= life.watched.len();
-        for inode in &life.watched {
-            if let Some(sessions) = self.watchers.get_mut(inode) {
-                sessions.retain(|watcher| *watcher != session);
-                if sessions.is_empty() {
-                    self.watchers.remove(inode);
-                }
-            }
-        }
+        self.lives.remove(&session);
+        self.watched.remove(session);
     }
 
     /// Forgets the sessions that lost their stream and whose validity has run out since.
@@ -241,13 +279,13 @@ impl Table {
     /// Whether `asker` may watch so many inodes more. If there is no room, the sessions that believe nothing any more are
     /// forgotten, whoever watches most first, until there is. They hear of it by the end of their streams.
     fn make_room(&mut self, wanted: usize, watched_max: usize, asker: SessionId, now: Moment) -> bool {
-        if self.watched + wanted <= watched_max {
+        if self.watched.len() + wanted <= watched_max {
             return true;
         }
         let others = self.lives.iter().filter(|(session, life)| **session != asker && now >= life.valid_until);
-        let mut idle: Vec<_> = others.map(|(session, life)| (life.watched.len(), *session)).collect();
+        let mut idle: Vec<_> = others.map(|(session, _)| (self.watched.count_of(*session), *session)).collect();
         idle.sort_unstable();
-        while self.watched + wanted > watched_max {
+        while self.watched.len() + wanted > watched_max {
             match idle.pop() {
                 Some((watched, session)) if watched > 0 => self.remove(session),
                 _ => return false,
@@ -284,13 +322,14 @@ impl Watches {
 
     /// Breaks the streams of the sessions that cache one of these inodes, which makes them drop their caches.
     pub fn break_streams_with(&self, is_outdated: impl Fn(&InodeId) -> bool) {
-        for life in self.table.lock().lives.values_mut().filter(|life| life.watched.iter().any(&is_outdated)) {
+        let Table { lives, watched, .. } = &mut *self.table.lock();
+        for (_, life) in lives.iter_mut().filter(|(session, _)| watched.inodes_of(**session).any(&is_outdated)) {
             life.revocations = None;
         }
     }
 
     /// A session's new stream. By opening it the session says that it has forgotten everything.
-    pub fn begin(&self, session: SessionId, now: Moment) -> (u64, mpsc::Receiver<Revocation>) {
+    pub fn begin(&self, session: SessionId, knows_aspects: bool, now: Moment) -> (u64, mpsc::Receiver<Invalidation>) {
         let (revocations, receiver) = mpsc::channel(QUEUE);
         let mut table = self.table.lock();
         table.remove(session);
@@ -298,16 +337,8 @@ impl Watches {
         table.last_life += 1;
         let number = table.last_life;
         let revocations = Some(revocations);
-        let life = Life {
-            number,
-            revocations,
-            watched: HashSet::new(),
-            valid_until: now,
-            sent: 0,
-            done: 0,
-            heard: now,
-            closing: None,
-        };
+        let life =
+            Life { number, revocations, knows_aspects, valid_until: now, sent: 0, done: 0, heard: now, closing: None };
         table.lives.insert(session, life);
         (number, receiver)
     }
@@ -346,25 +377,34 @@ impl Watches {
         self.table.lock().writes
     }
 
-    /// Lets a session remember what it reads about these inodes. Call before reading; what was read before that is as
-    /// good if `writes` has stayed the same since before it was. `lease` is the leader's own from `now` on. Returns for
-    /// how long the session may believe what it remembers, or `None` if it may not remember this.
+    /// Lets a session cache what an answer shows. Call before reading; an earlier read is as good if `writes` has stayed the
+    /// same since. `lease` is the leader's own from `now` on. Returns `None` if the session may cache nothing of it, which
+    /// includes an answer with a crowded directory unless the session `accepts_part`.
     pub fn watch(
         &self,
-        session: SessionId,
-        life: u64,
-        inodes: &[InodeId],
+        (session, life): (SessionId, u64),
+        Shown { inodes, named }: &Shown,
+        accepts_part: bool,
         lease: Duration,
         now: Moment,
-    ) -> Option<Duration> {
-        let mut table = self.table.lock();
+    ) -> Option<Lease> {
+        let table = &mut *self.table.lock();
+        let mut crowded = inodes.clone();
+        crowded.retain(|inode| {
+            !table.crowds.allows_lease(*inode, session, now)
+                && !table.watched.get(session, *inode).has(Aspects::CONTENTS)
+        });
         let changing = inodes.iter().any(|inode| table.writing.contains(inode) || !table.owed(*inode, now).is_empty());
         let current = table.lives.get(&session).filter(|current| current.number == life)?;
+        let knows_aspects = current.knows_aspects;
         // A session that owes an answer gets no more time for it.
         if changing || lease.is_zero() || current.done < current.sent || current.revocations.is_none() {
             return None;
         }
-        let room = current.watched.len() + inodes.len() <= WATCHED_MAX
+        if !(crowded.is_empty() || accepts_part && knows_aspects) {
+            return None;
+        }
+        let room = table.watched.count_of(session) + inodes.len() <= WATCHED_MAX
             && table.make_room(inodes.len(), self.watched_max, session, now);
         let current = table.lives.get_mut(&session)?;
         if !room {
@@ -372,40 +412,60 @@ impl Watches {
             return None;
         }
         current.valid_until = current.valid_until.max(now + lease);
-        let new: Vec<InodeId> = inodes.iter().copied().filter(|inode| current.watched.insert(*inode)).collect();
-        table.watched += new.len();
-        for inode in new {
-            table.watchers.entry(inode).or_default().push(session);
-        }
-        Some(lease)
+        let mut add =
+            |inode: InodeId, aspects| table.watched.set(session, inode, table.watched.get(session, inode) | aspects);
+        let whole = if knows_aspects { Aspects::CONTENTS | Aspects::PERMISSIONS } else { Aspects::CONTENTS };
+        inodes.iter().for_each(|inode| add(*inode, if crowded.contains(inode) { Aspects::PERMISSIONS } else { whole }));
+        named.iter().filter(|_| knows_aspects).for_each(|inode| add(*inode, Aspects::NAME));
+        Some(Lease { valid: lease, crowded })
+    }
+
+    /// Whether the session would probably get no lease on the directory's contents.
+    pub fn is_crowded_for(&self, session: SessionId, directory: InodeId) -> bool {
+        let table = self.table.lock();
+        table.crowds.is_crowded(directory, Moment::now())
+            && !table.watched.get(session, directory).has(Aspects::CONTENTS)
+    }
+
+    /// Counts a request for a directory's delegation, and returns whether few enough sessions use the directory.
+    pub fn allows_delegation(&self, session: SessionId, directory: InodeId) -> bool {
+        self.table.lock().crowds.allows_delegation(directory, session, Moment::now())
     }
 
     /// Notes who has to be told. Call before the rows are written, and `tell` afterwards.
     pub fn about_to_change<'a>(&self, changes: impl Iterator<Item = Changed<'a>>, now: Moment) -> Notices {
-        let mut notices: HashMap<SessionId, Vec<InodeId>> = HashMap::new();
+        let mut notices = HashMap::new();
         let mut table = self.table.lock();
         table.sweep(now);
         table.writes += 1;
-        for change in changes {
-            let author = change.request.map(|request| request.session);
-            for inode in change.inodes {
-                if table.writing.insert(*inode) {
+        for Changed { request, inodes, parents } in changes {
+            let author = request.map(|request| request.session);
+            for &inode in inodes {
+                if table.writing.insert(inode) {
                     // Once is enough for all changes that are written together.
-                    table.owed(*inode, now);
+                    table.owed(inode, now);
                 }
-                for watcher in table.revoke(*inode, |watcher| Some(watcher) != author, now) {
-                    notices.entry(watcher).or_default().push(*inode);
+                let aspects = match parents.contains(&inode) {
+                    true => Aspects::CONTENTS,
+                    // If this command moves a directory, its parent loses these aspects too.
+                    false if parents.is_empty() => Aspects::CONTENTS | Aspects::PERMISSIONS,
+                    false => Aspects::CONTENTS | Aspects::PERMISSIONS | Aspects::NAME,
+                };
+                let invalidates =
+                    table.revoke((inode, aspects, &parents), |watcher| Some(watcher) != author, &mut notices, now);
+                if let Some(author) = author.filter(|_| aspects == Aspects::CONTENTS) {
+                    table.crowds.changed(inode, author, invalidates, now);
                 }
-                if let Some(request) = change.request {
-                    table.note(request, *inode, now);
-                }
+            }
+            if let Some(request) = request {
+                inodes.iter().for_each(|inode| table.note(request, *inode, now));
             }
         }
         table.number(notices)
     }
 
     /// Asks a session to share directories that it has for itself, if it can be reached now.
-    pub fn recall(&self, session: SessionId, inodes: &[InodeId]) {
+    pub fn recall(&self, session: SessionId, inodes: &[InodeId], lock_waiters: u32) {
         let table = self.table.lock();
         let Some(life) = table.lives.get(&session) else { return };
         let Some(stream) = &life.revocations else { return };
@@ -413,7 +473,7 @@ impl Watches {
             // Its answer to this says nothing about what it was told to forget, some of which may not be on its way
             // yet. A session that does not keep up is asked again.
             let revocation = Revocation { number: 0, inodes: Vec::new(), recalled: piece.to_vec(), store: 0 };
-            let _ = stream.try_send(revocation);
+            let _ = stream.try_send(Invalidation { lock_waiters, ..revocation.into() });
         }
     }
 
@@ -427,7 +487,7 @@ impl Watches {
             // A full queue would cost the session its stream at the next invalidation.
             for piece in inodes.chunks(REVOKED_MAX).take_while(|_| stream.capacity() > QUEUE / 2) {
                 let revocation = Revocation { number: 0, inodes: piece.to_vec(), recalled: Vec::new(), store: 0 };
-                if stream.try_send(revocation).is_ok() {
+                if stream.try_send(revocation.into()).is_ok() {
                     closing.get_or_insert((0, until)).0 += 1;
                 }
             }
@@ -447,7 +507,7 @@ impl Watches {
         for (session, life) in &self.table.lock().lives {
             let revocation = Revocation { number: 0, inodes: Vec::new(), recalled: Vec::new(), store: number };
             let stream = life.revocations.as_ref().filter(|_| asked.get(session) != Some(&life.number));
-            if stream.is_some_and(|stream| stream.try_send(revocation).is_ok()) {
+            if stream.is_some_and(|stream| stream.try_send(revocation.into()).is_ok()) {
                 asked.insert(*session, life.number);
             }
         }
@@ -468,14 +528,15 @@ impl Watches {
     }
 
     pub fn watchers(&self, inode: InodeId) -> Vec<SessionId> {
-        self.table.lock().watchers.get(&inode).cloned().unwrap_or_default()
+        self.table.lock().watched.watchers(inode, Aspects::CONTENTS)
     }
 
     /// Makes these sessions forget an inode whose row stays the same. `settled` waits for their answers.
     pub fn invalidate(&self, inode: InodeId, sessions: &[SessionId]) {
         let mut table = self.table.lock();
-        let watchers = table.revoke(inode, |watcher| sessions.contains(&watcher), Moment::now());
-        let notices = table.number(watchers.into_iter().map(|watcher| (watcher, vec![inode])).collect());
+        let (aspects, mut notices) = (Aspects::CONTENTS | Aspects::PERMISSIONS, HashMap::new());
+        table.revoke((inode, aspects, &[]), |watcher| sessions.contains(&watcher), &mut notices, Moment::now());
+        let notices = table.number(notices);
         match table.writing.is_empty() {
             true => table.send(notices),
             false => table.deferred.0.extend(notices.0),

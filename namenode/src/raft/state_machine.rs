@@ -176,11 +176,11 @@ impl Inner {
         next.now = group.commands.iter().map(|command| command.now).fold(next.now, Ord::max);
         let bytes = codec::encode(&next).map_err(|e| StoreError::Damaged(e.to_string()))?;
         // Whoever remembers what changes is noted before anybody can read the new rows.
-        let changed = group
-            .commands
-            .iter()
-            .zip(&applied.changed)
-            .map(|(command, inodes)| Changed { request: command.body.request(), inodes });
+        let changed = group.commands.iter().zip(&applied.changed).map(|(command, inodes)| Changed {
+            request: command.body.request(),
+            inodes,
+            parents: dfs_meta::internal::changed_parents(&command.body),
+        });
         let notices = self.watches.about_to_change(changed, Moment::now());
         latest.write(&applied.changes, &bytes, check)?;
         self.watches.tell(notices);

@@ -104,7 +104,7 @@ impl<'a> Reading<'a> {
         let (tokens, is_listing) = (&self.namenode.term.tokens, is_listing(answer));
         // The files of a listing may never stop changing.
         if is_listing && !self.checked.is_empty() {
-            self.omit_written(answer);
+            self.omit_written(query, answer);
             return Ok(true);
         }
         let mut files = files_in(answer);
@@ -115,7 +115,7 @@ impl<'a> Reading<'a> {
         self.checked.extend(&files);
         let mut written = tokens.written_by_others(self.session, files);
         if !written.is_empty() && !self.waits(query) {
-            self.omit_written(answer);
+            self.omit_written(query, answer);
             written.clear();
         }
         let is_current = written.is_empty();
@@ -136,8 +136,11 @@ impl<'a> Reading<'a> {
         !can_ask_again || !self.namenode.term.tokens.uses_tokens(self.session)
     }
 
-    /// Lets a mount cache the rest of a listing.
-    fn omit_written(&self, answer: &mut Answer) {
+    /// Lets a mount cache the rest of a listing. It has to look these files up, which gains nothing if it gets no lease.
+    fn omit_written(&self, query: &Query, answer: &mut Answer) {
+        if query.inode().is_some_and(|directory| self.namenode.watches.is_crowded_for(self.session, directory)) {
+            return;
+        }
         let tokens = &self.namenode.term.tokens;
         let files = files_in(answer);
         if let Answer::Page(page) = answer

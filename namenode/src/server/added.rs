@@ -104,6 +104,7 @@ fn describe(request: &AddedRequest) -> Description {
         AddedRequest::SettleMount { .. } => Description { is_audited: true, ..of_mounts("settle_mount") },
         AddedRequest::UnsettledMounts => of_mounts("unsettled_mounts"),
         AddedRequest::Time => of_mounts("time"),
+        AddedRequest::WatchStream { session } => Description { session: Some(*session), ..of_mounts("watch") },
         AddedRequest::TokenStream { session } | AddedRequest::ClaimTokens { session, .. } => {
             Description { session: Some(*session), ..of_mounts("tokens") }
         }
@@ -160,7 +161,7 @@ async fn answer(
             Ok(AddedReply::Time { now: namenode.consensus.now(), agreed: namenode.consensus.clock().agreed() })
         }
         // The caller keeps the stream open.
-        AddedRequest::TokenStream { .. } => Ok(AddedReply::Done),
+        AddedRequest::TokenStream { .. } | AddedRequest::WatchStream { .. } => Ok(AddedReply::Done),
         AddedRequest::ClaimTokens { session, claims } => {
             namenode.read_barrier().await?;
             super::tokens::claim(namenode, connection.peer().id, session, claims)

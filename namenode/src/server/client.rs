@@ -13,15 +13,10 @@ use dfs_meta::{Body, Reply, scope};
 use dfs_proto::internal::Qualifier;
 use dfs_proto::internal::REQUEST_GROUPS_MAX;
 use dfs_proto::limits::{LOCATE_SEQUENTIAL, OPEN_AHEAD_MAX};
-use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::hadoop::CallAttempt;
-use dfs_proto::msg::history::listed_directory;
-use dfs_proto::msg::meta::{Answer, MetaReply, Op, OpReply, Query, RevocationDone, Told};
+use dfs_proto::msg::meta::{Answer, MetaReply, Op, OpReply, Query};
 use dfs_proto::msg::node::Order;
-use dfs_proto::{
-    Attr, Caller, ChunkId, Epoch, ErrorKind, FileKind, InodeId, Name, NodeId, RequestId, SessionId, WireError,
-};
-use dfs_rpc::{Moment, RecvStream, RpcError, SendStream};
+use dfs_proto::{Caller, ChunkId, Epoch, ErrorKind, InodeId, NodeId, RequestId, SessionId, WireError};
 use tokio::time::Instant;
 use tracing::{debug, info};
 
@@ -29,7 +24,7 @@ use crate::leader::{self, Knowledge, Recall};
 use crate::namenode::Namenode;
 use crate::raft::Kept;
 use crate::server::placement::{allocation_turn, place};
-use crate::server::{accesses, moves, opens, tokens, write_behind};
+use crate::server::{accesses, caching, moves, opens, tokens, write_behind};
 
 /// A session's description, for people.
 const DESCRIPTION_MAX: usize = 255;
@@ -275,7 +270,6 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
         Err(_) if namenode.read(|view| rows::has_reply(view, id))? => (Vec::new(), None),
         Err(error) => return Err(error).inspect_err(refused),
     };
-    let queued = if let Op::Delegate(request) = &op { Some(request.directory) } else { None };
     let delegating = match &mut op {
         Op::Delegate(request) => Some(Box::new(super::delegations::prepare(namenode, id, request).await?) as Kept),
         _ => None,
@@ -285,9 +279,14 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
     let (kept, command): (Option<Kept>, _) = match unlinked {
         Some(name) => {
             let expected = namenode.read(|view| rows::dentry(view, name.0, &name.1))?.map(|entry| entry.inode);
-            namenode.watches.ask_to_close(&namenode.opens.of_others(id.session, expected)).await;
-            let (guard, Knowledge { holders, undecided }) = namenode.opens.remove(name, expected);
-            let undecided = opens::grant_grace(namenode, &op, expected)? || undecided;
+            let has_grace = opens::grant_grace(namenode, &op, expected)?;
+            if !has_grace {
+                namenode.watches.ask_to_close(&namenode.opens.of_others(id.session, expected)).await;
+            }
+            let (guard, Knowledge { mut holders, undecided }) = namenode.opens.remove(name, expected);
+            // Most other sessions close the file within its grace period. The leader records the rest afterwards.
+            holders.retain(|holder| !has_grace || *holder == id.session);
+            let undecided = undecided || has_grace;
             let removal = opens::Removal::new(namenode, guard, expected, holders.clone());
             let command = Body::Removal { id, acked_below, caller: caller.clone(), op, expected, holders, undecided };
             (Some(Box::new(removal)), command)
@@ -309,9 +308,6 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
     };
     let proposed = namenode.propose_keeping(command, Some(Box::new((kept, accesses.clone())))).await;
     drop(turn);
-    if let Some(directory) = queued {
-        namenode.term.directory_queues.leave(directory, id.session);
-    }
     let mut reply = match proposed.inspect_err(refused)? {
         Reply::Op(reply) => reply,
         _ => return Err(odd_reply()),
@@ -353,7 +349,7 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
         namenode.read(|view| query::sign_reply(view, &asker, &mut reply, &|node| namenode.liveness(node)))?;
     }
     if let Some((life, names)) = watching
-        && let Some((told, valid_ms)) = tell(namenode, holder, id.session, &caller, life, &names).await?
+        && let Some((told, valid_ms)) = caching::tell(namenode, holder, id.session, &caller, life, &names).await?
     {
         return Ok(MetaReply::MutatedTold { reply, changed, told, valid_ms });
     }
@@ -361,82 +357,6 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
         true => MetaReply::Mutated(reply),
         false => MetaReply::MutatedWatched { reply, changed },
     })
-}
-
-/// What these names lead to and what their directories are, as an answer to be remembered: the session need not ask
-/// for what its own change has made it forget. `None` if it may not remember it, or may not see all of it.
-async fn tell(
-    namenode: &Arc<Namenode>,
-    holder: NodeId,
-    session: SessionId,
-    caller: &Caller,
-    life: u64,
-    names: &[(InodeId, Name)],
-) -> Result<Option<(Vec<Told>, u32)>, WireError> {
-    let look = || {
-        let asker = Asker { caller, session, holder, now: namenode.consensus.now() };
-        namenode.read(|view| told(view, &asker, names, &|node| namenode.liveness(node)))
-    };
-    let concerned = |told: &[Told]| -> Vec<InodeId> {
-        told.iter()
-            .flat_map(|told| [Some(&told.directory), told.leads_to.as_ref()])
-            .flatten()
-            .map(|a| a.inode)
-            .collect()
-    };
-    let writes = namenode.watches.writes();
-    let Some(mut told) = look()? else { return Ok(None) };
-    let inodes = concerned(&told);
-    let now = Moment::now();
-    let Some(valid) = namenode.watches.watch(session, life, &inodes, namenode.lease(now), now) else {
-        return Ok(None);
-    };
-    // As in `watched_query`: what was read before the session was noted may have changed in between unseen.
-    if namenode.watches.writes() != writes {
-        match look()?.filter(|told| concerned(told) == inodes) {
-            Some(again) => told = again,
-            None => return Ok(None),
-        }
-    }
-    let files = told.iter().flat_map(|told| &told.leads_to).filter(|attr| accesses::is_file(attr));
-    if !accesses::may_cache(namenode, session, files.map(|attr| attr.inode).collect()) {
-        return Ok(None);
-    }
-    namenode.watches.settled(&inodes).await;
-    Ok(Some((told, u32::try_from(valid.as_millis()).unwrap_or(0))))
-}
-
-fn told(
-    view: &dyn dfs_meta::View,
-    asker: &Asker<'_>,
-    names: &[(InodeId, Name)],
-    nodes: &dyn Fn(NodeId) -> Liveness,
-) -> Result<Option<Vec<Told>>, dfs_meta::Fault> {
-    let mut all = Vec::with_capacity(names.len());
-    for (parent, name) in names {
-        let directory = query::answer(view, asker, &Query::GetAttr { inode: *parent }, nodes)?;
-        let leads_to = query::answer(view, asker, &Query::Lookup { parent: *parent, name: name.clone() }, nodes)?;
-        let leads_to = match leads_to {
-            Ok(Answer::Attr(attr)) => Some(attr),
-            Err(error) if error.kind == ErrorKind::NotFound => None,
-            _ => return Ok(None),
-        };
-        let touched = Touched { names: vec![(*parent, name)], ..Touched::default() };
-        if !private::in_the_way(view, asker.session, &touched)?.is_empty() {
-            return Ok(None);
-        }
-        let Ok(Answer::Attr(directory)) = directory else { return Ok(None) };
-        let empty = match leads_to.as_ref().filter(|attr| attr.kind == FileKind::Directory) {
-            Some(Attr { inode, .. }) => {
-                let first = Query::ReadDir { inode: *inode, after: 0, limit: 1, attrs: false };
-                let page = query::answer(view, asker, &first, nodes)?;
-                matches!(page, Ok(Answer::Page(page)) if page.end && page.entries.is_empty())
-            }
-            None => false,
-        };
-        all.push(Told { directory, name: name.clone(), leads_to, empty });
-    }
-    Ok(Some(all))
 }
 
 /// Refuses what makes the state grow while a namenode's disk is nearly full. What was begun is finished, and
@@ -465,53 +385,8 @@ pub async fn query(
     answer.map(MetaReply::Answer)
 }
 
-/// As `query`, and notes that the session remembers the answer.
-pub async fn watched_query(
-    namenode: &Arc<Namenode>,
-    holder: NodeId,
-    session: SessionId,
-    caller: Caller,
-    query: Query,
-    life: u64,
-) -> Result<MetaReply, WireError> {
-    let query = admit_query(namenode, holder, session, &caller, query).await?;
-    let writes = namenode.watches.writes();
-    let mut answer = read(namenode, holder, session, &caller, &query).await?;
-    let mut valid = None;
-    if let Some(inodes) = remembered(&query, &answer) {
-        let now = Moment::now();
-        valid = namenode.watches.watch(session, life, &inodes, namenode.lease(now), now);
-        let files = answer.as_ref().map(accesses::files_in).unwrap_or_default();
-        valid = valid.filter(|_| accesses::may_cache(namenode, session, files));
-        if valid.is_some() && namenode.watches.writes() != writes {
-            // What was read before the session was noted may have changed in between unseen.
-            answer = read(namenode, holder, session, &caller, &query).await?;
-            valid = valid.filter(|_| remembered(&query, &answer).is_some_and(|again| again == inodes));
-        }
-    }
-    settled(namenode, &query, &answer).await;
-    let valid_ms = valid.map_or(0, |valid| u32::try_from(valid.as_millis()).unwrap_or(0));
-    Ok(MetaReply::Watched { answer, valid_ms })
-}
-
-/// The inodes that somebody who remembers the answer has to hear of; `None` if it cannot be remembered.
-fn remembered(query: &Query, answer: &Result<Answer, WireError>) -> Option<Vec<InodeId>> {
-    match (query, answer) {
-        // No row changes when a directory gets or loses a snapshot.
-        _ if query.inode().and_then(listed_directory).is_some() => None,
-        (Query::Lookup { parent, .. }, Ok(Answer::Attr(attr))) => Some(vec![*parent, attr.inode]),
-        (Query::Lookup { parent, .. }, Err(error)) if error.kind == ErrorKind::NotFound => Some(vec![*parent]),
-        (Query::GetAttr { inode }, Ok(Answer::Attr(_))) => Some(vec![*inode]),
-        (Query::ReadDir { inode, attrs: true, .. }, Ok(Answer::Page(page))) => {
-            Some([*inode].into_iter().chain(page.entries.iter().map(|entry| entry.inode)).collect())
-        }
-        (Query::Resolve { .. }, Ok(answer @ Answer::Resolved { denied: false, .. })) => Some(private::reached(answer)),
-        _ => None,
-    }
-}
-
 /// Waits until nobody believes anything older than this answer.
-async fn settled(namenode: &Namenode, query: &Query, answer: &Result<Answer, WireError>) {
+pub(super) async fn settled(namenode: &Namenode, query: &Query, answer: &Result<Answer, WireError>) {
     let mut inodes: Vec<InodeId> = query.inode().into_iter().collect();
     match answer {
         Ok(Answer::Attr(attr)) => inodes.push(attr.inode),
@@ -525,7 +400,7 @@ async fn settled(namenode: &Namenode, query: &Query, answer: &Result<Answer, Wir
 
 /// Whether the session may ask, and everything committed so far is in the rows. What is left of the question: of files
 /// that would only be opened on the way those that can be opened now.
-async fn admit_query(
+pub(super) async fn admit_query(
     namenode: &Namenode,
     holder: NodeId,
     session: SessionId,
@@ -551,7 +426,7 @@ async fn admit_query(
     Ok(query)
 }
 
-async fn read(
+pub(super) async fn read(
     namenode: &Arc<Namenode>,
     holder: NodeId,
     session: SessionId,
@@ -616,43 +491,6 @@ async fn read(
         // What is read next is read under a lease of its own.
         namenode.read_barrier().await?;
     }
-}
-
-/// Tells a session what it has to forget, until either side ends the stream.
-pub async fn watch(
-    namenode: &Arc<Namenode>,
-    holder: NodeId,
-    session: SessionId,
-    mut send: SendStream,
-    mut recv: RecvStream,
-) {
-    if let Err(error) = heard(namenode, holder, session).await {
-        // A client that has gone meanwhile asks again.
-        let _ = send.send(&Err::<MetaReply, _>(error)).await;
-        return send.finish();
-    }
-    let (life, mut revocations) = namenode.watches.begin(session, Moment::now());
-    let tell = async {
-        send.send(&Ok::<_, WireError>(MetaReply::Watching { life })).await?;
-        while let Some(revocation) = revocations.recv().await {
-            send.send(&revocation).await?;
-        }
-        // Another stream took this one's place, or it did not keep up.
-        Ok::<_, RpcError>(())
-    };
-    let hear = async {
-        while let Some(RevocationDone { number }) = recv.recv_optional().await? {
-            namenode.watches.done(session, life, number);
-        }
-        Ok::<_, RpcError>(())
-    };
-    let ended = tokio::select! {
-        ended = tell => ended,
-        ended = hear => ended,
-    };
-    debug!(%session, generation = life, ?ended, "watch stream ended");
-    namenode.watches.end(session, life);
-    send.reset();
 }
 
 /// A client could not read a replica. What it says is not believed but looked into: the node reads the

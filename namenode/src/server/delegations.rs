@@ -7,7 +7,6 @@ use dfs_meta::{Body, Fault, View, delegation, rows};
 use dfs_proto::limits::REVOKED_MAX;
 use dfs_proto::msg::delegation::{DelegatedDirectory, DelegationRequest};
 use dfs_proto::{ErrorKind, InodeId, RequestId, WireError};
-use tokio::time::Instant;
 
 use crate::leader::{Recall, Removing};
 use crate::namenode::Namenode;
@@ -23,8 +22,8 @@ pub async fn prepare(
     if namenode.read(|view| rows::has_reply(view, id))? {
         return Ok(Vec::new());
     }
-    if !request.held && !namenode.term.directory_queues.join(request.directory, id.session, Instant::now()) {
-        return Err(WireError::new(ErrorKind::NotPermitted, "another client has asked for the directory earlier"));
+    if !request.held && !namenode.watches.allows_delegation(id.session, request.directory) {
+        return Err(WireError::new(ErrorKind::WouldBlock, "several other clients are using the directory"));
     }
     let wanted = request.clone();
     let selected = namenode.read_long(move |view| delegation::select(view, id.session, &wanted, &|_| true)).await??;

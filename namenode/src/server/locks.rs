@@ -61,10 +61,11 @@ pub async fn wait(
                 }
                 Verdict::Wait => {}
             }
-        } else if namenode.recalls.has_queue(inode) {
-            // Sessions take turns. Waking one waiter per round would starve the rest, so each joins that queue.
-            return Ok(MetaReply::Done);
-        } else {
+        } else if waits.is_first(inode, holder, &claim) {
+            if namenode.recalls.queued(inode) > 0 {
+                // Requests that cannot wait get the delegation from each other, so this one joins their queue.
+                return Ok(MetaReply::Done);
+            }
             // Only with the delegation come the locks that there are.
             leader::recall_all(namenode, delegated);
             recheck = ASK_AGAIN;

@@ -42,7 +42,7 @@ impl Worker for Revoke {
                 namenode.propose(AddedCommand::RevokeJournal { inode, chunk }.into()).await?;
                 info!(%inode, %chunk, session = %journal.session, "revoked a journal: its gateway does not answer");
             } else {
-                namenode.watches.recall(journal.session, &[inode]);
+                namenode.watches.recall(journal.session, &[inode], 0);
             }
         }
         Ok(Step::Idle)

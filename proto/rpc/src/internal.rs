@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 pub use crate::address::is_numeric_host;
 pub use crate::endpoint::is_trusted;
 pub use crate::file_lock::FileLock;
-pub use crate::memory::{DeletionGuard, Simulated, limit_rate};
+pub use crate::memory::{DeletionGuard, Simulated, limit_rate, messages};
 pub use crate::tls::expired;
 pub use crate::virtual_time::{Cost, set_virtual_clock_offset};
 

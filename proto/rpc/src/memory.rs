@@ -16,6 +16,6 @@ mod stream;
 mod tests;
 
 pub(crate) use endpoint::{Endpoint, Incoming};
-pub use fabric::{DeletionGuard, Fabric, Host, Simulated, limit_rate};
+pub use fabric::{DeletionGuard, Fabric, Host, Simulated, limit_rate, messages};
 pub(crate) use line::Connection;
 pub(crate) use stream::{RecvStream, SendStream};

@@ -10,6 +10,7 @@ use crate::ids::NodeId;
 use crate::msg::gateway::FilePermissions;
 use crate::msg::meta::{MetaReply, MetaRequest, Op, RenameMode};
 use crate::msg::quotas::{QuotaReply, QuotaRequest};
+use crate::msg::watches::{PartialQuery, PartialReply};
 
 /// The supplementary groups of a request's caller. A step of a sequence has at most `limits::GROUPS_MAX`.
 pub const REQUEST_GROUPS_MAX: usize = 1024;
@@ -23,6 +24,8 @@ pub enum Added {
     Request(AddedRequest),
     /// Reply: that of the mutation.
     Qualified(Box<Qualified>),
+    /// Reply: a [`PartialReply`].
+    PartialQuery(Box<PartialQuery>),
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]
@@ -63,6 +66,8 @@ pub enum AddedRequest {
     Check { from: u32, budget_ms: u32 },
     /// Reply: `Junctions`.
     Junctions(super::junctions::JunctionRequest),
+    /// As `MetaRequest::Watch`. Reply: `Watching`. The stream then carries `Invalidation` and `RevocationDone` messages.
+    WatchStream { session: crate::SessionId },
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]
@@ -93,6 +98,9 @@ pub enum AddedReply {
         steps: u32,
     },
     Junctions(super::junctions::JunctionReply),
+    Watching {
+        life: u64,
+    },
 }
 
 /// A metadata backup, which the datanodes remember beyond the loss of the namenodes.
@@ -221,5 +229,13 @@ impl Call for Qualified {
 
     fn framed(&self) -> impl Serialize + Send + Sync {
         AnyRequest::Added(Added::Qualified(Box::new(self.clone())))
+    }
+}
+
+impl Call for PartialQuery {
+    type Reply = PartialReply;
+
+    fn framed(&self) -> impl Serialize + Send + Sync {
+        AnyRequest::Added(Added::PartialQuery(Box::new(self.clone())))
     }
 }

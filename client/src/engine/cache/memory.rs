@@ -9,6 +9,7 @@ use dfs_proto::{Attr, FileKind, InodeId, Name, RequestId, XattrValue};
 use dfs_rpc::Moment;
 
 use super::ahead::Ahead;
+use super::directories::Directories;
 
 /// Names and attributes kept; when there are more all are forgotten. About 40 MiB.
 const ENTRIES_MAX: usize = 128 << 10;
@@ -21,7 +22,9 @@ const MARKS: usize = 4096;
 
 pub(crate) struct Memory {
     attrs: HashMap<InodeId, Attr>,
-    /// The access ACLs of some inodes in `attrs`.
+    /// `None` unless the leader invalidates the permissions and names of directories separately.
+    directories: Option<Directories>,
+    /// The access ACLs of some inodes in `attrs` or `directories`.
     acls: HashMap<InodeId, XattrValue>,
     /// By directory. `None`: there is nothing of that name.
     names: HashMap<InodeId, HashMap<Name, Option<InodeId>>>,
@@ -71,6 +74,7 @@ impl Memory {
     pub fn new() -> Memory {
         Memory {
             attrs: HashMap::new(),
+            directories: None,
             acls: HashMap::new(),
             names: HashMap::new(),
             whole: HashSet::new(),
@@ -87,13 +91,20 @@ impl Memory {
         }
     }
 
+    /// Empties the cache for a new stream. The leader of one that `knows_aspects` watches paths too.
+    pub fn begin_stream(&mut self, knows_aspects: bool) {
+        self.clear();
+        self.directories = knows_aspects.then(Directories::default);
+    }
+
     /// To be called before a change is sent. Until `change_ended` nothing about what is concerned is answered from
     /// memory: others may see the change before its reply is here, which is what tells this session to forget. Adds
     /// what the names are known to lead to, and their directories.
     pub fn change_begins(&mut self, concerned: &mut Concerned) {
         for (parent, name) in &concerned.names {
             concerned.inodes.push(*parent);
-            concerned.inodes.extend(self.names.get(parent).and_then(|names| names.get(name)).copied().flatten());
+            let target = self.names.get(parent).and_then(|names| names.get(name)).copied().flatten();
+            concerned.inodes.extend(target.or_else(|| self.directories.as_ref()?.subdirectory(*parent, name)));
             *self.changing_names.entry((*parent, name.clone())).or_default() += 1;
         }
         for inode in &concerned.inodes {
@@ -162,6 +173,27 @@ impl Memory {
         self.attrs.get(&inode).filter(|_| now < self.valid_until && !self.changing.contains_key(&inode))
     }
 
+    /// A directory's attributes, of which the times, the size and the link count may be outdated.
+    pub fn permissions(&self, directory: InodeId, now: Moment) -> Option<&Attr> {
+        let attr = self.directories.as_ref()?.permissions(directory).filter(|_| now < self.valid_until)?;
+        // Each name of a change counts once for its parent.
+        let as_parent = || {
+            self.changing_names.iter().filter(|((parent, _), _)| *parent == directory).map(|(_, n)| n).sum::<usize>()
+        };
+        self.changing.get(&directory).is_none_or(|changes| *changes == as_parent()).then_some(attr)
+    }
+
+    /// The directory that has this name, even if other entries of its parent have changed.
+    pub fn subdirectory(&self, parent: InodeId, name: &Name, now: Moment) -> Option<InodeId> {
+        let directory = self.directories.as_ref()?.subdirectory(parent, name)?;
+        (now < self.valid_until && !self.is_changing(parent, name)).then_some(directory)
+    }
+
+    /// Whether the leader will report a change of the inode's permissions.
+    pub fn has_permissions(&self, inode: InodeId) -> bool {
+        self.has_attr(inode) || self.directories.as_ref().is_some_and(|known| known.permissions(inode).is_some())
+    }
+
     pub fn has_attr(&self, inode: InodeId) -> bool {
         self.attrs.contains_key(&inode)
     }
@@ -175,12 +207,12 @@ impl Memory {
     }
 
     pub fn acl(&self, inode: InodeId, now: Moment) -> Option<&XattrValue> {
-        self.attr(inode, now).and(self.acls.get(&inode))
+        self.attr(inode, now).or_else(|| self.permissions(inode, now)).and(self.acls.get(&inode))
     }
 
     /// The inode's attributes must have been cached at `asked`, because the query for an ACL registers no watch.
     pub fn learn_acl(&mut self, asked: Asked, inode: InodeId, acl: &XattrValue) {
-        if self.may_learn(asked, &[inode]) && self.has_attr(inode) && acl.as_bytes().len() <= ACL_BYTES_MAX {
+        if self.may_learn(asked, &[inode]) && self.has_permissions(inode) && acl.as_bytes().len() <= ACL_BYTES_MAX {
             self.acls.insert(inode, acl.clone());
         }
     }
@@ -237,6 +269,9 @@ impl Memory {
         if self.may_learn(asked, &[attr.inode]) {
             self.make_room();
             self.entries += usize::from(self.attrs.insert(attr.inode, attr.clone()).is_none());
+            if let Some(directories) = self.directories.as_mut().filter(|_| attr.kind == FileKind::Directory) {
+                directories.learn(attr);
+            }
             self.valid_until = self.valid_until.max(valid_until);
         }
     }
@@ -250,18 +285,47 @@ impl Memory {
             self.learn_attr(asked, attr, valid_until);
         }
         self.make_room();
+        if let Some((directories, attr)) =
+            self.directories.as_mut().zip(to.filter(|attr| attr.kind == FileKind::Directory))
+        {
+            directories.learn_name(parent, name, attr.inode);
+        }
         let names = self.names.entry(parent).or_default();
         self.entries += usize::from(names.insert(name.clone(), inode).is_none());
         self.valid_until = self.valid_until.max(valid_until);
     }
 
     pub fn forget(&mut self, inodes: &[InodeId]) {
+        if let Some(directories) = &mut self.directories {
+            inodes.iter().for_each(|inode| directories.forget(*inode));
+        }
+        self.forget_contents(inodes);
+    }
+
+    /// As `forget`, but keeps the permissions of directories and the names of their subdirectories.
+    pub fn forget_contents(&mut self, inodes: &[InodeId]) {
         self.clock += 1;
+        inodes.iter().for_each(|inode| self.marks[mark_of(*inode)] = self.clock);
+        self.drop_contents(inodes);
+    }
+
+    /// As `forget_contents`, for directories that have not changed. Answers that are on their way therefore stay valid.
+    pub fn drop_contents(&mut self, inodes: &[InodeId]) {
         for inode in inodes {
-            self.forget_attr(*inode);
+            self.drop_attr(*inode);
             self.entries -= self.names.remove(inode).map_or(0, |names| names.len());
             self.whole.remove(inode);
             self.ahead.forget(*inode);
+        }
+    }
+
+    /// Forgets the names of these directories.
+    pub fn forget_moved(&mut self, moved: &[InodeId]) {
+        self.clock += 1;
+        for directory in moved {
+            self.marks[mark_of(*directory)] = self.clock;
+            let place = self.directories.as_mut().and_then(|directories| directories.moved(*directory));
+            self.forget_names(place.as_slice());
         }
     }
 
@@ -277,8 +341,14 @@ impl Memory {
 
     fn forget_attr(&mut self, inode: InodeId) {
         self.marks[mark_of(inode)] = self.clock;
-        self.acls.remove(&inode);
+        self.drop_attr(inode);
+    }
+
+    fn drop_attr(&mut self, inode: InodeId) {
         self.entries -= usize::from(self.attrs.remove(&inode).is_some());
+        if !self.has_permissions(inode) {
+            self.acls.remove(&inode);
+        }
     }
 
     fn is_changing(&self, parent: InodeId, name: &Name) -> bool {
@@ -291,6 +361,9 @@ impl Memory {
         for (parent, name) in names {
             self.marks[mark_of(*parent)] = self.clock;
             self.whole.remove(parent);
+            if let Some(directories) = &mut self.directories {
+                directories.forget_name(*parent, name);
+            }
             let forgotten = self.names.get_mut(parent).and_then(|names| names.remove(name));
             self.entries -= usize::from(forgotten.is_some());
         }
@@ -300,12 +373,7 @@ impl Memory {
     pub fn clear(&mut self) {
         self.clock += 1;
         self.cleared = self.clock;
-        self.attrs.clear();
-        self.acls.clear();
-        self.names.clear();
-        self.whole.clear();
-        self.entries = 0;
-        self.ahead.clear();
+        self.drop_all();
         self.valid_until = Moment::from_boot(Duration::ZERO);
     }
 
@@ -334,15 +402,21 @@ impl Memory {
     }
 
     fn make_room(&mut self) {
-        if self.entries + self.whole.len() >= crate::capacity::capacity(ENTRIES_MAX) {
-            self.attrs.clear();
-            self.acls.clear();
-            self.names.clear();
-            self.whole.clear();
+        let directories = self.directories.as_ref().map_or(0, Directories::len);
+        if (self.entries + self.whole.len()).max(2 * directories) >= crate::capacity::capacity(ENTRIES_MAX) {
+            self.drop_all();
             self.dropped += 1;
-            self.entries = 0;
-            self.ahead.clear();
         }
+    }
+
+    fn drop_all(&mut self) {
+        self.attrs.clear();
+        self.directories.iter_mut().for_each(|directories| *directories = Directories::default());
+        self.acls.clear();
+        self.names.clear();
+        self.whole.clear();
+        self.entries = 0;
+        self.ahead.clear();
     }
 }
 

@@ -82,12 +82,12 @@ impl Walked {
 
     /// Names are about to change: until when one of them is believed.
     pub fn take(&mut self, names: &[(InodeId, Name)], now: Moment) -> Option<Moment> {
-        self.rest(now, |walk| names.iter().any(|(parent, name)| *parent == walk.parent && *name == walk.name))
+        self.rest(now, |_, walk| names.iter().any(|(parent, name)| *parent == walk.parent && *name == walk.name))
     }
 
-    /// As `take`, any names in these directories.
-    pub fn take_in(&mut self, parents: &[InodeId], now: Moment) -> Option<Moment> {
-        self.rest(now, |walk| parents.contains(&walk.parent))
+    /// As `take`, for any names in `parents`, and the names of the `moved` directories.
+    pub fn take_in(&mut self, parents: &[InodeId], moved: &[InodeId], now: Moment) -> Option<Moment> {
+        self.rest(now, |directory, walk| parents.contains(&walk.parent) || moved.contains(directory))
     }
 
     /// Until when any name is believed.
@@ -100,9 +100,10 @@ impl Walked {
         self.directories.values().filter(|walk| walk.parent == parent).map(|walk| walk.lent_until).max()
     }
 
-    fn rest(&mut self, now: Moment, concerned: impl Fn(&Walk) -> bool) -> Option<Moment> {
-        let lent = self.directories.values().filter(|walk| walk.lent_until > now && concerned(walk));
-        let last = lent.map(|walk| walk.lent_until).max()?;
+    fn rest(&mut self, now: Moment, concerned: impl Fn(&InodeId, &Walk) -> bool) -> Option<Moment> {
+        let lent =
+            self.directories.iter().filter(|(directory, walk)| walk.lent_until > now && concerned(directory, walk));
+        let last = lent.map(|(_, walk)| walk.lent_until).max()?;
         self.rests_until = Some(now + REST);
         Some(last)
     }
@@ -149,10 +150,10 @@ mod tests {
         let (mut walked, start) = (Walked::default(), Moment::now());
         lent(&mut walked, "dir", DIR, start);
         assert_eq!(walked.take(&[(TOP, name("other")), (DIR, name("dir"))], start), None);
-        assert_eq!(walked.take_in(&[DIR], start), None);
+        assert_eq!(walked.take_in(&[DIR], &[TOP], start), None);
         assert!(look_up(&mut walked, "dir", DIR, start), "nobody had to wait");
         assert_eq!(walked.take(&[(TOP, name("dir"))], start), Some(start + TERM));
-        assert_eq!(walked.take_in(&[DIR, TOP], start), Some(start + TERM));
+        assert_eq!(walked.take_in(&[DIR, TOP], &[], start), Some(start + TERM));
         assert!(!look_up(&mut walked, "dir", DIR, start));
         assert!((0..2 * OFTEN).all(|_| !look_up(&mut walked, "another", InodeId(3), start)));
         assert_eq!(walked.take(&[(TOP, name("dir"))], start + TERM), None, "it is over");

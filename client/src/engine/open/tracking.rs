@@ -43,6 +43,8 @@ struct Inodes {
     closed: BTreeSet<InodeId>,
     /// Being told.
     telling: BTreeSet<InodeId>,
+    /// One of `closed` was open for writing, so the leader lets no other session cache its attributes.
+    has_written: bool,
 }
 
 /// While it lives, the inode counts as open.
@@ -90,6 +92,19 @@ impl Holding {
     /// Reports the closed files without collecting more.
     pub fn hurry(&self) {
         self.urgent.notify_one();
+    }
+
+    /// Called before a rename, which often publishes a file that was just written. Its readers then need no recall.
+    pub fn hurry_if_written(&self) {
+        if std::mem::take(&mut self.inodes.lock().has_written) {
+            self.hurry();
+        }
+    }
+
+    /// As `closed`, if the handle was open for writing.
+    pub fn closed_written(&self, inode: InodeId) {
+        self.inodes.lock().has_written = true;
+        self.closed(inode);
     }
 
     /// The last handle is closed.
@@ -192,6 +207,7 @@ impl Client {
             let is_needed = self.private.keeps(inode) || self.writes.dirty_file(inode).is_some();
             if is_needed { later.push(inode) } else { page.push(inode) }
         }
+        inodes.has_written &= !later.is_empty();
         if !later.is_empty() {
             inodes.closed.extend(later);
             self.holding.closed.notify_one();

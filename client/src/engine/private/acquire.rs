@@ -171,6 +171,7 @@ impl Client {
             }
             Ok(_) => {}
             Err(error) if error.kind == ErrorKind::NotSupported => state.demand.disabled(Moment::now()),
+            Err(error) if error.kind == ErrorKind::WouldBlock => state.demand.crowded(directory, Moment::now()),
             Err(error) => {
                 debug!(%directory, %error, "the leader refused a directory delegation");
                 state.demand.refused(directory, Moment::now());

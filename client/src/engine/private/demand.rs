@@ -205,6 +205,12 @@ impl Demand {
         self.back_off(directory, Backoff { recalls, until: now + REFUSED_PAUSE }, now);
     }
 
+    /// The leader has refused the directory because several other clients use it.
+    pub fn crowded(&mut self, directory: InodeId, now: Moment) {
+        self.turns.end(directory);
+        self.refused(directory, now);
+    }
+
     /// The cluster delegates no existing directories to this client.
     pub fn disabled(&mut self, now: Moment) {
         self.paused_until = self.paused_until.max(Some(now + DISABLED_PAUSE));

@@ -78,6 +78,10 @@ impl Turns {
         (directory.overlaps, directory.contended) = (earlier.saturating_add(u32::from(now >= directory.next)), now);
     }
 
+    pub fn end(&mut self, inode: InodeId) {
+        self.0.remove(&inode);
+    }
+
     /// Whether to ask for the directory now. `None` unless the client takes turns with it.
     pub fn is_due(&self, inode: InodeId, now: Moment) -> Option<bool> {
         self.0.get(&inode).filter(|directory| directory.is_active(now)).map(|directory| now >= directory.next)

@@ -41,6 +41,9 @@ pub struct Options {
     /// Make the datanodes of HDFS sync each block that they close
     #[arg(long)]
     synced: bool,
+    /// Number of namenodes of dfs; HDFS has one
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=5))]
+    namenodes: u8,
 }
 
 struct Measured {
@@ -95,7 +98,8 @@ pub fn run(options: &Options) -> Result<()> {
     println!("\n{}", table(&ours, &theirs));
     println!("A ratio above 1 favours dfs. Both keep three copies on {DATANODES} datanodes.");
     println!("dfs syncs two copies before it acknowledges data, and each change of a name on");
-    println!("two of three namenodes. HDFS syncs each change of a name on its one namenode,");
+    let (majority, all) = (options.namenodes / 2 + 1, options.namenodes);
+    println!("{majority} of {all} namenodes. HDFS syncs each change of a name on its one namenode,");
     println!("and {}.", if options.synced { "each block when it is closed" } else { "no data" });
     println!("Only for `hsync` does HDFS sync each record; dfs does so for `hflush` too.");
     println!("HDFS is set to declare a datanode dead after 11 s instead of its default 630 s.");
@@ -112,6 +116,7 @@ fn in_new_dir(dir: PathBuf, measure: impl FnOnce(&Path) -> Result<Measured>) -> 
 
 fn measure_dfs(program: &Path, hadoop: &Hadoop, dir: &Path, options: &Options) -> Result<Measured> {
     let layout = Layout {
+        namenodes: options.namenodes.into(),
         datanodes: DATANODES,
         mount_options: Vec::new(),
         extra: vec!["--gateway".into()],

@@ -5,6 +5,9 @@
 use dfs_proto::msg::meta::{FileCommit, LockClaim, LockOwner, Op, RenameMode};
 use dfs_proto::{InodeId, Name};
 
+use crate::machine::added::unqualified;
+use crate::machine::command::Body;
+
 /// A name in a directory.
 pub type Entry<'a> = (InodeId, &'a Name);
 
@@ -141,6 +144,16 @@ impl<'a> Effects<'a> {
     pub fn owned_entries(&self) -> Vec<(InodeId, Name)> {
         self.entries.iter().map(|(parent, name)| (*parent, Name::clone(name))).collect()
     }
+}
+
+/// The directories in which a command changes nothing but entries. If such an entry leads to a directory, the command also
+/// writes that directory's row.
+pub fn changed_parents(body: &Body) -> Vec<InodeId> {
+    let (Body::Client { op, .. } | Body::Removal { op, .. } | Body::Hadoop { op, .. }) = unqualified(body).0 else {
+        return Vec::new();
+    };
+    let effects = Effects::of(op);
+    effects.entries.iter().map(|(parent, _)| *parent).filter(|_| !effects.detaches_tree).collect()
 }
 
 #[cfg(test)]

@@ -39,6 +39,8 @@ struct State {
     cut: HashSet<(IpAddr, IpAddr)>,
     delays: HashMap<(IpAddr, IpAddr), Range<Duration>>,
     interfaces: HashMap<IpAddr, Interface>,
+    /// By the lower address and the higher one.
+    messages: HashMap<(IpAddr, IpAddr), u64>,
     last_port: u16,
     disabled_guards: Vec<DeletionGuard>,
     simulated: Simulated,
@@ -54,6 +56,11 @@ struct Interface {
 /// Limits what a machine sends, and what it receives, to this rate.
 pub fn limit_rate(fabric: &Fabric, machine: IpAddr, bits_per_s: f64) {
     fabric.0.state.lock().interfaces.insert(machine, Interface { bits_per_s, busy_until: [Instant::now(); 2] });
+}
+
+/// How many messages two machines have sent to each other.
+pub fn messages(fabric: &Fabric, a: IpAddr, b: IpAddr) -> u64 {
+    fabric.0.state.lock().messages.get(&(a.min(b), a.max(b))).copied().unwrap_or(0)
 }
 
 /// A check that keeps one metadata group from deleting another's chunks. The switches are part of the simulated network,
@@ -119,6 +126,7 @@ impl Fabric {
             cut: HashSet::new(),
             delays: HashMap::new(),
             interfaces: HashMap::new(),
+            messages: HashMap::new(),
             last_port: 40_000,
             disabled_guards: Vec::new(),
             simulated: Simulated::default(),
@@ -165,6 +173,10 @@ impl Fabric {
 
     pub(super) fn is_cut(&self, from: IpAddr, to: IpAddr) -> bool {
         self.0.state.lock().cut.contains(&(from, to))
+    }
+
+    pub(super) fn count_message(&self, from: IpAddr, to: IpAddr) {
+        *self.0.state.lock().messages.entry((from.min(to), from.max(to))).or_default() += 1;
     }
 
     /// Queues bytes at both interfaces, and returns when the last of them has passed.

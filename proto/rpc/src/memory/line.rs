@@ -224,6 +224,9 @@ impl Line {
     fn send(&self, side: usize, packet: Packet) {
         let (from, to) = (self.addrs[side].ip(), self.addrs[1 - side].ip());
         let delay = self.fabric.draw_delay(from, to);
+        if matches!(packet, Packet::Data(..)) {
+            self.fabric.count_message(from, to);
+        }
         let sent = match &packet {
             Packet::Data(_, bytes) if bytes.len() >= QUEUED_MIN => self.fabric.transmit(from, to, bytes.len()),
             _ => Instant::now(),

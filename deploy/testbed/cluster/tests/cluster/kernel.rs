@@ -1,4 +1,4 @@
-//! Three default mounts, tested through the kernel by the scripts in `deploy/testbed/kernel`.
+//! Default mounts, tested through the kernel by the scripts in `deploy/testbed/kernel`.
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -35,6 +35,11 @@ fn random_calls_have_the_same_results_as_on_a_local_file_system() {
 #[test]
 fn concurrent_calls_are_linearizable() {
     run(&format!("--part races {FIXED_SEEDS}"));
+}
+
+#[test]
+fn eight_mounts_pass_the_model_and_the_races() {
+    run("--part model --part races --mounts eight --seed 0");
 }
 
 #[test]

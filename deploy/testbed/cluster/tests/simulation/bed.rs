@@ -411,7 +411,7 @@ pub async fn download_begun(admin: &Dfs, manifest: &BackupManifest) -> Result<Ve
 }
 
 pub fn ip(kind: u8, id: u64) -> IpAddr {
-    IpAddr::V4(Ipv4Addr::new(10, 0, kind, id as u8))
+    IpAddr::V4(Ipv4Addr::new(10, (id >> 8) as u8, kind, id as u8))
 }
 
 fn addr(kind: u8, id: u64, port: u16) -> SocketAddr {

@@ -23,6 +23,7 @@ mod data_path;
 mod disk;
 mod faults;
 mod groups;
+mod heap;
 mod history;
 mod junctions;
 mod lifecycle;

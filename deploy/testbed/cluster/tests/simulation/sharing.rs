@@ -1,5 +1,6 @@
 //! Several mounts in one file or directory: what they see, how many commits they need, and whether each gets its share.
 
+mod crowds;
 pub mod registers;
 pub mod saver;
 mod syncs;
@@ -8,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
+use dfs_client::internal::lock_in_turn;
 use dfs_client::internal::tokens::{self, Use};
 use dfs_client::{
     Caller, Chance, Dfs, ErrorKind, File, InodeId, LockClaim, LockMode, LockOwner, LockRange, LockSpace, OpenMode,
@@ -102,14 +104,18 @@ impl Team {
     }
 }
 
+fn with_mounts<T>(mounts: u64, check: impl AsyncFnOnce(&Team) -> Result<T>) -> T {
+    let run = async {
+        let team = Team::start(mounts).await?;
+        let result = check(&team).await?;
+        team.stop().await.map(|()| result)
+    };
+    in_virtual_time(Box::pin(run)).unwrap_or_else(|error| panic!("{mounts} mounts: {error:?}"))
+}
+
 fn with_two_and_eight_mounts(check: impl AsyncFn(&Team) -> Result<()>) {
     for mounts in [2, 8] {
-        let run = async {
-            let team = Team::start(mounts).await?;
-            check(&team).await?;
-            team.stop().await
-        };
-        in_virtual_time(Box::pin(run)).unwrap_or_else(|error| panic!("{mounts} mounts: {error:?}"));
+        with_mounts(mounts, &check);
     }
 }
 
@@ -142,10 +148,14 @@ async fn increment_under_lock(dfs: &Dfs, file: &File) -> Result<()> {
     let claim = LockClaim { owner, range: LockRange::ALL, mode: LockMode::Exclusive, process: 0 };
     let (session, inode) = (dfs.lock_session().await?, file.inode());
     loop {
-        while dfs.await_lock(session, inode, claim, false).await? == Chance::NotYet {}
-        match dfs.lock(session, inode, claim).await {
+        let chance = dfs.await_lock(session, inode, claim, false).await?;
+        if chance == Chance::NotYet {
+            continue;
+        }
+        match lock_in_turn(dfs, session, inode, claim, chance).await {
             Err(error) if error.kind == ErrorKind::WouldBlock => {}
-            locked => break locked.map(|_| dfs.stop_waiting(session, inode, claim))?,
+            Ok(true) if chance == Chance::Now => break dfs.stop_waiting(session, inode, claim),
+            locked => break locked.map(drop)?,
         }
     }
     let pinned = tokens::pin(dfs, inode, Use::Read(0, 8)).await?;
@@ -222,8 +232,8 @@ fn passing_a_file_on_needs_one_commit_per_step_and_no_timer() {
 }
 
 #[test]
-fn contended_changes_of_different_names_need_one_commit_per_twenty() {
-    with_two_and_eight_mounts(async |team| {
+fn changes_of_different_names_by_two_mounts_need_one_commit_per_twenty() {
+    with_mounts(2, async |team| {
         let change = async |dfs: &Dfs, _: &File, call| {
             for number in 0..2 {
                 let (first, second) = (format!("{call}-{number}"), name(&format!("{call}+{number}")));

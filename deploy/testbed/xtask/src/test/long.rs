@@ -3,6 +3,7 @@
 /// Tests that run only with `--long`, because they are slow or need an optimised build.
 pub const LONG_TESTS: &[&str] = &[
     "changes_in_an_existing_directory_and_removing_a_tree_need_one_commit_per_fifty_operations",
+    "sharing::crowds::a_job_costs_1000_mounts_as_many_messages_as_20_and_survives_an_election_and_dead_mounts",
     "each_kind_of_change_in_a_volume_needs_one_commit_per_fifty_operations",
     "a_flush_may_take_longer_than_the_deadline_as_long_as_bytes_move",
     "backlog::a_large_node_in_maintenance_does_not_stop_the_repair_of_newer_chunks",

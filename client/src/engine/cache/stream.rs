@@ -1,0 +1,130 @@
+//! The watch stream, on which the leader invalidates the cache and recalls delegations.
+
+use std::sync::{Arc, Weak};
+
+use dfs_proto::internal::watches::Invalidation;
+use dfs_proto::internal::{AddedReply, AddedRequest, Call};
+use dfs_proto::msg::meta::{MetaReply, MetaRequest, Revocation, RevocationDone};
+use dfs_proto::{ErrorKind, SessionId, WireError};
+use dfs_rpc::{Connection, RecvStream, RpcError, SendStream};
+use tokio_util::sync::CancellationToken;
+use tracing::debug;
+
+use super::{Life, PAUSE, Watch};
+use crate::cluster::leader::{ATTEMPT, Group};
+use crate::engine::client::Client;
+use crate::engine::rights::{self, Recall};
+
+pub(super) async fn keep_watching(
+    client: Weak<Client>,
+    group: Arc<Group>,
+    watch: Arc<Watch>,
+    stopped: CancellationToken,
+) {
+    loop {
+        tokio::select! {
+            () = stopped.cancelled() => return,
+            () = watch.wanted.notified() => {}
+        }
+        // Not held while the stream lives: that would keep the client from being dropped.
+        let session = match client.upgrade() {
+            Some(client) => client.sessions.current(),
+            None => return,
+        };
+        if let Some(session) = session {
+            let ended = tokio::select! {
+                () = stopped.cancelled() => return,
+                ended = watch_once(&client, &group, &watch, session.id()) => ended,
+            };
+            debug!(session = %session.id(), ?ended, "the cache invalidation stream ended");
+            watch.over();
+            // The next stream begins with nothing that it would have to be told of.
+            watch.lent.take_all_back().await;
+            // Without one the leader cannot ask this client for anything, to store what it has done for one.
+            watch.wanted.notify_one();
+        }
+        tokio::select! {
+            () = stopped.cancelled() => return,
+            () = tokio::time::sleep(PAUSE) => {}
+        }
+    }
+}
+
+/// Takes invalidations until the stream ends for whatever reason.
+async fn watch_once(client: &Weak<Client>, group: &Group, watch: &Watch, session: SessionId) -> Result<(), RpcError> {
+    let (leader, connection) = group.leader_connection().await?;
+    let opening = async {
+        match open(&connection, session, true).await {
+            Err(error) if error.to_wire().kind == ErrorKind::NotSupported => open(&connection, session, false).await,
+            opened => opened,
+        }
+    };
+    let opened = tokio::time::timeout(ATTEMPT, opening).await;
+    let (life, mut send, mut recv) = opened.unwrap_or(Err(RpcError::Timeout(ATTEMPT.as_millis())))?;
+    watch.memory.lock().begin_stream(life.knows_aspects);
+    *watch.life.lock() = Some(life);
+    tokio::select! {
+        ended = hear(client, watch, life, &mut send, &mut recv) => ended,
+        // A dead leader's stream says nothing, not even that it has ended.
+        next = group.other_leader(leader) => {
+            debug!(next, "the leader has changed");
+            Ok(())
+        }
+        () = watch.broken.notified() => Ok(()),
+    }
+}
+
+async fn open(
+    connection: &Connection,
+    session: SessionId,
+    knows_aspects: bool,
+) -> Result<(Life, SendStream, RecvStream), RpcError> {
+    let (mut send, mut recv) = connection.open().await?;
+    let number = if knows_aspects {
+        send.send(&AddedRequest::WatchStream { session }.framed()).await?;
+        let reply = recv.recv::<Result<AddedReply, WireError>>().await?.map_err(RpcError::Refused)?;
+        if let AddedReply::Watching { life } = reply { Some(life) } else { None }
+    } else {
+        send.send(&MetaRequest::Watch { session }).await?;
+        let reply = recv.recv::<Result<MetaReply, WireError>>().await?.map_err(RpcError::Refused)?;
+        if let MetaReply::Watching { life } = reply { Some(life) } else { None }
+    };
+    let number = number.ok_or_else(|| RpcError::Malformed("unexpected reply to Watch".into()))?;
+    Ok((Life { session, number, knows_aspects }, send, recv))
+}
+
+async fn hear(
+    client: &Weak<Client>,
+    watch: &Watch,
+    Life { session, knows_aspects, .. }: Life,
+    send: &mut SendStream,
+    recv: &mut RecvStream,
+) -> Result<(), RpcError> {
+    loop {
+        let message = match knows_aspects {
+            true => recv.recv_optional::<Invalidation>().await?,
+            false => recv.recv_optional::<Revocation>().await?.map(Invalidation::from),
+        };
+        let Some(Invalidation { revocation, entries, moved, lock_waiters }) = message else { return Ok(()) };
+        let Revocation { number, inodes, recalled, store } = revocation;
+        {
+            let mut memory = watch.memory.lock();
+            memory.forget_moved(&moved);
+            memory.forget(&inodes);
+            memory.forget_contents(&entries);
+        }
+        let changed = [&inodes[..], &entries].concat();
+        if let Some(client) = client.upgrade() {
+            client.private.others_changed(&changed);
+            client.close_invalidated(&inodes, number == 0).await;
+        }
+        watch.lent.take_back_for_others(&changed, &inodes, &moved).await;
+        if let Some(client) = client.upgrade().filter(|_| !recalled.is_empty()) {
+            rights::recall(&client, Recall::Delegations { session, inodes: recalled, lock_waiters });
+        }
+        if let Some(client) = client.upgrade().filter(|_| store != 0) {
+            client.store_all_soon(session, store);
+        }
+        send.send(&RevocationDone { number }).await?;
+    }
+}

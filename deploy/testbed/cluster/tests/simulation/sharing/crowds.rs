@@ -1,0 +1,282 @@
+//! Many mounts in one directory or behind one lock: the messages that their work costs, and the order of their turns.
+
+use std::cell::{Cell, RefCell};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use dfs_client::internal::{only_permissions, only_subdirectory};
+use dfs_client::{Dfs, ErrorKind, File, InodeId, OpenMode, RenameMode};
+use dfs_rpc::internal::messages;
+use futures::future::try_join_all;
+use tokio::time::{Instant, sleep};
+
+use super::{ROOT, TICK, Team, counter, increment_under_lock, mount, with_mounts};
+use crate::bed::{Bed, ip};
+use crate::commits::{create, mkdir, name, open_or_create};
+use crate::{heap, in_virtual_time};
+
+/// Long enough for the mounts to give up their turns.
+const WARM_UP: Duration = Duration::from_secs(1);
+
+fn machines(mounts: usize) -> impl Iterator<Item = IpAddr> {
+    (1..=mounts as u64).map(|machine| ip(3, machine))
+}
+
+/// The messages between these machines and the namenodes.
+fn traffic(bed: &Bed, machines: impl Iterator<Item = IpAddr>) -> u64 {
+    let namenodes = || bed.nodes.iter().filter(|node| node.is_namenode()).map(|node| node.ip);
+    machines.flat_map(|machine| namenodes().map(move |namenode| messages(&bed.fabric, machine, namenode))).sum()
+}
+
+/// The kernel's permission check.
+async fn check(dfs: &Dfs, directory: InodeId) -> Result<()> {
+    if only_permissions(dfs, directory).is_none() {
+        dfs.getattr(&ROOT, directory).await?;
+    }
+    Ok(())
+}
+
+/// The kernel's step from one directory of a path to the next.
+async fn enter(dfs: &Dfs, parent: InodeId, text: &str) -> Result<InodeId> {
+    check(dfs, parent).await?;
+    Ok(match only_subdirectory(dfs, parent, &name(text)) {
+        Some(attr) => attr.inode,
+        None => dfs.lookup(&ROOT, parent, &name(text)).await?.inode,
+    })
+}
+
+/// Creates, renames and removes a file in `/shared`, as the kernel does. Returns the number of changes.
+async fn change_names(dfs: &Dfs, call: u64, lists: bool) -> Result<u64> {
+    let (first, second) = (format!("{call}-"), name(&format!("{call}+")));
+    let directory = async || {
+        let dir = enter(dfs, InodeId::ROOT, "shared").await?;
+        check(dfs, dir).await.map(|()| dir)
+    };
+    create(dfs, directory().await?, &first).await?;
+    let dir = directory().await?;
+    dfs.lookup(&ROOT, dir, &name(&first)).await?;
+    ensure!(dfs.lookup(&ROOT, dir, &second).await.is_err_and(|error| error.kind == ErrorKind::NotFound));
+    dfs.rename(&ROOT, dir, &name(&first), dir, &second, RenameMode::NoReplace).await?;
+    if lists {
+        let page = dfs.read_dir(&ROOT, directory().await?, 0, 1000, true).await?;
+        ensure!(page.entries.iter().any(|entry| entry.name == second), "a listing lacks the mount's own file");
+    }
+    dfs.lookup(&ROOT, directory().await?, &second).await?;
+    dfs.unlink(&ROOT, dir, &second).await?;
+    Ok(3)
+}
+
+/// Repeats `work` on all mounts for `time`. Returns the sum of its results, and the slowest call.
+async fn repeat(
+    team: &Team,
+    time: Duration,
+    work: impl AsyncFn(usize, &Dfs, &File) -> Result<u64>,
+) -> Result<(u64, Duration)> {
+    let (end, sum, slowest) = (Instant::now() + time, Cell::new(0), Cell::new(Duration::ZERO));
+    try_join_all(team.members.iter().enumerate().map(async |(member, (dfs, file))| {
+        while Instant::now() < end {
+            let began = Instant::now();
+            let count = work(member, dfs, file).await?;
+            sum.set(sum.get() + count);
+            slowest.set(slowest.get().max(began.elapsed()));
+            sleep(TICK).await;
+        }
+        anyhow::Ok(())
+    }))
+    .await?;
+    Ok((sum.get(), slowest.get()))
+}
+
+#[test]
+fn a_change_of_a_name_costs_32_mounts_as_many_messages_as_8_and_waits_for_no_lease() {
+    for lists in [false, true] {
+        let [few, many] = [8, 32].map(|mounts| {
+            with_mounts(mounts, async |team| {
+                let calls = Cell::new(0);
+                let work =
+                    async |_, dfs: &Dfs, _: &File| change_names(dfs, calls.replace(calls.get() + 1), lists).await;
+                repeat(team, WARM_UP, work).await?;
+                let before = traffic(&team.bed, machines(team.members.len()));
+                let (changes, slowest) = repeat(team, Duration::from_secs(1), work).await?;
+                ensure!(slowest < Duration::from_millis(300), "three changes took {slowest:?}");
+                Ok((traffic(&team.bed, machines(team.members.len())) - before) as f64 / changes as f64)
+            })
+        });
+        println!("listings: {lists}; messages per change: {few:.1} with 8 mounts, {many:.1} with 32");
+        assert!(many <= 1.5 * few && many <= 9.0, "{few} and {many} messages per change");
+    }
+}
+
+#[test]
+fn changes_send_nothing_to_mounts_that_only_pass_through_their_directory_or_have_stopped_polling() {
+    const CHANGES: u64 = 100;
+    with_mounts(32, async |team| {
+        let (writer, others) = (&team.members[0].0, || machines(32).skip(1));
+        let below = mkdir(&team.bed.observer, team.dir, "below").await?;
+        let pass_through = async |dfs: &Dfs| {
+            let dir = enter(dfs, InodeId::ROOT, "shared").await?;
+            check(dfs, enter(dfs, dir, "below").await?).await
+        };
+        let replace = async |times| {
+            for _ in 0..times {
+                create(&team.bed.observer, team.dir, "new").await?;
+                writer.rename(&ROOT, team.dir, &name("new"), team.dir, &name("polled"), RenameMode::Replace).await?;
+            }
+            anyhow::Ok(())
+        };
+        replace(1).await?;
+        for (dfs, _) in &team.members[1..] {
+            pass_through(dfs).await?;
+            crate::commits::read(dfs, team.dir, "polled").await?;
+        }
+        replace(2).await?;
+        sleep(Duration::from_secs(5)).await;
+        let (before, start) = (traffic(&team.bed, others()), Instant::now());
+        let passing = async {
+            loop {
+                try_join_all(team.members[1..].iter().map(|(dfs, _)| pass_through(dfs))).await?;
+                sleep(5 * TICK).await;
+            }
+        };
+        tokio::select! {
+            replaced = replace(CHANGES / 2) => replaced?,
+            failed = passing => return failed,
+        }
+        let per_second = (traffic(&team.bed, others()) - before) as f64 / 31.0 / start.elapsed().as_secs_f64();
+        println!("{per_second:.1} messages per mount and second, during {CHANGES} changes in {:?}", start.elapsed());
+        // The renewals of the cache lease, and the leader's signs of life.
+        ensure!(per_second <= 15.0, "{per_second} messages per mount and second");
+        ensure!(enter(writer, team.dir, "below").await? == below);
+        Ok(())
+    });
+}
+
+#[test]
+fn waiters_for_a_lock_are_served_in_order_and_wait_for_one_turn_of_each_other_mount() {
+    with_mounts(32, async |team| {
+        let holders = RefCell::new(Vec::new());
+        let update = async |member, dfs: &Dfs, file: &File| {
+            increment_under_lock(dfs, file).await?;
+            holders.borrow_mut().push(member);
+            Ok(1)
+        };
+        // The first write waits for the datanodes to register.
+        update(0, &team.members[0].0, &team.members[0].1).await?;
+        let time = Duration::from_secs(8);
+        let (calls, slowest) = repeat(team, time, update).await?;
+        ensure!(counter(&team.content().await?) == calls + 1, "updates were lost");
+        let mut turns = holders.take().split_off(1);
+        turns.dedup();
+        println!("{calls} updates in {} turns; the slowest took {slowest:?}", turns.len());
+        ensure!(turns.len() > 96, "only {} turns", turns.len());
+        let order = &turns[..32];
+        ensure!((0..32).all(|member| order.contains(&member)), "a mount was overtaken: {turns:?}");
+        // Mounts leave at the end.
+        let steady = &turns[..turns.len() - 32];
+        ensure!(
+            steady.iter().enumerate().all(|(turn, member)| *member == order[turn % 32]),
+            "the order changed: {turns:?}"
+        );
+        let round = time * 32 / (turns.len() as u32 - 32);
+        ensure!(slowest < 2 * round, "an update took {slowest:?}, and a round {round:?}");
+        Ok(())
+    });
+}
+
+/// What a mount costs the namenodes, in messages and in memory.
+#[derive(Debug)]
+struct Costs {
+    per_job: f64,
+    per_idle_second: f64,
+    kib: f64,
+}
+
+/// Ends the mounts without notice. Returns the memory that the servers free when their sessions and connections expire.
+async fn memory_for(bed: &Bed, members: Vec<Dfs>) -> usize {
+    let nodes: Vec<_> = bed.nodes.iter().map(|node| node.ip).collect();
+    crate::faults::part(bed, &machines(members.len()).collect::<Vec<_>>(), &nodes, true, true);
+    drop(members);
+    sleep(Duration::from_secs(1)).await;
+    let before = heap::bytes();
+    sleep(Duration::from_secs(60)).await;
+    before.saturating_sub(heap::bytes())
+}
+
+/// Each job loads the environment, writes into its own directory, changes the shared one and takes the lock. The leader fails
+/// during the second job, and a tenth of the mounts die during the third.
+async fn fleet(mounts: usize) -> Result<Costs> {
+    let mut bed = Bed::start(1).await?;
+    let environment = mkdir(&bed.observer, InodeId::ROOT, "environment").await?;
+    let work = mkdir(&bed.observer, InodeId::ROOT, "work").await?;
+    mkdir(&bed.observer, InodeId::ROOT, "shared").await?;
+    for library in 0..10 {
+        create(&bed.observer, environment, &library.to_string()).await?;
+    }
+    let members = try_join_all((1..=mounts as u64).map(|machine| mount(&bed, machine))).await?;
+    let job = async |member: usize, round: usize| {
+        let (dfs, call) = (&members[member], round * mounts + member);
+        for library in 0..10 {
+            crate::commits::read(dfs, enter(dfs, InodeId::ROOT, "environment").await?, &library.to_string()).await?;
+        }
+        let own = mkdir(dfs, work, &call.to_string()).await?;
+        for file in 0..5 {
+            create(dfs, own, &file.to_string()).await?;
+        }
+        change_names(dfs, call as u64, false).await?;
+        let file = open_or_create(dfs, InodeId::ROOT, "counter", OpenMode::READ_WRITE).await?;
+        increment_under_lock(dfs, &file).await?;
+        anyhow::Ok(file.settle().await?)
+    };
+    // As many jobs run at a time as a lock that takes 20 ms can serve within the clients' deadline.
+    let round = async |round: usize, members: std::ops::Range<usize>| {
+        let start = |member: usize| async move {
+            sleep(10 * TICK * member as u32).await;
+            job(member, round).await
+        };
+        try_join_all(members.map(start)).await.map(drop)
+    };
+    let (before, start) = (traffic(&bed, machines(mounts)), Instant::now());
+    round(0, 0..mounts).await?;
+    try_join_all(members.iter().map(Dfs::store_all)).await?;
+    let (busy, busy_time) = (traffic(&bed, machines(mounts)) - before, start.elapsed());
+    sleep(Duration::from_secs(8)).await;
+    let before = traffic(&bed, machines(mounts));
+    sleep(Duration::from_secs(10)).await;
+    let per_idle_second = (traffic(&bed, machines(mounts)) - before) as f64 / 10.0 / mounts as f64;
+    let per_job = busy as f64 / mounts as f64 - per_idle_second * busy_time.as_secs_f64();
+
+    let leader = bed.leader().await;
+    let election = async {
+        sleep(5 * TICK * mounts as u32).await;
+        bed.stop_node(leader).await;
+    };
+    tokio::join!(round(1, 0..mounts), election).0?;
+    bed.make_whole();
+    let (survivors, nodes) = (mounts - mounts / 10, bed.nodes.iter().map(|node| node.ip).collect::<Vec<_>>());
+    crate::faults::part(&bed, &machines(mounts).skip(survivors).collect::<Vec<_>>(), &nodes, true, true);
+    round(2, 0..survivors).await?;
+    let count =
+        counter(&open_or_create(&bed.observer, InodeId::ROOT, "counter", OpenMode::READ).await?.read(0, 8).await?);
+    ensure!(count == (2 * mounts + survivors) as u64, "the counter is {count}");
+    let kib = memory_for(&bed, members).await as f64 / 1024.0 / survivors as f64;
+    bed.stop().await?;
+    Ok(Costs { per_job, per_idle_second, kib })
+}
+
+fn compare_fleets(mounts: usize) {
+    let [few, many] = [20, mounts].map(|mounts| in_virtual_time(Box::pin(fleet(mounts))).unwrap());
+    println!("20 mounts: {few:.1?}; {mounts} mounts: {many:.1?}");
+    assert!(many.per_job <= 1.5 * few.per_job && many.per_idle_second <= 1.5 * few.per_idle_second);
+    assert!(many.kib > 0.0 && many.kib <= 1.5 * few.kib);
+}
+
+#[test]
+fn a_job_costs_100_mounts_as_many_messages_as_20_and_survives_an_election_and_dead_mounts() {
+    compare_fleets(100);
+}
+
+#[test]
+fn a_job_costs_1000_mounts_as_many_messages_as_20_and_survives_an_election_and_dead_mounts() {
+    compare_fleets(1000);
+}

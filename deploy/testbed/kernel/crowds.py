@@ -1,0 +1,108 @@
+"""Directed cases in a directory that several mounts keep changing, where a mount caches only permissions and names."""
+
+import errno
+import itertools
+import os
+import time
+
+import calls
+from agent import FIRST, ROOT, SECOND
+from verdict import expect, expect_error, require
+
+ROUNDS = 6
+# More look-ups than a mount needs before its kernel may cache the name of a directory.
+WALKS = 40
+
+
+def keep_changing(mount, stop_path):
+    for count in itertools.count():
+        if os.path.exists(stop_path):
+            return
+        calls.write_file(f"busy/{mount}-{count}", b"")
+        os.unlink(f"busy/{mount}-{count}")
+
+
+def walk(path):
+    for _ in range(WALKS):
+        calls.read_file(path)
+
+
+def in_a_crowd(check):
+    """Calls `check` repeatedly with an administrator on one mount and a user on another, while all mounts change `busy`."""
+
+    def case(bed):
+        top = bed.agent(0, ROOT)
+        for directory in ("busy", "busy/sub"):
+            top.mkdir(directory, 0o777)
+        top.write_file("busy/sub/file", b"content")
+        changers, stop = [bed.agent(mount, ROOT) for mount in bed.mounts], bed.local / "stop"
+        for mount, changer in enumerate(changers):
+            changer.submit("keep_changing", keep_changing, mount, str(stop))
+        try:
+            for number in range(ROUNDS):
+                first, second = bed.dice.sample(bed.mounts, 2)
+                administrator, user = bed.agent(first, ROOT), bed.agent(second, FIRST)
+                user.call(walk, "busy/sub/file")
+                check(administrator, user, number)
+        finally:
+            stop.touch()
+        for changer in changers:
+            changer.result()
+
+    return case
+
+
+def refused(user):
+    expect_error("a read below the closed directory", errno.EACCES, user.read_file, "busy/sub/file")
+
+
+def mode(administrator, user, number):
+    directory = ("busy", "busy/sub")[number % 2]
+    administrator.chmod(directory, 0o770)
+    refused(user)
+    administrator.chmod(directory, 0o777)
+
+
+def owner(administrator, user, _number):
+    administrator.chown("busy", FIRST.uid, 0)
+    administrator.chmod("busy", 0o700)
+    user.call(walk, "busy/sub/file")
+    administrator.chown("busy", SECOND.uid, 0)
+    refused(user)
+    administrator.chmod("busy", 0o777)
+
+
+def acl(administrator, user, _number):
+    administrator.set_acl("busy", calls.ACCESS_ACL, FIRST.uid, 0, 7)
+    refused(user)
+    administrator.set_acl("busy", calls.ACCESS_ACL, FIRST.uid, 7, 7)
+
+
+def rename(administrator, user, _number):
+    administrator.rename("busy/sub", "busy/moved")
+    expect_error("a read by the old name", errno.ENOENT, user.read_file, "busy/sub/file")
+    user.call(walk, "busy/moved/file")
+    administrator.rename("busy/moved", "busy/sub")
+    expect_error("a read by the old name", errno.ENOENT, user.read_file, "busy/moved/file")
+
+
+def replacement(administrator, user, number):
+    administrator.unlink("busy/sub/file")
+    administrator.rmdir("busy/sub")
+    administrator.mkdir("busy/sub", 0o777)
+    administrator.write_file("busy/sub/file", bytes([number]))
+    expect("the file in the new directory", user.read_file("busy/sub/file"), bytes([number]))
+
+
+def times(administrator, user, number):
+    before = user.stat("busy")
+    time.sleep(0.011)
+    administrator.mkdir(f"busy/new{number}", 0o777)
+    least_ns = administrator.stat(f"busy/new{number}").mtime_ns
+    user.read_file("busy/sub/file")
+    after = user.stat("busy")
+    require(after.mtime_ns >= least_ns, "`stat` shows an mtime from before another mount's change")
+    expect("the link count", after.nlink, before.nlink + 1)
+
+
+CASES = {f"crowd-{check.__name__}": in_a_crowd(check) for check in (mode, owner, acl, rename, replacement, times)}

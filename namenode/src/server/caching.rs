@@ -1,0 +1,197 @@
+//! Grants cache leases with answers, and serves the watch streams. `CONSISTENCY.md`, section 6.1.
+
+use std::sync::Arc;
+
+use dfs_meta::private::{self, Touched};
+use dfs_meta::query::{self, Asker};
+use dfs_proto::internal::AddedReply;
+use dfs_proto::internal::watches::PartialReply;
+use dfs_proto::msg::admin::Liveness;
+use dfs_proto::msg::history::listed_directory;
+use dfs_proto::msg::meta::{Answer, MetaReply, Query, RevocationDone, Told};
+use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name, NodeId, SessionId, WireError};
+use dfs_rpc::{Moment, RecvStream, RpcError, SendStream};
+use tracing::debug;
+
+use super::accesses;
+use super::client::{admit_query, read, settled};
+use crate::leader::{Lease, Shown};
+use crate::namenode::Namenode;
+
+/// As `client::query`, and lets the session cache the answer. `crowded` is empty unless the session `accepts_part`.
+pub async fn watched_query(
+    namenode: &Arc<Namenode>,
+    holder: NodeId,
+    (session, life): (SessionId, u64),
+    caller: Caller,
+    query: Query,
+    accepts_part: bool,
+) -> Result<PartialReply, WireError> {
+    let query = admit_query(namenode, holder, session, &caller, query).await?;
+    let writes = namenode.watches.writes();
+    let mut answer = read(namenode, holder, session, &caller, &query).await?;
+    let mut lease = None;
+    if let Some(shown) = cacheable(&query, &answer) {
+        // Otherwise each removal in a crowded directory would invalidate every session that has listed it.
+        let accepts_part = accepts_part && !matches!(query, Query::ReadDir { .. });
+        let now = Moment::now();
+        lease = namenode.watches.watch((session, life), &shown, accepts_part, namenode.lease(now), now);
+        let files = answer.as_ref().map(accesses::files_in).unwrap_or_default();
+        lease = lease.filter(|_| accesses::may_cache(namenode, session, files));
+        if lease.is_some() && namenode.watches.writes() != writes {
+            // What was read before the session was noted may have changed in between unseen.
+            answer = read(namenode, holder, session, &caller, &query).await?;
+            lease = lease.filter(|_| cacheable(&query, &answer).is_some_and(|again| again == shown));
+        }
+    }
+    settled(namenode, &query, &answer).await;
+    let reply = MetaReply::Watched { answer, valid_ms: lease.as_ref().map_or(0, millis) };
+    Ok(PartialReply { reply, crowded: lease.map(|lease| lease.crowded).unwrap_or_default() })
+}
+
+fn millis(lease: &Lease) -> u32 {
+    u32::try_from(lease.valid.as_millis()).unwrap_or(0)
+}
+
+/// What a session that caches the answer has to watch. `None` if it cannot be cached.
+fn cacheable(query: &Query, answer: &Result<Answer, WireError>) -> Option<Shown> {
+    Some(match (query, answer) {
+        // No row changes when a directory gets or loses a snapshot.
+        _ if query.inode().and_then(listed_directory).is_some() => return None,
+        (Query::Lookup { parent, .. }, Ok(Answer::Attr(attr))) => shown([*parent], [attr]),
+        (Query::Lookup { parent, .. }, Err(error)) if error.kind == ErrorKind::NotFound => shown([*parent], []),
+        (Query::GetAttr { inode }, Ok(Answer::Attr(_))) => shown([*inode], []),
+        (Query::ReadDir { inode, attrs: true, .. }, Ok(Answer::Page(page))) => {
+            let unnamed = page.entries.iter().filter(|entry| entry.attr.is_none()).map(|entry| entry.inode);
+            shown(unnamed.chain([*inode]), page.entries.iter().flat_map(|entry| &entry.attr))
+        }
+        (Query::Resolve { .. }, Ok(Answer::Resolved { resolved, denied: false })) => {
+            shown(resolved.attrs.first().map(|start| start.inode), resolved.attrs.iter().skip(1))
+        }
+        _ => return None,
+    })
+}
+
+/// `targets` are the inodes that the answer shows together with their names.
+fn shown<'a>(others: impl IntoIterator<Item = InodeId>, targets: impl IntoIterator<Item = &'a Attr>) -> Shown {
+    let mut shown = Shown { inodes: others.into_iter().collect(), named: Vec::new() };
+    for attr in targets {
+        shown.inodes.push(attr.inode);
+        shown.named.extend((attr.kind == FileKind::Directory).then_some(attr.inode));
+    }
+    shown
+}
+
+/// What these names lead to and what their directories are, as an answer to be remembered: the session need not ask
+/// for what its own change has made it forget. `None` if it may not remember it, or may not see all of it.
+pub async fn tell(
+    namenode: &Arc<Namenode>,
+    holder: NodeId,
+    session: SessionId,
+    caller: &Caller,
+    life: u64,
+    names: &[(InodeId, Name)],
+) -> Result<Option<(Vec<Told>, u32)>, WireError> {
+    if names.iter().any(|(parent, _)| namenode.watches.is_crowded_for(session, *parent)) {
+        return Ok(None);
+    }
+    let look = || {
+        let asker = Asker { caller, session, holder, now: namenode.consensus.now() };
+        namenode.read(|view| told(view, &asker, names, &|node| namenode.liveness(node)))
+    };
+    let concerned = |told: &[Told]| {
+        shown(told.iter().map(|told| told.directory.inode), told.iter().flat_map(|told| &told.leads_to))
+    };
+    let writes = namenode.watches.writes();
+    let Some(mut told) = look()? else { return Ok(None) };
+    let shown = concerned(&told);
+    let now = Moment::now();
+    let Some(lease) = namenode.watches.watch((session, life), &shown, false, namenode.lease(now), now) else {
+        return Ok(None);
+    };
+    // As in `watched_query`: what was read before the session was noted may have changed in between unseen.
+    if namenode.watches.writes() != writes {
+        match look()?.filter(|told| concerned(told) == shown) {
+            Some(again) => told = again,
+            None => return Ok(None),
+        }
+    }
+    let files = told.iter().flat_map(|told| &told.leads_to).filter(|attr| accesses::is_file(attr));
+    if !accesses::may_cache(namenode, session, files.map(|attr| attr.inode).collect()) {
+        return Ok(None);
+    }
+    namenode.watches.settled(&shown.inodes).await;
+    Ok(Some((told, millis(&lease))))
+}
+
+fn told(
+    view: &dyn dfs_meta::View,
+    asker: &Asker<'_>,
+    names: &[(InodeId, Name)],
+    nodes: &dyn Fn(NodeId) -> Liveness,
+) -> Result<Option<Vec<Told>>, dfs_meta::Fault> {
+    let mut all = Vec::with_capacity(names.len());
+    for (parent, name) in names {
+        let directory = query::answer(view, asker, &Query::GetAttr { inode: *parent }, nodes)?;
+        let leads_to = query::answer(view, asker, &Query::Lookup { parent: *parent, name: name.clone() }, nodes)?;
+        let leads_to = match leads_to {
+            Ok(Answer::Attr(attr)) => Some(attr),
+            Err(error) if error.kind == ErrorKind::NotFound => None,
+            _ => return Ok(None),
+        };
+        let touched = Touched { names: vec![(*parent, name)], ..Touched::default() };
+        if !private::in_the_way(view, asker.session, &touched)?.is_empty() {
+            return Ok(None);
+        }
+        let Ok(Answer::Attr(directory)) = directory else { return Ok(None) };
+        let empty = match leads_to.as_ref().filter(|attr| attr.kind == FileKind::Directory) {
+            Some(Attr { inode, .. }) => {
+                let first = Query::ReadDir { inode: *inode, after: 0, limit: 1, attrs: false };
+                let page = query::answer(view, asker, &first, nodes)?;
+                matches!(page, Ok(Answer::Page(page)) if page.end && page.entries.is_empty())
+            }
+            None => false,
+        };
+        all.push(Told { directory, name: name.clone(), leads_to, empty });
+    }
+    Ok(Some(all))
+}
+
+/// Sends invalidations to an admitted session until either side ends the stream. A session that `knows_aspects` has sent
+/// `WatchStream`, and any other `Watch`.
+pub async fn stream(
+    namenode: &Namenode,
+    session: SessionId,
+    knows_aspects: bool,
+    mut send: SendStream,
+    mut recv: RecvStream,
+) {
+    let (life, mut invalidations) = namenode.watches.begin(session, knows_aspects, Moment::now());
+    let tell = async {
+        match knows_aspects {
+            true => send.send(&Ok::<_, WireError>(AddedReply::Watching { life })).await?,
+            false => send.send(&Ok::<_, WireError>(MetaReply::Watching { life })).await?,
+        }
+        while let Some(invalidation) = invalidations.recv().await {
+            match knows_aspects {
+                true => send.send(&invalidation).await?,
+                false => send.send(&invalidation.revocation).await?,
+            }
+        }
+        // Another stream took this one's place, or it did not keep up.
+        Ok::<_, RpcError>(())
+    };
+    let hear = async {
+        while let Some(RevocationDone { number }) = recv.recv_optional().await? {
+            namenode.watches.done(session, life, number);
+        }
+        Ok::<_, RpcError>(())
+    };
+    let ended = tokio::select! {
+        ended = tell => ended,
+        ended = hear => ended,
+    };
+    debug!(%session, generation = life, ?ended, "watch stream ended");
+    namenode.watches.end(session, life);
+    send.reset();
+}

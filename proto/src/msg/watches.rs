@@ -1,0 +1,37 @@
+//! Cache leases that keep a path through a busy directory cached. `CONSISTENCY.md`, section 6.1.
+
+use serde::{Deserialize, Serialize};
+
+use super::meta::{MetaReply, MetaRequest, Revocation};
+use crate::InodeId;
+
+/// From the leader, on a stream that `AddedRequest::WatchStream` has opened. The client answers with a `RevocationDone`.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct Invalidation {
+    /// Of its `inodes`, the client also drops the permissions and the names of the subdirectories.
+    pub revocation: Revocation,
+    /// Directories that have gained or lost an entry. The client keeps their permissions and the names of their
+    /// subdirectories. At most `limits::REVOKED_MAX`.
+    pub entries: Vec<InodeId>,
+    /// Directories that may have lost their own name. At most `limits::REVOKED_MAX`.
+    pub moved: Vec<InodeId>,
+    /// How many requests wait for the locks of the recalled file, or 0.
+    pub lock_waiters: u32,
+}
+
+impl From<Revocation> for Invalidation {
+    fn from(revocation: Revocation) -> Invalidation {
+        Invalidation { revocation, entries: Vec::new(), moved: Vec::new(), lock_waiters: 0 }
+    }
+}
+
+/// A `WatchedQuery` whose sender accepts a lease on a part of the answer.
+#[derive(Clone, Serialize, Deserialize, Debug)]
+pub struct PartialQuery(pub MetaRequest);
+
+#[derive(Clone, Serialize, Deserialize, Debug)]
+pub struct PartialReply {
+    pub reply: MetaReply,
+    /// Of these directories, the lease covers only the permissions and the names of the subdirectories.
+    pub crowded: Vec<InodeId>,
+}
