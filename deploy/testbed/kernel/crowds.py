@@ -105,4 +105,20 @@ def times(administrator, user, number):
     expect("the link count", after.nlink, before.nlink + 1)
 
 
+def rename_after_exchange(bed):
+    """The user's kernel drops the names in a moved directory, and finds one of their files again."""
+    user, other = bed.agent(0), bed.agent(1)
+    other.mkdir("old", 0o777)
+    for name in "ab":
+        other.write_file(f"old/{name}", name.encode())
+        user.read_file(f"old/{name}")
+    other.rename("old", "new")
+    expect_error("a read by the old name", errno.ENOENT, user.read_file, "old/a")
+    other.rename("new/a", "new/b", calls.EXCHANGE)
+    user.read_file("new/b")
+    user.rename("new/a", "new/c")
+    expect("the renamed file", other.read_file("new/c"), b"b")
+
+
 CASES = {f"crowd-{check.__name__}": in_a_crowd(check) for check in (mode, owner, acl, rename, replacement, times)}
+CASES["rename-after-exchange"] = rename_after_exchange

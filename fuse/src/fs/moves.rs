@@ -44,7 +44,7 @@ struct Tables {
 
 struct Refusal {
     at: Instant,
-    /// The kernel has this name cached. It hides the first error, drops its entry and asks again.
+    /// The kernel probably has this name cached. It hides the first error, drops its entry and asks again.
     repeated: Option<Place>,
 }
 
@@ -83,6 +83,13 @@ impl Moves {
         let mut tables = self.0.lock();
         tables.set(place, None, Instant::now());
         tables.refusals.remove(&thread);
+    }
+
+    /// A thread has found the name. If it is not the refused one, the kernel had not cached that, and is retrying the call.
+    pub fn found(&self, thread: u32, place: Place) {
+        if let Some(refusal) = self.0.lock().refusals.get_mut(&thread) {
+            refusal.repeated.take_if(|repeated| *repeated != place);
+        }
     }
 
     /// This mount has made a rename.
@@ -150,5 +157,15 @@ mod tests {
         assert!(!moves.refuse(1, place("b"), false, now));
         moves.missing(1, place("c"));
         assert!(moves.refuse(1, place("b"), false, now));
+    }
+
+    #[test]
+    fn a_retry_is_not_refused_if_the_kernel_had_dropped_the_name() {
+        let (moves, now) = (Moves::new(), Instant::now());
+        for (thread, next, is_refused) in [(1, "a", true), (2, "parent", false)] {
+            assert!(moves.refuse(thread, place("a"), true, now));
+            moves.found(thread, place(next));
+            assert_eq!(moves.refuse(thread, place("a"), true, now), is_refused);
+        }
     }
 }
