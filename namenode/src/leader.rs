@@ -36,7 +36,7 @@ pub use encodings::{Encodings, Progress, Task};
 pub use exports::{Exports, page as export_page};
 pub use gatherings::{Gatherings, Next};
 pub use journals::{JournalAnswer, Journals, Told};
-pub use lock_waits::{LockWaits, Verdict};
+pub use lock_waits::{LockWaits, RENEWAL, Verdict};
 pub use losses::Losses;
 pub use nodes::{Nodes, Patience};
 pub use opens::{Knowledge, Leaving, Opens, Removing};

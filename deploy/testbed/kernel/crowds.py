@@ -1,8 +1,9 @@
-"""Directed cases in a directory that several mounts keep changing, where a mount caches only permissions and names."""
+"""Directed cases for directories and locks that several mounts keep using."""
 
 import errno
 import itertools
 import os
+import signal
 import time
 
 import calls
@@ -120,5 +121,34 @@ def rename_after_exchange(bed):
     expect("the renamed file", other.read_file("new/c"), b"b")
 
 
+def lock_within(seconds):
+    """As `flock -w`. Returns the descriptor if it has got the lock."""
+
+    def interrupt(*_):
+        raise TimeoutError
+
+    fd = calls.open_file("file", "r")
+    signal.signal(signal.SIGALRM, interrupt)
+    try:
+        signal.setitimer(signal.ITIMER_REAL, seconds)
+        calls.lock(fd, "flock", "exclusive", wait=True)
+        signal.setitimer(signal.ITIMER_REAL, 0)
+    except TimeoutError:
+        # The descriptor stays open, or the kernel could give the next one the same lock owner.
+        return None
+    return fd
+
+
+def lock_after_timeouts(bed):
+    """Waiters that have given up must not stay in the queue, where each would make the next one give up."""
+    holder, waiter = bed.agent(0), bed.agent(1)
+    holder.write_file("file", b"")
+    fd = holder.call(lock_within, 30)
+    for _ in range(3):
+        expect("a wait for a held lock", waiter.call(lock_within, 0.3), None)
+    holder.close(fd)
+    require(any(waiter.call(lock_within, 0.5) is not None for _ in range(8)), "eight waits for a free lock timed out")
+
+
 CASES = {f"crowd-{check.__name__}": in_a_crowd(check) for check in (mode, owner, acl, rename, replacement, times)}
-CASES["rename-after-exchange"] = rename_after_exchange
+CASES |= {"rename-after-exchange": rename_after_exchange, "lock-after-timeouts": lock_after_timeouts}

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use dfs_meta::Fault;
 use dfs_meta::locks::{Held, Holder, conflict, in_the_way};
-use dfs_proto::limits::LOCK_WAIT_MAX_MS;
 use dfs_proto::msg::meta::{LockClaim, LockMode};
 use dfs_proto::{ErrorKind, InodeId, SessionId, WireError};
 use parking_lot::Mutex;
@@ -20,7 +19,10 @@ use tokio::time::Instant;
 const WAITS_MAX: usize = 16_384;
 const WAITS_PER_SESSION_MAX: usize = 4096;
 
-/// How long the place of a claim is kept after its request has ended: the client's way to ask again.
+/// A request that waits renews its place at least this often.
+pub const RENEWAL: Duration = Duration::from_millis(500);
+
+/// How long the place of a claim is kept after a missed renewal, so that its client can ask again or take the lock.
 const GRACE: Duration = Duration::from_secs(1);
 
 /// How long a claim that no lock blocks stays behind an earlier one that is blocked. Readers thus do not starve a writer.
@@ -104,12 +106,8 @@ impl LockWaits {
     ) -> Result<Arc<Notify>, WireError> {
         let mut waits = self.0.lock();
         waits.prune(inode, now);
-        let until = now + Duration::from_millis(LOCK_WAIT_MAX_MS) + GRACE;
-        if let Some(queue) = waits.queues.get_mut(&inode)
-            && let Some(waiter) = queue.waiters.iter_mut().find(|waiter| waiter.is(holder, &claim))
-        {
-            (waiter.until, waiter.is_overdue) = (until, now >= waiter.since + YIELD_MAX);
-            return Ok(waiter.changed.clone());
+        if let Some(changed) = waits.renew(inode, holder, &claim, now) {
+            return Ok(changed);
         }
         if waits.count >= WAITS_MAX {
             waits.prune_all(now);
@@ -128,13 +126,20 @@ impl LockWaits {
             holder,
             claim,
             detect_deadlock,
-            until,
+            until: now + RENEWAL + GRACE,
             since: now,
             is_overdue: false,
             has_lock: false,
             changed: changed.clone(),
         });
         Ok(changed)
+    }
+
+    /// As `join`, but returns `None` if the claim has left the queue.
+    pub fn renew(&self, inode: InodeId, holder: Holder, claim: &LockClaim, now: Instant) -> Option<Arc<Notify>> {
+        let mut waits = self.0.lock();
+        waits.prune(inode, now);
+        waits.renew(inode, holder, claim, now)
     }
 
     pub fn count(&self, inode: InodeId) -> usize {
@@ -220,6 +225,12 @@ impl Waiter {
 }
 
 impl Waits {
+    fn renew(&mut self, inode: InodeId, holder: Holder, claim: &LockClaim, now: Instant) -> Option<Arc<Notify>> {
+        let waiter = self.queues.get_mut(&inode)?.waiters.iter_mut().find(|waiter| waiter.is(holder, claim))?;
+        (waiter.until, waiter.is_overdue) = (now + RENEWAL + GRACE, now >= waiter.since + YIELD_MAX);
+        Some(waiter.changed.clone())
+    }
+
     fn prune(&mut self, inode: InodeId, now: Instant) {
         self.remove(inode, |waiter| waiter.until <= now);
     }
@@ -229,7 +240,7 @@ impl Waits {
         inodes.into_iter().for_each(|inode| self.prune(inode, now));
     }
 
-    /// Takes waiters out, and wakes those behind them.
+    /// Takes waiters out, and wakes them and those behind them.
     fn remove(&mut self, inode: InodeId, gone: impl Fn(&Waiter) -> bool) {
         let Some(queue) = self.queues.get_mut(&inode) else { return };
         let before = queue.waiters.len();
@@ -237,6 +248,7 @@ impl Waits {
         queue.waiters.retain(|waiter| {
             let gone = gone(waiter);
             if gone {
+                waiter.changed.notify_waiters();
                 removed.push((waiter.holder, waiter.detect_deadlock));
             }
             !gone
@@ -353,7 +365,7 @@ mod tests {
         join(&waits, A, 1, LockMode::Exclusive, now);
         join(&waits, A, 2, LockMode::Exclusive, now);
         assert_eq!(judge(&waits, A, 2, LockMode::Exclusive, &[]), Verdict::Wait);
-        let later = now + Duration::from_millis(LOCK_WAIT_MAX_MS) + GRACE;
+        let later = now + RENEWAL + GRACE;
         join(&waits, A, 2, LockMode::Exclusive, later);
         assert_eq!(judge(&waits, A, 2, LockMode::Exclusive, &[]), Verdict::Go);
         assert_eq!(waits.0.lock().count, 1);

@@ -16,9 +16,6 @@ use crate::leader::{self, Verdict};
 use crate::namenode::Namenode;
 use crate::server::client::heard;
 
-/// How often one who waits looks by itself: hints may be lost, and turns pass.
-const RECHECK: Duration = Duration::from_millis(500);
-
 /// After so long a session is asked again for a delegation.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
 
@@ -42,14 +39,15 @@ pub async fn wait(
         return Ok(MetaReply::Done);
     }
     let deadline = Instant::now() + Duration::from_millis(wait_ms.min(LOCK_WAIT_MAX_MS));
-    loop {
-        let changed = waits.join(inode, holder, claim, detect_deadlock, Instant::now())?;
+    waits.join(inode, holder, claim, detect_deadlock, Instant::now())?;
+    // This request outlives a wait that its client has cancelled, and must not put the claim back into the queue.
+    while let Some(changed) = waits.renew(inode, holder, &claim, Instant::now()) {
         let mut changed = pin!(changed.notified());
         // Counts what happens from here on, so that nothing is missed between the look and the wait.
         changed.as_mut().enable();
         let touched = Touched { locks: vec![inode], ..Touched::default() };
         let delegated = namenode.read(|view| private::in_the_way(view, session, &touched))?;
-        let mut recheck = RECHECK;
+        let mut recheck = leader::RENEWAL;
         if delegated.is_empty() {
             match namenode.read(|view| waits.judge(inode, holder, &claim, &|inode| rows::locks(view, inode)))? {
                 Verdict::Go => return Ok(MetaReply::Done),
@@ -72,10 +70,11 @@ pub async fn wait(
         }
         let left = deadline.saturating_duration_since(Instant::now());
         if left.is_zero() {
-            return Err(WireError::new(ErrorKind::WouldBlock, format!("a conflicting lock is held on inode {inode}")));
+            break;
         }
         // Woken or not, the rows are looked at again.
         let _ = tokio::time::timeout(left.min(recheck), changed).await;
         namenode.leading()?;
     }
+    Err(WireError::new(ErrorKind::WouldBlock, format!("a conflicting lock is held on inode {inode}")))
 }
