@@ -9,10 +9,12 @@ use crate::api::dfs::Dfs;
 use crate::api::file::File;
 use crate::boxed::Boxed;
 use crate::engine::quota::changes_owner;
+use crate::engine::rights;
 use crate::engine::write::file::is_part;
 use crate::error::{Result, unexpected_answer};
 use crate::files::record;
 use crate::mode::OpenMode;
+use crate::rights::delegations::Kind;
 
 /// The options of [`Dfs::make`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -238,6 +240,9 @@ impl Dfs {
             // Bytes take it away, and these were written before.
             dfs.client.flush(&file, dfs.client.deadline()).await?;
         }
+        // `only_xattr_kinds` relies on the attributes with which a delegated file was created.
+        let returned = rights::give_back(&dfs.client, Kind::NewFile, inode);
+        dfs.client.deadline().bound("returning the new file's delegation", returned).await?;
         dfs.attr_reply(caller, Op::SetXattr { inode, name: name.clone(), value, mode }).await
     }
 

@@ -95,6 +95,16 @@ def replacement(administrator, user, number):
     expect("the file in the new directory", user.read_file("busy/sub/file"), bytes([number]))
 
 
+def new_file_attribute(administrator, _user, number):
+    """The mount answers for a file that it has just created without asking the leader."""
+    for count in range(5):
+        fd = administrator.open_file(f"busy/own{number}-{count}", "wc")
+        expect_error("a missing attribute", errno.ENODATA, administrator.call, os.getxattr, fd, "user.a")
+        administrator.call(os.setxattr, fd, "user.a", b"1")
+        expect("the attribute", administrator.call(os.getxattr, fd, "user.a"), b"1")
+        administrator.close(fd)
+
+
 def times(administrator, user, number):
     before = user.stat("busy")
     time.sleep(0.011)
@@ -150,5 +160,6 @@ def lock_after_timeouts(bed):
     require(any(waiter.call(lock_within, 0.5) is not None for _ in range(8)), "eight waits for a free lock timed out")
 
 
-CASES = {f"crowd-{check.__name__}": in_a_crowd(check) for check in (mode, owner, acl, rename, replacement, times)}
+CHECKS = (mode, owner, acl, rename, replacement, new_file_attribute, times)
+CASES = {f"crowd-{check.__name__.replace('_', '-')}": in_a_crowd(check) for check in CHECKS}
 CASES |= {"rename-after-exchange": rename_after_exchange, "lock-after-timeouts": lock_after_timeouts}

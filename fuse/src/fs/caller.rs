@@ -1,6 +1,7 @@
 //! On whose behalf a request is made.
 
-use std::fs;
+use std::fs::{self, File};
+use std::io::{self, Read};
 use std::sync::LazyLock;
 use std::time::Duration;
 
@@ -71,7 +72,7 @@ impl Requester {
 
     /// Whether the kernel may grant the caller more than the namenode grants to [`Requester::caller`].
     pub fn may_have_more_rights(self) -> bool {
-        let status = fs::read_to_string(format!("/proc/{}/status", self.thread));
+        let status = read_proc(self.thread, "status");
         !status.is_ok_and(|status| is_ordinary_user(&status, self.uid))
     }
 
@@ -155,9 +156,16 @@ impl Requester {
 
     fn read_system_call(self) -> Option<String> {
         let thread = Some(self.thread).filter(|thread| *thread != 0)?;
-        let call = fs::read_to_string(format!("/proc/{thread}/syscall"));
+        let call = read_proc(thread, "syscall");
         call.inspect_err(|error| tracing::debug!(thread, %error, "cannot read the caller's current system call")).ok()
     }
+}
+
+/// `fs::read_to_string` would make up to nine calls, because these files report no size. A thread's name need not be UTF-8.
+fn read_proc(thread: u32, name: &str) -> io::Result<String> {
+    let mut bytes = Vec::with_capacity(4096);
+    File::open(format!("/proc/{thread}/{name}"))?.take(u64::MAX).read_to_end(&mut bytes)?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 /// `None` while the thread is running.
@@ -177,7 +185,7 @@ fn is_ordinary_user(status: &str, uid: u32) -> bool {
 
 /// No groups where they cannot be read: that refuses too much rather than too little.
 fn groups_of(thread: u32) -> Vec<u32> {
-    match fs::read_to_string(format!("/proc/{thread}/status")) {
+    match read_proc(thread, "status") {
         Ok(status) => parse_groups(&status),
         Err(error) => {
             tracing::debug!(thread, %error, "cannot read the caller's supplementary groups");
@@ -197,6 +205,15 @@ fn parse_groups(status: &str) -> Vec<u32> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_status_of_a_thread_whose_name_is_not_text_is_read() {
+        let read = || {
+            rustix::thread::set_name(c"cut \xc3").unwrap();
+            read_proc(rustix::thread::gettid().as_raw_pid().unsigned_abs(), "status").unwrap()
+        };
+        assert!(std::thread::spawn(read).join().unwrap().contains("\nGroups:"));
+    }
 
     #[test]
     fn root_or_everybody_is_squashed_and_loses_all_groups() {

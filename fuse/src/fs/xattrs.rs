@@ -4,7 +4,7 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
 use dfs_client::internal::files::record;
-use dfs_client::internal::{is_secret_xattr, only_permissions};
+use dfs_client::internal::{is_secret_xattr, only_xattr_kinds};
 use dfs_proto::{Attr, Caller, ErrorKind, InodeId, XattrKinds, XattrMode, XattrName, XattrValue};
 
 use super::Fs;
@@ -88,8 +88,8 @@ impl Fs {
     }
 
     async fn kinds(&self, inode: InodeId) -> Result<XattrKinds, Errno> {
-        if let Some(attr) = only_permissions(&self.dfs, inode) {
-            return Ok(attr.xattrs);
+        if let Some(kinds) = only_xattr_kinds(&self.dfs, inode) {
+            return Ok(kinds);
         }
         Ok(self.getattr(Requester::new(0, 0, 0), inode, None).await?.xattrs)
     }
