@@ -78,6 +78,9 @@ class Bed:
         self._agents.append(Agent(name, directory, user, self.check_duration))
         return self._agents[-1]
 
+    def queries(self):
+        return self._cluster.queries() if self._cluster else 0
+
     def prepare_quotas(self):
         if self._cluster:
             self._cluster.start_first_quota()

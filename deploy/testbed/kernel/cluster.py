@@ -1,7 +1,11 @@
 """A local cluster with default mounts and a gateway, and the faults that the test injects into it."""
 
 import contextlib
+import functools
+import http.client
+import json
 import os
+import re
 import signal
 import socket
 import subprocess
@@ -14,6 +18,9 @@ from verdict import Failure
 # `dfs down` kills what has not stopped after 20 s, and a command waits 30 s for the cluster.
 COMMAND_DEADLINE_S = 90
 HDFS_SUPERUSER = "hdfs"
+QUERY_COUNTS = re.compile(
+    r'^dfs_namenode_request_duration_seconds_count\{op="(?:lookup|getattr|open)"\} (\d+)', re.MULTILINE
+)
 # As in `cluster/src/ports.rs`, whose reservations this module shares.
 PORT_BASES, USED_PORTS, HTTP_OFFSET = range(20_020, 30_000, 100), 40, 1850
 
@@ -58,6 +65,19 @@ class Cluster:
         if done.returncode != 0:
             raise Failure(f"`{command}` ended with {done.returncode}: {done.stderr.decode(errors='replace').strip()}")
         return done.stdout
+
+    def queries(self):
+        """The look-ups, attribute queries and opens that the namenodes have answered."""
+        total = 0
+        for address in self._namenode_addresses:
+            with contextlib.closing(http.client.HTTPConnection(address, timeout=COMMAND_DEADLINE_S)) as connection:
+                connection.request("GET", "/metrics")
+                total += sum(map(int, QUERY_COUNTS.findall(connection.getresponse().read().decode())))
+        return total
+
+    @functools.cached_property
+    def _namenode_addresses(self):
+        return [node["http"] for node in json.loads(self.run("up", f"--dir={self.data}", "--json"))["namenodes"]]
 
     def start_first_quota(self):
         """A cluster's first quota takes 6 s to set. This sets one in the background, so later cases need not wait."""

@@ -13,6 +13,8 @@ from verdict import expect, expect_error, require
 ROUNDS = 6
 # More look-ups than a mount needs before its kernel may cache the name of a directory.
 WALKS = 40
+# Two look-ups of the temporary name, one of the final name on each mount, and the open.
+QUERIES_PER_PASS = 5
 
 
 def keep_changing(mount, stop_path):
@@ -160,6 +162,21 @@ def lock_after_timeouts(bed):
     require(any(waiter.call(lock_within, 0.5) is not None for _ in range(8)), "eight waits for a free lock timed out")
 
 
+def passing_a_file(bed):
+    """Renewals of cache leases add queries on a slow machine, so the cheapest passes count."""
+    producer, consumer, costs = bed.agent(0), bed.agent(1), []
+    for number in range(30):
+        before = bed.queries()
+        producer.write_file("new", b"message")
+        producer.rename("new", str(number))
+        expect("the published file", consumer.read_file(str(number)), b"message")
+        consumer.unlink(str(number))
+        costs.append(bed.queries() - before)
+    require(sum(cost <= QUERIES_PER_PASS for cost in costs) >= 5, f"the passes took these numbers of queries: {costs}")
+
+
 CHECKS = (mode, owner, acl, rename, replacement, new_file_attribute, times)
 CASES = {f"crowd-{check.__name__.replace('_', '-')}": in_a_crowd(check) for check in CHECKS}
-CASES |= {"rename-after-exchange": rename_after_exchange, "lock-after-timeouts": lock_after_timeouts}
+CASES |= {
+    case.__name__.replace("_", "-"): case for case in (rename_after_exchange, lock_after_timeouts, passing_a_file)
+}

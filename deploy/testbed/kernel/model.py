@@ -51,7 +51,10 @@ class Round:
             plan[self.dice.randrange(len(plan))] = self.churn
         fault_at = self.dice.randrange(2 * len(plan))
         for number, phase in enumerate(plan):
-            mount, path = self.dice.choice(self.bed.mounts), f"{self.dice.choice(self.directories)}/{self.dice.choice(NAMES)}"
+            mount, path = (
+                self.dice.choice(self.bed.mounts),
+                f"{self.dice.choice(self.directories)}/{self.dice.choice(NAMES)}",
+            )
             self.bed.trace.append(f"-- {phase.__name__} on m{mount + 1} with {path}")
             self.is_fault_due = number == fault_at
             self.count += 1
