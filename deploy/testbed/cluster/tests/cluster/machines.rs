@@ -85,6 +85,16 @@ impl Drop for Machines {
     }
 }
 
+/// Waits until a process has bound the UDP port. On a busy machine, a start can take longer than a command waits for it.
+fn await_listener(addr: std::net::SocketAddrV4) {
+    let local = format!(": {:08X}:{:04X} ", u32::from_ne_bytes(addr.ip().octets()), addr.port());
+    let deadline = std::time::Instant::now() + crate::bed::DEADLINE;
+    while !fs::read_to_string("/proc/net/udp").unwrap().contains(&local) {
+        assert!(std::time::Instant::now() < deadline, "no process listens on {addr}");
+        std::thread::sleep(std::time::Duration::from_millis(50));
+    }
+}
+
 #[test]
 fn folders_that_are_brought_to_machines_make_a_cluster_that_grows_and_is_mounted_elsewhere() {
     let mut machines = Machines { dir: TempDir::new().unwrap(), running: HashMap::new() };
@@ -119,6 +129,7 @@ fn folders_that_are_brought_to_machines_make_a_cluster_that_grows_and_is_mounted
     let new = serde_json::from_str::<serde_json::Value>(&added).unwrap()["namenode"].take();
     assert_eq!(machines.start(&format!("{fifth}-nn4")), 1, "a namenode");
     let (addr, raft_addr) = (new["addr"].as_str().unwrap(), new["raft_addr"].as_str().unwrap());
+    await_listener(raft_addr.parse().unwrap());
     machines.dfs(["namenode", "replace", "nn3", "nn4", addr, raft_addr, "--id", "4"]);
     assert!(machines.dfs(["cluster", "form"]).contains("3 namenodes and 4 datanodes"));
 
