@@ -44,7 +44,7 @@ use crate::context::Context;
 use crate::error::{Exit, Failure, Result};
 use crate::global::{Color, Global};
 use crate::verbs::Verb;
-use crate::verbs::mount::helper::{self, Helper};
+use crate::verbs::access::mount::helper::{self, Helper};
 
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;

@@ -1,84 +1,14 @@
-//! The verbs. Each file has its flags and its code; here they are only named and called.
+//! The commands, in one folder for each task. Each file has a command's flags and its code.
 
-mod append;
-mod backup;
-mod balance;
-mod blame;
-mod cat;
-mod changes;
-mod chmod;
-mod chown;
-mod clients;
-mod clone;
-mod cluster;
-mod completion;
-mod config;
-mod console;
-mod cp;
-mod csi;
-mod datanode;
-mod df;
-mod doctor;
-mod down;
-mod du;
-mod encryption;
-mod find;
-mod fsck;
-pub mod gateway;
-mod get;
-mod getfacl;
-mod getfattr;
-mod group;
-mod hash;
-mod head;
-mod info;
-mod junction;
-mod ln;
-mod lock;
-mod ls;
-mod manpages;
-mod mirror;
-mod mkdir;
-pub mod mount;
-mod mv;
-pub mod namenode;
-mod policy;
-mod prepare_service;
-mod put;
-mod quota;
-mod retain;
-mod risk;
-mod rm;
-mod rmdir;
-mod s3;
-mod safe_mode;
-mod scrub;
-mod setfacl;
-mod setfattr;
-mod setrep;
-mod share;
-mod snapshot;
-mod stat;
-pub mod status;
-mod sync;
-mod synthesize;
-mod tail;
-mod test;
-mod top;
-mod touch;
-mod trash;
-mod tree;
-mod truncate;
-mod umount;
-mod undo;
-pub mod up;
-mod upgrade;
-mod versions;
-mod volume;
-mod wait_healthy;
-mod warmup;
-mod watch;
-mod what_if;
+pub mod access;
+pub mod change;
+pub mod copy;
+pub mod monitor;
+pub mod nodes;
+pub mod policies;
+pub mod read;
+pub mod recovery;
+pub mod setup;
 
 use std::time::Duration;
 
@@ -90,93 +20,96 @@ use crate::groups::Coverage;
 
 #[derive(Subcommand, Debug)]
 pub enum Verb {
-    // The cluster.
-    Up(up::Args),
-    Down(down::Args),
-    Cluster(cluster::Args),
-    Upgrade(upgrade::Args),
-    Status(status::Args),
-    Clients(clients::Args),
-    Console(console::Args),
-    Fsck(fsck::Args),
-    WaitHealthy(wait_healthy::Args),
-    Watch(watch::Args),
-    Top(top::Args),
-    Doctor(doctor::Args),
-    Risk(risk::Args),
-    WhatIf(what_if::Args),
-    Mount(mount::Args),
-    Umount(umount::Args),
-    Warmup(warmup::Args),
-    Gateway(Box<gateway::Args>),
-    S3(s3::Args),
-    Share(share::Args),
-    Csi(csi::Args),
-    Namenode(namenode::Args),
-    Group(group::Args),
-    Junction(junction::Args),
-    Datanode(datanode::Args),
-    Scrub(scrub::Args),
-    Volume(volume::Args),
-    Encryption(encryption::Args),
-    Balance(balance::Args),
-    Config(config::Args),
-    Quota(quota::Args),
-    Policy(policy::Args),
-    Trash(trash::Args),
-    Snapshot(snapshot::Args),
-    Retain(retain::Args),
-    Undo(undo::Args),
-    Blame(blame::Args),
-    Versions(versions::Args),
-    Changes(changes::Args),
-    Backup(backup::Args),
-    SafeMode(safe_mode::Args),
+    Up(setup::up::Args),
+    Down(setup::down::Args),
+    Cluster(setup::cluster::Args),
+    Config(setup::config::Args),
+    Upgrade(setup::upgrade::Args),
+    Encryption(setup::encryption::Args),
+    Completion(setup::completion::Args),
+    #[command(hide = true)]
+    Manpages(setup::manpages::Args),
+    #[command(hide = true)]
+    PrepareService(setup::prepare_service::Args),
+    #[command(hide = true)]
+    Synthesize(setup::synthesize::Args),
 
-    // Files.
-    Ls(ls::Args),
-    Tree(tree::Args),
-    Put(put::Args),
-    Get(get::Args),
-    Append(append::Args),
-    Cat(cat::Args),
-    Head(head::Args),
-    Tail(tail::Args),
-    Cp(cp::Args),
-    Clone(clone::Args),
-    Mirror(mirror::Args),
-    Sync(sync::Args),
-    Mv(mv::Args),
-    Rm(rm::Args),
-    Mkdir(mkdir::Args),
-    Rmdir(rmdir::Args),
-    Ln(ln::Args),
-    Touch(touch::Args),
-    Truncate(truncate::Args),
-    Stat(stat::Args),
-    Test(test::Args),
-    Find(find::Args),
-    Du(du::Args),
-    Df(df::Args),
-    Chmod(chmod::Args),
-    Getfacl(getfacl::Args),
-    Setfacl(setfacl::Args),
-    Getfattr(getfattr::Args),
-    Setfattr(setfattr::Args),
-    Chown(chown::Args),
-    Setrep(setrep::Args),
-    Info(info::Args),
-    Hash(hash::Args),
-    Lock(lock::Args),
+    Mount(access::mount::Args),
+    Umount(access::umount::Args),
+    Warmup(access::warmup::Args),
+    Gateway(Box<access::gateway::Args>),
+    S3(access::s3::Args),
+    Share(access::share::Args),
+    Csi(access::csi::Args),
 
-    // The program itself.
-    Completion(completion::Args),
-    #[command(hide = true)]
-    Manpages(manpages::Args),
-    #[command(hide = true)]
-    PrepareService(prepare_service::Args),
-    #[command(hide = true)]
-    Synthesize(synthesize::Args),
+    Put(copy::put::Args),
+    Get(copy::get::Args),
+    Append(copy::append::Args),
+    Cp(copy::cp::Args),
+    Sync(copy::sync::Args),
+    Clone(copy::clone::Args),
+
+    Ls(read::ls::Args),
+    Tree(read::tree::Args),
+    Find(read::find::Args),
+    Cat(read::cat::Args),
+    Head(read::head::Args),
+    Tail(read::tail::Args),
+    Stat(read::stat::Args),
+    Test(read::test::Args),
+    Du(read::du::Args),
+    Df(read::df::Args),
+    Hash(read::hash::Args),
+    Info(read::info::Args),
+    Getfacl(read::getfacl::Args),
+    Getfattr(read::getfattr::Args),
+
+    Mkdir(change::mkdir::Args),
+    Rmdir(change::rmdir::Args),
+    Mv(change::mv::Args),
+    Rm(change::rm::Args),
+    Ln(change::ln::Args),
+    Touch(change::touch::Args),
+    Truncate(change::truncate::Args),
+    Chmod(change::chmod::Args),
+    Chown(change::chown::Args),
+    Setfacl(change::setfacl::Args),
+    Setfattr(change::setfattr::Args),
+    Lock(change::lock::Args),
+
+    Status(monitor::status::Args),
+    Watch(monitor::watch::Args),
+    WaitHealthy(monitor::wait_healthy::Args),
+    Console(monitor::console::Args),
+    Top(monitor::top::Args),
+    Clients(monitor::clients::Args),
+    Doctor(monitor::doctor::Args),
+    Fsck(monitor::fsck::Args),
+    Risk(monitor::risk::Args),
+    WhatIf(monitor::what_if::Args),
+
+    Namenode(nodes::namenode::Args),
+    Datanode(nodes::datanode::Args),
+    Volume(nodes::volume::Args),
+    Balance(nodes::balance::Args),
+    Scrub(nodes::scrub::Args),
+    Group(nodes::group::Args),
+    Junction(nodes::junction::Args),
+
+    Quota(policies::quota::Args),
+    Policy(policies::policy::Args),
+    Setrep(policies::setrep::Args),
+
+    Trash(recovery::trash::Args),
+    Snapshot(recovery::snapshot::Args),
+    Versions(recovery::versions::Args),
+    Changes(recovery::changes::Args),
+    Blame(recovery::blame::Args),
+    Undo(recovery::undo::Args),
+    Retain(recovery::retain::Args),
+    Backup(recovery::backup::Args),
+    Mirror(recovery::mirror::Args),
+    SafeMode(recovery::safe_mode::Args),
 }
 
 impl Verb {
@@ -254,85 +187,85 @@ impl Verb {
     /// `command` builds the definition of the whole command line, for the verbs that describe it.
     pub async fn run(self, context: &Context, command: fn() -> clap::Command) -> Result {
         match self {
-            Verb::Completion(args) => completion::run(context, args, command()),
-            Verb::Manpages(args) => manpages::run(args, command()),
-            Verb::Up(args) => up::run(context, args).await,
-            Verb::Down(args) => down::run(context, args).await,
-            Verb::Cluster(args) => cluster::run(context, args).await,
-            Verb::Upgrade(args) => upgrade::run(context, args).await,
-            Verb::Status(args) => status::run(context, args).await,
-            Verb::Clients(args) => clients::run(context, args).await,
-            Verb::Console(args) => console::run(context, args).await,
-            Verb::Fsck(args) => fsck::run(context, args).await,
-            Verb::WaitHealthy(args) => wait_healthy::run(context, args).await,
-            Verb::Watch(args) => watch::run(context, args).await,
-            Verb::Top(args) => top::run(context, args).await,
-            Verb::Doctor(args) => doctor::run(context, args).await,
-            Verb::Risk(args) => risk::run(context, args).await,
-            Verb::WhatIf(args) => what_if::run(context, args).await,
-            Verb::Mount(args) => mount::run(context, args).await,
-            Verb::Umount(args) => umount::run(context, args).await,
-            Verb::Warmup(args) => warmup::run(context, args).await,
-            Verb::Gateway(args) => gateway::run(context, *args).await,
-            Verb::Csi(args) => csi::run(context, args).await,
-            Verb::Share(args) => share::run(context, args).await,
-            Verb::S3(args) => s3::run(context, args).await,
-            Verb::Namenode(args) => namenode::run(context, args).await,
-            Verb::Group(args) => group::run(context, args).await,
-            Verb::Junction(args) => junction::run(context, args).await,
-            Verb::Datanode(args) => datanode::run(context, args).await,
-            Verb::Scrub(args) => scrub::run(context, args).await,
-            Verb::Volume(args) => volume::run(context, args).await,
-            Verb::Encryption(args) => encryption::run(context, &args),
-            Verb::Balance(args) => balance::run(context, args).await,
-            Verb::Config(args) => config::run(context, args).await,
-            Verb::Quota(args) => quota::run(context, args).await,
-            Verb::Policy(args) => policy::run(context, args).await,
-            Verb::Trash(args) => trash::run(context, args).await,
-            Verb::Snapshot(args) => snapshot::run(context, args).await,
-            Verb::Retain(args) => retain::run(context, args).await,
-            Verb::Undo(args) => undo::run(context, args).await,
-            Verb::Blame(args) => blame::run(context, args).await,
-            Verb::Versions(args) => versions::run(context, args).await,
-            Verb::Changes(args) => changes::run(context, args).await,
-            Verb::Mirror(args) => mirror::run(context, args).await,
-            Verb::Clone(args) => clone::run(context, args).await,
-            Verb::Backup(args) => backup::run(context, args).await,
-            Verb::SafeMode(args) => safe_mode::run(context, args).await,
-            Verb::Synthesize(args) => synthesize::run(&args),
-            Verb::PrepareService(args) => prepare_service::run(context, &args),
-            Verb::Ls(args) => ls::run(context, args).await,
-            Verb::Tree(args) => tree::run(context, args).await,
-            Verb::Put(args) => put::run(context, args).await,
-            Verb::Get(args) => get::run(context, args).await,
-            Verb::Append(args) => append::run(context, args).await,
-            Verb::Cat(args) => cat::run(context, args).await,
-            Verb::Head(args) => head::run(context, args).await,
-            Verb::Tail(args) => tail::run(context, args).await,
-            Verb::Cp(args) => cp::run(context, args).await,
-            Verb::Sync(args) => sync::run(context, args).await,
-            Verb::Mv(args) => mv::run(context, args).await,
-            Verb::Rm(args) => rm::run(context, args).await,
-            Verb::Mkdir(args) => mkdir::run(context, args).await,
-            Verb::Rmdir(args) => rmdir::run(context, args).await,
-            Verb::Ln(args) => ln::run(context, args).await,
-            Verb::Touch(args) => touch::run(context, args).await,
-            Verb::Truncate(args) => truncate::run(context, args).await,
-            Verb::Stat(args) => stat::run(context, args).await,
-            Verb::Test(args) => test::run(context, args).await,
-            Verb::Find(args) => find::run(context, args).await,
-            Verb::Du(args) => du::run(context, args).await,
-            Verb::Df(args) => df::run(context, args).await,
-            Verb::Chmod(args) => chmod::run(context, args).await,
-            Verb::Getfacl(args) => getfacl::run(context, args).await,
-            Verb::Setfacl(args) => setfacl::run(context, args).await,
-            Verb::Getfattr(args) => getfattr::run(context, args).await,
-            Verb::Setfattr(args) => setfattr::run(context, args).await,
-            Verb::Chown(args) => chown::run(context, args).await,
-            Verb::Setrep(args) => setrep::run(context, args).await,
-            Verb::Hash(args) => hash::run(context, args).await,
-            Verb::Lock(args) => lock::run(context, args).await,
-            Verb::Info(args) => info::run(context, args).await,
+            Verb::Completion(args) => setup::completion::run(context, args, command()),
+            Verb::Manpages(args) => setup::manpages::run(args, command()),
+            Verb::Up(args) => setup::up::run(context, args).await,
+            Verb::Down(args) => setup::down::run(context, args).await,
+            Verb::Cluster(args) => setup::cluster::run(context, args).await,
+            Verb::Upgrade(args) => setup::upgrade::run(context, args).await,
+            Verb::Status(args) => monitor::status::run(context, args).await,
+            Verb::Clients(args) => monitor::clients::run(context, args).await,
+            Verb::Console(args) => monitor::console::run(context, args).await,
+            Verb::Fsck(args) => monitor::fsck::run(context, args).await,
+            Verb::WaitHealthy(args) => monitor::wait_healthy::run(context, args).await,
+            Verb::Watch(args) => monitor::watch::run(context, args).await,
+            Verb::Top(args) => monitor::top::run(context, args).await,
+            Verb::Doctor(args) => monitor::doctor::run(context, args).await,
+            Verb::Risk(args) => monitor::risk::run(context, args).await,
+            Verb::WhatIf(args) => monitor::what_if::run(context, args).await,
+            Verb::Mount(args) => access::mount::run(context, args).await,
+            Verb::Umount(args) => access::umount::run(context, args).await,
+            Verb::Warmup(args) => access::warmup::run(context, args).await,
+            Verb::Gateway(args) => access::gateway::run(context, *args).await,
+            Verb::Csi(args) => access::csi::run(context, args).await,
+            Verb::Share(args) => access::share::run(context, args).await,
+            Verb::S3(args) => access::s3::run(context, args).await,
+            Verb::Namenode(args) => nodes::namenode::run(context, args).await,
+            Verb::Group(args) => nodes::group::run(context, args).await,
+            Verb::Junction(args) => nodes::junction::run(context, args).await,
+            Verb::Datanode(args) => nodes::datanode::run(context, args).await,
+            Verb::Scrub(args) => nodes::scrub::run(context, args).await,
+            Verb::Volume(args) => nodes::volume::run(context, args).await,
+            Verb::Encryption(args) => setup::encryption::run(context, &args),
+            Verb::Balance(args) => nodes::balance::run(context, args).await,
+            Verb::Config(args) => setup::config::run(context, args).await,
+            Verb::Quota(args) => policies::quota::run(context, args).await,
+            Verb::Policy(args) => policies::policy::run(context, args).await,
+            Verb::Trash(args) => recovery::trash::run(context, args).await,
+            Verb::Snapshot(args) => recovery::snapshot::run(context, args).await,
+            Verb::Retain(args) => recovery::retain::run(context, args).await,
+            Verb::Undo(args) => recovery::undo::run(context, args).await,
+            Verb::Blame(args) => recovery::blame::run(context, args).await,
+            Verb::Versions(args) => recovery::versions::run(context, args).await,
+            Verb::Changes(args) => recovery::changes::run(context, args).await,
+            Verb::Mirror(args) => recovery::mirror::run(context, args).await,
+            Verb::Clone(args) => copy::clone::run(context, args).await,
+            Verb::Backup(args) => recovery::backup::run(context, args).await,
+            Verb::SafeMode(args) => recovery::safe_mode::run(context, args).await,
+            Verb::Synthesize(args) => setup::synthesize::run(&args),
+            Verb::PrepareService(args) => setup::prepare_service::run(context, &args),
+            Verb::Ls(args) => read::ls::run(context, args).await,
+            Verb::Tree(args) => read::tree::run(context, args).await,
+            Verb::Put(args) => copy::put::run(context, args).await,
+            Verb::Get(args) => copy::get::run(context, args).await,
+            Verb::Append(args) => copy::append::run(context, args).await,
+            Verb::Cat(args) => read::cat::run(context, args).await,
+            Verb::Head(args) => read::head::run(context, args).await,
+            Verb::Tail(args) => read::tail::run(context, args).await,
+            Verb::Cp(args) => copy::cp::run(context, args).await,
+            Verb::Sync(args) => copy::sync::run(context, args).await,
+            Verb::Mv(args) => change::mv::run(context, args).await,
+            Verb::Rm(args) => change::rm::run(context, args).await,
+            Verb::Mkdir(args) => change::mkdir::run(context, args).await,
+            Verb::Rmdir(args) => change::rmdir::run(context, args).await,
+            Verb::Ln(args) => change::ln::run(context, args).await,
+            Verb::Touch(args) => change::touch::run(context, args).await,
+            Verb::Truncate(args) => change::truncate::run(context, args).await,
+            Verb::Stat(args) => read::stat::run(context, args).await,
+            Verb::Test(args) => read::test::run(context, args).await,
+            Verb::Find(args) => read::find::run(context, args).await,
+            Verb::Du(args) => read::du::run(context, args).await,
+            Verb::Df(args) => read::df::run(context, args).await,
+            Verb::Chmod(args) => change::chmod::run(context, args).await,
+            Verb::Getfacl(args) => read::getfacl::run(context, args).await,
+            Verb::Setfacl(args) => change::setfacl::run(context, args).await,
+            Verb::Getfattr(args) => read::getfattr::run(context, args).await,
+            Verb::Setfattr(args) => change::setfattr::run(context, args).await,
+            Verb::Chown(args) => change::chown::run(context, args).await,
+            Verb::Setrep(args) => policies::setrep::run(context, args).await,
+            Verb::Hash(args) => read::hash::run(context, args).await,
+            Verb::Lock(args) => change::lock::run(context, args).await,
+            Verb::Info(args) => read::info::run(context, args).await,
         }
     }
 }

@@ -17,7 +17,7 @@ use super::process::{Process, with_log};
 use super::{ports, scaffold};
 use crate::error::{Failure, Result};
 use crate::users;
-use crate::verbs::gateway::hdfs;
+use crate::verbs::access::gateway::hdfs;
 
 pub const MEMBER: Member = Member { kind: Kind::Gateway, index: 1 };
 

@@ -1,0 +1,12 @@
+//! Commands that show the health and the activity of a cluster.
+
+pub mod clients;
+pub mod console;
+pub mod doctor;
+pub mod fsck;
+pub mod risk;
+pub mod status;
+pub mod top;
+pub mod wait_healthy;
+pub mod watch;
+pub mod what_if;

@@ -1,0 +1,193 @@
+//! `dfs group`: adds and lists metadata groups.
+
+use std::time::{Duration, Instant};
+
+use dfs_client::internal::groups::{self, group_of};
+use dfs_client::{ClusterConfig, Dfs, Options};
+use dfs_proto::internal::groups::{GROUPS_MAX, GroupId};
+use dfs_proto::msg::admin::{Liveness, Status};
+use serde_json::json;
+
+use crate::cluster_status::ask_leader;
+use crate::context::{Context, load_config};
+use crate::error::{Failure, Result};
+use crate::local::layout::{Kind, Layout};
+use crate::local::settings::Settings;
+use crate::local::{self, ready};
+use crate::table::Table;
+use crate::verbs::monitor::status::groups::Report;
+
+/// Add or list metadata groups, which share the datanodes, keys and settings
+#[derive(clap::Args, Debug)]
+#[command(before_help = "\
+Examples:
+  dfs group list
+  dfs group add      start another group in a cluster of `dfs up`
+  dfs group add 1    join the group that `dfs cluster add --group` has prepared")]
+pub struct Args {
+    #[command(subcommand)]
+    task: Task,
+}
+
+#[derive(clap::Subcommand, Debug)]
+enum Task {
+    /// Form a group and join it to the cluster, or record its new addresses; a group cannot be removed
+    #[command(after_help = CONSEQUENCES)]
+    Add {
+        /// Number of the group, whose namenodes are listed in groupN.toml; default: the next number
+        #[arg(value_name = "N", value_parser = parse_number)]
+        number: Option<GroupId>,
+    },
+    /// List the groups with their leaders and sizes; exit with code 5 if one does not respond
+    List,
+}
+
+const CONSEQUENCES: &str =
+    "A cluster with several groups refuses `dfs backup full create` and `dfs cluster rotate-ca begin`.";
+
+/// For a group to elect a leader, and for the datanodes to register with it.
+const DEADLINE: Duration = Duration::from_secs(120);
+const POLL: Duration = Duration::from_millis(200);
+
+pub fn parse_number(text: &str) -> std::result::Result<GroupId, String> {
+    let group = text.parse().ok().and_then(GroupId::new).filter(|group| !group.is_first());
+    group.ok_or_else(|| format!("give a number from 1 to {}", GROUPS_MAX - 1))
+}
+
+pub async fn run(context: &Context, args: Args) -> Result {
+    let config = context.config()?;
+    let dfs = Dfs::connect(&config, Options::default()).await?;
+    let Task::Add { number } = args.task else { return list(context, config, &dfs).await };
+    let layout = Layout::of(None, &context.global.cluster)?;
+    let _lock = layout.lock_folder()?;
+    let group = match number {
+        Some(group) => group,
+        None => next_number(&dfs).await?,
+    };
+    add(context, &layout, &dfs, group).await?;
+    if context.out.json {
+        return context.out.object(json!({"metadata_group": group.index(), "cluster_file": layout.group_toml(group)}));
+    }
+    context.out.say(format!(
+        "group {group} has joined the cluster; `dfs junction add DIR --group {group}` gives it a directory"
+    ))
+}
+
+/// A new group has the newest rules, so it would refuse the previous release and prevent a rollback.
+async fn require_finalized(dfs: &Dfs) -> Result {
+    if dfs.upgrade_status().await?.is_some_and(|status| status.finalized) {
+        return Ok(());
+    }
+    Err(Failure::failed("a group can be added only after the upgrade is finalized").hint("dfs upgrade finalize"))
+}
+
+/// The lowest number that no group has.
+pub async fn next_number(dfs: &Dfs) -> Result<GroupId> {
+    require_finalized(dfs).await?;
+    if dfs.safe_mode().await?.is_some() {
+        return Err(Failure::failed("a group cannot be added in safe mode").hint("dfs safe-mode"));
+    }
+    let listed = groups::others(dfs).await?;
+    let unused = GroupId::all().skip(1).find(|group| listed.iter().all(|config| group_of(config) != *group));
+    unused.ok_or_else(|| Failure::failed(format!("a cluster has at most {GROUPS_MAX} metadata groups")))
+}
+
+/// For `dfs up`: waits for the existing groups, and adds others up to `wanted`. Returns how many processes it started.
+pub async fn bring_up(context: &Context, layout: &Layout, dfs: &Dfs, wanted: Option<usize>) -> Result<usize> {
+    let existing = local::groups::configs(layout)?.last().map_or(0, |last| group_of(last).index()) + 1;
+    if wanted.is_some_and(|wanted| wanted < existing) {
+        return Err(Failure::usage(format!("the cluster has {existing} metadata groups, and none can be removed"))
+            .hint("omit --groups"));
+    }
+    let mut started = 0;
+    for group in GroupId::all().take(wanted.unwrap_or(existing)).skip(1) {
+        started += add(context, layout, dfs, group).await?;
+    }
+    Ok(started)
+}
+
+/// Every step can be repeated. Returns how many processes it started.
+async fn add(context: &Context, layout: &Layout, dfs: &Dfs, group: GroupId) -> Result<usize> {
+    let file = layout.group_toml(group);
+    let is_listed = groups::others(dfs).await?.iter().any(|config| group_of(config) == group);
+    let settings = layout.up_toml().exists().then(|| Settings::load(layout)).transpose()?;
+    if !file.exists() {
+        let Some(settings) = settings.as_ref().filter(|_| !is_listed) else {
+            return Err(Failure::usage(format!("{} does not exist", file.display()))
+                .hint("`dfs cluster add --group MACHINE...` prepares a new group"));
+        };
+        if settings.fs.is_some() || settings.network().is_some() {
+            return Err(Failure::usage("a local cluster with --fs or --netns can have only one metadata group"));
+        }
+        match next_number(dfs).await? {
+            next if next == group => local::groups::create(layout, &load_config(&layout.cluster_toml())?, group)?,
+            next => return Err(Failure::usage(format!("the next group must have the number {next}"))),
+        }
+    }
+    let config = load_config(&file)?;
+    if group_of(&config) != group {
+        return Err(Failure::usage(format!("{} lists the namenodes of group {}", file.display(), group_of(&config))));
+    }
+    let start = |settings| {
+        crate::verbs::setup::up::start_members(
+            layout,
+            &settings,
+            &config,
+            Kind::Namenode,
+            context.global.log.as_deref(),
+            &[],
+        )
+    };
+    let started = settings.map_or(Ok(0), start)?;
+    join(dfs, &config, is_listed).await.map_err(|failure| failure.at(format!("group {group}")))?;
+    if !is_listed && group.index() == 1 {
+        context.out.note(CONSEQUENCES);
+    }
+    Ok(started)
+}
+
+async fn join(first: &Dfs, config: &ClusterConfig, is_listed: bool) -> Result {
+    let (own, deadline) = (Dfs::connect(config, Options::default()).await?, Instant::now() + DEADLINE);
+    // A restored group 0 gets its list back from the datanodes.
+    let is_new = !is_listed && first.safe_mode().await?.is_none();
+    if is_new {
+        require_finalized(first).await?;
+    }
+    // A listed group whose namenodes are empty needs its backup, not a second genesis.
+    if !is_listed {
+        ready::form(&own, config).await?;
+    }
+    if is_listed || is_new {
+        groups::add(first, config).await?;
+    }
+    let live = |status: Status| status.datanodes.iter().filter(|node| node.liveness == Liveness::Live).count();
+    loop {
+        let failure =
+            match tokio::try_join!(ask_leader(first), ask_leader(&own)).map(|(first, own)| live(own) >= live(first)) {
+                Ok(true) => return ready::claim_root(config).await.map(drop),
+                Ok(false) => Failure::temporary("some datanodes have not registered").hint("dfs status"),
+                Err(failure) => failure,
+            };
+        if Instant::now() >= deadline {
+            return Err(failure);
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+async fn list(context: &Context, config: ClusterConfig, dfs: &Dfs) -> Result {
+    let reports = Report::of_all(context, [vec![config], groups::others(dfs).await?].concat()).await;
+    if context.out.json {
+        context.out.object(json!({"metadata_groups": reports.iter().map(Report::object).collect::<Vec<_>>()}))?;
+    } else {
+        let mut table = Table::new(["GROUP", "STATE"]);
+        reports.iter().for_each(|report| table.row([report.group.to_string(), report.summary()]));
+        context.out.table(&table)?;
+    }
+    match reports.iter().find(|report| report.status.is_none()) {
+        Some(silent) => {
+            Err(Failure::temporary(format!("group {} has no leader that responds", silent.group)).hint("dfs status"))
+        }
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,5 @@
+//! Commands that limit use, and choose how data is stored.
+
+pub mod policy;
+pub mod quota;
+pub mod setrep;

@@ -1,0 +1,101 @@
+use std::time::Duration;
+
+use dfs_proto::limits::REPLICATION_MAX;
+use dfs_proto::msg::admin::Liveness;
+use dfs_proto::msg::policy::Coding;
+use dfs_proto::{Attr, FileKind, InodeId, SetAttr};
+
+use crate::context::Context;
+use crate::error::{Failure, Result, Tally};
+use crate::operands;
+use crate::path::DfsPath;
+use crate::remote::Remote;
+
+/// Set the replication factor of files
+#[derive(clap::Args, Debug)]
+#[command(before_help = "Examples:\n  dfs setrep 2 /data/a.bin\n  dfs setrep -R 3 /docs --wait")]
+pub struct Args {
+    /// Ignored; directories are always processed recursively, as in Hadoop
+    #[arg(short = 'R', long)]
+    recursive: bool,
+    /// Wait until the replicas exist
+    #[arg(short = 'w', long)]
+    wait: bool,
+    /// Number of replicas of each chunk
+    #[arg(value_parser = clap::value_parser!(u8).range(1..=i64::from(REPLICATION_MAX)))]
+    copies: u8,
+    #[arg(required = true)]
+    paths: Vec<DfsPath>,
+}
+
+const POLL: Duration = Duration::from_millis(500);
+
+pub async fn run(context: &Context, mut args: Args) -> Result {
+    operands::locate(context, &mut args.paths).await?;
+    operands::require_writable(&args.paths).await?;
+    context
+        .with_remote(async |remote| {
+            let change = |attr: &Attr| {
+                let set = SetAttr { replication: Some(args.copies), ..SetAttr::default() };
+                (attr.kind == FileKind::File).then_some(set)
+            };
+            crate::verbs::change::chmod::set_attrs(context, remote, &args.paths, true, change).await?;
+            warn_of_erasure_coding(context, &args, remote).await;
+            if args.wait { wait(context, &args, remote).await } else { Ok(()) }
+        })
+        .await
+}
+
+/// The replication does not apply to encoded chunks. Warns once, for the first operand whose policy encodes them. The
+/// change has been made by now, so a request that fails here is no failure of the command.
+async fn warn_of_erasure_coding(context: &Context, args: &Args, remote: &Remote) {
+    if !remote.dfs.stripe_status().await.is_ok_and(|status| status.counts.coded > 0) {
+        return;
+    }
+    for path in operands::expand_all(context, remote, &args.paths, &mut Tally::default()).await.unwrap_or_default() {
+        let Ok(attr) = remote.stat(&path).await else { continue };
+        let Ok(governance) = remote.dfs.governance(attr.inode).await else { continue };
+        if let Some(Coding::Erasure { scheme, .. }) = governance.policy.coding {
+            context.out.warning(format!(
+                "the policy of {path} is erasure coding {scheme}, so its encoded data gets no replicas; \
+                 `dfs policy set DIR --replication {}` converts a directory back",
+                args.copies
+            ));
+            break;
+        }
+    }
+}
+
+async fn wait(context: &Context, args: &Args, remote: &Remote) -> Result {
+    let mut tally = Tally::default();
+    let paths = operands::expand_all_to_change(context, remote, &args.paths, &mut tally).await?;
+    operands::require_changeable(remote, &paths, true, true).await?;
+    for path in &paths {
+        let mut walk = remote.walk(path, true, remote.counting().await?).await?;
+        while let Some(visit) = walk.next().await? {
+            if visit.attr.kind != FileKind::File {
+                continue;
+            }
+            let done = wait_for_file(remote, visit.attr.inode).await;
+            context.out.keep_going(&mut tally, done.map_err(|failure| failure.at(&visit.path)))?;
+            context.out.detail(format!("{}: {}", visit.path, crate::text::plural(args.copies, "replica")));
+        }
+    }
+    tally.end()
+}
+
+/// Until every sealed chunk has as many live replicas as it is to have: more, where a file that wants more shares it. Ctrl-C
+/// ends it; so does a lost cluster.
+async fn wait_for_file(remote: &Remote, inode: InodeId) -> Result {
+    loop {
+        let info = remote.dfs.file_info(inode).await.map_err(Failure::from)?;
+        let short = info.chunks.iter().filter(|chunk| chunk.sealed).any(|chunk| {
+            let live = chunk.replicas.iter().filter(|(_, liveness)| *liveness == Liveness::Live).count();
+            live != usize::from(chunk.target)
+        });
+        if !short {
+            return Ok(());
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}

@@ -1,0 +1,75 @@
+//! `dfs backup full create`: writes a backup, and only then prunes older ones.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use dfs_backup::{Depth, Lock, Progress};
+use dfs_client::{Dfs, Options};
+use dfs_proto::ClusterId;
+use serde_json::json;
+
+use super::{Limit, Repo, keys, progress};
+use crate::context::Context;
+use crate::error::{Failure, Result};
+use crate::units;
+
+/// For removing the pin after a failure. The next run does what is left.
+const CLEANUP: Duration = Duration::from_secs(10);
+
+/// Write a backup while the cluster serves, and upload only the data that the repository lacks
+#[derive(clap::Args, Debug)]
+pub struct Args {
+    #[command(flatten)]
+    repo: Repo,
+    /// Afterwards keep only the newest N backups
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    keep: Option<u32>,
+    /// Read all of the backup's data back from the repository, and replace what is damaged
+    #[arg(long)]
+    verify: bool,
+    #[command(flatten)]
+    limit: Limit,
+}
+
+pub async fn run(context: &Context, args: Args) -> Result {
+    let (config, repository) = (context.config()?, args.repo.open(context, args.limit.bwlimit).await?);
+    let dfs = Dfs::connect(&config, Options::default()).await?;
+    let lock = repository.lock().await?;
+    let done = back_up(context, &args, &lock, &dfs, config.cluster).await;
+    if done.is_err() {
+        // The first failure is the one to report.
+        let _ = tokio::time::timeout(CLEANUP, lock.unpin(&dfs)).await;
+    }
+    lock.release().await;
+    done?;
+    keys::check(context, &repository, &Depth::Checksums, keys::oldest_authority(&config)).await
+}
+
+async fn back_up(context: &Context, args: &Args, lock: &Lock, dfs: &Dfs, cluster: ClusterId) -> Result {
+    let counts = Progress::default();
+    let work = async { lock.finish(dfs, lock.begin(dfs, cluster).await?, args.verify, &counts).await };
+    let manifest = progress::show(context, &counts, work).await?;
+    let uploaded_bytes = counts.transferred_bytes.load(Ordering::Relaxed);
+    if context.out.json {
+        let mut object = super::object(&manifest);
+        object["uploaded_bytes"] = json!(uploaded_bytes);
+        context.out.object(object)?;
+    } else {
+        context.out.line(&manifest.name)?;
+        context.out.note(format!(
+            "backed up {}; uploaded {}",
+            super::contents(&manifest),
+            units::human(uploaded_bytes)
+        ));
+    }
+    super::warn_of_gaps(context, &manifest);
+    crate::verbs::monitor::status::losses::warn_of_unsettled_mounts(context, dfs, "backup").await;
+    if manifest.late > 0 {
+        return Err(Failure::temporary("the backup is stored but may not be current, so no older one was removed")
+            .hint("check `dfs clients` and `dfs status`, and run the command again"));
+    }
+    let formed = crate::verbs::recovery::backup::create::formed(dfs).await?;
+    let rotation = lock.rotate_since(&manifest.name, args.keep.map_or(usize::MAX, |keep| keep as usize), Some(formed));
+    super::note_pruned(context, &progress::show(context, &Progress::default(), rotation).await?);
+    Ok(())
+}

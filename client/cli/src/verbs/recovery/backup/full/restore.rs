@@ -1,0 +1,126 @@
+//! `dfs backup full restore`: fills one stopped node.
+
+use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
+
+use dfs_backup::{Identity, Manifest, Progress, Repository};
+use dfs_proto::NodeId;
+use serde_json::json;
+
+use super::{Limit, Repo, Secret, progress};
+use crate::context::Context;
+use crate::error::Result;
+use crate::text::escape;
+use crate::{role, service, units};
+
+/// Restore a backup into a stopped, empty node; run it for every datanode and for one namenode
+#[derive(clap::Args, Debug)]
+#[command(
+    override_usage = "dfs backup full restore -i <FILE> --datanode <FILE> <REPO> <NAME>\n       \
+                      dfs backup full restore -i <FILE> --namenode <FILE> <REPO> <NAME>",
+    after_help = "Run this on the node's machine, with the same NAME and --without for all nodes. \
+                  After an interruption, run it again."
+)]
+pub struct Args {
+    #[command(flatten)]
+    repo: Repo,
+    /// The backup, as `dfs backup full list` shows it
+    name: String,
+    #[command(flatten)]
+    secret: Secret,
+    /// Configuration file of a datanode, which gets its share of the data
+    #[arg(long, value_name = "FILE", required_unless_present = "namenode", conflicts_with_all = ["namenode", "alone"])]
+    datanode: Option<PathBuf>,
+    /// Configuration file of the namenode that gets the metadata
+    #[arg(long, value_name = "FILE")]
+    namenode: Option<PathBuf>,
+    /// Make this namenode the only one, and retire the other namenodes of the backup
+    #[arg(long)]
+    alone: bool,
+    /// Spread the data of these datanodes over the others; an ID is the `node` in datanode.toml
+    #[arg(long, value_name = "ID,...", value_delimiter = ',')]
+    without: Vec<u64>,
+    #[command(flatten)]
+    limit: Limit,
+}
+
+struct Restore {
+    repository: Repository,
+    manifest: Manifest,
+    identity: Identity,
+    without: Vec<NodeId>,
+}
+
+pub async fn run(context: &Context, args: Args) -> Result {
+    let (identity, repository) =
+        (super::load_identity(&args.secret.identity)?, args.repo.open(context, args.limit.bwlimit).await?);
+    let manifest = repository.manifest(Some(&args.name)).await?;
+    let restore = Restore { repository, manifest, identity, without: args.without.into_iter().map(NodeId).collect() };
+    match args.namenode {
+        Some(path) => restore.namenode(context, &path, args.alone).await,
+        None => restore.datanode(context, &args.datanode.unwrap_or_default()).await,
+    }
+}
+
+impl Restore {
+    async fn namenode(&self, context: &Context, path: &Path, alone: bool) -> Result {
+        let (config, _, encryption) =
+            dfs_namenode::internal::load_config(path).map_err(|error| role::bad_config(path, &error))?;
+        let work = self.repository.restore_namenode(
+            &self.manifest,
+            &self.identity,
+            &self.without,
+            config.clone(),
+            encryption,
+            alone,
+        );
+        let restored = progress::show(context, &Progress::default(), work).await;
+        // Also after a failure: the node must be able to use what root has created.
+        service::inherit_owner(path, &config.data_dir)?;
+        let others = restored?;
+        super::warn_of_gaps(context, &self.manifest);
+        if context.out.json {
+            let mut object = super::object(&self.manifest);
+            (object["namenode"], object["other_namenodes"]) = (json!(config.name), json!(others));
+            return context.out.object(object);
+        }
+        context.out.say(format!(
+            "restored the metadata of {} into {}",
+            super::contents(&self.manifest),
+            escape(&config.name)
+        ))?;
+        context.out.say("Every datanode must be restored too, and started.")?;
+        context.out.warning(
+            "keys that were revoked after the backup are valid again; repeat each `dfs cluster revoke` as soon as the \
+             namenodes run",
+        );
+        crate::verbs::recovery::backup::explain_start(context, &config.name, &others)
+    }
+
+    async fn datanode(&self, context: &Context, path: &Path) -> Result {
+        let (config, _, encryption) =
+            dfs_datanode::internal::load_config(path).map_err(|error| role::bad_config(path, &error))?;
+        let counts = Progress::default();
+        let work = self.repository.restore_datanode(
+            &self.manifest,
+            &self.identity,
+            &self.without,
+            config.clone(),
+            encryption,
+            &counts,
+        );
+        let restored = progress::show(context, &counts, work).await;
+        for dir in dfs_datanode::directories(&config).unwrap_or_default() {
+            service::inherit_owner(path, &dir)?;
+        }
+        restored?;
+        let [bytes, downloaded] =
+            [&counts.total_bytes, &counts.transferred_bytes].map(|count| count.load(Ordering::Relaxed));
+        if context.out.json {
+            return context
+                .out
+                .object(json!({"datanode": config.name, "data_bytes": bytes, "downloaded_bytes": downloaded}));
+        }
+        context.out.say(format!("restored {} into {}", units::human(bytes), escape(&config.name)))
+    }
+}

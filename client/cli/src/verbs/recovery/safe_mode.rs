@@ -1,0 +1,186 @@
+//! `dfs safe-mode`: the read-only state that follows `dfs backup restore` and `dfs namenode recover`.
+
+use std::time::{Duration, Instant};
+
+use dfs_client::internal::ask_leader;
+use dfs_client::internal::groups::group_of;
+use dfs_client::{Dfs, Options};
+use dfs_proto::internal::{AddedReply, AddedRequest};
+use dfs_proto::msg::admin::{Liveness, ProblemKind};
+use dfs_proto::msg::backup::SafeMode;
+use dfs_proto::{InodeId, NodeId};
+use serde_json::{Value, json};
+
+use crate::context::Context;
+use crate::error::{Failure, Result};
+use crate::node_names::NodeNames;
+use crate::units::{self, TypedDuration};
+use crate::verbs::monitor::status;
+
+/// Show or leave the safe mode in which a restored or recovered cluster starts
+#[derive(clap::Args, Debug)]
+#[command(
+    before_help = "\
+Examples:
+  dfs safe-mode         show the restored backup and the datanodes' progress
+  dfs safe-mode wait    wait until every datanode has reported its replicas
+  dfs safe-mode leave   allow writes, and delete data newer than the backup",
+    after_help = "\
+In safe mode the file system is read-only, and the datanodes delete nothing, so
+you can still restore a different backup."
+)]
+pub struct Args {
+    #[command(subcommand)]
+    task: Option<Task>,
+}
+
+#[derive(clap::Subcommand, Debug)]
+enum Task {
+    /// Wait until every datanode has reported its replicas
+    Wait {
+        /// Timeout in seconds, or with a unit such as 5m; exit with code 5 if it expires
+        #[arg(long, value_name = "TIME", default_value = "10m", value_parser = units::parse_seconds)]
+        timeout: TypedDuration,
+    },
+    /// Allow writes again; the datanodes then permanently delete all data that the metadata lacks
+    Leave {
+        /// Leave even if datanodes have not reported, data is missing or a newer backup exists
+        #[arg(long)]
+        force: bool,
+        /// Leave even if a newer backup than the restored one exists, which becomes invalid
+        #[arg(long)]
+        discard_newer: bool,
+    },
+}
+
+impl Args {
+    /// Leaving deletes data, so the administrator does that for one metadata group at a time.
+    pub fn covers_each_group(&self) -> bool {
+        !matches!(self.task, Some(Task::Leave { .. }))
+    }
+}
+
+const POLL: Duration = Duration::from_millis(500);
+const NEWER_EXISTS: &str = "a newer backup exists, and leaving safe mode would delete its data";
+
+pub async fn run(context: &Context, args: Args) -> Result {
+    let config = context.config()?;
+    let (dfs, names) = (Dfs::connect(&config, Options::default()).await?, NodeNames::new(&config));
+    let mut state = dfs.safe_mode().await?;
+    match args.task {
+        None => {}
+        Some(Task::Wait { timeout }) => {
+            let (start, timeout) = (Instant::now(), context.out.checked(&timeout));
+            while let Some(waiting) = state.as_ref().and_then(|state| waiting_for(state, &names)) {
+                if start.elapsed() >= timeout {
+                    return Err(Failure::temporary(waiting).hint("`dfs datanode list` shows which datanodes are live"));
+                }
+                tokio::time::sleep(POLL).await;
+                state = dfs.safe_mode().await?;
+            }
+        }
+        Some(Task::Leave { force, discard_newer }) => {
+            if let Some(current) = state.take() {
+                if !force {
+                    // The other refusals advise --force, so this one comes first.
+                    if !discard_newer && let Some(newer) = newer_backup(&dfs).await? {
+                        return Err(Failure::failed(NEWER_EXISTS)
+                            .cause(newer)
+                            .hint("restore that backup, or pass --discard-newer"));
+                    }
+                    check_complete(&dfs, &current, &names).await?;
+                }
+                dfs.leave_safe_mode().await?;
+                context.out.note("metadata backups that `dfs backup list` does not show are now invalid");
+            }
+            if group_of(&config).is_first() {
+                Box::pin(warn_of_other_groups(context, &dfs)).await;
+            }
+        }
+    }
+    if state.is_some()
+        && let Ok(Some(newer)) = newer_backup(&dfs).await
+    {
+        context.out.warning(format!("{NEWER_EXISTS}: {newer}"));
+    }
+    if context.out.json {
+        return context.out.object(json!({"safe_mode": object(state.as_ref())}));
+    }
+    let Some(state) = state else { return context.out.line("safe mode is off") };
+    context.out.say(format!("safe mode is on: {}", origin(&state)))?;
+    match waiting_for(&state, &names) {
+        Some(waiting) => context.out.say(waiting),
+        None => {
+            let dfs = crate::groups::program(context, group_of(&config));
+            context.out.say(format!("all datanodes have reported; check the files, then run `{dfs} safe-mode leave`"))
+        }
+    }
+}
+
+async fn warn_of_other_groups(context: &Context, dfs: &Dfs) {
+    let others = crate::groups::further(dfs).await.unwrap_or_else(|failure| {
+        context.out.warning(format!("cannot list the metadata groups: {failure}"));
+        Vec::new()
+    });
+    for (group, own) in others {
+        let program = crate::groups::program(context, group);
+        context.out.warning(match crate::groups::promptly(group, own.safe_mode()).await {
+            Ok(None) => continue,
+            Ok(Some(_)) => format!("metadata group {group} is still read-only; run `{program} safe-mode leave`"),
+            Err(failure) => format!("metadata group {group} may still be in safe mode: {failure}"),
+        });
+    }
+}
+
+async fn check_complete(dfs: &Dfs, state: &SafeMode, names: &NodeNames) -> Result {
+    if let Some(waiting) = waiting_for(state, names) {
+        let datanodes = status::ask_leader(dfs).await?.datanodes;
+        let is_live = |id: &NodeId| datanodes.iter().any(|node| node.node == *id && node.liveness == Liveness::Live);
+        return Err(Failure::temporary(waiting).hint(match state.unreported.iter().all(is_live) {
+            true => "run `dfs safe-mode wait`",
+            false => "start the stopped datanodes; if they are permanently lost, check `dfs fsck` and pass --force",
+        }));
+    }
+    let report = dfs.fsck(InodeId::ROOT).await?;
+    if report.chunks.missing > 0 || report.problems.iter().any(|problem| problem.kind == ProblemKind::Inconsistent) {
+        return Err(Failure::failed("some data that the metadata names is missing or inconsistent")
+            .cause("`dfs fsck` names the affected files")
+            .hint(
+                "restore a newer backup, restore a full backup into every datanode, or accept the loss with --force",
+            ));
+    }
+    Ok(())
+}
+
+/// Describes a backup that the datanodes know and the restored state lacks.
+async fn newer_backup(dfs: &Dfs) -> Result<Option<String>> {
+    match ask_leader(dfs, AddedRequest::NewestBackup(None)).await? {
+        AddedReply::NewestBackup { backup: Some(newer), in_safe_mode: true } => {
+            Ok(Some(format!("{} was written to {}", newer.name.escape_debug(), newer.location.escape_debug())))
+        }
+        _ => Ok(None),
+    }
+}
+
+/// Why the cluster is in safe mode.
+pub fn origin(state: &SafeMode) -> String {
+    let source = if state.backup.is_empty() { "recovered from one namenode at" } else { "restored from the backup of" };
+    format!("{source} {}", units::local_time(state.taken))
+}
+
+/// Names the datanodes that have not reported, if there are any.
+pub fn waiting_for(state: &SafeMode, names: &NodeNames) -> Option<String> {
+    const SHOWN: usize = 8;
+    let mut nodes: Vec<_> = state.unreported.iter().take(SHOWN).map(|node| names.of(*node)).collect();
+    if state.unreported.len() > SHOWN {
+        nodes.push(format!("{} more", state.unreported.len() - SHOWN));
+    }
+    (!nodes.is_empty()).then(|| format!("waiting for the replica reports of {}", nodes.join(", ")))
+}
+
+pub fn object(state: Option<&SafeMode>) -> Value {
+    state.map_or(
+        Value::Null,
+        |state| json!({"backup": state.backup, "taken": units::utc_time(state.taken), "unreported": state.unreported}),
+    )
+}

@@ -1,0 +1,327 @@
+pub mod diff;
+pub mod find;
+mod manifest;
+pub mod protect;
+pub mod restore;
+mod schedule;
+
+use dfs_client::history::Snapshot;
+use dfs_client::internal::groups::handle_at;
+use dfs_client::internal::protection;
+use dfs_proto::msg::keys::Scope;
+use dfs_proto::{Caller, ErrorKind, InodeId, Name, SnapshotId, Timestamp};
+use serde_json::json;
+
+use crate::context::Context;
+use crate::error::{Failure, Result};
+use crate::output::put_bytes;
+use crate::path::DfsPath;
+use crate::remote::Remote;
+use crate::{operands, units};
+
+/// Create, schedule, compare and restore read-only snapshots
+#[derive(clap::Args, Debug)]
+#[command(before_help = "\
+Examples:
+  dfs snapshot list                       list snapshots and the space they hold
+  dfs snapshot create before-upgrade      take a snapshot; no data is copied
+  ls /mnt/dfs/.snapshots/before-upgrade   browse it (listings hide .snapshots)
+  dfs cp -r /.snapshots/before-upgrade/doc /doc-restored
+  dfs snapshot remove before-upgrade
+  dfs snapshot create hourly --keep 24    create hourly-TIME; keep the newest 24
+  dfs snapshot create monday --dir /team  only this tree, in /team/.snapshots
+  dfs snapshot schedule /team --hourly 24 --daily 7 --weekly 4
+  dfs snapshot lock monday --dir /team --for 30d
+  dfs snapshot diff monday . /team        show what has changed since
+  dfs snapshot restore monday /team/doc")]
+pub struct Args {
+    #[command(subcommand)]
+    task: Option<Task>,
+}
+
+#[derive(clap::Subcommand, Debug)]
+enum Task {
+    /// List the snapshots and the space that they hold; the default
+    List {
+        /// List only the snapshots of this path and of the directories above it
+        path: Option<DfsPath>,
+    },
+    /// Create a snapshot that includes the changes made so far by all clients
+    Create {
+        /// Snapshot name; default: the current time in UTC
+        #[arg(value_parser = parse_name)]
+        name: Option<Name>,
+        /// Append the current time to the name, and keep only the newest N snapshots named this way
+        #[arg(long, value_name = "N", requires = "name", value_parser = clap::value_parser!(u32).range(1..))]
+        keep: Option<u32>,
+        /// Directory to take the snapshot of
+        #[arg(long, default_value = "/")]
+        dir: DfsPath,
+    },
+    /// Remove snapshots, and permanently delete the data that only they refer to
+    Remove {
+        /// Names of the snapshots
+        #[arg(required = true, value_parser = parse_name)]
+        names: Vec<Name>,
+        /// Directory that the snapshots are of; it may have been removed
+        #[arg(long, default_value = "/")]
+        dir: DfsPath,
+    },
+    /// Prevent the removal of snapshots for a period, or extend their locks
+    Lock(protect::LockArgs),
+    /// Lift the governance locks of snapshots
+    Unlock(protect::Targets),
+    /// Prevent the removal of snapshots until a named hold is released
+    Hold(protect::HoldArgs),
+    /// Release a hold
+    Release(protect::HoldArgs),
+    /// Print the BLAKE3 hashes of a snapshot's files for `b3sum --check`, and one digest of all
+    Manifest(manifest::Args),
+    /// Show or change the schedules by which the cluster takes and removes snapshots
+    Schedule(schedule::Args),
+    /// List the paths that were created, removed, renamed or changed between two snapshots
+    Diff(diff::Args),
+    /// Make a file or directory what it was in a snapshot, after taking a snapshot of its present state
+    Restore {
+        /// A snapshot of the path or of a directory above it
+        #[arg(value_parser = parse_name)]
+        name: Name,
+        /// File or directory to restore; it may have been removed
+        path: DfsPath,
+        /// Show the changes without making them
+        #[arg(short = 'n', long)]
+        dry_run: bool,
+    },
+}
+
+pub fn parse_name(text: &str) -> std::result::Result<Name, String> {
+    Name::new(text).map_err(|error| error.to_string())
+}
+
+pub async fn run(context: &Context, args: Args) -> Result {
+    let mut task = args.task.unwrap_or(Task::List { path: None });
+    let path = match &mut task {
+        Task::List { path } => path.as_mut(),
+        Task::Create { dir: path, .. } | Task::Remove { dir: path, .. } | Task::Restore { path, .. } => Some(path),
+        Task::Schedule(args) => args.directory.as_mut(),
+        Task::Lock(args) => Some(&mut args.targets.dir),
+        Task::Unlock(targets) => Some(&mut targets.dir),
+        Task::Hold(args) | Task::Release(args) => Some(&mut args.targets.dir),
+        Task::Manifest(args) => Some(&mut args.path),
+        Task::Diff(args) => Some(&mut args.path),
+    };
+    operands::locate(context, path).await?;
+    context.with_remote(async |remote| perform(context, remote, task).await).await
+}
+
+async fn perform(context: &Context, remote: &Remote, task: Task) -> Result {
+    match task {
+        Task::List { path } => list(context, remote, path).await,
+        Task::Create { name, keep, dir } => create(context, remote, &dir, name, keep).await,
+        Task::Remove { names, dir } => remove(context, remote, &dir, &names).await,
+        Task::Schedule(args) => schedule::run(context, remote, &args).await,
+        Task::Lock(args) => protect::lock(context, remote, &args).await,
+        Task::Unlock(args) => protect::unlock(context, remote, &args).await,
+        Task::Hold(args) => protect::hold(context, remote, &args).await,
+        Task::Release(args) => protect::release(context, remote, &args).await,
+        Task::Manifest(args) => manifest::run(context, remote, &args).await,
+        Task::Diff(args) => diff::run(context, remote, &args).await,
+        Task::Restore { name, path, dry_run } => {
+            operands::require_writable_entries((!dry_run).then_some(&path)).await?;
+            path.view().filter(|_| !dry_run).map_or(Ok(()), |view| view.require_visible(&path, true))?;
+            let path = remote.real(&path, false).await?;
+            restore::run(context, remote, &find::named(remote, &name, &path).await?, &path, dry_run).await
+        }
+    }
+}
+
+/// The caller for requests about the whole tree, which only the key decides.
+fn caller_for(remote: &Remote, directory: InodeId) -> Caller {
+    if directory == InodeId::ROOT { Caller::ROOT } else { remote.caller.clone() }
+}
+
+async fn list(context: &Context, remote: &Remote, path: Option<DfsPath>) -> Result {
+    let Remote { dfs, caller } = remote;
+    let snapshots = match &path {
+        Some(path) => dfs.snapshots_covering(caller, &remote.real(path, false).await?.to_bytes()).await?,
+        None => dfs.list_snapshots(caller, None).await?,
+    };
+    if let Some(path) = path.as_ref().filter(|_| snapshots.is_empty()) {
+        remote.stat(path).await?;
+    }
+    let protections = protection::of_snapshots(dfs, caller).await?;
+    for Snapshot { id, directory, name, taken, path, scheduled, late, directory_removed } in &snapshots {
+        let protection = protections.get(&(*directory, *id));
+        if context.out.json {
+            let mut object = json!({"taken": units::utc_time(*taken), "scheduled": scheduled, "late": late});
+            object["directory_removed"] = json!(directory_removed);
+            protect::put_fields(&mut object, protection);
+            put_bytes(&mut object, "name", name.as_bytes());
+            put_bytes(&mut object, "directory", path);
+            context.out.object(object)?;
+        } else {
+            let mut line = format!("{}  ", units::local_time(*taken)).into_bytes();
+            line.extend_from_slice(&context.out.name(name.as_bytes()));
+            if path != b"/" {
+                line.extend([b"  ", &context.out.name(path)[..]].concat());
+            }
+            if *directory_removed {
+                line.extend(b"  (directory removed)");
+            }
+            if *late > 0 {
+                line.extend(b"  (not fully flushed)");
+            }
+            if let Some(protection) = protection {
+                line.extend(format!("  ({})", protect::describe(protection)).bytes());
+            }
+            context.out.line(line)?;
+        }
+    }
+    // The figure is about the whole cluster, so a restricted key does not get it.
+    let kept_bytes = match dfs.scope().await? == Scope::default() {
+        true => Some(kept_bytes(remote).await?),
+        false => None,
+    };
+    if context.out.json {
+        return context.out.object(json!({"snapshots": snapshots.len(), "kept_bytes": kept_bytes}));
+    }
+    if snapshots.is_empty() {
+        let of = path.map(|path| format!(" of {path}")).unwrap_or_default();
+        return context.out.line(format!("there are no snapshots{of}; `dfs snapshot create` takes one"));
+    }
+    let above = if snapshots.iter().all(|snapshot| snapshot.path == b"/") { "" } else { "DIRECTORY" };
+    let kept = kept_bytes.map(|bytes| format!(" and hold up to {} of deleted data", units::human(bytes)));
+    context.out.line(format!("snapshots are in {above}/{}{}", SnapshotId::DIRECTORY, kept.unwrap_or_default()))
+}
+
+async fn kept_bytes(remote: &Remote) -> Result<u64> {
+    let mut bytes = remote.dfs.snapshots().await?.kept_bytes;
+    for (_, group) in crate::groups::further(&remote.dfs).await? {
+        bytes += group.snapshots().await?.kept_bytes;
+    }
+    Ok(bytes)
+}
+
+async fn remove(context: &Context, remote: &Remote, dir: &DfsPath, names: &[Name]) -> Result {
+    let (Remote { dfs, caller }, (directory, mut own)) = (remote, find::of_directory(remote, dir).await?);
+    for name in names {
+        match own.iter().rposition(|snapshot| snapshot.name == *name) {
+            _ if directory == Some(InodeId::ROOT) => {
+                dfs.remove_snapshot(name).await.map_err(|error| match error.kind {
+                    ErrorKind::NotFound => {
+                        error.with_hint("the snapshot of a directory needs --dir; see `dfs snapshot list`")
+                    }
+                    _ => error,
+                })?
+            }
+            Some(position) => dfs.delete_snapshot(caller, &own.remove(position)).await?,
+            None => return Err(find::missing(name, dir)),
+        }
+        context.out.note(format!("snapshot {name} removed"));
+    }
+    Ok(())
+}
+
+async fn create(context: &Context, remote: &Remote, dir: &DfsPath, name: Option<Name>, keep: Option<u32>) -> Result {
+    let (dfs, directory) = (&remote.dfs, remote.stat(dir).await?.inode);
+    let caller = &caller_for(remote, directory);
+    let name = match (name, keep) {
+        (Some(name), None) => name,
+        (prefix, _) => {
+            let now = jiff::Timestamp::now().as_second();
+            stamped(prefix.as_ref(), Timestamp { secs: now, nanos: 0 })?
+        }
+    };
+    let taken = match directory {
+        InodeId::ROOT => dfs.take_snapshot(&name).await.map_err(Failure::from),
+        _ => {
+            let taken = dfs.snapshot_directory(caller, directory, &name).await;
+            taken.map(|taken| taken.late).map_err(|error| Failure::from(error).at(dir))
+        }
+    };
+    let late = match taken {
+        // Other users may not be allowed to see the junction's path.
+        Err(failure) if remote.caller.uid == 0 => return Err(Box::pin(crate::junctions::explain(dfs, failure)).await),
+        taken => taken?,
+    };
+    if late > 0 {
+        context.out.warning(format!(
+            "the snapshot may lack the latest changes of clients or files that did not flush in time ({late})"
+        ));
+    }
+    crate::verbs::monitor::status::losses::warn_of_unsettled_mounts(
+        context,
+        &handle_at(dfs, directory).await?,
+        "snapshot",
+    )
+    .await;
+    match context.out.json {
+        true => {
+            let mut object = json!({"late": late});
+            put_bytes(&mut object, "name", name.as_bytes());
+            context.out.object(object)?;
+        }
+        false => context.out.line(context.out.name(&find::location(dir, &name)))?,
+    }
+    let Some(keep) = keep else { return Ok(()) };
+    let mut alike = dfs.list_snapshots(caller, Some(directory)).await?;
+    alike.retain(|other| !other.scheduled && is_alike(&other.name, &name));
+    let protections = protection::of_snapshots(dfs, caller).await?;
+    for old in &alike[..alike.len().saturating_sub(keep as usize)] {
+        if let Some(protection) = protections.get(&(old.directory, old.id)) {
+            context.out.note(format!("snapshot {} stays: {}", old.name, protect::describe(protection)));
+            continue;
+        }
+        dfs.delete_snapshot(caller, old).await?;
+        context.out.note(format!("snapshot {} removed", old.name));
+    }
+    Ok(())
+}
+
+/// How long the times in names are.
+const STAMP_LEN: usize = "2026-12-24T22.05.13Z".len();
+
+/// `hourly-2026-12-24T22.05.13Z`: in UTC, whose hours do not come twice, and without colons, which some programs take for
+/// the end of a machine's name.
+fn stamped(prefix: Option<&Name>, now: Timestamp) -> Result<Name> {
+    let time = units::utc_time(now).replace(':', ".").into_bytes();
+    let bytes = match prefix {
+        Some(prefix) => [prefix.as_bytes(), b"-", &time].concat(),
+        None => time,
+    };
+    Name::new(bytes).map_err(|error| Failure::usage(error.to_string()))
+}
+
+/// Whether two names are the same but for the time behind them.
+fn is_alike(one: &Name, other: &Name) -> bool {
+    let is_time = |bytes: &[u8]| {
+        let pattern = b"0000-00-00T00.00.00Z";
+        bytes.iter().zip(pattern).all(|(byte, like)| if *like == b'0' { byte.is_ascii_digit() } else { byte == like })
+    };
+    let split = |name: &Name| {
+        let bytes = name.as_bytes();
+        let (prefix, time) = bytes.split_at(bytes.len().checked_sub(STAMP_LEN)?);
+        is_time(time).then(|| prefix.to_vec())
+    };
+    split(one).is_some_and(|prefix| split(other) == Some(prefix))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_snapshots_that_are_named_alike_make_room_for_each_other() {
+        let name = |text: &str| Name::new(text).unwrap();
+        let now = Timestamp { secs: 1_766_613_913, nanos: 0 };
+        let hourly = stamped(Some(&name("hourly")), now).unwrap();
+        assert_eq!(hourly, name("hourly-2025-12-24T22.05.13Z"));
+        assert_eq!(stamped(None, now).unwrap(), name("2025-12-24T22.05.13Z"));
+        assert!(is_alike(&name("hourly-2025-12-23T00.00.00Z"), &hourly));
+        for other in
+            ["daily-2025-12-23T00.00.00Z", "hourly", "hourly-", "2025-12-23T00.00.00Z", "hourly-2025-12-23Txx.00.00Z"]
+        {
+            assert!(!is_alike(&name(other), &hourly), "{other}");
+        }
+    }
+}

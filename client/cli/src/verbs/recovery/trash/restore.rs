@@ -1,0 +1,418 @@
+//! Moves entries of the trash back, and reports what a restored tree lacks.
+
+use dfs_client::internal::files::reserved::S3_HISTORY;
+use dfs_client::internal::{groups, junctions};
+use dfs_proto::internal::groups::GroupId;
+use dfs_proto::msg::meta::RenameMode;
+use dfs_proto::trash::internal::{History, REPORT_XATTR, Report};
+use dfs_proto::{Attr, ErrorKind, FileKind, InodeId, Name, XattrName, codec};
+use futures::{StreamExt, stream};
+use serde_json::json;
+
+use super::contents::{Contents, Kept, Place};
+use super::directories::Directories;
+use super::span::{Gap, Span};
+use crate::context::Context;
+use crate::error::{Failure, Result, Tally};
+use crate::output::put_bytes;
+use crate::path::DfsPath;
+use crate::remote::Remote;
+use crate::text::plural;
+use crate::units;
+use crate::verbs::change::rm;
+
+/// A directory returns with what was removed from it in this many seconds before, however slowly that was done.
+const TOGETHER_S: i64 = 3600;
+
+#[derive(clap::Args, Debug)]
+pub struct Args {
+    /// Original paths of the removed files or directories
+    #[arg(required = true)]
+    pub paths: Vec<DfsPath>,
+    /// Restore to this path instead; it must not exist
+    #[arg(long, value_name = "PATH")]
+    pub to: Option<DfsPath>,
+    /// Restore an older version of the path: 0 is the one removed last, 1 the one before it, and so on
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    before: usize,
+    /// For a directory, restore everything removed from it, not only what was removed within an hour of the last
+    /// removal
+    #[arg(long)]
+    all: bool,
+}
+
+/// Something on its way back.
+struct Return<'a> {
+    kept: &'a Kept,
+    path: DfsPath,
+    parent: InodeId,
+    name: Name,
+}
+
+pub async fn run(context: &Context, remote: &Remote, args: &Args) -> Result {
+    if args.to.is_some() && args.paths.len() > 1 {
+        return Err(Failure::usage("--to takes only one path to restore"));
+    }
+    // A mount tells what it has done to directories of its own when somebody looks at them.
+    for path in &args.paths {
+        remote.find(path).await?;
+    }
+    let contents = Contents::load(remote, &args.paths).await?;
+    let mut tally = Tally::default();
+    for path in &args.paths {
+        let restored = restore(context, remote, args, &contents, path, &mut tally).await;
+        context.out.keep_going(&mut tally, restored)?;
+    }
+    tally.end()
+}
+
+async fn restore(
+    context: &Context,
+    remote: &Remote,
+    args: &Args,
+    contents: &Contents,
+    path: &DfsPath,
+    tally: &mut Tally,
+) -> Result {
+    if let Some((junction, fault)) = contents.broken.iter().find(|(it, _)| path.names().starts_with(it.names())) {
+        return Err(Failure::failed(fault).at(junction));
+    }
+    let is_in_place = args.to.is_none() && args.before == 0;
+    let existing = remote.find(path).await?.filter(|attr| attr.kind == FileKind::Directory && is_in_place);
+    let plan = match existing {
+        Some(attr) => Plan::inside(remote, args, contents, (attr.inode, path)).await?,
+        None => None,
+    };
+    let mut plan = match plan {
+        Some(plan) => plan,
+        None => Plan::of_version(remote, args, contents, path).await?,
+    };
+    let (mut count, mut bytes, mut is_complete) = (plan.junctions.len() as u64, 0, true);
+    let (mut wave, mut links) = (std::mem::take(&mut plan.first), Vec::new());
+    loop {
+        if wave.is_empty() {
+            let attached;
+            (attached, wave) = plan.attach_junctions(remote, args, contents, path).await?;
+            count += attached;
+        }
+        // Links come last, because their files may return with the tree.
+        links.extend(wave.extract_if(.., |back| back.kept.is_link));
+        if wave.is_empty() {
+            wave = std::mem::take(&mut links);
+        }
+        if wave.is_empty() {
+            break;
+        }
+        let put_back = |back| async move { return_or_merge(remote, &back).await.map(|inode| (back, inode)) };
+        let mut under_way = stream::iter(wave).map(put_back).buffer_unordered(rm::PARALLEL);
+        let mut next = Vec::new();
+        while let Some(done) = under_way.next().await {
+            match done {
+                Ok((Return { kept, path, .. }, inode)) => {
+                    count += u64::from(inode == kept.attr.inode);
+                    bytes += kept.attr.mapped_bytes;
+                    if kept.attr.kind == FileKind::Directory {
+                        let entries = plan.entries_of(args, contents, (kept.attr.inode, &path), kept.removed.at_s);
+                        next.extend(entries.into_iter().map(|back| Return { parent: inode, ..back }));
+                        plan.directories.push(Filled { inode: kept.attr.inode, path, was_removed: true });
+                    }
+                }
+                Err(failure) => {
+                    is_complete = false;
+                    context.out.keep_going(tally, Err(failure))?;
+                }
+            }
+        }
+        wave = next;
+    }
+    is_complete &= report_gaps(context, remote, &plan, tally).await?;
+    // A directory of group 0 may have had a junction to the silent group.
+    if plan.directories.iter().any(|filled| GroupId::of_inode(filled.inode).is_first()) {
+        plan.failures.extend(contents.require_complete().err().map(|failure| failure.at(path)));
+        let is_filled = |above: &DfsPath| plan.directories.iter().any(|filled| filled.path.names() == above.names());
+        let broken = contents.broken.iter().filter(|(it, _)| it.split().is_some_and(|(above, _)| is_filled(&above)));
+        plan.failures.extend(broken.map(|(junction, fault)| Failure::failed(fault).at(junction)));
+    }
+    for failure in std::mem::take(&mut plan.failures) {
+        is_complete = false;
+        context.out.keep_going(tally, Err(failure))?;
+    }
+    if plan.earlier > 0 {
+        context
+            .out
+            .note(format!("skipped {} removed earlier; --all restores everything", plural(plan.earlier, "entry")));
+    }
+    if plan.elsewhere > 0 {
+        let entries = plural(plan.elsewhere, "entry");
+        context.out.note(format!("skipped {entries} that subdirectories lost at another time; see `dfs trash list`"));
+    }
+    if context.out.json {
+        let mut object = json!({"restored": count, "bytes": bytes, "complete": is_complete});
+        put_bytes(&mut object, "path", &path.to_bytes());
+        return context.out.object(object);
+    }
+    let but = if is_complete { "" } else { "; the restore is incomplete" };
+    context.out.say(format!("{path}: restored {}, {}{but}", plural(count, "entry"), units::human(bytes)))
+}
+
+/// The restore of one operand.
+struct Plan<'a> {
+    /// The entries whose directories exist.
+    first: Vec<Return<'a>>,
+    span: Span,
+    directories: Vec<Filled>,
+    /// Entries that stay in the trash because they were removed long before.
+    earlier: usize,
+    /// Entries that stay because another removal took them from a subdirectory that still exists.
+    elsewhere: usize,
+    /// The removed junctions that have been attached or skipped.
+    junctions: Vec<InodeId>,
+    /// Why junctions have not returned.
+    failures: Vec<Failure>,
+}
+
+/// A directory that gets its entries back.
+struct Filled {
+    inode: InodeId,
+    path: DfsPath,
+    was_removed: bool,
+}
+
+impl<'a> Plan<'a> {
+    fn empty(span: Span) -> Plan<'a> {
+        Plan {
+            first: Vec::new(),
+            span,
+            directories: Vec::new(),
+            earlier: 0,
+            elsewhere: 0,
+            junctions: Vec::new(),
+            failures: Vec::new(),
+        }
+    }
+
+    /// Attaches the removed junctions of the directories that have returned. Returns their number and their entries.
+    async fn attach_junctions(
+        &mut self,
+        remote: &Remote,
+        args: &Args,
+        contents: &'a Contents,
+        top: &DfsPath,
+    ) -> Result<(u64, Vec<Return<'a>>)> {
+        let (mut count, mut entries) = (0, Vec::new());
+        for junction in &contents.junctions {
+            let Some(parent) = self.directories.iter().find(|filled| filled.inode == junction.parent) else { continue };
+            let (above, name) = (&parent.path, &junction.name);
+            if self.junctions.contains(&junction.target) {
+                continue;
+            }
+            self.junctions.push(junction.target);
+            let is_recent = args.all || junction.at.secs >= self.span.first.secs.saturating_sub(TOGETHER_S);
+            if !(parent.was_removed || above.names() == top.names() || self.span.contains(junction.at)) {
+                self.elsewhere += 1;
+            } else if !is_recent || remote.lookup(parent.inode, name).await?.is_some() {
+                self.earlier += 1;
+            } else {
+                let (inode, path) = (junction.target, above.join(name));
+                if let Err(failure) = attach(remote, (parent.inode, name), inode, &path).await {
+                    self.failures.push(failure);
+                    continue;
+                }
+                entries.extend(self.entries_of(args, contents, (inode, &path), junction.at.secs));
+                self.directories.push(Filled { inode, path, was_removed: true });
+                count += 1;
+            }
+        }
+        Ok((count, entries))
+    }
+
+    /// For what had the path's last name. It attaches a junction at once.
+    async fn of_version(remote: &Remote, args: &Args, contents: &'a Contents, path: &DfsPath) -> Result<Plan<'a>> {
+        let (above, name) = path.split().ok_or_else(|| contents.not_here(path))?;
+        let versions = contents.all_versions(&contents.directories(remote, &above).await?, name);
+        let version = versions.get(args.before).ok_or_else(|| contents.not_here(path))?;
+        let (path, (parent, name)) = match &args.to {
+            None => (path, (put_back_directories(remote, contents, &above).await?, name.clone())),
+            Some(to) => (to, remote.place(to).await?),
+        };
+        match *version {
+            Place::Kept(kept) => Ok(Plan::of_entry(Return { kept, path: path.clone(), parent, name }, contents)),
+            Place::Junction(junction) => {
+                let target = attach(remote, (parent, &name), junction.target, path).await?;
+                let plan = Plan::inside(remote, args, contents, (target, path)).await?;
+                let empty = || Plan::empty(Span::around(junction.at, std::iter::empty()));
+                Ok(Plan { junctions: vec![target], ..plan.unwrap_or_else(empty) })
+            }
+            Place::There(_) => Err(contents.not_here(path)),
+        }
+    }
+
+    fn of_entry(back: Return<'a>, contents: &Contents) -> Plan<'a> {
+        let times = contents.times_below(back.kept.attr.inode).into_iter();
+        let span = Span::around(back.kept.removed_at(), times);
+        Plan { first: vec![back], ..Plan::empty(span) }
+    }
+
+    /// For a directory that exists. An interrupted `rm -r` leaves some subdirectories too, and they get back what the same
+    /// removal took from them. `None` if nothing was removed in or below the directory.
+    async fn inside(
+        remote: &Remote,
+        args: &Args,
+        contents: &'a Contents,
+        top: (InodeId, &DfsPath),
+    ) -> Result<Option<Plan<'a>>> {
+        let (mut directories, mut origins) = (Directories::new(remote), Vec::new());
+        let all = contents.origins().into_iter().chain(contents.origins_of_junctions());
+        for origin in all.filter(|it| *it == top.0 || !contents.is_removed_junction(remote, *it)) {
+            origins.extend(directories.path_below(top, origin).await?.map(|path| (origin, path)));
+        }
+        let times = || origins.iter().flat_map(|(origin, _)| contents.times_below(*origin));
+        let junctions =
+            contents.junctions.iter().filter(|junction| junction.parent == top.0).map(|junction| junction.at);
+        let Some(anchor) = contents.from(top.0).map(Kept::removed_at).chain(junctions).max().or_else(|| times().max())
+        else {
+            return Ok(None);
+        };
+        let span = Span::around(anchor, times());
+        let mut plan = Plan::empty(span);
+        plan.first = plan.entries_of(args, contents, top, anchor.secs);
+        plan.directories.push(Filled { inode: top.0, path: top.1.clone(), was_removed: false });
+        for (inode, path) in origins.into_iter().filter(|(origin, _)| *origin != top.0) {
+            for kept in contents.last_of(inode, i64::MIN) {
+                match span.contains(kept.removed_at()) {
+                    true => plan.first.push(Return::of(kept, (inode, &path))),
+                    false => plan.elsewhere += 1,
+                }
+            }
+            plan.directories.push(Filled { inode, path, was_removed: false });
+        }
+        Ok(Some(plan))
+    }
+
+    /// What was removed from a directory together with what went at `last_s`.
+    fn entries_of(
+        &mut self,
+        args: &Args,
+        contents: &'a Contents,
+        directory: (InodeId, &DfsPath),
+        last_s: i64,
+    ) -> Vec<Return<'a>> {
+        let since_s = if args.all { i64::MIN } else { last_s.saturating_sub(TOGETHER_S).min(self.span.first.secs) };
+        let entries = Vec::from_iter(contents.last_of(directory.0, since_s).map(|kept| Return::of(kept, directory)));
+        self.earlier += contents.last_of(directory.0, i64::MIN).count() - entries.len();
+        entries
+    }
+}
+
+impl<'a> Return<'a> {
+    fn of(kept: &'a Kept, (parent, path): (InodeId, &DfsPath)) -> Return<'a> {
+        let name = kept.removed.name.clone();
+        Return { kept, path: path.join(&name), parent, name }
+    }
+}
+
+/// Reports each directory that has lost entries which the restore could not bring back. Returns whether there is none.
+async fn report_gaps(context: &Context, remote: &Remote, plan: &Plan<'_>, tally: &mut Tally) -> Result<bool> {
+    let histories = stream::iter(&plan.directories).map(|filled| history(remote, filled.inode)).buffered(rm::PARALLEL);
+    let histories: Vec<Result<History>> = histories.collect().await;
+    let mut is_complete = true;
+    for (Filled { path, was_removed, .. }, history) in plan.directories.iter().zip(histories) {
+        // In a directory that still exists, other users may have removed their own files at the same time.
+        let only_uid = Some(remote.caller.uid).filter(|uid| *uid != 0 && *was_removed);
+        for gap in plan.span.gaps(&history.map_err(|failure| failure.at(path))?, only_uid) {
+            let failure = match gap {
+                Gap::BypassedBefore => {
+                    context.out.warning(format!("{path}: a young entry bypassed the trash just before this removal"));
+                    continue;
+                }
+                Gap::Bypassed => Failure::failed("entries are missing: they were too young for the trash")
+                    .hint("`dfs trash` shows the minimum age, and `dfs trash keep TIME --min-age 0` keeps everything"),
+                Gap::Purged => Failure::failed("entries are missing: they have expired or were deleted from the trash"),
+                Gap::OtherOwner => Failure::failed("entries are missing: they belong to other users")
+                    .hint("their owners or root can restore them with the same command"),
+            };
+            is_complete = false;
+            context.out.keep_going(tally, Err(failure.at(path)))?;
+        }
+    }
+    Ok(is_complete)
+}
+
+async fn history(remote: &Remote, directory: InodeId) -> Result<History> {
+    let name = XattrName::new(REPORT_XATTR).map_err(|error| Failure::failed(error.to_string()))?;
+    match remote.dfs.get_xattr(&remote.caller, directory, &name).await {
+        Ok(value) => codec::decode::<Report>(value.as_bytes())
+            .map(|report| report.history)
+            .map_err(|error| Failure::failed(format!("invalid trash history from the leader: {error}"))),
+        // The previous release records none.
+        Err(error) if error.kind == ErrorKind::NotSupported => Ok(History::default()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Puts back the directories of a path that were removed, without what was in them. Answers the last one.
+async fn put_back_directories(remote: &Remote, contents: &Contents, path: &DfsPath) -> Result<InodeId> {
+    let (mut parent, mut at) = (remote.dfs.root().await?, DfsPath::root());
+    for (place, name) in contents.locate(remote, path).await?.0.into_iter().zip(path.names()) {
+        at = at.join(name);
+        parent = match place {
+            Place::There(attr) => attr.inode,
+            Place::Junction(junction) => attach(remote, (parent, name), junction.target, &at).await?,
+            Place::Kept(kept) => {
+                back_in_place(remote, &Return { kept, path: at.clone(), parent, name: name.clone() }).await?;
+                kept.attr.inode
+            }
+        };
+    }
+    Ok(parent)
+}
+
+async fn attach(remote: &Remote, (parent, name): (InodeId, &Name), target: InodeId, path: &DfsPath) -> Result<InodeId> {
+    let attached = junctions::attach(&remote.dfs, &remote.caller, parent, name, target).await;
+    attached.map(|attr| attr.inode).map_err(|error| Failure::from(error.context("cannot attach the junction")).at(path))
+}
+
+/// Returns the inode that has the entry's place. If a bucket has returned without its history, a gateway may have begun
+/// another one, which then takes the old versions.
+async fn return_or_merge(remote: &Remote, back: &Return<'_>) -> Result<InodeId> {
+    let is_of_root = |attr: &Attr| attr.kind == FileKind::Directory && attr.uid == 0 && attr.mode & 0o077 == 0;
+    if is_of_root(&back.kept.attr)
+        && back.path.names().iter().any(|name| name.as_bytes() == S3_HISTORY)
+        && let Some(begun) = remote.lookup(back.parent, &back.name).await?.filter(is_of_root)
+    {
+        return Ok(begun.inode);
+    }
+    back_in_place(remote, back).await.map(|()| back.kept.attr.inode)
+}
+
+async fn back_in_place(remote: &Remote, back: &Return<'_>) -> Result {
+    let (Return { kept, path, parent, name }, Remote { dfs, caller }) = (back, remote);
+    if groups::of_inode(dfs, kept.bin).await? != groups::of_inode(dfs, *parent).await? {
+        return Err(Failure::of(ErrorKind::CrossQuota, "the entry is in the trash of another metadata group")
+            .at(path)
+            .hint("restore it within its own group, and then use `dfs mv`"));
+    }
+    let renamed = match kept.is_link {
+        true => None,
+        false => Some(dfs.rename(caller, kept.bin, &kept.listed, *parent, name, RenameMode::NoReplace).await),
+    };
+    // A file that has got another name while it was in the trash cannot be renamed into its quota, but it can be linked.
+    let renamed = renamed.filter(|renamed| !renamed.as_ref().is_err_and(|error| error.kind == ErrorKind::CrossQuota));
+    let (restored, used) = match renamed {
+        Some(renamed) => (renamed.map(drop), None),
+        None => (dfs.link(caller, kept.removed.inode, *parent, name).await.map(drop), Some(&kept.listed)),
+    };
+    restored.map_err(|error| match error.kind {
+        ErrorKind::Exists => {
+            Failure::of(error.kind, "already exists").at(path).hint("restore it to another path with `--to PATH`")
+        }
+        ErrorKind::Stale | ErrorKind::NotFound if kept.is_link => {
+            Failure::of(ErrorKind::NotFound, "the file of this hard link has been deleted").at(path)
+        }
+        _ => Failure::from(error).at(path),
+    })?;
+    for listed in used.into_iter().chain(&kept.name_record) {
+        remote.remove(kept.bin, listed, FileKind::Symlink).await.map_err(|failure| failure.at(path))?;
+    }
+    Ok(())
+}
