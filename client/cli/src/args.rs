@@ -2,23 +2,23 @@
 
 use std::ffi::{OsStr, OsString};
 
+use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, Command, CommandFactory, FromArgMatches, Parser};
 
 use crate::global::Global;
-use crate::units;
 use crate::verbs::Verb;
+use crate::{help, units};
 
 const EXAMPLES: &str = "\
 Examples:
-  dfs up --mount ./mnt               start a local cluster and mount it
-  dfs put -f report.pdf src/ /docs   copy files and directories in
-  dfs ls -lh /docs                   list a directory
-  dfs get /docs/src ./copy           copy a directory out
+  dfs up --mount ./mnt               start and mount a local cluster
+  dfs put report.pdf src/ /          copy files in; `dfs get` copies them out
   dfs status                         show health and suggested fixes
-  dfs down                           stop the local cluster and keep its data
   dfs cluster new 10.0.0.1 10.0.0.2  set up a cluster on several machines
-";
+  dfs cluster key laptop             create a key for another client
+  dfs mount /mnt/dfs                 mount a cluster
+  dfs backup create /backups         back up the metadata";
 
 /// A distributed file system that you can mount or use through these commands
 #[derive(Parser, Debug)]
@@ -42,6 +42,12 @@ pub fn parse(typed: Vec<OsString>) -> Result<Cli, clap::Error> {
     let typed = with_rules_joined(with_no_dereference(with_long_names(typed)));
     let mut command = command();
     let mut matches = command.try_get_matches_from_mut(&typed).or_else(|error| match with_units_joined(&typed) {
+        // Only a line that prints help pays for laying out the page.
+        _ if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand) => {
+            let is_complete = typed.iter().any(|word| word == "--help" || word == "help");
+            let page = if is_complete { help::complete } else { help::summary };
+            page(self::command()).try_get_matches_from(&typed)
+        }
         joined if joined.len() < typed.len() => self::command().try_get_matches_from(joined),
         _ => Err(error),
     })?;

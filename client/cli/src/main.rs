@@ -10,6 +10,7 @@ mod error;
 mod global;
 mod governed;
 mod groups;
+mod help;
 mod junctions;
 mod leader_notice;
 mod local;

@@ -18,6 +18,19 @@ use crate::context::Context;
 use crate::error::Result;
 use crate::groups::Coverage;
 
+/// The headings of the help page, each with its first command. A task's commands follow each other in [`Verb`].
+pub const TASKS: [(&str, &str); 9] = [
+    ("Set up", "up"),
+    ("Access", "mount"),
+    ("Copy", "put"),
+    ("Read", "ls"),
+    ("Change", "mkdir"),
+    ("Monitor", "status"),
+    ("Nodes", "namenode"),
+    ("Policies", "quota"),
+    ("Recovery", "trash"),
+];
+
 #[derive(Subcommand, Debug)]
 pub enum Verb {
     Up(setup::up::Args),
