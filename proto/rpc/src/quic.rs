@@ -187,6 +187,7 @@ fn open(addr: SocketAddr, secret: &[u8; 32], server: Option<quinn::ServerConfig>
 fn server_config(tls: &Tls, planes: &[Plane]) -> Result<quinn::ServerConfig, RpcError> {
     let crypto = QuicServerConfig::try_from(tls.server_config(planes)?).map_err(|e| RpcError::Tls(e.to_string()))?;
     let mut server = quinn::ServerConfig::with_crypto(Arc::new(crypto));
-    server.migration(false).max_incoming(INCOMING_MAX).incoming_buffer_size_total(INCOMING_BYTES_MAX);
+    // A NAT can give a client another port at any time. QUIC validates the new path before it sends much there.
+    server.migration(true).max_incoming(INCOMING_MAX).incoming_buffer_size_total(INCOMING_BYTES_MAX);
     Ok(server)
 }

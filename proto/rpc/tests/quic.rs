@@ -11,6 +11,7 @@ use dfs_rpc::{
     Connection, Endpoint, Handler, Pool, RecvStream, RpcError, SendStream, Target, Tls, TlsFiles, call, serve,
 };
 use tempfile::TempDir;
+use tokio::net::UdpSocket;
 use tokio_util::sync::CancellationToken;
 
 const DEADLINE: Duration = Duration::from_secs(10);
@@ -290,4 +291,37 @@ async fn a_handler_chooses_the_runtime_for_each_peer() {
         }
     }
     other.shutdown_background();
+}
+
+/// Forwards datagrams between one client and the server from a new port, as a NAT does for each mapping.
+async fn translate(inside: Arc<UdpSocket>, server: SocketAddr) -> std::io::Result<()> {
+    let outside = UdpSocket::bind("127.0.0.1:0").await?;
+    let (mut request, mut reply, mut client) = (vec![0; 1 << 16], vec![0; 1 << 16], None);
+    loop {
+        tokio::select! {
+            Ok((len, from)) = inside.recv_from(&mut request) => {
+                client = Some(from);
+                outside.send_to(&request[..len], server).await?;
+            }
+            Ok(len) = outside.recv(&mut reply), if client.is_some() => {
+                inside.send_to(&reply[..len], client.unwrap()).await?;
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_connection_survives_a_changed_nat_mapping() {
+    let dir = TempDir::new().unwrap();
+    let authority = Authority::create(ClusterId([1; 16])).unwrap();
+    let server = start(&tls(&dir, &authority, Role::Namenode, 1), "127.0.0.1:0");
+    let client = Endpoint::client(&tls(&dir, &authority, Role::Client, 7)).unwrap();
+    let inside = Arc::new(UdpSocket::bind("127.0.0.1:0").await.unwrap());
+    let mut mapping = tokio::spawn(translate(inside.clone(), server.addr));
+    let connection = client.connect(&namenode(inside.local_addr().unwrap(), 1)).await.unwrap();
+    for number in [2u64, 4, 6] {
+        assert_eq!(call::<_, (u64, NodeId)>(&connection, &number, DEADLINE).await.unwrap().0, 2 * number);
+        mapping.abort();
+        mapping = tokio::spawn(translate(inside.clone(), server.addr));
+    }
 }
