@@ -44,7 +44,7 @@ pub mod internal {
     pub use crate::config::load_config;
     pub use crate::import::Import;
     pub use crate::run::run_with_encryption;
-    pub use crate::store::volumes_in_use;
+    pub use crate::store::{is_on_system_disk, volumes_in_use};
 }
 
 #[cfg(test)]

@@ -73,6 +73,7 @@ use labels::Labels;
 use pace::PaceMeter;
 use put_back::Rejected;
 use register::{Found, Known, Register};
+pub use volume::is_on_system_disk;
 use volume::{Volume, sync_dir};
 
 pub use append::{OpenChunk, SyncPace};

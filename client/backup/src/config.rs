@@ -51,7 +51,8 @@ impl Config {
     }
 
     /// Relative paths begin at `dir`.
-    pub(crate) fn parse(text: &str, dir: &Path) -> Result<Config> {
+    #[doc(hidden)]
+    pub fn parse(text: &str, dir: &Path) -> Result<Config> {
         // The full error would quote the line, which can hold the secret.
         let File { location, recipients, s3 } = toml::from_str(text).map_err(|error| {
             let line =

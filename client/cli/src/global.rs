@@ -12,7 +12,7 @@ use dfs_client::internal::discovery::{CLUSTER_VARIABLE, LOCAL_CLUSTER_FILE, clus
 #[command(next_help_heading = "Global options")]
 pub struct Global {
     /// Cluster file written by `dfs up` or `dfs cluster`, or its directory; if the default does not exist,
-    /// the cluster of the current mount or /etc/dfs/cluster.toml is used
+    /// the cluster of the current mount, ~/.config/dfs/cluster.toml or /etc/dfs/cluster.toml is used
     #[arg(value_parser = PathBufValueParser::new().map(cluster_file))]
     #[arg(long, global = true, env = CLUSTER_VARIABLE, value_name = "FILE", default_value = LOCAL_CLUSTER_FILE)]
     pub cluster: PathBuf,

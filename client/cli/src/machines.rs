@@ -35,7 +35,7 @@ use crate::local::layout::{ADMIN_ID, Kind, Layout, Member, PKI};
 use crate::local::namenodes;
 use crate::local::ports::{self, Ports};
 use crate::local::scaffold::{self, Founded, make_private_dir};
-use crate::{certificates, text};
+use crate::{certificates, durable, text};
 
 pub use machine::{Machine, check_name};
 pub use setup::{Setup, Wishes};
@@ -44,7 +44,7 @@ const UNIT: &str = include_str!("../../../deploy/systemd/node.service.in");
 /// Replaces `{hardening}` in every unit.
 const HARDENING: &str = include_str!("../../../deploy/systemd/hardening.in");
 /// The services cannot raise their socket buffers beyond these limits.
-const SYSCTL: &str = include_str!("../../../deploy/sysctl/60-dfs.conf");
+pub const SYSCTL: &str = include_str!("../../../deploy/sysctl/60-dfs.conf");
 
 /// Their numbers end where that of the administrator is.
 const DATANODES_MAX: usize = (ADMIN_ID.0 - 101) as usize;
@@ -214,8 +214,14 @@ pub fn new_key_id(scope: &Scope) -> NodeId {
 
 /// Creates the directory with which another machine is a client, or an administrator's.
 pub fn save_key(folder: &Path, config: &ClusterConfig, authority: &Authority, key: &Issued) -> Result {
+    save_certificate(folder, config, authority, &key.cert_pem)?;
+    durable::write(&folder.join("client.key"), durable::PRIVATE, &key.key_pem)
+}
+
+/// As [`save_key`], for a client that keeps its private key to itself.
+pub fn save_certificate(folder: &Path, config: &ClusterConfig, authority: &Authority, certificate: &str) -> Result {
     make_private_dir(folder)?;
-    key.save(folder, "client")?;
+    durable::write(&folder.join("client.pem"), durable::PRIVATE, certificate)?;
     let tls = TlsFiles { ca: folder.join("ca.pem"), cert: folder.join("client.pem"), key: folder.join("client.key") };
     fs::write(&tls.ca, authority.cert_pem()).map_err(|error| Failure::local(&tls.ca, &error))?;
     let datanodes = config.datanodes.iter().filter(|node| node.addr != NOWHERE).cloned().collect();

@@ -16,8 +16,8 @@ pub const CLUSTER_VARIABLE: &str = "DFS_CLUSTER";
 /// Where `dfs up` writes the cluster file.
 pub const LOCAL_CLUSTER_FILE: &str = "./dfs-data/cluster.toml";
 
-/// Where `dfs cluster key` tells the administrator to install a machine's cluster file.
-const SYSTEM_CLUSTER_FILE: &str = "/etc/dfs/cluster.toml";
+/// Where `dfs join` puts the cluster file if root runs it.
+pub const SYSTEM_CLUSTER_FILE: &str = "/etc/dfs/cluster.toml";
 
 /// The virtual extended attribute in which every file of a mount shows the mount's [`Origin`].
 pub const ORIGIN_XATTR: &str = "system.dfs.origin";
@@ -30,12 +30,19 @@ pub fn cluster_file(path: PathBuf) -> PathBuf {
     if path.as_os_str().as_encoded_bytes().ends_with(b"/") || path.is_dir() { path.join("cluster.toml") } else { path }
 }
 
-/// The cluster file for a user who names none: that of `dfs up`, of the mount that holds the working directory, or of
-/// the machine. If there is none, the result is the first, which does not exist.
+/// Where `dfs join` puts the cluster file of any other user.
+pub fn user_cluster_file() -> Option<PathBuf> {
+    let home = std::env::home_dir().filter(|home| home.is_absolute() && !rustix::process::geteuid().is_root())?;
+    Some(home.join(".config/dfs/cluster.toml"))
+}
+
+/// The cluster file for a user who names none: that of `dfs up`, of the mount that holds the working directory, of the
+/// user, or of the machine. If there is none, the result is the first, which does not exist.
 pub fn default_cluster_file() -> PathBuf {
     let existing = |file: &str| Some(PathBuf::from(file)).filter(|file| file.exists());
     existing(LOCAL_CLUSTER_FILE)
         .or_else(|| Some(Origin::at(Path::new("."))?.file_for_commands()))
+        .or_else(|| user_cluster_file().filter(|file| file.exists()))
         .or_else(|| existing(SYSTEM_CLUSTER_FILE))
         .unwrap_or_else(|| LOCAL_CLUSTER_FILE.into())
 }

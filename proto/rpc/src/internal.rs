@@ -18,6 +18,12 @@ pub mod rotation {
     pub use crate::tls::updates::{apply, check_bundle, check_in, generations, reload, was_issued};
 }
 
+/// The keys and the connection of `dfs join`.
+pub mod joining {
+    pub use crate::pinned::{Acceptor, Channel, RootsHash};
+    pub use crate::pki::joining::{certified_key, certify, certify_again, new_key, public_key};
+}
+
 /// Encryption at rest.
 pub mod encryption {
     pub use crate::encryption::{

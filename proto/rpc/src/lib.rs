@@ -28,6 +28,7 @@ mod moment;
 mod near;
 mod network;
 mod outage;
+mod pinned;
 pub mod pki;
 mod pool;
 pub mod probe;

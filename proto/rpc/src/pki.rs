@@ -1,5 +1,6 @@
 //! The cluster's own certificate authority: one key that signs the certificates of every node and client.
 
+pub(crate) mod joining;
 pub(crate) mod rotation;
 
 use std::fs;

@@ -5,6 +5,7 @@ pub mod completion;
 pub mod config;
 pub mod down;
 pub mod encryption;
+pub mod join;
 pub mod manpages;
 pub mod prepare_service;
 pub mod synthesize;

@@ -30,7 +30,7 @@ enum Step {
 }
 
 /// By the start of the command.
-const STEPS: [(&str, Step); 13] = [
+const STEPS: [(&str, Step); 14] = [
     ("cargo xtask test", Step::Skip("it would run this test again")),
     ("cargo xtask demo", Step::Skip("it waits for Ctrl-C; `cargo xtask test --long` runs it with --once")),
     ("sysctl -w", Step::Skip("it would change this machine's kernel")),
@@ -41,7 +41,8 @@ const STEPS: [(&str, Step); 13] = [
     ("dfs watch --until-healthy", Step::After("check_healed")),
     ("dfs cluster new", Step::Before("rm -r dfs-data")),
     ("dfs cluster new", Step::After("start_nodes")),
-    ("dfs cluster key", Step::After("cp -r dfs-data/laptop /etc/dfs")),
+    ("dfs cluster invite", Step::Skip("it waits for other machines; the procedure tests run it")),
+    ("dfs cluster invite --client", Step::After("dfs cluster key laptop; cp -r dfs-data/laptop /etc/dfs")),
     ("dfs umount /mnt", Step::Before("check_mounted")),
     ("umount /mnt", Step::Before("check_mounted")),
 ];

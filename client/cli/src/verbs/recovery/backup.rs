@@ -1,12 +1,12 @@
 //! `dfs backup`: copies of the metadata, for the loss of all namenodes. `full` also copies the data.
 
 mod create;
-mod files;
-mod full;
-mod parts;
+pub mod files;
+pub mod full;
+pub mod parts;
 
 use std::fs::File;
-use std::io::BufReader;
+use std::io::{BufReader, Read};
 use std::path::{Path, PathBuf};
 
 use dfs_client::{Dfs, Options};
@@ -30,6 +30,7 @@ Examples:
   dfs backup create /backups --keep 7   write a backup, and keep the newest 7
   dfs backup list                       list backups and the space they hold
   dfs backup verify /backups            check the newest backup in /backups
+  dfs cluster restore /backups          restore it after losing all namenodes
   dfs backup restore /backups --config /var/lib/dfs/nn1/namenode.toml",
     after_help = "\
 Only `dfs backup full` copies file data. For any other backup, the datanodes
@@ -169,13 +170,14 @@ async fn verify(context: &Context, typed: &Path) -> Result {
     tally.end()
 }
 
-async fn verify_part(context: &Context, dir: &Path, name: &str, group: GroupId) -> Result {
+/// The file of another group in the directory of group 0's backup.
+pub async fn verified_part(dir: &Path, name: &str, group: GroupId) -> Result<(PathBuf, BackupManifest)> {
     let dir = dir.join(format!("group{group}"));
     let path = files::path(&dir, name, files::COMPLETE);
     let lacking = || {
         Failure::of(ErrorKind::NotFound, format!("the backup lacks metadata group {group}"))
             .cause(format!("expected it in {}", path.display()))
-            .hint("to verify a backup that was created with --group, pass its file")
+            .hint("to use a backup that was created with --group, pass its file")
     };
     if matches!(path.try_exists(), Ok(false)) {
         return Err(lacking());
@@ -184,9 +186,14 @@ async fn verify_part(context: &Context, dir: &Path, name: &str, group: GroupId) 
     if manifest.name != name || parts::group_of(&manifest) != group {
         return Err(lacking());
     }
+    Ok((path, manifest))
+}
+
+async fn verify_part(context: &Context, dir: &Path, name: &str, group: GroupId) -> Result {
+    let (path, manifest) = verified_part(dir, name, group).await?;
     report_intact(context, &path, &manifest)?;
     // A restore from the group's directory would take its newest file.
-    let newest = files::choose(&dir)?;
+    let newest = files::choose(path.parent().unwrap_or(dir))?;
     if newest == path { Ok(()) } else { report_intact(context, &newest, &verified(&newest).await?) }
 }
 
@@ -202,31 +209,20 @@ fn report_intact(context: &Context, path: &Path, manifest: &BackupManifest) -> R
     context.out.say(format!("cluster {}, {}", &manifest.cluster.to_string()[..8], contents(manifest)))
 }
 
-async fn verified(path: &Path) -> Result<BackupManifest> {
+pub async fn verified(path: &Path) -> Result<BackupManifest> {
     let input = open(path)?;
     blocking(move || dfs_namenode::backup::verify(input)).await?.map_err(|error| unreadable(path, &error))
 }
 
 async fn restore(context: &Context, path: &Path, config_path: &Path, alone: bool) -> Result {
-    let (config, _, encryption) =
+    let (config, ..) =
         dfs_namenode::internal::load_config(config_path).map_err(|error| role::bad_config(config_path, &error))?;
     let own = GroupId::of_namenode(NodeId(config.node));
     if let Some(group) = parts::own_group(path).filter(|group| *group != own) {
         let text = format!("the backup belongs to metadata group {group}, but {} belongs to group {own}", config.name);
         return Err(Failure::failed(text).hint("group 0's backups are in DIR, and those of group N in DIR/groupN"));
     }
-    let (input, node) = (open(path)?, config.clone());
-    let restored = blocking(move || {
-        dfs_namenode::internal::prepare_directory(&node, &encryption)?;
-        dfs_namenode::backup::restore(&node, input, alone)
-    })
-    .await?;
-    // Also after a failure: the namenode must be able to use what root has created.
-    service::inherit_owner(config_path, &config.data_dir)?;
-    let (manifest, others) = restored.map_err(|error| match error.downcast_ref() {
-        Some(error) => unreadable(path, error),
-        None => role::failed(&format!("cannot restore {} into {}", path.display(), config.name), &error),
-    })?;
+    let (manifest, others) = restore_stream(open(path)?, path, config_path, alone).await?;
     if context.out.json {
         let mut object = object(path, &manifest);
         (object["namenode"], object["other_namenodes"]) = (json!(config.name), json!(others));
@@ -234,6 +230,29 @@ async fn restore(context: &Context, path: &Path, config_path: &Path, alone: bool
     }
     context.out.say(format!("restored {} into {}", contents(&manifest), escape(&config.name)))?;
     explain_start(context, &config.name, &others)
+}
+
+/// Also returns the names of the other namenodes. `path` names the backup in errors.
+pub async fn restore_stream(
+    input: impl Read + Send + 'static,
+    path: &Path,
+    config_path: &Path,
+    alone: bool,
+) -> Result<(BackupManifest, Vec<String>)> {
+    let (config, _, encryption) =
+        dfs_namenode::internal::load_config(config_path).map_err(|error| role::bad_config(config_path, &error))?;
+    let node = config.clone();
+    let restored = blocking(move || {
+        dfs_namenode::internal::prepare_directory(&node, &encryption)?;
+        dfs_namenode::backup::restore(&node, input, alone)
+    })
+    .await?;
+    // Also after a failure: the namenode must be able to use what root has created.
+    service::inherit_owner(config_path, &config.data_dir)?;
+    restored.map_err(|error| match error.downcast_ref() {
+        Some(error) => unreadable(path, error),
+        None => role::failed(&format!("cannot restore {} into {}", path.display(), config.name), &error),
+    })
 }
 
 fn explain_start(context: &Context, namenode: &str, others: &[String]) -> Result {
@@ -266,7 +285,7 @@ fn unreadable(path: &Path, error: &BackupError) -> Failure {
     }
 }
 
-fn contents(manifest: &BackupManifest) -> String {
+pub fn contents(manifest: &BackupManifest) -> String {
     let (files, directories) = (plural(manifest.files, "file"), plural(manifest.directories, "directory"));
     format!("{files} and {directories} as of {}", units::local_time(manifest.taken))
 }

@@ -18,7 +18,7 @@ use crate::units::{self, TypedDuration};
 use crate::verbs::monitor::status;
 
 /// Show or leave the safe mode in which a restored or recovered cluster starts
-#[derive(clap::Args, Debug)]
+#[derive(clap::Args, Default, Debug)]
 #[command(
     before_help = "\
 Examples:

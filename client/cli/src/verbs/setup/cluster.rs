@@ -1,8 +1,10 @@
 //! `dfs cluster`: a cluster of several machines.
 
 mod helm;
+mod invite;
 mod keys;
 mod renew;
+mod restore;
 mod rotate;
 
 use std::path::PathBuf;
@@ -35,10 +37,12 @@ Examples:
       generate a directory for each machine, and print how to install it
   dfs cluster new a/10.0.0.1 b/10.0.0.2 c/10.0.0.3
       the same, with the machines in racks a, b and c: one replica per rack
+  dfs cluster invite                    print a `dfs join` command for each
   dfs cluster form                      initialise it once all nodes are running
   dfs cluster add 10.0.0.4 10.0.0.5     prepare two more datanodes
   dfs cluster add --namenode 10.0.0.4   prepare an extra or replacement namenode
-  dfs cluster key laptop                create credentials for a client machine
+  dfs cluster invite --client laptop    let a client machine join
+  dfs cluster key laptop                create a key that you copy to a client
   dfs cluster key guest --read-only --subtree /pub --expires 90d
       the same, limited to reading /pub for 90 days
   dfs cluster keys                      list the keys
@@ -55,6 +59,8 @@ enum Task {
     /// Generate a directory for each machine of a new cluster; every machine gets a datanode, and the first ones also
     /// get a namenode
     New(New),
+    /// Print a token with which `dfs join` sets up a machine or a client, and wait until it is used
+    Invite(invite::Args),
     /// Initialise the namenodes' Raft group (needed only once), and wait until every node has joined
     Form,
     /// Generate directories for more datanode machines, one more namenode, or a metadata group
@@ -69,6 +75,8 @@ enum Task {
     Renew(renew::Renew),
     /// Replace the certificate authority, without restarting nodes or mounts
     RotateCa(rotate::Args),
+    /// Restore a metadata backup or a full backup, with one `dfs join` on each machine
+    Restore(restore::Args),
     /// Generate, extend or renew the keys of a cluster in Kubernetes, as a values file for the Helm chart
     Helm(helm::Helm),
 }
@@ -116,7 +124,7 @@ const TRASH_KEEP_S: u64 = 86_400;
 
 impl Args {
     pub fn creates_directory(&self) -> bool {
-        matches!(self.task, Task::New(_) | Task::Helm(_))
+        matches!(self.task, Task::New(_) | Task::Helm(_) | Task::Restore(_))
     }
 
     pub fn adds_namenode(&self) -> bool {
@@ -124,13 +132,15 @@ impl Args {
     }
 
     pub fn reports_progress(&self) -> bool {
-        matches!(self.task, Task::Form)
+        matches!(self.task, Task::Form | Task::Invite(_) | Task::Restore(_))
     }
 }
 
 pub async fn run(context: &Context, args: Args) -> Result {
     match args.task {
         Task::New(new) => make(context, &new),
+        Task::Invite(args) => Box::pin(invite::run(context, args)).await,
+        Task::Restore(args) => Box::pin(restore::run(context, args)).await,
         Task::Form => form(context).await,
         Task::Add(more) => add(context, &more).await,
         Task::Key(key) => keys::create(context, key).await,
@@ -312,7 +322,12 @@ impl Made<'_> {
         let mut table = Table::default();
         self.machines.iter().for_each(|machine| table.row([machine.name.clone(), self.nodes(machine).join(" ")]));
         out.table(&table)?;
-        out.say("Copy each directory and this program to its machine, and start the services:")?;
+        out.say("Get a `dfs join` command for each machine:")?;
+        out.command(match self.context.uses(&self.layout.cluster_toml()) {
+            true => "dfs cluster invite".to_owned(),
+            false => format!("dfs --cluster {} cluster invite", quote_path(&self.layout.dir)),
+        })?;
+        out.say("Or, with SSH as root, copy the files and start the services:")?;
         out.line(machines::installation(self.layout, self.machines, &self.suffix(), &this_program()?, self.setup))?;
         let step = machines::GROUP_PORT_STEP * group_of(self.config).index() as u16;
         let (meta, raft) = (ports::META + step, ports::RAFT + step);
@@ -407,9 +422,9 @@ async fn form(context: &Context) -> Result {
     }
     context.out.say(trash::sentence(status.trash))?;
     context.out.line("Next:")?;
-    context.out.line("  dfs put FILE /         copy a file into the cluster")?;
-    context.out.line("  dfs status             check the cluster's health")?;
-    context.out.line("  dfs cluster key NAME   create a key for a machine that will mount it")
+    context.out.line("  dfs put FILE /                     copy a file into the cluster")?;
+    context.out.line("  dfs status                         check the cluster's health")?;
+    context.out.line("  dfs cluster invite --client NAME   let another machine mount it")
 }
 
 /// Says what `form` is waiting for, after two seconds and whenever that changes.

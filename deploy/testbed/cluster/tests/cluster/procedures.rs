@@ -142,6 +142,21 @@ fn a_full_backup_in_an_s3_server_restores_a_lost_site() {
 }
 
 #[test]
+fn a_token_sets_up_one_machine_once_and_its_private_key_stays_there() {
+    run("join.sh");
+}
+
+#[test]
+fn interrupted_restores_continue_and_keep_existing_data() {
+    run("join_restores.sh");
+}
+
+#[test]
+fn a_cluster_is_installed_and_restored_over_ssh() {
+    run("by_hand.sh");
+}
+
+#[test]
 fn services_report_readiness_and_take_over_files_owned_by_root() {
     run("services.sh");
 }

@@ -1,9 +1,9 @@
 //! `dfs backup full`: backups of the metadata and the data in an S3 bucket or a folder.
 
 mod create;
-mod keys;
+pub mod keys;
 mod progress;
-mod restore;
+pub mod restore;
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
@@ -30,7 +30,8 @@ use crate::units;
 Examples:
   dfs backup full init offsite.toml
   dfs backup full create offsite.toml --keep 7
-  dfs backup full extract offsite.toml -i backup.key /projects/docs .",
+  dfs backup full extract offsite.toml -i backup.key /projects/docs .
+  dfs cluster restore offsite.toml -i backup.key",
     after_help = "\
 REPO is a TOML file. For a folder, give its path and leave out [s3]:
   location = \"s3://BUCKET/PREFIX\"
@@ -120,10 +121,10 @@ enum Task {
 }
 
 #[derive(clap::Args, Debug)]
-struct Repo {
+pub struct Repo {
     /// File that describes the repository
     #[arg(value_name = "REPO")]
-    repository: PathBuf,
+    pub repository: PathBuf,
 }
 
 #[derive(clap::Args, Debug)]
@@ -141,12 +142,12 @@ struct Limit {
 }
 
 impl Repo {
-    fn config(&self) -> Result<Config> {
+    pub fn config(&self) -> Result<Config> {
         Config::load(&self.repository)
             .map_err(|error| Failure::usage(error.message).hint("`dfs backup full --help` shows the file's format"))
     }
 
-    async fn open(&self, context: &Context, bytes_per_s: Option<u64>) -> Result<Repository> {
+    pub async fn open(&self, context: &Context, bytes_per_s: Option<u64>) -> Result<Repository> {
         let pace = bytes_per_s.filter(|rate| *rate > 0).map(|rate| Pace::new(rate, Instant::now()));
         let throttle = pace.map(|pace| Arc::new(move |bytes| pace.reserve(bytes, Instant::now())) as Throttle);
         let repository = Repository::open(&self.config()?, throttle).await?;
@@ -261,7 +262,7 @@ fn note_pruned(context: &Context, pruned: &Pruned) {
     }
 }
 
-fn warn_of_gaps(context: &Context, manifest: &Manifest) {
+pub fn warn_of_gaps(context: &Context, manifest: &Manifest) {
     if manifest.late > 0 {
         context.out.warning("the backup may lack the latest changes of clients or files that did not flush in time");
     }
@@ -273,7 +274,7 @@ fn warn_of_gaps(context: &Context, manifest: &Manifest) {
     }
 }
 
-fn contents(manifest: &Manifest) -> String {
+pub fn contents(manifest: &Manifest) -> String {
     let (files, bytes) = (plural(manifest.files, "file"), units::human(manifest.bytes));
     format!("{files} with {bytes} as of {}", units::local_time(manifest.taken))
 }

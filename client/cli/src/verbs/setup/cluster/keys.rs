@@ -30,6 +30,12 @@ pub struct Key {
     /// Name for the key
     #[arg(value_name = "NAME", value_parser = parse_name)]
     name: String,
+    #[command(flatten)]
+    access: Access,
+}
+
+#[derive(clap::Args, Debug)]
+pub struct Access {
     /// Create an administrator key, which can also change the cluster, for example with `dfs datanode`,
     /// `dfs balance` or `dfs trash keep`
     #[arg(long, conflicts_with_all = ["read_only", "subtree", "root_squash", "user"])]
@@ -74,7 +80,7 @@ pub struct Revoke {
 /// How long the command waits for the cluster when the key also works without a record there.
 const OPTIONAL_RECORD: Duration = Duration::from_secs(3);
 
-fn parse_name(name: &str) -> std::result::Result<String, String> {
+pub fn parse_name(name: &str) -> std::result::Result<String, String> {
     machines::check_name(name)?;
     match name.len() <= KEY_NAME_MAX {
         true => Ok(name.to_owned()),
@@ -114,26 +120,10 @@ pub async fn create(context: &Context, args: Key) -> Result {
     let (layout, config) = with_authority(context)?;
     let _lock = layout.lock_folder()?;
     let folder = machines::key_folder(&layout, &args.name)?;
-    let authority = authority(context, &layout, args.expires.as_ref())?;
-    if let Some(path) = &args.subtree {
-        crate::operands::require_cluster_path(context, path).await?;
-    }
-    let scope = scope(&config, &args).await?;
-    let (role, id) = (if args.admin { Role::Admin } else { Role::Client }, machines::new_key_id(&scope));
-    let issued = authority.issue(role, id)?;
-    let info = KeyInfo {
-        id,
-        name: args.name.clone(),
-        role,
-        scope,
-        subtree_path: args.subtree.filter(|_| scope.subtree.is_some()).map(|path| path.to_string()).unwrap_or_default(),
-        expires: pki::describe(&issued.cert_pem).and_then(|certificate| certificate.expires),
-        temporary: args.expires.is_some(),
-    };
-    record(context, &config, &info).await?;
-    if args.with_history {
-        open_history(&config, id).await?;
-    }
+    let authority = args.access.authority(context, &layout)?;
+    let mut info = args.access.describe(context, &config, &args.name).await?;
+    let issued = authority.issue(info.role, info.id)?;
+    args.access.register(context, &config, &mut info, &issued.cert_pem).await?;
     machines::save_key(&folder, &config, &authority, &issued)?;
     if context.out.json {
         let mut object = object(&info);
@@ -143,7 +133,48 @@ pub async fn create(context: &Context, args: Key) -> Result {
     explain(context, &layout, &info, &folder)
 }
 
-async fn scope(config: &ClusterConfig, args: &Key) -> Result<Scope> {
+impl Access {
+    pub fn is_given(&self) -> bool {
+        let Access { admin, read_only, subtree, with_history, root_squash, user, expires } = self;
+        *admin
+            || *read_only
+            || *with_history
+            || *root_squash
+            || subtree.is_some()
+            || user.is_some()
+            || expires.is_some()
+    }
+
+    pub fn authority(&self, context: &Context, layout: &Layout) -> Result<Authority> {
+        authority(context, layout, self.expires.as_ref())
+    }
+
+    /// The record of a new key, without its expiry.
+    pub async fn describe(&self, context: &Context, config: &ClusterConfig, name: &str) -> Result<KeyInfo> {
+        if let Some(path) = &self.subtree {
+            crate::operands::require_cluster_path(context, path).await?;
+        }
+        let scope = scope(config, self).await?;
+        Ok(KeyInfo {
+            id: machines::new_key_id(&scope),
+            name: name.to_owned(),
+            role: if self.admin { Role::Admin } else { Role::Client },
+            scope,
+            subtree_path: scope.subtree.and(self.subtree.as_ref()).map(ToString::to_string).unwrap_or_default(),
+            expires: None,
+            temporary: self.expires.is_some(),
+        })
+    }
+
+    /// Takes the expiry from the key's certificate, and records the key in the cluster.
+    pub async fn register(&self, context: &Context, config: &ClusterConfig, info: &mut KeyInfo, pem: &str) -> Result {
+        info.expires = pki::describe(pem).and_then(|certificate| certificate.expires);
+        record(context, config, info).await?;
+        if self.with_history { open_history(config, info.id).await } else { Ok(()) }
+    }
+}
+
+async fn scope(config: &ClusterConfig, args: &Access) -> Result<Scope> {
     let users = match args.user.as_deref().map(users::parse_owner).transpose()? {
         Some((Some(uid), Some(gid))) => Users::Only { uid, gid },
         Some(_) => return Err(Failure::usage("--user needs a user and a group, such as 1000:1000")),
@@ -204,7 +235,7 @@ fn explain(context: &Context, layout: &Layout, info: &KeyInfo, folder: &Path) ->
         out.say("Use it on this machine:")?;
         out.command(format!("dfs --cluster {} ls /", quote_path(&folder.join("cluster.toml"))))?;
     } else {
-        out.say("Install the key and this program on the machine, and mount the cluster:")?;
+        out.say(format!("Install the key and this program, here on a host named {name}, and mount:"))?;
         out.command(format!("scp {} root@{name}:/usr/local/bin/dfs.new", quote_path(&this_program()?)))?;
         // The machine may be running the program, which can then be replaced but not written to.
         out.command(format!("ssh root@{name} mv /usr/local/bin/dfs.new /usr/local/bin/dfs"))?;
@@ -212,10 +243,14 @@ fn explain(context: &Context, layout: &Layout, info: &KeyInfo, folder: &Path) ->
         out.command(format!("scp -p {}/* root@{name}:/etc/dfs/", quote_path(folder)))?;
         out.command(format!("ssh root@{name} dfs mount /mnt"))?;
     }
-    if !is_restricted(info.id) {
-        out.note("anyone who can read this key can act as any user of the file system");
-    }
+    warn_if_unrestricted(context, info);
     Ok(())
+}
+
+pub fn warn_if_unrestricted(context: &Context, info: &KeyInfo) {
+    if !is_restricted(info.id) {
+        context.out.note("anyone who can read this key can act as any user of the file system");
+    }
 }
 
 /// The cluster refuses a restricted key whose record a restore has dropped.

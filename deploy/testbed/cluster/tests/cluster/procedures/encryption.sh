@@ -108,6 +108,10 @@ on 1 systemctl start dfs-nn1
 dfs wait-healthy --timeout 2m
 check_ledger
 
+PAGE=by-hand.md follow "Restore a metadata backup by hand"
+dfs safe-mode wait
+check_ledger
+for n in 1 2 3; do on $n systemctl stop dfs-nn$n; done
 PAGE=metadata-backup.md follow "Recover from the loss of all namenodes"
 test "$(findings)" = '["warning",["nn3:/var/lib/dfs/nn3/data","dn3:/var/lib/dfs/dn3/data/volume1"]]'
 dfs cat /MARKED-NAME | cmp - marked

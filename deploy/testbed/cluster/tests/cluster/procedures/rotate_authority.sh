@@ -60,9 +60,11 @@ check_nothing_lost
 
 echo "== a namenode's outdated files cannot restore a newer backup"
 dfs backup create "$SITE/newer"
+cp "$SITE/machines/10.0.0.1/lib/dfs/nn1/nn1.key" "$SITE/before/10.0.0.1/nn1/"
 refused 1 'was retired' dfs --json backup restore "$SITE/newer" --config "$SITE/before/10.0.0.1/nn1/namenode.toml"
 
 # This backup knows neither the rotation nor the revocation.
+crash nn1 nn2 nn3
 follow "Recover from the loss of all namenodes" 1 5
 dfs safe-mode leave --discard-newer
 dfs wait-healthy --timeout 2m

@@ -15,6 +15,7 @@
 export PATH=$HERE/bin:/run/program:/usr/sbin:/usr/bin:/sbin:/bin
 mkdir layers machines admin
 mount -t tmpfs layers layers
+mkdir -p /run/systemd/system
 
 # Starts the process that holds a machine's mounts.
 boot() {
@@ -35,14 +36,47 @@ for host in 10.0.0.{1..6} laptop; do boot "$host"; done
 for host in 10.0.0.{1..6} laptop; do eventually test -s "machines/$host/pid"; done
 cd admin || exit
 
-# Runs `dfs`, and then the installation commands that it prints, as the procedures tell the reader to.
+# invite ARGUMENT...: starts a `dfs` command that prints tokens, and returns when it waits. Its process ID is in $inviter.
+invite() {
+    : >"$SITE/invited"
+    /run/program/dfs "$@" >>"$SITE/invited" 2>&1 &
+    inviter=$!
+    eventually sh -c "grep -q '^Waiting at' '$SITE/invited' || ! kill -0 $inviter"
+    grep -q '^Waiting at' "$SITE/invited" || { cat "$SITE/invited" && false; }
+}
+
+# Prints a line with each invited machine and its token.
+tokens() { sed -En '/^On /{N;s/^On (the client, for the key )?([^,:]+).*dfs join/\2/p}' "$SITE/invited"; }
+token() { tokens | awk -v machine="$1" '$1 == machine { print $2 }'; }
+
+# join_on MACHINE [DISK...]: installs the program, and uses the machine's token.
+join_on() {
+    ssh "$1" "test -e /usr/local/bin/dfs || ln -s /run/program/dfs /usr/local/bin/; dfs join $(token "$1") ${*:2}"
+}
+
+# join_all [DISK...]: uses all tokens at once, and waits for the command that printed them.
+join_all() {
+    local machine process processes=()
+    for machine in $(tokens | cut -d' ' -f1); do
+        join_on "$machine" "$@" &
+        processes+=($!)
+    done
+    for process in "${processes[@]}" "$inviter"; do wait "$process" || { cat "$SITE/invited" && false; }; done
+    cat "$SITE/invited"
+}
+
+# Runs `dfs`, and then the commands that it prints for the machines, as the procedures tell the reader to.
 dfs_and_install() {
-    if [[ "${1:-} ${2:-}" != cluster\ @(new|add) ]]; then
+    if [[ "${1:-} ${2:-}" == cluster\ @(invite|restore) ]]; then
+        invite "$@"
+        # shellcheck disable=SC2119
+        join_all
+    elif [[ "${1:-} ${2:-}" == cluster\ @(new|add) ]] && ! grep -q 'cluster invite' "$SITE/steps.sh"; then
+        command dfs "$@" | tee "$SITE/printed"
+        install_printed
+    else
         command dfs "$@"
-        return
     fi
-    command dfs "$@" | tee "$SITE/printed"
-    install_printed
 }
 
 install_printed() {
@@ -54,7 +88,7 @@ install_printed() {
 # follow HEADING [FIRST [LAST]]: runs the `sh` blocks of a section, or of some of its numbered steps.
 # PAGE names the page, if it is not one of those below.
 follow() {
-    local pages=("$CHECKOUT"/docs/{keys.md,machines.md,metadata-backup.md,operations.md,upgrade.md})
+    local pages=("$CHECKOUT"/docs/{by-hand.md,keys.md,machines.md,metadata-backup.md,operations.md,upgrade.md})
     if [ -n "${PAGE:-}" ]; then pages=("$CHECKOUT/docs/$PAGE"); fi
     awk -v heading="$1" -v first="${2:-0}" -v last="${3:-99}" '
         /^ *```/ { fenced = !fenced; shell = fenced && /```sh$/; next }

@@ -78,7 +78,7 @@ exercise() {
 
 head -c 3000000 /dev/urandom >"$SITE/sample"
 use old
-install_cluster
+follow "Install over SSH"
 dfs trash keep 1h
 dfs config set compress-after 1s
 start_load

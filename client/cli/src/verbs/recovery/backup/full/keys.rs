@@ -86,8 +86,16 @@ pub async fn check(context: &Context, repository: &Repository, depth: &Depth, cu
 
 pub async fn restore(context: &Context, repository: &Repository, identity: &Identity, dir: &Path) -> Result {
     let archive = repository.load_keys(identity).await?;
-    DirBuilder::new().mode(0o700).create(dir).map_err(|error| Failure::local(dir, &error))?;
-    tar(dir, &["--extract", "--no-same-owner"], &archive).await?;
+    if dir.symlink_metadata().is_ok() {
+        return Err(Failure::local(dir, &rustix::io::Errno::EXIST.into()));
+    }
+    // An interrupted command must not leave a directory that looks complete.
+    let partial = dir.with_added_extension(format!("partial-{:08x}", rand::random::<u32>()));
+    DirBuilder::new().mode(0o700).create(&partial).map_err(|error| Failure::local(dir, &error))?;
+    let unpacked = tar(&partial, &["--extract", "--no-same-owner"], &archive).await;
+    unpacked
+        .and_then(|_| std::fs::rename(&partial, dir).map_err(|error| Failure::local(dir, &error)))
+        .inspect_err(|_| drop(std::fs::remove_dir_all(&partial)))?;
     context.out.note(format!("restored {}", escape(&dir.to_string_lossy())));
     Ok(())
 }

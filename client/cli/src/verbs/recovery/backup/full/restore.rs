@@ -44,11 +44,11 @@ pub struct Args {
     limit: Limit,
 }
 
-struct Restore {
-    repository: Repository,
-    manifest: Manifest,
-    identity: Identity,
-    without: Vec<NodeId>,
+pub struct Restore {
+    pub repository: Repository,
+    pub manifest: Manifest,
+    pub identity: Identity,
+    pub without: Vec<NodeId>,
 }
 
 pub async fn run(context: &Context, args: Args) -> Result {
@@ -63,7 +63,8 @@ pub async fn run(context: &Context, args: Args) -> Result {
 }
 
 impl Restore {
-    async fn namenode(&self, context: &Context, path: &Path, alone: bool) -> Result {
+    /// Returns the names of this namenode and of the others.
+    pub async fn fill_namenode(&self, context: &Context, path: &Path, alone: bool) -> Result<(String, Vec<String>)> {
         let (config, _, encryption) =
             dfs_namenode::internal::load_config(path).map_err(|error| role::bad_config(path, &error))?;
         let work = self.repository.restore_namenode(
@@ -77,27 +78,32 @@ impl Restore {
         let restored = progress::show(context, &Progress::default(), work).await;
         // Also after a failure: the node must be able to use what root has created.
         service::inherit_owner(path, &config.data_dir)?;
-        let others = restored?;
+        Ok((config.name, restored?))
+    }
+
+    async fn namenode(&self, context: &Context, path: &Path, alone: bool) -> Result {
+        let (name, others) = self.fill_namenode(context, path, alone).await?;
         super::warn_of_gaps(context, &self.manifest);
         if context.out.json {
             let mut object = super::object(&self.manifest);
-            (object["namenode"], object["other_namenodes"]) = (json!(config.name), json!(others));
+            (object["namenode"], object["other_namenodes"]) = (json!(name), json!(others));
             return context.out.object(object);
         }
         context.out.say(format!(
             "restored the metadata of {} into {}",
             super::contents(&self.manifest),
-            escape(&config.name)
+            escape(&name)
         ))?;
         context.out.say("Every datanode must be restored too, and started.")?;
         context.out.warning(
             "keys that were revoked after the backup are valid again; repeat each `dfs cluster revoke` as soon as the \
              namenodes run",
         );
-        crate::verbs::recovery::backup::explain_start(context, &config.name, &others)
+        crate::verbs::recovery::backup::explain_start(context, &name, &others)
     }
 
-    async fn datanode(&self, context: &Context, path: &Path) -> Result {
+    /// Returns the datanode's name, the bytes of its share, and the bytes that were downloaded.
+    pub async fn fill_datanode(&self, context: &Context, path: &Path) -> Result<(String, [u64; 2])> {
         let (config, _, encryption) =
             dfs_datanode::internal::load_config(path).map_err(|error| role::bad_config(path, &error))?;
         let counts = Progress::default();
@@ -114,13 +120,14 @@ impl Restore {
             service::inherit_owner(path, &dir)?;
         }
         restored?;
-        let [bytes, downloaded] =
-            [&counts.total_bytes, &counts.transferred_bytes].map(|count| count.load(Ordering::Relaxed));
+        Ok((config.name, [&counts.total_bytes, &counts.transferred_bytes].map(|count| count.load(Ordering::Relaxed))))
+    }
+
+    async fn datanode(&self, context: &Context, path: &Path) -> Result {
+        let (name, [bytes, downloaded]) = self.fill_datanode(context, path).await?;
         if context.out.json {
-            return context
-                .out
-                .object(json!({"datanode": config.name, "data_bytes": bytes, "downloaded_bytes": downloaded}));
+            return context.out.object(json!({"datanode": name, "data_bytes": bytes, "downloaded_bytes": downloaded}));
         }
-        context.out.say(format!("restored {} into {}", units::human(bytes), escape(&config.name)))
+        context.out.say(format!("restored {} into {}", units::human(bytes), escape(&name)))
     }
 }

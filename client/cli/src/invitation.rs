@@ -1,0 +1,9 @@
+//! The exchange between an administrator's command and `dfs join`. `JOIN.md` specifies it.
+
+pub mod caller;
+pub mod holders;
+mod listener;
+pub mod messages;
+pub mod server;
+mod ticket;
+pub mod token;

@@ -1,0 +1,226 @@
+//! `dfs cluster restore`: the administrator's part of a restore. `JOIN.md`, section 5, has the rules.
+
+mod source;
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use dfs_client::internal::groups::group_of;
+use dfs_client::{ClusterConfig, Dfs, Options};
+use dfs_proto::msg::backup::SafeMode;
+use dfs_proto::{NodeId, Role};
+use serde::{Deserialize, Serialize};
+
+use self::source::{Part, Source};
+use crate::context::{Context, load_config};
+use crate::error::{Exit, Failure, Result};
+use crate::invitation::holders::{self, Holder};
+use crate::invitation::messages::{Files, Restore};
+use crate::invitation::server::{Flags, Invitation, Issuer, Known};
+use crate::local::layout::{Layout, Member};
+use crate::verbs::recovery::safe_mode;
+use crate::{durable, groups, machines};
+
+#[derive(clap::Args, Debug)]
+#[command(
+    before_help = "\
+Examples:
+  dfs cluster restore /var/backups/dfs             all namenodes are lost
+  dfs cluster restore offsite.toml -i backup.key   all machines are lost",
+    after_help = "\
+Run the printed commands on the machines at the same time. After an
+interruption, repeat this command and theirs. Nothing is deleted: the cluster
+stays read-only until you run `dfs safe-mode leave`."
+)]
+pub struct Args {
+    /// A metadata backup, or a directory whose newest one to use; with -i, the file that describes a repository of full
+    /// backups
+    #[arg(value_name = "BACKUP")]
+    backup: PathBuf,
+    /// Restore a full backup with the secret key in this file; also fetches the cluster's directory if it is absent
+    #[arg(short = 'i', long, value_name = "FILE")]
+    identity: Option<PathBuf>,
+    /// The full backup [default: the newest]
+    #[arg(long, value_name = "NAME", requires = "identity")]
+    from: Option<String>,
+    /// Machines that are gone and will never start again; the others take their data from a full backup
+    #[arg(long, value_name = "MACHINE", value_delimiter = ',')]
+    without: Vec<String>,
+    /// Restore only the first remaining namenode, and retire the others, which you must disable
+    #[arg(long)]
+    alone: bool,
+    #[command(flatten)]
+    flags: Flags,
+}
+
+/// After this time the command names the datanodes that have not reported, and leaves the rest to `dfs safe-mode wait`.
+const REPORT_WAIT: Duration = Duration::from_secs(120);
+const POLL: Duration = Duration::from_millis(250);
+const RECORD: &str = "restore.json";
+
+/// Lets a repeated command continue the same restore.
+#[derive(Serialize, Deserialize)]
+struct Record {
+    restore: Restore,
+    namenodes: Vec<NodeId>,
+    finished: BTreeSet<String>,
+}
+
+struct Restoring<'a> {
+    known: Known<'a>,
+    record: Record,
+}
+
+impl Restoring<'_> {
+    fn save(&self) -> Result {
+        durable::save(&self.known.layout.dir.join(RECORD), &self.record)
+    }
+}
+
+impl Issuer for Restoring<'_> {
+    async fn grant(&mut self, holder: NodeId, key: &[u8]) -> Result<Files> {
+        self.save()?;
+        self.known.grant(holder, key).await
+    }
+
+    fn finished(&mut self, machine: &str) -> Result {
+        self.record.finished.insert(machine.to_owned());
+        self.save()
+    }
+}
+
+pub async fn run(context: &Context, args: Args) -> Result {
+    let mut source = match &args.identity {
+        Some(identity) => Source::full(context, &args.backup, identity, args.from.as_deref()).await?,
+        None => Source::metadata(context, &args.backup).await?,
+    };
+    let layout = super::of_machines(context)?;
+    let (record, mut restored, mut running) = (layout.dir.join(RECORD), Vec::new(), Vec::new());
+    let states = futures::future::join_all(source.parts.iter().map(|part| ask_safe_mode(&part.config))).await;
+    for (part, state) in std::mem::take(&mut source.parts).into_iter().zip(states) {
+        let is_needed = match state {
+            Ok(None) => {
+                running.push(group_of(&part.config));
+                continue;
+            }
+            Ok(Some(state)) => state.backup != source.name || record.exists(),
+            Err(failure) if failure.exit == Exit::Temporary => true,
+            Err(failure) => return Err(failure),
+        };
+        restored.push(part.config.clone());
+        source.parts.extend(is_needed.then_some(part));
+    }
+    if restored.is_empty() {
+        return Err(Failure::failed("the cluster is running, and a restore would discard its newer changes")
+            .hint("to go back to the backup anyway, stop all namenodes first"));
+    }
+    for group in running {
+        context.out.warning(format!("metadata group {group} is running, so it is not restored"));
+    }
+    if !source.parts.is_empty() {
+        invite(context, &layout, &args, source).await?;
+    }
+    for config in &restored {
+        await_reports(config).await.map_err(|failure| {
+            failure.hint("check `journalctl -u 'dfs-*'` on the namenodes' machines, then run `dfs safe-mode wait`")
+        })?;
+        let of_group = context.for_group(config.clone());
+        Box::pin(safe_mode::run(&of_group, safe_mode::Args::default())).await?;
+        of_group.out.flush()?;
+    }
+    if args.identity.is_some() {
+        context
+            .out
+            .warning("keys that were revoked after the backup are valid again; repeat each `dfs cluster revoke`");
+    }
+    context.out.note("S3 access keys stay disabled until you confirm them; see `dfs s3 key list`");
+    context.out.note("back up the cluster's directory again: renewals need the certificates in it");
+    Ok(())
+}
+
+async fn ask_safe_mode(config: &ClusterConfig) -> Result<Option<SafeMode>> {
+    let dfs = Dfs::connect(config, Options::default()).await?;
+    // A leader that has lost its majority still reports its safe mode, but does not answer this request.
+    groups::promptly(group_of(config), dfs.revoked_keys()).await?;
+    groups::promptly(group_of(config), dfs.safe_mode()).await
+}
+
+async fn invite(context: &Context, layout: &Layout, args: &Args, source: Source) -> Result {
+    let config = load_config(&layout.cluster_toml())?;
+    let mut nodes = holders::nodes(layout, &config);
+    if let Some(name) = args.without.iter().find(|name| nodes.iter().all(|node| node.machine != **name)) {
+        return Err(Failure::usage(format!("the cluster's directory has no machine `{name}`")));
+    }
+    let is_removed = |id| config.datanodes.iter().any(|node| node.id == id && node.addr == machines::NOWHERE);
+    nodes.retain(|node| !args.without.contains(&node.machine) && !is_removed(node.id()));
+
+    let is_full = source.repository.is_some();
+    let mut invitation = Invitation { repository: source.repository, ..Invitation::default() };
+    let (mut namenodes, mut seeds) = (Vec::new(), Vec::new());
+    for part in source.parts {
+        let members = choose_namenodes(&part, &nodes, args.alone)?;
+        for node in part.config.namenodes.iter().filter(|node| !members.contains(&node.id)) {
+            context.out.warning(format!("{} is not restored, and must never run with its old data", node.name));
+        }
+        invitation.backups.extend(part.file.map(|file| (members[0], file)));
+        seeds.push(members[0]);
+        namenodes.extend(members);
+    }
+    // A datanode loses its key together with the namenode on the same system disk.
+    let hosts: Vec<_> = nodes.iter().filter(|it| namenodes.contains(&it.id())).map(|it| it.machine.clone()).collect();
+    nodes.retain(|node| match node.role() {
+        Role::Namenode => namenodes.contains(&node.id()),
+        _ => is_full || hosts.contains(&node.machine),
+    });
+    let without: Vec<_> = source.datanodes.into_iter().filter(|id| nodes.iter().all(|node| node.id() != *id)).collect();
+    for node in without.iter().copied().filter_map(Member::of_node) {
+        context.out.note(format!("{} is not restored; the other datanodes take its data", node.name()));
+    }
+    let restore = Restore { id: rand::random(), backup: source.name, is_full, seeds, alone: args.alone, without };
+
+    let path = layout.dir.join(RECORD);
+    let is_same =
+        |old: &Record| old.namenodes == namenodes && old.restore == Restore { id: old.restore.id, ..restore.clone() };
+    let record =
+        durable::load(&path)?.filter(is_same).unwrap_or(Record { restore, namenodes, finished: BTreeSet::new() });
+    for machine in &record.finished {
+        context.out.note(format!("{machine} has finished, according to {RECORD} in the cluster's directory"));
+    }
+    nodes.retain(|node| !record.finished.contains(&node.machine));
+    nodes.iter().try_for_each(|node| invitation.add(node, true))?;
+    invitation.restore = Some(record.restore.clone());
+    context.out.note("Run these commands at the same time, because they wait for each other.");
+    let issuer = Restoring { known: Known { layout, holders: nodes }, record };
+    invitation.serve(context, layout, &config, &args.flags, issuer).await?;
+    fs::remove_file(&path).map_err(|error| Failure::local(&path, &error))
+}
+
+/// Never empty. The first one reads the backup.
+fn choose_namenodes(part: &Part, nodes: &[Holder], alone: bool) -> Result<Vec<NodeId>> {
+    let is_current = |id: &NodeId| part.config.namenodes.iter().any(|node| node.id == *id);
+    let current = nodes.iter().map(Holder::id).filter(is_current);
+    let (chosen, needed): (Vec<_>, _) = match alone {
+        true => (current.take(1).collect(), 1),
+        false => (current.filter(|id| part.namenodes.contains(id)).collect(), part.namenodes.len() / 2 + 1),
+    };
+    if chosen.len() < needed {
+        let (left, all) = (chosen.len(), part.namenodes.len());
+        return Err(Failure::usage(format!(
+            "a majority of the backup's namenodes is needed, but it has {left} of {all}"
+        ))
+        .hint("restore one namenode with --alone, and add others afterwards"));
+    }
+    Ok(chosen)
+}
+
+/// Fails only if the group elects no leader.
+async fn await_reports(config: &ClusterConfig) -> Result {
+    let dfs = Dfs::connect(config, Options { op_deadline: REPORT_WAIT, ..Options::default() }).await?;
+    let start = tokio::time::Instant::now();
+    while dfs.safe_mode().await?.is_some_and(|state| !state.unreported.is_empty()) && start.elapsed() < REPORT_WAIT {
+        tokio::time::sleep(POLL).await;
+    }
+    Ok(())
+}

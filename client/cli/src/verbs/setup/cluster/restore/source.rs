@@ -1,0 +1,101 @@
+//! Opens and checks the backup of `dfs cluster restore`, before any machine is changed.
+
+use std::fs::File;
+use std::path::Path;
+
+use dfs_backup::{Depth, Location, Progress};
+use dfs_client::ClusterConfig;
+use dfs_proto::NodeId;
+use dfs_proto::internal::groups::GroupId;
+use dfs_proto::msg::backup::BackupManifest;
+
+use crate::context::{Context, load_config};
+use crate::error::{Failure, Result};
+use crate::invitation::holders::read;
+use crate::invitation::messages::RepositoryAccess;
+use crate::local::layout::Layout;
+use crate::verbs::recovery::backup::{self, files, full, parts};
+
+pub struct Source {
+    pub name: String,
+    pub parts: Vec<Part>,
+    /// Of a full backup.
+    pub datanodes: Vec<NodeId>,
+    pub repository: Option<RepositoryAccess>,
+}
+
+/// The backup of one metadata group.
+pub struct Part {
+    pub config: ClusterConfig,
+    pub namenodes: Vec<NodeId>,
+    /// Of a metadata backup.
+    pub file: Option<File>,
+}
+
+impl Source {
+    /// A directory stands for all metadata groups.
+    pub async fn metadata(context: &Context, typed: &Path) -> Result<Source> {
+        if typed.extension().is_some_and(|extension| extension == "toml") {
+            return Err(Failure::usage("a full backup needs its secret key").hint("pass the key's file with -i"));
+        }
+        let path = files::choose(typed)?;
+        if path.exists() && !path.is_file() {
+            return Err(Failure::usage("the backup must be a regular file, because it is read twice"));
+        }
+        let manifest = backup::verified(&path).await?;
+        let mut parts = vec![Part::open(context, &path, &manifest)?];
+        if typed.is_dir() && parts::group_of(&manifest).is_first() {
+            for group in parts::other_groups(&path).map_err(|error| Failure::local(&path, &error))? {
+                let (path, manifest) = backup::verified_part(typed, &manifest.name, group).await?;
+                parts.push(Part::open(context, &path, &manifest)?);
+            }
+        }
+        context.out.note(format!("The backup has {}.", backup::contents(&manifest)));
+        Ok(Source { name: manifest.name, parts, datanodes: Vec::new(), repository: None })
+    }
+
+    pub async fn full(context: &Context, file: &Path, key: &Path, name: Option<&str>) -> Result<Source> {
+        let file = std::path::absolute(file).map_err(|error| Failure::local(file, &error))?;
+        // Read once, because it may be a pipe.
+        let secret = read(key)?;
+        let identity = dfs_backup::Identity::parse(&secret).map_err(|error| Failure::usage(error.message))?;
+        let repo = full::Repo { repository: file.clone() };
+        let repository = repo.open(context, None).await?;
+        let manifest = repository.manifest(name).await?;
+        repository.verify(&manifest, &Depth::Sizes, &Progress::default()).await?;
+        let dir = Layout::of(None, &context.global.cluster)?.dir;
+        if !dir.exists() {
+            full::keys::restore(context, &repository, &identity, &dir).await?;
+        }
+        let config = config_of(context, GroupId::FIRST, &manifest.cluster)?;
+        full::warn_of_gaps(context, &manifest);
+        context.out.note(format!("The backup has {}.", full::contents(&manifest)));
+        let s3_roots = match repo.config()?.location {
+            Location::Bucket { s3, .. } => s3.ca_file.as_deref().map(read).transpose()?,
+            Location::Folder(_) => None,
+        };
+        let access =
+            RepositoryAccess { config: read(&file)?, dir: file.with_file_name(""), identity: secret, s3_roots };
+        let part = Part { namenodes: config.namenodes.iter().map(|node| node.id).collect(), config, file: None };
+        Ok(Source { name: manifest.name, parts: vec![part], datanodes: manifest.datanodes, repository: Some(access) })
+    }
+}
+
+impl Part {
+    fn open(context: &Context, path: &Path, manifest: &BackupManifest) -> Result<Part> {
+        Ok(Part {
+            config: config_of(context, parts::group_of(manifest), &manifest.cluster.to_string())?,
+            namenodes: manifest.namenodes.iter().map(|node| node.node).collect(),
+            file: Some(File::open(path).map_err(|error| Failure::local(path, &error))?),
+        })
+    }
+}
+
+fn config_of(context: &Context, group: GroupId, cluster: &str) -> Result<ClusterConfig> {
+    let path = Layout::of(None, &context.global.cluster)?.group_toml(group);
+    let config = load_config(&path)?;
+    if config.cluster.to_string() != cluster {
+        return Err(Failure::usage(format!("the backup belongs to another cluster than {}", path.display())));
+    }
+    Ok(config)
+}

@@ -1,0 +1,128 @@
+//! Takes one node through the steps of `dfs join`, and records each so that the command can be repeated.
+
+use std::net::UdpSocket;
+use std::path::PathBuf;
+
+use dfs_proto::{PeerIdentity, Role};
+
+use super::credentials::Credentials;
+use super::plan::{self, Action, Obstacle, Record};
+use super::{Args, disks, restore, systemd};
+use crate::context::Context;
+use crate::durable;
+use crate::error::{Failure, Result};
+use crate::invitation::caller::{Caller, unexpected};
+use crate::invitation::messages::{Files, Offer, RepositoryAccess};
+use crate::text::quote_path;
+
+pub struct Node {
+    name: String,
+    identity: PeerIdentity,
+    config: PathBuf,
+    /// Whether the machine's configuration file stays as it is.
+    is_configured: bool,
+    volumes: Vec<PathBuf>,
+    /// `None` with --no-service.
+    program: Option<PathBuf>,
+    record: Record,
+    record_file: PathBuf,
+}
+
+impl Node {
+    /// Changes nothing.
+    pub fn plan(context: &Context, args: &Args, offer: &Offer, own: &Credentials) -> Result<Node> {
+        let (name, identity, config) = (own.holder.name.clone(), own.holder.identity, own.config());
+        let (place, is_datanode) = (own.holder.place.as_ref().ok_or_else(unexpected)?, identity.role == Role::Datanode);
+        if UdpSocket::bind((place.ip, 0)).is_err() {
+            return Err(Failure::usage(format!("this machine does not have the address {}", place.ip))
+                .hint(format!("use this token on {}", offer.machine)));
+        }
+        let (record_file, data) = (own.dir.with_file_name(format!("{name}.join")), own.dir.join("data"));
+        let (earlier, is_installed) =
+            (durable::load::<Record>(&record_file)?, config.exists() || !disks::is_empty(&data)?);
+        let restore = offer.restore.clone().filter(|restore| restore.is_full || !is_datanode);
+        let next =
+            plan::decide(is_installed, earlier.as_ref(), restore.as_ref()).map_err(|obstacle| match obstacle {
+                Obstacle::UnfinishedRestore => Failure::failed(format!("the restore of {name} is not finished"))
+                    .hint("continue it with a token from the same `dfs cluster restore`"),
+                Obstacle::NotEmpty => {
+                    Failure::failed(format!("a full restore needs an empty machine, but {} exists", own.dir.display()))
+                        .hint(
+                            "if the datanodes have their disks, restore a metadata backup; \
+                     otherwise stop the nodes and move their directories away",
+                        )
+                }
+            })?;
+        let is_configured = config.exists() && (!is_datanode || next != Action::Fill || disks::is_identified(&data));
+        let mut volumes = if is_datanode { disks::volumes(&args.disks)? } else { Vec::new() };
+        if is_datanode && !is_configured {
+            if volumes.is_empty() && config.exists() {
+                volumes = disks::load(&config)?.volumes;
+            }
+            let may_return = is_installed || offer.restore.as_ref().is_some_and(|restore| !restore.is_full);
+            volumes.iter().try_for_each(|it| disks::check(it, may_return.then_some(identity), !args.no_service))?;
+            disks::warn(context, &volumes, &own.dir);
+        } else if !volumes.is_empty() {
+            let used = dfs_datanode::directories(&disks::load(&config)?).unwrap_or_default();
+            if let Some(new) = volumes.iter().find(|volume| !used.contains(volume)) {
+                return Err(Failure::usage(format!("{name} is already set up without {}", new.display()))
+                    .hint("leave this disk out, and add it with `dfs volume add`"));
+            }
+        }
+        let program = (!args.no_service).then(|| systemd::check().map(|()| place.program.clone())).transpose()?;
+        let unit = systemd::packaged(identity.role, &name).or(earlier.map(|record| record.unit));
+        let record = Record { next, restore, unit: unit.unwrap_or_else(|| format!("dfs-{name}.service")) };
+        Ok(Node { name, identity, config, is_configured, volumes, program, record, record_file })
+    }
+
+    fn proceed_to(&mut self, next: Action) -> Result {
+        self.record.next = next;
+        durable::save(&self.record_file, &self.record)
+    }
+
+    pub async fn fill(
+        &mut self,
+        context: &Context,
+        caller: &mut Caller,
+        files: &Files,
+        repository: Option<&RepositoryAccess>,
+    ) -> Result {
+        if self.record.next != Action::Fill {
+            return Ok(());
+        }
+        self.proceed_to(Action::Fill)?;
+        if self.program.is_some() {
+            systemd::disable(&self.record.unit).await?;
+        }
+        if !self.is_configured {
+            durable::write(&self.config, 0o644, disks::configure(&files.config, &self.volumes)?)?;
+        }
+        if self.identity.role == Role::Datanode {
+            disks::prepare(&self.config)?;
+        }
+        if let Some(wanted) = &self.record.restore {
+            restore::fill(context, caller, self.identity, &self.config, wanted, repository).await?;
+        }
+        self.proceed_to(Action::Start)
+    }
+
+    pub async fn start(&mut self, context: &Context, files: &Files) -> Result {
+        let (name, out) = (&self.name, &context.out);
+        match &self.program {
+            _ if self.record.next == Action::Keep => {
+                out.note(format!("{name} was already set up, and has its current certificate"));
+                return Ok(());
+            }
+            Some(program) => {
+                systemd::start(context, &self.record.unit, &files.unit, program).await?;
+                out.note(format!("{name} is running as {}", self.record.unit));
+            }
+            None if out.json => {}
+            None => {
+                out.say(format!("Start {name}:"))?;
+                out.command(format!("dfs {} --config {}", self.identity.role.as_str(), quote_path(&self.config)))?;
+            }
+        }
+        self.proceed_to(Action::Keep)
+    }
+}

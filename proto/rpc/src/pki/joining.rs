@@ -1,0 +1,51 @@
+//! Certificates for private keys that the authority never sees. `client/cli/JOIN.md` specifies the exchange.
+
+use std::time::Duration;
+
+use dfs_proto::{NodeId, Role};
+use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, KeyPair, PublicKeyData, SubjectPublicKeyInfo};
+use rustls_pki_types::pem::PemObject;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+
+use super::{Authority, Described, PkiError};
+use crate::roots;
+
+/// A new private key, as PEM text.
+pub fn new_key() -> Result<String, PkiError> {
+    Ok(KeyPair::generate()?.serialize_pem())
+}
+
+/// The public half of a private key, as a DER `SubjectPublicKeyInfo`.
+pub fn public_key(key_pem: &str) -> Result<Vec<u8>, PkiError> {
+    Ok(KeyPair::from_pem(key_pem)?.subject_public_key_info())
+}
+
+/// The public key in a certificate, in the form of [`public_key`].
+pub fn certified_key(cert_pem: &str) -> Option<Vec<u8>> {
+    let cert = CertificateDer::from_pem_slice(cert_pem.as_bytes()).ok()?;
+    Some(roots::parse(&cert)?.public_key().raw.to_vec())
+}
+
+/// The first certificate of a holder.
+pub fn certify(authority: &Authority, role: Role, id: NodeId, key: &[u8]) -> Result<String, PkiError> {
+    authority.sign(role, id, &SubjectPublicKeyInfo::from_der(key)?, authority.end())
+}
+
+/// A certificate for a holder's new key. It lasts at least as long as the old one, because the cluster would otherwise
+/// keep offering the holder a renewal of the old key.
+pub fn certify_again(authority: &Authority, old: &Described, key: &[u8]) -> Result<String, PkiError> {
+    let old_end = old.expires.map(|end| Duration::from_secs(end.secs.max(0) as u64));
+    let end = authority.end().map(|end| end.max(old_end.unwrap_or_default()));
+    authority.sign(old.identity.role, old.identity.id, &SubjectPublicKeyInfo::from_der(key)?, end)
+}
+
+/// A new key with a server's certificate for `name`. It has no dfs identity, so no node accepts it.
+pub(crate) fn server_certificate(
+    authority: &Authority,
+    name: &str,
+) -> Result<(CertificateDer<'static>, PrivateKeyDer<'static>), PkiError> {
+    let (key, mut params) = (KeyPair::generate()?, CertificateParams::new(vec![name.to_owned()])?);
+    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+    let cert = params.signed_by(&key, &authority.issuer)?;
+    Ok((cert.der().clone(), PrivateKeyDer::Pkcs8(key.serialize_der().into())))
+}
