@@ -35,3 +35,11 @@ def test_a_volume_for_one_node_follows_a_changed_group(driver):
     volume = Volume(driver).create()
     for user, group in [(1000, 2000), (1001, 3000), (1002, 0)]:
         assert succeeds(volume, user, group, "umask 077; mkdir -p db; echo row >>db/table", ONE_NODE)
+
+
+def test_the_next_pod_can_write_what_an_init_container_wrote_as_root(driver):
+    for mode in [MANY_WRITERS, ONE_NODE]:
+        volume = Volume(driver).create()
+        assert succeeds(volume, 0, 2000, "umask 022; mkdir conf; echo a >conf/app; umask 077; echo b >key", mode)
+        assert succeeds(volume, 1000, 2000, "echo c >>conf/app; touch conf/new; mkdir -m 750 db", mode)
+        assert succeeds(volume, 1000, 2000, "[ $(stat -c %a key) = 600 ]; [ $(stat -c %a db) = 2750 ]", mode)
