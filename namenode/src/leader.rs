@@ -6,6 +6,7 @@ mod check_ins;
 mod compaction_hints;
 mod encodings;
 mod exports;
+mod first_cookies;
 mod gatherings;
 mod journals;
 mod lock_waits;

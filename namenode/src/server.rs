@@ -47,7 +47,7 @@ use std::time::Duration;
 
 use dfs_meta::internal::Effects;
 use dfs_meta::rows;
-use dfs_proto::internal::watches::PartialReply;
+use dfs_proto::internal::watches::{Coverage, PartialReply};
 use dfs_proto::internal::{Added, AddedRequest, AnyRequest, Extended, Qualified, Qualifier};
 use dfs_proto::msg::admin::AdminRequest;
 use dfs_proto::msg::backup::BackupRequest;
@@ -58,7 +58,7 @@ use dfs_proto::msg::keys::is_restricted;
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
 use dfs_proto::msg::stripes::StripeRequest;
 use dfs_proto::msg::upgrade::UpgradeRequest;
-use dfs_proto::{ErrorKind, InodeId, PeerIdentity, Role, WireError};
+use dfs_proto::{ErrorKind, PeerIdentity, Role, WireError};
 use dfs_rpc::trace::{self, TraceId};
 use dfs_rpc::{Connection, Handler, RecvStream, SendStream};
 use serde::Serialize;
@@ -82,8 +82,8 @@ const SEND_DEADLINE: Duration = Duration::from_secs(30);
 #[derive(Default)]
 struct Envelope<'a> {
     qualifier: Option<Qualifier>,
-    /// For a `PartialQuery`: receives the directories that the lease leaves out.
-    crowded: Option<&'a mut Vec<InodeId>>,
+    /// For a `PartialQuery`: receives what the lease covers.
+    coverage: Option<&'a mut Coverage>,
 }
 
 pub struct Server {
@@ -117,7 +117,7 @@ impl Server {
         let mut audited = audit::Pending::of(&self.namenode, &request);
         let reply = async {
             self.admit(connection, &request)?;
-            if envelope.crowded.is_some() && !matches!(request, MetaRequest::WatchedQuery { .. }) {
+            if envelope.coverage.is_some() && !matches!(request, MetaRequest::WatchedQuery { .. }) {
                 return Err(WireError::new(ErrorKind::Malformed, "only a watched query can accept a partial lease"));
             }
             if let Some(qualifier) = &envelope.qualifier {
@@ -184,7 +184,7 @@ impl Server {
         connection: &Connection,
         send: &mut SendStream,
         request: MetaRequest,
-        Envelope { qualifier, crowded }: Envelope<'_>,
+        Envelope { qualifier, coverage }: Envelope<'_>,
     ) -> Result<MetaReply, WireError> {
         let (namenode, peer) = (&self.namenode, connection.peer());
         match request {
@@ -193,10 +193,10 @@ impl Server {
             }
             MetaRequest::WatchedQuery { session, caller, query, life } => {
                 let partial =
-                    caching::watched_query(namenode, peer.id, (session, life), caller, query, crowded.is_some())
+                    caching::watched_query(namenode, peer.id, (session, life), caller, query, coverage.is_some())
                         .await?;
-                if let Some(crowded) = crowded {
-                    *crowded = partial.crowded;
+                if let Some(coverage) = coverage {
+                    *coverage = partial.coverage;
                 }
                 Ok(partial.reply)
             }
@@ -310,14 +310,14 @@ impl Handler for Server {
             }
             Ok((Extended::Added(Added::Qualified(qualified)), id)) => {
                 let Qualified { qualifier, request } = *qualified;
-                let envelope = Envelope { qualifier: Some(qualifier), crowded: None };
+                let envelope = Envelope { qualifier: Some(qualifier), coverage: None };
                 Box::pin(self.answer(connection, &mut send, request, envelope, id)).await
             }
             Ok((Extended::Added(Added::PartialQuery(query)), id)) => {
-                let mut crowded = Vec::new();
-                let envelope = Envelope { qualifier: None, crowded: Some(&mut crowded) };
+                let mut coverage = Coverage::default();
+                let envelope = Envelope { qualifier: None, coverage: Some(&mut coverage) };
                 let reply = self.answer(connection, &mut send, query.0, envelope, id).await;
-                return send_reply(peer, send, reply.map(|reply| PartialReply { reply, crowded })).await;
+                return send_reply(peer, send, reply.map(|reply| PartialReply { reply, coverage })).await;
             }
             Ok((Extended::Added(Added::Request(request)), id)) => {
                 let is_stream = matches!(request, AddedRequest::TokenStream { .. } | AddedRequest::WatchStream { .. });

@@ -15,7 +15,7 @@ use std::time::Duration;
 use dfs_meta::internal::Effects;
 use dfs_proto::internal::watches::PartialQuery;
 use dfs_proto::limits::READDIR_PAGE_MAX;
-use dfs_proto::msg::meta::{Answer, FileRead, MetaReply, MetaRequest, Op, Query, RenameMode, Told};
+use dfs_proto::msg::meta::{Answer, FileRead, MetaReply, MetaRequest, Op, OpReply, Query, RenameMode, Told};
 use dfs_proto::{
     Attr, Caller, ErrorKind, FileKind, InodeId, Name, RequestId, SessionId, XattrKinds, XattrName, XattrValue,
 };
@@ -158,8 +158,9 @@ impl Watch {
     }
 
     /// An own change has been done, and has touched these inodes, in directories only the names that it names.
-    pub fn changed(&self, inodes: &[InodeId], change: &Changing<'_>) {
-        self.memory.lock().forget_own(inodes, &change.concerned.names);
+    pub fn changed(&self, inodes: &[InodeId], change: &Changing<'_>, reply: &OpReply) {
+        let files = if let OpReply::Committed { files } = reply { &files[..] } else { &[] };
+        self.memory.lock().committed(change.asked, files, |memory| memory.forget_own(inodes, &change.concerned.names));
     }
 
     /// As `changed`, and ends the change. The namenode said what the names lead to now; that may be believed for
@@ -412,10 +413,10 @@ impl Client {
                     query: query.clone(),
                     life: life.number,
                 };
-                let mut crowded = Vec::new();
+                let (mut crowded, mut parent) = (Vec::new(), None);
                 let reply = match life.knows_aspects {
                     true => self.group.call(&PartialQuery(request), ATTEMPT, deadline).await.map(|partial| {
-                        crowded = partial.crowded;
+                        (crowded, parent) = (partial.coverage.crowded, partial.coverage.parent);
                         partial.reply
                     }),
                     false => self.group.call(&request, ATTEMPT, deadline).await,
@@ -459,6 +460,9 @@ impl Client {
                         }
                         (_, Ok(Answer::Attr(attr))) => memory.learn_attr(asked, attr, until),
                         _ => {}
+                    }
+                    if let Some(parent) = parent {
+                        memory.learn_parent(asked, *parent, until);
                     }
                     memory.drop_contents(&crowded);
                 }

@@ -273,7 +273,7 @@ impl Client {
                     if let Some(reads) = reads {
                         self.watch.reads_noted(&reads);
                     } else {
-                        self.watch.changed(&changed, &changing);
+                        self.watch.changed(&changed, &changing, &reply);
                         self.drop_opens(&changed);
                     }
                     Ok(reply)

@@ -8,7 +8,7 @@
 mod listed;
 mod walked;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -85,12 +85,18 @@ struct Attributes {
     until: HashMap<InodeId, Moment>,
     /// Those that have just been taken back: what changes all the time is not worth it.
     resting: HashMap<InodeId, Moment>,
+    /// Those of `until` that are known to be directories.
+    directories: HashSet<InodeId>,
 }
 
 impl Attributes {
-    /// It stays until it is over: whoever else takes it back meanwhile waits as well.
-    fn take(&mut self, inode: InodeId, now: Moment) -> Option<(InodeId, Moment)> {
+    /// Returns what remains to be invalidated. That stays in `until`, so that concurrent callers wait for it too.
+    fn take(&mut self, inode: InodeId, now: Moment, invalidate: &TakeBack) -> Option<(InodeId, Moment)> {
         let until = self.until.get(&inode).copied().filter(|until| *until > now)?;
+        if self.directories.remove(&inode) && invalidate(inode) {
+            self.until.remove(&inode);
+            return None;
+        }
         if self.resting.len() >= LENT_MAX {
             self.resting.retain(|_, until| *until > now);
         }
@@ -117,11 +123,24 @@ impl Lent {
     /// nobody can take back the inode from this client.
     pub fn lend(&self, inode: InodeId, now: Moment, believed: Moment, at_most: Duration) -> Duration {
         let Some((time, end)) = self.term(now, believed, at_most, MARGIN) else { return Duration::ZERO };
-        let Attributes { until: lent, resting } = &mut *self.attributes.lock();
+        let Attributes { until: lent, resting, .. } = &mut *self.attributes.lock();
         if resting.get(&inode).is_some_and(|until| *until > now) {
             return Duration::ZERO;
         }
         if note(lent, inode, now, end) { time } else { Duration::ZERO }
+    }
+
+    /// As `lend`. A directory has no pages for which its invalidation could wait, so that needs neither a thread nor a pause.
+    fn lend_directory(&self, inode: InodeId, now: Moment, believed: Moment, at_most: Duration) -> Duration {
+        let time = self.lend(inode, now, believed, at_most);
+        if !time.is_zero() {
+            let directories = &mut self.attributes.lock().directories;
+            if directories.len() >= LENT_MAX {
+                directories.clear();
+            }
+            directories.insert(inode);
+        }
+        time
     }
 
     /// As `lend`, of a name in a directory that is private to this session: nobody else changes it, and before the
@@ -191,7 +210,7 @@ impl Lent {
         let now = Moment::now();
         let lent: Vec<(InodeId, Moment)> = {
             let mut attributes = self.attributes.lock();
-            inodes.iter().filter_map(|inode| attributes.take(*inode, now)).collect()
+            inodes.iter().filter_map(|inode| attributes.take(*inode, now, self.take_back.get()?)).collect()
         };
         self.end(lent).await;
     }
@@ -312,7 +331,8 @@ impl Client {
         let lend = |believed| {
             self.rights.with(|table| {
                 let is_alone = !table.is_contended(attr.inode) && table.has_token(attr.inode, Use::READ_ALL.token(0));
-                if is_alone { self.watch.lent.lend(attr.inode, now, believed, at_most) } else { Duration::ZERO }
+                let lend = if attr.kind == FileKind::Directory { Lent::lend_directory } else { Lent::lend };
+                if is_alone { lend(&self.watch.lent, attr.inode, now, believed, at_most) } else { Duration::ZERO }
             })
         };
         match self.private.while_held(attr, &self.files, || lend(self.lease_ends(now))) {
@@ -462,6 +482,16 @@ mod tests {
         assert_eq!(lent.lend(InodeId(8), again, again + LONG, TTL), TTL);
         let later = again + PAUSE;
         assert_eq!(lent.lend(FILE, later, later + LONG, TTL), TTL);
+    }
+
+    #[test]
+    fn a_directory_is_invalidated_without_a_wait_and_cached_again_at_once() {
+        let ((lent, asked), now) = (lent(true), Moment::now());
+        for round in 1..=2 {
+            assert_eq!(lent.lend_directory(DIR, now, now + LONG, LONG / 2), LONG / 2);
+            assert!(lent.take_back(&[DIR]).now_or_never().is_some());
+            assert_eq!(asked.load(Ordering::Relaxed), round);
+        }
     }
 
     #[tokio::test]

@@ -3,6 +3,7 @@
 use dfs_proto::internal::KnownBackup;
 use parking_lot::Mutex;
 
+use super::first_cookies::FirstCookies;
 use super::savings::Savings;
 use super::{Board, CheckIns, Gatherings, Journals, LockWaits, Losses, Orders, Placer, Reports, Space, Tokens};
 use crate::server::moves::Moves;
@@ -12,6 +13,7 @@ pub struct TermState {
     pub orders: Orders,
     pub reports: Reports,
     pub savings: Savings,
+    pub first_cookies: FirstCookies,
     pub placer: Placer,
     pub space: Space,
     pub moves: Moves,
@@ -33,6 +35,7 @@ impl TermState {
             orders,
             reports,
             savings,
+            first_cookies,
             placer,
             space,
             moves,
@@ -48,6 +51,7 @@ impl TermState {
         orders.clear();
         reports.clear();
         savings.clear();
+        first_cookies.clear();
         placer.clear();
         space.clear();
         moves.clear();

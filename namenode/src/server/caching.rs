@@ -1,11 +1,13 @@
 //! Grants cache leases with answers, and serves the watch streams. `CONSISTENCY.md`, section 6.1.
 
+mod parents;
+
 use std::sync::Arc;
 
 use dfs_meta::private::{self, Touched};
 use dfs_meta::query::{self, Asker};
 use dfs_proto::internal::AddedReply;
-use dfs_proto::internal::watches::PartialReply;
+use dfs_proto::internal::watches::{Coverage, PartialReply};
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::history::listed_directory;
 use dfs_proto::msg::meta::{Answer, MetaReply, Query, RevocationDone, Told};
@@ -18,7 +20,7 @@ use super::client::{admit_query, read, settled};
 use crate::leader::{Lease, Shown};
 use crate::namenode::Namenode;
 
-/// As `client::query`, and lets the session cache the answer. `crowded` is empty unless the session `accepts_part`.
+/// As `client::query`, and lets the session cache the answer. The coverage is empty unless the session `accepts_part`.
 pub async fn watched_query(
     namenode: &Arc<Namenode>,
     holder: NodeId,
@@ -44,9 +46,17 @@ pub async fn watched_query(
             lease = lease.filter(|_| cacheable(&query, &answer).is_some_and(|again| again == shown));
         }
     }
+    let parent = match (&query, &lease) {
+        (Query::Lookup { parent, .. }, Some(lease)) if accepts_part && !lease.crowded.contains(parent) => {
+            let asker = Asker { caller: &caller, session, holder, now: namenode.consensus.now() };
+            parents::describe(namenode, &asker, *parent, answer.is_err()).await?.map(Box::new)
+        }
+        _ => None,
+    };
     settled(namenode, &query, &answer).await;
     let reply = MetaReply::Watched { answer, valid_ms: lease.as_ref().map_or(0, millis) };
-    Ok(PartialReply { reply, crowded: lease.map(|lease| lease.crowded).unwrap_or_default() })
+    let crowded = lease.map(|lease| lease.crowded).unwrap_or_default();
+    Ok(PartialReply { reply, coverage: Coverage { crowded, parent } })
 }
 
 fn millis(lease: &Lease) -> u32 {

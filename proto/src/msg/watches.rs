@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::meta::{MetaReply, MetaRequest, Revocation};
-use crate::InodeId;
+use crate::{Attr, InodeId, Name};
 
 /// From the leader, on a stream that `AddedRequest::WatchStream` has opened. The client answers with a `RevocationDone`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -32,6 +32,25 @@ pub struct PartialQuery(pub MetaRequest);
 #[derive(Clone, Serialize, Deserialize, Debug)]
 pub struct PartialReply {
     pub reply: MetaReply,
+    pub coverage: Coverage,
+}
+
+/// How the lease differs from the answer.
+#[derive(Clone, Default, Serialize, Deserialize, Debug)]
+pub struct Coverage {
     /// Of these directories, the lease covers only the permissions and the names of the subdirectories.
     pub crowded: Vec<InodeId>,
+    /// For a look-up whose lease covers the contents of the directory.
+    pub parent: Option<Box<Parent>>,
+}
+
+/// The most names in a [`Parent`].
+pub const PARENT_NAMES_MAX: u32 = 64;
+
+/// The directory of a look-up.
+#[derive(Clone, Serialize, Deserialize, Debug)]
+pub struct Parent {
+    pub attr: Attr,
+    /// All of the directory's names, if the look-up found nothing, there are few, and the caller may list them.
+    pub names: Option<Vec<Name>>,
 }

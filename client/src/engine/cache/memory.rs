@@ -1,9 +1,10 @@
 //! The cached names and attributes. An entry is valid until the leader invalidates it or the lease expires.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::hash::Hash;
 use std::time::Duration;
 
+use dfs_proto::internal::watches::Parent;
 use dfs_proto::msg::meta::{FileRead, Told};
 use dfs_proto::{Attr, FileKind, InodeId, Name, RequestId, XattrValue};
 use dfs_rpc::Moment;
@@ -28,8 +29,8 @@ pub(crate) struct Memory {
     acls: HashMap<InodeId, XattrValue>,
     /// By directory. `None`: there is nothing of that name.
     names: HashMap<InodeId, HashMap<Name, Option<InodeId>>>,
-    /// Directories of which every name is in `names`: they were seen empty, and nobody else has touched them since.
-    whole: HashSet<InodeId>,
+    /// Complete directories: each of their names is in `names` or in this short list.
+    whole: HashMap<InodeId, Vec<Name>>,
     /// How often everything was dropped to make room.
     dropped: u64,
     entries: usize,
@@ -77,7 +78,7 @@ impl Memory {
             directories: None,
             acls: HashMap::new(),
             names: HashMap::new(),
-            whole: HashSet::new(),
+            whole: HashMap::new(),
             dropped: 0,
             entries: 0,
             clock: 0,
@@ -143,7 +144,7 @@ impl Memory {
             })
             .collect();
         let parents = concerned.names.iter().map(|(parent, _)| *parent);
-        let whole: Vec<InodeId> = parents.filter(|parent| self.whole.contains(parent)).collect();
+        let whole: Vec<_> = parents.filter_map(|parent| Some((parent, self.take_whole(parent)?))).collect();
         let dropped = self.dropped;
         self.forget_own(inodes, &concerned.names);
         self.change_ended(concerned);
@@ -158,10 +159,38 @@ impl Memory {
         }
         // Of a whole directory only these names were forgotten, and are known again.
         if fresh.len() == concerned.names.len() {
-            self.whole.extend(whole);
+            whole.into_iter().for_each(|(directory, listed)| self.set_whole(directory, listed));
         }
         let empty = fresh.iter().filter(|told| told.empty).filter_map(|told| told.leads_to.as_ref());
-        self.whole.extend(empty.map(|attr| attr.inode));
+        empty.for_each(|attr| self.set_whole(attr.inode, Vec::new()));
+    }
+
+    fn set_whole(&mut self, directory: InodeId, listed: Vec<Name>) {
+        self.take_whole(directory);
+        self.entries += listed.len();
+        self.whole.insert(directory, listed);
+    }
+
+    fn take_whole(&mut self, directory: InodeId) -> Option<Vec<Name>> {
+        self.whole.remove(&directory).inspect(|listed| self.entries -= listed.len())
+    }
+
+    pub fn learn_parent(&mut self, asked: Asked, Parent { attr, names }: Parent, valid_until: Moment) {
+        self.learn_attr(asked, &attr, valid_until);
+        if let Some(names) = names.filter(|_| self.may_learn(asked, &[attr.inode])) {
+            self.set_whole(attr.inode, names);
+        }
+    }
+
+    /// Runs `forget` for a commit that was sent at `asked`, and replaces the cached attributes of its files with those of
+    /// the reply. The session keeps watching what it changes, but a commit begins no watch.
+    pub fn committed(&mut self, asked: Asked, files: &[Attr], forget: impl FnOnce(&mut Memory)) {
+        let is_newer = |attr: &Attr| self.attrs.get(&attr.inode).is_some_and(|cached| cached.version < attr.version);
+        let is_watched = |attr: &&Attr| attr.nlink > 0 && is_newer(attr) && self.may_learn(asked, &[attr.inode]);
+        let watched: Vec<&Attr> = files.iter().filter(is_watched).collect();
+        forget(self);
+        let now = Asked { clock: self.clock, ..asked };
+        watched.into_iter().for_each(|attr| self.learn_attr(now, attr, self.valid_until));
     }
 
     /// To be called before a question is sent.
@@ -246,7 +275,7 @@ impl Memory {
     /// As `name`, even if the inode's attributes are not cached. A change of the name invalidates its directory.
     pub fn target(&self, parent: InodeId, name: &Name, now: Moment) -> Option<Option<InodeId>> {
         let known = match self.names.get(&parent).and_then(|names| names.get(name)) {
-            None if self.whole.contains(&parent) => &None,
+            None if self.whole.get(&parent).is_some_and(|listed| !listed.contains(name)) => &None,
             known => known?,
         };
         match known {
@@ -314,7 +343,7 @@ impl Memory {
         for inode in inodes {
             self.drop_attr(*inode);
             self.entries -= self.names.remove(inode).map_or(0, |names| names.len());
-            self.whole.remove(inode);
+            self.take_whole(*inode);
             self.ahead.forget(*inode);
         }
     }
@@ -360,7 +389,7 @@ impl Memory {
         self.clock += 1;
         for (parent, name) in names {
             self.marks[mark_of(*parent)] = self.clock;
-            self.whole.remove(parent);
+            self.take_whole(*parent);
             if let Some(directories) = &mut self.directories {
                 directories.forget_name(*parent, name);
             }

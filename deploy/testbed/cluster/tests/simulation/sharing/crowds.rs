@@ -153,6 +153,35 @@ fn changes_send_nothing_to_mounts_that_only_pass_through_their_directory_or_have
 }
 
 #[test]
+fn one_query_finds_all_missing_names_of_a_small_directory_until_another_mount_adds_one() {
+    with_mounts(2, async |team| {
+        let (dfs, other, dir) = (&team.members[0].0, &team.bed.observer, team.dir);
+        let is_missing = async |number: u64| {
+            dfs.lookup(&ROOT, dir, &name(&number.to_string()))
+                .await
+                .is_err_and(|error| error.kind == ErrorKind::NotFound)
+        };
+        // The directory is a queue of three entries at first. It then grows beyond the names that one answer has.
+        let (mut oldest, mut messages) = (0, 0);
+        for newest in 0..180 {
+            mkdir(other, dir, &newest.to_string()).await?;
+            if (3..100).contains(&newest) {
+                other.rmdir(&ROOT, dir, &name(&oldest.to_string())).await?;
+                oldest += 1;
+            }
+            let before = traffic(&team.bed, machines(1));
+            for missing in newest + 1..newest + 6 {
+                ensure!(is_missing(missing).await, "{missing} exists too early");
+            }
+            messages += (traffic(&team.bed, machines(1)) - before) * u64::from(newest < 100);
+            ensure!(!is_missing(oldest).await && !is_missing(newest).await, "{oldest} or {newest} is missing");
+        }
+        ensure!(messages <= 300, "500 look-ups after 100 changes took {messages} messages");
+        Ok(())
+    });
+}
+
+#[test]
 fn waiters_for_a_lock_are_served_in_order_and_wait_for_one_turn_of_each_other_mount() {
     with_mounts(32, async |team| {
         let holders = RefCell::new(Vec::new());
