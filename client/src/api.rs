@@ -31,6 +31,7 @@ pub(crate) mod paths;
 mod placement;
 pub(crate) mod policy;
 pub(crate) mod publish;
+pub mod reachability;
 pub mod restart;
 pub mod rotation;
 pub(crate) mod router;

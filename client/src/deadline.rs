@@ -53,5 +53,5 @@ impl Deadline {
 
 pub(crate) fn timed_out(what: &str) -> Error {
     Error::new(ErrorKind::Timeout, format!("timed out while {what}"))
-        .with_hint("run `dfs status` to see which nodes are down")
+        .with_hint("`dfs status` shows which nodes are down, and `dfs doctor` finds blocked UDP ports")
 }

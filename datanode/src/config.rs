@@ -13,6 +13,7 @@ use dfs_proto::limits::NODE_NAME_MAX;
 use dfs_proto::{ClusterId, NodeId, PeerIdentity, Role};
 use dfs_rpc::address::require_resolved;
 use dfs_rpc::internal::encryption::Encryption;
+use dfs_rpc::internal::other_addresses;
 use dfs_rpc::{Network, TlsFiles};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -143,7 +144,7 @@ mod default {
 /// As [`Config::load_monitored`], with the table `[encryption]`. The public functions refuse that table, because their
 /// callers would create unencrypted directories.
 pub fn load_config(path: &Path) -> anyhow::Result<(Config, Settings, Encryption)> {
-    let (config, settings) = Config::load_except(path, &["classes", "encryption"])?;
+    let (config, settings) = Config::load_except(path, &["classes", other_addresses::KEY, "encryption"])?;
     Ok((config, settings, Encryption::load(path).map_err(anyhow::Error::msg)?))
 }
 
@@ -187,7 +188,7 @@ impl Config {
 
     /// As [`Config::load`], with the file's monitoring keys.
     pub fn load_monitored(path: &Path) -> anyhow::Result<(Config, Settings)> {
-        Config::load_except(path, &["classes"])
+        Config::load_except(path, &["classes", other_addresses::KEY])
     }
 
     fn load_except(path: &Path, skipped: &[&str]) -> anyhow::Result<(Config, Settings)> {

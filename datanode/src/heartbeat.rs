@@ -50,6 +50,9 @@ const GAP: Duration = Duration::from_millis(50);
 /// Least time between two exchanges of promised space with a namenode.
 const SHARE_GAP: Duration = Duration::from_millis(500);
 
+/// Least time between two reports of path checks to a namenode.
+const PATHS_GAP: Duration = Duration::from_millis(500);
+
 /// For the answer to `AwaitOrders`: the leader gives one after ten seconds at the latest.
 const AWAIT_DEADLINE: Duration = Duration::from_secs(15);
 
@@ -80,6 +83,8 @@ struct Link {
     group: GroupId,
     /// When this namenode last got the promises of the other groups.
     shared: Option<Instant>,
+    /// When it last got the results of the path checks.
+    reported_paths: Option<Instant>,
     /// Where the configuration says that it is, if that is elsewhere: what the group says of itself may be older.
     configured: Option<SocketAddr>,
     /// Whether the last heartbeat was answered.
@@ -115,6 +120,7 @@ impl Link {
             target,
             group: GroupId::of_namenode(namenode.id),
             shared: None,
+            reported_paths: None,
             configured,
             reached: false,
             outage: Outage::default(),
@@ -268,6 +274,11 @@ impl Link {
         {
             sharing::exchange(&self.node, &connection).await?;
             self.shared = Some(Instant::now());
+        }
+        // First, so that a namenode never counts a datanode as live before a check.
+        if self.reported_paths.is_none_or(|at| at.elapsed() >= PATHS_GAP) || !self.reached {
+            crate::reachability::exchange(&self.node, &connection, CALL_DEADLINE).await?;
+            self.reported_paths = Some(Instant::now());
         }
         let (heartbeat, carried) = compose(&self.node, self.group, self.clocks.best());
         self.scanned = heartbeat.scanned;

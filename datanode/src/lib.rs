@@ -23,6 +23,7 @@ mod import;
 mod monitoring;
 mod node;
 mod orders;
+mod reachability;
 mod replicate;
 mod run;
 mod scrub;

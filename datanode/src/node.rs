@@ -10,7 +10,7 @@ use dfs_proto::{
     Access, Capability, CapabilityKey, ChunkId, ErrorKind, NodeId, PeerIdentity, Plane, Refusal, Role, Timestamp,
     WireError,
 };
-use dfs_rpc::{Pool, Target};
+use dfs_rpc::{Connection, Pool, RpcError, Target};
 use parking_lot::RwLock;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
@@ -24,6 +24,7 @@ use crate::credentials::Revocations;
 use crate::heartbeat::newest_backup::NewestBackup;
 use crate::heartbeat::{GroupOutcomes, Sharing, group};
 use crate::orders::Orders;
+use crate::reachability::PathChecks;
 use crate::scrub::Wish;
 use crate::serve::door::Door;
 use crate::store::Store;
@@ -52,6 +53,7 @@ pub struct Node {
     pub boot: u64,
     pub store: Arc<Store>,
     pub pool: Pool,
+    pub paths: PathChecks,
     pub orders: Orders,
     pub outcomes: GroupOutcomes,
     pub sharing: Sharing,
@@ -95,7 +97,14 @@ struct Leader {
 }
 
 impl Node {
-    pub fn new(config: Config, addr: SocketAddr, store: Arc<Store>, pool: Pool, orders: Orders) -> Node {
+    pub fn new(
+        config: Config,
+        addr: SocketAddr,
+        store: Arc<Store>,
+        pool: Pool,
+        paths: PathChecks,
+        orders: Orders,
+    ) -> Node {
         Node {
             me: config.identity(),
             scrub: Wish::load(&config.data_dir),
@@ -108,6 +117,7 @@ impl Node {
             boot: rand::random(),
             store,
             pool,
+            paths,
             orders,
             outcomes: GroupOutcomes::default(),
             compression: Compression::default(),
@@ -183,6 +193,11 @@ impl Node {
 
     pub fn capability_key(&self, group: GroupId, number: u32) -> Option<CapabilityKey> {
         self.leaders[group.index()].read().keys.iter().find(|key| key.number == number).cloned()
+    }
+
+    /// The pooled connection to another datanode.
+    pub async fn connect(&self, target: &Target) -> Result<Connection, RpcError> {
+        self.pool.get(target).await.inspect_err(|_| self.paths.doubt(target.node))
     }
 
     pub fn id(&self) -> NodeId {

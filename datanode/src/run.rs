@@ -16,6 +16,7 @@ use crate::config::{Config, VolumeClasses};
 use crate::monitoring::Monitor;
 use crate::node::Node;
 use crate::orders::{self, Orders};
+use crate::reachability::PathChecks;
 use crate::serve::{DataService, local};
 use crate::store::Store;
 use crate::{drain, heartbeat, scrub, upkeep};
@@ -98,7 +99,9 @@ async fn live(
     let (orders, queues) = Orders::new();
     let addr = config.advertise.unwrap_or(endpoint.local_addr()?);
     let pool = Pool::new(endpoint.clone());
-    let node = Arc::new(Node::new(config, addr, Arc::new(store), pool, orders));
+    // From the address of the data port, which may be the only one that the firewalls of other machines admit.
+    let paths = PathChecks::new(Endpoint::server_on(&config.network, &tls, (config.listen.ip(), 0).into(), &[])?);
+    let node = Arc::new(Node::new(config, addr, Arc::new(store), pool, paths, orders));
     info!(node = %me.id, name = node.config.name, %addr, "datanode started");
     if node.config.bulk_tcp {
         warn!("bulk_tcp has no effect: data travels between machines over QUIC");

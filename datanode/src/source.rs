@@ -56,7 +56,7 @@ pub async fn request_with_reply(
 ) -> Result<(RecvStream, ReadReply), SourceError> {
     let target = data_target(source);
     let asked = async {
-        let (mut send, mut recv) = node.pool.get(&target).await?.open_bulk().await?;
+        let (mut send, mut recv) = node.connect(&target).await?.open_bulk().await?;
         let read = DataRequest::Read {
             chunk: wanted.chunk,
             epoch: wanted.epoch,

@@ -8,6 +8,7 @@ use anyhow::{Context, bail};
 use dfs_metrics::Settings;
 use dfs_proto::ClusterId;
 use dfs_rpc::internal::encryption::Encryption;
+use dfs_rpc::internal::other_addresses;
 use dfs_rpc::{Network, TlsFiles};
 use serde::{Deserialize, Serialize};
 
@@ -146,7 +147,7 @@ fn default_log_keep_entries() -> u64 {
 /// As [`Config::load_monitored`], with the table `[encryption]`. The public functions refuse that table, because their
 /// callers would create unencrypted directories.
 pub fn load_config(path: &Path) -> anyhow::Result<(Config, Settings, Encryption)> {
-    let (config, settings) = Config::load_except(path, &["encryption"])?;
+    let (config, settings) = Config::load_except(path, &["encryption", other_addresses::KEY])?;
     Ok((config, settings, Encryption::load(path).map_err(anyhow::Error::msg)?))
 }
 
@@ -158,7 +159,7 @@ impl Config {
 
     /// As [`Config::load`], with the file's monitoring keys.
     pub fn load_monitored(path: &Path) -> anyhow::Result<(Config, Settings)> {
-        Config::load_except(path, &[])
+        Config::load_except(path, &[other_addresses::KEY])
     }
 
     fn load_except(path: &Path, skipped: &[&str]) -> anyhow::Result<(Config, Settings)> {

@@ -187,6 +187,10 @@ impl Source for Local {
         })
     }
 
+    fn path_problems(&self) -> Vec<dfs_proto::internal::reachability::PathProblem> {
+        crate::server::reachability::problems(&self.namenode)
+    }
+
     fn browse(&self, path: Vec<Name>, after: u64) -> BoxFuture<'_, Result<Found, WireError>> {
         Box::pin(browse::browse(&self.namenode, path, after))
     }

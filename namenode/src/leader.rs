@@ -17,6 +17,7 @@ mod orders;
 mod pace;
 mod pause;
 mod placer;
+mod reachability;
 mod recalls;
 mod reign;
 mod reports;

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, OnceLock, Weak};
 
-use dfs_rpc::Tls;
+use dfs_rpc::Endpoint;
 use tokio::sync::Semaphore;
 
 use crate::audit::Audit;
@@ -17,6 +17,8 @@ pub struct Process {
     pub fail: FailStop,
     pub audit: Audit,
     pub credentials: Credentials,
+    /// Checks the paths to datanodes. Their heartbeats open their firewalls to the metadata port, so it has another.
+    pub checker: Endpoint,
     /// Limits the scans for `dfs risk` and `dfs what-if` that run at the same time.
     pub diagnosing: Arc<Semaphore>,
     /// Held by a running `fsck /`, which reads every row and occupies a thread.
@@ -30,13 +32,14 @@ pub struct Process {
 }
 
 impl Process {
-    pub fn new(config: Config, tls: Tls, fail: FailStop) -> Process {
+    pub fn new(config: Config, checker: Endpoint, fail: FailStop) -> Process {
         Process {
             reserve: Reserve::of(&config.data_dir),
             audit: Audit::new(&config.data_dir),
             config,
             fail,
-            credentials: Credentials::new(tls),
+            credentials: Credentials::new(checker.tls().clone()),
+            checker,
             diagnosing: Arc::new(Semaphore::new(2)),
             checking: Arc::new(Semaphore::new(1)),
             checking_trees: Arc::new(Semaphore::new(2)),

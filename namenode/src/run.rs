@@ -179,7 +179,8 @@ async fn build(
     let options = options(&config, disk);
     let (consensus, raft_server) =
         Consensus::start(options, &config.data_dir, state.clone(), links, hints, watches.clone(), fail.clone()).await?;
-    let process = Arc::new(Process::new(config, endpoint.tls().clone(), fail.clone()));
+    let checker = Endpoint::server_on(&config.network, endpoint.tls(), (config.listen.ip(), 0).into(), &[])?;
+    let process = Arc::new(Process::new(config, checker, fail.clone()));
     let namenode = Namenode::new(process, endpoint.tls().identity().cluster, consensus, state, watches, groups);
     namenode.process.credentials.set_revoked(namenode.read(dfs_meta::rows::revoked)?);
     Ok((Arc::new(namenode), raft_server, events))

@@ -30,6 +30,7 @@ pub mod placement;
 mod policy;
 mod protection;
 mod quotas;
+pub mod reachability;
 pub mod rotation;
 pub mod safe_mode;
 mod scans;

@@ -41,7 +41,8 @@ pub fn step<T>(
         let live = nodes.iter().filter(|node| node.liveness == Liveness::Live).map(|node| node.node).collect();
         let (stripes, agreement) = (rows::stripe_counts(view)?, namenode.agreement(view));
         let has_stripes = stripes.encoding + stripes.coded + stripes.dissolving > 0;
-        let mut annotator = Annotator { namenode, view, roster: &roster, live, has_stripes, agreement };
+        let unconfirmed = namenode.nodes.paths().unconfirmed(Instant::now());
+        let mut annotator = Annotator { namenode, view, roster: &roster, live, unconfirmed, has_stripes, agreement };
         let mut annotate = |chunk: &mut ChunkView| annotator.annotate(chunk);
         let mut examiner = Examiner::new(view, &nodes, &policy, &mut annotate);
         survey.step(&mut examiner, changes, &roster.duties, namenode.term.board.troubles())?;
@@ -61,6 +62,8 @@ struct Annotator<'a> {
     view: &'a dyn View,
     roster: &'a Roster,
     live: BTreeSet<NodeId>,
+    /// No other datanode has connected to these, so their replicas do not justify dropping another.
+    unconfirmed: BTreeSet<NodeId>,
     /// Without stripes, a lookup for each chunk is saved.
     has_stripes: bool,
     agreement: Agreement<'a>,
@@ -84,6 +87,12 @@ impl Annotator<'_> {
                 }
             }
             self.namenode.term.board.doubt(chunk, &|node| doubtful.contains(&node));
+            for node in chunk.replicas.iter().filter(|node| self.unconfirmed.contains(node) && self.live.contains(node))
+            {
+                if !chunk.unproven.contains(node) {
+                    chunk.unproven.push(*node);
+                }
+            }
         }
         Ok(())
     }

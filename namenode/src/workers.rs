@@ -20,6 +20,7 @@ mod lock_clock;
 mod losses;
 mod peer_space;
 mod quotas;
+mod reachability;
 mod reclaim;
 mod reign;
 mod removal;
@@ -72,6 +73,7 @@ pub fn start(
     workers.spawn(driver::run::<leased_journals::Revoke>(namenode.clone(), shutdown.clone()));
     workers.spawn(driver::run::<journals::Replay>(namenode.clone(), shutdown.clone()));
     workers.spawn_on(knock::run(namenode.clone(), shutdown.clone()), background);
+    workers.spawn_on(reachability::run(namenode.clone(), shutdown.clone()), background);
     workers.spawn_on(repair::run(namenode.clone(), shutdown.clone()), background);
     workers.spawn_on(compaction::run(namenode.clone(), shutdown.clone()), background);
     workers.spawn_on(stripes::run(namenode.clone(), shutdown.clone()), background);

@@ -30,6 +30,10 @@ pub mod protection {
     pub use crate::msg::protection::*;
 }
 
+pub mod reachability {
+    pub use crate::msg::reachability::*;
+}
+
 pub mod session_journal {
     pub use crate::msg::session_journal::*;
 }

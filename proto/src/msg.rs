@@ -33,6 +33,7 @@ pub mod placement;
 pub mod policy;
 pub(crate) mod protection;
 pub(crate) mod quotas;
+pub(crate) mod reachability;
 #[doc(hidden)]
 pub mod rotation;
 pub(crate) mod session_journal;

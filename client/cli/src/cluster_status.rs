@@ -14,7 +14,8 @@ pub const DEADLINE: Duration = Duration::from_secs(5);
 pub async fn ask(dfs: &Dfs) -> Result<Status> {
     match tokio::time::timeout(DEADLINE, dfs.status_any()).await {
         Ok(answer) => answer.map_err(Failure::from),
-        Err(_) => Err(Failure::temporary("no namenode responded within 5 s")),
+        Err(_) => Err(Failure::temporary("no namenode responded within 5 s")
+            .hint("`dfs doctor` finds stopped nodes and blocked UDP ports")),
     }
 }
 
@@ -23,7 +24,7 @@ pub async fn ask_leader(dfs: &Dfs) -> Result<Status> {
     let status = ask(dfs).await?;
     if status.leader != Some(status.from) {
         return Err(Failure::temporary("no leader responded, and only the leader knows the state of the datanodes")
-            .hint("check the namenodes with `dfs status`"));
+            .hint("check the namenodes with `dfs status`, and their UDP ports with `dfs doctor`"));
     }
     Ok(status)
 }

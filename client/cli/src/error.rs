@@ -306,7 +306,7 @@ impl Failure {
 fn hint_for(kind: ErrorKind, message: &str) -> Option<String> {
     let hint = match kind {
         ErrorKind::Unavailable | ErrorKind::Timeout | ErrorKind::NotLeader | ErrorKind::TooFewNodes => {
-            "check the nodes with `dfs status`, then run the command again"
+            "check `dfs status`, and the UDP ports with `dfs doctor`; then try again"
         }
         ErrorKind::Corrupt => "`dfs fsck --files` lists the damaged files",
         ErrorKind::Forbidden if message.contains("revoked") => {
@@ -408,7 +408,7 @@ mod tests {
         assert_eq!(
             failure.render(false),
             "error: /a: no answer in 30 s\ncause: nn1: refused\n\
-             hint: check the nodes with `dfs status`, then run the command again\n"
+             hint: check `dfs status`, and the UDP ports with `dfs doctor`; then try again\n"
         );
         let object: serde_json::Value = serde_json::from_str(&failure.render(true)).unwrap();
         assert_eq!(object["kind"], "timeout");

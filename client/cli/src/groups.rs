@@ -44,8 +44,10 @@ pub async fn promptly<T, E: Into<Failure>>(
     group: GroupId,
     request: impl Future<Output = std::result::Result<T, E>>,
 ) -> Result<T> {
-    let silent =
-        |_| Failure::temporary(format!("metadata group {group} has no leader that responds")).hint("dfs status");
+    let silent = |_| {
+        Failure::temporary(format!("metadata group {group} has no leader that responds"))
+            .hint("check `dfs status`, and the UDP ports with `dfs doctor`")
+    };
     tokio::time::timeout(cluster_status::DEADLINE, request).await.map_err(silent)?.map_err(Into::into)
 }
 

@@ -144,7 +144,7 @@ async fn run(
     printed?;
     if bridge.stop.is_cancelled() {
         return Err(Failure::temporary("the copy stopped because the cluster does not accept writes")
-            .hint("`dfs status` shows which nodes respond; `dfs sync` copies only what is missing"));
+            .hint("`dfs doctor` finds stopped nodes and blocked UDP ports; `dfs sync` copies only what is missing"));
     }
     ran?;
     progress.end()

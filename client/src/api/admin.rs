@@ -175,7 +175,7 @@ impl Dfs {
             }
             if deadline.passed() {
                 return Err(Error::new(ErrorKind::Unavailable, "the namenodes have no leader")
-                    .with_hint("a majority of the namenodes must be running; check with `dfs status`"));
+                    .with_hint("a majority of the namenodes must be running; `dfs doctor` finds blocked UDP ports"));
             }
             tokio::time::sleep(deadline.cap(PAUSE)).await;
         }

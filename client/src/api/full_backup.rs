@@ -68,8 +68,10 @@ pub fn read_chunk<'a>(
             bad_rounds = if round.all_bad { bad_rounds + 1 } else { 0 };
             if deadline.passed() || bad_rounds == BAD_ROUNDS {
                 let kind = if round.all_bad { ErrorKind::Corrupt } else { ErrorKind::Timeout };
-                return Err(Error::new(kind, format!("cannot read chunk {chunk}: {}", round.last))
-                    .with_hint("`dfs status` shows which datanodes are down, and `dfs fsck` which files are damaged"));
+                return Err(Error::new(kind, format!("cannot read chunk {chunk}: {}", round.last)).with_hint(
+                    "`dfs status` shows which datanodes are down, and `dfs fsck` which files are damaged; \
+                         `dfs doctor` finds blocked UDP ports",
+                ));
             }
             tokio::time::sleep(PAUSE).await;
         }

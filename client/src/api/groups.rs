@@ -27,6 +27,9 @@ pub async fn others(dfs: &Dfs) -> Result<Vec<ClusterConfig>> {
     };
     match ask_leader(dfs, AddedRequest::Groups(GroupsRequest::List)).await {
         Ok(AddedReply::Groups(GroupsReply::List(groups))) if groups.iter().all(GroupEntry::is_valid) => {
+            if !groups.is_empty() {
+                Box::pin(crate::api::reachability::learn_addresses(dfs, None)).await;
+            }
             Ok(groups.into_iter().map(config).collect())
         }
         Ok(_) => Err(unexpected_answer("the list of groups")),

@@ -1,9 +1,12 @@
 //! The client's connections to datanodes, and what it has observed of each.
 
 mod health;
+mod reachability;
 
 use std::collections::HashMap;
 use std::net::IpAddr;
+use std::sync::Arc;
+use std::task::Poll;
 
 use dfs_proto::msg::meta::ReplicaAt;
 use dfs_proto::{ChunkId, NodeId, Plane, Role};
@@ -11,18 +14,20 @@ use dfs_rpc::{Connection, Pool, RpcError, Target};
 
 use crate::config::NodeAddr;
 use health::Nodes;
+use reachability::Reachability;
 
 /// Everything that the chunk layer needs to reach datanodes.
 pub(crate) struct Datanodes {
     pool: Pool,
     pub health: Nodes,
+    pub reachability: Arc<Reachability>,
     names: HashMap<NodeId, String>,
 }
 
 impl Datanodes {
     pub fn new(pool: Pool, configured: &[NodeAddr]) -> Datanodes {
         let names = configured.iter().map(|node| (node.id, node.name.clone())).collect();
-        Datanodes { pool, health: Nodes::default(), names }
+        Datanodes { pool, health: Nodes::default(), reachability: Arc::default(), names }
     }
 
     /// How messages refer to a datanode: by its name if the configuration has one, otherwise by its ID.
@@ -32,9 +37,16 @@ impl Datanodes {
 
     /// The pooled connection to a datanode, opened if there is none.
     pub async fn connect(&self, replica: &ReplicaAt) -> Result<Connection, RpcError> {
-        self.pool
-            .get(&Target { plane: Plane::Data, role: Role::Datanode, node: replica.node, addr: replica.addr })
-            .await
+        let target = Target { plane: Plane::Data, role: Role::Datanode, node: replica.node, addr: replica.addr };
+        let mut connecting = std::pin::pin!(self.pool.get(&target));
+        let first = std::future::poll_fn(|context| Poll::Ready(connecting.as_mut().poll(context))).await;
+        if !matches!(first, Poll::Ready(Ok(_))) {
+            self.reachability.connecting(self.pool.endpoint(), target);
+        }
+        match first {
+            Poll::Ready(result) => result,
+            Poll::Pending => connecting.await.inspect(|_| self.reachability.connected(replica.node)),
+        }
     }
 
     /// Whether the address belongs to this host.
@@ -53,6 +65,7 @@ impl Datanodes {
     }
 
     pub async fn close(&self) {
+        self.reachability.stopped.cancel();
         self.pool.endpoint().close().await;
     }
 }

@@ -139,6 +139,8 @@ impl Members {
                     if std::mem::replace(&mut *known.addr.write(), member.addr) != member.addr {
                         debug!(node = %member.name, addr = %member.addr, "a namenode has a new address");
                         *known.silent.lock() = None;
+                        // The new address may be in a network that this client cannot reach.
+                        known.fall_back();
                     }
                 }
                 None => {
@@ -522,12 +524,12 @@ fn may_have_arrived(error: &RpcError) -> bool {
 fn gave_up(node: &str, last: RpcError, reason: Option<String>) -> Error {
     if let Some(reason) = reason {
         return Error::new(ErrorKind::Timeout, format!("timed out: {reason}"))
-            .with_hint("`dfs status` shows the problems and their remedies");
+            .with_hint("`dfs status` shows the problems, and `dfs doctor` finds blocked UDP ports");
     }
     Error::new(ErrorKind::Timeout, format!("timed out waiting for a namenode leader (last tried {node}: {last})"))
         .with_hint(
-            "a majority of the namenodes must be running; check with `dfs status`, and update the cluster file if they \
-             were all replaced",
+            "a majority of the namenodes must be running; `dfs doctor` finds blocked UDP ports; update the cluster \
+             file if the namenodes were all replaced",
         )
 }
 

@@ -108,6 +108,7 @@ impl Client {
         shared: SharedReads,
     ) -> Arc<Client> {
         let group = Arc::new(Group::new(meta.clone(), config, &options.network));
+        datanodes.reachability.report_to(&group);
         let rights = Arc::new(Rights::default());
         let client = Arc::new(Client {
             key: Key::new(tls.clone(), group.clone()),

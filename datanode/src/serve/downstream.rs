@@ -85,7 +85,7 @@ impl Downstream {
         let allowance = HOP_DEADLINE * request.chain.len() as u32;
         let target = data_target(next);
         let opened = async {
-            let (mut send, mut recv) = node.pool.get(&target).await?.open_bulk().await?;
+            let (mut send, mut recv) = node.connect(&target).await?.open_bulk().await?;
             let append = DataRequest::Append {
                 chunk: request.chunk,
                 epoch: request.epoch,

@@ -488,6 +488,10 @@ impl Handler for Namenode {
                     .await;
                 return send.finish();
             }
+            Ok(Extended::Added(Added::Request(AddedRequest::Paths(_)))) => {
+                let _ = send.send(&Ok::<_, WireError>(AddedReply::Done)).await;
+                return send.finish();
+            }
             // Anything else is refused, as by a namenode that does not know it.
             _ => return send.reset(),
         };

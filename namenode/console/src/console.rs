@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_proto::internal::groups::GroupId;
+use dfs_proto::internal::reachability::PathProblem;
 use dfs_proto::internal::{CLEAR_LOSSES, loss_warning};
 use dfs_proto::msg::console::{ConsoleReply, ConsoleRequest};
 use dfs_proto::msg::write_behind::LostChanges;
@@ -332,7 +333,21 @@ impl Console {
         let fetch = async {
             let input = self.source.health().await?;
             let named = seen.datanodes.iter().filter(|node| node.report.is_some());
-            let reasons = (self.rules)(&input, &named.map(|node| (node.node, node.name())).collect());
+            let mut names = named.map(|node| (node.node, node.name())).collect();
+            let mut reasons = (self.rules)(&input, &names);
+            names.extend(input.group.members.iter().map(|member| (member.node, member.name.clone())));
+            let name = |node| names.get(&node).cloned().unwrap_or_else(|| format!("node {node}"));
+            let warning =
+                |text| Reason { level: "HEALTH_WARN", text, command: PathProblem::REMEDY.to_owned(), if_lost: None };
+            for mut problem in self.source.path_problems() {
+                reasons.retain(|reason| !problem.replaces(&reason.text, &name(problem.node)));
+                // The overview needs no login, so it names no client.
+                if !std::mem::take(&mut problem.from_clients).is_empty() {
+                    let text = format!("some clients could not reach {} at UDP {}", name(problem.node), problem.addr);
+                    reasons.push(Reason { command: "dfs status".to_owned(), ..warning(text) });
+                }
+                reasons.extend(problem.warnings(&name).into_iter().map(warning));
+            }
             let losses = self.source.losses().await.unwrap_or_default();
             Ok(Arc::new(Health { input, reasons, losses }))
         };

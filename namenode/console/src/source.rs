@@ -106,6 +106,12 @@ pub trait Source: Send + Sync {
         unsupported()
     }
 
+    /// The running datanodes that some nodes or clients cannot reach.
+    #[doc(hidden)]
+    fn path_problems(&self) -> Vec<dfs_proto::internal::reachability::PathProblem> {
+        Vec::new()
+    }
+
     /// The clock that dates snapshots and backups. It can differ from this machine's.
     #[doc(hidden)]
     fn cluster_time_ms(&self) -> Option<u64> {

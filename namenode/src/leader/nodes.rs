@@ -10,11 +10,12 @@ use dfs_meta::{placement, repair};
 use dfs_proto::msg::admin::{Duty, Liveness};
 use dfs_proto::msg::node::{Heartbeat, Pace, ScrubStatus, VolumeStatus};
 use dfs_proto::{ChunkId, NodeId, Timestamp};
-use parking_lot::Mutex;
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::pace::{Finding, Laggards};
+use super::reachability::Paths;
 use super::space::NodeSpace;
 
 /// What the last heartbeat of a datanode said.
@@ -97,6 +98,7 @@ struct Table {
     /// Nodes at whose address nobody listened when the machine said so last. Forgotten with the next heartbeat.
     refused: HashMap<NodeId, Instant>,
     laggards: Laggards,
+    paths: Paths,
 }
 
 impl Table {
@@ -108,7 +110,7 @@ impl Table {
 impl Nodes {
     pub fn new(patience: Patience, now: Instant) -> Nodes {
         let (seen, refused, laggards) = Default::default();
-        let table = Mutex::new(Table { seen, listening_since: now, refused, laggards });
+        let table = Mutex::new(Table { seen, listening_since: now, refused, laggards, paths: Paths::new(patience) });
         Nodes { patience, table, for_statfs: Mutex::default() }
     }
 
@@ -211,6 +213,18 @@ impl Nodes {
         self.judge(&self.table.lock(), node, now).0
     }
 
+    /// The results of the path checks. The guard locks this whole table.
+    pub fn paths(&self) -> MappedMutexGuard<'_, Paths> {
+        MutexGuard::map(self.table.lock(), |table| &mut table.paths)
+    }
+
+    /// Whether the datanode's current heartbeats come from another process than `boot`.
+    pub fn runs_other_process(&self, node: NodeId, boot: u64, now: Instant) -> bool {
+        let table = self.table.lock();
+        table.silent(node, now) < self.patience.suspect
+            && table.seen.get(&node).is_some_and(|seen| seen.boot != boot && !seen.leaving)
+    }
+
     /// Of `nodes`, those that are slow beside the others.
     pub fn slow(&self, nodes: &[NodeId], now: Instant) -> Vec<NodeId> {
         let table = self.table.lock();
@@ -255,7 +269,9 @@ impl Nodes {
             // It said so, and being silent afterwards is what it said.
             Some(seen) if seen.leaving => (Liveness::Leaving, now.saturating_duration_since(seen.leaving_since)),
             _ if silent >= dead => (Liveness::Dead, silent - dead),
-            Some(_) if silent < suspect && !refused => (Liveness::Live, silent),
+            Some(seen) if silent < suspect && !refused => {
+                table.paths.liveness(node, seen.boot, now).unwrap_or((Liveness::Live, silent))
+            }
             // Also a node that was never heard from: it may be about to come.
             _ => (Liveness::Suspect, silent.saturating_sub(suspect)),
         }
@@ -342,8 +358,9 @@ impl Nodes {
     /// suspected.
     pub fn are_known(&self, nodes: &[NodeId], now: Instant) -> bool {
         let table = self.table.lock();
-        now.saturating_duration_since(table.listening_since) >= self.patience.dead
-            || nodes.iter().all(|node| table.seen.contains_key(node))
+        let are_heard = now.saturating_duration_since(table.listening_since) >= self.patience.dead
+            || nodes.iter().all(|node| table.seen.contains_key(node));
+        are_heard && !table.paths.awaits_first_check(now)
     }
 
     /// Forgets a node that was removed.
@@ -352,6 +369,7 @@ impl Nodes {
         table.seen.remove(&node);
         table.refused.remove(&node);
         table.laggards.forget(node);
+        table.paths.forget(node);
     }
 
     /// Counts a chunk that was just placed on a node.

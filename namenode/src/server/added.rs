@@ -8,6 +8,7 @@ use dfs_proto::internal::compression::CompressionRequest;
 use dfs_proto::internal::groups::GroupsRequest;
 use dfs_proto::internal::owners::OwnerRequest;
 use dfs_proto::internal::protection::ProtectionRequest;
+use dfs_proto::internal::reachability::PathRequest;
 use dfs_proto::internal::{AddedReply, AddedRequest, Call, QuotaRequest};
 use dfs_proto::msg::keys::is_restricted;
 use dfs_proto::{ErrorKind, Role, SessionId, WireError};
@@ -88,6 +89,11 @@ fn describe(request: &AddedRequest) -> Description {
             is_audited: super::junctions::is_audited(request),
             ..Description::of("junctions", super::junctions::roles(request))
         },
+        AddedRequest::Paths(request) => Description {
+            allows_restricted_keys: matches!(request, PathRequest::Addresses(_) | PathRequest::Attempt { .. }),
+            is_audited: false,
+            ..Description::of("paths", super::reachability::roles(request))
+        },
         AddedRequest::LeftRecords(_) => {
             Description { is_audited: false, ..Description::of("journal", &[Role::Datanode]) }
         }
@@ -121,6 +127,9 @@ async fn answer(
         AddedRequest::Forming => forming::answer(namenode),
         AddedRequest::Compression(request) => {
             super::compression::answer(namenode, connection.peer().id, request).map(AddedReply::Compression)
+        }
+        AddedRequest::Paths(request) => {
+            Box::pin(super::reachability::answer(namenode, connection, request)).await.map(AddedReply::Paths)
         }
         AddedRequest::LeftRecords(left) => {
             namenode.term.journals.records_left(connection.peer().id, left);

@@ -72,13 +72,18 @@ pub fn place(namenode: &Namenode, op: &Op, from: IpAddr) -> Result<Vec<Vec<NodeI
     let near = roster.addrs.iter().filter(|(_, addr)| addr.ip().to_canonical() == from);
     let near: Vec<NodeId> = near.map(|(node, _)| *node).collect();
     let min_copies = config.map_or(1, |config| usize::from(config.min_copies)).min(usize::from(*replication));
-    let avoid = [avoid.clone(), namenode.nodes.scanning(), namenode.nodes.slow(&roster.ids, Instant::now())].concat();
+    let missed = namenode.nodes.paths().missed_from(from);
+    let broken = namenode.nodes.paths().broken();
+    let avoid =
+        [avoid.clone(), missed, namenode.nodes.scanning(), namenode.nodes.slow(&roster.ids, Instant::now())].concat();
     let wanted = Wanted { avoid: &avoid, near: &near, ..Wanted::chunk(usize::from(*replication)) };
     let mut nodes = namenode.nodes.for_placement(&roster.ids, &roster.duties, Instant::now());
     (0..u64::from(*count))
         .map(|number| {
             let chunk = ChunkId(first.0 + number);
-            let chosen = namenode.term.placer.chooser.lock().choose(rule, &nodes, &wanted, chunk, rand::random());
+            let chosen = broken.chain(&nodes, min_copies, |nodes| {
+                namenode.term.placer.chooser.lock().choose(rule, nodes, &wanted, chunk, rand::random())
+            });
             if chosen.len() < min_copies {
                 return Err(too_few(&nodes, min_copies));
             }

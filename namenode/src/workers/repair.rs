@@ -133,7 +133,16 @@ fn plan_and_order(
     }
     chunks.iter().for_each(|chunk| prove(namenode, chunk));
     namenode.term.placer.annotate(view, nodes, chunks.iter_mut().chain(&mut movable))?;
+    let broken = namenode.nodes.paths().broken();
+    for chunk in chunks.iter_mut().chain(&mut movable).filter(|_| !broken.is_empty()) {
+        let mut sources = chunk.replicas.clone();
+        sources.retain(|node| !chunk.bad.contains(node) && namenode.liveness(*node) == Liveness::Live);
+        chunk.failed.extend(broken.cut_off_from(&sources));
+    }
     let mut plan = repair::plan(&chunks, &movable, nodes, policy);
+    for CopyPlan { target, sources, .. } in &mut plan.copies {
+        sources.sort_by_key(|source| broken.contains(*target, *source));
+    }
     // Each attempt reads the whole stripe, and a large cluster always has another target.
     plan.copies.retain(|copy| !copy.rebuild || !board.is_paused(copy.chunk, Instant::now()));
 

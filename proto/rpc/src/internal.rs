@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 pub use crate::address::is_numeric_host;
 pub use crate::endpoint::is_trusted;
 pub use crate::file_lock::FileLock;
-pub use crate::memory::{DeletionGuard, Simulated, limit_rate, messages};
+pub use crate::memory::{DeletionGuard, Simulated, admit_only_replies, data_handshakes, limit_rate, messages};
 pub use crate::tls::expired;
 pub use crate::virtual_time::{Cost, set_virtual_clock_offset};
 
@@ -22,6 +22,11 @@ pub mod rotation {
 pub mod joining {
     pub use crate::pinned::{Acceptor, Channel, RootsHash};
     pub use crate::pki::joining::{certified_key, certify, certify_again, new_key, public_key};
+}
+
+/// The addresses of nodes in other networks.
+pub mod other_addresses {
+    pub use crate::other_addresses::{KEY, learn, load_own, of};
 }
 
 /// Encryption at rest.

@@ -27,6 +27,7 @@ mod memory;
 mod moment;
 mod near;
 mod network;
+mod other_addresses;
 mod outage;
 mod pinned;
 pub mod pki;

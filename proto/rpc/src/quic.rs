@@ -74,7 +74,8 @@ impl Endpoint {
     }
 
     pub async fn connect(&self, target: &Target, expected: PeerIdentity) -> Result<quinn::Connection, RpcError> {
-        address::dial(target.addr, |addr| self.clone().connect_at(Target { addr, ..*target }, expected)).await
+        let connect = |addr| self.clone().connect_at(Target { addr, ..*target }, expected);
+        crate::other_addresses::dial(expected, address::dial(target.addr, connect), connect).await
     }
 
     /// The socket from which `peer` is dialled.

@@ -68,6 +68,8 @@ pub enum AddedRequest {
     Junctions(super::junctions::JunctionRequest),
     /// As `MetaRequest::Watch`. Reply: `Watching`. The stream then carries `Invalidation` and `RevocationDone` messages.
     WatchStream { session: crate::SessionId },
+    /// Reply: `Paths`.
+    Paths(super::reachability::PathRequest),
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]
@@ -101,6 +103,7 @@ pub enum AddedReply {
     Watching {
         life: u64,
     },
+    Paths(super::reachability::PathReply),
 }
 
 /// A metadata backup, which the datanodes remember beyond the loss of the namenodes.

@@ -139,7 +139,7 @@ fn gave_up(left: &Extent, round: &Round) -> Error {
         )
     } else {
         Error::new(ErrorKind::Timeout, format!("timed out reading chunk {chunk}: {}", round.last))
-            .with_hint("run `dfs status` to see which datanodes are down")
+            .with_hint("`dfs status` shows which datanodes are down, and `dfs doctor` finds blocked UDP ports")
     }
 }
 

@@ -100,6 +100,7 @@ impl Endpoint {
 
     async fn shake_hands(&self, target: &Target, expected: PeerIdentity) -> Result<Connection, String> {
         let (bound, to) = (&self.0, target.addr.ip());
+        bound.fabric.note_handshake(bound.addr, target);
         let mut pause = AGAIN;
         let listener = loop {
             if bound.closed.load(Ordering::Relaxed) {
@@ -109,7 +110,7 @@ impl Endpoint {
             // A hello that nobody hears, or whose answer nobody hears, is sent again.
             let heard = !bound.fabric.is_cut(bound.addr.ip(), to) && !bound.fabric.is_cut(to, bound.addr.ip());
             match bound.fabric.listener(target.addr) {
-                Some(listener) if heard => break listener,
+                Some(listener) if heard && bound.fabric.admits(bound.addr, target.addr) => break listener,
                 _ => tokio::time::sleep(pause).await,
             }
             pause *= 2;

@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use dfs_proto::Plane;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -12,6 +13,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::endpoint::Listener;
+use crate::endpoint::Target;
 use crate::error::RpcError;
 use crate::network::Network;
 
@@ -41,9 +43,17 @@ struct State {
     interfaces: HashMap<IpAddr, Interface>,
     /// By the lower address and the higher one.
     messages: HashMap<(IpAddr, IpAddr), u64>,
+    data_handshakes: HashMap<IpAddr, u64>,
+    firewalls: HashMap<IpAddr, Firewall>,
     last_port: u16,
     disabled_guards: Vec<DeletionGuard>,
     simulated: Simulated,
+}
+
+struct Firewall {
+    exempt: Vec<IpAddr>,
+    /// The source and destination of its outgoing connections.
+    dialled: HashSet<(SocketAddr, SocketAddr)>,
 }
 
 /// A machine's full-duplex connection to the network.
@@ -61,6 +71,22 @@ pub fn limit_rate(fabric: &Fabric, machine: IpAddr, bits_per_s: f64) {
 /// How many messages two machines have sent to each other.
 pub fn messages(fabric: &Fabric, a: IpAddr, b: IpAddr) -> u64 {
     fabric.0.state.lock().messages.get(&(a.min(b), a.max(b))).copied().unwrap_or(0)
+}
+
+/// How many connections a machine has tried to open to datanodes.
+pub fn data_handshakes(fabric: &Fabric, machine: IpAddr) -> u64 {
+    fabric.0.state.lock().data_handshakes.get(&machine).copied().unwrap_or(0)
+}
+
+/// Gives a machine a firewall, until `mend_all`. A port then accepts connections only from the addresses that it has dialled,
+/// and from the `exempt` machines.
+pub fn admit_only_replies(fabric: &Fabric, machine: IpAddr, exempt: &[IpAddr]) {
+    fabric
+        .0
+        .state
+        .lock()
+        .firewalls
+        .insert(machine, Firewall { exempt: [exempt, &[machine]].concat(), dialled: HashSet::new() });
 }
 
 /// A check that keeps one metadata group from deleting another's chunks. The switches are part of the simulated network,
@@ -127,6 +153,8 @@ impl Fabric {
             delays: HashMap::new(),
             interfaces: HashMap::new(),
             messages: HashMap::new(),
+            data_handshakes: HashMap::new(),
+            firewalls: HashMap::new(),
             last_port: 40_000,
             disabled_guards: Vec::new(),
             simulated: Simulated::default(),
@@ -153,7 +181,10 @@ impl Fabric {
     }
 
     pub fn mend_all(&self) {
-        self.change(|state| state.cut.clear());
+        self.change(|state| {
+            state.cut.clear();
+            state.firewalls.clear();
+        });
     }
 
     /// From here on packets take so long from `from` to `to`.
@@ -173,6 +204,21 @@ impl Fabric {
 
     pub(super) fn is_cut(&self, from: IpAddr, to: IpAddr) -> bool {
         self.0.state.lock().cut.contains(&(from, to))
+    }
+
+    pub(super) fn note_handshake(&self, from: SocketAddr, to: &Target) {
+        let mut state = self.0.state.lock();
+        *state.data_handshakes.entry(from.ip()).or_default() += u64::from(to.plane == Plane::Data);
+        state.firewalls.entry(from.ip()).and_modify(|firewall| _ = firewall.dialled.insert((from, to.addr)));
+    }
+
+    pub(super) fn admits(&self, from: SocketAddr, to: SocketAddr) -> bool {
+        self.0
+            .state
+            .lock()
+            .firewalls
+            .get(&to.ip())
+            .is_none_or(|it| it.exempt.contains(&from.ip()) || it.dialled.contains(&(to, from)))
     }
 
     pub(super) fn count_message(&self, from: IpAddr, to: IpAddr) {

@@ -4,6 +4,7 @@ mod gateways;
 pub mod groups;
 mod health;
 pub mod losses;
+pub mod paths;
 mod report;
 mod stripes;
 mod stuck;
@@ -67,6 +68,11 @@ pub async fn run(context: &Context, args: Args) -> Result {
                     warn_of_ignored_replication(context, &config, &status);
                 }
                 if !args.watch && has_leader {
+                    let restricted = details
+                        .paths
+                        .iter()
+                        .filter_map(|it| it.of_clients(&it.from_restricted_clients, &names.of(it.node)));
+                    restricted.for_each(|text| context.out.warning(text));
                     gateways::warnings(&dfs).await.into_iter().for_each(|text| context.out.warning(text));
                 }
                 print(context, &args, &names, &status, &details, &others)
@@ -93,7 +99,7 @@ fn unreachable(config: &ClusterConfig, failure: Failure) -> Failure {
     Failure::temporary("no namenode is reachable")
         .cause(failure.message())
         .cause(format!("tried {}", tried.join(", ")))
-        .hint("for a local cluster, run `dfs up`; otherwise check `systemctl status 'dfs-*'` on the namenodes")
+        .hint("for a local cluster, run `dfs up`; otherwise `dfs doctor` finds stopped nodes and blocked UDP ports")
 }
 
 /// The health that both `dfs status` and the web console show.
@@ -129,6 +135,7 @@ struct Details {
     safe_mode: Option<SafeMode>,
     certificates: Certificates,
     losses: Vec<dfs_proto::msg::write_behind::LostChanges>,
+    paths: Vec<dfs_proto::internal::reachability::PathProblem>,
     classes: Vec<dfs_client::admin::ClassStatus>,
     /// The result of `Dfs::upgrade_status`, if it succeeded.
     upgrade: Option<Option<UpgradeStatus>>,
@@ -149,14 +156,16 @@ impl Details {
         let has_leader = status.leader == Some(status.from) && status.cluster.is_some();
         let classes = if has_leader { crate::placement::classes(dfs).await } else { Vec::new() };
         let losses = if has_leader { losses::ask(dfs).await } else { Vec::new() };
+        let paths = if has_leader { paths::ask(dfs).await } else { Vec::new() };
         let group = group.ok().and_then(std::result::Result::ok);
         let upgrade = upgrade.ok().filter(|_| status.cluster.is_some());
-        Details { stripes, group, disks, trash, safe_mode, certificates, upgrade, classes, losses }
+        Details { stripes, group, disks, trash, safe_mode, certificates, upgrade, classes, losses, paths }
     }
 
     fn health(&self, status: &Status, names: &NodeNames) -> Health {
         let now_s = dfs_rpc::since_1970().as_secs() as i64;
         judge(status, self.group.as_ref(), &self.disks, names)
+            .with_paths(&self.paths, names)
             .with_stripes(self.stripes.as_ref())
             .with_expiring(&self.certificates.expiring, &self.certificates.command, now_s, names)
             .with_losses(&self.losses)
@@ -172,7 +181,7 @@ fn print(
     details: &Details,
     others: &Result<Vec<groups::Report>>,
 ) -> Result {
-    let Details { stripes, group, disks, trash, safe_mode, certificates, upgrade, classes, losses } = details;
+    let Details { stripes, group, disks, trash, safe_mode, certificates, upgrade, classes, losses, paths } = details;
     let (group, safe_mode) = (group.as_ref(), safe_mode.as_ref());
     let mut health = details.health(status, names);
     health.reasons.extend(certificates.unsaved_warning());
@@ -185,6 +194,7 @@ fn print(
         object["other_groups"] = others.iter().flatten().map(groups::Report::object).collect();
         object["namenode_disks"] = json!(disks);
         object["lost_changes"] = json!(losses);
+        object["broken_paths"] = json!(paths);
         object["classes"] = json!(classes);
         object["safe_mode"] = crate::verbs::recovery::safe_mode::object(safe_mode);
         object["upgrade"] =

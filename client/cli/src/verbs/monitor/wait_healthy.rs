@@ -7,7 +7,7 @@ use serde_json::json;
 use crate::context::Context;
 use crate::error::{Exit, Failure, Result};
 use crate::units::{self, TypedDuration};
-use crate::verbs::monitor::status::{NodeNames, Settling, ask, ask_safe_mode, left_to_do};
+use crate::verbs::monitor::status::{NodeNames, Settling, ask, ask_safe_mode, left_to_do, paths};
 
 /// Wait until every chunk is fully replicated and all nodes are in sync
 #[derive(clap::Args, Debug)]
@@ -44,9 +44,15 @@ pub async fn run(context: &Context, args: Args) -> Result {
         let left = match observe(&dfs, args.under_load).await {
             Ok(mut status) => {
                 let settled = settling.observe(&status, Instant::now());
+                let has_leader = status.leader == Some(status.from) && status.cluster.is_some();
+                let problems = if has_leader { paths::ask(&dfs).await } else { Vec::new() };
+                // Their heartbeats are not what is missing.
+                status.datanodes.retain(|node| problems.iter().all(|it| it.node != node.node || it.is_in_service));
+                let broken = paths::between_nodes(&problems, &names);
                 let mut left = left_to_do(&status, &names, settled);
+                left.extend(broken.iter().map(|text| format!("the network ({text})")));
                 status.datanodes.iter_mut().for_each(|node| node.digest_agrees = true);
-                only_reports = !args.under_load && left_to_do(&status, &names, settled).is_empty();
+                only_reports = !args.under_load && broken.is_empty() && left_to_do(&status, &names, settled).is_empty();
                 if !left.is_empty() && ask_safe_mode(&dfs, &status).await.is_some() {
                     left.insert(0, "the end of safe mode (`dfs safe-mode leave`)".to_owned());
                 }

@@ -114,6 +114,7 @@ async fn serve(path: PathBuf) -> Result {
         dfs_namenode::internal::load_config(&path).map_err(|error| role::bad_config(&path, &error))?;
     let cluster = config.cluster_id().map_err(|error| role::bad_config(&path, &error))?;
     let me = PeerIdentity { cluster, role: Role::Namenode, id: NodeId(config.node) };
+    role::load_other_addresses(&path, me, config.listen)?;
     role::check_node(&path, &config.tls, me, &[config.listen, config.raft_listen])?;
     let name = config.name.clone();
     let rules = crate::verbs::monitor::console::health_rules(&path, &config)

@@ -364,7 +364,7 @@ async fn form(context: &Context) -> Result {
     let late = |what: String| {
         Failure::temporary(what)
             .cause("a node may not be running, or a firewall may block its UDP ports")
-            .hint("check `journalctl -u 'dfs-*'` on the node's machine, then run this command again")
+            .hint("check `dfs doctor`, and `journalctl -u 'dfs-*'` on the node's machine, then run this command again")
     };
     let names = status::NodeNames::new(&config);
     let mut progress = Progress { context, start, shown: String::new() };
@@ -388,9 +388,10 @@ async fn form(context: &Context) -> Result {
                 dfs.set_trash(Trash { keep_s: TRASH_KEEP_S, ..Trash::default() }).await?;
                 continue;
             }
-            Ok(status) => match missing(&config, &status) {
-                None => break status,
-                Some(name) => format!("{name} has not joined the cluster"),
+            Ok(status) => match (broken_path(&dfs, &names).await, missing(&config, &status)) {
+                (None, None) => break status,
+                (Some(broken), _) => broken,
+                (None, Some(name)) => format!("{name} has not joined the cluster"),
             },
             Err(failure) if failure.exit == Exit::Temporary => failure.message().to_owned(),
             Err(failure) => return Err(failure),
@@ -455,6 +456,10 @@ impl Progress<'_> {
         }
         request.await
     }
+}
+
+async fn broken_path(dfs: &Dfs, names: &status::NodeNames) -> Option<String> {
+    status::paths::between_nodes(&status::paths::ask(dfs).await, names).into_iter().next()
 }
 
 /// A node that the leader does not hear.

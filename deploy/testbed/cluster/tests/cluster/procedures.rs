@@ -55,6 +55,16 @@ fn a_restore_returns_every_file_of_the_backup() {
 }
 
 #[test]
+fn a_datanode_behind_a_firewall_gets_no_data_and_commands_name_its_port() {
+    run("firewall.sh");
+}
+
+#[test]
+fn a_client_in_another_network_uses_the_other_addresses_of_the_nodes() {
+    run("two_networks.sh");
+}
+
+#[test]
 fn a_full_backup_in_a_folder_restores_a_deleted_cluster() {
     run("full_backup.sh");
 }

@@ -26,6 +26,7 @@ pub enum Shape {
     /// More and more links, mended in another order.
     OneByOne,
     ClientAlone,
+    /// Cut off at first, and then behind firewalls that admit only replies.
     DatanodesAlone,
     SlowLinks,
     /// Stopped in order.
@@ -96,6 +97,12 @@ pub async fn inflict(bed: &mut Bed, shape: Shape, hold: Duration, dice: &mut Dic
         Shape::DatanodesAlone => {
             let some: Vec<IpAddr> = dice.some(&datanodes).iter().map(|index| bed.nodes[*index].ip).collect();
             part(bed, &some, &all, true, true);
+            // In the second half their heartbeats arrive again.
+            sleep(hold / 2).await;
+            bed.fabric.mend_all();
+            some.iter().for_each(|machine| dfs_rpc::internal::admit_only_replies(&bed.fabric, *machine, &[]));
+            sleep(hold / 2).await;
+            return bed.fabric.mend_all();
         }
         Shape::SlowLinks => {
             for from in &all {

@@ -11,6 +11,7 @@
 //! * `commits`: how many Raft commits everyday work needs.
 //! * `reads`: how many requests repeated and shuffled reads need.
 //! * `data_path`: what reads and writes cost, and how much of a fast link they use.
+//! * `paths`: firewalls and broken links in front of running datanodes.
 //! * `sharing`: several mounts in one file or directory.
 //! * `versions`: the S3 gateway's versioning, with interrupted requests.
 //! * `buckets`, `removals`: what restores, copies and removals must keep.
@@ -32,6 +33,7 @@ mod mirror;
 mod model;
 mod moved;
 mod moves;
+mod paths;
 mod quotas;
 mod reads;
 mod recovery;

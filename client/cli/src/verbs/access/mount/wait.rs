@@ -52,7 +52,9 @@ impl Wait {
             }),
         };
         connected.map_err(|failure| match failure.exit {
-            Exit::Temporary => failure.hint("check `dfs status`; to wait longer, mount with -o retry=MINUTES or -o bg"),
+            Exit::Temporary => {
+                failure.hint("`dfs doctor` checks the UDP ports; to wait longer, mount with -o retry=MINUTES or -o bg")
+            }
             _ => failure,
         })
     }

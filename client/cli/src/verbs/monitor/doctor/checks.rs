@@ -195,6 +195,11 @@ fn ports(cluster: &Cluster) -> Check {
         let remedy = format!("allow the Raft UDP port of {to}{port} from the other namenodes");
         check.add(Level::Warning, from, format!("no Raft connection to {to}"), cause, &remedy);
     }
+    for (name, addr, from) in &cluster.data_gaps {
+        let cause = "the datanode is running, so its port is blocked or its address is wrong";
+        let remedy = format!("allow UDP port {} from all nodes, and check `advertise` in datanode.toml", addr.port());
+        check.add(Level::Error, name, format!("{} cannot reach UDP {addr}", from.join(", ")), cause, &remedy);
+    }
     for name in cluster.unheard.iter().filter(|name| responds(name)) {
         let cause = "the datanode is running, but cannot reach the leader's UDP port, unless it has just started";
         let remedy = "allow the namenodes' UDP port from the datanodes, and check `namenodes` in datanode.toml";

@@ -10,6 +10,7 @@ use std::time::Duration;
 use dfs_client::history::Snapshot;
 use dfs_client::internal::ClusterTime;
 use dfs_client::internal::mirror::{Kind, Record};
+use dfs_client::internal::reachability::learn_addresses;
 use dfs_client::{ClusterConfig, Dfs, Options};
 use dfs_proto::msg::admin::{AdminReply, AdminRequest, Liveness};
 use dfs_proto::msg::data::{DataRequest, Manage, ManageReply};
@@ -24,6 +25,7 @@ use crate::cluster_status;
 use crate::error::Result;
 use crate::local::ports;
 use crate::node_names::NodeNames;
+use crate::verbs::monitor::status::paths;
 
 /// Nodes that are examined at the same time.
 const PARALLEL: usize = 64;
@@ -91,6 +93,8 @@ pub struct Cluster {
     pub raft_gaps: Vec<(String, String, Option<SocketAddr>)>,
     /// Datanodes whose heartbeats the leader does not receive.
     pub unheard: Vec<String>,
+    /// A datanode that other nodes cannot reach, its address, and those nodes.
+    pub data_gaps: Vec<(String, SocketAddr, Vec<String>)>,
     /// How far the cluster time is ahead of the clocks.
     pub lead: Option<Duration>,
     /// The snapshots that sources keep for their mirrors, with their ages. `None` if the leader did not list them.
@@ -145,6 +149,11 @@ pub async fn cluster(config: &ClusterConfig, cluster_file: &Path) -> Result<Clus
     };
     let added = current.iter().copied().filter(is_new).collect();
     contacts.extend(examine_all(&endpoint, added, is_admin).await);
+    if status.is_some() {
+        let again = with_other_addresses(&dfs, &contacts).await;
+        contacts.extend(examine_all(&endpoint, again, is_admin).await);
+    }
+    let problems = if status.is_some() { paths::ask(&dfs).await } else { Vec::new() };
     endpoint.close().await;
 
     let names = NodeNames::new(config).with_starts(cluster_file).with_members(group.as_ref());
@@ -154,6 +163,7 @@ pub async fn cluster(config: &ClusterConfig, cluster_file: &Path) -> Result<Clus
         raft_gaps.extend(unreached.map(|member| (names.of(view.from), names.of(member.node), member.raft_addr)));
     }
     let unheard = status.iter().flat_map(|status| &status.datanodes).filter(|node| node.liveness != Liveness::Live);
+    let unheard = unheard.filter(|node| problems.iter().all(|problem| problem.node != node.node));
     let node = |(target, contact): (Target, Contact)| Node {
         name: names.of(target.node),
         addr: target.addr,
@@ -171,9 +181,28 @@ pub async fn cluster(config: &ClusterConfig, cluster_file: &Path) -> Result<Clus
         has_leader: status.is_some(),
         is_admin,
         raft_gaps,
+        data_gaps: problems
+            .iter()
+            .filter(|it| !it.from_nodes.is_empty())
+            .map(|it| (names.of(it.node), it.addr, it.from_nodes.iter().map(|node| names.of(*node)).collect()))
+            .collect(),
         mirrored: if let Some(time) = time { mirrored(&dfs, time).await } else { None },
         unheard: unheard.map(|node| names.of(node.node)).collect(),
     })
+}
+
+/// The nodes that did not respond, and may do so at an address in another network.
+async fn with_other_addresses(dfs: &Dfs, contacts: &BTreeMap<NodeId, (Target, Contact)>) -> Vec<Target> {
+    let mut found = Vec::new();
+    for (target, contact) in contacts.values() {
+        if matches!(contact, Contact::Measured(_)) {
+            continue;
+        }
+        let learned = learn_addresses(dfs, (target.role == Role::Datanode).then_some(target.node));
+        let Ok(has_others) = tokio::time::timeout(REQUEST, learned).await else { break };
+        found.extend(has_others.then_some(*target));
+    }
+    found
 }
 
 async fn mirrored(dfs: &Dfs, time: ClusterTime) -> Option<Vec<(Snapshot, Duration)>> {

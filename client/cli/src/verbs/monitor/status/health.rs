@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use dfs_proto::internal::reachability::NO_HEARTBEAT;
 use dfs_proto::limits::CHUNK_MAX;
 use dfs_proto::msg::admin::{DatanodeStatus, Duty, Liveness, NamenodeDisk, NamenodeStatus, Status};
 use dfs_proto::msg::backup::SafeMode;
@@ -372,7 +373,7 @@ fn silence(node: &DatanodeStatus, names: &NodeNames) -> String {
     let name = names.of(node.node);
     match node.liveness {
         Liveness::Leaving => format!("{name} was shut down cleanly"),
-        _ => format!("{name} has sent no heartbeat for {}", units::duration(Duration::from_millis(node.silent_ms))),
+        _ => format!("{name} {NO_HEARTBEAT} for {}", units::duration(Duration::from_millis(node.silent_ms))),
     }
 }
 

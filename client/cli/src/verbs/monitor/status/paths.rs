@@ -1,0 +1,32 @@
+//! The warnings about broken network paths to datanodes.
+
+use dfs_client::Dfs;
+use dfs_client::internal::reachability;
+use dfs_proto::internal::reachability::PathProblem;
+
+use super::health::{Health, Reason, Word};
+use crate::cluster_status::DEADLINE;
+use crate::node_names::NodeNames;
+
+/// Empty for a restricted key, and with a leader of version 0.4.0.
+pub async fn ask(dfs: &Dfs) -> Vec<PathProblem> {
+    tokio::time::timeout(DEADLINE, reachability::problems(dfs)).await.ok().and_then(Result::ok).unwrap_or_default()
+}
+
+/// Describes the broken paths between nodes, without those of clients.
+pub fn between_nodes(problems: &[PathProblem], names: &NodeNames) -> Vec<String> {
+    let of_nodes = problems.iter().map(|problem| PathProblem { from_clients: Vec::new(), ..problem.clone() });
+    of_nodes.flat_map(|problem| problem.warnings(&|node| names.of(node))).collect()
+}
+
+impl Health {
+    pub fn with_paths(mut self, problems: &[PathProblem], names: &NodeNames) -> Health {
+        self.reasons.retain(|reason| !problems.iter().any(|it| it.replaces(&reason.text, &names.of(it.node))));
+        let warnings = problems.iter().flat_map(|problem| problem.warnings(&|node| names.of(node)));
+        let reason = |text| Reason { word: Word::Warn, text, command: PathProblem::REMEDY.to_owned(), if_lost: None };
+        // They are the cause of the other warnings.
+        let first = self.reasons.partition_point(|reason| reason.word == Word::Err);
+        self.reasons.splice(first..first, warnings.map(reason));
+        self
+    }
+}

@@ -1,0 +1,40 @@
+# The nodes of two metadata groups use network 0, and a client is only in network 1.
+# shellcheck shell=bash source=wired.sh
+. "$(dirname "$0")/wired.sh"
+
+machine 1 0 1
+machine 9 1
+dfs -q cluster new 10.0.0.1 --replication 1
+datanode=$(config_of dn1)
+for entry in 'x HOST:PORT' '0.0.0.0:1 cannot connect' '10.0.1.1:9866 wildcard'; do
+    sed "1i also_advertise = [\"${entry%% *}\"]" "$datanode" >"$datanode.bad"
+    prints "${entry#* }" on 1 timeout 20 dfs datanode --config "$datanode.bad"
+done
+sed -i '1i advertise = "10.0.0.1:9866"' "$datanode"
+start_in_both() {
+    sed -Ei 's/^listen = .*:([0-9]+)"/listen = "0.0.0.0:\1"\nalso_advertise = ["10.0.1.1:\1"]/' "$(config_of "$1")"
+    start 1 "$1"
+}
+start_in_both nn1
+start_in_both dn1
+dfs cluster form
+dfs -q cluster add --group 10.0.0.1
+start_in_both nn1-g1
+dfs group add 1
+dfs junction add /second --group 1
+
+sed 's/10.0.0.1:8020/10.0.1.1:8020/' dfs-data/cluster.toml >dfs-data/outside.toml
+outside() { on 9 dfs --cluster dfs-data/outside.toml "$@"; }
+head -c 3000000 /dev/urandom >file
+for path in /file /second/file; do
+    eventually outside put file $path
+    outside cat $path | cmp - file
+done
+prints 'all 2 nodes respond' outside doctor
+
+firewall 9 'udp sport 9866 drop'
+outside cat /file >/dev/null &
+eventually prints 'clients on 10.0.1.9 could not reach dn1 at UDP 10.0.0.1:9866' dfs status
+dfs cat /file | cmp - file
+firewall 9 'meta l4proto udp drop'
+refused 5 'dfs doctor.*UDP' outside status
