@@ -6,6 +6,7 @@ pub(crate) mod admin;
 mod backup;
 pub(crate) mod bulk;
 pub(crate) mod check;
+pub mod clients;
 pub(crate) mod content_hash;
 mod crossing;
 pub(crate) mod dfs;

@@ -12,6 +12,7 @@
 pub(crate) mod cache;
 pub(crate) mod client;
 mod declaration;
+mod eviction;
 pub(crate) mod hand_over;
 mod history;
 pub(crate) mod kernel_cache;

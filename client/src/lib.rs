@@ -142,6 +142,7 @@ pub mod internal {
     pub use crate::api::activity;
     pub use crate::api::added::ask_leader;
     pub use crate::api::check::Check;
+    pub use crate::api::clients;
     pub use crate::api::disk_cache;
     pub use crate::api::fencing::mutate_in_session;
     pub use crate::api::file::content_tag;

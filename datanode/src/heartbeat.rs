@@ -17,7 +17,7 @@ use dfs_proto::internal::{AddedReply, AddedRequest, Call};
 use dfs_proto::limits::SHARD_PAGE_MAX;
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
 use dfs_proto::msg::node::{Heartbeat, HeartbeatReply, NodeReply, NodeRequest, Skew};
-use dfs_proto::{Plane, Role};
+use dfs_proto::{ErrorKind, Plane, Role};
 use dfs_rpc::internal::DeletionGuard;
 use dfs_rpc::{Connection, Outage, OutageReport, RpcError, Target, call};
 use tokio::time::Instant;
@@ -284,7 +284,13 @@ impl Link {
         self.scanned = heartbeat.scanned;
         let sent = heartbeat.now;
         let request = MetaRequest::Node(NodeRequest::Heartbeat(Box::new(heartbeat)));
-        match call(&connection, &request, CALL_DEADLINE).await? {
+        let reply = call(&connection, &request, CALL_DEADLINE).await;
+        if let Err(RpcError::Refused(refusal)) = &reply
+            && refusal.kind == ErrorKind::Exists
+        {
+            self.node.refusal.send_replace(refusal.message.clone());
+        }
+        match reply? {
             MetaReply::Node(NodeReply::Heartbeat(reply)) => {
                 self.clocks.add(sent, reply.received, reply.sent, clock::now());
                 let leading = reply.leading && may_obey;

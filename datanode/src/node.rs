@@ -51,6 +51,8 @@ pub struct Node {
     pub addr: SocketAddr,
     /// Drawn at the start of the process: a restart shows.
     pub boot: u64,
+    /// Why the leader has refused this process as a copy of a running datanode.
+    pub refusal: watch::Sender<String>,
     pub store: Arc<Store>,
     pub pool: Pool,
     pub paths: PathChecks,
@@ -115,6 +117,7 @@ impl Node {
             config,
             addr,
             boot: rand::random(),
+            refusal: watch::channel(String::new()).0,
             store,
             pool,
             paths,

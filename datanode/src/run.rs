@@ -4,6 +4,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use dfs_metrics::{Listener, Router, Settings};
 use dfs_proto::Plane;
+use dfs_rpc::internal::duplicates;
 use dfs_rpc::internal::encryption::Encryption;
 use dfs_rpc::{Endpoint, Pool, Tls, serve};
 use futures::future::BoxFuture;
@@ -88,6 +89,7 @@ async fn live(
          configuration",
         tls.identity()
     );
+    duplicates::require_unmarked(&config.data_dir).map_err(anyhow::Error::msg)?;
     let opening = config.clone();
     let store = tokio::task::spawn_blocking(move || Store::open_with(&opening, encryption))
         .await?
@@ -111,6 +113,7 @@ async fn live(
     };
     let _http = listener.map(serve_http).transpose()?;
 
+    let mut refusal = node.refusal.subscribe();
     let mut tasks = JoinSet::new();
     // Tokens of their own: these parts end when `run` says so, and not before it knows.
     let (accepting, background) = (CancellationToken::new(), CancellationToken::new());
@@ -141,6 +144,7 @@ async fn live(
     let _ = started.send(());
     let ended = tokio::select! {
         () = shutdown.cancelled() => Ok(()),
+        Ok(()) = refusal.changed() => Err(anyhow::anyhow!(duplicates::mark(&node.config.data_dir, &refusal.borrow()))),
         Some(ended) = tasks.join_next() => Err(anyhow::anyhow!("a background task ended unexpectedly: {ended:?}")),
         ended = &mut service => Err(anyhow::anyhow!("the data service ended unexpectedly: {ended:?}")),
         // No order could be kept to here: each step would wait for the disk.

@@ -92,14 +92,14 @@ impl Queue {
 }
 
 /// Decides the next step for a volume.
-/// What has not matched since `asked_s` is due at once.
+/// What has not matched since `asked_s` is due at once, and so are the replicas of a volume that was added.
 fn next_step(queue: &Queue, period_s: u64, asked_s: u64, now_s: u64) -> Step {
     let half = Duration::from_secs(period_s) / 2;
     let look = Duration::from_secs(LOOK_INTERVAL_S).min(half / 4);
     let Some((verified_s, chunk)) = queue.oldest.last() else { return Step::Rest(look) };
     // A verification before `asked_s` would not count, and would be repeated without a pause until then.
     let look = if now_s < asked_s { look.min(Duration::from_secs(asked_s - now_s)) } else { look };
-    if *verified_s < asked_s && asked_s <= now_s {
+    if *verified_s == 0 || (*verified_s < asked_s && asked_s <= now_s) {
         return Step::Verify(*chunk, Duration::ZERO);
     }
     // A clock that was set back a little makes a replica young. After a larger step, `run` makes it due.

@@ -62,6 +62,13 @@ impl Handler for DataService {
             let read = match request {
                 Extended::Released(request) => return self.serve_last(connection, request, id, send, recv).await,
                 Extended::Added(AddedDataRequest::KeepOpen(read)) => read,
+                // A process that is stopping leaves its identity to the next one.
+                Extended::Added(AddedDataRequest::Boot) if self.node.leaving.is_cancelled() => return send.reset(),
+                Extended::Added(AddedDataRequest::Boot) => {
+                    let _ =
+                        tokio::time::timeout(REQUEST_DEADLINE, send.send(&Ok::<_, WireError>(self.node.boot))).await;
+                    return send.finish();
+                }
             };
             if !read::serve(&self.node, connection.peer(), read, id, &mut send).await {
                 return;

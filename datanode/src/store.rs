@@ -7,6 +7,7 @@
 //! Locks are taken in this order: a chunk's gate, an open chunk's sync or staging lock, its tail, the register,
 //! the list of volumes, a volume's index, a shard of the table.
 
+mod adopt;
 mod ahead;
 mod append;
 mod bulk;
@@ -16,6 +17,7 @@ mod chunks;
 mod compress;
 mod copy;
 mod descriptors;
+mod duplicates;
 mod encrypted;
 mod error;
 mod format;
@@ -430,6 +432,9 @@ fn open_volume(
     let known = register.known(&dir);
     if let Some(Known { failed: Some(reason), .. }) = known {
         return Ok(Volume::failed(number, dir, reason.clone()));
+    }
+    if let Some(reason) = adopt::departure(config.identity(), register, &dir) {
+        return Ok(Volume::failed(number, dir, reason));
     }
     if known.is_some()
         && let Err(error) = encryption.unlock(&dir)

@@ -195,6 +195,10 @@ impl Mount {
         let weak = Arc::downgrade(&fs);
         let holds_locks = Box::new(move || weak.upgrade().is_some_and(|fs| fs.holds_locks()));
         serve_mount(&dfs, MountInfo { root, mountpoint, recovery: recovery_directory(), holds_locks });
+        let weak = Arc::downgrade(&fs);
+        dfs_client::internal::clients::name_lockers(&dfs, move || {
+            weak.upgrade().map(|fs| fs.lockers()).unwrap_or_default()
+        });
         declare_mount(&dfs, !options.read_only);
         activity::track(&dfs);
         let mount = Mount { dfs, fs, site, ended: CancellationToken::new(), fuse: None };

@@ -207,7 +207,7 @@ pub async fn tend(namenode: &Arc<Namenode>) -> Result<(), WireError> {
         let Some(said) = namenode.consensus.presence(*id) else { continue };
         let reachable = !said.member.addr.ip().is_unspecified()
             && said.member.raft_addr.is_some_and(|addr| !addr.ip().is_unspecified());
-        if reachable && said.member != *member {
+        if reachable && said.member != *member && namenode.consensus.claims().may_move(*id, &said.member).await {
             namenode.consensus.move_member(*id, said.member).await?;
         }
     }

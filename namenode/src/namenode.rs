@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use crate::activity::Accounts;
 use crate::group::Changes;
 use crate::leader::{
-    CompactionHints, Encodings, Nodes, Opens, Recalls, Reign, Sessions, Snapshots, TermState, Watches,
+    CompactionHints, Encodings, Identities, Nodes, Opens, Recalls, Reign, Sessions, Snapshots, TermState, Watches,
 };
 use crate::process::Process;
 use crate::raft::{Consensus, Kept};
@@ -50,6 +50,7 @@ pub struct Namenode {
     pub sessions: Sessions,
     pub watches: Arc<Watches>,
     pub nodes: Nodes,
+    pub identities: Identities,
     pub datanode_releases: DatanodeReleases,
     /// Locked for a whole step, so only on blocking threads: see `crate::survey`.
     pub survey: Mutex<Survey>,
@@ -95,6 +96,7 @@ impl Namenode {
         self.term.tokens.session_ended(session);
         self.term.space.session_ended(session);
         self.term.losses.session_ended(session);
+        self.term.inquiries.session_ended(session);
         self.recalls.shared();
     }
 
@@ -117,6 +119,7 @@ impl Namenode {
             sessions: Sessions::default(),
             watches,
             nodes,
+            identities: Identities::default(),
             datanode_releases: DatanodeReleases::default(),
             survey: Mutex::default(),
             reconciling: Semaphore::new(RECONCILING_MAX),

@@ -12,6 +12,7 @@ mod alone;
 mod barrier;
 mod batcher;
 mod change;
+mod claims;
 mod clock;
 mod elections;
 mod handover;

@@ -8,6 +8,7 @@ use dfs_console::HealthRules;
 use dfs_meta::Event;
 use dfs_metrics::{Listener, Settings};
 use dfs_proto::{NodeId, Plane, Role};
+use dfs_rpc::internal::duplicates;
 use dfs_rpc::internal::encryption::contents;
 use dfs_rpc::{Endpoint, Home, Pool, Tls};
 use futures::future::BoxFuture;
@@ -84,6 +85,7 @@ async fn live(
         me.cluster
     );
     let home = Home::create_or_open(&config.data_dir, me).context("cannot use the data directory")?;
+    duplicates::require_unmarked(home.path()).map_err(anyhow::Error::msg)?;
     let config = Config { data_dir: contents(&home), ..config };
     let meta = Endpoint::server_on(&config.network, &tls, config.listen, &[Plane::Meta])?;
     let raft = Endpoint::server_on(&config.network, &tls, config.raft_listen, &[Plane::Raft])?;
@@ -130,6 +132,8 @@ async fn live(
         () = shutdown.cancelled() => None,
         reason = fail.failed() => Some(reason),
     };
+    let refusal = namenode.consensus.claims().own_refusal.get();
+    let failure = refusal.map(|refusal| duplicates::mark(home.path(), refusal)).or(failure);
     if failure.is_none() && namenode.consensus.standing().leads() {
         // Sooner than the others would notice; if there is nobody to hand over to they have to.
         if let Err(error) = namenode.consensus.hand_over(None).await {

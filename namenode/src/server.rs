@@ -10,17 +10,21 @@ mod backups;
 mod caching;
 mod check;
 mod client;
+mod clients;
 mod compression;
 pub(crate) mod datanode;
 mod delegations;
 mod diagnose;
 pub mod duties;
+mod eviction;
 mod forming;
 pub mod group;
 pub mod groups;
 mod history;
+mod identities;
 mod junctions;
 pub mod keys;
+mod lock_list;
 mod locks;
 pub mod losses;
 pub(crate) mod moves;
@@ -272,7 +276,7 @@ impl Server {
                 write_behind::reserve(namenode, peer.id, session, request).await
             }
             MetaRequest::ReportLoss { session, report } => losses::reported(namenode, peer.id, session, report).await,
-            MetaRequest::Node(request) => datanode::answer(namenode, peer.id, request).await.map(MetaReply::Node),
+            MetaRequest::Node(request) => datanode::answer(namenode, connection, request).await.map(MetaReply::Node),
             MetaRequest::Admin(request) => {
                 let is_copied = groups::admit(namenode, &request)?;
                 let reply = admin::answer(namenode, connection, send, request).await?;

@@ -3,8 +3,13 @@
 pub use crate::extended::Extended;
 pub use crate::msg::added::*;
 pub use crate::msg::added_data::*;
+pub use crate::msg::duplicates::Duplicate;
 pub use crate::msg::mounts::*;
 pub use crate::msg::quotas::{QUOTA_DIRECTORIES_MAX, QuotaReply, QuotaRequest};
+
+pub mod clients {
+    pub use crate::msg::clients::*;
+}
 
 pub mod compression {
     pub use crate::msg::compression::*;

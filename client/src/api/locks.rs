@@ -59,6 +59,7 @@ impl Dfs {
     pub(super) async fn for_lock(&self, session: SessionId, inode: InodeId) -> Result<&Dfs> {
         let dfs = self.at(inode).await?;
         if Arc::ptr_eq(&dfs.client, &self.of_session(session).client) {
+            crate::engine::locks::report::introduce(&dfs.client, session);
             return Ok(dfs);
         }
         let text = format!("the file is in metadata group {}, but the lock's session is not", dfs.group_id());

@@ -1,13 +1,16 @@
 //! Lets a client close the session of a killed process on the same machine.
 //!
 //! That session would last until its lease expires, and other clients would wait for its locks and delegations. Each
-//! client therefore keeps a locked, empty file named after its session. The kernel releases the lock however the
+//! client therefore keeps a locked file named after its session. The kernel releases the lock however the
 //! process ends. A later client that finds an unlocked file closes that session. The lock is shared, so that both
 //! processes of a hand-over can hold it.
+//!
+//! A copy of the file, as on a cloned machine, is unlocked while the session lives. The content tells it from the original.
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Read, Write};
 use std::os::fd::AsRawFd;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use dfs_proto::{PeerIdentity, SessionId};
@@ -100,8 +103,21 @@ impl SessionFiles {
         let file = File::open(path).ok()?;
         // Fails as long as its process lives.
         file.try_lock().ok()?;
-        Some(SessionFile { session: SessionId(session), path: path.to_owned(), _locked: file })
+        // The file is empty if version 0.4.0 made it, or if the disk was full.
+        let recorded = io::read_to_string((&file).take(ORIGIN_MAX)).ok()?;
+        let is_original = recorded.is_empty() || recorded == origin(&file).ok()?;
+        let left = SessionFile { session: SessionId(session), path: path.to_owned(), _locked: file };
+        is_original.then_some(left)
     }
+}
+
+/// Longer than any result of `origin`.
+const ORIGIN_MAX: u64 = 128;
+
+/// The file's inode number and the kernel's boot ID.
+fn origin(file: &File) -> io::Result<String> {
+    let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+    Ok(format!("{} {boot}", file.metadata()?.ino()))
 }
 
 impl SessionFile {
@@ -110,6 +126,7 @@ impl SessionFile {
         let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
         let file = File::from(rustix::fs::open(folder, flags, Mode::RUSR | Mode::WUSR)?);
         file.try_lock_shared()?;
+        let _ = (&file).write_all(origin(&file)?.as_bytes());
         let path = folder.join(format!("{whose}{}", session.0));
         let nameless = format!("/proc/self/fd/{}", file.as_raw_fd());
         rustix::fs::linkat(CWD, nameless, CWD, &path, AtFlags::SYMLINK_FOLLOW)?;
@@ -137,6 +154,16 @@ mod tests {
 
     fn left(files: &SessionFiles) -> Vec<u64> {
         files.left(|_| true).iter().map(|file| file.session.0).collect()
+    }
+
+    #[test]
+    fn a_copied_file_does_not_end_the_session_of_the_original() {
+        let [here, there] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let original = client(here.path(), 1);
+        original.keep(SessionId(5));
+        let file = fs::read_dir(here.path()).unwrap().next().unwrap().unwrap();
+        fs::copy(file.path(), there.path().join(file.file_name())).unwrap();
+        assert!(left(&client(there.path(), 1)).is_empty());
     }
 
     #[test]

@@ -474,6 +474,7 @@ pub(super) async fn keep_alive(client: Weak<Client>, session: Arc<Session>) {
                 return;
             }
             Ok(Renewed::Announce) => {
+                super::locks::report::introduce_again(&client, session.id());
                 if let Err(error) = client.announce(&session).await {
                     // It is asked for again with the next renewal.
                     debug!(%error, "failed to report open files to the new leader");

@@ -4,5 +4,6 @@ pub(crate) mod book;
 mod books;
 pub(crate) mod delegation;
 pub(crate) mod inheritance;
+pub(crate) mod report;
 
 pub(crate) use books::Books;

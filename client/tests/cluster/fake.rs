@@ -183,7 +183,7 @@ impl Handler for Seat {
         let request = match recv.recv::<AnyRequest>().await {
             Ok(Extended::Released(request)) => request,
             // As a leader of version 0.4.0.
-            Ok(Extended::Added(Added::Request(AddedRequest::WatchStream { .. }))) => {
+            Ok(Extended::Added(Added::Request(AddedRequest::WatchStream { .. } | AddedRequest::Clients(_)))) => {
                 let refusal = WireError::new(ErrorKind::NotSupported, "an unknown request");
                 return drop(send.send(&Err::<MetaReply, _>(refusal)).await);
             }
@@ -899,7 +899,9 @@ impl Handler for Datanode {
     async fn handle(&self, _: &Connection, mut send: SendStream, mut recv: RecvStream) {
         while let Ok((request, _)) = recv.recv_request::<AnyDataRequest>().await {
             let stays_open = matches!(request, Extended::Added(_));
-            let (Extended::Released(request) | Extended::Added(AddedDataRequest::KeepOpen(request))) = request;
+            let (Extended::Released(request) | Extended::Added(AddedDataRequest::KeepOpen(request))) = request else {
+                return;
+            };
             // A client that has gone away is no failure of the datanode.
             if self.serve(request, &mut send, &mut recv).await.is_err() || !stays_open {
                 break;

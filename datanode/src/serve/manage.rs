@@ -126,8 +126,12 @@ fn refusal(error: &VolumeError) -> WireError {
         VolumeError::Relative(_) | VolumeError::ClassConfigured(..) => ErrorKind::InvalidArgument,
         VolumeError::Unknown(_) | VolumeError::Missing(_) => ErrorKind::NotFound,
         VolumeError::InUse(_) => ErrorKind::Exists,
-        VolumeError::Working(_) | VolumeError::SameDisk(_) | VolumeError::OtherDisk(_) => ErrorKind::NotEmpty,
-        VolumeError::Encryption(_) => ErrorKind::Unavailable,
+        VolumeError::Working(_)
+        | VolumeError::SameDisk(_)
+        | VolumeError::OtherDisk(_)
+        | VolumeError::NoChunks(_)
+        | VolumeError::OtherForming(_) => ErrorKind::NotEmpty,
+        VolumeError::Encryption(_) | VolumeError::NotJoined => ErrorKind::Unavailable,
         VolumeError::Only(_) | VolumeError::NotMounted(_) => ErrorKind::NotSupported,
         VolumeError::Home(HomeError::NotOurs(_) | HomeError::Foreign { .. } | HomeError::InUse(_)) => {
             ErrorKind::NotEmpty

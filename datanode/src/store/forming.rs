@@ -3,15 +3,15 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use dfs_proto::Timestamp;
 use dfs_proto::internal::Forming;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
-use super::Store;
 use super::volume::{Volume, sync_dir};
+use super::{Store, VolumeError};
 
 const NAME: &str = "FORMING";
 
@@ -60,6 +60,12 @@ impl Store {
         Ok(())
     }
 
+    /// Checks the volume of another datanode, before anything on it is changed.
+    pub(super) fn require_same_forming(&self, dir: &Path) -> Result<(), VolumeError> {
+        let cluster = self.forming.lock().ok_or(VolumeError::NotJoined)?;
+        belongs(read(dir), cluster).then_some(()).ok_or_else(|| VolumeError::OtherForming(dir.to_owned()))
+    }
+
     /// Removes the records, before a full backup is restored onto the volumes.
     pub fn forget_forming(&self) -> io::Result<()> {
         self.volumes().iter().try_for_each(|volume| match fs::remove_file(volume.path().join(NAME)) {
@@ -70,21 +76,21 @@ impl Store {
 }
 
 fn require_belonging(volume: &Volume, cluster: Forming) -> Result<(), ForeignVolume> {
-    match belongs(read(volume), cluster) || volume.chunk_files().is_ok_and(|chunks| chunks.is_empty()) {
+    match belongs(read(volume.path()), cluster) || volume.chunk_files().is_ok_and(|chunks| chunks.is_empty()) {
         true => Ok(()),
         false => Err(ForeignVolume(volume.path().to_owned())),
     }
 }
 
 /// An unreadable record counts as missing.
-fn read(volume: &Volume) -> Option<Record> {
-    toml::from_str(&fs::read_to_string(volume.path().join(NAME)).ok()?).ok()
+fn read(dir: &Path) -> Option<Record> {
+    toml::from_str(&fs::read_to_string(dir.join(NAME)).ok()?).ok()
 }
 
 /// Returns whether the volume has the record afterwards.
 fn record(volume: &Volume, cluster: Forming) -> bool {
     // A follower may lag behind the entry that finalized the upgrade, and a restore may take it back.
-    let known = read(volume).filter(|known| known.at == cluster.at);
+    let known = read(volume.path()).filter(|known| known.at == cluster.at);
     let is_finalized = cluster.is_finalized || known.is_some_and(|known| known.is_finalized);
     let record = Record { is_finalized, at: cluster.at };
     let write = || {

@@ -16,7 +16,6 @@ use super::index::Record;
 use super::recover::Walk;
 use super::volume::Volume;
 use super::{Form, Replica, Store};
-use crate::clock;
 
 /// Indexed replicas of each volume that are checked before the datanode serves: about a second on a spinning disk.
 pub const CHECKED_AT_START: usize = 64;
@@ -38,7 +37,7 @@ impl Store {
 
     /// Reads one volume into the table.
     pub(super) fn scan_volume(&self, volume: &Arc<Volume>) {
-        let files = match volume.chunk_files() {
+        let mut files = match volume.chunk_files() {
             Ok(files) => files,
             Err(error) => {
                 // A list that breaks off must not pass for a short one.
@@ -46,6 +45,9 @@ impl Store {
                 return;
             }
         };
+        // Duplicates are read in full, so they come after the replicas that this datanode lacks.
+        files.sort_by_cached_key(|(chunk, _)| self.chunks.get(*chunk).is_some());
+        let adopted_s = super::adopt::adopted_s(volume.path());
         let records = volume.index.load();
         let record_of = |chunk: &ChunkId, inode: &u64| records.get(chunk).filter(|record| record.inode == *inode);
         let indexed = files.iter().filter(|(chunk, inode)| record_of(chunk, inode).is_some()).count();
@@ -59,10 +61,13 @@ impl Store {
             if other.is_some_and(|other| other.volume == volume.number) {
                 continue;
             }
-            let found = match record {
+            let mut found = match record {
                 Some(record) if other.is_none() && checks.next().is_none() => indexed_replica(volume, record),
                 _ => self.examine_patiently(volume, *chunk, *inode),
             };
+            if Some(found.verified_s) <= adopted_s {
+                found.verified_s = 0;
+            }
             if self.enter(*chunk, found, other) {
                 self.correct_index(volume, *chunk, record.copied(), &found);
             }
@@ -81,17 +86,7 @@ impl Store {
             self.chunks.put(chunk, found);
             return true;
         };
-        let is_better = self.rank(&found) > self.rank(&other);
-        let (kept, left) = if is_better { (found, other) } else { (other, found) };
-        self.chunks.put(chunk, kept);
-        let content = |replica: &Replica| (replica.state, replica.epoch, replica.len, replica.lost);
-        if kept.state == State::Sealed && content(&kept) == content(&left) {
-            info!(%chunk, volume = left.volume, "moving a duplicate chunk file to the trash");
-            self.leave_behind(chunk, &left, clock::now_s());
-        } else {
-            warn!(%chunk, volume = left.volume, "ignoring a duplicate chunk file");
-        }
-        is_better
+        self.choose(chunk, found, other)
     }
 
     /// The replicas of one digest shard that are known only from an index.
@@ -259,13 +254,6 @@ impl Store {
                 Replica { state: State::Damaged, whole: walk.len, inode: 0, ..replica }
             }
         }
-    }
-
-    /// Orders the files of one chunk by how much they say; of two alike, the one on a volume that is not being emptied
-    /// was moved there. Otherwise the one that was verified last is the target of the move.
-    fn rank(&self, replica: &Replica) -> (bool, Epoch, u32, bool, u64) {
-        let stays = !self.volume_of(replica).is_draining();
-        (replica.state != State::Damaged && !replica.lost, replica.epoch, replica.len, stays, replica.verified_s)
     }
 }
 

@@ -1,5 +1,6 @@
 //! The store's promises, on real files: what survives a crash, what is noticed, what is refused.
 
+mod adoption;
 mod classes;
 mod compression;
 mod crashes;

@@ -43,6 +43,12 @@ pub enum VolumeError {
     NotMounted(PathBuf),
     #[error("the datanode's configuration file gives {} the class {}; change it there", .0.display(), .1)]
     ClassConfigured(PathBuf, Class),
+    #[error("{} is the directory of a datanode, not one of its volumes", .0.display())]
+    NoChunks(PathBuf),
+    #[error("{} is a volume of another cluster that was formed with the same keys", .0.display())]
+    OtherForming(PathBuf),
+    #[error("this datanode cannot adopt a volume before it has reached a namenode")]
+    NotJoined,
     #[error(transparent)]
     Home(#[from] HomeError),
     #[error(transparent)]
@@ -76,10 +82,13 @@ pub enum Moved {
 }
 
 impl Store {
-    /// Takes a folder into use as a volume: a new one, one that failed and is in order again, or one that is being
-    /// emptied and may stay after all. Answers with the number of a volume that is to be read
-    /// (`scan_added`), which may take its time.
+    /// Starts to use a directory: a new one, a failed volume that works again, one that is being drained, or one of another
+    /// datanode. Returns the number of a volume that the caller must pass to `scan_added`.
     pub fn add_volume(&self, config: &Config, dir: &Path) -> Result<Option<usize>, VolumeError> {
+        self.take_volume(config, dir, true)
+    }
+
+    fn take_volume(&self, config: &Config, dir: &Path, may_adopt: bool) -> Result<Option<usize>, VolumeError> {
         require_absolute(dir)?;
         // Outside the lock, because a key command can hang.
         let prepared = self.encryption.prepare(dir)?;
@@ -96,11 +105,14 @@ impl Store {
             info!(volume = %dir.display(), "volume drain cancelled");
             return Ok(None);
         }
+        if let Some(old) = &old {
+            old.release();
+        }
+        if may_adopt {
+            self.adopt(config.identity(), &register, dir)?;
+        }
         if let Some(known) = register.known(dir).filter(|known| !known.retired).cloned() {
             // It failed before. The same disk may come back; another one must not pass for it.
-            if let Some(old) = &old {
-                old.release();
-            }
             let home = Home::open(dir, config.identity())?;
             if format!("{:016x}", home.disk()) != known.disk {
                 return Err(VolumeError::OtherDisk(dir.to_owned()));
@@ -149,7 +161,7 @@ impl Store {
         let is_draining = |dir: &Path| self.register.lock().known(dir).is_some_and(|known| known.draining);
         let come = come.map(|volume| (is_draining(volume.path()), volume));
         let take = |draining: bool, dir: &Path| {
-            let number = self.add_volume(config, dir)?;
+            let number = self.take_volume(config, dir, false)?;
             // Also if the node ends before `scan_late`.
             if draining && let Err(error) = self.register.lock().change(dir, |known| known.draining = true) {
                 warn!(

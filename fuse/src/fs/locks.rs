@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use dfs_client::Chance;
+use dfs_client::internal::clients::Locker;
 use dfs_client::internal::lock_in_turn;
 use dfs_proto::msg::meta::{LockClaim, LockMode, LockOwner, LockRange, LockSpace};
 use dfs_proto::{Caller, ErrorKind, InodeId, SessionId};
@@ -62,6 +63,8 @@ pub struct Locks {
     ending: Mutex<HashMap<InodeId, usize>>,
     ended: Notify,
     waiting: Semaphore,
+    /// The requests for locks that are in progress.
+    asking: Mutex<Vec<Locker>>,
     ledger: Option<Arc<Ledger>>,
 }
 
@@ -73,6 +76,24 @@ struct Owner {
     handles: BTreeMap<u64, Option<Arc<Entry>>>,
     /// Some lock was had, or perhaps had.
     holds: bool,
+    /// The last process that asked for a lock. It may end before the lock does.
+    locker: Option<Locker>,
+}
+
+/// Keeps a request in `Locks::asking`, and then records it with its owner.
+struct Asking<'a>(&'a Locks, Locker);
+
+impl Drop for Asking<'_> {
+    fn drop(&mut self) {
+        let Asking(locks, locker) = *self;
+        if let Some(noted) = locks.owners.lock().get_mut(&locker.inode).and_then(|all| all.get_mut(&locker.owner)) {
+            noted.locker = Some(locker);
+        }
+        let mut asking = locks.asking.lock();
+        if let Some(at) = asking.iter().rposition(|other| *other == locker) {
+            asking.swap_remove(at);
+        }
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -99,6 +120,7 @@ impl Locks {
             ending: Mutex::default(),
             ended: Notify::new(),
             waiting: Semaphore::new(WAITING_MAX),
+            asking: Mutex::default(),
             ledger,
         }
     }
@@ -123,6 +145,12 @@ impl Locks {
         }
     }
 
+    fn ask(&self, who: Requester, inode: InodeId, request: LockRequest) -> Asking<'_> {
+        let locker = Locker { inode, owner: request.owner, process: request.process, uid: who.uid };
+        self.asking.lock().push(locker);
+        Asking(self, locker)
+    }
+
     pub(super) fn none(&self) -> bool {
         self.locked.load(Ordering::Acquire) == 0
     }
@@ -141,7 +169,8 @@ impl Locks {
     pub(super) fn note(&self, inode: InodeId, owner: LockOwner, handle: HandleId, session: SessionId) {
         let mut owners = self.owners.lock();
         let of_inode = owners.entry(inode).or_default();
-        let noted = of_inode.entry(owner).or_insert(Owner { session, handles: BTreeMap::new(), holds: false });
+        let noted =
+            of_inode.entry(owner).or_insert(Owner { session, handles: BTreeMap::new(), holds: false, locker: None });
         noted
             .handles
             .entry(handle.0)
@@ -207,6 +236,13 @@ impl Drop for Ending {
 }
 
 impl Fs {
+    /// The processes that hold locks or wait for them.
+    pub(crate) fn lockers(&self) -> Vec<Locker> {
+        let mut lockers = self.locks.asking.lock().clone();
+        lockers.extend(self.locks.owners.lock().values().flat_map(HashMap::values).filter_map(|noted| noted.locker));
+        lockers
+    }
+
     /// What stands in the way of a lock. `fcntl` only: `flock` cannot ask. Locks of other mounts have no
     /// process here.
     pub async fn test_lock(&self, handle: HandleId, request: LockRequest) -> Result<Option<LockClaim>, Errno> {
@@ -226,6 +262,7 @@ impl Fs {
         self.locks.wait_for_ends(inode).await;
         let Some(mode) = request.mode else { return self.unlock(&open, request.owner, request.range).await };
         let (claim, session) = (request.claim(mode), self.lock_session(inode, request.owner).await?);
+        let _asking = self.locks.ask(who, inode, request);
         let database = self.database_to_join(inode, request.range);
         if let Some(database) = &database {
             self.require_only_mount(inode, claim, database).await?;
@@ -258,6 +295,7 @@ impl Fs {
         let inode = open.client_file().inode();
         self.locks.wait_for_ends(inode).await;
         let (claim, session) = (request.claim(mode), self.lock_session(inode, request.owner).await?);
+        let _asking = self.locks.ask(who, inode, request);
         let is_flock = claim.owner.space == LockSpace::Whole;
         if is_flock && self.locks.owner(inode, claim.owner).is_some() {
             // flock(2): a lock that is converted is given up first if the new one is not to be had at once.

@@ -442,6 +442,10 @@ impl Board {
         }
     }
 
+    pub fn last_read(&self, chunk: ChunkId, node: NodeId) -> Option<Instant> {
+        self.0.lock().read.get(&(chunk, node)).copied()
+    }
+
     pub fn was_read_lately(&self, chunk: ChunkId, node: NodeId) -> bool {
         self.0.lock().read.contains_key(&(chunk, node))
     }

@@ -1,7 +1,7 @@
 //! Journals of sessions that have ended: what their replicas have told, and when that is all that anybody was promised.
 //! Soft state: a new leader asks again, and is told the same.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dfs_proto::internal::session_journal::LeftRecords;
@@ -22,6 +22,8 @@ struct Left {
     since: Option<Instant>,
     ordered: BTreeMap<NodeId, Instant>,
     answers: BTreeMap<NodeId, JournalAnswer>,
+    /// The datanodes that have a replica which the chunk's row does not count.
+    uncounted: BTreeSet<NodeId>,
     /// For a session's journal: the encoded steps, by the number of their record. All replicas have the same ones.
     steps: BTreeMap<u64, Vec<u8>>,
 }
@@ -68,6 +70,39 @@ impl Journals {
             left.answers.insert(node, JournalAnswer { notes, whole: is_whole });
             left.steps.extend(records.into_iter().map(|(noted, steps)| (noted.note.version, steps)));
         }
+    }
+
+    /// Notes an uncounted replica, if the chunk is a journal that waits for its replay.
+    pub fn found_on(&self, chunk: ChunkId, node: NodeId) {
+        if let Some(left) = self.0.lock().get_mut(&chunk)
+            && left.uncounted.insert(node)
+        {
+            // Its disk may have answered on another datanode, and must not count twice.
+            left.answers.clear();
+            left.ordered.clear();
+        }
+    }
+
+    /// The replicas to ask. If the writer has dropped none, an uncounted one is on a disk that has moved, and takes the place
+    /// of a counted one that `is_away`. Otherwise it may lack records, and is only asked as well.
+    pub fn holders(
+        &self,
+        chunk: ChunkId,
+        counted: &[NodeId],
+        has_dropped: bool,
+        is_away: impl Fn(NodeId) -> bool,
+    ) -> Vec<NodeId> {
+        let (journals, mut holders) = (self.0.lock(), counted.to_vec());
+        let Some(left) = journals.get(&chunk) else { return holders };
+        let is_vacant = |node: &NodeId| counted.contains(node) && !left.answers.contains_key(node) && is_away(*node);
+        for &node in left.uncounted.iter().filter(|node| !counted.contains(node)) {
+            match holders.iter().position(is_vacant) {
+                Some(_) if has_dropped => holders.push(node),
+                Some(at) => holders[at] = node,
+                None => {}
+            }
+        }
+        holders
     }
 
     pub fn steps(&self, chunk: ChunkId, number: u64) -> Option<Vec<u8>> {
@@ -123,6 +158,16 @@ mod tests {
     use super::*;
 
     const CHUNK: ChunkId = ChunkId(5);
+
+    #[test]
+    fn a_moved_replica_replaces_an_absent_one_unless_the_writer_may_have_dropped_it() {
+        let (journals, [dead, live, new]) = (Journals::default(), [1, 2, 3].map(NodeId));
+        journals.told(CHUNK, &[dead, live], 1, &|_| false, Instant::now());
+        journals.found_on(CHUNK, new);
+        assert_eq!(journals.holders(CHUNK, &[dead, live], false, |node| node == dead), [new, live]);
+        assert_eq!(journals.holders(CHUNK, &[dead, live], true, |node| node == dead), [dead, live, new]);
+        assert_eq!(journals.holders(CHUNK, &[dead, live], false, |_| false), [dead, live]);
+    }
     const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
     fn notes(count: u32) -> Vec<Noted> {

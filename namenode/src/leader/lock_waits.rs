@@ -94,6 +94,17 @@ struct Waiter {
 }
 
 impl LockWaits {
+    /// Every waiter with the time that it has waited. Those of one file are in the order of its queue.
+    pub fn list(&self, now: Instant) -> Vec<(InodeId, Held, Duration)> {
+        let mut listed = Vec::new();
+        for (inode, queue) in &self.0.lock().queues {
+            for Waiter { holder, claim, since, .. } in queue.waiters.iter().filter(|waiter| now < waiter.until) {
+                listed.push((*inode, Held { session: holder.session, claim: *claim }, now - *since));
+            }
+        }
+        listed
+    }
+
     /// Takes a place in the queue of the inode, or keeps the one it has. What is returned says when to look
     /// again.
     pub fn join(

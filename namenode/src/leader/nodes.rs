@@ -37,6 +37,7 @@ pub struct Seen {
     pub pace: Pace,
     pub place: Place,
     heard: Instant,
+    gained_volume: Option<Instant>,
     /// Since when it says that it leaves, or no longer says so.
     leaving_since: Instant,
     /// Chunks placed there since that heartbeat: it does not know of them yet, and the next placement must.
@@ -124,6 +125,11 @@ impl Nodes {
             Some(before) if before.leaving == heartbeat.leaving => before.leaving_since,
             _ => now,
         };
+        let gained_volume = before.and_then(|before| {
+            let had = |path: &str| before.volumes.iter().any(|old| old.failed.is_none() && old.path == path);
+            let has_gained = heartbeat.volumes.iter().any(|volume| volume.failed.is_none() && !had(&volume.path));
+            has_gained.then_some(now).or(before.gained_volume)
+        });
         let seen = Seen {
             boot: heartbeat.boot,
             volumes: heartbeat.volumes.clone(),
@@ -144,6 +150,7 @@ impl Nodes {
                 machine: Some(heartbeat.addr.ip().to_canonical()).filter(|ip| !ip.is_loopback()),
             },
             heard: now,
+            gained_volume,
             leaving_since,
             placed: 0,
         };
@@ -172,6 +179,11 @@ impl Nodes {
 
     pub fn seen(&self, node: NodeId) -> Option<Seen> {
         self.table.lock().seen.get(&node).cloned()
+    }
+
+    /// When a heartbeat last had a working volume that the one before lacked.
+    pub fn gained_volume(&self, node: NodeId) -> Option<Instant> {
+        self.table.lock().seen.get(&node)?.gained_volume
     }
 
     /// The median number of working volumes of the datanodes; the lower one of two.

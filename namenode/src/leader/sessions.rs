@@ -29,6 +29,8 @@ struct Lease {
     heard: bool,
     /// Its certificate was revoked, or it waits for the replay of its journal.
     is_cut: bool,
+    /// It is being evicted. Its client may rely on the rest of the lease, but cannot renew it.
+    is_refused: bool,
     /// Where its last renewal came from.
     address: Option<IpAddr>,
     /// The release that sent it.
@@ -37,7 +39,7 @@ struct Lease {
 
 impl Lease {
     fn new(holder: NodeId, renewed: Instant, heard: bool) -> Lease {
-        Lease { holder, renewed, heard, is_cut: false, address: None, release: None }
+        Lease { holder, renewed, heard, is_cut: false, is_refused: false, address: None, release: None }
     }
 }
 
@@ -97,7 +99,11 @@ impl Sessions {
             Some(lease) if lease.holder != holder => {
                 Err(WireError::new(ErrorKind::Forbidden, format!("session {session} belongs to another client")))
             }
-            Some(lease) if !lease.is_cut && now.saturating_duration_since(lease.renewed) <= expires_after => {
+            Some(lease)
+                if !lease.is_cut
+                    && !lease.is_refused
+                    && now.saturating_duration_since(lease.renewed) <= expires_after =>
+            {
                 (lease.renewed, lease.heard) = (now, true);
                 Ok(())
             }
@@ -109,6 +115,19 @@ impl Sessions {
     pub fn cut_short(&self, holders: &[NodeId]) {
         for lease in self.0.lock().sessions.values_mut().filter(|lease| holders.contains(&lease.holder)) {
             lease.is_cut = true;
+        }
+    }
+
+    pub fn refuse(&self, session: SessionId) {
+        if let Some(lease) = self.0.lock().sessions.get_mut(&session) {
+            lease.is_refused = true;
+        }
+    }
+
+    /// The client of a refused session gives up the rest of its lease.
+    pub fn released(&self, session: SessionId, holder: NodeId) {
+        if let Some(lease) = self.0.lock().sessions.get_mut(&session) {
+            lease.is_cut |= lease.is_refused && lease.holder == holder;
         }
     }
 

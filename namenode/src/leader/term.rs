@@ -5,7 +5,9 @@ use parking_lot::Mutex;
 
 use super::first_cookies::FirstCookies;
 use super::savings::Savings;
-use super::{Board, CheckIns, Gatherings, Journals, LockWaits, Losses, Orders, Placer, Reports, Space, Tokens};
+use super::{
+    Board, CheckIns, Gatherings, Inquiries, Journals, LockWaits, Losses, Orders, Placer, Reports, Space, Tokens,
+};
 use crate::server::moves::Moves;
 
 #[derive(Default)]
@@ -24,6 +26,7 @@ pub struct TermState {
     /// In safe mode: a backup that datanodes remember and the restored state lacks.
     pub newer_backup: Mutex<Option<KnownBackup>>,
     pub lock_waits: LockWaits,
+    pub inquiries: Inquiries,
     pub check_ins: CheckIns,
     pub tokens: Tokens,
 }
@@ -45,6 +48,7 @@ impl TermState {
             journals,
             newer_backup,
             lock_waits,
+            inquiries,
             check_ins,
             tokens,
         } = self;
@@ -61,6 +65,7 @@ impl TermState {
         journals.clear();
         *newer_backup.lock() = None;
         lock_waits.clear();
+        inquiries.clear();
         check_ins.clear();
         tokens.clear();
     }

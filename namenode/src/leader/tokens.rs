@@ -179,6 +179,11 @@ impl Tokens {
         self.change(|state, now| inodes.iter().for_each(|inode| state.table.closed(session, *inode, now)));
     }
 
+    /// The files on which the session has a write token.
+    pub fn written_by(&self, session: SessionId) -> Vec<InodeId> {
+        self.change(|state, _| state.table.written_by(session))
+    }
+
     pub fn session_ended(&self, session: SessionId) {
         self.change(|state, now| {
             state.mounts.remove(&session);

@@ -513,6 +513,15 @@ impl Watches {
         }
     }
 
+    /// Returns whether the session's stream has taken the inquiry.
+    pub fn inquire(&self, session: SessionId, inquiry: dfs_proto::internal::clients::Inquiry) -> bool {
+        let revocation = Revocation { number: 0, inodes: Vec::new(), recalled: Vec::new(), store: 0 };
+        let message = Invalidation { inquiry: Some(inquiry), ..revocation.into() };
+        let table = self.table.lock();
+        let stream = table.lives.get(&session).and_then(|life| life.revocations.as_ref());
+        stream.is_some_and(|stream| stream.try_send(message).is_ok())
+    }
+
     /// Whether the session has a stream.
     pub fn is_open(&self, session: SessionId) -> bool {
         self.table.lock().lives.get(&session).is_some_and(|life| life.revocations.is_some())

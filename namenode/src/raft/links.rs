@@ -110,7 +110,7 @@ impl Link {
         }
     }
 
-    fn target(&self, tries: usize) -> Option<Target> {
+    pub fn target(&self, tries: usize) -> Option<Target> {
         let addrs = self.addrs.lock();
         let addr = *addrs.get(tries % addrs.len().max(1))?;
         Some(Target { plane: Plane::Raft, role: Role::Namenode, node: NodeId(self.node), addr })
@@ -219,6 +219,10 @@ impl Links {
             }
             stays
         });
+    }
+
+    pub fn endpoint(&self) -> &Endpoint {
+        &self.0.endpoint
     }
 
     pub fn get(&self, node: u64) -> Option<Arc<Link>> {

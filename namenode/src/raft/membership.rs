@@ -127,6 +127,10 @@ impl Consensus {
         if node == self.presences.own().node { Some(self.presences.tell()) } else { self.presences.said(node) }
     }
 
+    pub fn claims(&self) -> &super::claims::Claims {
+        &self.claims
+    }
+
     /// The release of another namenode, if there is a connection to it.
     pub fn release_of(&self, node: u64) -> Option<Release> {
         Some(self.links.get(node)?.connection()?.release())

@@ -15,6 +15,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
+use super::claims::Claims;
 use super::elections::Ear;
 use super::handover::Gate;
 use super::lease::Lease;
@@ -69,6 +70,13 @@ pub enum RaftRequest {
     KeptFiles,
     /// As `Snapshot`, without the bytes of the files that have these digests.
     RestOfSnapshot(SnapshotOffer, Digests),
+    /// Asks for the number that the receiver's process drew at its start.
+    Boot,
+    /// Fails with `Exists` if another process answers at the sender's registered address.
+    Claim {
+        boot: u64,
+        listen: std::net::SocketAddr,
+    },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -82,6 +90,8 @@ pub enum RaftReply {
     Version(String),
     Space { is_short: bool },
     KeptFiles(Digests),
+    Boot(u64),
+    Claimed,
 }
 
 /// One request to the node, on the connection there is.
@@ -345,6 +355,7 @@ pub struct RaftServer {
     lease: Lease,
     disk: Disk,
     presences: Presences,
+    claims: Arc<Claims>,
     standing: watch::Receiver<Standing>,
     /// Until then no vote is granted: what this node promised a leader before it was restarted is forgotten.
     silent_until: Instant,
@@ -358,26 +369,45 @@ impl RaftServer {
         ear: Ear,
         lease: Lease,
         disk: Disk,
-        presences: Presences,
+        (presences, claims): (Presences, Arc<Claims>),
         standing: watch::Receiver<Standing>,
         silent_until: Instant,
     ) -> RaftServer {
-        RaftServer { raft, ear, lease, disk, presences, standing, silent_until, receiving: tokio::sync::Mutex::new(()) }
+        RaftServer {
+            raft,
+            ear,
+            lease,
+            disk,
+            presences,
+            claims,
+            standing,
+            silent_until,
+            receiving: tokio::sync::Mutex::new(()),
+        }
     }
 
-    async fn answer(&self, peer: u64, recv: &mut RecvStream) -> Result<RaftReply, WireError> {
+    async fn answer(&self, connection: &Connection, recv: &mut RecvStream) -> Result<RaftReply, WireError> {
+        let peer = connection.peer().id.0;
         let request = tokio::time::timeout(REQUEST_DEADLINE, recv.recv_large::<RaftRequest>())
             .await
             .map_err(|_| WireError::new(ErrorKind::Timeout, "timed out receiving the request"))?
             .map_err(|error| error.to_wire())?;
         let failed = |error: String| WireError::new(ErrorKind::Unavailable, error);
-        if !matches!(request, RaftRequest::Presence(..) | RaftRequest::Version) && !self.presences.is_recognised() {
+        if !matches!(
+            request,
+            RaftRequest::Presence(..) | RaftRequest::Version | RaftRequest::Boot | RaftRequest::Claim { .. }
+        ) && !self.presences.is_recognised()
+        {
             return Err(failed("the group has not yet confirmed this namenode's membership".into()));
         }
         match request {
             RaftRequest::Presence(told) => {
                 let (said, opinion) = *told;
                 Ok(RaftReply::Presence(Box::new(self.presences.meet(peer, said, &opinion))))
+            }
+            RaftRequest::Boot => self.claims.boot().map(RaftReply::Boot),
+            RaftRequest::Claim { boot, listen } => {
+                self.claims.judge(peer, boot, listen, connection.peer_ip()).await.map(|()| RaftReply::Claimed)
             }
             RaftRequest::Version => Ok(RaftReply::Version(dfs_proto::version::PROGRAM.to_owned())),
             RaftRequest::Space => Ok(RaftReply::Space { is_short: self.presences.is_short_of_space() }),
@@ -458,7 +488,7 @@ impl Handler for RaftServer {
 
     async fn handle(&self, connection: &Connection, mut send: SendStream, mut recv: RecvStream) {
         let peer = connection.peer();
-        let reply = self.answer(peer.id.0, &mut recv).await;
+        let reply = self.answer(connection, &mut recv).await;
         if let Err(error) = &reply {
             debug!(peer = %peer.id, %error, "Raft request failed");
         }

@@ -17,6 +17,7 @@ use tracing::{info, warn};
 
 use super::barrier::Barrier;
 use super::batcher::{Batcher, Kept};
+use super::claims::Claims;
 use super::clock::Clock;
 use super::elections::{self, Ear, Timeouts};
 use super::handover::Gate;
@@ -157,6 +158,7 @@ pub struct Consensus {
     pub(super) links: Links,
     pub(super) gate: Gate,
     pub(super) presences: Presences,
+    pub(super) claims: Arc<Claims>,
     /// How long a follower that has accepted an append votes for nobody else.
     pub(super) promise: Duration,
     standing: watch::Receiver<Standing>,
@@ -204,6 +206,7 @@ impl Consensus {
             .context("cannot start Raft from the stored state")?;
         let own = Own { node: options.node, disk: options.disk, member: options.member.clone() };
         let presences = Presences::new(own, log, state, raft.metrics(), fail.clone())?;
+        let claims = Arc::new(Claims::new(options.node, links.clone(), raft.metrics(), fail.clone()));
         // Nobody else has a hand on it.
         let _ = door.set(presences.clone());
         // A node that never took part has promised nothing to anybody.
@@ -230,7 +233,7 @@ impl Consensus {
             standing.clone(),
         ));
         tokio::spawn(follow_members(links.clone(), standing.clone()));
-        tokio::spawn(presences.clone().run(links.clone()));
+        tokio::spawn(presences.clone().run(links.clone(), claims.clone()));
         let batcher = Batcher::start(raft.clone(), clock.clone(), applied_term);
         let (unrecognised, pause) = (presences.clone(), batcher.pause());
         tokio::spawn(async move {
@@ -246,12 +249,13 @@ impl Consensus {
             links,
             gate,
             presences: presences.clone(),
+            claims: claims.clone(),
             promise: timeouts.max,
             standing: standing.clone(),
             raft: raft.clone(),
             ear: ear.clone(),
         };
-        Ok((consensus, RaftServer::new(raft, ear, lease, disk, presences, standing, silent_until)))
+        Ok((consensus, RaftServer::new(raft, ear, lease, disk, (presences, claims), standing, silent_until)))
     }
 
     /// Stamps the time, replicates, applies, and returns what applying answered. `kept` is dropped when the command

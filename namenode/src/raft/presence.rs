@@ -17,6 +17,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
+use super::claims::Claims;
 use super::links::Links;
 use super::log_store::{Durable, LogStore};
 use super::network::{self, RaftReply, RaftRequest};
@@ -370,16 +371,29 @@ impl Presences {
     }
 
     /// Exchanges presences with everybody, until Raft ends.
-    pub async fn run(self, links: Links) {
+    pub async fn run(self, links: Links, claims: Arc<Claims>) {
         let started = Instant::now();
+        // Before any exchange, which would tell a copy to replace the healthy original.
+        if !claims.claim(links.nodes()).await {
+            return;
+        }
         let mut metrics = self.0.metrics.clone();
         let mut opinions = BTreeMap::new();
         loop {
             let recognised = self.is_recognised();
+            // The original may have started just after this process.
+            let is_moving = recognised && claims.pending_move(self.0.own.node, &self.0.own.member).is_some();
+            if is_moving && !claims.claim(links.nodes()).await {
+                return;
+            }
             let asked = links.nodes().into_iter().filter(|id| recognised || !opinions.contains_key(id));
             let answers = futures::future::join_all(asked.map(|id| self.exchange(&links, id))).await;
             opinions.extend(answers.into_iter().flatten());
             if !recognised && self.0.fail.reason().is_none() && self.start(&links, &opinions, started).is_some() {
+                // These peers may have been down at the first claim.
+                if !claims.claim(opinions.keys().copied().collect()).await {
+                    return;
+                }
                 info!(node = self.0.own.node, peers = opinions.len(), "membership confirmed by the group");
                 self.0.recognised.send_replace(true);
             }

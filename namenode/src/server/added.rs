@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_meta::query;
+use dfs_proto::internal::clients::ClientsRequest;
 use dfs_proto::internal::compression::CompressionRequest;
 use dfs_proto::internal::groups::GroupsRequest;
 use dfs_proto::internal::owners::OwnerRequest;
@@ -110,6 +111,19 @@ fn describe(request: &AddedRequest) -> Description {
         AddedRequest::SettleMount { .. } => Description { is_audited: true, ..of_mounts("settle_mount") },
         AddedRequest::UnsettledMounts => of_mounts("unsettled_mounts"),
         AddedRequest::Time => of_mounts("time"),
+        AddedRequest::Duplicates => Description {
+            allows_restricted_keys: true,
+            is_audited: false,
+            ..Description::of("status", &[Role::Client, Role::Admin, Role::Datanode])
+        },
+        AddedRequest::Clients(request) => match request {
+            ClientsRequest::Locks { .. } => Description { allows_restricted_keys: false, ..of_mounts("locks") },
+            ClientsRequest::Evict { .. } => Description::of("evict", &[Role::Admin]),
+            ClientsRequest::ReportLocks { session, .. } | ClientsRequest::Flushed { session } => {
+                Description { session: Some(*session), ..of_mounts("inquiry") }
+            }
+            ClientsRequest::Released { .. } => of_mounts("inquiry"),
+        },
         AddedRequest::WatchStream { session } => Description { session: Some(*session), ..of_mounts("watch") },
         AddedRequest::TokenStream { session } | AddedRequest::ClaimTokens { session, .. } => {
             Description { session: Some(*session), ..of_mounts("tokens") }
@@ -164,6 +178,13 @@ async fn answer(
         AddedRequest::MountState(state) => super::losses::state_reported(namenode, state).await,
         AddedRequest::SettleMount { session } => super::losses::settle(namenode, connection.peer().id, session).await,
         AddedRequest::UnsettledMounts => super::losses::count_unsettled(namenode).await,
+        AddedRequest::Duplicates => {
+            namenode.leading()?;
+            Ok(AddedReply::Duplicates(namenode.consensus.claims().refusals.recent()))
+        }
+        AddedRequest::Clients(request) => {
+            Box::pin(super::clients::answer(namenode, connection.peer().id, request)).await.map(AddedReply::Clients)
+        }
         AddedRequest::Time => {
             namenode.leading()?;
             namenode.read_barrier().await?;

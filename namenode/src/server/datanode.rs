@@ -1,5 +1,6 @@
 //! Heartbeats and reports of datanodes, and the orders that go back.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use dfs_proto::limits::{DIGEST_SHARDS, NODE_NAME_MAX, ORDERS_MAX, SHARD_PAGE_MAX
 use dfs_proto::msg::admin::{Duty, Liveness};
 use dfs_proto::msg::node::{Heartbeat, HeartbeatReply, NodeReply, NodeRequest, Order, Outcome, ReplicaReport};
 use dfs_proto::{ChunkId, Epoch, ErrorKind, NodeId, Noted, WireError};
+use dfs_rpc::Connection;
 use dfs_rpc::internal::DeletionGuard;
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
@@ -32,10 +34,15 @@ const RETURNED_MAX: usize = 4;
 const AWAIT_ORDERS: Duration = Duration::from_secs(10);
 
 /// The peer's certificate says which node it is; no message names one.
-pub async fn answer(namenode: &Arc<Namenode>, node: NodeId, request: NodeRequest) -> Result<NodeReply, WireError> {
+pub async fn answer(
+    namenode: &Arc<Namenode>,
+    connection: &Connection,
+    request: NodeRequest,
+) -> Result<NodeReply, WireError> {
+    let node = connection.peer().id;
     match request {
         NodeRequest::Heartbeat(heartbeat) => {
-            let reply = heartbeat_came(namenode, node, *heartbeat).await?;
+            let reply = heartbeat_came(namenode, node, connection.peer_ip(), *heartbeat).await?;
             Ok(NodeReply::Heartbeat(Box::new(reply)))
         }
         NodeRequest::ShardReport { shard, digest, page, last, replicas } => {
@@ -68,6 +75,7 @@ pub async fn answer(namenode: &Arc<Namenode>, node: NodeId, request: NodeRequest
 async fn heartbeat_came(
     namenode: &Arc<Namenode>,
     node: NodeId,
+    source: IpAddr,
     heartbeat: Heartbeat,
 ) -> Result<HeartbeatReply, WireError> {
     check(&heartbeat)?;
@@ -75,6 +83,7 @@ async fn heartbeat_came(
     if let Duty::Removed { .. } = namenode.read(|view| rows::duty(view, node))? {
         return Err(WireError::new(ErrorKind::Forbidden, duty::removed(node)));
     }
+    super::identities::admit(namenode, node, source, &heartbeat).await?;
     let now = Instant::now();
     namenode.consensus.clock().witness(node, heartbeat.now);
     let before = namenode.liveness(node);
@@ -205,12 +214,17 @@ fn may_delete(
         return Ok(false);
     }
     let (shard, now) = (digest_shard(chunk), Instant::now());
+    // The counted replica may be this very file, on a disk whose former datanode has not been missed yet.
+    let gained = namenode.nodes.gained_volume(node);
+    if gained.is_some_and(|at| now < at + 2 * namenode.process.config.timers.patience().suspect) {
+        return Ok(false);
+    }
     let mut differing = Vec::new();
     for other in row.replicas {
         if namenode.liveness(other) != Liveness::Live || namenode.term.board.is_bad(chunk, other) {
             continue;
         }
-        if namenode.term.board.was_read_lately(chunk, other) || agreement.holds(other, shard)? {
+        if namenode.term.board.last_read(chunk, other) > gained || agreement.holds(other, shard)? {
             return Ok(true);
         }
         differing
@@ -258,8 +272,18 @@ async fn look_at_open(namenode: &Arc<Namenode>, node: NodeId, open: Vec<ReplicaR
                 let (chunk, shard) = (replica.chunk, digest_shard(replica.chunk));
                 let row = rows::chunk(view, chunk)?;
                 let good = |other| judge.liveness(other) == Liveness::Live && !judge.term.board.is_bad(chunk, other);
-                let Verdict::Delete { epoch } = verdict_on(row.as_ref(), next_chunk, node, replica, &good) else {
-                    continue;
+                let uncounted = row.as_ref().filter(|row| !row.replicas.contains(&node));
+                if uncounted.is_some_and(|row| !row.is_sealed()) {
+                    judge.term.journals.found_on(chunk, node);
+                }
+                let epoch = match verdict_on(row.as_ref(), next_chunk, node, replica, &good) {
+                    Verdict::Delete { epoch } => epoch,
+                    // No digest shows this replica, so no block report would.
+                    Verdict::Seal { epoch, len } if uncounted.is_some() => {
+                        judge.term.orders.push(node, Order::Seal { chunk, epoch, len });
+                        continue;
+                    }
+                    _ => continue,
                 };
                 let mut sealed = true;
                 for other in row.iter().flat_map(|row| &row.replicas) {

@@ -24,7 +24,7 @@ use crate::namenode::Namenode;
 
 /// A namenode's soft state about the other groups.
 pub struct Groups {
-    pool: Pool,
+    pub(super) pool: Pool,
     /// Group 0 sends one copy to a group at a time.
     sending: [tokio::sync::Mutex<()>; GROUPS_MAX],
     received: tokio::sync::Mutex<copy::Received>,

@@ -57,6 +57,8 @@ pub fn admit_added(namenode: &Namenode, connection: &Connection, request: &Added
         _ if matches!(request, AddedRequest::Paths(_)) => Ok(()),
         // It changes no stored state, and a client that was refused would keep its old stream after the upgrade.
         _ if matches!(request, AddedRequest::WatchStream { .. }) => Ok(()),
+        // Namenodes refuse duplicates during an upgrade too.
+        _ if matches!(request, AddedRequest::Duplicates) => Ok(()),
         _ => require_known(namenode, request),
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use dfs_meta::extents::ExtentSet;
 use dfs_meta::rows::{self, ChunkRow, ChunkState, JournalRow};
 use dfs_meta::{Body, Fault, View};
-use dfs_proto::msg::admin::Duty;
+use dfs_proto::msg::admin::{Duty, Liveness};
 use dfs_proto::msg::node::Order;
 use dfs_proto::{ChunkId, InodeId, Noted, SessionId, WireError};
 use tokio::sync::Notify;
@@ -24,7 +24,8 @@ const BUSY_TICK: Duration = Duration::from_millis(500);
 const IDLE_TICK: Duration = Duration::from_secs(30);
 
 pub(super) const UNREADABLE: &str = "files that a disconnected client synced are unavailable until their journals can be read; \
-                          start or remove stopped datanodes, and remount or replace failed volumes";
+                          start stopped datanodes and remount failed volumes, or move their disks; remove or replace \
+                          only those that are lost";
 
 /// A journal that was left.
 struct Left {
@@ -110,7 +111,11 @@ pub(super) fn collect(
     let required = usize::from(namenode.read(|view| rows::min_copies_of(view, session))?).min(row.replicas.len());
     let duties = namenode.read(rows::duties)?;
     let gone = |node| matches!(duties.get(&node), Some(Duty::Removing { .. } | Duty::Removed { .. }));
-    match namenode.term.journals.told(chunk, &row.replicas, required, &gone, Instant::now()) {
+    let failed = namenode.nodes.with_failed_volume();
+    let is_away = |node| namenode.liveness(node) != Liveness::Live || failed.contains(&node);
+    let has_dropped = row.replicas.len() < usize::from(row.target);
+    let holders = namenode.term.journals.holders(chunk, &row.replicas, has_dropped, is_away);
+    match namenode.term.journals.told(chunk, &holders, required, &gone, Instant::now()) {
         Told::All(notes) => Ok(Some(notes)),
         Told::Ask(nodes) => {
             for node in nodes {

@@ -129,6 +129,10 @@ impl Endpoint {
         }
     }
 
+    pub(crate) fn is_udp(&self) -> bool {
+        matches!(self.inner, Inner::Quic(_))
+    }
+
     /// Connects within 3 s, or says why not. The peer has then proved to be `target.node` of our cluster.
     pub async fn connect(&self, target: &Target) -> Result<Connection, RpcError> {
         let expected = PeerIdentity { cluster: self.identity().cluster, role: target.role, id: target.node };

@@ -26,7 +26,7 @@ pub enum HomeError {
     Foreign { dir: PathBuf, found: String, me: String },
     #[error("{} has no {IDENTITY} file: the directory is empty, or its disk is not mounted", .0.display())]
     Empty(PathBuf),
-    #[error("{} is not empty and has no {IDENTITY} file; use an empty directory", .0.display())]
+    #[error("{} is not empty and has no {IDENTITY} file; choose another directory", .0.display())]
     NotOurs(PathBuf),
     #[error("{} cannot be read: {reason}", .path.display())]
     Damaged { path: PathBuf, reason: String },
@@ -59,6 +59,15 @@ pub(crate) struct IdentityFile {
 }
 
 impl IdentityFile {
+    fn parse(&self, dir: &Path) -> Result<(PeerIdentity, u64), HomeError> {
+        let damaged = |reason: String| HomeError::Damaged { path: dir.join(IDENTITY), reason };
+        let disk = u64::from_str_radix(&self.disk, 16).map_err(|e| damaged(e.to_string()))?;
+        Role::parse(&self.role)
+            .zip(self.cluster.parse().ok())
+            .map(|(role, cluster)| (PeerIdentity { cluster, role, id: NodeId(self.node) }, disk))
+            .ok_or_else(|| damaged("the role or cluster id is invalid".into()))
+    }
+
     pub fn is_encrypted(&self) -> bool {
         self.version == ENCRYPTED_VERSION
     }
@@ -67,14 +76,8 @@ impl IdentityFile {
 impl Home {
     /// Opens a folder that must have been made for `me` before.
     pub fn open(dir: &Path, me: PeerIdentity) -> Result<Home, HomeError> {
-        let path = dir.join(IDENTITY);
         let file = read_identity(dir)?;
-        let damaged = |reason: String| HomeError::Damaged { path: path.clone(), reason };
-        let disk = u64::from_str_radix(&file.disk, 16).map_err(|e| damaged(e.to_string()))?;
-        let found = Role::parse(&file.role)
-            .zip(file.cluster.parse().ok())
-            .map(|(role, cluster)| PeerIdentity { cluster, role, id: NodeId(file.node) })
-            .ok_or_else(|| damaged("the role or cluster id is invalid".into()))?;
+        let (found, disk) = file.parse(dir)?;
         if found != me {
             return Err(HomeError::Foreign { dir: dir.to_owned(), found: found.to_string(), me: me.to_string() });
         }
@@ -148,6 +151,17 @@ impl Home {
     pub fn disk(&self) -> u64 {
         self.disk
     }
+}
+
+/// The node that owns a directory, and its disk ID.
+pub fn identity_of(dir: &Path) -> Result<(PeerIdentity, u64), HomeError> {
+    read_identity(dir)?.parse(dir)
+}
+
+/// Atomically gives a directory another owner and disk ID.
+pub fn reassign(mut home: Home, owner: PeerIdentity, disk: u64) -> Result<(), HomeError> {
+    home.disk = disk;
+    home.identify(owner, None).map_err(|source| HomeError::Io { path: home.dir.clone(), source })
 }
 
 pub(crate) fn read_identity(dir: &Path) -> Result<IdentityFile, HomeError> {

@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 pub use crate::address::is_numeric_host;
 pub use crate::endpoint::is_trusted;
 pub use crate::file_lock::FileLock;
+pub use crate::home::{identity_of, reassign};
 pub use crate::memory::{DeletionGuard, Simulated, admit_only_replies, data_handshakes, limit_rate, messages};
 pub use crate::tls::expired;
 pub use crate::virtual_time::{Cost, set_virtual_clock_offset};
@@ -27,6 +28,11 @@ pub mod joining {
 /// The addresses of nodes in other networks.
 pub mod other_addresses {
     pub use crate::other_addresses::{KEY, learn, load_own, of};
+}
+
+/// Copies of a running node.
+pub mod duplicates {
+    pub use crate::duplicates::{PATIENCE, Response, ask_at, mark, require_unmarked};
 }
 
 /// Encryption at rest.

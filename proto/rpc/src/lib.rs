@@ -12,6 +12,7 @@ pub mod cold;
 pub mod config_file;
 mod congestion;
 mod deprecated;
+mod duplicates;
 mod encryption;
 mod endpoint;
 mod error;

@@ -70,6 +70,10 @@ pub enum AddedRequest {
     WatchStream { session: crate::SessionId },
     /// Reply: `Paths`.
     Paths(super::reachability::PathRequest),
+    /// The processes that the leader has recently refused. Reply: `Duplicates`.
+    Duplicates,
+    /// Reply: `Clients`.
+    Clients(super::clients::ClientsRequest),
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]
@@ -104,6 +108,8 @@ pub enum AddedReply {
         life: u64,
     },
     Paths(super::reachability::PathReply),
+    Duplicates(Vec<super::duplicates::Duplicate>),
+    Clients(super::clients::ClientsReply),
 }
 
 /// A metadata backup, which the datanodes remember beyond the loss of the namenodes.

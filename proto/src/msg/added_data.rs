@@ -14,4 +14,6 @@ pub type AnyDataRequest = Extended<DataRequest, AddedDataRequest>;
 pub enum AddedDataRequest {
     /// A `Read` or a `ReadRanges`. After a complete response, the stream stays open for another request.
     KeepOpen(DataRequest),
+    /// Reply: the `boot` number of the process, as in its heartbeats.
+    Boot,
 }

@@ -17,11 +17,12 @@ pub struct Invalidation {
     pub moved: Vec<InodeId>,
     /// How many requests wait for the locks of the recalled file, or 0.
     pub lock_waiters: u32,
+    pub inquiry: Option<super::clients::Inquiry>,
 }
 
 impl From<Revocation> for Invalidation {
     fn from(revocation: Revocation) -> Invalidation {
-        Invalidation { revocation, entries: Vec::new(), moved: Vec::new(), lock_waiters: 0 }
+        Invalidation { revocation, entries: Vec::new(), moved: Vec::new(), lock_waiters: 0, inquiry: None }
     }
 }
 

@@ -137,7 +137,9 @@ pub fn add_datanodes(layout: &Layout, settings: &mut Settings, config: &mut Clus
         if folder.exists() {
             return Err(Failure::failed(format!("cannot create a new datanode: {} already exists", folder.display()))
                 .cause("cluster.toml does not list it; an earlier `dfs up` may have been interrupted while creating it")
-                .hint(format!("remove it with `rm -r {}`", crate::text::quote_path(&folder))));
+                .hint(
+                    "move it elsewhere; if it has chunks, `dfs volume add` can give its volume to another datanode",
+                ));
         }
         let highest = config.datanodes.iter().chain(&config.namenodes).map(|node| node.addr.port()).max();
         let addr = ports::pick_above(highest.unwrap_or(ports::DEFAULT_BASE))?;

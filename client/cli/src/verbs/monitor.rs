@@ -4,6 +4,7 @@ pub mod clients;
 pub mod console;
 pub mod doctor;
 pub mod fsck;
+pub mod locks;
 pub mod risk;
 pub mod status;
 pub mod top;

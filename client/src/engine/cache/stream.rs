@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Weak};
 
+use dfs_proto::internal::clients::Inquiry;
 use dfs_proto::internal::watches::Invalidation;
 use dfs_proto::internal::{AddedReply, AddedRequest, Call};
 use dfs_proto::msg::meta::{MetaReply, MetaRequest, Revocation, RevocationDone};
@@ -14,6 +15,7 @@ use super::{Life, PAUSE, Watch};
 use crate::cluster::leader::{ATTEMPT, Group};
 use crate::engine::client::Client;
 use crate::engine::rights::{self, Recall};
+use crate::engine::{eviction, locks};
 
 pub(super) async fn keep_watching(
     client: Weak<Client>,
@@ -105,7 +107,7 @@ async fn hear(
             true => recv.recv_optional::<Invalidation>().await?,
             false => recv.recv_optional::<Revocation>().await?.map(Invalidation::from),
         };
-        let Some(Invalidation { revocation, entries, moved, lock_waiters }) = message else { return Ok(()) };
+        let Some(Invalidation { revocation, entries, moved, lock_waiters, inquiry }) = message else { return Ok(()) };
         let Revocation { number, inodes, recalled, store } = revocation;
         {
             let mut memory = watch.memory.lock();
@@ -124,6 +126,11 @@ async fn hear(
         }
         if let Some(client) = client.upgrade().filter(|_| store != 0) {
             client.store_all_soon(session, store);
+        }
+        match inquiry.zip(client.upgrade()) {
+            Some((Inquiry::Locks { only }, client)) => locks::report::send_soon(&client, session, only),
+            Some((Inquiry::Evict, client)) => eviction::leave_soon(&client, session),
+            None => {}
         }
         send.send(&RevocationDone { number }).await?;
     }

@@ -23,6 +23,7 @@ pub(crate) type SharedBook = Arc<tokio::sync::Mutex<Book>>;
 pub(crate) struct Books {
     books: Mutex<HashMap<InodeId, SharedBook>>,
     pub recorder: Recorder,
+    pub reporter: super::report::Reporter,
 }
 
 impl Books {

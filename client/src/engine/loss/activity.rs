@@ -43,6 +43,8 @@ struct State {
     /// A leader may regard the mount as idle, so no change may begin.
     may_seem_idle: bool,
     running: usize,
+    /// Of those, the calls that do not wait in `wake`.
+    admitted: usize,
     last_change: Option<Moment>,
     /// The session and the time of the last report of idleness since that change.
     reported: Option<(SessionId, Moment)>,
@@ -62,12 +64,16 @@ impl State {
 }
 
 /// A call that may leave pending changes. The mount is not idle while it lives.
-pub struct Change(Arc<Client>);
+pub struct Change {
+    client: Arc<Client>,
+    is_admitted: bool,
+}
 
 impl Drop for Change {
     fn drop(&mut self) {
-        let mut state = self.0.losses.activity.state.lock();
+        let mut state = self.client.losses.activity.state.lock();
         state.running -= 1;
+        state.admitted -= usize::from(self.is_admitted);
         (state.last_change, state.reported) = (Some(Moment::now()), None);
     }
 }
@@ -84,11 +90,13 @@ pub(crate) async fn begin_change(client: &Arc<Client>) -> Result<Change> {
     let may_seem_idle = {
         let mut state = client.losses.activity.state.lock();
         state.running += 1;
+        state.admitted += usize::from(!state.may_seem_idle);
         state.may_seem_idle
     };
-    let change = Change(client.clone());
+    let mut change = Change { client: client.clone(), is_admitted: !may_seem_idle };
     if may_seem_idle {
         Box::pin(wake(client)).await?;
+        change.is_admitted = true;
     }
     Ok(change)
 }
@@ -105,7 +113,20 @@ async fn wake(client: &Arc<Client>) -> Result<()> {
             Ok(_) => activity.state.lock().may_seem_idle = false,
         }
     }
+    activity.state.lock().admitted += 1;
     Ok(())
+}
+
+/// Makes new changes wait until the result is dropped.
+pub(crate) async fn pause(client: &Client) -> tokio::sync::MutexGuard<'_, ()> {
+    let waking = client.losses.activity.waking.lock().await;
+    client.losses.activity.state.lock().may_seem_idle = true;
+    waking
+}
+
+/// Whether a change is running that `pause` does not hold up.
+pub(crate) fn is_changing(client: &Client) -> bool {
+    client.losses.activity.state.lock().admitted > 0
 }
 
 async fn keep_reporting(client: Weak<Client>) {

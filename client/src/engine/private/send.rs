@@ -212,20 +212,20 @@ impl Client {
         let (client, stopped) = (self.clone(), self.stopped.clone());
         let store = async move {
             let deadline = Deadline::after(client.options.op_deadline);
-            let last = client.private.state.read().last();
-            if !client.store_files(client.writes.dirty_files(), deadline).await {
-                return;
-            }
-            let told = async {
-                client.sent(last, deadline).await?;
-                client.group.call(&MetaRequest::Stored { session, number }, ATTEMPT, deadline).await?;
-                Ok::<_, Error>(())
-            };
-            if let Err(error) = told.await {
-                debug!(%session, %error, "failed to confirm to the leader that all changes are stored");
+            if client.store_all_by(deadline).await
+                && let Err(failed) =
+                    client.group.call(&MetaRequest::Stored { session, number }, ATTEMPT, deadline).await
+            {
+                debug!(%session, error = %failed.error, "failed to confirm to the leader that all changes are stored");
             }
         };
         tokio::spawn(async move { stopped.run_until_cancelled(store).await });
+    }
+
+    /// Stores the changes made so far, and returns whether it succeeded.
+    pub(crate) async fn store_all_by(self: &Arc<Self>, deadline: Deadline) -> bool {
+        let last = self.private.state.read().last();
+        self.store_files(self.writes.dirty_files(), deadline).await && self.sent(last, deadline).await.is_ok()
     }
 
     /// Tells the leader which of these are open here. Where the copy said who may open them it has not heard of it, and

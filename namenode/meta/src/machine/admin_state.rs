@@ -16,7 +16,7 @@ pub fn leaves(duty: &Duty) -> bool {
 /// What a node hears whose number has been given up.
 pub fn removed(node: NodeId) -> String {
     format!(
-        "node {node} was removed from the cluster and its ID cannot be reused; start it with a new ID, a new certificate and empty data directories"
+        "node {node} was removed from the cluster and its ID cannot be reused; add a new datanode, which can adopt its volumes with `dfs volume add`"
     )
 }
 

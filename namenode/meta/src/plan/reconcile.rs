@@ -98,6 +98,11 @@ fn judge_uncounted(row: &ChunkRow, report: &ReplicaReport, good: &dyn Fn(NodeId)
     if (whole || longer) && good_copies < usize::from(row.target) {
         return Verdict::Adopt;
     }
+    // Its disk has moved here from a datanode that missed the seal. A chunk has one append stream, so these are the
+    // committed bytes. The next report has the replica as sealed.
+    if good_copies == 0 && !report.sealed && report.epoch < row.epoch && report.len >= row.len {
+        return Verdict::Seal { epoch: row.epoch, len: row.len };
+    }
     if good_copies == 0 {
         // Stale or short, but perhaps all that is left to look into.
         return Verdict::Ignore;
@@ -206,7 +211,8 @@ mod tests {
             (report(2, 100, true), &none, Verdict::Adopt),
             (report(1, 100, false), &some, delete(1)),
             (report(2, 99, true), &some, delete(2)),
-            (report(1, 100, false), &none, Verdict::Ignore),
+            (report(1, 100, false), &none, Verdict::Seal { epoch: Epoch(2), len: 100 }),
+            (report(1, 99, false), &none, Verdict::Ignore),
             (report(2, 99, true), &none, Verdict::Ignore),
             (report(3, 100, true), &all, Verdict::Ignore),
         ] {

@@ -124,6 +124,11 @@ impl File {
 }
 
 impl Table {
+    pub fn written_by(&self, session: SessionId) -> Vec<InodeId> {
+        let opened = self.opened.get(&session).into_iter().flat_map(HashMap::keys).copied();
+        opened.filter(|inode| self.files.get(inode).is_some_and(|file| file.is_written_by(session))).collect()
+    }
+
     /// The table of a new leader, which knows nothing about the tokens of `mounts`.
     pub fn awaiting(
         mounts: BTreeMap<SessionId, TokenMode>,

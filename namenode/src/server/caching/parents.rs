@@ -38,7 +38,7 @@ async fn few_names(
     next_cookie: u64,
 ) -> Result<Option<Vec<Name>>, WireError> {
     let (known, limit) = (&namenode.term.first_cookies, PARENT_NAMES_MAX);
-    let is_short = |first: u64| next_cookie.saturating_sub(first) <= limit.into();
+    let is_short = |first: u64| next_cookie.saturating_sub(first) <= u64::from(limit);
     let mut first = known.get(inode);
     if !is_short(first) && known.begin_search(inode, next_cookie) {
         let oldest = namenode.read_long(move |view| rows::list_dir(view, inode, first.saturating_sub(1), 1)).await?;

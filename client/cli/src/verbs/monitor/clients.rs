@@ -1,3 +1,5 @@
+mod evict;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -8,18 +10,27 @@ use serde_json::json;
 
 use crate::certificates;
 use crate::context::Context;
-use crate::error::Result;
+use crate::error::{Failure, Result};
 use crate::local::layout::Layout;
 use crate::table::Table;
 use crate::units;
 
 /// List client sessions: mounts and running commands
 #[derive(clap::Args, Debug)]
-#[command(before_help = "Examples:\n  dfs clients\n  dfs --json clients\n  dfs clients --clear-losses")]
+#[command(
+    before_help = "Examples:\n  dfs clients\n  dfs --json clients\n  dfs clients evict 42\n  dfs clients --clear-losses"
+)]
 pub struct Args {
     /// End the warning of `dfs status` about mounts that have lost changes, and list those mounts
     #[arg(long)]
     clear_losses: bool,
+    #[command(subcommand)]
+    task: Option<Task>,
+}
+
+#[derive(clap::Subcommand, Debug)]
+enum Task {
+    Evict(evict::Args),
 }
 
 /// A client that lives is heard every third of its lease, which is 15 s.
@@ -28,6 +39,12 @@ const SILENT: Duration = Duration::from_secs(8);
 pub async fn run(context: &Context, args: Args) -> Result {
     let config = context.config()?;
     let dfs = Dfs::connect(&config, Options::default()).await?;
+    if let Some(Task::Evict(evict)) = args.task {
+        if args.clear_losses {
+            return Err(Failure::usage("--clear-losses cannot be combined with `evict`"));
+        }
+        return evict::run(context, &dfs, evict).await;
+    }
     if args.clear_losses {
         return clear_losses(context, &dfs).await;
     }
@@ -46,7 +63,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
         };
         return context.out.object(json!({"clients": clients.iter().map(client).collect::<Vec<_>>()}));
     }
-    let mut table = Table::new(["SINCE", "KEY", "NAME", "ADDRESS", "CLIENT"]);
+    let mut table = Table::new(["SINCE", "KEY", "NAME", "ADDRESS", "SESSION", "CLIENT"]);
     for client in &clients {
         let silence = Duration::from_millis(client.silent_ms);
         let silent =
@@ -54,7 +71,14 @@ pub async fn run(context: &Context, args: Args) -> Result {
         let who = format!("{}{silent}", client.description);
         let name = names.get(&client.client).map_or("-", String::as_str).to_owned();
         let address = addresses.get(&client.session).map_or("-".to_owned(), ToString::to_string);
-        table.row([units::local_time(client.opened), client.client.to_string(), name, address, who]);
+        table.row([
+            units::local_time(client.opened),
+            client.client.to_string(),
+            name,
+            address,
+            client.session.to_string(),
+            who,
+        ]);
     }
     context.out.table(&table)?;
     if clients.len() == CLIENTS_MAX {

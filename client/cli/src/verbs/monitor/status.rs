@@ -1,5 +1,6 @@
 mod certificates;
 mod damage;
+mod duplicates;
 mod gateways;
 pub mod groups;
 mod health;
@@ -136,6 +137,7 @@ struct Details {
     certificates: Certificates,
     losses: Vec<dfs_proto::msg::write_behind::LostChanges>,
     paths: Vec<dfs_proto::internal::reachability::PathProblem>,
+    duplicates: Vec<dfs_proto::internal::Duplicate>,
     classes: Vec<dfs_client::admin::ClassStatus>,
     /// The result of `Dfs::upgrade_status`, if it succeeded.
     upgrade: Option<Option<UpgradeStatus>>,
@@ -157,9 +159,10 @@ impl Details {
         let classes = if has_leader { crate::placement::classes(dfs).await } else { Vec::new() };
         let losses = if has_leader { losses::ask(dfs).await } else { Vec::new() };
         let paths = if has_leader { paths::ask(dfs).await } else { Vec::new() };
+        let duplicates = if has_leader { duplicates::ask(dfs).await } else { Vec::new() };
         let group = group.ok().and_then(std::result::Result::ok);
         let upgrade = upgrade.ok().filter(|_| status.cluster.is_some());
-        Details { stripes, group, disks, trash, safe_mode, certificates, upgrade, classes, losses, paths }
+        Details { stripes, group, disks, trash, safe_mode, certificates, upgrade, classes, losses, paths, duplicates }
     }
 
     fn health(&self, status: &Status, names: &NodeNames) -> Health {
@@ -169,6 +172,7 @@ impl Details {
             .with_stripes(self.stripes.as_ref())
             .with_expiring(&self.certificates.expiring, &self.certificates.command, now_s, names)
             .with_losses(&self.losses)
+            .with_duplicates(&self.duplicates, names)
             .with_safe_mode(self.safe_mode.as_ref(), names)
     }
 }
@@ -181,7 +185,7 @@ fn print(
     details: &Details,
     others: &Result<Vec<groups::Report>>,
 ) -> Result {
-    let Details { stripes, group, disks, trash, safe_mode, certificates, upgrade, classes, losses, paths } = details;
+    let Details { stripes, group, disks, trash, safe_mode, certificates, upgrade, classes, losses, paths, .. } = details;
     let (group, safe_mode) = (group.as_ref(), safe_mode.as_ref());
     let mut health = details.health(status, names);
     health.reasons.extend(certificates.unsaved_warning());

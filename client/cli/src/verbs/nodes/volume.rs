@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use dfs_client::{Dfs, Options};
 use dfs_proto::ErrorKind;
 use dfs_proto::class::Class;
-use dfs_proto::msg::admin::{DatanodeStatus, Liveness, Status};
+use dfs_proto::msg::admin::{DatanodeStatus, Duty, Liveness, Status};
 use dfs_proto::msg::data::{Manage, ManageReply};
 use dfs_proto::msg::meta::ReplicaAt;
 use dfs_proto::msg::node::VolumeStatus;
@@ -27,6 +27,7 @@ Examples:
   dfs volume list
   dfs volume add dn1 /mnt/disk2       use an empty directory as a new volume
   dfs volume add dn1 /mnt/nvme0 --class ssd
+  dfs volume add dn2 /mnt/moved/dfs   adopt a volume of another datanode
   dfs volume drain dn1 /mnt/disk1     move its chunks away and stop using it
   dfs volume replace dn1 /mnt/disk1   use a new disk in place of a failed one")]
 pub struct Args {
@@ -43,6 +44,9 @@ enum Task {
         node: Option<String>,
     },
     /// Add an existing directory as a volume, or return a failed volume to service after repair
+    ///
+    /// If the directory is a volume of another datanode, such as one on the disk of a dead machine, this datanode adopts
+    /// its replicas and verifies them.
     Add {
         #[command(flatten)]
         place: Where,
@@ -105,7 +109,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let path = path_of(&place)?;
     let request = make(path.clone());
     let has_failed = !matches!(request, Manage::AddVolume { .. }) && guard::has_failed(&dfs, node, &path).await?;
-    if matches!(request, Manage::ReplaceVolume { .. }) && !may_lose {
+    if !may_lose {
         if has_failed {
             for config in dfs_client::internal::groups::others(&dfs).await? {
                 let group = Dfs::connect(&config, Options::default()).await?;
@@ -113,7 +117,9 @@ pub async fn run(context: &Context, args: Args) -> Result {
                 guard::require_no_loss(&group, &status, node, &path, &names).await?;
             }
             guard::require_no_loss(&dfs, &status, node, &path, &names).await?;
-        } else if node.volumes.iter().any(|volume| Path::new(&volume.path) == Path::new(&path)) {
+        } else if matches!(request, Manage::ReplaceVolume { .. })
+            && node.volumes.iter().any(|volume| Path::new(&volume.path) == Path::new(&path))
+        {
             // The request is not sent, because the volume could fail before the datanode receives it.
             let text = format!("{} has not failed and still holds valid replicas", escape(&path));
             return Err(refused(Failure::of(ErrorKind::NotEmpty, text), &request, &names.argument(node.node)));
@@ -122,9 +128,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let mut said = match &request {
         Manage::DrainVolume { .. } if has_failed && !may_lose => {
             let failure = Failure::failed(format!("{} has failed, so its chunks cannot be moved", escape(&path)));
-            return Err(
-                failure.hint("check `dfs fsck`; --accept-loss retires the volume with any data that only it has")
-            );
+            return Err(failure.hint("other volumes have all its data, so --accept-loss can retire it safely"));
         }
         Manage::DrainVolume { .. } if has_failed => format!("{name} has retired {}", escape(&path)),
         Manage::DrainVolume { .. } => {
@@ -144,6 +148,12 @@ pub async fn run(context: &Context, args: Args) -> Result {
         let labelled = dfs.manage(at, Manage::LabelVolume { path: path.clone(), class }).await;
         labelled.map_err(|error| Failure::from(error).cause("the volume was added, but its class was not set"))?;
         said = format!("{} is a volume of {name} and has {now}", escape(&path));
+    }
+    if matches!(request, Manage::AddVolume { .. }) && !matches!(node.duty, Duty::Serving | Duty::Maintenance { .. }) {
+        context.out.warning(format!(
+            "{name} is leaving the cluster, so it adopts no replicas until you run `dfs datanode recommission {}`",
+            names.argument(node.node)
+        ));
     }
     if !relabels && !matches!(request, Manage::DrainVolume { .. }) {
         // The volume is in use by now, so a failure of this request is not one of the command.
@@ -190,12 +200,18 @@ fn refused(failure: Failure, request: &Manage, name: &str) -> Failure {
         }
         (Manage::ReplaceVolume { path }, Some(ErrorKind::NotEmpty | ErrorKind::NotSupported)) => {
             format!(
-                "mount the new disk there; if the old disk works again, run `dfs volume add {name} {}`",
+                "mount the new disk there; if the old disk works again, run `dfs volume add {name} {}`; mount a disk of \
+                 another datanode at a new path, and add that",
                 quote(path)
             )
         }
         (Manage::AddVolume { path }, Some(ErrorKind::Internal | ErrorKind::NotEmpty)) => {
-            format!("use an empty directory; to replace a failed disk, run `dfs volume replace {name} {}`", quote(path))
+            format!(
+                "keep its contents. For a new volume, create a new directory. For a moved disk, stop its former datanode, \
+                 mount it at a path that {name} does not use, and name the directory that has `chunks`. For a new disk \
+                 in place of a failed one, run `dfs volume replace {name} {}`",
+                quote(path)
+            )
         }
         (Manage::AddVolume { .. }, Some(ErrorKind::NotFound)) => {
             "check the path; mount the disk and create an empty directory on it first".to_owned()
@@ -274,7 +290,7 @@ fn advice(node: &str, state: &str, volume: &VolumeStatus) -> Vec<(String, String
                 format!("dfs volume replace {node} {path}"),
             ),
             ("If the same disk works again, run:".to_owned(), format!("dfs volume add {node} {path}")),
-            ("To continue without the disk, run:".to_owned(), format!("dfs volume drain {node} {path} --accept-loss")),
+            ("To continue without the disk, run:".to_owned(), format!("dfs volume drain {node} {path}")),
         ],
         (None, "full") => {
             vec![(format!("{shown} of {node} is full. Free some space, or run:"), format!("dfs volume add {node} DIR"))]

@@ -116,6 +116,26 @@ fn a_new_quota_counts_earlier_versions_and_uploads() {
 }
 
 #[test]
+fn a_copy_of_a_running_node_is_refused() {
+    run("cloned_nodes.sh");
+}
+
+#[test]
+fn the_disk_of_a_dead_machine_moves_to_another_datanode() {
+    run("move_disk.sh");
+}
+
+#[test]
+fn a_moved_disk_returns_open_chunks_and_journals_in_every_group() {
+    run("moved_at_once.sh");
+}
+
+#[test]
+fn locks_name_their_users_and_an_eviction_releases_them() {
+    run("evict.sh");
+}
+
+#[test]
 fn a_replica_that_returns_after_another_is_not_deleted() {
     run("returning_volumes.sh");
 }

@@ -194,6 +194,18 @@ impl Bed {
         Ok(())
     }
 
+    /// Starts a second process of the last datanode on another machine, and requires that it exits with both addresses.
+    pub async fn expect_refused_copy(&self) -> Result<()> {
+        let Some(Config::Datanode(original)) = self.nodes.last().map(|node| &node.config) else { bail!("no datanode") };
+        let (dir, listen, mut copy) = (TempDir::new_in(&self.dir)?, addr(5, 1, 7100), (**original).clone());
+        (copy.data_dir, copy.volumes, copy.listen) = (dir.path().to_owned(), Vec::new(), listen);
+        copy.network = self.fabric.host(listen.ip());
+        let ended = timeout(STOP, dfs_datanode::run(copy, CancellationToken::new())).await.context("the copy runs")?;
+        let text = format!("{ended:?}");
+        ensure!([original.listen, listen].iter().all(|addr| text.contains(&addr.to_string())), "it ended with {text}");
+        Ok(())
+    }
+
     /// The positions of the datanodes in `nodes`.
     pub fn datanodes(&self) -> Vec<usize> {
         (NAMENODES as usize..self.nodes.len()).collect()

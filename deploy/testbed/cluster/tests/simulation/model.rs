@@ -32,6 +32,7 @@ mod crash;
 mod csi;
 mod disasters;
 mod events;
+mod eviction;
 mod full_backup;
 mod gateway;
 mod groups;
@@ -185,6 +186,13 @@ impl World {
         if self.features.contains(&Feature::HandOvers) {
             Box::pin(self.hand_client_over()).await.context("check `hand-over`")?;
             Box::pin(self.crash_client()).await.context("check `crash`")?;
+        }
+        if self.features.contains(&Feature::Evictions) {
+            Box::pin(self.evict_client()).await.context("check `eviction`")?;
+        }
+        if self.features.contains(&Feature::Duplicates) {
+            Box::pin(self.bed.expect_refused_copy()).await.context("check `duplicates`")?;
+            self.user.exercised.push(Feature::Duplicates);
         }
         if self.features.contains(&Feature::RestrictedKeys) {
             Box::pin(self.serve_tenant()).await.context("check `scope`")?;

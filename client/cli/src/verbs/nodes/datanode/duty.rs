@@ -107,7 +107,8 @@ pub async fn remove(context: &Context, args: Remove) -> Result {
     done.map(drop).map_err(|failure| {
         let hint = match failure.wire_kind() {
             Some(dfs_proto::ErrorKind::NotEmpty) => {
-                format!("`dfs datanode remove {name} --dry-run` lists the files that would be lost; --accept-loss gives them up")
+                format!("if its disks can be read, move them to another datanode and run `dfs volume add NODE DIR`; \
+                     `dfs datanode remove {name} --dry-run` lists the files that would be lost; --accept-loss gives them up")
             }
             Some(dfs_proto::ErrorKind::InvalidArgument) => {
                 format!("first run `dfs datanode decommission {name} --wait`")

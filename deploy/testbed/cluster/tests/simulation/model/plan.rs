@@ -23,7 +23,8 @@ features! {
     Writes, Clones, Delegations, Contention, Quotas, Policies, Erasure, Classes, Compaction, Snapshots, Trash, Backups,
     Restores, Balancing, Decommissioning, FullDisks, Kills, Wipes, BitFlips, Partitions, Losses, Publishing, BatchedOpens,
     Versioning, AbsentDisks, RetiredDisks, Setups, History, FullBackups, Rotation, Mirrors, HandOvers, CsiVolumes,
-    HadoopRetries, RestrictedKeys, TimeJumps, Replacements, Settings, Locks, OwnerQuotas, Compression, Groups
+    HadoopRetries, RestrictedKeys, TimeJumps, Replacements, Settings, Locks, OwnerQuotas, Compression, Groups,
+    MovedDisks, Duplicates, Evictions
 }
 
 impl Feature {
@@ -31,7 +32,7 @@ impl Feature {
     fn share(self) -> u64 {
         use Feature::*;
         match self {
-            Writes | Locks | Groups => 8,
+            Writes | Locks | Groups | MovedDisks => 8,
             Erasure | Backups => 7,
             // These take the most processor time.
             Delegations | Contention | FullDisks | Kills | Partitions | Mirrors => 3,

@@ -1,0 +1,32 @@
+//! The warnings about processes that were refused because their node already runs.
+
+use dfs_client::Dfs;
+use dfs_client::internal::ask_leader;
+use dfs_proto::internal::{AddedReply, AddedRequest, Duplicate};
+
+use super::health::{Health, Reason, Word};
+use crate::cluster_status::DEADLINE;
+use crate::node_names::NodeNames;
+
+pub async fn ask(dfs: &Dfs) -> Vec<Duplicate> {
+    match tokio::time::timeout(DEADLINE, ask_leader(dfs, AddedRequest::Duplicates)).await {
+        Ok(Ok(AddedReply::Duplicates(duplicates))) => duplicates,
+        _ => Vec::new(),
+    }
+}
+
+impl Health {
+    pub fn with_duplicates(mut self, duplicates: &[Duplicate], names: &NodeNames) -> Health {
+        self.reasons.extend(duplicates.iter().map(|Duplicate { node, running, refused, .. }| Reason {
+            word: Word::Warn,
+            text: format!(
+                "{} runs at {running}, and a second process at {refused} was refused; a cloned machine needs a node of \
+                 its own",
+                names.of(*node)
+            ),
+            command: "dfs cluster add --help".to_owned(),
+            if_lost: None,
+        }));
+        self
+    }
+}

@@ -1,0 +1,45 @@
+//! Lists locks and evicts sessions. Each call concerns one metadata group.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dfs_proto::internal::clients::{ClientsReply, ClientsRequest, Eviction, LockList};
+use dfs_proto::internal::{AddedReply, AddedRequest};
+use dfs_proto::{InodeId, SessionId};
+
+use crate::api::dfs::Dfs;
+use crate::deadline::Deadline;
+pub use crate::engine::locks::report::Locker;
+use crate::engine::locks::report::Lockers;
+use crate::error::{Result, unexpected_answer};
+
+/// The leader waits 2 s for the clients' reports.
+const LIST: Duration = Duration::from_secs(10);
+/// The leader waits up to 40 s for the client.
+const EVICT: Duration = Duration::from_secs(50);
+
+/// Lists the holders and waiters of one file, or of all.
+pub async fn locks(dfs: &Dfs, only: Option<InodeId>) -> Result<LockList> {
+    let request = AddedRequest::Clients(ClientsRequest::Locks { only });
+    match dfs.client.group.call(&request, LIST, dfs.client.deadline()).await? {
+        AddedReply::Clients(ClientsReply::Locks(list)) => Ok(list),
+        _ => Err(unexpected_answer("Locks")),
+    }
+}
+
+/// Asks the client of a session to store its changes, and ends the session. It needs an administrator's key.
+pub async fn evict(dfs: &Dfs, session: SessionId) -> Result<Eviction> {
+    let request = AddedRequest::Clients(ClientsRequest::Evict { session });
+    match dfs.client.group.call(&request, EVICT, Deadline::after(2 * EVICT)).await? {
+        AddedReply::Clients(ClientsReply::Evicted(eviction)) => Ok(eviction),
+        _ => Err(unexpected_answer("Evict")),
+    }
+}
+
+/// Tells the client of a mount how to find the processes behind its locks.
+pub fn name_lockers(dfs: &Dfs, list: impl Fn() -> Vec<Locker> + Send + Sync + 'static) {
+    let list: Lockers = Arc::new(list);
+    dfs.set_up("lockers", move |client| {
+        client.locks.reporter.lockers.get_or_init(|| list.clone());
+    });
+}
