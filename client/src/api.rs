@@ -32,6 +32,7 @@ pub(crate) mod paths;
 mod placement;
 pub(crate) mod policy;
 pub(crate) mod publish;
+pub mod rates;
 pub mod reachability;
 pub mod restart;
 pub mod rotation;

@@ -5,5 +5,6 @@ pub(crate) mod datanodes;
 pub(crate) mod hadoop;
 pub(crate) mod key;
 pub(crate) mod leader;
+pub(crate) mod limiter;
 pub(crate) mod session;
 pub(crate) mod session_file;

@@ -21,6 +21,7 @@ pub(crate) mod loss;
 pub(crate) mod open;
 pub(crate) mod private;
 pub(crate) mod quota;
+mod rates;
 pub(crate) mod read;
 pub(crate) mod rights;
 pub(crate) mod tokens;

@@ -164,6 +164,7 @@ pub mod internal {
     pub use crate::api::owners;
     pub use crate::api::policy::{free_quota, snapshot_bytes};
     pub use crate::api::publish::{publish_locked, publish_over, unlink_unversioned};
+    pub use crate::api::rates;
     pub use crate::api::reachability;
     pub use crate::api::restart;
     pub use crate::api::rotation;

@@ -23,6 +23,7 @@ mod import;
 mod monitoring;
 mod node;
 mod orders;
+mod queues;
 mod reachability;
 mod replicate;
 mod run;

@@ -24,15 +24,12 @@ use crate::credentials::Revocations;
 use crate::heartbeat::newest_backup::NewestBackup;
 use crate::heartbeat::{GroupOutcomes, Sharing, group};
 use crate::orders::Orders;
+use crate::queues::Queues;
 use crate::reachability::PathChecks;
 use crate::scrub::Wish;
 use crate::serve::door::Door;
 use crate::store::Store;
 use crate::stripe::Prefetched;
-
-/// Bytes that all reads together may hold on their way from disk to network. Not shared with appends:
-/// those wait for other nodes, and two nodes that wait for each other's memory would wait for ever.
-const READ_MEMORY_BYTES: usize = 256 << 20;
 
 /// Append streams at once. Each holds the bytes of its window (`serve/window.rs`), and one file handle.
 pub const APPEND_STREAMS_MAX: usize = 256;
@@ -65,7 +62,7 @@ pub struct Node {
     /// By metadata group.
     pub newest_backups: Vec<NewestBackup>,
     pub meter: Meter,
-    pub read_memory: Semaphore,
+    pub queues: Queues,
     /// Reads from the page cache on the runtime's own threads. The file system can still wait for its metadata, so a
     /// hung disk must not get more than half of those threads.
     pub inline_reads: Semaphore,
@@ -109,6 +106,7 @@ impl Node {
     ) -> Node {
         Node {
             me: config.identity(),
+            queues: Queues::new(&config.network),
             scrub: Wish::load(&config.data_dir),
             sharing: Sharing::load(&config.data_dir),
             revocations: Revocations::load(&config.data_dir),
@@ -125,7 +123,6 @@ impl Node {
             outcomes: GroupOutcomes::default(),
             compression: Compression::default(),
             meter: Meter::default(),
-            read_memory: Semaphore::new(READ_MEMORY_BYTES),
             inline_reads: Semaphore::new(tokio::runtime::Handle::current().metrics().num_workers() / 2),
             decodings: Semaphore::new(DECODINGS_MAX),
             prefetched: Prefetched::default(),

@@ -26,6 +26,7 @@ use tokio::time::Instant;
 use tracing::{Instrument, debug, info_span};
 
 use crate::node::Node;
+use crate::queues::Client;
 
 /// From the opening of a stream to the whole of its request.
 const REQUEST_DEADLINE: Duration = Duration::from_secs(10);
@@ -70,7 +71,7 @@ impl Handler for DataService {
                     return send.finish();
                 }
             };
-            if !read::serve(&self.node, connection.peer(), read, id, &mut send).await {
+            if !read::serve(&self.node, connection, read, id, &mut send).await {
                 return;
             }
             let next = tokio::time::timeout(IDLE_DEADLINE, recv.recv_request());
@@ -95,7 +96,7 @@ impl DataService {
         let (node, peer, request_id) = (&self.node, connection.peer(), trace::field(id));
         match request {
             DataRequest::Read { .. } | DataRequest::ReadRanges(_) => {
-                if read::serve(node, peer, request, id, &mut send).await {
+                if read::serve(node, connection, request, id, &mut send).await {
                     // No wait since the last bytes were queued, so the end shares their datagram.
                     send.finish();
                 }
@@ -107,7 +108,8 @@ impl DataService {
             }
             DataRequest::Append { chunk, epoch, capability, chain, prompt } => {
                 let span = info_span!("append", %chunk, %epoch, behind = chain.len(), request_id);
-                let request = append::Request { chunk, epoch, capability, chain, prompt };
+                let client = Client::of(connection, &capability);
+                let request = append::Request { client, chunk, epoch, capability, chain, prompt };
                 trace::scope(id, append::serve(node, peer, request, send, recv)).instrument(span).await;
             }
             DataRequest::Local => {

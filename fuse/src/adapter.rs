@@ -38,11 +38,12 @@ use crate::fs::errno::Errno;
 use crate::fs::file::Place;
 use crate::fs::file_ranges::Start;
 use crate::fs::guard::Effect;
+use crate::fs::rates::Charge;
 use answer::{
     attr, created, data, directory, directory_plus, empty, entry, linked, opened, opened_directory, place,
     queried_attr, sized, statistics, tested, written,
 };
-use call::{TRAFFIC, call};
+use call::{Call, TRAFFIC, call};
 use convert::{errno, handle_in, lock_request, set_time};
 pub use dispatch::Adapter;
 
@@ -272,7 +273,8 @@ impl Filesystem for Adapter {
         let cached_by =
             lock_owner.is_none().then(|| (request.pid(), self.fs.page_locks.read(self.inode(ino), offset, size)));
         let handle = handle_in(fh);
-        let call = call!("read", request, ino, offset, size);
+        let call =
+            Call { charge: Charge::Read { handle, offset, len: size }, ..call!("read", request, ino, offset, size) };
         let read = move |fs: Arc<Fs>| async move {
             fs.read(handle, offset, size, cached_by).await.inspect(|bytes| TRAFFIC.read.increment(bytes.len() as u64))
         };
@@ -307,7 +309,8 @@ impl Filesystem for Adapter {
             Ok(payload) => payload,
             Err(error) => return answer(Err(error)),
         };
-        let call = call!("write", request, ino, offset, size);
+        let charge = Charge::Write { handle, len: size, is_mapped: matches!(place, Place::Mapped(_)) };
+        let call = Call { charge, ..call!("write", request, ino, offset, size) };
         let write = move |fs: Arc<Fs>| async move {
             fs.write(who, handle, place, synced, payload).await.inspect(|len| TRAFFIC.written.increment((*len).into()))
         };

@@ -18,7 +18,9 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use dfs_client::Dfs;
 use dfs_client::internal::restart::{Recorded, Sink, record_by_group};
-use dfs_client::internal::{MountInfo, abandon_pending, activity, declare_mount, groups, loss_summary, serve_mount};
+use dfs_client::internal::{
+    MountInfo, abandon_pending, activity, declare_mount, groups, loss_summary, rates, serve_mount,
+};
 use dfs_proto::msg::keys::Users;
 use dfs_proto::{Caller, FileKind, InodeId};
 use futures::future::BoxFuture;
@@ -201,6 +203,7 @@ impl Mount {
         });
         declare_mount(&dfs, !options.read_only);
         activity::track(&dfs);
+        rates::serve(&dfs, rates::FrontEnd::Mount);
         let mount = Mount { dfs, fs, site, ended: CancellationToken::new(), fuse: None };
         if !mount.site.device.is_empty() {
             mount.follow_sync_flag();

@@ -2,6 +2,7 @@
 
 mod browse;
 mod claims;
+pub(crate) mod clients;
 mod lost;
 mod observe;
 mod sizes;
@@ -12,7 +13,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use anyhow::Context;
-use dfs_console::internal::{Certificate, Claims, FullRun, LostFiles, Quotas, Size};
+use dfs_console::internal::{Certificate, Claims, CutOff, FullRun, LostFiles, Quotas, Size, Users};
 use dfs_console::{Console, Found, HealthInput, HealthRules, Observation, Site, Source};
 use dfs_meta::{internal, rows};
 use dfs_metrics::{Listener, Router, Server, Settings};
@@ -228,6 +229,14 @@ impl Source for Local {
 
     fn mirror_snapshots(&self) -> BoxFuture<'_, Result<Vec<Snapshot>, WireError>> {
         Box::pin(self.namenode.read_long(internal::history::of_mirrors))
+    }
+
+    fn users(&self, keys: Vec<NodeId>) -> BoxFuture<'_, Result<Users, WireError>> {
+        Box::pin(clients::users(&self.namenode, keys))
+    }
+
+    fn take_cut_offs(&self) -> Vec<CutOff> {
+        self.namenode.cut_offs.take()
     }
 
     fn lost_files(&self) -> BoxFuture<'_, Result<LostFiles, WireError>> {

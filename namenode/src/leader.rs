@@ -19,6 +19,7 @@ mod orders;
 mod pace;
 mod pause;
 mod placer;
+mod rates;
 mod reachability;
 mod recalls;
 mod reign;

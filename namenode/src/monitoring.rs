@@ -91,7 +91,7 @@ fn raft(namenode: &Namenode, sample: &Sample) {
     sample.level("dfs_raft_last_log_index", "Index of the last entry in the log.", standing.last_log_index);
     sample.level("dfs_raft_applied_index", "Index of the last entry applied to the state.", standing.applied_index);
     sample.level("dfs_raft_snapshot_index", "Index of the last Raft snapshot.", standing.snapshot_index);
-    let queued = namenode.consensus.queued_proposals() as u64;
+    let queued = (namenode.consensus.queued_proposals() + namenode.queues.waiting_changes()) as u64;
     sample.level("dfs_raft_queued_proposals", "Changes that wait for a log entry.", queued);
     let voters = standing.voters.last().cloned().unwrap_or_default();
     let reachable = voters.iter().filter(|node| **node == standing.node || namenode.consensus.reachable(**node));

@@ -18,6 +18,7 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
 use crate::activity::Accounts;
+use crate::console::clients::CutOffs;
 use crate::group::Changes;
 use crate::leader::{
     CompactionHints, Encodings, Identities, Nodes, Opens, Recalls, Reign, Sessions, Snapshots, TermState, Watches,
@@ -25,6 +26,7 @@ use crate::leader::{
 use crate::process::Process;
 use crate::raft::{Consensus, Kept};
 use crate::server::groups::Groups;
+use crate::server::queues::Queues;
 use crate::server::transactions::Transactions;
 use crate::server::upgrade::DatanodeReleases;
 use crate::store::state::{Roster, StateStore};
@@ -63,6 +65,8 @@ pub struct Namenode {
     pub groups: Groups,
     pub transactions: Transactions,
     pub accounts: Accounts,
+    pub queues: Queues,
+    pub cut_offs: CutOffs,
     /// Limits the shard reports that are compared with the rows at the same time.
     pub reconciling: Semaphore,
     /// Limits the new replicas that are proposed at the same time.
@@ -122,6 +126,8 @@ impl Namenode {
             identities: Identities::default(),
             datanode_releases: DatanodeReleases::default(),
             survey: Mutex::default(),
+            queues: Queues::default(),
+            cut_offs: CutOffs::default(),
             reconciling: Semaphore::new(RECONCILING_MAX),
             adopting: Semaphore::new(REPAIR_PROPOSALS_MAX),
             compaction_hints: CompactionHints::default(),

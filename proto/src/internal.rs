@@ -39,6 +39,10 @@ pub mod reachability {
     pub use crate::msg::reachability::*;
 }
 
+pub mod rates {
+    pub use crate::msg::rates::*;
+}
+
 pub mod session_journal {
     pub use crate::msg::session_journal::*;
 }

@@ -35,6 +35,7 @@ pub mod placement;
 pub mod policy;
 pub(crate) mod protection;
 pub(crate) mod quotas;
+pub(crate) mod rates;
 pub(crate) mod reachability;
 #[doc(hidden)]
 pub mod rotation;

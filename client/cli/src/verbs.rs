@@ -112,6 +112,7 @@ pub enum Verb {
     Junction(nodes::junction::Args),
 
     Quota(policies::quota::Args),
+    Limit(policies::limit::Args),
     Policy(policies::policy::Args),
     Setrep(policies::setrep::Args),
 
@@ -179,6 +180,7 @@ impl Verb {
             | Verb::Mirror(_)
             | Verb::Group(_)
             | Verb::Junction(_)
+            | Verb::Limit(_)
             | Verb::Volume(_) => false,
             _ => true,
         }
@@ -237,6 +239,7 @@ impl Verb {
             Verb::Balance(args) => nodes::balance::run(context, args).await,
             Verb::Config(args) => setup::config::run(context, args).await,
             Verb::Quota(args) => policies::quota::run(context, args).await,
+            Verb::Limit(args) => policies::limit::run(context, args).await,
             Verb::Policy(args) => policies::policy::run(context, args).await,
             Verb::Trash(args) => recovery::trash::run(context, args).await,
             Verb::Snapshot(args) => recovery::snapshot::run(context, args).await,

@@ -131,7 +131,7 @@ fn shut_down(client: &Arc<Client>) -> Boxed<'_, Result<()>> {
         let outcome = drained.and(client.told_of_all().await).and(client.check_losses().await);
         tell_reads().await;
         client.report_reads().await;
-        client.close().await;
+        futures::future::join(client.limiter.finish(), client.close()).await;
         outcome
     })
 }

@@ -84,6 +84,7 @@ impl File {
     /// none answers in time.
     pub async fn read(&self, offset: u64, len: usize) -> Result<Bytes> {
         self.require(self.handle.mode.read, "reading")?;
+        self.handle.charge_read(offset, len).await;
         let span = debug_span!("read", inode = %self.inode(), offset, len);
         self.handle.client.read(&self.handle, offset, len).instrument(span).await?.complete()
     }
@@ -95,6 +96,7 @@ impl File {
     /// Those of [`File::read`], if the first byte is unreadable.
     pub async fn read_front(&self, offset: u64, len: usize) -> Result<Bytes> {
         self.require(self.handle.mode.read, "reading")?;
+        self.handle.charge_read(offset, len).await;
         let span = debug_span!("read front", inode = %self.inode(), offset, len);
         self.handle.client.read(&self.handle, offset, len).instrument(span).await?.some()
     }
@@ -113,6 +115,7 @@ impl File {
         }
         self.require(self.handle.mode.write, "writing")?;
         self.reported(self.handle.tell(Failures::tell_write))?;
+        self.handle.charge_write(bytes.len()).await;
         let span = debug_span!("write", inode = %self.inode(), offset, len = bytes.len());
         self.reported(self.handle.client.write_within_quota(&self.handle.file, offset, bytes).instrument(span).await)
     }
@@ -125,6 +128,7 @@ impl File {
     pub async fn append(&self, bytes: Bytes) -> Result<u64> {
         self.require(self.handle.mode.write, "writing")?;
         self.handle.tell(Failures::tell_write)?;
+        self.handle.charge_write(bytes.len()).await;
         let span = debug_span!("append", inode = %self.inode(), len = bytes.len());
         let _admitted = self.handle.client.admit_bytes(&self.handle.file, None, bytes.len()).await?;
         self.handle.client.append(&self.handle.file, bytes).instrument(span).await
@@ -139,6 +143,7 @@ impl File {
     pub async fn append_buffered(&self, bytes: Bytes) -> Result<()> {
         self.require(self.handle.mode.write, "writing")?;
         self.reported(self.handle.tell(Failures::tell_write))?;
+        self.handle.charge_write(bytes.len()).await;
         let span = debug_span!("append", inode = %self.inode(), len = bytes.len());
         let _admitted = self.handle.client.admit_bytes(&self.handle.file, None, bytes.len()).await?;
         self.reported(self.handle.client.append_buffered(&self.handle.file, bytes).instrument(span).await)

@@ -102,7 +102,9 @@ pub fn restore_handle(dfs: &Dfs, SavedHandle { inode, mode, heard }: SavedHandle
     let missing = || Error::new(ErrorKind::Malformed, format!("the saved state lacks the open inode {inode}"));
     let attr = dfs.client.files.get(inode).ok_or_else(missing)?.inner.lock().attr.clone();
     let (client, file) = (dfs.client.clone(), dfs.client.files.attach_with(&attr, |_| {}));
-    Ok(File::new(Handle { client, file, mode, sequential: Mutex::default(), heard: Mutex::new(heard) }))
+    // Only mounts restore handles, and they charge their users themselves.
+    let charged_uid = Default::default();
+    Ok(File::new(Handle { client, file, mode, charged_uid, sequential: Mutex::default(), heard: Mutex::new(heard) }))
 }
 
 /// Reports the changes that a crashed process had not stored as lost. Does not contact the cluster.

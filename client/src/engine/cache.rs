@@ -395,6 +395,7 @@ impl Client {
             if !self.options.remember && !matches!(query, Query::Resolve { .. }) {
                 return self.query(caller, query).await;
             }
+            self.charge_operations(caller, 1).await?;
             if let Some(answer) = self.answer_privately(caller, &query).await? {
                 return Ok(answer);
             }

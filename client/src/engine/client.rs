@@ -17,6 +17,7 @@ use crate::cluster::datanodes::Datanodes;
 use crate::cluster::hadoop;
 use crate::cluster::key::Key;
 use crate::cluster::leader::{ATTEMPT, Answered, CallError, Group};
+use crate::cluster::limiter::Limiter;
 use crate::cluster::session::{Renewed, Session, Sessions, Ticket, session_lost};
 use crate::cluster::session_file::SessionFiles;
 use crate::config::{ClusterConfig, NodeAddr, Options};
@@ -30,6 +31,7 @@ use crate::engine::open::prefetch::OpenedAhead;
 use crate::engine::open::tracking::Holding;
 use crate::engine::private::{Change, Private};
 use crate::engine::quota::Quotas;
+use crate::engine::rates::{operations_of_change, operations_of_query};
 use crate::engine::read::{Reads, SharedReads};
 use crate::engine::rights::{self, Rights};
 use crate::engine::tokens::{self, Tokens};
@@ -48,6 +50,7 @@ pub(crate) struct Client {
     pub datanodes: Arc<Datanodes>,
     pub group: Arc<Group>,
     pub key: Key,
+    pub limiter: Arc<Limiter>,
     pub sessions: Sessions,
     pub session_files: SessionFiles,
     pub declaration: Declaration,
@@ -90,13 +93,21 @@ impl Client {
         let datanodes =
             Arc::new(Datanodes::new(Pool::new(Endpoint::client_on(&options.network, &tls)?), &config.datanodes));
         let shared = SharedReads::new(&options);
-        Ok(Client::start(config, options, &tls, meta, datanodes, shared))
+        Ok(Client::start(config, options, &tls, meta, datanodes, shared, None))
     }
 
-    /// A client of another metadata group. It shares this one's sockets, read-ahead budget and local cache.
+    /// A client of another metadata group. It shares this one's sockets, rate limits, read-ahead budget and local cache.
     pub fn for_group(&self, namenodes: Vec<NodeAddr>) -> Arc<Client> {
         let (config, shared) = (ClusterConfig { namenodes, ..self.config.clone() }, self.reads.shared());
-        Client::start(&config, self.options.clone(), &self.key.tls, self.meta.clone(), self.datanodes.clone(), shared)
+        Client::start(
+            &config,
+            self.options.clone(),
+            &self.key.tls,
+            self.meta.clone(),
+            self.datanodes.clone(),
+            shared,
+            Some(self.limiter.clone()),
+        )
     }
 
     fn start(
@@ -106,11 +117,14 @@ impl Client {
         meta: Pool,
         datanodes: Arc<Datanodes>,
         shared: SharedReads,
+        limiter: Option<Arc<Limiter>>,
     ) -> Arc<Client> {
         let group = Arc::new(Group::new(meta.clone(), config, &options.network));
         datanodes.reachability.report_to(&group);
         let rights = Arc::new(Rights::default());
+        let stopped = CancellationToken::new();
         let client = Arc::new(Client {
+            limiter: limiter.unwrap_or_else(|| Limiter::new(&group, tls.identity().id, stopped.clone())),
             key: Key::new(tls.clone(), group.clone()),
             sessions: Sessions::new(group.clone(), &options.description),
             session_files: SessionFiles::new(options.session_folder.clone(), &tls.identity()),
@@ -137,7 +151,7 @@ impl Client {
             meta,
             datanodes,
             group,
-            stopped: CancellationToken::new(),
+            stopped,
         });
         client.group.start_checking_in(client.stopped.clone());
         client.start_committer();
@@ -189,6 +203,7 @@ impl Client {
         qualifier: Option<Qualifier>,
     ) -> Boxed<'a, Result<OpReply>> {
         Box::pin(async move {
+            self.charge_operations(caller, operations_of_change(&op)).await?;
             self.commit_closed_before(&op).await;
             self.commit_created_before(&op).await;
             let mut asking = match self.change_privately(caller, &mut op, qualifier.is_some()).await? {
@@ -347,6 +362,7 @@ impl Client {
     /// A linearizable read.
     pub fn query<'a>(self: &'a Arc<Self>, caller: &'a Caller, query: Query) -> Boxed<'a, Result<Answer>> {
         Box::pin(async move {
+            self.charge_operations(caller, operations_of_query(&query)).await?;
             if let Some(answer) = self.answer_privately(caller, &query).await? {
                 return Ok(answer);
             }

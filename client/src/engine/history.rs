@@ -33,6 +33,7 @@ impl Client {
         attempt: Duration,
     ) -> Boxed<'a, Result<HistoryReply>> {
         Box::pin(async move {
+            self.charge_operations(caller, 1).await?;
             let long = Deadline::after(FLUSH_DEADLINE.max(self.options.op_deadline));
             let (attempt, deadline) = match request {
                 HistoryRequest::Change { .. } | HistoryRequest::HadoopChange { .. } => (attempt, long),

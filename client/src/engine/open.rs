@@ -6,6 +6,7 @@ mod scan;
 pub(crate) mod tracking;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
 
 use dfs_proto::msg::meta::{Answer, Op, OpenedFile, Query};
 use dfs_proto::{Attr, Caller, ErrorKind, Grant, InodeId};
@@ -28,6 +29,8 @@ pub(crate) struct Handle {
     pub client: Arc<Client>,
     pub file: Arc<FileState>,
     pub mode: OpenMode,
+    /// The user against whose rate limit its reads and writes count.
+    pub charged_uid: AtomicU32,
     /// Where this handle has been reading.
     pub sequential: Mutex<Sequential>,
     /// Lock order: the file's `inner`, then this.
@@ -116,7 +119,7 @@ impl Client {
 
     /// A handle on a file that the namenode has just opened for us.
     pub fn opened(self: &Arc<Self>, caller: &Caller, attr: &Attr, grant: &Grant, mode: OpenMode) -> Handle {
-        self.handle(self.files.attach(attr, caller, grant), mode)
+        self.handle(caller, self.files.attach(attr, caller, grant), mode)
     }
 
     /// A handle on a file in a private directory, which the caller may open or has just `made`. `None` if it is private
@@ -133,12 +136,12 @@ impl Client {
         // A task that shares its directory or changes its mode from here on says that it is open.
         let attach = || self.files.attach_unproven(attr, caller, mode);
         let file = self.private.while_accessible(caller, attr.inode, mask, attach)?;
-        Ok(file.map(|file| self.handle(file, mode)))
+        Ok(file.map(|file| self.handle(caller, file, mode)))
     }
 
-    fn handle(self: &Arc<Self>, file: Arc<FileState>, mode: OpenMode) -> Handle {
+    fn handle(self: &Arc<Self>, caller: &Caller, file: Arc<FileState>, mode: OpenMode) -> Handle {
         let heard = Mutex::new(file.inner.lock().failures.heard());
-        Handle { client: self.clone(), file, mode, sequential: Mutex::default(), heard }
+        Handle { client: self.clone(), file, mode, charged_uid: caller.uid.into(), sequential: Mutex::default(), heard }
     }
 
     /// Whether the bytes at `offset` may be read: it is proven by a grant, if only when some are looked for elsewhere

@@ -29,6 +29,7 @@ use super::turn::in_one_turn;
 use super::window::{WINDOW_FRAMES, Window};
 use crate::monitoring::events;
 use crate::node::Node;
+use crate::queues::Client;
 use crate::store::{OpenChunk, StoreError, SyncPace};
 
 /// Items in each queue. Syncs count as well, and make the sender wait when the queue is full of them.
@@ -58,6 +59,7 @@ pub const SYNC_DEADLINE: Duration = Duration::from_secs(10);
 const EVENT_DEADLINE: Duration = Duration::from_secs(5);
 
 pub struct Request {
+    pub client: Client,
     pub chunk: ChunkId,
     pub epoch: Epoch,
     pub capability: Capability,
@@ -108,13 +110,13 @@ async fn run(
     let (local, downstream) = tokio::join!(open_local(node, &request), Downstream::open(node, &request));
     let (local, downstream) = (local?, downstream?);
     tell(node, send, &AppendEvent::Ready).await?;
-    in_one_turn(pump(node, request.chunk, local, downstream, send, recv)).await
+    in_one_turn(pump(node, &request, local, downstream, send, recv)).await
 }
 
 /// Runs an opened stream to its end.
 async fn pump(
     node: &Arc<Node>,
-    chunk: ChunkId,
+    request: &Request,
     local: Local,
     downstream: Option<Downstream>,
     send: &mut SendStream,
@@ -135,7 +137,7 @@ async fn pump(
             None => Ok(()),
         }
     };
-    let disk = write_local(node, chunk, &local, for_disk, &progress, is_vouched_for);
+    let disk = write_local(node, request, &local, for_disk, &progress, is_vouched_for);
     let work = async { tokio::try_join!(intake(node, recv, to_disk, to_chain), disk, chain) };
     tokio::pin!(work);
     let mut told = (0, 0, 0);
@@ -239,13 +241,14 @@ struct Running<'a> {
 /// others run alone.
 async fn write_local(
     node: &Arc<Node>,
-    chunk: ChunkId,
+    request: &Request,
     local: &Local,
     mut queue: mpsc::Receiver<Item>,
     progress: &Progress,
     is_vouched_for: bool,
 ) -> Result<(), Failure> {
     let (places, is_disk_quick) = (Semaphore::new(JOBS_MAX as usize), AtomicBool::new(false));
+    let (chunk, volume) = (request.chunk, node.store.get(request.chunk).map(|replica| replica.volume));
     let (started, running) = mpsc::channel(JOBS_MAX as usize);
     let start_jobs = async {
         let (started, mut backlog, mut end, mut previous) = (started, Backlog::default(), 0u32, None);
@@ -266,6 +269,8 @@ async fn write_local(
             }
             let overlaps = job.syncs == 0 && len as usize >= STREAMED_MIN;
             let other_places = if overlaps { None } else { places.acquire_many(JOBS_MAX - 1).await.ok() };
+            let turn = async { Ok(Ok(node.queues.disk(volume, request.client, len as usize).await)) };
+            let permit = if len > 0 { disk(node.id(), WRITE_DEADLINE, turn).await? } else { None };
             let ((wrote, written), (ends, ended)) = (oneshot::channel(), oneshot::channel::<()>());
             let (open, sync, previous) =
                 (local.0.clone(), job.syncs > 0 && !local.0.is_late(), previous.replace(ended));
@@ -279,6 +284,8 @@ async fn write_local(
                 } else if len > 0 {
                     store.append(&open, &frames, verified)?;
                 }
+                // Concurrent syncs share their work, so they do not queue.
+                drop(permit);
                 // The receiver listens only if the job is slow.
                 let _ = wrote.send(end);
                 if sync { store.sync_open(&open).map(|_| end) } else { Ok(end) }

@@ -10,15 +10,16 @@ use dfs_proto::internal::SHORT_READ_MAX;
 use dfs_proto::limits::{CHUNK_MAX, FRAME_MAX, READ_RANGES_MAX};
 use dfs_proto::msg::activity::Load;
 use dfs_proto::msg::data::{ChunkRanges, DataRequest, ReadReply};
-use dfs_proto::{Access, Capability, ChunkId, Epoch, ErrorKind, PeerIdentity, WireError};
+use dfs_proto::{Access, Capability, ChunkId, Epoch, ErrorKind, WireError};
 use dfs_rpc::trace::{self, TraceId};
-use dfs_rpc::{SendStream, framed};
+use dfs_rpc::{Connection, SendStream, framed};
 use tokio::time::Instant;
 use tracing::{Instrument, debug, info, info_span};
 
 use crate::monitoring::events;
 use crate::node::Node;
-use crate::store::StoreError;
+use crate::queues::Client;
+use crate::store::{Store, StoreError};
 use records::Records;
 
 /// A reader that takes nothing for so long is given up, so that it does not hold memory.
@@ -41,6 +42,13 @@ pub struct Request {
     pub sliced: bool,
 }
 
+impl Request {
+    /// The most that one batch reads.
+    fn batch_bytes(&self) -> usize {
+        self.ranges.iter().map(|(_, len)| *len as usize).sum::<usize>().min(BATCH_MEMORY as usize)
+    }
+}
+
 impl From<ChunkRanges> for Request {
     fn from(ChunkRanges { chunk, capability, ranges }: ChunkRanges) -> Request {
         Request { chunk, epoch: Epoch::FIRST, ranges, capability, sliced: true }
@@ -57,7 +65,7 @@ enum Stop {
 /// Returns whether the response is complete. Otherwise it has ended the stream.
 pub async fn serve(
     node: &Arc<Node>,
-    peer: PeerIdentity,
+    connection: &Connection,
     request: DataRequest,
     id: Option<TraceId>,
     send: &mut SendStream,
@@ -78,7 +86,7 @@ pub async fn serve(
             return false;
         }
     };
-    match trace::scope(id, serve_chunks(node, peer, &requests, send)).instrument(span).await {
+    match trace::scope(id, serve_chunks(node, connection, &requests, send)).instrument(span).await {
         Ok(()) => return true,
         Err(Stop::Finish) => send.finish(),
         Err(Stop::Reset) => send.reset(),
@@ -88,7 +96,7 @@ pub async fn serve(
 
 async fn serve_chunks(
     node: &Arc<Node>,
-    peer: PeerIdentity,
+    connection: &Connection,
     requests: &[Request],
     send: &mut SendStream,
 ) -> Result<(), Stop> {
@@ -98,7 +106,7 @@ async fn serve_chunks(
         return Err(Stop::Finish);
     }
     for request in requests {
-        serve_chunk(node, peer, request, send).await?;
+        serve_chunk(node, connection, request, send).await?;
     }
     Ok(())
 }
@@ -110,14 +118,20 @@ async fn refuse(send: &mut SendStream, error: WireError) {
 
 async fn serve_chunk(
     node: &Arc<Node>,
-    peer: PeerIdentity,
+    connection: &Connection,
     request: &Request,
     send: &mut SendStream,
 ) -> Result<(), Stop> {
+    let client = Client::of(connection, &request.capability);
     let opened = async {
         let start = request.ranges.iter().map(|(offset, _)| *offset).min().unwrap_or(0);
         let end = request.ranges.iter().map(|(offset, len)| offset.saturating_add(*len)).max().unwrap_or(0);
-        node.admit(&peer, &request.capability, request.chunk, Access::Range { offset: start, len: end - start })?;
+        node.admit(
+            &connection.peer(),
+            &request.capability,
+            request.chunk,
+            Access::Range { offset: start, len: end - start },
+        )?;
         let is_inside =
             |&(offset, len): &(u32, u32)| len > 0 && offset.checked_add(len).is_some_and(|end| end <= CHUNK_MAX);
         if request.ranges.is_empty() || !request.ranges.iter().all(is_inside) {
@@ -125,10 +139,10 @@ async fn serve_chunk(
         }
         // For the batch that is being sent and the one that is being read meanwhile.
         let memory: u32 = request.ranges.iter().map(|(_, len)| 2 * (*len).min(BATCH_MEMORY) + FRAME_MAX).sum();
-        let memory = node.read_memory.acquire_many(memory.min(2 * BATCH_MEMORY));
-        let memory = tokio::time::timeout(MEMORY_DEADLINE, memory).await.ok().and_then(Result::ok);
+        let memory = node.queues.read_memory(client, memory.min(2 * BATCH_MEMORY) as usize);
+        let memory = tokio::time::timeout(MEMORY_DEADLINE, memory).await.ok();
         let memory = memory.ok_or_else(|| WireError::new(ErrorKind::Unavailable, "too many concurrent reads"))?;
-        let (records, first) = open(node, request).await.map_err(|error| {
+        let (records, first) = open(node, client, request).await.map_err(|error| {
             suspect(node, request, &error);
             error.to_wire()
         })?;
@@ -140,7 +154,7 @@ async fn serve_chunk(
     match opened {
         Ok((_memory, records, first)) => {
             node.meter.add(Load::request(began.elapsed()));
-            stream(node, request, records, first, send).await
+            stream(node, client, request, records, first, send).await
         }
         Err(error) => {
             refuse(send, error).await;
@@ -152,6 +166,7 @@ async fn serve_chunk(
 /// Sends the reply and the first batch in one go, and one batch while the next is read from disk.
 async fn stream(
     node: &Arc<Node>,
+    client: Client,
     request: &Request,
     mut records: Records,
     mut pieces: Vec<Bytes>,
@@ -165,10 +180,8 @@ async fn stream(
     loop {
         let is_complete = records.is_complete();
         let next = (!records.is_done()).then(|| {
-            tokio::task::spawn_blocking(move || {
-                let next = records.next_batch();
-                (records, next)
-            })
+            let read = move |_: &Store| Ok((records.next_batch()?, records));
+            tokio::spawn(on_disk(node.clone(), client, request.chunk, request.batch_bytes(), read))
         });
         events::TOTALS.read_bytes.increment(pieces.iter().map(|piece| piece.len() as u64).sum());
         pieces.splice(..0, reply.take());
@@ -185,9 +198,9 @@ async fn stream(
             }
         }
         let Some(next) = next else { return if is_complete { Ok(()) } else { Err(Stop::Finish) } };
-        (records, pieces) = match next.await {
-            Ok((records, Ok(next))) => (records, next),
-            Ok((_, Err(error))) => {
+        (pieces, records) = match next.await {
+            Ok(Ok(next)) => next,
+            Ok(Err(error)) => {
                 suspect(node, request, &error);
                 info!(%error, "read interrupted");
                 return Err(if matches!(error, StoreError::Damaged { .. }) { Stop::Finish } else { Stop::Reset });
@@ -211,24 +224,39 @@ fn read_cached(node: &Node, request: &Request) -> Option<(Records, Vec<Bytes>)> 
     records.is_complete().then_some((records, pieces))
 }
 
-async fn open(node: &Arc<Node>, request: &Request) -> Result<(Records, Vec<Bytes>), StoreError> {
+async fn open(node: &Arc<Node>, client: Client, request: &Request) -> Result<(Records, Vec<Bytes>), StoreError> {
     if let Some(read) = read_cached(node, request) {
         return Ok(read);
     }
     let (&Request { chunk, epoch, sliced, .. }, ranges) = (request, request.ranges.clone());
     let access = request.capability.access;
-    node.store
-        .blocking(move |store| {
-            let (offset, len) = ranges[0];
-            let reader = match ranges.iter().all(|(_, len)| *len <= SHORT_READ_MAX) {
-                true => store.short_reader(chunk, epoch, offset, len)?,
-                false => store.reader(chunk, epoch, offset, len)?,
-            };
-            let mut records = Records::new(chunk, reader, ranges, sliced, access);
-            let first = records.next_batch()?;
-            Ok((records, first))
-        })
-        .await?
+    on_disk(node.clone(), client, chunk, request.batch_bytes(), move |store| {
+        let (offset, len) = ranges[0];
+        let reader = match ranges.iter().all(|(_, len)| *len <= SHORT_READ_MAX) {
+            true => store.short_reader(chunk, epoch, offset, len)?,
+            false => store.reader(chunk, epoch, offset, len)?,
+        };
+        let mut records = Records::new(chunk, reader, ranges, sliced, access);
+        let first = records.next_batch()?;
+        Ok((records, first))
+    })
+    .await
+}
+
+/// Runs `read` on a disk thread when it is the client's turn.
+async fn on_disk<T: Send + 'static>(
+    node: Arc<Node>,
+    client: Client,
+    chunk: ChunkId,
+    bytes: usize,
+    read: impl FnOnce(&Store) -> Result<T, StoreError> + Send + 'static,
+) -> Result<T, StoreError> {
+    let permit = node.queues.disk(node.store.get(chunk).map(|replica| replica.volume), client, bytes).await;
+    let work = move |store: &Store| {
+        let _permit = permit;
+        read(store)
+    };
+    node.store.blocking(work).await?
 }
 
 /// Has a replica that could not be read verified as a whole; what is found is reported.

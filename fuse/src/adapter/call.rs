@@ -10,6 +10,7 @@ use tracing::{Instrument, Span};
 use crate::fs::admission::Gate;
 use crate::fs::errno::Errno;
 use crate::fs::guard::Effect;
+use crate::fs::rates::Charge;
 
 pub static OPERATIONS: Family = Family {
     duration: ("dfs_mount_operation_duration_seconds", "Time to answer a call from the kernel."),
@@ -50,6 +51,9 @@ pub struct Call {
     pub span: Span,
     pub gate: Gate,
     pub effect: Effect,
+    /// Before squashing.
+    pub uid: u32,
+    pub charge: Charge,
     /// An earlier worker has read this request.
     pub is_resent: bool,
 }
@@ -62,7 +66,8 @@ macro_rules! call {
         let operation = dfs_metrics::operation!($crate::adapter::call::OPERATIONS, $name);
         let (effect, is_resent) = ($crate::adapter::call::effect_of($name), $crate::adapter::call::is_resent($request));
         let gate = $crate::fs::admission::Gate::Others;
-        $crate::adapter::call::Call { operation, id, inode, span, gate, effect, is_resent }
+        let (uid, charge) = ($request.uid().unwrap_or(u32::MAX), $crate::fs::rates::Charge::of($name));
+        $crate::adapter::call::Call { operation, id, inode, span, gate, effect, uid, charge, is_resent }
     }};
 }
 pub(super) use call;

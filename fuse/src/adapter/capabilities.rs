@@ -9,9 +9,12 @@ use crate::fs::caller::Squash;
 /// The largest request: what the kernel allows without a change of `fs.fuse.max_pages_limit`.
 const REQUEST_MAX: u32 = 1 << 20;
 
-/// Requests that no thread waits for (read-ahead, write-back, releases) in the kernel's queue at one time. At 1 MiB
-/// each they cover the cluster's latency; its own default of 12 does not.
-const BACKGROUND_MAX: u16 = 64;
+/// Requests that no thread waits for (read-ahead, write-back, releases) in the kernel's queue at one time. Each
+/// reader that waits for a rate limit occupies one, and the reads of all users wait when none is left.
+const BACKGROUND_MAX: u16 = 192;
+
+/// With this many of them, the kernel stops optional read-ahead. At 1 MiB each they cover the cluster's latency.
+const CONGESTED: u16 = 48;
 
 /// Requested if the kernel offers them. The writeback cache is left out, because the kernel would then own the size and
 /// the mtime of files that other mounts write.
@@ -54,8 +57,9 @@ impl Adapter {
         }
         self.terms.get_or_init(|| Terms::new(config, accepted));
         self.fs.can_map_direct.get_or_init(|| accepted.contains(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP));
-        // Both refuse only values out of their range.
+        // These refuse only values out of their range.
         let _ = config.set_max_write(REQUEST_MAX);
         let _ = config.set_max_background(BACKGROUND_MAX);
+        let _ = config.set_congestion_threshold(CONGESTED);
     }
 }

@@ -7,18 +7,24 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dfs_metrics::Sample;
+use dfs_rpc::internal::FairQueue;
 use tokio::sync::{OwnedSemaphorePermit, RwLock, RwLockReadGuard, RwLockWriteGuard, Semaphore};
 use tokio::time::timeout;
 
 use super::errno::Errno;
 
 /// Operations towards the cluster at one time. The rest waits its turn, at a few hundred bytes each; how many can
-/// wait is bounded by the kernel: one for each thread that is in a system call, and 64 in the background.
-const RUNNING_MAX: u32 = 1024;
+/// wait is bounded by the kernel: one for each thread that is in a system call, and 192 in the background.
+const RUNNING_MAX: usize = 1024;
+
+/// Leaves the other users a quarter of the streams of the connection to the leader.
+const RUNNING_SHARE: usize = 192;
+
+const IDLE_POLL: Duration = Duration::from_millis(5);
 
 /// Written bytes that wait in this process for the client to take them, in KiB. A write is copied out of the
 /// session's buffer before it is known when the cluster takes it, so a stuck cluster must not collect more.
-const PAYLOAD_MAX_KIB: u32 = 256 << 10;
+const PAYLOAD_MAX_KIB: u32 = 384 << 10;
 
 /// Where a request waits while the mount is paused.
 #[derive(Clone, Copy)]
@@ -26,6 +32,15 @@ pub enum Gate {
     /// Closes first: taking a lock can invalidate the kernel's pages, and so wait for a read or a write.
     Locks,
     Others,
+}
+
+/// The calls that share a queue, by user. A call can wait for a recall that needs calls of the later classes, so it must
+/// not use up their share.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Class {
+    Metadata(u32),
+    Data(u32),
+    WriteBack,
 }
 
 /// Held from before a request has any effect until it is answered.
@@ -36,7 +51,7 @@ pub type Paused<'a> = [RwLockWriteGuard<'a, ()>; 2];
 
 pub struct Admission {
     gates: [RwLock<()>; 2],
-    running: Semaphore,
+    running: FairQueue<Class>,
     payload: Arc<Semaphore>,
     /// `None`: wait for ever.
     deadline: Option<Duration>,
@@ -53,7 +68,7 @@ impl Admission {
     pub fn new(deadline: Option<Duration>) -> Admission {
         Admission {
             gates: Default::default(),
-            running: Semaphore::new(RUNNING_MAX as usize),
+            running: FairQueue::new(RUNNING_MAX, RUNNING_SHARE),
             payload: Arc::new(Semaphore::new(PAYLOAD_MAX_KIB as usize)),
             deadline,
         }
@@ -66,13 +81,13 @@ impl Admission {
     pub async fn run<T>(
         &self,
         gate: Gate,
+        class: Class,
         operation: impl Future<Output = Result<T, Errno>>,
         answer: impl FnOnce(Result<T, Errno>),
     ) {
         let mut operation = pin!(async {
             let pass = self.pass(gate).await;
-            // The semaphore is never closed.
-            let _place = self.running.acquire().await;
+            let _place = self.running.acquire(class, 1).await;
             (operation.await, pass)
         });
         let Some(deadline) = self.deadline else {
@@ -118,7 +133,7 @@ impl Admission {
     }
 
     pub fn sample(&self, sample: &Sample) {
-        let running = u64::from(RUNNING_MAX) - self.running.available_permits() as u64;
+        let running = self.running.used() as u64;
         sample.level("dfs_mount_running_operations", "Calls from the kernel that are in progress.", running);
         let waiting_kib = u64::from(PAYLOAD_MAX_KIB) - self.payload.available_permits() as u64;
         sample.level("dfs_mount_blocked_write_bytes", "Written bytes that wait for buffer space.", waiting_kib << 10);
@@ -126,8 +141,9 @@ impl Admission {
 
     /// Waits until nothing runs.
     pub async fn idle(&self) {
-        // The semaphore is never closed.
-        let _ = self.running.acquire_many(RUNNING_MAX).await;
+        while self.running.used() > 0 {
+            tokio::time::sleep(IDLE_POLL).await;
+        }
     }
 }
 
@@ -155,6 +171,7 @@ mod tests {
         admission
             .run(
                 Gate::Others,
+                Class::Metadata(0),
                 async {
                     tokio::time::sleep(Duration::from_secs(100)).await;
                     finished.store(true, Ordering::Relaxed);
@@ -176,7 +193,7 @@ mod tests {
             tokio::time::sleep(day).await;
             Ok(())
         };
-        admission.run(Gate::Others, operation, |result| answered = Some(result)).await;
+        admission.run(Gate::Others, Class::Metadata(0), operation, |result| answered = Some(result)).await;
         assert_eq!(answered, Some(Ok(())));
     }
 
@@ -190,17 +207,28 @@ mod tests {
         assert!(admission.pass(Gate::Others).now_or_never().is_some());
         drop(locking);
         let paused = pausing.await;
-        let mut held = pin!(admission.run(Gate::Others, async { Ok(()) }, |_| {}));
+        let mut held = pin!(admission.run(Gate::Others, Class::Metadata(0), async { Ok(()) }, |_| {}));
         assert!(held.as_mut().now_or_never().is_none());
         drop(paused);
         assert!(held.now_or_never().is_some());
+    }
+
+    #[tokio::test]
+    async fn the_stuck_calls_of_one_user_block_neither_another_user_nor_write_back() {
+        let admission = Admission::new(None);
+        let stuck = |_| Box::pin(admission.run::<()>(Gate::Others, Class::Data(1), std::future::pending(), |_| {}));
+        let mut calls: Vec<_> = (0..2 * RUNNING_MAX).map(stuck).map(tokio::task::unconstrained).collect();
+        assert!(calls.iter_mut().all(|call| call.now_or_never().is_none()));
+        for class in [Class::Data(2), Class::WriteBack] {
+            assert!(admission.run(Gate::Others, class, async { Ok(()) }, |_| {}).now_or_never().is_some());
+        }
     }
 
     #[test]
     fn waiting_writes_have_a_bound_and_give_their_room_back() {
         let admission = Admission::new(None);
         let write = vec![1; 1 << 20];
-        let waiting: Vec<Payload> = (0..256).map(|_| admission.take(&write).unwrap()).collect();
+        let waiting: Vec<Payload> = (0..384).map(|_| admission.take(&write).unwrap()).collect();
         assert_eq!(admission.take(b"x").err(), Some(Errno::NO_MEMORY));
         drop(waiting);
         assert_eq!(admission.take(b"x").unwrap().into_parts().0, &b"x"[..]);

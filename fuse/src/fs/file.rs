@@ -350,6 +350,14 @@ impl Fs {
 }
 
 impl OpenFile {
+    pub(super) fn uid(&self) -> u32 {
+        self.user.0
+    }
+
+    pub(super) fn size_bytes(&self) -> u64 {
+        self.file.attr().size_bytes
+    }
+
     pub(super) fn save(&self) -> SavedOpenFile {
         SavedOpenFile {
             file: save_handle(&self.file),

@@ -47,13 +47,22 @@ export const nodes = {
   ],
 };
 
+const KEY_AND_RATES = [
+  ["Key", (row) => (row.key ? name(row.key) : row.certificate)],
+  ["Operations", (row) => `${count(row.ops_per_s)}/s`, "number", (row) => row.ops_per_s],
+  numeric("Read", "read_bytes_per_s", byteRate),
+  numeric("Write", "write_bytes_per_s", byteRate),
+];
+
+const USER_COLUMNS = [
+  ["User", (row) => [h("b", null, name(row.user ?? String(row.uid))), row.limited && [" ", badge("warn", "limited")]]],
+  ...KEY_AND_RATES,
+];
+
 const CLIENT_COLUMNS = [
   ["Client", (client) => [h("b", null, `Session ${client.session}`), claim(client), client.description && detail(name(client.description))]],
   ["Address", (client) => client.addr],
-  ["Certificate", (client) => client.certificate],
-  ["Operations", (client) => `${count(client.ops_per_s)}/s`, "number", (client) => client.ops_per_s],
-  numeric("Read", "read_bytes_per_s", byteRate),
-  numeric("Write", "write_bytes_per_s", byteRate),
+  ...KEY_AND_RATES,
   numeric("Latency", "latency_ms", latency),
   ["Connected", (client) => [dateTime(client.opened_ms), client.silent && detail(badge("warn", `silent for ${duration(client.silent_ms)}`))],
     null, (client) => client.opened_ms],
@@ -63,10 +72,11 @@ export const clients = {
   title: "Clients",
   everyMs: 2000,
   load: () => api.get("clients"),
-  render: ({ clients, total }) => card(["Clients", clients && h("small", null, plural(total, "session"), defaultOrder(", busiest first"))],
+  render: ({ clients, total, users }) => [card(["Clients", clients && h("small", null, plural(total, "session"), defaultOrder(", busiest first"))],
     !clients ? needsLeader("the clients") : clients.length ? table("clients", CLIENT_COLUMNS, clients) : empty("No mount or command is connected."),
     clients?.length < total && detail(`The ${clients.length} busiest are shown.`),
-    clients?.length > 0 && loginHint("host names and mount points")),
+    clients?.length > 0 && loginHint("users, key names, host names and mount points")),
+  users?.length > 0 && card(["Users", h("small", null, "active in the last minute")], table("users", USER_COLUMNS, users))],
 };
 
 function job({ title, unit, done, left, total, per_s: rate, eta_ms: eta, elapsed_ms: elapsed, note }) {
@@ -107,15 +117,15 @@ export const jobs = {
   ],
 };
 
-const eventItem = (formatTime) => ({ at_ms: at, level, text, path, claim }) =>
+const eventItem = (formatTime) => ({ at_ms: at, level, text, path, claim, client }) =>
   h("li", null, h("time", null, formatTime(at)), h("span", { class: `sign ${level}`, role: "img", "aria-label": level }, icon(level)),
-    name([text, path && [": ", name(path)], claim && [", claim ", name(claim)]]));
+    name([text, path && [": ", name(path)], client && [": ", name(client)], claim && [", claim ", name(claim)]]));
 
 const eventItems = (items) => h("ol", { class: "events" }, items);
 
 export const eventList = (list, formatTime = time) => (list.length ? eventItems(list.map(eventItem(formatTime))) : empty("Nothing yet."));
 
-const FILTERS = [["", "All"], ["namenode", "Namenodes"], ["datanode", "Datanodes"], ["replica", "Replicas"], ["job", "Jobs"], ["quota", "Quotas"]];
+const FILTERS = [["", "All"], ["namenode", "Namenodes"], ["datanode", "Datanodes"], ["replica", "Replicas"], ["client", "Clients"], ["job", "Jobs"], ["quota", "Quotas"]];
 let filter = "";
 
 export const events = {

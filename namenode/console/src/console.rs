@@ -324,6 +324,9 @@ impl Console {
         let fetch = async {
             let seen = Arc::new(self.source.observe().await?);
             self.record.lock().take_in(&seen);
+            for mount in self.source.take_cut_offs() {
+                self.record.lock().log.add(mount.event(seen.at_ms));
+            }
             Ok(seen)
         };
         self.observation.get(OBSERVATION_TTL, fetch).await
@@ -383,14 +386,16 @@ impl Console {
             }
             "clients" => match self.source.sessions().await {
                 Ok(sessions) => {
+                    let keys = sessions.iter().map(|session| session.client).collect();
+                    let users = if logged_in { self.source.users(keys).await.ok() } else { None };
                     let record = self.record.lock();
-                    pages::clients(&seen, record.earlier().unwrap_or(&seen), &sessions, logged_in)
+                    pages::clients(&seen, record.earlier().unwrap_or(&seen), &sessions, users.as_ref(), logged_in)
                 }
                 Err(_) => json!({"clients": null}),
             },
             "events" => {
                 let quotas = if logged_in { self.quotas().await.ok() } else { None };
-                pages::events(&self.record.lock(), quotas.as_deref())
+                pages::events(&self.record.lock(), quotas.as_deref(), logged_in)
             }
             "files" => self.files(&seen, query).await?,
             "lost" => match self.lost.get(SEARCH_TTL, async { self.source.lost_files().await.map(Arc::new) }).await {

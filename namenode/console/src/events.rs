@@ -22,6 +22,7 @@ pub enum Kind {
     Replica,
     Job,
     Quota,
+    Client,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -42,6 +43,9 @@ pub struct Event {
     /// The directory of a quota. A viewer who has logged in also gets its path.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub directory: Option<InodeId>,
+    /// The description of a mount, which needs a login.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub client: Option<String>,
 }
 
 /// The newest events, oldest first.
@@ -84,7 +88,14 @@ pub fn between(before: &Observation, now: &Observation) -> Vec<Event> {
         (Kind::Replica, of_replicas.unwrap_or_default()),
     ];
     let events = |(kind, changes): (Kind, Vec<Change>)| {
-        changes.into_iter().map(move |(level, text)| Event { at_ms: now.at_ms, kind, level, text, directory: None })
+        changes.into_iter().map(move |(level, text)| Event {
+            at_ms: now.at_ms,
+            kind,
+            level,
+            text,
+            directory: None,
+            client: None,
+        })
     };
     all.into_iter().flat_map(events).collect()
 }
@@ -213,6 +224,7 @@ mod tests {
             level: Level::Error,
             text: "no leader".into(),
             directory: None,
+            client: None,
         };
         let mut log = Log::default();
         log.add(event(60_000));

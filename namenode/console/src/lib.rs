@@ -5,6 +5,7 @@
 //! and answers from its own observation if that fails. docs/console.md is the manual.
 
 mod claims;
+mod clients;
 mod console;
 mod estimate;
 mod events;
@@ -37,6 +38,7 @@ pub use source::{
 #[doc(hidden)]
 pub mod internal {
     pub use crate::claims::{Claims, VOLUMES_DIRECTORY};
+    pub use crate::clients::{CutOff, Users};
     pub use crate::estimate::estimate_health;
     pub use crate::files::Size;
     pub use crate::inventory::{Certificate, FullRun, Quotas};

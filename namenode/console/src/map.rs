@@ -75,7 +75,8 @@ pub fn map(seen: &Observation, record: &Record) -> Value {
         "stripes": seen.lead.as_ref().map(|lead| &lead.stripes),
         "routes": routes,
         "repair": repair,
-        "events": record.log.oldest_first().rev().filter(|event| event.kind != Kind::Quota).take(EVENTS_SHOWN).collect::<Vec<_>>(),
+        "events": record.log.oldest_first().rev().filter(|event| !matches!(event.kind, Kind::Quota | Kind::Client))
+            .take(EVENTS_SHOWN).collect::<Vec<_>>(),
     })
 }
 

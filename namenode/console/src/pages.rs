@@ -9,6 +9,7 @@ use dfs_proto::msg::admin::ClientStatus;
 use dfs_proto::msg::node::VolumeStatus;
 use serde_json::{Value, json};
 
+use crate::clients::Users;
 use crate::events::{Event, Kind};
 use crate::history::Rates;
 use crate::inventory::Quotas;
@@ -116,7 +117,13 @@ fn by_session(seen: &Observation) -> BTreeMap<SessionId, &ClientActivity> {
 }
 
 /// A client's description may contain a path, so it needs a login.
-pub fn clients(seen: &Observation, earlier: &Observation, sessions: &[ClientStatus], logged_in: bool) -> Value {
+pub fn clients(
+    seen: &Observation,
+    earlier: &Observation,
+    sessions: &[ClientStatus],
+    users: Option<&Users>,
+    logged_in: bool,
+) -> Value {
     let (now, before) = (by_session(seen), by_session(earlier));
     let elapsed_ms = seen.activity.uptime_ms.saturating_sub(earlier.activity.uptime_ms);
     let rates = |session: &ClientStatus| {
@@ -132,18 +139,21 @@ pub fn clients(seen: &Observation, earlier: &Observation, sessions: &[ClientStat
         json!({
             "session": session.session, "description": logged_in.then_some(&session.description),
             "addr": activity.map(|client| client.addr), "certificate": format!("{role}{}", session.client),
+            "key": users.and_then(|users| users.key_names.get(&session.client)),
             "opened_ms": session.opened.as_millis(), "silent_ms": session.silent_ms,
             "silent": session.silent_ms > CLIENT_SILENT_MS, "ops_per_s": rates.ops_per_s,
             "read_bytes_per_s": rates.read_bytes_per_s, "write_bytes_per_s": rates.write_bytes_per_s,
             "latency_ms": rates.latency_ms,
         })
     };
-    json!({"total": rows.len(), "clients": rows.iter().take(CLIENTS_SHOWN).map(row).collect::<Vec<_>>()})
+    let clients: Vec<_> = rows.iter().take(CLIENTS_SHOWN).map(row).collect();
+    json!({"total": rows.len(), "clients": clients, "users": users.map(Users::rows)})
 }
 
 /// `quotas` provides the paths, so the caller passes it only for a viewer who has logged in.
-pub fn events(record: &Record, quotas: Option<&Quotas>) -> Value {
+pub fn events(record: &Record, quotas: Option<&Quotas>, logged_in: bool) -> Value {
     let row = |event: &Event| {
+        let event = Event { client: event.client.clone().filter(|_| logged_in), ..event.clone() };
         let (mut row, mut known) = (json!(event), quotas.iter().flat_map(|quotas| &quotas.fullest));
         if let Some((path, _)) = known.find(|(_, one)| Some(one.directory) == event.directory) {
             row["path"] = String::from_utf8_lossy(path).into();

@@ -37,6 +37,9 @@ pub struct Feed {
     /// Separate, because 0.3.0 discards a feed whose `events` have an unknown kind.
     #[serde(default)]
     quota_events: Vec<Event>,
+    /// Separate for the same reason, for 0.4.0.
+    #[serde(default)]
+    client_events: Vec<Event>,
 }
 
 impl Record {
@@ -61,13 +64,15 @@ impl Record {
 
     pub fn feed(&self, seen: &Observation, after_ms: u64) -> Feed {
         let recent = self.log.oldest_first().filter(|event| event.at_ms >= after_ms).cloned();
-        let (quota_events, events) = recent.partition(|event| event.kind == Kind::Quota);
+        let (client_events, others): (Vec<_>, _) = recent.partition(|event| event.kind == Kind::Client);
+        let (quota_events, events) = others.into_iter().partition(|event| event.kind == Kind::Quota);
         Feed {
             now_ms: seen.at_ms,
             version: seen.activity.version.clone(),
             samples: self.history.since(after_ms),
             events,
             quota_events,
+            client_events,
         }
     }
 
@@ -79,7 +84,11 @@ impl Record {
     pub fn merge(&mut self, peer: NodeId, feed: Feed, now_ms: u64) {
         self.peers.insert(peer, (feed.now_ms, feed.version));
         self.history.add(feed.samples, now_ms);
-        feed.events.into_iter().chain(feed.quota_events).for_each(|event| self.log.merge(event));
+        feed.events
+            .into_iter()
+            .chain(feed.quota_events)
+            .chain(feed.client_events)
+            .for_each(|event| self.log.merge(event));
     }
 
     pub fn version(&self, peer: NodeId) -> Option<&str> {

@@ -24,6 +24,7 @@ use futures::future::BoxFuture;
 use serde::Serialize;
 
 use crate::claims::Claims;
+use crate::clients::{CutOff, Users};
 use crate::files::Size;
 use crate::inventory::{Certificate, FullRun, Quotas};
 use crate::lost::LostFiles;
@@ -109,6 +110,18 @@ pub trait Source: Send + Sync {
     /// The running datanodes that some nodes or clients cannot reach.
     #[doc(hidden)]
     fn path_problems(&self) -> Vec<dfs_proto::internal::reachability::PathProblem> {
+        Vec::new()
+    }
+
+    /// The active users, and the names of these keys.
+    #[doc(hidden)]
+    fn users(&self, _keys: Vec<NodeId>) -> Answer<'_, Users> {
+        unsupported()
+    }
+
+    /// The mounts whose sessions this namenode has ended since the last call.
+    #[doc(hidden)]
+    fn take_cut_offs(&self) -> Vec<CutOff> {
         Vec::new()
     }
 

@@ -25,6 +25,7 @@ pub use crate::state::acl::guest::S3_GUEST_ID;
 pub use crate::state::rows::forming::forming;
 pub use crate::state::rows::grown;
 pub use crate::state::rows::links::LinkRow;
+pub use crate::state::rows::rates::rate_limits;
 pub use crate::state::rows::truncations::{TruncationRow, truncations};
 
 /// Full backups: their chunks, their runs and their restore.

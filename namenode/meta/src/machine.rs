@@ -31,6 +31,7 @@ pub mod parents;
 pub mod past;
 pub mod permission;
 pub mod private;
+mod rates;
 pub mod removal;
 pub mod reserved;
 pub mod rules;

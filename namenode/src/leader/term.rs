@@ -4,6 +4,7 @@ use dfs_proto::internal::KnownBackup;
 use parking_lot::Mutex;
 
 use super::first_cookies::FirstCookies;
+use super::rates::Rates;
 use super::savings::Savings;
 use super::{
     Board, CheckIns, Gatherings, Inquiries, Journals, LockWaits, Losses, Orders, Placer, Reports, Space, Tokens,
@@ -14,6 +15,7 @@ use crate::server::moves::Moves;
 pub struct TermState {
     pub orders: Orders,
     pub reports: Reports,
+    pub rates: Mutex<Rates>,
     pub savings: Savings,
     pub first_cookies: FirstCookies,
     pub placer: Placer,
@@ -37,6 +39,7 @@ impl TermState {
         let TermState {
             orders,
             reports,
+            rates,
             savings,
             first_cookies,
             placer,
@@ -54,6 +57,7 @@ impl TermState {
         } = self;
         orders.clear();
         reports.clear();
+        *rates.lock() = Rates::default();
         savings.clear();
         first_cookies.clear();
         placer.clear();

@@ -9,6 +9,7 @@ use dfs_proto::internal::compression::CompressionRequest;
 use dfs_proto::internal::groups::GroupsRequest;
 use dfs_proto::internal::owners::OwnerRequest;
 use dfs_proto::internal::protection::ProtectionRequest;
+use dfs_proto::internal::rates::RateRequest;
 use dfs_proto::internal::reachability::PathRequest;
 use dfs_proto::internal::{AddedReply, AddedRequest, Call, QuotaRequest};
 use dfs_proto::msg::keys::is_restricted;
@@ -106,6 +107,11 @@ fn describe(request: &AddedRequest) -> Description {
         AddedRequest::Blame { from } => {
             Description { is_audited: from.is_none(), ..Description::of("blame", &[Role::Admin]) }
         }
+        AddedRequest::Rates(RateRequest::Change(_)) => Description::of("limit", &[Role::Admin]),
+        AddedRequest::Rates(request) => Description {
+            allows_restricted_keys: !matches!(request, RateRequest::List | RateRequest::Users),
+            ..of_mounts("rates")
+        },
         AddedRequest::OpenHistory { .. } => Description::of("open history", &[Role::Admin]),
         AddedRequest::MountState(state) => Description { session: Some(state.session), ..of_mounts("mount_state") },
         AddedRequest::SettleMount { .. } => Description { is_audited: true, ..of_mounts("settle_mount") },
@@ -170,6 +176,9 @@ async fn answer(
             namenode.leading()?;
             namenode.read_barrier().await?;
             namenode.read_long(move |view| dfs_meta::internal::history::blame(view, from)).await?.map(AddedReply::Blame)
+        }
+        AddedRequest::Rates(request) => {
+            Box::pin(super::rates::answer(namenode, connection.peer(), request)).await.map(AddedReply::Rates)
         }
         AddedRequest::OpenHistory { key } => namenode
             .propose(dfs_meta::internal::AddedCommand::OpenHistory { key }.into())

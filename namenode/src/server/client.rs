@@ -24,7 +24,7 @@ use crate::leader::{self, Knowledge, Recall};
 use crate::namenode::Namenode;
 use crate::raft::Kept;
 use crate::server::placement::{allocation_turn, place};
-use crate::server::{accesses, caching, moves, opens, tokens, write_behind};
+use crate::server::{accesses, caching, moves, opens, queues, tokens, write_behind};
 
 /// A session's description, for people.
 const DESCRIPTION_MAX: usize = 255;
@@ -306,7 +306,8 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
         }
         Origin::Hadoop(call) => for_hadoop(command, call),
     };
-    let proposed = namenode.propose_keeping(command, Some(Box::new((kept, accesses.clone())))).await;
+    let permit = queues::admit_change(namenode, (id.session, caller.uid)).await?;
+    let proposed = namenode.propose_keeping(command, Some(Box::new((kept, accesses.clone(), permit)))).await;
     drop(turn);
     let mut reply = match proposed.inspect_err(refused)? {
         Reply::Op(reply) => reply,
@@ -472,7 +473,10 @@ pub(super) async fn read(
     let mut by_number = if let Query::GetAttr { inode } = query { Some(*inode) } else { None };
     loop {
         let (mut answer, private, unindexed) = match long {
-            true => namenode.read_long(answer.clone()).await?,
+            true => {
+                let _permit = Box::pin(queues::admit_read(namenode, (session, caller.uid))).await?;
+                namenode.read_long(answer.clone()).await?
+            }
             false => namenode.read(&answer)?,
         };
         if let Some(inode) = by_number.take_if(|_| answer.as_ref().is_err_and(|error| error.kind == ErrorKind::Stale)) {

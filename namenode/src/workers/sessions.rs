@@ -5,12 +5,14 @@ mod replay;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dfs_console::internal::CutOff;
 use dfs_meta::{Body, rows};
 use dfs_proto::SessionId;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
+use crate::console::clients::describe_mount;
 use crate::namenode::Namenode;
 use crate::server::{losses, opens};
 use replay::Progress;
@@ -64,10 +66,11 @@ async fn settle(namenode: &Arc<Namenode>) {
 async fn expire(namenode: &Namenode) {
     let (mut sessions, mut overdue) = (Vec::new(), 0);
     for session in namenode.sessions.expired(usize::MAX, Instant::now()) {
+        let mount = describe_mount(namenode, session);
         match replay::advance(namenode, session).await {
             Ok(Progress::NoJournal) => sessions.push(session),
             Ok(Progress::Collecting { is_overdue }) => overdue += u64::from(is_overdue),
-            Ok(Progress::Ended) => expired(namenode, session),
+            Ok(Progress::Ended) => expired(namenode, session, mount),
             Err(error) => super::log_retry("cannot replay the journal of a session", &error),
         }
     }
@@ -80,16 +83,18 @@ async fn expire(namenode: &Namenode) {
     if let Err(error) = losses::record_ends(namenode, &sessions).await {
         return super::log_retry("cannot expire sessions", &error);
     }
+    let mounts: Vec<_> = sessions.iter().map(|session| describe_mount(namenode, *session)).collect();
     match namenode.propose(Body::ExpireSessions { sessions: sessions.clone() }).await {
-        Ok(_) => sessions.into_iter().for_each(|session| expired(namenode, session)),
+        Ok(_) => sessions.into_iter().zip(mounts).for_each(|(session, mount)| expired(namenode, session, mount)),
         Err(error) => super::log_retry("cannot expire sessions", &error),
     }
 }
 
-fn expired(namenode: &Namenode, session: SessionId) {
+fn expired(namenode: &Namenode, session: SessionId, mount: Option<CutOff>) {
     // A session that has just started a journal is still there.
     if matches!(namenode.read(|view| rows::session(view, session)), Ok(None)) {
         info!(target: "audit", %session, "session expired");
         namenode.session_ended(session);
+        namenode.cut_offs.add(mount);
     }
 }

@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 
 pub use crate::address::is_numeric_host;
 pub use crate::endpoint::is_trusted;
+pub use crate::fair_queue::{FairQueue, Permit};
 pub use crate::file_lock::FileLock;
 pub use crate::home::{identity_of, reassign};
 pub use crate::memory::{DeletionGuard, Simulated, admit_only_replies, data_handshakes, limit_rate, messages};

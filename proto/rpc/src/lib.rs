@@ -16,6 +16,7 @@ mod duplicates;
 mod encryption;
 mod endpoint;
 mod error;
+mod fair_queue;
 mod file_lock;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;

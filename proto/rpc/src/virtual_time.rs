@@ -33,6 +33,10 @@ pub enum Cost {
     OpenedFiles,
     /// Bytes that writers have hashed for frames and content hashes, and datanodes to verify appends.
     HashedBytes,
+    /// Requests that have had to wait in a fair queue.
+    QueuedRequests,
+    /// Requests about rate limits that namenodes have received.
+    RateRequests,
 }
 
 impl Cost {

@@ -74,6 +74,8 @@ pub enum AddedRequest {
     Duplicates,
     /// Reply: `Clients`.
     Clients(super::clients::ClientsRequest),
+    /// Reply: `Rates`.
+    Rates(super::rates::RateRequest),
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]
@@ -110,6 +112,7 @@ pub enum AddedReply {
     Paths(super::reachability::PathReply),
     Duplicates(Vec<super::duplicates::Duplicate>),
     Clients(super::clients::ClientsReply),
+    Rates(super::rates::RateReply),
 }
 
 /// A metadata backup, which the datanodes remember beyond the loss of the namenodes.

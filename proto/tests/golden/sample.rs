@@ -1,6 +1,6 @@
 //! Builds a sample of any variant of an enum from its `Deserialize` implementation.
 //!
-//! Options are `Some`, sequences have one element, and nested enums take their first variant. Numbers, strings and
+//! Options are `Some`, sequences and maps have one element, and nested enums take their first variant. Numbers, strings and
 //! booleans are derived from the path of field names that leads to them, so moving a field changes the encoded sample,
 //! and appending a variant changes no other sample.
 
@@ -55,7 +55,7 @@ impl<'de> Deserializer<'de> for Sampler<'_> {
     );
 
     serde::forward_to_deserialize_any! {
-        i8 i16 f32 f64 char str bytes byte_buf unit_struct map identifier ignored_any
+        i8 i16 f32 f64 char str bytes byte_buf unit_struct identifier ignored_any
     }
 
     fn is_human_readable(&self) -> bool {
@@ -93,6 +93,10 @@ impl<'de> Deserializer<'de> for Sampler<'_> {
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         visitor.visit_seq(self.fields(0..1))
+    }
+
+    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        visitor.visit_map(self.fields(["key", "value"].iter()))
     }
 
     fn deserialize_tuple<V: Visitor<'de>>(self, len: usize, visitor: V) -> Result<V::Value, Error> {
@@ -175,5 +179,17 @@ impl<'de> de::SeqAccess<'de> for Fields<'_> {
         let Some(name) = self.names.next() else { return Ok(None) };
         let path = format!("{}.{name}", self.parent.path);
         seed.deserialize(Sampler { path, variant: 0, enums: self.parent.enums }).map(Some)
+    }
+}
+
+impl<'de> de::MapAccess<'de> for Fields<'_> {
+    type Error = Error;
+
+    fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Error> {
+        de::SeqAccess::next_element_seed(self, seed)
+    }
+
+    fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Error> {
+        Ok(de::SeqAccess::next_element_seed(self, seed)?.expect("a value follows each key"))
     }
 }

@@ -13,6 +13,7 @@ mod status;
 mod trash;
 
 use bytes::Bytes;
+use dfs_client::internal::rates;
 use dfs_client::{Attr, Caller, Dfs, ErrorKind, File, FileKind, InodeId};
 use tokio::sync::Semaphore;
 
@@ -59,6 +60,7 @@ enum Found {
 impl Fs {
     pub fn new(dfs: Dfs, config: Config) -> Fs {
         dfs.cache_paths();
+        rates::serve(&dfs, rates::FrontEnd::Gateway);
         let registry = config.id_range.clone().map(|range| Registry::new(dfs.clone(), range));
         Fs { dfs, users: Users::new(&config, registry), config, diffs: Semaphore::new(snapshots::diff::RUNNING_MAX) }
     }

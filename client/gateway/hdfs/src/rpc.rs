@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use dfs_client::internal::rates;
 use dfs_client::internal::{HadoopCall, Sent};
 use futures::future::BoxFuture;
 use prost::Message;
@@ -181,6 +182,9 @@ async fn execute(
     let identity = login.identify(shared, peer.client).await?;
     if !calls::only_reads(&method.method) {
         identity.require_may_change()?;
+    }
+    if method.method != "renewLease" {
+        rates::charge_request(&shared.fs.dfs, identity.caller.uid).await;
     }
     let attempt = hadoop.attempt();
     let call = Call { shared, fs: &shared.fs, peer, caller: &identity.caller, login, argument };

@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use dfs_client::internal::HadoopCall;
+use dfs_client::internal::rates;
 use futures::{Stream, TryStreamExt};
 use http::header::{CONTENT_TYPE, HOST, WWW_AUTHENTICATE, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderValue, Method, StatusCode};
@@ -109,6 +110,7 @@ async fn execute(
     if head.method != Method::GET {
         identity.require_may_change()?;
     }
+    rates::charge_request(&shared.fs.dfs, identity.caller.uid).await;
     let host = head.headers.get(HOST).and_then(|host| host.to_str().ok()).map(str::to_owned);
     let call = Call { shared, peer, login, identity, request, host };
     let running = HadoopCall::default().scope(call.run(head.method.as_str(), body)?);

@@ -12,6 +12,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use dfs_client::Caller;
+use dfs_client::internal::rates;
 use dfs_metrics::Operation;
 use http::request::Parts;
 use http::{Extensions, HeaderMap, Method, Request, Response, StatusCode};
@@ -75,6 +76,7 @@ pub struct Gateway {
 
 impl Gateway {
     pub fn new(store: Store, domains: Domains) -> Gateway {
+        rates::serve(&store.dfs, rates::FrontEnd::Gateway);
         let (keys, admission) = (Arc::new(keys::Cache::new(store.dfs.clone())), Admission::new(store.clone()));
         let mut operations = S3ServiceBuilder::new(Operations(store.clone()));
         // s3s checks access only if it has a source of secrets. This one is empty, because it never sees a signature.
@@ -152,6 +154,7 @@ impl Gateway {
         let form = Form::read(&self.keys, bucket, &head.headers, body).await?;
         progress.operation = Some(metrics::operation("PostObject"));
         progress.user = Some((form.caller.uid, self.admission.count_request(&form.caller)?));
+        rates::charge_request(&self.store.dfs, form.caller.uid).await;
         let _memory = self.admission.reserve_memory(&form.caller, UPLOAD_MEMORY_BYTES).await?;
         form.upload(&self.store, bucket, head.uri.path()).await
     }
@@ -177,6 +180,7 @@ impl Gateway {
             }
         };
         progress.user = Some((caller.uid, self.admission.count_request(&caller)?));
+        rates::charge_request(&self.store.dfs, caller.uid).await;
         let headers = std::mem::take(&mut head.headers);
         let call =
             Arc::new(Call { caller, headers, query, trailers, operation: OnceLock::new(), memory: OnceLock::new() });

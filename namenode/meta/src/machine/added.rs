@@ -49,6 +49,7 @@ pub enum AddedCommand {
     },
     Groups(GroupsCommand),
     Transaction(Box<super::transactions::TransactionCommand>),
+    RateLimit(dfs_proto::internal::rates::LimitChange),
 }
 
 impl From<AddedCommand> for Body {
@@ -82,6 +83,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, command: &AddedCommand) -> Result<Reply, Fa
         AddedCommand::OpenHistory { key } => Ok(crate::machine::ops::keys::open_history(tx, *key)),
         AddedCommand::ReplaySession(command) => command.apply(tx),
         AddedCommand::RevokeJournal { inode, chunk } => super::ops::journal::revoke(tx, *inode, *chunk),
+        AddedCommand::RateLimit(change) => super::rates::apply(tx, change),
         AddedCommand::Protect(command) => command.apply(tx).map(|()| Reply::Done),
         AddedCommand::TickLocks { to_ms } => protection::tick(tx, *to_ms).map(|()| Reply::Done),
         AddedCommand::Losses(command) => super::losses::apply(tx, command),

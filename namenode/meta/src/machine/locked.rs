@@ -123,6 +123,7 @@ pub(crate) fn admit_command(tx: &Tx<'_>, body: &Body) -> Result<(), Failure> {
             | AddedCommand::OwnerQuota { .. }
             | AddedCommand::Groups(_)
             | AddedCommand::Transaction(_)
+            | AddedCommand::RateLimit(_)
             | AddedCommand::RevokeJournal { .. } => None,
         },
         // Their operations pass `admit`.

@@ -24,6 +24,7 @@
 //! | `Counters` | `namenodes`, `balance`, `trash`, `snapshots` | [`NamenodeIds`], [`BalanceRow`], [`TrashRow`], [`SnapshotsRow`] |
 //! | `Counters` | `fencing` | [`FencingRow`] |
 //! | `Counters` | `formed` | [`forming::FormedRow`] |
+//! | `Counters` | `rate-limits` | [`rates::LimitsRow`] |
 //! | `Counters` | `groups` | [`groups::GroupsRow`] |
 //! | `Counters` | `transactions`, `junction marks` | `junctions::TransactionsRow`, `junctions::MarksRow` |
 //! | `Counters` | `heir/`, session | `heirs::HeirRow` |
@@ -101,6 +102,7 @@ pub mod owners;
 mod parents;
 mod past_index;
 pub mod protection;
+pub(crate) mod rates;
 mod removals;
 pub mod retained;
 pub(crate) mod rotation;

@@ -115,11 +115,13 @@ impl DeletionGuard {
     }
 }
 
-/// What a simulation adds to the work of namenodes.
+/// What a simulation adds to the work of nodes.
 #[derive(Clone, Default)]
 pub struct Simulated {
     /// The virtual time for each applied command. A namenode reads it when it starts.
     pub command_cost: Duration,
+    /// The virtual time in which a disk reads or writes 1 MiB. A datanode reads it when it starts.
+    pub disk_cost: Duration,
     /// Runs after each logged step of a transaction between metadata groups.
     pub after_step: Option<Arc<dyn Fn() + Send + Sync>>,
 }

@@ -185,7 +185,8 @@ fn print(
     details: &Details,
     others: &Result<Vec<groups::Report>>,
 ) -> Result {
-    let Details { stripes, group, disks, trash, safe_mode, certificates, upgrade, classes, losses, paths, .. } = details;
+    let Details { stripes, group, disks, trash, safe_mode, certificates, upgrade, classes, losses, paths, .. } =
+        details;
     let (group, safe_mode) = (group.as_ref(), safe_mode.as_ref());
     let mut health = details.health(status, names);
     health.reasons.extend(certificates.unsaved_warning());

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use dfs_client::internal::groups::group_of;
 use dfs_client::internal::junctions::Paths;
+use dfs_client::internal::rates;
 use dfs_client::{ClusterConfig, Dfs};
 use dfs_proto::internal::groups::GroupId;
 use dfs_proto::{Caller, NodeId, Role};
@@ -26,7 +27,7 @@ use crate::node_names::NodeNames;
 use crate::table::Table;
 use crate::{text, units};
 
-/// Show operations, bytes and latency by client, node and top-level directory
+/// Show operations, bytes and latency by client, user, node and directory
 #[derive(clap::Args, Debug)]
 #[command(before_help = "\
 Examples:
@@ -51,6 +52,7 @@ pub struct Args {
 
 /// Rates are averages over at least this long, because clients commit and report in bursts.
 const WINDOW: Duration = Duration::from_secs(3);
+const USERS_DEADLINE: Duration = Duration::from_secs(1);
 /// Directories beside the cluster file that are searched for certificates.
 const KEYS_MAX: usize = 1024;
 
@@ -75,6 +77,17 @@ impl Sampler {
         if let Some((last, _)) = self.groups[0].samples.back() {
             tokio::time::sleep_until(*last + interval).await;
         }
+        // The list is missing without a leader, and until an upgrade is finalized.
+        let users = tokio::time::timeout(USERS_DEADLINE, rates::users(&self.groups[0].dfs)).await;
+        let users = users.ok().and_then(|users| users.ok()).unwrap_or_default();
+        self.keys.extend(users.iter().filter_map(|user| Some((user.key, user.key_name.clone()?))));
+        let users = users.iter().map(|user| report::user(user, &self.keys)).collect();
+        let mut report = self.sample_groups().await?;
+        report.users = users;
+        Ok(report)
+    }
+
+    async fn sample_groups(&mut self) -> Result<Report> {
         let first = self.groups[0].next(&self.keys, None).await;
         if first.as_ref().is_ok_and(|report| report.leader.is_some()) {
             self.clients.refresh().await?;
@@ -203,13 +216,13 @@ async fn show(mut sampler: Sampler, interval: Duration, mut report: Report, mut 
 fn print(context: &Context, report: &Report, view: &View) -> Result {
     let (out, lists) = (&context.out, report.lists(view.sort, view.totals));
     if out.json {
-        let [clients, nodes, directories] =
+        let [clients, nodes, directories, users] =
             lists.map(|(_, rows)| rows.iter().map(|row| row.object()).collect::<Vec<_>>());
         return out.object(json!({
             "time": jiff::Timestamp::now().to_string(), "leader": report.leader,
             "total": report.total.as_ref().filter(|_| report.silent.is_empty()).map(|total| total.object()),
             "silent_groups": report.silent.iter().map(|group| group.index()).collect::<Vec<_>>(),
-            "clients": clients, "nodes": nodes, "directories": directories,
+            "clients": clients, "nodes": nodes, "directories": directories, "users": users,
         }));
     }
     out.line(text::wrap("", &text::escape(&report.headline(view.totals)), out.columns()))?;

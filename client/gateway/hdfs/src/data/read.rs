@@ -1,6 +1,7 @@
 //! Sending a range of a block, or its checksum.
 
 use bytes::{Buf, Bytes};
+use dfs_client::internal::rates;
 use dfs_client::{Caller, File, InodeId, OpenMode};
 
 use super::{Connection, Failure, admit, packet, read_delimited};
@@ -89,6 +90,7 @@ impl Connection {
             let message = format!("the range ends at byte {end}, but the file has only {size}");
             return Err(Class::IllegalArgument.with(message).into());
         }
+        rates::charge_to(&file, claims.uid);
         self.open = Some(file.clone());
         Ok(file)
     }

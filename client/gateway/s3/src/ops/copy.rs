@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use dfs_client::internal::rates;
 use dfs_client::{Attr, Caller, File};
 use http::HeaderMap;
 use s3s::dto::{
@@ -58,6 +59,7 @@ pub async fn copy_object(
         source.copy_to(store, caller, &draft.file, 0..source.object.size()).await?;
         let mut record = source.object.record;
         if algorithm.is_some() && algorithm != record.checksum.as_ref().map(|checksum| checksum.algorithm) {
+            rates::charge_to(&draft.file, caller.uid);
             record.checksum = transfer::digest(&draft.file, algorithm).await?.checksum;
         }
         store.publish(draft, record).await?
@@ -94,6 +96,7 @@ pub async fn upload_part_copy(
     let file = store.draft_part(&upload, range.end - range.start).await?;
     source.copy_to(store, caller, &file, range).await?;
     // The ETag of a part is its MD5, so the gateway reads the bytes although it does not write them.
+    rates::charge_to(&file, caller.uid);
     let digests = transfer::digest(&file, upload.description.algorithm).await?;
     let key = ObjectKey::parse(&input.key)?;
     let withheld = source.withheld(store, caller, (&input.bucket, &key)).await?;

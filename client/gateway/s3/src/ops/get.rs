@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use dfs_client::Caller;
+use dfs_client::internal::rates;
 use http::{HeaderMap, StatusCode};
 use s3s::dto::{self, GetObjectInput, GetObjectOutput, HeadObjectInput, HeadObjectOutput, TimestampFormat};
 use s3s::{S3Request, S3Response};
@@ -27,7 +28,10 @@ pub async fn get_object(store: &Store, caller: &Caller, request: S3Request<GetOb
         Box::pin(store.lock_state(lockable)).await?.add_to(&mut headers);
     }
     let body = match file {
-        Some(file) if !range.is_empty() => Some(transfer::send(file, object.attr.version, range).await?),
+        Some(file) if !range.is_empty() => {
+            rates::charge_to(&file, caller.uid);
+            Some(transfer::send(file, object.attr.version, range).await?)
+        }
         _ => None,
     };
     // s3s chooses the status by this field.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use dfs_client::Caller;
+use dfs_client::internal::rates;
 use s3s::dto::{
     AbortMultipartUploadInput, AbortMultipartUploadOutput, CommonPrefix, CreateMultipartUploadInput,
     CreateMultipartUploadOutput, Initiator, ListMultipartUploadsInput, ListMultipartUploadsOutput, ListPartsInput,
@@ -100,6 +101,7 @@ pub async fn upload_part(
     let upload = store.find_own_upload(caller, &input.bucket, &input.key, &input.upload_id).await?;
     let body = Incoming::new(input.body, &headers, trailing_headers, upload.description.algorithm)?;
     let file = store.draft_part(&upload, *body.sizes.end()).await?;
+    rates::charge_to(&file, caller.uid);
     let digests = body.receive(Some(&file)).await?;
     let part = store.publish_part(&upload, input.part_number, &file, digests, None).await?;
     let output = UploadPartOutput { e_tag: Some(part.etag()), ..UploadPartOutput::default() };

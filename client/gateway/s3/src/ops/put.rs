@@ -1,6 +1,7 @@
 //! PutObject.
 
 use dfs_client::Caller;
+use dfs_client::internal::rates;
 use http::HeaderMap;
 use s3s::dto::{PutObjectInput, PutObjectOutput};
 use s3s::{S3Request, S3Response};
@@ -41,6 +42,7 @@ pub async fn upload(
         return Ok((store.put_directory(caller, bucket, &key, headers, metadata).await?, digests.checksum));
     }
     let draft = store.draft(caller, bucket, key, headers, metadata, 0).await?;
+    rates::charge_to(&draft.file, caller.uid);
     let digests = body.receive(Some(&draft.file)).await?;
     let record = Record { etag: digests.etag(), checksum: digests.checksum.clone(), ..Record::default() };
     Ok((store.publish(draft, record).await?, digests.checksum))

@@ -1,6 +1,7 @@
 //! The web console in a real browser, while datanodes and namenodes are killed.
 
 mod browser;
+mod clients;
 mod inventory;
 mod tables;
 mod troubles;
@@ -77,7 +78,7 @@ impl Site {
 }
 
 #[track_caller]
-fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
+pub fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
     let end = Instant::now() + DEADLINE;
     while !done() {
         assert!(Instant::now() < end, "timed out: {what}");

@@ -47,6 +47,7 @@ mod procedures;
 mod promises;
 mod quotas;
 mod racks;
+mod rate_limits;
 mod restarts;
 mod resuming;
 mod safeguards;

@@ -47,20 +47,20 @@ fn bytes_on_disks(cluster: &Cluster) -> u64 {
 }
 
 /// Reads files below `/buckets` with curl.
-struct Gateway {
-    s3: String,
-    webhdfs: String,
+pub struct Gateway {
+    pub s3: String,
+    pub webhdfs: String,
     /// `ID:SECRET`
-    key: String,
+    pub key: String,
 }
 
 impl Gateway {
-    fn of(cluster: &Cluster) -> Gateway {
+    pub fn of(cluster: &Cluster, user: &str) -> Gateway {
         let value = |text: &str, name: &str| {
             text.lines().find_map(|line| line.strip_prefix(name)).unwrap().trim_matches('"').to_owned()
         };
         let config = std::fs::read_to_string(cluster.dir().join("gw1/gateway.toml")).unwrap();
-        let key = cluster.run(["s3", "key", "add"]).unwrap();
+        let key = cluster.run(["s3", "key", "add", user]).unwrap();
         let key = ["export AWS_ACCESS_KEY_ID=", "export AWS_SECRET_ACCESS_KEY="].map(|name| value(&key, name));
         Gateway { s3: value(&config, "s3 = "), webhdfs: value(&config, "webhdfs = "), key: key.join(":") }
     }
@@ -101,7 +101,7 @@ fn the_gateways_read_degraded_stripes_and_the_balancer_keeps_their_members_apart
     put(cluster, &mut files, "/buckets/cold", 8, 12 * MIB);
     // WebHDFS reads as `nobody`.
     cluster.run(["chmod", "644", "/buckets/cold/*"]).unwrap();
-    let gateway = Gateway::of(cluster);
+    let gateway = Gateway::of(cluster, "0:0");
     // The gateway then has the locations of replicas that encoding deletes.
     gateway.verify(&files, "/buckets/cold/0");
     encode(cluster, "/buckets/cold", "2+2");

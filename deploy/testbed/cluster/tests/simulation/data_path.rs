@@ -21,7 +21,7 @@ const MIB: u64 = 1 << 20;
 /// After this time, a client's chunks are sealed on all datanodes.
 const SEALED: Duration = Duration::from_secs(20);
 
-fn simulate(work: impl Future<Output = Result<()>>) {
+pub fn simulate(work: impl Future<Output = Result<()>>) {
     crate::in_virtual_time(Box::pin(work)).unwrap_or_else(|error| panic!("{error:?}"));
 }
 

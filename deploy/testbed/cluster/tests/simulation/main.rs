@@ -12,6 +12,7 @@
 //! * `reads`: how many requests repeated and shuffled reads need.
 //! * `data_path`: what reads and writes cost, and how much of a fast link they use.
 //! * `paths`: firewalls and broken links in front of running datanodes.
+//! * `fairness`, `rates`: a quiet client beside a greedy one, and rate limits.
 //! * `sharing`: several mounts in one file or directory.
 //! * `versions`: the S3 gateway's versioning, with interrupted requests.
 //! * `buckets`, `removals`: what restores, copies and removals must keep.
@@ -22,6 +23,7 @@ mod buckets;
 mod commits;
 mod data_path;
 mod disk;
+mod fairness;
 mod faults;
 mod groups;
 mod heap;
@@ -35,6 +37,7 @@ mod moved;
 mod moves;
 mod paths;
 mod quotas;
+mod rates;
 mod reads;
 mod recovery;
 mod removals;

@@ -13,6 +13,7 @@
 //! * `groups`: a junction to a second metadata group, which exists during the events.
 //! * `mirror`: a mirror to a second cluster.
 //! * `csi`, `hadoop`, `hand_over`: the CSI controller's volumes, retried HDFS calls, and a client that replaces another.
+//! * `rates`: a user with a rate limit.
 //! * `compression`: compressed replicas.
 //! * `crash`: a client that dies with a journal and a lock.
 //! * `owners`: quotas of users and groups.
@@ -44,6 +45,7 @@ mod locks;
 mod mirror;
 mod owners;
 mod plan;
+mod rates;
 mod rotation;
 mod runner;
 mod safeguards;
@@ -122,6 +124,9 @@ impl World {
         let rule = *Dice::apart(seed, "placement").pick(&Rule::ALL);
         info!("placement: {rule}");
         bed.observer.set_setting(Setting::Placement, rule as u64).await?;
+        if features.contains(&Feature::RateLimits) {
+            rates::set_limit(&bed.observer).await?;
+        }
         if features.contains(&Feature::Compression) {
             bed.observer.set_setting(Setting::CompressAfter, 1).await?;
         }

@@ -1,4 +1,4 @@
-//! Turns samples of the namenodes' counters into the three lists of `dfs top`.
+//! Turns samples of the namenodes' counters into the lists of `dfs top`.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use dfs_proto::NodeId;
 use dfs_proto::internal::groups::GroupId;
+use dfs_proto::internal::rates::{RECENT_S, UserActivity};
 use dfs_proto::msg::activity::{Activity, ClientActivity, DatanodeActivity, DirectoryActivity, Load};
 use serde_json::{Value, json};
 
-use crate::{output, units};
+use crate::{output, units, users};
 
 /// A datanode reports its work after each heartbeat, by default this often.
 const REPORT_MS: u64 = 1000;
@@ -52,6 +53,7 @@ pub struct Report {
     pub clients: Vec<Row>,
     pub nodes: Vec<Row>,
     pub directories: Vec<Row>,
+    pub users: Vec<Row>,
     /// The groups without a leader that responds, if the cluster has several.
     pub silent: Vec<GroupId>,
     groups: usize,
@@ -188,7 +190,7 @@ impl Report {
     }
 
     /// The lists with their titles, the busiest rows first. Rates leave out the clients that have long been idle.
-    pub fn lists(&self, sort: Sort, totals: bool) -> [(&'static str, Vec<&Row>); 3] {
+    pub fn lists(&self, sort: Sort, totals: bool) -> [(&'static str, Vec<&Row>); 4] {
         let key = |row: &&Row| {
             let load = row.load(totals).unwrap_or_default();
             let first = match sort {
@@ -199,11 +201,13 @@ impl Report {
             };
             Reverse((first, load.read_bytes.saturating_add(load.written_bytes), load.operations))
         };
-        [("CLIENT", &self.clients), ("NODE", &self.nodes), ("DIRECTORY", &self.directories)].map(|(title, rows)| {
-            let mut rows: Vec<&Row> = rows.iter().filter(|row| totals || !row.is_idle).collect();
-            rows.sort_by_key(key);
-            (title, rows)
-        })
+        [("CLIENT", &self.clients), ("NODE", &self.nodes), ("DIRECTORY", &self.directories), ("USER", &self.users)].map(
+            |(title, rows)| {
+                let mut rows: Vec<&Row> = rows.iter().filter(|row| totals || !row.is_idle).collect();
+                rows.sort_by_key(key);
+                (title, rows)
+            },
+        )
     }
 
     pub fn headline(&self, totals: bool) -> String {
@@ -279,6 +283,15 @@ fn client(now: &ClientActivity, earlier: Option<(Load, u64)>, names: &Names<'_>)
     Row { is_idle: now.idle_ms > IDLE_MS && row.load(false).is_none_or(|load| load == Load::default()), ..row }
 }
 
+pub fn user(now: &UserActivity, keys: &BTreeMap<NodeId, String>) -> Row {
+    let (name, key) = (users::user_name(now.uid), keys.get(&now.key));
+    let fields = json!({"uid": now.uid, "user": name, "client": now.key, "key": key, "limited": now.is_limited});
+    let key = key.cloned().unwrap_or_else(|| now.key.to_string());
+    let label = format!("{name}, key {key}{}", if now.is_limited { " (limited)" } else { "" });
+    let recent = Some((now.recent, Duration::from_secs(RECENT_S)));
+    Row { label, fields, total: now.total, recent, is_idle: now.idle_ms > IDLE_MS }
+}
+
 fn directory(now: &DirectoryActivity, earlier: Option<(Load, u64)>) -> Row {
     let mut fields = json!({"path": null});
     if now.path.is_empty() {
@@ -333,7 +346,7 @@ pub mod tests {
     #[test]
     fn rates_come_from_the_difference_and_a_new_row_starts_at_zero() {
         let report = report(&sample(1000, &[1000]), &sample(3000, &[1010, 60]));
-        let [(_, clients), (_, nodes), (_, directories)] = report.lists(Sort::Ops, false);
+        let [(_, clients), (_, nodes), (_, directories), _] = report.lists(Sort::Ops, false);
         assert!(clients[0].label.starts_with("laptop 10.0.0.1 job 1"));
         assert_eq!(clients[0].cells(false), ["30", "30.0 MiB", "0 B", "1.50 ms"]);
         assert_eq!((directories[1].label.as_str(), &directories[1].cells(false)[0][..]), ("/d0", "5"));

@@ -70,7 +70,7 @@ impl View {
             KeyCode::Char('s') => {
                 self.sort = [Sort::Read, Sort::Write, Sort::Latency, Sort::Ops][self.sort as usize];
             }
-            KeyCode::Tab => self.only = self.only.map_or(Some(0), |list| Some(list + 1).filter(|next| *next < 3)),
+            KeyCode::Tab => self.only = self.only.map_or(Some(0), |list| Some(list + 1).filter(|next| *next < 4)),
             _ => {}
         }
         Ok(true)
@@ -152,10 +152,10 @@ mod tests {
     }
 
     #[test]
-    fn all_three_lists_fit_80_by_24_with_the_busiest_rows_first() {
+    fn all_lists_fit_80_by_24_with_the_busiest_rows_first() {
         let lines = lines(80, 24);
         let after = |title: &str| &lines[lines.iter().position(|line| line.starts_with(title)).unwrap() + 1];
-        assert!(after("CLIENT (6 of 300)").starts_with(r"laptop 10.0.0.1 job 299 \u{1b}[2J"), "{lines:#?}");
+        assert!(after("CLIENT (5 of 300)").starts_with(r"laptop 10.0.0.1 job 299 \u{1b}[2J"), "{lines:#?}");
         assert!(after("CLIENT").ends_with("x…     300  300 MiB      0 B  1.50 ms"), "{lines:#?}");
         assert!(after("NODE ").starts_with("nn1 1.2.3 leader") && after("DIRECTORY").starts_with("/d299 "));
         assert!(lines[23].starts_with("q quit"));

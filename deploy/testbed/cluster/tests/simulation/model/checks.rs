@@ -42,6 +42,7 @@ impl World {
         self.user.draft = None;
         let layout = self.await_rest().await?;
         self.bed.check_nodes()?;
+        Box::pin(self.check_rate_limit()).await.context("check `rates`")?;
         Box::pin(self.check_compression()).await.context("check `compression`")?;
         Box::pin(self.check_authorities()).await.context("check `authorities`")?;
         // A new client has nothing in its caches.

@@ -24,7 +24,7 @@ features! {
     Restores, Balancing, Decommissioning, FullDisks, Kills, Wipes, BitFlips, Partitions, Losses, Publishing, BatchedOpens,
     Versioning, AbsentDisks, RetiredDisks, Setups, History, FullBackups, Rotation, Mirrors, HandOvers, CsiVolumes,
     HadoopRetries, RestrictedKeys, TimeJumps, Replacements, Settings, Locks, OwnerQuotas, Compression, Groups,
-    MovedDisks, Duplicates, Evictions
+    MovedDisks, Duplicates, Evictions, RateLimits
 }
 
 impl Feature {

@@ -19,6 +19,7 @@ const OVERLAYS: &[(Feature, Overlay)] = &[
     (Feature::Rotation, |_, _| {}),
     // Their steps are the same in every round.
     (Feature::Mirrors, |_, _| {}),
+    (Feature::RateLimits, |_, _| {}),
     (Feature::Compression, |_, _| {}),
     (Feature::History, |_, _| {}),
     (Feature::Locks, |_, _| {}),
