@@ -13,8 +13,8 @@ from verdict import expect, expect_error, require
 ROUNDS = 6
 # More look-ups than a mount needs before its kernel may cache the name of a directory.
 WALKS = 40
-# Two look-ups of the temporary name, one of the final name on each mount, and the open.
-QUERIES_PER_PASS = 5
+# One look-up on each mount, and the open.
+QUERIES_PER_PASS = 3
 
 
 def keep_changing(mount, stop_path):
