@@ -183,7 +183,12 @@ impl Handler for Seat {
         let request = match recv.recv::<AnyRequest>().await {
             Ok(Extended::Released(request)) => request,
             // As a leader of version 0.4.0.
-            Ok(Extended::Added(Added::Request(AddedRequest::WatchStream { .. } | AddedRequest::Clients(_)))) => {
+            Ok(Extended::Added(Added::Request(
+                AddedRequest::WatchStream { .. }
+                | AddedRequest::Clients(_)
+                | AddedRequest::Paths(_)
+                | AddedRequest::Rates { .. },
+            ))) => {
                 let refusal = WireError::new(ErrorKind::NotSupported, "an unknown request");
                 return drop(send.send(&Err::<MetaReply, _>(refusal)).await);
             }

@@ -36,6 +36,7 @@ enum Task {
     List,
     /// Set or change the limits of a user or a key
     #[command(group = clap::ArgGroup::new("rates").required(true).multiple(true))]
+    #[command(override_usage = "dfs limit set <--user USER|--key KEY> [--ops COUNT] [--bytes SIZE]")]
     Set {
         #[command(flatten)]
         target: Target,
