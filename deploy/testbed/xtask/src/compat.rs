@@ -196,7 +196,8 @@ fn python(name: &str, requirements: &Path) -> Result<PathBuf> {
     if !complete.exists() {
         eprintln!("installing {name} with pip");
         must(Command::new(PYTHON).args(["-m", "venv", "--clear"]).arg(&venv))?;
-        must(Command::new(&python).args(["-m", "pip", "install", "--quiet", "--no-compile", "-r"]).arg(requirements))?;
+        // Pip compiles the modules, because the tests write no bytecode and start many interpreters.
+        must(Command::new(&python).args(["-m", "pip", "install", "--quiet", "-r"]).arg(requirements))?;
         fs::write(complete, "")?;
     }
     Ok(python)

@@ -18,7 +18,7 @@ pub struct Tool {
 }
 
 /// POSIX behaviour of file systems, in Rust.
-pub const PJDFSTEST: Tool = Tool { name: "pjdfstest", version: "0.2.2", optimised: true };
+pub const PJDFSTEST: Tool = Tool { name: "pjdfstest", version: "0.2.2", optimised: false };
 
 /// Random operations on one file, compared with what it should hold.
 pub const FSX: Tool = Tool { name: "fsx", version: "0.3.2", optimised: true };

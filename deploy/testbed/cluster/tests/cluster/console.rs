@@ -178,7 +178,7 @@ fn file_names_need_a_login(site: &Site, browser: &mut Browser) {
     }
     assert_eq!(site.request("GET", "/api/overview", "rebound.example", "").0, 403);
     assert_eq!(site.request("DELETE", "/api/files?path=/f1", "localhost", "").0, 405);
-    site.show(browser, "clients", &["Session ", "1001", "to see host names"]);
+    site.show(browser, "clients", &["Session ", "1001", "to see users, key names, host names"]);
     assert!(
         site.api("clients")["clients"].as_array().is_none_or(|all| all.iter().all(|one| one["description"].is_null()))
     );

@@ -12,13 +12,18 @@ use crate::bed::{DEADLINE, program};
 pub const RELEASED: &str = "2026-12-26-state-13";
 
 #[test]
-fn fixtures_since_the_release_open_hold_their_files_and_accept_changes() {
-    all_work(|name| name >= RELEASED);
+fn fixtures_of_released_versions_open_hold_their_files_and_accept_changes() {
+    all_work(is_released);
 }
 
 #[test]
-fn fixtures_before_the_release_open_hold_their_files_and_accept_changes() {
-    all_work(|name| name < RELEASED);
+fn fixtures_of_unreleased_versions_open_hold_their_files_and_accept_changes() {
+    all_work(|name| !is_released(name));
+}
+
+/// The first release passes through the migrations of the formats between it and the second.
+fn is_released(name: &str) -> bool {
+    name == RELEASED || name >= "2026-12-26-state-17"
 }
 
 fn all_work(is_wanted: fn(&str) -> bool) {

@@ -133,7 +133,9 @@ impl Suites {
     /// The checks of every run that start their own clusters, except for the cluster tests. The longest come first.
     pub fn tasks(&self, mount: &Executable) -> Vec<Check> {
         let mut checks = Vec::new();
-        for (name, flags) in [("default", &[][..]), ("dirsync", &["--dirsync"])] {
+        // Most cluster tests also use `dirsync` mounts.
+        let dirsync = self.long.then_some(("dirsync", &["--dirsync"][..]));
+        for (name, flags) in [("default", &[][..])].into_iter().chain(dirsync) {
             let mut check =
                 self.on_program("mount", name, &[&["mount-tests"], flags].concat(), vec![mount.path.clone()]);
             check.command.arg("--tests").arg(&mount.path);
