@@ -2,6 +2,7 @@
 
 pub mod mountinfo;
 mod point;
+mod replace;
 pub mod superblock;
 
 pub use point::fusermount;
@@ -154,7 +155,7 @@ impl Mount {
         let scope = dfs.scope().await.context("cannot find out what the key allows")?;
         options.read_only |= scope.read_only;
         let root = top(&dfs, &options.subdir).await?;
-        let path = point::claim(&options.mountpoint).await?;
+        let point::Claimed { path, has_dead_mount } = point::claim(&options.mountpoint).await?;
         // The worker of a killed mount on this directory may have held its session's file until now.
         dfs.ready().await?;
         let site = Site {
@@ -168,7 +169,10 @@ impl Mount {
         let mut mount = Mount::at(site, dfs, &mut options, 0, ledger);
         activity::report_idle(&mount.dfs).await;
         let (fs, mountpoint, ended) = (mount.fs.clone(), path.clone(), mount.ended.clone());
-        let connection = tokio::task::spawn_blocking(move || Connection::mount(fs, &mountpoint, &options, ended))
+        let connect = move |dir: &Path| Connection::mount(fs, dir, &options, ended);
+        let attach =
+            move || if has_dead_mount { replace::replace_dead(&mountpoint, connect) } else { connect(&mountpoint) };
+        let connection = tokio::task::spawn_blocking(attach)
             .await
             .context("the mount task failed")?
             .with_context(|| format!("cannot mount on {}", path.display()))?;

@@ -12,7 +12,7 @@ use rustix::mount::{UnmountFlags, unmount};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::mountinfo::{Mounted, mounted_at, with_ids};
+use super::mountinfo::{Mounted, all, mounted_at, with_ids};
 
 /// The type that mounts of ours carry in the mount table.
 const FS_TYPE: &str = "fuse.dfs";
@@ -26,9 +26,16 @@ const UNMOUNT: Duration = Duration::from_secs(20);
 /// Dead mounts that may lie on top of each other: one of each crash since the last clean-up.
 const DEAD_MOUNTS_MAX: usize = 16;
 
-/// Makes sure that `mountpoint` is a directory on which no FUSE file system lives; a dead mount of ours is removed.
-/// The path without symlinks.
-pub async fn claim(mountpoint: &Path) -> anyhow::Result<PathBuf> {
+/// A mount point on which no FUSE file system lives.
+#[derive(Debug)]
+pub struct Claimed {
+    /// Without symlinks.
+    pub path: PathBuf,
+    pub has_dead_mount: bool,
+}
+
+/// Checks `mountpoint`, and removes all dead dfs mounts but the lowest, which keeps the local directory covered.
+pub async fn claim(mountpoint: &Path) -> anyhow::Result<Claimed> {
     let path = resolve(mountpoint)?;
     for _ in 0..DEAD_MOUNTS_MAX {
         match mounted_at(&path).context("cannot read the mount table")? {
@@ -46,13 +53,17 @@ pub async fn claim(mountpoint: &Path) -> anyhow::Result<PathBuf> {
                     path.display(),
                     quoted(&path)
                 );
+                let is_here = |other: &&Mounted| other.mountpoint == path && other.fs_type.starts_with("fuse");
+                if all().context("cannot read the mount table")?.iter().filter(is_here).count() == 1 {
+                    return Ok(Claimed { path, has_dead_mount: true });
+                }
                 tracing::info!(mountpoint = %path.display(), "removing a stale mount");
                 detach(&path).with_context(|| format!("cannot remove the stale mount on {}", path.display()))?;
             }
             _ => {
                 let metadata = fs::metadata(&path).with_context(|| format!("cannot use {}", path.display()))?;
                 ensure!(metadata.is_dir(), "the mount point {} is not a directory", path.display());
-                return Ok(path);
+                return Ok(Claimed { path, has_dead_mount: false });
             }
         }
     }
@@ -163,7 +174,7 @@ fn plain_unmount(path: &Path) -> io::Result<()> {
     }
 }
 
-fn detach(path: &Path) -> io::Result<()> {
+pub fn detach(path: &Path) -> io::Result<()> {
     match unmount(path, UnmountFlags::NOFOLLOW | UnmountFlags::DETACH) {
         Err(Errno::PERM) => fusermount(path, true),
         other => Ok(other?),
@@ -206,7 +217,7 @@ mod tests {
         let real = home.path().canonicalize().unwrap().join("real");
         fs::create_dir(&real).unwrap();
         std::os::unix::fs::symlink(&real, home.path().join("link")).unwrap();
-        assert_eq!(claim(&home.path().join("link")).await.unwrap(), real);
+        assert_eq!(claim(&home.path().join("link")).await.unwrap().path, real);
     }
 
     #[tokio::test]

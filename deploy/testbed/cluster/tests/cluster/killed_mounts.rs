@@ -142,13 +142,19 @@ fn the_command_waits_for_the_mount_that_replaces_a_dead_one(bed: &Bed) {
     fs::create_dir(mounted.path("in-the-cluster")).unwrap();
     kill_process(pid, Signal::KILL).unwrap();
     wait_until("the mount ends", || !is_alive(pid));
-    // The delays put the command's probe between the removal of the dead mount and the new mount.
+    // The delays make the command probe, and this test write, while the new mount is being made.
     let mut slow = Command::new("strace");
     slow.args(["-Df", "--seccomp-bpf", "-o/dev/null", "--trace=statfs,mount"]);
     slow.args(["--inject=statfs:delay_enter=400ms", "--inject=mount:delay_enter=2s"]);
     slow.arg(program()).args(["mount", "--cluster"]).arg(bed.cluster.config()).arg(&mounted.0);
-    assert!(slow.status().unwrap().success());
+    let (mut command, mut is_written) = (slow.spawn().unwrap(), false);
+    wait_until("the command ends", || {
+        is_written = is_written || fs::write(mounted.path("meanwhile"), "").is_ok();
+        command.try_wait().unwrap().is_some()
+    });
+    assert!(command.wait().unwrap().success());
     assert!(mounted.path("in-the-cluster").is_dir());
+    assert_eq!(mounted.path("meanwhile").exists(), is_written, "the file went to the local directory");
 }
 
 fn sync_makes_every_change_durable(bed: &Bed) {
