@@ -435,7 +435,8 @@ impl Dfs {
         // somebody who is about to close it. It goes a moment later: with `release_replaced`, or when the leader hears
         // that it is closed.
         if let Some(attr) = inode.as_ref().filter(|attr| attr.nlink == 0 && unlinks) {
-            if self.client.files.is_open(attr.inode) {
+            let releasing = self.client.releasing(attr.inode).await;
+            if releasing.is_none() {
                 self.client.lost_its_name(attr.inode).await;
             } else if let Some(file) = self.client.files.get(attr.inode) {
                 // Closed before its bytes were stored.

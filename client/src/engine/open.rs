@@ -270,6 +270,7 @@ impl Client {
     async fn close_nameless(self: &Arc<Self>, file: &Arc<FileState>) {
         if self.private.holds(file.inode) {
             // Decided here and now. Until then a caller that has just looked it up may open and read it.
+            let Some(_releasing) = self.releasing(file.inode).await else { return };
             self.release(file).await;
             if self.files.is_open(file.inode) {
                 // The caller was in time; the file goes when it is closed.
@@ -281,6 +282,8 @@ impl Client {
             let _ = self.end_journal(file, self.deadline()).await;
             let _ = self.flush(file, self.deadline()).await;
         }
+        // If a program has opened it meanwhile, its close leads here again.
+        let Some(_releasing) = self.releasing(file.inode).await else { return };
         self.discard_removed(file);
         file.stream.close().await;
         self.release(file).await;

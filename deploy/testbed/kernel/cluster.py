@@ -21,6 +21,7 @@ HDFS_SUPERUSER = "hdfs"
 QUERY_COUNTS = re.compile(
     r'^dfs_namenode_request_duration_seconds_count\{op="(?:lookup|getattr|open)"\} (\d+)', re.MULTILINE
 )
+FUSE_COUNTS = re.compile(r'^dfs_mount_operation_duration_seconds_count\{op="\w+"\} (\d+)', re.MULTILINE)
 # As in `cluster/src/ports.rs`, whose reservations this module shares.
 PORT_BASES, USED_PORTS, HTTP_OFFSET = range(20_020, 30_000, 100), 40, 1850
 
@@ -35,10 +36,14 @@ class Cluster:
             self.environment["DFS_TEST_CACHE_ENTRIES"] = "4"
         self._gateway = self._first_quota = self._restart = self._resume = None
         self._reservations = []
+        self._mount_addresses = []
 
     def start(self):
-        mounts = [f"--mount={mount}" for mount in self.mounts]
-        self.run("up", f"--dir={self.data}", "--datanodes=3", f"--base-port={self._reserve_block()}", *mounts)
+        base = self._reserve_block()
+        for mount in self.mounts:
+            self._mount_addresses.append(f"127.0.0.1:{self._reserve_port()}")
+            flags = [f"--base-port={base}", f"--mount={mount}", "-o", f"http={self._mount_addresses[-1]}"]
+            self.run("up", f"--dir={self.data}", "--datanodes=3", *flags)
         self.s3_port, self.webhdfs_port = self._reserve_port(), self._reserve_port()
         flags = [f"--s3=127.0.0.1:{self.s3_port}", f"--webhdfs=127.0.0.1:{self.webhdfs_port}"]
         self._gateway = self._spawn("gateway", "gateway", *flags, f"--hdfs-superuser={HDFS_SUPERUSER}")
@@ -68,12 +73,11 @@ class Cluster:
 
     def queries(self):
         """The look-ups, attribute queries and opens that the namenodes have answered."""
-        total = 0
-        for address in self._namenode_addresses:
-            with contextlib.closing(http.client.HTTPConnection(address, timeout=COMMAND_DEADLINE_S)) as connection:
-                connection.request("GET", "/metrics")
-                total += sum(map(int, QUERY_COUNTS.findall(connection.getresponse().read().decode())))
-        return total
+        return _sum_metrics(QUERY_COUNTS, self._namenode_addresses)
+
+    def fuse_calls(self):
+        """The calls from the kernel that the mounts have answered."""
+        return _sum_metrics(FUSE_COUNTS, self._mount_addresses)
 
     @functools.cached_property
     def _namenode_addresses(self):
@@ -170,12 +174,21 @@ class Cluster:
         raise Failure("no block of ports is free for a test cluster")
 
     def _reserve_port(self):
-        """The socket does not listen, so the gateway can bind the same port."""
+        """The socket does not listen, so a gateway or a mount can bind the same port."""
         reservation = socket.socket()
         reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         reservation.bind(("127.0.0.1", 0))
         self._reservations.append(reservation)
         return reservation.getsockname()[1]
+
+
+def _sum_metrics(pattern, addresses):
+    total = 0
+    for address in addresses:
+        with contextlib.closing(http.client.HTTPConnection(address, timeout=COMMAND_DEADLINE_S)) as connection:
+            connection.request("GET", "/metrics")
+            total += sum(map(int, pattern.findall(connection.getresponse().read().decode())))
+    return total
 
 
 def _is_listening(port):

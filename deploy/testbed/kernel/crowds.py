@@ -5,6 +5,7 @@ import itertools
 import os
 import signal
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import calls
 from agent import FIRST, ROOT, SECOND
@@ -15,6 +16,9 @@ ROUNDS = 6
 WALKS = 40
 # One look-up on each mount, and the open.
 QUERIES_PER_PASS = 3
+FUSE_CALLS_PER_PASS = 21
+# For other users than its owner, the kernel asks for the directory's ACL again after each change.
+ACL_CALLS_PER_PASS = 5
 
 
 def keep_changing(mount, stop_path):
@@ -79,6 +83,15 @@ def acl(administrator, user, _number):
     administrator.set_acl("busy", calls.ACCESS_ACL, FIRST.uid, 0, 7)
     refused(user)
     administrator.set_acl("busy", calls.ACCESS_ACL, FIRST.uid, 7, 7)
+
+
+def open_directory(administrator, user, _number):
+    fd = user.call(os.open, "busy/sub", os.O_RDONLY)
+    administrator.chmod("busy/sub", 0o711)
+    expect("the listing through the descriptor", user.call(os.listdir, fd), ["file"])
+    expect_error("a new listing", errno.EACCES, user.call, os.listdir, "busy/sub")
+    user.close(fd)
+    administrator.chmod("busy/sub", 0o777)
 
 
 def rename(administrator, user, _number):
@@ -162,21 +175,59 @@ def lock_after_timeouts(bed):
     require(any(waiter.call(lock_within, 0.5) is not None for _ in range(8)), "eight waits for a free lock timed out")
 
 
+def open_while_removing(fd, delay_s):
+    """Returns the descriptors that other threads get while this one removes the file and closes it."""
+
+    def try_open(after_s):
+        time.sleep(after_s)
+        try:
+            return [os.open("file", os.O_RDWR)]
+        except FileNotFoundError:
+            return []
+
+    with ThreadPoolExecutor(3) as threads:
+        opened = threads.map(try_open, [delay_s, 2 * delay_s, 3 * delay_s])
+        os.unlink("file")
+        os.close(fd)
+        return list(itertools.chain(*opened))
+
+
+def open_during_removal(bed):
+    user, other, opened = bed.agent(0), bed.agent(1), []
+    for number in range(100):
+        fd = user.open_file("file", "wc")
+        user.write(fd, b"data")
+        # This keeps the directory from being delegated.
+        other.read_file("file")
+        opened += user.call(open_while_removing, fd, (1 + number % 10) / 2000)
+    for fd in opened:
+        expect("the links of the removed file", user.call(os.fstat, fd).st_nlink, 0)
+        expect("its content", user.call(os.read, fd, 9), b"data")
+
+
 def passing_a_file(bed):
-    """Renewals of cache leases add queries on a slow machine, so the cheapest passes count."""
-    producer, consumer, costs = bed.agent(0), bed.agent(1), []
-    for number in range(30):
-        before = bed.queries()
-        producer.write_file("new", b"message")
-        producer.rename("new", str(number))
-        expect("the published file", consumer.read_file(str(number)), b"message")
-        consumer.unlink(str(number))
-        costs.append(bed.queries() - before)
-    require(sum(cost <= QUERIES_PER_PASS for cost in costs) >= 5, f"the passes took these numbers of queries: {costs}")
+    """Cache leases run out more often on a slow machine, so the cheapest passes count."""
+    producer, consumer = bed.agent(0), bed.agent(1)
+    for directory_owner, unit, count, limit in (
+        (FIRST, "FUSE calls", bed.fuse_calls, FUSE_CALLS_PER_PASS),
+        (SECOND, "FUSE calls", bed.fuse_calls, FUSE_CALLS_PER_PASS + ACL_CALLS_PER_PASS),
+        (SECOND, "queries", bed.queries, QUERIES_PER_PASS),
+    ):
+        bed.agent(2, ROOT).chown(".", directory_owner.uid, 0)
+        costs, before = [], count()
+        while sum(cost <= limit for cost in costs) < 5:
+            require(len(costs) < 100, f"the passes took these numbers of {unit}: {costs}")
+            name = str(len(costs))
+            producer.write_file("new", b"message")
+            producer.rename("new", name)
+            expect("the published file", consumer.read_file(name), b"message")
+            consumer.unlink(name)
+            costs.append(count() - before - sum(costs))
 
 
-CHECKS = (mode, owner, acl, rename, replacement, new_file_attribute, times)
+CHECKS = (mode, owner, acl, open_directory, rename, replacement, new_file_attribute, times)
 CASES = {f"crowd-{check.__name__.replace('_', '-')}": in_a_crowd(check) for check in CHECKS}
 CASES |= {
-    case.__name__.replace("_", "-"): case for case in (rename_after_exchange, lock_after_timeouts, passing_a_file)
+    case.__name__.replace("_", "-"): case
+    for case in (rename_after_exchange, lock_after_timeouts, open_during_removal, passing_a_file)
 }

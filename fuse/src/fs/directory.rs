@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
 use super::Fs;
-use super::caller::Requester;
+use super::caller::{Requester, Squash};
 use super::errno::Errno;
 use super::handles::{Handle, HandleId};
 
@@ -94,9 +94,11 @@ impl Fs {
         let directory = self.handles.directory(handle)?;
         let mut caller = who.caller();
         let mut behind = position;
+        // The kernel has checked the permission at the open. It knows nothing of squashing or of a snapshot's further rules.
+        let is_checked = self.squash == Squash::Off && directory.inode.snapshot().is_none();
         loop {
             let page = match self.page_behind(&directory, &caller, behind, attrs).await {
-                Err(Errno::ACCESS) if caller.uid != 0 && self.kernel_decides(who) => {
+                Err(Errno::ACCESS) if caller.uid != 0 && (is_checked || self.kernel_decides(who)) => {
                     caller = Caller::ROOT;
                     continue;
                 }

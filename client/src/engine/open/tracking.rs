@@ -29,8 +29,10 @@ pub(crate) struct Holding {
     closed: Notify,
     /// A file was closed under a quota with little left, which its removal by another client may have to free.
     urgent: Notify,
-    /// A message about closed inodes is answered.
+    /// A message about closed inodes is answered, or a release has ended.
     told: Notify,
+    /// The last open of an inode that was under way has ended.
+    opens_ended: Notify,
     /// One message at a time: an inode that is opened again must not be told as closed after that.
     pub telling: tokio::sync::Mutex<()>,
 }
@@ -43,6 +45,8 @@ struct Inodes {
     closed: BTreeSet<InodeId>,
     /// Being told.
     telling: BTreeSet<InodeId>,
+    /// An entry for each [`Releasing`].
+    releasing: Vec<InodeId>,
     /// One of `closed` was open for writing, so the leader lets no other session cache its attributes.
     has_written: bool,
 }
@@ -61,6 +65,7 @@ impl Drop for Opening {
             *count -= 1;
             if *count == 0 {
                 inodes.opening.remove(&self.inode);
+                holding.opens_ended.notify_waiters();
             }
         }
         drop(inodes);
@@ -68,6 +73,22 @@ impl Drop for Opening {
         if !self.client.holds(self.inode) {
             holding.closed(self.inode);
         }
+    }
+}
+
+/// While it lives, opens of a removed file wait. The leader would answer them, and then delete the file with its release.
+pub(crate) struct Releasing {
+    holding: Arc<Holding>,
+    pub inode: InodeId,
+}
+
+impl Drop for Releasing {
+    fn drop(&mut self) {
+        let releasing = &mut self.holding.inodes.lock().releasing;
+        if let Some(at) = releasing.iter().position(|inode| *inode == self.inode) {
+            releasing.swap_remove(at);
+        }
+        self.holding.told.notify_waiters();
     }
 }
 
@@ -130,11 +151,29 @@ impl Client {
     /// As `opening`, if there is nothing to wait for.
     pub(crate) fn try_opening(self: &Arc<Self>, inode: InodeId) -> Option<Opening> {
         let mut inodes = self.holding.inodes.lock();
-        if inodes.telling.contains(&inode) {
+        if inodes.telling.contains(&inode) || inodes.releasing.contains(&inode) {
             return None;
         }
         *inodes.opening.entry(inode).or_default() += 1;
         Some(Opening { client: self.clone(), inode })
+    }
+
+    /// Waits for the opens of a removed file that are under way, each of which has a deadline. `None` if the file is open.
+    pub(crate) async fn releasing(&self, inode: InodeId) -> Option<Releasing> {
+        loop {
+            let ended = self.holding.opens_ended.notified();
+            {
+                let mut inodes = self.holding.inodes.lock();
+                if self.files.is_open(inode) {
+                    return None;
+                }
+                if !inodes.opening.contains_key(&inode) {
+                    inodes.releasing.push(inode);
+                    return Some(Releasing { holding: self.holding.clone(), inode });
+                }
+            }
+            ended.await;
+        }
     }
 
     /// Whether the inode has a handle, or a prefetched or cached open.

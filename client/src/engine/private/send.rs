@@ -144,10 +144,14 @@ impl Client {
     }
 
     async fn release_all(self: &Arc<Self>, inodes: Vec<InodeId>) {
-        let (open, closed): (Vec<_>, Vec<_>) = inodes.into_iter().partition(|inode| self.files.is_open(*inode));
-        for inode in open {
-            self.lost_its_name(inode).await;
+        let mut releasing = Vec::new();
+        for inode in inodes {
+            match self.releasing(inode).await {
+                Some(guard) => releasing.push(guard),
+                None => self.lost_its_name(inode).await,
+            }
         }
+        let closed: Vec<_> = releasing.iter().map(|guard| guard.inode).collect();
         if closed.is_empty() {
             return;
         }
