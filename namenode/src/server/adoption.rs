@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_meta::Body;
-use dfs_proto::msg::node::Outcome;
+use dfs_proto::msg::node::{Order, Outcome, ReplicaReport};
 use dfs_proto::{ChunkId, Epoch, NodeId};
 use futures::StreamExt;
 use tokio::time::Instant;
@@ -44,6 +44,17 @@ pub async fn copies_came(namenode: &Arc<Namenode>, node: NodeId, copies: Vec<Rep
         futures::stream::iter(copies).for_each_concurrent(PARALLEL, each).await;
     };
     let _ = tokio::time::timeout_at(deadline, tokio::spawn(commit.in_current_span())).await;
+}
+
+/// Returns whether the datanode has recently verified an uncounted replica, and orders that otherwise. The digests keep
+/// differing, so a later report has the replica again.
+pub fn verify_first(namenode: &Namenode, node: NodeId, replica: &ReplicaReport) -> bool {
+    let (ReplicaReport { chunk, epoch, len, .. }, board) = (*replica, &namenode.term.board);
+    let is_verified = board.was_read_lately(chunk, node);
+    if !is_verified && board.may_ask(chunk, node, Instant::now()) {
+        namenode.term.orders.push(node, Order::Verify { chunk, epoch, len });
+    }
+    is_verified
 }
 
 /// Commits the complete replicas that a block report has brought to light.

@@ -355,9 +355,9 @@ fn outcome_came(namenode: &Namenode, node: NodeId, outcome: Outcome, has_failed_
             }
         }
         // One that is not sealed yet is read as well.
-        Outcome::Verified { chunk, epoch, .. } => match counts(namenode, node, chunk, epoch) {
-            true => namenode.term.board.was_read(chunk, node, Instant::now()),
-            false => namenode.term.board.found_good(chunk, node),
+        Outcome::Verified { chunk, epoch, .. } => match sealed_row(namenode, chunk, epoch) {
+            Some(_) => namenode.term.board.was_read(chunk, node, Instant::now()),
+            None => namenode.term.board.found_good(chunk, node),
         },
         Outcome::Deleted { chunk, .. } => namenode.term.board.deletion_ended(chunk, node),
         Outcome::Class { chunk, class, placed } => {
@@ -392,8 +392,12 @@ fn gathered(namenode: &Namenode, node: NodeId, chunk: ChunkId, answer: Result<u6
 
 /// Whether a node's replica counts, for a sealed chunk of this epoch.
 fn counts(namenode: &Namenode, node: NodeId, chunk: ChunkId, epoch: Epoch) -> bool {
-    let counted = namenode.read(|view| rows::chunk(view, chunk)).ok().flatten();
-    counted.is_some_and(|row| row.is_sealed() && row.epoch == epoch && row.replicas.contains(&node))
+    sealed_row(namenode, chunk, epoch).is_some_and(|row| row.replicas.contains(&node))
+}
+
+fn sealed_row(namenode: &Namenode, chunk: ChunkId, epoch: Epoch) -> Option<rows::ChunkRow> {
+    let row = namenode.read(|view| rows::chunk(view, chunk)).ok().flatten();
+    row.filter(|row| row.is_sealed() && row.epoch == epoch)
 }
 
 /// Has a node read its replica again, if it counts.
@@ -446,6 +450,14 @@ async fn report_came(
                 let good =
                     |other| judge.liveness(other) == Liveness::Live && !judge.term.board.is_bad(replica.chunk, other);
                 let verdict = verdict_on(row.as_ref(), next_chunk, node, replica, &good);
+                // The only replica counts at once, so that its intact frames can be read.
+                let is_further = verdict == Verdict::Adopt
+                    && row
+                        .as_ref()
+                        .is_some_and(|row| row.epoch == replica.epoch && row.replicas.iter().any(|it| good(*it)));
+                if is_further && !adoption::verify_first(&judge, node, replica) {
+                    continue;
+                }
                 verdicts.push((*replica, verdict, row.map(|row| (replica.chunk, row.epoch, row.len))));
             }
             let reported: Vec<ChunkId> = report.iter().map(|replica| replica.chunk).collect();

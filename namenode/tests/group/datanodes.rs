@@ -343,6 +343,29 @@ fn a_replica_that_turns_up_when_the_others_are_gone_is_kept() {
     });
 }
 
+#[test]
+fn a_further_replica_on_a_moved_disk_counts_only_once_it_is_verified() {
+    let group = group();
+    let client = group.client(Role::Client, 100);
+    let mut datanodes: Vec<_> = (11..=14).map(|id| Datanode::new(&group, id)).collect();
+    datanodes[3].free_gib = 0;
+    let file = write_file(&client, &mut datanodes);
+    until_all_agree(&client, &mut datanodes);
+    let disk = datanodes.remove(0).sealed;
+    until("the first datanode is no longer live", || {
+        datanodes.iter_mut().for_each(|node| node.beat(0));
+        (live_replicas(&client, file.inode).len() == 2).then_some(())
+    });
+    datanodes[2].sealed = disk;
+    until("the moved replica counts", || {
+        let is_verified = datanodes[2].orders.iter().any(|order| matches!(order, Order::Verify { .. }));
+        datanodes.iter_mut().for_each(|node| node.beat(0));
+        let counts = live_replicas(&client, file.inode).contains(&NodeId(14));
+        assert!(is_verified || !counts, "the replica counts although it may be damaged");
+        counts.then_some(())
+    });
+}
+
 /// CONSISTENCY, section 9: "only those that were read well since then count here and above".
 #[test]
 fn a_returned_replica_makes_up_for_a_bad_one_only_when_it_was_read() {

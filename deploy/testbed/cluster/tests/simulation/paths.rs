@@ -126,6 +126,20 @@ fn write_chains_avoid_a_broken_link_and_both_of_its_ends_stay_in_service() {
 }
 
 #[test]
+fn repair_copies_from_the_source_that_its_target_can_reach() {
+    with_datanodes(3, async |bed| {
+        put(bed, "/file").await?;
+        bed.fabric.cut(ip(2, 4), ip(2, 2));
+        bed.add_datanode()?;
+        until("both directions are named", async || Ok(problems(&bed.observer).await?.len() == 2)).await?;
+        bed.observer.change_duty(NodeId(101), DutyChange::Decommission, false).await?;
+        until("dn1 is empty", async || is(&bed.observer, 1, |it| it.replicas == 0).await).await?;
+        assert!(is(&bed.observer, 4, |it| it.replicas > 0).await?);
+        Ok(())
+    });
+}
+
+#[test]
 fn a_clients_report_is_shown_and_takes_no_datanode_out_of_service() {
     with_datanodes(3, async |bed| {
         put(bed, "/file").await?;
