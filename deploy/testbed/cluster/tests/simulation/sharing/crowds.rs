@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use dfs_client::internal::{only_permissions, only_subdirectory};
 use dfs_client::{Dfs, ErrorKind, File, InodeId, OpenMode, RenameMode};
+use dfs_proto::limits::LOCK_WAIT_MAX_MS;
 use dfs_rpc::internal::messages;
 use futures::future::try_join_all;
 use tokio::time::{Instant, sleep};
@@ -216,6 +217,7 @@ fn waiters_for_a_lock_are_served_in_order_and_wait_for_one_turn_of_each_other_mo
 /// What a mount costs the namenodes, in messages and in memory.
 #[derive(Debug)]
 struct Costs {
+    /// Without the messages that depend on time: those of an idle mount, and those that renew a place in the lock's queue.
     per_job: f64,
     per_idle_second: f64,
     kib: f64,
@@ -243,6 +245,7 @@ async fn fleet(mounts: usize) -> Result<Costs> {
         create(&bed.observer, environment, &library.to_string()).await?;
     }
     let members = try_join_all((1..=mounts as u64).map(|machine| mount(&bed, machine))).await?;
+    let renewals = Cell::new(0);
     let job = async |member: usize, round: usize| {
         let (dfs, call) = (&members[member], round * mounts + member);
         for library in 0..10 {
@@ -254,7 +257,10 @@ async fn fleet(mounts: usize) -> Result<Costs> {
         }
         change_names(dfs, call as u64, false).await?;
         let file = open_or_create(dfs, InodeId::ROOT, "counter", OpenMode::READ_WRITE).await?;
+        let began = Instant::now();
         increment_under_lock(dfs, &file).await?;
+        // A request and its reply.
+        renewals.set(renewals.get() + 2 * (began.elapsed().as_millis() as u64 / LOCK_WAIT_MAX_MS));
         anyhow::Ok(file.settle().await?)
     };
     // As many jobs run at a time as a lock that takes 20 ms can serve within the clients' deadline.
@@ -273,7 +279,11 @@ async fn fleet(mounts: usize) -> Result<Costs> {
     let before = traffic(&bed, machines(mounts));
     sleep(Duration::from_secs(10)).await;
     let per_idle_second = (traffic(&bed, machines(mounts)) - before) as f64 / 10.0 / mounts as f64;
-    let per_job = busy as f64 / mounts as f64 - per_idle_second * busy_time.as_secs_f64();
+    let renewals_per_job = renewals.get() as f64 / mounts as f64;
+    let per_job = busy as f64 / mounts as f64 - per_idle_second * busy_time.as_secs_f64() - renewals_per_job;
+    println!(
+        "{mounts} jobs took {busy_time:.1?}, each with {per_job:.1} messages and {renewals_per_job:.1} for renewals"
+    );
 
     let leader = bed.leader().await;
     let election = async {
