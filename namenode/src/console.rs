@@ -192,6 +192,10 @@ impl Source for Local {
         crate::server::reachability::problems(&self.namenode)
     }
 
+    fn duplicates(&self) -> Vec<dfs_proto::internal::Duplicate> {
+        self.namenode.consensus.claims().refusals.recent()
+    }
+
     fn browse(&self, path: Vec<Name>, after: u64) -> BoxFuture<'_, Result<Found, WireError>> {
         Box::pin(browse::browse(&self.namenode, path, after))
     }

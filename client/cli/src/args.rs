@@ -46,7 +46,7 @@ pub fn parse(typed: Vec<OsString>) -> Result<Cli, clap::Error> {
         _ if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand) => {
             let is_complete = typed.iter().any(|word| word == "--help" || word == "help");
             let page = if is_complete { help::complete } else { help::summary };
-            page(self::command()).try_get_matches_from(&typed)
+            page(self::command()).color(help::color(&typed)).try_get_matches_from(&typed)
         }
         joined if joined.len() < typed.len() => self::command().try_get_matches_from(joined),
         _ => Err(error),

@@ -1,6 +1,8 @@
 //! The program's own help page, which lists the commands by task.
 
-use clap::Command;
+use std::ffi::OsString;
+
+use clap::{ColorChoice, Command};
 
 use crate::text;
 use crate::verbs::TASKS;
@@ -42,6 +44,15 @@ pub fn complete(command: Command) -> Command {
     command.help_template(template + "`dfs -h` prints the examples and the commands' names on one screen.")
 }
 
+/// The value of `--color`, which the parser does not return for a line that asks for help.
+pub fn color(typed: &[OsString]) -> ColorChoice {
+    let value = |pair: &[OsString]| {
+        let word = pair[1].to_str()?;
+        if pair[0] == "--color" { word } else { word.strip_prefix("--color=")? }.parse().ok()
+    };
+    typed.windows(2).rev().find_map(value).unwrap_or_default()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -61,6 +72,13 @@ mod tests {
         }
         assert!(TASKS.iter().all(|(heading, _)| complete.contains(&format!("\n{heading}:\n"))), "{complete}");
         assert_eq!((page("dfs"), page("dfs help")), (summary, complete));
+    }
+
+    #[test]
+    fn help_follows_the_color_flag() {
+        let of = |line: &str| color(&line.split(' ').map(Into::into).collect::<Vec<_>>());
+        let found = ["dfs --color never -h", "dfs ls --help --color=always", "dfs help never"].map(of);
+        assert_eq!(found, [ColorChoice::Never, ColorChoice::Always, ColorChoice::Auto]);
     }
 
     #[test]

@@ -4,6 +4,7 @@ pub mod caller;
 pub mod holders;
 mod listener;
 pub mod messages;
+mod networks;
 pub mod server;
 mod ticket;
 pub mod token;

@@ -130,6 +130,8 @@ impl NodeNames {
         let script = self.starts.as_ref().map(|dir| Path::new(".").join(dir).join(format!("{name}.start")));
         match (script.filter(|script| script.exists()), self.addrs.get(&node)) {
             (Some(script), _) => text::quote_path(&script.components().collect::<PathBuf>()),
+            // A restore has brought back a datanode that was removed after the backup.
+            (None, Some(&machines::NOWHERE)) => format!("dfs datanode remove {}", self.argument(node)),
             (None, Some(addr)) if !self.are_local() => restart_service(addr.ip(), &name),
             _ => format!("start {name} again"),
         }

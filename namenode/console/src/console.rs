@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dfs_proto::internal::groups::GroupId;
 use dfs_proto::internal::reachability::PathProblem;
-use dfs_proto::internal::{CLEAR_LOSSES, loss_warning};
+use dfs_proto::internal::{CLEAR_LOSSES, Duplicate, loss_warning};
 use dfs_proto::msg::console::{ConsoleReply, ConsoleRequest};
 use dfs_proto::msg::write_behind::LostChanges;
 use dfs_proto::{ErrorKind, NodeId, WireError};
@@ -350,6 +350,10 @@ impl Console {
                     reasons.push(Reason { command: "dfs status".to_owned(), ..warning(text) });
                 }
                 reasons.extend(problem.warnings(&name).into_iter().map(warning));
+            }
+            for duplicate in self.source.duplicates() {
+                let text = duplicate.warning(&name(duplicate.node));
+                reasons.push(Reason { command: Duplicate::REMEDY.to_owned(), ..warning(text) });
             }
             let losses = self.source.losses().await.unwrap_or_default();
             Ok(Arc::new(Health { input, reasons, losses }))

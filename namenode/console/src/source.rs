@@ -125,6 +125,12 @@ pub trait Source: Send + Sync {
         Vec::new()
     }
 
+    /// The processes that were recently refused because their node already runs.
+    #[doc(hidden)]
+    fn duplicates(&self) -> Vec<dfs_proto::internal::Duplicate> {
+        Vec::new()
+    }
+
     /// The clock that dates snapshots and backups. It can differ from this machine's.
     #[doc(hidden)]
     fn cluster_time_ms(&self) -> Option<u64> {

@@ -28,7 +28,7 @@ pub mod joining {
 
 /// The addresses of nodes in other networks.
 pub mod other_addresses {
-    pub use crate::other_addresses::{KEY, learn, load_own, of};
+    pub use crate::other_addresses::{KEY, learn, load_own, of, parse};
 }
 
 /// Copies of a running node.

@@ -53,7 +53,8 @@ pub fn load_own(path: &Path, me: PeerIdentity, listen: SocketAddr) -> Result<(),
     Ok(())
 }
 
-fn parse(text: &str) -> Result<Vec<SocketAddr>, String> {
+/// The addresses in the text of a node's configuration.
+pub fn parse(text: &str) -> Result<Vec<SocketAddr>, String> {
     #[derive(Deserialize)]
     #[serde(transparent)]
     struct Address(#[serde(deserialize_with = "address::deserialize")] SocketAddr);

@@ -17,6 +17,17 @@ pub struct Duplicate {
 }
 
 impl Duplicate {
+    pub const REMEDY: &str = "dfs cluster add --help";
+
+    /// For `dfs status` and the console, which know the node's name.
+    pub fn warning(&self, name: &str) -> String {
+        let Duplicate { running, refused, .. } = self;
+        format!(
+            "{name} runs at {running}, and a second process at {refused} was refused; a cloned machine needs a node of its \
+             own"
+        )
+    }
+
     /// The process that gets this error exits.
     pub fn refusal(self) -> WireError {
         WireError::new(ErrorKind::Exists, self.to_string())

@@ -64,7 +64,7 @@ impl Holder {
         !self.stored.path.with_extension("key").exists()
     }
 
-    fn config(&self) -> PathBuf {
+    pub fn config(&self) -> PathBuf {
         self.stored.path.with_file_name(config_name(self.role()))
     }
 
@@ -81,12 +81,17 @@ impl Holder {
     /// The paths come from the unit, because `dfs cluster add` can give each machine its own.
     fn place(&self) -> Result<Option<Place>> {
         let config = self.config();
-        let listen = match self.role() {
-            Role::Namenode => dfs_namenode::internal::load_config(&config).map(|(node, ..)| node.listen),
-            Role::Datanode => dfs_datanode::internal::load_config(&config).map(|(node, ..)| node.listen),
+        let addrs = match self.role() {
+            Role::Namenode => dfs_namenode::internal::load_config(&config)
+                .map(|(node, ..)| (node.listen, node.peers.iter().find(|it| it.id == node.node).map(|it| it.addr))),
+            Role::Datanode => {
+                dfs_datanode::internal::load_config(&config).map(|(node, ..)| (node.listen, node.advertise))
+            }
             Role::Client | Role::Admin => return Ok(None),
         };
-        let (ip, unit) = (listen.map_err(|error| role::bad_config(&config, &error))?.ip(), read(&self.unit())?);
+        let (listen, advertised) = addrs.map_err(|error| role::bad_config(&config, &error))?;
+        let ip = advertised.filter(|_| listen.ip().is_unspecified()).unwrap_or(listen).ip();
+        let unit = read(&self.unit())?;
         let place = unit.lines().find_map(|line| {
             let mut words = line.strip_prefix("ExecStart=")?.split_whitespace();
             let (program, file) = (words.next()?.into(), words.find(|word| word.ends_with("node.toml"))?);

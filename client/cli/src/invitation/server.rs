@@ -242,7 +242,11 @@ impl<I: Issuer> Server<'_, I> {
                 offer.is_claimed = true;
                 let mut files = Vec::new();
                 for (holder, key) in offer.holders.iter_mut().zip(keys) {
-                    files.push(self.issuer.grant(holder.identity.id, holder.required_key.insert(key)).await?);
+                    let mut granted = self.issuer.grant(holder.identity.id, holder.required_key.insert(key)).await?;
+                    if holder.place.is_none() {
+                        granted.config = super::networks::cluster_file_for(self.layout, granted.config, peer)?;
+                    }
+                    files.push(granted);
                 }
                 report(self.context, "claimed", &offer.machine, peer, &format!("used its token from {peer}"))?;
                 let roots = Authority::load(&self.layout.pki())?.cert_pem().to_owned();

@@ -18,7 +18,7 @@ const TARGET: &str = "aarch64-unknown-linux-gnu";
 pub const SYSROOT: &str = "/usr/aarch64-linux-gnu";
 
 /// It opens the fixtures, which were all recorded on x86-64.
-const FIXTURE_TEST: &str = "fixtures::fixtures_since_the_release_open_hold_their_files_and_accept_changes";
+const FIXTURE_TEST: &str = "fixtures::fixtures_of_released_versions_open_hold_their_files_and_accept_changes";
 
 #[derive(clap::Args)]
 pub struct Options {

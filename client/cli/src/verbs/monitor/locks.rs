@@ -4,18 +4,20 @@ use std::time::Duration;
 use dfs_client::Dfs;
 use dfs_client::internal::{clients, groups};
 use dfs_proto::internal::clients::{LOCKS_LISTED_MAX, ListedLock};
+use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::meta::{LockMode, LockRange, LockSpace};
 use dfs_proto::{ErrorKind, FileKind, InodeId};
 use serde_json::{Value, json};
 
 use crate::context::Context;
-use crate::error::{Failure, Result};
+use crate::error::{Failure, Result, Tally};
+use crate::groups::promptly;
 use crate::output::put_bytes;
 use crate::path::DfsPath;
 use crate::remote::Remote;
 use crate::table::Table;
 use crate::text::escape;
-use crate::{operands, units, users};
+use crate::{junctions, operands, units, users};
 
 /// Show who holds file locks, and who waits for them
 ///
@@ -32,11 +34,12 @@ type Paths = BTreeMap<InodeId, Vec<u8>>;
 
 pub async fn run(context: &Context, mut args: Args) -> Result {
     operands::locate(context, args.path.as_mut()).await?;
-    let (locks, paths, is_complete) =
-        context.with_remote(async |remote| find(remote, args.path.as_ref()).await).await?;
+    let mut tally = Tally::default();
+    let found = context.with_remote(async |remote| find(context, remote, args.path.as_ref(), &mut tally).await).await;
+    let ((locks, paths, is_complete), answered) = (found?, tally.end());
     if context.out.json {
         let locks: Vec<_> = locks.iter().map(|lock| object(lock, &paths)).collect();
-        return context.out.object(json!({"locks": locks, "complete": is_complete}));
+        return context.out.object(json!({"locks": locks, "complete": is_complete && answered.is_ok()})).and(answered);
     }
     for (index, of_file) in locks.chunk_by(|one, next| one.inode == next.inode).enumerate() {
         let gap = if index == 0 { "" } else { "\n" };
@@ -50,18 +53,23 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
         context
             .out
             .warning(format!("only {LOCKS_LISTED_MAX} locks were examined; name a file to see all of its locks"));
-    } else if locks.is_empty() {
+    } else if locks.is_empty() && answered.is_ok() {
         context.out.note("no locks");
     }
     if locks.iter().any(|lock| lock.claim.owner.space == LockSpace::Delegation) {
         context.out.note("delegated: the mount grants this file's locks itself, and has not answered");
     }
-    Ok(())
+    answered
 }
 
 /// The locks, the known paths of their files, and whether the list is complete.
-async fn find(remote: &Remote, path: Option<&DfsPath>) -> Result<(Vec<ListedLock>, Paths, bool)> {
-    let mut below = None;
+async fn find(
+    context: &Context,
+    remote: &Remote,
+    path: Option<&DfsPath>,
+    tally: &mut Tally,
+) -> Result<(Vec<ListedLock>, Paths, bool)> {
+    let (mut below, mut handles) = (None, groups::handles(&remote.dfs).await?);
     if let Some(path) = path {
         let attr = remote.stat(path).await.map_err(|failure| failure.at(path))?;
         let real = remote.real(path, true).await?;
@@ -70,12 +78,25 @@ async fn find(remote: &Remote, path: Option<&DfsPath>) -> Result<(Vec<ListedLock
             return Ok((list.locks, [(attr.inode, real.to_bytes())].into(), list.is_complete));
         }
         below = (!real.is_root()).then(|| real.to_bytes());
+        if handles.len() > 1 && !junctions::lie_below(&remote.dfs, attr.inode).await? {
+            handles.retain(|(group, _)| *group == GroupId::of_inode(attr.inode));
+        }
     }
     let (mut locks, mut is_complete) = (Vec::new(), true);
-    for (_, group) in groups::handles(&remote.dfs).await? {
-        let list = clients::locks(&group, None).await?;
-        locks.extend(list.locks);
-        is_complete &= list.is_complete;
+    for (group, dfs) in &handles {
+        let ask = async {
+            if handles.len() > 1 {
+                promptly(*group, dfs.leader()).await?;
+            }
+            let list = clients::locks(dfs, None).await?;
+            locks.extend(list.locks);
+            is_complete &= list.is_complete;
+            Result::Ok(())
+        };
+        match handles.len() {
+            1 => ask.await?,
+            _ => context.out.keep_going(tally, ask.await)?,
+        }
     }
     let paths = match paths_of(&remote.dfs, locks.iter().map(|lock| lock.inode).collect()).await {
         Err(error) if error.kind == ErrorKind::Forbidden && below.is_none() => Paths::new(),

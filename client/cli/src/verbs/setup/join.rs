@@ -52,6 +52,9 @@ pub struct Args {
     /// Print the commands that start the nodes, instead of installing systemd services; needs no root
     #[arg(long)]
     no_service: bool,
+    /// Set up the nodes although their advertised address is not on an interface of this machine
+    #[arg(long)]
+    behind_nat: bool,
     /// Reach the administrator's command at this address instead of the token's, such as through a tunnel
     #[arg(long, value_name = "IP[:PORT]", value_parser = parse_addr)]
     via: Option<SocketAddr>,
@@ -124,7 +127,9 @@ fn directory(args: &Args, holder: &Offered) -> Result<PathBuf> {
 async fn client(context: &Context, caller: &mut Caller, all: &mut [Credentials]) -> Result {
     let grant = credentials::claim(caller, all).await?;
     let (own, out) = (&all[0], &context.out);
-    durable::write(&own.config(), durable::PRIVATE, &grant.files[0].config)?;
+    if !own.config().exists() {
+        durable::write(&own.config(), durable::PRIVATE, &grant.files[0].config)?;
+    }
     if out.json {
         return Ok(());
     }

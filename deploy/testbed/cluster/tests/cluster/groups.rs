@@ -53,8 +53,16 @@ fn commands_cover_every_group_and_fail_when_one_is_silent() {
     assert_eq!(console.api("overview")["counts"]["files"], 1);
     assert_eq!(console.private_api("files?path=/b")["entries"][0]["path"], "/b/file");
 
+    cluster.run(["mkdir", "/a", "/b/single"]).unwrap();
+    cluster.run(["policy", "set", "/b/single", "--replication=1"]).unwrap();
+    cluster.run(["put", second, "/b/single/file"]).unwrap();
+    let plan = |node| cluster.output(["--json", "datanode", "decommission", node, "--dry-run"]).unwrap().stdout;
+    let plans = String::from_utf8(["dn1", "dn2", "dn3"].map(plan).concat()).unwrap();
+    assert!(plans.contains(r#""lost_files":["/b/single/file"]"#), "{plans}");
+
     cluster.kill("nn1-g1").unwrap();
     std::thread::scope(|scope| {
+        scope.spawn(|| cluster.run(["locks", "/a"]).unwrap());
         scope.spawn(|| assert_eq!(cluster.status().unwrap()["health"], "HEALTH_ERR"));
         scope.spawn(|| assert_eq!(console.api("overview")["health"], "HEALTH_ERR"));
         scope.spawn(|| {
@@ -66,6 +74,7 @@ fn commands_cover_every_group_and_fail_when_one_is_silent() {
             ["junction", "list"],
             ["trash", "list"],
             ["df", "/"],
+            ["locks", "/"],
             ["ls", "/"],
             ["top", "--once"],
             ["fsck", "/"],

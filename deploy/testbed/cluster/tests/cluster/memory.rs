@@ -6,7 +6,7 @@ use std::io::{Read, Write};
 use crate::bed::Bed;
 use crate::promises::promised;
 
-/// What a mount may hold, in MiB: the client's write-back buffer (256) and read-ahead (128), writes that wait for room
+/// What a mount may hold for one program, in MiB: the client's write-back buffer (256) and read-ahead (128), writes that wait for room
 /// in the buffer (256), the kernel's background requests (64 of 1 MiB) each with its reply, and what the process is
 /// without any of it, allocator and program text included (128).
 const LIMIT_MIB: u64 = 256 + 128 + 256 + 2 * 64 + 128;

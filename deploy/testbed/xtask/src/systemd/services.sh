@@ -33,7 +33,7 @@ backups() { journalctl --no-pager -u dfs-backup.service | grep -c 'backed up' ||
 has_more_backups_than() { [ "$(backups)" -gt "$1" ]; }
 
 step "start the nodes"
-for host in 1 2; do ip address add "10.0.0.$host/32" dev lo; done
+for host in 1 2 3; do ip address add "10.0.0.$host/32" dev lo; done
 dfs -q cluster new --replication 1 10.0.0.1 >/dev/null
 mkdir -p /var/lib/dfs
 cp -r dfs-data/10.0.0.1/. /var/lib/dfs/
@@ -113,6 +113,17 @@ for _ in first again; do
 done
 dfs cluster form
 restart_as_suggested 2 dfs-dn2
+
+step "join a machine with a token"
+dfs -q cluster add 10.0.0.3 >/dev/null
+dfs cluster invite 10.0.0.3 >invited &
+eventually grep 'dfs join ' invited
+mkdir -p /srv/disk
+dfs join "$(sed -n 's/^ *dfs join //p' invited)" /srv/disk
+wait $!
+dfs cluster form
+systemctl -q is-enabled dfs-dn3
+restart_as_suggested 3 dfs-dn3
 
 step "restart everything after the first certificates have expired"
 while ((SECONDS <= expiry)); do sleep 1; done

@@ -17,14 +17,10 @@ pub async fn ask(dfs: &Dfs) -> Vec<Duplicate> {
 
 impl Health {
     pub fn with_duplicates(mut self, duplicates: &[Duplicate], names: &NodeNames) -> Health {
-        self.reasons.extend(duplicates.iter().map(|Duplicate { node, running, refused, .. }| Reason {
+        self.reasons.extend(duplicates.iter().map(|duplicate| Reason {
             word: Word::Warn,
-            text: format!(
-                "{} runs at {running}, and a second process at {refused} was refused; a cloned machine needs a node of \
-                 its own",
-                names.of(*node)
-            ),
-            command: "dfs cluster add --help".to_owned(),
+            text: duplicate.warning(&names.of(duplicate.node)),
+            command: Duplicate::REMEDY.to_owned(),
             if_lost: None,
         }));
         self

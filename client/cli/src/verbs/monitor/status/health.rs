@@ -211,7 +211,11 @@ impl Health {
                 _ if node.duty != Duty::Serving => {}
                 Liveness::Leaving | Liveness::Suspect => self.warn(silence(node, names), names.start(node.node)),
                 Liveness::Dead => {
-                    self.warn(format!("{} and is considered dead", silence(node, names)), names.start(node.node));
+                    let text = format!(
+                        "{} and is considered dead; if it is running, `dfs doctor` finds blocked UDP ports",
+                        silence(node, names)
+                    );
+                    self.warn(text, names.start(node.node));
                     self.if_lost(format!("dfs datanode remove {name}"));
                 }
             }

@@ -2,8 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use dfs_client::{Dfs, Options};
+use dfs_client::internal::junctions::Paths;
+use dfs_client::{Caller, Dfs, Options};
 use dfs_proto::NodeId;
+use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::admin::{DatanodeStatus, Drain, Duty, DutyChange, DutyPlan, Status};
 use serde_json::json;
 
@@ -144,13 +146,35 @@ impl<'a> Ask<'a> {
     }
 
     async fn change(&self, change: DutyChange, dry_run: bool) -> Result<DutyPlan> {
-        self.print(change, dry_run, self.dfs.change_duty(self.node, change, dry_run).await?)
+        self.print(
+            change,
+            dry_run,
+            self.with_whole_paths(self.dfs.change_duty(self.node, change, dry_run).await?).await,
+        )
+    }
+
+    /// The leader names a file of another metadata group by its path within that group.
+    async fn with_whole_paths(&self, mut plan: DutyPlan) -> DutyPlan {
+        if plan.lost_files.is_empty() {
+            return plan;
+        }
+        let Ok(paths) = Paths::load(&self.dfs, &Caller::ROOT).await else { return plan };
+        let whole = |named: &str| {
+            let (within, group) = named.strip_suffix(')')?.rsplit_once(" (group ")?;
+            paths.translate(GroupId::new(group.parse().ok()?)?, within.as_bytes())
+        };
+        for named in &mut plan.lost_files {
+            if let Some(path) = whole(named) {
+                *named = String::from_utf8_lossy(&path).into_owned();
+            }
+        }
+        plan
     }
 
     async fn accept_loss(&self) -> Result<DutyPlan> {
         let accepted = self.dfs.accept_loss(Some(self.node)).await?;
         let plan = accepted.removal.clone().ok_or_else(|| Failure::failed("the leader did not report the removal"))?;
-        let printed = self.print(DutyChange::Remove, false, plan);
+        let printed = self.print(DutyChange::Remove, false, self.with_whole_paths(plan).await);
         crate::verbs::monitor::fsck::report_loss(self.context, &accepted);
         printed
     }
@@ -235,6 +259,9 @@ fn lines(name: &str, change: DutyChange, plan: &DutyPlan, dry_run: bool) -> Vec<
         DutyChange::Decommission => {
             let room = units::human(plan.room_bytes);
             lines.push(format!("  {chunks} ({size}) to move; the other datanodes have {room} free"));
+            if plan.lost > 0 {
+                lines.push(format!("  {} can move only while {name} is reachable", plural(plan.lost, "chunk")));
+            }
             if plan.open > 0 {
                 lines.push(format!("  {} open for writing; the writers will switch to new chunks", plan.open));
             }
@@ -313,6 +340,7 @@ mod tests {
         assert!(text.ends_with("nothing was changed"));
         let text = lines("dn1", DutyChange::Decommission, &plan, true).join("\n");
         assert!(text.contains("3 chunks (300 B) to move") && text.contains("remain for 2 chunks"), "{text}");
+        assert!(text.contains("1 chunk can move only while dn1 is reachable"), "{text}");
         assert!(text.lines().all(|line| line.len() <= 80), "{text}");
     }
 }

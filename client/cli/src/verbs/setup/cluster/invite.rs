@@ -112,12 +112,23 @@ async fn client(context: &Context, name: &str, args: &Args) -> Result {
     let (layout, config) = keys::with_authority(context)?;
     let mut invitation = Invitation::default();
     if let Some(holder) = stored_key(&layout, &config, name).filter(|key| key.has_joined() && !args.access.is_given()) {
+        let dfs = Dfs::connect(&config, Options::default()).await?;
+        if let Ok(Ok(revoked)) = tokio::time::timeout(SURVEY_DEADLINE, dfs.revoked_keys()).await
+            && revoked.contains(&holder.id())
+        {
+            return Err(Failure::usage(format!("the key {name} was revoked")).hint("give the new key another name"));
+        }
         context.out.note(format!("{name} has joined before, so this token only updates the files of the same key"));
         invitation.add(&holder, false)?;
         let issuer = Known { layout: &layout, holders: vec![holder] };
         return invitation.serve(context, &layout, &config, &args.flags, issuer).await;
     }
     machines::key_folder(&layout, name)?;
+    if certificates::find(&layout.dir, config.cluster).iter().any(|stored| stored.name == name) {
+        return Err(
+            Failure::usage(format!("a node or key is already named {name}")).hint("give the new key another name")
+        );
+    }
     let info = args.access.describe(context, &config, name).await?;
     keys::warn_if_unrestricted(context, &info);
     let identity = PeerIdentity { cluster: config.cluster, role: info.role, id: info.id };

@@ -8,9 +8,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use dfs_client::internal::groups::group_of;
-use dfs_client::{ClusterConfig, Dfs, Options};
+use dfs_client::{ClusterConfig, Dfs, NodeAddr, Options};
 use dfs_proto::msg::backup::SafeMode;
 use dfs_proto::{NodeId, Role};
+use dfs_rpc::internal::joining::certified_key;
 use serde::{Deserialize, Serialize};
 
 use self::source::{Part, Source};
@@ -66,6 +67,8 @@ struct Record {
     restore: Restore,
     namenodes: Vec<NodeId>,
     finished: BTreeSet<String>,
+    /// The nodes that have lost their keys and got new ones.
+    rekeyed: BTreeSet<String>,
 }
 
 struct Restoring<'a> {
@@ -81,6 +84,9 @@ impl Restoring<'_> {
 
 impl Issuer for Restoring<'_> {
     async fn grant(&mut self, holder: NodeId, key: &[u8]) -> Result<Files> {
+        let stored = self.known.holders.iter().filter(|it| it.id() == holder).map(|it| &it.stored);
+        let rekeyed = stored.filter(|stored| certified_key(&stored.pem).as_deref() != Some(key));
+        self.record.rekeyed.extend(rekeyed.map(|stored| stored.name.clone()));
         self.save()?;
         self.known.grant(holder, key).await
     }
@@ -122,8 +128,11 @@ pub async fn run(context: &Context, args: Args) -> Result {
     if !source.parts.is_empty() {
         invite(context, &layout, &args, source).await?;
     }
+    let mut removed = load_config(&layout.cluster_toml())?.datanodes;
+    removed.retain(|node| node.addr == machines::NOWHERE);
+    context.out.note("Waiting for the datanodes' reports ...");
     for config in &restored {
-        await_reports(config).await.map_err(|failure| {
+        await_reports(context, config, &removed).await.map_err(|failure| {
             failure.hint("check `journalctl -u 'dfs-*'` on the namenodes' machines, then run `dfs safe-mode wait`")
         })?;
         let of_group = context.for_group(config.clone());
@@ -183,8 +192,9 @@ async fn invite(context: &Context, layout: &Layout, args: &Args, source: Source)
     let path = layout.dir.join(RECORD);
     let is_same =
         |old: &Record| old.namenodes == namenodes && old.restore == Restore { id: old.restore.id, ..restore.clone() };
-    let record =
-        durable::load(&path)?.filter(is_same).unwrap_or(Record { restore, namenodes, finished: BTreeSet::new() });
+    let earlier: Option<Record> = durable::load(&path)?;
+    let rekeyed = earlier.as_ref().map(|record| record.rekeyed.clone()).unwrap_or_default();
+    let record = earlier.filter(is_same).unwrap_or(Record { restore, namenodes, finished: BTreeSet::new(), rekeyed });
     for machine in &record.finished {
         context.out.note(format!("{machine} has finished, according to {RECORD} in the cluster's directory"));
     }
@@ -194,6 +204,13 @@ async fn invite(context: &Context, layout: &Layout, args: &Args, source: Source)
     context.out.note("Run these commands at the same time, because they wait for each other.");
     let issuer = Restoring { known: Known { layout, holders: nodes }, record };
     invitation.serve(context, layout, &config, &args.flags, issuer).await?;
+    if let Some(Record { rekeyed, .. }) = durable::load(&path)?.filter(|record: &Record| !record.rekeyed.is_empty()) {
+        context.out.warning(format!(
+            "the lost keys of {} are still valid; if their disks have left your control, run `dfs cluster rotate-ca` \
+             after you leave safe mode",
+            Vec::from_iter(rekeyed).join(", ")
+        ));
+    }
     fs::remove_file(&path).map_err(|error| Failure::local(&path, &error))
 }
 
@@ -206,20 +223,33 @@ fn choose_namenodes(part: &Part, nodes: &[Holder], alone: bool) -> Result<Vec<No
         false => (current.filter(|id| part.namenodes.contains(id)).collect(), part.namenodes.len() / 2 + 1),
     };
     if chosen.len() < needed {
-        let (left, all) = (chosen.len(), part.namenodes.len());
+        let (left, all, group) = (chosen.len(), part.namenodes.len(), group_of(&part.config));
         return Err(Failure::usage(format!(
-            "a majority of the backup's namenodes is needed, but it has {left} of {all}"
+            "metadata group {group} needs a majority of the backup's namenodes, but has {left} of {all}"
         ))
-        .hint("restore one namenode with --alone, and add others afterwards"));
+        .hint(match nodes.iter().any(|node| is_current(&node.id())) {
+            true => "restore one namenode with --alone, and add others afterwards",
+            false => "give another machine the address of one of them, and leave that out of --without",
+        }));
     }
     Ok(chosen)
 }
 
 /// Fails only if the group elects no leader.
-async fn await_reports(config: &ClusterConfig) -> Result {
+async fn await_reports(context: &Context, config: &ClusterConfig, removed: &[NodeAddr]) -> Result {
     let dfs = Dfs::connect(config, Options { op_deadline: REPORT_WAIT, ..Options::default() }).await?;
     let start = tokio::time::Instant::now();
-    while dfs.safe_mode().await?.is_some_and(|state| !state.unreported.is_empty()) && start.elapsed() < REPORT_WAIT {
+    while let Some(SafeMode { unreported, .. }) = dfs.safe_mode().await? {
+        let gone: Vec<_> = removed.iter().filter(|node| unreported.contains(&node.id)).collect();
+        if gone.len() == unreported.len() || start.elapsed() >= REPORT_WAIT {
+            for NodeAddr { name, .. } in gone {
+                context.out.warning(format!(
+                    "{name} was removed after the backup, so it will not report; check `dfs fsck`, run \
+                     `dfs safe-mode leave --force`, and remove it again"
+                ));
+            }
+            break;
+        }
         tokio::time::sleep(POLL).await;
     }
     Ok(())

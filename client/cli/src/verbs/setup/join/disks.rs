@@ -89,7 +89,7 @@ pub fn load(config: &Path) -> Result<dfs_datanode::Config> {
     Ok(dfs_datanode::internal::load_config(config).map_err(|error| role::bad_config(config, &error))?.0)
 }
 
-/// Creates the directories that `must_exist` demands. The data directory marks the choice of disks as final, so it comes
+/// Creates the directories that `must_exist` demands. The data directory marks these disks as in use, so it comes
 /// after those on other disks.
 pub fn prepare(config: &Path) -> Result {
     let config = load(config)?;

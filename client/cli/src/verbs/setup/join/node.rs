@@ -12,6 +12,7 @@ use crate::context::Context;
 use crate::durable;
 use crate::error::{Failure, Result};
 use crate::invitation::caller::{Caller, unexpected};
+use crate::invitation::holders;
 use crate::invitation::messages::{Files, Offer, RepositoryAccess};
 use crate::text::quote_path;
 
@@ -19,7 +20,7 @@ pub struct Node {
     name: String,
     identity: PeerIdentity,
     config: PathBuf,
-    /// Whether the machine's configuration file stays as it is.
+    /// Whether the machine keeps its configuration file, apart from further volumes.
     is_configured: bool,
     volumes: Vec<PathBuf>,
     /// `None` with --no-service.
@@ -33,9 +34,11 @@ impl Node {
     pub fn plan(context: &Context, args: &Args, offer: &Offer, own: &Credentials) -> Result<Node> {
         let (name, identity, config) = (own.holder.name.clone(), own.holder.identity, own.config());
         let (place, is_datanode) = (own.holder.place.as_ref().ok_or_else(unexpected)?, identity.role == Role::Datanode);
-        if UdpSocket::bind((place.ip, 0)).is_err() {
-            return Err(Failure::usage(format!("this machine does not have the address {}", place.ip))
-                .hint(format!("use this token on {}", offer.machine)));
+        if !args.behind_nat && UdpSocket::bind((place.ip, 0)).is_err() {
+            return Err(Failure::usage(format!("this machine does not have the address {}", place.ip)).hint(format!(
+                "use this token on {}, or pass --behind-nat if a router forwards that address",
+                offer.machine
+            )));
         }
         let (record_file, data) = (own.dir.with_file_name(format!("{name}.join")), own.dir.join("data"));
         let (earlier, is_installed) =
@@ -63,10 +66,18 @@ impl Node {
             volumes.iter().try_for_each(|it| disks::check(it, may_return.then_some(identity), !args.no_service))?;
             disks::warn(context, &volumes, &own.dir);
         } else if !volumes.is_empty() {
-            let used = dfs_datanode::directories(&disks::load(&config)?).unwrap_or_default();
-            if let Some(new) = volumes.iter().find(|volume| !used.contains(volume)) {
-                return Err(Failure::usage(format!("{name} is already set up without {}", new.display()))
-                    .hint("leave this disk out, and add it with `dfs volume add`"));
+            let present = disks::load(&config)?;
+            let used = dfs_datanode::directories(&present).unwrap_or_else(|_| present.volume_dirs());
+            volumes.retain(|volume| !used.contains(volume));
+            if let Some(new) = volumes.first() {
+                // A restore may have filled the first disks, and no datanode runs that could add one.
+                if next != Action::Fill {
+                    return Err(Failure::usage(format!("{name} is already set up without {}", new.display()))
+                        .hint("leave this disk out, and add it with `dfs volume add`"));
+                }
+                volumes.iter().try_for_each(|it| disks::check(it, None, !args.no_service))?;
+                volumes.splice(..0, present.volume_dirs());
+                disks::warn(context, &volumes, &own.dir);
             }
         }
         let program = (!args.no_service).then(|| systemd::check().map(|()| place.program.clone())).transpose()?;
@@ -94,8 +105,9 @@ impl Node {
         if self.program.is_some() {
             systemd::disable(&self.record.unit).await?;
         }
-        if !self.is_configured {
-            durable::write(&self.config, 0o644, disks::configure(&files.config, &self.volumes)?)?;
+        if !self.is_configured || !self.volumes.is_empty() {
+            let text = if self.is_configured { holders::read(&self.config)? } else { files.config.clone() };
+            durable::write(&self.config, 0o644, disks::configure(&text, &self.volumes)?)?;
         }
         if self.identity.role == Role::Datanode {
             disks::prepare(&self.config)?;

@@ -91,3 +91,5 @@ as_user join "$(token second)" --dir /mnt/home/second
 ssh laptop cat /mnt/home/second/client.pem | cmp - dfs-data/second/client.pem
 dfs cluster revoke guest
 refused 4 revoked as_user cat /file
+refused 2 'was revoked' dfs cluster invite --client guest --valid-for 1s
+for name in dn1 admin; do refused 2 'already named' dfs cluster invite --client $name --valid-for 1s; done

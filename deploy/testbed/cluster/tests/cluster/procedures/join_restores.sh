@@ -35,7 +35,9 @@ mv unmounted offsite
 interrupt
 invite cluster restore offsite.toml -i backup.key --without 10.0.0.1
 test "$(tokens | cut -d' ' -f1)" = 10.0.0.4
-join_all /mnt
+ssh 10.0.0.4 mkdir /mnt/further
+join_all /mnt /mnt/further
+eventually prints /mnt/further/dfs dfs volume list dn4
 prints 'safe mode is on' dfs cluster restore offsite.toml -i backup.key
 has_all_files
 test -z "$(grep -rls AGE-SECRET-KEY "$SITE/machines" "$SITE/layers" || true)"
@@ -64,6 +66,7 @@ wait "$second" || test $? = 5
 cat said
 invite cluster restore backups --without 10.0.0.1
 join_all /mnt
+grep -q 'lost keys of dn3, nn3 are' "$SITE/invited"
 test "$(kept nn2) $(kept nn1-g1)" = '1 1'
 has_all_files
 dfs cat /second/1 | cmp - files/1

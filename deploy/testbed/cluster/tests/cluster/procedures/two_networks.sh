@@ -23,14 +23,27 @@ start_in_both nn1-g1
 dfs group add 1
 dfs junction add /second --group 1
 
-sed 's/10.0.0.1:8020/10.0.1.1:8020/' dfs-data/cluster.toml >dfs-data/outside.toml
-outside() { on 9 dfs --cluster dfs-data/outside.toml "$@"; }
+# join_from MACHINE DIRECTORY ARGUMENT...: uses the token of `dfs cluster invite ARGUMENT...`.
+join_from() {
+    dfs cluster invite --listen 10.0.1.254:0 "${@:3}" >invited 2>&1 &
+    eventually grep -q '^Waiting at' invited
+    on "$1" dfs join "$(sed -n 's/^  dfs join //p' invited)" --no-service --dir "$2" || kill $!
+    wait $! && rm invited
+}
+join_from 9 outside --client far
+echo '# edited' >>outside/cluster.toml
+join_from 9 outside --client far
+grep -q '# edited' outside/cluster.toml
+outside() { on 9 dfs --cluster outside/cluster.toml "$@"; }
 head -c 3000000 /dev/urandom >file
 for path in /file /second/file; do
     eventually outside put file $path
     outside cat $path | cmp - file
 done
 prints 'all 2 nodes respond' outside doctor
+dfs -q cluster add 10.0.0.2 >/dev/null
+sed -i 's/^listen = .*/listen = "0.0.0.0:9866"\nadvertise = "10.0.0.2:9866"/' "$(config_of dn2)"
+prints 'does not have the address 10.0.0.2' join_from 9 nodes 10.0.0.2
 
 firewall 9 'udp sport 9866 drop'
 outside cat /file >/dev/null &

@@ -121,7 +121,8 @@ fn a_silent_datanode_warns_and_is_waited_for() {
 
 #[test]
 fn a_dead_datanode_is_not_waited_for_once_its_chunks_are_whole_again() {
-    let (word, _, left) = judged(|status| status.datanodes[1].liveness = Liveness::Dead);
+    let (word, reasons, left) = judged(|status| status.datanodes[1].liveness = Liveness::Dead);
+    assert!(reasons.contains("`dfs doctor` finds blocked UDP ports"), "{reasons}");
     assert_eq!((word, left.as_str()), (Word::Warn, ""));
 }
 

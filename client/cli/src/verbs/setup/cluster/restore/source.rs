@@ -44,13 +44,14 @@ impl Source {
         }
         let manifest = backup::verified(&path).await?;
         let mut parts = vec![Part::open(context, &path, &manifest)?];
+        context.out.note(format!("The backup has {}.", backup::contents(&manifest)));
         if typed.is_dir() && parts::group_of(&manifest).is_first() {
             for group in parts::other_groups(&path).map_err(|error| Failure::local(&path, &error))? {
                 let (path, manifest) = backup::verified_part(typed, &manifest.name, group).await?;
+                context.out.note(format!("For metadata group {group}, it also has {}.", backup::contents(&manifest)));
                 parts.push(Part::open(context, &path, &manifest)?);
             }
         }
-        context.out.note(format!("The backup has {}.", backup::contents(&manifest)));
         Ok(Source { name: manifest.name, parts, datanodes: Vec::new(), repository: None })
     }
 
