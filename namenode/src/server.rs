@@ -280,10 +280,10 @@ impl Server {
             MetaRequest::ReportLoss { session, report } => losses::reported(namenode, peer.id, session, report).await,
             MetaRequest::Node(request) => datanode::answer(namenode, connection, request).await.map(MetaReply::Node),
             MetaRequest::Admin(request) => {
-                let is_copied = groups::admit(namenode, &request)?;
+                let change = groups::admit(namenode, &request)?;
                 let reply = admin::answer(namenode, connection, send, request).await?;
-                if is_copied {
-                    Box::pin(groups::spread::confirm(namenode)).await?;
+                if let Some(change) = change {
+                    Box::pin(groups::spread::confirm(namenode, change)).await?;
                 }
                 Ok(MetaReply::Admin(Box::new(reply)))
             }

@@ -1,5 +1,6 @@
 //! Requests about metadata groups, and the requests that only group 0 may serve. `consistency/groups.md`.
 
+mod change;
 mod copy;
 pub mod spread;
 
@@ -20,6 +21,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::info;
 
+use self::change::Change;
 use crate::namenode::Namenode;
 
 /// A namenode's soft state about the other groups.
@@ -114,7 +116,7 @@ async fn add(namenode: &Arc<Namenode>, namenodes: Vec<Contact>) -> Result<(), Wi
     }
     namenode.propose(GroupsCommand::Put(entry.clone()).into()).await?;
     info!(target: "audit", group = %entry.group(), "metadata group recorded");
-    spread::to_group(namenode, &entry).await.map(drop)
+    spread::to_group(namenode, &entry, None).await.map(drop)
 }
 
 async fn share(
@@ -155,31 +157,33 @@ pub async fn recover_unlisted(namenode: &Namenode) -> Result<(), WireError> {
     Ok(())
 }
 
-/// Refuses an administrator's request that does not suit this group. Returns whether the other groups must copy its result.
-pub fn admit(namenode: &Namenode, request: &AdminRequest) -> Result<bool, WireError> {
-    let is_copied = match request {
-        AdminRequest::SetSetting { .. }
-        | AdminRequest::SetBalance(_)
-        | AdminRequest::SetTrash(_)
-        | AdminRequest::Revoke { .. }
-        | AdminRequest::ChangeDuty { dry_run: false, .. }
-        | AdminRequest::Stripes(StripeRequest::AcceptLoss { remove: Some(_) }) => true,
-        AdminRequest::Keys(KeyRequest::Register(key)) => !key.scope.is_confined(),
-        AdminRequest::Keys(KeyRequest::Publish(renewal)) => !GroupId::of_namenode(renewal.id).is_first(),
-        AdminRequest::Keys(KeyRequest::PublishRoots(_)) => false,
+/// Refuses an administrator's request that does not suit this group. Returns the change that the other groups must copy.
+pub fn admit(namenode: &Namenode, request: &AdminRequest) -> Result<Option<Change>, WireError> {
+    let change = match request {
+        AdminRequest::SetSetting { setting, .. } => Some(Change::Setting(*setting)),
+        AdminRequest::SetBalance(_) => Some(Change::Balance),
+        AdminRequest::SetTrash(_) => Some(Change::Trash),
+        AdminRequest::Revoke { .. } => Some(Change::Keys),
+        AdminRequest::ChangeDuty { dry_run: false, .. }
+        | AdminRequest::Stripes(StripeRequest::AcceptLoss { remove: Some(_) }) => Some(Change::AdminStates),
+        AdminRequest::Keys(KeyRequest::Register(key)) => (!key.scope.is_confined()).then_some(Change::Keys),
+        AdminRequest::Keys(KeyRequest::Publish(renewal)) => {
+            (!GroupId::of_namenode(renewal.id).is_first()).then_some(Change::Keys)
+        }
+        AdminRequest::Keys(KeyRequest::PublishRoots(_)) => None,
         AdminRequest::Backup(BackupRequest::Begin { name, .. }) if name.contains(FULL_BACKUP_MARK) => {
             let reason = "a full backup would cover only one; `dfs backup create` backs up the metadata of all";
-            return require_single(namenode, reason).map(|()| false);
+            return require_single(namenode, reason).map(|()| None);
         }
         AdminRequest::Initialize { members, .. } => {
-            return members.iter().try_for_each(|member| require_own(namenode, member.node)).map(|()| false);
+            return members.iter().try_for_each(|member| require_own(namenode, member.node)).map(|()| None);
         }
         AdminRequest::Group(GroupRequest::Add(new) | GroupRequest::Replace { new, .. }) => {
-            return require_own(namenode, new.node).map(|()| false);
+            return require_own(namenode, new.node).map(|()| None);
         }
-        _ => return Ok(false),
+        _ => return Ok(None),
     };
-    require_first(namenode).map(|()| is_copied)
+    require_first(namenode).map(|()| change)
 }
 
 pub fn require_from_first(namenode: &Namenode, peer: NodeId) -> Result<(), WireError> {

@@ -62,7 +62,7 @@ async fn step(namenode: &Arc<Namenode>) -> Result<(), WireError> {
     if emptied.is_empty() || !namenode.group().is_first() {
         return Ok(());
     }
-    let released = groups::spread::to_all(namenode).await?;
+    let released = groups::spread::to_all(namenode, None).await?;
     for (node, before, after) in emptied {
         if released.iter().all(|nodes| nodes.contains(&node)) {
             duties::commit(namenode, node, before, after).await?;

@@ -21,7 +21,7 @@ impl Worker for SharedState {
     const FAILURE: &'static str = "cannot update the list of metadata groups";
 
     async fn step(&mut self, namenode: &Arc<Namenode>) -> Result<Step, WireError> {
-        if let Err(error) = spread::to_all(namenode).await {
+        if let Err(error) = spread::to_all(namenode, None).await {
             if !matches!(self.0.failed(Instant::now()), OutageReport::Repeated) {
                 warn!(%error, "cannot send the keys and settings to a metadata group; will retry");
             }

@@ -15,6 +15,7 @@ use dfs_rpc::{RpcError, Target};
 use futures::future::{join_all, select_ok};
 use tokio::time::{sleep, timeout};
 
+use super::change::{Change, sent_in_safe_mode};
 use crate::leader::ANSWER_DEADLINE;
 use crate::namenode::Namenode;
 
@@ -139,11 +140,15 @@ pub async fn patiently<T, F: Future<Output = Result<T, WireError>>>(
 }
 
 /// Brings one group up to date, and returns the leaving datanodes that it no longer needs.
-pub async fn to_group(namenode: &Arc<Namenode>, listed: &GroupEntry) -> Result<Vec<NodeId>, WireError> {
-    patiently(listed.group(), || send(namenode, listed)).await
+pub async fn to_group(
+    namenode: &Arc<Namenode>,
+    listed: &GroupEntry,
+    change: Option<Change>,
+) -> Result<Vec<NodeId>, WireError> {
+    patiently(listed.group(), || send(namenode, listed, change)).await
 }
 
-async fn send(namenode: &Arc<Namenode>, listed: &GroupEntry) -> Result<Vec<NodeId>, WireError> {
+async fn send(namenode: &Arc<Namenode>, listed: &GroupEntry, change: Option<Change>) -> Result<Vec<NodeId>, WireError> {
     let _one = namenode.groups.sending[listed.group().index()].lock().await;
     let Leader { entry, contact, mut ticket, digest: held } = find_leader(namenode, listed).await?;
     // The rows are read after the ticket, so they are at least as new as any copy that the group has accepted.
@@ -152,9 +157,11 @@ async fn send(namenode: &Arc<Namenode>, listed: &GroupEntry) -> Result<Vec<NodeI
     if entry != *listed {
         namenode.propose(GroupsCommand::Put(entry.clone()).into()).await?;
     }
+    let in_safe_mode = namenode.in_safe_mode();
+    let select = |item| if in_safe_mode { sent_in_safe_mode(item, change) } else { Some(item) };
     let (items, states) =
         namenode.read_long(move |view| Ok((shared_items(view, &entry)?, admin_states(view)?))).await?;
-    let (mut pages, digest) = paginate(items)?;
+    let (mut pages, digest) = paginate(items.into_iter().filter_map(select).collect())?;
     if held == Some(digest) {
         pages.clear();
     }
@@ -162,7 +169,7 @@ async fn send(namenode: &Arc<Namenode>, listed: &GroupEntry) -> Result<Vec<NodeI
         ask(namenode, &contact, GroupsRequest::Copy { ticket, items, digest: None }, PAGE_DEADLINE).await?;
         ticket = ticket.wrapping_add(1);
     }
-    let last = GroupsRequest::Copy { ticket, items: vec![states], digest: Some(digest) };
+    let last = GroupsRequest::Copy { ticket, items: Vec::from_iter(select(states)), digest: Some(digest) };
     match ask(namenode, &contact, last, PAGE_DEADLINE).await? {
         GroupsReply::Copied { released } => Ok(released),
         _ => Err(unexpected()),
@@ -181,9 +188,9 @@ fn paginate(items: Vec<SharedItem>) -> Result<(Vec<Vec<SharedItem>>, [u8; 32]), 
 }
 
 /// Brings all groups up to date, and returns the result of `to_group` for each. The error names every group that lags.
-pub async fn to_all(namenode: &Arc<Namenode>) -> Result<Vec<Vec<NodeId>>, WireError> {
+pub async fn to_all(namenode: &Arc<Namenode>, change: Option<Change>) -> Result<Vec<Vec<NodeId>>, WireError> {
     let groups = namenode.following_groups()?;
-    let copies: Vec<_> = groups.iter().map(|entry| to_group(namenode, entry)).collect();
+    let copies: Vec<_> = groups.iter().map(|entry| to_group(namenode, entry, change)).collect();
     let results = join_all(copies).await;
     let lagging: Vec<_> = results.iter().filter_map(|result| Some(result.as_ref().err()?.to_string())).collect();
     if lagging.is_empty() {
@@ -194,8 +201,8 @@ pub async fn to_all(namenode: &Arc<Namenode>) -> Result<Vec<Vec<NodeId>>, WireEr
 }
 
 /// Waits until all groups have copied a change.
-pub async fn confirm(namenode: &Arc<Namenode>) -> Result<(), WireError> {
-    to_all(namenode).await.map(drop).map_err(not_in_force)
+pub async fn confirm(namenode: &Arc<Namenode>, change: Change) -> Result<(), WireError> {
+    to_all(namenode, Some(change)).await.map(drop).map_err(not_in_force)
 }
 
 pub fn not_in_force(error: WireError) -> WireError {

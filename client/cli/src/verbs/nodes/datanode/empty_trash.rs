@@ -16,7 +16,7 @@ use crate::datanode_trash::DatanodeTrash;
 use crate::error::{Failure, Result, Tally};
 use crate::node_names::NodeNames;
 use crate::table::Table;
-use crate::{cluster_status, output, text, units};
+use crate::{cluster_status, groups, output, text, units};
 
 const GIVEN_UP: &str = "A datanode keeps deleted replicas so that an administrator can recover chunks by hand after a \
     mistake or a bug. Once they are purged, that is no longer possible. Files, snapshots and `dfs trash` are not affected.";
@@ -68,6 +68,10 @@ pub async fn run(context: &Context, args: Args) -> Result {
     }
     if !args.accept_loss {
         require_no_loss(&dfs, status.chunks).await?;
+        for (group, dfs) in groups::further(&dfs).await? {
+            let status = groups::promptly(group, cluster_status::ask_leader(&dfs)).await?;
+            require_no_loss(&dfs, status.chunks).await.map_err(|failure| failure.at(format!("group {group}")))?;
+        }
     }
     context.out.note(GIVEN_UP);
     if !args.yes && !context.out.json && io::stdin().is_terminal() && context.out.stderr_is_terminal {

@@ -30,6 +30,7 @@ refused 1 'belongs to metadata group 1' dfs backup restore backups/group1 --conf
 dfs junction add /t/late --group 1
 restore nn1-g1 backups/group1
 refused 0 'group 1 is still read-only' dfs safe-mode leave
+refused 1 'group 1.*safe mode' dfs datanode empty-trash
 dfs --cluster dfs-data/group1.toml safe-mode leave
 prints '1 junction missing' dfs status
 refused 3 '/t/late: group 1 lacks' dfs snapshot create whole
@@ -41,8 +42,15 @@ dfs junction remove /t/late
 
 # Group 0 gets the name of a removed junction back.
 dfs rm -r /gone
+dfs trash keep 30d
 restore nn1 backups
+# In safe mode, group 1 follows a new change, but not the backup's shorter retention.
+second() { dfs --cluster dfs-data/group1.toml "$@"; }
+dfs config set directory-delegations off
+prints 'directory-delegations +off' second config
+prints '30 days' second trash
 dfs safe-mode leave
+eventually prints '1 day' second trash
 refused 1 'removed after the backup' dfs fsck
 refused 1 'removed after the backup' dfs trash restore /gone
 dfs junction remove /gone
