@@ -24,14 +24,14 @@ fn total(bed: &Bed, counter: &str) -> u64 {
 #[test]
 fn a_limited_user_waits_in_every_protocol_and_stalls_neither_other_users_nor_recalls() {
     let bed = Bed::start_with_default_mounts(1, 3, 2, &["--gateway"]);
-    let (cluster, dir) = (&bed.cluster, bed.mount().join("buckets/work"));
+    let (cluster, dir) = (&bed.cluster, bed.mount().join("buckets/jobs"));
     let gateway = Gateway::of(cluster, "nobody");
     fs::create_dir_all(&dir).unwrap();
     fs::write(dir.join("input"), vec![7; FILE_BYTES]).unwrap();
     for number in 0..64 {
         fs::File::create(dir.join(format!("sparse{number}"))).unwrap().set_len(1 << 20).unwrap();
     }
-    cluster.run(["chown", "-R", "nobody", "/buckets/work"]).unwrap();
+    cluster.run(["chown", "-R", "nobody", "/buckets/jobs"]).unwrap();
     fs::set_permissions(bed.dir.path(), std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
     for (target, rate) in [("--user=0", "--ops=0"), ("--user=0", "--bytes=1K"), ("--key=absent", "--ops=1")] {
         assert_eq!(cluster.output(["limit", "set", target, rate]).unwrap().status.code(), Some(2), "{target} {rate}");
@@ -40,8 +40,8 @@ fn a_limited_user_waits_in_every_protocol_and_stalls_neither_other_users_nor_rec
     let curl = "curl -sSfL --noproxy '*' -o /dev/null";
     let signed =
         format!("--aws-sigv4 aws:amz:us-east-1:s3 -u {} -H x-amz-content-sha256:UNSIGNED-PAYLOAD", gateway.key);
-    let s3 = format!("{curl} {signed} http://{}/work", gateway.s3);
-    let web = format!("{curl} 'http://{}/webhdfs/v1/buckets/work/input?user.name=nobody&op", gateway.webhdfs);
+    let s3 = format!("{curl} {signed} http://{}/jobs", gateway.s3);
+    let web = format!("{curl} 'http://{}/webhdfs/v1/buckets/jobs/input?user.name=nobody&op", gateway.webhdfs);
     let transfers = vec![
         format!("head -c {FILE_BYTES} /dev/zero >written"),
         "ls sparse* | xargs -P64 -n1 cat >/dev/null".to_owned(),
@@ -51,7 +51,7 @@ fn a_limited_user_waits_in_every_protocol_and_stalls_neither_other_users_nor_rec
     ];
     let storms = vec![
         "for n in $(seq 200); do : >file$n; done".to_owned(),
-        format!("{s3}/input -I $(yes http://{}/work/input | head -200) >/dev/null", gateway.s3),
+        format!("{s3}/input -I $(yes http://{}/jobs/input | head -200) >/dev/null", gateway.s3),
         format!("{web}=GETFILESTATUS&n=[1-200]' >/dev/null"),
     ];
     for (rate, counter, progress, scripts) in
@@ -67,11 +67,11 @@ fn a_limited_user_waits_in_every_protocol_and_stalls_neither_other_users_nor_rec
         let mut jobs: Vec<Child> = scripts.iter().map(start).collect();
         wait_until("the jobs make progress", || total(&bed, counter) >= before + progress);
         for number in 0..20 {
-            let name = format!("buckets/work/{counter}{number}");
+            let name = format!("buckets/jobs/{counter}{number}");
             fs::write(cluster.mount(number % 2).join(&name), vec![1; 500_000]).unwrap();
             assert_eq!(fs::read(cluster.mount(1 - number % 2).join(&name)).unwrap().len(), 500_000);
         }
-        fs::read(cluster.mount(1).join("buckets/work/written")).unwrap();
+        fs::read(cluster.mount(1).join("buckets/jobs/written")).unwrap();
         for (job, script) in jobs.iter_mut().zip(&scripts) {
             assert_eq!(job.try_wait().unwrap(), None, "{script}");
         }
