@@ -3,6 +3,7 @@
 use std::io::{self, IsTerminal};
 use std::time::{Duration, Instant};
 
+use dfs_client::internal::groups::group_of;
 use dfs_client::{Dfs, Options};
 use dfs_proto::msg::admin::{ChunkHealth, DatanodeStatus, Liveness};
 use dfs_proto::msg::data::{Manage, ManageReply};
@@ -67,6 +68,10 @@ pub async fn run(context: &Context, args: Args) -> Result {
         return Ok(());
     }
     if !args.accept_loss {
+        if !group_of(&config).is_first() {
+            return Err(Failure::usage("with this cluster file, the command cannot check the other metadata groups")
+                .hint("use the cluster file of group 0; --accept-loss purges the trash anyway"));
+        }
         require_no_loss(&dfs, status.chunks).await?;
         for (group, dfs) in groups::further(&dfs).await? {
             let status = groups::promptly(group, cluster_status::ask_leader(&dfs)).await?;

@@ -49,6 +49,7 @@ second() { dfs --cluster dfs-data/group1.toml "$@"; }
 dfs config set directory-delegations off
 prints 'directory-delegations +off' second config
 prints '30 days' second trash
+refused 2 'cannot check the other' second datanode empty-trash
 dfs safe-mode leave
 eventually prints '1 day' second trash
 refused 1 'removed after the backup' dfs fsck
