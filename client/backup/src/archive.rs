@@ -1,6 +1,6 @@
 //! Reads the files of a backup without a cluster.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
 use std::io::Write;
 use std::os::unix::fs::FileExt;
@@ -9,7 +9,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use dfs_client::Result;
 use dfs_namenode::backup::internal::Catalog;
-use dfs_proto::Extent;
+use dfs_proto::{Attr, ErrorKind, Extent, InodeId, Name, trash};
+use dfs_proto::internal::groups::GroupId;
+use dfs_proto::internal::junctions::target_of;
+use dfs_proto::msg::meta::{Answer, Query};
 use parking_lot::Mutex;
 use tokio::sync::{OnceCell, Semaphore};
 
@@ -25,7 +28,9 @@ const CACHED_PIECES: usize = 256;
 const DOWNLOADS: usize = 4;
 
 pub struct Archive {
+    /// Of metadata group 0.
     pub catalog: Catalog,
+    others: BTreeMap<GroupId, Catalog>,
     repository: Repository,
     manifest: Manifest,
     identity: Identity,
@@ -35,13 +40,44 @@ pub struct Archive {
 }
 
 impl Archive {
-    /// Loads the metadata into a nameless temporary file.
+    /// Loads the metadata into nameless temporary files.
     pub async fn open(repository: Repository, manifest: Manifest, identity: Identity) -> Result<Archive> {
-        let file = tempfile::tempfile_in(temporary_dir()).map_err(temporary_failed)?;
-        let catalog = repository.with_metadata(&manifest, &identity, move |input| Catalog::load(file, input)).await?;
+        let (catalog, mut others) = (load(&repository, &manifest, GroupId::FIRST, &identity).await?, BTreeMap::new());
+        for group in manifest.metadata_groups().into_iter().skip(1) {
+            others.insert(group, load(&repository, &manifest, group, &identity).await?);
+        }
         let (indexes, pieces, downloads) =
             (Cache(Mutex::default()), Cache(Mutex::default()), Semaphore::new(DOWNLOADS));
-        Ok(Archive { catalog, repository, manifest, identity, indexes, pieces, downloads })
+        Ok(Archive { catalog, others, repository, manifest, identity, indexes, pieces, downloads })
+    }
+
+    /// The only group of a cluster can have any inode number.
+    #[doc(hidden)]
+    pub fn catalog_of(&self, inode: InodeId) -> &Catalog {
+        self.others.get(&GroupId::of_inode(inode)).unwrap_or(&self.catalog)
+    }
+
+    #[doc(hidden)]
+    pub fn getattr(&self, inode: InodeId) -> Result<Attr> {
+        attr(self.catalog_of(inode), &Query::GetAttr { inode })
+    }
+
+    /// Like a client's lookup, it enters junctions and `/.trash/@N`.
+    #[doc(hidden)]
+    pub fn lookup(&self, parent: InodeId, name: &Name) -> Result<Attr> {
+        let found = match attr(self.catalog_of(parent), &Query::Lookup { parent, name: name.clone() }) {
+            Err(error) if error.kind == ErrorKind::NotFound => {
+                let named = self.others.iter().find(|(group, _)| name.as_bytes() == format!("@{group}").as_bytes());
+                return match named {
+                    Some((_, other)) if trash_of(&self.catalog)?.inode == parent => trash_of(other),
+                    _ => Err(error),
+                };
+            }
+            found => found?,
+        };
+        let Some(target) = target_of(found.inode).filter(|_| !self.others.is_empty()) else { return Ok(found) };
+        let group = GroupId::of_inode(target);
+        self.getattr(target).map_err(|error| damaged(format!("cannot read this junction in metadata group {group}: {error}")))
     }
 
     /// The front of an extent: at least one byte. It blocks on temporary files.
@@ -82,6 +118,22 @@ impl Archive {
         let at = entries.partition_point(|it| (it.piece.chunk, it.piece.end()) <= (extent.chunk, extent.chunk_offset));
         Ok(entries.get(at).filter(|entry| entry.piece.chunk == extent.chunk).cloned())
     }
+}
+
+async fn load(repository: &Repository, manifest: &Manifest, group: GroupId, identity: &Identity) -> Result<Catalog> {
+    let file = tempfile::tempfile_in(temporary_dir()).map_err(temporary_failed)?;
+    repository.with_metadata(manifest, group, identity, move |input| Catalog::load(file, input)).await
+}
+
+fn attr(catalog: &Catalog, query: &Query) -> Result<Attr> {
+    match catalog.answer(query)? {
+        Answer::Attr(attr) => Ok(attr),
+        _ => Err(damaged("the backup's metadata gave an unexpected answer")),
+    }
+}
+
+fn trash_of(catalog: &Catalog) -> Result<Attr> {
+    attr(catalog, &Query::Lookup { parent: InodeId::ROOT, name: Name::new(trash::DIRECTORY)? })
 }
 
 /// Keeps the `N` most recently used values. Callers that want the same one share its download.

@@ -4,17 +4,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use dfs_client::internal::ClusterTime;
+use dfs_client::internal::{ClusterTime, junctions};
+use dfs_client::internal::groups::{handle, handles};
+use dfs_proto::internal::groups::GroupId;
+use futures::future::join_all;
 use dfs_client::internal::full_backup::{read_chunk, record_run};
 use dfs_client::{Dfs, Error, ErrorKind, Result};
-use dfs_namenode::backup::internal::{Export, Stored};
+use dfs_namenode::backup::internal::Stored;
 use dfs_proto::ClusterId;
-use dfs_proto::msg::backup::{BackupCursor, BackupManifest};
+use dfs_proto::msg::backup::BackupManifest;
 use futures::{StreamExt, TryStreamExt, stream};
 use tracing::{info, warn};
 
 use crate::chunk_list::ChunkList;
-use crate::format::{self, BACKUPS, Entry, METADATA, Manifest, PIECE_BYTES, Piece};
+use crate::export::{self, Exported};
+use crate::format::{self, BACKUPS, Entry, METADATA, Manifest, Piece};
 use crate::lock::Lock;
 use crate::repository::Repository;
 use crate::store::Listing;
@@ -29,12 +33,12 @@ const LATE_PAUSE: Duration = Duration::from_secs(10);
 /// A backup whose metadata is stored, and whose chunks are pinned.
 pub struct Pinned {
     manifest: Manifest,
-    chunks: ChunkList,
+    groups: Vec<Exported>,
 }
 
 impl Lock {
-    /// Fixes the moment of a backup, stores its metadata, and deletes the leftovers of failed runs that it cannot use.
-    /// The caller must call [`Lock::unpin`] after any outcome.
+    /// Fixes the moment of a backup in all metadata groups, stores its metadata, and deletes the leftovers of failed
+    /// runs that it cannot use. The caller must call [`Lock::unpin`] after any outcome.
     pub async fn begin(&self, dfs: &Dfs, cluster: ClusterId) -> Result<Pinned> {
         self.repository.require_writable(cluster)?;
         let (mut attempts, mut was_full) = (0, false);
@@ -44,12 +48,16 @@ impl Lock {
             // A failed run has no manifest, but its pieces carry its name.
             let earlier = [self.repository.named(BACKUPS).await?, self.repository.named(METADATA).await?].concat();
             let name = format::new_name(ClusterTime::read(dfs).await?.agreed, &earlier);
-            let begun = dfs.begin_backup(&name, &self.pin_location()).await?;
-            if begun.late > 0 && attempts < ATTEMPTS {
+            let groups = handles(dfs).await?;
+            let begun = match groups.len() {
+                1 => vec![dfs.begin_backup(&name, &self.pin_location()).await?],
+                count => junctions::begin_backup(dfs, &name, vec![self.pin_location(); count]).await?,
+            };
+            if begun.iter().any(|part| part.late > 0) && attempts < ATTEMPTS {
                 tokio::time::sleep(LATE_PAUSE).await;
                 continue;
             }
-            match self.store_metadata(dfs, begun).await {
+            match self.store_metadata(&groups, begun).await {
                 Err(error) if error.kind == ErrorKind::Stale && attempts < ATTEMPTS => {
                     info!("the leader changed; starting again")
                 }
@@ -63,6 +71,11 @@ impl Lock {
 
     /// Removes the pins of all runs for this repository, unless another process has taken the lock.
     pub async fn unpin(&self, dfs: &Dfs) -> Result<()> {
+        let groups = handles(dfs).await?;
+        join_all(groups.iter().map(|(_, dfs)| self.unpin_group(dfs))).await.into_iter().collect()
+    }
+
+    async fn unpin_group(&self, dfs: &Dfs) -> Result<()> {
         for pin in dfs.backups().await?.list.iter().filter(|pin| pin.location == self.pin_location()) {
             self.confirm().await?;
             dfs.remove_backup(&pin.name).await?;
@@ -74,78 +87,44 @@ impl Lock {
         format!("repository {}", self.repository.header.id)
     }
 
-    async fn store_metadata(&self, dfs: &Dfs, begun: BackupManifest) -> Result<Pinned> {
-        let version = dfs_client::internal::state_version(dfs).await?;
-        let (name, mut export) = (&begun.name, Export::of_version(&begun, version).map_err(failed)?);
-        let (mut metadata, mut chunks, mut full) = (Vec::new(), ChunkList::new()?, None);
-        // With a full store the run still reads all rows, because they show which leftovers it can delete.
-        let mut store = async |part: Vec<u8>| {
-            if full.is_none() {
-                let stem = format!("{name}_{}", metadata.len());
-                match self.repository.write_encrypted(METADATA, &stem, vec![part.into()]).await {
-                    Ok(key) => metadata.push(self.repository.read(&key).await.map(|_| key)?),
-                    Err(error) if error.kind == ErrorKind::NoSpace => full = Some(error),
-                    Err(error) => return Err(error),
-                }
-            }
-            Ok(())
-        };
-        let mut next = Some(BackupCursor::default());
-        while let Some(from) = next {
-            let page;
-            (page, next) = dfs.backup_page(name, &from).await?;
-            chunks.append(&export.add(&page).map_err(failed)?)?;
-            if let Some(part) = export.take(PIECE_BYTES as usize) {
-                store(part).await?;
-            }
-        }
-        let (rest, census) = export.finish().map_err(failed)?;
-        store(rest).await?;
-        dfs.finish_backup(name).await?;
-        match self.remove_leftovers(&chunks, if full.is_none() { &metadata } else { &[] }).await {
+    async fn store_metadata(&self, groups: &[(GroupId, Dfs)], begun: Vec<BackupManifest>) -> Result<Pinned> {
+        // All at once, because a leader drops a frozen view that is not being read.
+        let exports = groups.iter().zip(begun).map(|((group, dfs), begun)| export::store(&self.repository, *group, dfs, begun));
+        let groups = join_all(exports).await.into_iter().collect::<Result<Vec<_>>>()?;
+        let (manifest, full) = (export::manifest(&groups), groups.iter().find_map(|it| it.full.clone()));
+        let chunks: Vec<_> = groups.iter().map(|it| &it.chunks).collect();
+        match self.remove_leftovers(&chunks, if full.is_none() { &manifest.metadata } else { &[] }).await {
             // A damaged older backup must not prevent a new one. The pruning after the run reports the error.
             Err(error) if error.kind != ErrorKind::Unavailable => warn!(%error, "cannot delete what failed runs left"),
             removed => removed?,
         }
         full.map_or(Ok(()), Err)?;
         self.require_stored().await?;
-        let manifest = Manifest {
-            name: name.clone(),
-            cluster: begun.cluster.to_string(),
-            taken: begun.taken,
-            files: begun.files,
-            directories: begun.directories,
-            chunks: census.chunks,
-            bytes: census.bytes,
-            late: begun.late,
-            lost_chunks: census.lost_chunks,
-            epoch: census.epoch(begun.taken),
-            datanodes: census.datanodes,
-            metadata,
-            indexes: BTreeMap::new(),
-            runs: BTreeSet::new(),
-            ordered: true,
-        };
-        Ok(Pinned { manifest, chunks })
+        Ok(Pinned { manifest, groups })
     }
 
     /// Uploads the missing pieces and the manifest, and removes the pin. With `read_back`, it reads every piece from the
     /// repository, and replaces the damaged ones.
     pub async fn finish(&self, dfs: &Dfs, pinned: Pinned, read_back: bool, progress: &Progress) -> Result<Manifest> {
-        let run = Run {
-            repository: self.repository.clone(),
-            dfs: dfs.clone(),
-            name: pinned.manifest.name.clone(),
-            read_back,
-        };
+        let (Pinned { mut manifest, groups }, mut runs) = (pinned, Vec::new());
+        for group in groups.iter().map(|it| it.group) {
+            let (repository, name) = (self.repository.clone(), manifest.name.clone());
+            runs.push(Run { repository, group, dfs: handle(dfs, group).await?, name, read_back });
+        }
+        progress.total_bytes.store(manifest.bytes, Ordering::Relaxed);
         let finished = async {
-            let manifest = run.store_data(pinned, progress).await?;
+            for (run, exported) in runs.iter().zip(&groups) {
+                run.store_data(&mut manifest, &exported.chunks, progress).await?;
+            }
             self.commit(&manifest).await?;
-            record_run(dfs, &run.name, manifest.late == 0).await.map(|_| manifest)
-        };
+            for run in &runs {
+                record_run(&run.dfs, &run.name, manifest.late == 0).await?;
+            }
+            Result::Ok(())
+        }.await;
         // Unlike `unpin`, this works while the repository is unreachable.
-        let (finished, unpinned) = (finished.await, dfs.remove_backup(&run.name).await);
-        finished.and_then(|manifest| unpinned.map(|()| manifest))
+        let unpinned = join_all(runs.iter().map(|run| run.dfs.remove_backup(&run.name))).await;
+        finished.and(unpinned.into_iter().collect::<Result<()>>()).map(|()| manifest)
     }
 
     pub(crate) async fn commit(&self, manifest: &Manifest) -> Result<()> {
@@ -163,31 +142,32 @@ impl Lock {
     }
 }
 
+/// The upload of one metadata group's chunks.
 #[derive(Clone)]
 struct Run {
     repository: Repository,
+    group: GroupId,
     dfs: Dfs,
     name: String,
     read_back: bool,
 }
 
 impl Run {
-    async fn store_data(&self, Pinned { mut manifest, chunks }: Pinned, progress: &Progress) -> Result<Manifest> {
+    async fn store_data(&self, manifest: &mut Manifest, chunks: &ChunkList, progress: &Progress) -> Result<()> {
         let ancestors = self.ancestors().await?;
-        progress.total_bytes.store(manifest.bytes, Ordering::Relaxed);
         for group in chunks.groups() {
             let (dir, members) = (format::group_dir(group), chunks.read(group)?);
             let entries =
                 self.store_group(&members, reusable(self.repository.list(&dir).await?, &ancestors), progress).await?;
-            manifest.runs.extend(entries.iter().filter_map(|entry| Some(Piece::parse(&entry.key)?.1.to_owned())));
+            manifest.runs_of(self.group).extend(entries.iter().filter_map(|entry| Some(Piece::parse(&entry.key)?.1.to_owned())));
             manifest
                 .indexes
                 .insert(group, self.repository.write(&dir, "index", format::encode_index(&entries).into()).await?);
         }
-        Ok(manifest)
+        Ok(())
     }
 
-    /// Records this run, and returns the runs whose chunk IDs name the same data as the cluster's.
+    /// Records this run, and returns the runs whose chunk IDs name the same data as the metadata group's.
     async fn ancestors(&self) -> Result<BTreeSet<String>> {
         let recorded = record_run(&self.dfs, &self.name, false).await;
         let mut runs = BTreeSet::from_iter(
@@ -197,7 +177,7 @@ impl Run {
             if runs.contains(name) {
                 match self.repository.read_manifest(key).await {
                     Err(error) if error.kind == ErrorKind::Corrupt => warn!(%error, "ignoring a damaged backup"),
-                    manifest => runs.extend(manifest?.runs),
+                    manifest => runs.append(manifest?.runs_of(self.group)),
                 }
             }
         }

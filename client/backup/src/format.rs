@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dfs_client::Result;
+use dfs_proto::internal::groups::GroupId;
 use dfs_proto::limits::CHUNK_MAX;
 use dfs_proto::msg::backup::FULL_BACKUP_MARK;
 use dfs_proto::{ChunkId, Epoch, NodeId, Timestamp};
@@ -48,12 +49,42 @@ pub struct Manifest {
     pub lost_chunks: u64,
     pub datanodes: Vec<NodeId>,
     pub(crate) epoch: Epoch,
+    /// The parts of all metadata groups, so that version 0.4.0 prunes none of them.
     pub(crate) metadata: Vec<String>,
     pub(crate) indexes: BTreeMap<u64, String>,
+    /// The runs that uploaded the pieces of metadata group 0.
     pub(crate) runs: BTreeSet<String>,
     /// The name sorts after those of all earlier backups. Version 0.3.0 named a backup by its machine's clock alone.
     #[serde(default)]
     pub(crate) ordered: bool,
+    /// The other metadata groups, by number.
+    #[serde(default)]
+    pub(crate) other_groups: BTreeMap<usize, OtherGroup>,
+}
+
+#[derive(Clone, Serialize, Deserialize, Default, Debug)]
+pub(crate) struct OtherGroup {
+    /// Where its parts begin in `Manifest::metadata`.
+    pub first_part: usize,
+    pub runs: BTreeSet<String>,
+}
+
+impl Manifest {
+    #[doc(hidden)]
+    pub fn metadata_groups(&self) -> Vec<GroupId> {
+        GroupId::all().filter(|group| group.is_first() || self.other_groups.contains_key(&group.index())).collect()
+    }
+
+    /// The keys of one metadata group's backup file.
+    pub(crate) fn parts_of(&self, group: GroupId) -> Option<&[String]> {
+        let start = if group.is_first() { 0 } else { self.other_groups.get(&group.index())?.first_part };
+        let next = self.other_groups.range(group.index() + 1..).next();
+        self.metadata.get(start..next.map_or(self.metadata.len(), |(_, next)| next.first_part))
+    }
+
+    pub(crate) fn runs_of(&mut self, group: GroupId) -> &mut BTreeSet<String> {
+        if group.is_first() { &mut self.runs } else { &mut self.other_groups.entry(group.index()).or_default().runs }
+    }
 }
 
 /// A name that sorts after the `earlier` stems.

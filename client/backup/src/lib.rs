@@ -4,13 +4,15 @@
 //!
 //! * `config`, `format`, `names`, `crypto`, `signature`: the settings, the stored formats, the encryption and the signatures.
 //! * `store`, `repository`, `lock`: objects, their verification, and the exclusion of writers.
-//! * `create`, `prune`, `verify`, `restore`, `archive`, `keys`: the commands. `chunk_list` has the chunks of a run.
+//! * `create`, `prune`, `verify`, `restore`, `archive`, `keys`: the commands. `export` stores the metadata of a run,
+//!   and `chunk_list` has its chunks.
 
 mod archive;
 mod chunk_list;
 mod config;
 mod create;
 mod crypto;
+mod export;
 mod format;
 mod keys;
 mod lock;

@@ -47,16 +47,16 @@ impl Lock {
 
     /// Also deletes what interrupted runs have left.
     pub async fn remove(&self, names: Vec<String>) -> Result<Pruned> {
-        self.prune(names, Kept::default(), None).await
+        self.prune(names, Kept::default(), &[]).await
     }
 
     /// Deletes what neither a backup nor the run with these chunks and these parts of metadata needs.
-    pub(crate) async fn remove_leftovers(&self, chunks: &ChunkList, metadata: &[String]) -> Result<()> {
+    pub(crate) async fn remove_leftovers(&self, chunks: &[&ChunkList], metadata: &[String]) -> Result<()> {
         let kept = Kept { metadata: metadata.iter().cloned().collect(), ..Kept::default() };
-        self.prune(Vec::new(), kept, Some(chunks)).await.map(drop)
+        self.prune(Vec::new(), kept, chunks).await.map(drop)
     }
 
-    async fn prune(&self, names: Vec<String>, mut kept: Kept, run: Option<&ChunkList>) -> Result<Pruned> {
+    async fn prune(&self, names: Vec<String>, mut kept: Kept, run: &[&ChunkList]) -> Result<Pruned> {
         let repository = &self.repository;
         let (doomed, remaining): (Vec<_>, Vec<_>) =
             repository.named(BACKUPS).await?.into_iter().partition(|(name, _)| names.contains(name));
@@ -75,7 +75,7 @@ impl Lock {
             for index in needed.clone() {
                 needed.extend(repository.read_index(group, &index).await?.into_iter().map(|entry| entry.key));
             }
-            let chunks = run.map(|run| run.read(group)).transpose()?.unwrap_or_default();
+            let chunks = run.iter().map(|list| list.read(group)).collect::<Result<Vec<_>>>()?.concat();
             let wanted: BTreeSet<Piece> = chunks.iter().flat_map(|it| Piece::all_of(it.chunk, it.len)).collect();
             let is_wanted = |key: &str| Piece::parse(key).is_some_and(|(piece, _)| wanted.contains(&piece));
             freed_bytes += self.sweep(&format::group_dir(group), |key| needed.contains(key) || is_wanted(key)).await?;

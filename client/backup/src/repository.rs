@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes};
 use dfs_client::{Error, ErrorKind, Result};
 use dfs_proto::ClusterId;
+use dfs_proto::internal::groups::GroupId;
 use tokio::runtime::Handle;
 
 use crate::config::{Config, Location};
@@ -195,19 +196,18 @@ impl Repository {
         self.read_manifest(&found.ok_or_else(|| no_backup(name))?.1).await
     }
 
-    /// Runs `work` on the backup's metadata file, on a thread that may block.
+    /// Runs `work` on the backup file of one metadata group, on a thread that may block.
     pub(crate) async fn with_metadata<T: Send + 'static>(
         &self,
         manifest: &Manifest,
+        group: GroupId,
         identity: &Identity,
         work: impl FnOnce(&mut dyn Read) -> anyhow::Result<T> + Send + 'static,
     ) -> Result<T> {
         let (this, identity, runtime) = (self.clone(), identity.clone(), Handle::current());
-        let parts = manifest
-            .metadata
-            .clone()
-            .into_iter()
-            .map(move |key| runtime.block_on(this.read_encrypted(&key, &identity)));
+        let absent = || invalid(format!("backup {} has no metadata group {group}", manifest.name));
+        let keys = manifest.parts_of(group).ok_or_else(absent)?.to_vec();
+        let parts = keys.into_iter().map(move |key| runtime.block_on(this.read_encrypted(&key, &identity)));
         let mut input = Joined { parts, current: Bytes::new(), error: None };
         blocking(move || work(&mut input).map_err(|error| input.error.unwrap_or_else(|| node_failed(error)))).await
     }

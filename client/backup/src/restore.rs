@@ -7,6 +7,7 @@ use dfs_client::Result;
 use dfs_datanode::internal::Import;
 use dfs_namenode::backup::internal::{Homes, restore_onto};
 use dfs_proto::NodeId;
+use dfs_proto::internal::groups::GroupId;
 use dfs_rpc::internal::encryption::Encryption;
 use futures::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
@@ -47,7 +48,7 @@ impl Repository {
         self.require_cluster(&config.cluster)?;
         let homes = manifest.homes(without)?;
         self.verify(manifest, &Depth::Sizes, &Progress::default()).await?;
-        self.with_metadata(manifest, identity, move |input| {
+        self.with_metadata(manifest, GroupId::of_namenode(NodeId(config.node)), identity, move |input| {
             dfs_namenode::internal::prepare_directory(&config, &encryption)?;
             Ok(restore_onto(&config, input, alone, Some(&homes))?.1)
         })

@@ -48,6 +48,7 @@ async fn back_up(lock: &Lock, name: &str, groups: &[u64]) -> Result<Manifest> {
         indexes,
         runs: BTreeSet::new(),
         ordered: true,
+        other_groups: BTreeMap::new(),
     };
     lock.commit(&manifest).await.map(|()| manifest)
 }

@@ -172,7 +172,7 @@ pub fn admit(namenode: &Namenode, request: &AdminRequest) -> Result<Option<Chang
         }
         AdminRequest::Keys(KeyRequest::PublishRoots(_)) => None,
         AdminRequest::Backup(BackupRequest::Begin { name, .. }) if name.contains(FULL_BACKUP_MARK) => {
-            let reason = "a full backup would cover only one; `dfs backup create` backs up the metadata of all";
+            let reason = "a full backup must cover all of them; use cluster.toml, and the namenodes' version of dfs";
             return require_single(namenode, reason).map(|()| None);
         }
         AdminRequest::Initialize { members, .. } => {

@@ -13,7 +13,7 @@ use dfs_client::internal::files::{keep, record};
 use dfs_proto::limits::READDIR_PAGE_MAX;
 use dfs_proto::msg::history::listing_of;
 use dfs_proto::msg::meta::{Answer, DirEntry, NewNode, Query};
-use dfs_proto::{ErrorKind, Extent, FileKind, InodeId, SnapshotId, XattrName};
+use dfs_proto::{Attr, ErrorKind, Extent, FileKind, InodeId, SnapshotId, XattrName};
 
 use super::cluster::meta_of;
 use super::engine::Bridge;
@@ -65,23 +65,23 @@ fn read_only<T>() -> Result<T> {
     Err(Failure::of(ErrorKind::ReadOnly, "a backup is read-only"))
 }
 
-impl BackupTree {
-    fn ask(&self, path: &Path, query: &Query) -> Result<Answer> {
-        self.archive.catalog.answer(query).map_err(|error| failure(path, error))
+fn node_at(path: &Path, found: dfs_client::Result<Attr>) -> Result<Option<Node>> {
+    match found {
+        Ok(attr) => Ok(Some(Node { path: path.to_owned(), meta: meta_of(&attr) })),
+        Err(error) if error.kind == ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(failure(path, error)),
     }
+}
 
-    fn node(&self, path: &Path, query: &Query) -> Result<Option<Node>> {
-        match self.ask(path, query) {
-            Ok(Answer::Attr(attr)) => Ok(Some(Node { path: path.to_owned(), meta: meta_of(&attr) })),
-            Err(failure) if failure.wire_kind() == Some(ErrorKind::NotFound) => Ok(None),
-            other => other.and(unexpected()),
-        }
+impl BackupTree {
+    fn ask(&self, node: &Node, query: &Query) -> Result<Answer> {
+        self.archive.catalog_of(inode(node)).answer(query).map_err(|error| failure(&node.path, error))
     }
 
     /// Also returns where the next page begins.
     fn page(&self, dir: &Node, after: u64) -> Result<(Vec<DirEntry>, Option<u64>)> {
         let query = Query::ReadDir { inode: inode(dir), after, limit: READDIR_PAGE_MAX, attrs: false };
-        let Answer::Page(page) = self.ask(&dir.path, &query)? else { return unexpected() };
+        let Answer::Page(page) = self.ask(dir, &query)? else { return unexpected() };
         let next = page.entries.last().filter(|_| !page.end).map(|last| last.cookie);
         Ok((page.entries, next))
     }
@@ -94,12 +94,12 @@ impl Tree for BackupTree {
 
     /// Follows no symbolic link.
     fn resolve(&self, path: &Path) -> Result<Option<Node>> {
-        let mut node = self.node(Path::new("/"), &Query::GetAttr { inode: InodeId::ROOT })?;
+        let mut node = node_at(Path::new("/"), self.archive.getattr(InodeId::ROOT))?;
         for name in path.iter().skip(1) {
             let Some(dir) = &node else { break };
             node = match self.child(dir, name)? {
                 None if name == SnapshotId::DIRECTORY && inode(dir).snapshot().is_none() => {
-                    self.node(&dir.path.join(name), &Query::GetAttr { inode: listing_of(inode(dir)) })?
+                    node_at(&dir.path.join(name), self.archive.getattr(listing_of(inode(dir))))?
                 }
                 child => child,
             };
@@ -108,7 +108,7 @@ impl Tree for BackupTree {
     }
 
     fn child(&self, dir: &Node, name: &OsStr) -> Result<Option<Node>> {
-        self.node(&dir.path.join(name), &Query::Lookup { parent: inode(dir), name: parse_name(name.as_bytes())? })
+        node_at(&dir.path.join(name), self.archive.lookup(inode(dir), &parse_name(name.as_bytes())?))
     }
 
     fn list<'a>(&'a self, dir: &Node, wanted: &'a dyn Fn(&OsStr) -> bool) -> Entries<'a> {
@@ -133,14 +133,14 @@ impl Tree for BackupTree {
     }
 
     fn read_link(&self, node: &Node) -> Result<Vec<u8>> {
-        let Answer::Target(target) = self.ask(&node.path, &Query::ReadLink { inode: inode(node) })? else {
+        let Answer::Target(target) = self.ask(node, &Query::ReadLink { inode: inode(node) })? else {
             return unexpected();
         };
         Ok(target)
     }
 
     fn xattr_names(&self, node: &Node) -> Result<Vec<Vec<u8>>> {
-        let Answer::XattrNames(names) = self.ask(&node.path, &Query::ListXattrs { inode: inode(node) })? else {
+        let Answer::XattrNames(names) = self.ask(node, &Query::ListXattrs { inode: inode(node) })? else {
             return unexpected();
         };
         Ok(names.into_iter().map(Vec::from).collect())
@@ -148,8 +148,8 @@ impl Tree for BackupTree {
 
     fn xattr(&self, node: &Node, name: &[u8]) -> Result<Vec<u8>> {
         let name = XattrName::new(name).map_err(|error| failure(&node.path, error))?;
-        let value = self.ask(&node.path, &Query::GetXattr { inode: inode(node), name: name.clone() })?;
-        match (value, self.ask(&node.path, &Query::GetAttr { inode: inode(node) })?) {
+        let value = self.ask(node, &Query::GetXattr { inode: inode(node), name: name.clone() })?;
+        match (value, self.ask(node, &Query::GetAttr { inode: inode(node) })?) {
             (Answer::Xattr(value), Answer::Attr(attr)) => Ok(record::portable(&attr, &name, value).into()),
             _ => unexpected(),
         }
@@ -229,7 +229,7 @@ impl BackupReader {
     fn extent_from(&mut self, offset: u64) -> Result<Option<Extent>> {
         while self.extents.pop_front_if(|extent| extent.file_end() <= offset).is_some() {}
         if self.extents.is_empty() && offset < self.node.meta.size_bytes {
-            let page = self.tree.archive.catalog.extents(inode(&self.node), offset);
+            let page = self.tree.archive.catalog_of(inode(&self.node)).extents(inode(&self.node), offset);
             self.extents = page.map_err(|error| failure(&self.node.path, error))?.into();
         }
         Ok(self.extents.front().and_then(|extent| extent.clip(offset, self.node.meta.size_bytes)))

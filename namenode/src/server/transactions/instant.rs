@@ -8,8 +8,7 @@ use dfs_meta::internal::junctions::{self, Span, SpanRow};
 use dfs_meta::internal::transactions::{Decision, TransactionCommand, TransactionId};
 use dfs_meta::{Body, rows};
 use dfs_proto::internal::junctions::{FLUSH_VALID_S, JunctionId};
-use dfs_proto::msg::admin::AdminRequest;
-use dfs_proto::msg::backup::{BackupManifest, BackupRequest};
+use dfs_proto::msg::backup::BackupManifest;
 use dfs_proto::{ErrorKind, InodeId, Name, SnapshotId, WireError};
 use futures::future::{join_all, try_join_all};
 use tokio::time::Instant;
@@ -59,10 +58,6 @@ pub async fn begin_backup(
     locations: &[String],
 ) -> Result<Vec<BackupManifest>, WireError> {
     groups::require_first(namenode)?;
-    groups::admit(
-        namenode,
-        &AdminRequest::Backup(BackupRequest::Begin { name: name.into(), location: String::new() }),
-    )?;
     safe_mode::require_off(namenode)?;
     let listed = namenode.following_groups()?;
     let Some((own, others)) = locations.split_first().filter(|(_, others)| others.len() == listed.len()) else {

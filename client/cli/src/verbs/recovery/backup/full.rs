@@ -285,5 +285,6 @@ fn object(manifest: &Manifest) -> Value {
         "files": manifest.files, "directories": manifest.directories, "chunks": manifest.chunks,
         "data_bytes": manifest.bytes, "late": manifest.late, "lost_chunks": manifest.lost_chunks,
         "datanodes": manifest.datanodes,
+        "metadata_groups": manifest.metadata_groups().iter().map(|group| group.index()).collect::<Vec<_>>(),
     })
 }

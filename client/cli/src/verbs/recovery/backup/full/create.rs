@@ -11,7 +11,7 @@ use serde_json::json;
 use super::{Limit, Repo, keys, progress};
 use crate::context::Context;
 use crate::error::{Failure, Result};
-use crate::units;
+use crate::{groups, units};
 
 /// For removing the pin after a failure. The next run does what is left.
 const CLEANUP: Duration = Duration::from_secs(10);
@@ -34,6 +34,9 @@ pub struct Args {
 pub async fn run(context: &Context, args: Args) -> Result {
     let (config, repository) = (context.config()?, args.repo.open(context, args.limit.bwlimit).await?);
     let dfs = Dfs::connect(&config, Options::default()).await?;
+    for (group, other) in groups::further(&dfs).await? {
+        groups::promptly(group, other.leader()).await?;
+    }
     let lock = repository.lock().await?;
     let done = back_up(context, &args, &lock, &dfs, config.cluster).await;
     if done.is_err() {

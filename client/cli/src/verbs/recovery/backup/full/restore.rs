@@ -13,7 +13,8 @@ use crate::error::Result;
 use crate::text::escape;
 use crate::{role, service, units};
 
-/// Restore a backup into a stopped, empty node; run it for every datanode and for one namenode
+/// Restore a backup into a stopped, empty node; run it for every datanode and for one namenode of each
+/// metadata group
 #[derive(clap::Args, Debug)]
 #[command(
     override_usage = "dfs backup full restore -i <FILE> --datanode <FILE> <REPO> <NAME>\n       \
@@ -31,7 +32,7 @@ pub struct Args {
     /// Configuration file of a datanode, which gets its share of the data
     #[arg(long, value_name = "FILE", required_unless_present = "namenode", conflicts_with_all = ["namenode", "alone"])]
     datanode: Option<PathBuf>,
-    /// Configuration file of the namenode that gets the metadata
+    /// Configuration file of the namenode that gets the metadata of its group
     #[arg(long, value_name = "FILE")]
     namenode: Option<PathBuf>,
     /// Make this namenode the only one, and retire the other namenodes of the backup
@@ -95,6 +96,10 @@ impl Restore {
             escape(&name)
         ))?;
         context.out.say("Every datanode must be restored too, and started.")?;
+        let groups: Vec<_> = self.manifest.metadata_groups().iter().map(ToString::to_string).collect();
+        if groups.len() > 1 {
+            context.out.say(format!("Restore one namenode in each of the metadata groups {}.", groups.join(", ")))?;
+        }
         context.out.warning(
             "keys that were revoked after the backup are valid again; repeat each `dfs cluster revoke` as soon as the \
              namenodes run",

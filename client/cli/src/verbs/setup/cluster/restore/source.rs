@@ -68,7 +68,11 @@ impl Source {
         if !dir.exists() {
             full::keys::restore(context, &repository, &identity, &dir).await?;
         }
-        let config = config_of(context, GroupId::FIRST, &manifest.cluster)?;
+        let mut parts = Vec::new();
+        for group in manifest.metadata_groups() {
+            let config = config_of(context, group, &manifest.cluster)?;
+            parts.push(Part { namenodes: config.namenodes.iter().map(|node| node.id).collect(), config, file: None });
+        }
         full::warn_of_gaps(context, &manifest);
         context.out.note(format!("The backup has {}.", full::contents(&manifest)));
         let s3_roots = match repo.config()?.location {
@@ -77,8 +81,7 @@ impl Source {
         };
         let access =
             RepositoryAccess { config: read(&file)?, dir: file.with_file_name(""), identity: secret, s3_roots };
-        let part = Part { namenodes: config.namenodes.iter().map(|node| node.id).collect(), config, file: None };
-        Ok(Source { name: manifest.name, parts: vec![part], datanodes: manifest.datanodes, repository: Some(access) })
+        Ok(Source { name: manifest.name, parts, datanodes: manifest.datanodes, repository: Some(access) })
     }
 }
 
@@ -94,6 +97,10 @@ impl Part {
 
 fn config_of(context: &Context, group: GroupId, cluster: &str) -> Result<ClusterConfig> {
     let path = Layout::of(None, &context.global.cluster)?.group_toml(group);
+    if !group.is_first() && !path.exists() {
+        return Err(Failure::usage(format!("the backup has metadata group {group}, but {} is missing", path.display()))
+            .hint("use a copy of the cluster's directory that has this group, or a backup without it"));
+    }
     let config = load_config(&path)?;
     if config.cluster.to_string() != cluster {
         return Err(Failure::usage(format!("the backup belongs to another cluster than {}", path.display())));
