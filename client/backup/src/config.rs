@@ -11,12 +11,29 @@ use serde::Deserialize;
 use crate::invalid;
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
+/// The store can test guesses against the fingerprint.
+const SECRET_BYTES_MIN: usize = 32;
 
 pub struct Config {
     pub location: Location,
     /// The public keys that can decrypt the backups. Commands that write need them, and the others check
     /// signatures with them.
     pub recipients: Vec<String>,
+}
+
+/// The file's `signing_secret`.
+pub struct SigningSecret(pub String);
+
+impl SigningSecret {
+    pub fn generate() -> SigningSecret {
+        SigningSecret(format!("{:032x}{:032x}", rand::random::<u128>(), rand::random::<u128>()))
+    }
+}
+
+/// All that the file says. `Config` is released, and cannot grow.
+pub struct Access {
+    pub config: Config,
+    pub secret: Option<SigningSecret>,
 }
 
 pub enum Location {
@@ -41,20 +58,31 @@ struct File {
     location: String,
     #[serde(default)]
     recipients: Vec<String>,
+    signing_secret: Option<String>,
     s3: Option<S3>,
 }
 
 impl Config {
     pub fn load(path: &Path) -> Result<Config> {
+        Access::load(path).map(|access| access.config)
+    }
+
+    #[doc(hidden)]
+    pub fn parse(text: &str, dir: &Path) -> Result<Config> {
+        Access::parse(text, dir).map(|access| access.config)
+    }
+}
+
+impl Access {
+    pub fn load(path: &Path) -> Result<Access> {
         let dir = path.parent().unwrap_or(Path::new(""));
-        Config::parse(&read_text(path)?, dir).map_err(|error| error.context(path.display()))
+        Access::parse(&read_text(path)?, dir).map_err(|error| error.context(path.display()))
     }
 
     /// Relative paths begin at `dir`.
-    #[doc(hidden)]
-    pub fn parse(text: &str, dir: &Path) -> Result<Config> {
+    pub fn parse(text: &str, dir: &Path) -> Result<Access> {
         // The full error would quote the line, which can hold the secret.
-        let File { location, recipients, s3 } = toml::from_str(text).map_err(|error| {
+        let File { location, recipients, signing_secret, s3 } = toml::from_str(text).map_err(|error| {
             let line =
                 text.bytes().take(error.span().map_or(0, |span| span.start)).filter(|byte| *byte == b'\n').count();
             invalid(format!("line {}: {}", line + 1, error.message()))
@@ -79,7 +107,10 @@ impl Config {
             }
             (None, None) => Location::Folder(dir.join(location)),
         };
-        Ok(Config { location, recipients })
+        if signing_secret.as_ref().is_some_and(|secret| secret.len() < SECRET_BYTES_MIN) {
+            return Err(invalid(format!("`signing_secret` needs at least {SECRET_BYTES_MIN} random characters")));
+        }
+        Ok(Access { config: Config { location, recipients }, secret: signing_secret.map(SigningSecret) })
     }
 }
 

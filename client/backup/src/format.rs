@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::damaged;
 
-/// 2: signed keys, and a fingerprint in place of the recipients.
-pub const FORMAT: u32 = 2;
+/// 2: signed keys, and a fingerprint in place of the recipients. 3: signatures need the signing secret.
+pub const FORMAT: u32 = 3;
 pub const PIECE_BYTES: u32 = 8 << 20;
 pub const OBJECT_BYTES_MAX: u64 = 64 << 20;
 const GROUP_CHUNKS: u64 = 4096;

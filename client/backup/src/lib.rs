@@ -47,6 +47,12 @@ pub use repository::Repository;
 pub use store::Throttle;
 pub use verify::Depth;
 
+/// For the other crates of dfs.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::config::{Access, SigningSecret};
+}
+
 /// Pieces in flight. Each takes up to twice its size in memory.
 const PARALLEL: usize = 6;
 

@@ -10,7 +10,7 @@ use dfs_proto::ClusterId;
 use dfs_proto::internal::groups::GroupId;
 use tokio::runtime::Handle;
 
-use crate::config::{Config, Location};
+use crate::config::{Config, Location, SigningSecret};
 use crate::crypto::{Identity, Recipients};
 use crate::format::{self, BACKUPS, Entry, FORMAT, HEADER, Header, Key, Manifest};
 use crate::signature::Signer;
@@ -23,13 +23,18 @@ pub struct Repository {
     pub(crate) header: Arc<Header>,
     /// From the local file. Those in the header are only compared, because the store's operator can change them.
     recipients: Arc<Recipients>,
-    /// `None` in format 1, and if the local file has no recipients.
+    /// `None` in format 1, and if the local file lacks the recipients or the signing secret.
     signer: Option<Signer>,
 }
 
 impl Repository {
     /// Creates a repository in an empty folder or prefix.
     pub async fn init(config: &Config, cluster: ClusterId) -> Result<()> {
+        Repository::init_with(config, None, cluster).await
+    }
+
+    #[doc(hidden)]
+    pub async fn init_with(config: &Config, secret: Option<&SigningSecret>, cluster: ClusterId) -> Result<()> {
         let (location, recipients) = (&config.location, Recipients::parse(&config.recipients)?.names());
         if recipients.is_empty() {
             return Err(invalid("`recipients` is empty").with_hint("`dfs backup full keygen FILE` creates a key"));
@@ -49,17 +54,22 @@ impl Repository {
             return Err(Error::new(ErrorKind::NotEmpty, format!("{location} is not empty")));
         }
         let mut header = Header {
-            format: FORMAT,
+            format: if secret.is_some() { FORMAT } else { 2 },
             id: format!("{:016x}", rand::random::<u64>()),
             cluster: cluster.to_string(),
             recipients: Vec::new(),
             fingerprint: String::new(),
         };
-        header.fingerprint = Signer::new(&header, &recipients).fingerprint();
+        header.fingerprint = Signer::new(&header, &recipients, secret).fingerprint();
         store.put(HEADER, serde_json::to_vec_pretty(&header).map_err(failed)?.into()).await
     }
 
     pub async fn open(config: &Config, throttle: Option<Throttle>) -> Result<Repository> {
+        Repository::open_with(config, None, throttle).await
+    }
+
+    #[doc(hidden)]
+    pub async fn open_with(config: &Config, secret: Option<&SigningSecret>, throttle: Option<Throttle>) -> Result<Repository> {
         let (location, recipients) = (&config.location, Arc::new(Recipients::parse(&config.recipients)?));
         let absent = || {
             Error::new(ErrorKind::NotFound, format!("there is no repository at {location}")).with_hint(
@@ -80,14 +90,19 @@ impl Repository {
             ));
         }
         let header: Header = serde_json::from_value(header).map_err(unreadable)?;
-        let signer = signer_of(&header, &recipients.names())?;
+        let signer = signer_of(&header, &recipients.names(), secret)?;
         Ok(Repository { store, header: Arc::new(header), recipients, signer })
     }
 
     /// Why the store could have forged what this repository returns, if it could.
     pub fn unverified(&self) -> Option<&'static str> {
         match (self.signer, self.header.format) {
+            (Some(_), 2) => Some(
+                "the repository has no signing secret, so a store that knows `recipients` can forge backups; create a \
+                 new repository",
+            ),
             (Some(_), _) => None,
+            (None, 3) => Some("the repository's file has no `signing_secret`, so the signatures are not checked"),
             (None, 1) => Some("the repository is older than dfs 0.4.0 and has no signatures; a new one has them"),
             (None, _) => Some("the repository's file has no `recipients`, so the signatures are not checked"),
         }
@@ -103,6 +118,10 @@ impl Repository {
     pub(crate) fn require_writable(&self, cluster: ClusterId) -> Result<()> {
         if self.recipients.names().is_empty() {
             return Err(other_recipients());
+        }
+        if self.signer.is_none() && self.header.format > 1 {
+            return Err(invalid("writing to this repository needs its `signing_secret`")
+                .with_hint("copy that line from the file with which you ran `dfs backup full init`"));
         }
         self.require_cluster(&cluster.to_string())
     }
@@ -215,9 +234,16 @@ impl Repository {
 
 /// Refuses other recipients than those of the repository. A writer's backups would mix pieces that no one identity can
 /// read, and a reader may have been given a forged repository.
-fn signer_of(header: &Header, recipients: &[String]) -> Result<Option<Signer>> {
-    let signer = Signer::new(header, recipients);
+fn signer_of(header: &Header, recipients: &[String], secret: Option<&SigningSecret>) -> Result<Option<Signer>> {
+    let signer = Signer::new(header, recipients, secret);
     match header.format {
+        3 if secret.is_none() => Ok(None),
+        3 if header.fingerprint == signer.fingerprint() => Ok(Some(signer)),
+        // This includes the older formats, whose headers the store could write.
+        _ if secret.is_some() => {
+            let text = "`signing_secret` or `recipients` differs from the values with which the repository was created";
+            Err(invalid(text).with_hint("if the file is unchanged, the repository was replaced; other values need a new repository"))
+        }
         _ if recipients.is_empty() => Ok(None),
         1 if header.recipients == recipients => Ok(None),
         2 if header.fingerprint == signer.fingerprint() => Ok(Some(signer)),

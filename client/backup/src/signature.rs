@@ -1,18 +1,20 @@
 //! Signs the keys of objects, which contain the hash of their content. `FORMAT.md`, section 6.
 
+use crate::config::SigningSecret;
 use crate::format::Header;
 
 const CONTEXT: &str = "dfs backup repository 2: signatures of keys";
 const SIGNATURE_DIGITS: usize = 32;
 
-/// A secret that follows from the recipients, which the store does not learn.
+/// A key that follows from the recipients and, from format 3 on, the signing secret.
 #[derive(Clone, Copy)]
 pub struct Signer([u8; 32]);
 
 impl Signer {
     /// `recipients` are sorted.
-    pub fn new(header: &Header, recipients: &[String]) -> Signer {
-        let material = [&header.id, &header.cluster].into_iter().chain(recipients).map(|part| format!("{part}\n"));
+    pub fn new(header: &Header, recipients: &[String], secret: Option<&SigningSecret>) -> Signer {
+        let parts = [&header.id, &header.cluster].into_iter().chain(recipients);
+ let material = parts.chain(secret.map(|secret| &secret.0)).map(|part| format!("{part}\n"));
         Signer(blake3::derive_key(CONTEXT, material.collect::<String>().as_bytes()))
     }
 

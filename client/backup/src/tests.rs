@@ -194,7 +194,7 @@ async fn other_clusters_keys_and_formats_are_refused() {
     assert_eq!(repository.load_keys(&stranger).await.unwrap_err().kind, ErrorKind::AccessDenied);
     assert!(Repository::open(&folder(&dir), None).await.err().unwrap().message.contains("`recipients` differs"));
     assert_eq!(Repository::init(&folder(&dir), CLUSTER).await.unwrap_err().kind, ErrorKind::Exists);
-    fs::write(dir.path().join(format::HEADER), r#"{"format": 3}"#).unwrap();
+    fs::write(dir.path().join(format::HEADER), r#"{"format": 4}"#).unwrap();
     assert!(Repository::open(&folder(&dir), None).await.err().unwrap().message.contains("newer version"));
 }
 

@@ -1,6 +1,7 @@
 //! `dfs backup full`: backups of the metadata and the data in an S3 bucket or a folder.
 
 mod create;
+mod init;
 pub mod keys;
 mod progress;
 pub mod restore;
@@ -11,12 +12,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
-use dfs_backup::{Archive, Config, Depth, Identity, Location, Manifest, Progress, Pruned, Repository, Throttle};
+use dfs_backup::internal::Access;
+use dfs_backup::{Archive, Depth, Identity, Manifest, Progress, Pruned, Repository, Throttle};
 use serde_json::{Value, json};
 
 use crate::context::Context;
 use crate::error::{Failure, Result, Tally};
-use crate::operands::mounts;
 use crate::path::DfsPath;
 use crate::table::Table;
 use crate::text::{escape, plural};
@@ -36,6 +37,7 @@ Examples:
 REPO is a TOML file. For a folder, give its path and leave out [s3]:
   location = \"s3://BUCKET/PREFIX\"
   recipients = [\"age1...\"]    # from `dfs backup full keygen`
+  signing_secret = \"...\"      # `init` adds it if it is absent
   [s3]
   endpoint = \"https://HOST\"
   region = \"us-east-1\"
@@ -54,7 +56,7 @@ enum Task {
         /// Identity file to create; no backup can be read without it
         file: PathBuf,
     },
-    /// Create a repository for this cluster in an empty folder or bucket prefix
+    /// Create a repository for this cluster in an empty folder or bucket prefix, and add a signing secret to REPO
     Init(Repo),
     /// Store the cluster's directory, with its certificates and configuration
     SaveKeys {
@@ -142,15 +144,16 @@ struct Limit {
 }
 
 impl Repo {
-    pub fn config(&self) -> Result<Config> {
-        Config::load(&self.repository)
+    pub fn access(&self) -> Result<Access> {
+        Access::load(&self.repository)
             .map_err(|error| Failure::usage(error.message).hint("`dfs backup full --help` shows the file's format"))
     }
 
     pub async fn open(&self, context: &Context, bytes_per_s: Option<u64>) -> Result<Repository> {
         let pace = bytes_per_s.filter(|rate| *rate > 0).map(|rate| Pace::new(rate, Instant::now()));
         let throttle = pace.map(|pace| Arc::new(move |bytes| pace.reserve(bytes, Instant::now())) as Throttle);
-        let repository = Repository::open(&self.config()?, throttle).await?;
+        let Access { config, secret } = self.access()?;
+ let repository = Repository::open_with(&config, secret.as_ref(), throttle).await?;
         if let Some(reason) = repository.unverified() {
             context.out.warning(reason);
         }
@@ -165,7 +168,7 @@ fn load_identity(path: &Path) -> Result<Identity> {
 pub async fn run(context: &Context, args: Args) -> Result {
     match args.task {
         Task::Keygen { file } => keys::generate(context, &file),
-        Task::Init(repo) => init(context, &repo.config()?).await,
+        Task::Init(repo) => init::run(context, &repo).await,
         Task::SaveKeys { repo, dir } => keys::save(context, &repo.open(context, None).await?, &dir).await,
         Task::Create(args) => create::run(context, args).await,
         Task::List(repo) => list(context, &repo.open(context, None).await?).await,
@@ -193,16 +196,6 @@ pub async fn run(context: &Context, args: Args) -> Result {
         }
         Task::Restore(args) => restore::run(context, args).await,
     }
-}
-
-async fn init(context: &Context, config: &Config) -> Result {
-    Repository::init(config, context.config()?.cluster).await?;
-    if matches!(&config.location, Location::Folder(dir) if dir.canonicalize().is_ok_and(|dir| mounts::is_mounted(&dir)))
-    {
-        context.out.warning("the folder is on a dfs mount; a backup inside its own cluster is lost with the cluster");
-    }
-    context.out.note(format!("created a repository at {}", escape(&config.location.to_string())));
-    Ok(())
 }
 
 async fn list(context: &Context, repository: &Repository) -> Result {

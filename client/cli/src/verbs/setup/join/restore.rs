@@ -7,7 +7,8 @@ use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::Path;
 
 use bytes::{Buf, Bytes};
-use dfs_backup::{Config, Identity, Location, Repository};
+use dfs_backup::internal::Access;
+use dfs_backup::{Identity, Location, Repository};
 use dfs_proto::{NodeId, PeerIdentity, Role};
 use dfs_rpc::{Home, HomeError};
 use rustix::fs::{MemfdFlags, memfd_create};
@@ -89,7 +90,7 @@ async fn open(access: &RepositoryAccess, restore: &Restore) -> Result<full::rest
     };
     let roots = access.s3_roots.as_ref().map(in_memory).transpose();
     let roots = roots.map_err(|error| Failure::io("cannot keep the S3 server's certificates", &error))?;
-    let mut config = Config::parse(&access.config, &access.dir)?;
+    let Access { mut config, secret } = Access::parse(&access.config, &access.dir)?;
     let hint = match &mut config.location {
         Location::Bucket { s3, .. } => {
             s3.ca_file = roots.as_ref().map(|file| format!("/proc/self/fd/{}", file.as_raw_fd()).into());
@@ -97,7 +98,7 @@ async fn open(access: &RepositoryAccess, restore: &Restore) -> Result<full::rest
         }
         Location::Folder(_) => "mount or copy the repository's folder to the same path here, and repeat the command",
     };
-    let repository = Repository::open(&config, None).await.map_err(|error| Failure::from(error).hint(hint))?;
+    let repository = Repository::open_with(&config, secret.as_ref(), None).await.map_err(|error| Failure::from(error).hint(hint))?;
     let (manifest, identity) = (repository.manifest(Some(&restore.backup)).await?, Identity::parse(&access.identity)?);
     Ok(full::restore::Restore { repository, manifest, identity, without: restore.without.clone() })
 }
