@@ -9,10 +9,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use dfs_client::Result;
 use dfs_namenode::backup::internal::Catalog;
-use dfs_proto::{Attr, ErrorKind, Extent, InodeId, Name, trash};
 use dfs_proto::internal::groups::GroupId;
 use dfs_proto::internal::junctions::target_of;
 use dfs_proto::msg::meta::{Answer, Query};
+use dfs_proto::{Attr, ErrorKind, Extent, InodeId, Name, trash};
 use parking_lot::Mutex;
 use tokio::sync::{OnceCell, Semaphore};
 
@@ -77,7 +77,8 @@ impl Archive {
         };
         let Some(target) = target_of(found.inode).filter(|_| !self.others.is_empty()) else { return Ok(found) };
         let group = GroupId::of_inode(target);
-        self.getattr(target).map_err(|error| damaged(format!("cannot read this junction in metadata group {group}: {error}")))
+        self.getattr(target)
+            .map_err(|error| damaged(format!("cannot read this junction in metadata group {group}: {error}")))
     }
 
     /// The front of an extent: at least one byte. It blocks on temporary files.

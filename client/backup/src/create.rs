@@ -4,15 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use dfs_client::internal::{ClusterTime, junctions};
-use dfs_client::internal::groups::{handle, handles};
-use dfs_proto::internal::groups::GroupId;
-use futures::future::join_all;
 use dfs_client::internal::full_backup::{read_chunk, record_run};
+use dfs_client::internal::groups::{handle, handles};
+use dfs_client::internal::{ClusterTime, junctions};
 use dfs_client::{Dfs, Error, ErrorKind, Result};
 use dfs_namenode::backup::internal::Stored;
 use dfs_proto::ClusterId;
+use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::backup::BackupManifest;
+use futures::future::join_all;
 use futures::{StreamExt, TryStreamExt, stream};
 use tracing::{info, warn};
 
@@ -34,6 +34,14 @@ const LATE_PAUSE: Duration = Duration::from_secs(10);
 pub struct Pinned {
     manifest: Manifest,
     groups: Vec<Exported>,
+}
+
+impl Pinned {
+    #[doc(hidden)]
+    pub fn with_authority(mut self, generation: Option<u32>) -> Pinned {
+        self.manifest.authority = generation;
+        self
+    }
 }
 
 impl Lock {
@@ -89,7 +97,8 @@ impl Lock {
 
     async fn store_metadata(&self, groups: &[(GroupId, Dfs)], begun: Vec<BackupManifest>) -> Result<Pinned> {
         // All at once, because a leader drops a frozen view that is not being read.
-        let exports = groups.iter().zip(begun).map(|((group, dfs), begun)| export::store(&self.repository, *group, dfs, begun));
+        let exports =
+            groups.iter().zip(begun).map(|((group, dfs), begun)| export::store(&self.repository, *group, dfs, begun));
         let groups = join_all(exports).await.into_iter().collect::<Result<Vec<_>>>()?;
         let (manifest, full) = (export::manifest(&groups), groups.iter().find_map(|it| it.full.clone()));
         let chunks: Vec<_> = groups.iter().map(|it| &it.chunks).collect();
@@ -121,7 +130,8 @@ impl Lock {
                 record_run(&run.dfs, &run.name, manifest.late == 0).await?;
             }
             Result::Ok(())
-        }.await;
+        }
+        .await;
         // Unlike `unpin`, this works while the repository is unreachable.
         let unpinned = join_all(runs.iter().map(|run| run.dfs.remove_backup(&run.name))).await;
         finished.and(unpinned.into_iter().collect::<Result<()>>()).map(|()| manifest)
@@ -159,7 +169,9 @@ impl Run {
             let (dir, members) = (format::group_dir(group), chunks.read(group)?);
             let entries =
                 self.store_group(&members, reusable(self.repository.list(&dir).await?, &ancestors), progress).await?;
-            manifest.runs_of(self.group).extend(entries.iter().filter_map(|entry| Some(Piece::parse(&entry.key)?.1.to_owned())));
+            manifest
+                .runs_of(self.group)
+                .extend(entries.iter().filter_map(|entry| Some(Piece::parse(&entry.key)?.1.to_owned())));
             manifest
                 .indexes
                 .insert(group, self.repository.write(&dir, "index", format::encode_index(&entries).into()).await?);

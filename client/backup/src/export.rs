@@ -83,5 +83,7 @@ pub fn manifest(groups: &[Exported]) -> Manifest {
         runs: BTreeSet::new(),
         ordered: true,
         other_groups,
+        namenodes: groups.iter().flat_map(|it| &it.begun.namenodes).map(|member| member.node).collect(),
+        authority: None,
     }
 }

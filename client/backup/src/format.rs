@@ -22,6 +22,7 @@ pub const BACKUPS: &str = "backups";
 pub const METADATA: &str = "metadata";
 pub const DATA: &str = "data";
 pub const KEYS: &str = "keys";
+pub const NODES: &str = "nodes";
 
 #[derive(Serialize, Deserialize)]
 pub struct Header {
@@ -60,6 +61,12 @@ pub struct Manifest {
     /// The other metadata groups, by number.
     #[serde(default)]
     pub(crate) other_groups: BTreeMap<usize, OtherGroup>,
+    /// The voting namenodes of all metadata groups.
+    #[serde(default)]
+    pub(crate) namenodes: Vec<NodeId>,
+    /// The generation of the oldest certificate authority that the writer trusted.
+    #[doc(hidden)]
+    pub authority: Option<u32>,
 }
 
 #[derive(Clone, Serialize, Deserialize, Default, Debug)]

@@ -2,10 +2,11 @@
 
 use bytes::Bytes;
 use dfs_client::{Error, ErrorKind, Result};
-use dfs_proto::{ClusterId, Timestamp};
+use dfs_proto::{ClusterId, NodeId, Timestamp};
 
 use crate::crypto::Identity;
-use crate::format::{self, KEYS};
+use crate::failed;
+use crate::format::{self, KEYS, Manifest, NODES};
 use crate::repository::Repository;
 use crate::verify::Depth;
 
@@ -20,11 +21,26 @@ pub struct SavedKeys {
 impl Repository {
     /// Stores an archive of the cluster's directory, and reads it back.
     pub async fn save_keys(&self, cluster: ClusterId, authority: Option<u32>, archive: Bytes) -> Result<()> {
+        self.save_keys_of(cluster, authority, None, archive).await
+    }
+
+    /// Also records which nodes the archive has, for commands that cannot decrypt it.
+    #[doc(hidden)]
+    pub async fn save_keys_of(
+        &self,
+        cluster: ClusterId,
+        authority: Option<u32>,
+        nodes: Option<Vec<NodeId>>,
+        archive: Bytes,
+    ) -> Result<()> {
         self.require_writable(cluster)?;
         let now = dfs_rpc::since_1970();
         let now = Timestamp { secs: now.as_secs() as i64, nanos: now.subsec_nanos() };
         let stem = format::new_name(now, &self.named(KEYS).await?)
             + &authority.map_or(String::new(), |generation| format!("_{generation}"));
+        if let Some(nodes) = nodes {
+            self.write(NODES, &stem, serde_json::to_vec(&nodes).map_err(failed)?.into()).await?;
+        }
         self.read(&self.write_encrypted(KEYS, &stem, vec![archive]).await?).await.map(drop)
     }
 
@@ -38,6 +54,20 @@ impl Repository {
         };
         checked.map_err(|error| explain(error, "store it again with `dfs backup full save-keys`"))?;
         Ok(Some(SavedKeys { authority: stem.split_once('_').and_then(|(_, generation)| generation.parse().ok()) }))
+    }
+
+    /// The nodes of a backup that the newest archive lacks. `None` if that has no intact list of its nodes.
+    #[doc(hidden)]
+    pub async fn unsaved_nodes(&self, manifest: &Manifest) -> Result<Option<Vec<NodeId>>> {
+        let newest = self.named(KEYS).await?.pop().map(|(stem, _)| stem);
+        let list = self.named(NODES).await?.into_iter().find(|(stem, _)| Some(stem) == newest.as_ref());
+        let Some((_, key)) = list else { return Ok(None) };
+        let saved: Option<Vec<NodeId>> = match self.read(&key).await {
+            Err(error) if error.kind == ErrorKind::Corrupt => None,
+            bytes => serde_json::from_slice(&bytes?).ok(),
+        };
+        let needed = manifest.namenodes.iter().chain(&manifest.datanodes).copied();
+        Ok(saved.map(|saved| needed.filter(|node| !saved.contains(node)).collect()))
     }
 
     /// The newest archive. An older one may trust a retired authority, so only the operator can choose it.

@@ -69,7 +69,11 @@ impl Repository {
     }
 
     #[doc(hidden)]
-    pub async fn open_with(config: &Config, secret: Option<&SigningSecret>, throttle: Option<Throttle>) -> Result<Repository> {
+    pub async fn open_with(
+        config: &Config,
+        secret: Option<&SigningSecret>,
+        throttle: Option<Throttle>,
+    ) -> Result<Repository> {
         let (location, recipients) = (&config.location, Arc::new(Recipients::parse(&config.recipients)?));
         let absent = || {
             Error::new(ErrorKind::NotFound, format!("there is no repository at {location}")).with_hint(
@@ -242,7 +246,8 @@ fn signer_of(header: &Header, recipients: &[String], secret: Option<&SigningSecr
         // This includes the older formats, whose headers the store could write.
         _ if secret.is_some() => {
             let text = "`signing_secret` or `recipients` differs from the values with which the repository was created";
-            Err(invalid(text).with_hint("if the file is unchanged, the repository was replaced; other values need a new repository"))
+            Err(invalid(text)
+                .with_hint("if the file is unchanged, the repository was replaced; other values need a new repository"))
         }
         _ if recipients.is_empty() => Ok(None),
         1 if header.recipients == recipients => Ok(None),

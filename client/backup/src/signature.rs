@@ -14,7 +14,7 @@ impl Signer {
     /// `recipients` are sorted.
     pub fn new(header: &Header, recipients: &[String], secret: Option<&SigningSecret>) -> Signer {
         let parts = [&header.id, &header.cluster].into_iter().chain(recipients);
- let material = parts.chain(secret.map(|secret| &secret.0)).map(|part| format!("{part}\n"));
+        let material = parts.chain(secret.map(|secret| &secret.0)).map(|part| format!("{part}\n"));
         Signer(blake3::derive_key(CONTEXT, material.collect::<String>().as_bytes()))
     }
 

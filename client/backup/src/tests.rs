@@ -49,6 +49,8 @@ async fn back_up(lock: &Lock, name: &str, groups: &[u64]) -> Result<Manifest> {
         runs: BTreeSet::new(),
         ordered: true,
         other_groups: BTreeMap::new(),
+        namenodes: Vec::new(),
+        authority: None,
     };
     lock.commit(&manifest).await.map(|()| manifest)
 }

@@ -87,7 +87,9 @@ impl Repository {
             }
         }
         if let Depth::Contents(identity) = depth {
-            for group in manifest.metadata_groups() { self.with_metadata(manifest, group, identity, |input| Ok(dfs_namenode::backup::verify(input)?)).await?; }
+            for group in manifest.metadata_groups() {
+                self.with_metadata(manifest, group, identity, |input| Ok(dfs_namenode::backup::verify(input)?)).await?;
+            }
         }
         Ok(())
     }

@@ -153,7 +153,7 @@ impl Repo {
         let pace = bytes_per_s.filter(|rate| *rate > 0).map(|rate| Pace::new(rate, Instant::now()));
         let throttle = pace.map(|pace| Arc::new(move |bytes| pace.reserve(bytes, Instant::now())) as Throttle);
         let Access { config, secret } = self.access()?;
- let repository = Repository::open_with(&config, secret.as_ref(), throttle).await?;
+        let repository = Repository::open_with(&config, secret.as_ref(), throttle).await?;
         if let Some(reason) = repository.unverified() {
             context.out.warning(reason);
         }
@@ -226,7 +226,7 @@ async fn list(context: &Context, repository: &Repository) -> Result {
 async fn verify(context: &Context, repository: &Repository, name: Option<&str>, depth: &Depth) -> Result {
     let (manifest, counts) = (repository.manifest(name).await?, Progress::default());
     progress::show(context, &counts, repository.verify(&manifest, depth, &counts)).await?;
-    keys::check(context, repository, depth, None).await?;
+    keys::check(context, repository, depth, &manifest).await?;
     warn_of_gaps(context, &manifest);
     if context.out.json {
         return context.out.object(object(&manifest));

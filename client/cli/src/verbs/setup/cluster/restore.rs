@@ -123,8 +123,10 @@ pub async fn run(context: &Context, args: Args) -> Result {
             .hint("to go back to the backup anyway, stop all namenodes first"));
     }
     if let Some(group) = running.first().filter(|_| args.identity.is_some() && !source.parts.is_empty()) {
-        return Err(Failure::failed(format!("metadata group {group} is running, and a full restore replaces all groups"))
-            .hint("restore the lost groups from a metadata backup, or stop all namenodes first"));
+        return Err(Failure::failed(format!(
+            "metadata group {group} is running, and a full restore replaces all groups"
+        ))
+        .hint("restore the lost groups from a metadata backup, or stop all namenodes first"));
     }
     for group in running {
         context.out.warning(format!("metadata group {group} is running, so it is not restored"));

@@ -98,7 +98,8 @@ async fn open(access: &RepositoryAccess, restore: &Restore) -> Result<full::rest
         }
         Location::Folder(_) => "mount or copy the repository's folder to the same path here, and repeat the command",
     };
-    let repository = Repository::open_with(&config, secret.as_ref(), None).await.map_err(|error| Failure::from(error).hint(hint))?;
+    let repository =
+        Repository::open_with(&config, secret.as_ref(), None).await.map_err(|error| Failure::from(error).hint(hint))?;
     let (manifest, identity) = (repository.manifest(Some(&restore.backup)).await?, Identity::parse(&access.identity)?);
     Ok(full::restore::Restore { repository, manifest, identity, without: restore.without.clone() })
 }

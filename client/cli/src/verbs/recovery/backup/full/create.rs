@@ -3,9 +3,8 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use dfs_backup::{Depth, Lock, Progress};
-use dfs_client::{Dfs, Options};
-use dfs_proto::ClusterId;
+use dfs_backup::{Depth, Lock, Manifest, Progress};
+use dfs_client::{ClusterConfig, Dfs, Options};
 use serde_json::json;
 
 use super::{Limit, Repo, keys, progress};
@@ -38,19 +37,21 @@ pub async fn run(context: &Context, args: Args) -> Result {
         groups::promptly(group, other.leader()).await?;
     }
     let lock = repository.lock().await?;
-    let done = back_up(context, &args, &lock, &dfs, config.cluster).await;
+    let done = back_up(context, &args, &lock, &dfs, &config).await;
     if done.is_err() {
         // The first failure is the one to report.
         let _ = tokio::time::timeout(CLEANUP, lock.unpin(&dfs)).await;
     }
     lock.release().await;
-    done?;
-    keys::check(context, &repository, &Depth::Checksums, keys::oldest_authority(&config)).await
+    keys::check(context, &repository, &Depth::Checksums, &done?).await
 }
 
-async fn back_up(context: &Context, args: &Args, lock: &Lock, dfs: &Dfs, cluster: ClusterId) -> Result {
+async fn back_up(context: &Context, args: &Args, lock: &Lock, dfs: &Dfs, config: &ClusterConfig) -> Result<Manifest> {
     let counts = Progress::default();
-    let work = async { lock.finish(dfs, lock.begin(dfs, cluster).await?, args.verify, &counts).await };
+    let work = async {
+        let pinned = lock.begin(dfs, config.cluster).await?.with_authority(keys::oldest_authority(config));
+        lock.finish(dfs, pinned, args.verify, &counts).await
+    };
     let manifest = progress::show(context, &counts, work).await?;
     let uploaded_bytes = counts.transferred_bytes.load(Ordering::Relaxed);
     if context.out.json {
@@ -74,5 +75,5 @@ async fn back_up(context: &Context, args: &Args, lock: &Lock, dfs: &Dfs, cluster
     let formed = crate::verbs::recovery::backup::create::formed(dfs).await?;
     let rotation = lock.rotate_since(&manifest.name, args.keep.map_or(usize::MAX, |keep| keep as usize), Some(formed));
     super::note_pruned(context, &progress::show(context, &Progress::default(), rotation).await?);
-    Ok(())
+    Ok(manifest)
 }

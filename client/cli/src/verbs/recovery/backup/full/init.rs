@@ -24,7 +24,10 @@ pub async fn run(context: &Context, repo: &Repo) -> Result {
         (Some(secret), Some(file)) => {
             let hint = "the signing secret was not saved; empty the new repository, and repeat the command";
             add_secret(&file, &secret).map_err(|error| Failure::local(path, &error).hint(hint))?;
-            context.out.note(format!("added `signing_secret` to {}; keep the file private, and replace its copies", quote_path(path)));
+            context.out.note(format!(
+                "added `signing_secret` to {}; keep the file private, and replace its copies",
+                quote_path(path)
+            ));
         }
         (Some(_), None) => {}
         (None, _) => context.out.warning(format!(

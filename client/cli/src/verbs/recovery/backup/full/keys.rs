@@ -6,8 +6,9 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 use std::process::Stdio;
 
-use dfs_backup::{Depth, Identity, KEYS_BYTES_MAX, Repository};
+use dfs_backup::{Depth, Identity, KEYS_BYTES_MAX, Manifest, Repository};
 use dfs_client::ClusterConfig;
+use dfs_proto::Role;
 use dfs_rpc::Tls;
 use dfs_rpc::internal::rotation::generations;
 use serde_json::json;
@@ -16,9 +17,10 @@ use tokio::process::Command;
 
 use crate::context::{Context, load_config};
 use crate::error::{Failure, Result};
+use crate::local::layout::Member;
 use crate::operands::mounts;
 use crate::text::escape;
-use crate::units;
+use crate::{certificates, units};
 
 /// What the nodes of `dfs up` write into the cluster's directory.
 const EXCLUDED: [&str; 4] = ["./[nd]n[0-9]*/data", "./*.log", "./*.pid", "./*.img"];
@@ -50,7 +52,10 @@ pub async fn save(context: &Context, repository: &Repository, dir: &Path) -> Res
     let mut arguments = vec!["--create", "--dereference", "--no-wildcards-match-slash"];
     arguments.extend(patterns.iter().map(String::as_str).chain(["--no-wildcards"]));
     arguments.extend(names.iter().map(String::as_str).chain(["."]));
-    repository.save_keys(config.cluster, oldest_authority(&config), tar(dir, &arguments, &[]).await?.into()).await?;
+    let holders = certificates::find(dir, config.cluster).into_iter().map(|stored| stored.certificate.identity);
+    let nodes = holders.filter(|it| matches!(it.role, Role::Namenode | Role::Datanode)).map(|it| it.id).collect();
+    let archive = tar(dir, &arguments, &[]).await?.into();
+    repository.save_keys_of(config.cluster, oldest_authority(&config), Some(nodes), archive).await?;
     if !has_ca_key {
         context.out.warning("the directory lacks pki/ca.key; keep a copy of that key away from the cluster");
     }
@@ -71,14 +76,23 @@ pub fn oldest_authority(config: &ClusterConfig) -> Option<u32> {
     Tls::load(&config.tls).ok().map(|tls| generations(&tls).roots.0)
 }
 
-/// Fails if the copy is damaged. Warns if it is missing, or trusts an older authority than `current`.
-pub async fn check(context: &Context, repository: &Repository, depth: &Depth, current: Option<u32>) -> Result {
-    let problem = match repository.verify_keys(depth).await?.map(|saved| saved.authority.zip(current)) {
-        None => "a restore also needs the cluster's directory",
+/// Fails if the copy is damaged. Warns if it is missing, or lacks something that a restore of the backup needs.
+pub async fn check(context: &Context, repository: &Repository, depth: &Depth, manifest: &Manifest) -> Result {
+    let problem = match repository.verify_keys(depth).await?.map(|saved| saved.authority.zip(manifest.authority)) {
+        None => "a restore also needs the cluster's directory".to_owned(),
         Some(Some((saved, current))) if saved < current => {
             "the saved keys trust a retired certificate authority, and a restore needs the cluster's current directory"
+                .to_owned()
         }
-        Some(_) => return Ok(()),
+        Some(_) => match repository.unsaved_nodes(manifest).await? {
+            None => "the saved copy of the cluster's directory has no list of its nodes, and may lack some".to_owned(),
+            Some(nodes) if nodes.is_empty() => return Ok(()),
+            Some(nodes) => {
+                let name = |node| Member::of_node(node).map_or_else(|| format!("node {node}"), Member::name);
+                let names: Vec<_> = nodes.into_iter().map(name).collect();
+                format!("the saved keys lack {}, and a restore needs the cluster's current directory", names.join(", "))
+            }
+        },
     };
     context.out.warning(format!("{problem}; store it with `dfs backup full save-keys`"));
     Ok(())

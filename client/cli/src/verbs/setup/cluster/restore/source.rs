@@ -98,8 +98,11 @@ impl Part {
 fn config_of(context: &Context, group: GroupId, cluster: &str) -> Result<ClusterConfig> {
     let path = Layout::of(None, &context.global.cluster)?.group_toml(group);
     if !group.is_first() && !path.exists() {
-        return Err(Failure::usage(format!("the backup has metadata group {group}, but {} is missing", path.display()))
-            .hint("use a copy of the cluster's directory that has this group, or a backup without it"));
+        return Err(Failure::usage(format!(
+            "the backup has metadata group {group}, but {} is missing",
+            path.display()
+        ))
+        .hint("use a copy of the cluster's directory that has this group, or a backup without it"));
     }
     let config = load_config(&path)?;
     if config.cluster.to_string() != cluster {
