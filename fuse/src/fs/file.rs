@@ -22,7 +22,7 @@ use super::errno::Errno;
 use super::handles::{Handle, HandleId};
 use super::names::MODE_MASK;
 use super::open_inodes::OpenInodes;
-use super::recalled_pages::{PageLock, pages_around, pages_within};
+use super::recalled_pages::{page_bytes, PageLock, pages_around, pages_within};
 use super::rights::is_refusal;
 use crate::ledger::Record;
 
@@ -265,11 +265,13 @@ impl Fs {
         if !is_direct {
             self.open_inodes.cached(inode, pages_within(written.clone()));
         }
-        let appending = is_direct.then(|| {
-            let size = open.file.attr().size_bytes;
+        let size = open.file.attr().size_bytes;
+        // An `open` can drop the page that has these bytes, so readers meet the same zeros as during an append.
+        let extends_page = !is_mapped && written.contains(&size) && !size.is_multiple_of(page_bytes());
+        let appending = (is_direct || extends_page).then(|| {
             self.open_inodes.fills(inode, |fills| {
                 fills.append_at = size;
-                fills.begin_append(offset)
+                fills.begin_append(if is_direct { offset } else { size })
             })
         });
         let mut is_misplaced = false;

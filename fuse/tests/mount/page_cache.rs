@@ -60,6 +60,11 @@ fn concurrent_readers_hide_no_overwrite_and_no_extension() {
     let missed = [0, 8].map(|step| {
         let path = dir.path().join(step.to_string());
         let file = File::create(&path).unwrap();
+        // The promise excludes a preempted reader that has opened the file before it began to grow.
+        file.write_all_at(b"11111111", 0).unwrap();
+        if step > 0 {
+            file.write_all_at(b"11111111", 8).unwrap();
+        }
         wrong_reads(&path, 3000, |number, record| {
             file.write_all_at(record, number * step).unwrap();
             number * step
@@ -73,9 +78,10 @@ fn concurrent_readers_hide_no_append() {
     let Some(dir) = on_mount(OWN_WRITES) else { return };
     let path = dir.path().join("log");
     let mut file = OpenOptions::new().append(true).create(true).open(&path).unwrap();
+    file.write_all(b"11111111").unwrap();
     let missed = wrong_reads(&path, 1000, |number, record| {
         file.write_all(record).unwrap();
-        number * 8
+        (number + 1) * 8
     });
     assert_eq!(missed, (0, 0));
 }
