@@ -5,6 +5,7 @@ mod forming;
 pub mod group;
 pub mod newest_backup;
 mod outcomes;
+mod removed_groups;
 mod sharing;
 mod skew;
 
@@ -222,6 +223,9 @@ impl Link {
                     && let Err(error) = sharing::exchange(&node, &connection).await
                 {
                     debug!(%error, "cannot ask for the metadata groups");
+                }
+                if own.is_first() && let Err(error) = removed_groups::clear(&node, &connection).await {
+                    debug!(%error, "cannot free the space of removed metadata groups; will retry");
                 }
             });
         }

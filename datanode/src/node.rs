@@ -151,6 +151,11 @@ impl Node {
         true
     }
 
+    /// Makes the capabilities of a removed group invalid.
+    pub fn forget_leader(&self, group: GroupId) {
+        *self.leaders[group.index()].write() = Leader::default();
+    }
+
     /// `None` until a leader has answered.
     pub fn leader_clock(&self, group: GroupId) -> Option<LeaderClock> {
         self.leaders[group.index()].read().clock

@@ -35,9 +35,10 @@ impl Dfs {
 
     /// The target, if the inode is a stub.
     pub(super) async fn target_behind(&self, inode: InodeId) -> Result<Option<InodeId>> {
-        let is_stub = self.may_be_stub(inode)
-            && (self.knows_groups() || !Box::pin(self.list_groups(Some(inode))).await?.is_empty());
-        Ok(target_of(inode).filter(|_| is_stub))
+        if self.may_be_stub(inode) && !self.knows_groups() {
+            Box::pin(self.list_groups(Some(inode))).await?;
+        }
+        Ok(target_of(inode).filter(|_| self.knows_groups()))
     }
 
     /// The stub, if the inode is a target.
@@ -242,7 +243,7 @@ pub(super) fn missing_target(target: InodeId, error: Error) -> Error {
     match error.kind {
         ErrorKind::Stale | ErrorKind::NotFound if target.snapshot().is_some() => {
             Error::new(ErrorKind::Corrupt, format!("metadata group {group} lacks its part of this snapshot"))
-                .with_hint("if the group was restored from an older backup, use the paths outside its junctions")
+                .with_hint("if the group was removed, or restored from an older backup, use the paths outside its junctions")
         }
         ErrorKind::Stale | ErrorKind::NotFound => {
             Error::new(ErrorKind::Corrupt, format!("metadata group {group} lacks the directory of this junction"))

@@ -9,10 +9,14 @@ use dfs_proto::{ErrorKind, InodeId};
 use crate::api::added::ask_leader;
 use crate::api::dfs::Dfs;
 use crate::config::{ClusterConfig, NodeAddr};
+use crate::deadline::Deadline;
 use crate::error::{Error, Result, unexpected_answer};
 
 /// For one attempt to add a group, which includes the first copy of the shared state.
 const ADD: Duration = Duration::from_secs(10);
+
+/// Longer than the leader searches for a lost group and recalls delegations.
+const REMOVE: Duration = Duration::from_secs(60);
 
 /// The group whose namenodes the configuration lists.
 pub fn group_of(config: &ClusterConfig) -> GroupId {
@@ -44,6 +48,36 @@ pub async fn add(dfs: &Dfs, group: &ClusterConfig) -> Result<()> {
     let request = AddedRequest::Groups(GroupsRequest::Add(group.namenodes.iter().map(contact).collect()));
     dfs.client.group.call(&request, ADD, dfs.client.deadline()).await?;
     Ok(())
+}
+
+/// Retires a group. `dfs` is an administrator's client of group 0.
+pub async fn remove(dfs: &Dfs, group: GroupId, accept_loss: bool) -> Result<()> {
+    let request = AddedRequest::Groups(GroupsRequest::Remove { group: group.index() as u8, accept_loss });
+    dfs.client.group.call(&request, REMOVE, Deadline::after(REMOVE)).await.map(drop)
+}
+
+/// The groups that have been removed. Their numbers are not used again.
+pub async fn removed(dfs: &Dfs) -> Result<Vec<GroupId>> {
+    match ask_leader(dfs, AddedRequest::Groups(GroupsRequest::Removed)).await {
+        Ok(AddedReply::Groups(GroupsReply::Removed(numbers))) => {
+            if !numbers.is_empty() {
+                dfs.note_groups();
+            }
+            Ok(GroupId::all().skip(1).filter(|group| numbers.contains(&(group.index() as u8))).collect())
+        }
+        Ok(_) => Err(unexpected_answer("the list of removed groups")),
+        // No group is removed before the upgrade to 0.5.0 is finalized.
+        Err(error) if error.kind == ErrorKind::NotSupported => Ok(Vec::new()),
+        Err(error) => Err(error),
+    }
+}
+
+/// A restricted key gets no answer, and neither does a client during an upgrade.
+pub(super) async fn may_have_leases(dfs: &Dfs, holder: &str) -> Result<bool> {
+    match ask_leader(dfs, AddedRequest::Groups(GroupsRequest::HasLeases(holder.into()))).await {
+        Err(error) if error.kind.retryable() => Err(error),
+        answer => Ok(!matches!(answer, Ok(AddedReply::Groups(GroupsReply::HasLeases(false))))),
+    }
 }
 
 /// Finds out whether the cluster has several groups, so that renames check the junctions that they move.

@@ -16,6 +16,7 @@ use dfs_proto::msg::history::listed_directory;
 use dfs_proto::{Attr, Caller, ErrorKind, InodeId, Name};
 
 pub use self::paths::Paths;
+pub(super) use self::sources::Sources;
 pub use crate::api::crossing::closed_directory;
 use crate::api::dfs::Dfs;
 use crate::api::paths::shown;

@@ -72,19 +72,26 @@ impl Dfs {
 
     /// Renews all leases of the holder, if it has any. Those in a silent metadata group other than group 0 can expire.
     pub async fn renew_leases(&self, caller: &Caller, holder: &str) -> Result<()> {
-        let op = &Op::RenewLeases { holder: holder.into() };
-        self.mutate_at_leader(caller, op.clone()).await?;
-        let mut renewals = Vec::new();
-        for dfs in self.all_groups().await?.split_off(1) {
+        let (others, mut renewals) = (self.all_groups().await?.split_off(1), Vec::new());
+        self.renew_in_group(caller, holder, !others.is_empty()).await?;
+        for dfs in others {
             renewals.push(async move {
                 // An error would make the holder give up its files in all groups.
-                if let Err(error) = dfs.briefly(dfs.mutate_at_leader(caller, op.clone())).await {
+                if let Err(error) = dfs.briefly(dfs.renew_in_group(caller, holder, true)).await {
                     tracing::warn!(group = %dfs.group_id(), %error, "failed to renew write leases");
                 }
             });
         }
         futures::future::join_all(renewals).await;
         Ok(())
+    }
+
+    /// With `asks_first`, a group in which the holder has no lease logs nothing.
+    async fn renew_in_group(&self, caller: &Caller, holder: &str, asks_first: bool) -> Result<()> {
+        if asks_first && !Box::pin(super::groups::may_have_leases(self, holder)).await? {
+            return Ok(());
+        }
+        self.mutate_at_leader(caller, Op::RenewLeases { holder: holder.into() }).await.map(drop)
     }
 
     /// Ends the holder's lease. It fences no writer, so flush first. A repeated call succeeds.

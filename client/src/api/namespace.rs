@@ -319,7 +319,7 @@ impl Dfs {
         to_name: &Name,
         mode: RenameMode,
     ) -> Result<Option<Attr>> {
-        let dfs = self.at_both(from_parent, to_parent).await?;
+        let dfs = self.at_both(from_parent, to_parent).await.inspect_err(|_| self.note_refused_rename())?;
         let (from, to) = ((from_parent, from_name), (to_parent, to_name));
         if self.may_move_junction(from) {
             self.require_movable(caller, from, to_parent).await?;
@@ -340,6 +340,7 @@ impl Dfs {
     /// # Errors
     /// `InvalidArgument` if the inode is not a symlink.
     pub async fn readlink(&self, caller: &Caller, inode: InodeId) -> Result<Vec<u8>> {
+        self.note_source(inode);
         match self.at(inode).await?.client.query(caller, Query::ReadLink { inode }).await? {
             Answer::Target(target) => Ok(target),
             _ => Err(unexpected_answer("ReadLink")),
@@ -382,6 +383,9 @@ impl Dfs {
     /// # Errors
     /// `TooManyOpen` at the limit of open files.
     pub async fn open(&self, caller: &Caller, inode: InodeId, mode: OpenMode) -> Result<File> {
+        if mode.read {
+self.note_source(inode);
+}
         self.at(inode).await?.client.open(caller, inode, mode).await.map(File::new)
     }
 

@@ -104,7 +104,10 @@ impl Dfs {
         let mut found = self.governed_in_group().await?;
         let paths = Paths::load(self, &Caller::ROOT).await?;
         for group in paths.groups() {
-            let own = self.in_group(group).await?.governed_in_group().await?;
+            let dfs = self.in_group(group).await?;
+            // The request for the list would wait ten minutes for a leader.
+            dfs.leader().await.map_err(|error| error.context(format!("metadata group {group}")))?;
+            let own = dfs.governed_in_group().await?;
             found.extend(own.into_iter().filter_map(|(path, it)| Some((paths.translate(group, &path)?, it))));
         }
         found.sort_by(|a, b| a.0.cmp(&b.0));

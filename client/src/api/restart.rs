@@ -98,6 +98,7 @@ pub fn restore<T>(dfs: &Dfs, mut saved: SavedClient, open_handles: impl FnOnce()
 
 /// Fails if the saved client did not have the file open.
 pub fn restore_handle(dfs: &Dfs, SavedHandle { inode, mode, heard }: SavedHandle) -> Result<File> {
+    dfs.note_unknown_sources();
     let dfs = dfs.local(inode);
     let missing = || Error::new(ErrorKind::Malformed, format!("the saved state lacks the open inode {inode}"));
     let attr = dfs.client.files.get(inode).ok_or_else(missing)?.inner.lock().attr.clone();
@@ -109,6 +110,7 @@ pub fn restore_handle(dfs: &Dfs, SavedHandle { inode, mode, heard }: SavedHandle
 
 /// Reports the changes that a crashed process had not stored as lost. Does not contact the cluster.
 pub fn report_crash(dfs: &Dfs, facts: &[Fact]) {
+    dfs.note_unknown_sources();
     dfs.client.report_crash(facts, &crashed());
 }
 

@@ -12,7 +12,8 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::api::dfs::Dfs;
-use crate::api::groups::others;
+use crate::api::groups::{others, removed};
+use crate::api::junctions::Sources;
 use crate::boxed::Boxed;
 use crate::config::{ClusterConfig, NodeAddr, group_of};
 use crate::engine::client::Client;
@@ -20,6 +21,9 @@ use crate::error::{Error, Result};
 
 /// How long renames rely on the answer that the cluster has one group.
 const LIST_VALID: Duration = Duration::from_secs(1);
+
+/// How often a call that waits for another group asks whether that group has been removed.
+const REMOVAL_POLL: Duration = Duration::from_secs(3);
 
 type Setup = Box<dyn Fn(&Arc<Client>) + Send + Sync>;
 
@@ -35,7 +39,10 @@ pub(crate) struct Router {
     pub(super) silent: [AtomicBool; GROUPS_MAX],
     /// When `refresh_groups` last got an answer.
     refreshed: Mutex<Option<Instant>>,
-    /// No group is ever removed.
+    /// The groups that have been removed. Their clients get no further calls.
+    removed: [AtomicBool; GROUPS_MAX],
+    pub(super) sources: Sources,
+    /// It stays set after a removal, because snapshots can still have stubs.
     has_groups: AtomicBool,
     /// Group 0 has used inode numbers beyond its range, so the cluster can never get another group.
     is_alone: AtomicBool,
@@ -70,8 +77,28 @@ impl Dfs {
         Dfs { client: self.client.clone(), router: None }
     }
 
+    pub(super) fn note_groups(&self) {
+        self.router.iter().for_each(|router| router.has_groups.store(true, Ordering::Relaxed));
+    }
+
+    fn is_removed(&self, group: GroupId) -> bool {
+        self.router.as_ref().is_some_and(|router| router.removed[group.index()].load(Ordering::Relaxed))
+    }
+
+    /// Returns when the group of this client has been removed.
+    pub(super) async fn await_removal(&self, client: &Client) {
+        let group = group_of(&client.config.namenodes);
+        let Some(router) = self.routing().filter(|_| !group.is_first()) else { return std::future::pending().await };
+        while !self.is_removed(group) {
+            tokio::time::sleep(REMOVAL_POLL).await;
+            if Box::pin(removed(self)).await.is_ok_and(|all| all.contains(&group)) {
+                router.removed[group.index()].store(true, Ordering::Relaxed);
+            }
+        }
+    }
+
     fn existing(&self, group: GroupId) -> Option<&Dfs> {
-        match self.routing().filter(|_| !group.is_first()) {
+        match self.routing().filter(|_| !group.is_first() && !self.is_removed(group)) {
             Some(router) => router.handles[group.index()].get(),
             None => Some(self),
         }
@@ -133,7 +160,7 @@ impl Dfs {
     pub(crate) async fn list_groups(&self, beyond: Option<InodeId>) -> Result<Vec<ClusterConfig>> {
         let Some(router) = self.routing() else { return Ok(Vec::new()) };
         let groups = others(self).await?;
-        if !groups.is_empty() {
+        if !groups.is_empty() || beyond.is_some() && !Box::pin(removed(self)).await?.is_empty() {
             router.has_groups.store(true, Ordering::Relaxed);
         } else if let Some(inode) = beyond
             && self.client.getattr(&Caller::ROOT, inode).await.is_ok()
@@ -190,15 +217,27 @@ impl Dfs {
     /// The clients that exist, beginning with this group's.
     pub(crate) fn group_clients(&self) -> std::vec::IntoIter<&Arc<Client>> {
         let others = self.router.iter().flat_map(|router| &router.handles).filter_map(OnceLock::get);
+        let others = others.filter(|dfs| !self.is_removed(dfs.group_id()));
         [self].into_iter().chain(others).map(|dfs| &dfs.client).collect::<Vec<_>>().into_iter()
     }
 
     /// Runs `work` for all existing clients at once, so that a silent group holds up no other. Returns the first error.
-    pub(crate) async fn on_all<'a, F>(&'a self, work: impl FnMut(&'a Arc<Client>) -> F) -> Result<()>
+    pub(crate) async fn on_all<'a, F>(&'a self, mut work: impl FnMut(&'a Arc<Client>) -> F) -> Result<()>
     where
         F: Future<Output = Result<()>>,
     {
-        join_all(self.group_clients().map(work)).await.into_iter().collect()
+        let mut all = Vec::new();
+        for client in self.group_clients() {
+            let done = work(client);
+            all.push(async move {
+                tokio::select! {
+                    biased;
+                    result = done => result,
+                    () = self.await_removal(client) => Ok(()),
+                }
+            });
+        }
+        join_all(all).await.into_iter().collect()
     }
 
     /// Applies `setup` to the existing clients. Later ones get the first setup of each `purpose`.

@@ -31,11 +31,13 @@ struct Saved {
 }
 
 pub struct Sharing {
-    /// No group leaves this list, and none changes its genesis.
+    /// A group leaves this list only when group 0 has removed it, and none changes its genesis.
     groups: Mutex<Vec<GroupEntry>>,
     promises: Mutex<[Option<(u64, Instant)>; GROUPS_MAX]>,
     /// Held while the list of groups or of namenodes is changed and saved.
     pub saving: tokio::sync::Mutex<()>,
+    /// Held while the replicas of a removed group are deleted.
+    pub(super) clearing: tokio::sync::Mutex<()>,
 }
 
 impl Sharing {
@@ -49,6 +51,7 @@ impl Sharing {
             groups: Mutex::new(merged(Vec::new(), saved.groups)),
             promises: Mutex::default(),
             saving: Default::default(),
+clearing: Default::default(),
         }
     }
 
@@ -95,15 +98,32 @@ pub async fn exchange(node: &Node, connection: &Connection) -> Result<(), RpcErr
     Ok(())
 }
 
+/// Stops serving a removed group.
+pub(super) async fn forget(node: &Node, removed: GroupId) -> anyhow::Result<()> {
+    group::update(node, removed, |_| Some(Vec::new())).await;
+    let _saving = node.sharing.saving.lock().await;
+    let mut groups = node.sharing.groups.lock().clone();
+    groups.retain(|entry| entry.group() != removed);
+    node.sharing.promises.lock()[removed.index()] = None;
+    node.forget_leader(removed);
+    store(node, groups).await
+}
+
+/// The caller holds `Sharing::saving`.
+async fn store(node: &Node, groups: Vec<GroupEntry>) -> anyhow::Result<()> {
+    if groups != *node.sharing.groups.lock() {
+        let (dir, text) = (node.config.data_dir.clone(), toml::to_string(&Saved { groups: groups.clone() })?);
+        tokio::task::spawn_blocking(move || save(&dir, &text)).await??;
+        *node.sharing.groups.lock() = groups;
+    }
+    Ok(())
+}
+
 async fn learn(node: &Node, listed: Vec<GroupEntry>) -> anyhow::Result<()> {
     let saving = node.sharing.saving.lock().await;
     let known = node.sharing.groups.lock().clone();
-    let groups = merged(known.clone(), listed);
-    if groups != known {
-        let (dir, text) = (node.config.data_dir.clone(), toml::to_string(&Saved { groups: groups.clone() })?);
-        tokio::task::spawn_blocking(move || save(&dir, &text)).await??;
-        node.sharing.groups.lock().clone_from(&groups);
-    }
+    let groups = merged(known, listed);
+    store(node, groups.clone()).await?;
     drop(saving);
     // A group's own leader knows its members better than group 0 does.
     let patience = Duration::from_millis(node.config.heartbeat_interval_ms) * group::BEATS;

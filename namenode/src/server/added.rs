@@ -82,8 +82,8 @@ fn describe(request: &AddedRequest) -> Description {
             Description { is_audited: false, ..Description::of("fsck", &[Role::Client, Role::Admin]) }
         }
         AddedRequest::Groups(request) => Description {
-            allows_restricted_keys: matches!(request, GroupsRequest::List),
-            is_audited: matches!(request, GroupsRequest::Add(_)),
+            allows_restricted_keys: matches!(request, GroupsRequest::List | GroupsRequest::Removed),
+            is_audited: matches!(request, GroupsRequest::Add(_) | GroupsRequest::Remove { .. }),
             ..Description::of("groups", super::groups::roles(request))
         },
         AddedRequest::Junctions(request) => Description {

@@ -2,12 +2,13 @@
 
 mod change;
 mod copy;
+mod removal;
 pub mod spread;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use dfs_meta::internal::groups::{GroupsCommand, list, may_revoke};
+use dfs_meta::internal::groups::{GroupsCommand, has_leases, list, may_remove, may_revoke, removed};
 use dfs_proto::internal::groups::{Contact, GROUPS_MAX, GroupEntry, GroupId, GroupsReply, GroupsRequest};
 use dfs_proto::msg::admin::{AdminRequest, DutyChange};
 use dfs_proto::msg::backup::{BackupRequest, FULL_BACKUP_MARK};
@@ -53,10 +54,11 @@ impl Namenode {
 
 pub fn roles(request: &GroupsRequest) -> &'static [Role] {
     match request {
-        GroupsRequest::List => &[Role::Client, Role::Admin, Role::Datanode, Role::Namenode],
-        GroupsRequest::Add(_) => &[Role::Admin],
+        GroupsRequest::List | GroupsRequest::Removed => &[Role::Client, Role::Admin, Role::Datanode, Role::Namenode],
+        GroupsRequest::Add(_) | GroupsRequest::Remove { .. } => &[Role::Admin],
+        GroupsRequest::HasLeases(_) => &[Role::Client, Role::Admin],
         GroupsRequest::Share { .. } => &[Role::Datanode],
-        GroupsRequest::Probe | GroupsRequest::Copy { .. } | GroupsRequest::Weigh(_) | GroupsRequest::MayRevoke(_) => {
+        GroupsRequest::Probe | GroupsRequest::Copy { .. } | GroupsRequest::Weigh(_) | GroupsRequest::MayRevoke(_) | GroupsRequest::MayRemove { .. } => {
             &[Role::Namenode]
         }
     }
@@ -74,6 +76,15 @@ pub async fn answer(namenode: &Arc<Namenode>, peer: NodeId, request: GroupsReque
         GroupsRequest::List => namenode.read(list).map(GroupsReply::List),
         GroupsRequest::Add(namenodes) => add(namenode, namenodes).await.map(|()| GroupsReply::Done),
         GroupsRequest::Share { groups, promised_bytes } => share(namenode, peer, groups, promised_bytes).await,
+        GroupsRequest::Remove { group, accept_loss } => {
+            removal::remove(namenode, group, accept_loss).await.map(|()| GroupsReply::Done)
+        }
+        GroupsRequest::MayRemove { accept_loss } => {
+            super::safe_mode::require_off(namenode)?;
+            namenode.read_long(move |view| may_remove(view, accept_loss)).await?.map(|()| GroupsReply::Done)
+        }
+        GroupsRequest::Removed => namenode.read(removed).map(GroupsReply::Removed),
+        GroupsRequest::HasLeases(holder) => namenode.read(|view| has_leases(view, &holder)).map(GroupsReply::HasLeases),
         GroupsRequest::Probe => copy::probed(namenode).await,
         GroupsRequest::Copy { ticket, items, digest } => copy::receive(namenode, ticket, items, digest).await,
         GroupsRequest::Weigh(node) => {
@@ -135,6 +146,9 @@ async fn share(
     }
     for entry in served {
         if !namenode.group().is_first() || groups.iter().any(|known| known.group() == entry.group()) {
+            continue;
+        }
+        if namenode.read(removed)?.contains(&(entry.group().index() as u8)) {
             continue;
         }
         if namenode.in_safe_mode() {

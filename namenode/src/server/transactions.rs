@@ -226,7 +226,9 @@ pub async fn try_finish(participants: &[Participant]) {
 pub async fn confirm_lock(namenode: &Arc<Namenode>, snapshot: SnapshotId) -> Result<(), WireError> {
     let Some(span) = namenode.read(|view| transactions::span(view, snapshot))? else { return Ok(()) };
     let confirmed = async {
-        let participants = Participant::of_junctions(namenode, &span.junctions).await?;
+        let (listed, mut junctions) = (namenode.following_groups()?, span.junctions);
+        junctions.retain(|junction| listed.iter().any(|entry| entry.group() == junction.group()));
+        let participants = Participant::of_junctions(namenode, &junctions).await?;
         try_join_all(participants.iter().map(Participant::finish)).await
     };
     confirmed.await.map(drop).map_err(|error| WireError {

@@ -129,6 +129,14 @@ pub enum GroupsRequest {
     Weigh(NodeId),
     /// Fails if a compliance lock forbids the revocation of this datanode. Reply: `Done`.
     MayRevoke(NodeId),
+    /// From an administrator to group 0: retires a group. It can be repeated. Reply: `Done`.
+    Remove { group: u8, accept_loss: bool },
+    /// From group 0's leader: fails if the receiver has data that prevents its removal. Reply: `Done`.
+    MayRemove { accept_loss: bool },
+    /// From a client or a datanode to group 0. Reply: `Removed`.
+    Removed,
+    /// From a client to any group: whether this holder has write leases there. Reply: `HasLeases`.
+    HasLeases(String),
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]
@@ -151,6 +159,9 @@ pub enum GroupsReply {
         released: Vec<NodeId>,
     },
     Weighed(Option<DutyPlan>),
+    /// The numbers of the removed groups.
+    Removed(Vec<u8>),
+    HasLeases(bool),
 }
 
 /// A part of the state that group 0 owns, and the other groups copy.

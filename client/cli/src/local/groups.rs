@@ -10,7 +10,8 @@ use dfs_proto::msg::group::NamenodeAddr;
 use dfs_rpc::pki::Authority;
 
 use super::layout::{Layout, Member};
-use super::{ports, scaffold};
+use super::settings::Filesystem;
+use super::{images, namenodes, ports, scaffold};
 use crate::context::load_config;
 use crate::error::{Failure, Result};
 
@@ -49,6 +50,11 @@ impl NewGroup {
         let member = Member::namenode(own.node);
         scaffold::make_private_dir(&place.folder(member))
             .map_err(|failure| failure.hint("if an interrupted command has left this directory, remove it"))?;
+        self.configure(place, authority, own, public_http)
+    }
+
+    fn configure(&self, place: &Layout, authority: &Authority, own: &NamenodeAddr, public_http: bool) -> Result {
+        let member = Member::namenode(own.node);
         scaffold::give_certificate(place, authority, member)?;
         let (path, text) =
             (place.config(member), scaffold::namenode_toml(&self.config, own, &self.peers, member, public_http));
@@ -57,7 +63,7 @@ impl NewGroup {
 }
 
 /// Creates a group in a local cluster, with as many namenodes as group 0. Its cluster file comes last.
-pub fn create(layout: &Layout, first: &ClusterConfig, group: GroupId) -> Result {
+pub fn create(layout: &Layout, first: &ClusterConfig, group: GroupId, image: Option<Filesystem>) -> Result {
     let (mut taken, mut addrs) = (addresses(layout)?, Vec::new());
     for _ in &first.namenodes {
         let pair = ports::pick_for_group(first, &taken)?;
@@ -65,6 +71,38 @@ pub fn create(layout: &Layout, first: &ClusterConfig, group: GroupId) -> Result 
         addrs.push(pair);
     }
     let (new, authority) = (NewGroup::new(first, group, addrs), Authority::load(&layout.pki())?);
-    new.peers.iter().try_for_each(|own| new.write_node(layout, &authority, own, false))?;
+    for own in &new.peers {
+        let member = Member::namenode(own.node);
+        match image {
+            Some(image) => {
+                images::make(layout, member, image)?;
+                new.configure(layout, &authority, own, false)?;
+                scaffold::sync(&layout.folder(member))?;
+            }
+            None => new.write_node(layout, &authority, own, false)?,
+        }
+    }
     Ok(new.config.save(&layout.group_toml(group))?)
+}
+
+/// The namenodes of all groups other than group 0.
+pub fn members(layout: &Layout) -> Result<Vec<Member>> {
+    Ok(configs(layout)?.iter().flat_map(scaffold::namenodes).collect())
+}
+
+/// Stops the local namenodes of a removed group, and sets its cluster file aside. Their directories stay.
+pub async fn retire(layout: &Layout, group: GroupId) -> Result {
+    let file = layout.group_toml(group);
+    if !file.exists() {
+        return Ok(());
+    }
+    if layout.up_toml().exists() {
+        for member in scaffold::namenodes(&load_config(&file)?) {
+            namenodes::stop_old(layout, member.id()).await?;
+            if layout.image(member).exists() {
+                images::unmount(layout, member)?;
+            }
+        }
+    }
+    fs::rename(&file, file.with_extension("toml.removed")).map_err(|error| Failure::local(&file, &error))
 }

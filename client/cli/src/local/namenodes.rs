@@ -130,7 +130,7 @@ pub async fn settle(
 }
 
 /// Stops the process of a namenode that is no member any more. Its folder stays.
-async fn stop_old(layout: &Layout, node: NodeId) -> Result {
+pub(super) async fn stop_old(layout: &Layout, node: NodeId) -> Result {
     let member = Member { kind: Kind::Namenode, index: node.0 as usize };
     if let Some(process) = Process::find(layout, member) {
         process.signal(Signal::TERM)?;

@@ -97,7 +97,7 @@ pub fn found(dir: &Path, replication: u8, ports: &Ports, lifetime: Option<Durati
 
 /// A node with a file system of its own is there to have its power cut. Its certificate and its configuration must
 /// not go with it, however soon that is.
-fn sync(folder: &Path) -> Result {
+pub(super) fn sync(folder: &Path) -> Result {
     let synced = fs::File::open(folder).and_then(|folder| Ok(rustix::fs::syncfs(folder)?));
     synced.map_err(|error| Failure::local(folder, &error))
 }

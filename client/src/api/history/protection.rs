@@ -51,6 +51,16 @@ pub async fn of_snapshots(dfs: &Dfs, caller: &Caller) -> Result<BTreeMap<Snapsho
     Ok(all)
 }
 
+/// As [`of_snapshots`], but it asks only the groups of these snapshots.
+pub async fn of_listed(dfs: &Dfs, caller: &Caller, listed: Vec<SnapshotRef>) -> Result<BTreeMap<SnapshotRef, Protection>> {
+    let mut all = BTreeMap::new();
+    for (dfs, listed) in dfs.by_group(listed, |it| it.0).await? {
+        let mut own = snapshots_in_group(dfs, caller).await?;
+        all.extend(listed.iter().filter_map(|it| own.remove_entry(it)));
+    }
+    Ok(all)
+}
+
 async fn snapshots_in_group(dfs: &Dfs, caller: &Caller) -> Result<BTreeMap<SnapshotRef, Protection>> {
     let (mut all, mut position) = (BTreeMap::new(), Some(SnapshotRef::default()));
     while let Some(from) = position {

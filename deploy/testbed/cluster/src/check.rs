@@ -58,20 +58,26 @@ pub fn check_fsck(cluster: &Cluster, verdict: &mut Verdict) -> Result<()> {
 }
 
 fn problems(report: &[Value]) -> Result<Vec<Value>> {
-    Ok(report.last().context("fsck says something")?["problems"].as_array().cloned().unwrap_or_default())
+    Ok(verdicts(report)?.into_iter().filter_map(|line| line["problems"].as_array()).flatten().cloned().collect())
+}
+
+/// One line for each metadata group.
+fn verdicts(report: &[Value]) -> Result<Vec<&Value>> {
+    ensure!(report.last().is_some_and(|line| line["verdict"].is_string()), "fsck printed no verdict");
+    Ok(report.iter().filter(|line| line["verdict"].is_string()).collect())
 }
 
 fn judge_fsck(report: &[Value], verdict: &mut Verdict) -> Result<()> {
-    let last = report.last().context("fsck says something")?;
+    let unhealthy = verdicts(report)?.into_iter().find(|line| line["verdict"] != "healthy");
     let problems = problems(report)?;
     verdict.fine(Invariant::UsageCounted, 1);
     verdict.fine(Invariant::NothingOrphaned, 1);
     // What was never synced may be lost in a power cut. Whether more was is told by whoever wrote it.
     let only_lost = !problems.is_empty() && problems.iter().all(|problem| problem["kind"] == "lost");
-    if last["verdict"] != "healthy" && !only_lost {
+    if let Some(line) = unhealthy.filter(|_| !only_lost) {
         let inconsistent = problems.iter().any(|problem| problem["kind"] == "inconsistent");
         let invariant = if inconsistent { Invariant::UsageCounted } else { Invariant::NothingOrphaned };
-        verdict.broken(invariant, format!("fsck finds it {}: {problems:?}", last["verdict"]));
+        verdict.broken(invariant, format!("fsck finds it {}: {problems:?}", line["verdict"]));
     }
     Ok(())
 }

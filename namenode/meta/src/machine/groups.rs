@@ -1,15 +1,18 @@
 //! The list of metadata groups, and the number ranges of this group. `consistency/groups.md`, section 18.1.
 
-use dfs_proto::internal::groups::{GROUP_INODES, GroupEntry, GroupId};
+pub mod removal;
+
+use dfs_proto::internal::groups::{GROUP_INODES, GROUPS_MAX, GroupEntry, GroupId};
 use dfs_proto::{ErrorKind, InodeId, NodeId, WireError};
 use serde::{Deserialize, Serialize};
 
 use crate::machine::added::AddedCommand;
 use crate::machine::command::{Body, Reply};
 use crate::machine::history::protection;
+use crate::machine::rules;
 use crate::machine::tx::{Failure, Tx, refuse, settle};
-use crate::state::rows::Totals;
-use crate::state::rows::groups::{GroupsRow, list};
+use crate::state::rows::{LeaseHolderRow, Totals, get};
+use crate::state::rows::groups::{GroupsRow, list, removed};
 use crate::state::view::{Fault, View};
 
 /// Clients get no numbers from the end of a range, so that the trash can always create its directories.
@@ -18,12 +21,17 @@ const INODES_HELD_BACK: u64 = 1 << 36;
 /// Below this counter, the restore of a backup from before the first group also stays in group 0's range.
 const FIRST_GROUP_INODES_MAX: u64 = GROUP_INODES / 2 - 2 * INODES_HELD_BACK;
 
+/// Programs such as cpio keep 32 bits of an inode number, so each group starts in its own part of those.
+const LOW_BITS_STEP: u64 = (1 << 32) / GROUPS_MAX as u64;
+
 #[derive(Clone, PartialEq, Serialize, Deserialize, Debug)]
 pub enum GroupsCommand {
     /// Before genesis: starts the counters in the ranges of this namenode's group.
     Assign(NodeId),
     /// Records a group, or its current namenodes.
     Put(GroupEntry),
+    /// Takes a group off the list. If it is lost, group 0 also removes the stubs of its junctions.
+    Remove { group: u8, is_lost: bool },
 }
 
 impl From<GroupsCommand> for Body {
@@ -39,6 +47,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, command: &GroupsCommand) -> Result<Reply, F
         }
         GroupsCommand::Assign(node) => tx.totals = first_totals(GroupId::of_namenode(*node)),
         GroupsCommand::Put(entry) => put(tx, entry)?,
+        GroupsCommand::Remove { group, is_lost } => removal::apply(tx, *group, *is_lost)?,
     }
     Ok(Reply::Done)
 }
@@ -48,6 +57,9 @@ fn put(tx: &mut Tx<'_>, entry: &GroupEntry) -> Result<(), Failure> {
         return Err(refuse(ErrorKind::InvalidArgument, "the namenodes must belong to one group other than group 0"));
     }
     let (mut groups, group) = (list(tx.view())?, entry.group());
+    if removed(tx.view())?.contains(&(group.index() as u8)) {
+        return Err(refuse(ErrorKind::Exists, format!("group {group} was removed, and its number is not used again")));
+    }
     if is_alone(tx)? && tx.totals.next_inode.0 > FIRST_GROUP_INODES_MAX {
         return Err(refuse(ErrorKind::NotSupported, "group 0 has used too many inode numbers to share their range"));
     }
@@ -79,7 +91,7 @@ pub(crate) fn first_totals(group: GroupId) -> Totals {
 
 /// The only group of a cluster has all inode numbers.
 fn is_alone(tx: &Tx<'_>) -> Result<bool, Fault> {
-    Ok(group_of(&tx.totals).is_first() && list(tx.view())?.is_empty())
+    Ok(group_of(&tx.totals).is_first() && list(tx.view())?.is_empty() && removed(tx.view())?.is_empty())
 }
 
 fn inodes_left(totals: &Totals) -> u64 {
@@ -88,7 +100,11 @@ fn inodes_left(totals: &Totals) -> u64 {
 
 /// Allocates consecutive inode numbers for a client, and returns the first.
 pub(crate) fn take_inodes(tx: &mut Tx<'_>, count: u64) -> Result<InodeId, Failure> {
-    let first = tx.totals.next_inode;
+    let (mut first, group) = (tx.totals.next_inode, group_of(&tx.totals));
+    let start = InodeId(group.inode_base() + group.index() as u64 * LOW_BITS_STEP);
+    if first < start && rules::hold(tx.view(), 8)? {
+        first = start;
+    }
     let end = InodeId(first.0 + count);
     if end > InodeId::LAST || (count > inodes_left(&tx.totals) && !is_alone(tx)?) {
         return Err(refuse(ErrorKind::NoSpace, "the cluster has run out of inode numbers"));
@@ -102,6 +118,10 @@ pub(crate) fn skip_inodes(tx: &mut Tx<'_>, count: u64) -> Result<(), Fault> {
     let count = if is_alone(tx)? { count } else { count.min(inodes_left(&tx.totals) / 2) };
     tx.totals.next_inode.0 += count;
     Ok(())
+}
+
+pub fn has_leases(view: &dyn View, holder: &str) -> Result<bool, Fault> {
+Ok(get(view, &LeaseHolderRow::key(holder))?.is_some())
 }
 
 pub fn may_revoke(view: &dyn View, node: NodeId) -> Result<Result<(), WireError>, Fault> {

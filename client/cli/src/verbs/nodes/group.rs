@@ -1,9 +1,10 @@
-//! `dfs group`: adds and lists metadata groups.
+//! `dfs group`: adds, lists and removes metadata groups.
 
 use std::time::{Duration, Instant};
 
 use dfs_client::internal::groups::{self, group_of};
 use dfs_client::{ClusterConfig, Dfs, Options};
+use dfs_proto::ErrorKind;
 use dfs_proto::internal::groups::{GROUPS_MAX, GroupId};
 use dfs_proto::msg::admin::{Liveness, Status};
 use serde_json::json;
@@ -17,7 +18,7 @@ use crate::local::{self, ready};
 use crate::table::Table;
 use crate::verbs::monitor::status::groups::Report;
 
-/// Add or list metadata groups, which share the datanodes, keys and settings
+/// Add, list or remove metadata groups, which share the datanodes and keys
 #[derive(clap::Args, Debug)]
 #[command(before_help = "\
 Examples:
@@ -31,8 +32,7 @@ pub struct Args {
 
 #[derive(clap::Subcommand, Debug)]
 enum Task {
-    /// Form a group and join it to the cluster, or record its new addresses; a group cannot be removed
-    #[command(after_help = CONSEQUENCES)]
+    /// Form a group and join it to the cluster, or record its new addresses
     Add {
         /// Number of the group, whose namenodes are listed in groupN.toml; default: the next number
         #[arg(value_name = "N", value_parser = parse_number)]
@@ -40,10 +40,16 @@ enum Task {
     },
     /// List the groups with their leaders and sizes; exit with code 5 if one does not respond
     List,
+    /// Retire an empty group; its number is not used again
+    Remove {
+        /// Number of the group
+        #[arg(value_name = "N", value_parser = parse_number)]
+        number: GroupId,
+        /// Give up the group's trash and metadata backups; if it has no leader, give up all its junctions and files
+        #[arg(long)]
+        accept_loss: bool,
+    },
 }
-
-const CONSEQUENCES: &str =
-    "A cluster with several groups refuses `dfs backup full create` and `dfs cluster rotate-ca begin`.";
 
 /// For a group to elect a leader, and for the datanodes to register with it.
 const DEADLINE: Duration = Duration::from_secs(120);
@@ -57,7 +63,11 @@ pub fn parse_number(text: &str) -> std::result::Result<GroupId, String> {
 pub async fn run(context: &Context, args: Args) -> Result {
     let config = context.config()?;
     let dfs = Dfs::connect(&config, Options::default()).await?;
-    let Task::Add { number } = args.task else { return list(context, config, &dfs).await };
+    let number = match args.task {
+        Task::Add { number } => number,
+        Task::List => return list(context, config, &dfs).await,
+        Task::Remove { number, accept_loss } => return remove(context, &dfs, number, accept_loss).await,
+    };
     let layout = Layout::of(None, &context.global.cluster)?;
     let _lock = layout.lock_folder()?;
     let group = match number {
@@ -73,6 +83,27 @@ pub async fn run(context: &Context, args: Args) -> Result {
     ))
 }
 
+async fn remove(context: &Context, dfs: &Dfs, group: GroupId, accept_loss: bool) -> Result {
+    let lost: Vec<_> = crate::junctions::named(dfs, group).await?.into_iter().map(|entry| entry.path).collect();
+    groups::remove(dfs, group, accept_loss).await.map_err(|error| match error.kind {
+        ErrorKind::WouldBlock => error.with_hint(
+            "start or restore the group; --accept-loss deletes its files and the junctions that `dfs junction list` shows",
+        ),
+        _ => error,
+    })?;
+    let layout = Layout::of(None, &context.global.cluster)?;
+    local::groups::retire(&layout, group).await?;
+    for path in &lost {
+        context.out.warning(format!("removed the junction {} with its files", crate::text::quote(path)));
+    }
+    if context.out.json {
+        let paths: Vec<_> = lost.iter().map(|path| String::from_utf8_lossy(path)).collect();
+        return context.out.object(json!({"metadata_group": group.index(), "lost_junctions": paths}));
+    }
+    let next = if layout.up_toml().exists() { "" } else { "; stop and disable its namenodes" };
+    context.out.say(format!("group {group} is removed{next}"))
+}
+
 /// A new group has the newest rules, so it would refuse the previous release and prevent a rollback.
 async fn require_finalized(dfs: &Dfs) -> Result {
     if dfs.upgrade_status().await?.is_some_and(|status| status.finalized) {
@@ -81,27 +112,32 @@ async fn require_finalized(dfs: &Dfs) -> Result {
     Err(Failure::failed("a group can be added only after the upgrade is finalized").hint("dfs upgrade finalize"))
 }
 
-/// The lowest number that no group has.
+/// The lowest number that no group has had.
 pub async fn next_number(dfs: &Dfs) -> Result<GroupId> {
     require_finalized(dfs).await?;
     if dfs.safe_mode().await?.is_some() {
         return Err(Failure::failed("a group cannot be added in safe mode").hint("dfs safe-mode"));
     }
-    let listed = groups::others(dfs).await?;
-    let unused = GroupId::all().skip(1).find(|group| listed.iter().all(|config| group_of(config) != *group));
-    unused.ok_or_else(|| Failure::failed(format!("a cluster has at most {GROUPS_MAX} metadata groups")))
+    let mut used = groups::removed(dfs).await?;
+    used.extend(groups::others(dfs).await?.iter().map(group_of));
+    let unused = GroupId::all().skip(1).find(|group| !used.contains(group));
+    unused.ok_or_else(|| Failure::failed(format!("a cluster has at most {GROUPS_MAX} metadata groups, including removed ones")))
 }
 
 /// For `dfs up`: waits for the existing groups, and adds others up to `wanted`. Returns how many processes it started.
 pub async fn bring_up(context: &Context, layout: &Layout, dfs: &Dfs, wanted: Option<usize>) -> Result<usize> {
-    let existing = local::groups::configs(layout)?.last().map_or(0, |last| group_of(last).index()) + 1;
+    let configs = local::groups::configs(layout)?;
+    let existing = configs.len() + 1;
     if wanted.is_some_and(|wanted| wanted < existing) {
-        return Err(Failure::usage(format!("the cluster has {existing} metadata groups, and none can be removed"))
-            .hint("omit --groups"));
+        return Err(Failure::usage(format!("the cluster has {existing} metadata groups"))
+            .hint("omit --groups, or run `dfs group remove`"));
     }
     let mut started = 0;
-    for group in GroupId::all().take(wanted.unwrap_or(existing)).skip(1) {
-        started += add(context, layout, dfs, group).await?;
+    for config in &configs {
+        started += add(context, layout, dfs, group_of(config)).await?;
+    }
+    for _ in existing..wanted.unwrap_or(existing) {
+        started += add(context, layout, dfs, next_number(dfs).await?).await?;
     }
     Ok(started)
 }
@@ -116,11 +152,11 @@ async fn add(context: &Context, layout: &Layout, dfs: &Dfs, group: GroupId) -> R
             return Err(Failure::usage(format!("{} does not exist", file.display()))
                 .hint("`dfs cluster add --group MACHINE...` prepares a new group"));
         };
-        if settings.fs.is_some() || settings.network().is_some() {
-            return Err(Failure::usage("a local cluster with --fs or --netns can have only one metadata group"));
+        if settings.network().is_some() {
+            return Err(Failure::usage("a local cluster with --netns can have only one metadata group"));
         }
         match next_number(dfs).await? {
-            next if next == group => local::groups::create(layout, &load_config(&layout.cluster_toml())?, group)?,
+            next if next == group => local::groups::create(layout, &load_config(&layout.cluster_toml())?, group, settings.fs)?,
             next => return Err(Failure::usage(format!("the next group must have the number {next}"))),
         }
     }
@@ -140,9 +176,6 @@ async fn add(context: &Context, layout: &Layout, dfs: &Dfs, group: GroupId) -> R
     };
     let started = settings.map_or(Ok(0), start)?;
     join(dfs, &config, is_listed).await.map_err(|failure| failure.at(format!("group {group}")))?;
-    if !is_listed && group.index() == 1 {
-        context.out.note(CONSEQUENCES);
-    }
     Ok(started)
 }
 

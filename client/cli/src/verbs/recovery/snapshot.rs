@@ -149,7 +149,7 @@ async fn list(context: &Context, remote: &Remote, path: Option<DfsPath>) -> Resu
     if let Some(path) = path.as_ref().filter(|_| snapshots.is_empty()) {
         remote.stat(path).await?;
     }
-    let protections = protection::of_snapshots(dfs, caller).await?;
+    let protections = protect::of(remote, &snapshots).await?;
     for Snapshot { id, directory, name, taken, path, scheduled, late, directory_removed } in &snapshots {
         let protection = protections.get(&(*directory, *id));
         if context.out.json {
@@ -179,7 +179,7 @@ async fn list(context: &Context, remote: &Remote, path: Option<DfsPath>) -> Resu
     }
     // The figure is about the whole cluster, so a restricted key does not get it.
     let kept_bytes = match dfs.scope().await? == Scope::default() {
-        true => Some(kept_bytes(remote).await?),
+        true => kept_bytes(remote).await?,
         false => None,
     };
     if context.out.json {
@@ -194,12 +194,14 @@ async fn list(context: &Context, remote: &Remote, path: Option<DfsPath>) -> Resu
     context.out.line(format!("snapshots are in {above}/{}{}", SnapshotId::DIRECTORY, kept.unwrap_or_default()))
 }
 
-async fn kept_bytes(remote: &Remote) -> Result<u64> {
+/// `None` if a group is silent, which must not fail the list of a path in another group.
+async fn kept_bytes(remote: &Remote) -> Result<Option<u64>> {
     let mut bytes = remote.dfs.snapshots().await?.kept_bytes;
-    for (_, group) in crate::groups::further(&remote.dfs).await? {
-        bytes += group.snapshots().await?.kept_bytes;
+    for (group, dfs) in crate::groups::further(&remote.dfs).await? {
+        let Ok(own) = crate::groups::promptly(group, dfs.snapshots()).await else { return Ok(None) };
+        bytes += own.kept_bytes;
     }
-    Ok(bytes)
+    Ok(Some(bytes))
 }
 
 async fn remove(context: &Context, remote: &Remote, dir: &DfsPath, names: &[Name]) -> Result {
@@ -266,7 +268,7 @@ async fn create(context: &Context, remote: &Remote, dir: &DfsPath, name: Option<
     let Some(keep) = keep else { return Ok(()) };
     let mut alike = dfs.list_snapshots(caller, Some(directory)).await?;
     alike.retain(|other| !other.scheduled && is_alike(&other.name, &name));
-    let protections = protection::of_snapshots(dfs, caller).await?;
+    let protections = protection::of_listed(dfs, caller, alike.iter().map(|it| (it.directory, it.id)).collect()).await?;
     for old in &alike[..alike.len().saturating_sub(keep as usize)] {
         if let Some(protection) = protections.get(&(old.directory, old.id)) {
             context.out.note(format!("snapshot {} stays: {}", old.name, protect::describe(protection)));

@@ -71,7 +71,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
         }
     }
     if settings.fs.is_some() {
-        for member in scaffold::nodes(&config) {
+        for member in [scaffold::nodes(&config), crate::local::groups::members(&layout)?].concat() {
             let done = images::unmount(&layout, member);
             context.out.keep_going(&mut tally, done)?;
         }

@@ -36,7 +36,7 @@ pub struct Args {
     #[arg(long, value_name = "N")]
     datanodes: Option<usize>,
     /// Number of metadata groups, each with its own namenodes: 1 to 8; default 1; a higher number adds groups
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=8), conflicts_with_all = ["fs", "netns"])]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=8), conflicts_with = "netns")]
     groups: Option<u8>,
     /// Number of replicas of each chunk; default 3
     #[arg(long, value_name = "N")]
@@ -175,7 +175,8 @@ fn prepare(args: &Args, layout: &Layout) -> Result<(Settings, ClusterConfig, Opt
         check_base_port(args, layout, &config)?;
         if settings.fs.is_some() {
             images::check_allowed()?;
-            scaffold::nodes(&config).into_iter().try_for_each(|member| images::mount(layout, member))?;
+            let nodes = [scaffold::nodes(&config), crate::local::groups::members(layout)?].concat();
+nodes.into_iter().try_for_each(|member| images::mount(layout, member))?;
         }
         scaffold::add_datanodes(layout, &mut settings, &mut config, wishes.datanodes.unwrap_or(0))?;
         return Ok((settings, config, None));

@@ -96,6 +96,11 @@ fn commands_report_what_the_restore_of_one_group_has_broken() {
 }
 
 #[test]
+fn an_empty_and_a_lost_group_can_be_removed() {
+    run("remove_group.sh");
+}
+
+#[test]
 fn the_hdfs_gateway_drops_no_group_that_an_acl_may_deny() {
     run("many_groups.sh");
 }

@@ -44,6 +44,13 @@ fn marked(view: &dyn View, mark: u64) -> Result<Option<JunctionId>, Fault> {
     Ok(marks.into_iter().find(|(other, _)| *other == mark).map(|(_, junction)| junction))
 }
 
+pub(crate) fn remove(tx: &mut Tx<'_>, junction: JunctionId, parent: InodeId, name: &Name) -> Result<(), Failure> {
+    let (entry, row) = (tree::entry(tx.view(), parent, name)?, tree::existing(tx.view(), junction.stub())?);
+    tree::remove(tx, parent, name, &entry, tx.now)?;
+    tx.delete(FormerGatesRow::key(junction));
+    Ok(rmdir::forget_directory(tx, junction.stub(), &row)?)
+}
+
 impl JunctionChange {
     /// The stub's directory and name. `None` if the change has been made.
     pub fn place(&self, view: &dyn View) -> Result<Option<(InodeId, Name)>, Fault> {
@@ -127,11 +134,8 @@ impl JunctionChange {
         tx.uid = self.caller.uid;
         match self.action {
             Action::Remove => {
-                let (entry, row) = (tree::entry(tx.view(), parent, &name)?, tree::existing(tx.view(), stub)?);
-                tree::remove(tx, parent, &name, &entry, tx.now)?;
-                trash::note_kept(tx, parent, owner, tx.now)?;
-                tx.delete(FormerGatesRow::key(self.junction));
-                return Ok(rmdir::forget_directory(tx, stub, &row)?);
+                remove(tx, self.junction, parent, &name)?;
+                return Ok(trash::note_kept(tx, parent, owner, tx.now)?);
             }
             Action::Add { mark, .. } => {
                 let MarksRow(mut marks) = tx.get(&MarksRow::key())?.unwrap_or_default();

@@ -23,3 +23,21 @@ impl GroupsRow {
 pub fn list(view: &dyn View) -> Result<Vec<GroupEntry>, Fault> {
     Ok(get(view, &GroupsRow::key())?.unwrap_or_default().0)
 }
+
+/// In group 0: the numbers of the removed groups. A new group with such a number would reuse chunk IDs.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
+pub struct RemovedGroupsRow(pub Vec<u8>);
+
+impl Row for RemovedGroupsRow {
+    const TABLE: Table = Table::Counters;
+}
+
+impl RemovedGroupsRow {
+    pub fn key() -> Key<RemovedGroupsRow> {
+        Key::new(b"removed groups".to_vec())
+    }
+}
+
+pub fn removed(view: &dyn View) -> Result<Vec<u8>, Fault> {
+    Ok(get(view, &RemovedGroupsRow::key())?.unwrap_or_default().0)
+}

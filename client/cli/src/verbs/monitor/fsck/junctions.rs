@@ -3,7 +3,8 @@
 use dfs_client::Dfs;
 use dfs_client::internal::{groups, junctions};
 use dfs_proto::msg::admin::{FsckReport, Problem, ProblemKind};
-use dfs_proto::{Caller, InodeId};
+use dfs_proto::internal::groups::GroupId;
+use dfs_proto::{Caller, ErrorKind, InodeId};
 
 use crate::context::Context;
 use crate::error::{Failure, Result};
@@ -21,7 +22,14 @@ pub async fn complete(context: &Context, dfs: &Dfs, top: InodeId, report: &mut F
             report.problems.push(problem);
             report.problems_total += 1;
         }
+        check_snapshots(&tree.dfs, &[tree.group], report).await?;
         return Ok(tree.dfs.shutdown().await?);
+    }
+    if top == InodeId::ROOT && groups::home(dfs).is_first() {
+        let removed = groups::removed(dfs).await?;
+        if !removed.is_empty() {
+            check_snapshots(dfs, &removed, report).await?;
+        }
     }
     let below = if top == InodeId::ROOT { Vec::new() } else { junctions::below(dfs, &Caller::ROOT, top).await? };
     for junction in below {
@@ -29,6 +37,34 @@ pub async fn complete(context: &Context, dfs: &Dfs, top: InodeId, report: &mut F
         add(report, dfs.fsck(junction.target).await.map_err(|error| Failure::from(error).at(quote(&junction.path)))?);
         // Both groups have counted the junction.
         report.counts.directories = report.counts.directories.saturating_sub(1);
+    }
+    Ok(())
+}
+
+/// Reports the snapshots of group 0 whose parts these groups lack.
+async fn check_snapshots(dfs: &Dfs, of: &[GroupId], report: &mut FsckReport) -> Result {
+    let exists = async |inode| match dfs.getattr(&Caller::ROOT, inode).await {
+        Err(error) if matches!(error.kind, ErrorKind::Stale | ErrorKind::NotFound) => Ok(false),
+        found => found.map(|_| true),
+    };
+    for snapshot in groups::handle(dfs, GroupId::FIRST).await?.list_snapshots(&Caller::ROOT, None).await? {
+        // A snapshot can expire during the check.
+        let below = match junctions::below(dfs, &Caller::ROOT, snapshot.root()).await {
+            Err(_) if !exists(snapshot.root()).await? => continue,
+            below => below?,
+        };
+        for junction in of.iter().filter_map(|group| below.iter().find(|it| it.group == *group)) {
+            if !exists(junction.target).await? && exists(snapshot.root()).await? {
+                let (group, name, directory) = (junction.group, quote(snapshot.name.as_bytes()), quote(&snapshot.path));
+                let text = format!(
+                    "group {group} lacks its part of snapshot {name}; copy what you need from the rest, and run \
+                     `dfs snapshot remove {name} --dir {directory}`"
+                );
+                let (inode, path) = (Some(junction.target), Some(String::from_utf8_lossy(&snapshot.path).into_owned()));
+                report.problems.push(Problem { kind: ProblemKind::Inconsistent, text, inode, chunk: None, path });
+                report.problems_total += 1;
+            }
+        }
     }
     Ok(())
 }

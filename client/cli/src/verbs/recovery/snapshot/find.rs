@@ -22,8 +22,11 @@ pub async fn named(remote: &Remote, name: &Name, path: &DfsPath) -> Result<Snaps
 pub async fn of_directory(remote: &Remote, dir: &DfsPath) -> Result<(Option<InodeId>, Vec<Snapshot>)> {
     let (Remote { dfs, caller }, directory) = (remote, remote.find(dir).await?.map(|attr| attr.inode));
     let path = below(&remote.real(dir, false).await?, b"");
-    let mut own = dfs.list_snapshots(caller, None).await?;
-    own.retain(|snapshot| Some(snapshot.directory) == directory || snapshot.path == path);
+    let mut own = dfs.snapshots_covering(caller, &path).await?;
+    own.retain(|snapshot| Some(snapshot.directory) != directory && snapshot.path == path);
+    if directory.is_some() {
+        own.extend(dfs.list_snapshots(caller, directory).await?);
+    }
     own.sort_by_key(|snapshot| !snapshot.directory_removed);
     Ok((directory, own))
 }

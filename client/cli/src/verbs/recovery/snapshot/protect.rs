@@ -1,7 +1,9 @@
 //! The commands for locks and holds.
 
+use std::collections::BTreeMap;
+
 use dfs_client::history::Snapshot;
-use dfs_client::internal::protection::{self, Protection, ProtectionChange, RetentionEnd, RetentionMode};
+use dfs_client::internal::protection::{self, Protection, ProtectionChange, RetentionEnd, RetentionMode, SnapshotRef};
 use dfs_proto::{ErrorKind, Name, Timestamp};
 use serde_json::{Value, json};
 
@@ -140,7 +142,7 @@ pub async fn release(context: &Context, remote: &Remote, HoldArgs { hold, target
 impl Targets {
     async fn find(&self, remote: &Remote) -> Result<Vec<(Snapshot, Protection)>> {
         let (_, own) = find::of_directory(remote, &self.dir).await?;
-        let all = protection::of_snapshots(&remote.dfs, &remote.caller).await?;
+        let all = of(remote, &own).await?;
         let named = |name: &Name| -> Result<_> {
             let found = own.iter().rfind(|it| it.name == *name).ok_or_else(|| find::missing(name, &self.dir))?;
             Ok((found.clone(), all.get(&(found.directory, found.id)).cloned().unwrap_or_default()))
@@ -154,7 +156,7 @@ async fn apply(context: &Context, remote: &Remote, changes: Vec<(ProtectionChang
         let changed = protection::change(&remote.dfs, &caller_for(remote, snapshot.directory), change.clone()).await;
         changed.map_err(|error| Failure::from(error).at(&snapshot.name))?;
     }
-    let all = protection::of_snapshots(&remote.dfs, &remote.caller).await?;
+    let all = of(remote, changes.iter().map(|(_, snapshot)| snapshot)).await?;
     for (_, Snapshot { id, directory, name, path, .. }) in changes {
         let present = all.get(&(directory, id));
         if context.out.json {
@@ -167,6 +169,12 @@ async fn apply(context: &Context, remote: &Remote, changes: Vec<(ProtectionChang
         context.out.note(format!("snapshot {name}: {}", present.map_or("no lock or hold".into(), describe)));
     }
     Ok(())
+}
+
+/// The locks and holds of these snapshots.
+pub async fn of(remote: &Remote, all: impl IntoIterator<Item = &Snapshot>) -> Result<BTreeMap<SnapshotRef, Protection>> {
+    let listed = all.into_iter().map(|it| (it.directory, it.id)).collect();
+    Ok(protection::of_listed(&remote.dfs, &remote.caller, listed).await?)
 }
 
 pub fn put_fields(object: &mut Value, protection: Option<&Protection>) {

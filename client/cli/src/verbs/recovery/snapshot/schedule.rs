@@ -1,6 +1,7 @@
 use std::collections::BTreeMap;
 
 use dfs_client::history::{Retention, Schedule};
+use dfs_client::internal::groups::{handle_at, home};
 use dfs_client::internal::protection::{self, ProtectionChange, ScheduleLock};
 use dfs_proto::InodeId;
 use serde_json::json;
@@ -43,9 +44,12 @@ pub async fn run(context: &Context, remote: &Remote, args: &Args) -> Result {
     if args.mode.is_given() && args.lock_for.is_none() {
         return Err(Failure::usage("--mode needs --lock-for"));
     }
+    let Some(path) = &args.directory else {
+        return print(context, &dfs.schedules(caller).await?, &protection::of_schedules(dfs, caller).await?);
+    };
+    let directory = remote.stat(path).await?.inode;
+    let dfs = &handle_at(dfs, directory).await?;
     let mut schedules = dfs.schedules(caller).await?;
-    if let Some(path) = &args.directory {
-        let directory = remote.stat(path).await?.inode;
         if args.off || args.lock_for.is_some() || args.hourly.or(args.daily).or(args.weekly).is_some() {
             // A count that is left out stays, so that changing one does not expire the snapshots of the others.
             let old = schedules.iter().find(|schedule| schedule.directory == directory && !args.off);
@@ -64,6 +68,8 @@ pub async fn run(context: &Context, remote: &Remote, args: &Args) -> Result {
             schedules = dfs.schedules(caller).await?;
         }
         schedules.retain(|schedule| schedule.directory == directory);
+    if let Some(schedule) = schedules.first_mut().filter(|_| home(dfs) != home(&remote.dfs)) {
+        schedule.path = super::find::below(&remote.real(path, true).await?, b"");
     }
     print(context, &schedules, &protection::of_schedules(dfs, caller).await?)
 }

@@ -27,6 +27,7 @@ refused 3 'lacks metadata group 1' dfs backup verify damaged
 refused 1 'belongs to metadata group 1' dfs backup restore backups/group1 --config dfs-data/nn1/namenode.toml
 
 # Group 1 loses a junction's directory.
+dfs snapshot create partial
 dfs junction add /t/late --group 1
 restore nn1-g1 backups/group1
 refused 0 'group 1 is still read-only' dfs safe-mode leave
@@ -39,6 +40,8 @@ touch copy/late/kept
 refused 6 '/t/late' dfs sync -a --delete dfs:/t/ copy
 ls copy/plain copy/late/kept
 dfs junction remove /t/late
+refused 1 'lacks its part of snapshot partial' dfs fsck
+dfs snapshot remove partial
 
 # Group 0 gets the name of a removed junction back.
 dfs rm -r /gone

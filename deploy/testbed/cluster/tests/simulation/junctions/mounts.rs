@@ -113,6 +113,7 @@ fn a_removal_waits_until_the_copy_in_another_group_is_stored() {
         for number in 0..30 {
             create(&dfs, target, &number.to_string()).await?;
         }
+        read(&dfs, top, "out").await?;
         create(&dfs, target, "out").await?;
         dfs.unlink(&ROOT, top, &name("out")).await?;
         abandon_pending(&dfs).await;
@@ -126,6 +127,7 @@ fn a_source_stays_until_the_loss_of_its_copy_in_another_group_is_cleared() {
     run(async |bed, admin, top, _| {
         let dfs = bed.client_with(5, 205, options()).await?;
         as_mount(&dfs);
+        read(&dfs, top, "out").await?;
         let copy = dfs.create_file(&ROOT, "/top/j/out").await?;
         copy.write(0, "copy".into()).await?;
         abandon_pending(&dfs).await;
@@ -156,5 +158,20 @@ fn only_the_first_lookup_waits_in_full_for_a_silent_group() {
         }
         bed.groups[0].start();
         crate::groups::until("group 1 is back", async || Ok(dfs.lookup(&ROOT, top, &name("j")).await.is_ok())).await
+    });
+}
+
+#[test]
+fn a_silent_group_stops_only_the_removal_of_files_that_were_read() {
+    run(async |bed, _, top, _| {
+        let dfs = bed.client_with(5, 205, options()).await?;
+        read(&dfs, top, "out").await?;
+        let copy = dfs.create_file(&ROOT, "/top/j/out").await?;
+        bed.groups[0].stop().await?;
+        copy.write(0, "copy".into()).await?;
+        create(&dfs, top, "lock").await?;
+        dfs.unlink(&ROOT, top, &name("lock")).await?;
+        ensure!(dfs.unlink(&ROOT, top, &name("out")).await.is_err(), "the source was removed");
+        Ok(())
     });
 }

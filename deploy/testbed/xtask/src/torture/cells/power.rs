@@ -23,13 +23,17 @@ pub fn of_some(run: &mut Run) -> Result<()> {
 }
 
 fn cuts(run: &mut Run, kind: Kind) -> Result<()> {
-    let bed = run.bed("power", &[])?;
+    let has_groups = matches!(kind, Kind::PowerCutsOfAll);
+    let bed = run.bed("power", if has_groups { &["--groups", "2"] } else { &[] })?;
     let mut longest = Duration::ZERO;
     let mut unsynced = UnsyncedFound::default();
-    for (number, turn) in (1..).zip(plan(kind, run.seed, run.rounds, SHAPE)) {
+    for (number, mut turn) in (1..).zip(plan(kind, run.seed, run.rounds, SHAPE)) {
         if !run.goes_on() {
             break;
         }
+        if has_groups {
+include_second_group(&bed, number, &mut turn)?;
+}
         longest = longest.max(one_cut(run, &bed, number, &turn, &mut unsynced)?);
         run.done.rounds += 1;
     }
@@ -40,6 +44,18 @@ fn cuts(run: &mut Run, kind: Kind) -> Result<()> {
         let absent = if absent > 0 { format!(", {absent} files absent") } else { String::new() };
         let figure = format!("{bytes} bytes written without fsync read back{absent}; longest read {longest:.1} s");
         run.done.figures.push(figure);
+    }
+    Ok(())
+}
+
+/// Two of the four writers get junctions, and that group's namenodes lose power too.
+fn include_second_group(bed: &Bed, number: u64, turn: &mut Turn) -> Result<()> {
+    bed.cluster.run(["mkdir", &format!("/round{number}")])?;
+    for writer in 0..2 {
+        bed.cluster.run(["junction", "add", &format!("/round{number}/writer{writer}"), "--group=1"])?;
+    }
+    if let Planned::PowerCut { nodes, .. } = &mut turn.fault {
+        nodes.extend((1..=SHAPE.namenodes).map(|number| format!("nn{number}-g1")));
     }
     Ok(())
 }

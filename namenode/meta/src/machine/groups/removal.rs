@@ -1,0 +1,54 @@
+//! The removal of a metadata group. `consistency/groups.md`, section 18.11.
+
+use dfs_proto::internal::junctions::{JunctionId, TargetState};
+use dfs_proto::{ErrorKind, WireError};
+
+use crate::machine::junctions::stubs;
+use crate::machine::tx::{Failure, Tx, refuse};
+use crate::machine::{links, private};
+use crate::state::rows::groups::{GroupsRow, RemovedGroupsRow, list, removed};
+use crate::state::rows::{self, junctions, protection};
+use crate::state::view::{Fault, View};
+
+pub(super) fn apply(tx: &mut Tx<'_>, group: u8, is_lost: bool) -> Result<(), Failure> {
+    let mut groups = list(tx.view())?;
+    let Some(at) = groups.iter().position(|entry| entry.group().index() == usize::from(group)) else { return Ok(()) };
+    let group_id = groups.remove(at).group();
+    if super::group_of(&tx.totals).is_first() {
+        let is_own = |junction: &JunctionId| junction.group() == group_id;
+        for junction in junctions::stubs(tx.view())?.into_iter().filter(is_own) {
+            if !is_lost {
+                return Err(refuse(ErrorKind::NotEmpty, format!("group {group}: {HAS_JUNCTIONS}")));
+            }
+            let Some((parent, name)) = links::first_name(tx.view(), junction.stub())? else { continue };
+            private::require_shared(tx.view(), parent)?;
+            stubs::remove(tx, junction, parent, &name)?;
+        }
+        let numbers = [removed(tx.view())?, vec![group]].concat();
+        tx.put(RemovedGroupsRow::key(), &RemovedGroupsRow(numbers))?;
+    }
+    Ok(tx.put(GroupsRow::key(), &GroupsRow(groups))?)
+}
+
+const HAS_JUNCTIONS: &str = "it has junctions; move or remove those that `dfs junction list` shows";
+
+/// In the group itself. `accept_loss` gives up only its trash, its backups, and files outside junctions.
+pub fn may_remove(view: &dyn View, accept_loss: bool) -> Result<Result<(), WireError>, Fault> {
+    let counts = Tx::open(view)?.totals.counts;
+    let reason = if junctions::targets(view)?.iter().any(|(_, row)| !matches!(row.state, TargetState::Removed(_))) {
+        HAS_JUNCTIONS
+    } else if !rows::snapshots(view)?.is_empty() {
+        "snapshots contain its former junctions; remove them, as `dfs snapshot list` names them"
+    } else if !protection::pinned(view)?.is_empty() {
+        "it has files with a retention lock or a hold"
+    } else if accept_loss {
+        return Ok(Ok(()));
+    } else if counts.files + counts.symlinks_and_specials > 0 {
+        "it still has files, such as those in its trash; wait until they expire, or pass --accept-loss"
+    } else if !rows::backups(view)?.pins.is_empty() {
+        "metadata backups need its data; remove them, or pass --accept-loss"
+    } else {
+        return Ok(Ok(()));
+    };
+    Ok(Err(WireError::new(ErrorKind::NotEmpty, reason)))
+}
