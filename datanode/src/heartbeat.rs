@@ -224,7 +224,9 @@ impl Link {
                 {
                     debug!(%error, "cannot ask for the metadata groups");
                 }
-                if own.is_first() && let Err(error) = removed_groups::clear(&node, &connection).await {
+                if own.is_first()
+                    && let Err(error) = removed_groups::clear(&node, &connection).await
+                {
                     debug!(%error, "cannot free the space of removed metadata groups; will retry");
                 }
             });

@@ -242,8 +242,9 @@ pub(super) fn missing_target(target: InodeId, error: Error) -> Error {
     let group = GroupId::of_inode(target);
     match error.kind {
         ErrorKind::Stale | ErrorKind::NotFound if target.snapshot().is_some() => {
-            Error::new(ErrorKind::Corrupt, format!("metadata group {group} lacks its part of this snapshot"))
-                .with_hint("if the group was removed, or restored from an older backup, use the paths outside its junctions")
+            Error::new(ErrorKind::Corrupt, format!("metadata group {group} lacks its part of this snapshot")).with_hint(
+                "if the group was removed, or restored from an older backup, use the paths outside its junctions",
+            )
         }
         ErrorKind::Stale | ErrorKind::NotFound => {
             Error::new(ErrorKind::Corrupt, format!("metadata group {group} lacks the directory of this junction"))

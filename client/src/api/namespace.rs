@@ -384,8 +384,8 @@ impl Dfs {
     /// `TooManyOpen` at the limit of open files.
     pub async fn open(&self, caller: &Caller, inode: InodeId, mode: OpenMode) -> Result<File> {
         if mode.read {
-self.note_source(inode);
-}
+            self.note_source(inode);
+        }
         self.at(inode).await?.client.open(caller, inode, mode).await.map(File::new)
     }
 

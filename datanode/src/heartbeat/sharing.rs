@@ -51,7 +51,7 @@ impl Sharing {
             groups: Mutex::new(merged(Vec::new(), saved.groups)),
             promises: Mutex::default(),
             saving: Default::default(),
-clearing: Default::default(),
+            clearing: Default::default(),
         }
     }
 

@@ -22,7 +22,7 @@ use super::errno::Errno;
 use super::handles::{Handle, HandleId};
 use super::names::MODE_MASK;
 use super::open_inodes::OpenInodes;
-use super::recalled_pages::{page_bytes, PageLock, pages_around, pages_within};
+use super::recalled_pages::{PageLock, page_bytes, pages_around, pages_within};
 use super::rights::is_refusal;
 use crate::ledger::Record;
 

@@ -42,11 +42,11 @@ pub mod fsck {
 /// Metadata groups.
 pub mod groups {
     pub use crate::machine::admin_state::leaves;
+    pub use crate::machine::groups::removal::may_remove;
     pub use crate::machine::groups::{GroupsCommand, formed_again, group_of, has_leases, may_revoke};
     pub use crate::plan::groups::{add_to_plan, admin_states, next_admin_state, shared_items};
     pub use crate::plan::reconcile::judge_own;
     pub use crate::state::rows::groups::{list, removed};
-    pub use crate::machine::groups::removal::may_remove;
 }
 
 /// Junctions, and the snapshots that span them.

@@ -58,9 +58,11 @@ pub fn roles(request: &GroupsRequest) -> &'static [Role] {
         GroupsRequest::Add(_) | GroupsRequest::Remove { .. } => &[Role::Admin],
         GroupsRequest::HasLeases(_) => &[Role::Client, Role::Admin],
         GroupsRequest::Share { .. } => &[Role::Datanode],
-        GroupsRequest::Probe | GroupsRequest::Copy { .. } | GroupsRequest::Weigh(_) | GroupsRequest::MayRevoke(_) | GroupsRequest::MayRemove { .. } => {
-            &[Role::Namenode]
-        }
+        GroupsRequest::Probe
+        | GroupsRequest::Copy { .. }
+        | GroupsRequest::Weigh(_)
+        | GroupsRequest::MayRevoke(_)
+        | GroupsRequest::MayRemove { .. } => &[Role::Namenode],
     }
 }
 

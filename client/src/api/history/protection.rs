@@ -52,7 +52,11 @@ pub async fn of_snapshots(dfs: &Dfs, caller: &Caller) -> Result<BTreeMap<Snapsho
 }
 
 /// As [`of_snapshots`], but it asks only the groups of these snapshots.
-pub async fn of_listed(dfs: &Dfs, caller: &Caller, listed: Vec<SnapshotRef>) -> Result<BTreeMap<SnapshotRef, Protection>> {
+pub async fn of_listed(
+    dfs: &Dfs,
+    caller: &Caller,
+    listed: Vec<SnapshotRef>,
+) -> Result<BTreeMap<SnapshotRef, Protection>> {
     let mut all = BTreeMap::new();
     for (dfs, listed) in dfs.by_group(listed, |it| it.0).await? {
         let mut own = snapshots_in_group(dfs, caller).await?;

@@ -44,7 +44,10 @@ impl Seen {
 
 impl Dfs {
     fn with_sources<T>(&self, work: impl FnOnce(&mut Seen) -> T) -> Option<T> {
-        self.router.as_ref().filter(|_| self.client.options.write_behind).map(|router| work(&mut router.sources.0.lock()))
+        self.router
+            .as_ref()
+            .filter(|_| self.client.options.write_behind)
+            .map(|router| work(&mut router.sources.0.lock()))
     }
 
     pub(in crate::api) fn note_source(&self, inode: InodeId) {

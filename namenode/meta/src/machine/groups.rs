@@ -11,8 +11,8 @@ use crate::machine::command::{Body, Reply};
 use crate::machine::history::protection;
 use crate::machine::rules;
 use crate::machine::tx::{Failure, Tx, refuse, settle};
-use crate::state::rows::{LeaseHolderRow, Totals, get};
 use crate::state::rows::groups::{GroupsRow, list, removed};
+use crate::state::rows::{LeaseHolderRow, Totals, get};
 use crate::state::view::{Fault, View};
 
 /// Clients get no numbers from the end of a range, so that the trash can always create its directories.
@@ -121,7 +121,7 @@ pub(crate) fn skip_inodes(tx: &mut Tx<'_>, count: u64) -> Result<(), Fault> {
 }
 
 pub fn has_leases(view: &dyn View, holder: &str) -> Result<bool, Fault> {
-Ok(get(view, &LeaseHolderRow::key(holder))?.is_some())
+    Ok(get(view, &LeaseHolderRow::key(holder))?.is_some())
 }
 
 pub fn may_revoke(view: &dyn View, node: NodeId) -> Result<Result<(), WireError>, Fault> {

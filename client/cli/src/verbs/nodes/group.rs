@@ -121,7 +121,9 @@ pub async fn next_number(dfs: &Dfs) -> Result<GroupId> {
     let mut used = groups::removed(dfs).await?;
     used.extend(groups::others(dfs).await?.iter().map(group_of));
     let unused = GroupId::all().skip(1).find(|group| !used.contains(group));
-    unused.ok_or_else(|| Failure::failed(format!("a cluster has at most {GROUPS_MAX} metadata groups, including removed ones")))
+    unused.ok_or_else(|| {
+        Failure::failed(format!("a cluster has at most {GROUPS_MAX} metadata groups, including removed ones"))
+    })
 }
 
 /// For `dfs up`: waits for the existing groups, and adds others up to `wanted`. Returns how many processes it started.
@@ -156,7 +158,9 @@ async fn add(context: &Context, layout: &Layout, dfs: &Dfs, group: GroupId) -> R
             return Err(Failure::usage("a local cluster with --netns can have only one metadata group"));
         }
         match next_number(dfs).await? {
-            next if next == group => local::groups::create(layout, &load_config(&layout.cluster_toml())?, group, settings.fs)?,
+            next if next == group => {
+                local::groups::create(layout, &load_config(&layout.cluster_toml())?, group, settings.fs)?
+            }
             next => return Err(Failure::usage(format!("the next group must have the number {next}"))),
         }
     }

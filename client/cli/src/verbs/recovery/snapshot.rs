@@ -268,7 +268,8 @@ async fn create(context: &Context, remote: &Remote, dir: &DfsPath, name: Option<
     let Some(keep) = keep else { return Ok(()) };
     let mut alike = dfs.list_snapshots(caller, Some(directory)).await?;
     alike.retain(|other| !other.scheduled && is_alike(&other.name, &name));
-    let protections = protection::of_listed(dfs, caller, alike.iter().map(|it| (it.directory, it.id)).collect()).await?;
+    let protections =
+        protection::of_listed(dfs, caller, alike.iter().map(|it| (it.directory, it.id)).collect()).await?;
     for old in &alike[..alike.len().saturating_sub(keep as usize)] {
         if let Some(protection) = protections.get(&(old.directory, old.id)) {
             context.out.note(format!("snapshot {} stays: {}", old.name, protect::describe(protection)));

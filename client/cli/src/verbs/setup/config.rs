@@ -1,3 +1,5 @@
+pub mod defaults;
+
 use dfs_client::{Dfs, Options};
 use dfs_proto::settings::Setting;
 use serde_json::{Map, Value};
@@ -90,6 +92,12 @@ enum Task {
         /// New value
         value: String,
     },
+    /// Turn on all settings that a new cluster has on
+    EnableDefaults {
+        /// Show those that are off, with their effects, and change nothing
+        #[arg(short = 'n', long)]
+        dry_run: bool,
+    },
 }
 
 fn parse_key(text: &str) -> std::result::Result<Setting, String> {
@@ -103,6 +111,9 @@ pub async fn run(context: &Context, args: Args) -> Result {
     match args.task {
         None => get(context, None).await,
         Some(Task::Get { key }) => get(context, key).await,
+        Some(Task::EnableDefaults { dry_run }) => {
+            defaults::enable(context, &Dfs::connect(&context.config()?, Options::default()).await?, dry_run).await
+        }
         Some(Task::Set { key, value }) => {
             let value = key.parse(&value).map_err(Failure::usage)?;
             let dfs = Dfs::connect(&context.config()?, Options::default()).await?;

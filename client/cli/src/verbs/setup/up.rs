@@ -176,7 +176,7 @@ fn prepare(args: &Args, layout: &Layout) -> Result<(Settings, ClusterConfig, Opt
         if settings.fs.is_some() {
             images::check_allowed()?;
             let nodes = [scaffold::nodes(&config), crate::local::groups::members(layout)?].concat();
-nodes.into_iter().try_for_each(|member| images::mount(layout, member))?;
+            nodes.into_iter().try_for_each(|member| images::mount(layout, member))?;
         }
         scaffold::add_datanodes(layout, &mut settings, &mut config, wishes.datanodes.unwrap_or(0))?;
         return Ok((settings, config, None));

@@ -2,8 +2,8 @@
 
 use dfs_client::Dfs;
 use dfs_client::internal::{groups, junctions};
-use dfs_proto::msg::admin::{FsckReport, Problem, ProblemKind};
 use dfs_proto::internal::groups::GroupId;
+use dfs_proto::msg::admin::{FsckReport, Problem, ProblemKind};
 use dfs_proto::{Caller, ErrorKind, InodeId};
 
 use crate::context::Context;

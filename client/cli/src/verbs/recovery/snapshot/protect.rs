@@ -172,7 +172,10 @@ async fn apply(context: &Context, remote: &Remote, changes: Vec<(ProtectionChang
 }
 
 /// The locks and holds of these snapshots.
-pub async fn of(remote: &Remote, all: impl IntoIterator<Item = &Snapshot>) -> Result<BTreeMap<SnapshotRef, Protection>> {
+pub async fn of(
+    remote: &Remote,
+    all: impl IntoIterator<Item = &Snapshot>,
+) -> Result<BTreeMap<SnapshotRef, Protection>> {
     let listed = all.into_iter().map(|it| (it.directory, it.id)).collect();
     Ok(protection::of_listed(&remote.dfs, &remote.caller, listed).await?)
 }

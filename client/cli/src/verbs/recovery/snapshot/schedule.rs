@@ -50,24 +50,24 @@ pub async fn run(context: &Context, remote: &Remote, args: &Args) -> Result {
     let directory = remote.stat(path).await?.inode;
     let dfs = &handle_at(dfs, directory).await?;
     let mut schedules = dfs.schedules(caller).await?;
-        if args.off || args.lock_for.is_some() || args.hourly.or(args.daily).or(args.weekly).is_some() {
-            // A count that is left out stays, so that changing one does not expire the snapshots of the others.
-            let old = schedules.iter().find(|schedule| schedule.directory == directory && !args.off);
-            let Retention { hourly, daily, weekly } = old.map(|old| old.retention).unwrap_or_default();
-            let (hourly, daily) = (args.hourly.unwrap_or(hourly), args.daily.unwrap_or(daily));
-            let retention = Retention { hourly, daily, weekly: args.weekly.unwrap_or(weekly) };
-            match args.lock_for.as_ref().map(|period| context.out.checked(period)) {
-                Some(period) => {
-                    let present = protection::of_schedules(dfs, caller).await?.get(&directory).map(|lock| lock.mode);
-                    let mode = (!period.is_zero()).then(|| args.mode.confirmed(present)).transpose()?;
-                    let lock = mode.map(|mode| ScheduleLock { period_s: period.as_secs(), mode });
-                    protection::change(dfs, caller, ProtectionChange::Schedule { directory, retention, lock }).await?;
-                }
-                None => dfs.set_schedule(caller, directory, retention).await?,
+    if args.off || args.lock_for.is_some() || args.hourly.or(args.daily).or(args.weekly).is_some() {
+        // A count that is left out stays, so that changing one does not expire the snapshots of the others.
+        let old = schedules.iter().find(|schedule| schedule.directory == directory && !args.off);
+        let Retention { hourly, daily, weekly } = old.map(|old| old.retention).unwrap_or_default();
+        let (hourly, daily) = (args.hourly.unwrap_or(hourly), args.daily.unwrap_or(daily));
+        let retention = Retention { hourly, daily, weekly: args.weekly.unwrap_or(weekly) };
+        match args.lock_for.as_ref().map(|period| context.out.checked(period)) {
+            Some(period) => {
+                let present = protection::of_schedules(dfs, caller).await?.get(&directory).map(|lock| lock.mode);
+                let mode = (!period.is_zero()).then(|| args.mode.confirmed(present)).transpose()?;
+                let lock = mode.map(|mode| ScheduleLock { period_s: period.as_secs(), mode });
+                protection::change(dfs, caller, ProtectionChange::Schedule { directory, retention, lock }).await?;
             }
-            schedules = dfs.schedules(caller).await?;
+            None => dfs.set_schedule(caller, directory, retention).await?,
         }
-        schedules.retain(|schedule| schedule.directory == directory);
+        schedules = dfs.schedules(caller).await?;
+    }
+    schedules.retain(|schedule| schedule.directory == directory);
     if let Some(schedule) = schedules.first_mut().filter(|_| home(dfs) != home(&remote.dfs)) {
         schedule.path = super::find::below(&remote.real(path, true).await?, b"");
     }

@@ -32,8 +32,8 @@ fn cuts(run: &mut Run, kind: Kind) -> Result<()> {
             break;
         }
         if has_groups {
-include_second_group(&bed, number, &mut turn)?;
-}
+            include_second_group(&bed, number, &mut turn)?;
+        }
         longest = longest.max(one_cut(run, &bed, number, &turn, &mut unsynced)?);
         run.done.rounds += 1;
     }
