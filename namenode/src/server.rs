@@ -12,6 +12,7 @@ mod check;
 mod client;
 mod clients;
 mod compression;
+mod confirmation;
 pub(crate) mod datanode;
 mod delegations;
 mod diagnose;
@@ -383,6 +384,9 @@ fn check_certificate(
     let is_user = matches!(peer.role, Role::Client | Role::Admin);
     if !needs_session && is_user && namenode.read(rows::revoked)?.binary_search(&peer.id).is_ok() {
         return Err(WireError::new(ErrorKind::Forbidden, "this client certificate was revoked"));
+    }
+    if !needs_session && is_user {
+        confirmation::require(namenode, peer.id)?;
     }
     if !is_user && namenode.is_revoked_node(peer.id) {
         return Err(WireError::new(ErrorKind::Forbidden, "this node's certificate was revoked"));

@@ -10,6 +10,7 @@ pub mod backup;
 pub(crate) mod blame;
 pub(crate) mod clients;
 pub(crate) mod compression;
+pub(crate) mod confirmation;
 pub mod console;
 pub mod data;
 pub mod delegation;

@@ -51,6 +51,7 @@ pub use verify::Depth;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::config::{Access, SigningSecret};
+    pub use crate::restore::Seed;
 }
 
 /// Pieces in flight. Each takes up to twice its size in memory.

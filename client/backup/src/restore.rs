@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use dfs_client::Result;
 use dfs_datanode::internal::Import;
-use dfs_namenode::backup::internal::{Homes, restore_onto};
+use dfs_namenode::backup::internal::{Homes, Restored, restore_onto};
 use dfs_proto::NodeId;
 use dfs_proto::internal::groups::GroupId;
 use dfs_rpc::internal::encryption::Encryption;
@@ -17,6 +17,15 @@ use crate::format::{Entry, Manifest};
 use crate::repository::Repository;
 use crate::verify::Depth;
 use crate::{PARALLEL, Progress, blocking, failed, invalid, node_failed, spawned};
+
+/// The namenode that gets the metadata of its group.
+pub struct Seed {
+    pub config: dfs_namenode::Config,
+    pub encryption: Encryption,
+    pub alone: bool,
+    /// The only key that works until it confirms others. With `None`, the keys are as in the backup.
+    pub admin: Option<NodeId>,
+}
 
 impl Manifest {
     fn homes(&self, without: &[NodeId]) -> Result<Homes> {
@@ -45,12 +54,24 @@ impl Repository {
         encryption: Encryption,
         alone: bool,
     ) -> Result<Vec<String>> {
+        let seed = Seed { config, encryption, alone, admin: None };
+        Ok(self.restore_group(manifest, identity, without, seed).await?.others)
+    }
+
+    #[doc(hidden)]
+    pub async fn restore_group(
+        &self,
+        manifest: &Manifest,
+        identity: &Identity,
+        without: &[NodeId],
+        Seed { config, encryption, alone, admin }: Seed,
+    ) -> Result<Restored> {
         self.require_cluster(&config.cluster)?;
         let homes = manifest.homes(without)?;
         self.verify(manifest, &Depth::Sizes, &Progress::default()).await?;
         self.with_metadata(manifest, GroupId::of_namenode(NodeId(config.node)), identity, move |input| {
             dfs_namenode::internal::prepare_directory(&config, &encryption)?;
-            Ok(restore_onto(&config, input, alone, Some(&homes))?.1)
+            restore_onto(&config, input, alone, Some(&homes), admin)
         })
         .await
     }

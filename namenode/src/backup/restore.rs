@@ -7,7 +7,7 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use dfs_meta::backup::{self, Restore};
-use dfs_meta::internal::full_backup::{Homes, Stage};
+use dfs_meta::internal::full_backup::{Homes, Stage, disable_keys};
 use dfs_meta::internal::groups::group_of;
 use dfs_proto::NodeId;
 use dfs_proto::internal::groups::GroupId;
@@ -33,16 +33,24 @@ const STAGING: &str = "restoring";
 /// A [`BackupError`](super::BackupError) if the backup cannot be read. Also if it belongs to another cluster, or if the
 /// namenode is running or has metadata.
 pub fn restore(config: &Config, input: impl Read, alone: bool) -> anyhow::Result<(BackupManifest, Vec<String>)> {
-    restore_onto(config, input, alone, None)
+    restore_onto(config, input, alone, None, None).map(|restored| (restored.manifest, restored.others))
 }
 
-/// As [`restore`]. With `homes`, the datanodes have only what the restore of a full backup gives them.
+pub struct Restored {
+    pub manifest: BackupManifest,
+    pub others: Vec<String>,
+    pub has_disabled_keys: bool,
+}
+
+/// As [`restore`]. With `homes`, the datanodes have only what the restore of a full backup gives them. With `admin`,
+/// all other keys await confirmation.
 pub fn restore_onto(
     config: &Config,
     input: impl Read,
     alone: bool,
     homes: Option<&Homes>,
-) -> anyhow::Result<(BackupManifest, Vec<String>)> {
+    admin: Option<NodeId>,
+) -> anyhow::Result<Restored> {
     let me = own_identity(config)?;
     let mut reader = Reader::new(input)?;
     let manifest = reader.manifest.clone();
@@ -65,12 +73,13 @@ pub fn restore_onto(
     );
     let staging = dir.join(STAGING);
     remove_dir(&staging)?;
-    let built = build(&staging, &mut reader, config, &members, homes).and_then(|()| install(&staging, dir));
+    let built = build(&staging, &mut reader, config, &members, homes, admin)
+        .and_then(|built| install(&staging, dir).map(|()| built));
     let removed = remove_dir(&staging);
-    built?;
+    let has_disabled_keys = built?;
     removed?;
     let others = members.into_iter().filter(|(id, _)| *id != config.node).map(|(_, member)| member.name);
-    Ok((manifest, others.collect()))
+    Ok(Restored { manifest, others: others.collect(), has_disabled_keys })
 }
 
 fn members(config: &Config, manifest: &BackupManifest, alone: bool) -> anyhow::Result<BTreeMap<u64, Member>> {
@@ -90,13 +99,15 @@ fn members(config: &Config, manifest: &BackupManifest, alone: bool) -> anyhow::R
     Ok(members)
 }
 
+/// Returns whether it has disabled the keys.
 fn build(
     dir: &Path,
     reader: &mut Reader<impl Read>,
     config: &Config,
     members: &BTreeMap<u64, Member>,
     homes: Option<&Homes>,
-) -> anyhow::Result<()> {
+    admin: Option<NodeId>,
+) -> anyhow::Result<bool> {
     let now = raft::machine_time();
     let mark = raft::found_group(config.node, members, &reader.manifest, now.max(reader.manifest.taken), dir)?;
     let state = StateStore::open(&dir.join("state"))?;
@@ -118,7 +129,16 @@ fn build(
         })?;
         state.latest().write(&changes, &mark, None)?;
     }
-    Ok(state.sync()?)
+    let disabling = admin.map(|admin| state.read(|view| disable_keys(view, &wanted, admin))).transpose()?.flatten();
+    if let Some((admin, changes)) = admin.zip(disabling.as_ref()) {
+        ensure!(
+            !state.read(dfs_meta::rows::revoked)?.contains(&admin),
+            "the administrator's key {admin} was revoked before the backup; give the ID of a valid one with --admin-key"
+        );
+        state.latest().write(changes, &mark, None)?;
+    }
+    state.sync()?;
+    Ok(disabling.is_some())
 }
 
 /// An outdated copy of a namenode's files would make it trust a retired authority again.

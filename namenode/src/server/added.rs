@@ -115,6 +115,10 @@ fn describe(request: &AddedRequest) -> Description {
         AddedRequest::OpenHistory { .. } => Description::of("open history", &[Role::Admin]),
         AddedRequest::MountState(state) => Description { session: Some(state.session), ..of_mounts("mount_state") },
         AddedRequest::SettleMount { .. } => Description { is_audited: true, ..of_mounts("settle_mount") },
+        AddedRequest::ConfirmedKeys => {
+            Description { is_audited: false, ..Description::of("keys", &[Role::Client, Role::Admin]) }
+        }
+        AddedRequest::ConfirmKeys(_) => Description::of("confirm", &[Role::Admin]),
         AddedRequest::UnsettledMounts => of_mounts("unsettled_mounts"),
         AddedRequest::Time => of_mounts("time"),
         AddedRequest::Duplicates => Description {
@@ -186,6 +190,8 @@ async fn answer(
             .map(|_| AddedReply::Done),
         AddedRequest::MountState(state) => super::losses::state_reported(namenode, state).await,
         AddedRequest::SettleMount { session } => super::losses::settle(namenode, connection.peer().id, session).await,
+        AddedRequest::ConfirmedKeys => super::confirmation::list(namenode).await,
+        AddedRequest::ConfirmKeys(keys) => Box::pin(super::confirmation::confirm(namenode, keys)).await,
         AddedRequest::UnsettledMounts => super::losses::count_unsettled(namenode).await,
         AddedRequest::Duplicates => {
             namenode.leading()?;

@@ -76,6 +76,10 @@ pub enum AddedRequest {
     Clients(super::clients::ClientsRequest),
     /// Reply: `Rates`.
     Rates(super::rates::RateRequest),
+    /// Reply: `ConfirmedKeys`.
+    ConfirmedKeys,
+    /// To group 0: enables keys that a full restore has disabled. Reply: `Done`.
+    ConfirmKeys(super::confirmation::ConfirmedKeys),
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]
@@ -113,6 +117,7 @@ pub enum AddedReply {
     Duplicates(Vec<super::duplicates::Duplicate>),
     Clients(super::clients::ClientsReply),
     Rates(super::rates::RateReply),
+    ConfirmedKeys(super::confirmation::ConfirmedKeys),
 }
 
 /// A metadata backup, which the datanodes remember beyond the loss of the namenodes.

@@ -176,6 +176,7 @@ pub enum SharedItem {
     Groups(Vec<GroupEntry>),
     /// All datanodes that are not in service. A removed one has no address.
     AdminStates(Vec<(NodeId, Option<SocketAddr>, Duty)>),
+    ConfirmedKeys(super::confirmation::ConfirmedKeys),
 }
 
 #[cfg(test)]

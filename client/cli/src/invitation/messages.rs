@@ -90,6 +90,8 @@ pub struct Restore {
     pub alone: bool,
     /// The datanodes of a full backup whose data goes to the others.
     pub without: Vec<NodeId>,
+    /// The key that a full restore leaves enabled.
+    pub admin: NodeId,
 }
 
 #[derive(Serialize, Deserialize)]

@@ -50,6 +50,7 @@ pub enum AddedCommand {
     Groups(GroupsCommand),
     Transaction(Box<super::transactions::TransactionCommand>),
     RateLimit(dfs_proto::internal::rates::LimitChange),
+    ConfirmKeys(dfs_proto::internal::ConfirmedKeys),
 }
 
 impl From<AddedCommand> for Body {
@@ -75,6 +76,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, command: &AddedCommand) -> Result<Reply, Fa
         AddedCommand::Groups(command) => groups::apply(tx, command),
         AddedCommand::Transaction(command) => super::transactions::apply(tx, command).map(|()| Reply::Done),
         AddedCommand::Qualified { .. } => Err(Fault("a qualified mutation has another qualifier".into()).into()),
+        AddedCommand::ConfirmKeys(keys) => super::backup::confirmation::apply(tx, keys).map(|()| Reply::Done),
         AddedCommand::RecountSnapshots => Ok(snapshots::recount(tx).map(|()| Reply::Done)?),
         AddedCommand::RestoreSettings(command) => command.apply(tx).map(|()| Reply::Done),
         AddedCommand::OwnerQuota { directory, change } => {

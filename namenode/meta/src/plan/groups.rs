@@ -16,6 +16,7 @@ const REVOKED_PER_ITEM: usize = 4096;
 pub fn shared_items(view: &dyn View, receiver: &GroupEntry) -> Result<Vec<SharedItem>, Fault> {
     let revoked = rows::revoked(view)?;
     let mut items: Vec<_> = revoked.chunks(REVOKED_PER_ITEM).map(|ids| SharedItem::Revoked(ids.to_vec())).collect();
+    items.extend(rows::get(view, &rows::confirmation::key())?.map(SharedItem::ConfirmedKeys));
     let settings = Setting::ALL.iter().map(|setting| Ok((*setting, rows::setting(view, *setting)?)));
     items.push(SharedItem::Settings(settings.collect::<Result<_, Fault>>()?));
     items.push(SharedItem::Balance(rows::balance(view)?));

@@ -39,6 +39,7 @@
 //! | `Compactions` | chunk | [`CompactionRow`]: what the chunk is, or was lately, gathered from |
 //! | `Codings` | chunk | [`CodingRow`]: the erasure coding scheme that it wants, and its stripe |
 //! | `Stripes` | kind (u8), for a due chunk its scheme and inverted length, ID | [`StripeRow`], [`DueCodingRow`], [`ListedStripeRow`] |
+//! | `Counters` | `confirmed keys` | `ConfirmedKeys` |
 //! | `Counters` | `stripes` | [`StripeCountsRow`] |
 //! | `Journals` | inode | [`JournalRow`]: of a file that one session alone sees and changes |
 //! | `Snapshots` | snapshot | [`SnapshotRow`]: its name |
@@ -81,6 +82,7 @@ mod chunks;
 mod classes;
 mod cluster;
 mod compactions;
+pub(crate) mod confirmation;
 mod delegations;
 mod domains;
 mod duties;

@@ -22,6 +22,8 @@ pub fn sent_in_safe_mode(mut item: SharedItem, change: Option<Change>) -> Option
             values.retain(|(setting, _)| change == Some(Change::Setting(*setting)));
             !values.is_empty()
         }
+        // The administrator confirms keys in safe mode, and they cause no deletion.
+        SharedItem::ConfirmedKeys(_) => true,
         SharedItem::Balance(_) => change == Some(Change::Balance),
         SharedItem::Trash(_) => change == Some(Change::Trash),
         SharedItem::AdminStates(_) => change == Some(Change::AdminStates),

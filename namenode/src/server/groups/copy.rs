@@ -77,6 +77,7 @@ async fn adopt(namenode: &Arc<Namenode>, item: SharedItem, released: &mut Vec<No
             }
             result?;
         }
+        SharedItem::ConfirmedKeys(keys) => crate::server::confirmation::adopt(namenode, keys).await?,
         SharedItem::Settings(mut values) => {
             // `min-copies` may not exceed `replication` at any time.
             let min_copies = namenode.read(|view| rows::setting(view, Setting::MinCopies))?;

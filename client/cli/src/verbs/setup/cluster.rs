@@ -1,5 +1,6 @@
 //! `dfs cluster`: a cluster of several machines.
 
+mod confirm;
 mod helm;
 mod invite;
 mod keys;
@@ -77,6 +78,8 @@ enum Task {
     RotateCa(rotate::Args),
     /// Restore a metadata backup or a full backup, with one `dfs join` on each machine
     Restore(restore::Args),
+    /// Enable keys that the restore of a full backup has disabled
+    Confirm(confirm::Args),
     /// Generate, extend or renew the keys of a cluster in Kubernetes, as a values file for the Helm chart
     Helm(helm::Helm),
 }
@@ -141,6 +144,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
         Task::New(new) => make(context, &new),
         Task::Invite(args) => Box::pin(invite::run(context, args)).await,
         Task::Restore(args) => Box::pin(restore::run(context, args)).await,
+        Task::Confirm(args) => confirm::run(context, args).await,
         Task::Form => form(context).await,
         Task::Add(more) => add(context, &more).await,
         Task::Key(key) => keys::create(context, key).await,

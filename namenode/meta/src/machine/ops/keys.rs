@@ -39,6 +39,7 @@ pub(crate) fn register(tx: &mut Tx<'_>, key: &KeyInfo) -> Result<Reply, Failure>
             tx.put(KeyStartRow::key(key.id), &KeyStartRow { first_snapshot, at: tx.now })?;
         }
     }
+    crate::machine::backup::confirmation::confirm_new(tx, key.id)?;
     tx.put(KeyRow::key(key.id), &KeyRow(key.clone()))?;
     if is_restricted(key.id) {
         tx.put(ScopedRow::key(), &ScopedRow)?;

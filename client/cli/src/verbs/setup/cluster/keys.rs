@@ -221,7 +221,7 @@ async fn record(context: &Context, config: &ClusterConfig, info: &KeyInfo) -> Re
         });
     }
     if !matches!(tokio::time::timeout(OPTIONAL_RECORD, register).await, Ok(Ok(()))) {
-        context.out.note("the cluster has not recorded the key's name; the key works without that");
+        context.out.note("the cluster has not recorded the key's name; the key works without that, unless a full restore requires `dfs cluster confirm`");
     }
     Ok(())
 }
@@ -289,7 +289,7 @@ fn object(info: &KeyInfo) -> Value {
 }
 
 /// Connects, and finds the keys that the cluster or the directory of the cluster file knows.
-async fn known(context: &Context) -> Result<(Dfs, ClusterConfig, Vec<Holder>)> {
+pub async fn known(context: &Context) -> Result<(Dfs, ClusterConfig, Vec<Holder>)> {
     let config = context.config()?;
     let dfs = Dfs::connect(&config, Options::default()).await?;
     let stored = certificates::find(&Layout::of(None, &context.global.cluster)?.dir, config.cluster);
@@ -298,12 +298,15 @@ async fn known(context: &Context) -> Result<(Dfs, ClusterConfig, Vec<Holder>)> {
 }
 
 pub async fn list(context: &Context, args: Keys) -> Result {
-    let (_, _, mut holders) = known(context).await?;
+    let (dfs, _, mut holders) = known(context).await?;
+    let confirmed = super::confirm::confirmed(&dfs).await?;
+    let is_disabled = |holder: &Holder| !holder.is_node() && !holder.is_revoked && !confirmed.contains(holder.info.id);
     holders.retain(|holder| args.all || !holder.is_node());
     if context.out.json {
         let key = |holder: &Holder| {
             let mut key = object(&holder.info);
             key["revoked"] = json!(holder.is_revoked);
+            key["disabled"] = json!(is_disabled(holder));
             key["forgotten"] = json!(is_forgotten(&holder.info));
             key
         };
@@ -311,9 +314,10 @@ pub async fn list(context: &Context, args: Keys) -> Result {
     }
     let now_s = dfs_rpc::since_1970().as_secs() as i64;
     let mut table = Table::new(["NAME", "ID", "EXPIRES", "ACCESS"]);
-    for Holder { info, is_revoked, .. } in &holders {
+    for holder @ Holder { info, is_revoked, .. } in &holders {
         let end = match info.expires {
             _ if *is_revoked => "revoked".to_owned(),
+            _ if is_disabled(holder) => "disabled".to_owned(),
             Some(time) if time.secs < now_s => "expired".to_owned(),
             Some(time) => units::local_time(time),
             None => "never".to_owned(),
@@ -367,7 +371,7 @@ pub async fn revoke(context: &Context, args: Revoke) -> Result {
     context
         .out
         .say(format!("key {} is revoked: namenodes reject it now, and datanodes within seconds", escape(name)))?;
-    context.out.say(format!("keep its ID, {client}: a restore of an older full backup forgets the revocation"))
+    context.out.say(format!("keep its ID, {client}: after the restore of an older full backup, revoke it again"))
 }
 
 async fn is_in_use_or_revoked(dfs: &Dfs, id: NodeId) -> Result<bool> {

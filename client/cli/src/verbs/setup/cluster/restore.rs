@@ -21,6 +21,7 @@ use crate::invitation::holders::{self, Holder};
 use crate::invitation::messages::{Files, Restore};
 use crate::invitation::server::{Flags, Invitation, Issuer, Known};
 use crate::local::layout::{Layout, Member};
+use crate::verbs::recovery::backup::full::restore::warn_of_keys;
 use crate::verbs::recovery::safe_mode;
 use crate::{durable, groups, machines};
 
@@ -146,13 +147,16 @@ pub async fn run(context: &Context, args: Args) -> Result {
         of_group.out.flush()?;
     }
     if args.identity.is_some() {
-        context
-            .out
-            .warning("keys that were revoked after the backup are valid again; repeat each `dfs cluster revoke`");
+        let confirmed = super::confirm::confirmed(&Dfs::connect(&restored[0], Options::default()).await?).await?;
+        warn_of_keys(context, confirmed.0.is_some().then_some(own_key(&restored[0])?));
     }
     context.out.note("S3 access keys stay disabled until you confirm them; see `dfs s3 key list`");
     context.out.note("back up the cluster's directory again: renewals need the certificates in it");
     Ok(())
+}
+
+fn own_key(config: &ClusterConfig) -> Result<NodeId> {
+    Ok(dfs_rpc::Tls::load(&config.tls).map_err(|error| Failure::usage(error.to_string()))?.identity().id)
 }
 
 async fn ask_safe_mode(config: &ClusterConfig) -> Result<Option<SafeMode>> {
@@ -193,7 +197,9 @@ async fn invite(context: &Context, layout: &Layout, args: &Args, source: Source)
     for node in without.iter().copied().filter_map(Member::of_node) {
         context.out.note(format!("{} is not restored; the other datanodes take its data", node.name()));
     }
-    let restore = Restore { id: rand::random(), backup: source.name, is_full, seeds, alone: args.alone, without };
+    let admin = own_key(&config)?;
+    let restore =
+        Restore { id: rand::random(), backup: source.name, is_full, seeds, alone: args.alone, without, admin };
 
     let path = layout.dir.join(RECORD);
     let is_same =

@@ -47,7 +47,15 @@ mod tests {
     #[test]
     fn a_repeated_command_continues_and_only_a_new_restore_fills_a_node_again() {
         let restore = |id, backup: &str, is_full| {
-            Some(Restore { id, backup: backup.into(), is_full, seeds: Vec::new(), alone: false, without: Vec::new() })
+            Some(Restore {
+                id,
+                backup: backup.into(),
+                is_full,
+                seeds: Vec::new(),
+                alone: false,
+                without: Vec::new(),
+                admin: crate::local::layout::ADMIN_ID,
+            })
         };
         let after = |next, restore: &Option<Restore>, new: &Option<Restore>| {
             decide(true, Some(&Record { next, restore: restore.clone(), unit: String::new() }), new.as_ref())

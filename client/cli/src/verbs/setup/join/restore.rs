@@ -101,7 +101,13 @@ async fn open(access: &RepositoryAccess, restore: &Restore) -> Result<full::rest
     let repository =
         Repository::open_with(&config, secret.as_ref(), None).await.map_err(|error| Failure::from(error).hint(hint))?;
     let (manifest, identity) = (repository.manifest(Some(&restore.backup)).await?, Identity::parse(&access.identity)?);
-    Ok(full::restore::Restore { repository, manifest, identity, without: restore.without.clone() })
+    Ok(full::restore::Restore {
+        repository,
+        manifest,
+        identity,
+        without: restore.without.clone(),
+        admin: restore.admin,
+    })
 }
 
 /// Streams a metadata backup from the administrator's command into the namenode.

@@ -3,13 +3,16 @@
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
+use dfs_backup::internal::Seed;
 use dfs_backup::{Identity, Manifest, Progress, Repository};
+use dfs_namenode::backup::internal::Restored;
 use dfs_proto::NodeId;
 use serde_json::json;
 
 use super::{Limit, Repo, Secret, progress};
 use crate::context::Context;
 use crate::error::Result;
+use crate::local::layout::ADMIN_ID;
 use crate::text::escape;
 use crate::{role, service, units};
 
@@ -38,6 +41,9 @@ pub struct Args {
     /// Make this namenode the only one, and retire the other namenodes of the backup
     #[arg(long)]
     alone: bool,
+    /// The administrator's key that stays enabled and confirms the others; the default is that of pki/admin.pem
+    #[arg(long, value_name = "ID", default_value_t = ADMIN_ID.0)]
+    admin_key: u64,
     /// Spread the data of these datanodes over the others; an ID is the `node` in datanode.toml
     #[arg(long, value_name = "ID,...", value_delimiter = ',')]
     without: Vec<u64>,
@@ -50,13 +56,26 @@ pub struct Restore {
     pub manifest: Manifest,
     pub identity: Identity,
     pub without: Vec<NodeId>,
+    pub admin: NodeId,
+}
+
+/// `enabled` is the administrator's key, if the restore has disabled the others.
+pub fn warn_of_keys(context: &Context, enabled: Option<NodeId>) {
+    context.out.warning(match enabled {
+        Some(admin) => format!(
+            "the keys of clients and administrators, except key {admin}, are disabled until you run \
+             `dfs cluster confirm NAME...`; for nodes, repeat each `dfs cluster revoke` since the backup"
+        ),
+        None => "keys that were revoked after the backup are valid again; repeat each `dfs cluster revoke`".to_owned(),
+    });
 }
 
 pub async fn run(context: &Context, args: Args) -> Result {
     let (identity, repository) =
         (super::load_identity(&args.secret.identity)?, args.repo.open(context, args.limit.bwlimit).await?);
     let manifest = repository.manifest(Some(&args.name)).await?;
-    let restore = Restore { repository, manifest, identity, without: args.without.into_iter().map(NodeId).collect() };
+    let without = args.without.into_iter().map(NodeId).collect();
+    let restore = Restore { repository, manifest, identity, without, admin: NodeId(args.admin_key) };
     match args.namenode {
         Some(path) => restore.namenode(context, &path, args.alone).await,
         None => restore.datanode(context, &args.datanode.unwrap_or_default()).await,
@@ -64,18 +83,12 @@ pub async fn run(context: &Context, args: Args) -> Result {
 }
 
 impl Restore {
-    /// Returns the names of this namenode and of the others.
-    pub async fn fill_namenode(&self, context: &Context, path: &Path, alone: bool) -> Result<(String, Vec<String>)> {
+    /// Also returns the namenode's name.
+    pub async fn fill_namenode(&self, context: &Context, path: &Path, alone: bool) -> Result<(String, Restored)> {
         let (config, _, encryption) =
             dfs_namenode::internal::load_config(path).map_err(|error| role::bad_config(path, &error))?;
-        let work = self.repository.restore_namenode(
-            &self.manifest,
-            &self.identity,
-            &self.without,
-            config.clone(),
-            encryption,
-            alone,
-        );
+        let seed = Seed { config: config.clone(), encryption, alone, admin: Some(self.admin) };
+        let work = self.repository.restore_group(&self.manifest, &self.identity, &self.without, seed);
         let restored = progress::show(context, &Progress::default(), work).await;
         // Also after a failure: the node must be able to use what root has created.
         service::inherit_owner(path, &config.data_dir)?;
@@ -83,11 +96,12 @@ impl Restore {
     }
 
     async fn namenode(&self, context: &Context, path: &Path, alone: bool) -> Result {
-        let (name, others) = self.fill_namenode(context, path, alone).await?;
+        let (name, Restored { others, has_disabled_keys, .. }) = self.fill_namenode(context, path, alone).await?;
         super::warn_of_gaps(context, &self.manifest);
         if context.out.json {
             let mut object = super::object(&self.manifest);
             (object["namenode"], object["other_namenodes"]) = (json!(name), json!(others));
+            object["keys_disabled"] = json!(has_disabled_keys);
             return context.out.object(object);
         }
         context.out.say(format!(
@@ -100,10 +114,7 @@ impl Restore {
         if groups.len() > 1 {
             context.out.say(format!("Restore one namenode in each of the metadata groups {}.", groups.join(", ")))?;
         }
-        context.out.warning(
-            "keys that were revoked after the backup are valid again; repeat each `dfs cluster revoke` as soon as the \
-             namenodes run",
-        );
+        warn_of_keys(context, has_disabled_keys.then_some(self.admin));
         crate::verbs::recovery::backup::explain_start(context, &name, &others)
     }
 

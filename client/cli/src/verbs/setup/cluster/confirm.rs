@@ -1,0 +1,62 @@
+//! `dfs cluster confirm`: enables keys after the restore of a full backup.
+
+use dfs_client::Dfs;
+use dfs_client::internal::ask_leader;
+use dfs_proto::internal::{AddedReply, AddedRequest, ConfirmedKeys};
+use dfs_proto::{ErrorKind, NodeId};
+use serde_json::json;
+
+use crate::certificates::{self, Holder};
+use crate::context::Context;
+use crate::error::{Failure, Result};
+use crate::text::plural;
+
+#[derive(clap::Args, Debug)]
+pub struct Args {
+    /// Names or IDs, as `dfs cluster keys` shows them; a refused client prints its ID
+    #[arg(value_name = "NAME", required_unless_present = "all")]
+    names: Vec<String>,
+    /// Enable all keys, also unlisted ones; first repeat each `dfs cluster revoke` since the backup
+    #[arg(long, conflicts_with = "names")]
+    all: bool,
+}
+
+pub async fn run(context: &Context, args: Args) -> Result {
+    let (dfs, _, holders) = super::keys::known(context).await?;
+    let revoked = dfs.revoked_keys().await?;
+    let ids = args.names.iter().map(|name| find(&holders, &revoked, name)).collect::<Result<Vec<_>>>()?;
+    let keys = if args.all { ConfirmedKeys::ALL } else { ConfirmedKeys::only(ids.clone()) };
+    ask_leader(&dfs, AddedRequest::ConfirmKeys(keys)).await?;
+    if context.out.json {
+        return context.out.object(json!({"confirmed": ids, "all": args.all}));
+    }
+    let what = if args.all { "all keys that are not revoked".to_owned() } else { plural(ids.len(), "key") };
+    context.out.say(format!("confirmed {what}"))
+}
+
+fn find(holders: &[Holder], revoked: &[NodeId], name: &str) -> Result<NodeId> {
+    let id = match certificates::named(holders, name)? {
+        Some(holder) if holder.is_node() => {
+            return Err(Failure::usage(format!("{name} is a node, and needs no confirmation")));
+        }
+        Some(holder) => holder.info.id,
+        None => name.parse().map(NodeId).map_err(|_| {
+            Failure::usage(format!("no key has the name {name}"))
+                .hint("`dfs cluster keys` lists the keys; give the ID of one that is newer than the backup")
+        })?,
+    };
+    if revoked.contains(&id) {
+        return Err(Failure::usage(format!("key {name} is revoked, and cannot be enabled again")));
+    }
+    Ok(id)
+}
+
+pub async fn confirmed(dfs: &Dfs) -> Result<ConfirmedKeys> {
+    match ask_leader(dfs, AddedRequest::ConfirmedKeys).await {
+        Ok(AddedReply::ConfirmedKeys(keys)) => Ok(keys),
+        Ok(_) => Err(Failure::failed("the leader did not list the confirmed keys")),
+        // No key is disabled before the upgrade is finalized.
+        Err(error) if error.kind == ErrorKind::NotSupported => Ok(ConfirmedKeys::ALL),
+        Err(error) => Err(error.into()),
+    }
+}

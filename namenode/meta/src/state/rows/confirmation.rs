@@ -1,0 +1,18 @@
+//! The keys that an administrator has confirmed since a full restore.
+
+use dfs_proto::internal::ConfirmedKeys;
+
+use super::{Key, Row, get};
+use crate::state::view::{Fault, Table, View};
+
+impl Row for ConfirmedKeys {
+    const TABLE: Table = Table::Counters;
+}
+
+pub(crate) fn key() -> Key<ConfirmedKeys> {
+    Key::new(b"confirmed keys".to_vec())
+}
+
+pub fn confirmed_keys(view: &dyn View) -> Result<ConfirmedKeys, Fault> {
+    Ok(get(view, &key())?.unwrap_or_default())
+}
