@@ -11,6 +11,7 @@ pub mod mirror;
 pub mod moving;
 mod pairing;
 mod parallel;
+mod parts;
 pub mod protection;
 mod ranges;
 pub(crate) mod restore;

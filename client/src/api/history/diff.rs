@@ -8,9 +8,7 @@ use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, XattrName};
 use super::buckets::{Xattrs, grants_access, is_record, is_withheld};
 use super::pairing::{OUTSIDE, Side, pairs};
 use super::{left_out, path_below, shown};
-use crate::api::crossing::missing_target;
 use crate::api::dfs::Dfs;
-use crate::api::junctions::target_below;
 use crate::boxed::Boxed;
 use crate::error::{Error, Result, unexpected_answer};
 use crate::files::entries::Entries;
@@ -159,25 +157,20 @@ impl Dfs {
         tops: [InodeId; 2],
         sides: &mut [Side; 2],
     ) -> Result<bool> {
-        let Some(parts) = Box::pin(self.parts(caller, purpose, tops, sides)).await? else { return Ok(false) };
+        let Some(parts) = Box::pin(self.parts(caller, tops)).await? else { return Ok(false) };
         for part in parts {
-            let (client, mut position) = (&self.at(part.tops[0]).await?.client, Some(None));
-            while let Some(from) = position {
-                let reply = match client.history(caller, HistoryRequest::Differing { sides: part.tops, from }).await {
-                    Err(error) if error.kind == ErrorKind::NotSupported => return Ok(false),
-                    reply => reply?,
-                };
-                let HistoryReply::Differing { sides: found, next } = reply else {
-                    return Err(unexpected_answer("Differing"));
-                };
+            let mut pages = part.pages();
+            let mut page = Some(part.junction.clone().map(|own| own.map(|entry| vec![entry])).unwrap_or_default());
+            while let Some(found) = page {
                 for (at, entries) in found.into_iter().enumerate() {
                     for entry in entries {
-                        if let Some(entry) = part.placed(at, entry) {
-                            self.add_entry(caller, purpose, tops[at], &mut sides[at], entry).await?;
-                        }
+                        self.add_entry(caller, purpose, tops[at], &mut sides[at], entry).await?;
                     }
                 }
-                position = next.map(Some);
+                page = match Box::pin(pages.next(self, caller)).await {
+                    Err(error) if error.kind == ErrorKind::NotSupported => return Ok(false),
+                    page => page?,
+                };
             }
         }
         let others = [sides[1].identities(), sides[0].identities()];
@@ -192,46 +185,14 @@ impl Dfs {
         Ok(true)
     }
 
-    /// Adds the junctions that both trees have to the sides. Returns `None` if the caller cannot reach one.
-    async fn parts(
-        &self,
-        caller: &Caller,
-        purpose: Purpose,
-        tops: [InodeId; 2],
-        sides: &mut [Side; 2],
-    ) -> Result<Option<Vec<Part>>> {
-        let (mut parts, before) =
-            (vec![Part { tops, paths: Default::default() }], self.junctions_below(caller, tops[0]).await?);
-        let after = if before.is_empty() { Vec::new() } else { self.junctions_below(caller, tops[1]).await? };
-        for old in before {
-            let Some(new) = after.iter().find(|new| new.id == old.id) else { continue };
-            let Some(paths) = old.path.zip(new.path.clone()) else { return Ok(None) };
-            let part = Part { tops: tops.map(|top| target_below(top, old.id)), paths: paths.into() };
-            for (at, parent) in [old.parent, new.parent].into_iter().enumerate() {
-                let entry = TreeEntry {
-                    path: part.paths[at].clone(),
-                    parent,
-                    attr: self
-                        .getattr(caller, part.tops[at])
-                        .await
-                        .map_err(|error| missing_target(part.tops[at], error))?,
-                };
-                self.add_entry(caller, purpose, tops[at], &mut sides[at], entry).await?;
-            }
-            parts.push(part);
-        }
-        Ok(Some(parts))
-    }
-
     async fn add_entry(
         &self,
         caller: &Caller,
         purpose: Purpose,
         top: InodeId,
         side: &mut Side,
-        mut entry: TreeEntry,
+        entry: TreeEntry,
     ) -> Result<()> {
-        entry.attr = self.enter(caller, entry.attr).await?;
         match left_out((self, caller), purpose, top, &entry).await? {
             None => side.add(entry),
             Some((reserved, true)) => _ = side.left_out.insert(entry.path.clone(), (reserved, entry)),
@@ -370,23 +331,6 @@ impl Dfs {
             }
         }
         Ok(all)
-    }
-}
-
-/// Two states of a directory that one leader compares: the top of the trees, or a junction in both.
-struct Part {
-    tops: [InodeId; 2],
-    paths: [Vec<u8>; 2],
-}
-
-impl Part {
-    /// Makes the entry's path relative to the whole tree. Returns `None` for a junction itself.
-    fn placed(&self, side: usize, entry: TreeEntry) -> Option<TreeEntry> {
-        match &self.paths[side][..] {
-            [] => Some(entry),
-            _ if entry.path.is_empty() => None,
-            above => Some(TreeEntry { path: [above, b"/", &entry.path].concat(), ..entry }),
-        }
     }
 }
 

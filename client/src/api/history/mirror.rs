@@ -6,7 +6,8 @@
 //! * `apply`, `content`, `transfer`: the changes to the target's names, inodes and data.
 //! * `chains`: the directories that are targets of other mirrors.
 //! * `hdfs_names`: the names of the IDs that HDFS gateways have given out.
-//! * `locked`: the check for locked files at the target.
+//! * `layout`: the target's junctions.
+//! * `locked`: the check that the target's locked files and junctions permit a delta.
 //! * `kept`: the locked S3 versions that only the target has.
 //! * `parents`: the check that the target is not more open than the source.
 //! * `retention`: the number of copies.
@@ -19,6 +20,7 @@ mod delta;
 mod fingerprint;
 mod hdfs_names;
 mod kept;
+mod layout;
 mod locked;
 mod parents;
 mod paths;
@@ -87,9 +89,6 @@ pub enum Mode {
 impl Mirror<'_> {
     /// Completes an interrupted pass and makes a new one. Returns the number of inodes that they changed.
     pub async fn run(&self, mode: Mode) -> Result<u64> {
-        for site in [self.source, self.target] {
-            site.dfs.require_one_group(&ROOT, site.directory, "a mirror").await?;
-        }
         self.target.locked(Box::pin(self.run_locked(mode))).await
     }
 
@@ -101,8 +100,8 @@ impl Mirror<'_> {
             self.target.require_empty().await?;
         }
         if let Start::RollBack(common) = start {
-            self.target.require_unlocked_rollback(common).await?;
-            self.require_unlocked_pass(common, self.source.directory).await?;
+            self.target.require_possible_rollback(common).await?;
+            self.require_possible_pass(common, self.source.directory).await?;
         }
         let keep = self.settle_keep(&source, &target).await?;
         match start {
@@ -110,28 +109,27 @@ impl Mirror<'_> {
             Start::Resume => changes = Box::pin(self.complete(keep)).await?,
             Start::RollBack(None) => {
                 // The target stays as it is if the source has no usable snapshot to fill it from.
-                let sent = self.prepare_source().await?;
+                let sent = self.prepare_source(None).await?;
                 self.target.return_to(None, Some(&Paths::new(&self.source.dfs, sent.root()))).await?;
                 return self.pass(Kind::Filling, sent.pass, keep).await;
             }
             Start::RollBack(common) => self.target.return_to(common, None).await?,
         }
-        let (target, sent) = (self.target.records().await?, self.prepare_source().await?);
-        if let Err(error) = self.require_unlocked_pass(target.newest_copy(), sent.root()).await {
-            self.source.remove([&sent]).await?;
-            return Err(error);
-        }
+        let target = self.target.records().await?;
+        let sent = self.prepare_source(target.newest_copy()).await?;
         let has_copy = target.newest_copy().is_some();
         Ok(changes + self.pass(if has_copy { Kind::Updating } else { Kind::Filling }, sent.pass, keep).await?)
     }
 
-    async fn prepare_source(&self) -> Result<Record> {
+    /// Takes the source's snapshot for a pass that begins with the target's `copy`.
+    async fn prepare_source(&self, copy: Option<&Record>) -> Result<Record> {
         let base = self.target.records().await?.newest_copy().map(|copy| copy.pass);
         self.source.prune(self.source.records().await?.abandoned(self.link(), base), |_| {}).await?;
         let sent = self.snapshot_source().await?;
         let usable = async {
             chains::require_apart(&self.source.dfs, &sent.snapshot).await?;
             self.require_free_names(&sent).await?;
+            self.require_possible_pass(copy, sent.root()).await?;
             self.carry_hdfs_names(&sent).await
         };
         if let Err(error) = Box::pin(usable).await {
@@ -196,7 +194,8 @@ impl Mirror<'_> {
         self.source.set_hold(sent, true).await?;
         self.target.store_keep(self.keep).await?;
 
-        let delta = Delta::load(&self.source.dfs, base, Some(sent.root())).await?;
+        let mut delta = Delta::load(&self.source.dfs, base, Some(sent.root())).await?;
+        Box::pin(delta.fit(dfs, marker.root())).await?;
         let seed = target.of_kind(Kind::Saved).last().filter(|_| copy.is_none());
         let seed = seed.map(|saved| Paths::new(dfs, saved.root()));
         let origin = Origin::Remote(Transfer::new(&self.source.dfs, dfs, self.sent_bytes), seed);

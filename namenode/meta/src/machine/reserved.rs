@@ -89,17 +89,30 @@ pub(crate) fn require_may_name_snapshot(
         let text = format!("names that begin with `{MIRROR_PREFIX}` are reserved for mirrors");
         return Err(refuse(ErrorKind::InvalidArgument, text));
     }
-    junctions::require_none_below(
-        view,
-        directory,
-        ErrorKind::NotSupported,
-        "a mirror covers one group; mirror each part",
-    )?;
+    if !rules::hold(view, 8)? {
+        junctions::require_none_below(view, directory, ErrorKind::NotSupported, NEEDS_FINALIZING)?;
+    }
     if mirror_kind(name) == Some("sent") {
         for (above, _) in links::path(view, directory)?.unwrap_or_default() {
             if is_mirror_target(view, above)? {
                 return Err(refuse(ErrorKind::InvalidArgument, "the directory lies inside the target of a mirror"));
             }
+        }
+    }
+    Ok(())
+}
+
+const NEEDS_FINALIZING: &str = "a mirror covers junctions only after `dfs upgrade finalize`";
+
+/// Refuses a new junction in this directory if it would stop a mirror.
+pub(crate) fn require_mirrors_accept_junction(view: &dyn View, directory: InodeId) -> Result<(), Failure> {
+    for above in links::path(view, directory)?.into_iter().flatten().map(|(above, _)| above).chain([directory]) {
+        if is_mirror_target(view, above)? {
+            let text = "the junction would lie inside the target of a mirror, which only the mirror may change";
+            return Err(refuse(ErrorKind::InvalidArgument, text));
+        }
+        if !rules::hold(view, 8)? && snapshot_names(view, above)?.iter().any(|name| mirror_kind(name) == Some("sent")) {
+            return Err(refuse(ErrorKind::NotSupported, format!("the directory is mirrored, and {NEEDS_FINALIZING}")));
         }
     }
     Ok(())
@@ -113,13 +126,17 @@ fn mirror_kind(name: &Name) -> Option<&str> {
     }
 }
 
-fn is_mirror_target(view: &dyn View, directory: InodeId) -> Result<bool, Fault> {
-    let names: Vec<Name> = if directory == InodeId::ROOT {
+fn snapshot_names(view: &dyn View, directory: InodeId) -> Result<Vec<Name>, Fault> {
+    Ok(if directory == InodeId::ROOT {
         snapshot::of_whole_tree(view)?.into_iter().map(|(_, row)| row.name).collect()
     } else {
         let roots = rows::history::roots(view, (directory, SnapshotId(0)), directory, usize::MAX)?;
         roots.into_iter().map(|(_, _, row)| row.name).collect()
-    };
+    })
+}
+
+fn is_mirror_target(view: &dyn View, directory: InodeId) -> Result<bool, Fault> {
+    let names = snapshot_names(view, directory)?;
     let newest = names.iter().rev().filter_map(mirror_kind).find(|kind| !["sent", "saved"].contains(kind));
     Ok(newest.is_some_and(|kind| kind != "promoted"))
 }

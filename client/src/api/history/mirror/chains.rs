@@ -1,8 +1,9 @@
 //! Finds the targets of mirrors in a cluster. A target's present tree is inconsistent during a pass, and only the mirror
 //! may change it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::history::Snapshot;
 use dfs_proto::{InodeId, Name};
 
@@ -11,6 +12,7 @@ use super::records::{Records, Role, refusal};
 use crate::api::dfs::Dfs;
 use crate::api::history::shown;
 use crate::api::history::versions::names_of;
+use crate::api::junctions::Paths;
 use crate::error::Result;
 
 /// The paths of the directories that are targets according to these snapshots.
@@ -23,16 +25,36 @@ fn targets(snapshots: impl IntoIterator<Item = Snapshot>) -> Vec<Vec<u8>> {
     roles.filter(|(_, role)| *role == Role::Target).map(|(path, _)| path).collect()
 }
 
+/// The snapshots of the groups on the way to a path and below the directory `top`. Any other group may be down.
+pub(super) async fn snapshots_around(dfs: &Dfs, names: &[Name], top: Option<InodeId>) -> Result<Vec<Snapshot>> {
+    let (mut all, paths) = (dfs.snapshots_in_group(&ROOT, None).await?, Box::pin(Paths::load(dfs, &ROOT)).await?);
+    let mut groups = BTreeSet::from_iter(paths.group_of(names));
+    if let Some(top) = top {
+        groups.extend(dfs.junctions_below(&ROOT, top).await?.iter().map(|junction| junction.id.group()));
+    }
+    for group in groups {
+        Box::pin(dfs.add_snapshots(&ROOT, &paths, group, &mut all)).await?;
+    }
+    all.sort_by_key(|snapshot| snapshot.id);
+    Ok(all)
+}
+
 /// Whether the directory at these names is the target of a mirror, or lies inside one.
 pub async fn is_in_target(dfs: &Dfs, names: &[Name]) -> Result<bool> {
-    let targets = targets(dfs.list_snapshots(&ROOT, None).await?);
+    let targets = targets(snapshots_around(dfs, names, None).await?);
     Ok(targets.iter().any(|target| names_of(target).is_ok_and(|target| names.starts_with(&target))))
 }
 
 /// Refuses a snapshot of the source that shares files with a target, now or when it was taken.
 pub(super) async fn require_apart(dfs: &Dfs, sent: &Snapshot) -> Result<()> {
-    let all = dfs.list_snapshots(&ROOT, None).await?;
-    let earlier = targets(all.iter().filter(|snapshot| snapshot.id < sent.id).cloned());
+    let all = snapshots_around(dfs, &names_of(&sent.path)?, Some(sent.root())).await?;
+    // Each group numbers its own snapshots, but `sent` has the same number in the groups below it.
+    let is_in_junction = dfs.at(sent.directory).await?.group_id() != dfs.group_id();
+    let is_earlier = |it: &&Snapshot| match is_in_junction && GroupId::of_inode(it.directory).is_first() {
+        true => it.taken < sent.taken,
+        false => it.id < sent.id,
+    };
+    let earlier = targets(all.iter().filter(is_earlier).cloned());
     let within = |inner: &[u8], outer: &[u8]| {
         inner.strip_prefix(outer).is_some_and(|rest| outer == b"/" || rest.is_empty() || rest.starts_with(b"/"))
     };

@@ -3,12 +3,16 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use dfs_proto::msg::history::{HistoryReply, HistoryRequest, TreeEntry, present};
-use dfs_proto::{ErrorKind, FileKind, InodeId};
+use dfs_proto::internal::groups::GroupId;
+use dfs_proto::msg::history::{TreeEntry, present};
+use dfs_proto::{Attr, ErrorKind, FileKind, InodeId};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use super::kept::{bucket_of, is_kept};
+use super::layout::Layout;
+use crate::api::history::parts::Part;
+use crate::api::junctions;
 use super::{ROOT, STEPS};
 use crate::api::dfs::Dfs;
 use crate::api::history::pairing::OUTSIDE;
@@ -46,6 +50,10 @@ impl Change {
         self.0[side].iter().filter(|entry| !others.contains(&place(entry))).collect()
     }
 
+    fn into_names(self) -> impl Iterator<Item = (usize, TreeEntry)> {
+        self.0.into_iter().enumerate().flat_map(|(side, names)| names.into_iter().map(move |entry| (side, entry)))
+    }
+
     fn add(&mut self, side: usize, entry: TreeEntry) {
         let names = &mut self.0[side];
         if let Err(at) = names.binary_search_by(|known| known.path.cmp(&entry.path)) {
@@ -67,17 +75,23 @@ pub(super) struct Delta<'a> {
     pub dfs: &'a Dfs,
     /// `None` stands for no tree.
     tops: [Option<TreeEntry>; 2],
+    parts: Vec<Part>,
+    /// The target's junctions before and after the delta.
+    layouts: [Layout; 2],
     known: Known,
 }
+
+/// A directory that moves to another group of the target counts as two: one is removed, and the other is created.
+type Directories = BTreeMap<(InodeId, Option<GroupId>), Change>;
 
 /// A *file* is any inode but a directory. Each file of a delta is in one of the last three fields.
 #[derive(Default)]
 struct Known {
-    /// Includes the top.
-    directories: Changes,
-    /// The files that the leader reports.
+    /// Includes the top and the junctions.
+    directories: Directories,
+    /// The files that a leader reports with all their names.
     reported: HashSet<InodeId>,
-    /// The other files with several names.
+    /// The other files whose names the delta has to collect.
     held: Changes,
     /// The directories on only one side that have further files.
     unreported_in: HashSet<InodeId>,
@@ -85,26 +99,19 @@ struct Known {
 
 impl<'a> Delta<'a> {
     pub async fn load(dfs: &'a Dfs, old: Option<InodeId>, new: Option<InodeId>) -> Result<Delta<'a>> {
-        let (mut delta, known) =
-            (Delta { dfs, tops: [None, None], known: Known::default() }, Mutex::<Known>::default());
+        let (tops, parts, layouts, known) = Default::default();
+        let (mut delta, known) = (Delta { dfs, tops, parts, layouts, known }, Mutex::<Known>::default());
         for (side, top) in [(OLD, old), (NEW, new)] {
             let Some(top) = top else { continue };
-            dfs.require_one_group(&ROOT, top, "a mirror").await?;
             let top = TreeEntry { path: Vec::new(), parent: OUTSIDE, attr: dfs.getattr(&ROOT, top).await? };
-            add(&mut known.lock().directories, side, top.clone());
+            delta.hold(&mut known.lock(), side, top.clone());
             delta.tops[side] = Some(top);
         }
-        let note = async |page: Changes| {
-            let mut known = known.lock();
-            for (inode, change) in page {
-                match change.entry().attr.kind {
-                    FileKind::Directory => _ = known.directories.insert(inode, change),
-                    _ => _ = known.reported.insert(inode),
-                }
-            }
-            Ok(())
-        };
-        match Box::pin(delta.reported(note)).await {
+        if let (Some(old), Some(new)) = (old, new) {
+            let parts = Box::pin(dfs.parts(&ROOT, [old, new])).await?;
+            delta.parts = parts.ok_or_else(|| unexpected_answer("root's list of junctions"))?;
+        }
+        match Box::pin(delta.load_reported(&known)).await {
             Ok(()) => Box::pin(delta.load_one_sided(&known)).await?,
             Err(error) if error.kind == ErrorKind::NotSupported => Box::pin(delta.load_whole(&known)).await?,
             Err(error) => return Err(error),
@@ -113,26 +120,94 @@ impl<'a> Delta<'a> {
         Ok(delta)
     }
 
-    /// The leader does not report the unchanged entries of a directory that has moved in or out.
+    /// Turns each move between the groups of the target's tree `base` into a removal and a creation. Fails if the junctions
+    /// of that tree do not permit the new side.
+    pub async fn fit(&mut self, target: &Dfs, base: InodeId) -> Result<()> {
+        let junctions = junctions::below(target, &ROOT, base).await?;
+        if junctions.is_empty() {
+            return Ok(());
+        }
+        let old = Layout(junctions.into_iter().map(|it| (it.path, it.group)).collect());
+        let moves = self.directories().filter_map(|it| Some((&it.first(OLD)?.path[..], it.first(NEW).map(|new| &new.path[..]))));
+        let new = old.after(&moves.collect())?;
+        self.layouts = [old, new];
+        let has_split = self.directories().any(|change| self.crosses_groups(change));
+        let directories = std::mem::take(&mut self.known.directories);
+        let known = Mutex::new(std::mem::take(&mut self.known));
+        for (side, entry) in directories.into_values().flat_map(Change::into_names) {
+            self.hold(&mut known.lock(), side, entry);
+        }
+        if has_split {
+            Box::pin(self.load_one_sided(&known)).await?;
+        }
+        self.known = known.into_inner();
+        Box::pin(self.for_each_file(&[NEW], async |change| self.layouts[NEW].require_linkable(&change.0[NEW]))).await
+    }
+
+    fn crosses_groups(&self, change: &Change) -> bool {
+        change.first(OLD).zip(change.first(NEW)).is_some_and(|(old, new)| self.key(OLD, old) != self.key(NEW, new))
+    }
+
+    fn key(&self, side: usize, entry: &TreeEntry) -> (InodeId, Option<GroupId>) {
+        (present(entry.attr.inode), self.layouts[side].group_of(&entry.path))
+    }
+
+    /// Keeps a name in memory. Returns whether it is the inode's first on this side.
+    fn hold(&self, known: &mut Known, side: usize, entry: TreeEntry) -> bool {
+        let change = match entry.attr.kind {
+            FileKind::Directory => known.directories.entry(self.key(side, &entry)).or_default(),
+            _ => known.held.entry(present(entry.attr.inode)).or_default(),
+        };
+        let is_first = change.0[side].is_empty();
+        change.add(side, entry);
+        is_first
+    }
+
+    async fn load_reported(&self, known: &Mutex<Known>) -> Result<()> {
+        for part in &self.parts {
+            for (side, entry) in part.junction.iter().flatten().enumerate() {
+                self.hold(&mut known.lock(), side, entry.clone());
+            }
+            let note = async |page: Changes| {
+                let mut known = known.lock();
+                for (side, entry) in page.into_values().flat_map(Change::into_names) {
+                    match entry.attr.kind == FileKind::Directory || part.shares_inodes {
+                        true => self.hold(&mut known, side, entry),
+                        false => known.reported.insert(present(entry.attr.inode)),
+                    };
+                }
+                Ok(())
+            };
+            self.reported(part, note).await?;
+        }
+        Ok(())
+    }
+
+    /// No leader reports the unchanged entries of a directory that has moved in or out, or any entry of a junction that
+    /// only one side has.
     async fn load_one_sided(&self, known: &Mutex<Known>) -> Result<()> {
-        for side in [OLD, NEW] {
-            let open = one_sided(&known.lock().directories, side).cloned().collect();
+        let complete: HashSet<InodeId> = known.lock().held.keys().copied().collect();
+        let open = [OLD, NEW].map(|side| Vec::from_iter(one_sided(&known.lock().directories, side).cloned()));
+        for (side, open) in open.into_iter().enumerate() {
             let note = |entry: &TreeEntry| {
-                let (mut known, inode) = (known.lock(), present(entry.attr.inode));
-                if known.reported.contains(&inode) || known.directories.contains_key(&inode) {
+                let (mut known, Attr { inode, kind, nlink, .. }) = (known.lock(), &entry.attr);
+                if known.reported.contains(&present(*inode)) {
                     return false;
                 }
-                match (entry.attr.kind, entry.attr.nlink) {
-                    (FileKind::Directory, _) => add(&mut known.directories, side, entry.clone()),
-                    (_, 2..) => add(&mut known.held, side, entry.clone()),
-                    _ => _ = known.unreported_in.insert(entry.parent),
+                if *kind == FileKind::Directory || *nlink > 1 || known.held.contains_key(&present(*inode)) {
+                    return self.hold(&mut known, side, entry.clone());
                 }
-                true
+                known.unreported_in.insert(entry.parent);
+                false
             };
             self.walk(open, note).await?;
         }
-        let is_partial = |it: &Change| it.0[OLD].len() + it.0[NEW].len() < it.entry().attr.nlink as usize;
-        if self.tops.contains(&None) || !known.lock().held.values().any(is_partial) {
+        let is_partial = |(inode, it): (&InodeId, &Change)| {
+            !complete.contains(inode) && it.0[OLD].len().max(it.0[NEW].len()) < it.entry().attr.nlink as usize
+        };
+        let has_partial = !self.tops.contains(&None) && known.lock().held.iter().any(is_partial);
+        Box::pin(self.load_paired(known)).await?;
+        if !has_partial {
             return Ok(());
         }
         self.walk_both(|side, entry| {
@@ -143,14 +218,27 @@ impl<'a> Delta<'a> {
         .await
     }
 
+    /// Holds the files of the directories that the walks have found on both sides, because they moved between junctions.
+    async fn load_paired(&self, known: &Mutex<Known>) -> Result<()> {
+        for side in [OLD, NEW] {
+            let open = {
+                let known = known.lock();
+                let paired = known.directories.values().filter_map(|it| it.first(1 - side).and(it.first(side)));
+                paired.filter(|it| known.unreported_in.contains(&present(it.attr.inode))).cloned().collect()
+            };
+            let note = |entry: &TreeEntry| {
+                self.hold(&mut known.lock(), side, entry.clone());
+                false
+            };
+            self.walk(open, note).await?;
+        }
+        Ok(())
+    }
+
     /// Holds both trees, because the names of one file do not fit a reply of the leader.
     async fn load_whole(&self, known: &Mutex<Known>) -> Result<()> {
         known.lock().reported.clear();
-        self.walk_both(|side, entry| match entry.attr.kind {
-            FileKind::Directory => add(&mut known.lock().directories, side, entry.clone()),
-            _ => add(&mut known.lock().held, side, entry.clone()),
-        })
-        .await
+        self.walk_both(|side, entry| _ = self.hold(&mut known.lock(), side, entry.clone())).await
     }
 
     pub fn directories(&self) -> impl Iterator<Item = &Change> {
@@ -169,15 +257,24 @@ impl<'a> Delta<'a> {
             let Ok(_permit) = permits.acquire().await else { return Ok(()) };
             Box::pin(visit(change)).await.map_err(|error| error.context(shown(path))).inspect_err(|_| permits.close())
         };
-        if !known.reported.is_empty() {
-            self.reported(async |page| for_each(page.values(), STEPS, |change| Box::pin(visit(change))).await).await?;
+        let visit = &async |change: &Change| {
+            if !self.crosses_groups(change) {
+                return visit(change).await;
+            }
+            let [old, new] = change.0.clone();
+            visit(&Change([old, Vec::new()])).await?;
+            visit(&Change([Vec::new(), new])).await
+        };
+        for part in self.parts.iter().filter(|part| !part.shares_inodes && !known.reported.is_empty()) {
+            self.reported(part, async |page| for_each(page.values(), STEPS, |change| Box::pin(visit(change))).await).await?;
         }
         for_each(known.held.values(), STEPS, |change| Box::pin(visit(change))).await?;
         for &side in sides {
             let visit_page = &async |entries: Vec<TreeEntry>| {
                 let mut page = Changes::new();
                 entries.into_iter().for_each(|entry| add(&mut page, side, entry));
-                page.retain(|inode, _| !known.reported.contains(inode) && !known.held.contains_key(inode));
+                let is_held = |inode: &InodeId| known.held.get(inode).is_some_and(|it| !it.0[side].is_empty());
+                page.retain(|inode, _| !known.reported.contains(inode) && !is_held(inode));
                 for_each(page.values(), STEPS, |change| Box::pin(visit(change))).await
             };
             let listed = one_sided(&known.directories, side);
@@ -187,16 +284,10 @@ impl<'a> Delta<'a> {
         Ok(())
     }
 
-    async fn reported(&self, visit: impl AsyncFn(Changes) -> Result<()>) -> Result<()> {
+    async fn reported(&self, part: &Part, visit: impl AsyncFn(Changes) -> Result<()>) -> Result<()> {
         let [Some(old), Some(new)] = &self.tops else { return Ok(()) };
-        let mut position = Some(None);
-        while let Some(from) = position {
-            let request = HistoryRequest::Differing { sides: [old.attr.inode, new.attr.inode], from };
-            let HistoryReply::Differing { sides, next } =
-                self.dfs.at(new.attr.inode).await?.client.history(&ROOT, request).await?
-            else {
-                return Err(unexpected_answer("Differing"));
-            };
+        let mut pages = part.pages();
+        while let Some(sides) = Box::pin(pages.next(self.dfs, &ROOT)).await? {
             let mut page = Changes::new();
             for ((side, top), entries) in [(OLD, old), (NEW, new)].into_iter().zip(sides) {
                 for entry in self.without_kept(entries).await? {
@@ -206,7 +297,6 @@ impl<'a> Delta<'a> {
                 }
             }
             visit(page).await?;
-            position = next.map(Some);
         }
         Ok(())
     }
@@ -265,6 +355,6 @@ impl<'a> Delta<'a> {
     }
 }
 
-fn one_sided(changes: &Changes, side: usize) -> impl Iterator<Item = &TreeEntry> {
+fn one_sided(changes: &Directories, side: usize) -> impl Iterator<Item = &TreeEntry> {
     changes.values().filter_map(move |change| change.first(side).filter(|_| change.0[1 - side].is_empty()))
 }

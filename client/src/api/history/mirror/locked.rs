@@ -1,4 +1,4 @@
-//! Refuses a pass or a rollback before its first change if a lock or a hold at the target would stop it half way.
+//! Refuses a pass or a rollback before its first change if a lock, a hold or a junction at the target would stop it half way.
 //!
 //! A mirror can leave only S3 versions in place, because their names are unique. The source may reuse any other name.
 
@@ -19,26 +19,36 @@ use crate::files::reserved::{S3_HISTORY, S3_VERSIONING};
 
 impl Mirror<'_> {
     /// Checks the pass that takes the target from its snapshot `base` to the source's tree `to`.
-    pub(super) async fn require_unlocked_pass(&self, base: Option<&Record>, to: InodeId) -> Result<()> {
-        let Some(base) = base else { return Ok(()) };
-        let from = self.source.records().await?.require(base.pass)?.root();
-        Box::pin(self.target.require_unlocked(base.root(), &self.source.dfs, from, Some(to))).await
+    pub(super) async fn require_possible_pass(&self, base: Option<&Record>, to: InodeId) -> Result<()> {
+        let (base, from) = match base {
+            Some(base) => (base.root(), Some(self.source.records().await?.require(base.pass)?.root())),
+            None => (self.target.directory, None),
+        };
+        Box::pin(self.target.require_possible(base, &self.source.dfs, from, Some(to))).await
     }
 }
 
 impl Site {
-    pub(super) async fn require_unlocked_rollback(&self, to: Option<&Record>) -> Result<()> {
-        Box::pin(self.require_unlocked(self.directory, &self.dfs, self.directory, to.map(Record::root))).await
+    pub(super) async fn require_possible_rollback(&self, to: Option<&Record>) -> Result<()> {
+        Box::pin(self.require_possible(self.directory, &self.dfs, Some(self.directory), to.map(Record::root))).await
     }
 
     /// `from` and `to` are trees of `dfs`, and `base` is this site's tree that equals `from`.
-    async fn require_unlocked(&self, base: InodeId, dfs: &Dfs, from: InodeId, to: Option<InodeId>) -> Result<()> {
-        if !self.is_protected(self.directory).await? {
+    async fn require_possible(&self, base: InodeId, dfs: &Dfs, from: Option<InodeId>, to: Option<InodeId>) -> Result<()> {
+        let has_junctions = !self.dfs.junctions_below(&ROOT, base).await?.is_empty();
+        let has_locks = from.is_some() && self.is_protected(self.directory).await?;
+        if !has_junctions && !has_locks {
             return Ok(());
         }
-        dfs.flush_for(&ROOT, to, from).await?;
-        let (delta, base) = (Delta::load(dfs, Some(from), to).await?, Paths::new(&self.dfs, base));
-        let live = Paths::new(&self.dfs, self.directory);
+        if let Some(from) = from {
+            dfs.flush_for(&ROOT, to, from).await?;
+        }
+        let mut delta = Delta::load(dfs, from, to).await?;
+        Box::pin(delta.fit(&self.dfs, base)).await?;
+        if !has_locks {
+            return Ok(());
+        }
+        let (base, live) = (Paths::new(&self.dfs, base), Paths::new(&self.dfs, self.directory));
         let check = async |change: &Change| {
             let is_possible = match change.first(OLD) {
                 None => self.can_create(dfs, (&base, &live), change.entry()).await?,
@@ -93,7 +103,9 @@ impl Site {
     }
 
     pub(super) async fn is_protected(&self, inode: InodeId) -> Result<bool> {
-        Ok(!protection::of_files(&self.dfs, &ROOT, &[present(inode)]).await?.is_empty())
+        let (dfs, inode) = (&self.dfs, present(inode));
+        Ok(!protection::of_files(dfs, &ROOT, &[inode]).await?.is_empty()
+            || (dfs.knows_groups() && Box::pin(dfs.has_locked_junction(&ROOT, inode)).await?))
     }
 }
 

@@ -30,7 +30,7 @@ impl<'a> Paths<'a> {
             return self.dfs.getattr(&ROOT, self.top).await;
         }
         let (parent, name) = self.place(path).await?;
-        self.dfs.at(parent).await?.client.lookup(&ROOT, parent, &name).await
+        look_up(self.dfs, parent, &name).await
     }
 
     pub async fn find(&self, path: &[u8]) -> Result<Option<Attr>> {
@@ -53,7 +53,7 @@ impl<'a> Paths<'a> {
             let known = self.directories.lock().get(&key).copied();
             at = match known {
                 Some(inode) => inode,
-                None => self.dfs.at(at).await?.client.lookup(&ROOT, at, &key.1).await?.inode,
+                None => look_up(self.dfs, at, &key.1).await?.inode,
             };
             let mut directories = self.directories.lock();
             if directories.len() >= CACHED_MAX {
@@ -65,7 +65,12 @@ impl<'a> Paths<'a> {
     }
 }
 
-/// Unlike [`Dfs::lookup`], this does not find a directory's list of snapshots.
 pub(super) async fn entry(dfs: &Dfs, parent: InodeId, name: &Name) -> Result<Option<Attr>> {
-    unless_missing(dfs.at(parent).await?.client.lookup(&ROOT, parent, name).await)
+    unless_missing(look_up(dfs, parent, name).await)
+}
+
+/// Unlike [`Dfs::lookup`], this does not find a directory's list of snapshots.
+async fn look_up(dfs: &Dfs, parent: InodeId, name: &Name) -> Result<Attr> {
+    let stored = dfs.at(parent).await?.client.lookup(&ROOT, parent, name).await?;
+    Box::pin(dfs.enter(&ROOT, stored)).await
 }

@@ -45,12 +45,13 @@ impl Site {
     }
 
     async fn roll_back(&self, to: Option<&Record>, spared: Option<&Paths<'_>>) -> Result<()> {
-        self.require_unlocked_rollback(to).await?;
+        self.require_possible_rollback(to).await?;
         self.remove(self.records().await?.uncommitted()).await?;
         let own = self.new_pass(to.map_or(0, |to| to.pass.link)).await?;
         let saved = self.take(Kind::Saved, own, false).await?;
         self.take(Kind::Resetting, own, false).await?;
-        let delta = Delta::load(&self.dfs, Some(saved.root()), to.map(Record::root)).await?;
+        let mut delta = Delta::load(&self.dfs, Some(saved.root()), to.map(Record::root)).await?;
+        Box::pin(delta.fit(&self.dfs, saved.root())).await?;
         let carrier = Carrier::new(&self.dfs, &self.dfs, &ROOT, to.unwrap_or(&saved).root(), Purpose::Mirror);
         let contents = apply(&delta, (self, Some(saved.root())), Origin::Local, &carrier, spared).await?;
         let wanted = delta.fingerprint(carrier.carries_settings()).await?.written_as(contents);

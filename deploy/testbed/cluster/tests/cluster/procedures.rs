@@ -156,6 +156,11 @@ fn recorded_snapshots_versions_and_mirrors_keep_working() {
 }
 
 #[test]
+fn a_mirror_covers_junctions_through_a_failover_and_a_failback() {
+    run("mirror_junctions.sh");
+}
+
+#[test]
 fn recorded_junctions_locks_owner_quotas_journals_and_compressed_chunks_keep_working() {
     run("old_features.sh");
 }

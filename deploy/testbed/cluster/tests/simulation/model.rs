@@ -206,6 +206,7 @@ impl World {
             Box::pin(self.share_directory(&mut dice.clone())).await.context("check `owners`")?;
         }
         self.finish_events().await?;
+        Box::pin(self.mirror_junction()).await.context("check `mirror` with the junction")?;
         Box::pin(self.check_junction()).await.context("check `groups`")?;
         self.check().await?;
         for disaster in &round.disasters {

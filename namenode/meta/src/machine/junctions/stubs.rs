@@ -10,7 +10,7 @@ use super::targets::{NewTarget, Prepare, TargetChange};
 use crate::machine::history::places::joined;
 use crate::machine::ops::{rmdir, trash};
 use crate::machine::tx::{Failure, Tx, refuse, settle};
-use crate::machine::{links, permission, private, removal, transactions, tree};
+use crate::machine::{links, permission, private, removal, reserved, transactions, tree};
 use crate::state::acl::Which;
 use crate::state::rows::junctions::{FormerGatesRow, MarksRow};
 use crate::state::rows::{self, InodeRow};
@@ -66,7 +66,13 @@ impl JunctionChange {
 
     /// Checks the change, and returns what the target's group must prepare.
     pub fn plan(&self, view: &dyn View) -> Result<Result<Prepare, WireError>, Fault> {
-        settle(self.check(&Tx::open(view)?))
+        settle(self.check(&Tx::open(view)?).and_then(|prepare| {
+            // Only the leader checks this, so it also holds while the previous release applies the log.
+            if self.action != Action::Remove {
+                reserved::require_mirrors_accept_junction(view, prepare.place.0)?;
+            }
+            Ok(prepare)
+        }))
     }
 
     fn check(&self, tx: &Tx<'_>) -> Result<Prepare, Failure> {

@@ -115,13 +115,13 @@ fn feeds_and_mirrors_work_in_a_junction_and_refuse_above_one() {
                 .run(Mode::Run)
                 .await
         };
-        ensure!(names_junction(mirror("/top").await));
         for content in ["first", "second"] {
             dfs.write_file(&ROOT, INSIDE, content.into()).await?;
             mirror("/top/j").await?;
             ensure!(dfs.read_file(&ROOT, "/copy/d/in").await? == content);
         }
 
+        Site::open(dfs, b"/copy").await?.promote().await?;
         let mut feed = dfs.changes(&ROOT, copy, None).await?;
         add(dfs, copy, "added").await?;
         ensure!(names_junction(feed.try_next().await));

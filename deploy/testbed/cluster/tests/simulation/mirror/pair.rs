@@ -6,6 +6,7 @@ use std::sync::atomic::AtomicU64;
 use std::task::Poll;
 
 use anyhow::{Context, Result, ensure};
+use dfs_client::internal::junctions;
 use dfs_client::internal::mirror::{Kind, Mirror, Mode, Records, Role, Site};
 use dfs_client::internal::restart::close_session;
 use dfs_client::{Dfs, InodeId};
@@ -101,6 +102,9 @@ impl<'a> Pair<'a> {
             // The buffered writes and the lock end with the session.
             let heir = self.target.client_with(51, 250, Default::default()).await?;
             close_session(&heir, to.lock_session().await?).await?;
+            for junction in junctions::list(&heir).await?.iter().take(1) {
+                close_session(&heir, to.lock_session_for(junction.target).await?).await?;
+            }
             heir.shutdown().await?;
         }
         drop(work);

@@ -2,12 +2,15 @@
 
 use anyhow::{Result, ensure};
 use dfs_client::internal::mirror::{Kind, Mode};
+use dfs_client::internal::protection::{self, MIRROR_HOLD, ProtectionChange};
+use dfs_client::{InodeId, RemoveOptions, RenameMode};
 use dfs_cluster::Dice;
 
 use super::checks::objects::{gateway, list};
 use super::plan::Feature;
 use super::state::{DIRECTORIES, top};
-use super::{ROOT, World};
+use super::groups::JUNCTION;
+use super::{ROOT, World, name};
 use crate::bed::Bed;
 use crate::mirror::pair::{Command, Pair, small_cluster};
 
@@ -27,6 +30,33 @@ impl SecondSite {
 }
 
 impl World {
+    /// Takes the junction through a mirror, a failover and a failback. The next check finds its files unchanged.
+    pub async fn mirror_junction(&self) -> Result<()> {
+        if self.junction.is_none() {
+            return Ok(());
+        }
+        let (site, dfs, path) = (Box::pin(small_cluster()).await?, &self.bed.observer, "/mirrored");
+        let (top, junction) = (dfs.mkdir_all(&ROOT, path, 0o755).await?.inode, &name(JUNCTION));
+        let copy = site.observer.mkdir_all(&ROOT, path, 0o755).await?.inode;
+        let pair = Pair { source: &self.bed, target: &site, path };
+        dfs.rename(&ROOT, InodeId::ROOT, junction, top, junction, RenameMode::NoReplace).await?;
+        Box::pin(pair.complete(Command::Mirror(Mode::Run))).await?;
+        dfs.mkdir_all(&ROOT, format!("{path}/{JUNCTION}/unsent"), 0o755).await?;
+        Box::pin(pair.promote()).await?;
+        site.observer.rename(&ROOT, copy, junction, copy, &name("renamed"), RenameMode::NoReplace).await?;
+        Box::pin(pair.reversed().complete(Command::Mirror(Mode::Failback))).await?;
+
+        dfs.rename(&ROOT, top, &name("renamed"), InodeId::ROOT, junction, RenameMode::NoReplace).await?;
+        for snapshot in dfs.list_snapshots(&ROOT, Some(top)).await? {
+            let release = ProtectionChange::Release { snapshot: (top, snapshot.id), name: MIRROR_HOLD.into() };
+            protection::change(dfs, &ROOT, release).await?;
+            dfs.delete_snapshot(&ROOT, &snapshot).await?;
+        }
+        let options = RemoveOptions { skip_trash: true, wait: true };
+        dfs.remove_tree_with(&ROOT, InodeId::ROOT, &name("mirrored"), options).await?;
+        site.stop().await
+    }
+
     /// A killed and repeated pass gives an equal tree, with the same versions in its bucket. If a restore or an administrator has removed the source's snapshot,
     /// the mirror refuses until it is reset.
     pub async fn check_mirror(&mut self) -> Result<()> {
