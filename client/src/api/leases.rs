@@ -34,7 +34,7 @@ pub struct LeasedFile {
     current: Epoch,
 }
 
-/// A write lease belongs to a *holder*, a name of 1 to 255 bytes, and not to a session. It excludes other leases, but not
+/// A write lease belongs to a *holder*, a name of 1 to 255 bytes, and not to a session. It excludes other leases, and the
 /// writers that take none, such as mounts. It expires 60 s after the holder's last renewal, and then stays valid until
 /// another writer takes it over. With [`Options::write_behind`](crate::Options::write_behind), changes of leases fail with
 /// `NotSupported`.

@@ -86,6 +86,11 @@ pub mod owners {
     pub use crate::machine::domain::owner_limits::overlapping;
 }
 
+/// How a mirror marks the files that it is writing.
+pub mod mirror {
+    pub use crate::machine::reserved::{MIRROR_CLAIMED, MIRROR_HOLDER, MIRROR_UNFINISHED, is_marked_by_mirror};
+}
+
 /// The reserved names that the leader protects.
 pub mod reserved {
     pub use crate::machine::reserved::{

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use dfs_meta::internal::Effects;
 use dfs_meta::rows;
+use dfs_proto::msg::gateway::LeaseChange;
 use dfs_proto::msg::meta::{Answer, Op, Query};
 use dfs_proto::{Attr, ErrorKind, FileKind, InodeId, SessionId, WireError};
 use futures::future::try_join_all;
@@ -34,6 +35,8 @@ pub async fn admit_change(
         Op::SetAttr { inode, .. } | Op::SetXattr { inode, .. } | Op::RemoveXattr { inode, .. } => {
             (inode, Purpose::Attributes)
         }
+        // The lease would refuse the writes that mounts have buffered.
+        Op::Lease { inode, change: LeaseChange::Acquire { .. } } => (inode, Purpose::Content),
         // A mount then has to read the attributes again before it uses the file, which recalls the journal.
         Op::BeginJournal { inode, .. } if !is_mount() => (inode, Purpose::Content),
         _ if effects.commits.is_empty() || is_mount() => return Ok(Vec::new()),

@@ -369,6 +369,7 @@ fn open(
     permission::require(view, inode, &row, asker.caller, READ * u8::from(read) + WRITE * u8::from(write))?;
     if write {
         crate::machine::locked::require_unlocked(view, inode)?;
+        lease::require_may_write(view, asker.session, inode, asker.now)?;
     }
     if !is_kept(view, inode, asker.session)? {
         return Err(refuse(ErrorKind::Stale, format!("inode {inode} has been deleted")));

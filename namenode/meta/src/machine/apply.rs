@@ -176,7 +176,7 @@ pub(crate) fn perform(
 ) -> Result<OpReply, Failure> {
     (tx.uid, tx.session) = (client.caller.uid, Some(client.session));
     feed::note_writers(tx, client.caller, op);
-    locked::admit(tx, op, client.qualifier)?;
+    locked::admit(tx, client.session, op, client.qualifier)?;
     junctions::admit(tx, op)?;
     junctions::gates::save_former(tx, op)?;
     match op {

@@ -8,6 +8,7 @@ use dfs_proto::msg::meta::DirEntry;
 use dfs_proto::{ErrorKind, FileKind, InodeId, SessionId, WireError};
 
 use crate::machine::history::snapshottable;
+use crate::machine::ops::lease;
 use crate::machine::scope::{self, delegable};
 use crate::machine::{junctions, locked, private, removal, rules};
 use crate::state::rows::{self, Content, DirIndexRow, InodeRow};
@@ -219,6 +220,7 @@ impl Selection<'_> {
         if listed.kind == FileKind::Directory
             || !(self.is_unopened)(inode)
             || rows::protection::of_file(self.view, inode)?.is_some()
+            || lease::excludes(self.view, self.session, inode)?
             || rows::delegation(self.view, inode)?.is_some()
             || private::held_by_another(self.view, self.session, inode)?.is_some()
         {

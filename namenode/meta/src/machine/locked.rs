@@ -1,26 +1,54 @@
 //! What each operation and command may do to files with a lock or a hold. See CONSISTENCY.md, section 15.9.
 //!
-//! The matches have no wildcard arm, so a new operation, qualifier or command does not compile until it has a rule.
+//! The matches of `admit` and `admit_command` have no wildcard arm, so a new operation, qualifier or command does
+//! not compile until it has a rule.
 
 use dfs_proto::internal::Qualifier;
 use dfs_proto::msg::gateway::LeaseChange;
 use dfs_proto::msg::meta::{FileCommit, Op, RenameMode};
 use dfs_proto::xattr::ACCESS_ACL;
-use dfs_proto::{ErrorKind, InodeId, Name, SetAttr, XattrName, XattrValue};
+use dfs_proto::{ErrorKind, InodeId, Name, SessionId, SetAttr, XattrName, XattrValue};
 
 use crate::machine::added::AddedCommand;
 use crate::machine::command::Body;
 use crate::machine::domain::redirect::QuotaRedirect;
 use crate::machine::history::HistoryCommand;
 use crate::machine::links;
+use crate::machine::ops::lease;
 use crate::machine::reserved::{MIRROR_KEPT, S3_ACL, S3_HISTORY, S3_VERSION, S3_VERSIONING, attribute, split_version};
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::state::rows;
 use crate::state::rows::protection::{is_pinned, of_file};
 use crate::state::view::{Fault, View};
 
-/// Precedes every operation, including each step of a sequence and of a replayed journal.
-pub(crate) fn admit(tx: &Tx<'_>, op: &Op, qualifier: Option<&Qualifier>) -> Result<(), Failure> {
+/// The existing files whose data an operation changes, or that it opens for writing.
+fn written(view: &dyn View, op: &Op) -> Result<Vec<InodeId>, Fault> {
+    let committed = |files: &[FileCommit]| Vec::from_iter(files.iter().map(|file| file.inode));
+    Ok(match op {
+        Op::Commit { files, .. } | Op::CommitHashed { files, .. } => committed(files),
+        Op::MakeDelegated { earlier, .. } => committed(&earlier.files),
+        Op::Open { inode, write: true, .. }
+        | Op::BeginJournal { inode, .. }
+        | Op::Fallocate { inode, .. }
+        | Op::CloneRange { inode, .. } => vec![*inode],
+        Op::SetAttr { inode, set, .. } if set.size_bytes.is_some() => vec![*inode],
+        Op::Make { parent, name, exclusive: false, open: Some((_, true)), .. }
+        | Op::MakeMasked { parent, name, exclusive: false, open: Some((_, true)), .. } => {
+            Vec::from_iter(rows::dentry(view, *parent, name)?.map(|entry| entry.inode))
+        }
+        _ => Vec::new(),
+    })
+}
+
+/// Precedes every operation, including each step of a sequence and of a replayed journal. Another writer's lease refuses
+/// the same writes as a lock.
+pub(crate) fn admit(tx: &mut Tx<'_>, session: SessionId, op: &Op, qualifier: Option<&Qualifier>) -> Result<(), Failure> {
+    for file in written(tx.view(), op)? {
+        if tx.has_locked_files {
+            require_unlocked(tx.view(), file)?;
+        }
+        lease::admit_write(tx, session, file)?;
+    }
     if !tx.has_locked_files {
         return Ok(());
     }
@@ -40,25 +68,26 @@ pub(crate) fn admit(tx: &Tx<'_>, op: &Op, qualifier: Option<&Qualifier>) -> Resu
         ) => {}
     }
     let view = tx.view();
-    let committed = |files: &[FileCommit]| files.iter().try_for_each(|file| require_unlocked(view, file.inode));
     let named = |parent: &InodeId, name: &Name| -> Result<(), Failure> {
         rows::dentry(view, *parent, name)?.map_or(Ok(()), |entry| require_unlocked(view, entry.inode))
     };
     match op {
-        Op::Commit { files, .. } | Op::CommitHashed { files, .. } => committed(files),
-        Op::MakeDelegated { earlier, .. } => committed(&earlier.files),
-        Op::Open { inode, write: true, .. }
-        | Op::Lease {
+        // `written` has their files.
+        Op::Commit { .. }
+        | Op::CommitHashed { .. }
+        | Op::MakeDelegated { .. }
+        | Op::Open { .. }
+        | Op::BeginJournal { .. }
+        | Op::Fallocate { .. }
+        | Op::CloneRange { .. }
+        | Op::Make { .. }
+        | Op::MakeMasked { .. } => Ok(()),
+        Op::Lease {
             inode,
             change: LeaseChange::Acquire { .. } | LeaseChange::Open { .. } | LeaseChange::Advance { .. },
         }
-        | Op::BeginJournal { inode, .. }
-        | Op::Fallocate { inode, .. }
-        | Op::CloneRange { inode, .. }
         | Op::Link { inode, .. } => require_unlocked(view, *inode),
-        Op::Make { parent, name, exclusive: false, open: Some((_, true)), .. }
-        | Op::MakeMasked { parent, name, exclusive: false, open: Some((_, true)), .. }
-        | Op::MakeLeased { parent, name, replace: true, .. }
+        Op::MakeLeased { parent, name, replace: true, .. }
         | Op::Unlink { parent, name, .. }
         | Op::UnlinkIf { parent, name, .. }
         | Op::Publish { parent, name, .. }
@@ -79,12 +108,8 @@ pub(crate) fn admit(tx: &Tx<'_>, op: &Op, qualifier: Option<&Qualifier>) -> Resu
         Op::SetAttr { inode, set, .. } => admit_attributes(view, *inode, set),
         Op::SetXattr { inode, name, value, .. } => admit_xattr(view, *inode, name, Some(value)),
         Op::RemoveXattr { inode, name } => admit_xattr(view, *inode, name, None),
-        // These create a file or open one for reading.
-        Op::Make { .. }
-        | Op::MakeMasked { .. }
-        | Op::MakeNameless { .. }
-        | Op::MakeLeased { replace: false, .. }
-        | Op::Open { write: false, .. } => Ok(()),
+        // These create a file.
+        Op::MakeNameless { .. } | Op::MakeLeased { replace: false, .. } => Ok(()),
         // A pinned directory is not empty, each step is admitted in its turn, and a protected file is not delegated.
         Op::Rmdir { .. } | Op::Sequence { .. } | Op::Delegate(_) => Ok(()),
         // These change access times, advisory locks, and what a session holds.

@@ -14,6 +14,20 @@ pub const S3_HISTORY: &[u8] = b".s3-versions\xff";
 /// The names of a mirror's snapshots begin with this. `client/MIRROR.md`, section 2, specifies the rest.
 pub const MIRROR_PREFIX: &str = "mirror-";
 
+/// The holder of the write leases on a mirror's unfinished files. See `client/MIRROR.md`, section 3.2.
+pub const MIRROR_HOLDER: &str = "dfs mirror";
+
+/// With root as the owner, this mode marks what a mirror is writing, and keeps other users out.
+pub const MIRROR_UNFINISHED: u16 = 0o1000;
+
+/// The mode of a file that a mirror has closed to other users, until it has seen that none of them wrote to it before.
+pub const MIRROR_CLAIMED: u16 = 0o3000;
+
+/// Whether a file with this owner and mode is claimed or unfinished.
+pub fn is_marked_by_mirror(uid: u32, mode: u16) -> bool {
+    uid == 0 && [MIRROR_UNFINISHED, MIRROR_CLAIMED].contains(&mode)
+}
+
 /// Marks an entry of a history that a lock has kept a mirror from removing. See `client/MIRROR.md`, section 3.5.
 pub const MIRROR_KEPT: &str = "trusted.dfs.s3.mirrored.kept";
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use dfs_meta::internal::mirror::is_marked_by_mirror;
 use dfs_proto::msg::history::{TreeEntry, present};
 use dfs_proto::msg::meta::RenameMode;
 use dfs_proto::{Attr, ErrorKind, FileKind, InodeId, Name, XattrKinds};
@@ -124,7 +125,9 @@ impl Applier<'_> {
     /// The first names that a file loses move to the names that it gains.
     async fn vacate_file(&self, change: &Change) -> Result<()> {
         let (lost, moves) = (change.only(OLD), change.only(NEW).len());
-        if (lost.is_empty() && grows(change)) || !self.delta.differs(change).await? {
+        // A marked file can differ in nothing but the lease of a killed pass.
+        let is_marked = change.first(OLD).is_some_and(|old| is_marked_by_mirror(old.attr.uid, old.attr.mode));
+        if (lost.is_empty() && grows(change)) || !(is_marked || self.delta.differs(change).await?) {
             return Ok(());
         }
         let base = self.counterpart(change).await?;

@@ -2,6 +2,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use dfs_meta::internal::mirror::{MIRROR_CLAIMED as CLAIMED, MIRROR_HOLDER, MIRROR_UNFINISHED as UNFINISHED, is_marked_by_mirror};
+use dfs_proto::msg::gateway::NewFile;
 use dfs_proto::msg::history::{TreeEntry, present};
 use dfs_proto::msg::meta::NewNode;
 use dfs_proto::{Attr, ErrorKind, FileKind, InodeId, Name, SetAttr, SetTime, XattrKinds};
@@ -11,19 +13,13 @@ use super::delta::{Change, OLD};
 use super::fingerprint::{content_id, is_rewritten};
 use super::paths::Paths;
 use super::records::written_to;
-use super::transfer::{Transfer, concurrent_write, has_same_data};
+use super::transfer::{Transfer, has_same_data};
 use crate::api::dfs::Dfs;
 use crate::api::file::File;
 use crate::api::history::restore::{attributes, fill};
-use crate::api::namespace::{Made, MakeOptions};
+use crate::api::namespace::MakeOptions;
 use crate::error::Result;
 use crate::mode::OpenMode;
-
-/// With root as the owner, this mode marks what the mirror is writing, and keeps other users out.
-const UNFINISHED: u16 = 0o1000;
-
-/// The mode of a file that the mirror has closed to other users, until it has seen that none of them wrote to it before.
-const CLAIMED: u16 = 0o3000;
 
 /// A write can have removed them, so the mirror does not give them back to a file that another client has written.
 const SET_ID_BITS: u16 = 0o6000;
@@ -54,20 +50,27 @@ impl Content<'_> {
             FileKind::Symlink => NewNode::Symlink(self.source.readlink(&ROOT, want.inode).await?),
             special => NewNode::Special(special, want.rdev),
         };
-        let open = is_file.then_some(OpenMode::READ_WRITE);
-        let options = MakeOptions { exclusive: true, open, ..MakeOptions::default() };
-        let (attr, file) = match dfs.make(&ROOT, parent, &name, node, UNFINISHED, options).await {
-            Err(error) if error.kind == ErrorKind::Exists => (dfs.lookup(&ROOT, parent, &name).await?, None),
-            made => made.map(|Made { attr, file, .. }| (attr, file))?,
+        let made = if is_file {
+            let file = NewFile { mode: UNFINISHED, umask: 0, replication: None };
+            dfs.create_leased(&ROOT, parent, &name, file, false, MIRROR_HOLDER).await.map(|leased| leased.attr)
+        } else {
+            let options = MakeOptions { exclusive: true, ..MakeOptions::default() };
+            dfs.make(&ROOT, parent, &name, node, UNFINISHED, options).await.map(|made| made.attr)
+        };
+        let (attr, is_new) = match made {
+            Err(error) if matches!(error.kind, ErrorKind::Exists | ErrorKind::IsADirectory) => {
+                (dfs.lookup(&ROOT, parent, &name).await?, false)
+            }
+            made => (made?, true),
         };
         if attr.kind != want.kind || (is_file && !is_unfinished(&attr) && !self.adopt(&attr, want).await?) {
             return Err(written_to("another client has created or changed this entry"));
         }
         if is_file && is_unfinished(&attr) {
-            let file = match file {
-                Some(file) => file,
-                None => dfs.open(&ROOT, attr.inode, OpenMode::READ_WRITE).await?,
-            };
+            if !is_new {
+                self.lease(attr.inode).await?;
+            }
+            let file = dfs.open(&ROOT, attr.inode, OpenMode::READ_WRITE).await?;
             Box::pin(self.write(&file, new, None)).await?;
         } else if want.kind != FileKind::Directory {
             self.set_attributes(want, &attr).await?;
@@ -85,8 +88,13 @@ impl Content<'_> {
         let current = self.target.getattr(&ROOT, present(base.inode)).await?;
         let is_untouched = current.kind != FileKind::File || current.version == base.version;
         match is_rewritten(change) {
+            // A killed pass may have left its lease.
+            false if is_untouched && current.kind == FileKind::File && is_marked_by_mirror(current.uid, current.mode) => {
+                self.release(current.inode).await.map(|()| false)
+            }
             false if is_untouched => Ok(false),
-            true if is_unfinished(&current) => Ok(true),
+            // If the copy has this mode too, the claim is the change that makes a rollback release the lease.
+            true if is_unfinished(&current) && !is_untouched => self.lease(current.inode).await.map(|_| true),
             true if is_untouched => self.claim(&current).await.map(|()| true),
             true if self.adopt(&current, &change.entry().attr).await? => Ok(false),
             _ => Err(written_to("another client has changed this file")),
@@ -97,13 +105,35 @@ impl Content<'_> {
     async fn claim(&self, checked: &Attr) -> Result<()> {
         let (inode, version) = (checked.inode, checked.version);
         // A pass that follows a kill overwrites an unfinished file, but checks a claimed one again.
-        if self.mark(inode, CLAIMED).await?.version == version && self.mark_unfinished(inode).await?.version == version
-        {
+        self.mark(inode, CLAIMED).await?;
+        if self.lease(inode).await?.version == version && self.mark_unfinished(inode).await?.version == version {
             return Ok(());
         }
+        self.release(inode).await?;
         let set = SetAttr { mode: Some(checked.mode & !SET_ID_BITS), uid: Some(checked.uid), ..SetAttr::default() };
         self.target.setattr(&ROOT, checked.inode, set, None).await?;
         Err(written_to("another client has changed this file"))
+    }
+
+    /// Makes the leader refuse other writers while the file is claimed or unfinished.
+    async fn lease(&self, inode: InodeId) -> Result<Attr> {
+        let acquire = || Box::pin(self.target.acquire_lease(&ROOT, inode, MIRROR_HOLDER));
+        match acquire().await {
+            // The leader replaces an earlier lease only once the upgrade is finalized.
+            Err(error) if error.kind == ErrorKind::WouldBlock => {
+                Box::pin(self.target.recover_lease(&ROOT, inode)).await?;
+                Ok(acquire().await?.attr)
+            }
+            leased => Ok(leased?.attr),
+        }
+    }
+
+    /// It succeeds also if the mirror has no lease on the file.
+    async fn release(&self, inode: InodeId) -> Result<()> {
+        match Box::pin(self.target.release_lease(&ROOT, inode, MIRROR_HOLDER)).await {
+            Err(error) if error.kind == ErrorKind::NotPermitted => Ok(()),
+            released => released.map(drop),
+        }
     }
 
     pub async fn end_update(&self, change: &Change, base: &Attr, is_pending: bool) -> Result<()> {
@@ -135,10 +165,11 @@ impl Content<'_> {
         if current.version == version {
             self.set_attributes(want, &current).await?;
         }
+        self.release(file.inode()).await?;
         // Setting the time has hidden any other write from the fingerprint.
         if file.attr().version != version {
-            self.mark_unfinished(file.inode()).await?;
-            return Err(concurrent_write());
+            self.mark(file.inode(), CLAIMED).await?;
+            return Err(written_to("another client has changed this file"));
         }
         self.written.fetch_add(content_id(&current), Ordering::Relaxed);
         Ok(())
@@ -149,6 +180,7 @@ impl Content<'_> {
         let is_equal = (current.size_bytes, current.mtime) == (want.size_bytes, want.mtime)
             && Box::pin(has_same_data((self.source, want), (self.target, current))).await?;
         if is_equal {
+            self.release(current.inode).await?;
             self.written.fetch_add(content_id(current), Ordering::Relaxed);
         }
         Ok(is_equal)

@@ -134,7 +134,7 @@ impl<'a> Transfer<'a> {
     }
 }
 
-pub(super) fn concurrent_write() -> Error {
+fn concurrent_write() -> Error {
     Error::new(ErrorKind::Unavailable, "the file changed at the target while the mirror was writing it")
         .with_hint("stop the programs that write there, and repeat the command")
 }

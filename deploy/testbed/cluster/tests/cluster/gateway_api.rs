@@ -1,6 +1,7 @@
 //! The client calls that gateways use, from two clients beside a mount.
 
 use std::fs;
+use std::io::Write;
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::time::{Duration, Instant};
 
@@ -100,6 +101,17 @@ async fn fencing(bed: &Bed, a: &Dfs, b: &Dfs, bucket: InodeId) {
     assert_eq!(new.flush().await.unwrap_err().kind, ErrorKind::NotPermitted);
     assert_eq!(a.lease(ROOT, inode).await.unwrap().1, None);
     assert_eq!(fs::read_to_string(bed.mount().join("top/bucket/log")).unwrap(), "one two");
+
+    // A lease keeps what a mount wrote before it, and refuses the mount from then on.
+    let open = || fs::OpenOptions::new().append(true).open(bed.mount().join("top/bucket/log"));
+    let mut earlier = open().unwrap();
+    earlier.write_all(b"!").unwrap();
+    assert_eq!(a.acquire_lease(ROOT, inode, "third").await.unwrap().attr.size_bytes, 8);
+    assert!(earlier.write_all(b"refused").and_then(|()| earlier.sync_all()).is_err());
+    drop(earlier);
+    assert!(open().and_then(|file| file.set_len(0)).is_err());
+    assert_eq!(a.release_lease(ROOT, inode, "third").await.unwrap().size_bytes, 8);
+    open().unwrap().set_len(7).unwrap();
 }
 
 async fn removal(bed: &Bed, a: &Dfs) {

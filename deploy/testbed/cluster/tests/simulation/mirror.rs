@@ -181,7 +181,7 @@ async fn killed_at_steps() -> Result<()> {
     stop(beds).await
 }
 
-/// A write during a pass reaches no copy. Unless its file was unfinished, the mirror refuses and a reset saves it.
+/// A write during a pass reaches no copy. Either the leader refuses it, or the mirror refuses and a reset saves it.
 async fn written_during_a_pass(stride: usize, paths: &[&str]) -> Result<()> {
     let beds = start().await?;
     let (pair, dfs) = (Pair { source: &beds[0], target: &beds[1], path: TREE }, &beds[1].observer);
@@ -197,10 +197,15 @@ async fn written_during_a_pass(stride: usize, paths: &[&str]) -> Result<()> {
         }
         // The requests in flight arrive first.
         sleep(Duration::from_millis(100)).await;
-        let file = match &known {
-            Some(attr) => dfs.open(&ROOT, attr.inode, OpenMode::WRITE).await?,
-            None => dfs.create_file(&ROOT, at(path)).await?,
+        let opened = match &known {
+            Some(attr) => dfs.open(&ROOT, attr.inode, OpenMode::WRITE).await,
+            None => dfs.create_file(&ROOT, at(path)).await,
         };
+        if is_leased(&opened) {
+            running.await?;
+            continue;
+        }
+        let file = opened?;
         let before = file.attr();
         file.write(0, "foreign".into()).await.and(file.close().await)?;
         if path == "still" {
@@ -212,7 +217,7 @@ async fn written_during_a_pass(stride: usize, paths: &[&str]) -> Result<()> {
         let written = pair.tree_of(pair.target).await?;
         let is_kept =
             second.is_err() && dfs.open(&ROOT, before.inode, OpenMode::READ).await?.read(0, 7).await? == "foreign";
-        ensure!(is_kept || before.mode == 0o1000, "`{path}` after {polls} steps: {first:?}, {second:?}");
+        ensure!(is_kept, "`{path}` after {polls} steps: {first:?}, {second:?}");
         pair.complete(RESET).await?;
         ensure!(pair.has_in_a_snapshot(&written).await?, "the reset has lost `{path}`");
         pair.remove_saved().await?;
@@ -231,9 +236,12 @@ async fn written_before_a_kill() -> Result<()> {
         let mut was_open = false;
         let write = async {
             sleep(Duration::from_millis(100)).await;
-            let file = dfs.open_file(&ROOT, at("file"), OpenMode::WRITE).await?;
-            was_open = file.attr().mode == 0o644;
-            file.write(0, "foreign".into()).await.and(file.close().await)?;
+            let opened = dfs.open_file(&ROOT, at("file"), OpenMode::WRITE).await;
+            was_open = !is_leased(&opened);
+            if was_open {
+                let file = opened?;
+                file.write(0, "foreign".into()).await.and(file.close().await)?;
+            }
             Ok(1)
         };
         // The pass can notice the write before the kill.
@@ -247,7 +255,22 @@ async fn written_before_a_kill() -> Result<()> {
         pair.complete(RESET).await?;
         pair.remove_saved().await?;
     }
+    // The lease of the killed pass outlasts that of an HDFS client, and ends with the promotion.
+    sleep(Duration::from_secs(70)).await;
+    ensure!(is_leased(&dfs.open_file(&ROOT, at("file"), OpenMode::WRITE).await));
+    pair.promote().await?;
+    ensure!(dfs.lease(&ROOT, dfs.resolve(&ROOT, at("file")).await?.inode).await?.1.is_none());
+    dfs.write_file(&ROOT, at("file"), "promoted".into()).await?;
+
+    // Nor does the live lease of an HDFS client block a failback.
+    let east = &pair.source.observer;
+    east.acquire_lease(&ROOT, east.resolve(&ROOT, at("file")).await?.inode, "hadoop").await?;
+    pair.reversed().complete(FAILBACK).await?;
     stop(beds).await
+}
+
+fn is_leased<T>(opened: &dfs_client::Result<T>) -> bool {
+    opened.as_ref().is_err_and(|error| error.message.contains("is being written by"))
 }
 
 /// The change comes before a pass, or after some of its steps.

@@ -10,6 +10,7 @@ use crate::machine::apply::Client;
 use crate::machine::ops::make::NewInode;
 use crate::machine::ops::{lock, unlink};
 use crate::machine::permission::{self, EXECUTE, WRITE};
+use crate::machine::reserved::{MIRROR_HOLDER, is_marked_by_mirror};
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::{hadoop, rules, tree};
 use crate::state::rows::{self, HeldLease, InodeRow, LeaseHolderRow, LeaseRow};
@@ -58,7 +59,11 @@ pub(crate) fn change(
     match change {
         LeaseChange::Acquire { holder } => {
             permission::require(tx.view(), inode, &row, client.caller, WRITE)?;
-            take_over(tx, client.now, inode)?;
+            // Mirror commands exclude each other, and no lease that was left behind may hold one up.
+            match is_mirror(tx.view(), holder, client.caller.uid)? {
+                true => recover(tx, inode)?,
+                false => take_over(tx, client.now, inode)?,
+            }
             Ok(OpReply::Leased { attr, epoch: acquire(tx, client, inode, holder)? })
         }
         LeaseChange::Open { epoch } => {
@@ -87,17 +92,51 @@ pub(crate) fn renew(tx: &mut Tx<'_>, client: &Client<'_>, holder: &str) -> Resul
 }
 
 pub(crate) fn current(view: &dyn View, inode: InodeId, now: Timestamp) -> Result<Option<Lease>, Fault> {
-    let Some(HeldLease { holder, epoch, .. }) = load(view, inode)?.held else { return Ok(None) };
+    let Some(HeldLease { holder, epoch, uid, .. }) = load(view, inode)?.held else { return Ok(None) };
     let renewed = holder_row(view, &holder)?.renewed;
-    let expired = now.as_millis().saturating_sub(renewed.as_millis()) > WRITE_LEASE_MS;
+    let expired = match is_mirror(view, &holder, uid)? {
+        true => !rows::inode(view, inode)?.is_some_and(|row| is_marked_by_mirror(row.uid, row.mode)),
+        false => now.as_millis().saturating_sub(renewed.as_millis()) > WRITE_LEASE_MS,
+    };
     Ok(Some(Lease { holder, epoch, renewed, expired }))
+}
+
+/// A mirror's lease lasts while its file is unfinished, because a killed pass can continue at any later time.
+fn is_mirror(view: &dyn View, holder: &str, uid: u32) -> Result<bool, Fault> {
+    Ok(holder == MIRROR_HOLDER && uid == 0 && rules::hold(view, 8)?)
+}
+
+/// Whether the file has a lease, live or expired, under which the session does not write.
+pub(crate) fn excludes(view: &dyn View, session: SessionId, inode: InodeId) -> Result<bool, Fault> {
+    Ok(load(view, inode)?.held.is_some_and(|held| !held.writers.contains(&session)) && rules::hold(view, 8)?)
+}
+
+/// Refuses while another writer has a live lease.
+pub(crate) fn require_may_write(view: &dyn View, session: SessionId, inode: InodeId, now: Timestamp) -> Result<(), Failure> {
+    match current(view, inode, now)? {
+        Some(lease) if !lease.expired && excludes(view, session, inode)? => Err(in_use(ErrorKind::NotPermitted, &lease)),
+        _ => Ok(()),
+    }
+}
+
+/// Precedes a write. It recovers another writer's expired lease, so that this writer cannot continue over the new data.
+pub(crate) fn admit_write(tx: &mut Tx<'_>, session: SessionId, inode: InodeId) -> Result<(), Failure> {
+    if excludes(tx.view(), session, inode)? {
+        require_may_write(tx.view(), session, inode, tx.now)?;
+        recover(tx, inode)?;
+    }
+    Ok(())
+}
+
+fn in_use(kind: ErrorKind, lease: &Lease) -> Failure {
+    refuse(kind, format!("the file is being written by {:?}", lease.holder))
 }
 
 /// Recovers an expired lease, and refuses while one is live.
 pub(crate) fn take_over(tx: &mut Tx<'_>, now: Timestamp, inode: InodeId) -> Result<(), Failure> {
     match current(tx.view(), inode, now)? {
         Some(lease) if lease.expired => Ok(recover(tx, inode)?),
-        Some(lease) => Err(refuse(ErrorKind::WouldBlock, format!("the file is being written by {:?}", lease.holder))),
+        Some(lease) => Err(in_use(ErrorKind::WouldBlock, &lease)),
         None => Ok(()),
     }
 }
@@ -145,6 +184,10 @@ fn acquire(tx: &mut Tx<'_>, client: &Client<'_>, inode: InodeId, holder: &str) -
     store(tx, inode, row)?;
     let leases = tx.get(&LeaseHolderRow::key(holder))?.map_or(0, |row| row.leases) + 1;
     tx.put(LeaseHolderRow::key(holder), &LeaseHolderRow { renewed: client.now, leases })?;
+    // A mirror writes through the same session, and so saves a command for each file.
+    if is_mirror(tx.view(), holder, client.caller.uid)? {
+        join(tx, client, inode, epoch)?;
+    }
     Ok(epoch)
 }
 

@@ -164,3 +164,21 @@ fn a_file_that_moves_into_the_trash_loses_its_lease() {
     rig.unlink(ROOT, "f", None).unwrap();
     assert_eq!(release(&mut rig, inode, "h"), Some(ErrorKind::NotPermitted));
 }
+
+#[test]
+fn from_rules_8_on_a_lease_refuses_other_writers_until_it_expires() {
+    for (rules, refusal) in [(7, None), (8, Some(ErrorKind::NotPermitted))] {
+        let mut rig = Rig::under_rules(rules);
+        let ((inode, epoch), writer) = (create(&mut rig, "f", false, "h").unwrap(), rig.session);
+        assert_eq!(open(&mut rig, inode, epoch), None);
+        rig.open_session();
+        assert_eq!(write(&mut rig, inode), refusal);
+        assert_eq!(kind_of(rig.op(Op::Open { inode, read: false, write: true })), refusal);
+        let truncate = SetAttr { size_bytes: Some(0), ..SetAttr::default() };
+        assert_eq!(kind_of(rig.set_attr_granted(inode, truncate)), refusal);
+        pass_seconds(&mut rig, 61);
+        assert_eq!(write(&mut rig, inode), None);
+        rig.session = writer;
+        assert_eq!(write(&mut rig, inode), refusal);
+    }
+}
