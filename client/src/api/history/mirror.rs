@@ -10,6 +10,7 @@
 //! * `locked`: the check that the target's locked files and junctions permit a delta.
 //! * `kept`: the locked S3 versions that only the target has.
 //! * `parents`: the check that the target is not more open than the source.
+//! * `replaced`: the holds that a former source or target has left.
 //! * `retention`: the number of copies.
 //! * `rollback`: promotion, and the return to a common snapshot.
 
@@ -25,6 +26,7 @@ mod locked;
 mod parents;
 mod paths;
 mod records;
+mod replaced;
 mod retention;
 mod rollback;
 mod site;
@@ -195,7 +197,7 @@ impl Mirror<'_> {
         self.target.store_keep(self.keep).await?;
 
         let mut delta = Delta::load(&self.source.dfs, base, Some(sent.root())).await?;
-        Box::pin(delta.fit(dfs, marker.root())).await?;
+        Box::pin(delta.fit(self.target.junctions(marker.root()).await?)).await?;
         let seed = target.of_kind(Kind::Saved).last().filter(|_| copy.is_none());
         let seed = seed.map(|saved| Paths::new(dfs, saved.root()));
         let origin = Origin::Remote(Transfer::new(&self.source.dfs, dfs, self.sent_bytes), seed);
@@ -204,6 +206,7 @@ impl Mirror<'_> {
         let wanted = delta.fingerprint(has_settings).await?.written_as(contents);
         drop(delta);
         Box::pin(self.complete_buckets(&carrier, has_settings, sent)).await.map_err(explain)?;
+        Box::pin(self.release_replaced(sent, marker)).await?;
         // After a restore of the source, the snapshot's number can belong to another snapshot.
         self.source.records().await?.require(sent.pass)?;
         self.target.commit(sent.pass, false, copy, &wanted).await?;

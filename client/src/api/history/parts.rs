@@ -45,7 +45,13 @@ impl Dfs {
         Ok(Some(parts))
     }
 
-    async fn junction_entry(&self, caller: &Caller, path: Vec<u8>, parent: InodeId, target: InodeId) -> Result<TreeEntry> {
+    async fn junction_entry(
+        &self,
+        caller: &Caller,
+        path: Vec<u8>,
+        parent: InodeId,
+        target: InodeId,
+    ) -> Result<TreeEntry> {
         let attr = self.getattr(caller, target).await.map_err(|error| missing_target(target, error))?;
         Ok(TreeEntry { path, parent, attr })
     }
@@ -62,7 +68,9 @@ impl Pages<'_> {
     pub async fn next(&mut self, dfs: &Dfs, caller: &Caller) -> Result<Option<[Vec<TreeEntry>; 2]>> {
         let (Some(from), Part { tops, junction, .. }) = (self.position.take(), self.part) else { return Ok(None) };
         let request = HistoryRequest::Differing { sides: *tops, from };
-        let HistoryReply::Differing { mut sides, next } = dfs.at(tops[0]).await?.client.history(caller, request).await? else {
+        let HistoryReply::Differing { mut sides, next } =
+            dfs.at(tops[0]).await?.client.history(caller, request).await?
+        else {
             return Err(unexpected_answer("Differing"));
         };
         for (side, entries) in sides.iter_mut().enumerate() {

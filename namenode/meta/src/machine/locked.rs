@@ -42,7 +42,12 @@ fn written(view: &dyn View, op: &Op) -> Result<Vec<InodeId>, Fault> {
 
 /// Precedes every operation, including each step of a sequence and of a replayed journal. Another writer's lease refuses
 /// the same writes as a lock.
-pub(crate) fn admit(tx: &mut Tx<'_>, session: SessionId, op: &Op, qualifier: Option<&Qualifier>) -> Result<(), Failure> {
+pub(crate) fn admit(
+    tx: &mut Tx<'_>,
+    session: SessionId,
+    op: &Op,
+    qualifier: Option<&Qualifier>,
+) -> Result<(), Failure> {
     for file in written(tx.view(), op)? {
         if tx.has_locked_files {
             require_unlocked(tx.view(), file)?;

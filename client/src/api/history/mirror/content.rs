@@ -2,7 +2,9 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use dfs_meta::internal::mirror::{MIRROR_CLAIMED as CLAIMED, MIRROR_HOLDER, MIRROR_UNFINISHED as UNFINISHED, is_marked_by_mirror};
+use dfs_meta::internal::mirror::{
+    MIRROR_CLAIMED as CLAIMED, MIRROR_HOLDER, MIRROR_UNFINISHED as UNFINISHED, is_marked_by_mirror,
+};
 use dfs_proto::msg::gateway::NewFile;
 use dfs_proto::msg::history::{TreeEntry, present};
 use dfs_proto::msg::meta::NewNode;
@@ -89,7 +91,9 @@ impl Content<'_> {
         let is_untouched = current.kind != FileKind::File || current.version == base.version;
         match is_rewritten(change) {
             // A killed pass may have left its lease.
-            false if is_untouched && current.kind == FileKind::File && is_marked_by_mirror(current.uid, current.mode) => {
+            false
+                if is_untouched && current.kind == FileKind::File && is_marked_by_mirror(current.uid, current.mode) =>
+            {
                 self.release(current.inode).await.map(|()| false)
             }
             false if is_untouched => Ok(false),

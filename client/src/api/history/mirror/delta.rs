@@ -11,13 +11,13 @@ use tokio::sync::Semaphore;
 
 use super::kept::{bucket_of, is_kept};
 use super::layout::Layout;
-use crate::api::history::parts::Part;
-use crate::api::junctions;
 use super::{ROOT, STEPS};
 use crate::api::dfs::Dfs;
 use crate::api::history::pairing::OUTSIDE;
 use crate::api::history::parallel::for_each;
+use crate::api::history::parts::Part;
 use crate::api::history::{left_out, path_below, shown};
+use crate::api::junctions::Junction;
 use crate::error::{Result, unexpected_answer};
 use crate::files::entries::Entries;
 use crate::files::reserved::Purpose;
@@ -120,15 +120,16 @@ impl<'a> Delta<'a> {
         Ok(delta)
     }
 
-    /// Turns each move between the groups of the target's tree `base` into a removal and a creation. Fails if the junctions
-    /// of that tree do not permit the new side.
-    pub async fn fit(&mut self, target: &Dfs, base: InodeId) -> Result<()> {
-        let junctions = junctions::below(target, &ROOT, base).await?;
+    /// Turns each move between the target's groups into a removal and a creation. Fails if the target's junctions, which
+    /// have their old paths, do not permit the new side.
+    pub async fn fit(&mut self, junctions: Vec<Junction>) -> Result<()> {
         if junctions.is_empty() {
             return Ok(());
         }
         let old = Layout(junctions.into_iter().map(|it| (it.path, it.group)).collect());
-        let moves = self.directories().filter_map(|it| Some((&it.first(OLD)?.path[..], it.first(NEW).map(|new| &new.path[..]))));
+        let moves = self
+            .directories()
+            .filter_map(|it| Some((&it.first(OLD)?.path[..], it.first(NEW).map(|new| &new.path[..]))));
         let new = old.after(&moves.collect())?;
         self.layouts = [old, new];
         let has_split = self.directories().any(|change| self.crosses_groups(change));
@@ -266,7 +267,8 @@ impl<'a> Delta<'a> {
             visit(&Change([Vec::new(), new])).await
         };
         for part in self.parts.iter().filter(|part| !part.shares_inodes && !known.reported.is_empty()) {
-            self.reported(part, async |page| for_each(page.values(), STEPS, |change| Box::pin(visit(change))).await).await?;
+            self.reported(part, async |page| for_each(page.values(), STEPS, |change| Box::pin(visit(change))).await)
+                .await?;
         }
         for_each(known.held.values(), STEPS, |change| Box::pin(visit(change))).await?;
         for &side in sides {

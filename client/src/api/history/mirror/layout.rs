@@ -21,15 +21,17 @@ impl Layout {
 
     /// `moves` has the old path of each changed directory, and its new path unless it was removed.
     pub fn after(&self, moves: &BTreeMap<&[u8], Option<&[u8]>>) -> Result<Layout> {
-        let moved = |path: &[u8]| {
-            match [path].into_iter().chain(ancestors(path)).find_map(|it| moves.get_key_value(it)) {
-                Some((old, new)) => new.map(|new| [new, &path[old.len()..]].concat()),
-                None => Some(path.to_vec()),
-            }
+        let moved = |path: &[u8]| match [path].into_iter().chain(ancestors(path)).find_map(|it| moves.get_key_value(it))
+        {
+            Some((old, new)) => new.map(|new| [new, &path[old.len()..]].concat()),
+            None => Some(path.to_vec()),
         };
         let layout = Layout(self.0.iter().filter_map(|(path, group)| Some((moved(path)?, *group))).collect());
         if let Some(nested) = layout.0.keys().find(|path| layout.group_of(path).is_some()) {
-            return Err(conflict(&format!("`{}` is a junction at the target, and cannot move into another", shown(nested))));
+            return Err(conflict(&format!(
+                "`{}` is a junction at the target, and cannot move into another",
+                shown(nested)
+            )));
         }
         Ok(layout)
     }
@@ -40,7 +42,9 @@ impl Layout {
             return Ok(());
         };
         let (first, second) = (shown(&pair[0].path), shown(&pair[1].path));
-        Err(conflict(&format!("`{first}` and `{second}` are hard links, and a junction of the target lies between them")))
+        Err(conflict(&format!(
+            "`{first}` and `{second}` are hard links, and a junction of the target lies between them"
+        )))
     }
 }
 

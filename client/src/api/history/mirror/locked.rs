@@ -34,17 +34,26 @@ impl Site {
     }
 
     /// `from` and `to` are trees of `dfs`, and `base` is this site's tree that equals `from`.
-    async fn require_possible(&self, base: InodeId, dfs: &Dfs, from: Option<InodeId>, to: Option<InodeId>) -> Result<()> {
-        let has_junctions = !self.dfs.junctions_below(&ROOT, base).await?.is_empty();
+    async fn require_possible(
+        &self,
+        base: InodeId,
+        dfs: &Dfs,
+        from: Option<InodeId>,
+        to: Option<InodeId>,
+    ) -> Result<()> {
+        // A rollback to `base` restores a removed junction as an ordinary directory.
+        let existing = self.junctions(self.directory).await?;
+        let mut junctions = if existing.is_empty() { Vec::new() } else { self.junctions(base).await? };
+        junctions.retain(|old| existing.iter().any(|it| it.target == present(old.target)));
         let has_locks = from.is_some() && self.is_protected(self.directory).await?;
-        if !has_junctions && !has_locks {
+        if junctions.is_empty() && !has_locks {
             return Ok(());
         }
         if let Some(from) = from {
             dfs.flush_for(&ROOT, to, from).await?;
         }
         let mut delta = Delta::load(dfs, from, to).await?;
-        Box::pin(delta.fit(&self.dfs, base)).await?;
+        Box::pin(delta.fit(junctions)).await?;
         if !has_locks {
             return Ok(());
         }

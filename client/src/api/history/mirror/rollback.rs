@@ -51,7 +51,7 @@ impl Site {
         let saved = self.take(Kind::Saved, own, false).await?;
         self.take(Kind::Resetting, own, false).await?;
         let mut delta = Delta::load(&self.dfs, Some(saved.root()), to.map(Record::root)).await?;
-        Box::pin(delta.fit(&self.dfs, saved.root())).await?;
+        Box::pin(delta.fit(self.junctions(saved.root()).await?)).await?;
         let carrier = Carrier::new(&self.dfs, &self.dfs, &ROOT, to.unwrap_or(&saved).root(), Purpose::Mirror);
         let contents = apply(&delta, (self, Some(saved.root())), Origin::Local, &carrier, spared).await?;
         let wanted = delta.fingerprint(carrier.carries_settings()).await?.written_as(contents);

@@ -11,6 +11,7 @@ use super::retention::known_keep;
 use crate::api::dfs::Dfs;
 use crate::api::history::exclusion::Exclusion;
 use crate::api::history::protection::{self, MIRROR_HOLD, ProtectionChange};
+use crate::api::junctions::{self, Junction};
 use crate::api::time::ClusterTime;
 use crate::error::{Error, Result};
 use crate::files::entries::Entries;
@@ -74,8 +75,12 @@ impl Site {
     }
 
     pub(super) fn identity(&self) -> u32 {
+        self.identity_of(self.directory)
+    }
+
+    pub(super) fn identity_of(&self, directory: InodeId) -> u32 {
         let (cluster, _) = crate::api::restart::identity(&self.dfs);
-        let hash = blake3::Hasher::new().update(&cluster.0).update(&self.directory.0.to_be_bytes()).finalize();
+        let hash = blake3::Hasher::new().update(&cluster.0).update(&directory.0.to_be_bytes()).finalize();
         u32::from_be_bytes(std::array::from_fn(|at| hash.as_bytes()[at]))
     }
 
@@ -158,6 +163,11 @@ impl Site {
             Some(previous) => self.set_hold(previous, false).await,
             None => Ok(()),
         }
+    }
+
+    /// The junctions below the directory or one of its snapshots.
+    pub(super) async fn junctions(&self, top: InodeId) -> Result<Vec<Junction>> {
+        Box::pin(junctions::below(&self.dfs, &ROOT, top)).await
     }
 
     pub(super) async fn require_empty(&self) -> Result<()> {

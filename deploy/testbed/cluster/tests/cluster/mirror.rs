@@ -42,6 +42,11 @@ fn a_new_mirror_refuses_a_target_that_is_more_open_than_its_source() {
 }
 
 #[test]
+fn a_mirror_releases_the_holds_of_a_replaced_directory() {
+    with_sites(|bed, variables| run_script(bed, variables, "replaced"));
+}
+
+#[test]
 fn a_mirror_remembers_how_many_copies_it_keeps() {
     with_sites(|bed, variables| run_script(bed, variables, "keep"));
 }

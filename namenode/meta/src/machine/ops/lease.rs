@@ -112,9 +112,16 @@ pub(crate) fn excludes(view: &dyn View, session: SessionId, inode: InodeId) -> R
 }
 
 /// Refuses while another writer has a live lease.
-pub(crate) fn require_may_write(view: &dyn View, session: SessionId, inode: InodeId, now: Timestamp) -> Result<(), Failure> {
+pub(crate) fn require_may_write(
+    view: &dyn View,
+    session: SessionId,
+    inode: InodeId,
+    now: Timestamp,
+) -> Result<(), Failure> {
     match current(view, inode, now)? {
-        Some(lease) if !lease.expired && excludes(view, session, inode)? => Err(in_use(ErrorKind::NotPermitted, &lease)),
+        Some(lease) if !lease.expired && excludes(view, session, inode)? => {
+            Err(in_use(ErrorKind::NotPermitted, &lease))
+        }
         _ => Ok(()),
     }
 }

@@ -65,7 +65,13 @@ impl Pair {
             is_open = true;
             let mirror = Mirror { source, target, keep, on_removed, allow_late, sent_bytes };
             Box::pin(self.check_access(context, &mirror)).await?;
-            Ok(mirror.run(mode).await?)
+            let (is_new, changes) = (mirror.is_new().await?, mirror.run(mode).await?);
+            for base in if is_new { mirror.other_bases().await? } else { Vec::new() } {
+                let name = base.snapshot.name.to_string();
+                let how = super::report::how_to_release(&self.source, &name);
+                context.out.note(format!("the source keeps a snapshot for another target; if that is gone, {how}"));
+            }
+            Ok(changes)
         });
         pass.await.map_err(|failure| if is_open { failure } else { failure.at("source") })
     }

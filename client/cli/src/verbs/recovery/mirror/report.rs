@@ -25,7 +25,16 @@ pub fn status(context: &Context, directory: &DfsPath, status: &Status) -> Result
         records.markers().next().map(|it| ("unfinished", format!("running or interrupted since {}", time(it)))),
     );
     rows.extend(records.of_kind(Kind::Saved).map(|saved| ("saved", name(saved))));
-    rows.iter().try_for_each(|(title, text)| context.out.line(context.out.field(title, text)))
+    rows.iter().try_for_each(|(title, text)| context.out.line(context.out.field(title, text)))?;
+    if sent(status).count() > 1 {
+        context.out.note(format!("if the target of a sent snapshot is gone, {}", how_to_release(directory, "NAME")));
+    }
+    Ok(())
+}
+
+pub fn how_to_release(source: &DfsPath, name: &str) -> String {
+    let operands = format!("--dir {source} {name}");
+    format!("run `dfs snapshot release mirror {operands}` and `dfs snapshot remove {operands}` at the source")
 }
 
 pub fn mirrored(

@@ -7,9 +7,9 @@ use dfs_client::{InodeId, RemoveOptions, RenameMode};
 use dfs_cluster::Dice;
 
 use super::checks::objects::{gateway, list};
+use super::groups::JUNCTION;
 use super::plan::Feature;
 use super::state::{DIRECTORIES, top};
-use super::groups::JUNCTION;
 use super::{ROOT, World, name};
 use crate::bed::Bed;
 use crate::mirror::pair::{Command, Pair, small_cluster};
