@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dfs_proto::limits::LOCK_WAIT_MAX_MS;
 use dfs_proto::msg::meta::{
-    Answer, LockClaim, LockMode, LockOwner, LockRange, MetaReply, MetaRequest, Op, OpReply, Query,
+    LockClaim, LockMode, LockOwner, LockRange, MetaReply, MetaRequest, Op, OpReply,
 };
 use dfs_proto::{Caller, ErrorKind, InodeId, SessionId};
 use tokio::sync::OwnedMutexGuard;
@@ -148,10 +148,8 @@ impl Dfs {
         {
             return Ok(book.in_the_way(&claim).map(|claim| (claim, true)));
         }
-        match dfs.client.query(&Caller::ROOT, Query::TestLock { inode, claim }).await? {
-            Answer::Lock(found) => Ok(found.map(|(session, claim)| (claim, Some(session) == own))),
-            _ => Err(unexpected_answer("TestLock")),
-        }
+let found = dfs.client.conflicting_lock(inode, claim).await?;
+Ok(found.map(|(session, claim)| (claim, Some(session) == own)))
     }
 
     /// Waits for up to a few seconds until `claim` may succeed. It does not take the lock. If the future is dropped,

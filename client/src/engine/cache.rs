@@ -4,16 +4,19 @@
 mod ahead;
 mod directories;
 mod doubt;
+mod listings;
 mod memory;
+mod pages;
 mod paths;
 mod stream;
+mod unlocked;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use dfs_meta::internal::Effects;
-use dfs_proto::internal::watches::PartialQuery;
+use dfs_proto::internal::watches::{PartialQuery, locks_of};
 use dfs_proto::limits::READDIR_PAGE_MAX;
 use dfs_proto::msg::meta::{Answer, FileRead, MetaReply, MetaRequest, Op, OpReply, Query, RenameMode, Told};
 use dfs_proto::{
@@ -145,6 +148,7 @@ impl Watch {
     pub fn changing(&self, op: &Op) -> Changing<'_> {
         let effects = Effects::of(op);
         let mut concerned = Concerned { inodes: effects.inode.into_iter().collect(), names: effects.owned_entries() };
+concerned.inodes.extend(effects.locks.filter(|_| self.has_watcher.load(Ordering::SeqCst)).map(|(file, _)| locks_of(file)));
         // A resolved path shows committed data only, so a commit outdates it.
         if !effects.commits.is_empty() && self.caches_paths() {
             concerned.inodes.extend(effects.commits.iter().map(|file| file.inode));
@@ -459,7 +463,10 @@ impl Client {
                         (Query::Resolve { names, .. }, Ok(Answer::Resolved { resolved, denied: false })) => {
                             paths::learn(&mut memory, asked, names, resolved, until);
                         }
-                        (_, Ok(Answer::Attr(attr))) => memory.learn_attr(asked, attr, until),
+(Query::TestLock { inode, claim }, Ok(Answer::Lock(found))) => {
+memory.learn_unlocked(asked, locks_of(*inode), *claim, found.map(|(_, held)| held.range), until);
+}
+(_, Ok(Answer::Attr(attr))) => memory.learn_attr(asked, attr, until),
                         _ => {}
                     }
                     if let Some(parent) = parent {

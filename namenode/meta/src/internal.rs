@@ -9,7 +9,7 @@ pub use crate::local::follow_leader;
 pub use crate::machine::added::AddedCommand;
 pub use crate::machine::backup::credentials::{BLOCK_TOKEN_KEY, DISABLED_S3_KEY_PREFIX, S3_KEY_PREFIX};
 pub use crate::machine::domain::redirect::QuotaRedirect;
-pub use crate::machine::effects::{Effects, changed_parents};
+pub use crate::machine::effects::{Effects, changed_parents, locked_file};
 pub use crate::machine::grants::ended_rights;
 pub use crate::machine::hadoop::for_hadoop;
 pub use crate::machine::history::mounts::is_mount;

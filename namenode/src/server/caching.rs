@@ -7,7 +7,7 @@ use std::sync::Arc;
 use dfs_meta::private::{self, Touched};
 use dfs_meta::query::{self, Asker};
 use dfs_proto::internal::AddedReply;
-use dfs_proto::internal::watches::{Coverage, PartialReply};
+use dfs_proto::internal::watches::{Coverage, PartialReply, locks_of};
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::history::listed_directory;
 use dfs_proto::msg::meta::{Answer, MetaReply, Query, RevocationDone, Told};
@@ -71,6 +71,7 @@ fn cacheable(query: &Query, answer: &Result<Answer, WireError>) -> Option<Shown>
         (Query::Lookup { parent, .. }, Ok(Answer::Attr(attr))) => shown([*parent], [attr]),
         (Query::Lookup { parent, .. }, Err(error)) if error.kind == ErrorKind::NotFound => shown([*parent], []),
         (Query::GetAttr { inode }, Ok(Answer::Attr(_))) => shown([*inode], []),
+(Query::TestLock { inode, .. }, Ok(Answer::Lock(_))) => shown([locks_of(*inode)], []),
         (Query::ReadDir { inode, attrs: true, .. }, Ok(Answer::Page(page))) => {
             let unnamed = page.entries.iter().filter(|entry| entry.attr.is_none()).map(|entry| entry.inode);
             shown(unnamed.chain([*inode]), page.entries.iter().flat_map(|entry| &entry.attr))

@@ -16,6 +16,7 @@ use dfs_proto::limits::{LOCATE_SEQUENTIAL, OPEN_AHEAD_MAX};
 use dfs_proto::msg::hadoop::CallAttempt;
 use dfs_proto::msg::meta::{Answer, MetaReply, Op, OpReply, Query};
 use dfs_proto::msg::node::Order;
+use dfs_proto::internal::watches::locks_of;
 use dfs_proto::{Caller, ChunkId, Epoch, ErrorKind, InodeId, NodeId, RequestId, SessionId, WireError};
 use tokio::time::Instant;
 use tracing::{debug, info};
@@ -168,7 +169,8 @@ pub async fn mutate(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutation
                 Err(error) if error.kind == ErrorKind::Private => {}
                 outcome => {
                     if shows_what_was(&outcome) {
-                        let inodes = namenode.read(|view| concerned(view, &touched))?;
+                        let mut inodes = namenode.read(|view| concerned(view, &touched))?;
+inodes.extend(touched.locks.iter().copied().map(locks_of));
                         namenode.watches.settled(&inodes).await;
                     }
                     return outcome;
@@ -393,6 +395,7 @@ pub(super) async fn settled(namenode: &Namenode, query: &Query, answer: &Result<
         Ok(Answer::Attr(attr)) => inodes.push(attr.inode),
         Ok(Answer::Page(page)) => inodes.extend(page.entries.iter().map(|entry| entry.inode)),
         Ok(Answer::OpenedAhead { others, .. }) => inodes.extend(others.iter().map(|other| other.attr.inode)),
+Ok(Answer::Lock(_)) => inodes.extend(query.inode().map(locks_of)),
         Ok(other) => inodes.extend(private::reached(other)),
         Err(_) => {}
     }

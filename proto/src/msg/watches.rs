@@ -55,3 +55,9 @@ pub struct Parent {
     /// All of the directory's names, if the look-up found nothing, there are few, and the caller may list them.
     pub names: Option<Vec<Name>>,
 }
+
+/// The number under which a session watches the locks of a file, so that a new lock leaves the cached attributes valid and a
+/// write leaves the cached lock tests valid. If an inode has the same number, it only gets needless invalidations.
+pub fn locks_of(file: InodeId) -> InodeId {
+    InodeId(!file.0)
+}

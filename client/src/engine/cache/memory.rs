@@ -5,12 +5,14 @@ use std::hash::Hash;
 use std::time::Duration;
 
 use dfs_proto::internal::watches::Parent;
-use dfs_proto::msg::meta::{FileRead, Told};
+use dfs_proto::msg::meta::{FileRead, LockClaim, LockRange, Told};
 use dfs_proto::{Attr, FileKind, InodeId, Name, RequestId, XattrValue};
 use dfs_rpc::Moment;
 
 use super::ahead::Ahead;
 use super::directories::Directories;
+use super::listings::Listings;
+use super::unlocked::Unlocked;
 
 /// Names and attributes kept; when there are more all are forgotten. About 40 MiB.
 const ENTRIES_MAX: usize = 128 << 10;
@@ -44,6 +46,8 @@ pub(crate) struct Memory {
     /// The latest change that the leader may still apply without invalidating this cache.
     in_doubt: Option<RequestId>,
     pub ahead: Ahead,
+unlocked: Unlocked,
+pub(super) listings: Listings,
     /// What changes of our own are about to touch: the attributes of inodes, and names in directories; and how many.
     changing: HashMap<InodeId, usize>,
     changing_names: HashMap<(InodeId, Name), usize>,
@@ -87,6 +91,8 @@ impl Memory {
             valid_until: Moment::from_boot(Duration::ZERO),
             in_doubt: None,
             ahead: Ahead::default(),
+unlocked: Unlocked::default(),
+listings: Listings::default(),
             changing: HashMap::new(),
             changing_names: HashMap::new(),
         }
@@ -159,6 +165,7 @@ impl Memory {
         }
         // Of a whole directory only these names were forgotten, and are known again.
         if fresh.len() == concerned.names.len() {
+self.listings.follow(told);
             whole.into_iter().for_each(|(directory, listed)| self.set_whole(directory, listed));
         }
         let empty = fresh.iter().filter(|told| told.empty).filter_map(|told| told.leads_to.as_ref());
@@ -223,6 +230,11 @@ impl Memory {
         self.has_attr(inode) || self.directories.as_ref().is_some_and(|known| known.permissions(inode).is_some())
     }
 
+/// As `attr`, even if they may be outdated.
+pub fn last_attr(&self, inode: InodeId) -> Option<&Attr> {
+self.attrs.get(&inode)
+}
+
     pub fn has_attr(&self, inode: InodeId) -> bool {
         self.attrs.contains_key(&inode)
     }
@@ -245,6 +257,18 @@ impl Memory {
             self.acls.insert(inode, acl.clone());
         }
     }
+
+/// `locks` is the `locks_of` number of the file.
+pub fn is_unlocked(&self, locks: InodeId, claim: &LockClaim, now: Moment) -> bool {
+now < self.valid_until && !self.changing.contains_key(&locks) && self.unlocked.covers(locks, claim)
+}
+
+pub fn learn_unlocked(&mut self, asked: Asked, locks: InodeId, claim: LockClaim, conflict: Option<LockRange>, valid_until: Moment) {
+if self.may_learn(asked, &[locks]) {
+self.unlocked.learn(locks, claim, conflict);
+self.valid_until = self.valid_until.max(valid_until);
+}
+}
 
     /// Sets an access time by the rule of the namenodes.
     pub fn note_read(&mut self, read: &FileRead) {
@@ -374,6 +398,7 @@ impl Memory {
     }
 
     fn drop_attr(&mut self, inode: InodeId) {
+self.unlocked.forget(inode);
         self.entries -= usize::from(self.attrs.remove(&inode).is_some());
         if !self.has_permissions(inode) {
             self.acls.remove(&inode);
@@ -402,6 +427,7 @@ impl Memory {
     pub fn clear(&mut self) {
         self.clock += 1;
         self.cleared = self.clock;
+self.listings = Listings::default();
         self.drop_all();
         self.valid_until = Moment::from_boot(Duration::ZERO);
     }
@@ -446,6 +472,7 @@ impl Memory {
         self.whole.clear();
         self.entries = 0;
         self.ahead.clear();
+self.unlocked = Unlocked::default();
     }
 }
 

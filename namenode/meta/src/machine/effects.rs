@@ -156,6 +156,12 @@ pub fn changed_parents(body: &Body) -> Vec<InodeId> {
     effects.entries.iter().map(|(parent, _)| *parent).filter(|_| !effects.detaches_tree).collect()
 }
 
+/// The file on which a command asks for a lock or for the lock delegation.
+pub fn locked_file(body: &Body) -> Option<InodeId> {
+    let (Body::Client { op, .. } | Body::Hadoop { op, .. }) = unqualified(body).0 else { return None };
+    Effects::of(op).locks.map(|(file, _)| file)
+}
+
 #[cfg(test)]
 mod tests {
     use dfs_proto::msg::meta::Step;
