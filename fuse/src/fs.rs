@@ -22,6 +22,7 @@ mod moves;
 mod names;
 mod open_inodes;
 mod page_cache;
+mod private_acl;
 pub mod rates;
 pub mod recalled_pages;
 mod recovery;

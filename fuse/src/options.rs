@@ -15,7 +15,7 @@ pub struct KernelOptions {
     pub sync: bool,
     pub no_atime: bool,
     pub allow_root: bool,
-    /// An inode with an access ACL shows no permissions for its group and for others.
+    /// An inode with an access ACL shows a mode that grants no more than the ACL.
     pub private_acl: bool,
 }
 

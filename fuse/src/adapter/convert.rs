@@ -7,14 +7,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use dfs_client::Space;
 use dfs_proto::limits::{FRAME_MAX, NAME_MAX};
 use dfs_proto::msg::meta::{self, LockClaim, LockMode, LockRange, LockSpace};
-use dfs_proto::{Attr, FileKind, InodeId, SetTime, Timestamp, XattrKinds};
+use dfs_proto::{Attr, FileKind, InodeId, SetTime, Timestamp};
 use fuser::{FileAttr, FileHandle, FileType, Generation, INodeNo, LockOwner, ReplyLock, ReplyStatfs, TimeOrNow};
 
 use crate::fs::directory::Listed;
 use crate::fs::errno::Errno;
 use crate::fs::handles::HandleId;
 use crate::fs::locks::LockRequest;
-use crate::options::kernel_options;
 
 /// The unit in which `statfs` counts. Programs multiply, so it only has to be one that they know.
 const STATFS_BLOCK_BYTES: u32 = 4096;
@@ -118,7 +117,7 @@ pub fn file_attr(attr: &Attr) -> FileAttr {
         ctime: system_time(attr.ctime),
         crtime: system_time(attr.crtime),
         kind: file_type(attr.kind),
-        perm: shown_mode(attr),
+        perm: attr.mode,
         nlink: attr.nlink,
         uid: attr.uid,
         gid: attr.gid,
@@ -127,12 +126,6 @@ pub fn file_attr(attr: &Attr) -> FileAttr {
         blksize: FRAME_MAX,
         flags: 0,
     }
-}
-
-/// The mode alone can grant more than an ACL does, which matters to a server that runs as root and checks only modes.
-fn shown_mode(attr: &Attr) -> u16 {
-    let is_private = attr.xattrs.contains(XattrKinds::ACCESS_ACL) && kernel_options().private_acl;
-    if is_private { attr.mode & !0o077 } else { attr.mode }
 }
 
 /// The inode number that `stat` shows for a file in a snapshot. It is the same in all snapshots in which the file is

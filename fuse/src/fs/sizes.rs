@@ -62,7 +62,7 @@ impl Fs {
             return;
         }
         // After a notification the kernel ignores the reply, and so would miss new permissions.
-        if is_for_size || self.known.has_permissions(attr) {
+        if is_for_size || self.known.has_permissions(&self.shown(attr.clone()).await) {
             self.raise_size(attr.inode).await;
         }
         if let Some(size) =

@@ -51,8 +51,8 @@ pub struct Args {
     /// anongid=N, hard, soft, noatime, sync, dirsync, deadline=TIME, retry=MINUTES (how long to wait for the cluster), bg
     /// (wait in the background), suid, dev, noexec, fsname=NAME, threads=N, http=HOST:PORT (serve metrics),
     /// slow=TIME (log slower operations), recovery=DIR (where to keep data that cannot be stored),
-    /// cache_dir=DIR and cache_size=SIZE (keep what is read on a local disk), readahead=SIZE, private_acl (only the
-    /// owner can use a file that has an ACL), remount; generic fstab
+    /// cache_dir=DIR and cache_size=SIZE (keep what is read on a local disk), readahead=SIZE, private_acl (show
+    /// modes that grant no more than the ACLs), remount; generic fstab
     /// options (noauto, nofail, _netdev, x-...) are accepted and ignored
     #[arg(short = 'o', value_name = "OPTIONS", value_delimiter = ',')]
     options: Vec<String>,
