@@ -18,6 +18,7 @@ mod leased_journals;
 mod lifecycle;
 mod lock_clock;
 mod losses;
+mod owner_trash;
 mod peer_space;
 mod quotas;
 mod reachability;
@@ -84,6 +85,7 @@ pub fn start(
     workers.spawn(driver::run::<reclaim::Reclaim>(namenode.clone(), shutdown.clone()));
     workers.spawn(removal::run(namenode.clone(), shutdown.clone()));
     workers.spawn_on(driver::run::<lifecycle::Lifecycle>(namenode.clone(), shutdown.clone()), background);
+    workers.spawn(driver::run::<owner_trash::OwnerTrash>(namenode.clone(), shutdown.clone()));
     workers.spawn(driver::run::<quotas::Retained>(namenode.clone(), shutdown.clone()));
     workers.spawn(driver::run::<truncations::Truncations>(namenode.clone(), shutdown.clone()));
     workers.spawn(trash::run(namenode.clone(), shutdown.clone()));

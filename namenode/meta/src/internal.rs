@@ -76,6 +76,7 @@ pub mod quotas {
     pub use crate::machine::domain::settings::{RestoreSettings, SettingsPlan};
     pub use crate::machine::domain::snapshots::retains_overwrites;
     pub use crate::machine::history::keys::{OrphanedKeys, RestoreKeys};
+    pub use crate::plan::trash::owners::{beyond_owner_limits, trash_position};
     pub use crate::plan::trash::quotas::{BeyondQuota, beyond_quota};
     pub use crate::state::rows::retained::next_recount;
 }

@@ -7,6 +7,7 @@
 mod allowance;
 mod limits;
 mod members;
+pub(crate) mod owner_history;
 pub mod owner_limits;
 pub(crate) mod owners;
 pub(crate) mod redirect;

@@ -133,7 +133,7 @@ impl Update {
             }
             limits::enforce(tx, check, domain, row, before)?;
         }
-        self.owners.finish(tx, check)?;
+        self.owners.finish(tx, check, self.has_trashed)?;
         if self.unnamed.is_empty() || !rules::hold(tx.view(), 7)? {
             return Ok(());
         }
@@ -298,7 +298,9 @@ impl Update {
     ) -> Result<(), Fault> {
         new.charge = row.map_or_else(Charge::default, |row| charge_of(&new, row));
         if old.trashed_bytes.is_some() || new.trashed_bytes.is_some() {
-            self.has_trashed |= trashed::track(tx, inode, trash_entry(&new, row))?;
+            let is_new = trashed::track(tx, inode, trash_entry(&new, row))?;
+// A file that has grown in the trash is no removal, and must not widen the margin.
+self.has_trashed |= is_new && !(has_grown(old) && rules::hold(tx.view(), 8)?);
         }
         if new.domain.or(old.domain).is_some() {
             self.owners.update(tx, (inode, row), (old.charge, new.charge))?;

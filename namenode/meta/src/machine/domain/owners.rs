@@ -6,7 +6,7 @@ use dfs_proto::internal::owners::{Owner, OwnerAllowance, OwnerUsage, Ownership, 
 use dfs_proto::msg::policy::{ALLOWANCE_BYTES_MAX, ALLOWANCE_FILES_MAX, Quota, Usage};
 use dfs_proto::{InodeId, WireError};
 
-use super::{Check, limits};
+use super::{Check, limits, owner_history};
 use crate::machine::tx::{Failure, Tx};
 use crate::state::rows::owners::{ChargedRow, CountingRow, LimitRow, UsageRow, counts_owners};
 use crate::state::rows::{self, Charge, InodeRow};
@@ -22,7 +22,7 @@ pub(crate) fn effective(own: Quota, default: Quota) -> Quota {
     Quota { bytes: part(own.bytes, default.bytes), files: part(own.files, default.files) }
 }
 
-fn quota_of(view: &dyn View, directory: InodeId, owner: Owner) -> Result<Quota, Fault> {
+pub(super) fn quota_of(view: &dyn View, directory: InodeId, owner: Owner) -> Result<Quota, Fault> {
     let Some(row) = rows::get(view, &CountingRow::key(directory))?.filter(|_| owner.id() != 0) else {
         return Ok(Quota::default());
     };
@@ -128,7 +128,7 @@ impl Charges {
         Ok(())
     }
 
-    pub fn finish(self, tx: &mut Tx<'_>, check: Check) -> Result<(), Failure> {
+    pub fn finish(self, tx: &mut Tx<'_>, check: Check, has_trashed: bool) -> Result<(), Failure> {
         for ((directory, owner), Charge { usage: change, .. }) in self.0 {
             if (change.bytes, change.files) == (0, 0) {
                 continue;
@@ -136,6 +136,7 @@ impl Charges {
             let key = UsageRow::key(directory, owner);
             let mut row = tx.get(&key)?.unwrap_or_default();
             let (before, quota) = (row.usage(), quota_of(tx.view(), directory, owner)?);
+if has_trashed { owner_history::note_removal(tx, (directory, owner), quota, before)?; }
             (row.bytes, row.files) = (row.bytes.wrapping_add(change.bytes), row.files.wrapping_add(change.files));
             limits::judge(tx, check, quota, (before, row.usage()), &mut row.overdraft)
                 .map_err(|excess| refusal(owner, quota, excess.lacks_bytes))?;

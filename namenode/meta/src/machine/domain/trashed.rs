@@ -5,10 +5,14 @@ use dfs_proto::msg::policy::{Quota, Usage};
 use dfs_proto::{InodeId, Timestamp};
 
 use super::retained::{add, is_limited};
+use crate::machine::rules;
 use crate::machine::tx::Tx;
 use crate::state::rows::retained::{self, NextTrashedRow, TrashMarginRow, TrashOrderRow, TrashedRow};
-use crate::state::rows::{self, DomainRow};
+use crate::state::rows::{self, DomainRow, Key};
 use crate::state::view::{Fault, View};
+
+/// Bounds the work of one removal. Only files that are open can be growing in the trash.
+const GROWN_MAX: usize = 256;
 
 /// `entry` has the domain and the bytes of an inode that lies in the trash free of charge. Returns whether it is new there.
 pub(super) fn track(tx: &mut Tx<'_>, inode: InodeId, entry: Option<(InodeId, u64)>) -> Result<bool, Fault> {
@@ -43,16 +47,38 @@ pub(crate) fn excess(quota: Quota, bytes: u64, files: u64) -> (u64, u64) {
     (beyond(quota.bytes, bytes), beyond(quota.files, files))
 }
 
-/// The margin of a domain, or zeros if it has expired.
-pub(crate) fn margin(view: &dyn View, domain: InodeId, now: Timestamp) -> Result<TrashMarginRow, Fault> {
+/// The margin of a domain or an owner, or zeros if it has expired.
+pub(crate) fn margin(view: &dyn View, key: &Key<TrashMarginRow>, now: Timestamp) -> Result<TrashMarginRow, Fault> {
     let keep_s = rows::trash(view)?.map_or(0, |row| row.wanted.keep_s);
-    let row = rows::get(view, &TrashMarginRow::key(domain))?;
+    let row = rows::get(view, key)?;
     Ok(row.filter(|row| now.secs <= row.since_s.saturating_add_unsigned(keep_s)).unwrap_or_default())
 }
 
 /// The trash has got an entry from a domain that had this usage. A tree that is over its quota must fit there whole.
 pub(super) fn allow_for_excess(tx: &mut Tx<'_>, domain: InodeId, quota: Quota, usage: Usage) -> Result<(), Fault> {
-    widen_margin(tx, domain, excess(quota, usage.bytes, usage.files))
+let excess = live_excess(tx.view(), quota, usage, &|view, file| {
+let mut is_below = false;
+super::chain(view, rows::member(view, file)?.domain, &mut |above, _| {
+is_below = above == domain;
+!is_below
+})?;
+Ok(is_below)
+})?;
+widen_margin(tx, TrashMarginRow::key(domain), excess)
+}
+
+/// The excess without the files that have grown in the trash, each of which could otherwise widen its own margin.
+pub(super) fn live_excess(view: &dyn View, quota: Quota, usage: Usage, is_in_usage: &dyn Fn(&dyn View, InodeId) -> Result<bool, Fault>) -> Result<(u64, u64), Fault> {
+let (mut bytes, mut files) = excess(quota, usage.bytes, usage.files);
+if (bytes, files) != (0, 0) && rules::hold(view, 8)? {
+for file in rows::grown(view, GROWN_MAX, &|_| true)? {
+if is_in_usage(view, file)? {
+bytes = bytes.saturating_sub(rows::member(view, file)?.charge.usage.bytes);
+files = files.saturating_sub(1);
+}
+}
+}
+Ok((bytes, files))
 }
 
 /// A domain has got another quota. A lower limit must not purge what the trash has already.
@@ -63,17 +89,17 @@ pub(super) fn allow_for_limit(tx: &mut Tx<'_>, domain: InodeId, row: &DomainRow,
         return Ok(());
     }
     let (bytes, files) = excess(row.quota, usage.bytes, usage.files);
-    widen_margin(tx, domain, (bytes + total.trash_bytes, files + total.trash_files))
+    widen_margin(tx, TrashMarginRow::key(domain), (bytes + total.trash_bytes, files + total.trash_files))
 }
 
-fn widen_margin(tx: &mut Tx<'_>, domain: InodeId, (bytes, files): (u64, u64)) -> Result<(), Fault> {
+pub(super) fn widen_margin(tx: &mut Tx<'_>, key: Key<TrashMarginRow>, (bytes, files): (u64, u64)) -> Result<(), Fault> {
     if (bytes, files) == (0, 0) {
         return Ok(());
     }
-    let old = margin(tx.view(), domain, tx.now)?;
+    let old = margin(tx.view(), &key, tx.now)?;
     if bytes <= old.bytes && files <= old.files {
         return Ok(());
     }
     let new = TrashMarginRow { bytes: bytes.max(old.bytes), files: files.max(old.files), since_s: tx.now.secs };
-    tx.put(TrashMarginRow::key(domain), &new)
+    tx.put(key, &new)
 }

@@ -7,7 +7,7 @@ use crate::machine::domain::retained::is_limited;
 use crate::machine::domain::{chain, trashed};
 use crate::machine::links;
 use crate::state::rows;
-use crate::state::rows::retained::{self, TotalRow, TrashedRow};
+use crate::state::rows::retained::{self, TotalRow, TrashMarginRow, TrashedRow};
 use crate::state::view::{Fault, View};
 
 /// The entries for one `Body::EmptyTrash`.
@@ -43,7 +43,7 @@ pub fn beyond_quota(view: &dyn View, now: Timestamp, from: InodeId) -> Result<Op
 fn excess(view: &dyn View, domain: InodeId, total: &TotalRow, now: Timestamp) -> Result<(u64, u64), Fault> {
     let quota = rows::domain(view, domain)?.map(|row| row.quota).unwrap_or_default();
     let (bytes, files) = trashed::excess(quota, total.trash_bytes, total.trash_files);
-    let margin = if (bytes, files) == (0, 0) { Default::default() } else { trashed::margin(view, domain, now)? };
+    let margin = if (bytes, files) == (0, 0) { Default::default() } else { trashed::margin(view, &TrashMarginRow::key(domain), now)? };
     Ok((bytes.saturating_sub(margin.bytes), files.saturating_sub(margin.files)))
 }
 

@@ -5,6 +5,7 @@ use dfs_proto::internal::owners::{Owner, Ownership, Subject};
 use dfs_proto::msg::policy::{Quota, Usage};
 use serde::{Deserialize, Serialize};
 
+use super::retained::TrashMarginRow;
 use super::{DomainRow, Key, Overdraft, Row, get, number_at, prefix_end, scan, try_scan_prefix};
 use crate::state::view::{Fault, Table, View};
 
@@ -14,6 +15,8 @@ const COUNTING: u8 = 0;
 const LIMIT: u8 = 1;
 const USAGE: u8 = 2;
 const CHARGED: u8 = 3;
+const TRASH_START: u8 = 4;
+const TRASH_MARGIN: u8 = 5;
 
 fn key_of(kind: u8, inode: InodeId, owner: Option<Owner>) -> Vec<u8> {
     let owner = owner.map(|owner| (u64::from(matches!(owner, Owner::Group(_))) << 32) | u64::from(owner.id()));
@@ -99,6 +102,28 @@ impl ChargedRow {
     pub fn key(inode: InodeId) -> Key<ChargedRow> {
         Key::new(key_of(CHARGED, inode, None))
     }
+}
+
+/// The number of the first `TrashedRow` to which the limits of a directory's owners apply.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub(crate) struct TrashStartRow(pub u64);
+
+impl Row for TrashStartRow {
+    const TABLE: Table = Table::Domains;
+}
+
+impl TrashStartRow {
+    pub fn key(directory: InodeId) -> Key<TrashStartRow> {
+        Key::new(key_of(TRASH_START, directory, None))
+    }
+}
+
+pub(crate) fn margin_key(directory: InodeId, owner: Owner) -> Key<TrashMarginRow> {
+    Key::new(key_of(TRASH_MARGIN, directory, Some(owner)))
+}
+
+pub(crate) fn margins(view: &dyn View, directory: InodeId) -> Result<Vec<(Owner, TrashMarginRow)>, Fault> {
+    page(view, TRASH_MARGIN, (directory, Owner::FIRST), usize::MAX)
 }
 
 pub fn counts_owners(view: &dyn View, directory: InodeId) -> Result<bool, Fault> {

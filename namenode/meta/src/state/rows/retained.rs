@@ -218,7 +218,7 @@ impl TrashedRow {
     }
 }
 
-/// Visits every [`TrashedRow`], for `fsck`.
+/// Visits every [`TrashedRow`].
 pub(crate) fn all_trashed(
     view: &dyn View,
     visit: &mut dyn FnMut(InodeId, TrashedRow) -> Result<(), Fault>,

@@ -86,6 +86,26 @@ the_trash_is_limited() {
     cmp content "$mnt/churn/4"
 }
 
+the_trash_is_limited_for_each_user() {
+    append() {
+        setpriv --reuid "$1" --regid "$1" --clear-groups \
+            dd if=/dev/zero of="$2" bs=768K count=1 oflag=append conv=notrunc,fsync status=none
+    }
+    has_entries() { [ "$(find "$mnt/.trash/$1" -type f | wc -l)" = "$2" ]; }
+    dfs trash keep 1d --min-age 0
+    mkdir -m 777 "$mnt/homes"
+    dfs quota set /homes --each-user --bytes 1M
+    for uid in 1802 1801 1801 1801; do
+        append $uid "$mnt/homes/file"
+        setpriv --reuid $uid --regid $uid --clear-groups rm "$mnt/homes/file"
+        sync "$mnt"
+    done
+    eventually has_entries 1801 1
+    append 1801 "$(find "$mnt/.trash/1801" -type f)"
+    eventually has_entries 1801 0
+    has_entries 1802 1
+}
+
 the_trash_opens_no_closed_directory() {
     dfs trash keep 1d --min-age 0
     install -d -m 750 -g 3001 "$mnt/closed"

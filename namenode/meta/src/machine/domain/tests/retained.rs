@@ -1,13 +1,16 @@
 //! What snapshots and the trash retain under a quota.
 
 use dfs_proto::msg::history::{Retention, SnapshotChange};
+use dfs_proto::internal::owners::Subject;
 use dfs_proto::settings::Setting;
 use dfs_proto::{Extent, SnapshotId};
 
+use super::owners::{chown, configure, shared};
 use super::*;
 use crate::machine::added::AddedCommand;
 use crate::machine::history::{Flush, HistoryCommand, schedules};
 use crate::machine::past::sweep::{Swept, needless};
+use crate::plan::trash::owners::beyond_owner_limits;
 use crate::plan::trash::quotas::beyond_quota;
 use crate::state::rows::retained::{self as retained_rows, next_recount};
 use crate::testing::HOLDER;
@@ -251,6 +254,9 @@ fn purge<const N: usize>(rig: &mut Rig, files: [InodeId; N]) -> [bool; N] {
     while let Some(found) = beyond_quota(&rig.state, rig.now(), InodeId(0)).unwrap() {
         rig.apply(Body::EmptyTrash { entries: found.entries }).unwrap();
     }
+while let entries @ [_, ..] = &beyond_owner_limits(&rig.state, rig.now()).unwrap()[..] {
+rig.apply(Body::EmptyTrash { entries: entries.to_vec() }).unwrap();
+}
     files.map(|file| rig.try_attr(file).is_ok_and(|attr| attr.nlink > 0))
 }
 
@@ -306,4 +312,49 @@ fn fsck_finds_a_wrong_total_of_retained_data() {
     }]);
     let report = crate::inspect::fsck::check(&rig.state, ROOT, crate::plan::repair::Known::ALL_WELL).unwrap();
     assert!(report.problems.iter().any(|found| found.kind == ProblemKind::Inconsistent && found.inode == Some(team)));
+}
+
+/// A file of 30 bytes in group 7.
+fn file_of(rig: &mut Rig, directory: InodeId, text: &str, uid: u32) -> InodeId {
+    let file = rig.write_new(directory, text, 30);
+    assert_eq!(chown(rig, file, uid, 7), None);
+    file
+}
+
+#[test]
+fn the_trash_keeps_one_limit_of_each_user_and_group_and_a_lower_limit_purges_nothing() {
+    let mut rig = with_trash(rig_with(1));
+    let top = shared(&mut rig, 40);
+    let limit_groups = |rig: &mut Rig, bytes| {
+        configure(rig, top, OwnerChange::Set(Subject::EachGroup, Quota { bytes: Some(bytes), files: None }));
+    };
+    let discard = |rig: &mut Rig, uid| {
+        let file = file_of(rig, top, "f", uid);
+        rig.unlink(top, "f", None).unwrap();
+        file
+    };
+    limit_groups(&mut rig, 60);
+    let files = [2, 1, 1, 1].map(|uid| discard(&mut rig, uid));
+    assert_eq!(purge(&mut rig, files), [true, false, false, true]);
+    let third = discard(&mut rig, 3);
+    assert_eq!(purge(&mut rig, [files[0], files[3], third]), [false, true, true]);
+    let over = file_of(&mut rig, top, "over", 4);
+    limit_groups(&mut rig, 1);
+    rig.unlink(top, "over", None).unwrap();
+    assert_eq!(purge(&mut rig, [files[3], third, over]), [true; 3]);
+}
+
+#[test]
+fn a_user_whose_snapshots_exceed_the_limit_can_take_no_more() {
+    let mut rig = rig_with(1);
+    let top = shared(&mut rig, 40);
+    let outcomes = [("a", 1), ("b", 1), ("c", 1), ("d", 2)].map(|(text, uid)| {
+        let directory = rig.mkdir(top, text).inode;
+        chown(&mut rig, directory, uid, 7);
+        file_of(&mut rig, directory, "f", uid);
+        let taken = kind_of(take_as(&mut rig, false, directory));
+        rig.unlink(directory, "f", None).unwrap();
+        taken
+    });
+    assert_eq!(outcomes, [None, None, EXCEEDED, None]);
 }
