@@ -89,7 +89,7 @@ pub async fn run(node: Arc<Node>, stop: CancellationToken) {
         }
         let candidates = node.store.blocking(|store| store.uncompressed()).await.unwrap_or_default();
         pause = INTERVAL.max(seen.elapsed() * SEARCH_PAUSE_FACTOR);
-let mut without_space = 0;
+        let mut without_space = 0;
         for (chunk, replica) in candidates {
             let new = Waiting { seen, earlier_s: now_s.saturating_sub(replica.verified_s), failed: None };
             let entry = waiting.entry(chunk).or_insert(known.get(&chunk).copied().unwrap_or(new));
@@ -101,7 +101,7 @@ let mut without_space = 0;
             if let Err(error) = node.store.blocking(move |store| store.compress(chunk)).await.and_then(|done| done) {
                 debug!(%chunk, %error, "cannot compress the replica");
                 entry.failed = Some(begun);
-without_space += u64::from(matches!(error, StoreError::NoSpace));
+                without_space += u64::from(matches!(error, StoreError::NoSpace));
                 if matches!(error, StoreError::Damaged { .. }) {
                     node.orders.suspect(chunk);
                 }
@@ -111,9 +111,9 @@ without_space += u64::from(matches!(error, StoreError::NoSpace));
                 return;
             }
         }
-if without_space > 0 {
-warn!(replicas = without_space, "a volume is too full for a compressed copy; free up to 64 MiB on it");
-}
+        if without_space > 0 {
+            warn!(replicas = without_space, "a volume is too full for a compressed copy; free up to 64 MiB on it");
+        }
     }
 }
 

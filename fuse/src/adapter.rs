@@ -95,7 +95,11 @@ impl Filesystem for Adapter {
     fn statx(&self, request: &Request, ino: INodeNo, fh: Option<FileHandle>, _: u32, _: StatxMask, reply: ReplyStatx) {
         let (who, inode) = (self.requester(request), self.inode(ino));
         let (call, answer) = (call!("getattr", request, inode), answer::statx(self.fs.clone(), reply));
-        self.start(call, |fs| async move { Ok(fs.shown(fs.getattr(who, inode, fh.map(handle_in)).await?).await) }, answer);
+        self.start(
+            call,
+            |fs| async move { Ok(fs.shown(fs.getattr(who, inode, fh.map(handle_in)).await?).await) },
+            answer,
+        );
     }
 
     fn setattr(
@@ -128,7 +132,11 @@ impl Filesystem for Adapter {
             replication: None,
         };
         let call = call!("setattr", request, inode);
-        self.start(call, |fs| async move { Ok(fs.shown(fs.setattr(who, inode, set, handle).await?).await) }, attr(self.fs.clone(), reply));
+        self.start(
+            call,
+            |fs| async move { Ok(fs.shown(fs.setattr(who, inode, set, handle).await?).await) },
+            attr(self.fs.clone(), reply),
+        );
     }
 
     fn readlink(&self, request: &Request, ino: INodeNo, reply: ReplyData) {
@@ -151,7 +159,11 @@ impl Filesystem for Adapter {
         let (who, parent, name) = (self.requester(request), self.inode(parent), name.to_owned());
         let call = call!("mknod", request, parent);
         let answer = entry(self.fs.clone(), parent, &name, reply);
-        self.start(call, |fs| async move { Ok(fs.shown(fs.make_node(who, parent, &name, mode, umask, rdev).await?).await) }, answer);
+        self.start(
+            call,
+            |fs| async move { Ok(fs.shown(fs.make_node(who, parent, &name, mode, umask, rdev).await?).await) },
+            answer,
+        );
     }
 
     fn mkdir(
@@ -167,7 +179,11 @@ impl Filesystem for Adapter {
         let (who, parent, name) = (self.requester(request), self.inode(parent), name.to_owned());
         let call = call!("mkdir", request, parent);
         let answer = entry(self.fs.clone(), parent, &name, reply);
-        self.start(call, |fs| async move { Ok(fs.shown(fs.make_directory(who, parent, &name, mode, umask).await?).await) }, answer);
+        self.start(
+            call,
+            |fs| async move { Ok(fs.shown(fs.make_directory(who, parent, &name, mode, umask).await?).await) },
+            answer,
+        );
     }
 
     fn unlink(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
@@ -211,7 +227,11 @@ impl Filesystem for Adapter {
         let (who, inode, parent, name) =
             (self.requester(request), self.inode(ino), self.inode(newparent), newname.to_owned());
         let call = call!("link", request, inode);
-        self.start(call, |fs| async move { Ok(fs.shown(fs.link(who, inode, parent, &name).await?).await) }, linked(self.fs.clone(), reply));
+        self.start(
+            call,
+            |fs| async move { Ok(fs.shown(fs.link(who, inode, parent, &name).await?).await) },
+            linked(self.fs.clone(), reply),
+        );
     }
 
     fn open(&self, request: &Request, ino: INodeNo, flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
@@ -239,8 +259,11 @@ impl Filesystem for Adapter {
         let (who, parent, name) = (self.requester(request), self.inode(parent), name.to_owned());
         let answer = created(self.fs.clone(), parent, Some(name.clone()), reply);
         let call = call!("create", request, parent);
-        let create = |fs: Arc<Fs>| async move { let (attr, opened) = fs.create(who, parent, &name, mode, umask, flags).await?; Ok((fs.shown(attr).await, opened)) };
-self.start(call, create, answer);
+        let create = |fs: Arc<Fs>| async move {
+            let (attr, opened) = fs.create(who, parent, &name, mode, umask, flags).await?;
+            Ok((fs.shown(attr).await, opened))
+        };
+        self.start(call, create, answer);
     }
 
     fn tmpfile(
@@ -256,8 +279,11 @@ self.start(call, create, answer);
     ) {
         let (who, parent) = (self.requester(request), self.inode(parent));
         let (call, answer) = (call!("create", request, parent), created(self.fs.clone(), parent, None, reply));
-        let create = |fs: Arc<Fs>| async move { let (attr, opened) = fs.create_temporary(who, parent, mode, umask, flags).await?; Ok((fs.shown(attr).await, opened)) };
-self.start(call, create, answer);
+        let create = |fs: Arc<Fs>| async move {
+            let (attr, opened) = fs.create_temporary(who, parent, mode, umask, flags).await?;
+            Ok((fs.shown(attr).await, opened))
+        };
+        self.start(call, create, answer);
     }
 
     fn read(
@@ -469,7 +495,11 @@ self.start(call, create, answer);
         let (who, handle) = (self.requester(request), handle_in(fh));
         let call = call!("readdirplus", request, ino);
         let answer = directory_plus(self.fs.clone(), self.inode(ino), reply);
-        self.start(call, |fs| async move { Ok(fs.shown_entries(fs.list(who, handle, offset, true).await?).await) }, answer);
+        self.start(
+            call,
+            |fs| async move { Ok(fs.shown_entries(fs.list(who, handle, offset, true).await?).await) },
+            answer,
+        );
     }
 
     fn releasedir(&self, request: &Request, ino: INodeNo, fh: FileHandle, _flags: OpenFlags, reply: ReplyEmpty) {

@@ -4,9 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_proto::limits::LOCK_WAIT_MAX_MS;
-use dfs_proto::msg::meta::{
-    LockClaim, LockMode, LockOwner, LockRange, MetaReply, MetaRequest, Op, OpReply,
-};
+use dfs_proto::msg::meta::{LockClaim, LockMode, LockOwner, LockRange, MetaReply, MetaRequest, Op, OpReply};
 use dfs_proto::{Caller, ErrorKind, InodeId, SessionId};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
@@ -148,8 +146,8 @@ impl Dfs {
         {
             return Ok(book.in_the_way(&claim).map(|claim| (claim, true)));
         }
-let found = dfs.client.conflicting_lock(inode, claim).await?;
-Ok(found.map(|(session, claim)| (claim, Some(session) == own)))
+        let found = dfs.client.conflicting_lock(inode, claim).await?;
+        Ok(found.map(|(session, claim)| (claim, Some(session) == own)))
     }
 
     /// Waits for up to a few seconds until `claim` may succeed. It does not take the lock. If the future is dropped,

@@ -362,7 +362,7 @@ impl Dfs {
         attrs: bool,
     ) -> Result<DirPage> {
         let dfs = self.at(inode).await?;
-let mut page = dfs.client.read_page(caller, inode, after, limit, attrs).await?;
+        let mut page = dfs.client.read_page(caller, inode, after, limit, attrs).await?;
         dfs.client.removals.note_listed(inode, page.entries.iter().map(|entry| &entry.name));
         for entry in &mut page.entries {
             if let Some(attr) = &entry.attr {

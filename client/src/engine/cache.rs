@@ -148,7 +148,9 @@ impl Watch {
     pub fn changing(&self, op: &Op) -> Changing<'_> {
         let effects = Effects::of(op);
         let mut concerned = Concerned { inodes: effects.inode.into_iter().collect(), names: effects.owned_entries() };
-concerned.inodes.extend(effects.locks.filter(|_| self.has_watcher.load(Ordering::SeqCst)).map(|(file, _)| locks_of(file)));
+        concerned
+            .inodes
+            .extend(effects.locks.filter(|_| self.has_watcher.load(Ordering::SeqCst)).map(|(file, _)| locks_of(file)));
         // A resolved path shows committed data only, so a commit outdates it.
         if !effects.commits.is_empty() && self.caches_paths() {
             concerned.inodes.extend(effects.commits.iter().map(|file| file.inode));
@@ -463,10 +465,16 @@ impl Client {
                         (Query::Resolve { names, .. }, Ok(Answer::Resolved { resolved, denied: false })) => {
                             paths::learn(&mut memory, asked, names, resolved, until);
                         }
-(Query::TestLock { inode, claim }, Ok(Answer::Lock(found))) => {
-memory.learn_unlocked(asked, locks_of(*inode), *claim, found.map(|(_, held)| held.range), until);
-}
-(_, Ok(Answer::Attr(attr))) => memory.learn_attr(asked, attr, until),
+                        (Query::TestLock { inode, claim }, Ok(Answer::Lock(found))) => {
+                            memory.learn_unlocked(
+                                asked,
+                                locks_of(*inode),
+                                *claim,
+                                found.map(|(_, held)| held.range),
+                                until,
+                            );
+                        }
+                        (_, Ok(Answer::Attr(attr))) => memory.learn_attr(asked, attr, until),
                         _ => {}
                     }
                     if let Some(parent) = parent {

@@ -85,16 +85,28 @@ impl Store {
     ) -> Result<Incoming, StoreError> {
         let claim = self.copying.claim(chunk).ok_or(StoreError::Copying(chunk))?;
         volume.take_room(u64::from(len), purpose)?;
-self.create_incoming(volume, claim, epoch, len)
-}
+        self.create_incoming(volume, claim, epoch, len)
+    }
 
-/// As `begin_on`, for a file whose size is not known yet. The caller takes the space for each write.
-pub(super) fn begin_unreserved(&self, volume: &Arc<Volume>, chunk: ChunkId, epoch: Epoch, len: u32) -> Result<Incoming, StoreError> {
-self.create_incoming(volume, self.copying.claim(chunk).ok_or(StoreError::Copying(chunk))?, epoch, len)
-}
+    /// As `begin_on`, for a file whose size is not known yet. The caller takes the space for each write.
+    pub(super) fn begin_unreserved(
+        &self,
+        volume: &Arc<Volume>,
+        chunk: ChunkId,
+        epoch: Epoch,
+        len: u32,
+    ) -> Result<Incoming, StoreError> {
+        self.create_incoming(volume, self.copying.claim(chunk).ok_or(StoreError::Copying(chunk))?, epoch, len)
+    }
 
-fn create_incoming(&self, volume: &Arc<Volume>, claim: Claim, epoch: Epoch, len: u32) -> Result<Incoming, StoreError> {
-let chunk = claim.chunk;
+    fn create_incoming(
+        &self,
+        volume: &Arc<Volume>,
+        claim: Claim,
+        epoch: Epoch,
+        len: u32,
+    ) -> Result<Incoming, StoreError> {
+        let chunk = claim.chunk;
         let path = volume.incoming_path(chunk);
         let file = self.write(volume, || {
             // What an earlier attempt left that could not be removed.

@@ -71,9 +71,9 @@ impl Fs {
         mut set: SetAttr,
         handle: Option<HandleId>,
     ) -> Result<Attr, Errno> {
-if let Some(wanted) = set.mode.filter(|_| kernel_options().private_acl) {
-set.mode = Some(Box::pin(self.mode_to_store(inode, wanted)).await?);
-}
+        if let Some(wanted) = set.mode.filter(|_| kernel_options().private_acl) {
+            set.mode = Some(Box::pin(self.mode_to_store(inode, wanted)).await?);
+        }
         let file = handle.map(|handle| self.handles.file(handle)).transpose()?;
         if set.size_bytes.is_some() {
             self.open_inodes.changed(inode);

@@ -99,7 +99,9 @@ mod tests {
 
     #[test]
     fn chmod_keeps_hidden_bits_unless_it_closes_their_class() {
-        for (shown, wanted, stored) in [(0o600, 0o700, 0o764), (0o644, 0o640, 0o660), (0o644, 0o604, 0o604), (0o640, 0o600, 0o600)] {
+        for (shown, wanted, stored) in
+            [(0o600, 0o700, 0o764), (0o644, 0o640, 0o660), (0o644, 0o604, 0o604), (0o640, 0o600, 0o600)]
+        {
             assert_eq!(with_hidden_bits(wanted, 0o664, shown), stored);
         }
     }

@@ -32,7 +32,7 @@ impl Fs {
             let file = self.dfs.getattr(&who.caller(), inode).await?;
             let directory =
                 self.dfs.getattr(&who.caller(), parent).await.map_err(|error| self.in_directory(parent, error))?;
-let (file, directory) = (self.shown(file).await, self.shown(directory).await);
+            let (file, directory) = (self.shown(file).await, self.shown(directory).await);
             return if all_writers_may_link(&file, &directory) { Ok(()) } else { Err(Errno(libc::EPERM)) };
         }
         if !matches!(self.squash, Squash::All(_)) || who.uid == 0 || !*PROTECTS_HARD_LINKS {
@@ -54,7 +54,7 @@ let (file, directory) = (self.shown(file).await, self.shown(directory).await);
 /// A server that acts as root does not say which user wants the link, only that this user may write to the directory. Every
 /// such user must therefore own the file, or be able to read and write it.
 fn all_writers_may_link(file: &Attr, directory: &Attr) -> bool {
-let has = |attr: &Attr, bits: u16| attr.mode & bits == bits;
+    let has = |attr: &Attr, bits: u16| attr.mode & bits == bits;
     let shares = |bits| file.kind == FileKind::File && privilege(file.mode) == 0 && has(file, bits);
     let owner_may = [0, file.uid].contains(&directory.uid);
     let group_may = !has(directory, 0o020) || (directory.gid == file.gid && shares(0o060));

@@ -169,10 +169,10 @@ impl Inner {
             _ => None,
         };
         let mut applied = dfs_meta::apply(&latest, &group.commands).map_err(damaged)?;
-for ((command, outcome), changed) in group.commands.iter().zip(&applied.outcomes).zip(&mut applied.changed) {
-let locked = dfs_meta::internal::locked_file(&command.body).filter(|_| outcome.is_ok());
-changed.extend(locked.map(dfs_proto::internal::watches::locks_of));
-}
+        for ((command, outcome), changed) in group.commands.iter().zip(&applied.outcomes).zip(&mut applied.changed) {
+            let locked = dfs_meta::internal::locked_file(&command.body).filter(|_| outcome.is_ok());
+            changed.extend(locked.map(dfs_proto::internal::watches::locks_of));
+        }
         let mut next = AppliedMark { last_applied: Some(last_applied), ..self.mark.borrow().clone() };
         if let Some(membership) = group.membership {
             next.membership = membership;

@@ -71,7 +71,7 @@ fn cacheable(query: &Query, answer: &Result<Answer, WireError>) -> Option<Shown>
         (Query::Lookup { parent, .. }, Ok(Answer::Attr(attr))) => shown([*parent], [attr]),
         (Query::Lookup { parent, .. }, Err(error)) if error.kind == ErrorKind::NotFound => shown([*parent], []),
         (Query::GetAttr { inode }, Ok(Answer::Attr(_))) => shown([*inode], []),
-(Query::TestLock { inode, .. }, Ok(Answer::Lock(_))) => shown([locks_of(*inode)], []),
+        (Query::TestLock { inode, .. }, Ok(Answer::Lock(_))) => shown([locks_of(*inode)], []),
         (Query::ReadDir { inode, attrs: true, .. }, Ok(Answer::Page(page))) => {
             let unnamed = page.entries.iter().filter(|entry| entry.attr.is_none()).map(|entry| entry.inode);
             shown(unnamed.chain([*inode]), page.entries.iter().flat_map(|entry| &entry.attr))

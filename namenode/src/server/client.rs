@@ -12,11 +12,11 @@ use dfs_meta::rows;
 use dfs_meta::{Body, Reply, scope};
 use dfs_proto::internal::Qualifier;
 use dfs_proto::internal::REQUEST_GROUPS_MAX;
+use dfs_proto::internal::watches::locks_of;
 use dfs_proto::limits::{LOCATE_SEQUENTIAL, OPEN_AHEAD_MAX};
 use dfs_proto::msg::hadoop::CallAttempt;
 use dfs_proto::msg::meta::{Answer, MetaReply, Op, OpReply, Query};
 use dfs_proto::msg::node::Order;
-use dfs_proto::internal::watches::locks_of;
 use dfs_proto::{Caller, ChunkId, Epoch, ErrorKind, InodeId, NodeId, RequestId, SessionId, WireError};
 use tokio::time::Instant;
 use tracing::{debug, info};
@@ -170,7 +170,7 @@ pub async fn mutate(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutation
                 outcome => {
                     if shows_what_was(&outcome) {
                         let mut inodes = namenode.read(|view| concerned(view, &touched))?;
-inodes.extend(touched.locks.iter().copied().map(locks_of));
+                        inodes.extend(touched.locks.iter().copied().map(locks_of));
                         namenode.watches.settled(&inodes).await;
                     }
                     return outcome;
@@ -395,7 +395,7 @@ pub(super) async fn settled(namenode: &Namenode, query: &Query, answer: &Result<
         Ok(Answer::Attr(attr)) => inodes.push(attr.inode),
         Ok(Answer::Page(page)) => inodes.extend(page.entries.iter().map(|entry| entry.inode)),
         Ok(Answer::OpenedAhead { others, .. }) => inodes.extend(others.iter().map(|other| other.attr.inode)),
-Ok(Answer::Lock(_)) => inodes.extend(query.inode().map(locks_of)),
+        Ok(Answer::Lock(_)) => inodes.extend(query.inode().map(locks_of)),
         Ok(other) => inodes.extend(private::reached(other)),
         Err(_) => {}
     }

@@ -49,15 +49,17 @@ impl Listing {
 
     /// Without attributes.
     pub fn page(&self, after: u64) -> DirPage {
-        let mut rest = self.entries.range((Bound::Excluded(after), Bound::Unbounded)).map(|(cookie, (name, inode, kind))| {
-            DirEntry { name: name.clone(), inode: *inode, kind: *kind, cookie: *cookie, attr: None }
-        });
+        let mut rest =
+            self.entries.range((Bound::Excluded(after), Bound::Unbounded)).map(|(cookie, (name, inode, kind))| {
+                DirEntry { name: name.clone(), inode: *inode, kind: *kind, cookie: *cookie, attr: None }
+            });
         let entries = rest.by_ref().take(READDIR_PAGE_MAX as usize).collect();
         DirPage { parent: self.parent, entries, end: rest.next().is_none() }
     }
 
     fn add(&mut self, directory: &Attr, caller: &Caller, page: &DirPage) {
-        self.entries.extend(page.entries.iter().map(|entry| (entry.cookie, (entry.name.clone(), entry.inode, entry.kind))));
+        self.entries
+            .extend(page.entries.iter().map(|entry| (entry.cookie, (entry.name.clone(), entry.inode, entry.kind))));
         self.is_complete |= page.end;
         self.parent = page.parent;
         if self.checked != *directory {
@@ -88,7 +90,15 @@ impl Listings {
         if after == 0 && self.by_directory.get(&inode).is_none_or(|listing| listing.version < version) {
             self.uses += 1;
             let (entries, readers, checked) = (BTreeMap::new(), Vec::new(), directory.clone());
-            let empty = Listing { version, entries, is_complete: false, parent: page.parent, readers, checked, last_use: self.uses };
+            let empty = Listing {
+                version,
+                entries,
+                is_complete: false,
+                parent: page.parent,
+                readers,
+                checked,
+                last_use: self.uses,
+            };
             self.by_directory.insert(inode, empty);
         }
         if let Some(listing) = self.by_directory.get_mut(&inode)
@@ -135,7 +145,8 @@ impl Listings {
     fn evict(&mut self) {
         let all = &mut self.by_directory;
         let entries_max = crate::capacity::capacity(ENTRIES_MAX);
-        while (all.len() > LISTINGS_MAX || all.values().map(|listing| listing.entries.len()).sum::<usize>() > entries_max)
+        while (all.len() > LISTINGS_MAX
+            || all.values().map(|listing| listing.entries.len()).sum::<usize>() > entries_max)
             && let Some((&oldest, _)) = all.iter().min_by_key(|(_, listing)| listing.last_use)
         {
             all.remove(&oldest);

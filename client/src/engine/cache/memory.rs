@@ -46,8 +46,8 @@ pub(crate) struct Memory {
     /// The latest change that the leader may still apply without invalidating this cache.
     in_doubt: Option<RequestId>,
     pub ahead: Ahead,
-unlocked: Unlocked,
-pub(super) listings: Listings,
+    unlocked: Unlocked,
+    pub(super) listings: Listings,
     /// What changes of our own are about to touch: the attributes of inodes, and names in directories; and how many.
     changing: HashMap<InodeId, usize>,
     changing_names: HashMap<(InodeId, Name), usize>,
@@ -91,8 +91,8 @@ impl Memory {
             valid_until: Moment::from_boot(Duration::ZERO),
             in_doubt: None,
             ahead: Ahead::default(),
-unlocked: Unlocked::default(),
-listings: Listings::default(),
+            unlocked: Unlocked::default(),
+            listings: Listings::default(),
             changing: HashMap::new(),
             changing_names: HashMap::new(),
         }
@@ -165,7 +165,7 @@ listings: Listings::default(),
         }
         // Of a whole directory only these names were forgotten, and are known again.
         if fresh.len() == concerned.names.len() {
-self.listings.follow(told);
+            self.listings.follow(told);
             whole.into_iter().for_each(|(directory, listed)| self.set_whole(directory, listed));
         }
         let empty = fresh.iter().filter(|told| told.empty).filter_map(|told| told.leads_to.as_ref());
@@ -230,10 +230,10 @@ self.listings.follow(told);
         self.has_attr(inode) || self.directories.as_ref().is_some_and(|known| known.permissions(inode).is_some())
     }
 
-/// As `attr`, even if they may be outdated.
-pub fn last_attr(&self, inode: InodeId) -> Option<&Attr> {
-self.attrs.get(&inode)
-}
+    /// As `attr`, even if they may be outdated.
+    pub fn last_attr(&self, inode: InodeId) -> Option<&Attr> {
+        self.attrs.get(&inode)
+    }
 
     pub fn has_attr(&self, inode: InodeId) -> bool {
         self.attrs.contains_key(&inode)
@@ -258,17 +258,24 @@ self.attrs.get(&inode)
         }
     }
 
-/// `locks` is the `locks_of` number of the file.
-pub fn is_unlocked(&self, locks: InodeId, claim: &LockClaim, now: Moment) -> bool {
-now < self.valid_until && !self.changing.contains_key(&locks) && self.unlocked.covers(locks, claim)
-}
+    /// `locks` is the `locks_of` number of the file.
+    pub fn is_unlocked(&self, locks: InodeId, claim: &LockClaim, now: Moment) -> bool {
+        now < self.valid_until && !self.changing.contains_key(&locks) && self.unlocked.covers(locks, claim)
+    }
 
-pub fn learn_unlocked(&mut self, asked: Asked, locks: InodeId, claim: LockClaim, conflict: Option<LockRange>, valid_until: Moment) {
-if self.may_learn(asked, &[locks]) {
-self.unlocked.learn(locks, claim, conflict);
-self.valid_until = self.valid_until.max(valid_until);
-}
-}
+    pub fn learn_unlocked(
+        &mut self,
+        asked: Asked,
+        locks: InodeId,
+        claim: LockClaim,
+        conflict: Option<LockRange>,
+        valid_until: Moment,
+    ) {
+        if self.may_learn(asked, &[locks]) {
+            self.unlocked.learn(locks, claim, conflict);
+            self.valid_until = self.valid_until.max(valid_until);
+        }
+    }
 
     /// Sets an access time by the rule of the namenodes.
     pub fn note_read(&mut self, read: &FileRead) {
@@ -398,7 +405,7 @@ self.valid_until = self.valid_until.max(valid_until);
     }
 
     fn drop_attr(&mut self, inode: InodeId) {
-self.unlocked.forget(inode);
+        self.unlocked.forget(inode);
         self.entries -= usize::from(self.attrs.remove(&inode).is_some());
         if !self.has_permissions(inode) {
             self.acls.remove(&inode);
@@ -427,7 +434,7 @@ self.unlocked.forget(inode);
     pub fn clear(&mut self) {
         self.clock += 1;
         self.cleared = self.clock;
-self.listings = Listings::default();
+        self.listings = Listings::default();
         self.drop_all();
         self.valid_until = Moment::from_boot(Duration::ZERO);
     }
@@ -472,7 +479,7 @@ self.listings = Listings::default();
         self.whole.clear();
         self.entries = 0;
         self.ahead.clear();
-self.unlocked = Unlocked::default();
+        self.unlocked = Unlocked::default();
     }
 }
 

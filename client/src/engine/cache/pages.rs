@@ -11,7 +11,14 @@ use crate::engine::client::Client;
 use crate::error::{Result, unexpected_answer};
 
 impl Client {
-    pub async fn read_page(self: &Arc<Self>, caller: &Caller, inode: InodeId, after: u64, limit: u32, attrs: bool) -> Result<DirPage> {
+    pub async fn read_page(
+        self: &Arc<Self>,
+        caller: &Caller,
+        inode: InodeId,
+        after: u64,
+        limit: u32,
+        attrs: bool,
+    ) -> Result<DirPage> {
         let query = Query::ReadDir { inode, after, limit, attrs };
         // With write-behind, a version can be that of a queued change which the leader never applies.
         let has_cache = self.options.remember && !self.private.is_wanted();
@@ -45,7 +52,8 @@ impl Client {
             _ => return Ok(None),
         };
         // This also makes the leader check the caller's permission.
-        let tail = page_in(self.query(caller, Query::ReadDir { inode, after, limit: READDIR_PAGE_MAX, attrs: false }).await?)?;
+        let tail =
+            page_in(self.query(caller, Query::ReadDir { inode, after, limit: READDIR_PAGE_MAX, attrs: false }).await?)?;
         let is_unchanged = self.getattr(caller, inode).await? == directory;
         let mut memory = self.watch.memory.lock();
         match is_unchanged && memory.may_learn(asked, &[]) {

@@ -56,7 +56,11 @@ impl Unlocked {
 
 impl Client {
     /// The first replicated lock that conflicts with `claim`.
-    pub async fn conflicting_lock(self: &Arc<Self>, inode: InodeId, claim: LockClaim) -> Result<Option<(SessionId, LockClaim)>> {
+    pub async fn conflicting_lock(
+        self: &Arc<Self>,
+        inode: InodeId,
+        claim: LockClaim,
+    ) -> Result<Option<(SessionId, LockClaim)>> {
         if self.watch.memory.lock().is_unlocked(locks_of(inode), &claim, Moment::now()) {
             return Ok(None);
         }

@@ -79,7 +79,15 @@ pub fn file_servers() -> Result<PathBuf> {
     prerequisites::update_package_lists()?;
     let mut apt = Command::new("apt-get");
     apt.args(["install", "--simulate", "--reinstall", "--no-install-recommends"]);
-    apt.args(["samba", "samba-vfs-modules", "smbclient", "nfs-ganesha", "nfs-ganesha-vfs", "libnfs-utils"]);
+    apt.args([
+        "samba",
+        "samba-vfs-modules",
+        "samba-testsuite",
+        "smbclient",
+        "nfs-ganesha",
+        "nfs-ganesha-vfs",
+        "libnfs-utils",
+    ]);
     let plan = output(&mut apt)?;
     let packages: Vec<_> = plan.lines().filter_map(|line| line.strip_prefix("Inst ")?.split(' ').next()).collect();
     let hash = blake3::hash(packages.join(" ").as_bytes()).to_hex();

@@ -1,3 +1,4 @@
+mod address;
 mod config;
 mod keys;
 mod serve;
@@ -40,7 +41,13 @@ enum Action {
         options: SmbOptions,
     },
     /// Print a configuration for NFS-Ganesha
-    Nfs(Export),
+    Nfs {
+        #[command(flatten)]
+        export: Export,
+        /// Look up each user's groups on the server, because NFS sends only 16; refuses users without an account there
+        #[arg(long)]
+        server_groups: bool,
+    },
     /// Wait until no other machine serves a share, then mount it and run its server
     Serve(serve::Args),
 }
@@ -70,9 +77,9 @@ impl Args {
 }
 
 pub async fn run(context: &Context, args: Args) -> Result {
-    let (protocol, mut export, options) = match args.action {
-        Action::Smb { export, options } => (Protocol::Smb, export, options),
-        Action::Nfs(export) => (Protocol::Nfs, export, SmbOptions::default()),
+    let (protocol, mut export, options, server_groups) = match args.action {
+        Action::Smb { export, options } => (Protocol::Smb, export, options, false),
+        Action::Nfs { export, server_groups } => (Protocol::Nfs, export, SmbOptions::default(), server_groups),
         Action::Serve(args) => return serve::run(context, args).await,
     };
     operands::locate(context, [&mut export.directory]).await?;
@@ -84,7 +91,8 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let name = name.map_err(|reason| Failure::usage(reason).at(&directory).hint("choose a name with --name"))?;
     let is_scheduled = context.with_remote(async |remote| has_schedule(remote, &directory).await).await?;
     let share = Share { protocol, name };
-    let (text, file) = (share.render(&Access { allow, listen, read_only }, options), share.config_file());
+    let (text, file) =
+        (share.render(&Access { allow, listen, read_only, server_groups }, options), share.config_file());
     if context.out.json {
         return context.out.object(json!({"name": share.name, "file": file, "configuration": text}));
     }
@@ -92,6 +100,9 @@ pub async fn run(context: &Context, args: Args) -> Result {
     context.out.flush()?;
     let (path, key) = (quote(directory.to_bytes()), share.key("data"));
     context.out.note(format!("save this as {file}, and a subtree key for {path} as {key}"));
+    if let Some(listen) = listen {
+        context.out.note(address::hint(listen));
+    }
     if protocol == Protocol::Smb && !is_scheduled {
         context.out.note(format!("for Previous Versions, run `dfs snapshot schedule {path} --hourly 24 --daily 7`"));
     }

@@ -299,8 +299,9 @@ impl Update {
         new.charge = row.map_or_else(Charge::default, |row| charge_of(&new, row));
         if old.trashed_bytes.is_some() || new.trashed_bytes.is_some() {
             let is_new = trashed::track(tx, inode, trash_entry(&new, row))?;
-// A file that has grown in the trash is no removal, and must not widen the margin.
-self.has_trashed |= is_new && !(has_grown(old) && rules::hold(tx.view(), 8)?);
+            // A file that has grown in the trash is no removal, and must not widen the margin.
+            let was_there = has_grown(old) && rules::hold(tx.view(), 8)?;
+            self.has_trashed |= is_new && !was_there;
         }
         if new.domain.or(old.domain).is_some() {
             self.owners.update(tx, (inode, row), (old.charge, new.charge))?;

@@ -33,7 +33,12 @@ pub(super) fn remove_all(tx: &mut Tx<'_>, directory: InodeId) -> Result<(), Faul
 }
 
 /// The trash has got an entry of an owner who had this usage. All files of an owner who is over the limit must fit there.
-pub(super) fn note_removal(tx: &mut Tx<'_>, (directory, owner): (InodeId, Owner), quota: Quota, usage: Usage) -> Result<(), Fault> {
+pub(super) fn note_removal(
+    tx: &mut Tx<'_>,
+    (directory, owner): (InodeId, Owner),
+    quota: Quota,
+    usage: Usage,
+) -> Result<(), Fault> {
     if !quota.is_set() || !rules::hold(tx.view(), 8)? {
         return Ok(());
     }
@@ -41,12 +46,17 @@ pub(super) fn note_removal(tx: &mut Tx<'_>, (directory, owner): (InodeId, Owner)
     if tx.get(&TrashStartRow::key(directory))?.is_none() {
         restart(tx, directory)?;
     }
-    let excess = trashed::live_excess(tx.view(), quota, usage, &|view, file| is_charged(view, file, directory, owner))?;
+    let excess = trashed::live_excess(tx.view(), quota, usage, |view, file| is_charged(view, file, directory, owner))?;
     trashed::widen_margin(tx, margin_key(directory, owner), excess)
 }
 
 /// The bytes and files by which these entries of the trash exceed what it keeps for an owner.
-pub(crate) fn trash_excess(view: &dyn View, (directory, owner): (InodeId, Owner), (bytes, files): (u64, u64), now: Timestamp) -> Result<(u64, u64), Fault> {
+pub(crate) fn trash_excess(
+    view: &dyn View,
+    (directory, owner): (InodeId, Owner),
+    (bytes, files): (u64, u64),
+    now: Timestamp,
+) -> Result<(u64, u64), Fault> {
     let (bytes, files) = trashed::excess(quota_of(view, directory, owner)?, bytes, files);
     let margin = trashed::margin(view, &margin_key(directory, owner), now)?;
     Ok((bytes.saturating_sub(margin.bytes), files.saturating_sub(margin.files)))

@@ -68,8 +68,12 @@ pub(super) fn edit(
     change: impl FnOnce(Quota) -> Quota,
 ) -> Result<(), Failure> {
     let mut row = tx.get(&CountingRow::key(directory))?.unwrap_or_default();
-let mut has_changed = false;
-let change = |old: Quota| { let new = change(old); has_changed = new != old; new };
+    let mut has_changed = false;
+    let change = |old: Quota| {
+        let new = change(old);
+        has_changed = new != old;
+        new
+    };
     match subject {
         Subject::EachUser => row.each_user = change(row.each_user),
         Subject::EachGroup => row.each_group = change(row.each_group),
@@ -91,7 +95,9 @@ let change = |old: Quota| { let new = change(old); has_changed = new != old; new
         let message = format!("at most {LIMITS_MAX} users and groups can have limits of their own in one directory");
         return Err(refuse(ErrorKind::TooBig, message));
     }
-if has_changed { owner_history::restart(tx, directory)?; }
+    if has_changed {
+        owner_history::restart(tx, directory)?;
+    }
     Ok(tx.put(CountingRow::key(directory), &row)?)
 }
 
@@ -102,7 +108,7 @@ pub(super) fn remove_all(tx: &mut Tx<'_>, directory: InodeId) -> Result<(), Faul
             tx.delete(LimitRow::key(directory, owner));
         }
         tx.delete(CountingRow::key(directory));
-owner_history::remove_all(tx, directory)?;
+        owner_history::remove_all(tx, directory)?;
     }
     Ok(())
 }

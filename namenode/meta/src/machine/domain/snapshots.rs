@@ -34,7 +34,9 @@ fn counts(view: &dyn View, directory: InodeId, creator: Creator) -> Result<bool,
 pub(crate) fn exhausted_limit(view: &dyn View, directory: InodeId, creator: Creator) -> Result<Option<u64>, Fault> {
     let mut limits = Vec::new();
     if counts(view, directory, creator)? {
-if let Some(limit) = super::owner_history::exhausted_limit(view, directory)? { return Ok(Some(limit)); }
+        if let Some(limit) = super::owner_history::exhausted_limit(view, directory)? {
+            return Ok(Some(limit));
+        }
         chain(view, rows::member(view, directory)?.domain, &mut |domain, row| {
             limits.extend(row.quota.bytes.map(|limit| (domain, limit)));
             true

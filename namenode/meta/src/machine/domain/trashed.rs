@@ -56,29 +56,34 @@ pub(crate) fn margin(view: &dyn View, key: &Key<TrashMarginRow>, now: Timestamp)
 
 /// The trash has got an entry from a domain that had this usage. A tree that is over its quota must fit there whole.
 pub(super) fn allow_for_excess(tx: &mut Tx<'_>, domain: InodeId, quota: Quota, usage: Usage) -> Result<(), Fault> {
-let excess = live_excess(tx.view(), quota, usage, &|view, file| {
-let mut is_below = false;
-super::chain(view, rows::member(view, file)?.domain, &mut |above, _| {
-is_below = above == domain;
-!is_below
-})?;
-Ok(is_below)
-})?;
-widen_margin(tx, TrashMarginRow::key(domain), excess)
+    let excess = live_excess(tx.view(), quota, usage, |view, file| {
+        let mut is_below = false;
+        super::chain(view, rows::member(view, file)?.domain, &mut |above, _| {
+            is_below = above == domain;
+            !is_below
+        })?;
+        Ok(is_below)
+    })?;
+    widen_margin(tx, TrashMarginRow::key(domain), excess)
 }
 
 /// The excess without the files that have grown in the trash, each of which could otherwise widen its own margin.
-pub(super) fn live_excess(view: &dyn View, quota: Quota, usage: Usage, is_in_usage: &dyn Fn(&dyn View, InodeId) -> Result<bool, Fault>) -> Result<(u64, u64), Fault> {
-let (mut bytes, mut files) = excess(quota, usage.bytes, usage.files);
-if (bytes, files) != (0, 0) && rules::hold(view, 8)? {
-for file in rows::grown(view, GROWN_MAX, &|_| true)? {
-if is_in_usage(view, file)? {
-bytes = bytes.saturating_sub(rows::member(view, file)?.charge.usage.bytes);
-files = files.saturating_sub(1);
-}
-}
-}
-Ok((bytes, files))
+pub(super) fn live_excess(
+    view: &dyn View,
+    quota: Quota,
+    usage: Usage,
+    is_in_usage: impl Fn(&dyn View, InodeId) -> Result<bool, Fault>,
+) -> Result<(u64, u64), Fault> {
+    let (mut bytes, mut files) = excess(quota, usage.bytes, usage.files);
+    if (bytes, files) != (0, 0) && rules::hold(view, 8)? {
+        for file in rows::grown(view, GROWN_MAX, &|_| true)? {
+            if is_in_usage(view, file)? {
+                bytes = bytes.saturating_sub(rows::member(view, file)?.charge.usage.bytes);
+                files = files.saturating_sub(1);
+            }
+        }
+    }
+    Ok((bytes, files))
 }
 
 /// A domain has got another quota. A lower limit must not purge what the trash has already.

@@ -59,8 +59,10 @@ fn excesses(view: &dyn View, now: Timestamp) -> Result<BTreeMap<Account, (u64, u
     for (account, sum) in &mut sums {
         *sum = trash_excess(view, *account, *sum, now)?;
     }
-    let (users, groups): (BTreeMap<_, _>, _) =
-        sums.into_iter().filter(|(_, excess)| *excess != (0, 0)).partition(|((_, owner), _)| matches!(owner, Owner::User(_)));
+    let (users, groups): (BTreeMap<_, _>, _) = sums
+        .into_iter()
+        .filter(|(_, excess)| *excess != (0, 0))
+        .partition(|((_, owner), _)| matches!(owner, Owner::User(_)));
     Ok(if users.is_empty() { groups } else { users })
 }
 

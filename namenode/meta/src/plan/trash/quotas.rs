@@ -43,7 +43,11 @@ pub fn beyond_quota(view: &dyn View, now: Timestamp, from: InodeId) -> Result<Op
 fn excess(view: &dyn View, domain: InodeId, total: &TotalRow, now: Timestamp) -> Result<(u64, u64), Fault> {
     let quota = rows::domain(view, domain)?.map(|row| row.quota).unwrap_or_default();
     let (bytes, files) = trashed::excess(quota, total.trash_bytes, total.trash_files);
-    let margin = if (bytes, files) == (0, 0) { Default::default() } else { trashed::margin(view, &TrashMarginRow::key(domain), now)? };
+    let margin = if (bytes, files) == (0, 0) {
+        Default::default()
+    } else {
+        trashed::margin(view, &TrashMarginRow::key(domain), now)?
+    };
     Ok((bytes.saturating_sub(margin.bytes), files.saturating_sub(margin.files)))
 }
 

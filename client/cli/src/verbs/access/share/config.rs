@@ -43,6 +43,8 @@ pub struct Access {
     pub allow: Vec<IpNet>,
     pub listen: Option<IpAddr>,
     pub read_only: bool,
+    /// NFS only.
+    pub server_groups: bool,
 }
 
 pub struct Share {
@@ -69,8 +71,8 @@ impl Share {
     pub fn render(&self, access: &Access, smb: SmbOptions) -> String {
         let (template, listen) = match self.protocol {
             Protocol::Smb => {
-                let lines =
-                    |address: IpAddr| format!("interfaces = {}\n    bind interfaces only = yes", IpNet::from(address));
+// With a full prefix, Samba takes the address for a network, and skips it unless an interface has it already.
+let lines = |address: IpAddr| format!("interfaces = {address}/1\n    bind interfaces only = yes");
                 (SMB_TEMPLATE, access.listen.map(lines))
             }
             Protocol::Nfs => (NFS_TEMPLATE, access.listen.map(|address| format!("Bind_Addr = {address};"))),
@@ -86,6 +88,7 @@ impl Share {
             ("{allow}", allow.as_str()),
             ("{scheduled}", SCHEDULED_PREFIX),
             ("{access}", if access.read_only { "RO" } else { "RW" }),
+            ("{server_groups}", if access.server_groups { "true" } else { "false" }),
             ("{read_only}", yes_or_no(access.read_only)),
             ("{exclusive}", yes_or_no(smb.exclusive)),
             ("{case_sensitive}", yes_or_no(smb.case_sensitive)),

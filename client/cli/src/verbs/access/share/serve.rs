@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 
 use super::config::{Protocol, Share, parse_name};
-use super::keys;
+use super::{address, keys};
 use crate::context::Context;
 use crate::error::{Failure, Result};
 use crate::local::mounts;
@@ -75,7 +75,7 @@ fn check_installation(share: &Share) -> Result {
             Err(Failure::usage("NFS-Ganesha would listen on all addresses, because this machine has no IPv6 address")
                 .hint(format!("add one, which can be link-local, or remove Bind_Addr from {file}")))
         }
-        Ok(text) if text.contains(&mount_point) => Ok(()),
+        Ok(text) if text.contains(&mount_point) => address::check(&text),
         Ok(_) => Err(Failure::usage(format!("{file} does not export {mount_point}")).hint(hint)),
         Err(error) => Err(Failure::local(Path::new(&file), &error).hint(hint)),
     }

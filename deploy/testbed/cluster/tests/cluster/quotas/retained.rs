@@ -20,7 +20,7 @@ fn retained_data_stays_within_quotas_and_permissions() {
         a_large_directory_is_counted_first,
         a_restore_returns_settings,
         the_trash_is_limited,
-the_trash_is_limited_for_each_user,
+        the_trash_is_limited_for_each_user,
         the_trash_opens_no_closed_directory,
         a_new_key_has_no_history,
         users_and_groups_have_limits,

@@ -1,7 +1,7 @@
 //! What snapshots and the trash retain under a quota.
 
-use dfs_proto::msg::history::{Retention, SnapshotChange};
 use dfs_proto::internal::owners::Subject;
+use dfs_proto::msg::history::{Retention, SnapshotChange};
 use dfs_proto::settings::Setting;
 use dfs_proto::{Extent, SnapshotId};
 
@@ -254,9 +254,9 @@ fn purge<const N: usize>(rig: &mut Rig, files: [InodeId; N]) -> [bool; N] {
     while let Some(found) = beyond_quota(&rig.state, rig.now(), InodeId(0)).unwrap() {
         rig.apply(Body::EmptyTrash { entries: found.entries }).unwrap();
     }
-while let entries @ [_, ..] = &beyond_owner_limits(&rig.state, rig.now()).unwrap()[..] {
-rig.apply(Body::EmptyTrash { entries: entries.to_vec() }).unwrap();
-}
+    while let entries @ [_, ..] = &beyond_owner_limits(&rig.state, rig.now()).unwrap()[..] {
+        rig.apply(Body::EmptyTrash { entries: entries.to_vec() }).unwrap();
+    }
     files.map(|file| rig.try_attr(file).is_ok_and(|attr| attr.nlink > 0))
 }
 
