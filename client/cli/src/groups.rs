@@ -51,7 +51,7 @@ pub async fn promptly<T, E: Into<Failure>>(
     tokio::time::timeout(cluster_status::DEADLINE, request).await.map_err(silent)?.map_err(Into::into)
 }
 
-/// The groups other than group 0 that this client can use. A key with a subtree or a user mapping has none.
+/// The groups other than group 0 in which this client's key can reach anything.
 pub async fn further(dfs: &Dfs) -> Result<Vec<(GroupId, Dfs)>> {
     Ok(handles(dfs).await?.into_iter().skip(1).collect())
 }

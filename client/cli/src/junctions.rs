@@ -23,7 +23,7 @@ pub enum State {
     Changing,
     /// Its group does not respond.
     Unavailable,
-    /// The key is not valid in its group.
+    /// Its group has no record of the key yet.
     Unknown,
     /// Group 0 has the name, because it was restored to a time before the junction's removal.
     Outdated,
@@ -162,6 +162,8 @@ fn pair(mut entries: Vec<Entry>, targets: Vec<Target>) -> Vec<Entry> {
         };
         match entries.iter_mut().find(|entry| entry.id == id) {
             Some(entry) => entry.state = with_name,
+            // A confined key gets no former paths.
+            None if path.is_empty() => {}
             None => entries.push(Entry { id, path, state: without, place: Some(place) }),
         }
     }

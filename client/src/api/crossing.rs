@@ -133,7 +133,7 @@ impl Dfs {
 
     /// The parent of a target, or of another group's trash. `own` is the parent in that group.
     pub(super) async fn parent_of_top(&self, directory: InodeId, own: InodeId) -> Result<InodeId> {
-        if listed_directory(directory).is_some() {
+        if listed_directory(directory).is_some() || present(directory) == self.root().await? {
             return Ok(own);
         }
         let Some(stub) = self.stub_before(directory) else { return Ok(self.own_trash(&Caller::ROOT).await?.inode) };
@@ -217,7 +217,7 @@ impl Dfs {
         group: GroupId,
         missing: Error,
     ) -> Result<Attr> {
-        if !GroupId::of_inode(parent).is_first() || self.is_confined().await? {
+        if !GroupId::of_inode(parent).is_first() || self.scope().await?.subtree.is_some() {
             return Err(missing);
         }
         match self.own_trash(&Caller::ROOT).await {

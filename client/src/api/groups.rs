@@ -25,11 +25,20 @@ pub fn group_of(config: &ClusterConfig) -> GroupId {
 
 /// Returns a configuration for each group other than group 0, with the key of `dfs`.
 pub async fn others(dfs: &Dfs) -> Result<Vec<ClusterConfig>> {
+    listed(dfs, GroupsRequest::List).await
+}
+
+/// As [`others`], for the groups in which the key can reach anything.
+pub(super) async fn of_key(dfs: &Dfs) -> Result<Vec<ClusterConfig>> {
+    listed(dfs, GroupsRequest::OfKey).await
+}
+
+async fn listed(dfs: &Dfs, request: GroupsRequest) -> Result<Vec<ClusterConfig>> {
     let config = |entry: GroupEntry| {
         let namenodes = entry.namenodes.into_iter().map(address);
         ClusterConfig { namenodes: namenodes.collect(), mounts: Vec::new(), ..ClusterConfig::clone(&dfs.client.config) }
     };
-    match ask_leader(dfs, AddedRequest::Groups(GroupsRequest::List)).await {
+    match ask_leader(dfs, AddedRequest::Groups(request)).await {
         Ok(AddedReply::Groups(GroupsReply::List(groups))) if groups.iter().all(GroupEntry::is_valid) => {
             if !groups.is_empty() {
                 Box::pin(crate::api::reachability::learn_addresses(dfs, None)).await;
@@ -37,7 +46,7 @@ pub async fn others(dfs: &Dfs) -> Result<Vec<ClusterConfig>> {
             Ok(groups.into_iter().map(config).collect())
         }
         Ok(_) => Err(unexpected_answer("the list of groups")),
-        // The previous release has no groups.
+        // Until the upgrade is finalized, a confined key is valid only in group 0.
         Err(error) if error.kind == ErrorKind::NotSupported => Ok(Vec::new()),
         Err(error) => Err(error),
     }
@@ -111,7 +120,7 @@ pub async fn handle_at(dfs: &Dfs, inode: InodeId) -> Result<Dfs> {
     Ok(dfs.at(inode).await?.unrouted())
 }
 
-/// The [`handle`] of each group in which the key is valid, in order.
+/// The [`handle`] of group 0, and of each group in which the key can reach anything, in order.
 pub async fn handles(dfs: &Dfs) -> Result<Vec<(GroupId, Dfs)>> {
     Ok(dfs.all_groups().await?.into_iter().map(|dfs| (dfs.group_id(), dfs.unrouted())).collect())
 }

@@ -89,10 +89,13 @@ pub async fn begin_backup(dfs: &Dfs, name: &str, locations: Vec<String>) -> Resu
     }
 }
 
-/// Lists all junctions by path. It asks only group 0.
+/// Lists the junctions that the key reaches as root, by path. It asks only group 0.
 pub async fn list(dfs: &Dfs) -> Result<Vec<Junction>> {
-    let mut all = below(dfs, &Caller::ROOT, dfs.root().await?).await?;
-    all.iter_mut().for_each(|junction| junction.path.insert(0, b'/'));
+    let mut all = Vec::new();
+    for wire::Junction { id, path, .. } in dfs.junctions_below(&Caller::ROOT, dfs.root().await?).await? {
+        all.extend(path.map(|path| Junction { path: [b"/", &path[..]].concat(), group: id.group(), target: id.target() }));
+    }
+    all.sort_by(|a, b| a.path.cmp(&b.path));
     Ok(all)
 }
 

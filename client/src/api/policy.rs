@@ -137,9 +137,9 @@ impl Dfs {
     }
 
     pub(crate) async fn space_of(&self, caller: &Caller, inode: InodeId) -> Result<Space> {
+        let inode = if inode == InodeId::ROOT { self.root().await? } else { inode };
         let dfs = self.at(inode).await?;
         let cluster = dfs.statfs_of_group().await?;
-        let inode = if inode == InodeId::ROOT { dfs.root().await? } else { inode };
         let quotas = async {
             let mut quotas = dfs.governance(inode).await?.directories;
             if !quotas.is_empty() && dfs.client.key.caller(caller).uid != 0 {

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::api::dfs::Dfs;
-use crate::api::groups::{others, removed};
+use crate::api::groups::{of_key, others, removed};
 use crate::api::junctions::Sources;
 use crate::boxed::Boxed;
 use crate::config::{ClusterConfig, NodeAddr, group_of};
@@ -150,7 +150,7 @@ impl Dfs {
         Ok(parts.into_values().collect())
     }
 
-    /// Whether the key is valid only in group 0, because no other group can check its restrictions.
+    /// Whether the key has a subtree or a user mapping.
     pub(crate) async fn is_confined(&self) -> Result<bool> {
         Ok(self.scope().await?.is_confined())
     }
@@ -185,7 +185,6 @@ impl Dfs {
         Box::pin(async move {
             let groups = self.list_groups(inode).await?;
             match groups.into_iter().find(|config| group_of(&config.namenodes) == group) {
-                Some(_) if self.is_confined().await? => Err(confined(group)),
                 Some(config) => Ok(self.join(config.namenodes)),
                 // Group 0 has the inode, or reports that it does not exist.
                 None if inode.is_some() => Ok(self),
@@ -208,9 +207,9 @@ impl Dfs {
         })
     }
 
-    /// This group, and the others in which the key is valid.
+    /// This group, and the others in which the key can reach anything.
     pub(crate) async fn all_groups(&self) -> Result<Vec<&Dfs>> {
-        let others = if self.is_confined().await? { Vec::new() } else { Box::pin(self.list_groups(None)).await? };
+        let others = if self.is_routing() && self.is_confined().await? { Box::pin(of_key(self)).await? } else { Box::pin(self.list_groups(None)).await? };
         Ok([self].into_iter().chain(others.into_iter().map(|config| self.join(config.namenodes))).collect())
     }
 
@@ -248,10 +247,4 @@ impl Dfs {
             setups.push((purpose, Box::new(setup)));
         }
     }
-}
-
-fn confined(group: GroupId) -> Error {
-    let text =
-        format!("permission denied: a key with a subtree or a user mapping is not valid in metadata group {group}");
-    Error::new(ErrorKind::AccessDenied, text)
 }

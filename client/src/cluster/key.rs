@@ -1,13 +1,14 @@
 //! This client's key: its restrictions, and requests about keys.
 
 use std::borrow::Cow;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use dfs_proto::Caller;
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::keys::{KeyReply, KeyRequest, Scope, Users, is_restricted};
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
 use dfs_rpc::Tls;
+use parking_lot::RwLock;
 
 use crate::cluster::leader::{ATTEMPT, Group};
 use crate::deadline::Deadline;
@@ -16,13 +17,13 @@ use crate::error::{Result, unexpected_answer};
 pub(crate) struct Key {
     pub tls: Tls,
     group: Arc<Group>,
-    /// Fetched before the first session of a restricted key. It never changes.
-    scope: OnceLock<Scope>,
+    /// Fetched before the first session of a restricted key. Only its subtree can change.
+    scope: RwLock<Option<Scope>>,
 }
 
 impl Key {
     pub fn new(tls: Tls, group: Arc<Group>) -> Key {
-        let scope = if is_restricted(tls.identity().id) { OnceLock::new() } else { OnceLock::from(Scope::default()) };
+        let scope = RwLock::new((!is_restricted(tls.identity().id)).then(Scope::default));
         Key { tls, group, scope }
     }
 
@@ -32,15 +33,22 @@ impl Key {
 
     /// The scope. It is known whenever the client has had a session, and so for every decision that it makes locally.
     pub fn known_scope(&self) -> Scope {
-        self.scope.get().copied().unwrap_or_default()
+        self.scope.read().unwrap_or_default()
     }
 
     pub async fn scope(&self, deadline: Deadline) -> Result<Scope> {
-        if let Some(scope) = self.scope.get() {
-            return Ok(*scope);
-        }
+        let known = *self.scope.read();
+        if let Some(scope) = known { Ok(scope) } else { self.fetch_scope(deadline).await }
+    }
+
+    /// Follows a move of the key to another subtree.
+    pub fn set_scope(&self, scope: Scope) {
+        *self.scope.write() = Some(scope);
+    }
+
+    pub async fn fetch_scope(&self, deadline: Deadline) -> Result<Scope> {
         match Box::pin(self.ask(KeyRequest::Scope, deadline)).await? {
-            KeyReply::Scope(scope) => Ok(*self.scope.get_or_init(|| scope)),
+            KeyReply::Scope(scope) => Ok(*self.scope.write().insert(scope)),
             _ => Err(unexpected_answer("Scope")),
         }
     }

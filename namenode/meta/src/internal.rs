@@ -41,6 +41,12 @@ pub mod fsck {
     pub use crate::inspect::fsck::{STEPS, check_step, merge};
 }
 
+/// Confined keys in several metadata groups.
+pub mod access {
+    pub use crate::machine::scope::copies::AccessCommand;
+    pub use crate::plan::access::{AccessChanges, AccessReport, groups_in_scope, has_restricted_keys};
+}
+
 /// Metadata groups.
 pub mod groups {
     pub use crate::machine::admin_state::leaves;

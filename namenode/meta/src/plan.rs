@@ -1,6 +1,7 @@
 //! The leader's decisions, from the rows and its soft state. They take effect only as commands or orders, so they need
 //! no version of the rules. This layer imports `machine` and `state`.
 
+pub(crate) mod access;
 pub mod compaction;
 pub mod duty;
 pub mod erasure;

@@ -82,8 +82,8 @@ fn describe(request: &AddedRequest) -> Description {
             Description { is_audited: false, ..Description::of("fsck", &[Role::Client, Role::Admin]) }
         }
         AddedRequest::Groups(request) => Description {
-            allows_restricted_keys: matches!(request, GroupsRequest::List | GroupsRequest::Removed),
-            is_audited: matches!(request, GroupsRequest::Add(_) | GroupsRequest::Remove { .. }),
+            allows_restricted_keys: matches!(request, GroupsRequest::OfKey | GroupsRequest::List | GroupsRequest::Removed),
+            is_audited: matches!(request, GroupsRequest::RebindKey { .. } | GroupsRequest::Add(_) | GroupsRequest::Remove { .. }),
             ..Description::of("groups", super::groups::roles(request))
         },
         AddedRequest::Junctions(request) => Description {
@@ -184,10 +184,10 @@ async fn answer(
         AddedRequest::Rates(request) => {
             Box::pin(super::rates::answer(namenode, connection.peer(), request)).await.map(AddedReply::Rates)
         }
-        AddedRequest::OpenHistory { key } => namenode
-            .propose(dfs_meta::internal::AddedCommand::OpenHistory { key }.into())
-            .await
-            .map(|_| AddedReply::Done),
+        AddedRequest::OpenHistory { key } => {
+            namenode.propose(dfs_meta::internal::AddedCommand::OpenHistory { key }.into()).await?;
+            Box::pin(super::groups::access::send_key(namenode, key)).await.map(|()| AddedReply::Done)
+        }
         AddedRequest::MountState(state) => super::losses::state_reported(namenode, state).await,
         AddedRequest::SettleMount { session } => super::losses::settle(namenode, connection.peer().id, session).await,
         AddedRequest::ConfirmedKeys => super::confirmation::list(namenode).await,

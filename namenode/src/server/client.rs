@@ -137,6 +137,15 @@ pub async fn resume_call(
 /// Carries out a mutation exactly once, when every directory and file that it touches and another session has for itself is
 /// shared.
 pub async fn mutate(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutation) -> Result<MetaReply, WireError> {
+    let groups = super::groups::access::affected_by(namenode, &mutation.op)?;
+    let reply = mutate_recalling(namenode, holder, mutation).await?;
+    if !groups.is_empty() {
+        Box::pin(super::groups::access::send_to_each(namenode, groups)).await;
+    }
+    Ok(reply)
+}
+
+async fn mutate_recalling(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutation) -> Result<MetaReply, WireError> {
     if let Op::Commit { files, .. } | Op::CommitHashed { files, .. } = &mutation.op {
         let (session, bytes) = (mutation.id.session, files.iter().map(|file| file.inode).collect());
         return commit(namenode, holder, mutation, session, bytes).await;

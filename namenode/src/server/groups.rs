@@ -1,5 +1,6 @@
 //! Requests about metadata groups, and the requests that only group 0 may serve. `consistency/groups.md`.
 
+pub mod access;
 mod change;
 mod copy;
 mod removal;
@@ -58,6 +59,9 @@ pub fn roles(request: &GroupsRequest) -> &'static [Role] {
         GroupsRequest::Add(_) | GroupsRequest::Remove { .. } => &[Role::Admin],
         GroupsRequest::HasLeases(_) => &[Role::Client, Role::Admin],
         GroupsRequest::Share { .. } => &[Role::Datanode],
+        GroupsRequest::OfKey => &[Role::Client, Role::Admin],
+        GroupsRequest::RebindKey { .. } => &[Role::Admin],
+        GroupsRequest::InquireAccess => &[Role::Namenode],
         GroupsRequest::Probe
         | GroupsRequest::Copy { .. }
         | GroupsRequest::Weigh(_)
@@ -89,6 +93,9 @@ pub async fn answer(namenode: &Arc<Namenode>, peer: NodeId, request: GroupsReque
         GroupsRequest::HasLeases(holder) => namenode.read(|view| has_leases(view, &holder)).map(GroupsReply::HasLeases),
         GroupsRequest::Probe => copy::probed(namenode).await,
         GroupsRequest::Copy { ticket, items, digest } => copy::receive(namenode, ticket, items, digest).await,
+        GroupsRequest::InquireAccess => access::report(namenode).await,
+        GroupsRequest::OfKey => access::of_key(namenode, peer).await.map(GroupsReply::List),
+        GroupsRequest::RebindKey { key, from, to } => access::rebind(namenode, key, from, to).await.map(|()| GroupsReply::Done),
         GroupsRequest::Weigh(node) => {
             let (me, slot) = (namenode.clone(), super::scans::slot(&namenode.process.scanning).await?);
             let plan = namenode.read_long(move |view| {

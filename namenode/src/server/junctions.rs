@@ -43,12 +43,17 @@ pub async fn answer(
             while !scope.is_confined() && below.snapshot().is_none() && !recall.shared(junctions::delegations).await? {}
             namenode.read_long(move |view| junctions::list(view, (key, &caller), below, from)).await?
         }
-        _ if scope.is_confined() => Err(keys::refusal()),
-        JunctionRequest::Targets { from } => namenode.read_long(move |view| junctions::targets(view, from)).await,
+        JunctionRequest::Targets { from } => namenode.read_long(move |view| junctions::targets(view, key, from)).await,
         JunctionRequest::Containing(inodes) => {
-            namenode.read_long(move |view| junctions::containing(view, &inodes)).await?
+            namenode.read_long(move |view| junctions::containing(view, key, &inodes)).await?
         }
         _ if scope.read_only => Err(WireError::new(ErrorKind::ReadOnly, "this key is read-only")),
+        JunctionRequest::Remove { caller, junction } => {
+            namenode.read(|view| dfs_meta::scope::check_inode(view, key, junction.stub()))??;
+            let caller = scope.users.map(&caller).into_owned();
+            change(namenode, caller, Action::Remove, |_| Ok(junction)).await.map(|_| JunctionReply::Done)
+        }
+        _ if scope.is_confined() => Err(keys::refusal()),
         JunctionRequest::Add { caller, parent, name, group, mode, umask, mark } => {
             let (group, now) = (GroupId::new(group.into()).unwrap_or_default(), namenode.consensus.now());
             let action = Action::Add { parent, name, mode, umask, mark };
@@ -58,9 +63,6 @@ pub async fn answer(
         JunctionRequest::Attach { parent, name, junction } => {
             let action = Action::Attach { parent, name };
             change(namenode, Caller::ROOT, action, |_| Ok(junction)).await.map(JunctionReply::Added)
-        }
-        JunctionRequest::Remove { caller, junction } => {
-            change(namenode, caller, Action::Remove, |_| Ok(junction)).await.map(|_| JunctionReply::Done)
         }
         JunctionRequest::BeginBackup { name, locations } => {
             instant::begin_backup(namenode, &name, &locations).await.map(JunctionReply::Begun)

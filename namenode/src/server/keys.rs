@@ -1,13 +1,15 @@
 //! Requests about keys, revocation, and the requests that a restricted key may send. `dfs_meta::scope` decides about
 //! operations and queries.
 
+use std::sync::Arc;
+
 use dfs_meta::chunk_keys::ChunkKeys;
 use dfs_meta::{Body, rows, scope};
 use dfs_proto::limits::{CLIENTS_MAX, REVOKED_KEYS_MAX};
 use dfs_proto::msg::admin::AdminRequest;
 use dfs_proto::msg::backup::BackupRequest;
 use dfs_proto::msg::group::GroupRequest;
-use dfs_proto::msg::keys::{Expiring, KEY_PAGE_MAX, KeyReply, KeyRequest, expires_soon};
+use dfs_proto::msg::keys::{Expiring, KEY_PAGE_MAX, KeyInfo, KeyReply, KeyRequest, expires_soon};
 use dfs_proto::msg::meta::MetaRequest;
 use dfs_proto::msg::placement::PlacementRequest;
 use dfs_proto::msg::rotation::{Generations, Updates};
@@ -18,6 +20,7 @@ use dfs_rpc::internal::rotation::generations;
 use tokio::time::Instant;
 use tracing::info;
 
+use super::groups::access;
 use super::rotation;
 use crate::namenode::Namenode;
 use crate::raft::machine_time;
@@ -145,13 +148,13 @@ pub fn permitted(role: Role, request: &KeyRequest) -> bool {
     }
 }
 
-pub async fn answer(namenode: &Namenode, peer: PeerIdentity, request: KeyRequest) -> Result<KeyReply, WireError> {
+pub async fn answer(namenode: &Arc<Namenode>, peer: PeerIdentity, request: KeyRequest) -> Result<KeyReply, WireError> {
     if !matches!(request, KeyRequest::Expiring | KeyRequest::Generations) {
         namenode.leading()?;
         namenode.read_barrier().await?;
     }
     match request {
-        KeyRequest::Register(key) => namenode.propose(Body::RegisterKey(key)).await.map(|_| KeyReply::Done),
+        KeyRequest::Register(key) => Box::pin(register(namenode, key)).await.map(|()| KeyReply::Done),
         KeyRequest::Publish(renewal) => rotation::publish_certificate(namenode, renewal).await.map(|()| KeyReply::Done),
         KeyRequest::List { from } => {
             namenode.read(|view| rows::key_infos(view, from, KEY_PAGE_MAX)).map(KeyReply::Page)
@@ -182,6 +185,13 @@ pub async fn answer(namenode: &Namenode, peer: PeerIdentity, request: KeyRequest
             Ok(KeyReply::Expiring(all))
         }
     }
+}
+
+async fn register(namenode: &Arc<Namenode>, key: KeyInfo) -> Result<(), WireError> {
+    let (id, scope) = (key.id, key.scope);
+    access::admit_subtree(namenode, scope.root()).await?;
+    namenode.propose(Body::RegisterKey(key)).await?;
+    if scope.is_confined() { access::send_key(namenode, id).await } else { Ok(()) }
 }
 
 /// Notes when a holder's certificate expires, and returns what the holder lacks.

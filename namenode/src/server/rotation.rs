@@ -64,11 +64,20 @@ pub async fn publish_roots(namenode: &Namenode, bundle: RootBundle) -> Result<()
         )
     })?;
     if span.0 != span.1 {
-        super::groups::require_single(namenode, "a rotation without an outage would cut off all but group 0")?;
+        super::groups::access::require_finalized(namenode, None, "the rotation of several groups").await?;
     }
     namenode.propose(Body::Rotation(RotationCommand::Roots(RootsRow { span, bundle }))).await?;
     info!(target: "audit", oldest = span.0, newest = span.1, "root certificates published");
     Ok(())
+}
+
+/// Publishes the roots of group 0 in another group. A restored group 0 can send roots that this group has retired.
+pub async fn adopt_roots(namenode: &Namenode, bundle: RootBundle) -> Result<(), WireError> {
+    let known = namenode.read(rows::roots)?.map(|row| row.span);
+    match check_bundle(&namenode.process.credentials.tls, &bundle) {
+        Ok(span) if Some(span) > known => publish_roots(namenode, bundle).await,
+        _ => Ok(()),
+    }
 }
 
 pub async fn publish_certificate(namenode: &Namenode, renewal: Renewal) -> Result<(), WireError> {

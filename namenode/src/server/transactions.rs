@@ -220,6 +220,10 @@ impl Participant {
 /// The decision stands even if this fails, and the worker repeats it.
 pub async fn try_finish(participants: &[Participant]) {
     join_all(participants.iter().map(Participant::finish)).await;
+    if let Some(first) = participants.first() {
+        let concerned = participants.iter().map(|participant| participant.group).collect();
+        groups::access::send_to_each(&first.namenode, concerned).await;
+    }
 }
 
 /// Waits until the groups with parts of a snapshot know of its lock.

@@ -137,6 +137,12 @@ pub enum GroupsRequest {
     Removed,
     /// From a client to any group: whether this holder has write leases there. Reply: `HasLeases`.
     HasLeases(String),
+    /// From group 0's leader, before a copy: what the receiver lacks to check confined keys. Reply: `Access`.
+    InquireAccess,
+    /// From a client to group 0: the groups in which its key can reach anything. Reply: `List`.
+    OfKey,
+    /// From an administrator to group 0: moves a key from one subtree to another, in any groups. Reply: `Done`.
+    RebindKey { key: NodeId, from: InodeId, to: InodeId },
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]
@@ -162,6 +168,8 @@ pub enum GroupsReply {
     /// The numbers of the removed groups.
     Removed(Vec<u8>),
     HasLeases(bool),
+    /// An encoded report.
+    Access(Vec<u8>),
 }
 
 /// A part of the state that group 0 owns, and the other groups copy.
@@ -176,6 +184,9 @@ pub enum SharedItem {
     Groups(Vec<GroupEntry>),
     /// All datanodes that are not in service. A removed one has no address.
     AdminStates(Vec<(NodeId, Option<SocketAddr>, Duty)>),
+    /// An encoded command with a confined key, or with directories above junctions.
+    Access(Vec<u8>),
+    Roots(crate::msg::rotation::RootBundle),
     ConfirmedKeys(super::confirmation::ConfirmedKeys),
 }
 

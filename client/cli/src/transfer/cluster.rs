@@ -331,8 +331,8 @@ impl Tree for ClusterTree {
 
     fn token(&self, preferred: u32) -> Result<u32> {
         let dfs = &self.remote.dfs;
-        let session = self.bridge.wait(dfs.lock_session())??;
         let root = self.bridge.wait(dfs.root())??;
+        let session = self.bridge.wait(dfs.lock_session_for(root))??;
         let mut claim = self.claim.lock();
         let mut token = match *claim {
             Some((holder, token)) if holder == session => return Ok(token),

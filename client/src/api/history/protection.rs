@@ -121,7 +121,8 @@ async fn schedules_in_group(dfs: &Dfs, caller: &Caller) -> Result<BTreeMap<Inode
 pub(super) async fn closed_parents(dfs: &Dfs, directory: InodeId) -> Result<Vec<FilePermissions>> {
     let group = dfs.at(directory).await?;
     let mut all = closed_in_group(group, directory).await?;
-    if group.group_id() != dfs.group_id() {
+    // For a confined key, the group has added the directories above the junction.
+    if group.group_id() != dfs.group_id() && !dfs.is_confined().await? {
         let junction = junctions::containing(group, &[directory]).await?.pop().flatten();
         let junction =
             junction.ok_or_else(|| Error::new(ErrorKind::InvalidArgument, "no junction leads to the directory"))?;

@@ -1,5 +1,5 @@
 //! Turns a group's paths into the user's, and hides what lies behind a junction that the caller cannot reach. The group
-//! itself cannot check the directories above its junctions.
+//! itself checks the directories above its junctions only for confined keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,6 +12,7 @@ use crate::error::{Result, unexpected_answer};
 
 /// The junctions that one caller can reach.
 pub struct Paths {
+    /// The group that has the key's root.
     home: GroupId,
     is_root: bool,
     junctions: BTreeMap<JunctionId, Vec<u8>>,
@@ -25,9 +26,9 @@ impl Paths {
         let all = if groups.is_empty() { Vec::new() } else { dfs.junctions_below(caller, InodeId::ROOT).await? };
         let junctions: BTreeMap<_, _> =
             all.into_iter().filter_map(|it| Some((it.id, [b"/", &it.path?[..]].concat()))).collect();
-        let is_root = caller.uid == 0;
-        groups.retain(|group| is_root || junctions.keys().any(|id| id.group() == *group));
-        Ok(Paths { home: dfs.group_id(), is_root, junctions, groups })
+        let (is_root, home) = (caller.uid == 0 && !dfs.is_confined().await?, dfs.at(dfs.root().await?).await?.group_id());
+        groups.retain(|group| is_root || *group == home || junctions.keys().any(|id| id.group() == *group));
+        Ok(Paths { home, is_root, junctions, groups })
     }
 
     /// The last paths of a group's removed and detached junctions. Only root gets any, because the permissions of the
@@ -44,7 +45,7 @@ impl Paths {
             }
         }
         junctions.retain(|id, path| path.starts_with(b"/") && !self.junctions.contains_key(id));
-        Ok(Paths { home: self.home, is_root: false, junctions, groups: BTreeSet::new() })
+        Ok(Paths { home: GroupId::FIRST, is_root: false, junctions, groups: BTreeSet::new() })
     }
 
     /// The other groups in which the caller can reach anything.
@@ -76,12 +77,12 @@ impl Paths {
             let mut names = names.iter();
             path[1..].split(|byte| *byte == b'/').all(|own| names.next().is_some_and(|name| name.as_bytes() == own))
         };
-        self.junctions.iter().find(|(_, path)| covers(path)).map(|(id, _)| id.group())
+        self.junctions.iter().find(|(_, path)| covers(path)).map(|(id, _)| id.group()).or(self.groups.get(&self.home).copied())
     }
 
     /// Keeps the items whose directory is, or was, in a junction that the caller can reach. `handle` is their group's.
     pub async fn reachable<T>(&self, handle: &Dfs, items: Vec<T>, directory: fn(&T) -> InodeId) -> Result<Vec<T>> {
-        if self.is_root || handle.group_id() == self.home {
+        if self.is_root || handle.group_id() == self.home || handle.is_confined().await? {
             return Ok(items);
         }
         let directories: Vec<_> = items.iter().map(directory).collect();

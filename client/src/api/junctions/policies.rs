@@ -16,6 +16,9 @@ impl Dfs {
         let JunctionReply::Targets { list, .. } = reply else { return Err(unexpected_answer("Targets")) };
         if let Some(target) = list.into_iter().find(|it| it.id == from && it.own_policy != entry.policy) {
             entry.policy = target.own_policy;
+            if from.target() == self.root().await? {
+                return Ok(());
+            }
             let parent = self.parent_of_top(from.target(), InodeId::ROOT).await?;
             governance.directories.extend(self.ask_governance(parent).await?.directories);
         }

@@ -17,7 +17,7 @@ use crate::files::reserved::{HDFS_SNAPSHOTTABLE_MARK, Purpose};
 
 pub(super) const WRITE: u8 = 2;
 pub(super) const SEARCH: u8 = 1;
-const STICKY: u16 = 0o1000;
+pub(super) const STICKY: u16 = 0o1000;
 
 /// The entries of a junction that are being removed at one time.
 const PARALLEL: usize = 16;
@@ -47,7 +47,7 @@ impl Dfs {
         self.access(caller, parent, WRITE | SEARCH).await?;
         let directory = self.getattr(caller, parent).await?;
         if directory.mode & STICKY == 0
-            || [0, directory.uid, self.getattr(caller, inode).await?.uid].contains(&caller.uid)
+            || [0, directory.uid, self.getattr(caller, inode).await?.uid].contains(&self.client.key.caller(caller).uid)
         {
             return Ok(());
         }

@@ -1,9 +1,10 @@
 //! The checks of a rename that group 0 cannot make, because they concern the targets of the junctions that it moves.
 
 use dfs_proto::internal::groups::GroupId;
+use dfs_proto::internal::junctions::MAPPED_RENAME;
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name};
 
-use super::removal::WRITE;
+use super::removal::{STICKY, WRITE};
 use crate::api::dfs::Dfs;
 use crate::api::history::protection;
 use crate::boxed::Boxed;
@@ -39,7 +40,12 @@ impl Dfs {
             let Some(moved) = unless_refused(self.client.lookup(caller, parent, name).await)? else { return Ok(()) };
             match self.target_behind(moved.inode).await? {
                 _ if moved.inode.snapshot().is_some() => return Ok(()),
-                Some(target) if caller.uid != 0 => {
+                Some(target) if self.client.key.caller(caller).uid != 0 => {
+                    if self.scope().await?.users.map_uid(0) != 0
+                        && (parent != to || self.getattr(caller, parent).await?.mode & STICKY != 0)
+                    {
+                        return Err(Error::new(ErrorKind::NotPermitted, MAPPED_RENAME));
+                    }
                     self.require_removable(caller, parent, target).await?;
                     if parent != to {
                         self.access(caller, target, WRITE).await?;
@@ -58,10 +64,14 @@ impl Dfs {
 
     /// Whether a junction at or below this entry of group 0 has a locked file.
     pub(in crate::api) async fn has_locked_junction(&self, caller: &Caller, top: InodeId) -> Result<bool> {
-        let viewer = if self.is_confined().await? { caller.clone() } else { Caller::ROOT };
+        let viewer = if self.scope().await?.users.map_uid(0) != 0 { caller.clone() } else { Caller::ROOT };
         let junctions = unless_refused(self.junctions_below(&viewer, top).await)?.unwrap_or_default();
+        if junctions.iter().any(|junction| junction.path.is_none()) {
+            let text = "permission denied: this key cannot check a junction in the directory for locked files";
+            return Err(Error::new(ErrorKind::AccessDenied, text));
+        }
         let targets: Vec<_> = junctions.iter().map(|junction| junction.id.target()).collect();
-        Ok(!protection::of_files(self, &Caller::ROOT, &targets).await?.is_empty())
+        Ok(!protection::of_files(self, &viewer, &targets).await?.is_empty())
     }
 }
 

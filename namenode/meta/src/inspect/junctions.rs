@@ -67,9 +67,17 @@ pub fn delegations(view: &dyn View) -> Result<Vec<(InodeId, SessionId)>, Fault> 
     private::in_the_way(view, rows::RECLAIM_QUEUE, &Touched { inodes, ..Touched::default() })
 }
 
-pub fn targets(view: &dyn View, from: JunctionId) -> Result<JunctionReply, Fault> {
+/// A confined key gets the targets in its reach, without the former paths, which may lie outside.
+pub fn targets(view: &dyn View, key: NodeId, from: JunctionId) -> Result<JunctionReply, Fault> {
     let (mut list, mut bytes) = (Vec::new(), 0);
-    for (id, row) in junctions::targets(view)?.into_iter().filter(|(id, _)| *id >= from) {
+    let is_confined = scope::of_key(view, key)?.ok().is_none_or(|scope| scope.is_confined());
+    for (id, mut row) in junctions::targets(view)?.into_iter().filter(|(id, _)| *id >= from) {
+        if is_confined {
+            if scope::check_inode(view, key, id.target())?.is_err() {
+                continue;
+            }
+            (row.path, row.place) = (Vec::new(), (InodeId::ROOT, id.target_name()));
+        }
         if bytes > PAGE_BYTES {
             return Ok(JunctionReply::Targets { list, next: Some(id) });
         }
@@ -79,14 +87,18 @@ pub fn targets(view: &dyn View, from: JunctionId) -> Result<JunctionReply, Fault
     Ok(JunctionReply::Targets { list, next: None })
 }
 
-pub fn containing(view: &dyn View, directories: &[InodeId]) -> Result<Result<JunctionReply, WireError>, Fault> {
+pub fn containing(view: &dyn View, key: NodeId, directories: &[InodeId]) -> Result<Result<JunctionReply, WireError>, Fault> {
     if directories.len() > CONTAINING_MAX {
         return Ok(Err(WireError::new(
             ErrorKind::Malformed,
             format!("more than {CONTAINING_MAX} inodes in one query"),
         )));
     }
-    let found = directories.iter().map(|directory| junction_of(view, *directory)).collect::<Result<_, _>>()?;
+    let find = |directory: &InodeId| match scope::check_inode(view, key, *directory)? {
+        Ok(()) => junction_of(view, *directory),
+        Err(_) => Ok(None),
+    };
+    let found = directories.iter().map(find).collect::<Result<_, Fault>>()?;
     Ok(Ok(JunctionReply::Containing(found)))
 }
 

@@ -51,6 +51,7 @@ pub enum AddedCommand {
     Transaction(Box<super::transactions::TransactionCommand>),
     RateLimit(dfs_proto::internal::rates::LimitChange),
     ConfirmKeys(dfs_proto::internal::ConfirmedKeys),
+    Access(Box<super::scope::copies::AccessCommand>),
 }
 
 impl From<AddedCommand> for Body {
@@ -82,6 +83,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, command: &AddedCommand) -> Result<Reply, Fa
         AddedCommand::OwnerQuota { directory, change } => {
             super::domain::owner_limits::apply(tx, *directory, *change).map(|()| Reply::Done)
         }
+        AddedCommand::Access(command) => command.apply(tx).map(|()| Reply::Done),
         AddedCommand::OpenHistory { key } => Ok(crate::machine::ops::keys::open_history(tx, *key)),
         AddedCommand::ReplaySession(command) => command.apply(tx),
         AddedCommand::RevokeJournal { inode, chunk } => super::ops::journal::revoke(tx, *inode, *chunk),

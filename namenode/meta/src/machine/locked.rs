@@ -148,11 +148,13 @@ pub(crate) fn admit_command(tx: &Tx<'_>, body: &Body) -> Result<(), Failure> {
             AddedCommand::RecountSnapshots
             | AddedCommand::RestoreSettings(_)
             | AddedCommand::OpenHistory { .. }
+            | AddedCommand::Access(_)
             | AddedCommand::Losses(_)
             | AddedCommand::RestoreKeys(_)
             | AddedCommand::OwnerQuota { .. }
             | AddedCommand::Groups(_)
             | AddedCommand::Transaction(_)
+            | AddedCommand::ConfirmKeys(_)
             | AddedCommand::RateLimit(_)
             | AddedCommand::RevokeJournal { .. } => None,
         },

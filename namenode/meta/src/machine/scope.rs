@@ -2,7 +2,9 @@
 //! batch and every query of a restricted key. `needs` says what each request needs, `reach` which inodes a key can
 //! name, and `screen` what the leader refuses before it proposes an operation. See CONSISTENCY.md, section 12.
 
+pub(crate) mod ancestors;
 pub(crate) mod claims;
+pub(crate) mod copies;
 pub(crate) mod delegable;
 pub(crate) mod departed;
 mod history;
@@ -16,6 +18,7 @@ use dfs_proto::msg::keys::{Scope, Users, is_restricted};
 use dfs_proto::msg::meta::{Answer, FileCommit, Op, Query};
 use dfs_proto::{Caller, ErrorKind, FileKind, Grant, InodeId, Name, NodeId, SessionId, WireError, XattrName};
 
+pub(crate) use self::ancestors::root_of;
 use self::needs::Needs;
 use crate::machine::private::Touched;
 use crate::machine::tx::{Failure, Tx, refuse, settle};
@@ -29,6 +32,9 @@ pub(crate) struct Guard {
     key: NodeId,
     scope: Scope,
     session: SessionId,
+    /// See [`root_of`].
+    root: InodeId,
+    in_first_group: bool,
 }
 
 /// The scope of a key. A restricted key that is not recorded is refused.
@@ -36,11 +42,15 @@ pub fn of_key(view: &dyn View, key: NodeId) -> Result<Result<Scope, WireError>, 
     if !is_restricted(key) {
         return Ok(Ok(Scope::default()));
     }
-    let unknown = || {
-        let text = format!("the cluster has no record of the restricted key {key}; ask an administrator for a new key");
-        WireError::new(ErrorKind::AccessDenied, text)
+    let text = match rows::key_info(view, key)? {
+        Some(info) => return Ok(Ok(info.scope)),
+        None if ancestors::is_first_group(view)? => {
+            format!("the cluster has no record of the restricted key {key}; ask an administrator for a new key")
+        }
+        None if rules::hold(view, 8)? => format!("this metadata group has not received the restricted key {key} from group 0"),
+        None => "a key with a subtree or a user mapping works in a junction only after the upgrade is finalized".into(),
     };
-    Ok(rows::key_info(view, key)?.map(|info| info.scope).ok_or_else(unknown))
+    Ok(Err(WireError::new(ErrorKind::AccessDenied, text)))
 }
 
 /// Refuses what no restricted key can do before rules 6.
@@ -96,10 +106,11 @@ pub fn unindexed(
 impl Guard {
     /// `None` for an unrestricted key.
     pub fn of_key(view: &dyn View, key: NodeId, session: SessionId) -> Result<Option<Guard>, Failure> {
-        match is_restricted(key) {
-            true => Ok(Some(Guard { key, scope: of_key(view, key)??, session })),
-            false => Ok(None),
+        if !is_restricted(key) {
+            return Ok(None);
         }
+        let (scope, in_first_group) = (of_key(view, key)??, ancestors::is_first_group(view)?);
+        Ok(Some(Guard { key, scope, session, root: root_of(view, scope)?, in_first_group }))
     }
 
     /// As `of_key`. It reads nothing in a cluster without restricted keys.
@@ -125,7 +136,7 @@ impl Guard {
 
     /// The top of the tree that the key can use.
     pub fn root(guard: Option<Guard>) -> InodeId {
-        guard.map_or(InodeId::ROOT, |guard| guard.scope.root())
+        guard.map_or(InodeId::ROOT, |guard| guard.root)
     }
 
     /// The caller for whom the request is carried out.
@@ -139,9 +150,13 @@ impl Guard {
         if !rules::hold(tx.view(), 6)? {
             require_supported(op)?;
         }
+        if self.asks_for_token(tx.view(), op)? {
+            return Ok(());
+        }
         let (mut needs, bin) = (Needs::of_op(op), self.own_bin(tx.view(), op)?);
         needs.inodes.retain(|inode| Some(*inode) != bin);
         self.require(tx.view(), &needs)?;
+        self.require_checkable(tx.view(), op)?;
         if self.scope.is_confined() {
             for (directory, name) in Touched::by_op(op).names.into_iter().filter(|(parent, _)| Some(*parent) != bin) {
                 parents::index_name(tx, directory, name)?;
@@ -188,7 +203,7 @@ impl Guard {
         query: &Query,
         answer: impl FnOnce(&Query) -> Result<Answer, Failure>,
     ) -> Result<Answer, Failure> {
-        let needs = Needs::of_query(query);
+        let needs = if self.asks_for_trash(view, query)? { Needs::reads([]) } else { Needs::of_query(query) };
         self.require(view, &needs)?;
         // `/.snapshots` is a directory of the present tree, but its entries are not. A lookup in `/` shows its attributes.
         if self.scope.is_confined()

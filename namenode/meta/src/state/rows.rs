@@ -53,7 +53,7 @@
 //! | `Counters` | `removals`; `removal/`, inode | [`RemovalsRow`], [`RemovalRow`]: detached trees |
 //! | `Delegations` | inode | [`DelegationRow`]: the session to which an existing inode was delegated |
 //! | `SessionDelegations` | session, inode | [`SessionDelegationRow`]: the reverse index of `Delegations` |
-//! | `Keys` | kind (u8), key ID | [`KeyRow`]: name and restrictions; [`RenewalRow`]: a renewed certificate; the rows of `rotation` |
+//! | `Keys` | kind (u8), key ID | [`KeyRow`]: name and restrictions; [`RenewalRow`]: a renewed certificate; the rows of `rotation` and `access` |
 //! | `Counters` | `scoped`, `chunk keys` | [`ScopedRow`], [`ChunkKeysRow`] |
 //! | `Counters` | `governed`, `defaults` | [`GovernedRow`], [`DefaultsRow`] |
 //! | `Domains` | kind (u8), inode | [`DomainRow`]: a directory's quota, policy and usage; [`WalkRow`] |
@@ -76,6 +76,7 @@
 //! by one forward seek. By their start it would take a backward seek, or a walk over everything that
 //! starts within one chunk's length before the offset.
 
+pub(crate) mod access;
 mod backups;
 mod calls;
 mod chunks;

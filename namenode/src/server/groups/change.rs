@@ -18,6 +18,8 @@ pub fn sent_in_safe_mode(mut item: SharedItem, change: Option<Change>) -> Option
     let is_sent = match &mut item {
         // The receiver only adds these.
         SharedItem::Revoked(_) | SharedItem::Key(_) | SharedItem::Certificate(_) => true,
+        // The receiver ignores older roots, and in safe mode group 0 describes no directories.
+        SharedItem::Roots(_) | SharedItem::Access(_) => true,
         SharedItem::Settings(values) => {
             values.retain(|(setting, _)| change == Some(Change::Setting(*setting)));
             !values.is_empty()

@@ -14,6 +14,7 @@ use dfs_proto::settings::Setting;
 use dfs_proto::{ErrorKind, InodeId, NodeId, WireError};
 
 use crate::namenode::Namenode;
+use crate::server::transactions::decode;
 use crate::server::{delegations, duties, keys, rotation, settings};
 
 /// What the leader has received in one term.
@@ -99,6 +100,8 @@ async fn adopt(namenode: &Arc<Namenode>, item: SharedItem, released: &mut Vec<No
         SharedItem::Key(key) if namenode.read(|view| rows::key_info(view, key.id))?.is_none() => {
             namenode.propose(Body::RegisterKey(key)).await?;
         }
+        SharedItem::Access(command) => super::access::propose_if_due(namenode, decode(&command)?).await?,
+        SharedItem::Roots(bundle) => rotation::adopt_roots(namenode, bundle).await?,
         SharedItem::Certificate(new)
             if namenode.read(|view| certificate(view, new.id))?.is_none_or(|row| row.pem != new.pem) =>
         {

@@ -59,7 +59,7 @@ pub async fn call<C: Call>(
     answer.map_err(|error| error.to_wire())
 }
 
-async fn ask(
+pub async fn ask(
     namenode: &Namenode,
     to: &Contact,
     request: GroupsRequest,
@@ -161,7 +161,8 @@ async fn send(namenode: &Arc<Namenode>, listed: &GroupEntry, change: Option<Chan
     let select = |item| if in_safe_mode { sent_in_safe_mode(item, change) } else { Some(item) };
     let (items, states) =
         namenode.read_long(move |view| Ok((shared_items(view, &entry)?, admin_states(view)?))).await?;
-    let (mut pages, digest) = paginate(items.into_iter().filter_map(select).collect())?;
+    let access = Box::pin(super::access::items(namenode, &contact)).await?;
+    let (mut pages, digest) = paginate(items.into_iter().chain(access).filter_map(select).collect())?;
     if held == Some(digest) {
         pages.clear();
     }

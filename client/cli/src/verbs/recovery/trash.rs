@@ -250,7 +250,8 @@ async fn empty(context: &Context, remote: &Remote) -> Result {
     let mut tally = Tally::default();
     if remote.dfs.scope().await?.subtree.is_some() {
         // An entry belongs to the key only while the directory that it was removed from exists, so directories go last.
-        let contents = Contents::load(remote, &[]).await?;
+        let contents = Contents::load(remote, &[DfsPath::root()]).await?;
+        context.out.keep_going(&mut tally, contents.require_complete())?;
         for kept in contents.origins().into_iter().flat_map(|origin| contents.below(origin).into_iter().rev()) {
             if let Some(record) = &kept.name_record {
                 context.out.keep_going(&mut tally, remote.remove(kept.bin, record, FileKind::Symlink).await)?;

@@ -1,12 +1,16 @@
 //! The locks and holds that a caller can see.
 
 use dfs_proto::internal::protection::{FILES_MAX, FileProtection, Protection, ProtectionReply, ProtectionRequest};
+use dfs_proto::internal::junctions::JunctionId;
 use dfs_proto::msg::gateway::FilePermissions;
 use dfs_proto::xattr::ACCESS_ACL;
 use dfs_proto::{Caller, ErrorKind, InodeId, NodeId, Timestamp, WireError, XattrName};
 
 use crate::machine::history::places::{Viewer, denied};
 use crate::machine::history::protection::MARGIN_MS;
+use crate::machine::junctions::gates;
+use crate::machine::scope::ancestors::caller_enters;
+use crate::state::rows::access::AncestorsRow;
 use crate::machine::tx::{Failure, refuse, settle};
 use crate::machine::{links, scope, tree};
 use crate::state::rows::protection::{
@@ -32,7 +36,7 @@ pub fn answer(
         Ok(scope) => scope,
         Err(refusal) => return Ok(Err(refusal)),
     };
-    let viewer = Viewer { root: scope.root(), caller: &scope.users.map(caller) };
+    let viewer = Viewer { root: scope::root_of(view, scope)?, caller: &scope.users.map(caller) };
     Ok(Ok(match request {
         ProtectionRequest::Change(_) => ProtectionReply::Done,
         ProtectionRequest::Snapshots { from } => {
@@ -75,7 +79,17 @@ fn closed_parents(view: &dyn View, viewer: Viewer<'_>, directory: InodeId) -> Re
     }
     let name = XattrName::new(ACCESS_ACL).map_err(|bad| Fault(bad.to_string()))?;
     let (mut closed, mut bytes) = (Vec::new(), 0);
-    for (parent, _) in links::path(view, directory)?.unwrap_or_default() {
+    let path = links::path(view, directory)?.unwrap_or_default();
+    // A confined key may be unable to ask group 0 for the directories above the junction.
+    let junction = JunctionId::of_target(path.get(1).map_or(directory, |(top, _)| *top));
+    if let Some(junction) = junction.filter(|_| viewer.root != InodeId::ROOT) {
+        let AncestorsRow(above) = rows::get(view, &AncestorsRow::key(junction.stub()))?.ok_or_else(|| denied(directory))?;
+        for gate in above.into_iter().filter_map(|(_, gate)| gate) {
+            let attr = gates::as_root_directory(view, &gate)?.1.attr(InodeId::ROOT);
+            closed.push(FilePermissions::new(&attr, gate.acl.map(|row| row.value)));
+        }
+    }
+    for (parent, _) in path {
         let (row, acl) = (tree::existing(view, parent)?, rows::xattr(view, parent, &name)?.map(|row| row.value));
         if row.mode & 0o011 != 0o011 || acl.is_some() {
             bytes += size_of::<FilePermissions>() + acl.as_ref().map_or(0, |acl| acl.as_bytes().len());
@@ -100,7 +114,8 @@ fn of_files(
             continue;
         };
         let above = links::first_name(view, inode)?.filter(|_| inode != viewer.root);
-        if viewer.path(view, above.map_or(inode, |(parent, _)| parent))?.is_some() {
+        if viewer.path(view, above.map_or(inode, |(parent, _)| parent))?.is_some()
+            || caller_enters(view, viewer.root, viewer.caller, inode)? {
             let until = row.lock.map(|lock| lock.until);
             list.push((inode, FileProtection { state: shown(row, elapsed_ms, agreed), until }));
         }

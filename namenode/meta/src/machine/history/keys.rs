@@ -8,6 +8,7 @@ use dfs_proto::{InodeId, NodeId};
 use serde::{Deserialize, Serialize};
 
 use crate::machine::links;
+use crate::machine::scope::ancestors::is_foreign;
 use crate::machine::tx::Tx;
 use crate::state::rows::{self, Content, FIRST_COOKIE, FormerSubtreesRow, KeyRow};
 use crate::state::view::{Fault, View};
@@ -40,7 +41,7 @@ impl OrphanedKeys {
 /// All directories that a key has had, oldest first, if the last one is removed.
 fn lost_subtrees(view: &dyn View, key: &KeyInfo) -> Result<Option<Vec<InodeId>>, Fault> {
     let Some(subtree) = key.scope.subtree else { return Ok(None) };
-    if links::complete_from(view)?.is_none() || links::path(view, subtree)?.is_some() {
+    if links::complete_from(view)?.is_none() || links::path(view, subtree)?.is_some() || is_foreign(view, subtree)? {
         return Ok(None);
     }
     let FormerSubtreesRow(former) = rows::get(view, &FormerSubtreesRow::key(key.id))?.unwrap_or_default();

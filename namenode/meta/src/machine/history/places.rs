@@ -1,5 +1,6 @@
 //! Where a caller sees a directory or its snapshot.
 
+use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::history::listed_directory;
 use dfs_proto::settings::Setting;
 use dfs_proto::{Caller, ErrorKind, InodeId, Name, SnapshotId};
@@ -9,6 +10,7 @@ use crate::machine::junctions::gates;
 use crate::machine::links::{self, Link};
 use crate::machine::past::{self, Past, coverage};
 use crate::machine::permission::{self, EXECUTE};
+use crate::machine::scope::ancestors::caller_enters;
 use crate::machine::tx::{Failure, refuse};
 use crate::state::rows;
 use crate::state::view::{Fault, View};
@@ -23,13 +25,23 @@ pub(crate) struct Viewer<'a> {
 impl Viewer<'_> {
     /// The names that lead to a directory, if the caller may search it and all above it.
     pub fn path(&self, view: &dyn View, directory: InodeId) -> Result<Option<Vec<Name>>, Fault> {
-        let Some(links) = below(view, self.root, directory)? else { return Ok(None) };
+        let Some(links) = self.links(view, directory)? else { return Ok(None) };
         for passed in links.iter().map(|(parent, _)| *parent).chain([directory]) {
             if !self.may(view, passed, EXECUTE)? {
                 return Ok(None);
             }
         }
         Ok(Some(links.into_iter().map(|(_, name)| name).collect()))
+    }
+
+    /// If the root is in group 0 and the directory is in a junction, the first name is that of the target.
+    fn links(&self, view: &dyn View, directory: InodeId) -> Result<Option<Vec<Link>>, Fault> {
+        if self.root == InodeId::ROOT || GroupId::of_inode(self.root) == GroupId::of_inode(directory) {
+            return below(view, self.root, directory);
+        }
+        let Some(path) = links::path(view, directory)? else { return Ok(None) };
+        let top = path.get(1).map_or(directory, |(top, _)| *top);
+        if caller_enters(view, self.root, self.caller, top)? { Ok(Some(path)) } else { below(view, self.root, directory) }
     }
 
     /// As `path`, for the root of a snapshot. A removed one keeps its last path and permissions. Those cannot be changed

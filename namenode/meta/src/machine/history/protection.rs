@@ -54,7 +54,7 @@ impl Protect {
         if scope.read_only {
             return Err(refuse(ErrorKind::ReadOnly, "this key is read-only"));
         }
-        let viewer = Viewer { root: scope.root(), caller: &scope.users.map(&self.caller) };
+        let viewer = Viewer { root: scope::root_of(tx.view(), scope)?, caller: &scope.users.map(&self.caller) };
         let actor = Creator { key: self.key, uid: viewer.caller.uid, is_admin: self.is_admin };
         match self.change {
             ProtectionChange::Lock { .. } | ProtectionChange::Unlock { .. } | ProtectionChange::Schedule { .. }

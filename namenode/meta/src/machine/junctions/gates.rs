@@ -46,21 +46,33 @@ impl Update {
     }
 }
 
+pub(crate) fn size_bytes(gate: &Gate) -> usize {
+    FIXED_BYTES + gate.acl.as_ref().map_or(0, |acl| acl.value.as_bytes().len())
+}
+
 fn fit<'a>(gates: impl IntoIterator<Item = &'a Gate>) -> bool {
-    let bytes = |gate: &Gate| FIXED_BYTES + gate.acl.as_ref().map_or(0, |acl| acl.value.as_bytes().len());
-    gates.into_iter().map(bytes).sum::<usize>() <= BYTES_MAX
+    gates.into_iter().map(size_bytes).sum::<usize>() <= BYTES_MAX
 }
 
 fn is_gate(row: &InodeRow) -> bool {
     row.mode & 0o111 != 0o111 || row.xattrs.contains(XattrKinds::ACCESS_ACL)
 }
 
+/// `None` if all users may search the directory.
+pub(crate) fn of_directory(view: &dyn View, directory: InodeId) -> Result<Option<Gate>, Fault> {
+    let Some(InodeRow { mode, uid, gid, .. }) = rows::inode(view, directory)?.filter(is_gate) else { return Ok(None) };
+    Ok(Some(Gate { mode, uid, gid, acl: rows::xattr(view, directory, &Which::Access.name()?)? }))
+}
+
 /// In group 0: the present gates of a junction.
 fn above(view: &dyn View, junction: JunctionId) -> Result<Vec<Gate>, Fault> {
+    on_path(view, &links::path(view, junction.stub())?.unwrap_or_default())
+}
+
+pub(crate) fn on_path(view: &dyn View, path: &[links::Link]) -> Result<Vec<Gate>, Fault> {
     let mut gates = Vec::new();
-    for (directory, _) in links::path(view, junction.stub())?.unwrap_or_default() {
-        let Some(InodeRow { mode, uid, gid, .. }) = rows::inode(view, directory)?.filter(is_gate) else { continue };
-        let gate = Gate { mode, uid, gid, acl: rows::xattr(view, directory, &Which::Access.name()?)? };
+    for (directory, _) in path {
+        let Some(gate) = of_directory(view, *directory)? else { continue };
         if !gates.contains(&gate) {
             gates.push(gate);
         }
@@ -140,16 +152,26 @@ pub(crate) fn admitted(view: &dyn View, caller: &Caller, directory: InodeId, at:
     let Some(junction) = JunctionId::of_target(directory) else { return Ok(true) };
     let GatesRow(gates) = rows::get(view, &GatesRow::key(junction))?.unwrap_or_default();
     for (gate, ..) in gates.iter().filter(|(_, first, last)| (*first..=*last).contains(&at)) {
-        let plain = InodeRow::empty_directory(InodeId::ROOT, gate.mode, gate.uid, Timestamp::default());
-        let (mut row, mut with_acl) = (InodeRow { gid: gate.gid, ..plain }, Overlay::new(view));
-        if let Some(acl) = &gate.acl {
-            row.xattrs = XattrKinds::ACCESS_ACL;
-            let key = XattrRow::key(directory, &Which::Access.name()?);
-            with_acl.put(Table::Xattrs, key.into_bytes(), rows::encode(acl)?);
-        }
-        if !permission::allows(&with_acl, directory, &row, caller, EXECUTE)? {
+        if !admits(view, gate, caller)? {
             return Ok(rows::junctions::span(view, at)?.is_some());
         }
     }
     Ok(true)
+}
+
+pub(crate) fn admits(view: &dyn View, gate: &Gate, caller: &Caller) -> Result<bool, Fault> {
+    let (view, row) = as_root_directory(view, gate)?;
+    permission::allows(&view, InodeId::ROOT, &row, caller, EXECUTE)
+}
+
+/// A state and a row in which the root directory has the gate's permissions.
+pub(crate) fn as_root_directory<'v>(view: &'v dyn View, gate: &Gate) -> Result<(Overlay<'v>, InodeRow), Fault> {
+    let plain = InodeRow::empty_directory(InodeId::ROOT, gate.mode, gate.uid, Timestamp::default());
+    let (mut row, mut with_acl) = (InodeRow { gid: gate.gid, ..plain }, Overlay::new(view));
+    if let Some(acl) = &gate.acl {
+        row.xattrs = XattrKinds::ACCESS_ACL;
+        let key = XattrRow::key(InodeId::ROOT, &Which::Access.name()?);
+        with_acl.put(Table::Xattrs, key.into_bytes(), rows::encode(acl)?);
+    }
+    Ok((with_acl, row))
 }

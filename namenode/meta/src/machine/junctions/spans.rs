@@ -8,6 +8,7 @@ use crate::machine::ops::snapshot;
 use crate::machine::past::coverage;
 use crate::machine::transactions;
 use crate::machine::tx::{Failure, Tx, refuse};
+use crate::state::rows::access::PartRow;
 use crate::state::rows::history::PartialRow;
 use crate::state::rows::junctions::{SpanRow, TargetRow, TransactionId};
 use crate::state::rows::{self, SnapshotRow};
@@ -68,5 +69,8 @@ pub(crate) fn drop_part(tx: &mut Tx<'_>, number: SnapshotId, transaction: Transa
         return Ok(());
     }
     tx.delete(PartialRow::key(number));
+    if tx.get(&PartRow::key(number))?.is_some() {
+        tx.delete(PartRow::key(number));
+    }
     snapshot::release(tx, number)
 }

@@ -3,10 +3,11 @@
 use dfs_proto::limits::PATH_MAX;
 use dfs_proto::msg::keys::{CERTIFICATE_MAX, KEY_NAME_MAX, KeyInfo, Renewal, Scope, is_restricted};
 use dfs_proto::settings::Setting;
-use dfs_proto::{ErrorKind, NodeId, Role, SnapshotId, Timestamp};
+use dfs_proto::{ErrorKind, InodeId, NodeId, Role, SnapshotId, Timestamp};
 
 use crate::machine::command::Reply;
-use crate::machine::tree;
+use crate::machine::scope::ancestors::is_foreign;
+use crate::machine::{rules, tree};
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::state::rows::{self, KeyRow, KeyStartRow, RenewalRow, ScopedRow};
 
@@ -28,18 +29,33 @@ pub(crate) fn register(tx: &mut Tx<'_>, key: &KeyInfo) -> Result<Reply, Failure>
         None => {}
     }
     if let Some(subtree) = key.scope.subtree {
-        let is_snapshots = tx.snapshots.is_some_and(|row| row.directory == subtree);
-        if is_snapshots || subtree.snapshot().is_some() {
-            return invalid("a key cannot be limited to a directory of snapshots");
-        }
-        tree::directory(tx.view(), subtree)?;
+        require_subtree(tx, subtree)?;
         // The setting cannot be stored before rules 7.
         if rows::setting(tx.view(), Setting::PrivateHistory)? != 0 {
-            let first_snapshot = SnapshotId(tx.snapshots.map_or(0, |row| row.last.0) + 1);
-            tx.put(KeyStartRow::key(key.id), &KeyStartRow { first_snapshot, at: tx.now })?;
+            begin_history(tx, key.id)?;
         }
     }
-    crate::machine::backup::confirmation::confirm_new(tx, key.id)?;
+    record(tx, key)
+}
+
+/// Only the client can check a directory of another group.
+pub(crate) fn require_subtree(tx: &Tx<'_>, subtree: InodeId) -> Result<(), Failure> {
+    if tx.snapshots.is_some_and(|row| row.directory == subtree) || subtree.snapshot().is_some() {
+        return Err(refuse(ErrorKind::InvalidArgument, "a key cannot be limited to a directory of snapshots"));
+    }
+    if !is_foreign(tx.view(), subtree)? || !rules::hold(tx.view(), 8)? {
+        tree::directory(tx.view(), subtree)?;
+    }
+    Ok(())
+}
+
+/// Hides the existing snapshots, trash and changes from a key.
+pub(crate) fn begin_history(tx: &mut Tx<'_>, key: NodeId) -> Result<(), Failure> {
+    let first_snapshot = SnapshotId(tx.snapshots.map_or(0, |row| row.last.0) + 1);
+    Ok(tx.put(KeyStartRow::key(key), &KeyStartRow { first_snapshot, at: tx.now })?)
+}
+
+pub(crate) fn record(tx: &mut Tx<'_>, key: &KeyInfo) -> Result<Reply, Failure> {
     tx.put(KeyRow::key(key.id), &KeyRow(key.clone()))?;
     if is_restricted(key.id) {
         tx.put(ScopedRow::key(), &ScopedRow)?;

@@ -1,5 +1,6 @@
 //! What a confined key can name in snapshots and in the trash. See CONSISTENCY.md, sections 15.2 and 15.5.
 
+use dfs_proto::internal::junctions::JunctionId;
 use dfs_proto::msg::history::listed_directory;
 use dfs_proto::msg::meta::{Op, RenameMode};
 use dfs_proto::trash::Removed;
@@ -40,6 +41,14 @@ impl Guard {
             let above = links::path(past, parent)?.unwrap_or_default();
             for at in [inode, parent].into_iter().chain(above.iter().rev().map(|(directory, _)| *directory)) {
                 if at != inode && !self.may_search(past, at)? {
+                    break;
+                }
+                if let Some(junction) = JunctionId::of_target(at)
+                    && rows::junctions::span(view, past.snapshot())?.is_some()
+                {
+                    if self.enters_part(view, past.snapshot(), junction)? {
+                        return Ok(true);
+                    }
                     break;
                 }
                 // The snapshot may have another root above this one.

@@ -1,5 +1,6 @@
 //! Which inodes a confined key can name by number: those that it could also reach by a path from its root.
 
+use dfs_proto::internal::junctions::JunctionId;
 use dfs_proto::msg::keys::Users;
 use dfs_proto::{Caller, ErrorKind, InodeId, XattrKinds};
 
@@ -57,9 +58,10 @@ pub(super) fn has_departed(view: &dyn View, guard: &Guard, inode: InodeId) -> Re
 
 fn place(view: &dyn View, guard: &Guard, inode: InodeId, row: InodeRow) -> Result<Found, Fault> {
     match row.content {
-        Content::Directory { .. } if inode == guard.scope.root() => Ok(Found::Inside),
+        Content::Directory { .. } if inode == guard.root => Ok(Found::Inside),
         Content::Directory { .. } if inode == InodeId::ROOT => Ok(Found::Outside),
         Content::Directory { .. } => match above(view, inode, Some(row))? {
+            Some(InodeId::ROOT) if !guard.in_first_group => at_top(view, guard, inode),
             Some(parent) => below(view, guard, parent),
             None => Ok(Found::Outside),
         },
@@ -113,13 +115,23 @@ fn below(view: &dyn View, guard: &Guard, mut directory: InodeId) -> Result<Found
             return Ok(found);
         }
         let Some(parent) = above(view, directory, row)? else { break };
-        if parent == InodeId::ROOT && guard.scope.root() != parent {
-            let is_trash = rows::trash(view)?.is_some_and(|trash| trash.directory == Some(directory));
-            return Ok(if is_trash { Found::InTrash } else { Found::Outside });
+        if parent == InodeId::ROOT && guard.root != parent {
+            return at_top(view, guard, directory);
         }
         directory = parent;
     }
     Ok(Found::Outside)
+}
+
+/// Decides about an entry of this group's root, which is not the key's root.
+fn at_top(view: &dyn View, guard: &Guard, directory: InodeId) -> Result<Found, Fault> {
+    let is_trash = rows::trash(view)?.is_some_and(|trash| trash.directory == Some(directory));
+    let entrance = if is_trash { Some(InodeId::ROOT) } else { JunctionId::of_target(directory).map(JunctionId::stub) };
+    Ok(match entrance {
+        Some(entrance) if !guard.in_first_group && guard.enters(view, entrance)? => Found::Inside,
+        _ if is_trash => Found::InTrash,
+        _ => Found::Outside,
+    })
 }
 
 /// What one directory on the way up decides, if anything.
@@ -134,7 +146,10 @@ fn step(view: &dyn View, guard: &Guard, directory: InodeId, row: Option<&InodeRo
             return Ok(Some(Found::Outside));
         }
     }
-    Ok((directory == guard.scope.root()).then_some(Found::Inside))
+    if directory != guard.root && !guard.in_first_group && JunctionId::of_target(directory).is_some() {
+        return at_top(view, guard, directory).map(Some);
+    }
+    Ok((directory == guard.root).then_some(Found::Inside))
 }
 
 pub(super) fn may_act_as(users: Users, uid: u32) -> bool {

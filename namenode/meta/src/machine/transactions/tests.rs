@@ -259,7 +259,7 @@ fn a_removal_follows_the_rules_of_rmdir_and_keeps_the_target_for_the_trash() {
     assert_eq!(kind_of(pair.second.op(delegate(target))), Some(ErrorKind::NotPermitted));
 
     (0..125).for_each(|_| pair.finish());
-    let found = lists::containing(&pair.second.state, &[inner, ROOT]).unwrap();
+    let found = lists::containing(&pair.second.state, HOLDER, &[inner, ROOT]).unwrap();
     assert!(matches!(found, Ok(JunctionReply::Containing(found)) if found == [Some(junction), None]));
     pair.run(&pair.change(junction, Action::Attach { parent: pair.teams, name: name("back") })).unwrap();
     pair.second.mkdir(target, "d");

@@ -154,8 +154,17 @@ impl Contents {
                     _ => _ = rest.attached.insert(id.target()),
                 }
             }
+            if remote.dfs.scope().await?.is_confined() {
+                all.extend(entries(&own).await?);
+                continue;
+            }
             all.extend(groups::reachable_entries(remote, &own).await?);
             all.extend(entries_of_bins(&own).await?);
+        }
+        if remote.dfs.scope().await?.is_confined() {
+            // Such a key cannot attach a junction, and may be unable to list the one that it is in.
+            rest.attached.extend(all.iter().filter_map(|(_, entry)| Some(Removed::parse(&entry.name)?.parent)));
+            rest.attached.insert(remote.dfs.root().await?);
         }
         rest.junctions.sort_by_key(|junction| Reverse(junction.at));
         Ok(Contents { places: Contents::of_entries(remote, all).await?.places, ..rest })

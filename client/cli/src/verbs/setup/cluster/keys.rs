@@ -184,18 +184,9 @@ async fn scope(config: &ClusterConfig, args: &Access) -> Result<Scope> {
     let mut subtree = None;
     if let Some(path) = &args.subtree {
         let remote = Remote::new(Dfs::connect(config, Options::default()).await?, Caller::ROOT);
-        let find = async {
-            let attr = remote.stat(path).await?;
-            Result::Ok((dfs_client::internal::groups::of_inode(&remote.dfs, attr.inode).await?, attr))
-        };
-        let found = find.await;
+        let found = remote.stat(path).await;
         remote.close().await?;
-        let (group, attr) = found?;
-        if !group.is_first() {
-            let text =
-                format!("a key with a subtree works only in metadata group 0, but this path is in group {group}");
-            return Err(Failure::failed(text).at(path));
-        }
+        let attr = found?;
         if attr.kind != FileKind::Directory {
             return Err(Failure::of(ErrorKind::NotADirectory, "not a directory").at(path));
         }

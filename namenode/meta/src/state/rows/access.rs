@@ -1,0 +1,73 @@
+//! What a group other than group 0 stores in order to check confined keys. `consistency/groups.md`, section 18.12.
+
+use std::collections::BTreeMap;
+
+use dfs_proto::internal::junctions::JunctionId;
+use dfs_proto::{InodeId, NodeId, SnapshotId};
+use serde::{Deserialize, Serialize};
+
+use super::history::{all, key_of};
+use super::junctions::Gate;
+use super::{Key, Row};
+use crate::state::view::{Fault, Table, View};
+
+/// The first byte of a key in `Table::Keys`.
+const ANCESTORS: u8 = 18;
+const PART: u8 = 19;
+const COPIED_SUBTREE: u8 = 20;
+
+/// The path of a directory of group 0, from the root down to the directory itself. It has only the root, the subtrees of
+/// keys, and the directories that some users may not search.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
+pub struct AncestorsRow(pub Vec<(InodeId, Option<Gate>)>);
+
+impl Row for AncestorsRow {
+    const TABLE: Table = Table::Keys;
+}
+
+impl AncestorsRow {
+    pub fn key(directory: InodeId) -> Key<AncestorsRow> {
+        key_of(ANCESTORS, directory.0, &[])
+    }
+}
+
+/// Group 0's side of a snapshot that spans groups.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
+pub struct PartRow {
+    /// The snapshot's directory. `None` for a snapshot of the whole tree.
+    pub directory: Option<InodeId>,
+    /// The gates from there to each junction, as the snapshot has them.
+    pub gates: BTreeMap<JunctionId, Vec<Gate>>,
+}
+
+impl Row for PartRow {
+    const TABLE: Table = Table::Keys;
+}
+
+impl PartRow {
+    pub fn key(snapshot: SnapshotId) -> Key<PartRow> {
+        key_of(PART, snapshot.0, &[])
+    }
+}
+
+/// The subtree that group 0 last sent for a key. The key's record differs after a restore in this group has moved the key.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct CopiedSubtreeRow(pub InodeId);
+
+impl Row for CopiedSubtreeRow {
+    const TABLE: Table = Table::Keys;
+}
+
+impl CopiedSubtreeRow {
+    pub fn key(id: NodeId) -> Key<CopiedSubtreeRow> {
+        key_of(COPIED_SUBTREE, id.0, &[])
+    }
+}
+
+pub fn all_ancestors(view: &dyn View) -> Result<Vec<(InodeId, AncestorsRow)>, Fault> {
+    all(view, ANCESTORS, InodeId)
+}
+
+pub fn copied_subtrees(view: &dyn View) -> Result<Vec<(NodeId, CopiedSubtreeRow)>, Fault> {
+    all(view, COPIED_SUBTREE, NodeId)
+}

@@ -1,0 +1,136 @@
+//! Keeps confined keys and root certificates up to date in the other groups. `consistency/groups.md`, section 18.12.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dfs_meta::internal::access::{AccessChanges, AccessCommand, AccessReport, groups_in_scope, has_restricted_keys};
+use dfs_meta::internal::rotation::roots;
+use dfs_meta::scope;
+use dfs_proto::internal::groups::{Contact, GroupEntry, GroupId, GroupsReply, GroupsRequest, SharedItem};
+use dfs_proto::msg::meta::Op;
+use dfs_proto::{ErrorKind, InodeId, NodeId, WireError};
+use futures::future::join_all;
+use tokio::time::timeout;
+use tracing::debug;
+
+use super::spread;
+use crate::namenode::Namenode;
+use crate::server::safe_mode;
+use crate::server::transactions::{decode, encode};
+
+/// How long a request waits for a group that it can do without. It is well below a client's attempt.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// `None` until the upgrade is finalized in that group.
+async fn inquire(namenode: &Namenode, leader: &Contact) -> Result<Option<AccessReport>, WireError> {
+    match spread::ask(namenode, leader, GroupsRequest::InquireAccess, PATIENCE).await {
+        Ok(GroupsReply::Access(report)) => decode(&report).map(Some),
+        Ok(_) => Err(spread::unexpected()),
+        Err(error) if matches!(error.kind, ErrorKind::NotSupported | ErrorKind::Malformed) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+pub async fn report(namenode: &Arc<Namenode>) -> Result<GroupsReply, WireError> {
+    encode(&namenode.read_long(AccessReport::read).await?).map(GroupsReply::Access)
+}
+
+/// The shared items that need rules 8 in both groups.
+pub async fn items(namenode: &Arc<Namenode>, leader: &Contact) -> Result<Vec<SharedItem>, WireError> {
+    let (roots, has_keys) = (namenode.read(roots)?, namenode.read(has_restricted_keys)?);
+    if !namenode.is_finalized() || (roots.is_none() && !has_keys) {
+        return Ok(Vec::new());
+    }
+    let Some(report) = inquire(namenode, leader).await? else { return Ok(Vec::new()) };
+    let (group, in_safe_mode) = (GroupId::of_namenode(leader.node), namenode.in_safe_mode());
+    for rebind in report.rebinds(group) {
+        propose_if_due(namenode, rebind).await?;
+    }
+    let commands = namenode.read_long(move |view| report.answer(view, group, in_safe_mode)).await?;
+    let commands = commands.iter().map(|command| encode(command).map(SharedItem::Access));
+    roots.map(|row| Ok(SharedItem::Roots(row.bundle))).into_iter().chain(commands).collect()
+}
+
+pub async fn propose_if_due(namenode: &Namenode, command: AccessCommand) -> Result<(), WireError> {
+    if namenode.read(|view| command.is_due(view))? {
+        namenode.propose(command.into()).await?;
+    }
+    Ok(())
+}
+
+/// Fails unless the selected groups respond, and can copy what `items` returns. `feature` is the subject of the message.
+pub async fn require_finalized(namenode: &Namenode, only: Option<GroupId>, feature: &str) -> Result<(), WireError> {
+    for entry in namenode.following_groups()? {
+        let group = entry.group();
+        if only.is_some_and(|only| only != group) {
+            continue;
+        }
+        let leader = spread::patiently(group, || spread::find_leader(namenode, &entry)).await?;
+        if !namenode.is_finalized() || inquire(namenode, &leader.contact).await?.is_none() {
+            let text = format!("{feature} is off until the upgrade is finalized in groups 0 and {group}; run `dfs upgrade finalize`");
+            return Err(WireError::new(ErrorKind::NotSupported, text));
+        }
+    }
+    Ok(())
+}
+
+/// Precedes the choice of a key's subtree.
+pub async fn admit_subtree(namenode: &Namenode, subtree: InodeId) -> Result<(), WireError> {
+    require_finalized(namenode, Some(GroupId::of_inode(subtree)), "a key for a directory in a junction").await
+}
+
+/// The other groups in which a key can reach anything.
+pub async fn of_key(namenode: &Arc<Namenode>, key: NodeId) -> Result<Vec<GroupEntry>, WireError> {
+    let mut groups = namenode.following_groups()?;
+    if !groups.is_empty() {
+        let scope = namenode.read(|view| scope::of_key(view, key))??;
+        let reached = namenode.read_long(move |view| groups_in_scope(view, scope)).await?;
+        groups.retain(|entry| reached.contains(&entry.group()));
+    }
+    Ok(groups)
+}
+
+/// Sends a new key, or its new rights. A silent group refuses them until it has its next copy.
+pub async fn send_key(namenode: &Arc<Namenode>, key: NodeId) -> Result<(), WireError> {
+    let groups = of_key(namenode, key).await?.iter().map(GroupEntry::group).collect();
+    send_to_each(namenode, groups).await;
+    Ok(())
+}
+
+pub async fn rebind(namenode: &Arc<Namenode>, key: NodeId, from: InodeId, to: InodeId) -> Result<(), WireError> {
+    super::require_first(namenode)?;
+    safe_mode::require_off(namenode)?;
+    admit_subtree(namenode, to).await?;
+    let mut groups = of_key(namenode, key).await?;
+    namenode.propose(AccessCommand::Rebind { key, from, to }.into()).await?;
+    groups.extend(of_key(namenode, key).await?);
+    for entry in namenode.following_groups()? {
+        if groups.contains(&entry) || entry.group() == GroupId::of_inode(from) {
+            spread::to_group(namenode, &entry, None).await.map_err(spread::not_in_force)?;
+        }
+    }
+    Ok(())
+}
+
+/// The groups whose junctions an operation can open or close to confined keys.
+pub fn affected_by(namenode: &Namenode, op: &Op) -> Result<BTreeSet<GroupId>, WireError> {
+    AccessChanges::of(op).map_or(Ok(BTreeSet::new()), |changes| namenode.read(|view| changes.groups(view)))
+}
+
+pub async fn send_to_each(namenode: &Arc<Namenode>, groups: BTreeSet<GroupId>) {
+    let copies: Vec<_> = groups.into_iter().map(|group| send_promptly(namenode, group)).collect();
+    join_all(copies).await;
+}
+
+/// Updates a group before a change above its junctions is acknowledged. The change stands even if this fails, and the
+/// worker for the shared state repeats the copy.
+pub async fn send_promptly(namenode: &Arc<Namenode>, group: GroupId) {
+    let listed = namenode.following_groups().unwrap_or_default().into_iter().find(|entry| entry.group() == group);
+    let is_needed = namenode.is_finalized() && namenode.read(has_restricted_keys).unwrap_or(false);
+    if let Some(entry) = listed.filter(|_| is_needed)
+        && !matches!(timeout(PATIENCE, Box::pin(spread::to_group(namenode, &entry, None))).await, Ok(Ok(_)))
+    {
+        debug!(%group, "cannot send the directories above its junctions to a metadata group; will retry");
+    }
+}
