@@ -62,7 +62,8 @@ pub async fn add(dfs: &Dfs, group: &ClusterConfig) -> Result<()> {
 /// Retires a group. `dfs` is an administrator's client of group 0.
 pub async fn remove(dfs: &Dfs, group: GroupId, accept_loss: bool) -> Result<()> {
     let request = AddedRequest::Groups(GroupsRequest::Remove { group: group.index() as u8, accept_loss });
-    dfs.client.group.call(&request, REMOVE, Deadline::after(REMOVE)).await.map(drop)
+    dfs.client.group.call(&request, REMOVE, Deadline::after(REMOVE)).await?;
+    Ok(())
 }
 
 /// The groups that have been removed. Their numbers are not used again.

@@ -93,7 +93,11 @@ pub async fn begin_backup(dfs: &Dfs, name: &str, locations: Vec<String>) -> Resu
 pub async fn list(dfs: &Dfs) -> Result<Vec<Junction>> {
     let mut all = Vec::new();
     for wire::Junction { id, path, .. } in dfs.junctions_below(&Caller::ROOT, dfs.root().await?).await? {
-        all.extend(path.map(|path| Junction { path: [b"/", &path[..]].concat(), group: id.group(), target: id.target() }));
+        all.extend(path.map(|path| Junction {
+            path: [b"/", &path[..]].concat(),
+            group: id.group(),
+            target: id.target(),
+        }));
     }
     all.sort_by(|a, b| a.path.cmp(&b.path));
     Ok(all)

@@ -24,6 +24,24 @@ pub async fn publish_roots(dfs: &Dfs, bundle: RootBundle) -> Result<()> {
 
 /// Returns the authorities that each node and key has saved, and whether all running holders are among them.
 pub async fn progress(dfs: &Dfs) -> Result<(BTreeMap<NodeId, Reported>, bool)> {
+    let (mut all, mut is_complete) = progress_in_group(dfs).await?;
+    for group in dfs.all_groups().await?.split_off(1) {
+        let asked = progress_in_group(group).await;
+        let (reports, has_all) =
+            asked.map_err(|error| error.context(format!("metadata group {}", group.group_id())))?;
+        is_complete &= has_all;
+        // Several processes can share a key, and the one that lags counts.
+        for (id, report) in reports.into_iter().filter(|(_, report)| report.is_running) {
+            let known = all.entry(id).or_insert(report);
+            if !known.is_running || report.generations < known.generations {
+                *known = report;
+            }
+        }
+    }
+    Ok((all, is_complete))
+}
+
+async fn progress_in_group(dfs: &Dfs) -> Result<(BTreeMap<NodeId, Reported>, bool)> {
     let (mut all, mut is_complete) = (BTreeMap::<NodeId, _>::new(), true);
     loop {
         let from = all.last_key_value().map_or(NodeId(0), |(id, _)| NodeId(id.0.saturating_add(1)));

@@ -86,7 +86,7 @@ impl Dfs {
     }
 
     /// Returns when the group of this client has been removed.
-    pub(super) async fn await_removal(&self, client: &Client) {
+    pub(super) async fn await_group_removal(&self, client: &Client) {
         let group = group_of(&client.config.namenodes);
         let Some(router) = self.routing().filter(|_| !group.is_first()) else { return std::future::pending().await };
         while !self.is_removed(group) {
@@ -209,7 +209,11 @@ impl Dfs {
 
     /// This group, and the others in which the key can reach anything.
     pub(crate) async fn all_groups(&self) -> Result<Vec<&Dfs>> {
-        let others = if self.is_routing() && self.is_confined().await? { Box::pin(of_key(self)).await? } else { Box::pin(self.list_groups(None)).await? };
+        let others = if self.is_routing() && self.is_confined().await? {
+            Box::pin(of_key(self)).await?
+        } else {
+            Box::pin(self.list_groups(None)).await?
+        };
         Ok([self].into_iter().chain(others.into_iter().map(|config| self.join(config.namenodes))).collect())
     }
 
@@ -232,7 +236,7 @@ impl Dfs {
                 tokio::select! {
                     biased;
                     result = done => result,
-                    () = self.await_removal(client) => Ok(()),
+                    () = self.await_group_removal(client) => Ok(()),
                 }
             });
         }

@@ -82,8 +82,14 @@ fn describe(request: &AddedRequest) -> Description {
             Description { is_audited: false, ..Description::of("fsck", &[Role::Client, Role::Admin]) }
         }
         AddedRequest::Groups(request) => Description {
-            allows_restricted_keys: matches!(request, GroupsRequest::OfKey | GroupsRequest::List | GroupsRequest::Removed),
-            is_audited: matches!(request, GroupsRequest::RebindKey { .. } | GroupsRequest::Add(_) | GroupsRequest::Remove { .. }),
+            allows_restricted_keys: matches!(
+                request,
+                GroupsRequest::OfKey | GroupsRequest::List | GroupsRequest::Removed
+            ),
+            is_audited: matches!(
+                request,
+                GroupsRequest::RebindKey { .. } | GroupsRequest::Add(_) | GroupsRequest::Remove { .. }
+            ),
             ..Description::of("groups", super::groups::roles(request))
         },
         AddedRequest::Junctions(request) => Description {

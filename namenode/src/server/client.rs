@@ -145,7 +145,11 @@ pub async fn mutate(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutation
     Ok(reply)
 }
 
-async fn mutate_recalling(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutation) -> Result<MetaReply, WireError> {
+async fn mutate_recalling(
+    namenode: &Arc<Namenode>,
+    holder: NodeId,
+    mutation: Mutation,
+) -> Result<MetaReply, WireError> {
     if let Op::Commit { files, .. } | Op::CommitHashed { files, .. } = &mutation.op {
         let (session, bytes) = (mutation.id.session, files.iter().map(|file| file.inode).collect());
         return commit(namenode, holder, mutation, session, bytes).await;

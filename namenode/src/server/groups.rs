@@ -95,7 +95,9 @@ pub async fn answer(namenode: &Arc<Namenode>, peer: NodeId, request: GroupsReque
         GroupsRequest::Copy { ticket, items, digest } => copy::receive(namenode, ticket, items, digest).await,
         GroupsRequest::InquireAccess => access::report(namenode).await,
         GroupsRequest::OfKey => access::of_key(namenode, peer).await.map(GroupsReply::List),
-        GroupsRequest::RebindKey { key, from, to } => access::rebind(namenode, key, from, to).await.map(|()| GroupsReply::Done),
+        GroupsRequest::RebindKey { key, from, to } => {
+            access::rebind(namenode, key, from, to).await.map(|()| GroupsReply::Done)
+        }
         GroupsRequest::Weigh(node) => {
             let (me, slot) = (namenode.clone(), super::scans::slot(&namenode.process.scanning).await?);
             let plan = namenode.read_long(move |view| {

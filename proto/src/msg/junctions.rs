@@ -26,7 +26,8 @@ pub const SPANNING_FLUSHES: u64 = u64::MAX << 48;
 pub const FENCING_BYTE: u64 = (1 << 63) + (1 << 32);
 
 /// The client and the leader refuse such a rename with the same text.
-pub const MAPPED_RENAME: &str = "a key that maps users can rename a junction only within a directory that is not sticky";
+pub const MAPPED_RENAME: &str =
+    "a key that maps users can rename a junction only within a directory that is not sticky";
 
 /// Stubs and targets have the last 2^35 numbers of a group's range: three bits for the group, and a serial number.
 const RESERVED_FROM: u64 = GROUP_INODES - (1 << 35);

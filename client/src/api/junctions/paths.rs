@@ -26,7 +26,8 @@ impl Paths {
         let all = if groups.is_empty() { Vec::new() } else { dfs.junctions_below(caller, InodeId::ROOT).await? };
         let junctions: BTreeMap<_, _> =
             all.into_iter().filter_map(|it| Some((it.id, [b"/", &it.path?[..]].concat()))).collect();
-        let (is_root, home) = (caller.uid == 0 && !dfs.is_confined().await?, dfs.at(dfs.root().await?).await?.group_id());
+        let (is_root, home) =
+            (caller.uid == 0 && !dfs.is_confined().await?, dfs.at(dfs.root().await?).await?.group_id());
         groups.retain(|group| is_root || *group == home || junctions.keys().any(|id| id.group() == *group));
         Ok(Paths { home, is_root, junctions, groups })
     }
@@ -77,7 +78,11 @@ impl Paths {
             let mut names = names.iter();
             path[1..].split(|byte| *byte == b'/').all(|own| names.next().is_some_and(|name| name.as_bytes() == own))
         };
-        self.junctions.iter().find(|(_, path)| covers(path)).map(|(id, _)| id.group()).or(self.groups.get(&self.home).copied())
+        self.junctions
+            .iter()
+            .find(|(_, path)| covers(path))
+            .map(|(id, _)| id.group())
+            .or(self.groups.get(&self.home).copied())
     }
 
     /// Keeps the items whose directory is, or was, in a junction that the caller can reach. `handle` is their group's.

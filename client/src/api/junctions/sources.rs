@@ -88,7 +88,7 @@ impl Dfs {
             tokio::select! {
                 biased;
                 stored = other.store_pending() => stored?,
-                () = self.await_removal(other) => {
+                () = self.await_group_removal(other) => {
                     return Err(Error::new(ErrorKind::Corrupt, "a removed metadata group may have had a copy of the file"));
                 }
             }

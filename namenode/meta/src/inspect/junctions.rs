@@ -87,7 +87,11 @@ pub fn targets(view: &dyn View, key: NodeId, from: JunctionId) -> Result<Junctio
     Ok(JunctionReply::Targets { list, next: None })
 }
 
-pub fn containing(view: &dyn View, key: NodeId, directories: &[InodeId]) -> Result<Result<JunctionReply, WireError>, Fault> {
+pub fn containing(
+    view: &dyn View,
+    key: NodeId,
+    directories: &[InodeId],
+) -> Result<Result<JunctionReply, WireError>, Fault> {
     if directories.len() > CONTAINING_MAX {
         return Ok(Err(WireError::new(
             ErrorKind::Malformed,

@@ -130,7 +130,11 @@ fn ancestors(view: &dyn View, directory: InodeId, subtrees: &BTreeSet<InodeId>) 
     Ok(AncestorsRow(path))
 }
 
-fn describe_part(view: &dyn View, snapshot: SnapshotId, junctions: impl Iterator<Item = JunctionId>) -> Result<PartRow, Fault> {
+fn describe_part(
+    view: &dyn View,
+    snapshot: SnapshotId,
+    junctions: impl Iterator<Item = JunctionId>,
+) -> Result<PartRow, Fault> {
     let (past, mut part) = (Past::at(view, snapshot)?, PartRow::default());
     if !coverage::is_partial(view, snapshot)? {
         return Ok(part);
@@ -184,7 +188,9 @@ impl<'a> AccessChanges<'a> {
             Op::SetAttr { inode, set, .. } if set.mode.is_some() || set.uid.is_some() || set.gid.is_some() => {
                 self.inodes.push(*inode);
             }
-            Op::SetXattr { inode, name, .. } | Op::RemoveXattr { inode, name, .. } if name.kind() == XattrKinds::ACCESS_ACL => {
+            Op::SetXattr { inode, name, .. } | Op::RemoveXattr { inode, name, .. }
+                if name.kind() == XattrKinds::ACCESS_ACL =>
+            {
                 self.inodes.push(*inode);
             }
             Op::Rename { from_parent, from_name, to_parent, to_name, mode, .. } if from_parent != to_parent => {

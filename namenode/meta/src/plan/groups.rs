@@ -22,11 +22,13 @@ pub fn shared_items(view: &dyn View, receiver: &GroupEntry) -> Result<Vec<Shared
     items.push(SharedItem::Balance(rows::balance(view)?));
     let keys = rows::key_infos(view, NodeId(0), usize::MAX)?.into_iter();
     items.extend(keys.filter(|key| !key.scope.is_confined()).map(SharedItem::Key));
-    for contact in &receiver.namenodes {
-        if let Some(row) = rows::rotation::certificate(view, contact.node)?
-            && let Some(expires) = row.validity.expires
-        {
-            items.push(SharedItem::Certificate(Renewal { id: contact.node, expires, pem: row.pem }));
+    // A client that uses only the receiver's group must also get its certificate during a rotation.
+    let mut holders = rows::rotation::reissued(view)?;
+    holders.extend(receiver.namenodes.iter().map(|contact| contact.node));
+    for id in holders.into_iter().filter(|id| revoked.binary_search(id).is_err()) {
+        if let Some(row) = rows::rotation::certificate(view, id)? {
+            let expires = row.validity.expires.unwrap_or_default();
+            items.push(SharedItem::Certificate(Renewal { id, expires, pem: row.pem }));
         }
     }
     items.extend(rows::trash(view)?.map(|row| SharedItem::Trash(row.wanted)));

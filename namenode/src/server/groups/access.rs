@@ -68,7 +68,9 @@ pub async fn require_finalized(namenode: &Namenode, only: Option<GroupId>, featu
         }
         let leader = spread::patiently(group, || spread::find_leader(namenode, &entry)).await?;
         if !namenode.is_finalized() || inquire(namenode, &leader.contact).await?.is_none() {
-            let text = format!("{feature} is off until the upgrade is finalized in groups 0 and {group}; run `dfs upgrade finalize`");
+            let text = format!(
+                "{feature} is off until the upgrade is finalized in groups 0 and {group}; run `dfs upgrade finalize`"
+            );
             return Err(WireError::new(ErrorKind::NotSupported, text));
         }
     }

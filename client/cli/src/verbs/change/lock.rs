@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use dfs_client::internal::groups;
 use dfs_client::{Chance, Dfs, File, MakeOptions, OpenMode};
-use dfs_proto::msg::meta::{LockClaim, LockMode, LockOwner, LockRange, LockSpace, NewNode};
 use dfs_proto::internal::junctions::FENCING_BYTE;
-use dfs_proto::{InodeId, ErrorKind, FileKind, SessionId};
+use dfs_proto::msg::meta::{LockClaim, LockMode, LockOwner, LockRange, LockSpace, NewNode};
+use dfs_proto::{ErrorKind, FileKind, InodeId, SessionId};
 use tokio::time::Instant;
 
 use self::child::{Child, Signals};
@@ -172,7 +172,8 @@ async fn acquire(remote: &Remote, args: &Args) -> Result<Held> {
 
 /// Each metadata group counts its own tokens, so only those of one group are ordered.
 async fn token_of_first_group(dfs: &Dfs) -> Result<u64> {
-    let (owner, range) = (LockOwner { space: LockSpace::Range, number: 1 }, LockRange { first: FENCING_BYTE, last: FENCING_BYTE });
+    let (owner, range) =
+        (LockOwner { space: LockSpace::Range, number: 1 }, LockRange { first: FENCING_BYTE, last: FENCING_BYTE });
     let claim = LockClaim { owner, range, mode: LockMode::Shared, process: std::process::id() };
     let root = dfs.root().await?;
     let root = if groups::of_inode(dfs, root).await?.is_first() { root } else { InodeId::ROOT };

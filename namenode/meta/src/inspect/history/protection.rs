@@ -1,7 +1,7 @@
 //! The locks and holds that a caller can see.
 
-use dfs_proto::internal::protection::{FILES_MAX, FileProtection, Protection, ProtectionReply, ProtectionRequest};
 use dfs_proto::internal::junctions::JunctionId;
+use dfs_proto::internal::protection::{FILES_MAX, FileProtection, Protection, ProtectionReply, ProtectionRequest};
 use dfs_proto::msg::gateway::FilePermissions;
 use dfs_proto::xattr::ACCESS_ACL;
 use dfs_proto::{Caller, ErrorKind, InodeId, NodeId, Timestamp, WireError, XattrName};
@@ -10,9 +10,9 @@ use crate::machine::history::places::{Viewer, denied};
 use crate::machine::history::protection::MARGIN_MS;
 use crate::machine::junctions::gates;
 use crate::machine::scope::ancestors::caller_enters;
-use crate::state::rows::access::AncestorsRow;
 use crate::machine::tx::{Failure, refuse, settle};
 use crate::machine::{links, scope, tree};
+use crate::state::rows::access::AncestorsRow;
 use crate::state::rows::protection::{
     Lock, ProtectionRow, ScheduleLockRow, is_pinned, lock_clock, of_file, protections, schedule_locks,
 };
@@ -83,7 +83,8 @@ fn closed_parents(view: &dyn View, viewer: Viewer<'_>, directory: InodeId) -> Re
     // A confined key may be unable to ask group 0 for the directories above the junction.
     let junction = JunctionId::of_target(path.get(1).map_or(directory, |(top, _)| *top));
     if let Some(junction) = junction.filter(|_| viewer.root != InodeId::ROOT) {
-        let AncestorsRow(above) = rows::get(view, &AncestorsRow::key(junction.stub()))?.ok_or_else(|| denied(directory))?;
+        let AncestorsRow(above) =
+            rows::get(view, &AncestorsRow::key(junction.stub()))?.ok_or_else(|| denied(directory))?;
         for gate in above.into_iter().filter_map(|(_, gate)| gate) {
             let attr = gates::as_root_directory(view, &gate)?.1.attr(InodeId::ROOT);
             closed.push(FilePermissions::new(&attr, gate.acl.map(|row| row.value)));
@@ -115,7 +116,8 @@ fn of_files(
         };
         let above = links::first_name(view, inode)?.filter(|_| inode != viewer.root);
         if viewer.path(view, above.map_or(inode, |(parent, _)| parent))?.is_some()
-            || caller_enters(view, viewer.root, viewer.caller, inode)? {
+            || caller_enters(view, viewer.root, viewer.caller, inode)?
+        {
             let until = row.lock.map(|lock| lock.until);
             list.push((inode, FileProtection { state: shown(row, elapsed_ms, agreed), until }));
         }

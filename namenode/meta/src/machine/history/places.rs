@@ -41,7 +41,11 @@ impl Viewer<'_> {
         }
         let Some(path) = links::path(view, directory)? else { return Ok(None) };
         let top = path.get(1).map_or(directory, |(top, _)| *top);
-        if caller_enters(view, self.root, self.caller, top)? { Ok(Some(path)) } else { below(view, self.root, directory) }
+        if caller_enters(view, self.root, self.caller, top)? {
+            Ok(Some(path))
+        } else {
+            below(view, self.root, directory)
+        }
     }
 
     /// As `path`, for the root of a snapshot. A removed one keeps its last path and permissions. Those cannot be changed

@@ -7,8 +7,8 @@ use dfs_proto::{ErrorKind, InodeId, NodeId, Role, SnapshotId, Timestamp};
 
 use crate::machine::command::Reply;
 use crate::machine::scope::ancestors::is_foreign;
-use crate::machine::{rules, tree};
 use crate::machine::tx::{Failure, Tx, refuse};
+use crate::machine::{rules, tree};
 use crate::state::rows::{self, KeyRow, KeyStartRow, RenewalRow, ScopedRow};
 
 pub(crate) fn register(tx: &mut Tx<'_>, key: &KeyInfo) -> Result<Reply, Failure> {
@@ -35,6 +35,7 @@ pub(crate) fn register(tx: &mut Tx<'_>, key: &KeyInfo) -> Result<Reply, Failure>
             begin_history(tx, key.id)?;
         }
     }
+    crate::machine::backup::confirmation::confirm_new(tx, key.id)?;
     record(tx, key)
 }
 

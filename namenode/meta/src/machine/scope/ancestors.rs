@@ -4,8 +4,9 @@
 use dfs_proto::internal::groups::GroupId;
 use dfs_proto::internal::junctions::{FENCING_BYTE, JunctionId, MAPPED_RENAME};
 use dfs_proto::msg::keys::Scope;
+use dfs_proto::msg::meta::LockMode;
 use dfs_proto::msg::meta::{Op, Query, RenameMode};
-use dfs_proto::{Caller, ErrorKind, InodeId, LockMode, SnapshotId, trash};
+use dfs_proto::{Caller, ErrorKind, InodeId, SnapshotId, trash};
 
 use super::Guard;
 use super::reach::{any_user_may, may_act_as, no_snapshots};
@@ -13,9 +14,9 @@ use crate::machine::junctions::gates;
 use crate::machine::permission::{EXECUTE, STICKY};
 use crate::machine::tx::{Failure, refuse};
 use crate::machine::{groups, rules};
+use crate::state::rows;
 use crate::state::rows::access::{AncestorsRow, PartRow};
 use crate::state::rows::junctions::{Gate, is_stub};
-use crate::state::rows;
 use crate::state::view::{Fault, View};
 
 /// Stands for the root of group 0 in the other groups, whose own roots have its number.
@@ -65,7 +66,12 @@ impl Guard {
     }
 
     /// Whether the key reaches a junction in this group's part of a snapshot.
-    pub(super) fn enters_part(&self, view: &dyn View, snapshot: SnapshotId, junction: JunctionId) -> Result<bool, Failure> {
+    pub(super) fn enters_part(
+        &self,
+        view: &dyn View,
+        snapshot: SnapshotId,
+        junction: JunctionId,
+    ) -> Result<bool, Failure> {
         let text = "metadata group 0 has not yet reported which keys may read this snapshot";
         let part = rows::get(view, &PartRow::key(snapshot))?.ok_or_else(|| refuse(ErrorKind::Unavailable, text))?;
         let directory = part.directory.ok_or_else(no_snapshots)?;
@@ -88,8 +94,7 @@ impl Guard {
     /// Group 0 issues the fencing tokens of `dfs lock`, also to a key that has no directory there.
     pub(super) fn asks_for_token(&self, view: &dyn View, op: &Op) -> Result<bool, Fault> {
         let Op::LockFenced { inode: InodeId::ROOT, claim, .. } = op else { return Ok(false) };
-        let is_token = claim.mode == LockMode::Shared
-            && [claim.range.first, claim.range.last] == [FENCING_BYTE; 2];
+        let is_token = claim.mode == LockMode::Shared && [claim.range.first, claim.range.last] == [FENCING_BYTE; 2];
         Ok(is_token && self.in_first_group && is_foreign(view, self.root)?)
     }
 

@@ -19,11 +19,18 @@ use crate::state::view::{Fault, View};
 #[derive(Clone, PartialEq, Serialize, Deserialize, Debug)]
 pub enum AccessCommand {
     /// Gives a key another subtree, if it has the expected one.
-    Rebind { key: NodeId, from: InodeId, to: InodeId },
+    Rebind {
+        key: NodeId,
+        from: InodeId,
+        to: InodeId,
+    },
     /// Deletes the ancestors of all other directories.
     Keep(BTreeSet<InodeId>),
     Ancestors(Vec<(InodeId, AncestorsRow)>),
-    Key { key: KeyInfo, has_all_history: bool },
+    Key {
+        key: KeyInfo,
+        has_all_history: bool,
+    },
     Part(SnapshotId, TransactionId, PartRow),
 }
 

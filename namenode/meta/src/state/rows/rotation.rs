@@ -1,5 +1,7 @@
 //! What the cluster delivers during a rotation of the certificate authority, and what the holders have reported.
 
+use std::collections::BTreeSet;
+
 use dfs_proto::NodeId;
 use dfs_proto::msg::rotation::{FIRST_GENERATION, Generations, RootBundle, Validity};
 use serde::{Deserialize, Serialize};
@@ -69,6 +71,11 @@ pub fn certificate(view: &dyn View, id: NodeId) -> Result<Option<CertificateRow>
         validity: Validity { issuer: FIRST_GENERATION, expires: Some(first.expires) },
         pem: first.pem,
     }))
+}
+
+/// The holders that have a certificate of a later generation than the first.
+pub fn reissued(view: &dyn View) -> Result<BTreeSet<NodeId>, Fault> {
+    Ok(super::history::all::<_, CertificateRow>(view, CERTIFICATE, NodeId)?.into_iter().map(|(id, _)| id).collect())
 }
 
 pub fn report(view: &dyn View, id: NodeId) -> Result<Generations, Fault> {

@@ -80,12 +80,6 @@ pub async fn run(context: &Context, args: Args) -> Result {
         (Step::Status, _) => return site.status().await,
         (Step::Offline { .. }, _) => return site.offline().await,
         (Step::Begin, "begin" | "reissue") => {
-            if !dfs_client::internal::groups::others(&site.dfs).await?.is_empty() {
-                return Err(Failure::failed(
-                    "the cluster has several metadata groups, and this rotation would cut off all but group 0",
-                )
-                .hint("`dfs cluster rotate-ca offline` covers all groups"));
-            }
             // Before an upgrade is finalized, this fails and no file is created.
             site.survey().await?;
             site.publish(site.rotation.begin()?).await?;

@@ -9,6 +9,7 @@ use dfs_proto::msg::rotation::{Generations, Reported};
 
 use crate::certificates::{self, Holder, Stored};
 use crate::error::Result;
+use crate::groups;
 use crate::verbs::monitor::status::{self, NodeNames};
 
 pub struct Survey {
@@ -31,7 +32,12 @@ pub struct Entry {
 
 impl Survey {
     pub async fn take(dfs: &Dfs, config: &ClusterConfig, stored: Vec<Stored>, oldest: u32) -> Result<Survey> {
-        let (group, status) = (dfs.group_members().await?, status::ask_leader(dfs).await?);
+        let (mut group, status) = (dfs.group_members().await?, status::ask_leader(dfs).await?);
+        for (id, other) in groups::further(dfs).await? {
+            let other = groups::promptly(id, other.group_members()).await?;
+            group.members.extend(other.members);
+            group.used.extend(other.used);
+        }
         let ((reports, is_complete), revoked) = (progress(dfs).await?, dfs.revoked_keys().await?);
         let holders = certificates::combine(dfs.keys().await?, stored, &revoked);
         let members: BTreeSet<_> = group.members.iter().map(|member| member.node).collect();
