@@ -6,6 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use dfs_proto::internal::{AddedReply, AddedRequest, Call};
+use dfs_proto::internal::groups::GroupId;
+use dfs_proto::release::Release;
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
 use dfs_proto::{ErrorKind, NodeId, WireError};
@@ -22,6 +24,9 @@ use crate::node::Node;
 const REFRESH_EVERY: Duration = Duration::from_secs(2);
 
 const CALL_DEADLINE: Duration = Duration::from_secs(3);
+
+/// Shorter than an administrator waits for the datanode.
+const CONFIRMATION_DEADLINE: Duration = Duration::from_secs(1);
 
 pub struct Revocations {
     /// One ID a line, so that the list holds after a restart before a leader has answered.
@@ -79,6 +84,19 @@ pub async fn report_revocations(node: &Node, leader: &Connection) -> Result<(), 
         return Ok(());
     }
     call::<_, AddedReply>(leader, &AddedRequest::KnownRevocations(ids).framed(), CALL_DEADLINE).await.map(drop)
+}
+
+/// Refuses a key that a full restore has disabled, if the leader responds. Disks must stay manageable without one.
+pub async fn require_confirmed(node: &Node, key: NodeId) -> Result<(), WireError> {
+    let asked = async {
+        let leader = node.pool.get(&node.approvals.leader(GroupId::FIRST)?).await.ok();
+        let (leader, request) = (leader.filter(|it| it.release() == Release::Current)?, AddedRequest::ConfirmedKeys);
+        call::<_, AddedReply>(&leader, &request.framed(), CALL_DEADLINE).await.ok()
+    };
+    match tokio::time::timeout(CONFIRMATION_DEADLINE, asked).await {
+        Ok(Some(AddedReply::ConfirmedKeys(keys))) => keys.require(key),
+        _ => Ok(()),
+    }
 }
 
 /// Asks the leader for news, unless the node has done so a moment ago.

@@ -204,6 +204,7 @@ impl Link {
             debug!(namenode = self.name, term = reply.term, "ignoring a reply from a leader of an earlier term");
             return;
         }
+        node.approvals.follow(self.group, self.target);
         self.classes.after_heartbeat(node, &connection, reply.term);
         for left in node.outcomes.of(self.group).take_records() {
             let (leader, request) = (connection.clone(), AddedRequest::LeftRecords(left));

@@ -11,6 +11,7 @@
 //! The formats on disk are drawn in `FORMAT.md`.
 
 mod activity;
+mod approvals;
 mod classes;
 mod clock;
 mod compression;

@@ -17,6 +17,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::activity::Meter;
+use crate::approvals::Approvals;
 use crate::clock::LeaderClock;
 use crate::compression::Compression;
 use crate::config::{Config, NamenodeAddr};
@@ -61,6 +62,7 @@ pub struct Node {
     pub revocations: Revocations,
     /// By metadata group.
     pub newest_backups: Vec<NewestBackup>,
+    pub approvals: Approvals,
     pub meter: Meter,
     pub queues: Queues,
     /// Reads from the page cache on the runtime's own threads. The file system can still wait for its metadata, so a
@@ -122,6 +124,7 @@ impl Node {
             orders,
             outcomes: GroupOutcomes::default(),
             compression: Compression::default(),
+            approvals: Approvals::default(),
             meter: Meter::default(),
             inline_reads: Semaphore::new(tokio::runtime::Handle::current().metrics().num_workers() / 2),
             decodings: Semaphore::new(DECODINGS_MAX),

@@ -18,6 +18,7 @@ mod opens;
 mod orders;
 mod pace;
 mod pause;
+mod peer_reads;
 mod placer;
 mod rates;
 mod reachability;

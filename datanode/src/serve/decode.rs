@@ -55,6 +55,7 @@ async fn stream(
     has_replied: &mut bool,
 ) -> Result<(), WireError> {
     let Request { chunk, offset, len, capability, stripe } = request;
+    crate::approvals::require_client(&peer)?;
     node.admit(&peer, &capability, chunk, Access::Range { offset, len })?;
     let member = stripe.layout.position(chunk).map(|at| (at, stripe.layout.members[at].len));
     let member = member.filter(|(_, total)| len > 0 && offset.checked_add(len).is_some_and(|end| end <= *total));

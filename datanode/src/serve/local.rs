@@ -95,6 +95,7 @@ async fn open(
 ) -> Result<(LocalChunk, File, Vec<FrameHeader>), WireError> {
     let chunk = request.chunk;
     let access = request.capability.access;
+    crate::approvals::require_client(peer)?;
     node.admit(peer, &request.capability, chunk, access)?;
     let opened = node.store.blocking(move |store| store.local_file(chunk)).await;
     let opened = opened.and_then(|opened| opened).map_err(|error| error.to_wire())?;

@@ -10,7 +10,7 @@ use dfs_proto::internal::SHORT_READ_MAX;
 use dfs_proto::limits::{CHUNK_MAX, FRAME_MAX, READ_RANGES_MAX};
 use dfs_proto::msg::activity::Load;
 use dfs_proto::msg::data::{ChunkRanges, DataRequest, ReadReply};
-use dfs_proto::{Access, Capability, ChunkId, Epoch, ErrorKind, WireError};
+use dfs_proto::{Access, Capability, ChunkId, Epoch, ErrorKind, Role, WireError};
 use dfs_rpc::trace::{self, TraceId};
 use dfs_rpc::{Connection, SendStream, framed};
 use tokio::time::Instant;
@@ -132,6 +132,9 @@ async fn serve_chunk(
             request.chunk,
             Access::Range { offset: start, len: end - start },
         )?;
+        if connection.peer().role == Role::Datanode {
+            Box::pin(node.approvals.require(&node.pool, connection.peer().id, request.chunk)).await?;
+        }
         let is_inside =
             |&(offset, len): &(u32, u32)| len > 0 && offset.checked_add(len).is_some_and(|end| end <= CHUNK_MAX);
         if request.ranges.is_empty() || !request.ranges.iter().all(is_inside) {

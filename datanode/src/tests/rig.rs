@@ -488,7 +488,7 @@ impl Handler for Namenode {
                     .await;
                 return send.finish();
             }
-            Ok(Extended::Added(Added::Request(AddedRequest::Paths(_)))) => {
+            Ok(Extended::Added(Added::Request(AddedRequest::Paths(_) | AddedRequest::MayRead { .. }))) => {
                 let _ = send.send(&Ok::<_, WireError>(AddedReply::Done)).await;
                 return send.finish();
             }

@@ -4,6 +4,7 @@ use dfs_proto::internal::KnownBackup;
 use parking_lot::Mutex;
 
 use super::first_cookies::FirstCookies;
+use super::peer_reads::PeerReads;
 use super::rates::Rates;
 use super::savings::Savings;
 use super::{
@@ -14,6 +15,7 @@ use crate::server::moves::Moves;
 #[derive(Default)]
 pub struct TermState {
     pub orders: Orders,
+    pub peer_reads: PeerReads,
     pub reports: Reports,
     pub rates: Mutex<Rates>,
     pub savings: Savings,
@@ -38,6 +40,7 @@ impl TermState {
     pub fn reset(&self) {
         let TermState {
             orders,
+            peer_reads,
             reports,
             rates,
             savings,
@@ -56,6 +59,7 @@ impl TermState {
             tokens,
         } = self;
         orders.clear();
+        peer_reads.clear();
         reports.clear();
         *rates.lock() = Rates::default();
         savings.clear();

@@ -102,6 +102,9 @@ fn describe(request: &AddedRequest) -> Description {
             is_audited: false,
             ..Description::of("paths", super::reachability::roles(request))
         },
+        AddedRequest::MayRead { .. } => {
+            Description { is_audited: false, ..Description::of("may_read", &[Role::Datanode]) }
+        }
         AddedRequest::LeftRecords(_) => {
             Description { is_audited: false, ..Description::of("journal", &[Role::Datanode]) }
         }
@@ -122,7 +125,7 @@ fn describe(request: &AddedRequest) -> Description {
         AddedRequest::MountState(state) => Description { session: Some(state.session), ..of_mounts("mount_state") },
         AddedRequest::SettleMount { .. } => Description { is_audited: true, ..of_mounts("settle_mount") },
         AddedRequest::ConfirmedKeys => {
-            Description { is_audited: false, ..Description::of("keys", &[Role::Client, Role::Admin]) }
+            Description { is_audited: false, ..Description::of("keys", &[Role::Client, Role::Admin, Role::Datanode]) }
         }
         AddedRequest::ConfirmKeys(_) => Description::of("confirm", &[Role::Admin]),
         AddedRequest::UnsettledMounts => of_mounts("unsettled_mounts"),
@@ -160,6 +163,10 @@ async fn answer(
         }
         AddedRequest::Paths(request) => {
             Box::pin(super::reachability::answer(namenode, connection, request)).await.map(AddedReply::Paths)
+        }
+        AddedRequest::MayRead { reader, chunk } => {
+            namenode.leading()?;
+            namenode.term.peer_reads.check(reader, chunk, Instant::now()).map(|()| AddedReply::Done)
         }
         AddedRequest::LeftRecords(left) => {
             namenode.term.journals.records_left(connection.peer().id, left);

@@ -5,21 +5,14 @@ use std::sync::Arc;
 use dfs_meta::internal::AddedCommand;
 use dfs_meta::internal::full_backup::confirmed_keys;
 use dfs_proto::internal::{AddedReply, ConfirmedKeys};
-use dfs_proto::{ErrorKind, NodeId, WireError};
+use dfs_proto::{NodeId, WireError};
 
 use super::groups::{self, spread};
 use crate::namenode::Namenode;
 
 pub fn require(namenode: &Namenode, key: NodeId) -> Result<(), WireError> {
-    if namenode.read(confirmed_keys)?.contains(key) {
-        return Ok(());
-    }
     // A follower may not have applied the confirmation yet.
-    namenode.leading()?;
-    let text = format!(
-        "the restore of a full backup has disabled this key; an administrator can enable it with `dfs cluster confirm {key}`"
-    );
-    Err(WireError::new(ErrorKind::Forbidden, text))
+    namenode.read(confirmed_keys)?.require(key).map_err(|refusal| namenode.leading().err().unwrap_or(refusal))
 }
 
 pub async fn list(namenode: &Namenode) -> Result<AddedReply, WireError> {

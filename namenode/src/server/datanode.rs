@@ -183,6 +183,7 @@ fn take_orders(namenode: &Namenode, node: NodeId, scanned: bool, now: Instant) -
         Ok(given)
     })?;
     ask_to_verify(namenode, doubtful);
+    namenode.term.peer_reads.allow_orders(node, &given, now);
     Ok(given)
 }
 

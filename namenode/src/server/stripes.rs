@@ -36,6 +36,9 @@ pub async fn locate(namenode: &Namenode, peer: PeerIdentity, capability: Capabil
         WireError::new(kind, format!("capability for chunk {chunk}: {refusal}"))
     })?;
     let ticket = namenode.read(|view| stripe_ticket(namenode, view, chunk, true))?;
+    if let Some((ticket, _)) = &ticket {
+        namenode.term.peer_reads.allow_decoding(&ticket.layout, tokio::time::Instant::now());
+    }
     Ok(MetaReply::Stripe(ticket.map(|(ticket, _)| ticket)))
 }
 

@@ -80,6 +80,8 @@ pub enum AddedRequest {
     ConfirmedKeys,
     /// To group 0: enables keys that a full restore has disabled. Reply: `Done`.
     ConfirmKeys(super::confirmation::ConfirmedKeys),
+    /// A datanode asks whether it may serve a chunk to the datanode `reader`. Reply: `Done`, or the error `Forbidden`.
+    MayRead { reader: NodeId, chunk: crate::ChunkId },
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]

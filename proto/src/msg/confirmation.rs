@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::NodeId;
+use crate::{ErrorKind, NodeId, WireError};
 
 /// The list is one row, and one item of the groups' shared state.
 pub const CONFIRMED_KEYS_MAX: usize = 16_384;
@@ -22,6 +22,14 @@ impl ConfirmedKeys {
 
     pub fn contains(&self, key: NodeId) -> bool {
         self.0.as_ref().is_none_or(|keys| keys.contains(&key))
+    }
+
+    pub fn require(&self, key: NodeId) -> Result<(), WireError> {
+        if self.contains(key) {
+            return Ok(());
+        }
+        let remedy = format!("an administrator can enable it with `dfs cluster confirm {key}`");
+        Err(WireError::new(ErrorKind::Forbidden, format!("the restore of a full backup has disabled this key; {remedy}")))
     }
 
     pub fn union(&self, other: &ConfirmedKeys) -> ConfirmedKeys {

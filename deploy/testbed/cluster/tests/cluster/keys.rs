@@ -12,7 +12,8 @@ use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
 use dfs_cluster::Ledger;
-use dfs_proto::{ErrorKind, NodeId, Role};
+use dfs_proto::msg::data::{ChunkRanges, DataRequest};
+use dfs_proto::{Epoch, ErrorKind, NodeId, Role};
 use dfs_rpc::pki::{self, Authority};
 use serde_json::Value;
 
@@ -87,6 +88,27 @@ fn audited(bed: &Bed, fields: &[(&str, &str)]) -> Value {
         found.is_some()
     });
     found.unwrap()
+}
+
+#[test]
+fn a_datanode_key_reads_no_chunk_without_an_order() {
+    let bed = Bed::start_with_default_mounts(1, 3, 0, &[]);
+    let (admin, node, sample) = (Key(bed.cluster.config()), Key::new(&bed, "node", &[]), bed.dir.path().join("sample"));
+    fs::write(&sample, "sample").unwrap();
+    admin.run(&["put", sample.to_str().unwrap(), "/sample"]);
+    let authority = Authority::load(&bed.cluster.dir().join("pki")).unwrap();
+    authority.issue(Role::Datanode, NodeId(77)).unwrap().save(node.0.parent().unwrap(), "client").unwrap();
+    let (client, node) = (Peer::new(&admin.0), Peer::new(&node.0));
+    let capability = client.capability_of(&["sample"]);
+    let chunk = capability.chunk;
+    for read in [
+        DataRequest::Read { chunk, epoch: Epoch::FIRST, offset: 0, len: 6, capability: capability.clone() },
+        DataRequest::ReadRanges(vec![ChunkRanges { chunk, capability, ranges: vec![(0, 6)] }]),
+    ] {
+        until("the client reads the chunk", || client.data(&read).is_ok());
+        let refusal = node.data(&read).unwrap_err();
+        assert!(refusal.message.contains("has not ordered"), "{refusal:?}");
+    }
 }
 
 #[test]
