@@ -64,7 +64,7 @@ def test_a_restore_by_root_makes_no_object_public(cluster: Cluster, gateway: Gat
     for key in keys:
         s3.put_object(Bucket=bucket, Key=key, Body=b"old", ACL="private" if key == "later" else "public-read")
     cluster.dfs("snapshot", "create", "old", "--dir", f"/buckets/{bucket}")
-    cluster.dfs("truncate", "-s", "1", f"/buckets/{bucket}/always")
+    cluster.dfs("touch", f"/buckets/{bucket}/always")
     s3.put_object_acl(Bucket=bucket, Key="closed", ACL="private")
     s3.put_object_acl(Bucket=bucket, Key="later", ACL="public-read")
     s3.delete_object(Bucket=bucket, Key="deleted")

@@ -1,11 +1,12 @@
-//! Records that a change of permissions has ended the S3 grants of a bucket, so that no later change revives them.
+//! Ends S3 grants: a bucket's when its permissions change, and an object's when its content does.
 //!
+//! A bucket records the end, so that no later change revives its grants.
 //! The guest's entry in the ACL is not enough, because the owner can remove or replace it.
 
 use dfs_proto::{Caller, InodeId, XattrKinds, XattrName, XattrValue};
 
 use crate::machine::permission::{self, EXECUTE, READ};
-use crate::machine::reserved::{S3_ENDED, S3_GRANTS, attribute};
+use crate::machine::reserved::{S3_ACL, S3_ENDED, S3_GRANTS, attribute};
 use crate::machine::tx::{Failure, Tx};
 use crate::machine::{rules, xattrs};
 use crate::state::acl::guest::S3_GUEST_ID;
@@ -42,6 +43,19 @@ pub(crate) fn track(
     let name = XattrName::new(S3_ENDED).map_err(|bad| Fault(bad.to_string()))?;
     xattrs::require_room(tx.view(), inode, row, &name, &value)?;
     Ok(xattrs::put(tx, inode, row, &name, value)?)
+}
+
+/// An S3 ACL covers only the content for which it was set. An upload sets it first, on a file that has no name yet.
+/// The caller writes the inode's row.
+pub(crate) fn content_changed(tx: &mut Tx<'_>, inode: InodeId, row: &mut InodeRow) -> Result<(), Fault> {
+    if row.nlink == 0
+        || !row.xattrs.contains(XattrKinds::OTHER)
+        || attribute(tx.view(), inode, S3_ACL)?.is_none()
+        || !rules::hold(tx.view(), 8)?
+    {
+        return Ok(());
+    }
+    xattrs::remove(tx, inode, row, &XattrName::new(S3_ACL).map_err(|bad| Fault(bad.to_string()))?)
 }
 
 fn has_grants(view: &dyn View, inode: InodeId, row: &InodeRow) -> Result<bool, Fault> {

@@ -205,9 +205,8 @@ fn an_owners_restore_ends_the_object_acls_that_the_snapshot_lacks() {
         }
         bucket.share("always").await?;
         let old = snapshot(dfs, "/b", "old").await?;
-        for path in ["/b/key", "/b/always"] {
-            dfs.write_file(&OWNER, path, "second".into()).await?;
-        }
+        dfs.write_file(&OWNER, "/b/key", "second".into()).await?;
+        chmod(dfs, "/b/always", 0o664).await?;
         for key in ["key", "closed", "below/key"] {
             bucket.share(key).await?;
         }

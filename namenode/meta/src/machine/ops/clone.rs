@@ -11,7 +11,7 @@ use super::fallocate::{range_end, touched};
 use crate::machine::apply::Client;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::usage::{PIECE_EXTENTS_MAX, Usage, in_range, shifted};
-use crate::machine::{hashes, past, rules, tree};
+use crate::machine::{grants, hashes, past, rules, tree};
 use crate::state::rows::{self, ChunkState, Content, FileSpan, InodeRow};
 use crate::state::view::{Fault, View};
 
@@ -76,6 +76,7 @@ pub(crate) fn apply(
         *size_bytes = (*size_bytes).max(to.offset + done_bytes);
         let (version_before, range) = (row.version, to.offset..to.offset + done_bytes);
         row.version += 1;
+grants::content_changed(tx, to.inode, &mut row)?;
         let subtrees = &cloned_subtrees(tx.view(), source, &range)?;
         let ranges = std::slice::from_ref(&range);
         hashes::Change { inode: to.inode, version_before, version_after: row.version, ranges, subtrees }.apply(tx)?;

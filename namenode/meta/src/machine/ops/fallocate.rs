@@ -8,7 +8,7 @@ use crate::machine::apply::Client;
 use crate::machine::permission::without_set_id;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::usage::{Usage, shifted};
-use crate::machine::{hashes, rules, tree, xattrs};
+use crate::machine::{grants, hashes, rules, tree, xattrs};
 use crate::state::rows::{Content, FileSpan, InodeRow};
 use crate::state::view::Fault;
 
@@ -41,6 +41,7 @@ pub(crate) fn apply(
     if grown != 0 || wanted_size != *size_bytes {
         *size_bytes = wanted_size;
         row.version += 1;
+grants::content_changed(tx, inode, &mut row)?;
         hashes::zeroed(tx, inode, row.version, if zero { offset..done_to } else { 0..0 })?;
     }
     touched(tx, client, inode, &mut row)?;

@@ -200,6 +200,7 @@ fn change_size(
         row.version += 1;
         hashes::zeroed(tx, inode, row.version, new_size_bytes..*size_bytes)?;
         *size_bytes = new_size_bytes;
+        grants::content_changed(tx, inode, row)?;
     }
     if client.caller.uid != 0 && set.mode.is_none() {
         row.mode = without_set_id(row.mode);
@@ -223,6 +224,7 @@ fn part_cut(
     let mode = if client.caller.uid != 0 { without_set_id(before.mode) } else { before.mode };
     let InodeRow { content, version, .. } = cut;
     let mut row = InodeRow { content, version, mode, mtime: client.now, ctime: client.now, ..before };
+    grants::content_changed(tx, inode, &mut row)?;
     if rules::hold(tx.view(), 1)? {
         // What else was asked for may have changed both already.
         xattrs::drop_capability(tx, inode, &mut row)?;

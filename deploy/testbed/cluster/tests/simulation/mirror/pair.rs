@@ -102,8 +102,10 @@ impl<'a> Pair<'a> {
             // The buffered writes and the lock end with the session.
             let heir = self.target.client_with(51, 250, Default::default()).await?;
             close_session(&heir, to.lock_session().await?).await?;
-            for junction in junctions::list(&heir).await?.iter().take(1) {
+            if let Some(junction) = junctions::list(&heir).await?.first() {
+                let heir = self.target.group_client(250, Default::default()).await?;
                 close_session(&heir, to.lock_session_for(junction.target).await?).await?;
+                heir.shutdown().await?;
             }
             heir.shutdown().await?;
         }
