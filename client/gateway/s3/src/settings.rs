@@ -23,6 +23,8 @@ pub enum Kind {
     Cors,
     /// The rights that a change of permissions has taken from the guest. The leader sets it, and a new grant removes it.
     Ended,
+    /// Only files have this one: a gateway has made the file the successor of its key's old versions.
+    Guard,
     Lifecycle,
     /// The bucket's owner has shared an object by its ACL.
     ObjectAcls,
@@ -43,6 +45,7 @@ impl Kind {
             Kind::Arrival => "arrival",
             Kind::Cors => "cors",
             Kind::Ended => "ended",
+            Kind::Guard => "guard",
             Kind::Lifecycle => "lifecycle",
             Kind::ObjectAcls => "object-acls",
             Kind::Policy => "policy",

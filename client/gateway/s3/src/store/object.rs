@@ -1,5 +1,6 @@
 //! Finds an existing object, or one of its versions, to read it or to change its attributes.
 
+use dfs_client::internal::files::keep::private_to_owner;
 use dfs_client::{Attr, Caller, File, InodeId, OpenMode, XattrMode};
 use http::HeaderMap;
 
@@ -109,7 +110,7 @@ impl Store {
                 None => Error::no_such_key(),
             });
         };
-        let state = [current.map(|object| object.attr.inode), newest.map(|old| old.attr.inode)];
+        let state = [current.map(|object| object.attr.inode), newest.as_ref().map(|old| old.attr.inode)];
         let Some(old) = history.find(target.key, current, id).await? else { return Ok(Err(state)) };
         if !old.entry.parents_permit(caller, SEARCH) {
             return Err(refuse!(AccessDenied, "The version was in a directory that the user could not search."));
@@ -132,6 +133,24 @@ impl Store {
                 return Err(refuse!(AccessDenied, "The user may not read the key's newest version."));
             }
             guard = Some(last.effective_attr());
+        }
+        let has_lost_guard = match self.has_lost_guard(current, newest.as_ref()).await {
+            Err(error) if is_gone(&error) => return Ok(Err(state)),
+            lost => lost?,
+        };
+        if has_lost_guard {
+            // An upload may have come between the reads of the file and of the history.
+            let place = self.locate(caller, target.bucket, &ObjectKey::parse(target.key)?.names).await?;
+            if place.file().map(|file| file.attr.inode) != state[0] {
+                return Ok(Err(state));
+            }
+            if ![0, old.attr.uid].contains(&caller.uid) {
+                return Err(refuse!(
+                    AccessDenied,
+                    "Another protocol removed or replaced the key's file, so only the version's owner and root can read it."
+                ));
+            }
+            guard = Some(private_to_owner(&old.attr));
         }
         let file = match open {
             true => self.dfs.open(caller, old.attr.inode, OpenMode::READ).await.map(Some),

@@ -147,8 +147,11 @@ impl<'a> Change<'a> {
         }
         Box::pin(self.require_may_replace_null(caller)).await?;
         // Only the owner's upload is certain to have the same readers as the file that it replaces.
-        if self.current.as_ref().is_none_or(|current| current.attr.uid != caller.uid) {
+        if self.current.as_ref().is_none_or(|current| current.attr.uid != caller.uid) || self.has_lost_guard().await? {
             Box::pin(self.narrow_old_versions()).await?;
+        }
+        if self.current.is_some() || self.newest.is_some() {
+            Box::pin(self.mark_as_guard(file.inode())).await?;
         }
         self.keep_current().await?;
         let (place, condition) = ((parent, name), (actual, expected));
@@ -158,6 +161,9 @@ impl<'a> Change<'a> {
         };
         let attr = self.undo_if_refused(published).await?;
         self.committed(Some(Object { attr: attr.clone(), record: record.clone() })).await;
+        if let Err(error) = Box::pin(self.note_successor(self.newest.clone(), true)).await {
+            debug!(%error, "cannot record that a delete marker has a successor");
+        }
         Ok(attr)
     }
 
@@ -171,7 +177,7 @@ impl<'a> Change<'a> {
             let id = self.new_id(&file.attr());
             let record = Record { version_id: Some(id), ..Record::default() };
             let entry = self.entry(record, self.latest_position(), Permissions::of_marker(caller)).await?;
-            self.add(&file, Entry { marker: true, ..entry }, SetTime::Now, Vec::new()).await?;
+            self.add(&file, Entry { marker: true, has_successor: false, ..entry }, SetTime::Now, Vec::new()).await?;
             self.remove_current(caller, key).await.map(|()| id)
         };
         let marked = marked.await;
@@ -303,6 +309,7 @@ impl<'a> Change<'a> {
             position: record.version_id.unwrap_or(VersionId::Null).position_above(above),
             record,
             marker: false,
+            has_successor: true,
             fixed: None,
             promoted: None,
             is_copy: false,

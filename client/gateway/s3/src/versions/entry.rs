@@ -21,6 +21,9 @@ pub struct Entry {
     pub position: u64,
     pub record: Record,
     pub marker: bool,
+    /// While this is the newest entry, the key should have a file that a gateway has marked as its guard.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_successor: bool,
     /// The entry does not count while this is the key's file.
     pub pending: Option<Content>,
     pub permissions: Permissions,

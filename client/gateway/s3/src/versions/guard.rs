@@ -1,9 +1,10 @@
 //! Protects old versions from other users. A key's file, or else its newest version, is their *guard*: only a user who may
-//! read it can read them.
+//! read it can read them. If another protocol removes, moves or replaces the file, the guard is *lost*. Its last
+//! permissions are unknown, so each old version is then private to its owner.
 
 use dfs_client::internal::files::keep::{self, Access};
 use dfs_client::proto::msg::meta::Op;
-use dfs_client::{Caller, Error, ErrorKind, FileKind, Result, SetAttr};
+use dfs_client::{Caller, Error, ErrorKind, FileKind, InodeId, Result, SetAttr, XattrKinds};
 
 use super::change::Change;
 use super::entry::{Entry, READ};
@@ -11,8 +12,42 @@ use super::history::Archived;
 use super::id::VersionId;
 use super::removal::{deepest_directory, is_sticky_for};
 use super::{ROOT, names};
+use crate::record::{Object, encode, key_hash};
+use crate::settings::Kind;
+use crate::store::Store;
+
+impl Store {
+    /// Whether another protocol has taken away the file that followed the newest entry of a key's history.
+    pub async fn has_lost_guard(&self, current: Option<&Object>, newest: Option<&Archived>) -> Result<bool> {
+        let Some(Archived { entry, .. }) = newest else { return Ok(false) };
+        let Some(Object { attr, .. }) = current else { return Ok(entry.has_successor || !entry.marker) };
+        if !entry.has_successor {
+            // Version 0.4.0 marked no files, but gave each a record.
+            return Ok(!entry.marker && !attr.xattrs.contains(XattrKinds::OTHER));
+        }
+        Ok(self.xattr(attr, &Kind::Guard.xattr()).await? != Some(encode(&key_hash(&entry.key))?))
+    }
+}
 
 impl Change<'_> {
+    pub(super) async fn has_lost_guard(&self) -> Result<bool> {
+        Box::pin(self.store.has_lost_guard(self.current.as_ref(), self.newest.as_ref())).await
+    }
+
+    /// Marks the file that is about to become the key's. Its record would not do, because users can write that.
+    pub(super) async fn mark_as_guard(&mut self, inode: InodeId) -> Result<()> {
+        let mark = encode(&key_hash(&self.key))?;
+        self.set_xattr(&ROOT, inode, Kind::Guard.xattr(), mark).await
+    }
+
+    /// If `old` is a delete marker, records whether a newer version follows it.
+    pub(super) async fn note_successor(&mut self, old: Option<Archived>, has_successor: bool) -> Result<()> {
+        match old.filter(|old| old.entry.marker && old.entry.has_successor != has_successor) {
+            Some(old) => self.rewrite(old.attr.inode, &Entry { has_successor, ..old.entry }).await,
+            None => Ok(()),
+        }
+    }
+
     /// While versioning is suspended, a change destroys the old version `null`. The sticky bit protects that like a file.
     pub(super) async fn require_may_replace_null(&self, caller: &Caller) -> Result<()> {
         if !self.is_enabled
@@ -37,6 +72,7 @@ impl Change<'_> {
             }
         };
         let Some(guard) = guard else { return Ok(()) };
+        let guard = if self.has_lost_guard().await? { keep::private_to_owner(&guard) } else { guard };
         let (store, guard) = (self.store, Access::read(&self.store.dfs, &ROOT, &guard).await?);
         if guard.acl.permits_all(READ) {
             return Ok(());

@@ -137,9 +137,10 @@ impl Change<'_> {
         if let Some(copy) = self.copy.take_if(|_| selected.old.is_none()) {
             self.remove_old(&copy).await?;
         }
-        if selected.old.is_none() || self.current.is_none() {
+        if selected.old.is_none() || self.current.is_none() || self.has_lost_guard().await? {
             Box::pin(self.narrow_old_versions()).await?;
         }
+        Box::pin(self.note_successor(selected.previous.clone(), false)).await?;
         let has_place = self.place.directory_for_file().is_ok();
         let restored =
             selected.previous.filter(|old| has_place && !old.entry.marker && old.entry.parents_permit(caller, SEARCH));
@@ -188,6 +189,7 @@ impl Change<'_> {
     ) -> dfs_client::Result<()> {
         let (store, inode, mut directories) = (self.store, old.attr.inode, self.place.directories());
         self.set_xattr(&ROOT, inode, XATTR.clone(), encode(&old.entry.record.clone().for_file(&old.attr))?).await?;
+        Box::pin(self.mark_as_guard(inode)).await?;
         let moved = async {
             store.make_directories(caller, &mut directories, key.parents()).await?;
             let path = store.dfs.resolve_from(caller, directories[0], key.parents(), None).await?;
