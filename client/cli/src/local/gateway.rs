@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use dfs_client::{ClusterConfig, Dfs, Options};
 use dfs_rpc::pki::Authority;
+use dfs_s3::internal::{GroupSource, add_key};
 use dfs_s3::keys::{self, AccessKey};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -98,7 +99,8 @@ impl Gateway {
         let dfs = Dfs::connect(config, Options::default()).await?;
         let mut key = keys::get(&dfs, &self.access_key).await?;
         if key.is_none() && create {
-            self.access_key.clone_from(&key.insert(keys::add(&dfs, users::caller()).await?).id);
+            let source = GroupSource::of_user(users::caller().uid, false, true).await?;
+            self.access_key.clone_from(&key.insert(add_key(&dfs, users::caller(), source).await?).id);
             self.save(layout)?;
         }
         dfs.shutdown().await?;

@@ -6,6 +6,7 @@ use dfs_client::{Caller, Dfs, Name};
 use http::HeaderMap;
 
 use crate::access::Audience;
+pub use crate::accounts::GroupSource;
 use crate::error::Error;
 pub use crate::keys::disabled::{confirm_key, list_disabled_keys};
 use crate::object_key::ObjectKey;
@@ -19,6 +20,11 @@ use crate::{Config, Server, lifecycle, xml};
 /// [`Server::bind`] for a gateway that has these host names.
 pub async fn bind(dfs: Dfs, config: Config, domains: &[String]) -> std::io::Result<Server> {
     Server::bind_domains(dfs, config, domains).await
+}
+
+/// [`crate::keys::add`] for a caller whose groups have a known source.
+pub async fn add_key(dfs: &Dfs, caller: Caller, source: GroupSource) -> dfs_client::Result<crate::keys::AccessKey> {
+    crate::keys::add_from(dfs, caller, source).await
 }
 
 /// One user's requests to one bucket, without HTTP. They read no clock but tokio's, so they run in a simulation.

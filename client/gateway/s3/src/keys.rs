@@ -8,6 +8,7 @@ use rand::Rng;
 use rand::distr::{Alphanumeric, SampleString};
 use serde::{Deserialize, Serialize};
 
+use crate::accounts::GroupSource;
 use crate::recent::Recent;
 
 const ID_LEN: usize = 20;
@@ -24,15 +25,29 @@ pub struct AccessKey {
     pub created_s: i64,
 }
 
-/// Creates a key for `caller`.
-pub async fn add(dfs: &Dfs, caller: Caller) -> Result<AccessKey> {
-    let key = generate(caller);
-    store(dfs, ENABLED, &key).await.map(|()| key)
+/// The attribute's value.
+#[derive(Serialize, Deserialize)]
+struct Stored {
+    #[serde(flatten)]
+    key: AccessKey,
+    #[serde(default)]
+    groups_from: GroupSource,
 }
 
-async fn store(dfs: &Dfs, prefix: &str, key: &AccessKey) -> Result<()> {
-    let json = serde_json::to_vec(key).map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))?;
-    let (name, value) = (xattr(prefix, &key.id)?, XattrValue::new(json)?);
+/// Creates a key for `caller`.
+pub async fn add(dfs: &Dfs, caller: Caller) -> Result<AccessKey> {
+    add_from(dfs, caller, GroupSource::Fixed).await
+}
+
+pub(crate) async fn add_from(dfs: &Dfs, caller: Caller, groups_from: GroupSource) -> Result<AccessKey> {
+    let stored = Stored { key: generate(caller), groups_from };
+    store(dfs, ENABLED, &stored).await?;
+    Ok(stored.key)
+}
+
+async fn store(dfs: &Dfs, prefix: &str, stored: &Stored) -> Result<()> {
+    let json = serde_json::to_vec(stored).map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))?;
+    let (name, value) = (xattr(prefix, &stored.key.id)?, XattrValue::new(json)?);
     dfs.set_xattr(&Caller::ROOT, InodeId::ROOT, &name, value, XattrMode::Create).await.map(drop)
 }
 
@@ -43,12 +58,17 @@ fn generate(caller: Caller) -> AccessKey {
     AccessKey { id: format!("DFS{letters}"), secret, caller, created_s: jiff::Timestamp::now().as_second() }
 }
 
-/// The key with this ID, if there is one.
+/// The key with this ID, if there is one, with the groups that its user has now.
 pub async fn get(dfs: &Dfs, id: &str) -> Result<Option<AccessKey>> {
     read(dfs, ENABLED, id).await
 }
 
 async fn read(dfs: &Dfs, prefix: &str, id: &str) -> Result<Option<AccessKey>> {
+    let Some(Stored { key, groups_from }) = read_stored(dfs, prefix, id).await? else { return Ok(None) };
+    Ok(Some(AccessKey { caller: groups_from.refresh(key.caller).await?, ..key }))
+}
+
+async fn read_stored(dfs: &Dfs, prefix: &str, id: &str) -> Result<Option<Stored>> {
     let Ok(name) = xattr(prefix, id) else { return Ok(None) };
     let damaged = |_| Error::new(ErrorKind::Malformed, format!("the attribute {name} of / is not an access key"));
     match dfs.get_xattr(&Caller::ROOT, InodeId::ROOT, &name).await {
@@ -90,7 +110,7 @@ async fn discard(dfs: &Dfs, prefix: &str, id: &str) -> Result<bool> {
 
 /// The keys that the restore of a backup has disabled.
 pub(crate) mod disabled {
-    use super::{AccessKey, DISABLED, Dfs, ENABLED, ErrorKind, Result, discard, get, read, read_all, store, unknown};
+    use super::{AccessKey, DISABLED, Dfs, ENABLED, ErrorKind, Result, discard, get, read_all, read_stored, store, unknown};
 
     /// Oldest first.
     pub async fn list_disabled_keys(dfs: &Dfs) -> Result<Vec<AccessKey>> {
@@ -99,7 +119,7 @@ pub(crate) mod disabled {
 
     /// Makes gateways accept the key again. It can be repeated after a failure.
     pub async fn confirm_key(dfs: &Dfs, id: &str) -> Result<()> {
-        let Some(key) = read(dfs, DISABLED, id).await? else {
+        let Some(key) = read_stored(dfs, DISABLED, id).await? else {
             return get(dfs, id).await?.map(drop).ok_or_else(|| unknown(id));
         };
         match store(dfs, ENABLED, &key).await {

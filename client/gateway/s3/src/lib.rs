@@ -8,6 +8,7 @@
 mod error;
 
 mod access;
+mod accounts;
 mod address;
 mod admission;
 mod call;

@@ -16,6 +16,7 @@ use tracing::{debug, info, warn};
 use self::arrival::Arrivals;
 use self::rules::Rule;
 use self::selection::Selection;
+use crate::accounts::GroupSource;
 use crate::error::{Error, Result};
 use crate::record::Object;
 use crate::settings::{Kind, require_owner};
@@ -120,6 +121,7 @@ pub async fn sweep_bucket(store: &Store, bucket: &str, attr: &Attr, now_s: i64) 
         warn!(bucket, "lifecycle rules are suspended until all access keys are confirmed or removed");
         return Ok(());
     }
+    let caller = &GroupSource::Unknown.refresh(caller.clone()).await?;
     let rules = &rules::parse(&configuration.rules)?;
     let is_abandoned = |entry: &NamedEntry| {
         Description::read(entry).is_some_and(|upload| {

@@ -2,7 +2,7 @@ use std::ffi::CString;
 
 use dfs_client::{Caller, Dfs, Options};
 use dfs_proto::{Timestamp, limits};
-use dfs_s3::internal::{confirm_key, list_disabled_keys};
+use dfs_s3::internal::{GroupSource, add_key, confirm_key, list_disabled_keys};
 use dfs_s3::keys::{self, AccessKey};
 use nix::unistd::{Uid, User, getgrouplist};
 use serde_json::{Value, json};
@@ -41,7 +41,7 @@ enum Task {
         /// User that the key acts as, by name or number; default: you
         #[arg(value_name = "USER[:GROUP]")]
         user: Option<String>,
-        /// Supplementary groups; default: those that the user has on this machine now
+        /// Fixed supplementary groups; default: gateways look up those of the user
         #[arg(long, value_name = "GROUP,...", value_delimiter = ',')]
         groups: Option<Vec<String>>,
     },
@@ -78,6 +78,12 @@ pub async fn run(context: &Context, args: Args) -> Result {
 
 async fn add(context: &Context, dfs: &Dfs, user: Option<String>, groups: Option<Vec<String>>) -> Result {
     let mut caller = user.as_deref().map_or_else(|| Ok(users::caller()), identity)?;
+    let names_group = match &user {
+        Some(user) => users::parse_owner(user)?.1.is_some(),
+        // As after `newgrp`.
+        None => !identity(&caller.uid.to_string()).is_ok_and(|account| account.gid == caller.gid),
+    };
+    let source = GroupSource::of_user(caller.uid, !names_group, groups.is_none()).await?;
     if let Some(groups) = groups {
         caller.groups = groups.iter().map(|group| users::group_id(group)).collect::<Result<_>>()?;
     }
@@ -85,7 +91,7 @@ async fn add(context: &Context, dfs: &Dfs, user: Option<String>, groups: Option<
         return Err(Failure::usage(format!("a key can have at most {} groups", limits::GROUPS_MAX))
             .hint("name those that it needs with --groups"));
     }
-    let key = keys::add(dfs, caller).await?;
+    let key = add_key(dfs, caller, source).await?;
     if key.caller.uid == 0 {
         context.out.warning("this key acts as root, so it can read and change every bucket");
     }
