@@ -89,7 +89,9 @@ impl Client {
             let before = self.tokens.before_open(self.group.leader());
             let covered = |handle: Handle| {
                 self.tokens.opened(inode, before, self.group.leader());
-                Ok(handle)
+                // All handles of an inode share their caches, also in the kernel.
+                let is_current = handle.file.inner.lock().require_not_superseded();
+                is_current.map(|()| handle)
             };
             let only_read = mode.read && !mode.write;
             if only_read && self.cached_opens.holds(inode) {
@@ -172,6 +174,7 @@ impl Client {
     pub fn grant<'a>(self: &'a Arc<Self>, file: &'a FileState, write: bool) -> Boxed<'a, Result<Grant>> {
         Box::pin(async move {
             crate::engine::private::syncs::await_content(self, file.inode, self.deadline()).await?;
+            file.inner.lock().require_not_superseded()?;
             if let Some(session) = self.sessions.current()
                 && let Some(grant) = file.inner.lock().grant(write, session.id())
             {
@@ -211,6 +214,7 @@ impl Client {
                 return Err(session_lost());
             }
             inner.observe(&attr);
+            inner.require_not_superseded()?;
             inner.take_grant(&caller, &grant);
             drop(inner);
             self.learn_front(file, front);

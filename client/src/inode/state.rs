@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, OnceLock, Weak};
 
-use dfs_proto::{Attr, Caller, ChunkId, Extent, Grant, InodeId, SessionId, Timestamp};
+use dfs_proto::{Attr, Caller, ChunkId, ErrorKind, Extent, Grant, InodeId, SessionId, Timestamp};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
@@ -85,6 +85,8 @@ pub(crate) struct Inner {
     pub foreign_changes: u64,
     /// `attr` and the cached content come from a session that has expired.
     pub is_from_expired_session: bool,
+    /// The file is open in a snapshot that is gone, and its inode number now names other content in a later one.
+    pub is_superseded: bool,
     /// Without a name and held for us by the namenode: to be released at the last close.
     pub nameless: bool,
     /// The session that opened the file under a write lease. A later session is unknown to the lease, and must not write.
@@ -180,8 +182,25 @@ impl Inner {
         self.unreserved.is_none_or(|mark| self.writes.is_done(mark))
     }
 
+    /// Takes note of an answer about this inode, and returns whether to ignore it. A snapshot never changes, so one that
+    /// `differs` is about a later snapshot with the same inode numbers.
+    pub fn note_superseded(&mut self, differs: bool) -> bool {
+        self.is_superseded |= differs && self.handles > 0 && self.attr.inode.snapshot().is_some();
+        self.is_superseded
+    }
+
+    pub fn require_not_superseded(&self) -> Result<(), Error> {
+        match self.is_superseded {
+            true => Err(Error::new(ErrorKind::Stale, "the file is still open in a snapshot that was removed")),
+            false => Ok(()),
+        }
+    }
+
     /// Takes newer attributes; what was cached of older content is dropped.
     pub fn observe(&mut self, attr: &Attr) {
+        if self.note_superseded((attr.version, attr.mtime) != (self.attr.version, self.attr.mtime)) {
+            return;
+        }
         self.revalidate(attr);
         if attr.version < self.attr.version {
             return;
@@ -363,6 +382,7 @@ impl FileState {
                 handles: 0,
                 foreign_changes: 0,
                 is_from_expired_session: false,
+                is_superseded: false,
                 nameless: false,
                 leased_in: None,
                 read: Permit::default(),

@@ -111,6 +111,16 @@ impl Client {
         }
     }
 
+    /// Fails with `Stale` if the snapshot of an open file is gone, even if a later one has its inode numbers.
+    pub async fn require_same_snapshot(self: &Arc<Self>, file: &FileState) -> Result<()> {
+        let ask = |grant| Query::Locate { inode: file.inode, grant, offset: 0, len: 1 };
+        let Answer::Map(map) = self.ask_about(file, ask).await? else { return Err(unexpected_answer("Locate")) };
+        let mut inner = file.inner.lock();
+        let differs = map.version != inner.attr.version;
+        inner.note_superseded(differs);
+        inner.require_not_superseded()
+    }
+
     /// What came with an open: where the file's front is.
     pub fn learn_front(&self, file: &FileState, front: Option<Box<FileMap>>) {
         if let Some(front) = front {
@@ -120,6 +130,10 @@ impl Client {
 
     pub(super) fn learn(&self, file: &FileState, start: u64, end: u64, map: FileMap) {
         let mut inner = file.inner.lock();
+        let differs = map.version != inner.attr.version;
+        if inner.note_superseded(differs) {
+            return;
+        }
         // Asked before, and answered after, a commit of our own: ask again.
         if map.version < inner.attr.version {
             return;

@@ -83,6 +83,7 @@ impl Client {
                 return Err(unexpected_answer("Locate"));
             };
             self.learn(file, at, until, map);
+            file.inner.lock().require_not_superseded()?;
         }
     }
 }

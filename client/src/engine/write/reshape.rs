@@ -87,6 +87,10 @@ impl Client {
             return Err(Error::new(ErrorKind::InvalidArgument, "the source and target ranges overlap"));
         }
         if left >= SHARE_MIN {
+            // The leader would clone from whichever snapshot has this inode number now.
+            if from.file.inode.snapshot().is_some() {
+                Box::pin(from.client.require_same_snapshot(&from.file)).await?;
+            }
             let shared = self.share(caller, from, source_offset, to, offset, left).await?;
             if shared > 0 {
                 return Ok(shared);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use dfs_client::internal::content_tag;
-use dfs_client::{Caller, Dfs, OpenMode};
+use dfs_client::{Caller, Dfs, ErrorKind, Name, OpenMode};
 use tokio::time::sleep;
 
 use crate::bed::{Bed, download_backup};
@@ -28,6 +28,8 @@ pub async fn under_a_mount() -> Result<()> {
     let open = mount.open_file(&ROOT, "/open", OpenMode::READ).await?;
     ensure!(open.read(0, 100).await? == "undone");
     let tag = content_tag(&mount.open_file(&ROOT, "/rewritten", OpenMode::READ).await?);
+    bed.observer.take_snapshot(&Name::new("lost")?).await?;
+    let lost = mount.open_file(&ROOT, "/.snapshots/lost/rewritten", OpenMode::READ).await?;
 
     bed.restore(&backup).await?;
     sleep(RECONNECT).await;
@@ -46,6 +48,15 @@ pub async fn under_a_mount() -> Result<()> {
     for dfs in [&mount, &bed.observer] {
         ensure!(dfs.read_file(&ROOT, "/closed").await? == "Old");
     }
+
+    // The next snapshot has the inode numbers of the lost one, as it would after a million snapshots.
+    bed.observer.take_snapshot(&Name::new("later")?).await?;
+    let later = "/.snapshots/later/rewritten";
+    ensure!(bed.observer.resolve(&ROOT, later).await?.inode == lost.inode());
+    let read = lost.read(0, 100).await.map_err(|error| error.kind);
+    ensure!(read == Err(ErrorKind::Stale), "a file of the lost snapshot returns {read:?}");
+    lost.close().await?;
+    ensure!(mount.read_file(&ROOT, later).await? == "second");
     drop((open, rewritten));
     bed.stop().await
 }
