@@ -1,7 +1,14 @@
-//! Refuses cluster paths that could mean two things: `dfs://WORD`, whose word may be meant as a directory, and `..`
-//! after a symbolic link.
+//! Refuses cluster paths that could mean two things: `dfs://WORD`, whose word may be meant as a directory, `..`
+//! after a symbolic link, and an absolute path that also leads into a mount.
 
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
+use std::os::unix::fs::MetadataExt;
+
+use dfs_client::admin::Setting;
+use dfs_client::internal::discovery::unless_stuck;
 use dfs_client::internal::urls;
+use dfs_client::{ClusterConfig, Dfs, Options};
 
 use crate::context::Context;
 use crate::error::{Failure, Result};
@@ -56,6 +63,29 @@ pub(super) async fn refuse<'a>(context: &Context, paths: impl Iterator<Item = &'
             Ok(())
         })
         .await
+}
+
+/// With `strict-patterns`, refuses an absolute path whose `prefix` leads into a mount and is something else in the cluster.
+pub(super) async fn refuse_shadowed(config: &ClusterConfig, path: &DfsPath, prefix: &[u8], is_same_cluster: bool) -> Result {
+    let (local, prefix) = (OsString::from_vec(prefix.to_vec()), DfsPath::from_bytes(prefix)?);
+    let dfs = Dfs::connect(config, Options::default()).await?;
+    let (caller, settings) = (crate::users::caller(), dfs.settings().await);
+    let entry = dfs.resolve_nofollow(&caller, prefix.to_bytes()).await;
+    let target = dfs.resolve(&caller, prefix.to_bytes()).await;
+    dfs.shutdown().await?;
+    match entry {
+        Err(error) if error.kind.retryable() => return Err(error.into()),
+        Ok(_) if settings?.contains(&(Setting::StrictPatterns, 1)) => {}
+        _ => return Ok(()),
+    }
+    let mounted = unless_stuck(move || std::fs::metadata(local).ok().map(|found| found.ino())).flatten();
+    if is_same_cluster && target.is_ok_and(|attr| Some(attr.inode.0) == mounted) {
+        return Ok(());
+    }
+    let explicit = quote([&b"dfs:"[..], &path.to_bytes()[..]].concat());
+    Err(Failure::usage(format!("ambiguous: {prefix} leads into a mount, and also exists in the cluster"))
+        .at(path)
+        .hint(format!("write {explicit} for the cluster's path, or a relative path for the file in the mount")))
 }
 
 fn hint(word: &str, typed: &Typed) -> String {

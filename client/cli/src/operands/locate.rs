@@ -1,6 +1,6 @@
 //! Decides which operands are paths below a mount point, selects their cluster, and translates them.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::collections::hash_map::Entry;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
@@ -23,22 +23,47 @@ use crate::users;
 
 /// Replaces paths below a mount point by their cluster paths, selects the mount's cluster if the user named none, and
 /// refuses ambiguous paths. An absolute path stays as it is if the cluster itself has an entry at the path that leads
-/// into the mount.
+/// into the mount. With `strict-patterns`, it is refused if that entry is not the mounted directory.
 pub async fn locate<'a>(context: &Context, paths: impl IntoIterator<Item = &'a mut DfsPath>) -> Result {
-    locate_all(context, paths.into_iter().collect(), false).await
+    locate_for(context, paths, Intent::CHANGE).await
 }
 
-/// As `locate`, for a command that succeeds on a missing path. It would also have worked on the untranslated path, so
-/// the user is told which one is used.
+/// As `locate`, for a command that succeeds on a missing path.
 pub async fn locate_optional<'a>(context: &Context, paths: impl IntoIterator<Item = &'a mut DfsPath>) -> Result {
-    locate_all(context, paths.into_iter().collect(), true).await
+    locate_for(context, paths, Intent { may_be_missing: true, ..Intent::CHANGE }).await
 }
 
-async fn locate_all(context: &Context, mut paths: Vec<&mut DfsPath>, may_be_missing: bool) -> Result {
+/// As `locate`, for a command that changes nothing in the cluster.
+pub async fn locate_to_read<'a>(context: &Context, paths: impl IntoIterator<Item = &'a mut DfsPath>) -> Result {
+    locate_for(context, paths, Intent::reading_if(true)).await
+}
+
+pub async fn locate_for<'a>(context: &Context, paths: impl IntoIterator<Item = &'a mut DfsPath>, intent: Intent) -> Result {
+    locate_all(context, paths.into_iter().collect(), intent).await
+}
+
+/// What a command does with its operands.
+#[derive(Clone, Copy)]
+pub struct Intent {
+    /// An absolute path with two meanings is then never refused.
+    pub only_reads: bool,
+    /// The command would also have worked on the untranslated path, so the user is told which one is used.
+    pub may_be_missing: bool,
+}
+
+impl Intent {
+    const CHANGE: Intent = Intent::reading_if(false);
+
+    pub const fn reading_if(only_reads: bool) -> Intent {
+        Intent { only_reads, may_be_missing: false }
+    }
+}
+
+async fn locate_all(context: &Context, mut paths: Vec<&mut DfsPath>, intent: Intent) -> Result {
     let table = Table::read();
     let entrances = entrances(&table, &paths);
     if entrances.iter().any(Option::is_some) {
-        translate(context, &table, &mut paths, entrances, may_be_missing).await?;
+        translate(context, &table, &mut paths, entrances, intent).await?;
     }
     ambiguity::refuse(context, paths.iter().map(|path| &**path)).await
 }
@@ -73,18 +98,26 @@ async fn translate(
     table: &Table,
     paths: &mut [&mut DfsPath],
     entrances: Vec<Option<Entrance>>,
-    may_be_missing: bool,
+    Intent { only_reads, may_be_missing }: Intent,
 ) -> Result {
     let global = &context.global;
     let selected = (!global.cluster_is_default || global.cluster.exists()).then(|| load_config(&global.cluster));
     let (origins, taken) = Default::default();
     let mut finder = Finder { context, table, selected: selected.transpose()?, origins, taken };
     let mut places = Vec::new();
+    let mut checked = HashSet::new();
     for (path, entrance) in paths.iter().zip(entrances) {
-        places.push(match entrance {
-            Some(entrance) => finder.place(path, entrance).await?,
-            None => None,
-        });
+        let Some(entrance) = entrance else {
+            places.push(None);
+            continue;
+        };
+        let place = finder.place(path, &entrance).await?;
+        if place.is_none() && !only_reads && checked.insert(entrance.prefix.clone()) {
+            let config = finder.selected.clone().map_or_else(|| context.config(), Ok)?;
+            let is_same_cluster = finder.origin(&entrance.mount).is_ok_and(|it| it.cluster == config.cluster.to_string());
+            Box::pin(ambiguity::refuse_shadowed(&config, path, &entrance.prefix, is_same_cluster)).await?;
+        }
+        places.push(place);
     }
     // An operand without a place belongs to whichever cluster the others select, unless there is a default.
     let selected = finder.selected.map(|config| config.cluster.to_string());
@@ -145,7 +178,7 @@ struct Finder<'a> {
 
 impl Finder<'_> {
     /// `None` if the operand stays a cluster path.
-    async fn place(&mut self, path: &DfsPath, entrance: Entrance) -> Result<Option<Place>> {
+    async fn place(&mut self, path: &DfsPath, entrance: &Entrance) -> Result<Option<Place>> {
         let Some(typed) = path.typed() else { return Ok(None) };
         let prefix = (typed.form == Form::Absolute).then(|| DfsPath::from_bytes(&entrance.prefix)).transpose()?;
         match (self.origin(&entrance.mount), &prefix) {

@@ -35,7 +35,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
         _ => (&args.paths[..], Path::new(".")),
     };
     let mut paths: Vec<DfsPath> = sources.iter().map(|path| DfsPath::parse(path)).collect::<Result<_>>()?;
-    operands::locate(context, &mut paths).await?;
+    operands::locate_to_read(context, &mut paths).await?;
     if local == Path::new("-") {
         return get_to_stdout(context, &paths).await;
     }

@@ -52,7 +52,7 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
     if context.is_repeated() {
         args.path = DfsPath::from_bytes(b"/")?;
     }
-    operands::locate(context, [&mut args.path]).await?;
+    operands::locate_to_read(context, [&mut args.path]).await?;
     let names = NodeNames::new(&context.config()?);
     context
         .with_remote(async |remote| {

@@ -33,7 +33,7 @@ pub struct Args {
 type Paths = BTreeMap<InodeId, Vec<u8>>;
 
 pub async fn run(context: &Context, mut args: Args) -> Result {
-    operands::locate(context, args.path.as_mut()).await?;
+    operands::locate_to_read(context, args.path.as_mut()).await?;
     let mut tally = Tally::default();
     let found = context.with_remote(async |remote| find(context, remote, args.path.as_ref(), &mut tally).await).await;
     let ((locks, paths, is_complete), answered) = (found?, tally.end());

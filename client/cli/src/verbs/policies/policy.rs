@@ -113,13 +113,14 @@ impl Set {
 
 pub async fn run(context: &Context, args: Args) -> Result {
     let mut task = args.task.unwrap_or(Task::List);
+    let intent = operands::Intent::reading_if(matches!(task, Task::Get { .. }));
     let path = match &mut task {
         Task::Set(set) => Some(&mut set.dir),
         Task::Get { path } | Task::Clear { dir: path } => Some(path),
         Task::List => None,
     };
     if let Some(path) = path {
-        operands::locate(context, std::slice::from_mut(path)).await?;
+        operands::locate_for(context, std::slice::from_mut(path), intent).await?;
     }
     context
         .with_remote(async |remote| match &task {

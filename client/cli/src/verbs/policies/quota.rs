@@ -118,10 +118,11 @@ fn parse_files(text: &str) -> std::result::Result<Limit, String> {
 
 pub async fn run(context: &Context, args: Args) -> Result {
     let mut task = args.task.unwrap_or(Task::List);
+    let intent = operands::Intent::reading_if(matches!(task, Task::Get { .. } | Task::Report { .. }));
     if let Task::Set { dir: path, .. } | Task::Get { path } | Task::Report { path } | Task::Clear { dir: path, .. } =
         &mut task
     {
-        operands::locate(context, std::slice::from_mut(path)).await?;
+        operands::locate_for(context, std::slice::from_mut(path), intent).await?;
     }
     if let Some((dir, change)) = owner_change(&task)? {
         let no_wait = matches!(task, Task::Set { no_wait: true, .. });

@@ -49,7 +49,7 @@ fn add_chunks(classes: &mut Vec<ClassStatus>, of_group: Vec<ClassStatus>) {
 }
 
 pub async fn run(context: &Context, mut args: Args) -> Result {
-    operands::locate(context, std::slice::from_mut(&mut args.path)).await?;
+    operands::locate_to_read(context, std::slice::from_mut(&mut args.path)).await?;
     context
         .with_remote(async |remote| {
             let inode = remote.stat(&args.path).await?.inode;

@@ -48,7 +48,7 @@ pub struct Args {
 }
 
 pub async fn run(context: &Context, mut args: Args) -> Result {
-    operands::locate(context, &mut args.paths).await?;
+    operands::locate_to_read(context, &mut args.paths).await?;
     if args.print0 && context.out.json {
         return Err(Failure::usage("-print0 cannot be combined with --json"));
     }

@@ -47,7 +47,7 @@ pub struct Args {
 }
 
 pub async fn run(context: &Context, mut args: Args) -> Result {
-    operands::locate(context, &mut args.paths).await?;
+    operands::locate_to_read(context, &mut args.paths).await?;
     let scope = Scope { recursive: args.recursive, follow: true, purpose: Purpose::Show };
     context
         .with_remote(async |remote| {

@@ -47,7 +47,7 @@ pub struct Args {
 
 pub async fn run(context: &Context, mut args: Args) -> Result {
     let name = args.name.as_deref().map(crate::verbs::change::setfattr::parse_name).transpose()?;
-    operands::locate(context, &mut args.paths).await?;
+    operands::locate_to_read(context, &mut args.paths).await?;
     let scope = Scope { recursive: args.recursive, follow: !args.no_dereference, purpose: Purpose::Show };
     context
         .with_remote(async |remote| {

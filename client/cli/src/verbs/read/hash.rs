@@ -52,7 +52,7 @@ impl Operand {
 
 pub async fn run(context: &Context, mut args: Args) -> Result {
     let paths: Vec<_> = args.paths.iter_mut().map(|operand| &mut operand.path).collect();
-    operands::locate(context, paths).await?;
+    operands::locate_to_read(context, paths).await?;
     context
         .with_remote(async |remote| {
             let (mut tally, mut files) = (Tally::default(), Vec::new());

@@ -24,7 +24,7 @@ pub struct Args {
 const LINES_READ_BYTES: u64 = 64 << 10;
 
 pub async fn run(context: &Context, mut args: Args) -> Result {
-    operands::locate(context, &mut args.paths).await?;
+    operands::locate_to_read(context, &mut args.paths).await?;
     context
         .with_remote(async |remote| {
             let mut tally = Tally::default();

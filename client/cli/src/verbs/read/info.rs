@@ -32,7 +32,7 @@ pub struct Args {
 }
 
 pub async fn run(context: &Context, mut args: Args) -> Result {
-    operands::locate(context, &mut args.paths).await?;
+    operands::locate_to_read(context, &mut args.paths).await?;
     let names = NodeNames::new(&context.config()?);
     context
         .with_remote(async |remote| {

@@ -61,7 +61,7 @@ struct Shown {
 }
 
 pub async fn run(context: &Context, mut args: Args) -> Result {
-    operands::locate(context, &mut args.paths).await?;
+    operands::locate_to_read(context, &mut args.paths).await?;
     context
         .with_remote(async |remote| {
             let mut tally = Tally::default();

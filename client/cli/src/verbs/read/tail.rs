@@ -34,7 +34,7 @@ const STEP_BYTES: u64 = 64 << 10;
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(500);
 
 pub async fn run(context: &Context, mut args: Args) -> Result {
-    operands::locate(context, [&mut args.path]).await?;
+    operands::locate_to_read(context, [&mut args.path]).await?;
     context
         .with_remote(async |remote| {
             args.path = operands::expand_one(context, remote, &args.path).await?;

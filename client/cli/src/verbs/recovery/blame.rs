@@ -50,7 +50,7 @@ pub fn parse_selector(text: &str) -> std::result::Result<Selector, String> {
 }
 
 pub async fn run(context: &Context, mut args: Args) -> Result {
-    operands::locate(context, [&mut args.path]).await?;
+    operands::locate_to_read(context, [&mut args.path]).await?;
     context.with_remote(async |remote| blame(context, remote, &args).await).await
 }
 

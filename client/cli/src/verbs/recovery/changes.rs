@@ -42,7 +42,7 @@ pub struct Args {
 }
 
 pub async fn run(context: &Context, mut args: Args) -> Result {
-    operands::locate(context, [&mut args.directory]).await?;
+    operands::locate_to_read(context, [&mut args.directory]).await?;
     context.with_remote(async |remote| read(context, remote, &args).await).await.map_err(|failure| {
         match failure.wire_kind() {
             Some(ErrorKind::Stale) => {

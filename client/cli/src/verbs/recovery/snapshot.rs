@@ -100,6 +100,7 @@ pub fn parse_name(text: &str) -> std::result::Result<Name, String> {
 
 pub async fn run(context: &Context, args: Args) -> Result {
     let mut task = args.task.unwrap_or(Task::List { path: None });
+    let intent = operands::Intent::reading_if(matches!(task, Task::List { .. } | Task::Manifest(_) | Task::Diff(_)));
     let path = match &mut task {
         Task::List { path } => path.as_mut(),
         Task::Create { dir: path, .. } | Task::Remove { dir: path, .. } | Task::Restore { path, .. } => Some(path),
@@ -110,7 +111,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
         Task::Manifest(args) => Some(&mut args.path),
         Task::Diff(args) => Some(&mut args.path),
     };
-    operands::locate(context, path).await?;
+    operands::locate_for(context, path, intent).await?;
     context.with_remote(async |remote| perform(context, remote, task).await).await
 }
 

@@ -87,7 +87,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
             }
         }
         Some(Task::List { mut directory }) => {
-            operands::locate(context, [&mut directory]).await?;
+            operands::locate_to_read(context, [&mut directory]).await?;
             context.with_remote(async |remote| list(context, remote, &directory).await).await
         }
         Some(Task::Restore(mut args)) => {

@@ -23,7 +23,7 @@ pub struct Args {
 }
 
 pub async fn run(context: &Context, mut args: Args) -> Result {
-    operands::locate(context, [&mut args.file]).await?;
+    operands::locate_to_read(context, [&mut args.file]).await?;
     context.with_remote(async |remote| list(context, remote, &args.file).await).await
 }
 

@@ -70,6 +70,11 @@ dfs mkdir -p dfs:$PWD/sub
 echo two | dfs append dfs:$PWD/sub/g
 is two dfs cat $PWD/sub/g
 is one dfs cat sub/g
+for verb in 'rm -r' 'rm -f' 'chmod 600' 'put -f three' 'truncate -s 0'; do exits 2 dfs $verb $PWD/sub/g; done
+is $'two\none' dfs cat dfs:$PWD/sub/g sub/g
+# It is not ambiguous if both meanings are the same file.
+dfs rm -r dfs:$PWD/sub; dfs mv '/m/sub[1]' dfs:$PWD/sub
+dfs rm $PWD/sub/four
 "#;
 
 const FIND_AND_APPEND: &str = r#"
