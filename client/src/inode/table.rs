@@ -57,7 +57,11 @@ impl Files {
                 let mut inner = file.inner.lock();
                 inner.observe(&attr);
                 // An older answer that arrives late must not show older bytes.
-                if attr.version < inner.attr.version || inner.is_superseded { inner.merged_attr() } else { with_writes(attr, &inner) }
+                if attr.version < inner.attr.version || inner.is_superseded {
+                    inner.merged_attr()
+                } else {
+                    with_writes(attr, &inner)
+                }
             }
             None => attr,
         }

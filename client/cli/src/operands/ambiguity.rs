@@ -66,7 +66,12 @@ pub(super) async fn refuse<'a>(context: &Context, paths: impl Iterator<Item = &'
 }
 
 /// With `strict-patterns`, refuses an absolute path whose `prefix` leads into a mount and is something else in the cluster.
-pub(super) async fn refuse_shadowed(config: &ClusterConfig, path: &DfsPath, prefix: &[u8], is_same_cluster: bool) -> Result {
+pub(super) async fn refuse_shadowed(
+    config: &ClusterConfig,
+    path: &DfsPath,
+    prefix: &[u8],
+    is_same_cluster: bool,
+) -> Result {
     let (local, prefix) = (OsString::from_vec(prefix.to_vec()), DfsPath::from_bytes(prefix)?);
     let dfs = Dfs::connect(config, Options::default()).await?;
     let (caller, settings) = (crate::users::caller(), dfs.settings().await);

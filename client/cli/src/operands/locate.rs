@@ -1,7 +1,7 @@
 //! Decides which operands are paths below a mount point, selects their cluster, and translates them.
 
-use std::collections::{HashMap, HashSet};
 use std::collections::hash_map::Entry;
+use std::collections::{HashMap, HashSet};
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -38,7 +38,11 @@ pub async fn locate_to_read<'a>(context: &Context, paths: impl IntoIterator<Item
     locate_for(context, paths, Intent::reading_if(true)).await
 }
 
-pub async fn locate_for<'a>(context: &Context, paths: impl IntoIterator<Item = &'a mut DfsPath>, intent: Intent) -> Result {
+pub async fn locate_for<'a>(
+    context: &Context,
+    paths: impl IntoIterator<Item = &'a mut DfsPath>,
+    intent: Intent,
+) -> Result {
     locate_all(context, paths.into_iter().collect(), intent).await
 }
 
@@ -114,7 +118,8 @@ async fn translate(
         let place = finder.place(path, &entrance).await?;
         if place.is_none() && !only_reads && checked.insert(entrance.prefix.clone()) {
             let config = finder.selected.clone().map_or_else(|| context.config(), Ok)?;
-            let is_same_cluster = finder.origin(&entrance.mount).is_ok_and(|it| it.cluster == config.cluster.to_string());
+            let is_same_cluster =
+                finder.origin(&entrance.mount).is_ok_and(|it| it.cluster == config.cluster.to_string());
             Box::pin(ambiguity::refuse_shadowed(&config, path, &entrance.prefix, is_same_cluster)).await?;
         }
         places.push(place);

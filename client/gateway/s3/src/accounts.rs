@@ -79,7 +79,9 @@ async fn account(uid: u32) -> Result<Option<Account>> {
         Ok(found) => found.unwrap_or(Err(Errno::ECANCELED)),
         Err(_) => Err(Errno::ETIMEDOUT),
     };
-    found.map_err(|error| Error::new(ErrorKind::Unavailable, format!("cannot look up the groups of user {uid}: {error}")))
+    found.map_err(|error| {
+        Error::new(ErrorKind::Unavailable, format!("cannot look up the groups of user {uid}: {error}"))
+    })
 }
 
 fn look_up(uid: u32) -> nix::Result<Option<Account>> {

@@ -110,7 +110,9 @@ async fn discard(dfs: &Dfs, prefix: &str, id: &str) -> Result<bool> {
 
 /// The keys that the restore of a backup has disabled.
 pub(crate) mod disabled {
-    use super::{AccessKey, DISABLED, Dfs, ENABLED, ErrorKind, Result, discard, get, read_all, read_stored, store, unknown};
+    use super::{
+        AccessKey, DISABLED, Dfs, ENABLED, ErrorKind, Result, discard, get, read_all, read_stored, store, unknown,
+    };
 
     /// Oldest first.
     pub async fn list_disabled_keys(dfs: &Dfs) -> Result<Vec<AccessKey>> {

@@ -37,7 +37,8 @@ pub struct Args {
 }
 
 pub async fn run(context: &Context, mut args: Args) -> Result {
-    operands::locate_for(context, [&mut args.path], operands::Intent { only_reads: true, may_be_missing: true }).await?;
+    operands::locate_for(context, [&mut args.path], operands::Intent { only_reads: true, may_be_missing: true })
+        .await?;
     context
         .with_remote(async |remote| {
             for path in operands::matches(context, remote, &args.path).await? {

@@ -76,7 +76,7 @@ pub(crate) fn apply(
         *size_bytes = (*size_bytes).max(to.offset + done_bytes);
         let (version_before, range) = (row.version, to.offset..to.offset + done_bytes);
         row.version += 1;
-grants::content_changed(tx, to.inode, &mut row)?;
+        grants::content_changed(tx, to.inode, &mut row)?;
         let subtrees = &cloned_subtrees(tx.view(), source, &range)?;
         let ranges = std::slice::from_ref(&range);
         hashes::Change { inode: to.inode, version_before, version_after: row.version, ranges, subtrees }.apply(tx)?;

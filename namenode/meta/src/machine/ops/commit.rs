@@ -14,7 +14,7 @@ use crate::machine::ops::lease;
 use crate::machine::permission::without_set_id;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::usage::{Usage, shifted};
-use crate::machine::{grants, chunks, hashes, rules, xattrs};
+use crate::machine::{chunks, grants, hashes, rules, xattrs};
 use crate::state::extents;
 use crate::state::rows::{self, ChunkRow, ChunkState, Content, FileSpan, InodeRow, NodeChunkRow, RECLAIM_QUEUE};
 use crate::state::view::Fault;
@@ -153,7 +153,7 @@ fn change_file(
     row.content = Content::File { size_bytes, mapped_bytes, replication };
     if !change.extents.is_empty() {
         row.version += 1;
-grants::content_changed(tx, inode, &mut row)?;
+        grants::content_changed(tx, inode, &mut row)?;
         if client.caller.uid != 0 {
             row.mode = without_set_id(row.mode);
         }

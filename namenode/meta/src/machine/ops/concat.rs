@@ -36,7 +36,7 @@ pub(crate) fn apply(
     row.content = Content::File { size_bytes: end, mapped_bytes, replication };
     let (version_before, range) = (row.version, size_bytes..end);
     row.version += 1;
-grants::content_changed(tx, inode, &mut row)?;
+    grants::content_changed(tx, inode, &mut row)?;
     let ranges = std::slice::from_ref(&range);
     hashes::Change { inode, version_before, version_after: row.version, ranges, subtrees: &[] }.apply(tx)?;
     fallocate::touched(tx, client, inode, &mut row)?;

@@ -41,7 +41,7 @@ pub(crate) fn apply(
     if grown != 0 || wanted_size != *size_bytes {
         *size_bytes = wanted_size;
         row.version += 1;
-grants::content_changed(tx, inode, &mut row)?;
+        grants::content_changed(tx, inode, &mut row)?;
         hashes::zeroed(tx, inode, row.version, if zero { offset..done_to } else { 0..0 })?;
     }
     touched(tx, client, inode, &mut row)?;
