@@ -52,6 +52,7 @@
 #![warn(missing_docs)]
 
 mod api;
+mod author;
 mod boxed;
 mod capacity;
 mod chunk;
@@ -174,6 +175,7 @@ pub mod internal {
     pub use crate::api::tokens;
     pub use crate::api::upgrade::state_version;
     pub use crate::api::urls;
+    pub use crate::author::for_author;
     pub use crate::capacity::capacity;
     pub use crate::cluster::hadoop::{HadoopCall, Sent};
     pub use crate::config::discovery;

@@ -1,6 +1,7 @@
 //! Operations on names and attributes, addressed by inode.
 
 use dfs_proto::internal::Qualifier;
+use dfs_proto::internal::blame::on_behalf;
 use dfs_proto::msg::meta::{Answer, DirPage, NewNode, Op, OpReply, Query, RenameMode, StatFs};
 use dfs_proto::{Attr, Caller, InodeId, Name, SetAttr, XattrKinds, XattrMode, XattrName, XattrValue};
 
@@ -49,7 +50,8 @@ pub async fn make_for(
     mode: u16,
     options: MakeOptions,
 ) -> Result<Made> {
-    let (root, options) = (Caller { uid: 0, ..owner.clone() }, MakeOptions { exclusive: true, ..options });
+    let (root, options) =
+        (on_behalf(Caller { uid: 0, ..owner.clone() }, owner.uid), MakeOptions { exclusive: true, ..options });
     dfs.at(place.0)
         .await?
         .make_qualified(&root, place, node, mode, options, Some(Qualifier::Owner { uid: owner.uid }))

@@ -264,7 +264,7 @@ impl Client {
             }
             let reads = if let Op::NoteReads { reads } = &op { Some(reads.clone()) } else { None };
             let ticket = session.begin();
-            let (id, acked_below, caller) = (ticket.id(), ticket.acked_below(), caller.clone());
+            let (id, acked_below, caller) = (ticket.id(), ticket.acked_below(), crate::author::mark(caller));
             let told = (self.options.remember || self.watch.caches_paths()) && changing.names_any();
             let request = match told.then(|| self.watch.life(session.id())).flatten() {
                 Some(life) => MetaRequest::WatchedMutate { id, acked_below, caller, op, life },

@@ -71,7 +71,7 @@ impl Files {
     pub fn attach_unproven(&self, attr: &Attr, caller: &Caller, mode: OpenMode) -> Arc<FileState> {
         self.attach_with(attr, |inner| {
             if mode.write {
-                inner.note_writer(caller.uid);
+                inner.note_writer(crate::author::of(caller));
             }
             for (wanted, write) in [(mode.read, false), (mode.write, true)] {
                 if wanted {
@@ -84,7 +84,7 @@ impl Files {
     pub fn attach(&self, attr: &Attr, caller: &Caller, grant: &Grant) -> Arc<FileState> {
         self.attach_with(attr, |inner| {
             if grant.write {
-                inner.note_writer(caller.uid);
+                inner.note_writer(crate::author::of(caller));
             }
             inner.take_grant(caller, grant);
         })

@@ -127,7 +127,7 @@ impl Fs {
                 self.drop_privilege(who, &attr).await?;
             }
             let needs_root = set.uid.is_some() || set.gid.is_some() || set.size_bytes.is_some();
-            let caller = if needs_root { Caller::ROOT } else { owner_of(&attr) };
+            let caller = who.acting_as(if needs_root { Caller::ROOT } else { owner_of(&attr) });
             return Ok(self.dfs.setattr(&caller, inode, set.clone(), by).await?);
         }
         let attr = self.dfs.getattr(&Caller::ROOT, inode).await?;
@@ -135,7 +135,7 @@ impl Fs {
         if !is_for_write || !self.may_drop_privilege(who, &attr).await? {
             return Err(refusal.into());
         }
-        Ok(self.dfs.setattr(&self.privileged_for(&attr), inode, set.clone(), None).await?)
+        Ok(self.dfs.setattr(&who.acting_as(self.privileged_for(&attr)), inode, set.clone(), None).await?)
     }
 
     /// Whether a request to remove set-id bits or a file capability may be the kernel's own, made before the caller
@@ -161,7 +161,7 @@ impl Fs {
         let mode = self.dfs.getattr(&Caller::ROOT, attr.inode).await?.mode;
         if privilege(mode) != 0 {
             let set = SetAttr { mode: Some(mode & !privilege(mode)), ..SetAttr::default() };
-            self.dfs.setattr(&self.privileged_for(attr), attr.inode, set, None).await?;
+            self.dfs.setattr(&who.acting_as(self.privileged_for(attr)), attr.inode, set, None).await?;
             // The kernel has asked for a write and does not know that this came of it.
             self.dfs.take_back(attr.inode).await;
         }

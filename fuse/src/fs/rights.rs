@@ -32,6 +32,13 @@ pub(super) fn owner_of(attr: &Attr) -> Caller {
     Caller { uid: attr.uid, gid: attr.gid, groups: Vec::new() }
 }
 
+impl Requester {
+    /// A caller with other rights, whose changes the change feed still records as this requester's.
+    pub(super) fn acting_as(self, caller: Caller) -> Caller {
+        dfs_proto::internal::blame::on_behalf(caller, self.uid)
+    }
+}
+
 impl Fs {
     /// The caller with the most rights over an inode that the key may allow.
     pub(super) fn privileged_for(&self, attr: &Attr) -> Caller {
@@ -61,7 +68,7 @@ impl Fs {
             Err(error) if is_refusal(&error) && self.kernel_decides(who) => {}
             done => return done,
         }
-        operation(Caller::ROOT).await
+        operation(who.acting_as(Caller::ROOT)).await
     }
 
     /// As `permitted`, for an operation that removes or replaces `names`. In a sticky directory that depends on the owner
@@ -89,7 +96,7 @@ impl Fs {
                 _ => {}
             }
         }
-        operation(Caller::ROOT).await
+        operation(who.acting_as(Caller::ROOT)).await
     }
 
     /// Creates an inode that belongs to the caller, whichever right allows that.

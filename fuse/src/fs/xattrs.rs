@@ -59,7 +59,7 @@ impl Fs {
         match record::set_xattr(&self.dfs, &who.caller(), inode, &name, value.clone(), mode).await {
             Err(error) if is_refusal(&error) => {
                 let attr = self.checked_by_kernel(who, inode).await?.ok_or(error)?;
-                record::set_xattr(&self.dfs, &entitled(&attr, &name), inode, &name, value, mode).await?
+                record::set_xattr(&self.dfs, &who.acting_as(entitled(&attr, &name)), inode, &name, value, mode).await?
             }
             other => other?,
         };
@@ -75,11 +75,11 @@ impl Fs {
                 if !self.may_drop_privilege(who, &attr).await? {
                     return Err(error.into());
                 }
-                self.dfs.remove_xattr(&Caller::ROOT, inode, &name).await
+                self.dfs.remove_xattr(&who.acting_as(Caller::ROOT), inode, &name).await
             }
             Err(error) if is_refusal(&error) => {
                 let attr = self.checked_by_kernel(who, inode).await?.ok_or(error)?;
-                self.dfs.remove_xattr(&entitled(&attr, &name), inode, &name).await
+                self.dfs.remove_xattr(&who.acting_as(entitled(&attr, &name)), inode, &name).await
             }
             other => other,
         };

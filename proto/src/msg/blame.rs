@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::limits::GROUPS_MAX;
 use crate::msg::history::{ChangeAction, Cursor};
-use crate::{Caller, FileKind, InodeId, Name, NodeId, SessionId, Timestamp};
+use crate::{Caller, FileKind, InodeId, Name, NodeId, SessionId, SnapshotId, Timestamp};
 
 #[derive(Clone, Serialize, Deserialize, Debug)]
 pub struct BlamePage {
@@ -92,9 +92,46 @@ pub fn writer(caller: &Caller, position: usize) -> Option<u32> {
     (listed != NO_ID).then_some(listed)
 }
 
+/// The upper halves of two group IDs whose lower halves are the author's ID. The ID itself would grant a real group's rights.
+/// They descend, and the groups of a process ascend.
+const AUTHOR_TAGS: [u32; 2] = [0xfffe, 0xfffd];
+
+/// A caller with the rights of `caller`, whose changes the feed records as those of the user `author`.
+pub fn on_behalf(mut caller: Caller, author: u32) -> Caller {
+    if author_of(&caller) != author && !lists_writers(&caller) && caller.groups.len() + 2 <= GROUPS_MAX {
+        caller
+            .groups
+            .splice(..0, [(AUTHOR_TAGS[0] << 16) | (author >> 16), (AUTHOR_TAGS[1] << 16) | (author & 0xffff)]);
+    }
+    caller
+}
+
+/// The user for whom the caller acts.
+pub fn author_of(caller: &Caller) -> u32 {
+    match caller.groups[..] {
+        [high, low, ..] if [high >> 16, low >> 16] == AUTHOR_TAGS => (high << 16) | (low & 0xffff),
+        _ => caller.uid,
+    }
+}
+
+/// The name under which another group's feed records its part of a snapshot, as a snapshot of its root.
+pub fn part_name(snapshot: SnapshotId) -> Name {
+    Name::new(format!("part of snapshot {}", snapshot.0)).expect("the name is valid")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_caller_names_its_author_without_joining_that_group() {
+        for author in [0, 7, 4102, 70_000, u32::MAX] {
+            let caller = on_behalf(Caller { uid: 7, gid: 8, groups: vec![9] }, author);
+            assert_eq!((caller.uid, author_of(&caller)), (7, author));
+            assert!(caller.in_group(9) && !caller.in_group(author) && !lists_writers(&caller));
+        }
+        assert_eq!(writer(&on_behalf(root_for_writers(vec![Some(7)]), 8), 0), Some(7));
+    }
 
     #[test]
     fn a_caller_names_the_right_writer_or_none() {

@@ -12,6 +12,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use dfs_client::Caller;
+use dfs_client::internal::for_author;
 use dfs_client::internal::rates;
 use dfs_metrics::Operation;
 use http::request::Parts;
@@ -156,7 +157,7 @@ impl Gateway {
         progress.user = Some((form.caller.uid, self.admission.count_request(&form.caller)?));
         rates::charge_request(&self.store.dfs, form.caller.uid).await;
         let _memory = self.admission.reserve_memory(&form.caller, UPLOAD_MEMORY_BYTES).await?;
-        form.upload(&self.store, bucket, head.uri.path()).await
+        for_author(form.caller.uid, form.upload(&self.store, bucket, head.uri.path())).await
     }
 
     async fn authenticate(

@@ -1,6 +1,7 @@
 //! For the other crates of dfs. Not a stable interface.
 
 use bytes::Bytes;
+use dfs_client::internal::for_author;
 use dfs_client::proto::msg::listing::KeyRange;
 use dfs_client::{Caller, Dfs, Name};
 use http::HeaderMap;
@@ -103,9 +104,13 @@ impl Bucket {
     /// Returns the version's ID.
     pub async fn put(&self, key: &str, content: Bytes) -> Result<String> {
         let (key, headers) = (ObjectKey::parse(key)?, HeaderMap::new());
-        let draft = Box::pin(self.store.draft(&self.caller, &self.name, key, &headers, Metadata::default(), 0)).await?;
+        let draft = for_author(
+            self.caller.uid,
+            self.store.draft(&self.caller, &self.name, key, &headers, Metadata::default(), 0),
+        )
+        .await?;
         draft.file.write(0, content).await.map_err(Error::from)?;
-        Ok(Box::pin(self.store.publish(draft, Record::default())).await?.version_id().into())
+        Ok(for_author(self.caller.uid, self.store.publish(draft, Record::default())).await?.version_id().into())
     }
 
     pub async fn get(&self, key: &str, id: Option<&str>) -> Result<Bytes> {
@@ -116,7 +121,9 @@ impl Bucket {
 
     /// Returns the ID of the new marker or of the deleted version.
     pub async fn delete(&self, key: &str, id: Option<&str>) -> Result<String> {
-        let removed = Box::pin(self.store.remove(&self.caller, Target::new(&self.name, key, id)?, None)).await?;
+        let removed =
+            for_author(self.caller.uid, self.store.remove(&self.caller, Target::new(&self.name, key, id)?, None))
+                .await?;
         Ok(removed.version.unwrap_or(VersionId::Null).into())
     }
 

@@ -40,6 +40,7 @@ pub mod put;
 mod tagging;
 mod unconfigured;
 
+use dfs_client::internal::for_author;
 use s3s::dto;
 use s3s::{S3, S3Request, S3Response, S3Result};
 
@@ -63,7 +64,7 @@ macro_rules! operations {
             $(async fn $name(&self, mut request: S3Request<dto::$input>) -> S3Result<S3Response<dto::$output>> {
                 let call = Call::of(&request.extensions)?;
                 (request.headers, request.trailing_headers) = (call.headers.clone(), call.trailers.clone());
-                Ok($module::$name(&self.0, &call.caller, request).await?)
+                Ok(for_author(call.caller.uid, $module::$name(&self.0, &call.caller, request)).await?)
             })*
         }
     };

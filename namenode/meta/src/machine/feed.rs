@@ -8,7 +8,7 @@ use dfs_proto::msg::history::ChangeAction;
 use dfs_proto::msg::keys::Users;
 use dfs_proto::msg::meta::Op;
 use dfs_proto::settings::Setting;
-use dfs_proto::{Caller, FileKind, InodeId, Name, Timestamp, XattrKinds};
+use dfs_proto::{Caller, FileKind, InodeId, Name, SnapshotId, Timestamp, XattrKinds};
 
 use crate::machine::links::{self, Link};
 use crate::machine::tx::{Failure, Tx};
@@ -89,6 +89,7 @@ pub(crate) fn note_writers(tx: &mut Tx<'_>, caller: &Caller, op: &Op) {
     if !tx.has_feed {
         return;
     }
+    tx.author = Some(blame::author_of(caller)).filter(|author| *author != caller.uid);
     let files: Vec<_> = match op {
         Op::Commit { files, .. } | Op::CommitHashed { files, .. } => files.iter().map(|file| file.inode).collect(),
         Op::MakeDelegated { earlier, .. } => earlier.files.iter().map(|file| file.inode).collect(),
@@ -118,6 +119,11 @@ pub(crate) fn snapshot_taken(tx: &mut Tx<'_>, directory: InodeId, name: &Name) -
         true => append_for_names(tx, &ChangeAction::Snapshot(name.clone()), directory, FileKind::Directory),
         false => Ok(()),
     }
+}
+
+/// Marks the instant of a snapshot that spans groups, in a group other than group 0.
+pub(crate) fn part_taken(tx: &mut Tx<'_>, snapshot: SnapshotId) -> Result<(), Fault> {
+    if rules::hold(tx.view(), 8)? { snapshot_taken(tx, InodeId::ROOT, &blame::part_name(snapshot)) } else { Ok(()) }
 }
 
 /// Appends the records of the operation that has just ended.
@@ -236,13 +242,16 @@ fn append(
 fn author(tx: &Tx<'_>, inode: InodeId) -> Result<Option<Author>, Fault> {
     let Some(session) = tx.session else { return Ok(None) };
     let (key, client) = rows::session(tx.view(), session)?.map(|row| (row.holder, row.description)).unzip();
-    let uid = if let Some(writer) = tx.writers.get(&inode) {
-        match key.map_or(Ok(None), |key| rows::key_info(tx.view(), key))?.map(|info| info.scope.users) {
-            Some(Users::Only { uid, .. }) => Some(uid),
+    let users = || -> Result<Users, Fault> {
+        Ok(key.map_or(Ok(None), |key| rows::key_info(tx.view(), key))?.map_or(Users::Any, |info| info.scope.users))
+    };
+    let uid = match (tx.writers.get(&inode), tx.author) {
+        (Some(writer), _) => match users()? {
+            Users::Only { uid, .. } => Some(uid),
             _ => *writer,
-        }
-    } else {
-        Some(tx.uid)
+        },
+        (None, Some(author)) if rules::hold(tx.view(), 8)? => Some(users()?.map_uid(author)),
+        (None, _) => Some(tx.uid),
     };
     Ok(Some(Author { session, key, uid, client: client.unwrap_or_default() }))
 }

@@ -74,6 +74,8 @@ pub(crate) struct Tx<'v> {
     pub uid: u32,
     /// The session whose operation or step is being performed, for the change feed.
     pub session: Option<SessionId>,
+    /// The user for whom that session's caller acts, if it is not the caller itself.
+    pub author: Option<u32>,
     /// The files that the operation writes for any user of that session, each with that user if it is known.
     pub writers: BTreeMap<InodeId, Option<u32>>,
     /// These two as the rows have them.
@@ -123,6 +125,7 @@ impl<'v> Tx<'v> {
             for_hadoop: false,
             uid: 0,
             session: None,
+            author: None,
             writers: BTreeMap::new(),
             stored: (totals, snapshots),
             was_named: None,

@@ -7,6 +7,7 @@ use std::io;
 use std::pin::pin;
 use std::time::Duration;
 
+use dfs_client::internal::for_author;
 use dfs_client::internal::{advance_lease, sync_leased};
 use dfs_client::{Caller, InodeId, LeasedFile};
 use prost::Message;
@@ -156,7 +157,7 @@ async fn open(fs: &Fs, request: &WriteBlock, claims: &Claims, scheme: Scheme) ->
         return Err(Class::IllegalArgument.with("the write begins beyond the end of the file"));
     }
     if file.attr().size_bytes == 0 {
-        scheme.record(&fs.dfs, inode).await?;
+        for_author(caller.uid, scheme.record(&fs.dfs, inode)).await?;
     }
     Ok(Target { file, start, acknowledged, scheme })
 }

@@ -1,6 +1,6 @@
 //! Creating, appending to and truncating files, each under the lease of a single writer.
 
-use dfs_client::internal::{HadoopCall, advance_lease};
+use dfs_client::internal::{HadoopCall, advance_lease, for_author};
 use dfs_client::proto::limits::REPLICATION_MAX;
 use dfs_client::{Attr, Caller, Error, ErrorKind, FileKind, InodeId, Leased, LeasedFile, NewFile, SetAttr};
 
@@ -89,7 +89,7 @@ impl Fs {
         let mode = file.attr().mode;
         if caller.uid != 0 && mode & SET_ID_BITS != 0 {
             let set = SetAttr { mode: Some(mode & !SET_ID_BITS), ..SetAttr::default() };
-            Box::pin(self.dfs.setattr(&Caller::ROOT, inode, set, None)).await.map_err(lease_error)?;
+            for_author(caller.uid, self.dfs.setattr(&Caller::ROOT, inode, set, None)).await.map_err(lease_error)?;
         }
         Ok(file)
     }

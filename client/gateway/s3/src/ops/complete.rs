@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use dfs_client::internal::for_author;
 use dfs_client::{Caller, File, OpenMode};
 use futures::StreamExt;
 use http::HeaderMap;
@@ -34,7 +35,7 @@ pub async fn complete_multipart_upload(
     let (tasks, store, caller) = (&store.tasks, store.clone(), caller.clone());
     let mut task = tasks.spawn(async move {
         let S3Request { input, headers, .. } = request;
-        let object = match complete(&store, &caller, &input, &headers).await {
+        let object = match for_author(caller.uid, complete(&store, &caller, &input, &headers)).await {
             Ok(object) => object,
             // A client that has lost the response sends the request again.
             Err(error) => match store.read(&caller, Target::new(&input.bucket, &input.key, None)?, false).await {

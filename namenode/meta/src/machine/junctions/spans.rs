@@ -3,6 +3,7 @@
 use dfs_proto::{ErrorKind, InodeId, Name, SnapshotId};
 use serde::{Deserialize, Serialize};
 
+use crate::machine::feed;
 use crate::machine::history::Flush;
 use crate::machine::ops::snapshot;
 use crate::machine::past::coverage;
@@ -48,6 +49,7 @@ impl Span {
         }
         snapshot::require_ready(tx, flush.anyway)?;
         let number = self.record(tx)?;
+        feed::part_taken(tx, number)?;
         snapshot::record(tx, number, &SnapshotRow { name: name.clone(), taken: tx.now, mark: 0, late: flush.late })?;
         Ok(tx.put(PartialRow::key(number), &PartialRow { roots: 0, creator: None })?)
     }
