@@ -7,6 +7,7 @@ use dfs_proto::internal::{AddedReply, AddedRequest};
 use dfs_proto::msg::history::Cursor;
 use dfs_proto::{ErrorKind, NodeId, SessionId};
 
+pub use super::feed::records::Meaning;
 pub use super::restore::selective::{Conflict, Selection, SelectiveUndo};
 use crate::api::added::ask_leader;
 use crate::api::dfs::Dfs;

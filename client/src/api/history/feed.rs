@@ -1,5 +1,10 @@
 //! Reads the change feed.
 
+pub(crate) mod cursor;
+mod interleave;
+pub(super) mod records;
+pub(crate) mod tree;
+
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -12,7 +17,7 @@ use crate::error::{Result, unexpected_answer};
 /// The pause of a reader that has reached the end.
 const POLL: Duration = Duration::from_millis(200);
 
-const FEATURE: &str = "the change feed";
+const FEATURE: &str = "the cursor of `Dfs::changes`";
 
 /// The changes below one directory, in the order of their commits. After an error or a cancelled call, the next call
 /// continues at the same event.
@@ -81,13 +86,19 @@ impl Changes {
 }
 
 async fn fetch(dfs: &Dfs, caller: &Caller, directory: InodeId, cursor: Option<Cursor>) -> Result<Page> {
-    let reply = dfs.at(directory).await?.client.history(caller, HistoryRequest::Changes { directory, cursor }).await?;
-    let HistoryReply::Changes { list, next, is_end } = reply else { return Err(unexpected_answer("Changes")) };
+    let page = read_page(dfs.at(directory).await?, caller, directory, cursor).await?;
     // A junction can be created in the tree, or move in with a directory, at any time.
-    if list.iter().any(|change| {
+    if page.changes.iter().any(|change| {
         dfs.may_be_stub(change.inode) || matches!(change.action, ChangeAction::Rescan | ChangeAction::Exchanged)
     }) {
         Box::pin(dfs.require_one_group(caller, directory, FEATURE)).await?;
     }
+    Ok(page)
+}
+
+/// `dfs` is the directory's group.
+async fn read_page(dfs: &Dfs, caller: &Caller, directory: InodeId, cursor: Option<Cursor>) -> Result<Page> {
+    let reply = dfs.client.history(caller, HistoryRequest::Changes { directory, cursor }).await?;
+    let HistoryReply::Changes { list, next, is_end } = reply else { return Err(unexpected_answer("Changes")) };
     Ok(Page { changes: list.into(), next, is_end })
 }

@@ -3,7 +3,8 @@ use std::collections::BTreeMap;
 use dfs_client::Dfs;
 use dfs_client::history::ChangeAction;
 use dfs_client::internal::ClusterTime;
-use dfs_client::internal::blame::{Author, AuthoredChange, Blame, Selector};
+use dfs_client::internal::blame::{Author, AuthoredChange, Blame, Meaning, Selector};
+use dfs_proto::internal::groups::GroupId;
 use dfs_proto::internal::junctions::JunctionId;
 use dfs_proto::{ErrorKind, InodeId, Name, SessionId};
 use serde_json::json;
@@ -125,10 +126,7 @@ async fn further_feeds(
 
 /// Gives a change of another group the paths that users see. Returns false if it lies in no junction.
 fn translate(change: &mut AuthoredChange, prefixes: &Prefixes) -> bool {
-    // Group 0 records when a junction was added and removed. Its own group deletes the directory later.
-    if JunctionId::of_target(change.inode).is_some()
-        && matches!(change.action, ChangeAction::Created | ChangeAction::Removed)
-    {
+    if Meaning::of(GroupId::of_inode(change.inode), change.inode, &change.action) != Meaning::Plain {
         return false;
     }
     let mut is_visible = change.is_cut;

@@ -1,6 +1,7 @@
 use std::time::{Duration, Instant};
 
-use dfs_client::history::{Change, ChangeAction, Changes, Cursor};
+use dfs_client::history::{Change, ChangeAction};
+use dfs_client::internal::{TreeChanges, TreeCursor};
 use dfs_proto::{ErrorKind, InodeId};
 use serde_json::json;
 
@@ -35,7 +36,7 @@ pub struct Args {
     directory: DfsPath,
     /// Begin after the line that had this cursor; default: now
     #[arg(long)]
-    cursor: Option<Cursor>,
+    cursor: Option<TreeCursor>,
     /// Wait for further changes, also through outages
     #[arg(short, long)]
     follow: bool,
@@ -55,11 +56,11 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
 
 async fn read(context: &Context, remote: &Remote, args: &Args) -> Result {
     let directory = remote.stat(&args.directory).await?.inode;
-    let mut changes = remote.dfs.changes(&remote.caller, directory, args.cursor).await?;
-    let (mut top, mut printed) = (args.directory.clone(), None::<(Cursor, Instant)>);
+    let mut changes = TreeChanges::open(&remote.dfs, &remote.caller, directory, args.cursor.clone()).await?;
+    let (mut top, mut printed) = (args.directory.clone(), None::<(TreeCursor, Instant)>);
     loop {
         let (batch, is_end) = next_batch(&mut changes).await;
-        if let Some(last) = batch.last() {
+        if let Some((last, _)) = batch.last() {
             while let Err(failure) = follow_move(remote, directory, &mut top).await {
                 if !(args.follow && failure.wire_kind().is_some_and(ErrorKind::retryable)) {
                     return Err(failure.at(&top));
@@ -67,8 +68,8 @@ async fn read(context: &Context, remote: &Remote, args: &Args) -> Result {
                 context.out.warning(format!("{failure}; retrying"));
                 tokio::time::sleep(POLL).await;
             }
-            batch.iter().try_for_each(|change| print(context, &top, change))?;
-            printed = Some((last.cursor, Instant::now()));
+            batch.iter().try_for_each(|(cursor, change)| print(context, &top, cursor, change))?;
+            printed = Some((last.clone(), Instant::now()));
         }
         match is_end {
             Ok(false) => continue,
@@ -77,20 +78,20 @@ async fn read(context: &Context, remote: &Remote, args: &Args) -> Result {
             Err(error) if args.follow && error.kind.retryable() => context.out.warning(format!("{error}; retrying")),
             Err(error) => return Err(Failure::from(error).at(&top)),
         }
-        if printed.is_none_or(|(cursor, at)| cursor != changes.cursor() && at.elapsed() >= CHECKPOINT) {
+        if printed.as_ref().is_none_or(|(cursor, at)| cursor != changes.cursor() && at.elapsed() >= CHECKPOINT) {
             checkpoint(context, changes.cursor())?;
-            printed = Some((changes.cursor(), Instant::now()));
+            printed = Some((changes.cursor().clone(), Instant::now()));
         }
         tokio::time::sleep(POLL).await;
     }
 }
 
 /// Returns the next events, and whether the feed ends after them.
-async fn next_batch(changes: &mut Changes) -> (Vec<Change>, dfs_client::Result<bool>) {
+async fn next_batch(changes: &mut TreeChanges) -> (Vec<(TreeCursor, Change)>, dfs_client::Result<bool>) {
     let mut batch = Vec::new();
     while batch.len() < BATCH {
         match changes.try_next().await {
-            Ok(Some(change)) => batch.push(change),
+            Ok(Some(change)) => batch.push((changes.cursor().clone(), change)),
             ended => return (batch, ended.map(|_| true)),
         }
     }
@@ -105,7 +106,7 @@ async fn follow_move(remote: &Remote, directory: InodeId, top: &mut DfsPath) -> 
         _ => {}
     }
     let moved = operands::path_of(remote, directory).await;
-    match remote.dfs.changes(&remote.caller, directory, None).await {
+    match TreeChanges::open(&remote.dfs, &remote.caller, directory, None).await {
         Ok(_) => *top = moved.map_err(|failure| failure.at("cannot find the directory's new path"))?,
         Err(error) if error.kind.retryable() => return Err(error.into()),
         // The feed ends with the same error.
@@ -114,7 +115,7 @@ async fn follow_move(remote: &Remote, directory: InodeId, top: &mut DfsPath) -> 
     Ok(())
 }
 
-fn checkpoint(context: &Context, cursor: Cursor) -> Result {
+fn checkpoint(context: &Context, cursor: &TreeCursor) -> Result {
     match context.out.json {
         true => context.out.event(json!({"cursor": cursor.to_string(), "change": "checkpoint"})),
         false => context.out.line(cursor.to_string()).and_then(|()| context.out.flush()),
@@ -125,7 +126,8 @@ fn checkpoint(context: &Context, cursor: Cursor) -> Result {
 fn print(
     context: &Context,
     top: &DfsPath,
-    Change { cursor, time, action, inode, kind, path, from }: &Change,
+    cursor: &TreeCursor,
+    Change { time, action, inode, kind, path, from, .. }: &Change,
 ) -> Result {
     let (word, snapshot) = match action {
         ChangeAction::Snapshot(name) => ("snapshot".to_owned(), Some(name)),

@@ -1,17 +1,19 @@
 //! Shows the records of the change feed to the reader of one directory.
 
+use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::history::{Change, ChangeAction, Cursor, HistoryReply};
 use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, Timestamp};
 
 use super::{PAGE, PAGE_BYTES};
 use crate::machine::history::places::{self, Viewer};
 use crate::machine::permission::{self, EXECUTE, READ};
+use crate::machine::scope::ancestors::{caller_enters, is_first_group};
 use crate::machine::tx::{Failure, refuse};
 use crate::machine::{feed, links, tree};
 use crate::state::acl::access::AccessAcl;
 use crate::state::rows;
 use crate::state::rows::feed::{ChangeRow, FeedRow, Level, Place};
-use crate::state::view::View;
+use crate::state::view::{Fault, View};
 
 /// Mixes a directory's number into its cursors, so that they fail for a directory that replaces it. The factor is odd, which
 /// keeps all numbers distinct.
@@ -24,7 +26,14 @@ pub(super) fn page(
     cursor: Option<Cursor>,
     since: Timestamp,
 ) -> Result<HistoryReply, Failure> {
-    viewer.path(view, directory)?.ok_or_else(|| places::denied(directory))?;
+    // A confined key whose root is in group 0 follows its junctions through this group's root.
+    let is_from_above = directory == InodeId::ROOT
+        && viewer.root != InodeId::ROOT
+        && GroupId::of_inode(viewer.root).is_first()
+        && !is_first_group(view)?;
+    if !is_from_above {
+        viewer.path(view, directory)?.ok_or_else(|| places::denied(directory))?;
+    }
     permission::require(view, directory, &tree::directory(view, directory)?, viewer.caller, READ)?;
     let feed = require_on(view)?;
     let generation = feed.generation ^ directory.0.wrapping_mul(SPREAD);
@@ -37,7 +46,10 @@ pub(super) fn page(
     let reader = Reader { caller: viewer.caller, directory, ancestry: ancestors.chain([directory]).collect() };
     let (mut list, mut bytes, end) = (Vec::new(), 0, feed.next.min(next.next + PAGE as u64));
     while next.next < end && bytes <= PAGE_BYTES {
-        let record = feed::record(view, next.next)?;
+        let mut record = feed::record(view, next.next)?;
+        if is_from_above {
+            hide_other_junctions(view, viewer, &mut record)?;
+        }
         next.next += 1;
         if let Some(change) = reader.change(record, next).filter(|change| change.time >= since) {
             bytes += change.path.len() + change.from.as_ref().map_or(0, Vec::len);
@@ -45,6 +57,17 @@ pub(super) fn page(
         }
     }
     Ok(HistoryReply::Changes { list, next, is_end: next.next == feed.next })
+}
+
+/// Empties the paths that lie in no junction that the viewer reaches.
+fn hide_other_junctions(view: &dyn View, viewer: Viewer<'_>, record: &mut ChangeRow) -> Result<(), Fault> {
+    for place in record.from.iter_mut().chain([&mut record.place]).filter(|place| !place.levels.is_empty()) {
+        let top = place.levels.get(1).map_or(record.inode, |level| level.directory);
+        if !caller_enters(view, viewer.root, viewer.caller, top)? {
+            *place = Place::default();
+        }
+    }
+    Ok(())
 }
 
 pub(super) fn require_on(view: &dyn View) -> Result<FeedRow, Failure> {
