@@ -108,7 +108,7 @@ impl Dfs {
         Ok(late)
     }
 
-    async fn flush_group(&self, caller: &Caller) -> Result<u32> {
+    pub(super) async fn flush_group(&self, caller: &Caller) -> Result<u32> {
         match self.client.history(caller, HistoryRequest::Flush).await {
             Ok(HistoryReply::Flushed { late }) => Ok(late),
             Ok(_) => Err(unexpected_answer("Flush")),

@@ -22,6 +22,8 @@ pub(super) struct Side {
     pub aliases: HashMap<InodeId, InodeId>,
     /// The reserved entries that may differ too, by path. What they contain is unknown.
     pub left_out: BTreeMap<Vec<u8>, (Reserved, TreeEntry)>,
+    /// A restore of this side adds its missing junctions, which needs an administrator's key.
+    pub creates_junctions: bool,
 }
 
 impl Side {

@@ -317,6 +317,7 @@ impl Restore {
         // A clone gets the replication and the settings of its new place.
         let keeps_settings = self.purpose != Purpose::Copy;
         restorer.keeps_replication = keeps_settings;
+        restorer.creates_junctions = self.sides[1].creates_junctions;
         let mut settings = Settings::new(&self.dfs, &self.caller, keeps_settings.then_some(&self.sides[1]));
         for wave in plan::waves(&self.sides, &self.differences, rand::random()) {
             settings.restore_policies(|identity| restorer.inode(identity)).await?;

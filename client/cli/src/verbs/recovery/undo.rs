@@ -8,7 +8,7 @@ use dfs_proto::{ErrorKind, Name};
 use super::blame::parse_selector;
 use super::snapshot::{find, parse_name, restore};
 use crate::context::Context;
-use crate::error::{Failure, Result};
+use crate::error::{Exit, Failure, Result};
 use crate::path::DfsPath;
 use crate::remote::Remote;
 use crate::units::TypedDuration;
@@ -33,6 +33,9 @@ pub struct Args {
     /// Revert only the changes by a key's name or ID, session:N, host:NAME or user:NAME; can be repeated
     #[arg(long, value_name = "CLIENT", value_parser = parse_selector)]
     by: Vec<Selector>,
+    /// Exit code if --by leaves conflicts, also in a dry run
+    #[arg(short = 'E', long, value_name = "CODE", default_value_t = 0, requires = "by")]
+    conflict_exit_code: u8,
     /// Show the changes without making them
     #[arg(short = 'n', long)]
     dry_run: bool,
@@ -52,7 +55,12 @@ async fn undo(context: &Context, remote: &Remote, args: &Args) -> Result {
         return restore::run(context, remote, &snapshot, &path, args.dry_run).await;
     }
     let selection = Selection { since: &snapshot, path: &path.to_bytes(), by: &args.by };
-    Box::pin(selective::run(context, remote, &selection, &path, args.dry_run)).await
+    let has_conflicts = Box::pin(selective::run(context, remote, &selection, &path, args.dry_run)).await?;
+    if has_conflicts && args.conflict_exit_code != 0 {
+        context.out.flush()?;
+        return Err(Failure::silent(Exit::Code(args.conflict_exit_code)));
+    }
+    Ok(())
 }
 
 async fn select(context: &Context, remote: &Remote, args: &Args, path: &DfsPath) -> Result<Snapshot> {

@@ -34,7 +34,7 @@ impl<'a> Meaning<'a> {
 }
 
 /// What follows `top` in a relative path at or below it: nothing, or a slash and more names.
-pub(in crate::api::history) fn rest_below<'a>(top: &[u8], path: &'a [u8]) -> Option<&'a [u8]> {
+pub(super) fn rest_below<'a>(top: &[u8], path: &'a [u8]) -> Option<&'a [u8]> {
     path.strip_prefix(top).filter(|rest| rest.first().is_none_or(|byte| *byte == b'/'))
 }
 

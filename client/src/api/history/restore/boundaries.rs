@@ -31,7 +31,7 @@ impl Restore {
     fn obstacle(&self, difference: &Difference) -> Option<(&'static str, &'static str)> {
         let entry = difference.entry();
         match (difference.kind, is_junction(&self.dfs, entry.attr.inode)) {
-            (DiffKind::Created, true) => Some((
+            (DiffKind::Created, true) if !self.sides[1].creates_junctions => Some((
                 "the snapshot has a junction here, and a restore cannot create one",
                 "create it first with `dfs junction add`, or with `dfs mkdir` for a plain directory",
             )),

@@ -1,19 +1,27 @@
 //! Restores only what selected clients have changed since a snapshot. `trail` finds the authors of each inode's changes,
 //! and `merge` builds the tree that an ordinary restore then produces. See CONSISTENCY.md, section 15.8.
 
+mod copies;
+mod feeds;
 mod merge;
 mod trail;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 
-use dfs_proto::msg::history::{ChangeAction, Snapshot, TreeEntry, present};
+use dfs_proto::internal::groups::GroupId;
+use dfs_proto::msg::history::{Snapshot, TreeEntry, present};
 use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, SessionId};
 
+use self::copies::Copies;
+use self::merge::ByPath;
 use self::trail::Trail;
 use super::Restore;
 use crate::api::dfs::Dfs;
-use crate::api::history::blame::{Blame, Selector};
+use crate::api::history::blame::Selector;
+use crate::api::history::diff::Difference;
 use crate::api::history::pairing::{OUTSIDE, Side};
+use crate::api::history::versions::names_of;
+use crate::api::junctions::is_junction;
 use crate::error::{Error, Result};
 use crate::files::reserved::Purpose;
 
@@ -47,8 +55,10 @@ pub struct SelectiveUndo {
     pub conflicts: BTreeMap<Vec<u8>, Conflict>,
     /// The number of clients that did not flush in time.
     pub late: u32,
-    /// The author of the undo's own changes. Selecting it too continues an interrupted undo.
-    pub session: SessionId,
+    /// The authors of the undo's own changes, one in each group. Selecting them too continues an interrupted undo.
+    pub sessions: Vec<SessionId>,
+    /// Another group's feed is unavailable or too short, so the undo keeps all new files.
+    pub lacks_feed: bool,
 }
 
 impl Selection<'_> {
@@ -88,15 +98,6 @@ impl Selection<'_> {
             return Err(Error::new(ErrorKind::NotADirectory, "only a directory can be undone by client")
                 .with_hint("check a file with `dfs blame`, and restore it with `dfs snapshot restore`"));
         }
-        for top in current.iter().chain([&source]) {
-            dfs.require_one_group(caller, top.inode, "an undo by client").await?;
-        }
-        let group = dfs.at(current.as_ref().unwrap_or(&source).inode).await?.group_id();
-        if dfs.at(self.since.directory).await?.group_id() != group {
-            let text = format!("snapshot `{}` is not in the change feed of metadata group {group}", self.since.name);
-            return Err(Error::new(ErrorKind::InvalidArgument, text)
-                .with_hint("choose a snapshot of the junction, or of a directory below it"));
-        }
         Ok((current.map(|attr| attr.inode), source.inode))
     }
 
@@ -109,46 +110,81 @@ impl Selection<'_> {
     ) -> Result<SelectiveUndo> {
         let caller = Restore::planning_caller(dfs, caller).await?;
         let place = dfs.target_place(&caller, self.path).await?;
-        let mut trail = self.read_feed(dfs.at(source).await?, [current.unwrap_or(source), source].map(present)).await?;
         let mut sides = list_both(dfs, &caller, current, source).await?;
+        let mut trail = Box::pin(self.empty_trail(dfs, &caller, &sides)).await?;
+        let copies = Box::pin(feeds::read(dfs, self, &sides, &mut trail)).await?;
         dfs.match_by_name(&caller, PURPOSE, &mut sides).await?;
         let differences = dfs.differences(&caller, PURPOSE, &sides).await?;
         for locked in super::locked::obstacles(dfs, &caller, &differences).await? {
             trail.keep(present(locked.attr.inode));
         }
-        let (entries, conflicts) = merge::merge(&sides, &differences, &trail);
+        let (entries, conflicts) = match &copies {
+            Some(copies) => merge_across_groups(&sides, &differences, trail, copies),
+            None => merge::merge(&sides, &differences, &trail),
+        };
+        let mut sessions = Vec::new();
+        for group in &feeds::groups_of(dfs, &sides[0]) | &feeds::groups_of(dfs, &sides[1]) {
+            sessions.push(dfs.in_group(group).await?.lock_session_for(InodeId::ROOT).await?);
+        }
         sides[1].entries = entries;
+        sides[1].creates_junctions = true;
         let restore = Restore::of_sides(dfs, caller, PURPOSE, place, source, sides, late).await?;
-        let session = dfs.lock_session_for(source).await?;
-        Ok(SelectiveUndo { restore, conflicts, late, session })
+        Ok(SelectiveUndo { restore, conflicts, late, sessions, lacks_feed: copies.is_some_and(|it| !it.is_complete) })
     }
 
-    async fn read_feed(&self, dfs: &Dfs, tops: [InodeId; 2]) -> Result<Trail> {
-        let (mut feed, mut trail, since) = (Blame::new(dfs), None::<Trail>, self.since);
-        while let Some((page, is_start)) = feed.next().await? {
-            trail = trail.filter(|_| !is_start);
-            for change in page {
-                if !matches!(change.action, ChangeAction::Snapshot(_)) {
-                    trail.iter_mut().for_each(|trail| trail.add(&change, self.by));
-                } else if change.is_continuous && (change.inode, change.time) == (since.directory, since.taken) {
-                    trail.get_or_insert_with(|| Trail::new(tops));
-                }
-            }
+    async fn empty_trail(&self, dfs: &Dfs, caller: &Caller, sides: &[Side; 2]) -> Result<Trail> {
+        let (mut way, mut directory) = (Vec::new(), self.since.root());
+        for name in names_of(self.path)?.iter().skip(names_of(&self.since.path)?.len()) {
+            way.push(present(directory));
+            directory = dfs.lookup(caller, directory, name).await?.inode;
         }
-        match trail {
-            Some(trail) if trail.has_selected => Ok(trail),
-            Some(_) => Err(Error::new(
-                ErrorKind::NotFound,
-                format!("no change since snapshot `{}` has that author", since.name),
-            )
-            .with_hint("`dfs blame PATH` shows the authors, and `dfs snapshot list PATH` the earlier snapshots")),
-            None => Err(Error::new(
-                ErrorKind::InvalidArgument,
-                format!("the change feed does not reach back to snapshot `{}`", since.name),
-            )
-            .with_hint("choose a later snapshot, or undo all clients' changes with `dfs snapshot restore`")),
-        }
+        let tops = sides.iter().rev().filter_map(|side| side.entries.values().next());
+        let junctions =
+            sides.iter().flat_map(|side| side.entries.values()).filter(|it| is_junction(dfs, it.attr.inode));
+        let junctions = junctions.map(|it| (present(it.attr.inode), it.path.clone())).collect();
+        Ok(Trail::new(tops.map(|top| present(top.attr.inode)).collect(), way, junctions))
     }
+}
+
+/// Keeps the copies whose sources the merge does not bring back. A kept copy can occupy the name of another source.
+fn merge_across_groups(
+    sides: &[Side; 2],
+    differences: &[Difference],
+    mut trail: Trail,
+    copies: &Copies,
+) -> (ByPath<TreeEntry>, ByPath<Conflict>) {
+    let mut new = &sides[0].identities() - &sides[1].identities();
+    loop {
+        let (tree, mut conflicts) = merge::merge(sides, differences, &trail);
+        let wanted: HashSet<_> = tree.values().map(|entry| sides[1].identity(entry)).collect();
+        let is_intact = |old: &&TreeEntry| {
+            let below = [&old.path[..], b"/"].concat();
+            wanted.contains(&sides[1].identity(old))
+                && !trail.of(present(old.attr.inode)).any.has_others()
+                && conflicts.range(below.clone()..).next().is_none_or(|(path, _)| !path.starts_with(&below))
+        };
+        let returning = sides[1].entries.values().filter(is_intact).map(|old| present(old.attr.inode)).collect();
+        let kept: Vec<_> = copies.of_lost(&trail, &returning).into_iter().filter(|inode| new.remove(inode)).collect();
+        if kept.is_empty() {
+            conflicts.extend(moved_with_damage(sides, &tree, &trail).into_iter().map(|path| (path, Conflict::Kept)));
+            return (tree, conflicts);
+        }
+        kept.into_iter().for_each(|inode| trail.keep(inode));
+    }
+}
+
+/// The files that a selected client changed, and whose path now leads to a copy in another group, as it does after
+/// `dfs junction move`.
+fn moved_with_damage(sides: &[Side; 2], tree: &ByPath<TreeEntry>, trail: &Trail) -> Vec<Vec<u8>> {
+    let is_copied = |(inode, (_, path)): &(&InodeId, &(InodeId, Vec<u8>))| {
+        let stays = |now: &&TreeEntry| now.attr.kind != FileKind::Directory && sides[0].entries.get(path) == Some(*now);
+        trail.of(**inode).any.has_selected()
+            && tree.get(path).filter(stays).is_some_and(|now| {
+                GroupId::of_inode(now.attr.inode) != GroupId::of_inode(**inode)
+                    && sides[1].entries.get(path).is_none_or(|old| sides[1].identity(old) != present(now.attr.inode))
+            })
+    };
+    trail.last_seen.iter().filter(is_copied).map(|(_, (_, path))| path.clone()).collect()
 }
 
 /// The merge needs the unchanged entries too, to find their paths and the names that they occupy.

@@ -2,6 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 
+use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::gateway::{Condition, NewFile};
 use dfs_proto::msg::history::TreeEntry;
 use dfs_proto::msg::meta::{NewNode, Op, RenameMode};
@@ -16,6 +17,7 @@ use crate::api::history::buckets::Carrier;
 use crate::api::history::pairing::OUTSIDE;
 use crate::api::history::parallel::for_each;
 use crate::api::history::shown;
+use crate::api::junctions;
 use crate::api::namespace::MakeOptions;
 use crate::error::{Error, Result};
 use crate::files::keep::Access;
@@ -35,6 +37,7 @@ pub(super) struct Restorer<'a> {
     moved_by_copy: Mutex<HashSet<InodeId>>,
     result: Mutex<Restored>,
     pub keeps_replication: bool,
+    pub creates_junctions: bool,
 }
 
 impl<'a> Restorer<'a> {
@@ -53,6 +56,7 @@ impl<'a> Restorer<'a> {
             moved_by_copy: Mutex::default(),
             result: Mutex::default(),
             keeps_replication: false,
+            creates_junctions: false,
         }
     }
 
@@ -165,7 +169,11 @@ impl<'a> Restorer<'a> {
             kind => NewNode::Special(kind, want.attr.rdev),
         };
         let options = MakeOptions { exclusive: true, ..MakeOptions::default() };
-        let made = dfs.make(caller, parent, &name, node, mode, options).await?.attr;
+        let made = if self.creates_junctions && junctions::is_junction(dfs, want.attr.inode) {
+            Box::pin(junctions::add(dfs, caller, parent, &name, GroupId::of_inode(want.attr.inode), mode, 0)).await?
+        } else {
+            dfs.make(caller, parent, &name, node, mode, options).await?.attr
+        };
         match made.kind {
             FileKind::Directory => Box::pin(self.carrier.carry(want, &made, true)).await?,
             _ => self.set_attributes(&made, want, None).await?,

@@ -13,7 +13,7 @@ use crate::api::history::exposure::{is_closed, may_open};
 use crate::api::history::pairing::{OUTSIDE, Place, Side};
 use crate::files::keep::private_to_owner;
 
-type ByPath<T> = BTreeMap<Vec<u8>, T>;
+pub(super) type ByPath<T> = BTreeMap<Vec<u8>, T>;
 
 /// The names of one inode in the present tree, and in the snapshot.
 type Names<'a> = [Vec<&'a TreeEntry>; 2];
@@ -162,7 +162,8 @@ impl<'a> Merge<'a> {
         };
         let Some(first) = old.first().map(|entry| number(entry)) else {
             // Removing what was moved into the tree would not return it to its old place.
-            return if changes.created.has_selected() { changes.any } else { changes.any.and(Authors::Others) };
+            let is_new = changes.created.has_selected() && !self.trail.has_only_new_names(&now[0].attr, now.len());
+            return if is_new { changes.any } else { changes.any.and(Authors::Others) };
         };
         let mut authors = changes.any.and(self.trail.of(first).any).and(self.removers(first));
         if old.len() > 1 {

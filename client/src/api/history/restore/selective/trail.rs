@@ -2,10 +2,11 @@
 
 use std::collections::HashMap;
 
-use dfs_proto::msg::history::ChangeAction;
-use dfs_proto::{InodeId, Name};
+use dfs_proto::msg::history::{ChangeAction, present};
+use dfs_proto::{Attr, FileKind, InodeId, Name, Timestamp};
 
 use crate::api::history::blame::{AuthoredChange, Selector};
+use crate::files::reserved::S3_HISTORY;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) enum Authors {
@@ -34,7 +35,7 @@ impl Authors {
         matches!(self, Authors::Others | Authors::Both)
     }
 
-    fn of(change: &AuthoredChange, by: &[Selector]) -> Authors {
+    pub fn of(change: &AuthoredChange, by: &[Selector]) -> Authors {
         let any = |verdict| by.iter().any(|selector| selector.matches(change) == verdict);
         match (any(Some(true)), any(None)) {
             (true, _) => Authors::Selected,
@@ -56,13 +57,31 @@ pub(super) struct Changes {
     pub removed: Authors,
     /// The directory gained or lost an entry.
     pub entries: Authors,
+    /// The author of the last such change.
+    last_entry: Authors,
+    /// When it first got a name, and the snapshot's time in its group.
+    named: Option<(Timestamp, Timestamp)>,
+    /// A name outside the tree was removed.
+    is_unlinked_outside: bool,
 }
 
 type Levels = [(InodeId, Name)];
 
+#[derive(Default)]
 pub(super) struct Trail {
-    /// The tree's present directory, and the one in the snapshot.
-    tops: [InodeId; 2],
+    /// The tree's directory in the snapshot, and then the present one.
+    tops: Vec<InodeId>,
+    /// The relative paths of the junctions in both trees.
+    junctions: HashMap<InodeId, Vec<u8>>,
+    /// The directories above the first of `tops`, from the root down.
+    above: Vec<InodeId>,
+    /// The snapshot's directory, and those between it and the tree. The snapshot's path follows only the first.
+    way: Vec<InodeId>,
+    /// The snapshot's time in the group whose records are being added.
+    start: Timestamp,
+    /// A directory outside the tree was removed, and the feed does not tell which hard links it had.
+    has_removed_outside: bool,
+    pub removed_junctions: Vec<InodeId>,
     changes: HashMap<InodeId, Changes>,
     /// The last directory and relative path of each inode that changed within the tree.
     pub last_seen: HashMap<InodeId, (InodeId, Vec<u8>)>,
@@ -70,8 +89,30 @@ pub(super) struct Trail {
 }
 
 impl Trail {
-    pub fn new(tops: [InodeId; 2]) -> Trail {
-        Trail { tops, changes: HashMap::new(), last_seen: HashMap::new(), has_selected: false }
+    pub fn new(tops: Vec<InodeId>, way: Vec<InodeId>, junctions: HashMap<InodeId, Vec<u8>>) -> Trail {
+        Trail { tops, junctions, above: way.clone(), way, ..Trail::default() }
+    }
+
+    /// The records of one group follow. `place` is that of the snapshot's directory, if the group has it.
+    pub fn begin(&mut self, start: Timestamp, place: &Levels) {
+        self.start = start;
+        self.above.splice(..0, place.iter().map(|(directory, _)| *directory));
+    }
+
+    /// The removal of a junction has no author. It counts as the work of the client that emptied the junction.
+    pub fn settle_junctions(&mut self) {
+        for junction in &self.removed_junctions {
+            let changes = self.changes.entry(*junction).or_default();
+            changes.removed = changes.removed.and(changes.last_entry);
+        }
+    }
+
+    /// Whether the inode is older than the snapshot, and may have no other names than these new ones in the tree.
+    pub fn has_only_new_names(&self, attr: &Attr, names: usize) -> bool {
+        let changes = self.of(present(attr.inode));
+        let is_old = changes.named.is_some_and(|(named, start)| attr.crtime != named && attr.crtime < start);
+        let is_last = attr.kind == FileKind::Directory || attr.nlink as usize <= names;
+        is_old && (is_last || changes.is_unlinked_outside || self.has_removed_outside)
     }
 
     pub fn of(&self, inode: InodeId) -> Changes {
@@ -84,8 +125,8 @@ impl Trail {
         changes.any = changes.any.and(Authors::Others);
     }
 
-    pub fn add(&mut self, change: &AuthoredChange, by: &[Selector]) {
-        let (authors, place, from) = (Authors::of(change, by), &change.place[..], change.from.as_deref());
+    pub fn add(&mut self, change: &AuthoredChange, authors: Authors) {
+        let (place, from) = (&change.place[..], change.from.as_deref());
         self.has_selected |= authors == Authors::Selected;
         self.note(change, authors, change.inode, from, place);
         if let Some((other, from)) = change.exchanged.zip(from) {
@@ -94,7 +135,7 @@ impl Trail {
         if !matches!(change.action, ChangeAction::Written | ChangeAction::Attributes) {
             for (parent, _) in from.into_iter().chain([place]).filter_map(<Levels>::last) {
                 let changes = self.changes.entry(*parent).or_default();
-                changes.entries = changes.entries.and(authors);
+                (changes.entries, changes.last_entry) = (changes.entries.and(authors), authors);
             }
         }
     }
@@ -106,8 +147,17 @@ impl Trail {
             Some(_) => is_top || (before.is_some() && after.is_none()),
             None => change.action == ChangeAction::Removed && (is_top || after.is_some()),
         };
-        let Changes { any, created, moved, access, removed, .. } = self.changes.entry(inode).or_default();
+        if from.is_some() || change.action == ChangeAction::Removed {
+            self.note_above(authors, inode, from.map(|_| to));
+        }
+        let Changes { any, created, moved, access, removed, named, is_unlinked_outside, .. } =
+            self.changes.entry(inode).or_default();
         let is_created = change.action == ChangeAction::Created;
+        *named = named.or(is_created.then_some((change.time, self.start)));
+        if change.action == ChangeAction::Removed && !is_removed {
+            *is_unlinked_outside = true;
+            self.has_removed_outside |= change.kind == FileKind::Directory;
+        }
         let sets_access = from.is_some() || change.action == ChangeAction::Attributes;
         for (field, applies) in
             [(access, sets_access), (any, true), (created, is_created), (moved, from.is_some()), (removed, is_removed)]
@@ -119,8 +169,27 @@ impl Trail {
         self.last_seen.extend(after.or(before).filter(|_| !change.is_cut).map(|place| (inode, place)));
     }
 
+    /// An inode was moved to `to`, or removed. A directory above the tree takes the tree along.
+    fn note_above(&mut self, authors: Authors, inode: InodeId, to: Option<&Levels>) {
+        let Some(depth) = self.above.iter().chain(&self.tops[..1]).position(|it| *it == inode) else { return };
+        if let Some(to) = to {
+            self.above.splice(..depth, to.iter().map(|(directory, _)| *directory));
+        }
+        if to.is_none() || self.way.iter().skip(1).any(|it| *it == inode) {
+            let top = self.changes.entry(self.tops[0]).or_default();
+            top.removed = top.removed.and(authors);
+        }
+    }
+
+    /// The directory and the relative path. The old versions of a bucket are outside the tree.
     fn inside(&self, levels: &Levels) -> Option<(InodeId, Vec<u8>)> {
-        let below = &levels[levels.iter().position(|(directory, _)| self.tops.contains(directory))?..];
-        Some((below.last()?.0, below.iter().map(|(_, name)| name.as_bytes()).collect::<Vec<_>>().join(&b'/')))
+        let (start, junction) = match levels.iter().position(|(directory, _)| self.tops.contains(directory)) {
+            Some(start) => (start, None),
+            None => (0, Some(&self.junctions.get(&levels.first()?.0)?[..])),
+        };
+        let names: Vec<_> =
+            junction.into_iter().chain(levels[start..].iter().map(|(_, name)| name.as_bytes())).collect();
+        let parent = levels.last()?.0;
+        (!names.contains(&S3_HISTORY)).then(|| (parent, names.join(&b'/')))
     }
 }
