@@ -70,6 +70,11 @@ fn a_full_backup_in_a_folder_restores_a_deleted_cluster() {
 }
 
 #[test]
+fn a_full_backup_restores_all_groups_and_no_revoked_key() {
+    run("full_backup_groups.sh");
+}
+
+#[test]
 fn a_repository_reports_unusable_keys_and_frees_space_on_a_full_disk() {
     run("backup_guards.sh");
 }

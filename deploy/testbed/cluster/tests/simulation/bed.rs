@@ -64,7 +64,7 @@ pub struct Bed {
     seed: u64,
     datanodes_added: u64,
     ended: Vec<String>,
-    config: ClusterConfig,
+    pub config: ClusterConfig,
     pub authority: Authority,
     dir: TempDir,
 }

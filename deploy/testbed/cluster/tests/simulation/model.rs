@@ -179,8 +179,8 @@ impl World {
             Box::pin(self.recover_locked(protected)).await.context("check `locks`")?;
         }
         Box::pin(self.rotate()).await.context("rotate the authority")?;
-        Box::pin(self.begin_full_backup()).await?;
         Box::pin(self.add_junction()).await.context("add a junction")?;
+        Box::pin(self.begin_full_backup()).await?;
         for (event, operations) in &round.events {
             self.user.set_up(&event.setup).await?;
             info!("{:?}", event.kind);

@@ -49,10 +49,35 @@ echo "== A copy from before a new authority"
 dfs -q cluster rotate-ca offline --accept-outage
 dfs -q down
 dfs -q up
-refused 0 'retired certificate authority' full create
+for verb in create verify; do refused 0 'retired certificate authority' full $verb; done
 full save-keys dfs-data
 full create 2>said
 refused 1 '' grep warning said
+
+echo "== A store that knows the recipients cannot replace the repository"
+sed '/^signing_secret/d; s/offsite/forged/' offsite.toml >forged.toml
+dfs backup full init forged.toml
+dfs backup full create forged.toml
+sed s/offsite/forged/ offsite.toml >reader.toml
+refused 1 'signing_secret.* differs' dfs backup full extract reader.toml -i key /file wrong
+cp forged/backups/* offsite/backups
+refused 3 'no complete backup' full verify "$(basename forged/backups/* | cut -d_ -f1)"
+rm -r forged
+# Without a file to which it can add the secret, `init` writes the older format.
+public() { sed "/^signing_secret/d; s,offsite,$SITE/$1," offsite.toml; }
+refused 0 'can forge' dfs backup full init <(public forged)
+refused 0 'can forge' dfs backup full create <(public forged)
+refused 1 'signing_secret.* differs' dfs backup full verify reader.toml
+public offsite >public.toml
+refused 1 'already a repository' dfs backup full init public.toml
+refused 0 'not checked' dfs backup full list public.toml
+refused 1 'needs its .signing_secret' dfs backup full create public.toml
+echo 'signing_secret = "short"' >>public.toml
+refused 2 'at least 32' dfs backup full list public.toml
+
+echo "== A copy from before a new datanode"
+dfs -q up --datanodes 2
+for verb in create verify; do refused 0 'lack dn2,.*save-keys' full $verb; done
 
 echo "== A full disk"
 refused 1 'No space' cp /dev/zero offsite/filler

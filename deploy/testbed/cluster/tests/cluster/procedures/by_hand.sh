@@ -12,4 +12,6 @@ for n in 1 2 3 4; do ssh 10.0.0.$n 'rm -r /var/lib/dfs /usr/local/bin/dfs /etc/s
 rm -r dfs-data
 follow "Restore a full backup by hand"
 dfs safe-mode leave
+refused 4 'dfs cluster confirm' ssh laptop dfs cat /file
+PAGE=backup.md follow "Confirm the keys"
 ssh laptop dfs cat /file | cmp - /etc/passwd

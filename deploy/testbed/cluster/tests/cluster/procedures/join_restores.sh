@@ -12,13 +12,21 @@ for n in {1..12}; do
     head -c 100000 /dev/urandom >"files/$n"
     dfs -q put "files/$n" /
 done
-has_all_files() { dfs cat /{1..12} | cmp - <(cat files/{1..12}); }
+dfs -q cluster add --group 10.0.0.2 >/dev/null
+invite cluster invite
+join_all
+dfs group add 1
+dfs junction add /second --group 1
+dfs put files/1 /second/
+has_all_files() { dfs cat /{1..12} /second/1 | cmp - <(cat files/{1..12} files/1); }
 printf 'location = "offsite"\nrecipients = ["%s"]\n' "$(dfs -q backup full keygen backup.key)" >offsite.toml
 PAGE=backup.md follow "Create a repository" 3
 refused 1 'cluster is running' dfs cluster restore offsite.toml -i backup.key
 
-echo "== a full restore refuses a machine with data, and leaves out one that is gone"
+echo "== a full restore of two groups refuses a machine with data, and leaves out one that is gone"
 crash nn{1..3} dn{1..4}
+refused 1 'group 1 is running' dfs cluster restore offsite.toml -i backup.key
+crash nn1-g1
 rm -r dfs-data
 invite cluster restore offsite.toml -i backup.key --without 10.0.0.1
 refused 1 'needs an empty machine' join_on 10.0.0.3 /mnt
@@ -37,19 +45,15 @@ invite cluster restore offsite.toml -i backup.key --without 10.0.0.1
 test "$(tokens | cut -d' ' -f1)" = 10.0.0.4
 ssh 10.0.0.4 mkdir /mnt/further
 join_all /mnt /mnt/further
+grep -q 'dfs cluster confirm' "$SITE/invited"
 eventually prints /mnt/further/dfs dfs volume list dn4
 prints 'safe mode is on' dfs cluster restore offsite.toml -i backup.key
 has_all_files
 test -z "$(grep -rls AGE-SECRET-KEY "$SITE/machines" "$SITE/layers" || true)"
 dfs safe-mode leave
+dfs --cluster dfs-data/group1.toml safe-mode leave
 
 echo "== a metadata restore of two groups starts nothing until all old namenodes are stopped"
-dfs -q cluster add --group 10.0.0.2 >/dev/null
-invite cluster invite
-join_all
-dfs group add 1
-dfs junction add /second --group 1
-dfs put files/1 /second/
 dfs backup create backups
 crash nn3 dn3 nn1-g1
 reinstall 10.0.0.3
@@ -69,7 +73,6 @@ join_all /mnt
 grep -q 'lost keys of dn3, nn3 are' "$SITE/invited"
 test "$(kept nn2) $(kept nn1-g1)" = '1 1'
 has_all_files
-dfs cat /second/1 | cmp - files/1
 dfs safe-mode leave
 dfs --cluster dfs-data/group1.toml safe-mode leave
 dfs put files/2 /second/

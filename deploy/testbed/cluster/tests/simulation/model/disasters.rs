@@ -165,7 +165,9 @@ impl World {
         for backup in admin.backups().await?.list {
             admin.remove_backup(&backup.name).await?;
         }
-        self.remove_traces_of_junction().await?;
+        if self.junction.is_none() {
+            self.remove_traces_of_junction().await?;
+        }
         self.restart_follower().await?;
         self.bed.connect_clients().await?;
         self.user.connect(&self.bed).await

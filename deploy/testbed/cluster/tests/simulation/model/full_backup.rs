@@ -4,26 +4,34 @@
 use std::sync::atomic::Ordering;
 
 use anyhow::{Context, Result, ensure};
+use dfs_backup::internal::{Seed, SigningSecret};
 use dfs_backup::{Config, Depth, Identity, Location, Lock, Pinned, Progress, Repository};
+use dfs_client::internal::ask_leader;
 use dfs_cluster::Dice;
+use dfs_proto::ErrorKind;
+use dfs_proto::internal::{AddedRequest, ConfirmedKeys};
 use dfs_rpc::internal::encryption::Encryption;
 use tempfile::TempDir;
 use tracing::info;
 
 use super::World;
 use super::checks::{contents, eventually};
+use super::groups::Junction;
 use super::plan::Feature;
 use super::state::State;
 use crate::bed::{CLUSTER, Config as NodeConfig};
+use crate::groups::until;
 
 const KEPT: usize = 2;
+
+type Contents = (State, Option<Junction>);
 
 pub struct Offsite {
     repository: Repository,
     identity: Identity,
     /// The names and contents of the kept backups, oldest first.
-    backups: Vec<(String, State)>,
-    running: Option<(Lock, Pinned, State)>,
+    backups: Vec<(String, Contents)>,
+    running: Option<(Lock, Pinned, Contents)>,
     _dir: TempDir,
 }
 
@@ -31,8 +39,10 @@ impl Offsite {
     pub async fn new() -> Result<Offsite> {
         let (dir, (secret, public)) = (TempDir::new_in("/dev/shm")?, Identity::generate());
         let config = Config { location: Location::Folder(dir.path().into()), recipients: vec![public] };
-        Repository::init(&config, CLUSTER).await?;
-        let (repository, identity) = (Repository::open(&config, None).await?, Identity::parse(&secret)?);
+        let signing = SigningSecret::generate();
+        Repository::init_with(&config, Some(&signing), CLUSTER).await?;
+        let (repository, identity) =
+            (Repository::open_with(&config, Some(&signing), None).await?, Identity::parse(&secret)?);
         Ok(Offsite { repository, identity, backups: Vec::new(), running: None, _dir: dir })
     }
 }
@@ -42,7 +52,7 @@ impl World {
         if self.features.contains(&Feature::FullBackups) {
             let lock = self.offsite.repository.lock().await?;
             let pinned = lock.begin(&self.bed.observer, CLUSTER).await.context("begin a full backup")?;
-            self.offsite.running = Some((lock, pinned, self.user.state.clone()));
+            self.offsite.running = Some((lock, pinned, (self.user.state.clone(), self.junction.clone())));
         }
         Ok(())
     }
@@ -71,7 +81,7 @@ impl World {
     pub async fn lose_site(&mut self, dice: &mut Dice) -> Result<()> {
         self.disconnect_all().await?;
         let Offsite { repository, identity, backups, .. } = &self.offsite;
-        let (name, state) = dice.pick(backups).clone();
+        let (name, (state, junction)) = dice.pick(backups).clone();
         let manifest = repository.manifest(Some(&name)).await?;
         let mut restored = manifest.datanodes.clone();
         restored.retain(|id| self.bed.nodes.iter().any(|node| node.id == *id));
@@ -80,13 +90,13 @@ impl World {
         }
         let without: Vec<_> = manifest.datanodes.iter().copied().filter(|id| !restored.contains(id)).collect();
         info!("  restoring {name} without {without:?}");
+        let mut seeds = Vec::new();
+        for group in &mut self.bed.groups {
+            seeds.push(group.wipe().await?);
+        }
         for config in self.bed.wipe(self.bed.nodes.len()).await? {
             match config {
-                NodeConfig::Namenode(config) if config.node == 1 => {
-                    repository
-                        .restore_namenode(&manifest, identity, &without, *config, Encryption::default(), false)
-                        .await?;
-                }
+                NodeConfig::Namenode(config) if config.node == 1 => seeds.push(*config),
                 NodeConfig::Datanode(config) if restored.contains(&config.identity().id) => {
                     repository
                         .restore_datanode(
@@ -102,12 +112,36 @@ impl World {
                 _ => {}
             }
         }
+        let admin = Some(dfs_rpc::Tls::load(&self.bed.config.tls)?.identity().id);
+        for config in seeds {
+            let seed = Seed { config, encryption: Encryption::default(), alone: false, admin };
+            repository.restore_group(&manifest, identity, &without, seed).await?;
+        }
         self.bed.make_whole();
+        self.bed.groups.iter_mut().for_each(|group| group.start());
         eventually(async || self.may_leave_safe_mode().await).await.context("check `backups`")?;
         contents::compare(&self.bed.observer, &state).await?;
         (self.user.state, self.user.backups) = (state, Vec::new());
         self.user.exercised.push(Feature::FullBackups);
         self.label_disks().await?;
-        self.leave_safe_mode().await
+        for group in &self.bed.groups {
+            let has_reports = async || Ok(group.admin.safe_mode().await?.is_some_and(|it| it.unreported.is_empty()));
+            until("the datanodes have reported to the restored group", has_reports).await?;
+            group.admin.leave_safe_mode().await?;
+        }
+        self.confirm_keys().await.context("check `backups`")?;
+        self.junction = junction;
+        self.leave_safe_mode().await?;
+        Box::pin(self.change_junction()).await.context("check `groups`")?;
+        Box::pin(self.check_junction()).await.context("check `groups`")
+    }
+
+    async fn confirm_keys(&self) -> Result<()> {
+        let client = self.bed.client(99, false, false).await?;
+        let refusal = client.revoked_keys().await.err().map(|error| error.kind);
+        ensure!(refusal == Some(ErrorKind::Forbidden), "an unconfirmed key had the error {refusal:?}");
+        let request = AddedRequest::ConfirmKeys(ConfirmedKeys::ALL);
+        eventually(async || Ok(ask_leader(&self.bed.observer, request.clone()).await?)).await?;
+        Ok(client.shutdown().await?)
     }
 }

@@ -1,5 +1,6 @@
 //! A junction to a second metadata group exists during the events of each round. The model's clients change its files
-//! between the events, and the snapshots of that time span both groups.
+//! between the events, and the snapshots of that time span both groups. A full backup has the junction, and its restore
+//! brings it back.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +22,7 @@ const FILES: u64 = 4;
 type Files = BTreeMap<u64, Bytes>;
 
 /// The model of the junction.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Junction {
     files: Files,
     /// By the name of the snapshot. `None` for one without the junction.

@@ -102,7 +102,10 @@ fn config_of(context: &Context, group: GroupId, cluster: &str) -> Result<Cluster
             "the backup has metadata group {group}, but {} is missing",
             path.display()
         ))
-        .hint("use a copy of the cluster's directory that has this group, or a backup without it"));
+        .hint(match path.with_added_extension("removed").exists() {
+            true => "the group was removed later; to restore it, remove `.removed` from the name of its file",
+            false => "use a copy of the cluster's directory that has this group, or a backup without it",
+        }));
     }
     let config = load_config(&path)?;
     if config.cluster.to_string() != cluster {

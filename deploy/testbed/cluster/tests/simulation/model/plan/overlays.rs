@@ -77,9 +77,8 @@ impl Planner {
     pub(super) fn apply_overlays(&mut self, seed: u64, without: &[Feature], rounds: &mut [Round]) {
         for (feature, overlay) in OVERLAYS {
             self.dice = Dice::apart(seed, &format!("{feature:?}"));
-            // A cluster with several groups refuses these two features.
-            let is_excluded = *feature == Feature::Groups
-                && [Feature::FullBackups, Feature::Rotation].iter().any(|other| self.features.contains(other));
+            // A cluster with several groups refuses this feature.
+            let is_excluded = *feature == Feature::Groups && self.features.contains(&Feature::Rotation);
             if feature.is_drawn(&mut self.dice) && !is_excluded && !without.contains(feature) {
                 self.features.push(*feature);
                 overlay(self, rounds);
