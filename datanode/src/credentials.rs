@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use dfs_proto::internal::{AddedReply, AddedRequest, Call};
 use dfs_proto::internal::groups::GroupId;
-use dfs_proto::release::Release;
+use dfs_proto::internal::{AddedReply, AddedRequest, Call};
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
+use dfs_proto::release::Release;
 use dfs_proto::{ErrorKind, NodeId, WireError};
 use dfs_rpc::internal::rotation::{apply, check_in};
 use dfs_rpc::{Connection, RpcError, call};

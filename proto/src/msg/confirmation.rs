@@ -29,7 +29,10 @@ impl ConfirmedKeys {
             return Ok(());
         }
         let remedy = format!("an administrator can enable it with `dfs cluster confirm {key}`");
-        Err(WireError::new(ErrorKind::Forbidden, format!("the restore of a full backup has disabled this key; {remedy}")))
+        Err(WireError::new(
+            ErrorKind::Forbidden,
+            format!("the restore of a full backup has disabled this key; {remedy}"),
+        ))
     }
 
     pub fn union(&self, other: &ConfirmedKeys) -> ConfirmedKeys {
