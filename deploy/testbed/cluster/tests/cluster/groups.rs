@@ -45,8 +45,6 @@ fn commands_cover_every_group_and_fail_when_one_is_silent() {
     }
     assert!(cluster.run(["what-if", "--kill", "nn1-g1"]).unwrap().contains("no majority"));
     assert!(cluster.run(["backup", "create", backups]).unwrap().lines().nth(1).unwrap().contains("/group1/"));
-    let refusal = cluster.run(["cluster", "rotate-ca", "begin"]).unwrap_err().to_string();
-    assert!(refusal.contains("several metadata groups"), "{refusal}");
     assert!(cluster.run(["top", "--once", "--totals"]).unwrap().contains("/b (group 1)"));
     assert!(cluster.run(["watch", "--until-healthy"]).unwrap().contains("group 1: "));
     let console = Site::of(cluster, "nn1");

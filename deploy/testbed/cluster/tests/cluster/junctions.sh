@@ -44,12 +44,6 @@ rm -r "$mnt/clone" "$mnt/synced"
 # Commands on a tree continue in the junction, or refuse.
 warns 'files        2' dfs fsck /teams
 fails junction dfs quota set /teams --bytes 1G
-fails 'only in metadata group 0' dfs cluster key team --subtree /teams/b
-dfs -q cluster key teams --subtree /teams
-confined() { dfs --cluster "${DFS_CLUSTER%/*}/teams" "$@" 2>/dev/null; }
-fails tree confined ls /
-fails symlink confined tree /
-fails unknown confined junction list
 tokens=$(for file in /held /held /teams/b/held /held; do dfs lock $file -- printenv DFS_FENCING_TOKEN; done)
 equal "$(sort -nu <<<"$tokens")" "$tokens"
 equal "$(wc -l <<<"$tokens")" 4

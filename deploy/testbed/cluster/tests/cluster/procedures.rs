@@ -237,6 +237,11 @@ fn a_rotation_under_load_retires_the_old_authority_also_after_a_restore() {
 }
 
 #[test]
+fn commands_and_mounts_work_with_restricted_keys_in_junctions() {
+    run("junction_keys.sh");
+}
+
+#[test]
 fn a_rotation_keeps_its_order_and_leaves_out_revoked_keys() {
     run("rotate_local.sh");
 }

@@ -2,22 +2,20 @@
 
 mod history;
 mod mounts;
+mod restricted;
 
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use dfs_client::admin::{KeyInfo, Policy, Quota, Scope, Trash, Users};
+use dfs_client::admin::{Policy, Quota, Trash};
 use dfs_client::internal::files::replace::rename_over;
-use dfs_client::internal::moving::Move;
 use dfs_client::internal::protection::{self, FileChange, ProtectionChange};
-use dfs_client::internal::{groups, junctions, list_keys};
+use dfs_client::internal::{junctions, list_keys};
 use dfs_client::{
-    Caller, Condition, Dfs, ErrorKind, InodeId, Name, NewFile, NodeId, OpenMode, Options, RenameMode, SetAttr,
+    Caller, Condition, Dfs, ErrorKind, InodeId, Name, NewFile, OpenMode, Options, RenameMode, SetAttr,
     XattrName,
 };
-use dfs_proto::Role;
 use dfs_proto::internal::groups::GroupId;
-use dfs_proto::msg::keys::RESTRICTED_IDS;
 use dfs_proto::msg::listing::{KeyListing, KeyRange};
 
 use crate::bed::{Bed, Hardware};
@@ -258,43 +256,6 @@ fn a_silent_group_fails_only_its_own_trees() {
         file.write(0, "without group 0".into()).await?;
         file.sync().await?;
         ensure!(dfs.resolve_from(&ROOT, junction, &["d", "in"].map(name), None).await?.last().size_bytes == 15);
-        Ok(())
-    });
-}
-
-#[test]
-fn only_keys_that_every_group_can_check_cross_a_junction() {
-    run(async |bed, admin, top, junction| {
-        let cases = [
-            (Scope { read_only: true, ..Scope::default() }, None),
-            (Scope { subtree: Some(top), ..Scope::default() }, Some(ErrorKind::AccessDenied)),
-            (Scope { users: Users::RootSquash, ..Scope::default() }, Some(ErrorKind::AccessDenied)),
-        ];
-        for (id, (scope, refusal)) in RESTRICTED_IDS.zip(cases) {
-            let subtree_path = scope.subtree.map(|_| "/top".to_owned()).unwrap_or_default();
-            let key = KeyInfo {
-                id: NodeId(id),
-                name: id.to_string(),
-                role: Role::Client,
-                scope,
-                subtree_path,
-                expires: None,
-                temporary: false,
-            };
-            admin.register_key(key).await?;
-            let dfs = bed.client_with(5, id, Options::default()).await?;
-            ensure!(dfs.read_dir(&ROOT, top, 0, 9, true).await?.entries.len() == 2);
-            ensure!(kind(dfs.lookup(&ROOT, top, &name("j")).await) == refusal);
-            ensure!(kind(dfs.getattr(&ROOT, junction).await) == refusal);
-            ensure!(kind(dfs.summarize(&ROOT, top, 9).await) == refusal);
-            ensure!(dfs.list_snapshots(&ROOT, None).await?.is_empty());
-            ensure!(groups::handles(&dfs).await?.len() == 1 + usize::from(refusal.is_none()));
-        }
-        admin.rename(&ROOT, top, &name("j"), InodeId::ROOT, &name("j"), RenameMode::Replace).await?;
-        let (dfs, subtree) = (&bed.client(6, false, false).await?, &name("top"));
-        let moving =
-            Move { dfs, caller: &ROOT, from: (InodeId::ROOT, subtree), to: (junction, subtree), replaces: false };
-        ensure!(moving.run(std::future::pending()).await.is_err_and(|error| error.message.contains("subtree key")));
         Ok(())
     });
 }

@@ -35,6 +35,7 @@ exercise() {
 days=400
 old/dfs -q up --namenodes 1 --datanodes 1 --replication 1 --groups 2
 old/dfs mkdir /teams
+old/dfs -q cluster key teams --subtree /teams
 
 echo "== Only group 1 runs the previous release, and keeps group 0 from being finalized"
 restart new nn1 dn1
@@ -51,11 +52,17 @@ echo "== Both groups are upgraded, and a third one waits for finalizing"
 restart new nn1
 exercise upgraded
 refused 1 'dfs upgrade finalize' new/dfs group add
+new/dfs -q junction add /teams/kept --group 1
+refused 1 'dfs upgrade finalize' new/dfs cluster key kept --subtree /teams/kept
+refused 1 'dfs upgrade finalize' new/dfs cluster rotate-ca begin
+refused 4 'upgrade is finalized' new/dfs --cluster dfs-data/teams ls /kept
+new/dfs --cluster dfs-data/teams snapshot list
 # A command of the previous release may have left a session, which must expire first.
 eventually new/dfs upgrade finalize
 for config in cluster group1; do
     refused 1 'too old for the cluster' old/dfs --cluster "dfs-data/$config.toml" config get
 done
+eventually new/dfs --cluster dfs-data/teams touch /kept/file
 new/dfs group add
 test "$(new/dfs cat /teams/.snapshots/first-upgraded-old/first-upgraded-old/file)" = first-upgraded-old
 new/dfs fsck

@@ -54,7 +54,8 @@ impl World {
         let have_followed = async || {
             let (mut reports, _) = progress(&self.bed.observer).await?;
             reports.retain(|_, report| report.is_running);
-            let has_all = self.bed.nodes.iter().all(|node| reports.contains_key(&node.id));
+            let others = self.bed.groups.iter().flat_map(|group| &group.nodes);
+            let has_all = self.bed.nodes.iter().chain(others).all(|node| reports.contains_key(&node.id));
             ensure!(has_all && reports.values().all(|report| report.generations == target), "{target:?}: {reports:?}");
             Ok(())
         };

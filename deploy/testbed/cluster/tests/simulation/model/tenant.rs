@@ -4,7 +4,9 @@ use anyhow::{Result, ensure};
 use dfs_client::{ErrorKind, InodeId, OpenMode};
 
 use super::plan::Feature;
-use super::{ROOT, World};
+use super::groups::JUNCTION;
+use super::{ROOT, World, name};
+use crate::groups::until;
 use crate::commits::mkdir;
 use crate::commits::teams::{MOVED_OUT, move_out_of_scope, subtree_mount};
 
@@ -19,6 +21,16 @@ impl World {
             let (path, _) = self.user.current(*file);
             let opened = mount.open(&ROOT, admin.resolve(&ROOT, &path).await?.inode, OpenMode::READ).await;
             ensure!(opened.is_err_and(|error| error.kind == ErrorKind::AccessDenied), "{path} is not refused");
+        }
+        if self.junction.is_some() {
+            let junction = admin.lookup(&ROOT, InodeId::ROOT, &name(JUNCTION)).await?.inode;
+            let team = subtree_mount(&self.bed, MACHINE, junction, JUNCTION).await?;
+            until("group 1 has the key", async || Ok(team.getattr(&ROOT, junction).await.map(|_| true)?)).await?;
+            for (dfs, outside) in [(&mount, junction), (&team, top)] {
+                let listed = dfs.read_dir(&ROOT, outside, 0, 1, false).await;
+                ensure!(listed.is_err_and(|error| error.kind == ErrorKind::AccessDenied), "{outside} is not refused");
+            }
+            team.shutdown().await?;
         }
         move_out_of_scope(&admin, &mount, top).await?;
         mount.shutdown().await?;

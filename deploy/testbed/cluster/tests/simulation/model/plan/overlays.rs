@@ -77,9 +77,7 @@ impl Planner {
     pub(super) fn apply_overlays(&mut self, seed: u64, without: &[Feature], rounds: &mut [Round]) {
         for (feature, overlay) in OVERLAYS {
             self.dice = Dice::apart(seed, &format!("{feature:?}"));
-            // A cluster with several groups refuses this feature.
-            let is_excluded = *feature == Feature::Groups && self.features.contains(&Feature::Rotation);
-            if feature.is_drawn(&mut self.dice) && !is_excluded && !without.contains(feature) {
+            if feature.is_drawn(&mut self.dice) && !without.contains(feature) {
                 self.features.push(*feature);
                 overlay(self, rounds);
             }

@@ -1,0 +1,67 @@
+# shellcheck shell=bash source=sandbox.sh
+# Keys above, at and inside a junction, and keys that map users, do their daily work in it.
+. "$(dirname "$0")/sandbox.sh"
+PATH=/run/program:$PATH
+dfs -q up --namenodes 1 --datanodes 1 --replication 1 --groups 2
+dfs trash keep 1d --min-age 0
+dfs mkdir /teams /closed
+dfs chmod 700 /closed
+for junction in /teams/a /closed/secret; do dfs junction add $junction --group 1; done
+dfs mkdir /teams/a/in
+dfs chmod 777 /teams/a/in /closed/secret
+dfs quota set /teams/a --bytes 1G
+dfs touch /closed/secret/file
+dfs snapshot create secret --dir /closed/secret
+dfs rm /closed/secret/file
+as() { dfs --cluster "dfs-data/$1" "${@:2}"; }
+
+# works KEY PATH OPTION...: the key sees /teams/a/in at PATH.
+works() {
+    local key=$1 dir=$2/$1
+    dfs -q cluster key "$key" "${@:3}"
+    as "$key" mkdir "$dir"
+    echo first | as "$key" put - "$dir/file"
+    as "$key" snapshot create own --dir "$dir"
+    prints " $dir( |$)" as "$key" snapshot list
+    as "$key" rm "$dir/file"
+    as "$key" trash restore "$dir/file"
+    echo second | as "$key" put -f - "$dir/file"
+    as "$key" snapshot restore own "$dir"
+    test "$(dfs cat "/teams/a/in/$key/file")" = first
+    as "$key" lock "$dir/file" -- printenv DFS_FENCING_TOKEN >>tokens
+    prints '"total_bytes":1073741824' as "$key" --json df "$dir"
+    for list in snapshot junction trash; do as "$key" $list list >>listed; done
+
+    mkdir "$key"
+    as "$key" mount "$key"
+    mkdir "$key$dir/tree"
+    cp "$key$dir/.snapshots/own/file" "$key$dir/tree"
+    test "$(dfs cat "/teams/a/in/$key/tree/file")" = first
+    ls -la "$key" "$key$2" >/dev/null
+    rm -r "$key$dir/tree"
+    dfs umount "$key"
+    as "$key" trash empty
+}
+works above /a/in --subtree /teams
+works at /in --subtree /teams/a
+works inside '' --subtree /teams/a/in
+works user /teams/a/in --user 1234:1234
+works squash /teams/a/in --root-squash
+sort -cnu tokens
+refused 1 '' grep secret listed
+dfs trash restore /closed/secret/file
+
+echo "== A snapshot above the junction is readable at once"
+dfs snapshot create whole --dir /teams
+test "$(as above cat /.snapshots/whole/a/in/at/file)" = first
+
+echo "== A key follows its directory through a restore in the junction"
+dfs snapshot create kept --dir /teams/a
+dfs rm -r /teams/a/in
+dfs snapshot restore kept /teams/a
+eventually as inside cat /at/file
+
+echo "== A key above a junction moves files across it, and removes it"
+as above mv /a/in/at/file /moved
+as above rm -r /a
+dfs fsck
