@@ -47,7 +47,9 @@ pub fn of_key(view: &dyn View, key: NodeId) -> Result<Result<Scope, WireError>, 
         None if ancestors::is_first_group(view)? => {
             format!("the cluster has no record of the restricted key {key}; ask an administrator for a new key")
         }
-        None if rules::hold(view, 8)? => format!("this metadata group has not received the restricted key {key} from group 0"),
+        None if rules::hold(view, 8)? => {
+            format!("this metadata group has not received the restricted key {key} from group 0")
+        }
         None => "a key with a subtree or a user mapping works in a junction only after the upgrade is finalized".into(),
     };
     Ok(Err(WireError::new(ErrorKind::AccessDenied, text)))

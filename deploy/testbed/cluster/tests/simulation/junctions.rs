@@ -12,8 +12,7 @@ use dfs_client::internal::files::replace::rename_over;
 use dfs_client::internal::protection::{self, FileChange, ProtectionChange};
 use dfs_client::internal::{junctions, list_keys};
 use dfs_client::{
-    Caller, Condition, Dfs, ErrorKind, InodeId, Name, NewFile, OpenMode, Options, RenameMode, SetAttr,
-    XattrName,
+    Caller, Condition, Dfs, ErrorKind, InodeId, Name, NewFile, OpenMode, Options, RenameMode, SetAttr, XattrName,
 };
 use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::listing::{KeyListing, KeyRange};

@@ -24,7 +24,8 @@ async fn clients(bed: &Bed, scopes: &[Scope]) -> Result<Vec<Dfs>> {
     let mut all = Vec::new();
     for (id, &scope) in RESTRICTED_IDS.zip(scopes) {
         let (name, subtree_path) = (id.to_string(), String::new());
-        let key = KeyInfo { id: NodeId(id), name, role: Role::Client, scope, subtree_path, expires: None, temporary: false };
+        let key =
+            KeyInfo { id: NodeId(id), name, role: Role::Client, scope, subtree_path, expires: None, temporary: false };
         bed.observer.register_key(key).await?;
         all.push(bed.client_with(5, id, Options::default()).await?);
     }
@@ -53,7 +54,8 @@ fn keys_follow_the_permissions_and_the_place_of_a_junction() {
         let (inner, file) = (admin.resolve(&ROOT, "/top/j/d").await?.inode, admin.resolve(&ROOT, INSIDE).await?.inode);
         let other = admin.mkdir_all(&ROOT, "/other", 0o777).await?.inode;
         let squash = Scope { users: Users::RootSquash, ..Scope::default() };
-        let keys = clients(bed, &[subtree(top), subtree(junction), subtree(inner), subtree(other), ONE_USER, squash]).await?;
+        let keys =
+            clients(bed, &[subtree(top), subtree(junction), subtree(inner), subtree(other), ONE_USER, squash]).await?;
         ensure!(reaching(&keys, file).await? == [0, 1, 2, 4, 5]);
         ensure!(reaching(&keys, junction).await? == [0, 1, 4, 5]);
         ensure!(reaching(&keys, top).await? == [0, 4, 5]);

@@ -3,12 +3,12 @@
 use anyhow::{Result, ensure};
 use dfs_client::{ErrorKind, InodeId, OpenMode};
 
-use super::plan::Feature;
 use super::groups::JUNCTION;
+use super::plan::Feature;
 use super::{ROOT, World, name};
-use crate::groups::until;
 use crate::commits::mkdir;
 use crate::commits::teams::{MOVED_OUT, move_out_of_scope, subtree_mount};
+use crate::groups::until;
 
 const MACHINE: u64 = 92;
 
