@@ -22,7 +22,7 @@ use crate::error::{Error, Result};
 use crate::query::header;
 use crate::server::CONNECTIONS_MAX;
 use crate::store::Store;
-use crate::{metrics, transfer};
+use crate::{encryption, metrics, transfer};
 
 /// For the buffers of all request bodies: about 100 large uploads at once.
 const BODY_MEMORY_BYTES: u64 = 160 << 20;
@@ -32,9 +32,10 @@ const BODY_MEMORY_DEADLINE: Duration = Duration::from_secs(20);
 pub const UPLOAD_MEMORY_BYTES: u64 = 3 * transfer::BLOCK_BYTES as u64;
 
 /// The operations that check a bucket's grants, and so can serve a request without a signature.
-const ANONYMOUS: [&str; 7] = [
+const ANONYMOUS: [&str; 8] = [
     "GetBucketLocation",
     "GetObject",
+    "GetObjectAttributes",
     "HeadBucket",
     "HeadObject",
     "ListObjectVersions",
@@ -78,6 +79,9 @@ impl Admission {
         }
         call.operation.get_or_init(|| metrics::operation(operation));
         features::check(operation, request.method(), &call.query, headers)?;
+        if encryption::is_asked(headers) {
+            self.store.require_encryption().await?;
+        }
         if let Some(bucket) = request.s3_path().get_bucket_name().filter(|_| operation != "CreateBucket") {
             self.check_owner(bucket, header(headers, "x-amz-expected-bucket-owner")).await?;
         }

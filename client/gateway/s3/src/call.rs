@@ -34,7 +34,7 @@ use crate::form::{self, Form};
 use crate::ops::Operations;
 use crate::query::{Query, set};
 use crate::store::Store;
-use crate::{cors, keys, metrics};
+use crate::{cors, encryption, keys, metrics};
 
 /// A parsed document is larger than its text.
 const MEMORY_PER_DOCUMENT_BYTE: u64 = 8;
@@ -187,7 +187,11 @@ impl Gateway {
             Arc::new(Call { caller, headers, query, trailers, operation: OnceLock::new(), memory: OnceLock::new() });
         let response = self.dispatch(&call, address, head, body).await;
         progress.operation = call.operation.get().copied();
-        response
+        let mut response = response?;
+        if response.status().is_success() && encryption::is_asked(&call.headers) {
+            set(response.headers_mut(), encryption::HEADER, encryption::AES256);
+        }
+        Ok(response)
     }
 
     async fn dispatch(

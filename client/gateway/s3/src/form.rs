@@ -24,7 +24,7 @@ use crate::query::{Query, encode, header, set};
 use crate::record::{Metadata, STORED_HEADERS};
 use crate::store::Store;
 use crate::transfer::Incoming;
-use crate::{keys, tags, xml};
+use crate::{encryption, keys, tags, xml};
 
 /// For all fields before the file, as for the head of any request.
 const FIELDS_DEADLINE: Duration = Duration::from_secs(30);
@@ -62,6 +62,9 @@ impl Form {
         let Form { caller, fields, sizes, file } = self;
         let (key, headers) = (field(&fields, "key")?, as_headers(&fields)?);
         features::check("PostObject", &Method::POST, &Query::parse(""), &headers)?;
+        if encryption::is_asked(&headers) {
+            store.require_encryption().await?;
+        }
         let mut metadata = Metadata::of(&headers)?;
         if let Some(tagging) = fields.get("tagging") {
             let tagging: Tagging = xml::decode(&xml::without_cdata(tagging.clone().into())?)?;
@@ -76,6 +79,7 @@ impl Form {
         if let Some(id) = object.new_version_header() {
             set(response.headers_mut(), "x-amz-version-id", id);
         }
+        store.report_encryption(&object.record, response.headers_mut()).await;
         Ok(response)
     }
 }

@@ -16,6 +16,7 @@ mod checksum;
 mod chunked;
 mod conditions;
 mod cors;
+mod encryption;
 mod form;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;

@@ -27,6 +27,7 @@ macro_rules! target {
 }
 
 mod acl;
+mod attributes;
 mod bucket;
 mod complete;
 mod configuration;
@@ -75,6 +76,7 @@ operations! {
     acl::get_object_acl(GetObjectAclInput) -> GetObjectAclOutput;
     acl::put_bucket_acl(PutBucketAclInput) -> PutBucketAclOutput;
     acl::put_object_acl(PutObjectAclInput) -> PutObjectAclOutput;
+    attributes::get_object_attributes(GetObjectAttributesInput) -> GetObjectAttributesOutput;
     bucket::create_bucket(CreateBucketInput) -> CreateBucketOutput;
     bucket::delete_bucket(DeleteBucketInput) -> DeleteBucketOutput;
     bucket::get_bucket_location(GetBucketLocationInput) -> GetBucketLocationOutput;

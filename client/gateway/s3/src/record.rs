@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::Audience;
 use crate::checksum::Checksum;
+use crate::encryption;
 use crate::error::Result;
 use crate::object_lock::Terms;
 use crate::tags::{self, Tags};
@@ -272,6 +273,9 @@ fn stored_headers(request: &HeaderMap) -> Result<Headers> {
             continue;
         }
         stored.insert(name.to_owned(), value.trim().to_owned());
+    }
+    if encryption::is_asked(request) {
+        stored.insert(encryption::HEADER.into(), encryption::AES256.into());
     }
     if metadata_len > METADATA_MAX {
         return Err(refuse!(MetadataTooLarge, "The user metadata is larger than {METADATA_MAX} bytes."));

@@ -52,6 +52,7 @@ pub struct Store {
     /// The cluster's settings that are on or off.
     pub switches: Arc<Recent<bool>>,
     pub listed: Arc<junctions::Listed>,
+    pub volumes: Arc<crate::encryption::Volumes>,
 }
 
 /// An object, or one of its versions.
@@ -139,6 +140,7 @@ impl Store {
             unversioned: Arc::default(),
             switches: Arc::default(),
             listed: Arc::default(),
+            volumes: Arc::default(),
         }
     }
 

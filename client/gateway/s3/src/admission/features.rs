@@ -1,11 +1,11 @@
-//! Refuses the requests that ask for something that the gateway does not give, such as encryption. Other
+//! Refuses the requests that ask for something that the gateway does not give, such as an append. Other
 //! unknown headers are ignored, as on S3, because SDKs keep adding them.
 
 use http::{HeaderMap, Method};
 
 use crate::checksum::Algorithm;
 use crate::error::Result;
-use crate::ops;
+use crate::{encryption, ops};
 use crate::query::{Query, header};
 use crate::versions::id::VersionId;
 
@@ -29,9 +29,10 @@ const PARAMETERS: &str = "awsaccesskeyid expires signature content-md5 content-t
     encoding-type key-marker marker partnumber prefix start-after upload-id-marker uploadid version-id-marker versionid";
 
 /// The parameters that select an operation, each with a part of that operation's name.
-const SUBRESOURCES: [(&str, &str); 23] = [
+const SUBRESOURCES: [(&str, &str); 24] = [
     ("accelerate", "Accelerate"),
     ("acl", "Acl"),
+    ("attributes", "ObjectAttributes"),
     ("cors", "Cors"),
     ("delete", "DeleteObjects"),
     ("encryption", "Encryption"),
@@ -64,18 +65,26 @@ const VERSIONED_WRITES: [&str; 6] = [
     "PutObjectTagging",
 ];
 
+/// The operations that can ask for AES256. Admission then checks the volumes.
+const UPLOADS: [&str; 7] =
+    ["CompleteMultipartUpload", "CopyObject", "CreateMultipartUpload", "PostObject", "PutObject", "UploadPart", "UploadPartCopy"];
+
 pub fn check(operation: &str, method: &Method, query: &Query, headers: &HeaderMap) -> Result {
     if !ops::names().any(|name| name == operation) {
         return Err(refuse!(NotImplemented, "The operation {operation} is not supported."));
     }
     let is_read = method == Method::GET || method == Method::HEAD;
     for name in headers.keys().map(|name| name.as_str()) {
-        if !["x-amz-", "if-", "content-md5", "content-range"].iter().any(|start| name.starts_with(start)) {
+        // Some SDKs send one x-amz-object-attributes for each attribute.
+        if name == "x-amz-object-attributes" || !["x-amz-", "if-", "content-md5", "content-range"].iter().any(|start| name.starts_with(start)) {
             continue;
         }
         let Some(value) = header(headers, name).filter(|_| headers.get_all(name).iter().count() == 1) else {
             return Err(refuse!(InvalidArgument, "The header {name} is repeated or is not UTF-8."));
         };
+        if (name, value) == (encryption::HEADER, encryption::AES256) && UPLOADS.contains(&operation) {
+            continue;
+        }
         if is_unsupported(name, value) || (!is_read && is_unchecked_condition(operation, name)) {
             return Err(refuse!(NotImplemented, "{operation} does not support this {name} header."));
         }
@@ -131,9 +140,11 @@ mod tests {
     fn a_feature_is_supported_or_refused() {
         let put = |uri, pairs: &[(&str, &str)]| is_supported("PutObject", Method::PUT, uri, pairs);
         assert!(put("/?x-id=PutObject", &[("x-amz-meta-a", "b"), ("x-amz-new", "1"), ("if-match", "e")]));
+        assert!(put("/", &[("x-amz-server-side-encryption", "AES256")]));
         for pair in [
             ("x-amz-grant-read", "id=1"),
-            ("x-amz-server-side-encryption", "AES256"),
+            ("x-amz-server-side-encryption", "aws:kms"),
+            ("x-amz-server-side-encryption-customer-algorithm", "AES256"),
             ("x-amz-write-offset-bytes", "1"),
             ("x-amz-checksum-xxhash64", "x"),
             ("if-unmodified-since", "x"),

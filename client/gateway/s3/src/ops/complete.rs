@@ -14,6 +14,7 @@ use tracing::debug;
 use super::Reply;
 use super::multipart::PARTS_MAX;
 use crate::checksum::{Algorithm, Checksum, Digester, checksum_type};
+use crate::encryption;
 use crate::error::{Error, Result};
 use crate::object_key::ObjectKey;
 use crate::record::{Object, Record};
@@ -49,6 +50,7 @@ pub async fn complete_multipart_upload(
             key: Some(input.key),
             version_id: object.new_version_header(),
             e_tag: Some(object.etag()),
+            server_side_encryption: object.record.headers.get(encryption::HEADER).cloned().map(Into::into),
             checksum_type: object.record.checksum.as_ref().map(|checksum| checksum_type(checksum.is_composite())),
             ..CompleteMultipartUploadOutput::default()
         };
@@ -77,6 +79,9 @@ async fn complete(
     headers: &HeaderMap,
 ) -> Result<Object> {
     let upload = store.find_own_upload(caller, &input.bucket, &input.key, &input.upload_id).await?;
+    if upload.description.metadata.headers.contains_key(encryption::HEADER) {
+        store.require_encryption().await?;
+    }
     let wanted = input.multipart_upload.as_ref().and_then(|upload| upload.parts.as_deref()).unwrap_or_default();
     let parts = select(wanted, store.parts(&upload, 0, PARTS_MAX).await?.into_iter().collect())?;
     let size: u64 = parts.iter().map(Object::size).sum();

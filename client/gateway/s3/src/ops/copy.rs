@@ -21,7 +21,7 @@ use crate::query::header;
 use crate::record::{Metadata, Object};
 use crate::store::object::Found;
 use crate::store::{Store, Target};
-use crate::transfer;
+use crate::{encryption, transfer};
 
 pub async fn copy_object(
     store: &Store,
@@ -38,11 +38,12 @@ pub async fn copy_object(
     let mut metadata = Metadata::of(&headers)?;
     let (copies_headers, copies_tags) =
         (copies(&headers, "x-amz-metadata-directive")?, copies(&headers, "x-amz-tagging-directive")?);
-    if is_itself && copies_headers && copies_tags && algorithm.is_none() {
+    if is_itself && copies_headers && copies_tags && algorithm.is_none() && !encryption::is_asked(&headers) {
         return Err(refuse!(InvalidRequest, "An object can be copied to itself only to change its metadata."));
     }
     if copies_headers {
-        metadata.headers.clone_from(&source.object.record.headers);
+        metadata.headers.retain(|name, _| name == encryption::HEADER);
+        metadata.headers.extend(source.object.record.headers.clone());
     }
     if copies_tags {
         metadata.tags.clone_from(&source.object.record.tags);

@@ -24,6 +24,7 @@ pub async fn get_object(store: &Store, caller: &Caller, request: S3Request<GetOb
     let input = &request.input;
     let Found { object, file, lockable, .. } = store.read_granted(caller, target!(input)?, true).await?;
     let (range, mut headers) = describe(&object, &request, input.range, input.part_number)?;
+    store.report_encryption(&object.record, &mut headers).await;
     if lockable.is_some() && !is_guest(caller) {
         Box::pin(store.lock_state(lockable)).await?.add_to(&mut headers);
     }
@@ -47,6 +48,7 @@ pub async fn head_object(
     let input = &request.input;
     let Found { object, lockable, .. } = store.read_granted(caller, target!(input)?, false).await?;
     let (_, mut headers) = describe(&object, &request, input.range, input.part_number)?;
+    store.report_encryption(&object.record, &mut headers).await;
     if lockable.is_some() && !is_guest(caller) {
         Box::pin(store.lock_state(lockable)).await?.add_to(&mut headers);
     }

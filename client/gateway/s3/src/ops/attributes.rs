@@ -1,0 +1,91 @@
+//! GetObjectAttributes.
+
+use dfs_client::Caller;
+use s3s::dto::{self, GetObjectAttributesInput, GetObjectAttributesOutput, GetObjectAttributesParts, ObjectPart};
+use s3s::xml::{SerResult, Serialize, SerializeContent, Serializer};
+use s3s::{S3Request, S3Response};
+
+use super::Reply;
+use super::list::page_size;
+use crate::call::response::Document;
+use crate::checksum::checksum_type;
+use crate::conditions::{self, Verdict};
+use crate::error::Result;
+use crate::record::Record;
+use crate::store::Store;
+use crate::xml;
+
+const NAMES: [&str; 5] = ["Checksum", "ETag", "ObjectParts", "ObjectSize", "StorageClass"];
+
+/// In this document alone, S3 sends the ETag without quotes. s3s would add them.
+struct Attributes {
+    etag: Option<String>,
+    rest: GetObjectAttributesOutput,
+}
+
+impl Serialize for Attributes {
+    fn serialize<W: std::io::Write>(&self, out: &mut Serializer<W>) -> SerResult {
+        out.decl()?;
+        out.element_with_ns("GetObjectAttributesResponse", "http://s3.amazonaws.com/doc/2006-03-01/", |out| {
+            self.etag.iter().try_for_each(|etag| out.content("ETag", etag))?;
+            self.rest.serialize_content(out)
+        })
+    }
+}
+
+pub async fn get_object_attributes(
+    store: &Store,
+    caller: &Caller,
+    request: S3Request<GetObjectAttributesInput>,
+) -> Reply<GetObjectAttributesOutput> {
+    let input = &request.input;
+    let asked = Vec::from_iter(input.object_attributes.iter().flat_map(|list| list.as_str().split(',')).map(str::trim));
+    if let Some(name) = asked.iter().find(|name| !NAMES.contains(name)) {
+        return Err(refuse!(InvalidArgument, "{name:?} is not an attribute of an object."));
+    }
+    let [has_checksum, has_etag, has_parts, has_size, has_class] = NAMES.map(|name| asked.contains(&name));
+    let object = store.read_granted(caller, target!(input)?, false).await?.object;
+    let record = &object.record;
+    match conditions::of_read(&request.headers, "", &record.etag, &object.modified()) {
+        Verdict::Proceed => {}
+        Verdict::Failed => return Err(conditions::failed()),
+        Verdict::NotModified => return Err(refuse!(NotModified, "The object has not changed.")),
+    }
+    let checksum = record.checksum.clone().filter(|_| has_checksum).map(|mut checksum| {
+        let checksum_type = Some(checksum_type(checksum.is_composite()));
+        // Here a composite checksum lacks the number of parts.
+        checksum.value.truncate(checksum.value.find('-').unwrap_or(checksum.value.len()));
+        with_checksum!(dto::Checksum { checksum_type, ..Default::default() }, Some(checksum))
+    });
+    let rest = GetObjectAttributesOutput {
+        checksum,
+        object_parts: (has_parts && record.upload.is_some()).then(|| parts(record, input)).transpose()?,
+        object_size: has_size.then_some(object.size() as i64),
+        storage_class: has_class.then(|| "STANDARD".to_owned().into()),
+        ..Default::default()
+    };
+    let (last_modified, version_id) = (Some(object.modified()), object.version_header());
+    let mut response = S3Response::new(GetObjectAttributesOutput { last_modified, version_id, ..Default::default() });
+    let document = Attributes { etag: has_etag.then(|| record.etag.clone()), rest };
+    response.extensions.insert(Document(xml::encode(&document)?.into()));
+    Ok(response)
+}
+
+/// One page of the parts. Their number ends the ETag, also if their sizes were too irregular to keep.
+fn parts(record: &Record, input: &GetObjectAttributesInput) -> Result<GetObjectAttributesParts> {
+    let (max, marker) = (page_size(input.max_parts)?, input.part_number_marker.unwrap_or(0));
+    let after = u16::try_from(marker).map_err(|_| refuse!(InvalidArgument, "x-amz-part-number-marker is not a part number."))?;
+    let mut rest = (u64::from(after) + 1..).map_while(|number| {
+        let size = record.part_range(number).map(|range| (range.end - range.start) as i64)?;
+        Some(ObjectPart { part_number: Some(number as i32), size: Some(size), ..Default::default() })
+    });
+    let page = Vec::from_iter(rest.by_ref().take(max));
+    Ok(GetObjectAttributesParts {
+        is_truncated: Some(rest.next().is_some()),
+        max_parts: Some(max as i32),
+        next_part_number_marker: page.last().and_then(|part| part.part_number),
+        part_number_marker: Some(marker),
+        parts: Some(page),
+        total_parts_count: record.etag.rsplit_once('-').and_then(|(_, count)| count.parse().ok()),
+    })
+}
