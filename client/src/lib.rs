@@ -145,7 +145,7 @@ pub mod internal {
     pub use crate::api::check::Check;
     pub use crate::api::clients;
     pub use crate::api::disk_cache;
-    pub use crate::api::fencing::mutate_in_session;
+    pub use crate::api::fencing::{mutate_in_session, qualified_in_session};
     pub use crate::api::file::content_tag;
     pub use crate::api::full_backup;
     pub use crate::api::groups;
@@ -166,7 +166,7 @@ pub mod internal {
     pub use crate::api::namespace::make_for;
     pub use crate::api::owners;
     pub use crate::api::policy::{free_quota, snapshot_bytes};
-    pub use crate::api::publish::{publish_locked, publish_over, unlink_unversioned};
+    pub use crate::api::publish::{publish_locked, publish_over, publish_qualified, unlink_unversioned};
     pub use crate::api::rates;
     pub use crate::api::reachability;
     pub use crate::api::restart;

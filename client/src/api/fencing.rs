@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use dfs_proto::internal::Qualifier;
 use dfs_proto::msg::meta::{LockClaim, Op, OpReply};
 use dfs_proto::{Caller, InodeId, SessionId};
 
@@ -15,9 +16,20 @@ const POLL: Duration = Duration::from_millis(50);
 /// Makes a change only while `session`, and therefore its locks, lasts. The methods of [`Dfs`] would continue in a new
 /// session. It is for clients without `write_behind`, and fails with `NoLocks` if the session has ended.
 pub async fn mutate_in_session(dfs: &Dfs, session: SessionId, caller: &Caller, op: Op) -> Result<()> {
+    qualified_in_session(dfs, session, caller, op, None).await
+}
+
+/// Like [`mutate_in_session`], with a qualifier.
+pub async fn qualified_in_session(
+    dfs: &Dfs,
+    session: SessionId,
+    caller: &Caller,
+    op: Op,
+    qualifier: Option<&Qualifier>,
+) -> Result<()> {
     let dfs = dfs.of_session(session);
     let current = dfs.current(session)?;
-    let reply = dfs.client.mutate_in(&current, caller, op.clone(), dfs.client.deadline()).await;
+    let reply = dfs.client.send_mutation(&current, caller, op.clone(), qualifier, dfs.client.deadline()).await;
     let reply = reply.map_err(|failed| dfs.lock_error(session, failed.error))?;
     if let (Op::UnlinkIf { parent, .. }, OpReply::Removed { inode }) = (op, reply) {
         dfs.client.free_quota(parent, inode.as_ref()).await;

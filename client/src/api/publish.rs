@@ -141,8 +141,8 @@ pub async fn unlink_unversioned(
     Ok(())
 }
 
-/// Leaves out the qualifier until the upgrade is finalized, unless it is a lock.
-pub(crate) async fn publish_qualified(
+/// Leaves out the qualifier until the upgrade is finalized, unless it concerns a lock.
+pub async fn publish_qualified(
     dfs: &Dfs,
     caller: &Caller,
     file: &File,
@@ -162,7 +162,7 @@ pub(crate) async fn publish_qualified(
         Some(expected) => Op::PublishOver { inode, parent, name, condition, xattrs, expected },
         None => Op::Publish { inode, parent, name, condition, xattrs },
     };
-    let is_required = matches!(qualifier, Some(Qualifier::LockedCopy(_)));
+    let is_required = matches!(qualifier, Some(Qualifier::LockedCopy(_) | Qualifier::DeleteVersion { .. }));
     let qualified = match qualifier {
         Some(_) => Some(dfs.client.mutate_qualified(caller, op.clone(), qualifier).await),
         None => None,

@@ -41,6 +41,7 @@ pub(crate) mod transactions;
 pub mod tree;
 pub mod tx;
 pub mod usage;
+pub(crate) mod version_times;
 pub mod xattrs;
 
 pub use apply::apply;

@@ -178,6 +178,9 @@ pub enum Qualifier {
     Leased,
     /// For a publication: the same command publishes and protects the object's copy, or does neither.
     LockedCopy(Box<super::protection::LockedCopy>),
+    /// For a publication, a `Rename` or an `UnlinkIf`: the same command removes this lockable S3 version, or does neither.
+    /// With `bypass`, a governance lock does not prevent that.
+    DeleteVersion { file: crate::InodeId, bypass: bool },
 }
 
 impl Qualifier {
@@ -194,6 +197,9 @@ impl Qualifier {
                 matches!(op, Op::Publish { .. } | Op::PublishOver { .. } | Op::UnlinkIf { .. })
             }
             Qualifier::LockedCopy(_) => matches!(op, Op::Publish { .. } | Op::PublishOver { .. }),
+            Qualifier::DeleteVersion { .. } => {
+                matches!(op, Op::Publish { .. } | Op::Rename { .. } | Op::UnlinkIf { .. })
+            }
             Qualifier::Unshare { .. } => matches!(op, Op::RemoveXattr { .. }),
             Qualifier::Journaled { .. } => matches!(op, Op::Sequence { .. }),
             Qualifier::Leased => matches!(op, Op::BeginJournal { .. }),

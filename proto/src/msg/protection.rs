@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::msg::gateway::FilePermissions;
-use crate::msg::history::Retention;
-use crate::{InodeId, Name, SnapshotId, Timestamp, XattrName, XattrValue};
+use crate::msg::history::{Retention, present};
+use crate::{Attr, InodeId, Name, SnapshotId, Timestamp, XattrName, XattrValue, codec};
 
 /// The hold that a mirror puts on the base of its next pass.
 pub const MIRROR_HOLD: &str = "mirror";
@@ -12,7 +12,7 @@ pub const MIRROR_HOLD: &str = "mirror";
 /// The hold that stands for the legal hold of an S3 version.
 pub const LEGAL_HOLD: &str = "s3-legal-hold";
 
-/// The inodes in one `ProtectionRequest::Files`.
+/// The inodes in one `ProtectionRequest::Files` or `VersionTimes`.
 pub const FILES_MAX: usize = 256;
 
 /// A directory and one of its snapshots. Scheduled snapshots of different directories can share a number.
@@ -31,6 +31,9 @@ pub enum ProtectionRequest {
     /// The directories above this one that some user may not search, also outside the key's subtree. Only root may ask.
     /// Reply: `ClosedParents`.
     ClosedParents(InodeId),
+    /// What the leader has recorded about the times of these S3 objects. Unless the list is empty, only root may ask, with an
+    /// unrestricted key. Reply: `VersionTimes`.
+    VersionTimes(Vec<InodeId>),
 }
 
 /// Each change can be repeated.
@@ -141,6 +144,44 @@ pub enum ProtectionReply {
     /// `None` if no file of the cluster is protected.
     Files(Option<Vec<(InodeId, FileProtection)>>),
     ClosedParents(Vec<FilePermissions>),
+    /// For each inode, its stamp and the second of the last move of a directory between it and its bucket, or 0.
+    VersionTimes(Vec<(Option<VersionStamp>, i64)>),
+}
+
+/// Since when a file has been a version of its key, or a directory has had its name. See CONSISTENCY.md, section 15.10.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct VersionStamp {
+    pub inode: InodeId,
+    /// The version of a file's content. It means nothing for a directory.
+    pub version: u64,
+    pub time_s: i64,
+    /// Moves of the file's directories up to this second do not change its time.
+    pub ignores_moves_s: i64,
+}
+
+impl VersionStamp {
+    pub fn new(attr: &Attr, time_s: i64) -> VersionStamp {
+        VersionStamp { inode: present(attr.inode), version: attr.version, time_s, ignores_moves_s: 0 }
+    }
+
+    /// The stored stamp if it describes the file, and otherwise one with the file's change time.
+    pub fn of_file(attr: &Attr, stored: Option<VersionStamp>) -> VersionStamp {
+        let own = VersionStamp::new(attr, attr.ctime.secs);
+        stored.filter(|stored| (stored.inode, stored.version) == (own.inode, own.version)).unwrap_or(own)
+    }
+
+    /// The time of a version whose directories last moved at `moved_s`.
+    pub fn after_move(self, moved_s: i64) -> i64 {
+        if moved_s > self.ignores_moves_s { self.time_s.max(moved_s) } else { self.time_s }
+    }
+
+    pub fn decode(value: &XattrValue) -> Option<VersionStamp> {
+        codec::decode(value.as_bytes()).ok()
+    }
+
+    pub fn encode(self) -> XattrValue {
+        XattrValue::new(codec::encode(&self).expect("numbers can be encoded")).expect("the value is short")
+    }
 }
 
 /// It is empty for a directory.

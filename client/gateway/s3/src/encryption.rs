@@ -50,8 +50,15 @@ async fn ask(dfs: &Dfs, node: &DatanodeStatus) -> Option<bool> {
 
 impl Survey {
     async fn repeat(&mut self, dfs: &Dfs) -> Result {
-        let mut nodes = dfs.status_any().await?.datanodes;
-        nodes.retain(|node| !matches!(node.duty, Duty::Decommissioned { .. } | Duty::Removing { .. } | Duty::Removed { .. }));
+        let status = dfs.status_any().await?;
+        // Only the leader knows the datanodes. The previous answers count during an election.
+        if status.leader != Some(status.from) {
+            return Ok(());
+        }
+        let mut nodes = status.datanodes;
+        nodes.retain(|node| {
+            !matches!(node.duty, Duty::Decommissioned { .. } | Duty::Removing { .. } | Duty::Removed { .. })
+        });
         let questions = Vec::from_iter(nodes.iter().map(|node| ask(dfs, node)));
         let (answers, before) = (join_all(questions).await, std::mem::take(&mut self.nodes));
         for (node, answer) in nodes.iter().zip(answers) {
@@ -73,7 +80,10 @@ impl Survey {
             ));
         }
         if self.nodes.is_empty() || self.nodes.values().any(Option::is_none) {
-            return Err(refuse!(ServiceUnavailable, "A datanode has not said whether its volumes are encrypted at rest."));
+            return Err(refuse!(
+                ServiceUnavailable,
+                "A datanode has not said whether its volumes are encrypted at rest."
+            ));
         }
         Ok(())
     }

@@ -79,7 +79,19 @@ impl Bucket {
 
     /// Lifts the governance lock of a version.
     pub async fn unlock(&self, key: &str, id: &str) -> Result {
-        Ok(Box::pin(self.store.bypass_retention(&self.caller, Target::new(&self.name, key, Some(id))?)).await?)
+        let wanted = Wanted::Retention { retention: None, bypass: true };
+        Ok(Box::pin(self.store.protect(&self.caller, Target::new(&self.name, key, Some(id))?, wanted)).await?)
+    }
+
+    /// Deletes a version in spite of its governance lock.
+    pub async fn delete_bypassing(&self, key: &str, id: &str) -> Result {
+        let target = Target::new(&self.name, key, Some(id))?;
+        Ok(Box::pin(self.store.remove_bypassing((&self.caller, &self.caller), target, None)).await.map(drop)?)
+    }
+
+    /// The `LastModified` of a version, in seconds since 1970.
+    pub async fn modified_s(&self, key: &str, id: Option<&str>) -> Result<i64> {
+        Ok(Box::pin(self.store.read(&self.caller, Target::new(&self.name, key, id)?, false)).await?.object.modified_s())
     }
 
     /// Each statement is a JSON object.
@@ -104,6 +116,10 @@ impl Bucket {
     /// Returns the version's ID.
     pub async fn put(&self, key: &str, content: Bytes) -> Result<String> {
         let (key, headers) = (ObjectKey::parse(key)?, HeaderMap::new());
+        if key.is_directory {
+            let put = self.store.put_directory(&self.caller, &self.name, &key, &headers, Metadata::default());
+            return Ok(Box::pin(put).await?.version_id().into());
+        }
         let draft = for_author(
             self.caller.uid,
             self.store.draft(&self.caller, &self.name, key, &headers, Metadata::default(), 0),

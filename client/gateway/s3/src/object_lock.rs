@@ -5,17 +5,20 @@ pub mod terms;
 
 use dfs_client::admin::Setting;
 use dfs_client::internal::ClusterTime;
+use dfs_client::internal::files::reserved::{S3_EXPIRED, S3_RELEASED};
 use dfs_client::internal::protection::{self, FileChange, LEGAL_HOLD, ProtectionChange, RetentionEnd, RetentionMode};
-use dfs_client::{Caller, ErrorKind, InodeId, Timestamp};
+use dfs_client::proto::codec;
+use dfs_client::{Caller, ErrorKind, InodeId, Timestamp, XattrName};
 
 use self::terms::{DAY_S, DefaultRetention};
 pub use self::terms::{State, Terms};
 use crate::access::policy::{Action, BYPASS_GOVERNANCE, PUT_LEGAL_HOLD, PUT_RETENTION};
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, is_gone};
 use crate::object_key::ObjectKey;
 use crate::record::to_xattr;
 use crate::settings::{Kind, require_owner};
 use crate::store::object::Found;
+use crate::store::removal::{Check, Removed};
 use crate::store::{Place, Store, TRIES, Target};
 use crate::versions::Versioning;
 
@@ -38,10 +41,6 @@ pub fn is_protected(error: &Error) -> bool {
 
 pub fn not_enabled() -> Error {
     refuse!(InvalidRequest, "The bucket has no object lock configuration.")
-}
-
-pub fn is_a_directory() -> Error {
-    refuse!(InvalidRequest, "A key that ends in a slash is a directory, and cannot be locked.")
 }
 
 pub fn refusal(error: dfs_client::Error) -> Error {
@@ -159,7 +158,24 @@ impl Store {
             retention: found.state.lock.map(|(mode, _)| mode).zip(found.until),
             has_legal_hold: found.state.holds.iter().any(|name| name == LEGAL_HOLD),
             has_any_hold: !found.state.holds.is_empty(),
+            had_legal_hold: false,
         })
+    }
+
+    /// Like [`Store::lock_state`], with a retention that has run out and a legal hold that was lifted.
+    pub async fn reported_lock_state(&self, lockable: Option<InodeId>) -> Result<State> {
+        let mut state = self.lock_state(lockable).await?;
+        let read = |name: &'static str, is_in_force: bool| async move {
+            let Some(file) = lockable.filter(|_| !is_in_force) else { return Ok(None) };
+            match self.dfs.get_xattr(&Caller::ROOT, file, &XattrName::new(name)?).await {
+                Err(error) if error.kind == ErrorKind::NoAttribute || is_gone(&error) => Ok(None),
+                value => value.map(Some),
+            }
+        };
+        let (expired, released) =
+            futures::try_join!(read(S3_EXPIRED, state.retention.is_some()), read(S3_RELEASED, state.has_legal_hold))?;
+        state.retention = state.retention.or_else(|| codec::decode(expired?.as_bytes()).ok());
+        Ok(State { had_legal_hold: released.is_some(), ..state })
     }
 
     pub async fn protect(&self, caller: &Caller, target: Target<'_>, wanted: Wanted) -> Result {
@@ -186,13 +202,11 @@ impl Store {
         wanted: Wanted,
     ) -> Result {
         let (place, versioning) = self.bucket_with_locks(writer, target.bucket).await?;
-        if key.is_directory {
-            return Err(is_a_directory());
-        }
         // Before the key's lock too, so that a user who may not change the version cannot delay those who may.
         let seen = self.own_version(writer, &place, target).await?;
         // A mount may still buffer a part of a file that it has written.
-        let may_be_partial = seen.entry.is_none() && seen.lockable.is_none() && seen.object.lacks_record();
+        let may_be_partial =
+            !key.is_directory && seen.entry.is_none() && seen.lockable.is_none() && seen.object.lacks_record();
         if may_be_partial && Box::pin(protection::flush_writers(&self.dfs, seen.object.attr.inode)).await? > 0 {
             return Err(refuse!(SlowDown, "A mount did not store its buffered writes in time. Try again."));
         }
@@ -208,6 +222,9 @@ impl Store {
             FileChange::Unlock | FileChange::Release(_) if needed.is_none() => return Ok(()),
             FileChange::Unlock | FileChange::Release(_) => {}
         }
+        if found.object.is_directory() {
+            Box::pin(change.archive_directory(found.object.clone())).await?;
+        }
         let file = match found.lockable {
             Some(file) => file,
             None => Box::pin(change.make_lockable(found.object.version_id())).await.map_err(refusal)?,
@@ -220,16 +237,16 @@ impl Store {
         require_owner(caller, &found.object.attr).or(require_owner(caller, bucket.last())).map(|()| found)
     }
 
-    /// Lifts the governance lock of a version that is about to be deleted, unless a hold would keep it anyway.
-    pub async fn bypass_retention(&self, caller: &Caller, target: Target<'_>) -> Result {
+    /// Deletes a version in spite of its governance lock.
+    pub async fn remove_bypassing(
+        &self,
+        (caller, writer): (&Caller, &Caller),
+        target: Target<'_>,
+        check: Option<Check<'_>>,
+    ) -> Result<Removed> {
         self.require_may_weaken(caller, target, BYPASS_GOVERNANCE).await?;
-        let lockable = self.read(&Caller::ROOT, target, false).await?.lockable;
-        match (lockable, self.lock_state(lockable).await?) {
-            (Some(file), State { retention: Some((RetentionMode::Governance, _)), has_any_hold: false, .. }) => {
-                self.change_protection(file, FileChange::Unlock).await
-            }
-            _ => Ok(()),
-        }
+        let (place, versioning) = self.bucket_with_locks(writer, target.bucket).await?;
+        self.remove_versioned(writer, target, (&place, versioning), check, true).await
     }
 
     async fn require_may_weaken(&self, caller: &Caller, target: Target<'_>, action: &'static str) -> Result {

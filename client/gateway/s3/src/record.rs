@@ -29,6 +29,9 @@ pub const KEPT: &[u8] = b"kept";
 pub const STORED_HEADERS: [&str; 6] =
     ["cache-control", "content-disposition", "content-encoding", "content-language", "content-type", "expires"];
 
+/// The content type of a key that ends in a slash, unless its upload names one.
+pub const DIRECTORY_TYPE: &str = "application/x-directory";
+
 /// S3's limit for the names and values of user metadata, in bytes.
 const METADATA_MAX: usize = 2048;
 /// Every listing carries the records, so the part sizes of a very irregular upload are not kept.
@@ -100,6 +103,10 @@ pub struct Record {
     /// The tags come from an outdated record of version 0.3.0 or earlier, which ignored them.
     #[serde(skip)]
     pub has_revived_tags: bool,
+    /// In a versioned bucket, when the object became this version. A writer could forge it in the record, so it is stored
+    /// elsewhere; see `versions/time.rs`.
+    #[serde(skip)]
+    pub time_s: Option<i64>,
 }
 
 /// The inode number that a file also has in every snapshot.
@@ -245,7 +252,11 @@ impl Object {
     }
 
     pub fn modified(&self) -> Timestamp {
-        timestamp(if self.is_directory() { self.attr.crtime } else { self.attr.mtime })
+        timestamp(dfs_client::Timestamp { secs: self.modified_s(), nanos: 0 })
+    }
+
+    pub fn modified_s(&self) -> i64 {
+        self.record.time_s.unwrap_or(if self.is_directory() { self.attr.crtime.secs } else { self.attr.mtime.secs })
     }
 }
 

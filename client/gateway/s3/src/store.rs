@@ -184,7 +184,12 @@ impl Store {
     }
 
     /// The object at a place. A directory is one if it was uploaded as one, or if it is empty and was not kept.
-    async fn object_at(&self, caller: &Caller, place: &Place, key: &ObjectKey) -> dfs_client::Result<Option<Object>> {
+    pub async fn object_at(
+        &self,
+        caller: &Caller,
+        place: &Place,
+        key: &ObjectKey,
+    ) -> dfs_client::Result<Option<Object>> {
         let attr = place.last();
         if !key.is_directory {
             return Ok(place.file());
@@ -245,7 +250,8 @@ impl Store {
         file.flush().await?;
         let (attr, mut replacement) = (file.attr(), Replacement::new(&self.dfs, caller, Authority::Gateway, &file));
         let key_hash = Some(crate::record::key_hash(&key.text));
-        let mut record = Record { headers: metadata.headers, tags: metadata.tags, key_hash, ..record }.for_file(&attr);
+        let mut record =
+            Record { headers: metadata.headers, tags: metadata.tags, key_hash, time_s: None, ..record }.for_file(&attr);
         for _ in 0..TRIES {
             // Again, because a directory may have been renamed or pruned during the upload.
             let (mut place, mut change) = (self.locate(caller, &bucket, &key.names).await?, None);
@@ -319,20 +325,37 @@ impl Store {
         if request.contains_key("if-match") || request.contains_key("if-none-match") {
             return Err(refuse!(NotImplemented, "A key that ends in a slash cannot be written conditionally."));
         }
-        if !metadata.object_lock.is_empty() {
-            return Err(object_lock::is_a_directory());
-        }
-        let record = &Record::of_directory(metadata);
-        let mark = |writer| async move { self.mark_directory(&writer, bucket, key, record.clone()).await };
+        let (terms, record) = (metadata.object_lock, &Record::of_directory(metadata));
+        let mark = |writer| async move {
+            if !terms.is_empty() {
+                Box::pin(self.admit_terms((caller, &writer), bucket, &key.text, terms)).await?;
+            }
+            self.mark_directory(&writer, bucket, key, record.clone(), terms).await
+        };
         self.as_writer(caller, (bucket, key), Action::Put(&key.text), mark).await
     }
 
-    async fn mark_directory(&self, caller: &Caller, bucket: &str, key: &ObjectKey, record: Record) -> Result<Object> {
+    async fn mark_directory(
+        &self,
+        caller: &Caller,
+        bucket: &str,
+        key: &ObjectKey,
+        record: Record,
+        terms: object_lock::Terms,
+    ) -> Result<Object> {
         let xattr = to_xattr(&record)?;
         for _ in 0..TRIES {
             let place = self.locate(caller, bucket, &key.names).await?;
             if place.last().kind != FileKind::Directory {
                 return Err(Error::parent_is_a_file());
+            }
+            if let Some(versioning) = self.versioning(&place).await? {
+                match Box::pin(self.put_directory_version(caller, (bucket, key), (&place, versioning), &record, terms))
+                    .await
+                {
+                    Err(error) if error.is_contended() => continue,
+                    outcome => return outcome,
+                }
             }
             let marked = async {
                 let directory = self.make_directories(caller, &mut place.directories(), &key.names).await?;

@@ -2,6 +2,8 @@
 //! specifies the promises, the format and the steps of each change.
 
 pub mod change;
+mod commit;
+pub mod directory;
 pub mod entry;
 mod guard;
 pub mod history;
@@ -11,6 +13,7 @@ mod lock;
 mod lockable;
 mod quota;
 pub mod removal;
+mod time;
 
 use std::collections::HashMap;
 use std::time::Duration;

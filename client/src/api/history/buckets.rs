@@ -4,9 +4,11 @@
 mod binding;
 mod grants;
 mod lockable;
+mod past;
 
 use std::collections::{BTreeMap, HashMap};
 
+use dfs_proto::limits::RESOLVE_NAMES_MAX;
 use dfs_proto::msg::history::{TreeEntry, present};
 use dfs_proto::{
     Attr, Caller, ErrorKind, FileKind, InodeId, Name, Timestamp, XattrKinds, XattrMode, XattrName, XattrValue,
@@ -34,9 +36,9 @@ pub(super) fn is_record(attr: &Attr, name: &XattrName) -> bool {
     attr.kind == FileKind::File && is(name, S3_RECORD)
 }
 
-/// A mirror's own attributes are not settings.
+/// Neither a mirror's own attributes nor those that the leader maintains are settings.
 fn is_setting(name: &XattrName) -> bool {
-    is_bucket_xattr(name.as_bytes()) && !name.as_bytes().starts_with(S3_MIRRORED.as_bytes())
+    is_bucket_xattr(name.as_bytes()) && !name.as_bytes().starts_with(S3_MIRRORED.as_bytes()) && !past::is_recorded(name)
 }
 
 /// Whether a difference in this attribute changes who can read the inode.
@@ -251,6 +253,12 @@ impl<'a> Carrier<'a> {
         }
     }
 
+    /// The top of the source's tree and the directories of a path in it, as far as they exist and can be buckets.
+    async fn directories(&self, names: &[Name]) -> Result<Vec<Attr>> {
+        let names = &names[..names.len().min(RESOLVE_NAMES_MAX)];
+        Ok(self.source.resolve_from(self.caller, self.top, names, None).await?.attrs)
+    }
+
     async fn bucket_of(&self, entry: &TreeEntry) -> Result<Option<Bucket>> {
         if !self.carries_settings() || entry.path.is_empty() {
             return Ok(None);
@@ -259,19 +267,15 @@ impl<'a> Carrier<'a> {
         if let Some(known) = known {
             return Ok(known);
         }
-        let (mut at, mut names, mut found) = (self.source.getattr(self.caller, self.top).await?, Vec::new(), None);
-        for name in entry.path.split(|byte| *byte == b'/') {
-            if let Some(since) = self.versioned_since(&at).await? {
-                let versioning = self.source.xattrs_where(self.caller, &at, |name| is(name, S3_VERSIONING)).await?;
-                found = Some(Bucket {
-                    names: names.clone(),
-                    since,
-                    has_locks: versioning.values().any(binding::has_locks),
-                });
+        let names =
+            entry.path.split(|byte| *byte == b'/').map(Name::new).collect::<std::result::Result<Vec<_>, _>>()?;
+        let mut found = None;
+        for (depth, at) in self.directories(&names[..names.len() - 1]).await?.iter().enumerate() {
+            if let Some(since) = self.versioned_since(at).await? {
+                let versioning = self.source.xattrs_where(self.caller, at, |name| is(name, S3_VERSIONING)).await?;
+                let has_locks = versioning.values().any(binding::has_locks);
+                found = Some(Bucket { names: names[..depth].to_vec(), since, has_locks });
             }
-            let name = Name::new(name)?;
-            at = self.source.lookup(self.caller, at.inode, &name).await?;
-            names.push(name);
         }
         let mut buckets = self.buckets.lock();
         if buckets.len() >= CACHED_MAX {

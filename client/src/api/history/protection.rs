@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 pub use dfs_proto::internal::protection::{
     FILES_MAX, FileChange, FileProtection, LEGAL_HOLD, LockedCopy, MIRROR_HOLD, Protection, ProtectionChange,
-    RetentionEnd, RetentionMode, ScheduleLock, SnapshotRef,
+    RetentionEnd, RetentionMode, ScheduleLock, SnapshotRef, VersionStamp,
 };
 use dfs_proto::internal::protection::{ProtectionReply, ProtectionRequest};
 use dfs_proto::internal::{AddedReply, AddedRequest};
@@ -94,6 +94,21 @@ pub async fn of_files(dfs: &Dfs, caller: &Caller, inodes: &[InodeId]) -> Result<
         }
     }
     Ok(all)
+}
+
+/// The stamp of each inode, and the last move of its directories. The inodes must be in the group of `near`. Returns `None`
+/// until the upgrade is finalized, also for an empty list.
+pub async fn version_times(
+    dfs: &Dfs,
+    near: InodeId,
+    inodes: &[InodeId],
+) -> Result<Option<Vec<(Option<VersionStamp>, i64)>>> {
+    match ask(dfs.at(near).await?, &Caller::ROOT, ProtectionRequest::VersionTimes(inodes.to_vec())).await {
+        Ok(ProtectionReply::VersionTimes(list)) if list.len() == inodes.len() => Ok(Some(list)),
+        Ok(_) => Err(unexpected_answer("VersionTimes")),
+        Err(error) if error.kind == ErrorKind::NotSupported => Ok(None),
+        Err(error) => Err(error),
+    }
 }
 
 /// The schedules that lock their snapshots, by directory.

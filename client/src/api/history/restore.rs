@@ -323,6 +323,11 @@ impl Restore {
             settings.restore_policies(|identity| restorer.inode(identity)).await?;
             restorer.run_all(wave).await?;
         }
+        let mut changed = Vec::new();
+        for difference in &self.differences {
+            changed.extend(difference.after.as_ref().map(|want| (want, restorer.inode(self.sides[1].identity(want)))));
+        }
+        for_each(0..changed.len(), PARALLEL, |at: usize| carrier.carry_past(changed[at].0, changed[at].1)).await?;
         if let Some(top) = self.sides[1].entries.values().next() {
             Box::pin(carrier.finish(restorer.inode(self.sides[1].identity(top)))).await?;
         }

@@ -18,7 +18,8 @@ use crate::machine::private::{self, Touched};
 use crate::machine::scope::Guard;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::{
-    added, backup, buckets, chunk_keys, feed, hadoop, history, junctions, locked, parents, removal, rules, transactions,
+    added, backup, buckets, chunk_keys, feed, hadoop, history, junctions, locked, parents, removal, rules,
+    transactions, version_times,
 };
 use crate::state::rows::SnapshotRow;
 use crate::state::view::{Fault, View};
@@ -159,7 +160,12 @@ fn operate(tx: &mut Tx<'_>, client: &Client<'_>, op: &Op, placement: &[Vec<NodeI
         domain::admit_journal(tx, op, client.session)?;
         domain::admit_move(tx, op)?;
     }
-    let reply = perform(tx, client, op, placement)?;
+    let reply = match client.qualifier {
+        Some(&Qualifier::DeleteVersion { file, bypass }) => {
+            history::protection::versions::delete(tx, client, (file, bypass), |tx| perform(tx, client, op, placement))?
+        }
+        _ => perform(tx, client, op, placement)?,
+    };
     if let Some(Qualifier::LockedCopy(copy)) = client.qualifier {
         history::protection::files::publish_copy(tx, client, copy)?;
     }
@@ -179,6 +185,7 @@ pub(crate) fn perform(
     locked::admit(tx, client.session, op, client.qualifier)?;
     junctions::admit(tx, op)?;
     junctions::gates::save_former(tx, op)?;
+    version_times::before(tx, op, client.now)?;
     match op {
         Op::Make { parent, name, node, mode, exclusive, open, replication } => Make {
             parent: *parent,

@@ -60,6 +60,8 @@ pub(crate) fn admit(
     match qualifier {
         // The copy is nameless, and takes a free name.
         Some(Qualifier::LockedCopy(_)) => {}
+        // The leader has checked that version's protection already.
+        Some(Qualifier::DeleteVersion { .. }) => {}
         // These change no file that their operation does not name.
         None
         | Some(

@@ -3,8 +3,8 @@
 use dfs_proto::{Caller, ErrorKind, InodeId, Name, SnapshotId, XattrName, XattrValue};
 
 use crate::machine::ops::snapshot;
-use crate::machine::tx::{Failure, refuse};
-use crate::machine::{junctions, links, rules};
+use crate::machine::tx::{Failure, Tx, refuse, settle};
+use crate::machine::{junctions, links, rules, xattrs};
 use crate::state::rows::{self, InodeRow};
 use crate::state::view::{Fault, View};
 
@@ -51,6 +51,15 @@ pub fn split_version(entry: &[u8]) -> Option<(&[u8], &[u8])> {
     Some(open.split_at(quote + 1)).filter(|(fixed, _)| fixed.ends_with(S3_UPDATE_FIELD))
 }
 
+/// The attribute with the `VersionStamp` of a file or a directory in a versioned bucket.
+pub const S3_TIME: &str = "trusted.dfs.s3.time";
+
+/// The attribute of a version with the mode and the date of its lock, once that has run out.
+pub const S3_EXPIRED: &str = "trusted.dfs.s3.expired";
+
+/// The empty attribute of a version that has had a legal hold.
+pub const S3_RELEASED: &str = "trusted.dfs.s3.released";
+
 /// The attribute with the S3 ACL of a bucket or an object.
 pub const S3_ACL: &str = "trusted.dfs.s3.acl";
 
@@ -69,6 +78,29 @@ pub const HDFS_SNAPSHOTTABLE_MARK: &str = "trusted.dfs.hdfs-snapshottable";
 pub(crate) fn attribute(view: &dyn View, inode: InodeId, name: &str) -> Result<Option<XattrValue>, Fault> {
     let name = XattrName::new(name).map_err(|bad| Fault(bad.to_string()))?;
     Ok(rows::xattr(view, inode, &name)?.map(|row| row.value))
+}
+
+/// Sets or removes an attribute that the leader maintains. Neither the change time nor the change feed shows that. The
+/// caller writes the inode's row. Returns false if the inode has no room for the value.
+pub(crate) fn record(
+    tx: &mut Tx<'_>,
+    (inode, row): (InodeId, &mut InodeRow),
+    name: &str,
+    value: Option<XattrValue>,
+) -> Result<bool, Fault> {
+    if attribute(tx.view(), inode, name)? == value {
+        return Ok(true);
+    }
+    let (name, notes) = (XattrName::new(name).map_err(|bad| Fault(bad.to_string()))?, tx.notes.len());
+    match value {
+        Some(value) if settle(xattrs::require_room(tx.view(), inode, row, &name, &value))?.is_err() => {
+            return Ok(false);
+        }
+        Some(value) => xattrs::put(tx, inode, row, &name, value)?,
+        None => xattrs::remove(tx, inode, row, &name)?,
+    }
+    tx.notes.truncate(notes);
+    Ok(true)
 }
 
 pub(crate) fn is_history(name: &Name, row: &InodeRow) -> bool {

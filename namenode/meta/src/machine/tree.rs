@@ -7,7 +7,7 @@ use dfs_proto::{Attr, ErrorKind, FileKind, InodeId, Name, SessionId, Timestamp};
 use crate::machine::apply::Client;
 use crate::machine::ops::{lease, reclaim};
 use crate::machine::tx::{Failure, Tx, refuse};
-use crate::machine::{feed, links, parents, past};
+use crate::machine::{feed, links, parents, past, version_times};
 use crate::state::rows::{self, Content, DentryRow, DirIndexRow, InodeRow, RECLAIM_QUEUE, UNDECIDED};
 use crate::state::view::{Fault, View};
 
@@ -133,6 +133,7 @@ pub(crate) fn drop_link(
     let mut row = existing(tx.view(), inode)?;
     row.nlink =
         row.nlink.checked_sub(1).ok_or_else(|| Fault(format!("inode {inode} has a name but a link count of zero")))?;
+    version_times::keep(tx, inode, &mut row, client.now)?;
     row.ctime = client.now;
     let attr = row.attr(inode);
     if row.nlink > 0 {

@@ -15,7 +15,14 @@ pub const PUT_LEGAL_HOLD: &str = "s3:putobjectlegalhold";
 pub const PUT_RETENTION: &str = "s3:putobjectretention";
 
 /// The actions that a policy can allow, in lower case.
-const OBJECT_READS: [&str; 6] = [GET_LEGAL_HOLD, GET_RETENTION, "s3:getobject", "s3:getobjectattributes", "s3:getobjectversion", "s3:getobjectversionattributes"];
+const OBJECT_READS: [&str; 6] = [
+    GET_LEGAL_HOLD,
+    GET_RETENTION,
+    "s3:getobject",
+    "s3:getobjectattributes",
+    "s3:getobjectversion",
+    "s3:getobjectversionattributes",
+];
 const OBJECT_WRITES: [&str; 6] =
     [BYPASS_GOVERNANCE, PUT_LEGAL_HOLD, PUT_RETENTION, "s3:deleteobject", "s3:deleteobjectversion", "s3:putobject"];
 const BUCKET_READS: [&str; 4] =

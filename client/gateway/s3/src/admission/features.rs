@@ -5,9 +5,9 @@ use http::{HeaderMap, Method};
 
 use crate::checksum::Algorithm;
 use crate::error::Result;
-use crate::{encryption, ops};
 use crate::query::{Query, header};
 use crate::versions::id::VersionId;
+use crate::{encryption, ops};
 
 /// How the names of such headers begin, each with the values that ask for nothing. An empty value never does.
 const UNSUPPORTED: [(&str, &[&str]); 11] = [
@@ -66,8 +66,15 @@ const VERSIONED_WRITES: [&str; 6] = [
 ];
 
 /// The operations that can ask for AES256. Admission then checks the volumes.
-const UPLOADS: [&str; 7] =
-    ["CompleteMultipartUpload", "CopyObject", "CreateMultipartUpload", "PostObject", "PutObject", "UploadPart", "UploadPartCopy"];
+const UPLOADS: [&str; 7] = [
+    "CompleteMultipartUpload",
+    "CopyObject",
+    "CreateMultipartUpload",
+    "PostObject",
+    "PutObject",
+    "UploadPart",
+    "UploadPartCopy",
+];
 
 pub fn check(operation: &str, method: &Method, query: &Query, headers: &HeaderMap) -> Result {
     if !ops::names().any(|name| name == operation) {
@@ -76,7 +83,9 @@ pub fn check(operation: &str, method: &Method, query: &Query, headers: &HeaderMa
     let is_read = method == Method::GET || method == Method::HEAD;
     for name in headers.keys().map(|name| name.as_str()) {
         // Some SDKs send one x-amz-object-attributes for each attribute.
-        if name == "x-amz-object-attributes" || !["x-amz-", "if-", "content-md5", "content-range"].iter().any(|start| name.starts_with(start)) {
+        if name == "x-amz-object-attributes"
+            || !["x-amz-", "if-", "content-md5", "content-range"].iter().any(|start| name.starts_with(start))
+        {
             continue;
         }
         let Some(value) = header(headers, name).filter(|_| headers.get_all(name).iter().count() == 1) else {

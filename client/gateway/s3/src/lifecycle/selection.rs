@@ -20,7 +20,7 @@ pub struct Expired {
 pub struct Selection<'a> {
     rules: &'a [Rule],
     now_s: i64,
-    /// Of the previous version: its key, its modification time, and the noncurrent versions of the key up to it.
+    /// Of the previous version: its key, its time, and the noncurrent versions of the key up to it.
     previous: (String, i64, usize),
 }
 
@@ -35,7 +35,7 @@ impl<'a> Selection<'a> {
         while let Some((key, Some(listed))) = items.next() {
             let (object, now_s) = (&listed.object, self.now_s);
             let (replaced_s, newer) = if self.previous.0 == key { (self.previous.1, self.previous.2) } else { (0, 0) };
-            self.previous = (key.clone(), object.attr.mtime.secs, newer + usize::from(!listed.is_latest));
+            self.previous = (key.clone(), object.modified_s(), newer + usize::from(!listed.is_latest));
             let (size, tags, created_s) = (object.size(), object.record.tags_for_rules(), listed.ranked_s);
             let has_older = items.peek().is_some_and(|(next, _)| *next == key);
             let is_due = |rule: &Rule| match (listed.is_latest, listed.is_marker) {
@@ -44,9 +44,11 @@ impl<'a> Selection<'a> {
                     rule.expires_object(&key, size, tags, created_s.max(object.attr.mtime.secs).max(*arrived_s), now_s)
                 }),
                 (true, true) => !has_older && rule.expires_marker(&key, created_s, now_s),
-                (false, false) => rule.selects(&key, size, tags) && rule.expires_noncurrent(newer, created_s, now_s),
-                (false, true) => {
-                    rule.selects(&key, 0, tags) && rule.expires_noncurrent(newer, created_s.max(replaced_s), now_s)
+                // Delete markers and the versions of a directory enter the history before they are replaced.
+                (false, _) => {
+                    let since_s =
+                        if listed.is_marker || key.ends_with('/') { created_s.max(replaced_s) } else { created_s };
+                    rule.selects(&key, size, tags) && rule.expires_noncurrent(newer, since_s, now_s)
                 }
             };
             if self.rules.iter().any(is_due) {

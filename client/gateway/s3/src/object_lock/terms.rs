@@ -31,6 +31,7 @@ pub struct State {
     pub has_legal_hold: bool,
     /// An administrator can add others.
     pub has_any_hold: bool,
+    pub had_legal_hold: bool,
 }
 
 /// It has either days or years.
@@ -63,13 +64,18 @@ impl Terms {
 }
 
 impl State {
+    /// Whether it forbids the version's deletion.
+    pub fn keeps(self, bypass: bool) -> bool {
+        self.has_any_hold || self.retention.is_some_and(|(mode, _)| !bypass || mode == RetentionMode::Compliance)
+    }
+
     pub fn add_to(self, headers: &mut HeaderMap) {
         if let Some((mode, until)) = self.retention {
             set(headers, MODE, mode_name(mode));
             set(headers, UNTIL, text(&date(until)).unwrap_or_default());
         }
-        if self.has_legal_hold {
-            set(headers, LEGAL_HOLD, "ON");
+        if self.has_legal_hold || self.had_legal_hold {
+            set(headers, LEGAL_HOLD, if self.has_legal_hold { "ON" } else { "OFF" });
         }
     }
 }

@@ -62,7 +62,7 @@ pub async fn put_object_acl(
 ) -> Reply<dto::PutObjectAclOutput> {
     let (Found { object, .. }, change) = store.read_to_edit(caller, target!(request.input)?).await?;
     let acl = requested(&request.headers, request.input.access_control_policy, object.attr.uid)?;
-    if !object.is_directory() {
+    if !request.input.key.ends_with('/') {
         store.set_object_acl(caller, &request.input.bucket, &object.attr, acl).await?;
     }
     if let Some(mut change) = change {

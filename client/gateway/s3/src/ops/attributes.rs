@@ -74,7 +74,8 @@ pub async fn get_object_attributes(
 /// One page of the parts. Their number ends the ETag, also if their sizes were too irregular to keep.
 fn parts(record: &Record, input: &GetObjectAttributesInput) -> Result<GetObjectAttributesParts> {
     let (max, marker) = (page_size(input.max_parts)?, input.part_number_marker.unwrap_or(0));
-    let after = u16::try_from(marker).map_err(|_| refuse!(InvalidArgument, "x-amz-part-number-marker is not a part number."))?;
+    let after = u16::try_from(marker)
+        .map_err(|_| refuse!(InvalidArgument, "x-amz-part-number-marker is not a part number."))?;
     let mut rest = (u64::from(after) + 1..).map_while(|number| {
         let size = record.part_range(number).map(|range| (range.end - range.start) as i64)?;
         Some(ObjectPart { part_number: Some(number as i32), size: Some(size), ..Default::default() })

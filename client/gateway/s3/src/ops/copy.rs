@@ -63,7 +63,11 @@ pub async fn copy_object(
             rates::charge_to(&draft.file, caller.uid);
             record.checksum = transfer::digest(&draft.file, algorithm).await?.checksum;
         }
-        store.publish(draft, record).await?
+        let mut object = store.publish(draft, record).await?;
+        if object.record.version_id.is_some() {
+            store.add_times(&mut [&mut object]).await?;
+        }
+        object
     };
     let result =
         CopyObjectResult { e_tag: Some(object.etag()), last_modified: Some(object.modified()), ..Default::default() };

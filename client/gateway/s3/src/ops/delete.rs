@@ -100,8 +100,7 @@ async fn remove(
         if !bypass || !removed.as_ref().is_err_and(object_lock::is_protected) {
             return removed;
         }
-        Box::pin(store.bypass_retention(caller, target)).await?;
-        Box::pin(store.remove(&writer, target, check)).await
+        Box::pin(store.remove_bypassing((caller, &writer), target, check)).await
     };
     store.as_writer(caller, (bucket, &ObjectKey::parse(key)?), action, remove).await
 }

@@ -15,7 +15,7 @@ use crate::checksum::checksum_type;
 use crate::conditions::{self, Verdict};
 use crate::error::{Error, Result};
 use crate::query::{header, set};
-use crate::record::{Object, STORED_HEADERS};
+use crate::record::{DIRECTORY_TYPE, Object, STORED_HEADERS};
 use crate::store::Store;
 use crate::store::object::Found;
 use crate::transfer;
@@ -26,7 +26,7 @@ pub async fn get_object(store: &Store, caller: &Caller, request: S3Request<GetOb
     let (range, mut headers) = describe(&object, &request, input.range, input.part_number)?;
     store.report_encryption(&object.record, &mut headers).await;
     if lockable.is_some() && !is_guest(caller) {
-        Box::pin(store.lock_state(lockable)).await?.add_to(&mut headers);
+        Box::pin(store.reported_lock_state(lockable)).await?.add_to(&mut headers);
     }
     let body = match file {
         Some(file) if !range.is_empty() => {
@@ -50,7 +50,7 @@ pub async fn head_object(
     let (_, mut headers) = describe(&object, &request, input.range, input.part_number)?;
     store.report_encryption(&object.record, &mut headers).await;
     if lockable.is_some() && !is_guest(caller) {
-        Box::pin(store.lock_state(lockable)).await?.add_to(&mut headers);
+        Box::pin(store.reported_lock_state(lockable)).await?.add_to(&mut headers);
     }
     Ok(S3Response::with_headers(HeadObjectOutput::default(), headers))
 }
@@ -89,11 +89,7 @@ fn describe<T>(
     let selected = select(object, range.filter(|_| is_current), part)?;
 
     set(&mut headers, "accept-ranges", "bytes");
-    set(
-        &mut headers,
-        "content-type",
-        if object.is_directory() { "application/x-directory" } else { "binary/octet-stream" },
-    );
+    set(&mut headers, "content-type", if object.is_directory() { DIRECTORY_TYPE } else { "binary/octet-stream" });
     // The file's owner can write any record, so this passes on only the headers that an upload can store.
     for (name, value) in &record.headers {
         if name.starts_with("x-amz-meta-") || STORED_HEADERS.contains(&name.as_str()) {

@@ -102,7 +102,7 @@ async fn state(store: &Store, caller: &Caller, target: Target<'_>, action: &'sta
     store.bucket_with_locks(caller, target.bucket).await?;
     let action = Action::ObjectLock(action, target.key);
     let found = store.as_reader(caller, target.bucket, action, |user| store.read(user, target, false)).await?;
-    store.lock_state(found.lockable).await
+    store.reported_lock_state(found.lockable).await
 }
 
 fn unset() -> Error {

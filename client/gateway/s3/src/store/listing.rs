@@ -8,6 +8,7 @@ use super::{Place, Store};
 use crate::error::{Result, is_gone};
 use crate::object_key::ObjectKey;
 use crate::record::{KEPT, Object, XATTR};
+use crate::versions::Versioning;
 
 const PAGE: u32 = 1000;
 
@@ -76,17 +77,31 @@ impl Store {
 
     /// The first `max` keys and common prefixes of a range.
     pub async fn list(&self, caller: &Caller, bucket: &str, range: &KeyRange, max: usize) -> Result<Page> {
-        Ok(self.list_with_place(caller, bucket, range, max).await?.1)
+        let (place, versioning, mut page) = self.list_with_place(caller, bucket, range, max).await?;
+        if versioning.is_some() {
+            Box::pin(self.add_directory_times(place.bucket(), &mut page.items)).await?;
+        }
+        Ok(page)
     }
 
-    /// Also returns the place of the range's directory.
+    /// Also returns the place of the range's directory, and the bucket's versioning.
     pub async fn list_with_place(
         &self,
         caller: &Caller,
         bucket: &str,
         range: &KeyRange,
         max: usize,
-    ) -> Result<(Place, Page)> {
+    ) -> Result<(Place, Option<Versioning>, Page)> {
+        let (place, mut page) = self.list_entries(caller, bucket, range, max).await?;
+        let versioning = self.versioning(&place).await?;
+        if versioning.is_some() {
+            let mut objects = Vec::from_iter(page.items.iter_mut().filter_map(|(_, object)| object.as_mut()));
+            self.add_times(&mut objects).await?;
+        }
+        Ok((place, versioning, page))
+    }
+
+    async fn list_entries(&self, caller: &Caller, bucket: &str, range: &KeyRange, max: usize) -> Result<(Place, Page)> {
         let mut page = Page::default();
         // No key begins with a directory that is not a valid key.
         let names = ObjectKey::parse(range.directory()).map(|key| key.names).unwrap_or_default();

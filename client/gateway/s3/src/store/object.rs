@@ -12,6 +12,7 @@ use crate::record::{Object, Record, XATTR, to_xattr};
 use crate::tags::Tags;
 use crate::versions::Versioning;
 use crate::versions::change::Change;
+use crate::versions::directory::Current;
 use crate::versions::entry::{Entry, READ, SEARCH, WRITE};
 use crate::versions::history::Archived;
 use crate::versions::id::VersionId;
@@ -36,7 +37,7 @@ impl Store {
         let (key, mut missed) = (ObjectKey::parse(target.key)?, None);
         for _ in 0..TRIES {
             let place = self.locate(caller, target.bucket, &key.names).await?;
-            let (bucket, versioning) = (place.bucket(), self.versioning(&place).await?.filter(|_| !key.is_directory));
+            let (bucket, versioning) = (place.bucket(), self.versioning(&place).await?);
             let opened = async {
                 let Some(object) = self.object_at(caller, &place, &key).await? else { return Ok((None, None)) };
                 if open && !key.is_directory {
@@ -53,11 +54,23 @@ impl Store {
                 Err(error) if is_gone(&error) => continue,
                 opened => opened?,
             };
-            let mut copy = None;
-            if let Some(object) = &mut current {
+            let (mut copy, mut target) = (None, target);
+            if let Some(object) = current.as_mut().filter(|_| versioning.is_some()) {
+                self.add_times(&mut [object]).await?;
+            }
+            if let Some(directory) = current.take_if(|_| key.is_directory && versioning.is_some()) {
+                match Box::pin(Box::pin(self.history(bucket)).await?.current_of(target.key, directory)).await? {
+                    Current::Directory(object) => current = Some(*object),
+                    Current::Entry(newest) => target.version = target.version.or(Some(newest.entry.id())),
+                }
+            } else if let Some(object) = &mut current {
                 object.record.version_id = versioning.map(|versioning| versioning.id_of(object));
                 if versioning.is_some_and(|versioning| versioning.locks) {
-                    copy = Box::pin(Box::pin(self.history(bucket)).await?.copy_of(target.key, object)).await?;
+                    let history = Box::pin(self.history(bucket)).await?;
+                    copy = Box::pin(history.copy_of(target.key, object)).await?;
+                    if let Some(copy) = &copy {
+                        Box::pin(history.keep_time(copy, object)).await?;
+                    }
                 }
             }
             if let Some(object) = current.take_if(|object| target.version.is_none_or(|id| id == object.version_id())) {
@@ -84,8 +97,8 @@ impl Store {
 
     /// A read by ID gets the content and the headers that no protocol can change.
     async fn read_copy(&self, mut found: Found, copy: Archived) -> dfs_client::Result<Found> {
-        let Record { tags, tagged_s, .. } = found.object.record;
-        found.object.record = Record { tags, tagged_s, ..copy.entry.record };
+        let Record { tags, tagged_s, time_s, .. } = found.object.record;
+        found.object.record = Record { tags, tagged_s, time_s, ..copy.entry.record };
         if found.file.is_some() {
             found.file = Some(self.dfs.open(&Caller::ROOT, copy.attr.inode, OpenMode::READ).await?);
             found.guard = Some(std::mem::replace(&mut found.object.attr, copy.attr));

@@ -58,8 +58,8 @@ impl Store {
     ) -> Result<Option<Removed>> {
         let key = ObjectKey::parse(target.key)?;
         let place = self.locate(caller, target.bucket, &key.names).await?;
-        if let Some(versioning) = self.versioning(&place).await?.filter(|_| !key.is_directory) {
-            return Box::pin(self.remove_versioned(caller, target, (&place, versioning), check)).await.map(Some);
+        if let Some(versioning) = self.versioning(&place).await? {
+            return Box::pin(self.remove_versioned(caller, target, (&place, versioning), check, false)).await.map(Some);
         }
         let object = match self.object_at(caller, &place, &key).await {
             Err(error) if is_gone(&error) => None,
@@ -93,7 +93,7 @@ impl Store {
     }
 
     /// Returns whether the directory is gone. One that stays is no longer an object.
-    async fn remove_directory_object(
+    pub async fn remove_directory_object(
         &self,
         caller: &Caller,
         parent: &Attr,

@@ -38,7 +38,9 @@ pub struct Change<'a> {
     pub terms: Terms,
     pub(super) is_enabled: bool,
     /// The entries that this change has added.
-    prepared: Vec<Archived>,
+    pub(super) prepared: Vec<Archived>,
+    /// The lockable version that the next [`Change::commit`] deletes, and whether that overrides a governance lock.
+    pub(super) deleted: Option<(Archived, bool)>,
 }
 
 impl Store {
@@ -56,7 +58,7 @@ impl Store {
             if place.bucket() != inode {
                 break;
             }
-            let mut current = match place.file() {
+            let mut current = match place.file().filter(|_| !key.is_directory) {
                 None => None,
                 Some(seen) => match self.identify(versioning, &seen).await {
                     Err(error) if is_gone(&error) => continue,
@@ -81,6 +83,7 @@ impl Store {
                 terms: Terms::default(),
                 is_enabled,
                 prepared: Vec::new(),
+                deleted: None,
             };
             change.clean_up().await?;
             return Ok(change);
@@ -173,17 +176,23 @@ impl<'a> Change<'a> {
         Box::pin(self.narrow_old_versions()).await?;
         self.keep_current().await?;
         let marked = async {
-            let file = self.new_file(None).await?;
-            let id = self.new_id(&file.attr());
-            let record = Record { version_id: Some(id), ..Record::default() };
-            let entry = self.entry(record, self.latest_position(), Permissions::of_marker(caller)).await?;
-            self.add(&file, Entry { marker: true, has_successor: false, ..entry }, SetTime::Now, Vec::new()).await?;
+            let id = self.prepare_marker(caller).await?;
             self.remove_current(caller, key).await.map(|()| id)
         };
         let marked = marked.await;
         let id = self.undo_if_refused(marked).await?;
         self.committed(None).await;
         Ok(id)
+    }
+
+    pub(super) async fn prepare_marker(&mut self, caller: &Caller) -> dfs_client::Result<VersionId> {
+        let file = self.new_file(None).await?;
+        let id = self.new_id(&file.attr());
+        let record = Record { version_id: Some(id), ..Record::default() };
+        let entry = self.entry(record, self.latest_position(), Permissions::of_marker(caller)).await?;
+        self.add(&file, Entry { marker: true, has_successor: false, ..entry }, SetTime::Now, Vec::new())
+            .await
+            .map(|()| id)
     }
 
     /// Sets an attribute of one of the key's versions.
@@ -208,9 +217,7 @@ impl<'a> Change<'a> {
     pub(super) async fn remove_current(&mut self, caller: &Caller, key: &ObjectKey) -> dfs_client::Result<()> {
         let Some(current) = &self.current else { return Ok(()) };
         let (parent, condition) = (self.place.attrs[key.parents().len()].inode, unchanged(&current.attr));
-        self.lock
-            .mutate(caller, Op::UnlinkIf { parent, name: key.name().clone(), condition, skip_trash: true })
-            .await?;
+        self.commit(caller, Op::UnlinkIf { parent, name: key.name().clone(), condition, skip_trash: true }).await?;
         self.store.prune(caller, &self.place.directories(), &key.names).await;
         Ok(())
     }
@@ -218,7 +225,7 @@ impl<'a> Change<'a> {
     /// It skips the trash, where the file's owner could read it whatever the permissions of its directories.
     pub(super) async fn remove_old(&mut self, old: &Archived) -> dfs_client::Result<()> {
         let (parent, name, condition) = (old.directory, old.name.clone(), unchanged(&old.attr));
-        self.lock.mutate(&ROOT, Op::UnlinkIf { parent, name, condition, skip_trash: true }).await
+        self.commit(&ROOT, Op::UnlinkIf { parent, name, condition, skip_trash: true }).await
     }
 
     /// Removes the entries that do not count, and finds the newest that does.
@@ -270,7 +277,9 @@ impl<'a> Change<'a> {
     /// Returns the new entry.
     pub(super) async fn archive_current(&mut self) -> dfs_client::Result<Option<Archived>> {
         let current = self.current.clone().filter(|current| self.is_enabled || current.version_id() != VersionId::Null);
-        let Some(Object { attr, record }) = current else { return Ok(None) };
+        let Some(mut current) = current else { return Ok(None) };
+        self.store.add_times(&mut [&mut current]).await?;
+        let Object { attr, record } = current;
         let (store, acl_name) = (self.store, Kind::Acl.xattr());
         let source = store.dfs.open(&ROOT, attr.inode, OpenMode::READ).await?;
         let (file, now) = self.clone_file(&source, &attr).await?;
@@ -307,6 +316,7 @@ impl<'a> Change<'a> {
         Ok(Entry {
             key: self.key.clone(),
             position: record.version_id.unwrap_or(VersionId::Null).position_above(above),
+            time_s: record.time_s,
             record,
             marker: false,
             has_successor: true,
@@ -315,11 +325,14 @@ impl<'a> Change<'a> {
             is_copy: false,
             pending: self.current.as_ref().map(|current| Content::of(&current.attr)),
             permissions,
-            parents: self.store.closed_parents(&self.place.attrs, self.key.matches('/').count()).await?,
+            parents: self
+                .store
+                .closed_parents(&self.place.attrs, self.key.trim_end_matches('/').matches('/').count())
+                .await?,
         })
     }
 
-    async fn add(
+    pub(super) async fn add(
         &mut self,
         file: &File,
         entry: Entry,
@@ -361,7 +374,7 @@ impl<'a> Change<'a> {
     }
 
     /// Removes the prepared entries if the commit has certainly not happened. Otherwise the key's file decides about them.
-    async fn undo_if_refused<T>(&mut self, commit: dfs_client::Result<T>) -> dfs_client::Result<T> {
+    pub(super) async fn undo_if_refused<T>(&mut self, commit: dfs_client::Result<T>) -> dfs_client::Result<T> {
         let commit = self.lock.observe(commit);
         if commit.as_ref().is_err_and(is_refusal) {
             if let Some(copy) = self.copy.clone() {
@@ -375,7 +388,7 @@ impl<'a> Change<'a> {
     }
 
     /// Frees the version `null` that a new one has replaced.
-    async fn committed(&mut self, current: Option<Object>) {
+    pub(super) async fn committed(&mut self, current: Option<Object>) {
         self.current = current;
         if !self.is_enabled
             && let Err(error) = self.clean_up().await

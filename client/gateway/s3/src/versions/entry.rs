@@ -21,6 +21,9 @@ pub struct Entry {
     pub position: u64,
     pub record: Record,
     pub marker: bool,
+    /// When it became the key's version. Without this field, that is the modification time of its file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub time_s: Option<i64>,
     /// While this is the newest entry, the key should have a file that a gateway has marked as its guard.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_successor: bool,

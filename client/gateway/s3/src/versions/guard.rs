@@ -4,7 +4,7 @@
 
 use dfs_client::internal::files::keep::{self, Access};
 use dfs_client::proto::msg::meta::Op;
-use dfs_client::{Caller, Error, ErrorKind, FileKind, InodeId, Result, SetAttr, XattrKinds};
+use dfs_client::{Caller, Error, ErrorKind, FileKind, InodeId, Result, SetAttr};
 
 use super::change::Change;
 use super::entry::{Entry, READ};
@@ -12,18 +12,19 @@ use super::history::Archived;
 use super::id::VersionId;
 use super::removal::{deepest_directory, is_sticky_for};
 use super::{ROOT, names};
-use crate::record::{Object, encode, key_hash};
+use crate::record::{Object, XATTR, encode, key_hash};
 use crate::settings::Kind;
 use crate::store::Store;
 
 impl Store {
     /// Whether another protocol has taken away the file that followed the newest entry of a key's history.
     pub async fn has_lost_guard(&self, current: Option<&Object>, newest: Option<&Archived>) -> Result<bool> {
-        let Some(Archived { entry, .. }) = newest else { return Ok(false) };
+        // The versions of a directory have no content, and no file follows them.
+        let Some(Archived { entry, .. }) = newest.filter(|old| !old.entry.key.ends_with('/')) else { return Ok(false) };
         let Some(Object { attr, .. }) = current else { return Ok(entry.has_successor || !entry.marker) };
         if !entry.has_successor {
             // Version 0.4.0 marked no files, but gave each a record.
-            return Ok(!entry.marker && !attr.xattrs.contains(XattrKinds::OTHER));
+            return Ok(!entry.marker && self.xattr(attr, &XATTR).await?.is_none());
         }
         Ok(self.xattr(attr, &Kind::Guard.xattr()).await? != Some(encode(&key_hash(&entry.key))?))
     }

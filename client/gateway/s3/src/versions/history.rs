@@ -61,6 +61,10 @@ struct Level {
 }
 
 impl Archived {
+    pub fn time_s(&self) -> i64 {
+        self.entry.time_s.unwrap_or(self.attr.mtime.secs)
+    }
+
     /// The attributes with the permissions that apply to it as an old version.
     pub fn effective_attr(&self) -> Attr {
         if self.entry.is_copy { private_to_owner(&self.attr) } else { self.attr.clone() }
@@ -73,6 +77,7 @@ impl Archived {
             object.record = self.entry.record.clone();
         }
         object.record.version_id = Some(self.entry.id());
+        object.record.time_s = Some(self.time_s());
         object
     }
 }

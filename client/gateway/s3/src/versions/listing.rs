@@ -6,6 +6,7 @@
 use dfs_client::Caller;
 use dfs_client::proto::msg::listing::KeyRange;
 
+use super::directory::Current;
 use super::entry::{Entry, Filter, READ, SEARCH};
 use super::history::{History, Scan};
 use super::id::VersionId;
@@ -55,8 +56,8 @@ impl Store {
         (range, after): (&KeyRange, Option<VersionId>),
         max: usize,
     ) -> Result<VersionPage> {
-        let (place, page) = self.list_with_place(caller, bucket, range, max).await?;
-        let versioning = self.versioning(&place).await?.filter(|_| max > 0);
+        let (place, versioning, page) = self.list_with_place(caller, bucket, range, max).await?;
+        let versioning = versioning.filter(|_| max > 0);
         let history = match versioning {
             Some(_) => self.history(place.bucket()).await?,
             None => History::new(&self.dfs, None),
@@ -69,7 +70,6 @@ impl Store {
         if let Some(after) = after.filter(|_| versioning.is_some())
             && key.starts_with(&range.prefix)
             && range.common_prefix(key).is_none()
-            && !key.ends_with('/')
         {
             merge.resume(bucket, key, after).await?;
         }
@@ -103,14 +103,17 @@ impl Merge<'_> {
         let range = KeyRange { prefix: key.to_owned(), delimiter: "/".to_owned(), marker: String::new() };
         let first = self.store.list(self.caller, bucket, &range, 1).await?.items.pop();
         let current = self.with_id(first.filter(|(name, _)| name == key).and_then(|(_, object)| object)).await?;
+        let is_current = match &current {
+            Some(directory) if directory.is_directory() => {
+                matches!(Box::pin(history.current_of(key, directory.clone())).await?, Current::Directory(it) if it.version_id() == after)
+            }
+            file => file.as_ref().is_some_and(|file| file.version_id() == after),
+        };
+        let file = current.as_ref().filter(|object| !object.is_directory());
         let below = match after {
-            _ if current.as_ref().is_some_and(|current| current.version_id() == after) => {
-                history.newest(key, current.as_ref(), |_| true).await?.map_or(0, |old| old.entry.position + 1)
-            }
+            _ if is_current => history.newest(key, file, |_| true).await?.map_or(0, |old| old.entry.position + 1),
             VersionId::Numbered { position, .. } => position,
-            VersionId::Null => {
-                history.find(key, current.as_ref(), after).await?.map_or(u64::MAX, |old| old.entry.position)
-            }
+            VersionId::Null => history.find(key, file, after).await?.map_or(u64::MAX, |old| old.entry.position),
         };
         self.scan.skip(names::of_key(key));
         self.add_key(key, current, below).await
@@ -130,10 +133,22 @@ impl Merge<'_> {
 
     /// Adds the versions of a key that have positions below `below`.
     async fn add_key(&mut self, key: &str, mut current: Option<Object>, below: u64) -> Result {
+        let has_object = current.is_some();
+        if key.ends_with('/')
+            && self.scan.peek().await?.is_some_and(|entry| entry.key == key)
+            && let Some(directory) = current.take()
+            && let Current::Directory(object) = Box::pin(self.history.current_of(key, directory)).await?
+        {
+            current = Some(*object);
+        }
         let (mut filter, mut is_first) = (Filter::new(current.as_ref()), current.is_none());
         while self.items.len() <= self.max {
             let old = self.scan.next_if(|entry| entry.key == key).await?;
-            if old.as_ref().is_some_and(|old| !filter.counts(&old.entry)) {
+            if let Some(old) = old.as_ref().filter(|old| !filter.counts(&old.entry)) {
+                // As in `History::keep_time`.
+                if let Some(object) = current.as_mut().filter(|_| old.entry.is_lockable()) {
+                    object.record.time_s = Some(old.time_s());
+                }
                 continue;
             }
             if let Some(mut object) = current.take() {
@@ -150,7 +165,8 @@ impl Merge<'_> {
                 self.items.extend((position < below).then(|| (key.to_owned(), Some(version))));
             }
             let Some(old) = old else { break };
-            let (is_marker, is_latest) = (old.entry.marker, std::mem::take(&mut is_first) && old.entry.marker);
+            let (is_marker, is_latest) =
+                (old.entry.marker, std::mem::take(&mut is_first) && (old.entry.marker || has_object));
             if old.entry.position >= below {
                 self.scan.skip(names::of_version(key, below));
             } else if self.is_visible(&old.entry)? {

@@ -3,7 +3,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use dfs_client::internal::mutate_in_session;
+use dfs_client::internal::qualified_in_session;
+use dfs_client::proto::internal::Qualifier;
 use dfs_client::proto::msg::meta::Op;
 use dfs_client::{
     Caller, ErrorKind, InodeId, LockClaim, LockMode, LockOwner, LockRange, LockSpace, Options, SessionId,
@@ -54,7 +55,16 @@ impl<'a> KeyLock<'a> {
 
     /// Makes a change unless the lock has been lost.
     pub async fn mutate(&mut self, caller: &Caller, op: Op) -> dfs_client::Result<()> {
-        let result = mutate_in_session(&self.store.dfs, self.session, caller, op).await;
+        self.mutate_qualified(caller, op, None).await
+    }
+
+    pub async fn mutate_qualified(
+        &mut self,
+        caller: &Caller,
+        op: Op,
+        qualifier: Option<&Qualifier>,
+    ) -> dfs_client::Result<()> {
+        let result = qualified_in_session(&self.store.dfs, self.session, caller, op, qualifier).await;
         self.observe(result)
     }
 

@@ -22,7 +22,7 @@ use crate::settings::Kind;
 impl Change<'_> {
     /// Commits a new version together with its protected copy.
     pub(super) async fn publish_locked(
-        &self,
+        &mut self,
         caller: &Caller,
         (file, record): (&File, &Record),
         place: (InodeId, &Name),
@@ -36,6 +36,9 @@ impl Change<'_> {
         };
         let mut entry = self.entry(record.clone(), self.latest_position(), permissions).await?;
         (entry.pending, entry.is_copy) = (Some(Content::of(&attr)), true);
+        // The file and its copy must show the same time. The leader has created the copy under the key's lock.
+        let time_s = copy.attr().crtime.secs;
+        entry.time_s = self.stamp(&attr, time_s).await?.then_some(time_s);
         // The upload has created directories.
         if self.place.directories().last() != Some(&place.0) {
             let names = self.key.split('/').map(Name::new).collect::<std::result::Result<Vec<_>, _>>()?;

@@ -1,10 +1,11 @@
 //! Deletes in a versioned bucket: a key gets a marker, and a version goes for good.
 
 use dfs_client::proto::msg::meta::Op;
-use dfs_client::{Attr, Caller, Condition, ErrorKind, File, FileKind, RenameMode, SetAttr};
+use dfs_client::{Attr, Caller, ErrorKind, File, FileKind, RenameMode, SetAttr};
 use tracing::debug;
 
-use super::change::{Change, is_refusal, unchanged};
+use super::change::{Change, is_refusal};
+use super::directory::Current;
 use super::entry::{Content, Entry, SEARCH, WRITE};
 use super::history::Archived;
 use super::id::VersionId;
@@ -19,23 +20,25 @@ use crate::store::{Place, Store, TRIES, Target};
 use crate::{conditions, object_lock};
 
 /// The version that a request is about.
-struct Selected {
+pub(super) struct Selected {
     /// As the caller may see it.
-    object: Object,
-    rank: Rank,
+    pub object: Object,
+    pub rank: Rank,
     /// `None` for the key's file.
-    old: Option<Archived>,
+    pub old: Option<Archived>,
     /// The version below it, if it is the latest.
-    previous: Option<Archived>,
+    pub previous: Option<Archived>,
 }
 
 impl Store {
+    /// With `bypass`, a governance lock does not keep the version.
     pub async fn remove_versioned(
         &self,
         caller: &Caller,
         target: Target<'_>,
         (place, versioning): (&Place, Versioning),
         check: Option<Check<'_>>,
+        bypass: bool,
     ) -> Result<Removed> {
         let key = ObjectKey::parse(target.key)?;
         for _ in 0..TRIES {
@@ -45,12 +48,21 @@ impl Store {
                 allowed => allowed?,
             }
             let mut change = self.begin_change(caller, (target.bucket, place.bucket()), &key, versioning).await?;
-            let selected = change.select(caller, target.version).await?;
+            let directory = Box::pin(change.current_directory(caller, &key)).await?;
+            let mut selected = change.select(caller, target.version, directory.as_ref()).await?;
+            if let Some(Selected { object, old: None, .. }) = selected.as_mut().filter(|_| check.is_some()) {
+                self.add_times(&mut [object]).await?;
+            }
             if check.zip(selected.as_ref()).is_some_and(|(check, selected)| !check(&selected.object, selected.rank)) {
                 return Err(conditions::failed());
             }
             let removed = match (target.version, selected) {
-                (None, _) if check.is_some() && change.current.is_none() => Ok(Removed::default()),
+                (None, _) if check.is_some() && change.current.is_none() && directory.is_none() => {
+                    Ok(Removed::default())
+                }
+                (None, _) if key.is_directory => Box::pin(change.hide_directory(caller, &key, directory))
+                    .await
+                    .map(|id| Removed { version: Some(id), is_marker: true }),
                 (None, _) => {
                     change.add_marker(caller, &key).await.map(|id| Removed { version: Some(id), is_marker: true })
                 }
@@ -65,9 +77,19 @@ impl Store {
                         },
                     )?;
                     let is_marker = selected.old.as_ref().is_some_and(|old| old.entry.marker);
-                    let is_lockable =
-                        selected.old.as_ref().map_or(change.copy.is_some(), |old| old.entry.is_lockable());
-                    match Box::pin(change.remove_version(caller, &key, selected)).await {
+                    let lockable =
+                        selected.old.as_ref().or(change.copy.as_ref()).filter(|old| old.entry.is_lockable()).cloned();
+                    // The leader decides, but the steps before its refusal could narrow the permissions of other versions.
+                    if Box::pin(self.lock_state(lockable.as_ref().map(|old| old.attr.inode))).await?.keeps(bypass) {
+                        return Err(object_lock::protected());
+                    }
+                    let is_lockable = lockable.is_some();
+                    change.deleted = lockable.map(|old| (old, bypass));
+                    let removed = match key.is_directory {
+                        true => Box::pin(change.remove_directory_version(caller, &key, selected)).await,
+                        false => Box::pin(change.remove_version(caller, &key, selected)).await,
+                    };
+                    match removed {
                         Err(error) if is_lockable && error.kind == ErrorKind::NotPermitted => {
                             return Err(object_lock::protected());
                         }
@@ -95,7 +117,7 @@ impl Store {
 }
 
 pub(super) fn deepest_directory<'a>(place: &'a Place, key: &str) -> &'a Attr {
-    &place.attrs[(place.directories().len() - 1).min(key.matches('/').count())]
+    &place.attrs[(place.directories().len() - 1).min(key.trim_end_matches('/').matches('/').count())]
 }
 
 /// Whether the caller may remove only its own entries from the directory.
@@ -105,7 +127,12 @@ pub(super) fn is_sticky_for(caller: &Caller, directory: &Attr) -> bool {
 
 impl Change<'_> {
     /// The version with this ID, or else the latest.
-    async fn select(&self, caller: &Caller, id: Option<VersionId>) -> dfs_client::Result<Option<Selected>> {
+    async fn select(
+        &self,
+        caller: &Caller,
+        id: Option<VersionId>,
+        directory: Option<&Current>,
+    ) -> dfs_client::Result<Option<Selected>> {
         let (current, history) = (self.current.as_ref(), self.history());
         let latest = |object, old, previous: Option<Archived>| Selected {
             object,
@@ -116,11 +143,17 @@ impl Change<'_> {
         if current.is_some_and(|current| id.is_none_or(|id| id == current.version_id())) {
             return Ok(self.place.file().map(|seen| latest(seen, None, self.newest.clone())));
         }
-        if let Some(marker) = self.newest.as_ref().filter(|old| old.entry.marker && current.is_none())
-            && id.is_none_or(|id| id == marker.entry.id())
-        {
-            let previous = history.newest(&self.key, None, |entry| entry.position < marker.entry.position).await?;
-            return Ok(Some(latest(marker.object_for(caller), Some(marker.clone()), previous)));
+        let newest = match directory {
+            Some(Current::Directory(object)) if id.is_none_or(|id| id == object.version_id()) => {
+                return Ok(Some(latest(Object::clone(object), None, self.newest.clone())));
+            }
+            Some(Current::Directory(_)) => None,
+            Some(Current::Entry(newest)) => Some(&**newest),
+            None => self.newest.as_ref().filter(|old| old.entry.marker && current.is_none()),
+        };
+        if let Some(newest) = newest.filter(|newest| id.is_none_or(|id| id == newest.entry.id())) {
+            let previous = history.newest(&self.key, None, |entry| entry.position < newest.entry.position).await?;
+            return Ok(Some(latest(newest.object_for(caller), Some(newest.clone()), previous)));
         }
         let Some(id) = id else { return Ok(None) };
         let old = history.find(&self.key, current, id).await?;
@@ -133,10 +166,6 @@ impl Change<'_> {
     }
 
     async fn remove_version(&mut self, caller: &Caller, key: &ObjectKey, selected: Selected) -> dfs_client::Result<()> {
-        // This comes first, because the leader refuses it if the version is locked.
-        if let Some(copy) = self.copy.take_if(|_| selected.old.is_none()) {
-            self.remove_old(&copy).await?;
-        }
         if selected.old.is_none() || self.current.is_none() || self.has_lost_guard().await? {
             Box::pin(self.narrow_old_versions()).await?;
         }
@@ -190,6 +219,7 @@ impl Change<'_> {
         let (store, inode, mut directories) = (self.store, old.attr.inode, self.place.directories());
         self.set_xattr(&ROOT, inode, XATTR.clone(), encode(&old.entry.record.clone().for_file(&old.attr))?).await?;
         Box::pin(self.mark_as_guard(inode)).await?;
+        self.stamp(&old.attr, old.time_s()).await?;
         let moved = async {
             store.make_directories(caller, &mut directories, key.parents()).await?;
             let path = store.dfs.resolve_from(caller, directories[0], key.parents(), None).await?;
@@ -208,13 +238,11 @@ impl Change<'_> {
                 self.lock.mutate(&ROOT, Op::SetAttr { inode, set, grant: None }).await?;
             }
             if let Some(file) = clone {
-                let condition = self.current.as_ref().map_or(Condition::Absent, |current| unchanged(&current.attr));
-                let published = store.dfs.publish(&ROOT, file, to_parent, key.name(), condition, Vec::new()).await;
-                return self.lock.observe(published).map(drop);
+                return self.commit_clone(file, (to_parent, key.name())).await;
             }
             let mode = if self.current.is_some() { RenameMode::Replace } else { RenameMode::NoReplace };
             let (from_parent, from_name, to_name) = (old.directory, old.name.clone(), key.name().clone());
-            self.lock.mutate(&ROOT, Op::Rename { from_parent, from_name, to_parent, to_name, mode, hold: None }).await
+            self.commit(&ROOT, Op::Rename { from_parent, from_name, to_parent, to_name, mode, hold: None }).await
         };
         let moved = moved.await;
         if moved.is_err() {

@@ -66,6 +66,12 @@ pub(super) async fn carry_all(whole: &Delta<'_>, target: &Site, carrier: &Carrie
 }
 
 async fn carry(carrier: &Carrier<'_>, live: &Paths<'_>, change: &Change) -> Result<()> {
+    for new in &change.0[NEW] {
+        if carrier.is_versioned(new).await? {
+            carrier.carry_past(new, live.attr(&new.path).await?.inode).await?;
+            break;
+        }
+    }
     // The target may have had a directory before, with settings of its own.
     let is_filled = |new: &TreeEntry| new.attr.kind == FileKind::Directory && change.first(OLD).is_none();
     let has_any =

@@ -162,6 +162,7 @@ impl<'a> Restorer<'a> {
                     dfs.create_nameless(caller, parent, NewFile { mode, replication, ..NewFile::default() }).await?;
                 fill(dfs, caller, &file, &want.attr).await?;
                 self.set_attributes(&file.attr(), want, None).await?;
+                self.carrier.carry_past(want, file.inode()).await?;
                 return Ok(dfs.publish(caller, &file, parent, &name, Condition::Absent, Vec::new()).await?.inode);
             }
             FileKind::Directory => NewNode::Directory,

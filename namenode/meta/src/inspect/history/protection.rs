@@ -3,6 +3,7 @@
 use dfs_proto::internal::junctions::JunctionId;
 use dfs_proto::internal::protection::{FILES_MAX, FileProtection, Protection, ProtectionReply, ProtectionRequest};
 use dfs_proto::msg::gateway::FilePermissions;
+use dfs_proto::msg::keys::is_restricted;
 use dfs_proto::xattr::ACCESS_ACL;
 use dfs_proto::{Caller, ErrorKind, InodeId, NodeId, Timestamp, WireError, XattrName};
 
@@ -11,7 +12,7 @@ use crate::machine::history::protection::MARGIN_MS;
 use crate::machine::junctions::gates;
 use crate::machine::scope::ancestors::caller_enters;
 use crate::machine::tx::{Failure, refuse, settle};
-use crate::machine::{links, scope, tree};
+use crate::machine::{links, scope, tree, version_times};
 use crate::state::rows::access::AncestorsRow;
 use crate::state::rows::protection::{
     Lock, ProtectionRow, ScheduleLockRow, is_pinned, lock_clock, of_file, protections, schedule_locks,
@@ -51,7 +52,7 @@ pub fn answer(
             }
             ProtectionReply::Snapshots { list, next }
         }
-        ProtectionRequest::Files(inodes) if inodes.len() > FILES_MAX => {
+        ProtectionRequest::Files(inodes) | ProtectionRequest::VersionTimes(inodes) if inodes.len() > FILES_MAX => {
             return Ok(Err(WireError::new(
                 ErrorKind::Malformed,
                 format!("more than {FILES_MAX} files in one request"),
@@ -59,6 +60,13 @@ pub fn answer(
         }
         ProtectionRequest::Files(_) if !is_pinned(view, InodeId::ROOT)? => ProtectionReply::Files(None),
         ProtectionRequest::Files(inodes) => ProtectionReply::Files(Some(of_files(view, viewer, inodes, agreed)?)),
+        ProtectionRequest::VersionTimes(inodes) => {
+            if !inodes.is_empty() && (is_restricted(key) || caller.uid != 0) {
+                let text = "only root with an unrestricted key can read the times of S3 versions";
+                return Ok(Err(WireError::new(ErrorKind::NotPermitted, text)));
+            }
+            ProtectionReply::VersionTimes(version_times::of_inodes(view, inodes)?)
+        }
         ProtectionRequest::Schedules => {
             let mut list = Vec::new();
             for (directory, ScheduleLockRow(lock)) in schedule_locks(view)? {

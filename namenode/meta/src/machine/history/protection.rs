@@ -1,6 +1,7 @@
 //! Locks and holds on snapshots and files, and the clock that ends locks. See CONSISTENCY.md, section 15.7.
 
 pub mod files;
+pub(crate) mod versions;
 
 use dfs_proto::internal::protection::{
     MIRROR_HOLD, ProtectionChange, RetentionEnd, RetentionMode, ScheduleLock, SnapshotRef,
@@ -233,6 +234,9 @@ fn update(
             clock.compliance += u64::from(lock.mode == RetentionMode::Compliance);
         }
         tx.put(LockClockRow::key(), &clock)?;
+    }
+    if let Subject::File(file) = subject {
+        versions::remember(tx, file, &old, &new)?;
     }
     let [was_protected, is_protected] = [&old, &new].map(|row| *row != ProtectionRow::default());
     if let Subject::File(file) = subject

@@ -7,7 +7,7 @@ use dfs_proto::{ErrorKind, InodeId, Name};
 use crate::machine::apply::Client;
 use crate::machine::ops::trash;
 use crate::machine::tx::{Failure, Tx, refuse};
-use crate::machine::{permission, tree};
+use crate::machine::{permission, tree, version_times};
 use crate::state::rows::{self, InodeRow};
 
 pub(crate) fn apply(
@@ -36,6 +36,7 @@ pub(crate) fn apply(
         return Err(refuse(ErrorKind::TooManyLinks, format!("too many links: the limit is {LINK_MAX}")));
     }
     row.nlink += 1;
+    version_times::named(tx, client, (inode, &mut row), parent)?;
     row.ctime = client.now;
     tx.put(InodeRow::key(inode), &row)?;
     tree::insert(tx, parent, name, inode, row.kind(), client.now)?;

@@ -9,7 +9,7 @@ use crate::machine::history::{snapshottable, tombstones};
 use crate::machine::ops::{publish, rmdir, trash};
 use crate::machine::permission::{self, EXECUTE, WRITE};
 use crate::machine::tx::{Failure, Tx, refuse};
-use crate::machine::{reserved, rules, tree};
+use crate::machine::{reserved, rules, tree, version_times};
 use crate::state::rows::{self, Content, DentryRow, InodeRow};
 use crate::state::view::Fault;
 
@@ -121,7 +121,7 @@ impl Rename<'_> {
             tree::remove(tx, self.from_parent, self.from_name, from, client.now)?;
             tree::insert(tx, self.to_parent, self.to_name, from.inode, from.kind, client.now)?;
         }
-        Ok(moved_to(tx, client, from.inode, self.to_parent)?)
+        moved_to(tx, client, from.inode, self.to_parent)
     }
 
     fn replace(
@@ -167,7 +167,7 @@ impl Rename<'_> {
         }
         tree::remove(tx, self.from_parent, self.from_name, from, client.now)?;
         tree::redirect(tx, self.to_parent, self.to_name, to, from, client.now)?;
-        Ok(moved_to(tx, client, from.inode, self.to_parent)?)
+        moved_to(tx, client, from.inode, self.to_parent)
     }
 
     fn exchange(
@@ -205,13 +205,14 @@ fn lies_below(tx: &Tx<'_>, mut directory: InodeId, ancestor: InodeId) -> Result<
 }
 
 /// The inode has a new name: its ctime, and `..` of a directory.
-fn moved_to(tx: &mut Tx<'_>, client: &Client<'_>, inode: InodeId, to_parent: InodeId) -> Result<(), Fault> {
+fn moved_to(tx: &mut Tx<'_>, client: &Client<'_>, inode: InodeId, to_parent: InodeId) -> Result<(), Failure> {
     let mut row = tree::existing(tx.view(), inode)?;
+    version_times::named(tx, client, (inode, &mut row), to_parent)?;
     row.ctime = client.now;
     if let Content::Directory { parent, .. } = &mut row.content {
         *parent = to_parent;
     }
-    tx.put(InodeRow::key(inode), &row)
+    Ok(tx.put(InodeRow::key(inode), &row)?)
 }
 
 #[cfg(test)]

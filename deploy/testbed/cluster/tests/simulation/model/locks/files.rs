@@ -27,6 +27,7 @@ const EXPIRE_ALL: &str = "<LifecycleConfiguration><Rule><Status>Enabled</Status>
 pub struct Locked {
     gateway: Dfs,
     version: String,
+    modified_s: i64,
     files: Vec<(InodeId, Name, Attr)>,
     /// It has had the version's file open since before the lock, and so has a grant to write.
     writer: File,
@@ -64,7 +65,8 @@ pub async fn lock(gateway: Dfs, admin: &Dfs) -> Result<Locked> {
         change(admin, &attr, wanted).await?;
         files.push((parent, name, attr));
     }
-    Ok(Locked { gateway, version, files, writer })
+    let modified_s = bucket.modified_s("object", None).await?;
+    Ok(Locked { gateway, version, modified_s, files, writer })
 }
 
 impl Locked {
@@ -77,13 +79,25 @@ impl Locked {
         Box::pin(try_writes(self.writer, self.gateway.open(&ROOT, free.inode, OpenMode::READ).await?)).await?;
         ensure!(bucket.delete("object", id).await.is_err_and(|refusal| refusal.code == "AccessDenied"));
         admin.write_file(&ROOT, format!("/{TOP}/object"), content(1, 9)).await?;
+        let backdate = SetAttr { mtime: Some(SetTime::At(Default::default())), ..SetAttr::default() };
+        admin.setattr(&ROOT, admin.lookup(&ROOT, top, &name("object")).await?.inode, backdate, None).await?;
+        ensure!(bucket.modified_s("object", None).await? >= self.modified_s, "a later version has an earlier time");
+        ensure!(bucket.modified_s("object", id).await? == self.modified_s, "the locked version has another time");
+        for key in ["brief", "brief-directory/"] {
+            let id = bucket.put(key, content(0, 0)).await?;
+            ensure!(bucket.delete(key, Some(&id)).await.is_err_and(|refusal| refusal.code == "AccessDenied"));
+            bucket.delete_bypassing(key, &id).await?;
+            ensure!(bucket.get(key, Some(&id)).await.is_err_and(|refusal| refusal.code == "NoSuchVersion"));
+        }
         bucket.expire(EXPIRE_ALL, i64::from(u32::MAX) * 8).await?;
         ensure!(bucket.get("object", None).await.is_err(), "the lifecycle rule did not run");
         ensure!(bucket.get("object", id).await? == content(0, LEN), "the locked version has changed");
 
         for (parent, name, before) in &self.files {
             let now = admin.lookup(&ROOT, *parent, name).await?;
-            ensure!(Attr { atime: before.atime, ..now.clone() } == *before, "{before:?} has become {now:?}");
+            // Another protocol has replaced the key's file, so the gateway has made the old version private.
+            let (mode, ctime) = if *parent == top { (before.mode, before.ctime) } else { (0o600, now.ctime) };
+            ensure!(now == Attr { atime: now.atime, mode, ctime, ..before.clone() }, "{before:?} has become {now:?}");
             ensure!(admin.open(&ROOT, now.inode, OpenMode::READ).await?.read(0, LEN).await? == content(0, LEN));
             change(admin, before, FileChange::Unlock).await?;
             change(admin, before, FileChange::Release(HOLD.into())).await?;

@@ -1,0 +1,59 @@
+//! The time at which a version became current. The leader knows it for a key's file, and the history for all others.
+
+use dfs_client::internal::files::reserved::S3_TIME;
+use dfs_client::internal::protection::{FILES_MAX, VersionStamp, version_times};
+use dfs_client::{Attr, Result, XattrName};
+
+use super::ROOT;
+use super::change::Change;
+use super::history::{Archived, History};
+use crate::record::Object;
+use crate::store::Store;
+
+impl Store {
+    /// Gives current objects of one versioned bucket their times. They get none until the upgrade is finalized.
+    pub async fn add_times(&self, objects: &mut [&mut Object]) -> Result<()> {
+        for page in objects.chunks_mut(FILES_MAX) {
+            let inodes = Vec::from_iter(page.iter().map(|object| object.attr.inode));
+            let Some(times) = Box::pin(version_times(&self.dfs, inodes[0], &inodes)).await? else { break };
+            for (object, (stored, moved_s)) in page.iter_mut().zip(times) {
+                let stamp = match object.is_directory() {
+                    true => stored.unwrap_or(VersionStamp::new(&object.attr, object.attr.crtime.secs)),
+                    false => VersionStamp::of_file(&object.attr, stored),
+                };
+                object.record.time_s = Some(stamp.after_move(moved_s));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl History<'_> {
+    /// A lockable version keeps its time if its file leaves the key and returns, unless it is then above a later version.
+    pub async fn keep_time(self, copy: &Archived, current: &mut Object) -> Result<()> {
+        if current.modified_s() != copy.time_s()
+            && self
+                .newest(&copy.entry.key, Some(current), |_| true)
+                .await?
+                .is_none_or(|old| old.entry.position < copy.entry.position)
+        {
+            current.record.time_s = Some(copy.time_s());
+        }
+        Ok(())
+    }
+}
+
+impl Change<'_> {
+    /// Fixes the time of a file that is about to get the key. Returns false until the upgrade
+    /// is finalized.
+    pub(super) async fn stamp(&mut self, file: &Attr, time_s: i64) -> Result<bool> {
+        let directory = self.place.directories().pop().unwrap_or(self.place.bucket());
+        let Some(times) = Box::pin(version_times(&self.store.dfs, directory, &[directory])).await? else {
+            return Ok(false);
+        };
+        let (own, above_s) = times[0];
+        let ignores_moves_s = own.map_or(above_s, |own| own.time_s.max(above_s));
+        let stamp = VersionStamp { ignores_moves_s, ..VersionStamp::new(file, time_s) };
+        self.set_xattr(&ROOT, file.inode, XattrName::new(S3_TIME)?, stamp.encode()).await.map(|()| true)
+    }
+}
