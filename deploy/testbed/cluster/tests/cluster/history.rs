@@ -32,8 +32,17 @@ fn a_selective_undo_keeps_closed_entries_private_and_names_missing_links() {
     run_script("undo_conflicts.sh");
 }
 
+#[test]
+fn the_change_feed_and_a_selective_undo_cross_junctions() {
+    run_script_with("junction_history.sh", &["--groups", "2"]);
+}
+
 fn run_script(name: &str) {
-    let bed = Bed::start_with_default_mounts(1, 3, 1, &[]);
+    run_script_with(name, &[]);
+}
+
+fn run_script_with(name: &str, options: &[&str]) {
+    let bed = Bed::start_with_default_mounts(1, 3, 1, options);
     let (config, mount) = (bed.cluster.config(), bed.mount());
     let script = format!("{}/tests/cluster/{name}", env!("CARGO_MANIFEST_DIR"));
     shell(&bed, bed.dir.path(), &format!("export DFS_CLUSTER={config:?} mnt={mount:?}; source {script:?}"));

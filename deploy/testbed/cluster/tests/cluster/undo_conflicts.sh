@@ -30,3 +30,37 @@ dfs snapshot create good --dir /links
 job rm /links/f
 echo more >> "$mnt/links/g"
 equal "$(conflicts /links)" "kept /links/f kept /links/g"
+
+echo "== The removal or the move of a directory above the tree"
+dfs mkdir -p /teams/a/sub /site/teams/a
+dfs touch /teams/a/sub/f /site/teams/a/f
+for top in /teams/a /site; do dfs snapshot create good --dir $top; done
+dfs mkdir /elsewhere
+dfs mv /teams /elsewhere
+job rm -r /elsewhere
+job mv /site/teams /site/old
+dfs mkdir -p /elsewhere/teams /site/teams
+equal "$(conflicts /elsewhere/teams/a)$(conflicts /site/teams/a)" ""
+dfs stat /elsewhere/teams/a/sub/f /site/teams/a/f
+
+echo "== A file that was moved in by a link stays, and a script can test for that"
+dfs mkdir -p /inbox/dir /done
+dfs touch /inbox/{b,dir/c,shared}
+dfs snapshot create good --dir /done
+job ln /inbox/shared /done/shared
+dfs undo /done --snapshot good --by job -E 9
+job ln /inbox/b /done/b
+job ln /inbox/dir/c /done/c
+job rm -r /inbox/{b,dir}
+job touch /done/junk
+equal "$(dfs undo /done --snapshot good --by job -n -E 9 > /dev/null || echo $?)" 9
+equal "$(conflicts /done)" "kept /done/b kept /done/c"
+equal "$(dfs ls /done | xargs)" "b c"
+equal "$(dfs undo /done --snapshot good --by job --conflict-exit-code 9 > /dev/null || echo $?)" 9
+
+echo "== A step that a mount repeats as root belongs to its user"
+dfs snapshot create good --dir /inbox
+(cd "$mnt" && setpriv --reuid 1501 --regid 1501 --clear-groups --{inh,ambient}-caps=+dac_override \
+    sh -c 'rm inbox/shared; echo new > inbox/new')
+dfs undo /inbox --snapshot good --by user:1501 -E 9
+equal "$(dfs ls /inbox)" shared

@@ -8,6 +8,7 @@
 //! * `history`: a directory snapshot, a restore, diffs and the change feed.
 //! * `clocks`: jumps of the wall clocks, a schedule, and `undo`.
 //! * `locks`: locked and held snapshots, files and S3 versions, and a selective undo.
+//! * `undo`: selective undos of work beside and above the tree, across a junction, and through an S3 grant.
 //! * `full_backup`: backups with data, and the loss of every node.
 //! * `rotation`: one step of a rotation of the certificate authority in each round.
 //! * `groups`: a junction to a second metadata group, which exists during the events.
@@ -52,6 +53,7 @@ mod safeguards;
 mod state;
 mod tenant;
 mod traffic;
+mod undo;
 mod user;
 mod volumes;
 
@@ -167,6 +169,7 @@ impl World {
         self.user.perform_all(&round.operations).await?;
         if self.features.contains(&Feature::History) {
             Box::pin(self.user.damage_and_restore()).await.context("restore a directory")?;
+            Box::pin(self.undo_by_author()).await.context("check `undo`")?;
         }
         let protected = match self.features.contains(&Feature::Locks) {
             true => Some(Box::pin(self.lock_and_damage()).await.context("check `locks`")?),

@@ -1,0 +1,90 @@
+# The change feed and `undo --by` with two metadata groups. history.rs sets $mnt.
+
+source "${BASH_SOURCE%/*}/assertions.sh"
+with() { dfs --cluster "${DFS_CLUSTER%/*}/$1/cluster.toml" "${@:2}"; }
+job() { with job "$@"; }
+conflicts() { dfs --json undo "$1" --snapshot good --by "${2:-job}" | jq -r 'select(.conflict) | .conflict + " " + .path' | xargs; }
+events() { jq -r 'select(.path) | .change + " " + .path' | xargs; }
+files() { (cd "$mnt$1" && find . -type f -printf '%P\n' | sort | xargs); }
+dfs cluster key job
+dfs config set change-feed-hours 1
+umask 022
+
+echo "== The first junction of a group adds it to the cursor"
+dfs mkdir -p /f/d
+cursor=$(dfs changes /f)
+for junction in /f/d/j /far; do dfs junction add $junction --group 1; done
+equal "$(dfs changes /f --cursor "$cursor" --json | events)" "created /f/d/j rescan /f/d/j"
+
+echo "== Events have the paths of their time, and every cursor resumes"
+cursor=$(dfs changes /f)
+dfs mkdir /f/d/j/a /far/unseen
+dfs mv /f/d /f/e
+dfs snapshot create s --dir /f
+dfs junction add /f/k --group 1
+dfs mv /f/e/j/a /f/k/a
+dfs mv /f/k/a /far/a
+dfs junction remove /f/k
+dfs mv /far/a /f/e/j/b
+dfs changes /f --cursor "$cursor" --json > all
+equal "$(events < all)" \
+    "created /f/d/j/a renamed /f/e snapshot /f created /f/k renamed /f/k/a removed /f/k/a removed /f/k rescan /f/e/j/b"
+line=1
+for next in $(jq -r .cursor all); do
+    line=$((line + 1))
+    equal "$(dfs changes /f --cursor "$next" --json | events)" "$(tail -n +$line all | events)"
+done
+fails "not a cursor" dfs changes /f --cursor "${cursor}_9.1-1"
+fails "expired" dfs changes /f --cursor "${cursor}000"
+
+echo "== A confined key sees the junctions that it can list"
+dfs cluster key team --subtree /f --user 1501:1501
+dfs mkdir /f/closed
+dfs chmod 711 /f/closed
+dfs junction add /f/closed/j --group 1
+cursor=$(with team changes /)
+dfs mkdir /f/e/j/seen /f/closed/j/unseen /far/other
+equal "$(with team changes / --cursor "$cursor" --json | events)" "created /e/j/seen"
+
+echo "== An undo covers both groups, and keeps the only copy of a moved file"
+dfs mkdir -p /t /inbox/tree
+dfs junction add /t/j --group 1
+for file in t/{a,inner,edited} t/j/{b,c} inbox/{one,twice,tree/leaf} far/back; do echo $file > "$mnt/$file"; done
+dfs snapshot create good --dir /t
+echo more | dfs append - /t/edited
+job rm /t/a /t/j/b
+job touch /t/{,j/}junk
+job mv /t/{inner,edited} /t/j
+job mv /inbox/one /t/j/renamed
+job mv /far/back /t
+job mv /inbox/twice /far/between
+job mv /far/between /t/last
+job cp -a /inbox/tree /t/j
+job rm -r /inbox/tree
+dfs mv /t/j/c /t/j/theirs
+equal "$(conflicts /t)" "kept /t/back lost /t/edited $(echo kept\ /t/{j/{edited,inner,renamed,tree,tree/leaf},last})"
+equal "$(files /t)" "a back edited inner j/b j/edited j/inner j/renamed j/theirs j/tree/leaf last"
+
+echo "== A move within the tree is reverted, also in a junction below the snapshot's directory"
+dfs snapshot remove good --dir /t
+dfs snapshot create good --dir /t
+before=$(files /t)
+job mv /t/a /t/j/a
+job rm /t/j/b
+equal "$(conflicts /t/j)" "kept /t/j/a"
+equal "$(conflicts /t) $(files /t)" " $before"
+
+echo "== A removed junction returns"
+dfs snapshot remove good --dir /t
+dfs snapshot create good --dir /t
+job rm -r /t
+equal "$(conflicts /t) $(files /t)" " $before"
+dfs junction list | grep 'ok.*/t/j$'
+
+echo "== A move on a mount into a tree without a junction"
+dfs mkdir /plain /far/open
+dfs chmod 777 /plain /far/open
+echo only | dfs append - /far/open/f
+dfs snapshot create good --dir /plain
+(cd "$mnt" && setpriv --reuid 1501 --regid 1501 --clear-groups mv far/open/f plain/g)
+equal "$(conflicts /plain user:1501) $(dfs cat /plain/g)" "kept /plain/g only"
