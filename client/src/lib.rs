@@ -151,6 +151,7 @@ pub mod internal {
     pub use crate::api::groups;
     pub use crate::api::hadoop::{advance_lease, check_tree_removal, resume_call};
     pub use crate::api::history::feed::{cursor::TreeCursor, tree::TreeChanges};
+    pub use crate::api::history::migration;
     pub use crate::api::history::restore::fill as share_content;
     pub use crate::api::history::undo::snapshot_of_age;
     pub use crate::api::history::{blame, declare_mount, mirror, moving, protection, rename_snapshot, subtree_trash};

@@ -32,6 +32,7 @@ mod sqlite;
 mod squashed;
 mod sync_flag;
 mod targets;
+mod top;
 mod xattrs;
 
 use std::sync::atomic::AtomicBool;
@@ -58,7 +59,7 @@ use crate::ledger::Ledger;
 pub struct Fs {
     dfs: Dfs,
     /// The directory that is the top of the mount.
-    pub root: InodeId,
+    pub root: top::Top,
     pub squash: Squash,
     /// The key does not allow root, as which the mount otherwise does its own work.
     lacks_root: bool,
@@ -96,7 +97,7 @@ impl Fs {
             (Handles::new(generation, ledger.clone()), Locks::new(ledger), Targets::default());
         Fs {
             dfs,
-            root,
+            root: top::Top::new(root),
             squash,
             lacks_root,
             known: Arc::default(),

@@ -28,6 +28,7 @@ pub mod keys;
 mod lock_list;
 mod locks;
 pub mod losses;
+pub(crate) mod migration;
 pub(crate) mod moves;
 pub mod opens;
 mod owners;

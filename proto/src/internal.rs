@@ -28,6 +28,10 @@ pub mod junctions {
     pub use crate::msg::junctions::*;
 }
 
+pub mod migration {
+    pub use crate::msg::migration::*;
+}
+
 pub mod owners {
     pub use crate::msg::owners::*;
 }

@@ -28,6 +28,7 @@ pub mod keys;
 #[doc(hidden)]
 pub mod listing;
 pub mod meta;
+pub(crate) mod migration;
 pub(crate) mod mounts;
 pub mod node;
 pub(crate) mod owners;

@@ -193,6 +193,7 @@ impl Verb {
             Verb::Backup(_) => Duration::from_secs(3),
             // It ends at once unless it has a copy to remove.
             Verb::Mv(_) => Duration::from_secs(10),
+            Verb::Junction(args) if args.handles_interrupts() => Duration::from_secs(3),
             // It stores what it has read.
             Verb::Append(_) => Duration::from_secs(10),
             // It forwards the signal, and holds the lock until its command has ended.

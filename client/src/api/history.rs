@@ -7,6 +7,7 @@ pub(crate) mod diff;
 mod exclusion;
 mod exposure;
 pub(crate) mod feed;
+pub mod migration;
 pub mod mirror;
 pub mod moving;
 mod pairing;

@@ -15,6 +15,7 @@ const ATTEMPT: Duration = Duration::from_secs(3);
 /// Makes the client log lost changes by path, keep their data and report them to the leader, and makes it replay the
 /// pending changes of an expired session.
 pub fn serve_mount(dfs: &Dfs, info: MountInfo) {
+    dfs.client.declaration.set_root(info.root);
     let mount = Mount::new(info);
     dfs.set_up("losses", move |client| mount.add(client));
 }

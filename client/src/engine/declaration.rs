@@ -1,11 +1,14 @@
 //! Tells the leader that a session belongs to a mount, so that snapshots wait for it while it cannot be reached. See
 //! `namenode/CONSISTENCY.md`, section 7.2.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
+use dfs_proto::internal::AddedRequest;
+use dfs_proto::internal::groups::GroupId;
+use dfs_proto::internal::migration::MigrationRequest;
 use dfs_proto::msg::history::HistoryRequest;
 use dfs_proto::msg::meta::MetaRequest;
-use dfs_proto::{Caller, SessionId};
+use dfs_proto::{Caller, InodeId, SessionId};
 use parking_lot::Mutex;
 use tracing::debug;
 
@@ -13,9 +16,9 @@ use crate::cluster::leader::ATTEMPT;
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
 
-/// `None` unless the client serves a mount.
+/// `None` unless the client serves a mount. The inode is its top, if that is a directory which can move.
 #[derive(Default)]
-pub(crate) struct Declaration(Mutex<Option<Mount>>);
+pub(crate) struct Declaration(Mutex<Option<Mount>>, OnceLock<InodeId>);
 
 struct Mount {
     is_writable: bool,
@@ -24,6 +27,12 @@ struct Mount {
 }
 
 impl Declaration {
+    pub fn set_root(&self, root: InodeId) {
+        if root != InodeId::ROOT && root.snapshot().is_none() && GroupId::of_inode(root).is_first() {
+            self.1.get_or_init(|| root);
+        }
+    }
+
     /// Requests wait for the first attempt only. The renewals of the session repeat one that has failed.
     pub fn is_untried(&self, session: SessionId) -> bool {
         self.0.lock().as_ref().is_some_and(|mount| mount.tried != Some(session))
@@ -51,7 +60,12 @@ impl Client {
         self.watch.life(session);
         let request = Box::new(HistoryRequest::DeclareMount { is_writable });
         let request = MetaRequest::History { session, caller: Caller::ROOT, request };
-        let reply = self.group.call(&request, ATTEMPT, Deadline::after(deadline.cap(2 * ATTEMPT))).await;
+        let deadline = Deadline::after(deadline.cap(2 * ATTEMPT));
+        let mut reply = self.group.call(&request, ATTEMPT, deadline).await.map(drop);
+        if let Some(&root) = self.declaration.1.get().filter(|_| reply.is_ok()) {
+            let request = AddedRequest::Migration(MigrationRequest::DeclareRoot { session, root });
+            reply = Box::pin(self.group.call(&request, ATTEMPT, deadline)).await.map(drop);
+        }
         if let Some(mount) = self.declaration.0.lock().as_mut().filter(|mount| mount.is_writable == is_writable) {
             mount.tried = Some(session);
             match reply {

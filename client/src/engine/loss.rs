@@ -134,6 +134,13 @@ pub(crate) struct Unsaved {
 }
 
 impl Losses {
+    /// The mount's top has moved to another metadata group.
+    pub fn set_root(&self, root: InodeId) {
+        if let Some(mount) = self.mount.get() {
+            mount.paths.lock().root = root;
+        }
+    }
+
     pub fn new() -> Losses {
         Losses {
             mount: OnceLock::new(),

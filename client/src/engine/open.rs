@@ -105,18 +105,37 @@ impl Client {
             if only_read && let Some(handle) = self.open_from_ahead(caller, inode, mode) {
                 return covered(handle);
             }
-            let _opening = self.opening(inode).await;
-            let OpenedFile { attr, grant, front } = match only_read {
-                true => self.open_with_next(caller, inode).await?,
-                false => match self.query(caller, Query::Open { inode, read: mode.read, write: mode.write }).await? {
-                    Answer::Opened(opened) => opened,
-                    _ => return Err(unexpected_answer("Open")),
-                },
+            let (_opening, OpenedFile { attr, grant, front }) = match only_read {
+                true => (self.opening(inode).await, self.open_with_next(caller, inode).await?),
+                false => self.open_at_leader(caller, inode, mode, || self.opening(inode)).await?,
             };
             let handle = self.opened(caller, &attr, &grant, mode);
             self.learn_front(&handle.file, front);
             covered(handle)
         })
+    }
+
+    /// Waits while the file's tree is paused for a move. The result of `guard` lives only during an attempt, so that the
+    /// client can report an earlier close of the file in between.
+    async fn open_at_leader<G: Future>(
+        self: &Arc<Self>,
+        caller: &Caller,
+        inode: InodeId,
+        mode: OpenMode,
+        guard: impl Fn() -> G,
+    ) -> Result<(G::Output, OpenedFile)> {
+        const POLL: std::time::Duration = std::time::Duration::from_millis(100);
+        let deadline = self.deadline();
+        loop {
+            let guard = guard().await;
+            match self.query(caller, Query::Open { inode, read: mode.read, write: mode.write }).await {
+                Ok(Answer::Opened(opened)) => return Ok((guard, opened)),
+                Ok(_) => return Err(unexpected_answer("Open")),
+                Err(error) if error.kind == ErrorKind::WouldBlock => drop(guard),
+                Err(error) => return Err(error),
+            }
+            deadline.bound("waiting for the move of a tree", tokio::time::sleep(POLL)).await?;
+        }
     }
 
     /// A handle on a file that the namenode has just opened for us.
@@ -204,10 +223,7 @@ impl Client {
             debug!(inode = %file.inode, write, "requesting a new grant for an open file");
             let OpenedFile { attr, grant, front } = match write {
                 false => self.open_with_next(&caller, file.inode).await?,
-                true => match self.query(&caller, Query::Open { inode: file.inode, read: false, write }).await? {
-                    Answer::Opened(opened) => opened,
-                    _ => return Err(unexpected_answer("Open")),
-                },
+                true => self.open_at_leader(&caller, file.inode, OpenMode::WRITE, || std::future::ready(())).await?.1,
             };
             let mut inner = file.inner.lock();
             if write && inner.leased_in.is_some_and(|session| session != grant.session) {

@@ -23,6 +23,8 @@ pub const CLONE_IN_PROGRESS: &str = ".dfs-clone-";
 pub const RESTORE_IN_PROGRESS: &str = ".dfs-restore-";
 /// The same for a mirror.
 pub const MIRROR_IN_PROGRESS: &str = ".dfs-mirror-";
+/// In `/`: how the directory begins that holds the copy of a tree during `dfs junction move`.
+pub const MOVE_IN_PROGRESS: &str = ".dfs-move-";
 
 /// The attribute with an object's ETag, headers, tags and version ID.
 pub const S3_RECORD: &str = "user.dfs.s3";
@@ -153,7 +155,7 @@ impl Reserved {
 fn is_temporary(name: &str) -> bool {
     let is_hex = |text: &str| text.len() >= 8 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
     let is_numbered = |rest: &str| rest.split_once('-').is_some_and(|(id, n)| is_hex(id) && n.parse::<u64>().is_ok());
-    name.strip_prefix(CLONE_IN_PROGRESS).is_some_and(is_hex)
+    [CLONE_IN_PROGRESS, MOVE_IN_PROGRESS].iter().any(|it| name.strip_prefix(it).is_some_and(is_hex))
         || [RESTORE_IN_PROGRESS, MIRROR_IN_PROGRESS].iter().any(|it| name.strip_prefix(it).is_some_and(is_numbered))
 }
 

@@ -48,7 +48,7 @@ pub fn linked(fs: Arc<Fs>, reply: ReplyEntry) -> impl FnOnce(Result<Attr, Errno>
     move |result| match result {
         Ok(attr) => {
             fs.told(&attr, 1);
-            let is_top = attr.inode == fs.root;
+            let is_top = attr.inode == fs.root.get();
             let mut attr = file_attr(&attr);
             if is_top {
                 attr.ino = INodeNo::ROOT;

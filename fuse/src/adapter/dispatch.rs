@@ -59,7 +59,7 @@ impl Adapter {
     /// The kernel's number of an inode is the cluster's, but for the top of the mount: that is always 1 to the kernel.
     /// In the other direction only `.` and `..` lead to the top; see [`super::answer::linked`].
     pub(super) fn inode(&self, number: INodeNo) -> InodeId {
-        if number == INodeNo::ROOT { self.fs.root } else { InodeId(number.0) }
+        if number == INodeNo::ROOT { self.fs.root.get() } else { InodeId(number.0) }
     }
 
     /// Runs an operation and answers with its result: at once if it need not wait, otherwise as a task.

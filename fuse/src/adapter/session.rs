@@ -116,9 +116,9 @@ impl Connection {
                 tracing::debug!(%inode, %error, "cannot invalidate the kernel's page cache");
             }
         }));
-        let (fuse, root, known) = (session.as_fd().try_clone_to_owned()?, fs.root, fs.known.clone());
+        let (fuse, root, known) = (session.as_fd().try_clone_to_owned()?, fs.root.clone(), fs.known.clone());
         fs.set_take_back(Box::new(move |inode| {
-            let node = if inode == root { INodeNo::ROOT } else { convert::node(inode) };
+            let node = if inode == root.get() { INodeNo::ROOT } else { convert::node(inode) };
             // The kernel cannot have forgotten an inode while a reply with it is on its way.
             device::forget_attributes(&fuse, node.0) || !known.contains(inode)
         }));

@@ -107,7 +107,7 @@ impl Fs {
                 page => page?,
             };
             // What lies above the top of the mount is not shown, not even as a number.
-            let parent = if directory.inode == self.root { self.root } else { page.content.parent };
+            let parent = if directory.inode == self.root.get() { self.root.get() } else { page.content.parent };
             let mut listed = dots(directory.inode, parent, behind);
             let entries = page.entries_after(behind);
             if let Some(after) = page.next().filter(|_| 2 * entries.len() < page.content.entries.len()) {
@@ -144,7 +144,7 @@ impl Fs {
         let after = if position <= DOT_DOT { 0 } else { position };
         let fetched = match directory.fetched_ahead(caller, after, attrs).await {
             Some(page) => page,
-            None => Page::fetch(&self.dfs, self.root, caller, directory.inode, after, attrs).await?,
+            None => Page::fetch(&self.dfs, self.root.get(), caller, directory.inode, after, attrs).await?,
         };
         let page = Arc::new(fetched);
         *directory.page.lock() = Some(page.clone());
@@ -157,7 +157,7 @@ impl Fs {
         if ahead.as_ref().is_some_and(|ahead| ahead.is(caller, after, attrs)) {
             return;
         }
-        let (dfs, root, inode, asker) = (self.dfs.clone(), self.root, directory.inode, caller.clone());
+        let (dfs, root, inode, asker) = (self.dfs.clone(), self.root.get(), directory.inode, caller.clone());
         let fetch = async move { Page::fetch(&dfs, root, &asker, inode, after, attrs).await };
         *ahead = Some(Ahead { caller: caller.clone(), after, attrs, fetch: tokio::spawn(fetch) });
     }

@@ -31,11 +31,19 @@ impl Fs {
         let done = async {
             let _change =
                 if is_change && !is_synced { Some(activity::begin_change_at(&self.dfs, inode).await?) } else { None };
-            let value = operation.await?;
-            if is_change && is_synced {
-                Box::pin(activity::store_names(&self.dfs, inode)).await?;
+            let errno = match operation.await {
+                Ok(value) => {
+                    if is_change && is_synced {
+                        Box::pin(activity::store_names(&self.dfs, inode)).await?;
+                    }
+                    return Ok(value);
+                }
+                Err(errno) => errno,
+            };
+            if errno == Errno::STALE {
+                Box::pin(self.root.follow(&self.dfs)).await;
             }
-            Ok(value)
+            Err(errno)
         };
         done.await
             .map_err(|errno| if errno == Errno::TIMED_OUT && self.is_locked_out() { Errno::KEY_EXPIRED } else { errno })

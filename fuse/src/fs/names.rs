@@ -82,11 +82,11 @@ impl Fs {
 
     /// The parent of a directory that the kernel has found by its file handle.
     pub async fn lookup_parent(&self, directory: InodeId) -> Result<Attr, Errno> {
-        if directory == self.root {
+        if directory == self.root.get() {
             return self.lookup_by_number(directory).await;
         }
         let parent = self.dfs.read_dir(&Caller::ROOT, directory, 0, 1, false).await?.parent;
-        if parent == InodeId::ROOT && parent != self.root {
+        if parent == InodeId::ROOT && parent != self.root.get() {
             // The directory is outside of the mount's `subdir`.
             return Err(Errno::STALE);
         }
@@ -96,6 +96,8 @@ impl Fs {
     /// The errno of an operation on a name in `directory`. A directory that no longer exists has no names and takes none.
     pub(super) fn in_directory(&self, directory: InodeId, error: Error) -> Errno {
         match error.kind {
+            // The kernel resolves the path again, and finds the directory's copy.
+            ErrorKind::Stale if dfs_client::internal::migration::has_moved(&error) => Errno::STALE,
             ErrorKind::Stale if self.known.removed_directory(directory).is_some() => Errno::NOT_FOUND,
             _ => error.into(),
         }

@@ -75,6 +75,12 @@ pub mod transactions {
     pub use crate::state::rows::junctions::{TransactionId, span, transactions as state};
 }
 
+/// Moves of trees into junctions.
+pub mod migration {
+    pub use crate::machine::migration::{MigrationCommand, admission, survey, switched_directories, writers};
+    pub use crate::state::rows::migration::{Phase, copy_of, migrations};
+}
+
 /// What snapshots, the trash and moves add to quotas.
 pub mod quotas {
     pub use crate::inspect::moves::MoveCount;

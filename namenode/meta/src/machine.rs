@@ -26,6 +26,7 @@ pub mod lifecycle;
 pub mod links;
 pub mod locked;
 pub mod losses;
+pub(crate) mod migration;
 pub mod ops;
 pub mod parents;
 pub mod past;

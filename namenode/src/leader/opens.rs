@@ -28,6 +28,8 @@ pub struct Opens {
 struct Known {
     by_inode: HashMap<InodeId, Vec<SessionId>>,
     by_session: HashMap<SessionId, HashSet<InodeId>>,
+    /// The opens for writing, and the announced ones, whose mode is unknown.
+    writable: HashSet<(InodeId, SessionId)>,
     /// Sessions of earlier reigns that have not said what they have open.
     unannounced: HashSet<SessionId>,
     /// Inodes whose name is being removed: who has them open is already written down.
@@ -70,6 +72,7 @@ impl Opens {
         let mut known = self.known.lock();
         known.by_inode.clear();
         known.by_session.clear();
+        known.writable.clear();
         known.unannounced = sessions.into_iter().collect();
     }
 
@@ -108,11 +111,31 @@ impl Opens {
         let mut known = self.known.lock();
         for inode in inodes {
             known.note(session, *inode)?;
+            known.writable.insert((*inode, session));
         }
         if last {
             known.unannounced.remove(&session);
         }
         Ok(())
+    }
+
+    /// Records that an open is for writing.
+    pub fn note_writer(&self, session: SessionId, inode: InodeId) {
+        let mut known = self.known.lock();
+        if known.by_session.get(&session).is_some_and(|open| open.contains(&inode)) {
+            known.writable.insert((inode, session));
+        }
+    }
+
+    pub fn may_write(&self, session: SessionId, inode: InodeId) -> bool {
+        self.known.lock().writable.contains(&(inode, session))
+    }
+
+    /// The files that may be open for writing, in order.
+    pub fn writable(&self) -> Vec<(InodeId, SessionId)> {
+        let mut all: Vec<_> = self.known.lock().writable.iter().copied().collect();
+        all.sort_unstable();
+        all
     }
 
     pub fn must_announce(&self, session: SessionId) -> bool {
@@ -219,6 +242,7 @@ impl Known {
     }
 
     fn forget(&mut self, session: SessionId, inode: InodeId) {
+        self.writable.remove(&(inode, session));
         if let Some(sessions) = self.by_inode.get_mut(&inode) {
             sessions.retain(|other| *other != session);
             if sessions.is_empty() {

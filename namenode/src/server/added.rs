@@ -7,6 +7,7 @@ use dfs_meta::query;
 use dfs_proto::internal::clients::ClientsRequest;
 use dfs_proto::internal::compression::CompressionRequest;
 use dfs_proto::internal::groups::GroupsRequest;
+use dfs_proto::internal::migration::MigrationRequest;
 use dfs_proto::internal::owners::OwnerRequest;
 use dfs_proto::internal::protection::ProtectionRequest;
 use dfs_proto::internal::rates::RateRequest;
@@ -128,6 +129,17 @@ fn describe(request: &AddedRequest) -> Description {
             Description { is_audited: false, ..Description::of("keys", &[Role::Client, Role::Admin, Role::Datanode]) }
         }
         AddedRequest::ConfirmKeys(_) => Description::of("confirm", &[Role::Admin]),
+        AddedRequest::Migration(MigrationRequest::DeclareRoot { session, .. }) => {
+            Description { session: Some(*session), ..of_mounts("mount_state") }
+        }
+        AddedRequest::Migration(MigrationRequest::FindCopy(_)) => of_mounts("mount_state"),
+        AddedRequest::Migration(request) => Description {
+            is_audited: matches!(
+                request,
+                MigrationRequest::Pause(_) | MigrationRequest::Switch(_) | MigrationRequest::Configure { .. }
+            ),
+            ..Description::of("migration", &[Role::Admin])
+        },
         AddedRequest::UnsettledMounts => of_mounts("unsettled_mounts"),
         AddedRequest::Time => of_mounts("time"),
         AddedRequest::Duplicates => Description {
@@ -205,6 +217,9 @@ async fn answer(
         AddedRequest::SettleMount { session } => super::losses::settle(namenode, connection.peer().id, session).await,
         AddedRequest::ConfirmedKeys => super::confirmation::list(namenode).await,
         AddedRequest::ConfirmKeys(keys) => Box::pin(super::confirmation::confirm(namenode, keys)).await,
+        AddedRequest::Migration(request) => {
+            Box::pin(super::migration::answer(namenode, connection.peer().id, request)).await.map(AddedReply::Migration)
+        }
         AddedRequest::UnsettledMounts => super::losses::count_unsettled(namenode).await,
         AddedRequest::Duplicates => {
             namenode.leading()?;

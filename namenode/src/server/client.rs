@@ -24,6 +24,7 @@ use tracing::{debug, info};
 use crate::leader::{self, Knowledge, Recall};
 use crate::namenode::Namenode;
 use crate::raft::Kept;
+use crate::server::migration::pause;
 use crate::server::placement::{allocation_turn, place};
 use crate::server::{accesses, caching, moves, opens, queues, tokens, write_behind};
 
@@ -267,6 +268,7 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
         })?
         .inspect_err(refused)?;
     super::safe_mode::check(namenode, &op).inspect_err(refused)?;
+    pause::admit_change(namenode, id, &op).await?;
     let accesses = Arc::new(Box::pin(accesses::admit_change(namenode, id.session, &op, &effects)).await?);
     let large_move = match op {
         Op::Rename { .. } => Box::pin(moves::admit(namenode, id, &caller, &op)).await.inspect_err(refused)?,
@@ -427,6 +429,7 @@ pub(super) async fn admit_query(
     check_caller(caller)?;
     heard(namenode, holder, session).await?;
     super::safe_mode::check_query(namenode, &query)?;
+    pause::admit_open(namenode, session, &query)?;
     match &mut query {
         Query::Open { inode, .. } => namenode.opens.open(session, *inode).await?,
         Query::OpenAhead { inode, others } => {
@@ -505,7 +508,13 @@ pub(super) async fn read(
                 Ok(answer) => reading.is_current(query, answer).await?,
                 Err(_) => true,
             } {
-                return Ok(answer);
+                if dfs_proto::msg::keys::is_restricted(holder) {
+                    pause::await_switch(namenode).await;
+                }
+                return Ok(match answer {
+                    Err(error) => Err(pause::explain(namenode, query, error).await),
+                    answer => answer,
+                });
             }
         }
         // What is read next is read under a lease of its own.

@@ -88,6 +88,9 @@ pub async fn admit_answer(namenode: &Namenode, answer: &mut Answer) -> Result<()
 
 /// Returns when the open has a token, or its mount knows that it has none.
 pub async fn admit(namenode: &Namenode, attr: &Attr, grant: &Grant) -> Result<(), WireError> {
+    if grant.write {
+        super::migration::pause::admit_writer(namenode, grant.session, attr.inode).await?;
+    }
     if is_covered(namenode, attr, grant) {
         if grant.write {
             end_caching(namenode, grant.session, attr.inode).await;

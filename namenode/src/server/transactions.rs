@@ -37,6 +37,8 @@ pub struct Transactions {
     sending_policies: [Mutex<()>; GROUPS_MAX],
     flushed: parking_lot::Mutex<Option<participant::Flushed>>,
     pub pause: WritePause,
+    /// Held from the switch of a moving tree until its new group knows which keys reach it.
+    pub switching: tokio::sync::RwLock<()>,
 }
 
 /// The content of `JunctionRequest::Step`. The reply is `Done` unless another is named.

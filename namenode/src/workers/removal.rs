@@ -37,7 +37,9 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
     let mut jobs: BTreeMap<InodeId, Job> = BTreeMap::new();
     while !shutdown.is_cancelled() {
         let tops = namenode.leading().and_then(|_| namenode.read(rows::removals)).unwrap_or_default();
-        let tops = if namenode.in_safe_mode() { Default::default() } else { tops };
+        let mut tops = if namenode.in_safe_mode() { Default::default() } else { tops };
+        let lingering = crate::server::migration::pause::lingering(&namenode).unwrap_or_default();
+        tops.retain(|top| !lingering.contains(top));
         jobs.retain(|top, _| tops.contains(top));
         for top in tops {
             let mut job = jobs.remove(&top).unwrap_or_else(|| Job::new(top, 0));

@@ -82,6 +82,8 @@ pub enum AddedRequest {
     ConfirmKeys(super::confirmation::ConfirmedKeys),
     /// A datanode asks whether it may serve a chunk to the datanode `reader`. Reply: `Done`, or the error `Forbidden`.
     MayRead { reader: NodeId, chunk: crate::ChunkId },
+    /// Reply: `Migration`.
+    Migration(super::migration::MigrationRequest),
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]
@@ -120,6 +122,7 @@ pub enum AddedReply {
     Clients(super::clients::ClientsReply),
     Rates(super::rates::RateReply),
     ConfirmedKeys(super::confirmation::ConfirmedKeys),
+    Migration(super::migration::MigrationReply),
 }
 
 /// A metadata backup, which the datanodes remember beyond the loss of the namenodes.

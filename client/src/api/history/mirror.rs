@@ -9,6 +9,7 @@
 //! * `layout`: the target's junctions.
 //! * `locked`: the check that the target's locked files and junctions permit a delta.
 //! * `kept`: the locked S3 versions that only the target has.
+//! * `migrated`: the passes of `dfs junction move`.
 //! * `parents`: the check that the target is not more open than the source.
 //! * `replaced`: the holds that a former source or target has left.
 //! * `retention`: the number of copies.
@@ -23,6 +24,7 @@ mod hdfs_names;
 mod kept;
 mod layout;
 mod locked;
+pub(super) mod migrated;
 mod parents;
 mod paths;
 mod records;
@@ -204,6 +206,7 @@ impl Mirror<'_> {
         let carrier = Carrier::new(&self.source.dfs, dfs, &ROOT, sent.root(), Purpose::Mirror);
         let contents = apply::apply(&delta, (self.target, copy), origin, &carrier, None).await.map_err(explain)?;
         let wanted = delta.fingerprint(has_settings).await?.written_as(contents);
+        Box::pin(self.complete_migrated(&delta)).await?;
         drop(delta);
         Box::pin(self.complete_buckets(&carrier, has_settings, sent)).await.map_err(explain)?;
         Box::pin(self.release_replaced(sent, marker)).await?;

@@ -17,7 +17,7 @@ const DEPTH_MAX: usize = 2048;
 type Place = (InodeId, Name);
 
 pub(super) struct Paths {
-    root: InodeId,
+    pub root: InodeId,
     mountpoint: String,
     /// Separate tables, so that many files do not displace their directories.
     directories: Generations,

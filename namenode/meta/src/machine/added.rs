@@ -52,6 +52,7 @@ pub enum AddedCommand {
     RateLimit(dfs_proto::internal::rates::LimitChange),
     ConfirmKeys(dfs_proto::internal::ConfirmedKeys),
     Access(Box<super::scope::copies::AccessCommand>),
+    Migration(Box<super::migration::MigrationCommand>),
 }
 
 impl From<AddedCommand> for Body {
@@ -90,6 +91,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, command: &AddedCommand) -> Result<Reply, Fa
         AddedCommand::RateLimit(change) => super::rates::apply(tx, change),
         AddedCommand::Protect(command) => command.apply(tx).map(|()| Reply::Done),
         AddedCommand::TickLocks { to_ms } => protection::tick(tx, *to_ms).map(|()| Reply::Done),
+        AddedCommand::Migration(command) => super::migration::apply(tx, command).map(|()| Reply::Done),
         AddedCommand::Losses(command) => super::losses::apply(tx, command),
         AddedCommand::ContinueTruncation(inode) => {
             super::ops::set_attr::continue_truncation(tx, *inode).map(|()| Reply::Done)

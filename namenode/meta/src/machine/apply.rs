@@ -183,6 +183,7 @@ pub(crate) fn perform(
     (tx.uid, tx.session) = (client.caller.uid, Some(client.session));
     feed::note_writers(tx, client.caller, op);
     locked::admit(tx, client.session, op, client.qualifier)?;
+    super::migration::admission::admit(tx, op)?;
     junctions::admit(tx, op)?;
     junctions::gates::save_former(tx, op)?;
     version_times::before(tx, op, client.now)?;

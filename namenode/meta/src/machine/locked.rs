@@ -144,6 +144,8 @@ pub(crate) fn admit_command(tx: &Tx<'_>, body: &Body) -> Result<(), Failure> {
             AddedCommand::ContinueTruncation(inode) => Some(*inode),
             // Their operations pass `admit`.
             AddedCommand::Qualified { .. } | AddedCommand::ReplaySession(_) => None,
+            // It refuses a tree with a protected file.
+            AddedCommand::Migration(_) => None,
             // These set and end the protections.
             AddedCommand::Protect(_) | AddedCommand::TickLocks { .. } => None,
             // These change neither the content nor the name of a file.

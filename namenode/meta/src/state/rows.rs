@@ -27,6 +27,7 @@
 //! | `Counters` | `rate-limits` | [`rates::LimitsRow`] |
 //! | `Counters` | `groups` | [`groups::GroupsRow`] |
 //! | `Counters` | `transactions`, `junction marks` | `junctions::TransactionsRow`, `junctions::MarksRow` |
+//! | `Counters` | `migrations`; `mount root/`, session; `moved/`, inode | The rows of `migration`: moves into junctions |
 //! | `Counters` | `heir/`, session | `heirs::HeirRow` |
 //! | `Counters` | `loss/`, session | [`losses::LossRow`] |
 //! | `Counters` | `truncation/`, inode | [`truncations::TruncationRow`] |
@@ -101,6 +102,7 @@ mod leases;
 pub mod links;
 mod locks;
 pub mod losses;
+pub(crate) mod migration;
 pub mod owners;
 mod parents;
 mod past_index;

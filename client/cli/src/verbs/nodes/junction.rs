@@ -1,5 +1,7 @@
 //! `dfs junction`: assigns directories to metadata groups.
 
+mod migration;
+
 use dfs_client::internal::groups::{group_of, others};
 use dfs_client::internal::junctions;
 use dfs_proto::internal::groups::GroupId;
@@ -23,6 +25,7 @@ use crate::{governed, operands, users};
 #[command(before_help = "\
 Examples:
   dfs junction add /teams/vision --group 1
+  dfs junction move /teams/audio --group 1
   dfs junction list
   dfs junction remove /teams/vision")]
 pub struct Args {
@@ -40,6 +43,8 @@ enum Task {
         #[arg(long, value_name = "N", value_parser = super::group::parse_number)]
         group: GroupId,
     },
+    /// Move a directory that is in use to another group, with its keys, quotas, policies and schedules
+    Move(migration::Args),
     /// Remove a junction that is empty, or whose directory is missing
     Remove {
         /// The junction
@@ -56,38 +61,58 @@ enum Task {
     },
 }
 
+impl Args {
+    /// A move ends its pause before it exits.
+    pub fn handles_interrupts(&self) -> bool {
+        matches!(self.task, Some(Task::Move(_)))
+    }
+}
+
 pub async fn run(context: &Context, args: Args) -> Result {
     let mut task = args.task.unwrap_or(Task::List);
-    if let Task::Add { path, .. } | Task::Remove { path } | Task::Attach { path, .. } = &mut task {
+    if let Task::Add { path, .. }
+    | Task::Remove { path }
+    | Task::Attach { path, .. }
+    | Task::Move(migration::Args { path, .. }) = &mut task
+    {
         operands::locate(context, [&mut *path]).await?;
         operands::require_writable_entries([&*path]).await?;
         path.require_entry("change")?;
     }
-    context
-        .with_remote(async |remote| match &task {
-            Task::Add { path, group } => report(context, path, &add(remote, path, *group).await?),
-            Task::Attach { id, path } => report(context, path, &attach(remote, path, JunctionId(*id)).await?),
-            Task::Remove { path } => remove(context, remote, path).await,
-            Task::List => list(context, remote).await,
-        })
-        .await
+    let options = if matches!(task, Task::Move(_)) { Some(migration::options()) } else { None };
+    let work = async |remote: &Remote| match &task {
+        Task::Move(args) => Box::pin(migration::run(context, remote, args)).await,
+        Task::Add { path, group } => report(context, path, &add(remote, path, *group).await?),
+        Task::Attach { id, path } => report(context, path, &attach(remote, path, JunctionId(*id)).await?),
+        Task::Remove { path } => remove(context, remote, path).await,
+        Task::List => list(context, remote).await,
+    };
+    match options {
+        Some(options) => context.with_remote_using(options, work).await,
+        None => context.with_remote(work).await,
+    }
 }
 
 async fn groups(remote: &Remote) -> Result<Vec<GroupId>> {
     Ok(others(&remote.dfs).await?.iter().map(group_of).collect())
 }
 
-async fn add(remote: &Remote, path: &DfsPath, group: GroupId) -> Result<Attr> {
+async fn require_group(remote: &Remote, group: GroupId) -> Result {
     if !groups(remote).await?.contains(&group) {
         return Err(Failure::of(ErrorKind::NotFound, format!("the cluster has no metadata group {group}"))
             .hint("`dfs group list` shows the groups, and `dfs group add` adds one"));
     }
+    Ok(())
+}
+
+async fn add(remote: &Remote, path: &DfsPath, group: GroupId) -> Result<Attr> {
+    require_group(remote, group).await?;
     let (parent, name) = remote.place(path).await?;
     let added = junctions::add(&remote.dfs, &remote.caller, parent, &name, group, 0o777, users::umask()).await;
     added.map_err(|error| match error.kind {
-        ErrorKind::Exists => Failure::of(error.kind, "already exists").at(path).hint(
-            "a junction starts empty; add it under another name, copy the tree with `dfs sync -a`, and rename both",
-        ),
+        ErrorKind::Exists => Failure::of(error.kind, "already exists")
+            .at(path)
+            .hint("a junction starts empty; `dfs junction move` moves an existing directory"),
         _ => Failure::from(error).at(path),
     })
 }

@@ -22,6 +22,8 @@ pub struct Site {
     pub(super) dfs: Dfs,
     pub(super) directory: InodeId,
     pub(super) path: Vec<u8>,
+    /// Set on the source of `dfs junction move`.
+    pub(super) migration: Option<super::migrated::Suspects>,
 }
 
 /// The state of a directory at one moment.
@@ -54,7 +56,7 @@ impl Site {
                 Error::new(ErrorKind::NotADirectory, "not a directory").context(crate::api::history::shown(path))
             );
         }
-        Ok(Site { dfs: dfs.clone(), directory: attr.inode, path: path.to_vec() })
+        Ok(Site { dfs: dfs.clone(), directory: attr.inode, path: path.to_vec(), migration: None })
     }
 
     /// Reads the mirror's state of this directory.

@@ -260,6 +260,11 @@ fn a_laptop_reads_one_directory_until_its_key_is_revoked() {
 }
 
 #[test]
+fn a_teams_tree_moves_to_another_group_under_writing_mounts_and_survives_a_full_restore() {
+    run("move_tree.sh");
+}
+
+#[test]
 fn a_team_is_held_to_its_quota() {
     run("limit_team.sh");
 }

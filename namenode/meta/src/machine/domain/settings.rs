@@ -4,14 +4,14 @@
 use dfs_proto::internal::owners::Subject;
 use dfs_proto::internal::protection::ScheduleLock;
 use dfs_proto::msg::policy::{Coding, GOVERNED_MAX, Policy, Quota};
-use dfs_proto::{Caller, InodeId, NodeId};
+use dfs_proto::{Caller, ErrorKind, InodeId, NodeId};
 use serde::{Deserialize, Serialize};
 
 use super::{change, owner_limits, reconfigure, require_governable};
 use crate::machine::history::schedules;
 use crate::machine::past::{self, Past};
 use crate::machine::scope::{self, Guard};
-use crate::machine::tx::{Failure, Tx, settle};
+use crate::machine::tx::{Failure, Tx, refuse, settle};
 use crate::machine::{permission, rules, tree};
 use crate::state::rows::history::{Creator, ScheduleRow};
 use crate::state::rows::protection::ScheduleLockRow;
@@ -51,7 +51,7 @@ impl rows::Row for Settings {
 }
 
 impl Settings {
-    fn of(view: &dyn View, directory: InodeId) -> Result<Settings, Fault> {
+    pub fn of(view: &dyn View, directory: InodeId) -> Result<Settings, Fault> {
         let (quota, policy) = rows::domain(view, directory)?.map(|row| (row.quota, row.policy)).unwrap_or_default();
         let policy = rows::junctions::target(view, directory)?.map_or(policy, |row| row.own_policy);
         let owners = rows::owners::all_limits(view, directory)?;
@@ -59,7 +59,14 @@ impl Settings {
         Ok(Settings { quota, policy, schedule: rows::get(view, &ScheduleRow::key(directory))?, owners, lock })
     }
 
-    fn encode(mut self) -> Result<Vec<u8>, Fault> {
+    /// Leaves out what changes when the schedule runs.
+    pub fn without_progress(self) -> Settings {
+        let schedule =
+            self.schedule.map(|row| ScheduleRow { last: None, waits_since: None, needs_expiry: false, ..row });
+        Settings { schedule, ..self }
+    }
+
+    pub fn encode(mut self) -> Result<Vec<u8>, Fault> {
         let owners = std::mem::take(&mut self.owners);
         match self.lock {
             Some(lock) => rows::encode(&WithLock(WithOwners(self, owners), lock)),
@@ -187,29 +194,56 @@ impl RestoreSettings {
     }
 
     pub(crate) fn apply(&self, tx: &mut Tx<'_>) -> Result<(), Failure> {
-        let Some(Settings { quota, policy, schedule, owners, lock }) = self.decide(tx.view())?.new else {
-            return Ok(());
-        };
-        let present = Settings::of(tx.view(), self.target)?;
-        if let Some(schedule) = schedule.filter(|_| present.schedule.is_none()) {
-            save(tx, self.target)?;
-            // It begins in the next period, because the directory is not complete yet.
-            tx.put(ScheduleRow::key(self.target), &ScheduleRow { last: None, waits_since: Some(tx.now), ..schedule })?;
-            if let Some(lock) = lock {
-                tx.put(ScheduleLockRow::key(self.target), &ScheduleLockRow(lock))?;
-            }
-        }
-        if owners != present.owners {
-            require_governable(tx.view(), self.target)?;
-            reconfigure(tx, self.target, |tx, _| {
-                owners.iter().try_for_each(|(subject, quota)| owner_limits::edit(tx, self.target, *subject, |_| *quota))
-            })?;
-        }
-        if (&quota, &policy) == (&present.quota, &present.policy) {
-            return Ok(());
-        }
-        change(tx, self.target, |row| (row.quota, row.policy) = (quota, policy))
+        self.decide(tx.view())?.new.map_or(Ok(()), |new| set(tx, self.target, new))
     }
+}
+
+/// Gives the copy of a directory the encoded settings from another group. Empty ones clear its settings.
+pub(crate) fn replace(tx: &mut Tx<'_>, directory: InodeId, encoded: &[u8], only_policy: bool) -> Result<(), Failure> {
+    let new = if encoded.is_empty() { Ok(Settings::default()) } else { Settings::decode(&[], encoded) };
+    let new = new.map_err(|_| refuse(ErrorKind::Malformed, "cannot decode the settings of a directory"))?;
+    let new = if only_policy { Settings { policy: new.policy, ..Settings::default() } } else { new };
+    require_governable(tx.view(), directory)?;
+    if let Some(row) = new.schedule
+        && schedules::restored(tx.view(), Creator { is_admin: true, ..row.creator }, row)?.is_none()
+    {
+        return Err(refuse(ErrorKind::TooBig, "the metadata group has reached its limit of snapshot schedules"));
+    }
+    set(tx, directory, new)
+}
+
+fn set(
+    tx: &mut Tx<'_>,
+    directory: InodeId,
+    Settings { quota, policy, schedule, owners, lock }: Settings,
+) -> Result<(), Failure> {
+    let present = Settings::of(tx.view(), directory)?;
+    if (schedule, lock) != (present.schedule, present.lock) {
+        save(tx, directory)?;
+        match schedule {
+            // It begins in the next period, because the directory is not complete yet.
+            Some(row) => {
+                tx.put(ScheduleRow::key(directory), &ScheduleRow { last: None, waits_since: Some(tx.now), ..row })?
+            }
+            None => tx.delete(ScheduleRow::key(directory)),
+        }
+        match lock {
+            Some(lock) => tx.put(ScheduleLockRow::key(directory), &ScheduleLockRow(lock))?,
+            None if present.lock.is_some() => tx.delete(ScheduleLockRow::key(directory)),
+            None => {}
+        }
+    }
+    if owners != present.owners {
+        require_governable(tx.view(), directory)?;
+        reconfigure(tx, directory, |tx, _| {
+            owner_limits::remove_all(tx, directory)?;
+            owners.iter().try_for_each(|(subject, quota)| owner_limits::edit(tx, directory, *subject, |_| *quota))
+        })?;
+    }
+    if (&quota, &policy) == (&present.quota, &present.policy) {
+        return Ok(());
+    }
+    change(tx, directory, |row| (row.quota, row.policy) = (quota, policy))
 }
 
 /// The parts of a policy that an owner may restore. One directory can be restored many times, so these exclude another

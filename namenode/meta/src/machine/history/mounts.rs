@@ -6,6 +6,7 @@ use crate::machine::tx::{Failure, Tx};
 use crate::machine::{rules, scope};
 use crate::state::rows;
 use crate::state::rows::history::MountRow;
+use crate::state::rows::migration::MountRootRow;
 use crate::state::view::{Fault, View};
 
 /// What the rows say about the buffered changes of a session.
@@ -51,6 +52,9 @@ pub(super) fn declare(tx: &mut Tx<'_>, session: SessionId, is_writable: bool) ->
 pub(crate) fn forget_session(tx: &mut Tx<'_>, session: SessionId) -> Result<(), Fault> {
     if declared(tx.view(), session)?.is_some() {
         tx.delete(MountRow::key(session));
+    }
+    if tx.get(&MountRootRow::key(session))?.is_some() {
+        tx.delete(MountRootRow::key(session));
     }
     Ok(())
 }

@@ -1,0 +1,148 @@
+//! `dfs junction move`: its options, progress and report.
+
+use std::cell::Cell;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
+
+use dfs_client::internal::migration::{self, Event, Migration, Plan};
+use dfs_client::{ErrorKind, Options};
+use dfs_proto::internal::groups::GroupId;
+use serde_json::json;
+
+use crate::context::Context;
+use crate::error::{Failure, Result};
+use crate::output::put_bytes;
+use crate::path::DfsPath;
+use crate::remote::Remote;
+use crate::transfer::progress::LINE_INTERVAL;
+use crate::{transfer, units};
+
+#[derive(clap::Args, Debug)]
+pub struct Args {
+    /// A directory in group 0
+    pub path: DfsPath,
+    /// Number of the group; see `dfs group list`
+    #[arg(long, value_name = "N", value_parser = super::super::group::parse_number, required_unless_present = "abort")]
+    group: Option<GroupId>,
+    /// Show what would move along, or why the move would be refused
+    #[arg(short = 'n', long)]
+    dry_run: bool,
+    /// Copy the tree without switching to the copy; a later move copies only the changes
+    #[arg(long)]
+    copy_only: bool,
+    /// How often to pause the writers before giving up
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
+    attempts: u32,
+    /// Remove the copy of an unfinished move
+    #[arg(long, conflicts_with_all = ["dry_run", "copy_only"])]
+    abort: bool,
+}
+
+/// A pass reads in parallel by itself, and prefetching would read unchanged bytes.
+pub fn options() -> Options {
+    Options {
+        readahead_max_bytes: 0,
+        dirty_max_bytes: 128 << 20,
+        session_folder: transfer::session_folder(),
+        ..Options::default()
+    }
+}
+
+pub async fn run(context: &Context, remote: &Remote, args: &Args) -> Result {
+    let (dfs, out) = (&remote.dfs, &context.out);
+    // Ends the session of a killed command, and with it the lock.
+    dfs.ready().await?;
+    let path = remote.real(&args.path, true).await?;
+    let Some(group) = args.group.filter(|_| !args.abort) else {
+        let aborted = context.interrupt.run_until_cancelled(migration::abort(dfs, remote.stat(&path).await?.inode));
+        aborted.await.ok_or_else(Failure::interrupted)?.map_err(|error| Failure::from(error).at(&path))?;
+        out.note(format!("removed the unfinished copy of {path}"));
+        return Ok(());
+    };
+    super::require_group(remote, group).await?;
+    let (copied_bytes, paused_ms, began) = (AtomicU64::new(0), Cell::new(None), Instant::now());
+    let copied = || {
+        format!("{} copied in {}", units::human(copied_bytes.load(Ordering::Relaxed)), units::duration(began.elapsed()))
+    };
+    let report = |event| match event {
+        Event::Copied(changes) => {
+            out.note(format!("pass complete, changed entries: {}; {}", units::count(changes), copied()))
+        }
+        Event::Postponed(error) => out.note(format!("cannot switch yet: {error}")),
+        Event::Switched(pause) => {
+            paused_ms.set(Some(pause.as_millis() as u64));
+            out.note(format!("switched after a pause of {}", units::duration(pause)));
+        }
+    };
+    let (bytes, pauses) = (path.to_bytes(), if args.copy_only { 0 } else { args.attempts });
+    let migration = Migration { dfs, path: &bytes, group, pauses, copied_bytes: &copied_bytes, report: &report };
+    let plan = follow(context, &migration, args.dry_run, copied).await.map_err(|failure| failure.at(&path))?;
+
+    let mut carried = Vec::new();
+    for binding in &plan.survey.bindings {
+        let directory = binding.path.iter().fold(path.clone(), |above, name| above.join(name));
+        let mut object = json!({"items": binding.labels});
+        put_bytes(&mut object, "path", &directory.to_bytes());
+        carried.push(object);
+        if !out.json {
+            out.say(format!("{directory}: {}", binding.labels.join(", ")))?;
+        }
+    }
+    if plan.snapshots > 0 {
+        out.note(format!("snapshots that stay in group 0 until you remove them: {}", plan.snapshots));
+    }
+    if args.dry_run {
+        out.note("files that are already in the trash stay in /.trash, and cannot be restored by path after the move");
+    }
+    let (state, text) = match (args.dry_run, args.copy_only) {
+        (true, _) => ("possible", format!("{path} can move to metadata group {group}")),
+        (_, true) => {
+            ("copied", format!("{path} has a copy in metadata group {group}; repeat without --copy-only to switch"))
+        }
+        _ => ("moved", format!("{path} is in metadata group {group}")),
+    };
+    let mut object = json!({
+        "state": state, "metadata_group": group.index(), "carried": carried, "snapshots_left": plan.snapshots,
+        "copied_bytes": copied_bytes.load(Ordering::Relaxed), "paused_ms": paused_ms.get(),
+    });
+    put_bytes(&mut object, "path", &bytes);
+    if out.json { out.object(object) } else { out.say(text) }
+}
+
+/// Runs the move until it ends or the user interrupts it.
+async fn follow(
+    context: &Context,
+    migration: &Migration<'_>,
+    is_dry: bool,
+    progress: impl Fn() -> String,
+) -> Result<Plan> {
+    let mut work = Box::pin(async {
+        match is_dry {
+            true => migration.plan().await.and_then(|plan| plan.require_possible(migration.pauses == 0).map(|()| plan)),
+            false => migration.run().await,
+        }
+    });
+    loop {
+        tokio::select! {
+            done = &mut work => return Ok(done.map_err(explain)?),
+            () = context.interrupt.cancelled() => break,
+            () = tokio::time::sleep(LINE_INTERVAL), if !is_dry => context.out.note(progress()),
+        }
+    }
+    drop(work);
+    if !is_dry {
+        migration.end_pause().await?;
+    }
+    Err(Failure::interrupted())
+}
+
+/// The passes give the advice for a mirror, which does not apply here.
+fn explain(error: dfs_client::Error) -> dfs_client::Error {
+    match error
+        .hint()
+        .map_or(error.kind == ErrorKind::WouldBlock || error.kind.retryable(), |it| it.contains("dfs mirror"))
+    {
+        true => error.with_hint("the same command continues the move, and `--abort` removes the copy"),
+        false => error,
+    }
+}

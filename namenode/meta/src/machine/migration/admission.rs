@@ -1,0 +1,129 @@
+//! What a request may do in a tree that is paused or has moved.
+
+use dfs_proto::internal::migration::MOVED;
+use dfs_proto::msg::gateway::LeaseChange;
+use dfs_proto::msg::meta::Op;
+use dfs_proto::{ErrorKind, InodeId, SessionId};
+
+use super::{contains, store};
+use crate::machine::links;
+use crate::machine::private::Touched;
+use crate::machine::tx::{Failure, Tx, refuse};
+use crate::state::rows;
+use crate::state::rows::migration::{Migration, Phase, migrations};
+use crate::state::view::{Fault, View};
+
+/// What an operation means for a pause.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Intent {
+    /// It changes nothing that a copy must have.
+    Harmless,
+    /// It stores what a client may have acknowledged, so it never waits.
+    Stores,
+    /// A writer may need it to finish.
+    Changes,
+    /// It gives the client a file to write, a lock or a new delegated directory.
+    Begins,
+    /// It asks for a delegation, without which the client continues.
+    Optional,
+}
+
+impl Intent {
+    /// No wildcard arm: a new operation needs a decision.
+    pub fn of(op: &Op) -> Intent {
+        match op {
+            // Each step of a sequence is admitted in its turn.
+            Op::Sequence { .. }
+            | Op::Release { .. }
+            | Op::AllocateChunks { .. }
+            | Op::CloseSession
+            | Op::NoteReads { .. }
+            | Op::Unlock { .. }
+            | Op::RenewLeases { .. }
+            | Op::Reserve { .. }
+            | Op::Share { .. }
+            | Op::Return { .. }
+            | Op::Open { write: false, .. } => Intent::Harmless,
+            Op::Commit { .. }
+            | Op::CommitHashed { .. }
+            | Op::Passed { .. }
+            | Op::BeginJournal { .. }
+            | Op::Open { .. } => Intent::Stores,
+            Op::Make { .. }
+            | Op::MakeMasked { .. }
+            | Op::MakeLeased { .. }
+            | Op::Lock { .. }
+            | Op::LockFenced { .. }
+            | Op::Lease { change: LeaseChange::Acquire { .. }, .. } => Intent::Begins,
+            Op::Link { .. }
+            | Op::Unlink { .. }
+            | Op::UnlinkIf { .. }
+            | Op::Rmdir { .. }
+            | Op::RemoveTree { .. }
+            | Op::Rename { .. }
+            | Op::SetAttr { .. }
+            | Op::SetXattr { .. }
+            | Op::RemoveXattr { .. }
+            | Op::Fallocate { .. }
+            | Op::CloneRange { .. }
+            | Op::MakeNameless { .. }
+            | Op::Publish { .. }
+            | Op::PublishOver { .. }
+            | Op::Concat { .. }
+            | Op::Lease { .. } => Intent::Changes,
+            Op::Delegate(_) | Op::MakeDelegated { .. } => Intent::Optional,
+        }
+    }
+}
+
+/// The inodes that an operation changes, or whose entries it changes.
+pub fn subjects(op: &Op) -> Vec<InodeId> {
+    match op {
+        Op::Delegate(request) => vec![request.directory],
+        Op::CloneRange { inode, .. } => vec![*inode],
+        _ => {
+            let Touched { inodes, names, bytes, .. } = Touched::by_op(op);
+            inodes.into_iter().chain(bytes).chain(names.into_iter().map(|(parent, _)| parent)).collect()
+        }
+    }
+}
+
+/// The migrations whose trees have one of the inodes.
+pub fn affected(view: &dyn View, inodes: &[InodeId]) -> Result<Vec<Migration>, Fault> {
+    let mut found = Vec::new();
+    for migration in migrations(view)? {
+        for inode in inodes {
+            if contains(view, migration.top, *inode)? {
+                found.push(migration);
+                break;
+            }
+        }
+    }
+    Ok(found)
+}
+
+/// Whether the session may have written the file under a delegation, and so needs a grant to return that.
+pub fn is_delegated_to(view: &dyn View, session: SessionId, file: InodeId) -> Result<bool, Fault> {
+    for parent in links::parents(view, file, usize::MAX)? {
+        if rows::inode(view, parent)?.and_then(|row| row.private()) == Some(session) {
+            return Ok(true);
+        }
+    }
+    Ok(rows::delegation(view, file)? == Some(session))
+}
+
+/// Precedes every operation, including each step of a sequence. A change in a sealed tree succeeds, and ends the pause.
+pub(crate) fn admit(tx: &mut Tx<'_>, op: &Op) -> Result<(), Failure> {
+    let mut all = if tx.has_transactions { migrations(tx.view())? } else { Vec::new() };
+    if all.is_empty() || Intent::of(op) == Intent::Harmless {
+        return Ok(());
+    }
+    for migration in affected(tx.view(), &subjects(op))? {
+        match migration.phase {
+            Phase::Draining => {}
+            Phase::Sealed(_) => all.retain(|other| *other != migration),
+            Phase::Moved => return Err(refuse(ErrorKind::Stale, MOVED)),
+        }
+    }
+    Ok(store(tx, all)?)
+}

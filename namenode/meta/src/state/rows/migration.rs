@@ -1,0 +1,84 @@
+//! The trees that are moving to another metadata group, and the directories at which mounts begin.
+
+use dfs_proto::{InodeId, SessionId, SnapshotId, Timestamp};
+use serde::{Deserialize, Serialize};
+
+use super::{Key, Row, get};
+use crate::state::view::{Fault, Table, View};
+
+/// A killed command delays writers for at most this long, which is well within their default deadline.
+const PAUSE_MS: i64 = 20_000;
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub enum Phase {
+    /// New writers wait, and the others finish.
+    Draining,
+    /// Every snapshot after this one equals the tree.
+    Sealed(SnapshotId),
+    /// The tree is detached, and its copy has its name.
+    Moved,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct Migration {
+    pub top: InodeId,
+    pub phase: Phase,
+    /// The start of the pause, or the time of the switch.
+    pub since: Timestamp,
+}
+
+impl Migration {
+    /// A step of the clock in either direction ends the period.
+    pub fn is_recent(&self, now: Timestamp) -> bool {
+        now.as_millis().saturating_sub(self.since.as_millis()).saturating_abs() < PAUSE_MS
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct MigrationsRow(pub Vec<Migration>);
+
+impl Row for MigrationsRow {
+    const TABLE: Table = Table::Counters;
+}
+
+impl MigrationsRow {
+    pub fn key() -> Key<MigrationsRow> {
+        Key::new(b"migrations".to_vec())
+    }
+}
+
+pub fn migrations(view: &dyn View) -> Result<Vec<Migration>, Fault> {
+    Ok(get(view, &MigrationsRow::key())?.map(|row| row.0).unwrap_or_default())
+}
+
+/// The row ends with the session.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct MountRootRow(pub InodeId);
+
+impl Row for MountRootRow {
+    const TABLE: Table = Table::Counters;
+}
+
+impl MountRootRow {
+    pub fn key(session: SessionId) -> Key<MountRootRow> {
+        Key::new([&b"mount root/"[..], &session.0.to_be_bytes()].concat())
+    }
+}
+
+/// The copy of a moved directory at which a mount may begin. The row stays, because that mount can return at any time.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct MovedRow(pub InodeId);
+
+impl Row for MovedRow {
+    const TABLE: Table = Table::Counters;
+}
+
+impl MovedRow {
+    pub fn key(directory: InodeId) -> Key<MovedRow> {
+        Key::new([&b"moved/"[..], &directory.0.to_be_bytes()].concat())
+    }
+}
+
+pub fn copy_of(view: &dyn View, directory: InodeId) -> Result<Option<InodeId>, Fault> {
+    Ok(get(view, &MovedRow::key(directory))?.map(|row| row.0))
+}

@@ -1,0 +1,107 @@
+//! Answers `MigrationRequest`. `consistency/migration.md`.
+
+pub mod pause;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use dfs_meta::internal::migration::{MigrationCommand, copy_of, survey, switched_directories, writers};
+use dfs_proto::internal::migration::{EXAMINED_MAX, MigrationReply, MigrationRequest, Switch};
+use dfs_proto::{ErrorKind, InodeId, NodeId, WireError};
+use tracing::info;
+
+use super::transactions::{self, Participant};
+use super::{delegations, policy, safe_mode, snapshots};
+use crate::leader::{self, Recall};
+use crate::namenode::Namenode;
+
+pub async fn answer(
+    namenode: &Arc<Namenode>,
+    key: NodeId,
+    request: MigrationRequest,
+) -> Result<MigrationReply, WireError> {
+    namenode.leading()?;
+    namenode.read_barrier().await?;
+    if !matches!(request, MigrationRequest::DeclareRoot { .. } | MigrationRequest::FindCopy(_)) {
+        safe_mode::require_off(namenode)?;
+    }
+    let command = match request {
+        MigrationRequest::FindCopy(directory) => {
+            let copy = namenode.read(|view| copy_of(view, directory))?;
+            pause::await_switch(namenode).await;
+            return Ok(MigrationReply::Copy(copy));
+        }
+        MigrationRequest::Survey(top) => {
+            return namenode.read_long(move |view| survey::survey(view, top)).await.map(MigrationReply::Survey);
+        }
+        MigrationRequest::Examine { inodes, .. } if inodes.len() > EXAMINED_MAX => {
+            return Err(WireError::new(ErrorKind::Malformed, format!("more than {EXAMINED_MAX} inodes in one query")));
+        }
+        MigrationRequest::Examine { top, inodes } => {
+            let found = namenode.read_long(move |view| survey::examine(view, top, &inodes));
+            return found.await.map(MigrationReply::Obstacles);
+        }
+        MigrationRequest::Switch(request) => return switch(namenode, request).await.map(|()| MigrationReply::Done),
+        MigrationRequest::DeclareRoot { session, root } => {
+            // A key must not keep another tenant's tree from moving.
+            if namenode.read(|view| dfs_meta::scope::check_inode(view, key, root))?.is_err() {
+                return Ok(MigrationReply::Done);
+            }
+            MigrationCommand::DeclareRoot { session, root }
+        }
+        MigrationRequest::Configure { directory, settings, only_policy } => {
+            policy::enable(namenode).await?;
+            let command = MigrationCommand::Configure { directory, settings, only_policy };
+            if !snapshots::would_change(namenode, command.clone().into()).await? {
+                return Ok(MigrationReply::Done);
+            }
+            command
+        }
+        MigrationRequest::Pause(top) => MigrationCommand::Pause(top),
+        MigrationRequest::Resume(top) => MigrationCommand::Resume(top),
+        MigrationRequest::Seal(top) => {
+            require_no_writer(namenode, top).await?;
+            MigrationCommand::Seal(top)
+        }
+    };
+    namenode.propose(command.into()).await.map(|_| MigrationReply::Done)
+}
+
+async fn switch(namenode: &Arc<Namenode>, request: Switch) -> Result<(), WireError> {
+    let (top, junction) = (request.top, request.junction);
+    let participant = Participant::find(namenode, junction.group()).await?;
+    // An open that was under way at the seal is either known by now, or ends the pause.
+    require_no_writer(namenode, top).await?;
+    for directory in namenode.read(|view| switched_directories(view, &request))? {
+        delegations::recall_directory(&mut Recall::new(namenode), directory).await?;
+    }
+    let switching = namenode.transactions.switching.write().await;
+    namenode.propose(MigrationCommand::Switch(request).into()).await.map_err(transactions::repeatable)?;
+    info!(target: "audit", %top, %junction, "tree moved into a junction");
+    Box::pin(super::groups::access::send_promptly(namenode, junction.group())).await;
+    drop(switching);
+    transactions::try_finish(&[participant]).await;
+    namenode.watches.all_settled().await;
+    Ok(())
+}
+
+/// Also asks the clients to return their delegations and to report their closed files.
+async fn require_no_writer(namenode: &Arc<Namenode>, top: InodeId) -> Result<(), WireError> {
+    let now = namenode.consensus.now();
+    let stored =
+        move |view: &dyn dfs_meta::View| Ok((writers::recallable(view, top)?, writers::first(view, top, now)?));
+    // This comes first, because the holder of a delegation reports its open files before it returns that.
+    let (held, mut writer) = namenode.read_long(stored).await?;
+    leader::recall_all(namenode, held);
+    if !namenode.opens.is_complete() {
+        writer = Some("the new leader does not know all open files yet".into());
+    }
+    let (all, mut by_session) = (namenode.opens.writable(), HashMap::<_, Vec<_>>::new());
+    let open = namenode.read_long(move |view| writers::within(view, top, all)).await?;
+    if let Some(first) = open.first() {
+        writer = Some(namenode.read(|view| writers::describe(view, *first, "is open in"))?);
+    }
+    open.into_iter().for_each(|(inode, session)| by_session.entry(session).or_default().push(inode));
+    namenode.watches.ask_to_close(&by_session).await;
+    writer.map_or(Ok(()), |writer| Err(WireError::new(ErrorKind::WouldBlock, writer)))
+}

@@ -1,0 +1,77 @@
+//! Moves a tree from group 0 into a junction. `namenode/consistency/migration.md`.
+
+use serde::{Deserialize, Serialize};
+
+use crate::msg::junctions::JunctionId;
+use crate::{InodeId, Name, NodeId, SessionId, SnapshotId};
+
+/// The message of the `Stale` error for an inode whose path now leads to its copy.
+pub const MOVED: &str = "the tree has moved to another metadata group; open the path again";
+
+/// The inodes in one `MigrationRequest::Examine`.
+pub const EXAMINED_MAX: usize = 1024;
+
+/// Each request can be repeated. The reply is `Done` unless another is named.
+#[derive(Clone, Serialize, Deserialize, Debug)]
+pub enum MigrationRequest {
+    /// From a mount that does not begin at the cluster's root.
+    DeclareRoot { session: SessionId, root: InodeId },
+    /// From a mount whose top may have moved. Reply: `Copy`.
+    FindCopy(InodeId),
+    /// To any group. Reply: `Survey`.
+    Survey(InodeId),
+    /// Checks inodes of the tree that may be tied to something outside it. Reply: `Obstacles`.
+    Examine { top: InodeId, inodes: Vec<InodeId> },
+    /// To the new group: replaces a directory's settings by those of a [`Binding`]. Empty ones clear them.
+    Configure { directory: InodeId, settings: Vec<u8>, only_policy: bool },
+    /// Delays new writers.
+    Pause(InodeId),
+    /// Delays all changes, or fails with `WouldBlock` while the tree has a writer.
+    Seal(InodeId),
+    /// Ends a pause.
+    Resume(InodeId),
+    /// Fails with `WouldBlock` if the copy may be outdated.
+    Switch(Switch),
+}
+
+/// Replaces the tree `top` by its copy in a junction.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct Switch {
+    pub top: InodeId,
+    pub junction: JunctionId,
+    /// The snapshot that the copy equals.
+    pub copied: SnapshotId,
+    /// Each with the copy of its directory.
+    pub bindings: Vec<(Binding, InodeId)>,
+}
+
+#[derive(Clone, Serialize, Deserialize, Debug)]
+pub enum MigrationReply {
+    Done,
+    Survey(Survey),
+    Obstacles(Vec<String>),
+    Copy(Option<InodeId>),
+}
+
+/// What the leader has tied to a tree.
+#[derive(Clone, Serialize, Deserialize, Debug, Default)]
+pub struct Survey {
+    pub bindings: Vec<Binding>,
+    /// Why the tree cannot move.
+    pub obstacles: Vec<String>,
+    /// What must end before the switch, but does not hinder the copy.
+    pub uses: Vec<String>,
+}
+
+/// What moves along with one directory.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct Binding {
+    pub directory: InodeId,
+    /// From the top of the tree.
+    pub path: Vec<Name>,
+    /// Its quotas, policy and schedule, encoded as for a snapshot.
+    pub settings: Vec<u8>,
+    pub keys: Vec<NodeId>,
+    /// A noun for each of these, for the user.
+    pub labels: Vec<String>,
+}
