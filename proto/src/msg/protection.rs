@@ -148,7 +148,7 @@ pub enum ProtectionReply {
     VersionTimes(Vec<(Option<VersionStamp>, i64)>),
 }
 
-/// Since when a file has been a version of its key, or a directory has had its name. See CONSISTENCY.md, section 15.10.
+/// Since when a file has been a version of its key, or a directory has had its name. See CONSISTENCY.md, section 15.11.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct VersionStamp {
     pub inode: InodeId,

@@ -349,13 +349,16 @@ impl Store {
             if place.last().kind != FileKind::Directory {
                 return Err(Error::parent_is_a_file());
             }
-            if let Some(versioning) = self.versioning(&place).await? {
+            if let Some(versioning) = self.versioning_of(&place, key).await? {
                 match Box::pin(self.put_directory_version(caller, (bucket, key), (&place, versioning), &record, terms))
                     .await
                 {
                     Err(error) if error.is_contended() => continue,
                     outcome => return outcome,
                 }
+            }
+            if !terms.is_empty() {
+                return Err(object_lock::is_a_directory());
             }
             let marked = async {
                 let directory = self.make_directories(caller, &mut place.directories(), &key.names).await?;

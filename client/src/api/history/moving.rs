@@ -20,7 +20,7 @@ use crate::api::trees::RemoveOptions;
 use crate::api::{groups, junctions};
 use crate::error::{Error, Result};
 use crate::files::replace::rename_over;
-use crate::files::reserved::{Purpose, is_secret_xattr};
+use crate::files::reserved::{Purpose, S3_TIME, is_secret_xattr};
 
 /// Removals in flight, which share the leader's log entries.
 const PARALLEL: usize = 32;
@@ -192,7 +192,14 @@ impl Move<'_> {
             if ![0, attr.uid].contains(&self.caller.uid) {
                 return Err(refusal(path, "belongs to another user, and only root can keep its owner"));
             }
-            if !self.dfs.xattrs_where(&Caller::ROOT, attr, |name| is_secret_xattr(name.as_bytes())).await?.is_empty() {
+            if !self
+                .dfs
+                .xattrs_where(&Caller::ROOT, attr, |name| {
+                    is_secret_xattr(name.as_bytes()) && name.as_bytes() != S3_TIME.as_bytes()
+                })
+                .await?
+                .is_empty()
+            {
                 return Err(refusal(path, "would lose the settings that a gateway or a mirror keeps on it"));
             }
         }

@@ -1,4 +1,4 @@
-//! The time of a current S3 version. See CONSISTENCY.md, section 15.10.
+//! The time of a current S3 version. See CONSISTENCY.md, section 15.11.
 //!
 //! That time is the file's change time, which every write and rename sets and no program can choose. The leader saves it in
 //! a stamp before any other operation moves it, so uploads and writes cost nothing.

@@ -2,6 +2,7 @@
 
 use dfs_client::internal::AccessAcl;
 use dfs_client::internal::files::keep::{self, Access};
+use dfs_client::internal::files::reserved::S3_TIME;
 use dfs_client::proto::xattr::{ACCESS_ACL, DEFAULT_ACL};
 use dfs_client::{Attr, Caller, FileKind, Result, XattrKinds, XattrMode, XattrName};
 
@@ -107,7 +108,7 @@ impl Store {
         }
         let owner_could_create_it = [0, parent.uid].contains(&directory.uid) || parent.mode & 0o022 != 0;
         let names = self.dfs.list_xattrs(&Caller::ROOT, directory.inode).await?;
-        let own = [XATTR.clone(), crate::settings::Kind::Arrival.xattr()];
+        let own = [XATTR.clone(), crate::settings::Kind::Arrival.xattr(), XattrName::new(S3_TIME)?];
         let has_attributes = names.iter().any(|name| name.kind() == XattrKinds::OTHER && !own.contains(name));
         Ok(if actual == usual && owner_could_create_it && !has_attributes {
             Difference::None
