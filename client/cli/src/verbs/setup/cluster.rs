@@ -1,6 +1,6 @@
 //! `dfs cluster`: a cluster of several machines.
 
-mod confirm;
+pub mod confirm;
 mod helm;
 mod invite;
 mod keys;

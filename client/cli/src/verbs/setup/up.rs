@@ -125,6 +125,11 @@ pub async fn run(context: &Context, args: Args) -> Result {
         report.line("groups", format!("{groups}/{groups} ready"), start_groups.elapsed())?;
     }
 
+    let mut clients = scaffold::members(&config, Kind::Mount);
+    clients.extend((args.gateway || gateway::exists(&layout)).then_some(gateway::MEMBER));
+    if !clients.is_empty() && !super::cluster::confirm::are_enabled(context, &dfs, &clients).await? {
+        return Ok(());
+    }
     let start_mounts = Instant::now();
     let mounted = async {
         process::wait_for_ending_mounts(&layout, &config).await?;

@@ -309,6 +309,11 @@ impl Bed {
         self.client_with(id, 200 + id, Options { remember, write_behind, ..Options::default() }).await
     }
 
+    /// Another client with the observer's key.
+    pub async fn administrator(&self, id: u64) -> Result<Dfs> {
+        Ok(Dfs::connect(&self.config, Options { network: self.fabric.host(ip(3, id)), ..Options::default() }).await?)
+    }
+
     /// Gives a client the persistent cache that all clients share.
     pub fn with_cache(&self, dfs: Dfs) -> Dfs {
         dfs_client::internal::disk_cache::enable(&dfs, &self.dir.path().join("cache"), 16 << 20);

@@ -31,6 +31,7 @@ mod history;
 mod junctions;
 mod lifecycle;
 mod locked;
+mod migration;
 mod mirror;
 mod model;
 mod moved;

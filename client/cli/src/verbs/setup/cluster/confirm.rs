@@ -9,6 +9,7 @@ use serde_json::json;
 use crate::certificates::{self, Holder};
 use crate::context::Context;
 use crate::error::{Failure, Result};
+use crate::local::layout::Member;
 use crate::text::plural;
 
 #[derive(clap::Args, Debug)]
@@ -49,6 +50,20 @@ fn find(holders: &[Holder], revoked: &[NodeId], name: &str) -> Result<NodeId> {
         return Err(Failure::usage(format!("key {name} is revoked, and cannot be enabled again")));
     }
     Ok(id)
+}
+
+/// Warns if a restore has disabled the keys of these local clients, which then cannot start.
+pub async fn are_enabled(context: &Context, dfs: &Dfs, clients: &[Member]) -> Result<bool> {
+    let keys = confirmed(dfs).await?;
+    let disabled: Vec<_> = clients.iter().filter(|it| !keys.contains(it.id())).map(|it| it.id().to_string()).collect();
+    if !disabled.is_empty() {
+        context.out.warning(format!(
+            "only the nodes are running, because the restore has disabled keys of mounts or of the gateway; run \
+             `dfs cluster confirm {}`, and then `dfs up` again",
+            disabled.join(" ")
+        ));
+    }
+    Ok(disabled.is_empty())
 }
 
 pub async fn confirmed(dfs: &Dfs) -> Result<ConfirmedKeys> {

@@ -6,9 +6,10 @@ use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
-use dfs_client::internal::junctions;
+use dfs_client::internal::{ask_leader, junctions};
 use dfs_client::{Dfs, RemoveOptions, RenameMode};
 use dfs_proto::InodeId;
+use dfs_proto::internal::{AddedReply, AddedRequest};
 
 use super::layout::files_below;
 use super::plan::Feature;
@@ -44,9 +45,20 @@ impl World {
         if self.bed.groups.is_empty() {
             return Ok(());
         }
-        crate::junctions::add(&self.user.admin, InodeId::ROOT, JUNCTION).await?;
+        // A move refuses a mirrored tree, and waits for the mounts that may return with changes.
+        let (admin, path) = (self.user.admin.clone(), format!("/{JUNCTION}"));
+        let unsettled = ask_leader(&admin, AddedRequest::UnsettledMounts).await?;
+        let is_moved = self.second_site.is_none() && matches!(unsettled, AddedReply::UnsettledMounts(0));
+        match is_moved {
+            true => _ = admin.mkdir_all(&ROOT, &path, 0o777).await?,
+            false => _ = crate::junctions::add(&admin, InodeId::ROOT, JUNCTION).await?,
+        }
         let snapshots = self.user.state.snapshots.keys().map(|label| (label.clone(), None)).collect();
         self.junction = Some(Junction { snapshots, ..Junction::default() });
+        if is_moved {
+            self.change_junction().await?;
+            crate::migration::migrate(&admin, &path).await?;
+        }
         self.change_junction().await
     }
 
