@@ -50,14 +50,17 @@ class Smb:
 
 
 class Nfs:
-    def __init__(self, share: Share, user: str = "member") -> None:
-        group = TEAM if user == "member" else USERS[user]
+    def __init__(self, share: Share, user: str = "member", group: int | None = None) -> None:
+        group = group or (TEAM if user in ("member", "colleague") else USERS[user])
         self.share = share.name
         self.url = f"nfs://{ADDRESS}/{share.name}?version=4&uid={USERS[user]}&gid={group}"
         self.line = [sys.executable, "-S", str(Path(__file__).with_name("libnfs.py")), self.url]
 
     def mkdir(self, path: str) -> None:
         run(*self.line, "mkdir", f"/{path}")
+
+    def chmod(self, path: str, mode: int) -> None:
+        run(*self.line, "chmod", f"/{path}", data=str(mode).encode())
 
     def link(self, path: str, new: str) -> None:
         run(*self.line, "link", f"/{path}", data=f"/{new}".encode())

@@ -1,5 +1,5 @@
-"""libnfs.py URL mkdir|put|get|link PATH: one operation through libnfs, whose own tools cannot replace a file or create
-a directory. The data, or the new name of a link, is on standard input or output."""
+"""libnfs.py URL mkdir|put|get|link|chmod PATH: one operation through libnfs, whose own tools cannot replace a file or
+create a directory. The data, the new name of a link or the mode is on standard input or output."""
 
 import os
 import sys
@@ -26,6 +26,9 @@ def main(url: bytes, action: bytes, path: bytes) -> None:
     call("mount", server, export)
     if action == b"mkdir":
         call("mkdir", path)
+        return
+    if action == b"chmod":
+        call("chmod", path, int(sys.stdin.read()))
         return
     if action == b"link":
         call("link", path, sys.stdin.buffer.read())

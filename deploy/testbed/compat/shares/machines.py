@@ -1,5 +1,6 @@
 """Shares that are installed as in docs/shares.md, and the simulated machines that serve them."""
 
+import copy
 import os
 import shutil
 import signal
@@ -17,7 +18,7 @@ PORTS = {"smb": 445, "nfs": 2049}
 SERVERS = {"smb": "/usr/sbin/smbd", "nfs": "/usr/bin/ganesha.nfsd"}
 # As in sandbox.sh.
 TEAM = 52000
-USERS = {"root": 0, "member": 52001, "outsider": 52002}
+USERS = {"root": 0, "member": 52001, "outsider": 52002, "colleague": 52003}
 # Covers the lease of a dead machine and the grace period of NFS, on a busy test machine.
 DEADLINE_S = 180
 
@@ -98,7 +99,6 @@ class Share:
         self.machines: list[Machine] = []
         # The shared directory on another mount than the server's.
         self.directory = MOUNT / name
-        self.mount_point = f"/run/dfs-share/{protocol}/{name}/data"
         self.files = Path("/etc/dfs-share", name)
         dfs("mkdir", "-p", f"/{name}", f"/share-state/{name}")
         os.chown(self.directory, 0, TEAM)
@@ -106,6 +106,17 @@ class Share:
         self.install_key("data", "--subtree", f"/{name}", "--with-history")
         self.install_key("state", "--subtree", f"/share-state/{name}")
         self.configure("--allow", ADDRESS)
+
+    @property
+    def mount_point(self) -> str:
+        return f"/run/dfs-share/{self.protocol}/{self.name}/data"
+
+    def over(self, protocol: str) -> "Share":
+        """The same directory over another protocol. Its machines end with this share's."""
+        other = copy.copy(self)
+        other.protocol = protocol
+        other.configure("--allow", ADDRESS)
+        return other
 
     def install_key(self, key: str, *flags: str) -> None:
         name = f"key-{os.urandom(6).hex()}"

@@ -1,4 +1,4 @@
-"""The requests of NFS 4.0 (RFC 7530) for what Debian's libnfs cannot do: large writes, and reclaiming an open file."""
+"""The requests of NFS 4.0 (RFC 7530) for what Debian's libnfs cannot do: large writes, locks and reclaims."""
 
 import os
 import socket
@@ -9,8 +9,10 @@ from machines import ADDRESS, DEADLINE_S, PORTS, TEAM, USERS
 
 GETFH, LOOKUP, OPEN, OPEN_CONFIRM, PUTFH, PUTROOTFH = 10, 15, 18, 20, 22, 24
 SETCLIENTID, SETCLIENTID_CONFIRM, WRITE = 35, 36, 38
+GETATTR, LOCK, LOCKU = 9, 12, 14
 LAST_FRAGMENT = 1 << 31
-IN_GRACE = 10013
+DENIED, IN_GRACE = 10010, 10013
+WRITE_LOCK = 2
 
 
 def words(*numbers: int) -> bytes:
@@ -59,9 +61,21 @@ class OpenFile:
         compound(words(SETCLIENTID_CONFIRM) + client)
         opened = compound(*place, words(OPEN, 0, 3, 0) + client[:8] + opaque(b"owner") + words(0) + claim)
         self.state, must_confirm = opened[:16], opened[39] & 2
+        self.client, self.sequence = client[:8], 1 if must_confirm else 0
         if must_confirm:
             self.state = compound(self.select, words(OPEN_CONFIRM) + self.state + words(1))
 
     def write_unstable(self, offset: int, data: bytes) -> None:
         written = compound(self.select, words(WRITE) + self.state + words(0, offset, 0) + opaque(data))
         assert written[:4] == words(len(data))
+
+    def mode(self) -> int:
+        return int.from_bytes(compound(self.select, words(GETATTR, 2, 0, 1 << 1))[-4:])
+
+    def lock(self, offset: int, length: int) -> bytes:
+        """Locks for a new owner, and returns the request that unlocks."""
+        self.sequence += 1
+        extent, owner = words(0, offset, 0, length), self.client + opaque(os.urandom(8))
+        locker = words(1, self.sequence) + self.state + words(0) + owner
+        state = compound(self.select, words(LOCK, WRITE_LOCK, 0) + extent + locker)
+        return words(LOCKU, WRITE_LOCK, 1) + state + extent

@@ -33,5 +33,8 @@ ip address replace 127.0.0.2/8 dev lo
 groupadd --gid 52000 share-team
 useradd --uid 52001 --user-group --groups share-team member
 useradd --uid 52002 --user-group outsider
-for user in member outsider root; do printf 'secret\nsecret\n' | smbpasswd -s -a "$user" >/dev/null; done
+# The team is the last of this user's 21 groups.
+for gid in {51980..51998}; do groupadd --gid "$gid" "share-$gid"; done
+useradd --uid 52003 --user-group --groups "$(seq -s , 51980 51998),share-team" colleague
+for user in member outsider colleague root; do printf 'secret\nsecret\n' | smbpasswd -s -a "$user" >/dev/null; done
 "$@"

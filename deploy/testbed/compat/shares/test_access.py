@@ -108,6 +108,24 @@ def test_scheduled_snapshots_are_previous_versions(share: Share) -> None:
     version = min(re.findall(r"@GMT-[0-9.-]+", listed.stdout))
     assert (client.get(f"{version}/docs/plan"), client.get("docs/plan")) == (b"old", b"new")
 
+    # Samba 4.17 looks for a file's folder in the present tree. The manual gives these two ways to a deleted one.
+    client.command("deltree docs")
+    (snapshot,) = os.listdir(share.directory / ".snapshots")
+    assert snapshot in client.command("ls .snapshots/*")
+    assert client.get(f".snapshots/{snapshot}/docs/plan") == b"old"
+    client.mkdir("docs")
+    assert client.get(f"{version}/docs/plan") == b"old"
+
+
+@pytest.mark.parametrize("protocol", ["nfs"])
+def test_the_server_can_look_up_more_groups_than_a_request_has(share: Share) -> None:
+    share.configure("--allow", ADDRESS, "--server-groups")
+    share.start()
+    Nfs(share, "colleague", group=USERS["colleague"]).put("file", b"data")
+    for user in ["outsider", "root"]:
+        with pytest.raises(ClientError, match=DENIED):
+            Nfs(share, user).put("new", b"")
+
 
 @pytest.mark.parametrize("protocol", ["nfs"])
 def test_bad_names_directories_networks_and_keys_are_refused(share: Share) -> None:

@@ -5,13 +5,14 @@ import subprocess
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 import smbclient
 
 import nfs4
-from clients import client_of
-from machines import ADDRESS, DEADLINE_S, SERVERS, Machine, Share, ask_for, wait_until
+from clients import client_of, run
+from machines import ADDRESS, DEADLINE_S, SERVERS, Machine, Share, ask_for, dfs, wait_until
 
 DIRECTORIES = ["tree", "tree/with space", "tree/with space/größe"]
 SIZES = [0, 1, 4097, 70_000, 1_100_000]
@@ -123,3 +124,24 @@ def test_the_server_stops_when_its_mount_is_killed_or_unmounted(share: Share) ->
     machine.kill("mount", share.mount_point)
     assert machine.process.wait(DEADLINE_S) == 1
     assert "a mount has ended" in machine.log.read_text()
+
+
+def test_a_server_listens_on_a_floating_address_before_it_arrives(share: Share) -> None:
+    # The setting and the address exist only in the suite's network namespace.
+    floating, setting = "192.0.2.1", Path("/proc/sys/net/ipv4/ip_nonlocal_bind")
+    share.configure("--allow", f"{ADDRESS},{floating}", "--listen", floating)
+    assert "net.ipv4.ip_nonlocal_bind=1" in dfs("share", "serve", share.protocol, share.name, code=2)
+    setting.write_text("1")
+    try:
+        machine = Machine(share)
+        wait_until(lambda: floating in run("ss", "-ltn").decode() or machine.process.poll() is not None)
+        run("ip", "address", "add", f"{floating}/32", "dev", "lo")
+        (share.directory / "report").touch()
+        if share.protocol == "smb":
+            listing = run("smbclient", f"//{floating}/{share.name}", "--user=member%secret", "-c", "ls")
+        else:
+            listing = run("nfs-ls", f"nfs://{floating}/{share.name}?version=4")
+        assert b"report" in listing and not share.is_listening()
+    finally:
+        setting.write_text("0")
+        run("ip", "address", "flush", "dev", "lo", "to", floating)

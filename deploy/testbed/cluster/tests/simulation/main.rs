@@ -37,6 +37,7 @@ mod model;
 mod moved;
 mod moves;
 mod paths;
+mod file_server;
 mod quotas;
 mod rates;
 mod reads;

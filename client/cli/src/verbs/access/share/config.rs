@@ -71,8 +71,8 @@ impl Share {
     pub fn render(&self, access: &Access, smb: SmbOptions) -> String {
         let (template, listen) = match self.protocol {
             Protocol::Smb => {
-// With a full prefix, Samba takes the address for a network, and skips it unless an interface has it already.
-let lines = |address: IpAddr| format!("interfaces = {address}/1\n    bind interfaces only = yes");
+                // With a full prefix, Samba takes the address for a network, and skips it unless an interface has it already.
+                let lines = |address: IpAddr| format!("interfaces = {address}/1\n    bind interfaces only = yes");
                 (SMB_TEMPLATE, access.listen.map(lines))
             }
             Protocol::Nfs => (NFS_TEMPLATE, access.listen.map(|address| format!("Bind_Addr = {address};"))),
