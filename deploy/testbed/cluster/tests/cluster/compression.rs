@@ -17,8 +17,8 @@ fn source_text_takes_less_than_half_its_space_reads_the_same_and_is_budgeted_at_
     fs::write(&input, &text).unwrap();
     bed.cluster.run(["put", input.to_str().unwrap(), "/sources"]).unwrap();
 
-let plain_bytes = 3 * text.len() as u64;
-let stored_bytes = await_compression(&bed, plain_bytes);
+    let plain_bytes = 3 * text.len() as u64;
+    let stored_bytes = await_compression(&bed, plain_bytes);
     assert!(100 * stored_bytes <= 45 * plain_bytes, "{stored_bytes} of {plain_bytes} bytes");
     assert!(bed.cluster.run(["cat", "/sources"]).unwrap() == text);
     assert!(fs::read_to_string(bed.mount().join("sources")).unwrap() == text);

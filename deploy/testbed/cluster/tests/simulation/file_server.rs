@@ -1,6 +1,6 @@
 //! Samba's lock tests and listings need few requests, and their cached answers hide no change.
 
-use anyhow::{Result, ensure};
+use anyhow::ensure;
 use dfs_client::{Caller, Dfs, ErrorKind, InodeId, MakeOptions, NewNode, RenameMode, SetAttr};
 use dfs_cluster::Dice;
 use dfs_proto::limits::READDIR_PAGE_MAX;
@@ -13,7 +13,12 @@ use crate::reads::requests;
 const ROOT: Caller = Caller::ROOT;
 
 fn claim(number: u64, byte: u64, mode: LockMode) -> LockClaim {
-    LockClaim { owner: LockOwner { space: LockSpace::Range, number }, range: LockRange { first: byte, last: byte }, mode, process: 0 }
+    LockClaim {
+        owner: LockOwner { space: LockSpace::Range, number },
+        range: LockRange { first: byte, last: byte },
+        mode,
+        process: 0,
+    }
 }
 
 async fn touch(dfs: &Dfs, dir: InodeId, text: &str) -> dfs_client::Result<InodeId> {
@@ -54,8 +59,12 @@ fn lock_tests_are_cached_and_hide_no_lock() {
             holder.lock(session, file, held).await?;
             for tester in [&server, mount] {
                 for tested in (0..4).flat_map(|byte| modes.map(|mode| claim(0, byte, mode))) {
-                    let conflicts = tested.range == held.range && [tested.mode, held.mode].contains(&LockMode::Exclusive);
-                    ensure!(tester.test_lock(file, tested).await?.is_some() == conflicts, "step {step}: {tested:?}, {held:?}");
+                    let conflicts =
+                        tested.range == held.range && [tested.mode, held.mode].contains(&LockMode::Exclusive);
+                    ensure!(
+                        tester.test_lock(file, tested).await?.is_some() == conflicts,
+                        "step {step}: {tested:?}, {held:?}"
+                    );
                 }
             }
             holder.unlock(session, file, held.owner, held.range).await?;

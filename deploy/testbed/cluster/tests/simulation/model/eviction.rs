@@ -19,12 +19,12 @@ impl World {
         let (admin, client) = (self.user.admin.clone(), self.bed.client(MACHINE, true, true).await?);
         let handle = client.open_file(&ROOT, &path, OpenMode::WRITE).await?;
         let (session, inode) = (client.lock_session().await?, handle.inode());
-// Another owner's test is cached, and must see the lock all the same.
-let mut rival = CLAIM;
-rival.owner.number += 1;
-ensure!(client.test_lock(inode, rival).await?.is_none(), "the file is already locked");
-client.lock(session, inode, CLAIM).await?;
-ensure!(client.test_lock(inode, rival).await?.is_some(), "a cached lock test hides the lock");
+        // Another owner's test is cached, and must see the lock all the same.
+        let mut rival = CLAIM;
+        rival.owner.number += 1;
+        ensure!(client.test_lock(inode, rival).await?.is_none(), "the file is already locked");
+        client.lock(session, inode, CLAIM).await?;
+        ensure!(client.test_lock(inode, rival).await?.is_some(), "a cached lock test hides the lock");
         let listed = clients::locks(&admin, Some(inode)).await?.locks;
         ensure!(matches!(&listed[..], [lock] if (lock.session, lock.claim) == (session, CLAIM)), "{listed:?}");
 
