@@ -154,10 +154,12 @@ pub mod internal {
     pub use crate::api::history::migration;
     pub use crate::api::history::restore::fill as share_content;
     pub use crate::api::history::undo::snapshot_of_age;
-    pub use crate::api::history::{blame, declare_mount, mirror, moving, protection, rename_snapshot, subtree_trash};
+    pub use crate::api::history::{
+        available_snapshots, blame, declare_mount, mirror, moving, protection, rename_snapshot, subtree_trash,
+    };
     pub use crate::api::junctions;
     pub use crate::api::kernel_cache::{only_permissions, only_subdirectory, only_xattr_kinds};
-    pub use crate::api::keys::{rebind_key, reload_scope};
+    pub use crate::api::keys::reload_scope;
     pub use crate::api::leases::sync_leased;
     pub use crate::api::listing::list_keys;
     pub use crate::api::locks::lock_in_turn;

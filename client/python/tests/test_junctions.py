@@ -1,4 +1,4 @@
-"""A tree in two metadata groups. The test has its own cluster, because a group cannot be removed."""
+"""A tree in two metadata groups. The test has its own cluster."""
 
 from bed import command
 from dfs import DfsFileSystem

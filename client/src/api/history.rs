@@ -181,6 +181,19 @@ impl Dfs {
     }
 }
 
+/// All snapshots of the metadata groups that respond, and the error of a silent group.
+pub async fn available_snapshots(dfs: &Dfs) -> Result<(Vec<Snapshot>, Result<()>)> {
+    let (mut all, mut silence) = (dfs.snapshots_in_group(&Caller::ROOT, None).await?, Ok(()));
+    let paths = Paths::load(dfs, &Caller::ROOT).await?;
+    for group in paths.groups() {
+        match dfs.briefly(dfs.in_group(group).await?.leader()).await {
+            Ok(_) => dfs.add_snapshots(&Caller::ROOT, &paths, group, &mut all).await?,
+            Err(error) => silence = Err(error.context(format!("metadata group {group}"))),
+        }
+    }
+    Ok((all, silence))
+}
+
 /// Leaves out the snapshots of the group's own root, whose number stands for the root of group 0.
 async fn translated(paths: &Paths, handle: &Dfs, own: Vec<Snapshot>) -> Result<Vec<Snapshot>> {
     let (group, former) = (handle.group_id(), paths.former(handle).await?);

@@ -3,15 +3,12 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use dfs_proto::internal::AddedRequest;
-use dfs_proto::internal::groups::GroupsRequest;
 use dfs_proto::msg::admin::AdminRequest;
 use dfs_proto::msg::keys::{Expiring, KEY_PAGE_MAX, KeyInfo, KeyReply, KeyRequest, Renewal, Scope, expires_soon};
 use dfs_proto::msg::meta::MetaRequest;
 use dfs_proto::{InodeId, NodeId, SessionId};
 use futures::future::join_all;
 
-use crate::api::added::ask_leader;
 use crate::api::dfs::Dfs;
 use crate::clock::now;
 use crate::cluster::key::key_reply;
@@ -106,14 +103,6 @@ impl Dfs {
     pub(super) async fn ask_keys(&self, request: KeyRequest) -> Result<KeyReply> {
         self.client.key.ask(request, self.client.deadline()).await
     }
-}
-
-/// Moves a key from the subtree `from` to `to`, in any metadata groups. The call can be repeated.
-///
-/// # Errors
-/// `Stale` if the key has neither subtree, and `WouldBlock` if a group has not confirmed the change.
-pub async fn rebind_key(dfs: &Dfs, key: NodeId, from: InodeId, to: InodeId) -> Result<()> {
-    ask_leader(dfs, AddedRequest::Groups(GroupsRequest::RebindKey { key, from, to })).await.map(drop)
 }
 
 /// Asks again for the subtree of this client's key, and returns the new [`Dfs::root`].

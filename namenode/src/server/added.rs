@@ -89,7 +89,7 @@ fn describe(request: &AddedRequest) -> Description {
             ),
             is_audited: matches!(
                 request,
-                GroupsRequest::RebindKey { .. } | GroupsRequest::Add(_) | GroupsRequest::Remove { .. }
+                GroupsRequest::Add(_) | GroupsRequest::Remove { .. }
             ),
             ..Description::of("groups", super::groups::roles(request))
         },

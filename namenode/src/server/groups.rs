@@ -60,7 +60,6 @@ pub fn roles(request: &GroupsRequest) -> &'static [Role] {
         GroupsRequest::HasLeases(_) => &[Role::Client, Role::Admin],
         GroupsRequest::Share { .. } => &[Role::Datanode],
         GroupsRequest::OfKey => &[Role::Client, Role::Admin],
-        GroupsRequest::RebindKey { .. } => &[Role::Admin],
         GroupsRequest::InquireAccess => &[Role::Namenode],
         GroupsRequest::Probe
         | GroupsRequest::Copy { .. }
@@ -95,9 +94,6 @@ pub async fn answer(namenode: &Arc<Namenode>, peer: NodeId, request: GroupsReque
         GroupsRequest::Copy { ticket, items, digest } => copy::receive(namenode, ticket, items, digest).await,
         GroupsRequest::InquireAccess => access::report(namenode).await,
         GroupsRequest::OfKey => access::of_key(namenode, peer).await.map(GroupsReply::List),
-        GroupsRequest::RebindKey { key, from, to } => {
-            access::rebind(namenode, key, from, to).await.map(|()| GroupsReply::Done)
-        }
         GroupsRequest::Weigh(node) => {
             let (me, slot) = (namenode.clone(), super::scans::slot(&namenode.process.scanning).await?);
             let plan = namenode.read_long(move |view| {

@@ -141,8 +141,7 @@ pub enum GroupsRequest {
     InquireAccess,
     /// From a client to group 0: the groups in which its key can reach anything. Reply: `List`.
     OfKey,
-    /// From an administrator to group 0: moves a key from one subtree to another, in any groups. Reply: `Done`.
-    RebindKey { key: NodeId, from: InodeId, to: InodeId },
+
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]

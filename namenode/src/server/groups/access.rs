@@ -16,7 +16,6 @@ use tracing::debug;
 
 use super::spread;
 use crate::namenode::Namenode;
-use crate::server::safe_mode;
 use crate::server::transactions::{decode, encode};
 
 /// How long a request waits for a group that it can do without. It is well below a client's attempt.
@@ -97,21 +96,6 @@ pub async fn of_key(namenode: &Arc<Namenode>, key: NodeId) -> Result<Vec<GroupEn
 pub async fn send_key(namenode: &Arc<Namenode>, key: NodeId) -> Result<(), WireError> {
     let groups = of_key(namenode, key).await?.iter().map(GroupEntry::group).collect();
     send_to_each(namenode, groups).await;
-    Ok(())
-}
-
-pub async fn rebind(namenode: &Arc<Namenode>, key: NodeId, from: InodeId, to: InodeId) -> Result<(), WireError> {
-    super::require_first(namenode)?;
-    safe_mode::require_off(namenode)?;
-    admit_subtree(namenode, to).await?;
-    let mut groups = of_key(namenode, key).await?;
-    namenode.propose(AccessCommand::Rebind { key, from, to }.into()).await?;
-    groups.extend(of_key(namenode, key).await?);
-    for entry in namenode.following_groups()? {
-        if groups.contains(&entry) || entry.group() == GroupId::of_inode(from) {
-            spread::to_group(namenode, &entry, None).await.map_err(spread::not_in_force)?;
-        }
-    }
     Ok(())
 }
 

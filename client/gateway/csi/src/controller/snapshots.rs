@@ -5,7 +5,7 @@ use std::sync::Arc;
 use dfs_client::Caller;
 use dfs_client::history::Snapshot;
 use dfs_client::internal::activity::unsettled_mounts;
-use dfs_client::internal::rename_snapshot;
+use dfs_client::internal::{available_snapshots, rename_snapshot};
 use tonic::Status;
 
 use super::Controller;
@@ -75,7 +75,9 @@ impl Controller {
 
     /// Takes the snapshot unless it exists.
     pub(super) async fn ensure_snapshot(&self, volume: &VolumeId, label: &str) -> Result<Snapshot> {
-        match self.find_snapshot(label).await? {
+        // The snapshot belongs to the volume's group, so no other group has to respond.
+        let (earlier, _) = self.labelled(label).await?;
+        match earlier.iter().find(|it| it.name.as_bytes() == label.as_bytes()).cloned() {
             Some(found) if volume_id(&found) == Some(volume.as_str()) => return Ok(found),
             Some(_) => return Err(Status::already_exists("another volume has a snapshot of this name")),
             None => {}
@@ -84,7 +86,7 @@ impl Controller {
         notes::write(&self.dfs, outer, notes::SIZE, quota.bytes.unwrap_or(0).to_string()).await?;
         let unchecked = format!("{UNCHECKED}{label}");
         // An interrupted call may have left one.
-        self.remove_snapshot(label).await?;
+        self.remove_all(label, &earlier).await?;
         for _ in 0..ATTEMPTS {
             let taken =
                 self.dfs.snapshot_directory(&Caller::ROOT, outer, &name(&unchecked)?).await.map_err(of_cluster)?;
@@ -106,11 +108,22 @@ impl Controller {
     }
 
     pub(super) async fn remove_snapshot(&self, label: &str) -> Result {
-        let is_named = |snapshot: &&Snapshot| {
+        let (found, silence) = self.labelled(label).await?;
+        if found.is_empty() { silence } else { self.remove_all(label, &found).await }
+    }
+
+    /// The checked and unchecked snapshots with this label, and the error of a silent group that may have one.
+    async fn labelled(&self, label: &str) -> Result<(Vec<Snapshot>, Result)> {
+        let (mut all, silence) = Box::pin(available_snapshots(&self.dfs)).await.map_err(of_cluster)?;
+        all.retain(|snapshot| {
             let name = snapshot.name.as_bytes();
-            name.strip_prefix(UNCHECKED.as_bytes()).unwrap_or(name) == label.as_bytes()
-        };
-        for snapshot in self.snapshots().await?.iter().filter(is_named) {
+            volume_id(snapshot).is_some() && name.strip_prefix(UNCHECKED.as_bytes()).unwrap_or(name) == label.as_bytes()
+        });
+        Ok((all, silence.map_err(of_cluster)))
+    }
+
+    async fn remove_all(&self, label: &str, snapshots: &[Snapshot]) -> Result {
+        for snapshot in snapshots {
             self.dfs.delete_snapshot(&Caller::ROOT, snapshot).await.map_err(of_cluster)?;
             Box::pin(self.release_junction(&snapshot.path, snapshot.directory)).await?;
             tracing::info!(snapshot = label, "deleted a snapshot");
@@ -119,7 +132,9 @@ impl Controller {
     }
 
     pub(super) async fn find_snapshot(&self, label: &str) -> Result<Option<Snapshot>> {
-        Ok(self.snapshots().await?.into_iter().find(|snapshot| snapshot.name.as_bytes() == label.as_bytes()))
+        let (all, silence) = self.labelled(label).await?;
+        let found = all.into_iter().find(|snapshot| snapshot.name.as_bytes() == label.as_bytes());
+        if found.is_some() { Ok(found) } else { silence.map(|()| None) }
     }
 
     /// The size that the snapshot's volume had, if it had a limit.

@@ -169,6 +169,7 @@ fn a_silent_group_stops_only_the_removal_of_files_that_were_read() {
         let copy = dfs.create_file(&ROOT, "/top/j/out").await?;
         bed.groups[0].stop().await?;
         copy.write(0, "copy".into()).await?;
+        ensure!(dfs_client::internal::available_snapshots(&dfs).await?.1.is_err());
         create(&dfs, top, "lock").await?;
         dfs.unlink(&ROOT, top, &name("lock")).await?;
         ensure!(dfs.unlink(&ROOT, top, &name("out")).await.is_err(), "the source was removed");

@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use dfs_client::admin::{KeyInfo, Scope, Trash, Users};
 use dfs_client::internal::moving::Move;
-use dfs_client::internal::{ask_leader, groups, rebind_key, reload_scope, subtree_trash};
+use dfs_client::internal::{ask_leader, groups, subtree_trash};
 use dfs_client::{Dfs, ErrorKind, InodeId, NodeId, Options, RenameMode};
 use dfs_proto::Role;
 use dfs_proto::internal::AddedRequest;
@@ -123,20 +123,14 @@ fn a_key_reads_a_part_of_a_snapshot_only_through_the_directory_of_that_snapshot(
 }
 
 #[test]
-fn a_key_moves_between_groups_only_by_an_administrator() {
+fn a_client_cannot_move_the_subtree_of_a_key_to_another_group() {
     run(async |bed, admin, _, junction| {
         let old = admin.mkdir_all(&ROOT, "/old", 0o777).await?.inode;
         let keys = clients(bed, &[subtree(old), Scope { read_only: true, ..Scope::default() }]).await?;
         let (dfs, entry) = (&bed.client(6, false, false).await?, &name("old"));
         let moving = Move { dfs, caller: &ROOT, from: (InodeId::ROOT, entry), to: (junction, entry), replaces: false };
         ensure!(moving.run(std::future::pending()).await.is_err_and(|error| error.message.contains("key")));
-        ensure!(kind(rebind_key(dfs, FIRST_KEY, old, junction).await) == Some(ErrorKind::Forbidden));
-        ensure!(kind(rebind_key(admin, FIRST_KEY, junction, junction).await) == Some(ErrorKind::Stale));
-        for (from, to) in [(old, junction), (old, junction), (junction, old)] {
-            rebind_key(admin, FIRST_KEY, from, to).await?;
-            ensure!(reload_scope(&keys[0]).await? == to);
-            ensure!(reaching(&keys, to).await? == [0, 1] && reaching(&keys, from).await? == [1]);
-        }
+        ensure!(reaching(&keys, old).await? == [0, 1] && reaching(&keys, junction).await? == [1]);
         Ok(())
     });
 }
