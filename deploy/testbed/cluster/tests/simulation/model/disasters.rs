@@ -167,8 +167,8 @@ impl World {
         }
         if self.junction.is_none() {
             self.remove_traces_of_junction().await?;
+            self.restart_follower().await?;
         }
-        self.restart_follower().await?;
         self.bed.connect_clients().await?;
         self.user.connect(&self.bed).await
     }

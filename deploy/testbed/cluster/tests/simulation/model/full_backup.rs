@@ -132,8 +132,13 @@ impl World {
         self.confirm_keys().await.context("check `backups`")?;
         self.junction = junction;
         self.leave_safe_mode().await?;
-        Box::pin(self.change_junction()).await.context("check `groups`")?;
-        Box::pin(self.check_junction()).await.context("check `groups`")
+        if self.junction.is_some() {
+            Box::pin(self.change_junction()).await.context("check `groups`")?;
+            Box::pin(self.check_junction()).await.context("check `groups`")?;
+            // The follower's cursor covers one group, so it starts after the junction's removal.
+            self.restart_follower().await?;
+        }
+        Ok(())
     }
 
     async fn confirm_keys(&self) -> Result<()> {
