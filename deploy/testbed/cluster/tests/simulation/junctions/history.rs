@@ -99,7 +99,7 @@ fn a_closed_directory_above_a_junction_hides_its_snapshots() {
 }
 
 #[test]
-fn feeds_and_mirrors_work_in_a_junction_and_refuse_above_one() {
+fn a_mirror_and_the_feed_of_one_group_work_in_a_junction() {
     run(async |_, dfs, top, junction| {
         dfs.set_setting(Setting::ChangeFeedHours, 1).await?;
         ensure!(names_junction(dfs.changes(&ROOT, top, None).await));

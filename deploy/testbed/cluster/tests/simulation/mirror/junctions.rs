@@ -18,8 +18,8 @@ async fn random_trees() -> Result<()> {
     let (mut beds, mut dice) = (start().await?, Dice::new(1));
     Box::pin(beds[0].add_group(1)).await?;
     let (mut pair, east) = (Pair { source: &beds[0], target: &beds[1], path: TREE }, &beds[0].observer);
-    for round in 0..std::env::var("DFS_MIRROR_ROUNDS").map_or(Ok(7_usize), |text| text.parse())? {
-        let command = if round > 0 && round % 3 == 0 { FAILBACK } else { RUN };
+    for round in 0_usize..std::env::var("DFS_MIRROR_ROUNDS").map_or(Ok(7), |text| text.parse())? {
+        let command = if round > 0 && round.is_multiple_of(3) { FAILBACK } else { RUN };
         if command == FAILBACK {
             pair.promote().await?;
             pair = pair.reversed();
