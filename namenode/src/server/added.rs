@@ -87,10 +87,7 @@ fn describe(request: &AddedRequest) -> Description {
                 request,
                 GroupsRequest::OfKey | GroupsRequest::List | GroupsRequest::Removed
             ),
-            is_audited: matches!(
-                request,
-                GroupsRequest::Add(_) | GroupsRequest::Remove { .. }
-            ),
+            is_audited: matches!(request, GroupsRequest::Add(_) | GroupsRequest::Remove { .. }),
             ..Description::of("groups", super::groups::roles(request))
         },
         AddedRequest::Junctions(request) => Description {

@@ -141,7 +141,6 @@ pub enum GroupsRequest {
     InquireAccess,
     /// From a client to group 0: the groups in which its key can reach anything. Reply: `List`.
     OfKey,
-
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]
