@@ -74,12 +74,23 @@ pub async fn follow(dfs: &Dfs, root: InodeId) -> Result<Option<InodeId>> {
     if root == InodeId::ROOT || !GroupId::of_inode(root).is_first() {
         return Ok(None);
     }
-    let MigrationReply::Copy(Some(copy)) = ask(dfs, MigrationRequest::FindCopy(root)).await? else { return Ok(None) };
+    let Some(copy) = find_copy(dfs, root).await? else { return Ok(None) };
     if dfs.client.key.is_restricted() {
         crate::api::keys::reload_scope(dfs).await?;
     }
     dfs.client.losses.set_root(copy);
     Ok(Some(copy))
+}
+
+/// The copy of a directory that was the top of a move, or had a setting, a key or a mount.
+pub(super) async fn find_copy(dfs: &Dfs, directory: InodeId) -> Result<Option<InodeId>> {
+    match ask(dfs, MigrationRequest::FindCopy(directory)).await {
+        Ok(MigrationReply::Copy(copy)) => Ok(copy),
+        Ok(_) => Err(unexpected_answer("FindCopy")),
+        // No tree moves before the upgrade is finalized.
+        Err(error) if error.kind == ErrorKind::NotSupported => Ok(None),
+        Err(error) => Err(error),
+    }
 }
 
 impl Migration<'_> {

@@ -5,6 +5,7 @@
 pub(super) mod attributes;
 mod boundaries;
 mod locked;
+mod moves;
 mod plan;
 pub(crate) mod risks;
 pub(super) mod selective;
@@ -200,6 +201,9 @@ impl Restore {
             let late = dfs.flush_for(&caller, current, source).await?;
             let mut sides = dfs.load_sides(&caller, purpose, current, source).await?;
             dfs.match_by_name(&caller, purpose, &mut sides).await?;
+            if purpose != Purpose::Copy {
+                Box::pin(moves::require_same_places(dfs, &sides)).await?;
+            }
             Box::pin(Restore::of_sides(dfs, caller, purpose, place, source, sides, late)).await
         })
     }

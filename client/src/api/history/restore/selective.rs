@@ -113,6 +113,7 @@ impl Selection<'_> {
         let mut sides = list_both(dfs, &caller, current, source).await?;
         let mut trail = Box::pin(self.empty_trail(dfs, &caller, &sides)).await?;
         let copies = Box::pin(feeds::read(dfs, self, &sides, &mut trail)).await?;
+        Box::pin(super::moves::require_known_authors(dfs, &sides, &trail.staged)).await?;
         dfs.match_by_name(&caller, PURPOSE, &mut sides).await?;
         let differences = dfs.differences(&caller, PURPOSE, &sides).await?;
         for locked in super::locked::obstacles(dfs, &caller, &differences).await? {
@@ -173,8 +174,7 @@ fn merge_across_groups(
     }
 }
 
-/// The files that a selected client changed, and whose path now leads to a copy in another group, as it does after
-/// `dfs junction move`.
+/// The files that a selected client changed, and whose path now leads to a copy in another group.
 fn moved_with_damage(sides: &[Side; 2], tree: &ByPath<TreeEntry>, trail: &Trail) -> Vec<Vec<u8>> {
     let is_copied = |(inode, (_, path)): &(&InodeId, &(InodeId, Vec<u8>))| {
         let stays = |now: &&TreeEntry| now.attr.kind != FileKind::Directory && sides[0].entries.get(path) == Some(*now);

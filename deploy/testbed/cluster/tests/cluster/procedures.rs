@@ -106,6 +106,11 @@ fn an_empty_and_a_lost_group_can_be_removed() {
 }
 
 #[test]
+fn a_restore_from_before_a_move_loses_no_file_and_misplaces_no_key() {
+    run("move_history.sh");
+}
+
+#[test]
 fn the_hdfs_gateway_drops_no_group_that_an_acl_may_deny() {
     run("many_groups.sh");
 }

@@ -15,6 +15,7 @@ use crate::api::history::blame::{AuthoredChange, Blame, Meaning};
 use crate::api::history::pairing::Side;
 use crate::api::time::ClusterTime;
 use crate::error::{Error, Result};
+use crate::files::reserved::MOVE_IN_PROGRESS;
 
 /// Added to the measured difference between the groups' clocks, for its drift since the changes.
 const DRIFT_MS: i64 = 2000;
@@ -143,6 +144,13 @@ impl Reader<'_> {
         }
         let authors = Authors::of(&change, self.selection.by);
         if let Some(copies) = &mut self.copies {
+            if let Meaning::Stub(junction) = Meaning::of(group, change.inode, &change.action)
+                && let Some((_, name)) = change.from.as_ref().unwrap_or(&change.place).first()
+                && name.as_bytes().starts_with(MOVE_IN_PROGRESS.as_bytes())
+                && is_after_snapshot
+            {
+                self.trail.staged.insert(junction.target());
+            }
             match Meaning::of(group, change.inode, &change.action) {
                 Meaning::Plain => copies.add(group, &change, authors),
                 Meaning::Stub(junction) if change.from.is_some() => change.inode = junction.target(),

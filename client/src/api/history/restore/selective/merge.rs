@@ -43,8 +43,10 @@ pub(super) fn merge(
     let mut merge = Merge::new(sides, differences, trail);
     let (mut conflicts, mut successors) = (BTreeMap::new(), HashSet::new());
     for (inode, (parent, path)) in &trail.last_seen {
-        if trail.of(*inode).any.has_others() && merge.removers(*inode).has_selected() {
-            conflicts.insert(path.clone(), Conflict::Lost);
+        let changes = trail.of(*inode);
+        let is_moved_in = changes.created == Authors::None && !merge.old_parents.contains_key(inode);
+        if (changes.any.has_others() || is_moved_in) && merge.removers(*inode).has_selected() {
+            conflicts.extend(changes.any.has_others().then(|| (path.clone(), Conflict::Lost)));
             // An editor replaces a file, so the one that has the name now may contain the other client's work.
             let name = path.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
             successors.extend(merge.occupants.get(&(*parent, name)).copied());

@@ -1,6 +1,6 @@
 //! Sums up the change feed by inode: which changes the selected clients made, and which the others.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use dfs_proto::msg::history::{ChangeAction, present};
 use dfs_proto::{Attr, FileKind, InodeId, Name, Timestamp};
@@ -82,6 +82,8 @@ pub(super) struct Trail {
     /// A directory outside the tree was removed, and the feed does not tell which hard links it had.
     has_removed_outside: bool,
     pub removed_junctions: Vec<InodeId>,
+    /// The junctions that `dfs junction move` has filled.
+    pub staged: HashSet<InodeId>,
     changes: HashMap<InodeId, Changes>,
     /// The last directory and relative path of each inode that changed within the tree.
     pub last_seen: HashMap<InodeId, (InodeId, Vec<u8>)>,

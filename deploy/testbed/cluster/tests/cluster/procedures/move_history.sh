@@ -1,0 +1,45 @@
+# Restores and selective undos from the snapshots before and during a move.
+# shellcheck shell=bash source=sandbox.sh
+. "$(dirname "$0")/sandbox.sh"
+PATH=/run/program:$PATH
+
+as() { dfs --cluster "dfs-data/$1/cluster.toml" "${@:2}"; }
+exchange() { dfs mv /p/t/x /p/t/z && dfs mv /p/t/y /p/t/x && dfs mv /p/t/z /p/t/y; }
+
+dfs -q up --namenodes 1 --datanodes 1 --replication 1 --groups 2
+dfs config set change-feed-hours 1
+dfs mkdir /p
+dfs snapshot create empty --dir /p
+dfs mkdir -p /p/t/{x,y}
+for name in x y; do echo $name | dfs -q put - /p/t/$name/file; done
+dfs -q cluster key x --subtree /p/t/x >/dev/null
+dfs -q cluster key mover --admin >/dev/null
+dfs snapshot create before --dir /p
+as mover junction move /p/t --group 1 --copy-only
+dfs snapshot create during
+as mover junction move /p/t --group 1
+
+for snapshot in empty before during; do refused 1 'has moved' dfs undo /p --snapshot $snapshot --by mover; done
+refused 1 'has moved' dfs undo /p/t/y --snapshot before --by mover
+refused 1 'during its move' dfs snapshot restore during /
+exchange
+refused 1 'has moved' dfs snapshot restore before /p
+exchange
+as x rm /file
+dfs snapshot restore during /p
+prints '^x$' as x cat /file
+
+dfs snapshot create after --dir /p
+as x rm /file
+dfs undo /p --snapshot after --by x
+prints '^x$' as x cat /file
+
+# An editor replaces a file that was moved into the tree.
+dfs mkdir /inbox /done
+dfs touch /inbox/letter
+dfs snapshot create start --dir /done
+as mover mv /inbox/letter /done/letter
+as mover touch /done/edited
+as mover mv /done/edited /done/letter
+refused 9 'conflict.*letter' dfs undo /done --snapshot start --by mover --conflict-exit-code 9
+dfs stat /done/letter
