@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use dfs_proto::internal::groups::{GROUPS_MAX, GroupId};
@@ -22,8 +22,8 @@ use crate::error::{Error, Result};
 /// How long renames rely on the answer that the cluster has one group.
 const LIST_VALID: Duration = Duration::from_secs(1);
 
-/// How often a call that waits for another group asks whether that group has been removed.
-const REMOVAL_POLL: Duration = Duration::from_secs(3);
+/// How often a client that uses another group asks whether that group has been removed.
+const REMOVAL_POLL: Duration = Duration::from_secs(5);
 
 type Setup = Box<dyn Fn(&Arc<Client>) + Send + Sync>;
 
@@ -51,6 +51,19 @@ pub(crate) struct Router {
 /// Session IDs have their group where chunk IDs do.
 pub(crate) fn group_of_session(session: SessionId) -> GroupId {
     GroupId::of_chunk(ChunkId(session.0))
+}
+
+/// A removed group does not know of its removal, and would accept changes if its namenodes ran again.
+fn watch_removals(client: Weak<Client>, router: Weak<Router>) -> Boxed<'static, ()> {
+    Box::pin(async move {
+        loop {
+            tokio::time::sleep(REMOVAL_POLL).await;
+            let Some((client, router)) = client.upgrade().zip(router.upgrade()) else { return };
+            for group in removed(&Dfs { client, router: None }).await.unwrap_or_default() {
+                router.removed[group.index()].store(true, Ordering::Relaxed);
+            }
+        }
+    })
 }
 
 impl Dfs {
@@ -88,12 +101,11 @@ impl Dfs {
     /// Returns when the group of this client has been removed.
     pub(super) async fn await_group_removal(&self, client: &Client) {
         let group = group_of(&client.config.namenodes);
-        let Some(router) = self.routing().filter(|_| !group.is_first()) else { return std::future::pending().await };
+        if group.is_first() || !self.is_routing() {
+            return std::future::pending().await;
+        }
         while !self.is_removed(group) {
             tokio::time::sleep(REMOVAL_POLL).await;
-            if Box::pin(removed(self)).await.is_ok_and(|all| all.contains(&group)) {
-                router.removed[group.index()].store(true, Ordering::Relaxed);
-            }
         }
     }
 
@@ -199,6 +211,10 @@ impl Dfs {
         let setups = router.setups.lock();
         router.has_groups.store(true, Ordering::Relaxed);
         router.handles[group_of(&namenodes).index()].get_or_init(|| {
+            if router.handles.iter().all(|handle| handle.get().is_none()) {
+                let watch = watch_removals(Arc::downgrade(&self.client), Arc::downgrade(router));
+                tokio::spawn(self.client.stopped.clone().run_until_cancelled_owned(watch));
+            }
             let client = self.client.for_group(namenodes);
             setups.iter().for_each(|(_, setup)| setup(&client));
             let share = client.options.dirty_max_bytes / (self.group_clients().count() + 1);

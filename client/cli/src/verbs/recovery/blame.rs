@@ -10,8 +10,10 @@ use dfs_proto::{ErrorKind, InodeId, Name, SessionId};
 use serde_json::json;
 
 use super::snapshot::find;
+use crate::certificates;
 use crate::context::Context;
 use crate::error::{Failure, Result};
+use crate::local::layout::Layout;
 use crate::output::put_bytes;
 use crate::path::DfsPath;
 use crate::remote::Remote;
@@ -38,6 +40,21 @@ pub struct Args {
     by: Vec<Selector>,
 }
 
+/// Adds the IDs of the named keys that only the cluster's directory has, such as `admin`. The feed lacks their names.
+pub async fn with_local_keys(context: &Context, remote: &Remote, by: &[Selector]) -> Result<Vec<Selector>> {
+    let mut all = by.to_vec();
+    if by.iter().any(|selector| matches!(selector, Selector::Key(_))) {
+        let stored = certificates::find(&Layout::of(None, &context.global.cluster)?.dir, context.config()?.cluster);
+        // The feed itself refuses a key that may not list the others.
+        for holder in certificates::holders(&remote.dfs, stored).await.unwrap_or_default() {
+            if by.iter().any(|selector| matches!(selector, Selector::Key(name) if *name == holder.info.name)) {
+                all.push(Selector::Key(holder.info.id.to_string()));
+            }
+        }
+    }
+    Ok(all)
+}
+
 pub fn parse_selector(text: &str) -> std::result::Result<Selector, String> {
     let invalid = || "write a key's name or ID, session:N, host:NAME or user:NAME".to_owned();
     match text.split_once(':').unwrap_or(("key", text)) {
@@ -60,6 +77,7 @@ async fn blame(context: &Context, remote: &Remote, args: &Args) -> Result {
     let inode = remote.dfs.find_in(&remote.caller, None, &path.to_bytes()).await?.map(|attr| attr.inode);
     let (time, since) =
         (ClusterTime::read(&remote.dfs).await?, args.since.as_ref().map(|age| context.out.checked(age)));
+    let by = with_local_keys(context, remote, &args.by).await?;
     let (mut starts, mut is_known) = (Vec::new(), inode.is_some());
     let (mut feeds, mut removed) = (vec![(remote.dfs.clone(), Prefixes::new())], BTreeMap::new());
     while let Some((dfs, prefixes)) = feeds.pop() {
@@ -73,7 +91,7 @@ async fn blame(context: &Context, remote: &Remote, args: &Args) -> Result {
             page.retain_mut(|change| prefixes.is_empty() || translate(change, &prefixes));
             for change in page.iter().filter(|change| concerns(change, path.names(), inode)) {
                 is_known = true;
-                let is_selected = args.by.is_empty() || args.by.iter().any(|by| by.matches(change) == Some(true));
+                let is_selected = by.is_empty() || by.iter().any(|by| by.matches(change) == Some(true));
                 if is_selected && since.is_none_or(|since| time.since(change.time) <= since) {
                     print(context, change)?;
                 }

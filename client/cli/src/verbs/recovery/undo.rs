@@ -5,7 +5,7 @@ use dfs_client::internal::blame::{Selection, Selector};
 use dfs_client::internal::{ClusterTime, snapshot_of_age};
 use dfs_proto::{ErrorKind, Name};
 
-use super::blame::parse_selector;
+use super::blame::{parse_selector, with_local_keys};
 use super::snapshot::{find, parse_name, restore};
 use crate::context::Context;
 use crate::error::{Exit, Failure, Result};
@@ -54,7 +54,8 @@ async fn undo(context: &Context, remote: &Remote, args: &Args) -> Result {
     if args.by.is_empty() {
         return restore::run(context, remote, &snapshot, &path, args.dry_run).await;
     }
-    let selection = Selection { since: &snapshot, path: &path.to_bytes(), by: &args.by };
+    let by = with_local_keys(context, remote, &args.by).await?;
+    let selection = Selection { since: &snapshot, path: &path.to_bytes(), by: &by };
     let has_conflicts = Box::pin(selective::run(context, remote, &selection, &path, args.dry_run)).await?;
     if has_conflicts && args.conflict_exit_code != 0 {
         context.out.flush()?;

@@ -8,6 +8,7 @@ use dfs_proto::{InodeId, Name};
 
 use crate::inspect::audit;
 use crate::machine::domain::{describe, describe_chain, existing_member};
+use crate::machine::removal;
 use crate::machine::tx::Failure;
 use crate::state::rows::{self, MemberRow};
 use crate::state::view::{Fault, View};
@@ -19,11 +20,12 @@ pub(crate) fn governance(view: &dyn View, inode: InodeId) -> Result<Governance, 
 
 /// One page of the directories that have a quota or a policy, by inode number.
 pub fn list(view: &dyn View, from: InodeId) -> Result<GovernedPage, Fault> {
-    let mut found = Vec::new();
+    let (mut found, detached) = (Vec::new(), rows::removals(view)?);
     rows::domains_from(view, from, &mut |directory, row| {
-        found.extend(
-            rows::owners::is_active(view, directory, &row)?.then(|| describe(view, directory, row)).transpose()?,
-        );
+        let is_removed = !detached.is_empty() && removal::lies_in(view, directory, &detached)?;
+        if !is_removed && rows::owners::is_active(view, directory, &row)? {
+            found.push(describe(view, directory, row)?);
+        }
         Ok(found.len() <= GOVERNED_PAGE_MAX)
     })?;
     let next = found.get(GOVERNED_PAGE_MAX).map(|governed| governed.directory);

@@ -14,10 +14,12 @@ dfs mkdir -p /p/t/{x,y}
 for name in x y; do echo $name | dfs -q put - /p/t/$name/file; done
 dfs -q cluster key x --subtree /p/t/x >/dev/null
 dfs -q cluster key mover --admin >/dev/null
+dfs quota set /p/t/x --bytes 1G
 dfs snapshot create before --dir /p
 as mover junction move /p/t --group 1 --copy-only
 dfs snapshot create during
 as mover junction move /p/t --group 1
+[[ $(dfs quota list) != *'<inode'* ]]
 
 for snapshot in empty before during; do refused 1 'has moved' dfs undo /p --snapshot $snapshot --by mover; done
 refused 1 'has moved' dfs undo /p/t/y --snapshot before --by mover
@@ -30,8 +32,8 @@ dfs snapshot restore during /p
 prints '^x$' as x cat /file
 
 dfs snapshot create after --dir /p
-as x rm /file
-dfs undo /p --snapshot after --by x
+dfs rm /p/t/x/file
+dfs undo /p --snapshot after --by admin
 prints '^x$' as x cat /file
 
 # An editor replaces a file that was moved into the tree.
