@@ -11,5 +11,7 @@ use crate::error::Result;
 /// # Errors
 /// `NotSupported` until the upgrade is finalized, unless the request is exempt.
 pub async fn ask_leader(dfs: &Dfs, request: AddedRequest) -> Result<AddedReply> {
-    Ok(dfs.client.group.call(&request, ATTEMPT, dfs.client.deadline()).await?)
+    // The leader waits for the other metadata groups, and then names a silent one.
+    let attempt = if matches!(request, AddedRequest::ConfirmKeys(_)) { 3 * ATTEMPT } else { ATTEMPT };
+    Ok(dfs.client.group.call(&request, attempt, dfs.client.deadline()).await?)
 }

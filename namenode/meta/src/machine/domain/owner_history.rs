@@ -9,6 +9,7 @@ use super::trashed;
 use crate::machine::rules;
 use crate::machine::tx::Tx;
 use crate::state::rows;
+use crate::state::rows::history::TombstoneRow;
 use crate::state::rows::owners::{ChargedRow, TrashStartRow, margin_key, margins};
 use crate::state::rows::retained::{self, NextTrashedRow};
 use crate::state::view::{Fault, View};
@@ -71,7 +72,10 @@ pub(super) fn exhausted_limit(view: &dyn View, root: InodeId) -> Result<Option<u
         let mut bytes = 0;
         // The limit on snapshots bounds this list.
         for (other, row) in retained::counted_roots(view, usize::MAX)? {
-            if row.bytes > 0 && is_charged(view, other, directory, owner)? {
+            if row.bytes > 0
+                && (is_charged(view, other, directory, owner)?
+                    || was_charged(view, (other, row.domain), directory, owner)?)
+            {
                 bytes += row.bytes;
             }
         }
@@ -85,4 +89,20 @@ pub(super) fn exhausted_limit(view: &dyn View, root: InodeId) -> Result<Option<u
 fn is_charged(view: &dyn View, inode: InodeId, directory: InodeId, owner: Owner) -> Result<bool, Fault> {
     let row = rows::get(view, &ChargedRow::key(inode))?;
     Ok(row.is_some_and(|row| row.directory == directory && row.ownership.owners().contains(&owner)))
+}
+
+/// The same for a removed directory, which `last` has with its last domain.
+fn was_charged(
+    view: &dyn View,
+    last: (InodeId, Option<InodeId>),
+    directory: InodeId,
+    owner: Owner,
+) -> Result<bool, Fault> {
+    let Some(TombstoneRow { inode, .. }) = rows::get(view, &TombstoneRow::key(last.0))? else { return Ok(false) };
+    let mut was_below = false;
+    super::chain(view, last.1, &mut |domain, _| {
+        was_below |= domain == directory;
+        true
+    })?;
+    Ok(was_below && [Owner::User(inode.uid), Owner::Group(inode.gid)].contains(&owner))
 }

@@ -354,6 +354,9 @@ fn a_user_whose_snapshots_exceed_the_limit_can_take_no_more() {
         file_of(&mut rig, directory, "f", uid);
         let taken = kind_of(take_as(&mut rig, false, directory));
         rig.unlink(directory, "f", None).unwrap();
+        if text == "a" {
+            rig.rmdir(top, text).unwrap();
+        }
         taken
     });
     assert_eq!(outcomes, [None, None, EXCEEDED, None]);
