@@ -13,6 +13,7 @@ mod lock;
 mod lockable;
 mod quota;
 pub mod removal;
+mod settle;
 mod time;
 
 use std::collections::HashMap;
@@ -63,6 +64,11 @@ impl Unversioned {
 impl Versioning {
     pub fn with_locks(self) -> Versioning {
         Versioning { enabled: true, locks: true, ..self }
+    }
+
+    /// Whether the history can have a copy of this current version, or an old version that reserves its ID.
+    pub fn may_share_id(self, object: &Object) -> bool {
+        self.locks || object.version_id() != VersionId::Null
     }
 
     /// The ID of the version that is a key's file.

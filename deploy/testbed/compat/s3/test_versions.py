@@ -280,10 +280,33 @@ def test_the_sticky_bit_protects_an_old_version_null(s3, alice, bob, bucket, mou
     put(alice, bucket, "k", b"new")
 
 
-def test_a_file_that_returns_to_its_key_is_one_version(alice, own, top):
-    first = put(alice, own, "k")
-    os.link(top / "k", top / "link")
-    others = [put(alice, own, "k") for _ in range(3)]
-    (top / "link").rename(top / "k")
-    last = put(alice, own, "k")
-    assert versions(alice, own) == [last, first, others[1], others[0]]
+@pytest.mark.parametrize("options", [{}, {"ObjectLockLegalHoldStatus": "ON"}])
+def test_a_file_that_returns_to_its_key_is_a_new_version(alice, own, top, options):
+    if options:
+        alice.put_object_lock_configuration(Bucket=own, ObjectLockConfiguration={"ObjectLockEnabled": "Enabled"})
+    ids = [put(alice, own, "k", **options)]
+    for _ in range(2):
+        os.link(top / "k", top / "link")
+        marker = alice.delete_object(Bucket=own, Key="k")["VersionId"]
+        (top / "link").rename(top / "k")
+        returned = alice.head_object(Bucket=own, Key="k")["VersionId"]
+        assert returned not in ids
+        ids = [returned, marker, *ids]
+        assert versions(alice, own) == ids
+    alice.delete_object(Bucket=own, Key="k", VersionId=ids.pop(2))
+    assert versions(alice, own) == ids
+    (top / "k").write_bytes(b"mount")
+    assert read(alice, own, "k", VersionId=ids[-1]) == b"x"
+
+
+def test_a_former_file_does_not_open_later_versions(cluster, alice, bob, own, top):
+    top.chmod(0o755)
+    for _ in range(2):
+        put(alice, own, "k")
+    cluster.dfs("snapshot", "create", "s", "--dir", f"/buckets/{own}")
+    secret, _ = put(alice, own, "k", b"secret"), put(alice, own, "k", b"latest")
+    (top / "k").chmod(0o600)
+    cluster.dfs("snapshot", "restore", "s", f"/buckets/{own}/k")
+    assert read(alice, own, "k", VersionId=secret) == b"secret"
+    with refused("AccessDenied"):
+        read(bob, own, "k", VersionId=secret)

@@ -14,7 +14,7 @@ use crate::versions::Versioning;
 use crate::versions::change::Change;
 use crate::versions::directory::Current;
 use crate::versions::entry::{Entry, READ, SEARCH, WRITE};
-use crate::versions::history::Archived;
+use crate::versions::history::{Archived, History};
 use crate::versions::id::VersionId;
 
 pub struct Found {
@@ -65,8 +65,12 @@ impl Store {
                 }
             } else if let Some(object) = &mut current {
                 object.record.version_id = versioning.map(|versioning| versioning.id_of(object));
-                if versioning.is_some_and(|versioning| versioning.locks) {
-                    let history = Box::pin(self.history(bucket)).await?;
+                if let Some(versioning) = versioning.filter(|versioning| versioning.may_share_id(object)) {
+                    let history = match Box::pin(self.history(bucket)).await {
+                        // A damaged history must not make the current objects unreadable.
+                        Err(_) if !versioning.locks && target.version.is_none() => History::new(&self.dfs, None),
+                        history => history?,
+                    };
                     copy = Box::pin(history.copy_of(target.key, object)).await?;
                     if let Some(copy) = &copy {
                         Box::pin(history.keep_time(copy, object)).await?;

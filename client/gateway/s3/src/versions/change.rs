@@ -30,6 +30,8 @@ pub struct Change<'a> {
     /// As the caller saw it once the lock was held.
     pub place: Place,
     pub(super) current: Option<Object>,
+    /// An old version reserves the ID that the key's file has by its record.
+    pub(super) has_corrected_id: bool,
     /// The newest entry of the history.
     pub(super) newest: Option<Archived>,
     /// The lockable entry with the content of the key's file.
@@ -65,6 +67,7 @@ impl Store {
                     object => Some(object?),
                 },
             };
+            let recorded_id = current.as_ref().map(Object::version_id);
             let copy = match current.as_mut().filter(|_| versioning.locks) {
                 Some(current) => {
                     Box::pin(History::new(&self.dfs, Some(lock.history)).copy_of(&key.text, current)).await?
@@ -77,6 +80,7 @@ impl Store {
                 lock,
                 key,
                 place,
+                has_corrected_id: false,
                 current,
                 newest: None,
                 copy,
@@ -86,6 +90,7 @@ impl Store {
                 deleted: None,
             };
             change.clean_up().await?;
+            Box::pin(change.correct_id(recorded_id)).await?;
             return Ok(change);
         }
         Err(Error::contended())
@@ -154,7 +159,8 @@ impl<'a> Change<'a> {
             Box::pin(self.narrow_old_versions()).await?;
         }
         if self.current.is_some() || self.newest.is_some() {
-            Box::pin(self.mark_as_guard(file.inode())).await?;
+            let position = record.version_id.unwrap_or(VersionId::Null).position_above(self.latest_position());
+            Box::pin(self.mark_as_guard(file.inode(), position)).await?;
         }
         self.keep_current().await?;
         let (place, condition) = ((parent, name), (actual, expected));
@@ -229,7 +235,7 @@ impl<'a> Change<'a> {
     }
 
     /// Removes the entries that do not count, and finds the newest that does.
-    async fn clean_up(&mut self) -> dfs_client::Result<()> {
+    pub(super) async fn clean_up(&mut self) -> dfs_client::Result<()> {
         let (mut scan, mut filter) =
             (self.history().scan(names::of_key(&self.key)), Filter::new(self.current.as_ref()));
         self.newest = None;
@@ -249,7 +255,7 @@ impl<'a> Change<'a> {
     }
 
     /// Whether the key's file is older than the history, which can then have an entry that is pending on it anywhere.
-    fn may_have_returned(&self) -> bool {
+    pub(super) fn may_have_returned(&self) -> bool {
         let id = self.current.as_ref().map(Object::version_id);
         matches!(id, Some(VersionId::Numbered { position, .. }) if position <= self.newest_position())
     }
@@ -385,15 +391,5 @@ impl<'a> Change<'a> {
             }
         }
         commit
-    }
-
-    /// Frees the version `null` that a new one has replaced.
-    pub(super) async fn committed(&mut self, current: Option<Object>) {
-        self.current = current;
-        if !self.is_enabled
-            && let Err(error) = self.clean_up().await
-        {
-            debug!(%error, "cannot remove a replaced version; the next change of its key does");
-        }
     }
 }

@@ -27,7 +27,7 @@ pub struct Entry {
     /// While this is the newest entry, the key should have a file that a gateway has marked as its guard.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_successor: bool,
-    /// The entry does not count while this is the key's file.
+    /// The entry does not count while this is the key's file. Without it, the entry is *settled*.
     pub pending: Option<Content>,
     pub permissions: Permissions,
     /// The directories of the key that were not open to all, by their depth below the bucket.
@@ -54,6 +54,9 @@ struct Update {
     promoted: Option<Content>,
     #[serde(default)]
     is_copy: bool,
+    /// Cancels `pending`, which is in the fixed part.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    settled: bool,
 }
 
 /// A file with certain bytes. The creation time tells it from the same inode number in another cluster.
@@ -83,7 +86,7 @@ impl Entry {
         let Some((fixed, text)) = split_version(stored) else { return Some(entry) };
         entry.fixed = Some(fixed.to_vec());
         let update = STANDARD.decode(text).ok().and_then(|json| serde_json::from_slice::<Update>(&json).ok());
-        let Some(Update { tags, tagged_s, permissions, mut parents, promoted, is_copy }) = update else {
+        let Some(Update { tags, tagged_s, permissions, mut parents, promoted, is_copy, settled }) = update else {
             return Some(entry);
         };
         // A mirror clears the inode numbers only in the fixed part.
@@ -98,6 +101,7 @@ impl Entry {
             parents,
             promoted,
             is_copy,
+            pending: entry.pending.filter(|_| !settled),
             ..entry
         })
     }
@@ -105,8 +109,9 @@ impl Entry {
     pub fn encode(&self) -> dfs_client::Result<XattrValue> {
         let Some(fixed) = &self.fixed else { return encode(self) };
         let Entry { record: Record { tags, tagged_s, .. }, permissions, parents, promoted, is_copy, .. } = self.clone();
-        let text =
-            STANDARD.encode(encode(&Update { tags, tagged_s, permissions, parents, promoted, is_copy })?.as_bytes());
+        let settled = self.pending.is_none() && !self.key.ends_with('/');
+        let update = Update { tags, tagged_s, permissions, parents, promoted, is_copy, settled };
+        let text = STANDARD.encode(encode(&update)?.as_bytes());
         Ok(XattrValue::new([&fixed[..], text.as_bytes(), b"\"}"].concat())?)
     }
 
@@ -121,12 +126,10 @@ impl Entry {
         self.fixed.is_some()
     }
 
-    /// Gives the key's file another ID if it has that of this lockable version without being its content. Another protocol
-    /// causes that when it writes to a version `null`, or forges a record.
-    pub fn keep_id_from(&self, current: &mut Object) {
-        if self.is_lockable() && self.id() == current.version_id() && Filter::new(Some(current)).counts(self) {
-            current.record.version_id = Some(VersionId::of_file(&current.attr, self.position));
-        }
+    /// Whether the key's file needs another ID if it has that of this entry, and the entry counts. Another protocol causes
+    /// that when it returns a former file to the key, writes to a lockable version `null`, or forges a record.
+    pub fn reserves_id(&self) -> bool {
+        self.is_lockable() || (self.pending.is_none() && self.id() != VersionId::Null && !self.key.ends_with('/'))
     }
 
     pub fn id(&self) -> VersionId {

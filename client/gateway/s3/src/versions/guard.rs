@@ -26,7 +26,13 @@ impl Store {
             // Version 0.4.0 marked no files, but gave each a record.
             return Ok(!entry.marker && self.xattr(attr, &XATTR).await?.is_none());
         }
-        Ok(self.xattr(attr, &Kind::Guard.xattr()).await? != Some(encode(&key_hash(&entry.key))?))
+        let Some(mark) = self.xattr(attr, &Kind::Guard.xattr()).await? else { return Ok(true) };
+        let Ok((hash, position)) = serde_json::from_slice::<(u64, u64)>(mark.as_bytes()) else {
+            return Ok(mark != encode(&key_hash(&entry.key))?);
+        };
+        // A former file does not guard later versions. A file's own copy counts once another protocol writes to the file.
+        let follows = position > entry.position || (position == entry.position && entry.is_copy);
+        Ok(hash != key_hash(&entry.key) || !follows)
     }
 }
 
@@ -36,8 +42,8 @@ impl Change<'_> {
     }
 
     /// Marks the file that is about to become the key's. Its record would not do, because users can write that.
-    pub(super) async fn mark_as_guard(&mut self, inode: InodeId) -> Result<()> {
-        let mark = encode(&key_hash(&self.key))?;
+    pub(super) async fn mark_as_guard(&mut self, inode: InodeId, position: u64) -> Result<()> {
+        let mark = encode(&(key_hash(&self.key), position))?;
         self.set_xattr(&ROOT, inode, Kind::Guard.xattr(), mark).await
     }
 

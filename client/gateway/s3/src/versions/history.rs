@@ -106,7 +106,7 @@ fn require_private(attr: &Attr) -> Result<InodeId> {
 }
 
 impl<'a> History<'a> {
-    pub(super) fn new(dfs: &'a Dfs, top: Option<InodeId>) -> History<'a> {
+    pub fn new(dfs: &'a Dfs, top: Option<InodeId>) -> History<'a> {
         History { dfs, top }
     }
 
@@ -145,13 +145,17 @@ impl<'a> History<'a> {
         self.newest(key, current, |entry| entry.id() == id).await
     }
 
-    /// The lockable copy of a key's file. It corrects the file's ID if that belongs to another lockable version.
+    /// The lockable copy of a key's file. It corrects the file's ID if that belongs to an old version.
     pub async fn copy_of(self, key: &str, current: &mut Object) -> dfs_client::Result<Option<Archived>> {
-        let (id, mut scan) = (current.version_id(), self.scan(names::of_key(key)));
-        while let Some(old) = scan.next_if(|entry| entry.position >= id.position_above(0)).await? {
-            if old.entry.is_lockable() && old.entry.id() == id {
-                old.entry.keep_id_from(current);
-                return Ok(Some(old).filter(|_| current.version_id() == id));
+        let (mut lowest, mut scan) = (current.version_id().position_above(0), self.scan(names::of_key(key)));
+        while let Some(old) = scan.next_if(move |entry| entry.position >= lowest).await? {
+            if old.entry.reserves_id() && old.entry.id() == current.version_id() {
+                if !Filter::new(Some(&*current)).counts(&old.entry) {
+                    return Ok(Some(old));
+                }
+                current.record.version_id = Some(VersionId::of_file(&current.attr, old.entry.position));
+                // If the file has returned before, a newer entry has that ID too.
+                (lowest, scan) = (old.entry.position + 1, self.scan(names::of_key(key)));
             }
         }
         Ok(None)

@@ -102,7 +102,10 @@ impl Merge<'_> {
         let history = self.history;
         let range = KeyRange { prefix: key.to_owned(), delimiter: "/".to_owned(), marker: String::new() };
         let first = self.store.list(self.caller, bucket, &range, 1).await?.items.pop();
-        let current = self.with_id(first.filter(|(name, _)| name == key).and_then(|(_, object)| object)).await?;
+        let mut current = self.with_id(first.filter(|(name, _)| name == key).and_then(|(_, object)| object)).await?;
+        if let Some(file) = current.as_mut().filter(|object| !object.is_directory() && object.version_id() == after) {
+            Box::pin(history.copy_of(key, file)).await?;
+        }
         let is_current = match &current {
             Some(directory) if directory.is_directory() => {
                 matches!(Box::pin(history.current_of(key, directory.clone())).await?, Current::Directory(it) if it.version_id() == after)
@@ -152,8 +155,8 @@ impl Merge<'_> {
                 continue;
             }
             if let Some(mut object) = current.take() {
-                // Only then can a lockable version have the file's ID.
-                if self.versioning.is_some_and(|versioning| versioning.locks)
+                // Only then can an old version have the file's ID.
+                if self.versioning.is_some_and(|versioning| versioning.may_share_id(&object))
                     && old.as_ref().is_some_and(|old| old.entry.position >= object.version_id().position_above(0))
                 {
                     Box::pin(self.history.copy_of(key, &mut object)).await?;

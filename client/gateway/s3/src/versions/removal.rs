@@ -169,6 +169,9 @@ impl Change<'_> {
         if selected.old.is_none() || self.current.is_none() || self.has_lost_guard().await? {
             Box::pin(self.narrow_old_versions()).await?;
         }
+        if self.has_corrected_id && selected.old.is_some() {
+            Box::pin(self.record_id()).await?;
+        }
         Box::pin(self.note_successor(selected.previous.clone(), false)).await?;
         let has_place = self.place.directory_for_file().is_ok();
         let restored =
@@ -218,7 +221,7 @@ impl Change<'_> {
     ) -> dfs_client::Result<()> {
         let (store, inode, mut directories) = (self.store, old.attr.inode, self.place.directories());
         self.set_xattr(&ROOT, inode, XATTR.clone(), encode(&old.entry.record.clone().for_file(&old.attr))?).await?;
-        Box::pin(self.mark_as_guard(inode)).await?;
+        Box::pin(self.mark_as_guard(inode, old.entry.position)).await?;
         self.stamp(&old.attr, old.time_s()).await?;
         let moved = async {
             store.make_directories(caller, &mut directories, key.parents()).await?;

@@ -153,7 +153,8 @@ pub fn pending_key(entry: &XattrValue) -> Option<String> {
 }
 
 pub fn is_pending_on(entry: &XattrValue, file: &Attr) -> bool {
-    parse(entry).is_some_and(|entry| entry.get("pending") == Some(&content(file)))
+    let is_settled = update_of(entry).is_some_and(|update| update.contains_key("settled"));
+    parse(entry).is_some_and(|entry| !is_settled && entry.get("pending") == Some(&content(file)))
         || update_of(entry).is_some_and(|update| update.get("promoted") == Some(&content(file)))
 }
 
