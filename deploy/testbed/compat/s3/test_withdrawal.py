@@ -112,3 +112,16 @@ def test_a_key_follows_the_groups_of_its_user(cluster, s3, bucket, tmp_path):
         for file, text, status in (groups, "", 403), (groups, "team:x:1777:member\n", 200), (users, "", 403):
             file.write_text(text)
             expect(status)
+
+
+def test_the_versions_of_a_closed_directory_stay_closed_after_its_removal(alice, bob, own, top):
+    key = {"Bucket": own, "Key": "d/"}
+    versions = [alice.put_object(**key, Metadata={"s": "secret"})["VersionId"] for _ in range(2)]
+    assert read(bob, own, "d/", VersionId=versions[0]) == b""
+    (top / "d").chmod(0o700)
+    for change in (top / "d").rmdir, (top / "d").mkdir:
+        change()
+        for version in versions:
+            assert alice.head_object(**key, VersionId=version)["Metadata"] == {"s": "secret"}
+            with refused("AccessDenied"):
+                read(bob, own, "d/", VersionId=version)

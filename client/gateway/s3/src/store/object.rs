@@ -141,6 +141,17 @@ impl Store {
         if old.entry.marker {
             return Err(about_marker(refuse!(MethodNotAllowed, "The version is a delete marker."), id));
         }
+        if target.key.ends_with('/') && ![0, old.attr.uid].contains(&caller.uid) {
+            // The version's directory may have been closed before its removal. A mirror's copy has another inode.
+            let place = self.locate(caller, target.bucket, &ObjectKey::parse(target.key)?.names).await?;
+            let is_current = state[1] == Some(old.attr.inode) && place.xattr.is_some();
+            if !place.complete || (!is_current && old.entry.permissions.inode != place.last().inode.0) {
+                return Err(refuse!(
+                    AccessDenied,
+                    "The version's directory is gone, so only its owner and root can read it."
+                ));
+            }
+        }
         let mut guard = current.map(|object| object.attr.clone());
         // A delete marker must not open the versions that the key's file kept closed.
         if current.is_none()

@@ -65,7 +65,7 @@ pub struct Content(u64, Timestamp, u64);
 
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Permissions {
-    inode: u64,
+    pub inode: u64,
     pub uid: u32,
     pub gid: u32,
     mode: u16,
