@@ -25,7 +25,7 @@ pub(crate) struct Ancestry<'v> {
 /// `None` if a directory on the way has left no tombstone.
 pub(crate) fn ancestry(view: &dyn View, directory: InodeId) -> Result<Option<Ancestry<'_>>, Fault> {
     let mut found = Ancestry { anchor: directory, removed: Vec::new(), view: Overlay::new(view) };
-    let mut seen = BTreeSet::new();
+    let (mut seen, mut has_moved) = (BTreeSet::new(), false);
     while links::path(view, found.anchor)?.is_none() {
         let at = found.anchor;
         let Some(last) = last_state(view, at)?.filter(|_| seen.insert(at)) else { return Ok(None) };
@@ -35,6 +35,12 @@ pub(crate) fn ancestry(view: &dyn View, directory: InodeId) -> Result<Option<Anc
         }
         found.removed.push((at, last.name));
         found.anchor = last.parent;
+        has_moved |= rows::migration::copy_of(view, at)?.is_some();
+    }
+    // Another group has the present permissions of a moved directory, so only root counts as its owner.
+    if has_moved {
+        let row = InodeRow { uid: 0, ..tree::existing(&found.view, directory)? };
+        found.view.put(Table::Inodes, InodeRow::key(directory).into_bytes(), rows::encode(&row)?);
     }
     Ok(Some(found))
 }

@@ -45,3 +45,16 @@ as mover touch /done/edited
 as mover mv /done/edited /done/letter
 refused 9 'conflict.*letter' dfs undo /done --snapshot start --by mover --conflict-exit-code 9
 dfs stat /done/letter
+
+# A former owner cannot read the snapshots that a move leaves behind.
+dfs -q cluster key former --user 1002:1002 >/dev/null
+dfs mkdir /owned /home
+dfs chown 1002 /owned /home
+echo text | as former -q put - /owned/file
+dfs snapshot create old --dir /owned
+as former clone /owned/file /home/first --snapshot old
+dfs junction move /owned --group 1
+dfs chown 1001 /owned
+dfs chmod 700 /owned
+if as former clone /owned/file /home/second --snapshot old; then false; fi
+dfs clone /owned/file /home/third --snapshot old
