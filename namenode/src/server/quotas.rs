@@ -62,16 +62,17 @@ async fn restore_settings(namenode: &Arc<Namenode>, commands: Vec<RestoreSetting
                 Some(keys) => Some((command.is_admin && keys.is_target_unused(view)?, keys)),
                 None => None,
             };
-            plans.push((command.plan(view)?, keys, command));
+            let lacks_keys = matches!(keys, Some((false, _))) || OrphanedKeys::have_moved(view, command.source)?;
+            plans.push((command.plan(view)?, keys, lacks_keys, command));
         }
         Ok(plans)
     };
     let plans: Vec<_> = namenode.read_long(plan).await?;
     let (mut lack_quota, mut incomplete) = (Vec::new(), Vec::new());
-    for (plan, keys, command) in plans {
+    for (plan, keys, lacks_keys, command) in plans {
         let (plan, target) = (plan?, command.target);
         lack_quota.extend((plan.lacks_quota && !command.with_quota).then_some(target));
-        incomplete.extend((plan.is_incomplete || matches!(keys, Some((false, _)))).then_some(target));
+        incomplete.extend((plan.is_incomplete || lacks_keys).then_some(target));
         if let Some((true, keys)) = keys {
             safe_mode::require_off(namenode)?;
             namenode.propose(AddedCommand::RestoreKeys(keys).into()).await?;

@@ -51,6 +51,11 @@ pub(crate) fn is_closed(view: &dyn View, directory: InodeId) -> Result<bool, Fau
     Ok(is_stub(view, directory)? || target(view, directory)?.is_some_and(|row| !row.takes_entries()))
 }
 
+/// Whether the directory is the target of a removed junction.
+pub(crate) fn is_removed(view: &dyn View, directory: InodeId) -> Result<bool, Fault> {
+    Ok(target(view, directory)?.is_some_and(|row| matches!(row.state, TargetState::Removed(_))))
+}
+
 /// Precedes every new name in a directory.
 pub(crate) fn require_open(view: &dyn View, directory: InodeId) -> Result<(), Failure> {
     match target(view, directory)?.map(|row| row.state) {

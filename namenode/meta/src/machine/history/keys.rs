@@ -7,7 +7,7 @@ use dfs_proto::msg::keys::{KeyInfo, RESTRICTED_IDS};
 use dfs_proto::{InodeId, NodeId};
 use serde::{Deserialize, Serialize};
 
-use crate::machine::links;
+use crate::machine::{junctions, links};
 use crate::machine::scope::ancestors::is_foreign;
 use crate::machine::tx::Tx;
 use crate::state::rows::{self, Content, FIRST_COOKIE, FormerSubtreesRow, KeyRow};
@@ -32,6 +32,13 @@ impl OrphanedKeys {
         Ok(OrphanedKeys(found))
     }
 
+    /// Whether a move has taken keys of `source` to another group, from which a restore cannot return them.
+    pub fn have_moved(view: &dyn View, source: InodeId) -> Result<bool, Fault> {
+        let Some(copy) = rows::migration::copy_of(view, present(source))? else { return Ok(false) };
+        let (keys, revoked) = (rows::key_infos(view, NodeId(RESTRICTED_IDS.start), usize::MAX)?, rows::revoked(view)?);
+        Ok(keys.iter().any(|key| key.scope.subtree == Some(copy) && revoked.binary_search(&key.id).is_err()))
+    }
+
     /// `source` is a directory in a snapshot. `None` if it has no such keys.
     pub fn command(&self, source: InodeId, target: InodeId) -> Option<RestoreKeys> {
         self.0.get(&present(source)).map(|keys| RestoreKeys { keys: keys.clone(), target })
@@ -41,7 +48,7 @@ impl OrphanedKeys {
 /// All directories that a key has had, oldest first, if the last one is removed.
 fn lost_subtrees(view: &dyn View, key: &KeyInfo) -> Result<Option<Vec<InodeId>>, Fault> {
     let Some(subtree) = key.scope.subtree else { return Ok(None) };
-    if links::complete_from(view)?.is_none() || links::path(view, subtree)?.is_some() || is_foreign(view, subtree)? {
+    if links::complete_from(view)?.is_none() || (links::path(view, subtree)?.is_some() && !junctions::is_removed(view, subtree)?) || is_foreign(view, subtree)? {
         return Ok(None);
     }
     let FormerSubtreesRow(former) = rows::get(view, &FormerSubtreesRow::key(key.id))?.unwrap_or_default();

@@ -37,6 +37,9 @@ pub(super) fn require(view: &dyn View, guard: &Guard, inode: InodeId) -> Result<
     {
         return Err(refuse(ErrorKind::Stale, "the directory of this key was removed, and is in the trash"));
     }
+    if guard.scope.subtree == Some(inode) && crate::machine::junctions::is_removed(view, inode)? {
+        return Err(refuse(ErrorKind::Stale, "the directory of this key was removed"));
+    }
     // The client acknowledges changes of a delegated inode wherever it lies, and even after removing a file's last name.
     let is_delegated = match row.content {
         Content::Directory { private, .. } => private == Some(guard.session),

@@ -4,6 +4,7 @@
 PATH=/run/program:$PATH
 
 as() { dfs --cluster "dfs-data/$1/cluster.toml" "${@:2}"; }
+is_refused() { ! "$@"; }
 exchange() { dfs mv /p/t/x /p/t/z && dfs mv /p/t/y /p/t/x && dfs mv /p/t/z /p/t/y; }
 
 dfs -q up --namenodes 1 --datanodes 1 --replication 1 --groups 2
@@ -56,5 +57,18 @@ as former clone /owned/file /home/first --snapshot old
 dfs junction move /owned --group 1
 dfs chown 1001 /owned
 dfs chmod 700 /owned
-if as former clone /owned/file /home/second --snapshot old; then false; fi
+is_refused as former clone /owned/file /home/second --snapshot old
 dfs clone /owned/file /home/third --snapshot old
+
+# A key follows its junction through a removal and an undo.
+dfs mkdir -p /q/j
+echo text | dfs -q put - /q/j/file
+dfs -q cluster key j --subtree /q/j >/dev/null
+dfs junction move /q/j --group 1
+dfs snapshot create moved --dir /q
+as mover rm -r /q/j
+eventually is_refused as j ls /
+dfs undo /q --snapshot moved --by mover
+eventually as j cat /file
+dfs rm -r /p/t
+refused 0 'subtree keys' dfs snapshot restore before /p
