@@ -3,11 +3,13 @@
 use dfs_proto::internal::migration::{EXAMINED_MAX, MigrationReply, MigrationRequest, Survey};
 use dfs_proto::{ErrorKind, InodeId};
 
+use super::stage::Stage;
 use super::{Migration, ROOT, ask, survey};
 use crate::api::history::mirror::migrated::{Copier, Suspects};
 use crate::api::history::mirror::{Kind, Record};
 use crate::api::history::shown;
 use crate::api::history::versions::names_of;
+use crate::api::junctions::is_junction;
 use crate::error::{Error, Result, unexpected_answer};
 
 /// A walk of a live tree fails if a client removes a directory before the walk has reached it.
@@ -41,6 +43,31 @@ impl Plan {
 }
 
 impl Migration<'_> {
+    /// Estimates how many more bytes the datanodes need for the rest of the copy, including its replicas.
+    pub async fn missing_bytes(&self) -> Result<u64> {
+        let (dfs, top) = (self.dfs, self.directory().await?);
+        if !survey(dfs, top).await?.obstacles.is_empty() || is_junction(dfs, top) {
+            return Ok(0);
+        }
+        let mut needed = self.stored_bytes(top).await?;
+        if let Some(copy) = Stage::find(dfs, top).await?.and_then(|stage| stage.copy) {
+            needed = needed.saturating_sub(self.stored_bytes(copy).await?);
+        }
+        let copies = u64::from(dfs.status_any().await?.default_replication.max(1));
+        Ok(needed.saturating_sub(dfs.statfs_of_group().await?.free_bytes.saturating_mul(copies)))
+    }
+
+    /// Zero if the tree is gone, or if removals interrupt every walk.
+    async fn stored_bytes(&self, top: InodeId) -> Result<u64> {
+        for _ in 0..WALK_ATTEMPTS {
+            match self.dfs.summarize(&ROOT, top, u64::MAX).await {
+                Err(error) if error.kind == ErrorKind::Stale => {}
+                counted => return counted.map(|summary| summary.stored_bytes),
+            }
+        }
+        Ok(0)
+    }
+
     /// Walks the tree, unless the leader already knows of an obstacle.
     pub(super) async fn find_suspects(&self, top: InodeId) -> Result<Suspects> {
         if !survey(self.dfs, top).await?.obstacles.is_empty() {

@@ -33,6 +33,9 @@ pub struct Args {
     /// How often to pause the writers before giving up
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     attempts: u32,
+    /// Start even if the copy seems too large for the free space
+    #[arg(long)]
+    no_space_check: bool,
     /// Remove the copy of an unfinished move
     #[arg(long, conflicts_with_all = ["dry_run", "copy_only"])]
     abort: bool,
@@ -76,6 +79,9 @@ pub async fn run(context: &Context, remote: &Remote, args: &Args) -> Result {
     };
     let (bytes, pauses) = (path.to_bytes(), if args.copy_only { 0 } else { args.attempts });
     let migration = Migration { dfs, path: &bytes, group, pauses, copied_bytes: &copied_bytes, report: &report };
+    if !args.no_space_check {
+        require_space(context, &migration).await.map_err(|failure| failure.at(&path))?;
+    }
     let plan = follow(context, &migration, args.dry_run, copied).await.map_err(|failure| failure.at(&path))?;
 
     let mut carried = Vec::new();
@@ -107,6 +113,17 @@ pub async fn run(context: &Context, remote: &Remote, args: &Args) -> Result {
     });
     put_bytes(&mut object, "path", &bytes);
     if out.json { out.object(object) } else { out.say(text) }
+}
+
+async fn require_space(context: &Context, migration: &Migration<'_>) -> Result {
+    let estimate = context.interrupt.run_until_cancelled(Box::pin(migration.missing_bytes()));
+    let missing = estimate.await.ok_or_else(Failure::interrupted)??;
+    if missing == 0 {
+        return Ok(());
+    }
+    let text = format!("the datanodes lack {} for a second copy of the tree", units::human(missing));
+    Err(Failure::of(ErrorKind::NoSpace, text)
+        .hint("free some space, or use `--no-space-check` if hard links or erasure coding make the copy smaller"))
 }
 
 /// Runs the move until it ends or the user interrupts it.
