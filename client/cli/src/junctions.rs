@@ -1,6 +1,7 @@
 //! What commands need to know about junctions: their state, and the paths that users see.
 
 use dfs_client::internal::groups::{self, group_of};
+use dfs_client::internal::migration::restored;
 use dfs_client::internal::{ask_leader, junctions};
 use dfs_client::{Dfs, Options};
 use dfs_proto::internal::groups::GroupId;
@@ -125,7 +126,9 @@ pub async fn survey(dfs: &Dfs, group: GroupId) -> Result<Vec<Entry>> {
     let once = async || {
         let named = named(dfs, group).await?;
         let targets = promptly(group, targets(&groups::handle(dfs, group).await?)).await?;
-        Result::Ok(pair(named, targets))
+        let mut entries = pair(named, targets);
+        Box::pin(name_moved(dfs, &mut entries)).await;
+        Result::Ok(entries)
     };
     let first = once().await?;
     let is_broken = |entry: &Entry| entry.fault().is_some();
@@ -136,6 +139,32 @@ pub async fn survey(dfs: &Dfs, group: GroupId) -> Result<Vec<Entry>> {
     let mut second = once().await?;
     second.iter_mut().filter(|it| is_broken(it) && !first.contains(it)).for_each(|it| it.state = State::Changing);
     Ok(second)
+}
+
+/// Group 0 may have been restored to a time before a move. The old tree then has the path, so the new one gets a path beside it.
+async fn name_moved(dfs: &Dfs, entries: &mut [Entry]) {
+    for entry in entries {
+        let (State::Detached, Some(top)) = (entry.state, restored::original_of(&entry.path)) else { continue };
+        // The old tree may be newer than the backup, and only an administrator can ask for its path.
+        let old = dfs.paths_of(&[top]).await.unwrap_or_default().pop().flatten();
+        entry.path = old.unwrap_or_else(|| b"/tree".to_vec());
+        entry.path.extend_from_slice(format!(".moved-{}", entry.id).as_bytes());
+    }
+}
+
+/// The junctions whose group was restored to a time during their move, each with its original tree.
+pub async fn unfinished_copies(dfs: &Dfs, group: GroupId) -> Result<Vec<(Entry, InodeId)>> {
+    let (handle, mut found) = (groups::handle(dfs, group).await?, Vec::new());
+    let all = promptly(group, targets(&handle)).await?;
+    for entry in named(dfs, group).await? {
+        let top = all.iter().find(|it| it.id == entry.id).and_then(|it| restored::original_of(&it.path));
+        if let Some(top) = top
+            && Box::pin(restored::is_unfinished(dfs, top, entry.id.target())).await?
+        {
+            found.push((entry, top));
+        }
+    }
+    Ok(found)
 }
 
 async fn targets(group: &Dfs) -> Result<Vec<Target>> {
@@ -204,7 +233,7 @@ mod tests {
         let targets = targets.map(|(id, state)| Target {
             id: JunctionId(id),
             state,
-            path: Vec::new(),
+            path: b"/j".to_vec(),
             place: (InodeId::ROOT, Name::new("j").unwrap()),
             own_policy: Default::default(),
         });

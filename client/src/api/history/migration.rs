@@ -1,6 +1,7 @@
 //! Moves a tree that is in use into a junction. `namenode/consistency/migration.md` specifies the steps.
 
 mod plan;
+pub mod restored;
 pub(super) mod settings;
 mod stage;
 

@@ -36,7 +36,7 @@ fn name_for(top: InodeId) -> Result<Name> {
     Ok(Name::new(format!("{MOVE_IN_PROGRESS}{:016x}", top.0))?)
 }
 
-fn number(digits: &[u8], radix: u32) -> Option<InodeId> {
+pub(super) fn number(digits: &[u8], radix: u32) -> Option<InodeId> {
     u64::from_str_radix(str::from_utf8(digits).ok()?, radix).ok().map(InodeId)
 }
 

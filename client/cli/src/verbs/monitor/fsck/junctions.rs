@@ -9,7 +9,7 @@ use dfs_proto::{Caller, ErrorKind, InodeId};
 use crate::context::Context;
 use crate::error::{Failure, Result};
 use crate::groups::promptly;
-use crate::junctions::{Entry, WholeTree, survey};
+use crate::junctions::{Entry, WholeTree, survey, unfinished_copies};
 use crate::text::quote;
 
 /// A check of `/` runs for each group, and pairs that group's junctions. Any other check continues in the junctions below.
@@ -22,6 +22,7 @@ pub async fn complete(context: &Context, dfs: &Dfs, top: InodeId, report: &mut F
             report.problems.push(problem);
             report.problems_total += 1;
         }
+        Box::pin(check_moves(&tree.dfs, tree.group, report)).await?;
         check_snapshots(&tree.dfs, &[tree.group], report).await?;
         return Ok(tree.dfs.shutdown().await?);
     }
@@ -37,6 +38,20 @@ pub async fn complete(context: &Context, dfs: &Dfs, top: InodeId, report: &mut F
         add(report, dfs.fsck(junction.target).await.map_err(|error| Failure::from(error).at(quote(&junction.path)))?);
         // Both groups have counted the junction.
         report.counts.directories = report.counts.directories.saturating_sub(1);
+    }
+    Ok(())
+}
+
+async fn check_moves(dfs: &Dfs, group: GroupId, report: &mut FsckReport) -> Result {
+    for (Entry { id, path, .. }, _) in unfinished_copies(dfs, group).await? {
+        let text = format!(
+            "group {group} was restored to an unfinished copy of this tree; restore a later backup, or complete its \
+             files, quotas and schedules and run `dfs junction move {} --group {group}`",
+            quote(&path)
+        );
+        let (inode, path) = (Some(id.target()), Some(String::from_utf8_lossy(&path).into_owned()));
+        report.problems.push(Problem { kind: ProblemKind::Inconsistent, text, inode, chunk: None, path });
+        report.problems_total += 1;
     }
     Ok(())
 }

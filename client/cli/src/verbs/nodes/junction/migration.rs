@@ -83,6 +83,9 @@ pub async fn run(context: &Context, remote: &Remote, args: &Args) -> Result {
         require_space(context, &migration).await.map_err(|failure| failure.at(&path))?;
     }
     let plan = follow(context, &migration, args.dry_run, copied).await.map_err(|failure| failure.at(&path))?;
+    if !args.dry_run && !args.copy_only && paused_ms.get().is_none() {
+        Box::pin(accept_restored(context, remote, group, &bytes)).await?;
+    }
 
     let mut carried = Vec::new();
     for binding in &plan.survey.bindings {
@@ -124,6 +127,17 @@ async fn require_space(context: &Context, migration: &Migration<'_>) -> Result {
     let text = format!("the datanodes lack {} for a second copy of the tree", units::human(missing));
     Err(Failure::of(ErrorKind::NoSpace, text)
         .hint("free some space, or use `--no-space-check` if hard links or erasure coding make the copy smaller"))
+}
+
+/// Ends a move that the restore of the new group has left unfinished.
+async fn accept_restored(context: &Context, remote: &Remote, group: GroupId, path: &[u8]) -> Result {
+    for (entry, top) in crate::junctions::unfinished_copies(&remote.dfs, group).await? {
+        if entry.path == path {
+            context.out.warning("the tree is a restored, unfinished copy; it may lack files, quotas and schedules");
+            migration::restored::accept(&remote.dfs, top, entry.id.target()).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Runs the move until it ends or the user interrupts it.

@@ -72,3 +72,24 @@ dfs undo /q --snapshot moved --by mover
 eventually as j cat /file
 dfs rm -r /p/t
 refused 0 'subtree keys' dfs snapshot restore before /p
+
+# One group returns to a time before or during a move.
+restore() {
+    dfs -q down
+    rm -r "dfs-data/$1/data"
+    dfs backup restore "$2" --config "dfs-data/$1/namenode.toml"
+    dfs -q up
+    dfs safe-mode wait
+}
+dfs mkdir /late
+dfs backup create early
+dfs junction move /late --group 1 --copy-only
+dfs backup create middle
+dfs junction move /late --group 1
+restore nn1-g1 middle/group1
+dfs --cluster dfs-data/group1.toml safe-mode leave
+refused 1 'unfinished copy' dfs fsck
+refused 0 'unfinished copy' dfs junction move /late --group 1
+[[ $(dfs snapshot list) != *mirror-* ]]
+restore nn1 early
+refused 1 'junction attach [0-9]+ /late.moved-' dfs fsck
