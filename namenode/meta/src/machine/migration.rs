@@ -149,6 +149,22 @@ fn switch(tx: &mut Tx<'_>, Switch { top, junction, bindings, .. }: &Switch) -> R
     Ok(())
 }
 
+/// Marks an open file that outlasts the removed tree `top` if that has moved, so that the leader keeps refusing its writers.
+pub(crate) fn mark_orphan(tx: &mut Tx<'_>, top: InodeId, file: InodeId) -> Result<(), Fault> {
+    let Some(moved) = tx.get(&MovedRow::key(top))? else { return Ok(()) };
+    if rows::inode(tx.view(), file)?.is_some_and(|row| row.orphan.is_some()) {
+        tx.put(MovedRow::key(file), &moved)?;
+    }
+    Ok(())
+}
+
+pub(crate) fn forget_orphan(tx: &mut Tx<'_>, file: InodeId) -> Result<(), Fault> {
+    if tx.has_transactions && tx.get(&MovedRow::key(file))?.is_some() {
+        tx.delete(MovedRow::key(file));
+    }
+    Ok(())
+}
+
 /// The directories that a switch changes, and whose delegations it needs back.
 pub fn switched_directories(view: &dyn View, switch: &Switch) -> Result<Vec<InodeId>, Fault> {
     let mut found = vec![switch.top];

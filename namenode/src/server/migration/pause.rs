@@ -36,6 +36,11 @@ async fn moved(namenode: &Namenode) -> WireError {
 }
 
 pub async fn admit_change(namenode: &Namenode, id: RequestId, op: &Op) -> Result<(), WireError> {
+    if let Op::Lock { inode, .. } | Op::LockFenced { inode, .. } | Op::SetAttr { inode, .. } = op
+        && namenode.read(|view| Ok(copy_of(view, *inode)?.is_some() && !rows::has_reply(view, id)?))?
+    {
+        return Err(moved(namenode).await);
+    }
     let intent = match op {
         // The program may need the lock before it closes the file.
         Op::Lock { inode, .. } | Op::LockFenced { inode, .. } if namenode.opens.may_write(id.session, *inode) => {
@@ -90,7 +95,8 @@ pub async fn admit_writer(namenode: &Namenode, session: SessionId, file: InodeId
     for sealed in found.iter().filter(|it| matches!(it.phase, Phase::Sealed(_))) {
         Box::pin(namenode.propose(MigrationCommand::Resume(sealed.top).into())).await?;
     }
-    if !found.is_empty() && find()?.iter().any(|it| it.phase == Phase::Moved) {
+    let is_in_old_tree = !found.is_empty() && find()?.iter().any(|it| it.phase == Phase::Moved);
+    if is_in_old_tree || namenode.read(|view| copy_of(view, file))?.is_some() {
         return Err(moved(namenode).await);
     }
     Ok(())

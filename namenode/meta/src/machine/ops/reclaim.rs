@@ -99,6 +99,7 @@ fn take_apart(tx: &mut Tx<'_>, inode: InodeId, mut row: InodeRow, limit: usize) 
         tx.delete(OrphanRow::key(RECLAIM_QUEUE, inode));
         hashes::forget(tx, inode)?;
         crate::machine::parents::forget(tx, inode)?;
+        crate::machine::migration::forget_orphan(tx, inode)?;
         tx.remove(InodeRow::key(inode))?;
         journal::forget(tx, inode)?;
         lease::forget(tx, inode)?;

@@ -15,7 +15,7 @@ use crate::machine::private::{self, Touched};
 use crate::machine::removal::{self, STEP_MAX};
 use crate::machine::scope::Guard;
 use crate::machine::tx::{Failure, Tx, refuse};
-use crate::machine::{junctions, tree};
+use crate::machine::{junctions, migration, tree};
 use crate::state::rows::{self, Content, InodeRow, RECLAIM_QUEUE, RemovalRow, RemovalsRow};
 use crate::state::view::Fault;
 
@@ -84,7 +84,12 @@ pub(crate) fn prune(
             checked = Some(entry.parent);
         }
         match tx.attempt(|tx| remove(tx, now, &removal, entry))? {
-            Ok(removed) => removal.removed += u64::from(removed),
+            Ok(removed) => {
+                removal.removed += u64::from(removed);
+                if removed && entry.open {
+                    migration::mark_orphan(tx, top, entry.inode)?;
+                }
+            }
             Err(_) => return reattach(tx, now, top, &removal).map(|()| Reply::Done),
         }
     }

@@ -66,6 +66,7 @@ impl MountRootRow {
 }
 
 /// The copy of a moved directory at which a mount may begin. The row stays, because that mount can return at any time.
+/// An open file of a deleted old tree has the row of the tree's top until the file is deleted.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct MovedRow(pub InodeId);
 

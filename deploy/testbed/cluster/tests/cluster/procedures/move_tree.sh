@@ -90,7 +90,6 @@ for dir in a b; do diff -r expected/$dir all$tree/$dir; done
 prints '^acknowledged$' cat team/open
 cmp - idle/large <&4
 refused 1 '' tee -a /proc/self/fd/4 </dev/null
-exec 4<&-
 bucket | diff bucket.before -
 files | diff files.before -
 check_settings
@@ -100,6 +99,10 @@ refused 0 'is in metadata group 1' move
 rm team/old/sparse
 dfs snapshot restore before $tree/old/sparse
 test -s team/old/sparse
+eventually prints '^0$' stat -Lc %h /proc/self/fd/4
+refused 1 '' tee -a /proc/self/fd/4 </dev/null
+prints 'Stale' flock -n 4
+exec 4<&-
 for dir in all team idle; do dfs umount $dir; done
 
 echo "== A full backup restores both groups (at $SECONDS s)"
