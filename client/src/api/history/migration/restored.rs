@@ -18,7 +18,9 @@ pub fn original_of(first_path: &[u8]) -> Option<InodeId> {
 /// Whether the copy has the snapshots of a move that group 0 has completed. A move removes them before its stage.
 pub async fn is_unfinished(dfs: &Dfs, top: InodeId, copy: InodeId) -> Result<bool> {
     // The last check rules out a move that has ended since the first.
-    Ok(has_snapshots(dfs, top, copy).await? && Stage::find(dfs, top).await?.is_none() && has_snapshots(dfs, top, copy).await?)
+    Ok(has_snapshots(dfs, top, copy).await?
+        && Stage::find(dfs, top).await?.is_none()
+        && has_snapshots(dfs, top, copy).await?)
 }
 
 async fn has_snapshots(dfs: &Dfs, top: InodeId, copy: InodeId) -> Result<bool> {

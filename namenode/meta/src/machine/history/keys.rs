@@ -7,9 +7,9 @@ use dfs_proto::msg::keys::{KeyInfo, RESTRICTED_IDS};
 use dfs_proto::{InodeId, NodeId};
 use serde::{Deserialize, Serialize};
 
-use crate::machine::{junctions, links};
 use crate::machine::scope::ancestors::is_foreign;
 use crate::machine::tx::Tx;
+use crate::machine::{junctions, links};
 use crate::state::rows::{self, Content, FIRST_COOKIE, FormerSubtreesRow, KeyRow};
 use crate::state::view::{Fault, View};
 
@@ -48,7 +48,10 @@ impl OrphanedKeys {
 /// All directories that a key has had, oldest first, if the last one is removed.
 fn lost_subtrees(view: &dyn View, key: &KeyInfo) -> Result<Option<Vec<InodeId>>, Fault> {
     let Some(subtree) = key.scope.subtree else { return Ok(None) };
-    if links::complete_from(view)?.is_none() || (links::path(view, subtree)?.is_some() && !junctions::is_removed(view, subtree)?) || is_foreign(view, subtree)? {
+    if links::complete_from(view)?.is_none()
+        || (links::path(view, subtree)?.is_some() && !junctions::is_removed(view, subtree)?)
+        || is_foreign(view, subtree)?
+    {
         return Ok(None);
     }
     let FormerSubtreesRow(former) = rows::get(view, &FormerSubtreesRow::key(key.id))?.unwrap_or_default();

@@ -7,6 +7,8 @@ as() { dfs --cluster "dfs-data/$1/cluster.toml" "${@:2}"; }
 is_refused() { ! "$@"; }
 exchange() { dfs mv /p/t/x /p/t/z && dfs mv /p/t/y /p/t/x && dfs mv /p/t/z /p/t/y; }
 
+mkdir dfs-data
+mount -t tmpfs -o size=2G,mode=700 tmpfs dfs-data
 dfs -q up --namenodes 1 --datanodes 1 --replication 1 --groups 2
 dfs config set change-feed-hours 1
 dfs mkdir /p
@@ -72,6 +74,17 @@ dfs undo /q --snapshot moved --by mover
 eventually as j cat /file
 dfs rm -r /p/t
 refused 0 'subtree keys' dfs snapshot restore before /p
+
+# These clones share 32 MiB, but their copies would need 2 GiB.
+dfs mkdir /big
+head -c 32M /dev/urandom | dfs -q put - /big/file
+for round in {1..6}; do
+    dfs clone /big /twin
+    dfs mv /twin "/big/$round"
+done
+refused 1 'second copy' dfs junction move /big --group 1 --dry-run
+refused 1 'second copy' dfs junction move /big --group 1
+dfs junction move /big --group 1 --dry-run --no-space-check
 
 # One group returns to a time before or during a move.
 restore() {
