@@ -118,13 +118,14 @@ async fn add(namenode: &Arc<Namenode>, namenodes: Vec<Contact>) -> Result<(), Wi
     }
     let published = namenode.read(dfs_meta::internal::rotation::roots)?.map(|row| row.span);
     let (oldest, newest) = published.unwrap_or_default().max(generations(&namenode.process.credentials.tls).roots);
-    if oldest != newest {
+    let is_new = namenode.read(list)?.iter().all(|known| known.group() != named.group());
+    if is_new && oldest != newest {
         let text = "the certificate authority is being rotated; finish that before you add a group";
         return Err(WireError::new(ErrorKind::NotSupported, text));
     }
     let entry = spread::probe(namenode, &named).await?.entry;
     // Until the datanodes have reported, a restored list can lack the group that had this number.
-    if namenode.read(list)?.iter().all(|known| known.group() != entry.group()) {
+    if is_new {
         super::safe_mode::require_off(namenode)?;
         // A new group has the newest rules, so it would refuse the previous release and prevent a rollback.
         if !namenode.is_finalized() {

@@ -12,6 +12,7 @@ rotate() { dfs --json cluster rotate-ca "$@"; }
 for step in reissue finish; do refused 2 'rotate-ca begin' rotate $step; done
 rotate begin
 rotate begin
+dfs up
 prints '"name":"nn1-g1"' rotate status
 refused 2 'rotate-ca reissue' rotate finish
 refused 2 'no valid key' rotate reissue --without typo
