@@ -2,6 +2,7 @@
 
 import os
 import time
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -185,3 +186,14 @@ def test_a_directory_has_one_version_null(s3: Any, bucket: str, mounted: Path) -
     for version in listed:
         s3.delete_object(**key, VersionId=version)
     s3.delete_bucket(Bucket=bucket)
+
+
+def test_locked_versions_are_listed_in_order_during_uploads(s3: Any, bucket: str) -> None:
+    lock_by_default(s3, bucket)
+    listings = []
+    with ThreadPoolExecutor(1) as pool:
+        uploads = pool.submit(lambda: [s3.put_object(Bucket=bucket, Key="k")["VersionId"] for _ in range(30)])
+        while not uploads.done():
+            listings.append(versions(s3, bucket))
+    for listed in listings:
+        assert listed == sorted(listed, key=uploads.result().index, reverse=True)

@@ -12,6 +12,7 @@ use super::history::{History, Scan};
 use super::id::VersionId;
 use super::{Versioning, names};
 use crate::error::{Result, is_gone};
+use crate::object_key::ObjectKey;
 use crate::record::Object;
 use crate::store::Store;
 
@@ -38,6 +39,7 @@ pub struct VersionPage {
 struct Merge<'a> {
     store: &'a Store,
     caller: &'a Caller,
+    bucket: &'a str,
     versioning: Option<Versioning>,
     history: History<'a>,
     scan: Scan<'a>,
@@ -64,14 +66,24 @@ impl Store {
         };
         let scan = history.scan(names::of_prefix(&range.prefix));
         let owns_bucket = place.attrs[0].uid == caller.uid;
-        let mut merge =
-            Merge { store: self, caller, versioning, history, scan, items: Vec::new(), max, hidden: 0, owns_bucket };
+        let mut merge = Merge {
+            store: self,
+            caller,
+            bucket,
+            versioning,
+            history,
+            scan,
+            items: Vec::new(),
+            max,
+            hidden: 0,
+            owns_bucket,
+        };
         let key = &range.marker;
         if let Some(after) = after.filter(|_| versioning.is_some())
             && key.starts_with(&range.prefix)
             && range.common_prefix(key).is_none()
         {
-            merge.resume(bucket, key, after).await?;
+            merge.resume(key, after).await?;
         }
         merge.scan.skip(names::beyond(names::of_key(key)));
         let (mut files, has_more_files) = (page.items.into_iter().peekable(), page.next.is_some());
@@ -96,12 +108,17 @@ impl Store {
     }
 }
 
+async fn is_replaced(store: &Store, (bucket, key): (&str, &str), listed: &Object) -> Result<bool> {
+    let place = store.locate(&super::ROOT, bucket, &ObjectKey::parse(key)?.names).await?;
+    Ok(place.last().inode != listed.attr.inode)
+}
+
 impl Merge<'_> {
     /// Adds the versions of `key` that are older than `after`.
-    async fn resume(&mut self, bucket: &str, key: &str, after: VersionId) -> Result {
+    async fn resume(&mut self, key: &str, after: VersionId) -> Result {
         let history = self.history;
         let range = KeyRange { prefix: key.to_owned(), delimiter: "/".to_owned(), marker: String::new() };
-        let first = self.store.list(self.caller, bucket, &range, 1).await?.items.pop();
+        let first = self.store.list(self.caller, self.bucket, &range, 1).await?.items.pop();
         let mut current = self.with_id(first.filter(|(name, _)| name == key).and_then(|(_, object)| object)).await?;
         if let Some(file) = current.as_mut().filter(|object| !object.is_directory() && object.version_id() == after) {
             Box::pin(history.copy_of(key, file)).await?;
@@ -152,6 +169,13 @@ impl Merge<'_> {
                 if let Some(object) = current.as_mut().filter(|_| old.entry.is_lockable()) {
                     object.record.time_s = Some(old.time_s());
                 }
+                continue;
+            }
+            if let Some((object, old)) = current.as_ref().zip(old.as_ref())
+                && matches!(object.version_id(), VersionId::Numbered { position, .. } if position < old.entry.position)
+                && Box::pin(is_replaced(self.store, (self.bucket, key), object)).await?
+            {
+                // The entry is newer than the listing of the files, and must not appear below its predecessor.
                 continue;
             }
             if let Some(mut object) = current.take() {
