@@ -4,18 +4,12 @@
 //! The table applies to what a walk finds. An entry that the user names is never left out.
 
 pub use dfs_meta::internal::reserved::{
-    HDFS_SNAPSHOTTABLE, HDFS_SNAPSHOTTABLE_MARK, MIRROR_KEPT, MIRROR_PREFIX, S3_ACL, S3_EXPIRED, S3_HISTORY,
-    S3_RELEASED, S3_TIME, S3_UPDATE_FIELD, S3_VERSION, S3_VERSIONING, is_bucket_xattr, is_secret_xattr, split_version,
+    HDFS_NAMES, HDFS_SNAPSHOTTABLE, HDFS_SNAPSHOTTABLE_MARK, HDFS_TOKENS, MIRROR_KEPT, MIRROR_PREFIX, S3_ACL,
+    S3_EXPIRED, S3_HISTORY, S3_RELEASED, S3_TIME, S3_UPDATE_FIELD, S3_UPLOADS, S3_VERSION, S3_VERSIONING,
+    is_bucket_xattr, is_secret_xattr, split_version,
 };
 use dfs_proto::msg::history::present;
 use dfs_proto::{Attr, FileKind, InodeId, trash};
-
-/// In `/`: the IDs that the HDFS gateways gave to names.
-pub const HDFS_NAMES: &str = ".hdfs-names";
-/// In `/`: the delegation tokens that have not been cancelled.
-pub const HDFS_TOKENS: &str = ".hdfs-tokens";
-/// Beside the buckets: unfinished multipart uploads.
-pub const S3_UPLOADS: &str = ".uploads";
 
 /// The temporary directory and the temporary snapshot of a clone have a name that begins with this.
 pub const CLONE_IN_PROGRESS: &str = ".dfs-clone-";
@@ -25,6 +19,8 @@ pub const RESTORE_IN_PROGRESS: &str = ".dfs-restore-";
 pub const MIRROR_IN_PROGRESS: &str = ".dfs-mirror-";
 /// In `/`: how the directory begins that holds the copy of a tree during `dfs junction move`.
 pub const MOVE_IN_PROGRESS: &str = ".dfs-move-";
+/// The attribute of that directory with the inode of the copy, in decimal.
+pub const MOVE_COPY: &str = "trusted.dfs.move";
 
 /// The attribute with an object's ETag, headers, tags and version ID.
 pub const S3_RECORD: &str = "user.dfs.s3";
@@ -190,7 +186,7 @@ mod tests {
     const OWNERS: [(&str, &[&str]); 9] = [
         (".trash", &["proto/src/trash.rs"]),
         (".s3-versions", &["namenode/meta/src/machine/reserved.rs"]),
-        (".uploads\"", &["client/gateway/s3/src/uploads.rs"]),
+        (".uploads\"", &["client/gateway/s3/src/uploads.rs", "namenode/meta/src/machine/reserved.rs"]),
         (".hdfs-", &["namenode/meta/src/machine/backup/credentials.rs", "namenode/meta/src/machine/reserved.rs"]),
         (".dfs-", &["client/python/dfs/_download.py"]),
         ("mirror-", &["namenode/meta/src/machine/reserved.rs"]),

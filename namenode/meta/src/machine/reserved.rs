@@ -33,6 +33,12 @@ pub const MIRROR_KEPT: &str = "trusted.dfs.s3.mirrored.kept";
 
 /// In `/`: the inode numbers of the snapshottable directories.
 pub const HDFS_SNAPSHOTTABLE: &str = ".hdfs-snapshottable";
+/// In `/`: the IDs that the HDFS gateways gave to names.
+pub const HDFS_NAMES: &str = ".hdfs-names";
+/// In `/`: the delegation tokens that have not been cancelled.
+pub const HDFS_TOKENS: &str = ".hdfs-tokens";
+/// Beside the buckets: unfinished multipart uploads.
+pub const S3_UPLOADS: &str = ".uploads";
 
 /// The attribute of a bucket that has or had versioning.
 pub const S3_VERSIONING: &str = "trusted.dfs.s3.versioning";

@@ -12,13 +12,10 @@ use crate::api::junctions;
 use crate::api::namespace::MakeOptions;
 use crate::api::trees::RemoveOptions;
 use crate::error::{Error, Result};
-use crate::files::reserved::MOVE_IN_PROGRESS;
+use crate::files::reserved::{MOVE_COPY, MOVE_IN_PROGRESS};
 
 /// The junction's name until the switch.
 const COPY: &str = "copy";
-
-/// The junction's inode, in decimal.
-const COPY_XATTR: &str = "trusted.dfs.move";
 
 const PAGE_ENTRIES: u32 = 256;
 const FOR_GOOD: RemoveOptions = RemoveOptions { skip_trash: true, wait: true };
@@ -43,7 +40,7 @@ pub(super) fn number(digits: &[u8], radix: u32) -> Option<InodeId> {
 impl Stage {
     /// `inode` is the original, the copy or the stage.
     pub async fn find(dfs: &Dfs, inode: InodeId) -> Result<Option<Stage>> {
-        let (prefix, xattr, mut after) = (MOVE_IN_PROGRESS.as_bytes(), XattrName::new(COPY_XATTR)?, Vec::new());
+        let (prefix, xattr, mut after) = (MOVE_IN_PROGRESS.as_bytes(), XattrName::new(MOVE_COPY)?, Vec::new());
         loop {
             let page = dfs.list_by_name(&ROOT, InodeId::ROOT, &after, prefix, PAGE_ENTRIES, Some(&xattr)).await?;
             for entry in page.entries {
@@ -90,7 +87,7 @@ impl Stage {
             Some(copy) => copy,
             None => junctions::add(dfs, &ROOT, self.directory, &Name::new(COPY)?, group, 0o700, 0).await?.inode,
         };
-        let (name, value) = (XattrName::new(COPY_XATTR)?, XattrValue::new(copy.0.to_string())?);
+        let (name, value) = (XattrName::new(MOVE_COPY)?, XattrValue::new(copy.0.to_string())?);
         dfs.set_xattr(&ROOT, self.directory, &name, value, XattrMode::Set).await?;
         Ok(copy)
     }

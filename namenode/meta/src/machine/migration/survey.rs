@@ -10,7 +10,7 @@ use super::{contains, shown, writers};
 use crate::machine::domain::settings::Settings;
 use crate::machine::history::snapshottable;
 use crate::machine::links::{self, Link};
-use crate::machine::reserved::HDFS_SNAPSHOTTABLE;
+use crate::machine::reserved::{HDFS_NAMES, HDFS_SNAPSHOTTABLE, HDFS_TOKENS, S3_UPLOADS};
 use crate::machine::{junctions, removal};
 use crate::state::rows;
 use crate::state::rows::migration::MountRootRow;
@@ -23,9 +23,9 @@ const BINDINGS_BYTES_MAX: usize = 512 << 10;
 const REASONS_MAX: usize = 16;
 
 const BUCKETS: &[u8] = b"buckets";
-const UPLOADS: &[u8] = b".uploads";
+const UPLOADS: &[u8] = S3_UPLOADS.as_bytes();
 const VOLUMES: &[u8] = b"csi-volumes";
-const HDFS_STATE: [&str; 3] = [".hdfs-names", ".hdfs-tokens", HDFS_SNAPSHOTTABLE];
+const HDFS_STATE: [&str; 3] = [HDFS_NAMES, HDFS_TOKENS, HDFS_SNAPSHOTTABLE];
 
 pub fn survey(view: &dyn View, top: InodeId) -> Result<Survey, Fault> {
     let Some(path) = links::path(view, top)?.filter(|path| !path.is_empty()) else {
