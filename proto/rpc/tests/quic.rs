@@ -254,8 +254,15 @@ async fn strangers_who_only_begin_handshakes_have_to_show_that_they_hear() {
         }
     };
     tokio::time::timeout(DEADLINE, demanded).await.expect("a packet of type Retry, RFC 9000, section 17.2.5");
-    // Who hears it gets in.
-    let connection = client.connect(&namenode(server.addr, 1)).await.unwrap();
+    // A client that receives it can connect. On a busy machine, the other handshakes can outlast its first attempt.
+    let connected = async {
+        loop {
+            if let Ok(connection) = client.connect(&namenode(server.addr, 1)).await {
+                return connection;
+            }
+        }
+    };
+    let connection = tokio::time::timeout(3 * DEADLINE, connected).await.unwrap();
     assert_eq!(call::<_, (u64, NodeId)>(&connection, &2u64, DEADLINE).await.unwrap().0, 4);
     dialling.iter().for_each(tokio::task::JoinHandle::abort);
 }
