@@ -271,17 +271,37 @@ impl<'a> Carrier<'a> {
             entry.path.split(|byte| *byte == b'/').map(Name::new).collect::<std::result::Result<Vec<_>, _>>()?;
         let mut found = None;
         for (depth, at) in self.directories(&names[..names.len() - 1]).await?.iter().enumerate() {
-            if let Some(since) = self.versioned_since(at).await? {
-                let versioning = self.source.xattrs_where(self.caller, at, |name| is(name, S3_VERSIONING)).await?;
-                let has_locks = versioning.values().any(binding::has_locks);
-                found = Some(Bucket { names: names[..depth].to_vec(), since, has_locks });
-            }
+            found = self.bucket_at(at, &names[..depth]).await?.or(found);
         }
+        self.cache(entry.parent, found.clone());
+        Ok(found)
+    }
+
+    /// Derives a directory's bucket from its parent's, so that its entries need no walk from the top.
+    pub async fn enter(&self, directory: &TreeEntry) -> Result<()> {
+        let names = directory
+            .path
+            .split(|byte| *byte == b'/')
+            .filter(|name| !name.is_empty())
+            .map(Name::new)
+            .collect::<std::result::Result<Vec<_>, _>>()?;
+        let above = self.bucket_of(directory).await?;
+        let own = if names.len() <= RESOLVE_NAMES_MAX { self.bucket_at(&directory.attr, &names).await? } else { None };
+        self.cache(present(directory.attr.inode), own.or(above));
+        Ok(())
+    }
+
+    async fn bucket_at(&self, directory: &Attr, names: &[Name]) -> Result<Option<Bucket>> {
+        let Some(since) = self.versioned_since(directory).await? else { return Ok(None) };
+        let versioning = self.source.xattrs_where(self.caller, directory, |name| is(name, S3_VERSIONING)).await?;
+        Ok(Some(Bucket { names: names.to_vec(), since, has_locks: versioning.values().any(binding::has_locks) }))
+    }
+
+    fn cache(&self, directory: InodeId, bucket: Option<Bucket>) {
         let mut buckets = self.buckets.lock();
         if buckets.len() >= CACHED_MAX {
             buckets.clear();
         }
-        buckets.insert(entry.parent, found.clone());
-        Ok(found)
+        buckets.insert(directory, bucket);
     }
 }

@@ -317,6 +317,14 @@ impl Restore {
             Box::pin(self.end_later_acls()).await?;
         }
         let carrier = Carrier::new(&self.dfs, &self.dfs, &self.caller, self.source, self.purpose);
+        for difference in &self.differences {
+            if let Some(want) = &difference.after
+                && want.attr.kind == FileKind::Directory
+                && carrier.carries_settings()
+            {
+                Box::pin(carrier.enter(want)).await?;
+            }
+        }
         let mut restorer = Restorer::new(&self.dfs, &self.caller, self.place.as_ref(), &carrier);
         // A clone gets the replication and the settings of its new place.
         let keeps_settings = self.purpose != Purpose::Copy;
