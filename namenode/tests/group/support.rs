@@ -175,7 +175,10 @@ impl Group {
     /// As `start`, and makes the cluster.
     pub fn formed(count: usize, tune: impl Fn(&mut Config)) -> Group {
         let group = Group::start(count, tune);
-        group.admin().initialize().unwrap();
+        // On a busy machine, the request is repeated although its first attempt succeeds.
+        if let Err(error) = group.admin().initialize() {
+            assert_eq!(error.kind, ErrorKind::Exists, "{error}");
+        }
         group
     }
 
