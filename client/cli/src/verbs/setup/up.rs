@@ -127,8 +127,8 @@ pub async fn run(context: &Context, args: Args) -> Result {
 
     let mut clients = scaffold::members(&config, Kind::Mount);
     clients.extend((args.gateway || gateway::exists(&layout)).then_some(gateway::MEMBER));
-    if !clients.is_empty() && !super::cluster::confirm::are_enabled(context, &dfs, &clients).await? {
-        return Ok(());
+    if !clients.is_empty() {
+        super::cluster::confirm::require_enabled(&dfs, &clients).await?;
     }
     let start_mounts = Instant::now();
     let mounted = async {

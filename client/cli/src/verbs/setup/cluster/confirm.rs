@@ -52,18 +52,15 @@ fn find(holders: &[Holder], revoked: &[NodeId], name: &str) -> Result<NodeId> {
     Ok(id)
 }
 
-/// Warns if a restore has disabled the keys of these local clients, which then cannot start.
-pub async fn are_enabled(context: &Context, dfs: &Dfs, clients: &[Member]) -> Result<bool> {
+/// Fails if a restore has disabled the keys of these local clients, which then cannot start.
+pub async fn require_enabled(dfs: &Dfs, clients: &[Member]) -> Result {
     let keys = confirmed(dfs).await?;
     let disabled: Vec<_> = clients.iter().filter(|it| !keys.contains(it.id())).map(|it| it.id().to_string()).collect();
-    if !disabled.is_empty() {
-        context.out.warning(format!(
-            "only the nodes are running, because the restore has disabled keys of mounts or of the gateway; run \
-             `dfs cluster confirm {}`, and then `dfs up` again",
-            disabled.join(" ")
-        ));
+    if disabled.is_empty() {
+        return Ok(());
     }
-    Ok(disabled.is_empty())
+    Err(Failure::failed("only the nodes are running: the restore has disabled keys of mounts or of the gateway")
+        .hint(format!("run `dfs cluster confirm {}`, and then `dfs up` again", disabled.join(" "))))
 }
 
 pub async fn confirmed(dfs: &Dfs) -> Result<ConfirmedKeys> {

@@ -92,6 +92,8 @@ mv absent "$piece"
 restore_namenode
 for node in dn1 dn2 dn3; do restore_datanode $node; done
 prints '"downloaded_bytes":0' restore_datanode "$holder" --json
+prints 'only the nodes' dfs up
+dfs cluster confirm --all
 dfs -q up
 dfs safe-mode wait
 is_coded

@@ -116,7 +116,7 @@ rm -r dfs-data/{nn1,nn1-g1,dn1}/data
 for node in nn1 nn1-g1; do full restore "$name" -i key --namenode dfs-data/$node/namenode.toml; done
 full restore "$name" -i key --datanode dfs-data/dn1/datanode.toml
 # The gateway needs its key.
-refused 0 'only the nodes' dfs up
+refused 1 'only the nodes' dfs up
 dfs cluster confirm --all
 dfs -q up
 dfs safe-mode wait

@@ -67,7 +67,7 @@ dfs --cluster west mkdir /m
 dfs --cluster west mirror run --from dfs-data /m /m
 prints '"lag_s":[0-9]{1,3}[,}]' ahead --cluster west --json mirror status /m
 stale=$(dfs ls /m/.snapshots)
-dfs --cluster west rm -r /m
+dfs --cluster west mv /m /former
 dfs --cluster west mkdir /m
 dfs --cluster west mirror run --from dfs-data /m /m
 test "$(dfs mirror status /m | grep -c '^sent .*mirror-sent-.* old')" = 2
