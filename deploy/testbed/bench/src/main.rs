@@ -3,6 +3,7 @@
 //! asks the namenodes alone.
 
 mod applications;
+mod cephfs;
 mod copy;
 mod crowd;
 mod erasure;
@@ -56,7 +57,7 @@ struct Options {
 
 #[derive(clap::Subcommand)]
 enum With {
-    /// Compare dfs with MooseFS, SeaweedFS and the local disk on each workload
+    /// Compare dfs with MooseFS, CephFS, SeaweedFS and the local disk on each workload
     Peers(peers::Options),
     /// Kill one of four data servers and measure the re-replication time, in dfs and in MooseFS
     Heal(heal::Options),

@@ -27,7 +27,7 @@ pub struct Setup {
 
 /// A running MooseFS. It stops when it is dropped.
 pub struct MooseFs {
-    servers: Servers,
+    pub servers: Servers,
 }
 
 impl MooseFs {

@@ -14,8 +14,9 @@ use super::crowd::{self, Crowd, Work};
 use super::everyday::Mounts;
 use super::moosefs::{MooseFs, Setup};
 use super::rows::{Part, Rows, Sizes, SourceTree, Storing, drop_caches};
+use super::servers::Servers;
 use super::table::{self, Results};
-use super::{Place, paired, seaweedfs};
+use super::{Place, cephfs, paired, seaweedfs};
 use crate::demo::Input;
 use crate::prerequisites;
 
@@ -94,23 +95,32 @@ pub enum Side {
     Before,
     Dirsync,
     Moosefs,
+    Cephfs,
     Seaweedfs,
     #[value(skip)]
     Disk,
 }
 
 impl Side {
+    fn is_peer(self) -> bool {
+        matches!(self, Side::Moosefs | Side::Cephfs | Side::Seaweedfs)
+    }
+
     pub fn name(self) -> &'static str {
         match self {
             Side::Dfs => "dfs",
             Side::Before => "before",
             Side::Dirsync => DIRSYNC,
             Side::Moosefs => "moosefs",
+            Side::Cephfs => "cephfs",
             Side::Seaweedfs => "seaweedfs",
             Side::Disk => "disk",
         }
     }
 }
+
+/// The peers that are installed from Debian's packages, and so need no path of a program.
+const PACKAGED: [Side; 2] = [Side::Moosefs, Side::Cephfs];
 
 /// Of an ordinary network.
 const MTU: u32 = 1500;
@@ -127,9 +137,12 @@ pub fn run(options: &Options) -> Result<()> {
     ensure!(!options.only.iter().any(is_excluded), "--paired cannot measure the parts `teams`, `flat` and `crowd`");
     prerequisites::install()?;
     prerequisites::install_peers()?;
+    if options.measures(Side::Cephfs) {
+        prerequisites::install_cephfs()?;
+    }
     let resolve = |path: &Option<PathBuf>| path.as_deref().map(|path| crate::run::program(Some(path))).transpose();
     let (before, weed) = (resolve(&options.before)?, resolve(&options.weed)?.or_else(seaweedfs::find));
-    if weed.is_none() && !options.paired && !options.skip.contains(&Side::Seaweedfs) {
+    if weed.is_none() && options.measures(Side::Seaweedfs) {
         eprintln!("leaving out SeaweedFS: put `weed` on PATH, or name it with --weed");
     }
     let (program, dir) = options.place.take()?;
@@ -157,6 +170,10 @@ pub fn run(options: &Options) -> Result<()> {
 }
 
 impl Options {
+    fn measures(&self, peer: Side) -> bool {
+        !self.paired && !self.skip.contains(&peer)
+    }
+
     fn wants(&self, part: Part) -> bool {
         self.only.is_empty() || self.only.contains(&part)
     }
@@ -184,7 +201,8 @@ impl Comparison<'_> {
     fn one_at_a_time(&self, program: PathBuf, before: Option<PathBuf>, weed: Option<PathBuf>) -> Result<Results> {
         let options = self.options;
         let second = before.map_or((Side::Dirsync, program.clone()), |before| (Side::Before, before));
-        let mut sides = vec![(Side::Dfs, program), second, (Side::Moosefs, PathBuf::new())];
+        let mut sides = vec![(Side::Dfs, program), second];
+        sides.extend(PACKAGED.map(|peer| (peer, PathBuf::new())));
         sides.extend(weed.map(|weed| (Side::Seaweedfs, weed)));
         sides.push((Side::Disk, PathBuf::new()));
         sides.retain(|(side, _)| !options.skip.contains(side));
@@ -234,9 +252,10 @@ impl Comparison<'_> {
     /// Each number of mounts gets a new cluster, and the sides follow each other directly.
     fn crowds(&self, program: &Path, before: Option<&Path>) -> Result<crowd::table::Results> {
         let (options, mut results) = (self.options, crowd::table::Results::new());
-        let mut sides = vec![(Side::Dfs, Some(program))];
-        sides.extend(before.map(|before| (Side::Before, Some(before))));
-        sides.extend((!options.skip.contains(&Side::Moosefs)).then_some((Side::Moosefs, None)));
+        let mut sides = vec![(Side::Dfs, program)];
+        sides.extend(before.map(|before| (Side::Before, before)));
+        sides.extend(PACKAGED.map(|peer| (peer, Path::new(""))));
+        sides.retain(|(side, _)| !options.skip.contains(side));
         let works = if options.crowd_work.is_empty() { Work::value_variants() } else { &options.crowd_work };
         for (round, count) in
             (1..=options.rounds).flat_map(|round| options.crowds.iter().map(move |count| (round, *count)))
@@ -246,10 +265,8 @@ impl Comparison<'_> {
                 let home = self.dir.join(format!("{}-crowd", side.name()));
                 let mounts: Vec<_> =
                     (1..=count).map(|mount| self.dir.join(format!("{}-m{mount}", side.name()))).collect();
-                let setup =
-                    Setup { chunk_servers: 3, apart: (!options.local).then_some(options.mtu), synced: options.synced };
-                let cluster = program.map(|program| self.start_dfs(program, &home, &mounts, false)).transpose()?;
-                let moosefs = cluster.is_none().then(|| MooseFs::start(&home, &mounts, setup)).transpose()?;
+                let peer = side.is_peer().then(|| self.start_peer(*side, program, &home, &mounts)).transpose()?;
+                let cluster = peer.is_none().then(|| self.start_dfs(program, &home, &mounts, false)).transpose()?;
                 let crowd = Crowd { mounts: &mounts, duration: 2 * self.sizes.duration, cluster: cluster.as_ref() };
                 for work in works {
                     match crowd.measure(*work) {
@@ -257,7 +274,7 @@ impl Comparison<'_> {
                         row => results.entry(*side).or_default().push(row?),
                     }
                 }
-                drop(moosefs);
+                drop(peer);
                 cluster.map(|cluster| cluster.down()).transpose()?;
                 fs::remove_dir_all(&home)?;
             }
@@ -272,7 +289,6 @@ impl Comparison<'_> {
     fn start_and_measure(&self, side: Side, program: &Path, round: u64) -> Result<Rows> {
         let home = self.dir.join(format!("{}-{round}", side.name()));
         let mounts = self.mounts(side);
-        let apart = (!self.options.local).then_some(self.options.mtu);
         drop_caches();
         let rows = match side {
             Side::Dfs | Side::Before | Side::Dirsync => {
@@ -286,13 +302,8 @@ impl Comparison<'_> {
                 cluster.down()?;
                 rows
             }
-            Side::Moosefs => {
-                let _moosefs =
-                    MooseFs::start(&home, &mounts, Setup { chunk_servers: 3, apart, synced: self.options.synced })?;
-                self.measure(side, mounts, round)?
-            }
-            Side::Seaweedfs => {
-                let _seaweedfs = seaweedfs::start(program, &home, &mounts, apart)?;
+            Side::Moosefs | Side::Cephfs | Side::Seaweedfs => {
+                let _servers = self.start_peer(side, program, &home, &mounts)?;
                 self.measure(side, mounts, round)?
             }
             Side::Disk => {
@@ -316,11 +327,25 @@ impl Comparison<'_> {
         };
         for &part in Part::value_variants().iter().filter(|part| self.options.wants(**part) && applies(**part)) {
             match rows.measure(part, &mounts, &self.sizes) {
-                Err(error) if matches!(side, Side::Moosefs | Side::Seaweedfs) => eprintln!("  failed: {error:#}"),
+                Err(error) if side.is_peer() => eprintln!("  failed: {error:#}"),
                 measured => measured?,
             }
         }
         Ok(rows)
+    }
+
+    fn start_peer(&self, peer: Side, program: &Path, home: &Path, mounts: &[PathBuf]) -> Result<Servers> {
+        let apart = (!self.options.local).then_some(self.options.mtu);
+        let servers = match peer {
+            Side::Moosefs => {
+                let setup = Setup { chunk_servers: 3, apart, synced: self.options.synced };
+                MooseFs::start(home, mounts, setup).map(|moosefs| moosefs.servers)
+            }
+            Side::Cephfs => cephfs::start(home, mounts, apart),
+            Side::Seaweedfs => seaweedfs::start(program, home, mounts, apart),
+            Side::Dfs | Side::Before | Side::Dirsync | Side::Disk => unreachable!("{peer:?} is not a peer"),
+        };
+        servers.with_context(|| format!("start {}", peer.name()))
     }
 
     fn start_dfs(&self, program: &Path, home: &Path, mounts: &[PathBuf], dirsync: bool) -> Result<Cluster> {
@@ -340,7 +365,7 @@ impl Comparison<'_> {
 }
 
 fn print(options: &Options, results: &Results) {
-    println!("\n3 servers of each kind, 3 copies and 2 mounts on one machine of {} cores", cores());
+    println!("\n3 data servers, 3 copies and 2 mounts on one machine of {} cores", cores());
     if !options.local {
         println!("each process in its own network namespace; MTU {}", options.mtu);
     }

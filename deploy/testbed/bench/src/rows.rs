@@ -514,9 +514,12 @@ pub fn scattered(n: u64, bytes: u64) -> u64 {
     n.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(17) % pages * 4096
 }
 
-/// Everybody's: servers and clients share the machine. Only root may; the rows named "cold" are then warm, on all
+/// Drops the caches of servers and clients, which share the machine. Without root, the rows named "cold" are warm on all
 /// sides alike.
 pub fn drop_caches() {
+    if let Err(error) = super::servers::drop_caches() {
+        eprintln!("  the next row is not cold, because the servers kept their caches: {error:#}");
+    }
     rustix::fs::sync();
     let _ = as_root(|| Ok(fs::write("/proc/sys/vm/drop_caches", "3")?));
 }

@@ -6,17 +6,30 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 
-use crate::run::must;
+use super::user::as_root;
+use crate::run::{must, output};
 
 /// The last byte of the first mount's address.
 pub const MOUNT_HOST: usize = 98;
 
 /// How long the processes get to find each other.
 const START: Duration = Duration::from_secs(60);
+
+/// The command that empties the data caches of the running servers. Only one other file system runs at a time.
+fn cache_command() -> MutexGuard<'static, Option<Command>> {
+    static COMMAND: Mutex<Option<Command>> = Mutex::new(None);
+    COMMAND.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Empties the caches that the running servers use in place of the kernel's page cache, if they have any.
+pub fn drop_caches() -> Result<()> {
+    cache_command().as_mut().map_or(Ok(()), |command| as_root(|| output(command).map(drop)))
+}
 
 /// When this is dropped, it unmounts, kills the processes and removes the namespaces. The directory stays.
 pub struct Servers {
@@ -52,6 +65,11 @@ impl Servers {
         Ok(())
     }
 
+    /// Makes [`drop_caches`] run `command` until these servers stop.
+    pub fn drop_caches_with(&self, command: Command) {
+        *cache_command() = Some(command);
+    }
+
     /// Kills a process. They are numbered in the order in which they were started.
     pub fn kill(&mut self, number: usize) -> Result<()> {
         let process = self.processes.get_mut(number).with_context(|| format!("there is no process {number}"))?;
@@ -85,6 +103,7 @@ impl Servers {
 
 impl Drop for Servers {
     fn drop(&mut self) {
+        *cache_command() = None;
         // Each step is attempted whatever became of the others.
         for mount in &self.mounts {
             let _ = Command::new("umount").args(["-q", "-l"]).arg(mount).status();

@@ -58,6 +58,14 @@ const PEERS: [Package; 6] = [
     ("git", &["/usr/bin/git", "/usr/local/bin/git"]),
 ];
 
+const CEPHFS: [Package; 5] = [
+    ("ceph-common", &["/usr/bin/ceph"]),
+    ("ceph-mon", &["/usr/bin/ceph-mon"]),
+    ("ceph-osd", &["/usr/bin/ceph-osd"]),
+    ("ceph-mds", &["/usr/bin/ceph-mds"]),
+    ("ceph-fuse", &["/usr/bin/ceph-fuse"]),
+];
+
 /// The applications that `bench peers` measures.
 const APPLICATIONS: [Package; 2] =
     [("postgresql", &["/usr/bin/pgbench"]), ("redis-server", &["/usr/bin/redis-server"])];
@@ -145,6 +153,10 @@ pub fn install_python_tests() -> Result<()> {
 /// As `install`, for the comparison.
 pub fn install_peers() -> Result<()> {
     install_missing(&PEERS)
+}
+
+pub fn install_cephfs() -> Result<()> {
+    install_missing(&CEPHFS)
 }
 
 pub fn install_applications() -> Result<()> {
