@@ -13,7 +13,8 @@ use rustix::fs::{FallocateFlags, fallocate};
 
 use super::rows::Unit::{MbPerSecond, PerSecond};
 use super::rows::{
-    RANDOM_OPS, Rows, WORKERS, at_once, drop_caches, patterned, read_through, repeat_for, scattered, write_through,
+    RANDOM_OPS, Rows, WORKERS, at_once, drop_caches, patterned, read_scattered, read_through, repeat_for, scattered,
+    write_through,
 };
 use crate::run::output;
 
@@ -157,8 +158,7 @@ impl Rows {
         self.rate("image: B reads", bytes, MbPerSecond, || read_through(&read, bytes))?;
         drop_caches();
         self.rate("image: B reads random 4 KiB", RANDOM_OPS, PerSecond, || {
-            let (file, mut page) = (File::open(&read)?, [0; 4096]);
-            (0..RANDOM_OPS).try_for_each(|n| Ok(file.read_exact_at(&mut page, scattered(n, bytes))?))
+            read_scattered(&read, bytes, 0..RANDOM_OPS)
         })?;
         let (writes, page) = (RANDOM_WRITES.0 * bytes / RANDOM_WRITES.1, patterned(4096));
         self.rate("image: A writes random 4 KiB", writes, PerSecond, || {

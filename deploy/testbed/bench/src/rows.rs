@@ -2,6 +2,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::Read;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -33,7 +34,7 @@ const WRITTEN_BEHIND: Duration = Duration::from_secs(3);
 pub enum Part {
     /// Sequential and random I/O on large files
     Large,
-    /// Small writes, each followed by fsync, alone and beside a sequential writer
+    /// Small writes, each followed by fsync, alone and beside a sequential writer; small saves beside that writer
     Synced,
     /// Small-file and metadata operations, one at a time
     Small,
@@ -220,12 +221,16 @@ impl Rows {
         })?;
         drop_caches();
         self.rate("random read 4 KiB, cold", RANDOM_OPS, Unit::PerSecond, || {
-            let file = File::open(&paths[0])?;
-            let mut buffer = [0; 4096];
-            for n in 0..RANDOM_OPS {
-                file.read_exact_at(&mut buffer, scattered(n, bytes))?;
-            }
-            Ok(())
+            read_scattered(&paths[0], bytes, 0..RANDOM_OPS)
+        })?;
+        drop_caches();
+        let each = RANDOM_OPS / 2;
+        self.rate("8 random readers 4 KiB, cold", WORKERS * each, Unit::PerSecond, || {
+            at_once(WORKERS, |worker| {
+                // Continues the sequence of offsets, because a mount may have cached the pages of the previous row.
+                let first = RANDOM_OPS + worker * each;
+                read_scattered(&paths[0], bytes, first..first + each)
+            })
         })?;
         let piece = patterned(4096);
         self.rate("random write 4 KiB, one fsync", RANDOM_OPS, Unit::PerSecond, || {
@@ -248,9 +253,7 @@ impl Rows {
 
     fn synced(&mut self, dir: &Path, duration: Duration, stream_bytes: u64) -> Result<()> {
         let piece = patterned(4096);
-        // The servers may still be deleting the large files, on the same disk.
-        std::thread::sleep(WRITTEN_BEHIND);
-        rustix::fs::sync();
+        wait_for_deletions();
         let write = |file: &File, n: u64| {
             file.write_all_at(&piece, n * 4096)?;
             anyhow::Ok(file.sync_all()?)
@@ -259,12 +262,31 @@ impl Rows {
             let file = File::create(dir.join("synced"))?;
             repeat_for(duration, |n| write(&file, n))
         })?;
-        let (file, stream) = (File::create(dir.join("beside"))?, dir.join("stream"));
-        self.counted("4 KiB + fsync beside a stream", || {
+        let file = File::create(dir.join("beside"))?;
+        self.beside_stream("4 KiB + fsync beside a stream", dir, stream_bytes, |n| write(&file, n))?;
+        let (saved, temporary) = (dir.join("saved"), dir.join("saved.new"));
+        fs::write(&saved, &piece)?;
+        wait_for_deletions();
+        self.beside_stream("save by rename beside a stream", dir, stream_bytes, |_| {
+            fs::write(&temporary, &piece)?;
+            Ok(fs::rename(&temporary, &saved)?)
+        })
+    }
+
+    /// Repeats `work` while another thread writes and syncs a large file in `dir`.
+    fn beside_stream(
+        &mut self,
+        name: &'static str,
+        dir: &Path,
+        stream_bytes: u64,
+        work: impl Fn(u64) -> Result<()>,
+    ) -> Result<()> {
+        let stream = dir.join("stream");
+        self.counted(name, || {
             std::thread::scope(|scope| {
                 let (streaming, mut count) = (scope.spawn(|| write_through(&stream, stream_bytes)), 0);
                 while count == 0 || !streaming.is_finished() {
-                    write(&file, count)?;
+                    work(count)?;
                     count += 1;
                 }
                 streaming.join().expect("the sequential writer panicked").map(|()| count)
@@ -490,6 +512,18 @@ pub fn read_through(path: &Path, bytes: u64) -> Result<()> {
         file.read_exact(buffer)?;
     }
     Ok(())
+}
+
+/// Reads 4 KiB at the [`scattered`] offset of each number.
+pub fn read_scattered(path: &Path, bytes: u64, mut numbers: Range<u64>) -> Result<()> {
+    let (file, mut page) = (File::open(path)?, [0; 4096]);
+    Ok(numbers.try_for_each(|n| file.read_exact_at(&mut page, scattered(n, bytes)))?)
+}
+
+/// Gives the servers time to delete the large files of the previous row, which would keep the disk busy.
+fn wait_for_deletions() {
+    std::thread::sleep(WRITTEN_BEHIND);
+    rustix::fs::sync();
 }
 
 /// Memory that begins with a page, as `cp` and `dd` take it. Some processors copy a page four times as slowly to 16 bytes
