@@ -44,6 +44,7 @@ pub mod fsck {
 /// Confined keys in several metadata groups.
 pub mod access {
     pub use crate::machine::scope::copies::AccessCommand;
+    pub use crate::machine::scope::dependence::{Access, needs_ancestors};
     pub use crate::plan::access::{AccessChanges, AccessReport, groups_in_scope, has_restricted_keys};
 }
 

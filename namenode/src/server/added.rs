@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dfs_meta::internal::access::Access;
 use dfs_meta::query;
 use dfs_proto::internal::clients::ClientsRequest;
 use dfs_proto::internal::compression::CompressionRequest;
@@ -277,6 +278,15 @@ async fn admit(
         return Err(keys::refusal());
     }
     upgrade::admit_added(namenode, connection, request)?;
+    let checks_reach = match request {
+        // The writer of an open file sends it.
+        AddedRequest::Quota { request: QuotaRequest::RetainsOverwrites { .. }, .. } => false,
+        AddedRequest::Quota { .. } | AddedRequest::Junctions(_) | AddedRequest::Protection { .. } => true,
+        _ => false,
+    };
+    if checks_reach && is_restricted(peer.id) {
+        super::groups::lease::require(namenode, peer.id, Access::Any)?;
+    }
     if let Some(session) = about.session {
         client::heard(namenode, peer.id, session).await?;
         namenode.read(|view| query::check_session(view, session, peer.id))??;

@@ -141,7 +141,7 @@ pub async fn mutate(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutation
     let groups = super::groups::access::affected_by(namenode, &mutation.op)?;
     let reply = mutate_recalling(namenode, holder, mutation).await?;
     if !groups.is_empty() {
-        Box::pin(super::groups::access::send_to_each(namenode, groups)).await;
+        Box::pin(super::groups::access::enforce(namenode, groups)).await;
     }
     Ok(reply)
 }

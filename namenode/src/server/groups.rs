@@ -3,6 +3,7 @@
 pub mod access;
 mod change;
 mod copy;
+pub mod lease;
 mod removal;
 pub mod spread;
 
@@ -32,13 +33,16 @@ pub struct Groups {
     /// Group 0 sends one copy to a group at a time.
     sending: [tokio::sync::Mutex<()>; GROUPS_MAX],
     received: tokio::sync::Mutex<copy::Received>,
+    /// When the lease on the last complete copy from group 0 began.
+    leased: Mutex<Option<Instant>>,
+    grants: Mutex<lease::Grants>,
     /// Groups that a datanode serves, and that group 0 does not list.
     unlisted: Mutex<BTreeMap<GroupId, GroupEntry>>,
 }
 
 impl Groups {
     pub fn new(pool: Pool) -> Groups {
-        Groups { pool, sending: Default::default(), received: Default::default(), unlisted: Mutex::default() }
+        Groups { pool, sending: Default::default(), received: Default::default(), leased: Mutex::default(), grants: Mutex::default(), unlisted: Mutex::default() }
     }
 }
 

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use dfs_meta::chunk_keys::ChunkKeys;
+use dfs_meta::internal::access::Access;
 use dfs_meta::{Body, rows, scope};
 use dfs_proto::limits::{CLIENTS_MAX, REVOKED_KEYS_MAX};
 use dfs_proto::msg::admin::AdminRequest;
@@ -20,7 +21,7 @@ use dfs_rpc::internal::rotation::generations;
 use tokio::time::Instant;
 use tracing::info;
 
-use super::groups::access;
+use super::groups::{access, lease};
 use super::rotation;
 use crate::namenode::Namenode;
 use crate::raft::machine_time;
@@ -112,15 +113,24 @@ pub fn check_restricted(namenode: &Namenode, key: NodeId, request: &MetaRequest)
     if let MetaRequest::Mutate { id, op, .. } | MetaRequest::WatchedMutate { id, op, .. } = request {
         namenode.leading()?;
         let screened = namenode.read(|view| dfs_meta::internal::screen(view, key, op))?;
+        let screened = screened.and_then(|()| lease::require(namenode, key, Access::Op(id.session, op)));
         // A repeated request gets its first reply, even if the file has changed since.
         if screened.is_err() && !namenode.read(|view| rows::has_reply(view, *id))? {
             return screened;
         }
     }
+    match request {
+        MetaRequest::Query { session, query, .. } | MetaRequest::WatchedQuery { session, query, .. } => {
+            lease::require(namenode, key, Access::Query(*session, query))?;
+        }
+        MetaRequest::History { .. } => lease::require(namenode, key, Access::Any)?,
+        _ => {}
+    }
     match rule(request) {
         Rule::Allowed => Ok(()),
         Rule::Reaches(inode) => {
             namenode.leading()?;
+            lease::require(namenode, key, Access::Any)?;
             namenode.read(|view| scope::check_inode(view, key, inode))?
         }
         Rule::Refused => Err(refusal()),

@@ -7,6 +7,7 @@ pub(crate) mod claims;
 pub(crate) mod copies;
 pub(crate) mod delegable;
 pub(crate) mod departed;
+pub(crate) mod dependence;
 mod history;
 mod needs;
 mod reach;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use dfs_proto::internal::groups::GroupId;
 use dfs_proto::internal::junctions::JunctionId;
 use dfs_proto::msg::keys::{KeyInfo, RESTRICTED_IDS, Scope};
-use dfs_proto::msg::meta::{Op, RenameMode};
+use dfs_proto::msg::meta::Op;
 use dfs_proto::{InodeId, Name, NodeId, SnapshotId, XattrKinds};
 use serde::{Deserialize, Serialize};
 
@@ -193,9 +193,9 @@ impl<'a> AccessChanges<'a> {
             {
                 self.inodes.push(*inode);
             }
-            Op::Rename { from_parent, from_name, to_parent, to_name, mode, .. } if from_parent != to_parent => {
-                self.names.push((*from_parent, from_name));
-                self.names.extend((*mode == RenameMode::Exchange).then_some((*to_parent, to_name)));
+            Op::Rename { from_parent, from_name, to_parent, to_name, .. } if from_parent != to_parent => {
+                // A repeated request finds the entry under its new name.
+                self.names.extend([(*from_parent, from_name), (*to_parent, to_name)]);
             }
             _ => {}
         }

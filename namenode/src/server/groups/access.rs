@@ -11,7 +11,7 @@ use dfs_proto::internal::groups::{Contact, GroupEntry, GroupId, GroupsReply, Gro
 use dfs_proto::msg::meta::Op;
 use dfs_proto::{ErrorKind, InodeId, NodeId, WireError};
 use futures::future::join_all;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep_until, timeout};
 use tracing::debug;
 
 use super::spread;
@@ -109,14 +109,29 @@ pub async fn send_to_each(namenode: &Arc<Namenode>, groups: BTreeSet<GroupId>) {
     join_all(copies).await;
 }
 
-/// Updates a group before a change above its junctions is acknowledged. The change stands even if this fails, and the
-/// worker for the shared state repeats the copy.
-pub async fn send_promptly(namenode: &Arc<Namenode>, group: GroupId) {
+/// Returns when a change above their junctions is in force in the groups: each has copied it, or its lease has ended.
+pub async fn enforce(namenode: &Arc<Namenode>, groups: BTreeSet<GroupId>) {
+    let waits: Vec<_> = groups.into_iter().map(|group| enforce_in(namenode, group)).collect();
+    join_all(waits).await;
+}
+
+async fn enforce_in(namenode: &Arc<Namenode>, group: GroupId) {
+    if !send_promptly(namenode, group).await {
+        let term = namenode.leading().ok();
+        let end = namenode.groups.grants.lock().expire(term, group, Instant::now());
+        sleep_until(end).await;
+    }
+}
+
+/// Tries to update a group, and returns whether it is up to date. The worker for the shared state repeats a failed copy.
+pub async fn send_promptly(namenode: &Arc<Namenode>, group: GroupId) -> bool {
     let listed = namenode.following_groups().unwrap_or_default().into_iter().find(|entry| entry.group() == group);
     let is_needed = namenode.is_finalized() && namenode.read(has_restricted_keys).unwrap_or(false);
     if let Some(entry) = listed.filter(|_| is_needed)
         && !matches!(timeout(PATIENCE, Box::pin(spread::to_group(namenode, &entry, None))).await, Ok(Ok(_)))
     {
         debug!(%group, "cannot send the directories above its junctions to a metadata group; will retry");
+        return false;
     }
+    true
 }

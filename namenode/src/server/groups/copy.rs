@@ -12,6 +12,7 @@ use dfs_proto::internal::groups::{Contact, GroupEntry, GroupsReply, SharedItem};
 use dfs_proto::msg::admin::Duty;
 use dfs_proto::settings::Setting;
 use dfs_proto::{ErrorKind, InodeId, NodeId, WireError};
+use tokio::time::Instant;
 
 use crate::namenode::Namenode;
 use crate::server::transactions::decode;
@@ -23,14 +24,17 @@ pub struct Received {
     term: u64,
     ticket: u64,
     digest: Option<[u8; 32]>,
+    /// The first probe since the last complete copy. Group 0 reads the next copy after it.
+    probed: Option<Instant>,
 }
 
 pub async fn probed(namenode: &Namenode) -> Result<GroupsReply, WireError> {
     let mut received = namenode.groups.received.lock().await;
     let term = namenode.leading()?;
     if received.term != term {
-        *received = Received { term, ticket: rand::random(), digest: None };
+        *received = Received { term, ticket: rand::random(), digest: None, probed: None };
     }
+    received.probed.get_or_insert_with(Instant::now);
     let unformed = || WireError::new(ErrorKind::Unavailable, "the group has not been formed");
     let members = namenode.consensus.standing().members.into_iter();
     let entry = GroupEntry {
@@ -61,6 +65,9 @@ pub async fn receive(
         adopt(namenode, item, &mut released).await?;
     }
     received.digest = digest;
+    if digest.is_some() {
+        *namenode.groups.leased.lock() = received.probed.take();
+    }
     Ok(GroupsReply::Copied { released })
 }
 

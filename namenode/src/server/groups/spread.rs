@@ -13,7 +13,7 @@ use dfs_proto::msg::meta::{MetaReply, MetaRequest};
 use dfs_proto::{ErrorKind, NodeId, Plane, Role, WireError, codec};
 use dfs_rpc::{RpcError, Target};
 use futures::future::{join_all, select_ok};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::change::{Change, sent_in_safe_mode};
 use crate::leader::ANSWER_DEADLINE;
@@ -150,6 +150,8 @@ pub async fn to_group(
 
 async fn send(namenode: &Arc<Namenode>, listed: &GroupEntry, change: Option<Change>) -> Result<Vec<NodeId>, WireError> {
     let _one = namenode.groups.sending[listed.group().index()].lock().await;
+    let term = namenode.leading()?;
+    let prepared = namenode.groups.grants.lock().prepare(term, listed.group(), Instant::now());
     let Leader { entry, contact, mut ticket, digest: held } = find_leader(namenode, listed).await?;
     // The rows are read after the ticket, so they are at least as new as any copy that the group has accepted.
     namenode.leading()?;
@@ -170,6 +172,7 @@ async fn send(namenode: &Arc<Namenode>, listed: &GroupEntry, change: Option<Chan
         ask(namenode, &contact, GroupsRequest::Copy { ticket, items, digest: None }, PAGE_DEADLINE).await?;
         ticket = ticket.wrapping_add(1);
     }
+    namenode.groups.grants.lock().grant(listed.group(), prepared, Instant::now())?;
     let last = GroupsRequest::Copy { ticket, items: Vec::from_iter(select(states)), digest: Some(digest) };
     match ask(namenode, &contact, last, PAGE_DEADLINE).await? {
         GroupsReply::Copied { released } => Ok(released),

@@ -85,11 +85,39 @@ fn keys_follow_the_permissions_and_the_place_of_a_junction() {
             ensure!(subtree_trash(&groups::handle_at(dfs, file).await?, &ROOT).await?.len() == expected);
         }
 
-        // A silent group holds up no change above its junction, and gets it later.
+        // A silent group prevents no change above its junction, and does not use its old copy after a restart.
         bed.groups[0].stop().await?;
         chmod(admin, other, 0o700).await?;
         bed.groups[0].start();
-        crate::groups::until("the junction is closed", async || Ok(reaching(&keys, file).await? == [1, 2, 3])).await
+        ensure!(reaching(&keys, file).await? == [1, 2, 3]);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_change_above_a_junction_binds_a_group_that_is_cut_off_from_group_0() {
+    run(async |bed, admin, top, junction| {
+        let file = admin.resolve(&ROOT, INSIDE).await?.inode;
+        let other = admin.mkdir_all(&ROOT, "/other", 0o700).await?.inode;
+        let keys = clients(bed, &[ONE_USER, subtree(top), subtree(junction)]).await?;
+        // A chmod closes the junction to the first key, and a rename to the second.
+        for (position, closed) in keys[..2].iter().enumerate() {
+            closed.getattr(&ROOT, file).await?;
+            for first in &bed.config.namenodes {
+                bed.fabric.cut(first.addr.ip(), bed.groups[0].config.namenodes[0].addr.ip());
+            }
+            match position {
+                0 => chmod(admin, top, 0o700).await?,
+                _ => move_junction(admin, top, other).await?,
+            }
+            ensure!(kind(closed.getattr(&ROOT, file).await).is_some_and(|kind| kind.retryable()));
+            for unaffected in [admin, &keys[2]] {
+                unaffected.getattr(&ROOT, file).await?;
+            }
+            bed.fabric.mend_all();
+            ensure!(reaching(&keys, file).await? == Vec::from_iter(position + 1..3));
+        }
+        Ok(())
     });
 }
 
