@@ -106,6 +106,7 @@ async fn run(seed: u64, without: Vec<Feature>) -> Result<Vec<Vec<Feature>>> {
     info!("deleting everything");
     world.user.delete_everything().await.context("delete everything")?;
     checks::nothing_is_left(&world.bed).await?;
+    Box::pin(world.remove_group()).await.context("remove group 1")?;
     world.user.disconnect().await?;
     world.bed.stop().await?;
     info!("passed");

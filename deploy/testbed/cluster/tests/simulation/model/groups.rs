@@ -1,14 +1,15 @@
 //! A junction to a second metadata group exists during the events of each round. The model's clients change its files
 //! between the events, and the snapshots of that time span both groups. A full backup has the junction, and its restore
-//! brings it back.
+//! brings it back. The run ends with the removal of the group.
 
 use std::collections::BTreeMap;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use dfs_client::internal::{ask_leader, junctions};
+use dfs_client::internal::{ask_leader, groups, junctions};
 use dfs_client::{Dfs, RemoveOptions, RenameMode};
 use dfs_proto::InodeId;
+use dfs_proto::internal::groups::GroupId;
 use dfs_proto::internal::{AddedReply, AddedRequest};
 
 use super::layout::files_below;
@@ -102,6 +103,18 @@ impl World {
         until("group 1 has freed its chunks", async || Ok(second.status_any().await?.counts.chunks == 0)).await?;
         self.user.exercised.push(Feature::Groups);
         Ok(())
+    }
+
+    /// No fault or restore may have left a junction, a snapshot or a lock that keeps the group in the cluster.
+    pub async fn remove_group(&self) -> Result<()> {
+        if self.bed.groups.is_empty() {
+            return Ok(());
+        }
+        let (dfs, group) = (&self.bed.observer, GroupId::new(1).context("no group")?);
+        // This gives up the group's metadata backups.
+        until("group 1 is removed", async || Ok(groups::remove(dfs, group, true).await.map(|()| true)?)).await?;
+        ensure!(groups::removed(dfs).await? == [group], "group 0 has not recorded the removal");
+        super::checks::nothing_is_left(&self.bed).await
     }
 
     /// Removes the snapshots that have the junction, and the stub that a restore of group 0 has brought back.
