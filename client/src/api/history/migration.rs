@@ -39,6 +39,9 @@ const POLL: Duration = Duration::from_millis(100);
 /// Lets the delayed requests complete before the next pause.
 const BETWEEN_PAUSES: Duration = Duration::from_secs(3);
 
+/// What to do instead of a move out of a junction.
+pub const LEAVING_A_GROUP: &str = "to take a tree out of its group, stop its writers, copy it with `dfs sync -a`, and set its keys, quotas, policies and schedules again; see \"Move a tree out of a group\" in docs/moving.md";
+
 /// The progress of a move.
 pub enum Event {
     /// A pass has copied the changes of so many inodes.
@@ -141,7 +144,7 @@ impl Migration<'_> {
             return Ok(attr.inode);
         }
         let text = format!("the directory is in metadata group {group}, and only a tree of group 0 can move");
-        Err(Error::new(ErrorKind::InvalidArgument, text))
+        Err(Error::new(ErrorKind::InvalidArgument, text).with_hint(LEAVING_A_GROUP))
     }
 
     async fn prepare(&self, top: InodeId) -> Result<(Plan, Suspects, Option<Stage>)> {

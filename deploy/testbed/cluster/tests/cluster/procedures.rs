@@ -111,6 +111,11 @@ fn a_restore_from_before_a_move_loses_no_file_and_misplaces_no_key() {
 }
 
 #[test]
+fn a_move_carries_erasure_coded_files_and_refuses_mirrors_locks_and_volumes() {
+    run("move_kinds.sh");
+}
+
+#[test]
 fn the_hdfs_gateway_drops_no_group_that_an_acl_may_deny() {
     run("many_groups.sh");
 }

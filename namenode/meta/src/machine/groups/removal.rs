@@ -30,7 +30,7 @@ pub(super) fn apply(tx: &mut Tx<'_>, group: u8, is_lost: bool) -> Result<(), Fai
     Ok(tx.put(GroupsRow::key(), &GroupsRow(groups))?)
 }
 
-const HAS_JUNCTIONS: &str = "it has junctions; move or remove those that `dfs junction list` shows";
+const HAS_JUNCTIONS: &str = "it has junctions, which `dfs junction list` shows; copy their files elsewhere with `dfs sync -a`, and remove them with `dfs rm -r`";
 
 /// In the group itself. `accept_loss` gives up only its trash, its backups, and files outside junctions.
 pub fn may_remove(view: &dyn View, accept_loss: bool) -> Result<Result<(), WireError>, Fault> {

@@ -22,7 +22,7 @@ pub struct Args {
     /// A directory in group 0
     pub path: DfsPath,
     /// Number of the group; see `dfs group list`
-    #[arg(long, value_name = "N", value_parser = super::super::group::parse_number, required_unless_present = "abort")]
+    #[arg(long, value_name = "N", value_parser = parse_destination, required_unless_present = "abort")]
     group: Option<GroupId>,
     /// Show what would move along, or why the move would be refused
     #[arg(short = 'n', long)]
@@ -39,6 +39,13 @@ pub struct Args {
     /// Remove the copy of an unfinished move
     #[arg(long, conflicts_with_all = ["dry_run", "copy_only"])]
     abort: bool,
+}
+
+fn parse_destination(text: &str) -> std::result::Result<GroupId, String> {
+    match text {
+        "0" => Err(format!("this command cannot move a tree to group 0; {}", migration::LEAVING_A_GROUP)),
+        _ => super::super::group::parse_number(text),
+    }
 }
 
 /// A pass reads in parallel by itself, and prefetching would read unchanged bytes.
