@@ -69,6 +69,12 @@ fn a_fixed_seed_restores_backups_after_jumps_of_the_clocks() {
     assert!(SEEDS.iter().any(|seed| wanted.iter().all(|feature| Plan::of(*seed, &[]).features.contains(feature))));
 }
 
+#[test]
+fn a_fixed_seed_takes_a_junction_through_a_full_restore_and_a_rotation() {
+    let wanted = [Feature::Groups, Feature::FullBackups, Feature::Rotation];
+    assert!(SEEDS.iter().any(|seed| wanted.iter().all(|feature| Plan::of(*seed, &[]).features.contains(feature))));
+}
+
 fn run_here(seed: u64) {
     // The runtime would hide the panic of a node's task.
     std::panic::set_hook(Box::new(|panic| report(Err(panic.to_string()))));
