@@ -42,7 +42,14 @@ pub struct Groups {
 
 impl Groups {
     pub fn new(pool: Pool) -> Groups {
-        Groups { pool, sending: Default::default(), received: Default::default(), leased: Mutex::default(), grants: Mutex::default(), unlisted: Mutex::default() }
+        Groups {
+            pool,
+            sending: Default::default(),
+            received: Default::default(),
+            leased: Mutex::default(),
+            grants: Mutex::default(),
+            unlisted: Mutex::default(),
+        }
     }
 }
 
