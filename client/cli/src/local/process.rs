@@ -29,6 +29,8 @@ const UNMOUNTED_POLL: Duration = Duration::from_millis(50);
 const BECOMING_DEADLINE: Duration = Duration::from_secs(2);
 const BECOMING_POLL: Duration = Duration::from_millis(5);
 
+const COMMAND_LINE_BYTES_MAX: usize = 64 << 10;
+
 /// A running process of the cluster. The descriptor stays with this very process, whoever gets its number.
 pub struct Process {
     pub pid: i32,
@@ -78,7 +80,7 @@ fn running(pid_file: &Path, folder: &Path, script: &Path) -> Option<Process> {
     let becoming_by = Instant::now() + BECOMING_DEADLINE;
     loop {
         // Read after the descriptor was opened: it is the same process.
-        let command_line = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
+        let command_line = command_line(pid).ok()?;
         if names(&command_line, folder) {
             return Some(Process { pid, fd });
         }
@@ -87,6 +89,14 @@ fn running(pid_file: &Path, folder: &Path, script: &Path) -> Option<Process> {
             return None;
         }
     }
+}
+
+/// Uses a single `read`, because several could join parts from before and after an `exec`.
+fn command_line(pid: i32) -> io::Result<Vec<u8>> {
+    let mut bytes = vec![0; COMMAND_LINE_BYTES_MAX];
+    let len = io::Read::read(&mut fs::File::open(format!("/proc/{pid}/cmdline"))?, &mut bytes)?;
+    bytes.truncate(len);
+    Ok(bytes)
 }
 
 /// Whether a process with these arguments may be on its way from a start script to the program: between fork and exec
@@ -240,6 +250,22 @@ mod tests {
         assert!(running(&pid_file, &folder, &script).is_none(), "a zombie does not run");
         child.wait().unwrap();
         process.signal(Signal::TERM).unwrap();
+    }
+
+    #[test]
+    fn a_process_is_found_while_it_changes_its_program() {
+        let dir = tempfile::tempdir().unwrap();
+        let (folder, pid_file) = (dir.path().join("nn1"), dir.path().join("nn1.pid"));
+        let swap_arguments = r#"echo; exec sh -c "$0" "$0" "$2" "$1""#;
+        let mut shell = Command::new("sh");
+        shell.args(["-c", swap_arguments, swap_arguments, &"x".repeat(2000)]).arg(folder.join("x"));
+        let mut child = shell.stdout(Stdio::piped()).spawn().unwrap();
+        io::Read::read_exact(child.stdout.as_mut().unwrap(), &mut [0]).unwrap();
+        fs::write(&pid_file, child.id().to_string()).unwrap();
+        let misses = (0..3000).filter(|_| running(&pid_file, &folder, &pid_file).is_none()).count();
+        child.kill().unwrap();
+        child.wait().unwrap();
+        assert_eq!(misses, 0);
     }
 
     #[test]
