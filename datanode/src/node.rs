@@ -65,9 +65,6 @@ pub struct Node {
     pub approvals: Approvals,
     pub meter: Meter,
     pub queues: Queues,
-    /// Reads from the page cache on the runtime's own threads. The file system can still wait for its metadata, so a
-    /// hung disk must not get more than half of those threads.
-    pub inline_reads: Semaphore,
     pub decodings: Semaphore,
     pub prefetched: Prefetched,
     pub append_streams: Semaphore,
@@ -126,7 +123,6 @@ impl Node {
             compression: Compression::default(),
             approvals: Approvals::default(),
             meter: Meter::default(),
-            inline_reads: Semaphore::new(tokio::runtime::Handle::current().metrics().num_workers() / 2),
             decodings: Semaphore::new(DECODINGS_MAX),
             prefetched: Prefetched::default(),
             append_streams: Semaphore::new(APPEND_STREAMS_MAX),

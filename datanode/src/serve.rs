@@ -10,7 +10,6 @@ pub mod local;
 mod manage;
 mod read;
 mod trim;
-mod turn;
 mod window;
 
 use std::sync::Arc;

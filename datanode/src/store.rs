@@ -209,8 +209,8 @@ impl Store {
         work: impl FnOnce(&Store) -> T + Send + 'static,
     ) -> BoxFuture<'static, Result<T, StoreError>> {
         let store = self.clone();
-        let task = tokio::task::spawn_blocking(move || work(&store));
-        Box::pin(task.map_err(|e| StoreError::Io { what: "disk thread", source: io::Error::other(e) }))
+        let task = dfs_rpc::internal::inline::blocking(move || work(&store));
+        Box::pin(task.map_err(|source| StoreError::Io { what: "disk thread", source }))
     }
 
     /// Whether every volume has been read: only then does an absent chunk mean anything.

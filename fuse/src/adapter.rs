@@ -15,7 +15,6 @@ pub mod device;
 mod dispatch;
 mod locks;
 pub mod session;
-mod task;
 mod xattrs;
 
 use std::ffi::OsStr;

@@ -25,7 +25,6 @@ use tracing::{debug, info};
 use super::backlog::{Backlog, Job, STREAMED_MIN};
 use super::downstream::Downstream;
 use super::intake::{Intake, Item};
-use super::turn::in_one_turn;
 use super::window::{WINDOW_FRAMES, Window};
 use crate::monitoring::events;
 use crate::node::Node;
@@ -110,7 +109,7 @@ async fn run(
     let (local, downstream) = tokio::join!(open_local(node, &request), Downstream::open(node, &request));
     let (local, downstream) = (local?, downstream?);
     tell(node, send, &AppendEvent::Ready).await?;
-    in_one_turn(pump(node, &request, local, downstream, send, recv)).await
+    pump(node, &request, local, downstream, send, recv).await
 }
 
 /// Runs an opened stream to its end.

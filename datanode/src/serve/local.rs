@@ -71,7 +71,8 @@ async fn receive(
             let peer = connection.peer();
             let (send, recv) = stream.into_halves_beside(&connection);
             let span = info_span!("stream", peer = %peer.id, role = peer.role.as_str());
-            service.handle(&connection, send, recv).instrument(span).await;
+            let handled = async move { service.handle(&connection, send, recv).await };
+            dfs_rpc::internal::inline::task(Box::pin(handled.instrument(span))).await;
             Ok(())
         }
     }

@@ -216,21 +216,7 @@ async fn stream(
     }
 }
 
-/// Reads one short range on this thread, if its file is open and the page cache has all of it.
-fn read_cached(node: &Node, request: &Request) -> Option<(Records, Vec<Bytes>)> {
-    let [(offset, len @ ..=SHORT_READ_MAX)] = request.ranges[..] else { return None };
-    let _thread = node.inline_reads.try_acquire().ok()?;
-    let reader = node.store.nonblocking_reader(request.chunk, request.epoch, offset, len)?;
-    let mut records =
-        Records::new(request.chunk, reader, request.ranges.clone(), request.sliced, request.capability.access);
-    let pieces = records.next_batch().ok()?;
-    records.is_complete().then_some((records, pieces))
-}
-
 async fn open(node: &Arc<Node>, client: Client, request: &Request) -> Result<(Records, Vec<Bytes>), StoreError> {
-    if let Some(read) = read_cached(node, request) {
-        return Ok(read);
-    }
     let (&Request { chunk, epoch, sliced, .. }, ranges) = (request, request.ranges.clone());
     let access = request.capability.access;
     on_disk(node.clone(), client, chunk, request.batch_bytes(), move |store| {

@@ -2,7 +2,7 @@
 //! between any two of them costs nothing that was promised, is told in `FORMAT.md`.
 
 use std::fs::{File, OpenOptions};
-use std::io::{self, IoSlice, IoSliceMut};
+use std::io::{self, IoSlice};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use dfs_proto::{ChunkId, FrameHeader};
 use dfs_rpc::cold::{self, COLD_MIN};
 use rustix::buffer::spare_capacity;
 use rustix::fs::Advice;
-use rustix::io::{Errno, ReadWriteFlags, preadv2};
+use rustix::io::Errno;
 
 use super::ahead::Zeros;
 use super::bulk::{Bulk, BulkFile, write_all_vectored_at};
@@ -32,8 +32,6 @@ const BATCH_ENTRIES: u32 = 128;
 #[derive(Debug)]
 pub struct ChunkFile {
     file: Arc<File>,
-    /// A read fails unless the page cache has all of its bytes.
-    is_nonblocking: bool,
     /// Where what is large goes past the page cache.
     bulk: Option<BulkFile>,
     /// Bytes that went past it, and how many had when the last sync began.
@@ -150,14 +148,9 @@ impl ChunkFile {
         ChunkFile { layout: self.layout, ..ChunkFile::new(self.file.clone(), self.chunk) }
     }
 
-    pub fn nonblocking(self) -> ChunkFile {
-        ChunkFile { is_nonblocking: true, ..self }
-    }
-
     fn new(file: impl Into<Arc<File>>, chunk: ChunkId) -> ChunkFile {
         ChunkFile {
             file: file.into(),
-            is_nonblocking: false,
             bulk: None,
             past_cache: AtomicU64::new(0),
             synced_past_cache: AtomicU64::new(0),
@@ -405,11 +398,6 @@ impl ChunkFile {
 
     /// Reads exactly `len` bytes into new memory.
     fn read_at(&self, offset: u64, len: usize) -> io::Result<Vec<u8>> {
-        if self.is_nonblocking {
-            let mut bytes = vec![0; len];
-            let read = preadv2(&self.file, &mut [IoSliceMut::new(&mut bytes)], offset, ReadWriteFlags::NOWAIT)?;
-            return if read == len { Ok(bytes) } else { Err(io::ErrorKind::WouldBlock.into()) };
-        }
         let mut bytes = Vec::with_capacity(len);
         while bytes.len() < len {
             let at = offset + bytes.len() as u64;

@@ -62,14 +62,6 @@ impl Store {
         self.reader_of(chunk, replica, file, stamp, offset, len)
     }
 
-    /// As `short_reader`, without waiting for the disk. Its errors say nothing about the replica.
-    pub(crate) fn nonblocking_reader(&self, chunk: ChunkId, epoch: Epoch, offset: u32, len: u32) -> Option<Reader> {
-        // An unchecked replica has no open file.
-        let replica = self.readable(chunk, self.chunks.get(chunk), epoch, offset, len).ok()?;
-        let (file, stamp) = self.descriptors.get(chunk, &replica)?;
-        self.reader_of(chunk, replica, file.nonblocking(), Some(stamp), offset, len).ok()
-    }
-
     fn readable(
         &self,
         chunk: ChunkId,

@@ -4,13 +4,13 @@ use std::sync::{Arc, LazyLock, OnceLock};
 
 use dashmap::DashMap;
 use dfs_proto::InodeId;
+use dfs_rpc::internal::inline;
 use fuser::{INodeNo, Request, RequestId};
 use tokio::runtime::Handle;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::call::{Call, TRAFFIC};
 use super::session::Terms;
-use super::task;
 use crate::fs::Fs;
 use crate::fs::caller::Requester;
 use crate::fs::errno::Errno;
@@ -86,6 +86,6 @@ impl Adapter {
             fs.admission.run(gate, class, operation, answer).await;
         };
         // What is known here is answered without waking another thread, which would take several times as long.
-        task::start(&self.runtime, call.traced(run));
+        inline::start(&self.runtime, Box::pin(call.traced(run)));
     }
 }

@@ -14,6 +14,11 @@ pub use crate::memory::{DeletionGuard, Simulated, admit_only_replies, data_hands
 pub use crate::tls::expired;
 pub use crate::virtual_time::{Cost, set_virtual_clock_offset};
 
+/// Tasks that continue on the thread that wakes them.
+pub mod inline {
+    pub use crate::inline::{blocking, start, task};
+}
+
 /// Rotation of the certificate authority.
 pub mod rotation {
     pub use crate::pki::rotation::{Rotation, reissue, validity};

@@ -22,6 +22,7 @@ mod file_lock;
 pub mod fuzz;
 mod home;
 mod https;
+mod inline;
 #[doc(hidden)]
 pub mod internal;
 mod local;

@@ -54,7 +54,7 @@ impl Endpoint {
     pub fn new(tls: &Tls, addr: SocketAddr, planes: &[Plane]) -> Result<Endpoint, RpcError> {
         let server = if planes.is_empty() { None } else { Some(server_config(tls, planes)?) };
         let secret = tls.derive_secret("dfs 2026 quic stateless reset");
-        let inner = open(addr, &secret, server.clone())?;
+        let inner = open(addr, &secret, server.clone(), Surroundings::accepting(planes))?;
         let other_family = Arc::new(OtherFamily { secret, runtime: Handle::current(), endpoint: Mutex::new(None) });
         let clients = Plane::ALL
             .into_iter()
@@ -89,7 +89,9 @@ impl Endpoint {
         }
         let any = if peer.is_ipv4() { IpAddr::from(Ipv4Addr::UNSPECIFIED) } else { Ipv6Addr::UNSPECIFIED.into() };
         let _runtime = self.other_family.runtime.enter();
-        Ok(other.insert(open(SocketAddr::new(any, 0), &self.other_family.secret, None)?).clone())
+        Ok(other
+            .insert(open(SocketAddr::new(any, 0), &self.other_family.secret, None, Surroundings::default())?)
+            .clone())
     }
 
     async fn connect_at(self, mut target: Target, expected: PeerIdentity) -> Result<quinn::Connection, RpcError> {
@@ -168,7 +170,12 @@ pub(crate) fn peer_chain(connection: &quinn::Connection) -> Vec<CertificateDer<'
 }
 
 /// Binds a socket and runs QUIC on it.
-fn open(addr: SocketAddr, secret: &[u8; 32], server: Option<quinn::ServerConfig>) -> Result<quinn::Endpoint, RpcError> {
+fn open(
+    addr: SocketAddr,
+    secret: &[u8; 32],
+    server: Option<quinn::ServerConfig>,
+    surroundings: Surroundings,
+) -> Result<quinn::Endpoint, RpcError> {
     let failed = |e: std::io::Error| RpcError::Io { what: format!("cannot use UDP {addr}"), reason: e.to_string() };
     let socket = bind(addr)?;
     // A restarted node resets its old connections at once if it still recognises their ids and can sign the reset, so
@@ -182,7 +189,7 @@ fn open(addr: SocketAddr, secret: &[u8; 32], server: Option<quinn::ServerConfig>
     // The bit that peers could else set at random tells packets from fragments.
     config.grease_quic_bit(false);
     config.max_udp_payload_size(PACKET_MAX).map_err(|e| RpcError::Tls(e.to_string()))?;
-    quinn::Endpoint::new(config, server, socket, Arc::new(Surroundings::default())).map_err(failed)
+    quinn::Endpoint::new(config, server, socket, Arc::new(surroundings)).map_err(failed)
 }
 
 fn server_config(tls: &Tls, planes: &[Plane]) -> Result<quinn::ServerConfig, RpcError> {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_proto::{PeerIdentity, Role};
+use dfs_proto::{PeerIdentity, Plane, Role};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, debug, info, info_span};
 
 use crate::endpoint::{Connection, Endpoint, is_trusted};
+use crate::inline::{self, Work};
 use crate::relocate::Destination;
 use crate::stream::{RecvStream, SendStream};
 
@@ -112,6 +113,7 @@ async fn serve_connection<H: Handler>(
 ) {
     // The transport bounds the streams of one connection.
     let mut streams = JoinSet::new();
+    let is_inline = connection.plane() == Plane::Data;
     loop {
         tokio::select! {
             () = shutdown.cancelled() => break,
@@ -129,7 +131,8 @@ async fn serve_connection<H: Handler>(
                     let (connection, handler) = (connection.clone(), handler.clone());
                     let handled = async move { handler.handle(&connection, send, recv).await }.in_current_span();
                     // In a box, as it is large and tokio copies what it spawns several times.
-                    streams.spawn(Box::pin(handled));
+                    let handled: Work = Box::pin(handled);
+                    streams.spawn(if is_inline { inline::task(handled) } else { handled });
                 }
                 Err(error) => {
                     debug!(%error, "connection ended");

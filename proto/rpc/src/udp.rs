@@ -15,10 +15,12 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
+use dfs_proto::Plane;
 use parking_lot::Mutex;
 use quinn::udp::{RecvMeta, Transmit, UdpSocketState};
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime, UdpPoller};
 
+use crate::inline::{self, Work};
 use crate::readiness::{Readable, Room, readable};
 use crate::route;
 use fragment::PACKET_MAX;
@@ -38,6 +40,14 @@ pub(crate) struct Surroundings {
     socket: OnceLock<Arc<Socket>>,
     /// The first task that quinn starts takes in the endpoint's datagrams, each other one drives a connection.
     has_endpoint: AtomicBool,
+    /// A namenode's handlers can wait for its database, so its endpoints have no inline tasks.
+    serves_metadata: bool,
+}
+
+impl Surroundings {
+    pub fn accepting(planes: &[Plane]) -> Surroundings {
+        Surroundings { serves_metadata: planes.iter().any(|plane| *plane != Plane::Data), ..Surroundings::default() }
+    }
 }
 
 impl Runtime for Surroundings {
@@ -46,11 +56,12 @@ impl Runtime for Surroundings {
     }
 
     fn spawn(&self, future: Pin<Box<dyn Future<Output = ()> + Send>>) {
+        let task = |work: Work| if self.serves_metadata { work } else { inline::task(work) };
         match self.socket.get() {
             Some(socket) if self.has_endpoint.swap(true, Ordering::Relaxed) => {
-                crate::relocate::spawn(Box::pin(Driver::new(future, socket.clone())));
+                crate::relocate::spawn(after_ready_tasks(task(Box::pin(Driver::new(future, socket.clone())))));
             }
-            _ => TokioRuntime.spawn(future),
+            _ => TokioRuntime.spawn(task(future)),
         }
     }
 
@@ -65,12 +76,23 @@ impl Runtime for Surroundings {
     }
 }
 
-/// The task of a connection, which lets those go first who are ready when it is woken. The first bytes that are written
-/// wake it, and tokio runs next what was woken last: each answer would leave in a datagram of its own while others are about
-/// to be written, and one with many of them costs either side hardly more.
+/// Yields before each poll of a connection's task. The first write wakes that task, and tokio runs the task that was
+/// woken last first, so each answer would otherwise leave in a datagram of its own.
+fn after_ready_tasks(mut work: Work) -> Work {
+    let mut yields = false;
+    Box::pin(std::future::poll_fn(move |context| {
+        yields = !yields;
+        if yields {
+            context.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        work.as_mut().poll(context)
+    }))
+}
+
+/// The task of a connection.
 struct Driver {
     future: Pin<Box<dyn Future<Output = ()> + Send>>,
-    has_given_way: bool,
     socket: Arc<Socket>,
     outbox: Outbox,
     /// For what the socket has not taken.
@@ -79,7 +101,7 @@ struct Driver {
 
 impl Driver {
     fn new(future: Pin<Box<dyn Future<Output = ()> + Send>>, socket: Arc<Socket>) -> Driver {
-        Driver { future, has_given_way: false, socket, outbox: Outbox::new(), room: Room::default() }
+        Driver { future, socket, outbox: Outbox::new(), room: Room::default() }
     }
 }
 
@@ -87,13 +109,7 @@ impl Future for Driver {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        let Driver { future, has_given_way, socket, outbox, room } = &mut *self;
-        *has_given_way = !*has_given_way;
-        if *has_given_way {
-            // Who wakes himself goes to the end of the queue.
-            context.waker().wake_by_ref();
-            return Poll::Pending;
-        }
+        let Driver { future, socket, outbox, room } = &mut *self;
         let ended = loop {
             let before = outbox.segments();
             let polled = outbox.while_running(|| future.as_mut().poll(context));
@@ -138,6 +154,7 @@ impl Socket {
 
 impl Wire for Socket {
     fn send(&self, train: &Transmit<'_>) -> io::Result<()> {
+        inline::count_bytes(train.contents.len());
         let sent = self.state.send((&self.inner).into(), train);
         if sent.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock) {
             self.is_full.store(true, Ordering::Relaxed);
@@ -180,8 +197,11 @@ impl AsyncUdpSocket for Socket {
         // Fragments that complete nothing count as an empty packet: quinn pauses by the number of packets, and would never in a
         // flood of those.
         meta[0] = RecvMeta::default();
-        let taken =
-            buffers.iter_mut().zip(meta).map_while(|(room, meta)| inbox.take(room).map(|packets| *meta = packets));
+        let taken = buffers.iter_mut().zip(meta).map_while(|(room, meta)| {
+            *meta = inbox.take(room)?;
+            inline::count_bytes(meta.len);
+            Some(())
+        });
         Poll::Ready(Ok(taken.count().max(1)))
     }
 

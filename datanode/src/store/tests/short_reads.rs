@@ -67,16 +67,3 @@ fn an_open_file_is_not_read_after_it_was_replaced_or_removed() {
     store.maintain(0);
     assert_eq!(descriptors_of(&rig), 0);
 }
-
-#[test]
-fn a_cached_page_of_an_open_file_is_read_without_blocking() {
-    let rig = Rig::in_folder(tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap(), 1);
-    let (store, all) = (rig.open(), frames(CHUNK, &[4096; 3]));
-    sealed(&store, &all);
-    let probe =
-        preadv2(File::open(rig.file(CHUNK)).unwrap(), &mut [IoSliceMut::new(&mut [0])], 0, ReadWriteFlags::NOWAIT);
-    let read = || Some(store.nonblocking_reader(CHUNK, FIRST, 4096, 4096)?.next_batch().ok()??.data);
-    assert_eq!(read(), None, "opening a file can block");
-    store.short_reader(CHUNK, FIRST, 4096, 4096).unwrap().next_batch().unwrap();
-    assert_eq!(read(), (probe != Err(Errno::OPNOTSUPP)).then(|| all[1].1.clone()));
-}

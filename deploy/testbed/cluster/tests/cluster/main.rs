@@ -8,6 +8,7 @@ mod command_line;
 mod compression;
 mod console;
 mod containers;
+mod context_switches;
 mod copying;
 mod crashes;
 mod delegations;
