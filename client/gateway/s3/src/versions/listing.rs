@@ -1,9 +1,12 @@
 //! Lists versions, by merging the bucket's files with its history.
 //!
 //! The files are listed first and as the caller. So the leader checks the present directories of all keys in the page,
-//! and a version that is replaced meanwhile is found in the history.
+//! and a version that is replaced meanwhile is found in the history. A key's entries can be interpreted only with the file
+//! that the key had when they were read. So the files are listed again afterwards, and each changed key is read on its own.
 
-use dfs_client::Caller;
+use std::collections::BTreeSet;
+
+use dfs_client::{Caller, InodeId};
 use dfs_client::proto::msg::listing::KeyRange;
 
 use super::directory::Current;
@@ -11,13 +14,15 @@ use super::entry::{Entry, Filter, READ, SEARCH};
 use super::history::{History, Scan};
 use super::id::VersionId;
 use super::{Versioning, names};
-use crate::error::{Result, is_gone};
-use crate::object_key::ObjectKey;
+use crate::error::{Error, Result, is_gone};
 use crate::record::Object;
 use crate::store::Store;
+use crate::store::listing::Page;
 
 /// A page cannot end at a version that the caller may not see, so this bounds its work.
 const HIDDEN_MAX: usize = 100_000;
+/// Replacing a key's file takes several times as long as one attempt to read the key.
+const KEY_TRIES: usize = 32;
 
 pub struct Version {
     pub object: Object,
@@ -83,9 +88,11 @@ impl Store {
             && key.starts_with(&range.prefix)
             && range.common_prefix(key).is_none()
         {
-            merge.resume(key, after).await?;
+            Box::pin(merge.read_key(key, Some(after))).await?;
+            merge.scan = history.scan(names::of_prefix(&range.prefix));
         }
         merge.scan.skip(names::beyond(names::of_key(key)));
+        let before = inodes(&page);
         let (mut files, has_more_files) = (page.items.into_iter().peekable(), page.next.is_some());
         while merge.items.len() <= max && (files.peek().is_some() || !has_more_files) {
             let old = merge.scan.peek().await?.map(|entry| range.common_prefix(&entry.key).unwrap_or(&entry.key));
@@ -94,49 +101,73 @@ impl Store {
             let file = files.next_if(|(other, _)| *other == name);
             if range.common_prefix(&name).is_none() {
                 let current = merge.with_id(file.and_then(|(_, object)| object)).await?;
-                merge.add_key(&name, current, u64::MAX).await?;
+                merge.add_key(&name, current, None).await?;
                 continue;
             }
             let is_listed = file.is_some() || (name > range.marker && merge.has_visible(&name).await?);
             merge.scan.skip(names::beyond(names::of_prefix(&name)));
             merge.items.extend(is_listed.then_some((name, None)));
         }
-        let (has_more, mut items) = (merge.items.len() > max || has_more_files, merge.items);
+        // The last name that the merge has reached, if more follow.
+        let mut end = merge.items.get(max..).and_then(<[_]>::last).map(|(name, _)| name.clone()).or(page.next);
+        if versioning.is_some() && end.as_ref() != Some(key) {
+            let (_, again) = Box::pin(self.list_entries(caller, bucket, range, max)).await?;
+            let now = inodes(&again);
+            end = end.into_iter().chain(again.next).min();
+            let changed = BTreeSet::from_iter(before.symmetric_difference(&now).map(|(name, _)| name.clone()));
+            Box::pin(merge.read_again(range, changed, end.as_deref())).await?;
+        }
+        let (has_more, mut items) = (merge.items.len() > max || end.is_some(), merge.items);
         items.truncate(max);
         let last = items.last().map(|(key, version)| (key.clone(), version.as_ref().map(|version| version.cursor)));
-        Ok(VersionPage { items, next: last.or(page.next.map(|key| (key, None))).filter(|_| has_more) })
+        Ok(VersionPage { items, next: last.or(end.map(|key| (key, None))).filter(|_| has_more) })
     }
 }
 
-async fn is_replaced(store: &Store, (bucket, key): (&str, &str), listed: &Object) -> Result<bool> {
-    let place = store.locate(&super::ROOT, bucket, &ObjectKey::parse(key)?.names).await?;
-    Ok(place.last().inode != listed.attr.inode)
+fn inodes(page: &Page) -> BTreeSet<(String, Option<InodeId>)> {
+    page.items.iter().map(|(name, object)| (name.clone(), object.as_ref().map(|object| object.attr.inode))).collect()
+}
+
+fn object_of(key: &str, mut page: Page) -> Option<Object> {
+    page.items.pop().filter(|(name, _)| name == key)?.1
 }
 
 impl Merge<'_> {
-    /// Adds the versions of `key` that are older than `after`.
-    async fn resume(&mut self, key: &str, after: VersionId) -> Result {
-        let history = self.history;
-        let range = KeyRange { prefix: key.to_owned(), delimiter: "/".to_owned(), marker: String::new() };
-        let first = self.store.list(self.caller, self.bucket, &range, 1).await?.items.pop();
-        let mut current = self.with_id(first.filter(|(name, _)| name == key).and_then(|(_, object)| object)).await?;
-        if let Some(file) = current.as_mut().filter(|object| !object.is_directory() && object.version_id() == after) {
-            Box::pin(history.copy_of(key, file)).await?;
-        }
-        let is_current = match &current {
-            Some(directory) if directory.is_directory() => {
-                matches!(Box::pin(history.current_of(key, directory.clone())).await?, Current::Directory(it) if it.version_id() == after)
+    /// Replaces the items of the `changed` keys and common prefixes, and drops all items beyond `end`.
+    async fn read_again(&mut self, range: &KeyRange, mut changed: BTreeSet<String>, end: Option<&str>) -> Result {
+        changed.retain(|name| end.is_none_or(|end| name.as_str() <= end));
+        let mut kept = std::mem::take(&mut self.items);
+        kept.retain(|(name, _)| end.is_none_or(|end| name.as_str() <= end) && !changed.contains(name));
+        for name in changed {
+            let earlier = kept.partition_point(|(other, _)| *other < name);
+            self.items.extend(kept.drain(..earlier));
+            if self.items.len() > self.max {
+                break;
             }
-            file => file.as_ref().is_some_and(|file| file.version_id() == after),
-        };
-        let file = current.as_ref().filter(|object| !object.is_directory());
-        let below = match after {
-            _ if is_current => history.newest(key, file, |_| true).await?.map_or(0, |old| old.entry.position + 1),
-            VersionId::Numbered { position, .. } => position,
-            VersionId::Null => history.find(key, file, after).await?.map_or(u64::MAX, |old| old.entry.position),
-        };
-        self.scan.skip(names::of_key(key));
-        self.add_key(key, current, below).await
+            if range.common_prefix(&name).is_some() {
+                self.items.push((name, None));
+            } else {
+                self.read_key(&name, None).await?;
+            }
+        }
+        self.items.append(&mut kept);
+        Ok(())
+    }
+
+    /// Like [`Merge::add_key`], with a new scan whose first batch was read while the key kept its file.
+    async fn read_key(&mut self, key: &str, after: Option<VersionId>) -> Result {
+        let range = KeyRange { prefix: key.to_owned(), delimiter: "/".to_owned(), marker: String::new() };
+        for _ in 0..KEY_TRIES {
+            let (_, _, page) = self.store.list_with_place(self.caller, self.bucket, &range, 1).await?;
+            let current = self.with_id(object_of(key, page)).await?;
+            self.scan = self.history.scan(names::of_key(key));
+            self.scan.peek().await?;
+            let (_, again) = self.store.list_entries(self.caller, self.bucket, &range, 1).await?;
+            if object_of(key, again).map(|now| now.attr.inode) == current.as_ref().map(|then| then.attr.inode) {
+                return self.add_key(key, current, after).await;
+            }
+        }
+        Err(Error::contended())
     }
 
     async fn with_id(&self, file: Option<Object>) -> Result<Option<Object>> {
@@ -151,8 +182,17 @@ impl Merge<'_> {
         Ok(Some(object))
     }
 
-    /// Adds the versions of a key that have positions below `below`.
-    async fn add_key(&mut self, key: &str, mut current: Option<Object>, below: u64) -> Result {
+    /// Adds the versions of a key that are older than `after`.
+    async fn add_key(&mut self, key: &str, mut current: Option<Object>, after: Option<VersionId>) -> Result {
+        let mut below = match after {
+            None => u64::MAX,
+            Some(VersionId::Numbered { position, .. }) => position,
+            Some(VersionId::Null) => {
+                let file = current.as_ref().filter(|object| !object.is_directory());
+                let old = Box::pin(self.history.find(key, file, VersionId::Null)).await?;
+                old.map_or(u64::MAX, |old| old.entry.position)
+            }
+        };
         let has_object = current.is_some();
         if key.ends_with('/')
             && self.scan.peek().await?.is_some_and(|entry| entry.key == key)
@@ -171,13 +211,6 @@ impl Merge<'_> {
                 }
                 continue;
             }
-            if let Some((object, old)) = current.as_ref().zip(old.as_ref())
-                && matches!(object.version_id(), VersionId::Numbered { position, .. } if position < old.entry.position)
-                && Box::pin(is_replaced(self.store, (self.bucket, key), object)).await?
-            {
-                // The entry is newer than the listing of the files, and must not appear below its predecessor.
-                continue;
-            }
             if let Some(mut object) = current.take() {
                 // Only then can an old version have the file's ID.
                 if self.versioning.is_some_and(|versioning| versioning.may_share_id(&object))
@@ -186,6 +219,12 @@ impl Merge<'_> {
                     Box::pin(self.history.copy_of(key, &mut object)).await?;
                 }
                 let position = object.version_id().position_above(old.as_ref().map_or(0, |old| old.entry.position));
+                // A client can send the ID in place of the cursor. Deleting older versions can lower the file's position.
+                if after == Some(object.version_id()) {
+                    below = position;
+                } else if after == Some(object.version_id().at(below)) {
+                    below = below.min(position);
+                }
                 let cursor = object.record.version_id.map_or(VersionId::Null, |id| id.at(position));
                 let version =
                     Version { ranked_s: object.attr.crtime.secs, object, is_marker: false, is_latest: true, cursor };
