@@ -216,6 +216,13 @@ impl<'a> Change<'a> {
         self.set_xattr(&ROOT, inode, Kind::Version.xattr(), entry.encode()?).await
     }
 
+    /// Reads an entry again before it rewrites it, because earlier steps of this change may have altered it.
+    pub(super) async fn edit(&mut self, position: u64, edit: impl FnOnce(Entry) -> Entry) -> dfs_client::Result<()> {
+        let mut scan = self.history().scan(names::of_version(&self.key, position));
+        let Some(old) = scan.next_if(|_| true).await? else { return Ok(()) };
+        self.rewrite(old.attr.inode, &edit(old.entry)).await
+    }
+
     pub(super) fn history(&self) -> History<'a> {
         History::new(&self.store.dfs, Some(self.lock.history))
     }
@@ -236,6 +243,23 @@ impl<'a> Change<'a> {
 
     /// Removes the entries that do not count, and finds the newest that does.
     pub(super) async fn clean_up(&mut self) -> dfs_client::Result<()> {
+        let mut hidden = self.hidden_entries().await?;
+        if !hidden.is_empty() && Box::pin(self.settle_if_returned(&hidden)).await? {
+            hidden = self.hidden_entries().await?;
+        }
+        for old in hidden {
+            if old.entry.is_lockable() {
+                self.copy = Some(old);
+            } else {
+                self.remove_old(&old).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the entries that do not count, newest first, and sets [`Change::newest`].
+    async fn hidden_entries(&mut self) -> dfs_client::Result<Vec<Archived>> {
+        let mut hidden = Vec::new();
         let (mut scan, mut filter) =
             (self.history().scan(names::of_key(&self.key)), Filter::new(self.current.as_ref()));
         self.newest = None;
@@ -245,13 +269,11 @@ impl<'a> Change<'a> {
         {
             if filter.counts(&old.entry) {
                 self.newest.get_or_insert(old);
-            } else if old.entry.is_lockable() {
-                self.copy = Some(old);
             } else {
-                self.remove_old(&old).await?;
+                hidden.push(old);
             }
         }
-        Ok(())
+        Ok(hidden)
     }
 
     /// Whether the key's file is older than the history, which can then have an entry that is pending on it anywhere.

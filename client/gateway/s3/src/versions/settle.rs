@@ -1,14 +1,31 @@
 //! A key's former file can survive under another name, and return. It is then a new version, and must not hide the entries
-//! that were pending on it. So a change *settles* those entries after its commit.
+//! that were pending on it. So a change *settles* those entries after its commit. If it has not, the first change
+//! after the return does.
 
 use dfs_client::Result;
 use tracing::{debug, warn};
 
 use super::change::Change;
-use super::entry::Entry;
+use super::entry::{Content, Entry};
+use super::history::Archived;
 use super::id::VersionId;
-use super::{ROOT, names};
+use super::ROOT;
 use crate::record::{Object, XATTR, encode};
+
+fn settled(entry: Entry) -> Entry {
+    Entry { pending: None, promoted: None, ..entry }
+}
+
+/// Whether the file got its key after a change had prepared `old` to replace it. In doubt the answer is yes, which at worst
+/// keeps the same content as two versions.
+fn has_arrived_after(file: &Object, old: &Archived) -> bool {
+    let prepared_s = if old.entry.is_lockable() { old.attr.ctime.secs } else { old.attr.crtime.secs };
+    match file.record.time_s {
+        Some(time_s) if time_s != prepared_s => time_s > prepared_s,
+        // A promoted clone always gets its key after its entry has changed.
+        _ => file.attr.ctime > old.attr.ctime && old.entry.promoted != Some(Content::of(&file.attr)),
+    }
+}
 
 impl Change<'_> {
     /// Settles the former file's entries, and frees the version `null` that a new one has replaced.
@@ -33,13 +50,31 @@ impl Change<'_> {
         // Another protocol has taken this version's file away.
         positions.extend(self.newest.as_ref().filter(|old| old.entry.is_copy).map(|old| old.entry.position));
         for position in positions {
-            // This change may have narrowed the entry's permissions since it read them.
-            let mut scan = self.history().scan(names::of_version(&self.key, position));
-            if let Some(old) = scan.next_if(|_| true).await? {
-                self.rewrite(old.attr.inode, &Entry { pending: None, promoted: None, ..old.entry }).await?;
-            }
+            self.edit(position, settled).await?;
         }
         Ok(())
+    }
+
+    /// Settles those of the `hidden` entries that are pending on the key's file, if that has returned. Tells whether it has.
+    pub(super) async fn settle_if_returned(&mut self, hidden: &[Archived]) -> Result<bool> {
+        let Some(mut file) = self.current.clone() else { return Ok(false) };
+        let content = Some(Content::of(&file.attr));
+        let pending =
+            Vec::from_iter(hidden.iter().filter(|old| [old.entry.pending, old.entry.promoted].contains(&content)));
+        let Some(version) = pending.iter().copied().find(|old| !old.entry.marker && !old.entry.is_copy) else {
+            return Ok(false);
+        };
+        self.store.add_times(&mut [&mut file]).await?;
+        if !has_arrived_after(&file, version) {
+            return Ok(false);
+        }
+        // The version comes after its marker, so that the next change can finish this work.
+        for old in pending {
+            self.rewrite(old.attr.inode, &settled(old.entry.clone())).await?;
+        }
+        self.copy = self.history().copy_of(&self.key, &mut file).await?;
+        self.current = Some(file);
+        Ok(true)
     }
 
     /// Gives a file that has returned an ID of its own. `recorded` is the one that follows from its record.
