@@ -3,6 +3,7 @@
 use dfs_client::internal::files::keep::private_to_owner;
 use dfs_client::{Attr, Caller, File, InodeId, OpenMode, XattrMode};
 use http::HeaderMap;
+use s3s::S3ErrorCode;
 
 use super::{Store, TRIES, Target};
 use crate::error::{Error, Result, is_gone};
@@ -34,7 +35,7 @@ pub struct Found {
 impl Store {
     /// With `open`, it also opens the object if that is a file.
     pub async fn read(&self, caller: &Caller, target: Target<'_>, open: bool) -> Result<Found> {
-        let (key, mut missed) = (ObjectKey::parse(target.key)?, None);
+        let (key, mut missed, mut denied) = (ObjectKey::parse(target.key)?, None, None);
         for _ in 0..TRIES {
             let place = self.locate(caller, target.bucket, &key.names).await?;
             let (bucket, versioning) = (place.bucket(), self.versioning(&place).await?);
@@ -89,7 +90,17 @@ impl Store {
             if versioning.is_none() {
                 return Err(missing(target.version.filter(|id| *id != VersionId::Null)));
             }
-            match Box::pin(self.read_old(caller, bucket, target, current.as_ref(), open)).await? {
+            let old = Box::pin(self.read_old(caller, bucket, target, current.as_ref(), open)).await;
+            if old.as_ref().is_err_and(|error| *error.0.code() == S3ErrorCode::AccessDenied) {
+                // The history may be newer than the file. A key can even gain and lose a file meanwhile, so a refusal
+                // stands only if it occurs twice with the same file.
+                let now = Box::pin(self.locate(caller, target.bucket, &key.names)).await?;
+                let [before, after] = [&place, &now].map(|place| place.file().map(|file| file.attr.inode));
+                if before != after || denied.replace(before) != Some(before) {
+                    continue;
+                }
+            }
+            match old? {
                 Ok(found) => return Ok(Found { versioning, ..found }),
                 // The version may have left the history to become the file, unless the key is as it was at the last miss.
                 Err(state) if missed.replace(state) == Some(state) => break,

@@ -39,6 +39,8 @@ pub struct Change<'a> {
     /// The protection of the version that this change publishes.
     pub terms: Terms,
     pub(super) is_enabled: bool,
+    /// The position in the guard mark of the file that this change publishes.
+    pub(super) successor: Option<u64>,
     /// The entries that this change has added.
     pub(super) prepared: Vec<Archived>,
     /// The lockable version that the next [`Change::commit`] deletes, and whether that overrides a governance lock.
@@ -86,6 +88,7 @@ impl Store {
                 copy,
                 terms: Terms::default(),
                 is_enabled,
+                successor: None,
                 prepared: Vec::new(),
                 deleted: None,
             };
@@ -158,9 +161,9 @@ impl<'a> Change<'a> {
         if self.current.as_ref().is_none_or(|current| current.attr.uid != caller.uid) || self.has_lost_guard().await? {
             Box::pin(self.narrow_old_versions()).await?;
         }
+        let adds_entry = self.current_to_keep().is_some();
         if self.current.is_some() || self.newest.is_some() {
-            let position = record.version_id.unwrap_or(VersionId::Null).position_above(self.latest_position());
-            Box::pin(self.mark_as_guard(file.inode(), position)).await?;
+            Box::pin(self.mark_upload(file.inode(), record.version_id.unwrap_or(VersionId::Null))).await?;
         }
         self.keep_current().await?;
         let (place, condition) = ((parent, name), (actual, expected));
@@ -170,8 +173,8 @@ impl<'a> Change<'a> {
         };
         let attr = self.undo_if_refused(published).await?;
         self.committed(Some(Object { attr: attr.clone(), record: record.clone() })).await;
-        if let Err(error) = Box::pin(self.note_successor(self.newest.clone(), true)).await {
-            debug!(%error, "cannot record that a delete marker has a successor");
+        if !adds_entry && let Err(error) = Box::pin(self.note_successor(self.newest.clone(), self.successor)).await {
+            debug!(%error, "cannot record which file follows a key's old versions");
         }
         Ok(attr)
     }
@@ -302,10 +305,13 @@ impl<'a> Change<'a> {
         self.archive_current().await.map(drop)
     }
 
+    pub(super) fn current_to_keep(&self) -> Option<&Object> {
+        self.current.as_ref().filter(|current| self.is_enabled || current.version_id() != VersionId::Null)
+    }
+
     /// Returns the new entry.
     pub(super) async fn archive_current(&mut self) -> dfs_client::Result<Option<Archived>> {
-        let current = self.current.clone().filter(|current| self.is_enabled || current.version_id() != VersionId::Null);
-        let Some(mut current) = current else { return Ok(None) };
+        let Some(mut current) = self.current_to_keep().cloned() else { return Ok(None) };
         self.store.add_times(&mut [&mut current]).await?;
         let Object { attr, record } = current;
         let (store, acl_name) = (self.store, Kind::Acl.xattr());
@@ -348,6 +354,7 @@ impl<'a> Change<'a> {
             record,
             marker: false,
             has_successor: true,
+            successor: self.successor,
             fixed: None,
             promoted: None,
             is_copy: false,

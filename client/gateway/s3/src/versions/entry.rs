@@ -27,6 +27,9 @@ pub struct Entry {
     /// While this is the newest entry, the key should have a file that a gateway has marked as its guard.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_successor: bool,
+    /// The position in that mark. Without it, any position above the entry's own is valid.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub successor: Option<u64>,
     /// The entry does not count while this is the key's file. Without it, the entry is *settled*.
     pub pending: Option<Content>,
     pub permissions: Permissions,
@@ -57,6 +60,8 @@ struct Update {
     /// Cancels `pending`, which is in the fixed part.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     settled: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    successor: Option<u64>,
 }
 
 /// A file with certain bytes. The creation time tells it from the same inode number in another cluster.
@@ -86,7 +91,7 @@ impl Entry {
         let Some((fixed, text)) = split_version(stored) else { return Some(entry) };
         entry.fixed = Some(fixed.to_vec());
         let update = STANDARD.decode(text).ok().and_then(|json| serde_json::from_slice::<Update>(&json).ok());
-        let Some(Update { tags, tagged_s, permissions, mut parents, promoted, is_copy, settled }) = update else {
+        let Some(Update { tags, tagged_s, permissions, mut parents, promoted, is_copy, settled, successor }) = update else {
             return Some(entry);
         };
         // A mirror clears the inode numbers only in the fixed part.
@@ -101,6 +106,7 @@ impl Entry {
             parents,
             promoted,
             is_copy,
+            successor,
             pending: entry.pending.filter(|_| !settled),
             ..entry
         })
@@ -110,13 +116,13 @@ impl Entry {
         let Some(fixed) = &self.fixed else { return encode(self) };
         let Entry { record: Record { tags, tagged_s, .. }, permissions, parents, promoted, is_copy, .. } = self.clone();
         let settled = self.pending.is_none() && !self.key.ends_with('/');
-        let update = Update { tags, tagged_s, permissions, parents, promoted, is_copy, settled };
+        let update = Update { tags, tagged_s, permissions, parents, promoted, is_copy, settled, successor: self.successor };
         let text = STANDARD.encode(encode(&update)?.as_bytes());
         Ok(XattrValue::new([&fixed[..], text.as_bytes(), b"\"}"].concat())?)
     }
 
     pub fn into_lockable(self) -> dfs_client::Result<Entry> {
-        let mut fixed = Vec::from(encode(&self)?);
+        let mut fixed = Vec::from(encode(&Entry { successor: None, ..self.clone() })?);
         fixed.pop();
         fixed.extend(S3_UPDATE_FIELD);
         Ok(Entry { fixed: Some(fixed), ..self })

@@ -30,8 +30,10 @@ impl Store {
         let Ok((hash, position)) = serde_json::from_slice::<(u64, u64)>(mark.as_bytes()) else {
             return Ok(mark != encode(&key_hash(&entry.key))?);
         };
-        // A former file does not guard later versions. A file's own copy counts once another protocol writes to the file.
-        let follows = position > entry.position || (position == entry.position && entry.is_copy);
+        // A former file is no guard, even if its version has been deleted.
+        let is_successor = entry.successor.map_or(position > entry.position, |successor| position == successor);
+        // A file's own copy counts once another protocol writes to the file.
+        let follows = is_successor || (position == entry.position && entry.is_copy);
         Ok(hash != key_hash(&entry.key) || !follows)
     }
 }
@@ -47,12 +49,42 @@ impl Change<'_> {
         self.set_xattr(&ROOT, inode, Kind::Guard.xattr(), mark).await
     }
 
-    /// If `old` is a delete marker, records whether a newer version follows it.
-    pub(super) async fn note_successor(&mut self, old: Option<Archived>, has_successor: bool) -> Result<()> {
-        match old.filter(|old| old.entry.marker && old.entry.has_successor != has_successor) {
-            Some(old) => self.rewrite(old.attr.inode, &Entry { has_successor, ..old.entry }).await,
-            None => Ok(()),
+    /// The same for a new version. It sets [`Change::successor`].
+    pub(super) async fn mark_upload(&mut self, inode: InodeId, id: VersionId) -> Result<()> {
+        let mut position = id.position_above(self.latest_position());
+        if !self.is_enabled && self.current_to_keep().is_none() {
+            // The commit adds no entry, so the file needs the mark that the newest remaining entry expects.
+            let last =
+                self.history().newest(&self.key, self.current.as_ref(), |entry| entry.id() != VersionId::Null).await?;
+            position = last.and_then(|old| old.entry.successor).unwrap_or(position);
         }
+        self.successor = Some(position);
+        self.mark_as_guard(inode, position).await
+    }
+
+    /// Records which file follows `old`.
+    pub(super) async fn note_successor(&mut self, old: Option<Archived>, successor: Option<u64>) -> Result<()> {
+        let Some(Archived { entry, .. }) = old else { return Ok(()) };
+        let has_successor = if entry.marker { successor.is_some() } else { entry.has_successor };
+        if (entry.has_successor, entry.successor) == (has_successor, successor) {
+            return Ok(());
+        }
+        self.edit(entry.position, |entry| Entry { has_successor, successor, ..entry }).await
+    }
+
+    /// The same for the entry below `position`, which becomes the newest with the next commit.
+    pub(super) async fn note_successor_below(&mut self, position: u64, successor: Option<u64>) -> Result<()> {
+        let below = self.history().newest(&self.key, self.current.as_ref(), |entry| entry.position < position).await?;
+        self.note_successor(below, successor).await
+    }
+
+    /// Keeps the key's file as the guard when the old version at `position` is deleted.
+    pub(super) async fn keep_guard(&mut self, position: u64) -> Result<()> {
+        let is_newest = self.newest.as_ref().is_some_and(|newest| newest.entry.position == position);
+        let Some(current) = self.current.as_ref().filter(|_| is_newest) else { return Ok(()) };
+        let mark = self.store.xattr(&current.attr, &Kind::Guard.xattr()).await?;
+        let mark = mark.and_then(|mark| serde_json::from_slice::<(u64, u64)>(mark.as_bytes()).ok());
+        self.note_successor_below(position, mark.map(|(_, successor)| successor)).await
     }
 
     /// While versioning is suspended, a change destroys the old version `null`. The sticky bit protects that like a file.

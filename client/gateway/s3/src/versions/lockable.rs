@@ -66,7 +66,8 @@ impl Change<'_> {
             None => self.history().find(&self.key, self.current.as_ref(), id).await?,
         };
         let Archived { entry, attr, .. } = old.ok_or_else(changed)?;
-        self.rewrite(attr.inode, &Entry { is_copy, ..entry }.into_lockable()?).await.map(|()| attr.inode)
+        let successor = if is_copy { Some(entry.position) } else { entry.successor };
+        self.rewrite(attr.inode, &Entry { is_copy, successor, ..entry }.into_lockable()?).await.map(|()| attr.inode)
     }
 
     /// Gives the copy the tags and the permissions that the key's file has now.
@@ -87,6 +88,7 @@ impl Change<'_> {
             permissions,
             parents,
             is_copy,
+            successor: if is_copy { copy.entry.successor } else { self.successor },
             ..copy.entry
         };
         self.rewrite(copy.attr.inode, &entry).await
@@ -104,7 +106,7 @@ impl Change<'_> {
         let attr = store.dfs.setattr(&ROOT, file.inode(), set, None).await?;
         self.rewrite(
             now.inode,
-            &Entry { promoted: Some(Content::of(&attr)), permissions, is_copy: true, ..old.entry.clone() },
+            &Entry { promoted: Some(Content::of(&attr)), permissions, ..old.entry.clone() },
         )
         .await?;
         Ok((file, attr))

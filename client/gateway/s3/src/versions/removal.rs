@@ -168,16 +168,20 @@ impl Change<'_> {
     async fn remove_version(&mut self, caller: &Caller, key: &ObjectKey, selected: Selected) -> dfs_client::Result<()> {
         if selected.old.is_none() || self.current.is_none() || self.has_lost_guard().await? {
             Box::pin(self.narrow_old_versions()).await?;
+        } else if let Some(old) = &selected.old {
+            Box::pin(self.keep_guard(old.entry.position)).await?;
         }
         if self.has_corrected_id && selected.old.is_some() {
             Box::pin(self.record_id()).await?;
         }
-        Box::pin(self.note_successor(selected.previous.clone(), false)).await?;
+        Box::pin(self.note_successor(selected.previous.clone().filter(|old| old.entry.marker), None)).await?;
         let has_place = self.place.directory_for_file().is_ok();
         let restored =
             selected.previous.filter(|old| has_place && !old.entry.marker && old.entry.parents_permit(caller, SEARCH));
         if let Some(mut restored) = restored.clone() {
             let (mut clone, archived) = (None, restored.attr.inode);
+            let position = restored.entry.position;
+            Box::pin(self.note_successor_below(position, Some(position))).await?;
             if restored.entry.is_lockable() {
                 let (file, attr) = Box::pin(self.clone_to_promote(&restored)).await?;
                 (clone, restored.attr) = (Some(file), attr);
@@ -191,6 +195,11 @@ impl Change<'_> {
                 self.rewrite(archived, &restored.entry).await?;
             }
             commit?;
+            if clone.is_some() {
+                // Before the commit, the entry counts, and this would withhold the key's versions from other users.
+                let as_copy = |entry: Entry| Entry { is_copy: true, successor: Some(position), ..entry };
+                Box::pin(self.edit(position, as_copy)).await?;
+            }
         }
         match &selected.old {
             Some(old) => self.remove_old(old).await?,
