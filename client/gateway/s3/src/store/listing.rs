@@ -102,7 +102,13 @@ impl Store {
     }
 
     /// The objects lack the times of their versions.
-    pub async fn list_entries(&self, caller: &Caller, bucket: &str, range: &KeyRange, max: usize) -> Result<(Place, Page)> {
+    pub async fn list_entries(
+        &self,
+        caller: &Caller,
+        bucket: &str,
+        range: &KeyRange,
+        max: usize,
+    ) -> Result<(Place, Page)> {
         let mut page = Page::default();
         // No key begins with a directory that is not a valid key.
         let names = ObjectKey::parse(range.directory()).map(|key| key.names).unwrap_or_default();

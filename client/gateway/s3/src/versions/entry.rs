@@ -91,7 +91,8 @@ impl Entry {
         let Some((fixed, text)) = split_version(stored) else { return Some(entry) };
         entry.fixed = Some(fixed.to_vec());
         let update = STANDARD.decode(text).ok().and_then(|json| serde_json::from_slice::<Update>(&json).ok());
-        let Some(Update { tags, tagged_s, permissions, mut parents, promoted, is_copy, settled, successor }) = update else {
+        let Some(Update { tags, tagged_s, permissions, mut parents, promoted, is_copy, settled, successor }) = update
+        else {
             return Some(entry);
         };
         // A mirror clears the inode numbers only in the fixed part.
@@ -116,7 +117,8 @@ impl Entry {
         let Some(fixed) = &self.fixed else { return encode(self) };
         let Entry { record: Record { tags, tagged_s, .. }, permissions, parents, promoted, is_copy, .. } = self.clone();
         let settled = self.pending.is_none() && !self.key.ends_with('/');
-        let update = Update { tags, tagged_s, permissions, parents, promoted, is_copy, settled, successor: self.successor };
+        let update =
+            Update { tags, tagged_s, permissions, parents, promoted, is_copy, settled, successor: self.successor };
         let text = STANDARD.encode(encode(&update)?.as_bytes());
         Ok(XattrValue::new([&fixed[..], text.as_bytes(), b"\"}"].concat())?)
     }

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeSet;
 
-use dfs_client::{Caller, InodeId};
 use dfs_client::proto::msg::listing::KeyRange;
+use dfs_client::{Caller, InodeId};
 
 use super::directory::Current;
 use super::entry::{Entry, Filter, READ, SEARCH};

@@ -104,11 +104,8 @@ impl Change<'_> {
         let permissions = self.copy_access(&now, file.inode()).await?;
         let set = SetAttr { mtime: Some(SetTime::At(now.mtime)), ..SetAttr::default() };
         let attr = store.dfs.setattr(&ROOT, file.inode(), set, None).await?;
-        self.rewrite(
-            now.inode,
-            &Entry { promoted: Some(Content::of(&attr)), permissions, ..old.entry.clone() },
-        )
-        .await?;
+        self.rewrite(now.inode, &Entry { promoted: Some(Content::of(&attr)), permissions, ..old.entry.clone() })
+            .await?;
         Ok((file, attr))
     }
 

@@ -5,11 +5,11 @@
 use dfs_client::Result;
 use tracing::{debug, warn};
 
+use super::ROOT;
 use super::change::Change;
 use super::entry::{Content, Entry};
 use super::history::Archived;
 use super::id::VersionId;
-use super::ROOT;
 use crate::record::{Object, XATTR, encode};
 
 fn settled(entry: Entry) -> Entry {
