@@ -67,6 +67,8 @@ pub struct Node {
     pub queues: Queues,
     pub decodings: Semaphore,
     pub prefetched: Prefetched,
+    /// For the members that this datanode reads to decode another.
+    pub hedges: parking_lot::Mutex<dfs_rpc::internal::HedgeBudget>,
     pub append_streams: Semaphore,
     pub append_spare: Arc<Semaphore>,
     /// For clients on this machine.
@@ -125,6 +127,7 @@ impl Node {
             meter: Meter::default(),
             decodings: Semaphore::new(DECODINGS_MAX),
             prefetched: Prefetched::default(),
+            hedges: Default::default(),
             append_streams: Semaphore::new(APPEND_STREAMS_MAX),
             append_spare: Arc::new(Semaphore::new(APPEND_SPARE_BYTES)),
             door: Door::new(),

@@ -110,6 +110,11 @@ impl Reader {
         }
     }
 
+    /// The wait for a datanode that general slowness does not explain.
+    pub fn overdue(&self) -> Duration {
+        self.datanodes.health.overdue()
+    }
+
     /// Reads the extent from the first replica that delivers all of it, asking each at most once.
     pub async fn fetch_from_any(
         &self,
@@ -148,18 +153,19 @@ impl Reader {
         let mut candidates = self.datanodes.read_order(chunk, extent.chunk_offset, &location.replicas).into_iter();
         let mut racing = None;
         let mut asked = FuturesUnordered::new();
-        // A replica that has not delivered everything by then gets company; the first to finish wins.
-        let (patience, started) = (self.datanodes.health.patience(), Instant::now());
+        let health = &self.datanodes.health;
+        let patience = health.patience();
         let ask = |replica| self.ask_replica(replica, location, extent, capability.clone(), None, flows);
         let first = candidates.next();
+        // The datanodes that have not answered yet, and when each was asked. The first to finish wins.
+        let mut waiting = Vec::from_iter(first.map(|replica| (replica.node, Instant::now())));
         asked.extend(first.map(|replica| self.ask_replica(replica, location, extent, capability.clone(), turn, flows)));
         loop {
             let wait = if candidates.len() > 0 { deadline.cap(patience) } else { deadline.cap(Duration::MAX / 4) };
             tokio::select! {
                 answer = asked.next() => match answer {
                     Some((replica, Ok(bytes))) => {
-                        self.datanodes.health.trust(replica.node);
-                        self.datanodes.health.read_took(started.elapsed());
+                        self.note_winner(replica.node, extent.len, &waiting);
                         self.report(location, &round);
                         return Ok(bytes);
                     }
@@ -168,7 +174,7 @@ impl Reader {
                         if front.len() > round.front.len() {
                             round.front = front;
                         }
-                        asked.extend(candidates.next().map(ask));
+                        waiting.retain(|(node, _)| *node != replica.node);
                     }
                     None => return Err(round),
                 },
@@ -179,14 +185,29 @@ impl Reader {
                         round.last = "no replica answered before the deadline".into();
                         return Err(round);
                     }
-                    if flows.swap(false, Ordering::Relaxed) {
-                        let Ok(permit) = self.racing.try_acquire() else { continue };
+                    let permit = flows.swap(false, Ordering::Relaxed).then(|| self.racing.try_acquire());
+                    let Ok(permit) = permit.transpose() else { continue };
+                    if !waiting.last().is_some_and(|(node, at)| health.admit_hedge(*node, extent.len, at.elapsed())) {
+                        continue;
+                    }
+                    if let Some(permit) = permit {
                         racing.replace(permit);
                     }
-                    asked.extend(candidates.next().map(ask));
                 }
             }
+            if let Some(replica) = candidates.next() {
+                waiting.push((replica.node, Instant::now()));
+                asked.push(ask(replica));
+            }
         }
+    }
+
+    fn note_winner(&self, winner: NodeId, bytes: u32, waiting: &[(NodeId, Instant)]) {
+        let Some(position) = waiting.iter().position(|(node, _)| *node == winner) else { return };
+        let (health, took) = (&self.datanodes.health, waiting[position].1.elapsed());
+        waiting[..position].iter().for_each(|(node, at)| health.overtaken(*node, at.elapsed(), took));
+        health.trust(winner);
+        health.delivered(winner, bytes, took);
     }
 
     fn note(&self, round: &mut Round, chunk: ChunkId, replica: ReplicaAt, miss: Miss) {

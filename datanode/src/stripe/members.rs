@@ -11,13 +11,14 @@ use dfs_proto::msg::stripes::{StripeLayout, StripeTicket};
 use dfs_proto::{Access, Capability, CapabilityKey, ChunkId, ErrorKind, Timestamp, WireError};
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 use tracing::{Instrument, Span};
 
 use super::fetch::{Miss, Range, read};
 use crate::clock::{self, LeaderClock};
 use crate::node::Node;
 
-/// If no member has arrived for this long, one more is requested. A dead datanode would otherwise cost a timeout.
+/// If no member has arrived for this long, one more may be requested. A dead datanode would otherwise cost a timeout.
 const HEDGE_AFTER: Duration = Duration::from_millis(500);
 
 /// The lifetime of the capabilities that this datanode signs for its own reads. It covers the skew between clocks.
@@ -104,13 +105,15 @@ impl Members {
 
         let (mut reads, mut found, mut misses) = (JoinSet::new(), BTreeMap::new(), Vec::<Miss>::new());
         let (mut asked, mut extra) = (0, 0);
+        let mut last_request = Instant::now();
         while found.len() < code.data {
             while asked < order.len().min(code.data + misses.len() + extra) {
                 self.start(&mut reads, order[asked], start, span, false);
                 asked += 1;
+                last_request = Instant::now();
             }
             match tokio::time::timeout(HEDGE_AFTER, reads.join_next()).await {
-                Err(_) => extra += 1,
+                Err(_) => extra += usize::from(asked < order.len() && self.admit_hedge(span, last_request)),
                 Ok(Some(Ok((at, Ok(bytes))))) => _ = found.insert(at, bytes),
                 Ok(Some(Ok((_, Err(miss))))) => misses.push(miss),
                 Ok(Some(Err(error))) => return Err(WireError::new(ErrorKind::Internal, error.to_string())),
@@ -140,6 +143,11 @@ impl Members {
         decoded.map_err(|error| WireError::new(ErrorKind::Internal, error.to_string()))
     }
 
+    fn admit_hedge(&self, bytes: u32, last_request: Instant) -> bool {
+        let mut budget = self.node.hedges.lock();
+        budget.spend(bytes) || last_request.elapsed() >= budget.overdue(Instant::now())
+    }
+
     /// Starts reading the part of a range that a member has.
     fn start(&self, reads: &mut Reads, at: usize, offset: u32, len: u32, sealed_only: bool) {
         let (node, member) = (self.node.clone(), self.layout.members[at].clone());
@@ -147,7 +155,15 @@ impl Members {
         let now = node.leader_clock(GroupId::of_chunk(member.chunk)).map_or_else(clock::now, LeaderClock::latest);
         let expires = Timestamp { secs: now.secs.saturating_add(CAPABILITY_SECS), ..now };
         let capability = Capability::sign(&self.key, member.chunk, Access::Read, node.id(), expires);
-        reads.spawn(async move { (at, read(&node, &member, range, &capability).await) }.instrument(Span::current()));
+        let timed = async move {
+            let asked = Instant::now();
+            let result = read(&node, &member, range, &capability).await;
+            if result.is_ok() {
+                node.hedges.lock().earn(range.len, asked.elapsed(), Instant::now());
+            }
+            (at, result)
+        };
+        reads.spawn(timed.instrument(Span::current()));
     }
 }
 

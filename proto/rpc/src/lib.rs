@@ -20,6 +20,7 @@ mod fair_queue;
 mod file_lock;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
+mod hedges;
 mod home;
 mod https;
 mod inline;

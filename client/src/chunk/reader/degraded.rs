@@ -23,8 +23,11 @@ use crate::chunk::read_order::Turn;
 use crate::cluster::leader::ATTEMPT;
 use crate::deadline::Deadline;
 
-/// A chunk's only replica may send nothing for this long before the client also tries decoding.
+/// A chunk's only replica may send nothing for at least this long before the client also tries decoding.
 const SILENCE: Duration = Duration::from_secs(1);
+
+/// How often a waiting read checks whether its replica is silent.
+const SILENCE_POLL: Duration = Duration::from_millis(100);
 
 /// A connection takes a few milliseconds. After this long, the client asks the leader whether the replica is lost.
 const CONNECTING: Duration = Duration::from_millis(25);
@@ -105,15 +108,23 @@ impl Reader {
         let flows = AtomicBool::new(false);
         let hedge = async {
             let [only] = location.replicas[..] else { return pending().await };
-            if !self.datanodes.health.is_suspect(only.node) && !Box::pin(self.is_lost(location, &only, deadline)).await
-            {
-                tokio::time::sleep(SILENCE).await;
-                while flows.swap(false, Ordering::Relaxed) {
-                    tokio::time::sleep(SILENCE).await;
+            let (health, asked) = (&self.datanodes.health, Instant::now());
+            if !health.is_suspect(only.node) && !Box::pin(self.is_lost(location, &only, deadline)).await {
+                // Decoding reads k members, which is too much for the budget of hedges.
+                let mut heard = Instant::now();
+                while heard.elapsed() < SILENCE || !health.admit_overdue(only.node, heard.elapsed()) {
+                    tokio::time::sleep(SILENCE_POLL).await;
+                    if flows.swap(false, Ordering::Relaxed) {
+                        heard = Instant::now();
+                    }
                 }
             }
+            let hedged = Instant::now();
             match decode().await {
-                Ok(bytes) => Ok(bytes),
+                Ok(bytes) => {
+                    health.overtaken(only.node, asked.elapsed(), hedged.elapsed());
+                    Ok(bytes)
+                }
                 Err(Undecoded::Moved) => Err(Round::outdated("the chunk has moved")),
                 Err(_) => pending().await,
             }

@@ -21,7 +21,7 @@ use crate::boxed::Boxed;
 /// Ranges at most this far apart are read as one: the bytes between them cost less than a second look-up and hash.
 const GAP_MAX: u32 = 16 << 10;
 
-/// A datanode that sends nothing for so long is given up.
+/// A datanode that sends nothing for so long is given up, unless other reads are slow too.
 const STALL: Duration = Duration::from_secs(1);
 
 /// The ranges to read from one chunk, and those that have arrived.
@@ -108,10 +108,11 @@ impl Reader {
         let _reading = self.datanodes.health.reading(replica.node);
         reads.retain(|read| read.location.capability.is_some());
         let flows = AtomicBool::new(false);
+        let stall = STALL.max(self.datanodes.health.overdue());
         let stalled = async {
-            tokio::time::sleep(STALL).await;
+            tokio::time::sleep(stall).await;
             while flows.swap(false, Ordering::Relaxed) {
-                tokio::time::sleep(STALL).await;
+                tokio::time::sleep(stall).await;
             }
             Err(Miss::Away("the datanode stopped sending".into()))
         };
@@ -142,6 +143,7 @@ impl Reader {
         if chunks.is_empty() {
             return Ok(());
         }
+        let asked = tokio::time::Instant::now();
         let mut stream = self.request(replica, DataRequest::ReadRanges(chunks), total).await?;
         for (number, ChunkRead { location, ranges, received }) in reads.into_iter().enumerate() {
             if number > 0 {
@@ -153,6 +155,7 @@ impl Reader {
                 );
             }
         }
+        self.datanodes.health.delivered(replica.node, total, asked.elapsed());
         self.streams.keep(stream);
         Ok(())
     }

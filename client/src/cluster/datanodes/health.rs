@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use dfs_proto::msg::meta::ReplicaAt;
 use dfs_proto::{ChunkId, NodeId};
+use dfs_rpc::internal::HedgeBudget;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -25,6 +26,12 @@ const READS_MIN: usize = 20;
 const HEDGE_MIN: Duration = Duration::from_millis(20);
 const HEDGE_MAX: Duration = Duration::from_millis(500);
 
+/// A datanode is slow when it has lost to this many hedges in a row. One loss can be chance.
+const LOSSES_MIN: u32 = 2;
+/// How long readers avoid a slow datanode. Each further loss doubles the time, up to 32 s.
+const AVOIDED_MIN: Duration = Duration::from_secs(2);
+const DOUBLINGS_MAX: u32 = 4;
+
 /// So many reads more under way at one node than at another one count.
 const MUCH_BUSIER: u32 = 8;
 /// The same on this host: more than several readers of one file have under way, with what the kernel reads ahead.
@@ -36,6 +43,7 @@ pub(crate) struct Nodes {
     seen: Mutex<HashMap<NodeId, Seen>>,
     /// How long the last reads took.
     reads: Mutex<VecDeque<Duration>>,
+    budget: Mutex<HedgeBudget>,
     /// Which of several equal replicas of a chunk this client prefers.
     taste: RandomState,
 }
@@ -44,6 +52,11 @@ pub(crate) struct Nodes {
 struct Seen {
     reading: u32,
     failed: Option<Instant>,
+    /// The hedges that have overtaken it since it last completed a read.
+    losses: u32,
+    slow_until: Option<Instant>,
+    /// When a read from it was last hedged outside the budget.
+    probed: Option<Instant>,
     /// Its address, and whether that is one of this host.
     place: Option<(IpAddr, bool)>,
 }
@@ -51,6 +64,10 @@ struct Seen {
 impl Seen {
     fn is_suspect(&self) -> bool {
         self.failed.is_some_and(|at| at.elapsed() < SUSPICION)
+    }
+
+    fn is_slow(&self) -> bool {
+        self.slow_until.is_some_and(|until| Instant::now() < until)
     }
 
     fn is_here(&mut self, ip: IpAddr, ask: impl Fn(IpAddr) -> bool) -> bool {
@@ -84,8 +101,59 @@ impl Nodes {
         suspects.into_iter().map(|(&node, _)| node).collect()
     }
 
-    /// Notes how long a read took that succeeded.
-    pub fn read_took(&self, took: Duration) {
+    /// Notes that a datanode has completed a read, `took` after it was asked.
+    pub fn delivered(&self, node: NodeId, bytes: u32, took: Duration) {
+        self.budget.lock().earn(bytes, took, Instant::now());
+        let mut seen = self.seen.lock();
+        let node = seen.entry(node).or_default();
+        // A slow datanode must not set the standard by which the client finds it slow.
+        if !node.is_slow() {
+            node.losses = 0;
+            drop(seen);
+            self.read_took(took);
+        }
+    }
+
+    /// Notes that a read had `waited` for a datanode when another source completed it in `winner_took`.
+    pub fn overtaken(&self, node: NodeId, waited: Duration, winner_took: Duration) {
+        let is_overdue = waited > winner_took && waited >= self.overdue();
+        let mut seen = self.seen.lock();
+        let node = seen.entry(node).or_default();
+        if node.is_slow() || !is_overdue && waited <= 2 * winner_took {
+            return;
+        }
+        node.losses = (node.losses + 1).clamp(if is_overdue { LOSSES_MIN } else { 0 }, LOSSES_MIN + DOUBLINGS_MAX);
+        if let Some(doublings) = node.losses.checked_sub(LOSSES_MIN) {
+            node.slow_until = Some(Instant::now() + AVOIDED_MIN * 2u32.pow(doublings));
+        }
+    }
+
+    /// See [`HedgeBudget::overdue`].
+    pub fn overdue(&self) -> Duration {
+        self.budget.lock().overdue(Instant::now())
+    }
+
+    /// Whether a read of `bytes` that has `waited` for a datanode may also ask another. If so, the caller must ask.
+    pub fn admit_hedge(&self, node: NodeId, bytes: u32, waited: Duration) -> bool {
+        let is_paid = self.budget.lock().spend(bytes);
+        is_paid || self.admit_overdue(node, waited)
+    }
+
+    /// As `admit_hedge`, outside the budget. When all datanodes slow down at once, all reads become overdue. So one read
+    /// per datanode goes first, and the others follow if its hedge wins.
+    pub fn admit_overdue(&self, node: NodeId, waited: Duration) -> bool {
+        let overdue = self.overdue();
+        let mut seen = self.seen.lock();
+        let node = seen.entry(node).or_default();
+        let is_admitted = waited >= overdue
+            && (node.is_slow() || node.is_suspect() || node.probed.is_none_or(|at| at.elapsed() >= overdue));
+        if is_admitted {
+            node.probed = Some(Instant::now());
+        }
+        is_admitted
+    }
+
+    fn read_took(&self, took: Duration) {
         let mut reads = self.reads.lock();
         if reads.len() == READS_KEPT {
             reads.pop_front();
@@ -104,7 +172,7 @@ impl Nodes {
         (2 * *slowest_usual).clamp(HEDGE_MIN, HEDGE_MAX)
     }
 
-    /// Replicas in the order in which to ask them for bytes from `start` on: not those that just failed, rather this
+    /// Replicas in the order in which to ask them for bytes from `start` on: not failed or slow ones, rather this
     /// host's, then those that are less busy by far. Among equals it is the same one each time for a mebibyte of the
     /// chunk, so that it is in the cache of one node and not of three, and another one for the next, so that several
     /// work for one file. On this host it is the same one for the whole chunk: the kernel reads ahead in its file, and
@@ -125,7 +193,7 @@ impl Nodes {
             let here = node.is_here(replica.addr.ip(), &is_here);
             let part = if here { 0 } else { start >> 20 };
             let busy = node.reading / if here { MUCH_BUSIER_HERE } else { MUCH_BUSIER };
-            (node.is_suspect(), !here, busy, self.taste.hash_one((chunk, part, replica.node)))
+            (node.is_suspect(), node.is_slow(), !here, busy, self.taste.hash_one((chunk, part, replica.node)))
         });
         order
     }

@@ -31,9 +31,6 @@ const DOUBTS: u32 = 2;
 const KEPT_MAX: usize = 32;
 const KEPT: Duration = Duration::from_secs(2);
 
-/// What a stretch may take of a read's deadline.
-const PATIENCE: Duration = Duration::from_millis(500);
-
 /// The verified bytes of a stretch, as far as the chunk went; none if they could not all be had.
 type Fetched = Arc<OnceCell<Bytes>>;
 
@@ -86,7 +83,7 @@ impl Client {
         }
         let fetched = self.reads.neighbours.lock().note(extent.chunk, extent.chunk_offset, Instant::now())?;
         let stretch = Extent { chunk_offset: start, len: end - start, ..*extent };
-        let deadline = Deadline::after(deadline.cap(PATIENCE));
+        let deadline = Deadline::after(deadline.cap(self.reads.reader.overdue()));
         let fetch = || async {
             Box::pin(self.reads.reader.fetch_from_any(location, &stretch, deadline, None)).await.unwrap_or_default()
         };

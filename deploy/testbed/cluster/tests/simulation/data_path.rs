@@ -25,7 +25,7 @@ pub fn simulate(work: impl Future<Output = Result<()>>) {
     crate::in_virtual_time(Box::pin(work)).unwrap_or_else(|error| panic!("{error:?}"));
 }
 
-fn noise(len: u64) -> Bytes {
+pub fn noise(len: u64) -> Bytes {
     let mut bytes = vec![0; len as usize];
     blake3::Hasher::new().finalize_xof().fill(&mut bytes);
     bytes.into()

@@ -11,6 +11,7 @@
 //! * `commits`: how many Raft commits everyday work needs.
 //! * `reads`: how many requests repeated and shuffled reads need.
 //! * `data_path`: what reads and writes cost, and how much of a fast link they use.
+//! * `hedges`: what reads cost while one datanode or all of them are slow.
 //! * `paths`: firewalls and broken links in front of running datanodes.
 //! * `fairness`, `rates`: a quiet client beside a greedy one, and rate limits.
 //! * `sharing`: several mounts in one file or directory.
@@ -28,6 +29,7 @@ mod faults;
 mod file_server;
 mod groups;
 mod heap;
+mod hedges;
 mod history;
 mod junctions;
 mod lifecycle;
