@@ -25,6 +25,7 @@ use futures::{FutureExt, StreamExt, stream};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::boxed::Boxed;
 use crate::chunk::disk_cache::DiskCache;
@@ -284,6 +285,8 @@ impl Client {
             }
             Ok(front)
         }));
+        // The transfer ends when the file has dropped the block and no read waits for it.
+        let task = AbortOnDropHandle::new(task);
         let stopped = |_| Err(Error::new(ErrorKind::Internal, "the prefetch was cancelled"));
         let reading = task.map(move |outcome| outcome.unwrap_or_else(stopped)).boxed().shared();
         inner.blocks.insert(index, reading.clone(), over, room);

@@ -265,6 +265,11 @@ fn encrypted_disks_reveal_nothing_and_never_look_empty() {
 }
 
 #[test]
+fn a_closed_file_and_a_repeated_listing_cause_no_traffic() {
+    run("needless_traffic.sh");
+}
+
+#[test]
 fn a_laptop_reads_one_directory_until_its_key_is_revoked() {
     run("laptop.sh");
 }
