@@ -266,10 +266,7 @@ impl Dfs {
 
     /// Lists the extended attributes that the caller may see.
     pub async fn list_xattrs(&self, caller: &Caller, inode: InodeId) -> Result<Vec<XattrName>> {
-        match self.at(inode).await?.client.query(caller, Query::ListXattrs { inode }).await? {
-            Answer::XattrNames(names) => Ok(names),
-            _ => Err(unexpected_answer("ListXattrs")),
-        }
+        self.at(inode).await?.client.list_xattrs(caller, inode).await
     }
 
     /// Creates a hard link to `inode`.

@@ -10,6 +10,7 @@ mod pages;
 mod paths;
 mod stream;
 mod unlocked;
+mod xattrs;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -34,6 +35,7 @@ use crate::error::{Error, Result, unexpected_answer};
 use crate::metrics;
 pub(crate) use memory::Asked;
 use memory::{Concerned, Memory};
+use xattrs::Fact;
 
 /// Pause before the stream is opened again.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -375,24 +377,62 @@ impl Client {
     }
 
     /// An extended attribute. The kernel asks for the access ACL at each permission check, and every user may read it, so
-    /// the client caches it with the inode's attributes.
+    /// the client caches it with the inode's permissions. For the other cached answers, see [`Fact`].
     pub async fn get_xattr(self: &Arc<Self>, caller: &Caller, inode: InodeId, name: &XattrName) -> Result<XattrValue> {
         let (query, is_acl) = (Query::GetXattr { inode, name: name.clone() }, name.kind() == XattrKinds::ACCESS_ACL);
         if let Some(Answer::Xattr(value)) = self.answer_privately(caller, &query).await? {
             return Ok(value);
         }
-        let asked = {
-            let memory = self.watch.memory.lock();
-            if let Some(acl) = memory.acl(inode, Moment::now()).filter(|_| is_acl) {
+        let absent = || Error::new(ErrorKind::NoAttribute, format!("no such attribute: `{name}`"));
+        let (asked, has_permissions, has_attr) = {
+            let (memory, now) = (self.watch.memory.lock(), Moment::now());
+            if let Some(acl) = memory.acl(inode, now).filter(|_| is_acl) {
                 return Ok(acl.clone());
             }
-            (is_acl && self.options.remember && memory.has_permissions(inode)).then(|| memory.ask(Moment::now()))
+            if let Some(known) = memory.xattrs(inode, now).and_then(|known| known.value(inode, caller, name)) {
+                return known.ok_or_else(absent);
+            }
+            (memory.ask(now), memory.has_permissions(inode), memory.has_attr(inode))
         };
-        let Answer::Xattr(value) = self.query(caller, query).await? else { return Err(unexpected_answer("GetXattr")) };
-        if let Some(asked) = asked {
-            self.watch.memory.lock().learn_acl(asked, inode, &value);
+        let answer = match self.query(caller, query).await {
+            Ok(Answer::Xattr(value)) => Ok(value),
+            Ok(_) => return Err(unexpected_answer("GetXattr")),
+            Err(error) if error.kind == ErrorKind::NoAttribute => Err(error),
+            Err(error) => return Err(error),
+        };
+        if self.options.remember {
+            let (mut memory, value) = (self.watch.memory.lock(), answer.as_ref().ok());
+            if let Some(acl) = value.filter(|_| is_acl && has_permissions) {
+                memory.learn_acl(asked, inode, acl);
+            }
+            if let Some(fact) = Fact::of(caller, name, value).filter(|_| has_attr) {
+                memory.learn_xattr(asked, inode, fact);
+            }
         }
-        Ok(value)
+        answer
+    }
+
+    /// The names of the extended attributes that the caller may see.
+    pub async fn list_xattrs(self: &Arc<Self>, caller: &Caller, inode: InodeId) -> Result<Vec<XattrName>> {
+        let query = Query::ListXattrs { inode };
+        if let Some(Answer::XattrNames(names)) = self.answer_privately(caller, &query).await? {
+            return Ok(names);
+        }
+        let asked = {
+            let (memory, now) = (self.watch.memory.lock(), Moment::now());
+            if let Some(names) = memory.xattrs(inode, now).and_then(|known| known.names(inode, caller)) {
+                return Ok(names);
+            }
+            (self.options.remember && memory.has_attr(inode)).then(|| memory.ask(now))
+        };
+        let Answer::XattrNames(names) = self.query(caller, query).await? else {
+            return Err(unexpected_answer("ListXattrs"));
+        };
+        if let Some(asked) = asked {
+            let fact = Fact::Names { for_root: caller.uid == 0, names: names.clone() };
+            self.watch.memory.lock().learn_xattr(asked, inode, fact);
+        }
+        Ok(names)
     }
 
     /// Asks, and remembers the answer where that is allowed.

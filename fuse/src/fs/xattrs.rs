@@ -14,13 +14,12 @@ use super::errno::Errno;
 use super::rights::{is_refusal, owner_of};
 
 impl Fs {
-    /// The kernel asks for ACLs at each permission check, and for the capability before it writes, programs for
-    /// attributes of their own: nearly always for what is not there. That is answered from the inode's attributes,
-    /// which the client remembers. Which other namespaces there are the namenode knows.
+    /// The kernel asks for ACLs at each permission check and for the capability before it writes, and `ls -l` asks for
+    /// the security label. The inode's cached attributes nearly always show that the attribute is absent.
     pub async fn get_xattr(&self, who: Requester, inode: InodeId, name: &OsStr) -> Result<XattrValue, Errno> {
         let name = XattrName::new(name.as_bytes())?;
-        let is_known = name.kind() != XattrKinds::OTHER || name.as_bytes().starts_with(b"user.");
-        if is_known && !self.kinds(inode).await?.contains(name.kind()) {
+        require_namespace(&name)?;
+        if !self.kinds(inode).await?.contains(name.kind()) {
             return Err(Errno::NO_ATTRIBUTE);
         }
         let name = &name;
@@ -92,6 +91,15 @@ impl Fs {
             return Ok(kinds);
         }
         Ok(self.getattr(Requester::new(0, 0, 0), inode, None).await?.xattrs)
+    }
+}
+
+/// Fails as the leader would for a name that no inode can have.
+fn require_namespace(name: &XattrName) -> Result<(), Errno> {
+    match ["user.", "trusted.", "security."].iter().find_map(|prefix| name.as_bytes().strip_prefix(prefix.as_bytes())) {
+        Some([]) => Err(Errno::INVALID),
+        None if name.kind() == XattrKinds::OTHER => Err(Errno::NOT_SUPPORTED),
+        _ => Ok(()),
     }
 }
 

@@ -13,6 +13,7 @@ use super::ahead::Ahead;
 use super::directories::Directories;
 use super::listings::Listings;
 use super::unlocked::Unlocked;
+use super::xattrs::{Fact, Xattrs};
 
 /// Names and attributes kept; when there are more all are forgotten. About 40 MiB.
 const ENTRIES_MAX: usize = 128 << 10;
@@ -29,6 +30,8 @@ pub(crate) struct Memory {
     directories: Option<Directories>,
     /// The access ACLs of some inodes in `attrs` or `directories`.
     acls: HashMap<InodeId, XattrValue>,
+    /// Of some inodes in `attrs`.
+    xattrs: Xattrs,
     /// By directory. `None`: there is nothing of that name.
     names: HashMap<InodeId, HashMap<Name, Option<InodeId>>>,
     /// Complete directories: each of their names is in `names` or in this short list.
@@ -81,6 +84,7 @@ impl Memory {
             attrs: HashMap::new(),
             directories: None,
             acls: HashMap::new(),
+            xattrs: Xattrs::default(),
             names: HashMap::new(),
             whole: HashMap::new(),
             dropped: 0,
@@ -258,6 +262,18 @@ impl Memory {
         }
     }
 
+    /// The answers about extended attributes, if those about this inode are valid.
+    pub(super) fn xattrs(&self, inode: InodeId, now: Moment) -> Option<&Xattrs> {
+        self.attr(inode, now).map(|_| &self.xattrs)
+    }
+
+    /// As for `learn_acl`, the inode's attributes must have been cached at `asked`.
+    pub(super) fn learn_xattr(&mut self, asked: Asked, inode: InodeId, fact: Fact) {
+        if self.may_learn(asked, &[inode]) && self.has_attr(inode) {
+            self.xattrs.learn(inode, fact);
+        }
+    }
+
     /// `locks` is the `locks_of` number of the file.
     pub fn is_unlocked(&self, locks: InodeId, claim: &LockClaim, now: Moment) -> bool {
         now < self.valid_until && !self.changing.contains_key(&locks) && self.unlocked.covers(locks, claim)
@@ -406,6 +422,7 @@ impl Memory {
 
     fn drop_attr(&mut self, inode: InodeId) {
         self.unlocked.forget(inode);
+        self.xattrs.forget(inode);
         self.entries -= usize::from(self.attrs.remove(&inode).is_some());
         if !self.has_permissions(inode) {
             self.acls.remove(&inode);
@@ -475,6 +492,7 @@ impl Memory {
         self.attrs.clear();
         self.directories.iter_mut().for_each(|directories| *directories = Directories::default());
         self.acls.clear();
+        self.xattrs = Xattrs::default();
         self.names.clear();
         self.whole.clear();
         self.entries = 0;
