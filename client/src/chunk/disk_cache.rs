@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use dfs_proto::{ClusterId, Extent, NodeId};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -86,11 +86,15 @@ impl DiskCache {
     pub async fn read(&self, extents: &[Extent], range: Range<u64>) -> Option<Bytes> {
         let (parts, directory) = (self.parts(extents, range.start), self.directory.clone());
         let read = move || {
-            let mut buffer = BytesMut::zeroed((range.end - range.start) as usize);
-            for Part { segment, offset, in_buffer } in parts {
-                segment.read(&directory.open(segment.name())?, offset, &mut buffer[in_buffer])?;
-            }
-            Ok(buffer.freeze())
+            dfs_rpc::buffers::filled((range.end - range.start) as usize, |buffer| {
+                // A reused buffer has the bytes of another read where this file has holes.
+                if parts.iter().map(|part| part.in_buffer.len()).sum::<usize>() < buffer.len() {
+                    buffer.fill(0);
+                }
+                parts.into_iter().try_for_each(|Part { segment, offset, in_buffer }| {
+                    segment.read(&directory.open(segment.name())?, offset, &mut buffer[in_buffer])
+                })
+            })
         };
         let read = self.reads.run(read).await.ok();
         crate::metrics::DISK.count(read.is_some());

@@ -14,7 +14,7 @@ mod seek;
 use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -331,7 +331,7 @@ impl Client {
                 return Ok(Front::all(bytes));
             }
             let fetched = match &extents[..] {
-                [] => return Ok(Front::all(BytesMut::zeroed((end - start) as usize).freeze())),
+                [] => return Ok(Front::all(zeros((end - start) as usize))),
                 [one] if one.file_offset == start && one.file_end() == end => {
                     self.fetch(file, one, deadline, turn.take()).await
                 }
@@ -386,4 +386,10 @@ impl Client {
             tokio::time::sleep(deadline.cap(PAUSE)).await;
         }
     }
+}
+
+/// The content of a hole. Reads of up to a block share one buffer.
+fn zeros(len: usize) -> Bytes {
+    static SHARED: LazyLock<Bytes> = LazyLock::new(|| BytesMut::zeroed(BLOCK as usize).freeze());
+    if len <= SHARED.len() { SHARED.slice(..len) } else { BytesMut::zeroed(len).freeze() }
 }

@@ -49,8 +49,11 @@ impl Segment {
             records.filter_map(|record| Some((piece_of(&record).filter(overlaps)?, record))).collect();
         pieces.sort_unstable_by_key(|(piece, _)| piece.start);
         let first = pieces.first().map(|(piece, _)| piece.start).ok_or(io::ErrorKind::NotFound)?;
-        let mut data = vec![0; pieces.iter().map(|(piece, _)| (piece.end - first) as usize).fold(0, usize::max)];
-        file.read_exact_at(&mut data, first.into())?;
+        let len = pieces.iter().map(|(piece, _)| (piece.end - first) as usize).fold(0, usize::max);
+        // Sequential reads want whole pieces, which need no copy.
+        let mut wider = (first != offset || len != buffer.len()).then(|| vec![0; len]);
+        let data = wider.as_deref_mut().unwrap_or(&mut *buffer);
+        file.read_exact_at(data, first.into())?;
         let mut verified_to = offset;
         for (piece, record) in pieces {
             let bytes = &data[(piece.start - first) as usize..][..piece.len()];
@@ -61,7 +64,7 @@ impl Segment {
         if verified_to < end {
             return Err(io::ErrorKind::NotFound.into());
         }
-        buffer.copy_from_slice(&data[(offset - first) as usize..(end - first) as usize]);
+if let Some(wider) = wider { buffer.copy_from_slice(&wider[(offset - first) as usize..(end - first) as usize]); }
         Ok(())
     }
 
