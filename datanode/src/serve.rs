@@ -97,7 +97,7 @@ impl DataService {
             DataRequest::Read { .. } | DataRequest::ReadRanges(_) => {
                 if read::serve(node, connection, request, id, &mut send).await {
                     // No wait since the last bytes were queued, so the end shares their datagram.
-                    send.finish();
+                    node.leaving.run_until_cancelled(dfs_rpc::internal::deliver(&mut send)).await;
                 }
             }
             DataRequest::ReadDecoded { chunk, offset, len, capability, stripe } => {

@@ -1,5 +1,7 @@
 //! One stream: messages framed by a length, and raw bytes that never pass through the codec.
 
+pub(crate) mod delivery;
+
 use std::pin::pin;
 use std::task::{Context, Waker};
 

@@ -64,7 +64,9 @@ impl Segment {
         if verified_to < end {
             return Err(io::ErrorKind::NotFound.into());
         }
-if let Some(wider) = wider { buffer.copy_from_slice(&wider[(offset - first) as usize..(end - first) as usize]); }
+        if let Some(wider) = wider {
+            buffer.copy_from_slice(&wider[(offset - first) as usize..(end - first) as usize]);
+        }
         Ok(())
     }
 
