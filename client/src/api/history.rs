@@ -1,7 +1,7 @@
 //! Snapshots of directories and their schedules. The submodules compare, restore, clone and mirror trees, and read the feed.
 
 pub mod blame;
-mod buckets;
+pub(crate) mod buckets;
 mod clone;
 pub(crate) mod diff;
 mod exclusion;

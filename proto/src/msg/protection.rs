@@ -152,7 +152,7 @@ pub enum ProtectionReply {
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct VersionStamp {
     pub inode: InodeId,
-    /// The version of a file's content. It means nothing for a directory.
+    /// The version of a file's content. For a directory, see [`VersionStamp::of_creation`].
     pub version: u64,
     pub time_s: i64,
     /// Moves of the file's directories up to this second do not change its time.
@@ -168,6 +168,20 @@ impl VersionStamp {
     pub fn of_file(attr: &Attr, stored: Option<VersionStamp>) -> VersionStamp {
         let own = VersionStamp::new(attr, attr.ctime.secs);
         stored.filter(|stored| (stored.inode, stored.version) == (own.inode, own.version)).unwrap_or(own)
+    }
+
+    /// For the copy of a directory that has never moved. It has the original's creation time in `version`, because `time_s`
+    /// would also apply to the files below it.
+    pub fn of_creation(original: &Attr) -> VersionStamp {
+        VersionStamp { version: original.crtime.secs.max(0) as u64, ..VersionStamp::new(original, 0) }
+    }
+
+    /// The stamp of a directory's own key.
+    pub fn of_directory(attr: &Attr, stored: Option<VersionStamp>) -> VersionStamp {
+        match stored.unwrap_or(VersionStamp::of_creation(attr)) {
+            VersionStamp { time_s: 0, version, .. } => VersionStamp::new(attr, version as i64),
+            moved => moved,
+        }
     }
 
     /// The time of a version whose directories last moved at `moved_s`.

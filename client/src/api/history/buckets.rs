@@ -5,6 +5,7 @@ mod binding;
 mod grants;
 mod lockable;
 mod past;
+pub(crate) mod trash;
 
 use std::collections::{BTreeMap, HashMap};
 

@@ -13,7 +13,7 @@ use crate::machine::apply::Client;
 use crate::machine::reserved::{S3_TIME, S3_VERSION, S3_VERSIONING, attribute, record};
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::{links, rules};
-use crate::state::rows::{self, Content, InodeRow};
+use crate::state::rows::{self, Content, InodeRow, RemovalRow};
 use crate::state::view::{Fault, View};
 
 /// A key of 1,024 bytes has no more components.
@@ -44,7 +44,11 @@ fn moved_s(view: &dyn View, mut directory: InodeId) -> Result<Option<i64>, Fault
         }
         match row.content {
             Content::Directory { parent, .. } if parent != InodeId::ROOT => directory = parent,
-            _ => break,
+            // A tree that the leader is removing has left its parent.
+            _ => match rows::get(view, &RemovalRow::key(directory))? {
+                Some(removal) if removal.parent != InodeId::ROOT => directory = removal.parent,
+                _ => break,
+            },
         }
     }
     Ok(found)
@@ -73,13 +77,24 @@ pub(crate) fn keep(tx: &mut Tx<'_>, inode: InodeId, row: &mut InodeRow, now: Tim
     }
     for parent in links::parents(tx.view(), inode, LINKS_MAX)? {
         if moved_s(tx.view(), parent)?.is_some() {
-            let stamp = VersionStamp::of_file(&row.attr(inode), stored(tx.view(), inode)?);
-            // An old version has its time in its entry.
-            return Ok(attribute(tx.view(), inode, S3_VERSION)?.is_none()
-                && record(tx, (inode, row), S3_TIME, Some(stamp.encode()))?);
+            return stamp_file(tx, inode, row);
         }
     }
     Ok(false)
+}
+
+/// Saves the time of a file whose name in `parent` goes to the trash, so that a restore can return it.
+pub(crate) fn trashed(tx: &mut Tx<'_>, inode: InodeId, row: &mut InodeRow, parent: InodeId) -> Result<(), Fault> {
+    if row.kind() == FileKind::File && is_on(tx)? && moved_s(tx.view(), parent)?.is_some() && stamp_file(tx, inode, row)? {
+        tx.put(InodeRow::key(inode), &*row)?;
+    }
+    Ok(())
+}
+
+fn stamp_file(tx: &mut Tx<'_>, inode: InodeId, row: &mut InodeRow) -> Result<bool, Fault> {
+    let stamp = VersionStamp::of_file(&row.attr(inode), stored(tx.view(), inode)?);
+    // An old version has its time in its entry.
+    Ok(attribute(tx.view(), inode, S3_VERSION)?.is_none() && record(tx, (inode, row), S3_TIME, Some(stamp.encode()))?)
 }
 
 /// A rename or a link gives the inode a name in `parent`. The caller then sets the change time and writes the row.

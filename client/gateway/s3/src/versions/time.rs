@@ -18,7 +18,7 @@ impl Store {
             let Some(times) = Box::pin(version_times(&self.dfs, inodes[0], &inodes)).await? else { break };
             for (object, (stored, moved_s)) in page.iter_mut().zip(times) {
                 let stamp = match object.is_directory() {
-                    true => stored.unwrap_or(VersionStamp::new(&object.attr, object.attr.crtime.secs)),
+                    true => VersionStamp::of_directory(&object.attr, stored),
                     false => VersionStamp::of_file(&object.attr, stored),
                 };
                 object.record.time_s = Some(stamp.after_move(moved_s));

@@ -113,6 +113,10 @@ pub fn has_locks(versioning: &XattrValue) -> bool {
     parse(versioning).is_some_and(|versioning| versioning.get("locks") == Some(&json!(true)))
 }
 
+pub fn is_marker(entry: &XattrValue) -> bool {
+    parse(entry).is_some_and(|entry| entry.get("marker") == Some(&json!(true)))
+}
+
 pub fn is_lockable(entry: &XattrValue) -> bool {
     split_version(entry.as_bytes()).is_some()
 }

@@ -47,12 +47,12 @@ impl Carrier<'_> {
             wanted.retain(|name, _| !have.contains_key(name));
         }
         if want.attr.kind == FileKind::File {
-            stamp = Some(VersionStamp::of_file(&want.attr, stamp));
+            stamp = Some(VersionStamp { version: current.version, ..VersionStamp::of_file(&want.attr, stamp) });
+        } else if want.attr.kind == FileKind::Directory && want.attr.crtime.secs != current.crtime.secs {
+            stamp = stamp.or(Some(VersionStamp::of_creation(&want.attr)));
         }
         match stamp.filter(|_| !is_old) {
-            Some(stamp) => {
-                _ = wanted.insert(time, VersionStamp { inode: copy, version: current.version, ..stamp }.encode())
-            }
+            Some(stamp) => _ = wanted.insert(time, VersionStamp { inode: copy, ..stamp }.encode()),
             None if have.contains_key(&time) => _ = dfs.remove_xattr(caller, copy, &time).await?,
             None => {}
         }

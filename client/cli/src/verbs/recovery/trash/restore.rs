@@ -1,7 +1,7 @@
 //! Moves entries of the trash back, and reports what a restored tree lacks.
 
 use dfs_client::internal::files::reserved::S3_HISTORY;
-use dfs_client::internal::{groups, junctions};
+use dfs_client::internal::{TrashTimes, groups, junctions};
 use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::meta::RenameMode;
 use dfs_proto::trash::internal::{History, REPORT_XATTR, Report};
@@ -10,7 +10,7 @@ use futures::{StreamExt, stream};
 use serde_json::json;
 
 use super::contents::{Contents, Kept, Place};
-use super::directories::Directories;
+use super::directories::{Directories, visible};
 use super::span::{Gap, Span};
 use crate::context::Context;
 use crate::error::{Failure, Result, Tally};
@@ -60,7 +60,11 @@ pub async fn run(context: &Context, remote: &Remote, args: &Args) -> Result {
     let contents = Contents::load(remote, &args.paths).await?;
     let mut tally = Tally::default();
     for path in &args.paths {
-        let restored = restore(context, remote, args, &contents, path, &mut tally).await;
+        let times = TrashTimes::default();
+        let restored = restore(context, remote, args, &contents, path, &times, &mut tally).await;
+        let timed = Box::pin(times.restore(&remote.dfs)).await;
+        let restored = restored
+            .and(timed.map_err(|error| Failure::from(error.context("cannot restore the times of S3 versions")).at(path)));
         context.out.keep_going(&mut tally, restored)?;
     }
     tally.end()
@@ -72,6 +76,7 @@ async fn restore(
     args: &Args,
     contents: &Contents,
     path: &DfsPath,
+    times: &TrashTimes,
     tally: &mut Tally,
 ) -> Result {
     if let Some((junction, fault)) = contents.broken.iter().find(|(it, _)| path.names().starts_with(it.names())) {
@@ -85,7 +90,7 @@ async fn restore(
     };
     let mut plan = match plan {
         Some(plan) => plan,
-        None => Plan::of_version(remote, args, contents, path).await?,
+        None => Plan::of_version(remote, args, contents, path, times).await?,
     };
     let (mut count, mut bytes, mut is_complete) = (plan.junctions.len() as u64, 0, true);
     let (mut wave, mut links) = (std::mem::take(&mut plan.first), Vec::new());
@@ -103,7 +108,7 @@ async fn restore(
         if wave.is_empty() {
             break;
         }
-        let put_back = |back| async move { return_or_merge(remote, &back).await.map(|inode| (back, inode)) };
+        let put_back = |back| async move { return_or_merge(remote, &back, times).await.map(|inode| (back, inode)) };
         let mut under_way = stream::iter(wave).map(put_back).buffer_unordered(rm::PARALLEL);
         let mut next = Vec::new();
         while let Some(done) = under_way.next().await {
@@ -227,12 +232,12 @@ impl<'a> Plan<'a> {
     }
 
     /// For what had the path's last name. It attaches a junction at once.
-    async fn of_version(remote: &Remote, args: &Args, contents: &'a Contents, path: &DfsPath) -> Result<Plan<'a>> {
+    async fn of_version(remote: &Remote, args: &Args, contents: &'a Contents, path: &DfsPath, times: &TrashTimes) -> Result<Plan<'a>> {
         let (above, name) = path.split().ok_or_else(|| contents.not_here(path))?;
         let versions = contents.all_versions(&contents.directories(remote, &above).await?, name);
         let version = versions.get(args.before).ok_or_else(|| contents.not_here(path))?;
         let (path, (parent, name)) = match &args.to {
-            None => (path, (put_back_directories(remote, contents, &above).await?, name.clone())),
+            None => (path, (put_back_directories(remote, contents, &above, times).await?, name.clone())),
             Some(to) => (to, remote.place(to).await?),
         };
         match *version {
@@ -351,7 +356,7 @@ async fn history(remote: &Remote, directory: InodeId) -> Result<History> {
 }
 
 /// Puts back the directories of a path that were removed, without what was in them. Answers the last one.
-async fn put_back_directories(remote: &Remote, contents: &Contents, path: &DfsPath) -> Result<InodeId> {
+async fn put_back_directories(remote: &Remote, contents: &Contents, path: &DfsPath, times: &TrashTimes) -> Result<InodeId> {
     let (mut parent, mut at) = (remote.dfs.root().await?, DfsPath::root());
     for (place, name) in contents.locate(remote, path).await?.0.into_iter().zip(path.names()) {
         at = at.join(name);
@@ -359,7 +364,7 @@ async fn put_back_directories(remote: &Remote, contents: &Contents, path: &DfsPa
             Place::There(attr) => attr.inode,
             Place::Junction(junction) => attach(remote, (parent, name), junction.target, &at).await?,
             Place::Kept(kept) => {
-                back_in_place(remote, &Return { kept, path: at.clone(), parent, name: name.clone() }).await?;
+                back_in_place(remote, &Return { kept, path: at.clone(), parent, name: name.clone() }, times).await?;
                 kept.attr.inode
             }
         };
@@ -374,7 +379,7 @@ async fn attach(remote: &Remote, (parent, name): (InodeId, &Name), target: Inode
 
 /// Returns the inode that has the entry's place. If a bucket has returned without its history, a gateway may have begun
 /// another one, which then takes the old versions.
-async fn return_or_merge(remote: &Remote, back: &Return<'_>) -> Result<InodeId> {
+async fn return_or_merge(remote: &Remote, back: &Return<'_>, times: &TrashTimes) -> Result<InodeId> {
     let is_of_root = |attr: &Attr| attr.kind == FileKind::Directory && attr.uid == 0 && attr.mode & 0o077 == 0;
     if is_of_root(&back.kept.attr)
         && back.path.names().iter().any(|name| name.as_bytes() == S3_HISTORY)
@@ -382,15 +387,24 @@ async fn return_or_merge(remote: &Remote, back: &Return<'_>) -> Result<InodeId> 
     {
         return Ok(begun.inode);
     }
-    back_in_place(remote, back).await.map(|()| back.kept.attr.inode)
+    back_in_place(remote, back, times).await.map(|()| back.kept.attr.inode)
 }
 
-async fn back_in_place(remote: &Remote, back: &Return<'_>) -> Result {
+async fn back_in_place(remote: &Remote, back: &Return<'_>, times: &TrashTimes) -> Result {
     let (Return { kept, path, parent, name }, Remote { dfs, caller }) = (back, remote);
     if groups::of_inode(dfs, kept.bin).await? != groups::of_inode(dfs, *parent).await? {
         return Err(Failure::of(ErrorKind::CrossQuota, "the entry is in the trash of another metadata group")
             .at(path)
             .hint("restore it within its own group, and then use `dfs mv`"));
+    }
+    if caller.uid == 0 && (*parent, name) == (kept.removed.parent, &kept.removed.name) {
+        let attr = match kept.is_link {
+            true => visible(dfs.getattr(caller, kept.removed.inode).await.map_err(Failure::from))?,
+            false => Some(kept.attr.clone()),
+        };
+        if let Some(attr) = attr {
+            times.save(dfs, &attr, (*parent, &path.to_bytes()), kept.removed_at()).await?;
+        }
     }
     let renamed = match kept.is_link {
         true => None,

@@ -8,7 +8,7 @@ use super::{bin, is_bin};
 use crate::machine::ops::delegate;
 use crate::machine::reserved::NO_TRASH_XATTR;
 use crate::machine::tx::Tx;
-use crate::machine::{domain, rules, tree};
+use crate::machine::{domain, rules, tree, version_times};
 use crate::state::rows::{self, Content, HistoryRow, InodeRow};
 use crate::state::view::Fault;
 
@@ -67,6 +67,7 @@ pub(crate) fn keep(
     let removed = Removed { at_s: now.secs, parent, inode, name: name.clone() };
     let owner = row.uid;
     note_kept(tx, parent, owner, now)?;
+    version_times::trashed(tx, inode, row, parent)?;
     if !is_last_name {
         // A second name in the trash would change the link count that programs see.
         return record(tx, bin, Record::Link(inode), &removed, owner, now).map(|()| false);
