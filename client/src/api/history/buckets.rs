@@ -2,6 +2,7 @@
 //! the entries of old versions, and the settings of buckets. Some of them name inodes, so `binding` rewrites them.
 
 mod binding;
+pub(super) mod ended;
 mod grants;
 mod lockable;
 mod past;
@@ -198,7 +199,7 @@ impl<'a> Carrier<'a> {
     async fn tie(&self, top: InodeId, entry: InodeId, key: &[Name]) -> Result<()> {
         let (dfs, name) = (self.target, XattrName::new(S3_VERSION)?);
         let found = dfs.resolve_from(self.caller, top, key, None).await?;
-        let Some(file) = found.target() else { return Ok(()) };
+        let Some(file) = found.target().filter(|it| it.kind == FileKind::File) else { return Ok(()) };
         let stored = dfs.get_xattr(self.caller, entry, &name).await?;
         let tied = binding::pending_on(&stored, file);
         if tied != stored {

@@ -21,6 +21,7 @@ use self::settings::Settings;
 pub use self::steps::fill;
 use self::steps::{PARALLEL, Restorer};
 use super::buckets::Carrier;
+use super::buckets::ended::Ended;
 use super::diff::{Aspects, Comparison, DiffKind, Difference};
 use super::pairing::{Side, pairs};
 use super::parallel::for_each;
@@ -44,6 +45,7 @@ pub struct Restore {
     purpose: Purpose,
     sides: [Side; 2],
     differences: Vec<Difference>,
+    ended: Vec<Ended>,
     backup: Option<Snapshot>,
     late: u32,
 }
@@ -229,12 +231,16 @@ impl Restore {
         dfs.load_removed(&caller, &mut sides).await?;
         let differences = dfs.differences(&caller, purpose, &sides).await?;
         let mut restore =
-            Restore { dfs: dfs.clone(), caller, place, source, purpose, sides, differences, backup: None, late };
+            Restore { dfs: dfs.clone(), caller, place, source, purpose, sides, differences, ended: Vec::new(), backup: None, late };
         restore.require_same_junctions()?;
         if purpose == Purpose::RestoreAsRoot {
             Box::pin(restore.add_other_versions()).await?;
         }
         Box::pin(restore.spare_locked()).await?;
+        if purpose == Purpose::RestoreAsRoot {
+            let carrier = Carrier::new(dfs, dfs, &restore.caller, source, purpose);
+            restore.ended = Box::pin(carrier.plan_ended(&mut restore.differences)).await?;
+        }
         for difference in &restore.differences {
             restore.check(difference).await.map_err(|error| error.context(shown(&difference.entry().path)))?;
         }
@@ -341,7 +347,9 @@ impl Restore {
         }
         for_each(0..changed.len(), PARALLEL, |at: usize| carrier.carry_past(changed[at].0, changed[at].1)).await?;
         if let Some(top) = self.sides[1].entries.values().next() {
-            Box::pin(carrier.finish(restorer.inode(self.sides[1].identity(top)))).await?;
+            let top = restorer.inode(self.sides[1].identity(top));
+            Box::pin(carrier.finish(top)).await?;
+            Box::pin(carrier.keep_ended(top, &self.ended)).await?;
         }
         let settings_incomplete = settings.finish(|identity| restorer.inode(identity)).await?;
         let (changes, left_out) = (self.differences.len() as u64, self.left_out());

@@ -9,7 +9,7 @@ use dfs_proto::msg::history::present;
 use dfs_proto::{Attr, InodeId, Timestamp, XattrValue};
 use serde_json::{Value, json};
 
-use crate::files::reserved::split_version;
+use crate::files::reserved::{S3_UPDATE_FIELD, split_version};
 
 type Fields = BTreeMap<String, Value>;
 
@@ -105,7 +105,7 @@ pub fn remote_entry(value: &XattrValue) -> XattrValue {
 /// What an entry has in common with those of its copies in the same cluster.
 pub fn unbound_entry(value: &XattrValue) -> XattrValue {
     let value = edit_update(value, |update| update.retain(|field, _| field != "promoted" && field != "is_copy"));
-    edit(&value, |entry| _ = entry.remove("pending"))
+    edit(&value, |entry| entry.retain(|field, value| field != "pending" && !(field == "update" && *value == "")))
 }
 
 /// Whether a bucket has object lock.
@@ -119,6 +119,16 @@ pub fn is_marker(entry: &XattrValue) -> bool {
 
 pub fn is_lockable(entry: &XattrValue) -> bool {
     split_version(entry.as_bytes()).is_some()
+}
+
+/// The entry with an empty update, which changes none of its fields. `None` if it is lockable already.
+pub fn made_lockable(entry: &XattrValue) -> Option<XattrValue> {
+    let fixed = entry.as_bytes().strip_suffix(b"}").filter(|_| !is_lockable(entry))?;
+    XattrValue::new([fixed, S3_UPDATE_FIELD, b"\"}"].concat()).ok()
+}
+
+pub fn entry_id(entry: &XattrValue) -> Option<Value> {
+    parse(entry)?.get("record")?.get("version_id").cloned()
 }
 
 /// The part of a lockable entry that can change under a lock.
