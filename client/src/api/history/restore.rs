@@ -7,6 +7,7 @@ mod boundaries;
 mod locked;
 mod moves;
 mod plan;
+mod promoted;
 pub(crate) mod risks;
 pub(super) mod selective;
 mod settings;
@@ -17,6 +18,7 @@ use std::collections::{BTreeSet, HashMap};
 use dfs_proto::msg::history::{Snapshot, TreeEntry, listing_of, present};
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name, XattrKinds};
 
+use self::promoted::Promoted;
 use self::settings::Settings;
 pub use self::steps::fill;
 use self::steps::{PARALLEL, Restorer};
@@ -46,6 +48,7 @@ pub struct Restore {
     sides: [Side; 2],
     differences: Vec<Difference>,
     ended: Vec<Ended>,
+    promoted: Vec<Promoted>,
     backup: Option<Snapshot>,
     late: u32,
 }
@@ -231,7 +234,7 @@ impl Restore {
         dfs.load_removed(&caller, &mut sides).await?;
         let differences = dfs.differences(&caller, purpose, &sides).await?;
         let mut restore =
-            Restore { dfs: dfs.clone(), caller, place, source, purpose, sides, differences, ended: Vec::new(), backup: None, late };
+            Restore { dfs: dfs.clone(), caller, place, source, purpose, sides, differences, ended: Vec::new(), promoted: Vec::new(), backup: None, late };
         restore.require_same_junctions()?;
         if purpose == Purpose::RestoreAsRoot {
             Box::pin(restore.add_other_versions()).await?;
@@ -319,6 +322,7 @@ impl Restore {
     /// # Errors
     /// `Exists` or `NotEmpty` if it would overwrite or remove what another client has changed since [`Restore::backup`].
     pub async fn run(self) -> Result<Restored> {
+        for_each(0..self.promoted.len(), PARALLEL, |at: usize| Box::pin(self.promoted[at].put_back(&self.dfs))).await?;
         if self.purpose == Purpose::Change {
             Box::pin(self.end_later_acls()).await?;
         }

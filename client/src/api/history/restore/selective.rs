@@ -6,7 +6,7 @@ mod feeds;
 mod merge;
 mod trail;
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::history::{Snapshot, TreeEntry, present};
@@ -16,6 +16,7 @@ use self::copies::Copies;
 use self::merge::ByPath;
 use self::trail::Trail;
 use super::Restore;
+use super::promoted::Promoted;
 use crate::api::dfs::Dfs;
 use crate::api::history::blame::Selector;
 use crate::api::history::diff::Difference;
@@ -114,6 +115,7 @@ impl Selection<'_> {
         let mut trail = Box::pin(self.empty_trail(dfs, &caller, &sides)).await?;
         let copies = Box::pin(feeds::read(dfs, self, &sides, &mut trail)).await?;
         Box::pin(super::moves::require_known_authors(dfs, &sides, &trail.staged)).await?;
+        let mut promoted = Box::pin(find_promoted(dfs, &sides[1], source, &mut trail)).await?;
         dfs.match_by_name(&caller, PURPOSE, &mut sides).await?;
         let differences = dfs.differences(&caller, PURPOSE, &sides).await?;
         for locked in super::locked::obstacles(dfs, &caller, &differences).await? {
@@ -129,7 +131,9 @@ impl Selection<'_> {
         }
         sides[1].entries = entries;
         sides[1].creates_junctions = true;
-        let restore = Restore::of_sides(dfs, caller, PURPOSE, place, source, sides, late).await?;
+        let removed = &sides[0].identities() - &sides[1].identities();
+        promoted.retain(|version| removed.contains(&version.file()));
+        let restore = Restore { promoted, ..Restore::of_sides(dfs, caller, PURPOSE, place, source, sides, late).await? };
         Ok(SelectiveUndo { restore, conflicts, late, sessions, lacks_feed: copies.is_some_and(|it| !it.is_complete) })
     }
 
@@ -145,6 +149,27 @@ impl Selection<'_> {
         let junctions = junctions.map(|it| (present(it.attr.inode), it.path.clone())).collect();
         Ok(Trail::new(tops.map(|top| present(top.attr.inode)).collect(), way, junctions))
     }
+}
+
+/// The promoted versions that the snapshot has. The others stay, like any file that was moved into the tree.
+async fn find_promoted(dfs: &Dfs, old: &Side, source: InodeId, trail: &mut Trail) -> Result<Vec<Promoted>> {
+    let (mut directories, mut found) = (HashMap::new(), Vec::new());
+    if let Some((snapshot, _)) = source.snapshot() {
+        let above = trail.way.iter().filter(|it| GroupId::of_inode(**it) == GroupId::of_inode(source));
+        directories.extend(above.map(|it| (*it, it.in_snapshot(snapshot))));
+    }
+    for entry in old.entries.values().filter(|entry| entry.attr.kind == FileKind::Directory) {
+        directories.insert(present(entry.attr.inode), entry.attr.inode);
+    }
+    for (file, (bucket, names)) in std::mem::take(&mut trail.promoted) {
+        if let Some(bucket) = directories.get(&bucket)
+            && let Some(version) = Promoted::find(dfs, *bucket, &names, file).await?
+        {
+            trail.count_as_new(file);
+            found.push(version);
+        }
+    }
+    Ok(found)
 }
 
 /// Keeps the copies whose sources the merge does not bring back. A kept copy can occupy the name of another source.

@@ -76,7 +76,7 @@ pub(super) struct Trail {
     /// The directories above the first of `tops`, from the root down.
     above: Vec<InodeId>,
     /// The snapshot's directory, and those between it and the tree. The snapshot's path follows only the first.
-    way: Vec<InodeId>,
+    pub way: Vec<InodeId>,
     /// The snapshot's time in the group whose records are being added.
     start: Timestamp,
     /// A directory outside the tree was removed, and the feed does not tell which hard links it had.
@@ -88,6 +88,8 @@ pub(super) struct Trail {
     /// The last directory and relative path of each inode that changed within the tree.
     pub last_seen: HashMap<InodeId, (InodeId, Vec<u8>)>,
     pub has_selected: bool,
+    /// The files that selected clients moved out of a history, each with its bucket and its former path in that.
+    pub promoted: HashMap<InodeId, (InodeId, Vec<Name>)>,
 }
 
 impl Trail {
@@ -127,10 +129,22 @@ impl Trail {
         changes.any = changes.any.and(Authors::Others);
     }
 
+    /// Lets the undo remove a file that was moved into the tree, as if a selected client had created it.
+    pub fn count_as_new(&mut self, inode: InodeId) {
+        let changes = self.changes.entry(inode).or_default();
+        (changes.created, changes.named) = (changes.created.and(Authors::Selected), None);
+    }
+
     pub fn add(&mut self, change: &AuthoredChange, authors: Authors) {
         let (place, from) = (&change.place[..], change.from.as_deref());
         self.has_selected |= authors == Authors::Selected;
         self.note(change, authors, change.inode, from, place);
+        if let Some(from) = from.filter(|_| authors == Authors::Selected && change.kind == FileKind::File)
+            && let Some(depth) = from.iter().position(|(_, name)| name.as_bytes() == S3_HISTORY)
+        {
+            let names = from[depth..].iter().map(|(_, name)| name.clone()).collect();
+            self.promoted.insert(change.inode, (from[depth].0, names));
+        }
         if let Some((other, from)) = change.exchanged.zip(from) {
             self.note(change, authors, other, Some(place), from);
         }
