@@ -154,6 +154,7 @@ pub mod internal {
     pub use crate::api::history::migration;
     pub use crate::api::history::restore::fill as share_content;
     pub use crate::api::history::buckets::trash::TrashTimes;
+    pub use crate::api::history::undo::former::snapshot_at_former_path;
     pub use crate::api::history::undo::snapshot_of_age;
     pub use crate::api::history::{
         available_snapshots, blame, declare_mount, mirror, moving, protection, rename_snapshot, subtree_trash,

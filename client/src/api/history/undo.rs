@@ -1,5 +1,7 @@
 //! Selects a snapshot by its age.
 
+pub(crate) mod former;
+
 use std::time::Duration;
 
 use dfs_proto::msg::history::Snapshot;
@@ -16,7 +18,10 @@ use crate::files::reserved::CLONE_IN_PROGRESS;
 /// # Errors
 /// `InvalidArgument` if a clock jump makes the choice uncertain.
 pub async fn snapshot_of_age(dfs: &Dfs, caller: &Caller, path: &[u8], age: Duration) -> Result<Option<Snapshot>> {
-    let mut snapshots = dfs.snapshots_covering(caller, path).await?;
+    newest_of_age(dfs, dfs.snapshots_covering(caller, path).await?, age).await
+}
+
+async fn newest_of_age(dfs: &Dfs, mut snapshots: Vec<Snapshot>, age: Duration) -> Result<Option<Snapshot>> {
     snapshots.retain(|snapshot| !snapshot.name.as_bytes().starts_with(CLONE_IN_PROGRESS.as_bytes()));
     // A repeated command must continue its restore, and not reverse it.
     snapshots.retain(|snapshot| !snapshot.name.as_bytes().starts_with(BEFORE_RESTORE.as_bytes()));

@@ -1,8 +1,10 @@
 mod selective;
 
+use std::time::Duration;
+
 use dfs_client::history::Snapshot;
 use dfs_client::internal::blame::{Selection, Selector};
-use dfs_client::internal::{ClusterTime, snapshot_of_age};
+use dfs_client::internal::{ClusterTime, snapshot_at_former_path, snapshot_of_age};
 use dfs_proto::{ErrorKind, Name};
 
 use super::blame::{parse_selector, with_local_keys};
@@ -65,10 +67,20 @@ async fn undo(context: &Context, remote: &Remote, args: &Args) -> Result {
 }
 
 async fn select(context: &Context, remote: &Remote, args: &Args, path: &DfsPath) -> Result<Snapshot> {
-    if let Some(name) = &args.snapshot {
-        return find::named(remote, name, path).await;
-    }
     let age = args.to.as_ref().map(|age| context.out.checked(age)).unwrap_or_default();
+    let found = match &args.snapshot {
+        Some(name) => find::named(remote, name, path).await,
+        None => of_age(context, remote, path, age).await,
+    };
+    match found {
+        Err(missing) if missing.exit == Exit::NotFound && !args.by.is_empty() => {
+            Box::pin(snapshot_at_former_path(&remote.dfs, &path.to_bytes(), args.snapshot.as_ref(), age)).await?.ok_or(missing)
+        }
+        found => found,
+    }
+}
+
+async fn of_age(context: &Context, remote: &Remote, path: &DfsPath, age: Duration) -> Result<Snapshot> {
     if !age.is_zero() {
         warn_of_lead(context, ClusterTime::read(&remote.dfs).await?);
     }

@@ -43,6 +43,18 @@ dfs mkdir -p /elsewhere/teams /site/teams
 equal "$(conflicts /elsewhere/teams/a)$(conflicts /site/teams/a)" ""
 dfs stat /elsewhere/teams/a/sub/f /site/teams/a/f
 
+echo "== A snapshot is found at the path that its directory had"
+dfs mkdir -p /first/{a,b/sub}
+dfs touch /first/{a,b/sub}/f
+for top in /first/{a,b}; do dfs snapshot create good --dir $top; done
+job mv /first /second
+equal "$(dfs undo /first/a --snapshot good --by job 2>&1 | grep -o 'moved from.*')" "moved from /first/a to /second/a"
+job rm -r /second
+dfs mkdir -p /first/b
+dfs undo /first/a --snapshot good --by job -E 9
+dfs undo /first/b/sub --to 0s --by job -E 9
+dfs stat /first/{a,b/sub}/f
+
 echo "== A file that was moved in by a link stays, and a script can test for that"
 dfs mkdir -p /inbox/dir /done
 dfs touch /inbox/{b,dir/c,shared}
