@@ -150,10 +150,10 @@ pub mod internal {
     pub use crate::api::full_backup;
     pub use crate::api::groups;
     pub use crate::api::hadoop::{advance_lease, check_tree_removal, resume_call};
+    pub use crate::api::history::buckets::trash::TrashTimes;
     pub use crate::api::history::feed::{cursor::TreeCursor, tree::TreeChanges};
     pub use crate::api::history::migration;
     pub use crate::api::history::restore::fill as share_content;
-    pub use crate::api::history::buckets::trash::TrashTimes;
     pub use crate::api::history::undo::former::snapshot_at_former_path;
     pub use crate::api::history::undo::snapshot_of_age;
     pub use crate::api::history::{

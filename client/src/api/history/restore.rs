@@ -233,8 +233,19 @@ impl Restore {
         Box::pin(dfs.spare_later_links(&caller, purpose, &mut sides)).await?;
         dfs.load_removed(&caller, &mut sides).await?;
         let differences = dfs.differences(&caller, purpose, &sides).await?;
-        let mut restore =
-            Restore { dfs: dfs.clone(), caller, place, source, purpose, sides, differences, ended: Vec::new(), promoted: Vec::new(), backup: None, late };
+        let mut restore = Restore {
+            dfs: dfs.clone(),
+            caller,
+            place,
+            source,
+            purpose,
+            sides,
+            differences,
+            ended: Vec::new(),
+            promoted: Vec::new(),
+            backup: None,
+            late,
+        };
         restore.require_same_junctions()?;
         if purpose == Purpose::RestoreAsRoot {
             Box::pin(restore.add_other_versions()).await?;

@@ -85,7 +85,11 @@ pub(crate) fn keep(tx: &mut Tx<'_>, inode: InodeId, row: &mut InodeRow, now: Tim
 
 /// Saves the time of a file whose name in `parent` goes to the trash, so that a restore can return it.
 pub(crate) fn trashed(tx: &mut Tx<'_>, inode: InodeId, row: &mut InodeRow, parent: InodeId) -> Result<(), Fault> {
-    if row.kind() == FileKind::File && is_on(tx)? && moved_s(tx.view(), parent)?.is_some() && stamp_file(tx, inode, row)? {
+    if row.kind() == FileKind::File
+        && is_on(tx)?
+        && moved_s(tx.view(), parent)?.is_some()
+        && stamp_file(tx, inode, row)?
+    {
         tx.put(InodeRow::key(inode), &*row)?;
     }
     Ok(())

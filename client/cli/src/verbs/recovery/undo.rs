@@ -74,7 +74,9 @@ async fn select(context: &Context, remote: &Remote, args: &Args, path: &DfsPath)
     };
     match found {
         Err(missing) if missing.exit == Exit::NotFound && !args.by.is_empty() => {
-            Box::pin(snapshot_at_former_path(&remote.dfs, &path.to_bytes(), args.snapshot.as_ref(), age)).await?.ok_or(missing)
+            Box::pin(snapshot_at_former_path(&remote.dfs, &path.to_bytes(), args.snapshot.as_ref(), age))
+                .await?
+                .ok_or(missing)
         }
         found => found,
     }

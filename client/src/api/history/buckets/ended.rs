@@ -71,7 +71,8 @@ impl Carrier<'_> {
 
     async fn find_ended(&self, have: &TreeEntry, bucket: &[u8], below: &[u8]) -> Result<Option<Ended>> {
         let (dfs, caller, name) = (self.source, self.caller, XattrName::new(S3_VERSION)?);
-        let records = dfs.xattrs_where(caller, &have.attr, |name| is(name, S3_EXPIRED) || is(name, S3_RELEASED)).await?;
+        let records =
+            dfs.xattrs_where(caller, &have.attr, |name| is(name, S3_EXPIRED) || is(name, S3_RELEASED)).await?;
         if records.is_empty() {
             return Ok(None);
         }
@@ -98,7 +99,8 @@ impl Carrier<'_> {
     async fn is_version(&self, file: &Attr, entry: &XattrValue) -> Result<bool> {
         let record = self.source.xattrs_where(self.caller, file, |name| is_record(file, name)).await?.pop_first();
         let id = record.and_then(|(_, record)| binding::version_id(&record, file, file.crtime));
-        Ok(binding::is_pending_on(entry, file) || id.is_some_and(|id| id != "null" && Some(id) == binding::entry_id(entry)))
+        Ok(binding::is_pending_on(entry, file)
+            || id.is_some_and(|id| id != "null" && Some(id) == binding::entry_id(entry)))
     }
 
     async fn record_ended(&self, top: InodeId, path: &[Name], records: &Xattrs) -> Result<()> {
@@ -116,7 +118,10 @@ impl Carrier<'_> {
 
 /// The path, and then those of its directories.
 fn ancestors(path: &[u8]) -> impl Iterator<Item = &[u8]> {
-    (1..=path.len()).rev().filter(move |end| path.get(*end).is_none_or(|byte| *byte == b'/')).map(move |end| &path[..end])
+    (1..=path.len())
+        .rev()
+        .filter(move |end| path.get(*end).is_none_or(|byte| *byte == b'/'))
+        .map(move |end| &path[..end])
 }
 
 /// The offset of the name of a bucket's history in a path.

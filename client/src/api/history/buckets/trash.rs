@@ -29,7 +29,13 @@ pub struct TrashTimes {
 
 impl TrashTimes {
     /// Call it before an inode returns to the directory and the name that it had. `path` is absolute.
-    pub async fn save(&self, dfs: &Dfs, attr: &Attr, (parent, path): (InodeId, &[u8]), removed: Timestamp) -> Result<()> {
+    pub async fn save(
+        &self,
+        dfs: &Dfs,
+        attr: &Attr,
+        (parent, path): (InodeId, &[u8]),
+        removed: Timestamp,
+    ) -> Result<()> {
         let stamp = unless_unreachable(stamp_of(dfs, attr).await)?;
         let mut stamps = self.stamps.lock();
         stamps.extend(stamp.map(|stamp| (attr.inode, stamp)));
@@ -108,7 +114,9 @@ async fn stamp_of(dfs: &Dfs, attr: &Attr) -> Result<Option<VersionStamp>> {
 fn unless_unreachable<T: Default>(result: Result<T>) -> Result<T> {
     use ErrorKind::{AccessDenied, NoAttribute, NotADirectory, NotFound, NotPermitted, Stale};
     match result {
-        Err(error) if [AccessDenied, NoAttribute, NotADirectory, NotFound, NotPermitted, Stale].contains(&error.kind) => {
+        Err(error)
+            if [AccessDenied, NoAttribute, NotADirectory, NotFound, NotPermitted, Stale].contains(&error.kind) =>
+        {
             Ok(T::default())
         }
         result => result,

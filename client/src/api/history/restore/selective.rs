@@ -133,7 +133,8 @@ impl Selection<'_> {
         sides[1].creates_junctions = true;
         let removed = &sides[0].identities() - &sides[1].identities();
         promoted.retain(|version| removed.contains(&version.file()));
-        let restore = Restore { promoted, ..Restore::of_sides(dfs, caller, PURPOSE, place, source, sides, late).await? };
+        let restore =
+            Restore { promoted, ..Restore::of_sides(dfs, caller, PURPOSE, place, source, sides, late).await? };
         Ok(SelectiveUndo { restore, conflicts, late, sessions, lacks_feed: copies.is_some_and(|it| !it.is_complete) })
     }
 

@@ -21,12 +21,19 @@ type Move = (Timestamp, Vec<u8>, Vec<u8>);
 ///
 /// # Errors
 /// `NotFound` with the present path if its directory still exists, because an undo at `path` would duplicate the tree.
-pub async fn snapshot_at_former_path(dfs: &Dfs, path: &[u8], name: Option<&Name>, age: Duration) -> Result<Option<Snapshot>> {
+pub async fn snapshot_at_former_path(
+    dfs: &Dfs,
+    path: &[u8],
+    name: Option<&Name>,
+    age: Duration,
+) -> Result<Option<Snapshot>> {
     let (names, (mut listed, _)) = (names_of(path)?, available_snapshots(dfs).await?);
     listed.retain(|snapshot| name.is_none_or(|name| *name == snapshot.name));
     let mut former = match with_former_paths(dfs, &listed).await {
         // The feed is off, or the key may not read it.
-        Err(error) if matches!(error.kind, ErrorKind::NotSupported | ErrorKind::NotPermitted | ErrorKind::AccessDenied) => {
+        Err(error)
+            if matches!(error.kind, ErrorKind::NotSupported | ErrorKind::NotPermitted | ErrorKind::AccessDenied) =>
+        {
             return Ok(None);
         }
         former => former?,
@@ -45,7 +52,8 @@ pub async fn snapshot_at_former_path(dfs: &Dfs, path: &[u8], name: Option<&Name>
         Some(now) => {
             let (from, to) = (shown(&chosen.path), shown(&now.path));
             let text = format!("the directory of snapshot `{}` has moved from {from} to {to}", now.name);
-            Err(Error::new(ErrorKind::NotFound, text).with_hint("move it back first, or undo the changes at its new path"))
+            Err(Error::new(ErrorKind::NotFound, text)
+                .with_hint("move it back first, or undo the changes at its new path"))
         }
     }
 }

@@ -63,8 +63,9 @@ pub async fn run(context: &Context, remote: &Remote, args: &Args) -> Result {
         let times = TrashTimes::default();
         let restored = restore(context, remote, args, &contents, path, &times, &mut tally).await;
         let timed = Box::pin(times.restore(&remote.dfs)).await;
-        let restored = restored
-            .and(timed.map_err(|error| Failure::from(error.context("cannot restore the times of S3 versions")).at(path)));
+        let restored = restored.and(
+            timed.map_err(|error| Failure::from(error.context("cannot restore the times of S3 versions")).at(path)),
+        );
         context.out.keep_going(&mut tally, restored)?;
     }
     tally.end()
@@ -232,7 +233,13 @@ impl<'a> Plan<'a> {
     }
 
     /// For what had the path's last name. It attaches a junction at once.
-    async fn of_version(remote: &Remote, args: &Args, contents: &'a Contents, path: &DfsPath, times: &TrashTimes) -> Result<Plan<'a>> {
+    async fn of_version(
+        remote: &Remote,
+        args: &Args,
+        contents: &'a Contents,
+        path: &DfsPath,
+        times: &TrashTimes,
+    ) -> Result<Plan<'a>> {
         let (above, name) = path.split().ok_or_else(|| contents.not_here(path))?;
         let versions = contents.all_versions(&contents.directories(remote, &above).await?, name);
         let version = versions.get(args.before).ok_or_else(|| contents.not_here(path))?;
@@ -356,7 +363,12 @@ async fn history(remote: &Remote, directory: InodeId) -> Result<History> {
 }
 
 /// Puts back the directories of a path that were removed, without what was in them. Answers the last one.
-async fn put_back_directories(remote: &Remote, contents: &Contents, path: &DfsPath, times: &TrashTimes) -> Result<InodeId> {
+async fn put_back_directories(
+    remote: &Remote,
+    contents: &Contents,
+    path: &DfsPath,
+    times: &TrashTimes,
+) -> Result<InodeId> {
     let (mut parent, mut at) = (remote.dfs.root().await?, DfsPath::root());
     for (place, name) in contents.locate(remote, path).await?.0.into_iter().zip(path.names()) {
         at = at.join(name);
