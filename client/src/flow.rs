@@ -17,6 +17,7 @@ const LATEST: f64 = 0.125;
 pub(crate) struct Flow {
     delivered_bytes: u64,
     bytes_per_s: f64,
+    latest_bytes_per_s: Option<f64>,
     latency_min: Option<Duration>,
 }
 
@@ -39,6 +40,7 @@ impl Flow {
         if !latency.is_zero() {
             let rate = self.delivered_bytes.saturating_sub(start.delivered_bytes) as f64 / latency.as_secs_f64();
             self.bytes_per_s += (rate - self.bytes_per_s) * LATEST;
+            self.latest_bytes_per_s = Some(rate);
             self.latency_min = Some(self.latency_min.map_or(latency, |least| least.min(latency)));
         }
     }
@@ -47,6 +49,11 @@ impl Flow {
     pub fn window_bytes(&self) -> u64 {
         let time = (self.latency_min.unwrap_or_default() * GAIN).min(QUEUED_MAX);
         (self.bytes_per_s * time.as_secs_f64()) as u64
+    }
+
+    /// What the path delivers in `time`, once a transfer has ended. The average alone starts too low.
+    pub fn bytes_in(&self, time: Duration) -> Option<u64> {
+        Some((self.latest_bytes_per_s?.max(self.bytes_per_s) * time.as_secs_f64()) as u64)
     }
 
     /// The largest window that this rate allows.

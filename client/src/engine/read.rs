@@ -267,6 +267,7 @@ impl Client {
         let left_free =
             self.options.readahead_max_bytes as u64 / (2 * AHEAD_USUAL) * distance.saturating_sub(1).min(AHEAD_USUAL);
         if start >= end
+            || distance > inner.blocks.ahead_max()
             || !is_needed && inner.blocks.is_begun(index)
             || (self.reads.ahead.available_permits() as u64) < left_free
         {

@@ -25,6 +25,11 @@ pub(crate) const BLOCK: u64 = 1 << 20;
 pub(crate) const AHEAD_USUAL: u64 = 8;
 const AHEAD_MAX: u64 = 48;
 
+/// On a slow link, the client prefetches only what arrives in this time. The blocks share the link with the reads that the
+/// kernel waits for before it reports a close.
+const AHEAD_TIME_MAX: Duration = Duration::from_secs(1);
+const AHEAD_ON_SLOW_LINK: u64 = 2;
+
 /// A file keeps this many blocks however old they are. It keeps more while readers are approaching them.
 const KEPT_MAX: usize = 24;
 
@@ -217,6 +222,11 @@ impl Blocks {
             self.begun.clear();
         }
         self.begun.insert(first, after);
+    }
+
+    /// How many blocks ahead of a reader the file's rate allows.
+    pub fn ahead_max(&self) -> u64 {
+        self.flow.bytes_in(AHEAD_TIME_MAX).map_or(u64::MAX, |bytes| (bytes / BLOCK).max(AHEAD_ON_SLOW_LINK))
     }
 
     pub fn is_begun(&self, index: u64) -> bool {
