@@ -15,5 +15,5 @@ pub mod internal {
 
     pub use super::file::resume;
     pub use super::full::{Catalog, Export};
-    pub use super::restore::{Restored, restore_onto};
+    pub use super::restore::{KeyPolicy, KeyState, Restored, restore_onto};
 }

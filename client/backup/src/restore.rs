@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use dfs_client::Result;
 use dfs_datanode::internal::Import;
-use dfs_namenode::backup::internal::{Homes, Restored, restore_onto};
+use dfs_namenode::backup::internal::{Homes, KeyPolicy, Restored, restore_onto};
 use dfs_proto::NodeId;
 use dfs_proto::internal::groups::GroupId;
 use dfs_rpc::internal::encryption::Encryption;
@@ -23,8 +23,8 @@ pub struct Seed {
     pub config: dfs_namenode::Config,
     pub encryption: Encryption,
     pub alone: bool,
-    /// The only key that works until it confirms others. With `None`, the keys are as in the backup.
-    pub admin: Option<NodeId>,
+    /// With `None`, the keys are as in the backup.
+    pub keys: Option<KeyPolicy>,
 }
 
 impl Manifest {
@@ -44,7 +44,8 @@ fn require_among(node: NodeId, nodes: &[NodeId], what: &str) -> Result<()> {
 }
 
 impl Repository {
-    /// Returns the names of the other namenodes, which must start empty.
+    /// Returns the names of the other namenodes, which must start empty. Unlike the commands, this disables no key, so
+    /// the caller must repeat every revocation since the backup.
     pub async fn restore_namenode(
         &self,
         manifest: &Manifest,
@@ -54,7 +55,7 @@ impl Repository {
         encryption: Encryption,
         alone: bool,
     ) -> Result<Vec<String>> {
-        let seed = Seed { config, encryption, alone, admin: None };
+        let seed = Seed { config, encryption, alone, keys: None };
         Ok(self.restore_group(manifest, identity, without, seed).await?.others)
     }
 
@@ -64,14 +65,18 @@ impl Repository {
         manifest: &Manifest,
         identity: &Identity,
         without: &[NodeId],
-        Seed { config, encryption, alone, admin }: Seed,
+        Seed { config, encryption, alone, keys }: Seed,
     ) -> Result<Restored> {
         self.require_cluster(&config.cluster)?;
+        // The groups are restored one by one, and must agree on which keys work.
+        if keys.is_some_and(|policy| !policy.may_finalize) && manifest.metadata_groups().len() > 1 {
+            return Err(invalid("--no-finalize does not work for a backup of several metadata groups"));
+        }
         let homes = manifest.homes(without)?;
         self.verify(manifest, &Depth::Sizes, &Progress::default()).await?;
         self.with_metadata(manifest, GroupId::of_namenode(NodeId(config.node)), identity, move |input| {
             dfs_namenode::internal::prepare_directory(&config, &encryption)?;
-            restore_onto(&config, input, alone, Some(&homes), admin)
+            restore_onto(&config, input, alone, Some(&homes), keys)
         })
         .await
     }

@@ -31,7 +31,7 @@ pub use crate::state::rows::truncations::{TruncationRow, truncations};
 /// Full backups: their chunks, their runs and their restore.
 pub mod full_backup {
     pub use crate::inspect::query::full_backup::{answer_offline, locate_chunk};
-    pub use crate::machine::backup::confirmation::disable_keys;
+    pub use crate::machine::backup::confirmation::{CONFIRMATION_RULES, disable_keys};
     pub use crate::machine::backup::full::{Census, Homes, Stage, Stored, runs};
     pub use crate::state::rows::confirmation::confirmed_keys;
 }

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use dfs_meta::backup::{self, Restore};
-use dfs_meta::internal::full_backup::{Homes, Stage, disable_keys};
+use dfs_meta::internal::full_backup::{CONFIRMATION_RULES, Homes, Stage, disable_keys};
 use dfs_meta::internal::groups::group_of;
 use dfs_proto::NodeId;
 use dfs_proto::internal::groups::GroupId;
@@ -39,17 +39,51 @@ pub fn restore(config: &Config, input: impl Read, alone: bool) -> anyhow::Result
 pub struct Restored {
     pub manifest: BackupManifest,
     pub others: Vec<String>,
-    pub has_disabled_keys: bool,
+    pub keys: KeyState,
 }
 
-/// As [`restore`]. With `homes`, the datanodes have only what the restore of a full backup gives them. With `admin`,
-/// all other keys await confirmation.
+/// How a full restore disables the keys of clients and administrators.
+#[derive(Clone, Copy)]
+pub struct KeyPolicy {
+    /// The only key that works until it confirms others.
+    pub admin: NodeId,
+    /// Without this, the keys of a backup from before [`CONFIRMATION_RULES`] stay valid.
+    pub may_finalize: bool,
+}
+
+/// What a restore has done with the keys.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum KeyState {
+    Unchanged,
+    Disabled,
+    /// The restore had to finalize the upgrade to disable them.
+    DisabledByFinalizing,
+}
+
+impl KeyPolicy {
+    fn apply(self, state: &StateStore, wanted: &Restore<'_>, mark: &[u8]) -> anyhow::Result<KeyState> {
+        let KeyPolicy { admin, may_finalize } = self;
+        let has_rules = state.read(|view| dfs_meta::rules::hold(view, CONFIRMATION_RULES))?;
+        if !has_rules && !may_finalize {
+            return Ok(KeyState::Unchanged);
+        }
+        ensure!(
+            !state.read(dfs_meta::rows::revoked)?.contains(&admin),
+            "the administrator's key {admin} was revoked before the backup; give the ID of a valid one with --admin-key"
+        );
+        let changes = state.read(|view| disable_keys(view, wanted, admin))?;
+        state.latest().write(&changes, mark, None)?;
+        Ok(if has_rules { KeyState::Disabled } else { KeyState::DisabledByFinalizing })
+    }
+}
+
+/// As [`restore`]. With `homes`, the datanodes have only what the restore of a full backup gives them.
 pub fn restore_onto(
     config: &Config,
     input: impl Read,
     alone: bool,
     homes: Option<&Homes>,
-    admin: Option<NodeId>,
+    policy: Option<KeyPolicy>,
 ) -> anyhow::Result<Restored> {
     let me = own_identity(config)?;
     let mut reader = Reader::new(input)?;
@@ -73,13 +107,13 @@ pub fn restore_onto(
     );
     let staging = dir.join(STAGING);
     remove_dir(&staging)?;
-    let built = build(&staging, &mut reader, config, &members, homes, admin)
+    let built = build(&staging, &mut reader, config, &members, homes, policy)
         .and_then(|built| install(&staging, dir).map(|()| built));
     let removed = remove_dir(&staging);
-    let has_disabled_keys = built?;
+    let keys = built?;
     removed?;
     let others = members.into_iter().filter(|(id, _)| *id != config.node).map(|(_, member)| member.name);
-    Ok(Restored { manifest, others: others.collect(), has_disabled_keys })
+    Ok(Restored { manifest, others: others.collect(), keys })
 }
 
 fn members(config: &Config, manifest: &BackupManifest, alone: bool) -> anyhow::Result<BTreeMap<u64, Member>> {
@@ -99,15 +133,14 @@ fn members(config: &Config, manifest: &BackupManifest, alone: bool) -> anyhow::R
     Ok(members)
 }
 
-/// Returns whether it has disabled the keys.
 fn build(
     dir: &Path,
     reader: &mut Reader<impl Read>,
     config: &Config,
     members: &BTreeMap<u64, Member>,
     homes: Option<&Homes>,
-    admin: Option<NodeId>,
-) -> anyhow::Result<bool> {
+    policy: Option<KeyPolicy>,
+) -> anyhow::Result<KeyState> {
     let now = raft::machine_time();
     let mark = raft::found_group(config.node, members, &reader.manifest, now.max(reader.manifest.taken), dir)?;
     let state = StateStore::open(&dir.join("state"))?;
@@ -129,16 +162,9 @@ fn build(
         })?;
         state.latest().write(&changes, &mark, None)?;
     }
-    let disabling = admin.map(|admin| state.read(|view| disable_keys(view, &wanted, admin))).transpose()?.flatten();
-    if let Some((admin, changes)) = admin.zip(disabling.as_ref()) {
-        ensure!(
-            !state.read(dfs_meta::rows::revoked)?.contains(&admin),
-            "the administrator's key {admin} was revoked before the backup; give the ID of a valid one with --admin-key"
-        );
-        state.latest().write(changes, &mark, None)?;
-    }
+    let keys = policy.map_or(Ok(KeyState::Unchanged), |policy| policy.apply(&state, &wanted, &mark))?;
     state.sync()?;
-    Ok(disabling.is_some())
+    Ok(keys)
 }
 
 /// An outdated copy of a namenode's files would make it trust a retired authority again.

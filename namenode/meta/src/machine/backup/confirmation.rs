@@ -9,12 +9,17 @@ use crate::machine::{groups, rules};
 use crate::state::rows::confirmation::{confirmed_keys, key};
 use crate::state::view::{Change, Fault, View};
 
-/// The changes that disable all keys but `admin`. `None` under rules that have no command to confirm one.
-pub fn disable_keys(view: &dyn View, wanted: &Restore<'_>, admin: NodeId) -> Result<Option<Vec<Change>>, Fault> {
-    if !rules::hold(view, 8)? {
-        return Ok(None);
-    }
-    Ok(Some(restore::changes(view, wanted.time(), |tx| Ok(tx.put(key(), &ConfirmedKeys::only([admin]))?))?.0))
+/// The first rules under which every namenode refuses unconfirmed keys.
+pub const CONFIRMATION_RULES: u32 = 8;
+
+/// The changes that disable all keys but `admin`. They also raise older rules, because a namenode of an older release
+/// would ignore the list.
+pub fn disable_keys(view: &dyn View, wanted: &Restore<'_>, admin: NodeId) -> Result<Vec<Change>, Fault> {
+    let (changes, ()) = restore::changes(view, wanted.time(), |tx| {
+        rules::set(tx, CONFIRMATION_RULES)?;
+        Ok(tx.put(key(), &ConfirmedKeys::only([admin]))?)
+    })?;
+    Ok(changes)
 }
 
 /// `AddedCommand::ConfirmKeys`. Group 0 adds the keys to its list, and the other groups copy that list.

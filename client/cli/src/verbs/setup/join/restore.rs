@@ -9,6 +9,7 @@ use std::path::Path;
 use bytes::{Buf, Bytes};
 use dfs_backup::internal::Access;
 use dfs_backup::{Identity, Location, Repository};
+use dfs_namenode::backup::internal::KeyPolicy;
 use dfs_proto::{NodeId, PeerIdentity, Role};
 use dfs_rpc::{Home, HomeError};
 use rustix::fs::{MemfdFlags, memfd_create};
@@ -106,7 +107,7 @@ async fn open(access: &RepositoryAccess, restore: &Restore) -> Result<full::rest
         manifest,
         identity,
         without: restore.without.clone(),
-        admin: restore.admin,
+        keys: KeyPolicy { admin: restore.admin, may_finalize: true },
     })
 }
 

@@ -8,6 +8,7 @@ use dfs_backup::internal::{Seed, SigningSecret};
 use dfs_backup::{Config, Depth, Identity, Location, Lock, Pinned, Progress, Repository};
 use dfs_client::internal::ask_leader;
 use dfs_cluster::Dice;
+use dfs_namenode::backup::internal::KeyPolicy;
 use dfs_proto::ErrorKind;
 use dfs_proto::internal::{AddedRequest, ConfirmedKeys};
 use dfs_rpc::internal::encryption::Encryption;
@@ -112,9 +113,9 @@ impl World {
                 _ => {}
             }
         }
-        let admin = Some(dfs_rpc::Tls::load(&self.bed.config.tls)?.identity().id);
+        let keys = Some(KeyPolicy { admin: dfs_rpc::Tls::load(&self.bed.config.tls)?.identity().id, may_finalize: true });
         for config in seeds {
-            let seed = Seed { config, encryption: Encryption::default(), alone: false, admin };
+            let seed = Seed { config, encryption: Encryption::default(), alone: false, keys };
             repository.restore_group(&manifest, identity, &without, seed).await?;
         }
         self.bed.make_whole();

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use dfs_backup::internal::Seed;
 use dfs_backup::{Identity, Manifest, Progress, Repository};
-use dfs_namenode::backup::internal::Restored;
+use dfs_namenode::backup::internal::{KeyPolicy, KeyState, Restored};
 use dfs_proto::NodeId;
 use serde_json::json;
 
@@ -44,6 +44,9 @@ pub struct Args {
     /// The administrator's key that stays enabled and confirms the others; the default is that of pki/admin.pem
     #[arg(long, value_name = "ID", default_value_t = ADMIN_ID.0)]
     admin_key: u64,
+    /// Keep a backup from before the upgrade to 0.5.0 usable by 0.4.0; keys that were revoked since are then valid again
+    #[arg(long, conflicts_with = "datanode")]
+    no_finalize: bool,
     /// Spread the data of these datanodes over the others; an ID is the `node` in datanode.toml
     #[arg(long, value_name = "ID,...", value_delimiter = ',')]
     without: Vec<u64>,
@@ -56,7 +59,7 @@ pub struct Restore {
     pub manifest: Manifest,
     pub identity: Identity,
     pub without: Vec<NodeId>,
-    pub admin: NodeId,
+    pub keys: KeyPolicy,
 }
 
 /// `enabled` is the administrator's key, if the restore has disabled the others.
@@ -75,7 +78,8 @@ pub async fn run(context: &Context, args: Args) -> Result {
         (super::load_identity(&args.secret.identity)?, args.repo.open(context, args.limit.bwlimit).await?);
     let manifest = repository.manifest(Some(&args.name)).await?;
     let without = args.without.into_iter().map(NodeId).collect();
-    let restore = Restore { repository, manifest, identity, without, admin: NodeId(args.admin_key) };
+    let keys = KeyPolicy { admin: NodeId(args.admin_key), may_finalize: !args.no_finalize };
+    let restore = Restore { repository, manifest, identity, without, keys };
     match args.namenode {
         Some(path) => restore.namenode(context, &path, args.alone).await,
         None => restore.datanode(context, &args.datanode.unwrap_or_default()).await,
@@ -87,16 +91,24 @@ impl Restore {
     pub async fn fill_namenode(&self, context: &Context, path: &Path, alone: bool) -> Result<(String, Restored)> {
         let (config, _, encryption) =
             dfs_namenode::internal::load_config(path).map_err(|error| role::bad_config(path, &error))?;
-        let seed = Seed { config: config.clone(), encryption, alone, admin: Some(self.admin) };
+        let seed = Seed { config: config.clone(), encryption, alone, keys: Some(self.keys) };
         let work = self.repository.restore_group(&self.manifest, &self.identity, &self.without, seed);
         let restored = progress::show(context, &Progress::default(), work).await;
         // Also after a failure: the node must be able to use what root has created.
         service::inherit_owner(path, &config.data_dir)?;
-        Ok((config.name, restored?))
+        let restored = restored?;
+        if restored.keys == KeyState::DisabledByFinalizing {
+            context.out.warning(
+                "the restore has finalized the upgrade to 0.5.0, because older releases cannot disable keys; the cluster \
+                 refuses older nodes and clients (see --no-finalize in `dfs backup full restore --help`)",
+            );
+        }
+        Ok((config.name, restored))
     }
 
     async fn namenode(&self, context: &Context, path: &Path, alone: bool) -> Result {
-        let (name, Restored { others, has_disabled_keys, .. }) = self.fill_namenode(context, path, alone).await?;
+        let (name, Restored { others, keys, .. }) = self.fill_namenode(context, path, alone).await?;
+        let has_disabled_keys = keys != KeyState::Unchanged;
         super::warn_of_gaps(context, &self.manifest);
         if context.out.json {
             let mut object = super::object(&self.manifest);
@@ -114,7 +126,7 @@ impl Restore {
         if groups.len() > 1 {
             context.out.say(format!("Restore one namenode in each of the metadata groups {}.", groups.join(", ")))?;
         }
-        warn_of_keys(context, has_disabled_keys.then_some(self.admin));
+        warn_of_keys(context, has_disabled_keys.then_some(self.keys.admin));
         crate::verbs::recovery::backup::explain_start(context, &name, &others)
     }
 
