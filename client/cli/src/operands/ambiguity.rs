@@ -15,11 +15,6 @@ use crate::error::{Failure, Result};
 use crate::path::{DfsPath, Form, Typed};
 use crate::text::quote;
 
-/// For an option that names a directory of the cluster and takes no path below a mount point.
-pub async fn require_cluster_path(context: &Context, path: &DfsPath) -> Result {
-    refuse(context, [path].into_iter()).await
-}
-
 /// Checks the operands that have not been translated.
 pub(super) async fn refuse<'a>(context: &Context, paths: impl Iterator<Item = &'a DfsPath>) -> Result {
     let mut doubtful = Vec::new();
@@ -66,11 +61,13 @@ pub(super) async fn refuse<'a>(context: &Context, paths: impl Iterator<Item = &'
 }
 
 /// With `strict-patterns`, refuses an absolute path whose `prefix` leads into a mount and is something else in the cluster.
+/// `alternative` tells the user how to name the file in the mount.
 pub(super) async fn refuse_shadowed(
     config: &ClusterConfig,
     path: &DfsPath,
     prefix: &[u8],
     is_same_cluster: bool,
+    alternative: &str,
 ) -> Result {
     let (local, prefix) = (OsString::from_vec(prefix.to_vec()), DfsPath::from_bytes(prefix)?);
     let dfs = Dfs::connect(config, Options::default()).await?;
@@ -90,7 +87,7 @@ pub(super) async fn refuse_shadowed(
     let explicit = quote([&b"dfs:"[..], &path.to_bytes()[..]].concat());
     Err(Failure::usage(format!("ambiguous: {prefix} leads into a mount, and also exists in the cluster"))
         .at(path)
-        .hint(format!("write {explicit} for the cluster's path, or a relative path for the file in the mount")))
+        .hint(format!("write {explicit} for the cluster's path, or {alternative}")))
 }
 
 fn hint(word: &str, typed: &Typed) -> String {

@@ -46,6 +46,16 @@ pub async fn locate_for<'a>(
     locate_all(context, paths.into_iter().collect(), intent).await
 }
 
+/// For an option that names a directory of the cluster. Refuses the same ambiguous paths as `locate`, but translates none.
+pub async fn require_cluster_path(context: &Context, path: &DfsPath) -> Result {
+    ambiguity::refuse(context, [path].into_iter()).await?;
+    let Some(entrance) = entrances(&Table::read(), &[&mut path.clone()]).pop().flatten() else { return Ok(()) };
+    let config = context.config()?;
+    let is_same_cluster = origin_of(&entrance.mount).is_ok_and(|it| it.cluster == config.cluster.to_string());
+    let alternative = "the path that the mounted directory has in its cluster";
+    Box::pin(ambiguity::refuse_shadowed(&config, path, &entrance.prefix, is_same_cluster, alternative)).await
+}
+
 /// What a command does with its operands.
 #[derive(Clone, Copy)]
 pub struct Intent {
@@ -120,7 +130,8 @@ async fn translate(
             let config = finder.selected.clone().map_or_else(|| context.config(), Ok)?;
             let is_same_cluster =
                 finder.origin(&entrance.mount).is_ok_and(|it| it.cluster == config.cluster.to_string());
-            Box::pin(ambiguity::refuse_shadowed(&config, path, &entrance.prefix, is_same_cluster)).await?;
+            let alternative = "a relative path for the file in the mount";
+            Box::pin(ambiguity::refuse_shadowed(&config, path, &entrance.prefix, is_same_cluster, alternative)).await?;
         }
         places.push(place);
     }

@@ -77,7 +77,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
         Task::Failback(pair) => Box::pin(once(context, pair, Mode::Failback)).await,
         Task::Reset(pair) => Box::pin(once(context, pair, Mode::Reset)).await,
         Task::Status { mut directory } => {
-            operands::locate(context, [&mut directory]).await?;
+            operands::locate_to_read(context, [&mut directory]).await?;
             let status = with_site(context, &directory, async |site| Ok(site.status().await?)).await?;
             super::undo::warn_of_lead(context, status.time);
             report::status(context, &directory, &status)

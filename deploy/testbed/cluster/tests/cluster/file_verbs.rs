@@ -71,6 +71,10 @@ echo two | dfs append dfs:$PWD/sub/g
 is two dfs cat $PWD/sub/g
 is one dfs cat sub/g
 for verb in 'rm -r' 'rm -f' 'chmod 600' 'put -f three' 'truncate -s 0'; do exits 2 dfs $verb $PWD/sub/g; done
+for verb in 'cluster key shadowed --subtree' 'gateway --s3-root'; do
+  (timeout 60 dfs $verb $PWD/sub 2>&1 || true) | grep ambiguous
+done
+dfs cluster key explicit --subtree dfs:$PWD/sub
 is $'two\none' dfs cat dfs:$PWD/sub/g sub/g
 # It is not ambiguous if both meanings are the same file.
 dfs rm -r dfs:$PWD/sub; dfs mv '/m/sub[1]' dfs:$PWD/sub

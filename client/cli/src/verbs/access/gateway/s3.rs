@@ -24,7 +24,7 @@ pub struct Args {
     #[arg(long, value_name = "ADDR", value_parser = parse_listen)]
     s3: Option<SocketAddr>,
     /// Directory in the cluster whose subdirectories are the buckets
-    #[arg(long, value_name = "PATH", default_value = "/buckets")]
+    #[arg(long, value_name = "PATH", default_value = "dfs:/buckets")]
     pub(super) s3_root: DfsPath,
     /// Host name of the gateway, so that BUCKET.NAME addresses a bucket; can be repeated
     #[arg(long, value_name = "NAME", value_parser = parse_domain)]
