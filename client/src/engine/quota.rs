@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use dfs_proto::internal::groups::GroupId;
 use dfs_proto::internal::owners::{ByteLimit, Owner, OwnerAllowance, OwnerReply, OwnerReport, OwnerRequest, Ownership};
 use dfs_proto::internal::{AddedReply, AddedRequest, QuotaReply, QuotaRequest};
 use dfs_proto::msg::meta::{Answer, Op, Query};
@@ -294,10 +295,14 @@ impl Client {
 
     pub async fn ask_about_quotas(self: &Arc<Self>, caller: &Caller, request: QuotaRequest) -> Result<QuotaReply> {
         let deadline = self.deadline();
+        // The leader of a junction's group waits until group 0 knows the restored keys.
+        let may_wait = matches!(&request, QuotaRequest::RestoreSettings { pairs, .. }
+            if pairs.iter().any(|(_, target)| !GroupId::of_inode(*target).is_first()));
+        let attempt = if may_wait { 3 * ATTEMPT } else { ATTEMPT };
         loop {
             let session = self.session(deadline).await?.id();
             let request = AddedRequest::Quota { session, caller: caller.clone(), request: request.clone() };
-            match self.group.call(&request, ATTEMPT, deadline).await {
+            match self.group.call(&request, attempt, deadline).await {
                 Ok(AddedReply::Quota(reply)) => return Ok(reply),
                 Ok(_) => return Err(unexpected_answer("Quota")),
                 Err(failed) if failed.error.kind == ErrorKind::SessionExpired => self.session_expired(session),

@@ -69,6 +69,7 @@ async fn restore_settings(namenode: &Arc<Namenode>, commands: Vec<RestoreSetting
     };
     let plans: Vec<_> = namenode.read_long(plan).await?;
     let (mut lack_quota, mut incomplete) = (Vec::new(), Vec::new());
+    let mut has_moved_keys = false;
     for (plan, keys, lacks_keys, command) in plans {
         let (plan, target) = (plan?, command.target);
         lack_quota.extend((plan.lacks_quota && !command.with_quota).then_some(target));
@@ -76,11 +77,15 @@ async fn restore_settings(namenode: &Arc<Namenode>, commands: Vec<RestoreSetting
         if let Some((true, keys)) = keys {
             safe_mode::require_off(namenode)?;
             namenode.propose(AddedCommand::RestoreKeys(keys).into()).await?;
+            has_moved_keys = true;
         }
         if plan.changes_target() {
             safe_mode::require_off(namenode)?;
             delegations::propose_recalling(namenode, target, AddedCommand::RestoreSettings(command).into()).await?;
         }
+    }
+    if has_moved_keys {
+        Box::pin(super::groups::access::await_restored_keys(namenode)).await?;
     }
     Ok(QuotaReply::Restored { lack_quota, incomplete })
 }

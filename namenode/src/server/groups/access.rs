@@ -11,8 +11,8 @@ use dfs_proto::internal::groups::{Contact, GroupEntry, GroupId, GroupsReply, Gro
 use dfs_proto::msg::meta::Op;
 use dfs_proto::{ErrorKind, InodeId, NodeId, WireError};
 use futures::future::join_all;
-use tokio::time::{Instant, sleep_until, timeout};
-use tracing::debug;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tracing::{debug, warn};
 
 use super::spread;
 use crate::namenode::Namenode;
@@ -20,6 +20,10 @@ use crate::server::transactions::{decode, encode};
 
 /// How long a request waits for a group that it can do without. It is well below a client's attempt.
 const PATIENCE: Duration = Duration::from_secs(2);
+
+/// Group 0 sends a copy every second, or every five while another group is down. The client waits for nine.
+const REBIND_WAIT: Duration = Duration::from_secs(7);
+const REBIND_POLL: Duration = Duration::from_millis(100);
 
 /// `None` until the upgrade is finalized in that group.
 async fn inquire(namenode: &Namenode, leader: &Contact) -> Result<Option<AccessReport>, WireError> {
@@ -96,6 +100,26 @@ pub async fn of_key(namenode: &Arc<Namenode>, key: NodeId) -> Result<Vec<GroupEn
 pub async fn send_key(namenode: &Arc<Namenode>, key: NodeId) -> Result<(), WireError> {
     let groups = of_key(namenode, key).await?.iter().map(GroupEntry::group).collect();
     send_to_each(namenode, groups).await;
+    Ok(())
+}
+
+/// Waits until the other groups know the subtrees to which a restore has moved keys. The restore stands even if a group
+/// is silent, and that group follows with its next copy.
+pub async fn await_restored_keys(namenode: &Arc<Namenode>) -> Result<(), WireError> {
+    let (group, deadline) = (namenode.group(), Instant::now() + REBIND_WAIT);
+    if group.is_first() {
+        let groups = namenode.following_groups()?.iter().map(GroupEntry::group).collect();
+        send_to_each(namenode, groups).await;
+        return Ok(());
+    }
+    // Clients ask group 0 for their subtree. The report lists a key until that group has sent the new subtree back.
+    while !namenode.read_long(AccessReport::read).await?.rebinds(group).is_empty() {
+        if Instant::now() >= deadline {
+            warn!("group 0 has not yet recorded the restored subtrees of keys; those keys fail until it does");
+            break;
+        }
+        sleep(REBIND_POLL).await;
+    }
     Ok(())
 }
 

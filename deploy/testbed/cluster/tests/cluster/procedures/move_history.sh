@@ -71,7 +71,19 @@ dfs snapshot create moved --dir /q
 as mover rm -r /q/j
 eventually is_refused as j ls /
 dfs undo /q --snapshot moved --by mover
-eventually as j cat /file
+as j cat /file
+
+# A key inside a junction works as soon as the restore of its directory returns.
+dfs mkdir /q/j/inner
+echo text | dfs -q put - /q/j/inner/file
+dfs -q cluster key inner --subtree /q/j/inner >/dev/null
+dfs snapshot create inner --dir /q/j
+for _ in 1 2 3; do
+    dfs rm -r /q/j/inner
+    dfs snapshot restore inner /q/j/inner
+    as inner cat /file
+done
+
 dfs rm -r /p/t
 refused 0 'subtree keys' dfs snapshot restore before /p
 
