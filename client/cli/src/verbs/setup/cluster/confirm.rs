@@ -3,6 +3,7 @@
 use dfs_client::Dfs;
 use dfs_client::internal::ask_leader;
 use dfs_proto::internal::{AddedReply, AddedRequest, ConfirmedKeys};
+use dfs_proto::msg::keys::is_restricted;
 use dfs_proto::{ErrorKind, NodeId};
 use serde_json::json;
 
@@ -28,6 +29,12 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let ids = args.names.iter().map(|name| find(&holders, &revoked, name)).collect::<Result<Vec<_>>>()?;
     let keys = if args.all { ConfirmedKeys::ALL } else { ConfirmedKeys::only(ids.clone()) };
     ask_leader(&dfs, AddedRequest::ConfirmKeys(keys)).await?;
+    let has_record = |id: NodeId| holders.iter().any(|it| it.info.id == id && !super::keys::is_forgotten(&it.info));
+    for id in ids.iter().filter(|id| is_restricted(**id) && !has_record(**id)) {
+        context.out.warning(format!(
+            "key {id} still does not work, because the backup has no record of its restrictions; replace it with `dfs cluster key`"
+        ));
+    }
     if context.out.json {
         return context.out.object(json!({"confirmed": ids, "all": args.all}));
     }

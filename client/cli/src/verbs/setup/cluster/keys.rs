@@ -245,7 +245,7 @@ pub fn warn_if_unrestricted(context: &Context, info: &KeyInfo) {
 }
 
 /// The cluster refuses a restricted key whose record a restore has dropped.
-fn is_forgotten(info: &KeyInfo) -> bool {
+pub fn is_forgotten(info: &KeyInfo) -> bool {
     is_restricted(info.id) && info.scope == Scope::default()
 }
 

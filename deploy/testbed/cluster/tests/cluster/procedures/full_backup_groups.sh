@@ -42,6 +42,7 @@ name=$(full list | awk 'END { print $1 }')
 test "$(dfs backup list 2>&1 | grep -c 'there are no backups')" = 2
 prints 'must cover all' dfs --cluster dfs-data/group2.toml backup full create offsite.toml
 new_key newer
+restricted=$(dfs cluster key restricted --read-only | sed -n 's/^Its ID is \(.*\)\.$/\1/p')
 for key in stolen newer; do dfs cluster revoke $key; done
 dfs -q down
 rm -r dfs-data
@@ -74,7 +75,7 @@ is_disabled laptop
 prints 'laptop .* disabled' dfs cluster keys
 refused 4 'disabled this key' as stolen cluster confirm stolen
 refused 2 'no key has the name' dfs cluster confirm unknown
-dfs cluster confirm laptop
+refused 0 'no record of its restrictions' dfs cluster confirm laptop "$restricted"
 prints '^second' as laptop cat /teams/j/file
 refused 4 'does not allow' as laptop cluster confirm --all
 for file in cluster group2; do dfs --cluster dfs-data/$file.toml safe-mode leave; done
