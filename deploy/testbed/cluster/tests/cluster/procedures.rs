@@ -161,7 +161,7 @@ fn a_replica_that_returns_after_another_is_not_deleted() {
 }
 
 #[test]
-fn recorded_full_backups_verify_and_yield_their_files() {
+fn recorded_full_backups_yield_their_files_and_restore_with_disabled_keys() {
     run("old_backups.sh");
 }
 

@@ -11,7 +11,9 @@ random() { head -c $(($1 < 5000 ? $1 : 5000)) /dev/urandom; }
 
 # The metadata has the mount point.
 mnt=/run/mnt
-dfs -q up --namenodes 1 --datanodes 3 --replication 2 --mount $mnt
+dfs -q up --namenodes 1 --datanodes 3 --replication 2 --groups 2 --mount $mnt
+dfs junction add /junction --group 1
+echo in group 1 >$mnt/junction/file
 fill 2+1
 printf 'location = "offsite"\nrecipients = ["%s"]\n' "$(dfs -q backup full keygen key)" >offsite.toml
 dfs backup full init offsite.toml
