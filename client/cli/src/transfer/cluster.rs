@@ -28,7 +28,7 @@ use self::file::{ClusterReader, ClusterWriter};
 use super::engine::Bridge;
 use super::path_of;
 use super::temporary::{self, RESUME_XATTR};
-use super::tree::{Access, Change, Entries, FileId, Meta, NewFile, Node, Reader, Readers, Tree, Writer};
+use super::tree::{Access, Change, Entries, FileId, Meta, NewFile, Node, Reader, Readers, Tree, Unreachable, Writer};
 use crate::error::{Failure, Result};
 use crate::groups::promptly;
 use crate::operands::View;
@@ -160,14 +160,53 @@ impl ClusterTree {
         }
     }
 
-    fn entry(&self, dir: &Node, entry: DirEntry) -> Result<Option<(OsString, Meta)>> {
+    fn listing<'a>(
+        &'a self,
+        dir: &Node,
+        wanted: &'a dyn Fn(&OsStr) -> bool,
+        unreachable: Option<Unreachable<'a>>,
+    ) -> Entries<'a> {
+        let dir = dir.clone();
+        // The engine applies the table of reserved names, because a local tree can be a mount.
+        let (mut page, mut after) = (Vec::<DirEntry>::new().into_iter(), Some(0));
+        Box::new(std::iter::from_fn(move || {
+            loop {
+                if let Some(entry) = page.find(|entry| wanted(OsStr::from_bytes(entry.name.as_bytes()))) {
+                    match self.entry(&dir, entry, unreachable).transpose() {
+                        None => continue,
+                        found => return found,
+                    }
+                }
+                match self.ask(&dir.path, self.page(inode(&dir), after.take()?)) {
+                    Ok(next) => {
+                        after = next.entries.last().filter(|_| !next.end).map(|last| last.cookie);
+                        page = next.entries.into_iter();
+                    }
+                    Err(failure) => return Some(Err(failure)),
+                }
+            }
+        }))
+    }
+
+    fn entry(
+        &self,
+        dir: &Node,
+        entry: DirEntry,
+        unreachable: Option<Unreachable<'_>>,
+    ) -> Result<Option<(OsString, Meta)>> {
         let name = OsString::from_vec(entry.name.into());
         let meta = match entry.attr {
             Some(attr) => Some(meta_of(&attr)),
             None if is_junction(&self.remote.dfs, entry.inode) => {
                 let own = name_in(dir, &name)?;
                 let asked = promptly(GroupId::of_inode(entry.inode), self.remote.lookup(inode(dir), &own));
-                self.ask(&dir.path.join(&name), asked)?.as_ref().map(meta_of)
+                match (self.ask(&dir.path.join(&name), asked), unreachable) {
+                    (Err(failure), Some(report)) => {
+                        report(name.clone(), failure);
+                        None
+                    }
+                    (found, _) => found?.as_ref().map(meta_of),
+                }
             }
             // The directory may be read but not searched, or the entry is gone.
             None => self.child(dir, &name)?.map(|node| node.meta),
@@ -198,26 +237,16 @@ impl Tree for ClusterTree {
     }
 
     fn list<'a>(&'a self, dir: &Node, wanted: &'a dyn Fn(&OsStr) -> bool) -> Entries<'a> {
-        let dir = dir.clone();
-        // The engine applies the table of reserved names, because a local tree can be a mount.
-        let (mut page, mut after) = (Vec::<DirEntry>::new().into_iter(), Some(0));
-        Box::new(std::iter::from_fn(move || {
-            loop {
-                if let Some(entry) = page.find(|entry| wanted(OsStr::from_bytes(entry.name.as_bytes()))) {
-                    match self.entry(&dir, entry).transpose() {
-                        None => continue,
-                        found => return found,
-                    }
-                }
-                match self.ask(&dir.path, self.page(inode(&dir), after.take()?)) {
-                    Ok(next) => {
-                        after = next.entries.last().filter(|_| !next.end).map(|last| last.cookie);
-                        page = next.entries.into_iter();
-                    }
-                    Err(failure) => return Some(Err(failure)),
-                }
-            }
-        }))
+        self.listing(dir, wanted, None)
+    }
+
+    fn list_reachable<'a>(
+        &'a self,
+        dir: &Node,
+        wanted: &'a dyn Fn(&OsStr) -> bool,
+        unreachable: Unreachable<'a>,
+    ) -> Entries<'a> {
+        self.listing(dir, wanted, Some(unreachable))
     }
 
     fn first_names(&self, dir: &Node) -> Vec<OsString> {

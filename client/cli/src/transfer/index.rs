@@ -1,13 +1,14 @@
 //! The entries of a target directory, in bounded memory. A large directory is compared in several passes, each over
 //! the names whose hashes lie in one range.
 
+use std::cell::RefCell;
 use std::collections::HashMap;
 use std::ffi::{OsStr, OsString};
 use std::hash::{DefaultHasher, Hasher};
 
 use super::temporary;
 use super::tree::{Meta, Node, Tree};
-use crate::error::Result;
+use crate::error::{Failure, Result};
 
 /// Entries of one pass: about 20 MiB.
 const ENTRIES_MAX: usize = 114_000;
@@ -45,13 +46,18 @@ pub struct Index {
     pub entries: HashMap<OsString, Meta>,
     /// Temporary names, by stem.
     pub temporaries: HashMap<Vec<u8>, Vec<OsString>>,
+    /// The junctions that are unavailable or missing. They fail only a copy that needs them.
+    pub unreachable: HashMap<OsString, Failure>,
 }
 
 impl Index {
     /// Reads the entries in `part`, which shrinks if they are too many.
     pub fn read(tree: &dyn Tree, dir: &Node, part: &mut Part) -> Result<Index> {
-        let wanted = *part;
-        Index::collect(tree.list(dir, &|name| wanted.holds(name)), part, ENTRIES_MAX)
+        let (wanted, unreachable) = (*part, RefCell::new(Vec::new()));
+        let note = |name: OsString, failure: Failure| unreachable.borrow_mut().push((name, failure));
+        let mut index = Index::collect(tree.list_reachable(dir, &|name| wanted.holds(name), &note), part, ENTRIES_MAX)?;
+        index.unreachable.extend(unreachable.into_inner().into_iter().filter(|(name, _)| part.holds(name)));
+        Ok(index)
     }
 
     fn collect(entries: impl Iterator<Item = Result<(OsString, Meta)>>, part: &mut Part, max: usize) -> Result<Index> {

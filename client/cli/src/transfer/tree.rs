@@ -12,7 +12,7 @@ use dfs_proto::msg::meta::NewNode;
 use dfs_proto::{FileKind, Timestamp};
 use futures::future::BoxFuture;
 
-use crate::error::Result;
+use crate::error::{Failure, Result};
 
 /// The device and the inode number. The cluster's device is 0.
 pub type FileId = (u64, u64);
@@ -95,6 +95,8 @@ pub struct NewFile<'a> {
 }
 
 pub type Entries<'a> = Box<dyn Iterator<Item = Result<(OsString, Meta)>> + 'a>;
+/// Gets the name of a junction that is unavailable or missing, with the reason.
+pub type Unreachable<'a> = &'a dyn Fn(OsString, Failure);
 pub type Readers<'a> = Box<dyn Iterator<Item = Result<Box<dyn Reader>>> + 'a>;
 
 /// Failures name the path that they are about.
@@ -105,6 +107,10 @@ pub trait Tree: Send + Sync {
     fn child(&self, dir: &Node, name: &OsStr) -> Result<Option<Node>>;
     /// The entries whose names are `wanted`.
     fn list<'a>(&'a self, dir: &Node, wanted: &'a dyn Fn(&OsStr) -> bool) -> Entries<'a>;
+    /// As `list`, but a junction that is out of reach is left out instead of giving an error.
+    fn list_reachable<'a>(&'a self, dir: &Node, wanted: &'a dyn Fn(&OsStr) -> bool, _: Unreachable<'a>) -> Entries<'a> {
+        self.list(dir, wanted)
+    }
     /// The names in a directory, as far as one page of its listing goes.
     fn first_names(&self, dir: &Node) -> Vec<OsString>;
     /// The directory and name at which the symbolic link `path` ends, if its text alone does not tell.

@@ -68,7 +68,7 @@ impl<'a> Walk<'a, '_> {
             for Source { node, name, named, referent } in sources {
                 let Some(name) = name.as_ref().filter(|name| part.holds(name)) else { continue };
                 let found = engine.bridge.check().and_then(|()| match &plan.dir {
-                    Some(dir) if !is_listed => engine.target.child(dir, name),
+                    Some(dir) if !is_listed || index.unreachable.contains_key(name) => engine.target.child(dir, name),
                     _ => Ok(index.entries.remove(name).map(|meta| Node { path: plan.path.join(name), meta })),
                 });
                 let (source, rename) = (node.path.clone().into(), Some(name.clone()));
@@ -165,8 +165,17 @@ impl<'a> Walk<'a, '_> {
             if let Some(pending) = self.pass.pending {
                 sum = sum.wrapping_add(pending.census.weight(&name, &meta));
             }
+            if let Some(failure) = index.unreachable.remove(&name) {
+                engine.fail(failure);
+                continue;
+            }
             let (there, leftovers) = (index.entries.remove(&name), index.take_temporaries(&name));
             engine.ok(self.entry(dir, Entry { source: name, rename: None, meta, named: false }, there, leftovers));
+        }
+        for (name, failure) in index.unreachable {
+            if engine.options.delete.is_some() && !engine.options.filter.excludes_in(&dir.relative, &name, true) {
+                engine.fail(failure);
+            }
         }
         // The cluster lists directories by inode, and one that has gone to the trash is empty.
         if is_empty && part == Part::ALL && engine.source.is_cluster() && source.path.as_os_str().len() <= PATH_MAX {

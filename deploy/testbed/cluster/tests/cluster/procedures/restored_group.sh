@@ -39,6 +39,16 @@ mkdir -p copy/late
 touch copy/late/kept
 refused 6 '/t/late' dfs sync -a --delete dfs:/t/ copy
 ls copy/plain copy/late/kept
+# A copy into its parent fails only if it needs the junction.
+touch copy/new
+refused 6 '/t/late' dfs sync -a copy/ dfs:/t
+dfs stat /t/new
+rm -r copy/{late,new}
+dfs sync -a copy/ dfs:/t
+refused 6 '/t/late' dfs sync -a --delete copy/ dfs:/t
+dfs stat /t/new
+dfs sync -a --delete --exclude late copy/ dfs:/t
+refused 3 '/t/new' dfs stat /t/new
 dfs junction remove /t/late
 refused 1 'lacks its part of snapshot partial' dfs fsck
 dfs snapshot remove partial
