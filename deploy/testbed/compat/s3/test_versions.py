@@ -3,6 +3,7 @@
 import json
 import os
 import signal
+import struct
 import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -10,7 +11,7 @@ from xml.etree import ElementTree
 
 import pytest
 
-from bed import MIB, complete, keys_of, part, read, refused, start
+from bed import MIB, complete, keys_of, part, read, refused, run, start
 
 HISTORY = os.fsdecode(b".s3-versions\xff")
 
@@ -310,3 +311,58 @@ def test_a_former_file_does_not_open_later_versions(cluster, alice, bob, own, to
     assert read(alice, own, "k", VersionId=secret) == b"secret"
     with refused("AccessDenied"):
         read(bob, own, "k", VersionId=secret)
+
+
+@pytest.mark.parametrize("has_returned", [True, False])
+def test_pending_entries_are_kept_only_if_their_file_has_returned(cluster, alice, own, top, has_returned):
+    first = put(alice, own, "k")
+    record = json.loads(os.getxattr(top / "k", "user.dfs.s3"))
+    secs, nanos = map(int, run("stat", "-c", "%.9W", top / "k").split("."))
+    pending = [record["inode"], {"secs": secs, "nanos": nanos}, record["version"]]
+    # The key's file appears never to have left if it is back before the entries change, with its old time.
+    stamp = struct.pack("<4q", record["inode"], record["version"], secs, 0)
+    os.link(top / "k", top / "link")
+    marker = alice.delete_object(Bucket=own, Key="k")["VersionId"]
+    if not has_returned:
+        (top / "link").rename(top / "k")
+        cluster.dfs("setfattr", "-n", "trusted.dfs.s3.time", "-v", f"0x{stamp.hex()}", f"/buckets/{own}/k")
+    # Version 0.4.0 and an interrupted gateway leave the entries like this.
+    for name in os.listdir(top / HISTORY):
+        attribute = ["-n", "trusted.dfs.s3.version", f"/buckets/{own}/{HISTORY}/{name}"]
+        entry = json.loads(cluster.dfs("getfattr", "--only-values", *attribute))
+        cluster.dfs("setfattr", "--raw", "-v", json.dumps({**entry, "pending": pending}), *attribute)
+    if has_returned:
+        (top / "link").rename(top / "k")
+    alice.delete_object_tagging(Bucket=own, Key="k")
+    (top / "k").write_bytes(b"mount")
+    assert versions(alice, own)[1:] == ([marker, first] if has_returned else [])
+
+
+@pytest.mark.parametrize("options", [{}, {"ObjectLockLegalHoldStatus": "ON"}])
+def test_the_file_of_a_deleted_version_does_not_open_earlier_versions(alice, bob, own, top, options):
+    if options:
+        alice.put_object_lock_configuration(Bucket=own, ObjectLockConfiguration={"ObjectLockEnabled": "Enabled"})
+    top.chmod(0o755)
+    for key in "put-delete", "delete", "delete-put":
+        first, _ = (put(alice, own, key, **options) for _ in range(2))
+        deleted = put(alice, own, key)
+        os.link(top / key, top / "link")
+        for step in key.split("-"):
+            if step == "put":
+                put(alice, own, key)
+            else:
+                alice.delete_object(Bucket=own, Key=key, VersionId=deleted)
+        assert read(bob, own, key, VersionId=first) == b"x"
+        (top / key).chmod(0o600)
+        (top / "link").rename(top / key)
+        with refused("AccessDenied"):
+            read(bob, own, key, VersionId=first)
+
+
+def test_old_versions_stay_readable_while_versioning_is_suspended(alice, bob, own, top):
+    top.chmod(0o755)
+    first = put(alice, own, "k")
+    set_versioning(alice, own, "Suspended")
+    for call in alice.put_object, alice.put_object, alice.delete_object, alice.put_object:
+        call(Bucket=own, Key="k")
+        assert read(bob, own, "k", VersionId=first) == b"x"
