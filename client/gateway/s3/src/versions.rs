@@ -28,7 +28,7 @@ use tokio::time::Instant;
 
 use self::id::VersionId;
 use crate::error::Result;
-use crate::record::{Object, XATTR, to_xattr};
+use crate::record::{Object, XATTR, key_hash, to_xattr};
 use crate::settings::{Kind, require_owner};
 use crate::store::{Place, Store};
 
@@ -69,6 +69,13 @@ impl Versioning {
     /// Whether the history can have a copy of this current version, or an old version that reserves its ID.
     pub fn may_share_id(self, object: &Object) -> bool {
         self.locks || object.version_id() != VersionId::Null
+    }
+
+    /// Whether this file has the ID `null` although no upload to `key` has replaced an old version `null` with it.
+    pub fn may_hide_null(self, key: &str, object: &Object) -> bool {
+        object.version_id() == VersionId::Null
+            && !object.is_directory()
+            && (object.attr.crtime < self.since || object.record.key_hash.is_some_and(|hash| hash != key_hash(key)))
     }
 
     /// The ID of the version that is a key's file.

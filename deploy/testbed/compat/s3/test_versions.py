@@ -65,6 +65,27 @@ def test_every_gateway_follows_the_status_at_once(s3, tls, bob, bucket):
     assert (versions(s3, bucket), read(s3, bucket, "k", VersionId="null")) == (["null", kept], b"after")
 
 
+def test_a_mount_does_not_replace_an_old_version_null(s3, bucket, mounted):
+    keys = ["renamed", "written", "suspended"]
+    for key in keys:
+        put(s3, bucket, key, b"old")
+    put(s3, bucket, "for-renamed", b"new")
+    os.link(mounted / "written", mounted / "for-written")
+    set_versioning(s3, bucket, "Suspended")
+    put(s3, bucket, "for-suspended", b"new")
+    set_versioning(s3, bucket)
+    for key in keys:
+        put(s3, bucket, key)
+        (mounted / f"for-{key}").rename(mounted / key)
+        if key == "written":
+            (mounted / key).write_bytes(b"new")
+        moved = s3.head_object(Bucket=bucket, Key=key)["VersionId"]
+        assert versions(s3, bucket, Prefix=key) == [moved, "null"]
+        latest = put(s3, bucket, key)
+        assert versions(s3, bucket, Prefix=key) == [latest, moved, "null"]
+        assert [read(s3, bucket, key, VersionId=it) for it in (moved, "null")] == [b"new", b"old"]
+
+
 def test_a_version_keeps_its_metadata_and_returns_with_it(gateway, alice, own, top):
     def head(**options):
         return {**alice.head_object(**target, **options), "ResponseMetadata": None}

@@ -66,13 +66,19 @@ impl Store {
                 }
             } else if let Some(object) = &mut current {
                 object.record.version_id = versioning.map(|versioning| versioning.id_of(object));
-                if let Some(versioning) = versioning.filter(|versioning| versioning.may_share_id(object)) {
+                let may_hide_null = versioning.is_some_and(|versioning| versioning.may_hide_null(target.key, object));
+                if let Some(versioning) = versioning.filter(|it| may_hide_null || it.may_share_id(object)) {
                     let history = match Box::pin(self.history(bucket)).await {
                         // A damaged history must not make the current objects unreadable.
                         Err(_) if !versioning.locks && target.version.is_none() => History::new(&self.dfs, None),
                         history => history?,
                     };
-                    copy = Box::pin(history.copy_of(target.key, object)).await?;
+                    if may_hide_null {
+                        Box::pin(history.keep_old_null(target.key, object)).await?;
+                    }
+                    if versioning.may_share_id(object) {
+                        copy = Box::pin(history.copy_of(target.key, object)).await?;
+                    }
                     if let Some(copy) = &copy {
                         Box::pin(history.keep_time(copy, object)).await?;
                     }

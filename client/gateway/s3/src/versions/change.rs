@@ -70,6 +70,11 @@ impl Store {
                 },
             };
             let recorded_id = current.as_ref().map(Object::version_id);
+            if let Some(file) = &mut current
+                && versioning.may_hide_null(&key.text, file)
+            {
+                Box::pin(History::new(&self.dfs, Some(lock.history)).keep_old_null(&key.text, file)).await?;
+            }
             let copy = match current.as_mut().filter(|_| versioning.locks) {
                 Some(current) => {
                     Box::pin(History::new(&self.dfs, Some(lock.history)).copy_of(&key.text, current)).await?

@@ -7,7 +7,7 @@ use dfs_client::internal::files::keep::private_to_owner;
 use dfs_client::internal::files::reserved::S3_HISTORY;
 use dfs_client::{Attr, Caller, Dfs, ErrorKind, FileKind, InodeId, Name, NamedEntry};
 
-use super::entry::{Entry, Filter};
+use super::entry::{Content, Entry, Filter};
 use super::id::VersionId;
 use super::{ROOT, names};
 use crate::error::{Result, is_gone};
@@ -143,6 +143,19 @@ impl<'a> History<'a> {
             return Ok(Filter::new(current).counts(&old.entry).then_some(old));
         }
         self.newest(key, current, |entry| entry.id() == id).await
+    }
+
+    /// Gives a file with the ID `null` another ID if its key has an old version `null`, which the file would replace.
+    pub async fn keep_old_null(self, key: &str, current: &mut Object) -> dfs_client::Result<()> {
+        let (content, mut scan) = (Some(Content::of(&current.attr)), self.scan(names::of_key(key)));
+        while let Some(old) = scan.next_if(|_| true).await? {
+            // `copy_of` handles the lockable entries.
+            if old.entry.id() == VersionId::Null && !old.entry.is_lockable() && old.entry.pending != content {
+                current.record.version_id = Some(VersionId::of_file(&current.attr, old.entry.position));
+                break;
+            }
+        }
+        Ok(())
     }
 
     /// The lockable copy of a key's file. It corrects the file's ID if that belongs to an old version.

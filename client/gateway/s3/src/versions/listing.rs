@@ -176,7 +176,11 @@ impl Merge<'_> {
             None => None,
             Some(versioning) => match self.store.identify(versioning, &object).await {
                 Err(error) if is_gone(&error) => return Ok(None),
-                whole => whole?.record.version_id,
+                whole => {
+                    let record = whole?.record;
+                    object.record.key_hash = record.key_hash;
+                    record.version_id
+                }
             },
         };
         Ok(Some(object))
@@ -184,6 +188,13 @@ impl Merge<'_> {
 
     /// Adds the versions of a key that are older than `after`.
     async fn add_key(&mut self, key: &str, mut current: Option<Object>, after: Option<VersionId>) -> Result {
+        if let Some(versioning) = self.versioning
+            && let Some(file) = &mut current
+            && versioning.may_hide_null(key, file)
+            && self.scan.peek().await?.is_some_and(|entry| entry.key == key)
+        {
+            Box::pin(self.history.keep_old_null(key, file)).await?;
+        }
         let mut below = match after {
             None => u64::MAX,
             Some(VersionId::Numbered { position, .. }) => position,
