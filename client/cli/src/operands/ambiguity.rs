@@ -60,15 +60,8 @@ pub(super) async fn refuse<'a>(context: &Context, paths: impl Iterator<Item = &'
         .await
 }
 
-/// With `strict-patterns`, refuses an absolute path whose `prefix` leads into a mount and is something else in the cluster.
-/// `alternative` tells the user how to name the file in the mount.
-pub(super) async fn refuse_shadowed(
-    config: &ClusterConfig,
-    path: &DfsPath,
-    prefix: &[u8],
-    is_same_cluster: bool,
-    alternative: &str,
-) -> Result {
+/// Whether `strict-patterns` is on and `prefix`, which leads into a mount, is something else in the cluster.
+pub(super) async fn is_shadowed(config: &ClusterConfig, prefix: &[u8], is_same_cluster: bool) -> Result<bool> {
     let (local, prefix) = (OsString::from_vec(prefix.to_vec()), DfsPath::from_bytes(prefix)?);
     let dfs = Dfs::connect(config, Options::default()).await?;
     let (caller, settings) = (crate::users::caller(), dfs.settings().await);
@@ -78,12 +71,25 @@ pub(super) async fn refuse_shadowed(
     match entry {
         Err(error) if error.kind.retryable() => return Err(error.into()),
         Ok(_) if settings?.contains(&(Setting::StrictPatterns, 1)) => {}
-        _ => return Ok(()),
+        _ => return Ok(false),
     }
     let mounted = unless_stuck(move || std::fs::metadata(local).ok().map(|found| found.ino())).flatten();
-    if is_same_cluster && target.is_ok_and(|attr| Some(attr.inode.0) == mounted) {
+    Ok(!(is_same_cluster && target.is_ok_and(|attr| Some(attr.inode.0) == mounted)))
+}
+
+/// Refuses an absolute path if [`is_shadowed`] holds for its `prefix`. `alternative` tells the user how to name the file
+/// in the mount.
+pub(super) async fn refuse_shadowed(
+    config: &ClusterConfig,
+    path: &DfsPath,
+    prefix: &[u8],
+    is_same_cluster: bool,
+    alternative: &str,
+) -> Result {
+    if !is_shadowed(config, prefix, is_same_cluster).await? {
         return Ok(());
     }
+    let prefix = DfsPath::from_bytes(prefix)?;
     let explicit = quote([&b"dfs:"[..], &path.to_bytes()[..]].concat());
     Err(Failure::usage(format!("ambiguous: {prefix} leads into a mount, and also exists in the cluster"))
         .at(path)

@@ -59,7 +59,7 @@ pub async fn require_cluster_path(context: &Context, path: &DfsPath) -> Result {
 /// What a command does with its operands.
 #[derive(Clone, Copy)]
 pub struct Intent {
-    /// An absolute path with two meanings is then never refused.
+    /// An absolute path with two meanings then causes a warning instead of a refusal.
     pub only_reads: bool,
     /// The command would also have worked on the untranslated path, so the user is told which one is used.
     pub may_be_missing: bool,
@@ -126,12 +126,17 @@ async fn translate(
             continue;
         };
         let place = finder.place(path, &entrance).await?;
-        if place.is_none() && !only_reads && checked.insert(entrance.prefix.clone()) {
+        if place.is_none() && checked.insert(entrance.prefix.clone()) {
             let config = finder.selected.clone().map_or_else(|| context.config(), Ok)?;
             let is_same_cluster =
                 finder.origin(&entrance.mount).is_ok_and(|it| it.cluster == config.cluster.to_string());
             let alternative = "a relative path for the file in the mount";
-            Box::pin(ambiguity::refuse_shadowed(&config, path, &entrance.prefix, is_same_cluster, alternative)).await?;
+            if !only_reads {
+                Box::pin(ambiguity::refuse_shadowed(&config, path, &entrance.prefix, is_same_cluster, alternative))
+                    .await?;
+            } else if Box::pin(ambiguity::is_shadowed(&config, &entrance.prefix, is_same_cluster)).await? {
+                context.out.warning(format!("{path} is ambiguous, and is read as a cluster path; write {alternative}"));
+            }
         }
         places.push(place);
     }

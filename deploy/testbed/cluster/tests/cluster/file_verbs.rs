@@ -68,7 +68,9 @@ is $'three\nthree' cat sub/{three,four}
 export DFS_CLUSTER=$cluster
 dfs mkdir -p dfs:$PWD/sub
 echo two | dfs append dfs:$PWD/sub/g
-is two dfs cat $PWD/sub/g
+dfs cat $PWD/sub/g >content 2>warning
+is two cat content
+grep ambiguous warning
 is one dfs cat sub/g
 for verb in 'rm -r' 'rm -f' 'chmod 600' 'put -f three' 'truncate -s 0'; do exits 2 dfs $verb $PWD/sub/g; done
 for verb in 'cluster key shadowed --subtree' 'gateway --s3-root'; do
