@@ -261,8 +261,9 @@ pub fn directory_plus(
 }
 
 /// The inode number of an entry must be its node ID, so the kernel has to ask `getattr` for a [`convert::stable_number`].
+/// That call also makes it drop old ACLs.
 fn entry_attr_ttl(fs: &Fs, attr: &Attr) -> Duration {
-    if convert::stable_number(attr).is_some() { TTL } else { fs.attr_ttl(attr) }
+    if convert::stable_number(attr).is_some() || fs.known.has_old_acls(attr) { TTL } else { fs.attr_ttl(attr) }
 }
 
 fn open_flags(opened: &Opened) -> FopenFlags {

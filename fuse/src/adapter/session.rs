@@ -125,6 +125,10 @@ impl Connection {
         let fuse = session.as_fd().try_clone_to_owned()?;
         let _ =
             fs.sizes.raise.set(Arc::new(move |inode, size| device::raise_size(&fuse, convert::node(inode).0, size)));
+        let fuse = session.as_fd().try_clone_to_owned()?;
+        let _ = fs.known.invalidate.set(Box::new(move |inode| {
+            device::forget_attributes(&fuse, convert::node(inode).0);
+        }));
         fs.start_tokens();
         // Dropping it would unmount, which is the job of `mount::point`.
         std::mem::forget(session.spawn()?);

@@ -2,13 +2,15 @@
 //!
 //! An entry lasts until the kernel has forgotten every lookup, so the kernel's inode cache bounds the table.
 
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use dashmap::DashMap;
 use dashmap::mapref::entry::Entry;
-use dfs_proto::{Attr, FileKind, InodeId, Name};
+use dfs_proto::{Attr, FileKind, InodeId, Name, Timestamp, XattrKinds};
 use serde::{Deserialize, Serialize};
 
+use super::moves::Place;
 use super::sizes::Bounds;
 
 /// How long after the kernel has learned of a new owner a request may arrive that it checked against the former one.
@@ -17,6 +19,8 @@ const IN_FLIGHT: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub struct KnownInodes {
     table: DashMap<InodeId, Known>,
+    /// Makes the kernel drop the attributes and ACLs of an inode.
+    pub invalidate: OnceLock<Box<dyn Fn(InodeId) + Send + Sync>>,
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -28,6 +32,12 @@ pub struct Known {
     mode: u16,
     #[serde(skip)]
     size: Bounds,
+    /// The [`acl_stamp`] from when the kernel last dropped its cached ACLs, as it does for `getattr` and `setattr`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    acl_stamp: Option<Timestamp>,
+    /// The name under which the kernel last got the inode.
+    #[serde(skip)]
+    place: Option<Place>,
     /// The user that another mount took the inode from, and when the kernel was told.
     #[serde(skip)]
     former_owner: Option<Box<(u32, Instant)>>,
@@ -41,6 +51,12 @@ pub struct Known {
 
 /// An inode, its entry, and its former owner if that is recent.
 pub type SavedKnown = (InodeId, Known, Option<u32>);
+
+/// A value that changes whenever the inode's ACLs do.
+fn acl_stamp(attr: &Attr) -> Option<Timestamp> {
+    (attr.xattrs.contains(XattrKinds::ACCESS_ACL) || attr.xattrs.contains(XattrKinds::DEFAULT_ACL))
+        .then_some(attr.ctime)
+}
 
 impl KnownInodes {
     pub fn save(&self, now: Instant) -> Vec<SavedKnown> {
@@ -60,7 +76,14 @@ impl KnownInodes {
     /// Records attributes before they are sent. `lookups` is 1 for a reply that gives the kernel a reference, else 0.
     pub fn told(&self, attr: &Attr, lookups: u64) {
         let owner = (attr.uid, attr.gid);
-        let mut known = self.table.entry(attr.inode).or_insert_with(|| Known { owner, ..Known::default() });
+        let mut known = self.table.entry(attr.inode).or_insert_with(|| Known {
+            owner,
+            acl_stamp: acl_stamp(attr),
+            ..Known::default()
+        });
+        if lookups == 0 {
+            known.acl_stamp = acl_stamp(attr);
+        }
         known.lookups += lookups;
         if known.owner.0 != attr.uid {
             known.former_owner = Some(Box::new((known.owner.0, Instant::now())));
@@ -69,6 +92,19 @@ impl KnownInodes {
         known.size.offered(attr.size_bytes);
         if attr.kind == FileKind::Directory {
             known.directory = Some(Box::new(attr.clone()));
+        }
+    }
+
+    /// Whether the kernel may have cached other ACLs than the inode has.
+    pub fn has_old_acls(&self, attr: &Attr) -> bool {
+        self.table.get(&attr.inode).is_some_and(|known| known.acl_stamp != acl_stamp(attr))
+    }
+
+    /// Records a name. The kernel drops its cached ACLs when it revalidates a name, but not when it finds a new one.
+    pub fn named(&self, attr: &Attr, place: Place) {
+        let is_new = self.table.get_mut(&attr.inode).is_some_and(|mut known| known.place.replace(place) != Some(place));
+        if let Some(invalidate) = self.invalidate.get().filter(|_| is_new && self.has_old_acls(attr)) {
+            invalidate(attr.inode);
         }
     }
 
@@ -123,7 +159,7 @@ impl KnownInodes {
     /// The attributes of a directory that no longer exists; `None` for other kinds of inodes.
     pub fn removed_directory(&self, inode: InodeId) -> Option<Attr> {
         let last = self.table.get(&inode)?.directory.clone()?;
-        Some(Attr { nlink: 0, xattrs: dfs_proto::XattrKinds::NONE, ..*last })
+        Some(Attr { nlink: 0, xattrs: XattrKinds::NONE, ..*last })
     }
 }
 

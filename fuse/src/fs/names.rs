@@ -40,7 +40,9 @@ impl Fs {
     /// Records a name before the reply that gives the kernel a reference to its inode.
     pub fn told_name(&self, parent: InodeId, name: &OsStr, attr: &Attr) {
         self.told(attr, 1);
-        self.moves.told(Place::new(parent, name), attr.inode, Instant::now());
+        let place = Place::new(parent, name);
+        self.known.named(attr, place);
+        self.moves.told(place, attr.inode, Instant::now());
         if let Some(database) = super::sqlite::database_of(name) {
             self.known.set_database(attr.inode, parent, database);
         }

@@ -265,6 +265,11 @@ fn encrypted_disks_reveal_nothing_and_never_look_empty() {
 }
 
 #[test]
+fn a_changed_acl_applies_under_a_new_name_on_another_mount() {
+    run("renamed_acls.sh");
+}
+
+#[test]
 fn a_closed_file_and_a_repeated_listing_cause_no_traffic() {
     run("needless_traffic.sh");
 }
