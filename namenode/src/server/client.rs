@@ -60,6 +60,8 @@ pub async fn open_session(
 /// of before may not have heard of the session for long, or never.
 pub async fn heard(namenode: &Namenode, holder: NodeId, session: SessionId) -> Result<(), WireError> {
     namenode.leading()?;
+    // This check comes first, because the copy can end the session. A refused request still renews the lease.
+    let copied = super::groups::require_first_copy(namenode);
     let known = namenode.sessions.renew(session, holder, Instant::now());
     if let Err(error) = &known {
         namenode.read_barrier().await?;
@@ -67,7 +69,7 @@ pub async fn heard(namenode: &Namenode, holder: NodeId, session: SessionId) -> R
             await_replay(namenode, session)?;
         }
     }
-    known
+    known.and(copied)
 }
 
 /// Makes a client repeat its request until the journal of its ending session is replayed. It would otherwise go on without

@@ -9,6 +9,7 @@ pub mod spread;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use dfs_meta::internal::groups::{GroupsCommand, has_leases, list, may_remove, may_revoke, removed};
 use dfs_proto::internal::groups::{Contact, GROUPS_MAX, GroupEntry, GroupId, GroupsReply, GroupsRequest};
@@ -27,6 +28,9 @@ use tracing::info;
 use self::change::Change;
 use crate::namenode::Namenode;
 
+/// How long a new leader waits for a copy. It covers a failed probe by group 0, and the pause before the next one.
+const FIRST_COPY_WAIT: Duration = Duration::from_secs(3);
+
 /// A namenode's soft state about the other groups.
 pub struct Groups {
     pub(super) pool: Pool,
@@ -35,6 +39,8 @@ pub struct Groups {
     received: tokio::sync::Mutex<copy::Received>,
     /// When the lease on the last complete copy from group 0 began.
     leased: Mutex<Option<Instant>>,
+    /// When this namenode began to lead, until the first complete copy of that term arrives.
+    awaiting_copy: Mutex<Option<Instant>>,
     grants: Mutex<lease::Grants>,
     /// Groups that a datanode serves, and that group 0 does not list.
     unlisted: Mutex<BTreeMap<GroupId, GroupEntry>>,
@@ -47,9 +53,15 @@ impl Groups {
             sending: Default::default(),
             received: Default::default(),
             leased: Mutex::default(),
+            awaiting_copy: Mutex::default(),
             grants: Mutex::default(),
             unlisted: Mutex::default(),
         }
+    }
+
+    /// Starts the wait in `require_first_copy`.
+    pub fn begin_term(&self) {
+        *self.awaiting_copy.lock() = Some(Instant::now());
     }
 }
 
@@ -258,4 +270,15 @@ pub fn require_joined(namenode: &Namenode) -> Result<(), WireError> {
         ErrorKind::Unavailable,
         format!("group {group} has not joined the cluster; run `dfs group add {group}`"),
     ))
+}
+
+/// A group may have missed a revocation while it had no leader. The wait is limited, because the group must also serve
+/// its trees while group 0 is down.
+pub fn require_first_copy(namenode: &Namenode) -> Result<(), WireError> {
+    let group = namenode.group();
+    if group.is_first() || namenode.groups.awaiting_copy.lock().is_none_or(|since| since.elapsed() >= FIRST_COPY_WAIT) {
+        return Ok(());
+    }
+    let text = format!("the new leader of metadata group {group} is waiting for group 0's list of revoked keys");
+    Err(WireError::new(ErrorKind::Unavailable, text))
 }

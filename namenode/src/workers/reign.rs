@@ -110,6 +110,7 @@ async fn begin(namenode: &Arc<Namenode>, term: u64, clock_deadline: Instant) -> 
     if !standing.leads() || standing.term != term {
         return Ok(false);
     }
+    namenode.groups.begin_term();
     namenode.reign.begin(term);
     namenode.repair_wanted.notify_one();
     namenode.reclaim_wanted.notify_one();

@@ -67,6 +67,9 @@ pub async fn receive(
     received.digest = digest;
     if digest.is_some() {
         *namenode.groups.leased.lock() = received.probed.take();
+        if namenode.reign.term() == Some(received.term) {
+            *namenode.groups.awaiting_copy.lock() = None;
+        }
     }
     Ok(GroupsReply::Copied { released })
 }

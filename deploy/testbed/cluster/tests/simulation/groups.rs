@@ -151,6 +151,8 @@ fn keys_and_settings_reach_every_group_and_a_silent_group_is_named() {
         ensure!(kind(second.revoke(NodeId(9)).await) == Some(ErrorKind::NotSupported));
         ensure!(kind(first.begin_backup("a-full-b", "memory").await) == Some(ErrorKind::NotSupported));
 
+        let late = bed.group_client(303, Options::default()).await?;
+        late.mkdir_all(&ROOT, "/early", 0o755).await?;
         bed.groups[0].stop().await?;
         for change in [
             first.revoke(NodeId(303)).await,
@@ -162,6 +164,7 @@ fn keys_and_settings_reach_every_group_and_a_silent_group_is_named() {
         }
         write(&first, "/meanwhile").await?;
         bed.groups[0].start();
+        ensure!(late.mkdir_all(&ROOT, "/late", 0o755).await.is_err(), "a revoked key created a directory");
         until("group 1 has caught up", async || Ok(second.settings().await? == first.settings().await?)).await?;
         ensure!(second.revoked_keys().await? == [301, 302, 303].map(NodeId));
         Ok(())
