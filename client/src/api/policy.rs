@@ -107,7 +107,11 @@ impl Dfs {
             let dfs = self.in_group(group).await?;
             // The request for the list would wait ten minutes for a leader.
             dfs.leader().await.map_err(|error| error.context(format!("metadata group {group}")))?;
-            let own = dfs.governed_in_group().await?;
+            let mut own = dfs.governed_in_group().await?;
+            if !own.is_empty() {
+                let removed = Box::pin(paths.removed(dfs)).await?;
+                own.retain(|(_, governed)| !removed.contains(&governed.directory));
+            }
             found.extend(own.into_iter().filter_map(|(path, it)| Some((paths.translate(group, &path)?, it))));
         }
         found.sort_by(|a, b| a.0.cmp(&b.0));

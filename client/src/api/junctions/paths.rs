@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dfs_proto::internal::groups::GroupId;
-use dfs_proto::internal::junctions::{JunctionId, JunctionReply, JunctionRequest};
+use dfs_proto::internal::junctions::{JunctionId, JunctionReply, JunctionRequest, Target, TargetState};
 use dfs_proto::{Caller, InodeId, trash};
 
 use crate::api::dfs::Dfs;
@@ -35,18 +35,29 @@ impl Paths {
     /// The last paths of a group's removed and detached junctions. Only root gets any, because the permissions of the
     /// directories that were above them are unknown.
     pub(in crate::api) async fn former(&self, handle: &Dfs) -> Result<Paths> {
-        let (mut junctions, mut position) = (BTreeMap::new(), self.is_root.then_some(JunctionId(0)));
+        let mut junctions: BTreeMap<_, _> = self.targets(handle).await?.into_iter().map(|it| (it.id, it.path)).collect();
+        junctions.retain(|id, path| path.starts_with(b"/") && !self.junctions.contains_key(id));
+        Ok(Paths { home: GroupId::FIRST, is_root: false, junctions, groups: BTreeSet::new() })
+    }
+
+    /// The directories of a group's removed junctions. Only root gets any.
+    pub(in crate::api) async fn removed(&self, handle: &Dfs) -> Result<BTreeSet<InodeId>> {
+        let targets = self.targets(handle).await?;
+        Ok(targets.iter().filter(|it| matches!(it.state, TargetState::Removed(_))).map(|it| it.id.target()).collect())
+    }
+
+    async fn targets(&self, handle: &Dfs) -> Result<Vec<Target>> {
+        let (mut targets, mut position) = (Vec::new(), self.is_root.then_some(JunctionId(0)));
         while let Some(from) = position {
             match super::ask(handle, JunctionRequest::Targets { from }).await? {
                 JunctionReply::Targets { list, next } if next.is_none_or(|next| next > from) => {
-                    junctions.extend(list.into_iter().map(|target| (target.id, target.path)));
+                    targets.extend(list);
                     position = next;
                 }
                 _ => return Err(unexpected_answer("Targets")),
             }
         }
-        junctions.retain(|id, path| path.starts_with(b"/") && !self.junctions.contains_key(id));
-        Ok(Paths { home: GroupId::FIRST, is_root: false, junctions, groups: BTreeSet::new() })
+        Ok(targets)
     }
 
     /// The other groups in which the caller can reach anything.

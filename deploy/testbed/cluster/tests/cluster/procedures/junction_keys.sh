@@ -63,5 +63,7 @@ eventually as inside cat /at/file
 
 echo "== A key above a junction moves files across it, and removes it"
 as above mv /a/in/at/file /moved
+prints /teams/a dfs quota list
 as above rm -r /a
+eventually prints 'no directory has a quota' dfs quota list
 dfs fsck
