@@ -1,8 +1,12 @@
 //! The cluster by paths, on behalf of one caller: what the file verbs share.
 
+use std::collections::BTreeMap;
+
 use dfs_client::Dfs;
 use dfs_client::internal::files::entries::Entries;
 pub use dfs_client::internal::files::reserved::Purpose;
+use dfs_client::internal::junctions::is_junction;
+use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::meta::DirEntry;
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name};
 
@@ -144,7 +148,13 @@ impl Remote {
     /// except `path` itself where `follow`.
     pub async fn walk(&self, path: &DfsPath, follow: bool, purpose: Purpose) -> Result<Walk<'_>> {
         let attr = if follow { self.stat(path).await? } else { self.lstat(path).await? };
-        Ok(Walk { remote: self, purpose, start: Some((path.clone(), attr)), stack: Vec::new() })
+        Ok(Walk {
+            remote: self,
+            purpose,
+            start: Some((path.clone(), attr)),
+            stack: Vec::new(),
+            silent: BTreeMap::new(),
+        })
     }
 
     /// The path in the cluster that `path` leads to. It differs if symbolic links are followed as a mount shows them.
@@ -174,6 +184,8 @@ pub struct Walk<'a> {
     purpose: Purpose,
     start: Option<(DfsPath, Attr)>,
     stack: Vec<Level>,
+    /// The error of each metadata group that did not respond, so that the walk waits for it only once.
+    silent: BTreeMap<GroupId, Failure>,
 }
 
 struct Level {
@@ -214,12 +226,22 @@ impl Walk<'_> {
                 continue;
             };
             let path = level.path.join(&entry.name);
+            let group = GroupId::of_inode(entry.inode);
             let attr = match entry.attr {
-                Some(attr) => attr,
+                Some(attr) => {
+                    self.silent.remove(&group);
+                    attr
+                }
+                None if self.silent.contains_key(&group) => return Err(self.silent[&group].clone().at(path)),
                 // Removed since the page was read, unless the answer says otherwise.
                 None => match self.remote.dfs.getattr(&self.remote.caller, entry.inode).await {
                     Ok(attr) => attr,
                     Err(error) if matches!(error.kind, ErrorKind::NotFound | ErrorKind::Stale) => continue,
+                    Err(error) if error.kind.retryable() && is_junction(&self.remote.dfs, entry.inode) => {
+                        let failure = Failure::from(error).at(format!("metadata group {group}"));
+                        self.silent.insert(group, failure.clone());
+                        return Err(failure.at(path));
+                    }
                     Err(error) => return Err(Failure::from(error).at(path)),
                 },
             };

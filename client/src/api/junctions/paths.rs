@@ -35,7 +35,8 @@ impl Paths {
     /// The last paths of a group's removed and detached junctions. Only root gets any, because the permissions of the
     /// directories that were above them are unknown.
     pub(in crate::api) async fn former(&self, handle: &Dfs) -> Result<Paths> {
-        let mut junctions: BTreeMap<_, _> = self.targets(handle).await?.into_iter().map(|it| (it.id, it.path)).collect();
+        let mut junctions: BTreeMap<_, _> =
+            self.targets(handle).await?.into_iter().map(|it| (it.id, it.path)).collect();
         junctions.retain(|id, path| path.starts_with(b"/") && !self.junctions.contains_key(id));
         Ok(Paths { home: GroupId::FIRST, is_root: false, junctions, groups: BTreeSet::new() })
     }

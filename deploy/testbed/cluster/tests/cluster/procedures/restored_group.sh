@@ -77,6 +77,9 @@ dfs trash restore /gone
 dfs stat /gone/file
 
 kill -9 "$(cat dfs-data/nn1-g1.pid)"
+refused 5 '/gone: metadata group 1' dfs find / &
+search=$!
 refused 5 ' t$' dfs ls -l / &
 refused 5 'plain' dfs tree /
 wait $!
+wait $search
