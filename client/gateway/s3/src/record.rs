@@ -241,6 +241,11 @@ impl Object {
         self.record.version_id.unwrap_or(VersionId::Null)
     }
 
+    /// Whether this is a file with the ID `null`, which an old version of its key can have too.
+    pub fn may_hide_null(&self) -> bool {
+        self.version_id() == VersionId::Null && !self.is_directory()
+    }
+
     /// For the response to a read. A bucket without versioning names no version.
     pub fn version_header(&self) -> Option<String> {
         self.record.version_id.map(String::from)

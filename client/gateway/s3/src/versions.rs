@@ -71,11 +71,9 @@ impl Versioning {
         self.locks || object.version_id() != VersionId::Null
     }
 
-    /// Whether this file has the ID `null` although no upload to `key` has replaced an old version `null` with it.
-    pub fn may_hide_null(self, key: &str, object: &Object) -> bool {
-        object.version_id() == VersionId::Null
-            && !object.is_directory()
-            && (object.attr.crtime < self.since || object.record.key_hash.is_some_and(|hash| hash != key_hash(key)))
+    /// Whether an upload to `key` can have replaced an old version `null` with this file.
+    fn may_have_replaced_null(self, key: &str, object: &Object) -> bool {
+        object.attr.crtime >= self.since && object.record.key_hash.is_none_or(|hash| hash == key_hash(key))
     }
 
     /// The ID of the version that is a key's file.

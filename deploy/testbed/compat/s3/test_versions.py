@@ -66,13 +66,16 @@ def test_every_gateway_follows_the_status_at_once(s3, tls, bob, bucket):
 
 
 def test_a_mount_does_not_replace_an_old_version_null(s3, bucket, mounted):
-    keys = ["renamed", "written", "suspended"]
+    keys = ["renamed", "written", "suspended", "returned"]
     for key in keys:
         put(s3, bucket, key, b"old")
     put(s3, bucket, "for-renamed", b"new")
     os.link(mounted / "written", mounted / "for-written")
     set_versioning(s3, bucket, "Suspended")
     put(s3, bucket, "for-suspended", b"new")
+    put(s3, bucket, "returned", b"new")
+    (mounted / "returned").rename(mounted / "for-returned")
+    put(s3, bucket, "returned", b"old")
     set_versioning(s3, bucket)
     for key in keys:
         put(s3, bucket, key)

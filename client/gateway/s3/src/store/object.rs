@@ -66,7 +66,7 @@ impl Store {
                 }
             } else if let Some(object) = &mut current {
                 object.record.version_id = versioning.map(|versioning| versioning.id_of(object));
-                let may_hide_null = versioning.is_some_and(|versioning| versioning.may_hide_null(target.key, object));
+                let may_hide_null = object.may_hide_null();
                 if let Some(versioning) = versioning.filter(|it| may_hide_null || it.may_share_id(object)) {
                     let history = match Box::pin(self.history(bucket)).await {
                         // A damaged history must not make the current objects unreadable.
@@ -74,7 +74,7 @@ impl Store {
                         history => history?,
                     };
                     if may_hide_null {
-                        Box::pin(history.keep_old_null(target.key, object)).await?;
+                        Box::pin(history.keep_old_null(versioning, target.key, object)).await?;
                     }
                     if versioning.may_share_id(object) {
                         copy = Box::pin(history.copy_of(target.key, object)).await?;

@@ -71,9 +71,10 @@ impl Store {
             };
             let recorded_id = current.as_ref().map(Object::version_id);
             if let Some(file) = &mut current
-                && versioning.may_hide_null(&key.text, file)
+                && file.may_hide_null()
             {
-                Box::pin(History::new(&self.dfs, Some(lock.history)).keep_old_null(&key.text, file)).await?;
+                Box::pin(History::new(&self.dfs, Some(lock.history)).keep_old_null(versioning, &key.text, file))
+                    .await?;
             }
             let copy = match current.as_mut().filter(|_| versioning.locks) {
                 Some(current) => {

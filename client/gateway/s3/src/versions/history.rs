@@ -9,7 +9,7 @@ use dfs_client::{Attr, Caller, Dfs, ErrorKind, FileKind, InodeId, Name, NamedEnt
 
 use super::entry::{Content, Entry, Filter};
 use super::id::VersionId;
-use super::{ROOT, names};
+use super::{ROOT, Versioning, names};
 use crate::error::{Result, is_gone};
 use crate::record::Object;
 use crate::settings::Kind;
@@ -146,9 +146,23 @@ impl<'a> History<'a> {
     }
 
     /// Gives a file with the ID `null` another ID if its key has an old version `null`, which the file would replace.
-    pub async fn keep_old_null(self, key: &str, current: &mut Object) -> dfs_client::Result<()> {
+    pub async fn keep_old_null(
+        self,
+        versioning: Versioning,
+        key: &str,
+        current: &mut Object,
+    ) -> dfs_client::Result<()> {
+        let is_upload = versioning.may_have_replaced_null(key, current);
         let (content, mut scan) = (Some(Content::of(&current.attr)), self.scan(names::of_key(key)));
         while let Some(old) = scan.next_if(|_| true).await? {
+            // An upload replaces a version `null` that was archived before it began.
+            if is_upload && old.attr.crtime <= current.attr.crtime {
+                break;
+            }
+            // It also replaces the marker of a delete that ran during the upload.
+            if is_upload && old.entry.marker {
+                continue;
+            }
             // `copy_of` handles the lockable entries.
             if old.entry.id() == VersionId::Null && !old.entry.is_lockable() && old.entry.pending != content {
                 current.record.version_id = Some(VersionId::of_file(&current.attr, old.entry.position));

@@ -190,10 +190,10 @@ impl Merge<'_> {
     async fn add_key(&mut self, key: &str, mut current: Option<Object>, after: Option<VersionId>) -> Result {
         if let Some(versioning) = self.versioning
             && let Some(file) = &mut current
-            && versioning.may_hide_null(key, file)
+            && file.may_hide_null()
             && self.scan.peek().await?.is_some_and(|entry| entry.key == key)
         {
-            Box::pin(self.history.keep_old_null(key, file)).await?;
+            Box::pin(self.history.keep_old_null(versioning, key, file)).await?;
         }
         let mut below = match after {
             None => u64::MAX,
