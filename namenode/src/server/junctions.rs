@@ -51,18 +51,18 @@ pub async fn answer(
         JunctionRequest::Remove { caller, junction } => {
             namenode.read(|view| dfs_meta::scope::check_inode(view, key, junction.stub()))??;
             let caller = scope.users.map(&caller).into_owned();
-            change(namenode, caller, Action::Remove, |_| Ok(junction)).await.map(|_| JunctionReply::Done)
+            change(namenode, key, caller, Action::Remove, |_| Ok(junction)).await.map(|_| JunctionReply::Done)
         }
         _ if scope.is_confined() => Err(keys::refusal()),
         JunctionRequest::Add { caller, parent, name, group, mode, umask, mark } => {
             let (group, now) = (GroupId::new(group.into()).unwrap_or_default(), namenode.consensus.now());
             let action = Action::Add { parent, name, mode, umask, mark };
             let id = |view: &dyn View| junctions::id_for(view, group, mark, now);
-            change(namenode, caller, action, id).await.map(JunctionReply::Added)
+            change(namenode, key, caller, action, id).await.map(JunctionReply::Added)
         }
         JunctionRequest::Attach { parent, name, junction } => {
             let action = Action::Attach { parent, name };
-            change(namenode, Caller::ROOT, action, |_| Ok(junction)).await.map(JunctionReply::Added)
+            change(namenode, key, Caller::ROOT, action, |_| Ok(junction)).await.map(JunctionReply::Added)
         }
         JunctionRequest::BeginBackup { name, locations } => {
             instant::begin_backup(namenode, &name, &locations).await.map(JunctionReply::Begun)
@@ -77,6 +77,7 @@ pub async fn answer(
 
 async fn change(
     namenode: &Arc<Namenode>,
+    key: NodeId,
     caller: Caller,
     action: Action,
     id: impl Fn(&dyn View) -> Result<JunctionId, Fault>,
@@ -96,6 +97,7 @@ async fn change(
         policy::enable(namenode).await?;
     }
     let newest = participant.inquire().await?.newest;
+    let records_key = namenode.read(|view| dfs_meta::rules::hold(view, 8))?;
     let turn = transactions::turn(namenode).await;
     let change = JunctionChange { junction: namenode.read(&id)?, caller, action };
     let (junction, mut result) = (change.junction, Ok(()));
@@ -106,6 +108,7 @@ async fn change(
         let transaction = Transaction::begin(namenode, turn, newest, is_new.then_some(junction)).await?;
         let is_removed = change.action == Action::Remove;
         let vote = match participant.ask(Step::Prepare(transaction.id, prepared.clone())).await {
+            Ok(StepReply::Prepared { owner }) if records_key => Ok(Decision::AuthoredJunction { change, prepared, owner, key }),
             Ok(StepReply::Prepared { owner }) => Ok(Decision::Junction { change, prepared, owner }),
             other => Err(transactions::failure(other)),
         };

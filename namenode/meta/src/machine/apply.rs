@@ -65,7 +65,7 @@ pub fn apply(view: &dyn View, commands: &[Command]) -> Result<Applied, Fault> {
 
 fn apply_one(tx: &mut Tx<'_>, command: &Command) -> Result<Outcome, Fault> {
     let now = command.now;
-    (tx.now, tx.uid, tx.session, tx.author) = (now, 0, None, None);
+    (tx.now, tx.uid, tx.session, tx.author, tx.requester) = (now, 0, None, None, None);
     let (body, qualifier) = added::unqualified(&command.body);
     tx.for_hadoop = matches!(body, Body::Hadoop { .. });
     transactions::note_command(tx, body)?;

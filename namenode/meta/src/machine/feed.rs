@@ -240,7 +240,10 @@ fn append(
 }
 
 fn author(tx: &Tx<'_>, inode: InodeId) -> Result<Option<Author>, Fault> {
-    let Some(session) = tx.session else { return Ok(None) };
+    let Some(session) = tx.session else {
+        let (session, uid) = (rows::RECLAIM_QUEUE, Some(tx.uid));
+        return Ok(tx.requester.map(|key| Author { session, key: Some(key), uid, client: String::new() }));
+    };
     let (key, client) = rows::session(tx.view(), session)?.map(|row| (row.holder, row.description)).unzip();
     let users = || -> Result<Users, Fault> {
         Ok(key.map_or(Ok(None), |key| rows::key_info(tx.view(), key))?.map_or(Users::Any, |info| info.scope.users))

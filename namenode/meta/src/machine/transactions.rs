@@ -4,7 +4,7 @@ pub mod outcomes;
 
 use dfs_proto::internal::junctions::JunctionId;
 use dfs_proto::msg::policy::Policy;
-use dfs_proto::{ErrorKind, InodeId, Name, Timestamp};
+use dfs_proto::{ErrorKind, InodeId, Name, NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use self::outcomes::Outcomes;
@@ -55,6 +55,8 @@ pub enum Decision {
     Junction { change: JunctionChange, prepared: Box<Prepare>, owner: u32 },
     Snapshot { span: Span, command: Box<Body> },
     Backup,
+    /// From rules 8 on, it replaces `Junction`, so that the change feed records the key.
+    AuthoredJunction { change: JunctionChange, prepared: Box<Prepare>, owner: u32, key: NodeId },
 }
 
 impl From<TransactionCommand> for Body {
@@ -88,7 +90,8 @@ pub(crate) fn apply(tx: &mut Tx<'_>, command: &TransactionCommand) -> Result<(),
         TransactionCommand::Resume(id) => require(row.paused.take() == Some(*id))?,
         TransactionCommand::Commit(id, decision) => {
             let is_unchanged = row.paused.take() == Some(*id);
-            require(row.undecided() == Some(*id) && (is_unchanged || matches!(decision, Decision::Junction { .. })))?;
+            let is_junction = matches!(decision, Decision::Junction { .. } | Decision::AuthoredJunction { .. });
+            require(row.undecided() == Some(*id) && (is_unchanged || is_junction))?;
             row.is_undecided = false;
             commit(tx, decision)?;
         }
@@ -110,6 +113,10 @@ pub(crate) fn apply(tx: &mut Tx<'_>, command: &TransactionCommand) -> Result<(),
 fn commit(tx: &mut Tx<'_>, decision: &Decision) -> Result<(), Failure> {
     match decision {
         Decision::Junction { change, prepared, owner } => change.commit(tx, prepared, *owner),
+        Decision::AuthoredJunction { change, prepared, owner, key } => {
+            tx.requester = Some(*key);
+            change.commit(tx, prepared, *owner)
+        }
         Decision::Snapshot { span, command } => {
             tx.span = Some(span.clone());
             let taken = administer(tx, tx.now, command);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dfs_proto::{ErrorKind, InodeId, SessionId, SnapshotId, Timestamp, WireError};
+use dfs_proto::{ErrorKind, InodeId, NodeId, SessionId, SnapshotId, Timestamp, WireError};
 
 use crate::machine::command::Event;
 use crate::machine::domain::Pending;
@@ -76,6 +76,8 @@ pub(crate) struct Tx<'v> {
     pub session: Option<SessionId>,
     /// The user for whom that session's caller acts, if it is not the caller itself.
     pub author: Option<u32>,
+    /// The key that requested a change without a session, for the change feed.
+    pub requester: Option<NodeId>,
     /// The files that the operation writes for any user of that session, each with that user if it is known.
     pub writers: BTreeMap<InodeId, Option<u32>>,
     /// These two as the rows have them.
@@ -126,6 +128,7 @@ impl<'v> Tx<'v> {
             uid: 0,
             session: None,
             author: None,
+            requester: None,
             writers: BTreeMap::new(),
             stored: (totals, snapshots),
             was_named: None,

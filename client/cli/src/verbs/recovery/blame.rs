@@ -183,7 +183,8 @@ fn print(context: &Context, change: &AuthoredChange) -> Result {
     };
     let (path, from, author) = (absolute(&change.place), change.from.as_deref().map(absolute), change.author.as_ref());
     let (uid, key) = (author.and_then(|it| it.uid), author.and_then(|it| it.key));
-    let (host, session) = (author.and_then(Author::host), author.map(|it| it.session.0));
+    // The addition or removal of a junction has no session, which the feed records as 0.
+    let (host, session) = (author.and_then(Author::host), author.map(|it| it.session.0).filter(|id| *id != 0));
     if context.out.json {
         let mut object = json!({
             "time": units::utc_time(change.time), "change": word, "type": kind_name(change.kind), "inode": change.inode,

@@ -80,6 +80,9 @@ dfs snapshot create good --dir /t
 job rm -r /t
 equal "$(conflicts /t) $(files /t)" " $before"
 dfs junction list | grep 'ok.*/t/j$'
+authored() { dfs --json blame /t/j --by "$1" | jq -r 'select(.path == "/t/j" and .session == null) | .change' | xargs; }
+warns removed authored job
+warns created authored admin
 
 echo "== A move on a mount into a tree without a junction"
 dfs mkdir /plain /far/open

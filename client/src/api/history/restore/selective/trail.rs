@@ -103,7 +103,7 @@ impl Trail {
         self.above.splice(..0, place.iter().map(|(directory, _)| *directory));
     }
 
-    /// The removal of a junction has no author. It counts as the work of the client that emptied the junction.
+    /// The removal of a junction has no session. It counts as the work of the client that emptied the junction.
     pub fn settle_junctions(&mut self) {
         for junction in &self.removed_junctions {
             let changes = self.changes.entry(*junction).or_default();
