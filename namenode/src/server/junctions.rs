@@ -108,7 +108,9 @@ async fn change(
         let transaction = Transaction::begin(namenode, turn, newest, is_new.then_some(junction)).await?;
         let is_removed = change.action == Action::Remove;
         let vote = match participant.ask(Step::Prepare(transaction.id, prepared.clone())).await {
-            Ok(StepReply::Prepared { owner }) if records_key => Ok(Decision::AuthoredJunction { change, prepared, owner, key }),
+            Ok(StepReply::Prepared { owner }) if records_key => {
+                Ok(Decision::AuthoredJunction { change, prepared, owner, key })
+            }
             Ok(StepReply::Prepared { owner }) => Ok(Decision::Junction { change, prepared, owner }),
             other => Err(transactions::failure(other)),
         };

@@ -267,14 +267,14 @@ async fn clean_up(dfs: &Dfs, top: InodeId) -> Result<()> {
     Box::pin(stage.remove(dfs)).await
 }
 
-async fn survey(dfs: &Dfs, top: InodeId) -> Result<Survey> {
+pub(super) async fn survey(dfs: &Dfs, top: InodeId) -> Result<Survey> {
     match ask(dfs.at(top).await?, MigrationRequest::Survey(top)).await? {
         MigrationReply::Survey(survey) => Ok(survey),
         _ => Err(unexpected_answer("Survey")),
     }
 }
 
-async fn ask(dfs: &Dfs, request: MigrationRequest) -> Result<MigrationReply> {
+pub(super) async fn ask(dfs: &Dfs, request: MigrationRequest) -> Result<MigrationReply> {
     match Box::pin(dfs.client.group.call(&AddedRequest::Migration(request), ATTEMPT, dfs.client.deadline())).await? {
         AddedReply::Migration(reply) => Ok(reply),
         _ => Err(unexpected_answer("a request about a move")),

@@ -52,11 +52,23 @@ pub enum TransactionCommand {
 
 #[derive(Clone, PartialEq, Serialize, Deserialize, Debug)]
 pub enum Decision {
-    Junction { change: JunctionChange, prepared: Box<Prepare>, owner: u32 },
-    Snapshot { span: Span, command: Box<Body> },
+    Junction {
+        change: JunctionChange,
+        prepared: Box<Prepare>,
+        owner: u32,
+    },
+    Snapshot {
+        span: Span,
+        command: Box<Body>,
+    },
     Backup,
     /// From rules 8 on, it replaces `Junction`, so that the change feed records the key.
-    AuthoredJunction { change: JunctionChange, prepared: Box<Prepare>, owner: u32, key: NodeId },
+    AuthoredJunction {
+        change: JunctionChange,
+        prepared: Box<Prepare>,
+        owner: u32,
+        key: NodeId,
+    },
 }
 
 impl From<TransactionCommand> for Body {

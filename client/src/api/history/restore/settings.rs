@@ -1,11 +1,15 @@
 //! Gives the directories that a restore creates their quotas, policies, schedules and subtree keys.
 
+use dfs_meta::internal::migration::survey::TOO_LARGE;
+use dfs_proto::internal::migration::{MigrationRequest, Survey};
 use dfs_proto::internal::{QUOTA_DIRECTORIES_MAX, QuotaReply, QuotaRequest};
 use dfs_proto::msg::history::{TreeEntry, present};
 use dfs_proto::{Caller, ErrorKind, FileKind, InodeId};
 
 use crate::api::dfs::Dfs;
+use crate::api::history::migration;
 use crate::api::history::pairing::Side;
+use crate::boxed::Boxed;
 use crate::error::{Result, unexpected_answer};
 
 /// A policy returns as soon as its directory exists, so that it applies to the files. A quota returns last, because the
@@ -17,6 +21,10 @@ pub(super) struct Settings<'a> {
     waiting: Vec<(InodeId, &'a TreeEntry)>,
     /// Each after the inode that stands for it.
     lack_quota: Vec<(InodeId, &'a TreeEntry)>,
+    /// The directories from another group's snapshot that have only their policy so far, with their encoded settings.
+    foreign: Vec<(InodeId, &'a TreeEntry, Vec<u8>)>,
+    /// Whether a leader has failed to report such settings. It reports them only to an administrator's key.
+    is_refused: bool,
     incomplete: Vec<Vec<u8>>,
 }
 
@@ -28,7 +36,15 @@ impl<'a> Settings<'a> {
             let directories = wanted.entries.values().filter(|entry| entry.attr.kind == FileKind::Directory);
             waiting.extend(directories.map(|entry| (wanted.identity(entry), entry)));
         }
-        Settings { dfs, caller, waiting, lack_quota: Vec::new(), incomplete: Vec::new() }
+        Settings {
+            dfs,
+            caller,
+            waiting,
+            lack_quota: Vec::new(),
+            foreign: Vec::new(),
+            is_refused: false,
+            incomplete: Vec::new(),
+        }
     }
 
     /// `inode_of` returns the present inode for an identity, and the identity itself until that exists.
@@ -48,6 +64,11 @@ impl<'a> Settings<'a> {
         self.restore_policies(inode_of).await?;
         let lack_quota = std::mem::take(&mut self.lack_quota);
         Box::pin(self.send(&lack_quota, true)).await?;
+        for (target, entry, settings) in std::mem::take(&mut self.foreign) {
+            if configure(self.dfs, target, settings, false).await.is_err() {
+                self.incomplete.push(entry.path.clone());
+            }
+        }
         self.incomplete.sort_unstable();
         self.incomplete.dedup();
         Ok(self.incomplete)
@@ -56,12 +77,40 @@ impl<'a> Settings<'a> {
     async fn send(&mut self, directories: &[(InodeId, &'a TreeEntry)], with_quota: bool) -> Result<()> {
         for (dfs, mut own) in self.dfs.by_group(directories.to_vec(), |(target, _)| *target).await? {
             // A leader cannot read the settings in another group's snapshot.
-            let foreign =
-                own.extract_if(.., |(_, entry)| self.dfs.local(entry.attr.inode).group_id() != dfs.group_id());
-            self.incomplete.extend(foreign.map(|(_, entry)| entry.path.clone()));
+            let foreign: Vec<_> = own
+                .extract_if(.., |(_, entry)| self.dfs.local(entry.attr.inode).group_id() != dfs.group_id())
+                .collect();
+            for (target, entry) in foreign {
+                let copied = if self.is_refused { Ok(false) } else { self.copy_foreign(target, entry).await };
+                self.is_refused |= copied.is_err();
+                if !copied.unwrap_or(false) {
+                    self.incomplete.push(entry.path.clone());
+                }
+            }
             self.send_to(dfs, &own, with_quota).await?;
         }
         Ok(())
+    }
+
+    /// Copies the policy from another group's snapshot, and leaves the rest to `finish`. A target with settings of its own
+    /// keeps them. Returns `false` if the target will lack something.
+    async fn copy_foreign(&mut self, target: InodeId, entry: &'a TreeEntry) -> Result<bool> {
+        let mut saved = survey(self.dfs, entry.attr.inode).await?;
+        let Some(wanted) = saved.bindings.pop() else { return Ok(false) };
+        let has_no_keys = saved.uses.is_empty();
+        if wanted.settings.is_empty() {
+            return Ok(has_no_keys);
+        }
+        let current = survey(self.dfs, target).await?;
+        if let Some(own) = current.bindings.iter().find(|binding| binding.directory == target) {
+            return Ok(has_no_keys && own.settings == wanted.settings);
+        }
+        let is_unknown = current.obstacles.iter().any(|obstacle| obstacle.ends_with(TOO_LARGE));
+        if is_unknown || configure(self.dfs, target, wanted.settings.clone(), true).await.is_err() {
+            return Ok(false);
+        }
+        self.foreign.push((target, entry, wanted.settings));
+        Ok(has_no_keys)
     }
 
     async fn send_to(&mut self, dfs: &Dfs, directories: &[(InodeId, &'a TreeEntry)], with_quota: bool) -> Result<()> {
@@ -81,4 +130,15 @@ impl<'a> Settings<'a> {
         }
         Ok(())
     }
+}
+
+fn survey(dfs: &Dfs, directory: InodeId) -> Boxed<'_, Result<Survey>> {
+    Box::pin(migration::survey(dfs, directory))
+}
+
+fn configure(dfs: &Dfs, directory: InodeId, settings: Vec<u8>, only_policy: bool) -> Boxed<'_, Result<()>> {
+    Box::pin(async move {
+        let group = dfs.at(directory).await?;
+        migration::ask(group, MigrationRequest::Configure { directory, settings, only_policy }).await.map(drop)
+    })
 }

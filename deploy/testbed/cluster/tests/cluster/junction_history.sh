@@ -91,3 +91,15 @@ echo only | dfs append - /far/open/f
 dfs snapshot create good --dir /plain
 (cd "$mnt" && setpriv --reuid 1501 --regid 1501 --clear-groups mv far/open/f plain/g)
 equal "$(conflicts /plain user:1501) $(dfs cat /plain/g)" "kept /plain/g only"
+
+echo "== A restore copies the settings from another group's snapshot"
+dfs mkdir /s
+dfs junction add /s/j --group 1
+dfs mkdir /s/j/limited /s/j/plain
+dfs quota set /s/j/limited --bytes 1G
+dfs snapshot create good --dir /s
+dfs rm -r /s/j
+dfs mkdir /s/j
+said=$(dfs snapshot restore good /s 2>&1)
+equal "$(sed -n '/must complete/p' <<<"$said")" ""
+warns /s/j/limited dfs quota list

@@ -7,10 +7,12 @@ use dfs_proto::msg::keys::{KeyInfo, RESTRICTED_IDS};
 use dfs_proto::{InodeId, Name, NodeId, codec};
 
 use super::{contains, shown, writers};
-use crate::machine::domain::settings::Settings;
+use crate::machine::domain::settings::{Settings, in_snapshot};
+use crate::machine::history::keys::OrphanedKeys;
 use crate::machine::history::snapshottable;
 use crate::machine::links::{self, Link};
 use crate::machine::reserved::{HDFS_NAMES, HDFS_SNAPSHOTTABLE, HDFS_TOKENS, S3_UPLOADS};
+use crate::machine::tx::settle;
 use crate::machine::{junctions, removal};
 use crate::state::rows;
 use crate::state::rows::migration::MountRootRow;
@@ -18,6 +20,9 @@ use crate::state::view::{Fault, View};
 
 /// The bindings travel in one message, and in one command.
 const BINDINGS_BYTES_MAX: usize = 512 << 10;
+
+/// The end of the obstacle of a survey that omits its bindings.
+pub const TOO_LARGE: &str = "are too large; move its parts";
 
 /// The sentences in one list.
 const REASONS_MAX: usize = 16;
@@ -30,14 +35,32 @@ const HDFS_STATE: [&str; 3] = [HDFS_NAMES, HDFS_TOKENS, HDFS_SNAPSHOTTABLE];
 pub fn survey(view: &dyn View, top: InodeId) -> Result<Survey, Fault> {
     let Some(path) = links::path(view, top)?.filter(|path| !path.is_empty()) else {
         let reason = "it is the root directory, lies in the trash or in a snapshot, or was removed";
-        return Ok(Survey { obstacles: vec![reason.into()], ..Survey::default() });
+        return Ok(Survey { obstacles: vec![reason.into()], ..saved(view, top)? });
     };
     let (mut bindings, mut obstacles) = (bindings(view, top, path.len())?, obstacles(view, top, &path)?);
     if !codec::encode(&bindings).is_ok_and(|bytes| bytes.len() <= BINDINGS_BYTES_MAX) {
-        obstacles.push(format!("the settings of its {} directories are too large; move its parts", bindings.len()));
+        obstacles.push(format!("the settings of its {} directories {TOO_LARGE}", bindings.len()));
         bindings.clear();
     }
     Ok(Survey { bindings, obstacles, uses: uses(view, top, path[path.len() - 1].0)? })
+}
+
+/// For a restore into another group: one binding with the settings of a directory in a snapshot, which are empty if it had
+/// none. `uses` reports subtree keys, because they cannot follow.
+fn saved(view: &dyn View, directory: InodeId) -> Result<Survey, Fault> {
+    if directory.snapshot().is_none() {
+        return Ok(Survey::default());
+    }
+    let Ok(settings) = settle(in_snapshot(view, directory))? else { return Ok(Survey::default()) };
+    let labels: Vec<_> = labels(&settings).collect();
+    let settings = if labels.is_empty() { Vec::new() } else { settings.without_progress().encode()? };
+    let has_keys =
+        OrphanedKeys::find(view)?.command(directory, directory).is_some() || OrphanedKeys::have_moved(view, directory)?;
+    Ok(Survey {
+        bindings: vec![Binding { directory, path: Vec::new(), settings, keys: Vec::new(), labels }],
+        obstacles: Vec::new(),
+        uses: if has_keys { vec!["it had subtree keys".to_owned()] } else { Vec::new() },
+    })
 }
 
 fn bindings(view: &dyn View, top: InodeId, depth: usize) -> Result<Vec<Binding>, Fault> {
