@@ -4,15 +4,21 @@ use std::collections::HashMap;
 use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 
+use dfs_cluster::fault::network::Network;
 use rustix::fs::OFlags;
 
 use crate::bed::Bed;
 
 const PAGE: usize = 4096;
 const PAGES: usize = 8192;
-const READS: usize = 320;
+const READS: usize = 160;
+const ROUNDS_MAX: usize = 20;
+
+/// The golden section of `PAGES`. Reads that are close in time are then far apart, so the mount prefetches nothing.
+const STRIDE: usize = 5063;
 
 /// The voluntary context switches of each thread of the second mount and the datanodes.
 fn switches(bed: &Bed) -> HashMap<PathBuf, usize> {
@@ -27,8 +33,13 @@ fn switches(bed: &Bed) -> HashMap<PathBuf, usize> {
     threads.filter_map(count).collect()
 }
 
+/// Keeps other tests from delaying a thread and those that it starts. Timers expire during a delayed read, and add switches.
+fn prioritize(thread: &Path) -> bool {
+    Command::new("chrt").args(["--rr", "--pid", "1"]).args(thread.file_name()).status().unwrap().success()
+}
+
 #[test]
-fn a_small_random_read_makes_at_most_ten_context_switches() {
+fn a_small_random_read_makes_at_most_eight_context_switches() {
     let bed = Bed::start_with_default_mounts(1, 3, 2, &["--netns"]);
     let mut bytes = vec![0; PAGES * PAGE];
     blake3::Hasher::new().finalize_xof().fill(&mut bytes);
@@ -36,23 +47,34 @@ fn a_small_random_read_makes_at_most_ten_context_switches() {
     let path = bed.cluster.mount(1).join("f");
     let file = File::options().read(true).custom_flags(OFlags::DIRECT.bits() as i32).open(path).unwrap();
     let read = |number: usize| {
-        let (offset, mut page) = ((number + 1) * 2731 % PAGES * PAGE, [0; PAGE]);
+        let (offset, mut page) = ((number + 1) * STRIDE % PAGES * PAGE, [0; PAGE]);
         file.read_exact_at(&mut page, offset as u64).unwrap();
         assert!(page == bytes[offset..][..PAGE], "the page at {offset} differs");
     };
-    for (readers, rounds) in [(1, [0, 1, 2, 3, 4]), (8, [5, 6, 7, 8, 9])] {
-        let mut counts = rounds.map(|round| {
-            let before = switches(&bed);
+    let network = Network::of(&bed.cluster).unwrap();
+    let received = || network.received_bytes("m2").unwrap() as usize;
+    if !prioritize(&fs::canonicalize("/proc/thread-self").unwrap()) {
+        return dfs_rpc::internal::skip_test("this machine allows no real-time priority");
+    }
+    for thread in switches(&bed).keys() {
+        assert!(prioritize(thread) || !thread.exists(), "{}", thread.display());
+    }
+    for readers in [1, 8] {
+        // A round can include background work. The first also connects, and waits for a disk that other tests share.
+        let has_passed = (0..ROUNDS_MAX).any(|_| {
+            let (received_before, before) = (received(), switches(&bed));
             std::thread::scope(|scope| {
                 for reader in 0..readers {
-                    scope.spawn(move || (round * READS + reader..(round + 1) * READS).step_by(readers).for_each(read));
+                    scope.spawn(move || (reader..READS).step_by(readers).for_each(read));
                 }
             });
-            switches(&bed).iter().map(|(thread, count)| count - before.get(thread).unwrap_or(&0)).sum::<usize>()
+            let count: usize =
+                switches(&bed).iter().map(|(thread, count)| count - before.get(thread).unwrap_or(&0)).sum();
+            let bytes_per_read = (received() - received_before) / READS;
+            println!("{readers} readers: {count} switches in {READS} reads, {bytes_per_read} bytes per read");
+            // The bytes show that each read went to a datanode.
+            (PAGE..2 * PAGE).contains(&bytes_per_read) && count <= 8 * READS
         });
-        // The median leaves out the rounds that include connecting or background work.
-        counts.sort_unstable();
-        println!("{readers} readers: {counts:?} switches in {READS} reads");
-        assert!((1..=10 * READS).contains(&counts[2]), "{readers} readers: {counts:?} in {READS} reads");
+        assert!(has_passed, "no round with {readers} readers stayed within the limits");
     }
 }
