@@ -97,6 +97,10 @@ pub struct Record {
     /// [`key_hash`] of the key to which the object was uploaded. Another protocol may have moved the file since.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key_hash: Option<u64>,
+    /// For an upload while versioning was suspended: the [`Record::identity`] of the version below it. The upload has
+    /// replaced an old version `null` only if that is this version or an older one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub follows: Option<(VersionId, u64)>,
     /// When a request last set the tags, in seconds since 1970.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tagged_s: Option<i64>,
@@ -155,6 +159,11 @@ impl Record {
         let stored = xattr.and_then(|xattr| serde_json::from_slice(xattr.as_bytes()).ok());
         let Record { headers, tags, key_hash, tagged_s, .. } = stored.unwrap_or_default();
         Record { headers, tags, has_revived_tags: key_hash.is_none() && tagged_s.is_none(), ..Record::default() }
+    }
+
+    /// Identifies an entry of a history, also in a mirrored or restored bucket. The inode distinguishes versions `null`.
+    pub fn identity(&self) -> (VersionId, u64) {
+        (self.version_id.unwrap_or(VersionId::Null), self.inode)
     }
 
     /// The tags by which lifecycle rules select the object. An upgrade must not make a file expire.

@@ -269,6 +269,10 @@ impl Store {
             }
             replacement.unversioned = change.is_none().then(|| place.bucket());
             record.version_id = change.as_ref().map(|change| change.new_id(&attr));
+            record.follows = match &change {
+                Some(change) => Box::pin(change.version_below_null()).await?,
+                None => None,
+            };
             let xattr = to_xattr(&record)?;
             place.directory_for_file()?;
             if !is_reserved {

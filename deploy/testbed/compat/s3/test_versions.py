@@ -89,6 +89,24 @@ def test_a_mount_does_not_replace_an_old_version_null(s3, bucket, mounted):
         assert [read(s3, bucket, key, VersionId=it) for it in (moved, "null")] == [b"new", b"old"]
 
 
+@pytest.mark.parametrize("is_suspended", [False, True])
+def test_a_restored_file_does_not_replace_an_old_version_null(cluster, s3, bucket, mounted, is_suspended):
+    if is_suspended:
+        set_versioning(s3, bucket, "Suspended")
+    put(s3, bucket, "k", b"returned")
+    (mounted / "k").rename(mounted / "away")
+    put(s3, bucket, "k", b"old")
+    set_versioning(s3, bucket)
+    put(s3, bucket, "k")
+    (mounted / "away").rename(mounted / "k")
+    cluster.dfs("snapshot", "create", "s", "--dir", f"/buckets/{bucket}")
+    cluster.dfs("rm", "--skip-trash", f"/buckets/{bucket}/k")
+    cluster.dfs("snapshot", "restore", "s", f"/buckets/{bucket}")
+    assert read(s3, bucket, "k", VersionId="null") == b"old"
+    put(s3, bucket, "k")
+    assert [read(s3, bucket, "k", VersionId=it) for it in versions(s3, bucket)] == [b"x", b"returned", b"old"]
+
+
 def test_a_version_keeps_its_metadata_and_returns_with_it(gateway, alice, own, top):
     def head(**options):
         return {**alice.head_object(**target, **options), "ResponseMetadata": None}

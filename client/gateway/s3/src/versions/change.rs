@@ -149,6 +149,20 @@ impl<'a> Change<'a> {
         if self.is_enabled { VersionId::of_file(file, self.latest_position()) } else { VersionId::Null }
     }
 
+    /// [`Record::follows`] for a new version of the key.
+    pub async fn version_below_null(&self) -> dfs_client::Result<Option<(VersionId, u64)>> {
+        if self.is_enabled {
+            return Ok(None);
+        }
+        if let Some(current) = self.current_to_keep() {
+            return Ok(Some(current.record.identity()));
+        }
+        // The upload removes a marker `null`, and readers would then search the whole history for it.
+        let is_wanted = |entry: &Entry| !entry.marker || entry.id() != VersionId::Null;
+        let below = self.history().newest(&self.key, self.current.as_ref(), is_wanted).await?;
+        Ok(below.map(|old| old.entry.record.identity()))
+    }
+
     /// Like `publish_over`, but keeps the file that it replaces. `record` is that of the new file.
     pub async fn publish(
         &mut self,

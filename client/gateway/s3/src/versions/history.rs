@@ -155,11 +155,10 @@ impl<'a> History<'a> {
         let is_upload = versioning.may_have_replaced_null(key, current);
         let (content, mut scan) = (Some(Content::of(&current.attr)), self.scan(names::of_key(key)));
         while let Some(old) = scan.next_if(|_| true).await? {
-            // An upload replaces a version `null` that was archived before it began.
-            if is_upload && old.attr.crtime <= current.attr.crtime {
+            if is_upload && current.record.follows == Some(old.entry.record.identity()) {
                 break;
             }
-            // It also replaces the marker of a delete that ran during the upload.
+            // An upload replaces any marker `null`, which has no data to lose.
             if is_upload && old.entry.marker {
                 continue;
             }

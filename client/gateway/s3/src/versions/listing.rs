@@ -178,7 +178,7 @@ impl Merge<'_> {
                 Err(error) if is_gone(&error) => return Ok(None),
                 whole => {
                     let record = whole?.record;
-                    object.record.key_hash = record.key_hash;
+                    (object.record.key_hash, object.record.follows) = (record.key_hash, record.follows);
                     record.version_id
                 }
             },
