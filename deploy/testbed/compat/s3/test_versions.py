@@ -408,3 +408,35 @@ def test_old_versions_stay_readable_while_versioning_is_suspended(alice, bob, ow
     for call in alice.put_object, alice.put_object, alice.delete_object, alice.put_object:
         call(Bucket=own, Key="k")
         assert read(bob, own, "k", VersionId=first) == b"x"
+
+
+@pytest.mark.parametrize("source", ["other key", "other bucket", "former file"])
+def test_another_upload_does_not_open_the_versions_of_an_earlier_release(cluster, alice, bob, own, top, source):
+    top.chmod(0o755)
+    first = put(alice, own, "k")
+    os.link(top / "k", top / "former file")
+    second = put(alice, own, "k")
+    put(alice, own, "other key")
+    put(alice, own, "k")
+    # Version 0.4.0 wrote neither the mark nor these fields.
+    cluster.dfs("setfattr", "-x", "trusted.dfs.s3.guard", f"/buckets/{own}/k")
+    for name in os.listdir(top / HISTORY):
+        attribute = ["-n", "trusted.dfs.s3.version", f"/buckets/{own}/{HISTORY}/{name}"]
+        entry = json.loads(cluster.dfs("getfattr", "--only-values", *attribute))
+        del entry["has_successor"], entry["successor"]
+        cluster.dfs("setfattr", "--raw", "-v", json.dumps(entry), *attribute)
+    if source == "other bucket":
+        alice.create_bucket(Bucket=f"{own}-other")
+        set_versioning(alice, f"{own}-other")
+        put(alice, f"{own}-other", "k")
+        (top.parent / f"{own}-other/k").rename(top / source)
+    (top / "k").write_bytes(b"mount")
+    assert read(bob, own, "k", VersionId=first) == b"x"
+    (top / "k").rename(top / "away")
+    (top / source).rename(top / "k")
+    assert read(alice, own, "k", VersionId=second) == b"x"
+    with refused("AccessDenied"):
+        read(bob, own, "k", VersionId=second)
+    (top / "away").rename(top / "k")
+    alice.delete_object(Bucket=own, Key="k", VersionId=second)
+    assert read(bob, own, "k", VersionId=first) == b"x"

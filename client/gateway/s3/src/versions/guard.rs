@@ -9,24 +9,46 @@ use dfs_client::{Caller, Error, ErrorKind, FileKind, InodeId, Result, SetAttr};
 use super::change::Change;
 use super::entry::{Entry, READ};
 use super::history::Archived;
-use super::id::VersionId;
+use super::id::{VersionId, position_at};
 use super::removal::{deepest_directory, is_sticky_for};
 use super::{ROOT, names};
-use crate::record::{Object, XATTR, encode, key_hash};
+use crate::record::{Object, Record, XATTR, encode, key_hash, own_number};
 use crate::settings::Kind;
 use crate::store::Store;
+
+/// Whether the record is that of the upload which replaced `old`. Such an upload began before `old` became noncurrent.
+fn has_replaced(record: &Record, old: &Archived) -> bool {
+    let entry = &old.entry;
+    let is_next = match record.version_id {
+        None => false,
+        Some(id) if id == entry.id() => entry.is_copy,
+        Some(VersionId::Null) => true,
+        Some(VersionId::Numbered { position, .. }) => {
+            position > entry.position && position <= position_at(old.replaced_at()).max(entry.position + 1)
+        }
+    };
+    is_next && record.key_hash.is_none_or(|hash| hash == key_hash(&entry.key))
+}
 
 impl Store {
     /// Whether another protocol has taken away the file that followed the newest entry of a key's history.
     pub async fn has_lost_guard(&self, current: Option<&Object>, newest: Option<&Archived>) -> Result<bool> {
         // The versions of a directory have no content, and no file follows them.
-        let Some(Archived { entry, .. }) = newest.filter(|old| !old.entry.key.ends_with('/')) else { return Ok(false) };
-        let Some(Object { attr, .. }) = current else { return Ok(entry.has_successor || !entry.marker) };
-        if !entry.has_successor {
-            // Version 0.4.0 marked no files, but gave each a record.
-            return Ok(!entry.marker && self.xattr(attr, &XATTR).await?.is_none());
+        let Some(newest) = newest.filter(|old| !old.entry.key.ends_with('/')) else { return Ok(false) };
+        let entry = &newest.entry;
+        if entry.marker && !entry.has_successor {
+            return Ok(false);
         }
-        let Some(mark) = self.xattr(attr, &Kind::Guard.xattr()).await? else { return Ok(true) };
+        let Some(Object { attr, .. }) = current else { return Ok(true) };
+        let Some(mark) = self.xattr(attr, &Kind::Guard.xattr()).await? else {
+            if entry.has_successor {
+                return Ok(true);
+            }
+            // Version 0.4.0 marked no files, but gave each a record. That counts here even after a write to the file.
+            let stored = self.xattr(attr, &XATTR).await?;
+            let record = stored.and_then(|json| serde_json::from_slice::<Record>(json.as_bytes()).ok());
+            return Ok(!record.is_some_and(|record| record.inode == own_number(attr) && has_replaced(&record, newest)));
+        };
         let Ok((hash, position)) = serde_json::from_slice::<(u64, u64)>(mark.as_bytes()) else {
             return Ok(mark != encode(&key_hash(&entry.key))?);
         };
@@ -82,8 +104,13 @@ impl Change<'_> {
     pub(super) async fn keep_guard(&mut self, position: u64) -> Result<()> {
         let is_newest = self.newest.as_ref().is_some_and(|newest| newest.entry.position == position);
         let Some(current) = self.current.as_ref().filter(|_| is_newest) else { return Ok(()) };
-        let mark = self.store.xattr(&current.attr, &Kind::Guard.xattr()).await?;
-        let mark = mark.and_then(|mark| serde_json::from_slice::<(u64, u64)>(mark.as_bytes()).ok());
+        let Some(mark) = self.store.xattr(&current.attr, &Kind::Guard.xattr()).await? else {
+            // The file's record would not tie it to the entry below.
+            let (inode, successor) = (current.attr.inode, self.latest_position());
+            self.mark_as_guard(inode, successor).await?;
+            return self.note_successor_below(position, Some(successor)).await;
+        };
+        let mark = serde_json::from_slice::<(u64, u64)>(mark.as_bytes()).ok();
         self.note_successor_below(position, mark.map(|(_, successor)| successor)).await
     }
 

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 
 use dfs_client::internal::files::keep::private_to_owner;
 use dfs_client::internal::files::reserved::S3_HISTORY;
-use dfs_client::{Attr, Caller, Dfs, ErrorKind, FileKind, InodeId, Name, NamedEntry};
+use dfs_client::{Attr, Caller, Dfs, ErrorKind, FileKind, InodeId, Name, NamedEntry, Timestamp};
 
 use super::entry::{Content, Entry, Filter};
 use super::id::VersionId;
@@ -63,6 +63,12 @@ struct Level {
 impl Archived {
     pub fn time_s(&self) -> i64 {
         self.entry.time_s.unwrap_or(self.attr.mtime.secs)
+    }
+
+    /// When a change prepared to replace this version, at the latest. A lockable copy is as old as its version, and
+    /// changes when that is replaced.
+    pub fn replaced_at(&self) -> Timestamp {
+        if self.entry.is_lockable() { self.attr.ctime } else { self.attr.crtime }
     }
 
     /// The attributes with the permissions that apply to it as an old version.

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use dfs_client::Attr;
+use dfs_client::{Attr, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::error::Result;
@@ -24,11 +24,16 @@ pub enum VersionId {
     },
 }
 
+/// The position that a version prefers if its file was created at this time.
+pub fn position_at(time: Timestamp) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(0).saturating_mul(1000)
+}
+
 impl VersionId {
     /// The ID for a file whose key has versions up to the position `newest`.
     pub fn of_file(attr: &Attr, newest: u64) -> VersionId {
         VersionId::Numbered {
-            position: u64::try_from(attr.crtime.as_millis()).unwrap_or(0).saturating_mul(1000).max(newest + 1),
+            position: position_at(attr.crtime).max(newest + 1),
             unique: own_number(attr) ^ attr.version.rotate_left(VERSION_SHIFT),
         }
     }

@@ -248,8 +248,7 @@ impl Merge<'_> {
                 self.scan.skip(names::of_version(key, below));
             } else if self.is_visible(&old.entry)? {
                 let (object, cursor) = (old.object_for(self.caller), old.entry.id().at(old.entry.position));
-                // A lockable copy is as old as its version, and changes when that is replaced.
-                let ranked_s = if old.entry.is_lockable() { old.attr.ctime.secs } else { old.attr.crtime.secs };
+                let ranked_s = old.replaced_at().secs;
                 self.items.push((key.to_owned(), Some(Version { object, ranked_s, is_marker, is_latest, cursor })));
             }
         }

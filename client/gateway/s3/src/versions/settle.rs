@@ -19,7 +19,7 @@ fn settled(entry: Entry) -> Entry {
 /// Whether the file got its key after a change had prepared `old` to replace it. In doubt the answer is yes, which at worst
 /// keeps the same content as two versions.
 fn has_arrived_after(file: &Object, old: &Archived) -> bool {
-    let prepared_s = if old.entry.is_lockable() { old.attr.ctime.secs } else { old.attr.crtime.secs };
+    let prepared_s = old.replaced_at().secs;
     match file.record.time_s {
         Some(time_s) if time_s != prepared_s => time_s > prepared_s,
         // A promoted clone always gets its key after its entry has changed.
