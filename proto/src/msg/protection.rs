@@ -152,16 +152,18 @@ pub enum ProtectionReply {
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct VersionStamp {
     pub inode: InodeId,
-    /// The version of a file's content. For a directory, see [`VersionStamp::of_creation`].
+    /// The version of a file's content.
     pub version: u64,
     pub time_s: i64,
     /// Moves of the file's directories up to this second do not change its time.
     pub ignores_moves_s: i64,
+    /// When the original of a copied directory was created, or 0. Unlike `time_s`, it does not apply to the files below it.
+    pub created_s: i64,
 }
 
 impl VersionStamp {
     pub fn new(attr: &Attr, time_s: i64) -> VersionStamp {
-        VersionStamp { inode: present(attr.inode), version: attr.version, time_s, ignores_moves_s: 0 }
+        VersionStamp { inode: present(attr.inode), version: attr.version, time_s, ignores_moves_s: 0, created_s: 0 }
     }
 
     /// The stored stamp if it describes the file, and otherwise one with the file's change time.
@@ -170,18 +172,15 @@ impl VersionStamp {
         stored.filter(|stored| (stored.inode, stored.version) == (own.inode, own.version)).unwrap_or(own)
     }
 
-    /// For the copy of a directory that has never moved. It has the original's creation time in `version`, because `time_s`
-    /// would also apply to the files below it.
+    /// For the copy of a directory that has never moved.
     pub fn of_creation(original: &Attr) -> VersionStamp {
-        VersionStamp { version: original.crtime.secs.max(0) as u64, ..VersionStamp::new(original, 0) }
+        VersionStamp { version: 0, created_s: original.crtime.secs, ..VersionStamp::new(original, 0) }
     }
 
     /// The stamp of a directory's own key.
     pub fn of_directory(attr: &Attr, stored: Option<VersionStamp>) -> VersionStamp {
-        match stored.unwrap_or(VersionStamp::of_creation(attr)) {
-            VersionStamp { time_s: 0, version, .. } => VersionStamp::new(attr, version as i64),
-            moved => moved,
-        }
+        let stamp = stored.unwrap_or(VersionStamp::of_creation(attr));
+        VersionStamp { time_s: stamp.time_s.max(stamp.created_s), ..stamp }
     }
 
     /// The time of a version whose directories last moved at `moved_s`.

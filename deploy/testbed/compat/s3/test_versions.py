@@ -362,7 +362,7 @@ def test_pending_entries_are_kept_only_if_their_file_has_returned(cluster, alice
     secs, nanos = map(int, run("stat", "-c", "%.9W", top / "k").split("."))
     pending = [record["inode"], {"secs": secs, "nanos": nanos}, record["version"]]
     # The key's file appears never to have left if it is back before the entries change, with its old time.
-    stamp = struct.pack("<4q", record["inode"], record["version"], secs, 0)
+    stamp = struct.pack("<5q", record["inode"], record["version"], secs, 0, 0)
     os.link(top / "k", top / "link")
     marker = alice.delete_object(Bucket=own, Key="k")["VersionId"]
     if not has_returned:
