@@ -111,6 +111,9 @@ pub struct Record {
     /// elsewhere; see `versions/time.rs`.
     #[serde(skip)]
     pub time_s: Option<i64>,
+    /// The file has returned to its key, so the entries that are still pending on it count; see `versions/settle.rs`.
+    #[serde(skip)]
+    pub has_returned: bool,
 }
 
 /// The inode number that a file also has in every snapshot.

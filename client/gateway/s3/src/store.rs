@@ -250,8 +250,15 @@ impl Store {
         file.flush().await?;
         let (attr, mut replacement) = (file.attr(), Replacement::new(&self.dfs, caller, Authority::Gateway, &file));
         let key_hash = Some(crate::record::key_hash(&key.text));
-        let mut record =
-            Record { headers: metadata.headers, tags: metadata.tags, key_hash, time_s: None, ..record }.for_file(&attr);
+        let mut record = Record {
+            headers: metadata.headers,
+            tags: metadata.tags,
+            key_hash,
+            time_s: None,
+            has_returned: false,
+            ..record
+        }
+        .for_file(&attr);
         for _ in 0..TRIES {
             // Again, because a directory may have been renamed or pruned during the upload.
             let (mut place, mut change) = (self.locate(caller, &bucket, &key.names).await?, None);

@@ -100,7 +100,7 @@ def test_a_restored_file_does_not_replace_an_old_version_null(cluster, s3, bucke
     put(s3, bucket, "k")
     (mounted / "away").rename(mounted / "k")
     cluster.dfs("snapshot", "create", "s", "--dir", f"/buckets/{bucket}")
-    cluster.dfs("rm", "--skip-trash", f"/buckets/{bucket}/k")
+    (mounted / "k").unlink()
     cluster.dfs("snapshot", "restore", "s", f"/buckets/{bucket}")
     assert read(s3, bucket, "k", VersionId="null") == b"old"
     put(s3, bucket, "k")
@@ -356,8 +356,11 @@ def test_a_former_file_does_not_open_later_versions(cluster, alice, bob, own, to
 
 
 @pytest.mark.parametrize("has_returned", [True, False])
-def test_pending_entries_are_kept_only_if_their_file_has_returned(cluster, alice, own, top, has_returned):
-    first = put(alice, own, "k")
+@pytest.mark.parametrize("status", ["Enabled", "Suspended"])
+def test_pending_entries_are_kept_only_if_their_file_has_returned(cluster, alice, own, top, status, has_returned):
+    set_versioning(alice, own, status)
+    first = put(alice, own, "k") or "null"
+    set_versioning(alice, own)
     record = json.loads(os.getxattr(top / "k", "user.dfs.s3"))
     secs, nanos = map(int, run("stat", "-c", "%.9W", top / "k").split("."))
     pending = [record["inode"], {"secs": secs, "nanos": nanos}, record["version"]]
@@ -375,9 +378,14 @@ def test_pending_entries_are_kept_only_if_their_file_has_returned(cluster, alice
         cluster.dfs("setfattr", "--raw", "-v", json.dumps({**entry, "pending": pending}), *attribute)
     if has_returned:
         (top / "link").rename(top / "k")
+    current = alice.head_object(Bucket=own, Key="k")["VersionId"]
+    expected = [current, marker, first] if has_returned else [first]
+    assert (versions(alice, own), current != first) == (expected, has_returned)
+    assert read(alice, own, "k", VersionId=first) == b"x"
     alice.delete_object_tagging(Bucket=own, Key="k")
+    assert versions(alice, own) == expected
     (top / "k").write_bytes(b"mount")
-    assert versions(alice, own)[1:] == ([marker, first] if has_returned else [])
+    assert versions(alice, own)[1:] == expected[1:]
 
 
 @pytest.mark.parametrize("options", [{}, {"ObjectLockLegalHoldStatus": "ON"}])

@@ -71,7 +71,7 @@ const SUITES: [(&str, Suite, &str, &str); 27] = [
     ("iceberg", applications::iceberg, APPLICATIONS, "2 passed"),
     ("servers", applications::servers, APPLICATIONS, "8 passed, 0 skipped"),
     ("shares", shares::run, SHARES, "32 passed, 0 skipped"),
-    ("s3", s3::short, S3, "234 passed, 0 skipped"),
+    ("s3", s3::short, S3, "236 passed, 0 skipped"),
     ("s3-long", s3::long, S3, "15 passed, 0 skipped"),
     ("s3-defaults", s3::defaults, S3, "7 passed, 0 skipped"),
 ];

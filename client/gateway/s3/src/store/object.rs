@@ -43,7 +43,12 @@ impl Store {
                 let Some(object) = self.object_at(caller, &place, &key).await? else { return Ok((None, None)) };
                 if open && !key.is_directory {
                     let file = self.dfs.open(caller, object.attr.inode, OpenMode::READ).await?;
-                    return Ok((Some(Object::new(file.attr(), place.xattr.as_ref())), Some(file)));
+                    let mut attr = file.attr();
+                    // If a request has just replaced the file, its new change time would look like a return to the key.
+                    if attr.version == object.attr.version {
+                        attr.ctime = object.attr.ctime;
+                    }
+                    return Ok((Some(Object::new(attr, place.xattr.as_ref())), Some(file)));
                 }
                 // The leader returns the record only to a caller who may read the file.
                 if place.xattr.is_none() {

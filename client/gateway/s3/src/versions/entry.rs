@@ -200,7 +200,7 @@ impl Permissions {
 impl Filter {
     pub fn new(current: Option<&Object>) -> Filter {
         Filter {
-            current: current.map(|object| Content::of(&object.attr)),
+            current: current.filter(|object| !object.record.has_returned).map(|object| Content::of(&object.attr)),
             current_id: current.map(Object::version_id),
             has_null: current.is_some_and(|object| object.version_id() == VersionId::Null),
         }

@@ -9,6 +9,7 @@ use dfs_client::{Attr, Caller, Dfs, ErrorKind, FileKind, InodeId, Name, NamedEnt
 
 use super::entry::{Content, Entry, Filter};
 use super::id::VersionId;
+use super::settle::is_unsettled_version_of;
 use super::{ROOT, Versioning, names};
 use crate::error::{Result, is_gone};
 use crate::record::Object;
@@ -169,7 +170,11 @@ impl<'a> History<'a> {
                 continue;
             }
             // `copy_of` handles the lockable entries.
-            if old.entry.id() == VersionId::Null && !old.entry.is_lockable() && old.entry.pending != content {
+            if old.entry.id() != VersionId::Null || old.entry.is_lockable() {
+                continue;
+            }
+            current.record.has_returned = is_unsettled_version_of(&old, current);
+            if current.record.has_returned || old.entry.pending != content {
                 current.record.version_id = Some(VersionId::of_file(&current.attr, old.entry.position));
                 break;
             }
@@ -181,10 +186,12 @@ impl<'a> History<'a> {
     pub async fn copy_of(self, key: &str, current: &mut Object) -> dfs_client::Result<Option<Archived>> {
         let (mut lowest, mut scan) = (current.version_id().position_above(0), self.scan(names::of_key(key)));
         while let Some(old) = scan.next_if(move |entry| entry.position >= lowest).await? {
-            if old.entry.reserves_id() && old.entry.id() == current.version_id() {
-                if !Filter::new(Some(&*current)).counts(&old.entry) {
+            let has_returned = is_unsettled_version_of(&old, current);
+            if (has_returned || old.entry.reserves_id()) && old.entry.id() == current.version_id() {
+                if !has_returned && !Filter::new(Some(&*current)).counts(&old.entry) {
                     return Ok(Some(old));
                 }
+                current.record.has_returned |= has_returned;
                 current.record.version_id = Some(VersionId::of_file(&current.attr, old.entry.position));
                 // If the file has returned before, a newer entry has that ID too.
                 (lowest, scan) = (old.entry.position + 1, self.scan(names::of_key(key)));

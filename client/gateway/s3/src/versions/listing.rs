@@ -190,10 +190,17 @@ impl Merge<'_> {
     async fn add_key(&mut self, key: &str, mut current: Option<Object>, after: Option<VersionId>) -> Result {
         if let Some(versioning) = self.versioning
             && let Some(file) = &mut current
-            && file.may_hide_null()
-            && self.scan.peek().await?.is_some_and(|entry| entry.key == key)
+            && !file.is_directory()
+            && let Some(newest) = self.scan.peek().await?.filter(|entry| entry.key == key)
         {
-            Box::pin(self.history.keep_old_null(versioning, key, file)).await?;
+            let (position, is_own_copy) = (newest.position, newest.is_copy && newest.id() == file.version_id());
+            if file.may_hide_null() {
+                Box::pin(self.history.keep_old_null(versioning, key, file)).await?;
+            }
+            // The filter below must know whether the file has returned to its key.
+            if !is_own_copy && versioning.may_share_id(file) && position >= file.version_id().position_above(0) {
+                Box::pin(self.history.copy_of(key, file)).await?;
+            }
         }
         let mut below = match after {
             None => u64::MAX,

@@ -1,6 +1,6 @@
 //! A key's former file can survive under another name, and return. It is then a new version, and must not hide the entries
 //! that were pending on it. So a change *settles* those entries after its commit. If it has not, the first change
-//! after the return does.
+//! after the return does, and until then readers treat the entries as settled.
 
 use dfs_client::Result;
 use tracing::{debug, warn};
@@ -25,6 +25,17 @@ fn has_arrived_after(file: &Object, old: &Archived) -> bool {
         // A promoted clone always gets its key after its entry has changed.
         _ => file.attr.ctime > old.attr.ctime && old.entry.promoted != Some(Content::of(&file.attr)),
     }
+}
+
+/// Whether `old` is the version that a reader's file was before it returned, although no change has settled it yet. A
+/// change identifies the file without its time, and then uses [`Change::settle_if_returned`].
+pub(super) fn is_unsettled_version_of(old: &Archived, file: &Object) -> bool {
+    let Entry { marker, is_copy, pending, promoted, .. } = old.entry;
+    file.record.time_s.is_some()
+        && !marker
+        && !is_copy
+        && [pending, promoted].contains(&Some(Content::of(&file.attr)))
+        && has_arrived_after(file, old)
 }
 
 impl Change<'_> {
@@ -71,6 +82,10 @@ impl Change<'_> {
         // The version comes after its marker, so that the next change can finish this work.
         for old in pending {
             self.rewrite(old.attr.inode, &settled(old.entry.clone())).await?;
+        }
+        // `copy_of` would leave the ID `null`.
+        if file.version_id() == version.entry.id() {
+            file.record.version_id = Some(VersionId::of_file(&file.attr, version.entry.position));
         }
         self.copy = self.history().copy_of(&self.key, &mut file).await?;
         self.current = Some(file);
