@@ -47,6 +47,11 @@ pub fn has_token(dfs: &Dfs, inode: InodeId, call: Use) -> bool {
     dfs.local(inode).client.rights.with(|table| table.has_token(inode, token))
 }
 
+/// Whether another client may have used this open file.
+pub fn is_shared(dfs: &Dfs, inode: InodeId) -> bool {
+    dfs.local(inode).client.rights.with(|table| table.is_shared(inode))
+}
+
 /// The size of an open file as the client last saw it, with its buffered writes.
 pub fn known_size(dfs: &Dfs, inode: InodeId) -> Option<u64> {
     dfs.local(inode).client.files.get(inode).map(|file| file.inner.lock().size())

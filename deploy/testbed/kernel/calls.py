@@ -1,11 +1,13 @@
 """The file calls that an agent makes. Paths are relative to the agent's working directory."""
 
+import contextlib
 import ctypes
 import errno
 import fcntl
 import mmap
 import os
 import struct
+import time
 from typing import NamedTuple
 
 PAGE = 4096
@@ -223,3 +225,12 @@ def reset_permissions(path, uid, gid):
         os.removexattr(path, name)
     os.chown(path, uid, gid)
     os.chmod(path, 0o666)
+
+
+def occupy_processor(seconds):
+    """Spins, with real-time priority where that is allowed."""
+    with contextlib.suppress(PermissionError):
+        os.sched_setscheduler(0, os.SCHED_FIFO, os.sched_param(1))
+    end = time.monotonic() + seconds
+    while time.monotonic() < end:
+        pass

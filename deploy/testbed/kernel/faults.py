@@ -2,8 +2,10 @@
 
 import errno
 import functools
+import os
 import time
 
+import calls
 import races
 from agent import FIRST, ROOT, SECOND, SHARED_GROUP
 from calls import PAGE
@@ -167,6 +169,33 @@ def a_set_user_id_bit_follows_a_buffered_write(bed, variant):
     expect_everywhere(bed, "f", b"first\nsecond\n")
     for mount in range(3):
         expect(f"the mode on m{mount + 1}", oct(bed.agent(mount).stat("f").mode & 0o7777), oct(0o4755))
+
+
+@case("preempted-extension", "pwrite", "fallocate", "ftruncate")
+def a_read_sees_another_mounts_write_while_its_own_mount_extends_the_file(bed, variant):
+    """The extending process has no processor when its reply arrives, so its kernel keeps the old size."""
+    extender, reader, writer, spinner = bed.agent(0), bed.agent(0, SECOND), bed.agent(1), bed.local_agent(ROOT)
+    processors = sorted(os.sched_getaffinity(0))
+    for agent, index in [(extender, 0), (spinner, 0), (reader, -1)]:
+        agent.sched_setaffinity(0, [processors[index]])
+    function, *arguments = {
+        "pwrite": (os.pwrite, b"e" * PAGE, PAGE),
+        "fallocate": (os.posix_fallocate, PAGE, PAGE),
+        "ftruncate": (os.ftruncate, 2 * PAGE),
+    }[variant]
+    for name in "abcdef":
+        writer.write_file(name, b"", True)
+        extended, read, written = (agent.open_file(name, "+") for agent in (extender, reader, writer))
+        extender.pwrite(extended, b"e", 0)
+        # The last byte makes the extension wait until this write is stored.
+        writer.pwrite(written, b"w" * (PAGE + 1), 0)
+        extender.submit(variant, function, extended, *arguments)
+        time.sleep(0.001)
+        spinner.submit("spin", calls.occupy_processor, 0.1)
+        time.sleep(0.06)
+        expect("the other mount's page", reader.pread(read, PAGE, 0), b"w" * PAGE)
+        extender.result()
+        spinner.result()
 
 
 @case("growth", "open", "lock", "read", "fstat", "wait")

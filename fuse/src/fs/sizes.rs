@@ -10,6 +10,7 @@
 mod bounds;
 mod threads;
 
+use std::ops::Range;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
@@ -17,6 +18,7 @@ use dfs_client::Dfs;
 use dfs_client::internal::tokens::{self, Use};
 use dfs_proto::{Attr, Caller, FileKind, InodeId};
 use tokio::sync::{RwLock, oneshot};
+use tokio::time::error::Elapsed;
 use tokio::time::{sleep, timeout};
 
 use super::Fs;
@@ -28,7 +30,7 @@ use super::page_cache::{LOCKED_WAIT, REQUEST_WAIT};
 use super::recalled_pages::{page_bytes, pages_around};
 pub use bounds::Bounds;
 use bounds::KERNEL_DELAY;
-use threads::Progress;
+use threads::{OwnThread, Progress};
 
 /// How long after a recall the mount first asks for the size. Each time costs the writer a commit, so the pause doubles.
 const FOLLOW_FIRST: Duration = Duration::from_millis(100);
@@ -62,7 +64,9 @@ impl Fs {
             return;
         }
         // After a notification the kernel ignores the reply, and so would miss new permissions.
-        if is_for_size || self.known.has_permissions(&self.shown(attr.clone()).await) {
+        if is_for_size
+            || self.lagging_size(attr.inode).is_some() && self.known.has_permissions(&self.shown(attr.clone()).await)
+        {
             self.raise_size(attr.inode).await;
         }
         if let Some(size) =
@@ -86,31 +90,56 @@ impl Fs {
 
     /// Gives the kernel the size that the client knows, if the kernel's may be lower. The caller has no token pinned.
     pub(super) async fn raise_size(&self, inode: InodeId) {
-        let Some((least, raise)) = self.lagging_size(inode).zip(self.sizes.raise.get().cloned()) else { return };
-        let tail = least..least.next_multiple_of(page_bytes());
-        let may_be_cached = || self.may_cache(inode, &tail) || self.page_locks.is_reading(inode, &tail);
-        let drop_pages =
-            self.drop_pages.get().filter(|_| self.open_inodes.is_writable(inode) && may_be_cached()).cloned();
+        let tail = self.lagging_size(inode).map(|least| least..least.next_multiple_of(page_bytes()));
+        if tail.is_none() && !self.is_size_uncertain(inode) {
+            return;
+        }
+        let may_be_cached = |tail: &Range<u64>| self.may_cache(inode, tail) || self.page_locks.is_reading(inode, tail);
+        let tail = tail.filter(|tail| self.open_inodes.is_writable(inode) && may_be_cached(tail));
+        // A page that stays locked for so long belongs to a call that waits for a token, and is empty.
+        if Box::pin(self.notify_size(inode, tail)).await.is_err()
+            && Box::pin(self.notify_size(inode, None)).await.is_err()
+        {
+            tracing::warn!(%inode, "timed out while raising the kernel's size of a file");
+        }
+    }
+
+    /// Whether the kernel may still lack a size that a reply gave it. Until the calling thread has run, other threads' reads would
+    /// end before bytes that other clients have written.
+    fn is_size_uncertain(&self, inode: InodeId) -> bool {
+        let certain = self.known.bounds(inode, |bounds| bounds.certain());
+        tokens::is_shared(&self.dfs, inode)
+            && certain
+                .zip(visible_size(&self.dfs, &self.open_inodes, inode))
+                .is_some_and(|(certain, size)| certain < size)
+    }
+
+    /// Drops the `tail` of the last page, and then raises the kernel's size.
+    async fn notify_size(&self, inode: InodeId, tail: Option<Range<u64>>) -> Result<(), Elapsed> {
+        let Some(raise) = self.sizes.raise.get().cloned() else { return Ok(()) };
+        let drop_pages = self.drop_pages.get().cloned();
         let (dfs, open_inodes, raising) = (self.dfs.clone(), self.open_inodes.clone(), self.sizes.raising.clone());
         let (started, has_started) = oneshot::channel();
         // One thread does both, so that the page is hardly ever read again in between.
-        let raised = tokio::task::spawn_blocking(move || {
-            if let Some(drop_pages) = drop_pages {
+        let mut raised = tokio::task::spawn_blocking(move || {
+            if let Some((drop_pages, tail)) = drop_pages.zip(tail) {
                 let fills = open_inodes.cached_count(inode);
                 drop_pages(inode, Some(tail.clone()));
                 open_inodes.dropped(inode, pages_around(tail), fills);
             }
             let guard = tokio::runtime::Handle::current().block_on(raising.read_owned());
             if let Some(size) = visible_size(&dfs, &open_inodes, inode).filter(|size| *size > 0)
-                && started.send((size, guard)).is_ok()
+                && started.send((size, OwnThread::current(), guard)).is_ok()
             {
                 raise(inode, size);
             }
         });
-        let Ok(Ok((size, _raising))) = Box::pin(timeout(REQUEST_WAIT, has_started)).await else { return };
-        // The last page may belong to a call that waits for a token.
-        let _ = Box::pin(timeout(LOCKED_WAIT, raised)).await;
+        let Ok((size, thread, _raising)) = timeout(REQUEST_WAIT, has_started).await? else { return Ok(()) };
+        // The last page may belong to a call that waits for a token. A thread that waits for its lock has raised the size.
+        let sent = async { while timeout(LOCKED_WAIT, &mut raised).await.is_err() && thread.is_runnable() {} };
+        timeout(REQUEST_WAIT, sent).await?;
         self.known.bounds(inode, |bounds| bounds.raised(size));
+        Ok(())
     }
 
     /// Called when a write at `offset` arrives. Drops the pages in which the kernel may have cleared another mount's bytes.

@@ -20,6 +20,8 @@ const BUSY: Duration = Duration::from_millis(100);
 pub struct Bounds {
     least: u64,
     most: u64,
+    /// As `least`, without the replies that a preempted thread may not have processed yet.
+    certain: u64,
     /// The lowest size since the last call that had the inode locked. The next write may have seen any size since.
     lowest: u64,
     clearings: Vec<Clearing>,
@@ -45,8 +47,9 @@ impl Clearing {
 }
 
 impl Bounds {
-    /// The kernel takes this size for certain.
+    /// The kernel takes this size before the call returns.
     pub fn set(&mut self, size: u64) {
+        self.certain = self.certain.min(size);
         (self.lowest, self.least, self.most) = (size, size, size);
     }
 
@@ -56,19 +59,21 @@ impl Bounds {
         self.most = self.most.max(size);
     }
 
-    /// A call that has the inode locked has made the kernel's size at least this.
+    /// A call that has the inode locked makes the kernel's size at least this before it returns.
     pub fn grown(&mut self, size: u64) {
-        self.raised(size);
+        (self.least, self.most) = (self.least.max(size), self.most.max(size));
         self.lowest = self.least;
     }
 
     /// A notification has made the kernel's size at least this.
     pub fn raised(&mut self, size: u64) {
+        self.certain = self.certain.max(size);
         (self.least, self.most) = (self.least.max(size), self.most.max(size));
     }
 
     /// A short read may lower the kernel's size to this, and clears nothing.
     pub fn read_ended_at(&mut self, size: u64) {
+        self.certain = self.certain.min(size);
         (self.lowest, self.least) = (self.lowest.min(size), self.least.min(size));
     }
 
@@ -78,6 +83,10 @@ impl Bounds {
 
     pub fn least(&self) -> u64 {
         self.least
+    }
+
+    pub fn certain(&self) -> u64 {
+        self.certain
     }
 
     /// A write by `thread` has ended there. Returns how long its reply should wait for the kernel to clear the last page.
@@ -191,6 +200,18 @@ mod tests {
         bounds.replying(10, 1, false, now);
         assert_eq!(bounds.lowest(), 4);
         assert!(bounds.least() == 10 && !bounds.may_have_cleared((10, b"\0"), 2, Duration::default, 16, now));
+    }
+
+    #[test]
+    fn only_a_notification_makes_a_larger_size_certain() {
+        let mut bounds = Bounds::default();
+        bounds.raised(4);
+        bounds.set(6);
+        bounds.grown(8);
+        bounds.replying(10, 1, false, Instant::now());
+        assert_eq!((bounds.certain(), bounds.least()), (4, 10));
+        bounds.offered(2);
+        assert_eq!(bounds.certain(), 2);
     }
 
     #[test]

@@ -1,6 +1,7 @@
-//! What `/proc` shows of the progress of a calling thread.
+//! What `/proc` shows of the progress of a thread.
 
 use std::fs;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// A thread that has run for this long since a reply has finished with it.
@@ -23,11 +24,9 @@ impl Progress {
     }
 
     fn parse(stat: &str, schedstat: &str) -> Option<Progress> {
-        // The thread's name is in parentheses, and can contain any character.
-        let state = stat.rsplit_once(')')?.1.trim_start().chars().next()?;
         let mut times = schedstat.split_ascii_whitespace().map(|time| time.parse().map(Duration::from_nanos));
         Some(Progress {
-            is_active: matches!(state, 'R' | 'D'),
+            is_active: matches!(state(stat)?, 'R' | 'D'),
             run_time: times.next()?.ok()?,
             delay: times.next()?.ok()?,
         })
@@ -38,6 +37,26 @@ impl Progress {
         let worked = self.run_time.saturating_sub(before.run_time);
         worked >= REPLY_WORK || !self.is_active && (!worked.is_zero() || self.run_time.is_zero())
     }
+}
+
+/// A thread of this process, by its directory in `/proc`.
+pub struct OwnThread(Option<PathBuf>);
+
+impl OwnThread {
+    pub fn current() -> OwnThread {
+        OwnThread(fs::read_link("/proc/thread-self").ok())
+    }
+
+    /// Whether it has a processor or waits for one. False if `/proc` does not show it.
+    pub fn is_runnable(&self) -> bool {
+        let stat = self.0.as_ref().and_then(|path| fs::read_to_string(Path::new("/proc").join(path).join("stat")).ok());
+        stat.as_deref().and_then(state) == Some('R')
+    }
+}
+
+fn state(stat: &str) -> Option<char> {
+    // The thread's name is in parentheses, and can contain any character.
+    stat.rsplit_once(')')?.1.trim_start().chars().next()
 }
 
 #[cfg(test)]
@@ -55,6 +74,7 @@ mod tests {
     #[test]
     fn a_running_thread_is_shown_and_a_missing_one_is_not() {
         assert!(Progress::of(std::process::id()).is_some());
+        assert!(OwnThread::current().is_runnable());
         assert_eq!([0, u32::MAX].map(Progress::of), [None, None]);
     }
 }
