@@ -177,13 +177,17 @@ impl Dfs {
                 private: false,
             };
             let (tokens, group) = (&self.client.tokens, &self.client.group);
-            let before = tokens.before_open(group.leader());
+            let (before, began) = (tokens.before_open(group.leader()), tokio::time::Instant::now());
+            // The creator of a file may open it, whatever its mode says.
+            let root = &Caller::ROOT;
+            let creator = || if self.client.key.lacks_root() { caller } else { root };
             if let Some(open) = options.open.filter(|_| qualifier.is_none())
                 && let Some((attr, handle)) = self.client.create_delegated(caller, &op, open).await?
             {
                 tokens.opened(attr.inode, before, group.leader());
                 self.client.quotas.count_creation();
                 self.client.note_name(parent, name, &attr);
+                self.client.confirm_writer(creator(), &handle, began).await?;
                 return Ok(Made { attr, created: true, file: Some(File::new(handle)) });
             }
             let OpReply::Made { attr, created, grant } = self.client.mutate_qualified(caller, op, qualifier).await?
@@ -191,6 +195,7 @@ impl Dfs {
                 return Err(unexpected_answer("Make"));
             };
             self.client.note_name(parent, name, &attr);
+            let opener = if created { creator() } else { caller };
             let file = match (options.open, grant) {
                 (Some(mode), Some(grant)) => {
                     let handle = self.client.opened(caller, &attr, &grant, mode);
@@ -199,16 +204,13 @@ impl Dfs {
                         // The report of an earlier close may have crossed the request.
                         false => tokens.doubt_open(attr.inode),
                     }
+                    self.client.confirm_writer(opener, &handle, began).await?;
                     Some(File::new(handle))
                 }
                 // The namenode has not heard of it yet; or it has by now, and may be asked.
                 (Some(mode), None) => match self.client.opened_privately(caller, &attr, mode, created)? {
                     Some(handle) => Some(File::new(handle)),
-                    None => {
-                        // The creator of a file may open it, whatever its mode says.
-                        let opener = if created && !self.client.key.lacks_root() { &Caller::ROOT } else { caller };
-                        Some(File::new(self.client.open(opener, attr.inode, mode).await?))
-                    }
+                    None => Some(File::new(self.client.open(opener, attr.inode, mode).await?)),
                 },
                 (None, _) => None,
             };

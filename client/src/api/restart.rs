@@ -7,7 +7,6 @@ use std::sync::Arc;
 use dfs_proto::internal::groups::GroupId;
 use dfs_proto::{Caller, ClusterId, ErrorKind, InodeId, NodeId, SessionId};
 use futures::future::{BoxFuture, try_join_all};
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::api::dfs::Dfs;
@@ -104,8 +103,7 @@ pub fn restore_handle(dfs: &Dfs, SavedHandle { inode, mode, heard }: SavedHandle
     let attr = dfs.client.files.get(inode).ok_or_else(missing)?.inner.lock().attr.clone();
     let (client, file) = (dfs.client.clone(), dfs.client.files.attach_with(&attr, |_| {}));
     // Only mounts restore handles, and they charge their users themselves.
-    let charged_uid = Default::default();
-    Ok(File::new(Handle { client, file, mode, charged_uid, sequential: Mutex::default(), heard: Mutex::new(heard) }))
+    Ok(File::new(Handle::new(client, file, mode, 0, heard)))
 }
 
 /// Reports the changes that a crashed process had not stored as lost. Does not contact the cluster.

@@ -214,6 +214,11 @@ impl Watch {
         self.stream(session).map(|life| life.number)
     }
 
+    /// Whether the leader can send this client an `Inquiry` now.
+    pub fn takes_inquiries(&self) -> bool {
+        self.life.lock().is_some_and(|life| life.knows_aspects)
+    }
+
     fn stream(&self, session: SessionId) -> Option<Life> {
         let life = self.life.lock().filter(|life| life.session == session);
         if life.is_none() {

@@ -498,6 +498,7 @@ pub(super) async fn keep_alive(client: Weak<Client>, session: Arc<Session>) {
             }
             Ok(Renewed::Done) => client.declare(session.id(), Deadline::after(period / 4)).await,
         }
+        client.report_noted_readers();
         let session = session.clone();
         tokio::spawn(async move { client.follow_min_copies(&session, Deadline::after(period / 2)).await });
     }

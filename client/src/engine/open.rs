@@ -2,6 +2,7 @@
 
 pub(crate) mod cached;
 pub(crate) mod prefetch;
+mod readers;
 mod scan;
 pub(crate) mod tracking;
 
@@ -38,6 +39,19 @@ pub(crate) struct Handle {
 }
 
 impl Handle {
+    /// The caller has attached the file.
+    pub fn new(client: Arc<Client>, file: Arc<FileState>, mode: OpenMode, charged_uid: u32, heard: Heard) -> Handle {
+        file.inner.lock().read_only_handles += usize::from(!mode.write);
+        Handle {
+            client,
+            file,
+            mode,
+            charged_uid: charged_uid.into(),
+            sequential: Mutex::default(),
+            heard: Mutex::new(heard),
+        }
+    }
+
     /// That bytes of the file were lost, as far as this handle is still to be told by such a call.
     pub fn tell(&self, by: impl FnOnce(&mut Failures, &mut Heard) -> Option<Error>) -> Result<()> {
         by(&mut self.file.inner.lock().failures, &mut self.heard.lock()).map_or(Ok(()), Err)
@@ -50,7 +64,12 @@ fn is_short_of_quota(file: &FileState) -> bool {
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        if !self.client.files.detach(&self.file) {
+        self.file.inner.lock().read_only_handles -= usize::from(!self.mode.write);
+        let was_last = self.client.files.detach(&self.file);
+        if self.mode.write && !was_last {
+            self.client.note_presumed_writers(&[self.file.inode]);
+        }
+        if !was_last {
             return;
         }
         self.client.record_unreported(&self.file);
@@ -161,8 +180,8 @@ impl Client {
     }
 
     fn handle(self: &Arc<Self>, caller: &Caller, file: Arc<FileState>, mode: OpenMode) -> Handle {
-        let heard = Mutex::new(file.inner.lock().failures.heard());
-        Handle { client: self.clone(), file, mode, charged_uid: caller.uid.into(), sequential: Mutex::default(), heard }
+        let heard = file.inner.lock().failures.heard();
+        Handle::new(self.clone(), file, mode, caller.uid, heard)
     }
 
     /// Whether the bytes at `offset` may be read: it is proven by a grant, if only when some are looked for elsewhere

@@ -81,6 +81,10 @@ pub(crate) struct Inner {
     /// The writes up to the last close that did not wait for them.
     pub closed_early: Option<Mark>,
     pub handles: usize,
+    /// Counts a handle only while `handles` does, so a writer always makes the two differ.
+    pub read_only_handles: usize,
+    /// When the client last reported the file to the leader as closed, or as open only for reading.
+    pub reported_no_writer: Option<Instant>,
     /// How often a version was seen that this client has not made, or not alone.
     pub foreign_changes: u64,
     /// `attr` and the cached content come from a session that has expired.
@@ -329,6 +333,11 @@ impl Inner {
             && matches!(&self.writes.overlay(start, end)[..], [(at, bytes)] if *at == start && bytes.len() as u64 == end - start)
     }
 
+    /// Whether the file is open, but has neither a handle for writing nor uncommitted data.
+    pub fn is_only_read(&self) -> bool {
+        self.handles > 0 && self.handles == self.read_only_handles && self.writes.is_empty()
+    }
+
     /// Whether a handle was opened for reading, proven or not.
     pub fn is_readable(&self) -> bool {
         self.read.caller.is_some()
@@ -380,6 +389,8 @@ impl FileState {
                 unreserved: None,
                 closed_early: None,
                 handles: 0,
+                read_only_handles: 0,
+                reported_no_writer: None,
                 foreign_changes: 0,
                 is_from_expired_session: false,
                 is_superseded: false,

@@ -186,6 +186,7 @@ impl Handler for Seat {
             Ok(Extended::Added(Added::Request(
                 AddedRequest::WatchStream { .. }
                 | AddedRequest::Clients(_)
+                | AddedRequest::Migration(_)
                 | AddedRequest::Paths(_)
                 | AddedRequest::Rates { .. },
             ))) => {

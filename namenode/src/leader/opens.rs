@@ -8,7 +8,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_proto::limits::OPENS_PER_SESSION_MAX;
+use dfs_proto::limits::{OPENS_PAGE_MAX, OPENS_PER_SESSION_MAX};
 use dfs_proto::{ErrorKind, InodeId, Name, SessionId, WireError};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -28,8 +28,10 @@ pub struct Opens {
 struct Known {
     by_inode: HashMap<InodeId, Vec<SessionId>>,
     by_session: HashMap<SessionId, HashSet<InodeId>>,
-    /// The opens for writing, and the announced ones, whose mode is unknown.
-    writable: HashSet<(InodeId, SessionId)>,
+    /// The opens for writing, and the announced ones, whose mode is unknown. Each has the number of its latest registration.
+    writable: HashMap<(InodeId, SessionId), u64>,
+    /// The last of those numbers.
+    registrations: u64,
     /// Sessions of earlier reigns that have not said what they have open.
     unannounced: HashSet<SessionId>,
     /// Inodes whose name is being removed: who has them open is already written down.
@@ -111,7 +113,7 @@ impl Opens {
         let mut known = self.known.lock();
         for inode in inodes {
             known.note(session, *inode)?;
-            known.writable.insert((*inode, session));
+            known.presume_writer(session, *inode);
         }
         if last {
             known.unannounced.remove(&session);
@@ -123,19 +125,42 @@ impl Opens {
     pub fn note_writer(&self, session: SessionId, inode: InodeId) {
         let mut known = self.known.lock();
         if known.by_session.get(&session).is_some_and(|open| open.contains(&inode)) {
-            known.writable.insert((inode, session));
+            known.presume_writer(session, inode);
         }
     }
 
     pub fn may_write(&self, session: SessionId, inode: InodeId) -> bool {
-        self.known.lock().writable.contains(&(inode, session))
+        self.known.lock().writable.contains_key(&(inode, session))
     }
 
     /// The files that may be open for writing, in order.
     pub fn writable(&self) -> Vec<(InodeId, SessionId)> {
-        let mut all: Vec<_> = self.known.lock().writable.iter().copied().collect();
+        let mut all: Vec<_> = self.known.lock().writable.keys().copied().collect();
         all.sort_unstable();
         all
+    }
+
+    /// The number of the last registration, and a page of the session's files that may be open for writing.
+    pub fn writable_in(&self, session: SessionId, after: Option<InodeId>) -> (u64, Vec<InodeId>) {
+        let known = self.known.lock();
+        let open = known.by_session.get(&session).into_iter().flatten().copied();
+        let mut page: Vec<_> =
+            open.filter(|inode| Some(*inode) > after && known.writable.contains_key(&(*inode, session))).collect();
+        let number = known.registrations;
+        drop(known);
+        page.sort_unstable();
+        page.truncate(OPENS_PAGE_MAX);
+        (number, page)
+    }
+
+    /// Records that these files are open only for reading, except those with a registration after `number`.
+    pub fn note_readers(&self, session: SessionId, inodes: &[InodeId], number: u64) {
+        let mut known = self.known.lock();
+        for inode in inodes {
+            if known.writable.get(&(*inode, session)).is_some_and(|registered| *registered <= number) {
+                known.writable.remove(&(*inode, session));
+            }
+        }
     }
 
     pub fn must_announce(&self, session: SessionId) -> bool {
@@ -241,6 +266,11 @@ impl Known {
         Ok(())
     }
 
+    fn presume_writer(&mut self, session: SessionId, inode: InodeId) {
+        self.registrations += 1;
+        self.writable.insert((inode, session), self.registrations);
+    }
+
     fn forget(&mut self, session: SessionId, inode: InodeId) {
         self.writable.remove(&(inode, session));
         if let Some(sessions) = self.by_inode.get_mut(&inode) {
@@ -318,6 +348,19 @@ mod tests {
         opens.ended(B);
         assert_eq!(knows(&opens), (vec![], false));
         assert!(opens.known.lock().by_session.is_empty());
+    }
+
+    #[test]
+    fn a_report_of_readers_does_not_cover_later_opens_or_other_sessions() {
+        let (opens, reopened) = (Opens::default(), InodeId(11));
+        opens.announced(A, &[FILE, reopened], true).unwrap();
+        opens.announced(B, &[FILE], true).unwrap();
+        assert_eq!(opens.writable_in(A, Some(FILE)).1, [reopened]);
+        let (number, listed) = opens.writable_in(A, None);
+        opens.note_writer(A, reopened);
+        opens.note_readers(A, &listed, number);
+        assert_eq!(opens.writable(), [(FILE, B), (reopened, A)]);
+        assert!(opens.is_open(A, FILE));
     }
 
     #[test]

@@ -519,7 +519,8 @@ impl Watches {
         let message = Invalidation { inquiry: Some(inquiry), ..revocation.into() };
         let table = self.table.lock();
         let stream = table.lives.get(&session).and_then(|life| life.revocations.as_ref());
-        stream.is_some_and(|stream| stream.try_send(message).is_ok())
+        // A full queue would cost the session its stream at the next invalidation.
+        stream.is_some_and(|stream| stream.capacity() > QUEUE / 2 && stream.try_send(message).is_ok())
     }
 
     /// Whether the session has a stream.

@@ -130,6 +130,9 @@ fn describe(request: &AddedRequest) -> Description {
         AddedRequest::Migration(MigrationRequest::DeclareRoot { session, .. }) => {
             Description { session: Some(*session), ..of_mounts("mount_state") }
         }
+        AddedRequest::Migration(
+            MigrationRequest::ListWriters { session, .. } | MigrationRequest::ReportReaders { session, .. },
+        ) => Description { session: Some(*session), ..of_mounts("inquiry") },
         AddedRequest::Migration(MigrationRequest::FindCopy(_)) => of_mounts("mount_state"),
         AddedRequest::Migration(request) => Description {
             is_audited: matches!(

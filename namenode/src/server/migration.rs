@@ -4,25 +4,39 @@ pub mod pause;
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use dfs_meta::internal::migration::{MigrationCommand, copy_of, survey, switched_directories, writers};
-use dfs_proto::internal::migration::{EXAMINED_MAX, MigrationReply, MigrationRequest, Switch};
+use dfs_proto::internal::clients::Inquiry;
+use dfs_proto::internal::migration::{EXAMINED_MAX, MigrationReply, MigrationRequest, Switch, WritersVersion};
 use dfs_proto::{ErrorKind, InodeId, NodeId, WireError};
+use tokio::time::{Instant, sleep};
 use tracing::info;
 
+use super::client::heard;
 use super::transactions::{self, Participant};
 use super::{delegations, policy, safe_mode, snapshots};
 use crate::leader::{self, Recall};
 use crate::namenode::Namenode;
+
+/// How long a switch waits for clients to report their readers. It is shorter than a client's attempt.
+const REPORT_WAIT: Duration = Duration::from_secs(2);
+const POLL: Duration = Duration::from_millis(50);
 
 pub async fn answer(
     namenode: &Arc<Namenode>,
     key: NodeId,
     request: MigrationRequest,
 ) -> Result<MigrationReply, WireError> {
-    namenode.leading()?;
+    let term = namenode.leading()?;
     namenode.read_barrier().await?;
-    if !matches!(request, MigrationRequest::DeclareRoot { .. } | MigrationRequest::FindCopy(_)) {
+    if !matches!(
+        request,
+        MigrationRequest::DeclareRoot { .. }
+            | MigrationRequest::FindCopy(_)
+            | MigrationRequest::ListWriters { .. }
+            | MigrationRequest::ReportReaders { .. }
+    ) {
         safe_mode::require_off(namenode)?;
     }
     let command = match request {
@@ -30,6 +44,18 @@ pub async fn answer(
             let copy = namenode.read(|view| copy_of(view, directory))?;
             pause::await_switch(namenode).await;
             return Ok(MigrationReply::Copy(copy));
+        }
+        MigrationRequest::ListWriters { session, after } => {
+            heard(namenode, key, session).await?;
+            let (number, inodes) = namenode.opens.writable_in(session, after);
+            return Ok(MigrationReply::Writers { version: WritersVersion { term, number }, inodes });
+        }
+        MigrationRequest::ReportReaders { session, version, inodes } => {
+            heard(namenode, key, session).await?;
+            if version.term == term {
+                namenode.opens.note_readers(session, &inodes, version.number);
+            }
+            return Ok(MigrationReply::Done);
         }
         MigrationRequest::Survey(top) => {
             return namenode.read_long(move |view| survey::survey(view, top)).await.map(MigrationReply::Survey);
@@ -70,8 +96,15 @@ pub async fn answer(
 async fn switch(namenode: &Arc<Namenode>, request: Switch) -> Result<(), WireError> {
     let (top, junction) = (request.top, request.junction);
     let participant = Participant::find(namenode, junction.group()).await?;
-    // An open that was under way at the seal is either known by now, or ends the pause.
-    require_no_writer(namenode, top).await?;
+    // An open that was under way at the seal is either known by now, or ends the pause. The recalls of the last pass
+    // can also have made clients announce their readers.
+    let end = Instant::now() + REPORT_WAIT;
+    while let Err(error) = require_no_writer(namenode, top).await {
+        if error.kind != ErrorKind::WouldBlock || Instant::now() >= end {
+            return Err(error);
+        }
+        sleep(POLL).await;
+    }
     for directory in namenode.read(|view| switched_directories(view, &request))? {
         delegations::recall_directory(&mut Recall::new(namenode), directory).await?;
     }
@@ -85,7 +118,7 @@ async fn switch(namenode: &Arc<Namenode>, request: Switch) -> Result<(), WireErr
     Ok(())
 }
 
-/// Also asks the clients to return their delegations and to report their closed files.
+/// Also asks the clients to return their delegations, and to report their closed files and their readers.
 async fn require_no_writer(namenode: &Arc<Namenode>, top: InodeId) -> Result<(), WireError> {
     let now = namenode.consensus.now();
     let stored =
@@ -103,5 +136,8 @@ async fn require_no_writer(namenode: &Arc<Namenode>, top: InodeId) -> Result<(),
     }
     open.into_iter().for_each(|(inode, session)| by_session.entry(session).or_default().push(inode));
     namenode.watches.ask_to_close(&by_session).await;
+    for session in by_session.keys() {
+        namenode.watches.inquire(*session, Inquiry::Readers);
+    }
     writer.map_or(Ok(()), |writer| Err(WireError::new(ErrorKind::WouldBlock, writer)))
 }

@@ -45,6 +45,8 @@ pub enum Inquiry {
     Locks { only: Option<InodeId> },
     /// The client answers with `Flushed`.
     Evict,
+    /// The client sends the migration requests `ListWriters` and `ReportReaders`.
+    Readers,
 }
 
 /// A process as its own machine knows it.

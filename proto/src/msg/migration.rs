@@ -32,6 +32,17 @@ pub enum MigrationRequest {
     Resume(InodeId),
     /// Fails with `WouldBlock` if the copy may be outdated.
     Switch(Switch),
+    /// From any client: its next `OPENS_PAGE_MAX` files, in order, that may be open for writing. Reply: `Writers`.
+    ListWriters { session: SessionId, after: Option<InodeId> },
+    /// From any client: these files of that list are open only for reading, and have no buffered changes.
+    ReportReaders { session: SessionId, version: WritersVersion, inodes: Vec<InodeId> },
+}
+
+/// When a leader listed writers. A report does not cover the opens and announcements after that.
+#[derive(Clone, Copy, Serialize, Deserialize, Debug)]
+pub struct WritersVersion {
+    pub term: u64,
+    pub number: u64,
 }
 
 /// Replaces the tree `top` by its copy in a junction.
@@ -51,6 +62,7 @@ pub enum MigrationReply {
     Survey(Survey),
     Obstacles(Vec<String>),
     Copy(Option<InodeId>),
+    Writers { version: WritersVersion, inodes: Vec<InodeId> },
 }
 
 /// What the leader has tied to a tree.

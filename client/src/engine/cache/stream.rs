@@ -129,6 +129,7 @@ async fn hear(
         }
         match inquiry.zip(client.upgrade()) {
             Some((Inquiry::Locks { only }, client)) => locks::report::send_soon(&client, session, only),
+            Some((Inquiry::Readers, client)) => client.report_readers_soon(session, Vec::new()),
             Some((Inquiry::Evict, client)) => eviction::leave_soon(&client, session),
             None => {}
         }

@@ -10,8 +10,10 @@ use dfs_proto::limits::OPENS_PAGE_MAX;
 use dfs_proto::msg::meta::MetaRequest;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 use tracing::debug;
 
+use super::readers::Readers;
 use crate::boxed::Boxed;
 use crate::cluster::leader::ATTEMPT;
 use crate::cluster::session::Session;
@@ -35,6 +37,7 @@ pub(crate) struct Holding {
     opens_ended: Notify,
     /// One message at a time: an inode that is opened again must not be told as closed after that.
     pub telling: tokio::sync::Mutex<()>,
+    pub(super) readers: Readers,
 }
 
 #[derive(Default)]
@@ -108,6 +111,11 @@ impl Holding {
     pub fn unsettled(&self) -> Vec<InodeId> {
         let inodes = self.inodes.lock();
         inodes.closed.iter().chain(&inodes.telling).chain(inodes.opening.keys()).copied().collect()
+    }
+
+    /// Starts the collection period of the next report.
+    pub(super) fn schedule_report(&self) {
+        self.closed.notify_one();
     }
 
     /// Reports the closed files without collecting more.
@@ -209,6 +217,9 @@ impl Client {
                 }
                 let request = MetaRequest::Closed { session: session.id(), inodes: page.clone() };
                 let told = self.group.call(&request, ATTEMPT, Deadline::after(ATTEMPT)).await;
+                for file in page.iter().filter_map(|inode| self.files.get(*inode)) {
+                    file.inner.lock().reported_no_writer = Some(Instant::now());
+                }
                 // The leader has left these in the cache while other mounts could write them.
                 self.tokens.closed(&page).into_iter().for_each(|inode| self.watch.forget(inode));
                 self.holding.inodes.lock().telling.clear();
@@ -222,10 +233,11 @@ impl Client {
                 // One that was found by its name and opened meanwhile, which nothing could keep apart.
                 let again: Vec<_> = page.into_iter().filter(|inode| self.holds(*inode)).collect();
                 if !again.is_empty() {
-                    let request = MetaRequest::Announce { session: session.id(), inodes: again, last: false };
+                    let request = MetaRequest::Announce { session: session.id(), inodes: again.clone(), last: false };
                     if let Err(failed) = self.group.call(&request, ATTEMPT, Deadline::after(ATTEMPT)).await {
                         debug!(error = %failed.error, "failed to report reopened files to the leader");
                     }
+                    self.note_presumed_writers(&again);
                 }
             }
         })
@@ -235,11 +247,12 @@ impl Client {
     /// name nothing is left when the leader has heard this, so what was changed of it before has to be sent first.
     fn take_closed(&self) -> Vec<InodeId> {
         let mut inodes = self.holding.inodes.lock();
-        let (mut page, mut later) = (Vec::new(), Vec::new());
+        let (mut page, mut later, mut reopened) = (Vec::new(), Vec::new(), Vec::new());
         while page.len() < OPENS_PAGE_MAX
             && let Some(inode) = inodes.closed.pop_first()
         {
             if inodes.opening.contains_key(&inode) || self.holds(inode) {
+                reopened.push(inode);
                 continue;
             }
             // The report ends the file's tokens, which its buffered writes still need.
@@ -252,6 +265,9 @@ impl Client {
             self.holding.closed.notify_one();
         }
         inodes.telling = page.iter().copied().collect();
+        drop(inodes);
+        reopened.retain(|inode| self.files.get(*inode).is_none_or(|file| file.inner.lock().is_writable()));
+        self.note_presumed_writers(&reopened);
         page
     }
 
@@ -279,6 +295,7 @@ impl Client {
                 let request = MetaRequest::Announce { session: session.id(), inodes, last };
                 self.group.call(&request, ATTEMPT, Deadline::after(ATTEMPT)).await?;
                 if last {
+                    self.note_presumed_writers(&open);
                     return Ok(());
                 }
             }
@@ -293,5 +310,6 @@ async fn tell(client: Weak<Client>) {
         let _ = tokio::time::timeout(COLLECT, holding.urgent.notified()).await;
         let Some(client) = client.upgrade() else { return };
         client.tell_closed().await;
+        client.report_noted_readers();
     }
 }

@@ -285,6 +285,11 @@ fn a_teams_tree_moves_to_another_group_under_writing_mounts_and_survives_a_full_
 }
 
 #[test]
+fn the_readers_of_a_mount_delay_no_move() {
+    run("move_readers.sh");
+}
+
+#[test]
 fn a_team_is_held_to_its_quota() {
     run("limit_team.sh");
 }

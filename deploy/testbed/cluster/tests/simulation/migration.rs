@@ -123,3 +123,33 @@ fn the_leader_switches_only_an_unchanged_tree_and_then_refuses_its_writers() {
         Ok(())
     });
 }
+
+#[test]
+fn only_writers_delay_a_move_after_an_election_or_a_close_beside_a_reader() {
+    run(async |bed| {
+        bed.add_group(1).await?;
+        let dfs = &bed.observer;
+        // Only the first client has a watch stream.
+        for (id, caches) in [(7, true), (8, false)] {
+            let (client, top) = (bed.client(id, caches, caches).await?, format!("/tree{id}"));
+            dfs.mkdir_all(&ROOT, &top, 0o755).await?;
+            let create = async |name: &str| dfs.write_file(&ROOT, &format!("{top}/{name}"), "old".into()).await;
+            let (read, shared) = (create("read").await?.inode, create("shared").await?.inode);
+            let reopened = create("reopened").await?.inode;
+            let _announced = client.open(&ROOT, read, OpenMode::READ).await?;
+            let _beside_writer = client.open(&ROOT, shared, OpenMode::READ).await?;
+            let writer = client.open(&ROOT, shared, OpenMode::WRITE).await?;
+            bed.hand_over((bed.leader().await + 1) % 3).await?;
+            let refusal = migrate(dfs, &top).await.err().map(|error| error.to_string()).unwrap_or_default();
+            ensure!(refusal.contains("shared` is open in"), "{top}: {refusal}");
+
+            writer.write(0, Bytes::from("new")).await?;
+            drop(writer);
+            drop(client.open(&ROOT, reopened, OpenMode::WRITE).await?);
+            let _after_writer = client.open(&ROOT, reopened, OpenMode::READ).await?;
+            migrate(dfs, &top).await?;
+            ensure!(dfs.read_file(&ROOT, &format!("{top}/shared")).await? == "new");
+        }
+        Ok(())
+    });
+}
