@@ -135,6 +135,10 @@ impl Client {
                     Ok(attr) => return Ok(attr.size_bytes.saturating_sub(len)),
                     // The chunk was not ours any more: nothing has been committed.
                     Err(error) if error.kind == ErrorKind::StaleEpoch && !deadline.passed() => {}
+                    Err(error) if error.kind == ErrorKind::CapabilityExpired && !deadline.passed() => {
+                        file.inner.lock().drop_grants();
+                        self.grant(file, true).await?;
+                    }
                     Err(error) => return Err(error),
                 }
             }
