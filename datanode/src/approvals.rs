@@ -1,4 +1,4 @@
-//! Asks the leader before this datanode serves a chunk to another one, which could have signed its own capability.
+//! Asks the leader about requests that another datanode could have signed: its own reads, and those of restricted keys.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -6,10 +6,10 @@ use std::time::Duration;
 use dfs_proto::internal::groups::{GROUPS_MAX, GroupId};
 use dfs_proto::internal::{AddedReply, AddedRequest, Call};
 use dfs_proto::release::Release;
-use dfs_proto::{ChunkId, ErrorKind, NodeId, PeerIdentity, Role, WireError};
+use dfs_proto::{ChunkId, ErrorKind, PeerIdentity, Role, WireError, codec};
 use dfs_rpc::{Pool, RpcError, Target, call};
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 /// Long enough to hear from a new leader, and shorter than the reader waits for its reply.
@@ -17,15 +17,33 @@ const DEADLINE: Duration = Duration::from_secs(8);
 const CALL_DEADLINE: Duration = Duration::from_secs(3);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// Encoding and decoding read one chunk in many requests.
+/// Clients, encoding and decoding read one chunk in many requests.
 const CACHE_TIME: Duration = Duration::from_secs(60);
-/// A full cache is emptied.
-const CACHED_MAX: usize = 4096;
+/// About 4 MiB. A full cache is emptied.
+const CACHED_MAX: usize = 50_000;
 
-#[derive(Default)]
+/// Concurrent requests to one leader. They must leave streams of the connection for the heartbeats.
+const CALLS_MAX: usize = 64;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Approval {
+    Given,
+    /// The upgrade is not finalized, so a signature under the datanodes' secret is required and sufficient.
+    NotSupported,
+}
+
 pub struct Approvals {
     leaders: [watch::Sender<Option<Target>>; GROUPS_MAX],
-    cached: Mutex<HashMap<(NodeId, ChunkId), Instant>>,
+    calls: [Semaphore; GROUPS_MAX],
+    /// By the hash of the chunk and the request.
+    cached: Mutex<HashMap<blake3::Hash, (Instant, Approval)>>,
+}
+
+impl Default for Approvals {
+    fn default() -> Approvals {
+        let calls = std::array::from_fn(|_| Semaphore::new(CALLS_MAX));
+        Approvals { leaders: Default::default(), calls, cached: Mutex::default() }
+    }
 }
 
 impl Approvals {
@@ -37,17 +55,23 @@ impl Approvals {
         *self.leaders[group.index()].borrow()
     }
 
-    pub async fn require(&self, pool: &Pool, reader: NodeId, chunk: ChunkId) -> Result<(), WireError> {
-        if self.cached.lock().get(&(reader, chunk)).is_some_and(|at| at.elapsed() < CACHE_TIME) {
-            return Ok(());
+    /// Sends `request` to the leader of the chunk's group, unless that has approved it recently.
+    pub async fn require(&self, pool: &Pool, chunk: ChunkId, request: AddedRequest) -> Result<Approval, WireError> {
+        let encoded = codec::encode(&(chunk, &request));
+        let hash = blake3::hash(&encoded.map_err(|error| WireError::new(ErrorKind::Malformed, error.to_string()))?);
+        let known = self.cached.lock().get(&hash).copied();
+        if let Some((_, approval)) = known.filter(|(at, _)| at.elapsed() < CACHE_TIME) {
+            return Ok(approval);
         }
-        let mut leaders = self.leaders[GroupId::of_chunk(chunk).index()].subscribe();
+        let group = GroupId::of_chunk(chunk).index();
+        let mut leaders = self.leaders[group].subscribe();
         let decided = async {
+            let _call = self.calls[group].acquire().await;
             loop {
                 let leader = *leaders.borrow_and_update();
                 let decision = tokio::select! {
                     biased;
-                    decision = ask(pool, leader, reader, chunk) => decision,
+                    decision = ask(pool, leader, &request) => decision,
                     _ = leaders.changed() => continue,
                 };
                 match decision {
@@ -56,29 +80,32 @@ impl Approvals {
                 }
             }
         };
-        let silent = |_| WireError::new(ErrorKind::Unavailable, "no leader is reachable to approve a datanode's read");
-        timeout(DEADLINE, decided).await.map_err(silent)??;
+        let silent =
+            |_| WireError::new(ErrorKind::Unavailable, "the datanode cannot reach a leader to approve the request");
+        let approval = timeout(DEADLINE, decided).await.map_err(silent)??;
         let mut cached = self.cached.lock();
         if cached.len() >= CACHED_MAX {
             cached.clear();
         }
-        cached.insert((reader, chunk), Instant::now());
-        Ok(())
+        cached.insert(hash, (Instant::now(), approval));
+        Ok(approval)
     }
 }
 
-/// `None` if no leader has decided. Until an upgrade is finalized, the capability suffices.
-async fn ask(pool: &Pool, leader: Option<Target>, reader: NodeId, chunk: ChunkId) -> Option<Result<(), WireError>> {
+/// `None` if no leader has decided.
+async fn ask(pool: &Pool, leader: Option<Target>, request: &AddedRequest) -> Option<Result<Approval, WireError>> {
     let connection = pool.get(&leader?).await.ok()?;
     if connection.release() == Release::Previous {
-        return Some(Ok(()));
+        return Some(Ok(Approval::NotSupported));
     }
-    let request = AddedRequest::MayRead { reader, chunk };
     let reply = call::<_, AddedReply>(&connection, &request.framed(), CALL_DEADLINE).await;
     match reply {
-        Ok(_) => Some(Ok(())),
-        Err(RpcError::Refused(error)) if error.kind == ErrorKind::NotSupported => Some(Ok(())),
-        Err(RpcError::Refused(error)) if error.kind == ErrorKind::Forbidden => Some(Err(error)),
+        Ok(_) => Some(Ok(Approval::Given)),
+        Err(RpcError::Refused(error)) => match error.kind {
+            ErrorKind::NotSupported => Some(Ok(Approval::NotSupported)),
+            ErrorKind::Forbidden | ErrorKind::CapabilityExpired => Some(Err(error)),
+            _ => None,
+        },
         Err(_) => None,
     }
 }

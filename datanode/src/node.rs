@@ -168,8 +168,8 @@ impl Node {
         self.leaders[group.index()].read().heard.is_none_or(|heard| heard.elapsed() >= time)
     }
 
-    /// Whether `peer` may access `chunk` with this capability.
-    pub fn admit(
+    /// Checks a capability against the datanodes' secret. Requests go through `serve::admission` instead.
+    pub fn check_capability(
         &self,
         peer: &PeerIdentity,
         capability: &Capability,

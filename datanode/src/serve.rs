@@ -1,5 +1,6 @@
 //! The data plane: reads and append streams.
 
+mod admission;
 mod append;
 mod backlog;
 mod decode;

@@ -42,6 +42,7 @@ pub mod reachability;
 pub mod rotation;
 pub mod safe_mode;
 mod scans;
+pub(crate) mod secrets;
 mod settings;
 pub mod snapshots;
 pub mod status;

@@ -1,9 +1,10 @@
-//! Signed permissions that are checked without asking the namenode.
+//! Signed permissions that need no stored record.
 //!
 //! A *capability* lets one client read or append one chunk for a while; datanodes check it. A *grant*
 //! proves to any leading namenode that a file was opened with permission, so that a later `chmod`
 //! does not take away what an open file may do, and no open-file table has to be replicated.
 //! Both are BLAKE3 keyed MACs under keys in the replicated state. Datanodes get the key for capabilities, which rotates.
+//! They lack the one for restricted clients, and have the leader verify those capabilities.
 
 use serde::{Deserialize, Serialize};
 

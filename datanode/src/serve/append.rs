@@ -94,7 +94,7 @@ async fn run(
     recv: RecvStream,
 ) -> Result<(), Failure> {
     let here = |error| Failure { node: node.id(), error };
-    node.admit(&peer, &request.capability, request.chunk, Access::Append).map_err(here)?;
+    super::admission::admit(node, &peer, &request.capability, request.chunk, Access::Append).await.map_err(here)?;
     if request.chain.len() >= REPLICATION_MAX as usize || request.chain.iter().any(|next| next.node == node.id()) {
         return Err(here(WireError::new(
             ErrorKind::InvalidArgument,

@@ -14,6 +14,7 @@ use dfs_rpc::{SendStream, framed};
 use tokio::time::{Instant, timeout};
 use tracing::debug;
 
+use super::admission;
 use crate::monitoring::events;
 use crate::node::Node;
 use crate::stripe::{self, Lookup, Members, WINDOW};
@@ -56,11 +57,12 @@ async fn stream(
 ) -> Result<(), WireError> {
     let Request { chunk, offset, len, capability, stripe } = request;
     crate::approvals::require_client(&peer)?;
-    node.admit(&peer, &capability, chunk, Access::Range { offset, len })?;
+    admission::admit(node, &peer, &capability, chunk, Access::Range { offset, len }).await?;
     let member = stripe.layout.position(chunk).map(|at| (at, stripe.layout.members[at].len));
     let member = member.filter(|(_, total)| len > 0 && offset.checked_add(len).is_some_and(|end| end <= *total));
     let outside = || WireError::new(ErrorKind::InvalidArgument, "the requested range is outside the stripe");
     let (at, total) = member.ok_or_else(outside)?;
+    let stripe = admission::ticket(node, peer.id, chunk, stripe).await?;
     let mut members = Members::new(node, stripe)?;
     let place = timeout(QUEUE_DEADLINE, node.decodings.acquire()).await.ok().and_then(Result::ok);
     let _place = place.ok_or_else(|| WireError::new(ErrorKind::Unavailable, "too many concurrent degraded reads"))?;

@@ -97,7 +97,7 @@ async fn open(
     let chunk = request.chunk;
     let access = request.capability.access;
     crate::approvals::require_client(peer)?;
-    node.admit(peer, &request.capability, chunk, access)?;
+    super::admission::admit(node, peer, &request.capability, chunk, access).await?;
     let opened = node.store.blocking(move |store| store.local_file(chunk)).await;
     let opened = opened.and_then(|opened| opened).map_err(|error| error.to_wire())?;
     // A descriptor reads the whole file, including what is appended later.

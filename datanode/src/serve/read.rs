@@ -6,16 +6,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dfs_proto::internal::SHORT_READ_MAX;
+use dfs_proto::internal::{AddedRequest, SHORT_READ_MAX};
 use dfs_proto::limits::{CHUNK_MAX, FRAME_MAX, READ_RANGES_MAX};
 use dfs_proto::msg::activity::Load;
 use dfs_proto::msg::data::{ChunkRanges, DataRequest, ReadReply};
+use dfs_proto::msg::keys::is_restricted;
 use dfs_proto::{Access, Capability, ChunkId, Epoch, ErrorKind, Role, WireError};
 use dfs_rpc::trace::{self, TraceId};
 use dfs_rpc::{Connection, SendStream, framed};
 use tokio::time::Instant;
 use tracing::{Instrument, debug, info, info_span};
 
+use super::admission::admit;
 use crate::monitoring::events;
 use crate::node::Node;
 use crate::queues::Client;
@@ -105,6 +107,15 @@ async fn serve_chunks(
         refuse(send, WireError::new(ErrorKind::InvalidArgument, message)).await;
         return Err(Stop::Finish);
     }
+    let peer = connection.peer();
+    if is_restricted(peer.id) && requests.len() > 1 {
+        // This fills the cache of approvals concurrently. The loop below reports any refusal.
+        let mut checks = Vec::new();
+        for Request { capability, chunk, .. } in requests.iter().take(READ_RANGES_MAX) {
+            checks.push(admit(node, &peer, capability, *chunk, capability.access));
+        }
+        futures::future::join_all(checks).await;
+    }
     for request in requests {
         serve_chunk(node, connection, request, send).await?;
     }
@@ -126,14 +137,11 @@ async fn serve_chunk(
     let opened = async {
         let start = request.ranges.iter().map(|(offset, _)| *offset).min().unwrap_or(0);
         let end = request.ranges.iter().map(|(offset, len)| offset.saturating_add(*len)).max().unwrap_or(0);
-        node.admit(
-            &connection.peer(),
-            &request.capability,
-            request.chunk,
-            Access::Range { offset: start, len: end - start },
-        )?;
-        if connection.peer().role == Role::Datanode {
-            Box::pin(node.approvals.require(&node.pool, connection.peer().id, request.chunk)).await?;
+        let (peer, chunk) = (connection.peer(), request.chunk);
+        admit(node, &peer, &request.capability, chunk, Access::Range { offset: start, len: end - start }).await?;
+        if peer.role == Role::Datanode {
+            Box::pin(node.approvals.require(&node.pool, chunk, AddedRequest::MayRead { reader: peer.id, chunk }))
+                .await?;
         }
         let is_inside =
             |&(offset, len): &(u32, u32)| len > 0 && offset.checked_add(len).is_some_and(|end| end <= CHUNK_MAX);

@@ -48,6 +48,11 @@ pub mod access {
     pub use crate::plan::access::{AccessChanges, AccessReport, groups_in_scope, has_restricted_keys};
 }
 
+/// The secrets that only namenodes know.
+pub mod secrets {
+    pub use crate::machine::secrets::{due_separation, is_datanode, key_for};
+}
+
 /// Metadata groups.
 pub mod groups {
     pub use crate::machine::admin_state::leaves;

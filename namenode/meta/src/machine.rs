@@ -37,6 +37,7 @@ pub mod removal;
 pub mod reserved;
 pub mod rules;
 pub mod scope;
+pub(crate) mod secrets;
 pub mod stripes;
 pub(crate) mod transactions;
 pub mod tree;

@@ -104,6 +104,9 @@ fn describe(request: &AddedRequest) -> Description {
         AddedRequest::MayRead { .. } => {
             Description { is_audited: false, ..Description::of("may_read", &[Role::Datanode]) }
         }
+        AddedRequest::VerifyCapability(_) | AddedRequest::VerifyTicket { .. } => {
+            Description { is_audited: false, ..Description::of("verify", &[Role::Datanode]) }
+        }
         AddedRequest::LeftRecords(_) => {
             Description { is_audited: false, ..Description::of("journal", &[Role::Datanode]) }
         }
@@ -180,6 +183,12 @@ async fn answer(
         AddedRequest::MayRead { reader, chunk } => {
             namenode.leading()?;
             namenode.term.peer_reads.check(reader, chunk, Instant::now()).map(|()| AddedReply::Done)
+        }
+        AddedRequest::VerifyCapability(capability) => {
+            super::secrets::verify_capability(namenode, &capability).map(|()| AddedReply::Done)
+        }
+        AddedRequest::VerifyTicket { holder, ticket } => {
+            super::secrets::verify_ticket(namenode, holder, &ticket).map(|()| AddedReply::Done)
         }
         AddedRequest::LeftRecords(left) => {
             namenode.term.journals.records_left(connection.peer().id, left);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use dfs_meta::chunk_keys::ChunkKeys;
 use dfs_meta::internal::access::Access;
+use dfs_meta::internal::secrets::is_datanode;
 use dfs_meta::{Body, rows, scope};
 use dfs_proto::limits::{CLIENTS_MAX, REVOKED_KEYS_MAX};
 use dfs_proto::msg::admin::AdminRequest;
@@ -245,9 +246,8 @@ pub async fn revoke(namenode: &Namenode, id: NodeId) -> Result<(), WireError> {
     info!(target: "audit", client = %id, "certificate revoked");
     namenode.sessions.cut_short(&[id]);
     namenode.process.credentials.set_revoked(namenode.read(rows::revoked)?);
-    let knew_secret = namenode.read(|view| {
-        Ok(rows::datanode(view, id)?.is_some() || rows::namenode_ids(view)?.0.iter().any(|row| row.node == id))
-    })?;
+    let knew_secret = namenode
+        .read(|view| Ok(is_datanode(view, id)? || rows::namenode_ids(view)?.0.iter().any(|row| row.node == id)))?;
     if knew_secret { rotate(namenode).await } else { Ok(()) }
 }
 

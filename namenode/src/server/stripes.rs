@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use dfs_meta::chunk_keys::ChunkKeys;
 use dfs_meta::repair::Known;
 use dfs_meta::rows::{self, ChunkFileRow};
 use dfs_meta::{Fault, View, query, stripes};
@@ -11,11 +10,12 @@ use dfs_proto::msg::admin::{ChunkInfo, Liveness};
 use dfs_proto::msg::keys::is_restricted;
 use dfs_proto::msg::meta::MetaReply;
 use dfs_proto::msg::stripes::{
-    STORED_FILES_MAX, STRIPE_CHUNKS_MAX, Share, StripeInfo, StripeReply, StripeRequest, StripeStatus,
+    STORED_FILES_MAX, STRIPE_CHUNKS_MAX, Share, StripeInfo, StripeReply, StripeRequest, StripeStatus, StripeTicket,
 };
-use dfs_proto::{Capability, ChunkId, ErrorKind, InodeId, PeerIdentity, Refusal, WireError};
+use dfs_proto::{Capability, ChunkId, ErrorKind, InodeId, PeerIdentity, WireError};
 use dfs_rpc::SendStream;
 
+use super::secrets;
 use crate::namenode::Namenode;
 use crate::workers::stripe_ticket;
 
@@ -27,19 +27,15 @@ pub async fn locate(namenode: &Namenode, peer: PeerIdentity, capability: Capabil
     namenode.leading()?;
     namenode.read_barrier().await?;
     let (chunk, now) = (capability.chunk, namenode.consensus.now());
-    let keys = namenode.read(ChunkKeys::read)?.accepted(now);
-    capability.check_from(&peer, &keys, chunk, capability.access, now).map_err(|refusal| {
-        let kind = match refusal {
-            Refusal::Expired | Refusal::UnknownKey => ErrorKind::CapabilityExpired,
-            Refusal::Forged | Refusal::Mismatch => ErrorKind::Forbidden,
-        };
-        WireError::new(kind, format!("capability for chunk {chunk}: {refusal}"))
-    })?;
-    let ticket = namenode.read(|view| stripe_ticket(namenode, view, chunk, true))?;
-    if let Some((ticket, _)) = &ticket {
-        namenode.term.peer_reads.allow_decoding(&ticket.layout, tokio::time::Instant::now());
-    }
-    Ok(MetaReply::Stripe(ticket.map(|(ticket, _)| ticket)))
+    let key = secrets::key_of(namenode, peer.id, capability.key)?;
+    let checked = capability.check_from(&peer, &[key], chunk, capability.access, now);
+    checked.map_err(|refusal| secrets::refused(&capability, refusal))?;
+    let Some((ticket, _)) = namenode.read(|view| stripe_ticket(namenode, view, chunk, true))? else {
+        return Ok(MetaReply::Stripe(None));
+    };
+    namenode.term.peer_reads.allow_decoding(&ticket.layout, tokio::time::Instant::now());
+    let key = secrets::key_of(namenode, peer.id, ticket.key)?;
+    Ok(MetaReply::Stripe(Some(StripeTicket::sign(&key, ticket.layout))))
 }
 
 pub async fn answer(

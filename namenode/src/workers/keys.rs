@@ -9,7 +9,7 @@ use dfs_rpc::internal::rotation::{apply, generations};
 
 use super::driver::{RunsOn, Step, Worker};
 use crate::namenode::Namenode;
-use crate::server::{keys, rotation};
+use crate::server::{keys, rotation, secrets};
 
 const TICK: Duration = Duration::from_secs(1);
 
@@ -31,9 +31,11 @@ async fn step(namenode: &Namenode) -> Result<(), WireError> {
     let tls = &namenode.process.credentials.tls;
     let updates = rotation::updates(namenode, tls.identity().id, generations(tls), tls.stored_expiry())?;
     apply(tls, updates.roots, updates.certificate).await;
-    if namenode.leading().is_ok()
-        && namenode.read(|view| chunk_keys::rotation_is_due(view, namenode.consensus.now()))?
-    {
+    if namenode.leading().is_err() {
+        return Ok(());
+    }
+    secrets::separate(namenode).await?;
+    if namenode.read(|view| chunk_keys::rotation_is_due(view, namenode.consensus.now()))? {
         keys::rotate(namenode).await?;
     }
     Ok(())

@@ -81,6 +81,8 @@ async fn begin(namenode: &Arc<Namenode>, term: u64, clock_deadline: Instant) -> 
         return Ok(false);
     }
     raise_old_rules(namenode).await?;
+    // In a new cluster, this precedes the first reply that gives a datanode a secret.
+    crate::server::secrets::separate(namenode).await?;
     let configured_ms = namenode.process.config.timers.session_lease_ms;
     if ![config.lease_ms, Timers::default().session_lease_ms].contains(&configured_ms) {
         warn!(

@@ -84,6 +84,11 @@ pub enum AddedRequest {
     MayRead { reader: NodeId, chunk: crate::ChunkId },
     /// Reply: `Migration`.
     Migration(super::migration::MigrationRequest),
+    /// A datanode asks whether a leader has signed this capability of a restricted key. Reply: `Done`, or the error
+    /// `Forbidden` or `CapabilityExpired`.
+    VerifyCapability(crate::Capability),
+    /// The same for a ticket that the restricted key `holder` has presented.
+    VerifyTicket { holder: NodeId, ticket: super::stripes::StripeTicket },
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]

@@ -204,7 +204,7 @@ pub fn check_grants(view: &dyn View, session: SessionId, op: &Op) -> Result<Resu
         | Op::Delegate(_)
         | Op::Return { .. } => return Ok(Ok(())),
     };
-    let keys = rows::capability_keys(view)?.0;
+    let keys = crate::machine::secrets::grant_keys(view, session)?;
     Ok(grants.into_iter().try_for_each(|(grant, inode, write)| {
         grant.check(&keys, inode, session, write).map_err(|refusal| forbidden_grant(inode, refusal))
     }))

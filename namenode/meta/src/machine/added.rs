@@ -53,6 +53,8 @@ pub enum AddedCommand {
     ConfirmKeys(dfs_proto::internal::ConfirmedKeys),
     Access(Box<super::scope::copies::AccessCommand>),
     Migration(Box<super::migration::MigrationCommand>),
+    /// Sets a grant secret that no datanode gets.
+    SeparateSecrets(dfs_proto::CapabilityKey),
 }
 
 impl From<AddedCommand> for Body {
@@ -92,6 +94,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, command: &AddedCommand) -> Result<Reply, Fa
         AddedCommand::Protect(command) => command.apply(tx).map(|()| Reply::Done),
         AddedCommand::TickLocks { to_ms } => protection::tick(tx, *to_ms).map(|()| Reply::Done),
         AddedCommand::Migration(command) => super::migration::apply(tx, command).map(|()| Reply::Done),
+        AddedCommand::SeparateSecrets(key) => super::secrets::separate(tx, key).map(|()| Reply::Done),
         AddedCommand::Losses(command) => super::losses::apply(tx, command),
         AddedCommand::ContinueTruncation(inode) => {
             super::ops::set_attr::continue_truncation(tx, *inode).map(|()| Reply::Done)

@@ -1,8 +1,8 @@
 //! The rotating secret that signs chunk capabilities. Datanodes hold it, so it must not last for ever.
 //!
 //! A new secret first goes to the datanodes, then signs, and is still accepted for a while after its successor has
-//! taken over. These phases follow from the time of its creation, so one command rotates it. Grants keep the secret of
-//! genesis, because a file can stay open for any time.
+//! taken over. These phases follow from the time of its creation, so one command rotates it. Grants have a secret
+//! that does not rotate, because a file can stay open for any time: see `crate::machine::secrets`.
 
 use dfs_proto::{CapabilityKey, ErrorKind, InodeId, Timestamp};
 
@@ -26,7 +26,7 @@ const KEYS_MAX: usize = 16;
 pub struct ChunkKeys(Vec<(CapabilityKey, Timestamp)>);
 
 impl ChunkKeys {
-    /// Until the first rotation the secret of genesis signs capabilities too.
+    /// Until the first rotation or the separation of the secrets, the secret of genesis signs capabilities too.
     pub fn read(view: &dyn View) -> Result<ChunkKeys, Fault> {
         if let Some(ChunkKeysRow(keys)) = rows::get(view, &ChunkKeysRow::key())? {
             return Ok(ChunkKeys(keys));

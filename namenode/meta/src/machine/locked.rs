@@ -153,6 +153,7 @@ pub(crate) fn admit_command(tx: &Tx<'_>, body: &Body) -> Result<(), Failure> {
             | AddedCommand::RestoreSettings(_)
             | AddedCommand::OpenHistory { .. }
             | AddedCommand::Access(_)
+            | AddedCommand::SeparateSecrets(_)
             | AddedCommand::Losses(_)
             | AddedCommand::RestoreKeys(_)
             | AddedCommand::OwnerQuota { .. }

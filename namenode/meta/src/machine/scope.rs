@@ -186,7 +186,7 @@ impl Guard {
     fn require_writable(&self, view: &dyn View, file: &FileCommit, issued: &[Grant]) -> Result<(), Failure> {
         let inode = file.inode;
         if issued.iter().any(|grant| grant.inode == inode && grant.write)
-            || file.grant.check(&rows::capability_keys(view)?.0, inode, self.session, true).is_ok()
+            || file.grant.check(&super::secrets::grant_keys(view, self.session)?, inode, self.session, true).is_ok()
         {
             return Ok(());
         }

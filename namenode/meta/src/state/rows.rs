@@ -56,6 +56,7 @@
 //! | `SessionDelegations` | session, inode | [`SessionDelegationRow`]: the reverse index of `Delegations` |
 //! | `Keys` | kind (u8), key ID | [`KeyRow`]: name and restrictions; [`RenewalRow`]: a renewed certificate; the rows of `rotation` and `access` |
 //! | `Counters` | `scoped`, `chunk keys` | [`ScopedRow`], [`ChunkKeysRow`] |
+//! | `Counters` | `separate secrets` | `SeparationRow` |
 //! | `Counters` | `governed`, `defaults` | [`GovernedRow`], [`DefaultsRow`] |
 //! | `Domains` | kind (u8), inode | [`DomainRow`]: a directory's quota, policy and usage; [`WalkRow`] |
 //! | `Domains` | kind (u8), then numbers | The rows of [`retained`]: what snapshots and the trash retain under a quota |
@@ -111,6 +112,7 @@ pub(crate) mod rates;
 mod removals;
 pub mod retained;
 pub(crate) mod rotation;
+pub(crate) mod secrets;
 pub mod session_journals;
 mod sessions;
 mod settings;

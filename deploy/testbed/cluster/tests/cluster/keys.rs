@@ -2,6 +2,7 @@
 
 mod requests;
 mod restrictions;
+mod secrets;
 mod wire;
 
 use std::fs;

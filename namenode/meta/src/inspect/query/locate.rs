@@ -12,8 +12,8 @@ use dfs_proto::{
 
 use super::{Asker, forbidden_grant};
 use crate::machine::chunk_keys::ChunkKeys;
-use crate::machine::tree;
 use crate::machine::tx::{Failure, refuse};
+use crate::machine::{secrets, tree};
 use crate::state::rows::{self, ChunkFileRow, ChunkRow, ChunkState, Content, InodeRow};
 use crate::state::view::{Fault, View};
 
@@ -58,8 +58,8 @@ pub(super) fn locate(
 }
 
 pub(super) fn require_grant(view: &dyn View, asker: &Asker<'_>, inode: InodeId, grant: &Grant) -> Result<(), Failure> {
-    let keys = rows::capability_keys(view)?;
-    grant.check(&keys.0, inode, asker.session, false).map_err(|refusal| forbidden_grant(inode, refusal).into())
+    let keys = secrets::grant_keys(view, asker.session)?;
+    grant.check(&keys, inode, asker.session, false).map_err(|refusal| forbidden_grant(inode, refusal).into())
 }
 
 /// `locate` for somebody who may read the file.
@@ -162,8 +162,8 @@ pub(super) fn locate_chunks(
     if chunks.len() > CHUNKS_MAX {
         return Err(refuse(ErrorKind::Malformed, format!("more than {CHUNKS_MAX} chunks in one request")));
     }
-    let keys = rows::capability_keys(view)?;
-    let allows = |write| grant.check(&keys.0, inode, asker.session, write);
+    let keys = secrets::grant_keys(view, asker.session)?;
+    let allows = |write| grant.check(&keys, inode, asker.session, write);
     let may_read = allows(false).is_ok();
     if !may_read {
         allows(true).map_err(|refusal: Refusal| forbidden_grant(inode, refusal))?;
@@ -208,7 +208,9 @@ fn access_to(asker: &Asker<'_>, row: &ChunkRow) -> Option<Access> {
 }
 
 fn signing_key(view: &dyn View, asker: &Asker<'_>) -> Result<CapabilityKey, Fault> {
-    ChunkKeys::read(view)?.signing(asker.now).cloned().ok_or_else(|| Fault("the capability key is missing".into()))
+    let keys = ChunkKeys::read(view)?;
+    let shared = keys.signing(asker.now).ok_or_else(|| Fault("the capability key is missing".into()))?;
+    secrets::key_for(view, asker.holder, shared)
 }
 
 fn location(

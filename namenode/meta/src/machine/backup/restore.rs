@@ -7,11 +7,9 @@ use crate::machine::chunk_keys::ChunkKeys;
 use crate::machine::domain::{self, Check};
 use crate::machine::ops::{compact, recover};
 use crate::machine::tx::{Failure, Tx};
-use crate::machine::{classes, groups, rules};
+use crate::machine::{classes, groups, rules, secrets};
 use crate::state::rows::session_journals::{SessionJournalRow, session_journals};
-use crate::state::rows::{
-    self, BackupsRow, CapabilityKeys, ChunkKeysRow, ChunkRow, FencingRow, JournalRow, NamenodeIds, Pin, SafeModeRow,
-};
+use crate::state::rows::{self, BackupsRow, ChunkRow, FencingRow, JournalRow, NamenodeIds, Pin, SafeModeRow};
 use crate::state::view::{Change, Fault, View};
 
 /// 2025-01-01 UTC.
@@ -131,8 +129,7 @@ pub(super) fn change(tx: &mut Tx<'_>, wanted: &Restore<'_>) -> Result<(), Failur
 
     // The old secrets are in the backup file, and clients of the lost cluster hold capabilities signed with them.
     let number = ChunkKeys::read(tx.view())?.next_number().max(seconds(wanted.time()) as u32);
-    tx.delete(ChunkKeysRow::key());
-    tx.put(CapabilityKeys::key(), &CapabilityKeys(vec![CapabilityKey { number, secret: wanted.secret }]))?;
+    secrets::replace(tx, CapabilityKey { number, secret: wanted.secret })?;
 
     let NamenodeIds(mut ids) = rows::namenode_ids(tx.view())?;
     ids.retain(|row| !wanted.namenodes.contains(&row.node));

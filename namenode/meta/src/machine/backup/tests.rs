@@ -205,8 +205,9 @@ fn a_restore_ends_what_was_in_progress_and_keeps_the_older_backups() {
     assert_eq!(pins, rows::backups(&rig.state).unwrap().pins);
     let NamenodeIds(ids) = rows::namenode_ids(&after.state).unwrap();
     assert_eq!(ids.iter().map(|row| (row.node.0, row.retired)).collect::<Vec<_>>(), [(2, true)]);
-    let keys = [after.keys(), ChunkKeys::read(&after.state).unwrap().accepted(NOW)].concat();
-    assert!(keys.iter().all(|key| key.secret == [1; 32] && key.number > 2));
+    assert!(after.keys().iter().all(|key| key.secret == [1; 32] && key.number > 2));
+    let shared = ChunkKeys::read(&after.state).unwrap().accepted(NOW);
+    assert!(shared.iter().all(|key| ![[1; 32], [2; 32], [7; 32]].contains(&key.secret) && key.number > 2));
     assert_eq!(rows::safe_mode(&after.state).unwrap().unwrap().backup, "b");
 }
 

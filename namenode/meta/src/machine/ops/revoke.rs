@@ -5,6 +5,7 @@ use dfs_proto::{ErrorKind, NodeId};
 
 use crate::machine::command::Reply;
 use crate::machine::history::protection;
+use crate::machine::secrets;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::state::rows::{self, RevokedRow};
 
@@ -20,6 +21,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, client: NodeId) -> Result<Reply, Failure> {
     }
     revoked.insert(place, client);
     tx.put(RevokedRow::key(), &RevokedRow(revoked))?;
+    secrets::note_revocation(tx, client)?;
     Ok(Reply::Done)
 }
 

@@ -5,6 +5,7 @@ use dfs_proto::msg::keys::is_restricted;
 use dfs_proto::{NodeId, SessionId};
 
 use super::{check_inode, of_key, reach};
+use crate::machine::secrets::grant_keys;
 use crate::state::rows;
 use crate::state::view::{Fault, View};
 
@@ -16,7 +17,7 @@ pub fn allowed_claim(view: &dyn View, key: NodeId, session: SessionId, claim: Cl
         return Ok(Some(claim));
     }
     if let Some(grant) = &claim.grant
-        && grant.check(&rows::capability_keys(view)?.0, inode, session, writes).is_ok()
+        && grant.check(&grant_keys(view, session)?, inode, session, writes).is_ok()
     {
         return Ok(Some(claim));
     }
