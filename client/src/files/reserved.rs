@@ -4,7 +4,7 @@
 //! The table applies to what a walk finds. An entry that the user names is never left out.
 
 pub use dfs_meta::internal::reserved::{
-    HDFS_NAMES, HDFS_SNAPSHOTTABLE, HDFS_SNAPSHOTTABLE_MARK, HDFS_TOKENS, MIRROR_KEPT, MIRROR_PREFIX, S3_ACL,
+    HDFS_NAMES, HDFS_SNAPSHOTTABLE, HDFS_SNAPSHOTTABLE_MARK, HDFS_TOKENS, MIRROR_KEPT, MIRROR_PREFIX, S3_ACL, S3_ARRIVAL,
     S3_EXPIRED, S3_HISTORY, S3_RELEASED, S3_TIME, S3_UPDATE_FIELD, S3_UPLOADS, S3_VERSION, S3_VERSIONING,
     is_bucket_xattr, is_secret_xattr, split_version,
 };
@@ -31,8 +31,6 @@ pub const PARTIAL_COPY: &str = "user.dfs.partial";
 
 /// The attribute with a bucket's lifecycle rules.
 pub const S3_LIFECYCLE: &str = "trusted.dfs.s3.lifecycle";
-/// The attribute with the time since which a directory has had its path, for lifecycle rules.
-pub const S3_ARRIVAL: &str = "trusted.dfs.s3.arrival";
 /// The attribute of a mirror's target that names the last pass which carried the buckets' attributes.
 pub const S3_MIRRORED: &str = "trusted.dfs.s3.mirrored";
 /// The attribute of a mirror's target with the number of copies to keep. Subtree keys reach only this part of `trusted.dfs`.

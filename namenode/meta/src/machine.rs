@@ -27,6 +27,7 @@ pub mod links;
 pub mod locked;
 pub mod losses;
 pub(crate) mod migration;
+mod mirror_conflicts;
 pub mod ops;
 pub mod parents;
 pub mod past;

@@ -189,6 +189,18 @@ pub enum Qualifier {
     /// For a publication, a `Rename` or an `UnlinkIf`: the same command removes this lockable S3 version, or does neither.
     /// With `bypass`, a governance lock does not prevent that.
     DeleteVersion { file: crate::InodeId, bypass: bool },
+    /// For an empty `SetAttr` of a directory by root: the session's mirror must not undo other clients' changes of
+    /// attributes below it. See `client/MIRROR.md`, section 3.8.
+    TrackConflicts(Tracking),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub enum Tracking {
+    /// Discards the changes that the leader has recorded.
+    Begin,
+    /// Keeps them, for the session that continues an interrupted pass.
+    Resume,
+    End,
 }
 
 impl Qualifier {
@@ -207,6 +219,9 @@ impl Qualifier {
             Qualifier::LockedCopy(_) => matches!(op, Op::Publish { .. } | Op::PublishOver { .. }),
             Qualifier::DeleteVersion { .. } => {
                 matches!(op, Op::Publish { .. } | Op::Rename { .. } | Op::UnlinkIf { .. })
+            }
+            Qualifier::TrackConflicts(_) => {
+                matches!(op, Op::SetAttr { set, grant: None, .. } if *set == crate::SetAttr::default())
             }
             Qualifier::Unshare { .. } => matches!(op, Op::RemoveXattr { .. }),
             Qualifier::Journaled { .. } => matches!(op, Op::Sequence { .. }),

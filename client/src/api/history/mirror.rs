@@ -5,6 +5,7 @@
 //! * `delta`, `fingerprint`: what differs between two snapshots.
 //! * `apply`, `content`, `transfer`: the changes to the target's names, inodes and data.
 //! * `chains`: the directories that are targets of other mirrors.
+//! * `conflicts`: other clients' changes of attributes during a pass.
 //! * `hdfs_names`: the names of the IDs that HDFS gateways have given out.
 //! * `layout`: the target's junctions.
 //! * `locked`: the check that the target's locked files and junctions permit a delta.
@@ -17,6 +18,7 @@
 
 mod apply;
 mod chains;
+mod conflicts;
 mod content;
 mod delta;
 mod fingerprint;
@@ -36,6 +38,7 @@ mod transfer;
 
 use std::sync::atomic::AtomicU64;
 
+use dfs_proto::internal::Tracking;
 use dfs_proto::{Caller, ErrorKind, InodeId, SnapshotId, XattrMode, XattrName, XattrValue};
 
 pub use self::chains::is_in_target;
@@ -110,17 +113,23 @@ impl Mirror<'_> {
         let keep = self.settle_keep(&source, &target).await?;
         match start {
             Start::Fill | Start::Update => {}
-            Start::Resume => changes = Box::pin(self.complete(keep)).await?,
+            Start::Resume => {
+                self.track_conflicts(Tracking::Resume).await?;
+                changes = Box::pin(self.complete(keep)).await?;
+            }
             Start::RollBack(None) => {
                 // The target stays as it is if the source has no usable snapshot to fill it from.
                 let sent = self.prepare_source(None).await?;
                 self.target.return_to(None, Some(&Paths::new(&self.source.dfs, sent.root()))).await?;
+                // The leaders still track conflicts for the rollback.
                 return self.pass(Kind::Filling, sent.pass, keep).await;
             }
             Start::RollBack(common) => self.target.return_to(common, None).await?,
         }
         let target = self.target.records().await?;
         let sent = self.prepare_source(target.newest_copy()).await?;
+        // The marker reveals every earlier change.
+        self.track_conflicts(Tracking::Begin).await?;
         let has_copy = target.newest_copy().is_some();
         Ok(changes + self.pass(if has_copy { Kind::Updating } else { Kind::Filling }, sent.pass, keep).await?)
     }
@@ -193,6 +202,7 @@ impl Mirror<'_> {
         {
             self.target.remove([marker]).await?;
             self.source.remove([sent]).await?;
+            self.track_conflicts(Tracking::End).await?;
             return Err(written_to(&format!("`{}` differs from the newest copy", shown(&path))));
         }
         self.source.set_hold(sent, true).await?;
@@ -213,6 +223,7 @@ impl Mirror<'_> {
         // After a restore of the source, the snapshot's number can belong to another snapshot.
         self.source.records().await?.require(sent.pass)?;
         self.target.commit(sent.pass, false, copy, &wanted).await?;
+        self.track_conflicts(Tracking::End).await?;
 
         let (target, report) = (self.target.records().await?, self.on_removed);
         self.source.prune(source.obsolete_at_source(sent.pass, &target, keep), |it| report(Role::Source, it)).await?;

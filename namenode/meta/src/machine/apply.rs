@@ -18,7 +18,7 @@ use crate::machine::private::{self, Touched};
 use crate::machine::scope::Guard;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::{
-    added, backup, buckets, chunk_keys, feed, hadoop, history, junctions, locked, parents, removal, rules,
+    added, backup, buckets, chunk_keys, feed, hadoop, history, junctions, locked, mirror_conflicts, parents, removal, rules,
     transactions, version_times,
 };
 use crate::state::rows::SnapshotRow;
@@ -181,9 +181,13 @@ pub(crate) fn perform(
     placement: &[Vec<NodeId>],
 ) -> Result<OpReply, Failure> {
     (tx.uid, tx.session) = (client.caller.uid, Some(client.session));
+    if let (Some(&Qualifier::TrackConflicts(tracking)), Op::SetAttr { inode, .. }) = (client.qualifier, op) {
+        return mirror_conflicts::track(tx, client, *inode, tracking);
+    }
     feed::note_writers(tx, client.caller, op);
     locked::admit(tx, client.session, op, client.qualifier)?;
     super::migration::admission::admit(tx, op)?;
+    mirror_conflicts::admit(tx, client.session, op)?;
     junctions::admit(tx, op)?;
     junctions::gates::save_former(tx, op)?;
     version_times::before(tx, op, client.now)?;

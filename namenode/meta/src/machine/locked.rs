@@ -71,6 +71,7 @@ pub(crate) fn admit(
             | Qualifier::Unshare { .. }
             | Qualifier::Journaled { .. }
             | Qualifier::InheritLocks { .. }
+            | Qualifier::TrackConflicts(_)
             | Qualifier::Leased,
         ) => {}
     }

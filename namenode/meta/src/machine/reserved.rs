@@ -40,6 +40,9 @@ pub const HDFS_TOKENS: &str = ".hdfs-tokens";
 /// Beside the buckets: unfinished multipart uploads.
 pub const S3_UPLOADS: &str = ".uploads";
 
+/// The attribute with the time since which a directory has had its path, for lifecycle rules.
+pub const S3_ARRIVAL: &str = "trusted.dfs.s3.arrival";
+
 /// The attribute of a bucket that has or had versioning.
 pub const S3_VERSIONING: &str = "trusted.dfs.s3.versioning";
 

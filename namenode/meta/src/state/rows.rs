@@ -28,6 +28,7 @@
 //! | `Counters` | `groups` | [`groups::GroupsRow`] |
 //! | `Counters` | `transactions`, `junction marks` | `junctions::TransactionsRow`, `junctions::MarksRow` |
 //! | `Counters` | `migrations`; `mount root/`, session; `moved/`, inode | The rows of `migration`: moves into junctions |
+//! | `Counters` | `mirror targets`; `mirror target/`, inode | The rows of `mirror`: changes that a pass must not undo |
 //! | `Counters` | `heir/`, session | `heirs::HeirRow` |
 //! | `Counters` | `loss/`, session | [`losses::LossRow`] |
 //! | `Counters` | `truncation/`, inode | [`truncations::TruncationRow`] |
@@ -104,6 +105,7 @@ pub mod links;
 mod locks;
 pub mod losses;
 pub(crate) mod migration;
+pub(crate) mod mirror;
 pub mod owners;
 mod parents;
 mod past_index;

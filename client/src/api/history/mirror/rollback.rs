@@ -1,5 +1,7 @@
 //! Returns a directory to one of its own snapshots, and promotes it. See MIRROR.md, section 4.
 
+use dfs_proto::internal::Tracking;
+
 use super::ROOT;
 use super::apply::apply;
 use super::content::Origin;
@@ -48,6 +50,7 @@ impl Site {
         self.require_possible_rollback(to).await?;
         self.remove(self.records().await?.uncommitted()).await?;
         let own = self.new_pass(to.map_or(0, |to| to.pass.link)).await?;
+        Box::pin(self.track_conflicts(Tracking::Begin)).await?;
         let saved = self.take(Kind::Saved, own, false).await?;
         self.take(Kind::Resetting, own, false).await?;
         let mut delta = Delta::load(&self.dfs, Some(saved.root()), to.map(Record::root)).await?;
@@ -58,6 +61,7 @@ impl Site {
         drop(delta);
         if let Some(to) = to {
             self.commit(to.pass, true, Some(saved.root()), &wanted).await?;
+            Box::pin(self.track_conflicts(Tracking::End)).await?;
         }
         self.remove((wanted.changes == 0).then_some(&saved)).await
     }

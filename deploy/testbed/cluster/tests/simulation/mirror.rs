@@ -1,5 +1,6 @@
 //! Mirrors between two clusters: random trees, a kill at every step, other writers, and restored clusters.
 
+mod conflicts;
 mod junctions;
 pub mod pair;
 

@@ -18,6 +18,7 @@ pub const LONG_TESTS: &[&str] = &[
     "disks::a_datanode_leaves_although_a_mount_is_idle",
     "disks::a_datanode_that_joins_gets_its_share",
     "mirror::a_pass_and_a_promotion_can_be_killed_at_every_step",
+    "mirror::conflicts::a_pass_undoes_no_change_of_attributes",
     "mirror::junctions::random_trees_with_junctions_survive_killed_passes_failovers_and_failbacks",
     "mirror::a_write_to_the_target_at_any_step_reaches_no_copy",
     "mirror::postgresql_recovers_with_consistent_balances_on_a_promoted_mirror",

@@ -9,7 +9,7 @@ use crate::machine::ops::{delegate, trash};
 use crate::machine::permission::{self, EXECUTE};
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::usage::shifted;
-use crate::machine::{parents, tree, xattrs};
+use crate::machine::{mirror_conflicts, parents, tree, xattrs};
 use crate::state::rows::{self, Content, FIRST_COOKIE, InodeRow};
 use crate::state::view::Fault;
 
@@ -49,6 +49,7 @@ pub(crate) fn forget_directory(tx: &mut Tx<'_>, directory: InodeId, row: &InodeR
     xattrs::take(tx, directory, row, usize::MAX)?;
     parents::forget(tx, directory)?;
     trash::forget(tx, directory)?;
+    mirror_conflicts::forget(tx, directory)?;
     tx.remove(InodeRow::key(directory))?;
     delegate::forget(tx, directory)?;
     tx.totals.counts.directories = shifted(tx.totals.counts.directories, -1, "directories")?;
