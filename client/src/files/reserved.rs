@@ -35,6 +35,8 @@ pub const S3_LIFECYCLE: &str = "trusted.dfs.s3.lifecycle";
 pub const S3_MIRRORED: &str = "trusted.dfs.s3.mirrored";
 /// The attribute of a mirror's target with the number of copies to keep. Subtree keys reach only this part of `trusted.dfs`.
 pub const MIRROR_KEEP: &str = "trusted.dfs.s3.mirrored.keep";
+/// The attribute of a mirror's target that names the last pass for which the cluster had all names of Hadoop's IDs.
+pub const MIRROR_NAMES: &str = "trusted.dfs.s3.mirrored.names";
 
 /// Whether dfs describes a file's present content in this attribute, so that new content must not inherit it.
 pub fn describes_content(xattr: &[u8]) -> bool {

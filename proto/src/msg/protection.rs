@@ -34,6 +34,9 @@ pub enum ProtectionRequest {
     /// What the leader has recorded about the times of these S3 objects. Unless the list is empty, only root may ask, with an
     /// unrestricted key. Reply: `VersionTimes`.
     VersionTimes(Vec<InodeId>),
+    /// The name that `/.hdfs-names` has for this ID, also if that is outside the key's subtree. Only root may ask. Reply:
+    /// `HdfsName`.
+    HdfsName(u32),
 }
 
 /// Each change can be repeated.
@@ -146,6 +149,7 @@ pub enum ProtectionReply {
     ClosedParents(Vec<FilePermissions>),
     /// For each inode, its stamp and the second of the last move of a directory between it and its bucket, or 0.
     VersionTimes(Vec<(Option<VersionStamp>, i64)>),
+    HdfsName { has_registry: bool, name: Option<Vec<u8>> },
 }
 
 /// Since when a file has been a version of its key, or a directory has had its name. See CONSISTENCY.md, section 15.11.

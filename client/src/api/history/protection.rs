@@ -153,6 +153,14 @@ async fn closed_in_group(dfs: &Dfs, directory: InodeId) -> Result<Vec<FilePermis
     }
 }
 
+/// Whether the cluster has `/.hdfs-names`, and the name of an ID there. Fails with `NotSupported` until the upgrade is finalized.
+pub(super) async fn hdfs_name(dfs: &Dfs, id: u32) -> Result<(bool, Option<Vec<u8>>)> {
+    match ask(dfs, &Caller::ROOT, ProtectionRequest::HdfsName(id)).await? {
+        ProtectionReply::HdfsName { has_registry, name } => Ok((has_registry, name)),
+        _ => Err(unexpected_answer("HdfsName")),
+    }
+}
+
 async fn ask(dfs: &Dfs, caller: &Caller, request: ProtectionRequest) -> Result<ProtectionReply> {
     let may_span =
         matches!(&request, ProtectionRequest::Change(change) if !matches!(change, ProtectionChange::File { .. }));

@@ -42,6 +42,11 @@ fn a_new_mirror_refuses_a_target_that_is_more_open_than_its_source() {
 }
 
 #[test]
+fn a_mirror_with_subtree_keys_sends_no_hadoop_id_that_the_target_could_give_away() {
+    with_sites(|bed, variables| run_script(bed, variables, "hadoop_names"));
+}
+
+#[test]
 fn a_mirror_releases_the_holds_of_a_replaced_directory() {
     with_sites(|bed, variables| run_script(bed, variables, "replaced"));
 }

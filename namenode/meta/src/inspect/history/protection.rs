@@ -5,11 +5,12 @@ use dfs_proto::internal::protection::{FILES_MAX, FileProtection, Protection, Pro
 use dfs_proto::msg::gateway::FilePermissions;
 use dfs_proto::msg::keys::is_restricted;
 use dfs_proto::xattr::ACCESS_ACL;
-use dfs_proto::{Caller, ErrorKind, InodeId, NodeId, Timestamp, WireError, XattrName};
+use dfs_proto::{Caller, ErrorKind, InodeId, Name, NodeId, Timestamp, WireError, XattrName};
 
 use crate::machine::history::places::{Viewer, denied};
 use crate::machine::history::protection::MARGIN_MS;
 use crate::machine::junctions::gates;
+use crate::machine::reserved::HDFS_NAMES;
 use crate::machine::scope::ancestors::caller_enters;
 use crate::machine::tx::{Failure, refuse, settle};
 use crate::machine::{links, scope, tree, version_times};
@@ -17,7 +18,7 @@ use crate::state::rows::access::AncestorsRow;
 use crate::state::rows::protection::{
     Lock, ProtectionRow, ScheduleLockRow, is_pinned, lock_clock, of_file, protections, schedule_locks,
 };
-use crate::state::rows::{self, KeyStartRow};
+use crate::state::rows::{self, Content, InodeRow, KeyStartRow};
 use crate::state::view::{Fault, View};
 
 /// With all their holds, so many snapshots fill a third of a reply.
@@ -77,7 +78,27 @@ pub fn answer(
         ProtectionRequest::ClosedParents(directory) => {
             return settle(closed_parents(view, viewer, *directory).map(ProtectionReply::ClosedParents));
         }
+        ProtectionRequest::HdfsName(_) if viewer.caller.uid != 0 => {
+            return Ok(Err(WireError::new(ErrorKind::NotPermitted, "only root can ask for the name of a Hadoop ID")));
+        }
+        ProtectionRequest::HdfsName(id) => hdfs_name(view, *id)?,
     }))
+}
+
+/// Gateways trust only a directory of root.
+fn hdfs_name(view: &dyn View, id: u32) -> Result<ProtectionReply, Fault> {
+    let child = |parent: InodeId, name: &str| -> Result<Option<(InodeId, InodeRow)>, Fault> {
+        let name = Name::new(name).map_err(|bad| Fault(bad.to_string()))?;
+        let Some(entry) = rows::dentry(view, parent, &name)? else { return Ok(None) };
+        Ok(rows::inode(view, entry.inode)?.map(|row| (entry.inode, row)))
+    };
+    let found = child(InodeId::ROOT, HDFS_NAMES)?.filter(|(_, row)| row.is_directory() && row.uid == 0);
+    let Some((registry, _)) = found else { return Ok(ProtectionReply::HdfsName { has_registry: false, name: None }) };
+    let name = match child(registry, &id.to_string())?.map(|(_, row)| row.content) {
+        Some(Content::Symlink { target }) => Some(target),
+        _ => None,
+    };
+    Ok(ProtectionReply::HdfsName { has_registry: true, name })
 }
 
 /// Includes every parent that has an ACL.
