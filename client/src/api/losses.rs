@@ -7,6 +7,7 @@ use dfs_proto::msg::write_behind::LostChanges;
 use dfs_proto::{ErrorKind, InodeId};
 
 use crate::api::dfs::Dfs;
+use crate::config::group_of;
 use crate::engine::loss::{Mount, MountInfo};
 use crate::error::{Error, Result, unexpected_answer};
 
@@ -15,7 +16,8 @@ const ATTEMPT: Duration = Duration::from_secs(3);
 /// Makes the client log lost changes by path, keep their data and report them to the leader, and makes it replay the
 /// pending changes of an expired session.
 pub fn serve_mount(dfs: &Dfs, info: MountInfo) {
-    dfs.client.declaration.set_root(info.root);
+    let root = info.root;
+    dfs.set_up("root", move |client| client.declaration.set_root(group_of(&client.config.namenodes), root));
     let mount = Mount::new(info);
     dfs.set_up("losses", move |client| mount.add(client));
 }

@@ -16,7 +16,7 @@ use crate::cluster::leader::ATTEMPT;
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
 
-/// `None` unless the client serves a mount. The inode is its top, if that is a directory which can move.
+/// `None` unless the client serves a mount. The inode is its top, which the leader needs for moves and for the trash.
 #[derive(Default)]
 pub(crate) struct Declaration(Mutex<Option<Mount>>, OnceLock<InodeId>);
 
@@ -27,8 +27,12 @@ struct Mount {
 }
 
 impl Declaration {
-    pub fn set_root(&self, root: InodeId) {
-        if root != InodeId::ROOT && root.snapshot().is_none() && GroupId::of_inode(root).is_first() {
+    /// `group` is that of this client. Group 0 has no entries below the directories of other groups.
+    pub fn set_root(&self, group: GroupId, root: InodeId) {
+        if root != InodeId::ROOT
+            && root.snapshot().is_none()
+            && (GroupId::of_inode(root).is_first() || !group.is_first())
+        {
             self.1.get_or_init(|| root);
         }
     }

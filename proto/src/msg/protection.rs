@@ -149,7 +149,10 @@ pub enum ProtectionReply {
     ClosedParents(Vec<FilePermissions>),
     /// For each inode, its stamp and the second of the last move of a directory between it and its bucket, or 0.
     VersionTimes(Vec<(Option<VersionStamp>, i64)>),
-    HdfsName { has_registry: bool, name: Option<Vec<u8>> },
+    HdfsName {
+        has_registry: bool,
+        name: Option<Vec<u8>>,
+    },
 }
 
 /// Since when a file has been a version of its key, or a directory has had its name. See CONSISTENCY.md, section 15.11.

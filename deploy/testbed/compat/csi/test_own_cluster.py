@@ -60,6 +60,12 @@ def test_deleting_a_volume_deletes_only_its_part_of_the_trash(driver):
     assert trash() == before
 
 
+def test_only_root_can_enter_the_trash_directory_with_the_files_of_a_pod(driver):
+    write_and_remove(Volume(driver).create(), "dynamic")
+    assert "dynamic" in dfs("ls", "/.trash/restricted")
+    assert "1000" not in dfs("ls", "/.trash").split()
+
+
 def test_the_trash_keeps_at_most_the_size_of_a_claim(driver):
     volume = Volume(driver).create(4 * MIB).stage()
     pod = volume.publish()

@@ -59,7 +59,7 @@ const SUITES: [(&str, Suite, &str, &str); 27] = [
     ("s3a-contract", hadoop::s3a_contract, HADOOP, "195 passed, 4 skipped, 31 excluded"),
     ("mapreduce", hadoop::mapreduce, HADOOP, "2 passed, 0 skipped, 0 excluded"),
     ("distcp-diff", hadoop::distcp, HADOOP, "3 passed, 0 skipped, 0 excluded"),
-    ("csi", csi::driver, CSI, "28 passed, 0 skipped"),
+    ("csi", csi::driver, CSI, "29 passed, 0 skipped"),
     ("csi-sanity", csi::sanity, CSI, "59 passed, 43 skipped"),
     ("python", package::short, PYTHON_PACKAGE, "279 passed, 0 skipped"),
     ("python-long", package::long, PYTHON_PACKAGE, "285 passed, 0 skipped"),

@@ -18,8 +18,8 @@ use crate::machine::private::{self, Touched};
 use crate::machine::scope::Guard;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::{
-    added, backup, buckets, chunk_keys, feed, hadoop, history, junctions, locked, mirror_conflicts, parents, removal, rules,
-    transactions, version_times,
+    added, backup, buckets, chunk_keys, feed, hadoop, history, junctions, locked, mirror_conflicts, parents, removal,
+    rules, transactions, version_times,
 };
 use crate::state::rows::SnapshotRow;
 use crate::state::view::{Fault, View};

@@ -37,7 +37,9 @@ impl Mirror<'_> {
             return Ok(());
         }
         if has_registry(target).await?.is_none() {
-            tracing::warn!("a subtree key cannot check the IDs of Hadoop users until the target's upgrade is finalized");
+            tracing::warn!(
+                "a subtree key cannot check the IDs of Hadoop users until the target's upgrade is finalized"
+            );
             return Ok(());
         }
         let (base, mut missing) = (self.checked_base().await?, BTreeMap::new());
@@ -96,7 +98,9 @@ impl Mirror<'_> {
 
     async fn require_may_record(&self, missing: &BTreeMap<u32, Vec<u8>>) -> Result<()> {
         if self.target.directory == InodeId::ROOT {
-            return Err(cannot_record("a copy in the root", missing).with_hint("mirror into a directory below the root"));
+            return Err(
+                cannot_record("a copy in the root", missing).with_hint("mirror into a directory below the root")
+            );
         }
         // The names apply to the whole cluster, so the holder of a subtree key must not choose them.
         if has_subtree(&self.target.dfs).await? {
@@ -110,7 +114,8 @@ impl Mirror<'_> {
 }
 
 fn cannot_record(subject: &str, missing: &BTreeMap<u32, Vec<u8>>) -> Error {
-    let mut listed = Vec::from_iter(missing.iter().take(LISTED_MAX).map(|(id, name)| format!("`{}` ({id})", shown(name))));
+    let mut listed =
+        Vec::from_iter(missing.iter().take(LISTED_MAX).map(|(id, name)| format!("`{}` ({id})", shown(name))));
     if missing.len() > LISTED_MAX {
         listed.push(format!("and {} more", missing.len() - LISTED_MAX));
     }

@@ -176,6 +176,11 @@ fn a_mirror_covers_junctions_through_a_failover_and_a_failback() {
 }
 
 #[test]
+fn the_trash_does_not_open_the_files_of_a_mount_below_a_closed_directory() {
+    run("subdir_trash.sh");
+}
+
+#[test]
 fn recorded_junctions_locks_owner_quotas_journals_and_compressed_chunks_keep_working() {
     run("old_features.sh");
 }

@@ -2,6 +2,7 @@
 //!
 //! The leader does not know the groups of an owner who is not the caller. An entry that its owner may have been unable to
 //! reach therefore goes into a bin of root's. The owner gets it from there with a request that has those groups.
+//! The same holds for an owner whose mount begins below a closed directory, as that of a Kubernetes volume does.
 
 use dfs_proto::trash::Removed;
 use dfs_proto::{InodeId, Name};
@@ -15,6 +16,7 @@ use crate::machine::tx::{Failure, Tx};
 use crate::machine::{links, rules, tree};
 use crate::state::acl::Which;
 use crate::state::acl::access::AccessAcl;
+use crate::state::rows::migration::MountRootRow;
 use crate::state::rows::{self, InodeRow};
 use crate::state::view::{Fault, View};
 
@@ -32,24 +34,39 @@ pub(crate) fn bin(view: &dyn View) -> Result<Option<InodeId>, Fault> {
 
 /// Whether the owner of an entry that is being removed from `directory` may have been unable to reach it.
 pub(super) fn is_needed(tx: &Tx<'_>, mut directory: InodeId, owner: u32) -> Result<bool, Fault> {
-    if owner == 0 || owner == tx.uid || !rules::hold(tx.view(), 7)? {
+    // An owner who removes an entry has passed the directories above it, but only from the top of the mount on.
+    let mut has_passed = owner == tx.uid;
+    if owner == 0 || !rules::hold(tx.view(), if has_passed { 8 } else { 7 })? {
         return Ok(false);
+    }
+    let mut top = None;
+    if let Some(session) = tx.session.filter(|_| has_passed) {
+        top = tx.get(&MountRootRow::key(session))?.map(|row| row.0);
+        // The leader no longer knows the top of an ended session whose journal it replays.
+        has_passed = rows::session(tx.view(), session)?.is_some();
     }
     for _ in 0..DEPTH_MAX {
         let Some(row) = rows::inode(tx.view(), directory)? else { break };
+        let admits = match has_passed {
+            // A client with a subtree key declares no top unless it is a mount, and a declaration can be late.
+            true => row.uid == owner || row.mode & 0o011 != 0,
+            false => admits_in_any_group(tx.view(), directory, &row, owner)?,
+        };
+        if !admits {
+            return Ok(true);
+        }
         // Only group 0 knows the directories above a junction.
-        if rows::junctions::target(tx.view(), directory)?.is_some()
-            || !admits_in_any_group(tx.view(), directory, &row, owner)?
-        {
+        if rows::junctions::target(tx.view(), directory)?.is_some() {
             break;
         }
+        has_passed &= Some(directory) != top;
         match above(tx.view(), directory, Some(row))? {
             _ if directory == InodeId::ROOT => return Ok(false),
             Some(parent) => directory = parent,
             None => break,
         }
     }
-    Ok(true)
+    Ok(!has_passed || top.is_some())
 }
 
 /// Whether a user may search a directory, or could allow that, whatever groups the user is in.
