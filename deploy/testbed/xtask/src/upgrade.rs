@@ -30,7 +30,9 @@ pub fn run(options: &Options) -> Result<()> {
         None => build_previous()?,
     };
     let current = program(options.program.as_deref())?;
-    ["upgrade.sh", "upgrade_groups.sh"].into_iter().try_for_each(|script| run_script(script, &previous, &current))
+    ["upgrade.sh", "upgrade_groups.sh", "upgrade_secrets.sh"]
+        .into_iter()
+        .try_for_each(|script| run_script(script, &previous, &current))
 }
 
 fn run_script(script: &str, previous: &Path, current: &Path) -> Result<()> {

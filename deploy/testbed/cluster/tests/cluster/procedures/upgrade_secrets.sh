@@ -1,0 +1,36 @@
+# shellcheck shell=bash source=sandbox.sh
+# A mount with a restricted key keeps its open files while an upgrade and a revocation replace the secrets.
+. "$(dirname "$0")/sandbox.sh"
+ln -s /run/releases/{old,new} .
+
+old/dfs -q up --namenodes 1 --datanodes 3 --replication 2
+old/dfs mkdir /team
+old/dfs -q cluster key team --subtree /team
+for name in appended written; do old/dfs touch "/team/$name"; done
+old/dfs -q down
+new/dfs -q up
+echo old | old/dfs --cluster dfs-data/team -q put - /old
+test "$(old/dfs --cluster dfs-data/team cat /old)" = old
+
+mkdir mnt
+new/dfs --cluster dfs-data/team mount mnt -o sync
+exec 3>>mnt/appended 4<>mnt/written
+steps=()
+write_and_read() {
+    steps+=("$1")
+    echo "$1" >&3
+    echo "$1" >&4
+    for name in appended written; do
+        test "$(new/dfs --cluster dfs-data/team cat "/$name" | xargs)" = "${steps[*]}"
+    done
+}
+
+write_and_read upgraded
+eventually new/dfs upgrade finalize
+eventually grep -rq --include='*.log' 'grant secret replaced' dfs-data
+write_and_read finalized
+new/dfs cluster revoke dn3 --force
+write_and_read revoked
+exec 3>&- 4>&-
+new/dfs umount mnt
+new/dfs -q down
