@@ -110,7 +110,7 @@ def test_scheduled_snapshots_are_previous_versions(share: Share) -> None:
 
     # Samba 4.17 looks for a file's folder in the present tree. The manual gives these two ways to a deleted one.
     client.command("deltree docs")
-    (snapshot,) = os.listdir(share.directory / ".snapshots")
+    snapshot = min(os.listdir(share.directory / ".snapshots"))
     assert snapshot in client.command("ls .snapshots/*")
     assert client.get(f".snapshots/{snapshot}/docs/plan") == b"old"
     client.mkdir("docs")

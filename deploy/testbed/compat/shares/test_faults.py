@@ -136,6 +136,7 @@ def test_a_server_listens_on_a_floating_address_before_it_arrives(share: Share) 
         machine = Machine(share)
         wait_until(lambda: floating in run("ss", "-ltn").decode() or machine.process.poll() is not None)
         run("ip", "address", "add", f"{floating}/32", "dev", "lo")
+        wait_until(lambda: share.is_listening(floating))
         (share.directory / "report").touch()
         if share.protocol == "smb":
             listing = run("smbclient", f"//{floating}/{share.name}", "--user=member%secret", "-c", "ls")

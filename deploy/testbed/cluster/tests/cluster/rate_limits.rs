@@ -1,5 +1,6 @@
 //! `dfs limit` with real mounts and gateways. The simulation checks the exact rates.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command};
@@ -14,11 +15,26 @@ const NOBODY: u32 = 65_534;
 /// Over two minutes at the lowest limit.
 const FILE_BYTES: usize = 8 << 20;
 
-/// The sum of one of the limited user's counters over all keys.
-fn total(bed: &Bed, counter: &str) -> u64 {
+/// One of the limited user's counters, by key.
+fn by_key(bed: &Bed, counter: &str) -> BTreeMap<String, u64> {
     let top: Value = serde_json::from_str(&bed.cluster.run(["top", "--once", "--totals", "--json"]).unwrap()).unwrap();
     let rows = top["users"].as_array().unwrap().iter().filter(|row| row["user"] == "nobody");
-    rows.map(|row| row["totals"][counter].as_u64().unwrap()).sum()
+    rows.map(|row| (row["client"].to_string(), row["totals"][counter].as_u64().unwrap())).collect()
+}
+
+fn total(bed: &Bed, counter: &str) -> u64 {
+    by_key(bed, counter).values().sum()
+}
+
+/// A client learns the limits from the reply to a report of its work, so its second report shows that it has had one.
+fn await_limits(bed: &Bed, work: impl Fn()) {
+    for _ in 0..2 {
+        let before = by_key(bed, "operations");
+        wait_until("the mount and the gateway report their work", || {
+            work();
+            by_key(bed, "operations").iter().filter(|(key, count)| before.get(*key) != Some(*count)).count() >= 2
+        });
+    }
 }
 
 #[test]
@@ -58,11 +74,11 @@ fn a_limited_user_waits_in_every_protocol_and_stalls_neither_other_users_nor_rec
         [("--bytes=64K", "read_bytes", 128 << 10, transfers), ("--ops=5", "operations", 20, storms)]
     {
         cluster.run(["limit", "set", "--user", "nobody", rate]).unwrap();
-        // Clients follow a change within a second.
-        std::thread::sleep(std::time::Duration::from_millis(1500));
         let start = |script: &String| {
             Command::new("sh").args(["-ec", script]).current_dir(&dir).uid(NOBODY).gid(NOBODY).spawn().unwrap()
         };
+        let probe = format!("mkdir probe; rmdir probe; {s3}/input -I; {web}=GETFILESTATUS'");
+        await_limits(&bed, || assert!(start(&probe).wait().unwrap().success()));
         let before = total(&bed, counter);
         let mut jobs: Vec<Child> = scripts.iter().map(start).collect();
         wait_until("the jobs make progress", || total(&bed, counter) >= before + progress);

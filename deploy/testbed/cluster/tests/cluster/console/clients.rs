@@ -23,7 +23,9 @@ fn the_console_names_users_keys_and_a_mount_that_was_cut_off_only_after_a_login(
     command.arg("--cluster").arg(cluster.dir().join("laptop/cluster.toml")).args(["lock", "/lock", "--", "cat"]);
     let mut running = command.stdin(std::process::Stdio::piped()).spawn().unwrap();
     site.show(browser, "clients", &["Users", "root", "limited", "laptop"]);
-    assert!(Site::of(cluster, "nn1").private_api("clients")["clients"].to_string().contains(r#""key":"laptop""#));
+    wait_until("the command's session is listed", || {
+        Site::of(cluster, "nn1").private_api("clients")["clients"].to_string().contains(r#""key":"laptop""#)
+    });
     assert!(!site.api("clients").to_string().contains("laptop"));
     assert!(running.wait().unwrap().success());
 

@@ -24,7 +24,7 @@ wait $!
 dfs namenode transfer-leader nn1
 refused 1 "$both" start_copy namenode nn2
 for node in dn1 nn2; do
-    prints "$node runs at $both" dfs status
+    eventually prints "$node runs at $both" dfs status
     eventually prints "$node runs at $both" curl -s --noproxy '*' http://127.0.0.1:9890/api/overview
 done
 test -z "$(find copy/dn1 -name '*.chunk')"

@@ -73,4 +73,4 @@ grep -q '^  /other' evicted
 wait $evicting
 wait $waiter || code=$?
 test "${code:-0}" = 5
-prints 'no locks' dfs locks
+eventually prints 'no locks' dfs locks

@@ -29,7 +29,7 @@ for record in present missing; do
     kill $! 2>/dev/null || true
     dfs-data/dn1.start
     eventually grep 'refuses to join the cluster' dfs-data/dn1.log
-    if dfs --json datanode list | grep -q live; then exit 1; fi
+    if dfs --json datanode list | grep live; then exit 1; fi
     replicas | diff before -
     if [ $record = missing ]; then mv FORMING dfs-data/dn1/data/volume1; fi
 

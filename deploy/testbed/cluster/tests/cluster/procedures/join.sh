@@ -88,6 +88,7 @@ as_user ls /
 ssh laptop cat /mnt/home/.config/dfs/client.pem | cmp - dfs-data/guest/client.pem
 invite cluster invite --client second
 as_user join "$(token second)" --dir /mnt/home/second
+wait "$inviter"
 ssh laptop cat /mnt/home/second/client.pem | cmp - dfs-data/second/client.pem
 dfs cluster revoke guest
 refused 4 revoked as_user cat /file

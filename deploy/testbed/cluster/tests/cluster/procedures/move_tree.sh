@@ -69,6 +69,7 @@ exec 3>>team/open
 dfs junction move $tree --group 1 &
 eventually prints mirror-sent dfs snapshot list $tree
 kill -KILL $!
+wait $! || test $? = 137
 refused 5 'is (open in|delegated to) session' move --attempts 1
 echo acknowledged >&3
 exec 3>&-

@@ -15,14 +15,18 @@ dfs mount mnt
 # The chunk of `open` stays open, and only a journal has the last lines of `log`.
 # shellcheck disable=SC2046
 python3 - "$(cat dfs-data/dn1.pid)" $(pgrep -f 'dfs.* mount ') <<'END'
-import os, sys
+import contextlib, os, signal, sys
 for name, lines in ("other/open", 1), ("log", 100):
     file = os.open(f"mnt/{name}", os.O_WRONLY | os.O_CREAT)
     for line in range(lines):
         os.write(file, b"%d\n" % line)
         os.fsync(file)
+# No process may react to the end of another. The worker can still end together with its supervisor.
 for process in sys.argv[1:]:
-    os.kill(int(process), 9)
+    os.kill(int(process), signal.SIGSTOP)
+for process in reversed(sys.argv[1:]):
+    with contextlib.suppress(ProcessLookupError):
+        os.kill(int(process), signal.SIGKILL)
 END
 umount --lazy mnt
 mv dfs-data/dn1/data/volume1 moved

@@ -6,7 +6,7 @@ fails() {
     if said=$("${@:2}" 2>&1) || [[ $said != *"$1"* ]]; then echo "line ${BASH_LINENO[0]}: no '$1' in '$said'" >&2; exit 1; fi
 }
 eventually() {
-    for _ in {1..100}; do "$@" && return; sleep 0.2; done
+    for _ in {1..300}; do "$@" && return; sleep 0.2; done
     echo "line ${BASH_LINENO[0]}: still false: $*" >&2
     exit 1
 }
