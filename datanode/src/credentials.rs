@@ -5,11 +5,9 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use dfs_proto::internal::groups::GroupId;
 use dfs_proto::internal::{AddedReply, AddedRequest, Call};
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
-use dfs_proto::release::Release;
 use dfs_proto::{ErrorKind, NodeId, WireError};
 use dfs_rpc::internal::rotation::{apply, check_in};
 use dfs_rpc::{Connection, RpcError, call};
@@ -23,10 +21,10 @@ use crate::node::Node;
 /// A revocation reaches the node within this time and one heartbeat.
 const REFRESH_EVERY: Duration = Duration::from_secs(2);
 
-const CALL_DEADLINE: Duration = Duration::from_secs(3);
+pub const CALL_DEADLINE: Duration = Duration::from_secs(3);
 
-/// Shorter than an administrator waits for the datanode.
-const CONFIRMATION_DEADLINE: Duration = Duration::from_secs(1);
+/// Differs from the leader's digest, so that a datanode with a saved copy of the confirmed keys always fetches them.
+const UNKNOWN_DIGEST: u64 = 1;
 
 pub struct Revocations {
     /// One ID a line, so that the list holds after a restart before a leader has answered.
@@ -56,13 +54,12 @@ impl Revocations {
     }
 
     /// Revocation is permanent, so the list only grows, whichever leader sends it.
-    async fn add(&self, ids: Vec<NodeId>, digest: u64) {
+    async fn add(&self, ids: Vec<NodeId>) {
         let text: String = {
             let mut known = self.ids.write();
             known.extend(ids);
             known.iter().map(|id| format!("{id}\n")).collect()
         };
-        self.digest.store(digest, Ordering::Relaxed);
         if let Err(error) = replace_file(&self.path, text).await {
             warn!(%error, "cannot save the revocation list; it is fetched again after a restart");
         }
@@ -70,7 +67,7 @@ impl Revocations {
 }
 
 /// A crash leaves the old or the new text.
-pub async fn replace_file(path: &Path, text: String) -> std::io::Result<()> {
+pub async fn replace_file(path: &Path, text: impl AsRef<[u8]>) -> std::io::Result<()> {
     let temporary = path.with_extension("new");
     tokio::fs::write(&temporary, text).await?;
     tokio::fs::File::open(&temporary).await?.sync_all().await?;
@@ -86,24 +83,14 @@ pub async fn report_revocations(node: &Node, leader: &Connection) -> Result<(), 
     call::<_, AddedReply>(leader, &AddedRequest::KnownRevocations(ids).framed(), CALL_DEADLINE).await.map(drop)
 }
 
-/// Refuses a key that a full restore has disabled, if the leader responds. Disks must stay manageable without one.
-pub async fn require_confirmed(node: &Node, key: NodeId) -> Result<(), WireError> {
-    let asked = async {
-        let leader = node.pool.get(&node.approvals.leader(GroupId::FIRST)?).await.ok();
-        let (leader, request) = (leader.filter(|it| it.release() == Release::Current)?, AddedRequest::ConfirmedKeys);
-        call::<_, AddedReply>(&leader, &request.framed(), CALL_DEADLINE).await.ok()
-    };
-    match tokio::time::timeout(CONFIRMATION_DEADLINE, asked).await {
-        Ok(Some(AddedReply::ConfirmedKeys(keys))) => keys.require(key),
-        _ => Ok(()),
-    }
-}
-
 /// Asks the leader for news, unless the node has done so a moment ago.
 pub async fn refresh(node: &Node, leader: &Connection) {
     let Ok(mut refreshed) = node.revocations.refreshed.try_lock() else { return };
     if refreshed.is_some_and(|at| at.elapsed() < REFRESH_EVERY) {
         return;
+    }
+    if refreshed.is_none() && node.confirmations.disables_keys() {
+        node.revocations.digest.store(UNKNOWN_DIGEST, Ordering::Relaxed);
     }
     *refreshed = Some(Instant::now());
     let (tls, revoked_digest) = (node.pool.endpoint().tls(), node.revocations.digest.load(Ordering::Relaxed));
@@ -117,7 +104,10 @@ pub async fn refresh(node: &Node, leader: &Connection) {
         Err(error) => return debug!(%error, "cannot refresh the credentials"),
     };
     if let Some((ids, digest)) = updates.revoked {
-        node.revocations.add(ids, digest).await;
+        node.revocations.add(ids).await;
+        if crate::confirmation::fetch(node, leader).await {
+            node.revocations.digest.store(digest, Ordering::Relaxed);
+        }
     }
     apply(tls, updates.roots, updates.certificate).await;
 }

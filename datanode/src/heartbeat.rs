@@ -19,7 +19,7 @@ use dfs_proto::limits::SHARD_PAGE_MAX;
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
 use dfs_proto::msg::node::{Heartbeat, HeartbeatReply, NodeReply, NodeRequest, Skew};
 use dfs_proto::{ErrorKind, Plane, Role};
-use dfs_rpc::internal::DeletionGuard;
+use dfs_rpc::internal::{DeletionGuard, node_keys, rotation};
 use dfs_rpc::{Connection, Outage, OutageReport, RpcError, Target, call};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -151,6 +151,10 @@ impl Link {
                 // The connection may be to a process that is gone: dial anew next time.
                 if matches!(error, RpcError::Timeout(_)) {
                     self.node.pool.forget(&self.target);
+                }
+                // A restore may have put a new certificate for the same key into the file.
+                if node_keys::is_refusal(&error) {
+                    rotation::reload(self.node.pool.endpoint().tls()).await;
                 }
                 self.clocks.clear();
                 self.awaiting = None;

@@ -16,6 +16,7 @@ mod classes;
 mod clock;
 mod compression;
 mod config;
+mod confirmation;
 mod credentials;
 mod drain;
 mod gather;
@@ -45,6 +46,7 @@ pub use store::{FileReport, VerifyError, directories, verify_file};
 #[doc(hidden)]
 pub mod internal {
     pub use crate::config::load_config;
+    pub use crate::confirmation::save_confirmed_keys;
     pub use crate::import::Import;
     pub use crate::run::run_with_encryption;
     pub use crate::store::{is_on_system_disk, volumes_in_use};

@@ -21,6 +21,7 @@ use crate::approvals::Approvals;
 use crate::clock::LeaderClock;
 use crate::compression::Compression;
 use crate::config::{Config, NamenodeAddr};
+use crate::confirmation::Confirmations;
 use crate::credentials::Revocations;
 use crate::heartbeat::newest_backup::NewestBackup;
 use crate::heartbeat::{GroupOutcomes, Sharing, group};
@@ -60,6 +61,7 @@ pub struct Node {
     pub scrub: Wish,
     pub compression: Compression,
     pub revocations: Revocations,
+    pub confirmations: Confirmations,
     /// By metadata group.
     pub newest_backups: Vec<NewestBackup>,
     pub approvals: Approvals,
@@ -111,6 +113,7 @@ impl Node {
             scrub: Wish::load(&config.data_dir),
             sharing: Sharing::load(&config.data_dir),
             revocations: Revocations::load(&config.data_dir),
+            confirmations: Confirmations::load(&config.data_dir, pool.endpoint().tls()),
             newest_backups: GroupId::all().map(|group| NewestBackup::load(&config.data_dir, group)).collect(),
             namenodes: watch::channel(group::first_contacts(&config)).0,
             config,

@@ -1,12 +1,15 @@
-//! What a namenode keeps in memory about certificates: which are revoked, and when those in use expire.
+//! What a namenode keeps in memory about certificates: which are revoked or disabled, and when those in use expire.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dfs_meta::internal::full_backup::confirmed_keys;
+use dfs_proto::internal::ConfirmedKeys;
 use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::keys::{EXPIRY_WARNING_S, Expiring};
-use dfs_proto::{NodeId, PeerIdentity};
+use dfs_proto::{NodeId, PeerIdentity, WireError, codec};
+use dfs_rpc::internal::node_keys;
 use dfs_rpc::{Connection, Handler, RecvStream, SendStream, Tls};
 use parking_lot::{Mutex, RwLock};
 use tokio::time::Instant;
@@ -28,13 +31,19 @@ pub struct Credentials {
     pub tls: Tls,
     /// A copy of the row, at most a second old, with its digest.
     revoked: RwLock<(Vec<NodeId>, u64)>,
+    /// The digest of the confirmed keys, or 0 if no key is disabled.
+    confirmed: Mutex<u64>,
     /// With the time until which each report is kept.
     expiring: Mutex<BTreeMap<NodeId, (Expiring, Instant)>>,
 }
 
+fn digest(hash: blake3::Hash) -> u64 {
+    hash.as_bytes()[..8].iter().fold(0, |sum, byte| (sum << 8) | u64::from(*byte))
+}
+
 impl Credentials {
     pub fn new(tls: Tls) -> Credentials {
-        Credentials { tls, revoked: RwLock::default(), expiring: Mutex::default() }
+        Credentials { tls, revoked: RwLock::default(), confirmed: Mutex::default(), expiring: Mutex::default() }
     }
 
     /// Revocation is permanent, so a list that was read earlier does not replace a longer one.
@@ -45,8 +54,7 @@ impl Credentials {
             for id in &ids {
                 hasher.update(&id.0.to_le_bytes());
             }
-            let digest = hasher.finalize().as_bytes()[..8].iter().fold(0, |sum, byte| (sum << 8) | u64::from(*byte));
-            *revoked = (ids, digest);
+            *revoked = (ids, digest(hasher.finalize()));
         }
     }
 
@@ -54,10 +62,12 @@ impl Credentials {
         self.revoked.read().0.binary_search(&id).is_ok()
     }
 
-    /// The list and its digest, unless that is `known`.
+    /// The list and its digest, unless that is `known`. The digest also covers the confirmed keys.
     pub fn revoked_unless(&self, known: u64) -> Option<(Vec<NodeId>, u64)> {
+        let confirmed = *self.confirmed.lock();
         let revoked = self.revoked.read();
-        (revoked.1 != known).then(|| revoked.clone())
+        let digest = revoked.1 ^ confirmed;
+        (digest != known).then(|| (revoked.0.clone(), digest))
     }
 
     /// `None` forgets the holder's earlier report.
@@ -100,6 +110,18 @@ impl<H: Handler> Handler for RaftGuard<H> {
 }
 
 impl Namenode {
+    /// Applies the row of confirmed keys to this process's connections.
+    pub(crate) fn follow_confirmed_keys(&self) -> Result<(), WireError> {
+        let credentials = &self.process.credentials;
+        // Locked first, so that an older row cannot replace a newer one.
+        let mut confirmed = credentials.confirmed.lock();
+        let keys = self.read(confirmed_keys)?;
+        let bytes = codec::encode(&keys).ok().filter(|_| keys != ConfirmedKeys::ALL);
+        *confirmed = bytes.map_or(0, |bytes| digest(blake3::hash(&bytes)));
+        node_keys::admit_only(&credentials.tls, keys.nodes);
+        Ok(())
+    }
+
     /// Older versions accepted the revocation of a member's ID without effect. It must not split the group now.
     pub fn is_revoked_node(&self, id: NodeId) -> bool {
         self.process.credentials.is_revoked(id) && !self.consensus.standing().members.contains_key(&id.0)

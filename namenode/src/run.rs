@@ -187,6 +187,7 @@ async fn build(
     let process = Arc::new(Process::new(config, checker, fail.clone()));
     let namenode = Namenode::new(process, endpoint.tls().identity().cluster, consensus, state, watches, groups);
     namenode.process.credentials.set_revoked(namenode.read(dfs_meta::rows::revoked)?);
+    namenode.follow_confirmed_keys()?;
     Ok((Arc::new(namenode), raft_server, events))
 }
 

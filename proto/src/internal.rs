@@ -3,7 +3,7 @@
 pub use crate::extended::Extended;
 pub use crate::msg::added::*;
 pub use crate::msg::added_data::*;
-pub use crate::msg::confirmation::{CONFIRMED_KEYS_MAX, ConfirmedKeys};
+pub use crate::msg::confirmation::{CONFIRMED_KEYS_MAX, ConfirmedKeys, NodeKeys};
 pub use crate::msg::duplicates::Duplicate;
 pub use crate::msg::mounts::*;
 pub use crate::msg::quotas::{QUOTA_DIRECTORIES_MAX, QuotaReply, QuotaRequest};

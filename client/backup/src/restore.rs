@@ -94,7 +94,7 @@ impl Repository {
         self.require_cluster(&config.cluster.to_string())?;
         let (homes, me, epoch) = (manifest.homes(without)?, config.identity().id, manifest.epoch);
         require_among(me, &homes.datanodes, "the datanodes to restore")
-            .map_err(|error| error.with_hint("this datanode gets no data from the backup; start it empty"))?;
+            .map_err(|error| error.with_hint("this datanode gets no data from the backup; start it empty, and enable its key with `dfs cluster confirm`"))?;
         let own_entries = async |group: u64, index: &str| {
             let mut entries = self.read_index(group, index).await?;
             entries.retain(|entry| homes.of(entry.piece.chunk, entry.home) == me);

@@ -23,6 +23,11 @@ pub struct Stored {
 }
 
 impl Stored {
+    /// When the authority certified a node's key.
+    pub fn certified_ms(&self) -> u64 {
+        dfs_rpc::internal::node_keys::certified_ms(&self.pem)
+    }
+
     /// The generation of the authority that signed it.
     pub fn issuer(&self) -> u32 {
         validity(&self.pem).map_or(0, |validity| validity.issuer)

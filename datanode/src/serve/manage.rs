@@ -47,7 +47,7 @@ async fn answer(node: &Arc<Node>, connection: &Connection, request: Manage) -> R
         return Err(WireError::new(ErrorKind::Forbidden, format!("a {role} certificate does not allow this request")));
     }
     if !matches!(request, Manage::Replicas { .. } | Manage::Probe { .. } | Manage::Encryption) {
-        Box::pin(crate::credentials::require_confirmed(node, peer.id)).await?;
+        Box::pin(crate::confirmation::require(node, peer.id)).await?;
     }
     if path.len() > PATH_MAX {
         return Err(WireError::new(ErrorKind::NameTooLong, "the directory path is too long"));

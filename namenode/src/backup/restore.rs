@@ -7,12 +7,14 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use dfs_meta::backup::{self, Restore};
-use dfs_meta::internal::full_backup::{CONFIRMATION_RULES, Homes, Stage, disable_keys};
-use dfs_meta::internal::groups::group_of;
+use dfs_meta::internal::full_backup::{CONFIRMATION_RULES, Homes, Stage, confirmed_keys, disable_keys};
+use dfs_meta::internal::groups::{self, group_of};
 use dfs_proto::NodeId;
 use dfs_proto::internal::groups::GroupId;
+use dfs_proto::internal::{ConfirmedKeys, NodeKeys};
 use dfs_proto::msg::backup::BackupManifest;
 use dfs_rpc::internal::encryption::contents;
+use dfs_rpc::internal::node_keys::certified_ms;
 use dfs_rpc::internal::rotation::generations;
 use dfs_rpc::{Home, Tls};
 
@@ -42,13 +44,15 @@ pub struct Restored {
     pub keys: KeyState,
 }
 
-/// How a full restore disables the keys of clients and administrators.
+/// How a full restore disables keys.
 #[derive(Clone, Copy)]
 pub struct KeyPolicy {
-    /// The only key that works until it confirms others.
+    /// The only key of a client or an administrator that works until it confirms others.
     pub admin: NodeId,
     /// Without this, the keys of a backup from before [`CONFIRMATION_RULES`] stay valid.
     pub may_finalize: bool,
+    /// The restore certifies the keys of all its nodes at this time or later. With `None`, they use their saved keys.
+    pub cutoff_ms: Option<u64>,
 }
 
 /// What a restore has done with the keys.
@@ -61,8 +65,13 @@ pub enum KeyState {
 }
 
 impl KeyPolicy {
-    fn apply(self, state: &StateStore, wanted: &Restore<'_>, mark: &[u8]) -> anyhow::Result<KeyState> {
-        let KeyPolicy { admin, may_finalize } = self;
+    /// The keys that work, as far as that is known without the metadata.
+    pub fn enabled(self) -> ConfirmedKeys {
+        ConfirmedKeys { nodes: NodeKeys::since(self.cutoff_ms.unwrap_or(0)), ..ConfirmedKeys::only([self.admin]) }
+    }
+
+    fn apply(self, state: &StateStore, wanted: &Restore<'_>, homes: &Homes, mark: &[u8]) -> anyhow::Result<KeyState> {
+        let KeyPolicy { admin, may_finalize, cutoff_ms } = self;
         let has_rules = state.read(|view| dfs_meta::rules::hold(view, CONFIRMATION_RULES))?;
         if !has_rules && !may_finalize {
             return Ok(KeyState::Unchanged);
@@ -71,10 +80,27 @@ impl KeyPolicy {
             !state.read(dfs_meta::rows::revoked)?.contains(&admin),
             "the administrator's key {admin} was revoked before the backup; give the ID of a valid one with --admin-key"
         );
-        let changes = state.read(|view| disable_keys(view, wanted, admin))?;
+        let mut enabled = self.enabled();
+        if cutoff_ms.is_none() {
+            enabled.nodes = saved_keys(state, wanted, homes)?;
+        }
+        let changes = state.read(|view| disable_keys(view, wanted, &enabled))?;
         state.latest().write(&changes, mark, None)?;
         Ok(if has_rules { KeyState::Disabled } else { KeyState::DisabledByFinalizing })
     }
+}
+
+/// Leaves only the restored nodes their keys. Group 0 decides, and the other groups copy its list.
+fn saved_keys(state: &StateStore, wanted: &Restore<'_>, homes: &Homes) -> anyhow::Result<NodeKeys> {
+    let earlier = state.read(confirmed_keys)?.nodes;
+    if !group_of(&state.read(dfs_meta::rows::totals)?).is_first() {
+        return Ok(earlier);
+    }
+    let listed = state.read(groups::list)?.into_iter().flat_map(|group| group.namenodes).map(|contact| contact.node);
+    let of_other_groups = listed.filter(|node| !GroupId::of_namenode(*node).is_first());
+    let restored = wanted.namenodes.iter().chain(&homes.datanodes).copied().chain(of_other_groups);
+    let time = wanted.now.max(wanted.taken);
+    Ok(earlier.keeping(restored, time.secs.max(0) as u64 * 1000 + u64::from(time.nanos) / 1_000_000))
 }
 
 /// As [`restore`]. With `homes`, the datanodes have only what the restore of a full backup gives them.
@@ -162,9 +188,26 @@ fn build(
         })?;
         state.latest().write(&changes, &mark, None)?;
     }
-    let keys = policy.map_or(Ok(KeyState::Unchanged), |policy| policy.apply(&state, &wanted, &mark))?;
+    let keys = match policy.zip(homes) {
+        Some((policy, homes)) => policy.apply(&state, &wanted, homes, &mark)?,
+        None => KeyState::Unchanged,
+    };
+    require_enabled_key(config, &state)?;
     state.sync()?;
     Ok(keys)
+}
+
+/// The other nodes would refuse this namenode, so the group might never elect a leader that could confirm it.
+fn require_enabled_key(config: &Config, state: &StateStore) -> anyhow::Result<()> {
+    let path = &config.tls.cert;
+    let pem = fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
+    ensure!(
+        state.read(confirmed_keys)?.nodes.admits(NodeId(config.node), certified_ms(&pem)),
+        "an earlier restore has disabled the key of {}; use the namenode's current files, or move its directory away \
+         and run `dfs cluster restore`, which certifies a new key",
+        path.display()
+    );
+    Ok(())
 }
 
 /// An outdated copy of a namenode's files would make it trust a retired authority again.

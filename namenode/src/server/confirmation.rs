@@ -24,14 +24,22 @@ pub async fn list(namenode: &Namenode) -> Result<AddedReply, WireError> {
 pub async fn confirm(namenode: &Arc<Namenode>, keys: ConfirmedKeys) -> Result<AddedReply, WireError> {
     groups::require_first(namenode)?;
     namenode.leading()?;
-    namenode.propose(AddedCommand::ConfirmKeys(keys).into()).await?;
+    store(namenode, keys).await?;
     spread::to_all(namenode, None).await.map(|_| AddedReply::Done).map_err(spread::not_in_force)
 }
 
 /// Copies the list of group 0.
 pub async fn adopt(namenode: &Namenode, keys: ConfirmedKeys) -> Result<(), WireError> {
     if namenode.read(confirmed_keys)? != keys {
-        namenode.propose(AddedCommand::ConfirmKeys(keys).into()).await?;
+        store(namenode, keys).await?;
     }
     Ok(())
+}
+
+async fn store(namenode: &Namenode, keys: ConfirmedKeys) -> Result<(), WireError> {
+    let replaces_keys = keys.nodes.replaces_keys_of(&namenode.read(confirmed_keys)?.nodes);
+    namenode.propose(AddedCommand::ConfirmKeys(keys).into()).await?;
+    namenode.follow_confirmed_keys()?;
+    // Until now, a node's old key could fetch the capability secret.
+    if replaces_keys { super::keys::rotate(namenode).await } else { Ok(()) }
 }

@@ -28,6 +28,7 @@ impl Worker for Keys {
 
 async fn step(namenode: &Namenode) -> Result<(), WireError> {
     namenode.process.credentials.set_revoked(namenode.read(rows::revoked)?);
+    namenode.follow_confirmed_keys()?;
     let tls = &namenode.process.credentials.tls;
     let updates = rotation::updates(namenode, tls.identity().id, generations(tls), tls.stored_expiry())?;
     apply(tls, updates.roots, updates.certificate).await;

@@ -13,7 +13,7 @@ use crate::network::Network;
 use crate::stream::{RecvStream, SendStream};
 use crate::tls::Tls;
 use crate::trust::Trust;
-use crate::{certificate, memory, quic, route};
+use crate::{certificate, memory, node_keys, quic, route};
 
 /// A handshake that takes longer is given up, by either side.
 pub(crate) const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(3);
@@ -141,7 +141,7 @@ impl Endpoint {
             Inner::Quic(endpoint) => Line::Quic(endpoint.connect(target, expected).await?),
             Inner::Memory(endpoint) => Line::Memory(endpoint.connect(target, expected).await?),
         };
-        Ok(Connection::new(line, expected, target.plane, &self.tls, own_issuer))
+        Connection::new(line, expected, target.plane, &self.tls, own_issuer).unless_disabled()
     }
 
     /// The next connection attempt; `None` once the endpoint is closed.
@@ -168,7 +168,7 @@ impl Endpoint {
         };
         match (peer.filter(|peer| peer.cluster == self.identity().cluster), plane) {
             (Some(peer), Some(plane)) => {
-                Ok(Connection::new(line, peer, plane, &self.tls, self.tls.own.validity().issuer))
+                Connection::new(line, peer, plane, &self.tls, self.tls.own.validity().issuer).unless_disabled()
             }
             _ => {
                 line.close(1, "not a member of this cluster");
@@ -211,6 +211,7 @@ pub struct Connection {
 #[derive(Debug)]
 struct Handshake {
     peer: Validity,
+    peer_certified_ms: u64,
     own_issuer: u32,
     trust: Arc<Trust>,
 }
@@ -240,8 +241,25 @@ impl Connection {
             // The network in memory checks certificates only in the handshake.
             Line::Memory(_) => (Release::Current, Validity { issuer: u32::MAX, expires: None }),
         };
-        let handshake = Arc::new(Handshake { peer: validity, own_issuer, trust: tls.trust.clone() });
+        let peer_certified_ms = match &line {
+            Line::Quic(line) => quic::peer_chain(line).first().map_or(0, |cert| node_keys::time_in(cert)),
+            Line::Memory(_) => u64::MAX,
+        };
+        let handshake = Arc::new(Handshake { peer: validity, peer_certified_ms, own_issuer, trust: tls.trust.clone() });
         Connection { line, peer, plane, release, near: Arc::default(), handshake }
+    }
+
+    fn is_disabled(&self) -> bool {
+        self.handshake.trust.has_disabled(self.peer, self.handshake.peer_certified_ms)
+    }
+
+    fn unless_disabled(self) -> Result<Connection, RpcError> {
+        if !self.is_disabled() {
+            return Ok(self);
+        }
+        let reason = node_keys::refusal(self.peer.id);
+        self.line.close(1, &reason);
+        Err(RpcError::Closed(reason))
     }
 
     /// Whether both are clones of one connection, and so lead to the same process.
@@ -254,9 +272,9 @@ impl Connection {
         certificate::has_passed(self.handshake.peer.expires)
     }
 
-    /// Whether the authority that signed the peer's certificate has been retired since the handshake.
+    /// Whether the peer's authority has been retired, or its key disabled, since the handshake.
     pub(crate) fn is_retired(&self) -> bool {
-        self.handshake.trust.has_retired(self.handshake.peer.issuer)
+        self.handshake.trust.has_retired(self.handshake.peer.issuer) || self.is_disabled()
     }
 
     /// Whether either side will close the connection because of a rotation of the authority.

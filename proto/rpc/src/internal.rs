@@ -33,6 +33,11 @@ pub mod joining {
     pub use crate::pki::joining::{certified_key, certify, certify_again, new_key, public_key};
 }
 
+/// The keys of nodes after a restore.
+pub mod node_keys {
+    pub use crate::node_keys::{admit_only, certified_ms, is_refusal};
+}
+
 /// The addresses of nodes in other networks.
 pub mod other_addresses {
     pub use crate::other_addresses::{KEY, learn, load_own, of, parse};

@@ -31,6 +31,7 @@ mod memory;
 mod moment;
 mod near;
 mod network;
+mod node_keys;
 mod other_addresses;
 mod outage;
 mod pinned;

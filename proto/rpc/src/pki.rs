@@ -19,6 +19,7 @@ use rustls_pki_types::pem::PemObject;
 
 use crate::certificate::{expiry_of, replace_file};
 use crate::moment::since_1970;
+use crate::node_keys::{self, CERTIFIED};
 use crate::quantity::parse_duration;
 use crate::roots::{self, Roots};
 use crate::tls::identity_of;
@@ -145,7 +146,10 @@ impl Authority {
     /// A new key and a certificate that says who holds it.
     pub fn issue(&self, role: Role, id: NodeId) -> Result<Issued, PkiError> {
         let key = KeyPair::generate()?;
-        Ok(Issued { cert_pem: self.sign(role, id, &key, self.end())?, key_pem: key.serialize_pem() })
+        Ok(Issued {
+            cert_pem: self.sign(role, id, &key, self.end(), node_keys::now_ms())?,
+            key_pem: key.serialize_pem(),
+        })
     }
 
     /// A new certificate for the holder and the key of an old one, which may have expired. `None` if no trusted root has
@@ -162,7 +166,8 @@ impl Authority {
             let key = SubjectPublicKeyInfo::from_der(roots::parse(&old)?.public_key().raw).ok()?;
             Some((identity_of(&old)?, key))
         };
-        signed().map(|(holder, key)| self.sign(holder.role, holder.id, &key, end)).transpose()
+        let certified_ms = node_keys::certified_ms(cert_pem);
+        signed().map(|(holder, key)| self.sign(holder.role, holder.id, &key, end, certified_ms)).transpose()
     }
 
     /// When a certificate that is signed now expires, as the time since 1970.
@@ -177,10 +182,14 @@ impl Authority {
         id: NodeId,
         key: &impl PublicKeyData,
         end: Option<Duration>,
+        certified_ms: u64,
     ) -> Result<String, PkiError> {
         let identity = PeerIdentity { cluster: self.cluster, role, id };
         let mut params = CertificateParams::new(vec![identity.to_string()])?;
         params.distinguished_name.push(DnType::CommonName, format!("dfs {} {id}", role.as_str()));
+        if node_keys::is_node(role) {
+            params.distinguished_name.push(DnType::OrganizationalUnitName, format!("{CERTIFIED}{certified_ms}"));
+        }
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         if let Some(end) = end {

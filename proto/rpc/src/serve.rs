@@ -120,7 +120,7 @@ async fn serve_connection<H: Handler>(
             stream = connection.accept() => match stream {
                 // A peer with a renewed certificate presents it when it connects again.
                 Ok(_) if !is_trusted(&connection) => {
-                    info!("closing the connection: the peer's certificate has expired, or its authority was retired");
+                    info!("closing the connection: the peer's certificate has expired or is disabled, or its authority was retired");
                     connection.close();
                     break;
                 }

@@ -4,6 +4,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use dfs_proto::PeerIdentity;
+use dfs_proto::internal::NodeKeys;
 use parking_lot::{Mutex, RwLock};
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -25,6 +27,7 @@ pub(crate) struct Trust {
     verifiers: RwLock<Verifiers>,
     /// A copy of the oldest generation, which every request reads.
     oldest: AtomicU32,
+    pub node_keys: RwLock<NodeKeys>,
 }
 
 #[derive(Debug)]
@@ -38,7 +41,8 @@ impl Trust {
     pub fn load(path: &Path) -> Result<Trust, String> {
         let roots = Roots::read(path)?;
         let (stored, oldest) = (Mutex::new(roots.span), AtomicU32::new(roots.span.0));
-        Ok(Trust { path: path.to_owned(), stored, verifiers: RwLock::new(Verifiers::new(roots)?), oldest })
+        let verifiers = RwLock::new(Verifiers::new(roots)?);
+        Ok(Trust { path: path.to_owned(), stored, verifiers, oldest, node_keys: RwLock::default() })
     }
 
     pub fn roots(&self) -> Roots {
@@ -47,6 +51,10 @@ impl Trust {
 
     pub fn has_retired(&self, generation: u32) -> bool {
         generation < self.oldest.load(Ordering::Relaxed)
+    }
+
+    pub fn has_disabled(&self, holder: PeerIdentity, certified_ms: u64) -> bool {
+        crate::node_keys::is_node(holder.role) && !self.node_keys.read().admits(holder.id, certified_ms)
     }
 
     /// Uses these roots for new connections if they are newer, and returns whether they were.

@@ -6,9 +6,10 @@ use std::path::{Path, PathBuf};
 use dfs_client::ClusterConfig;
 use dfs_proto::Role;
 use dfs_rpc::internal::joining::{certified_key, certify_again};
+use dfs_rpc::internal::node_keys::certified_ms;
 use dfs_rpc::pki::{self, Authority};
 
-use super::messages::{Files, Offered, Place};
+use super::messages::{Files, Offered, Place, Restore};
 use crate::certificates::{self, Stored};
 use crate::error::{Failure, Result};
 use crate::local::layout::Layout;
@@ -102,12 +103,13 @@ impl Holder {
 
     /// Certifies the machine's key. The directory keeps the certificate, from which renewals and rotations sign the next
     /// one. The caller holds the directory's lock.
-    pub fn grant(&self, authority: &Authority, key: &[u8]) -> Result<Files> {
+    pub fn grant(&self, authority: &Authority, key: &[u8], restore: Option<&Restore>) -> Result<Files> {
         let Stored { name, path, .. } = &self.stored;
         let unit = if matches!(self.role(), Role::Client | Role::Admin) { String::new() } else { read(&self.unit())? };
         let mut files = Files { certificate: read(path)?, config: read(&self.config())?, unit };
         let present = certified_key(&files.certificate);
-        if present.as_deref() == Some(key) {
+        let is_disabled = restore.is_some_and(|it| it.is_full && certified_ms(&files.certificate) < it.cutoff_ms);
+        if present.as_deref() == Some(key) && !is_disabled {
             return Ok(files);
         }
         if present != certified_key(&self.stored.pem) {
@@ -117,7 +119,8 @@ impl Holder {
             return Err(Failure::failed(format!("{name} was left out of a rotation of the certificate authority")));
         }
         let old = pki::describe(&files.certificate).unwrap_or(self.stored.certificate);
-        files.certificate = certify_again(authority, &old, key)?;
+        let cutoff_ms = certified_ms(&files.certificate).saturating_add(1).max(restore.map_or(0, |it| it.cutoff_ms));
+        files.certificate = certify_again(authority, &old, key, cutoff_ms)?;
         pki::replace_certificate(path, &files.certificate)?;
         if !self.has_joined() {
             let unused = path.with_extension("key");

@@ -92,6 +92,8 @@ pub struct Restore {
     pub without: Vec<NodeId>,
     /// The key that a full restore leaves enabled.
     pub admin: NodeId,
+    /// The restore certifies keys at this time or later. A full restore disables all older keys of nodes.
+    pub cutoff_ms: u64,
 }
 
 #[derive(Serialize, Deserialize)]

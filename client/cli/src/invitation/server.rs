@@ -82,10 +82,16 @@ pub struct Known<'a> {
     pub holders: Vec<Holder>,
 }
 
+impl Known<'_> {
+    pub fn certify(&self, id: NodeId, key: &[u8], restore: Option<&Restore>) -> Result<Files> {
+        let holder = self.holders.iter().find(|holder| holder.id() == id).expect("only known holders are offered");
+        holder.grant(&Authority::load(&self.layout.pki())?, key, restore)
+    }
+}
+
 impl Issuer for Known<'_> {
     async fn grant(&mut self, id: NodeId, key: &[u8]) -> Result<Files> {
-        let holder = self.holders.iter().find(|holder| holder.id() == id).expect("only known holders are offered");
-        holder.grant(&Authority::load(&self.layout.pki())?, key)
+        self.certify(id, key, None)
     }
 }
 

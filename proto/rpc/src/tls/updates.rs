@@ -109,7 +109,10 @@ fn install_roots(tls: &Tls, bundle: &RootBundle) -> Result<(), String> {
 
 fn install_certificate(tls: &Tls, pem: &str) -> Result<(), String> {
     let (before, new) = (tls.own.current(), tls.own.successor(pem.as_bytes())?);
-    tls.verify_chain(&new.cert)?;
+    let holder = tls.verify_chain(&new.cert)?;
+    if tls.trust.has_disabled(holder, crate::node_keys::certified_ms(pem)) {
+        return Err("it renews a certificate that a restore has disabled".to_owned());
+    }
     if !tls.own.adopt(new) {
         return Ok(());
     }

@@ -1,6 +1,7 @@
 //! Restricted keys, revocation, renewal and the audit log, through commands, mounts and the protocol.
 
 mod requests;
+mod restored;
 mod restrictions;
 mod secrets;
 mod wire;

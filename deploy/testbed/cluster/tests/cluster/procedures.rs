@@ -212,6 +212,11 @@ fn interrupted_restores_continue_and_keep_existing_data() {
 }
 
 #[test]
+fn restores_disable_the_old_keys_of_nodes() {
+    run("restored_keys.sh");
+}
+
+#[test]
 fn a_cluster_is_installed_and_restored_over_ssh() {
     run("by_hand.sh");
 }

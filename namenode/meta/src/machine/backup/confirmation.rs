@@ -12,12 +12,12 @@ use crate::state::view::{Change, Fault, View};
 /// The first rules under which every namenode refuses unconfirmed keys.
 pub const CONFIRMATION_RULES: u32 = 8;
 
-/// The changes that disable all keys but `admin`. They also raise older rules, because a namenode of an older release
+/// The changes that disable all keys but `enabled`. They also raise older rules, because a namenode of an older release
 /// would ignore the list.
-pub fn disable_keys(view: &dyn View, wanted: &Restore<'_>, admin: NodeId) -> Result<Vec<Change>, Fault> {
+pub fn disable_keys(view: &dyn View, wanted: &Restore<'_>, enabled: &ConfirmedKeys) -> Result<Vec<Change>, Fault> {
     let (changes, ()) = restore::changes(view, wanted.time(), |tx| {
         rules::set(tx, CONFIRMATION_RULES)?;
-        Ok(tx.put(key(), &ConfirmedKeys::only([admin]))?)
+        Ok(tx.put(key(), enabled)?)
     })?;
     Ok(changes)
 }
@@ -25,8 +25,8 @@ pub fn disable_keys(view: &dyn View, wanted: &Restore<'_>, admin: NodeId) -> Res
 /// `AddedCommand::ConfirmKeys`. Group 0 adds the keys to its list, and the other groups copy that list.
 pub(crate) fn apply(tx: &mut Tx<'_>, keys: &ConfirmedKeys) -> Result<(), Failure> {
     let is_copy = !groups::group_of(&tx.totals).is_first();
-    let all = if is_copy { keys.clone() } else { confirmed_keys(tx.view())?.union(keys) };
-    if all.0.as_ref().is_some_and(|keys| keys.len() > CONFIRMED_KEYS_MAX) {
+    let all = if is_copy { keys.clone() } else { confirmed_keys(tx.view())?.with(keys) };
+    if all.count() > CONFIRMED_KEYS_MAX {
         let text = format!(
             "the limit of {CONFIRMED_KEYS_MAX} confirmed keys has been reached; see `dfs cluster confirm --help`"
         );

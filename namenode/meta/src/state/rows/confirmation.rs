@@ -1,4 +1,4 @@
-//! The keys that an administrator has confirmed since a full restore.
+//! The keys that a restore has left enabled, or that an administrator has confirmed since.
 
 use dfs_proto::internal::ConfirmedKeys;
 

@@ -1,4 +1,4 @@
-//! `dfs cluster confirm`: enables keys after the restore of a full backup.
+//! `dfs cluster confirm`: enables keys after a restore.
 
 use dfs_client::Dfs;
 use dfs_client::internal::ask_leader;
@@ -15,10 +15,11 @@ use crate::text::plural;
 
 #[derive(clap::Args, Debug)]
 pub struct Args {
-    /// Names or IDs, as `dfs cluster keys` shows them; a refused client prints its ID
+    /// Names or IDs, as `dfs cluster keys --all` shows them; a refused client prints its ID. For a node, the command
+    /// enables the key whose certificate is in the cluster's directory, and disables its older keys
     #[arg(value_name = "NAME", required_unless_present = "all")]
     names: Vec<String>,
-    /// Enable all keys, also unlisted ones; first repeat each `dfs cluster revoke` since the backup
+    /// Enable all keys of clients and administrators, also unlisted ones; first repeat each `dfs cluster revoke` since the backup
     #[arg(long, conflicts_with = "names")]
     all: bool,
 }
@@ -27,7 +28,17 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let (dfs, _, holders) = super::keys::known(context).await?;
     let revoked = dfs.revoked_keys().await?;
     let ids = args.names.iter().map(|name| find(&holders, &revoked, name)).collect::<Result<Vec<_>>>()?;
-    let keys = if args.all { ConfirmedKeys::ALL } else { ConfirmedKeys::only(ids.clone()) };
+    let mut keys = if args.all { ConfirmedKeys::ALL } else { ConfirmedKeys::only(ids.clone()) };
+    let earlier = confirmed(&dfs).await?.nodes;
+    for id in &ids {
+        let cutoff_ms = match holders.iter().find(|holder| holder.info.id == *id) {
+            Some(holder) if !holder.is_node() => continue,
+            Some(Holder { stored: Some(stored), .. }) => stored.certified_ms(),
+            // The ID may be a node's. Keys that a restore has replaced stay disabled.
+            _ => earlier.cutoffs_ms.get(id).copied().unwrap_or(0),
+        };
+        keys.nodes.cutoffs_ms.insert(*id, cutoff_ms);
+    }
     ask_leader(&dfs, AddedRequest::ConfirmKeys(keys)).await?;
     let has_record = |id: NodeId| holders.iter().any(|it| it.info.id == id && !super::keys::is_forgotten(&it.info));
     for id in ids.iter().filter(|id| is_restricted(**id) && !has_record(**id)) {
@@ -38,15 +49,16 @@ pub async fn run(context: &Context, args: Args) -> Result {
     if context.out.json {
         return context.out.object(json!({"confirmed": ids, "all": args.all}));
     }
-    let what = if args.all { "all keys that are not revoked".to_owned() } else { plural(ids.len(), "key") };
+    let what = if args.all {
+        "all keys of clients and administrators that are not revoked".to_owned()
+    } else {
+        plural(ids.len(), "key")
+    };
     context.out.say(format!("confirmed {what}"))
 }
 
 fn find(holders: &[Holder], revoked: &[NodeId], name: &str) -> Result<NodeId> {
     let id = match certificates::named(holders, name)? {
-        Some(holder) if holder.is_node() => {
-            return Err(Failure::usage(format!("{name} is a node, and needs no confirmation")));
-        }
         Some(holder) => holder.info.id,
         None => name.parse().map(NodeId).map_err(|_| {
             Failure::usage(format!("no key has the name {name}"))

@@ -159,7 +159,7 @@ impl Issuer for NewKey<'_> {
     async fn grant(&mut self, id: NodeId, key: &[u8]) -> Result<Files> {
         let authority = self.access.authority(self.context, self.layout)?;
         if let Some(holder) = stored_key(self.layout, self.config, &self.info.name).filter(|holder| holder.id() == id) {
-            return holder.grant(&authority, key);
+            return holder.grant(&authority, key, None);
         }
         let folder = machines::key_folder(self.layout, &self.info.name)?;
         let certificate = self.certificate.get_or_insert(certify(&authority, self.info.role, id, key)?).clone();

@@ -291,7 +291,11 @@ pub async fn known(context: &Context) -> Result<(Dfs, ClusterConfig, Vec<Holder>
 pub async fn list(context: &Context, args: Keys) -> Result {
     let (dfs, _, mut holders) = known(context).await?;
     let confirmed = super::confirm::confirmed(&dfs).await?;
-    let is_disabled = |holder: &Holder| !holder.is_node() && !holder.is_revoked && !confirmed.contains(holder.info.id);
+    let is_disabled = |holder: &Holder| match &holder.stored {
+        _ if holder.is_revoked => false,
+        _ if !holder.is_node() => !confirmed.contains(holder.info.id),
+        stored => stored.as_ref().is_some_and(|it| !confirmed.nodes.admits(holder.info.id, it.certified_ms())),
+    };
     holders.retain(|holder| args.all || !holder.is_node());
     if context.out.json {
         let key = |holder: &Holder| {
@@ -359,10 +363,7 @@ pub async fn revoke(context: &Context, args: Revoke) -> Result {
     if context.out.json {
         return context.out.object(json!({"client": client, "revoked": true}));
     }
-    context
-        .out
-        .say(format!("key {} is revoked: namenodes reject it now, and datanodes within seconds", escape(name)))?;
-    context.out.say(format!("keep its ID, {client}: after the restore of an older full backup, revoke it again"))
+    context.out.say(format!("key {} is revoked: namenodes reject it now, and datanodes within seconds", escape(name)))
 }
 
 async fn is_in_use_or_revoked(dfs: &Dfs, id: NodeId) -> Result<bool> {

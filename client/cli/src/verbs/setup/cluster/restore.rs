@@ -1,5 +1,6 @@
 //! `dfs cluster restore`: the administrator's part of a restore. `JOIN.md`, section 5, has the rules.
 
+mod old_keys;
 mod source;
 
 use std::collections::BTreeSet;
@@ -89,7 +90,7 @@ impl Issuer for Restoring<'_> {
         let rekeyed = stored.filter(|stored| certified_key(&stored.pem).as_deref() != Some(key));
         self.record.rekeyed.extend(rekeyed.map(|stored| stored.name.clone()));
         self.save()?;
-        self.known.grant(holder, key).await
+        self.known.certify(holder, key, Some(&self.record.restore))
     }
 
     fn finished(&mut self, machine: &str) -> Result {
@@ -148,7 +149,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
     }
     if args.identity.is_some() {
         let confirmed = super::confirm::confirmed(&Dfs::connect(&restored[0], Options::default()).await?).await?;
-        warn_of_keys(context, confirmed.0.is_some().then_some(own_key(&restored[0])?));
+        warn_of_keys(context, confirmed.clients.is_some().then_some(own_key(&restored[0])?));
     }
     context.out.note("S3 access keys stay disabled until you confirm them; see `dfs s3 key list`");
     context.out.note("back up the cluster's directory again: renewals need the certificates in it");
@@ -169,6 +170,7 @@ async fn ask_safe_mode(config: &ClusterConfig) -> Result<Option<SafeMode>> {
 async fn invite(context: &Context, layout: &Layout, args: &Args, source: Source) -> Result {
     let config = load_config(&layout.cluster_toml())?;
     let mut nodes = holders::nodes(layout, &config);
+    let cutoff_ms = old_keys::cutoff_ms(&nodes);
     if let Some(name) = args.without.iter().find(|name| nodes.iter().all(|node| node.machine != **name)) {
         return Err(Failure::usage(format!("the cluster's directory has no machine `{name}`")));
     }
@@ -198,30 +200,40 @@ async fn invite(context: &Context, layout: &Layout, args: &Args, source: Source)
         context.out.note(format!("{} is not restored; the other datanodes take its data", node.name()));
     }
     let admin = own_key(&config)?;
-    let restore =
-        Restore { id: rand::random(), backup: source.name, is_full, seeds, alone: args.alone, without, admin };
+    let restore = Restore {
+        id: rand::random(),
+        backup: source.name,
+        is_full,
+        seeds,
+        alone: args.alone,
+        without,
+        admin,
+        cutoff_ms,
+    };
 
     let path = layout.dir.join(RECORD);
-    let is_same =
-        |old: &Record| old.namenodes == namenodes && old.restore == Restore { id: old.restore.id, ..restore.clone() };
+    let is_same = |old: &Record| {
+        old.namenodes == namenodes
+            && old.restore == Restore { id: old.restore.id, cutoff_ms: old.restore.cutoff_ms, ..restore.clone() }
+    };
     let earlier: Option<Record> = durable::load(&path)?;
     let rekeyed = earlier.as_ref().map(|record| record.rekeyed.clone()).unwrap_or_default();
     let record = earlier.filter(is_same).unwrap_or(Record { restore, namenodes, finished: BTreeSet::new(), rekeyed });
     for machine in &record.finished {
         context.out.note(format!("{machine} has finished, according to {RECORD} in the cluster's directory"));
     }
+    let invited: Vec<_> = nodes.iter().map(Holder::id).collect();
     nodes.retain(|node| !record.finished.contains(&node.machine));
     nodes.iter().try_for_each(|node| invitation.add(node, true))?;
     invitation.restore = Some(record.restore.clone());
     context.out.note("Run these commands at the same time, because they wait for each other.");
     let issuer = Restoring { known: Known { layout, holders: nodes }, record };
     invitation.serve(context, layout, &config, &args.flags, issuer).await?;
-    if let Some(Record { rekeyed, .. }) = durable::load(&path)?.filter(|record: &Record| !record.rekeyed.is_empty()) {
-        context.out.warning(format!(
-            "the lost keys of {} are still valid; if their disks have left your control, run `dfs cluster rotate-ca` \
-             after you leave safe mode",
-            Vec::from_iter(rekeyed).join(", ")
-        ));
+    if !is_full {
+        let rekeyed = durable::load::<Record>(&path)?.map(|record| record.rekeyed).unwrap_or_default();
+        let mut nodes = holders::nodes(layout, &config);
+        nodes.retain(|node| invited.contains(&node.id()));
+        Box::pin(old_keys::disable(context, &config, &nodes, rekeyed)).await;
     }
     fs::remove_file(&path).map_err(|error| Failure::local(&path, &error))
 }

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use dfs_rpc::internal::FileLock;
 use dfs_rpc::internal::joining::{certified_key, new_key, public_key};
+use dfs_rpc::internal::node_keys::certified_ms;
 use dfs_rpc::internal::rotation::validity;
 use dfs_rpc::pki;
 
@@ -118,7 +119,11 @@ impl Credentials {
             ))
             .hint("the administrator must use the current copy of the cluster's directory"));
         }
-        if !old.is_some_and(|old| old.outranks(new)) || present.and_then(certified_key) != certified_key(certificate) {
+        let is_kept = |pem: &str| {
+            let is_same_key = certified_key(pem) == certified_key(certificate);
+            is_same_key && certified_ms(pem) >= certified_ms(certificate) && old.is_some_and(|old| old.outranks(new))
+        };
+        if !present.is_some_and(is_kept) {
             durable::write(&self.file("pem"), PRIVATE, certificate)?;
         }
         durable::write(&self.dir.join("ca.pem"), 0o644, roots)

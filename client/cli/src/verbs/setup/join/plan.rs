@@ -55,6 +55,7 @@ mod tests {
                 alone: false,
                 without: Vec::new(),
                 admin: crate::local::layout::ADMIN_ID,
+                cutoff_ms: 0,
             })
         };
         let after = |next, restore: &Option<Restore>, new: &Option<Restore>| {

@@ -107,7 +107,7 @@ async fn open(access: &RepositoryAccess, restore: &Restore) -> Result<full::rest
         manifest,
         identity,
         without: restore.without.clone(),
-        keys: KeyPolicy { admin: restore.admin, may_finalize: true },
+        keys: KeyPolicy { admin: restore.admin, may_finalize: true, cutoff_ms: Some(restore.cutoff_ms) },
     })
 }
 

@@ -45,6 +45,17 @@ impl Peer {
         })
     }
 
+    /// Whether the first datanode replies to an administrator's request, even if with a refusal.
+    pub fn first_datanode_answers(&self) -> bool {
+        let node = &self.config.datanodes[0];
+        let target = Target { plane: Plane::Data, role: Role::Datanode, node: node.id, addr: node.addr };
+        self.runtime.block_on(async {
+            let Ok(connection) = self.pool.get(&target).await else { return false };
+            let reply = call::<_, ManageReply>(&connection, &DataRequest::Manage(Manage::EmptyTrash), DEADLINE).await;
+            matches!(reply, Ok(_) | Err(RpcError::Refused(_)))
+        })
+    }
+
     /// Whether the first namenode replies to a message that is no Raft request, rather than ending the connection.
     pub fn raft_port_answers(&self, addr: SocketAddr) -> bool {
         let target = Target { plane: Plane::Raft, role: Role::Namenode, node: self.config.namenodes[0].id, addr };

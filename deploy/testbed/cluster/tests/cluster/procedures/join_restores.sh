@@ -70,7 +70,7 @@ wait "$second" || test $? = 5
 cat said
 invite cluster restore backups --without 10.0.0.1
 join_all /mnt
-grep -q 'lost keys of dn3, nn3 are' "$SITE/invited"
+grep -q 'lost keys of dn3, nn3 are disabled' "$SITE/invited"
 test "$(kept nn2) $(kept nn1-g1)" = '1 1'
 has_all_files
 dfs safe-mode leave

@@ -113,8 +113,11 @@ impl World {
                 _ => {}
             }
         }
-        let keys =
-            Some(KeyPolicy { admin: dfs_rpc::Tls::load(&self.bed.config.tls)?.identity().id, may_finalize: true });
+        let keys = Some(KeyPolicy {
+            admin: dfs_rpc::Tls::load(&self.bed.config.tls)?.identity().id,
+            may_finalize: true,
+            cutoff_ms: None,
+        });
         for config in seeds {
             let seed = Seed { config, encryption: Encryption::default(), alone: false, keys };
             repository.restore_group(&manifest, identity, &without, seed).await?;

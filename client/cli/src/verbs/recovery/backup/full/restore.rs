@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::{Limit, Repo, Secret, progress};
 use crate::context::Context;
-use crate::error::Result;
+use crate::error::{Failure, Result};
 use crate::local::layout::ADMIN_ID;
 use crate::text::escape;
 use crate::{role, service, units};
@@ -66,8 +66,8 @@ pub struct Restore {
 pub fn warn_of_keys(context: &Context, enabled: Option<NodeId>) {
     context.out.warning(match enabled {
         Some(admin) => format!(
-            "the keys of clients and administrators, except key {admin}, are disabled until you run \
-             `dfs cluster confirm NAME...`; for nodes, repeat each `dfs cluster revoke` since the backup"
+            "all keys, except administrator's key {admin} and those of the restored nodes, are disabled until you run \
+             `dfs cluster confirm NAME...`"
         ),
         None => "keys that were revoked after the backup are valid again; repeat each `dfs cluster revoke`".to_owned(),
     });
@@ -78,7 +78,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
         (super::load_identity(&args.secret.identity)?, args.repo.open(context, args.limit.bwlimit).await?);
     let manifest = repository.manifest(Some(&args.name)).await?;
     let without = args.without.into_iter().map(NodeId).collect();
-    let keys = KeyPolicy { admin: NodeId(args.admin_key), may_finalize: !args.no_finalize };
+    let keys = KeyPolicy { admin: NodeId(args.admin_key), may_finalize: !args.no_finalize, cutoff_ms: None };
     let restore = Restore { repository, manifest, identity, without, keys };
     match args.namenode {
         Some(path) => restore.namenode(context, &path, args.alone).await,
@@ -127,6 +127,9 @@ impl Restore {
             context.out.say(format!("Restore one namenode in each of the metadata groups {}.", groups.join(", ")))?;
         }
         warn_of_keys(context, has_disabled_keys.then_some(self.keys.admin));
+        context.out.note(
+            "the restored nodes keep their saved keys; if one of those was revoked or stolen, use `dfs cluster restore`",
+        );
         crate::verbs::recovery::backup::explain_start(context, &name, &others)
     }
 
@@ -144,10 +147,15 @@ impl Restore {
             &counts,
         );
         let restored = progress::show(context, &counts, work).await;
+        let saved = match restored.is_ok() {
+            true => dfs_datanode::internal::save_confirmed_keys(&config.data_dir, &self.keys.enabled()).await,
+            false => Ok(()),
+        };
         for dir in dfs_datanode::directories(&config).unwrap_or_default() {
             service::inherit_owner(path, &dir)?;
         }
         restored?;
+        saved.map_err(|error| Failure::local(&config.data_dir, &error))?;
         Ok((config.name, [&counts.total_bytes, &counts.transferred_bytes].map(|count| count.load(Ordering::Relaxed))))
     }
 

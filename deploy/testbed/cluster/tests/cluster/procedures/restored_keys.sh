@@ -1,0 +1,78 @@
+# After each kind of restore, the cluster refuses the old keys of nodes, and accepts current, confirmed and new ones.
+# shellcheck shell=bash source=site.sh
+. "$(dirname "$0")/site.sh"
+
+full() { dfs backup full "$1" offsite.toml "${@:2}"; }
+reinstall() { ssh "$1" 'rm -rf /var/lib/dfs /etc/systemd/system/dfs-*'; }
+# keep MACHINE NODE COPY: copies a node's key into a client's directory.
+keep() {
+    cp -r laptop "$3"
+    for kind in pem key; do cp "$SITE/machines/$1/lib/dfs/$2/$2.$kind" "$3/client.$kind"; done
+}
+# says COPY PATTERN COMMAND...: the command logs the pattern. It may keep retrying, so it is stopped then.
+says() {
+    : >said
+    dfs --log debug --cluster "$1/cluster.toml" "${@:3}" >>said 2>&1 &
+    eventually grep -E 'has disabled this key|does not allow' said
+    kill $! 2>/dev/null || true
+    wait $! || true
+    grep -q "$2" said
+}
+is_disabled() { says "$1" 'has disabled this key of node' ls /; }
+# The namenode accepts the connection, and then refuses the request because of the key's role.
+is_enabled() { says "$1" 'does not allow' ls /; }
+
+dfs_and_install cluster new --replication 1 10.0.0.{1,2} 2>/dev/null
+dfs cluster form
+dfs put /etc/passwd /file
+dfs -q cluster key laptop >/dev/null
+cp -r dfs-data/laptop .
+printf 'location = "%s"\nrecipients = ["%s"]\n' "$PWD/offsite" "$(dfs -q backup full keygen key)" >offsite.toml
+full init
+full save-keys dfs-data
+full create
+name=$(full list | awk 'END { print $1 }')
+keep 10.0.0.1 dn1 first-dn1
+keep 10.0.0.1 nn1 first-nn1
+keep 10.0.0.2 dn2 revoked-dn2
+dfs cluster revoke dn2 --force
+
+echo "== A full restore by hand (at $SECONDS s)"
+crash nn1 dn1 dn2
+home=$SITE/machines/10.0.0.1/lib/dfs
+rm -r "$home"/{nn1,dn1}/data
+dn2=$(sed -n 's/^node = //p' dfs-data/10.0.0.2/dn2/datanode.toml)
+full restore "$name" -i key --without "$dn2" --namenode "$home/nn1/namenode.toml"
+full restore "$name" -i key --without "$dn2" --datanode "$home/dn1/datanode.toml"
+ssh 10.0.0.1 systemctl start dfs-nn1 dfs-dn1
+dfs safe-mode wait
+dfs cluster confirm --all
+is_disabled revoked-dn2
+# A renewal does not enable a key.
+dfs cluster renew dn2
+prints 'dn2 .* disabled' dfs cluster keys --all
+dfs cluster confirm dn2
+is_enabled revoked-dn2
+
+echo "== A full restore with new keys (at $SECONDS s)"
+crash nn1 dn1
+reinstall 10.0.0.1
+rm -r dfs-data
+invite cluster restore offsite.toml -i key --without 10.0.0.2
+join_all /mnt
+for copy in first-nn1 first-dn1 revoked-dn2; do is_disabled $copy; done
+dfs safe-mode leave
+dfs_and_install cluster add 10.0.0.3 2>/dev/null
+eventually prints 'dn3 .*live' dfs datanode list
+
+echo "== A metadata restore with new keys (at $SECONDS s)"
+dfs backup create backups
+for node in nn1 dn1; do keep 10.0.0.1 $node second-$node; done
+is_enabled second-dn1
+crash nn1 dn1
+reinstall 10.0.0.1
+invite cluster restore backups
+join_all /mnt
+for copy in {first,second}-{nn1,dn1}; do is_disabled $copy; done
+dfs safe-mode leave
+dfs cat /file | cmp - /etc/passwd
