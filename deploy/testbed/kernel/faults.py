@@ -183,14 +183,14 @@ def a_read_sees_another_mounts_write_while_its_own_mount_extends_the_file(bed, v
         "fallocate": (os.posix_fallocate, PAGE, PAGE),
         "ftruncate": (os.ftruncate, 2 * PAGE),
     }[variant]
-    for name in "abcdef":
+    for number, name in enumerate("abcdef", 1):
         writer.write_file(name, b"", True)
         extended, read, written = (agent.open_file(name, "+") for agent in (extender, reader, writer))
         extender.pwrite(extended, b"e", 0)
         # The last byte makes the extension wait until this write is stored.
         writer.pwrite(written, b"w" * (PAGE + 1), 0)
         extender.submit(variant, function, extended, *arguments)
-        time.sleep(0.001)
+        time.sleep(number / 2000)
         spinner.submit("spin", calls.occupy_processor, 0.1)
         time.sleep(0.06)
         expect("the other mount's page", reader.pread(read, PAGE, 0), b"w" * PAGE)
