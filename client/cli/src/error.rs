@@ -260,6 +260,11 @@ impl Failure {
         self.wire
     }
 
+    /// Whether the path is in a tree that has just moved to another metadata group.
+    pub fn has_moved(&self) -> bool {
+        self.wire == Some(ErrorKind::Stale) && self.message.ends_with(dfs_proto::internal::migration::MOVED)
+    }
+
     pub fn causes(&self) -> impl Iterator<Item = &str> {
         self.causes.iter().map(String::as_str)
     }

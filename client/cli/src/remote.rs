@@ -6,6 +6,7 @@ use dfs_client::Dfs;
 use dfs_client::internal::files::entries::Entries;
 pub use dfs_client::internal::files::reserved::Purpose;
 use dfs_client::internal::junctions::is_junction;
+use dfs_client::internal::migration::is_removed;
 use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::meta::DirEntry;
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name};
@@ -236,7 +237,7 @@ impl Walk<'_> {
                 // Removed since the page was read, unless the answer says otherwise.
                 None => match self.remote.dfs.getattr(&self.remote.caller, entry.inode).await {
                     Ok(attr) => attr,
-                    Err(error) if matches!(error.kind, ErrorKind::NotFound | ErrorKind::Stale) => continue,
+                    Err(error) if is_removed(&error) => continue,
                     Err(error) if error.kind.retryable() && is_junction(&self.remote.dfs, entry.inode) => {
                         let failure = Failure::from(error).at(format!("metadata group {group}"));
                         self.silent.insert(group, failure.clone());

@@ -9,6 +9,7 @@ use dfs_proto::{Caller, ErrorKind, InodeId, XattrName};
 
 use crate::api::crossing::Silence;
 use crate::api::dfs::Dfs;
+use crate::api::history::migration::is_removed;
 use crate::error::{Error, Result, unexpected_answer};
 
 /// Returns one page of the keys below `start`, which is the directory of the range's prefix. That takes one query, or
@@ -47,7 +48,7 @@ impl Directories for Queries {
             .list_names(&self.caller, directory, (after, prefix), limit, Some(&self.xattr), Silence::Fails)
             .await
         {
-            Err(error) if matches!(error.kind, ErrorKind::NotFound | ErrorKind::Stale) => Ok(None),
+            Err(error) if is_removed(&error) => Ok(None),
             page => page.map(Some),
         }
     }

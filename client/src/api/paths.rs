@@ -9,6 +9,7 @@ use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name};
 
 use crate::api::dfs::Dfs;
 use crate::api::file::File;
+use crate::api::history::migration::is_removed;
 use crate::api::namespace::MakeOptions;
 use crate::error::{Error, Result};
 use crate::files::entries::Entries;
@@ -283,7 +284,7 @@ impl Walk {
                 Some(attr) => attr,
                 None => match self.dfs.getattr(&self.caller, entry.inode).await {
                     Ok(attr) => attr,
-                    Err(error) if matches!(error.kind, ErrorKind::NotFound | ErrorKind::Stale) => continue,
+                    Err(error) if is_removed(&error) => continue,
                     Err(error) => return Err(error),
                 },
             };
@@ -314,7 +315,7 @@ impl Level {
             match self.entries.next().await {
                 Ok(Some(page)) => self.page = page.into(),
                 Ok(None) => break,
-                Err(error) if matches!(error.kind, ErrorKind::NotFound | ErrorKind::Stale) => break,
+                Err(error) if is_removed(&error) => break,
                 Err(error) => return Err(error.context(shown(&self.path))),
             }
         }

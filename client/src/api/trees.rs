@@ -9,6 +9,7 @@ use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, Name, XattrName};
 
 use crate::api::crossing::{Silence, missing_target};
 use crate::api::dfs::Dfs;
+use crate::api::history::migration::is_removed;
 use crate::error::{Error, Result, unexpected_answer};
 
 /// The pause between two questions about a removal doubles from the first value to the second.
@@ -186,7 +187,7 @@ impl Dfs {
         }
         let (summary, mut has_junctions) =
             dfs.visit_tree(caller, attr.inode, u64::MAX, true).await.map_err(|error| match error.kind {
-                ErrorKind::Stale => Error::new(ErrorKind::NotFound, "no such file or directory"),
+                ErrorKind::Stale if is_removed(&error) => Error::new(ErrorKind::NotFound, "no such file or directory"),
                 _ => error,
             })?;
         let (mut deadline, stub) = (dfs.client.deadline(), self.stub_before(attr.inode));

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use dfs_client::internal::files::entries::classify;
 use dfs_client::internal::files::reserved::Purpose;
+use dfs_client::internal::migration::is_removed;
 use dfs_client::internal::{groups, junctions};
 use dfs_client::{Dfs, Error, Mark};
 use dfs_proto::internal::groups::GroupId;
@@ -41,7 +42,7 @@ struct Ahead {
     caller: Caller,
     after: u64,
     attrs: bool,
-    fetch: JoinHandle<Result<Page, Errno>>,
+    fetch: JoinHandle<Result<Page, Error>>,
 }
 
 impl Drop for Ahead {
@@ -98,12 +99,17 @@ impl Fs {
         let is_checked = self.squash == Squash::Off && directory.inode.snapshot().is_none();
         loop {
             let page = match self.page_behind(&directory, &caller, behind, attrs).await {
-                Err(Errno::ACCESS) if caller.uid != 0 && (is_checked || self.kernel_decides(who)) => {
+                Err(error)
+                    if error.errno() == libc::EACCES && caller.uid != 0 && (is_checked || self.kernel_decides(who)) =>
+                {
                     caller = Caller::ROOT;
                     continue;
                 }
-                // The directory was removed.
-                Err(Errno::STALE) if directory.inode.snapshot().is_none() => return Ok(Vec::new()),
+                Err(error)
+                    if error.kind == ErrorKind::Stale && is_removed(&error) && directory.inode.snapshot().is_none() =>
+                {
+                    return Ok(Vec::new());
+                }
                 page => page?,
             };
             // What lies above the top of the mount is not shown, not even as a number.
@@ -136,7 +142,7 @@ impl Fs {
         caller: &Caller,
         position: u64,
         attrs: bool,
-    ) -> Result<Arc<Page>, Errno> {
+    ) -> Result<Arc<Page>, Error> {
         let buffered = if position == 0 { None } else { directory.page.lock().clone() };
         if let Some(page) = buffered.filter(|page| page.serves(position, attrs)) {
             return Ok(page);
@@ -195,7 +201,6 @@ impl Fs {
             }));
         }
         let is_latest = |attr: &Attr| !self.open_inodes.is_open(entry.inode) && self.dfs.is_latest(attr, asked);
-        let is_gone = |error: &Error| matches!(error.kind, ErrorKind::NotFound | ErrorKind::Stale);
         let fresh = match entry.attr.as_ref().filter(|attr| is_latest(attr)) {
             Some(attr) => Ok(attr.clone()),
             // Another mount may be writing the file. Unlike `getattr`, a look-up does not wait for it, and its result gets no TTL.
@@ -207,7 +212,7 @@ impl Fs {
             None => match self.dfs.getattr(caller, entry.inode).await {
                 // Since the page was read the name may have been given to another file. Who lists a directory need not be
                 // allowed to look names up in it.
-                Err(error) if is_gone(&error) => self.dfs.lookup(&Caller::ROOT, directory, &entry.name).await,
+                Err(error) if is_removed(&error) => self.dfs.lookup(&Caller::ROOT, directory, &entry.name).await,
                 known => known,
             },
         };
@@ -218,7 +223,7 @@ impl Fs {
                 listed.attr = Some(attr);
                 Ok(Some(listed))
             }
-            Err(error) if is_gone(&error) => Ok(None),
+            Err(error) if is_removed(&error) => Ok(None),
             Err(error) => Err(error.into()),
         }
     }
@@ -247,7 +252,7 @@ impl Page {
         inode: InodeId,
         after: u64,
         attrs: bool,
-    ) -> Result<Page, Errno> {
+    ) -> Result<Page, Error> {
         let asked = Some(dfs.mark());
         // A mount of a junction does not show its parent, so it need not depend on group 0.
         let is_inside = inode == root && !GroupId::of_inode(root).is_first();

@@ -84,7 +84,7 @@ pub mod transactions {
 /// Moves of trees into junctions.
 pub mod migration {
     pub use crate::machine::migration::{MigrationCommand, admission, survey, switched_directories, writers};
-    pub use crate::state::rows::migration::{Phase, copy_of, migrations};
+    pub use crate::state::rows::migration::{Phase, copy_of, migrations, was_moved};
 }
 
 /// What snapshots, the trash and moves add to quotas.

@@ -265,6 +265,7 @@ fn leaves_cluster(failure: &Failure) -> bool {
 fn existing(attr: Result<Attr>) -> Result<Option<Attr>> {
     use ErrorKind::{NotADirectory, NotFound, Stale, TooManySymlinks};
     match attr {
+        Err(failure) if failure.has_moved() => Err(failure),
         Err(failure) if matches!(failure.wire_kind(), Some(NotFound | NotADirectory | Stale | TooManySymlinks)) => {
             Ok(None)
         }

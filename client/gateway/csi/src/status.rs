@@ -1,6 +1,7 @@
 //! Errors as gRPC reports them.
 
 use dfs_client::ErrorKind;
+use dfs_client::internal::migration::has_moved;
 use tonic::{Code, Status};
 
 pub type Result<T = ()> = std::result::Result<T, Status>;
@@ -8,6 +9,7 @@ pub type Result<T = ()> = std::result::Result<T, Status>;
 /// Kubernetes takes `Unavailable` to mean that the call may have taken effect, and cleans up after it.
 pub fn of_cluster(error: dfs_client::Error) -> Status {
     let code = match error.kind {
+        ErrorKind::Stale if has_moved(&error) => Code::Unavailable,
         ErrorKind::NotFound | ErrorKind::Stale => Code::NotFound,
         ErrorKind::InvalidArgument | ErrorKind::NameTooLong => Code::InvalidArgument,
         ErrorKind::AccessDenied | ErrorKind::NotPermitted | ErrorKind::Forbidden => Code::PermissionDenied,

@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 
+use dfs_client::internal::migration::has_moved;
 use dfs_client::proto::msg::policy::FILE_QUOTA_EXCEEDED;
 use dfs_client::{Error, ErrorKind};
 
@@ -103,7 +104,7 @@ impl Exception {
 impl From<Error> for Exception {
     fn from(error: Error) -> Exception {
         let class = match error.kind {
-            ErrorKind::NotFound | ErrorKind::Stale => Class::FileNotFound,
+            ErrorKind::NotFound | ErrorKind::Stale if !has_moved(&error) => Class::FileNotFound,
             ErrorKind::AccessDenied | ErrorKind::NotPermitted => Class::AccessControl,
             ErrorKind::Exists | ErrorKind::IsADirectory => Class::FileAlreadyExists,
             ErrorKind::NotADirectory => Class::ParentNotDirectory,
@@ -140,7 +141,7 @@ pub trait At<T> {
 impl<T> At<T> for dfs_client::Result<T> {
     fn at(self, path: impl Display) -> Result<T> {
         self.map_err(|error| match error.kind {
-            ErrorKind::NotFound | ErrorKind::Stale => Exception::not_found(path),
+            ErrorKind::NotFound | ErrorKind::Stale if !has_moved(&error) => Exception::not_found(path),
             _ => error.context(path).into(),
         })
     }

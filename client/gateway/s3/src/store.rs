@@ -19,7 +19,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::access::Audience;
 use crate::access::policy::Action;
-use crate::error::{Error, Result, is_gone};
+use crate::error::{Error, Result, is_outdated};
 use crate::object_key::ObjectKey;
 use crate::recent::Recent;
 use crate::record::{IMPLICIT, KEPT, Metadata, Object, Record, XATTR, to_xattr};
@@ -228,7 +228,7 @@ impl Store {
                 let replication = place.complete.then(|| place.last().replication);
                 let new = NewFile { mode: 0o666 & !withheld, umask: UMASK, replication };
                 match self.dfs.create_nameless(&writer, directory, new).await {
-                    Err(error) if is_gone(&error) => {}
+                    Err(error) if is_outdated(&error) => {}
                     file => return Ok((file?, writer, condition)),
                 }
             }
@@ -317,7 +317,7 @@ impl Store {
                 (ErrorKind::Exists, Condition::Any) => {}
                 (ErrorKind::InvalidArgument, _) if !terms.is_empty() => return Err(object_lock::refusal(error)),
                 // This includes a bucket that has got versioning meanwhile.
-                _ if is_gone(&error) => self.unversioned.forget(place.bucket()),
+                _ if is_outdated(&error) => self.unversioned.forget(place.bucket()),
                 _ => return Err(error.into()),
             }
         }
@@ -376,7 +376,7 @@ impl Store {
                 self.dfs.set_xattr(caller, directory, &XATTR, xattr.clone(), XattrMode::Set).await
             };
             let attr = match marked.await {
-                Err(error) if is_gone(&error) => continue,
+                Err(error) if is_outdated(&error) => continue,
                 attr => attr?,
             };
             // A directory that was pruned meanwhile is in the trash, where it still accepts attributes.

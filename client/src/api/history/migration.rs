@@ -73,6 +73,11 @@ pub fn has_moved(error: &Error) -> bool {
     error.kind == ErrorKind::Stale && error.message.ends_with(MOVED)
 }
 
+/// Whether the name or the inode in a failed request no longer exists. A walk may skip that, but not what has moved.
+pub fn is_removed(error: &Error) -> bool {
+    matches!(error.kind, ErrorKind::NotFound | ErrorKind::Stale) && !has_moved(error)
+}
+
 /// Returns the copy of a mount's top if that has moved, and makes the client use it.
 pub async fn follow(dfs: &Dfs, root: InodeId) -> Result<Option<InodeId>> {
     if root == InodeId::ROOT || !GroupId::of_inode(root).is_first() {

@@ -27,7 +27,7 @@
 //! | `Counters` | `rate-limits` | [`rates::LimitsRow`] |
 //! | `Counters` | `groups` | [`groups::GroupsRow`] |
 //! | `Counters` | `transactions`, `junction marks` | `junctions::TransactionsRow`, `junctions::MarksRow` |
-//! | `Counters` | `migrations`; `mount root/`, session; `moved/`, inode | The rows of `migration`: moves into junctions |
+//! | `Counters` | `migrations`; `mount root/`, session; `moved/`, inode; `old directory/`, inode | The rows of `migration`: moves into junctions |
 //! | `Counters` | `mirror targets`; `mirror target/`, inode | The rows of `mirror`: changes that a pass must not undo |
 //! | `Counters` | `heir/`, session | `heirs::HeirRow` |
 //! | `Counters` | `loss/`, session | [`losses::LossRow`] |

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use dfs_meta::internal::migration::admission::{Intent, affected, is_delegated_to, subjects};
-use dfs_meta::internal::migration::{MigrationCommand, Phase, copy_of, migrations};
+use dfs_meta::internal::migration::{MigrationCommand, Phase, copy_of, migrations, was_moved};
 use dfs_meta::rows;
 use dfs_proto::internal::migration::MOVED;
 use dfs_proto::msg::meta::{Op, Query};
@@ -79,8 +79,7 @@ pub fn admit_open(namenode: &Namenode, session: SessionId, query: &Query) -> Res
 /// Tells an inode that has moved from one that was removed, or that is out of a key's reach.
 pub async fn explain(namenode: &Namenode, query: &Query, error: WireError) -> WireError {
     let is_old = |inode| {
-        phase(namenode, &[inode]) == Ok(Some(Phase::Moved))
-            || namenode.read(|view| copy_of(view, inode)).is_ok_and(|copy| copy.is_some())
+        phase(namenode, &[inode]) == Ok(Some(Phase::Moved)) || namenode.read(|view| was_moved(view, inode)) == Ok(true)
     };
     let has_moved =
         matches!(error.kind, ErrorKind::Stale | ErrorKind::AccessDenied) && query.inode().is_some_and(is_old);

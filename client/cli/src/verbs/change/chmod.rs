@@ -1,6 +1,7 @@
 mod mode;
 
-use dfs_proto::{Attr, ErrorKind, FileKind, SetAttr};
+use dfs_client::internal::migration::is_removed;
+use dfs_proto::{Attr, FileKind, SetAttr};
 
 use self::mode::ModeChange;
 use crate::context::Context;
@@ -81,7 +82,7 @@ async fn set_attr(remote: &Remote, path: &DfsPath, attr: &Attr, change: impl Fn(
     match remote.dfs.setattr(&remote.caller, attr.inode, set, None).await {
         Ok(_) => Ok(()),
         // Removed by another client during the walk.
-        Err(error) if error.kind == ErrorKind::Stale => Ok(()),
+        Err(error) if is_removed(&error) => Ok(()),
         Err(error) => Err(Failure::from(error).at(path)),
     }
 }

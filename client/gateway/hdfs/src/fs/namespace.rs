@@ -1,5 +1,6 @@
 //! Making directories, renaming and deleting.
 
+use dfs_client::internal::migration::is_removed;
 use dfs_client::{Attr, Caller, ErrorKind, FileKind, InodeId, MakeOptions, NewNode, RenameMode};
 
 use super::{Found, Fs, not_a_directory, was_refused};
@@ -112,7 +113,8 @@ impl Fs {
         }
         let renamed = self.dfs.rename(caller, from_parent, from_name, to_parent, to_name, RenameMode::NoReplace).await;
         match renamed.as_ref().map_err(|error| error.kind) {
-            Err(ErrorKind::NotFound | ErrorKind::Stale | ErrorKind::Exists | ErrorKind::InvalidArgument) => Ok(false),
+            Err(_) if renamed.as_ref().is_err_and(is_removed) => Ok(false),
+            Err(ErrorKind::Exists | ErrorKind::InvalidArgument) => Ok(false),
             _ => renamed.map(|_| true).at(from),
         }
     }
@@ -180,7 +182,7 @@ impl Fs {
             _ => self.dfs.unlink(caller, parent, name).await.map(drop),
         };
         match removed.as_ref().map_err(|error| error.kind) {
-            Err(ErrorKind::NotFound | ErrorKind::Stale) => Ok(false),
+            Err(_) if removed.as_ref().is_err_and(is_removed) => Ok(false),
             Err(ErrorKind::NotEmpty) => Err(not_empty()),
             _ => removed.map(|()| true).at(path),
         }

@@ -6,7 +6,7 @@ use http::HeaderMap;
 use s3s::S3ErrorCode;
 
 use super::{Store, TRIES, Target};
-use crate::error::{Error, Result, is_gone};
+use crate::error::{Error, Result, is_outdated};
 use crate::object_key::ObjectKey;
 use crate::query::set;
 use crate::record::{Object, Record, XATTR, to_xattr};
@@ -57,7 +57,7 @@ impl Store {
                 Ok::<_, dfs_client::Error>((Some(object), None))
             };
             let (mut current, file) = match opened.await {
-                Err(error) if is_gone(&error) => continue,
+                Err(error) if is_outdated(&error) => continue,
                 opened => opened?,
             };
             let (mut copy, mut target) = (None, target);
@@ -94,7 +94,7 @@ impl Store {
                 let found = Found { object, file, guard: None, lockable, entry: None, bucket, versioning };
                 let Some(copy) = copy.filter(|_| target.version.is_some()) else { return Ok(found) };
                 match Box::pin(self.read_copy(found, copy)).await {
-                    Err(error) if is_gone(&error) => continue,
+                    Err(error) if is_outdated(&error) => continue,
                     found => return Ok(found?),
                 }
             }
@@ -185,7 +185,7 @@ impl Store {
             guard = Some(last.effective_attr());
         }
         let has_lost_guard = match self.has_lost_guard(current, newest.as_ref()).await {
-            Err(error) if is_gone(&error) => return Ok(Err(state)),
+            Err(error) if is_outdated(&error) => return Ok(Err(state)),
             lost => lost?,
         };
         if has_lost_guard {
@@ -207,7 +207,7 @@ impl Store {
             false => self.dfs.access(caller, old.attr.inode, READ).await.map(|()| None),
         };
         match file {
-            Err(error) if is_gone(&error) => Ok(Err(state)),
+            Err(error) if is_outdated(&error) => Ok(Err(state)),
             file => Ok(Ok(Found {
                 file: file?,
                 guard,

@@ -15,7 +15,7 @@ use super::history::{Archived, History};
 use super::id::VersionId;
 use super::lock::KeyLock;
 use super::{ROOT, Versioning, names};
-use crate::error::{Error, Result, is_gone};
+use crate::error::{Error, Result, is_outdated};
 use crate::object_key::ObjectKey;
 use crate::object_lock::Terms;
 use crate::record::{Object, Record};
@@ -65,7 +65,7 @@ impl Store {
             let mut current = match place.file().filter(|_| !key.is_directory) {
                 None => None,
                 Some(seen) => match self.identify(versioning, &seen).await {
-                    Err(error) if is_gone(&error) => continue,
+                    Err(error) if is_outdated(&error) => continue,
                     object => Some(object?),
                 },
             };

@@ -10,7 +10,7 @@ use super::entry::{Content, Entry, SEARCH, WRITE};
 use super::history::Archived;
 use super::id::VersionId;
 use super::{ROOT, Versioning};
-use crate::error::{Error, Result, is_gone};
+use crate::error::{Error, Result, is_outdated};
 use crate::object_key::ObjectKey;
 use crate::record::{Object, XATTR, encode};
 use crate::settings::{Kind, require_owner};
@@ -44,7 +44,7 @@ impl Store {
         for _ in 0..TRIES {
             // Before the lock, so that a user who may not delete cannot delay those who may.
             match self.require_may_delete(caller, &self.locate(caller, target.bucket, &key.names).await?, &key).await {
-                Err(error) if is_gone(&error) => continue,
+                Err(error) if is_outdated(&error) => continue,
                 allowed => allowed?,
             }
             let mut change = self.begin_change(caller, (target.bucket, place.bucket()), &key, versioning).await?;
@@ -98,7 +98,7 @@ impl Store {
                 }
             };
             match removed {
-                Err(error) if is_gone(&error) || error.kind == ErrorKind::Exists => {}
+                Err(error) if is_outdated(&error) || error.kind == ErrorKind::Exists => {}
                 removed => return Ok(removed?),
             }
         }

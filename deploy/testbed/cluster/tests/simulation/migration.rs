@@ -153,3 +153,21 @@ fn only_writers_delay_a_move_after_an_election_or_a_close_beside_a_reader() {
         Ok(())
     });
 }
+
+#[test]
+fn a_walk_that_overlaps_a_move_fails_instead_of_ending_early() {
+    run(async |bed| {
+        bed.add_group(1).await?;
+        let dfs = &bed.observer;
+        let start = dfs.mkdir_all(&ROOT, "/tree/directory", 0o755).await?;
+        dfs.mkdir_all(&ROOT, "/tree/directory/inner", 0o755).await?;
+        let (mut early, mut late) = (dfs.walk(&ROOT, &start), dfs.walk(&ROOT, &start));
+        ensure!(early.next().await?.is_some() && late.next().await?.is_some());
+        migrate(dfs, "/tree").await?;
+        ensure!(early.next().await.is_err_and(|error| has_moved(&error)));
+        // The leader deletes the old tree meanwhile.
+        sleep(Duration::from_secs(60)).await;
+        ensure!(late.next().await.is_err_and(|error| has_moved(&error)));
+        Ok(())
+    });
+}

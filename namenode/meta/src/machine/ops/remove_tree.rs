@@ -16,6 +16,7 @@ use crate::machine::removal::{self, STEP_MAX};
 use crate::machine::scope::Guard;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::{junctions, migration, tree};
+use crate::state::rows::migration::OldDirectoryRow;
 use crate::state::rows::{self, Content, InodeRow, RECLAIM_QUEUE, RemovalRow, RemovalsRow};
 use crate::state::view::Fault;
 
@@ -71,6 +72,7 @@ pub(crate) fn prune(
 ) -> Result<Reply, Failure> {
     let Some(mut removal) = tx.get(&RemovalRow::key(top))? else { return Ok(Reply::Done) };
     tx.uid = removal.caller.uid;
+    let has_moved = rows::migration::copy_of(tx.view(), top)?.is_some();
     let mut checked = None;
     for entry in entries.iter().take(STEP_MAX) {
         if checked != Some(entry.parent) {
@@ -83,10 +85,14 @@ pub(crate) fn prune(
             }
             checked = Some(entry.parent);
         }
+        let is_old_directory = has_moved
+            && rows::inode(tx.view(), entry.inode)?.is_some_and(|row| matches!(row.content, Content::Directory { .. }));
         match tx.attempt(|tx| remove(tx, now, &removal, entry))? {
             Ok(removed) => {
                 removal.removed += u64::from(removed);
-                if removed && entry.open {
+                if removed && is_old_directory {
+                    tx.put(OldDirectoryRow::key(entry.inode), &OldDirectoryRow)?;
+                } else if removed && entry.open {
                     migration::mark_orphan(tx, top, entry.inode)?;
                 }
             }

@@ -83,3 +83,22 @@ impl MovedRow {
 pub fn copy_of(view: &dyn View, directory: InodeId) -> Result<Option<InodeId>, Fault> {
     Ok(get(view, &MovedRow::key(directory))?.map(|row| row.0))
 }
+
+/// A deleted directory of a moved tree. The row stays, because a program that is still in it must not find it empty.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct OldDirectoryRow;
+
+impl Row for OldDirectoryRow {
+    const TABLE: Table = Table::Counters;
+}
+
+impl OldDirectoryRow {
+    pub fn key(directory: InodeId) -> Key<OldDirectoryRow> {
+        Key::new([&b"old directory/"[..], &directory.0.to_be_bytes()].concat())
+    }
+}
+
+/// Whether a row records that the inode was in a tree that has moved.
+pub fn was_moved(view: &dyn View, inode: InodeId) -> Result<bool, Fault> {
+    Ok(copy_of(view, inode)?.is_some() || get(view, &OldDirectoryRow::key(inode))?.is_some())
+}

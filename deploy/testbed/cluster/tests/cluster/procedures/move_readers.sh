@@ -1,4 +1,4 @@
-# A mount's readers delay no move, although the leader first takes each of them for a writer.
+# A mount's readers delay no move, although the leader first takes each of them for a writer. No listing ends early.
 # shellcheck shell=bash source=sandbox.sh
 . "$(dirname "$0")/sandbox.sh"
 PATH=/run/program:$PATH
@@ -11,8 +11,19 @@ echo "== The return of a delegation announces a reader"
 mkdir -p mnt/announced/dir
 echo old >mnt/announced/dir/file
 exec 3<mnt/announced/dir/file
+exec 5<mnt/announced/dir 6<&3
 dfs junction move /announced --group 1
 prints '^old$' cat <&3
+
+echo "== A directory that was open during the move does not list as empty"
+# `os.listdir` would call `fstat` first.
+list_open_directory() {
+    python3 -c '
+import ctypes, os
+count = ctypes.CDLL(None, use_errno=True).getdents64(5, ctypes.create_string_buffer(4096), 4096)
+print(os.strerror(ctypes.get_errno()) if count < 0 else count)'
+}
+prints '^Stale' list_open_directory
 
 echo "== A writer beside a reader delays the move only until it closes the file"
 dfs mkdir /shared
@@ -26,5 +37,9 @@ dfs junction move /shared --group 1
 prints '^new$' dfs cat /shared/file
 prints '^new$' cat <&3
 refused 1 'Stale' tee -a /proc/self/fd/3 </dev/null
-exec 3<&-
+
+echo "== Nor does it after the leader has deleted the old tree"
+eventually prints '^0$' stat -Lc %h /proc/self/fd/6
+for _ in {1..10}; do prints '^Stale' list_open_directory; done
+exec 3<&- 5<&- 6<&-
 dfs umount mnt
