@@ -5,7 +5,8 @@ import re
 import subprocess
 import time
 import urllib.request
-from collections.abc import Callable
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -23,7 +24,6 @@ TORTURE = {
 }
 # A cache lease lasts up to 325 ms, and any request may be the one that renews it.
 RENEWALS_PER_S = 5
-ROUNDS_MAX = 3
 
 
 @pytest.fixture
@@ -43,18 +43,14 @@ def metrics_addresses() -> list[str]:
     return [address for file in files for address in re.findall(r'(?m)^http_listen = "(.*)"', file.read_text())]
 
 
-def at_most(limit: int, operation: str, calls: int, call: Callable[[int], object], more_per_s: int = 0) -> None:
-    """Each call gets a new number. On an overloaded machine, a mount can lose its cache in any one round."""
-    for first in range(0, ROUNDS_MAX * calls, calls):
-        before, began = requests(operation), time.monotonic()
-        for number in range(first, first + calls):
-            call(number)
-        allowed = limit + int(more_per_s * (time.monotonic() - began))
-        after = requests(operation)
-        print(f"{after - before} {operation} requests, of {allowed} allowed")
-        if 0 < after <= before + allowed:
-            return
-    pytest.fail(f"no round stayed within the limit of {operation} requests")
+@contextmanager
+def at_most(limit: int, operation: str, more_per_s: int = 0) -> Iterator[None]:
+    before, began = requests(operation), time.monotonic()
+    yield
+    limit += int(more_per_s * (time.monotonic() - began))
+    after = requests(operation)
+    print(f"{after - before} {operation} requests, of {limit} allowed")
+    assert 0 < after <= before + limit
 
 
 def test_files_from_a_mac_archive_can_be_copied_and_deleted(share: Share) -> None:
@@ -83,8 +79,12 @@ def test_reads_and_writes_do_not_each_ask_for_locks(share: Share) -> None:
     file = desktop.create("file")
     # Office holds such a lock while a document is open.
     lock(desktop.open("file"), 1 << 30, 1)
-    at_most(10, "lock", 200, lambda block: file.write(bytes(4096), block * 4096), RENEWALS_PER_S)
-    at_most(10, "lock", 200, lambda block: file.read(block % 200 * 4096, 4096), RENEWALS_PER_S)
+    with at_most(10, "lock", RENEWALS_PER_S):
+        for block in range(200):
+            file.write(bytes(4096), block * 4096)
+    with at_most(10, "lock", RENEWALS_PER_S):
+        for block in range(200):
+            file.read(block * 4096, 4096)
 
 
 def test_new_and_missing_names_do_not_list_a_large_directory_again(share: Share) -> None:
@@ -100,8 +100,12 @@ def test_new_and_missing_names_do_not_list_a_large_directory_again(share: Share)
     for name in ["desktop.ini", "thumbs.db"]:
         miss(name)
     # A whole listing takes five requests.
-    at_most(10, "readdir", 20, lambda _: miss("desktop.ini"))
-    at_most(30, "readdir", 20, lambda number: desktop.create(f"new-{number}").close())
+    with at_most(10, "readdir"):
+        for _ in range(20):
+            miss("desktop.ini")
+    with at_most(30, "readdir"):
+        for number in range(20):
+            desktop.create(f"new-{number}").close()
     (share.directory / "Desktop.INI").touch()
     with pytest.raises(ObjectNameCollision):
         desktop.create("desktop.ini")
