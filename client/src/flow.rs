@@ -6,6 +6,7 @@ use tokio::time::Instant;
 
 /// The window is this multiple of the product of rate and lowest latency, so it grows while it limits the rate.
 const GAIN: u32 = 4;
+const SHORT_GAIN: u32 = 2;
 
 /// A window beyond its minimum holds no more than is delivered in this time.
 const QUEUED_MAX: Duration = Duration::from_millis(250);
@@ -47,7 +48,16 @@ impl Flow {
 
     /// The bytes in flight that keep the path busy.
     pub fn window_bytes(&self) -> u64 {
-        let time = (self.latency_min.unwrap_or_default() * GAIN).min(QUEUED_MAX);
+        self.window_with(GAIN)
+    }
+
+    /// A window that keeps the path's queues short, at the risk that the path is sometimes idle.
+    pub fn short_window_bytes(&self) -> u64 {
+        self.window_with(SHORT_GAIN)
+    }
+
+    fn window_with(&self, gain: u32) -> u64 {
+        let time = (self.latency_min.unwrap_or_default() * gain).min(QUEUED_MAX);
         (self.bytes_per_s * time.as_secs_f64()) as u64
     }
 

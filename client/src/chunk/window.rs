@@ -12,10 +12,14 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use crate::cluster::datanodes::small_syncs::SmallSyncs;
 use crate::chunk::writer::{PIECE_COST_MIN, WINDOW};
 use crate::flow::{Flow, Start};
 
 pub(crate) const WINDOW_MAX: usize = 2 * CHUNK_MAX as usize;
+
+/// The smallest window while the same client makes small synced writes.
+const BESIDE_SYNCS_MIN: u64 = 2 << 20;
 
 pub(crate) struct Window {
     max_bytes: u64,
@@ -30,6 +34,16 @@ struct State {
     first_nodes: Vec<NodeId>,
     /// The chunks are not all on the same datanodes, so filling several at once uses more disks.
     is_spread: bool,
+}
+
+impl State {
+    fn wanted_bytes(&self, is_beside_syncs: bool) -> u64 {
+        if is_beside_syncs {
+            return self.flow.short_window_bytes().max(BESIDE_SYNCS_MIN);
+        }
+        let wanted = if self.is_spread { self.flow.window_max_bytes() } else { self.flow.window_bytes() };
+        wanted.max(WINDOW as u64)
+    }
 }
 
 /// A part of the window, until it is dropped.
@@ -49,13 +63,13 @@ impl Window {
     }
 
     /// Waits until the datanodes have acknowledged enough, or have failed. Only the file's uploader calls this.
-    pub async fn take(self: &Arc<Self>, len: usize) -> InFlight {
+    pub async fn take(self: &Arc<Self>, len: usize, small_syncs: &SmallSyncs) -> InFlight {
         let bytes = len.clamp(PIECE_COST_MIN, WINDOW) as u64;
         loop {
             {
                 let mut state = self.state.lock();
-                let wanted = if state.is_spread { state.flow.window_max_bytes() } else { state.flow.window_bytes() };
-                if state.in_flight_bytes + bytes <= wanted.clamp(WINDOW as u64, self.max_bytes) {
+                let wanted = state.wanted_bytes(small_syncs.are_active());
+                if state.in_flight_bytes + bytes <= wanted.clamp(bytes, self.max_bytes) {
                     state.in_flight_bytes += bytes;
                     return InFlight { window: self.clone(), bytes, start: state.flow.start(Instant::now()) };
                 }

@@ -19,12 +19,13 @@ use tracing::{Instrument, info, info_span, warn};
 
 use crate::chunk::append::{AppendState, PieceId, Settled};
 use crate::chunk::frames;
+use crate::cluster::datanodes::small_syncs::{SmallSync, SmallSyncs};
 use crate::chunk::window::WINDOW_MAX;
 use crate::cluster::datanodes::Datanodes;
 use lane::{LaneFailure, LaneHandle, LaneItem, Urgency, run_lane};
 pub(crate) use piece::{ChunkListener, Owner, Piece, PieceListener, Stored};
 
-/// The most unacknowledged bytes in a chunk with fan-out, and the smallest window of a stream. Enough for each node of a
+/// The most unacknowledged bytes in a chunk with fan-out, and the usual window of a stream. Enough for each node of a
 /// chain to have a long write in progress while the client prepares the next.
 pub(super) const WINDOW: usize = 16 << 20;
 
@@ -49,6 +50,7 @@ pub(crate) struct ChunkWriter {
     /// Held while a piece is placed, hashed and queued, so that lanes get pieces in chunk order.
     order: tokio::sync::Mutex<()>,
     window: Arc<Semaphore>,
+    small_syncs: Arc<SmallSyncs>,
     lanes: Vec<LaneHandle>,
     /// Cancelled when the chunk ends by a failure: lanes stop where they are.
     stop: CancellationToken,
@@ -81,6 +83,7 @@ struct Placed {
     owner: Owner,
     at: u32,
     _window: OwnedSemaphorePermit,
+    _small_sync: Option<SmallSync>,
 }
 
 impl ChunkWriter {
@@ -124,6 +127,7 @@ impl ChunkWriter {
             }),
             order: tokio::sync::Mutex::new(()),
             window: Arc::new(Semaphore::new(if shape == Shape::Chain { WINDOW_MAX } else { WINDOW })),
+            small_syncs: datanodes.small_syncs.clone(),
             lanes,
             stop: CancellationToken::new(),
             progress: Notify::new(),
@@ -171,7 +175,8 @@ impl ChunkWriter {
             };
             state.last_used = Instant::now();
             let trails = matches!(piece.owner, Owner::Note) && state.append.may_trail();
-            state.owners.insert(id, Placed { owner: piece.owner, at, _window: permit });
+            let small_sync = (piece.sync && self.shape == Shape::FanOut).then(|| self.small_syncs.start());
+            state.owners.insert(id, Placed { owner: piece.owner, at, _window: permit, _small_sync: small_sync });
             let end = at + len as u32;
             let sync = if piece.sync { state.append.want_sync(end) } else { Vec::new() };
             (at, sync, if trails { Urgency::Trailing } else { Urgency::Now })

@@ -2,6 +2,7 @@
 
 mod health;
 mod reachability;
+pub(crate) mod small_syncs;
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -15,19 +16,21 @@ use dfs_rpc::{Connection, Pool, RpcError, Target};
 use crate::config::NodeAddr;
 use health::Nodes;
 use reachability::Reachability;
+use small_syncs::SmallSyncs;
 
 /// Everything that the chunk layer needs to reach datanodes.
 pub(crate) struct Datanodes {
     pool: Pool,
     pub health: Nodes,
     pub reachability: Arc<Reachability>,
+    pub small_syncs: Arc<SmallSyncs>,
     names: HashMap<NodeId, String>,
 }
 
 impl Datanodes {
     pub fn new(pool: Pool, configured: &[NodeAddr]) -> Datanodes {
         let names = configured.iter().map(|node| (node.id, node.name.clone())).collect();
-        Datanodes { pool, health: Nodes::default(), reachability: Arc::default(), names }
+        Datanodes { pool, health: Nodes::default(), reachability: Arc::default(), small_syncs: Arc::default(), names }
     }
 
     /// How messages refer to a datanode: by its name if the configuration has one, otherwise by its ID.

@@ -214,7 +214,8 @@ impl Client {
                 Lane::Stream => {
                     // The other half of the buffer holds the bytes that wait for their commit.
                     let window = file.stream.window.get_or_init(|| Window::new(self.writes.budget.max_bytes() / 2));
-                    Some(window.take(upload.runs.iter().flatten().map(|bytes| bytes.len()).sum()).await)
+                    let len = upload.runs.iter().flatten().map(|bytes| bytes.len()).sum();
+                    Some(window.take(len, &self.datanodes.small_syncs).await)
                 }
                 Lane::Pack => None,
             };

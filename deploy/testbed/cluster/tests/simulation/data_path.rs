@@ -167,6 +167,48 @@ fn small_synced_writes_do_not_wait_for_a_stream_that_has_filled_the_write_buffer
     });
 }
 
+#[test]
+fn a_stream_keeps_its_queue_short_beside_small_syncs_and_still_fills_the_link() {
+    const PIECES: u64 = 128;
+    const RECORD: usize = 16 << 10;
+    simulate(async {
+        let (bed, piece, link) = (Bed::start(1).await?, noise(MIB), 1e9);
+        let mount = &bed.clients[0].dfs;
+        let (log, stream) = (mount.create_file(&ROOT, "/log").await?, mount.create_file(&ROOT, "/stream").await?);
+        let append = async |number: u64| {
+            log.write(number * RECORD as u64, piece.slice(..RECORD)).await?;
+            log.sync().await
+        };
+        for number in 0..20 {
+            append(number).await?;
+        }
+        limit_rate(&bed.fabric, bed.clients[0].ip, link);
+        let (is_done, start) = (Cell::new(false), Instant::now());
+        let streaming = async {
+            for number in 0..PIECES {
+                stream.write(number * MIB, piece.clone()).await?;
+            }
+            stream.sync().await?;
+            is_done.set(true);
+            anyhow::Ok((8 * PIECES * MIB) as f64 / start.elapsed().as_secs_f64())
+        };
+        let syncing = async {
+            let mut syncs = 0;
+            while !is_done.get() {
+                append(20 + syncs).await?;
+                syncs += 1;
+            }
+            Ok(syncs)
+        };
+        let (rate, syncs) = tokio::try_join!(streaming, syncing)?;
+        println!("{syncs} syncs beside {PIECES} MiB, which used {:.2} of the link", rate / link);
+        ensure!(syncs >= PIECES / 4, "only {syncs} syncs beside {PIECES} MiB");
+        ensure!(rate >= 0.8 * link, "the stream reached only {rate} bit/s");
+        drop((log, stream));
+        bed.stop().await
+    });
+}
+
 /// The rate of the client's link, in bits per second.
 const LINK: f64 = 25e9;
 
