@@ -9,6 +9,7 @@ pub(crate) mod extent_map;
 pub(crate) mod readahead;
 pub(crate) mod state;
 pub(crate) mod table;
+pub(crate) mod truncations;
 
 pub(crate) mod write_errors;
 

@@ -135,10 +135,22 @@ impl Reads {
 impl Client {
     /// The bytes at `offset`, `len` of them, or fewer at the end of the file; or those in front of what cannot be read.
     pub(crate) async fn read(self: &Arc<Self>, handle: &Handle, offset: u64, len: usize) -> Result<Front> {
-        let front = self.read_to_known_end(handle, offset, len).await?;
-        // Where the bytes are was perhaps asked only now, and somebody has cut the file: behind its end are no zeros.
-        let end = handle.file.inner.lock().end_of_read(offset, len);
-        Ok(front.cut(end.saturating_sub(offset)))
+        let deadline = self.deadline();
+        loop {
+            let truncations = handle.file.inner.lock().truncations.count();
+            let front = self.read_to_known_end(handle, offset, len).await?;
+            // A truncated range looks like a hole. The current size cuts it off, unless the file has grown again.
+            let inner = handle.file.inner.lock();
+            let front = front.cut(inner.end_of_read(offset, len).saturating_sub(offset));
+            if !inner.truncations.may_have_cut(truncations, offset + front.bytes.len() as u64)
+                || !front.bytes.contains(&0)
+            {
+                return Ok(front);
+            }
+            if deadline.passed() {
+                return Err(timed_out("reading a file that another program keeps truncating"));
+            }
+        }
     }
 
     /// As `read`, to where the file ended as far as was known before.

@@ -23,6 +23,7 @@ use crate::inode::delegation::Delegation;
 use crate::inode::dirty::{Mark, WriteState};
 use crate::inode::extent_map::ExtentMap;
 use crate::inode::readahead::Blocks;
+use crate::inode::truncations::Truncations;
 use crate::inode::write_errors::Failures;
 use crate::recorder::Recorded;
 pub(crate) use saved::SavedFile;
@@ -87,6 +88,9 @@ pub(crate) struct Inner {
     pub reported_no_writer: Option<Instant>,
     /// How often a version was seen that this client has not made, or not alone.
     pub foreign_changes: u64,
+    pub truncations: Truncations,
+    /// A running truncation has dropped the buffered writes beyond this size. Reads must not return what those replaced.
+    pub truncating_to: Weak<u64>,
     /// `attr` and the cached content come from a session that has expired.
     pub is_from_expired_session: bool,
     /// The file is open in a snapshot that is gone, and its inode number now names other content in a later one.
@@ -211,6 +215,7 @@ impl Inner {
         }
         if attr.version > self.attr.version {
             self.foreign_changes += 1;
+            self.truncations.note(self.attr.size_bytes, attr.size_bytes);
             self.map.clear();
             self.blocks.clear();
             // Another mount may have written a different range after the writes that are still buffered here.
@@ -324,7 +329,8 @@ impl Inner {
 
     /// Where a read of `len` bytes ends: with the file at the latest.
     pub fn end_of_read(&self, offset: u64, len: usize) -> u64 {
-        self.attr.size_bytes.max(self.writes.end()).min(offset.saturating_add(len as u64))
+        let end = self.attr.size_bytes.max(self.writes.end()).min(offset.saturating_add(len as u64));
+        self.truncating_to.upgrade().map_or(end, |size| end.min(*size))
     }
 
     /// Whether all of `[start, end)` are bytes written here that are not committed.
@@ -392,6 +398,8 @@ impl FileState {
                 read_only_handles: 0,
                 reported_no_writer: None,
                 foreign_changes: 0,
+                truncations: Truncations::default(),
+                truncating_to: Weak::new(),
                 is_from_expired_session: false,
                 is_superseded: false,
                 nameless: false,

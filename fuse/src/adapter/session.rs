@@ -108,8 +108,9 @@ impl Connection {
     /// Serves requests on threads of their own until the file system is unmounted.
     pub fn serve(self) -> io::Result<()> {
         let Connection { session, fs, .. } = self;
-        let notifier = session.notifier();
+        let (notifier, reads) = (session.notifier(), fs.page_locks.clone());
         fs.set_drop_pages(Arc::new(move |inode, range| {
+            reads.overtake(inode);
             let (offset, len) = range.map_or((0, 0), |range| (range.start as i64, (range.end - range.start) as i64));
             // The kernel answers ENOENT if it does not know the inode, which is as good.
             if let Err(error) = notifier.inval_inode(convert::node(inode), offset, len) {
@@ -117,16 +118,21 @@ impl Connection {
             }
         }));
         let (fuse, root, known) = (session.as_fd().try_clone_to_owned()?, fs.root.clone(), fs.known.clone());
+        let reads = fs.page_locks.clone();
         fs.set_take_back(Box::new(move |inode| {
+            reads.overtake(inode);
             let node = if inode == root.get() { INodeNo::ROOT } else { convert::node(inode) };
             // The kernel cannot have forgotten an inode while a reply with it is on its way.
             device::forget_attributes(&fuse, node.0) || !known.contains(inode)
         }));
-        let fuse = session.as_fd().try_clone_to_owned()?;
-        let _ =
-            fs.sizes.raise.set(Arc::new(move |inode, size| device::raise_size(&fuse, convert::node(inode).0, size)));
-        let fuse = session.as_fd().try_clone_to_owned()?;
+        let (fuse, reads) = (session.as_fd().try_clone_to_owned()?, fs.page_locks.clone());
+        let _ = fs.sizes.raise.set(Arc::new(move |inode, size| {
+            reads.overtake(inode);
+            device::raise_size(&fuse, convert::node(inode).0, size);
+        }));
+        let (fuse, reads) = (session.as_fd().try_clone_to_owned()?, fs.page_locks.clone());
         let _ = fs.known.invalidate.set(Box::new(move |inode| {
+            reads.overtake(inode);
             device::forget_attributes(&fuse, convert::node(inode).0);
         }));
         fs.start_tokens();

@@ -85,6 +85,7 @@ impl Fs {
             Some(_) => Box::pin(self.pin_truncation(who, inode, by)).await?,
             None => None,
         };
+        let _shortening = set.size_bytes.and_then(|size| self.begin_truncation(inode, size));
         // Writes of a mapping wait for a new time, so that must not wait for other mounts while they have a token pinned.
         let sets_time = set.mtime.is_some() && set.size_bytes.is_none();
         let _pinned = if sets_time { Some(self.pin(inode, Use::READ_ALL).await?) } else { None };
@@ -102,7 +103,7 @@ impl Fs {
             other => other?,
         };
         if set.size_bytes.is_some() {
-            self.truncated(&attr).await;
+            self.truncated(who, &attr).await;
             if kernel_options().private_acl {
                 Box::pin(self.drop_privilege(who, &attr)).await?;
             }

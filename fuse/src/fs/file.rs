@@ -24,6 +24,7 @@ use super::names::MODE_MASK;
 use super::open_inodes::OpenInodes;
 use super::recalled_pages::{PageLock, page_bytes, pages_around, pages_within};
 use super::rights::is_refusal;
+use super::sizes::ShortRead;
 use crate::ledger::Record;
 
 /// The kernel opens a program in order to run it (`__FMODE_EXEC`; the number is part of the protocol).
@@ -148,9 +149,10 @@ impl Fs {
             self.open_inodes.changed(file.inode());
             // Unlike `ftruncate`, this leaves the inode unlocked. Pinned writes would wait for it, and keep a release waiting.
             let _pinned = self.pin(file.inode(), Use::WRITE_ALL).await?;
+            let _shortening = self.begin_truncation(file.inode(), 0);
             let attr = file.set_size(0).await?;
             self.drop_privilege(who, &attr).await?;
-            self.truncated(&attr).await;
+            self.truncated(who, &attr).await;
         }
         self.distrust_cache_if_shared(file.inode()).await;
         if has_existed && file.mode().read {
@@ -206,13 +208,13 @@ impl Fs {
         let open = self.handles.file(handle)?;
         let range = offset..offset.saturating_add(len.into());
         let inode = open.file.inode();
+        let size_before = open.file.attr().size_bytes;
         self.check_locks(handle, inode).await?;
         let pinned = self.pin(inode, Use::Read(offset, len.into())).await?;
-        let is_cached = cached_by.is_some();
         let _filling = cached_by.as_ref().map(|(thread, locked)| {
             locked.fill(offset);
             self.open_inodes.cached(inode, pages_around(range.clone()));
-            self.open_inodes.fills(inode, |fills| fills.begin(*thread, range))
+            self.open_inodes.fills(inode, |fills| fills.begin(*thread, range.clone()))
         });
         // To the kernel's page cache a short answer is the end of the file, and what follows it in the page is zeros.
         // It asks for whole pages; anything else is a direct read, which may be given what there is.
@@ -221,12 +223,10 @@ impl Fs {
             true => open.file.read(offset, len as usize).await?,
             false => open.file.read_front(offset, len as usize).await?,
         };
-        if is_cached && bytes.len() < len as usize {
-            self.known.bounds(inode, |bounds| bounds.read_ended_at(offset + bytes.len() as u64));
-            if offset > open.file.attr().size_bytes {
-                drop(pinned);
-                Box::pin(self.let_earlier_reads_end(inode, offset)).await;
-            }
+        if let Some((_, locked)) = cached_by.as_ref().filter(|_| bytes.len() < len as usize) {
+            drop(pinned);
+            let read = ShortRead { asked: range, end: offset + bytes.len() as u64, size_before };
+            Box::pin(self.settle_short_read(inode, read, locked)).await?;
         }
         Ok(bytes)
     }

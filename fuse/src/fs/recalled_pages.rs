@@ -20,7 +20,14 @@ use super::page_cache::{DropPages, LOCKED_WAIT, REQUEST_WAIT};
 /// No page lies beyond this. The kernel takes signed offsets.
 const OFFSET_MAX: u64 = i64::MAX as u64;
 
-type Entries = HashMap<u64, (InodeId, Holder)>;
+type Entries = HashMap<u64, Entry>;
+
+struct Entry {
+    inode: InodeId,
+    holder: Holder,
+    /// The mount has sent a notification about the inode since the request arrived.
+    is_overtaken: bool,
+}
 
 /// The requests and releases that can block each other.
 #[derive(Default)]
@@ -39,6 +46,8 @@ enum Holder {
     /// A write that covers only a part of its last page. That page is either locked and empty, or unlocked.
     Write(Range<u64>),
     Release,
+    /// A truncation to this size. After its reply, the kernel waits for all locked pages.
+    Truncation(u64),
 }
 
 /// An entry of [`PageLocks`], until it is dropped.
@@ -47,7 +56,12 @@ pub struct PageLock(Arc<PageLocks>, u64);
 impl PageLock {
     /// The read has its token, so a release waits for it anyway.
     pub fn fill(&self, offset: u64) {
-        self.0.table.lock().1.entry(self.1).and_modify(|(_, holder)| *holder = Holder::Filling(offset));
+        self.0.table.lock().1.entry(self.1).and_modify(|entry| entry.holder = Holder::Filling(offset));
+    }
+
+    /// Whether the kernel will ignore the size that the reply implies.
+    pub(super) fn is_overtaken(&self) -> bool {
+        self.0.table.lock().1.get(&self.1).is_some_and(|entry| entry.is_overtaken)
     }
 }
 
@@ -68,13 +82,28 @@ impl PageLocks {
         self.add(inode, Holder::Write(partial_last_page(offset..offset.saturating_add(len))))
     }
 
+    /// Call it with each notification about the inode.
+    pub fn overtake(&self, inode: InodeId) {
+        self.table.lock().1.values_mut().for_each(|entry| entry.is_overtaken |= entry.inode == inode);
+    }
+
+    pub(super) fn truncation(self: &Arc<Self>, inode: InodeId, size: u64) -> PageLock {
+        self.add(inode, Holder::Truncation(size))
+    }
+
+    pub(super) fn truncating_to(&self, inode: InodeId) -> Option<u64> {
+        self.of(inode)
+            .into_iter()
+            .find_map(|holder| if let Holder::Truncation(size) = holder { Some(size) } else { None })
+    }
+
     pub(super) fn is_reading(&self, inode: InodeId, range: &Range<u64>) -> bool {
         let overlaps = |pages: &Range<u64>| pages.start < range.end && range.start < pages.end;
         !range.is_empty()
             && self.of(inode).iter().any(|holder| matches!(holder, Holder::Read(pages) if overlaps(pages)))
     }
 
-    fn is_releasing(&self, inode: InodeId) -> bool {
+    pub(super) fn is_releasing(&self, inode: InodeId) -> bool {
         self.of(inode).iter().any(|holder| matches!(holder, Holder::Release))
     }
 
@@ -110,13 +139,13 @@ impl PageLocks {
     fn add(self: &Arc<Self>, inode: InodeId, holder: Holder) -> PageLock {
         let (number, entries) = &mut *self.table.lock();
         *number += 1;
-        entries.insert(*number, (inode, holder));
+        entries.insert(*number, Entry { inode, holder, is_overtaken: false });
         self.added.notify_waiters();
         PageLock(self.clone(), *number)
     }
 
     fn of(&self, inode: InodeId) -> Vec<Holder> {
-        self.table.lock().1.values().filter(|(of, _)| *of == inode).map(|(_, holder)| holder.clone()).collect()
+        self.table.lock().1.values().filter(|entry| entry.inode == inode).map(|entry| entry.holder.clone()).collect()
     }
 
     async fn until(&self, inode: InodeId, is_awaited: impl Fn(&Holder) -> bool) {

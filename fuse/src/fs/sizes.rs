@@ -8,6 +8,7 @@
 //! The mount therefore drops that page before the size grows.
 
 mod bounds;
+mod short_reads;
 mod threads;
 
 use std::ops::Range;
@@ -29,7 +30,8 @@ use super::open_inodes::OpenInodes;
 use super::page_cache::{LOCKED_WAIT, REQUEST_WAIT};
 use super::recalled_pages::{page_bytes, pages_around};
 pub use bounds::Bounds;
-use bounds::KERNEL_DELAY;
+pub(super) use short_reads::ShortRead;
+use short_reads::Truncation;
 use threads::{OwnThread, Progress};
 
 /// How long after a recall the mount first asks for the size. Each time costs the writer a commit, so the pause doubles.
@@ -168,23 +170,13 @@ impl Fs {
         }
     }
 
-    /// Called before the reply to a read that begins beyond the end. The kernel takes its size from the first short read, and
-    /// ignores the concurrent ones. It would show zeros between the real end and this offset.
-    pub(super) async fn let_earlier_reads_end(&self, inode: InodeId, offset: u64) {
-        let end = Instant::now() + LOCKED_WAIT;
-        loop {
-            let has_earlier = self.page_locks.has_read_before(inode, offset);
-            sleep(KERNEL_DELAY).await;
-            if !has_earlier && !self.page_locks.has_read_before(inode, offset) || Instant::now() >= end {
-                return;
-            }
-        }
-    }
-
     /// Called between a truncation and its reply, so that no earlier size reaches the kernel afterwards.
-    pub(super) async fn truncated(&self, attr: &Attr) {
+    pub(super) async fn truncated(&self, who: Requester, attr: &Attr) {
         drop(self.sizes.raising.write().await);
-        self.known.bounds(attr.inode, |bounds| bounds.set(attr.size_bytes));
+        let races_with_reads =
+            self.page_locks.truncating_to(attr.inode).is_some() && self.open_inodes.is_readable(attr.inode);
+        let truncation = races_with_reads.then(|| Truncation::answered_now(who.thread));
+        self.known.bounds(attr.inode, |bounds| bounds.truncated(attr.size_bytes, truncation));
     }
 
     /// Fails if the kernel may have cleared a part of these bytes, which it has copied into its pages.

@@ -18,6 +18,7 @@ mod page_cache;
 mod permissions;
 mod private;
 mod ranges;
+mod truncation;
 mod two_mounts;
 mod xattrs;
 

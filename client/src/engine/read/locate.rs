@@ -141,6 +141,8 @@ impl Client {
         if map.version > inner.attr.version {
             // Perhaps a commit of our own whose answer is still on its way: then pages are dropped that were right.
             inner.foreign_changes += 1;
+            let old_size = inner.attr.size_bytes;
+            inner.truncations.note(old_size, map.size_bytes);
             inner.map.clear();
             inner.blocks.clear();
             inner.attr.version = map.version;

@@ -169,7 +169,9 @@ impl Client {
             }
             // Buffered data beyond the new size is dropped only if no other mount can read the file before it is truncated.
             let (mut dropped, alone) = (0, set.size_bytes.and_then(|_| tokens::pin_if_alone(self, file)));
-            if let Some(size) = set.size_bytes.filter(|_| alone.is_some()) {
+            let new_size = set.size_bytes.filter(|_| alone.is_some()).map(Arc::new);
+            if let Some(new_size) = &new_size {
+                let size = **new_size;
                 if !through_handle && file.inner.lock().writes.end() > size {
                     // Bytes are dropped only for a caller that may do that.
                     self.query(caller, Query::Access { inode: file.inode, mask: 2 }).await?;
@@ -177,6 +179,9 @@ impl Client {
                 dropped = {
                     let mut inner = file.inner.lock();
                     let dropped = inner.writes.truncate(size);
+                    if dropped > 0 {
+                        inner.truncating_to = Arc::downgrade(new_size);
+                    }
                     self.unlist_if_clean(file, &mut inner);
                     dropped
                 };

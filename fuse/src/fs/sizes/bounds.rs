@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use super::short_reads::Truncation;
+
 /// The longest time that a write needs to reach the mount, apart from its thread's wait for a processor.
 const WRITE_TRANSIT: Duration = Duration::from_millis(500);
 const CLEARINGS_MAX: usize = 16;
@@ -27,6 +29,8 @@ pub struct Bounds {
     clearings: Vec<Clearing>,
     /// The thread and the time of the last write.
     last_write: Option<Box<(u32, Instant)>>,
+    /// The last truncation on this mount, until a write shows that it has returned.
+    truncation: Option<Box<Truncation>>,
 }
 
 /// A reply that makes the kernel clear the last page from `size` on.
@@ -51,6 +55,21 @@ impl Bounds {
     pub fn set(&mut self, size: u64) {
         self.certain = self.certain.min(size);
         (self.lowest, self.least, self.most) = (size, size, size);
+    }
+
+    /// `truncation` is `None` if it cannot shorten a concurrent read.
+    pub(super) fn truncated(&mut self, size: u64, truncation: Option<Truncation>) {
+        self.set(size);
+        self.truncation = truncation.map(Box::new);
+    }
+
+    pub(super) fn truncation(&self) -> Option<Truncation> {
+        self.truncation.as_deref().copied()
+    }
+
+    /// Whether a truncation on this mount has left the kernel with at most this size.
+    pub fn is_truncated_to(&self, size: u64) -> bool {
+        self.truncation.is_some() && self.most <= size
     }
 
     /// The kernel may take this size.
@@ -92,6 +111,7 @@ impl Bounds {
     /// A write by `thread` has ended there. Returns how long its reply should wait for the kernel to clear the last page.
     pub fn written(&mut self, end: u64, thread: u32, now: Instant) -> Option<Duration> {
         self.grown(end);
+        self.truncation = None;
         **self.last_write.get_or_insert_with(|| Box::new((thread, now))) = (thread, now);
         let clearing = self.clearings.iter().rfind(|clearing| clearing.concerns(thread))?;
         (clearing.since + CLEARED).checked_duration_since(now)

@@ -11,6 +11,8 @@ const REPLY_WORK: Duration = Duration::from_millis(20);
 pub struct Progress {
     /// It has a processor, waits for one, or waits for a lock in the kernel.
     is_active: bool,
+    /// It waits for a lock in the kernel.
+    pub is_blocked: bool,
     run_time: Duration,
     /// How long it has waited for a processor since it started.
     pub delay: Duration,
@@ -27,6 +29,7 @@ impl Progress {
         let mut times = schedstat.split_ascii_whitespace().map(|time| time.parse().map(Duration::from_nanos));
         Some(Progress {
             is_active: matches!(state(stat)?, 'R' | 'D'),
+            is_blocked: state(stat)? == 'D',
             run_time: times.next()?.ok()?,
             delay: times.next()?.ok()?,
         })

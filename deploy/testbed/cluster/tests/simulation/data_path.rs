@@ -209,6 +209,21 @@ fn a_stream_keeps_its_queue_short_beside_small_syncs_and_still_fills_the_link() 
     });
 }
 
+#[test]
+fn a_read_during_a_truncation_does_not_return_overwritten_bytes() {
+    simulate(async {
+        let bed = Bed::start(1).await?;
+        bed.observer.write_file(&ROOT, "/file", "old".into()).await?;
+        let file = bed.observer.open_file(&ROOT, "/file", OpenMode { read: true, ..OpenMode::WRITE }).await?;
+        ensure!(file.read(0, 3).await? == "old");
+        file.write(0, "new".into()).await?;
+        let (_, read) = tokio::try_join!(biased; file.set_size(0), file.read(0, 3))?;
+        ensure!(read.is_empty() || read == "new", "read {read:?}");
+        drop(file);
+        bed.stop().await
+    });
+}
+
 /// The rate of the client's link, in bits per second.
 const LINK: f64 = 25e9;
 
