@@ -1,18 +1,9 @@
 # shellcheck shell=bash source=sandbox.sh
 # Upgrades a cluster of two metadata groups. `cargo xtask upgrade` runs this after upgrade.sh.
 . "$(dirname "$0")/sandbox.sh"
+# shellcheck source=upgrade_restart.sh
+. "$HERE/upgrade_restart.sh"
 ln -s /run/releases/{old,new} .
-
-# restart old|new NODE...: `dfs up` starts the stopped nodes with its own program.
-restart() {
-    for node in "${@:2}"; do
-        pid=$(cat "dfs-data/$node.pid")
-        kill "$pid"
-        eventually test ! -e "/proc/$pid/exe"
-        "$1/dfs" -q up
-        test "/proc/$(cat "dfs-data/$node.pid")/exe" -ef "$1/dfs"
-    done
-}
 
 # exercise NAME: runs the operations that involve both groups, with both programs.
 exercise() {
