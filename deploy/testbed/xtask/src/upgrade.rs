@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
+use clap::ValueEnum;
 use dfs_proto::release::PREVIOUS_COMMIT;
 
 use crate::prerequisites;
@@ -20,6 +21,32 @@ pub struct Options {
     /// The dfs binary of the previous release; by default it is built from git, and kept in target/previous
     #[arg(long, value_name = "FILE")]
     previous: Option<PathBuf>,
+    /// Run only these scenarios, separated by commas
+    #[arg(long, value_name = "SCENARIO", value_delimiter = ',')]
+    only: Vec<Scenario>,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+enum Scenario {
+    /// The manual's procedures for upgrading and rolling back, with one metadata group
+    Procedures,
+    /// Commands that involve two metadata groups of different releases
+    Groups,
+    /// A mount with a restricted key, which keeps its files open while the cluster replaces its secrets
+    Secrets,
+    /// A mount of each release, sharing files in two metadata groups
+    Sharing,
+}
+
+impl Scenario {
+    fn script(self) -> &'static str {
+        match self {
+            Self::Procedures => "upgrade.sh",
+            Self::Groups => "upgrade_groups.sh",
+            Self::Secrets => "upgrade_secrets.sh",
+            Self::Sharing => "upgrade_sharing.sh",
+        }
+    }
 }
 
 pub fn run(options: &Options) -> Result<()> {
@@ -30,9 +57,8 @@ pub fn run(options: &Options) -> Result<()> {
         None => build_previous()?,
     };
     let current = program(options.program.as_deref())?;
-    ["upgrade.sh", "upgrade_groups.sh", "upgrade_secrets.sh"]
-        .into_iter()
-        .try_for_each(|script| run_script(script, &previous, &current))
+    let scenarios = if options.only.is_empty() { Scenario::value_variants() } else { &options.only };
+    scenarios.iter().try_for_each(|scenario| run_script(scenario.script(), &previous, &current))
 }
 
 fn run_script(script: &str, previous: &Path, current: &Path) -> Result<()> {

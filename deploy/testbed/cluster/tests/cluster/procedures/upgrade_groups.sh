@@ -1,5 +1,5 @@
 # shellcheck shell=bash source=sandbox.sh
-# Upgrades a cluster of two metadata groups. `cargo xtask upgrade` runs this after upgrade.sh.
+# Upgrades a cluster of two metadata groups. `cargo xtask upgrade` runs this.
 . "$(dirname "$0")/sandbox.sh"
 # shellcheck source=upgrade_restart.sh
 . "$HERE/upgrade_restart.sh"
