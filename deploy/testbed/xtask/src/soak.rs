@@ -1,9 +1,13 @@
 //! `cargo xtask soak`: runs paced, mixed work under random faults, and checks the data and the use of resources.
 
 mod bed;
+mod data_set;
 mod faults;
 mod features;
 mod files;
+mod group;
+mod links;
+mod memory;
 mod report;
 mod sampler;
 mod trend;
@@ -18,8 +22,9 @@ use dfs_cluster::fault::poll_until;
 use dfs_cluster::{Dice, Verdict, check_at_rest};
 
 use crate::run::Build;
-use crate::{prerequisites, torture};
-use bed::{Bed, DEADLINE, MOUNTS};
+use crate::{loopback, prerequisites, torture};
+use bed::{Bed, DEADLINE, Size};
+use data_set::DataSet;
 use report::Report;
 
 #[derive(clap::Args)]
@@ -33,6 +38,8 @@ pub struct Options {
     /// Seed of the operations and faults; by default a new one, which is printed
     #[arg(long, value_name = "N")]
     seed: Option<u64>,
+    #[command(flatten)]
+    size: Size,
 }
 
 /// Work that one thread repeats.
@@ -61,19 +68,25 @@ pub fn run(options: &Options) -> Result<()> {
     let seed = options.seed.unwrap_or_else(torture::seed_of_now);
     let dir = std::env::temp_dir().join(format!("dfs-soak-{}", std::process::id()));
     fs::create_dir(&dir).with_context(|| dir.display().to_string())?;
-    println!("seed {seed}, in {}", dir.display());
+    let Size { groups, mounts, data_mib } = options.size;
+    println!("seed {seed}, --groups {groups} --mounts {mounts} --data-mib {data_mib}, in {}", dir.display());
     let report = Arc::new(Report::new(options.duration, &dir.join("samples.tsv"))?);
     let interrupted = report.clone();
     ctrlc::set_handler(move || interrupted.abort("interrupted"))?;
-    Bed::start(&program, &dir)
-        .and_then(|bed| soak(&bed, &report, seed))
-        .with_context(|| format!("seed {seed} failed; the logs and samples are in {}", dir.display()))?;
+    let test = || Bed::start(&program, &dir, options.size).and_then(|bed| soak(&bed, &report, seed));
+    let result = if options.size.needs_loopback() { loopback::inside(test) } else { test() };
+    result.with_context(|| format!("seed {seed} failed; the logs and samples are in {}", dir.display()))?;
     Ok(fs::remove_dir_all(&dir)?)
 }
 
 fn soak(bed: &Bed, report: &Report, seed: u64) -> Result<()> {
     let mut workloads = features::prepare(bed).context("turn the features on")?;
-    workloads.extend(files::prepare(bed, &mut Dice::new(seed)).context("write the data set")?);
+    workloads.extend(files::prepare(bed, &mut Dice::new(seed)).context("write the small files")?);
+    if bed.size.data_mib > 0 {
+        let data_set = DataSet::write(bed, &mut Dice::apart(seed, "initial data")).context("write the data set")?;
+        workloads.push(Box::new(data_set));
+        features::first_full_backup(bed).context("make the first full backup")?;
+    }
     report.start();
     std::thread::scope(|scope| {
         let mut threads = vec![
@@ -87,7 +100,7 @@ fn soak(bed: &Bed, report: &Report, seed: u64) -> Result<()> {
         let ended = poll_until(2 * DEADLINE, "all calls return", || Ok(threads.iter().all(|it| it.is_finished())));
         if report.check("stopping", ended).is_none() {
             // The kernel aborts the calls of a dead mount, so that the threads can be joined.
-            for mount in MOUNTS {
+            for mount in &bed.size.mount_names() {
                 report.check(mount, bed.cluster.kill(mount));
             }
         }
@@ -122,8 +135,10 @@ fn check_cluster(bed: &Bed) -> Result<()> {
     let mut verdict = Verdict::default();
     let at_rest = check_at_rest(&bed.cluster, DEADLINE, &mut verdict)?;
     ensure!(verdict.is_clean(), "{:#?}", verdict.violations);
-    bed.dfs("namenode hash")?;
-    println!("fsck passed, {} chunks are intact on disk, and the namenodes have the same state", at_rest.chunks);
+    for group in bed.size.groups() {
+        group.dfs(bed, "namenode hash")?;
+    }
+    println!("fsck passed, {} chunks are intact on disk, and each group's state hashes agree", at_rest.chunks);
     for name in bed.processes() {
         ensure!(!bed.cluster.log_since(&name, 0).contains("panicked at"), "the log of {name} has a panic");
     }

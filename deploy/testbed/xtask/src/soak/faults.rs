@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use dfs_cluster::fault::network::{Network, between};
 use dfs_cluster::fault::{damage, process};
 use dfs_cluster::{Dice, DiskReplica, Fault, is_alive, replicas_of};
 use rustix::process::{Signal, kill_process};
 
-use super::bed::{Bed, DEADLINE, GATEWAYS, MEASURED, MOUNTS};
+use super::bed::{Bed, DEADLINE, GATEWAYS, is_measured};
+use super::links::Links;
 use super::report::Report;
 
 /// Long enough for the leader to declare a datanode dead.
@@ -46,16 +46,17 @@ const KINDS: [Kind; 10] = [
 ];
 
 pub fn run(bed: &Bed, report: &Report, mut dice: Dice) -> Result<()> {
-    let network = Network::of(&bed.cluster)?;
-    let (mut counts, mut due) = (BTreeMap::<Kind, u64>::new(), Vec::new());
+    let links = Links::of(bed)?;
+    // The network faults depend on the number of groups, so they come first, where even a short run reaches them.
+    let (mut counts, mut due) = (BTreeMap::<Kind, u64>::new(), vec![Kind::IsolateNode, Kind::LosePackets]);
     while report.wait(Duration::from_secs(dice.between(15, 35))) {
-        // Every kind comes once before any is repeated, so that the quarters of a run are comparable.
+        // Each round has every kind once, so that the quarters of a run are comparable.
         if due.is_empty() {
             due.extend(KINDS);
             dice.shuffle(&mut due);
         }
         let kind = due.remove(0);
-        inject(kind, bed, &network, report, &mut Dice::new(dice.throw())).with_context(|| format!("{kind:?}"))?;
+        inject(kind, bed, &links, report, &mut Dice::new(dice.throw())).with_context(|| format!("{kind:?}"))?;
         *counts.entry(kind).or_default() += 1;
         for name in bed.processes() {
             ensure!(is_alive(bed.pid(&name)?), "{name} has exited:\n{}", bed.cluster.log_tail(&name, 5));
@@ -67,18 +68,18 @@ pub fn run(bed: &Bed, report: &Report, mut dice: Dice) -> Result<()> {
     Ok(())
 }
 
-fn inject(kind: Kind, bed: &Bed, network: &Network, report: &Report, dice: &mut Dice) -> Result<()> {
+fn inject(kind: Kind, bed: &Bed, links: &Links<'_>, report: &Report, dice: &mut Dice) -> Result<()> {
     let cluster = &bed.cluster;
-    let unmeasured = |names: Vec<String>| names.into_iter().filter(|name| !MEASURED.contains(&&name[..])).collect();
+    let unmeasured = |names: Vec<String>| names.into_iter().filter(|name| !is_measured(name)).collect();
     let targets: Vec<String> = match kind {
-        Kind::KillNamenode => unmeasured(cluster.namenodes()),
+        Kind::KillNamenode => unmeasured(bed.size.namenodes()),
         Kind::KillDatanode => unmeasured(cluster.datanodes()),
-        Kind::HandOverMount | Kind::KillMount => unmeasured(MOUNTS.map(str::to_owned).into()),
-        Kind::PauseLeader => vec![cluster.leader(DEADLINE)?],
+        Kind::HandOverMount | Kind::KillMount => unmeasured(bed.size.mount_names()),
+        Kind::PauseLeader => vec![dice.pick(&bed.size.groups()).leader(bed)?],
         Kind::PauseDatanode | Kind::CorruptReplica => cluster.datanodes(),
-        Kind::IsolateNode => cluster.nodes(),
+        Kind::IsolateNode => bed.nodes(),
         Kind::LosePackets => vec!["all links".to_owned()],
-        Kind::PauseClient => MOUNTS.into_iter().chain(GATEWAYS).map(str::to_owned).collect(),
+        Kind::PauseClient => bed.clients(),
     };
     let target = dice.pick(&targets);
     let only_target = std::slice::from_ref(target);
@@ -86,11 +87,8 @@ fn inject(kind: Kind, bed: &Bed, network: &Network, report: &Report, dice: &mut 
     let fault = match kind {
         Kind::KillNamenode | Kind::KillDatanode => process::kill(cluster, only_target)?,
         Kind::PauseLeader | Kind::PauseDatanode | Kind::PauseClient => pause(bed, target)?,
-        Kind::IsolateNode => {
-            let others: Vec<_> = network.names().into_iter().filter(|name| name != target).collect();
-            network.cut(&between(only_target, &others))?
-        }
-        Kind::LosePackets => network.lose(dice.between(1, 5))?,
+        Kind::IsolateNode => links.isolate(target)?,
+        Kind::LosePackets => links.lose(dice.between(1, 5))?,
         Kind::CorruptReplica => return corrupt(bed, target, report, dice),
         Kind::HandOverMount => return bed.dfs(&format!("mount --hand-over {target}")).map(drop),
         Kind::KillMount => {

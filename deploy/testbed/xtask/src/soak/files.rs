@@ -32,17 +32,21 @@ enum Client {
 }
 
 /// Each directory with its writer, and the interval of its steps in milliseconds.
-const DIRECTORIES: [(&str, Client, u64); 6] = [
-    ("mount-1", Client::Mount(0), 1000),
-    ("mount-2", Client::Mount(1), 1000),
-    ("mount-3", Client::Mount(2), 1000),
-    ("s3", Client::S3, 2000),
-    ("webhdfs", Client::WebHdfs, 2000),
-    ("erasure-coded", Client::Restricted, 8000),
-];
+fn directories(bed: &Bed) -> Vec<(String, Client, u64)> {
+    let count = bed.cluster.mounts().len();
+    // Together the mounts take three steps a second, whatever their number.
+    let interval_ms = 1000 * count as u64 / 3;
+    let mounts = (0..count).map(|index| (format!("mount-{}", index + 1), Client::Mount(index), interval_ms));
+    let others = [
+        ("s3".to_owned(), Client::S3, 2000),
+        ("webhdfs".to_owned(), Client::WebHdfs, 2000),
+        ("erasure-coded".to_owned(), Client::Restricted, 8000),
+    ];
+    mounts.chain(others).collect()
+}
 
 struct Files {
-    name: &'static str,
+    name: String,
     writer: Client,
     interval: Duration,
     /// `None` after a failed change, which leaves the content unknown.
@@ -51,7 +55,7 @@ struct Files {
 
 pub fn prepare(bed: &Bed, dice: &mut Dice) -> Result<Vec<Box<dyn Workload>>> {
     let mut workloads: Vec<Box<dyn Workload>> = Vec::new();
-    for (name, writer, interval_ms) in DIRECTORIES {
+    for (name, writer, interval_ms) in directories(bed) {
         bed.dfs(&format!("mkdir /{BUCKET}/{name}"))?;
         let mut files = Files { name, writer, interval: Duration::from_millis(interval_ms), expected: Vec::new() };
         for index in 0..FILES {
@@ -66,7 +70,7 @@ pub fn prepare(bed: &Bed, dice: &mut Dice) -> Result<Vec<Box<dyn Workload>>> {
 
 impl Workload for Files {
     fn name(&self) -> &str {
-        self.name
+        &self.name
     }
 
     fn interval(&self) -> Duration {
@@ -78,16 +82,16 @@ impl Workload for Files {
         let (key, old) = (self.key(index), self.expected[index].take());
         self.expected[index] = Some(self.change(bed, &key, old, dice).with_context(|| format!("change {key}"))?);
         // Another reader recalls the writer's delegation, so most steps leave it in place.
-        let reader = if dice.one_in(4) { dice.pick(&DIRECTORIES).1 } else { self.writer };
+        let reader = if dice.one_in(4) { dice.pick(&directories(bed)).1 } else { self.writer };
         self.compare(bed, index, reader)?;
         self.compare(bed, dice.between(0, FILES as u64 - 1) as usize, reader)
     }
 
     fn verify(&self, bed: &Bed) -> Result<()> {
-        DIRECTORIES
+        directories(bed)
             .iter()
             .try_for_each(|(_, reader, _)| (0..FILES).try_for_each(|at| self.compare(bed, at, *reader)))?;
-        let count = fs::read_dir(on_mount(bed, 0, self.name))?.count();
+        let count = fs::read_dir(on_mount(bed, 0, &self.name))?.count();
         ensure!(count == FILES, "the directory has {count} entries instead of {FILES}");
         Ok(())
     }

@@ -9,10 +9,21 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 
+use super::bed::is_measured;
+use super::memory::{PERIODS, level, percentiles};
 use super::trend::{Tolerance, Trend, judge, medians};
 
 /// In a shorter run, the trash, the snapshots and the backups are still filling after the first quarter.
 const JUDGED_FROM: Duration = Duration::from_secs(30 * 60);
+
+/// In a shorter run, a namenode's memtables may still be filling after half of the time.
+const LEVEL_REQUIRED_FROM: Duration = Duration::from_secs(2 * 60 * 60);
+
+/// The part of a namenode's memory that includes all others.
+pub const TOTAL: &str = "total";
+
+/// Pairs of a time in seconds and MiB, for each namenode and part of its memory.
+type NamenodeMemory = BTreeMap<(String, &'static str), Vec<(f64, f64)>>;
 
 /// One failure does not end a long run, but this many do.
 const FAILURES_MAX: usize = 30;
@@ -28,6 +39,7 @@ pub struct Report {
 #[derive(Default)]
 struct State {
     series: BTreeMap<String, (Tolerance, Vec<(f64, f64)>)>,
+    memory: NamenodeMemory,
     failures: Vec<String>,
     aborted_at: Option<Duration>,
 }
@@ -93,6 +105,16 @@ impl Report {
     pub fn sample(&self, name: &str, tolerance: Tolerance, value: f64) {
         let time_s = self.elapsed().as_secs_f64();
         self.state().series.entry(name.to_owned()).or_insert((tolerance, Vec::new())).1.push((time_s, value));
+        self.save(time_s, name, value);
+    }
+
+    pub fn sample_memory(&self, namenode: &str, part: &'static str, mib: f64) {
+        let time_s = self.elapsed().as_secs_f64();
+        self.state().memory.entry((namenode.to_owned(), part)).or_default().push((time_s, mib));
+        self.save(time_s, &format!("{namenode}: {part}"), mib);
+    }
+
+    fn save(&self, time_s: f64, name: &str, value: f64) {
         let written = (&self.samples).write_all(format!("{time_s:.1}\t{name}\t{value:.1}\n").as_bytes());
         self.check("saving a sample", written.map_err(Into::into));
     }
@@ -118,6 +140,7 @@ impl Report {
                 failures.push(format!("{name}: {verdict}"));
             }
         }
+        failures.extend(print_memory(&state.memory, duration));
         if duration < JUDGED_FROM {
             println!("growth does not fail a run shorter than {}", humantime::format_duration(JUDGED_FROM));
         }
@@ -125,4 +148,29 @@ impl Report {
         println!("passed after {}", humantime::format_duration(duration));
         Ok(())
     }
+}
+
+/// Prints where each namenode's memory levels off, and returns the failures.
+fn print_memory(memory: &NamenodeMemory, duration: Duration) -> Vec<String> {
+    let period_minutes = duration.as_secs_f64() / 60.0 / PERIODS as f64;
+    println!("\nnamenode memory in MiB: 90th percentile of each period of {period_minutes:.1} minutes");
+    let mut failures = Vec::new();
+    for ((name, part), samples) in memory {
+        let values = percentiles(samples, duration.as_secs_f64());
+        let verdict = match level(values) {
+            _ if *part != TOTAL => String::new(),
+            _ if !is_measured(name) => "not judged, because faults restart it".to_owned(),
+            _ if duration < LEVEL_REQUIRED_FROM => "not judged in a run this short".to_owned(),
+            Some((mib, periods)) => {
+                format!("levels off at {mib:.0} MiB by minute {:.0}", periods as f64 * period_minutes)
+            }
+            None => {
+                failures.push(format!("the memory of {name} did not level off in the first half of the run"));
+                "did not level off".to_owned()
+            }
+        };
+        let columns = values.map(|value| value.map_or(format!("{:>6}", "-"), |it| format!("{it:>6.0}"))).concat();
+        println!("{name:<8}{part:<18}{columns}  {verdict}");
+    }
+    failures
 }

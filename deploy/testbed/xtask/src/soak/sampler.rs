@@ -10,8 +10,8 @@ use anyhow::{Context, Result, ensure};
 use rustix::process::{Pid, getpid};
 use serde_json::Value;
 
-use super::bed::{Bed, MEASURED};
-use super::report::Report;
+use super::bed::{Bed, is_measured};
+use super::report::{Report, TOTAL};
 use super::trend::{COUNT, DISK, MEMORY, MEMORY_WITHOUT_ROCKSDB, METADATA, NAMENODE_MEMORY};
 use crate::server::{http_addr, metrics};
 
@@ -19,15 +19,22 @@ const INTERVAL: Duration = Duration::from_secs(15);
 const MIB: f64 = (1 << 20) as f64;
 
 pub fn run(bed: &Bed, report: &Report) -> Result<()> {
-    let pids = MEASURED.iter().map(|name| bed.pid(name)).collect::<Result<Vec<_>>>()?;
+    let measured: Vec<_> = bed.processes().into_iter().filter(|name| is_measured(name)).collect();
+    let pids = measured.iter().map(|name| bed.pid(name)).collect::<Result<Vec<_>>>()?;
     let mut ticks = processor_ticks(bed);
     let ticks_before: u64 = ticks.values().sum();
     let (mut stripes, mut saved_bytes) = (0.0_f64, 0.0_f64);
     loop {
         let continues = report.wait(INTERVAL);
-        for (name, pid) in MEASURED.iter().zip(&pids) {
+        for (name, pid) in measured.iter().zip(&pids) {
             ensure!(bed.pid(name)? == *pid, "{name} has restarted:\n{}", bed.cluster.log_tail(name, 5));
             report.check(name, sample_process(bed, report, name, *pid));
+        }
+        for name in bed.size.namenodes() {
+            // A fault may have killed this namenode.
+            if let Ok(bytes) = bed.pid(&name).and_then(memory_bytes) {
+                report.sample_memory(&name, TOTAL, bytes / MIB);
+            }
         }
         report.check("metadata backup", sample_metadata(bed, report));
         if let Some(found) = report.check("sampling", sample_cluster(bed, report)) {
@@ -64,16 +71,26 @@ fn number_after(text: &str, name: &str) -> Option<f64> {
     text.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next()?.parse().ok())
 }
 
-fn sample_process(bed: &Bed, report: &Report, name: &str, pid: Pid) -> Result<()> {
+/// Leaves out the program's own pages, which the kernel loads and evicts.
+fn memory_bytes(pid: Pid) -> Result<f64> {
     let status = fs::read_to_string(proc_dir(pid).join("status"))?;
     let field = |field| number_after(&status, field).context("the process has exited");
+    Ok(1024.0 * (field("RssAnon:")? + field("RssShmem:")? + field("VmSwap:")?))
+}
+
+fn sample_process(bed: &Bed, report: &Report, name: &str, pid: Pid) -> Result<()> {
+    let status = fs::read_to_string(proc_dir(pid).join("status"))?;
+    let threads = number_after(&status, "Threads:").context("the process has exited")?;
     report.sample(&format!("descriptors: {name}"), COUNT, descriptors(pid)? as f64);
-    report.sample(&format!("threads: {name}"), COUNT, field("Threads:")?);
-    // This leaves out the program's own pages, which the kernel loads and evicts.
-    let bytes = 1024.0 * (field("RssAnon:")? + field("RssShmem:")? + field("VmSwap:")?);
+    report.sample(&format!("threads: {name}"), COUNT, threads);
+    let bytes = memory_bytes(pid)?;
     let is_namenode = name.starts_with("nn");
     report.sample(&format!("memory: {name}"), if is_namenode { NAMENODE_MEMORY } else { MEMORY }, bytes / MIB);
-    if is_namenode && let Some(buffers) = rocksdb_bytes(bed, name) {
+    if is_namenode && let Some(parts) = rocksdb_bytes(bed, name) {
+        for (part, part_bytes) in parts {
+            report.sample_memory(name, part, part_bytes / MIB);
+        }
+        let buffers: f64 = parts.iter().map(|(_, part_bytes)| part_bytes).sum();
         report.sample(&format!("memory: {name} without RocksDB"), MEMORY_WITHOUT_ROCKSDB, (bytes - buffers) / MIB);
     }
     Ok(())
@@ -85,21 +102,27 @@ fn descriptors(pid: Pid) -> Result<usize> {
     Ok(files.filter(|file| !has_extension(file, "sst")).count())
 }
 
-/// RocksDB's buffers have fixed limits, but take hours to fill at this load. `None` if a fault prevents the scrape.
-fn rocksdb_bytes(bed: &Bed, name: &str) -> Option<f64> {
+/// The names and sizes of RocksDB's buffers. `None` if a fault prevents the scrape.
+fn rocksdb_bytes(bed: &Bed, name: &str) -> Option<[(&'static str, f64); 3]> {
     let page = metrics(http_addr(&bed.cluster, name).ok()?).ok()?;
     // No metric covers the memtable of the Raft log. It holds the same entries as that database's write-ahead log.
     let files = files_below(&bed.cluster.dir().join(name).join("data/log"));
     let log: u64 = files.iter().filter(|(path, _)| has_extension(path, "log")).map(|(_, file)| file.len()).sum();
     let memtables = number_after(&page, "dfs_rocksdb_memtable_bytes ")?;
-    Some(memtables + number_after(&page, "dfs_rocksdb_block_cache_bytes ")? + log as f64)
+    let cache = number_after(&page, "dfs_rocksdb_block_cache_bytes ")?;
+    Some([("block cache", cache), ("log memtable", log as f64), ("state memtables", memtables)])
 }
 
 /// A backup has every live row, so its size does not depend on when RocksDB compacts.
 fn sample_metadata(bed: &Bed, report: &Report) -> Result<()> {
-    let backup: Value = serde_json::from_str(&bed.dfs("backup create backups --keep=1 --json")?)?;
-    let file = bed.dir.join(backup["path"].as_str().context("the backup has no path")?);
-    report.sample("metadata: size of a backup", METADATA, file.metadata()?.len() as f64 / 1024.0);
+    let printed = bed.dfs("backup create backups --keep=1 --json")?;
+    ensure!(printed.lines().count() == usize::from(bed.size.groups), "expected one backup per group: {printed}");
+    for line in printed.lines() {
+        let backup: Value = serde_json::from_str(line)?;
+        let file = bed.dir.join(backup["path"].as_str().context("the backup has no path")?);
+        let name = format!("metadata: group {} backup size", backup["metadata_group"].as_u64().unwrap_or(0));
+        report.sample(&name, METADATA, file.metadata()?.len() as f64 / 1024.0);
+    }
     Ok(())
 }
 
@@ -110,16 +133,20 @@ fn sample_cluster(bed: &Bed, report: &Report) -> Result<(f64, f64)> {
     report.sample("disk: datanodes", DISK, datanodes / MIB);
     report.sample("disk: backup repository", DISK, allocated(&bed.dir.join("repository")) / MIB);
     let space: Value = serde_json::from_str(&bed.dfs("df --json")?)?;
-    // There may be no status during an election.
-    let status = bed.cluster.status().unwrap_or_default();
-    for name in ["files", "directories", "chunks", "sessions"] {
-        if let Some(count) = status["counts"][name].as_f64() {
-            report.sample(&format!("metadata: {name}"), COUNT, count);
-        }
-    }
     let number = |value: &Value| value.as_f64().unwrap_or(0.0);
+    let mut stripes = 0.0;
+    for group in bed.size.groups() {
+        // There may be no status during an election.
+        let status = group.status(bed).unwrap_or_default();
+        for name in ["files", "directories", "chunks", "sessions"] {
+            if let Some(count) = status["counts"][name].as_f64() {
+                report.sample(&format!("metadata: group {} {name}", group.0), COUNT, count);
+            }
+        }
+        stripes += number(&status["erasure_coding"]["coded"]);
+    }
     let saved_bytes = number(&space["compression"]["plain_bytes"]) - number(&space["compression"]["stored_bytes"]);
-    Ok((number(&status["erasure_coding"]["coded"]), saved_bytes))
+    Ok((stripes, saved_bytes))
 }
 
 fn has_extension(path: &Path, wanted: &str) -> bool {

@@ -11,6 +11,12 @@ pub struct Tolerance {
     share: f64,
 }
 
+impl Tolerance {
+    pub fn allowed(self, level: f64) -> f64 {
+        self.amount + self.share * level.max(0.0)
+    }
+}
+
 pub const MEMORY: Tolerance = Tolerance { unit: "MiB", amount: 8.0, share: 0.1 };
 /// RocksDB's memtables may take 128 MiB for the state and 64 MiB for the Raft log.
 pub const NAMENODE_MEMORY: Tolerance = Tolerance { amount: 192.0, ..MEMORY };
@@ -43,7 +49,7 @@ pub enum Trend {
 /// The first quarter is the warm-up. A series grows if it then rises beyond the tolerance, and is still rising at the end.
 pub fn judge(medians: [Option<f64>; 4], tolerance: Tolerance) -> Trend {
     let [_, Some(second), Some(third), Some(last)] = medians else { return Trend::TooFewSamples };
-    let allowed = tolerance.amount + tolerance.share * second.max(0.0);
+    let allowed = tolerance.allowed(second);
     if last - second > allowed && last - third > allowed / 4.0 { Trend::Growing } else { Trend::Level }
 }
 
