@@ -12,8 +12,8 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::cluster::datanodes::small_syncs::SmallSyncs;
 use crate::chunk::writer::{PIECE_COST_MIN, WINDOW};
+use crate::cluster::datanodes::small_syncs::SmallSyncs;
 use crate::flow::{Flow, Start};
 
 pub(crate) const WINDOW_MAX: usize = 2 * CHUNK_MAX as usize;

@@ -19,9 +19,9 @@ use tracing::{Instrument, info, info_span, warn};
 
 use crate::chunk::append::{AppendState, PieceId, Settled};
 use crate::chunk::frames;
-use crate::cluster::datanodes::small_syncs::{SmallSync, SmallSyncs};
 use crate::chunk::window::WINDOW_MAX;
 use crate::cluster::datanodes::Datanodes;
+use crate::cluster::datanodes::small_syncs::{SmallSync, SmallSyncs};
 use lane::{LaneFailure, LaneHandle, LaneItem, Urgency, run_lane};
 pub(crate) use piece::{ChunkListener, Owner, Piece, PieceListener, Stored};
 
