@@ -148,8 +148,9 @@ fn the_trash_is_listed_once_after_the_start_and_again_on_request() {
     assert_eq!((fs::read_dir(&trash).unwrap().count(), store.trash_bytes()), (0, 0));
 }
 
-/// Prints the time of a start without and with the index; docs/placement.md has the command. The files have a sealed
-/// header and the right length, which is all that a start reads.
+/// Prints the time of a start without and with the index. The files have a sealed header and the right length, which
+/// is all that a start reads. `DFS_REPLICAS` sets their number, and `DFS_DROP_CACHES` adds a start with a cold cache,
+/// which needs root. Run `cargo test --release -p dfs-datanode start_time -- --ignored --nocapture`.
 #[test]
 #[ignore = "a measurement"]
 fn start_time() {
