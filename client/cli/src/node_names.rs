@@ -24,6 +24,7 @@ pub struct NodeNames {
     standard: bool,
     /// Where `dfs up` left the scripts that start nodes.
     starts: Option<PathBuf>,
+    rejected: BTreeMap<NodeId, &'static str>,
 }
 
 impl NodeNames {
@@ -35,6 +36,7 @@ impl NodeNames {
             datanodes: config.datanodes.iter().map(|node| node.id).collect(),
             standard: nodes().all(|node| Member::of_node(node.id).is_some_and(|member| member.name() == node.name)),
             starts: None,
+            rejected: BTreeMap::new(),
         }
     }
 
@@ -68,6 +70,17 @@ impl NodeNames {
         self.datanodes = status.datanodes.iter().map(|node| node.node).collect();
         self.addrs.extend(status.datanodes.iter().map(|node| (node.node, node.addr)));
         self
+    }
+
+    /// Also knows the nodes whose keys the cluster rejects, and why.
+    pub fn with_rejected(mut self, rejected: BTreeMap<NodeId, &'static str>) -> NodeNames {
+        self.rejected = rejected;
+        self
+    }
+
+    /// Why a restart cannot bring this node back, if that is known.
+    pub fn rejection(&self, node: NodeId) -> Option<&'static str> {
+        self.rejected.get(&node).copied()
     }
 
     fn name(&self, node: NodeId) -> Option<String> {
@@ -131,9 +144,23 @@ impl NodeNames {
         match (script.filter(|script| script.exists()), self.addrs.get(&node)) {
             (Some(script), _) => text::quote_path(&script.components().collect::<PathBuf>()),
             // A restore has brought back a datanode that was removed after the backup.
-            (None, Some(&machines::NOWHERE)) => format!("dfs datanode remove {}", self.argument(node)),
+            (None, Some(&machines::NOWHERE)) => self.remove_datanode(node),
             (None, Some(addr)) if !self.are_local() => restart_service(addr.ip(), &name),
             _ => format!("start {name} again"),
+        }
+    }
+
+    /// The command for a datanode that will not come back.
+    pub fn remove_datanode(&self, node: NodeId) -> String {
+        format!("dfs datanode remove {}", self.argument(node))
+    }
+
+    /// The command for a namenode that will not come back. It needs a leader.
+    pub fn replace_namenode(&self, node: NodeId) -> String {
+        match self.are_local() {
+            true => format!("dfs namenode replace {}", self.argument(node)),
+            // It prints the `dfs namenode replace` that completes the job.
+            false => "dfs cluster add --namenode MACHINE".to_owned(),
         }
     }
 

@@ -6,6 +6,7 @@ pub mod groups;
 mod health;
 pub mod losses;
 pub mod paths;
+pub mod rejected;
 mod report;
 mod stripes;
 mod stuck;
@@ -62,9 +63,10 @@ pub async fn run(context: &Context, args: Args) -> Result {
                         false => Ok(Vec::new()),
                     }
                 };
-                let (details, others) = tokio::join!(Details::ask(&dfs, &status), Box::pin(others));
+                let rejected = Box::pin(rejected::ask(&dfs, &status, &context.global.cluster));
+                let (details, others, rejected) = tokio::join!(Details::ask(&dfs, &status), Box::pin(others), rejected);
                 // Members that the cluster file does not name yet have names all the same.
-                let names = names.clone().with_members(details.group.as_ref());
+                let names = names.clone().with_members(details.group.as_ref()).with_rejected(rejected);
                 if !args.watch {
                     warn_of_ignored_replication(context, &config, &status);
                 }

@@ -164,10 +164,18 @@ fn ports(cluster: &Cluster) -> Check {
     let slowest = slowest.map_or(String::new(), |slowest| format!(", the slowest in {}", millis(slowest)));
     let mut check = Check::new("ports", format!("all {} respond{slowest}", text::plural(cluster.nodes.len(), "node")));
     let is_up = |node: &Node| matches!(node.contact, Contact::Measured(_) | Contact::TooOld);
-    let responds = |name: &str| cluster.nodes.iter().any(|node| node.name == name && is_up(node));
+    let responds =
+        |name: &str| cluster.nodes.iter().any(|node| node.name == name && is_up(node) && node.rejection.is_none());
     let is_all_stopped = cluster.nodes.iter().all(|node| matches!(node.contact, Contact::PortClosed));
     for node in &cluster.nodes {
         let (name, addr, port) = (&node.name, address::text(node.addr), node.addr.port());
+        if let Some((cause, command)) = &node.rejection {
+            // A running namenode without a Raft connection is only a warning, as below.
+            let level = if node.is_namenode && is_up(node) { Level::Warning } else { Level::Error };
+            let wait = if node.is_namenode { "" } else { " once `dfs datanode list` shows it as dead" };
+            check.add(level, name, "cannot rejoin the cluster", cause, &format!("run `{command}`{wait}"));
+            continue;
+        }
         let mut error =
             |problem: String, cause: &str, remedy: &str| check.add(Level::Error, name, problem, cause, remedy);
         match &node.contact {

@@ -27,7 +27,7 @@ use crate::cluster_status;
 use crate::error::Result;
 use crate::local::ports;
 use crate::node_names::NodeNames;
-use crate::verbs::monitor::status::paths;
+use crate::verbs::monitor::status::{paths, rejected};
 use crate::verbs::setup::config::defaults;
 
 /// Nodes that are examined at the same time.
@@ -55,6 +55,8 @@ pub struct Node {
     pub addr: SocketAddr,
     /// The command that starts it.
     pub start: String,
+    /// Why the cluster rejects its key, and the command that removes or replaces it.
+    pub rejection: Option<(&'static str, String)>,
     pub is_namenode: bool,
     pub contact: Contact,
 }
@@ -162,6 +164,10 @@ pub async fn cluster(config: &ClusterConfig, cluster_file: &Path) -> Result<Clus
     endpoint.close().await;
 
     let names = NodeNames::new(config).with_starts(cluster_file).with_members(group.as_ref());
+    let rejected = match &status {
+        Some(status) => Box::pin(rejected::ask(&dfs, status, cluster_file)).await,
+        None => BTreeMap::new(),
+    };
     let mut raft_gaps = Vec::new();
     for view in &views {
         let unreached = view.members.iter().filter(|member| !member.reachable);
@@ -173,6 +179,10 @@ pub async fn cluster(config: &ClusterConfig, cluster_file: &Path) -> Result<Clus
         name: names.of(target.node),
         addr: target.addr,
         start: names.start(target.node),
+        rejection: rejected.get(&target.node).map(|cause| match target.role {
+            Role::Namenode => (*cause, names.replace_namenode(target.node)),
+            _ => (*cause, names.remove_datanode(target.node)),
+        }),
         is_namenode: target.role == Role::Namenode,
         contact,
     };

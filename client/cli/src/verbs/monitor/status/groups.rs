@@ -8,7 +8,7 @@ use futures::future::join_all;
 use serde_json::{Value, json};
 
 use super::health::{Health, Reason, Word};
-use super::{DEADLINE, Details, NodeNames, ask_leader};
+use super::{DEADLINE, Details, NodeNames, ask_leader, rejected};
 use crate::context::Context;
 use crate::error::{Exit, Failure, Result};
 use crate::junctions::{Entry, survey};
@@ -61,7 +61,8 @@ impl Report {
         let asked = async {
             let dfs = Dfs::connect(&config, Options::default()).await?;
             let status = ask_leader(&dfs).await?;
-            let health = Details::ask(&dfs, &status).await.health(&status, &names);
+            let rejected = Box::pin(rejected::ask(&dfs, &status, &context.global.cluster)).await;
+            let health = Details::ask(&dfs, &status).await.health(&status, &names.clone().with_rejected(rejected));
             Result::Ok((Some(status), health))
         };
         let (status, health) = asked.await.unwrap_or_else(|failure| {

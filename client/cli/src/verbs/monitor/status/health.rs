@@ -184,12 +184,15 @@ impl Health {
         let reachable = status.namenodes.iter().filter(|node| node.reachable).count();
         for node in status.namenodes.iter().filter(|node| !node.reachable) {
             let rest = if reachable == all / 2 + 1 { "; one more failure stops the cluster" } else { "" };
+            if let Some(cause) = names.rejection(node.node) {
+                let text = format!("{} cannot rejoin, because {cause}{rest}", names.of(node.node));
+                self.warn(text, names.replace_namenode(node.node));
+                continue;
+            }
             self.warn(format!("{} is unreachable{rest}", names.of(node.node)), names.start(node.node));
-            self.if_lost(match (status.leader, names.are_local()) {
-                (None, _) => "dfs namenode recover --help".to_owned(),
-                (Some(_), true) => format!("dfs namenode replace {}", names.argument(node.node)),
-                // It prints the `dfs namenode replace` that completes the job.
-                (Some(_), false) => "dfs cluster add --namenode MACHINE".to_owned(),
+            self.if_lost(match status.leader {
+                None => "dfs namenode recover --help".to_owned(),
+                Some(_) => names.replace_namenode(node.node),
             });
         }
         for node in status.namenodes.iter().filter(|node| node.reachable) {
@@ -205,18 +208,26 @@ impl Health {
         for node in &status.datanodes {
             let name = names.argument(node.node);
             self.judge_duty(node, &name);
-            match node.liveness {
-                Liveness::Live => {}
+            match (node.liveness, names.rejection(node.node)) {
+                (Liveness::Live, _) => {}
                 // It was said that it may be away, or that it is to go.
                 _ if node.duty != Duty::Serving => {}
-                Liveness::Leaving | Liveness::Suspect => self.warn(silence(node, names), names.start(node.node)),
-                Liveness::Dead => {
+                (_, Some(cause)) => {
+                    let wait =
+                        if node.liveness == Liveness::Dead { "" } else { "; remove it once it is considered dead" };
+                    let text = format!("{} cannot rejoin, because {cause}{wait}", names.of(node.node));
+                    self.warn(text, names.remove_datanode(node.node));
+                }
+                (Liveness::Leaving | Liveness::Suspect, None) => {
+                    self.warn(silence(node, names), names.start(node.node))
+                }
+                (Liveness::Dead, None) => {
                     let text = format!(
                         "{} and is considered dead; if it is running, `dfs doctor` finds blocked UDP ports",
                         silence(node, names)
                     );
                     self.warn(text, names.start(node.node));
-                    self.if_lost(format!("dfs datanode remove {name}"));
+                    self.if_lost(names.remove_datanode(node.node));
                 }
             }
             for volume in &node.volumes {
@@ -268,7 +279,8 @@ impl Health {
                 self.warn(format!("clock of {name} is off by {} ms", node.skew_ms), "chronyc tracking");
             }
         }
-        let command = if names.are_local() { "dfs up" } else { "dfs datanode list" };
+        let all_can_start = status.datanodes.iter().all(|node| names.rejection(node.node).is_none());
+        let command = if names.are_local() && all_can_start { "dfs up" } else { "dfs datanode list" };
         let few = plural(live, "live datanode");
         if live < usize::from(status.min_copies) {
             self.err(format!("{few}, but a write needs {}", status.min_copies), command);

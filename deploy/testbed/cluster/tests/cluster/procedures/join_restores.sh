@@ -47,6 +47,7 @@ ssh 10.0.0.4 mkdir /mnt/further
 join_all /mnt /mnt/further
 grep -q 'dfs cluster confirm' "$SITE/invited"
 eventually prints /mnt/further/dfs dfs volume list dn4
+eventually prints 'nn1 cannot rejoin, because a restore left it out' dfs status
 prints 'safe mode is on' dfs cluster restore offsite.toml -i backup.key
 has_all_files
 test -z "$(grep -rls AGE-SECRET-KEY "$SITE/machines" "$SITE/layers" || true)"

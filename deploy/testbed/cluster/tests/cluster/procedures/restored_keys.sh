@@ -36,6 +36,8 @@ keep 10.0.0.1 dn1 first-dn1
 keep 10.0.0.1 nn1 first-nn1
 keep 10.0.0.2 dn2 revoked-dn2
 dfs cluster revoke dn2 --force
+eventually prints 'dn2 cannot rejoin, because its key is revoked' dfs status
+prints 'dfs datanode remove dn2' dfs doctor
 
 echo "== A full restore by hand (at $SECONDS s)"
 crash nn1 dn1 dn2

@@ -14,6 +14,7 @@ fn findings(change: impl FnOnce(&mut Machine, &mut Cluster)) -> Vec<String> {
         name: name.into(),
         addr: ([10, 0, 0, 1], 8020).into(),
         start: "start".into(),
+        rejection: None,
         is_namenode: name.starts_with("nn"),
         contact: Contact::Measured(Measured {
             probe: probe(),
@@ -48,6 +49,18 @@ fn of(cluster: &mut Cluster, node: usize) -> &mut Measured {
 #[test]
 fn a_healthy_cluster_has_no_finding() {
     assert_eq!(findings(|_, _| {}), [""; 0]);
+}
+
+#[test]
+fn a_revoked_datanode_is_reported_neither_as_stopped_nor_as_blocked() {
+    let found = findings(|_, cluster| {
+        cluster.unheard = vec!["dn1".into(), "dn2".into()];
+        cluster.nodes[2].contact = Contact::PortClosed;
+        for node in &mut cluster.nodes[2..] {
+            node.rejection = Some(("its key is revoked", "remove".into()));
+        }
+    });
+    assert_eq!(found, ["ports: dn1 dn2: cannot rejoin the cluster"]);
 }
 
 #[test]

@@ -1,4 +1,6 @@
 use super::*;
+use crate::verbs::monitor::status::rejected;
+use dfs_proto::internal::ConfirmedKeys;
 use dfs_proto::msg::admin::{
     BalanceStatus, ChunkHealth, CompactionStatus, CopyStatus, Counts, DatanodeStatus, NamenodeStatus, RepairStatus,
 };
@@ -106,6 +108,30 @@ fn a_namenode_s_disk_warns_before_it_is_full_and_is_an_error_where_it_stops_all(
     let (word, said) = judged(1, 100 << 30, 0, true);
     assert_eq!(word, Word::Err);
     assert!(said.contains("nn1, the leader, is full"), "{said}");
+}
+
+#[test]
+fn the_advice_for_a_node_with_a_rejected_key_is_to_remove_or_replace_it() {
+    let mut status = healthy();
+    status.default_replication = 2;
+    status.namenodes[1].reachable = false;
+    status.datanodes[1].liveness = Liveness::Dead;
+    let advice = |revoked: &[NodeId], keys: &ConfirmedKeys, certified_ms: &[(u64, u64)]| {
+        let certified_ms = certified_ms.iter().map(|(id, ms)| (NodeId(*id), *ms)).collect();
+        let names = names().with_rejected(rejected::find(&status, revoked, keys, &certified_ms));
+        Health::of(&status, &names).reasons.into_iter().map(|reason| reason.command).collect::<Vec<_>>()
+    };
+    let start = ["start nn2 again", "start dn2 again"];
+    let (replace, remove) = ("dfs cluster add --namenode MACHINE", "dfs datanode remove dn2");
+    let mut keys = ConfirmedKeys::ALL;
+    assert_eq!(advice(&[NodeId(2), NodeId(102)], &keys, &[]), [start[0], remove]);
+
+    keys.nodes.cutoff_ms = 50;
+    assert_eq!(advice(&[], &keys, &[(1, 50), (2, 49), (102, 49)]), [replace, remove]);
+    assert_eq!(advice(&[], &keys, &[(1, 50), (2, 50)]), start, "restored, or without a certificate");
+    assert_eq!(advice(&[], &keys, &[(1, 49), (2, 49), (102, 49)]), start, "an outdated directory");
+    keys.nodes.cutoffs_ms.insert(NodeId(2), 60);
+    assert_eq!(advice(&[], &keys, &[(1, 50), (2, 50)]), start, "a later restore gave it a new key");
 }
 
 #[test]

@@ -1,0 +1,62 @@
+//! Finds the nodes that a restart cannot bring back, because the cluster rejects their keys.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use dfs_client::Dfs;
+use dfs_proto::NodeId;
+use dfs_proto::internal::ConfirmedKeys;
+use dfs_proto::msg::admin::{Liveness, Status};
+use tokio::time::timeout;
+
+use crate::certificates;
+use crate::cluster_status::DEADLINE;
+use crate::local::layout::Layout;
+use crate::verbs::setup::cluster::confirm::confirmed;
+
+/// Why the cluster rejects each of these nodes.
+pub type Rejected = BTreeMap<NodeId, &'static str>;
+
+/// Sends requests only if the leader reports a node as absent. A failed request counts as an empty list.
+pub async fn ask(dfs: &Dfs, status: &Status, cluster_file: &Path) -> Rejected {
+    let is_needed = status.leader == Some(status.from) && absent(status).next().is_some();
+    let Some(cluster) = status.cluster.filter(|_| is_needed) else { return Rejected::new() };
+    let (revoked, keys) = tokio::join!(timeout(DEADLINE, dfs.revoked_keys()), timeout(DEADLINE, confirmed(dfs)));
+    let revoked = revoked.ok().and_then(Result::ok).unwrap_or_default();
+    let keys = keys.ok().and_then(Result::ok).unwrap_or(ConfirmedKeys::ALL);
+    let stored = match Layout::of(None, cluster_file) {
+        Ok(layout) if keys.nodes.cutoff_ms > 0 => certificates::find(&layout.dir, cluster),
+        _ => Vec::new(),
+    };
+    let certified_ms = stored.iter().map(|it| (it.certificate.identity.id, it.certified_ms())).collect();
+    find(status, &revoked, &keys, &certified_ms)
+}
+
+/// `certified_ms` has the times of the certificates in the cluster's directory.
+pub fn find(
+    status: &Status,
+    revoked: &[NodeId],
+    keys: &ConfirmedKeys,
+    certified_ms: &BTreeMap<NodeId, u64>,
+) -> Rejected {
+    let is_admitted = |node: NodeId| certified_ms.get(&node).map(|ms| keys.nodes.admits(node, *ms));
+    // In a copy of the directory from before the restore, the restored nodes have disabled keys too.
+    let is_current = is_admitted(status.from) == Some(true);
+    let mut rejected = Rejected::new();
+    for node in absent(status) {
+        // Only a node that was restored or confirmed has its own cutoff.
+        let is_left_out = is_current && is_admitted(node) == Some(false) && !keys.nodes.cutoffs_ms.contains_key(&node);
+        // The revocation of a namenode has no effect while it is a member.
+        if revoked.contains(&node) && status.datanodes.iter().any(|it| it.node == node) {
+            rejected.insert(node, "its key is revoked");
+        } else if is_left_out {
+            rejected.insert(node, "a restore left it out and disabled its key");
+        }
+    }
+    rejected
+}
+
+fn absent(status: &Status) -> impl Iterator<Item = NodeId> {
+    let namenodes = status.namenodes.iter().filter(|it| !it.reachable).map(|it| it.node);
+    namenodes.chain(status.datanodes.iter().filter(|it| it.liveness != Liveness::Live).map(|it| it.node))
+}
