@@ -9,7 +9,7 @@ use dfs_proto::internal::{AddedReply, AddedRequest, Call, ConfirmedKeys};
 use dfs_proto::release::Release;
 use dfs_proto::{ErrorKind, NodeId, WireError, codec};
 use dfs_rpc::internal::node_keys;
-use dfs_rpc::{Connection, Tls, call};
+use dfs_rpc::{Connection, RpcError, Tls, call};
 use parking_lot::RwLock;
 use tracing::warn;
 
@@ -61,6 +61,18 @@ async fn ask(leader: &Connection) -> Option<ConfirmedKeys> {
         Ok(AddedReply::ConfirmedKeys(keys)) => Some(keys),
         Err(error) if error.kind() == ErrorKind::NotSupported => Some(ConfirmedKeys::ALL),
         _ => None,
+    }
+}
+
+/// Sends the copy to a new leader of group 0, whose rows may come from a backup that is older than the last restore.
+pub async fn report(node: &Node, leader: &Connection) -> Result<(), RpcError> {
+    let keys = node.confirmations.0.read().clone();
+    if keys == ConfirmedKeys::ALL || leader.release() != Release::Current {
+        return Ok(());
+    }
+    match call::<_, AddedReply>(leader, &AddedRequest::KnownConfirmations(keys).framed(), CALL_DEADLINE).await {
+        Err(error) if error.kind() != ErrorKind::NotSupported => Err(error),
+        _ => Ok(()),
     }
 }
 

@@ -308,6 +308,9 @@ impl Link {
                 // Before the replica reports, for which `dfs safe-mode wait` waits.
                 if leading && self.told_revocations != Some(reply.term) {
                     crate::credentials::report_revocations(&self.node, &connection).await?;
+                    if self.group.is_first() {
+                        crate::confirmation::report(&self.node, &connection).await?;
+                    }
                     newest_backup::exchange(&self.node, self.group, &connection).await?;
                     self.told_revocations = Some(reply.term);
                 }

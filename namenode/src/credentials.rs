@@ -122,6 +122,13 @@ impl Namenode {
         Ok(())
     }
 
+    /// Requests within a session do not check their key, so the session must end when the key is revoked or disabled.
+    pub(crate) fn end_sessions_of_refused_keys(&self) -> Result<(), WireError> {
+        let (revoked, confirmed) = (self.read(dfs_meta::rows::revoked)?, self.read(confirmed_keys)?);
+        self.sessions.cut_short(|holder| revoked.binary_search(&holder).is_ok() || !confirmed.contains(holder));
+        Ok(())
+    }
+
     /// Older versions accepted the revocation of a member's ID without effect. It must not split the group now.
     pub fn is_revoked_node(&self, id: NodeId) -> bool {
         self.process.credentials.is_revoked(id) && !self.consensus.standing().members.contains_key(&id.0)

@@ -320,6 +320,7 @@ fn hint_for(kind: ErrorKind, message: &str) -> Option<String> {
         ErrorKind::Forbidden if message.contains("expired at") => {
             "ask an administrator to run `dfs cluster renew`, with the key's name if it was created with --expires"
         }
+        ErrorKind::Forbidden if message.contains("has disabled this key") => return None,
         ErrorKind::Forbidden => "this needs an administrator's key: pass its cluster file with `--cluster FILE`",
         ErrorKind::NoSpace => "`dfs status` shows which disks are full, and `dfs df -h` the free space",
         ErrorKind::QuotaExceeded => {

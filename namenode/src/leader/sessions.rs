@@ -111,9 +111,9 @@ impl Sessions {
         }
     }
 
-    /// Has the leases of these certificates' sessions run out now.
-    pub fn cut_short(&self, holders: &[NodeId]) {
-        for lease in self.0.lock().sessions.values_mut().filter(|lease| holders.contains(&lease.holder)) {
+    /// Makes the leases of the refused keys' sessions expire now.
+    pub fn cut_short(&self, is_refused: impl Fn(NodeId) -> bool) {
+        for lease in self.0.lock().sessions.values_mut().filter(|lease| is_refused(lease.holder)) {
             lease.is_cut = true;
         }
     }

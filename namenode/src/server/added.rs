@@ -61,7 +61,7 @@ fn describe(request: &AddedRequest) -> Description {
         AddedRequest::NewestBackup(_) => {
             Description { is_audited: false, ..Description::of("newest_backup", &[Role::Datanode, Role::Admin]) }
         }
-        AddedRequest::KnownRevocations(_) => {
+        AddedRequest::KnownRevocations(_) | AddedRequest::KnownConfirmations(_) => {
             Description { is_audited: false, ..Description::of("revocations", &[Role::Datanode]) }
         }
         AddedRequest::Quota { session, request: QuotaRequest::Owners(OwnerRequest::Change { .. }), .. } => {
@@ -225,6 +225,9 @@ async fn answer(
         }
         AddedRequest::MountState(state) => super::losses::state_reported(namenode, state).await,
         AddedRequest::SettleMount { session } => super::losses::settle(namenode, connection.peer().id, session).await,
+        AddedRequest::KnownConfirmations(copy) => {
+            Box::pin(super::confirmation::disable_again(namenode, copy)).await.map(|()| AddedReply::Done)
+        }
         AddedRequest::ConfirmedKeys => super::confirmation::list(namenode).await,
         AddedRequest::ConfirmKeys(keys) => Box::pin(super::confirmation::confirm(namenode, keys)).await,
         AddedRequest::Migration(request) => {

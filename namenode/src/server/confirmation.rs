@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use dfs_meta::internal::AddedCommand;
-use dfs_meta::internal::full_backup::confirmed_keys;
+use dfs_meta::internal::full_backup::{CONFIRMATION_RULES, confirmed_keys};
 use dfs_proto::internal::{AddedReply, ConfirmedKeys};
 use dfs_proto::{NodeId, WireError};
 
@@ -24,22 +24,40 @@ pub async fn list(namenode: &Namenode) -> Result<AddedReply, WireError> {
 pub async fn confirm(namenode: &Arc<Namenode>, keys: ConfirmedKeys) -> Result<AddedReply, WireError> {
     groups::require_first(namenode)?;
     namenode.leading()?;
-    store(namenode, keys).await?;
+    change(namenode, AddedCommand::ConfirmKeys(keys)).await?;
     spread::to_all(namenode, None).await.map(|_| AddedReply::Done).map_err(spread::not_in_force)
 }
 
 /// Copies the list of group 0.
 pub async fn adopt(namenode: &Namenode, keys: ConfirmedKeys) -> Result<(), WireError> {
     if namenode.read(confirmed_keys)? != keys {
-        store(namenode, keys).await?;
+        change(namenode, AddedCommand::ConfirmKeys(keys)).await?;
     }
     Ok(())
 }
 
-async fn store(namenode: &Namenode, keys: ConfirmedKeys) -> Result<(), WireError> {
-    let replaces_keys = keys.nodes.replaces_keys_of(&namenode.read(confirmed_keys)?.nodes);
-    namenode.propose(AddedCommand::ConfirmKeys(keys).into()).await?;
+/// Disables the keys that the restore of an older backup has enabled. As with revocations, a datanode has this power only
+/// in safe mode.
+pub async fn disable_again(namenode: &Namenode, copy: ConfirmedKeys) -> Result<(), WireError> {
+    groups::require_first(namenode)?;
+    namenode.leading()?;
+    if !namenode.in_safe_mode() || !namenode.read(|view| dfs_meta::rules::hold(view, CONFIRMATION_RULES))? {
+        return Ok(());
+    }
+    let own = namenode.read(confirmed_keys)?;
+    if own.clone().narrowed_by(&copy) != own {
+        change(namenode, AddedCommand::NarrowKeys(copy)).await?;
+        tracing::info!(target: "audit", "disabled the keys that an earlier restore had disabled");
+    }
+    Ok(())
+}
+
+async fn change(namenode: &Namenode, command: AddedCommand) -> Result<(), WireError> {
+    let earlier = namenode.read(confirmed_keys)?.nodes;
+    namenode.propose(command.into()).await?;
     namenode.follow_confirmed_keys()?;
+    namenode.end_sessions_of_refused_keys()?;
     // Until now, a node's old key could fetch the capability secret.
+    let replaces_keys = namenode.read(confirmed_keys)?.nodes.replaces_keys_of(&earlier);
     if replaces_keys { super::keys::rotate(namenode).await } else { Ok(()) }
 }

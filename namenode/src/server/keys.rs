@@ -244,7 +244,7 @@ pub async fn revoke(namenode: &Namenode, id: NodeId) -> Result<(), WireError> {
     }
     namenode.propose(Body::RevokeKey { client: id }).await?;
     info!(target: "audit", client = %id, "certificate revoked");
-    namenode.sessions.cut_short(&[id]);
+    namenode.end_sessions_of_refused_keys()?;
     namenode.process.credentials.set_revoked(namenode.read(rows::revoked)?);
     let knew_secret = namenode
         .read(|view| Ok(is_datanode(view, id)? || rows::namenode_ids(view)?.0.iter().any(|row| row.node == id)))?;

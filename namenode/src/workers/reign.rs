@@ -68,8 +68,7 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
 /// confirmation, or the term has passed.
 async fn begin(namenode: &Arc<Namenode>, term: u64, clock_deadline: Instant) -> Result<bool, WireError> {
     namenode.consensus.read_barrier().await?;
-    let (config, sessions, revoked) =
-        namenode.read(|view| Ok((rows::config(view)?, rows::sessions(view)?, rows::revoked(view)?)))?;
+    let (config, sessions) = namenode.read(|view| Ok((rows::config(view)?, rows::sessions(view)?)))?;
     let Some(config) = config else {
         return Ok(false);
     };
@@ -101,7 +100,7 @@ async fn begin(namenode: &Arc<Namenode>, term: u64, clock_deadline: Instant) -> 
     namenode.opens.begin(sessions.iter().map(|(session, _)| *session));
     let sessions = sessions.into_iter().map(|(session, row)| (session, row.holder));
     namenode.sessions.begin(sessions, lease, Instant::now());
-    namenode.sessions.cut_short(&revoked);
+    namenode.end_sessions_of_refused_keys()?;
     for (session, _) in namenode.read(session_journals)?.into_iter().filter(|(_, journal)| journal.is_ending) {
         namenode.sessions.end_lease(session);
     }

@@ -41,10 +41,8 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
         {
             let sessions = sessions.into_iter().map(|(session, row)| (session, row.holder));
             namenode.sessions.adopt(sessions, Instant::now());
-            // One may have been opened while its key was revoked.
-            if let Ok(revoked) = namenode.read(rows::revoked) {
-                namenode.sessions.cut_short(&revoked);
-            }
+            // One may have been opened while its key was revoked. If the read fails, a later tick repeats it.
+            let _ = namenode.end_sessions_of_refused_keys();
         }
         expire(&namenode).await;
         namenode.term.tokens.tick();

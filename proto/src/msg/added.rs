@@ -89,6 +89,8 @@ pub enum AddedRequest {
     VerifyCapability(crate::Capability),
     /// The same for a ticket that the restricted key `holder` has presented.
     VerifyTicket { holder: NodeId, ticket: super::stripes::StripeTicket },
+    /// A datanode gives its copy of the confirmed keys to a new leader of group 0. Reply: `Done`.
+    KnownConfirmations(super::confirmation::ConfirmedKeys),
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]

@@ -47,9 +47,10 @@ impl NodeKeys {
         }
     }
 
-    /// Whether a node's own cutoff disables a key that `earlier` admits.
+    /// Whether a cutoff disables a key that `earlier` admits.
     pub fn replaces_keys_of(&self, earlier: &NodeKeys) -> bool {
-        self.cutoffs_ms.iter().any(|(node, cutoff_ms)| *cutoff_ms > earlier.cutoff_of(*node))
+        self.cutoff_ms > earlier.cutoff_ms
+            || self.cutoffs_ms.iter().any(|(node, cutoff_ms)| *cutoff_ms > earlier.cutoff_of(*node))
     }
 }
 
@@ -85,5 +86,58 @@ impl ConfirmedKeys {
         self.clients = self.clients.as_ref().zip(more.clients.as_ref()).map(|(own, more)| own | more);
         self.nodes.cutoffs_ms.extend(&more.nodes.cutoffs_ms);
         self
+    }
+
+    /// Disables the keys that a datanode's copy shows to have been disabled by a later restore. It enables no key.
+    pub fn narrowed_by(mut self, copy: &ConfirmedKeys) -> ConfirmedKeys {
+        // The general cutoff is the time of the last full restore.
+        if copy.nodes.cutoff_ms < self.nodes.cutoff_ms {
+            return self;
+        }
+        let own = self.nodes.clone();
+        let later = |node: &NodeId| (*node, own.cutoff_of(*node).max(copy.nodes.cutoff_of(*node)));
+        if copy.nodes.cutoff_ms == own.cutoff_ms {
+            // The copy may lack recent confirmations, so only the keys that nodes have replaced count.
+            let cutoffs = copy.nodes.cutoffs_ms.keys().map(later);
+            self.nodes.cutoffs_ms.extend(cutoffs.filter(|(node, cutoff_ms)| *cutoff_ms > own.cutoff_of(*node)));
+            return self;
+        }
+        let clients = match (self.clients, copy.clients.clone()) {
+            (Some(own), Some(copied)) => Some(&own & &copied),
+            (own, copied) => own.or(copied),
+        };
+        let cutoffs_ms = own.cutoffs_ms.keys().chain(copy.nodes.cutoffs_ms.keys()).map(later).collect();
+        ConfirmedKeys { clients, nodes: NodeKeys { cutoff_ms: copy.nodes.cutoff_ms, cutoffs_ms } }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn keys(clients: &[u64], cutoff_ms: u64, cutoffs_ms: &[(u64, u64)]) -> ConfirmedKeys {
+        let cutoffs_ms = cutoffs_ms.iter().map(|(node, ms)| (NodeId(*node), *ms)).collect();
+        let clients = Some(clients.iter().copied().map(NodeId).collect());
+        ConfirmedKeys { clients, nodes: NodeKeys { cutoff_ms, cutoffs_ms } }
+    }
+
+    #[test]
+    fn a_copy_from_after_a_later_full_restore_disables_keys_and_enables_none() {
+        let copy = keys(&[7, 9], 20, &[(1, 0), (2, 30)]);
+        assert_eq!(ConfirmedKeys::ALL.narrowed_by(&copy), copy);
+        let own = keys(&[7, 8], 10, &[(3, 5), (4, 40)]);
+        assert_eq!(own.narrowed_by(&copy), keys(&[7], 20, &[(1, 10), (2, 30), (3, 20), (4, 40)]));
+    }
+
+    #[test]
+    fn an_outdated_copy_undoes_no_confirmation() {
+        let own = keys(&[7, 8], 20, &[(1, 5)]);
+        assert_eq!(own.clone().narrowed_by(&keys(&[], 10, &[(1, 15)])), own);
+        assert_eq!(own.clone().narrowed_by(&keys(&[7], 20, &[(2, 5)])), own);
+    }
+
+    #[test]
+    fn a_replaced_key_of_a_node_is_disabled_again() {
+        assert_eq!(keys(&[7], 20, &[]).narrowed_by(&keys(&[7], 20, &[(1, 30)])), keys(&[7], 20, &[(1, 30)]));
     }
 }

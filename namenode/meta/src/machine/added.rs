@@ -55,6 +55,8 @@ pub enum AddedCommand {
     Migration(Box<super::migration::MigrationCommand>),
     /// Sets a grant secret that no datanode gets.
     SeparateSecrets(dfs_proto::CapabilityKey),
+    /// Narrows the confirmed keys by a datanode's copy.
+    NarrowKeys(dfs_proto::internal::ConfirmedKeys),
 }
 
 impl From<AddedCommand> for Body {
@@ -81,6 +83,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, command: &AddedCommand) -> Result<Reply, Fa
         AddedCommand::Transaction(command) => super::transactions::apply(tx, command).map(|()| Reply::Done),
         AddedCommand::Qualified { .. } => Err(Fault("a qualified mutation has another qualifier".into()).into()),
         AddedCommand::ConfirmKeys(keys) => super::backup::confirmation::apply(tx, keys).map(|()| Reply::Done),
+        AddedCommand::NarrowKeys(copy) => super::backup::confirmation::narrow(tx, copy).map(|()| Reply::Done),
         AddedCommand::RecountSnapshots => Ok(snapshots::recount(tx).map(|()| Reply::Done)?),
         AddedCommand::RestoreSettings(command) => command.apply(tx).map(|()| Reply::Done),
         AddedCommand::OwnerQuota { directory, change } => {

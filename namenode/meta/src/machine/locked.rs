@@ -161,6 +161,7 @@ pub(crate) fn admit_command(tx: &Tx<'_>, body: &Body) -> Result<(), Failure> {
             | AddedCommand::Groups(_)
             | AddedCommand::Transaction(_)
             | AddedCommand::ConfirmKeys(_)
+            | AddedCommand::NarrowKeys(_)
             | AddedCommand::RateLimit(_)
             | AddedCommand::RevokeJournal { .. } => None,
         },

@@ -26,13 +26,23 @@ pub fn disable_keys(view: &dyn View, wanted: &Restore<'_>, enabled: &ConfirmedKe
 pub(crate) fn apply(tx: &mut Tx<'_>, keys: &ConfirmedKeys) -> Result<(), Failure> {
     let is_copy = !groups::group_of(&tx.totals).is_first();
     let all = if is_copy { keys.clone() } else { confirmed_keys(tx.view())?.with(keys) };
+    store(tx, &all)
+}
+
+/// `AddedCommand::NarrowKeys`.
+pub(crate) fn narrow(tx: &mut Tx<'_>, copy: &ConfirmedKeys) -> Result<(), Failure> {
+    let all = confirmed_keys(tx.view())?.narrowed_by(copy);
+    store(tx, &all)
+}
+
+fn store(tx: &mut Tx<'_>, all: &ConfirmedKeys) -> Result<(), Failure> {
     if all.count() > CONFIRMED_KEYS_MAX {
         let text = format!(
             "the limit of {CONFIRMED_KEYS_MAX} confirmed keys has been reached; see `dfs cluster confirm --help`"
         );
         return Err(refuse(ErrorKind::TooBig, text));
     }
-    Ok(tx.put(key(), &all)?)
+    Ok(tx.put(key(), all)?)
 }
 
 /// A key that an administrator creates after the restore works at once.

@@ -55,6 +55,8 @@ dfs cluster renew dn2
 prints 'dn2 .* disabled' dfs cluster keys --all
 dfs cluster confirm dn2
 is_enabled revoked-dn2
+dfs safe-mode leave
+dfs backup create early-backups
 
 echo "== A full restore with new keys (at $SECONDS s)"
 crash nn1 dn1
@@ -78,3 +80,12 @@ join_all /mnt
 for copy in {first,second}-{nn1,dn1}; do is_disabled $copy; done
 dfs safe-mode leave
 dfs cat /file | cmp - /etc/passwd
+
+echo "== A metadata restore from before the other restores enables no key (at $SECONDS s)"
+crash nn1
+invite cluster restore early-backups
+join_all /mnt
+prints 'has disabled this key' dfs --cluster laptop/cluster.toml ls /
+for copy in revoked-dn2 {first,second}-dn1; do is_disabled $copy; done
+dfs cluster confirm laptop
+prints '^file' dfs --cluster laptop/cluster.toml ls /
