@@ -268,9 +268,8 @@ impl Namenode {
         if pause >= PAUSE {
             tracing::warn!(
                 pause_ms = pause.as_millis() as u64,
-                "the namenode process was paused; extending session and heartbeat deadlines"
+                "the namenode process was paused; extending heartbeat deadlines"
             );
-            self.sessions.forgive(pause);
             self.nodes.forgive(pause);
         }
     }

@@ -12,6 +12,10 @@ use dfs_proto::{ErrorKind, NodeId, SessionId, WireError};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+/// Datanodes send a heartbeat every second. If the leader hears from no datanode and no session for longer than this, it is
+/// probably paused, overloaded or cut off itself. The rest of that time does not count against the leases.
+const QUIET_MAX: Duration = Duration::from_secs(2);
+
 #[derive(Default)]
 pub struct Sessions(Mutex<Leases>);
 
@@ -20,6 +24,23 @@ struct Leases {
     lease: Duration,
     /// As many as there are session rows.
     sessions: HashMap<SessionId, Lease>,
+    /// When the leader last heard from any datanode or session.
+    last_contact: Option<Instant>,
+}
+
+impl Leases {
+    /// The time up to which the leases have run.
+    fn counted_until(&self, now: Instant) -> Instant {
+        self.last_contact.map_or(now, |last| now.min(last + QUIET_MAX.min(self.lease / 3)))
+    }
+
+    fn note_contact(&mut self, now: Instant) {
+        let uncounted = now - self.counted_until(now);
+        if !uncounted.is_zero() {
+            self.sessions.values_mut().for_each(|lease| lease.renewed = now.min(lease.renewed + uncounted));
+        }
+        self.last_contact = self.last_contact.max(Some(now));
+    }
 }
 
 struct Lease {
@@ -47,7 +68,7 @@ impl Sessions {
     /// Starts over with the sessions that the rows name, each with a full lease from now.
     pub fn begin(&self, sessions: impl IntoIterator<Item = (SessionId, NodeId)>, lease: Duration, now: Instant) {
         let sessions = sessions.into_iter().map(|(id, holder)| (id, Lease::new(holder, now, false))).collect();
-        *self.0.lock() = Leases { lease, sessions };
+        *self.0.lock() = Leases { lease, sessions, last_contact: Some(now) };
     }
 
     /// Gives a full lease to sessions that have rows and none here: whoever opened one may have gone
@@ -94,6 +115,7 @@ impl Sessions {
     /// ends it is not committed yet; `Forbidden` if it belongs to another certificate.
     pub fn renew(&self, session: SessionId, holder: NodeId, now: Instant) -> Result<(), WireError> {
         let mut leases = self.0.lock();
+        leases.note_contact(now);
         let expires_after = leases.lease;
         match leases.sessions.get_mut(&session) {
             Some(lease) if lease.holder != holder => {
@@ -147,6 +169,7 @@ impl Sessions {
     /// failed proposal is made again.
     pub fn expired(&self, limit: usize, now: Instant) -> Vec<SessionId> {
         let leases = self.0.lock();
+        let now = leases.counted_until(now);
         let out = |lease: &Lease| lease.is_cut || now.saturating_duration_since(lease.renewed) > leases.lease;
         leases.sessions.iter().filter(|(_, lease)| out(lease)).map(|(session, _)| *session).take(limit).collect()
     }
@@ -159,11 +182,9 @@ impl Sessions {
         leases.sessions.iter().filter(|(_, lease)| silent(lease)).map(|(session, _)| *session).collect()
     }
 
-    /// Adds to every lease the time in which this process stood still and could not be renewed at.
-    pub fn forgive(&self, pause: Duration) {
-        for lease in self.0.lock().sessions.values_mut() {
-            lease.renewed += pause;
-        }
+    /// A datanode's heartbeat shows that requests reach this leader.
+    pub fn note_heartbeat(&self, now: Instant) {
+        self.0.lock().note_contact(now);
     }
 }
 
@@ -177,10 +198,15 @@ mod tests {
         result.err().map(|error| error.kind)
     }
 
+    fn heartbeats(sessions: &Sessions, from: Instant, time: Duration) {
+        (0..=time.as_secs()).for_each(|second| sessions.note_heartbeat(from + Duration::from_secs(second)));
+    }
+
     #[test]
     fn a_lease_that_ran_out_stays_out_and_a_renewed_one_goes_on() {
         let (sessions, start) = (Sessions::default(), Instant::now());
         sessions.begin([(SessionId(1), NodeId(7)), (SessionId(2), NodeId(8))], LEASE, start);
+        heartbeats(&sessions, start, LEASE);
         assert_eq!(kind(sessions.renew(SessionId(1), NodeId(7), start + LEASE)), None);
         let later = start + LEASE + Duration::from_millis(1);
         assert_eq!(sessions.expired(10, later), [SessionId(2)]);
@@ -210,9 +236,12 @@ mod tests {
         let (sessions, start) = (Sessions::default(), Instant::now());
         sessions.begin([(SessionId(1), NodeId(7))], LEASE, start);
         let pause = Duration::from_secs(60);
-        sessions.forgive(pause);
         assert!(sessions.expired(10, start + pause).is_empty());
+        heartbeats(&sessions, start + pause, LEASE - QUIET_MAX);
+        assert!(sessions.expired(10, start + pause + LEASE - QUIET_MAX).is_empty());
+        assert_eq!(sessions.expired(10, start + pause + LEASE), [SessionId(1)]);
         sessions.begin([(SessionId(1), NodeId(7))], LEASE, start + 3 * pause);
+        heartbeats(&sessions, start + 3 * pause, LEASE);
         assert_eq!(kind(sessions.renew(SessionId(1), NodeId(7), start + 3 * pause + LEASE)), None);
     }
 }

@@ -57,6 +57,27 @@ pub async fn with_a_leader_of_before() -> Result<()> {
     bed.stop().await
 }
 
+#[test]
+fn sessions_outlast_a_time_in_which_only_namenodes_reach_the_leader() {
+    crate::data_path::simulate(async {
+        let mut bed = Bed::start(1).await?;
+        let (mount, idle) = (bed.clients[0].dfs.clone(), bed.clients[1].dfs.clone());
+        let (of_mount, of_idle) = (session(&mount).await?, session(&idle).await?);
+        let namenodes: Vec<IpAddr> = bed.nodes.iter().filter(|node| node.is_namenode()).map(|node| node.ip).collect();
+        let mut others = bed.machines();
+        others.retain(|ip| !namenodes.contains(ip));
+        // The observer's machine.
+        others.push(crate::bed::ip(4, 1));
+        part(&bed, &namenodes, &others, true, true);
+        sleep(3 * lease()).await;
+        bed.make_whole();
+        sleep(2 * lease()).await;
+        goes_on(&mount, of_mount).await?;
+        goes_on(&idle, of_idle).await?;
+        bed.stop().await
+    });
+}
+
 /// The leader that is left hears its clients, and can tell nobody.
 pub async fn without_a_majority() -> Result<()> {
     let mut bed = Bed::start(1).await?;
