@@ -37,11 +37,10 @@ fn a_waiting_lock_is_had_when_the_other_mount_is_killed_and_its_lease_has_ended(
     let bed = Bed::start_with_default_mounts(3, 3, 2, &[SHORT_LEASE]);
     let (here, there) = (bed.cluster.mount(0).to_owned(), bed.cluster.mount(1).to_owned());
     let mut holds = holder(&there);
-    let waits = std::thread::spawn(move || {
-        let file = open(&here.join("lock"));
-        assert_eq!(flock(&file, FlockOperation::NonBlockingLockExclusive), Err(rustix::io::Errno::WOULDBLOCK));
-        flock(&file, FlockOperation::LockExclusive).unwrap();
-    });
+    // After the kill, these calls could wait for the dead mount's lease, and then find the lock free.
+    let file = open(&here.join("lock"));
+    assert_eq!(flock(&file, FlockOperation::NonBlockingLockExclusive), Err(rustix::io::Errno::WOULDBLOCK));
+    let waits = std::thread::spawn(move || flock(&file, FlockOperation::LockExclusive).unwrap());
     bed.cluster.kill("m2").unwrap();
     waits.join().unwrap();
     holds.kill().unwrap();
