@@ -1,6 +1,7 @@
 //! Connections to the namenodes and datanodes, and the session.
 
 mod check_in;
+mod contact;
 pub(crate) mod datanodes;
 pub(crate) mod hadoop;
 pub(crate) mod key;

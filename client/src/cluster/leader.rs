@@ -26,6 +26,7 @@ use tracing::debug;
 
 use crate::boxed::Boxed;
 use crate::cluster::check_in::CheckIns;
+use crate::cluster::contact::Contact;
 use crate::config::remembered::Remembered;
 use crate::config::{ClusterConfig, NodeAddr, group_of};
 use crate::deadline::Deadline;
@@ -74,6 +75,7 @@ struct Namenode {
     gone: AtomicBool,
     /// Since when it has not answered; cleared by an answer.
     silent: Mutex<Option<Instant>>,
+    contact: Mutex<Contact>,
     /// Each scan that is running there holds a clone.
     scans: Arc<()>,
 }
@@ -88,6 +90,7 @@ impl Namenode {
             alternative: RwLock::new(None),
             gone: AtomicBool::new(false),
             silent: Mutex::new(None),
+            contact: Mutex::default(),
             scans: Arc::default(),
         })
     }
@@ -290,7 +293,7 @@ impl Group {
                 );
             let is_long = is_scan || matches!(request.released(), Some(MetaRequest::Admin(AdminRequest::Diagnose(_))));
             loop {
-                let at = route.at();
+                let (at, sent) = (route.at(), Instant::now());
                 let scanning = is_long.then(|| self.at(at).scans.clone());
                 let within = if is_scan { Duration::MAX } else { deadline.cap(attempt) };
                 let found = tokio::select! {
@@ -312,7 +315,7 @@ impl Group {
                     Found::Moved => continue,
                     Found::Leader(index) => {
                         debug!(silent = %self.name(at), next = %self.name(index), "the leader has changed");
-                        self.silent(at);
+                        self.silent(at, sent);
                         route.go(index);
                         continue;
                     }
@@ -437,10 +440,15 @@ impl Group {
 
     /// Asks one namenode once, leader or not.
     pub async fn ask<C: Call>(&self, index: usize, request: &C, within: Duration) -> Result<C::Reply, RpcError> {
+        let sent = Instant::now();
         let answer = self.attempt(index, request, within).await;
         match &answer {
-            Err(RpcError::Timeout(_) | RpcError::Unreachable { .. } | RpcError::Closed(_)) => self.silent(index),
-            _ => *self.at(index).silent.lock() = None,
+            Err(RpcError::Timeout(_) | RpcError::Unreachable { .. } | RpcError::Closed(_)) => self.silent(index, sent),
+            _ => {
+                let namenode = self.at(index);
+                *namenode.silent.lock() = None;
+                namenode.contact.lock().note_answer(Instant::now());
+            }
         }
         answer
     }
@@ -485,9 +493,9 @@ impl Group {
     /// Remembers that a namenode did not answer. A connection to a process that is gone would go on
     /// swallowing requests, so the next one dials again. While a scan is running, the connection stays open, because a busy
     /// namenode would otherwise have to start the scan again. Its idle timeout ends it if the namenode has died.
-    fn silent(&self, index: usize) {
+    fn silent(&self, index: usize, sent: Instant) {
         let namenode = self.at(index);
-        if Arc::strong_count(&namenode.scans) == 1 {
+        if Arc::strong_count(&namenode.scans) == 1 && namenode.contact.lock().note_failure(sent, Instant::now()) {
             self.pool.forget(&namenode.target());
             self.pool.forget(&Target { addr: namenode.first_addr, ..namenode.target() });
             namenode.fall_back();

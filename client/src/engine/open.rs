@@ -294,7 +294,11 @@ impl Client {
         }
         let (client, file) = (self.clone(), file.clone());
         if is_nameless {
-            tokio::spawn(async move { client.close_nameless(&file).await });
+            tokio::spawn(async move {
+                let _permit = client.holding.removed_closes.0.acquire().await;
+                // Boxed, so that the tasks that wait are small.
+                Box::pin(client.close_nameless(&file)).await;
+            });
             return;
         }
         file.inner.lock().writes.handle_stream_closed();

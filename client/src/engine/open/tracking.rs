@@ -9,7 +9,7 @@ use dfs_proto::InodeId;
 use dfs_proto::limits::OPENS_PAGE_MAX;
 use dfs_proto::msg::meta::MetaRequest;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 use tracing::debug;
 
@@ -38,6 +38,17 @@ pub(crate) struct Holding {
     /// One message at a time: an inode that is opened again must not be told as closed after that.
     pub telling: tokio::sync::Mutex<()>,
     pub(super) readers: Readers,
+    pub(super) removed_closes: RemovedCloses,
+}
+
+/// Limits the removed files that are being closed at once. A process can close thousands without waiting for any, and
+/// their requests must leave streams of the connection for other requests and for the session's renewal.
+pub(super) struct RemovedCloses(pub Semaphore);
+
+impl Default for RemovedCloses {
+    fn default() -> RemovedCloses {
+        RemovedCloses(Semaphore::new(64))
+    }
 }
 
 #[derive(Default)]
