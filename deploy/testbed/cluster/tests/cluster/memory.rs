@@ -2,6 +2,11 @@
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
+use std::time::{Duration, Instant};
+
+use dfs_cluster::fault::process;
+use rustix::fs::{Mode, OFlags, open, statvfs};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::bed::Bed;
 use crate::promises::promised;
@@ -44,6 +49,32 @@ fn a_large_copy_does_not_grow_the_mount_past_its_limits() {
     assert_eq!(written.finalize(), read.finalize());
     eprintln!("at most {after_write} MiB while writing, {after_read} MiB in all; the limit is {LIMIT_MIB} MiB");
     assert!(after_read < LIMIT_MIB);
+}
+
+/// The load of xfstests generic/531. A pause of the namenode stands for the delay of many more files.
+#[test]
+fn thousands_of_temporary_files_are_closed_without_a_connection_for_each() {
+    let limit = getrlimit(Resource::Nofile);
+    setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).unwrap();
+    let bed = Bed::start_with_default_mounts(1, 3, 1, &[]);
+    let inodes = || statvfs(bed.mount()).map(|fs| fs.f_files - fs.f_ffree).unwrap();
+    let (inodes_before, flags) = (inodes(), OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC);
+    let files: Vec<_> = (0..3000).map(|_| open(bed.mount(), flags, Mode::RWXU).unwrap()).collect();
+    let mib_before = peak_mib(&bed);
+
+    let paused = process::pause(&bed.cluster, "nn1").unwrap();
+    drop(files);
+    // Longer than one attempt at a request.
+    std::thread::sleep(Duration::from_secs(4));
+    paused.undo().unwrap();
+
+    let resumed = Instant::now();
+    while inodes() > inodes_before {
+        assert!(resumed.elapsed() < Duration::from_secs(60), "{} inodes remain", inodes());
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    let growth = peak_mib(&bed) - mib_before;
+    assert!(growth < 32, "the mount has grown by {growth} MiB");
 }
 
 /// The most that the mount's process ever had in memory.

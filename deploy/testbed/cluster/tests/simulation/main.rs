@@ -21,6 +21,7 @@
 
 mod bed;
 mod buckets;
+mod bursts;
 mod commits;
 mod data_path;
 mod disk;
