@@ -7,7 +7,7 @@ use dfs_client::internal::groups::group_of;
 use dfs_client::{Dfs, Options};
 use dfs_proto::internal::{AddedReply, AddedRequest};
 use dfs_proto::msg::admin::{Liveness, ProblemKind};
-use dfs_proto::msg::backup::SafeMode;
+use dfs_proto::msg::backup::{FULL_BACKUP_MARK, SafeMode};
 use dfs_proto::{InodeId, NodeId};
 use serde_json::{Value, json};
 
@@ -16,6 +16,7 @@ use crate::error::{Failure, Result};
 use crate::node_names::NodeNames;
 use crate::units::{self, TypedDuration};
 use crate::verbs::monitor::status;
+use crate::verbs::setup::cluster::confirm;
 
 /// Show or leave the safe mode in which a restored or recovered cluster starts
 #[derive(clap::Args, Default, Debug)]
@@ -44,10 +45,10 @@ enum Task {
     },
     /// Allow writes again; the datanodes then permanently delete all data that the metadata lacks
     Leave {
-        /// Leave even if datanodes have not reported, data is missing or a newer backup exists
+        /// Leave even if datanodes have not reported, data is missing, or --discard-newer is needed
         #[arg(long)]
         force: bool,
-        /// Leave even if a newer backup than the restored one exists, which becomes invalid
+        /// Leave even if the restored backup is older than a full restore, or than another backup, which becomes invalid
         #[arg(long)]
         discard_newer: bool,
     },
@@ -62,6 +63,8 @@ impl Args {
 
 const POLL: Duration = Duration::from_millis(500);
 const NEWER_EXISTS: &str = "a newer backup exists, and leaving safe mode would delete its data";
+const PREDATES_FULL_RESTORE: &str = "the backup predates a full restore, so its files may be incomplete, and leaving \
+                                     safe mode would delete all data written since that restore";
 
 pub async fn run(context: &Context, args: Args) -> Result {
     let config = context.config()?;
@@ -82,7 +85,13 @@ pub async fn run(context: &Context, args: Args) -> Result {
         Some(Task::Leave { force, discard_newer }) => {
             if let Some(current) = state.take() {
                 if !force {
-                    // The other refusals advise --force, so this one comes first.
+                    // The other refusals advise --force, so these two come first.
+                    if !discard_newer && predates_full_restore(&dfs, &current).await? {
+                        return Err(Failure::failed(PREDATES_FULL_RESTORE).hint(
+                            "restore a metadata backup made after that restore, or a full backup; if you have neither, \
+                             check `dfs fsck` and pass --discard-newer",
+                        ));
+                    }
                     if !discard_newer && let Some(newer) = newer_backup(&dfs).await? {
                         return Err(Failure::failed(NEWER_EXISTS)
                             .cause(newer)
@@ -97,6 +106,11 @@ pub async fn run(context: &Context, args: Args) -> Result {
                 Box::pin(warn_of_other_groups(context, &dfs)).await;
             }
         }
+    }
+    if let Some(current) = &state
+        && predates_full_restore(&dfs, current).await.unwrap_or(false)
+    {
+        context.out.warning(PREDATES_FULL_RESTORE);
     }
     if state.is_some()
         && let Ok(Some(newer)) = newer_backup(&dfs).await
@@ -160,6 +174,18 @@ async fn newer_backup(dfs: &Dfs) -> Result<Option<String>> {
         }
         _ => Ok(None),
     }
+}
+
+/// Whether the restored metadata backup is older than the last full restore. `newer_backup` cannot tell, because it
+/// compares backup numbers, which a full restore sets back.
+async fn predates_full_restore(dfs: &Dfs, state: &SafeMode) -> Result<bool> {
+    // A quorum recovery has no backup, and a full backup is always older than its own restore.
+    if state.backup.is_empty() || state.backup.contains(FULL_BACKUP_MARK) {
+        return Ok(false);
+    }
+    // This cutoff is the time of the last full restore, or 0. Datanodes report it to group 0 before their replicas.
+    let restored_ms = confirm::confirmed(dfs).await?.nodes.cutoff_ms;
+    Ok(u64::try_from(state.taken.as_millis()).unwrap_or(0) < restored_ms)
 }
 
 /// Why the cluster is in safe mode.

@@ -89,3 +89,13 @@ prints 'has disabled this key' dfs --cluster laptop/cluster.toml ls /
 for copy in revoked-dn2 {first,second}-dn1; do is_disabled $copy; done
 dfs cluster confirm laptop
 prints '^file' dfs --cluster laptop/cluster.toml ls /
+
+echo "== A backup from before a full restore needs --discard-newer (at $SECONDS s)"
+# Both metadata backups have the same number, so the leader does not consider the second one newer.
+dfs safe-mode wait
+refused 1 'predates a full restore' dfs safe-mode leave
+prints 'safe mode is on' dfs safe-mode
+prints 'predates a full restore' dfs safe-mode
+dfs cat /file | cmp - /etc/passwd
+eventually dfs safe-mode leave --discard-newer
+dfs cat /file | cmp - /etc/passwd
