@@ -11,7 +11,7 @@ use crate::bed::Bed;
 use crate::data_path::simulate;
 
 #[test]
-fn a_burst_of_requests_over_a_slow_link_ends_as_soon_as_the_link_allows() {
+fn requests_that_time_out_in_a_burst_do_not_hold_up_the_others() {
     simulate(async {
         let bed = Bed::start(1).await?;
         let (client, leader) = (&bed.clients[1], bed.nodes[bed.leader().await].ip);
@@ -19,9 +19,9 @@ fn a_burst_of_requests_over_a_slow_link_ends_as_soon_as_the_link_allows() {
         let delay = Duration::from_millis(300)..Duration::from_millis(340);
         bed.fabric.delay(client.ip, leader, delay);
         let (start, root) = (Instant::now(), Caller::ROOT);
-        // With 256 streams these take 16 round trips, which is about 5 s.
+        // These take 8 s of virtual time, and over 12 s if every timeout closes the connection.
         try_join_all((0..4096).map(|_| client.dfs.resolve(&root, "/"))).await?;
-        ensure!(start.elapsed() < Duration::from_secs(8), "the burst took {:?}", start.elapsed());
+        ensure!(start.elapsed() < Duration::from_secs(10), "the burst took {:?}", start.elapsed());
         ensure!(client.dfs.lock_session().await? == session, "the session has expired");
         bed.stop().await
     });
