@@ -45,7 +45,7 @@ enum Task {
     },
     /// Allow writes again; the datanodes then permanently delete all data that the metadata lacks
     Leave {
-        /// Leave even if datanodes have not reported, data is missing, or --discard-newer is needed
+        /// Leave even if datanodes have not reported, data is missing or a newer backup exists
         #[arg(long)]
         force: bool,
         /// Leave even if the restored backup is older than a full restore, or than another backup, which becomes invalid
@@ -84,14 +84,14 @@ pub async fn run(context: &Context, args: Args) -> Result {
         }
         Some(Task::Leave { force, discard_newer }) => {
             if let Some(current) = state.take() {
+                if !discard_newer && predates_full_restore(&dfs, &current).await? {
+                    return Err(Failure::failed(PREDATES_FULL_RESTORE).hint(
+                        "restore a metadata backup made after that restore, or a full backup; if you have neither, \
+                         check `dfs fsck` and pass --discard-newer",
+                    ));
+                }
                 if !force {
-                    // The other refusals advise --force, so these two come first.
-                    if !discard_newer && predates_full_restore(&dfs, &current).await? {
-                        return Err(Failure::failed(PREDATES_FULL_RESTORE).hint(
-                            "restore a metadata backup made after that restore, or a full backup; if you have neither, \
-                             check `dfs fsck` and pass --discard-newer",
-                        ));
-                    }
+                    // The other refusals advise --force, so this one comes first.
                     if !discard_newer && let Some(newer) = newer_backup(&dfs).await? {
                         return Err(Failure::failed(NEWER_EXISTS)
                             .cause(newer)
@@ -107,10 +107,12 @@ pub async fn run(context: &Context, args: Args) -> Result {
             }
         }
     }
+    let mut is_outdated = false;
     if let Some(current) = &state
         && predates_full_restore(&dfs, current).await.unwrap_or(false)
     {
         context.out.warning(PREDATES_FULL_RESTORE);
+        is_outdated = true;
     }
     if state.is_some()
         && let Ok(Some(newer)) = newer_backup(&dfs).await
@@ -124,6 +126,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
     context.out.say(format!("safe mode is on: {}", origin(&state)))?;
     match waiting_for(&state, &names) {
         Some(waiting) => context.out.say(waiting),
+        None if is_outdated => context.out.say("all datanodes have reported; restore a later backup if you have one"),
         None => {
             let dfs = crate::groups::program(context, group_of(&config));
             context.out.say(format!("all datanodes have reported; check the files, then run `{dfs} safe-mode leave`"))

@@ -1,5 +1,6 @@
 //! `dfs cluster restore`: the administrator's part of a restore. `JOIN.md`, section 5, has the rules.
 
+mod last_full;
 mod old_keys;
 mod source;
 
@@ -54,6 +55,9 @@ pub struct Args {
     /// Restore only the first remaining namenode, and retire the others, which you must disable
     #[arg(long)]
     alone: bool,
+    /// Restore a metadata backup even if it was made before the last full restore
+    #[arg(long, conflicts_with = "identity")]
+    before_full_restore: bool,
     #[command(flatten)]
     flags: Flags,
 }
@@ -134,6 +138,9 @@ pub async fn run(context: &Context, args: Args) -> Result {
         context.out.warning(format!("metadata group {group} is running, so it is not restored"));
     }
     if !source.parts.is_empty() {
+        if let Some(taken) = source.taken.filter(|_| !args.before_full_restore) {
+            last_full::require_before(&layout, taken)?;
+        }
         invite(context, &layout, &args, source).await?;
     }
     let mut removed = load_config(&layout.cluster_toml())?.datanodes;
@@ -227,9 +234,12 @@ async fn invite(context: &Context, layout: &Layout, args: &Args, source: Source)
     nodes.iter().try_for_each(|node| invitation.add(node, true))?;
     invitation.restore = Some(record.restore.clone());
     context.out.note("Run these commands at the same time, because they wait for each other.");
+    let started_ms = record.restore.cutoff_ms;
     let issuer = Restoring { known: Known { layout, holders: nodes }, record };
     invitation.serve(context, layout, &config, &args.flags, issuer).await?;
-    if !is_full {
+    if is_full {
+        last_full::record(layout, started_ms)?;
+    } else {
         let rekeyed = durable::load::<Record>(&path)?.map(|record| record.rekeyed).unwrap_or_default();
         let mut nodes = holders::nodes(layout, &config);
         nodes.retain(|node| invited.contains(&node.id()));

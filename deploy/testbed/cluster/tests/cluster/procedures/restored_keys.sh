@@ -83,7 +83,8 @@ dfs cat /file | cmp - /etc/passwd
 
 echo "== A metadata restore from before the other restores enables no key (at $SECONDS s)"
 crash nn1
-invite cluster restore early-backups
+refused 1 'predates a full restore' timeout 60 dfs cluster restore early-backups
+invite cluster restore early-backups --before-full-restore
 join_all /mnt
 prints 'has disabled this key' dfs --cluster laptop/cluster.toml ls /
 for copy in revoked-dn2 {first,second}-dn1; do is_disabled $copy; done
@@ -94,6 +95,7 @@ echo "== A backup from before a full restore needs --discard-newer (at $SECONDS 
 # Both metadata backups have the same number, so the leader does not consider the second one newer.
 dfs safe-mode wait
 refused 1 'predates a full restore' dfs safe-mode leave
+refused 1 'predates a full restore' dfs safe-mode leave --force
 prints 'safe mode is on' dfs safe-mode
 prints 'predates a full restore' dfs safe-mode
 dfs cat /file | cmp - /etc/passwd

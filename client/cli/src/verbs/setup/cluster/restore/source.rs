@@ -5,9 +5,9 @@ use std::path::Path;
 
 use dfs_backup::{Depth, Location, Progress};
 use dfs_client::ClusterConfig;
-use dfs_proto::NodeId;
 use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::backup::BackupManifest;
+use dfs_proto::{NodeId, Timestamp};
 
 use crate::context::{Context, load_config};
 use crate::error::{Failure, Result};
@@ -18,6 +18,8 @@ use crate::verbs::recovery::backup::{self, files, full, parts};
 
 pub struct Source {
     pub name: String,
+    /// Of a metadata backup.
+    pub taken: Option<Timestamp>,
     pub parts: Vec<Part>,
     /// Of a full backup.
     pub datanodes: Vec<NodeId>,
@@ -52,7 +54,7 @@ impl Source {
                 parts.push(Part::open(context, &path, &manifest)?);
             }
         }
-        Ok(Source { name: manifest.name, parts, datanodes: Vec::new(), repository: None })
+        Ok(Source { name: manifest.name, taken: Some(manifest.taken), parts, datanodes: Vec::new(), repository: None })
     }
 
     pub async fn full(context: &Context, file: &Path, key: &Path, name: Option<&str>) -> Result<Source> {
@@ -81,7 +83,7 @@ impl Source {
         };
         let access =
             RepositoryAccess { config: read(&file)?, dir: file.with_file_name(""), identity: secret, s3_roots };
-        Ok(Source { name: manifest.name, parts, datanodes: manifest.datanodes, repository: Some(access) })
+        Ok(Source { name: manifest.name, taken: None, parts, datanodes: manifest.datanodes, repository: Some(access) })
     }
 }
 
