@@ -36,11 +36,6 @@ pub async fn stat(dfs: &Dfs, caller: &Caller, inode: InodeId) -> Result<Attr> {
     tokens::stat(&dfs.at(inode).await?.client, caller, inode).await
 }
 
-/// Whether the caller has to pin a token for a truncation, because the leader may run version 0.4.0.
-pub fn truncation_needs_pin(dfs: &Dfs, inode: InodeId) -> bool {
-    !dfs.local(inode).client.tokens.leader_recalls()
-}
-
 /// Whether a call on this open file could run without a request.
 pub fn has_token(dfs: &Dfs, inode: InodeId, call: Use) -> bool {
     let token = call.token(known_size(dfs, inode).unwrap_or(0));

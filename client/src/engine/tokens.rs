@@ -39,8 +39,6 @@ pub(crate) struct Tokens {
 struct State {
     link: Option<Link>,
     last_stream: u64,
-    /// The leader of the last stream recalls tokens for a truncation. One of version 0.4.0 does not.
-    leader_recalls: bool,
     /// A call whose sender is dropped starts again.
     waiting: HashMap<InodeId, Vec<Waiting>>,
 }
@@ -96,10 +94,6 @@ impl Tokens {
 
     pub fn is_used(&self) -> bool {
         self.drop_pages.get().is_some()
-    }
-
-    pub fn leader_recalls(&self) -> bool {
-        self.state.lock().leader_recalls
     }
 
     /// The kernel's pages have data that the client has lost.

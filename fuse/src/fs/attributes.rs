@@ -81,10 +81,8 @@ impl Fs {
             self.open_inodes.fills(inode, Fills::clear);
         }
         let by = file.as_deref().map(|file| file.client_file());
-        let _truncating = match set.size_bytes {
-            Some(_) => Box::pin(self.pin_truncation(who, inode, by)).await?,
-            None => None,
-        };
+        // A truncation takes no token: the kernel writes back no page until the reply, so a release could not finish. The
+        // leader recalls the other mounts' tokens instead.
         let _shortening = set.size_bytes.and_then(|size| self.begin_truncation(inode, size));
         // Writes of a mapping wait for a new time, so that must not wait for other mounts while they have a token pinned.
         let sets_time = set.mtime.is_some() && set.size_bytes.is_none();

@@ -3,13 +3,11 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use dfs_client::File;
 use dfs_client::internal::tokens::{self, Pinned, Use};
-use dfs_client::{File, OpenMode};
-use dfs_proto::{Caller, ErrorKind, InodeId};
+use dfs_proto::{ErrorKind, InodeId};
 
 use super::Fs;
-
-use super::caller::Requester;
 use super::errno::Errno;
 
 impl Fs {
@@ -62,28 +60,6 @@ impl Fs {
             std::cmp::Ordering::Equal => [write.await?, Pinned::default()],
             std::cmp::Ordering::Greater => [write.await?, read.await?],
         })
-    }
-
-    /// The kernel writes back no page until a truncation is answered, so a release could not finish. The call therefore takes no
-    /// token if the leader can make the other mounts give way instead. Otherwise it needs the file open, and may have to fail.
-    pub(super) async fn pin_truncation(
-        &self,
-        who: Requester,
-        inode: InodeId,
-        by: Option<&File>,
-    ) -> Result<Option<(Pinned, File)>, Errno> {
-        if !tokens::truncation_needs_pin(&self.dfs, inode) {
-            return Ok(None);
-        }
-        let open = move |caller: Caller| async move { self.dfs.open(&caller, inode, OpenMode::WRITE).await };
-        let file = match by {
-            Some(file) => file.clone(),
-            None => self.permitted(who, open).await?,
-        };
-        tokio::select! {
-        pinned = self.pin(inode, Use::WRITE_ALL) => Ok(Some((pinned?, file))),
-        () = self.page_locks.await_stuck_release(inode) => Err(Errno::TIMED_OUT),
-        }
     }
 
     /// Another mount may have buffered writes that the version of a newly opened file does not show.

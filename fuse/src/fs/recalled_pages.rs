@@ -121,17 +121,6 @@ impl PageLocks {
         self.of(inode).iter().any(|holder| matches!(holder, Holder::Write(_)))
     }
 
-    /// Returns when a release has waited a long time for the kernel.
-    pub(super) async fn await_stuck_release(&self, inode: InodeId) {
-        loop {
-            self.await_release(inode).await;
-            tokio::time::sleep(REQUEST_WAIT).await;
-            if self.is_releasing(inode) {
-                return;
-            }
-        }
-    }
-
     pub(super) async fn await_release(&self, inode: InodeId) {
         self.until(inode, |holder| matches!(holder, Holder::Release)).await;
     }

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use dfs_proto::internal::tokens::{ALIVE_INTERVAL, CLAIMS_MAX, Claim, FromMount, ToMount, TokenMode};
 use dfs_proto::internal::{AddedReply, AddedRequest, Call};
-use dfs_proto::release::Release;
 use dfs_proto::{ErrorKind, InodeId, SessionId, WireError};
 use dfs_rpc::{RecvStream, RpcError, SendStream};
 use tokio::sync::{Notify, mpsc};
@@ -82,11 +81,11 @@ async fn serve(weak: &Weak<Client>) -> Result<()> {
     let client = upgrade(weak)?;
     let (group, session) = (client.group.clone(), client.session(Deadline::after(ATTEMPT)).await?.id());
     find_leader(&client, session).await?;
-    let (leader, release, mut send, mut recv) =
+    let (leader, mut send, mut recv) =
         Deadline::after(ATTEMPT).bound("opening the token stream", open(&client, session)).await??;
     let ((sender, mut outgoing), heard) = (mpsc::unbounded_channel(), Notify::new());
     let stream = client.tokens.relink(|state| {
-        (state.last_stream, state.leader_recalls) = (state.last_stream + 1, release == Release::Current);
+        state.last_stream += 1;
         state.link = Some(Link { number: state.last_stream, leader, sender: sender.clone(), is_ready: false });
         state.last_stream
     });
@@ -138,15 +137,12 @@ async fn find_leader(client: &Arc<Client>, session: SessionId) -> Result<()> {
     Ok(found.map(drop)?)
 }
 
-async fn open(
-    client: &Client,
-    session: SessionId,
-) -> std::result::Result<(usize, Release, SendStream, RecvStream), RpcError> {
+async fn open(client: &Client, session: SessionId) -> std::result::Result<(usize, SendStream, RecvStream), RpcError> {
     let (leader, connection) = client.group.leader_connection().await?;
     let (mut send, mut recv) = connection.open().await?;
     send.send(&AddedRequest::TokenStream { session }.framed()).await?;
     recv.recv::<std::result::Result<AddedReply, WireError>>().await?.map_err(RpcError::Refused)?;
-    Ok((leader, connection.release(), send, recv))
+    Ok((leader, send, recv))
 }
 
 /// The leader records the opens that it answers from now on. This covers the earlier ones.
