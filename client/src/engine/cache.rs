@@ -61,8 +61,6 @@ pub(crate) struct Watch {
 struct Life {
     session: SessionId,
     number: u64,
-    /// The stream carries `Invalidation`s. A leader of version 0.4.0 sends only `Revocation`s.
-    knows_aspects: bool,
 }
 
 impl Watch {
@@ -216,7 +214,7 @@ impl Watch {
 
     /// Whether the leader can send this client an `Inquiry` now.
     pub fn takes_inquiries(&self) -> bool {
-        self.life.lock().is_some_and(|life| life.knows_aspects)
+        self.life.lock().is_some()
     }
 
     fn stream(&self, session: SessionId) -> Option<Life> {
@@ -466,18 +464,11 @@ impl Client {
                     life: life.number,
                 };
                 let (mut crowded, mut parent) = (Vec::new(), None);
-                let reply = match life.knows_aspects {
-                    true => self.group.call(&PartialQuery(request), ATTEMPT, deadline).await.map(|partial| {
-                        (crowded, parent) = (partial.coverage.crowded, partial.coverage.parent);
-                        partial.reply
-                    }),
-                    false => self.group.call(&request, ATTEMPT, deadline).await,
-                };
+                let reply = self.group.call(&PartialQuery(request), ATTEMPT, deadline).await.map(|partial| {
+                    (crowded, parent) = (partial.coverage.crowded, partial.coverage.parent);
+                    partial.reply
+                });
                 let (answer, valid_ms) = match reply {
-                    // The stream is that of an earlier leader, and the present one runs version 0.4.0.
-                    Err(failed) if failed.error.kind == ErrorKind::NotSupported && life.knows_aspects => {
-                        return self.query(caller, query).await;
-                    }
                     // The leader cannot answer yet, and a plain query waits for it.
                     Ok(MetaReply::Watched { answer: Err(error), .. }) if error.kind.retryable() => {
                         return self.query(caller, query).await;

@@ -15,7 +15,9 @@ use dfs_meta::query::{self, Asker};
 use dfs_meta::rows::ChunkRow;
 use dfs_meta::{MemoryView, apply, rows};
 use dfs_proto::frame_slice::FrameSlice;
-use dfs_proto::internal::{Added, AddedDataRequest, AddedRequest, AnyDataRequest, AnyRequest, Extended};
+use dfs_proto::internal::migration::{MigrationReply, MigrationRequest};
+use dfs_proto::internal::watches::{Coverage, Invalidation, PartialReply};
+use dfs_proto::internal::{Added, AddedDataRequest, AddedReply, AddedRequest, AnyDataRequest, AnyRequest, Extended};
 use dfs_proto::limits::FRAME_MAX;
 use dfs_proto::msg::admin::{AdminReply, AdminRequest, Liveness};
 use dfs_proto::msg::backup::{BackupReply, BackupRequest};
@@ -182,15 +184,21 @@ impl Handler for Seat {
         let peer = connection.peer();
         let request = match recv.recv::<AnyRequest>().await {
             Ok(Extended::Released(request)) => request,
-            // As a leader of version 0.4.0.
+            // These two pass the same checks as the requests that they extend.
+            Ok(Extended::Added(Added::Request(AddedRequest::WatchStream { session }))) => {
+                MetaRequest::Watch { session }
+            }
+            Ok(Extended::Added(Added::PartialQuery(query))) => query.0,
+            Ok(Extended::Added(Added::Request(AddedRequest::Migration(MigrationRequest::FindCopy(_))))) => {
+                return drop(send.send(&Ok::<_, WireError>(AddedReply::Migration(MigrationReply::Copy(None)))).await);
+            }
             Ok(Extended::Added(Added::Request(
-                AddedRequest::WatchStream { .. }
-                | AddedRequest::Clients(_)
+                AddedRequest::Clients(_)
                 | AddedRequest::Migration(_)
                 | AddedRequest::Paths(_)
                 | AddedRequest::Rates { .. },
             ))) => {
-                let refusal = WireError::new(ErrorKind::NotSupported, "an unknown request");
+                let refusal = WireError::new(ErrorKind::NotSupported, "the fake namenode does not serve this request");
                 return drop(send.send(&Err::<MetaReply, _>(refusal)).await);
             }
             _ => return,
@@ -254,6 +262,9 @@ impl Handler for Seat {
             return;
         }
         match self.namenode.answer(peer, request) {
+            Ok(Some(reply @ MetaReply::Watched { .. })) => {
+                drop(send.send(&Ok::<_, WireError>(PartialReply { reply, coverage: Coverage::default() })).await)
+            }
             Ok(Some(reply)) => drop(send.send(&Ok::<_, WireError>(reply)).await),
             Ok(None) => send.reset(),
             Err(error) => drop(send.send(&Err::<MetaReply, _>(error)).await),
@@ -267,12 +278,13 @@ async fn recall(
     send: &mut SendStream,
     recv: &mut RecvStream,
 ) -> Result<(), RpcError> {
-    send.send(&Ok::<_, WireError>(MetaReply::Watching { life: 1 })).await?;
+    send.send(&Ok::<_, WireError>(AddedReply::Watching { life: 1 })).await?;
     let mut number = 0;
     while let Some(directory) = recalls.recv().await {
         number += 1;
         let store = namenode.wants_stored.load(Ordering::SeqCst).into();
-        send.send(&Revocation { number, inodes: Vec::new(), recalled: vec![directory], store }).await?;
+        let revocation = Revocation { number, inodes: Vec::new(), recalled: vec![directory], store };
+        send.send(&Invalidation::from(revocation)).await?;
         recv.recv::<RevocationDone>().await?;
     }
     Ok(())

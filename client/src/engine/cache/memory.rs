@@ -26,8 +26,8 @@ const MARKS: usize = 4096;
 
 pub(crate) struct Memory {
     attrs: HashMap<InodeId, Attr>,
-    /// `None` unless the leader invalidates the permissions and names of directories separately.
-    directories: Option<Directories>,
+    /// The permissions and names of directories, which the leader invalidates separately.
+    directories: Directories,
     /// The access ACLs of some inodes in `attrs` or `directories`.
     acls: HashMap<InodeId, XattrValue>,
     /// Of some inodes in `attrs`.
@@ -82,7 +82,7 @@ impl Memory {
     pub fn new() -> Memory {
         Memory {
             attrs: HashMap::new(),
-            directories: None,
+            directories: Directories::default(),
             acls: HashMap::new(),
             xattrs: Xattrs::default(),
             names: HashMap::new(),
@@ -102,12 +102,6 @@ impl Memory {
         }
     }
 
-    /// Empties the cache for a new stream. The leader of one that `knows_aspects` watches paths too.
-    pub fn begin_stream(&mut self, knows_aspects: bool) {
-        self.clear();
-        self.directories = knows_aspects.then(Directories::default);
-    }
-
     /// To be called before a change is sent. Until `change_ended` nothing about what is concerned is answered from
     /// memory: others may see the change before its reply is here, which is what tells this session to forget. Adds
     /// what the names are known to lead to, and their directories.
@@ -115,7 +109,7 @@ impl Memory {
         for (parent, name) in &concerned.names {
             concerned.inodes.push(*parent);
             let target = self.names.get(parent).and_then(|names| names.get(name)).copied().flatten();
-            concerned.inodes.extend(target.or_else(|| self.directories.as_ref()?.subdirectory(*parent, name)));
+            concerned.inodes.extend(target.or_else(|| self.directories.subdirectory(*parent, name)));
             *self.changing_names.entry((*parent, name.clone())).or_default() += 1;
         }
         for inode in &concerned.inodes {
@@ -215,7 +209,7 @@ impl Memory {
 
     /// A directory's attributes, of which the times, the size and the link count may be outdated.
     pub fn permissions(&self, directory: InodeId, now: Moment) -> Option<&Attr> {
-        let attr = self.directories.as_ref()?.permissions(directory).filter(|_| now < self.valid_until)?;
+        let attr = self.directories.permissions(directory).filter(|_| now < self.valid_until)?;
         // Each name of a change counts once for its parent.
         let as_parent = || {
             self.changing_names.iter().filter(|((parent, _), _)| *parent == directory).map(|(_, n)| n).sum::<usize>()
@@ -225,13 +219,13 @@ impl Memory {
 
     /// The directory that has this name, even if other entries of its parent have changed.
     pub fn subdirectory(&self, parent: InodeId, name: &Name, now: Moment) -> Option<InodeId> {
-        let directory = self.directories.as_ref()?.subdirectory(parent, name)?;
+        let directory = self.directories.subdirectory(parent, name)?;
         (now < self.valid_until && !self.is_changing(parent, name)).then_some(directory)
     }
 
     /// Whether the leader will report a change of the inode's permissions.
     pub fn has_permissions(&self, inode: InodeId) -> bool {
-        self.has_attr(inode) || self.directories.as_ref().is_some_and(|known| known.permissions(inode).is_some())
+        self.has_attr(inode) || self.directories.permissions(inode).is_some()
     }
 
     /// As `attr`, even if they may be outdated.
@@ -345,8 +339,8 @@ impl Memory {
         if self.may_learn(asked, &[attr.inode]) {
             self.make_room();
             self.entries += usize::from(self.attrs.insert(attr.inode, attr.clone()).is_none());
-            if let Some(directories) = self.directories.as_mut().filter(|_| attr.kind == FileKind::Directory) {
-                directories.learn(attr);
+            if attr.kind == FileKind::Directory {
+                self.directories.learn(attr);
             }
             self.valid_until = self.valid_until.max(valid_until);
         }
@@ -361,10 +355,8 @@ impl Memory {
             self.learn_attr(asked, attr, valid_until);
         }
         self.make_room();
-        if let Some((directories, attr)) =
-            self.directories.as_mut().zip(to.filter(|attr| attr.kind == FileKind::Directory))
-        {
-            directories.learn_name(parent, name, attr.inode);
+        if let Some(attr) = to.filter(|attr| attr.kind == FileKind::Directory) {
+            self.directories.learn_name(parent, name, attr.inode);
         }
         let names = self.names.entry(parent).or_default();
         self.entries += usize::from(names.insert(name.clone(), inode).is_none());
@@ -372,9 +364,7 @@ impl Memory {
     }
 
     pub fn forget(&mut self, inodes: &[InodeId]) {
-        if let Some(directories) = &mut self.directories {
-            inodes.iter().for_each(|inode| directories.forget(*inode));
-        }
+        inodes.iter().for_each(|inode| self.directories.forget(*inode));
         self.forget_contents(inodes);
     }
 
@@ -400,7 +390,7 @@ impl Memory {
         self.clock += 1;
         for directory in moved {
             self.marks[mark_of(*directory)] = self.clock;
-            let place = self.directories.as_mut().and_then(|directories| directories.moved(*directory));
+            let place = self.directories.moved(*directory);
             self.forget_names(place.as_slice());
         }
     }
@@ -439,9 +429,7 @@ impl Memory {
         for (parent, name) in names {
             self.marks[mark_of(*parent)] = self.clock;
             self.take_whole(*parent);
-            if let Some(directories) = &mut self.directories {
-                directories.forget_name(*parent, name);
-            }
+            self.directories.forget_name(*parent, name);
             let forgotten = self.names.get_mut(parent).and_then(|names| names.remove(name));
             self.entries -= usize::from(forgotten.is_some());
         }
@@ -481,8 +469,7 @@ impl Memory {
     }
 
     fn make_room(&mut self) {
-        let directories = self.directories.as_ref().map_or(0, Directories::len);
-        if (self.entries + self.whole.len()).max(2 * directories) >= crate::capacity::capacity(ENTRIES_MAX) {
+        if (self.entries + self.whole.len()).max(2 * self.directories.len()) >= crate::capacity::capacity(ENTRIES_MAX) {
             self.drop_all();
             self.dropped += 1;
         }
@@ -490,7 +477,7 @@ impl Memory {
 
     fn drop_all(&mut self) {
         self.attrs.clear();
-        self.directories.iter_mut().for_each(|directories| *directories = Directories::default());
+        self.directories = Directories::default();
         self.acls.clear();
         self.xattrs = Xattrs::default();
         self.names.clear();

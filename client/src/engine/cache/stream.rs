@@ -5,8 +5,8 @@ use std::sync::{Arc, Weak};
 use dfs_proto::internal::clients::Inquiry;
 use dfs_proto::internal::watches::Invalidation;
 use dfs_proto::internal::{AddedReply, AddedRequest, Call};
-use dfs_proto::msg::meta::{MetaReply, MetaRequest, Revocation, RevocationDone};
-use dfs_proto::{ErrorKind, SessionId, WireError};
+use dfs_proto::msg::meta::{Revocation, RevocationDone};
+use dfs_proto::{SessionId, WireError};
 use dfs_rpc::{Connection, RecvStream, RpcError, SendStream};
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
@@ -55,18 +55,12 @@ pub(super) async fn keep_watching(
 /// Takes invalidations until the stream ends for whatever reason.
 async fn watch_once(client: &Weak<Client>, group: &Group, watch: &Watch, session: SessionId) -> Result<(), RpcError> {
     let (leader, connection) = group.leader_connection().await?;
-    let opening = async {
-        match open(&connection, session, true).await {
-            Err(error) if error.to_wire().kind == ErrorKind::NotSupported => open(&connection, session, false).await,
-            opened => opened,
-        }
-    };
-    let opened = tokio::time::timeout(ATTEMPT, opening).await;
+    let opened = tokio::time::timeout(ATTEMPT, open(&connection, session)).await;
     let (life, mut send, mut recv) = opened.unwrap_or(Err(RpcError::Timeout(ATTEMPT.as_millis())))?;
-    watch.memory.lock().begin_stream(life.knows_aspects);
+    watch.memory.lock().clear();
     *watch.life.lock() = Some(life);
     tokio::select! {
-        ended = hear(client, watch, life, &mut send, &mut recv) => ended,
+        ended = hear(client, watch, session, &mut send, &mut recv) => ended,
         // A dead leader's stream says nothing, not even that it has ended.
         next = group.other_leader(leader) => {
             debug!(next, "the leader has changed");
@@ -76,37 +70,24 @@ async fn watch_once(client: &Weak<Client>, group: &Group, watch: &Watch, session
     }
 }
 
-async fn open(
-    connection: &Connection,
-    session: SessionId,
-    knows_aspects: bool,
-) -> Result<(Life, SendStream, RecvStream), RpcError> {
+async fn open(connection: &Connection, session: SessionId) -> Result<(Life, SendStream, RecvStream), RpcError> {
     let (mut send, mut recv) = connection.open().await?;
-    let number = if knows_aspects {
-        send.send(&AddedRequest::WatchStream { session }.framed()).await?;
-        let reply = recv.recv::<Result<AddedReply, WireError>>().await?.map_err(RpcError::Refused)?;
-        if let AddedReply::Watching { life } = reply { Some(life) } else { None }
-    } else {
-        send.send(&MetaRequest::Watch { session }).await?;
-        let reply = recv.recv::<Result<MetaReply, WireError>>().await?.map_err(RpcError::Refused)?;
-        if let MetaReply::Watching { life } = reply { Some(life) } else { None }
-    };
-    let number = number.ok_or_else(|| RpcError::Malformed("unexpected reply to Watch".into()))?;
-    Ok((Life { session, number, knows_aspects }, send, recv))
+    send.send(&AddedRequest::WatchStream { session }.framed()).await?;
+    match recv.recv::<Result<AddedReply, WireError>>().await?.map_err(RpcError::Refused)? {
+        AddedReply::Watching { life } => Ok((Life { session, number: life }, send, recv)),
+        _ => Err(RpcError::Malformed("unexpected reply to WatchStream".into())),
+    }
 }
 
 async fn hear(
     client: &Weak<Client>,
     watch: &Watch,
-    Life { session, knows_aspects, .. }: Life,
+    session: SessionId,
     send: &mut SendStream,
     recv: &mut RecvStream,
 ) -> Result<(), RpcError> {
     loop {
-        let message = match knows_aspects {
-            true => recv.recv_optional::<Invalidation>().await?,
-            false => recv.recv_optional::<Revocation>().await?.map(Invalidation::from),
-        };
+        let message = recv.recv_optional::<Invalidation>().await?;
         let Some(Invalidation { revocation, entries, moved, lock_waiters, inquiry }) = message else { return Ok(()) };
         let Revocation { number, inodes, recalled, store } = revocation;
         {
