@@ -44,7 +44,8 @@ pub struct Args {
     /// The administrator's key that stays enabled and confirms the others; the default is that of pki/admin.pem
     #[arg(long, value_name = "ID", default_value_t = ADMIN_ID.0)]
     admin_key: u64,
-    /// Keep a backup from before the upgrade to 0.5.0 usable by 0.4.0; keys that were revoked since are then valid again
+    /// Disable no keys if the backup is from before the upgrade to 0.5.0; keys that were revoked since are then valid again.
+    /// The first leader of this version still finalizes that upgrade
     #[arg(long, conflicts_with = "datanode")]
     no_finalize: bool,
     /// Spread the data of these datanodes over the others; an ID is the `node` in datanode.toml
@@ -100,7 +101,7 @@ impl Restore {
         if restored.keys == KeyState::DisabledByFinalizing {
             context.out.warning(
                 "the restore has finalized the upgrade to 0.5.0, because older releases cannot disable keys; the cluster \
-                 refuses older nodes and clients (see --no-finalize in `dfs backup full restore --help`)",
+                 refuses nodes and clients that are older than 0.5.0",
             );
         }
         Ok((config.name, restored))

@@ -1,6 +1,6 @@
 //! Records the time of the last full restore in the cluster's directory, and refuses older metadata backups.
 //!
-//! The datanodes know that time too, but a state from before the upgrade to 0.5.0 cannot take their report.
+//! The datanodes know that time too, but they report it only after a restore has replaced the metadata.
 
 use dfs_proto::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -26,9 +26,6 @@ pub fn require_before(layout: &Layout, taken: Timestamp) -> Result {
         return Ok(());
     }
     Err(Failure::failed("the backup predates a full restore, so its files may be incomplete")
-        .cause(
-            "it lacks all data written since that restore; if it also predates the upgrade to 0.5.0, it enables the \
-             keys which that restore disabled",
-        )
+        .cause("it lacks all data written since that restore")
         .hint("use a later metadata backup or a full backup; if you have neither, pass --before-full-restore"))
 }

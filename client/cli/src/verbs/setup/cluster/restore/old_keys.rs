@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use dfs_client::internal::ask_leader;
 use dfs_client::{ClusterConfig, Dfs, Options};
-use dfs_proto::ErrorKind;
 use dfs_proto::internal::{AddedRequest, ConfirmedKeys};
 
 use super::REPORT_WAIT;
@@ -29,15 +28,11 @@ pub async fn disable(context: &Context, config: &ClusterConfig, nodes: &[Holder]
     let rekeyed = Vec::from_iter(rekeyed).join(", ");
     let names = nodes.iter().map(|node| node.stored.name.as_str()).collect::<Vec<_>>().join(" ");
     match confirmed {
-        Err(error) if error.kind != ErrorKind::NotSupported => context.out.warning(format!(
+        Err(error) => context.out.warning(format!(
             "cannot disable the nodes' earlier keys: {error}; when all metadata groups are running, run \
              `dfs cluster confirm {names}`"
         )),
-        _ if rekeyed.is_empty() => {}
-        Err(_) => context.out.warning(format!(
-            "the lost keys of {rekeyed} are still valid, because 0.4.0 cannot disable keys; after \
-             `dfs upgrade finalize`, run `dfs cluster confirm {names}`"
-        )),
+        Ok(()) if rekeyed.is_empty() => {}
         Ok(()) => context.out.note(format!("the lost keys of {rekeyed} are disabled")),
     }
 }
