@@ -7,7 +7,7 @@ use std::time::Duration;
 use dfs_client::internal::full_backup::{read_chunk, record_run};
 use dfs_client::internal::groups::{handle, handles};
 use dfs_client::internal::{ClusterTime, junctions};
-use dfs_client::{Dfs, Error, ErrorKind, Result};
+use dfs_client::{Dfs, ErrorKind, Result};
 use dfs_namenode::backup::internal::Stored;
 use dfs_proto::ClusterId;
 use dfs_proto::internal::groups::GroupId;
@@ -181,10 +181,7 @@ impl Run {
 
     /// Records this run, and returns the runs whose chunk IDs name the same data as the metadata group's.
     async fn ancestors(&self) -> Result<BTreeSet<String>> {
-        let recorded = record_run(&self.dfs, &self.name, false).await;
-        let mut runs = BTreeSet::from_iter(
-            recorded.map_err(|error| if error.kind == ErrorKind::NotSupported { needs_upgrade() } else { error })?,
-        );
+        let mut runs = BTreeSet::from_iter(record_run(&self.dfs, &self.name, false).await?);
         for (name, key) in self.repository.backups().await?.iter().rev() {
             if runs.contains(name) {
                 match self.repository.read_manifest(key).await {
@@ -248,9 +245,4 @@ pub fn reusable(listing: Listing, runs: &BTreeSet<String>) -> BTreeMap<Piece, St
         }
     }
     found
-}
-
-fn needs_upgrade() -> Error {
-    Error::new(ErrorKind::NotSupported, "a full backup needs a finalized upgrade")
-        .with_hint("`dfs upgrade status` shows what is left; `dfs backup create` backs up the metadata meanwhile")
 }

@@ -1,5 +1,5 @@
 //! Storage classes and placement, as `status`, `df`, `volume list` and `info` show them. These commands show nothing
-//! about them if the leader does not answer, for example during an upgrade.
+//! about them if the leader does not answer.
 
 use std::collections::{BTreeMap, BTreeSet};
 

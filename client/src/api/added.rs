@@ -9,7 +9,7 @@ use crate::error::Result;
 /// Sends a request to the leader, and repeats it until the deadline if there is no reply.
 ///
 /// # Errors
-/// `NotSupported` until the upgrade is finalized, unless the request is exempt.
+/// `NotSupported` for a request that the previous release does not have, until the upgrade is finalized.
 pub async fn ask_leader(dfs: &Dfs, request: AddedRequest) -> Result<AddedReply> {
     // The leader waits for the other metadata groups, and then names a silent one.
     let attempt = if matches!(request, AddedRequest::ConfirmKeys(_)) { 3 * ATTEMPT } else { ATTEMPT };

@@ -125,15 +125,10 @@ impl Dfs {
 
     async fn status_page(&self, index: usize, from: StatusCursor) -> Result<(Status, Option<StatusCursor>)> {
         let group = &self.client.group;
-        let mut answer = group.ask(index, &MetaRequest::Admin(AdminRequest::StatusPage { from }), STATUS).await;
-        // An older namenode cannot decode the request.
-        if from == StatusCursor::default() && answer.as_ref().is_err_and(|error| error.kind() == ErrorKind::Malformed) {
-            answer = group.ask(index, &MetaRequest::Admin(AdminRequest::Status), STATUS).await;
-        }
+        let answer = group.ask(index, &MetaRequest::Admin(AdminRequest::StatusPage { from }), STATUS).await;
         let MetaReply::Admin(reply) = answer? else { return Err(unexpected_answer("StatusPage")) };
         match *reply {
             AdminReply::StatusPage { status, next } => Ok((*status, next)),
-            AdminReply::Status(status) => Ok((*status, None)),
             _ => Err(unexpected_answer("StatusPage")),
         }
     }
@@ -275,17 +270,9 @@ impl Dfs {
         let (mut extents, mut chunks) = (Vec::new(), BTreeMap::new());
         let mut next = Some(0);
         while let Some(from) = next {
-            let reply = match dfs.admin(AdminRequest::FileInfoPage { inode, from }, STATUS).await {
-                // An older namenode cannot decode the request.
-                Err(error) if from == 0 && error.kind == ErrorKind::Malformed => {
-                    dfs.admin(AdminRequest::FileInfo { inode }, STATUS).await?
-                }
-                reply => reply?,
-            };
             let page;
-            (page, next) = match reply {
+            (page, next) = match dfs.admin(AdminRequest::FileInfoPage { inode, from }, STATUS).await? {
                 AdminReply::FileInfoPage { info, next } if next.is_none_or(|next| next > from) => (info, next),
-                AdminReply::FileInfo(info) => (info, None),
                 _ => return Err(unexpected_answer("FileInfoPage")),
             };
             extents.extend(page.extents);

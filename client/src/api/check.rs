@@ -5,7 +5,6 @@ use std::time::Duration;
 use dfs_meta::internal::fsck::merge;
 use dfs_proto::internal::{AddedReply, AddedRequest};
 use dfs_proto::msg::admin::FsckReport;
-use dfs_proto::{ErrorKind, InodeId};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -33,18 +32,14 @@ pub struct Check {
 impl Check {
     /// Runs at least one step, and further ones for `budget_ms`. Returns whether steps remain.
     pub async fn advance(&mut self, dfs: &Dfs, budget_ms: u32) -> Result<bool> {
-        match ask(dfs, AddedRequest::Check { from: self.done, budget_ms }).await {
+        match ask(dfs, AddedRequest::Check { from: self.done, budget_ms }).await? {
             // This leader runs a version with other steps.
-            Ok(AddedReply::Checked { steps, .. }) if self.done > 0 && steps != self.steps => *self = Check::default(),
-            Ok(AddedReply::Checked { report, next, steps }) if next > self.done => {
+            AddedReply::Checked { steps, .. } if self.done > 0 && steps != self.steps => *self = Check::default(),
+            AddedReply::Checked { report, next, steps } if next > self.done => {
                 merge(&mut self.report, *report);
                 (self.done, self.steps) = (next, steps);
             }
-            Ok(_) => return Err(unexpected_answer("Check")),
-            Err(error) if error.kind == ErrorKind::NotSupported => {
-                *self = Check { report: dfs.fsck(InodeId::ROOT).await?, done: 1, steps: 1 };
-            }
-            Err(error) => return Err(error),
+            _ => return Err(unexpected_answer("Check")),
         }
         Ok(self.done == 0 || self.done < self.steps)
     }

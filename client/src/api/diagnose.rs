@@ -9,7 +9,7 @@ use dfs_proto::msg::activity::Activity;
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::diagnose::{CHUNKS_MAX, DiagnoseReply, DiagnoseRequest, ExposedChunk, Forecast, INODES_MAX};
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
-use dfs_proto::{ChunkId, ErrorKind, InodeId, NodeId};
+use dfs_proto::{ChunkId, InodeId, NodeId};
 use futures::future::join_all;
 
 use crate::api::dfs::Dfs;
@@ -130,7 +130,7 @@ impl Dfs {
     }
 
     async fn diagnose(&self, request: DiagnoseRequest) -> Result<DiagnoseReply> {
-        match self.admin(AdminRequest::Diagnose(request), SCAN).await.map_err(too_old)? {
+        match self.admin(AdminRequest::Diagnose(request), SCAN).await? {
             AdminReply::Diagnose(reply) => Ok(reply),
             _ => Err(unexpected_answer("Diagnose")),
         }
@@ -138,19 +138,10 @@ impl Dfs {
 }
 
 fn activity(reply: Result<MetaReply>) -> Result<Activity> {
-    if let MetaReply::Admin(reply) = reply.map_err(too_old)?
+    if let MetaReply::Admin(reply) = reply?
         && let AdminReply::Activity(activity) = *reply
     {
         return Ok(*activity);
     }
     Err(unexpected_answer("Activity"))
-}
-
-/// An older namenode cannot decode these requests.
-fn too_old(error: Error) -> Error {
-    match error.kind {
-        ErrorKind::Malformed => Error::new(ErrorKind::NotSupported, "the namenode is too old for this command")
-            .with_hint("upgrade the namenodes; `dfs doctor` shows the version of each node"),
-        _ => error,
-    }
 }

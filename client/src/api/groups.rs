@@ -38,17 +38,14 @@ async fn listed(dfs: &Dfs, request: GroupsRequest) -> Result<Vec<ClusterConfig>>
         let namenodes = entry.namenodes.into_iter().map(address);
         ClusterConfig { namenodes: namenodes.collect(), mounts: Vec::new(), ..ClusterConfig::clone(&dfs.client.config) }
     };
-    match ask_leader(dfs, AddedRequest::Groups(request)).await {
-        Ok(AddedReply::Groups(GroupsReply::List(groups))) if groups.iter().all(GroupEntry::is_valid) => {
+    match ask_leader(dfs, AddedRequest::Groups(request)).await? {
+        AddedReply::Groups(GroupsReply::List(groups)) if groups.iter().all(GroupEntry::is_valid) => {
             if !groups.is_empty() {
                 Box::pin(crate::api::reachability::learn_addresses(dfs, None)).await;
             }
             Ok(groups.into_iter().map(config).collect())
         }
-        Ok(_) => Err(unexpected_answer("the list of groups")),
-        // Until the upgrade is finalized, a confined key is valid only in group 0.
-        Err(error) if error.kind == ErrorKind::NotSupported => Ok(Vec::new()),
-        Err(error) => Err(error),
+        _ => Err(unexpected_answer("the list of groups")),
     }
 }
 
@@ -68,21 +65,18 @@ pub async fn remove(dfs: &Dfs, group: GroupId, accept_loss: bool) -> Result<()> 
 
 /// The groups that have been removed. Their numbers are not used again.
 pub async fn removed(dfs: &Dfs) -> Result<Vec<GroupId>> {
-    match ask_leader(dfs, AddedRequest::Groups(GroupsRequest::Removed)).await {
-        Ok(AddedReply::Groups(GroupsReply::Removed(numbers))) => {
+    match ask_leader(dfs, AddedRequest::Groups(GroupsRequest::Removed)).await? {
+        AddedReply::Groups(GroupsReply::Removed(numbers)) => {
             if !numbers.is_empty() {
                 dfs.note_groups();
             }
             Ok(GroupId::all().skip(1).filter(|group| numbers.contains(&(group.index() as u8))).collect())
         }
-        Ok(_) => Err(unexpected_answer("the list of removed groups")),
-        // No group is removed before the upgrade to 0.5.0 is finalized.
-        Err(error) if error.kind == ErrorKind::NotSupported => Ok(Vec::new()),
-        Err(error) => Err(error),
+        _ => Err(unexpected_answer("the list of removed groups")),
     }
 }
 
-/// A restricted key gets no answer, and neither does a client during an upgrade.
+/// A restricted key gets no answer.
 pub(super) async fn may_have_leases(dfs: &Dfs, holder: &str) -> Result<bool> {
     match ask_leader(dfs, AddedRequest::Groups(GroupsRequest::HasLeases(holder.into()))).await {
         Err(error) if error.kind.retryable() => Err(error),

@@ -10,8 +10,7 @@ use crate::api::leases::Leased;
 use crate::cluster::leader::ATTEMPT;
 use crate::error::{Result, unexpected_answer};
 
-/// Fences the earlier attempts at a call, and returns the reply to their last recorded change. There is none until the
-/// upgrade is finalized.
+/// Fences the earlier attempts at a call, and returns the reply to their last recorded change.
 pub async fn resume_call(dfs: &Dfs, call: CallAttempt) -> Result<Option<OpReply>> {
     let (client, deadline) = (&dfs.client, dfs.client.deadline());
     loop {
@@ -20,17 +19,14 @@ pub async fn resume_call(dfs: &Dfs, call: CallAttempt) -> Result<Option<OpReply>
             Ok(MetaReply::Mutated(reply)) => return Ok(Some(reply)),
             Ok(MetaReply::Done) => return Ok(None),
             Ok(_) => return Err(unexpected_answer("ResumeCall")),
-            Err(failed) => match failed.error.kind {
-                ErrorKind::SessionExpired => client.session_expired(session),
-                ErrorKind::NotSupported => return Ok(None),
-                _ => return Err(failed.error),
-            },
+            Err(failed) if failed.error.kind == ErrorKind::SessionExpired => client.session_expired(session),
+            Err(failed) => return Err(failed.error),
         }
     }
 }
 
 /// Gives a write lease a new epoch, and fences every client that writes under `epoch`. Fails with `NotPermitted` if that
-/// is not the lease's epoch, and with `NotSupported` until the upgrade is finalized.
+/// is not the lease's epoch.
 pub async fn advance_lease(dfs: &Dfs, caller: &Caller, inode: InodeId, epoch: u64) -> Result<Leased> {
     dfs.at(inode).await?.leased(caller, Op::Lease { inode, change: LeaseChange::Advance { epoch } }).await
 }

@@ -36,7 +36,7 @@ impl Dfs {
     ///
     /// # Errors
     /// `Exists` if the name is taken, `NotPermitted` unless the caller owns the directory or has an administrator's key,
-    /// `TooBig` at a limit, and `NotSupported` until an upgrade from 0.2.0 is complete.
+    /// `TooBig` at a limit, and `NotSupported` while the leader is still indexing the names from before an upgrade.
     pub async fn snapshot_directory(&self, caller: &Caller, directory: InodeId, name: &Name) -> Result<Snapshot> {
         let dfs = self.at(directory).await?;
         let group = dfs.group_id();
@@ -110,40 +110,12 @@ impl Dfs {
         let (first, last) = directory.map_or((InodeId::ROOT, InodeId::LAST), |directory| (directory, directory));
         let (mut all, mut position) = (Vec::new(), Some((first, SnapshotId(0))));
         while let Some(from) = position {
-            let reply = match self.client.history(caller, HistoryRequest::Snapshots { from, last }).await {
-                Err(error) if error.kind == ErrorKind::NotSupported && first != InodeId::ROOT => break,
-                Err(error) if error.kind == ErrorKind::NotSupported => return self.list_before_upgrade(caller).await,
-                reply => reply?,
-            };
+            let reply = self.client.history(caller, HistoryRequest::Snapshots { from, last }).await?;
             let HistoryReply::Snapshots { list, next } = reply else { return Err(unexpected_answer("Snapshots")) };
             all.extend(list);
             position = next;
         }
         all.sort_by_key(|snapshot| snapshot.id);
-        Ok(all)
-    }
-
-    async fn list_before_upgrade(&self, caller: &Caller) -> Result<Vec<Snapshot>> {
-        let mut all = Vec::new();
-        for info in self.snapshots().await?.list {
-            let path = [b"/", SnapshotId::DIRECTORY.as_bytes(), b"/", info.name.as_bytes()].concat();
-            let root = match self.resolve(caller, path).await {
-                Err(error) if matches!(error.kind, ErrorKind::NotFound | ErrorKind::AccessDenied) => continue,
-                root => root?.inode,
-            };
-            let (id, directory) = root.snapshot().ok_or_else(|| unexpected_answer("Lookup"))?;
-            let (name, taken) = (info.name, info.taken);
-            all.push(Snapshot {
-                id,
-                directory,
-                path: b"/".to_vec(),
-                name,
-                taken,
-                scheduled: false,
-                late: 0,
-                directory_removed: false,
-            });
-        }
         Ok(all)
     }
 

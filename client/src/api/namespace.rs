@@ -40,8 +40,7 @@ pub struct Made {
     pub file: Option<File>,
 }
 
-/// Like an exclusive [`Dfs::make`] by `owner`, but with root's permissions. Fails with `NotSupported` until the upgrade is
-/// finalized.
+/// Like an exclusive [`Dfs::make`] by `owner`, but with root's permissions.
 pub async fn make_for(
     dfs: &Dfs,
     owner: &Caller,

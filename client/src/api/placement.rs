@@ -17,9 +17,6 @@ const ATTEMPT: Duration = Duration::from_secs(5);
 
 impl Dfs {
     /// Returns the space and the chunks of every storage class.
-    ///
-    /// # Errors
-    /// `NotSupported` during an upgrade from a version without storage classes.
     pub async fn storage_classes(&self) -> Result<Vec<ClassStatus>> {
         match self.ask_placement(PlacementRequest::Classes).await? {
             PlacementReply::Classes(classes) => Ok(classes),

@@ -7,7 +7,7 @@ use dfs_proto::internal::{QUOTA_DIRECTORIES_MAX, QuotaReply, QuotaRequest};
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::meta::{Answer, Query, StatFs};
 use dfs_proto::msg::policy::{Governance, Governed, Policy, PolicyRequest, Quota};
-use dfs_proto::{Caller, ErrorKind, InodeId};
+use dfs_proto::{Caller, InodeId};
 
 use crate::api::dfs::Dfs;
 use crate::api::junctions::{Paths, is_junction};
@@ -56,7 +56,7 @@ impl Dfs {
     /// until [`Governed::counting`] is false. Needs an administrator's certificate.
     ///
     /// # Errors
-    /// `NotADirectory`, and `NotSupported` until an upgrade is finalized.
+    /// `NotADirectory` for any other kind of inode.
     pub async fn set_quota(&self, directory: InodeId, quota: Quota) -> Result<()> {
         self.at(directory).await?.govern(PolicyRequest::SetQuota { directory, quota }).await
     }
@@ -121,15 +121,12 @@ impl Dfs {
     async fn governed_in_group(&self) -> Result<Vec<(Vec<u8>, Governed)>> {
         let (mut found, mut next) = (Vec::new(), Some(InodeId(0)));
         while let Some(from) = next {
-            match self.admin(AdminRequest::Policy(PolicyRequest::List { from }), ATTEMPT).await {
-                Ok(AdminReply::Governed(page)) if page.next.is_none_or(|next| next > from) => {
+            match self.admin(AdminRequest::Policy(PolicyRequest::List { from }), ATTEMPT).await? {
+                AdminReply::Governed(page) if page.next.is_none_or(|next| next > from) => {
                     found.extend(page.directories);
                     next = page.next;
                 }
-                Ok(_) => return Err(unexpected_answer("the list of quotas and policies")),
-                // The upgrade is not finalized, so there are none.
-                Err(error) if error.kind == ErrorKind::NotSupported => break,
-                Err(error) => return Err(error),
+                _ => return Err(unexpected_answer("the list of quotas and policies")),
             }
         }
         Ok(found)
@@ -181,12 +178,9 @@ pub async fn snapshot_bytes(dfs: &Dfs, directories: &[InodeId]) -> Result<Vec<u6
     let pages: Vec<_> = runs.flat_map(|run| run.chunks(QUOTA_DIRECTORIES_MAX)).collect();
     for page in pages {
         let request = QuotaRequest::SnapshotBytes { directories: page.to_vec() };
-        match dfs.at(page[0]).await?.client.ask_about_quotas(&Caller::ROOT, request).await {
-            Ok(QuotaReply::SnapshotBytes(bytes)) if bytes.len() == page.len() => all.extend(bytes),
-            Ok(_) => return Err(unexpected_answer("SnapshotBytes")),
-            // Snapshots do not count until the upgrade is finalized.
-            Err(error) if error.kind == ErrorKind::NotSupported => return Ok(vec![0; directories.len()]),
-            Err(error) => return Err(error),
+        match dfs.at(page[0]).await?.client.ask_about_quotas(&Caller::ROOT, request).await? {
+            QuotaReply::SnapshotBytes(bytes) if bytes.len() == page.len() => all.extend(bytes),
+            _ => return Err(unexpected_answer("SnapshotBytes")),
         }
     }
     Ok(all)

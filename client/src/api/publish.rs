@@ -122,7 +122,7 @@ pub async fn publish_locked(
     Ok(attr)
 }
 
-/// Removes a file of a bucket. Once the upgrade is finalized, it fails with `Stale` if the bucket has versioning.
+/// Removes a file of a bucket. It fails with `Stale` if the bucket has versioning.
 pub async fn unlink_unversioned(
     dfs: &Dfs,
     caller: &Caller,
@@ -132,16 +132,13 @@ pub async fn unlink_unversioned(
 ) -> Result<()> {
     let dfs = dfs.at(parent).await?;
     let op = Op::UnlinkIf { parent, name: name.clone(), condition, skip_trash: false };
-    let reply = match dfs.client.mutate_qualified(caller, op.clone(), Some(Qualifier::Unversioned { bucket })).await {
-        Err(error) if error.kind == ErrorKind::NotSupported => dfs.mutate_at_leader(caller, op).await?,
-        reply => reply?,
-    };
+    let reply = dfs.client.mutate_qualified(caller, op, Some(Qualifier::Unversioned { bucket })).await?;
     let OpReply::Removed { inode } = reply else { return Err(unexpected_answer("UnlinkIf")) };
     dfs.client.free_quota(parent, inode.as_ref()).await;
     Ok(())
 }
 
-/// Leaves out the qualifier until the upgrade is finalized, unless it concerns a lock.
+/// As [`Dfs::publish`], with a qualifier and the permissions that the replaced file must have.
 pub async fn publish_qualified(
     dfs: &Dfs,
     caller: &Caller,
@@ -162,16 +159,12 @@ pub async fn publish_qualified(
         Some(expected) => Op::PublishOver { inode, parent, name, condition, xattrs, expected },
         None => Op::Publish { inode, parent, name, condition, xattrs },
     };
-    let is_required = matches!(qualifier, Some(Qualifier::LockedCopy(_) | Qualifier::DeleteVersion { .. }));
-    let qualified = match qualifier {
-        Some(_) => Some(dfs.client.mutate_qualified(caller, op.clone(), qualifier).await),
-        None => None,
-    };
-    let attr = match qualified {
-        Some(Ok(OpReply::Attr(attr))) => dfs.client.merged(attr),
-        Some(Ok(_)) => return Err(unexpected_answer("Publish")),
-        Some(Err(error)) if is_required || error.kind != ErrorKind::NotSupported => return Err(error),
-        _ => dfs.attr_at_leader(caller, op).await?,
+    let attr = match qualifier {
+        Some(_) => match dfs.client.mutate_qualified(caller, op, qualifier).await? {
+            OpReply::Attr(attr) => dfs.client.merged(attr),
+            _ => return Err(unexpected_answer("Publish")),
+        },
+        None => dfs.attr_at_leader(caller, op).await?,
     };
     file.handle.file.inner.lock().nameless = false;
     Ok(attr)

@@ -146,7 +146,7 @@ pub async fn reopen(dfs: &Dfs, caller: &Caller, inode: InodeId, mode: OpenMode) 
 /// session, and calls [`return_inherited_delegations`].
 ///
 /// # Errors
-/// `NoLocks` if the old session has ended, and `NotSupported` until an upgrade is finalized.
+/// `NoLocks` if the old session has ended.
 pub async fn inherit_locks(dfs: &Dfs, from: SessionId, facts: &[Fact]) -> Result<SessionId> {
     inheritance::inherit(&dfs.client, from, facts).await
 }

@@ -1,4 +1,4 @@
-//! Questions about erasure coding. A cluster whose upgrade is not finalized answers as one without stripes.
+//! Questions about erasure coding.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::stripes::{
     AcceptedLoss, STORED_FILES_MAX, STRIPE_CHUNKS_MAX, Share, StripeInfo, StripeReply, StripeRequest, StripeStatus,
 };
-use dfs_proto::{ChunkId, ErrorKind, InodeId, NodeId};
+use dfs_proto::{ChunkId, InodeId, NodeId};
 
 use crate::api::dfs::Dfs;
 use crate::error::{Result, unexpected_answer};
@@ -20,9 +20,8 @@ impl Dfs {
     /// Returns how much data is erasure-coded, and how much waits to be.
     pub async fn stripe_status(&self) -> Result<StripeStatus> {
         match self.ask_stripes(StripeRequest::Status).await? {
-            Some(StripeReply::Status(status)) => Ok(status),
-            Some(_) => Err(unexpected_answer("Stripes")),
-            None => Ok(StripeStatus::default()),
+            StripeReply::Status(status) => Ok(status),
+            _ => Err(unexpected_answer("Stripes")),
         }
     }
 
@@ -31,11 +30,8 @@ impl Dfs {
         let mut found = BTreeMap::new();
         for chunks in chunks.chunks(STRIPE_CHUNKS_MAX) {
             match self.at(inode).await?.ask_stripes(StripeRequest::OfChunks { inode, chunks: chunks.to_vec() }).await? {
-                Some(StripeReply::Stripes(stripes)) => {
-                    found.extend(stripes.into_iter().map(|info| (info.stripe, info)))
-                }
-                Some(_) => return Err(unexpected_answer("Stripes")),
-                None => break,
+                StripeReply::Stripes(stripes) => found.extend(stripes.into_iter().map(|info| (info.stripe, info))),
+                _ => return Err(unexpected_answer("Stripes")),
             }
         }
         Ok(found.into_values().collect())
@@ -51,9 +47,8 @@ impl Dfs {
             let (first, left) = (inodes[shares.len()], inodes[shares.len()..].iter().copied().take(STORED_FILES_MAX));
             let page = left.take_while(|inode| GroupId::of_inode(*inode) == GroupId::of_inode(first)).collect();
             match self.at(first).await?.ask_stripes(StripeRequest::StoredBytes { inodes: page }).await? {
-                Some(StripeReply::StoredBytes(more)) if !more.is_empty() => shares.extend(more),
-                Some(_) => return Err(unexpected_answer("Stripes")),
-                None => shares.resize(inodes.len(), Share::default()),
+                StripeReply::StoredBytes(more) if !more.is_empty() => shares.extend(more),
+                _ => return Err(unexpected_answer("Stripes")),
             }
         }
         Ok(shares)
@@ -63,7 +58,7 @@ impl Dfs {
     /// whatever that loses. Without, it also gives up the damaged chunks that only snapshots or backups have.
     ///
     /// # Errors
-    /// `NotSupported` until the upgrade is finalized, `ReadOnly` in safe mode, and those of [`Dfs::change_duty`].
+    /// `ReadOnly` in safe mode, and those of [`Dfs::change_duty`].
     pub async fn accept_loss(&self, remove: Option<NodeId>) -> Result<AcceptedLoss> {
         match self.admin(AdminRequest::Stripes(StripeRequest::AcceptLoss { remove }), DEADLINE).await? {
             AdminReply::Stripes(StripeReply::Losses(accepted)) => Ok(*accepted),
@@ -71,12 +66,10 @@ impl Dfs {
         }
     }
 
-    async fn ask_stripes(&self, request: StripeRequest) -> Result<Option<StripeReply>> {
-        match self.admin(AdminRequest::Stripes(request), DEADLINE).await {
-            Ok(AdminReply::Stripes(reply)) => Ok(Some(reply)),
-            Ok(_) => Err(unexpected_answer("Stripes")),
-            Err(error) if error.kind == ErrorKind::NotSupported => Ok(None),
-            Err(error) => Err(error),
+    async fn ask_stripes(&self, request: StripeRequest) -> Result<StripeReply> {
+        match self.admin(AdminRequest::Stripes(request), DEADLINE).await? {
+            AdminReply::Stripes(reply) => Ok(reply),
+            _ => Err(unexpected_answer("Stripes")),
         }
     }
 }

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use dfs_proto::Timestamp;
 use dfs_proto::internal::{AddedReply, AddedRequest};
-use dfs_proto::{ErrorKind, Timestamp};
 
 use crate::api::added::ask_leader;
 use crate::api::dfs::Dfs;
@@ -22,16 +22,11 @@ pub struct ClusterTime {
 }
 
 impl ClusterTime {
-    /// A leader of version 0.3.0 does not report its time, so the client then reads its own clock.
+    /// Asks the leader.
     pub async fn read(dfs: &Dfs) -> Result<ClusterTime> {
-        match ask_leader(dfs, AddedRequest::Time).await {
-            Ok(AddedReply::Time { now, agreed }) => Ok(ClusterTime { now, agreed }),
-            Ok(_) => Err(unexpected_answer("Time")),
-            Err(error) if error.kind == ErrorKind::NotSupported => {
-                let now = crate::clock::now();
-                Ok(ClusterTime { now, agreed: now })
-            }
-            Err(error) => Err(error),
+        match ask_leader(dfs, AddedRequest::Time).await? {
+            AddedReply::Time { now, agreed } => Ok(ClusterTime { now, agreed }),
+            _ => Err(unexpected_answer("Time")),
         }
     }
 

@@ -26,7 +26,7 @@ pub enum Sent {
     Nothing,
     /// If the change takes effect, a retry on any gateway gets its reply.
     Recorded,
-    /// The call has no ID, or the upgrade is not finalized.
+    /// The call has no ID.
     Unrecorded,
 }
 
@@ -80,17 +80,5 @@ pub(crate) fn mark_history(request: HistoryRequest) -> HistoryRequest {
     match current.attempt {
         Some(call) => HistoryRequest::HadoopChange { directory: *directory, change: change.clone(), call },
         None => request,
-    }
-}
-
-/// Undoes [`mark`], for a cluster whose upgrade is not finalized.
-pub(crate) fn unmark(request: MetaRequest) -> MetaRequest {
-    let MetaRequest::HadoopMutate { id, acked_below, caller, op, life, call: _ } = request else { return request };
-    if Part::of(&op) == Some(Part::Recorded) {
-        CURRENT.with(|current| *current.sent.lock() = Sent::Unrecorded);
-    }
-    match life {
-        Some(life) => MetaRequest::WatchedMutate { id, acked_below, caller, op, life },
-        None => MetaRequest::Mutate { id, acked_below, caller, op },
     }
 }

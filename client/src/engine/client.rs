@@ -337,10 +337,6 @@ impl Client {
             }
             let goes_on = match failed.error.kind {
                 ErrorKind::Timeout => within == ACKNOWLEDGE,
-                ErrorKind::NotSupported if matches!(request, MetaRequest::HadoopMutate { .. }) => {
-                    request = hadoop::unmark(request);
-                    true
-                }
                 ErrorKind::TooFewNodes if unknown_since.is_some_and(|since| since.elapsed() < DECIDED) => {
                     tokio::time::sleep(deadline.cap(TOO_FEW_PAUSE)).await;
                     !deadline.passed()

@@ -57,7 +57,7 @@ impl Client {
         self.spawn_watcher();
     }
 
-    /// Does nothing if the leader knows already. It refuses until an upgrade is finalized.
+    /// Does nothing if the leader knows already.
     pub(super) async fn declare(&self, session: SessionId, deadline: Deadline) {
         let unconfirmed = |mount: &Mount| (mount.confirmed != Some(session)).then_some(mount.is_writable);
         let Some(is_writable) = self.declaration.0.lock().as_ref().and_then(unconfirmed) else { return };

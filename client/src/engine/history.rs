@@ -70,10 +70,9 @@ impl Client {
         if !is_listing || directory == InodeId::ROOT || directory.snapshot().is_some() {
             return Err(error);
         }
-        match Box::pin(self.history(caller, HistoryRequest::Listing { directory })).await {
-            Ok(HistoryReply::Listing(attr)) => Ok(attr),
-            Ok(_) => Err(unexpected_answer("Listing")),
-            Err(refusal) => Err(if refusal.kind == ErrorKind::NotSupported { error } else { refusal }),
+        match Box::pin(self.history(caller, HistoryRequest::Listing { directory })).await? {
+            HistoryReply::Listing(attr) => Ok(attr),
+            _ => Err(unexpected_answer("Listing")),
         }
     }
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use dfs_proto::msg::admin::Trash;
 use dfs_proto::msg::meta::{Answer, Op, Query};
 use dfs_proto::trash::internal::{KEEP, REPORT_XATTR, Report};
-use dfs_proto::{Attr, Caller, ErrorKind, InodeId, Name, SetAttr, SetTime, XattrName, codec};
+use dfs_proto::{Attr, Caller, InodeId, Name, SetAttr, SetTime, XattrName, codec};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::debug;
@@ -139,8 +139,6 @@ impl Client {
         let query = Query::GetXattr { inode, name: XattrName::new(REPORT_XATTR).ok()? };
         match self.query_in(&session, &Caller::ROOT, query, Deadline::after(SETTINGS_WAIT)).await {
             Ok(Answer::Xattr(value)) => codec::decode::<Report>(value.as_bytes()).ok().map(|report| report.settings),
-            // A leader of the previous release would ignore the preparations.
-            Err(error) if error.kind == ErrorKind::NotSupported => Some(Trash::default()),
             _ => None,
         }
     }

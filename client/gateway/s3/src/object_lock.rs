@@ -43,10 +43,6 @@ pub fn not_enabled() -> Error {
     refuse!(InvalidRequest, "The bucket has no object lock configuration.")
 }
 
-pub fn is_a_directory() -> Error {
-    refuse!(InvalidRequest, "A key that ends in a slash cannot be locked until the upgrade is finalized.")
-}
-
 pub fn refusal(error: dfs_client::Error) -> Error {
     match error.kind {
         ErrorKind::InvalidArgument => refuse!(InvalidArgument, "{error}"),
@@ -206,9 +202,6 @@ impl Store {
         wanted: Wanted,
     ) -> Result {
         let (place, versioning) = self.bucket_with_locks(writer, target.bucket).await?;
-        if key.is_directory && self.versioning_of(&place, key).await?.is_none() {
-            return Err(is_a_directory());
-        }
         // Before the key's lock too, so that a user who may not change the version cannot delay those who may.
         let seen = self.own_version(writer, &place, target).await?;
         // A mount may still buffer a part of a file that it has written.

@@ -360,7 +360,7 @@ impl Store {
             if place.last().kind != FileKind::Directory {
                 return Err(Error::parent_is_a_file());
             }
-            if let Some(versioning) = self.versioning_of(&place, key).await? {
+            if let Some(versioning) = self.versioning(&place).await? {
                 match Box::pin(self.put_directory_version(caller, (bucket, key), (&place, versioning), &record, terms))
                     .await
                 {
@@ -369,7 +369,7 @@ impl Store {
                 }
             }
             if !terms.is_empty() {
-                return Err(object_lock::is_a_directory());
+                return Err(object_lock::not_enabled());
             }
             let marked = async {
                 let directory = self.make_directories(caller, &mut place.directories(), &key.names).await?;

@@ -109,11 +109,9 @@ impl Dfs {
     }
 
     pub(super) async fn flush_group(&self, caller: &Caller) -> Result<u32> {
-        match self.client.history(caller, HistoryRequest::Flush).await {
-            Ok(HistoryReply::Flushed { late }) => Ok(late),
-            Ok(_) => Err(unexpected_answer("Flush")),
-            Err(error) if error.kind == ErrorKind::NotSupported => Ok(0),
-            Err(error) => Err(error),
+        match self.client.history(caller, HistoryRequest::Flush).await? {
+            HistoryReply::Flushed { late } => Ok(late),
+            _ => Err(unexpected_answer("Flush")),
         }
     }
 

@@ -93,12 +93,9 @@ pub async fn follow(dfs: &Dfs, root: InodeId) -> Result<Option<InodeId>> {
 
 /// The copy of a directory that was the top of a move, or had a setting, a key or a mount.
 pub(super) async fn find_copy(dfs: &Dfs, directory: InodeId) -> Result<Option<InodeId>> {
-    match ask(dfs, MigrationRequest::FindCopy(directory)).await {
-        Ok(MigrationReply::Copy(copy)) => Ok(copy),
-        Ok(_) => Err(unexpected_answer("FindCopy")),
-        // No tree moves before the upgrade is finalized.
-        Err(error) if error.kind == ErrorKind::NotSupported => Ok(None),
-        Err(error) => Err(error),
+    match ask(dfs, MigrationRequest::FindCopy(directory)).await? {
+        MigrationReply::Copy(copy) => Ok(copy),
+        _ => Err(unexpected_answer("FindCopy")),
     }
 }
 

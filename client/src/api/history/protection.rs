@@ -20,7 +20,7 @@ use crate::error::{Error, Result, unexpected_answer};
 ///
 /// # Errors
 /// `NotPermitted` for a change that would shorten a lock or that needs a stronger key, `InvalidArgument` for a bad period
-/// or name, and `NotSupported` until the upgrade is finalized.
+/// or name, and `NotSupported` while the leader is still indexing the names from before an upgrade.
 pub async fn change(dfs: &Dfs, caller: &Caller, change: ProtectionChange) -> Result<()> {
     use ProtectionChange::{File, Hold, HoldForMirror, Lock, Release, Schedule, Unlock};
     let inode = match &change {
@@ -68,10 +68,7 @@ pub async fn of_listed(
 async fn snapshots_in_group(dfs: &Dfs, caller: &Caller) -> Result<BTreeMap<SnapshotRef, Protection>> {
     let (mut all, mut position) = (BTreeMap::new(), Some(SnapshotRef::default()));
     while let Some(from) = position {
-        let reply = match ask(dfs, caller, ProtectionRequest::Snapshots { from }).await {
-            Err(error) if error.kind == ErrorKind::NotSupported => break,
-            reply => reply?,
-        };
+        let reply = ask(dfs, caller, ProtectionRequest::Snapshots { from }).await?;
         let ProtectionReply::Snapshots { list, next } = reply else { return Err(unexpected_answer("Snapshots")) };
         all.extend(list);
         position = next;
@@ -84,30 +81,21 @@ pub async fn of_files(dfs: &Dfs, caller: &Caller, inodes: &[InodeId]) -> Result<
     let mut all = BTreeMap::new();
     for (dfs, inodes) in dfs.by_group(inodes.to_vec(), |inode| *inode).await? {
         for page in inodes.chunks(FILES_MAX) {
-            match ask(dfs, caller, ProtectionRequest::Files(page.to_vec())).await {
-                Ok(ProtectionReply::Files(Some(list))) => all.extend(list),
-                Ok(ProtectionReply::Files(None)) => break,
-                Ok(_) => return Err(unexpected_answer("Files")),
-                Err(error) if error.kind == ErrorKind::NotSupported => break,
-                Err(error) => return Err(error),
+            match ask(dfs, caller, ProtectionRequest::Files(page.to_vec())).await? {
+                ProtectionReply::Files(Some(list)) => all.extend(list),
+                ProtectionReply::Files(None) => break,
+                _ => return Err(unexpected_answer("Files")),
             }
         }
     }
     Ok(all)
 }
 
-/// The stamp of each inode, and the last move of its directories. The inodes must be in the group of `near`. Returns `None`
-/// until the upgrade is finalized, also for an empty list.
-pub async fn version_times(
-    dfs: &Dfs,
-    near: InodeId,
-    inodes: &[InodeId],
-) -> Result<Option<Vec<(Option<VersionStamp>, i64)>>> {
-    match ask(dfs.at(near).await?, &Caller::ROOT, ProtectionRequest::VersionTimes(inodes.to_vec())).await {
-        Ok(ProtectionReply::VersionTimes(list)) if list.len() == inodes.len() => Ok(Some(list)),
-        Ok(_) => Err(unexpected_answer("VersionTimes")),
-        Err(error) if error.kind == ErrorKind::NotSupported => Ok(None),
-        Err(error) => Err(error),
+/// The stamp of each inode, and the last move of its directories. The inodes must be in the group of `near`.
+pub async fn version_times(dfs: &Dfs, near: InodeId, inodes: &[InodeId]) -> Result<Vec<(Option<VersionStamp>, i64)>> {
+    match ask(dfs.at(near).await?, &Caller::ROOT, ProtectionRequest::VersionTimes(inodes.to_vec())).await? {
+        ProtectionReply::VersionTimes(list) if list.len() == inodes.len() => Ok(list),
+        _ => Err(unexpected_answer("VersionTimes")),
     }
 }
 
@@ -124,15 +112,13 @@ pub async fn of_schedules(dfs: &Dfs, caller: &Caller) -> Result<BTreeMap<InodeId
 }
 
 async fn schedules_in_group(dfs: &Dfs, caller: &Caller) -> Result<BTreeMap<InodeId, ScheduleLock>> {
-    match ask(dfs, caller, ProtectionRequest::Schedules).await {
-        Ok(ProtectionReply::Schedules(list)) => Ok(list.into_iter().collect()),
-        Ok(_) => Err(unexpected_answer("Schedules")),
-        Err(error) if error.kind == ErrorKind::NotSupported => Ok(BTreeMap::new()),
-        Err(error) => Err(error),
+    match ask(dfs, caller, ProtectionRequest::Schedules).await? {
+        ProtectionReply::Schedules(list) => Ok(list.into_iter().collect()),
+        _ => Err(unexpected_answer("Schedules")),
     }
 }
 
-/// The directories above this one that may keep users out. Fails with `NotSupported` until the upgrade is finalized.
+/// The directories above this one that may keep users out.
 pub(super) async fn closed_parents(dfs: &Dfs, directory: InodeId) -> Result<Vec<FilePermissions>> {
     let group = dfs.at(directory).await?;
     let mut all = closed_in_group(group, directory).await?;
@@ -153,7 +139,7 @@ async fn closed_in_group(dfs: &Dfs, directory: InodeId) -> Result<Vec<FilePermis
     }
 }
 
-/// Whether the cluster has `/.hdfs-names`, and the name of an ID there. Fails with `NotSupported` until the upgrade is finalized.
+/// Whether the cluster has `/.hdfs-names`, and the name of an ID there.
 pub(super) async fn hdfs_name(dfs: &Dfs, id: u32) -> Result<(bool, Option<Vec<u8>>)> {
     match ask(dfs, &Caller::ROOT, ProtectionRequest::HdfsName(id)).await? {
         ProtectionReply::HdfsName { has_registry, name } => Ok((has_registry, name)),

@@ -43,7 +43,7 @@ async fn newest_of_age(dfs: &Dfs, mut snapshots: Vec<Snapshot>, age: Duration) -
 fn has_age(time: ClusterTime, taken: Timestamp, wanted: Duration) -> Option<bool> {
     let age = time.since(taken);
     if age < wanted {
-        // Only the client's own clock, which it reads under an older leader, can be behind a snapshot.
+        // Only a snapshot of another metadata group can be ahead of this leader's time.
         return (taken.secs <= time.now.secs.saturating_add_unsigned(TOLERANCE.as_secs())).then_some(false);
     }
     // A jump ahead has added the lead to the age of each earlier snapshot.

@@ -213,8 +213,6 @@ impl Reader {
         let stripe = match self.group.call(&request, ATTEMPT, Deadline::after(deadline.cap(ATTEMPT))).await {
             Ok(MetaReply::Stripe(stripe)) => stripe.map(Arc::new),
             Ok(_) => None,
-            // The cluster's upgrade is not finalized, so it has no stripes.
-            Err(failed) if failed.error.kind == ErrorKind::NotSupported => None,
             Err(failed) => return Err(Miss::Away(format!("cannot ask the leader for a stripe: {}", failed.error))),
         };
         self.stripes.put(capability.chunk, stripe.clone());

@@ -29,10 +29,9 @@ const ASK: Duration = Duration::from_secs(1);
 const DRAIN: Duration = Duration::from_secs(3);
 const DRAIN_POLL: Duration = Duration::from_millis(5);
 
-/// The pauses before the next request: after a refusal, after no answer, and before an upgrade is finalized.
+/// The pauses before the next request: after a refusal, and after no answer.
 const REFUSED_PAUSE: Duration = Duration::from_millis(250);
 const SILENT_PAUSE: Duration = Duration::from_secs(2);
-const UNSUPPORTED_PAUSE: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(crate) struct Reservation {
@@ -48,8 +47,8 @@ struct Balance {
     taken_bytes: u64,
     valid_until: Option<Moment>,
     last_write: Option<Moment>,
-    /// Until this moment the client sends no request, and writes count as reserved or not.
-    pause: Option<(Moment, bool)>,
+    /// Until this moment the client sends no request, and writes beyond the balance have no reservation.
+    paused_until: Option<Moment>,
     /// The leader may have a reservation for the session.
     is_registered: bool,
 }
@@ -63,7 +62,7 @@ impl Balance {
             self.taken_bytes += len;
             return Some(true);
         }
-        self.pause.filter(|(until, _)| now < *until).map(|(_, is_reserved)| is_reserved)
+        self.paused_until.is_some_and(|until| now < until).then_some(false)
     }
 
     fn is_active(&self, now: Moment) -> bool {
@@ -93,9 +92,8 @@ impl Reservation {
         self.balance.lock().take(len as u64, Moment::now())
     }
 
-    fn pause(&self, time: Duration, is_reserved: bool) -> bool {
-        self.balance.lock().pause = Some((Moment::now() + time, is_reserved));
-        is_reserved
+    fn pause(&self, time: Duration) {
+        self.balance.lock().paused_until = Some(Moment::now() + time);
     }
 }
 
@@ -126,12 +124,10 @@ impl Client {
             }
             let reply = match self.request_space(replication, true).await {
                 Ok(reply) => reply,
-                Err(error) if error.kind == ErrorKind::NotSupported => {
-                    return Ok(reservation.pause(UNSUPPORTED_PAUSE, true));
-                }
                 Err(error) => {
                     debug!(%error, "failed to reserve space");
-                    return Ok(reservation.pause(SILENT_PAUSE, false));
+                    reservation.pause(SILENT_PAUSE);
+                    return Ok(false);
                 }
             };
             if reply != SpaceReply::Full {
@@ -142,7 +138,8 @@ impl Client {
             }
             self.release_space(replication).await;
             if reply != SpaceReply::Full {
-                return Ok(reservation.pause(REFUSED_PAUSE, false));
+                reservation.pause(REFUSED_PAUSE);
+                return Ok(false);
             }
             if !self.writes.stock.may_get_space() || deadline.passed() {
                 return Err(Error::new(ErrorKind::NoSpace, "the cluster has no free space"));

@@ -78,10 +78,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
     }
     let kind = errors.first().map_or(ErrorKind::Unavailable, |(_, error)| error.kind());
     let failure = Failure::of(kind, "no namenode issued a login link").hint("check the namenodes with `dfs status`");
-    Err(errors.into_iter().fold(failure, |failure, (node, error)| match error.kind() {
-        ErrorKind::Malformed => failure.cause(format!("{}: its version has no console", node.name)),
-        _ => failure.cause(format!("{}: {error}", node.name)),
-    }))
+    Err(errors.into_iter().fold(failure, |failure, (node, error)| failure.cause(format!("{}: {error}", node.name))))
 }
 
 /// The members of the group, at their configured addresses where the cluster file has them.

@@ -77,7 +77,7 @@ impl Sampler {
         if let Some((last, _)) = self.groups[0].samples.back() {
             tokio::time::sleep_until(*last + interval).await;
         }
-        // The list is missing without a leader, and until an upgrade is finalized.
+        // The list is missing without a leader.
         let users = tokio::time::timeout(USERS_DEADLINE, rates::users(&self.groups[0].dfs)).await;
         let users = users.ok().and_then(|users| users.ok()).unwrap_or_default();
         self.keys.extend(users.iter().filter_map(|user| Some((user.key, user.key_name.clone()?))));

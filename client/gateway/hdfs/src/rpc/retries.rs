@@ -44,7 +44,7 @@ pub fn attempt(user: &str, header: &RequestHeader, method: &str, argument: &[u8]
 type Id = [u8; 16];
 type Slot = Arc<OnceCell<Vec<u8>>>;
 
-/// This gateway's recent replies. They are the only record until the upgrade from 0.2.0 is finalized.
+/// This gateway's recent replies.
 #[derive(Default)]
 pub struct Retries(Mutex<(HashMap<Id, Slot>, VecDeque<Id>)>);
 

@@ -58,7 +58,7 @@ impl Store {
     ) -> Result<Option<Removed>> {
         let key = ObjectKey::parse(target.key)?;
         let place = self.locate(caller, target.bucket, &key.names).await?;
-        if let Some(versioning) = self.versioning_of(&place, &key).await? {
+        if let Some(versioning) = self.versioning(&place).await? {
             return Box::pin(self.remove_versioned(caller, target, (&place, versioning), check, false)).await.map(Some);
         }
         let object = match self.object_at(caller, &place, &key).await {

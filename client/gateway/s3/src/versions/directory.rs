@@ -50,16 +50,6 @@ impl History<'_> {
 }
 
 impl Store {
-    /// The versioning that applies to a change of this key. A directory gets no versions until the upgrade is finalized,
-    /// because the previous release could not delete them.
-    pub async fn versioning_of(&self, place: &Place, key: &ObjectKey) -> error::Result<Option<Versioning>> {
-        let versioning = self.versioning(place).await?;
-        if versioning.is_none() || !key.is_directory {
-            return Ok(versioning);
-        }
-        Ok(Box::pin(protection::version_times(&self.dfs, place.bucket(), &[])).await?.and(versioning))
-    }
-
     /// Gives the directories in a page of keys the times of their current versions.
     pub async fn add_directory_times(&self, bucket: InodeId, items: &mut [(String, Option<Object>)]) -> error::Result {
         if !items.iter().any(|(_, object)| object.as_ref().is_some_and(Object::is_directory)) {

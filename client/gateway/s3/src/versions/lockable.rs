@@ -38,7 +38,8 @@ impl Change<'_> {
         (entry.pending, entry.is_copy) = (Some(Content::of(&attr)), true);
         // The file and its copy must show the same time. The leader has created the copy under the key's lock.
         let time_s = copy.attr().crtime.secs;
-        entry.time_s = self.stamp(&attr, time_s).await?.then_some(time_s);
+        self.stamp(&attr, time_s).await?;
+        entry.time_s = Some(time_s);
         // The upload has created directories.
         if self.place.directories().last() != Some(&place.0) {
             let names = self.key.split('/').map(Name::new).collect::<std::result::Result<Vec<_>, _>>()?;

@@ -11,11 +11,11 @@ use crate::record::Object;
 use crate::store::Store;
 
 impl Store {
-    /// Gives current objects of one versioned bucket their times. They get none until the upgrade is finalized.
+    /// Gives current objects of one versioned bucket their times.
     pub async fn add_times(&self, objects: &mut [&mut Object]) -> Result<()> {
         for page in objects.chunks_mut(FILES_MAX) {
             let inodes = Vec::from_iter(page.iter().map(|object| object.attr.inode));
-            let Some(times) = Box::pin(version_times(&self.dfs, inodes[0], &inodes)).await? else { break };
+            let times = Box::pin(version_times(&self.dfs, inodes[0], &inodes)).await?;
             for (object, (stored, moved_s)) in page.iter_mut().zip(times) {
                 let stamp = match object.is_directory() {
                     true => VersionStamp::of_directory(&object.attr, stored),
@@ -44,16 +44,12 @@ impl History<'_> {
 }
 
 impl Change<'_> {
-    /// Fixes the time of a file that is about to get the key. Returns false until the upgrade
-    /// is finalized.
-    pub(super) async fn stamp(&mut self, file: &Attr, time_s: i64) -> Result<bool> {
+    /// Fixes the time of a file that is about to get the key.
+    pub(super) async fn stamp(&mut self, file: &Attr, time_s: i64) -> Result<()> {
         let directory = self.place.directories().pop().unwrap_or(self.place.bucket());
-        let Some(times) = Box::pin(version_times(&self.store.dfs, directory, &[directory])).await? else {
-            return Ok(false);
-        };
-        let (own, above_s) = times[0];
+        let (own, above_s) = Box::pin(version_times(&self.store.dfs, directory, &[directory])).await?[0];
         let ignores_moves_s = own.map_or(above_s, |own| own.time_s.max(above_s));
         let stamp = VersionStamp { ignores_moves_s, ..VersionStamp::new(file, time_s) };
-        self.set_xattr(&ROOT, file.inode, XattrName::new(S3_TIME)?, stamp.encode()).await.map(|()| true)
+        self.set_xattr(&ROOT, file.inode, XattrName::new(S3_TIME)?, stamp.encode()).await
     }
 }

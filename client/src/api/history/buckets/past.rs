@@ -5,7 +5,7 @@ use dfs_proto::msg::history::TreeEntry;
 use dfs_proto::{ErrorKind, FileKind, InodeId, XattrMode, XattrName};
 
 use super::{Carrier, is};
-use crate::api::history::protection::{VersionStamp, version_times};
+use crate::api::history::protection::VersionStamp;
 use crate::error::Result;
 use crate::files::reserved::{S3_EXPIRED, S3_HISTORY, S3_RELEASED, S3_TIME};
 
@@ -36,8 +36,7 @@ impl Carrier<'_> {
         let mut wanted = self.source.xattrs_where(caller, &want.attr, is_recorded).await?;
         let mut stamp = wanted.remove(&time).as_ref().and_then(VersionStamp::decode);
         let is_old = want.path.split(|byte| *byte == b'/').any(|name| name == S3_HISTORY);
-        // The previous release would take the attributes for settings.
-        if (is_old && wanted.is_empty()) || version_times(dfs, copy, &[]).await?.is_none() {
+        if is_old && wanted.is_empty() {
             return Ok(());
         }
         let current = dfs.getattr(caller, copy).await?;

@@ -1,23 +1,20 @@
 //! Has the target's leaders refuse a step that would undo another client's change of attributes. See MIRROR.md, section 3.8.
 
+use dfs_proto::SetAttr;
 use dfs_proto::internal::{Qualifier, Tracking};
 use dfs_proto::msg::meta::Op;
-use dfs_proto::{ErrorKind, SetAttr};
 
 use super::{Mirror, ROOT, Site};
 use crate::error::Result;
 
 impl Site {
-    /// Covers the directory and its junctions. It does nothing until the upgrade is finalized.
+    /// Covers the directory and its junctions.
     pub(super) async fn track_conflicts(&self, tracking: Tracking) -> Result<()> {
         let mut tops = vec![self.directory];
         tops.extend(self.junctions(self.directory).await?.into_iter().map(|junction| junction.target));
         for inode in tops {
             let (op, dfs) = (Op::SetAttr { inode, set: SetAttr::default(), grant: None }, self.dfs.at(inode).await?);
-            match dfs.client.mutate_qualified(&ROOT, op, Some(Qualifier::TrackConflicts(tracking))).await {
-                Err(error) if error.kind == ErrorKind::NotSupported => {}
-                reply => _ = reply?,
-            }
+            dfs.client.mutate_qualified(&ROOT, op, Some(Qualifier::TrackConflicts(tracking))).await?;
         }
         Ok(())
     }

@@ -119,17 +119,9 @@ impl Content<'_> {
         Err(written_to("another client has changed this file"))
     }
 
-    /// Makes the leader refuse other writers while the file is claimed or unfinished.
+    /// Makes the leader refuse other writers while the file is claimed or unfinished. It replaces any earlier lease.
     async fn lease(&self, inode: InodeId) -> Result<Attr> {
-        let acquire = || Box::pin(self.target.acquire_lease(&ROOT, inode, MIRROR_HOLDER));
-        match acquire().await {
-            // The leader replaces an earlier lease only once the upgrade is finalized.
-            Err(error) if error.kind == ErrorKind::WouldBlock => {
-                Box::pin(self.target.recover_lease(&ROOT, inode)).await?;
-                Ok(acquire().await?.attr)
-            }
-            leased => Ok(leased?.attr),
-        }
+        Ok(Box::pin(self.target.acquire_lease(&ROOT, inode, MIRROR_HOLDER)).await?.attr)
     }
 
     /// It succeeds also if the mirror has no lease on the file.

@@ -30,16 +30,10 @@ impl Mirror<'_> {
     pub(super) async fn carry_hdfs_names(&self, sent: &Record) -> Result<()> {
         let (source, target) = (&self.source.dfs, &self.target.dfs);
         if self.source.migration.is_some()
-            || has_registry(source).await? != Some(true)
+            || !has_registry(source).await?
             // The pass itself copies the names then.
             || self.target.directory == InodeId::ROOT && registry(source, sent.root()).await?.is_some()
         {
-            return Ok(());
-        }
-        if has_registry(target).await?.is_none() {
-            tracing::warn!(
-                "a subtree key cannot check the IDs of Hadoop users until the target's upgrade is finalized"
-            );
             return Ok(());
         }
         let (base, mut missing) = (self.checked_base().await?, BTreeMap::new());
@@ -158,15 +152,11 @@ async fn has_subtree(dfs: &Dfs) -> Result<bool> {
     Ok(dfs.scope().await?.subtree.is_some())
 }
 
-/// `None` for a subtree key until the upgrade is finalized.
-async fn has_registry(dfs: &Dfs) -> Result<Option<bool>> {
-    if !has_subtree(dfs).await? {
-        return Ok(Some(registry(dfs, InodeId::ROOT).await?.is_some()));
+async fn has_registry(dfs: &Dfs) -> Result<bool> {
+    if has_subtree(dfs).await? {
+        return Ok(Box::pin(protection::hdfs_name(dfs, 0)).await?.0);
     }
-    match Box::pin(protection::hdfs_name(dfs, 0)).await {
-        Err(error) if error.kind == ErrorKind::NotSupported => Ok(None),
-        reply => Ok(Some(reply?.0)),
-    }
+    Ok(registry(dfs, InodeId::ROOT).await?.is_some())
 }
 
 async fn name_of(dfs: &Dfs, id: u32) -> Result<Option<Vec<u8>>> {

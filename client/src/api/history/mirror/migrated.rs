@@ -97,7 +97,7 @@ pub struct Copier {
 
 impl Copier {
     pub fn new(dfs: &Dfs, top: InodeId, copy: InodeId, suspects: Suspects) -> Copier {
-        let site = |directory, migration| Site { dfs: dfs.clone(), directory, path: Vec::new(), migration };
+        let site = |directory, migration| Site { dfs: dfs.clone(), directory, migration };
         Copier { source: site(top, Some(suspects)), target: site(copy, None) }
     }
 

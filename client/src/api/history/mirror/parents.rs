@@ -1,7 +1,7 @@
 //! Compares the parents of a mirror's two directories, because a pass does not copy their permissions.
 
 use dfs_proto::msg::gateway::FilePermissions;
-use dfs_proto::{Attr, ErrorKind, XattrKinds};
+use dfs_proto::{Attr, XattrKinds};
 
 use super::records::Kind;
 use super::{Mirror, ROOT, Site};
@@ -30,17 +30,9 @@ impl Mirror<'_> {
 }
 
 impl Site {
-    /// It can leave out those that are open to all. Until the upgrade is finalized, it has only those that the key sees.
+    /// It can leave out those that are open to all.
     async fn parents(&self) -> Result<Vec<FilePermissions>> {
-        match protection::closed_parents(&self.dfs, self.directory).await {
-            Err(error) if error.kind == ErrorKind::NotSupported => {}
-            closed => return closed,
-        }
-        let mut parents = Vec::new();
-        for end in (1..self.path.len()).filter(|end| self.path[end - 1] == b'/') {
-            parents.push(self.permissions(&self.dfs.resolve(&ROOT, &self.path[..end]).await?).await?);
-        }
-        Ok(parents)
+        protection::closed_parents(&self.dfs, self.directory).await
     }
 
     async fn permissions(&self, directory: &Attr) -> Result<FilePermissions> {

@@ -33,7 +33,7 @@ pub(super) fn known_keep(stored: Option<u8>, records: &Records) -> Option<u8> {
     stored.filter(|_| records.role() != Role::Unused).or(default)
 }
 
-/// A subtree key cannot reach the attribute until the upgrade to 0.4.0 is finalized.
+/// Whether the leader has refused the request because of the key's restrictions.
 pub(super) fn is_out_of_reach(kind: ErrorKind) -> bool {
     matches!(kind, ErrorKind::NotPermitted | ErrorKind::AccessDenied | ErrorKind::Forbidden)
 }

@@ -21,7 +21,6 @@ use crate::files::reserved::Purpose;
 pub struct Site {
     pub(super) dfs: Dfs,
     pub(super) directory: InodeId,
-    pub(super) path: Vec<u8>,
     /// Set on the source of `dfs junction move`.
     pub(super) migration: Option<super::migrated::Suspects>,
 }
@@ -56,7 +55,7 @@ impl Site {
                 Error::new(ErrorKind::NotADirectory, "not a directory").context(crate::api::history::shown(path))
             );
         }
-        Ok(Site { dfs: dfs.clone(), directory: attr.inode, path: path.to_vec(), migration: None })
+        Ok(Site { dfs: dfs.clone(), directory: attr.inode, migration: None })
     }
 
     /// Reads the mirror's state of this directory.
@@ -95,17 +94,17 @@ impl Site {
         Ok(Record { kind, pass, snapshot })
     }
 
-    /// Adds or releases the hold that protects the base of the next pass. The mirror also works without it: before an
-    /// upgrade is finalized, and on a snapshot that is gone, is a stronger key's or has no room for another hold.
+    /// Adds or releases the hold that protects the base of the next pass. The mirror also works without it, on a
+    /// snapshot that is gone, is a stronger key's or has no room for another hold.
     pub(super) async fn set_hold(&self, record: &Record, is_held: bool) -> Result<()> {
-        use ErrorKind::{NotFound, NotPermitted, NotSupported, TooBig};
+        use ErrorKind::{NotFound, NotPermitted, TooBig};
         let snapshot = (record.snapshot.directory, record.snapshot.id);
         let change = match is_held {
             true => ProtectionChange::HoldForMirror { snapshot },
             false => ProtectionChange::Release { snapshot, name: MIRROR_HOLD.into() },
         };
         match protection::change(&self.dfs, &ROOT, change).await {
-            Err(error) if matches!(error.kind, NotSupported | NotFound | NotPermitted | TooBig) => Ok(()),
+            Err(error) if matches!(error.kind, NotFound | NotPermitted | TooBig) => Ok(()),
             changed => changed,
         }
     }

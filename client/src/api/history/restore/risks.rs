@@ -56,10 +56,7 @@ impl Dfs {
         let changed: Vec<_> = differences.iter().filter_map(|it| Some(it.before.as_ref()?.attr.inode)).collect();
         let mut scheduled = HashSet::new();
         for (dfs, _) in self.by_group(changed, |inode| *inode).await? {
-            match dfs.schedules_in_group(caller).await {
-                Err(error) if error.kind == ErrorKind::NotSupported => {}
-                schedules => scheduled.extend(schedules?.iter().map(|schedule| schedule.directory)),
-            }
+            scheduled.extend(dfs.schedules_in_group(caller).await?.iter().map(|schedule| schedule.directory));
         }
         Ok(scheduled)
     }
@@ -92,10 +89,7 @@ impl Dfs {
         for (dfs, written) in self.by_group(written, |entry| entry.attr.inode).await? {
             for page in written.chunks(UNREADABLE_MAX) {
                 let files = page.iter().map(|entry| entry.attr.inode).collect();
-                let reply = match dfs.client.history(caller, HistoryRequest::Unreadable { files }).await {
-                    Err(error) if error.kind == ErrorKind::NotSupported => break,
-                    reply => reply?,
-                };
+                let reply = dfs.client.history(caller, HistoryRequest::Unreadable { files }).await?;
                 let HistoryReply::Unreadable(files) = reply else { return Err(unexpected_answer("Unreadable")) };
                 let damaged = page.iter().filter(|entry| files.contains(&entry.attr.inode));
                 found.extend(damaged.map(|entry| (RestoreRisk::Damaged, entry.path.clone())));

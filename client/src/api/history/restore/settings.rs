@@ -4,7 +4,7 @@ use dfs_meta::internal::migration::survey::TOO_LARGE;
 use dfs_proto::internal::migration::{MigrationRequest, Survey};
 use dfs_proto::internal::{QUOTA_DIRECTORIES_MAX, QuotaReply, QuotaRequest};
 use dfs_proto::msg::history::{TreeEntry, present};
-use dfs_proto::{Caller, ErrorKind, FileKind, InodeId};
+use dfs_proto::{Caller, FileKind, InodeId};
 
 use crate::api::dfs::Dfs;
 use crate::api::history::migration;
@@ -120,8 +120,6 @@ impl<'a> Settings<'a> {
             let (lack_quota, incomplete) = match dfs.client.ask_about_quotas(self.caller, request).await {
                 Ok(QuotaReply::Restored { lack_quota, incomplete }) => (lack_quota, incomplete),
                 Ok(_) => return Err(unexpected_answer("RestoreSettings")),
-                // Snapshots record no settings until the upgrade is finalized.
-                Err(error) if error.kind == ErrorKind::NotSupported => return Ok(()),
                 Err(error) => return Err(error.context("cannot restore the settings of directories")),
             };
             self.lack_quota.extend(page.iter().filter(|(target, _)| lack_quota.contains(target)));

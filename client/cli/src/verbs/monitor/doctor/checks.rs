@@ -163,7 +163,7 @@ fn ports(cluster: &Cluster) -> Check {
     let slowest = measured(&cluster.nodes).map(|(_, measured)| measured.round_trip).max();
     let slowest = slowest.map_or(String::new(), |slowest| format!(", the slowest in {}", millis(slowest)));
     let mut check = Check::new("ports", format!("all {} respond{slowest}", text::plural(cluster.nodes.len(), "node")));
-    let is_up = |node: &Node| matches!(node.contact, Contact::Measured(_) | Contact::TooOld);
+    let is_up = |node: &Node| matches!(node.contact, Contact::Measured(_));
     let responds =
         |name: &str| cluster.nodes.iter().any(|node| node.name == name && is_up(node) && node.rejection.is_none());
     let is_all_stopped = cluster.nodes.iter().all(|node| matches!(node.contact, Contact::PortClosed));
@@ -208,7 +208,7 @@ fn ports(cluster: &Cluster) -> Check {
                 "check that this node of this cluster has the address, that it runs a compatible version, and that \
                  this machine's certificate is not revoked",
             ),
-            Contact::Measured(_) | Contact::TooOld | Contact::Incompatible => {}
+            Contact::Measured(_) | Contact::Incompatible => {}
         }
     }
     for (from, to, addr) in cluster.raft_gaps.iter().filter(|(_, to, _)| responds(to)) {
@@ -425,9 +425,6 @@ fn versions(own: &str, nodes: &[Node]) -> Check {
     let remedy = "install the same version on all machines, then restart the nodes and mounts";
     for node in nodes {
         match &node.contact {
-            Contact::TooOld => {
-                check.add(Level::Warning, &node.name, "an older version, which cannot be examined", &cause, remedy)
-            }
             Contact::Incompatible => {
                 check.add(Level::Error, &node.name, "a version that this program cannot talk to", &cause, remedy);
             }

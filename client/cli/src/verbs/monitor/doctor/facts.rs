@@ -18,7 +18,7 @@ use dfs_proto::msg::data::{DataRequest, Manage, ManageReply};
 use dfs_proto::msg::diagnose::{DiagnoseReply, DiagnoseRequest, Probe, Protection};
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
 use dfs_proto::settings::Setting;
-use dfs_proto::{Caller, ErrorKind, NodeId, Plane, Role};
+use dfs_proto::{Caller, NodeId, Plane, Role};
 use dfs_rpc::{Connection, Endpoint, RpcError, Target, Tls, address, call, probe, since_1970};
 use futures::{StreamExt, stream};
 use tokio::time::Instant;
@@ -63,8 +63,6 @@ pub struct Node {
 
 pub enum Contact {
     Measured(Measured),
-    /// It completes the handshake and does not know the request.
-    TooOld,
     /// It shares no protocol version with this program.
     Incompatible,
     Unresolved(String),
@@ -85,7 +83,7 @@ pub struct Measured {
     pub round_trip: Duration,
     /// Of the route from this machine.
     pub mtu: Option<u32>,
-    /// `None` if the node does not tell, as before an upgrade is finalized.
+    /// `None` if the node does not tell.
     pub directories: Option<Vec<(String, Protection)>>,
 }
 
@@ -259,9 +257,6 @@ async fn examine(endpoint: &Endpoint, target: Target, disks: bool) -> Contact {
     };
     match measure(&connection, disks).await {
         Ok(measured) => Contact::Measured(measured),
-        Err(error) if error.kind() == ErrorKind::Malformed => Contact::TooOld,
-        // An older datanode resets the stream, and keeps the connection.
-        Err(RpcError::Closed(_)) if target.role == Role::Datanode && !connection.is_closed() => Contact::TooOld,
         Err(error) => Contact::Refused(error.to_string()),
     }
 }

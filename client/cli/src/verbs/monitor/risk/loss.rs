@@ -107,7 +107,7 @@ pub async fn find_files(context: &Context, dfs: &Dfs, mut losses: Vec<&mut Loss>
         loss.listed = files.into_iter().take(limit).map(|inode| (inode, None)).collect();
         if loss.files == 0 {
             let paths = match dfs.snapshot_paths_of(&chunks[..chunks.len().min(limit)]).await {
-                Err(error) if matches!(error.kind, ErrorKind::Forbidden | ErrorKind::NotSupported) => Vec::new(),
+                Err(error) if error.kind == ErrorKind::Forbidden => Vec::new(),
                 paths => paths?,
             };
             loss.in_snapshots =

@@ -352,14 +352,10 @@ async fn report_gaps(context: &Context, remote: &Remote, plan: &Plan<'_>, tally:
 
 async fn history(remote: &Remote, directory: InodeId) -> Result<History> {
     let name = XattrName::new(REPORT_XATTR).map_err(|error| Failure::failed(error.to_string()))?;
-    match remote.dfs.get_xattr(&remote.caller, directory, &name).await {
-        Ok(value) => codec::decode::<Report>(value.as_bytes())
-            .map(|report| report.history)
-            .map_err(|error| Failure::failed(format!("invalid trash history from the leader: {error}"))),
-        // The previous release records none.
-        Err(error) if error.kind == ErrorKind::NotSupported => Ok(History::default()),
-        Err(error) => Err(error.into()),
-    }
+    let value = remote.dfs.get_xattr(&remote.caller, directory, &name).await?;
+    codec::decode::<Report>(value.as_bytes())
+        .map(|report| report.history)
+        .map_err(|error| Failure::failed(format!("invalid trash history from the leader: {error}")))
 }
 
 /// Puts back the directories of a path that were removed, without what was in them. Answers the last one.

@@ -2,9 +2,9 @@
 
 use dfs_client::Dfs;
 use dfs_client::internal::ask_leader;
+use dfs_proto::NodeId;
 use dfs_proto::internal::{AddedReply, AddedRequest, ConfirmedKeys};
 use dfs_proto::msg::keys::is_restricted;
-use dfs_proto::{ErrorKind, NodeId};
 use serde_json::json;
 
 use crate::certificates::{self, Holder};
@@ -83,11 +83,8 @@ pub async fn require_enabled(dfs: &Dfs, clients: &[Member]) -> Result {
 }
 
 pub async fn confirmed(dfs: &Dfs) -> Result<ConfirmedKeys> {
-    match ask_leader(dfs, AddedRequest::ConfirmedKeys).await {
-        Ok(AddedReply::ConfirmedKeys(keys)) => Ok(keys),
-        Ok(_) => Err(Failure::failed("the leader did not list the confirmed keys")),
-        // No key is disabled before the upgrade is finalized.
-        Err(error) if error.kind == ErrorKind::NotSupported => Ok(ConfirmedKeys::ALL),
-        Err(error) => Err(error.into()),
+    match ask_leader(dfs, AddedRequest::ConfirmedKeys).await? {
+        AddedReply::ConfirmedKeys(keys) => Ok(keys),
+        _ => Err(Failure::failed("the leader did not list the confirmed keys")),
     }
 }

@@ -80,7 +80,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
         (Step::Status, _) => return site.status().await,
         (Step::Offline { .. }, _) => return site.offline().await,
         (Step::Begin, "begin" | "reissue") => {
-            // Before an upgrade is finalized, this fails and no file is created.
+            // If this fails, no file is created.
             site.survey().await?;
             site.publish(site.rotation.begin()?).await?;
         }

@@ -4,16 +4,14 @@
 //! which finds all acknowledged data in the cluster. The client gives up when no location is left.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicBool, Ordering};
 
-use dfs_client::internal::advance_lease;
-use dfs_client::{ErrorKind, InodeId};
+use dfs_client::InodeId;
 use parking_lot::Mutex;
 
 use super::{Call, PACKET_BYTES, Reply, check_stored, empty, wrapped};
 use crate::config::Endpoint;
 use crate::exception::{Class, Result};
-use crate::fs::{Span, lease_error, write_hosts};
+use crate::fs::{Span, write_hosts};
 use crate::messages as m;
 use crate::rpc::convert;
 use crate::token::Claims;
@@ -31,9 +29,6 @@ const OUT_OF_SPACE_MAX: usize = 1024;
 
 #[derive(Default)]
 pub struct Pipelines {
-    /// The upgrade is known to be finalized. Until then the cluster cannot fence a failed gateway, and a gateway of 0.2.0
-    /// may be running, which refuses a pipeline of several locations.
-    is_recoverable: AtomicBool,
     /// Recent files whose writer may send its block to every location itself.
     fan_out: Mutex<VecDeque<InodeId>>,
     /// The lease epochs of the recent streams that the data port ended because the cluster was full.
@@ -66,29 +61,14 @@ impl Call<'_> {
         let (file, epoch) = self.fs.held(self.writer(&request.client), inode).await?;
         check_stored(&file, request.previous.as_ref())?;
         let may_fan_out = file.size_bytes == 0 && self.shared.rpc.pipelines.fan_out.lock().contains(&inode);
-        let recoverable = if may_fan_out { None } else { self.recoverable_epoch(inode, epoch).await? };
-        let len = if recoverable.is_some() { LOCATIONS_MIN.max(file.replication.into()) } else { 1 };
+        let len = if may_fan_out { 1 } else { LOCATIONS_MIN.max(file.replication.into()) };
         // A client excludes a gateway for minutes after one failure. Of those, this one is known to be running.
         let suspicion = |gateway: &Endpoint| match request.excluded.iter().any(|node| node.id.is(gateway)) {
             true => 1 + usize::from(*gateway != self.peer.gateway),
             false => 0,
         };
         let hosts = write_hosts(self.peer, &self.fs.config.peers, inode.0, len, suspicion);
-        self.writable(inode, recoverable.unwrap_or(epoch), Span { offset: file.size_bytes, len: 0, hosts }, 0).await
-    }
-
-    /// The lease's epoch, or `None` if the cluster cannot advance leases yet. Between two blocks, trying that is harmless.
-    async fn recoverable_epoch(&self, inode: InodeId, epoch: u64) -> Result<Option<u64>> {
-        let is_known = &self.shared.rpc.pipelines.is_recoverable;
-        if is_known.load(Ordering::Relaxed) {
-            return Ok(Some(epoch));
-        }
-        let leased = match Box::pin(advance_lease(&self.fs.dfs, self.caller, inode, epoch)).await {
-            Err(error) if error.kind == ErrorKind::NotSupported => return Ok(None),
-            advanced => advanced.map_err(lease_error)?,
-        };
-        is_known.store(true, Ordering::Relaxed);
-        Ok(Some(leased.epoch))
+        self.writable(inode, epoch, Span { offset: file.size_bytes, len: 0, hosts }, 0).await
     }
 
     /// The client adopts the whole reply as its pipeline, so the gateway chooses every location again.

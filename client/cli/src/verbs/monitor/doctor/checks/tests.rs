@@ -128,12 +128,10 @@ fn a_namenode_needs_a_faster_sync_than_a_datanode() {
 fn other_versions_and_a_missing_fuse_device_are_reported() {
     let found = findings(|machine, cluster| {
         machine.fuse = Err(io::ErrorKind::NotFound.into());
-        cluster.nodes[0].contact = Contact::TooOld;
         cluster.nodes[2].contact = Contact::Incompatible;
         of(cluster, 1).probe.version = "2.0".into();
     });
     let expected = [
-        "versions: nn1: an older version, which cannot be examined",
         "versions: nn2: version 2.0",
         "versions: dn1: a version that this program cannot talk to",
         "/dev/fuse: this machine: `dfs mount` cannot work; the other commands do",
