@@ -69,7 +69,6 @@ impl Reporter {
         (self.last, self.skipped) = (Some(report.clone()), 0);
         self.sending = Some(AbortOnDropHandle::new(tokio::spawn(async move {
             let request = MetaRequest::Node(NodeRequest::Report(report));
-            // An older namenode refuses it.
             if let Err(error) = call::<_, MetaReply>(&connection, &request, CALL_DEADLINE).await {
                 debug!(%error, "the activity report was not accepted");
             }

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use dfs_proto::internal::groups::{GROUPS_MAX, GroupId};
 use dfs_proto::internal::{AddedReply, AddedRequest, Call};
-use dfs_proto::release::Release;
 use dfs_proto::{ChunkId, ErrorKind, PeerIdentity, Role, WireError, codec};
 use dfs_rpc::{Pool, RpcError, Target, call};
 use parking_lot::Mutex;
@@ -25,18 +24,11 @@ const CACHED_MAX: usize = 50_000;
 /// Concurrent requests to one leader. They must leave streams of the connection for the heartbeats.
 const CALLS_MAX: usize = 64;
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Approval {
-    Given,
-    /// The upgrade is not finalized, so a signature under the datanodes' secret is required and sufficient.
-    NotSupported,
-}
-
 pub struct Approvals {
     leaders: [watch::Sender<Option<Target>>; GROUPS_MAX],
     calls: [Semaphore; GROUPS_MAX],
-    /// By the hash of the chunk and the request.
-    cached: Mutex<HashMap<blake3::Hash, (Instant, Approval)>>,
+    /// The time of each approval, by the hash of the chunk and the request.
+    cached: Mutex<HashMap<blake3::Hash, Instant>>,
 }
 
 impl Default for Approvals {
@@ -56,12 +48,11 @@ impl Approvals {
     }
 
     /// Sends `request` to the leader of the chunk's group, unless that has approved it recently.
-    pub async fn require(&self, pool: &Pool, chunk: ChunkId, request: AddedRequest) -> Result<Approval, WireError> {
+    pub async fn require(&self, pool: &Pool, chunk: ChunkId, request: AddedRequest) -> Result<(), WireError> {
         let encoded = codec::encode(&(chunk, &request));
         let hash = blake3::hash(&encoded.map_err(|error| WireError::new(ErrorKind::Malformed, error.to_string()))?);
-        let known = self.cached.lock().get(&hash).copied();
-        if let Some((_, approval)) = known.filter(|(at, _)| at.elapsed() < CACHE_TIME) {
-            return Ok(approval);
+        if self.cached.lock().get(&hash).is_some_and(|at| at.elapsed() < CACHE_TIME) {
+            return Ok(());
         }
         let group = GroupId::of_chunk(chunk).index();
         let mut leaders = self.leaders[group].subscribe();
@@ -82,28 +73,24 @@ impl Approvals {
         };
         let silent =
             |_| WireError::new(ErrorKind::Unavailable, "the datanode cannot reach a leader to approve the request");
-        let approval = timeout(DEADLINE, decided).await.map_err(silent)??;
+        timeout(DEADLINE, decided).await.map_err(silent)??;
         let mut cached = self.cached.lock();
         if cached.len() >= CACHED_MAX {
             cached.clear();
         }
-        cached.insert(hash, (Instant::now(), approval));
-        Ok(approval)
+        cached.insert(hash, Instant::now());
+        Ok(())
     }
 }
 
 /// `None` if no leader has decided.
-async fn ask(pool: &Pool, leader: Option<Target>, request: &AddedRequest) -> Option<Result<Approval, WireError>> {
+async fn ask(pool: &Pool, leader: Option<Target>, request: &AddedRequest) -> Option<Result<(), WireError>> {
     let connection = pool.get(&leader?).await.ok()?;
-    if connection.release() == Release::Previous {
-        return Some(Ok(Approval::NotSupported));
-    }
     let reply = call::<_, AddedReply>(&connection, &request.framed(), CALL_DEADLINE).await;
     match reply {
-        Ok(_) => Some(Ok(Approval::Given)),
+        Ok(_) => Some(Ok(())),
         Err(RpcError::Refused(error)) => match error.kind {
-            ErrorKind::NotSupported => Some(Ok(Approval::NotSupported)),
-            ErrorKind::Forbidden | ErrorKind::CapabilityExpired => Some(Err(error)),
+            ErrorKind::Forbidden | ErrorKind::CapabilityExpired | ErrorKind::NotSupported => Some(Err(error)),
             _ => None,
         },
         Err(_) => None,

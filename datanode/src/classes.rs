@@ -21,7 +21,7 @@ use crate::store::Moved;
 
 const CALL_DEADLINE: Duration = Duration::from_secs(3);
 
-/// The pause after a refusal. A leader refuses the labels until the upgrade is finalized.
+/// The pause after a refusal.
 const RETRY: Duration = Duration::from_secs(5);
 
 /// Sends the labels to one namenode while it leads.

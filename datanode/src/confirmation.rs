@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use dfs_proto::internal::groups::GroupId;
 use dfs_proto::internal::{AddedReply, AddedRequest, Call, ConfirmedKeys};
-use dfs_proto::release::Release;
-use dfs_proto::{ErrorKind, NodeId, WireError, codec};
+use dfs_proto::{NodeId, WireError, codec};
 use dfs_rpc::internal::node_keys;
 use dfs_rpc::{Connection, RpcError, Tls, call};
 use parking_lot::RwLock;
@@ -51,15 +50,10 @@ pub async fn save_confirmed_keys(data_dir: &Path, keys: &ConfirmedKeys) -> io::R
     tokio::fs::File::open(data_dir).await?.sync_all().await
 }
 
-/// No key is disabled before the upgrade from 0.4.0 is finalized.
 async fn ask(leader: &Connection) -> Option<ConfirmedKeys> {
-    if leader.release() != Release::Current {
-        return Some(ConfirmedKeys::ALL);
-    }
     let request = AddedRequest::ConfirmedKeys;
     match call::<_, AddedReply>(leader, &request.framed(), CALL_DEADLINE).await {
         Ok(AddedReply::ConfirmedKeys(keys)) => Some(keys),
-        Err(error) if error.kind() == ErrorKind::NotSupported => Some(ConfirmedKeys::ALL),
         _ => None,
     }
 }
@@ -67,13 +61,10 @@ async fn ask(leader: &Connection) -> Option<ConfirmedKeys> {
 /// Sends the copy to a new leader of group 0, whose rows may come from a backup that is older than the last restore.
 pub async fn report(node: &Node, leader: &Connection) -> Result<(), RpcError> {
     let keys = node.confirmations.0.read().clone();
-    if keys == ConfirmedKeys::ALL || leader.release() != Release::Current {
+    if keys == ConfirmedKeys::ALL {
         return Ok(());
     }
-    match call::<_, AddedReply>(leader, &AddedRequest::KnownConfirmations(keys).framed(), CALL_DEADLINE).await {
-        Err(error) if error.kind() != ErrorKind::NotSupported => Err(error),
-        _ => Ok(()),
-    }
+    call::<_, AddedReply>(leader, &AddedRequest::KnownConfirmations(keys).framed(), CALL_DEADLINE).await.map(drop)
 }
 
 /// Replaces the copy with the leader's list. Returns whether the leader has responded.

@@ -11,7 +11,6 @@ use dfs_proto::internal::reachability::{
 };
 use dfs_proto::internal::{AddedReply, AddedRequest, Call};
 use dfs_proto::msg::meta::ReplicaAt;
-use dfs_proto::release::Release;
 use dfs_proto::{NodeId, Plane, Role};
 use dfs_rpc::internal::other_addresses;
 use dfs_rpc::{Connection, Endpoint, RpcError, Target, call};
@@ -108,7 +107,7 @@ impl State {
 
 /// Reports to one namenode, and starts the checks that it assigns.
 pub async fn exchange(node: &Arc<Node>, namenode: &Connection, deadline: Duration) -> Result<(), RpcError> {
-    if namenode.release() == Release::Previous || node.leaving.is_cancelled() {
+    if node.leaving.is_cancelled() {
         return Ok(());
     }
     let request = AddedRequest::Paths(PathRequest::Report(Box::new(node.paths.state.lock().report(node))));

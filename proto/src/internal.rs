@@ -8,6 +8,10 @@ pub use crate::msg::duplicates::Duplicate;
 pub use crate::msg::mounts::*;
 pub use crate::msg::quotas::{QUOTA_DIRECTORIES_MAX, QuotaReply, QuotaRequest};
 
+/// The rules of the previous release. No leader serves under older ones, so a fallback for those is dead code. Each
+/// fallback asserts that the rules which end it are above these: see `docs/CONTRIBUTING.md`.
+pub const PREVIOUS_RULES: u32 = 8;
+
 pub mod clients {
     pub use crate::msg::clients::*;
 }

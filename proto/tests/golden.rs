@@ -97,6 +97,7 @@ fn samples() -> Samples {
     add!(add_enum: meta::NewNode, meta::RenameMode, meta::LockSpace, meta::LockMode);
     add!(add_enum: internal::compression::CompressionRequest, internal::compression::CompressionReply);
     add!(add_enum: internal::migration::MigrationRequest, internal::migration::MigrationReply);
+    add!(add_enum: internal::clients::PendingChanges);
     add!(add_enum: gateway::Condition, gateway::LeaseChange);
     add!(add_enum: internal::rates::RateRequest, internal::rates::RateReply, internal::rates::Consumer);
     add!(add_enum: internal::QuotaRequest, internal::QuotaReply);

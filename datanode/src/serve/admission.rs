@@ -7,7 +7,6 @@ use dfs_proto::msg::keys::is_restricted;
 use dfs_proto::msg::stripes::StripeTicket;
 use dfs_proto::{Access, Capability, CapabilityKey, ChunkId, ErrorKind, NodeId, PeerIdentity, WireError};
 
-use crate::approvals::Approval;
 use crate::node::Node;
 
 /// Whether `peer` may access `chunk` with this capability.
@@ -22,10 +21,9 @@ pub async fn admit(
     if is_restricted(holder) {
         node.revocations.check(peer.id)?;
         let request = AddedRequest::VerifyCapability(capability.clone());
-        if let Some(key) = Box::pin(verify(node, chunk, number, request)).await? {
-            let copy = Capability::sign(&key, capability.chunk, access, holder, expires);
-            return node.check_capability(peer, &copy, chunk, wanted);
-        }
+        let key = Box::pin(verify(node, chunk, number, request)).await?;
+        let copy = Capability::sign(&key, capability.chunk, access, holder, expires);
+        return node.check_capability(peer, &copy, chunk, wanted);
     }
     node.check_capability(peer, capability, chunk, wanted)
 }
@@ -39,23 +37,15 @@ pub async fn ticket(
 ) -> Result<StripeTicket, WireError> {
     if is_restricted(holder) {
         let request = AddedRequest::VerifyTicket { holder, ticket: ticket.clone() };
-        if let Some(key) = Box::pin(verify(node, chunk, ticket.key, request)).await? {
-            return Ok(StripeTicket::sign(&key, ticket.layout));
-        }
+        let key = Box::pin(verify(node, chunk, ticket.key, request)).await?;
+        return Ok(StripeTicket::sign(&key, ticket.layout));
     }
     Ok(ticket)
 }
 
-/// The secret with which to sign the copy. `None` if the leader still signs everything with that secret.
-async fn verify(
-    node: &Node,
-    chunk: ChunkId,
-    number: u32,
-    request: AddedRequest,
-) -> Result<Option<CapabilityKey>, WireError> {
-    if node.approvals.require(&node.pool, chunk, request).await? == Approval::NotSupported {
-        return Ok(None);
-    }
+/// The secret with which to sign the copy.
+async fn verify(node: &Node, chunk: ChunkId, number: u32, request: AddedRequest) -> Result<CapabilityKey, WireError> {
+    node.approvals.require(&node.pool, chunk, request).await?;
     let unknown = || WireError::new(ErrorKind::CapabilityExpired, format!("capability secret {number} is not in use"));
-    node.capability_key(GroupId::of_chunk(chunk), number).map(Some).ok_or_else(unknown)
+    node.capability_key(GroupId::of_chunk(chunk), number).ok_or_else(unknown)
 }

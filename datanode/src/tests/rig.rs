@@ -9,13 +9,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use dfs_proto::internal::{Added, AddedReply, AddedRequest, AnyRequest, Extended, Forming};
+use dfs_proto::internal::{Added, AddedReply, AddedRequest, AnyRequest, ConfirmedKeys, Extended, Forming};
 use dfs_proto::msg::data::{AppendEvent, DataRequest, FRAME_HEADER_LEN, Manage, ManageReply, ReadReply, append_item};
 use dfs_proto::msg::meta::{MetaReply, MetaRequest, ReplicaAt};
 use dfs_proto::msg::node::{Heartbeat, HeartbeatReply, NodeReply, NodeRequest, Order, Outcome, ReplicaReport};
+use dfs_proto::release::Release;
 use dfs_proto::{
-    Access, Capability, CapabilityKey, ChunkId, ClusterId, Epoch, FrameHeader, NodeId, PeerIdentity, Plane, Role,
-    Timestamp, WireError,
+    Access, Capability, CapabilityKey, ChunkId, ClusterId, Epoch, ErrorKind, FrameHeader, NodeId, PeerIdentity, Plane,
+    Role, Timestamp, WireError,
 };
 use dfs_rpc::pki::Authority;
 use dfs_rpc::{Connection, Endpoint, Handler, Pool, RecvStream, RpcError, SendStream, Target, Tls, TlsFiles, serve};
@@ -29,6 +30,8 @@ use crate::config::{Config, NamenodeAddr};
 
 pub const CLIENT: NodeId = NodeId(500);
 pub const NAMENODE: NodeId = NodeId(100);
+/// The namenode's answer to every capability of a restricted key.
+pub const NOT_VERIFIED: &str = "the namenode has not signed this capability";
 const EPOCH: Epoch = Epoch(1);
 /// Far beyond anything that works; a test that hits it has failed.
 const PATIENCE: Duration = Duration::from_secs(180);
@@ -68,6 +71,7 @@ struct Script {
     want_shards: Vec<u16>,
     /// By how much the namenode's clock is behind.
     behind_s: i64,
+    confirmed: ConfirmedKeys,
 }
 
 #[derive(Default)]
@@ -76,33 +80,49 @@ struct Heard {
     counts: HashMap<u64, u64>,
     outcomes: HashMap<u64, Vec<Outcome>>,
     reports: HashMap<(u64, u16), Vec<ReplicaReport>>,
+    has_path_report: bool,
+    known_confirmations: Option<ConfirmedKeys>,
 }
 
 impl Rig {
     /// Starts datanodes 1 to `count` and waits until the namenode has heard from each.
     pub async fn start(count: u64) -> Rig {
-        Rig::start_with(count, true, 100).await
+        Rig::start_with(count, true, 100, Release::Current).await
     }
 
     pub async fn start_without_leader(count: u64) -> Rig {
-        Rig::start_with(count, false, 100).await
+        Rig::start_with(count, false, 100, Release::Current).await
     }
 
     /// Starts one that sends a heartbeat every ten seconds, and when there is a reason.
     pub async fn start_seldom_heard() -> Rig {
-        Rig::start_with(1, true, 10_000).await
+        Rig::start_with(1, true, 10_000, Release::Current).await
     }
 
-    async fn start_with(count: u64, leading: bool, heartbeat_interval_ms: u64) -> Rig {
+    /// Starts one datanode, whose namenode offers only the protocol versions of the previous release.
+    pub async fn start_under_previous_release() -> Rig {
+        Rig::start_with(1, true, 100, Release::Previous).await
+    }
+
+    async fn start_with(count: u64, leading: bool, heartbeat_interval_ms: u64, release: Release) -> Rig {
         let dir = crate::scratch::folder();
         let authority = Authority::create(ClusterId([3; 16])).unwrap();
         std::fs::write(dir.path().join("ca.pem"), authority.cert_pem()).unwrap();
         let key = CapabilityKey { number: 1, secret: [9; 32] };
-        let script = Script { leading, term: 5, key, orders: HashMap::new(), want_shards: Vec::new(), behind_s: 0 };
+        let script = Script {
+            leading,
+            term: 5,
+            key,
+            orders: HashMap::new(),
+            want_shards: Vec::new(),
+            behind_s: 0,
+            confirmed: ConfirmedKeys::ALL,
+        };
         let (heard, changed, pressed) = (Mutex::default(), watch::channel(0).0, Notify::new());
         let namenode = Arc::new(Namenode { script: Mutex::new(script), heard, changed, pressed });
         let stop = CancellationToken::new();
         let tls = load(&issue(&authority, &dir, Role::Namenode, NAMENODE));
+        let tls = if release == Release::Previous { tls.posing_as_previous_release() } else { tls };
         let endpoint = Endpoint::server(&tls, "127.0.0.1:0".parse().unwrap(), &[Plane::Meta]).unwrap();
         let namenode_addr = endpoint.local_addr().unwrap();
         tokio::spawn(serve(endpoint, namenode.clone(), stop.clone(), Duration::ZERO));
@@ -228,7 +248,19 @@ impl Rig {
         self.namenode.script.lock().want_shards = shards.to_vec();
     }
 
+    pub fn set_confirmed(&self, keys: ConfirmedKeys) {
+        self.namenode.script.lock().confirmed = keys;
+    }
+
     // What the namenode hears.
+
+    pub fn has_path_report(&self) -> bool {
+        self.namenode.heard.lock().has_path_report
+    }
+
+    pub fn known_confirmations(&self) -> Option<ConfirmedKeys> {
+        self.namenode.heard.lock().known_confirmations.clone()
+    }
 
     /// Waits until the last heartbeat of a node is as wanted.
     pub async fn heard(&self, node: u64, wanted: impl Fn(&Heartbeat) -> bool) -> Heartbeat {
@@ -477,19 +509,9 @@ impl Handler for Namenode {
         let peer = connection.peer();
         let request = match recv.recv::<AnyRequest>().await {
             Ok(Extended::Released(MetaRequest::Node(request))) => request,
-            Ok(Extended::Added(Added::Request(AddedRequest::Forming))) => {
-                let forming = Forming { at: Timestamp::default(), is_upgraded: true, is_finalized: true };
-                let _ = send.send(&Ok::<_, WireError>(AddedReply::Forming(forming))).await;
-                return send.finish();
-            }
-            Ok(Extended::Added(Added::Request(AddedRequest::NewestBackup(_)))) => {
-                let _ = send
-                    .send(&Ok::<_, WireError>(AddedReply::NewestBackup { backup: None, in_safe_mode: false }))
-                    .await;
-                return send.finish();
-            }
-            Ok(Extended::Added(Added::Request(AddedRequest::Paths(_) | AddedRequest::MayRead { .. }))) => {
-                let _ = send.send(&Ok::<_, WireError>(AddedReply::Done)).await;
+            Ok(Extended::Added(Added::Request(request))) => {
+                let Some(reply) = self.answer_added(request) else { return send.reset() };
+                let _ = send.send(&reply).await;
                 return send.finish();
             }
             // Anything else is refused, as by a namenode that does not know it.
@@ -514,6 +536,28 @@ impl Handler for Namenode {
 }
 
 impl Namenode {
+    /// `None` for a request that the script does not cover.
+    fn answer_added(&self, request: AddedRequest) -> Option<Result<AddedReply, WireError>> {
+        Some(Ok(match request {
+            AddedRequest::Forming => {
+                AddedReply::Forming(Forming { at: Timestamp::default(), is_upgraded: true, is_finalized: true })
+            }
+            AddedRequest::NewestBackup(_) => AddedReply::NewestBackup { backup: None, in_safe_mode: false },
+            AddedRequest::MayRead { .. } => AddedReply::Done,
+            AddedRequest::Paths(_) => {
+                self.heard.lock().has_path_report = true;
+                AddedReply::Done
+            }
+            AddedRequest::ConfirmedKeys => AddedReply::ConfirmedKeys(self.script.lock().confirmed.clone()),
+            AddedRequest::KnownConfirmations(keys) => {
+                self.heard.lock().known_confirmations = Some(keys);
+                AddedReply::Done
+            }
+            AddedRequest::VerifyCapability(_) => return Some(Err(WireError::new(ErrorKind::Forbidden, NOT_VERIFIED))),
+            _ => return None,
+        }))
+    }
+
     fn heartbeat(&self, node: u64, heartbeat: Heartbeat) -> HeartbeatReply {
         let script = self.script.lock();
         let mut heard = self.heard.lock();

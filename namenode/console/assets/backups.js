@@ -23,8 +23,6 @@ const RUN_STATES = {
 };
 
 function fullBackups({ full, now_ms: now }) {
-  // A leader of the previous release does not report them.
-  if (!full) return null;
   if (!full.length) return card("Full backups", empty("The cluster has recorded no full backup."), command("dfs backup full create REPOSITORY"));
   const state = (run) => badge(...RUN_STATES[run.state]);
   return card(["Full backups", defaultOrder("newest first")],

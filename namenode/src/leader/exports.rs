@@ -137,7 +137,7 @@ impl Exports {
 
 /// The rows of one table from `from` on, and the start of the next page. `None` if `from` names no table.
 pub fn page(view: &dyn View, from: &BackupCursor) -> Result<Option<(BackupPage, Option<BackupCursor>)>, Fault> {
-    // The previous release refuses a backup that names a later table.
+    // A backup names only the tables of its rules.
     let existing = dfs_meta::rules::tables(dfs_meta::rows::rules(view)?);
     let mut tables = existing.iter().copied().filter(|table| *table != Table::Meta).skip(from.table as usize);
     let Some(table) = tables.next() else { return Ok(None) };

@@ -281,8 +281,8 @@ impl Nodes {
             // It said so, and being silent afterwards is what it said.
             Some(seen) if seen.leaving => (Liveness::Leaving, now.saturating_duration_since(seen.leaving_since)),
             _ if silent >= dead => (Liveness::Dead, silent - dead),
-            Some(seen) if silent < suspect && !refused => {
-                table.paths.liveness(node, seen.boot, now).unwrap_or((Liveness::Live, silent))
+            Some(_) if silent < suspect && !refused => {
+                table.paths.liveness(node, now).unwrap_or((Liveness::Live, silent))
             }
             // Also a node that was never heard from: it may be about to come.
             _ => (Liveness::Suspect, silent.saturating_sub(suspect)),

@@ -35,7 +35,7 @@ type Machine = Option<IpAddr>;
 
 pub struct Paths {
     patience: Patience,
-    /// The datanodes that have reported. Those of version 0.4.0 do not, and only their heartbeats count.
+    /// The datanodes that have reported.
     members: BTreeMap<NodeId, Member>,
     broken: BrokenPaths,
 }
@@ -149,8 +149,8 @@ impl Paths {
         self.members.remove(&node);
     }
 
-    /// Draws the conclusions from all results. Until `is_finalized`, there may be datanodes that check nothing.
-    pub fn review(&mut self, is_finalized: bool, now: Instant) {
+    /// Draws the conclusions from all results.
+    pub fn review(&mut self, now: Instant) {
         let mut outcomes = Vec::new();
         for (from, member) in self.members.iter().filter(|(_, member)| member.is_running(self.patience, now)) {
             for result in &member.report.results {
@@ -185,7 +185,6 @@ impl Paths {
                 failing_connected_machines: failing.intersection(&connected).count(),
                 own_check: own_check.map(|(_, works)| works),
                 is_on_own_machine: member.machine.is_none(),
-                is_finalized,
             };
             let (reach, addr) = (member.reach.after(evidence), member.report.addr);
             match (member.reach, reach) {
@@ -200,10 +199,8 @@ impl Paths {
     }
 
     /// The state of a datanode that is out of service although it sends heartbeats, and how long it has had that state.
-    pub fn liveness(&self, node: NodeId, boot: u64, now: Instant) -> Option<(Liveness, Duration)> {
-        // After a rollback to version 0.4.0, a datanode sends heartbeats but no reports.
-        let is_current = |member: &Member| member.report.boot == boot || member.is_running(self.patience, now);
-        let member = self.members.get(&node).filter(|member| !member.reach.is_in_service() && is_current(member))?;
+    pub fn liveness(&self, node: NodeId, now: Instant) -> Option<(Liveness, Duration)> {
+        let member = self.members.get(&node).filter(|member| !member.reach.is_in_service())?;
         let since = now.saturating_duration_since(member.reach_since);
         Some(match since.checked_sub(self.patience.dead).filter(|_| member.reach == Reach::Unreachable) {
             Some(dead) => (Liveness::Dead, dead),

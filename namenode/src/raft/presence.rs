@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_proto::{ErrorKind, NodeId};
+use dfs_proto::NodeId;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -444,11 +444,6 @@ impl Presences {
             Ok(_) => {
                 warn!(peer, "unexpected reply to a membership check");
                 None
-            }
-            // A program of before does not know the question, and remembers nothing.
-            Err(error) if error.kind == ErrorKind::Malformed => {
-                let member = Opinion { role: Role::Member, initialized: true, memory: None, acknowledged: None };
-                Some((peer, member))
             }
             Err(_) => {
                 // It may have gone without a goodbye, right after it acknowledged something.

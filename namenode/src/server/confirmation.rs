@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use dfs_meta::internal::AddedCommand;
-use dfs_meta::internal::full_backup::{CONFIRMATION_RULES, confirmed_keys};
+use dfs_meta::internal::full_backup::confirmed_keys;
 use dfs_proto::internal::{AddedReply, ConfirmedKeys};
 use dfs_proto::{NodeId, WireError};
 
@@ -41,7 +41,7 @@ pub async fn adopt(namenode: &Namenode, keys: ConfirmedKeys) -> Result<(), WireE
 pub async fn disable_again(namenode: &Namenode, copy: ConfirmedKeys) -> Result<(), WireError> {
     groups::require_first(namenode)?;
     namenode.leading()?;
-    if !namenode.in_safe_mode() || !namenode.read(|view| dfs_meta::rules::hold(view, CONFIRMATION_RULES))? {
+    if !namenode.in_safe_mode() {
         return Ok(());
     }
     let own = namenode.read(confirmed_keys)?;

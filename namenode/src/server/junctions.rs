@@ -97,7 +97,6 @@ async fn change(
         policy::enable(namenode).await?;
     }
     let newest = participant.inquire().await?.newest;
-    let records_key = namenode.read(|view| dfs_meta::rules::hold(view, 8))?;
     let turn = transactions::turn(namenode).await;
     let change = JunctionChange { junction: namenode.read(&id)?, caller, action };
     let (junction, mut result) = (change.junction, Ok(()));
@@ -108,10 +107,7 @@ async fn change(
         let transaction = Transaction::begin(namenode, turn, newest, is_new.then_some(junction)).await?;
         let is_removed = change.action == Action::Remove;
         let vote = match participant.ask(Step::Prepare(transaction.id, prepared.clone())).await {
-            Ok(StepReply::Prepared { owner }) if records_key => {
-                Ok(Decision::AuthoredJunction { change, prepared, owner, key })
-            }
-            Ok(StepReply::Prepared { owner }) => Ok(Decision::Junction { change, prepared, owner }),
+            Ok(StepReply::Prepared { owner }) => Ok(Decision::AuthoredJunction { change, prepared, owner, key }),
             other => Err(transactions::failure(other)),
         };
         result = transaction.decide(vote, Some(parent)).await;

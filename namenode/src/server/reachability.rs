@@ -51,11 +51,6 @@ pub fn problems(namenode: &Namenode) -> Vec<PathProblem> {
     namenode.nodes.paths().problems(NodeId(namenode.process.config.node), Instant::now())
 }
 
-/// Whether no datanode of version 0.4.0 can be running. A cluster that has not been formed has none.
-pub fn all_check_paths(namenode: &Namenode) -> bool {
-    matches!(namenode.read(dfs_meta::rows::config), Ok(None)) || namenode.is_finalized()
-}
-
 async fn reported(namenode: &Namenode, node: NodeId, report: PathReport) -> Result<PathReply, WireError> {
     if !is_valid(&report) {
         return Err(WireError::new(ErrorKind::Malformed, "the path report has too many items or an unusable address"));
@@ -71,14 +66,14 @@ async fn reported(namenode: &Namenode, node: NodeId, report: PathReport) -> Resu
     let is_new = !namenode.nodes.paths().knows(node, &report, began);
     let is_reached = is_new && tokio::time::timeout(FIRST_CHECK, connects(namenode, at)).await == Ok(true);
     let machine = || Some(at.addr.ip().to_canonical()).filter(|ip| !namenode.process.checker.is_own(*ip));
-    let (is_finalized, now) = (all_check_paths(namenode), Instant::now());
+    let now = Instant::now();
     let mut paths = namenode.nodes.paths();
     let is_urgent = paths.reported(node, report, machine, now);
     if is_reached {
         paths.checked(at, began, true, now);
     }
     if is_urgent {
-        paths.review(is_finalized, now);
+        paths.review(now);
     }
     let (targets, next) = paths.assignment(node, now);
     let other_addrs = other_addresses::of(namenode.cluster, NodeId(namenode.process.config.node));

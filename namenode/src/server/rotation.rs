@@ -64,7 +64,7 @@ pub async fn publish_roots(namenode: &Namenode, bundle: RootBundle) -> Result<()
         )
     })?;
     if span.0 != span.1 {
-        super::groups::access::require_finalized(namenode, None, "the rotation of several groups").await?;
+        super::groups::access::require_leaders(namenode, None).await?;
     }
     namenode.propose(Body::Rotation(RotationCommand::Roots(RootsRow { span, bundle }))).await?;
     info!(target: "audit", oldest = span.0, newest = span.1, "root certificates published");

@@ -10,7 +10,7 @@ use tracing::info;
 
 use crate::namenode::Namenode;
 
-/// Does nothing before an upgrade is finalized, or if the secrets are separate already.
+/// Does nothing if the secrets are separate already.
 pub async fn separate(namenode: &Namenode) -> Result<(), WireError> {
     let Some(key) = namenode.read(|view| due_separation(view, rand::random))? else { return Ok(()) };
     namenode.propose(AddedCommand::SeparateSecrets(key).into()).await?;

@@ -53,12 +53,6 @@ pub fn admit(namenode: &Namenode, connection: &Connection, request: &MetaRequest
 pub fn admit_added(namenode: &Namenode, connection: &Connection, request: &AddedRequest) -> Result<(), WireError> {
     match connection.release() {
         Release::Previous if namenode.is_finalized() => Err(too_old()),
-        // The results of path checks are not stored, and a datanode reports them before its first heartbeat.
-        _ if matches!(request, AddedRequest::Paths(_)) => Ok(()),
-        // It changes no stored state, and a client that was refused would keep its old stream after the upgrade.
-        _ if matches!(request, AddedRequest::WatchStream { .. }) => Ok(()),
-        // Namenodes refuse duplicates during an upgrade too.
-        _ if matches!(request, AddedRequest::Duplicates) => Ok(()),
         _ => require_known(namenode, request),
     }
 }

@@ -9,7 +9,7 @@ use dfs_rpc::internal::rotation::{apply, generations};
 
 use super::driver::{RunsOn, Step, Worker};
 use crate::namenode::Namenode;
-use crate::server::{keys, rotation, secrets};
+use crate::server::{keys, rotation};
 
 const TICK: Duration = Duration::from_secs(1);
 
@@ -35,7 +35,6 @@ async fn step(namenode: &Namenode) -> Result<(), WireError> {
     if namenode.leading().is_err() {
         return Ok(());
     }
-    secrets::separate(namenode).await?;
     if namenode.read(|view| chunk_keys::rotation_is_due(view, namenode.consensus.now()))? {
         keys::rotate(namenode).await?;
     }

@@ -12,7 +12,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
 use crate::namenode::Namenode;
-use crate::server::reachability::{all_check_paths, connects};
+use crate::server::reachability::connects;
 
 const TICK: Duration = Duration::from_millis(500);
 /// Bounds the namenode's traffic when the datanodes cannot reach each other at all.
@@ -41,9 +41,9 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
 
 /// Returns the datanodes to check.
 fn review(namenode: &Namenode) -> Vec<ReplicaAt> {
-    let (is_finalized, now) = (all_check_paths(namenode), Instant::now());
+    let now = Instant::now();
     let mut paths = namenode.nodes.paths();
-    paths.review(is_finalized, now);
+    paths.review(now);
     paths.due_for_own_check(now)
 }
 

@@ -129,9 +129,10 @@ async fn raise_old_rules(namenode: &Namenode) -> Result<(), WireError> {
     }
     let members = namenode.consensus.standing().members;
     let is_mixed = members.keys().any(|id| namenode.consensus.release_of(*id) == Some(Release::Previous));
-    // The previous release runs under the rules before its own until its upgrade is finalized.
+    // The previous release runs under the rules before its own until its upgrade is finalized. This entry finalizes that
+    // upgrade without its checks: the cluster may also come from a full stop or a backup, and needs a leader.
     let rules = if is_mixed || in_force == rules::PREVIOUS - 1 { rules::PREVIOUS } else { rules::NEWEST };
     namenode.propose(Body::SetRules(rules)).await?;
-    info!(rules, "upgraded the metadata rules version");
+    info!(from = in_force, rules, "upgraded the metadata rules version");
     Ok(())
 }

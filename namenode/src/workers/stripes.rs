@@ -98,7 +98,6 @@ impl FirstSeen {
 }
 
 async fn step(namenode: &Arc<Namenode>, memory: &mut Memory) -> Result<(), WireError> {
-    // Also true until an upgrade is finalized.
     if namenode.read(rows::stripe_counts)? == StripeCounts::default() {
         *namenode.encodings.blocked.lock() = None;
         namenode.term.board.job_is_stuck(JOB, []);

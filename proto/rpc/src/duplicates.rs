@@ -4,7 +4,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use dfs_proto::WireError;
-use dfs_proto::release::Release;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tracing::warn;
@@ -24,7 +23,6 @@ pub enum Response<A> {
     Refused(WireError),
     /// The machine reports that no process has the port.
     Closed,
-    /// Also for a node of the previous release, which does not know these requests.
     Silent,
 }
 
@@ -41,7 +39,7 @@ pub async fn ask_at<A: DeserializeOwned>(
     let connection = tokio::select! {
         biased;
         connected = tokio::time::timeout(PATIENCE, endpoint.connect(&target)) => match connected {
-            Ok(Ok(connection)) if connection.release() == Release::Current => connection,
+            Ok(Ok(connection)) => connection,
             _ => return Response::Silent,
         },
         Ok(true) = probe::is_port_closed(target.addr, PATIENCE), if endpoint.is_udp() => return Response::Closed,

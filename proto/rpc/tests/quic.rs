@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dfs_proto::{ClusterId, ErrorKind, NodeId, Plane, Role, WireError};
+use dfs_rpc::internal::duplicates::{Response, ask_at};
 use dfs_rpc::pki::Authority;
 use dfs_rpc::{
     Connection, Endpoint, Handler, Pool, RecvStream, RpcError, SendStream, Target, Tls, TlsFiles, call, serve,
@@ -67,6 +68,23 @@ async fn a_call_is_answered_and_the_server_knows_who_asked() {
     assert_eq!(call::<_, (u64, NodeId)>(&connection, &21u64.wrapping_mul(2), DEADLINE).await.unwrap(), (84, NodeId(7)));
     let refused = call::<_, (u64, NodeId)>(&connection, &3u64, DEADLINE).await.unwrap_err();
     assert!(matches!(refused, RpcError::Refused(e) if e.kind == ErrorKind::InvalidArgument));
+}
+
+#[tokio::test]
+async fn the_check_for_duplicates_hears_a_node_of_the_previous_release() {
+    let dir = TempDir::new().unwrap();
+    let authority = Authority::create(ClusterId([1; 16])).unwrap();
+    let server = start(&tls(&dir, &authority, Role::Namenode, 1).posing_as_previous_release(), "127.0.0.1:0");
+    let client = Endpoint::client(&tls(&dir, &authority, Role::Client, 7)).unwrap();
+    // On a busy machine, a handshake can take longer than the check waits.
+    let mut response = Response::Silent;
+    for _ in 0..10 {
+        response = ask_at(&client, namenode(server.addr, 1), &2u64, DEADLINE).await;
+        if response != Response::Silent {
+            break;
+        }
+    }
+    assert_eq!(response, Response::Reply((4u64, NodeId(7))));
 }
 
 #[tokio::test]

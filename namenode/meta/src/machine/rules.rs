@@ -5,6 +5,7 @@
 //! it begins with an entry, `Body::SetRules`, and not with the program: see CONSISTENCY.md, section 11.4.
 
 use dfs_proto::codec;
+use dfs_proto::internal::PREVIOUS_RULES;
 
 use crate::machine::command::Reply;
 use crate::machine::tx::{Failure, Tx};
@@ -25,10 +26,13 @@ use crate::state::view::{Change, Fault, Table, View};
 /// 3: stored replies contain no error texts; files have recorded content hashes; locks have fencing tokens.
 ///
 /// 4 and later: see CONSISTENCY.md, section 11.4.
-pub const NEWEST: u32 = 8;
+pub const NEWEST: u32 = 9;
 
 /// The rules of the previous release. While they are in force, that release can run beside this one.
-pub const PREVIOUS: u32 = 7;
+pub const PREVIOUS: u32 = PREVIOUS_RULES;
+
+// Otherwise there would be nothing to finalize.
+const _: () = assert!(NEWEST > PREVIOUS_RULES);
 
 /// Rules 5 have so many of `Table::ALL`. Rules 6 have all, and later rules add none, because `Table` is a released enum.
 const TABLES_OF_RULES_5: usize = 43;
@@ -90,16 +94,17 @@ pub(crate) fn set(tx: &mut Tx<'_>, rules: u32) -> Result<Reply, Failure> {
 
 #[cfg(test)]
 mod tests {
+    use dfs_proto::internal::ConfirmedKeys;
+
     use super::*;
+    use crate::machine::added::AddedCommand;
     use crate::machine::apply;
     use crate::machine::command::{Body, Command};
-    use crate::machine::transactions::TransactionCommand;
-    use crate::state::rows::junctions::TransactionId;
     use crate::testing::Rig;
 
     #[test]
     fn commands_of_the_previous_release_keep_their_positions() {
-        let encoded = codec::encode(&Body::from(TransactionCommand::Abort(TransactionId(1)))).unwrap();
+        let encoded = codec::encode(&Body::from(AddedCommand::NarrowKeys(ConfirmedKeys::ALL))).unwrap();
         let variants = |name| dfs_proto::release::previous_variants(name).unwrap();
         let tags = [variants("Body") - 2, variants("HistoryCommand") - 1, variants("AddedCommand") - 1];
         assert_eq!(encoded[..12], tags.map(u32::to_le_bytes).concat());

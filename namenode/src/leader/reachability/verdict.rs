@@ -24,7 +24,6 @@ pub struct Evidence {
     /// Whether the namenode could connect to it.
     pub own_check: Option<bool>,
     pub is_on_own_machine: bool,
-    pub is_finalized: bool,
 }
 
 impl Reach {
@@ -42,7 +41,6 @@ impl Reach {
             // The namenode does not overrule the datanodes while their results are being renewed.
             Some(true) if self == Reach::Unreachable && !peers_fail => self,
             Some(true) if !is_on_own_machine => Reach::Confirmed,
-            _ if !evidence.is_finalized && self != Reach::Unreachable => Reach::Assumed,
             Some(true) if other_machines == 0 && self != Reach::Confirmed => Reach::Assumed,
             Some(false) if peers_fail => Reach::Unreachable,
             _ if other_machines > 0 && is_on_own_machine && peers_fail => Reach::Unreachable,

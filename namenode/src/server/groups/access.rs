@@ -9,7 +9,7 @@ use dfs_meta::internal::rotation::roots;
 use dfs_meta::scope;
 use dfs_proto::internal::groups::{Contact, GroupEntry, GroupId, GroupsReply, GroupsRequest, SharedItem};
 use dfs_proto::msg::meta::Op;
-use dfs_proto::{ErrorKind, InodeId, NodeId, WireError};
+use dfs_proto::{InodeId, NodeId, WireError};
 use futures::future::join_all;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::{debug, warn};
@@ -25,13 +25,10 @@ const PATIENCE: Duration = Duration::from_secs(2);
 const REBIND_WAIT: Duration = Duration::from_secs(7);
 const REBIND_POLL: Duration = Duration::from_millis(100);
 
-/// `None` until the upgrade is finalized in that group.
-async fn inquire(namenode: &Namenode, leader: &Contact) -> Result<Option<AccessReport>, WireError> {
-    match spread::ask(namenode, leader, GroupsRequest::InquireAccess, PATIENCE).await {
-        Ok(GroupsReply::Access(report)) => decode(&report).map(Some),
-        Ok(_) => Err(spread::unexpected()),
-        Err(error) if matches!(error.kind, ErrorKind::NotSupported | ErrorKind::Malformed) => Ok(None),
-        Err(error) => Err(error),
+async fn inquire(namenode: &Namenode, leader: &Contact) -> Result<AccessReport, WireError> {
+    match spread::ask(namenode, leader, GroupsRequest::InquireAccess, PATIENCE).await? {
+        GroupsReply::Access(report) => decode(&report),
+        _ => Err(spread::unexpected()),
     }
 }
 
@@ -39,13 +36,13 @@ pub async fn report(namenode: &Arc<Namenode>) -> Result<GroupsReply, WireError> 
     encode(&namenode.read_long(AccessReport::read).await?).map(GroupsReply::Access)
 }
 
-/// The shared items that need rules 8 in both groups.
+/// The shared items for confined keys and root certificates.
 pub async fn items(namenode: &Arc<Namenode>, leader: &Contact) -> Result<Vec<SharedItem>, WireError> {
     let (roots, has_keys) = (namenode.read(roots)?, namenode.read(has_restricted_keys)?);
-    if !namenode.is_finalized() || (roots.is_none() && !has_keys) {
+    if roots.is_none() && !has_keys {
         return Ok(Vec::new());
     }
-    let Some(report) = inquire(namenode, leader).await? else { return Ok(Vec::new()) };
+    let report = inquire(namenode, leader).await?;
     let (group, in_safe_mode) = (GroupId::of_namenode(leader.node), namenode.in_safe_mode());
     for rebind in report.rebinds(group) {
         propose_if_due(namenode, rebind).await?;
@@ -62,19 +59,12 @@ pub async fn propose_if_due(namenode: &Namenode, command: AccessCommand) -> Resu
     Ok(())
 }
 
-/// Fails unless the selected groups respond, and can copy what `items` returns. `feature` is the subject of the message.
-pub async fn require_finalized(namenode: &Namenode, only: Option<GroupId>, feature: &str) -> Result<(), WireError> {
+/// Fails unless the selected groups have a leader, which can copy what `items` returns.
+pub async fn require_leaders(namenode: &Namenode, only: Option<GroupId>) -> Result<(), WireError> {
     for entry in namenode.following_groups()? {
         let group = entry.group();
-        if only.is_some_and(|only| only != group) {
-            continue;
-        }
-        let leader = spread::patiently(group, || spread::find_leader(namenode, &entry)).await?;
-        if !namenode.is_finalized() || inquire(namenode, &leader.contact).await?.is_none() {
-            let text = format!(
-                "{feature} is off until the upgrade is finalized in groups 0 and {group}; run `dfs upgrade finalize`"
-            );
-            return Err(WireError::new(ErrorKind::NotSupported, text));
+        if only.is_none_or(|only| only == group) {
+            spread::patiently(group, || spread::find_leader(namenode, &entry)).await?;
         }
     }
     Ok(())
@@ -82,7 +72,7 @@ pub async fn require_finalized(namenode: &Namenode, only: Option<GroupId>, featu
 
 /// Precedes the choice of a key's subtree.
 pub async fn admit_subtree(namenode: &Namenode, subtree: InodeId) -> Result<(), WireError> {
-    require_finalized(namenode, Some(GroupId::of_inode(subtree)), "a key for a directory in a junction").await
+    require_leaders(namenode, Some(GroupId::of_inode(subtree))).await
 }
 
 /// The other groups in which a key can reach anything.
@@ -150,7 +140,7 @@ async fn enforce_in(namenode: &Arc<Namenode>, group: GroupId) {
 /// Tries to update a group, and returns whether it is up to date. The worker for the shared state repeats a failed copy.
 pub async fn send_promptly(namenode: &Arc<Namenode>, group: GroupId) -> bool {
     let listed = namenode.following_groups().unwrap_or_default().into_iter().find(|entry| entry.group() == group);
-    let is_needed = namenode.is_finalized() && namenode.read(has_restricted_keys).unwrap_or(false);
+    let is_needed = namenode.read(has_restricted_keys).unwrap_or(false);
     if let Some(entry) = listed.filter(|_| is_needed)
         && !matches!(timeout(PATIENCE, Box::pin(spread::to_group(namenode, &entry, None))).await, Ok(Ok(_)))
     {

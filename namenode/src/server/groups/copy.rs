@@ -123,7 +123,7 @@ async fn adopt(namenode: &Arc<Namenode>, item: SharedItem, released: &mut Vec<No
         }
         SharedItem::Groups(groups) => {
             for group in namenode.read(list)?.iter().map(GroupEntry::group) {
-                if namenode.is_finalized() && groups.iter().all(|entry| entry.group() != group) {
+                if groups.iter().all(|entry| entry.group() != group) {
                     namenode
                         .propose(GroupsCommand::Remove { group: group.index() as u8, is_lost: false }.into())
                         .await?;

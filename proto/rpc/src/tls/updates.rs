@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
+use dfs_proto::NodeId;
 use dfs_proto::msg::keys::{KeyReply, KeyRequest};
 use dfs_proto::msg::rotation::{Generations, RootBundle, Updates};
-use dfs_proto::{ErrorKind, NodeId};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use tracing::{debug, info, warn};
@@ -37,16 +37,8 @@ where
     F: Future<Output = Result<Option<KeyReply>, RpcError>>,
 {
     let expires = tls.stored_expiry();
-    let reply = match ask(KeyRequest::CheckIn { expires, revoked_digest, generations: generations(tls) }).await {
-        // The upgrade from 0.2.0 is not finalized.
-        Err(error) if error.kind() == ErrorKind::NotSupported => {
-            ask(KeyRequest::Refresh { expires, revoked_digest }).await
-        }
-        reply => reply,
-    };
-    match reply? {
+    match ask(KeyRequest::CheckIn { expires, revoked_digest, generations: generations(tls) }).await? {
         Some(KeyReply::Updates(updates)) => Ok(updates),
-        Some(KeyReply::Refreshed { certificate, revoked }) => Ok(Updates { roots: None, certificate, revoked }),
         _ => Err(RpcError::Malformed("the reply is not about certificates".into())),
     }
 }

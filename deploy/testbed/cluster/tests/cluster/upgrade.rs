@@ -61,12 +61,28 @@ fn expect_error(result: anyhow::Result<impl std::fmt::Debug>, text: &str) {
     assert!(error.contains(text), "{error}");
 }
 
+fn open_fixture(state_version: u32, dir: &TempDir) -> Cluster {
+    let suffix = format!("-state-{state_version}");
+    let fixture = Fixture::all().unwrap().into_iter().find(|fixture| fixture.name().ends_with(&suffix)).unwrap();
+    fixture.open(&program(), &dir.path().join("data"), &[dir.path().join("mnt")], &[]).unwrap()
+}
+
+#[test]
+fn an_older_cluster_gets_the_features_of_the_previous_release_at_its_first_start() {
+    // The previous release may be running on the first of these, because it keeps that version until it is finalized.
+    for (state_version, is_finalized) in [(PREVIOUS_STATE_VERSION - 1, false), (PREVIOUS_STATE_VERSION - 2, true)] {
+        let dir = TempDir::new().unwrap();
+        let cluster = open_fixture(state_version, &dir);
+        cluster.run(["limit", "set", "--user", "1001", "--ops", "500"]).unwrap();
+        assert_eq!(cluster.status().unwrap()["upgrade"]["finalized"], is_finalized);
+        assert_eq!(ask_as_previous(&cluster, &AddedRequest::ConfirmedKeys).is_err(), is_finalized);
+    }
+}
+
 #[test]
 fn an_upgrade_is_finalized_only_on_request_and_without_the_previous_release() {
-    let suffix = format!("-state-{PREVIOUS_STATE_VERSION}");
-    let fixture = Fixture::all().unwrap().into_iter().find(|fixture| fixture.name().ends_with(&suffix)).unwrap();
     let dir = TempDir::new().unwrap();
-    let cluster = fixture.open(&program(), &dir.path().join("data"), &[dir.path().join("mnt")], &[]).unwrap();
+    let cluster = open_fixture(PREVIOUS_STATE_VERSION, &dir);
     let backup_version = || {
         let path = cluster.run(["backup", "create", dir.path().join("backups").to_str().unwrap()]).unwrap();
         u32::from_le_bytes(std::fs::read(path.trim()).unwrap()[12..16].try_into().unwrap())
@@ -79,7 +95,10 @@ fn an_upgrade_is_finalized_only_on_request_and_without_the_previous_release() {
     let status = MetaRequest::Admin(AdminRequest::Upgrade(UpgradeRequest::Status));
     let Ok(MetaReply::Admin(reply)) = ask_as_previous(&cluster, &status) else { panic!("no status") };
     assert!(matches!(&*reply, AdminReply::Upgrade(status) if status.finalized), "{reply:?}");
-    ask_as_previous(&cluster, &AddedRequest::UnsettledMounts).unwrap();
+    ask_as_previous(&cluster, &AddedRequest::ConfirmedKeys).unwrap();
+    cluster.run(["limit", "set", "--user", "1001", "--ops", "500"]).unwrap();
+    cluster.run(["locks"]).unwrap();
+    cluster.run(["cluster", "confirm", "--all"]).unwrap();
     cluster.run(["config", "set", "compress-after", "1h"]).unwrap();
     cluster.run(["retain", "hold", "audit", "/one-byte"]).unwrap();
     cluster.run(["fsck", "--accept-loss"]).unwrap();

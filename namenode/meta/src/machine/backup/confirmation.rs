@@ -12,6 +12,9 @@ use crate::state::view::{Change, Fault, View};
 /// The first rules under which every namenode refuses unconfirmed keys.
 pub const CONFIRMATION_RULES: u32 = 8;
 
+// A restore sets these rules, and must not prevent a rollback to the previous release.
+const _: () = assert!(CONFIRMATION_RULES <= rules::PREVIOUS);
+
 /// The changes that disable all keys but `enabled`. They also raise older rules, because a namenode of an older release
 /// would ignore the list.
 pub fn disable_keys(view: &dyn View, wanted: &Restore<'_>, enabled: &ConfirmedKeys) -> Result<Vec<Change>, Fault> {

@@ -20,7 +20,7 @@ use crate::state::view::{Fault, View};
 
 impl Guard {
     pub(super) fn require_in_snapshot(&self, view: &dyn View, tag: SnapshotId, inode: InodeId) -> Result<(), Failure> {
-        // Under the previous release's rules, the refusal must not depend on whether the snapshot exists.
+        // Under rules before 6, the refusal must not depend on whether the snapshot exists.
         links::complete_from(view)?.ok_or_else(no_snapshots)?;
         let is_reached = match listed_directory(inode.in_snapshot(tag)) {
             Some(directory) => reaches_entries(view, self, directory)?,

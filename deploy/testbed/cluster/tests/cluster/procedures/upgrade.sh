@@ -54,8 +54,10 @@ exercise() {
         "$release/dfs" -q snapshot create "$1-$release"
         "$release/dfs" -q retain hold audit "/$1/$release"
         refused 1 'not permitted' rm -f "$dir/$release"
+        "$release/dfs" -q limit set --user 1001 --ops 500
+        "$release/dfs" -q limit clear --user 1001
         for command in status df "du /" "info /$1/$release" "config get" "datanode list" "volume list" risk \
-            "quota report /$1"; do
+            "quota report /$1" locks "cluster keys"; do
             # shellcheck disable=SC2086
             "$release/dfs" $command >/dev/null
         done

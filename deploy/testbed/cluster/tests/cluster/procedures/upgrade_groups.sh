@@ -11,6 +11,7 @@ exercise() {
         dfs=$release/dfs name=$1-$release
         $dfs -q junction add "/teams/$name" --group 1
         echo "$name" | $dfs -q put - "/teams/$name/file"
+        test "$($dfs --cluster dfs-data/teams cat "/$name/file")" = "$name"
         $dfs -q snapshot create "$name" --dir /teams
         $dfs -q mv "/teams/$name/file" "/teams/$name.moved"
         $dfs -q junction remove "/teams/$name"
@@ -43,17 +44,18 @@ echo "== Both groups are upgraded, and a third one waits for finalizing"
 restart new nn1
 exercise upgraded
 refused 1 'dfs upgrade finalize' new/dfs group add
-new/dfs -q junction add /teams/kept --group 1
-refused 1 'dfs upgrade finalize' new/dfs cluster key kept --subtree /teams/kept
-refused 1 'dfs upgrade finalize' new/dfs cluster rotate-ca begin
-refused 4 'upgrade is finalized' new/dfs --cluster dfs-data/teams ls /kept
+new/dfs mkdir /teams/kept
+echo moved | new/dfs -q put - /teams/kept/moved
+new/dfs -q junction move /teams/kept --group 1
+new/dfs -q cluster key kept --subtree /teams/kept
+test "$(new/dfs --cluster dfs-data/kept cat /moved)" = moved
 new/dfs --cluster dfs-data/teams snapshot list
 # A command of the previous release may have left a session, which must expire first.
 eventually new/dfs upgrade finalize
 for config in cluster group1; do
     refused 1 'too old for the cluster' old/dfs --cluster "dfs-data/$config.toml" config get
 done
-eventually new/dfs --cluster dfs-data/teams touch /kept/file
+new/dfs --cluster dfs-data/teams touch /kept/file
 new/dfs group add
 test "$(new/dfs cat /teams/.snapshots/first-upgraded-old/first-upgraded-old/file)" = first-upgraded-old
 new/dfs fsck

@@ -1,14 +1,16 @@
 # shellcheck shell=bash source=sandbox.sh
-# A mount with a restricted key keeps its open files while an upgrade and a revocation replace the secrets.
+# A mount with a restricted key keeps its open files during an upgrade, and while a revocation replaces the secrets.
 . "$(dirname "$0")/sandbox.sh"
+# shellcheck source=upgrade_restart.sh
+. "$HERE/upgrade_restart.sh"
 ln -s /run/releases/{old,new} .
 
 old/dfs -q up --namenodes 1 --datanodes 3 --replication 2
 old/dfs mkdir /team
 old/dfs -q cluster key team --subtree /team
 for name in appended written; do old/dfs touch "/team/$name"; done
-old/dfs -q down
-new/dfs -q up
+# The new datanodes ask a leader of the previous release to verify the capabilities.
+restart new dn{1..3}
 echo old | old/dfs --cluster dfs-data/team -q put - /old
 test "$(old/dfs --cluster dfs-data/team cat /old)" = old
 
@@ -25,9 +27,10 @@ write_and_read() {
     done
 }
 
+write_and_read mixed
+restart new nn1
 write_and_read upgraded
 eventually new/dfs upgrade finalize
-eventually grep -rq --include='*.log' 'grant secret replaced' dfs-data
 write_and_read finalized
 new/dfs cluster revoke dn3 --force
 write_and_read revoked

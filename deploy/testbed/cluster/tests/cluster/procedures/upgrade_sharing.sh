@@ -107,8 +107,6 @@ eventually new/dfs upgrade finalize
 for config in cluster group1; do
     refused 1 'too old for the cluster' old/dfs --cluster "dfs-data/$config.toml" config get
 done
-# The workloads must also continue after the grant secret changes, which follows finalizing.
-eventually grep -rq --include='*.log' 'grant secret replaced' dfs-data
 await_rounds
 stop_workloads
 

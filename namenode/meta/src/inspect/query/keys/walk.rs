@@ -3,8 +3,8 @@
 //! A directory is listed by name, but its subdirectory `a` sorts as `a/`: after `a+` and before `a0`. So the walk holds
 //! a directory back until the names below `a/` have passed.
 //!
-//! The leader runs the walk over its rows. It is asynchronous because a client runs it over `ListNames` queries while an
-//! upgrade is not finalized.
+//! The leader runs the walk over its rows. It is asynchronous because a client runs it over `ListNames` queries if the
+//! tree has a junction.
 
 use std::collections::VecDeque;
 
