@@ -54,11 +54,40 @@ has_recorded_usage() {
         jq -e --slurpfile recorded expected/quota-report 'contains($recorded[0] | del(.owners[].name))'
 }
 
+check_moved_junction() {
+    prints ' 1 +ok +/moved$' dfs junction list
+    test "$(cat $mnt/moved/below/file $mnt/.snapshots/unmoved/moved/below/file | xargs)" = "second first"
+    echo "$1" >"$mnt/moved/$1"
+    test "$(dfs cat "/moved/$1")" = "$1"
+}
+
+check_rate_limits() {
+    dfs --json limit | jq -e --slurpfile recorded expected/limits 'contains($recorded[0] | del(.. | .name?))'
+    install -o 1005 /dev/null $mnt/limited
+    # At 64 KiB per second, this takes at least three seconds after the first burst.
+    local start=$SECONDS
+    as 1005 1005 dd status=none if=/dev/zero of=$mnt/limited bs=32K count=8 conv=fsync
+    test $((SECONDS - start)) -ge 2
+    rm $mnt/limited
+}
+
+check_confirmed_keys() {
+    for file in /teams/notes /teams/vision/plan; do
+        dfs --cluster dfs-data/confirmed cat $file
+        refused 4 'dfs cluster confirm' dfs --cluster dfs-data/disabled cat $file
+    done
+}
+
 check() {
     check_journal
     check_junction "$1"
     check_locks
     check_quotas
+    if [[ $fixture != *-state-19.tar.gz ]]; then
+        check_moved_junction "$1"
+        check_rate_limits
+        check_confirmed_keys
+    fi
     for file in /text /teams/vision/text; do
         dfs cat $file | cmp - <(text $file)
         cmp "$mnt$file" <(text $file)

@@ -1,5 +1,4 @@
-# Records a cluster with two metadata groups, locks, quotas by owner, compressed replicas and an open session journal as
-# the fixture $1. See deploy/testbed/fixtures/README.md.
+# Records a cluster that uses many features as the fixture $1. deploy/testbed/fixtures/README.md lists them.
 # shellcheck shell=bash source=features.sh
 . "$(dirname "$0")/features.sh"
 test ! -e "$1"
@@ -8,6 +7,31 @@ archive=$(realpath "$1")
 cd /run || exit
 start_cluster
 mkdir expected
+
+# The restore of a full backup disables the keys.
+for key in confirmed disabled; do dfs -q cluster key $key; done
+printf 'location = "offsite"\nrecipients = ["%s"]\n' "$(dfs -q backup full keygen key)" >offsite.toml
+dfs backup full init offsite.toml
+backup=$(dfs backup full create offsite.toml)
+dfs -q down
+rm -r dfs-data/[nd]n*/data
+for config in dfs-data/dn*/datanode.toml; do dfs backup full restore offsite.toml "$backup" -i key --datanode "$config"; done
+for config in dfs-data/nn*/namenode.toml; do dfs backup full restore offsite.toml "$backup" -i key --namenode "$config"; done
+prints 'only the nodes' start_cluster
+dfs safe-mode wait
+dfs cluster confirm gw1 confirmed
+for config in cluster group1; do dfs --cluster dfs-data/$config.toml safe-mode leave; done
+start_cluster
+
+dfs limit set --user 1005 --bytes 64K
+dfs limit set --key confirmed --ops 500
+dfs --json limit >expected/limits
+
+dfs mkdir -p /moved/below
+echo first | dfs put - /moved/below/file
+dfs snapshot create unmoved
+echo second | dfs put -f - /moved/below/file
+dfs junction move /moved --group 1
 
 dfs mkdir -p /teams /records /scratch
 dfs junction add /teams/vision --group 1
