@@ -28,7 +28,8 @@ write_and_read() {
 }
 
 write_and_read mixed
-restart new nn1
+# The namenode must not inherit the open files.
+restart new nn1 3>&- 4>&-
 write_and_read upgraded
 eventually new/dfs upgrade finalize
 write_and_read finalized
