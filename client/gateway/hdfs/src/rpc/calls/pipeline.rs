@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use super::{Call, PACKET_BYTES, Reply, check_stored, empty, wrapped};
 use crate::config::Endpoint;
-use crate::exception::{Class, Result};
+use crate::exception::Class;
 use crate::fs::{Span, write_hosts};
 use crate::messages as m;
 use crate::rpc::convert;
