@@ -42,6 +42,7 @@ mod tagging;
 mod unconfigured;
 
 use dfs_client::internal::for_author;
+use futures::future::BoxFuture;
 use s3s::dto;
 use s3s::{S3, S3Request, S3Response, S3Result};
 
@@ -60,12 +61,26 @@ macro_rules! operations {
             [$(stringify!($input)),*].iter().filter_map(|input| input.strip_suffix("Input")).chain(["PostObject"])
         }
 
-        #[async_trait::async_trait]
-        impl S3 for Operations {
-            $(async fn $name(&self, mut request: S3Request<dto::$input>) -> S3Result<S3Response<dto::$output>> {
+        $(fn $name(store: &Store, mut request: S3Request<dto::$input>) -> BoxFuture<'_, S3Result<S3Response<dto::$output>>> {
+            Box::pin(async move {
                 let call = Call::of(&request.extensions)?;
                 (request.headers, request.trailing_headers) = (call.headers.clone(), call.trailers.clone());
-                Ok(for_author(call.caller.uid, $module::$name(&self.0, &call.caller, request)).await?)
+                Ok(for_author(call.caller.uid, $module::$name(store, &call.caller, request)).await?)
+            })
+        })*
+
+        // The futures are boxed above, because the compiler does not cache its proofs of `Send` under the lifetime bounds
+        // of these methods. It would examine the client's futures again for each operation.
+        impl S3 for Operations {
+            $(fn $name<'this, 'future>(
+                &'this self,
+                request: S3Request<dto::$input>,
+            ) -> BoxFuture<'future, S3Result<S3Response<dto::$output>>>
+            where
+                'this: 'future,
+                Self: 'future,
+            {
+                $name(&self.0, request)
             })*
         }
     };
