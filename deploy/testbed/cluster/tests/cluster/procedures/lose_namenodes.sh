@@ -24,6 +24,7 @@ kill "$syncing"
 # After the backup, the cluster grows, every replica leaves a datanode, and all files are destroyed.
 follow "Add a machine"
 dfs datanode decommission dn1 --wait
+eventually holds_no_replica "$SITE/machines/10.0.0.1/lib/dfs/dn1/data"
 dfs trash keep 0
 while read -r _ file; do rm "$SITE/mnt/$file"; done <"$SITE/ledger.backed-up"
 await_load

@@ -38,6 +38,7 @@ dfs rm /deleted /open /later
 dfs umount mnt
 dfs -q datanode add
 dfs datanode decommission dn1 --wait
+eventually holds_no_replica dfs-data/dn1/data
 dfs datanode empty-trash
 dfs -q down
 refused 1 'already has metadata' restore "$older"

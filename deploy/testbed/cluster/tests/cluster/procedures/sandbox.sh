@@ -39,6 +39,13 @@ eventually() {
     done
 }
 
+# holds_no_replica DIRECTORY: the datanode with this data directory has deleted all its replicas. It deletes a replica
+# only after the leader has dropped it, so this can become true some time after `decommission --wait` has returned.
+holds_no_replica() {
+    local found
+    found=$(find "$1"/volume*/chunks -type f) && [ -z "$found" ]
+}
+
 # prints PATTERN COMMAND...: the command prints the pattern, whatever its exit code.
 prints() {
     local printed
