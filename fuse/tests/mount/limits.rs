@@ -71,7 +71,7 @@ fn reading_sets_an_old_atime() {
     let deadline = Instant::now() + Duration::from_secs(30);
     while fs::metadata(&here).unwrap().accessed().unwrap() != seen.accessed().unwrap() {
         assert!(Instant::now() < deadline, "the first mount never sees it");
-        std::thread::yield_now();
+        std::thread::sleep(Duration::from_millis(10));
     }
     fs::read(&there).unwrap();
     assert_eq!(fs::metadata(&there).unwrap().atime(), seen.atime(), "once a day is enough");

@@ -55,7 +55,7 @@ fn until(what: &str, mut attempt: impl FnMut() -> bool) {
     let end = Instant::now() + DEADLINE;
     while !attempt() {
         assert!(Instant::now() < end, "{what}: not within {DEADLINE:?}");
-        std::thread::yield_now();
+        std::thread::sleep(Duration::from_millis(10));
     }
 }
 

@@ -18,6 +18,7 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 
+use self::Suite::{Alone, Failover, Shared};
 use self::bed::Bed;
 use crate::prerequisites::PYTHON;
 use crate::run::{must, program, target_dir, workspace};
@@ -33,8 +34,16 @@ pub struct Options {
     only: Vec<String>,
 }
 
-/// Fails if a test fails, and returns the numbers of tests otherwise.
-type Suite = fn(&Bed) -> Result<String>;
+/// The function fails if a test fails, and returns the numbers of tests otherwise.
+#[derive(Clone, Copy)]
+enum Suite {
+    /// Starts its own clusters. It gets the program and a directory.
+    Alone(fn(&Path, &Path) -> Result<String>),
+    /// Runs on the shared cluster.
+    Shared(fn(&Bed) -> Result<String>),
+    /// Stops nodes of the shared cluster, which then needs three namenodes.
+    Failover(fn(&Bed) -> Result<String>),
+}
 
 const APPLICATIONS: &str = "deploy/testbed/compat/applications";
 const CLIENTS: &str = "deploy/testbed/compat/hdfs";
@@ -47,33 +56,33 @@ const SHARES: &str = "deploy/testbed/compat/shares";
 /// Each with the directory of its files, and the numbers that it must report, because these suites skip tests silently
 /// when something is missing.
 const SUITES: [(&str, Suite, &str, &str); 27] = [
-    ("hdfs-contract", hadoop::hdfs_contract, HADOOP, "276 passed, 3 skipped, 1 excluded"),
-    ("webhdfs-contract", hadoop::webhdfs_contract, HADOOP, "186 passed, 3 skipped, 42 excluded"),
-    ("hdfs-gateways", hadoop::gateways, HADOOP, "49 passed, 0 skipped, 0 excluded"),
-    ("hdfs-outages", hadoop::outages, HADOOP, "4 passed, 0 skipped, 0 excluded"),
-    ("hdfs-shell", hadoop::shell, HADOOP, "94 passed, 0 skipped, 0 excluded"),
-    ("hdfs-clients", clients::run, CLIENTS, "23 passed, 0 skipped, 0 excluded"),
-    ("kerberos", hadoop::kerberos, HADOOP, "27 passed, 0 skipped, 0 excluded"),
-    ("kerberos-failover", hadoop::kerberos_failover, HADOOP, "4 passed, 0 skipped, 0 excluded"),
-    ("kerberos-yarn", hadoop::kerberos_yarn, HADOOP, "1 passed, 0 skipped, 0 excluded"),
-    ("s3a-contract", hadoop::s3a_contract, HADOOP, "195 passed, 4 skipped, 31 excluded"),
-    ("mapreduce", hadoop::mapreduce, HADOOP, "2 passed, 0 skipped, 0 excluded"),
-    ("distcp-diff", hadoop::distcp, HADOOP, "3 passed, 0 skipped, 0 excluded"),
-    ("csi", csi::driver, CSI, "29 passed, 0 skipped"),
-    ("csi-sanity", csi::sanity, CSI, "59 passed, 43 skipped"),
-    ("python", package::short, PYTHON_PACKAGE, "279 passed, 0 skipped"),
-    ("python-long", package::long, PYTHON_PACKAGE, "285 passed, 0 skipped"),
-    ("python-libraries", package::libraries, PYTHON_PACKAGE, "11 passed, 0 skipped"),
-    ("spark", applications::spark, APPLICATIONS, "12 passed"),
-    ("flink", applications::flink, APPLICATIONS, "8 passed"),
-    ("storm", applications::storm, APPLICATIONS, "4 passed"),
-    ("hbase", applications::hbase, APPLICATIONS, "4 passed"),
-    ("iceberg", applications::iceberg, APPLICATIONS, "2 passed"),
-    ("servers", applications::servers, APPLICATIONS, "8 passed, 0 skipped"),
-    ("shares", shares::run, SHARES, "32 passed, 0 skipped"),
-    ("s3", s3::short, S3, "236 passed, 0 skipped"),
-    ("s3-long", s3::long, S3, "15 passed, 0 skipped"),
-    ("s3-defaults", s3::defaults, S3, "7 passed, 0 skipped"),
+    ("hdfs-contract", Shared(hadoop::hdfs_contract), HADOOP, "276 passed, 3 skipped, 1 excluded"),
+    ("webhdfs-contract", Shared(hadoop::webhdfs_contract), HADOOP, "186 passed, 3 skipped, 42 excluded"),
+    ("hdfs-gateways", Shared(hadoop::gateways), HADOOP, "49 passed, 0 skipped, 0 excluded"),
+    ("hdfs-outages", Shared(hadoop::outages), HADOOP, "4 passed, 0 skipped, 0 excluded"),
+    ("hdfs-shell", Shared(hadoop::shell), HADOOP, "94 passed, 0 skipped, 0 excluded"),
+    ("hdfs-clients", Shared(clients::run), CLIENTS, "23 passed, 0 skipped, 0 excluded"),
+    ("kerberos", Shared(hadoop::kerberos), HADOOP, "27 passed, 0 skipped, 0 excluded"),
+    ("kerberos-failover", Shared(hadoop::kerberos_failover), HADOOP, "4 passed, 0 skipped, 0 excluded"),
+    ("kerberos-yarn", Shared(hadoop::kerberos_yarn), HADOOP, "1 passed, 0 skipped, 0 excluded"),
+    ("s3a-contract", Shared(hadoop::s3a_contract), HADOOP, "195 passed, 4 skipped, 31 excluded"),
+    ("mapreduce", Failover(hadoop::mapreduce), HADOOP, "2 passed, 0 skipped, 0 excluded"),
+    ("distcp-diff", Shared(hadoop::distcp), HADOOP, "3 passed, 0 skipped, 0 excluded"),
+    ("csi", Shared(csi::driver), CSI, "29 passed, 0 skipped"),
+    ("csi-sanity", Shared(csi::sanity), CSI, "59 passed, 43 skipped"),
+    ("python", Alone(package::short), PYTHON_PACKAGE, "279 passed, 0 skipped"),
+    ("python-long", Alone(package::long), PYTHON_PACKAGE, "285 passed, 0 skipped"),
+    ("python-libraries", Alone(package::libraries), PYTHON_PACKAGE, "11 passed, 0 skipped"),
+    ("spark", Failover(applications::spark), APPLICATIONS, "12 passed"),
+    ("flink", Failover(applications::flink), APPLICATIONS, "8 passed"),
+    ("storm", Failover(applications::storm), APPLICATIONS, "4 passed"),
+    ("hbase", Failover(applications::hbase), APPLICATIONS, "4 passed"),
+    ("iceberg", Failover(applications::iceberg), APPLICATIONS, "2 passed"),
+    ("servers", Failover(applications::servers), APPLICATIONS, "8 passed, 0 skipped"),
+    ("shares", Failover(shares::run), SHARES, "32 passed, 0 skipped"),
+    ("s3", Alone(s3::short), S3, "236 passed, 0 skipped"),
+    ("s3-long", Alone(s3::long), S3, "15 passed, 0 skipped"),
+    ("s3-defaults", Alone(s3::defaults), S3, "7 passed, 0 skipped"),
 ];
 
 /// The suites of `cargo xtask test` without `--long`, the longest first.
@@ -124,11 +133,21 @@ fn run_suites(program: &Path, is_wanted: impl Fn(&str) -> bool) -> Result<()> {
 fn run_on_cluster(program: &Path, label: &str, suites: &[(&str, Suite, &str, &str)]) -> Result<()> {
     let dir = std::env::temp_dir().join(format!("dfs-{label}-{}", std::process::id()));
     fs::create_dir_all(&dir)?;
-    let result = Bed::start(program, &dir).and_then(|bed| {
+    let namenodes = suites.iter().filter_map(|(_, suite, ..)| match suite {
+        Alone(_) => None,
+        Shared(_) => Some(1),
+        Failover(_) => Some(3),
+    });
+    let bed = namenodes.max().map(|namenodes| Bed::start(program, &dir, namenodes)).transpose();
+    let result = bed.and_then(|bed| {
         let mut failed = Vec::new();
         for &(name, suite, _, expected) in suites {
             let start = Instant::now();
-            let checked = suite(&bed).and_then(|counts| {
+            let counts = match suite {
+                Alone(run) => run(program, &dir),
+                Shared(run) | Failover(run) => run(bed.as_ref().expect("this suite has started the cluster")),
+            };
+            let checked = counts.and_then(|counts| {
                 ensure!(counts == expected, "{counts}; expected {expected}");
                 Ok(counts)
             });
@@ -137,6 +156,7 @@ fn run_on_cluster(program: &Path, label: &str, suites: &[(&str, Suite, &str, &st
             eprintln!("   {name:<20} {:>6.1} s  {said}", start.elapsed().as_secs_f64());
         }
         ensure!(failed.is_empty(), "these suites failed: {}", failed.join(", "));
+        let Some(bed) = bed else { return Ok(()) };
         // The last replica of a recent write can lag, and fsck fails for that.
         bed.wait_healthy()?;
         bed.cluster.run(["fsck", "/"]).map(drop)

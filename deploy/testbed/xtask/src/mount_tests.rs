@@ -47,7 +47,7 @@ pub fn run(options: &Options) -> Result<()> {
 
 fn with_mounts(program: &Path, dir: &Path, dirsync: bool, work: impl FnOnce(&Path, &Path) -> Result<()>) -> Result<()> {
     let mounts = vec![dir.join("mount1"), dir.join("mount2")];
-    let layout = Layout { mounts, mount_options: Vec::new(), ..Layout::default() };
+    let layout = Layout { namenodes: 1, mounts, mount_options: Vec::new(), ..Layout::default() };
     let cluster = Cluster::up(program, &dir.join("data"), layout).context("start the cluster")?;
     if !dirsync {
         return work(cluster.mount(0), cluster.mount(1));

@@ -121,8 +121,11 @@ fn on_a_mount(program: &Path, options: &Options, dir: &Path) -> Result<()> {
     fs::create_dir_all(&logs)?;
     let has_groups = options.second_group || options.only.iter().any(|name| name == "junction");
     let extra = if has_groups { vec!["--groups=2".to_owned()] } else { Vec::new() };
+    let stops_a_namenode = options.only.is_empty() || options.only.iter().any(|name| name == "degraded");
+    let namenodes = if stops_a_namenode { 3 } else { 1 };
     // With a mount that may be killed, as mounts are by default.
-    let layout = Layout { mounts: vec![dir.join("own")], mount_options: Vec::new(), extra, ..Layout::default() };
+    let layout =
+        Layout { namenodes, mounts: vec![dir.join("own")], mount_options: Vec::new(), extra, ..Layout::default() };
     let cluster = Cluster::up(program, &dir.join("data"), layout).context("start the cluster")?;
     let _helper = MountHelper::install(program)?;
     let mounted = Mounted::new(&cluster, mount, &options.mount_options, &logs)?;

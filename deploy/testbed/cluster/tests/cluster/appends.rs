@@ -40,7 +40,7 @@ fn assert_few_commits(bed: &Bed, calls: usize, work: impl FnOnce()) {
 fn a_lone_mount_appends_and_extends_without_a_commit_per_call_and_others_see_the_result() {
     const CALLS: usize = 2000;
     promised("A mount that appends to a file or extends it repeatedly gets a *file delegation*");
-    let bed = Bed::start_with_default_mounts(3, 3, 2, &[]);
+    let bed = Bed::start_with_default_mounts(1, 3, 2, &[]);
     let (here, there) = (bed.cluster.mount(0), bed.cluster.mount(1));
 
     assert_few_commits(&bed, CALLS, || {

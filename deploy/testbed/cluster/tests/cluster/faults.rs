@@ -23,7 +23,7 @@ fn some_files(dir: &std::path::Path) -> Tree {
 
 #[test]
 fn a_killed_datanode_is_healed_and_its_return_leaves_no_superfluous_replica() {
-    let bed = Bed::start_with_default_mounts(3, 4, 1, &[]);
+    let bed = Bed::start_with_default_mounts(1, 4, 1, &[]);
     let written = some_files(&bed.mount().join("files"));
     bed.cluster.wait_healthy(DEADLINE).unwrap();
 
@@ -50,7 +50,7 @@ fn a_killed_datanode_is_healed_and_its_return_leaves_no_superfluous_replica() {
             break;
         }
         assert!(Instant::now() < end, "superfluous replicas stay: {audit:?}");
-        std::thread::yield_now();
+        std::thread::sleep(Duration::from_millis(200));
     }
     written.expect_same(&Tree::read(&bed.mount().join("files")).unwrap()).unwrap();
 }

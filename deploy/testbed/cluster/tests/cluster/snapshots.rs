@@ -14,7 +14,7 @@ use crate::promises::promised;
 #[test]
 fn a_snapshot_has_what_was_done_before_on_any_mount_and_nothing_after() {
     promised("`/.snapshots/NAME` is the whole tree as it was");
-    let bed = Bed::start_with_mounts(3, 3, 2, &[]);
+    let bed = Bed::start_with_mounts(1, 3, 2, &[]);
     let (here, there) = (bed.cluster.mount(0), bed.cluster.mount(1));
     // Nothing of this was synced, and the namenodes would hear of most of it a second later.
     fs::create_dir_all(here.join("project/notes")).unwrap();

@@ -53,7 +53,7 @@ fn what_a_killed_mount_has_synced_is_there_when_its_lease_has_ended_and_its_lock
     promised("What was synced is seen by every other mount that opens the file or asks for its attributes after that");
     promised("the call may wait until that mount's lease has expired and enough datanodes have reported");
     // As they are by default: with `dirsync` no file gets a journal.
-    let bed = Bed::start_with_default_mounts(3, 3, 2, &[SHORT_LEASE]);
+    let bed = Bed::start_with_default_mounts(1, 3, 2, &[SHORT_LEASE]);
     let (file, there) = (open(&bed.mount().join("log")), bed.cluster.mount(1).join("log"));
     let mut expected = Vec::new();
     let mut append = |number: u8| {

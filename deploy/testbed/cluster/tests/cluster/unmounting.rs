@@ -5,7 +5,7 @@ use std::io::{self, Read, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::mpsc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use dfs_cluster::{MountHelper, is_alive};
 use rustix::fs::{FlockOperation, flock};
@@ -35,7 +35,7 @@ fn wait_for_end(pid: Pid) {
     let end = Instant::now() + DEADLINE;
     while is_alive(pid) {
         assert!(Instant::now() < end, "the mount's process does not end");
-        std::thread::yield_now();
+        std::thread::sleep(Duration::from_millis(10));
     }
 }
 

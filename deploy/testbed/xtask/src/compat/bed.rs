@@ -30,8 +30,9 @@ pub struct Bed {
 
 impl Bed {
     /// Gateways `A` and `B` are peers. `C` sends its clients' data to `B`, squashes every user, and admits one address.
-    pub fn start(program: &Path, dir: &Path) -> Result<Bed> {
-        let layout = Layout { mounts: vec![dir.join("mnt")], mount_options: Vec::new(), ..Layout::default() };
+    pub fn start(program: &Path, dir: &Path, namenodes: usize) -> Result<Bed> {
+        let layout =
+            Layout { namenodes, mounts: vec![dir.join("mnt")], mount_options: Vec::new(), ..Layout::default() };
         let cluster = Cluster::up(program, &dir.join("data"), layout).context("start the cluster")?;
         let mut bed = Bed {
             gateways: Vec::new(),
@@ -84,11 +85,9 @@ impl Bed {
         Server::start(command, &self.dir.join(format!("gateway-{name}.log")), addrs)
     }
 
-    /// Starts a suite in a new directory, with its output in a log.
+    /// Starts a suite that finds this cluster in its environment.
     pub fn start_suite(&self, name: &str, command: &mut Command) -> Result<Running> {
-        fs::create_dir(self.dir.join(name))?;
-        command.envs(self.variables.iter().cloned()).current_dir(self.dir.join(name)).env("LC_ALL", "C.UTF-8");
-        Running::start(name, &self.dir, command, SUITE_DEADLINE)
+        start_suite(&self.dir, name, command.envs(self.variables.iter().cloned()))
     }
 
     /// Runs a suite that asks for faults, and returns its output. The suite creates a file in its directory, and the
@@ -123,4 +122,10 @@ impl Bed {
     pub fn wait_healthy(&self) -> Result<()> {
         self.cluster.wait_healthy(HEALTH_DEADLINE).map(drop)
     }
+}
+
+/// Starts a suite in a new directory below `dir`, with its output in a log.
+pub fn start_suite(dir: &Path, name: &str, command: &mut Command) -> Result<Running> {
+    fs::create_dir(dir.join(name))?;
+    Running::start(name, dir, command.current_dir(dir.join(name)).env("LC_ALL", "C.UTF-8"), SUITE_DEADLINE)
 }

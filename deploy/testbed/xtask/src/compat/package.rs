@@ -6,7 +6,8 @@ use std::process::Command;
 
 use anyhow::Result;
 
-use super::{Bed, conda, pytest_counts, python};
+use super::bed::start_suite;
+use super::{conda, pytest_counts, python};
 use crate::run::{Build, must, target_dir, without_cargo_variables, workspace};
 use crate::test::STACK_BYTES;
 
@@ -27,27 +28,27 @@ pub(super) fn lint(python: &Path) -> Result<()> {
 }
 
 /// Everything but PyTorch, the installation and the libraries of `libraries`.
-pub(super) fn short(bed: &Bed) -> Result<String> {
-    pytest(bed, "python", &mut with_package(bed, "python", "tests")?, "tests", &["tests/long", LIBRARIES])
+pub(super) fn short(program: &Path, dir: &Path) -> Result<String> {
+    pytest(program, dir, "python", &mut with_package(dir, "python", "tests")?, "tests", &["tests/long", LIBRARIES])
 }
 
 /// zarr, xarray, dask, TensorBoard and Hugging Face datasets, which are slow to install and to import.
-pub(super) fn libraries(bed: &Bed) -> Result<String> {
-    pytest(bed, "python-libraries", &mut with_package(bed, "python-libraries", LIBRARIES)?, LIBRARIES, &[])
+pub(super) fn libraries(program: &Path, dir: &Path) -> Result<String> {
+    pytest(program, dir, "python-libraries", &mut with_package(dir, "python-libraries", LIBRARIES)?, LIBRARIES, &[])
 }
 
 /// An interpreter that has the package, and the requirements of the directory `tests`.
-fn with_package(bed: &Bed, name: &str, tests: &str) -> Result<Command> {
+fn with_package(dir: &Path, name: &str, tests: &str) -> Result<Command> {
     let mut python = Command::new(python(name, &sources().join(tests).join("requirements.txt"))?);
-    python.env("PYTHONPATH", assemble(&bed.dir.join(format!("{name}-package")))?);
+    python.env("PYTHONPATH", assemble(&dir.join(format!("{name}-package")))?);
     Ok(python)
 }
 
 /// All tests but those of `libraries`, with the package as pip installs it.
-pub(super) fn long(bed: &Bed) -> Result<String> {
+pub(super) fn long(program: &Path, dir: &Path) -> Result<String> {
     let python = conda("python-torch", &TORCH)?.join("python");
     install(&python, &sources().join("tests/requirements.txt"))?;
-    pytest(bed, "python-long", &mut builder(&python)?, "tests", &[LIBRARIES])
+    pytest(program, dir, "python-long", &mut builder(&python)?, "tests", &[LIBRARIES])
 }
 
 /// The interpreter of an environment that has the optimised package and s3fs.
@@ -65,14 +66,21 @@ pub fn wheel(out: &Path) -> Result<()> {
     must(builder(&python)?.args(["-m", "pip", "wheel", "--no-deps", "--wheel-dir"]).arg(out).arg(sources()))
 }
 
-fn pytest(bed: &Bed, name: &str, python: &mut Command, tests: &str, ignored: &[&str]) -> Result<String> {
-    let report = bed.dir.join(name).join("report.xml");
+fn pytest(
+    program: &Path,
+    dir: &Path,
+    name: &str,
+    python: &mut Command,
+    tests: &str,
+    ignored: &[&str],
+) -> Result<String> {
+    let report = dir.join(name).join("report.xml");
     python.args(["-m", "pytest", "--basetemp=files", "--junit-xml"]).arg(&report);
-    python.args(ignored.iter().map(|dir| format!("--ignore={}/{dir}", sources().display())));
-    python.arg(sources().join(tests)).env("DFS_TEST_PROGRAM", &bed.program);
+    python.args(ignored.iter().map(|path| format!("--ignore={}/{path}", sources().display())));
+    python.arg(sources().join(tests)).env("DFS_TEST_PROGRAM", program);
     // The threads of the unoptimised extension need large stacks.
     python.env("RUST_MIN_STACK", STACK_BYTES);
-    bed.start_suite(name, python)?.finish()?;
+    start_suite(dir, name, python)?.finish()?;
     pytest_counts(&report)
 }
 

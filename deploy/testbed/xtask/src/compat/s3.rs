@@ -6,7 +6,7 @@ use std::process::Command;
 
 use anyhow::Result;
 
-use super::{Bed, conda, installed, pytest_counts, python, s5cmd, sources};
+use super::{conda, installed, pytest_counts, python, s5cmd, sources};
 use crate::prerequisites;
 use crate::run::must;
 
@@ -14,35 +14,39 @@ use crate::run::must;
 const PROGRAMS: [&str; 3] = ["awscli=2.36.47", "nodejs=22", "restic=0.18.1"];
 
 /// The boto3 tests without a mark.
-pub fn short(bed: &Bed) -> Result<String> {
-    run(bed, &mut pytest(bed, "s3", "requirements.txt", "not long and not defaults")?)
+pub fn short(program: &Path, dir: &Path) -> Result<String> {
+    run(program, dir, &mut pytest(dir, "s3", "requirements.txt", "not long and not defaults")?)
 }
 
 /// The other clients, load and failures.
-pub fn long(bed: &Bed) -> Result<String> {
-    run(bed, pytest(bed, "s3-long", "requirements-long.txt", "long")?.env("PATH", path_with(s5cmd()?.parent())?))
+pub fn long(program: &Path, dir: &Path) -> Result<String> {
+    run(
+        program,
+        dir,
+        pytest(dir, "s3-long", "requirements-long.txt", "long")?.env("PATH", path_with(s5cmd()?.parent())?),
+    )
 }
 
 /// Programs with their default settings.
-pub fn defaults(bed: &Bed) -> Result<String> {
+pub fn defaults(program: &Path, dir: &Path) -> Result<String> {
     prerequisites::install_browser()?;
     let programs = conda("s3-programs", &PROGRAMS)?;
-    let mut pytest = pytest(bed, "s3-defaults", "requirements-defaults.txt", "defaults")?;
-    run(bed, pytest.env("PATH", path_with(Some(&programs))?).env("NODE_PATH", node_modules(&programs)?))
+    let mut pytest = pytest(dir, "s3-defaults", "requirements-defaults.txt", "defaults")?;
+    run(program, dir, pytest.env("PATH", path_with(Some(&programs))?).env("NODE_PATH", node_modules(&programs)?))
 }
 
-fn pytest(bed: &Bed, name: &str, requirements: &str, marks: &str) -> Result<Command> {
+fn pytest(dir: &Path, name: &str, requirements: &str, marks: &str) -> Result<Command> {
     let suite = sources().join("s3");
     let mut pytest = Command::new(python(name, &suite.join(requirements))?);
-    pytest.args(["-B", "-m", "pytest", "--quiet", "-m", marks, "--basetemp"]).arg(bed.dir.join(name));
+    pytest.args(["-B", "-m", "pytest", "--quiet", "-m", marks, "--basetemp"]).arg(dir.join(name));
     pytest.current_dir(&suite);
     Ok(pytest)
 }
 
 /// The suite starts its own clusters, because it counts their bytes and kills their processes.
-fn run(bed: &Bed, pytest: &mut Command) -> Result<String> {
-    let report = bed.dir.join("s3.xml");
-    must(pytest.arg("--junit-xml").arg(&report).env("DFS_TEST_PROGRAM", &bed.program))?;
+fn run(program: &Path, dir: &Path, pytest: &mut Command) -> Result<String> {
+    let report = dir.join("s3.xml");
+    must(pytest.arg("--junit-xml").arg(&report).env("DFS_TEST_PROGRAM", program))?;
     pytest_counts(&report)
 }
 
