@@ -19,17 +19,12 @@ pub struct MountHelper {
 }
 
 impl MountHelper {
-    /// Waits until no test has made the links, and keeps tests from making them until the file is closed.
-    pub fn exclude() -> Result<File> {
-        let dir = File::open("/sbin")?;
-        dir.lock().context("cannot lock /sbin")?;
-        Ok(dir)
-    }
-
     /// Waits for its turn, and makes the links that are not there, or that lead nowhere. Needs root.
     pub fn install(program: &Path) -> Result<MountHelper> {
         let program = program.canonicalize().with_context(|| program.display().to_string())?;
-        let mut helper = MountHelper { made: Vec::new(), _turn: MountHelper::exclude()? };
+        let turn = File::open("/sbin")?;
+        turn.lock().context("cannot lock /sbin")?;
+        let mut helper = MountHelper { made: Vec::new(), _turn: turn };
         for link in LINKS.map(Path::new) {
             if link.exists() {
                 continue;

@@ -11,7 +11,6 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use dfs_cluster::MountHelper;
 
 use crate::prerequisites;
 use crate::run::{Build, must, program, target_dir, without_cargo_variables, workspace};
@@ -72,8 +71,6 @@ fn run_pages(program: Option<&Path>) -> Result<()> {
     ensure!(rustix::process::geteuid().is_root(), "installing the package needs root");
     prerequisites::install_for_package()?;
     prerequisites::install_for_manual()?;
-    // Links that a test adds to /sbin would show through the overlay.
-    let _turn = MountHelper::exclude()?;
     let pages = PAGES.iter().map(|page| Ok(commands(&fs::read_to_string(workspace().join(page))?)));
     let pages = pages.collect::<Result<Vec<_>>>()?;
     for (start, _) in &STEPS {

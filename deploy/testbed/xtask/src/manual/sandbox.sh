@@ -10,11 +10,15 @@ for dir in usr etc var; do
     mkdir "layers/$dir" "layers/$dir.work"
     mount -t overlay overlay -o "lowerdir=/$dir,upperdir=$PWD/layers/$dir,workdir=$PWD/layers/$dir.work" "/$dir"
 done
+# The mount helpers that another test links into /usr/sbin would show through the overlay.
+mkdir layers/sbin
+find /usr/sbin -ignore_readdir_race -mindepth 1 -maxdepth 1 ! -name '*mount*.dfs' -exec cp -a -t layers/sbin {} +
+mount --bind layers/sbin /usr/sbin
 mkdir -p /var/lib/dfs
 mount --bind nodes /var/lib/dfs
 # Hides this machine's systemd from the package's triggers.
 mount -t tmpfs run /run
-rm -rf /etc/dfs /usr/local/bin/dfs /usr/sbin/{mount.dfs,mount.fuse.dfs,umount.fuse.dfs}
+rm -rf /etc/dfs /usr/local/bin/dfs
 # Slim images tell dpkg to leave out manual pages.
 rm -f /etc/dpkg/dpkg.cfg.d/*
 echo 'APT::Get::Assume-Yes "true"; APT::Get::Upgrade "false"; quiet "2"; Dpkg::Use-Pty "false";' >/etc/apt/apt.conf.d/99manual
