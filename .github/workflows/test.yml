@@ -28,4 +28,5 @@ jobs:
           persist-credentials: false
       - uses: ./.github/actions/tools
       - run: cargo xtask workflows
+      - run: cargo xtask lint
       - run: cargo xtask test

@@ -45,9 +45,9 @@ struct Args {
 #[derive(Subcommand)]
 enum Task {
     Demo(demo::Options),
-    /// Check formatting and lints, and run the unit, property, cluster and mount tests
+    /// Run the unit, simulation, cluster, mount, gateway and package tests
     Test(test::Options),
-    /// Run only the checks of formatting, lints, links and licences
+    /// Check the formatting, lints, links and licences
     Lint(lint::Options),
     /// Run only the tests of the mount's promises, on two mounts of a local cluster
     MountTests(mount_tests::Options),

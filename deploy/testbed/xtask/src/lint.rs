@@ -8,8 +8,8 @@ use clap::ValueEnum;
 use crate::run::{cargo, must, workspace};
 use crate::{compat, manual, prerequisites, tools};
 
-/// `--all-targets` leaves out the mount tests, which run only when asked for by name.
-const ALL_TARGETS: [&[&str]; 2] = [&["--all-targets"], &["--test", "mount"]];
+/// `--all-targets` leaves out the tests that are built only when asked for by name.
+const ALL_TARGETS: [&[&str]; 2] = [&["--all-targets"], &["--test=mount", "--test=cluster", "--test=simulation"]];
 
 #[derive(clap::Args)]
 pub struct Options {

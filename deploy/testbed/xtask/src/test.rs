@@ -1,4 +1,4 @@
-//! `cargo xtask test`: what must pass before a change lands.
+//! `cargo xtask test`: every check that runs the project's code.
 
 mod checkout;
 mod executables;
@@ -19,10 +19,10 @@ use crate::prerequisites;
 use crate::run::{Build, output, workspace};
 use checkout::Checkout;
 pub use executables::{CLUSTER, Executable, MOUNT, STACK_BYTES};
-use executables::{SIMULATION, build_targets, find};
+use executables::{SIMULATION, build_and_announce, build_targets, find};
 use long::LONG_TESTS;
 use records::Records;
-use runner::Runner;
+use runner::{Check, Runner};
 use suites::Suites;
 
 /// For one check. The slowest take a few minutes, and with `--long` about half an hour.
@@ -101,37 +101,70 @@ fn run_selected(runner: &Runner, suites: &Suites, options: &Options, name: &str)
 
 /// Returns `None` if a failed preparation kept checks from running.
 fn run_all(runner: &Runner, suites: &Suites, options: &Options) -> Option<()> {
-    runner.prepare("Debian packages", || install(options))?;
-    runner.run(suites.lints(), cores());
-    let (executables, checks) = runner.prepare("the tests", || {
-        let executables = build_targets(suites.build, &["--bin=dfs", "--tests", "--benches", "--examples"])?;
-        check_long_tests(&executables)?;
-        let mut checks = suites.simulation(&find(&executables, SIMULATION)?)?;
-        checks.extend(suites.unit_tests(&executables));
-        Ok((executables, checks))
+    let steps = if options.long { 5 } else { 3 };
+    let simulation = runner.run_beside(|run| {
+        runner.announce((1, steps), "build the unit tests, and run each when it is built");
+        let units = build_unit_tests(runner, suites, options, run)?;
+        runner.announce((2, steps), "build the program and the other tests");
+        let (simulation, checks) =
+            runner.prepare("the program and the other tests", || build_other_tests(suites, options, &units))?;
+        runner.announce((3, steps), &format!("run the other {} checks", checks.len()));
+        runner.run(checks, if options.quick { cores() + 1 } else { clusters_at_once(options) });
+        Some(simulation)
     })?;
-    runner.run(checks, cores() + 1);
-    if options.quick {
-        return Some(());
-    }
-    let checks = runner.prepare("the checks with clusters", || {
-        let (cluster, mount) = (find(&executables, CLUSTER)?, Executable::build(suites.build, MOUNT)?);
-        let mut checks = suites.tasks(&mount);
-        checks.extend(suites.cluster_tests(&cluster, &suites.wanted(cluster.tests()?))?);
-        Ok(checks)
-    })?;
-    runner.run(checks, clusters_at_once(options));
     if options.long {
+        runner.announce((4, steps), "run the long suites");
         let checks = runner.prepare("fresh seeds", || {
-            let simulation = find(&executables, SIMULATION)?;
             // The seeds follow from the code, so that a seed that failed runs again until the code changes.
             let [a, b, c, d, ..] = *runner.records.content(&simulation.path)?.1.as_bytes();
             suites.long_tasks(&simulation, u32::from_le_bytes([a, b, c, d]).into())
         })?;
         runner.run(checks, 2);
+        runner.announce((5, steps), "run the checks that need the whole machine");
         runner.run(suites.solitary_tasks(), 1);
     }
     Some(())
+}
+
+/// Passes the check of each executable to `run`. Installs the other tests' packages meanwhile.
+fn build_unit_tests(
+    runner: &Runner,
+    suites: &Suites,
+    options: &Options,
+    run: &dyn Fn(Check),
+) -> Option<Vec<Executable>> {
+    runner.prepare("Debian packages for the build", prerequisites::install)?;
+    if !options.quick {
+        runner.prepare("free space", check_free_space)?;
+    }
+    std::thread::scope(|scope| {
+        let installed = scope.spawn(|| runner.prepare("Debian packages for the tests", || install(options)));
+        let built = runner.prepare("the unit tests", || {
+            let targets = ["--tests", "--benches", "--examples"];
+            build_and_announce(suites.unit_build(), &targets, |tests| run(suites.unit_tests(tests)))
+        });
+        installed.join().expect("installing does not panic").and(built)
+    })
+}
+
+/// Returns the executable of the simulation, and all remaining checks in the order that `Runner::run` wants.
+fn build_other_tests(suites: &Suites, options: &Options, units: &[Executable]) -> Result<(Executable, Vec<Check>)> {
+    let targets: &[&str] = match options.quick {
+        true => &["--test=simulation"],
+        // Without `--lib`, the Python suite would build its extension while clusters run.
+        false => &["--test=simulation", "--test=cluster", "--test=mount", "--bin=dfs", "--lib"],
+    };
+    let built = build_targets(suites.build, targets)?;
+    let simulation = find(&built, SIMULATION)?;
+    let mut checks = suites.simulation(&simulation)?;
+    checks.push(suites.documentation());
+    if !options.quick {
+        check_long_tests(&[units, &built].concat())?;
+        let cluster = find(&built, CLUSTER)?;
+        checks.extend(suites.cluster_tests(&cluster, &suites.wanted(cluster.tests()?))?);
+        checks.extend(suites.tasks(&find(&built, MOUNT)?).into_iter().rev());
+    }
+    Ok((simulation, checks))
 }
 
 fn cores() -> usize {
@@ -139,7 +172,7 @@ fn cores() -> usize {
 }
 
 fn clusters_at_once(options: &Options) -> usize {
-    options.jobs.map_or_else(|| (cores() + 2).min(12), usize::from)
+    options.jobs.map_or_else(|| (cores() + 3).min(12), usize::from)
 }
 
 fn lock(dir: &Path) -> Result<File> {
@@ -159,9 +192,7 @@ fn machine() -> Result<String> {
 
 /// Installs the packages first, because a check that overlays `/usr` must not see another one change it.
 fn install(options: &Options) -> Result<()> {
-    prerequisites::install()?;
     if !options.quick {
-        check_free_space()?;
         install_for_clusters()?;
         prerequisites::install_for_gateway_clients()?;
         prerequisites::install_for_hadoop()?;

@@ -1,5 +1,6 @@
 //! Builds test executables, and runs them as cargo would.
 
+use std::io::BufReader;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -80,16 +81,25 @@ pub fn find(executables: &[Executable], target: Target) -> Result<Executable> {
 
 /// Builds these targets, and returns the test executables among them.
 pub fn build_targets(build: Build, targets: &[&str]) -> Result<Vec<Executable>> {
+    build_and_announce(build, targets, |_| {})
+}
+
+/// As `build_targets`, and calls `announce` as soon as an executable is complete.
+pub fn build_and_announce(build: Build, targets: &[&str], announce: impl Fn(&Executable)) -> Result<Vec<Executable>> {
     let mut cargo = build.cargo("build");
     // Selecting one package could change the features of its dependencies.
     cargo.args(["--workspace", "--message-format=json-render-diagnostics"]).args(targets);
-    let built = cargo.stderr(Stdio::inherit()).output().context("cannot run cargo")?;
-    ensure!(built.status.success(), "cargo build {}: {}", targets.join(" "), built.status);
+    // The progress bar would overwrite the results of the checks that run meanwhile.
+    cargo.env("CARGO_TERM_PROGRESS_WHEN", "never");
+    let mut child = cargo.stdout(Stdio::piped()).spawn().context("cannot run cargo")?;
+    let messages = BufReader::new(child.stdout.take().expect("the output is piped"));
     let mut executables = Vec::new();
-    for line in built.stdout.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
-        executables.extend(executable(&serde_json::from_slice(line).context("cargo printed invalid JSON")?));
-    }
-    executables.sort_by(|a, b| a.path.cmp(&b.path));
+    let read = serde_json::Deserializer::from_reader(messages)
+        .into_iter()
+        .try_for_each(|message| message.map(|message| executables.extend(executable(&message).inspect(&announce))));
+    let status = child.wait()?;
+    read.context("cargo printed invalid JSON")?;
+    ensure!(status.success(), "cargo build {}: {status}", targets.join(" "));
     Ok(executables)
 }
 

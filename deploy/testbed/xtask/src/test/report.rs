@@ -49,6 +49,16 @@ impl fmt::Display for Outcome {
     }
 }
 
+/// The time since the start of the run, as minutes and seconds.
+pub fn clock(elapsed: Duration) -> String {
+    format!("{:>3}:{:02}", elapsed.as_secs() / 60, elapsed.as_secs() % 60)
+}
+
+/// The line for a check that has just ended. `left` counts the unfinished checks of its step, if they are known.
+pub fn progress(elapsed: Duration, left: Option<usize>, outcome: &Outcome) -> String {
+    format!("{} {:>8}  {outcome}", clock(elapsed), left.map_or(String::new(), |left| format!("{left} left")))
+}
+
 /// A row for each suite, and then the checks that failed or skipped tests.
 pub fn summary(outcomes: &[Outcome], elapsed: Duration) -> String {
     let mut suites: Vec<_> = outcomes.iter().map(|outcome| outcome.suite).collect();
@@ -75,6 +85,15 @@ pub fn summary(outcomes: &[Outcome], elapsed: Duration) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_result_has_the_time_of_the_run_and_the_number_of_checks_left() {
+        let outcome = Outcome { suite: "unit", name: "a".to_owned(), time: Duration::ZERO, verdict: Verdict::Passed };
+        assert_eq!(
+            progress(Duration::from_secs(605), Some(42), &outcome),
+            " 10:05  42 left  ok         0.0 s  unit: a"
+        );
+    }
 
     #[test]
     fn the_summary_has_the_counts_and_time_of_each_suite_and_every_failure() {

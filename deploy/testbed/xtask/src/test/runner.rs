@@ -4,12 +4,14 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 
 use super::records::Records;
-use super::report::{Outcome, Verdict};
+use super::report::{self, Outcome, Verdict};
 use crate::programs::run::wait;
 
 /// Names the file to which a test adds a line if it cannot run on this machine. See `skip_test` in dfs-rpc.
@@ -33,13 +35,21 @@ pub struct Runner {
     logs: PathBuf,
     /// For one check.
     deadline: Duration,
+    start: Instant,
     outcomes: Mutex<Vec<Outcome>>,
 }
 
 impl Runner {
     pub fn new(records: Records, trusts_records: bool, logs: &Path, deadline: Duration) -> Result<Runner> {
         fs::create_dir_all(logs).with_context(|| logs.display().to_string())?;
-        Ok(Runner { records, trusts_records, logs: logs.to_owned(), deadline, outcomes: Mutex::default() })
+        Ok(Runner {
+            records,
+            trusts_records,
+            logs: logs.to_owned(),
+            deadline,
+            start: Instant::now(),
+            outcomes: Mutex::default(),
+        })
     }
 
     /// Runs work that checks depend on, such as a build. Returns `None` if it fails.
@@ -47,43 +57,63 @@ impl Runner {
         let start = Instant::now();
         let result = work();
         let verdict = result.as_ref().map_or_else(|error| Verdict::Failed(format!("{error:#}")), |_| Verdict::Passed);
-        self.report(Outcome { suite: "prepare", name: name.to_owned(), time: start.elapsed(), verdict });
+        self.report(Outcome { suite: "prepare", name: name.to_owned(), time: start.elapsed(), verdict }, None);
         result.ok()
+    }
+
+    /// Prints which step of the run begins.
+    pub fn announce(&self, (step, steps): (usize, usize), title: &str) {
+        eprintln!("\n{} step {step} of {steps}: {title}", report::clock(self.start.elapsed()));
     }
 
     /// Runs all checks, also after a failure.
     ///
-    /// A quarter of the threads take checks from the front, and the others from the back. If the checks that compute
-    /// come first, they thus run beside those that mostly wait.
+    /// One thread in five takes checks from the front, and the others from the back. If the checks that compute
+    /// come first, they thus run beside those that mostly wait. The longest checks belong at the two ends.
     pub fn run(&self, checks: Vec<Check>, at_once: usize) {
+        let left = AtomicUsize::new(checks.len());
         let queue = Mutex::new(checks.into_iter());
         let next = |thread| {
             let mut queue = queue.lock().expect("taking a check does not panic");
-            if thread % 4 == 0 { queue.next() } else { queue.next_back() }
+            if thread % 5 == 0 { queue.next() } else { queue.next_back() }
         };
         std::thread::scope(|scope| {
             for thread in 0..at_once {
+                let left = &left;
                 scope.spawn(move || {
-                    while let Some(mut check) = next(thread) {
-                        let start = Instant::now();
-                        let verdict = self.judge(&mut check);
-                        let verdict = verdict.unwrap_or_else(|error| Verdict::Failed(format!("{error:#}")));
-                        self.report(Outcome { suite: check.suite, name: check.name, time: start.elapsed(), verdict });
+                    while let Some(check) = next(thread) {
+                        let outcome = self.outcome_of(check);
+                        self.report(outcome, Some(left.fetch_sub(1, Ordering::Relaxed) - 1));
                     }
                 });
             }
         });
     }
 
+    /// Runs `work`, and beside it the checks that it sends, one at a time. Returns when both have ended.
+    pub fn run_beside<T>(&self, work: impl FnOnce(&dyn Fn(Check)) -> T) -> T {
+        let (sender, checks) = mpsc::channel();
+        std::thread::scope(|scope| {
+            scope.spawn(|| checks.into_iter().for_each(|check| self.report(self.outcome_of(check), None)));
+            work(&move |check| sender.send(check).expect("running a check does not panic"))
+        })
+    }
+
     pub fn outcomes(self) -> Vec<Outcome> {
         self.outcomes.into_inner().expect("reporting does not panic")
     }
 
-    fn report(&self, outcome: Outcome) {
+    fn report(&self, outcome: Outcome, left: Option<usize>) {
         if outcome.verdict != Verdict::Unchanged {
-            eprintln!("{outcome}");
+            eprintln!("{}", report::progress(self.start.elapsed(), left, &outcome));
         }
         self.outcomes.lock().expect("reporting does not panic").push(outcome);
+    }
+
+    fn outcome_of(&self, mut check: Check) -> Outcome {
+        let start = Instant::now();
+        let verdict = self.judge(&mut check).unwrap_or_else(|error| Verdict::Failed(format!("{error:#}")));
+        Outcome { suite: check.suite, name: check.name, time: start.elapsed(), verdict }
     }
 
     fn judge(&self, check: &mut Check) -> Result<Verdict> {
@@ -134,6 +164,10 @@ mod tests {
 
     struct Bed(tempfile::TempDir);
 
+    fn words(runner: Runner) -> Vec<&'static str> {
+        runner.outcomes().iter().map(|outcome| outcome.verdict.word()).collect()
+    }
+
     impl Bed {
         fn new() -> Bed {
             let bed = Bed(tempfile::tempdir().unwrap());
@@ -147,18 +181,22 @@ mod tests {
             fs::rename(self.0.path().join("new"), self.0.path().join(name)).unwrap();
         }
 
+        fn check(&self, script: &str) -> Check {
+            let mut command = Command::new("sh");
+            command.arg(script).current_dir(self.0.path());
+            Check { suite: "suite", name: script.to_owned(), command, inputs: vec![self.0.path().join(script)] }
+        }
+
+        fn runner(&self, trusts_records: bool, deadline: Duration) -> Runner {
+            let records = Records::open(&self.0.path().join("records"), String::new()).unwrap();
+            Runner::new(records, trusts_records, &self.0.path().join("logs"), deadline).unwrap()
+        }
+
         /// Runs the scripts `a` and `b` as checks, and returns the first words of their verdicts.
         fn run_within(&self, trusts_records: bool, deadline: Duration) -> Vec<&'static str> {
-            let dir = self.0.path();
-            let check = |name: &str| {
-                let mut command = Command::new("sh");
-                command.arg(name).current_dir(dir);
-                Check { suite: "suite", name: name.to_owned(), command, inputs: vec![dir.join(name)] }
-            };
-            let records = Records::open(&dir.join("records"), String::new()).unwrap();
-            let runner = Runner::new(records, trusts_records, &dir.join("logs"), deadline).unwrap();
-            runner.run(vec![check("a"), check("b")], 1);
-            runner.outcomes().iter().map(|outcome| outcome.verdict.word()).collect()
+            let runner = self.runner(trusts_records, deadline);
+            runner.run(vec![self.check("a"), self.check("b")], 1);
+            words(runner)
         }
 
         fn run(&self, trusts_records: bool) -> Vec<&'static str> {
@@ -195,6 +233,20 @@ mod tests {
             bed.write("b", edits_itself);
             assert_eq!(bed.run(true), ["skipped", "ok"]);
         }
+    }
+
+    #[test]
+    fn a_check_runs_while_the_work_that_sent_it_continues() {
+        let bed = Bed::new();
+        bed.write("a", "touch ran");
+        let runner = bed.runner(false, Duration::from_secs(600));
+        runner.run_beside(|send| {
+            send(bed.check("a"));
+            let has_run = || Ok(bed.0.path().join("ran").exists());
+            dfs_cluster::fault::poll_until(Duration::from_secs(600), "the check has run", has_run).unwrap();
+            send(bed.check("b"));
+        });
+        assert_eq!(words(runner), ["ok", "ok"]);
     }
 
     #[test]

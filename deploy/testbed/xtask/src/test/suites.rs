@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 
 use super::checkout::Checkout;
-use super::executables::{CLUSTER, Executable, MOUNT, SIMULATION};
+use super::executables::Executable;
 use super::long::LONG_TESTS;
 use super::runner::Check;
 use crate::run::{Build, cargo, workspace};
@@ -21,7 +21,7 @@ const MODEL_TEST: &str = "model::runner::the_cluster_agrees_with_the_model";
 /// How many seeds of the model test a long run adds to the fixed ones.
 const FRESH_SEEDS: u64 = 5;
 
-/// The endings of the files that the compiler and its linters read.
+/// The endings of the files that the compiler reads.
 const RUST: [&str; 3] = [".rs", ".toml", "Cargo.lock"];
 
 const FIXTURES: &str = "deploy/testbed/fixtures";
@@ -55,17 +55,6 @@ pub struct Suites {
 }
 
 impl Suites {
-    pub fn lints(&self) -> Vec<Check> {
-        vec![
-            self.lint("rustfmt", self.checkout.ending_in(&RUST)),
-            self.lint("clippy", self.checkout.ending_in(&RUST)),
-            self.lint("licences", self.checkout.ending_in(&[".toml", "Cargo.lock"])),
-            self.lint("python", self.checkout.ending_in(&[".py", ".pyi", ".toml", ".txt", "/systemctl"])),
-            // A link can lead to any file.
-            self.lint("links", self.checkout.files(|_| true)),
-        ]
-    }
-
     pub fn simulation(&self, tests: &Executable) -> Result<Vec<Check>> {
         let mut names = self.wanted(tests.tests()?);
         // The longest starts first.
@@ -73,21 +62,22 @@ impl Suites {
         Ok(names.iter().map(|name| one_test("simulation", tests, name)).collect())
     }
 
-    /// A check for each executable that needs no cluster, and one for the examples in the API documentation.
-    pub fn unit_tests(&self, executables: &[Executable]) -> Vec<Check> {
-        let is_unit = |tests: &&Executable| ![CLUSTER, MOUNT, SIMULATION].iter().any(|target| tests.is(*target));
-        let mut checks: Vec<_> = executables.iter().filter(is_unit).map(|tests| self.executable(tests)).collect();
-        // The integration tests wait longest, and the runner starts such checks from the back.
-        checks.sort_by_key(|check| !check.name.starts_with("dfs"));
-        let mut command = self.build.cargo("test");
+    /// The examples in the API documentation.
+    pub fn documentation(&self) -> Check {
+        let mut command = self.unit_build().cargo("test");
         command.args(["--workspace", "--doc"]);
         let inputs =
             self.checkout.files(|name| is_product(name) && name.ends_with(".rs") || name.starts_with("Cargo."));
-        checks.push(Check { suite: "unit", name: "documentation".to_owned(), command, inputs });
-        checks
+        Check { suite: "unit", name: "documentation".to_owned(), command, inputs }
     }
 
-    fn executable(&self, tests: &Executable) -> Check {
+    /// Optimising a crate once more for its unit tests would take longer than those tests do.
+    pub fn unit_build(&self) -> Build {
+        if self.long { self.build } else { Build::Unoptimised }
+    }
+
+    /// An executable that needs no cluster.
+    pub fn unit_tests(&self, tests: &Executable) -> Check {
         let mut command = tests.command();
         // Without arguments, a micro-benchmark runs once.
         if !self.long && !tests.is_benchmark {
@@ -95,8 +85,8 @@ impl Suites {
         }
         let mut inputs = self.checkout.data(&[&tests.package, FIXTURES]);
         inputs.push(tests.path.clone());
-        // These check the layers and the reserved names by reading the sources.
-        if ["xtask", "dfs_client"].contains(&&*tests.name) {
+        // These check the layers, the reserved names and the fallbacks by reading the sources.
+        if ["xtask", "dfs_client", "fallbacks"].contains(&&*tests.name) {
             let is_source = |name: &str| name.ends_with(".rs") || name.ends_with(".py");
             let is_read = |name: &str| is_product(name) || name.starts_with("deploy/testbed/fuzz/");
             inputs.extend(self.checkout.files(|name| is_source(name) && is_read(name)));
@@ -193,10 +183,6 @@ impl Suites {
 
     fn manual_inputs(&self) -> Vec<PathBuf> {
         [self.checkout.files(|name| manual::PAGES.contains(&name)), self.checkout.data(&PACKAGED)].concat()
-    }
-
-    fn lint(&self, name: &str, inputs: Vec<PathBuf>) -> Check {
-        self.task("lint", name, &["lint", name], inputs)
     }
 
     fn programs(&self, name: &str, flags: &[&str]) -> Check {
