@@ -1137,7 +1137,7 @@ enumeration! { dfs_rpc::pki::PkiError [] {
 } }
 structure! { dfs_backup::Archive [] {catalog} .. }
 structure! { dfs_backup::Config [] {location recipients} }
-structure! { dfs_backup::Manifest [] {name cluster taken files directories chunks bytes late lost_chunks datanodes} .. }
+structure! { dfs_backup::Manifest [] {name cluster taken files directories chunks bytes late lost_chunks datanodes authority} .. }
 structure! { dfs_backup::Progress [] {total_bytes done_bytes transferred_bytes} }
 structure! { dfs_backup::Pruned [] {backups freed_bytes} }
 structure! { dfs_backup::SavedKeys [] {authority} }
