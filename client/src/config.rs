@@ -194,7 +194,7 @@ pub struct Options {
     /// Updates access times on reads. Default: off; mounts turn it on.
     pub atime: bool,
     /// Identifies the client to administrators, for example by host, process and mount point. Truncated to 255 bytes.
-    /// Default: the process ID.
+    /// Default: the host name and the process ID.
     pub description: String,
     /// A local directory in which clients record their sessions, so that a later client can close the session of a
     /// killed one. It must be private to the user and must not survive a reboot. Default: none.
@@ -213,7 +213,11 @@ impl Default for Options {
             remember: false,
             write_behind: false,
             atime: false,
-            description: format!("process {}", std::process::id()),
+            description: format!(
+                "client on {}, process {}",
+                rustix::system::uname().nodename().to_string_lossy(),
+                std::process::id()
+            ),
             session_folder: None,
             network: Network::Udp,
         }
@@ -275,5 +279,13 @@ mod tests {
         let config = ClusterConfig::parse(&GOOD.replace("127.0.0.1:7001", "localhost:7009"), Path::new("")).unwrap();
         assert_eq!(config.namenodes[0].addr, "127.0.0.1:7009".parse().unwrap());
         assert!(config.to_toml(Path::new("")).unwrap().contains("addr = \"localhost:7009\""));
+    }
+
+    #[test]
+    fn the_default_description_names_the_host_as_blame_expects() {
+        let client = Options::default().description;
+        let author =
+            dfs_proto::internal::blame::Author { session: dfs_proto::SessionId(1), key: None, uid: None, client };
+        assert_eq!(author.host(), rustix::system::uname().nodename().to_str().ok());
     }
 }

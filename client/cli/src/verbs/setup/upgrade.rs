@@ -50,7 +50,7 @@ enum Task {
 const POLL: Duration = Duration::from_millis(500);
 
 const PENDING_HINT: &str =
-    "upgrade or start these processes, or remove nodes that are permanently lost; `dfs upgrade status` lists them";
+    "upgrade or start every process that `dfs upgrade status` lists, or remove nodes that are permanently lost";
 
 const ALL_PREVIOUS: &str = "the namenodes run the previous release";
 
