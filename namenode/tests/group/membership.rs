@@ -99,13 +99,17 @@ fn a_newcomer_that_ends_while_it_installs_a_snapshot_catches_up_when_it_is_start
     (0..10).for_each(|_| load.some(&group.client(Role::Client, 100)));
     let new = group.spare(tune);
     let live = group.data_dir(new).join("state/LIVE");
-    until("the newcomer has a state", || live.exists().then_some(()));
     // Where the file is written that names another one.
     let obstacle = live.with_extension("new");
     std::fs::create_dir(&obstacle).unwrap();
     let asked = MetaRequest::Admin(AdminRequest::Group(add(&group, new)));
-    // Nobody has to wait for the answer: the change goes on.
-    let _ = group.admin().ask_for(0, &asked, Duration::from_secs(1));
+    // The change continues after the request has timed out, but the request may also time out before the change begins.
+    let admin = group.admin();
+    until("the newcomer has ended", || {
+        let _ = admin.ask_for(0, &asked, Duration::from_secs(1));
+        group.has_ended(new).then_some(())
+    });
+    drop(admin);
     let reason = group.ended(new);
     assert!(reason.contains("failed to install a Raft snapshot"), "{reason}");
     std::fs::remove_dir(&obstacle).unwrap();

@@ -108,8 +108,12 @@ impl Group {
         let peers: Vec<Peer> = peers.collect();
         let node = self.make(&own, &peers, tune);
         self.nodes.push(node);
-        self.restart(id as usize - 1);
-        id as usize - 1
+        let index = id as usize - 1;
+        self.restart(index);
+        // The leader refuses to add a namenode that has not responded within a few seconds.
+        let admin = self.admin();
+        until("the new namenode responds", || admin.status(index));
+        index
     }
 
     /// As an administrator names it when it is to be added.
@@ -159,6 +163,10 @@ impl Group {
 
     pub fn data_dir(&self, index: usize) -> PathBuf {
         self.nodes[index].config.data_dir.clone()
+    }
+
+    pub fn has_ended(&self, index: usize) -> bool {
+        self.nodes[index].running.as_ref().is_none_or(|(.., task)| task.is_finished())
     }
 
     /// Waits until a namenode has ended by itself, and returns why.
