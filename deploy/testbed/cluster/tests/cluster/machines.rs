@@ -8,9 +8,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use dfs_cluster::Tree;
+use dfs_cluster::fault::poll_until;
 use tempfile::TempDir;
 
-use crate::bed::program;
+use crate::bed::{DEADLINE, program};
 
 /// Loopback has an address for each, with all ports, and another set of them for each run of this test.
 fn machine(number: u8) -> String {
@@ -59,11 +60,17 @@ impl Machines {
             let line = unit.lines().find_map(|line| line.strip_prefix("ExecStart=")).unwrap();
             let mut words = line.split(' ');
             let name = path.file_stem().unwrap().to_str().unwrap().to_owned();
-            let log = File::create(self.dir.path().join(format!("{name}.log"))).unwrap();
+            let log_path = self.dir.path().join(format!("{name}.log"));
+            let log = File::create(&log_path).unwrap();
             let mut command = Command::new(words.next().unwrap());
             let child = command.args(words).stdin(Stdio::null()).stderr(log).spawn().unwrap();
             self.running.insert(name, child);
             started += 1;
+            // As systemd does. A namenode binds its ports before it opens its store, which is slow on a busy machine.
+            if line.contains(" namenode ") {
+                let has_started = || Ok(fs::read_to_string(&log_path)?.contains("namenode started"));
+                poll_until(DEADLINE, "the namenode has started", has_started).unwrap();
+            }
         }
         started
     }
@@ -82,16 +89,6 @@ impl Drop for Machines {
             let _ = child.kill();
             let _ = child.wait();
         }
-    }
-}
-
-/// Waits until a process has bound the UDP port. On a busy machine, a start can take longer than a command waits for it.
-fn await_listener(addr: std::net::SocketAddrV4) {
-    let local = format!(": {:08X}:{:04X} ", u32::from_ne_bytes(addr.ip().octets()), addr.port());
-    let deadline = std::time::Instant::now() + crate::bed::DEADLINE;
-    while !fs::read_to_string("/proc/net/udp").unwrap().contains(&local) {
-        assert!(std::time::Instant::now() < deadline, "no process listens on {addr}");
-        std::thread::sleep(std::time::Duration::from_millis(50));
     }
 }
 
@@ -129,7 +126,6 @@ fn folders_that_are_brought_to_machines_make_a_cluster_that_grows_and_is_mounted
     let new = serde_json::from_str::<serde_json::Value>(&added).unwrap()["namenode"].take();
     assert_eq!(machines.start(&format!("{fifth}-nn4")), 1, "a namenode");
     let (addr, raft_addr) = (new["addr"].as_str().unwrap(), new["raft_addr"].as_str().unwrap());
-    await_listener(raft_addr.parse().unwrap());
     machines.dfs(["namenode", "replace", "nn3", "nn4", addr, raft_addr, "--id", "4"]);
     assert!(machines.dfs(["cluster", "form"]).contains("3 namenodes and 4 datanodes"));
 
@@ -140,7 +136,7 @@ fn folders_that_are_brought_to_machines_make_a_cluster_that_grows_and_is_mounted
     let certificate = || fs::read(home.join("nn1-g1/nn1-g1.pem")).unwrap();
     let before = certificate();
     machines.dfs(["cluster", "renew", "nn1-g1", "--expires", "3000d"]);
-    let deadline = std::time::Instant::now() + crate::bed::DEADLINE;
+    let deadline = std::time::Instant::now() + DEADLINE;
     while certificate() == before {
         assert!(std::time::Instant::now() < deadline, "nn1-g1 has not installed its new certificate");
         std::thread::sleep(std::time::Duration::from_millis(100));
