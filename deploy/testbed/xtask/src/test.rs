@@ -25,8 +25,9 @@ use records::Records;
 use runner::{Check, Runner};
 use suites::Suites;
 
-/// For one check. The slowest take a few minutes, and with `--long` about half an hour.
-const DEADLINE: Duration = Duration::from_secs(30 * 60);
+/// For one check. The model test takes a few minutes, but its three seeds may each take 20 on a busy machine. With `--long`,
+/// the slowest checks take about half an hour.
+const DEADLINE: Duration = Duration::from_secs(60 * 60);
 const LONG_DEADLINE: Duration = Duration::from_secs(3 * 60 * 60);
 
 #[derive(clap::Args)]
