@@ -254,24 +254,34 @@ async fn strangers_who_only_begin_handshakes_have_to_show_that_they_hear() {
     // What dialling begins with arrives at a socket that never answers, and goes on to the server from there.
     let stranger = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let nobody = namenode(stranger.local_addr().unwrap(), 1);
-    let dialling = (0..BEGUN).map(|_| {
-        let client = client.clone();
-        tokio::spawn(async move { client.connect(&nobody).await.map(drop) })
-    });
-    let dialling: Vec<_> = dialling.collect();
-    let mut packet = [0; 65_536];
+    // The handshakes must not expire while the test begins them, however slow the machine is. A paused clock stands still
+    // while a blocking task runs.
+    tokio::time::pause();
+    let (end_pause, pause_ended) = std::sync::mpsc::channel::<()>();
+    tokio::task::spawn_blocking(move || pause_ended.recv_timeout(12 * DEADLINE));
+    let (mut dialling, mut packet) = (Vec::new(), [0; 65_536]);
     let is_demand = |first: u8| first & 0xf0 == 0xf0;
     let demanded = async {
         loop {
-            let (len, from) = stranger.recv_from(&mut packet).await.unwrap();
-            if from != server.addr {
-                stranger.send_to(&packet[..len], server.addr).await.unwrap();
-            } else if is_demand(packet[0]) {
-                return;
+            // One at a time, because nothing repeats a packet that a full socket buffer drops.
+            if dialling.len() < BEGUN {
+                let client = client.clone();
+                dialling.push(tokio::spawn(async move { client.connect(&nobody).await.map(drop) }));
+            }
+            loop {
+                let (len, from) = stranger.recv_from(&mut packet).await.unwrap();
+                if from != server.addr {
+                    stranger.send_to(&packet[..len], server.addr).await.unwrap();
+                    break;
+                } else if is_demand(packet[0]) {
+                    return;
+                }
             }
         }
     };
     tokio::time::timeout(DEADLINE, demanded).await.expect("a packet of type Retry, RFC 9000, section 17.2.5");
+    drop(end_pause);
+    tokio::time::resume();
     // A client that receives it can connect. On a busy machine, the other handshakes can outlast its first attempt.
     let connected = async {
         loop {
