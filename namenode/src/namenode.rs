@@ -233,6 +233,14 @@ impl Namenode {
         self.reign.term().map_or(Duration::ZERO, |term| self.consensus.lease(term, now))
     }
 
+    /// Called for each heartbeat and each request of a session. Without a majority this node can renew no session, so
+    /// their leases must stand still.
+    pub fn note_contact(&self) {
+        if !self.lease(Moment::now()).is_zero() {
+            self.sessions.note_contact(Instant::now());
+        }
+    }
+
     /// Replicates a command and returns what it answered; refusals by the state become errors too.
     pub async fn propose(&self, body: Body) -> Result<Reply, WireError> {
         self.propose_keeping(body, None).await

@@ -12,8 +12,9 @@ use dfs_proto::{ErrorKind, NodeId, SessionId, WireError};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// Datanodes send a heartbeat every second. If the leader hears from no datanode and no session for longer than this, it is
-/// probably paused, overloaded or cut off itself. The rest of that time does not count against the leases.
+/// Datanodes send a heartbeat every second. If the leader hears from no datanode and no session for longer than this, or
+/// has no majority, it is probably paused, overloaded or cut off itself. The rest of that time does not count against the
+/// leases.
 const QUIET_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
@@ -24,7 +25,7 @@ struct Leases {
     lease: Duration,
     /// As many as there are session rows.
     sessions: HashMap<SessionId, Lease>,
-    /// When the leader last heard from any datanode or session.
+    /// When the leader last heard from any datanode or session while it had a majority.
     last_contact: Option<Instant>,
 }
 
@@ -115,8 +116,7 @@ impl Sessions {
     /// ends it is not committed yet; `Forbidden` if it belongs to another certificate.
     pub fn renew(&self, session: SessionId, holder: NodeId, now: Instant) -> Result<(), WireError> {
         let mut leases = self.0.lock();
-        leases.note_contact(now);
-        let expires_after = leases.lease;
+        let (counted, expires_after) = (leases.counted_until(now), leases.lease);
         match leases.sessions.get_mut(&session) {
             Some(lease) if lease.holder != holder => {
                 Err(WireError::new(ErrorKind::Forbidden, format!("session {session} belongs to another client")))
@@ -124,7 +124,7 @@ impl Sessions {
             Some(lease)
                 if !lease.is_cut
                     && !lease.is_refused
-                    && now.saturating_duration_since(lease.renewed) <= expires_after =>
+                    && counted.saturating_duration_since(lease.renewed) <= expires_after =>
             {
                 (lease.renewed, lease.heard) = (now, true);
                 Ok(())
@@ -182,8 +182,8 @@ impl Sessions {
         leases.sessions.iter().filter(|(_, lease)| silent(lease)).map(|(session, _)| *session).collect()
     }
 
-    /// A datanode's heartbeat shows that requests reach this leader.
-    pub fn note_heartbeat(&self, now: Instant) {
+    /// Requests reach this leader, and a majority confirms it.
+    pub fn note_contact(&self, now: Instant) {
         self.0.lock().note_contact(now);
     }
 }
@@ -199,7 +199,7 @@ mod tests {
     }
 
     fn heartbeats(sessions: &Sessions, from: Instant, time: Duration) {
-        (0..=time.as_secs()).for_each(|second| sessions.note_heartbeat(from + Duration::from_secs(second)));
+        (0..=time.as_secs()).for_each(|second| sessions.note_contact(from + Duration::from_secs(second)));
     }
 
     #[test]
@@ -229,6 +229,17 @@ mod tests {
         assert_eq!(sessions.silent(start + LEASE * 2 / 3).len(), 3);
         sessions.closed(SessionId(2));
         assert_eq!(sessions.silent(start), []);
+    }
+
+    #[test]
+    fn the_renewals_of_one_session_do_not_make_the_leases_of_others_run() {
+        let (sessions, start) = (Sessions::default(), Instant::now());
+        sessions.begin([(SessionId(1), NodeId(7)), (SessionId(2), NodeId(8))], LEASE, start);
+        for second in 0..60 {
+            sessions.renew(SessionId(1), NodeId(7), start + Duration::from_secs(second)).unwrap();
+        }
+        sessions.note_contact(start + 4 * LEASE);
+        assert_eq!(sessions.expired(10, start + 4 * LEASE), []);
     }
 
     #[test]

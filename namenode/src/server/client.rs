@@ -62,6 +62,7 @@ pub async fn heard(namenode: &Namenode, holder: NodeId, session: SessionId) -> R
     namenode.leading()?;
     // This check comes first, because the copy can end the session. A refused request still renews the lease.
     let copied = super::groups::require_first_copy(namenode);
+    namenode.note_contact();
     let known = namenode.sessions.renew(session, holder, Instant::now());
     if let Err(error) = &known {
         namenode.read_barrier().await?;

@@ -85,7 +85,7 @@ async fn heartbeat_came(
     }
     super::identities::admit(namenode, node, source, &heartbeat).await?;
     let now = Instant::now();
-    namenode.sessions.note_heartbeat(now);
+    namenode.note_contact();
     namenode.consensus.clock().witness(node, heartbeat.now);
     let before = namenode.liveness(node);
     if namenode.nodes.heard(node, &heartbeat, now, received) {

@@ -78,6 +78,26 @@ fn sessions_outlast_a_time_in_which_only_namenodes_reach_the_leader() {
     });
 }
 
+#[test]
+fn leases_stand_still_while_the_leader_hears_its_datanodes_but_has_no_majority() {
+    crate::data_path::simulate(async {
+        let mut bed = Bed::start(1).await?;
+        let idle = bed.clients[1].dfs.clone();
+        let (before, leader) = (session(&idle).await?, bed.leader().await);
+        for index in 0..bed.nodes.len() {
+            if index != leader && bed.nodes[index].is_namenode() {
+                bed.stop_node(index).await;
+            }
+        }
+        part(&bed, &[bed.clients[1].ip], &bed.machines(), true, true);
+        sleep(3 * lease()).await;
+        bed.make_whole();
+        sleep(2 * lease()).await;
+        goes_on(&idle, before).await?;
+        bed.stop().await
+    });
+}
+
 /// The leader that is left hears its clients, and can tell nobody.
 pub async fn without_a_majority() -> Result<()> {
     let mut bed = Bed::start(1).await?;
