@@ -230,9 +230,11 @@ impl Mount {
     pub async fn end(&self) -> anyhow::Result<()> {
         let path = point::locate(self.site.id, &self.site.device);
         let is_connected = || self.fuse.as_ref().is_some_and(|fuse| !is_disconnected(fuse));
-        point::release(path.as_deref().unwrap_or(self.site.path()), &self.site.device, &is_connected).await?;
+        let released =
+            point::release(path.as_deref().unwrap_or(self.site.path()), &self.site.device, &is_connected).await;
         let _ = timeout(LINGER, self.ended.cancelled()).await;
-        finish(self.dfs.clone(), &self.fs).await
+        // A failure to unmount must not cost the pending changes.
+        finish(self.dfs.clone(), &self.fs).await.and(released)
     }
 }
 
@@ -246,11 +248,9 @@ async fn top(dfs: &Dfs, subdir: &Path) -> anyhow::Result<InodeId> {
     Ok(attr.inode)
 }
 
-/// Waits for what still runs, then makes what was written safe. Dirty bytes of files that are still open go with it.
+/// Every end of a mount leads here: it admits no more calls, stores what was acknowledged, and ends the session.
 async fn finish(dfs: Dfs, fs: &Fs) -> anyhow::Result<()> {
-    if timeout(DRAIN, fs.admission.idle()).await.is_err() {
-        tracing::warn!("timed out waiting for running operations during unmount");
-    }
+    fs.admission.close(DRAIN).await;
     let closed = timeout(FLUSH, dfs.clone().shutdown()).await;
     if !matches!(closed, Ok(Ok(()))) {
         abandon_pending(&dfs).await;

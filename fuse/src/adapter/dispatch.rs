@@ -73,6 +73,10 @@ impl Adapter {
         O: FnOnce(Arc<Fs>) -> F,
         F: Future<Output = Result<T, Errno>> + Send + 'static,
     {
+        if self.fs.admission.is_closed() {
+            // The runtime may be shutting down.
+            return answer(Err(Errno::NOT_CONNECTED));
+        }
         let (fs, answer) = (self.fs.clone(), call.timed(answer));
         // Some are of many KiB, and would be copied from one future into the next around it.
         let operation = Box::pin(operation(self.fs.clone()));

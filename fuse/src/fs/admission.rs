@@ -3,6 +3,7 @@
 use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -55,6 +56,10 @@ pub struct Admission {
     payload: Arc<Semaphore>,
     /// `None`: wait for ever.
     deadline: Option<Duration>,
+    /// The mount is ending, and starts no operation.
+    is_closed: AtomicBool,
+    /// The mount has begun to store its changes for the last time, so no operation may succeed.
+    is_drained: AtomicBool,
 }
 
 /// Bytes of a write, and the room they take.
@@ -71,6 +76,8 @@ impl Admission {
             running: FairQueue::new(RUNNING_MAX, RUNNING_SHARE),
             payload: Arc::new(Semaphore::new(PAYLOAD_MAX_KIB as usize)),
             deadline,
+            is_closed: AtomicBool::new(false),
+            is_drained: AtomicBool::new(false),
         }
     }
 
@@ -88,7 +95,8 @@ impl Admission {
         let mut operation = pin!(async {
             let pass = self.pass(gate).await;
             let _place = self.running.acquire(class, 1).await;
-            (operation.await, pass)
+            let result = if self.is_closed() { Err(Errno::NOT_CONNECTED) } else { operation.await };
+            (if self.is_drained.load(Ordering::SeqCst) { result.and(Err(Errno::ABORTED)) } else { result }, pass)
         });
         let Some(deadline) = self.deadline else {
             let (result, _pass) = operation.await;
@@ -139,11 +147,23 @@ impl Admission {
         sample.level("dfs_mount_blocked_write_bytes", "Written bytes that wait for buffer space.", waiting_kib << 10);
     }
 
-    /// Waits until nothing runs.
-    pub async fn idle(&self) {
-        while self.running.used() > 0 {
-            tokio::time::sleep(IDLE_POLL).await;
+    pub fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::SeqCst)
+    }
+
+    /// Refuses new operations, and waits for the running ones. Those that take longer than `patience` fail. Every operation
+    /// that succeeds has therefore finished before this returns.
+    pub async fn close(&self, patience: Duration) {
+        self.is_closed.store(true, Ordering::SeqCst);
+        let idle = async {
+            while self.running.used() > 0 {
+                tokio::time::sleep(IDLE_POLL).await;
+            }
+        };
+        if timeout(patience, idle).await.is_err() {
+            tracing::warn!("timed out waiting for running operations during unmount");
         }
+        self.is_drained.store(true, Ordering::SeqCst);
     }
 }
 
@@ -156,8 +176,6 @@ impl Payload {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicBool, Ordering};
-
     use futures::FutureExt;
 
     use super::*;
@@ -195,6 +213,21 @@ mod tests {
         };
         admission.run(Gate::Others, Class::Metadata(0), operation, |result| answered = Some(result)).await;
         assert_eq!(answered, Some(Ok(())));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn no_operation_succeeds_after_the_mount_has_closed() {
+        let admission = Admission::new(None);
+        let call = async |start, seconds| {
+            tokio::time::sleep(Duration::from_secs(start)).await;
+            let operation = tokio::time::sleep(Duration::from_secs(seconds)).map(Ok);
+            let mut answered = None;
+            admission.run(Gate::Others, Class::Metadata(0), operation, |result| answered = Some(result)).await;
+            answered.unwrap()
+        };
+        let close = tokio::time::sleep(Duration::from_secs(1)).then(|()| admission.close(Duration::from_secs(10)));
+        let (quick, slow, late, ()) = tokio::join!(call(0, 5), call(0, 20), call(2, 0), close);
+        assert_eq!([quick, slow, late], [Ok(()), Err(Errno::ABORTED), Err(Errno::NOT_CONNECTED)]);
     }
 
     #[tokio::test]

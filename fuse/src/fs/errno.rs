@@ -25,6 +25,8 @@ impl Errno {
     pub const INTERRUPTED: Errno = Errno(libc::EINTR);
     pub const WOULD_BLOCK: Errno = Errno(libc::EAGAIN);
     pub const KEY_EXPIRED: Errno = Errno(libc::EKEYEXPIRED);
+    pub const NOT_CONNECTED: Errno = Errno(libc::ENOTCONN);
+    pub const ABORTED: Errno = Errno(libc::ECONNABORTED);
     pub const IO: Errno = Errno(libc::EIO);
     pub const NO_LOCKS: Errno = Errno(libc::ENOLCK);
     pub const TOO_LARGE: Errno = Errno(libc::EFBIG);
