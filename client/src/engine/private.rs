@@ -549,16 +549,25 @@ impl Client {
         now + self.sessions.current().map_or(Duration::ZERO, |session| session.lease_left())
     }
 
-    fn lease_lasts(&self) -> bool {
+    pub(crate) fn lease_lasts(&self) -> bool {
         self.sessions.current().is_none_or(|session| session.lease_lasts())
     }
 
     /// A session that has not been heard of for its lease may have ended, and others may have changed what was private
     /// to it: nothing is decided here before that is known.
     async fn require_lease(&self, deadline: Deadline) -> Result<()> {
-        while !self.lease_lasts() && self.private.state.read().session().is_some() {
+        if !self.lease_lasts() && self.private.state.read().session().is_some() {
+            Box::pin(self.await_lease(deadline)).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until the session's lease is renewed, or the client has dropped the session's state.
+    pub(crate) async fn await_lease(&self, deadline: Deadline) -> Result<()> {
+        while !self.lease_lasts() {
             deadline.bound("waiting for the session's lease to be renewed", tokio::time::sleep(LOOK_AGAIN)).await?;
         }
+        drop(self.losses.dropping.lock());
         Ok(())
     }
 
@@ -605,16 +614,33 @@ impl Client {
         })
     }
 
-    /// Commits what was written to these files, as far as the datanodes take it. Fails if buffered appends are left: they
-    /// have fixed offsets, so no other client may append before them.
+    /// Commits what was written to these files, as far as the datanodes take it. A mount claims the write tokens of the
+    /// others, so that other clients wait for their data. Fails if buffered appends are left: they have fixed offsets, so no
+    /// other client may append before them.
     async fn store_all_of(self: &Arc<Self>, files: &[InodeId], deadline: Deadline) -> Result<()> {
         let known = files.iter().filter_map(|inode| self.files.get(*inode));
-        let dirty: Vec<_> = known.filter(|file| !file.inner.lock().writes.is_empty()).collect();
-        let is_stored = self.store_files(dirty.clone(), deadline).await;
-        match !is_stored && dirty.iter().any(|file| file.inner.lock().has_held_appends()) {
-            true => Err(timed_out("storing appended data")),
-            false => Ok(()),
+        let mut dirty: Vec<_> = known.filter(|file| !file.inner.lock().writes.is_empty()).collect();
+        if self.store_files(dirty.clone(), deadline).await {
+            return Ok(());
         }
+        if dirty.iter().any(|file| file.inner.lock().has_held_appends()) {
+            return Err(timed_out("storing appended data"));
+        }
+        dirty.retain(|file| !file.inner.lock().writes.is_empty());
+        let Some(session) = self.sessions.current().filter(|_| self.tokens.is_used()) else { return Ok(()) };
+        for file in dirty.iter().filter(|_| self.key.is_restricted()) {
+            // The claim of such a key needs a grant. If the leader refuses that, it also refuses the data.
+            if let Err(error) = self.grant(file, true).await
+                && error.kind.retryable()
+            {
+                return Err(error);
+            }
+        }
+        let unstored: Vec<_> = dirty.iter().map(|file| file.inode).collect();
+        self.announce_as_open(session.id(), &unstored, deadline.renewed(), |inode| {
+            self.writes.dirty_file(inode).is_some()
+        })
+        .await
     }
 
     /// As `store_all_of`. Whoever writes a file is told if bytes of it are lost; what is not stored nobody else can

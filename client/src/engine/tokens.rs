@@ -200,6 +200,10 @@ impl Tokens {
 /// Waits until the mount has the token for a call on an open file, and knows what other mounts have written under theirs.
 pub(crate) async fn pin(client: &Arc<Client>, inode: InodeId, call: Use) -> Result<Pinned> {
     let Some(file) = client.files.get(inode) else { return Ok(Pinned::default()) };
+    if !client.lease_lasts() && inode.snapshot().is_none() {
+        // The leader may have given the token to another mount.
+        Box::pin(client.await_lease(client.deadline())).await?;
+    }
     let unshared = Pinned::running(Some(&file));
     if !needs_tokens(client, inode) {
         return Ok(unshared);

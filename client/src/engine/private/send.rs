@@ -235,8 +235,19 @@ impl Client {
     /// Tells the leader which of these are open here. Where the copy said who may open them it has not heard of it, and
     /// would let them go with their last name.
     pub(super) async fn announce_open(&self, session: SessionId, files: &[InodeId], deadline: Deadline) -> Result<()> {
+        self.announce_as_open(session, files, deadline, |inode| self.files.is_open(inode)).await
+    }
+
+    /// Announces the selected files and claims their tokens. The client must not have reported their last close yet.
+    pub(super) async fn announce_as_open(
+        &self,
+        session: SessionId,
+        files: &[InodeId],
+        deadline: Deadline,
+        is_selected: impl Fn(InodeId) -> bool,
+    ) -> Result<()> {
         let _alone = self.holding.telling.lock().await;
-        let open: Vec<InodeId> = files.iter().copied().filter(|inode| self.files.is_open(*inode)).collect();
+        let open: Vec<InodeId> = files.iter().copied().filter(|inode| is_selected(*inode)).collect();
         for inodes in open.chunks(OPENS_PAGE_MAX) {
             let request = MetaRequest::Announce { session, inodes: inodes.to_vec(), last: false };
             self.group.call(&request, ATTEMPT, deadline).await?;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use dfs_proto::InodeId;
 use dfs_proto::internal::tokens::{FromMount, Token, TokenMode};
 use futures::future::BoxFuture;
+use tokio::time::Instant;
 use tracing::debug;
 
 use super::stale;
@@ -94,6 +95,12 @@ pub(crate) fn forget_session(client: &Arc<Client>) {
 /// Called every second.
 pub(crate) fn look_after(client: &Arc<Client>) {
     let is_expiring = client.sessions.current().is_some_and(|session| session.lease_left() <= Duration::from_secs(1));
+    if is_expiring && client.tokens.is_used() {
+        // Another mount may soon write to any open file, and this mount would not hear of it.
+        for inode in client.files.open_inodes().into_iter().filter(|inode| inode.snapshot().is_none()) {
+            client.rights.with(|table| table.contend(inode, Instant::now()));
+        }
+    }
     for inode in client.rights.with(|table| table.shared_files()) {
         let is_open = client.is_open_at_leader(inode);
         rights::change(client, |table, now| table.look_after_file(inode, is_open, is_expiring, now));
