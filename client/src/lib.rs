@@ -164,7 +164,7 @@ pub mod internal {
     pub use crate::api::keys::reload_scope;
     pub use crate::api::leases::sync_leased;
     pub use crate::api::listing::list_keys;
-    pub use crate::api::locks::lock_in_turn;
+    pub use crate::api::locks::{await_reclaim, lock_in_turn};
     pub use crate::api::losses::{
         abandon_pending, expired_certificate, loss_summary, lost_changes, serve_mount, take_sync_error,
     };
@@ -185,6 +185,7 @@ pub mod internal {
     pub use crate::capacity::capacity;
     pub use crate::cluster::hadoop::{HadoopCall, Sent};
     pub use crate::config::discovery;
+    pub use crate::engine::locks::reclaim::LockOwners;
     pub use crate::engine::loss::MountInfo;
     pub use crate::ranges::RangeSet;
     pub use dfs_meta::internal::is_secret_xattr;

@@ -18,6 +18,7 @@ mod holes;
 mod known;
 mod lending;
 pub mod locks;
+mod lost_locks;
 mod moves;
 mod names;
 mod open_inodes;
@@ -114,10 +115,6 @@ impl Fs {
             sync_flag: SyncFlag::default(),
             has_logged_expiry: AtomicBool::new(false),
         }
-    }
-
-    pub fn holds_locks(&self) -> bool {
-        !self.locks.none()
     }
 
     /// Empty unless the mount has lost changes.

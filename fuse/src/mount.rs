@@ -20,7 +20,7 @@ use anyhow::{Context, ensure};
 use dfs_client::Dfs;
 use dfs_client::internal::restart::{Recorded, Sink, record_by_group};
 use dfs_client::internal::{
-    MountInfo, abandon_pending, activity, declare_mount, groups, loss_summary, rates, serve_mount,
+    LockOwners, MountInfo, abandon_pending, activity, declare_mount, groups, loss_summary, rates, serve_mount,
 };
 use dfs_proto::msg::keys::Users;
 use dfs_proto::{Caller, FileKind, InodeId};
@@ -198,9 +198,9 @@ impl Mount {
         let (root, lacks_root, mountpoint) = (site.root, site.users != Users::Any, site.path().to_owned());
         let deadline = options.op_deadline.map(|deadline| deadline + DEADLINE_MARGIN);
         let fs = Arc::new(Fs::new(dfs.clone(), root, options.squash, lacks_root, deadline, generation, ledger));
-        let weak = Arc::downgrade(&fs);
-        let holds_locks = Box::new(move || weak.upgrade().is_some_and(|fs| fs.holds_locks()));
-        serve_mount(&dfs, MountInfo { root, mountpoint, recovery: recovery_directory(), holds_locks });
+        let owners: Arc<dyn LockOwners> = fs.clone();
+        let lock_owners = Some(Arc::downgrade(&owners));
+        serve_mount(&dfs, MountInfo { root, mountpoint, recovery: recovery_directory(), lock_owners });
         let weak = Arc::downgrade(&fs);
         dfs_client::internal::clients::name_lockers(&dfs, move || {
             weak.upgrade().map(|fs| fs.lockers()).unwrap_or_default()

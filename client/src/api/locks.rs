@@ -42,6 +42,12 @@ pub async fn lock_in_turn(
     dfs.take_lock(session, inode, claim, chance != Chance::Here).await
 }
 
+/// Waits until a mount has reclaimed or lost the locks of `session`, which has ended.
+pub async fn await_reclaim(dfs: &Dfs, session: SessionId) -> Result<()> {
+    let client = &dfs.of_session(session).client;
+    client.await_replay(client.deadline()).await
+}
+
 impl Dfs {
     /// Returns the session in which to take locks, and opens one if necessary. Locks end with their session, so check
     /// [`Dfs::holds_session`] before relying on one.
@@ -82,7 +88,7 @@ impl Dfs {
         if !may_ask && !decides(&dfs.client, inode, &book) {
             return Err(Error::new(ErrorKind::WouldBlock, format!("other clients wait for a lock on inode {inode}")));
         }
-        if !decides(&dfs.client, inode, &book) && book.wants_delegation() {
+        if !decides(&dfs.client, inode, &book) && book.wants_delegation() && dfs.client.private.is_wanted() {
             dfs.client.told_of(inode).await?;
             book = delegation::ask(&dfs.client, current.clone(), inode, book).await?;
         }
@@ -114,6 +120,11 @@ impl Dfs {
         };
         if !decides(&dfs.client, inode, &book) {
             let unlocked = dfs.change_locks(&current, inode, Op::Unlock { inode, owner, range }).await;
+            if unlocked.as_ref().is_err_and(|error| error.kind == ErrorKind::NoLocks) && current.expired.is_cancelled()
+            {
+                // The leader may have applied the request before the session expired, and would refuse a reclaim.
+                book.unlocked(owner, range);
+            }
             unlocked.inspect_err(|error| book.doubt_after(error))?;
         } else if !dfs.holds_session(session).await? {
             return Err(lost());
@@ -134,20 +145,32 @@ impl Dfs {
     /// Returns the first lock that conflicts with `claim`, and whether this client holds it.
     pub async fn test_lock(&self, inode: InodeId, claim: LockClaim) -> Result<Option<(LockClaim, bool)>> {
         let dfs = self.at(inode).await?;
-        let own = dfs.client.sessions.current().map(|session| session.id());
+        loop {
+            let session = dfs.client.session(dfs.client.deadline()).await?;
+            // After an expiry the query waits for the replay, which waits for the book.
+            match session.expired.run_until_cancelled(dfs.test_lock_in(session.id(), inode, claim)).await {
+                Some(found) if !session.expired.is_cancelled() => return found,
+                _ => {}
+            }
+        }
+    }
+
+    async fn test_lock_in(
+        &self,
+        own: SessionId,
+        inode: InodeId,
+        claim: LockClaim,
+    ) -> Result<Option<(LockClaim, bool)>> {
         // Held until there is an answer: with a delegation the cluster no longer knows of locks here.
-        let book = match own.filter(|_| dfs.client.locks.has(inode)) {
-            Some(session) => dfs.book(session, inode).await?.map(|book| (session, book)),
-            None => None,
-        };
-        if let Some((session, book)) = &book
-            && decides(&dfs.client, inode, book)
-            && dfs.holds_session(*session).await?
+        let book = if self.client.locks.has(inode) { self.book(own, inode).await? } else { None };
+        if let Some(book) = &book
+            && decides(&self.client, inode, book)
+            && self.holds_session(own).await?
         {
             return Ok(book.in_the_way(&claim).map(|claim| (claim, true)));
         }
-        let found = dfs.client.conflicting_lock(inode, claim).await?;
-        Ok(found.map(|(session, claim)| (claim, Some(session) == own)))
+        let found = self.client.conflicting_lock(inode, claim).await?;
+        Ok(found.map(|(session, claim)| (claim, session == own)))
     }
 
     /// Waits for up to a few seconds until `claim` may succeed. It does not take the lock. If the future is dropped,
@@ -242,10 +265,10 @@ impl Dfs {
         self.client.sessions.current().filter(|current| current.id() == session).ok_or_else(lost)
     }
 
-    /// What is known of a file's locks, for this caller alone. `None`: nothing is noted, as this client may have nothing
-    /// for itself.
+    /// What is known of a file's locks, for this caller alone. `None` if the client neither gets delegations nor
+    /// reclaims locks.
     pub(super) async fn book(&self, session: SessionId, inode: InodeId) -> Result<Option<OwnedMutexGuard<Book>>> {
-        if !self.client.private.is_wanted() {
+        if !self.client.private.is_wanted() && !self.client.losses.is_mount() {
             return Ok(None);
         }
         let book = self.client.locks.of(inode, session);

@@ -12,6 +12,7 @@ use dfs_proto::{ErrorKind, RequestId, SessionId};
 use dfs_rpc::Moment;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
 use crate::cluster::leader::{ATTEMPT, Group};
@@ -35,6 +36,8 @@ pub(crate) struct SavedSession {
 
 pub(crate) struct Session {
     pub grant: SessionGrant,
+    /// Cancelled when the client learns that the session has expired.
+    pub expired: CancellationToken,
     numbers: Mutex<Numbers>,
     /// When the last request was sent that certainly renewed the lease: it lasts for so long from there, by
     /// the leader's clock as well, which goes on while this machine is suspended.
@@ -52,6 +55,7 @@ impl Session {
     pub fn new(grant: SessionGrant, asked: Moment) -> Session {
         Session {
             grant,
+            expired: CancellationToken::new(),
             numbers: Mutex::new(Numbers::default()),
             renewed: Mutex::new(asked),
             governed: AtomicBool::new(false),
@@ -248,13 +252,10 @@ impl Sessions {
 
     /// Forgets the session. `false` if somebody else already did.
     pub fn forget(&self, session: SessionId) -> bool {
-        let mut current = self.current.lock();
-        let is_current = current.as_ref().is_some_and(|current| current.id() == session);
-        if is_current {
-            warn!(%session, "session expired");
-            *current = None;
-        }
-        is_current
+        let Some(current) = self.current.lock().take_if(|current| current.id() == session) else { return false };
+        warn!(%session, "session expired");
+        current.expired.cancel();
+        true
     }
 
     /// Reads `min-copies`, for which the reply to a renewal has no field. Returns whether it has risen. After a failure the

@@ -172,21 +172,26 @@ impl Client {
         Box::pin(async move {
             self.key.scope(deadline).await?;
             self.await_replay(deadline).await?;
-            let (session, opened) = self.sessions.ensure(deadline).await?;
-            if opened {
-                self.session_files.keep(session.id());
-                tokio::spawn(keep_alive(Arc::downgrade(self), session.clone()));
-                if self.files.any_open() {
-                    // From an earlier session, which has expired. Files that still have a name are kept from here on.
-                    let (client, session) = (self.clone(), session.clone());
-                    tokio::spawn(async move { client.announce(&session).await });
-                }
-            }
-            if self.declaration.is_untried(session.id()) {
-                Box::pin(self.declare(session.id(), deadline)).await;
-            }
-            Ok(session)
+            self.session_during_replay(deadline).await
         })
+    }
+
+    /// As `session`, but does not wait for the replay of an expired one.
+    pub async fn session_during_replay(self: &Arc<Self>, deadline: Deadline) -> Result<Arc<Session>> {
+        let (session, opened) = self.sessions.ensure(deadline).await?;
+        if opened {
+            self.session_files.keep(session.id());
+            tokio::spawn(keep_alive(Arc::downgrade(self), session.clone()));
+            if self.files.any_open() {
+                // From an earlier session, which has expired. Files that still have a name are kept from here on.
+                let (client, session) = (self.clone(), session.clone());
+                tokio::spawn(async move { client.announce(&session).await });
+            }
+        }
+        if self.declaration.is_untried(session.id()) {
+            Box::pin(self.declare(session.id(), deadline)).await;
+        }
+        Ok(session)
     }
 
     /// A change of the namespace, done exactly once. If the session has expired before anything was sent

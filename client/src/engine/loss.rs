@@ -30,6 +30,7 @@ use tracing::{debug, error, warn};
 
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
+use crate::engine::locks::reclaim::LockOwners;
 use crate::engine::private::Unsent;
 use crate::error::{Error, Result, unexpected_answer};
 use crate::inode::state::FileState;
@@ -50,8 +51,8 @@ pub struct MountInfo {
     pub mountpoint: PathBuf,
     /// The local directory in which the client creates its recovery folder.
     pub recovery: Option<PathBuf>,
-    /// Whether any program holds a lock on the mount.
-    pub holds_locks: Box<dyn Fn() -> bool + Send + Sync>,
+    /// Without them, the client does not reclaim the locks of an expired session.
+    pub lock_owners: Option<Weak<dyn LockOwners>>,
 }
 
 /// The clients of all metadata groups share it.
@@ -59,13 +60,13 @@ pub(crate) struct Mount {
     clients: Mutex<Vec<Weak<Client>>>,
     paths: Mutex<Paths>,
     folder: Arc<Folder>,
-    holds_locks: Box<dyn Fn() -> bool + Send + Sync>,
+    lock_owners: Option<Weak<dyn LockOwners>>,
 }
 
 impl Mount {
-    pub fn new(MountInfo { root, mountpoint, recovery, holds_locks }: MountInfo) -> Arc<Mount> {
+    pub fn new(MountInfo { root, mountpoint, recovery, lock_owners }: MountInfo) -> Arc<Mount> {
         let (paths, folder) = (Mutex::new(Paths::new(root, &mountpoint)), Arc::new(Folder::new(recovery)));
-        Arc::new(Mount { clients: Mutex::default(), paths, folder, holds_locks })
+        Arc::new(Mount { clients: Mutex::default(), paths, folder, lock_owners })
     }
 
     pub fn add(self: &Arc<Self>, client: &Arc<Client>) {
@@ -157,7 +158,11 @@ impl Losses {
         self.mount.get().is_some()
     }
 
-    fn path(&self, inode: InodeId) -> String {
+    pub fn lock_owners(&self) -> Option<Arc<dyn LockOwners>> {
+        self.mount.get()?.lock_owners.as_ref()?.upgrade()
+    }
+
+    pub fn path(&self, inode: InodeId) -> String {
         self.mount.get().map_or_else(|| format!("inode {inode}"), |mount| mount.paths.lock().of(inode))
     }
 

@@ -17,7 +17,9 @@ use dfs_meta::{MemoryView, apply, rows};
 use dfs_proto::frame_slice::FrameSlice;
 use dfs_proto::internal::migration::{MigrationReply, MigrationRequest};
 use dfs_proto::internal::watches::{Coverage, Invalidation, PartialReply};
-use dfs_proto::internal::{Added, AddedDataRequest, AddedReply, AddedRequest, AnyDataRequest, AnyRequest, Extended};
+use dfs_proto::internal::{
+    Added, AddedDataRequest, AddedReply, AddedRequest, AnyDataRequest, AnyRequest, Extended, Qualifier,
+};
 use dfs_proto::limits::FRAME_MAX;
 use dfs_proto::msg::admin::{AdminReply, AdminRequest, Liveness};
 use dfs_proto::msg::backup::{BackupReply, BackupRequest};
@@ -199,6 +201,13 @@ impl Handler for Seat {
                 | AddedRequest::Rates { .. },
             ))) => {
                 let refusal = WireError::new(ErrorKind::NotSupported, "the fake namenode does not serve this request");
+                return drop(send.send(&Err::<MetaReply, _>(refusal)).await);
+            }
+            Ok(Extended::Added(Added::Qualified(request)))
+                if matches!(request.qualifier, Qualifier::Reclaim { .. } | Qualifier::Numbered { .. }) =>
+            {
+                let refusal =
+                    WireError::new(ErrorKind::NotSupported, "the fake namenode keeps nothing after an expiry");
                 return drop(send.send(&Err::<MetaReply, _>(refusal)).await);
             }
             _ => return,

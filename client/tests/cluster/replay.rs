@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dfs_client::internal::{MountInfo, loss_summary, serve_mount};
+use dfs_client::internal::{LockOwners, MountInfo, loss_summary, serve_mount};
 use dfs_client::{Dfs, MakeOptions, OpenMode};
-use dfs_proto::msg::meta::NewNode;
-use dfs_proto::{ErrorKind, InodeId, SetAttr};
+use dfs_proto::msg::meta::{LockClaim, LockMode, LockOwner, LockRange, LockSpace, NewNode};
+use dfs_proto::{ErrorKind, InodeId, SessionId, SetAttr};
 use tempfile::TempDir;
 
 use crate::fake::Cluster;
@@ -23,20 +24,36 @@ struct Mount {
     /// `/own`, which is private to the mount.
     directory: InodeId,
     recovery: TempDir,
+    _owners: Arc<dyn LockOwners>,
+}
+
+struct Owners;
+
+impl LockOwners for Owners {
+    fn any(&self) -> bool {
+        true
+    }
+
+    fn transfer(&self, _: SessionId, _: Option<SessionId>, lost: &[InodeId]) -> bool {
+        !lost.is_empty()
+    }
+
+    fn data_lost(&self, _: &[InodeId]) {}
 }
 
 impl Mount {
     /// With these files stored, each with its name as its content.
     async fn start(cluster: &Cluster, files: &[&'static str], holds_locks: bool) -> Mount {
         let (dfs, recovery) = (cluster.client_with(behind()).await, TempDir::new().unwrap());
+        let owners: Arc<dyn LockOwners> = Arc::new(Owners);
         let info = MountInfo {
             root: InodeId::ROOT,
             mountpoint: "/mnt".into(),
             recovery: Some(recovery.path().to_owned()),
-            holds_locks: Box::new(move || holds_locks),
+            lock_owners: holds_locks.then(|| Arc::downgrade(&owners)),
         };
         serve_mount(&dfs, info);
-        let mount = Mount { directory: private_directory(&dfs).await, dfs, recovery };
+        let mount = Mount { directory: private_directory(&dfs).await, dfs, recovery, _owners: owners };
         for file in files {
             mount.write(file, file).await;
         }
@@ -230,9 +247,12 @@ async fn a_conflict_is_found_whatever_its_time() {
 async fn open_files_are_not_written_after_the_mount_has_lost_a_lock() {
     let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
     let mount = Mount::start(&cluster, &["database"], true).await;
+    let inode = mount.dfs.lookup(&ROOT, mount.directory, &name("database")).await.unwrap().inode;
+    let owner = LockOwner { space: LockSpace::Whole, number: 1 };
+    let claim = LockClaim { owner, range: LockRange::ALL, mode: LockMode::Exclusive, process: 1 };
+    mount.dfs.lock(mount.dfs.lock_session().await.unwrap(), inode, claim).await.unwrap();
     let held = (cluster.namenode.sequences.write().await, cluster.namenode.commits.write().await);
     mount.write("closed", "closed").await;
-    let inode = mount.dfs.lookup(&ROOT, mount.directory, &name("database")).await.unwrap().inode;
     let open = mount.dfs.open(&ROOT, inode, OpenMode::WRITE).await.unwrap();
     open.write(0, Bytes::from("late")).await.unwrap();
     cluster.namenode.expire(cluster.namenode.first_writer());

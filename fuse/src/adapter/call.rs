@@ -53,6 +53,7 @@ pub struct Call {
     pub effect: Effect,
     /// Before squashing.
     pub uid: u32,
+    pub thread: u32,
     pub charge: Charge,
     /// An earlier worker has read this request.
     pub is_resent: bool,
@@ -67,7 +68,8 @@ macro_rules! call {
         let (effect, is_resent) = ($crate::adapter::call::effect_of($name), $crate::adapter::call::is_resent($request));
         let gate = $crate::fs::admission::Gate::Others;
         let (uid, charge) = ($request.uid().unwrap_or(u32::MAX), $crate::fs::rates::Charge::of($name));
-        $crate::adapter::call::Call { operation, id, inode, span, gate, effect, uid, charge, is_resent }
+        let thread = $request.pid();
+        $crate::adapter::call::Call { operation, id, inode, span, gate, effect, uid, thread, charge, is_resent }
     }};
 }
 pub(super) use call;

@@ -82,11 +82,11 @@ impl Adapter {
         let operation = Box::pin(operation(self.fs.clone()));
         let (gate, effect, inode) = (call.gate, call.effect, self.inode(INodeNo(call.inode)));
         let is_in_doubt = call.is_resent && effect == Effect::Changes && self.follows_crash;
-        let (uid, charge) = (self.fs.squash.apply(Requester::new(call.uid, u32::MAX, 0)).uid, call.charge);
+        let (who, charge) = (self.fs.squash.apply(Requester::new(call.uid, u32::MAX, call.thread)), call.charge);
         let run = async move {
-            let class = fs.charge(uid, charge).await;
+            let class = fs.charge(who.uid, charge).await;
             let operation =
-                async { if is_in_doubt { Err(Errno::IO) } else { fs.guarded(effect, inode, operation).await } };
+                async { if is_in_doubt { Err(Errno::IO) } else { fs.guarded(who, effect, inode, operation).await } };
             fs.admission.run(gate, class, operation, answer).await;
         };
         // What is known here is answered without waking another thread, which would take several times as long.

@@ -39,6 +39,9 @@ impl Fs {
             () = self.page_locks.await_release(inode) => None,
         };
         match tokens::require_fresh(&self.dfs, inode, pages).await {
+            // The lock has kept other mounts out, and the check can mistake this mount's own commit for theirs. SQLite and LMDB
+            // never sync their shared tables, so they would continue with old contents.
+            Err(error) if error.kind == ErrorKind::Stale && self.locks.are_reclaimed(inode) => {}
             Err(error) if error.kind == ErrorKind::Stale => {
                 tracing::warn!(%inode, %error, "refused the write-back of a mapping");
                 return Err(Errno::IO);

@@ -262,6 +262,8 @@ impl Fs {
             }
         };
         let pinned = self.pin_for_change(who, &open.file, pin).await?;
+        // The mount may have lost a lock during the wait.
+        self.handles.require_intact(handle)?;
         if !is_direct {
             self.open_inodes.cached(inode, pages_within(written.clone()));
         }

@@ -6,6 +6,7 @@ use dfs_client::internal::{activity, expired_certificate};
 use dfs_proto::InodeId;
 
 use super::Fs;
+use super::caller::Requester;
 use super::errno::Errno;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -20,6 +21,7 @@ impl Fs {
     /// `inode` selects the metadata group in which the operation can leave pending changes.
     pub async fn guarded<T>(
         &self,
+        who: Requester,
         effect: Effect,
         inode: InodeId,
         operation: impl Future<Output = Result<T, Errno>>,
@@ -31,7 +33,8 @@ impl Fs {
         let done = async {
             let _change =
                 if is_change && !is_synced { Some(activity::begin_change_at(&self.dfs, inode).await?) } else { None };
-            let errno = match operation.await {
+            let result = if is_change { self.unless_fenced(who, operation).await } else { operation.await };
+            let errno = match result {
                 Ok(value) => {
                     if is_change && is_synced {
                         Box::pin(activity::store_names(&self.dfs, inode)).await?;

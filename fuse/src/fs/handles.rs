@@ -25,7 +25,7 @@ pub enum Handle {
     Broken(Broken),
 }
 
-/// A file handle that did not survive the crash of a worker. Every call on it fails.
+/// A file handle that did not survive the crash of a worker or the loss of a lock. Every call on it fails.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Broken {
     pub inode: InodeId,
@@ -68,6 +68,16 @@ impl Handles {
             self.lost_locks.lock().insert(id, inode);
         }
         self.table.insert(id, (handle, self.ledger.as_ref().and_then(|ledger| ledger.add(record))));
+    }
+
+    /// Replaces a handle, unless it has been released meanwhile.
+    pub fn fail(&self, id: HandleId, broken: Broken) {
+        let record = || self.ledger.as_ref().and_then(|ledger| ledger.add(Record::Broken(id, broken)));
+        let replace =
+            |entry: &mut (Handle, Option<Entry>)| std::mem::replace(entry, (Handle::Broken(broken), record()));
+        let old = self.table.get_mut(&id).map(|mut entry| replace(entry.value_mut()));
+        // This closes the file, and must not do so while the table is locked.
+        drop(old);
     }
 
     pub fn broken(&self, id: HandleId) -> Option<Broken> {

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use dfs_client::Chance;
 use dfs_client::internal::clients::Locker;
-use dfs_client::internal::lock_in_turn;
+use dfs_client::internal::{await_reclaim, lock_in_turn};
 use dfs_proto::msg::meta::{LockClaim, LockMode, LockOwner, LockRange, LockSpace};
 use dfs_proto::{Caller, ErrorKind, InodeId, SessionId};
 use parking_lot::Mutex;
@@ -25,6 +25,7 @@ use super::caller::Requester;
 use super::errno::Errno;
 use super::file::OpenFile;
 use super::handles::HandleId;
+use super::lost_locks::{Fence, Job};
 use crate::ledger::{Entry, Ledger, Record};
 
 /// Requests that wait for locks at one time. Each has a thread of a program that waits with it.
@@ -65,6 +66,8 @@ pub struct Locks {
     waiting: Semaphore,
     /// The requests for locks that are in progress.
     asking: Mutex<Vec<Locker>>,
+    /// Lock order: `owners`, then this.
+    pub(super) fence: Fence,
     ledger: Option<Arc<Ledger>>,
 }
 
@@ -78,16 +81,22 @@ struct Owner {
     holds: bool,
     /// The last process that asked for a lock. It may end before the lock does.
     locker: Option<Locker>,
+    /// That process's job. It is unknown after the crash of a worker.
+    job: Option<Job>,
+    /// False for the locks of a worker of 0.5.0, which may not have listed them for the client.
+    is_reclaimable: bool,
+    /// Its locks have outlasted a session.
+    is_reclaimed: bool,
 }
 
 /// Keeps a request in `Locks::asking`, and then records it with its owner.
-struct Asking<'a>(&'a Locks, Locker);
+struct Asking<'a>(&'a Locks, Locker, Job);
 
 impl Drop for Asking<'_> {
     fn drop(&mut self) {
-        let Asking(locks, locker) = *self;
+        let Asking(locks, locker, job) = *self;
         if let Some(noted) = locks.owners.lock().get_mut(&locker.inode).and_then(|all| all.get_mut(&locker.owner)) {
-            noted.locker = Some(locker);
+            (noted.locker, noted.job) = (Some(locker), Some(job));
         }
         let mut asking = locks.asking.lock();
         if let Some(at) = asking.iter().rposition(|other| *other == locker) {
@@ -103,6 +112,10 @@ pub struct SavedOwner {
     session: SessionId,
     handles: Vec<HandleId>,
     holds: bool,
+    #[serde(default)]
+    job: Option<Job>,
+    #[serde(default)]
+    is_reclaimable: bool,
 }
 
 /// The end of a handle with locks: until it is dropped, requests for locks on the inode wait.
@@ -121,6 +134,7 @@ impl Locks {
             ended: Notify::new(),
             waiting: Semaphore::new(WAITING_MAX),
             asking: Mutex::default(),
+            fence: Fence::default(),
             ledger,
         }
     }
@@ -130,25 +144,70 @@ impl Locks {
         for (&inode, owners) in self.owners.lock().iter() {
             for (&owner, noted) in owners {
                 let handles = noted.handles.keys().copied().map(HandleId).collect();
-                saved.push(SavedOwner { inode, owner, session: noted.session, handles, holds: noted.holds });
+                let Owner { session, holds, job, is_reclaimable, .. } = *noted;
+                saved.push(SavedOwner { inode, owner, session, handles, holds, job, is_reclaimable });
             }
         }
         saved
     }
 
     pub(super) fn restore(&self, saved: Vec<SavedOwner>) {
-        for SavedOwner { inode, owner, session, handles, holds } in saved {
+        for SavedOwner { inode, owner, session, handles, holds, job, is_reclaimable } in saved {
             handles.into_iter().for_each(|handle| self.note(inode, owner, handle, session));
-            if holds {
-                self.held(inode, owner);
+            if let Some(noted) = self.owners.lock().get_mut(&inode).and_then(|owners| owners.get_mut(&owner)) {
+                (noted.holds, noted.job, noted.is_reclaimable) = (holds, job, is_reclaimable);
             }
         }
+    }
+
+    /// As `LockOwners::transfer`. An owner that has lost its locks keeps the expired session, and its job is fenced.
+    pub(super) fn transfer(&self, from: SessionId, heir: Option<SessionId>, lost: &[InodeId]) -> bool {
+        let mut has_lost = false;
+        for (&inode, owners) in self.owners.lock().iter_mut() {
+            for (&owner, noted) in owners.iter_mut().filter(|(_, noted)| noted.session == from) {
+                match heir.filter(|_| !noted.holds || noted.is_reclaimable && !lost.contains(&inode)) {
+                    Some(heir) => {
+                        (noted.session, noted.is_reclaimed) = (heir, noted.holds);
+                        for (handle, entry) in &mut noted.handles {
+                            *entry = self.record(HandleId(*handle), inode, owner, heir);
+                        }
+                    }
+                    None => {
+                        has_lost = true;
+                        let process = noted.locker.map(|locker| locker.process);
+                        tracing::error!(%inode, process, "a program has lost its lock, and cannot write until it unlocks");
+                        noted.job.into_iter().for_each(|job| self.fence.raise(inode, owner, job));
+                    }
+                }
+            }
+        }
+        has_lost
+    }
+
+    /// Fences the jobs that hold locks on these files, and returns whether there are any.
+    pub(super) fn fence_holders(&self, files: &[InodeId]) -> bool {
+        let (owners, mut has_holders) = (self.owners.lock(), false);
+        for inode in files {
+            for (owner, noted) in owners.get(inode).into_iter().flatten().filter(|(_, noted)| noted.holds) {
+                has_holders = true;
+                noted.job.into_iter().for_each(|job| self.fence.raise(*inode, *owner, job));
+            }
+        }
+        has_holders
+    }
+
+    pub(super) fn are_reclaimed(&self, inode: InodeId) -> bool {
+        !self.none() && self.owners.lock().get(&inode).is_some_and(|all| all.values().any(|noted| noted.is_reclaimed))
+    }
+
+    fn record(&self, handle: HandleId, inode: InodeId, owner: LockOwner, session: SessionId) -> Option<Arc<Entry>> {
+        self.ledger.as_ref()?.add(Record::Lock(handle, inode, owner, session)).map(Arc::new)
     }
 
     fn ask(&self, who: Requester, inode: InodeId, request: LockRequest) -> Asking<'_> {
         let locker = Locker { inode, owner: request.owner, process: request.process, uid: who.uid };
         self.asking.lock().push(locker);
-        Asking(self, locker)
+        Asking(self, locker, Job::of(who))
     }
 
     pub(super) fn none(&self) -> bool {
@@ -169,12 +228,18 @@ impl Locks {
     pub(super) fn note(&self, inode: InodeId, owner: LockOwner, handle: HandleId, session: SessionId) {
         let mut owners = self.owners.lock();
         let of_inode = owners.entry(inode).or_default();
-        let noted =
-            of_inode.entry(owner).or_insert(Owner { session, handles: BTreeMap::new(), holds: false, locker: None });
-        noted
-            .handles
-            .entry(handle.0)
-            .or_insert_with(|| self.ledger.as_ref()?.add(Record::Lock(handle, inode, owner, session)).map(Arc::new));
+        let new = Owner {
+            session,
+            handles: BTreeMap::new(),
+            holds: false,
+            locker: None,
+            job: None,
+            is_reclaimable: true,
+            is_reclaimed: false,
+        };
+        let noted = of_inode.entry(owner).or_insert(new);
+        let session = noted.session;
+        noted.handles.entry(handle.0).or_insert_with(|| self.record(handle, inode, owner, session));
         self.locked.store(owners.len(), Ordering::Release);
     }
 
@@ -186,6 +251,7 @@ impl Locks {
 
     fn forget(&self, inode: InodeId, owner: LockOwner) {
         let mut owners = self.owners.lock();
+        self.fence.lift(inode, owner);
         if let Some(of_inode) = owners.get_mut(&inode) {
             of_inode.remove(&owner);
             if of_inode.is_empty() {
@@ -195,17 +261,14 @@ impl Locks {
         self.locked.store(owners.len(), Ordering::Release);
     }
 
-    /// Owners whose locks came through a handle, with their sessions.
-    fn through(&self, inode: InodeId, handle: HandleId) -> Vec<(LockOwner, SessionId)> {
+    /// Owners whose locks came through a handle.
+    fn through(&self, inode: InodeId, handle: HandleId) -> Vec<LockOwner> {
         if self.none() {
             return Vec::new();
         }
         let owners = self.owners.lock();
         let of_inode = owners.get(&inode).into_iter().flatten();
-        of_inode
-            .filter(|(_, noted)| noted.handles.contains_key(&handle.0))
-            .map(|(owner, noted)| (*owner, noted.session))
-            .collect()
+        of_inode.filter(|(_, noted)| noted.handles.contains_key(&handle.0)).map(|(owner, _)| *owner).collect()
     }
 
     /// Waits until no handle of the inode is about to give its locks back: a program that was told that its
@@ -261,13 +324,13 @@ impl Fs {
         let inode = open.client_file().inode();
         self.locks.wait_for_ends(inode).await;
         let Some(mode) = request.mode else { return self.unlock(&open, request.owner, request.range).await };
-        let (claim, session) = (request.claim(mode), self.lock_session(inode, request.owner).await?);
+        let claim = request.claim(mode);
         let _asking = self.locks.ask(who, inode, request);
         let database = self.database_to_join(inode, request.range);
         if let Some(database) = &database {
             self.require_only_mount(inode, claim, database).await?;
         }
-        self.take(handle, &open, session, claim, Chance::Now).await?;
+        self.take(handle, &open, claim, Chance::Now).await?;
         if let Some(database) = &database
             && let Err(error) = Box::pin(self.join_database(who, inode, claim, database)).await
         {
@@ -294,12 +357,12 @@ impl Fs {
         let open = self.handles.file(handle)?;
         let inode = open.client_file().inode();
         self.locks.wait_for_ends(inode).await;
-        let (claim, session) = (request.claim(mode), self.lock_session(inode, request.owner).await?);
+        let (claim, mut session) = (request.claim(mode), self.lock_session(inode, request.owner).await?);
         let _asking = self.locks.ask(who, inode, request);
         let is_flock = claim.owner.space == LockSpace::Whole;
         if is_flock && self.locks.owner(inode, claim.owner).is_some() {
             // flock(2): a lock that is converted is given up first if the new one is not to be had at once.
-            match self.take(handle, &open, session, claim, Chance::Now).await {
+            match self.take(handle, &open, claim, Chance::Now).await {
                 Err(Errno::WOULD_BLOCK) => self.unlock(&open, claim.owner, claim.range).await?,
                 done => return done.map(drop),
             }
@@ -314,18 +377,25 @@ impl Fs {
             *pass = None;
             let chance = tokio::select! {
                 // Only `fcntl` reports deadlocks.
-                chance = self.dfs.await_lock(session, inode, claim, !is_flock) => chance?,
+                chance = self.dfs.await_lock(session, inode, claim, !is_flock) => chance,
                 () = &mut interrupted => {
                     self.dfs.stop_waiting(session, inode, claim);
                     return Err(Errno::INTERRUPTED);
                 }
+            };
+            let chance = match chance {
+                Err(error) if error.kind == ErrorKind::NoLocks && !self.dfs.holds_session(session).await? => {
+                    session = self.lock_session(inode, claim.owner).await?;
+                    continue;
+                }
+                chance => chance?,
             };
             queued |= chance != Chance::Here;
             if chance == Chance::NotYet {
                 continue;
             }
             *pass = Some(self.admission.pass(Gate::Locks).await);
-            let is_local = match self.take(handle, &open, session, claim, chance).await {
+            let is_local = match self.take(handle, &open, claim, chance).await {
                 Err(Errno::WOULD_BLOCK) => continue,
                 taken => taken?,
             };
@@ -343,12 +413,40 @@ impl Fs {
         if self.handles.has_lost_lock(inode) {
             return Err(Errno::NO_LOCKS);
         }
-        let Some(noted) = self.locks.owner(inode, owner) else { return Ok(self.dfs.lock_session_for(inode).await?) };
-        if self.dfs.holds_session(noted.session).await? { Ok(noted.session) } else { Err(Errno::NO_LOCKS) }
+        match self.valid_session(inode, owner).await? {
+            Some(session) => Ok(session),
+            None => Ok(self.dfs.lock_session_for(inode).await?),
+        }
+    }
+
+    /// The session that has the owner's locks, if it has any. After an expiry this waits until the client has reclaimed
+    /// them, and fails with ENOLCK if they are lost.
+    async fn valid_session(&self, inode: InodeId, owner: LockOwner) -> Result<Option<SessionId>, Errno> {
+        let mut expired = None;
+        while let Some(Owner { session, .. }) = self.locks.owner(inode, owner) {
+            if self.dfs.holds_session(session).await? {
+                return Ok(Some(session));
+            }
+            if expired.replace(session) == Some(session) {
+                return Err(Errno::NO_LOCKS);
+            }
+            await_reclaim(&self.dfs, session).await?;
+        }
+        Ok(None)
     }
 
     /// Says whether the cluster was not asked.
-    async fn take(
+    async fn take(&self, handle: HandleId, open: &OpenFile, claim: LockClaim, chance: Chance) -> Result<bool, Errno> {
+        loop {
+            let session = self.lock_session(open.client_file().inode(), claim.owner).await?;
+            match self.take_in(handle, open, session, claim, chance).await {
+                Err(Errno::NO_LOCKS) if !self.dfs.holds_session(session).await? => {}
+                taken => return taken,
+            }
+        }
+    }
+
+    async fn take_in(
         &self,
         handle: HandleId,
         open: &OpenFile,
@@ -413,24 +511,32 @@ impl Fs {
     /// lost before.
     pub(super) async fn give_back(&self, inode: InodeId, owner: LockOwner, range: LockRange) -> Result<(), Errno> {
         let _alone = self.locks.gate(inode).lock().await;
-        let Some(noted) = self.locks.owner(inode, owner) else { return Ok(()) };
-        let outcome = self.dfs.unlock(noted.session, inode, owner, range).await;
-        let lost = matches!(&outcome, Err(error) if error.kind == ErrorKind::NoLocks)
-            && self.dfs.holds_session(noted.session).await != Ok(true);
-        if lost || (outcome.is_ok() && range == LockRange::ALL) {
-            self.locks.forget(inode, owner);
+        loop {
+            let session = match self.valid_session(inode, owner).await {
+                Ok(Some(session)) => session,
+                Err(Errno::NO_LOCKS) => {
+                    self.locks.forget(inode, owner);
+                    return Err(Errno::NO_LOCKS);
+                }
+                other => return other.map(drop),
+            };
+            match self.dfs.unlock(session, inode, owner, range).await {
+                Err(error) if error.kind == ErrorKind::NoLocks && !self.dfs.holds_session(session).await? => continue,
+                unlocked => unlocked?,
+            }
+            if range == LockRange::ALL {
+                self.locks.forget(inode, owner);
+            }
+            return Ok(());
         }
-        Ok(outcome?)
     }
 
     /// Fails with EIO if a lock that came through this handle has been lost: what is read or written now
     /// would not be what the lock was to protect.
     pub(super) async fn check_locks(&self, handle: HandleId, inode: InodeId) -> Result<(), Errno> {
-        for (_, session) in self.locks.through(inode, handle) {
-            if !self.dfs.holds_session(session).await? {
-                tracing::warn!(%inode, "a lock was lost because its session expired");
-                return Err(Errno::IO);
-            }
+        for owner in self.locks.through(inode, handle) {
+            let valid = self.valid_session(inode, owner).await;
+            valid.map_err(|errno| if errno == Errno::NO_LOCKS { Errno::IO } else { errno })?;
         }
         Ok(())
     }
@@ -465,7 +571,7 @@ impl Fs {
     /// Gives back what was locked through a handle that has ended. Nobody hears of an error; the end of the
     /// session takes what is left.
     pub(super) async fn unlock_handle(&self, handle: HandleId, inode: InodeId, open: Option<&OpenFile>) {
-        for (owner, _) in self.locks.through(inode, handle) {
+        for owner in self.locks.through(inode, handle) {
             if let Some(open) = open
                 && let Err(error) = self.store_for_next(open, owner).await
             {

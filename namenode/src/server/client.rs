@@ -249,6 +249,11 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
     }
     check_caller(&caller)?;
     heard(namenode, holder, id.session).await?;
+    if let Origin::Session(Some(Qualifier::Reclaim { from })) = &origin
+        && namenode.read(|view| rows::session(view, *from))?.is_some()
+    {
+        return Err(WireError::new(ErrorKind::Unavailable, format!("session {from} has not ended yet")));
+    }
     let effects = Effects::of(&op);
     let Effects { name, grows, locks, returns_delegation, detaches_tree, closes_session, .. } = effects;
     let is_committing_mount = !effects.commits.is_empty() && namenode.term.tokens.uses_tokens(id.session);

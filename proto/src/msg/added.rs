@@ -194,6 +194,12 @@ pub enum Qualifier {
     /// For an empty `SetAttr` of a directory by root: the session's mirror must not undo other clients' changes of
     /// attributes below it. See `client/MIRROR.md`, section 3.8.
     TrackConflicts(Tracking),
+    /// For a `Lock`: it fails with `NoLocks` unless `from`, an expired session of the same key, had locks on the file, and
+    /// no other session has taken a conflicting one since.
+    Reclaim { from: crate::SessionId },
+    /// For a `MakeMasked`: the new inode gets this number, if `from`, an expired session of the same key, had reserved it and
+    /// has not used it.
+    Numbered { from: crate::SessionId, inode: crate::InodeId },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -228,6 +234,8 @@ impl Qualifier {
             Qualifier::Unshare { .. } => matches!(op, Op::RemoveXattr { .. }),
             Qualifier::Journaled { .. } => matches!(op, Op::Sequence { .. }),
             Qualifier::Leased => matches!(op, Op::BeginJournal { .. }),
+            Qualifier::Reclaim { .. } => matches!(op, Op::Lock { .. }),
+            Qualifier::Numbered { .. } => matches!(op, Op::MakeMasked { .. }),
             Qualifier::InheritLocks { .. } => matches!(op, Op::Release { inodes } if inodes.is_empty()),
         }
     }

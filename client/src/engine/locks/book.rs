@@ -56,6 +56,10 @@ impl Book {
         SavedBook { session: self.session, held: self.held().collect(), doubtful: self.doubtful }
     }
 
+    pub fn holding(session: SessionId, held: Vec<LockClaim>, now: Instant) -> Book {
+        Book::restored(SavedBook { session, held, doubtful: false }, now)
+    }
+
     pub fn restored(SavedBook { session, held, doubtful }: SavedBook, now: Instant) -> Book {
         let held = held.into_iter().map(|claim| Held { session, claim }).collect();
         Book { held, doubtful, ..Book::new(session, now) }

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dfs_proto::msg::meta::LockClaim;
 use dfs_proto::{InodeId, SessionId};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -29,6 +30,10 @@ pub(crate) struct Books {
 impl Books {
     pub fn restore(&self, inode: InodeId, saved: SavedBook) {
         self.books.lock().insert(inode, self.share(inode, Book::restored(saved, Instant::now())));
+    }
+
+    pub(super) fn reclaimed(&self, inode: InodeId, heir: SessionId, held: Vec<LockClaim>) {
+        self.books.lock().insert(inode, self.share(inode, Book::holding(heir, held, Instant::now())));
     }
 
     pub fn has(&self, inode: InodeId) -> bool {

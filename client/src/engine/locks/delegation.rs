@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use tracing::debug;
 
 use super::book::{Book, LOCK_TURN, SavedBook};
-use crate::cluster::session::Session;
+use crate::cluster::session::{Session, session_lost};
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
 use crate::engine::rights::{self, Asking, Steps};
@@ -127,10 +127,13 @@ impl Steps for LockReturn {
     }
 
     /// The next holder of a lock has to find what was written under the earlier ones.
-    async fn store(&self, client: &Arc<Client>, _: &Arc<Session>) -> Result<()> {
+    async fn store(&self, client: &Arc<Client>, session: &Arc<Session>) -> Result<()> {
         let Some(file) = client.files.get(self.inode) else { return Ok(()) };
-        match client.flush(&file, Deadline::after(client.options.op_deadline)).await {
-            Err(error) if error.kind.retryable() => Err(error),
+        // After an expiry the flush waits for the replay, which waits for the book.
+        let flush = client.flush(&file, Deadline::after(client.options.op_deadline));
+        match session.expired.run_until_cancelled(flush).await {
+            None => Err(session_lost()),
+            Some(Err(error)) if error.kind.retryable() => Err(error),
             // The file's descriptors report data that is lost for good.
             _ => Ok(()),
         }

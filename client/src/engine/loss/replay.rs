@@ -5,12 +5,13 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use dfs_proto::internal::{PREVIOUS_RULES, Qualifier};
 use dfs_proto::limits::SEQUENCE_MAX;
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::backup::{BackupReply, BackupRequest};
 use dfs_proto::msg::meta::{Answer, MetaReply, MetaRequest, Op, OpReply, Query, RenameMode, Step};
 use dfs_proto::xattr::{ACCESS_ACL, DEFAULT_ACL};
-use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name};
+use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name, SessionId};
 use futures::future::join_all;
 use tracing::{info, warn};
 
@@ -21,12 +22,17 @@ use crate::cluster::session::{Session, session_lost};
 use crate::config::{ClusterConfig, NodeAddr, Options};
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
+use crate::engine::locks::reclaim::Reclaim;
 use crate::engine::open::Handle;
 use crate::engine::private::Unsent;
 use crate::error::{Error, Result, unexpected_answer};
 use crate::mode::OpenMode;
 
 const SET_ID_BITS: u16 = 0o6000;
+
+/// Under earlier rules the leader refuses `Qualifier::Numbered`, and a replayed inode gets a new number.
+const NUMBERED_RULES: u32 = 9;
+const _: () = assert!(NUMBERED_RULES > PREVIOUS_RULES);
 
 /// Files that are written before the replay waits for their commit.
 const WRITTEN_MAX: usize = 256;
@@ -44,10 +50,12 @@ impl Drop for Replaying {
 }
 
 impl Client {
-    /// Ends the mount's session, and replays its pending changes in the background. The caller holds `Losses::dropping`.
+    /// Ends the mount's session. In the background, it reclaims the locks and replays the pending changes. The caller holds
+    /// `Losses::dropping`.
     pub(crate) fn expire_and_replay(self: &Arc<Self>, session: &Session) {
         self.losses.replays.send_modify(|count| *count += 1);
         let replaying = Replaying(self.clone());
+        let reclaim = Reclaim::begin(self, session.id());
         self.sessions.forget(session.id());
         self.losses.activity.take_over(session.id());
         self.watch.session_over();
@@ -56,16 +64,25 @@ impl Client {
         self.abandon_writes(&session_lost(), |file| drop(files.insert(file.inode, self.take_unsaved(file))));
         self.files.session_over();
         files.retain(|_, unsaved| !unsaved.pieces.is_empty());
-        if steps.is_empty() && files.is_empty() {
+        let expired = session.id();
+        let has_changes = !steps.is_empty() || !files.is_empty();
+        if !has_changes && reclaim.is_none() {
             return;
         }
-        let holds_locks = self.losses.mount.get().is_some_and(|mount| (mount.holds_locks)());
         tokio::spawn(async move {
-            let (helper, mount) = (replaying.0.second_client(), replaying.0.clone());
+            let (mount, mut has_lost_locks) = (replaying.0.clone(), false);
+            if let Some(reclaim) = reclaim {
+                let reclaiming = mount.stopped.run_until_cancelled(Box::pin(reclaim.run(&mount)));
+                has_lost_locks = mount.losses.abandoned.run_until_cancelled(reclaiming).await.flatten().unwrap_or(true);
+            }
+            if !has_changes {
+                return;
+            }
+            let helper = mount.second_client();
             let replay = async {
                 let client = helper.as_ref().map_err(Error::clone)?;
                 mount.await_recovered_cluster().await;
-                Ok(Replay::new(client, &files, Known::new(&steps, &files)).run(&steps, holds_locks).await)
+                Ok(Replay::new(client, expired, &files, Known::new(&steps, &files)).run(&steps, has_lost_locks).await)
             };
             let ended = || Err(Error::new(ErrorKind::Unavailable, "the mount ended before the change was stored"));
             let outcome = mount.losses.abandoned.run_until_cancelled(Box::pin(replay)).await.unwrap_or_else(ended);
@@ -145,7 +162,9 @@ impl Client {
             unsaved.file.inner.lock().failures.note(expired(cause));
             self.data_lost(unsaved, &expired(cause));
         }
-        self.watch.lent.take_back_soon(failed.files.into_keys().collect());
+        let lost: Vec<_> = failed.files.into_keys().collect();
+        self.losses.lock_owners().into_iter().for_each(|owners| owners.data_lost(&lost));
+        self.watch.lent.take_back_soon(lost);
     }
 }
 
@@ -159,6 +178,7 @@ struct Failed {
 /// Inode numbers are those of the expired session, except in requests and their answers.
 struct Replay<'a> {
     client: &'a Arc<Client>,
+    expired: SessionId,
     files: &'a BTreeMap<InodeId, Unsaved>,
     known: Known,
     /// The numbers of the inodes that the replay creates. `None` until it has.
@@ -209,12 +229,17 @@ fn restricts(op: &Op, attr: &Attr) -> bool {
 }
 
 impl<'a> Replay<'a> {
-    fn new(client: &'a Arc<Client>, files: &'a BTreeMap<InodeId, Unsaved>, known: Known) -> Replay<'a> {
+    fn new(
+        client: &'a Arc<Client>,
+        expired: SessionId,
+        files: &'a BTreeMap<InodeId, Unsaved>,
+        known: Known,
+    ) -> Replay<'a> {
         let (numbers, untouched, lost_links, written, failed, outage) = Default::default();
-        Replay { client, files, known, numbers, untouched, lost_links, written, failed, outage }
+        Replay { client, expired, files, known, numbers, untouched, lost_links, written, failed, outage }
     }
 
-    async fn run(mut self, steps: &[Unsent], holds_locks: bool) -> Failed {
+    async fn run(mut self, steps: &[Unsent], has_lost_locks: bool) -> Failed {
         let applied = self.applied(steps).await.unwrap_or_else(|error| {
             self.outage = Some(error);
             0
@@ -228,7 +253,7 @@ impl<'a> Replay<'a> {
         for (inode, unsaved) in self.files {
             if unsaved.is_removed && unsaved.is_open {
                 self.failed.files.insert(*inode, Error::new(ErrorKind::Stale, "the file has no name"));
-            } else if holds_locks && unsaved.is_open {
+            } else if has_lost_locks && unsaved.is_open {
                 // A lock on any file may protect this one, and another client may have that lock now.
                 self.failed.files.insert(*inode, Error::new(ErrorKind::NoLocks, "the mount has lost its locks"));
             } else if !made.contains(inode)
@@ -358,6 +383,13 @@ impl<'a> Replay<'a> {
                 client.discard(&handle.file);
                 self.note_outage(&error);
                 self.failed.files.entry(*inode).or_insert(error);
+            } else if handle.file.inode == *inode {
+                // The mount would otherwise take this commit for another client's, and refuse the stores of mappings.
+                let attr = handle.file.inner.lock().attr.clone();
+                let mut inner = self.files[inode].file.inner.lock();
+                let foreign_changes = inner.foreign_changes;
+                inner.observe(&attr);
+                inner.foreign_changes = foreign_changes;
             }
         }
     }
@@ -436,7 +468,12 @@ impl<'a> Replay<'a> {
         let unsaved = files.get(&inode).filter(|_| !self.failed.files.contains_key(&inode));
         self.is_untouched(&step.caller, *parent).await?;
         (*parent, *exclusive, *open, *private) = (self.number(*parent)?, true, unsaved.map(|_| (false, true)), false);
-        let (attr, grant) = match self.client.mutate(&step.caller, op).await {
+        let numbered = Qualifier::Numbered { from: self.expired, inode };
+        let made = match self.client.mutate_qualified(&step.caller, op.clone(), Some(numbered)).await {
+            Err(error) if error.kind == ErrorKind::NotSupported => self.client.mutate(&step.caller, op).await,
+            made => made,
+        };
+        let (attr, grant) = match made {
             Ok(OpReply::Made { attr, grant, .. }) => (attr, grant),
             Ok(_) => return Err(unexpected_answer("Make")),
             Err(error) if error.kind == ErrorKind::Exists => return Err(conflict()),

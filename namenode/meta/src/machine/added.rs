@@ -57,6 +57,8 @@ pub enum AddedCommand {
     SeparateSecrets(dfs_proto::CapabilityKey),
     /// Narrows the confirmed keys by a datanode's copy.
     NarrowKeys(dfs_proto::internal::ConfirmedKeys),
+    /// The session is being evicted, so its mount can reclaim nothing.
+    Forfeit(dfs_proto::SessionId),
 }
 
 impl From<AddedCommand> for Body {
@@ -84,6 +86,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, command: &AddedCommand) -> Result<Reply, Fa
         AddedCommand::Qualified { .. } => Err(Fault("a qualified mutation has another qualifier".into()).into()),
         AddedCommand::ConfirmKeys(keys) => super::backup::confirmation::apply(tx, keys).map(|()| Reply::Done),
         AddedCommand::NarrowKeys(copy) => super::backup::confirmation::narrow(tx, copy).map(|()| Reply::Done),
+        AddedCommand::Forfeit(session) => Ok(super::ops::expired::forfeit(tx, *session).map(|()| Reply::Done)?),
         AddedCommand::RecountSnapshots => Ok(snapshots::recount(tx).map(|()| Reply::Done)?),
         AddedCommand::RestoreSettings(command) => command.apply(tx).map(|()| Reply::Done),
         AddedCommand::OwnerQuota { directory, change } => {

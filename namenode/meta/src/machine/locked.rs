@@ -71,6 +71,8 @@ pub(crate) fn admit(
             | Qualifier::Unshare { .. }
             | Qualifier::Journaled { .. }
             | Qualifier::InheritLocks { .. }
+            | Qualifier::Reclaim { .. }
+            | Qualifier::Numbered { .. }
             | Qualifier::TrackConflicts(_)
             | Qualifier::Leased,
         ) => {}
@@ -162,6 +164,7 @@ pub(crate) fn admit_command(tx: &Tx<'_>, body: &Body) -> Result<(), Failure> {
             | AddedCommand::Transaction(_)
             | AddedCommand::ConfirmKeys(_)
             | AddedCommand::NarrowKeys(_)
+            | AddedCommand::Forfeit(_)
             | AddedCommand::RateLimit(_)
             | AddedCommand::RevokeJournal { .. } => None,
         },

@@ -10,6 +10,7 @@ pub(crate) mod compact;
 pub(crate) mod concat;
 pub(crate) mod datanode;
 pub(crate) mod delegate;
+pub(crate) mod expired;
 pub(crate) mod fallocate;
 pub(crate) mod genesis;
 pub(crate) mod journal;

@@ -30,6 +30,7 @@
 //! | `Counters` | `migrations`; `mount root/`, session; `moved/`, inode; `old directory/`, inode | The rows of `migration`: moves into junctions |
 //! | `Counters` | `mirror targets`; `mirror target/`, inode | The rows of `mirror`: changes that a pass must not undo |
 //! | `Counters` | `heir/`, session | `heirs::HeirRow` |
+//! | `Counters` | `expired-locks/`, inode; `expired-session/`, session; `forfeit/`, session | The rows of `expired`: what an expired mount can reclaim |
 //! | `Counters` | `loss/`, session | [`losses::LossRow`] |
 //! | `Counters` | `truncation/`, inode | [`truncations::TruncationRow`] |
 //! | `Counters` | `setting/KEY` | [`SettingRow`]: a cluster setting |
@@ -90,6 +91,7 @@ pub(crate) mod confirmation;
 mod delegations;
 mod domains;
 mod duties;
+pub(crate) mod expired;
 pub mod feed;
 mod files;
 pub mod forming;

@@ -122,13 +122,57 @@ fn lock_open_file(file: &File, kind: i32, wait: bool) -> nix::Result<()> {
     fcntl(file, request).map(|_| ())
 }
 
+#[test]
+fn a_mount_reports_the_locks_that_another_mount_has_taken_and_keeps_the_others() {
+    promised(
+        "Reads, `fsync` and `close` through a descriptor whose lock was lost fail with `EIO`, and locking and unlocking \
+         with `ENOLCK`, until the lock is given up or the descriptor closed.",
+    );
+    promised("Every descriptor on the mount that is open for writing fails with `EIO` until it is closed");
+    let bed = Bed::start_with_mounts(1, 3, 2, &[SHORT_LEASE]);
+    let (here, there) = (bed.cluster.mount(0), bed.cluster.mount(1));
+    let names = ["whole", "kept", "range", "unlocked"];
+    names.into_iter().for_each(|name| fs::write(here.join(name), b"before").unwrap());
+    let [whole, kept] = ["whole", "kept"].map(|name| File::open(here.join(name)).unwrap());
+    let [range, unlocked] = ["range", "unlocked"].map(|name| open(&here.join(name)));
+    [&whole, &kept].into_iter().for_each(|file| flock(file, FlockOperation::LockExclusive).unwrap());
+    lock_open_file(&range, libc::F_WRLCK, false).unwrap();
+    let [whole_there, kept_there, range_there, _] = names.map(|name| open(&there.join(name)));
+
+    let still = fault::process::pause(&bed.cluster, "m1").unwrap();
+    // This waits for the end of the lease.
+    flock(&whole_there, FlockOperation::LockExclusive).unwrap();
+    lock_open_file(&range_there, libc::F_WRLCK, true).unwrap();
+    whole_there.write_all_at(b"theirs", 0).unwrap();
+    still.undo().unwrap();
+
+    let mut bytes = [0; 6];
+    for file in [&whole, &range, &unlocked] {
+        expect_errno(file.sync_all(), Errno::IO);
+        expect_errno(file.read_exact_at(&mut bytes, 0), Errno::IO);
+    }
+    expect_errno(unlocked.write_all_at(b"ours", 0), Errno::IO);
+    expect_errno(fs::write(here.join("new"), b"new"), Errno::IO);
+    kept.read_exact_at(&mut bytes, 0).unwrap();
+    assert_eq!(flock(&kept_there, FlockOperation::NonBlockingLockExclusive), Err(Errno::WOULDBLOCK));
+    assert_eq!(flock(&whole, FlockOperation::NonBlockingLockExclusive), Err(Errno::NOLCK));
+    assert_eq!(nix::unistd::close(range.into_raw_fd()), Err(nix::errno::Errno::EIO));
+    assert_eq!(flock(&whole, FlockOperation::Unlock), Err(Errno::NOLCK));
+    // That gave it up.
+    assert_eq!(flock(&whole, FlockOperation::NonBlockingLockExclusive), Err(Errno::WOULDBLOCK));
+
+    drop((whole_there, range_there, kept));
+    flock(&kept_there, FlockOperation::LockExclusive).unwrap();
+    flock(&whole, FlockOperation::LockExclusive).unwrap();
+    lock_open_file(&open(&here.join("range")), libc::F_WRLCK, true).unwrap();
+    whole.read_exact_at(&mut bytes, 0).unwrap();
+    assert_eq!(&bytes, b"theirs");
+    fs::write(here.join("new"), b"new").unwrap();
+}
+
 /// It stands still, so it learns of nothing until it goes on, and then of all at once.
 #[test]
 fn a_mount_that_stood_still_beyond_its_lease_says_what_it_has_lost() {
-    promised(
-        "reads, writes, `fsync` and `close` through a descriptor whose lock was lost fail with `EIO`, locking and \
-         unlocking with `ENOLCK`, until the lock is given up or the descriptor closed.",
-    );
     promised(
         "Through each descriptor of a file that has lost bytes the next `write`, `fsync` or `close` fails with `EIO`;",
     );
@@ -150,15 +194,11 @@ fn a_mount_that_stood_still_beyond_its_lease_says_what_it_has_lost() {
         fs::write(here.join(name), b"before").unwrap();
         open(&here.join(name))
     };
-    let [whole, range, clean] = ["whole", "range", "clean"].map(before);
+    let clean = before("clean");
     let [written, synced, closed] = ["written", "synced", "closed"].map(before);
     let [not_written, late] = ["synced", "closed"].map(|name| open(&here.join(name)));
     let nameless = before("nameless");
     fs::remove_file(there.join("nameless")).unwrap();
-    flock(&whole, FlockOperation::LockExclusive).unwrap();
-    lock_open_file(&range, libc::F_WRLCK, false).unwrap();
-    let (whole_there, range_there) = (open(&there.join("whole")), open(&there.join("range")));
-    assert_eq!(flock(&whole_there, FlockOperation::NonBlockingLockExclusive), Err(Errno::WOULDBLOCK));
 
     // Without datanodes to take them the bytes stay in the mount's memory.
     let datanodes: Vec<Fault> =
@@ -168,26 +208,13 @@ fn a_mount_that_stood_still_beyond_its_lease_says_what_it_has_lost() {
     }
     let still = fault::process::pause(&bed.cluster, "m1").unwrap();
     datanodes.into_iter().for_each(|fault| fault.undo().unwrap());
-    // They come free with the lease.
-    flock(&whole_there, FlockOperation::LockExclusive).unwrap();
-    lock_open_file(&range_there, libc::F_WRLCK, true).unwrap();
-    whole_there.write_all_at(b"theirs", 0).unwrap();
+    // This waits for the end of the lease.
+    for name in ["written", "synced", "closed"] {
+        fs::write(there.join(name), b"before").unwrap();
+    }
     still.undo().unwrap();
 
     let mut bytes = [0; 6];
-    for file in [&whole, &range] {
-        expect_errno(file.write_all_at(b"ours", 0), Errno::IO);
-        expect_errno(file.read_exact_at(&mut bytes, 0), Errno::IO);
-        expect_errno(file.sync_all(), Errno::IO);
-    }
-    assert_eq!(flock(&whole, FlockOperation::NonBlockingLockExclusive), Err(Errno::NOLCK));
-    assert_eq!(lock_open_file(&range, libc::F_WRLCK, false), Err(nix::errno::Errno::ENOLCK));
-    assert_eq!(nix::unistd::close(range.into_raw_fd()), Err(nix::errno::Errno::EIO));
-    assert_eq!(flock(&whole, FlockOperation::Unlock), Err(Errno::NOLCK));
-    // That gave it up.
-    assert_eq!(flock(&whole, FlockOperation::NonBlockingLockExclusive), Err(Errno::WOULDBLOCK));
-    whole.read_exact_at(&mut bytes, 0).unwrap();
-
     // A write may come before the mount knows of the loss, and is lost then.
     if let Err(error) = written.write_all_at(b"again", 20) {
         expect_errno(Err::<(), _>(error), Errno::IO);
@@ -220,12 +247,6 @@ fn a_mount_that_stood_still_beyond_its_lease_says_what_it_has_lost() {
         assert_eq!(fs::read_to_string(there.join(name)).unwrap(), content, "{name}");
     }
 
-    drop((whole_there, range_there));
-    let (whole, range) = (open(&here.join("whole")), open(&here.join("range")));
-    flock(&whole, FlockOperation::LockExclusive).unwrap();
-    lock_open_file(&range, libc::F_WRLCK, true).unwrap();
-    whole.read_exact_at(&mut bytes, 0).unwrap();
-    assert_eq!(&bytes, b"theirs");
     fs::write(here.join("new"), b"new").unwrap();
     assert_eq!(fs::read(there.join("new")).unwrap(), b"new");
     bed.expect_healthy();

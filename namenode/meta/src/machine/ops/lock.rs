@@ -2,12 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use dfs_proto::internal::Qualifier;
 use dfs_proto::limits::{LOCKS_PER_INODE_MAX, LOCKS_PER_SESSION_MAX};
 use dfs_proto::msg::meta::{LockClaim, LockOwner, LockRange, LockSpace, OpReply};
 use dfs_proto::{ErrorKind, InodeId, SessionId};
 
 use crate::machine::apply::Client;
 use crate::machine::command::Event;
+use crate::machine::ops::expired;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::usage::shifted;
 use crate::machine::{past, tree};
@@ -23,6 +25,9 @@ pub(crate) fn lock(
 ) -> Result<OpReply, Failure> {
     require_sound(claim.owner, &claim.range)?;
     require_there(tx.view(), inode)?;
+    let from = if let Some(&Qualifier::Reclaim { from }) = client.qualifier { Some(from) } else { None };
+    // A refusal below undoes this.
+    expired::admit_lock(tx, client.session, inode, claim, from)?;
     let held = rows::locks(tx.view(), inode)?;
     if claim.owner.space == LockSpace::Delegation {
         return delegate(tx, client.session, inode, &held);

@@ -140,9 +140,14 @@ impl NewInode<'_> {
             xattrs: XattrKinds::NONE,
         };
 
-        let inode = match client.chosen {
-            Some(chosen) => reserve::take(tx, client.session, chosen)?,
-            None => crate::machine::groups::take_inodes(tx, 1)?,
+        let inode = match (client.chosen, client.qualifier) {
+            (Some(chosen), _) => reserve::take(tx, client.session, chosen)?,
+            (_, Some(&Qualifier::Numbered { from, inode }))
+                if super::expired::take_number(tx, client.session, from, inode)? =>
+            {
+                inode
+            }
+            _ => crate::machine::groups::take_inodes(tx, 1)?,
         };
         let counts = &mut tx.totals.counts;
         match kind {

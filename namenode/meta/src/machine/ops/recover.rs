@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use dfs_proto::{ChunkId, Epoch, NodeId, SessionId};
 
 use crate::machine::command::Reply;
-use crate::machine::ops::{lock, namenode, session};
+use crate::machine::ops::{expired, lock, namenode, session};
 use crate::machine::tx::{Failure, Tx};
 use crate::machine::{feed, groups, rules};
 use crate::state::rows::session_journals::{SessionJournalRow, session_journals};
@@ -52,7 +52,10 @@ pub(crate) fn end_sessions_and_skip_ids(tx: &mut Tx<'_>, epoch_floor: Epoch) -> 
         journals.insert(journal.chunk);
         tx.put(SessionJournalRow::key(session), &SessionJournalRow { is_ending: true, ..journal })?;
     }
+    // The lost namenodes may have granted conflicting locks, and used reserved inode numbers.
+    expired::forget_oldest(tx, 0)?;
     for session in &sessions {
+        expired::forfeit(tx, *session)?;
         for chunk in rows::session_chunks(tx.view(), *session)? {
             if let Some(row) = rows::chunk(tx.view(), chunk)?.filter(|_| !journals.contains(&chunk)) {
                 // Its datanodes may have sealed it already, further on.

@@ -8,7 +8,7 @@ use dfs_proto::{ChunkId, ErrorKind, NodeId, SessionId, Timestamp};
 use crate::machine::chunks;
 use crate::machine::command::{Event, HolderChange, Reply};
 use crate::machine::history::mounts;
-use crate::machine::ops::{delegate, lock, reclaim, release};
+use crate::machine::ops::{delegate, expired, lock, reclaim, release};
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::usage::shifted;
 use crate::state::rows::heirs::HeirRow;
@@ -57,9 +57,11 @@ pub(crate) fn close(tx: &mut Tx<'_>, session: SessionId) -> Result<OpReply, Fail
 pub(crate) fn expire(tx: &mut Tx<'_>, sessions: &[SessionId]) -> Result<Reply, Failure> {
     for session in sessions {
         if rows::session(tx.view(), *session)?.is_some() && open_journal(tx.view(), *session)?.is_none() {
+            expired::keep(tx, *session)?;
             end(tx, *session)?;
         }
     }
+    expired::forget_oldest(tx, expired::SESSIONS_MAX)?;
     Ok(Reply::Done)
 }
 
@@ -93,6 +95,7 @@ fn end(tx: &mut Tx<'_>, session: SessionId) -> Result<(), Failure> {
         reclaim::leave(tx, inode, session, false)?;
     }
     lock::forget_session(tx, session)?;
+    expired::end_forfeit(tx, session)?;
     delegate::forget_session(tx, session)?;
     mounts::forget_session(tx, session)?;
     if tx.get(&SessionJournalRow::key(session))?.is_some() {

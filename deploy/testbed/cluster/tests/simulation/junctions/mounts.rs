@@ -20,8 +20,7 @@ fn options() -> Options {
 }
 
 fn as_mount(dfs: &Dfs) {
-    let holds_locks = Box::new(|| false);
-    serve_mount(dfs, MountInfo { root: InodeId::ROOT, mountpoint: "/mnt".into(), recovery: None, holds_locks });
+    serve_mount(dfs, MountInfo { root: InodeId::ROOT, mountpoint: "/mnt".into(), recovery: None, lock_owners: None });
 }
 
 #[test]

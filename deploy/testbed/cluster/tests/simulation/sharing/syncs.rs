@@ -24,8 +24,11 @@ fn simulate(seed: u64, check: impl AsyncFnOnce(&mut Bed, Saver) -> Result<()>) {
     let run = async {
         let mut bed = Bed::start(seed).await?;
         let (dfs, dir) = (mount(&bed, MACHINE).await?, mkdir(&bed.observer, InodeId::ROOT, "saved").await?);
-        let holds_locks = Box::new(|| false);
-        serve_mount(&dfs, MountInfo { root: InodeId::ROOT, mountpoint: "/mnt".into(), recovery: None, holds_locks });
+
+        serve_mount(
+            &dfs,
+            MountInfo { root: InodeId::ROOT, mountpoint: "/mnt".into(), recovery: None, lock_owners: None },
+        );
         check(&mut bed, Saver::new(dfs, dir, seed)).await?;
         let report = bed.observer.fsck(InodeId::ROOT).await?;
         ensure!(report.problems.iter().all(|problem| problem.kind != ProblemKind::Inconsistent), "{report:?}");
