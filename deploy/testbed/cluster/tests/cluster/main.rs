@@ -1,5 +1,6 @@
 //! Real processes, driven through the `dfs` program and the mount.
 
+mod accidents;
 mod appends;
 mod bad_input;
 mod bed;
