@@ -161,7 +161,7 @@ pub mod internal {
     };
     pub use crate::api::junctions;
     pub use crate::api::kernel_cache::{only_permissions, only_subdirectory, only_xattr_kinds};
-    pub use crate::api::keys::reload_scope;
+    pub use crate::api::keys::{key_groups, mapped_caller, reload_scope};
     pub use crate::api::leases::sync_leased;
     pub use crate::api::listing::list_keys;
     pub use crate::api::locks::{await_reclaim, lock_in_turn};

@@ -27,7 +27,7 @@ pub const PROGRAM: &str = env!("CARGO_PKG_VERSION");
 /// 18: rules 6. Rows of 17 are rows of 18.
 /// 19: rules 7. Rows of 18 are rows of 19.
 /// 20: rules 8. Rows of 19 are rows of 20.
-/// 21: rules 9. Rows of 20 are rows of 21.
+/// 21: rules 9, with the supplementary groups of keys. Rows of 20 are rows of 21.
 pub const STATE_VERSION: u32 = 21;
 
 /// The state version of the previous release. A state and its backups keep it until the upgrade is finalized.

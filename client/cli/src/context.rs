@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use dfs_client::internal::groups::group_of;
+use dfs_client::internal::mapped_caller;
 use dfs_client::{ClusterConfig, Dfs, Options};
 use tokio_util::sync::CancellationToken;
 
@@ -117,7 +118,7 @@ impl Context {
     async fn connect_using(&self, options: Options) -> Result<Remote> {
         let description = format!("command on {}, process {}", host_name(), std::process::id());
         let dfs = Dfs::connect(&self.config()?, Options { description, ..options }).await?;
-        let caller = dfs.scope().await?.users.map(&users::caller()).into_owned();
+        let caller = mapped_caller(&dfs, &users::caller()).await?;
         Ok(Remote::new(dfs, caller))
     }
 

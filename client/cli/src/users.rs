@@ -1,10 +1,13 @@
 //! Users and groups of this machine: the caller's identity, and names looked up through NSS.
 
 use std::collections::BTreeMap;
+use std::ffi::CString;
 use std::sync::OnceLock;
 
+use dfs_client::Caller;
 pub use dfs_client::internal::discovery::caller;
-use nix::unistd::{Gid, Group, Uid, User};
+use dfs_proto::limits::GROUPS_MAX;
+use nix::unistd::{Gid, Group, Uid, User, getgrouplist};
 use parking_lot::Mutex;
 
 use crate::error::{Failure, Result};
@@ -29,6 +32,30 @@ pub fn parse_owner(text: &str) -> Result<(Option<u32>, Option<u32>)> {
         return Err(Failure::usage(format!("`{text}` names neither a user nor a group")));
     }
     Ok((uid, gid))
+}
+
+/// `USER` or `USER:GROUP`, with the groups that the user has on this machine.
+pub fn identity(text: &str) -> Result<Caller> {
+    let (uid, gid) = parse_owner(text)?;
+    let uid = uid.ok_or_else(|| Failure::usage(format!("`{text}` names no user")))?;
+    let user = User::from_uid(Uid::from_raw(uid)).ok().flatten();
+    let gid = gid.or(user.as_ref().map(|user| user.gid.as_raw())).ok_or_else(|| {
+        Failure::usage(format!("user {uid} has no group on this machine")).hint(format!("name one, as in {uid}:{uid}"))
+    })?;
+    let groups = user.and_then(|user| getgrouplist(&CString::new(user.name).ok()?, user.gid).ok());
+    Ok(Caller { uid, gid, groups: groups.into_iter().flatten().map(|group| group.as_raw()).collect() })
+}
+
+/// The user of a new key. The groups that `--groups` has named replace its supplementary groups.
+pub fn with_key_groups(mut user: Caller, named: Option<&[String]>) -> Result<Caller> {
+    if let Some(named) = named {
+        user.groups = named.iter().map(|group| group_id(group)).collect::<Result<_>>()?;
+    }
+    if user.groups.len() > GROUPS_MAX {
+        return Err(Failure::usage(format!("a key can have at most {GROUPS_MAX} groups"))
+            .hint("name those that it needs with --groups"));
+    }
+    Ok(user)
 }
 
 /// The user's name, or the number if it has none.
@@ -84,6 +111,13 @@ mod tests {
         assert_eq!(parse_owner("12:").unwrap(), (Some(12), None));
         assert!(parse_owner("no-such-user-here").is_err());
         assert!(parse_owner(":").is_err());
+    }
+
+    #[test]
+    fn a_user_without_an_account_needs_a_group() {
+        assert_eq!(identity("3999999:7").unwrap(), Caller { uid: 3_999_999, gid: 7, groups: Vec::new() });
+        assert!(identity("3999999").is_err() && identity(":7").is_err());
+        assert_eq!(identity("root").unwrap().gid, 0);
     }
 
     #[test]

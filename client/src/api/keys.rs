@@ -6,7 +6,7 @@ use std::time::Duration;
 use dfs_proto::msg::admin::AdminRequest;
 use dfs_proto::msg::keys::{Expiring, KEY_PAGE_MAX, KeyInfo, KeyReply, KeyRequest, Renewal, Scope, expires_soon};
 use dfs_proto::msg::meta::MetaRequest;
-use dfs_proto::{InodeId, NodeId, SessionId};
+use dfs_proto::{Caller, InodeId, NodeId, SessionId};
 use futures::future::join_all;
 
 use crate::api::dfs::Dfs;
@@ -105,9 +105,20 @@ impl Dfs {
     }
 }
 
+/// The caller as the namenode sees it, after the mapping of this client's key.
+pub async fn mapped_caller(dfs: &Dfs, caller: &Caller) -> Result<Caller> {
+    dfs.scope().await?;
+    Ok(dfs.client.key.caller(caller).into_owned())
+}
+
+/// The supplementary groups of a key for one user. `None` if the key was recorded without them.
+pub async fn key_groups(dfs: &Dfs, key: NodeId) -> Result<Option<Vec<u32>>> {
+    dfs.client.key.fetch_groups(key, dfs.client.deadline()).await
+}
+
 /// Asks again for the subtree of this client's key, and returns the new [`Dfs::root`].
 pub async fn reload_scope(dfs: &Dfs) -> Result<InodeId> {
     let scope = dfs.client.key.fetch_scope(dfs.client.deadline()).await?;
-    dfs.group_clients().for_each(|client| client.key.set_scope(scope));
+    dfs.group_clients().for_each(|client| client.key.copy_scope(&dfs.client.key));
     Ok(scope.root())
 }

@@ -1,30 +1,36 @@
 //! This client's key: its restrictions, and requests about keys.
 
 use std::borrow::Cow;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
-use dfs_proto::Caller;
+use dfs_proto::internal::{AddedReply, AddedRequest, KEY_GROUPS_RULES, PREVIOUS_RULES, map_caller};
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::keys::{KeyReply, KeyRequest, Scope, Users, is_restricted};
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
+use dfs_proto::{Caller, ErrorKind, NodeId};
 use dfs_rpc::Tls;
 use parking_lot::RwLock;
 
 use crate::cluster::leader::{ATTEMPT, Group};
 use crate::deadline::Deadline;
-use crate::error::{Result, unexpected_answer};
+use crate::error::{Error, Result, unexpected_answer};
+
+// `fetch_groups` has a fallback for older rules.
+const _: () = assert!(KEY_GROUPS_RULES > PREVIOUS_RULES);
 
 pub(crate) struct Key {
     pub tls: Tls,
     group: Arc<Group>,
     /// Fetched before the first session of a restricted key. Only its subtree can change.
     scope: RwLock<Option<Scope>>,
+    /// Those of a key for one user. They are set before the scope.
+    supplementary_groups: OnceLock<Vec<u32>>,
 }
 
 impl Key {
     pub fn new(tls: Tls, group: Arc<Group>) -> Key {
         let scope = RwLock::new((!is_restricted(tls.identity().id)).then(Scope::default));
-        Key { tls, group, scope }
+        Key { tls, group, scope, supplementary_groups: OnceLock::new() }
     }
 
     pub fn is_restricted(&self) -> bool {
@@ -41,21 +47,44 @@ impl Key {
         if let Some(scope) = known { Ok(scope) } else { self.fetch_scope(deadline).await }
     }
 
-    /// Follows a move of the key to another subtree.
-    pub fn set_scope(&self, scope: Scope) {
+    fn known_groups(&self) -> &[u32] {
+        self.supplementary_groups.get().map(Vec::as_slice).unwrap_or_default()
+    }
+
+    /// Follows a move of the key to another subtree. `source` is the same key, and has fetched the new scope.
+    pub fn copy_scope(&self, source: &Key) {
+        let (scope, groups) = (source.known_scope(), source.known_groups().to_vec());
+        self.supplementary_groups.get_or_init(|| groups);
         *self.scope.write() = Some(scope);
     }
 
     pub async fn fetch_scope(&self, deadline: Deadline) -> Result<Scope> {
-        match Box::pin(self.ask(KeyRequest::Scope, deadline)).await? {
-            KeyReply::Scope(scope) => Ok(*self.scope.write().insert(scope)),
-            _ => Err(unexpected_answer("Scope")),
+        let KeyReply::Scope(scope) = Box::pin(self.ask(KeyRequest::Scope, deadline)).await? else {
+            return Err(unexpected_answer("Scope"));
+        };
+        if matches!(scope.users, Users::Only { .. }) && self.supplementary_groups.get().is_none() {
+            let groups = Box::pin(self.fetch_groups(self.tls.identity().id, deadline)).await?;
+            self.supplementary_groups.get_or_init(|| groups.unwrap_or_default());
+        }
+        *self.scope.write() = Some(scope);
+        Ok(scope)
+    }
+
+    /// The supplementary groups that the cluster has recorded with a key.
+    pub async fn fetch_groups(&self, key: NodeId, deadline: Deadline) -> Result<Option<Vec<u32>>> {
+        let request = AddedRequest::KeyGroups { key };
+        match self.group.call(&request, ATTEMPT, deadline).await.map_err(Error::from) {
+            Ok(AddedReply::KeyGroups(groups)) => Ok(groups),
+            Ok(_) => Err(unexpected_answer("KeyGroups")),
+            // No key has groups before the upgrade is finalized, and an existing key never gets any.
+            Err(error) if error.kind == ErrorKind::NotSupported => Ok(None),
+            Err(error) => Err(error),
         }
     }
 
     /// The caller as the namenode sees it. Local decisions must use it, or the namenode would refuse their results.
     pub fn caller<'a>(&self, caller: &'a Caller) -> Cow<'a, Caller> {
-        self.known_scope().users.map(caller)
+        map_caller(self.known_scope().users, self.known_groups(), caller)
     }
 
     /// Whether the client cannot act as root, as it otherwise does on behalf of an open file.

@@ -45,7 +45,9 @@ pub mod fsck {
 pub mod access {
     pub use crate::machine::scope::copies::AccessCommand;
     pub use crate::machine::scope::dependence::{Access, needs_ancestors};
+    pub use crate::machine::scope::mapped_caller;
     pub use crate::plan::access::{AccessChanges, AccessReport, groups_in_scope, has_restricted_keys};
+    pub use crate::state::rows::key_groups;
 }
 
 /// The secrets that only namenodes know.

@@ -123,6 +123,8 @@ fn describe(request: &AddedRequest) -> Description {
             allows_restricted_keys: !matches!(request, RateRequest::List | RateRequest::Users),
             ..of_mounts("rates")
         },
+        AddedRequest::RegisterUserKey { .. } => Description::of("keys", &[Role::Admin]),
+        AddedRequest::KeyGroups { .. } => of_mounts("keys"),
         AddedRequest::OpenHistory { .. } => Description::of("open history", &[Role::Admin]),
         AddedRequest::MountState(state) => Description { session: Some(state.session), ..of_mounts("mount_state") },
         AddedRequest::SettleMount { .. } => Description { is_audited: true, ..of_mounts("settle_mount") },
@@ -218,6 +220,12 @@ async fn answer(
         }
         AddedRequest::Rates(request) => {
             Box::pin(super::rates::answer(namenode, connection.peer(), request)).await.map(AddedReply::Rates)
+        }
+        AddedRequest::RegisterUserKey { key, groups } => {
+            Box::pin(keys::register_user(namenode, *key, groups)).await.map(|()| AddedReply::Done)
+        }
+        AddedRequest::KeyGroups { key } => {
+            keys::supplementary_groups(namenode, connection.peer().id, key).await.map(AddedReply::KeyGroups)
         }
         AddedRequest::OpenHistory { key } => {
             namenode.propose(dfs_meta::internal::AddedCommand::OpenHistory { key }.into()).await?;

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use dfs_meta::internal::access::mapped_caller;
 use dfs_meta::internal::junctions::{self, Action, JunctionChange};
 use dfs_meta::internal::transactions::Decision;
 use dfs_meta::{Fault, View};
@@ -50,7 +51,7 @@ pub async fn answer(
         _ if scope.read_only => Err(WireError::new(ErrorKind::ReadOnly, "this key is read-only")),
         JunctionRequest::Remove { caller, junction } => {
             namenode.read(|view| dfs_meta::scope::check_inode(view, key, junction.stub()))??;
-            let caller = scope.users.map(&caller).into_owned();
+            let caller = namenode.read(|view| Ok(mapped_caller(view, key, scope.users, &caller)?.into_owned()))?;
             change(namenode, key, caller, Action::Remove, |_| Ok(junction)).await.map(|_| JunctionReply::Done)
         }
         _ if scope.is_confined() => Err(keys::refusal()),

@@ -4,14 +4,14 @@
 use std::sync::Arc;
 
 use dfs_meta::chunk_keys::ChunkKeys;
-use dfs_meta::internal::access::Access;
+use dfs_meta::internal::access::{Access, AccessCommand, key_groups};
 use dfs_meta::internal::secrets::is_datanode;
 use dfs_meta::{Body, rows, scope};
 use dfs_proto::limits::{CLIENTS_MAX, REVOKED_KEYS_MAX};
 use dfs_proto::msg::admin::AdminRequest;
 use dfs_proto::msg::backup::BackupRequest;
 use dfs_proto::msg::group::GroupRequest;
-use dfs_proto::msg::keys::{Expiring, KEY_PAGE_MAX, KeyInfo, KeyReply, KeyRequest, expires_soon};
+use dfs_proto::msg::keys::{Expiring, KEY_PAGE_MAX, KeyInfo, KeyReply, KeyRequest, expires_soon, is_restricted};
 use dfs_proto::msg::meta::MetaRequest;
 use dfs_proto::msg::placement::PlacementRequest;
 use dfs_proto::msg::rotation::{Generations, Updates};
@@ -165,7 +165,7 @@ pub async fn answer(namenode: &Arc<Namenode>, peer: PeerIdentity, request: KeyRe
         namenode.read_barrier().await?;
     }
     match request {
-        KeyRequest::Register(key) => Box::pin(register(namenode, key)).await.map(|()| KeyReply::Done),
+        KeyRequest::Register(key) => Box::pin(register(namenode, key, None)).await.map(|()| KeyReply::Done),
         KeyRequest::Publish(renewal) => rotation::publish_certificate(namenode, renewal).await.map(|()| KeyReply::Done),
         KeyRequest::List { from } => {
             namenode.read(|view| rows::key_infos(view, from, KEY_PAGE_MAX)).map(KeyReply::Page)
@@ -198,10 +198,36 @@ pub async fn answer(namenode: &Arc<Namenode>, peer: PeerIdentity, request: KeyRe
     }
 }
 
-async fn register(namenode: &Arc<Namenode>, key: KeyInfo) -> Result<(), WireError> {
+/// `AddedRequest::RegisterUserKey`.
+pub async fn register_user(namenode: &Arc<Namenode>, key: KeyInfo, groups: Vec<u32>) -> Result<(), WireError> {
+    super::groups::require_first(namenode)?;
+    namenode.leading()?;
+    namenode.read_barrier().await?;
+    register(namenode, key, Some(groups)).await
+}
+
+/// `AddedRequest::KeyGroups`.
+pub async fn supplementary_groups(
+    namenode: &Namenode,
+    sender: NodeId,
+    key: NodeId,
+) -> Result<Option<Vec<u32>>, WireError> {
+    if is_restricted(sender) && sender != key {
+        return Err(refusal());
+    }
+    namenode.leading()?;
+    namenode.read_barrier().await?;
+    namenode.read(|view| key_groups(view, key))
+}
+
+async fn register(namenode: &Arc<Namenode>, key: KeyInfo, groups: Option<Vec<u32>>) -> Result<(), WireError> {
     let (id, scope) = (key.id, key.scope);
     access::admit_subtree(namenode, scope.root()).await?;
-    namenode.propose(Body::RegisterKey(key)).await?;
+    let body = match groups {
+        Some(groups) => Body::from(AccessCommand::RegisterUserKey { key, groups }),
+        None => Body::RegisterKey(key),
+    };
+    namenode.propose(body).await?;
     if scope.is_confined() { access::send_key(namenode, id).await } else { Ok(()) }
 }
 

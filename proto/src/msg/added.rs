@@ -1,19 +1,33 @@
 //! The messages of the meta plane that are newer than version 0.3.0. Append variants here: the enums of the other
 //! modules are released, and cannot grow. `PROTOCOL.md`, section 1.
 
+use std::borrow::Cow;
+
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::attr::Timestamp;
+use crate::attr::{Caller, Timestamp};
 use crate::extended::Extended;
 use crate::ids::NodeId;
 use crate::msg::gateway::FilePermissions;
+use crate::msg::keys::{KeyInfo, Users};
 use crate::msg::meta::{MetaReply, MetaRequest, Op, RenameMode};
 use crate::msg::quotas::{QuotaReply, QuotaRequest};
 use crate::msg::watches::{PartialQuery, PartialReply};
 
 /// The supplementary groups of a request's caller. A step of a sequence has at most `limits::GROUPS_MAX`.
 pub const REQUEST_GROUPS_MAX: usize = 1024;
+
+/// The first rules under which a key can have supplementary groups.
+pub const KEY_GROUPS_RULES: u32 = 9;
+
+/// As [`Users::map`], for a key that has the supplementary groups `groups`.
+pub fn map_caller<'a>(users: Users, groups: &[u32], caller: &'a Caller) -> Cow<'a, Caller> {
+    match users {
+        Users::Only { uid, gid } => Cow::Owned(Caller { uid, gid, groups: groups.to_vec() }),
+        Users::Any | Users::RootSquash => users.map(caller),
+    }
+}
 
 /// What a namenode receives.
 pub type AnyRequest = Extended<MetaRequest, Added>;
@@ -91,6 +105,10 @@ pub enum AddedRequest {
     VerifyTicket { holder: NodeId, ticket: super::stripes::StripeTicket },
     /// A datanode gives its copy of the confirmed keys to a new leader of group 0. Reply: `Done`.
     KnownConfirmations(super::confirmation::ConfirmedKeys),
+    /// To group 0: records a key for one user, with that user's supplementary groups. Reply: `Done`.
+    RegisterUserKey { key: Box<KeyInfo>, groups: Vec<u32> },
+    /// A restricted key can ask only about itself. Reply: `KeyGroups`.
+    KeyGroups { key: NodeId },
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]
@@ -130,6 +148,8 @@ pub enum AddedReply {
     Rates(super::rates::RateReply),
     ConfirmedKeys(super::confirmation::ConfirmedKeys),
     Migration(super::migration::MigrationReply),
+    /// The supplementary groups of a key's user. `None` unless `RegisterUserKey` has recorded the key.
+    KeyGroups(Option<Vec<u32>>),
 }
 
 /// A metadata backup, which the datanodes remember beyond the loss of the namenodes.

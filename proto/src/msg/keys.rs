@@ -55,7 +55,7 @@ pub enum Users {
     Any,
     /// User 0 and group 0 become [`NOBODY`].
     RootSquash,
-    /// Every caller becomes this user, without supplementary groups.
+    /// Every caller becomes this user. It has only the supplementary groups that the cluster has recorded with the key.
     Only { uid: u32, gid: u32 },
 }
 
@@ -71,8 +71,8 @@ impl Scope {
 }
 
 impl Users {
-    /// The caller for whom a request is checked. Mapping it again changes nothing, so the client and the namenode can
-    /// both do it.
+    /// The caller for whom a request is checked, without the supplementary groups that are recorded with the key.
+    /// Mapping it again changes nothing, so the client and the namenode can both do it.
     pub fn map(self, caller: &Caller) -> Cow<'_, Caller> {
         match self {
             Users::Any => Cow::Borrowed(caller),

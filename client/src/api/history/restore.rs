@@ -218,7 +218,7 @@ impl Restore {
         if dfs.client.private.is_wanted() {
             return Err(Error::new(ErrorKind::NotSupported, "this operation needs a client without `write_behind`"));
         }
-        Ok(dfs.scope().await?.users.map(caller).into_owned())
+        crate::api::keys::mapped_caller(dfs, caller).await
     }
 
     async fn of_sides(

@@ -36,7 +36,7 @@ pub fn answer(
 
 fn dispatch(view: &dyn View, key: NodeId, caller: &Caller, request: &HistoryRequest) -> Result<HistoryReply, Failure> {
     let guard = Guard::of_key(view, key, SessionId(0))?;
-    let viewer = Viewer { root: Guard::root(guard), caller: &Guard::caller(guard, caller) };
+    let viewer = Viewer { root: Guard::root(guard.as_ref()), caller: &Guard::caller(guard.as_ref(), caller) };
     let start = KeyStartRow::of(view, key)?;
     match request {
         HistoryRequest::Change { directory, change: SnapshotChange::Take { name, .. } }
@@ -66,7 +66,7 @@ fn dispatch(view: &dyn View, key: NodeId, caller: &Caller, request: &HistoryRequ
         HistoryRequest::Changes { directory, cursor } => feed::page(view, viewer, *directory, *cursor, start.at),
         HistoryRequest::Trash { after } => {
             links::require_complete(view)?;
-            Ok(lists::trash(view, viewer, guard, *after)?)
+            Ok(lists::trash(view, viewer, guard.as_ref(), *after)?)
         }
     }
 }

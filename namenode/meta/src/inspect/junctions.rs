@@ -30,9 +30,9 @@ pub fn list(
     from: JunctionId,
 ) -> Result<Result<JunctionReply, WireError>, Fault> {
     settle(Guard::of_key(view, key, SessionId(0)).and_then(|guard| {
-        let top = if top == InodeId::ROOT { Guard::root(guard) } else { top };
+        let top = if top == InodeId::ROOT { Guard::root(guard.as_ref()) } else { top };
         scope::check_inode(view, key, top)??;
-        let caller = &Guard::caller(guard, caller);
+        let caller = &Guard::caller(guard.as_ref(), caller);
         if listed_directory(top).is_some() {
             return Ok(JunctionReply::List { list: Vec::new(), next: None });
         }

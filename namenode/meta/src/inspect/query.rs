@@ -81,7 +81,7 @@ pub fn answer(
         let Some(guard) = Guard::of_key(view, asker.holder, asker.session)? else {
             return dispatch(view, asker, query, nodes);
         };
-        let caller = Guard::caller(Some(guard), asker.caller);
+        let caller = Guard::caller(Some(&guard), asker.caller);
         guard.answer(view, query, |query| dispatch(view, &Asker { caller: &caller, ..*asker }, query, nodes))
     }))
 }

@@ -144,7 +144,7 @@ fn operate(tx: &mut Tx<'_>, client: &Client<'_>, op: &Op, placement: &[Vec<NodeI
     if let Some(guard) = &guard {
         guard.admit(tx, op)?;
     }
-    let caller = Guard::caller(guard, client.caller);
+    let caller = Guard::caller(guard.as_ref(), client.caller);
     let client = &Client { caller: &caller, ..*client };
     let mut held = private::in_the_way(tx.view(), client.session, &touched)?;
     held.retain(|(_, holder)| *holder != client.session || !matches!(op, Op::BeginJournal { .. }));

@@ -77,7 +77,8 @@ pub(crate) fn apply(tx: &mut Tx<'_>, command: &HistoryCommand) -> Result<Reply, 
                 return Err(refuse(ErrorKind::ReadOnly, "this key is read-only"));
             }
             links::require_complete(tx.view())?;
-            let viewer = Viewer { root: scope::root_of(tx.view(), scope)?, caller: &scope.users.map(caller) };
+            let mapped = scope::mapped_caller(tx.view(), *key, scope.users, caller)?;
+            let viewer = Viewer { root: scope::root_of(tx.view(), scope)?, caller: &mapped };
             let creator = Creator { key: *key, uid: viewer.caller.uid, is_admin: *is_admin };
             apply_change(tx, (viewer, creator), *directory, change, *flush)?;
         }

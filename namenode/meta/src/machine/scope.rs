@@ -15,6 +15,7 @@ pub(crate) mod screen;
 
 use std::borrow::Cow;
 
+use dfs_proto::internal::map_caller;
 use dfs_proto::msg::keys::{Scope, Users, is_restricted};
 use dfs_proto::msg::meta::{Answer, FileCommit, Op, Query};
 use dfs_proto::{Caller, ErrorKind, FileKind, Grant, InodeId, Name, NodeId, SessionId, WireError, XattrName};
@@ -28,10 +29,12 @@ use crate::state::rows::{self, IndexedRow, ParentRow};
 use crate::state::view::{Fault, View};
 
 /// The restrictions that apply to one session.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(crate) struct Guard {
     key: NodeId,
     scope: Scope,
+    /// The supplementary groups of a key for one user.
+    groups: Vec<u32>,
     session: SessionId,
     /// See [`root_of`].
     root: InodeId,
@@ -54,6 +57,23 @@ pub fn of_key(view: &dyn View, key: NodeId) -> Result<Result<Scope, WireError>, 
         None => "a key with a subtree or a user mapping works in a junction only after the upgrade is finalized".into(),
     };
     Ok(Err(WireError::new(ErrorKind::AccessDenied, text)))
+}
+
+fn supplementary_groups(view: &dyn View, key: NodeId, users: Users) -> Result<Vec<u32>, Fault> {
+    match users {
+        Users::Only { .. } => Ok(rows::key_groups(view, key)?.unwrap_or_default()),
+        Users::Any | Users::RootSquash => Ok(Vec::new()),
+    }
+}
+
+/// The caller for whom a request of this key is carried out. `users` comes from the key's scope.
+pub fn mapped_caller<'a>(
+    view: &dyn View,
+    key: NodeId,
+    users: Users,
+    claimed: &'a Caller,
+) -> Result<Cow<'a, Caller>, Fault> {
+    Ok(map_caller(users, &supplementary_groups(view, key, users)?, claimed))
 }
 
 /// Refuses what no restricted key can do before rules 6.
@@ -113,7 +133,8 @@ impl Guard {
             return Ok(None);
         }
         let (scope, in_first_group) = (of_key(view, key)??, ancestors::is_first_group(view)?);
-        Ok(Some(Guard { key, scope, session, root: root_of(view, scope)?, in_first_group }))
+        let groups = supplementary_groups(view, key, scope.users)?;
+        Ok(Some(Guard { key, scope, groups, session, root: root_of(view, scope)?, in_first_group }))
     }
 
     /// As `of_key`. It reads nothing in a cluster without restricted keys.
@@ -138,13 +159,13 @@ impl Guard {
     }
 
     /// The top of the tree that the key can use.
-    pub fn root(guard: Option<Guard>) -> InodeId {
+    pub fn root(guard: Option<&Guard>) -> InodeId {
         guard.map_or(InodeId::ROOT, |guard| guard.root)
     }
 
     /// The caller for whom the request is carried out.
-    pub fn caller(guard: Option<Guard>, claimed: &Caller) -> Cow<'_, Caller> {
-        guard.map_or(Users::Any, |guard| guard.scope.users).map(claimed)
+    pub fn caller<'a>(guard: Option<&Guard>, claimed: &'a Caller) -> Cow<'a, Caller> {
+        guard.map_or(Cow::Borrowed(claimed), |guard| map_caller(guard.scope.users, &guard.groups, claimed))
     }
 
     /// Refuses an operation that the key does not allow, and otherwise indexes the names that it touches. The leader

@@ -78,7 +78,10 @@ impl AccessReport {
         }
         for key in keys {
             let has_all_history = rows::get(view, &KeyStartRow::key(key.id))?.is_none();
-            commands.push(AccessCommand::Key { key, has_all_history });
+            commands.push(match rows::key_groups(view, key.id)? {
+                Some(groups) => AccessCommand::UserKey { key, groups, has_all_history },
+                None => AccessCommand::Key { key, has_all_history },
+            });
         }
         Ok(commands)
     }

@@ -56,7 +56,7 @@
 //! | `Counters` | `removals`; `removal/`, inode | [`RemovalsRow`], [`RemovalRow`]: detached trees |
 //! | `Delegations` | inode | [`DelegationRow`]: the session to which an existing inode was delegated |
 //! | `SessionDelegations` | session, inode | [`SessionDelegationRow`]: the reverse index of `Delegations` |
-//! | `Keys` | kind (u8), key ID | [`KeyRow`]: name and restrictions; [`RenewalRow`]: a renewed certificate; the rows of `rotation` and `access` |
+//! | `Keys` | kind (u8), key ID | [`KeyRow`]: name and restrictions; [`KeyGroupsRow`]: supplementary groups; [`RenewalRow`]: a renewed certificate; the rows of `rotation` and `access` |
 //! | `Counters` | `scoped`, `chunk keys` | [`ScopedRow`], [`ChunkKeysRow`] |
 //! | `Counters` | `separate secrets` | `SeparationRow` |
 //! | `Counters` | `governed`, `defaults` | [`GovernedRow`], [`DefaultsRow`] |
@@ -169,7 +169,8 @@ pub use files::{
 pub use hashes::HashesRow;
 pub use journals::{JournalRow, journal, journals};
 pub use keys::{
-    ChunkKeysRow, FormerSubtreesRow, KeyRow, KeyStartRow, RenewalRow, ScopedRow, key_info, key_infos, renewal,
+    ChunkKeysRow, FormerSubtreesRow, KeyGroupsRow, KeyRow, KeyStartRow, RenewalRow, ScopedRow, key_groups, key_info,
+    key_infos, renewal,
 };
 pub use leases::{HeldLease, LeaseHolderRow, LeaseRow};
 pub use locks::{ALL_INODES, LockRow, SessionLocksRow, locked_inodes, locks, session_locks};

@@ -22,6 +22,8 @@ use crate::server::{delegations, duties, keys, rotation, settings};
 #[derive(Default)]
 pub struct Received {
     term: u64,
+    /// The leader skips the items that its rules do not allow, so it needs another copy under newer rules.
+    rules: u32,
     ticket: u64,
     digest: Option<[u8; 32]>,
     /// The first probe since the last complete copy. Group 0 reads the next copy after it.
@@ -30,9 +32,9 @@ pub struct Received {
 
 pub async fn probed(namenode: &Namenode) -> Result<GroupsReply, WireError> {
     let mut received = namenode.groups.received.lock().await;
-    let term = namenode.leading()?;
-    if received.term != term {
-        *received = Received { term, ticket: rand::random(), digest: None, probed: None };
+    let (term, rules) = (namenode.leading()?, namenode.read(rows::rules)?);
+    if (received.term, received.rules) != (term, rules) {
+        *received = Received { term, rules, ticket: rand::random(), digest: None, probed: None };
     }
     received.probed.get_or_insert_with(Instant::now);
     let unformed = || WireError::new(ErrorKind::Unavailable, "the group has not been formed");

@@ -1,10 +1,7 @@
-use std::ffi::CString;
-
 use dfs_client::{Caller, Dfs, Options};
-use dfs_proto::{Timestamp, limits};
+use dfs_proto::Timestamp;
 use dfs_s3::internal::{GroupSource, add_key, confirm_key, list_disabled_keys};
 use dfs_s3::keys::{self, AccessKey};
-use nix::unistd::{Uid, User, getgrouplist};
 use serde_json::{Value, json};
 
 use crate::context::Context;
@@ -77,20 +74,14 @@ pub async fn run(context: &Context, args: Args) -> Result {
 }
 
 async fn add(context: &Context, dfs: &Dfs, user: Option<String>, groups: Option<Vec<String>>) -> Result {
-    let mut caller = user.as_deref().map_or_else(|| Ok(users::caller()), identity)?;
+    let caller = user.as_deref().map_or_else(|| Ok(users::caller()), users::identity)?;
     let names_group = match &user {
         Some(user) => users::parse_owner(user)?.1.is_some(),
         // As after `newgrp`.
-        None => !identity(&caller.uid.to_string()).is_ok_and(|account| account.gid == caller.gid),
+        None => !users::identity(&caller.uid.to_string()).is_ok_and(|account| account.gid == caller.gid),
     };
     let source = GroupSource::of_user(caller.uid, !names_group, groups.is_none()).await?;
-    if let Some(groups) = groups {
-        caller.groups = groups.iter().map(|group| users::group_id(group)).collect::<Result<_>>()?;
-    }
-    if caller.groups.len() > limits::GROUPS_MAX {
-        return Err(Failure::usage(format!("a key can have at most {} groups", limits::GROUPS_MAX))
-            .hint("name those that it needs with --groups"));
-    }
+    let caller = users::with_key_groups(caller, groups.as_deref())?;
     let key = add_key(dfs, caller, source).await?;
     if key.caller.uid == 0 {
         context.out.warning("this key acts as root, so it can read and change every bucket");
@@ -104,18 +95,6 @@ async fn add(context: &Context, dfs: &Dfs, user: Option<String>, groups: Option<
     context.out.line(format!("export AWS_SECRET_ACCESS_KEY={}", key.secret))?;
     context.out.note(format!("the key acts as {}; its secret is not shown again", users::user_name(key.caller.uid)));
     Ok(())
-}
-
-/// `USER` or `USER:GROUP`, with the groups that the user has on this machine.
-fn identity(text: &str) -> Result<Caller> {
-    let (uid, gid) = users::parse_owner(text)?;
-    let uid = uid.ok_or_else(|| Failure::usage(format!("`{text}` names no user")))?;
-    let user = User::from_uid(Uid::from_raw(uid)).ok().flatten();
-    let gid = gid.or(user.as_ref().map(|user| user.gid.as_raw())).ok_or_else(|| {
-        Failure::usage(format!("user {uid} has no group on this machine")).hint(format!("name one, as in {uid}:{uid}"))
-    })?;
-    let groups = user.and_then(|user| getgrouplist(&CString::new(user.name).ok()?, user.gid).ok());
-    Ok(Caller { uid, gid, groups: groups.into_iter().flatten().map(|group| group.as_raw()).collect() })
 }
 
 async fn list(context: &Context, dfs: &Dfs) -> Result {
@@ -178,16 +157,4 @@ fn object(key: &AccessKey) -> Value {
         "groups": groups,
         "created": units::utc_time(created(key)),
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_user_without_an_account_needs_a_group() {
-        assert_eq!(identity("3999999:7").unwrap(), Caller { uid: 3_999_999, gid: 7, groups: Vec::new() });
-        assert!(identity("3999999").is_err() && identity(":7").is_err());
-        assert_eq!(identity("root").unwrap().gid, 0);
-    }
 }

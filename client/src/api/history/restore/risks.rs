@@ -32,7 +32,7 @@ impl Dfs {
         caller: &Caller,
         differences: &[Difference],
     ) -> Result<Vec<(RestoreRisk, Vec<u8>)>> {
-        let caller = &self.scope().await?.users.map(caller).into_owned();
+        let caller = &crate::api::keys::mapped_caller(self, caller).await?;
         let scheduled = &self.scheduled_near(caller, differences).await?;
         let found = &Mutex::new(self.damaged(caller, differences).await?);
         let examine = |at: usize| async move {

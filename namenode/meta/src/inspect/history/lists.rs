@@ -132,7 +132,7 @@ fn absolute(names: &[Name]) -> Vec<u8> {
 pub(super) fn trash(
     view: &dyn View,
     viewer: Viewer<'_>,
-    guard: Option<Guard>,
+    guard: Option<&Guard>,
     (after_bin, after): (u64, u64),
 ) -> Result<HistoryReply, Fault> {
     let (mut list, mut next) = (Vec::new(), None);

@@ -38,7 +38,8 @@ pub fn answer(
         Ok(scope) => scope,
         Err(refusal) => return Ok(Err(refusal)),
     };
-    let viewer = Viewer { root: scope::root_of(view, scope)?, caller: &scope.users.map(caller) };
+    let mapped = scope::mapped_caller(view, key, scope.users, caller)?;
+    let viewer = Viewer { root: scope::root_of(view, scope)?, caller: &mapped };
     Ok(Ok(match request {
         ProtectionRequest::Change(_) => ProtectionReply::Done,
         ProtectionRequest::Snapshots { from } => {

@@ -49,7 +49,7 @@ pub fn report(
         scope::check_inode(view, key, inode)??;
         existing_member(view, inode)?;
         let Some(directory) = counted_in(view, inode)? else { return Ok(None) };
-        let caller = scope::of_key(view, key)??.users.map(caller);
+        let caller = scope::mapped_caller(view, key, scope::of_key(view, key)??.users, caller)?;
         let (selected, next) = select(view, (directory, inode), &caller, selection)?;
         let row = rows::get(view, &CountingRow::key(directory))?.unwrap_or_default();
         let [each_user, each_group] = [row.each_user, row.each_group].map(|quota| effective(quota, Quota::default()));

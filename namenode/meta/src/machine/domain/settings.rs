@@ -187,7 +187,7 @@ impl RestoreSettings {
 
     /// Owners cannot use up the directories that an administrator may give a quota.
     fn may_restore(&self, view: &dyn View) -> Result<bool, Failure> {
-        let caller = Guard::caller(Guard::of_key(view, self.key, rows::RECLAIM_QUEUE)?, &self.caller);
+        let caller = Guard::caller(Guard::of_key(view, self.key, rows::RECLAIM_QUEUE)?.as_ref(), &self.caller);
         Ok(!scope::of_key(view, self.key)??.read_only
             && permission::owns(&tree::directory(view, self.target)?, &caller)
             && rows::governed(view)?.is_none_or(|row| row.domains < GOVERNED_MAX / 2))

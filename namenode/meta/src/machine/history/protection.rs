@@ -55,7 +55,8 @@ impl Protect {
         if scope.read_only {
             return Err(refuse(ErrorKind::ReadOnly, "this key is read-only"));
         }
-        let viewer = Viewer { root: scope::root_of(tx.view(), scope)?, caller: &scope.users.map(&self.caller) };
+        let mapped = scope::mapped_caller(tx.view(), self.key, scope.users, &self.caller)?;
+        let viewer = Viewer { root: scope::root_of(tx.view(), scope)?, caller: &mapped };
         let actor = Creator { key: self.key, uid: viewer.caller.uid, is_admin: self.is_admin };
         match self.change {
             ProtectionChange::Lock { .. } | ProtectionChange::Unlock { .. } | ProtectionChange::Schedule { .. }

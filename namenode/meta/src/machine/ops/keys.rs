@@ -1,7 +1,8 @@
 //! Records keys and their renewed certificates.
 
-use dfs_proto::limits::PATH_MAX;
-use dfs_proto::msg::keys::{CERTIFICATE_MAX, KEY_NAME_MAX, KeyInfo, Renewal, Scope, is_restricted};
+use dfs_proto::internal::KEY_GROUPS_RULES;
+use dfs_proto::limits::{GROUPS_MAX, PATH_MAX};
+use dfs_proto::msg::keys::{CERTIFICATE_MAX, KEY_NAME_MAX, KeyInfo, Renewal, Scope, Users, is_restricted};
 use dfs_proto::settings::Setting;
 use dfs_proto::{ErrorKind, InodeId, NodeId, Role, SnapshotId, Timestamp};
 
@@ -9,7 +10,7 @@ use crate::machine::command::Reply;
 use crate::machine::scope::ancestors::is_foreign;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::{rules, tree};
-use crate::state::rows::{self, KeyRow, KeyStartRow, RenewalRow, ScopedRow};
+use crate::state::rows::{self, KeyGroupsRow, KeyRow, KeyStartRow, RenewalRow, ScopedRow};
 
 pub(crate) fn register(tx: &mut Tx<'_>, key: &KeyInfo) -> Result<Reply, Failure> {
     tx.config()?;
@@ -37,6 +38,24 @@ pub(crate) fn register(tx: &mut Tx<'_>, key: &KeyInfo) -> Result<Reply, Failure>
     }
     crate::machine::backup::confirmation::confirm_new(tx, key.id)?;
     record(tx, key)
+}
+
+/// Precedes the record of a key for one user, in the same command. Clients cache the groups, so an existing key cannot
+/// get others.
+pub(crate) fn record_groups(tx: &mut Tx<'_>, key: &KeyInfo, groups: &[u32]) -> Result<(), Failure> {
+    if !rules::hold(tx.view(), KEY_GROUPS_RULES)? {
+        return Err(refuse(ErrorKind::NotSupported, "this feature is off until the upgrade is finalized"));
+    }
+    if !matches!(key.scope.users, Users::Only { .. }) || groups.len() > GROUPS_MAX {
+        let text = format!("only a key for one user can have supplementary groups, and at most {GROUPS_MAX}");
+        return Err(refuse(ErrorKind::InvalidArgument, text));
+    }
+    if rows::key_info(tx.view(), key.id)?.is_none() {
+        tx.put(KeyGroupsRow::key(key.id), &KeyGroupsRow(groups.to_vec()))?;
+    } else if rows::key_groups(tx.view(), key.id)?.as_deref() != Some(groups) {
+        return Err(refuse(ErrorKind::Exists, format!("another key has the ID {}", key.id)));
+    }
+    Ok(())
 }
 
 /// Only the client can check a directory of another group.

@@ -55,7 +55,7 @@ pub(crate) fn detach(
     }
     tops.push(top);
     tx.put(RemovalsRow::key(), &RemovalsRow(tops))?;
-    let (caller, key_root) = (client.caller.clone(), Guard::root(Guard::of_session(tx, client.session)?));
+    let (caller, key_root) = (client.caller.clone(), Guard::root(Guard::of_session(tx, client.session)?.as_ref()));
     let removal = RemovalRow { parent, name: name.clone(), key_root, caller, skip_trash, removed: 0 };
     tx.put(RemovalRow::key(top), &removal)?;
     // The old parent may be removed first, and walks towards the root must still end.

@@ -54,7 +54,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, client: &Client<'_>, steps: &[Step]) -> Res
                 return Err(refuse(ErrorKind::Forbidden, message));
             }
         }
-        let caller = Guard::caller(guard, &step.caller);
+        let caller = Guard::caller(guard.as_ref(), &step.caller);
         let by = Client {
             session: client.session,
             caller: &caller,
@@ -63,7 +63,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, client: &Client<'_>, steps: &[Step]) -> Res
             chosen: step.inode,
             qualifier: None,
         };
-        let admitted = guard.map_or(Ok(()), |guard| guard.admit_step(tx, &step.op, &grants));
+        let admitted = guard.as_ref().map_or(Ok(()), |guard| guard.admit_step(tx, &step.op, &grants));
         let check = match guard.is_some() && admitted.is_ok() && domain::admit_move(tx, &step.op)? {
             true => Check::Overdraft(client.session),
             false => Check::of(&step.op, true, client.session, guard.is_some()),

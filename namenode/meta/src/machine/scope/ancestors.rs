@@ -61,7 +61,7 @@ impl Guard {
     fn passes(&self, view: &dyn View, gates: &[Gate]) -> Result<bool, Fault> {
         gates.iter().try_fold(true, |is_open, gate| {
             let (view, row) = gates::as_root_directory(view, gate)?;
-            Ok(is_open && any_user_may(&view, self.scope.users, InodeId::ROOT, &row, EXECUTE)?)
+            Ok(is_open && any_user_may(&view, self, InodeId::ROOT, &row, EXECUTE)?)
         })
     }
 

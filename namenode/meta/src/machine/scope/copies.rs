@@ -15,7 +15,8 @@ use crate::state::rows::junctions::{TransactionId, span};
 use crate::state::rows::{self, KeyStartRow};
 use crate::state::view::{Fault, View};
 
-/// Group 0 applies `Rebind`, and sends the other commands to the other groups. None writes a row that is up to date.
+/// Group 0 applies `Rebind` and `RegisterUserKey`, and sends the other commands to the other groups. None writes a row
+/// that is up to date.
 #[derive(Clone, PartialEq, Serialize, Deserialize, Debug)]
 pub enum AccessCommand {
     /// Gives a key another subtree, if it has the expected one.
@@ -32,6 +33,17 @@ pub enum AccessCommand {
         has_all_history: bool,
     },
     Part(SnapshotId, TransactionId, PartRow),
+    /// As `Body::RegisterKey`, with the supplementary groups of the key's user.
+    RegisterUserKey {
+        key: KeyInfo,
+        groups: Vec<u32>,
+    },
+    /// As `Key`, with those groups.
+    UserKey {
+        key: KeyInfo,
+        groups: Vec<u32>,
+        has_all_history: bool,
+    },
 }
 
 impl From<AccessCommand> for Body {
@@ -51,6 +63,14 @@ impl AccessCommand {
         match self {
             AccessCommand::Rebind { key, from, to } => rebind(tx, *key, *from, *to)?,
             AccessCommand::Key { key, has_all_history } => adopt(tx, key, *has_all_history)?,
+            AccessCommand::RegisterUserKey { key, groups } => {
+                keys::record_groups(tx, key, groups)?;
+                keys::register(tx, key)?;
+            }
+            AccessCommand::UserKey { key, groups, has_all_history } => {
+                keys::record_groups(tx, key, groups)?;
+                adopt(tx, key, *has_all_history)?;
+            }
             AccessCommand::Keep(kept) => {
                 for (directory, _) in all_ancestors(tx.view())?.into_iter().filter(|(at, _)| !kept.contains(at)) {
                     tx.delete(AncestorsRow::key(directory));

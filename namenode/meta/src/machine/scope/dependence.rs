@@ -5,7 +5,7 @@ use dfs_proto::msg::meta::{Op, Query};
 use dfs_proto::{InodeId, NodeId, SessionId};
 
 use super::needs::Needs;
-use super::{Guard, of_key, reach};
+use super::{Guard, of_key, reach, supplementary_groups};
 use crate::machine::tx::settle;
 use crate::state::view::{Fault, View};
 
@@ -38,7 +38,8 @@ pub fn needs_ancestors(view: &dyn View, key: NodeId, access: Access<'_>) -> Resu
         }
         Access::Query(session, query) => (session, Needs::of_query(query).inodes),
     };
-    let guard = Guard { key, scope, session, root: NOWHERE, in_first_group: false };
+    let groups = supplementary_groups(view, key, scope.users)?;
+    let guard = Guard { key, scope, groups, session, root: NOWHERE, in_first_group: false };
     for inode in inodes {
         if inode.snapshot().is_some() || settle(reach::require(view, &guard, inode))?.is_err() {
             return Ok(true);

@@ -133,6 +133,6 @@ impl Guard {
 
     fn may_search(&self, view: &dyn View, directory: InodeId) -> Result<bool, Fault> {
         let row = rows::inode(view, directory)?;
-        row.map_or(Ok(false), |row| any_user_may(view, self.scope.users, directory, &row, EXECUTE))
+        row.map_or(Ok(false), |row| any_user_may(view, self, directory, &row, EXECUTE))
     }
 }

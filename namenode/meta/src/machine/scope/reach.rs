@@ -145,7 +145,7 @@ fn step(view: &dyn View, guard: &Guard, directory: InodeId, row: Option<&InodeRo
         if row.private() == Some(guard.session) {
             return Ok(Some(Found::Inside));
         }
-        if !any_user_may(view, guard.scope.users, directory, row, EXECUTE)? {
+        if !any_user_may(view, guard, directory, row, EXECUTE)? {
             return Ok(Some(Found::Outside));
         }
     }
@@ -162,15 +162,16 @@ pub(super) fn may_act_as(users: Users, uid: u32) -> bool {
 /// Whether any of the key's users has this one kind of access, or owns the inode and could allow that.
 pub(super) fn any_user_may(
     view: &dyn View,
-    users: Users,
+    guard: &Guard,
     inode: InodeId,
     row: &InodeRow,
     access: u8,
 ) -> Result<bool, Fault> {
+    let users = guard.scope.users;
     match users {
         _ if may_act_as(users, row.uid) => Ok(true),
         Users::Only { uid, gid } => {
-            permission::allows(view, inode, row, &Caller { uid, gid, groups: Vec::new() }, access)
+            permission::allows(view, inode, row, &Caller { uid, gid, groups: guard.groups.clone() }, access)
         }
         Users::Any | Users::RootSquash => {
             // With an ACL the group bits are its mask, which limits every named user and group.

@@ -6,7 +6,7 @@ use dfs_proto::msg::meta::Op;
 use dfs_proto::{ChunkId, ErrorKind, InodeId, NodeId, WireError, XattrName};
 
 use super::reach::any_user_may;
-use super::{check_inode, of_key, require_supported};
+use super::{Guard, check_inode, of_key, require_supported};
 use crate::machine::permission::{READ, WRITE, without_set_id};
 use crate::machine::rules;
 use crate::machine::tx::{Failure, refuse, settle};
@@ -82,8 +82,9 @@ fn check(view: &dyn View, key: NodeId, op: &Op) -> Result<(), Failure> {
 
 /// A lock needs an open file, but its request brings no grant.
 fn require_openable(view: &dyn View, key: NodeId, inode: InodeId) -> Result<(), Failure> {
-    let (users, Some(row)) = (of_key(view, key)??.users, rows::inode(view, inode)?) else { return Ok(()) };
-    if any_user_may(view, users, inode, &row, READ)? || any_user_may(view, users, inode, &row, WRITE)? {
+    let guard = Guard::of_key(view, key, rows::RECLAIM_QUEUE)?;
+    let (Some(guard), Some(row)) = (guard, rows::inode(view, inode)?) else { return Ok(()) };
+    if any_user_may(view, &guard, inode, &row, READ)? || any_user_may(view, &guard, inode, &row, WRITE)? {
         return Ok(());
     }
     // A client that returns the delegation of a file's locks must be able to record those that it has granted.

@@ -6,6 +6,7 @@ use dfs_proto::msg::keys::{KeyInfo, NOBODY, RESTRICTED_IDS, Renewal};
 use dfs_proto::msg::meta::{ChunkCommit, LockClaim, NewNode, OpReply, OpenedFile, RenameMode, Step};
 use dfs_proto::{Access, Attr, ChunkId, Epoch, Extent, Role, SetAttr, SnapshotId, Timestamp, XattrMode, XattrValue};
 
+use super::copies::AccessCommand;
 use super::*;
 use crate::inspect::query::{self, Asker};
 use crate::machine::command::{Body, Reply};
@@ -348,6 +349,59 @@ fn mapped_users_gain_nothing_by_claiming_root_or_by_guessing_numbers() {
         t.rig.chmod(theirs, 0o750).unwrap();
         assert_eq!(t.stat(secret), DENIED, "the file is readable, but its directory is not searchable");
     }
+}
+
+fn register_with_groups(rig: &mut Rig, key: KeyInfo, groups: &[u32]) -> Option<ErrorKind> {
+    kind_of(rig.apply(AccessCommand::RegisterUserKey { key, groups: groups.to_vec() }.into()))
+}
+
+#[test]
+fn a_key_for_one_user_has_the_recorded_groups_and_not_the_claimed_ones() {
+    let mut rig = Rig::new();
+    assert_eq!(register_with_groups(&mut rig, info(user(ROOT)), &[70]), None);
+    let mut t = Tenants::in_rig(rig, user);
+    let Tenants { theirs, secret, .. } = t;
+    t.lookup(theirs, "secret");
+    let set = |t: &mut Tenants, inode: InodeId, gid: u32, mode: u16| {
+        t.rig.set_attr(inode, SetAttr { gid: Some(gid), mode: Some(mode), ..SetAttr::default() }).unwrap();
+    };
+    let read = |t: &mut Tenants| kind_of(t.query(Query::Open { inode: secret, read: true, write: false }));
+    t.rig.caller.groups = vec![71];
+    set(&mut t, theirs, 71, 0o2770);
+    assert_eq!(t.stat(secret), DENIED);
+    set(&mut t, theirs, 70, 0o2770);
+    assert_eq!(t.stat(secret), None);
+    assert_eq!(t.restricted(|rig| rig.create(theirs, "mine")).gid, 70);
+    for (gid, mode, refusal) in [(70, 0o604, DENIED), (70, 0o640, None), (71, 0o604, None), (71, 0o640, DENIED)] {
+        set(&mut t, secret, gid, mode);
+        assert_eq!(read(&mut t), refusal, "group {gid}, mode {mode:o}");
+    }
+}
+
+#[test]
+fn the_groups_of_a_key_need_rules_9_and_never_change() {
+    let (mut rig, key) = (Rig::under_rules(8), info(user(ROOT)));
+    let earlier = KeyInfo { id: NodeId(KEY.0 + 1), ..key.clone() };
+    rig.apply(Body::RegisterKey(earlier.clone())).unwrap();
+    let copy = AccessCommand::UserKey { key: key.clone(), groups: vec![70], has_all_history: true };
+    assert_eq!(register_with_groups(&mut rig, key.clone(), &[70]), Some(ErrorKind::NotSupported));
+    assert!(!copy.is_due(&rig.state).unwrap());
+
+    rig.apply(Body::SetRules(9)).unwrap();
+    assert!(copy.is_due(&rig.state).unwrap());
+    let invalid = Some(ErrorKind::InvalidArgument);
+    assert_eq!(register_with_groups(&mut rig, info(subtree(ROOT)), &[70]), invalid);
+    assert_eq!(register_with_groups(&mut rig, key.clone(), &[70; dfs_proto::limits::GROUPS_MAX + 1]), invalid);
+    for _ in 0..2 {
+        assert_eq!(register_with_groups(&mut rig, key.clone(), &[70]), None);
+    }
+    assert!(!copy.is_due(&rig.state).unwrap());
+    for existing in [key, earlier] {
+        assert_eq!(register_with_groups(&mut rig, existing, &[71]), Some(ErrorKind::Exists));
+    }
+    let renewal = Renewal { id: KEY, expires: Timestamp { secs: 9000, nanos: 0 }, pem: String::new() };
+    rig.apply(Body::PublishCertificate(renewal)).unwrap();
+    assert_eq!(rows::key_groups(&rig.state, KEY).unwrap(), Some(vec![70]));
 }
 
 #[test]

@@ -15,6 +15,8 @@ pub(super) const REPORT: u8 = 3;
 pub(super) const ROOTS: u8 = 4;
 const START: u8 = 16;
 const FORMER: u8 = 17;
+/// `access` has the kinds 18 to 20.
+const GROUPS: u8 = 21;
 
 pub(super) fn key_of(kind: u8, id: NodeId) -> Vec<u8> {
     [&[kind][..], &id.0.to_be_bytes()].concat()
@@ -30,6 +32,20 @@ impl Row for KeyRow {
 impl KeyRow {
     pub fn key(id: NodeId) -> Key<KeyRow> {
         Key::new(key_of(RECORD, id))
+    }
+}
+
+/// The supplementary groups of a key for one user. It is written with the key's record, and never changes.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct KeyGroupsRow(pub Vec<u32>);
+
+impl Row for KeyGroupsRow {
+    const TABLE: Table = Table::Keys;
+}
+
+impl KeyGroupsRow {
+    pub fn key(id: NodeId) -> Key<KeyGroupsRow> {
+        Key::new(key_of(GROUPS, id))
     }
 }
 
@@ -112,6 +128,11 @@ impl ChunkKeysRow {
 
 pub fn key_info(view: &dyn View, id: NodeId) -> Result<Option<KeyInfo>, Fault> {
     Ok(get(view, &KeyRow::key(id))?.map(|row| row.0))
+}
+
+/// `None` for a key that was recorded without supplementary groups.
+pub fn key_groups(view: &dyn View, id: NodeId) -> Result<Option<Vec<u32>>, Fault> {
+    Ok(get(view, &KeyGroupsRow::key(id))?.map(|row| row.0))
 }
 
 /// At most `limit` recorded keys, from the ID `first` on.

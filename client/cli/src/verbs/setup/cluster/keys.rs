@@ -1,10 +1,12 @@
 //! `dfs cluster key`, `keys` and `revoke`.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
+use dfs_client::internal::{ask_leader, key_groups};
 use dfs_client::{ClusterConfig, Dfs, Options};
-use dfs_proto::internal::AddedRequest;
+use dfs_proto::internal::{AddedRequest, KEY_GROUPS_RULES, PREVIOUS_RULES};
 use dfs_proto::msg::admin::{Duty, Liveness};
 use dfs_proto::msg::keys::{KEY_NAME_MAX, KeyInfo, Scope, Users, is_restricted};
 use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, NodeId, Role};
@@ -52,9 +54,13 @@ pub struct Access {
     /// Treat root as the user nobody (65534)
     #[arg(long, conflicts_with = "user")]
     root_squash: bool,
-    /// Treat every user as this user and group, given as names or numbers
-    #[arg(long, value_name = "UID:GID")]
+    /// Treat every user as this user and group, given as names or numbers; default group: the user's on this machine
+    #[arg(long, value_name = "USER[:GROUP]")]
     user: Option<String>,
+    /// Supplementary groups of --user; default: those that the user now has on this machine
+    #[arg(long, value_name = "GROUP,...", value_delimiter = ',')]
+    #[arg(requires = "user", conflicts_with_all = ["admin", "root_squash"])]
+    groups: Option<Vec<String>>,
     /// Let the key expire after this time, such as 90d; `dfs cluster renew` then extends it only by name
     #[arg(long, value_name = "TIME", value_parser = parse_lifetime)]
     expires: Option<TypedDuration>,
@@ -79,6 +85,9 @@ pub struct Revoke {
 
 /// How long the command waits for the cluster when the key also works without a record there.
 const OPTIONAL_RECORD: Duration = Duration::from_secs(3);
+
+// `Access::record_with_groups` has a fallback for older rules.
+const _: () = assert!(KEY_GROUPS_RULES > PREVIOUS_RULES);
 
 pub fn parse_name(name: &str) -> std::result::Result<String, String> {
     machines::check_name(name)?;
@@ -123,25 +132,26 @@ pub async fn create(context: &Context, args: Key) -> Result {
     let authority = args.access.authority(context, &layout)?;
     let mut info = args.access.describe(context, &config, &args.name).await?;
     let issued = authority.issue(info.role, info.id)?;
-    args.access.register(context, &config, &mut info, &issued.cert_pem).await?;
+    let groups = args.access.register(context, &config, &mut info, &issued.cert_pem).await?;
     machines::save_key(&folder, &config, &authority, &issued)?;
     if context.out.json {
-        let mut object = object(&info);
+        let mut object = object(&info, groups.as_deref());
         (object["dir"], object["cluster_file"]) = (json!(folder), json!(folder.join("cluster.toml")));
         return context.out.object(object);
     }
-    explain(context, &layout, &info, &folder)
+    explain(context, &layout, &info, groups.as_deref(), &folder)
 }
 
 impl Access {
     pub fn is_given(&self) -> bool {
-        let Access { admin, read_only, subtree, with_history, root_squash, user, expires } = self;
+        let Access { admin, read_only, subtree, with_history, root_squash, user, groups, expires } = self;
         *admin
             || *read_only
             || *with_history
             || *root_squash
             || subtree.is_some()
             || user.is_some()
+            || groups.is_some()
             || expires.is_some()
     }
 
@@ -166,18 +176,68 @@ impl Access {
         })
     }
 
-    /// Takes the expiry from the key's certificate, and records the key in the cluster.
-    pub async fn register(&self, context: &Context, config: &ClusterConfig, info: &mut KeyInfo, pem: &str) -> Result {
+    /// Takes the expiry from the key's certificate, and records the key in the cluster. Returns the supplementary
+    /// groups that were recorded with it.
+    pub async fn register(
+        &self,
+        context: &Context,
+        config: &ClusterConfig,
+        info: &mut KeyInfo,
+        pem: &str,
+    ) -> Result<Option<Vec<u32>>> {
         info.expires = pki::describe(pem).and_then(|certificate| certificate.expires);
-        record(context, config, info).await?;
-        if self.with_history { open_history(config, info.id).await } else { Ok(()) }
+        let groups = self.record_with_groups(context, config, info).await?;
+        if groups.is_none() {
+            record(context, config, info).await?;
+        }
+        if self.with_history {
+            open_history(config, info.id).await?;
+        }
+        Ok(groups)
+    }
+
+    /// The user of `--user`. Its supplementary groups are sorted, and exclude its primary group.
+    fn identity(&self) -> Result<Option<Caller>> {
+        let Some(text) = &self.user else { return Ok(None) };
+        let mut user = users::with_key_groups(users::identity(text)?, self.groups.as_deref())?;
+        user.groups.retain(|group| *group != user.gid);
+        user.groups.sort_unstable();
+        user.groups.dedup();
+        Ok(Some(user))
+    }
+
+    /// Records a key for one user, and returns its supplementary groups. `None` if the key must be recorded without them.
+    async fn record_with_groups(
+        &self,
+        context: &Context,
+        config: &ClusterConfig,
+        info: &KeyInfo,
+    ) -> Result<Option<Vec<u32>>> {
+        let Some(Caller { groups, .. }) = self.identity()? else { return Ok(None) };
+        let dfs = Dfs::connect(config, Options::default()).await.map_err(failure_to_record)?;
+        let request = AddedRequest::RegisterUserKey { key: Box::new(info.clone()), groups: groups.clone() };
+        match ask_leader(&dfs, request).await {
+            Ok(_) => Ok(Some(groups)),
+            Err(error) if error.kind != ErrorKind::NotSupported => Err(failure_to_record(error)),
+            Err(_) if groups.is_empty() => Ok(None),
+            Err(_) if self.groups.is_some() => {
+                Err(Failure::of(ErrorKind::NotSupported, "--groups is off until the upgrade is finalized")
+                    .hint("upgrade every node and client, then run `dfs upgrade finalize`"))
+            }
+            Err(_) => {
+                context.out.warning(
+                    "this key lacks the user's supplementary groups, so an ACL that denies one of them does not apply to \
+                     it; replace the key after `dfs upgrade finalize`",
+                );
+                Ok(None)
+            }
+        }
     }
 }
 
 async fn scope(config: &ClusterConfig, args: &Access) -> Result<Scope> {
-    let users = match args.user.as_deref().map(users::parse_owner).transpose()? {
-        Some((Some(uid), Some(gid))) => Users::Only { uid, gid },
-        Some(_) => return Err(Failure::usage("--user needs a user and a group, such as 1000:1000")),
+    let users = match args.identity()? {
+        Some(Caller { uid, gid, .. }) => Users::Only { uid, gid },
         None if args.root_squash => Users::RootSquash,
         None => Users::Any,
     };
@@ -197,7 +257,7 @@ async fn scope(config: &ClusterConfig, args: &Access) -> Result<Scope> {
 
 async fn open_history(config: &ClusterConfig, key: NodeId) -> Result {
     let dfs = Dfs::connect(config, Options::default()).await?;
-    dfs_client::internal::ask_leader(&dfs, AddedRequest::OpenHistory { key }).await?;
+    ask_leader(&dfs, AddedRequest::OpenHistory { key }).await?;
     Ok(())
 }
 
@@ -205,11 +265,7 @@ async fn open_history(config: &ClusterConfig, key: NodeId) -> Result {
 async fn record(context: &Context, config: &ClusterConfig, info: &KeyInfo) -> Result {
     let register = async { Dfs::connect(config, Options::default()).await?.register_key(info.clone()).await };
     if is_restricted(info.id) || info.temporary {
-        let needs_cluster = "the cluster must be running to record a key with restrictions or --expires";
-        return register.await.map_err(|error| match Failure::from(error) {
-            failure if failure.exit == Exit::Temporary => failure.cause(needs_cluster),
-            failure => failure,
-        });
+        return register.await.map_err(failure_to_record);
     }
     if !matches!(tokio::time::timeout(OPTIONAL_RECORD, register).await, Ok(Ok(()))) {
         context.out.note("the cluster has not recorded the key's name; the key works without that, unless a full restore requires `dfs cluster confirm`");
@@ -217,10 +273,18 @@ async fn record(context: &Context, config: &ClusterConfig, info: &KeyInfo) -> Re
     Ok(())
 }
 
-fn explain(context: &Context, layout: &Layout, info: &KeyInfo, folder: &Path) -> Result {
+fn failure_to_record(error: dfs_client::Error) -> Failure {
+    let needs_cluster = "the cluster must be running to record a key with restrictions or --expires";
+    match Failure::from(error) {
+        failure if failure.exit == Exit::Temporary => failure.cause(needs_cluster),
+        failure => failure,
+    }
+}
+
+fn explain(context: &Context, layout: &Layout, info: &KeyInfo, groups: Option<&[u32]>, folder: &Path) -> Result {
     let (out, name) = (&context.out, &info.name);
     let end = info.expires.map(|time| format!("; expires {}", units::local_time(time))).unwrap_or_default();
-    out.say(format!("Key {name}: {}{end}", escape(&access(info))))?;
+    out.say(format!("Key {name}: {}{end}", escape(&access(info, groups))))?;
     out.say(format!("Its ID is {}.", info.id))?;
     if layout.up_toml().exists() {
         out.say("Use it on this machine:")?;
@@ -250,7 +314,7 @@ pub fn is_forgotten(info: &KeyInfo) -> bool {
 }
 
 /// What a key allows, in a few words.
-fn access(info: &KeyInfo) -> String {
+fn access(info: &KeyInfo, groups: Option<&[u32]>) -> String {
     if info.role != Role::Client {
         return info.role.as_str().to_owned();
     }
@@ -262,12 +326,22 @@ fn access(info: &KeyInfo) -> String {
     match info.scope.users {
         Users::Any => {}
         Users::RootSquash => parts.push("root-squash".to_owned()),
-        Users::Only { uid, gid } => parts.push(format!("user {uid}:{gid}")),
+        Users::Only { uid, gid } => {
+            parts.push(format!("user {uid}:{gid}"));
+            match groups {
+                None => parts.push("groups not recorded".to_owned()),
+                Some([]) => {}
+                Some(groups) => {
+                    let groups: Vec<_> = groups.iter().map(u32::to_string).collect();
+                    parts.push(format!("groups {}", groups.join(",")));
+                }
+            }
+        }
     }
     parts.join(", ")
 }
 
-fn object(info: &KeyInfo) -> Value {
+fn object(info: &KeyInfo, groups: Option<&[u32]>) -> Value {
     let user = match info.scope.users {
         Users::Only { uid, gid } => Some(json!({"uid": uid, "gid": gid})),
         Users::Any | Users::RootSquash => None,
@@ -275,7 +349,7 @@ fn object(info: &KeyInfo) -> Value {
     json!({
         "name": info.name, "id": info.id, "role": info.role.as_str(), "read_only": info.scope.read_only,
         "subtree": info.scope.subtree.map(|_| &info.subtree_path), "root_squash": info.scope.users == Users::RootSquash,
-        "user": user, "expires": info.expires.map(units::utc_time), "temporary": info.temporary,
+        "user": user, "groups": groups, "expires": info.expires.map(units::utc_time), "temporary": info.temporary,
     })
 }
 
@@ -297,9 +371,17 @@ pub async fn list(context: &Context, args: Keys) -> Result {
         stored => stored.as_ref().is_some_and(|it| !confirmed.nodes.admits(holder.info.id, it.certified_ms())),
     };
     holders.retain(|holder| args.all || !holder.is_node());
+    let mut groups = BTreeMap::new();
+    for Holder { info, .. } in &holders {
+        if matches!(info.scope.users, Users::Only { .. })
+            && let Some(recorded) = key_groups(&dfs, info.id).await?
+        {
+            groups.insert(info.id, recorded);
+        }
+    }
     if context.out.json {
         let key = |holder: &Holder| {
-            let mut key = object(&holder.info);
+            let mut key = object(&holder.info, groups.get(&holder.info.id).map(Vec::as_slice));
             key["revoked"] = json!(holder.is_revoked);
             key["disabled"] = json!(is_disabled(holder));
             key["forgotten"] = json!(is_forgotten(&holder.info));
@@ -317,7 +399,7 @@ pub async fn list(context: &Context, args: Keys) -> Result {
             Some(time) => units::local_time(time),
             None => "never".to_owned(),
         };
-        table.row([info.name.clone(), info.id.to_string(), end, access(info)]);
+        table.row([info.name.clone(), info.id.to_string(), end, access(info, groups.get(&info.id).map(Vec::as_slice))]);
     }
     context.out.table(&table)
 }
@@ -380,15 +462,18 @@ mod tests {
         let (restricted, none) = (Scope { read_only: true, ..Scope::default() }, Scope::default());
         let listed = |issued: &Scope, recorded: &Scope| {
             let (id, name, subtree_path) = (new_key_id(issued), String::new(), String::new());
-            access(&KeyInfo {
-                id,
-                name,
-                role: Role::Client,
-                scope: *recorded,
-                subtree_path,
-                expires: None,
-                temporary: false,
-            })
+            access(
+                &KeyInfo {
+                    id,
+                    name,
+                    role: Role::Client,
+                    scope: *recorded,
+                    subtree_path,
+                    expires: None,
+                    temporary: false,
+                },
+                None,
+            )
         };
         assert_eq!([listed(&none, &none), listed(&restricted, &restricted)], ["read-write", "read-only"]);
         assert!(listed(&restricted, &none).starts_with("none"));

@@ -32,6 +32,7 @@ dfs -q snapshot create own --dir /teams/j
 dfs -q rm /teams/j/file
 new_key laptop
 new_key stolen --admin
+new_key member --user 62000:62000 --groups 62001
 
 echo "== Backups are incremental in each group, and name the nodes that the saved keys lack"
 refused 0 'lack nn1-g2,.*save-keys' full create
@@ -86,6 +87,9 @@ dfs cluster revoke stolen
 refused 2 'is revoked' dfs cluster confirm stolen
 dfs cluster confirm --all
 prints '^third' as newer cat /teams/j/new
+prints '^third' as member cat /teams/j/new
+dfs setfacl -m g:62001:- /teams/above
+refused 4 denied as member cat /teams/above
 refused 4 revoked as stolen ls /
 dfs fsck
 prints '"uploaded_bytes":6\b' full create --json

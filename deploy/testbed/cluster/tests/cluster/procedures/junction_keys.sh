@@ -51,6 +51,42 @@ sort -cnu tokens
 refused 1 '' grep secret listed
 dfs trash restore /closed/secret/file
 
+echo "== A key for one user has that user's supplementary groups, in both metadata groups"
+cp /etc/passwd /etc/group .
+echo 'ana:x:62000:62000::/:/bin/false' >>passwd
+printf '%s\n' dfs-team:x:62001:ana dfs-interns:x:62002:ana >>group
+for file in passwd group; do mount --bind $file /etc/$file; done
+dfs mkdir /shared
+dfs junction add /shared/far --group 1
+dfs chown :62001 /shared /shared/far
+dfs chmod 2770 /shared /shared/far
+dfs -q cluster key ana --user 62000:62000
+dfs -q cluster key senior --user ana --groups dfs-team
+dfs -q cluster key alone --user ana --groups 62000
+prints 'ana .* user 62000:62000, groups 62001,62002' dfs cluster keys
+prints '"groups":\[62001\]' dfs --json cluster keys
+refused 4 denied as alone ls /shared
+mkdir ana
+as ana mount ana
+for dir in /shared /shared/far; do
+    echo salaries | dfs put - $dir/file
+    dfs chmod 644 $dir/file
+    dfs setfacl -m g:62002:- $dir/file
+    refused 4 denied as ana cat $dir/file
+    refused 1 denied cat ana$dir/file
+    test "$(as senior cat $dir/file)" = salaries
+    # The mount decides these changes itself, because the new directory is delegated to it.
+    mkdir ana$dir/own
+    echo notes >ana$dir/own/file
+    chgrp 62002 ana$dir/own/file
+    refused 1 'not permitted' chgrp 62003 ana$dir/own/file
+    sync ana$dir/own
+    test "$(stat -c %g ana$dir/own{,/file} | xargs)" = '62001 62002'
+    test "$(dfs cat $dir/own/file)" = notes
+    as ana snapshot create mine --dir $dir/own
+done
+dfs umount ana
+
 echo "== A snapshot above the junction is readable at once"
 dfs snapshot create whole --dir /teams
 test "$(as above cat /.snapshots/whole/a/in/at/file)" = first

@@ -12,6 +12,8 @@ exercise() {
         $dfs -q junction add "/teams/$name" --group 1
         echo "$name" | $dfs -q put - "/teams/$name/file"
         test "$($dfs --cluster dfs-data/teams cat "/$name/file")" = "$name"
+        $dfs --cluster dfs-data/earlier ls "/teams/$name"
+        $dfs -q cluster key "$name" --user 62000:62000
         $dfs -q snapshot create "$name" --dir /teams
         $dfs -q mv "/teams/$name/file" "/teams/$name.moved"
         $dfs -q junction remove "/teams/$name"
@@ -28,6 +30,7 @@ days=400
 old/dfs -q up --namenodes 1 --datanodes 1 --replication 1 --groups 2
 old/dfs mkdir /teams
 old/dfs -q cluster key teams --subtree /teams
+old/dfs -q cluster key earlier --user 62000:62000
 
 echo "== Only group 1 runs the previous release, and keeps group 0 from being finalized"
 restart new nn1 dn1
@@ -44,6 +47,7 @@ echo "== Both groups are upgraded, and a third one waits for finalizing"
 restart new nn1
 exercise upgraded
 refused 1 'dfs upgrade finalize' new/dfs group add
+refused 1 'dfs upgrade finalize' new/dfs cluster key member --user 62000:62000 --groups 62001
 new/dfs mkdir /teams/kept
 echo moved | new/dfs -q put - /teams/kept/moved
 new/dfs -q junction move /teams/kept --group 1
@@ -56,6 +60,11 @@ for config in cluster group1; do
     refused 1 'too old for the cluster' old/dfs --cluster "dfs-data/$config.toml" config get
 done
 new/dfs --cluster dfs-data/teams touch /kept/file
+new/dfs -q cluster key member --user 62000:62000 --groups 62001
+new/dfs setfacl -m g:62001:- /teams/kept/moved
+refused 4 denied new/dfs --cluster dfs-data/member cat /teams/kept/moved
+test "$(new/dfs --cluster dfs-data/earlier cat /teams/kept/moved)" = moved
+prints 'earlier .* groups not recorded' new/dfs cluster keys
 new/dfs group add
 test "$(new/dfs cat /teams/.snapshots/first-upgraded-old/first-upgraded-old/file)" = first-upgraded-old
 new/dfs fsck

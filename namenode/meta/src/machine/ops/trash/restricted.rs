@@ -117,7 +117,8 @@ pub(crate) fn source_directory(
 ) -> Result<InodeRow, Failure> {
     let (mut row, uid) = (tree::directory(tx.view(), parent)?, client.caller.uid);
     if uid != 0 && row.uid == 0 && super::is_any_bin(tx, parent)? {
-        let viewer = Viewer { root: Guard::root(Guard::of_session(tx, client.session)?), caller: client.caller };
+        let viewer =
+            Viewer { root: Guard::root(Guard::of_session(tx, client.session)?.as_ref()), caller: client.caller };
         if is_open_to(tx.view(), viewer, parent, name)? {
             row.uid = uid;
         }
