@@ -305,7 +305,8 @@ impl Dfs {
         Ok(())
     }
 
-    /// Renames atomically. Returns the attributes of the inode that was replaced, if any.
+    /// Renames atomically. Returns the attributes of the inode that was replaced, if any. The trash keeps a replaced
+    /// file that has reached its minimum age.
     ///
     /// # Errors
     /// `NotFound` if the source is missing, `Exists` if `mode` forbids replacing the target, `NotEmpty` if the target
@@ -327,11 +328,12 @@ impl Dfs {
         if mode == RenameMode::Exchange && self.may_move_junction(to) {
             self.require_movable(caller, to, from_parent).await?;
         }
+        let (from_name, to_name) = (from_name.clone(), to_name.clone());
+        let mut op = Op::Rename { from_parent, from_name, to_parent, to_name, mode, hold: None };
         if mode == RenameMode::Replace {
             dfs.client.store_replacement(caller, from, to).await?;
+            Box::pin(dfs.client.prepare_replacement(&mut op)).await;
         }
-        let (from_name, to_name) = (from_name.clone(), to_name.clone());
-        let op = Op::Rename { from_parent, from_name, to_parent, to_name, mode, hold: None };
         dfs.removed(caller, op).await.inspect(|_| dfs.client.note_rename(from, to, mode == RenameMode::Exchange))
     }
 

@@ -72,15 +72,34 @@ impl Client {
     pub async fn prepare_unlink(self: &Arc<Self>, parent: InodeId, name: &Name) -> Option<InodeId> {
         let is_listed = self.removals.take_listed(parent, name);
         let Some(attr) = self.private.entry(parent, name) else { return is_listed.then_some(KEEP) };
-        let dirty = self.writes.dirty_file(attr.inode);
-        if !is_listed && dirty.is_none() && !self.files.is_open(attr.inode) && !self.private.keeps(attr.inode) {
+        let is_dirty = self.writes.dirty_file(attr.inode).is_some();
+        if !is_listed && !is_dirty && !self.files.is_open(attr.inode) && !self.private.keeps(attr.inode) {
             return None;
         }
+        self.store_if_kept(&attr, is_listed).await
+    }
+
+    /// Sets the `hold` of a replacing rename to `KEEP` if the trash may keep the replaced file. In a delegated directory, the
+    /// client otherwise holds that file, and the trash does not get it.
+    pub async fn prepare_replacement(self: &Arc<Self>, op: &mut Op) {
+        let will_acquire = self.will_acquire(op);
+        let Op::Rename { to_parent, to_name, hold, .. } = op else { return };
+        *hold = match self.private.entry(*to_parent, to_name) {
+            Some(attr) if attr.kind == dfs_proto::FileKind::Directory => None,
+            Some(attr) => self.store_if_kept(&attr, false).await,
+            None if will_acquire => (self.trash_settings().await.keep_s > 0).then_some(KEEP),
+            // Another call may still get the delegation first.
+            None => Some(KEEP),
+        };
+    }
+
+    /// If the trash will keep this file of a delegated directory, commits its data and returns `KEEP`.
+    async fn store_if_kept(self: &Arc<Self>, attr: &Attr, is_listed: bool) -> Option<InodeId> {
         let settings = self.trash_settings().await;
-        if settings.keep_s == 0 || !is_listed && age_s(&attr) < settings.min_age_s {
+        if settings.keep_s == 0 || !is_listed && age_s(attr) < settings.min_age_s {
             return None;
         }
-        if let Some(file) = dirty
+        if let Some(file) = self.writes.dirty_file(attr.inode)
             && let Err(error) = Box::pin(self.flush(&file, Deadline::after(self.options.op_deadline))).await
         {
             // The removal may be what frees space, and the file reports its own loss.

@@ -176,8 +176,8 @@ impl Replacement {
     }
 }
 
-/// Like [`Dfs::rename`] with [`RenameMode::Replace`], but the trash keeps the replaced file. It fails with `Exists` if
-/// that file has other permissions than `expected`.
+/// Like [`Dfs::rename`] with [`RenameMode::Replace`], but the trash keeps the replaced file at any age. It fails with
+/// `Exists` if that file has other permissions than `expected`.
 pub async fn rename_over(
     dfs: &Dfs,
     caller: &Caller,

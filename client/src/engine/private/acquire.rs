@@ -65,6 +65,11 @@ impl Client {
         self.private.state.read().need(op, place, Moment::now())
     }
 
+    /// Whether the client requests a delegation, or more of one, before it makes this change.
+    pub(crate) fn will_acquire(&self, op: &Op) -> bool {
+        self.need(op).is_some()
+    }
+
     /// A removal at the leader would wait until the kernel's names from a listing have expired, which takes longer than
     /// getting the directory.
     pub(super) fn prefer_delegation_to_waiting(&self, op: &Op) {

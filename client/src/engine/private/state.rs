@@ -362,6 +362,9 @@ impl State {
             Op::Unlink { parent, name, hold } => tree
                 .entry(*parent, name)?
                 .is_some_and(|file| (*hold == Some(KEEP) || tree.is_delegated(file)) && opens.is_open(file)),
+            Op::Rename { to_parent, to_name, hold: Some(_), .. } => {
+                tree.entry(*to_parent, to_name)?.is_some_and(|file| opens.is_open(file) || opens.is_unstored(file))
+            }
             _ => false,
         };
         match tree.route_op(op)? {
@@ -394,8 +397,8 @@ impl State {
             Op::Release { inodes } => inodes.retain(|inode| !opens.is_open(*inode)),
             Op::MakeMasked { node: NewNode::Directory, private, .. } => *private = true,
             Op::Unlink { hold, .. } => *hold = named.iter().copied().find(|inode| opens.is_open(*inode)).or(*hold),
-            // Somebody may have looked the name up, and opens what he has found when this is done.
-            Op::Rename { to_parent, to_name, hold, mode: RenameMode::Replace, .. } => {
+            // A program may have looked the name up, and opens that file afterwards. With `KEEP` it finds it in the trash.
+            Op::Rename { to_parent, to_name, hold: hold @ None, mode: RenameMode::Replace, .. } => {
                 *hold = tree.entry(*to_parent, to_name)?.filter(|inode| !tree.is_directory(*inode));
             }
             _ => {}
@@ -428,8 +431,8 @@ impl State {
         for inode in named.into_iter().chain(made) {
             self.touched.insert(inode, position);
         }
-        if let (OpReply::Removed { inode: Some(attr) }, Op::Rename { .. }) = (&reply, &*op)
-            && attr.kind != FileKind::Directory
+        if let (OpReply::Removed { inode: Some(attr) }, Op::Rename { hold, .. }) = (&reply, &*op)
+            && *hold == Some(attr.inode)
             && attr.nlink == 0
         {
             self.replaced.insert(attr.inode, Instant::now());

@@ -1,6 +1,7 @@
 //! Deletes in a versioned bucket: a key gets a marker, and a version goes for good.
 
 use dfs_client::proto::msg::meta::Op;
+use dfs_client::proto::trash::internal::SKIP;
 use dfs_client::{Attr, Caller, ErrorKind, File, FileKind, RenameMode, SetAttr};
 use tracing::debug;
 
@@ -254,7 +255,9 @@ impl Change<'_> {
             }
             let mode = if self.current.is_some() { RenameMode::Replace } else { RenameMode::NoReplace };
             let (from_parent, from_name, to_name) = (old.directory, old.name.clone(), key.name().clone());
-            self.commit(&ROOT, Op::Rename { from_parent, from_name, to_parent, to_name, mode, hold: None }).await
+            // The replaced file is the version that the request deletes for good.
+            let hold = Some(SKIP);
+            self.commit(&ROOT, Op::Rename { from_parent, from_name, to_parent, to_name, mode, hold }).await
         };
         let moved = moved.await;
         if moved.is_err() {

@@ -73,7 +73,7 @@ pub(crate) fn apply(
             permission::require_remove(tx.view(), parent, &directory, &replaced, client.caller)?;
             require_permissions(tx, name, old.inode, &replaced, expected)?;
             let new = DentryRow { inode, kind: row.kind(), ..old };
-            replace(tx, client, (parent, name), old.inode, None, |tx| {
+            replace(tx, client, (parent, name), old.inode, None, false, |tx| {
                 Ok(tree::redirect(tx, parent, name, &old, &new, client.now)?)
             })?;
         }
@@ -105,20 +105,21 @@ pub(super) fn require_permissions(
     }
 }
 
-/// Takes the name `lost` from the file `old`, and lets `redirect` give it to another one. With a qualifier or for Hadoop,
-/// the trash can keep `old`. Returns its attributes afterwards.
+/// Takes the name `lost` from the file `old`, and lets `redirect` give it to another one. With `is_for_trash`, with a
+/// qualifier or for Hadoop, the trash can keep `old`. Returns its attributes afterwards.
 pub(super) fn replace(
     tx: &mut Tx<'_>,
     client: &Client<'_>,
     lost: (InodeId, &Name),
     old: InodeId,
     hold: Option<InodeId>,
+    is_for_trash: bool,
     redirect: impl FnOnce(&mut Tx<'_>) -> Result<(), Failure>,
 ) -> Result<Attr, Failure> {
     let keeping = match client.qualifier {
         Some(Qualifier::Replace { keeps_young: true, .. }) => Keeping::AtAnyAge,
         Some(Qualifier::Replace { .. } | Qualifier::Unversioned { .. }) => Keeping::IfOld,
-        _ if hadoop::keeps_replaced(tx)? => Keeping::IfOld,
+        _ if is_for_trash || hadoop::keeps_replaced(tx)? => Keeping::IfOld,
         _ => {
             let gone = tree::drop_link(tx, old, client, hold)?;
             return redirect(tx).map(|()| gone);

@@ -2,6 +2,7 @@
 
 use dfs_proto::internal::Qualifier;
 use dfs_proto::msg::meta::{OpReply, RenameMode};
+use dfs_proto::trash::internal::SKIP;
 use dfs_proto::{ErrorKind, FileKind, InodeId, Name};
 
 use crate::machine::apply::Client;
@@ -151,11 +152,20 @@ impl Rename<'_> {
             }
             (false, false) => {
                 let take_over = |tx: &mut Tx<'_>| self.take_over(tx, client, from, to);
-                let gone =
-                    publish::replace(tx, client, (self.to_parent, self.to_name), to.inode, self.hold, take_over)?;
+                let (lost, is_for_trash) = ((self.to_parent, self.to_name), self.is_for_trash(tx, client, to.inode)?);
+                let gone = publish::replace(tx, client, lost, to.inode, self.hold, is_for_trash, take_over)?;
                 Ok(OpReply::Removed { inode: Some(gone) })
             }
         }
+    }
+
+    /// Whether the trash gets the replaced file even without a qualifier. A session treats a file that it holds as
+    /// nameless. A young file is not recorded as having bypassed the trash, because its directory lacks no name afterwards.
+    fn is_for_trash(&self, tx: &Tx<'_>, client: &Client<'_>, replaced: InodeId) -> Result<bool, Fault> {
+        Ok(self.hold != Some(replaced)
+            && self.hold != Some(SKIP)
+            && trash::is_old_enough(tx, &tree::existing(tx.view(), replaced)?, client.now)
+            && rules::hold(tx.view(), 9)?)
     }
 
     /// The new name leads to `from` instead of `to`. It keeps its place: who lists the directory meanwhile sees the name

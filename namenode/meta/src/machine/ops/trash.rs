@@ -10,7 +10,7 @@ use dfs_proto::trash::internal::Record;
 use dfs_proto::trash::{DIRECTORY, Removed};
 use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, Name, Timestamp};
 
-pub(crate) use self::keep::{Keeping, forget, has_kept_entries, keep, note_bypassed, note_kept};
+pub(crate) use self::keep::{Keeping, forget, has_kept_entries, is_old_enough, keep, note_bypassed, note_kept};
 use crate::machine::apply::{Client, Knowledge};
 use crate::machine::command::Reply;
 use crate::machine::ops::rmdir;
@@ -162,6 +162,7 @@ mod tests {
     use dfs_proto::Attr;
     use dfs_proto::msg::meta::{Op, OpReply, RenameMode};
     use dfs_proto::trash::DIRECTORY;
+    use dfs_proto::trash::internal::{KEEP, SKIP};
 
     use super::*;
     use crate::machine::command::Body;
@@ -215,12 +216,31 @@ mod tests {
     }
 
     #[test]
-    fn what_is_replaced_is_not_kept() {
-        let mut rig = rig(0);
-        rig.write_new(ROOT, "a", 10);
-        rig.write_new(ROOT, "b", 20);
-        assert_eq!(removed(rig.op(rename((ROOT, name("b")), (ROOT, "a"))).unwrap()).nlink, 0);
-        assert!(lying(&rig, 0).is_empty());
+    fn a_file_that_a_rename_replaces_is_kept_from_rules_9() {
+        for (rules, is_kept) in [(8, false), (9, true)] {
+            let mut rig = Rig::under_rules(rules);
+            rig.apply(Body::SetTrash(Trash { keep_s: 100, min_age_s: 0 })).unwrap();
+            let old = rig.write_new(ROOT, "a", 10);
+            rig.write_new(ROOT, "b", 20);
+            assert_eq!(removed(rig.op(rename((ROOT, name("b")), (ROOT, "a"))).unwrap()).nlink, u32::from(is_kept));
+            let found: Vec<_> = lying(&rig, 0).into_iter().map(|(.., it)| (it.inode, it.name)).collect();
+            assert_eq!(found, Vec::from_iter(is_kept.then(|| (old, name("a")))));
+        }
+    }
+
+    #[test]
+    fn a_replaced_file_is_not_kept_if_it_is_young_or_held_or_skips_the_trash() {
+        for (min_age_s, is_held, hold) in [(1000, false, Some(KEEP)), (0, true, None), (0, false, Some(SKIP))] {
+            let mut rig = rig(min_age_s);
+            let old = rig.create(ROOT, "a").inode;
+            rig.create(ROOT, "b");
+            let (from_name, to_name, mode) = (name("b"), name("a"), RenameMode::Replace);
+            let hold = is_held.then_some(old).or(hold);
+            let op = Op::Rename { from_parent: ROOT, from_name, to_parent: ROOT, to_name, mode, hold };
+            assert_eq!(removed(rig.op(op).unwrap()).nlink, 0);
+            assert!(lying(&rig, 0).is_empty());
+            assert!(rows::history(&rig.state, ROOT).unwrap().bypassed.is_none());
+        }
     }
 
     #[test]

@@ -1,11 +1,13 @@
 //! Moves entries of the trash back, and reports what a restored tree lacks.
 
+use std::collections::BTreeSet;
+
 use dfs_client::internal::files::reserved::S3_HISTORY;
 use dfs_client::internal::{TrashTimes, groups, junctions};
 use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::meta::RenameMode;
 use dfs_proto::trash::internal::{History, REPORT_XATTR, Report};
-use dfs_proto::{Attr, ErrorKind, FileKind, InodeId, Name, XattrName, codec};
+use dfs_proto::{Attr, ErrorKind, FileKind, InodeId, Name, Timestamp, XattrName, codec};
 use futures::{StreamExt, stream};
 use serde_json::json;
 
@@ -152,6 +154,10 @@ async fn restore(
         let entries = plural(plan.elsewhere, "entry");
         context.out.note(format!("skipped {entries} that subdirectories lost at another time; see `dfs trash list`"));
     }
+    if plan.replaced > 0 {
+        let files = plural(plan.replaced, "replaced file");
+        context.out.note(format!("skipped {files}; restore such a file by its own path, with `--to PATH`"));
+    }
     if context.out.json {
         let mut object = json!({"restored": count, "bytes": bytes, "complete": is_complete});
         put_bytes(&mut object, "path", &path.to_bytes());
@@ -171,6 +177,8 @@ struct Plan<'a> {
     earlier: usize,
     /// Entries that stay because another removal took them from a subdirectory that still exists.
     elsewhere: usize,
+    /// Files that stay because the file that replaced them still has their name.
+    replaced: usize,
     /// The removed junctions that have been attached or skipped.
     junctions: Vec<InodeId>,
     /// Why junctions have not returned.
@@ -192,6 +200,7 @@ impl<'a> Plan<'a> {
             directories: Vec::new(),
             earlier: 0,
             elsewhere: 0,
+            replaced: 0,
             junctions: Vec::new(),
             failures: Vec::new(),
         }
@@ -281,10 +290,14 @@ impl<'a> Plan<'a> {
         let times = || origins.iter().flat_map(|(origin, _)| contents.times_below(*origin));
         let junctions =
             contents.junctions.iter().filter(|junction| junction.parent == top.0).map(|junction| junction.at);
-        let Some(anchor) = contents.from(top.0).map(Kept::removed_at).chain(junctions).max().or_else(|| times().max())
-        else {
-            return Ok(None);
-        };
+        let replaced = replaced_in(remote, contents, origins.iter().map(|(origin, _)| *origin).collect()).await?;
+        let is_removed = |kept: &Kept| !replaced.contains(&(kept.removed.parent, kept.removed.name.clone()));
+        let replacements: BTreeSet<_> =
+            contents.all().filter(|&kept| !is_removed(kept)).map(Kept::removed_at).collect();
+        let in_top = contents.from(top.0).filter(|&kept| is_removed(kept)).map(Kept::removed_at).chain(junctions).max();
+        let last_removal = in_top.or_else(|| times().filter(|at| !replacements.contains(at)).max());
+        // If files were only replaced, the restore fails for them and explains `--to`.
+        let Some(anchor) = last_removal.or_else(|| times().max()) else { return Ok(None) };
         let span = Span::around(anchor, times());
         let mut plan = Plan::empty(span);
         plan.first = plan.entries_of(args, contents, top, anchor.secs);
@@ -297,6 +310,9 @@ impl<'a> Plan<'a> {
                 }
             }
             plan.directories.push(Filled { inode, path, was_removed: false });
+        }
+        if last_removal.is_some() {
+            plan.replaced = plan.first.extract_if(.., |back| !is_removed(back.kept)).count();
         }
         Ok(Some(plan))
     }
@@ -321,6 +337,34 @@ impl<'a> Return<'a> {
         let name = kept.removed.name.clone();
         Return { kept, path: path.join(&name), parent, name }
     }
+}
+
+/// The names in existing directories whose last file was replaced, and not removed. The trash does not record that, but
+/// the file that has such a name now was created before the other one lost it.
+async fn replaced_in(
+    remote: &Remote,
+    contents: &Contents,
+    directories: Vec<InodeId>,
+) -> Result<BTreeSet<(InodeId, Name)>> {
+    let mut lookups = Vec::new();
+    for directory in directories {
+        for kept in contents.last_of(directory, i64::MIN).filter(|kept| kept.attr.kind != FileKind::Directory) {
+            // Only the second of the removal is known if the file has changed since.
+            let next_second = Timestamp { secs: kept.removed.at_s.saturating_add(1), nanos: 0 };
+            lookups.push((directory, kept.removed.name.clone(), kept.attr.ctime.min(next_second)));
+        }
+    }
+    let look_up = |(directory, name, at): (InodeId, Name, Timestamp)| async move {
+        let found = visible(remote.lookup(directory, &name).await)?.flatten();
+        let is_replaced = found.is_some_and(|attr| attr.kind != FileKind::Directory && attr.crtime < at);
+        Ok::<_, Failure>(is_replaced.then_some((directory, name)))
+    };
+    let (mut under_way, mut replaced) =
+        (stream::iter(lookups).map(look_up).buffer_unordered(rm::PARALLEL), BTreeSet::new());
+    while let Some(done) = under_way.next().await {
+        replaced.extend(done?);
+    }
+    Ok(replaced)
 }
 
 /// Reports each directory that has lost entries which the restore could not bring back. Returns whether there is none.

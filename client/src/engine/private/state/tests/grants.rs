@@ -84,6 +84,20 @@ fn the_leader_decides_what_the_copy_cannot() {
 }
 
 #[test]
+fn a_replaced_file_that_the_trash_may_keep_is_not_held() {
+    for (hold, is_open, is_local) in [(None, true, true), (Some(KEEP), false, true), (Some(KEEP), true, false)] {
+        let mut state = with_top();
+        let old = made(&mut state, TOP, "file", NewNode::File).unwrap();
+        made(&mut state, TOP, "new", NewNode::File).unwrap();
+        let (from_name, to_name, mode) = (name("new"), name("file"), RenameMode::Replace);
+        let mut op = Op::Rename { from_parent: TOP, from_name, to_parent: TOP, to_name, mode, hold };
+        let decided = state.decide(&Caller::ROOT, &mut op, &Open(Vec::from_iter(is_open.then_some(old))), frozen());
+        assert_eq!(matches!(decided, Decided::Done(_)), is_local);
+        assert_eq!(state.is_replaced(old), hold.is_none());
+    }
+}
+
+#[test]
 fn a_flat_directory_of_300_000_files_stays_delegated_in_bounded_memory() {
     let (mut state, mut lookups) = (with_top(), 0);
     for number in 0..300_000 {

@@ -44,6 +44,8 @@ exercise() {
     rm -r "$dir/removed"
     old/dfs backup create /var/backups/dfs --keep 1
     mv "$dir/msg" "$dir/moved"
+    # Once the upgrade is finalized, the trash keeps an old file that a rename replaces.
+    sed -i 's/^/ /' "$SITE/mnt/edited"
     ln "$dir/lib.rs" "$dir/linked"
     truncate -s 100 "$dir/ids.rs"
     for release in old new; do
@@ -84,6 +86,7 @@ follow "Install over SSH"
 dfs trash keep 1h
 dfs config set compress-after 1s
 start_load
+echo text >"$SITE/mnt/edited"
 all_run old
 prints 'namenodes run the previous release' new/dfs upgrade status
 refused 1 'previous release' new/dfs upgrade finalize
@@ -145,6 +148,9 @@ settle
 prints 'not finalized' dfs status
 follow "Upgrade without an outage" 6
 prints 'upgrade +finalized' dfs upgrade status
+refused 3 'not found in the trash' dfs trash restore /edited --to /before-edit
+sed -i 's/^/ /' "$SITE/mnt/edited"
+dfs trash restore /edited --to /before-edit
 dfs backup full create offsite.toml
 new_feature
 

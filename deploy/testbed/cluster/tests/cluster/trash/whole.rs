@@ -21,6 +21,7 @@ fn removed_trees_return_whole_under_their_exact_names() {
         long_names_and_hard_links,
         an_open_file_and_unsent_data,
         a_name_that_was_removed_twice,
+        files_that_renames_replace,
         an_interrupted_removal,
         a_file_that_bypassed_the_trash,
         an_entry_that_left_the_trash,
@@ -158,6 +159,34 @@ fn a_name_that_was_removed_twice(bed: &Bed) {
     fs::remove_file(mount.join("twice")).unwrap();
     bed.cluster.run(["trash", "restore", "/twice"]).unwrap();
     assert_eq!(fs::read_to_string(mount.join("twice")).unwrap(), "last");
+}
+
+fn files_that_renames_replace(bed: &Bed) {
+    keep(bed, "0");
+    let top = bed.mount().join("saved");
+    let save = |top: &Path, name: &str| {
+        write(top.join("temporary"), "new");
+        fs::rename(top.join("temporary"), top.join(name)).unwrap();
+    };
+    let names = ["unsent", "open", "shared"];
+    ["unsent", "shared", "removed"].into_iter().for_each(|name| write(top.join(name), name));
+    save(&top, "unsent");
+    let mut open = File::create(top.join("open")).unwrap();
+    open.write_all(b"open").unwrap();
+    save(&top, "open");
+    drop(open);
+    save(&bed.cluster.mount(1).join("saved"), "shared");
+    fs::remove_file(top.join("removed")).unwrap();
+
+    // The replaced files do not make the restore of their directory fail.
+    bed.cluster.run(["trash", "restore", "/saved"]).unwrap();
+    assert_eq!(fs::read_to_string(top.join("removed")).unwrap(), "removed");
+    for name in names {
+        let (path, to) = (format!("/saved/{name}"), format!("/saved/{name}.old"));
+        bed.cluster.run(["trash", "restore", path.as_str(), "--to", to.as_str()]).unwrap();
+        assert_eq!(fs::read_to_string(top.join(format!("{name}.old"))).unwrap(), name);
+        assert_eq!(fs::read_to_string(top.join(name)).unwrap(), "new");
+    }
 }
 
 fn an_interrupted_removal(bed: &Bed) {

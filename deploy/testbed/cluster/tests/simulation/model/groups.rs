@@ -78,7 +78,13 @@ impl World {
             let write =
                 async || Ok(dfs.write_file(&ROOT, format!("/{JUNCTION}/new"), bytes.clone()).await.map(|_| true)?);
             until("group 1 takes a write", write).await?;
-            dfs.rename(&ROOT, top, &name("new"), top, &name(&number.to_string()), RenameMode::Replace).await?;
+            let target = name(&number.to_string());
+            if self.user.has_trash && model.files.contains_key(&number) {
+                // The trash would keep the replaced file, and with it the group's chunks.
+                let options = RemoveOptions { skip_trash: true, wait: true };
+                self.user.admin.remove_tree_with(&ROOT, top, &target, options).await?;
+            }
+            dfs.rename(&ROOT, top, &name("new"), top, &target, RenameMode::Replace).await?;
             dfs.sync_names().await?;
             model.files.insert(number, bytes);
         }

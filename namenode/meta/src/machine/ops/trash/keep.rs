@@ -47,11 +47,10 @@ pub(crate) fn keep(
         return Ok(false);
     }
     let is_exact = rules::hold(tx.view(), 6)?;
-    let is_old = now.secs.saturating_sub(row.crtime.secs).max(0) as u64 >= wanted.min_age_s;
     let is_wanted = match keeping {
         Keeping::Never => return Ok(false),
         Keeping::Held if is_last_name => false,
-        _ if is_old => true,
+        _ if is_old_enough(tx, row, now) => true,
         _ if !is_exact => false,
         Keeping::AtAnyAge => true,
         // A client sets the access time of a young directory that it wants kept.
@@ -87,6 +86,12 @@ pub(crate) fn keep(
         record(tx, bin, Record::Name(inode), &removed, owner, now)?;
     }
     Ok(true)
+}
+
+/// Whether the trash is on, and the inode has reached its minimum age.
+pub(crate) fn is_old_enough(tx: &Tx<'_>, row: &InodeRow, now: Timestamp) -> bool {
+    let age_s = now.secs.saturating_sub(row.crtime.secs).max(0) as u64;
+    tx.trash.is_some_and(|trash| trash.wanted.keep_s > 0 && age_s >= trash.wanted.min_age_s)
 }
 
 fn is_off_in(tx: &Tx<'_>, directory: InodeId) -> Result<bool, Fault> {
