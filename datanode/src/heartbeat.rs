@@ -219,6 +219,12 @@ impl Link {
             });
         }
         if self.obeyed.is_multiple_of(group::BEATS) {
+            let (leader, request) = (connection.clone(), AddedRequest::FileSystems(node.store.file_systems()));
+            tokio::spawn(async move {
+                if let Err(error) = call::<_, AddedReply>(&leader, &request.framed(), CALL_DEADLINE).await {
+                    debug!(%error, "failed to report the file systems of the volumes");
+                }
+            });
             let (node, own, connection) = (node.clone(), self.group, connection.clone());
             tokio::spawn(async move {
                 group::ask(&node, &connection).await;

@@ -302,6 +302,12 @@ impl Store {
         in_use.map(|(volume, chunks)| volume.status(chunks)).collect()
     }
 
+    /// The path of each volume in use, with the name of its file system.
+    pub(crate) fn file_systems(&self) -> Vec<(String, String)> {
+        let in_use = self.volumes().into_iter().filter(|volume| volume.is_in_use());
+        in_use.filter_map(|volume| Some((volume.path().display().to_string(), volume.file_system.clone()?))).collect()
+    }
+
     /// Looks whether each volume is still there and writable, asks how much is free, and removes what has lain in the
     /// trash since before `trash_before_s`.
     pub fn maintain(&self, trash_before_s: u64) {

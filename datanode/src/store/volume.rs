@@ -61,6 +61,8 @@ pub struct Volume {
     /// Takes nothing new: its replicas are being moved away.
     draining: AtomicBool,
     reserve_bytes: u64,
+    /// See `file_system_of`.
+    pub file_system: Option<String>,
     total_bytes: AtomicU64,
     /// Bytes free on the file system when last asked, less what was written since.
     room_bytes: AtomicU64,
@@ -91,7 +93,8 @@ impl Volume {
         }
         let identity = Some(identity_of(&path)?);
         let home = Mutex::new(Some(home));
-        let volume = Volume { home, identity, ..Volume::unopened(number, path, contents, reserve_bytes) };
+        let file_system = file_system_of(&path).ok();
+        let volume = Volume { home, identity, file_system, ..Volume::unopened(number, path, contents, reserve_bytes) };
         volume.index.open();
         volume.refresh_room()?;
         Ok(volume)
@@ -149,6 +152,7 @@ impl Volume {
             last_append: Mutex::new(Instant::now()),
             draining: AtomicBool::new(false),
             reserve_bytes,
+            file_system: None,
             total_bytes: AtomicU64::new(0),
             room_bytes: AtomicU64::new(0),
         }
@@ -379,6 +383,18 @@ impl Volume {
 pub fn is_on_system_disk(path: &Path) -> bool {
     let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).ok();
     path.ancestors().find_map(device) == device(Path::new("/"))
+}
+
+/// A name that two folders have in common only if they share their space. It consists of the kernel's boot ID, the device, and
+/// the highest directory above with the same device and size. That tells apart the project quotas of one file system.
+fn file_system_of(path: &Path) -> io::Result<String> {
+    let space = |path: &Path| -> io::Result<(u64, u64)> {
+        Ok((fs::metadata(path)?.dev(), rustix::fs::statvfs(path)?.f_blocks))
+    };
+    let (path, boot) = (fs::canonicalize(path)?, fs::read_to_string("/proc/sys/kernel/random/boot_id")?);
+    let own = space(&path)?;
+    let top = path.ancestors().take_while(|&above| space(above).is_ok_and(|other| other == own)).last();
+    Ok(format!("{}-{:016x}-{:016x}", boot.trim(), own.0, fs::metadata(top.unwrap_or(&path))?.ino()))
 }
 
 /// Tells the folder that was opened from one that has taken its place.

@@ -50,9 +50,8 @@ impl Seen {
     }
 
     fn space(&self) -> NodeSpace {
-        let usable = |volume: &VolumeStatus| volume.free_bytes.saturating_sub(dfs_proto::limits::CHUNK_MAX.into());
         let growing = u64::from(self.open_chunks) + self.copying.len() as u64;
-        NodeSpace { usable_bytes: self.healthy().map(usable).sum(), growing }
+        NodeSpace { usable_bytes: self.healthy().map(usable_bytes).sum(), growing }
     }
 
     fn roomiest_bytes(&self) -> u64 {
@@ -98,6 +97,8 @@ struct Table {
     listening_since: Instant,
     /// Nodes at whose address nobody listened when the machine said so last. Forgotten with the next heartbeat.
     refused: HashMap<NodeId, Instant>,
+    /// The name of each volume's file system, by its path. Forgotten when the datanode restarts.
+    file_systems: HashMap<NodeId, HashMap<String, String>>,
     laggards: Laggards,
     paths: Paths,
 }
@@ -106,12 +107,41 @@ impl Table {
     fn silent(&self, node: NodeId, now: Instant) -> Duration {
         now.saturating_duration_since(self.seen.get(&node).map_or(self.listening_since, |seen| seen.heard))
     }
+
+    fn file_system(&self, node: NodeId, volume: &VolumeStatus) -> Option<&String> {
+        self.file_systems.get(&node)?.get(&volume.path)
+    }
+
+    /// The node, size and free space of each volume. Those that share a file system each have an equal part of it.
+    fn parts(&self, volumes: &[(NodeId, &VolumeStatus)], free: fn(&VolumeStatus) -> u64) -> Vec<(NodeId, u64, u64)> {
+        let mut sharers: HashMap<&String, u64> = HashMap::new();
+        for name in volumes.iter().filter_map(|&(node, volume)| self.file_system(node, volume)) {
+            *sharers.entry(name).or_default() += 1;
+        }
+        let mut parts = Vec::new();
+        for &(node, volume) in volumes {
+            let count = self.file_system(node, volume).map_or(1, |name| sharers[name]);
+            parts.push((node, volume.total_bytes / count, free(volume) / count));
+        }
+        parts
+    }
+}
+
+fn usable_bytes(volume: &VolumeStatus) -> u64 {
+    volume.free_bytes.saturating_sub(dfs_proto::limits::CHUNK_MAX.into())
 }
 
 impl Nodes {
     pub fn new(patience: Patience, now: Instant) -> Nodes {
-        let (seen, refused, laggards) = Default::default();
-        let table = Mutex::new(Table { seen, listening_since: now, refused, laggards, paths: Paths::new(patience) });
+        let (seen, refused, file_systems, laggards) = Default::default();
+        let table = Mutex::new(Table {
+            seen,
+            listening_since: now,
+            refused,
+            file_systems,
+            laggards,
+            paths: Paths::new(patience),
+        });
         Nodes { patience, table, for_statfs: Mutex::default() }
     }
 
@@ -155,6 +185,9 @@ impl Nodes {
             placed: 0,
         };
         table.seen.insert(node, seen);
+        if restarted {
+            table.file_systems.remove(&node);
+        }
         table.refused.remove(&node);
         let Table { seen, laggards, .. } = &mut *table;
         let fresh = |other: &&Seen| now.saturating_duration_since(other.heard) < self.patience.suspect;
@@ -319,17 +352,52 @@ impl Nodes {
         nodes.iter().map(|node| table.seen.get(node).map(Seen::space).unwrap_or_default()).collect()
     }
 
-    /// The nodes for `statfs`, with their usable space as `free_bytes`. In a large cluster the result may be slightly out of
-    /// date, as heartbeats are anyway.
+    pub fn note_file_systems(&self, node: NodeId, names: Vec<(String, String)>) {
+        self.table.lock().file_systems.insert(node, names.into_iter().collect());
+    }
+
+    /// The size and the free space of these volumes together. A file system that several of them share counts once.
+    pub fn space_of(&self, volumes: &[(NodeId, VolumeStatus)]) -> (u64, u64) {
+        let volumes = Vec::from_iter(volumes.iter().map(|(node, volume)| (*node, volume)));
+        let parts = self.table.lock().parts(&volumes, |volume| volume.free_bytes);
+        parts
+            .into_iter()
+            .fold((0u64, 0u64), |sum, (_, total, free)| (sum.0.saturating_add(total), sum.1.saturating_add(free)))
+    }
+
+    /// As `space_of`, for the working volumes of those nodes that are live.
+    pub fn disk_space(&self, nodes: &[NodeId], now: Instant) -> (u64, u64) {
+        let mut volumes = Vec::new();
+        for &node in nodes.iter().filter(|node| self.liveness(**node, now) == Liveness::Live) {
+            let own = self.seen(node).map_or_else(Vec::new, |seen| seen.volumes);
+            volumes.extend(own.into_iter().filter(|volume| volume.failed.is_none()).map(|volume| (node, volume)));
+        }
+        self.space_of(&volumes)
+    }
+
+    /// The nodes for `statfs`, with their usable space as `free_bytes`. The live ones divide a file system that they share, and
+    /// the others have no space. In a large cluster the result may be slightly out of date, as heartbeats are anyway.
     pub fn for_statfs(&self, nodes: &[NodeId], now: Instant) -> Arc<[placement::NodeView]> {
         let mut cached = self.for_statfs.lock();
         let lifetime = (STATFS_CACHED_PER_NODE * nodes.len() as u32).min(STATFS_CACHED_MAX);
         match &*cached {
             Some((views, at)) if views.len() == nodes.len() && now < *at + lifetime => views.clone(),
             _ => {
-                let views = self.for_placement(nodes, &BTreeMap::new(), now).into_iter().zip(self.space(nodes));
-                let usable = views.map(|(view, space)| placement::NodeView { free_bytes: space.usable_bytes, ..view });
-                cached.insert((usable.collect(), now)).0.clone()
+                let mut views = self.for_placement(nodes, &BTreeMap::new(), now);
+                let (table, mut volumes) = (self.table.lock(), Vec::new());
+                for node in views.iter().filter(|view| view.liveness == Liveness::Live).map(|view| view.node) {
+                    volumes
+                        .extend(table.seen.get(&node).into_iter().flat_map(Seen::healthy).map(|volume| (node, volume)));
+                }
+                let mut sums: HashMap<NodeId, (u64, u64)> = HashMap::new();
+                for (node, total, usable) in table.parts(&volumes, usable_bytes) {
+                    let sum = sums.entry(node).or_default();
+                    *sum = (sum.0.saturating_add(total), sum.1.saturating_add(usable));
+                }
+                for view in &mut views {
+                    (view.total_bytes, view.free_bytes) = sums.get(&view.node).copied().unwrap_or_default();
+                }
+                cached.insert((views.into(), now)).0.clone()
             }
         }
     }
@@ -428,6 +496,33 @@ mod tests {
             pace: Pace::default(),
             rack: String::new(),
         }
+    }
+
+    #[test]
+    fn a_shared_file_system_counts_once_and_equal_disks_count_each() {
+        const GIB: u64 = 1 << 30;
+        let (start, clock) = (Instant::now(), Timestamp { secs: 100, nanos: 0 });
+        let (nodes, ids) = (Nodes::new(PATIENCE, start), [NodeId(1), NodeId(2)]);
+        let volume = |path: &str| VolumeStatus {
+            path: path.to_owned(),
+            total_bytes: 30 * GIB,
+            free_bytes: 12 * GIB,
+            chunks: 0,
+            failed: None,
+            draining: false,
+        };
+        let beat = |boot| Heartbeat { volumes: vec![volume("/a"), volume("/b")], ..heartbeat(boot, false) };
+        for (node, second) in ids.into_iter().zip(["shared", "own"]) {
+            nodes.heard(node, &beat(1), start, clock);
+            nodes.note_file_systems(node, vec![("/a".into(), "shared".into()), ("/b".into(), second.into())]);
+        }
+        assert_eq!(nodes.disk_space(&ids, start), (60 * GIB, 24 * GIB));
+        let views = nodes.for_statfs(&ids, start);
+        assert_eq!([views[0].total_bytes, views[1].total_bytes], [20 * GIB, 40 * GIB]);
+        assert!(views[0].free_bytes < 8 * GIB && views[0].free_bytes > 7 * GIB);
+        // The second datanode may have other disks after a restart.
+        nodes.heard(ids[1], &beat(2), start, clock);
+        assert_eq!(nodes.disk_space(&ids, start).0, 90 * GIB);
     }
 
     #[test]

@@ -148,7 +148,10 @@ fn describe(request: &AddedRequest) -> Description {
         },
         AddedRequest::UnsettledMounts => of_mounts("unsettled_mounts"),
         AddedRequest::Time => of_mounts("time"),
-        AddedRequest::Duplicates => Description {
+        AddedRequest::FileSystems(_) => {
+            Description { is_audited: false, ..Description::of("file_systems", &[Role::Datanode]) }
+        }
+        AddedRequest::Duplicates | AddedRequest::DiskSpace => Description {
             allows_restricted_keys: true,
             is_audited: false,
             ..Description::of("status", &[Role::Client, Role::Admin, Role::Datanode])
@@ -242,6 +245,15 @@ async fn answer(
             Box::pin(super::migration::answer(namenode, connection.peer().id, request)).await.map(AddedReply::Migration)
         }
         AddedRequest::UnsettledMounts => super::losses::count_unsettled(namenode).await,
+        AddedRequest::FileSystems(names) => {
+            namenode.nodes.note_file_systems(connection.peer().id, names);
+            Ok(AddedReply::Done)
+        }
+        AddedRequest::DiskSpace => {
+            namenode.leading()?;
+            let (total_bytes, free_bytes) = namenode.nodes.disk_space(&namenode.roster()?.ids, Instant::now());
+            Ok(AddedReply::DiskSpace { total_bytes, free_bytes })
+        }
         AddedRequest::Duplicates => {
             namenode.leading()?;
             Ok(AddedReply::Duplicates(namenode.consensus.claims().refusals.recent()))

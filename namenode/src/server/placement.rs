@@ -180,13 +180,16 @@ fn classes(namenode: &Namenode, view: &dyn View) -> Result<Vec<ClassStatus>, Fau
         classes.insert(class, status);
     }
     let duties = rows::duties(view)?;
+    let mut volumes: BTreeMap<Class, Vec<_>> = BTreeMap::new();
     for (node, class, volume) in class_space(view, &namenode.nodes)? {
         if namenode.liveness(node) == Liveness::Live && !duties.contains_key(&node) {
-            let status = classes.entry(class).or_insert_with_key(empty);
-            status.volumes += 1;
-            status.total_bytes = status.total_bytes.saturating_add(volume.total_bytes);
-            status.free_bytes = status.free_bytes.saturating_add(volume.free_bytes);
+            volumes.entry(class).or_default().push((node, volume));
         }
+    }
+    for (class, volumes) in volumes {
+        let status = classes.entry(class).or_insert_with_key(empty);
+        status.volumes = volumes.len() as u64;
+        (status.total_bytes, status.free_bytes) = namenode.nodes.space_of(&volumes);
     }
     Ok(classes.into_values().take(CLASSES_MAX).collect())
 }

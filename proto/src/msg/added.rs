@@ -109,6 +109,11 @@ pub enum AddedRequest {
     RegisterUserKey { key: Box<KeyInfo>, groups: Vec<u32> },
     /// A restricted key can ask only about itself. Reply: `KeyGroups`.
     KeyGroups { key: NodeId },
+    /// A datanode sends the path of each volume with a name for its file system. Only volumes that share their space have
+    /// the same name. Reply: `Done`.
+    FileSystems(Vec<(String, String)>),
+    /// Reply: `DiskSpace`.
+    DiskSpace,
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]
@@ -150,6 +155,11 @@ pub enum AddedReply {
     Migration(super::migration::MigrationReply),
     /// The supplementary groups of a key's user. `None` unless `RegisterUserKey` has recorded the key.
     KeyGroups(Option<Vec<u32>>),
+    /// The space of the live datanodes' working volumes, in which a shared file system counts once.
+    DiskSpace {
+        total_bytes: u64,
+        free_bytes: u64,
+    },
 }
 
 /// A metadata backup, which the datanodes remember beyond the loss of the namenodes.

@@ -16,6 +16,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use dfs_client::internal::groups::group_of;
 use dfs_client::{ClusterConfig, Dfs, Options};
 use dfs_proto::Timestamp;
+use dfs_proto::internal::{AddedReply, AddedRequest};
 use dfs_proto::msg::admin::{DatanodeStatus, Duty, Liveness, NamenodeDisk, Status};
 use dfs_proto::msg::backup::SafeMode;
 use dfs_proto::msg::group::GroupStatus;
@@ -141,6 +142,8 @@ struct Details {
     paths: Vec<dfs_proto::internal::reachability::PathProblem>,
     duplicates: Vec<dfs_proto::internal::Duplicate>,
     classes: Vec<dfs_client::admin::ClassStatus>,
+    /// The size and the free space of the disks.
+    space: (u64, u64),
     /// The result of `Dfs::upgrade_status`, if it succeeded.
     upgrade: Option<Option<UpgradeStatus>>,
 }
@@ -162,9 +165,24 @@ impl Details {
         let losses = if has_leader { losses::ask(dfs).await } else { Vec::new() };
         let paths = if has_leader { paths::ask(dfs).await } else { Vec::new() };
         let duplicates = if has_leader { duplicates::ask(dfs).await } else { Vec::new() };
+        let space = if has_leader { ask_disk_space(dfs).await } else { None };
+        let space = space.unwrap_or_else(|| capacity(status));
         let group = group.ok().and_then(std::result::Result::ok);
         let upgrade = upgrade.ok().filter(|_| status.cluster.is_some());
-        Details { stripes, group, disks, trash, safe_mode, certificates, upgrade, classes, losses, paths, duplicates }
+        Details {
+            stripes,
+            group,
+            disks,
+            trash,
+            safe_mode,
+            certificates,
+            upgrade,
+            classes,
+            space,
+            losses,
+            paths,
+            duplicates,
+        }
     }
 
     fn health(&self, status: &Status, names: &NodeNames) -> Health {
@@ -196,7 +214,7 @@ fn print(
         groups::add_problems(&mut health, status, others);
     }
     if context.out.json {
-        let mut object = object(status, &health, names);
+        let mut object = object(status, &health, names, details.space);
         object["group"] = group.map_or(Value::Null, group_object);
         object["other_groups"] = others.iter().flatten().map(groups::Report::object).collect();
         object["namenode_disks"] = json!(disks);
@@ -220,7 +238,7 @@ fn print(
         last_rows.splice(..0, classes.iter().map(|class| ("class", crate::placement::class_summary(class))));
         last_rows
             .extend(others.iter().flatten().map(|report| ("group", format!("{}: {}", report.group, report.summary()))));
-        for line in report::lines(&context.out, status, &health, names, trash, last_rows) {
+        for line in report::lines(&context.out, status, &health, names, trash, details.space, last_rows) {
             context.out.line(line)?;
         }
     }
@@ -236,14 +254,22 @@ pub fn ago_s(then_s: u64) -> u64 {
     now.as_secs().saturating_sub(then_s)
 }
 
-/// Bytes in all and free on the live datanodes' working disks.
+/// As `capacity`, but a file system that several volumes share counts once. `None` until the upgrade to 0.6.0 is finalized.
+async fn ask_disk_space(dfs: &Dfs) -> Option<(u64, u64)> {
+    match tokio::time::timeout(DEADLINE, dfs_client::internal::ask_leader(dfs, AddedRequest::DiskSpace)).await {
+        Ok(Ok(AddedReply::DiskSpace { total_bytes, free_bytes })) => Some((total_bytes, free_bytes)),
+        _ => None,
+    }
+}
+
+/// The size and the free space of the live datanodes' working volumes, each counted in full.
 fn capacity(status: &Status) -> (u64, u64) {
     let live = status.datanodes.iter().filter(|node| node.liveness == Liveness::Live);
     let volumes = live.flat_map(|node| &node.volumes).filter(|volume| volume.failed.is_none());
     volumes.fold((0, 0), |(total, free), volume| (total + volume.total_bytes, free + volume.free_bytes))
 }
 
-fn object(status: &Status, health: &Health, names: &NodeNames) -> Value {
+fn object(status: &Status, health: &Health, names: &NodeNames, (total, free): (u64, u64)) -> Value {
     let namenodes: Vec<_> = status
         .namenodes
         .iter()
@@ -256,7 +282,6 @@ fn object(status: &Status, health: &Health, names: &NodeNames) -> Value {
         })
         .collect();
     let datanodes: Vec<_> = status.datanodes.iter().map(|node| datanode_object(node, names)).collect();
-    let (total, free) = capacity(status);
     json!({
         "cluster": status.cluster.map(|cluster| cluster.to_string()),
         "health": health.word().text(),

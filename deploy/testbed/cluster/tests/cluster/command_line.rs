@@ -65,6 +65,14 @@ fn data_goes_to_stdout_and_json_is_json() {
             serde_json::from_str::<serde_json::Value>(line).unwrap_or_else(|e| panic!("{verb:?}: {e}: {line}"));
         }
     }
+
+    // The three datanodes share one disk, which `df` divides by the replication.
+    let disk = bed.cluster.status().unwrap()["datanodes"][0]["volumes"][0]["total_bytes"].as_u64().unwrap();
+    let counts_once =
+        || Ok(bed.cluster.status()?["total_bytes"].as_u64().is_some_and(|total| total.abs_diff(disk) < 100));
+    dfs_cluster::fault::poll_until(DEADLINE, "the disk counts once", counts_once).unwrap();
+    let shown = rustix::fs::statvfs(bed.mount()).unwrap();
+    assert!(shown.f_blocks * shown.f_frsize <= disk / 2);
 }
 
 #[test]

@@ -22,6 +22,7 @@ pub struct Report {
     /// `None` if no leader has answered.
     pub status: Option<Status>,
     health: Health,
+    space: (u64, u64),
     config: ClusterConfig,
     names: NodeNames,
     /// The command that shows the group alone.
@@ -62,14 +63,19 @@ impl Report {
             let dfs = Dfs::connect(&config, Options::default()).await?;
             let status = ask_leader(&dfs).await?;
             let rejected = Box::pin(rejected::ask(&dfs, &status, &context.global.cluster)).await;
-            let health = Details::ask(&dfs, &status).await.health(&status, &names.clone().with_rejected(rejected));
-            Result::Ok((Some(status), health))
+            let details = Details::ask(&dfs, &status).await;
+            let health = details.health(&status, &names.clone().with_rejected(rejected));
+            Result::Ok((Some(status), health, details.space))
         };
-        let (status, health) = asked.await.unwrap_or_else(|failure| {
+        let (status, health, space) = asked.await.unwrap_or_else(|failure| {
             let text = format!("its files are unavailable: {failure}");
-            (None, Health { reasons: vec![Reason { word: Word::Err, text, command: command.clone(), if_lost: None }] })
+            (
+                None,
+                Health { reasons: vec![Reason { word: Word::Err, text, command: command.clone(), if_lost: None }] },
+                (0, 0),
+            )
         });
-        Report { group, status, health, config, names, command }
+        Report { group, status, health, space, config, names, command }
     }
 
     pub fn summary(&self) -> String {
@@ -90,7 +96,7 @@ impl Report {
             "metadata_group": self.group.index(),
             "health": self.health.word().text(),
             "namenodes": namenodes.collect::<Vec<_>>(),
-            "status": self.status.as_ref().map(|status| super::object(status, &self.health, &self.names)),
+            "status": self.status.as_ref().map(|status| super::object(status, &self.health, &self.names, self.space)),
         })
     }
 }

@@ -290,7 +290,7 @@ impl Health {
         let (total, free) = super::capacity(status);
         let (is_low, is_full) = (total > 0 && free * 100 / total < FREE_PERCENT_MIN, is_full(status));
         if is_low {
-            self.warn(format!("only {} of free space left", units::human(free)), "dfs du -sh /");
+            self.warn(format!("less than {FREE_PERCENT_MIN}% of free space left"), "dfs du -sh /");
         }
         if is_full {
             let (nodes, space) = (plural(u64::from(status.min_copies), "datanode"), units::human(CHUNK_MAX.into()));

@@ -5,7 +5,7 @@ use std::time::Duration;
 use dfs_proto::msg::admin::{Liveness, Status};
 
 use super::health::{Health, Reason, Word};
-use super::{ago_s, bad_replicas, capacity, liveness_name};
+use super::{ago_s, bad_replicas, liveness_name};
 use crate::datanode_trash::DatanodeTrash;
 use crate::node_names::NodeNames;
 use crate::output::{Output, Tone};
@@ -19,6 +19,7 @@ pub fn lines(
     health: &Health,
     names: &NodeNames,
     trash: &DatanodeTrash,
+    space: (u64, u64),
     last_rows: Vec<(&'static str, String)>,
 ) -> Vec<String> {
     let cluster = status.cluster.map_or("not initialised".into(), |cluster| cluster.to_string()[..8].to_owned());
@@ -36,7 +37,7 @@ pub fn lines(
     let mut rows = vec![("namenodes", namenodes)];
     // Only the leader knows the rest.
     if status.leader == Some(status.from) {
-        rows.extend(leader_rows(status, names));
+        rows.extend(leader_rows(status, names, space));
         rows.extend(trash.sentence().map(|sentence| ("reclaimable", sentence)));
     }
     rows.extend(last_rows);
@@ -66,12 +67,11 @@ fn problem(out: &Output, reason: &Reason) -> String {
     lines.join("\n")
 }
 
-fn leader_rows(status: &Status, names: &NodeNames) -> Vec<(&'static str, String)> {
+fn leader_rows(status: &Status, names: &NodeNames, (total, free): (u64, u64)) -> Vec<(&'static str, String)> {
     let Status { counts, chunks, repair, compaction, .. } = status;
     let (live, down): (Vec<_>, Vec<_>) = status.datanodes.iter().partition(|node| node.liveness == Liveness::Live);
     let down: String =
         down.iter().map(|node| format!(", {} {}", names.of(node.node), liveness_name(node.liveness))).collect();
-    let (total, free) = capacity(status);
     let used = total.saturating_sub(free);
     let percent = u128::from(used) * 100 / u128::from(total.max(1));
     let files = format!("{}, {}", plural(counts.files, "file"), plural(counts.directories, "directory"));
