@@ -51,7 +51,7 @@ pub use opens::{Knowledge, Leaving, Opens, Removing};
 pub use orders::Orders;
 pub use pause::{PAUSE_MAX, Paused, WritePause};
 pub use placer::{ClassAnswer, Placer, class_space};
-pub use recalls::{Recall, Recalls, recall_all};
+pub use recalls::{Recall, Recalls, SESSION_WAIT, name_holder, recall_all};
 pub use reign::Reign;
 pub use reports::Reports;
 pub use sessions::Sessions;

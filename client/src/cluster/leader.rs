@@ -277,7 +277,6 @@ impl Group {
         Box::pin(async move {
             let mut route = Route::new(self.len(), *self.leader.borrow());
             let mut unknown = false;
-            // What the leader said that it waits for.
             let mut reason = None;
             // The leader fails a scan that makes no progress, and the connection ends if the leader dies. So the
             // deadline limits only the search for a leader that runs the scan.
@@ -330,12 +329,7 @@ impl Group {
                     None => return Err(CallError { error: error.into(), unknown }),
                 };
                 unknown |= may_have_arrived(&error);
-                reason = match &error {
-                    RpcError::Refused(refusal) if refusal.kind == ErrorKind::Timeout => Some(refusal.message.clone()),
-                    // The deadline may have cut the last attempt short.
-                    RpcError::Timeout(_) if within < attempt => reason,
-                    _ => None,
-                };
+                reason = Reason::after(reason, self.node(at), &error, attempt);
                 let pause = route.turn(turn, |index| self.is_silent(index));
                 debug!(
                     node = %self.name(at), %error, next = %self.name(route.at()),
@@ -529,10 +523,37 @@ fn may_have_arrived(error: &RpcError) -> bool {
     }
 }
 
-fn gave_up(node: &str, last: RpcError, reason: Option<String>) -> Error {
+/// What the leader said that it waits for.
+struct Reason {
+    leader: NodeId,
+    text: String,
+    at: Instant,
+}
+
+impl Reason {
+    /// The reason that holds after a failed attempt at `node`. An earlier one outlasts one attempt without an answer,
+    /// which the deadline of this or another request may have cut short, and the answers of followers that name the same
+    /// leader.
+    fn after(earlier: Option<Reason>, node: NodeId, error: &RpcError, attempt: Duration) -> Option<Reason> {
+        let earlier = earlier.filter(|reason| reason.at.elapsed() < attempt.saturating_mul(2));
+        match error {
+            RpcError::Refused(refusal) if refusal.kind == ErrorKind::Timeout => {
+                Some(Reason { leader: node, text: refusal.message.clone(), at: Instant::now() })
+            }
+            RpcError::Refused(refusal) if refusal.kind == ErrorKind::NotLeader => {
+                earlier.filter(|reason| refusal.leader == Some(reason.leader.0))
+            }
+            RpcError::Timeout(_) | RpcError::Closed(_) => earlier,
+            _ => None,
+        }
+    }
+}
+
+fn gave_up(node: &str, last: RpcError, reason: Option<Reason>) -> Error {
     if let Some(reason) = reason {
-        return Error::new(ErrorKind::Timeout, format!("timed out: {reason}"))
-            .with_hint("`dfs status` shows the problems, and `dfs doctor` finds blocked UDP ports");
+        return Error::new(ErrorKind::Timeout, format!("timed out: {}", reason.text)).with_hint(
+            "`dfs status` shows the problems; if another client is the cause, run `dfs doctor` on its machine",
+        );
     }
     Error::new(ErrorKind::Timeout, format!("timed out waiting for a namenode leader (last tried {node}: {last})"))
         .with_hint(
@@ -626,6 +647,20 @@ mod tests {
 
     fn not_leader(leader: Option<u64>) -> RpcError {
         RpcError::Refused(WireError { leader, ..WireError::new(ErrorKind::NotLeader, "follower") })
+    }
+
+    #[test]
+    fn the_reason_of_the_leader_is_kept_while_it_leads() {
+        let waiting = RpcError::Refused(WireError::new(ErrorKind::Timeout, "another client"));
+        for (leader, is_kept) in [(Some(1), true), (Some(2), false), (None, false)] {
+            let mut reason = None;
+            for (node, error) in [(1, &waiting), (1, &RpcError::Timeout(3000)), (2, &not_leader(leader))] {
+                reason = Reason::after(reason, NodeId(node), error, ATTEMPT);
+            }
+            let error = gave_up("nn2", not_leader(leader), reason);
+            assert_eq!(error.message == "timed out: another client", is_kept);
+            assert_eq!(error.hint().unwrap().contains("namenodes"), !is_kept);
+        }
     }
 
     #[test]

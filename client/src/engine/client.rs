@@ -322,7 +322,7 @@ impl Client {
         ticket: &Ticket,
         deadline: Deadline,
     ) -> std::result::Result<Answered, CallError> {
-        let mut unknown_since = None;
+        let (mut unknown_since, mut timed_out) = (None, None::<Error>);
         loop {
             let within = deadline.cap(ACKNOWLEDGE);
             let qualified = qualifier
@@ -349,8 +349,11 @@ impl Client {
                 _ => false,
             };
             if !goes_on {
-                return Err(CallError { unknown: unknown_since.is_some(), ..failed });
+                // The last call may have been too short for the leader to say what it waits for.
+                let earlier = timed_out.filter(|_| failed.error.kind == ErrorKind::Timeout && within < ATTEMPT);
+                return Err(CallError { error: earlier.unwrap_or(failed.error), unknown: unknown_since.is_some() });
             }
+            timed_out = Some(failed.error).filter(|error| error.kind == ErrorKind::Timeout);
             if let MetaRequest::Mutate { acked_below, .. }
             | MetaRequest::WatchedMutate { acked_below, .. }
             | MetaRequest::HadoopMutate { acked_below, .. } = &mut request

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use dfs_meta::internal::leased_journal;
 use dfs_meta::{Fault, View, rows};
+use dfs_proto::msg::keys::is_restricted;
 use dfs_proto::{ChunkId, ErrorKind, InodeId, SessionId, WireError};
 use tokio::sync::{Mutex, Notify, OwnedMutexGuard};
 use tokio::time::Instant;
@@ -22,6 +23,10 @@ const ASK_AGAIN: Duration = Duration::from_millis(100);
 
 /// Whoever waits is told to come again after so long.
 const WAIT: Duration = Duration::from_secs(10);
+
+/// For a session's query or change. Shorter than a client's attempt, so that the client learns the cause before it sends the
+/// request again.
+pub const SESSION_WAIT: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub struct Recalls {
@@ -87,15 +92,32 @@ fn is_stuck(namenode: &Namenode, view: &dyn View, private: &[(InodeId, SessionId
     Ok(true)
 }
 
+/// The end of an error message that names the session `holder`. It is empty for a session with a restricted key, which may
+/// not list the clients.
+pub fn name_holder(namenode: &Namenode, asker: SessionId, holder: SessionId) -> Result<String, WireError> {
+    namenode.read(|view| {
+        let may_know = rows::session(view, asker)?.is_some_and(|row| !is_restricted(row.holder));
+        let row = rows::session(view, holder)?.filter(|_| may_know);
+        Ok(row.map_or_else(String::new, |row| format!(" (session {holder}: {})", row.description.escape_debug())))
+    })
+}
+
 /// One request that waits.
 pub struct Recall<'a> {
     namenode: &'a Arc<Namenode>,
-    until: Instant,
+    asker: Option<SessionId>,
+    /// When it first found something in the way.
+    since: Option<Instant>,
 }
 
 impl<'a> Recall<'a> {
     pub fn new(namenode: &'a Arc<Namenode>) -> Recall<'a> {
-        Recall { namenode, until: Instant::now() + WAIT }
+        Recall { namenode, asker: None, since: None }
+    }
+
+    /// For a query or a change of this session. It fails sooner, and names the holder.
+    pub fn of_session(namenode: &'a Arc<Namenode>, session: SessionId) -> Recall<'a> {
+        Recall { namenode, asker: Some(session), since: None }
     }
 
     /// Whether nothing is in the way. If something is, the sessions that have it are asked to share it, and the answer
@@ -112,16 +134,22 @@ impl<'a> Recall<'a> {
         if private.is_empty() {
             return Ok(true);
         }
-        // The client gives each attempt less time than `WAIT`, so it would never get this reason at the end of that.
+        let wait = if self.asker.is_some() { SESSION_WAIT } else { WAIT };
+        let has_waited = self.since.get_or_insert_with(Instant::now).elapsed() >= wait;
         let is_stuck = self.namenode.read(|view| is_stuck(self.namenode, view, &private))?;
-        if is_stuck || Instant::now() >= self.until {
-            let ended = self.namenode.read(|view| rows::session(view, private[0].1))?.is_none();
-            let message = match ended {
-                true => {
-                    "cannot recover the data that a disconnected client synced to this file: too few of its \
-                     journal's datanodes and volumes respond"
-                }
-                false => "another client holds a delegation on this file or directory and is not responding",
+        if is_stuck || has_waited {
+            let holder = private[0].1;
+            let message = if self.namenode.read(|view| rows::session(view, holder))?.is_none() {
+                "cannot recover the data that a disconnected client synced to this file: too few of its \
+                 journal's datanodes and volumes respond"
+                    .to_owned()
+            } else {
+                let name = self.asker.map(|asker| name_holder(self.namenode, asker, holder)).transpose()?;
+                format!(
+                    "another client holds a delegation on this file or directory, and is not responding or cannot \
+                     store its changes{}",
+                    name.unwrap_or_default()
+                )
             };
             return Err(WireError::new(ErrorKind::Timeout, message));
         }

@@ -162,6 +162,12 @@ impl Tokens {
         inodes
     }
 
+    /// Another session that has not answered the recall of a token on one of these files.
+    pub fn recalled_holder(&self, session: SessionId, inodes: &[InodeId]) -> Option<SessionId> {
+        let state = self.0.lock();
+        inodes.iter().find_map(|inode| state.table.recalled_holder(session, *inode))
+    }
+
     /// While this stays the same, no mount has given up a write token.
     pub fn releases(&self) -> u64 {
         self.0.lock().table.releases()

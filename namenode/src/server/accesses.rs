@@ -10,11 +10,9 @@ use dfs_proto::{Attr, ErrorKind, FileKind, InodeId, SessionId, WireError};
 use futures::future::try_join_all;
 use tokio::time::timeout;
 
-use crate::leader::{Access, Purpose};
+use crate::leader::{Access, Purpose, SESSION_WAIT, name_holder};
 use crate::namenode::Namenode;
 
-/// Shorter than a client's attempt, so that the client learns the cause before it sends the request again.
-const WAIT: Duration = Duration::from_secs(2);
 /// A client commits one batch at a time, so a commit that waits also delays its other files.
 const COMMIT_WAIT: Duration = Duration::from_millis(500);
 
@@ -44,7 +42,7 @@ pub async fn admit_change(
     };
     let row = namenode.read(|view| rows::inode(view, *inode))?;
     let file = row.filter(|row| is_file(&row.attr(*inode))).map(|_| *inode);
-    enter(namenode, session, file.as_slice(), purpose, WAIT).await
+    enter(namenode, session, file.as_slice(), purpose, SESSION_WAIT).await
 }
 
 async fn admit_commit(
@@ -79,10 +77,12 @@ async fn enter(
     match timeout(wait, try_join_all(admissions)).await {
         Ok(Ok(_)) => Ok(accesses),
         Ok(Err(_)) => Err(WireError::new(ErrorKind::Unavailable, "the leader has changed")),
-        Err(_) => Err(WireError::new(
-            ErrorKind::Timeout,
-            "a mount has the file open, and is not responding or cannot store its writes",
-        )),
+        Err(_) => {
+            let holder = namenode.term.tokens.recalled_holder(session, inodes);
+            let name = holder.map(|holder| name_holder(namenode, session, holder)).transpose()?.unwrap_or_default();
+            let message = format!("a mount has the file open, and is not responding or cannot store its writes{name}");
+            Err(WireError::new(ErrorKind::Timeout, message))
+        }
     }
 }
 
@@ -123,7 +123,7 @@ impl<'a> Reading<'a> {
         }
         let is_current = written.is_empty();
         if !is_current {
-            enter(self.namenode, self.session, &written, Purpose::Query, WAIT).await?;
+            enter(self.namenode, self.session, &written, Purpose::Query, SESSION_WAIT).await?;
         }
         // A writer may have committed and released the file since it was read.
         let releases = std::mem::replace(&mut self.releases, tokens.releases());

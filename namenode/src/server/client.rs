@@ -164,7 +164,7 @@ async fn mutate_recalling(
     if touched == Touched::default() || matches!(mutation.op, Op::MakeDelegated { .. }) {
         return mutate_once(namenode, holder, mutation).await;
     }
-    let (mut recall, mut place) = (Recall::new(namenode), None);
+    let (mut recall, mut place) = (Recall::of_session(namenode, mutation.id.session), None);
     loop {
         let in_the_way = |view: &dyn dfs_meta::View| {
             let mut held = private::in_the_way(view, mutation.id.session, &touched)?;
@@ -496,7 +496,8 @@ pub(super) async fn read(
             Ok((answer, private, unindexed))
         }
     };
-    let (mut recall, mut reading) = (Recall::new(namenode), accesses::Reading::begin(namenode, session));
+    let (mut recall, mut reading) =
+        (Recall::of_session(namenode, session), accesses::Reading::begin(namenode, session));
     let mut by_number = if let Query::GetAttr { inode } = query { Some(*inode) } else { None };
     loop {
         let (mut answer, private, unindexed) = match long {

@@ -5,8 +5,9 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
-use dfs_client::Dfs;
-use dfs_proto::SessionId;
+use dfs_client::{Caller, Dfs, Options};
+use dfs_proto::msg::keys::{KeyInfo, RESTRICTED_IDS, Scope};
+use dfs_proto::{NodeId, Role, SessionId};
 use tokio::time::{sleep, timeout};
 
 use crate::bed::Bed;
@@ -55,6 +56,43 @@ pub async fn with_a_leader_of_before() -> Result<()> {
     goes_on(&known, of_known).await?;
     goes_on(&stranger, of_stranger).await?;
     bed.stop().await
+}
+
+#[test]
+fn a_request_that_times_out_names_the_client_that_holds_the_delegation() {
+    crate::data_path::simulate(async {
+        let mut bed = Bed::start(1).await?;
+        let (mount, root) = (bed.client(10, true, true).await?, Caller::ROOT);
+        let (id, scope) = (NodeId(RESTRICTED_IDS.start), Scope { read_only: true, ..Scope::default() });
+        let (name, subtree_path) = ("reader".into(), Default::default());
+        let key = KeyInfo { id, name, role: Role::Client, scope, subtree_path, expires: None, temporary: false };
+        bed.observer.register_key(key).await?;
+        // All three requests end within the mount's lease.
+        let impatient = || Options { op_deadline: Duration::from_secs(6), ..Options::default() };
+        let (other, restricted) =
+            (bed.client_with(11, 211, impatient()).await?, bed.client_with(12, id.0, impatient()).await?);
+        let own = mount.mkdir_all(&root, "/own", 0o755).await?.inode;
+        let namenodes: Vec<IpAddr> = bed.nodes.iter().filter(|node| node.is_namenode()).map(|node| node.ip).collect();
+        part(&bed, &[crate::bed::ip(3, 10)], &namenodes, true, true);
+
+        let file = dfs_proto::Name::new("file")?;
+        let (listed, removed, hidden) = tokio::join!(
+            other.read_dir(&root, own, 0, 9, false),
+            other.unlink(&root, own, &file),
+            restricted.read_dir(&root, own, 0, 9, false)
+        );
+        for (error, is_named) in [(listed.err(), true), (removed.err(), true), (hidden.err(), false)] {
+            let error = error.context("a request has not waited for the mount")?;
+            ensure!(error.message.contains("holds a delegation"), "{error}");
+            ensure!(error.message.contains("client 10") == is_named, "{error}");
+            ensure!(error.hint().is_none_or(|hint| !hint.contains("namenode")), "{error:?}");
+        }
+        bed.make_whole();
+        for dfs in [mount, other, restricted] {
+            dfs.shutdown().await?;
+        }
+        bed.stop().await
+    });
 }
 
 #[test]

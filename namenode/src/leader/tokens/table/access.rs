@@ -72,6 +72,11 @@ impl Table {
                 || conflicts(self.unclaimed(inode, now), reading.mode))
     }
 
+    /// Another session that has not answered a recall on this file.
+    pub fn recalled_holder(&self, session: SessionId, inode: InodeId) -> Option<SessionId> {
+        self.files.get(&inode)?.recalls.iter().map(|recall| recall.session).find(|holder| *holder != session)
+    }
+
     /// Returns the number that appears in `admitted` when the access may go ahead. No token is granted from then until
     /// `end_access`.
     pub fn begin_access(&mut self, session: SessionId, inode: InodeId, purpose: Purpose, now: Instant) -> u64 {
