@@ -361,8 +361,7 @@ impl Client {
             let tally = client.losses.tally.lock();
             count += tally.failures.count() - tally.acknowledged;
         }
-        let folder = mount.folder.path();
-        let kept = folder.map_or_else(String::new, |folder| format!("; the recovery folder is {}", folder.display()));
+        let kept = mount.folder.summary(count);
         let changes = if count == 1 { "change" } else { "changes" };
         (count > 0).then(|| format!("{count} acknowledged {changes} could not be stored{kept}"))
     }

@@ -3,7 +3,7 @@
 
 use std::ffi::OsString;
 use std::fmt::Write as _;
-use std::fs::{DirBuilder, File};
+use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
@@ -11,6 +11,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use tracing::error;
 
 use crate::clock::now;
@@ -30,6 +31,9 @@ const NAME_BYTES_MAX: usize = 200;
 
 const INDEX: &str = "index.txt";
 
+/// Keeps the message of a hand-over small. Further failures join the last run, and so may be reported for too long.
+const RUNS_MAX: usize = 64;
+
 pub(super) struct Folder {
     parent: Option<PathBuf>,
     /// Set when the first entry is written.
@@ -41,12 +45,34 @@ pub(super) struct Folder {
 
 #[derive(Default)]
 struct Queue {
-    /// With their sizes.
-    entries: Vec<(Entry, u64)>,
+    /// With their numbers and sizes.
+    entries: Vec<(Entry, u64, u64)>,
     /// Includes the entries that are being written.
     waiting_bytes: u64,
     /// Of the entries that were written or have failed.
     done_bytes: u64,
+    outcomes: Outcomes,
+    /// The failures that the log has not counted yet.
+    unlogged: u64,
+}
+
+/// Which entries the folder could not keep. Entries are numbered from 1, in the order of the losses.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(super) struct Outcomes {
+    entries: u64,
+    /// Runs of failed entries: the number of the last one, and the length.
+    failed: Vec<(u64, u64)>,
+}
+
+impl Queue {
+    fn note_failure(&mut self, number: u64) {
+        self.unlogged += 1;
+        let is_full = self.outcomes.failed.len() >= RUNS_MAX;
+        match self.outcomes.failed.last_mut().filter(|run| is_full || run.0 + 1 == number) {
+            Some(run) => *run = (run.0.max(number), run.1 + 1),
+            None => self.outcomes.failed.push((number, 1)),
+        }
+    }
 }
 
 enum Entry {
@@ -73,6 +99,33 @@ impl Folder {
         *self.files.lock() = files;
     }
 
+    pub fn outcomes(&self) -> Outcomes {
+        self.queue.lock().outcomes.clone()
+    }
+
+    /// The client of each metadata group hands over a copy, and the latest one counts.
+    pub fn restore_outcomes(&self, saved: Outcomes) {
+        let mut queue = self.queue.lock();
+        if saved.entries > queue.outcomes.entries {
+            queue.outcomes = saved;
+        }
+    }
+
+    /// The end of a sentence about the last `losses` lost changes: how many were not kept, and where the others are.
+    pub fn summary(&self, losses: u64) -> String {
+        let Outcomes { entries, failed } = self.outcomes();
+        let before = entries.saturating_sub(losses);
+        let unkept: u64 = failed.iter().map(|&(last, len)| len.min(last.saturating_sub(before))).sum();
+        let mut text = String::new();
+        if unkept > 0 {
+            let _ = write!(text, "; {unkept} could not be kept on the local disk either");
+        }
+        if let Some(folder) = self.path().filter(|_| unkept == 0 || unkept < entries - before) {
+            let _ = write!(text, "; the recovery folder is {}", folder.display());
+        }
+        text
+    }
+
     pub fn keep_data(self: &Arc<Self>, path: String, pieces: Vec<(u64, Bytes)>, size_bytes: u64) {
         let bytes = pieces.iter().map(|(_, bytes)| bytes.len() as u64).sum();
         self.keep(Entry::Data { path, pieces, size_bytes }, bytes);
@@ -87,11 +140,14 @@ impl Folder {
             return;
         }
         let (mut queue, bytes) = (self.queue.lock(), bytes + ENTRY_BYTES);
+        queue.outcomes.entries += 1;
+        let number = queue.outcomes.entries;
         if queue.waiting_bytes >= WAITING_BYTES_MAX {
+            queue.note_failure(number);
             return error!("cannot keep {}: the recovery folder's disk is too slow", entry.subject());
         }
         queue.waiting_bytes += bytes;
-        queue.entries.push((entry, bytes));
+        queue.entries.push((entry, number, bytes));
         if queue.entries.len() == 1 {
             let folder = self.clone();
             tokio::task::spawn_blocking(move || folder.write_queued());
@@ -113,21 +169,43 @@ impl Folder {
     fn write_queued(&self) {
         let mut files = self.files.lock();
         let entries = std::mem::take(&mut self.queue.lock().entries);
-        let has_entries = !entries.is_empty();
-        for (entry, bytes) in entries {
-            if let Err(error) = self.require_space(bytes).and_then(|()| self.write(&entry, &mut files)) {
-                error!(%error, "cannot keep {} in the recovery folder", entry.subject());
+        let mut written = Vec::new();
+        for (entry, number, bytes) in entries {
+            match self.require_space(bytes).and_then(|()| self.write(&entry, &mut files)) {
+                Ok(file) => written.push((number, entry.subject().to_owned(), file)),
+                Err(error) => {
+                    error!(%error, "cannot keep {} in the recovery folder", entry.subject());
+                    self.queue.lock().note_failure(number);
+                }
             }
             let mut queue = self.queue.lock();
             queue.waiting_bytes -= bytes;
             queue.done_bytes += bytes;
         }
-        if let Some(folder) = self.path().filter(|_| has_entries) {
+        if let Some(folder) = self.path().filter(|_| !written.is_empty()) {
             // One call for all files: a sync of each would take minutes for a large batch.
-            match File::open(folder).and_then(|folder| Ok(rustix::fs::syncfs(folder)?)) {
-                Ok(()) => error!("the recovery folder {} lists the lost changes in {INDEX}", folder.display()),
-                Err(error) => error!(%error, "cannot sync the recovery folder {}", folder.display()),
+            let synced = File::open(folder).and_then(|folder| Ok(rustix::fs::syncfs(folder)?));
+            for (number, subject, file) in &written {
+                match (&synced, file) {
+                    (Ok(()), Some(file)) => error!("kept the unsaved data of {subject} in {}", file.display()),
+                    (Ok(()), None) => {}
+                    (Err(error), _) => {
+                        error!(%error, "cannot sync {subject} in the recovery folder {}", folder.display());
+                        self.queue.lock().note_failure(*number);
+                    }
+                }
             }
+            if synced.is_ok() {
+                error!(
+                    "the recovery folder {} lists {} of the lost changes in {INDEX}",
+                    folder.display(),
+                    written.len()
+                );
+            }
+        }
+        let unkept = std::mem::take(&mut self.queue.lock().unlogged);
+        if unkept > 0 {
+            error!("{unkept} of the lost changes could not be kept in the recovery folder");
         }
     }
 
@@ -142,20 +220,29 @@ impl Folder {
         Ok(())
     }
 
-    fn write(&self, entry: &Entry, files: &mut u64) -> io::Result<()> {
+    /// Returns the file that has the entry's data. A file gets its name only when it is complete.
+    fn write(&self, entry: &Entry, files: &mut u64) -> io::Result<Option<PathBuf>> {
         let folder = self.create()?;
-        let line = match entry {
-            Entry::Change(what) => format!("-\tnot stored\t{what}\n"),
-            Entry::Data { path, pieces, size_bytes } => {
-                *files += 1;
-                let name = file_name(*files, path);
-                let file = File::options().write(true).create_new(true).mode(0o600).open(folder.join(&name))?;
-                pieces.iter().try_for_each(|(offset, bytes)| file.write_all_at(bytes, *offset))?;
-                error!("kept the unsaved data of {path} in {}", folder.join(&name).display());
-                format!("{name}\t{}\t{path}\n", coverage(pieces, *size_bytes))
-            }
+        let (path, pieces, size_bytes) = match entry {
+            Entry::Change(what) => return add_to_index(folder, &format!("-\tnot stored\t{what}\n")).map(|()| None),
+            Entry::Data { path, pieces, size_bytes } => (path, pieces, *size_bytes),
         };
-        File::options().append(true).create(true).mode(0o600).open(folder.join(INDEX))?.write_all(line.as_bytes())
+        *files += 1;
+        let name = file_name(*files, path);
+        let (partial, complete) = (folder.join(format!("incomplete-{name}")), folder.join(&name));
+        let file = File::options().write(true).create_new(true).mode(0o600).open(&partial)?;
+        let stored = pieces.iter().try_for_each(|(offset, bytes)| file.write_all_at(bytes, *offset));
+        if let Err(error) = stored.and_then(|()| fs::rename(&partial, &complete)) {
+            // The next entries may fit into its space.
+            let _ = fs::remove_file(&partial);
+            return Err(error);
+        }
+        let state = coverage(pieces, size_bytes);
+        if let Err(error) = add_to_index(folder, &format!("{name}\t{state}\t{path}\n")) {
+            let message = format!("{} has the data ({state}), but {INDEX} cannot list it: {error}", complete.display());
+            return Err(io::Error::new(error.kind(), message));
+        }
+        Ok(Some(complete))
     }
 
     /// Never uses an existing directory, whose permissions could be wider.
@@ -184,6 +271,17 @@ impl Entry {
     }
 }
 
+/// Leaves no part of the line if it fails.
+fn add_to_index(folder: &Path, line: &str) -> io::Result<()> {
+    let mut index = File::options().append(true).create(true).mode(0o600).open(folder.join(INDEX))?;
+    let len = index.metadata()?.len();
+    let added = index.write_all(line.as_bytes());
+    if added.is_err() {
+        let _ = index.set_len(len);
+    }
+    added
+}
+
 fn file_name(number: u64, path: &str) -> String {
     let name = path.rsplit('/').next().unwrap_or(path);
     let start = (name.len().saturating_sub(NAME_BYTES_MAX)..name.len()).find(|at| name.is_char_boundary(*at));
@@ -210,7 +308,6 @@ fn coverage(pieces: &[(u64, Bytes)], size_bytes: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;
@@ -233,6 +330,34 @@ mod tests {
         for name in ["..", ".", "1-new", INDEX] {
             assert_eq!(fs::metadata(path.join(name)).unwrap().permissions().mode() & 0o077, 0, "{name}");
         }
+    }
+
+    #[tokio::test]
+    async fn the_summary_counts_the_entries_that_were_not_kept_and_no_partial_file_stays() {
+        let parent = tempfile::tempdir().unwrap();
+        let recovery = parent.path().join("recovery");
+        fs::write(&recovery, "not a directory").unwrap();
+        let folder = Arc::new(Folder::new(Some(recovery.clone())));
+        folder.keep_change("the removal of /mnt/old".into());
+        folder.written().await;
+        assert_eq!(folder.summary(1), "; 1 could not be kept on the local disk either");
+
+        fs::remove_file(&recovery).unwrap();
+        // The write of the second piece fails, because no file can have that offset.
+        folder.keep_data("/mnt/cut".into(), vec![(0, Bytes::from("a")), (1 << 63, Bytes::from("b"))], 1);
+        folder.written().await;
+        assert_eq!(folder.summary(2), "; 2 could not be kept on the local disk either");
+        assert_eq!(fs::read_dir(folder.path().unwrap()).unwrap().count(), 0);
+
+        folder.keep_data("/mnt/new".into(), vec![(0, Bytes::from("a"))], 1);
+        folder.written().await;
+        let next = Folder::new(Some(recovery));
+        next.restore(folder.save().unwrap());
+        next.restore_outcomes(folder.outcomes());
+        let place = format!("; the recovery folder is {}", folder.path().unwrap().display());
+        assert_eq!(next.summary(3), format!("; 2 could not be kept on the local disk either{place}"));
+        // An administrator has acknowledged the first two losses.
+        assert_eq!(next.summary(1), place);
     }
 
     #[tokio::test]

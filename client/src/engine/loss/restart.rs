@@ -6,6 +6,7 @@ use std::ffi::OsString;
 use dfs_proto::InodeId;
 use serde::{Deserialize, Serialize};
 
+use super::folder::Outcomes;
 use crate::engine::client::Client;
 use crate::error::Error;
 use crate::inode::write_errors::Failures;
@@ -19,15 +20,18 @@ pub(crate) struct SavedLosses {
     folder: Option<(OsString, u64)>,
     #[serde(default)]
     sync_errors: Vec<(InodeId, Error)>,
+    /// Version 0.5.0 does not send this field, and ignores it.
+    #[serde(default)]
+    outcomes: Outcomes,
 }
 
 impl Client {
     pub(crate) async fn save_losses(&self) -> SavedLosses {
         self.record_dropped_steps();
-        let mut folder = None;
+        let (mut folder, mut outcomes) = (None, Outcomes::default());
         if let Some(mount) = self.losses.mount.get() {
             mount.folder.written().await;
-            folder = mount.folder.save();
+            (folder, outcomes) = (mount.folder.save(), mount.folder.outcomes());
         }
         let tally = self.losses.tally.lock();
         let sync_errors = tally.sync_errors.iter().map(|(inode, (error, _))| (*inode, error.clone())).collect();
@@ -37,13 +41,17 @@ impl Client {
             acknowledged: tally.acknowledged,
             folder,
             sync_errors,
+            outcomes,
         }
     }
 
     pub(crate) fn restore_losses(&self, saved: SavedLosses) {
-        let SavedLosses { mount, failures, acknowledged, folder, sync_errors } = saved;
-        if let Some((mount, folder)) = self.losses.mount.get().zip(folder) {
-            mount.folder.restore(folder);
+        let SavedLosses { mount, failures, acknowledged, folder, sync_errors, outcomes } = saved;
+        if let Some(mount) = self.losses.mount.get() {
+            mount.folder.restore_outcomes(outcomes);
+            if let Some(folder) = folder {
+                mount.folder.restore(folder);
+            }
         }
         self.losses
             .change_tally(|tally| (tally.mount, tally.failures, tally.acknowledged) = (mount, failures, acknowledged));
@@ -63,7 +71,8 @@ impl Client {
         }
         if let Some((lost, acknowledged, mount)) = earlier {
             let failures = Failures::repeated(cause.clone(), lost);
-            self.restore_losses(SavedLosses { mount, failures, acknowledged, folder: None, sync_errors: Vec::new() });
+            let (sync_errors, outcomes) = (Vec::new(), Outcomes::default());
+            self.restore_losses(SavedLosses { mount, failures, acknowledged, folder: None, sync_errors, outcomes });
             self.private.fail_next_sync(cause.clone());
         }
         for change in changes {
@@ -75,5 +84,29 @@ impl Client {
                 self.losses.fail_next_sync_of(inode, cause);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// As version 0.5.0 declares it.
+    #[derive(Serialize, Deserialize)]
+    struct Released {
+        mount: u64,
+        failures: Failures,
+        acknowledged: u64,
+        folder: Option<(OsString, u64)>,
+        sync_errors: Vec<(InodeId, Error)>,
+    }
+
+    #[test]
+    fn the_losses_pass_to_and_from_version_0_5_0() {
+        let (failures, folder) = (Failures::default(), Some((OsString::from("/recovery"), 2)));
+        let old = Released { mount: 7, failures, acknowledged: 0, folder: folder.clone(), sync_errors: Vec::new() };
+        let new: SavedLosses = serde_json::from_slice(&serde_json::to_vec(&old).unwrap()).unwrap();
+        let back: Released = serde_json::from_slice(&serde_json::to_vec(&new).unwrap()).unwrap();
+        assert_eq!((back.mount, back.folder), (7, folder));
     }
 }
