@@ -70,6 +70,8 @@ mkdir ana
 as ana mount ana
 for dir in /shared /shared/far; do
     echo salaries | dfs put - $dir/file
+    # Its inherited group would give both keys access, whatever the ACL denies another group.
+    dfs chown :62003 $dir/file
     dfs chmod 644 $dir/file
     dfs setfacl -m g:62002:- $dir/file
     refused 4 denied as ana cat $dir/file
