@@ -73,6 +73,13 @@ fn the_mount_gets_sigterm(bed: &Bed) {
 }
 
 fn the_mount_gets_sighup(bed: &Bed) {
+    // A foreground mount ignores the signal if the tests run under `nohup`.
+    bed.cluster.stop("m1").unwrap();
+    let mut start = Command::new("env");
+    start.arg("--default-signal=HUP").arg(bed.cluster.dir().join("m1.start"));
+    assert!(start.stdin(Stdio::null()).status().unwrap().success());
+    // This waits for the mount.
+    bed.cluster.start("m1").unwrap();
     stop_mount(bed, "sighup", || bed.cluster.signal("m1", Signal::HUP).unwrap());
 }
 
