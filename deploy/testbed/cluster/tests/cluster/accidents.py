@@ -87,7 +87,9 @@ def rows_of(path):
 
 def check(directory, records):
     found = {
-        "saver": {int(file.name) for file in (directory / "saved").iterdir() if file.read_bytes() == content(file.name)},
+        "saver": {
+            int(file.name) for file in (directory / "saved").iterdir() if file.read_bytes() == content(file.name)
+        },
         "logger": lines_of(directory / "log"),
         "locker": lines_of(directory / "locked"),
         "sqlite": rows_of(directory / "sqlite.db"),
