@@ -17,6 +17,23 @@ prints 'no locks' dfs locks
 refused 3 'no session 999' dfs clients evict 999
 refused 3 /missing dfs locks /missing
 
+# A busy mount loses no change. Its programs get no error, because none of them holds a lock.
+(for ((n = 1; ; n++)); do
+    echo $n >/run/mnt/made/$n
+    if [ -e stop ]; then echo $n >count && break; fi
+done) &
+writer=$!
+eventually test -e /run/mnt/made/20
+session=$(dfs --json clients | sed -n 1p | python3 -c '
+import json
+print(min(client["session"] for client in json.loads(input())["clients"] if "/run/mnt" in client["description"]))')
+refused 0 'stored all its changes' dfs clients evict "$session"
+touch stop
+wait $writer
+dfs -q get /made .
+test "$(cat made/* | sort -n)" = "$(seq "$(cat count)")"
+dfs status --check
+
 # The process that took the first lock has ended. The second file is locked so often that its locks are delegated.
 as_nobody bash -c 'exec 9>/run/mnt/jobs/lock && flock 9 && exec sleep infinity' &
 python3 -c '
@@ -39,19 +56,7 @@ dfs cluster key laptop >/dev/null
 prints '^inode [0-9]+:' dfs --cluster dfs-data/laptop locks
 refused 4 'does not allow' dfs --cluster dfs-data/laptop clients evict "$(session_of /jobs)"
 
-# A busy mount loses no change, and its programs without locks get no error.
-(for ((n = 1; ; n++)); do
-    echo $n >/run/mnt/made/$n
-    if [ -e stop ]; then echo $n >count && break; fi
-done) &
-writer=$!
-eventually test -e /run/mnt/made/20
 refused 0 'stored all its changes' dfs clients evict "$(session_of /jobs)"
-touch stop
-wait $writer
-dfs -q get /made .
-test "$(cat made/* | sort -n)" = "$(seq "$(cat count)")"
-dfs status --check
 
 # A mount that does not answer, and a command, which cannot be asked.
 eventually prints '^holds .* root ' dfs locks /jobs/lock
