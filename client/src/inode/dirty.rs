@@ -143,6 +143,8 @@ struct Commit {
     /// Of the oldest write in them.
     oldest: u64,
     promises: Promises,
+    /// The buffer was emptied after the commit began, so a refusal brings nothing back.
+    is_discarded: bool,
 }
 
 #[derive(Debug)]
@@ -213,6 +215,7 @@ impl WriteState {
         self.stream_end = None;
         self.noting = None;
         self.promises.clear();
+        self.commit.iter_mut().for_each(|commit| commit.is_discarded = true);
         self.cut(0, u64::MAX)
     }
 

@@ -326,7 +326,10 @@ impl Client {
                 let mut inner = file.inner.lock();
                 inner.writes.handle_refused();
                 inner.writes.handle_taken(chunk);
+                // If only journaled writes were left, no upload will wake a flush.
+                self.unlist_if_clean(file, &mut inner);
                 drop(inner);
+                file.progress.notify_waiters();
                 return self.kick_uploader(file);
             };
             batch.used.insert(chunk, writer);
@@ -506,8 +509,10 @@ impl Client {
                     if retired {
                         inner.drop_grants();
                     }
+                    self.unlist_if_clean(&entry.file, &mut inner);
                     drop(inner);
                     if stale || retired {
+                        entry.file.progress.notify_waiters();
                         self.kick_uploader(&entry.file);
                     }
                     if retired {

@@ -81,7 +81,7 @@ impl WriteState {
         }
         let extents = promises.under(extents);
         if !extents.is_empty() {
-            self.commit = Some(Commit { extents: extents.clone(), oldest, promises });
+            self.commit = Some(Commit { extents: extents.clone(), oldest, promises, is_discarded: false });
             self.noting = None;
         }
         extents
@@ -125,7 +125,7 @@ impl WriteState {
     /// The commit was refused: its bytes wait again. If they were overwritten meanwhile, a caller that waits for them
     /// waits for the new bytes.
     pub fn handle_refused(&mut self) {
-        if let Some(commit) = self.commit.take() {
+        if let Some(commit) = self.commit.take().filter(|commit| !commit.is_discarded) {
             // What was promised is committed by the next one, also where newer bytes lie over it.
             for extent in commit.extents.iter().filter(|extent| !commit.promises.are_in(extent.chunk)) {
                 self.inherit(extent.file_offset, extent.file_end(), commit.oldest);

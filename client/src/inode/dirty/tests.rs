@@ -360,6 +360,19 @@ fn what_was_synced_is_promised_while_it_is_committed() {
 }
 
 #[test]
+fn a_refused_commit_leaves_nothing_to_wait_for_in_a_discarded_buffer() {
+    let mut state = WriteState::default();
+    state.write(0, filled(1, 10), NOW);
+    let (id, ..) = note(&mut state);
+    state.handle_noted(id, JOURNAL, 0);
+    state.take_acked(10);
+    state.discard();
+    let mark = state.force();
+    state.handle_refused();
+    assert!(state.is_done(mark) && state.is_empty());
+}
+
+#[test]
 fn a_note_has_room_for_little() {
     let mut state = WriteState::default();
     state.write(0, filled(1, STREAM_MIN as usize), NOW);

@@ -28,6 +28,7 @@ const TABLE: &[Case] = cases![
     the_cluster_is_stopped_with_dfs_down,
     the_client_is_cut_off_briefly,
     the_client_is_cut_off_beyond_its_lease,
+    the_mount_is_frozen_beyond_its_lease,
     the_leader_is_cut_off_with_its_datanode,
     the_client_cannot_reach_the_datanodes,
     the_holder_of_a_lock_is_evicted,
@@ -42,14 +43,6 @@ fn programs_on_a_default_mount_lose_nothing_in_accidents() {
 #[test]
 fn programs_on_a_hard_mount_lose_nothing_in_accidents() {
     run(&["-o", "hard"], TABLE);
-}
-
-/// This row of the table sometimes meets an open fault: see "Unexplained failures" in the page on testing.
-#[test]
-fn programs_on_a_frozen_mount_lose_nothing() {
-    for options in [&[][..], &["-o", "hard"]] {
-        run(options, cases![the_mount_is_frozen_beyond_its_lease]);
-    }
 }
 
 /// These cases wait for the operation deadline.

@@ -2,7 +2,6 @@
 
 /// Tests that run only with `--long`, because they are slow or need an optimised build.
 pub const LONG_TESTS: &[&str] = &[
-    "accidents::programs_on_a_frozen_mount_lose_nothing",
     "changes_in_an_existing_directory_and_removing_a_tree_need_one_commit_per_fifty_operations",
     "sharing::crowds::a_job_costs_1000_mounts_as_many_messages_as_20_and_survives_an_election_and_dead_mounts",
     "each_kind_of_change_in_a_volume_needs_one_commit_per_fifty_operations",
