@@ -166,7 +166,8 @@ pub mod internal {
     pub use crate::api::listing::list_keys;
     pub use crate::api::locks::{await_reclaim, lock_in_turn};
     pub use crate::api::losses::{
-        abandon_pending, expired_certificate, loss_summary, lost_changes, serve_mount, take_sync_error,
+        abandon_pending, expired_certificate, keep_pending, loss_summary, lost_changes, replay_kept, serve_mount,
+        take_sync_error,
     };
     pub use crate::api::namespace::make_for;
     pub use crate::api::owners;

@@ -13,6 +13,9 @@ pub const CLEAN_ATTRIBUTE: &str = "system.dfs.clean";
 /// mount's log.
 pub const EXIT_REPORT: &str = "the mount has lost changes: ";
 
+/// As `EXIT_REPORT`, for the changes that the next mount will store.
+pub const EXIT_KEPT: &str = "the mount has not stored all changes: ";
+
 static RECOVERY: OnceLock<PathBuf> = OnceLock::new();
 
 /// Sets the local directory in which the mounts of this process create their recovery folders. Only the first call has

@@ -1,5 +1,6 @@
 //! One mount from its beginning to its end.
 
+pub mod ending;
 pub mod mountinfo;
 mod point;
 mod replace;
@@ -20,10 +21,11 @@ use anyhow::{Context, ensure};
 use dfs_client::Dfs;
 use dfs_client::internal::restart::{Recorded, Sink, record_by_group};
 use dfs_client::internal::{
-    LockOwners, MountInfo, abandon_pending, activity, declare_mount, groups, loss_summary, rates, serve_mount,
+    LockOwners, MountInfo, abandon_pending, activity, declare_mount, groups, keep_pending, loss_summary, rates,
+    replay_kept, serve_mount,
 };
 use dfs_proto::msg::keys::Users;
-use dfs_proto::{Caller, FileKind, InodeId};
+use dfs_proto::{Attr, Caller, FileKind, InodeId, Timestamp};
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
@@ -34,8 +36,9 @@ use crate::adapter::session::Connection;
 use crate::fs::Fs;
 use crate::fs::caller::Squash;
 use crate::ledger::{Ledger, Record};
-use crate::losses::recovery_directory;
+use crate::losses::{EXIT_KEPT, EXIT_REPORT, recovery_directory};
 use crate::options::kernel_options;
+use ending::Patience;
 
 /// How much longer than the client's own deadline an operation may take before it is answered without the client.
 const DEADLINE_MARGIN: Duration = Duration::from_secs(10);
@@ -46,13 +49,6 @@ static READ_AHEAD_KIB: OnceLock<u64> = OnceLock::new();
 
 /// How long programs that have files open on a detached mount may go on with them.
 const LINGER: Duration = Duration::from_secs(2);
-
-/// How long the end of a mount waits for operations that still run.
-const DRAIN: Duration = Duration::from_secs(15);
-
-/// How long it then waits for bytes of files that were never closed: as long as a failover of the namenodes may take,
-/// and together with the rest well below the 90 s after which systemd kills.
-const FLUSH: Duration = Duration::from_secs(30);
 
 /// What to mount, where and how.
 #[derive(Clone, Debug)]
@@ -125,6 +121,9 @@ pub(crate) struct Site {
     #[serde(default)]
     shows_sync: bool,
     root: InodeId,
+    /// The creation time of `root`. A supervisor of version 0.5.0 does not pass it on.
+    #[serde(default)]
+    created: Option<Timestamp>,
     users: Users,
 }
 
@@ -163,10 +162,14 @@ impl Mount {
             device: String::new(),
             id: 0,
             shows_sync: true,
-            root,
+            root: root.inode,
+            created: Some(root.crtime),
             users: scope.users,
         };
         let mut mount = Mount::at(site, dfs, &mut options, 0, ledger);
+        if !options.read_only {
+            replay_kept(&mount.dfs, root.crtime).await;
+        }
         activity::report_idle(&mount.dfs).await;
         let (fs, mountpoint, ended) = (mount.fs.clone(), path.clone(), mount.ended.clone());
         let connect = move |dir: &Path| Connection::mount(fs, dir, &options, ended);
@@ -228,39 +231,42 @@ impl Mount {
     }
 
     pub async fn end(&self) -> anyhow::Result<()> {
+        let patience = Patience::now().await;
         let path = point::locate(self.site.id, &self.site.device);
         let is_connected = || self.fuse.as_ref().is_some_and(|fuse| !is_disconnected(fuse));
         let released =
-            point::release(path.as_deref().unwrap_or(self.site.path()), &self.site.device, &is_connected).await;
+            point::release(path.as_deref().unwrap_or(self.site.path()), &self.site.device, &is_connected, patience)
+                .await;
         let _ = timeout(LINGER, self.ended.cancelled()).await;
         // A failure to unmount must not cost the pending changes.
-        finish(self.dfs.clone(), &self.fs).await.and(released)
+        self.finish(patience).await.and(released)
+    }
+
+    /// Every end of a mount leads here: it admits no more calls, stores what was acknowledged, and ends the session.
+    async fn finish(&self, patience: Patience) -> anyhow::Result<()> {
+        self.fs.admission.close(patience.drain).await;
+        let (closed, mut kept) = (timeout(patience.flush, self.dfs.clone().shutdown()).await, None);
+        if !matches!(closed, Ok(Ok(()))) {
+            kept = keep_pending(&self.dfs, self.site.created).await;
+            abandon_pending(&self.dfs).await;
+        }
+        let closed = closed
+            .context("cannot reach the cluster, so the session was not closed")
+            .and_then(|closed| closed.context("written data could not be stored; the log names the files"));
+        let reports = [(EXIT_KEPT, kept), (EXIT_REPORT, loss_summary(&self.dfs))];
+        let reports = reports.into_iter().filter_map(|(start, text)| Some(format!("{start}{}", text?)));
+        reports.fold(closed, |closed, report| closed.context(report.clone()).and(Err(anyhow::anyhow!(report))))
     }
 }
 
 /// The directory that becomes the top of the mount. It is held by its number: renamed, it stays the top.
-async fn top(dfs: &Dfs, subdir: &Path) -> anyhow::Result<InodeId> {
+async fn top(dfs: &Dfs, subdir: &Path) -> anyhow::Result<Attr> {
     let shown = subdir.display();
     ensure!(subdir.is_absolute(), "a cluster path must begin with a slash: {shown}");
     let attr = dfs.resolve(&Caller::ROOT, subdir.as_os_str().as_bytes()).await;
     let attr = attr.with_context(|| format!("cannot mount cluster path {shown}"))?;
     ensure!(attr.kind == FileKind::Directory, "cannot mount cluster path {shown}: it is not a directory");
-    Ok(attr.inode)
-}
-
-/// Every end of a mount leads here: it admits no more calls, stores what was acknowledged, and ends the session.
-async fn finish(dfs: Dfs, fs: &Fs) -> anyhow::Result<()> {
-    fs.admission.close(DRAIN).await;
-    let closed = timeout(FLUSH, dfs.clone().shutdown()).await;
-    if !matches!(closed, Ok(Ok(()))) {
-        abandon_pending(&dfs).await;
-    }
-    let closed = closed
-        .context("cannot reach the cluster: the session was not closed cleanly, and unsynced data may be lost")
-        .and_then(|closed| closed.context("written data could not be stored; the log names the files"));
-    let Some(losses) = loss_summary(&dfs) else { return closed };
-    let report = format!("{}{losses}", crate::losses::EXIT_REPORT);
-    closed.context(report.clone()).and(Err(anyhow::anyhow!(report)))
+    Ok(attr)
 }
 
 /// Sets the kernel's read-ahead for the mounts of this process. Only the first call has an effect.

@@ -297,11 +297,13 @@ impl Dfs {
     }
 
     pub(super) async fn change_locks(&self, session: &Arc<Session>, inode: InodeId, op: Op) -> Result<OpReply> {
-        self.client.told_of(inode).await?;
-        match self.client.mutate_in(session, &Caller::ROOT, op, self.client.deadline()).await {
-            Ok(reply) => Ok(reply),
-            Err(failed) => Err(self.lock_error(session.id(), failed.error)),
-        }
+        let change = async {
+            self.client.told_of(inode).await?;
+            let changed = self.client.mutate_in(session, &Caller::ROOT, op, self.client.deadline()).await;
+            changed.map_err(|failed| self.lock_error(session.id(), failed.error))
+        };
+        // The caller holds the file's book, which a mount reads when it ends.
+        self.client.stopped.run_until_cancelled(change).await.unwrap_or_else(|| Err(lost()))
     }
 
     pub(super) fn lock_error(&self, session: SessionId, error: Error) -> Error {

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::write_behind::LostChanges;
-use dfs_proto::{ErrorKind, InodeId};
+use dfs_proto::{ErrorKind, InodeId, Timestamp};
 
 use crate::api::dfs::Dfs;
+use crate::api::router::group_of_session;
 use crate::config::group_of;
 use crate::engine::loss::{Mount, MountInfo};
 use crate::error::{Error, Result, unexpected_answer};
@@ -32,11 +33,39 @@ pub fn take_sync_error(dfs: &Dfs, inode: InodeId) -> Result<()> {
     dfs.local(inode).client.take_sync_error(inode)
 }
 
-/// Moves whatever [`Dfs::shutdown`] could not store to the recovery folder.
-pub async fn abandon_pending(dfs: &Dfs) {
-    let cause = Error::new(ErrorKind::Unavailable, "the mount ended before it was stored");
+fn mount_ended() -> Error {
+    Error::new(ErrorKind::Unavailable, "the mount ended before it was stored")
+}
+
+/// Keeps whatever [`Dfs::shutdown`] could not store for the next mount, and returns a sentence about that. `created` is the
+/// creation time of the mount's top directory.
+pub async fn keep_pending(dfs: &Dfs, created: Option<Timestamp>) -> Option<String> {
+    let (mut count, mut folders) = (0, Vec::new());
     for client in dfs.group_clients() {
-        client.abandon_pending(&cause).await;
+        if let Some((changes, folder)) = Box::pin(client.keep_pending(created, &mount_ended())).await {
+            count += changes;
+            folders.push(folder.display().to_string());
+        }
+    }
+    let (changes, folders) = (if count == 1 { "change is" } else { "changes are" }, folders.join(" and "));
+    (count > 0)
+        .then(|| format!("{count} acknowledged {changes} kept in {folders} for the next mount on this directory"))
+}
+
+/// Begins to store what [`keep_pending`] has left. Calls wait until that is done.
+pub async fn replay_kept(dfs: &Dfs, created: Timestamp) {
+    for kept in dfs.client.find_kept(created).await {
+        match dfs.in_group(group_of_session(kept.session())).await {
+            Ok(group) => group.client.replay_kept(kept),
+            Err(error) => tracing::error!(%error, "cannot store the changes that an earlier mount has kept"),
+        }
+    }
+}
+
+/// Records the changes that are still pending as lost, and moves them to the recovery folder.
+pub async fn abandon_pending(dfs: &Dfs) {
+    for client in dfs.group_clients() {
+        client.abandon_pending(&mount_ended()).await;
     }
 }
 

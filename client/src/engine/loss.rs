@@ -2,11 +2,12 @@
 //! See `namenode/CONSISTENCY.md`, section 6.6.
 //!
 //! `paths` names the files, `folder` keeps their data on the local disk, and `replay` stores the pending changes of an
-//! expired session. `restart` carries the losses over to the next process of a mount, and `activity` tells the
-//! leader whether anything is pending.
+//! expired session. `kept` leaves them to the next mount if this one ends first. `restart` carries the losses over to the
+//! next process of a mount, and `activity` tells the leader whether anything is pending.
 
 pub(crate) mod activity;
 mod folder;
+mod kept;
 mod known;
 mod paths;
 mod replay;
@@ -21,7 +22,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dfs_proto::msg::meta::{MetaReply, MetaRequest, Op};
 use dfs_proto::msg::write_behind::LossReport;
-use dfs_proto::{Attr, ErrorKind, InodeId, Name, Timestamp};
+use dfs_proto::{Attr, Caller, ErrorKind, InodeId, Name, Timestamp};
 use parking_lot::{Mutex, ReentrantMutex};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -58,6 +59,7 @@ pub struct MountInfo {
 /// The clients of all metadata groups share it.
 pub(crate) struct Mount {
     clients: Mutex<Vec<Weak<Client>>>,
+    mountpoint: PathBuf,
     paths: Mutex<Paths>,
     folder: Arc<Folder>,
     lock_owners: Option<Weak<dyn LockOwners>>,
@@ -66,7 +68,7 @@ pub(crate) struct Mount {
 impl Mount {
     pub fn new(MountInfo { root, mountpoint, recovery, lock_owners }: MountInfo) -> Arc<Mount> {
         let (paths, folder) = (Mutex::new(Paths::new(root, &mountpoint)), Arc::new(Folder::new(recovery)));
-        Arc::new(Mount { clients: Mutex::default(), paths, folder, lock_owners })
+        Arc::new(Mount { clients: Mutex::default(), mountpoint, paths, folder, lock_owners })
     }
 
     pub fn add(self: &Arc<Self>, client: &Arc<Client>) {
@@ -120,11 +122,12 @@ pub(crate) struct Unsaved {
     pieces: Vec<(u64, Bytes)>,
     /// The offsets of the pieces that the leader may have committed.
     in_doubt: Vec<u64>,
-    /// The file's size with the pieces, and its version without them.
+    /// The file's size with the pieces.
     size_bytes: u64,
-    version: u64,
-    /// The mode, the owner and the group under which the pieces were written.
-    permissions: (u16, u32, u32),
+    /// The attributes under which the pieces were written, and without them.
+    attr: Attr,
+    /// The user who opens the file again if the key cannot act as root.
+    opener: Caller,
     mtime: Option<Timestamp>,
     is_open: bool,
     /// A `close` has returned without waiting for the data.
@@ -246,8 +249,8 @@ impl Client {
             pieces: inner.writes.overlay(0, u64::MAX),
             in_doubt: inner.writes.in_doubt(),
             size_bytes: inner.merged_attr().size_bytes,
-            version: inner.attr.version,
-            permissions: (inner.attr.mode, inner.attr.uid, inner.attr.gid),
+            attr: inner.attr.clone(),
+            opener: inner.opener(true),
             mtime: inner.writes.mtime(),
             is_open: inner.handles > 0,
             is_closed: inner.handles == 0 || inner.closed_early.is_some_and(|mark| !inner.writes.is_done(mark)),

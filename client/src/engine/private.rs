@@ -41,7 +41,7 @@ use crate::inode::state::FileState;
 use crate::inode::table::Files;
 use crate::rights::delegations::Kind;
 use acquire::Lookups;
-pub(crate) use queue::Unsent;
+pub(crate) use queue::{InodeState, Unsent};
 use state::{Answered, Decided, Opens, State};
 
 pub(crate) struct Private {

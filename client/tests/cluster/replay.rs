@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dfs_client::internal::{LockOwners, MountInfo, loss_summary, serve_mount};
+use dfs_client::internal::{LockOwners, MountInfo, keep_pending, loss_summary, replay_kept, serve_mount};
 use dfs_client::{Dfs, MakeOptions, OpenMode};
 use dfs_proto::msg::meta::{LockClaim, LockMode, LockOwner, LockRange, LockSpace, NewNode};
-use dfs_proto::{ErrorKind, InodeId, SessionId, SetAttr};
+use dfs_proto::{ErrorKind, InodeId, SessionId, SetAttr, Timestamp};
 use tempfile::TempDir;
 
 use crate::fake::Cluster;
@@ -308,4 +309,63 @@ async fn a_file_is_not_replaced_after_its_backup_link_was_lost() {
 
     assert!(mount.dfs.sync_names().await.is_err());
     expect(&cluster, &[("old", "old"), ("new", "new"), ("backup", "theirs")]).await;
+}
+
+const CREATED: Timestamp = Timestamp { secs: 1, nanos: 0 };
+
+/// A mount ends with two new files, and its session expires.
+async fn end_with_pending_files(cluster: &Cluster) -> Mount {
+    let mount = Mount::start(cluster, &["stored"], false).await;
+    let _held = (cluster.namenode.sequences.write().await, cluster.namenode.commits.write().await);
+    mount.write("kept", "kept").await;
+    mount.write("taken", "ours").await;
+    assert!(keep_pending(&mount.dfs, Some(CREATED)).await.unwrap().starts_with("4 acknowledged changes are kept"));
+    cluster.namenode.expire(cluster.namenode.first_writer());
+    mount
+}
+
+async fn mount_again(cluster: &Cluster, earlier: &Mount, mountpoint: &str, created: Timestamp) -> Dfs {
+    let (dfs, recovery) = (cluster.client_with(behind()).await, Some(earlier.recovery.path().to_owned()));
+    serve_mount(&dfs, MountInfo { root: InodeId::ROOT, mountpoint: mountpoint.into(), recovery, lock_owners: None });
+    replay_kept(&dfs, created).await;
+    dfs.ready().await.unwrap();
+    dfs
+}
+
+#[tokio::test]
+async fn the_next_mount_stores_kept_changes_and_reports_those_that_conflict() {
+    let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
+    let earlier = end_with_pending_files(&cluster).await;
+    cluster.client().await.write_file(&ROOT, "/own/taken", Bytes::from("theirs")).await.unwrap();
+    let dfs = mount_again(&cluster, &earlier, "/mnt", CREATED).await;
+    expect(&cluster, &[("kept", "kept"), ("taken", "theirs")]).await;
+    assert!(dfs.store_all().await.is_err());
+    assert!(loss_summary(&dfs).unwrap().starts_with("2 acknowledged changes could not be stored"));
+    assert_eq!(fs::read_dir(earlier.recovery.path()).unwrap().count(), 1);
+    assert_eq!(earlier.kept(), BTreeMap::from([("/mnt/own/taken".to_owned(), "ours".to_owned())]));
+}
+
+#[tokio::test]
+async fn a_mount_leaves_kept_changes_that_are_foreign_or_damaged() {
+    let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
+    let earlier = end_with_pending_files(&cluster).await;
+    let folder = fs::read_dir(earlier.recovery.path()).unwrap().next().unwrap().unwrap().path();
+    let is_stored = async |mountpoint, created| {
+        let dfs = mount_again(&cluster, &earlier, mountpoint, created).await;
+        let is_stored = dfs.resolve(&ROOT, b"/own/kept").await.is_ok();
+        assert_eq!(folder.exists(), !is_stored);
+        is_stored
+    };
+    assert!(!is_stored("/other", CREATED).await);
+    assert!(!is_stored("/mnt", Timestamp::default()).await);
+    fs::set_permissions(&folder, fs::Permissions::from_mode(0o777)).unwrap();
+    assert!(!is_stored("/mnt", CREATED).await);
+    fs::set_permissions(&folder, fs::Permissions::from_mode(0o700)).unwrap();
+    for file in [folder.join("1-kept"), folder.join("replay")] {
+        let intact = fs::read(&file).unwrap();
+        fs::write(&file, [&intact[..intact.len() - 1], &[!intact[intact.len() - 1]]].concat()).unwrap();
+        assert!(!is_stored("/mnt", CREATED).await);
+        fs::write(&file, intact).unwrap();
+    }
+    assert!(is_stored("/mnt", CREATED).await);
 }

@@ -10,8 +10,9 @@ use anyhow::{Context, anyhow, bail, ensure};
 use rustix::io::Errno;
 use rustix::mount::{UnmountFlags, unmount};
 use tokio::sync::oneshot;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
+use super::ending::Patience;
 use super::mountinfo::{Mounted, all, mounted_at, with_ids};
 
 /// The type that mounts of ours carry in the mount table.
@@ -20,8 +21,8 @@ const FS_TYPE: &str = "fuse.dfs";
 /// How long a mounted file system may take to show that it lives.
 const PROBE: Duration = Duration::from_secs(5);
 
-/// How long an orderly unmount may take, which writes back pages of shared mappings.
-const UNMOUNT: Duration = Duration::from_secs(20);
+/// The pause between two attempts to unmount while programs use the mount.
+const BUSY_PAUSE: Duration = Duration::from_millis(200);
 
 /// Dead mounts that may lie on top of each other: one of each crash since the last clean-up.
 const DEAD_MOUNTS_MAX: usize = 16;
@@ -90,14 +91,32 @@ pub fn locate(id: u64, device: &str) -> Option<PathBuf> {
     found.map(|(_, mounted)| mounted.mountpoint)
 }
 
-/// Unmounts `device` from `path` if it is still there. If programs use it, detaches it: they keep what they have open
-/// and nobody else gets in.
-pub async fn release(path: &Path, device: &str, is_connected: &(dyn Fn() -> bool + Sync)) -> anyhow::Result<()> {
+/// Unmounts `device` from `path` if it is still there. If programs keep using it, detaches it: they keep what they have
+/// open, and no other program gets in.
+pub async fn release(
+    path: &Path,
+    device: &str,
+    is_connected: &(dyn Fn() -> bool + Sync),
+    patience: Patience,
+) -> anyhow::Result<()> {
     if !is_ours(path, device, is_connected)? {
         return Ok(());
     }
-    let target = path.to_owned();
-    match timeout(UNMOUNT, on_own_thread(move || plain_unmount(&target))).await {
+    let end = Instant::now() + patience.users;
+    let attempts = async {
+        loop {
+            let target = path.to_owned();
+            let outcome = on_own_thread(move || plain_unmount(&target)).await;
+            if !matches!(outcome, Some(Err(_))) || Instant::now() >= end {
+                return outcome;
+            }
+            sleep(BUSY_PAUSE).await;
+            if !is_ours(path, device, is_connected).unwrap_or(false) {
+                return outcome;
+            }
+        }
+    };
+    match timeout(patience.unmount, attempts).await {
         Ok(Some(Ok(()))) => return Ok(()),
         Ok(Some(Err(error))) => {
             tracing::warn!(mountpoint = %path.display(), %error, "cannot unmount normally; detaching the mount")
@@ -222,7 +241,7 @@ mod tests {
 
     #[tokio::test]
     async fn what_is_not_ours_is_not_unmounted() {
-        release(Path::new("/"), "not:this", &|| true).await.unwrap();
+        release(Path::new("/"), "not:this", &|| true, Patience::now().await).await.unwrap();
         assert!(mounted_at(Path::new("/")).unwrap().is_some());
     }
 }

@@ -1,4 +1,4 @@
-//! The socket on which a supervisor takes requests for a hand-over.
+//! The socket on which a supervisor takes requests for a hand-over or a stop.
 
 use std::fs;
 use std::os::fd::{AsFd, OwnedFd};
@@ -20,11 +20,28 @@ use super::messages::STEP;
 const BEGIN: Duration = Duration::from_secs(2);
 const RETRY: Duration = Duration::from_millis(50);
 
+/// Longer than all steps of a mount's end.
+const STOP: Duration = Duration::from_secs(80);
+
 const BACKLOG: i32 = 4;
 
 #[derive(Serialize, Deserialize)]
 enum Request {
     HandOver,
+    Stop,
+}
+
+/// An accepted request.
+pub(super) enum Wish {
+    /// To this program.
+    HandOver(OwnedFd),
+    Stop,
+}
+
+/// The answer to `Request::Stop`.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Stopped {
+    pub has_stored_all: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -57,6 +74,18 @@ pub async fn hand_over(folder: &Path, device: &str) -> anyhow::Result<u32> {
     }
 }
 
+/// Ends the mount as SIGTERM does, and returns whether it has stored everything. `None` if no supervisor takes the request.
+pub async fn stop_mount(folder: &Path, device: &str) -> anyhow::Result<Option<bool>> {
+    let socket = socket()?;
+    if net::connect(&socket, &SocketAddrUnix::new(socket_path(folder, device))?).is_err() {
+        return Ok(None);
+    }
+    let link = Link::new(socket)?;
+    link.send(&Request::Stop, &[])?;
+    let answer = timeout(STOP, link.receive()).await.context("the mount is not responding")??;
+    Ok(answer.map(|(Stopped { has_stored_all }, _)| has_stored_all))
+}
+
 pub(super) struct Listener {
     socket: UnixListener,
     path: PathBuf,
@@ -74,26 +103,29 @@ impl Listener {
         Ok(Listener { socket: UnixListener::from_std(socket.into())?, path, inode })
     }
 
-    /// The next request: where to send its outcome, and the new program.
-    pub async fn next(&self) -> (Link, OwnedFd) {
+    /// The next request: where to send its outcome, and what it asks for.
+    pub async fn next(&self) -> (Link, Wish) {
         loop {
             match self.accept().await {
                 Ok(request) => return request,
-                Err(error) => tracing::warn!("refused a request for a hand-over: {error:#}"),
+                Err(error) => tracing::warn!("refused a request for a hand-over or a stop: {error:#}"),
             }
             sleep(RETRY).await;
         }
     }
 
-    async fn accept(&self) -> anyhow::Result<(Link, OwnedFd)> {
+    async fn accept(&self) -> anyhow::Result<(Link, Wish)> {
         let (socket, _) = self.socket.accept().await?;
         let user = socket.peer_cred()?.uid();
         ensure!(user == rustix::process::geteuid().as_raw(), "it comes from user {user}");
         let link = Link(socket);
-        let (Request::HandOver, attached) = timeout(BEGIN, link.receive()).await??.context("it is empty")?;
-        let [program] = attached.take()?;
+        let (request, attached) = timeout(BEGIN, link.receive()).await??.context("it is empty")?;
+        let wish = match request {
+            Request::HandOver => attached.take().map(|[program]| Wish::HandOver(program))?,
+            Request::Stop => Wish::Stop,
+        };
         ensure!(!link.is_closed(), "the command has stopped waiting");
-        Ok((link, program))
+        Ok((link, wish))
     }
 }
 

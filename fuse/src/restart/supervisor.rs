@@ -14,8 +14,8 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::child::{Child, own_program};
-use super::control::{Listener, Outcome};
-use super::link::Attached;
+use super::control::{Listener, Outcome, Stopped, Wish};
+use super::link::{Attached, Link};
 use super::messages::{Description, Order, Report, STEP};
 use super::status::Status;
 use crate::adapter::device::is_disconnected;
@@ -40,7 +40,7 @@ pub fn supervise(
 ) -> LocalBoxFuture<'static, anyhow::Result<u8>> {
     Box::pin(async move {
         let worker = Child::start(Arc::new(own_program()?), &arguments, &Order::Mount, &[])?;
-        Supervisor {
+        let mut supervisor = Supervisor {
             arguments,
             folder,
             stop,
@@ -50,10 +50,15 @@ pub fn supervise(
             mounted: None,
             ledger: None,
             listener: None,
+            stopper: None,
             _watchdog: None,
+        };
+        let ended = supervisor.run().await;
+        if let Some(caller) = &supervisor.stopper {
+            // The caller may have stopped waiting.
+            let _ = caller.send(&Stopped { has_stored_all: matches!(ended, Ok(0)) }, &[]);
         }
-        .run()
-        .await
+        ended
     })
 }
 
@@ -69,11 +74,13 @@ struct Supervisor {
     /// The ledger of the last worker that served, and the program that can read it.
     ledger: Option<(OwnedFd, Arc<OwnedFd>)>,
     listener: Option<Listener>,
+    /// The first process that has asked for a stop.
+    stopper: Option<Link>,
     _watchdog: Option<std::io::PipeWriter>,
 }
 
 impl Supervisor {
-    async fn run(mut self) -> anyhow::Result<u8> {
+    async fn run(&mut self) -> anyhow::Result<u8> {
         let (mut is_stopping, mut died_stopping) = (false, None);
         loop {
             tokio::select! {
@@ -97,11 +104,17 @@ impl Supervisor {
                         self.restart(status).await?;
                     }
                 },
-                Some((caller, program)) = OptionFuture::from(self.listener.as_ref().map(Listener::next)) => {
-                    let outcome = outcome(self.hand_over(program).await);
-                    // The caller may have stopped waiting.
-                    let _ = caller.send(&outcome, &[]);
-                }
+                Some((caller, wish)) = OptionFuture::from(self.listener.as_ref().map(Listener::next)) => match wish {
+                    Wish::HandOver(program) => {
+                        let outcome = outcome(self.hand_over(program).await);
+                        // The caller may have stopped waiting.
+                        let _ = caller.send(&outcome, &[]);
+                    }
+                    Wish::Stop => {
+                        self.stopper.get_or_insert(caller);
+                        self.stop.cancel();
+                    }
+                },
             }
         }
     }

@@ -18,6 +18,8 @@ use crate::error::Result;
 /// Leaves streams of the connection for the renewal of the session.
 const FILES_AT_ONCE: usize = 32;
 
+pub(crate) type HeldLocks = Vec<(InodeId, Vec<LockClaim>)>;
+
 /// The programs that use locks on a mount.
 pub trait LockOwners: Send + Sync {
     /// Whether any program may hold a lock.
@@ -47,16 +49,21 @@ impl Reclaim {
         Some(Reclaim { from, owners, books: client.locks.all() })
     }
 
-    /// Returns whether a program has lost a lock. Waits for as long as the cluster is unreachable.
-    pub async fn run(&self, client: &Arc<Client>) -> bool {
+    /// Waits for the calls that the expiry has interrupted.
+    pub async fn held(&self) -> HeldLocks {
         let mut files = Vec::new();
         for (inode, book) in &self.books {
-            // This waits for the calls that the expiry has interrupted.
             let book = book.lock().await;
             if book.session() == self.from && !book.is_empty() {
-                files.push((*inode, book.held().collect::<Vec<_>>()));
+                files.push((*inode, book.held().collect()));
             }
         }
+        files
+    }
+
+    /// Returns whether a program has lost a lock. Waits for as long as the cluster is unreachable.
+    pub async fn run(&self, client: &Arc<Client>) -> bool {
+        let files = self.held().await;
         loop {
             let heir = match client.session_during_replay(Deadline::NEVER).await {
                 Ok(heir) => heir,
@@ -65,9 +72,7 @@ impl Reclaim {
                     return self.owners.transfer(self.from, None, &[]);
                 }
             };
-            let attempts: Vec<_> =
-                files.iter().map(|(inode, claims)| self.file(client, &heir, *inode, claims)).collect();
-            let outcomes: Vec<Result<()>> = stream::iter(attempts).buffered(FILES_AT_ONCE).collect().await;
+            let outcomes = reclaim_all(client, &heir, self.from, &files).await;
             if outcomes.iter().any(|outcome| matches!(outcome, Err(error) if error.kind == ErrorKind::SessionExpired)) {
                 client.session_expired(heir.id());
             }
@@ -90,21 +95,39 @@ impl Reclaim {
             return self.owners.transfer(self.from, Some(heir.id()), &lost);
         }
     }
+}
 
-    /// Takes all locks on one file, or none.
-    async fn file(&self, client: &Client, heir: &Arc<Session>, inode: InodeId, claims: &[LockClaim]) -> Result<()> {
-        let (root, qualifier) = (Caller::ROOT, Qualifier::Reclaim { from: self.from });
-        for (index, claim) in claims.iter().enumerate() {
-            let op = Op::Lock { inode, claim: *claim };
-            let Err(failed) = client.send_mutation(heir, &root, op, Some(&qualifier), Deadline::NEVER).await else {
-                continue;
-            };
-            for LockClaim { owner, range, .. } in &claims[..index] {
-                let op = Op::Unlock { inode, owner: *owner, range: *range };
-                client.mutate_in(heir, &root, op, Deadline::NEVER).await?;
-            }
-            return Err(failed.error);
+/// Returns the outcome for each file.
+pub(crate) async fn reclaim_all(
+    client: &Client,
+    heir: &Arc<Session>,
+    from: SessionId,
+    files: &HeldLocks,
+) -> Vec<Result<()>> {
+    let attempts: Vec<_> =
+        files.iter().map(|(inode, claims)| reclaim_file(client, heir, from, *inode, claims)).collect();
+    stream::iter(attempts).buffered(FILES_AT_ONCE).collect().await
+}
+
+/// Takes all locks on one file, or none.
+async fn reclaim_file(
+    client: &Client,
+    heir: &Arc<Session>,
+    from: SessionId,
+    inode: InodeId,
+    claims: &[LockClaim],
+) -> Result<()> {
+    let (root, qualifier) = (Caller::ROOT, Qualifier::Reclaim { from });
+    for (index, claim) in claims.iter().enumerate() {
+        let op = Op::Lock { inode, claim: *claim };
+        let Err(failed) = client.send_mutation(heir, &root, op, Some(&qualifier), Deadline::NEVER).await else {
+            continue;
+        };
+        for LockClaim { owner, range, .. } in &claims[..index] {
+            let op = Op::Unlock { inode, owner: *owner, range: *range };
+            client.mutate_in(heir, &root, op, Deadline::NEVER).await?;
         }
-        Ok(())
+        return Err(failed.error);
     }
+    Ok(())
 }

@@ -85,6 +85,10 @@ impl Folder {
         Folder { parent, path: OnceLock::new(), queue: Mutex::default(), files: Mutex::default() }
     }
 
+    pub fn parent(&self) -> Option<&Path> {
+        self.parent.as_deref()
+    }
+
     pub fn path(&self) -> Option<&Path> {
         self.path.get().map(PathBuf::as_path)
     }
@@ -111,16 +115,20 @@ impl Folder {
         }
     }
 
+    /// How many of the last `count` entries the folder could not keep.
+    pub fn unkept(&self, count: u64) -> u64 {
+        let Outcomes { entries, failed } = self.outcomes();
+        failed.iter().map(|&(last, len)| len.min(last.saturating_sub(entries.saturating_sub(count)))).sum()
+    }
+
     /// The end of a sentence about the last `losses` lost changes: how many were not kept, and where the others are.
     pub fn summary(&self, losses: u64) -> String {
-        let Outcomes { entries, failed } = self.outcomes();
-        let before = entries.saturating_sub(losses);
-        let unkept: u64 = failed.iter().map(|&(last, len)| len.min(last.saturating_sub(before))).sum();
+        let (entries, unkept) = (self.outcomes().entries.min(losses), self.unkept(losses));
         let mut text = String::new();
         if unkept > 0 {
             let _ = write!(text, "; {unkept} could not be kept on the local disk either");
         }
-        if let Some(folder) = self.path().filter(|_| unkept == 0 || unkept < entries - before) {
+        if let Some(folder) = self.path().filter(|_| unkept == 0 || unkept < entries) {
             let _ = write!(text, "; the recovery folder is {}", folder.display());
         }
         text
@@ -197,7 +205,7 @@ impl Folder {
             }
             if synced.is_ok() {
                 error!(
-                    "the recovery folder {} lists {} of the lost changes in {INDEX}",
+                    "the recovery folder {} lists {} of the unsaved changes in {INDEX}",
                     folder.display(),
                     written.len()
                 );
@@ -282,7 +290,7 @@ fn add_to_index(folder: &Path, line: &str) -> io::Result<()> {
     added
 }
 
-fn file_name(number: u64, path: &str) -> String {
+pub(super) fn file_name(number: u64, path: &str) -> String {
     let name = path.rsplit('/').next().unwrap_or(path);
     let start = (name.len().saturating_sub(NAME_BYTES_MAX)..name.len()).find(|at| name.is_char_boundary(*at));
     format!("{number}-{}", &name[start.unwrap_or(0)..])

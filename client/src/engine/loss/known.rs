@@ -26,7 +26,7 @@ impl Known {
         }
         // The reply to a commit may have been lost.
         for (inode, unsaved) in files.iter().filter(|(_, unsaved)| !unsaved.in_doubt.is_empty()) {
-            known.versions.insert((*inode, unsaved.version + 1));
+            known.versions.insert((*inode, unsaved.attr.version + 1));
             known.ctimes.extend(unsaved.mtime.map(|written| (*inode, written)));
         }
         known

@@ -41,7 +41,14 @@ const WRITTEN_MAX: usize = 256;
 const SAFE_MODE_POLL: Duration = Duration::from_millis(500);
 
 /// While it lives, the mount's requests wait.
-struct Replaying(Arc<Client>);
+pub(super) struct Replaying(pub Arc<Client>);
+
+impl Replaying {
+    pub fn begin(client: &Arc<Client>) -> Replaying {
+        client.losses.replays.send_modify(|count| *count += 1);
+        Replaying(client.clone())
+    }
+}
 
 impl Drop for Replaying {
     fn drop(&mut self) {
@@ -49,23 +56,46 @@ impl Drop for Replaying {
     }
 }
 
+/// The changes of a session that the leader may lack.
+pub(super) struct Pending {
+    pub session: SessionId,
+    pub steps: Vec<Unsent>,
+    pub files: BTreeMap<InodeId, Unsaved>,
+}
+
+impl Pending {
+    pub async fn replay(&self, helper: &Arc<Client>, has_lost_locks: bool) -> Failed {
+        let known = Known::new(&self.steps, &self.files);
+        Replay::new(helper, self.session, &self.files, known).run(&self.steps, has_lost_locks).await
+    }
+}
+
+/// Programs get `EIO` for a change that a replay has lost, whatever the cause.
+pub(super) fn expired(cause: &Error) -> Error {
+    Error::new(ErrorKind::SessionExpired, format!("the session expired, and {cause}"))
+}
+
 impl Client {
-    /// Ends the mount's session. In the background, it reclaims the locks and replays the pending changes. The caller holds
-    /// `Losses::dropping`.
-    pub(crate) fn expire_and_replay(self: &Arc<Self>, session: &Session) {
-        self.losses.replays.send_modify(|count| *count += 1);
-        let replaying = Replaying(self.clone());
-        let reclaim = Reclaim::begin(self, session.id());
-        self.sessions.forget(session.id());
-        self.losses.activity.take_over(session.id());
+    /// Forgets the session, and empties the queue and the write buffer. The caller holds `Losses::dropping`.
+    pub(super) fn take_pending(self: &Arc<Self>, session: SessionId) -> Pending {
+        self.sessions.forget(session);
         self.watch.session_over();
-        let steps = self.private.take_unsent(session.id());
+        let steps = self.private.take_unsent(session);
         let mut files = BTreeMap::new();
         self.abandon_writes(&session_lost(), |file| drop(files.insert(file.inode, self.take_unsaved(file))));
         self.files.session_over();
         files.retain(|_, unsaved| !unsaved.pieces.is_empty());
-        let expired = session.id();
-        let has_changes = !steps.is_empty() || !files.is_empty();
+        Pending { session, steps, files }
+    }
+
+    /// Ends the mount's session. In the background, it reclaims the locks and replays the pending changes. The caller holds
+    /// `Losses::dropping`.
+    pub(crate) fn expire_and_replay(self: &Arc<Self>, session: &Session) {
+        let replaying = Replaying::begin(self);
+        let reclaim = Reclaim::begin(self, session.id());
+        self.losses.activity.take_over(session.id());
+        let pending = self.take_pending(session.id());
+        let has_changes = !pending.steps.is_empty() || !pending.files.is_empty();
         if !has_changes && reclaim.is_none() {
             return;
         }
@@ -78,14 +108,15 @@ impl Client {
             if !has_changes {
                 return;
             }
-            let helper = mount.second_client();
+            let helper = mount.second_client(mount.options.hard);
             let replay = async {
                 let client = helper.as_ref().map_err(Error::clone)?;
                 mount.await_recovered_cluster().await;
-                Ok(Replay::new(client, expired, &files, Known::new(&steps, &files)).run(&steps, has_lost_locks).await)
+                Ok(pending.replay(client, has_lost_locks).await)
             };
             let ended = || Err(Error::new(ErrorKind::Unavailable, "the mount ended before the change was stored"));
             let outcome = mount.losses.abandoned.run_until_cancelled(Box::pin(replay)).await.unwrap_or_else(ended);
+            let Pending { steps, files, .. } = pending;
             let failed = outcome.unwrap_or_else(|error| Failed {
                 steps: (0..steps.len()).map(|index| (index, error.clone())).collect(),
                 files: files.keys().map(|inode| (*inode, error.clone())).collect(),
@@ -100,7 +131,7 @@ impl Client {
 
     /// Waits while the cluster is in the safe mode that follows a lost quorum. It does not wait after the restore of a
     /// backup, because the pending changes belong to a later state of the files.
-    async fn await_recovered_cluster(&self) {
+    pub(super) async fn await_recovered_cluster(&self) {
         let request = MetaRequest::Admin(AdminRequest::Backup(BackupRequest::SafeMode));
         let mut has_warned = false;
         while !self.stopped.is_cancelled() {
@@ -127,7 +158,7 @@ impl Client {
         Box::pin(deadline.bound("storing the changes of an expired session", ended)).await
     }
 
-    fn second_client(&self) -> Result<Arc<Client>> {
+    pub(super) fn second_client(&self, hard: bool) -> Result<Arc<Client>> {
         let members = self.group.targets().into_iter().enumerate().filter(|(index, _)| !self.group.is_gone(*index));
         let member = |(index, target): (usize, dfs_rpc::Target)| NodeAddr {
             id: target.node,
@@ -137,7 +168,7 @@ impl Client {
         let config = ClusterConfig { namenodes: members.map(member).collect(), ..self.config.clone() };
         let options = Options {
             op_deadline: self.options.op_deadline.max(Options::default().op_deadline),
-            hard: self.options.hard,
+            hard,
             description: format!("recovery of {}", self.options.description),
             network: self.options.network.clone(),
             ..Options::default()
@@ -149,9 +180,6 @@ impl Client {
         let _dropping = self.losses.dropping.lock();
         let (stored_changes, stored_files) = (steps.len() - failed.steps.len(), files.len() - failed.files.len());
         info!(stored_changes, stored_files, "replayed the pending changes of the expired session");
-        // Programs get `EIO`, whatever the cause.
-        let expired =
-            |cause: &Error| Error::new(ErrorKind::SessionExpired, format!("the session expired, and {cause}"));
         for (index, cause) in &failed.steps {
             if let Some(error) = self.step_lost(&steps[*index], &expired(cause)) {
                 self.private.fail_next_sync(error);
@@ -169,10 +197,10 @@ impl Client {
 }
 
 #[derive(Default)]
-struct Failed {
+pub(super) struct Failed {
     /// By their index.
-    steps: Vec<(usize, Error)>,
-    files: BTreeMap<InodeId, Error>,
+    pub steps: Vec<(usize, Error)>,
+    pub files: BTreeMap<InodeId, Error>,
 }
 
 /// Inode numbers are those of the expired session, except in requests and their answers.
@@ -322,7 +350,7 @@ impl<'a> Replay<'a> {
         self.outage.clone().map_or(Ok(()), Err)?;
         let inode = unsaved.file.inode;
         let caller = if self.client.key.is_restricted() && self.has_mapped_users().await? {
-            unsaved.file.inner.lock().opener(true)
+            unsaved.opener.clone()
         } else {
             Caller::ROOT
         };
@@ -333,12 +361,13 @@ impl<'a> Replay<'a> {
         let attr = handle.file.inner.lock().attr.clone();
         self.judge(inode, &attr);
         // Another client has made the file a set-ID program, and has seen it without these bytes.
-        if attr.mode & SET_ID_BITS != 0 && (attr.mode, attr.uid, attr.gid) != unsaved.permissions {
+        let permissions = |attr: &Attr| (attr.mode, attr.uid, attr.gid);
+        if attr.mode & SET_ID_BITS != 0 && permissions(&attr) != permissions(&unsaved.attr) {
             return Err(conflict());
         }
-        if attr.version != unsaved.version {
+        if attr.version != unsaved.attr.version {
             // One more version may come from the last commit of the expired session, or from its journal.
-            let is_next = attr.version == unsaved.version + 1 && !unsaved.in_doubt.is_empty();
+            let is_next = attr.version == unsaved.attr.version + 1 && !unsaved.in_doubt.is_empty();
             if !is_next || !self.has_pieces_in_doubt(&caller, unsaved).await? {
                 return Err(conflict());
             }

@@ -57,6 +57,10 @@ pub(crate) struct InodeState {
 }
 
 impl Unsent {
+    pub fn new(step: Step, source: Option<InodeId>, target: Option<InodeId>, states: Vec<InodeState>) -> Unsent {
+        Unsent { step, source, target, states, _recorded: Vec::new() }
+    }
+
     pub fn affected(&self) -> impl Iterator<Item = InodeId> {
         affected(&self.step.op, self.source)
     }

@@ -35,7 +35,8 @@ To use mount(8) and fstab, run as root (the package already has the links):
   ln -s /path/to/dfs /sbin/mount.dfs
   ln -s /path/to/dfs /sbin/mount.fuse.dfs
   ln -s /path/to/dfs /sbin/umount.fuse.dfs
-  echo '/etc/dfs/cluster.toml /mnt dfs _netdev,nosuid,nodev 0 0' >>/etc/fstab
+  o=_netdev,nofail,retry=10000,x-systemd.mount-timeout=infinity,nosuid,nodev
+  echo \"/etc/dfs/cluster.toml /mnt dfs $o 0 0\" >>/etc/fstab
   mount /mnt
 
 A background mount logs errors, including lost writes, to
@@ -132,7 +133,7 @@ fn mount_failed(dir: &Path, error: &anyhow::Error) -> Failure {
 }
 
 /// Where the mounts of this user keep their session files and control sockets until the machine restarts.
-fn session_folder() -> Option<PathBuf> {
+pub(super) fn session_folder() -> Option<PathBuf> {
     let parent = match rustix::process::geteuid().is_root() {
         true => PathBuf::from("/run"),
         false => PathBuf::from(std::env::var_os("XDG_RUNTIME_DIR")?),

@@ -24,7 +24,8 @@ pub struct Args {
     /// the background
     #[arg(short = 'l', long)]
     lazy: bool,
-    /// Unmount even if the cluster is unreachable; calls in progress fail, and pending writes may be lost
+    /// Unmount even if the cluster is unreachable; calls in progress fail, and pending writes wait on the local disk
+    /// for the next mount
     #[arg(short = 'f', long, conflicts_with = "lazy")]
     force: bool,
     /// Flush pending writes without unmounting
@@ -77,6 +78,9 @@ async fn unmount(context: &Context, dir: &Path, args: &Args) -> Result {
         }
         return mounts::unmount_top(&path, how);
     }
+    if dfs_fuse::internal::is_system_stopping().await && stop(&path).await? {
+        return Ok(());
+    }
     store(&path).await?;
     let (losses, device) = (ask_for_losses(&path), mounts::dfs_mount_at(&path)?.device);
     let before = instance(&device);
@@ -93,6 +97,18 @@ async fn unmount(context: &Context, dir: &Path, args: &Args) -> Result {
         .ok()
         .flatten()
         .map_or(Ok(()), |losses| Err(lost(format!("{} is unmounted, but has lost changes", path.display()), losses)))
+}
+
+/// During a shutdown systemd tries only once, while programs may still be ending. The mount process waits for them, and ends
+/// even without its cluster. Returns false if no mount process takes the request.
+async fn stop(path: &Path) -> Result<bool> {
+    let Some(folder) = super::mount::session_folder() else { return Ok(false) };
+    let stopped = dfs_fuse::internal::stop_mount(&folder, &mounts::dfs_mount_at(path)?.device).await;
+    match stopped.map_err(|error| crate::role::failed(&format!("cannot unmount {}", path.display()), &error))? {
+        Some(false) => Err(Failure::failed(format!("the mount on {} has ended with an error", path.display()))
+            .hint("its log says which changes it has kept for the next mount")),
+        stopped => Ok(stopped.is_some()),
+    }
 }
 
 /// Identifies a file system until its last mount in any namespace is gone. A new one can get the same device number.
@@ -159,5 +175,5 @@ async fn store(path: &Path) -> Result {
         Ok(Err(error)) => Failure::io("cannot start a process", &error),
         Err(_) => Failure::failed(format!("{} is not responding", path.display())),
     };
-    Err(failure.hint("it is still mounted; use --lazy to detach it and keep flushing in the background, or --force to discard the pending writes"))
+    Err(failure.hint("it is still mounted; use --lazy to detach it and keep flushing in the background, or --force to leave the pending writes to the next mount"))
 }

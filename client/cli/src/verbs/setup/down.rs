@@ -3,7 +3,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use dfs_client::ClusterConfig;
-use dfs_fuse::internal::EXIT_REPORT;
+use dfs_fuse::internal::{EXIT_KEPT, EXIT_REPORT};
 use rustix::process::Signal;
 use serde_json::json;
 
@@ -125,11 +125,13 @@ async fn stop_all(
             }
         }
         let log = layout.log(*member);
-        if member.kind == Kind::Mount
-            && let Some(losses) = reported_losses(&log, log_length)
-        {
-            let failure = Failure::failed(format!("mount {} has lost changes", member.name())).cause(losses);
-            context.out.keep_going(tally, Err(failure.hint(format!("{} names the files", log.display()))))?;
+        for (start, what) in [(EXIT_REPORT, "has lost changes"), (EXIT_KEPT, "has not stored all changes")] {
+            if member.kind == Kind::Mount
+                && let Some(report) = exit_report(&log, log_length, start)
+            {
+                let failure = Failure::failed(format!("mount {} {what}", member.name())).cause(report);
+                context.out.keep_going(tally, Err(failure.hint(format!("{} names the files", log.display()))))?;
+            }
         }
         // A file that stays would only name a number that is somebody else's one day.
         let _ = std::fs::remove_file(layout.pid(*member));
@@ -137,11 +139,11 @@ async fn stop_all(
     Ok(running.len())
 }
 
-/// The losses that a mount has reported in its log after `offset`. Only its parent process could get its exit code.
-fn reported_losses(log: &Path, offset: u64) -> Option<String> {
+/// What follows `start` in a mount's log after `offset`. Only its parent process could get its exit code.
+fn exit_report(log: &Path, offset: u64, start: &str) -> Option<String> {
     let mut log = BufReader::new(std::fs::File::open(log).ok()?);
     log.seek(SeekFrom::Start(offset)).ok()?;
-    log.lines().map_while(|line| line.ok()).find_map(|line| Some(line.split_once(EXIT_REPORT)?.1.to_owned()))
+    log.lines().map_while(|line| line.ok()).find_map(|line| Some(line.split_once(start)?.1.to_owned()))
 }
 
 /// A mount whose process was killed stays in the mount table and answers nobody.

@@ -9,6 +9,7 @@ use std::process::{Command, Stdio};
 
 use crate::bed::program;
 use crate::mounting::is_root;
+use crate::promises::promised;
 
 const DIR: &str = env!("CARGO_MANIFEST_DIR");
 
@@ -153,6 +154,13 @@ fn a_moved_disk_returns_open_chunks_and_journals_in_every_group() {
 #[test]
 fn locks_name_their_users_and_an_eviction_releases_them() {
     run("evict.sh");
+}
+
+#[test]
+fn a_mount_loses_nothing_in_a_shutdown_with_or_without_its_cluster() {
+    promised("The mount keeps serving until its programs have ended");
+    promised("The next writable mount on that directory stores them");
+    run("shutdown.sh");
 }
 
 #[test]

@@ -1,7 +1,9 @@
 # shellcheck shell=bash
-# Boots a container that runs services.sh. `cargo xtask systemd` starts this in new mount and network
-# namespaces, in a directory that has the package's files in package/usr. Its argument is the directory
-# with the unpacked Samba and NFS-Ganesha.
+# usage: boot.sh SERVERS SCRIPT BOOTS
+#
+# Boots a container BOOTS times, and runs SCRIPT in it each time. `cargo xtask systemd` starts this in new
+# mount and network namespaces, in a directory that has the package's files in package/usr. SERVERS is the
+# directory with the unpacked Samba and NFS-Ganesha.
 #
 # The container has this machine's /usr with the package on top, and its own /etc and /var, so it
 # starts none of this machine's services. Its only network interface is its own loopback.
@@ -26,8 +28,10 @@ ln -s ../usr/lib/os-release root/etc/os-release
 tr -d - </proc/sys/kernel/random/uuid >root/etc/machine-id
 cp /etc/netconfig root/etc/ 2>/dev/null || cp "$1/etc/netconfig" root/etc/
 systemd-sysusers --root "$PWD/root" 2>results/sysusers
-cp "$(dirname "$0")/services.sh" results/
-: >results/output
+here=$(dirname "$0")
+cp "$here/common.sh" "$here/../../../cluster/tests/cluster/accidents.py" results/
+cp "$here/$2" results/test.sh
+grep -m1 '^/etc/dfs/cluster.toml ' "$here/../../../../../docs/install.md" >results/fstab
 
 units=root/etc/systemd/system
 for unit in console-getty systemd-{logind,firstboot,sysctl}; do ln -s /dev/null "$units/$unit.service"; done
@@ -41,7 +45,7 @@ FailureAction=poweroff
 [Service]
 Type=oneshot
 WorkingDirectory=/root
-ExecStart=/bin/bash /test/services.sh
+ExecStart=/bin/bash /test/test.sh
 StandardOutput=append:/test/output
 UNIT
 
@@ -61,18 +65,26 @@ add_group /sys/fs/cgroup ''
 add_group /sys/fs/cgroup/unified ''
 add_group /sys/fs/cgroup/systemd name=systemd
 
-status=0
-(
-    for group in "${groups[@]}"; do echo "$BASHPID" >"$group/cgroup.procs"; done
-    # NFS-Ganesha opens files by their handles.
-    exec timeout --foreground --kill-after=120 900 systemd-nspawn --quiet --directory root --machine "dfs-$$" \
-        --register=no --keep-unit --private-network --console=pipe --link-journal=no --resolv-conf=off \
-        --timezone=off --bind "$PWD/layers/fuse:/dev/fuse" --bind "$PWD/results:/test" \
-        --system-call-filter=open_by_handle_at --boot systemd.unit=test.service
-) >results/console 2>&1 || status=$?
-cat results/output
-if [ ! -e results/passed ]; then
-    tail -n 20 results/console >&2
-    echo "systemd-nspawn ended with $status; the journal is in $PWD/results/journal" >&2
-    exit 1
-fi
+for boot in $(seq "$3"); do
+    echo "$boot" >results/boot
+    : >results/output
+    rm -f results/passed
+    status=0
+    (
+        for group in "${groups[@]}"; do echo "$BASHPID" >"$group/cgroup.procs"; done
+        # NFS-Ganesha opens files by their handles.
+        exec timeout --foreground --kill-after=120 900 systemd-nspawn --quiet --directory root --machine "dfs-$$" \
+            --register=no --keep-unit --private-network --console=pipe --link-journal=no --resolv-conf=off \
+            --timezone=off --bind "$PWD/layers/fuse:/dev/fuse" --bind "$PWD/results:/test" \
+            --system-call-filter=open_by_handle_at --boot systemd.unit=test.service
+    ) >results/console 2>&1 || status=$?
+    cat results/output
+    if [ ! -e results/passed ]; then
+        tail -n 20 results/console >&2
+        echo "systemd-nspawn ended with $status; the journal is in $PWD/results/journal" >&2
+        exit 1
+    fi
+    seconds=$((EPOCHSECONDS - $(stat -c %Y results/passed)))
+    echo "the shutdown took $seconds s"
+    ((seconds < 60))
+done

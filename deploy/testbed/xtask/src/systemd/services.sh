@@ -1,27 +1,10 @@
 # shellcheck shell=bash
 # Runs in the container of boot.sh: a cluster of the package's units, with a gateway, the backup timer
 # and an fstab mount whose first certificates expire during the test.
-set -Eeuo pipefail
-trap 'echo "failed: $BASH_COMMAND (services.sh:$LINENO)" >&2' ERR
-trap 'journalctl --no-pager >/test/journal' EXIT
-export COLUMNS=200
+# shellcheck source=common.sh
+. /test/common.sh
 
 KEY_LIFETIME_S=90
-
-step() { echo "== $* (at $SECONDS s)"; }
-
-# eventually COMMAND...: repeats the command until it succeeds.
-eventually() {
-    local end=$((SECONDS + 120))
-    until "$@" >/test/eventually 2>&1; do
-        if ((SECONDS > end)); then
-            cat /test/eventually >&2
-            echo "timed out: $*" >&2
-            return 1
-        fi
-        sleep 0.5
-    done
-}
 
 # Every address is this machine. The kernel's limits are not the container's to change.
 ssh() { sh -c "${*:2}"; }
@@ -57,7 +40,7 @@ chown -R dfs-backup: /etc/dfs-backup
 mkdir /etc/systemd/system/dfs-backup.timer.d
 printf '[Timer]\nOnCalendar=*:*:0/10\nRandomizedDelaySec=0\nAccuracySec=1s\n' \
     >/etc/systemd/system/dfs-backup.timer.d/often.conf
-echo '/etc/dfs/cluster.toml /mnt dfs _netdev,nosuid,nodev 0 0' >/etc/fstab
+cp /test/fstab /etc/
 systemctl daemon-reload
 systemctl -q enable --now dfs-gateway dfs-backup.timer
 systemctl start mnt.mount

@@ -10,6 +10,9 @@ use crate::cluster_status::DEADLINE;
 use crate::context::Context;
 use crate::text::{escape, plural};
 
+/// The leader cannot tell a mount that was stopped during an outage from one that was killed.
+const KEPT: &str = "; if it was stopped in order, it has kept them, and stores them when it is mounted again";
+
 /// Empty for a restricted key.
 pub async fn ask(dfs: &Dfs) -> Vec<LostChanges> {
     let asked = tokio::time::timeout(DEADLINE, dfs_client::internal::lost_changes(dfs, false)).await;
@@ -28,7 +31,7 @@ impl Health {
     pub fn with_losses(mut self, losses: &[LostChanges]) -> Health {
         self.reasons.extend(losses.iter().map(|lost| Reason {
             word: Word::Warn,
-            text: loss_warning(&escape(&lost.description), lost.count),
+            text: loss_warning(&escape(&lost.description), lost.count) + if lost.count == 0 { KEPT } else { "" },
             command: CLEAR_LOSSES.to_owned(),
             if_lost: None,
         }));

@@ -1,0 +1,60 @@
+# The mount's part of a system shutdown, with a stand-in for systemctl. `cargo xtask systemd` has real shutdowns.
+# shellcheck shell=bash source=sandbox.sh
+. "$(dirname "$0")/sandbox.sh"
+PATH=/run/program:$PATH
+mkdir -p /run/systemd/system mnt
+printf '#!/bin/sh\necho stopping\n' >/run/program/systemctl
+chmod +x /run/program/systemctl
+
+mount_with() { dfs -q mount -o "recovery=$SITE/recovery,$1" mnt; }
+has_steps() { [ "$(wc -l <"$1")" -ge 10 ]; }
+start_programs() {
+    mkdir "mnt/$1" "$1"
+    programs=()
+    for program in saver logger locker sqlite idle-sqlite; do
+        python3 -S "$HERE/../accidents.py" run $program "$SITE/mnt/$1" "$SITE/$1" &
+        programs+=($!)
+    done
+    touch "$1/after"
+    for program in saver logger locker sqlite idle-sqlite; do eventually has_steps "$1/$program"; done
+}
+expect_no_loss() {
+    missing=$(python3 -S "$HERE/../accidents.py" check "mnt/$1" "$1")
+    [ -z "$missing" ] || { echo "$missing" >&2 && false; }
+}
+
+dfs -q up --namenodes 1 --datanodes 1 --replication 1 --test-lease-ms=6000
+
+# The programs are still ending when systemd unmounts.
+mount_with soft
+start_programs slow
+(sleep 3 && touch slow/stop) &
+dfs umount mnt
+wait "${programs[@]}"
+test -z "$(grep -rh error slow || true)"
+mount_with hard
+expect_no_loss slow
+
+# The cluster is gone first, and the mount's session expires before the next mount.
+start_programs alone
+mkdir mnt/alone/last
+echo first >mnt/alone/last/first
+exec 3<mnt/alone/last
+kill -KILL "$(cat dfs-data/dn1.pid)"
+echo kept >/dev/fd/3/file
+exec 3<&-
+kill -KILL "$(cat dfs-data/nn1.pid)" "${programs[@]}"
+refused 1 'kept for the next mount' dfs umount mnt
+grep -qx kept recovery/*/*-file
+grep -q 'acknowledged changes are kept in' /var/log/dfs-mount-*.log
+dfs -q up
+eventually prints 'mounted again' env COLUMNS=300 dfs status
+mount_with ro
+dfs umount mnt
+test -e recovery/*/replay
+mount_with soft
+test "$(cat mnt/alone/last/file)" = kept
+expect_no_loss alone
+test -z "$(ls recovery)"
+eventually dfs status --check
+dfs umount mnt
