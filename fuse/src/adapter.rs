@@ -23,6 +23,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use bytes::Bytes;
 use dfs_proto::SetAttr;
 use dfs_proto::msg::meta::LockSpace;
 use fuser::{
@@ -38,6 +39,7 @@ use crate::fs::file::Place;
 use crate::fs::file_ranges::Start;
 use crate::fs::guard::Effect;
 use crate::fs::rates::Charge;
+use crate::fs::signals::Kind;
 use answer::{
     attr, created, data, directory, directory_plus, empty, entry, linked, opened, opened_directory, place,
     queried_attr, sized, statistics, tested, written,
@@ -218,14 +220,14 @@ impl Filesystem for Adapter {
     ) {
         let (who, from, to) = (self.requester(request), self.inode(parent), self.inode(newparent));
         let (name, newname, flags) = (name.to_owned(), newname.to_owned(), flags.bits());
-        let call = call!("rename", request, from);
+        let call = Call { destination: Some(to), ..call!("rename", request, from) };
         self.start(call, |fs| async move { fs.rename(who, (from, &name), (to, &newname), flags).await }, empty(reply));
     }
 
     fn link(&self, request: &Request, ino: INodeNo, newparent: INodeNo, newname: &OsStr, reply: ReplyEntry) {
         let (who, inode, parent, name) =
             (self.requester(request), self.inode(ino), self.inode(newparent), newname.to_owned());
-        let call = call!("link", request, inode);
+        let call = Call { destination: Some(parent), ..call!("link", request, inode) };
         self.start(
             call,
             |fs| async move { Ok(fs.shown(fs.link(who, inode, parent, &name).await?).await) },
@@ -238,7 +240,7 @@ impl Filesystem for Adapter {
         let answer = opened(self.fs.clone(), reply);
         let mut call = call!("open", request, inode);
         if flags.0 & libc::O_TRUNC == 0 {
-            call.effect = Effect::Reads;
+            (call.effect, call.kind) = (Effect::Reads, Kind::Query);
         }
         self.start(call, |fs| async move { fs.open(who, inode, flags.0).await }, answer);
     }
@@ -299,13 +301,18 @@ impl Filesystem for Adapter {
         // Only direct reads name a lock owner.
         let cached_by =
             lock_owner.is_none().then(|| (request.pid(), self.fs.page_locks.read(self.inode(ino), offset, size)));
-        let handle = handle_in(fh);
+        let (handle, locked) = (handle_in(fh), cached_by.as_ref().map(|(_, locked)| locked.duplicate()));
         let call =
             Call { charge: Charge::Read { handle, offset, len: size }, ..call!("read", request, ino, offset, size) };
         let read = move |fs: Arc<Fs>| async move {
             fs.read(handle, offset, size, cached_by).await.inspect(|bytes| TRAFFIC.read.increment(bytes.len() as u64))
         };
-        self.start(call, read, data(reply));
+        // The answer unlocks the pages, even if the operation continues.
+        let answer = move |result: Result<Bytes, Errno>| {
+            drop(locked);
+            data::<Bytes>(reply)(result);
+        };
+        self.start(call, read, answer);
     }
 
     fn write(
@@ -336,8 +343,10 @@ impl Filesystem for Adapter {
             Ok(payload) => payload,
             Err(error) => return answer(Err(error)),
         };
-        let charge = Charge::Write { handle, len: size, is_mapped: matches!(place, Place::Mapped(_)) };
-        let call = Call { charge, ..call!("write", request, ino, offset, size) };
+        let is_mapped = matches!(place, Place::Mapped(_));
+        let charge = Charge::Write { handle, len: size, is_mapped };
+        let kind = if is_mapped { Kind::WriteBack } else { Kind::Change };
+        let call = Call { charge, kind, ..call!("write", request, ino, offset, size) };
         let write = move |fs: Arc<Fs>| async move {
             fs.write(who, handle, place, synced, payload).await.inspect(|len| TRAFFIC.written.increment((*len).into()))
         };

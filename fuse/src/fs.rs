@@ -15,6 +15,7 @@ pub mod guard;
 pub mod hand_over;
 pub mod handles;
 mod holes;
+pub mod interrupted;
 mod known;
 mod lending;
 pub mod locks;
@@ -28,6 +29,7 @@ pub mod rates;
 pub mod recalled_pages;
 mod recovery;
 mod rights;
+pub mod signals;
 mod sizes;
 mod sqlite;
 mod squashed;
@@ -45,6 +47,7 @@ use caller::Squash;
 use dfs_client::Dfs;
 use dfs_proto::InodeId;
 use handles::Handles;
+use interrupted::Interrupted;
 use known::KnownInodes;
 use locks::Locks;
 use moves::Moves;
@@ -76,6 +79,7 @@ pub struct Fs {
     moves: Moves,
     targets: Targets,
     pub admission: Admission,
+    pub interrupted: Interrupted,
     pub sync_flag: SyncFlag,
     has_logged_expiry: AtomicBool,
 }
@@ -112,6 +116,7 @@ impl Fs {
             moves: Moves::new(),
             targets,
             admission,
+            interrupted: Interrupted::default(),
             sync_flag: SyncFlag::default(),
             has_logged_expiry: AtomicBool::new(false),
         }

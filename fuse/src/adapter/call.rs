@@ -4,6 +4,7 @@ use std::sync::LazyLock;
 use std::time::Instant;
 
 use dfs_metrics::{Counter, Family, Operation, counter, finish};
+use dfs_proto::InodeId;
 use dfs_rpc::trace::{self, TraceId};
 use tracing::{Instrument, Span};
 
@@ -11,6 +12,7 @@ use crate::fs::admission::Gate;
 use crate::fs::errno::Errno;
 use crate::fs::guard::Effect;
 use crate::fs::rates::Charge;
+use crate::fs::signals::Kind;
 
 pub static OPERATIONS: Family = Family {
     duration: ("dfs_mount_operation_duration_seconds", "Time to answer a call from the kernel."),
@@ -37,6 +39,20 @@ pub fn effect_of(name: &str) -> Effect {
     }
 }
 
+/// The adapter sets that of an open without truncation, and of write-back.
+pub fn kind_of(name: &str) -> Kind {
+    match name {
+        "getxattr" => Kind::GetXattr,
+        "read" => Kind::Read,
+        "fsync" | "fsyncdir" => Kind::Sync,
+        "setlk" => Kind::Lock,
+        "flush" => Kind::Close,
+        "release" | "releasedir" => Kind::Release,
+        _ if effect_of(name) == Effect::Reads => Kind::Query,
+        _ => Kind::Change,
+    }
+}
+
 /// Set in the ID of a request that the kernel has resent.
 const RESENT: u64 = 1 << 63;
 
@@ -48,9 +64,12 @@ pub struct Call {
     pub operation: &'static Operation,
     pub id: TraceId,
     pub inode: u64,
+    /// The directory in which a rename or a link creates a name.
+    pub destination: Option<InodeId>,
     pub span: Span,
     pub gate: Gate,
     pub effect: Effect,
+    pub kind: Kind,
     /// Before squashing.
     pub uid: u32,
     pub thread: u32,
@@ -68,8 +87,10 @@ macro_rules! call {
         let (effect, is_resent) = ($crate::adapter::call::effect_of($name), $crate::adapter::call::is_resent($request));
         let gate = $crate::fs::admission::Gate::Others;
         let (uid, charge) = ($request.uid().unwrap_or(u32::MAX), $crate::fs::rates::Charge::of($name));
-        let thread = $request.pid();
-        $crate::adapter::call::Call { operation, id, inode, span, gate, effect, uid, thread, charge, is_resent }
+        let (thread, kind) = ($request.pid(), $crate::adapter::call::kind_of($name));
+        $crate::adapter::call::Call {
+            operation, id, inode, destination: None, span, gate, effect, kind, uid, thread, charge, is_resent,
+        }
     }};
 }
 pub(super) use call;

@@ -1,5 +1,6 @@
 //! The state that all requests share, and the steps that each of them passes through.
 
+use std::pin::pin;
 use std::sync::{Arc, LazyLock, OnceLock};
 
 use dashmap::DashMap;
@@ -15,11 +16,12 @@ use crate::fs::Fs;
 use crate::fs::caller::Requester;
 use crate::fs::errno::Errno;
 use crate::fs::guard::Effect;
+use crate::fs::interrupted::{Answer, Waiter};
 
 pub struct Adapter {
     pub(super) fs: Arc<Fs>,
     pub(super) runtime: Handle,
-    /// The requests that wait for a lock. No other request can be interrupted.
+    /// The requests that wait for a lock. Any signal ends those; see [`crate::fs::signals`] for the others.
     pub(super) waiting: Arc<DashMap<RequestId, CancellationToken>>,
     /// Set by `INIT`.
     pub(super) terms: Arc<OnceLock<Terms>>,
@@ -62,6 +64,11 @@ impl Adapter {
         if number == INodeNo::ROOT { self.fs.root.get() } else { InodeId(number.0) }
     }
 
+    pub(super) fn waiter(&self, call: &Call) -> Waiter {
+        let thread = Requester::new(call.uid, u32::MAX, call.thread).thread;
+        Waiter { thread, kind: call.kind, inode: self.inode(INodeNo(call.inode)), destination: call.destination }
+    }
+
     /// Runs an operation and answers with its result: at once if it need not wait, otherwise as a task.
     pub(super) fn start<T, O, F>(
         &self,
@@ -80,14 +87,20 @@ impl Adapter {
         let (fs, answer) = (self.fs.clone(), call.timed(answer));
         // Some are of many KiB, and would be copied from one future into the next around it.
         let operation = Box::pin(operation(self.fs.clone()));
-        let (gate, effect, inode) = (call.gate, call.effect, self.inode(INodeNo(call.inode)));
+        let waiter = self.waiter(&call);
+        let (gate, effect, inode, earlier) = (call.gate, call.effect, waiter.inode, fs.interrupted.before(waiter));
         let is_in_doubt = call.is_resent && effect == Effect::Changes && self.follows_crash;
         let (who, charge) = (self.fs.squash.apply(Requester::new(call.uid, u32::MAX, call.thread)), call.charge);
         let run = async move {
-            let class = fs.charge(who.uid, charge).await;
-            let operation =
-                async { if is_in_doubt { Err(Errno::IO) } else { fs.guarded(who, effect, inode, operation).await } };
-            fs.admission.run(gate, class, operation, answer).await;
+            let answer = Answer::new(answer);
+            let work = pin!(async {
+                let class = fs.charge(who.uid, charge).await;
+                let operation = async {
+                    if is_in_doubt { Err(Errno::IO) } else { fs.guarded(who, effect, inode, operation).await }
+                };
+                fs.admission.run(earlier, gate, class, operation, |result: Result<T, Errno>| answer.give(result)).await;
+            });
+            fs.interrupted.run::<T, _, _>(waiter, &answer, work).await;
         };
         // What is known here is answered without waking another thread, which would take several times as long.
         inline::start(&self.runtime, Box::pin(call.traced(run)));

@@ -1,4 +1,7 @@
-//! Lock requests, which alone may wait without a deadline and be interrupted.
+//! Lock requests, which alone may wait without a deadline and be interrupted by any signal.
+
+use std::pin::pin;
+use std::sync::Arc;
 
 use fuser::{FileHandle, INodeNo, ReplyEmpty, Request};
 use tokio_util::sync::CancellationToken;
@@ -7,8 +10,10 @@ use super::Adapter;
 use super::answer::empty;
 use super::call::{Call, call};
 use super::convert::{errno, handle_in};
+use crate::fs::Fs;
 use crate::fs::admission::Gate;
 use crate::fs::errno::Errno;
+use crate::fs::interrupted::Answer;
 use crate::fs::locks::LockRequest;
 
 impl Adapter {
@@ -24,16 +29,28 @@ impl Adapter {
         let (who, handle) = (self.requester(request), handle_in(fh));
         let Some(asked) = asked else { return reply.error(errno(Errno::INVALID)) };
         let call = Call { gate: Gate::Locks, ..call!("setlk", request, ino) };
+        let waiter = self.waiter(&call);
         if !sleep {
-            return self.start(call, move |fs| async move { fs.set_lock(who, handle, asked).await }, empty(reply));
+            let lock = move |fs: Arc<Fs>| async move {
+                let locked = fs.set_lock(who, handle, asked).await;
+                fs.unlock_if_released(handle, waiter.inode).await;
+                locked
+            };
+            return self.start(call, lock, empty(reply));
         }
         // A waiter has no deadline and does not count as a running operation, or it could keep the holder from running.
-        let (fs, waiting, answer) = (self.fs.clone(), self.waiting.clone(), empty(reply));
-        let (id, interrupt) = (request.request_id(), CancellationToken::new());
+        let (fs, waiting, answer) = (self.fs.clone(), self.waiting.clone(), Answer::new(empty(reply)));
+        let (id, interrupt, earlier) = (request.request_id(), CancellationToken::new(), fs.interrupted.before(waiter));
         waiting.insert(id, interrupt.clone());
         self.runtime.spawn(call.traced(async move {
-            let mut pass = None;
-            answer(fs.wait_for_lock(who, handle, asked, &interrupt, &mut pass).await);
+            let work = pin!(async {
+                earlier.ended().await;
+                let mut pass = None;
+                let locked = fs.wait_for_lock(who, handle, asked, &interrupt, &mut pass).await;
+                fs.unlock_if_released(handle, waiter.inode).await;
+                answer.give(locked);
+            });
+            fs.interrupted.run::<(), _, _>(waiter, &answer, work).await;
             waiting.remove(&id);
         }));
     }

@@ -13,9 +13,11 @@ use tokio::sync::{OwnedSemaphorePermit, RwLock, RwLockReadGuard, RwLockWriteGuar
 use tokio::time::timeout;
 
 use super::errno::Errno;
+use super::interrupted::Earlier;
 
 /// Operations towards the cluster at one time. The rest waits its turn, at a few hundred bytes each; how many can
 /// wait is bounded by the kernel: one for each thread that is in a system call, and 192 in the background.
+/// Interrupted operations have their own limit.
 const RUNNING_MAX: usize = 1024;
 
 /// Leaves the other users a quarter of the streams of the connection to the leader.
@@ -87,12 +89,15 @@ impl Admission {
     /// leave half of a change behind. It keeps its place, so that what hangs stays bounded.
     pub async fn run<T>(
         &self,
+        earlier: Earlier,
         gate: Gate,
         class: Class,
         operation: impl Future<Output = Result<T, Errno>>,
         answer: impl FnOnce(Result<T, Errno>),
     ) {
         let mut operation = pin!(async {
+            // The earlier operations may still need a pass and a place.
+            earlier.ended().await;
             let pass = self.pass(gate).await;
             let _place = self.running.acquire(class, 1).await;
             let result = if self.is_closed() { Err(Errno::NOT_CONNECTED) } else { operation.await };
@@ -188,6 +193,7 @@ mod tests {
         let started = tokio::time::Instant::now();
         admission
             .run(
+                Earlier::default(),
                 Gate::Others,
                 Class::Metadata(0),
                 async {
@@ -211,7 +217,9 @@ mod tests {
             tokio::time::sleep(day).await;
             Ok(())
         };
-        admission.run(Gate::Others, Class::Metadata(0), operation, |result| answered = Some(result)).await;
+        admission
+            .run(Earlier::default(), Gate::Others, Class::Metadata(0), operation, |result| answered = Some(result))
+            .await;
         assert_eq!(answered, Some(Ok(())));
     }
 
@@ -222,7 +230,9 @@ mod tests {
             tokio::time::sleep(Duration::from_secs(start)).await;
             let operation = tokio::time::sleep(Duration::from_secs(seconds)).map(Ok);
             let mut answered = None;
-            admission.run(Gate::Others, Class::Metadata(0), operation, |result| answered = Some(result)).await;
+            admission
+                .run(Earlier::default(), Gate::Others, Class::Metadata(0), operation, |result| answered = Some(result))
+                .await;
             answered.unwrap()
         };
         let close = tokio::time::sleep(Duration::from_secs(1)).then(|()| admission.close(Duration::from_secs(10)));
@@ -240,7 +250,8 @@ mod tests {
         assert!(admission.pass(Gate::Others).now_or_never().is_some());
         drop(locking);
         let paused = pausing.await;
-        let mut held = pin!(admission.run(Gate::Others, Class::Metadata(0), async { Ok(()) }, |_| {}));
+        let mut held =
+            pin!(admission.run(Earlier::default(), Gate::Others, Class::Metadata(0), async { Ok(()) }, |_| {}));
         assert!(held.as_mut().now_or_never().is_none());
         drop(paused);
         assert!(held.now_or_never().is_some());
@@ -249,11 +260,24 @@ mod tests {
     #[tokio::test]
     async fn the_stuck_calls_of_one_user_block_neither_another_user_nor_write_back() {
         let admission = Admission::new(None);
-        let stuck = |_| Box::pin(admission.run::<()>(Gate::Others, Class::Data(1), std::future::pending(), |_| {}));
+        let stuck = |_| {
+            Box::pin(admission.run::<()>(
+                Earlier::default(),
+                Gate::Others,
+                Class::Data(1),
+                std::future::pending(),
+                |_| {},
+            ))
+        };
         let mut calls: Vec<_> = (0..2 * RUNNING_MAX).map(stuck).map(tokio::task::unconstrained).collect();
         assert!(calls.iter_mut().all(|call| call.now_or_never().is_none()));
         for class in [Class::Data(2), Class::WriteBack] {
-            assert!(admission.run(Gate::Others, class, async { Ok(()) }, |_| {}).now_or_never().is_some());
+            assert!(
+                admission
+                    .run(Earlier::default(), Gate::Others, class, async { Ok(()) }, |_| {})
+                    .now_or_never()
+                    .is_some()
+            );
         }
     }
 

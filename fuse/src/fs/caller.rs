@@ -162,7 +162,7 @@ impl Requester {
 }
 
 /// `fs::read_to_string` would make up to nine calls, because these files report no size. A thread's name need not be UTF-8.
-fn read_proc(thread: u32, name: &str) -> io::Result<String> {
+pub(super) fn read_proc(thread: u32, name: &str) -> io::Result<String> {
     let mut bytes = Vec::with_capacity(4096);
     File::open(format!("/proc/{thread}/{name}"))?.take(u64::MAX).read_to_end(&mut bytes)?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())

@@ -568,6 +568,13 @@ impl Fs {
         Some(Ending { fs: self.clone(), inode })
     }
 
+    /// Call it after a lock request. If a signal has ended that call, the release of its handle may have overtaken it.
+    pub async fn unlock_if_released(&self, handle: HandleId, inode: InodeId) {
+        if matches!(self.handles.file(handle), Err(Errno::BAD_HANDLE)) {
+            Box::pin(self.unlock_handle(handle, inode, None)).await;
+        }
+    }
+
     /// Gives back what was locked through a handle that has ended. Nobody hears of an error; the end of the
     /// session takes what is left.
     pub(super) async fn unlock_handle(&self, handle: HandleId, inode: InodeId, open: Option<&OpenFile>) {

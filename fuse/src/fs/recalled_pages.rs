@@ -54,6 +54,11 @@ enum Holder {
 pub struct PageLock(Arc<PageLocks>, u64);
 
 impl PageLock {
+    /// Another handle of the same entry. Dropping either one removes the entry.
+    pub fn duplicate(&self) -> PageLock {
+        PageLock(self.0.clone(), self.1)
+    }
+
     /// The read has its token, so a release waits for it anyway.
     pub fn fill(&self, offset: u64) {
         self.0.table.lock().1.entry(self.1).and_modify(|entry| entry.holder = Holder::Filling(offset));

@@ -1,6 +1,7 @@
 //! A table of accidents against programs that keep running. `SEMANTICS.md`, "Accidents".
 
 mod programs;
+mod signals;
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
