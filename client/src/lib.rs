@@ -164,7 +164,7 @@ pub mod internal {
     pub use crate::api::keys::{key_groups, mapped_caller, reload_scope};
     pub use crate::api::leases::sync_leased;
     pub use crate::api::listing::list_keys;
-    pub use crate::api::locks::{await_reclaim, lock_in_turn};
+    pub use crate::api::locks::{await_reclaim, lock_delegation, lock_in_turn};
     pub use crate::api::losses::{
         abandon_pending, expired_certificate, keep_pending, loss_summary, lost_changes, replay_kept, serve_mount,
         take_sync_error,

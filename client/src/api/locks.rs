@@ -42,6 +42,13 @@ pub async fn lock_in_turn(
     dfs.take_lock(session, inode, claim, chance != Chance::Here).await
 }
 
+/// The number of the file's lock delegation, if `session` holds it. No other client has had a lock on the file for as long as the
+/// number stays the same. It is never 0.
+pub fn lock_delegation(dfs: &Dfs, session: SessionId, inode: InodeId) -> Option<u64> {
+    let rights = &dfs.of_session(session).client.rights;
+    rights.with(|table| table.number(Kind::Locks, inode).filter(|_| table.holds(Kind::Locks, inode, session)))
+}
+
 /// Waits until a mount has reclaimed or lost the locks of `session`, which has ended.
 pub async fn await_reclaim(dfs: &Dfs, session: SessionId) -> Result<()> {
     let client = &dfs.of_session(session).client;

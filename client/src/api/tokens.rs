@@ -47,6 +47,13 @@ pub fn is_shared(dfs: &Dfs, inode: InodeId) -> bool {
     dfs.local(inode).client.rights.with(|table| table.is_shared(inode))
 }
 
+/// The files for which [`is_shared`] is true, including some that are closed. It leaves out a metadata group whose lease has run
+/// out, because no call can use its files.
+pub fn shared_files(dfs: &Dfs) -> Vec<InodeId> {
+    let clients = dfs.group_clients().filter(|client| client.lease_lasts());
+    clients.flat_map(|client| client.rights.with(|table| table.shared_files())).collect()
+}
+
 /// The size of an open file as the client last saw it, with its buffered writes.
 pub fn known_size(dfs: &Dfs, inode: InodeId) -> Option<u64> {
     dfs.local(inode).client.files.get(inode).map(|file| file.inner.lock().size())

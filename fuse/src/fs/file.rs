@@ -44,6 +44,8 @@ pub struct OpenFile {
     open_inodes: Arc<OpenInodes>,
     /// How many changes by others the client had seen when the kernel's pages were dropped last.
     foreign_changes: AtomicU64,
+    /// The lock delegation under which a lock through this handle last refreshed the sizes of the other open files, or 0.
+    pub(super) sizes_refreshed_under: AtomicU64,
     /// The `Fills::mark` at the open.
     first_fill: u64,
     /// The user and the group that opened it.
@@ -185,7 +187,7 @@ impl Fs {
             positioned: OnceCell::new(),
             open_inodes: self.open_inodes.clone(),
             foreign_changes: AtomicU64::new(u64::MAX),
-
+            sizes_refreshed_under: AtomicU64::new(0),
             user,
         };
         Opened { file, keep_cache, direct, is_new: false }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use dfs_client::Chance;
 use dfs_client::internal::clients::Locker;
-use dfs_client::internal::{await_reclaim, lock_in_turn};
+use dfs_client::internal::{await_reclaim, lock_delegation, lock_in_turn};
 use dfs_proto::msg::meta::{LockClaim, LockMode, LockOwner, LockRange, LockSpace};
 use dfs_proto::{Caller, ErrorKind, InodeId, SessionId};
 use parking_lot::Mutex;
@@ -474,12 +474,12 @@ impl Fs {
         let given_here = outcome?;
         self.locks.held(inode, claim.owner);
         drop(_alone);
-        self.see_what_others_wrote(open).await;
+        self.see_what_others_wrote(open, session).await;
         Ok(given_here)
     }
 
     /// Whoever gets a lock reads what was written under it before: caches hold nothing older from here on.
-    async fn see_what_others_wrote(&self, open: &OpenFile) {
+    async fn see_what_others_wrote(&self, open: &OpenFile, session: SessionId) {
         let inode = open.client_file().inode();
         // The answer tells the client of a newer version. If it cannot be had, reading asks again.
         if let Err(error) = self.dfs.getattr(&Caller::ROOT, inode).await {
@@ -489,6 +489,12 @@ impl Fs {
             self.drop_pages(inode).await;
         }
         self.raise_size(inode).await;
+        // The lock may protect any other file. Under one delegation, only the first lock can follow that of another mount.
+        let delegation = lock_delegation(&self.dfs, session, inode);
+        if delegation != Some(open.sizes_refreshed_under.load(Ordering::Acquire)) {
+            Box::pin(self.refresh_other_sizes(inode)).await;
+            open.sizes_refreshed_under.store(delegation.unwrap_or(0), Ordering::Release);
+        }
     }
 
     /// To be called before an owner gives up a lock, or a part of what it excludes: whoever gets one next must find what was

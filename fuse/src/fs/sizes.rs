@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 use dfs_client::Dfs;
 use dfs_client::internal::tokens::{self, Use};
 use dfs_proto::{Attr, Caller, FileKind, InodeId};
+use futures::stream::{self, StreamExt};
 use tokio::sync::{RwLock, oneshot};
 use tokio::time::error::Elapsed;
 use tokio::time::{sleep, timeout};
@@ -37,6 +38,10 @@ use threads::{OwnThread, Progress};
 /// How long after a recall the mount first asks for the size. Each time costs the writer a commit, so the pause doubles.
 const FOLLOW_FIRST: Duration = Duration::from_millis(100);
 const FOLLOW_MAX: Duration = Duration::from_secs(1);
+
+/// How long a lock waits for the sizes of other files: longer than a dead writer's lease, and shorter than a call's deadline.
+const SIZES_WAIT: Duration = Duration::from_secs(20);
+const SIZES_AT_ONCE: usize = 64;
 
 /// How often the mount looks at a thread that may be clearing a page.
 const CLEARING_POLL: Duration = Duration::from_millis(50);
@@ -208,12 +213,39 @@ impl Fs {
 
     /// Takes the token for the size, which the next writer beyond the end has to recall, and raises the kernel's size.
     pub(super) async fn refresh_size(&self, inode: InodeId) -> Result<(), Errno> {
-        if !tokens::has_token(&self.dfs, inode, Use::Size) {
+        if tokens::is_shared(&self.dfs, inode) {
+            let had_token = tokens::has_token(&self.dfs, inode, Use::Size);
+            // If another call has only just got the token, this reads the attributes that belong to it.
             let _pinned = Box::pin(self.pin(inode, Use::Size)).await?;
-            self.dfs.getattr(&Caller::ROOT, inode).await?;
+            if !had_token {
+                self.dfs.getattr(&Caller::ROOT, inode).await?;
+            }
         }
         self.raise_size(inode).await;
         Ok(())
+    }
+
+    /// Called when a program has got a lock on `locked`. It may now use a mapping of any open file up to the end that another
+    /// mount has given it, and would get `SIGBUS` beyond the kernel's size.
+    pub(super) async fn refresh_other_sizes(&self, locked: InodeId) {
+        let mut others = tokens::shared_files(&self.dfs);
+        others.retain(|inode| *inode != locked);
+        if others.is_empty() {
+            return;
+        }
+        let refreshed =
+            stream::iter(others).for_each_concurrent(SIZES_AT_ONCE, |inode| self.refresh_size_if_readable(inode));
+        if timeout(SIZES_WAIT, refreshed).await.is_err() {
+            tracing::warn!(%locked, "granted a lock without the current size of a file that another mount writes");
+        }
+    }
+
+    async fn refresh_size_if_readable(&self, inode: InodeId) {
+        if self.open_inodes.is_readable(inode)
+            && let Err(errno) = self.refresh_size(inode).await
+        {
+            tracing::debug!(%inode, ?errno, "cannot refresh the size of a file that another mount writes");
+        }
     }
 }
 
@@ -247,11 +279,7 @@ async fn follow(fs: Weak<Fs>, inode: InodeId) {
         sleep(pause).await;
         let Some(fs) = fs.upgrade() else { return };
         let is_current = tokens::has_token(&fs.dfs, inode, Use::Size);
-        if fs.open_inodes.is_readable(inode)
-            && let Err(errno) = fs.refresh_size(inode).await
-        {
-            tracing::debug!(%inode, ?errno, "cannot refresh the size of a file that another mount writes");
-        }
+        fs.refresh_size_if_readable(inode).await;
         if !fs.open_inodes.keep_following(inode, is_current) {
             return;
         }

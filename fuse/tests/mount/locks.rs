@@ -11,7 +11,7 @@ use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, fcntl};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use rustix::fs::{FlockOperation, flock};
+use rustix::fs::{FlockOperation, flock, sendfile};
 
 use crate::{on_mount, on_two_mounts};
 
@@ -280,6 +280,33 @@ fn a_number_that_two_mounts_count_up_under_a_lock_loses_nothing() {
     let mut number = [0; 8];
     open(&other).read_exact_at(&mut number, 0).unwrap();
     assert_eq!(u64::from_le_bytes(number), 2 * 4 * ROUNDS);
+}
+
+/// `sendfile` ends at the kernel's size without asking the mount, where a mapping would cause `SIGBUS`.
+#[test]
+fn a_lock_shows_how_far_another_mount_has_extended_a_different_file() {
+    let Some((dir, other)) = on_two_mounts(
+        "A lock updates it for every open file, with all that other mounts wrote before they released a lock on the locked file.",
+    ) else {
+        return;
+    };
+    const STEP: u64 = 5000;
+    let dirs = [dir.path(), other.as_path()];
+    let locks = dirs.map(open);
+    std::fs::write(dir.path().join("data"), b"x").unwrap();
+    let files = dirs.map(|dir| File::options().read(true).write(true).open(dir.join("data")).unwrap());
+    let sink = tempfile::tempfile().unwrap();
+    // The runs on one mount are long enough for it to get the lock's delegation.
+    let sides = [0, 1].repeat(3).into_iter().chain([0, 1, 0, 1].into_iter().flat_map(|side| [side; 10]));
+    let mut last = 0;
+    for side in sides {
+        flock(&locks[side], FlockOperation::LockExclusive).unwrap();
+        let mut offset = last;
+        assert_eq!(sendfile(&sink, &files[side], Some(&mut offset), 1), Ok(1), "mount {side} lacks byte {last}");
+        last += STEP;
+        files[side].write_all_at(b"x", last).unwrap();
+        flock(&locks[side], FlockOperation::Unlock).unwrap();
+    }
 }
 
 /// One mount locks many times in a row, so that it is left to it who gets a lock, and then the other does.

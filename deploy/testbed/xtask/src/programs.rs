@@ -68,7 +68,7 @@ struct Place<'a> {
 type Check = fn(&Place) -> Result<String>;
 
 /// In this order. The last one leaves a namenode dead.
-const CHECKS: [(&str, Check); 20] = [
+const CHECKS: [(&str, Check); 21] = [
     ("git", everyday::git),
     ("cargo", everyday::cargo_build),
     ("tar", everyday::tar),
@@ -79,6 +79,7 @@ const CHECKS: [(&str, Check); 20] = [
     ("sqlite-delete", sqlite::rollback_journal),
     ("sqlite-wal", sqlite::write_ahead_log),
     ("lmdb", lmdb::transfers_under_flock),
+    ("lmdb-lock-file", lmdb::transfers_under_a_lock_file),
     ("fio", load::fio),
     ("stress-ng", load::stress_ng),
     ("dbench", load::dbench),

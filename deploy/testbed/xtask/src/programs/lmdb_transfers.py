@@ -1,4 +1,6 @@
-"""Moves amounts between accounts in one LMDB database, with two processes in each directory that the arguments name.
+"""Moves amounts between accounts in one LMDB database, with two processes in each directory.
+
+usage: lmdb_transfers.py LOCKED DIRECTORY...    LOCKED is the name of the file to lock; the database is data.mdb
 
 Every transaction also adds a record, so the file keeps growing inside the other processes' mappings.
 """
@@ -16,12 +18,13 @@ import lmdb
 USER = 2001
 ACCOUNTS = [f"account {number}".encode() for number in range(10)]
 TRANSACTIONS = 100
+LOCKED = sys.argv[1]
 
 
 class Database:
     def __init__(self, directory):
         path = f"{directory}/data.mdb"
-        self.lock = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
+        self.lock = os.open(f"{directory}/{LOCKED}", os.O_RDWR | os.O_CREAT, 0o600)
         with self.locked():
             self.environment = lmdb.open(path, subdir=False, lock=False, map_size=1 << 30)
 
@@ -86,4 +89,4 @@ def main(directories):
     print(f"{count} transactions")
 
 
-main(sys.argv[1:])
+main(sys.argv[2:])
