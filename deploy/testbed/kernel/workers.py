@@ -1,6 +1,5 @@
 """The loops that agents run at the same time. Each runs until a given time, and returns its calls."""
 
-import errno
 import os
 import random
 import struct
@@ -129,12 +128,8 @@ def resize(loop, least):
         if loop.dice.random() < 0.5:
             loop.record("ftruncate", offset, os.ftruncate, fd, offset)
         else:
-            try:
-                loop.record("extend", offset, os.pwrite, fd, b"end", offset)
-            except OSError as error:
-                # The mount refuses a write that the kernel has cleared for another mount's truncation.
-                if error.errno != errno.EIO:
-                    raise
+            # Python repeats a write that the mount refuses because of another mount's truncation.
+            loop.record("extend", offset, os.pwrite, fd, b"end", offset)
     calls.close(fd)
 
 

@@ -59,7 +59,7 @@ impl Fs {
         self.known.told(attr, lookups);
         // Only a call on an open file makes the kernel ignore a reply and go on with its old size.
         if attr.kind == FileKind::File && !self.open_inodes.is_open(attr.inode) {
-            self.known.bounds(attr.inode, |bounds| bounds.set(attr.size_bytes));
+            self.known.bounds(attr.inode, |bounds| bounds.set_closed(attr.size_bytes));
         }
     }
 

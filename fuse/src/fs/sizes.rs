@@ -45,8 +45,6 @@ const SIZES_AT_ONCE: usize = 64;
 
 /// How often the mount looks at a thread that may be clearing a page.
 const CLEARING_POLL: Duration = Duration::from_millis(50);
-/// How long it waits instead if `/proc` does not show the thread.
-const UNSEEN_CLEARING: Duration = Duration::from_secs(2);
 
 /// Raises the kernel's size of a file, and then waits for the lock of its last page.
 pub type RaiseSize = Arc<dyn Fn(InodeId, u64) + Send + Sync>;
@@ -89,8 +87,9 @@ impl Fs {
             }
             let (is_writing, now) = (self.page_locks.is_writing(attr.inode), Instant::now());
             if self.known.bounds(attr.inode, |bounds| bounds.replying(size, who.thread, is_writing, now)) == Some(true)
+                && let Some(before) = Progress::of(who.thread)
             {
-                tokio::spawn(await_clearing(self.known.clone(), attr.inode, who.thread, Progress::of(who.thread), now));
+                tokio::spawn(await_clearing(self.known.clone(), attr.inode, who.thread, before, now));
             }
         }
     }
@@ -184,7 +183,8 @@ impl Fs {
         self.known.bounds(attr.inode, |bounds| bounds.truncated(attr.size_bytes, truncation));
     }
 
-    /// Fails if the kernel may have cleared a part of these bytes, which it has copied into its pages.
+    /// Fails if the kernel may have cleared a part of these bytes, which it has copied into its pages. The error is `EINTR`, because
+    /// most programs then repeat the write.
     pub(super) fn require_uncleared(
         &self,
         who: Requester,
@@ -192,13 +192,9 @@ impl Fs {
         offset: u64,
         bytes: &[u8],
     ) -> Result<(), Errno> {
-        let delay = || Progress::of(who.thread).map_or(Duration::ZERO, |writer| writer.delay);
-        let is_cleared = |bounds: &mut Bounds| {
-            bounds.may_have_cleared((offset, bytes), who.thread, delay, page_bytes(), Instant::now())
-        };
-        if self.known.bounds(inode, is_cleared) == Some(true) {
+        if self.known.bounds(inode, |bounds| bounds.refuses((offset, bytes), who.thread, page_bytes())) == Some(true) {
             tracing::warn!(%inode, offset, "refused a write that the kernel may have cleared for another mount's truncation");
-            return Err(Errno::IO);
+            return Err(Errno::INTERRUPTED);
         }
         Ok(())
     }
@@ -257,20 +253,12 @@ fn visible_size(dfs: &Dfs, open_inodes: &OpenInodes, inode: InodeId) -> Option<u
 
 /// Waits until the thread has finished with a reply that changes the size. No timer can tell that, because the thread may be
 /// preempted. `before` is its progress before the reply.
-async fn await_clearing(
-    known: Arc<KnownInodes>,
-    inode: InodeId,
-    thread: u32,
-    before: Option<Progress>,
-    since: Instant,
-) {
-    sleep(if before.is_some() { CLEARING_POLL } else { UNSEEN_CLEARING }).await;
-    while known.contains(inode)
-        && Progress::of(thread).zip(before).is_some_and(|(now, before)| !now.is_past_reply(before))
-    {
+async fn await_clearing(known: Arc<KnownInodes>, inode: InodeId, thread: u32, before: Progress, since: Instant) {
+    sleep(CLEARING_POLL).await;
+    while known.contains(inode) && Progress::of(thread).is_some_and(|now| !now.is_past_reply(before)) {
         sleep(CLEARING_POLL).await;
     }
-    known.bounds(inode, |bounds| bounds.cleared(thread, since, Instant::now()));
+    known.bounds(inode, |bounds| bounds.cleared(thread, since));
 }
 
 async fn follow(fs: Weak<Fs>, inode: InodeId) {

@@ -1,14 +1,16 @@
 //! What the mount knows of the kernel's size of one file. Does no I/O and reads no clock.
 
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use super::short_reads::Truncation;
 
-/// The longest time that a write needs to reach the mount, apart from its thread's wait for a processor.
-const WRITE_TRANSIT: Duration = Duration::from_millis(500);
+/// Beyond this, the oldest clearing is forgotten. Its thread would have to stay preempted during all the later ones.
 const CLEARINGS_MAX: usize = 16;
+/// For each clearing, the refused writes that can wait for their repetition at one time.
+const REFUSED_MAX: usize = 64;
 
-/// How long after such a reply the kernel has usually finished.
+/// How long after a reply that changes the size the kernel has usually finished.
 const CLEARED: Duration = Duration::from_millis(10);
 /// The time in which a request that the kernel has begun reaches the mount.
 pub const KERNEL_DELAY: Duration = Duration::from_millis(2);
@@ -39,14 +41,26 @@ struct Clearing {
     size: u64,
     thread: u32,
     since: Instant,
-    /// When the mount saw that the thread had finished with the reply.
-    ended: Option<Instant>,
+    /// The mount has seen that the thread has finished with the reply. That never happens if `/proc` does not show it.
+    has_ended: bool,
+    /// The zeros for which writes were refused, until those are repeated.
+    refused: Vec<Range<u64>>,
 }
 
 impl Clearing {
     /// A thread cannot race with itself.
     fn concerns(&self, thread: u32) -> bool {
         self.thread != thread || thread == 0
+    }
+
+    /// The part of a write that the kernel would clear, if it has only zeros.
+    fn zeros_in(&self, (offset, bytes): (u64, &[u8]), thread: u32, page: u64) -> Option<Range<u64>> {
+        let part = self.size.max(offset)..self.size.next_multiple_of(page).min(offset + bytes.len() as u64);
+        if part.is_empty() || !self.concerns(thread) {
+            return None;
+        }
+        let cleared = &bytes[(part.start - offset) as usize..(part.end - offset) as usize];
+        cleared.iter().all(|byte| *byte == 0).then_some(part)
     }
 }
 
@@ -55,6 +69,12 @@ impl Bounds {
     pub fn set(&mut self, size: u64) {
         self.certain = self.certain.min(size);
         (self.lowest, self.least, self.most) = (size, size, size);
+    }
+
+    /// As `set`, for a file that is not open. This ends the clearings whose threads the mount cannot see.
+    pub fn set_closed(&mut self, size: u64) {
+        self.set(size);
+        self.clearings.clear();
     }
 
     /// `truncation` is `None` if it cannot shorten a concurrent read.
@@ -125,14 +145,14 @@ impl Bounds {
     }
 
     /// `thread` gets the file's current size in a reply, which the kernel ignores if it `is_writing`. Returns whether the thread
-    /// may clear the last page. The caller then reports the end of that with `cleared`.
+    /// may clear the last page. The caller then reports the end of that with `cleared`, if it can see the thread.
     pub fn replying(&mut self, size: u64, thread: u32, is_writing: bool, now: Instant) -> bool {
         let may_clear = (self.least, self.most) != (size, size);
         if may_clear {
             if self.clearings.len() >= CLEARINGS_MAX {
-                self.clearings.remove(self.clearings.iter().position(|clearing| clearing.ended.is_some()).unwrap_or(0));
+                self.clearings.remove(self.clearings.iter().position(|clearing| clearing.has_ended).unwrap_or(0));
             }
-            self.clearings.push(Clearing { size, thread, since: now, ended: None });
+            self.clearings.push(Clearing { size, thread, since: now, has_ended: false, refused: Vec::new() });
         }
         if !is_writing {
             (self.lowest, self.least, self.most) = (self.lowest.min(size), size, size);
@@ -141,32 +161,34 @@ impl Bounds {
     }
 
     /// The thread has finished with the reply that it got at `since`.
-    pub fn cleared(&mut self, thread: u32, since: Instant, now: Instant) {
+    pub fn cleared(&mut self, thread: u32, since: Instant) {
         let finished =
             self.clearings.iter_mut().filter(|clearing| (clearing.thread, clearing.since) == (thread, since));
-        finished.for_each(|clearing| clearing.ended = Some(now));
+        finished.for_each(|clearing| clearing.has_ended = true);
     }
 
-    /// Whether the write looks as it would if the kernel had cleared it, and may have begun before the clearing ended. `delay`
-    /// returns how long its thread can have waited for a processor.
-    pub fn may_have_cleared(
-        &mut self,
-        (offset, bytes): (u64, &[u8]),
-        thread: u32,
-        delay: impl Fn() -> Duration,
-        page: u64,
-        now: Instant,
-    ) -> bool {
-        let is_suspect = self.clearings.iter().filter(|clearing| clearing.concerns(thread)).any(|clearing| {
-            let index = |at: u64| at.saturating_sub(offset).min(bytes.len() as u64) as usize;
-            let cleared = &bytes[index(clearing.size)..index(clearing.size.next_multiple_of(page))];
-            !cleared.is_empty()
-                && cleared.iter().all(|byte| *byte == 0)
-                && clearing.ended.is_none_or(|ended| now < ended + WRITE_TRANSIT + delay())
-        });
+    /// Whether to refuse a write, because its zeros may come from a clearing. A clearing happens only once, so the zeros are the
+    /// program's own if they arrive once more than there are clearings that explain them.
+    pub fn refuses(&mut self, write: (u64, &[u8]), thread: u32, page: u64) -> bool {
+        let mut suspects: Vec<_> = self
+            .clearings
+            .iter_mut()
+            .filter_map(|clearing| Some((clearing.zeros_in(write, thread, page)?, &mut clearing.refused)))
+            .collect();
+        let unanswered = suspects.iter().position(|(zeros, refused)| !refused.contains(zeros));
+        match unanswered {
+            Some(index) => {
+                let (zeros, refused) = suspects.swap_remove(index);
+                if refused.len() >= REFUSED_MAX {
+                    refused.remove(0);
+                }
+                refused.push(zeros);
+            }
+            None => suspects.into_iter().for_each(|(zeros, refused)| refused.retain(|other| *other != zeros)),
+        }
         // The kernel begins the next write only after the reply to this one.
-        self.clearings.retain(|clearing| clearing.ended.is_none());
-        is_suspect
+        self.clearings.retain(|clearing| !clearing.has_ended);
+        unanswered.is_some()
     }
 }
 
@@ -174,31 +196,57 @@ impl Bounds {
 mod tests {
     use super::*;
 
-    #[test]
-    fn only_zeros_of_another_thread_in_the_cleared_part_are_refused() {
-        let (mut bounds, now) = (Bounds::default(), Instant::now());
+    const PAGE: u64 = 16;
+    /// The number of every thread outside the mount's PID namespace.
+    const UNSEEN: u32 = 0;
+
+    /// The thread has been told that the file has shrunk from 100 bytes to 10.
+    fn shortened(thread: u32, now: Instant) -> Bounds {
+        let mut bounds = Bounds::default();
         bounds.set(100);
-        bounds.replying(10, 1, false, now);
-        let mut is_refused = |offset, bytes: &[u8], thread, now| {
-            bounds.may_have_cleared((offset, bytes), thread, Duration::default, 16, now)
-        };
-        assert!(is_refused(8, b"ab\0\0", 2, now) && is_refused(14, b"\0\0cd", 2, now));
-        assert!(!is_refused(8, b"ab\0d", 2, now) && !is_refused(8, b"ab\0\0", 1, now));
-        assert!(!is_refused(8, b"\0\0", 2, now) && !is_refused(16, b"\0\0", 2, now));
-        assert!(is_refused(8, b"ab\0\0", 2, now + 100 * WRITE_TRANSIT), "the other thread is still preempted");
+        assert!(bounds.replying(10, thread, false, now));
+        bounds
     }
 
     #[test]
-    fn after_a_clearing_only_a_write_that_may_have_been_waiting_since_is_refused() {
-        let (mut bounds, now) = (Bounds::default(), Instant::now());
-        bounds.set(100);
-        assert!(bounds.replying(10, 1, false, now));
-        bounds.cleared(1, now, now);
-        let is_refused = |bounds: &mut Bounds, delay, now| bounds.may_have_cleared((10, b"\0"), 2, || delay, 16, now);
-        let later = now + 10 * WRITE_TRANSIT;
-        assert!(!is_refused(&mut bounds.clone(), Duration::ZERO, later));
-        assert!(is_refused(&mut bounds, 10 * WRITE_TRANSIT, later));
-        assert!(!is_refused(&mut bounds, 10 * WRITE_TRANSIT, later), "this write began after the last one");
+    fn only_zeros_of_another_thread_in_the_cleared_part_are_refused() {
+        let is_refused =
+            |offset, bytes: &[u8], thread| shortened(1, Instant::now()).refuses((offset, bytes), thread, PAGE);
+        assert!(is_refused(8, b"ab\0\0", 2) && is_refused(14, b"\0\0cd", 2));
+        assert!(!is_refused(8, b"ab\0d", 2) && !is_refused(8, b"ab\0\0", 1));
+        assert!(!is_refused(8, b"\0\0", 2) && !is_refused(16, b"\0\0", 2));
+    }
+
+    #[test]
+    fn after_a_clearing_only_the_first_write_is_refused() {
+        let now = Instant::now();
+        let mut bounds = shortened(1, now);
+        bounds.cleared(1, now);
+        assert_eq!([10, 11].map(|offset| bounds.refuses((offset, b"\0"), 2, PAGE)), [true, false]);
+    }
+
+    #[test]
+    fn the_clearing_of_an_unseen_thread_lasts_until_the_file_is_closed() {
+        let mut bounds = shortened(UNSEEN, Instant::now());
+        assert!(!bounds.refuses((10, b"ab"), UNSEEN, PAGE));
+        assert!(bounds.refuses((12, b"\0\0"), UNSEEN, PAGE));
+        bounds.set_closed(12);
+        assert!(!bounds.refuses((14, b"\0\0"), UNSEEN, PAGE));
+    }
+
+    #[test]
+    fn refused_zeros_are_accepted_when_each_writer_repeats_them() {
+        let mut bounds = shortened(UNSEEN, Instant::now());
+        let refusals = [10, 12, 10, 12, 10].map(|offset| bounds.refuses((offset, b"\0"), UNSEEN, PAGE));
+        assert_eq!(refusals, [true, true, false, false, true]);
+    }
+
+    #[test]
+    fn a_second_clearing_can_damage_the_repeated_write() {
+        let mut bounds = shortened(UNSEEN, Instant::now());
+        bounds.grown(100);
+        assert!(bounds.replying(10, UNSEEN, false, Instant::now()));
+        assert_eq!([10; 3].map(|offset| bounds.refuses((offset, b"\0"), UNSEEN, PAGE)), [true, true, false]);
     }
 
     #[test]
@@ -219,7 +267,7 @@ mod tests {
         bounds.raised(10);
         bounds.replying(10, 1, false, now);
         assert_eq!(bounds.lowest(), 4);
-        assert!(bounds.least() == 10 && !bounds.may_have_cleared((10, b"\0"), 2, Duration::default, 16, now));
+        assert!(bounds.least() == 10 && !bounds.refuses((10, b"\0"), 2, PAGE));
     }
 
     #[test]

@@ -14,8 +14,6 @@ pub struct Progress {
     /// It waits for a lock in the kernel.
     pub is_blocked: bool,
     run_time: Duration,
-    /// How long it has waited for a processor since it started.
-    pub delay: Duration,
 }
 
 impl Progress {
@@ -26,12 +24,10 @@ impl Progress {
     }
 
     fn parse(stat: &str, schedstat: &str) -> Option<Progress> {
-        let mut times = schedstat.split_ascii_whitespace().map(|time| time.parse().map(Duration::from_nanos));
         Some(Progress {
             is_active: matches!(state(stat)?, 'R' | 'D'),
             is_blocked: state(stat)? == 'D',
-            run_time: times.next()?.ok()?,
-            delay: times.next()?.ok()?,
+            run_time: Duration::from_nanos(schedstat.split_ascii_whitespace().next()?.parse().ok()?),
         })
     }
 

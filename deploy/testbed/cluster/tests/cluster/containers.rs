@@ -1,14 +1,15 @@
-//! Locks and permissions where the mount cannot see its callers, and for callers with capabilities.
+//! Locks, writes and permissions where the mount cannot see its callers, and for callers with capabilities.
 
 use std::fs::{self, File};
-use std::os::unix::fs::{MetadataExt, chown};
+use std::os::unix::fs::{FileExt, MetadataExt, chown};
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 use std::thread;
+use std::time::Duration;
 
 use nix::fcntl::{FcntlArg, fcntl};
 use rustix::fs::{FlockOperation, fcntl_lock, flock};
-use rustix::io::Errno;
+use rustix::io::{Errno, pwrite};
 
 use crate::bed::{Bed, program};
 use crate::mounting::{Mount, is_root, must, set_mode, wait_until};
@@ -102,6 +103,27 @@ fn locks_exclude_each_other_when_one_mount_cannot_see_its_callers() {
     drop(open(&contained.mount.0, "fcntl"));
     flock(&seen, NonBlockingLockExclusive).unwrap();
     lock_range(&seen, libc::F_WRLCK, 0, 0).unwrap();
+}
+
+#[test]
+fn a_mount_that_cannot_see_its_callers_interrupts_only_doubtful_writes_after_a_truncation() {
+    if !is_root() {
+        return;
+    }
+    let bed = Bed::start_with_default_mounts(1, 3, 1, &[]);
+    let contained = Contained::start(&bed);
+    let file = open(&contained.mount.0, "file");
+    file.write_all_at(&[1; 100], 0).unwrap();
+    open(&bed.mount(), "file").set_len(10).unwrap();
+    assert_eq!(file.metadata().unwrap().len(), 10);
+
+    // The doubt must outlast any timer, because the thread that learned the size could still be preempted.
+    thread::sleep(Duration::from_secs(3));
+    assert_eq!(pwrite(&file, b"ab", 10), Ok(2));
+    assert_eq!(pwrite(&file, &[0; 2], 12), Err(Errno::INTR));
+    file.write_all_at(&[0; 2], 12).unwrap();
+    assert_eq!(pwrite(&file, &[0; 10], 0), Ok(10));
+    assert_eq!(fs::read(bed.mount().join("file")).unwrap(), b"\0\0\0\0\0\0\0\0\0\0ab\0\0");
 }
 
 /// Runs a script in `dir` as user and group 1000, with further options of `setpriv`.
