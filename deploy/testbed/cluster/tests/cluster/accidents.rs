@@ -1,5 +1,8 @@
 //! A table of accidents against programs that keep running. `SEMANTICS.md`, "Accidents".
 
+mod endings;
+mod full_disk;
+mod nodes;
 mod programs;
 mod signals;
 
@@ -38,12 +41,19 @@ const TABLE: &[Case] = cases![
 
 #[test]
 fn programs_on_a_default_mount_lose_nothing_in_accidents() {
-    run(&[], TABLE);
+    run(&[], &[endings::ROWS, nodes::ROWS, TABLE].concat());
 }
 
 #[test]
 fn programs_on_a_hard_mount_lose_nothing_in_accidents() {
-    run(&["-o", "hard"], TABLE);
+    run(&["-o", "hard"], &[endings::ROWS, nodes::ROWS, TABLE].concat());
+}
+
+#[test]
+fn programs_lose_nothing_in_the_variants_of_the_accidents() {
+    for mode in ["soft", "hard"] {
+        run(&["-o", mode], &[endings::LONG_ROWS, nodes::LONG_ROWS].concat());
+    }
 }
 
 /// These cases wait for the operation deadline.
@@ -91,15 +101,11 @@ fn the_cluster_is_stopped_with_dfs_down(bed: &Bed) {
 /// The programs must carry on after `fault`, which lasts until `wait` returns.
 fn survive<'a>(bed: &Bed, name: &str, fault: impl FnOnce() -> Fault<'a>, wait: impl FnOnce()) {
     promised("A mount that returns keeps its locks and its data, unless another client has taken a conflicting right");
-    let mut programs = Programs::start(bed, name);
+    let programs = Programs::start(bed, name);
     let fault = fault();
     wait();
     fault.undo().unwrap();
-    programs.expect_to_continue();
-    let locked = File::open(bed.cluster.mount(1).join(name).join("locked")).unwrap();
-    assert!(matches!(locked.try_lock(), Err(fs::TryLockError::WouldBlock)), "the lock is gone");
-    programs.stop();
-    programs.expect_no_loss();
+    programs.expect_to_survive();
 }
 
 fn cut_client<'a>(network: &'a Network, from: &[String]) -> Fault<'a> {

@@ -11,6 +11,8 @@ pub const LONG_TESTS: &[&str] = &[
     "machine::ops::lock::tests::locks_that_programs_have_already_are_taken_over_also_beyond_the_limit",
     "machine::ops::xattr::tests::an_inode_has_room_for_so_much_and_no_more",
     "large_directory::a_large_directory_lists_every_entry_once_while_others_come_and_go",
+    "accidents::programs_lose_nothing_in_the_variants_of_the_accidents",
+    "accidents::full_disk::a_hard_mount_reports_what_its_full_disk_could_not_keep",
     "bad_input::without_a_quorum_calls_end_with_an_error_and_the_mount_can_be_taken_down",
     "console::the_console_shows_stripes_that_are_healthy_degraded_and_lost",
     "delegations::a_killed_mount_leaves_a_prefix_of_its_saves_in_an_existing_directory",

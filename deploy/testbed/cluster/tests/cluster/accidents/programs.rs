@@ -1,7 +1,7 @@
 //! Runs the programs of `accidents.py` on the first mount, and checks their work on the second.
 
-use std::fs;
-use std::path::PathBuf;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use crate::bed::Bed;
@@ -50,8 +50,12 @@ impl<'a> Programs<'a> {
     /// Lets each program do some more steps, and requires that none has had an error, except in the call that the
     /// accident has interrupted.
     pub fn expect_to_continue(&mut self) {
+        self.expect_to_continue_except(&[]);
+    }
+
+    pub fn expect_to_continue_except(&mut self, failing: &[&str]) {
         fs::write(self.records.join("after"), "").unwrap();
-        for (index, program) in PROGRAMS.into_iter().enumerate() {
+        for (index, program) in PROGRAMS.into_iter().enumerate().filter(|(_, program)| !failing.contains(program)) {
             let wanted = self.steps(program) + STEPS;
             let what = format!("{program} continues");
             wait_until(&what, || self.steps(program) >= wanted || self.children[index].try_wait().unwrap().is_some());
@@ -62,6 +66,15 @@ impl<'a> Programs<'a> {
         }
     }
 
+    /// Requires that the programs continue, keep their lock and have lost nothing.
+    pub fn expect_to_survive(mut self) {
+        self.expect_to_continue();
+        let locked = File::open(self.bed.cluster.mount(1).join(self.name).join("locked")).unwrap();
+        assert!(matches!(locked.try_lock(), Err(fs::TryLockError::WouldBlock)), "the lock is gone");
+        self.stop();
+        self.expect_no_loss();
+    }
+
     pub fn stop(&mut self) {
         ["stop", "after"].into_iter().for_each(|file| fs::write(self.records.join(file), "").unwrap());
         for child in &mut self.children {
@@ -69,12 +82,42 @@ impl<'a> Programs<'a> {
         }
     }
 
+    /// Copies the records for `expect_synced_steps`, and then syncs the whole mount.
+    pub fn sync(&self) {
+        let synced = self.records.join("synced");
+        fs::create_dir(&synced).unwrap();
+        PROGRAMS.into_iter().for_each(|program| fs::write(synced.join(program), self.record(program)).unwrap());
+        File::open(self.bed.mount()).unwrap().sync_all().unwrap();
+    }
+
+    /// Requires the steps from before `sync`, and those that SQLite has synced since.
+    pub fn expect_synced_steps(&self) {
+        let (synced, record) = (self.records.join("synced"), self.record("sqlite"));
+        fs::write(synced.join("idle-sqlite"), self.record("idle-sqlite")).unwrap();
+        // With a rollback journal, SQLite commits by removing the journal, and only its next transaction syncs that.
+        let mut commits: Vec<_> = record.lines().filter(|line| !line.starts_with("error")).collect();
+        commits.pop();
+        fs::write(synced.join("sqlite"), commits.join("\n")).unwrap();
+        assert_eq!(self.check(&synced), "", "synced steps are missing");
+    }
+
+    /// Describes the recorded successes that the second mount does not find. It is empty if there are none.
+    pub fn missing(&self) -> String {
+        self.check(&self.records)
+    }
+
+    /// Panics if a database is damaged.
+    fn check(&self, records: &Path) -> String {
+        let directory = self.bed.cluster.mount(1).join(self.name);
+        let output = python().arg("check").arg(directory).arg(records).output().unwrap();
+        let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        assert!(output.status.success(), "{said}");
+        said
+    }
+
     /// Requires that every recorded success is there, and that the cluster warns of no loss.
     pub fn expect_no_loss(&self) {
-        let directory = self.bed.cluster.mount(1).join(self.name);
-        let output = python().arg("check").args([&directory, &self.records]).output().unwrap();
-        let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-        assert!(output.status.success() && said.is_empty(), "{said}");
+        assert_eq!(self.missing(), "");
         let warnings = || self.bed.cluster.status().unwrap()["lost_changes"].as_array().unwrap().clone();
         assert!(warnings().iter().all(|mount| mount["count"] == 0), "{:?}", warnings());
         wait_until("the mount settles its expired session", || warnings().is_empty());
