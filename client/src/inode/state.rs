@@ -75,6 +75,8 @@ pub(crate) struct Inner {
     pub unreported: Option<Error>,
     /// A write or a sync has failed with `NoSpace` since the file was opened.
     pub got_no_space: bool,
+    /// Where the data ended that a replay has lost since the file was opened, or 0.
+    pub lost_end: u64,
     /// The user of all opens that can have written the uncommitted data. `None` if there are several, or it is unknown.
     pub writer: Option<u32>,
     /// The last write for which no space is reserved.
@@ -276,6 +278,9 @@ impl Inner {
     pub fn note_writer(&mut self, uid: u32) {
         let is_alone = self.write.caller.is_none() || (self.handles == 0 && self.writes.is_empty());
         self.writer = (is_alone || self.writer == Some(uid)).then_some(uid);
+        if self.handles == 0 {
+            self.lost_end = 0;
+        }
     }
 
     fn permit(&mut self, write: bool) -> &mut Permit {
@@ -391,6 +396,7 @@ impl FileState {
                 recorded_error: None,
                 unreported: None,
                 got_no_space: false,
+                lost_end: 0,
                 writer: None,
                 unreserved: None,
                 closed_early: None,

@@ -266,6 +266,31 @@ async fn open_files_are_not_written_after_the_mount_has_lost_a_lock() {
 }
 
 #[tokio::test]
+async fn a_writer_cannot_leave_zeros_in_the_place_of_its_lost_data() {
+    let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
+    let mount = Mount::start(&cluster, &["log"], true).await;
+    let inode = mount.dfs.lookup(&ROOT, mount.directory, &name("log")).await.unwrap().inode;
+    let owner = LockOwner { space: LockSpace::Whole, number: 1 };
+    let claim = LockClaim { owner, range: LockRange::ALL, mode: LockMode::Exclusive, process: 1 };
+    mount.dfs.lock(mount.dfs.lock_session().await.unwrap(), inode, claim).await.unwrap();
+    let held = cluster.namenode.commits.write().await;
+    let open = mount.dfs.open(&ROOT, inode, OpenMode::WRITE).await.unwrap();
+    open.write(3, Bytes::from("lost")).await.unwrap();
+    cluster.namenode.expire(cluster.namenode.first_writer());
+    drop(held);
+
+    assert!(open.sync().await.is_err());
+    for _ in 0..3 {
+        assert_eq!(open.write(7, Bytes::from("next")).await.unwrap_err().kind, ErrorKind::SessionExpired);
+    }
+    for (offset, text) in [(3, "same"), (7, "next")] {
+        open.write(offset, Bytes::from(text)).await.unwrap();
+    }
+    open.close().await.unwrap();
+    expect(&cluster, &[("log", "logsamenext")]).await;
+}
+
+#[tokio::test]
 async fn data_is_not_stored_without_the_permissions_that_protect_it() {
     let check = async |on_directory: bool, mode: u16, stored: &str| {
         let cluster = Cluster::start_with_lease(3, LEASE).await;

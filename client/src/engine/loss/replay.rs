@@ -187,7 +187,11 @@ impl Client {
         }
         for (inode, cause) in &failed.files {
             let Some(unsaved) = files.remove(inode) else { continue };
-            unsaved.file.inner.lock().failures.note(expired(cause));
+            {
+                let mut inner = unsaved.file.inner.lock();
+                inner.failures.note(expired(cause));
+                inner.lost_end = inner.lost_end.max(unsaved.size_bytes);
+            }
             self.data_lost(unsaved, &expired(cause));
         }
         let lost: Vec<_> = failed.files.into_keys().collect();

@@ -42,6 +42,7 @@ impl Client {
         deadline: Deadline,
     ) -> Result<()> {
         self.require_writable(file).await?;
+        file.inner.lock().require_no_gap(offset)?;
         while !bytes.is_empty() {
             let part = bytes.split_to(bytes.len().min(UPLOAD_MAX as usize));
             let len = part.len();
@@ -346,6 +347,14 @@ impl Client {
 }
 
 impl Inner {
+    /// A program that writes on after its data was lost would leave zeros in the place of that data.
+    fn require_no_gap(&self, offset: u64) -> Result<()> {
+        if self.size() < offset.min(self.lost_end) {
+            return Err(Error::new(ErrorKind::SessionExpired, "the data before this offset was lost"));
+        }
+        Ok(())
+    }
+
     /// The time of a write that happens now. It becomes the file's ctime, which must advance even if this machine's clock is
     /// behind the one that set it last.
     pub(super) fn write_time(&self) -> Timestamp {

@@ -19,6 +19,9 @@ pub(crate) struct SavedFile {
     nameless: bool,
     cut: bool,
     is_from_expired_session: bool,
+    /// Version 0.5.0 does not send this field, and ignores it.
+    #[serde(default)]
+    lost_end: u64,
 }
 
 impl Inner {
@@ -36,6 +39,7 @@ impl Inner {
             nameless: self.nameless,
             cut: self.cut,
             is_from_expired_session: self.is_from_expired_session,
+            lost_end: self.lost_end,
         }
     }
 
@@ -43,6 +47,6 @@ impl Inner {
         (self.read, self.write) = (saved.read, saved.write);
         (self.failures, self.unreported, self.got_no_space) = (saved.failures, saved.unreported, saved.got_no_space);
         (self.foreign_changes, self.nameless, self.cut) = (saved.foreign_changes, saved.nameless, saved.cut);
-        self.is_from_expired_session = saved.is_from_expired_session;
+        (self.is_from_expired_session, self.lost_end) = (saved.is_from_expired_session, saved.lost_end);
     }
 }
