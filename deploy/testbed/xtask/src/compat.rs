@@ -114,7 +114,7 @@ pub fn lint() -> Result<()> {
     let mut ruff = Command::new(python);
     ruff.args(["-m", "ruff", "check", "--no-cache", "compat", "cluster/tests/cluster/procedures/bin/systemctl"]);
     ruff.args(["cluster/tests/cluster/restarts.py", "kernel", "xtask/src/programs/parallel.py"]);
-    ruff.arg("xtask/src/programs/lmdb_transfers.py");
+    ruff.args(["cluster/tests/cluster/accidents.py", "xtask/src/programs/lmdb_transfers.py"]);
     must(ruff.current_dir(workspace().join("deploy/testbed")))
 }
 
