@@ -171,6 +171,8 @@ async fn start_in_background(context: &Context, args: &Args, wishes: &MountWishe
                 escape(&log_path.to_string_lossy())
             ));
             starting.keep = true;
+            // The changes that an earlier mount has kept may conflict with another client's.
+            super::umount::loss_warning(&dir).into_iter().for_each(|warning| context.out.warning(warning));
             return Ok(());
         }
         let ended = child.try_wait().map_err(|error| Failure::io("cannot check the mount process", &error))?;

@@ -24,8 +24,8 @@ pub struct Args {
     /// the background
     #[arg(short = 'l', long)]
     lazy: bool,
-    /// Unmount even if the cluster is unreachable; calls in progress fail, and pending writes wait on the local disk
-    /// for the next mount
+    /// Unmount even if the cluster is unreachable; calls in progress fail, and the mount process takes up to a minute
+    /// to keep pending writes for the next mount
     #[arg(short = 'f', long, conflicts_with = "lazy")]
     force: bool,
     /// Flush pending writes without unmounting
@@ -60,7 +60,8 @@ async fn unmount(context: &Context, dir: &Path, args: &Args) -> Result {
         None => return Err(Failure::failed(format!("nothing is mounted on {}", path.display()))),
     }
     if args.probe {
-        return loss_warning(&path).map_or(Ok(()), |warning| context.out.line(warning));
+        let pending = args.force.then(|| pending_warning(&path)).flatten();
+        return loss_warning(&path).into_iter().chain(pending).try_for_each(|warning| context.out.line(warning));
     }
     if args.keep {
         flush(&path)?;
@@ -73,9 +74,7 @@ async fn unmount(context: &Context, dir: &Path, args: &Args) -> Result {
         _ => Unmount::Idle,
     };
     if how != Unmount::Idle {
-        if let Some(warning) = probe(&path).await {
-            context.out.warning(warning);
-        }
+        probe(&path, args.force).await.unwrap_or_default().lines().for_each(|warning| context.out.warning(warning));
         return mounts::unmount_top(&path, how);
     }
     if dfs_fuse::internal::is_system_stopping().await && stop(&path).await? {
@@ -127,21 +126,36 @@ fn ask_for_losses(path: &Path) -> rustix::io::Result<Option<String>> {
     Ok((len > 0).then(|| String::from_utf8_lossy(&value[..len]).into_owned()))
 }
 
-fn loss_warning(path: &Path) -> Option<String> {
+pub(super) fn loss_warning(path: &Path) -> Option<String> {
     match ask_for_losses(path) {
         Ok(losses) => losses.map(|losses| format!("{} has lost changes: {losses}", path.display())),
         Err(error) => (error == Errno::NOTCONN).then(|| dead(path)),
     }
 }
 
+fn ask_if_clean(path: &Path) -> rustix::io::Result<bool> {
+    Ok(rustix::fs::getxattr(path, dfs_fuse::internal::CLEAN_ATTRIBUTE, &mut [0; 1][..])? == 1)
+}
+
+fn pending_warning(path: &Path) -> Option<String> {
+    (ask_if_clean(path) == Ok(false)).then(|| {
+        format!(
+            "{} may have pending changes; leave this machine on for a minute, until the mount process has stored them or \
+             kept them for the next mount",
+            path.display()
+        )
+    })
+}
+
 fn dead(path: &Path) -> String {
     format!("the mount process of {} had died; changes that were not synced may be lost", path.display())
 }
 
-/// Runs `loss_warning` in another process, for the same reason as `store`.
-async fn probe(path: &Path) -> Option<String> {
+/// Collects the warnings in another process, for the same reason as `store`.
+async fn probe(path: &Path, is_forced: bool) -> Option<String> {
     let mut command = Command::new("/proc/self/exe");
-    command.args(["umount", "--probe", "--"]).arg(path).stdin(Stdio::null()).kill_on_drop(true);
+    command.args(["umount", "--probe"]).args(is_forced.then_some("--force")).arg("--").arg(path);
+    command.stdin(Stdio::null()).kill_on_drop(true);
     let output = tokio::time::timeout(PROBE_WAIT, command.output()).await.ok()?.ok()?;
     (!output.stdout.is_empty()).then(|| String::from_utf8_lossy(&output.stdout).trim_end().to_owned())
 }
@@ -153,9 +167,7 @@ fn lost(message: String, losses: String) -> Failure {
 /// Fails only if changes are still pending. The mount reports a loss by failing one sync, so a second one decides.
 fn flush(path: &Path) -> Result {
     // A sync must open the directory, which needs the leader even if nothing is pending.
-    if rustix::fs::getxattr(path, dfs_fuse::internal::CLEAN_ATTRIBUTE, &mut [0; 1][..]) == Ok(1)
-        && losses(path).is_none()
-    {
+    if ask_if_clean(path) == Ok(true) && losses(path).is_none() {
         return Ok(());
     }
     mounts::store(path).or_else(|failure| if losses(path).is_some() { mounts::store(path) } else { Err(failure) })

@@ -11,7 +11,7 @@ use crate::context::Context;
 use crate::text::{escape, plural};
 
 /// The leader cannot tell a mount that was stopped during an outage from one that was killed.
-const KEPT: &str = "; if it was stopped in order, it has kept them, and stores them when it is mounted again";
+const KEPT: &str = "; if it was only stopped, mount it again instead of clearing this warning, and it stores them";
 
 /// Empty for a restricted key.
 pub async fn ask(dfs: &Dfs) -> Vec<LostChanges> {

@@ -6,7 +6,7 @@ mkdir -p /run/systemd/system mnt
 printf '#!/bin/sh\necho stopping\n' >/run/program/systemctl
 chmod +x /run/program/systemctl
 
-mount_with() { dfs -q mount -o "recovery=$SITE/recovery,$1" mnt; }
+mount_with() { dfs -q mount -o "recovery=$SITE/recovery,$1" --pid-file mount.pid mnt; }
 has_steps() { [ "$(wc -l <"$1")" -ge 10 ]; }
 start_programs() {
     mkdir "mnt/$1" "$1"
@@ -48,7 +48,7 @@ refused 1 'kept for the next mount' dfs umount mnt
 grep -qx kept recovery/*/*-file
 grep -q 'acknowledged changes are kept in' /var/log/dfs-mount-*.log
 dfs -q up
-eventually prints 'mounted again' env COLUMNS=300 dfs status
+eventually prints 'mount it again' env COLUMNS=300 dfs status
 mount_with ro
 dfs umount mnt
 test -e recovery/*/replay
@@ -57,4 +57,20 @@ test "$(cat mnt/alone/last/file)" = kept
 expect_no_loss alone
 test -z "$(ls recovery)"
 eventually dfs status --check
-dfs umount mnt
+
+# A forced unmount warns of pending changes, and the next mount warns of those that conflict.
+dfs -q mkdir /forced
+mkdir mnt/forced/own
+echo first >mnt/forced/own/first
+exec 3<mnt/forced/own
+kill -KILL "$(cat dfs-data/dn1.pid)" "$(cat dfs-data/nn1.pid)"
+echo ours >/dev/fd/3/both
+exec 3<&-
+refused 0 'leave this machine on' dfs umount --force mnt
+eventually test ! -e mount.pid
+dfs -q up
+echo theirs >both
+dfs -q put both /forced/own/both
+refused 0 'has lost changes' dfs mount -o "recovery=$SITE/recovery" mnt
+test "$(cat mnt/forced/own/both)" = theirs
+grep -qx ours recovery/*/*-both
