@@ -4,7 +4,7 @@
 //! log, the file system keeps what was made durable and forgets everything else, which is what the power of a
 //! machine does. Then the process is killed, so that nothing of its memory helps either.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
@@ -115,7 +115,10 @@ pub(super) fn unmount(folder: &Path) -> Result<()> {
             Err(Errno::BUSY) => Ok(false),
             done => Ok(done.map(|()| true)?),
         });
-    done.with_context(|| folder.display().to_string())
+    // A mount namespace that another test has created meanwhile has a copy of the mount, and the next mount would get the
+    // same file system, which is shut down. Removing the mount point detaches all copies.
+    let detached = done.and_then(|()| Ok(fs::remove_dir(folder).and_then(|()| fs::create_dir(folder))?));
+    detached.with_context(|| folder.display().to_string())
 }
 
 #[cfg(test)]
@@ -126,7 +129,7 @@ mod tests {
     fn a_folder_that_is_no_mount_of_its_own_is_no_disk_to_shut_down() {
         let dir = tempfile::tempdir().unwrap();
         let node = dir.path().join("nn1");
-        std::fs::create_dir(&node).unwrap();
+        fs::create_dir(&node).unwrap();
         let Err(error) = Disk::open(&node) else { panic!("the machine's own disk would be shut down") };
         assert!(format!("{error:#}").contains("no file system is mounted there"), "{error:#}");
     }
