@@ -30,12 +30,12 @@ if ((boot == 1)); then
 else
     step "check the work of boot $((boot - 1))"
     eventually systemctl -q is-active mnt.mount
-    missing=$(python3 -S /test/accidents.py check "/mnt/$((boot - 1))" "/root/$((boot - 1))")
+    missing=$(python3 -S /test/accidents.py check "/mnt/$((boot - 1))" "$PWD/$((boot - 1))")
     [ -z "$missing" ] || { echo "$missing" >&2 && false; }
     eventually dfs status --check
     test -z "$(ls /var/lib/dfs-recovery 2>/dev/null || true)"
     if ((boot < 4)); then
-        test -z "$(grep -rh error "/root/$((boot - 1))" || true)"
+        test -z "$(grep -rh error "$PWD/$((boot - 1))" || true)"
     else
         grep -q 'replayed the changes that an earlier mount kept' /var/log/dfs-mount-mnt.log
         touch /test/passed
@@ -44,13 +44,13 @@ else
 fi
 
 # The programs are ordered like login sessions, and work for three more seconds after the shutdown has begun.
-mkdir "/mnt/$boot" "/root/$boot"
-touch "/root/$boot/after"
+mkdir "/mnt/$boot" "$PWD/$boot"
+touch "$PWD/$boot/after"
 for program in "${programs[@]}"; do
     systemd-run -q --unit "$program" -p After=systemd-user-sessions.service -p ExecStop='/bin/sleep 3' \
-        sh -c "python3 -S /test/accidents.py run $program /mnt/$boot /root/$boot; exit"
+        sh -c "python3 -S /test/accidents.py run $program /mnt/$boot $PWD/$boot; exit"
 done
-has_steps() { [ "$(wc -l <"/root/$boot/$1")" -ge 20 ]; }
+has_steps() { [ "$(wc -l <"$PWD/$boot/$1")" -ge 20 ]; }
 for program in "${programs[@]}"; do eventually has_steps "$program"; done
 
 case $boot in
