@@ -272,16 +272,17 @@ async fn a_commit_does_not_move_the_ctime() {
 }
 
 #[tokio::test]
-async fn names_go_ahead_if_datanodes_accept_nothing_and_the_bytes_follow() {
-    let cluster = Cluster::start(3).await;
+async fn names_wait_for_closed_files_while_the_datanodes_accept_nothing() {
+    let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
     let dfs =
         cluster.client_with(dfs_client::Options { hard: true, op_deadline: Duration::from_secs(1), ..behind() }).await;
     let directory = private_directory(&dfs).await;
     cluster.datanodes.iter().for_each(|node| node.faults.lock().refuse_appends = true);
     write(&dfs, directory, "file", &pattern(1, 100)).await.unwrap();
-    dfs.sync_names().await.unwrap();
-    assert_eq!(cluster.namenode.files()["/own/file"].size_bytes, 0);
+    write(&dfs, directory, "DONE", &pattern(1, 0)).await.unwrap();
+    assert!(tokio::time::timeout(Duration::from_secs(3), dfs.sync_names()).await.is_err());
+    assert_eq!(cluster.namenode.files().keys().find(|path| path.starts_with("/own/")), None);
     cluster.datanodes.iter().for_each(|node| node.faults.lock().refuse_appends = false);
-    dfs.store_all().await.unwrap();
+    dfs.sync_names().await.unwrap();
     assert!(read_elsewhere(&cluster, "/own/file").await == pattern(1, 100));
 }

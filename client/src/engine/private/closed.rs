@@ -24,9 +24,6 @@ use crate::rights::delegations::Kind;
 /// The pause before the next attempt, if the first close in the queue had nothing to commit yet.
 const RETRY: Duration = Duration::from_millis(5);
 
-/// The pause before the next attempt, if a batch with required closes could not be prepared.
-const REQUIRED_RETRY: Duration = Duration::from_millis(100);
-
 /// A close in the queue whose file has uncommitted bytes.
 struct Pending {
     close: Close,
@@ -171,14 +168,8 @@ impl Client {
                     commit = Some(joint).filter(|joint| !joint.is_empty());
                 }
                 Err(error) => {
-                    // Other clients may be waiting for the names, and removals may be what frees space.
-                    warn!(%error, "cannot upload the data of closed files; sending the namespace changes without it");
-                    self.private.state.write().drop_optional_closes();
-                    if closed.iter().any(|pending| pending.close.is_required) {
-                        // The next attempt has only the closes whose bytes are durable already.
-                        tokio::time::sleep(REQUIRED_RETRY).await;
-                        return Ok(());
-                    }
+                    warn!(%error, "the datanodes do not accept the data of closed files; later changes wait for it");
+                    return Err(error);
                 }
             }
         }

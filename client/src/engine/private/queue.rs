@@ -227,11 +227,6 @@ impl Queue {
         true
     }
 
-    pub fn drop_optional_closes(&mut self) {
-        self.closes.retain(|close| close.is_required);
-        self.last_closes = self.closes.iter().map(|close| (close.inode, close.position)).collect();
-    }
-
     /// Removes these steps, and the closes of their files. Not while steps are being sent.
     pub fn withdraw(&mut self, dependents: &Dependents) {
         let exists = |inode: &InodeId| !dependents.uncreated.contains_key(inode);

@@ -34,12 +34,6 @@ impl State {
         Sending { count: self.queue.count_up_to(reach).min(sending.count), reach, ..sending }
     }
 
-    /// Stops ordering the steps behind the closes that are not required. Their files are committed on their own.
-    pub fn drop_optional_closes(&mut self) {
-        self.queue.drop_optional_closes();
-        self.drain(0, 0);
-    }
-
     /// The leader has refused this batch, possibly because of the data of one of its files.
     pub fn rejected(&mut self, sending: Sending) {
         self.rejected_up_to = sending.reach;

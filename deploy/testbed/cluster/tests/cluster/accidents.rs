@@ -60,7 +60,14 @@ fn programs_lose_nothing_in_the_variants_of_the_accidents() {
 #[test]
 fn a_mount_that_is_cut_off_causes_no_wrong_read() {
     promised("No client sees a name without its data, or old data after its lease. It waits, or fails.");
-    run(&["-o", "deadline=4s"], cases![a_closed_file_is_not_taken_for_empty, an_open_file_is_not_read_after_the_lease]);
+    run(
+        &["-o", "deadline=4s"],
+        cases![
+            a_closed_file_is_not_taken_for_empty,
+            an_open_file_is_not_taken_for_empty,
+            an_open_file_is_not_read_after_the_lease
+        ],
+    );
 }
 
 fn run(options: &[&str], cases: &[Case]) {
@@ -229,9 +236,33 @@ fn a_closed_file_is_not_taken_for_empty(bed: &Bed) {
     let outage = cut_client(&network, &bed.cluster.datanodes());
     fs::create_dir(&here).unwrap();
     fs::write(here.join("out"), "result").unwrap();
+    File::create(here.join("DONE")).unwrap();
+    expect_errno(fs::read(there.join("out")), Errno::TIMEDOUT);
+    expect_errno(fs::metadata(there.join("DONE")), Errno::TIMEDOUT);
+    let listed = bed.cluster.output(["ls", "/job"]).unwrap();
+    let said = String::from_utf8_lossy(&listed.stderr);
+    assert!(!listed.status.success() && said.contains("/mnt1") && !said.contains("leader"), "{listed:?}");
+
+    bed.cluster.signal("m1", Signal::TERM).unwrap();
+    wait_until("the mount ends", || !bed.cluster.is_running("m1"));
+    await_expiry(bed);
+    assert_eq!(fs::read_dir(&there).unwrap().count(), 0);
+    outage.undo().unwrap();
+    bed.cluster.start("m1").unwrap();
+    wait_until("the next mount stores the marker", || there.join("DONE").exists());
+    assert_eq!(fs::read_to_string(there.join("out")).unwrap(), "result");
+}
+
+fn an_open_file_is_not_taken_for_empty(bed: &Bed) {
+    let network = Network::of(&bed.cluster).unwrap();
+    let (here, there) = (bed.mount().join("running"), bed.cluster.mount(1).join("running"));
+    let outage = cut_client(&network, &bed.cluster.datanodes());
+    fs::create_dir(&here).unwrap();
+    let mut file = File::create(here.join("out")).unwrap();
+    file.write_all(b"result").unwrap();
     wait_until("the other mount sees the name", || fs::read_dir(&there).is_ok_and(|entries| entries.count() == 1));
     expect_errno(fs::read(there.join("out")), Errno::TIMEDOUT);
-    let cat = bed.cluster.output_within(["cat", "/job/out"], Duration::from_secs(3)).unwrap();
+    let cat = bed.cluster.output_within(["cat", "/running/out"], Duration::from_secs(3)).unwrap();
     assert!(!cat.status.success(), "{cat:?}");
     outage.undo().unwrap();
     wait_until("the data arrives", || fs::read(there.join("out")).is_ok());
