@@ -251,7 +251,7 @@ impl Mount {
             abandon_pending(&self.dfs).await;
         }
         let closed = closed
-            .context("cannot reach the cluster, so the session was not closed")
+            .map_err(|_| anyhow::anyhow!("cannot reach the cluster, so the session was not closed"))
             .and_then(|closed| closed.context("written data could not be stored; the log names the files"));
         let reports = [(EXIT_KEPT, kept), (EXIT_REPORT, loss_summary(&self.dfs))];
         let reports = reports.into_iter().filter_map(|(start, text)| Some(format!("{start}{}", text?)));

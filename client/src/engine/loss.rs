@@ -1,11 +1,12 @@
 //! Records acknowledged changes that the client could not store, until the programs and an administrator know of them.
 //! See `namenode/CONSISTENCY.md`, section 6.6.
 //!
-//! `paths` names the files, `folder` keeps their data on the local disk, and `replay` stores the pending changes of an
-//! expired session. `kept` leaves them to the next mount if this one ends first. `restart` carries the losses over to the
+//! `paths` names the files, and `folder` keeps their data on the local disk. `expiry` takes the pending changes of an
+//! expired session, and `replay` stores them. `kept` leaves them to the next mount if this one ends first. `restart` carries the losses over to the
 //! next process of a mount, and `activity` tells the leader whether anything is pending.
 
 pub(crate) mod activity;
+mod expiry;
 mod folder;
 mod kept;
 mod known;
@@ -88,7 +89,7 @@ pub(crate) struct Losses {
     /// other lock.
     pub dropping: ReentrantMutex<()>,
     tally: Mutex<Tally>,
-    /// The number of replays in progress.
+    /// The number of replays in progress. Each change that they finish also wakes the receivers.
     replays: watch::Sender<usize>,
     /// The process is about to end, so replays record their changes as lost.
     abandoned: CancellationToken,
@@ -122,6 +123,8 @@ pub(crate) struct Unsaved {
     pieces: Vec<(u64, Bytes)>,
     /// The offsets of the pieces that the leader may have committed.
     in_doubt: Vec<u64>,
+    /// The mtimes of the commit and the journal records that the leader may have applied.
+    sent_times: Vec<Timestamp>,
     /// The file's size with the pieces.
     size_bytes: u64,
     /// The attributes under which the pieces were written, and without them.
@@ -248,6 +251,7 @@ impl Client {
             file: file.clone(),
             pieces: inner.writes.overlay(0, u64::MAX),
             in_doubt: inner.writes.in_doubt(),
+            sent_times: inner.writes.sent_times().to_vec(),
             size_bytes: inner.merged_attr().size_bytes,
             attr: inner.attr.clone(),
             opener: inner.opener(true),

@@ -56,6 +56,9 @@ const GATHER_MAX: usize = 64 << 10;
 /// How often bytes that somebody waits for may be overwritten before the next write has to let them through.
 const HEIRS_MAX: u32 = 64;
 
+/// The leader can have the last note that was synced, or one of the few attempts after it.
+const SENT_TIMES_MAX: usize = 8;
+
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub(crate) struct UploadId(pub u64);
 
@@ -110,6 +113,8 @@ pub(crate) struct WriteState {
     /// The note on its way, unless a commit has begun since: that makes it worth nothing.
     noting: Option<(UploadId, Mark)>,
     promises: Promises,
+    /// The write times in the latest notes and commits since the last confirmed commit.
+    sent_times: Vec<Timestamp>,
 }
 
 #[derive(Debug)]
@@ -366,6 +371,20 @@ impl WriteState {
             Place::Dirty | Place::Uploading(_) => false,
         };
         self.segments.iter().filter(|(_, segment)| is_in_doubt(segment.place)).map(|(offset, _)| *offset).collect()
+    }
+
+    /// The mtimes that the file can have from a commit without a reply, or from its journal. Unlike `in_doubt`, they outlast
+    /// newer writes.
+    pub fn sent_times(&self) -> &[Timestamp] {
+        &self.sent_times
+    }
+
+    fn note_sent_time(&mut self) {
+        let Some(time) = self.mtime().filter(|time| self.sent_times.last() != Some(time)) else { return };
+        if self.sent_times.len() == SENT_TIMES_MAX {
+            self.sent_times.remove(0);
+        }
+        self.sent_times.push(time);
     }
 
     /// The next upload that is due, if any. Short runs go together as far as they make up no long one: what an upload

@@ -141,9 +141,10 @@ impl Cluster {
             NoteReader::default().take(told, &mut |noted| notes.push(noted));
         }
         let current = notes.iter().filter(|noted| noted.note.version >= version);
+        let mtime = current.clone().map(|noted| noted.note.mtime).max();
         let extents: ExtentSet = current.flat_map(|noted| noted.extents(chunk)).collect();
         let extents = extents.iter().copied().collect();
-        self.namenode.apply(Body::RollForward { inode, chunk, version, extents, mtime: None }).unwrap();
+        self.namenode.apply(Body::RollForward { inode, chunk, version, extents, mtime }).unwrap();
     }
 
     /// Bytes that the datanodes have, each replica by itself.
@@ -445,12 +446,19 @@ impl Namenode {
 
     /// All that has a name in the rows, by path.
     pub fn files(&self) -> BTreeMap<String, Attr> {
-        let (rows, mut files) = (self.rows.lock(), BTreeMap::new());
-        let asker = Asker { caller: &Caller::ROOT, session: SessionId(1), holder: NodeId(500), now: now() };
+        let (mut rows, mut files, mut session) = (self.rows.lock().clone(), BTreeMap::new(), SessionId(1));
+        if rows::session(&rows, session).unwrap().is_none() {
+            let body = Body::OpenSession { description: String::new(), holder: NodeId(500) };
+            let applied = apply(&rows, &[Command { now: now(), body }]).unwrap();
+            let [Ok(Reply::Session(grant))] = &applied.outcomes[..] else { panic!("{:?}", applied.outcomes) };
+            session = grant.session;
+            rows.write(applied.changes);
+        }
+        let asker = Asker { caller: &Caller::ROOT, session, holder: NodeId(500), now: now() };
         let mut pages = vec![(String::new(), InodeId::ROOT, 0)];
         while let Some((path, inode, after)) = pages.pop() {
             let query = Query::ReadDir { inode, after, limit: 100, attrs: true };
-            let answer = query::answer(&*rows, &asker, &query, &|_| Liveness::Live).unwrap();
+            let answer = query::answer(&rows, &asker, &query, &|_| Liveness::Live).unwrap();
             let Ok(Answer::Page(page)) = answer else { panic!("{answer:?}") };
             pages.extend(page.entries.last().map(|last| (path.clone(), inode, last.cookie)));
             for entry in page.entries {
@@ -511,6 +519,11 @@ impl Namenode {
     /// times out opens another.
     pub fn first_writer(&self) -> SessionId {
         *self.first_writer.get().expect("no client has changed anything")
+    }
+
+    pub fn expire_all(&self) {
+        let sessions = (1..100).map(SessionId).collect();
+        self.apply(Body::ExpireSessions { sessions }).unwrap();
     }
 
     pub fn expire(&self, session: SessionId) {

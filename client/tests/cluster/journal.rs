@@ -11,7 +11,7 @@ use super::fake::{Cluster, Faults};
 use super::{behind, create, pattern, read_elsewhere};
 
 /// Syncs small writes until the file has a journal. The session of its client.
-async fn sync_until_journaled(cluster: &Cluster, file: &File) -> SessionId {
+pub async fn sync_until_journaled(cluster: &Cluster, file: &File) -> SessionId {
     let journaled = async {
         loop {
             if let Some(session) = cluster.namenode.journal_session(file.inode()) {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,8 +15,9 @@ use dfs_proto::{ErrorKind, InodeId, SessionId, SetAttr, Timestamp};
 use tempfile::TempDir;
 
 use crate::fake::Cluster;
+use crate::journal::sync_until_journaled;
 use crate::private::{private_directory, rename, write};
-use crate::{ROOT, behind, name, read_elsewhere};
+use crate::{ROOT, behind, create, name, pattern, read_elsewhere};
 
 /// Short, so that a test can wait for its end.
 const LEASE: Duration = Duration::from_secs(3);
@@ -91,6 +93,16 @@ async fn disconnect(cluster: &Cluster) {
     // The leader would not end the session earlier.
     tokio::time::sleep(LEASE).await;
     cluster.namenode.expire(cluster.namenode.first_writer());
+}
+
+async fn until(what: &str, condition: impl Fn() -> bool) {
+    let mut looks = tokio::time::interval(Duration::from_millis(10));
+    let reached = async {
+        while !condition() {
+            looks.tick().await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), reached).await.expect(what);
 }
 
 async fn chmod(dfs: &Dfs, inode: InodeId, mode: u16) {
@@ -181,14 +193,124 @@ async fn a_batch_whose_reply_was_lost_is_not_applied_twice() {
     mount.rename("log", "log.1").await;
     *cluster.namenode.swallow.lock() = 1000;
     drop(held);
-    while !cluster.namenode.files().keys().any(|path| path.ends_with("new")) {
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    until("the batch is applied", || cluster.namenode.files().contains_key("/own/new")).await;
     cluster.namenode.expire(cluster.namenode.first_writer());
     *cluster.namenode.swallow.lock() = 0;
 
     mount.dfs.store_all().await.unwrap();
     expect(&cluster, &[("new", "new"), ("log.1", "log"), ("log.2", "log.1")]).await;
+}
+
+/// A database writes the same pages in each transaction.
+#[tokio::test]
+async fn the_mounts_own_journal_is_no_conflict_after_its_data_was_overwritten() {
+    for other_writes in [false, true] {
+        let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
+        let mount = Mount::start(&cluster, &[], false).await;
+        let file = create(&mount.dfs, "database").await;
+        let session = sync_until_journaled(&cluster, &file).await;
+        let held = cluster.namenode.commits.write().await;
+        file.write(0, pattern(1, 100)).await.unwrap();
+        file.sync().await.unwrap();
+        file.write(0, pattern(2, 100)).await.unwrap();
+        *cluster.namenode.unheard.lock() = Some(session);
+        cluster.namenode.expire(session);
+        cluster.roll_forward(file.inode());
+        drop(held);
+        if other_writes {
+            let theirs = cluster.client().await.open(&ROOT, file.inode(), OpenMode::WRITE).await.unwrap();
+            theirs.write(0, pattern(3, 100)).await.unwrap();
+            theirs.close().await.unwrap();
+        }
+        *cluster.namenode.unheard.lock() = None;
+
+        assert_eq!(file.flush().await.is_err(), other_writes);
+        assert!(read_elsewhere(&cluster, "/database").await == pattern(if other_writes { 3 } else { 2 }, 100));
+    }
+}
+
+#[tokio::test]
+async fn a_commit_whose_reply_was_lost_is_no_conflict_after_its_data_was_overwritten() {
+    let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
+    let mount = Mount::start(&cluster, &[], false).await;
+    let file = create(&mount.dfs, "database").await;
+    file.write(0, Bytes::from("old")).await.unwrap();
+    let held = cluster.namenode.commits.write().await;
+    until("the commit arrives", || cluster.namenode.commits_waiting.load(Ordering::SeqCst) > 0).await;
+    *cluster.namenode.swallow.lock() = u32::MAX;
+    drop(held);
+    until("the commit is applied", || cluster.namenode.attr(file.inode()).size_bytes > 0).await;
+    file.write(0, Bytes::from("new")).await.unwrap();
+    cluster.namenode.expire(cluster.namenode.first_writer());
+    *cluster.namenode.swallow.lock() = 0;
+
+    file.flush().await.unwrap();
+    assert_eq!(read_elsewhere(&cluster, "/database").await, "new".as_bytes());
+}
+
+#[tokio::test]
+async fn a_replay_stores_the_data_of_a_file_before_any_later_name() {
+    let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
+    let mount = Mount::start(&cluster, &[], false).await;
+    let held = (cluster.namenode.sequences.write().await, cluster.namenode.commits.write().await);
+    mount.write("tmp", "result").await;
+    mount.rename("tmp", "out").await;
+    mount.write("DONE", "done").await;
+    *cluster.namenode.crash_points.lock() = Some(Vec::new());
+    cluster.namenode.expire(cluster.namenode.first_writer());
+    drop(held);
+
+    mount.dfs.store_all().await.unwrap();
+    let points = cluster.namenode.crash_points.lock().take().unwrap();
+    let sizes: Vec<_> = points.iter().filter_map(|files| Some(files.get("/own/out")?.size_bytes)).collect();
+    assert!(!sizes.is_empty() && sizes.iter().all(|size| *size == 6), "{sizes:?}");
+}
+
+#[tokio::test]
+async fn a_replay_creates_no_name_until_the_datanodes_accept_data() {
+    let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
+    let mount = Mount::start(&cluster, &[], false).await;
+    let held = (cluster.namenode.sequences.write().await, cluster.namenode.commits.write().await);
+    mount.write("out", "result").await;
+    cluster.datanodes.iter().for_each(|node| node.faults.lock().refuse_appends = true);
+    cluster.namenode.expire(cluster.namenode.first_writer());
+    drop(held);
+
+    assert!(tokio::time::timeout(Duration::from_secs(3), mount.dfs.sync_names()).await.is_err());
+    assert!(!cluster.namenode.files().contains_key("/own/out"));
+    cluster.datanodes.iter().for_each(|node| node.faults.lock().refuse_appends = false);
+    mount.dfs.store_all().await.unwrap();
+    expect(&cluster, &[("out", "result")]).await;
+}
+
+#[tokio::test]
+async fn a_replay_continues_after_its_own_session_has_expired() {
+    for loses_reply in [false, true] {
+        let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
+        let (mount, namenode) = (Mount::start(&cluster, &["saved"], false).await, &cluster.namenode);
+        let (sequences, commits) = (namenode.sequences.write().await, namenode.commits.write().await);
+        mount.write("tmp", "new text").await;
+        mount.rename("tmp", "saved").await;
+        mount.write("last", "last").await;
+        namenode.expire(namenode.first_writer());
+        drop(sequences);
+        until("the replay creates a file", || namenode.files().contains_key("/own/tmp")).await;
+        if loses_reply {
+            until("the commit arrives", || namenode.commits_waiting.load(Ordering::SeqCst) > 0).await;
+            *namenode.swallow.lock() = u32::MAX;
+            drop(commits);
+            until("the commit is applied", || namenode.files()["/own/tmp"].size_bytes > 0).await;
+            namenode.expire_all();
+            *namenode.swallow.lock() = 0;
+        } else {
+            until("the commit arrives", || namenode.commits_waiting.load(Ordering::SeqCst) > 0).await;
+            namenode.expire_all();
+            drop(commits);
+        }
+
+        mount.dfs.store_all().await.unwrap();
+        expect(&cluster, &[("saved", "new text"), ("last", "last")]).await;
+    }
 }
 
 #[tokio::test]

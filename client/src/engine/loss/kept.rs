@@ -14,8 +14,9 @@ use tokio::task::spawn_blocking;
 use tracing::{error, warn};
 
 use super::Mount;
+use super::expiry::{Replaying, expired};
 use super::folder::Folder;
-use super::replay::{Failed, Pending, Replaying};
+use super::replay::{Failed, Locks, Pending};
 use crate::cluster::session::Session;
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
@@ -124,14 +125,19 @@ impl Client {
         let replaying = Replaying::begin(self);
         tokio::spawn(async move {
             let mount = replaying.0.clone();
-            let helper = match mount.second_client(true) {
+            let helper = match mount.second_client() {
                 Ok(helper) => helper,
                 Err(error) => return error!(%error, "cannot store the changes in {}", kept.folder.display()),
             };
             let replay = async {
                 mount.await_recovered_cluster().await;
-                let has_lost_locks = end_session(&helper, &kept.record.header).await.is_err();
-                kept.pending.replay(&helper, has_lost_locks).await
+                let header = &kept.record.header;
+                let locks = match end_session(&helper, header).await {
+                    Ok(()) if header.locks.as_ref().is_some_and(Vec::is_empty) => Locks::None,
+                    Ok(()) => Locks::Reclaimed,
+                    Err(_) => Locks::Lost,
+                };
+                kept.pending.replay(&mount, &helper, locks).await
             };
             if let Some(failed) = mount.losses.abandoned.run_until_cancelled(Box::pin(replay)).await {
                 mount.finish_kept(kept, failed).await;
@@ -146,7 +152,7 @@ impl Client {
         let mut lost = 0;
         let mut report = |what: &str, cause: &Error| {
             lost += 1;
-            self.private.fail_next_sync(self.losses.record(what, &super::replay::expired(cause)));
+            self.private.fail_next_sync(self.losses.record(what, &expired(cause)));
         };
         for (index, cause) in &failed.steps {
             if let Some(what) = &record.steps[*index].what {

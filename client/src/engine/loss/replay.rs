@@ -1,31 +1,24 @@
 //! Stores the pending changes of a mount whose session has expired, unless another client has changed the same files.
-//! A second client without caches repeats them as ordinary requests, while the mount's own requests wait.
+//! A second client without caches repeats them one by one as ordinary requests, so other clients see them in their order.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use dfs_proto::internal::{PREVIOUS_RULES, Qualifier};
 use dfs_proto::limits::SEQUENCE_MAX;
-use dfs_proto::msg::admin::{AdminReply, AdminRequest};
-use dfs_proto::msg::backup::{BackupReply, BackupRequest};
-use dfs_proto::msg::meta::{Answer, MetaReply, MetaRequest, Op, OpReply, Query, RenameMode, Step};
+use dfs_proto::msg::meta::{Answer, Op, OpReply, Query, RenameMode, Step};
 use dfs_proto::xattr::{ACCESS_ACL, DEFAULT_ACL};
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name, SessionId};
-use futures::future::join_all;
-use tracing::{info, warn};
 
 use super::Unsaved;
 use super::known::Known;
-use crate::cluster::leader::ATTEMPT;
-use crate::cluster::session::{Session, session_lost};
-use crate::config::{ClusterConfig, NodeAddr, Options};
-use crate::deadline::Deadline;
 use crate::engine::client::Client;
-use crate::engine::locks::reclaim::Reclaim;
 use crate::engine::open::Handle;
 use crate::engine::private::Unsent;
 use crate::error::{Error, Result, unexpected_answer};
+use crate::inode::dirty::Lane;
 use crate::mode::OpenMode;
 
 const SET_ID_BITS: u16 = 0o6000;
@@ -34,26 +27,18 @@ const SET_ID_BITS: u16 = 0o6000;
 const NUMBERED_RULES: u32 = 9;
 const _: () = assert!(NUMBERED_RULES > PREVIOUS_RULES);
 
-/// Files that are written before the replay waits for their commit.
-const WRITTEN_MAX: usize = 256;
+/// How often the replay tries one change if its own session keeps expiring.
+const ATTEMPTS_MAX: usize = 4;
 
-/// How often a replay asks whether safe mode has ended. The mount's calls wait meanwhile.
-const SAFE_MODE_POLL: Duration = Duration::from_millis(500);
+/// The pause before the replay asks for a chunk again.
+const RETRY: Duration = Duration::from_millis(500);
 
-/// While it lives, the mount's requests wait.
-pub(super) struct Replaying(pub Arc<Client>);
-
-impl Replaying {
-    pub fn begin(client: &Arc<Client>) -> Replaying {
-        client.losses.replays.send_modify(|count| *count += 1);
-        Replaying(client.clone())
-    }
-}
-
-impl Drop for Replaying {
-    fn drop(&mut self) {
-        self.0.losses.replays.send_modify(|count| *count -= 1);
-    }
+/// What has become of the advisory locks that programs held in the expired session.
+#[derive(Clone, Copy)]
+pub(super) enum Locks {
+    None,
+    Reclaimed,
+    Lost,
 }
 
 /// The changes of a session that the leader may lack.
@@ -64,139 +49,26 @@ pub(super) struct Pending {
 }
 
 impl Pending {
-    pub async fn replay(&self, helper: &Arc<Client>, has_lost_locks: bool) -> Failed {
-        let known = Known::new(&self.steps, &self.files);
-        Replay::new(helper, self.session, &self.files, known).run(&self.steps, has_lost_locks).await
-    }
-}
-
-/// Programs get `EIO` for a change that a replay has lost, whatever the cause.
-pub(super) fn expired(cause: &Error) -> Error {
-    Error::new(ErrorKind::SessionExpired, format!("the session expired, and {cause}"))
-}
-
-impl Client {
-    /// Forgets the session, and empties the queue and the write buffer. The caller holds `Losses::dropping`.
-    pub(super) fn take_pending(self: &Arc<Self>, session: SessionId) -> Pending {
-        self.sessions.forget(session);
-        self.watch.session_over();
-        let steps = self.private.take_unsent(session);
-        let mut files = BTreeMap::new();
-        self.abandon_writes(&session_lost(), |file| drop(files.insert(file.inode, self.take_unsaved(file))));
-        self.files.session_over();
-        files.retain(|_, unsaved| !unsaved.pieces.is_empty());
-        Pending { session, steps, files }
-    }
-
-    /// Ends the mount's session. In the background, it reclaims the locks and replays the pending changes. The caller holds
-    /// `Losses::dropping`.
-    pub(crate) fn expire_and_replay(self: &Arc<Self>, session: &Session) {
-        let replaying = Replaying::begin(self);
-        let reclaim = Reclaim::begin(self, session.id());
-        self.losses.activity.take_over(session.id());
-        let pending = self.take_pending(session.id());
-        let has_changes = !pending.steps.is_empty() || !pending.files.is_empty();
-        if !has_changes && reclaim.is_none() {
-            return;
+    pub async fn replay(&self, mount: &Client, helper: &Arc<Client>, locks: Locks) -> Failed {
+        let (expired, files, known) = (self.session, &self.files, Known::new(&self.steps, &self.files));
+        let (first_session, numbers, untouched, lost_links, failed, outage) = Default::default();
+        let client = helper;
+        Replay {
+            mount,
+            client,
+            expired,
+            first_session,
+            locks,
+            files,
+            known,
+            numbers,
+            untouched,
+            lost_links,
+            failed,
+            outage,
         }
-        tokio::spawn(async move {
-            let (mount, mut has_lost_locks) = (replaying.0.clone(), false);
-            if let Some(reclaim) = reclaim {
-                let reclaiming = mount.stopped.run_until_cancelled(Box::pin(reclaim.run(&mount)));
-                has_lost_locks = mount.losses.abandoned.run_until_cancelled(reclaiming).await.flatten().unwrap_or(true);
-            }
-            if !has_changes {
-                return;
-            }
-            let helper = mount.second_client(mount.options.hard);
-            let replay = async {
-                let client = helper.as_ref().map_err(Error::clone)?;
-                mount.await_recovered_cluster().await;
-                Ok(pending.replay(client, has_lost_locks).await)
-            };
-            let ended = || Err(Error::new(ErrorKind::Unavailable, "the mount ended before the change was stored"));
-            let outcome = mount.losses.abandoned.run_until_cancelled(Box::pin(replay)).await.unwrap_or_else(ended);
-            let Pending { steps, files, .. } = pending;
-            let failed = outcome.unwrap_or_else(|error| Failed {
-                steps: (0..steps.len()).map(|index| (index, error.clone())).collect(),
-                files: files.keys().map(|inode| (*inode, error.clone())).collect(),
-            });
-            mount.replayed(&steps, files, failed);
-            drop(replaying);
-            if let Ok(client) = helper {
-                client.close().await;
-            }
-        });
-    }
-
-    /// Waits while the cluster is in the safe mode that follows a lost quorum. It does not wait after the restore of a
-    /// backup, because the pending changes belong to a later state of the files.
-    pub(super) async fn await_recovered_cluster(&self) {
-        let request = MetaRequest::Admin(AdminRequest::Backup(BackupRequest::SafeMode));
-        let mut has_warned = false;
-        while !self.stopped.is_cancelled() {
-            match self.group.call(&request, ATTEMPT, Deadline::after(ATTEMPT)).await {
-                Ok(MetaReply::Admin(reply)) if is_recovering(&reply) => {
-                    if !std::mem::replace(&mut has_warned, true) {
-                        warn!("the mount has pending changes, so its calls wait until the cluster leaves safe mode");
-                    }
-                }
-                Err(failed) if failed.error.kind.retryable() => {}
-                _ => return,
-            }
-            tokio::time::sleep(SAFE_MODE_POLL).await;
-        }
-    }
-
-    /// Waits until the pending changes of an expired session are stored or recorded as lost.
-    pub(crate) async fn await_replay(&self, deadline: Deadline) -> Result<()> {
-        if *self.losses.replays.borrow() == 0 {
-            return Ok(());
-        }
-        let mut replays = self.losses.replays.subscribe();
-        let ended = async move { drop(replays.wait_for(|count| *count == 0).await) };
-        Box::pin(deadline.bound("storing the changes of an expired session", ended)).await
-    }
-
-    pub(super) fn second_client(&self, hard: bool) -> Result<Arc<Client>> {
-        let members = self.group.targets().into_iter().enumerate().filter(|(index, _)| !self.group.is_gone(*index));
-        let member = |(index, target): (usize, dfs_rpc::Target)| NodeAddr {
-            id: target.node,
-            name: self.group.name(index),
-            addr: target.addr,
-        };
-        let config = ClusterConfig { namenodes: members.map(member).collect(), ..self.config.clone() };
-        let options = Options {
-            op_deadline: self.options.op_deadline.max(Options::default().op_deadline),
-            hard,
-            description: format!("recovery of {}", self.options.description),
-            network: self.options.network.clone(),
-            ..Options::default()
-        };
-        Client::new(&config, options)
-    }
-
-    fn replayed(&self, steps: &[Unsent], mut files: BTreeMap<InodeId, Unsaved>, failed: Failed) {
-        let _dropping = self.losses.dropping.lock();
-        let (stored_changes, stored_files) = (steps.len() - failed.steps.len(), files.len() - failed.files.len());
-        info!(stored_changes, stored_files, "replayed the pending changes of the expired session");
-        for (index, cause) in &failed.steps {
-            if let Some(error) = self.step_lost(&steps[*index], &expired(cause)) {
-                self.private.fail_next_sync(error);
-            }
-        }
-        for (inode, cause) in &failed.files {
-            let Some(unsaved) = files.remove(inode) else { continue };
-            {
-                let mut inner = unsaved.file.inner.lock();
-                inner.failures.note(expired(cause));
-                inner.lost_end = inner.lost_end.max(unsaved.size_bytes);
-            }
-            self.data_lost(unsaved, &expired(cause));
-        }
-        let lost: Vec<_> = failed.files.into_keys().collect();
-        self.losses.lock_owners().into_iter().for_each(|owners| owners.data_lost(&lost));
-        self.watch.lent.take_back_soon(lost);
+        .run(&self.steps)
+        .await
     }
 }
 
@@ -209,8 +81,12 @@ pub(super) struct Failed {
 
 /// Inode numbers are those of the expired session, except in requests and their answers.
 struct Replay<'a> {
+    mount: &'a Client,
     client: &'a Arc<Client>,
     expired: SessionId,
+    /// The session in which `client` began the replay.
+    first_session: Option<SessionId>,
+    locks: Locks,
     files: &'a BTreeMap<InodeId, Unsaved>,
     known: Known,
     /// The numbers of the inodes that the replay creates. `None` until it has.
@@ -219,14 +95,15 @@ struct Replay<'a> {
     untouched: HashMap<InodeId, bool>,
     /// Files that did not get a new hard link. The replay does not replace them, because the link may be their backup.
     lost_links: HashSet<InodeId>,
-    written: Vec<(InodeId, Handle)>,
     failed: Failed,
     /// Why nothing more is tried: the cluster has stopped answering, or a directory has lost its new permissions.
     outage: Option<Error>,
 }
 
-fn is_recovering(reply: &AdminReply) -> bool {
-    matches!(reply, AdminReply::Backup(BackupReply::SafeMode(Some(state))) if state.backup.is_empty())
+#[derive(Clone, Copy)]
+enum Change<'a> {
+    Data(&'a Unsaved),
+    Step(&'a Unsent),
 }
 
 fn conflict() -> Error {
@@ -260,18 +137,10 @@ fn restricts(op: &Op, attr: &Attr) -> bool {
     }
 }
 
-impl<'a> Replay<'a> {
-    fn new(
-        client: &'a Arc<Client>,
-        expired: SessionId,
-        files: &'a BTreeMap<InodeId, Unsaved>,
-        known: Known,
-    ) -> Replay<'a> {
-        let (numbers, untouched, lost_links, written, failed, outage) = Default::default();
-        Replay { client, expired, files, known, numbers, untouched, lost_links, written, failed, outage }
-    }
-
-    async fn run(mut self, steps: &[Unsent], has_lost_locks: bool) -> Failed {
+impl Replay<'_> {
+    async fn run(mut self, steps: &[Unsent]) -> Failed {
+        self.first_session = self.client.session(self.client.deadline()).await.ok().map(|session| session.id());
+        self.await_datanodes().await;
         let applied = self.applied(steps).await.unwrap_or_else(|error| {
             self.outage = Some(error);
             0
@@ -285,21 +154,18 @@ impl<'a> Replay<'a> {
         for (inode, unsaved) in self.files {
             if unsaved.is_removed && unsaved.is_open {
                 self.failed.files.insert(*inode, Error::new(ErrorKind::Stale, "the file has no name"));
-            } else if has_lost_locks && unsaved.is_open {
-                // A lock on any file may protect this one, and another client may have that lock now.
-                self.failed.files.insert(*inode, Error::new(ErrorKind::NoLocks, "the mount has lost its locks"));
+            } else if let Err(error) = self.require_locks(unsaved) {
+                self.failed.files.insert(*inode, error);
             } else if !made.contains(inode)
                 && !truncated.contains(inode)
                 && !self.failed.files.contains_key(inode)
-                && let Err(error) = self.write_existing(unsaved).await
+                && let Err(error) = self.apply(Change::Data(unsaved)).await
             {
-                self.note_outage(&error);
                 self.failed.files.insert(*inode, error);
             }
         }
         for (index, unsent) in steps.iter().enumerate().skip(applied) {
-            let Err(error) = self.step(unsent).await else { continue };
-            self.note_outage(&error);
+            let Err(error) = self.apply(Change::Step(unsent)).await else { continue };
             if let Op::Link { inode, .. } = unsent.step.op {
                 self.lost_links.insert(inode);
             }
@@ -314,8 +180,49 @@ impl<'a> Replay<'a> {
             }
             self.failed.steps.push((index, error));
         }
-        self.commit().await;
         self.failed
+    }
+
+    /// Waits until the datanodes accept data, so that the replay does not leave a new file empty for the length of an outage.
+    async fn await_datanodes(&self) {
+        if let Some(unsaved) = self.files.values().next() {
+            // Each file reports any other error itself. The byte is never committed.
+            while let Err(error) = self.client.store(&unsaved.file, Lane::Pack, &Bytes::from_static(&[0])).await
+                && (error.kind.retryable() || error.kind == ErrorKind::SessionExpired)
+            {
+                tokio::time::sleep(RETRY).await;
+            }
+        }
+    }
+
+    /// An attempt may have taken effect although its session expired, so each change can be repeated.
+    async fn apply(&mut self, change: Change<'_>) -> Result<()> {
+        let mut outcome = Ok(());
+        for _ in 0..ATTEMPTS_MAX {
+            outcome = match change {
+                Change::Data(unsaved) => self.write_existing(unsaved).await,
+                Change::Step(unsent) => self.step(unsent).await,
+            };
+            if !outcome.as_ref().is_err_and(|error| error.kind == ErrorKind::SessionExpired) {
+                break;
+            }
+        }
+        self.mount.losses.replays.send_modify(|_| {});
+        outcome.inspect_err(|error| self.note_outage(error))
+    }
+
+    fn was_interrupted(&self) -> bool {
+        self.client.sessions.current().map(|session| session.id()) != self.first_session
+    }
+
+    /// A lock on any file may protect an open file. The replay does not know who has had the locks during a second outage.
+    fn require_locks(&self, unsaved: &Unsaved) -> Result<()> {
+        let cause = match self.locks {
+            Locks::Lost if unsaved.is_open => "the mount has lost its locks",
+            Locks::Reclaimed if unsaved.is_open && self.was_interrupted() => "the mount may have lost its locks",
+            _ => return Ok(()),
+        };
+        Err(Error::new(ErrorKind::NoLocks, cause))
     }
 
     /// The number of steps that the leader has certainly applied: the reply to the last batch may have been lost.
@@ -358,7 +265,7 @@ impl<'a> Replay<'a> {
         } else {
             Caller::ROOT
         };
-        let handle = match self.client.open(&caller, inode, OpenMode::WRITE).await {
+        let handle = match self.client.open(&caller, self.number(inode)?, OpenMode::WRITE).await {
             Err(error) if error.kind == ErrorKind::Stale => return Err(conflict()),
             opened => opened?,
         };
@@ -369,14 +276,14 @@ impl<'a> Replay<'a> {
         if attr.mode & SET_ID_BITS != 0 && permissions(&attr) != permissions(&unsaved.attr) {
             return Err(conflict());
         }
-        if attr.version != unsaved.attr.version {
-            // One more version may come from the last commit of the expired session, or from its journal.
+        if attr.version != unsaved.attr.version && !unsaved.made_last_change(&attr) {
+            // The last commit of the expired session may have had no mtime, or the mtime may have been set since.
             let is_next = attr.version == unsaved.attr.version + 1 && !unsaved.in_doubt.is_empty();
             if !is_next || !self.has_pieces_in_doubt(&caller, unsaved).await? {
                 return Err(conflict());
             }
         }
-        self.write(unsaved, handle).await
+        self.write(unsaved, &handle).await
     }
 
     async fn has_mapped_users(&self) -> Result<bool> {
@@ -396,35 +303,32 @@ impl<'a> Replay<'a> {
         Ok(true)
     }
 
-    async fn write(&mut self, unsaved: &Unsaved, handle: Handle) -> Result<()> {
-        for (offset, bytes) in &unsaved.pieces {
-            self.client.write(&handle.file, *offset, bytes.clone()).await?;
+    /// Writes and commits the data.
+    async fn write(&mut self, unsaved: &Unsaved, handle: &Handle) -> Result<()> {
+        self.require_locks(unsaved)?;
+        let (client, file) = (self.client, &handle.file);
+        let stored = async {
+            for (offset, bytes) in &unsaved.pieces {
+                client.write(file, *offset, bytes.clone()).await?;
+                file.inner.lock().writes.replace_mtime(unsaved.mtime);
+            }
+            client.flush(file, client.deadline()).await
+        };
+        let stored = stored.await;
+        if let Err(error) = handle.tell(|failures, heard| failures.tell_close(heard)).and(stored) {
+            client.discard(file);
+            return Err(error);
         }
-        handle.file.inner.lock().writes.replace_mtime(unsaved.mtime);
-        self.written.push((unsaved.file.inode, handle));
-        if self.written.len() >= WRITTEN_MAX {
-            self.commit().await;
+        let attr = file.inner.lock().attr.clone();
+        self.known.add_version(unsaved.file.inode, attr.version);
+        if file.inode == unsaved.file.inode {
+            // The mount would otherwise take this commit for another client's, and refuse the stores of mappings.
+            let mut inner = unsaved.file.inner.lock();
+            let foreign_changes = inner.foreign_changes;
+            inner.observe(&attr);
+            inner.foreign_changes = foreign_changes;
         }
         Ok(())
-    }
-
-    async fn commit(&mut self) {
-        let (client, written) = (self.client, std::mem::take(&mut self.written));
-        let flushed = join_all(written.iter().map(|(_, handle)| client.flush(&handle.file, client.deadline()))).await;
-        for ((inode, handle), flushed) in written.iter().zip(flushed) {
-            if let Err(error) = handle.tell(|failures, heard| failures.tell_close(heard)).and(flushed) {
-                client.discard(&handle.file);
-                self.note_outage(&error);
-                self.failed.files.entry(*inode).or_insert(error);
-            } else if handle.file.inode == *inode {
-                // The mount would otherwise take this commit for another client's, and refuse the stores of mappings.
-                let attr = handle.file.inner.lock().attr.clone();
-                let mut inner = self.files[inode].file.inner.lock();
-                let foreign_changes = inner.foreign_changes;
-                inner.observe(&attr);
-                inner.foreign_changes = foreign_changes;
-            }
-        }
     }
 
     async fn step(&mut self, unsent: &Unsent) -> Result<()> {
@@ -483,9 +387,11 @@ impl<'a> Replay<'a> {
         if !self.judge(inode, &attr) {
             return Err(conflict());
         }
-        self.require_no_loss().await?;
-        if states.iter().any(|after| (after.inode, after.ctime) == (inode, step.at) && after.version > attr.version) {
-            self.client.mutate(&step.caller, step.op.clone()).await?;
+        self.require_no_loss()?;
+        if states.iter().any(|after| (after.inode, after.ctime) == (inode, step.at) && after.version > attr.version)
+            && let OpReply::Attr(attr) = self.client.mutate(&step.caller, step.op.clone()).await?
+        {
+            self.known.add_version(inode, attr.version);
         }
         match self.files.get(&inode).filter(|_| !self.failed.files.contains_key(&inode)) {
             Some(unsaved) => self.write_existing(unsaved).await,
@@ -493,14 +399,41 @@ impl<'a> Replay<'a> {
         }
     }
 
+    /// Succeeds if the inode exists afterwards, even if its data is lost.
     async fn make(&mut self, step: &Step) -> Result<()> {
-        let (mut op, files) = (step.op.clone(), self.files);
-        let (Op::MakeMasked { parent, exclusive, open, private, .. }, Some(inode)) = (&mut op, step.inode) else {
-            return Ok(());
-        };
+        let (Some(inode), files) = (step.inode, self.files) else { return Ok(()) };
         let unsaved = files.get(&inode).filter(|_| !self.failed.files.contains_key(&inode));
+        let written = match (self.create(step, inode, unsaved.is_some()).await?, unsaved) {
+            (_, None) => Ok(()),
+            (Some(handle), Some(unsaved)) => self.write(unsaved, &handle).await,
+            (None, Some(unsaved)) => self.write_existing(unsaved).await,
+        };
+        match written {
+            Err(error) if error.kind != ErrorKind::SessionExpired => {
+                self.note_outage(&error);
+                self.failed.files.insert(inode, error);
+                Ok(())
+            }
+            written => written,
+        }
+    }
+
+    /// Returns a handle if it `opens` the file, unless an earlier attempt has created that.
+    async fn create(&mut self, step: &Step, inode: InodeId, opens: bool) -> Result<Option<Handle>> {
+        let mut op = step.op.clone();
+        let Op::MakeMasked { parent, name, exclusive, open, private, .. } = &mut op else { return Ok(None) };
+        if self.number(inode).is_ok() {
+            return Ok(None);
+        }
+        if self.was_interrupted()
+            && let Some(found) = self.find(&step.caller, &mut parent.clone(), name).await?
+            && found.inode == inode
+        {
+            self.note_created(inode, &found);
+            return Ok(None);
+        }
         self.is_untouched(&step.caller, *parent).await?;
-        (*parent, *exclusive, *open, *private) = (self.number(*parent)?, true, unsaved.map(|_| (false, true)), false);
+        (*parent, *exclusive, *open, *private) = (self.number(*parent)?, true, opens.then_some((false, true)), false);
         let numbered = Qualifier::Numbered { from: self.expired, inode };
         let made = match self.client.mutate_qualified(&step.caller, op.clone(), Some(numbered)).await {
             Err(error) if error.kind == ErrorKind::NotSupported => self.client.mutate(&step.caller, op).await,
@@ -512,12 +445,16 @@ impl<'a> Replay<'a> {
             Err(error) if error.kind == ErrorKind::Exists => return Err(conflict()),
             Err(error) => return Err(error),
         };
+        self.note_created(inode, &attr);
+        Ok(grant.map(|grant| self.client.opened(&step.caller, &attr, &grant, OpenMode::WRITE)))
+    }
+
+    fn note_created(&mut self, inode: InodeId, attr: &Attr) {
         self.numbers.insert(inode, Some(attr.inode));
         self.untouched.insert(inode, true);
-        let Some(unsaved) = unsaved else { return Ok(()) };
-        let grant = grant.ok_or_else(|| unexpected_answer("Make"))?;
-        let handle = self.client.opened(&step.caller, &attr, &grant, OpenMode::WRITE);
-        self.write(unsaved, handle).await
+        if attr.kind != FileKind::File || attr.size_bytes == 0 {
+            self.known.add_version(inode, attr.version);
+        }
     }
 
     /// `false` if the name is gone already.
@@ -527,12 +464,11 @@ impl<'a> Replay<'a> {
         if found.inode != self.number(source)? || !self.judge(source, &found) {
             return Err(conflict());
         }
-        self.require_no_loss().await.map(|()| true)
+        self.require_no_loss().map(|()| true)
     }
 
     /// A program may have removed or truncated a file because it had made a copy.
-    async fn require_no_loss(&mut self) -> Result<()> {
-        self.commit().await;
+    fn require_no_loss(&self) -> Result<()> {
         let has_lost_data = self.failed.files.keys().any(|inode| !self.files[inode].is_removed);
         if has_lost_data || !self.failed.steps.is_empty() {
             return Err(dependent());
@@ -556,7 +492,6 @@ impl<'a> Replay<'a> {
             if !self.judge(target, &to) {
                 return Err(conflict());
             }
-            self.commit().await;
             if self.failed.files.contains_key(&source) || self.lost_links.contains(&target) {
                 return Err(dependent());
             }
@@ -583,9 +518,10 @@ impl<'a> Replay<'a> {
         Ok(self.judge(inode, &attr))
     }
 
-    /// As `is_untouched`, with the current attributes at hand.
+    /// As `is_untouched`, with the current attributes at hand. It also notices a later change of a file's data.
     fn judge(&mut self, inode: InodeId, attr: &Attr) -> bool {
         *self.untouched.entry(inode).or_insert(self.known.explains(attr))
+            && (attr.kind != FileKind::File || self.known.has_version(inode, attr.version))
     }
 
     fn number(&self, inode: InodeId) -> Result<InodeId> {

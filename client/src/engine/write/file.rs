@@ -329,7 +329,7 @@ impl Client {
     }
 
     /// Writes and syncs one piece, however many chunks fail under it.
-    async fn store(self: &Arc<Self>, file: &Arc<FileState>, lane: Lane, part: &Bytes) -> Result<Stored> {
+    pub(crate) async fn store(self: &Arc<Self>, file: &Arc<FileState>, lane: Lane, part: &Bytes) -> Result<Stored> {
         let replication = file.inner.lock().attr.replication;
         let pack = self.writes.pack(replication);
         let slot = if lane == Lane::Stream { &file.stream } else { &*pack };

@@ -83,6 +83,7 @@ impl WriteState {
         if !extents.is_empty() {
             self.commit = Some(Commit { extents: extents.clone(), oldest, promises, is_discarded: false });
             self.noting = None;
+            self.note_sent_time();
         }
         extents
     }
@@ -111,6 +112,7 @@ impl WriteState {
     /// The commit is in the file. Returns the bytes set free and the extents that were committed.
     pub fn handle_committed(&mut self) -> (u64, Vec<Extent>) {
         let Some(commit) = self.commit.take() else { return (0, Vec::new()) };
+        self.sent_times = Vec::new();
         let before = self.bytes;
         self.segments.retain(|_, segment| {
             let done = matches!(segment.place, Place::Acked { committing: true, .. });

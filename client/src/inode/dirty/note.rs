@@ -102,6 +102,7 @@ impl WriteState {
         let noted = ranges.iter().map(|&(start, end)| (start, (end - start) as u32)).collect();
         self.uploads.insert(id, ranges);
         self.noting = Some((id, self.mark()));
+        self.note_sent_time();
         Noting::Note { id, ranges: noted, bytes }
     }
 

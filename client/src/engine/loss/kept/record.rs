@@ -72,6 +72,7 @@ pub(super) struct FileRecord {
     ranges: Vec<(u64, u32)>,
     hash: [u8; 32],
     in_doubt: Vec<u64>,
+    sent_times: Vec<Timestamp>,
     size_bytes: u64,
     mtime: Option<Timestamp>,
     is_open: bool,
@@ -109,6 +110,7 @@ impl FileRecord {
             ranges: unsaved.pieces.iter().map(|(offset, bytes)| (*offset, bytes.len() as u32)).collect(),
             hash: hash(&unsaved.pieces),
             in_doubt: unsaved.in_doubt.clone(),
+            sent_times: unsaved.sent_times.clone(),
             size_bytes: unsaved.size_bytes,
             mtime: unsaved.mtime,
             // No program can use a file without a name any more.
@@ -135,6 +137,7 @@ impl FileRecord {
             file: Arc::new(FileState::new(self.attr.clone())),
             pieces,
             in_doubt: self.in_doubt.clone(),
+            sent_times: self.sent_times.clone(),
             size_bytes: self.size_bytes,
             attr: self.attr.clone(),
             opener: self.opener.clone(),
