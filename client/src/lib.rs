@@ -167,7 +167,7 @@ pub mod internal {
     pub use crate::api::locks::{await_reclaim, lock_delegation, lock_in_turn};
     pub use crate::api::losses::{
         abandon_pending, expired_certificate, keep_pending, loss_summary, lost_changes, replay_kept, serve_mount,
-        take_sync_error,
+        take_sync_error, watch_for_kept,
     };
     pub use crate::api::namespace::make_for;
     pub use crate::api::owners;

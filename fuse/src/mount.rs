@@ -22,7 +22,7 @@ use dfs_client::Dfs;
 use dfs_client::internal::restart::{Recorded, Sink, record_by_group};
 use dfs_client::internal::{
     LockOwners, MountInfo, abandon_pending, activity, declare_mount, groups, keep_pending, loss_summary, rates,
-    replay_kept, serve_mount,
+    replay_kept, serve_mount, watch_for_kept,
 };
 use dfs_proto::msg::keys::Users;
 use dfs_proto::{Attr, Caller, FileKind, InodeId, Timestamp};
@@ -167,10 +167,12 @@ impl Mount {
             users: scope.users,
         };
         let mut mount = Mount::at(site, dfs, &mut options, 0, ledger);
+        // Before the replay: a mount that ends during it leaves the folder, and so loses nothing.
+        activity::report_idle(&mount.dfs).await;
         if !options.read_only {
             replay_kept(&mount.dfs, root.crtime).await;
+            watch_for_kept(&mount.dfs, root.crtime);
         }
-        activity::report_idle(&mount.dfs).await;
         let (fs, mountpoint, ended) = (mount.fs.clone(), path.clone(), mount.ended.clone());
         let connect = move |dir: &Path| Connection::mount(fs, dir, &options, ended);
         let attach =
@@ -251,7 +253,7 @@ impl Mount {
             abandon_pending(&self.dfs).await;
         }
         let closed = closed
-            .map_err(|_| anyhow::anyhow!("cannot reach the cluster, so the session was not closed"))
+            .map_err(|_| anyhow::anyhow!("cannot reach the namenodes or the datanodes, so the session was not closed"))
             .and_then(|closed| closed.context("written data could not be stored; the log names the files"));
         let reports = [(EXIT_KEPT, kept), (EXIT_REPORT, loss_summary(&self.dfs))];
         let reports = reports.into_iter().filter_map(|(start, text)| Some(format!("{start}{}", text?)));

@@ -14,6 +14,9 @@ use crate::error::{Error, Result, unexpected_answer};
 
 const ATTEMPT: Duration = Duration::from_secs(3);
 
+/// Well within the lease of the earlier session, whose delegations and locks keep programs away from its files until then.
+const KEPT_POLL: Duration = Duration::from_secs(3);
+
 /// Makes the client log lost changes by path, keep their data and report them to the leader, and makes it replay the
 /// pending changes of an expired session.
 pub fn serve_mount(dfs: &Dfs, info: MountInfo) {
@@ -54,9 +57,24 @@ pub async fn keep_pending(dfs: &Dfs, created: Option<Timestamp>) -> Option<Strin
 
 /// Begins to store what [`keep_pending`] has left. Calls wait until that is done.
 pub async fn replay_kept(dfs: &Dfs, created: Timestamp) {
+    begin_replays(dfs, created, true).await;
+}
+
+/// Stores what an earlier mount leaves while this one is running: a mount's process outlives its unmount.
+pub fn watch_for_kept(dfs: &Dfs, created: Timestamp) {
+    let (dfs, stopped) = (dfs.clone(), dfs.client.stopped.clone());
+    tokio::spawn(stopped.run_until_cancelled_owned(async move {
+        loop {
+            tokio::time::sleep(KEPT_POLL).await;
+            begin_replays(&dfs, created, false).await;
+        }
+    }));
+}
+
+async fn begin_replays(dfs: &Dfs, created: Timestamp, delays_calls: bool) {
     for kept in dfs.client.find_kept(created).await {
         match dfs.in_group(group_of_session(kept.session())).await {
-            Ok(group) => group.client.replay_kept(kept),
+            Ok(group) => group.client.replay_kept(kept, delays_calls),
             Err(error) => tracing::error!(%error, "cannot store the changes that an earlier mount has kept"),
         }
     }

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use tracing::{Instrument, info, info_span, warn};
+use tracing::{Instrument, debug, info_span, warn};
 
 use crate::chunk::append::{AppendState, PieceId, Settled};
 use crate::chunk::frames;
@@ -347,7 +347,7 @@ impl ChunkWriter {
     pub fn abandon(self: &Arc<Self>, reason: &str) {
         let settled = self.state.lock().append.abandon();
         if settled.ended {
-            info!(chunk = %self.chunk(), reason, "abandoned an open chunk");
+            debug!(chunk = %self.chunk(), reason, "abandoned an open chunk");
             self.settle(settled);
         }
     }

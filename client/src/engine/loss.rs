@@ -15,7 +15,7 @@ mod replay;
 mod restart;
 mod sync_errors;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -63,13 +63,22 @@ pub(crate) struct Mount {
     mountpoint: PathBuf,
     paths: Mutex<Paths>,
     folder: Arc<Folder>,
+    /// The recovery folders with kept changes that this mount has replayed, or cannot replay.
+    examined: Mutex<HashSet<PathBuf>>,
     lock_owners: Option<Weak<dyn LockOwners>>,
 }
 
 impl Mount {
     pub fn new(MountInfo { root, mountpoint, recovery, lock_owners }: MountInfo) -> Arc<Mount> {
         let (paths, folder) = (Mutex::new(Paths::new(root, &mountpoint)), Arc::new(Folder::new(recovery)));
-        Arc::new(Mount { clients: Mutex::default(), mountpoint, paths, folder, lock_owners })
+        Arc::new(Mount {
+            clients: Mutex::default(),
+            mountpoint,
+            paths,
+            folder,
+            examined: Mutex::default(),
+            lock_owners,
+        })
     }
 
     pub fn add(self: &Arc<Self>, client: &Arc<Client>) {

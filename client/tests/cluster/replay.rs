@@ -322,6 +322,7 @@ async fn changes_of_another_client_win_and_the_recovery_folder_has_the_rest() {
     mount.rename("tmp", "saved").await;
     mount.write("both", "our file").await;
     mount.write("alone", "alone").await;
+    mount.write("DONE", "").await;
     mount.dfs.unlink(&ROOT, mount.directory, &name("removed")).await.unwrap();
     disconnect(&cluster).await;
     drop(held);
@@ -337,7 +338,8 @@ async fn changes_of_another_client_win_and_the_recovery_folder_has_the_rest() {
     expect(&cluster, &[("saved", "theirs"), ("both", "theirs"), ("removed", "theirs"), ("alone", "alone")]).await;
     let kept = [("/mnt/own/both", "our file"), ("/mnt/own/saved", "our save")];
     assert_eq!(mount.kept(), kept.map(|(path, text)| (path.to_owned(), text.to_owned())).into());
-    assert!(loss_summary(&mount.dfs).unwrap().starts_with("5 acknowledged changes"));
+    assert!(loss_summary(&mount.dfs).unwrap().starts_with("6 acknowledged changes"));
+    assert!(!cluster.namenode.files().contains_key("/own/DONE"));
 }
 
 /// The other client's changes come right after the mount's last renewal, as they seem to if the clocks disagree.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use dfs_proto::msg::meta::Op;
-use dfs_proto::{Caller, ErrorKind, SessionId, Timestamp};
+use dfs_proto::{Caller, SessionId, Timestamp};
 use tokio::task::spawn_blocking;
 use tracing::{error, warn};
 
@@ -20,6 +20,7 @@ use super::replay::{Failed, Locks, Pending};
 use crate::cluster::session::Session;
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
+use crate::engine::locks::inheritance::inherit;
 use crate::engine::locks::reclaim::{Reclaim, reclaim_all};
 use crate::error::{Error, Result};
 use record::{FileRecord, Header, Owner, Record, StepRecord};
@@ -32,6 +33,7 @@ pub(crate) struct Kept {
     folder: PathBuf,
     record: Record,
     pending: Pending,
+    _claimed: fs::File,
 }
 
 impl Kept {
@@ -82,7 +84,11 @@ impl Client {
             return None;
         }
         match save(parent, record, &pending).await {
-            Ok(folder) => Some((count, folder)),
+            Ok(folder) => {
+                // The next mount would otherwise close the session before it has taken over the locks.
+                self.session_files.clear();
+                Some((count, folder))
+            }
             Err(error) => {
                 error!(%error, "cannot keep the pending changes for the next mount");
                 let _dropping = self.losses.dropping.lock();
@@ -93,17 +99,30 @@ impl Client {
         }
     }
 
-    /// Reads what earlier mounts with this key and mount point have kept. A folder that cannot be used stays as it is.
+    /// Reads what earlier mounts with this key and mount point have kept, and this one has not found before. A folder that
+    /// cannot be used stays as it is.
     pub(crate) async fn find_kept(&self, created: Timestamp) -> Vec<Kept> {
-        let Some(mount) = self.losses.mount.get() else { return Vec::new() };
+        let Some(mount) = self.losses.mount.get().cloned() else { return Vec::new() };
         let Some(parent) = mount.folder.parent().map(Path::to_owned) else { return Vec::new() };
-        let owner = self.owner(mount);
+        let owner = self.owner(&mount);
         let load = move |folder: PathBuf| -> io::Result<Option<Kept>> {
-            let Some(record) = Record::read(&folder, &owner)? else { return Ok(None) };
+            let Some(file) = Record::open(&folder) else { return Ok(None) };
+            if !mount.examined.lock().insert(folder.clone()) {
+                return Ok(None);
+            }
+            let record = Record::read(&file)?;
+            if record.header.owner != owner {
+                return Ok(None);
+            }
             if record.header.created.is_some_and(|known| known != created) {
                 return Err(io::Error::other("they belong to another directory, or to an earlier cluster"));
             }
-            Ok(Some(Kept { pending: record.pending(&folder)?, folder, record }))
+            if !Record::claim(&file)? {
+                // The other mount may end before it has stored them.
+                mount.examined.lock().remove(&folder);
+                return Ok(None);
+            }
+            Ok(Some(Kept { pending: record.pending(&folder)?, folder, record, _claimed: file }))
         };
         let find = move || {
             let folders = fs::read_dir(parent)?.flatten().map(|entry| entry.path());
@@ -118,25 +137,22 @@ impl Client {
         on_disk(find).await.unwrap_or_default()
     }
 
-    /// Stores the changes in the background, while the mount's calls wait. The folder stays until each change is stored or
-    /// reported as lost.
-    pub(crate) fn replay_kept(self: &Arc<Self>, kept: Kept) {
-        warn!("storing the changes that an earlier mount kept in {}; calls wait until then", kept.folder.display());
-        let replaying = Replaying::begin(self);
+    /// Stores the changes in the background. The folder stays until each change is stored or reported as lost. Only a mount
+    /// that has served no call can make its calls wait, because the replay may need its delegations and tokens.
+    pub(crate) fn replay_kept(self: &Arc<Self>, kept: Kept, delays_calls: bool) {
+        let waiting = if delays_calls { "; calls wait until then" } else { "" };
+        warn!("storing the changes that an earlier mount kept in {}{waiting}", kept.folder.display());
+        let (mount, replaying) = (self.clone(), delays_calls.then(|| Replaying::begin(self)));
         tokio::spawn(async move {
-            let mount = replaying.0.clone();
             let helper = match mount.second_client() {
                 Ok(helper) => helper,
                 Err(error) => return error!(%error, "cannot store the changes in {}", kept.folder.display()),
             };
             let replay = async {
                 mount.await_recovered_cluster().await;
-                let header = &kept.record.header;
-                let locks = match end_session(&helper, header).await {
-                    Ok(()) if header.locks.as_ref().is_some_and(Vec::is_empty) => Locks::None,
-                    Ok(()) => Locks::Reclaimed,
-                    Err(_) => Locks::Lost,
-                };
+                // The earlier session's locks can be taken over only once, and this mount may end during an outage.
+                kept.pending.await_datanodes(&helper).await;
+                let locks = end_session(&helper, &kept.record.header).await;
                 kept.pending.replay(&mount, &helper, locks).await
             };
             if let Some(failed) = mount.losses.abandoned.run_until_cancelled(Box::pin(replay)).await {
@@ -202,14 +218,21 @@ async fn save(parent: &Path, record: Record, pending: &Pending) -> io::Result<Pa
     .await
 }
 
-/// Ends the earlier mount's session, whose delegations would block the replay. Fails if another client may have taken one
-/// of its locks.
-async fn end_session(helper: &Arc<Client>, Header { session, locks, .. }: &Header) -> Result<()> {
+/// Ends the earlier mount's session, whose delegations would block the replay. The helper takes over its locks, so that no
+/// other client sees the files under them before the replay is done.
+async fn end_session(helper: &Arc<Client>, Header { session, locks, .. }: &Header) -> Locks {
+    let has_locks = locks.as_ref().is_none_or(|locks| !locks.is_empty());
+    let is_inherited = has_locks && inherit(helper, *session, &[]).await.is_ok();
+    // This fails if the session has expired.
     let earlier = Arc::new(Session::of_another(*session));
-    if helper.mutate_in(&earlier, &Caller::ROOT, Op::CloseSession, Deadline::NEVER).await.is_ok() {
-        return Ok(());
+    let _ = helper.mutate_in(&earlier, &Caller::ROOT, Op::CloseSession, Deadline::NEVER).await;
+    let reclaim = async {
+        let (locks, heir) = (locks.as_ref()?, helper.session(Deadline::NEVER).await.ok()?);
+        reclaim_all(helper, &heir, *session, locks).await.into_iter().collect::<Result<()>>().ok()
+    };
+    match has_locks {
+        false => Locks::None,
+        true if is_inherited => Locks::Reclaimed,
+        true => reclaim.await.map_or(Locks::Lost, |()| Locks::Reclaimed),
     }
-    let locks = locks.as_ref().ok_or_else(|| Error::new(ErrorKind::NoLocks, "the mount's locks are unknown"))?;
-    let heir = helper.session(Deadline::NEVER).await?;
-    reclaim_all(helper, &heir, *session, locks).await.into_iter().collect()
 }

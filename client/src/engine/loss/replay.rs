@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dfs_proto::internal::{PREVIOUS_RULES, Qualifier};
 use dfs_proto::limits::SEQUENCE_MAX;
-use dfs_proto::msg::meta::{Answer, Op, OpReply, Query, RenameMode, Step};
+use dfs_proto::msg::meta::{Answer, NewNode, Op, OpReply, Query, RenameMode, Step};
 use dfs_proto::xattr::{ACCESS_ACL, DEFAULT_ACL};
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name, SessionId};
 
@@ -49,9 +49,23 @@ pub(super) struct Pending {
 }
 
 impl Pending {
+    /// Waits until the datanodes accept data, so that the replay does not leave a new file empty for the length of an outage.
+    pub async fn await_datanodes(&self, helper: &Arc<Client>) {
+        if let Some(unsaved) = self.files.values().next() {
+            // Each file reports any other error itself. The byte is never committed.
+            while let Err(error) = helper.store(&unsaved.file, Lane::Pack, &Bytes::from_static(&[0])).await
+                && (error.kind.retryable() || error.kind == ErrorKind::SessionExpired)
+            {
+                tokio::time::sleep(RETRY).await;
+            }
+        }
+    }
+
     pub async fn replay(&self, mount: &Client, helper: &Arc<Client>, locks: Locks) -> Failed {
         let (expired, files, known) = (self.session, &self.files, Known::new(&self.steps, &self.files));
-        let (first_session, numbers, untouched, lost_links, failed, outage) = Default::default();
+        let first_session = helper.session(helper.deadline()).await.ok().map(|session| session.id());
+        self.await_datanodes(helper).await;
+        let (numbers, untouched, lost_links, failed, outage) = Default::default();
         let client = helper;
         Replay {
             mount,
@@ -139,8 +153,6 @@ fn restricts(op: &Op, attr: &Attr) -> bool {
 
 impl Replay<'_> {
     async fn run(mut self, steps: &[Unsent]) -> Failed {
-        self.first_session = self.client.session(self.client.deadline()).await.ok().map(|session| session.id());
-        self.await_datanodes().await;
         let applied = self.applied(steps).await.unwrap_or_else(|error| {
             self.outage = Some(error);
             0
@@ -181,18 +193,6 @@ impl Replay<'_> {
             self.failed.steps.push((index, error));
         }
         self.failed
-    }
-
-    /// Waits until the datanodes accept data, so that the replay does not leave a new file empty for the length of an outage.
-    async fn await_datanodes(&self) {
-        if let Some(unsaved) = self.files.values().next() {
-            // Each file reports any other error itself. The byte is never committed.
-            while let Err(error) = self.client.store(&unsaved.file, Lane::Pack, &Bytes::from_static(&[0])).await
-                && (error.kind.retryable() || error.kind == ErrorKind::SessionExpired)
-            {
-                tokio::time::sleep(RETRY).await;
-            }
-        }
     }
 
     /// An attempt may have taken effect although its session expired, so each change can be repeated.
@@ -421,12 +421,16 @@ impl Replay<'_> {
     /// Returns a handle if it `opens` the file, unless an earlier attempt has created that.
     async fn create(&mut self, step: &Step, inode: InodeId, opens: bool) -> Result<Option<Handle>> {
         let mut op = step.op.clone();
-        let Op::MakeMasked { parent, name, exclusive, open, private, .. } = &mut op else { return Ok(None) };
+        let Op::MakeMasked { parent, name, node, exclusive, open, private, .. } = &mut op else { return Ok(None) };
         if self.number(inode).is_ok() {
             return Ok(None);
         }
+        if matches!(node, NewNode::File) && !self.files.contains_key(&inode) && !self.mount.files.is_open(inode) {
+            // An empty file such as `DONE` may tell other programs that the lost data is there.
+            self.require_no_loss()?;
+        }
         if self.was_interrupted()
-            && let Some(found) = self.find(&step.caller, &mut parent.clone(), name).await?
+            && let Some(found) = self.find(&step.caller, &mut { *parent }, name).await?
             && found.inode == inode
         {
             self.note_created(inode, &found);

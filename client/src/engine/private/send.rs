@@ -57,7 +57,7 @@ impl Client {
         progress: impl Future<Output = ()>,
     ) -> Result<()> {
         let uploads = self.writes.uploads_acked();
-        let waited = deadline.bound("sending namespace changes to the leader", progress).await;
+        let waited = deadline.bound("storing earlier changes on the datanodes and namenodes", progress).await;
         if self.writes.uploads_acked() == uploads {
             return waited;
         }

@@ -79,6 +79,12 @@ const START_MARGIN: Duration = Duration::from_secs(45);
 /// How long the command waits with `bg`: long enough for an election, so that a running cluster is mounted on return.
 const FOREGROUND_WAIT: Duration = Duration::from_secs(5);
 
+/// How long the command waits for a mount that is storing the changes of an earlier one.
+const KEPT_WAIT: Duration = Duration::from_secs(10);
+
+const STILL_STORING: &str = "the mount is still storing the changes that an earlier mount has kept, and calls wait until it \
+                             has; `dfs doctor` shows whether this machine reaches the datanodes";
+
 const ROOT_LOGS: &str = "/var/log";
 
 const POLL: Duration = Duration::from_millis(20);
@@ -163,7 +169,8 @@ async fn start_in_background(context: &Context, args: &Args, wishes: &MountWishe
     let (started, limit) = (Instant::now(), wishes.wait().limit().map(|wait| wait.saturating_add(START_MARGIN)));
     let child = &mut starting.child;
     loop {
-        if mounts::answers(&dir, Duration::from_secs(5)).await {
+        let answers = mounts::answers(&dir, Duration::from_secs(5)).await;
+        if answers || started.elapsed() >= KEPT_WAIT && super::umount::has_pending(&dir).await {
             context.out.note(format!(
                 "{} is mounted, process {}, log {}",
                 escape(&dir.to_string_lossy()),
@@ -171,6 +178,9 @@ async fn start_in_background(context: &Context, args: &Args, wishes: &MountWishe
                 escape(&log_path.to_string_lossy())
             ));
             starting.keep = true;
+            if !answers {
+                context.out.warning(STILL_STORING);
+            }
             // The changes that an earlier mount has kept may conflict with another client's.
             super::umount::loss_warning(&dir).into_iter().for_each(|warning| context.out.warning(warning));
             return Ok(());

@@ -137,6 +137,14 @@ fn ask_if_clean(path: &Path) -> rustix::io::Result<bool> {
     Ok(rustix::fs::getxattr(path, dfs_fuse::internal::CLEAN_ATTRIBUTE, &mut [0; 1][..])? == 1)
 }
 
+/// `false` if no mount answers within a second.
+pub(super) async fn has_pending(path: &Path) -> bool {
+    let (path, (done, answer)) = (path.to_owned(), tokio::sync::oneshot::channel());
+    // A call that hangs in the kernel would hold up the end of the runtime.
+    std::thread::spawn(move || done.send(ask_if_clean(&path)));
+    matches!(tokio::time::timeout(Duration::from_secs(1), answer).await, Ok(Ok(Ok(false))))
+}
+
 fn pending_warning(path: &Path) -> Option<String> {
     (ask_if_clean(path) == Ok(false)).then(|| {
         format!(

@@ -1,7 +1,7 @@
 //! The file in a recovery folder from which the next mount replays the changes. `namenode/CONSISTENCY.md`, section 6.6,
 //! specifies it.
 
-use std::fs::{self, File};
+use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
@@ -185,25 +185,38 @@ impl Record {
 
     /// The data files must be on the disk already.
     pub fn write(&self, folder: &Path) -> io::Result<()> {
-        let mut file = File::options().write(true).create_new(true).mode(0o600).open(folder.join(NAME))?;
+        // A running mount may look for the file at any time.
+        let incomplete = folder.join(format!("incomplete-{NAME}"));
+        let mut file = File::options().write(true).create_new(true).mode(0o600).open(&incomplete)?;
         file.write_all(&self.encode()?)?;
         file.sync_all()?;
+        fs::rename(incomplete, folder.join(NAME))?;
         File::open(folder)?.sync_all()
     }
 
-    /// `None` unless this user has written the file for `owner`. The steps name their callers, so the mount must not trust
-    /// a file that another user has put into a shared recovery directory.
-    pub fn read(folder: &Path, owner: &Owner) -> io::Result<Option<Record>> {
+    /// `None` unless this user has written the file. The steps name their callers, so the mount must not trust a file that
+    /// another user has put into a shared recovery directory.
+    pub fn open(folder: &Path) -> Option<File> {
         let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
-        let Ok(file) = File::options().read(true).custom_flags(flags).open(folder.join(NAME)) else { return Ok(None) };
+        let file = File::options().read(true).custom_flags(flags).open(folder.join(NAME)).ok()?;
         let user = rustix::process::geteuid().as_raw();
         let is_private = |found: fs::Metadata| found.uid() == user && found.mode() & 0o077 == 0;
-        if !is_private(file.metadata()?) || !is_private(fs::symlink_metadata(folder)?) {
-            return Ok(None);
-        }
+        (is_private(file.metadata().ok()?) && is_private(fs::symlink_metadata(folder).ok()?)).then_some(file)
+    }
+
+    pub fn read(file: &File) -> io::Result<Record> {
         let mut bytes = Vec::new();
         file.take(BYTES_MAX).read_to_end(&mut bytes)?;
-        Ok(Some(Record::decode(&bytes).ok_or_else(|| damaged(NAME))?).filter(|record| record.header.owner == *owner))
+        Record::decode(&bytes).ok_or_else(|| damaged(NAME))
+    }
+
+    /// Keeps other mounts from replaying the file while it is open. `false` if one is doing that, or has done it.
+    pub fn claim(file: &File) -> io::Result<bool> {
+        match file.try_lock() {
+            Err(TryLockError::WouldBlock) => Ok(false),
+            // The file system may have no locks.
+            _ => Ok(file.metadata()?.nlink() > 0),
+        }
     }
 
     /// Afterwards no mount replays the folder, even after a power cut.

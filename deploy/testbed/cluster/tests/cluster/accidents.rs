@@ -64,7 +64,7 @@ fn a_mount_that_is_cut_off_causes_no_wrong_read() {
         &["-o", "deadline=4s"],
         cases![
             a_closed_file_is_not_taken_for_empty,
-            an_open_file_is_not_taken_for_empty,
+            a_file_whose_close_timed_out_is_not_taken_for_empty,
             an_open_file_is_not_read_after_the_lease
         ],
     );
@@ -253,16 +253,18 @@ fn a_closed_file_is_not_taken_for_empty(bed: &Bed) {
     assert_eq!(fs::read_to_string(there.join("out")).unwrap(), "result");
 }
 
-fn an_open_file_is_not_taken_for_empty(bed: &Bed) {
+fn a_file_whose_close_timed_out_is_not_taken_for_empty(bed: &Bed) {
     let network = Network::of(&bed.cluster).unwrap();
-    let (here, there) = (bed.mount().join("running"), bed.cluster.mount(1).join("running"));
-    let outage = cut_client(&network, &bed.cluster.datanodes());
+    let (here, there) = (bed.mount().join("again"), bed.cluster.mount(1).join("again"));
     fs::create_dir(&here).unwrap();
-    let mut file = File::create(here.join("out")).unwrap();
-    file.write_all(b"result").unwrap();
+    fs::write(here.join("out"), "earlier").unwrap();
+    File::open(bed.mount()).unwrap().sync_all().unwrap();
+    let outage = cut_client(&network, &bed.cluster.datanodes());
+    // The close of a truncated file waits for the datanodes. Like a shell, this function ignores its result.
+    fs::write(here.join("out"), "result").unwrap();
     wait_until("the other mount sees the name", || fs::read_dir(&there).is_ok_and(|entries| entries.count() == 1));
     expect_errno(fs::read(there.join("out")), Errno::TIMEDOUT);
-    let cat = bed.cluster.output_within(["cat", "/running/out"], Duration::from_secs(3)).unwrap();
+    let cat = bed.cluster.output_within(["cat", "/again/out"], Duration::from_secs(3)).unwrap();
     assert!(!cat.status.success(), "{cat:?}");
     outage.undo().unwrap();
     wait_until("the data arrives", || fs::read(there.join("out")).is_ok());

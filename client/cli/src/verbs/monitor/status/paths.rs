@@ -22,7 +22,9 @@ pub fn between_nodes(problems: &[PathProblem], names: &NodeNames) -> Vec<String>
 impl Health {
     pub fn with_paths(mut self, problems: &[PathProblem], names: &NodeNames) -> Health {
         self.reasons.retain(|reason| !problems.iter().any(|it| it.replaces(&reason.text, &names.of(it.node))));
-        let warnings = problems.iter().flat_map(|problem| problem.warnings(&|node| names.of(node)));
+        let of_clients = problems.iter().filter_map(|it| it.of_clients(&it.from_clients, &names.of(it.node)));
+        let of_clients = of_clients.map(|text| text + " in the last minute; run the check on their machines");
+        let warnings = between_nodes(problems, names).into_iter().chain(of_clients);
         let reason = |text| Reason { word: Word::Warn, text, command: PathProblem::REMEDY.to_owned(), if_lost: None };
         // They are the cause of the other warnings.
         let first = self.reasons.partition_point(|reason| reason.word == Word::Err);

@@ -74,3 +74,26 @@ dfs -q put both /forced/own/both
 refused 0 'has lost changes' dfs mount -o "recovery=$SITE/recovery" mnt
 test "$(cat mnt/forced/own/both)" = theirs
 grep -qx ours recovery/*/*-both
+dfs -q clients --clear-losses
+sync mnt || true
+rm -r recovery/*
+
+# Only the datanode is gone, and the next mount starts before the forced one has kept its changes.
+mkdir mnt/forced/late
+echo first >mnt/forced/late/first
+kill -KILL "$(cat dfs-data/dn1.pid)"
+echo late >mnt/forced/late/file
+dfs umount --force mnt
+mount_with soft
+eventually grep -q 'storing the changes that an earlier mount kept' /var/log/dfs-mount-*.log
+dfs umount mnt
+eventually test ! -e mount.pid
+
+# A mount that starts with those changes waits for the datanode, and its end raises no warning.
+refused 0 'still storing the changes' dfs mount -o "recovery=$SITE/recovery" --pid-file mount.pid mnt
+kill "$(cat mount.pid)"
+eventually test ! -e mount.pid
+dfs -q up
+mount_with soft
+test "$(cat mnt/forced/late/file)" = late
+eventually dfs status --check
