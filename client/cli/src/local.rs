@@ -14,6 +14,7 @@
 
 pub mod gateway;
 pub mod groups;
+pub mod handle;
 pub mod images;
 pub mod layout;
 pub mod mounts;

@@ -3,15 +3,15 @@
 
 use std::fs;
 use std::io;
-use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dfs_client::ClusterConfig;
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use rustix::process::{Pid, Signal};
 
+use super::handle::Handle;
 use super::layout::{Kind, Layout, Member};
 use super::mounts;
 use crate::error::{Failure, Result};
@@ -31,10 +31,10 @@ const BECOMING_POLL: Duration = Duration::from_millis(5);
 
 const COMMAND_LINE_BYTES_MAX: usize = 64 << 10;
 
-/// A running process of the cluster. The descriptor stays with this very process, whoever gets its number.
+/// A running process of the cluster.
 pub struct Process {
     pub pid: i32,
-    fd: OwnedFd,
+    handle: Arc<Handle>,
 }
 
 impl Process {
@@ -44,48 +44,29 @@ impl Process {
     }
 
     pub fn signal(&self, signal: Signal) -> Result {
-        match pidfd_send_signal(self.fd.as_fd(), signal) {
-            // It ended by itself.
-            Ok(()) | Err(rustix::io::Errno::SRCH) => Ok(()),
-            Err(error) => Err(Failure::io(format!("cannot stop process {}", self.pid), &error.into())),
-        }
+        self.handle.signal(signal).map_err(|error| Failure::io(format!("cannot stop process {}", self.pid), &error))
     }
 
     /// Waits for the end; `false` if the deadline passes first.
     pub async fn ended(&self, deadline: Duration) -> bool {
-        let Ok(fd) = self.fd.try_clone() else { return false };
-        tokio::task::spawn_blocking(move || wait_readable(&fd, deadline)).await.unwrap_or(false)
-    }
-}
-
-/// A pidfd becomes readable when its process ends.
-fn wait_readable(fd: &OwnedFd, deadline: Duration) -> bool {
-    let end = Instant::now() + deadline;
-    loop {
-        let left = end.saturating_duration_since(Instant::now());
-        let timeout = Timespec { tv_sec: left.as_secs() as i64, tv_nsec: left.subsec_nanos().into() };
-        let mut fds = [PollFd::new(fd, PollFlags::IN)];
-        match poll(&mut fds, Some(&timeout)) {
-            Ok(ready) => return ready > 0,
-            Err(rustix::io::Errno::INTR) => {}
-            Err(_) => return false,
-        }
+        let handle = self.handle.clone();
+        tokio::task::spawn_blocking(move || handle.wait(deadline)).await.unwrap_or(false)
     }
 }
 
 /// The process that `pid_file` names, if its command line names something in `folder`.
 fn running(pid_file: &Path, folder: &Path, script: &Path) -> Option<Process> {
     let pid: i32 = fs::read_to_string(pid_file).ok()?.trim().parse().ok().filter(|pid| *pid > 0)?;
-    let fd = pidfd_open(Pid::from_raw(pid)?, PidfdFlags::empty()).ok()?;
+    let handle = Arc::new(Handle::open(Pid::from_raw(pid)?)?);
     let becoming_by = Instant::now() + BECOMING_DEADLINE;
     loop {
-        // Read after the descriptor was opened: it is the same process.
+        // Read after the handle was opened: it is the same process.
         let command_line = command_line(pid).ok()?;
         if names(&command_line, folder) {
-            return Some(Process { pid, fd });
+            return Some(Process { pid, handle });
         }
-        // A zombie has no arguments either, but its descriptor is readable.
-        if !may_become(&command_line, script) || Instant::now() >= becoming_by || wait_readable(&fd, BECOMING_POLL) {
+        // A zombie has no arguments either, but its handle shows that it has ended.
+        if !may_become(&command_line, script) || Instant::now() >= becoming_by || handle.wait(BECOMING_POLL) {
             return None;
         }
     }

@@ -2,16 +2,16 @@
 
 use std::ffi::OsString;
 use std::io;
-use std::os::fd::OwnedFd;
 use std::os::unix::process::CommandExt;
 use std::time::Duration;
 
 use futures::future::select_all;
-use rustix::process::{self, Pid, PidfdFlags, Signal, WaitOptions};
+use rustix::process::{self, Pid, Signal, WaitOptions};
 use tokio::signal::unix::{self, SignalKind};
 
 use super::front::{Forwarded, Front, SOCKET_VARIABLE};
 use crate::error::{Exit, Failure, Result};
+use crate::local::handle::Handle;
 use crate::role;
 
 const FORWARDED: [Signal; 6] = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM, Signal::USR1, Signal::USR2];
@@ -155,8 +155,8 @@ pub async fn kill_descendants() {
     }
 }
 
-/// All processes below `parents`, each with a handle that cannot come to mean another process.
-fn descendants(mut parents: Vec<Pid>) -> Vec<(Pid, OwnedFd)> {
+/// All processes below `parents`.
+fn descendants(mut parents: Vec<Pid>) -> Vec<Handle> {
     let with_parent = |entry: std::fs::DirEntry| {
         let pid = Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)?;
         Some((pid, parent_in(&String::from_utf8_lossy(&std::fs::read(entry.path().join("stat")).ok()?))?))
@@ -166,7 +166,7 @@ fn descendants(mut parents: Vec<Pid>) -> Vec<(Pid, OwnedFd)> {
     while let Some(parent) = parents.pop() {
         for (pid, _) in all.extract_if(.., |(_, above)| *above == parent) {
             parents.push(pid);
-            found.extend(process::pidfd_open(pid, PidfdFlags::empty()).ok().map(|handle| (pid, handle)));
+            found.extend(Handle::open(pid));
         }
     }
     found
@@ -177,10 +177,10 @@ fn parent_in(stat: &str) -> Option<Pid> {
     Pid::from_raw(stat.rsplit_once(')')?.1.split_whitespace().nth(1)?.parse().ok()?)
 }
 
-fn signal_all(processes: &[(Pid, OwnedFd)], signal: Signal) {
-    for (_, handle) in processes {
-        // The process may have just ended.
-        let _ = process::pidfd_send_signal(handle, signal);
+fn signal_all(processes: &[Handle], signal: Signal) {
+    for handle in processes {
+        // The process may have become another user's.
+        let _ = handle.signal(signal);
     }
 }
 
