@@ -8,12 +8,15 @@
 //! have to finish a request of this mount first.
 
 mod answer;
+pub mod attach;
 mod call;
 mod capabilities;
 mod convert;
 pub mod device;
 mod dispatch;
+pub mod kernel;
 mod locks;
+pub mod probe;
 pub mod session;
 mod xattrs;
 
@@ -50,6 +53,9 @@ pub use dispatch::Adapter;
 
 impl Filesystem for Adapter {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
+        if self.is_new_mount {
+            capabilities::admit(config)?;
+        }
         self.negotiate(config);
         Ok(())
     }

@@ -2,9 +2,11 @@
 
 pub mod ending;
 pub mod mountinfo;
-mod point;
-mod replace;
+pub mod point;
+pub mod replace;
+mod staging;
 pub mod superblock;
+pub mod trial;
 
 pub use point::fusermount;
 

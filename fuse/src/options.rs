@@ -26,6 +26,17 @@ pub fn set_options(typed: Vec<String>, kernel: KernelOptions) {
     OPTIONS.get_or_init(|| (typed, kernel));
 }
 
+static LABELS: OnceLock<Vec<String>> = OnceLock::new();
+
+/// SELinux's options for the mounts of this process, such as `context="LABEL"`. Only the first call has an effect.
+pub fn set_labels(options: Vec<String>) {
+    LABELS.get_or_init(|| options);
+}
+
+pub(crate) fn labels() -> &'static [String] {
+    LABELS.get().map_or(&[], Vec::as_slice)
+}
+
 pub(crate) fn kernel_options() -> KernelOptions {
     OPTIONS.get().map(|(_, kernel)| *kernel).unwrap_or_default()
 }

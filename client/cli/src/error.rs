@@ -307,6 +307,11 @@ impl Failure {
     }
 }
 
+/// The hint for a missing program, with its packages on Debian or Ubuntu and on RHEL.
+pub fn install_hint(apt: &str, dnf: &str) -> String {
+    format!("install it with `sudo apt install {apt}` or `sudo dnf install {dnf}`")
+}
+
 /// What to do about an error of this kind, where that is not plain from the message.
 fn hint_for(kind: ErrorKind, message: &str) -> Option<String> {
     let hint = match kind {

@@ -1,8 +1,11 @@
 //! What the mount asks of the kernel in `INIT`.
 
+use std::io;
+
 use fuser::{InitFlags, KernelConfig};
 
 use super::Adapter;
+use super::kernel::{Feature, Kernel};
 use super::session::Terms;
 use crate::fs::caller::Squash;
 
@@ -43,6 +46,17 @@ const CAPABILITIES: [InitFlags; 14] = [
     // capability before each write. The caller's uid decides whether they are removed.
     InitFlags::FUSE_HANDLE_KILLPRIV_V2,
 ];
+
+/// Refuses a kernel on which the mount cannot be correct, and logs what another kernel lacks.
+pub(super) fn admit(config: &KernelConfig) -> io::Result<()> {
+    let kernel = Kernel::offering(config);
+    let lacking = kernel.assess().map_err(io::Error::other)?;
+    tracing::info!("mounting on {kernel}");
+    for Feature { name, since, otherwise } in lacking {
+        tracing::info!("this kernel lacks {name} (Linux {since}): {otherwise}");
+    }
+    Ok(())
+}
 
 impl Adapter {
     pub(super) fn negotiate(&self, config: &mut KernelConfig) {

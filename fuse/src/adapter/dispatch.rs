@@ -25,6 +25,8 @@ pub struct Adapter {
     pub(super) waiting: Arc<DashMap<RequestId, CancellationToken>>,
     /// Set by `INIT`.
     pub(super) terms: Arc<OnceLock<Terms>>,
+    /// `INIT` comes from the kernel, and not from a worker that joins a connection.
+    pub(super) is_new_mount: bool,
     /// The previous worker died, and may have executed the requests that the kernel resends.
     follows_crash: bool,
     /// Says that no request will come any more, when the session drops the adapter.
@@ -46,6 +48,7 @@ impl Adapter {
             runtime: Handle::current(),
             waiting: Arc::default(),
             terms: Arc::default(),
+            is_new_mount: false,
             follows_crash,
             _ended: ended,
         }

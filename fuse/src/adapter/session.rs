@@ -10,11 +10,12 @@ use fuser::{Config, INodeNo, InitFlags, KernelConfig, MountOption, Session, Sess
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
+use super::attach::{Undo, attach};
 use super::{Adapter, convert, device};
 use crate::fs::Fs;
 use crate::fs::caller::Squash;
 use crate::mount::MountOptions;
-use crate::options::{KernelOptions, kernel_options};
+use crate::options::{KernelOptions, kernel_options, labels};
 
 /// What the first worker and the kernel agreed on in `INIT`.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -36,6 +37,7 @@ impl Terms {
 /// An initialized connection to the kernel, from which this process reads no requests yet. Its functions need a tokio
 /// runtime's context. The token `ended` is cancelled when the file system is unmounted.
 pub struct Connection {
+    undo: Undo,
     session: Session<Adapter>,
     fs: Arc<Fs>,
     pub terms: Terms,
@@ -44,16 +46,17 @@ pub struct Connection {
 impl Connection {
     /// Blocks for the mount and the first exchange with the kernel.
     ///
-    /// Fails if the kernel or `fusermount3` refuses the mount; nothing is mounted then.
+    /// Fails if the kernel or `fusermount3` refuses the mount, or if it cannot be correct on this kernel. Nothing is
+    /// mounted then.
     pub fn mount(
         fs: Arc<Fs>,
         mountpoint: &Path,
         options: &MountOptions,
         ended: CancellationToken,
     ) -> io::Result<Connection> {
-        Connection::new(Adapter::new(fs, false, ended.drop_guard()), |adapter| {
-            Session::new(adapter, mountpoint, &config(options))
-        })
+        let mut adapter = Adapter::new(fs, false, ended.drop_guard());
+        adapter.is_new_mount = true;
+        Connection::new(adapter, |adapter| attach(adapter, mountpoint, config(options), labels()))
     }
 
     /// Joins the connection of an earlier worker.
@@ -69,7 +72,9 @@ impl Connection {
         let (kernel, socket) = UnixDatagram::pair()?;
         kernel.send(&device::init_request(terms.version, terms.capabilities | InitFlags::FUSE_INIT_EXT.bits()))?;
         let (adapter, config) = (Adapter::new(fs, follows_crash, ended.drop_guard()), config(options));
-        let joined = Connection::new(adapter, |adapter| Session::from_fd(adapter, socket.into(), config.acl, config))?;
+        let joined = Connection::new(adapter, |adapter| {
+            Ok((Session::from_fd(adapter, socket.into(), config.acl, config)?, Undo::default()))
+        })?;
         let lacking = InitFlags::from_bits_retain(terms.capabilities & !joined.terms.capabilities);
         if !lacking.is_empty() {
             return Err(io::Error::other(format!("this program lacks FUSE capabilities of the mount: {lacking:?}")));
@@ -79,10 +84,13 @@ impl Connection {
         Ok(joined)
     }
 
-    fn new(adapter: Adapter, start: impl FnOnce(Adapter) -> io::Result<Session<Adapter>>) -> io::Result<Connection> {
+    fn new(
+        adapter: Adapter,
+        start: impl FnOnce(Adapter) -> io::Result<(Session<Adapter>, Undo)>,
+    ) -> io::Result<Connection> {
         let (fs, terms) = (adapter.fs.clone(), adapter.terms.clone());
-        let session = start(adapter)?;
-        Ok(Connection { session, fs, terms: *terms.get().expect("a session begins with INIT") })
+        let (session, undo) = start(adapter)?;
+        Ok(Connection { undo, session, fs, terms: *terms.get().expect("a session begins with INIT") })
     }
 
     /// A descriptor that shows whether the connection has ended.
@@ -107,7 +115,7 @@ impl Connection {
 
     /// Serves requests on threads of their own until the file system is unmounted.
     pub fn serve(self) -> io::Result<()> {
-        let Connection { session, fs, .. } = self;
+        let Connection { undo, session, fs, .. } = self;
         let (notifier, reads) = (session.notifier(), fs.page_locks.clone());
         fs.set_drop_pages(Arc::new(move |inode, range| {
             reads.overtake(inode);
@@ -138,6 +146,7 @@ impl Connection {
         fs.start_tokens();
         // Dropping it would unmount, which is the job of `mount::point`.
         std::mem::forget(session.spawn()?);
+        undo.keep();
         Ok(())
     }
 }
@@ -146,8 +155,7 @@ fn config(options: &MountOptions) -> Config {
     let mut config = Config::default();
     config.mount_options = vec![
         MountOption::FSName(options.fsname.clone()),
-        // Not `Subtype`: fuser drops that when it mounts without fusermount3.
-        MountOption::CUSTOM("subtype=dfs".to_owned()),
+        MountOption::Subtype("dfs".to_owned()),
         if options.read_only { MountOption::RO } else { MountOption::RW },
         if options.suid { MountOption::Suid } else { MountOption::NoSuid },
         if options.dev { MountOption::Dev } else { MountOption::NoDev },

@@ -1,5 +1,6 @@
 //! The mount point: may it be used, and how is it given back.
 
+use std::ffi::OsString;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -178,7 +179,7 @@ async fn is_dead(path: &Path) -> bool {
 
 /// For calls that may hang in the kernel: a thread of tokio's pool would hold up the end of the runtime. `None` if no
 /// thread could be had.
-async fn on_own_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+pub(super) async fn on_own_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
     let (done, result) = oneshot::channel();
     // Nobody may be waiting any more.
     let work = move || drop(done.send(work()));
@@ -202,12 +203,19 @@ pub fn detach(path: &Path) -> io::Result<()> {
 
 /// Unmounts through `fusermount3`, as users other than root must. `lazy` detaches a mount that is in use.
 pub fn fusermount(path: &Path, lazy: bool) -> io::Result<()> {
-    let arguments = ["-u"].into_iter().chain(lazy.then_some("-z"));
-    let output = Command::new("fusermount3").args(arguments).arg("--").arg(path).stdin(Stdio::null()).output()?;
-    if output.status.success() {
-        return Ok(());
+    // These are the programs with which fuser mounts. RHEL can have FUSE 2's `fusermount` alone.
+    let helpers = ["fusermount3", "fusermount", "/bin/fusermount3", "/bin/fusermount"].map(OsString::from);
+    for helper in std::env::var_os("FUSERMOUNT_PATH").into_iter().chain(helpers) {
+        let arguments = ["-u"].into_iter().chain(lazy.then_some("-z"));
+        match Command::new(helper).args(arguments).arg("--").arg(path).stdin(Stdio::null()).output() {
+            // The search for a missing program ends with EACCES if `PATH` has a directory that this user may not enter.
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied) => {}
+            Err(error) => return Err(error),
+            Ok(output) if output.status.success() => return Ok(()),
+            Ok(output) => return Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned())),
+        }
     }
-    Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned()))
+    Err(io::Error::new(ErrorKind::NotFound, "fusermount3 is not installed"))
 }
 
 #[cfg(test)]

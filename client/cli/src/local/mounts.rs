@@ -5,11 +5,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use dfs_fuse::internal::Obstacle;
 use dfs_fuse::mountinfo::{self, Mounted};
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, UnmountFlags, mount_remount, unmount};
 
-use crate::error::{Failure, Result};
+use crate::error::{Failure, Result, install_hint};
 
 /// The type of our mounts in the mount table.
 pub const FUSE_TYPE: &str = "fuse.dfs";
@@ -120,36 +121,63 @@ pub fn unmount_top(path: &Path, how: Unmount) -> Result {
 /// Unmounts for a user other than root.
 fn fusermount(path: &Path, lazy: bool) -> Result {
     dfs_fuse::fusermount(path, lazy).map_err(|error| match error.kind() {
-        io::ErrorKind::NotFound => Failure::usage("fusermount3 is not installed").hint(INSTALL_FUSE),
+        io::ErrorKind::NotFound => Failure::usage("fusermount3 is not installed").hint(install_hint("fuse3", "fuse3")),
         _ => Failure::failed(format!("cannot unmount {}", path.display())).cause(error.to_string()),
     })
 }
 
-const INSTALL_FUSE: &str = "install it with `sudo apt install fuse3`";
+/// Docker's default AppArmor profile denies mount(2), even with the capability.
+const CONTAINER_FLAGS: &str = "`--device /dev/fuse --cap-add SYS_ADMIN --security-opt apparmor=unconfined`";
 
-/// Fails, with the remedy, if this user cannot open the device that every mount needs.
+/// Opens the device that every mount needs.
+pub fn open_device() -> io::Result<()> {
+    fs::File::options().read(true).write(true).open("/dev/fuse").map(drop)
+}
+
+/// Fails, with the remedy, if this user cannot open the device.
 pub fn check_device() -> Result {
-    fs::File::options().read(true).write(true).open("/dev/fuse").map(drop).map_err(|error| unusable_device(&error))
+    open_device().map_err(|error| unusable_device(&error))
 }
 
 fn unusable_device(error: &io::Error) -> Failure {
-    let remedy = match Errno::from_io_error(error) {
-        Some(Errno::ACCESS) => "allow access with `sudo chmod 666 /dev/fuse` (its usual mode), or mount as root",
-        Some(Errno::PERM) => "start the container with `--device /dev/fuse --cap-add SYS_ADMIN`",
-        _ => "load the driver with `sudo modprobe fuse`, or start the container with `--device /dev/fuse`",
-    };
-    Failure::failed(Failure::io("cannot open /dev/fuse, which a mount needs", error).message())
-        .hint(format!("{remedy}\n`dfs put`, `dfs get` and the other file commands work without a mount"))
+    Failure::failed(Failure::io("cannot open /dev/fuse, which a mount needs", error).message()).hint(format!(
+        "{}\n`dfs put`, `dfs get` and the other file commands work without a mount",
+        device_remedy(error)
+    ))
 }
 
-/// Adds the remedy to a failed mount if the user needs `fusermount3` and it is not installed.
-pub fn explain_missing_helper(failure: Failure) -> Failure {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let installed = std::env::split_paths(&path).chain(["/bin".into()]).any(|dir| dir.join("fusermount3").exists());
-    if installed || rustix::process::geteuid().is_root() {
-        return failure;
+pub fn device_remedy(error: &io::Error) -> String {
+    match Errno::from_io_error(error) {
+        Some(Errno::ACCESS) => {
+            "allow access with `sudo chmod 666 /dev/fuse` (its usual mode), or mount as root".to_owned()
+        }
+        Some(Errno::PERM) => format!("start the container with {CONTAINER_FLAGS}"),
+        _ => format!("load the driver with `sudo modprobe fuse`, or start the container with {CONTAINER_FLAGS}"),
     }
-    failure.cause("users other than root need fusermount3, which is not installed").hint(INSTALL_FUSE)
+}
+
+/// What lets a mount succeed, if the obstacle does not say so itself.
+pub fn mount_remedy(obstacle: &Obstacle, is_root: bool) -> Option<String> {
+    Some(match obstacle {
+        Obstacle::Denied => format!(
+            "start a container with {CONTAINER_FLAGS}; elsewhere, look for the denial in `dmesg` or `ausearch -m avc`"
+        ),
+        Obstacle::NoHelper | Obstacle::Helper(_) if is_root => format!("start the container with {CONTAINER_FLAGS}"),
+        Obstacle::NoHelper => install_hint("fuse3", "fuse3"),
+        Obstacle::Helper(text) if text.contains("user_allow_other") => {
+            "as root, add the line `user_allow_other` to /etc/fuse.conf".to_owned()
+        }
+        Obstacle::Helper(text) if text.contains("mount failed") => {
+            format!("fusermount3 must be able to run as set-user-ID root, and a container needs {CONTAINER_FLAGS}")
+        }
+        Obstacle::Helper(_) => return None,
+        Obstacle::Labels => {
+            "check that SELinux is enabled, and that its policy has the label and allows the option".to_owned()
+        }
+        Obstacle::Kernel(_) => {
+            "use a kernel that docs/install.md lists; nodes and the other commands work on this one".to_owned()
+        }
+    })
 }
 
 /// Without symlinks. The mount point itself is not touched if something of ours is mounted on it: with
@@ -188,12 +216,27 @@ mod tests {
     }
 
     #[test]
+    fn the_remedy_for_a_failed_mount_depends_on_the_obstacle_and_the_user() {
+        let helper = |text: &str| Obstacle::Helper(format!("fusermount3: {text}"));
+        for (obstacle, is_root, remedy) in [
+            (Obstacle::Denied, true, "apparmor=unconfined"),
+            (Obstacle::NoHelper, true, "--cap-add SYS_ADMIN"),
+            (Obstacle::NoHelper, false, "dnf install fuse3"),
+            (helper("option allow_other only allowed if 'user_allow_other' is set"), false, "/etc/fuse.conf"),
+            (helper("mount failed: Operation not permitted"), false, "set-user-ID"),
+        ] {
+            assert!(mount_remedy(&obstacle, is_root).unwrap().contains(remedy), "{obstacle:?}");
+        }
+        assert_eq!(mount_remedy(&helper("user has no write access to mountpoint /mnt"), false), None);
+    }
+
+    #[test]
     fn an_unusable_fuse_device_is_named_with_its_remedy() {
         for (errno, remedy) in [
             (Errno::NOENT, "modprobe fuse"),
             (Errno::NODEV, "modprobe fuse"),
             (Errno::ACCESS, "chmod 666 /dev/fuse"),
-            (Errno::PERM, "--device /dev/fuse"),
+            (Errno::PERM, "apparmor=unconfined"),
         ] {
             let text = unusable_device(&errno.into()).render(false);
             assert!(text.starts_with("error: cannot open /dev/fuse") && text.contains(remedy), "{text}");

@@ -1,5 +1,6 @@
 mod hand_over;
 pub mod helper;
+mod labels;
 pub mod monitoring;
 pub mod options;
 mod recovery;
@@ -17,6 +18,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use dfs_client::internal::discovery::cluster_file;
+use dfs_fuse::internal::Obstacle;
 use rustix::process::{Pid, Signal, kill_process};
 
 use self::options::MountWishes;
@@ -53,9 +55,9 @@ pub struct Args {
     /// (wait in the background), suid, dev, noexec, fsname=NAME, threads=N, http=HOST:PORT (serve metrics),
     /// slow=TIME (log slower operations), recovery=DIR (where to keep data that cannot be stored),
     /// cache_dir=DIR and cache_size=SIZE (keep what is read on a local disk), readahead=SIZE, private_acl (show
-    /// modes that grant no more than the ACLs), remount; generic fstab
+    /// modes that grant no more than the ACLs), context=LABEL (SELinux), remount; generic fstab
     /// options (noauto, nofail, _netdev, x-...) are accepted and ignored
-    #[arg(short = 'o', value_name = "OPTIONS", value_delimiter = ',')]
+    #[arg(short = 'o', value_name = "OPTIONS")]
     options: Vec<String>,
     /// Write the ID of the mount process to this file
     #[arg(long, value_name = "FILE")]
@@ -97,6 +99,7 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
     if args.hand_over {
         return hand_over::run(context, &args.dir).await;
     }
+    args.options = options::separate(&args.options);
     let wishes = MountWishes::parse(&args.options)?;
     if wishes.remount {
         return remount::run(&args.dir, &args.options).await;
@@ -129,7 +132,10 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
 }
 
 fn mount_failed(dir: &Path, error: &anyhow::Error) -> Failure {
-    crate::role::failed(&format!("the mount on {} failed", dir.display()), error)
+    let failure = crate::role::failed(&format!("the mount on {} failed", dir.display()), error);
+    let obstacle = error.chain().find_map(|cause| Obstacle::of(cause.downcast_ref()?));
+    let remedy = obstacle.and_then(|obstacle| mounts::mount_remedy(obstacle, rustix::process::geteuid().is_root()));
+    remedy.into_iter().fold(failure, Failure::hint)
 }
 
 /// Where the mounts of this user keep their session files and control sockets until the machine restarts.

@@ -9,11 +9,12 @@ use crate::error::{Exit, Failure, Result};
 use crate::output::Tone;
 use crate::text;
 
-/// Check ports, socket buffers, MTU, clocks, disks, encryption, versions, mirrors and /dev/fuse
+/// Check ports, socket buffers, MTU, clocks, disks, encryption, versions, mirrors, /dev/fuse and the kernel
 #[derive(clap::Args, Debug)]
 #[command(before_help = "Examples:\n  dfs doctor\n  dfs doctor --json")]
 #[command(after_help = "\
-Without a cluster file, only this machine is checked. The exit code is 1 if a check reports an error; warnings do not \
+Without a cluster file, only this machine is checked. The command mounts an empty file system on a temporary \
+directory for a moment, to see what the kernel offers. The exit code is 1 if a check reports an error; warnings do not \
 change it.")]
 pub struct Args {}
 

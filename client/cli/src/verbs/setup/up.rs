@@ -21,7 +21,7 @@ use crate::local::{images, mounts, namenodes, scaffold};
 use crate::text::{self, plural};
 use crate::units;
 use crate::verbs::access::gateway::{hdfs, s3};
-use crate::verbs::access::mount::options::MountWishes;
+use crate::verbs::access::mount::options::{MountWishes, separate};
 
 /// Start a local cluster on this machine, or restart its stopped processes
 #[derive(clap::Args, Debug)]
@@ -48,7 +48,7 @@ pub struct Args {
     #[arg(long, value_name = "DIR")]
     mount: Vec<PathBuf>,
     /// Options for the mounts that this command adds, as for `dfs mount -o`
-    #[arg(short = 'o', value_name = "OPTIONS", value_delimiter = ',')]
+    #[arg(short = 'o', value_name = "OPTIONS")]
     options: Vec<String>,
     /// Also start a gateway that serves S3, HDFS and WebHDFS on loopback
     #[arg(long)]
@@ -68,7 +68,8 @@ pub struct Args {
     test_lease_ms: Option<u32>,
 }
 
-pub async fn run(context: &Context, args: Args) -> Result {
+pub async fn run(context: &Context, mut args: Args) -> Result {
+    args.options = separate(&args.options);
     let layout = Layout::of(args.dir.as_deref(), &context.global.cluster)?;
     if MountWishes::parse(&args.options)?.remount {
         return Err(Failure::usage("-o remount works only with `dfs mount`"));

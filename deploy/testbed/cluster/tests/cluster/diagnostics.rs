@@ -195,6 +195,7 @@ fn doctor_checks_this_machine_without_a_usable_cluster_file() {
     let report = doctor();
     assert_eq!(level(&report, "cluster file"), "skipped");
     assert!(level(&report, "disk sync") != "skipped" && report["level"] != "error", "{report}");
+    assert_eq!([level(&report, "/dev/fuse"), level(&report, "kernel")], ["ok"; 2], "{report}");
     fs::write(dir.path().join("cluster.toml"), "not a cluster").unwrap();
     let report = doctor();
     assert_eq!((level(&report, "cluster file"), level(&report, "versions")), (json!("error"), json!("ok")));

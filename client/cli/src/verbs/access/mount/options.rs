@@ -10,6 +10,7 @@ use dfs_fuse::internal::KernelOptions;
 use dfs_fuse::{Identity, MountOptions, Squash};
 use rustix::fs::Access;
 
+use super::labels::{Labels, QUOTE_HINT, quoted_len};
 use super::wait::Wait;
 use crate::error::{Failure, Result};
 use crate::operands::kernel::is_absolute_outside;
@@ -40,6 +41,7 @@ pub struct MountWishes {
     pub recovery: Option<PathBuf>,
     /// The kernel's read-ahead in bytes.
     pub read_ahead: Option<u64>,
+    pub(super) labels: Labels,
     cache_dir: Option<PathBuf>,
     cache_size: Option<u64>,
     read_only: bool,
@@ -82,7 +84,7 @@ const IGNORED: [&str; 18] = [
 const KNOWN: &str = "ro, rw, cluster=FILE, subdir=DIR, allow_other, noallow_other, noatime, sync, dirsync, \
     root_squash, all_squash, anonuid=N, anongid=N, hard, soft, deadline=TIME, bg, fg, retry=MINUTES, \
     suid, dev, noexec, fsname=NAME, threads=N, http=HOST:PORT, slow=TIME, recovery=DIR, remount, \
-    cache_dir=DIR, cache_size=SIZE, readahead=SIZE, private_acl, and the generic fstab options";
+    cache_dir=DIR, cache_size=SIZE, readahead=SIZE, private_acl, context=LABEL, and the generic fstab options";
 
 /// An eviction must free a segment of 1 MiB, and lists all segments in memory.
 const CACHE_SIZES: RangeInclusive<u64> = 16 << 20..=16 << 40;
@@ -151,6 +153,7 @@ impl MountWishes {
             ("slow", Some("0")) => self.slow = Some(Duration::ZERO),
             ("slow", Some(time)) => self.slow = Some(deadline(option, time)?),
             ("deadline_ms", Some(number)) => self.deadline = Some(Duration::from_millis(parse(option, number)?.max(1))),
+            (name, Some(label)) if Labels::is_option(name) => self.labels.set(name, label)?,
             _ if sloppy => {}
             ("uid" | "gid", Some(_)) => {
                 return Err(Failure::usage(format!("unknown mount option `{option}`"))
@@ -158,6 +161,9 @@ impl MountWishes {
             }
             (name, None) if IGNORED.contains(&name) => {}
             (name, _) if name.starts_with("x-") || name == "comment" => {}
+            (name, None) if !self.labels.is_empty() && is_category(name) => {
+                return Err(Failure::usage(format!("unknown mount option `{option}`")).hint(QUOTE_HINT));
+            }
             _ => {
                 return Err(
                     Failure::usage(format!("unknown mount option `{option}`")).hint(format!("the options are {KNOWN}"))
@@ -175,6 +181,8 @@ impl MountWishes {
             format!("-o threads must be between {} and {}", THREADS.start(), THREADS.end())
         } else if (self.suid || self.dev) && !is_root {
             "only root can mount with -o suid or -o dev".to_owned()
+        } else if !self.labels.is_empty() && !is_root {
+            "only root can give a mount an SELinux label, because fusermount3 refuses these options".to_owned()
         } else if self.read_ahead.is_some() && !can_set_read_ahead() {
             format!("-o readahead needs root, and write access to {READ_AHEAD_DIRECTORY}")
         } else {
@@ -204,6 +212,7 @@ impl MountWishes {
                 ("slow", text(&wishes.slow)),
                 ("recovery", text(&wishes.recovery)),
                 ("readahead", text(&wishes.read_ahead)),
+                ("an SELinux label", text(&wishes.labels)),
                 ("cache_dir", text(&wishes.cache_dir)),
                 ("cache_size", text(&wishes.cache_size.unwrap_or(CACHE_SIZE_DEFAULT))),
             ]
@@ -281,7 +290,26 @@ impl MountWishes {
 
 /// The single options in the values of `-o`.
 pub(super) fn split(options: &[String]) -> Vec<&str> {
-    options.iter().flat_map(|list| list.split(',')).filter(|option| !option.is_empty()).collect()
+    let mut single = Vec::new();
+    for mut rest in options.iter().map(String::as_str) {
+        while !rest.is_empty() {
+            let quoted = quoted_len(rest);
+            let (option, tail) = rest.split_at(rest[quoted..].find(',').map_or(rest.len(), |len| quoted + len));
+            single.extend((!option.is_empty()).then_some(option));
+            rest = tail.strip_prefix(',').unwrap_or(tail);
+        }
+    }
+    single
+}
+
+/// As [`split`], with owned options.
+pub fn separate(options: &[String]) -> Vec<String> {
+    split(options).into_iter().map(str::to_owned).collect()
+}
+
+/// Whether this is the rest of an SELinux label that was cut at a comma, such as `c2`.
+fn is_category(name: &str) -> bool {
+    name.strip_prefix('c').is_some_and(|number| number.starts_with(|c: char| c.is_ascii_digit()))
 }
 
 /// The user and group that own nothing, on every Linux.
@@ -370,6 +398,24 @@ mod tests {
     }
 
     #[test]
+    fn selinux_labels_are_quoted_for_the_kernel_and_may_contain_commas() {
+        let wishes = parse(r#"context=a,rootcontext=u:r:t,context="u:r:t:s0:c1,c2",ro"#).unwrap();
+        assert_eq!(wishes.labels.options(), [r#"context="u:r:t:s0:c1,c2""#, r#"rootcontext="u:r:t""#]);
+        assert!(wishes.read_only);
+        let long = format!("defcontext={}", "x".repeat(901));
+        for bad in ["context", "context=", r#"context="""#, r#"context="a,ro"#, r#"fscontext="a,b"c"#, &long] {
+            assert_eq!(parse(bad).unwrap_err().exit, crate::error::Exit::Usage, "{bad}");
+        }
+        assert!(parse("context=u:r:t:s0:c1,c2").unwrap_err().render(false).contains("needs quotes"));
+    }
+
+    #[test]
+    fn a_quote_in_another_option_hides_no_comma() {
+        let options = [r#",fsname="a,ro,,x-b=c""#.to_owned(), String::new()];
+        assert_eq!(split(&options), [r#"fsname="a"#, "ro", r#"x-b=c""#]);
+    }
+
+    #[test]
     fn the_last_of_two_that_contradict_counts() {
         assert!(!parse("ro,rw").unwrap().read_only);
         assert!(!parse("hard,soft").unwrap().hard);
@@ -388,7 +434,7 @@ mod tests {
 
     #[test]
     fn options_that_the_mount_cannot_obey_are_refused() {
-        for options in ["threads=0", "threads=65", "suid", "dev", "readahead=1M"] {
+        for options in ["threads=0", "threads=65", "suid", "dev", "readahead=1M", "context=u:r:t"] {
             assert!(parse(options).unwrap().check(false).is_err(), "{options}");
         }
         assert!(parse("suid,dev,threads=64").unwrap().check(true).is_ok());

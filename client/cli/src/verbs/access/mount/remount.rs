@@ -110,13 +110,14 @@ mod tests {
     fn a_remount_changes_the_flags_that_it_names_and_accepts_the_present_options() {
         let wanted = format!("{TABLE},remount,rw,sync,subdir=/a/,deadline=30,soft,_netdev,retry=5");
         assert_eq!(remount(&wanted, Some("ro,subdir=a")).unwrap(), MountFlags::NODEV | MountFlags::SYNCHRONOUS);
+        assert!(remount(r#"remount,context="u:r:t""#, Some("context=u:r:t")).is_ok());
         assert_eq!(remount(&format!("{TABLE},remount,rw"), None).unwrap(), MountFlags::NODEV);
     }
 
     #[test]
     fn a_remount_refuses_what_it_cannot_change() {
         let changes = "root_squash all_squash noallow_other dirsync hard deadline=1 noatime subdir=/a fsname=other \
-                       threads=63 http=1 slow=5 recovery=/a readahead=1M cache_dir=/a cluster=/a frobnicate";
+                       threads=63 http=1 slow=5 recovery=/a readahead=1M cache_dir=/a cluster=/a context=a frobnicate";
         for change in changes.split(' ') {
             assert!(remount(change, Some("allow_other")).is_err(), "{change}");
         }

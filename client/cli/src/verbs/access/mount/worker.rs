@@ -48,6 +48,7 @@ pub async fn run(
     dfs_fuse::origin::publish(Origin { cluster: config.cluster.to_string(), cluster_file, subdir }.encode());
     let started_with = args.options.iter().cloned().chain([format!("cluster={}", cluster.display())]);
     dfs_fuse::internal::set_options(started_with.collect(), wishes.kernel_options());
+    dfs_fuse::internal::set_labels(wishes.labels.options());
     dfs_fuse::internal::set_recovery_directory(recovery);
     if let Some(bytes) = wishes.read_ahead {
         dfs_fuse::internal::set_read_ahead(bytes);
@@ -83,7 +84,7 @@ pub async fn run(
     if let Some(endpoints) = &endpoints {
         endpoints.connected(&dfs);
     }
-    worker.run(dfs, mount_options).await.map_err(failed).map_err(mounts::explain_missing_helper)
+    worker.run(dfs, mount_options).await.map_err(failed)
 }
 
 /// Serves the metrics once the earlier worker has released their port. The mount continues without them.

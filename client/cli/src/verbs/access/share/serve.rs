@@ -16,7 +16,7 @@ use rustix::process::{Pid, Signal, geteuid, kill_process};
 use super::config::{Protocol, Share, parse_name};
 use super::{address, keys};
 use crate::context::Context;
-use crate::error::{Failure, Result};
+use crate::error::{Failure, Result, install_hint};
 use crate::local::mounts;
 use crate::role;
 use crate::verbs::change::lock::child::{adopt_orphans, die_with_parent, kill_descendants};
@@ -62,10 +62,10 @@ fn check_installation(share: &Share) -> Result {
     if !geteuid().is_root() {
         return Err(Failure::usage("only root can serve a share"));
     }
-    let (command, packages) = server(share);
+    let (command, [apt, dnf]) = server(share);
     if !Path::new(command.get_program()).exists() {
         return Err(Failure::usage(format!("{} is not installed", command.get_program().display()))
-            .hint(format!("install it with `apt-get install {packages}`")));
+            .hint(install_hint(apt, dnf)));
     }
     let (file, mount_point) = (share.config_file(), format!("{}/data", share.run_directory()));
     let hint =
@@ -110,19 +110,19 @@ fn dfs_with_key(share: &Share, key: &str) -> Result<Command> {
     Ok(command)
 }
 
-/// The server's command, and its Debian packages.
-fn server(share: &Share) -> (Command, &'static str) {
+/// The server's command, and its packages for apt and for dnf.
+fn server(share: &Share) -> (Command, [&'static str; 2]) {
     match share.protocol {
         Protocol::Smb => {
             let mut command = Command::new("/usr/sbin/smbd");
             command.args(["--foreground", "--no-process-group", "--debug-stdout", "-s"]).arg(share.config_file());
-            (command, "samba samba-vfs-modules")
+            (command, ["samba samba-vfs-modules", "samba"])
         }
         Protocol::Nfs => {
             let mut command = Command::new("/usr/bin/ganesha.nfsd");
             command.args(["-F", "-L", "STDERR", "-f"]).arg(share.config_file());
             command.arg("-p").arg(format!("{}/ganesha.pid", share.run_directory()));
-            (command, "nfs-ganesha nfs-ganesha-vfs")
+            (command, ["nfs-ganesha nfs-ganesha-vfs"; 2])
         }
     }
 }

@@ -1,18 +1,20 @@
 //! Judges the measurements. No function here does any I/O.
 
 use std::collections::BTreeSet;
-use std::io;
 use std::time::Duration;
 
+use dfs_fuse::internal::Obstacle;
 use dfs_proto::msg::diagnose::{Probe, Protection, SocketBuffers};
 use dfs_rpc::address;
 use dfs_rpc::probe::WANTED_BUFFERS;
 
-use super::facts::{Cluster, Contact, Machine, Measured, Node};
+use super::facts::{Cluster, Contact, Fuse, Machine, Measured, Node};
+use crate::local::mounts::{device_remedy, mount_remedy};
 use crate::verbs::setup::config::defaults;
 use crate::{text, units};
 
 const THIS_MACHINE: &str = "this machine";
+const CANNOT_MOUNT: &str = "`dfs mount` cannot work; the other commands do";
 /// As in `dfs status`.
 const SKEW_MAX_MS: u64 = 500;
 /// Capabilities last this long, so a datanode whose clock is further ahead refuses every request.
@@ -88,10 +90,11 @@ pub fn all(machine: &Machine, cluster: Option<&Cluster>) -> Vec<Check> {
         clocks(nodes, cluster.and_then(|cluster| cluster.lead)),
         disks(&machine.probe, cluster),
         versions(&machine.probe.version, nodes),
-        fuse(&machine.fuse, machine.needs_fusermount),
+        fuse(machine),
         encryption(nodes),
         mirrors(cluster),
         settings(cluster),
+        kernel(machine),
     ]
 }
 
@@ -437,24 +440,49 @@ fn versions(own: &str, nodes: &[Node]) -> Check {
     check
 }
 
-fn fuse(opened: &io::Result<()>, needs_fusermount: bool) -> Check {
+fn fuse(machine: &Machine) -> Check {
     let mut check = Check::new("/dev/fuse", "this user can open it");
-    let mut warn = |cause: &str, remedy: &str| {
-        check.add(Level::Warning, THIS_MACHINE, "`dfs mount` cannot work; the other commands do", cause, remedy);
+    let (cause, remedy) = match &machine.fuse {
+        Fuse::NoDevice(error) => (format!("cannot open /dev/fuse: {error}"), device_remedy(error)),
+        Fuse::Failed(error) => (format!("a trial mount failed: {error}"), remedy(Obstacle::of(error), machine)),
+        Fuse::Untried | Fuse::Mounted(..) => return check,
     };
-    match opened {
-        Ok(()) if needs_fusermount => warn("users other than root need fusermount3", "install the fuse3 package"),
-        Ok(()) => {}
-        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => warn(
-            "this user may not open /dev/fuse",
-            "run `chmod 666 /dev/fuse` as root; give a container `--device /dev/fuse`",
-        ),
-        Err(error) => warn(
-            &format!("/dev/fuse is missing or has no driver: {}", error.kind()),
-            "run `modprobe fuse` as root; give a container `--device /dev/fuse`",
-        ),
+    check.add(Level::Warning, THIS_MACHINE, CANNOT_MOUNT, &cause, &remedy);
+    check
+}
+
+/// Every distribution's kernel lacks some features, so that is no warning.
+fn kernel(machine: &Machine) -> Check {
+    let Fuse::Mounted(kernel, assessed) = &machine.fuse else {
+        return Check::skipped("kernel", "no trial mount could be made, and only a mount shows what the kernel offers");
+    };
+    let mut check = Check::new("kernel", format!("{kernel} has all that a mount uses"));
+    match assessed {
+        Ok(lacking) if lacking.is_empty() => {}
+        Ok(lacking) => {
+            let names: Vec<_> = lacking.iter().map(|feature| feature.name).collect();
+            let effects: Vec<_> =
+                lacking.iter().map(|it| format!("before Linux {}, {}", it.since, it.otherwise)).collect();
+            let problem = format!("mounts work on {kernel}, which lacks {}", names.join(", "));
+            let remedy = "none is needed; if a program depends on one of these, use a newer kernel";
+            check.add(Level::Ok, THIS_MACHINE, problem, &effects.join("\n"), remedy);
+        }
+        Err(obstacle) => {
+            check.add(
+                Level::Warning,
+                THIS_MACHINE,
+                CANNOT_MOUNT,
+                &obstacle.to_string(),
+                &remedy(Some(obstacle), machine),
+            );
+        }
     }
     check
+}
+
+fn remedy(obstacle: Option<&Obstacle>, machine: &Machine) -> String {
+    let known = obstacle.and_then(|obstacle| mount_remedy(obstacle, machine.is_root));
+    known.unwrap_or_else(|| "try `dfs mount` on another directory, or as root".into())
 }
 
 fn millis(time: Duration) -> String {

@@ -1,7 +1,6 @@
 //! What `dfs doctor` measures. It contacts only the nodes that the cluster file or the cluster's own namenodes name.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::Path;
@@ -13,6 +12,7 @@ use dfs_client::internal::groups::group_of;
 use dfs_client::internal::mirror::{Kind, Record};
 use dfs_client::internal::reachability::learn_addresses;
 use dfs_client::{ClusterConfig, Dfs, Options};
+use dfs_fuse::internal::{Feature, Obstacle, trial_mount};
 use dfs_proto::msg::admin::{AdminReply, AdminRequest, Liveness};
 use dfs_proto::msg::data::{DataRequest, Manage, ManageReply};
 use dfs_proto::msg::diagnose::{DiagnoseReply, DiagnoseRequest, Probe, Protection};
@@ -25,7 +25,7 @@ use tokio::time::Instant;
 
 use crate::cluster_status;
 use crate::error::Result;
-use crate::local::ports;
+use crate::local::{mounts, ports};
 use crate::node_names::NodeNames;
 use crate::verbs::monitor::status::{paths, rejected};
 use crate::verbs::setup::config::defaults;
@@ -44,10 +44,20 @@ const NO_COMMON_PROTOCOL: &str = "handshake failed: error 120";
 pub struct Machine {
     /// Its disk is that of the current directory, and is measured only without a cluster.
     pub probe: Probe,
-    pub fuse: io::Result<()>,
-    pub needs_fusermount: bool,
+    pub fuse: Fuse,
+    pub is_root: bool,
     /// The default ports that another process has; checked only without a cluster.
     pub taken_ports: Vec<u16>,
+}
+
+/// How far a trial mount got.
+pub enum Fuse {
+    NoDevice(io::Error),
+    /// The device opens, but no trial mount could be made.
+    Untried,
+    Failed(io::Error),
+    /// The kernel's name and what it lacks, or why a mount refuses it.
+    Mounted(String, std::result::Result<Vec<Feature>, Obstacle>),
 }
 
 pub struct Node {
@@ -112,13 +122,22 @@ pub async fn machine(has_cluster: bool) -> Machine {
         !has_cluster
             && UdpSocket::bind((Ipv4Addr::UNSPECIFIED, *port)).is_err_and(|e| e.kind() == io::ErrorKind::AddrInUse)
     };
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let has_fusermount = std::env::split_paths(&path).any(|directory| directory.join("fusermount3").exists());
     Machine {
         probe: probe::machine(Ipv4Addr::LOCALHOST.into(), directories).await,
-        fuse: File::options().read(true).write(true).open("/dev/fuse").map(drop),
-        needs_fusermount: !has_fusermount && !rustix::process::geteuid().is_root(),
+        fuse: fuse().await,
+        is_root: rustix::process::geteuid().is_root(),
         taken_ports: [ports::META, ports::RAFT, ports::DATA].into_iter().filter(is_taken).collect(),
+    }
+}
+
+async fn fuse() -> Fuse {
+    if let Err(error) = mounts::open_device() {
+        return Fuse::NoDevice(error);
+    }
+    match trial_mount().await {
+        None => Fuse::Untried,
+        Some(Err(error)) => Fuse::Failed(error),
+        Some(Ok(kernel)) => Fuse::Mounted(kernel.to_string(), kernel.assess()),
     }
 }
 

@@ -1,3 +1,6 @@
+use std::io;
+
+use dfs_fuse::internal::Feature;
 use dfs_proto::Timestamp;
 use dfs_proto::msg::diagnose::DiskProbe;
 
@@ -25,7 +28,12 @@ fn findings(change: impl FnOnce(&mut Machine, &mut Cluster)) -> Vec<String> {
         }),
     };
     let own = Probe { disks: Vec::new(), ..probe() };
-    let mut machine = Machine { probe: own, fuse: Ok(()), needs_fusermount: false, taken_ports: Vec::new() };
+    let mut machine = Machine {
+        probe: own,
+        fuse: Fuse::Mounted("Linux".into(), Ok(Vec::new())),
+        is_root: false,
+        taken_ports: Vec::new(),
+    };
     let nodes = ["nn1", "nn2", "dn1", "dn2"].map(node).into();
     let mut cluster = Cluster { nodes, has_leader: true, is_admin: true, ..Cluster::default() };
     change(&mut machine, &mut cluster);
@@ -127,7 +135,7 @@ fn a_namenode_needs_a_faster_sync_than_a_datanode() {
 #[test]
 fn other_versions_and_a_missing_fuse_device_are_reported() {
     let found = findings(|machine, cluster| {
-        machine.fuse = Err(io::ErrorKind::NotFound.into());
+        machine.fuse = Fuse::NoDevice(io::ErrorKind::NotFound.into());
         cluster.nodes[2].contact = Contact::Incompatible;
         of(cluster, 1).probe.version = "2.0".into();
     });
@@ -137,6 +145,24 @@ fn other_versions_and_a_missing_fuse_device_are_reported() {
         "/dev/fuse: this machine: `dfs mount` cannot work; the other commands do",
     ];
     assert_eq!(found, expected);
+}
+
+#[test]
+fn an_old_kernel_is_in_order_and_one_that_cannot_mount_is_only_a_warning() {
+    let feature = Feature { name: "hand-over", since: "6.9", otherwise: "an upgrade needs an unmount" };
+    for (state, levels) in [
+        (Fuse::Mounted("Linux 6.1".into(), Ok(vec![feature])), [Level::Ok, Level::Ok]),
+        (Fuse::Mounted("Linux 4.4".into(), Err(Obstacle::Kernel("no ACLs".into()))), [Level::Ok, Level::Warning]),
+        (Fuse::Failed(io::Error::other(Obstacle::Denied)), [Level::Warning, Level::Skipped]),
+        (Fuse::Untried, [Level::Ok, Level::Skipped]),
+    ] {
+        findings(|machine, _| {
+            machine.fuse = state;
+            assert_eq!([fuse(machine).level(), kernel(machine).level()], levels);
+        });
+    }
+    let found = findings(|machine, _| machine.fuse = Fuse::Mounted("Linux 6.1".into(), Ok(vec![feature])));
+    assert_eq!(found, ["kernel: this machine: mounts work on Linux 6.1, which lacks hand-over"]);
 }
 
 #[test]
