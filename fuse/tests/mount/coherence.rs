@@ -143,9 +143,9 @@ assert mapped[:] == os.pread(other, 9, 0) == b'aaabbb'";
 }
 
 #[test]
-fn stores_are_visible_after_munmap() {
+fn stores_are_visible_after_munmap_and_close() {
     let (_dir, paths) = shared(b"....");
-    // Python closes the mapping's descriptor before it unmaps.
+    // Python closes the mapping's own descriptor, which waits for the pages on every kernel.
     let script = "
 for value in range(100):
     with open(first, 'r+b') as file:

@@ -14,6 +14,7 @@ mod limits;
 mod locks;
 mod model;
 mod names;
+mod old_kernels;
 mod page_cache;
 mod permissions;
 mod private;

@@ -1,6 +1,7 @@
 //! Locks, writes and permissions where the mount cannot see its callers, and for callers with capabilities.
 
 use std::fs::{self, File};
+use std::io::ErrorKind;
 use std::os::unix::fs::{FileExt, MetadataExt, chown};
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
@@ -13,6 +14,7 @@ use rustix::io::{Errno, pwrite};
 
 use crate::bed::{Bed, program};
 use crate::mounting::{Mount, is_root, must, set_mode, wait_until};
+use crate::promises::promised;
 
 /// A mount whose process has a pid namespace of its own, so that the kernel reports every caller as pid 0.
 struct Contained {
@@ -22,7 +24,11 @@ struct Contained {
 
 impl Contained {
     fn start(bed: &Bed) -> Contained {
-        let mount = Mount::point(bed, "contained");
+        Contained::start_at(bed, "contained")
+    }
+
+    fn start_at(bed: &Bed, name: &str) -> Contained {
+        let mount = Mount::point(bed, name);
         let mut command = Command::new("unshare");
         command.args(["--pid", "--kill-child"]).arg(program()).arg("--cluster").arg(bed.cluster.config());
         let process = command.args(["mount", "-f"]).arg(&mount.0).stderr(Stdio::null()).spawn().unwrap();
@@ -124,6 +130,39 @@ fn a_mount_that_cannot_see_its_callers_interrupts_only_doubtful_writes_after_a_t
     file.write_all_at(&[0; 2], 12).unwrap();
     assert_eq!(pwrite(&file, &[0; 10], 0), Ok(10));
     assert_eq!(fs::read(bed.mount().join("file")).unwrap(), b"\0\0\0\0\0\0\0\0\0\0ab\0\0");
+}
+
+#[test]
+fn workers_claim_each_file_once_and_without_errors_on_mounts_that_cannot_see_them() {
+    const FILES: usize = 500;
+    promised("That fails no call, unless the call meets two moves of the last two seconds");
+    if !is_root() {
+        return;
+    }
+    let bed = Bed::start_with_default_mounts(1, 3, 1, &[]);
+    let mounts = ["first", "second"].map(|name| Contained::start_at(&bed, name));
+    ["todo", "done"].into_iter().for_each(|name| fs::create_dir(bed.mount().join(name)).unwrap());
+    (1..=FILES).for_each(|number| drop(open(&bed.mount().join("todo"), &number.to_string())));
+    let claim_all = |top: &Path| {
+        let (mut claimed, mut errors) = (0, Vec::new());
+        for number in 1..=FILES {
+            let [earlier, todo, done] = [("done", number - 1), ("todo", number), ("done", number)]
+                .map(|(directory, number)| top.join(format!("{directory}/{number}")));
+            errors.extend([&earlier, &todo, &done].into_iter().filter_map(|path| fs::metadata(path).err()));
+            match fs::rename(todo, done) {
+                Ok(()) => claimed += 1,
+                Err(error) => errors.push(error),
+            }
+        }
+        errors.retain(|error| error.kind() != ErrorKind::NotFound);
+        assert!(errors.is_empty(), "{errors:?}");
+        claimed
+    };
+    let claimed: usize = thread::scope(|scope| {
+        let workers = [0, 0, 1, 1].map(|index| &mounts[index].mount.0).map(|top| scope.spawn(move || claim_all(top)));
+        workers.into_iter().map(|worker| worker.join().unwrap()).sum()
+    });
+    assert_eq!(claimed, FILES);
 }
 
 /// Runs a script in `dir` as user and group 1000, with further options of `setpriv`.
