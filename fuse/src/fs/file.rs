@@ -252,7 +252,9 @@ impl Fs {
         let is_mapped = matches!(place, Place::Mapped(_));
         let is_direct = open.file.mode().append && !is_mapped;
         let written = offset..offset + u64::from(len);
-        if !is_direct && !is_mapped {
+        if is_direct {
+            self.drop_bypassed(inode, offset.min(open.size_bytes())).await;
+        } else if !is_mapped {
             self.require_uncleared(who, inode, offset, &bytes)?;
             self.drop_cleared(inode, offset).await;
         }

@@ -43,10 +43,20 @@ struct Pages {
     following: Option<bool>,
     /// `None` while the file has no writer.
     fills: Option<Box<Fills>>,
-    /// The pages that the kernel may have. `None` stands for all, until the first recall.
+    /// The pages that the kernel may have. `None` stands for all, until the mount first drops some.
     cached: Option<Box<RangeSet>>,
     /// How often pages were added to them.
     cached_count: u64,
+}
+
+impl Pages {
+    fn cached_mut(&mut self) -> &mut RangeSet {
+        self.cached.get_or_insert_with(|| {
+            let mut all = RangeSet::default();
+            all.insert(0, u64::MAX);
+            Box::new(all)
+        })
+    }
 }
 
 impl OpenInodes {
@@ -116,7 +126,7 @@ impl OpenInodes {
     /// The kernel has dropped these pages, unless it has cached some since `cached_count` returned `count`.
     pub fn dropped(&self, inode: InodeId, range: Range<u64>, count: u64) {
         if let Some(pages) = self.inodes.lock().get_mut(&inode).filter(|pages| pages.cached_count == count) {
-            pages.cached.iter_mut().for_each(|cached| cached.remove(range.start, range.end));
+            pages.cached_mut().remove(range.start, range.end);
         }
     }
 
@@ -131,11 +141,7 @@ impl OpenInodes {
     pub fn take_cached(&self, inode: InodeId, Range { start, end }: Range<u64>) -> RangeSet {
         let mut inodes = self.inodes.lock();
         let Some(pages) = inodes.get_mut(&inode) else { return RangeSet::default() };
-        let cached = pages.cached.get_or_insert_with(|| {
-            let mut all = RangeSet::default();
-            all.insert(0, u64::MAX);
-            Box::new(all)
-        });
+        let cached = pages.cached_mut();
         let mut taken = RangeSet::clone(cached);
         taken.remove(0, start);
         taken.remove(end, u64::MAX);

@@ -16,6 +16,7 @@ use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::Fs;
+use super::recalled_pages::pages_around;
 
 /// Per file. Only the latest reads can have overtaken a write.
 const FILLS_MAX: usize = 256;
@@ -110,6 +111,18 @@ impl Fs {
         self.open_inodes.fills(inode, |fills| fills.recent.retain(|fill| fill.number >= mark));
     }
 
+    /// Called before a write that bypasses the cache, with no token pinned. A kernel that allows mappings of such a descriptor
+    /// has written back and dropped the write's pages. An older one keeps them, with zeros in the place of an append.
+    pub(super) async fn drop_bypassed(&self, inode: InodeId, offset: u64) {
+        // Without an end, so that later appends need no invalidation until a program reads again.
+        let pages = pages_around(offset..u64::MAX);
+        if self.can_map_direct.get() != Some(&true) && self.may_cache(inode, &pages) {
+            let fills = self.open_inodes.cached_count(inode);
+            Box::pin(self.invalidate(inode, Some(pages.clone()))).await;
+            self.open_inodes.dropped(inode, pages, fills);
+        }
+    }
+
     /// Called when reads return the `written` bytes, and before the write is answered.
     pub(super) async fn drop_overtaken(
         &self,
@@ -119,6 +132,8 @@ impl Fs {
         written: Range<u64>,
         is_direct: bool,
     ) {
+        // An older kernel does not wait for the writer's own readahead before a direct write.
+        let thread = if is_direct && self.can_map_direct.get() != Some(&true) { 0 } else { thread };
         let racing =
             self.open_inodes.fills(inode, |fills| fills.take_racing(thread, opened, &written)).unwrap_or_default();
         let ranges = racing.iter().map(|fill| fill.range.clone());
