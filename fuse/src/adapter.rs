@@ -335,19 +335,21 @@ impl Filesystem for Adapter {
             false => Place::At(offset),
         };
         let synced = flags.0 & libc::O_DSYNC != 0;
+        let is_mapped = matches!(place, Place::Mapped(_));
+        let write_back = is_mapped.then(|| self.fs.write_backs.begin(self.inode(ino), offset..offset + size as u64));
         let locked = self.fs.page_locks.write(self.inode(ino), offset, size as u64);
         // The kernel keeps the pages of a mapping locked until the answer.
-        let copied = (!matches!(place, Place::Mapped(_))).then(|| (self.inode(ino), offset..offset + size as u64));
+        let copied = (!is_mapped).then(|| (self.inode(ino), offset..offset + size as u64));
         let answer = answer::write(self.fs.clone(), self.runtime.clone(), copied, locked, reply);
         let payload = match self.fs.admission.take(data) {
             Ok(payload) => payload,
             Err(error) => return answer(Err(error)),
         };
-        let is_mapped = matches!(place, Place::Mapped(_));
         let charge = Charge::Write { handle, len: size, is_mapped };
         let kind = if is_mapped { Kind::WriteBack } else { Kind::Change };
         let call = Call { charge, kind, ..call!("write", request, ino, offset, size) };
         let write = move |fs: Arc<Fs>| async move {
+            let _write_back = write_back;
             fs.write(who, handle, place, synced, payload).await.inspect(|len| TRAFFIC.written.increment((*len).into()))
         };
         self.start(call, write, answer);

@@ -36,6 +36,7 @@ mod squashed;
 mod sync_flag;
 mod targets;
 mod top;
+mod write_backs;
 mod xattrs;
 
 use std::sync::atomic::AtomicBool;
@@ -72,6 +73,7 @@ pub struct Fs {
     open_inodes: Arc<OpenInodes>,
     drop_pages: OnceLock<DropPages>,
     pub page_locks: Arc<PageLocks>,
+    pub write_backs: write_backs::WriteBacks,
     pub sizes: sizes::Sizes,
     /// Whether the kernel allows shared mappings of descriptors that bypass its cache.
     pub can_map_direct: OnceLock<bool>,
@@ -110,6 +112,7 @@ impl Fs {
             open_inodes,
             drop_pages: OnceLock::new(),
             page_locks: Arc::default(),
+            write_backs: Default::default(),
             sizes: Default::default(),
             can_map_direct: OnceLock::new(),
             locks,

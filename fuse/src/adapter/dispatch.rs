@@ -80,6 +80,7 @@ impl Adapter {
         O: FnOnce(Arc<Fs>) -> F,
         F: Future<Output = Result<T, Errno>> + Send + 'static,
     {
+        self.fs.write_backs.count_request();
         if self.fs.admission.is_closed() {
             // The runtime may be shutting down.
             return answer(Err(Errno::NOT_CONNECTED));

@@ -135,6 +135,8 @@ impl Connection {
             reads.overtake(inode);
             device::forget_attributes(&fuse, convert::node(inode).0);
         }));
+        let fuse = session.as_fd().try_clone_to_owned()?;
+        let _ = fs.write_backs.is_queued.set(Box::new(move || device::has_unread_requests(&fuse)));
         fs.start_tokens();
         // Dropping it would unmount, which is the job of `mount::point`.
         std::mem::forget(session.spawn()?);

@@ -33,6 +33,14 @@ impl Fs {
     /// For the pages of a mapping. A release may be waiting for them, so they do not wait for it.
     pub(super) async fn pin_mapped(&self, file: &File, pages: Range<u64>) -> Result<Pinned, Errno> {
         let (inode, call) = (file.inode(), Use::Write(pages.start, pages.end - pages.start));
+        if self.open_inodes.is_released(inode, &pages) {
+            tracing::warn!(%inode, ?pages, "refused the write-back of a mapping, because the kernel sent it too late");
+            // The request can include pages that are still cached.
+            if let Some(drop_pages) = self.drop_pages.get().cloned() {
+                tokio::task::spawn_blocking(move || drop_pages(inode, Some(pages)));
+            }
+            return Err(Errno::IO);
+        }
         let pinned = tokio::select! {
             biased;
             pinned = self.pin(inode, call) => Some(pinned?),

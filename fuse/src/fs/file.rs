@@ -151,6 +151,10 @@ impl Fs {
             self.open_inodes.changed(file.inode());
             // Unlike `ftruncate`, this leaves the inode unlocked. Pinned writes would wait for it, and keep a release waiting.
             let _pinned = self.pin(file.inode(), Use::WRITE_ALL).await?;
+            // Some kernels would write the pages of a mapping back after the truncation.
+            if self.open_inodes.is_mappable(file.inode()) {
+                Box::pin(self.drop_recalled(file.inode(), 0..u64::MAX)).await;
+            }
             let _shortening = self.begin_truncation(file.inode(), 0);
             let attr = file.set_size(0).await?;
             self.drop_privilege(who, &attr).await?;

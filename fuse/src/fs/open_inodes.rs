@@ -39,6 +39,8 @@ struct Pages {
     /// Those of the handles that may write.
     writers: usize,
     readers: usize,
+    /// Those that may do both, and so allow stores through a mapping.
+    mappers: usize,
     /// While a task follows the file's size: whether a token was recalled since it last looked.
     following: Option<bool>,
     /// `None` while the file has no writer.
@@ -47,6 +49,9 @@ struct Pages {
     cached: Option<Box<RangeSet>>,
     /// How often pages were added to them.
     cached_count: u64,
+    /// The pages that a release has dropped, and that the kernel has not read or written since. It does either only after the
+    /// write-back of the page has ended, so a write-back of one of these is older than the release.
+    released: Option<Box<RangeSet>>,
 }
 
 impl Pages {
@@ -79,6 +84,7 @@ impl OpenInodes {
         }
         pages.writers += usize::from(mode.write);
         pages.readers += usize::from(mode.read);
+        pages.mappers += usize::from(mode.read && mode.write);
         keep
     }
 
@@ -89,6 +95,9 @@ impl OpenInodes {
         pages.handles = pages.handles.saturating_sub(1);
         pages.writers = pages.writers.saturating_sub(usize::from(mode.write));
         pages.readers = pages.readers.saturating_sub(usize::from(mode.read));
+        pages.mappers = pages.mappers.saturating_sub(usize::from(mode.read && mode.write));
+        // The kernel releases a handle only after its write-backs.
+        pages.released.take_if(|_| pages.mappers == 0);
         pages.fills.take_if(|_| pages.writers == 0);
         if let Some(version) = pages.dropping.take() {
             pages.version = Some(version);
@@ -116,6 +125,9 @@ impl OpenInodes {
             pages.cached.iter_mut().for_each(|cached| cached.insert(range.start, range.end));
             pages.cached.take_if(|cached| cached.len() > RANGES_MAX);
             pages.cached_count += 1;
+            pages.released.iter_mut().for_each(|released| released.remove(range.start, range.end));
+            // So many requests have passed through the kernel's queue that it has no older one.
+            pages.released.take_if(|released| released.len() > 2 * RANGES_MAX);
         }
     }
 
@@ -149,6 +161,22 @@ impl OpenInodes {
         taken
     }
 
+    /// A release has finished with the pages that `take_cached` returned for this range.
+    pub fn released(&self, inode: InodeId, Range { start, end }: Range<u64>) {
+        if let Some(Pages { mappers: 1.., cached: Some(cached), released, .. }) = self.inodes.lock().get_mut(&inode) {
+            let released = released.get_or_insert_default();
+            released.insert(start, end);
+            cached.iter().for_each(|(start, end)| released.remove(start, end));
+        }
+    }
+
+    /// Whether a write-back of this range has a page that is older than a release.
+    pub fn is_released(&self, inode: InodeId, range: &Range<u64>) -> bool {
+        let inodes = self.inodes.lock();
+        let next = inodes.get(&inode).and_then(|pages| pages.released.as_ref()?.next_from(range.start));
+        next.is_some_and(|(start, _)| start < range.end)
+    }
+
     /// `None` if the file is not open for writing.
     pub fn fills<T>(&self, inode: InodeId, visit: impl FnOnce(&mut Fills) -> T) -> Option<T> {
         self.inodes.lock().get_mut(&inode)?.fills.as_deref_mut().map(visit)
@@ -178,6 +206,11 @@ impl OpenInodes {
 
     pub fn is_readable(&self, inode: InodeId) -> bool {
         self.inodes.lock().get(&inode).is_some_and(|pages| pages.readers > 0)
+    }
+
+    /// Whether a program may have a shared, writable mapping of the file.
+    pub fn is_mappable(&self, inode: InodeId) -> bool {
+        self.inodes.lock().get(&inode).is_some_and(|pages| pages.mappers > 0)
     }
 
     pub fn has_writers(&self) -> bool {
@@ -269,6 +302,23 @@ mod tests {
         open.closed(FILE, OpenMode::READ);
         open.changed(FILE);
         assert!(!open.opened(FILE, 1, OpenMode::READ));
+    }
+
+    #[test]
+    fn a_write_back_is_late_from_a_release_until_the_kernel_has_the_page_again() {
+        let open = OpenInodes::default();
+        let late = || [0..10, 10..20, 20..30, 30..40].map(|page| open.is_released(FILE, &page));
+        open.opened(FILE, 1, OpenMode::READ);
+        open.opened(FILE, 1, OpenMode::READ_WRITE);
+        open.take_cached(FILE, 10..40);
+        assert_eq!(late(), [false; 4]);
+        open.cached(FILE, 30..40);
+        open.released(FILE, 10..40);
+        assert_eq!(late(), [false, true, true, false]);
+        open.cached(FILE, 10..20);
+        assert_eq!(late(), [false, false, true, false]);
+        open.closed(FILE, OpenMode::READ_WRITE);
+        assert_eq!(late(), [false; 4]);
     }
 
     #[test]

@@ -203,13 +203,28 @@ impl Fs {
     pub(super) async fn drop_recalled(&self, inode: InodeId, range: Range<u64>) {
         self.open_inodes.changed(inode);
         let range = pages_around(range);
-        let mut dropping = std::pin::pin!(self.drop_set(inode, self.open_inodes.take_cached(inode, range.clone())));
+        let mut dropping = std::pin::pin!(self.drop_and_drain(inode, range.clone()));
         if timeout(REQUEST_WAIT, &mut dropping).await.is_err() {
             tracing::warn!(%inode, "the kernel is slow to drop the pages of a file that another mount writes");
             // The leader takes a read token away in the end.
             let _stale = tokens::mark_stale(&self.dfs, inode, range);
             dropping.await;
         }
+    }
+
+    /// Drops the pages, and waits for the copies that the kernel has queued. The mount refuses a copy that arrives even later.
+    async fn drop_and_drain(&self, inode: InodeId, range: Range<u64>) {
+        // While this exists, write-backs wait for no token.
+        let _release = self.page_locks.add(inode, Holder::Release);
+        let cached = self.open_inodes.take_cached(inode, range.clone());
+        let had_pages = !cached.is_empty();
+        self.drop_set(inode, cached).await;
+        if had_pages && self.open_inodes.is_mappable(inode) {
+            self.write_backs.await_queued(inode, &range).await;
+        }
+        self.open_inodes.released(inode, range.clone());
+        // These may have arrived just before the mark.
+        self.write_backs.await_received(inode, &range).await;
     }
 
     /// For pages that the mount has no record of: those of a failed write, or of a file that a dead worker had open.

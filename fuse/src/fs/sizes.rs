@@ -31,6 +31,7 @@ use super::open_inodes::OpenInodes;
 use super::page_cache::{LOCKED_WAIT, REQUEST_WAIT};
 use super::recalled_pages::{page_bytes, pages_around};
 pub use bounds::Bounds;
+pub(super) use bounds::KERNEL_DELAY;
 pub(super) use short_reads::ShortRead;
 use short_reads::Truncation;
 use threads::{OwnThread, Progress};
