@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Read};
-use std::sync::LazyLock;
+use std::sync::{LazyLock, Once};
 use std::time::Duration;
 
 use dfs_proto::Caller;
@@ -141,17 +141,20 @@ impl Requester {
         false
     }
 
-    /// Whether the thread is in a rename, or cannot be seen.
-    pub async fn may_be_renaming(self) -> bool {
+    /// Whether the thread is in a rename. `None` if its call cannot be seen.
+    pub async fn is_renaming(self) -> Option<bool> {
         // The thread is about to wait for the reply, and its call can be seen then.
         for _ in 0..LOOKS {
-            let Some(call) = self.read_system_call() else { break };
+            let Some(call) = self.read_system_call() else {
+                warn_of_unseen_callers();
+                return None;
+            };
             if let Some(number) = call_number(&call) {
-                return RENAME_CALLS.contains(&number);
+                return Some(RENAME_CALLS.contains(&number));
             }
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        true
+        None
     }
 
     fn read_system_call(self) -> Option<String> {
@@ -159,6 +162,16 @@ impl Requester {
         let call = read_proc(thread, "syscall");
         call.inspect_err(|error| tracing::debug!(thread, %error, "cannot read the caller's current system call")).ok()
     }
+}
+
+fn warn_of_unseen_callers() {
+    static WARNED: Once = Once::new();
+    WARNED.call_once(|| {
+        tracing::warn!(
+            "cannot see the system calls of programs in /proc, so a call on a file that another mount has just moved can \
+             fail with ESTALE; run the mount in their PID namespace and with CAP_SYS_PTRACE"
+        );
+    });
 }
 
 /// `fs::read_to_string` would make up to nine calls, because these files report no size. A thread's name need not be UTF-8.

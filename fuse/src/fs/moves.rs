@@ -5,7 +5,7 @@
 //! when a renaming thread finds an inode that had another name a moment ago. The kernel then resolves both paths again,
 //! which is harmless if there was no race.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::ffi::OsStr;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::{Duration, Instant};
@@ -18,6 +18,9 @@ const SLOTS: usize = 1 << 15;
 
 /// Longer than the kernel caches a name, and than it takes to resolve two paths again.
 const RECENT: Duration = Duration::from_secs(2);
+
+/// Per thread. Only the latest refusals can belong to calls that are still running.
+const REFUSALS_MAX: usize = 1024;
 
 /// The hash of a name and its directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -39,11 +42,13 @@ struct Tables {
     /// What the kernel last found under a name.
     by_place: Vec<Option<(Place, InodeId)>>,
     /// By thread. The kernel retries a call only once, so the mount refuses nothing during the retry.
-    refusals: HashMap<u32, Refusal>,
+    refusals: HashMap<u32, Refusals>,
 }
 
-struct Refusal {
-    at: Instant,
+#[derive(Default)]
+struct Refusals {
+    /// The refused look-ups, oldest first.
+    recent: VecDeque<(InodeId, Place, Instant)>,
     /// The kernel probably has this name cached. It hides the first error, drops its entry and asks again.
     repeated: Option<Place>,
 }
@@ -55,6 +60,13 @@ fn slot(key: u64) -> usize {
 impl Tables {
     fn inode_at(&self, place: Place) -> Option<InodeId> {
         self.by_place[slot(place.0)].filter(|(known, _)| *known == place).map(|(_, inode)| inode)
+    }
+
+    /// All callers outside the mount's PID namespace are thread 0, so the retry of another one may still be running.
+    fn end_retry(&mut self, thread: u32) {
+        if thread != 0 {
+            self.refusals.remove(&thread);
+        }
     }
 
     /// `None` says that the kernel has no entry for the name.
@@ -82,7 +94,7 @@ impl Moves {
     pub fn missing(&self, thread: u32, place: Place) {
         let mut tables = self.0.lock();
         tables.set(place, None, Instant::now());
-        tables.refusals.remove(&thread);
+        tables.end_retry(thread);
     }
 
     /// A thread has found the name. If it is not the refused one, the kernel had not cached that, and is retrying the call.
@@ -98,7 +110,7 @@ impl Moves {
         let (moved, other) = (tables.inode_at(from), tables.inode_at(to));
         tables.set(to, moved, now);
         tables.set(from, other.filter(|_| is_exchange), now);
-        tables.refusals.remove(&thread);
+        tables.end_retry(thread);
     }
 
     pub fn inode_at(&self, place: Place) -> Option<InodeId> {
@@ -115,14 +127,30 @@ impl Moves {
             && self.0.lock().by_inode[slot(attr.inode.0)].is_some_and(is_elsewhere)
     }
 
-    /// Whether to refuse a renaming thread the look-up of an inode that has moved.
-    pub fn refuse(&self, thread: u32, place: Place, is_cached: bool, now: Instant) -> bool {
+    /// Whether to refuse a thread the look-up of an inode that has moved. `is_rename` is false if the mount cannot see the
+    /// thread's call. An earlier refusal may then have hit any call, so it counts only for the same inode and name.
+    pub fn refuse(
+        &self,
+        thread: u32,
+        is_rename: bool,
+        (inode, place): (InodeId, Place),
+        is_cached: bool,
+        now: Instant,
+    ) -> bool {
         let mut tables = self.0.lock();
-        tables.refusals.retain(|_, refusal| now.saturating_duration_since(refusal.at) < RECENT);
-        if let Some(refusal) = tables.refusals.get_mut(&thread) {
-            return refusal.repeated.take() == Some(place);
+        tables.refusals.retain(|_, refusals| {
+            refusals.recent.retain(|(_, _, at)| now.saturating_duration_since(*at) < RECENT);
+            !refusals.recent.is_empty()
+        });
+        let refusals = tables.refusals.entry(thread).or_default();
+        if refusals.recent.iter().any(|(refused, name, _)| is_rename || (*refused, *name) == (inode, place)) {
+            return refusals.repeated.take() == Some(place);
         }
-        tables.refusals.insert(thread, Refusal { at: now, repeated: is_cached.then_some(place) });
+        if refusals.recent.len() == REFUSALS_MAX {
+            refusals.recent.pop_front();
+        }
+        refusals.recent.push_back((inode, place, now));
+        refusals.repeated = is_cached.then_some(place);
         tables.set(place, None, now);
         true
     }
@@ -135,6 +163,30 @@ mod tests {
 
     fn place(name: &str) -> Place {
         Place::new(InodeId::ROOT, OsStr::new(name))
+    }
+
+    fn found(name: &str) -> (InodeId, Place) {
+        (InodeId(name.as_bytes()[0].into()), place(name))
+    }
+
+    #[test]
+    fn the_retry_of_an_unseen_caller_passes_whatever_the_others_do() {
+        let (moves, now) = (Moves::new(), Instant::now());
+        assert!(moves.refuse(0, false, found("a"), false, now));
+        moves.missing(0, place("b"));
+        moves.renamed(0, place("c"), place("d"), false, now);
+        assert!(moves.refuse(0, false, found("e"), false, now));
+        assert!(!moves.refuse(0, false, found("a"), false, now));
+        assert!(moves.refuse(0, false, found("a"), false, now + RECENT));
+    }
+
+    #[test]
+    fn an_unseen_call_leaves_the_refusal_for_a_rename_of_another_file() {
+        let (moves, now) = (Moves::new(), Instant::now());
+        assert_eq!(
+            ["a", "a", "b", "b"].map(|name| moves.refuse(1, false, found(name), false, now)),
+            [true, false, true, false]
+        );
     }
 
     #[test]
@@ -152,20 +204,20 @@ mod tests {
     #[test]
     fn one_call_sees_one_error() {
         let (moves, now) = (Moves::new(), Instant::now());
-        assert_eq!([(); 3].map(|()| moves.refuse(1, place("a"), false, now)), [true, false, false]);
-        assert_eq!([(); 3].map(|()| moves.refuse(2, place("a"), true, now)), [true, true, false]);
-        assert!(!moves.refuse(1, place("b"), false, now));
+        assert_eq!([(); 3].map(|()| moves.refuse(1, true, found("a"), false, now)), [true, false, false]);
+        assert_eq!([(); 3].map(|()| moves.refuse(2, true, found("a"), true, now)), [true, true, false]);
+        assert!(!moves.refuse(1, true, found("b"), false, now));
         moves.missing(1, place("c"));
-        assert!(moves.refuse(1, place("b"), false, now));
+        assert!(moves.refuse(1, true, found("b"), false, now));
     }
 
     #[test]
     fn a_retry_is_not_refused_if_the_kernel_had_dropped_the_name() {
         let (moves, now) = (Moves::new(), Instant::now());
         for (thread, next, is_refused) in [(1, "a", true), (2, "parent", false)] {
-            assert!(moves.refuse(thread, place("a"), true, now));
+            assert!(moves.refuse(thread, true, found("a"), true, now));
             moves.found(thread, place(next));
-            assert_eq!(moves.refuse(thread, place("a"), true, now), is_refused);
+            assert_eq!(moves.refuse(thread, true, found("a"), true, now), is_refused);
         }
     }
 }

@@ -28,9 +28,11 @@ impl Fs {
         let attr = self.find(who, parent, name).await.inspect_err(|_| self.moves.missing(who.thread, place))?;
         self.prepare_size(who, &attr, false).await;
         self.moves.found(who.thread, place);
-        if self.moves.has_moved(&attr, place, began) && who.may_be_renaming().await {
+        if self.moves.has_moved(&attr, place, began)
+            && let is_rename @ (Some(true) | None) = who.is_renaming().await
+        {
             let is_cached = self.moves.inode_at(place).is_some_and(|inode| self.known.contains(inode));
-            if self.moves.refuse(who.thread, place, is_cached, Instant::now()) {
+            if self.moves.refuse(who.thread, is_rename.is_some(), (attr.inode, place), is_cached, Instant::now()) {
                 return Err(Errno::STALE);
             }
         }
