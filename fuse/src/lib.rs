@@ -11,6 +11,7 @@ mod losses;
 mod mount;
 mod options;
 pub mod origin;
+mod probe;
 mod restart;
 
 pub use fs::caller::{Identity, Squash};

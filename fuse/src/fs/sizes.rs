@@ -19,7 +19,7 @@ use dfs_client::Dfs;
 use dfs_client::internal::tokens::{self, Use};
 use dfs_proto::{Attr, Caller, FileKind, InodeId};
 use futures::stream::{self, StreamExt};
-use tokio::sync::{RwLock, oneshot};
+use tokio::sync::{OnceCell, RwLock, oneshot};
 use tokio::time::error::Elapsed;
 use tokio::time::{sleep, timeout};
 
@@ -55,6 +55,8 @@ pub struct Sizes {
     pub raise: OnceLock<RaiseSize>,
     /// Shared from reading a size until the kernel has it.
     raising: Arc<RwLock<()>>,
+    /// Whether the kernel takes its size from a short read. The first read that depends on it finds out.
+    reads_lower: OnceCell<bool>,
 }
 
 impl Fs {

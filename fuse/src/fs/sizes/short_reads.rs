@@ -1,7 +1,8 @@
 //! Answers a read into the page cache that ends early because the file was truncated. `namenode/CONSISTENCY.md`, section 16.4.
 //!
 //! The kernel fills the rest of such a read with zeros, and lowers its size so that no program sees them. It keeps the old size
-//! if a notification has overtaken the read, or while a program on this mount is truncating the file.
+//! if a notification has overtaken the read, or while a program on this mount is truncating the file. Some kernels also keep it
+//! whenever another inode has changed; see [`crate::probe`].
 
 use std::ops::Range;
 use std::time::{Duration, Instant};
@@ -70,7 +71,7 @@ impl Fs {
         shortens.then(|| self.page_locks.truncation(inode, size))
     }
 
-    /// Called before the reply, with no token pinned. Fails with `EINTR` if the reply could make a program read zeros.
+    /// Called before the reply, with no token pinned. Fails if the reply could make a program read zeros.
     pub(in crate::fs) async fn settle_short_read(
         &self,
         inode: InodeId,
@@ -81,15 +82,36 @@ impl Fs {
         if is_truncated && read.is_readahead(page_bytes()) {
             return Err(Errno::INTERRUPTED);
         }
-        self.known.bounds(inode, |bounds| bounds.read_ended_at(read.end));
+        let must_lower = is_truncated || self.known.bounds(inode, |bounds| bounds.least() > read.end) == Some(true);
+        let keeps_size = must_lower && !self.reads_lower_size().await;
+        if !keeps_size {
+            self.known.bounds(inode, |bounds| bounds.read_ended_at(read.end));
+        }
         self.await_truncation(inode, &read).await?;
         if self.known.bounds(inode, |bounds| bounds.is_truncated_to(read.end)) == Some(true) {
             return Ok(());
+        }
+        if keeps_size {
+            // Not `EINTR`: the kernel would not ask for the size, so a program would repeat the read forever.
+            tracing::warn!(%inode, "refused a read of a truncated file, because this kernel could return zeros");
+            return Err(Errno::STALE);
         }
         if tokens::known_size(&self.dfs, inode).is_some_and(|size| read.asked.start > size) {
             self.let_earlier_reads_end(inode, read.asked.start).await;
         }
         if is_truncated && locked.is_overtaken() { Err(Errno::INTERRUPTED) } else { Ok(()) }
+    }
+
+    async fn reads_lower_size(&self) -> bool {
+        let probe = async || {
+            let probed = tokio::task::spawn_blocking(crate::probe::short_reads_lower_size).await;
+            probed.unwrap_or_else(|error| Err(error.into())).unwrap_or_else(|error| {
+                tracing::info!(%error, "cannot test how the kernel handles short reads, so its capabilities decide");
+                // No older capability tells Linux 5.16 from RHEL 9.
+                self.can_map_direct.get() == Some(&true)
+            })
+        };
+        *self.sizes.reads_lower.get_or_init(probe).await
     }
 
     /// Waits until the kernel has the size of a truncation on this mount.
