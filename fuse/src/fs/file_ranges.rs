@@ -64,9 +64,14 @@ impl Fs {
         self.open_inodes.changed(file.inode());
         let len = len.min(COPY_MAX);
         self.raise_size(file.inode()).await;
-        let _pinned =
+        let pinned =
             self.pin_for_change(who, file, || self.pin_copy(source.client_file().inode(), file.inode())).await?;
         let done = file.copy_from(&who.caller(), source.client_file(), from.offset, to.offset, len).await?;
+        drop(pinned);
+        // Before Linux 5.16, the kernel does not take the new size from the reply. No earlier capability shows that it does.
+        if self.can_map_direct.get() != Some(&true) {
+            self.raise_size(file.inode()).await;
+        }
         self.known.bounds(file.inode(), |bounds| bounds.grown(if done == 0 { 0 } else { to.offset + done }));
         if self.sync_flag.is_set() {
             target.sync().await?;

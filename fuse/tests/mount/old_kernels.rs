@@ -10,7 +10,7 @@ use rustix::fs::{OFlags, fcntl_setfl};
 use rustix::io::Errno;
 use rustix::param::page_size;
 
-use crate::{expect_errno, on_mount, on_two_mounts};
+use crate::{expect_errno, noise, on_mount, on_two_mounts};
 
 const OWN_WRITES: &str = "Within one mount, a write is seen by every later read and `stat` through any descriptor";
 const LATE_PAGES: &str = "A page that the kernel writes back late never undoes a later write or truncation.";
@@ -53,7 +53,7 @@ fn an_open_descriptor_reads_each_append() {
     let mut expected = Vec::new();
     for record in [&b"one"[..], b"two", &[b'x'; 5000], b"three"] {
         writer.write_all(record).unwrap();
-        expected.extend(record);
+        expected.extend_from_slice(record);
         assert_eq!(read(&reader, 0, 9000).escape_ascii().to_string(), expected.escape_ascii().to_string());
     }
 }
@@ -84,6 +84,19 @@ fn a_write_through_a_former_append_descriptor_replaces_a_changed_page() {
     writer.write_all_at(b"b", 2).unwrap();
     mapped.flush().unwrap();
     assert_eq!([read(&file, 0, 9), fs::read(&path).unwrap()], [b"a.b."; 2]);
+}
+
+#[test]
+fn the_target_of_a_copy_can_be_copied_at_once() {
+    let Some(dir) = on_mount("Afterwards both files have the same data") else { return };
+    let bytes = noise(1, 3 * page_size());
+    let [source, middle, last] =
+        ["source", "middle", "last"].map(|name| File::create_new(dir.path().join(name)).unwrap());
+    source.write_all_at(&bytes, 0).unwrap();
+    for (from, to) in [(&source, &middle), (&middle, &last)] {
+        assert_eq!(rustix::fs::copy_file_range(from, Some(&mut 0), to, Some(&mut 0), bytes.len()), Ok(bytes.len()));
+    }
+    assert!(read(&last, 0, bytes.len()) == bytes);
 }
 
 #[test]
