@@ -23,7 +23,7 @@ pub fn short_reads_lower_size() -> io::Result<bool> {
     let file = openat(&top, "file", OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())?;
     // The reply changes another inode.
     fstat(&top)?;
-    Ok(rustix::io::pread(&file, &mut [0], 0)? == 0)
+    Ok(rustix::io::pread(&file, &mut [0u8], 0)? == 0)
 }
 
 /// The file system and its thread end when the last descriptor is closed.

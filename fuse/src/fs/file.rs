@@ -272,7 +272,7 @@ impl Fs {
         let pinned = self.pin_for_change(who, &open.file, pin).await?;
         // The mount may have lost a lock during the wait.
         self.handles.require_intact(handle)?;
-        if !is_direct {
+        if !is_direct && !is_mapped {
             self.open_inodes.cached(inode, pages_within(written.clone()));
         }
         let size = open.file.attr().size_bytes;

@@ -103,7 +103,7 @@ impl Fs {
     }
 
     async fn reads_lower_size(&self) -> bool {
-        let probe = async || {
+        let probe = || async {
             let probed = tokio::task::spawn_blocking(crate::probe::short_reads_lower_size).await;
             probed.unwrap_or_else(|error| Err(error.into())).unwrap_or_else(|error| {
                 tracing::info!(%error, "cannot test how the kernel handles short reads, so its capabilities decide");
