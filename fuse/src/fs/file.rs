@@ -151,6 +151,10 @@ impl Fs {
             self.open_inodes.changed(file.inode());
             // Unlike `ftruncate`, this leaves the inode unlocked. Pinned writes would wait for it, and keep a release waiting.
             let _pinned = self.pin(file.inode(), Use::WRITE_ALL).await?;
+            // Some kernels would write the pages of a mapping back after the truncation.
+            if self.open_inodes.is_mappable(file.inode()) {
+                Box::pin(self.drop_recalled(file.inode(), 0..u64::MAX)).await;
+            }
             let _shortening = self.begin_truncation(file.inode(), 0);
             let attr = file.set_size(0).await?;
             self.drop_privilege(who, &attr).await?;
@@ -252,7 +256,9 @@ impl Fs {
         let is_mapped = matches!(place, Place::Mapped(_));
         let is_direct = open.file.mode().append && !is_mapped;
         let written = offset..offset + u64::from(len);
-        if !is_direct && !is_mapped {
+        if is_direct {
+            self.drop_bypassed(inode, offset.min(open.size_bytes())).await;
+        } else if !is_mapped {
             self.require_uncleared(who, inode, offset, &bytes)?;
             self.drop_cleared(inode, offset).await;
         }
@@ -266,7 +272,7 @@ impl Fs {
         let pinned = self.pin_for_change(who, &open.file, pin).await?;
         // The mount may have lost a lock during the wait.
         self.handles.require_intact(handle)?;
-        if !is_direct {
+        if !is_direct && !is_mapped {
             self.open_inodes.cached(inode, pages_within(written.clone()));
         }
         let size = open.file.attr().size_bytes;
