@@ -14,10 +14,10 @@ import traceback
 from typing import NamedTuple
 
 import calls
-from verdict import Failure
+from verdict import SLOWDOWN, Failure
 
 # Twice a mount's operation deadline.
-CALL_DEADLINE_S = 60
+CALL_DEADLINE_S = 60 * SLOWDOWN
 _PR_SET_PDEATHSIG = 1
 _CHANNEL_FD = 3
 

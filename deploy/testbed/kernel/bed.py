@@ -5,10 +5,10 @@ from typing import NamedTuple
 
 from agent import FIRST, ROOT, Agent
 from clients import S3, CommandLine, StandIn, WebHdfs
-from verdict import require
+from verdict import SLOWDOWN, require
 
 # Below the 5 s after which a mount stops waiting for its kernel, and far above a call's time on a busy machine.
-STALL_S = 4.5
+STALL_S = 4.5 * SLOWDOWN
 # Calls may be slow for this long after a fault: an election, and the mounts' return to the new leader.
 RECOVERY_S = 15
 # The cases' directories are in a bucket, so that S3 reaches them.

@@ -13,10 +13,10 @@ import threading
 import time
 from pathlib import Path
 
-from verdict import Failure
+from verdict import SLOWDOWN, Failure
 
 # `dfs down` kills what has not stopped after 20 s, and a command waits 30 s for the cluster.
-COMMAND_DEADLINE_S = 90
+COMMAND_DEADLINE_S = 90 * SLOWDOWN
 HDFS_SUPERUSER = "hdfs"
 QUERY_COUNTS = re.compile(
     r'^dfs_namenode_request_duration_seconds_count\{op="(?:lookup|getattr|open)"\} (\d+)', re.MULTILINE
@@ -44,6 +44,9 @@ class Cluster:
             self._mount_addresses.append(f"127.0.0.1:{self._reserve_port()}")
             flags = [f"--base-port={base}", f"--mount={mount}", "-o", f"http={self._mount_addresses[-1]}"]
             self.run("up", f"--dir={self.data}", "--datanodes=3", *flags)
+        self._start_gateway()
+
+    def _start_gateway(self):
         self.s3_port, self.webhdfs_port = self._reserve_port(), self._reserve_port()
         flags = [f"--s3=127.0.0.1:{self.s3_port}", f"--webhdfs=127.0.0.1:{self.webhdfs_port}"]
         self._gateway = self._spawn("gateway", "gateway", *flags, f"--hdfs-superuser={HDFS_SUPERUSER}")
@@ -124,9 +127,8 @@ class Cluster:
         """Raises a failure if `dfs down` does, for example for lost changes, but leaves nothing running or mounted."""
         try:
             self.end_faults()
-            if (self.data / "cluster.toml").exists():
-                self._stop_clients()
-                self.run("down", f"--dir={self.data}")
+            self._stop_clients()
+            self._shut_down()
         finally:
             self._stop_clients()
             for file in self.data.glob("*.pid"):
@@ -140,6 +142,10 @@ class Cluster:
                     subprocess.run(["umount", "--lazy", "--force", "--no-canonicalize", "-i", mount], check=False)
             for reservation in self._reservations:
                 reservation.close()
+
+    def _shut_down(self):
+        if (self.data / "cluster.toml").exists():
+            self.run("down", f"--dir={self.data}")
 
     def _stop_clients(self):
         for process in filter(None, [self._gateway, self._first_quota]):

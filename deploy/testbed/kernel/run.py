@@ -23,7 +23,8 @@ import model
 import races
 from bed import Bed, Conditions, Site
 from cluster import Cluster
-from verdict import Failure
+from remote import GuestCluster
+from verdict import IS_GUEST, Failure
 
 PARTS = {"faults": faults.CASES | crowds.CASES, "model": model.CASES, "races": races.CASES}
 TRACE_LINES = 25
@@ -50,6 +51,8 @@ def parse_arguments():
         if options.mounts != "local" and not (options.program and options.program.is_file()):
             parser.error("--program must name the dfs program")
     options.cases = {part: selected(PARTS[part], options.only) for part in options.part or PARTS}
+    if IS_GUEST and list(options.cases) != ["faults"]:
+        parser.error("a guest has only one cluster, and runs only --part faults")
     if not any(options.cases.values()):
         parser.error("--only matches no case; --list prints their names")
     return options
@@ -72,6 +75,9 @@ def run_case(site, part, seed, name, case, options):
                 if Path(frame.filename).stem in ("faults", "crowds", "races", "model"):
                     print(f"    {Path(frame.filename).name}:{frame.lineno}: {frame.line}")
         print_trace(bed.trace, site.directory / f"{name}.trace")
+        if IS_GUEST:
+            shutil.copy(site.directory / f"{name}.trace", os.environ["GUEST_SHARED"])
+            return False
         target = f"--program {options.program}" if options.program else ""
         target += f" --mounts {options.mounts}" if options.mounts != "three" else ""
         print(f"    replay: python3 {sys.argv[0]} {target.strip()} --part {part} --seed {seed} --only {name}")
@@ -99,7 +105,8 @@ def run_part(part, seed, options):
         try:
             if options.mounts != "local":
                 count = 8 if options.mounts == "eight" else 3
-                cluster = Cluster(options.program.resolve(), directory, count, conditions.tiny_caches)
+                kind = GuestCluster if IS_GUEST else Cluster
+                cluster = kind(options.program.resolve(), directory, count, conditions.tiny_caches)
                 cluster.start()
                 mounts = mounts if options.mounts == "one" else cluster.mounts
             site = Site(directory, cluster, mounts, conditions)
@@ -112,11 +119,11 @@ def run_part(part, seed, options):
     except Failure as error:
         print(f"FAILED {part}, seed {seed}: {error}")
         failed.append("the cluster")
-    if failed:
+    if failed and not IS_GUEST:
         for folder in directory.glob("data/[nd]n[0-9]"):
             shutil.rmtree(folder)
         print(f"The logs and the full traces are in {directory}")
-    else:
+    elif not failed:
         shutil.rmtree(directory)
     return [f"{part} {name}, seed {seed}" for name in failed]
 

@@ -1,8 +1,11 @@
-"""Failures, and how they show values."""
+"""Failures, how they show values, and how long the test waits before it reports one."""
 
 import os
 
 SHOWN_BYTES = 24
+IS_GUEST = "GUEST_SHARED" in os.environ
+# The factor for every limit on a call's time. The processor of a guest is emulated.
+SLOWDOWN = 10 if IS_GUEST else 1
 
 
 class Failure(Exception):
