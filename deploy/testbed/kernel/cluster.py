@@ -49,7 +49,7 @@ class Cluster:
     def _start_gateway(self):
         self.s3_port, self.webhdfs_port = self._reserve_port(), self._reserve_port()
         flags = [f"--s3=127.0.0.1:{self.s3_port}", f"--webhdfs=127.0.0.1:{self.webhdfs_port}"]
-        self._gateway = self._spawn("gateway", "gateway", *flags, f"--hdfs-superuser={HDFS_SUPERUSER}")
+        self._gateway = self.spawn("gateway", "gateway", *flags, f"--hdfs-superuser={HDFS_SUPERUSER}")
         deadline = time.monotonic() + COMMAND_DEADLINE_S
         while not (_is_listening(self.s3_port) and _is_listening(self.webhdfs_port)):
             if self._gateway.poll() is not None or time.monotonic() > deadline:
@@ -89,7 +89,7 @@ class Cluster:
     def start_first_quota(self):
         """A cluster's first quota takes 6 s to set. This sets one in the background, so later cases need not wait."""
         self.run("mkdir", "/first-quota")
-        self._first_quota = self._spawn("first-quota", "quota", "set", "/first-quota", "--bytes=1T")
+        self._first_quota = self.spawn("first-quota", "quota", "set", "/first-quota", "--bytes=1T")
 
     def kill_leader(self):
         """Returns during the election. The killed namenode starts again in the background."""
@@ -99,7 +99,7 @@ class Cluster:
         deadline = time.monotonic() + COMMAND_DEADLINE_S
         while _has_threads(pid) and time.monotonic() < deadline:
             time.sleep(0.01)
-        self._restart = self._spawn("restarts", "up", f"--dir={self.data}")
+        self._restart = self.spawn("restarts", "up", f"--dir={self.data}")
 
     def pause(self, mount, seconds):
         """Stops a mount's supervisor and worker, and returns. They continue after `seconds`."""
@@ -155,7 +155,7 @@ class Cluster:
             process.kill()
             process.wait()
 
-    def _spawn(self, log_name, *arguments):
+    def spawn(self, log_name, *arguments):
         with (self.data / f"{log_name}.log").open("ab") as log:
             command = [self.program, *arguments]
             return subprocess.Popen(command, env=self.environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log)

@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import calls
 from agent import FIRST, ROOT, SECOND
-from verdict import expect, expect_error, require
+from verdict import IS_GUEST, expect, expect_error, require
 
 ROUNDS = 6
 # More look-ups than a mount needs before its kernel may cache the name of a directory.
@@ -25,8 +25,12 @@ def keep_changing(mount, stop_path):
     for count in itertools.count():
         if os.path.exists(stop_path):
             return
+        start = time.monotonic()
         calls.write_file(f"busy/{mount}-{count}", b"")
         os.unlink(f"busy/{mount}-{count}")
+        if IS_GUEST:
+            # Without pauses, these processes would leave no processor time for the calls that the case checks.
+            time.sleep(4 * (time.monotonic() - start))
 
 
 def walk(path):

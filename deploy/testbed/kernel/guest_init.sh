@@ -23,7 +23,7 @@ mount -t sysfs sys /new/sys
 mount -t fusectl fusectl /new/sys/fs/fuse/connections
 mount -t devtmpfs dev /new/dev
 mount -t tmpfs -o mode=755 run /new/run
-mkdir -p /new/dev/shm /new/dev/pts /new/lib/modules
+mkdir -p /new/dev/shm /new/dev/pts
 mount -t tmpfs shm /new/dev/shm
 mount -t devpts pts /new/dev/pts
 chmod 666 /new/dev/fuse
@@ -31,6 +31,7 @@ ln -s /proc/self/fd /new/dev/fd
 ln -s fd/0 /new/dev/stdin
 ln -s fd/1 /new/dev/stdout
 ln -s fd/2 /new/dev/stderr
+mkdir -p "/new$shared" /new/lib/modules
 mount -t 9p -o trans=virtio,version=9p2000.L,msize=512000 shared "/new$shared"
 mount --bind "/new$shared/log" /new/var/log
 mount --bind "/new$kernel/lib/modules" /new/lib/modules

@@ -97,6 +97,9 @@ const FOR_KUBERNETES: [Package; 4] = [
     ("procps", &["/usr/bin/pgrep"]),
 ];
 
+const FOR_GUESTS: [Package; 2] =
+    [("qemu-system-x86", &["/usr/bin/qemu-system-x86_64"]), ("kmod", &["/usr/sbin/depmod", "/sbin/depmod"])];
+
 const CHROMIUM: Package = ("chromium", &["/usr/bin/chromium"]);
 
 /// The programs that the cluster tests compare with or drive.
@@ -186,6 +189,10 @@ pub fn install_for_systemd() -> Result<()> {
 
 pub fn install_for_kubernetes() -> Result<()> {
     install_missing(&FOR_KUBERNETES)
+}
+
+pub fn install_for_guests() -> Result<()> {
+    install_missing(&FOR_GUESTS)
 }
 
 pub fn install_for_cluster_tests() -> Result<()> {

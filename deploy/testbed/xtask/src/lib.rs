@@ -9,6 +9,7 @@ mod fixture;
 mod fuzz;
 mod go;
 mod image;
+mod kernels;
 mod kubernetes;
 #[cfg(test)]
 mod layers;
@@ -51,6 +52,8 @@ enum Task {
     Lint(lint::Options),
     /// Run only the tests of the mount's promises, on two mounts of a local cluster
     MountTests(mount_tests::Options),
+    /// Run the mount tests, the directed cases and the NFS and SMB clients on Debian's kernels, in QEMU
+    Kernels(kernels::Options),
     /// Run git, sqlite, rsync, fio, pjdfstest, fsx and other programs on a mount
     Programs(programs::Options),
     /// Run Hadoop, Spark, S3 clients, databases and other programs on the gateways and a mount
@@ -103,6 +106,7 @@ pub fn main() -> ExitCode {
         Task::Test(options) => test::run(&options),
         Task::Lint(options) => lint::run(&options),
         Task::MountTests(options) => mount_tests::run(&options),
+        Task::Kernels(options) => kernels::run(&options),
         Task::Programs(options) => programs::run(&options),
         Task::Compat(options) => compat::run(&options),
         Task::Torture(options) => torture::run(&options),

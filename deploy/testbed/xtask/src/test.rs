@@ -22,6 +22,7 @@ pub use executables::{CLUSTER, Executable, MOUNT, STACK_BYTES};
 use executables::{SIMULATION, build_and_announce, build_targets, find};
 use long::LONG_TESTS;
 use records::Records;
+pub use runner::SKIPPED_TESTS_VARIABLE;
 use runner::{Check, Runner};
 use suites::Suites;
 
@@ -103,22 +104,23 @@ fn run_selected(runner: &Runner, suites: &Suites, options: &Options, name: &str)
 /// Returns `None` if a failed preparation kept checks from running.
 fn run_all(runner: &Runner, suites: &Suites, options: &Options) -> Option<()> {
     let steps = if options.long { 5 } else { 3 };
-    let simulation = runner.run_beside(|run| {
+    let built = runner.run_beside(|run| {
         runner.announce((1, steps), "build the unit tests, and run each when it is built");
         let units = build_unit_tests(runner, suites, options, run)?;
         runner.announce((2, steps), "build the program and the other tests");
-        let (simulation, checks) =
+        let (built, checks) =
             runner.prepare("the program and the other tests", || build_other_tests(suites, options, &units))?;
         runner.announce((3, steps), &format!("run the other {} checks", checks.len()));
         runner.run(checks, if options.quick { cores() + 1 } else { clusters_at_once(options) });
-        Some(simulation)
+        Some(built)
     })?;
     if options.long {
         runner.announce((4, steps), "run the long suites");
         let checks = runner.prepare("fresh seeds", || {
+            let (simulation, mount) = (find(&built, SIMULATION)?, find(&built, MOUNT)?);
             // The seeds follow from the code, so that a seed that failed runs again until the code changes.
             let [a, b, c, d, ..] = *runner.records.content(&simulation.path)?.1.as_bytes();
-            suites.long_tasks(&simulation, u32::from_le_bytes([a, b, c, d]).into())
+            suites.long_tasks(&simulation, &mount, u32::from_le_bytes([a, b, c, d]).into())
         })?;
         runner.run(checks, 2);
         runner.announce((5, steps), "run the checks that need the whole machine");
@@ -148,16 +150,19 @@ fn build_unit_tests(
     })
 }
 
-/// Returns the executable of the simulation, and all remaining checks in the order that `Runner::run` wants.
-fn build_other_tests(suites: &Suites, options: &Options, units: &[Executable]) -> Result<(Executable, Vec<Check>)> {
+/// Returns the executables that it has built, and all remaining checks in the order that `Runner::run` wants.
+fn build_other_tests(
+    suites: &Suites,
+    options: &Options,
+    units: &[Executable],
+) -> Result<(Vec<Executable>, Vec<Check>)> {
     let targets: &[&str] = match options.quick {
         true => &["--test=simulation"],
         // Without `--lib`, the Python suite would build its extension while clusters run.
         false => &["--test=simulation", "--test=cluster", "--test=mount", "--bin=dfs", "--lib"],
     };
     let built = build_targets(suites.build, targets)?;
-    let simulation = find(&built, SIMULATION)?;
-    let mut checks = suites.simulation(&simulation)?;
+    let mut checks = suites.simulation(&find(&built, SIMULATION)?)?;
     checks.push(suites.documentation());
     if !options.quick {
         check_long_tests(&[units, &built].concat())?;
@@ -165,7 +170,7 @@ fn build_other_tests(suites: &Suites, options: &Options, units: &[Executable]) -
         checks.extend(suites.cluster_tests(&cluster, &suites.wanted(cluster.tests()?))?);
         checks.extend(suites.tasks(&find(&built, MOUNT)?).into_iter().rev());
     }
-    Ok((simulation, checks))
+    Ok((built, checks))
 }
 
 fn cores() -> usize {
@@ -196,6 +201,7 @@ fn install(options: &Options) -> Result<()> {
     if !options.quick {
         install_for_clusters()?;
         prerequisites::install_for_gateway_clients()?;
+        prerequisites::install_for_guests()?;
         prerequisites::install_for_hadoop()?;
         prerequisites::install_for_package()?;
     }

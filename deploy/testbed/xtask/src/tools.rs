@@ -95,16 +95,26 @@ pub fn file_servers() -> Result<PathBuf> {
 }
 
 fn unpack(name: &str, packages: &[&str]) -> Result<PathBuf> {
+    unpack_and_prepare(name, || Ok(packages.iter().map(|name| (*name).to_owned()).collect()), "")
+}
+
+/// Unless `name` exists, unpacks the packages and runs the shell script `prepare` in the root of their files.
+pub fn unpack_and_prepare(
+    name: &str,
+    packages: impl FnOnce() -> Result<Vec<String>>,
+    prepare: &str,
+) -> Result<PathBuf> {
     let root = target_dir()?.join("tools").join(name);
     let _turn = exclusively(name)?;
     if !root.exists() {
         prerequisites::update_package_lists()?;
-        let download = root.with_extension("partial");
+        let (packages, download) = (packages()?, root.with_file_name(format!("{name}.partial")));
         _ = fs::remove_dir_all(&download);
         fs::create_dir_all(&download)?;
         let script =
             r#"set -e; apt-get download -qq "$@"; for deb in ./*.deb; do dpkg-deb --extract "$deb" files; done"#;
         must(Command::new("sh").args(["-c", script, "sh"]).args(packages).current_dir(&download))?;
+        must(Command::new("sh").args(["-ec", prepare]).current_dir(download.join("files")))?;
         fs::rename(download.join("files"), &root)?;
         fs::remove_dir_all(&download)?;
     }

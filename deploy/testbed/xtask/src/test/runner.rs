@@ -15,7 +15,7 @@ use super::report::{self, Outcome, Verdict};
 use crate::programs::run::wait;
 
 /// Names the file to which a test adds a line if it cannot run on this machine. See `skip_test` in dfs-rpc.
-const SKIPPED_TESTS_VARIABLE: &str = "DFS_TEST_SKIPPED";
+pub const SKIPPED_TESTS_VARIABLE: &str = "DFS_TEST_SKIPPED";
 
 /// How much of a failed check's log is printed.
 const LOG_LINES: usize = 120;

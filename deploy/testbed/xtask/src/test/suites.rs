@@ -5,13 +5,14 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Result, ensure};
+use clap::ValueEnum;
 
 use super::checkout::Checkout;
 use super::executables::Executable;
 use super::long::LONG_TESTS;
 use super::runner::Check;
 use crate::run::{Build, cargo, workspace};
-use crate::{compat, fuzz, manual, tools, torture};
+use crate::{compat, fuzz, kernels, manual, tools, torture};
 
 /// The programs that run on a mount without `--long`.
 const SHORT_PROGRAMS: [&str; 6] = ["tar", "rsync", "sqlite-wal", "pjdfstest", "junction", "fsck"];
@@ -25,9 +26,6 @@ const FRESH_SEEDS: u64 = 5;
 const RUST: [&str; 3] = [".rs", ".toml", "Cargo.lock"];
 
 const FIXTURES: &str = "deploy/testbed/fixtures";
-
-/// The scripts that the cluster tests of the module `kernel` run.
-const KERNEL_TEST: &str = "deploy/testbed/kernel";
 
 /// What the packages contain besides the program.
 const PACKAGED: [&str; 8] = [
@@ -113,7 +111,7 @@ impl Suites {
             check.command.env("DFS_TEST_PROGRAM", &self.program).env("PATH", &path);
             check.inputs.extend(shared.iter().chain(&*pages).chain([&self.program]).cloned());
             if module == "kernel" {
-                check.inputs.extend(self.checkout.data(&[KERNEL_TEST]));
+                check.inputs.extend(self.checkout.data(&[kernels::SCRIPTS]));
             }
             check
         };
@@ -123,6 +121,8 @@ impl Suites {
     /// The checks of every run that start their own clusters, except for the cluster tests. The longest come first.
     pub fn tasks(&self, mount: &Executable) -> Vec<Check> {
         let mut checks = Vec::new();
+        // A long run has all the tests in guests.
+        checks.extend((!self.long).then(|| self.guest("short", &["--short"], mount)));
         // Most cluster tests also use `dirsync` mounts.
         let dirsync = self.long.then_some(("dirsync", &["--dirsync"][..]));
         for (name, flags) in [("default", &[][..])].into_iter().chain(dirsync) {
@@ -144,8 +144,13 @@ impl Suites {
     }
 
     /// The checks of a long run that two at a time can run.
-    pub fn long_tasks(&self, simulation: &Executable, first_seed: u64) -> Result<Vec<Check>> {
+    pub fn long_tasks(&self, simulation: &Executable, mount: &Executable, first_seed: u64) -> Result<Vec<Check>> {
         let mut checks = vec![self.programs("all", &[])];
+        for kernel in kernels::KERNELS {
+            for part in kernels::Part::value_variants().iter().map(|part| part.name()) {
+                checks.push(self.guest(&format!("{part} on {kernel}"), &["--kernel", kernel, "--part", part], mount));
+            }
+        }
         checks.extend(compat::long_suites().map(|name| self.gateway(name)));
         checks.extend(torture::cells_for_test(true).map(|(cell, rounds)| self.cell(cell, rounds)));
         ensure!(simulation.tests()?.iter().any(|test| test == MODEL_TEST), "the test {MODEL_TEST} does not exist");
@@ -187,6 +192,14 @@ impl Suites {
 
     fn programs(&self, name: &str, flags: &[&str]) -> Check {
         self.on_program("programs", name, &[&["programs"], flags].concat(), self.checkout.data(&[TASK_SCRIPTS]))
+    }
+
+    fn guest(&self, name: &str, flags: &[&str], mount: &Executable) -> Check {
+        let mut inputs = self.checkout.data(&[kernels::SCRIPTS, kernels::SHARES_SANDBOX]);
+        inputs.push(mount.path.clone());
+        let mut check = self.on_program("kernels", name, &[&["kernels"], flags].concat(), inputs);
+        check.command.arg("--tests").arg(&mount.path);
+        check
     }
 
     fn gateway(&self, name: &str) -> Check {
