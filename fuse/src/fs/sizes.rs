@@ -19,7 +19,7 @@ use dfs_client::Dfs;
 use dfs_client::internal::tokens::{self, Use};
 use dfs_proto::{Attr, Caller, FileKind, InodeId};
 use futures::stream::{self, StreamExt};
-use tokio::sync::{RwLock, oneshot};
+use tokio::sync::{OnceCell, RwLock, oneshot};
 use tokio::time::error::Elapsed;
 use tokio::time::{sleep, timeout};
 
@@ -31,6 +31,7 @@ use super::open_inodes::OpenInodes;
 use super::page_cache::{LOCKED_WAIT, REQUEST_WAIT};
 use super::recalled_pages::{page_bytes, pages_around};
 pub use bounds::Bounds;
+pub(super) use bounds::KERNEL_DELAY;
 pub(super) use short_reads::ShortRead;
 use short_reads::Truncation;
 use threads::{OwnThread, Progress};
@@ -54,6 +55,8 @@ pub struct Sizes {
     pub raise: OnceLock<RaiseSize>,
     /// Shared from reading a size until the kernel has it.
     raising: Arc<RwLock<()>>,
+    /// Whether the kernel takes its size from a short read. The first read that depends on it finds out.
+    reads_lower: OnceCell<bool>,
 }
 
 impl Fs {
