@@ -13,10 +13,10 @@ import threading
 import time
 from pathlib import Path
 
-from verdict import Failure
+from verdict import SLOWDOWN, Failure
 
 # `dfs down` kills what has not stopped after 20 s, and a command waits 30 s for the cluster.
-COMMAND_DEADLINE_S = 90
+COMMAND_DEADLINE_S = 90 * SLOWDOWN
 HDFS_SUPERUSER = "hdfs"
 QUERY_COUNTS = re.compile(
     r'^dfs_namenode_request_duration_seconds_count\{op="(?:lookup|getattr|open)"\} (\d+)', re.MULTILINE
@@ -44,9 +44,12 @@ class Cluster:
             self._mount_addresses.append(f"127.0.0.1:{self._reserve_port()}")
             flags = [f"--base-port={base}", f"--mount={mount}", "-o", f"http={self._mount_addresses[-1]}"]
             self.run("up", f"--dir={self.data}", "--datanodes=3", *flags)
+        self._start_gateway()
+
+    def _start_gateway(self):
         self.s3_port, self.webhdfs_port = self._reserve_port(), self._reserve_port()
         flags = [f"--s3=127.0.0.1:{self.s3_port}", f"--webhdfs=127.0.0.1:{self.webhdfs_port}"]
-        self._gateway = self._spawn("gateway", "gateway", *flags, f"--hdfs-superuser={HDFS_SUPERUSER}")
+        self._gateway = self.spawn("gateway", "gateway", *flags, f"--hdfs-superuser={HDFS_SUPERUSER}")
         deadline = time.monotonic() + COMMAND_DEADLINE_S
         while not (_is_listening(self.s3_port) and _is_listening(self.webhdfs_port)):
             if self._gateway.poll() is not None or time.monotonic() > deadline:
@@ -86,7 +89,7 @@ class Cluster:
     def start_first_quota(self):
         """A cluster's first quota takes 6 s to set. This sets one in the background, so later cases need not wait."""
         self.run("mkdir", "/first-quota")
-        self._first_quota = self._spawn("first-quota", "quota", "set", "/first-quota", "--bytes=1T")
+        self._first_quota = self.spawn("first-quota", "quota", "set", "/first-quota", "--bytes=1T")
 
     def kill_leader(self):
         """Returns during the election. The killed namenode starts again in the background."""
@@ -96,7 +99,7 @@ class Cluster:
         deadline = time.monotonic() + COMMAND_DEADLINE_S
         while _has_threads(pid) and time.monotonic() < deadline:
             time.sleep(0.01)
-        self._restart = self._spawn("restarts", "up", f"--dir={self.data}")
+        self._restart = self.spawn("restarts", "up", f"--dir={self.data}")
 
     def pause(self, mount, seconds):
         """Stops a mount's supervisor and worker, and returns. They continue after `seconds`."""
@@ -124,9 +127,8 @@ class Cluster:
         """Raises a failure if `dfs down` does, for example for lost changes, but leaves nothing running or mounted."""
         try:
             self.end_faults()
-            if (self.data / "cluster.toml").exists():
-                self._stop_clients()
-                self.run("down", f"--dir={self.data}")
+            self._stop_clients()
+            self._shut_down()
         finally:
             self._stop_clients()
             for file in self.data.glob("*.pid"):
@@ -141,6 +143,10 @@ class Cluster:
             for reservation in self._reservations:
                 reservation.close()
 
+    def _shut_down(self):
+        if (self.data / "cluster.toml").exists():
+            self.run("down", f"--dir={self.data}")
+
     def _stop_clients(self):
         for process in filter(None, [self._gateway, self._first_quota]):
             process.terminate()
@@ -149,7 +155,7 @@ class Cluster:
             process.kill()
             process.wait()
 
-    def _spawn(self, log_name, *arguments):
+    def spawn(self, log_name, *arguments):
         with (self.data / f"{log_name}.log").open("ab") as log:
             command = [self.program, *arguments]
             return subprocess.Popen(command, env=self.environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
