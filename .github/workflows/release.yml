@@ -15,9 +15,10 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     container:
-      # The packages need this release's glibc or a newer one.
+      # The image and the arm64 packages get this release's glibc.
       image: buildpack-deps:bookworm
-      options: --device /dev/fuse
+      # The release runs the demo, which mounts.
+      options: --privileged --init --volume /dev:/dev
     steps:
       - uses: actions/checkout@v5
         with:

@@ -6,7 +6,8 @@
 //! DIR/setup.toml       where machines have what they are given, for those that come later
 //! DIR/pki/             the cluster's authority and the administrator's certificate
 //! DIR/10.0.0.1/        for that machine: nn1/ and dn1/, each with configuration, certificate and data, and
-//!                      dfs-nn1.service and dfs-dn1.service for systemd, and 60-dfs.conf for sysctl
+//!                      dfs-nn1.service, dfs-dn1.service and dfs-socket-buffers.service for systemd, and
+//!                      60-dfs.conf for machines without it
 //! DIR/10.0.0.4-nn4/    for that machine as well: a namenode that came later
 //! DIR/10.0.0.5-g1/     for that machine as well: a namenode of metadata group 1, whose cluster file is DIR/group1.toml
 //! DIR/laptop/          for a machine that mounts the cluster: cluster.toml and a key of its own
@@ -43,8 +44,11 @@ pub use setup::{Setup, Wishes};
 const UNIT: &str = include_str!("../../../deploy/systemd/node.service.in");
 /// Replaces `{hardening}` in every unit.
 const HARDENING: &str = include_str!("../../../deploy/systemd/hardening.in");
-/// The services cannot raise their socket buffers beyond these limits.
-pub const SYSCTL: &str = include_str!("../../../deploy/sysctl/60-dfs.conf");
+/// Raises the kernel's limits of socket buffers, which the nodes' services cannot exceed.
+pub const BUFFERS_SERVICE: &str = "dfs-socket-buffers.service";
+pub const BUFFERS_UNIT: &str = include_str!("../../../deploy/systemd/dfs-socket-buffers.service");
+/// The same limits for machines without systemd.
+const SYSCTL: &str = include_str!("../../../deploy/sysctl/60-dfs.conf");
 
 /// Their numbers end where that of the administrator is.
 const DATANODES_MAX: usize = (ADMIN_ID.0 - 101) as usize;
@@ -281,7 +285,7 @@ pub fn installation(layout: &Layout, machines: &[Machine], suffix: &str, program
   program={program}
   id=$(cat "$dir/{PKI}/cluster")
 {each}
-    units=$(cd "$dir/$m{suffix}" && echo *.service)
+    units=$(cd "$dir/$m{suffix}" && echo dfs-[dn]n*.service)
     scp "$program" "root@{host}:{place}.new" &&
     (cd "$dir/$m{suffix}" && tar -c .) | ssh "root@$m" "
       mkdir -p {home} && cd {home} || exit
@@ -291,7 +295,8 @@ pub fn installation(layout: &Layout, machines: &[Machine], suffix: &str, program
       fi
       tar --no-same-owner --skip-old-files -x || exit
       mv {place}.new {place} || exit
-      cp 60-dfs.conf /etc/sysctl.d/ && sysctl -q -p ./60-dfs.conf
+      cp {BUFFERS_SERVICE} /etc/systemd/system/ &&
+        systemctl enable --now {BUFFERS_SERVICE}
       systemd-sysusers --inline 'u dfs' &&
       cp $units /etc/systemd/system/ && systemctl enable --now $units"
   done"#
@@ -322,6 +327,7 @@ fn write_unit(folder: &Layout, member: Member, setup: &Setup) -> Result {
         fs::write(&path, text).map_err(|error| Failure::local(&path, &error))
     };
     write("60-dfs.conf", SYSCTL)?;
+    write(BUFFERS_SERVICE, BUFFERS_UNIT)?;
     write(&format!("dfs-{}.service", member.name()), &unit(member, setup))
 }
 
@@ -405,7 +411,7 @@ mod tests {
     fn install(dir: &Path, layout: &Layout, machine: &Machine, setup: &Setup) -> (bool, String) {
         let (stubs, log) = (dir.join("stubs"), dir.join("log"));
         fs::create_dir_all(&stubs).unwrap();
-        for name in ["ssh", "scp", "mv", "cp", "sysctl", "systemd-sysusers", "systemctl"] {
+        for name in ["ssh", "scp", "mv", "cp", "systemd-sysusers", "systemctl"] {
             let does = if name == "ssh" { "shift; exec sh -c \"$*\"" } else { "echo ${0##*/} \"$@\" >>$LOG" };
             fs::write(stubs.join(name), format!("#!/bin/sh\n{does}\n")).unwrap();
             fs::set_permissions(stubs.join(name), std::os::unix::fs::PermissionsExt::from_mode(0o700)).unwrap();
@@ -435,8 +441,8 @@ mod tests {
         let install = |layout: &Layout| install(dir.path(), layout, &machine, &setup);
         let done = "scp /my $(programs)/dfs root@[::1]:/opt/dfs.new\n\
                     mv /opt/dfs.new /opt/dfs\n\
-                    cp 60-dfs.conf /etc/sysctl.d/\n\
-                    sysctl -q -p ./60-dfs.conf\n\
+                    cp dfs-socket-buffers.service /etc/systemd/system/\n\
+                    systemctl enable --now dfs-socket-buffers.service\n\
                     systemd-sysusers --inline u dfs\n\
                     cp dfs-dn1.service dfs-nn1.service /etc/systemd/system/\n\
                     systemctl enable --now dfs-dn1.service dfs-nn1.service\n";
@@ -452,6 +458,29 @@ mod tests {
         fs::remove_dir_all(&home).unwrap();
         assert_eq!(install(&second), (true, done.to_owned()));
         assert_eq!(key(&home), key(&second.dir.join("::1")));
+    }
+
+    #[test]
+    fn the_limits_of_socket_buffers_are_raised_but_never_lowered() {
+        let dir = tempfile::tempdir().unwrap();
+        let names = ["rmem_max", "wmem_max"];
+        let start_with = |limits: [u64; 2]| {
+            for (name, limit) in names.iter().zip(limits) {
+                fs::write(dir.path().join(name), format!("{limit}\n")).unwrap();
+            }
+            for line in BUFFERS_UNIT.lines().filter_map(|line| line.strip_prefix("ExecStart=")) {
+                let status = std::process::Command::new("sh").args(["-c", line]).current_dir(dir.path()).status();
+                assert!(status.unwrap().success(), "{line}");
+            }
+            names.map(|name| fs::read_to_string(dir.path().join(name)).unwrap().trim().parse::<u64>().unwrap())
+        };
+        let raised = start_with([212_992; 2]);
+        assert_eq!(raised, [16 << 20, 4 << 20]);
+        assert_eq!(start_with([128 << 20; 2]), [128 << 20; 2]);
+        assert_eq!(start_with([8 << 20; 2]), [16 << 20, 8 << 20]);
+        for (name, limit) in names.iter().zip(raised) {
+            assert!(SYSCTL.contains(&format!("net.core.{name} = {limit}\n")), "{SYSCTL}");
+        }
     }
 
     #[test]

@@ -55,6 +55,11 @@ pub fn quote_path(path: &Path) -> String {
     quote(path.as_os_str().as_bytes())
 }
 
+/// The hint for a missing program, given its packages on Debian and on RHEL.
+pub fn install_hint(debian: &str, rhel: &str) -> String {
+    format!("install it with `sudo apt install {debian}` or `sudo dnf install {rhel}`")
+}
+
 /// `1 file`, `1,200 files`, `2 directories`. `noun` is singular and regular.
 pub fn plural(count: impl TryInto<u64>, noun: &str) -> String {
     let count = count.try_into().unwrap_or(u64::MAX);

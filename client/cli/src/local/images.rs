@@ -8,6 +8,7 @@ use super::layout::{Layout, Member};
 use super::mounts::{self, Unmount};
 use super::settings::Filesystem;
 use crate::error::{Failure, Result};
+use crate::text::install_hint;
 
 /// Only root mounts images.
 pub fn check_allowed() -> Result {
@@ -56,9 +57,9 @@ fn run(command: &mut Command, name: &str) -> Result {
     let output = command.env("PATH", &path).stdin(Stdio::null()).output();
     let output = match output {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            let package = if name == "mkfs.xfs" { "xfsprogs" } else { "e2fsprogs mount" };
-            return Err(Failure::usage(format!("{name} is not installed"))
-                .hint(format!("install it with `sudo apt install {package}`")));
+            let (debian, rhel) =
+                if name == "mkfs.xfs" { ("xfsprogs", "xfsprogs") } else { ("e2fsprogs mount", "e2fsprogs util-linux") };
+            return Err(Failure::usage(format!("{name} is not installed")).hint(install_hint(debian, rhel)));
         }
         output => output.map_err(|error| Failure::local(Path::new(name), &error))?,
     };

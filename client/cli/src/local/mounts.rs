@@ -125,7 +125,7 @@ fn fusermount(path: &Path, lazy: bool) -> Result {
     })
 }
 
-const INSTALL_FUSE: &str = "install it with `sudo apt install fuse3`";
+const INSTALL_FUSE: &str = "install it with `sudo apt install fuse3` or `sudo dnf install fuse3`";
 
 /// Fails, with the remedy, if this user cannot open the device that every mount needs.
 pub fn check_device() -> Result {

@@ -17,6 +17,7 @@ use std::process::{Command, Stdio};
 use super::layout::{Kind, Member};
 use super::ports::{self, Ports};
 use crate::error::{Failure, Result};
+use crate::text::install_hint;
 
 /// Where `ip netns` keeps its names.
 const NAMESPACES: &str = "/run/netns";
@@ -149,7 +150,7 @@ fn ip(arguments: &str) -> Result {
     let output = command.args(arguments.split(' ')).env("PATH", path).stdin(Stdio::null()).output();
     let output = match output {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            return Err(Failure::usage("ip is not installed").hint("install it with `sudo apt install iproute2`"));
+            return Err(Failure::usage("ip is not installed").hint(install_hint("iproute2", "iproute")));
         }
         output => output.map_err(|error| Failure::local(Path::new("ip"), &error))?,
     };

@@ -172,6 +172,10 @@ pub fn install_for_package() -> Result<()> {
     install_missing(&FOR_PACKAGE)
 }
 
+pub fn install_for_rpm() -> Result<()> {
+    install_missing(&[("rpm", &["/usr/bin/rpmbuild"])])
+}
+
 pub fn install_for_arm64() -> Result<()> {
     install_missing(&[("g++-aarch64-linux-gnu", &["/usr/bin/aarch64-linux-gnu-g++"])])
 }

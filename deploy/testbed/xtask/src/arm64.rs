@@ -38,7 +38,7 @@ pub fn run(options: &Options) -> Result<()> {
 }
 
 fn check(built: &Path, dir: &Path) -> Result<()> {
-    let [_, deb] = package::build(Platform::Arm64, built, dir)?;
+    let deb = package::build(Platform::Arm64, built, dir)?.deb;
     must(Command::new("dpkg-deb").arg("--extract").arg(deb).arg(dir))?;
     let program = dir.join("usr/bin/dfs");
     let mut demo = with_emulation(std::env::current_exe()?)?;

@@ -208,7 +208,7 @@ fn installed(name: &str, list: &Path) -> Result<PathBuf> {
 }
 
 /// The interpreter of a virtual environment that has the requirements. Debian's clients are installed too.
-fn python(name: &str, requirements: &Path) -> Result<PathBuf> {
+pub(crate) fn python(name: &str, requirements: &Path) -> Result<PathBuf> {
     prerequisites::install_for_gateway_clients()?;
     let venv = installed(name, requirements)?;
     let _turn = tools::exclusively(name)?;

@@ -13,8 +13,9 @@ use crate::{prerequisites, tools};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// The Debian packages of the libraries that the program links to.
-const LIBRARY_PACKAGES: [&str; 3] = ["libc6", "libgcc-s1", "libstdc++6"];
+/// The libraries that the program may link to, and their Debian packages.
+const LIBRARY_PACKAGES: [(&str, &str); 3] =
+    [("libc.so.6", "libc6"), ("libgcc_s.so.1", "libgcc-s1"), ("libstdc++.so.6", "libstdc++6")];
 
 const FILES: [(&str, &str); 3] = [
     ("passwd", "root:x:0:0::/tmp:/bin/sh\ndfs:x:10001:10001::/tmp:/bin/sh\nnobody:x:65534:65534::/:/bin/false\n"),
@@ -45,7 +46,7 @@ pub fn of_dfs(program: &Path, file: &Path) -> Result<()> {
     for library in output(Command::new("ldd").arg(program))?.split_whitespace().filter(|word| word.starts_with('/')) {
         image.copy(Path::new(library), library)?;
     }
-    for licence in LIBRARY_PACKAGES.map(|package| format!("/usr/share/doc/{package}/copyright")) {
+    for licence in library_packages(program)?.iter().map(|package| format!("/usr/share/doc/{package}/copyright")) {
         image.copy(Path::new(&licence), &licence)?;
     }
     for (name, text) in FILES {
@@ -59,15 +60,20 @@ pub fn of_dfs(program: &Path, file: &Path) -> Result<()> {
 }
 
 /// The names and versions of the Debian packages from which that image has files.
-pub fn packages() -> Result<Vec<(&'static str, String)>> {
+pub fn packages(program: &Path) -> Result<Vec<(&'static str, String)>> {
     let help = output(Command::new(busybox()?.1).arg("--help"))?;
     let version = help.split(['(', ')']).nth(1).and_then(|build| build.split(' ').next_back());
     let mut packages = vec![("busybox-static", version.context("BusyBox printed no version")?.to_owned())];
-    for name in LIBRARY_PACKAGES {
+    for name in library_packages(program)? {
         let versions = output(Command::new("dpkg-query").args(["--show", "--showformat=${Version}\n", name]))?;
         packages.extend(versions.lines().map(|version| (name, version.to_owned())));
     }
     Ok(packages)
+}
+
+fn library_packages(program: &Path) -> Result<Vec<&'static str>> {
+    let libraries = output(Command::new("ldd").arg(program))?;
+    Ok(LIBRARY_PACKAGES.iter().filter(|(file, _)| libraries.contains(file)).map(|(_, package)| *package).collect())
 }
 
 /// The unpacked package, and the program in it.

@@ -17,6 +17,7 @@ mod loopback;
 mod manual;
 mod mount_tests;
 mod package;
+mod portable;
 pub mod programs;
 mod release;
 mod released;
@@ -73,9 +74,9 @@ enum Task {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<OsString>,
     },
-    /// Build a Debian package and a tarball in target/package
+    /// Build a Debian package and a tarball for this machine's libraries in target/package
     Package(package::Options),
-    /// Build the package, tarball, image, chart and wheel in target/dist, with checksums and a list of dependencies
+    /// Build and check the portable packages, tarball, image, chart and wheel in target/dist
     Release(release::Options),
     /// Cross-build the arm64 package, and run the demo and open the fixtures with it under qemu
     Arm64(arm64::Options),

@@ -1,4 +1,6 @@
-//! `cargo xtask package`: builds a Debian package and a tarball from one tree of files.
+//! `cargo xtask package`: builds a Debian package and a tarball from one tree of files. A release adds an RPM.
+
+pub mod rpm;
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -8,9 +10,14 @@ use std::process::Command;
 use anyhow::{Context, Result};
 
 use crate::run::{Build, must, output, target_dir, workspace};
-use crate::{arm64, prerequisites};
+use crate::{arm64, portable, prerequisites};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+const DESCRIPTION: [&str; 2] = [
+    "dfs stores checksummed, replicated files across machines. It is mounted with",
+    "FUSE or used through the dfs command. One binary runs every role.",
+];
 
 /// The names by which mount(8) and umount(8) look for the program.
 const MOUNT_HELPERS: [&str; 3] = ["mount.dfs", "mount.fuse.dfs", "umount.fuse.dfs"];
@@ -22,20 +29,30 @@ const COMPLETIONS: [(&str, &str); 3] = [
 ];
 
 /// Files and directories of the checkout, and their places below `/usr`.
-const COPIED: [(&str, &str); 7] = [
+const COPIED: [(&str, &str); 8] = [
     ("deploy/systemd/dfs-full-backup.timer", "lib/systemd/system/dfs-full-backup.timer"),
     ("deploy/systemd/dfs-backup.timer", "lib/systemd/system/dfs-backup.timer"),
+    ("deploy/systemd/dfs-socket-buffers.service", "lib/systemd/system/dfs-socket-buffers.service"),
     ("deploy/systemd/sysusers.conf", "lib/sysusers.d/dfs.conf"),
-    ("deploy/sysctl/60-dfs.conf", "lib/sysctl.d/60-dfs.conf"),
+    ("deploy/sysctl/60-dfs.conf", "share/dfs/60-dfs.conf"),
     ("deploy/config", "share/dfs/config"),
     ("deploy/monitoring", "share/dfs/monitoring"),
     ("LICENSE", "share/doc/dfs/copyright"),
+];
+
+/// Symbolic links below `/usr`, and their targets.
+const LINKS: [(&str, &str); 2] = [
+    ("lib/systemd/system/sysinit.target.wants/dfs-socket-buffers.service", "../dfs-socket-buffers.service"),
+    // Where zsh looks on other distributions than Debian.
+    ("share/zsh/site-functions/_dfs", "../vendor-completions/_dfs"),
 ];
 
 /// The machines that a program was built for.
 #[derive(Clone, Copy)]
 pub enum Platform {
     Native,
+    /// This architecture, with any glibc since `portable::GLIBC`.
+    Portable,
     /// Cross-built.
     Arm64,
 }
@@ -43,28 +60,30 @@ pub enum Platform {
 impl Platform {
     pub fn command(self, program: &Path) -> Result<Command> {
         match self {
-            Platform::Native => Ok(Command::new(program)),
+            Platform::Native | Platform::Portable => Ok(Command::new(program)),
             Platform::Arm64 => arm64::emulated(program),
         }
     }
 
     fn strip(self) -> Command {
         Command::new(match self {
-            Platform::Native => "strip",
+            Platform::Native | Platform::Portable => "strip",
             Platform::Arm64 => "aarch64-linux-gnu-strip",
         })
     }
 
     fn kernel_name(self) -> &'static str {
         match self {
-            Platform::Native => std::env::consts::ARCH,
+            Platform::Native | Platform::Portable => std::env::consts::ARCH,
             Platform::Arm64 => "aarch64",
         }
     }
 
     fn debian_name(self) -> Result<String> {
         match self {
-            Platform::Native => Ok(output(Command::new("dpkg").arg("--print-architecture"))?.trim().to_owned()),
+            Platform::Native | Platform::Portable => {
+                Ok(output(Command::new("dpkg").arg("--print-architecture"))?.trim().to_owned())
+            }
             Platform::Arm64 => Ok("arm64".to_owned()),
         }
     }
@@ -83,19 +102,27 @@ pub fn run(options: &Options) -> Result<()> {
     if out.exists() {
         fs::remove_dir_all(&out).with_context(|| out.display().to_string())?;
     }
-    for file in build(Platform::Native, &program, &out)? {
+    let Packages { tarball, deb, .. } = build(Platform::Native, &program, &out)?;
+    for file in [tarball, deb] {
         println!("{} ({} MB)", file.display(), fs::metadata(&file)?.len().div_ceil(1_000_000));
     }
     Ok(())
 }
 
-/// Writes the tarball and the Debian package into `out`.
-pub fn build(platform: Platform, program: &Path, out: &Path) -> Result<[PathBuf; 2]> {
+pub struct Packages {
+    pub tarball: PathBuf,
+    pub deb: PathBuf,
+    pub rpm: Option<PathBuf>,
+}
+
+/// Writes the tarball and the Debian package into `out`, and for the portable build also the RPM.
+pub fn build(platform: Platform, program: &Path, out: &Path) -> Result<Packages> {
     prerequisites::install_for_package()?;
     let work = out.join("work");
     let root = work.join("root");
     stage(platform, program, &root.join("usr"))?;
-    let files = [tarball(platform, &root, out)?, deb(platform, &work, &root, out)?];
+    let rpm = matches!(platform, Platform::Portable).then(|| rpm::build(&work, &root, out)).transpose()?;
+    let files = Packages { tarball: tarball(platform, &root, out)?, deb: deb(platform, &work, &root, out)?, rpm };
     fs::remove_dir_all(&work)?;
     Ok(files)
 }
@@ -110,6 +137,9 @@ pub fn stage(platform: Platform, program: &Path, usr: &Path) -> Result<()> {
     must(platform.strip().arg("-o").arg(place("bin/dfs")?).arg(program))?;
     for helper in MOUNT_HELPERS {
         symlink("../bin/dfs", place(&format!("sbin/{helper}"))?)?;
+    }
+    for (link, target) in LINKS {
+        symlink(target, place(link)?)?;
     }
     for (name, text) in units()? {
         fs::write(place(&format!("lib/systemd/system/{name}"))?, text)?;
@@ -163,11 +193,13 @@ fn tarball(platform: Platform, root: &Path, out: &Path) -> Result<PathBuf> {
     Ok(file)
 }
 
-/// Creates the services' users. For the other files, systemd and man-db have triggers.
-const POSTINST: &str = "#!/bin/sh
-set -e
-if [ \"$1\" = configure ] && command -v systemd-sysusers >/dev/null; then
+/// Creates the services' users, and raises the limits of socket buffers. For the other files, systemd and man-db have
+/// triggers.
+const AFTER_INSTALLATION: &str = "if command -v systemd-sysusers >/dev/null; then
     systemd-sysusers dfs.conf
+fi
+if [ -d /run/systemd/system ]; then
+    systemctl start dfs-socket-buffers.service || true
 fi
 ";
 
@@ -186,14 +218,15 @@ Suggests: libgssapi-krb5-2, samba, samba-vfs-modules, nfs-ganesha, nfs-ganesha-v
 Section: admin
 Priority: optional
 Description: distributed file system
- dfs stores checksummed, replicated files across machines. It is mounted with
- FUSE or used through the dfs command. One binary runs every role.
+ {}
 ",
-        shared_libraries(platform, work, &root.join("usr/bin/dfs"))?
+        shared_libraries(platform, work, &root.join("usr/bin/dfs"))?,
+        DESCRIPTION.join("\n ")
     );
     fs::create_dir(root.join("DEBIAN"))?;
     fs::write(root.join("DEBIAN/control"), control)?;
-    fs::write(root.join("DEBIAN/postinst"), POSTINST)?;
+    let postinst = format!("#!/bin/sh\nset -e\n[ \"$1\" = configure ] || exit 0\n{AFTER_INSTALLATION}");
+    fs::write(root.join("DEBIAN/postinst"), postinst)?;
     must(Command::new("chmod").arg("u+x").arg(root.join("DEBIAN/postinst")))?;
     must(Command::new("chmod").args(["-R", "u=rwX,go=rX"]).arg(root.join("DEBIAN")))?;
     let file = out.join(format!("dfs_{VERSION}_{architecture}.deb"));
@@ -203,6 +236,10 @@ Description: distributed file system
 
 /// The packages, with their oldest usable versions, that hold the libraries which the program links to.
 fn shared_libraries(platform: Platform, work: &Path, program: &Path) -> Result<String> {
+    if let Platform::Portable = platform {
+        // dpkg-shlibdeps would ask for glibc 2.34, in which the functions of libpthread moved to libc.
+        return Ok(format!("libc6 (>= {}), libgcc-s1 | libgcc1", portable::GLIBC));
+    }
     // dpkg-shlibdeps runs only in a source package.
     fs::create_dir(work.join("debian"))?;
     fs::write(work.join("debian/control"), "Source: dfs\n\nPackage: dfs\nArchitecture: any\n")?;

@@ -1,4 +1,6 @@
-//! `cargo xtask release`: builds all files of a release in `target/dist`.
+//! `cargo xtask release`: builds all files of a release in `target/dist`, and checks that they are portable.
+
+mod wheel;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -7,22 +9,23 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::compat::{self, conda};
-use crate::package::Platform;
-use crate::run::{Build, cargo, must, output, target_dir, workspace};
+use crate::compat::conda;
+use crate::package::{Packages, Platform};
+use crate::portable::{self, Toolchain};
+use crate::run::{cargo, must, output, target_dir, workspace};
 use crate::{arm64, image, kubernetes, package, prerequisites};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 #[derive(clap::Args)]
 pub struct Options {
-    /// Use this dfs binary instead of building one
+    /// Use this portable dfs binary instead of building one
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
     /// Also cross-build the package and the tarball for arm64, or make them from this arm64 binary
     #[arg(long, value_name = "FILE")]
     arm64: Option<Option<PathBuf>>,
-    /// Use this wheel instead of building one
+    /// Use this manylinux wheel instead of building one
     #[arg(long, value_name = "FILE")]
     wheel: Option<PathBuf>,
     /// Fail unless this git tag is `v` followed by the version
@@ -35,22 +38,36 @@ pub fn run(options: &Options) -> Result<()> {
         ensure!(tag.strip_prefix('v') == Some(VERSION), "the tag is {tag}, but the version is {VERSION}");
     }
     prerequisites::install()?;
-    let program = Build::Optimised.program(options.program.as_deref())?;
-    require_version(Platform::Native, &program)?;
+    prerequisites::install_for_package()?;
+    let toolchain = Toolchain::install()?;
+    let program = match &options.program {
+        Some(ready) => ready.canonicalize().with_context(|| ready.display().to_string())?,
+        None => toolchain.build()?.program,
+    };
+    portable::check(&program)?;
+    require_version(Platform::Portable, &program)?;
     // A failed run must not leave a directory that looks like a release.
     let (out, complete) = (target_dir()?.join("dist.partial"), target_dir()?.join("dist"));
+    let work = out.join("checks");
     remove(&out)?;
-    fs::create_dir(&out)?;
-    wheel(options.wheel.as_deref(), &out)?;
+    fs::create_dir_all(&work)?;
+    let wheel = match &options.wheel {
+        Some(ready) => ready.clone(),
+        None => wheel::build(&toolchain.build()?.extension, &work)?,
+    };
+    wheel::check(&wheel, &work)?;
+    fs::copy(&wheel, out.join(wheel.file_name().unwrap_or_default()))?;
     chart(&out)?;
-    let [_, deb] = package::build(Platform::Native, &program, &out)?;
+    let packages = package::build(Platform::Portable, &program, &out)?;
+    check_packages(&toolchain, &packages, &work)?;
+    remove(&work)?;
     if let Some(ready) = &options.arm64 {
         let program = arm64::cross_program(ready.as_deref())?;
         require_version(Platform::Arm64, &program)?;
         package::build(Platform::Arm64, &program, &out)?;
     }
     image::of_dfs(&program, &out.join(format!("dfs-{VERSION}-image-{}.tar", std::env::consts::ARCH)))?;
-    fs::write(out.join("DEPENDENCIES.tsv"), dependencies(&deb)?)?;
+    fs::write(out.join("DEPENDENCIES.tsv"), dependencies(&toolchain, &program, &packages.deb)?)?;
     let names = fs::read_dir(&out)?.map(|entry| Ok(entry?.file_name())).collect::<Result<BTreeSet<_>>>()?;
     let sums = output(Command::new("sha256sum").args(names).current_dir(&out))?;
     fs::write(out.join("SHA256SUMS"), &sums)?;
@@ -77,12 +94,14 @@ fn remove(dir: &Path) -> Result<()> {
     if dir.exists() { fs::remove_dir_all(dir).with_context(|| dir.display().to_string()) } else { Ok(()) }
 }
 
-fn wheel(ready: Option<&Path>, out: &Path) -> Result<()> {
-    let Some(file) = ready else { return compat::package::wheel(out) };
-    let name = file.file_name().unwrap_or_default().to_string_lossy().into_owned();
-    let is_ours = name.starts_with(&format!("dfs_fsspec-{VERSION}-")) && name.ends_with(".whl");
-    ensure!(is_ours, "{} is not a wheel of dfs-fsspec {VERSION}", file.display());
-    fs::copy(file, out.join(name)).map(drop).with_context(|| file.display().to_string())
+/// Installs the RPM, and runs the demo with its program on the oldest glibc.
+fn check_packages(toolchain: &Toolchain, packages: &Packages, work: &Path) -> Result<()> {
+    let rpm = packages.rpm.as_ref().context("the release has no RPM")?;
+    let program = package::rpm::install_and_compare(rpm, &packages.deb, work)?;
+    toolchain.bind_to_old_glibc(&program)?;
+    let mut demo = Command::new(std::env::current_exe()?);
+    must(demo.args(["demo", "--once", "--files=300", "--large-mib=160", "--program"]).arg(program).current_dir(work))
+        .with_context(|| format!("the demo failed with glibc {}", portable::GLIBC))
 }
 
 fn chart(out: &Path) -> Result<()> {
@@ -92,19 +111,21 @@ fn chart(out: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The crates of the program and of the wheel, the packages that the `.deb` needs, and those that the image contains.
-fn dependencies(deb: &Path) -> Result<String> {
+/// What is linked into the program and the wheel, the packages that the `.deb` needs, and those in the image.
+fn dependencies(toolchain: &Toolchain, program: &Path, deb: &Path) -> Result<String> {
     let mut rows = BTreeSet::new();
     for (part, package) in [("program", "dfs"), ("wheel", "dfs-python")] {
         let mut tree = cargo(["tree", "--locked", "--edges=normal", "--prefix=none", "--format={p}|{l}|"]);
         let tree = output(tree.args(["--color=never", "--package", package]))?;
         rows.extend(tree.lines().filter_map(crate_row).map(|row| format!("{part}\t{row}\n")));
     }
+    rows.insert(format!("program\tlibstdc++\t{}\tGPL-3.0-or-later WITH GCC-exception-3.1\n", toolchain.version()?));
     for needed in output(Command::new("dpkg-deb").arg("--field").arg(deb).arg("Depends"))?.trim().split(", ") {
+        let needed = needed.split(" | ").next().unwrap_or(needed);
         let (name, version) = needed.split_once(' ').unwrap_or((needed, ""));
         rows.insert(format!("deb\t{name}\t{}\t\n", version.trim_matches(['(', ')'])));
     }
-    rows.extend(image::packages()?.iter().map(|(name, version)| format!("image\t{name}\t{version}\t\n")));
+    rows.extend(image::packages(program)?.iter().map(|(name, version)| format!("image\t{name}\t{version}\t\n")));
     Ok(rows.iter().fold("part\tname\tversion\tlicence\n".to_owned(), |text, row| text + row.as_str()))
 }
 

@@ -2,6 +2,7 @@
 
 mod credentials;
 mod disks;
+mod firewall;
 mod node;
 mod plan;
 mod restore;

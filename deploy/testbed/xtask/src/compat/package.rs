@@ -59,13 +59,6 @@ pub fn for_benchmark() -> Result<PathBuf> {
     Ok(python)
 }
 
-/// Builds the optimised wheel in `out`.
-pub fn wheel(out: &Path) -> Result<()> {
-    // Any environment with pip will do: pip installs maturin in a temporary one.
-    let python = python("lint", &super::sources().join("lint-requirements.txt"))?;
-    must(builder(&python)?.args(["-m", "pip", "wheel", "--no-deps", "--wheel-dir"]).arg(out).arg(sources()))
-}
-
 fn pytest(
     program: &Path,
     dir: &Path,

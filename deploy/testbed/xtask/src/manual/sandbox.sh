@@ -48,11 +48,14 @@ check_installed() {
     for helper in mount.dfs mount.fuse.dfs umount.fuse.dfs; do test "/sbin/$helper" -ef /usr/bin/dfs; done
     for page in dfs dfs-put dfs-cluster-new; do zgrep -q '^\.TH' "/usr/share/man/man1/$page.1.gz"; done
     bash -ec '. /usr/share/bash-completion/completions/dfs; complete -p dfs >/dev/null'
-    grep -q rmem_max /usr/lib/sysctl.d/60-dfs.conf
+    grep -q rmem_max /usr/lib/systemd/system/sysinit.target.wants/dfs-socket-buffers.service
+    # Such a file would lower higher limits.
+    test ! -e /usr/lib/sysctl.d/60-dfs.conf
     test -s /usr/share/dfs/config/datanode.toml
     test -s /usr/lib/systemd/system/dfs-backup.timer
     test -s /usr/lib/systemd/system/dfs-full-backup.timer
     for unit in /usr/lib/systemd/system/dfs-*.service; do
+        [[ $unit != *socket-buffers* ]] || continue
         id "$(sed -n 's/^User=//p' "$unit")" >/dev/null
         # The threshold is in tenths. The servers of shares need root.
         case $unit in *dfs-smb@* | *dfs-nfs@*) threshold=60 ;; *) threshold=30 ;; esac

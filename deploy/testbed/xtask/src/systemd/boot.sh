@@ -11,7 +11,7 @@ set -Eeuo pipefail
 trap 'echo "failed: $BASH_COMMAND (boot.sh:$LINENO)" >&2' ERR
 umask 022
 
-mkdir -p layers results root/{usr,etc/{sysctl.d,systemd/system},var/log/journal,mnt,root,test}
+mkdir -p layers results root/{usr,etc/systemd/system,var/log/journal,mnt,root,test}
 mount -t tmpfs layers layers
 # systemd-nspawn keeps its locks here.
 mount -t tmpfs run /run

@@ -6,10 +6,9 @@
 
 KEY_LIFETIME_S=90
 
-# Every address is this machine. The kernel's limits are not the container's to change.
+# Every address is this machine.
 ssh() { sh -c "${*:2}"; }
 scp() { cp "$1" "${2#*:}"; }
-ln -s /bin/true /usr/local/bin/sysctl
 
 gateway_is_ready() { curl --silent --fail http://127.0.0.1:9002/readyz; }
 backups() { journalctl --no-pager -u dfs-backup.service | grep -c 'backed up' || true; }

@@ -65,7 +65,7 @@ fn check_installation(share: &Share) -> Result {
     let (command, packages) = server(share);
     if !Path::new(command.get_program()).exists() {
         return Err(Failure::usage(format!("{} is not installed", command.get_program().display()))
-            .hint(format!("install it with `apt-get install {packages}`")));
+            .hint(format!("install it; on Debian, run `apt-get install {packages}`")));
     }
     let (file, mount_point) = (share.config_file(), format!("{}/data", share.run_directory()));
     let hint =

@@ -7,7 +7,7 @@ use dfs_proto::{PeerIdentity, Role};
 
 use super::credentials::Credentials;
 use super::plan::{self, Action, Obstacle, Record};
-use super::{Args, disks, restore, systemd};
+use super::{Args, disks, firewall, restore, systemd};
 use crate::context::Context;
 use crate::durable;
 use crate::error::{Failure, Result};
@@ -128,6 +128,7 @@ impl Node {
             Some(program) => {
                 systemd::start(context, &self.record.unit, &files.unit, program).await?;
                 out.note(format!("{name} is running as {}", self.record.unit));
+                firewall::advise(context, name, self.identity.role, &self.config).await;
             }
             None if out.json => {}
             None => {

@@ -12,7 +12,6 @@ use crate::error::{Failure, Result};
 use crate::{durable, machines};
 
 const UNITS: &str = "/etc/systemd/system";
-const SYSCTL_FILE: &str = "/etc/sysctl.d/60-dfs.conf";
 const PACKAGED_PROGRAM: &str = "/usr/bin/dfs";
 
 /// As sd_booted(3) does.
@@ -51,10 +50,15 @@ pub async fn start(context: &Context, unit: &str, text: &str, program: &Path) ->
 }
 
 async fn raise_buffer_limits() -> Result {
-    if !Path::new(SYSCTL_FILE).exists() {
-        durable::write(Path::new(SYSCTL_FILE), 0o644, machines::SYSCTL)?;
+    let file = Path::new(UNITS).join(machines::BUFFERS_SERVICE);
+    if !file.exists() {
+        durable::write(&file, 0o644, machines::BUFFERS_UNIT)?;
     }
-    run("sysctl", &["-q", "-p", SYSCTL_FILE]).await
+    run("systemctl", &["enable", "--now", machines::BUFFERS_SERVICE]).await
+}
+
+pub async fn is_active(unit: &str) -> bool {
+    run("systemctl", &["is-active", unit]).await.is_ok()
 }
 
 /// Keeps an installed program, because replacing it would upgrade the machine's other nodes. Links to the package's, so that

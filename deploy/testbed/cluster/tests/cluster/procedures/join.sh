@@ -28,7 +28,13 @@ ssh 10.0.0.1 mount -o remount,ro /usr/local/bin
 refused 1 'ead-only file system' on 10.0.0.1 join "$first" /mnt/a /mnt/b
 refused 4 'already used' on 10.0.0.3 join "$first"
 ssh 10.0.0.1 mount -o remount,rw /usr/local/bin
+mkdir -p /run/services
+touch /run/services/firewalld.pid
 on 10.0.0.1 join "$first" /mnt/a /mnt/b 2>&1 | tee said
+rm /run/services/firewalld.pid
+test "$(sed -n 's/^firewall-cmd --permanent --add-port=//p' said | sort | xargs)" = '8020/udp 8030/udp 9866/udp'
+# A file in sysctl.d would lower higher limits.
+ssh 10.0.0.1 'test ! -e /etc/sysctl.d/60-dfs.conf && grep -q rmem_max /etc/systemd/system/dfs-socket-buffers.service'
 test "$(grep -c warning said || true)" = 0
 refused 4 'already used' on 10.0.0.3 join "$first"
 # The machines' directories are on the file system of the test.

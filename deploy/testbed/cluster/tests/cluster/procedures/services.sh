@@ -5,11 +5,11 @@ dfs cluster new --replication 1 10.0.0.1 >"$SITE/printed"
 units=$CHECKOUT/deploy/systemd
 sed -e "/^{hardening}$/{r $units/hardening.in" -e 'd}' -e 's,{program},/run/program/dfs,' \
     "$units/backup.service.in" >dfs-backup.service
-for unit in dfs-data/10.0.0.1/*.service dfs-backup.service; do
+for unit in dfs-data/10.0.0.1/dfs-?n1.service dfs-backup.service; do
     # The threshold is in tenths.
     systemd-analyze security --offline=true --threshold=30 "$unit" | tail -n 1
 done
-systemd-analyze verify ./dfs-backup.service "$units/dfs-backup.timer"
+systemd-analyze verify ./dfs-backup.service "$units/dfs-backup.timer" "$units/dfs-socket-buffers.service"
 
 # An installation of an earlier version: its nodes ran as root, and have a volume outside their directory.
 scp /run/program/dfs 10.0.0.1:/usr/local/bin/dfs

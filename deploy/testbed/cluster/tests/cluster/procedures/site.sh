@@ -2,7 +2,7 @@
 # A site on which the procedures of the manual run as they are written.
 #
 # The machines 10.0.0.1 to 10.0.0.6 and `laptop` share one network, but each has its own /etc,
-# /var/lib, /mnt and /usr/local/bin. `bin/` has stand-ins for ssh, scp, systemctl and sysctl, which
+# /var/lib, /mnt and /usr/local/bin. `bin/` has stand-ins for ssh, scp and systemctl, which
 # reach only these machines. A scenario sources this file, and usually looks like this:
 #
 #   install_cluster; start_load
@@ -24,7 +24,7 @@ boot() {
     unshare --mount sh -ec '
         mount -t overlay overlay -o "lowerdir=/etc,upperdir=$SITE/layers/$1/upper,workdir=$SITE/layers/$1/work" /etc
         rm -rf /etc/dfs /etc/dfs-backup
-        mkdir -p /etc/systemd/system /etc/sysctl.d
+        mkdir -p /etc/systemd/system
         mount --bind "machines/$1/lib" /var/lib
         mount --bind "machines/$1/mnt" /mnt
         mount -t tmpfs -o mode=755 bin /usr/local/bin
