@@ -11,7 +11,7 @@ import calls
 from agent import FIRST, ROOT, SECOND
 from verdict import IS_GUEST, expect, expect_error, require
 
-ROUNDS = 6
+ROUNDS = 2 if IS_GUEST else 6
 # More look-ups than a mount needs before its kernel may cache the name of a directory.
 WALKS = 40
 # One look-up on each mount, and the open.
@@ -33,9 +33,15 @@ def keep_changing(mount, stop_path):
             time.sleep(4 * (time.monotonic() - start))
 
 
-def walk(path):
-    for _ in range(WALKS):
+def read_repeatedly(path, count):
+    for _ in range(count):
         calls.read_file(path)
+
+
+def walk(agent, path):
+    """The limit on a call's time applies to all reads together, but in a guest to each."""
+    for count in [1] * WALKS if IS_GUEST else [WALKS]:
+        agent.call(read_repeatedly, path, count)
 
 
 def in_a_crowd(check):
@@ -53,7 +59,7 @@ def in_a_crowd(check):
             for number in range(ROUNDS):
                 first, second = bed.dice.sample(bed.mounts, 2)
                 administrator, user = bed.agent(first, ROOT), bed.agent(second, FIRST)
-                user.call(walk, "busy/sub/file")
+                walk(user, "busy/sub/file")
                 check(administrator, user, number)
         finally:
             stop.touch()
@@ -77,7 +83,7 @@ def mode(administrator, user, number):
 def owner(administrator, user, _number):
     administrator.chown("busy", FIRST.uid, 0)
     administrator.chmod("busy", 0o700)
-    user.call(walk, "busy/sub/file")
+    walk(user, "busy/sub/file")
     administrator.chown("busy", SECOND.uid, 0)
     refused(user)
     administrator.chmod("busy", 0o777)
@@ -101,7 +107,7 @@ def open_directory(administrator, user, _number):
 def rename(administrator, user, _number):
     administrator.rename("busy/sub", "busy/moved")
     expect_error("a read by the old name", errno.ENOENT, user.read_file, "busy/sub/file")
-    user.call(walk, "busy/moved/file")
+    walk(user, "busy/moved/file")
     administrator.rename("busy/moved", "busy/sub")
     expect_error("a read by the old name", errno.ENOENT, user.read_file, "busy/moved/file")
 

@@ -147,8 +147,8 @@ def kernel_image(kernel: Path, shared: Path) -> Path:
 def qemu_command(options: argparse.Namespace, shared: Path) -> list[str]:
     export = "local,security_model=passthrough,multidevs=remap"
     arguments = [
-        # The emulation of AVX is slower than that of SSE.
-        ("-cpu", "max,-avx,-avx2,-fma,-la57"),
+        # The guest is faster without these features, which are costly to emulate.
+        ("-cpu", "max,-avx,-avx2,-fma,-la57,-erms,-smap,-mpx,-pku"),
         ("-accel", "tcg,thread=multi"),
         ("-smp", options.cpus),
         ("-m", "2G"),
