@@ -163,7 +163,7 @@ impl Client {
         });
     }
 
-    async fn finish_kept(&self, Kept { folder, record, mut pending }: Kept, failed: Failed) {
+    async fn finish_kept(&self, Kept { folder, record, mut pending, _claimed }: Kept, failed: Failed) {
         let Some(mount) = self.losses.mount.get() else { return };
         let mut lost = 0;
         let mut report = |what: &str, cause: &Error| {
