@@ -16,6 +16,8 @@ pub struct Kernel {
     offered: InitFlags,
     /// `None` if this process may not move mounts, and so cannot find out.
     mounts_beneath: Option<bool>,
+    /// `None` unless the kernel was tested for it, which takes a mount of its own.
+    pub(crate) short_reads_lower_size: Option<bool>,
 }
 
 /// Something that a mount uses if the kernel has it.
@@ -48,6 +50,7 @@ impl Kernel {
             protocol: (config.kernel_abi().0, config.kernel_abi().1),
             offered: config.capabilities(),
             mounts_beneath: can_mount_beneath(),
+            short_reads_lower_size: None,
         }
     }
 
@@ -61,6 +64,12 @@ impl Kernel {
         }
         // A feature without a capability is judged by the protocol version of its release.
         let features = [
+            (
+                self.short_reads_lower_size != Some(false),
+                "short reads that lower the size",
+                "5.16",
+                "a read of bytes that another client has truncated away can fail with ESTALE",
+            ),
             (self.protocol >= (7, 37), "O_TMPFILE", "6.1", "`O_TMPFILE` fails with EOPNOTSUPP"),
             (
                 self.mounts_beneath != Some(false),
@@ -107,7 +116,7 @@ mod tests {
     const COMMON: InitFlags = InitFlags::from_bits_retain((1 << 26) - 1).union(InitFlags::FUSE_HANDLE_KILLPRIV_V2);
 
     fn kernel(minor: u32, offered: InitFlags, mounts_beneath: Option<bool>) -> Kernel {
-        Kernel { release: "4.18.0".into(), protocol: (7, minor), offered, mounts_beneath }
+        Kernel { release: "4.18.0".into(), protocol: (7, minor), offered, mounts_beneath, short_reads_lower_size: None }
     }
 
     fn lacking(minor: u32, more: InitFlags, mounts_beneath: Option<bool>) -> Vec<&'static str> {
@@ -135,6 +144,14 @@ mod tests {
     fn a_backported_capability_counts_and_an_unknown_feature_is_not_named() {
         let backported = InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP | InitFlags::FUSE_HAS_RESEND;
         assert_eq!(lacking(37, backported, None), ["birth times", "synchronous munmap"]);
+    }
+
+    #[test]
+    fn the_fault_in_short_reads_is_named_if_the_test_has_found_it() {
+        let count = |found| {
+            Kernel { short_reads_lower_size: found, ..kernel(44, InitFlags::all(), None) }.assess().unwrap().len()
+        };
+        assert_eq!([Some(false), Some(true), None].map(count), [1, 0, 0]);
     }
 
     #[test]

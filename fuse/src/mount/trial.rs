@@ -9,11 +9,18 @@ use super::point::on_own_thread;
 use super::staging::Staging;
 use crate::adapter::kernel::Kernel;
 use crate::adapter::probe::probe;
+use crate::probe::short_reads_lower_size;
 
 const DEADLINE: Duration = Duration::from_secs(20);
 
 /// Mounts an empty file system on a temporary directory, and removes both. `None` if there is no such directory or no time.
 pub async fn trial_mount() -> Option<io::Result<Kernel>> {
-    let trial = || Staging::create().ok().map(|staging| probe(&staging.point()));
+    let trial = || {
+        let staging = Staging::create().ok()?;
+        Some(probe(&staging.point()).map(|mut kernel| {
+            kernel.short_reads_lower_size = short_reads_lower_size().ok();
+            kernel
+        }))
+    };
     timeout(DEADLINE, on_own_thread(trial)).await.ok()??
 }
