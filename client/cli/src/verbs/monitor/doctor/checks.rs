@@ -255,7 +255,7 @@ fn buffers(own: &Probe, nodes: &[Node]) -> Check {
     );
     let remedy = format!(
         "run `sysctl -w net.core.rmem_max={receive_bytes}` and `sysctl -w net.core.wmem_max={send_bytes}` as root on \
-         the machine, then restart dfs there"
+         the machine, for each limit that is lower, then restart dfs there"
     );
     let mut check = Check::new("socket buffers", show(WANTED_BUFFERS));
     let probes = measured(nodes).map(|(node, measured)| (node.name.as_str(), &measured.probe));
