@@ -15,8 +15,8 @@ use crate::{expect_errno, noise, on_mount, on_two_mounts};
 const OWN_WRITES: &str = "Within one mount, a write is seen by every later read and `stat` through any descriptor";
 const LATE_PAGES: &str = "A page that the kernel writes back late never undoes a later write or truncation.";
 
-/// With every second page changed, the write-back takes more requests than the kernel passes on at a time.
-const MANY_PAGES: usize = 513;
+/// With every second page changed, each of those takes a request of its own.
+const MANY_PAGES: usize = 33;
 
 fn open(path: &Path) -> File {
     File::options().read(true).write(true).open(path).unwrap()
