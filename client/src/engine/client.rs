@@ -178,6 +178,10 @@ impl Client {
 
     /// As `session`, but does not wait for the replay of an expired one.
     pub async fn session_during_replay(self: &Arc<Self>, deadline: Deadline) -> Result<Arc<Session>> {
+        if self.stopped.is_cancelled() && self.sessions.current().is_none() {
+            // Nothing would renew or close a new session, and the leader would warn when it expires.
+            return Err(Error::new(ErrorKind::Unavailable, "the client has been shut down"));
+        }
         let (session, opened) = self.sessions.ensure(deadline).await?;
         if opened {
             self.session_files.keep(session.id());

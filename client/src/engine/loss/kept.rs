@@ -68,9 +68,9 @@ impl Client {
             if !self.private.has_unsent_changes() && self.writes.dirty_files().is_empty() {
                 return None;
             }
+            self.stopped.cancel();
             (Reclaim::begin(self, session), self.take_pending(session))
         };
-        self.stopped.cancel();
         let locks = match &reclaim {
             Some(reclaim) => tokio::time::timeout(LOCK_CALLS, reclaim.held()).await.ok().filter(|_| knows_locks),
             None => Some(Vec::new()),

@@ -74,8 +74,8 @@ dfs -q put both /forced/own/both
 refused 0 'has lost changes' dfs mount -o "recovery=$SITE/recovery" mnt
 test "$(cat mnt/forced/own/both)" = theirs
 grep -qx ours recovery/*/*-both
+refused 1 'Input/output error' sync mnt
 dfs -q clients --clear-losses
-sync mnt || true
 rm -r recovery/*
 
 # Only the datanode is gone, and the next mount starts before the forced one has kept its changes.
