@@ -32,7 +32,6 @@ const SHORT_TESTS: &[&str] = &[
     "coherence::a_temporary_file_appears_whole_when_it_is_linked",
     "coherence::o_append_from_fcntl_appends_at_the_real_end",
     "content::an_append_descriptor_that_gave_up_appending_writes_where_it_is_told",
-    "page_cache::concurrent_readers_hide_no_append",
 ];
 
 /// With its default of 2,000 steps for each of two seeds, the model test would take longer than all the others.
