@@ -48,7 +48,9 @@ fn load(bed: &Bed, name: &str) {
 
 #[test]
 fn a_healthy_cluster_logs_no_warning_and_a_leader_change_logs_few_lines() {
-    let bed = Bed::start_with_default_mounts(3, 3, 1, &[]);
+    // A mount reports damaged folders in its recovery directory, which other mounts of this machine would share.
+    let recovery = tempfile::tempdir().unwrap();
+    let bed = Bed::start_with_default_mounts(3, 3, 1, &["-o", &format!("recovery={}", recovery.path().display())]);
     let cluster = &bed.cluster;
     load(&bed, "first");
     cluster.down().unwrap();

@@ -53,7 +53,7 @@ impl Machines {
         let mut started = 0;
         for entry in fs::read_dir(&folder).unwrap() {
             let path = entry.unwrap().path();
-            if path.extension() != Some(OsStr::new("service")) {
+            if path.extension() != Some(OsStr::new("service")) || path.ends_with("dfs-socket-buffers.service") {
                 continue;
             }
             let unit = fs::read_to_string(&path).unwrap();
