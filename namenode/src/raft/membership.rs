@@ -26,8 +26,9 @@ const STALL: Duration = Duration::from_secs(30);
 const TICK: Duration = Duration::from_millis(50);
 /// Entries that a newcomer may lack when it begins to vote: what is on its way under load.
 const LAG_MAX: u64 = 64;
-/// For the first contact with a newcomer, dialling included.
-const FIRST_CONTACT: Duration = Duration::from_secs(5);
+/// For the first contact with a new namenode, which may still be creating its database on a busy disk. The refusal must
+/// come before `group::PATIENCE` ends.
+const FIRST_CONTACT: Duration = Duration::from_secs(18);
 const CALL: Duration = Duration::from_secs(1);
 
 impl Consensus {

@@ -168,6 +168,19 @@ fn a_change_that_would_leave_no_majority_is_refused() {
 }
 
 #[test]
+fn the_leader_waits_for_a_new_namenode_that_starts_slowly() {
+    let mut group = Group::formed(1, |_| {});
+    let new = group.spare(|_| {});
+    group.kill(new);
+    let (admin, request) = (group.admin(), MetaRequest::Admin(AdminRequest::Group(add(&group, new))));
+    let early = admin.ask_for(admin.leader(), &request, Duration::from_secs(7));
+    assert!(matches!(early, Err(dfs_rpc::RpcError::Timeout(_))), "{early:?}");
+    drop(admin);
+    group.restart(new);
+    assert_eq!(group.admin().group(add(&group, new)), Ok(GroupReply::Changed));
+}
+
+#[test]
 fn a_change_whose_leader_dies_is_finished_by_the_next_one() {
     let mut group = Group::formed(3, |_| {});
     let mut load = Load::start(&group.client(Role::Client, 100));

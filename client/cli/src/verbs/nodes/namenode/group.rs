@@ -12,7 +12,7 @@ use serde_json::json;
 use crate::context::{Context, load_config};
 use crate::error::{Failure, Result};
 use crate::local::layout::{Layout, Member};
-use crate::local::namenodes;
+use crate::local::{namenodes, process};
 use crate::node_names::{self, NodeNames};
 use crate::table::Table;
 use crate::{machines, units};
@@ -192,7 +192,12 @@ impl Change {
             GroupRequest::Add(new) | GroupRequest::Replace { new, .. } => Some(new.node),
             _ => None,
         };
-        let done = self.dfs.change_group(request).await.map_err(explained);
+        let mut done = self.dfs.change_group(request).await.map_err(explained);
+        if let Some(((layout, _), new)) = self.local.as_ref().zip(new)
+            && layout.log(Member::namenode(new)).exists()
+        {
+            done = done.map_err(|failure| process::with_log(failure, layout, Member::namenode(new)));
+        }
         self.conclude(context, gone.into_iter().chain(new), done.map(drop), said, start).await
     }
 
