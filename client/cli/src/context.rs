@@ -15,6 +15,9 @@ use crate::output::Output;
 use crate::remote::Remote;
 use crate::{role, users};
 
+/// The program that the description of a session names.
+const COMMAND: &str = "command";
+
 pub struct Context {
     pub global: Global,
     pub out: Output,
@@ -112,11 +115,11 @@ impl Context {
 
     /// A session with the cluster on behalf of the user.
     pub async fn connect(&self) -> Result<Remote> {
-        self.connect_using(Options::default()).await
+        self.connect_as(COMMAND, Options::default()).await
     }
 
-    async fn connect_using(&self, options: Options) -> Result<Remote> {
-        let description = format!("command on {}, process {}", host_name(), std::process::id());
+    async fn connect_as(&self, program: &str, options: Options) -> Result<Remote> {
+        let description = format!("{program} on {}, process {}", host_name(), std::process::id());
         let dfs = Dfs::connect(&self.config()?, Options { description, ..options }).await?;
         let caller = mapped_caller(&dfs, &users::caller()).await?;
         Ok(Remote::new(dfs, caller))
@@ -124,6 +127,11 @@ impl Context {
 
     /// Runs `work` with a session, and ends the session in order whichever way `work` ended.
     pub async fn with_remote<T>(&self, work: impl AsyncFnOnce(&Remote) -> Result<T>) -> Result<T> {
+        self.with_remote_as(COMMAND, work).await
+    }
+
+    /// As `with_remote`. The session's description begins with `program`, and the change feed records it.
+    pub async fn with_remote_as<T>(&self, program: &str, work: impl AsyncFnOnce(&Remote) -> Result<T>) -> Result<T> {
         let session_folder = crate::transfer::killed_sessions(&self.config()?);
         let ends_killed = session_folder.is_some();
         let work = async |remote: &Remote| {
@@ -132,7 +140,7 @@ impl Context {
             }
             work(remote).await
         };
-        self.with_remote_using(Options { session_folder, ..Options::default() }, work).await
+        self.in_session(program, Options { session_folder, ..Options::default() }, work).await
     }
 
     pub async fn with_remote_using<T>(
@@ -140,7 +148,16 @@ impl Context {
         options: Options,
         work: impl AsyncFnOnce(&Remote) -> Result<T>,
     ) -> Result<T> {
-        let remote = self.connect_using(options).await?;
+        self.in_session(COMMAND, options, work).await
+    }
+
+    async fn in_session<T>(
+        &self,
+        program: &str,
+        options: Options,
+        work: impl AsyncFnOnce(&Remote) -> Result<T>,
+    ) -> Result<T> {
+        let remote = self.connect_as(program, options).await?;
         let done = work(&remote).await;
         let closed = remote.close().await;
         let done = done?;

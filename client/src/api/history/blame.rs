@@ -1,14 +1,14 @@
 //! Reads the change feed with its authors, and selects the changes of certain clients.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
 pub use dfs_proto::internal::blame::{Author, AuthoredChange};
 use dfs_proto::internal::{AddedReply, AddedRequest};
-use dfs_proto::msg::history::Cursor;
+use dfs_proto::msg::history::{Cursor, Snapshot};
 use dfs_proto::{ErrorKind, NodeId, SessionId};
 
 pub use super::feed::records::Meaning;
-pub use super::restore::selective::{Conflict, Selection, SelectiveUndo};
+pub use super::restore::selective::{Conflict, Reason, Selection, SelectiveUndo};
 use crate::api::added::ask_leader;
 use crate::api::dfs::Dfs;
 use crate::error::{Result, unexpected_answer};
@@ -28,9 +28,19 @@ pub enum Selector {
     Host(String),
     /// A user ID.
     User(u32),
+    /// The earlier runs of one undo, whose sessions have this program in their descriptions.
+    Undo(String),
 }
 
 impl Selector {
+    /// The program that all runs of one undo name in their sessions' descriptions. Another undo must not select them,
+    /// because it could remove a file that they have restored without restoring it again.
+    pub fn undo_program(since: &Snapshot, path: &[u8], by: &[Selector]) -> String {
+        let by: BTreeSet<_> = by.iter().map(|selector| format!("{selector:?}")).collect();
+        let hash = blake3::hash(format!("{} {} {path:?} {by:?}", since.directory, since.id).as_bytes());
+        format!("undo {}", &hash.to_hex()[..16])
+    }
+
     /// `None` if the record does not tell.
     pub fn matches(&self, change: &AuthoredChange) -> Option<bool> {
         let author = change.author.as_ref()?;
@@ -39,6 +49,7 @@ impl Selector {
             Selector::Session(session) => author.session == *session,
             Selector::Host(host) => author.key.map(|_| author.host() == Some(host.as_str()))?,
             Selector::User(uid) => author.uid? == *uid,
+            Selector::Undo(program) => author.client.starts_with(program.as_str()),
         })
     }
 }

@@ -35,9 +35,9 @@ pub struct Args {
     /// Revert only the changes by a key's name or ID, session:N, host:NAME or user:NAME; can be repeated
     #[arg(long, value_name = "CLIENT", value_parser = parse_selector)]
     by: Vec<Selector>,
-    /// Exit code if --by leaves conflicts, also in a dry run
-    #[arg(short = 'E', long, value_name = "CODE", default_value_t = 0, requires = "by")]
-    conflict_exit_code: u8,
+    /// Exit code if --by leaves conflicts, also in a dry run; default: 1 if the undo reverts nothing, and otherwise 0
+    #[arg(short = 'E', long, value_name = "CODE", requires = "by")]
+    conflict_exit_code: Option<u8>,
     /// Show the changes without making them
     #[arg(short = 'n', long)]
     dry_run: bool,
@@ -47,23 +47,33 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
     operands::locate(context, [&mut args.path]).await?;
     operands::require_writable_entries((!args.dry_run).then_some(&args.path)).await?;
     args.path.view().filter(|_| !args.dry_run).map_or(Ok(()), |view| view.require_visible(&args.path, true))?;
-    context.with_remote(async |remote| undo(context, remote, &args).await).await
+    if !args.by.is_empty() {
+        return Box::pin(undo_by_author(context, &args)).await;
+    }
+    let undo = async |remote: &Remote| {
+        let (path, snapshot) = resolve(context, remote, &args).await?;
+        restore::run(context, remote, &snapshot, &path, args.dry_run).await
+    };
+    context.with_remote(undo).await
 }
 
-async fn undo(context: &Context, remote: &Remote, args: &Args) -> Result {
+/// The undo has a session of its own, whose description lets a repeated command select the changes of this run.
+async fn undo_by_author(context: &Context, args: &Args) -> Result {
+    let (path, snapshot) = Box::pin(context.with_remote(async |remote| resolve(context, remote, args).await)).await?;
+    let program = Selector::undo_program(&snapshot, &path.to_bytes(), &args.by);
+    let undo = async |remote: &Remote| {
+        let mut by = with_local_keys(context, remote, &args.by).await?;
+        by.push(Selector::Undo(program.clone()));
+        let selection = Selection { since: &snapshot, path: &path.to_bytes(), by: &by };
+        Box::pin(selective::run(context, remote, &selection, &path, args)).await
+    };
+    Box::pin(context.with_remote_as(&program, undo)).await
+}
+
+async fn resolve(context: &Context, remote: &Remote, args: &Args) -> Result<(DfsPath, Snapshot)> {
     let path = remote.real(&args.path, false).await?;
     let snapshot = select(context, remote, args, &path).await?;
-    if args.by.is_empty() {
-        return restore::run(context, remote, &snapshot, &path, args.dry_run).await;
-    }
-    let by = with_local_keys(context, remote, &args.by).await?;
-    let selection = Selection { since: &snapshot, path: &path.to_bytes(), by: &by };
-    let has_conflicts = Box::pin(selective::run(context, remote, &selection, &path, args.dry_run)).await?;
-    if has_conflicts && args.conflict_exit_code != 0 {
-        context.out.flush()?;
-        return Err(Failure::silent(Exit::Code(args.conflict_exit_code)));
-    }
-    Ok(())
+    Ok((path, snapshot))
 }
 
 async fn select(context: &Context, remote: &Remote, args: &Args, path: &DfsPath) -> Result<Snapshot> {

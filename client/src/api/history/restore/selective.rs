@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 
 use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::history::{Snapshot, TreeEntry, present};
-use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, SessionId};
+use dfs_proto::{Caller, ErrorKind, FileKind, InodeId};
 
 use self::copies::Copies;
 use self::merge::ByPath;
@@ -32,10 +32,39 @@ const PURPOSE: Purpose = Purpose::Change;
 /// Why a path needs the operator's attention.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Conflict {
-    /// It stays as it is, because reverting it could destroy another client's work.
-    Kept,
+    /// It stays as it is.
+    Kept(Reason),
     /// A selected client has removed it together with another client's changes, which the snapshot lacks.
     Lost,
+}
+
+/// Why the undo leaves a path as it is.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Reason {
+    /// Another client has changed it too, or the feed does not tell who made one of its changes.
+    Shared,
+    /// The feed has no record of the change.
+    UnknownAuthor,
+    /// It has a retention lock or a hold.
+    Locked,
+    /// It was moved into the tree.
+    MovedIn,
+    /// It may be the only copy of an entry from another metadata group.
+    MovedBetweenGroups,
+    /// It has replaced a file that was moved in or had another client's changes.
+    Successor,
+    /// An entry that stays has its old name.
+    NameTaken,
+    /// Its old directory does not return, or now lies inside it.
+    NoDirectory,
+    /// A directory with other permissions has replaced its old one.
+    ReplacedDirectory,
+    /// It is a new directory with entries that stay.
+    NotEmpty,
+    /// Its old place or permissions could expose another client's work.
+    Exposing,
+    /// The tree changed during a preview.
+    Changing,
 }
 
 /// The changes to undo.
@@ -56,8 +85,6 @@ pub struct SelectiveUndo {
     pub conflicts: BTreeMap<Vec<u8>, Conflict>,
     /// The number of clients that did not flush in time.
     pub late: u32,
-    /// The authors of the undo's own changes, one in each group. Selecting them too continues an interrupted undo.
-    pub sessions: Vec<SessionId>,
     /// Another group's feed is unavailable or too short, so the undo keeps all new files.
     pub lacks_feed: bool,
 }
@@ -119,23 +146,19 @@ impl Selection<'_> {
         dfs.match_by_name(&caller, PURPOSE, &mut sides).await?;
         let differences = dfs.differences(&caller, PURPOSE, &sides).await?;
         for locked in super::locked::obstacles(dfs, &caller, &differences).await? {
-            trail.keep(present(locked.attr.inode));
+            trail.keep(present(locked.attr.inode), Reason::Locked);
         }
         let (entries, conflicts) = match &copies {
             Some(copies) => merge_across_groups(&sides, &differences, trail, copies),
             None => merge::merge(&sides, &differences, &trail),
         };
-        let mut sessions = Vec::new();
-        for group in &feeds::groups_of(dfs, &sides[0]) | &feeds::groups_of(dfs, &sides[1]) {
-            sessions.push(dfs.in_group(group).await?.lock_session_for(InodeId::ROOT).await?);
-        }
         sides[1].entries = entries;
         sides[1].creates_junctions = true;
         let removed = &sides[0].identities() - &sides[1].identities();
         promoted.retain(|version| removed.contains(&version.file()));
         let restore =
             Restore { promoted, ..Restore::of_sides(dfs, caller, PURPOSE, place, source, sides, late).await? };
-        Ok(SelectiveUndo { restore, conflicts, late, sessions, lacks_feed: copies.is_some_and(|it| !it.is_complete) })
+        Ok(SelectiveUndo { restore, conflicts, late, lacks_feed: copies.is_some_and(|it| !it.is_complete) })
     }
 
     async fn empty_trail(&self, dfs: &Dfs, caller: &Caller, sides: &[Side; 2]) -> Result<Trail> {
@@ -193,10 +216,11 @@ fn merge_across_groups(
         let returning = sides[1].entries.values().filter(is_intact).map(|old| present(old.attr.inode)).collect();
         let kept: Vec<_> = copies.of_lost(&trail, &returning).into_iter().filter(|inode| new.remove(inode)).collect();
         if kept.is_empty() {
-            conflicts.extend(moved_with_damage(sides, &tree, &trail).into_iter().map(|path| (path, Conflict::Kept)));
+            let damaged = moved_with_damage(sides, &tree, &trail);
+            conflicts.extend(damaged.into_iter().map(|path| (path, Conflict::Kept(Reason::MovedBetweenGroups))));
             return (tree, conflicts);
         }
-        kept.into_iter().for_each(|inode| trail.keep(inode));
+        kept.into_iter().for_each(|inode| trail.keep(inode, Reason::MovedBetweenGroups));
     }
 }
 

@@ -103,3 +103,35 @@ dfs mkdir /s/j
 said=$(dfs snapshot restore good /s 2>&1)
 equal "$(sed -n '/must complete/p' <<<"$said")" ""
 warns /s/j/limited dfs quota list
+
+echo "== An unrelated removal in another group keeps no rewritten file, but a move onto an old name does"
+as() { (cd "$mnt" && setpriv --reuid "$1" --regid "$1" --clear-groups sh -c "$2"); }
+dfs mkdir /team
+dfs chmod 777 /team
+as 2001 'for file in team/a team/b far/open/own far/open/moved; do echo text > $file; done'
+as 2002 'echo text > far/open/theirs'
+dfs snapshot create good --dir /team
+as 2001 'sed -i s/text/LOCKED/ team/*; echo pay > team/note'
+as 2002 'rm far/open/theirs'
+equal "$(conflicts /team user:2001) $(cat "$mnt"/team/* | xargs)" " text text"
+dfs snapshot remove good --dir /team
+dfs snapshot create good --dir /team
+as 2001 'sed -i s/text/LOCKED/ team/a; rm far/open/own; echo only > far/open/moved; touch -d "1 hour ago" far/open/moved'
+as 2001 'mv far/open/moved team/b'
+warns "/team/b  (left as it is: " dfs undo /team --snapshot good --by user:2001
+equal "$(cat "$mnt"/team/* | xargs)" "text only"
+
+echo "== An interrupted undo says so, and continues when it is repeated"
+dfs mkdir /deep
+dfs junction add /deep/j --group 1
+chain=$(seq -s / 30)
+dfs mkdir -p /deep/{.,j}/"$chain"
+dfs touch /deep/{.,j}/"$chain"/file
+dfs snapshot create good --dir /deep
+job rm -r /deep/{1,j}
+dfs undo /deep --snapshot good --by job > said 2>&1 &
+until dfs test -e /deep/j/1 || ! kill -0 $!; do sleep 0.02; done
+kill $! || true
+# On a fast machine, the undo can finish first.
+wait $! || grep -q reverted said || equal "$(tail -1 said)" "hint: the undo is incomplete; repeat the command to continue it"
+equal "$(conflicts /deep)$(dfs -q snapshot restore good /deep --dry-run)" ""

@@ -91,10 +91,15 @@ echo "== An undo that stops half way continues"
 begin half
 job rm -r /half/{a,b,sub}
 dfs quota set /half --files 2
-said=$(dfs undo /half --snapshot good --by job 2>&1) && exit 1
+fails "repeat the command" dfs undo /half --snapshot good --by job
 dfs quota set /half --files 100
-equal "$(conflicts /half --snapshot good --by job --by "$(grep -o 'session:[0-9]*' <<< "$said" | tail -1)")" ""
+equal "$(conflicts /half --snapshot good --by job)" ""
 equal "$(dfs -q snapshot restore good /half --dry-run)" ""
+
+echo "== An undo for another client keeps the file that the first one has restored"
+as 1000 sh -c 'echo more >> half/a'
+fails "reverted nothing, and left" dfs undo /half --snapshot good --by user:1000
+equal "$(xargs < "$mnt/half/a")" "a more"
 
 echo "== Two users of one mount"
 begin users

@@ -3,6 +3,7 @@
 source "${BASH_SOURCE%/*}/assertions.sh"
 job() { dfs --cluster "$(dirname "$DFS_CLUSTER")/job/cluster.toml" "$@"; }
 conflicts() { dfs --json undo "$1" --snapshot good --by job | jq -r 'select(.conflict) | .conflict + " " + .path' | xargs; }
+reasons() { dfs --json undo "$1" --snapshot good --by job -n | jq -r 'select(.conflict) | .reason' | xargs; }
 dfs cluster key job
 dfs config set change-feed-hours 1
 umask 022
@@ -30,6 +31,12 @@ dfs snapshot create good --dir /links
 job rm /links/f
 echo more >> "$mnt/links/g"
 equal "$(conflicts /links)" "kept /links/f kept /links/g"
+
+echo "== An undo that reverts nothing gives the reasons and fails, unless -E sets the code"
+equal "$(reasons /links)" "shared shared"
+fails "/links/g  (left as it is: another or an unknown client changed it too)" dfs undo /links --snapshot good --by job
+equal "$(dfs undo /links --snapshot good --by job 2>&1 | tail -1)" "error: /links: reverted nothing, and left 2 conflicts"
+warns "reverted 0 changes" dfs undo /links --snapshot good --by job -E 0
 
 echo "== The removal or the move of a directory above the tree"
 dfs mkdir -p /teams/a/sub /site/teams/a
@@ -67,7 +74,7 @@ job rm -r /inbox/{b,dir}
 job touch /done/junk
 equal "$(dfs undo /done --snapshot good --by job -n -E 9 > /dev/null || echo $?)" 9
 equal "$(conflicts /done)" "kept /done/b kept /done/c"
-equal "$(dfs ls /done | xargs)" "b c"
+equal "$(dfs ls /done | xargs) $(reasons /done)" "b c moved_in moved_in"
 equal "$(dfs undo /done --snapshot good --by job --conflict-exit-code 9 > /dev/null || echo $?)" 9
 
 echo "== A step that a mount repeats as root belongs to its user"

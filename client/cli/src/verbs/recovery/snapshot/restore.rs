@@ -1,4 +1,4 @@
-use dfs_client::history::{Difference, RestoreRisk, Restored, Snapshot};
+use dfs_client::history::{Difference, Restore, RestoreRisk, Restored, Snapshot};
 use serde_json::{Value, json};
 
 use super::{diff, find};
@@ -31,9 +31,8 @@ pub async fn run(context: &Context, remote: &Remote, snapshot: &Snapshot, path: 
     }
     let risks = warn_of_risks(context, remote, path, restore.differences()).await?;
     let changes = restore.differences().iter().filter(|difference| diff::is_shown(difference)).count();
-    let mut restored = restore.run().await.map_err(|error| {
-        Failure::from(error).at(path).hint(format!("the restore is incomplete; {} continues it", command(snapshot)))
-    })?;
+    let advice = format!("the restore is incomplete; {} continues it", command(snapshot));
+    let mut restored = carry_out(context, restore, path, &advice).await?;
     if !restored.settings_incomplete.contains(&Vec::new()) && has_lost_schedule(remote, snapshot, path).await? {
         restored.settings_incomplete.insert(0, Vec::new());
     }
@@ -43,6 +42,26 @@ pub async fn run(context: &Context, remote: &Remote, snapshot: &Snapshot, path: 
         return context.out.say(format!("{path}: restored with {}", plural(changes, "change")));
     }
     context.out.object(summary(snapshot, &target, changes, &restored, backup, risks))
+}
+
+/// Prints a failure when Ctrl-C drops the command's future.
+struct Unfinished<'a>(&'a Context, Option<Failure>);
+
+impl Drop for Unfinished<'_> {
+    fn drop(&mut self) {
+        if let Some(failure) = &self.1 {
+            let _ = self.0.out.flush();
+            self.0.out.failure(failure);
+        }
+    }
+}
+
+/// Runs a restore. If it fails or is interrupted, the command's last line has `advice`.
+pub async fn carry_out(context: &Context, restore: Restore, path: &DfsPath, advice: &str) -> Result<Restored> {
+    let mut unfinished = Unfinished(context, Some(Failure::failed("interrupted").at(path).hint(advice)));
+    let restored = Box::pin(restore.run()).await;
+    unfinished.1.take();
+    restored.map_err(|error| Failure::from(error).at(path).hint(advice))
 }
 
 pub fn summary(

@@ -1,19 +1,22 @@
 //! Finds the new entries that may be the only copy of a file from another metadata group. The feeds record such a move as
-//! a creation and an unrelated removal, so the same process or the same name counts as evidence.
+//! a creation and an unrelated removal, so the same author or the same name counts as evidence.
 
 use std::collections::{HashMap, HashSet};
 
 use dfs_proto::internal::groups::{GROUPS_MAX, GroupId};
-use dfs_proto::msg::history::ChangeAction;
-use dfs_proto::{InodeId, Name, NodeId, Timestamp};
+use dfs_proto::msg::history::{ChangeAction, present};
+use dfs_proto::{FileKind, InodeId, Name, NodeId, Timestamp};
 
 use super::trail::{Authors, Trail};
 use crate::api::history::blame::AuthoredChange;
+use crate::api::history::pairing::Side;
 
 #[derive(PartialEq, Eq, Hash)]
 enum Evidence {
-    /// A process has one session in each group, all with the same key and description.
+    /// The selected work of a process. It has one session in each group, all with the same key and description.
     Process(Option<NodeId>, String),
+    /// One user of a process. `session:N` can select the creation without the removal.
+    User(Option<NodeId>, String, Option<u32>),
     Name(Name),
 }
 
@@ -50,9 +53,13 @@ impl Copies {
         let Some(place) = change.place.last() else { return };
         // An entry that the same operation has replaced was not the source of a move.
         self.removals.pop_if(|last| last.time == *time && vacated.as_ref() == Some(place));
-        let process = change.author.as_ref().map(|author| Evidence::Process(author.key, author.client.clone()));
-        let name = authors.has_selected().then(|| Evidence::Name(place.1.clone()));
-        let mut step = Step { inode: *inode, group, time: *time, evidence: process.into_iter().chain(name).collect() };
+        let author = change.author.as_ref();
+        let mut evidence = Vec::from_iter(author.map(|it| Evidence::User(it.key, it.client.clone(), it.uid)));
+        if authors.has_selected() {
+            evidence.extend(author.map(|it| Evidence::Process(it.key, it.client.clone())));
+            evidence.push(Evidence::Name(place.1.clone()));
+        }
+        let mut step = Step { inode: *inode, group, time: *time, evidence };
         match change.action {
             ChangeAction::Removed => {
                 self.removals.push(step);
@@ -70,6 +77,20 @@ impl Copies {
             Some(creation) => creation.evidence.extend(change.from.as_ref().map(|_| Evidence::Name(place.1.clone()))),
             None if change.action == ChangeAction::Removed => {}
             None => self.filled.extend(change.place.iter().map(|(directory, _)| *directory)),
+        }
+    }
+
+    /// Leaves only the name as evidence for the files that were written anew in place of the snapshot's, as `sed -i` does.
+    /// A move keeps the modification time, which is then older than the copy.
+    pub fn note_rewrites(&mut self, [now, old]: &[Side; 2]) {
+        for (path, entry) in &now.entries {
+            if entry.attr.kind == FileKind::File
+                && entry.attr.mtime >= entry.attr.crtime
+                && old.entries.get(path).is_some_and(|old| old.attr.kind == FileKind::File)
+                && let Some(creation) = self.creations.get_mut(&present(entry.attr.inode))
+            {
+                creation.evidence.retain(|evidence| matches!(evidence, Evidence::Name(_)));
+            }
         }
     }
 

@@ -11,7 +11,7 @@ use super::Selection;
 use super::copies::Copies;
 use super::trail::{Authors, Trail};
 use crate::api::dfs::Dfs;
-use crate::api::history::blame::{AuthoredChange, Blame, Meaning};
+use crate::api::history::blame::{AuthoredChange, Blame, Meaning, Selector};
 use crate::api::history::pairing::Side;
 use crate::api::time::ClusterTime;
 use crate::error::{Error, Result};
@@ -32,7 +32,7 @@ struct Reader<'a> {
     home: GroupId,
 }
 
-pub(super) fn groups_of(dfs: &Dfs, side: &Side) -> BTreeSet<GroupId> {
+fn groups_of(dfs: &Dfs, side: &Side) -> BTreeSet<GroupId> {
     side.entries.values().map(|entry| dfs.local(entry.attr.inode).group_id()).collect()
 }
 
@@ -83,7 +83,10 @@ pub(super) async fn read(
         .with_hint("`dfs blame PATH` shows the authors, and `dfs snapshot list PATH` the earlier snapshots"));
     }
     reader.trail.settle_junctions();
-    reader.copies.iter_mut().for_each(|copies| copies.is_complete = is_complete);
+    if let Some(copies) = &mut reader.copies {
+        copies.is_complete = is_complete;
+        copies.note_rewrites(sides);
+    }
     Ok(reader.copies)
 }
 
@@ -143,6 +146,8 @@ impl Reader<'_> {
             return;
         }
         let authors = Authors::of(&change, self.selection.by);
+        let is_earlier_run = |by: &Selector| matches!(by, Selector::Undo(_)) && by.matches(&change) == Some(true);
+        let is_own = self.selection.by.iter().any(is_earlier_run);
         if let Some(copies) = &mut self.copies {
             if let Meaning::Stub(junction) = Meaning::of(group, change.inode, &change.action)
                 && let Some((_, name)) = change.from.as_ref().unwrap_or(&change.place).first()
@@ -152,6 +157,8 @@ impl Reader<'_> {
                 self.trail.staged.insert(junction.target());
             }
             match Meaning::of(group, change.inode, &change.action) {
+                // An undo moves nothing between groups.
+                Meaning::Plain if is_own => {}
                 Meaning::Plain => copies.add(group, &change, authors),
                 Meaning::Stub(junction) if change.from.is_some() => change.inode = junction.target(),
                 Meaning::Stub(junction) if change.action == ChangeAction::Removed => {

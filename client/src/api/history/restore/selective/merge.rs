@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use dfs_proto::msg::history::{TreeEntry, present};
 use dfs_proto::{FileKind, InodeId};
 
-use super::Conflict;
 use super::trail::{Authors, Trail};
+use super::{Conflict, Reason};
 use crate::api::history::diff::{DiffKind, Difference};
 use crate::api::history::exposure::{is_closed, may_open};
 use crate::api::history::pairing::{OUTSIDE, Place, Side};
@@ -54,11 +54,19 @@ pub(super) fn merge(
     }
     let differing: HashSet<_> =
         differences.iter().filter(|it| !is_directory_time(it)).map(|it| sides[1].identity(it.entry())).collect();
-    let mut candidates = Vec::new();
+    // The inodes that the selected clients may have changed, each with the reason in case it stays.
+    let mut candidates = BTreeMap::new();
     for (identity, names) in &merge.inodes {
         let authors = merge.authors(names);
         let reverts = if differing.contains(identity) {
-            candidates.extend((authors != Authors::Others).then_some(*identity));
+            let reason = match authors {
+                Authors::Others => None,
+                Authors::None => Some(Reason::UnknownAuthor),
+                Authors::Both => Some(merge.why_shared(names)),
+                Authors::Selected if successors.contains(identity) => Some(Reason::Successor),
+                Authors::Selected => Some(Reason::Changing),
+            };
+            candidates.extend(reason.map(|reason| (*identity, reason)));
             authors == Authors::Selected && !successors.contains(identity)
         } else {
             // Only the time of a directory can change.
@@ -72,7 +80,11 @@ pub(super) fn merge(
             Ok(tree) => break tree,
             Err(obstacles) => {
                 let before = merge.reverted.len();
-                merge.reverted.retain(|identity| !obstacles.contains(identity));
+                for (identity, reason) in obstacles {
+                    if merge.reverted.remove(&identity) {
+                        candidates.entry(identity).and_modify(|known| *known = reason);
+                    }
+                }
                 // A preview lists a tree that can change meanwhile, and so may not be valid.
                 if merge.reverted.len() == before {
                     merge.reverted.clear();
@@ -89,12 +101,12 @@ pub(super) fn merge(
         }
     }
     let paths: HashMap<_, _> = tree.values().map(|entry| (sides[1].identity(entry), &entry.path)).collect();
-    for identity in candidates.iter().filter(|identity| !merge.reverted.contains(*identity)) {
+    for (identity, reason) in candidates.iter().filter(|(identity, _)| !merge.reverted.contains(*identity)) {
         let path = paths.get(identity).copied().or(merge.inodes[identity][1].first().map(|old| &old.path));
-        conflicts.extend(path.map(|path| (path.clone(), Conflict::Kept)));
+        conflicts.extend(path.map(|path| (path.clone(), Conflict::Kept(*reason))));
         let [now, old] = &merge.inodes[identity];
         let missing_links = old.iter().filter(|link| now.len() < old.len() && merge.needs_name(link));
-        conflicts.extend(missing_links.map(|link| (link.path.clone(), Conflict::Kept)));
+        conflicts.extend(missing_links.map(|link| (link.path.clone(), Conflict::Kept(*reason))));
     }
     (tree, conflicts)
 }
@@ -177,6 +189,13 @@ impl<'a> Merge<'a> {
         if has_arrived { authors.and(Authors::Others) } else { authors }
     }
 
+    /// Why `authors` has returned `Both`.
+    fn why_shared(&self, [now, old]: &Names<'a>) -> Reason {
+        let Some(changes) = now.first().map(|entry| self.trail.of(number(entry))) else { return Reason::Shared };
+        let is_moved_in = now.len() > old.len() && !changes.any.has_others();
+        changes.kept.unwrap_or(if is_moved_in { Reason::MovedIn } else { Reason::Shared })
+    }
+
     /// Whether the present tree lacks this name of the inode.
     fn needs_name(&self, entry: &'a TreeEntry) -> bool {
         self.occupants.get(&self.sides[1].place(entry)) != Some(&self.sides[1].identity(entry))
@@ -215,20 +234,19 @@ impl<'a> Merge<'a> {
         &found & &self.reverted
     }
 
-    /// Fails with the inodes that cannot be reverted, because a name is taken, a directory is missing or still has entries,
-    /// directories would contain each other, or another client's work would be exposed.
-    fn build(&self) -> Result<ByPath<TreeEntry>, HashSet<InodeId>> {
-        let (side, mut obstacles) = (&self.sides[1], HashSet::new());
+    /// Fails with the inodes that cannot be reverted.
+    fn build(&self) -> Result<ByPath<TreeEntry>, HashMap<InodeId, Reason>> {
+        let (side, mut obstacles) = (&self.sides[1], HashMap::new());
         let mut directories = HashMap::<InodeId, HashMap<&[u8], &'a TreeEntry>>::new();
         for &entry in self.inodes.keys().flat_map(|identity| self.chosen(*identity)) {
             let ((parent, name), identity) = (side.place(entry), side.identity(entry));
             if let Some(other) = directories.entry(parent).or_default().insert(name, entry) {
-                obstacles.extend([identity, side.identity(other)]);
+                obstacles.extend([identity, side.identity(other)].map(|it| (it, Reason::NameTaken)));
             }
             if parent != OUTSIDE && self.chosen(parent).is_empty() {
-                obstacles.extend([identity, parent]);
+                obstacles.extend([(identity, Reason::NoDirectory), (parent, Reason::NotEmpty)]);
             } else if self.replaced.contains(&parent) && !self.reverted.contains(&parent) && self.needs_name(entry) {
-                obstacles.insert(identity);
+                obstacles.insert(identity, Reason::ReplacedDirectory);
             }
         }
         if !obstacles.is_empty() {
@@ -245,9 +263,13 @@ impl<'a> Merge<'a> {
         let unreached = directories.values().flat_map(HashMap::values).copied();
         let moved = unreached.filter(|entry| entry.attr.kind == FileKind::Directory && self.needs_name(entry));
         if !directories.is_empty() {
-            return Err(moved.map(|entry| side.identity(entry)).collect());
+            return Err(moved.map(|entry| (side.identity(entry), Reason::NoDirectory)).collect());
         }
         let exposing = self.exposing();
-        if exposing.is_empty() { Ok(tree) } else { Err(exposing) }
+        if exposing.is_empty() {
+            Ok(tree)
+        } else {
+            Err(exposing.into_iter().map(|it| (it, Reason::Exposing)).collect())
+        }
     }
 }

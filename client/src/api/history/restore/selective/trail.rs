@@ -5,6 +5,7 @@ use std::collections::{HashMap, HashSet};
 use dfs_proto::msg::history::{ChangeAction, present};
 use dfs_proto::{Attr, FileKind, InodeId, Name, Timestamp};
 
+use super::Reason;
 use crate::api::history::blame::{AuthoredChange, Selector};
 use crate::files::reserved::S3_HISTORY;
 
@@ -57,7 +58,9 @@ pub(super) struct Changes {
     pub removed: Authors,
     /// The directory gained or lost an entry.
     pub entries: Authors,
-    /// The author of the last such change.
+    /// Why it must stay, whoever has changed it.
+    pub kept: Option<Reason>,
+    /// The author of the last change of its entries.
     last_entry: Authors,
     /// When it first got a name, and the snapshot's time in its group.
     named: Option<(Timestamp, Timestamp)>,
@@ -124,9 +127,9 @@ impl Trail {
     }
 
     /// Keeps the inode from being reverted, as another client's change would.
-    pub fn keep(&mut self, inode: InodeId) {
+    pub fn keep(&mut self, inode: InodeId, reason: Reason) {
         let changes = self.changes.entry(inode).or_default();
-        changes.any = changes.any.and(Authors::Others);
+        (changes.any, changes.kept) = (changes.any.and(Authors::Others), changes.kept.or(Some(reason)));
     }
 
     /// Lets the undo remove a file that was moved into the tree, as if a selected client had created it.
