@@ -146,6 +146,18 @@ impl Output {
         }
     }
 
+    /// Whether a person can answer a question.
+    pub fn is_interactive(&self) -> bool {
+        !self.json && io::stdin().is_terminal() && self.stderr_is_terminal
+    }
+
+    /// Asks a question on the terminal, and returns whether the answer is yes.
+    pub async fn confirm(&self, question: &str) -> bool {
+        self.tell(&format!("{question} [y/N] "));
+        let answer = tokio::task::spawn_blocking(|| io::stdin().lines().next()).await;
+        matches!(answer, Ok(Some(Ok(line))) if matches!(line.trim().to_lowercase().as_str(), "y" | "yes"))
+    }
+
     /// The duration, after a warning if it may not be what the user meant.
     pub fn checked(&self, typed: &TypedDuration) -> Duration {
         typed.doubt.iter().for_each(|doubt| self.warning(doubt));

@@ -16,6 +16,7 @@ use crate::local::layout::{Kind, Layout};
 use crate::local::settings::Settings;
 use crate::local::{self, ready};
 use crate::table::Table;
+use crate::text::{plural, quote};
 use crate::verbs::monitor::status::groups::Report;
 
 /// Add, list or remove metadata groups, which share the datanodes and keys
@@ -41,15 +42,28 @@ enum Task {
     /// List the groups with their leaders and sizes; exit with code 5 if one does not respond
     List,
     /// Retire an empty group; its number is not used again
-    Remove {
-        /// Number of the group
-        #[arg(value_name = "N", value_parser = parse_number)]
-        number: GroupId,
-        /// Give up the group's trash and metadata backups; if it has no leader, give up all its junctions and files
-        #[arg(long)]
-        accept_loss: bool,
-    },
+    Remove(Remove),
 }
+
+#[derive(clap::Args, Debug)]
+struct Remove {
+    /// Number of the group
+    #[arg(value_name = "N", value_parser = parse_number)]
+    number: GroupId,
+    /// Give up the group's trash and metadata backups; the group must respond
+    #[arg(long)]
+    purge: bool,
+    /// As --purge, but if the group has no leader, delete all its junctions and files, also locked ones
+    #[arg(long)]
+    accept_loss: bool,
+    /// Do not ask for confirmation on a terminal
+    #[arg(short, long)]
+    yes: bool,
+}
+
+/// A group's refusal has these words if only its trash or its metadata backups keep it in the cluster. They name the flag
+/// that the commands of all releases have.
+const ONLY_LEFTOVERS: &str = "or pass --accept-loss";
 
 /// For a group to elect a leader, and for the datanodes to register with it.
 const DEADLINE: Duration = Duration::from_secs(120);
@@ -66,7 +80,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let number = match args.task {
         Task::Add { number } => number,
         Task::List => return list(context, config, &dfs).await,
-        Task::Remove { number, accept_loss } => return remove(context, &dfs, number, accept_loss).await,
+        Task::Remove(args) => return remove(context, &dfs, &args).await,
     };
     let layout = Layout::of(None, &context.global.cluster)?;
     let _lock = layout.lock_folder()?;
@@ -83,18 +97,50 @@ pub async fn run(context: &Context, args: Args) -> Result {
     ))
 }
 
-async fn remove(context: &Context, dfs: &Dfs, group: GroupId, accept_loss: bool) -> Result {
+/// Asks the leader to accept a loss only after a refusal has shown what would be lost.
+async fn retire(context: &Context, dfs: &Dfs, args: &Remove, junctions: &[Vec<u8>]) -> Result {
+    let group = args.number;
+    let Err(error) = groups::remove(dfs, group, false).await else { return Ok(()) };
+    match error.kind {
+        ErrorKind::NotEmpty if error.message.contains(ONLY_LEFTOVERS) => {
+            if !args.purge && !args.accept_loss {
+                return Err(Failure::of(error.kind, error.message.replace(ONLY_LEFTOVERS, "or pass --purge")));
+            }
+        }
+        ErrorKind::WouldBlock if args.accept_loss => {
+            if !args.yes && context.out.is_interactive() && !context.out.confirm(&question(group, junctions)).await {
+                return Err(Failure::failed("cancelled; nothing was removed"));
+            }
+        }
+        ErrorKind::WouldBlock => {
+            return Err(Failure::from(error).hint(
+                "wait for the group, start it or restore it; only if it is permanently lost, --accept-loss deletes its \
+                 files and the junctions that `dfs junction list` shows",
+            ));
+        }
+        _ => return Err(error.into()),
+    }
+    Ok(groups::remove(dfs, group, true).await?)
+}
+
+fn question(group: GroupId, junctions: &[Vec<u8>]) -> String {
+    let list: String = junctions.iter().map(|path| format!("  {}\n", quote(path))).collect();
+    format!(
+        "Group {group} does not respond. It may only be restarting.\n\
+         Its removal permanently deletes all its files, also locked ones, and {}:\n\
+         {list}Remove group {group}?",
+        plural(junctions.len(), "junction")
+    )
+}
+
+async fn remove(context: &Context, dfs: &Dfs, args: &Remove) -> Result {
+    let group = args.number;
     let lost: Vec<_> = crate::junctions::named(dfs, group).await?.into_iter().map(|entry| entry.path).collect();
-    groups::remove(dfs, group, accept_loss).await.map_err(|error| match error.kind {
-        ErrorKind::WouldBlock => error.with_hint(
-            "start or restore the group; --accept-loss deletes its files and the junctions that `dfs junction list` shows",
-        ),
-        _ => error,
-    })?;
+    retire(context, dfs, args, &lost).await?;
     let layout = Layout::of(None, &context.global.cluster)?;
     local::groups::retire(&layout, group).await?;
     for path in &lost {
-        context.out.warning(format!("removed the junction {} with its files", crate::text::quote(path)));
+        context.out.warning(format!("removed the junction {} with its files", quote(path)));
     }
     if context.out.json {
         let paths: Vec<_> = lost.iter().map(|path| String::from_utf8_lossy(path)).collect();

@@ -1,6 +1,5 @@
 //! `dfs datanode empty-trash`.
 
-use std::io::{self, IsTerminal};
 use std::time::{Duration, Instant};
 
 use dfs_client::internal::groups::group_of;
@@ -17,7 +16,7 @@ use crate::datanode_trash::DatanodeTrash;
 use crate::error::{Failure, Result, Tally};
 use crate::node_names::NodeNames;
 use crate::table::Table;
-use crate::{cluster_status, groups, output, text, units};
+use crate::{cluster_status, groups, text, units};
 
 const GIVEN_UP: &str = "A datanode keeps deleted replicas so that an administrator can recover chunks by hand after a \
     mistake or a bug. Once they are purged, that is no longer possible. Files, snapshots and `dfs trash` are not affected.";
@@ -79,9 +78,11 @@ pub async fn run(context: &Context, args: Args) -> Result {
         }
     }
     context.out.note(GIVEN_UP);
-    if !args.yes && !context.out.json && io::stdin().is_terminal() && context.out.stderr_is_terminal {
+    if !args.yes && context.out.is_interactive() {
         let bytes = units::human(nodes.iter().filter_map(|node| held(node)).sum());
-        confirm(&format!("Purge {bytes} on {}?", text::plural(nodes.len(), "datanode"))).await?;
+        if !context.out.confirm(&format!("Purge {bytes} on {}?", text::plural(nodes.len(), "datanode"))).await {
+            return Err(Failure::failed("cancelled; nothing was purged"));
+        }
     }
     let requests: Vec<_> = nodes.iter().map(|node| empty(&dfs, node)).collect();
     let results: Vec<Result<u64>> = stream::iter(requests).buffered(PARALLEL).collect().await;
@@ -117,15 +118,6 @@ async fn require_no_loss(dfs: &Dfs, mut chunks: ChunkHealth) -> Result {
         return Err(Failure::of(ErrorKind::NotEmpty, text).hint(format!("`dfs fsck` names the files; {hint}")));
     }
     Ok(())
-}
-
-async fn confirm(question: &str) -> Result {
-    output::tell(&format!("{question} [y/N] "));
-    let answer = tokio::task::spawn_blocking(|| io::stdin().lines().next()).await;
-    match answer {
-        Ok(Some(Ok(line))) if matches!(line.trim().to_lowercase().as_str(), "y" | "yes") => Ok(()),
-        _ => Err(Failure::failed("cancelled; nothing was purged")),
-    }
 }
 
 async fn empty(dfs: &Dfs, node: &DatanodeStatus) -> Result<u64> {

@@ -20,11 +20,11 @@ test -z "$(find mnt -type f -printf '%i\n' | while read -r inode; do echo $((ino
 refused 1 'has junctions' dfs group remove 2 --accept-loss
 dfs snapshot create old
 dfs rm -r /teams/empty
-refused 1 'snapshots' dfs group remove 2 --accept-loss
+refused 1 'snapshots' dfs group remove 2 --purge
 dfs snapshot remove old
-refused 1 'trash' dfs group remove 2
+refused 1 'trash.*pass --purge$' dfs group remove 2
 refused 1 chunk has_no_chunks 2
-dfs group remove 2 --accept-loss
+dfs group remove 2 --purge
 dfs group remove 2
 refused 3 'no metadata group 5' dfs group remove 5
 eventually has_no_chunks 2
@@ -39,8 +39,11 @@ refused 0 own dfs snapshot list /other &
 list=$!
 dfs snapshot schedule /other --daily 1
 dfs snapshot lock own --dir /other --for 1h
-refused 5 'accept-loss' dfs group remove 1
+refused 1 '^  /teams/lost' script -qec 'dfs group remove 1 --accept-loss' /dev/null <<<n &
+declined=$!
+refused 5 'permanently lost, --accept-loss' dfs group remove 1 --purge
 wait $list
+wait $declined
 refused 0 /teams/lost dfs group remove 1 --accept-loss
 test -z "$(ls mnt/teams)"
 sync mnt
