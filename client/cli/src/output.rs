@@ -18,6 +18,12 @@ use crate::units::TypedDuration;
 /// Where a listing of thousands of lines is gathered before it is written to a pipe.
 const BUFFER_BYTES: usize = 64 << 10;
 
+/// The JSON fields whose IDs exceed `EXACT_MAX` in some clusters.
+const ID_FIELDS: [&str; 4] = ["chunk", "inode", "session", "stripe"];
+
+/// A program that reads JSON numbers as doubles can round larger ones.
+const EXACT_MAX: u64 = (1 << 53) - 1;
+
 pub struct Output {
     pub json: bool,
     pub quiet: bool,
@@ -104,6 +110,7 @@ impl Output {
 
     /// One JSON object in one line; the schema number goes to its top.
     pub fn object(&self, mut object: Value) -> Result {
+        add_id_strings(&mut object);
         if let Value::Object(map) = &mut object {
             map.insert("schema".into(), 1.into());
             map.extend(self.metadata_group.map(|group| ("metadata_group".to_owned(), group.into())));
@@ -225,6 +232,38 @@ pub fn tell(text: &str) {
     let _ = io::stderr().write_all(text.as_bytes());
 }
 
+/// Adds `FIELD_str` beside each of `ID_FIELDS`, and beside any other field with a number that a double could round.
+fn add_id_strings(value: &mut Value) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(add_id_strings),
+        Value::Object(fields) => {
+            fields.values_mut().for_each(add_id_strings);
+            let wanted = fields.iter().filter(|(key, field)| ID_FIELDS.contains(&key.as_str()) || is_large(field));
+            let strings: Vec<_> =
+                wanted.filter_map(|(key, field)| Some((format!("{key}_str"), as_strings(field)?))).collect();
+            fields.extend(strings);
+        }
+        _ => {}
+    }
+}
+
+fn is_large(value: &Value) -> bool {
+    match value {
+        Value::Array(items) => items.iter().any(is_large),
+        _ => value.as_u64().is_some_and(|number| number > EXACT_MAX),
+    }
+}
+
+/// `None` unless the value is a number, null, or a list of those.
+fn as_strings(value: &Value) -> Option<Value> {
+    match value {
+        Value::Null => Some(Value::Null),
+        Value::Number(number) => Some(number.to_string().into()),
+        Value::Array(items) => items.iter().map(as_strings).collect::<Option<Vec<_>>>().map(Value::Array),
+        _ => None,
+    }
+}
+
 /// Adds `key` as text and, where the bytes are not UTF-8, `key_hex` with the exact ones.
 pub fn put_bytes(object: &mut Value, key: &str, bytes: &[u8]) {
     object[key] = String::from_utf8_lossy(bytes).into();
@@ -236,6 +275,17 @@ pub fn put_bytes(object: &mut Value, key: &str, bytes: &[u8]) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_id_that_a_double_could_round_also_appears_as_a_string() {
+        let large = (1_u64 << 56) + 1;
+        let mut object =
+            serde_json::json!({"clients": [{"session": 7, "inode": null, "uid": 7}], "removed": [1, large]});
+        add_id_strings(&mut object);
+        let client = serde_json::json!({"session": 7, "session_str": "7", "inode": null, "inode_str": null, "uid": 7});
+        let strings = ["1", "72057594037927937"];
+        assert_eq!(object, serde_json::json!({"clients": [client], "removed": [1, large], "removed_str": strings}));
+    }
 
     #[test]
     fn names_that_are_not_text_reach_json_exactly() {

@@ -60,7 +60,7 @@ const USER_COLUMNS = [
 ];
 
 const CLIENT_COLUMNS = [
-  ["Client", (client) => [h("b", null, `Session ${client.session}`), claim(client), client.description && detail(name(client.description))]],
+  ["Client", (client) => [h("b", null, `Session ${client.session_str}`), claim(client), client.description && detail(name(client.description))]],
   ["Address", (client) => client.addr],
   ...KEY_AND_RATES,
   numeric("Latency", "latency_ms", latency),

@@ -137,7 +137,8 @@ pub fn clients(
         let activity = now.get(&session.session);
         let role = activity.map_or_else(String::new, |client| format!("{} ", client.role.as_str()));
         json!({
-            "session": session.session, "description": logged_in.then_some(&session.description),
+            "session": session.session, "session_str": session.session.to_string(),
+            "description": logged_in.then_some(&session.description),
             "addr": activity.map(|client| client.addr), "certificate": format!("{role}{}", session.client),
             "key": users.and_then(|users| users.key_names.get(&session.client)),
             "opened_ms": session.opened.as_millis(), "silent_ms": session.silent_ms,

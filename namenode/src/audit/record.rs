@@ -55,6 +55,8 @@ struct Line<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     inode: Option<InodeId>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    inode_str: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     uid: Option<u32>,
     key: NodeId,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -63,6 +65,8 @@ struct Line<'a> {
     address: IpAddr,
     #[serde(skip_serializing_if = "Option::is_none")]
     session: Option<SessionId>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    session_str: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     detail: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -112,12 +116,14 @@ impl Record {
             to: to.map(String::from_utf8_lossy),
             to_hex: to.and_then(hex_unless_utf8),
             inode: self.inode,
+            inode_str: self.inode.map(|inode| inode.to_string()),
             uid: self.uid,
             key: self.peer.id,
             key_name,
             role: self.peer.role.as_str(),
             address: self.address,
             session: self.session,
+            session_str: self.session.map(|session| session.to_string()),
             detail: self.detail.as_deref(),
             error: self.error.as_deref(),
         };
@@ -149,6 +155,14 @@ pub(super) mod tests {
     pub fn sample() -> Record {
         let peer = PeerIdentity { cluster: ClusterId([0; 16]), role: Role::Client, id: NodeId(7) };
         Record::of(peer, IpAddr::from([10, 0, 0, 9]), "unlink")
+    }
+
+    #[test]
+    fn a_line_has_its_ids_as_strings_too() {
+        let (mut text, id) = (Vec::new(), (1 << 56) + 1);
+        Record { session: Some(SessionId(id)), inode: Some(InodeId(id)), ..sample() }.write(&mut text, None);
+        let line: serde_json::Value = serde_json::from_slice(&text).unwrap();
+        assert_eq!([&line["session_str"], &line["inode_str"]], ["72057594037927937"; 2]);
     }
 
     #[test]

@@ -38,6 +38,8 @@ fn commands_cover_every_group_and_fail_when_one_is_silent() {
     cluster.wait_healthy(DEADLINE).unwrap();
     let status = cluster.status().unwrap();
     assert_eq!([&status["counts"]["files"], &status["other_groups"][0]["status"]["counts"]["files"]], [0, 1]);
+    let info: serde_json::Value = serde_json::from_str(&cluster.run(["--json", "info", "/b/file"]).unwrap()).unwrap();
+    assert_eq!(info["chunks"][0]["chunk_str"], info["chunks"][0]["chunk"].as_u64().unwrap().to_string());
     for verb in ["fsck", "risk", "safe-mode", "upgrade"] {
         let printed = cluster.run([verb, "--json"]).unwrap();
         let of_second: Vec<_> = printed.lines().map(|line| line.contains(r#""metadata_group":1"#)).collect();
