@@ -31,6 +31,7 @@ mod role;
 mod service;
 mod table;
 mod text;
+mod totals;
 mod transfer;
 mod units;
 mod users;

@@ -53,6 +53,12 @@ async fn set(
     if mode == Mode::DryRun || matches!(change, DutyChange::Decommission | DutyChange::Remove) {
         super::groups::spread::weigh(namenode, node, &mut plan).await?;
     }
+    // The progress is measured against the replicas of all groups.
+    if plan.before != plan.after
+        && let Duty::Decommissioning { chunks, bytes, .. } | Duty::Removing { chunks, bytes, .. } = &mut plan.after
+    {
+        (*chunks, *bytes) = (plan.chunks, plan.bytes);
+    }
     let DutyPlan { before, after, lost, .. } = plan;
     if mode == Mode::DryRun || before == after {
         return Ok(plan);

@@ -213,10 +213,16 @@ fn print(
     if !others.as_ref().is_ok_and(Vec::is_empty) {
         groups::add_problems(&mut health, status, others);
     }
+    let (total, all_stripes, all_classes) = groups::add_up(status, details, others);
     if context.out.json {
         let mut object = object(status, &health, names, details.space);
         object["group"] = group.map_or(Value::Null, group_object);
         object["other_groups"] = others.iter().flatten().map(groups::Report::object).collect();
+        object["all_groups"] = json!({
+            "counts": total.counts, "chunks": total.chunks, "repair": repair_object(&total, names),
+            "compaction": total.compaction, "balance": balance_object(&total), "kept_bytes": total.kept_bytes,
+            "classes": all_classes, "erasure_coding": all_stripes.as_ref().map(stripes::object),
+        });
         object["namenode_disks"] = json!(disks);
         object["lost_changes"] = json!(losses);
         object["broken_paths"] = json!(paths);
@@ -234,11 +240,11 @@ fn print(
         }
         let mut last_rows =
             upgrade.as_ref().map(|upgrade| crate::verbs::setup::upgrade::rows(upgrade.as_ref())).unwrap_or_default();
-        last_rows.splice(..0, stripes.as_ref().and_then(stripes::sentence).map(|text| ("stripes", text)));
-        last_rows.splice(..0, classes.iter().map(|class| ("class", crate::placement::class_summary(class))));
+        last_rows.splice(..0, all_stripes.as_ref().and_then(stripes::sentence).map(|text| ("stripes", text)));
+        last_rows.splice(..0, all_classes.iter().map(|class| ("class", crate::placement::class_summary(class))));
         last_rows
             .extend(others.iter().flatten().map(|report| ("group", format!("{}: {}", report.group, report.summary()))));
-        for line in report::lines(&context.out, status, &health, names, trash, details.space, last_rows) {
+        for line in report::lines(&context.out, &total, &health, names, trash, details.space, last_rows) {
             context.out.line(line)?;
         }
     }

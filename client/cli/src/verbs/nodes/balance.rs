@@ -10,6 +10,7 @@ use crate::context::Context;
 use crate::error::{Exit, Failure, Result};
 use crate::table::Table;
 use crate::text::plural;
+use crate::totals::Totals;
 use crate::units;
 use crate::verbs::monitor::status::{self, NodeNames, duty_name, liveness_name};
 
@@ -49,8 +50,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let config = context.config()?;
     let names = NodeNames::new(&config);
     let dfs = Dfs::connect(&config, Options::default()).await?;
-    let mut status = status::ask_leader(&dfs).await?;
-    let before = status.balance.wanted;
+    let before = status::ask_leader(&dfs).await?.balance.wanted;
     let wanted = Balance {
         on: args.switch.map_or(before.on, |switch| switch == Switch::On),
         points: args.threshold.unwrap_or(before.points),
@@ -61,27 +61,24 @@ pub async fn run(context: &Context, args: Args) -> Result {
     }
     if wanted != before {
         dfs.set_balance(wanted).await?;
-        status = status::ask_leader(&dfs).await?;
     }
-    if args.wait {
-        status = wait(context, &dfs).await?;
-    }
-    show(context, &status, &names)
+    let totals = if args.wait { wait(context, &dfs).await? } else { Totals::ask(&dfs).await? };
+    show(context, &totals.checked(context), &names)
 }
 
 /// Asks until nothing has been left to do for a moment, or nothing can be done.
-async fn wait(context: &Context, dfs: &Dfs) -> Result<Status> {
+async fn wait(context: &Context, dfs: &Dfs) -> Result<Totals> {
     let (mut told, mut even_since) = (None::<Instant>, None::<Instant>);
     loop {
-        let status = match status::ask_leader(dfs).await {
-            Ok(status) => status,
+        let totals = match Totals::ask(dfs).await {
+            Ok(totals) => totals,
             Err(failure) if failure.exit == Exit::Temporary => {
                 tokio::time::sleep(POLL).await;
                 continue;
             }
             Err(failure) => return Err(failure),
         };
-        let balance = &status.balance;
+        let (status, balance) = (&totals.status, &totals.status.balance);
         if !balance.wanted.on {
             return Err(Failure::failed("balancing was turned off while this command waited")
                 .hint("resume it with `dfs balance on --wait`"));
@@ -92,11 +89,11 @@ async fn wait(context: &Context, dfs: &Dfs) -> Result<Status> {
         if !rest {
             even_since = None;
         } else if even_since.get_or_insert_with(Instant::now).elapsed() >= SETTLED {
-            return Ok(status);
+            return Ok(totals);
         }
         let every = if context.out.stderr_is_terminal { Duration::from_secs(1) } else { TELL_EVERY };
         if told.is_none_or(|told| told.elapsed() >= every) {
-            context.out.note(summary(&status));
+            context.out.note(summary(status));
             told = Some(Instant::now());
         }
         tokio::time::sleep(POLL).await;

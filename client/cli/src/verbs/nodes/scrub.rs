@@ -10,6 +10,7 @@ use crate::context::Context;
 use crate::error::{Exit, Failure, Result};
 use crate::table::Table;
 use crate::text::plural;
+use crate::totals::Totals;
 use crate::units;
 use crate::verbs::monitor::status::{self, NodeNames, ago_s, datanode_object};
 
@@ -41,7 +42,7 @@ const REPEAT: Duration = Duration::from_secs(10);
 pub async fn run(context: &Context, args: Args) -> Result {
     let config = context.config()?;
     let dfs = Dfs::connect(&config, Options::default()).await?;
-    let before = status::ask_leader(&dfs).await?;
+    let before = Totals::ask(&dfs).await?.checked(context);
     let names = NodeNames::new(&config).with_datanodes(&before);
     let nodes = args.nodes.iter().map(|node| names.datanode(node)).collect::<Result<Vec<_>>>()?;
     let wanted = wanted(&before, &nodes, &names)?;
@@ -83,6 +84,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
             }
         }
         if untold.is_empty() && left == 0 {
+            let status = Totals::complete(&dfs, status).await.checked(context);
             show(context, &status, &wanted, &names)?;
             let damaged = status.repair.damaged;
             return match damaged {

@@ -1,5 +1,4 @@
 use dfs_client::Dfs;
-use dfs_client::admin::ClassStatus;
 use dfs_client::internal::ask_leader;
 use dfs_client::internal::groups::handle_at;
 use dfs_proto::InodeId;
@@ -13,7 +12,7 @@ use crate::error::Result;
 use crate::operands;
 use crate::path::DfsPath;
 use crate::table::Table;
-use crate::{groups, placement, units};
+use crate::{groups, placement, totals, units};
 
 /// Show capacity and free space, adjusted for replication
 #[derive(clap::Args, Debug)]
@@ -35,19 +34,6 @@ async fn saving(dfs: &Dfs) -> Option<Saving> {
     }
 }
 
-/// The groups share the volumes of a class, but each has its own chunks.
-fn add_chunks(classes: &mut Vec<ClassStatus>, of_group: Vec<ClassStatus>) {
-    for more in of_group {
-        match classes.iter_mut().find(|known| known.class == more.class) {
-            Some(known) => {
-                known.chunks += more.chunks;
-                known.pending_chunks += more.pending_chunks;
-            }
-            None => classes.push(more),
-        }
-    }
-}
-
 pub async fn run(context: &Context, mut args: Args) -> Result {
     operands::locate_to_read(context, std::slice::from_mut(&mut args.path)).await?;
     context
@@ -60,7 +46,7 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
             for (group, dfs) in if inode == InodeId::ROOT { groups::further(&remote.dfs).await? } else { Vec::new() } {
                 room.files += groups::promptly(group, dfs.statfs()).await?.files;
                 saving = saving.zip(self::saving(&dfs).await).map(|(total, more)| total.plus(more));
-                add_chunks(&mut classes, placement::classes(&dfs).await);
+                totals::add_classes(&mut classes, placement::classes(&dfs).await);
             }
             let cluster = context.config()?.cluster.to_string();
             let used = room.total_bytes.saturating_sub(room.free_bytes);

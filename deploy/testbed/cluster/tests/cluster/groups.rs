@@ -38,6 +38,13 @@ fn commands_cover_every_group_and_fail_when_one_is_silent() {
     cluster.wait_healthy(DEADLINE).unwrap();
     let status = cluster.status().unwrap();
     assert_eq!([&status["counts"]["files"], &status["other_groups"][0]["status"]["counts"]["files"]], [0, 1]);
+    assert_eq!(status["all_groups"]["counts"]["files"], 1);
+    let printed = cluster.run(["status"]).unwrap();
+    assert!(printed.lines().any(|line| line.starts_with("files") && line.contains(" 1 file,")), "{printed}");
+    dfs_cluster::poll_until(DEADLINE, "each datanode lists the junction's replica", || {
+        Ok(cluster.run(["--json", "datanode", "list"])?.matches(r#""replicas":1,"#).count() == 3)
+    })
+    .unwrap();
     let info: serde_json::Value = serde_json::from_str(&cluster.run(["--json", "info", "/b/file"]).unwrap()).unwrap();
     assert_eq!(info["chunks"][0]["chunk_str"], info["chunks"][0]["chunk"].as_u64().unwrap().to_string());
     for verb in ["fsck", "risk", "safe-mode", "upgrade"] {
@@ -63,6 +70,11 @@ fn commands_cover_every_group_and_fail_when_one_is_silent() {
     cluster.kill("nn1-g1").unwrap();
     std::thread::scope(|scope| {
         scope.spawn(|| cluster.run(["locks", "/a"]).unwrap());
+        scope.spawn(|| {
+            let output = cluster.output(["datanode", "list"]).unwrap();
+            let warns = String::from_utf8_lossy(&output.stderr).contains("the counts lack metadata group 1");
+            assert!(output.status.success() && warns, "{output:?}");
+        });
         scope.spawn(|| assert_eq!(cluster.status().unwrap()["health"], "HEALTH_ERR"));
         scope.spawn(|| assert_eq!(console.api("overview")["health"], "HEALTH_ERR"));
         scope.spawn(|| {

@@ -1,9 +1,11 @@
 //! The state of each metadata group, for `dfs status` and `dfs group list`.
 
+use dfs_client::admin::ClassStatus;
 use dfs_client::internal::groups::{group_of, others};
 use dfs_client::{ClusterConfig, Dfs, Options};
 use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::admin::{Liveness, Status};
+use dfs_proto::msg::stripes::StripeStatus;
 use futures::future::join_all;
 use serde_json::{Value, json};
 
@@ -13,6 +15,7 @@ use crate::context::Context;
 use crate::error::{Exit, Failure, Result};
 use crate::junctions::{Entry, survey};
 use crate::text::plural;
+use crate::totals;
 
 /// Unlike the other advice, it needs the cluster file of group 0.
 const LIST_JUNCTIONS: &str = "dfs junction list";
@@ -23,6 +26,8 @@ pub struct Report {
     pub status: Option<Status>,
     health: Health,
     space: (u64, u64),
+    stripes: Option<StripeStatus>,
+    classes: Vec<ClassStatus>,
     config: ClusterConfig,
     names: NodeNames,
     /// The command that shows the group alone.
@@ -65,17 +70,18 @@ impl Report {
             let rejected = Box::pin(rejected::ask(&dfs, &status, &context.global.cluster)).await;
             let details = Details::ask(&dfs, &status).await;
             let health = details.health(&status, &names.clone().with_rejected(rejected));
-            Result::Ok((Some(status), health, details.space))
+            Result::Ok((Some(status), health, Some(details)))
         };
-        let (status, health, space) = asked.await.unwrap_or_else(|failure| {
+        let (status, health, details) = asked.await.unwrap_or_else(|failure| {
             let text = format!("its files are unavailable: {failure}");
             (
                 None,
                 Health { reasons: vec![Reason { word: Word::Err, text, command: command.clone(), if_lost: None }] },
-                (0, 0),
+                None,
             )
         });
-        Report { group, status, health, space, config, names, command }
+        let (space, stripes, classes) = details.map(|it| (it.space, it.stripes, it.classes)).unwrap_or_default();
+        Report { group, status, health, space, stripes, classes, config, names, command }
     }
 
     pub fn summary(&self) -> String {
@@ -99,6 +105,24 @@ impl Report {
             "status": self.status.as_ref().map(|status| super::object(status, &self.health, &self.names, self.space)),
         })
     }
+}
+
+/// The counts of group 0 and of the other groups that have answered.
+pub(super) fn add_up(
+    first: &Status,
+    details: &Details,
+    reports: &Result<Vec<Report>>,
+) -> (Status, Option<StripeStatus>, Vec<ClassStatus>) {
+    let (mut status, mut stripes, mut classes) = (first.clone(), details.stripes.clone(), details.classes.clone());
+    for report in reports.iter().flatten() {
+        let Some(more) = &report.status else { continue };
+        totals::add(&mut status, more);
+        totals::add_classes(&mut classes, report.classes.clone());
+        if let (Some(total), Some(more)) = (&mut stripes, &report.stripes) {
+            totals::add_stripes(total, more);
+        }
+    }
+    (status, stripes, classes)
 }
 
 /// Adds the problems of the other groups to those of group 0, whose status is `first`.

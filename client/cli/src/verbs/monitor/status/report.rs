@@ -33,7 +33,8 @@ pub fn lines(
         Some(leader) => format!("leader {}", names.of(leader)),
         None => format!("no leader (according to {})", names.of(status.from)),
     };
-    let namenodes = format!("{reachable}/{} reachable, {leader}, term {}", status.namenodes.len(), status.term);
+    let group = if last_rows.iter().any(|(title, _)| *title == "group") { " (group 0)" } else { "" };
+    let namenodes = format!("{reachable}/{} reachable, {leader}, term {}{group}", status.namenodes.len(), status.term);
     let mut rows = vec![("namenodes", namenodes)];
     // Only the leader knows the rest.
     if status.leader == Some(status.from) {

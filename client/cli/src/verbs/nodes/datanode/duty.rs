@@ -15,6 +15,7 @@ use crate::error::{Exit, Failure, Result};
 use crate::local::layout::Layout;
 use crate::machines;
 use crate::text::{escape, plural};
+use crate::totals::Totals;
 use crate::units::{self, TypedDuration};
 use crate::verbs::monitor::status::{self, NodeNames, duty_name};
 
@@ -215,6 +216,7 @@ impl<'a> Ask<'a> {
             };
             // Somebody who does not lead knows nothing of datanodes.
             if status.leader == Some(status.from) {
+                let status = Totals::complete(&self.dfs, status).await.status;
                 let Some(node) = status.datanodes.iter().find(|node| node.node == self.node) else { return Ok(()) };
                 match node.duty {
                     Duty::Decommissioning { .. } => {}

@@ -12,14 +12,15 @@ use crate::context::Context;
 use crate::error::Result;
 use crate::table::Table;
 use crate::text::plural;
+use crate::totals::Totals;
 use crate::units;
-use crate::verbs::monitor::status::{self, NodeNames, datanode_object, duty_name, liveness_name};
+use crate::verbs::monitor::status::{NodeNames, datanode_object, duty_name, liveness_name};
 
 pub async fn run(context: &Context) -> Result {
     let config = context.config()?;
     let names = NodeNames::new(&config);
     let dfs = Dfs::connect(&config, Options::default()).await?;
-    let status = status::ask_leader(&dfs).await?;
+    let status = Totals::ask(&dfs).await?.checked(context);
     if context.out.json {
         let nodes: Vec<_> = status.datanodes.iter().map(|node| datanode_object(node, &names)).collect();
         let removed: Vec<_> =
