@@ -16,7 +16,7 @@ mod steps;
 use std::collections::{BTreeSet, HashMap};
 
 use dfs_proto::msg::history::{Snapshot, TreeEntry, listing_of, present};
-use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name, XattrKinds};
+use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name, Role, XattrKinds};
 
 use self::promoted::Promoted;
 use self::settings::Settings;
@@ -90,7 +90,8 @@ impl Dfs {
     /// Prepares to make `path` equal to `source`, a file or directory in a snapshot. If the path exists, this takes a
     /// snapshot of it, or of its directory if it is or becomes a file. The path must not pass a symlink.
     ///
-    /// For root, the restore includes the old versions of the S3 buckets in the tree.
+    /// For root, the restore includes the old versions of the S3 buckets in the tree. With an administrator's key, it
+    /// adds the removed junctions again.
     ///
     /// # Errors
     /// Those of [`Dfs::snapshot_directory`] and [`Dfs::diff`]. `NotFound` if the path's directory is missing, and
@@ -208,6 +209,7 @@ impl Restore {
             dfs.match_by_name(&caller, purpose, &mut sides).await?;
             if purpose != Purpose::Copy {
                 Box::pin(moves::require_same_places(dfs, &sides)).await?;
+                sides[1].creates_junctions = dfs.client.key.tls.identity().role == Role::Admin;
             }
             Box::pin(Restore::of_sides(dfs, caller, purpose, place, source, sides, late)).await
         })

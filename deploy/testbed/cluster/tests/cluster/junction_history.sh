@@ -135,3 +135,13 @@ kill $! || true
 # On a fast machine, the undo can finish first.
 wait $! || grep -q reverted said || equal "$(tail -1 said)" "hint: the undo is incomplete; repeat the command to continue it"
 equal "$(conflicts /deep)$(dfs -q snapshot restore good /deep --dry-run)" ""
+
+echo "== A restore names the removed junctions, and adds them for an administrator"
+dfs mkdir /teams
+for team in a b; do dfs junction add /teams/$team --group 1; done
+dfs touch /teams/{a,b}/file
+dfs snapshot create good --dir /teams
+dfs rm -r /teams/{a,b}
+fails "a (group 1), b (group 1)" job snapshot restore good /teams
+dfs snapshot restore good /teams
+equal "$(files /teams) $(dfs junction list | grep -c 'ok.*/teams/')" "a/file b/file 2"

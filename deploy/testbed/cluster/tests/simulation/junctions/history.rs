@@ -44,17 +44,25 @@ fn a_diff_and_a_restore_cover_both_groups() {
 }
 
 #[test]
-fn a_restore_neither_creates_nor_removes_a_junction() {
-    run(async |_, dfs, top, _| {
+fn a_restore_removes_no_junction_and_adds_one_only_for_an_administrator() {
+    run(async |bed, dfs, top, _| {
         let then = dfs.snapshot_directory(&ROOT, top, &name("s")).await?.root();
         add(dfs, top, "later").await?;
         ensure!(names_junction(dfs.prepare_restore(&ROOT, then, b"/top").await));
         dfs.rmdir(&ROOT, top, &name("later")).await?;
         dfs.remove_tree(&ROOT, top, &name("j")).await?;
-        ensure!(names_junction(dfs.prepare_restore(&ROOT, then, b"/top").await));
-        let old = dfs.lookup(&ROOT, then, &name("j")).await?.inode;
-        ensure!(names_junction(dfs.prepare_restore(&ROOT, old, b"/top/j").await));
+        let (client, old) = (bed.client(5, false, false).await?, dfs.lookup(&ROOT, then, &name("j")).await?.inode);
+        let refusal = client.prepare_restore(&ROOT, then, b"/top").await.err();
+        ensure!(refusal.as_ref().is_some_and(|error| error.message.ends_with(": j (group 1)")), "{refusal:?}");
         ensure!(paths(dfs, top).await? == ["", "out"] && dfs.list_snapshots(&ROOT, None).await?.len() == 1);
+
+        for (source, path) in [(then, "/top"), (old, "/top/j")] {
+            dfs.prepare_restore(&ROOT, source, path.as_bytes()).await?.run().await?;
+            ensure!(dfs.read_file(&ROOT, INSIDE).await? == INSIDE);
+            ensure!(dfs_client::internal::junctions::is_junction(dfs, dfs.resolve(&ROOT, "/top/j").await?.inode));
+            ensure!(names_junction(dfs.prepare_restore(&ROOT, then, b"/top/j/nested").await));
+            dfs.remove_tree(&ROOT, top, &name("j")).await?;
+        }
 
         for is_junction in [true, false] {
             let new = if is_junction {
@@ -160,7 +168,6 @@ fn root_restores_a_removed_junction_from_its_own_snapshot() {
         let listed = dfs.list_snapshots(&ROOT, None).await?;
         ensure!(listed.len() == 1 && listed[0].path == b"/top/j" && listed[0].directory_removed);
         ensure!(dfs.versions(&ROOT, INSIDE.as_bytes()).await?.len() == 1);
-        ensure!(dfs.prepare_restore(&ROOT, then, b"/top/j").await.is_err_and(|error| error.message.starts_with("j: ")));
 
         let new = add(dfs, top, "j").await?;
         ensure!(dfs.snapshots_covering(&USER, b"/top/j").await?.is_empty());
