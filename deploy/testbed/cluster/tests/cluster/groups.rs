@@ -1,5 +1,7 @@
 //! The commands of a local cluster with two metadata groups.
 
+use dfs_cluster::fault::poll_until;
+
 use crate::bed::{Bed, DEADLINE};
 use crate::console::Site;
 use crate::hdfs_namespace::hadoop::{Gateway, SUPERUSER};
@@ -41,7 +43,7 @@ fn commands_cover_every_group_and_fail_when_one_is_silent() {
     assert_eq!(status["all_groups"]["counts"]["files"], 1);
     let printed = cluster.run(["status"]).unwrap();
     assert!(printed.lines().any(|line| line.starts_with("files") && line.contains(" 1 file,")), "{printed}");
-    dfs_cluster::poll_until(DEADLINE, "each datanode lists the junction's replica", || {
+    poll_until(DEADLINE, "each datanode lists the junction's replica", || {
         Ok(cluster.run(["--json", "datanode", "list"])?.matches(r#""replicas":1,"#).count() == 3)
     })
     .unwrap();
