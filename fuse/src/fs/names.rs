@@ -208,7 +208,7 @@ impl Fs {
         self.permitted_to_remove(who, &[(parent, name)], unlink)
             .await
             .map_err(|error| self.in_directory(parent, error))?;
-        Ok(())
+        if self.removal_commits(name) { Box::pin(self.sync_names(parent)).await } else { Ok(()) }
     }
 
     pub async fn remove_directory(&self, who: Requester, parent: InodeId, name: &OsStr) -> Result<(), Errno> {

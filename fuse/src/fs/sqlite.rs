@@ -1,8 +1,8 @@
-//! Lets only one mount at a time use an SQLite database in WAL mode.
+//! Makes the commits of SQLite durable, and lets only one mount at a time use a database in WAL mode.
 //!
-//! SQLite's connections share an index through a mapping of the file `NAME-shm`. Each mount has pages of its own for that
-//! file, so connections on two mounts would overwrite each other's commits. Every connection locks one byte of the file
-//! for as long as it uses the index, and the mount refuses that lock while another mount has it.
+//! In WAL mode, SQLite's connections share an index through a mapping of the file `NAME-shm`. Each mount has pages of
+//! its own for that file, so connections on two mounts would overwrite each other's commits. Every connection locks one
+//! byte of the file for as long as it uses the index, and the mount refuses that lock while another mount has it.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -23,6 +23,12 @@ pub fn database_of(index: &OsStr) -> Option<Name> {
 }
 
 impl Fs {
+    /// By default, SQLite commits by removing its journal under a lock, and does not sync the directory. It rolls the
+    /// transaction back if the journal reappears.
+    pub(super) fn removal_commits(&self, name: &Name) -> bool {
+        name.as_bytes().ends_with(b"-journal") && !self.locks.none()
+    }
+
     /// The directory and the name of the database, if this lock is the one with which a connection starts to use it.
     pub(super) fn database_to_join(&self, inode: InodeId, range: LockRange) -> Option<(InodeId, Name)> {
         if range == IN_USE { self.known.database(inode) } else { None }

@@ -4,6 +4,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::Write;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use dfs_cluster::fault::{power, process};
@@ -94,6 +95,29 @@ fn a_killed_mount_leaves_no_renamed_file_without_its_bytes() {
     for number in 0..survivors {
         assert!(fs::read(out.join(number.to_string())).unwrap() == bytes, "file {number} of {survivors}");
     }
+}
+
+#[test]
+fn a_killed_mount_keeps_the_last_commit_of_sqlite() {
+    const WRITE: &str = "
+import os, sqlite3
+os.mkdir('new')
+database = sqlite3.connect('new/db', isolation_level=None)
+database.execute('CREATE TABLE numbers (number)')
+for number in range(10):
+    database.execute('INSERT INTO numbers VALUES (?)', (number,))";
+    const COUNT: &str =
+        "import sqlite3; print(len(sqlite3.connect('new/db').execute('SELECT * FROM numbers').fetchall()))";
+    let bed = Bed::start_with_default_mounts(1, 3, 2, &[]);
+    let python = |mount: usize, script: &str| {
+        let output =
+            Command::new("python3").args(["-c", script]).current_dir(bed.cluster.mount(mount)).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    python(0, WRITE);
+    process::kill(&bed.cluster, &["m1".to_owned()]).unwrap().undo().unwrap();
+    assert_eq!(python(1, COUNT), "10\n");
 }
 
 #[test]
