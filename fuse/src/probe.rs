@@ -17,8 +17,22 @@ use rustix::fs::{Mode, OFlags, fstat, openat};
 use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsconfig_set_string, fsmount, fsopen};
 use rustix::process::{getegid, geteuid};
 
-/// Whether a short read always lowers the kernel's size. Blocks, and fails without `CAP_SYS_ADMIN`.
-pub fn short_reads_lower_size() -> io::Result<bool> {
+/// Whether a short read is known to lower the kernel's size always. Blocks.
+pub fn short_reads_lower_size() -> bool {
+    test_short_read().unwrap_or_else(|error| {
+        tracing::info!(%error, "cannot test how the kernel handles short reads, so its release decides");
+        has_upstream_fix(&rustix::system::uname().release().to_string_lossy())
+    })
+}
+
+/// An older release may have the commit too, but only the test can show that.
+fn has_upstream_fix(release: &str) -> bool {
+    let mut numbers = release.split(|c: char| !c.is_ascii_digit()).map(|number| number.parse::<u32>().ok());
+    numbers.next().flatten().zip(numbers.next().flatten()) >= Some((5, 16))
+}
+
+/// Fails without `CAP_SYS_ADMIN`.
+fn test_short_read() -> io::Result<bool> {
     let top = mount()?;
     let file = openat(&top, "file", OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())?;
     // The reply changes another inode.
@@ -95,5 +109,19 @@ impl Filesystem for Truncated {
 
     fn getxattr(&self, _: &Request, _: INodeNo, _: &OsStr, _: u32, reply: ReplyXattr) {
         reply.error(Errno::ENOSYS);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mount_that_cannot_test_the_kernel_trusts_releases_from_5_16_on() {
+        assert_eq!(["5.16-rc1", "6.1.0-61-amd64", "6.8.0-45-generic"].map(has_upstream_fix), [true; 3]);
+        assert_eq!(
+            ["4.18.0-553.el8_10", "5.14.0-503.el9_5", "5.15.0-91-generic", "7", ""].map(has_upstream_fix),
+            [false; 5]
+        );
     }
 }

@@ -68,7 +68,7 @@ impl Kernel {
                 self.short_reads_lower_size != Some(false),
                 "short reads that lower the size",
                 "5.16",
-                "a read of bytes that another client has truncated away can fail with ESTALE",
+                "after another client has truncated an open file, a read near or beyond its new end can fail with ESTALE",
             ),
             (self.protocol >= (7, 37), "O_TMPFILE", "6.1", "`O_TMPFILE` fails with EOPNOTSUPP"),
             (

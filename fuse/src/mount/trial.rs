@@ -18,7 +18,7 @@ pub async fn trial_mount() -> Option<io::Result<Kernel>> {
     let trial = || {
         let staging = Staging::create().ok()?;
         Some(probe(&staging.point()).map(|mut kernel| {
-            kernel.short_reads_lower_size = short_reads_lower_size().ok();
+            kernel.short_reads_lower_size = Some(short_reads_lower_size());
             kernel
         }))
     };

@@ -103,14 +103,8 @@ impl Fs {
     }
 
     async fn reads_lower_size(&self) -> bool {
-        let probe = || async {
-            let probed = tokio::task::spawn_blocking(crate::probe::short_reads_lower_size).await;
-            probed.unwrap_or_else(|error| Err(error.into())).unwrap_or_else(|error| {
-                tracing::info!(%error, "cannot test how the kernel handles short reads, so its capabilities decide");
-                // No older capability tells Linux 5.16 from RHEL 9.
-                self.can_map_direct.get() == Some(&true)
-            })
-        };
+        let probe =
+            || async { tokio::task::spawn_blocking(crate::probe::short_reads_lower_size).await.unwrap_or(false) };
         *self.sizes.reads_lower.get_or_init(probe).await
     }
 
