@@ -164,9 +164,10 @@ fn local_ports(taken: &[u16]) -> Check {
 
 fn ports(cluster: &Cluster) -> Check {
     let slowest = measured(&cluster.nodes).map(|(_, measured)| measured.round_trip).max();
-    let slowest = slowest.map_or(String::new(), |slowest| format!(", the slowest in {}", millis(slowest)));
+    let unmeasured = "; a restricted key cannot measure their buffers, clocks, disks or versions";
+    let slowest = slowest.map_or(unmeasured.to_owned(), |slowest| format!(", the slowest in {}", millis(slowest)));
     let mut check = Check::new("ports", format!("all {} respond{slowest}", text::plural(cluster.nodes.len(), "node")));
-    let is_up = |node: &Node| matches!(node.contact, Contact::Measured(_));
+    let is_up = |node: &Node| node.contact.is_up();
     let responds =
         |name: &str| cluster.nodes.iter().any(|node| node.name == name && is_up(node) && node.rejection.is_none());
     let is_all_stopped = cluster.nodes.iter().all(|node| matches!(node.contact, Contact::PortClosed));
@@ -211,7 +212,7 @@ fn ports(cluster: &Cluster) -> Check {
                 "check that this node of this cluster has the address, that it runs a compatible version, and that \
                  this machine's certificate is not revoked",
             ),
-            Contact::Measured(_) | Contact::Incompatible => {}
+            Contact::Measured(_) | Contact::Restricted | Contact::Incompatible => {}
         }
     }
     for (from, to, addr) in cluster.raft_gaps.iter().filter(|(_, to, _)| responds(to)) {

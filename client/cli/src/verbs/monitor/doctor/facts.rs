@@ -73,6 +73,8 @@ pub struct Node {
 
 pub enum Contact {
     Measured(Measured),
+    /// It responds, but does not let a restricted key measure it.
+    Restricted,
     /// It shares no protocol version with this program.
     Incompatible,
     Unresolved(String),
@@ -84,6 +86,12 @@ pub enum Contact {
     },
     /// The handshake or the request fails for this reason.
     Refused(String),
+}
+
+impl Contact {
+    pub fn is_up(&self) -> bool {
+        matches!(self, Contact::Measured(_) | Contact::Restricted)
+    }
 }
 
 pub struct Measured {
@@ -168,7 +176,7 @@ pub async fn cluster(config: &ClusterConfig, cluster_file: &Path) -> Result<Clus
         contacts.retain(|node, _| !was_removed(node) || current.iter().any(|target| target.node == *node));
     }
     let is_new = |target: &Target| match contacts.get(&target.node) {
-        Some((known, contact)) => known.addr != target.addr && !matches!(contact, Contact::Measured(_)),
+        Some((known, contact)) => known.addr != target.addr && !contact.is_up(),
         None => true,
     };
     let added = current.iter().copied().filter(is_new).collect();
@@ -232,7 +240,7 @@ pub async fn cluster(config: &ClusterConfig, cluster_file: &Path) -> Result<Clus
 async fn with_other_addresses(dfs: &Dfs, contacts: &BTreeMap<NodeId, (Target, Contact)>) -> Vec<Target> {
     let mut found = Vec::new();
     for (target, contact) in contacts.values() {
-        if matches!(contact, Contact::Measured(_)) {
+        if contact.is_up() {
             continue;
         }
         let learned = learn_addresses(dfs, (target.role == Role::Datanode).then_some(target.node));
@@ -276,6 +284,7 @@ async fn examine(endpoint: &Endpoint, target: Target, disks: bool) -> Contact {
     };
     match measure(&connection, disks).await {
         Ok(measured) => Contact::Measured(measured),
+        Err(RpcError::Refused(error)) if error.to_string().contains("a restricted key") => Contact::Restricted,
         Err(error) => Contact::Refused(error.to_string()),
     }
 }

@@ -205,6 +205,8 @@ fn commands_mounts_and_gateways_get_no_secret_with_a_restricted_key() {
     let reader = Key::new(&bed, "reader", &["--read-only"]);
     let dumped = reader.run(&["getfattr", "-R", "-d", "-m", "-", "/", "/.snapshots"]);
     assert!(dumped.contains("trusted.other") && !dumped.contains("trusted.dfs"), "{dumped}");
+    let checked = reader.output(&["doctor"]);
+    assert!(String::from_utf8_lossy(&checked.stdout).contains("OK   ports"), "{checked:?}");
 
     let writer = Key::new(&bed, "writer", &["--subtree", "/data/ours"]);
     let mounts = [(&reader, "reader"), (&writer, "writer")].map(|(key, name)| key.mount(bed.dir.path().join(name)));
