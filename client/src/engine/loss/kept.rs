@@ -128,7 +128,8 @@ impl Client {
             let folders = fs::read_dir(parent)?.flatten().map(|entry| entry.path());
             let usable = folders.filter_map(|folder| {
                 load(folder.clone()).unwrap_or_else(|error| {
-                    error!(%error, "cannot store the changes in the recovery folder {}", folder.display());
+                    let advice = "copy what you need from it, and delete it";
+                    error!(%error, "cannot store the changes in the recovery folder {}; {advice}", folder.display());
                     None
                 })
             });
