@@ -2,12 +2,13 @@
 //!
 //! When datanodes go down, the leader needs some seconds to recount their chunks in a large cluster. Meanwhile the
 //! chunks that it has not reached count as under-replicated, and each completed copy repairs its share of them. Only a
-//! count ever shows that nothing is left.
+//! count ever shows that nothing is left. Chunks for which too few replicas remain in total count as missing at once.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use dfs_proto::NodeId;
 use dfs_proto::msg::admin::ChunkHealth;
+use dfs_proto::msg::stripes::StripeCounts;
 
 use crate::source::{Count, Datanode, Observation, Tally};
 
@@ -37,18 +38,27 @@ fn unrepaired(count: &Count, lost: u64, chunks: u64) -> u64 {
     share(chunks, needed.saturating_sub(count.copied_since.0).max(1), needed)
 }
 
+/// How many of the healthy chunks have certainly lost their last live replica. The number is exact at replication 1.
+fn newly_missing(count: &Count, is_live: &dyn Fn(NodeId) -> bool, lost: u64) -> u64 {
+    let replicas: u64 = count.by_node.iter().filter(|(node, _)| is_live(**node)).map(|(_, tally)| tally.healthy).sum();
+    count.health.healthy.saturating_sub(replicas).min(lost)
+}
+
 /// The health of all chunks now, as `dfs status` and the console show it.
-pub fn estimate_health(count: &Count, is_live: &dyn Fn(NodeId) -> bool) -> ChunkHealth {
+pub fn estimate_health(count: &Count, stripes: &StripeCounts, is_live: &dyn Fn(NodeId) -> bool) -> ChunkHealth {
     let (lost, counted) = (lost_replicas(count, is_live), count.health);
-    let sealed = counted.healthy + counted.under_replicated;
+    // The member of a stripe has one replica too, but can be decoded.
+    let missing = if stripes.coded + stripes.dissolving == 0 { newly_missing(count, is_live, lost) } else { 0 };
+    let (lost, sealed) = (lost - missing, counted.healthy + counted.under_replicated - missing);
     let under_replicated = unrepaired(count, lost, (counted.under_replicated + lost).min(sealed));
-    let one_copy = unrepaired(count, lost, counted.one_copy);
-    ChunkHealth { healthy: sealed - under_replicated, under_replicated, one_copy, ..counted }
+    let (one_copy, missing) = (unrepaired(count, lost, counted.one_copy), counted.missing + missing);
+    ChunkHealth { healthy: sealed - under_replicated, under_replicated, one_copy, missing, ..counted }
 }
 
 /// `None` unless the namenode leads and has counted.
 pub fn estimate(seen: &Observation) -> Option<Estimate> {
-    let count = seen.lead.as_ref()?.count.as_ref()?;
+    let lead = seen.lead.as_ref()?;
+    let count = lead.count.as_ref()?;
     let healthy_on = |node| count.by_node.get(&node).map_or(0, |tally| tally.healthy);
     let (mut lost_bytes, mut surviving) = (0, 0);
     for node in seen.datanodes.iter().filter(|node| !count.down.contains(&node.node)) {
@@ -60,7 +70,7 @@ pub fn estimate(seen: &Observation) -> Option<Estimate> {
     }
     let down: BTreeSet<NodeId> = seen.datanodes.iter().filter(|node| !node.is_live()).map(|node| node.node).collect();
     let is_live = |node: NodeId| !down.contains(&node);
-    let (lost, health) = (lost_replicas(count, &is_live), estimate_health(count, &is_live));
+    let (lost, health) = (lost_replicas(count, &is_live), estimate_health(count, &lead.stripes.counts, &is_live));
     let remaining = |chunks| unrepaired(count, lost, chunks);
 
     // The loss of a stripe's member affects no replica elsewhere, so only the share of replicated chunks counts.
@@ -86,7 +96,7 @@ pub fn estimate(seen: &Observation) -> Option<Estimate> {
         health,
         by_node,
         bytes_to_copy: if health.under_replicated > 0 { bytes.max(1) } else { 0 },
-        adjusted: health.under_replicated != count.health.under_replicated,
+        adjusted: (health.under_replicated, health.missing) != (count.health.under_replicated, count.health.missing),
     })
 }
 
@@ -95,7 +105,7 @@ mod tests {
     use dfs_proto::msg::admin::Liveness;
 
     use super::*;
-    use crate::testing::{CHUNK_BYTES, cluster, count_of};
+    use crate::testing::{CHUNK_BYTES, cluster, count_of, lead_of};
 
     #[test]
     fn a_death_and_the_repair_show_before_the_next_count() {
@@ -120,9 +130,20 @@ mod tests {
     fn the_loss_of_stripe_members_leaves_the_chunks_of_other_datanodes_healthy() {
         let mut seen = cluster(9, 10);
         count_of(&mut seen).health = ChunkHealth { total: 90, healthy: 90, ..ChunkHealth::default() };
+        lead_of(&mut seen).stripes.counts.coded = 10;
         seen.datanodes[0].liveness = Liveness::Dead;
         let now = estimate(&seen).unwrap();
         assert_eq!([101, 102].map(|node| now.by_node[&NodeId(node)].under_replicated), [10, 0]);
+        assert_eq!((now.health.under_replicated, now.health.missing), (10, 0));
+    }
+
+    #[test]
+    fn at_replication_1_the_chunks_of_a_dead_datanode_are_missing_before_the_next_count() {
+        let mut seen = cluster(3, 297);
+        count_of(&mut seen).health = ChunkHealth { total: 891, healthy: 891, ..ChunkHealth::default() };
+        seen.datanodes[0].liveness = Liveness::Dead;
+        let Estimate { health, bytes_to_copy, .. } = estimate(&seen).unwrap();
+        assert_eq!((health.healthy, health.under_replicated, health.missing, bytes_to_copy), (594, 0, 297, 0));
     }
 
     #[test]

@@ -9,6 +9,7 @@ use std::time::Duration;
 use dfs_meta::repair::balance::{Cursor, Found};
 use dfs_meta::repair::{ChunkView, Flight, Summary, Trouble};
 use dfs_proto::msg::admin::{Balance, BalanceStatus, ChunkHealth, CopyStatus, Drain, RepairStatus};
+use dfs_proto::msg::stripes::StripeCounts;
 use dfs_proto::stuck::JOB_IS_STUCK;
 use dfs_proto::{ChunkId, Epoch, NodeId};
 use parking_lot::Mutex;
@@ -577,9 +578,9 @@ impl Board {
     }
 
     /// The last counts, adjusted for the datanodes that have gone down and the copies that were completed since.
-    pub fn health(&self, is_live: &dyn Fn(NodeId) -> bool, now: Instant) -> ChunkHealth {
+    pub fn health(&self, stripes: &StripeCounts, is_live: &dyn Fn(NodeId) -> bool, now: Instant) -> ChunkHealth {
         match self.last_count(now) {
-            Some(count) => dfs_console::internal::estimate_health(&count, is_live),
+            Some(count) => dfs_console::internal::estimate_health(&count, stripes, is_live),
             None => self.0.lock().health(now),
         }
     }

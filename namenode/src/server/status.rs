@@ -47,7 +47,8 @@ async fn collect(namenode: &Arc<Namenode>, from: StatusCursor, limit: usize) -> 
         true => {
             let repair = RepairStatus { unattended, ..namenode.term.board.status(now) };
             let is_live = |node| namenode.nodes.liveness(node, now) == Liveness::Live;
-            (namenode.term.board.health(&is_live, now), repair, namenode.term.board.balance_status(now))
+            let stripes = namenode.read(rows::stripe_counts)?;
+            (namenode.term.board.health(&stripes, &is_live, now), repair, namenode.term.board.balance_status(now))
         }
         false => Default::default(),
     };
