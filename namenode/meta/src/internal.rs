@@ -36,6 +36,11 @@ pub mod full_backup {
     pub use crate::state::rows::confirmation::confirmed_keys;
 }
 
+/// The restore counter.
+pub mod restore_counter {
+    pub use crate::machine::backup::counter::{advance, lacking, predates, without_backups};
+}
+
 /// The check of the whole state, in steps.
 pub mod fsck {
     pub use crate::inspect::fsck::{STEPS, check_step, merge};

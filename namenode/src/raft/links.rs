@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use dfs_proto::{NodeId, Plane, Role};
+use dfs_rpc::internal::node_keys;
 use dfs_rpc::{Connection, Endpoint, Outage, OutageReport, RpcError, Target};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -40,6 +41,8 @@ pub struct Link {
     silences: AtomicU32,
     /// False for a configured peer that has not joined or was removed; it is expected to be down.
     is_member: AtomicBool,
+    /// The peer has closed a connection because a restore has disabled this namenode's key.
+    has_refused_key: AtomicBool,
     wake: Notify,
 }
 
@@ -65,6 +68,7 @@ impl Link {
         let mut outage = Outage::default();
         loop {
             if let Some(target) = self.target(tries).filter(|_| self.needs_dialling()) {
+                self.note_key_refusal().await;
                 let dial = tokio::time::timeout(DIAL_DEADLINE, endpoint.connect(&target));
                 let dialled = tokio::select! {
                     () = shutdown.cancelled() => return,
@@ -96,6 +100,16 @@ impl Link {
                 () = self.wake.notified() => {}
                 () = tokio::time::sleep(CHECK) => {}
             }
+        }
+    }
+
+    /// A peer refuses a key after the handshake, so only the closed connection has the reason.
+    async fn note_key_refusal(&self) {
+        let closed = self.connection.lock().take_if(|connection| connection.is_closed());
+        if let Some(connection) = closed
+            && connection.open().await.is_err_and(|error| node_keys::is_refusal(&error))
+        {
+            self.has_refused_key.store(true, Ordering::Relaxed);
         }
     }
 
@@ -200,6 +214,7 @@ impl Links {
             connection: Mutex::new(None),
             silences: AtomicU32::new(0),
             is_member: AtomicBool::new(false),
+            has_refused_key: AtomicBool::new(false),
             wake: Notify::new(),
         });
         let end = inner.shutdown.child_token();
@@ -232,6 +247,13 @@ impl Links {
     /// Every node there is a link to.
     pub fn nodes(&self) -> Vec<u64> {
         self.0.links.lock().keys().copied().collect()
+    }
+
+    /// A peer that has refused this namenode's key since the last call.
+    pub fn take_key_refusal(&self) -> Option<u64> {
+        let links = self.0.links.lock();
+        let refused = links.iter().filter(|(_, (link, _))| link.has_refused_key.swap(false, Ordering::Relaxed));
+        refused.map(|(node, _)| *node).min()
     }
 
     /// Whether the last calls to that node were answered.

@@ -79,6 +79,19 @@ pub enum RaftRequest {
     },
 }
 
+impl RaftRequest {
+    /// The sender's term, if Raft would adopt it or answer with its own.
+    fn term(&self) -> Option<u64> {
+        let vote = match self {
+            RaftRequest::Append(request) => &request.vote,
+            RaftRequest::Vote(request) => &request.vote,
+            RaftRequest::Snapshot(offer) | RaftRequest::RestOfSnapshot(offer, _) => &offer.vote,
+            _ => return None,
+        };
+        Some(vote.leader_id().term)
+    }
+}
+
 #[derive(Serialize, Deserialize)]
 pub enum RaftReply {
     Append(AppendResponse),
@@ -393,6 +406,10 @@ impl RaftServer {
             .map_err(|_| WireError::new(ErrorKind::Timeout, "timed out receiving the request"))?
             .map_err(|error| error.to_wire())?;
         let failed = |error: String| WireError::new(ErrorKind::Unavailable, error);
+        // With the restored group's term, the older namenode would pass for one of its members.
+        if request.term().is_some_and(|term| !self.presences.compare_restores(peer, term)) {
+            return Err(failed("one of the two namenodes is from before a restore".into()));
+        }
         if !matches!(
             request,
             RaftRequest::Presence(..) | RaftRequest::Version | RaftRequest::Boot | RaftRequest::Claim { .. }

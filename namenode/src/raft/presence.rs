@@ -5,11 +5,15 @@
 //! vote and log are certainly on it. The other one remembers the highest of that, and answers with what it remembers.
 //! A node that has less than others remember of it has lost what it promised: it stops. Until it has heard enough
 //! others a starting node takes part in nothing.
+//!
+//! A namenode from before a restore stops too, and the others ignore it (section 13.5).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use dfs_meta::internal::restore_counter;
 use dfs_proto::NodeId;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -191,6 +195,8 @@ struct Inner {
     fail: FailStop,
     /// Set once: this node has been recognised, and takes part.
     recognised: watch::Sender<bool>,
+    /// The highest term that this process has had or heard.
+    newest_term: AtomicU64,
     known: Mutex<Known>,
 }
 
@@ -201,6 +207,8 @@ struct Known {
     /// What each said last, and when.
     said: BTreeMap<u64, (Presence, Instant)>,
     floor: Option<LogId>,
+    /// Why peers refuse this empty namenode, with their terms. It cannot tell at once whether they predate a restore.
+    objections: BTreeMap<u64, (u64, String)>,
     /// This namenode's disk is nearly full.
     is_short_of_space: bool,
     /// The members that get no log entries, because their disks are nearly full.
@@ -218,7 +226,8 @@ impl Presences {
         let memories = log.memories()?;
         let known = Mutex::new(Known { memories, ..Known::default() });
         let recognised = watch::channel(false).0;
-        Ok(Presences(Arc::new(Inner { own, log, state, metrics, fail, recognised, known })))
+        let newest_term = AtomicU64::new(0);
+        Ok(Presences(Arc::new(Inner { own, log, state, metrics, fail, recognised, newest_term, known })))
     }
 
     /// Whether this node takes part in votes and in the log.
@@ -310,22 +319,88 @@ impl Presences {
     /// A peer has told of itself and of what it knows of this node. Remembers the one and judges the other; the answer
     /// is the same the other way round.
     pub fn meet(&self, peer: u64, said: Presence, opinion: &Opinion) -> (Presence, Opinion) {
-        let answer = (self.tell(), self.opinion(peer, Some(said.disk)));
+        let (told, mut answer) = (self.tell(), self.opinion(peer, Some(said.disk)));
+        let term = said.vote.leader_id().term;
         self.take_in(peer, said, opinion);
-        answer
+        if self.predates_a_restore(term) {
+            // Version 0.5.0 compares no terms, and stops for this role.
+            answer.role = Role::Retired;
+        }
+        (told, answer)
     }
 
-    fn take_in(&self, peer: u64, said: Presence, opinion: &Opinion) {
-        let inner = &self.0;
-        if let Err(reason) = judge(&inner.log.durable(), inner.own.disk, opinion) {
-            inner.fail.fail(format!(
+    /// Returns whether the peer's opinion counts for the start of this namenode.
+    fn take_in(&self, peer: u64, said: Presence, opinion: &Opinion) -> bool {
+        let (inner, term) = (&self.0, said.vote.leader_id().term);
+        if !self.compare_restores(peer, term) {
+            return false;
+        }
+        let durable = inner.log.durable();
+        if let Err(reason) = judge(&durable, inner.own.disk, opinion) {
+            let reason = format!(
                 "namenode {peer} reports that {reason}; run `dfs namenode replace {}` to replace this namenode",
                 inner.own.member.name
-            ));
+            );
+            if durable.vote.is_none() && !self.is_recognised() {
+                inner.known.lock().objections.insert(peer, (term, reason));
+                return false;
+            }
+            inner.fail.fail(reason);
         }
         inner.known.lock().said.insert(peer, (said, Instant::now()));
         self.remember(peer);
         self.compare_states();
+        true
+    }
+
+    /// Returns whether no restore separates this namenode from a peer in this term. Stops this one if it is the older.
+    pub fn compare_restores(&self, peer: u64, term: u64) -> bool {
+        let own = self.0.log.durable().vote.map_or(0, |vote| vote.leader_id().term);
+        self.0.newest_term.fetch_max(own.max(term), Ordering::Relaxed);
+        if self.predates_a_restore(own) {
+            self.stop_as_outdated(&format!("namenode {peer} has been restored or recovered since"));
+            return false;
+        }
+        !self.predates_a_restore(term)
+    }
+
+    /// An empty namenode has term 0, and can join any group.
+    fn predates_a_restore(&self, term: u64) -> bool {
+        term > 0 && restore_counter::predates(term, self.0.newest_term.load(Ordering::Relaxed))
+    }
+
+    fn stop_as_outdated(&self, evidence: &str) {
+        let name = &self.0.own.member.name;
+        self.stop(format!(
+            "{name} is from before a restore or recovery, and the cluster has continued without it ({evidence}); \
+             disable this service, and replace {name} if `dfs status` still lists it"
+        ));
+    }
+
+    fn stop(&self, reason: String) {
+        if self.0.fail.reason().is_none() {
+            self.0.fail.fail(reason);
+        }
+    }
+
+    /// Why this empty namenode must not start, according to a peer that is not known to predate a restore.
+    fn objection(&self) -> Option<String> {
+        let known = self.0.known.lock();
+        known.objections.values().find(|(term, _)| !self.predates_a_restore(*term)).map(|(_, reason)| reason.clone())
+    }
+
+    /// Stops this namenode if the others refuse it. Returns whether it may continue to start.
+    fn check_refusals(&self, links: &Links, started: Instant) -> bool {
+        // An empty namenode waits until an administrator confirms its key.
+        if let Some(peer) = links.take_key_refusal().filter(|_| self.0.log.durable().last.is_some()) {
+            self.stop_as_outdated(&format!("namenode {peer} reports that a restore has disabled this key"));
+        }
+        match self.objection() {
+            Some(reason) if started.elapsed() >= PATIENCE => self.stop(reason),
+            Some(_) => return false,
+            None => {}
+        }
+        self.0.fail.reason().is_none()
     }
 
     /// Takes down what `peer` has promised by now.
@@ -389,13 +464,15 @@ impl Presences {
             let asked = links.nodes().into_iter().filter(|id| recognised || !opinions.contains_key(id));
             let answers = futures::future::join_all(asked.map(|id| self.exchange(&links, id))).await;
             opinions.extend(answers.into_iter().flatten());
-            if !recognised && self.0.fail.reason().is_none() && self.start(&links, &opinions, started).is_some() {
+            if self.check_refusals(&links, started) && !recognised && self.start(&links, &opinions, started).is_some() {
                 // These peers may have been down at the first claim.
                 if !claims.claim(opinions.keys().copied().collect()).await {
                     return;
                 }
-                info!(node = self.0.own.node, peers = opinions.len(), "membership confirmed by the group");
-                self.0.recognised.send_replace(true);
+                if self.check_refusals(&links, started) {
+                    info!(node = self.0.own.node, peers = opinions.len(), "membership confirmed by the group");
+                    self.0.recognised.send_replace(true);
+                }
             }
             if !recognised {
                 // What they said may change: whoever knew nobody may have joined a group.
@@ -438,8 +515,7 @@ impl Presences {
         match network::call(links, peer, &request, DEADLINE).await {
             Ok(RaftReply::Presence(told)) => {
                 let (said, opinion) = *told;
-                self.take_in(peer, said, &opinion);
-                Some((peer, opinion))
+                self.take_in(peer, said, &opinion).then_some((peer, opinion))
             }
             Ok(_) => {
                 warn!(peer, "unexpected reply to a membership check");

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use dfs_meta::backup::time_floor;
+use dfs_meta::internal::restore_counter;
 use dfs_proto::Timestamp;
 use dfs_proto::msg::backup::BackupManifest;
 use openraft::{CommittedLeaderId, Membership};
@@ -32,7 +32,7 @@ pub fn found_group(
     now: Timestamp,
     data_dir: &Path,
 ) -> Result<Vec<u8>, StoreError> {
-    let term = restored_term(manifest.term, now);
+    let term = restore_counter::advance(manifest.term, now);
     let last = LogId::new(CommittedLeaderId::new(term, own), manifest.log_index + 1);
     std::fs::create_dir_all(data_dir).map_err(|source| StoreError::Io { path: data_dir.to_owned(), source })?;
     LogDb::open(&data_dir.join("log"))?.write(&[
@@ -42,23 +42,4 @@ pub fn found_group(
     ])?;
     let membership = Membership::new(vec![members.keys().copied().collect()], members.clone());
     encode(&AppliedMark { last_applied: Some(last), membership: StoredMembership::new(Some(last), membership), now })
-}
-
-/// Datanodes ignore a leader whose term is lower than one that they have seen, so each restore needs a higher term than
-/// the one before. Only the time gives that. The margin over the backup's term is therefore less than a second's worth
-/// of `time_floor`: a larger one would outweigh the time if the backup is from a recently restored cluster.
-fn restored_term(backup_term: u64, now: Timestamp) -> u64 {
-    backup_term.saturating_add(1 << 20).max(time_floor(now))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn repeated_restores_of_a_backup_from_a_restored_cluster_get_rising_terms() {
-        let at = |secs: i64| Timestamp { secs: 1_800_000_000 + secs, nanos: 0 };
-        let backup_term = restored_term(7, at(0)) + 1;
-        assert!(restored_term(backup_term, at(70)) > restored_term(backup_term, at(60)) + 1000);
-    }
 }

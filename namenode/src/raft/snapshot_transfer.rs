@@ -41,7 +41,7 @@ static HASHED: Mutex<BTreeMap<TableFile, [u8; 32]>> = Mutex::new(BTreeMap::new()
 /// What is about to be sent.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SnapshotOffer {
-    vote: Vote,
+    pub(super) vote: Vote,
     meta: SnapshotMeta,
     files: Vec<OfferedFile>,
 }

@@ -1,12 +1,14 @@
-//! CONSISTENCY.md, section 11.6: one namenode goes on alone when the others are lost for good.
+//! CONSISTENCY.md, sections 11.6 and 13.5: a group continues after a recovery or a restore, without its lost namenodes.
 
 use std::fs;
 use std::io::Write;
 
+use dfs_namenode::backup::{Writer, restore};
 use dfs_proto::msg::admin::AdminRequest;
-use dfs_proto::msg::backup::BackupRequest;
+use dfs_proto::msg::backup::{BackupCursor, BackupRequest};
 use dfs_proto::msg::group::{GroupReply, GroupRequest};
 use dfs_proto::msg::meta::MetaRequest;
+use dfs_proto::version::STATE_VERSION;
 use dfs_proto::{ErrorKind, Role};
 
 use crate::request;
@@ -45,12 +47,63 @@ fn the_last_of_three_goes_on_with_everything_and_gets_new_company() {
     // One that was given up too early hears that it is none any more.
     group.restart(2);
     let reason = group.ended(2);
-    assert!(reason.contains("removed"), "{reason}");
+    assert!(reason.contains("from before a restore or recovery"), "{reason}");
     for _ in 0..2 {
         let new = group.spare(|_| {});
         assert_eq!(group.admin().group(GroupRequest::Add(group.addr(new))), Ok(GroupReply::Changed));
     }
     assert_eq!(group.admin().voters(), [1, 4, 5]);
+}
+
+fn back_up(group: &Group) -> Vec<u8> {
+    let admin = group.dfs_as(Role::Admin, 900, Default::default());
+    group.runtime.block_on(async move {
+        let manifest = admin.begin_backup("backup", "memory").await.unwrap();
+        let mut writer = Writer::new(Vec::new(), &manifest, STATE_VERSION).unwrap();
+        let mut next = Some(BackupCursor::default());
+        while let Some(from) = next {
+            let page;
+            (page, next) = admin.backup_page("backup", &from).await.unwrap();
+            if !page.rows.is_empty() {
+                writer.page(&page).unwrap();
+            }
+        }
+        writer.finish().unwrap()
+    })
+}
+
+#[test]
+fn a_namenode_that_was_left_out_of_a_restore_stops_and_the_restored_ones_continue() {
+    let mut group = Group::formed(3, |_| {});
+    let session = group.client(Role::Client, 100).open_session();
+    group.client(Role::Client, 100).mutate(request(session.session, 1), mkdir("kept")).unwrap();
+    let backup = back_up(&group);
+    until("the third namenode has metadata", || group.admin().status(2)?.cluster);
+    for index in 0..2 {
+        group.stop(index).unwrap();
+        fs::remove_dir_all(group.data_dir(index)).unwrap();
+    }
+    restore(group.config(0), &backup[..], false).unwrap();
+    let assert_stops = |group: &mut Group| {
+        let reason = group.ended(2);
+        assert!(reason.contains("nn3 is from before a restore"), "{reason}");
+    };
+
+    // It is still running when the restored namenode starts.
+    group.restart(0);
+    assert_stops(&mut group);
+    group.restart(1);
+    let names = |group: &Group| {
+        let client = group.client(Role::Client, 100);
+        client.names(client.open_session())
+    };
+    assert_eq!(names(&group), ["kept"]);
+
+    // It boots again.
+    group.restart(2);
+    assert_stops(&mut group);
+    assert_eq!(names(&group), ["kept"]);
+    (0..2).for_each(|index| group.stop(index).unwrap());
 }
 
 /// Appends a record with a wrong checksum to the newest write-ahead log of a namenode's Raft log.

@@ -1,6 +1,7 @@
 //! Backups: the pins that keep their chunks, the restore, and safe mode. `CONSISTENCY.md`, section 13.
 
 pub(crate) mod confirmation;
+pub(crate) mod counter;
 pub(crate) mod credentials;
 pub(crate) mod full;
 mod restore;

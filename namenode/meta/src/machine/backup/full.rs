@@ -7,7 +7,7 @@ use dfs_proto::chunk::replica_digest;
 use dfs_proto::msg::stripes::StripeState;
 use dfs_proto::{ChunkId, Epoch, ErrorKind, NodeId, Timestamp};
 
-use super::{PAGE, Restore, restore, time_floor};
+use super::{PAGE, Restore, counter, restore, time_floor};
 use crate::machine::ops::recover;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::{chunks, stripes};
@@ -155,8 +155,8 @@ impl Stage {
                 restore::change(tx, wanted)?;
                 // The restore gives the volumes chunks before they have recorded the forming.
                 tx.delete(rows::forming::FormedRow::key());
-                let backups = rows::backups(tx.view())?;
-                tx.put(BackupsRow::key(), &BackupsRow { pins: Vec::new(), ..backups })?;
+                let last = counter::advance(rows::backups(tx.view())?.last, wanted.time());
+                tx.put(BackupsRow::key(), &BackupsRow { last, pins: Vec::new() })?;
                 Some(Stage::Datanodes)
             }
             Stage::Datanodes => {
