@@ -10,6 +10,7 @@
 mod adopt;
 mod ahead;
 mod append;
+mod backup_number;
 mod bulk;
 mod choice;
 mod chunk_file;
@@ -344,6 +345,12 @@ impl Store {
     /// Every volume there ever was, by number.
     fn volumes(&self) -> Vec<Arc<Volume>> {
         self.volumes.read().clone()
+    }
+
+    fn usable_volumes(&self) -> Vec<Arc<Volume>> {
+        let mut volumes = self.volumes();
+        volumes.retain(|volume| volume.check().is_ok());
+        volumes
     }
 
     fn volume_of(&self, replica: &Replica) -> Arc<Volume> {

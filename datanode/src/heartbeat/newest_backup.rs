@@ -1,32 +1,53 @@
 //! Remembers the cluster's newest metadata backup, so that the restore of an older one does not invalidate it unnoticed.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use dfs_proto::internal::groups::GroupId;
 use dfs_proto::internal::{AddedReply, AddedRequest, Call, KnownBackup};
 use dfs_rpc::{Connection, RpcError, call};
+use tokio::time::Instant;
 use tracing::warn;
 
 use super::CALL_DEADLINE;
 use crate::credentials::replace_file;
 use crate::node::Node;
 
+/// A volume can lack the backup's number because it was full or came later.
+const RECORD_EVERY: Duration = Duration::from_secs(30);
+
 /// Reports the remembered backup to the leader, and remembers the leader's newest one instead.
 pub async fn exchange(node: &Node, group: GroupId, leader: &Connection) -> Result<(), RpcError> {
     let newest = &node.newest_backups[group.index()];
     let known = newest.known.lock().clone();
-    let reply = call(leader, &AddedRequest::NewestBackup(known.clone()).framed(), CALL_DEADLINE).await?;
-    if let AddedReply::NewestBackup { backup, in_safe_mode: false } = reply
-        && backup != known
-    {
+    let AddedReply::NewestBackup { backup, in_safe_mode } = report(leader, known.clone()).await? else { return Ok(()) };
+    if in_safe_mode {
+        let number = node.store.blocking(move |store| store.backup_number(group)).await.unwrap_or(0);
+        if number > known.map_or(0, |known| known.number) {
+            report(leader, Some(KnownBackup { number, name: String::new(), location: String::new() })).await?;
+        }
+        return Ok(());
+    }
+    let has_changed = backup != known;
+    if newest.is_record_due(has_changed) {
+        let (store, number) = (node.store.clone(), backup.as_ref().map_or(0, |backup| backup.number));
+        tokio::spawn(async move { _ = store.blocking(move |store| store.record_backup_number(group, number)).await });
+    }
+    if has_changed {
         newest.store(backup);
     }
     Ok(())
 }
 
+async fn report(leader: &Connection, backup: Option<KnownBackup>) -> Result<AddedReply, RpcError> {
+    call(leader, &AddedRequest::NewestBackup(backup).framed(), CALL_DEADLINE).await
+}
+
 pub struct NewestBackup {
     path: PathBuf,
     known: parking_lot::Mutex<Option<KnownBackup>>,
+    /// When the volumes last got the number.
+    recorded: parking_lot::Mutex<Option<Instant>>,
 }
 
 impl NewestBackup {
@@ -42,7 +63,17 @@ impl NewestBackup {
                 location: lines.next()?.into(),
             })
         });
-        NewestBackup { path, known: known.into() }
+        NewestBackup { path, known: known.into(), recorded: None.into() }
+    }
+
+    /// If so, the next record is due after `RECORD_EVERY`.
+    fn is_record_due(&self, has_changed: bool) -> bool {
+        let mut recorded = self.recorded.lock();
+        let is_due = has_changed || recorded.is_none_or(|at| at.elapsed() >= RECORD_EVERY);
+        if is_due {
+            *recorded = Some(Instant::now());
+        }
+        is_due
     }
 
     /// A heartbeat must not wait for the disk.

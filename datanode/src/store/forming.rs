@@ -1,8 +1,8 @@
 //! `VOLUME/FORMING`: which forming of the cluster a volume's chunks belong to. A cluster that was formed again has the
 //! same ID and keys, and would delete them. `namenode/CONSISTENCY.md`, section 11.7.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use dfs_proto::Timestamp;
@@ -45,8 +45,7 @@ impl Store {
     pub fn join(&self, cluster: Forming) -> Result<bool, ForeignVolume> {
         // No volume is added meanwhile.
         let _register = self.register.lock();
-        let mut volumes = self.volumes();
-        volumes.retain(|volume| volume.is_in_use() && volume.check().is_ok());
+        let volumes = self.usable_volumes();
         volumes.iter().try_for_each(|volume| require_belonging(volume, cluster))?;
         *self.forming.lock() = Some(cluster);
         Ok(volumes.iter().filter(|volume| !record(volume, cluster)).count() == 0)
@@ -93,14 +92,7 @@ fn record(volume: &Volume, cluster: Forming) -> bool {
     let known = read(volume.path()).filter(|known| known.at == cluster.at);
     let is_finalized = cluster.is_finalized || known.is_some_and(|known| known.is_finalized);
     let record = Record { is_finalized, at: cluster.at };
-    let write = || {
-        let new = volume.path().join(format!("{NAME}.new"));
-        let mut file = File::create(&new)?;
-        file.write_all(toml::to_string(&record).map_err(io::Error::other)?.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&new, volume.path().join(NAME))?;
-        sync_dir(volume.path())
-    };
+    let write = || volume.replace_file(NAME, &toml::to_string(&record).map_err(io::Error::other)?);
     let path = volume.path().display();
     known == Some(record) || write().inspect_err(|error| warn!(volume = %path, %error, "cannot write {NAME}")).is_ok()
 }

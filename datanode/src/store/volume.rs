@@ -1,7 +1,7 @@
 //! One volume: its folders, its room, its trash, and the latch that a disk error throws.
 
 use std::fs::{self, File, Permissions};
-use std::io;
+use std::io::{self, Write};
 use std::os::unix::fs::{DirEntryExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -225,6 +225,16 @@ impl Volume {
             None => Ok(()),
             Some(reason) => Err(StoreError::VolumeFailed { path: self.path.clone(), reason }),
         }
+    }
+
+    /// Atomically and durably replaces a small file at the top of the volume.
+    pub fn replace_file(&self, name: &str, text: &str) -> io::Result<()> {
+        let new = self.path.join(format!("{name}.new"));
+        let mut file = File::create(&new)?;
+        file.write_all(text.as_bytes())?;
+        file.sync_all()?;
+        fs::rename(&new, self.path.join(name))?;
+        sync_dir(&self.path)
     }
 
     /// Whether it is one of the node's volumes at all, working or not.

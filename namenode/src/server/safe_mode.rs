@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use dfs_meta::backup::{self, BackupCommand, Finding};
-use dfs_meta::internal::Effects;
+use dfs_meta::internal::{Effects, restore_counter};
 use dfs_meta::rows::{self, ChunkRow};
 use dfs_meta::{Body, reconcile};
 use dfs_proto::internal::{AddedReply, KnownBackup};
-use dfs_proto::msg::backup::SafeMode;
+use dfs_proto::msg::backup::{FULL_BACKUP_MARK, SafeMode};
 use dfs_proto::msg::meta::{Op, Query};
 use dfs_proto::msg::node::ReplicaReport;
 use dfs_proto::{ChunkId, ErrorKind, NodeId, WireError};
@@ -33,17 +33,19 @@ pub fn status(namenode: &Namenode) -> Result<Option<SafeMode>, WireError> {
 pub async fn newest_backup(namenode: &Namenode, reported: Option<KnownBackup>) -> Result<AddedReply, WireError> {
     namenode.leading()?;
     namenode.read_barrier().await?;
-    let (backups, in_safe_mode) = (namenode.read(rows::backups)?, namenode.in_safe_mode());
-    let backup = if in_safe_mode {
+    let (backups, safe_mode) = (namenode.read(rows::backups)?, namenode.read(rows::safe_mode)?);
+    let backup = if let Some(state) = &safe_mode {
         let mut newest = namenode.term.newer_backup.lock();
-        let newer = reported.filter(|known| known.number > backups.last);
+        let is_full_restore = state.backup.contains(FULL_BACKUP_MARK);
+        let newer = reported.and_then(|known| restore_counter::lacking(backups.last, is_full_restore, known));
         *newest = newest.take().into_iter().chain(newer).max_by_key(|known| known.number);
         newest.clone()
     } else {
         let pin = backups.pins.into_iter().rfind(rows::Pin::is_complete);
         pin.map(|pin| KnownBackup { number: pin.number, name: pin.name, location: pin.location })
+            .or_else(|| restore_counter::without_backups(backups.last))
     };
-    Ok(AddedReply::NewestBackup { backup, in_safe_mode })
+    Ok(AddedReply::NewestBackup { backup, in_safe_mode: safe_mode.is_some() })
 }
 
 /// Removes the backups before the restored one that need a chunk which no datanode has reported. The lost cluster may

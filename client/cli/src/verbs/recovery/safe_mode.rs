@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use dfs_client::internal::ask_leader;
 use dfs_client::internal::groups::group_of;
 use dfs_client::{Dfs, Options};
-use dfs_proto::internal::{AddedReply, AddedRequest};
+use dfs_proto::internal::{AddedReply, AddedRequest, KnownBackup};
 use dfs_proto::msg::admin::{Liveness, ProblemKind};
 use dfs_proto::msg::backup::{FULL_BACKUP_MARK, SafeMode};
 use dfs_proto::{InodeId, NodeId};
@@ -169,19 +169,27 @@ async fn check_complete(dfs: &Dfs, state: &SafeMode, names: &NodeNames) -> Resul
     Ok(())
 }
 
-/// Describes a backup that the datanodes know and the restored state lacks.
-async fn newer_backup(dfs: &Dfs) -> Result<Option<String>> {
+/// The backup that the datanodes know and the restored state lacks. Without a name it stands for a full restore.
+async fn lacking(dfs: &Dfs) -> Result<Option<KnownBackup>> {
     match ask_leader(dfs, AddedRequest::NewestBackup(None)).await? {
-        AddedReply::NewestBackup { backup: Some(newer), in_safe_mode: true } => {
-            Ok(Some(format!("{} was written to {}", newer.name.escape_debug(), newer.location.escape_debug())))
-        }
+        AddedReply::NewestBackup { backup, in_safe_mode: true } => Ok(backup),
         _ => Ok(None),
     }
 }
 
-/// Whether the restored metadata backup is older than the last full restore. `newer_backup` cannot tell, because it
-/// compares backup numbers, which a full restore sets back.
+/// Describes a newer backup than the restored one.
+async fn newer_backup(dfs: &Dfs) -> Result<Option<String>> {
+    let newer = lacking(dfs).await?.filter(|newer| !newer.name.is_empty());
+    Ok(newer.map(|newer| format!("{} was written to {}", newer.name.escape_debug(), newer.location.escape_debug())))
+}
+
+/// Whether the restored metadata is older than the last full restore.
 async fn predates_full_restore(dfs: &Dfs, state: &SafeMode) -> Result<bool> {
+    Ok(predates_by_time(dfs, state).await? || lacking(dfs).await?.is_some_and(|newer| newer.name.is_empty()))
+}
+
+/// A full restore by version 0.5.0 has advanced no restore counter, and has left only its time.
+async fn predates_by_time(dfs: &Dfs, state: &SafeMode) -> Result<bool> {
     // A quorum recovery has no backup, and a full backup is always older than its own restore.
     if state.backup.is_empty() || state.backup.contains(FULL_BACKUP_MARK) {
         return Ok(false);

@@ -92,7 +92,6 @@ dfs cluster confirm laptop
 prints '^file' dfs --cluster laptop/cluster.toml ls /
 
 echo "== A backup from before a full restore needs --discard-newer (at $SECONDS s)"
-# Both metadata backups have the same number, so the leader does not consider the second one newer.
 dfs safe-mode wait
 refused 1 'predates a full restore' dfs safe-mode leave
 refused 1 'predates a full restore' dfs safe-mode leave --force
