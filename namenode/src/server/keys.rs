@@ -76,6 +76,8 @@ fn rule(request: &MetaRequest) -> Rule {
             | AdminRequest::Keys(
                 KeyRequest::Scope | KeyRequest::Refresh { .. } | KeyRequest::CheckIn { .. } | KeyRequest::Expiring,
             ) => Rule::Allowed,
+            // The answer has only the datanodes, which the status lists too.
+            AdminRequest::Keys(KeyRequest::Revoked) => Rule::Allowed,
             AdminRequest::FileInfo { inode } | AdminRequest::FileInfoPage { inode, .. } => Rule::Reaches(*inode),
             AdminRequest::Stripes(StripeRequest::Status) => Rule::Allowed,
             AdminRequest::Stripes(StripeRequest::OfChunks { inode, .. }) => Rule::Reaches(*inode),
@@ -170,7 +172,14 @@ pub async fn answer(namenode: &Arc<Namenode>, peer: PeerIdentity, request: KeyRe
         KeyRequest::List { from } => {
             namenode.read(|view| rows::key_infos(view, from, KEY_PAGE_MAX)).map(KeyReply::Page)
         }
-        KeyRequest::Revoked => namenode.read(rows::revoked).map(KeyReply::Revoked),
+        KeyRequest::Revoked => {
+            let mut revoked = namenode.read(rows::revoked)?;
+            if is_restricted(peer.id) {
+                let datanodes = namenode.read(rows::datanodes)?;
+                revoked.retain(|id| datanodes.iter().any(|(node, _)| node == id));
+            }
+            Ok(KeyReply::Revoked(revoked))
+        }
         KeyRequest::Scope => namenode.read(|view| scope::of_key(view, peer.id))?.map(KeyReply::Scope),
         KeyRequest::Addresses => Ok(KeyReply::Addresses(namenode.sessions.addresses(CLIENTS_MAX))),
         KeyRequest::Refresh { expires, revoked_digest } => {

@@ -108,7 +108,7 @@ impl Holder {
         let unit = if matches!(self.role(), Role::Client | Role::Admin) { String::new() } else { read(&self.unit())? };
         let mut files = Files { certificate: read(path)?, config: read(&self.config())?, unit };
         let present = certified_key(&files.certificate);
-        let is_disabled = restore.is_some_and(|it| it.is_full && certified_ms(&files.certificate) < it.cutoff_ms);
+        let is_disabled = restore.is_some_and(|it| certified_ms(&files.certificate) < it.cutoff_ms);
         if present.as_deref() == Some(key) && !is_disabled {
             return Ok(files);
         }

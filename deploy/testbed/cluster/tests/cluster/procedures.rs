@@ -56,6 +56,16 @@ fn a_restore_returns_every_file_of_the_backup() {
 }
 
 #[test]
+fn a_machine_that_was_left_out_of_a_restore_disturbs_no_other() {
+    run("left_out.sh");
+}
+
+#[test]
+fn the_volumes_show_that_a_metadata_backup_predates_a_full_restore() {
+    run("outdated_backup.sh");
+}
+
+#[test]
 fn a_datanode_behind_a_firewall_gets_no_data_and_commands_name_its_port() {
     run("firewall.sh");
 }

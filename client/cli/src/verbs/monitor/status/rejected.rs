@@ -25,7 +25,7 @@ pub async fn ask(dfs: &Dfs, status: &Status, cluster_file: &Path) -> Rejected {
     let revoked = revoked.ok().and_then(Result::ok).unwrap_or_default();
     let keys = keys.ok().and_then(Result::ok).unwrap_or(ConfirmedKeys::ALL);
     let stored = match Layout::of(None, cluster_file) {
-        Ok(layout) if keys.nodes.cutoff_ms > 0 => certificates::find(&layout.dir, cluster),
+        Ok(layout) if keys.nodes != ConfirmedKeys::ALL.nodes => certificates::find(&layout.dir, cluster),
         _ => Vec::new(),
     };
     let certified_ms = stored.iter().map(|it| (it.certificate.identity.id, it.certified_ms())).collect();
@@ -42,10 +42,12 @@ pub fn find(
     let is_admitted = |node: NodeId| certified_ms.get(&node).map(|ms| keys.nodes.admits(node, *ms));
     // In a copy of the directory from before the restore, the restored nodes have disabled keys too.
     let is_current = is_admitted(status.from) == Some(true);
+    let newest_ms = certified_ms.values().copied().max().unwrap_or(0);
     let mut rejected = Rejected::new();
     for node in absent(status) {
-        // Only a node that was restored or confirmed has its own cutoff.
-        let is_left_out = is_current && is_admitted(node) == Some(false) && !keys.nodes.cutoffs_ms.contains_key(&node);
+        // A cutoff after all certificates of the directory belongs to a new key that the directory lacks.
+        let has_new_key = keys.nodes.cutoffs_ms.get(&node).is_some_and(|cutoff_ms| *cutoff_ms > newest_ms);
+        let is_left_out = is_current && is_admitted(node) == Some(false) && !has_new_key;
         // The revocation of a namenode has no effect while it is a member.
         if revoked.contains(&node) && status.datanodes.iter().any(|it| it.node == node) {
             rejected.insert(node, "its key is revoked");

@@ -241,9 +241,11 @@ async fn invite(context: &Context, layout: &Layout, args: &Args, source: Source)
         last_full::record(layout, started_ms)?;
     } else {
         let rekeyed = durable::load::<Record>(&path)?.map(|record| record.rekeyed).unwrap_or_default();
-        let mut nodes = holders::nodes(layout, &config);
+        let (mut nodes, mut left_out) = (holders::nodes(layout, &config), holders::nodes(layout, &config));
         nodes.retain(|node| invited.contains(&node.id()));
+        left_out.retain(|node| args.without.contains(&node.machine));
         Box::pin(old_keys::disable(context, &config, &nodes, rekeyed)).await;
+        Box::pin(old_keys::disable_left_out(context, &config, &left_out, started_ms)).await;
     }
     fs::remove_file(&path).map_err(|error| Failure::local(&path, &error))
 }

@@ -402,7 +402,7 @@ fn admin(Scene { at, .. }: &Scene) -> Rows<AdminRequest> {
             Any: Expiring,
             Never: Register(key),
             Never: List { from: NodeId(0) },
-            Never: Revoked,
+            Any: Revoked,
             Never: Publish(Renewal { id: NODE, expires: TIME, pem: text() }),
             Never: Addresses,
             Any: CheckIn { expires: None, revoked_digest: 0, generations: Generations::FIRST },

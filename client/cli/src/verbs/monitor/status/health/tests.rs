@@ -132,6 +132,10 @@ fn the_advice_for_a_node_with_a_rejected_key_is_to_remove_or_replace_it() {
     assert_eq!(advice(&[], &keys, &[(1, 49), (2, 49), (102, 49)]), start, "an outdated directory");
     keys.nodes.cutoffs_ms.insert(NodeId(2), 60);
     assert_eq!(advice(&[], &keys, &[(1, 50), (2, 50)]), start, "a later restore gave it a new key");
+
+    keys.nodes.cutoff_ms = 0;
+    keys.nodes.cutoffs_ms.extend([(NodeId(1), 61), (NodeId(102), 60)]);
+    assert_eq!(advice(&[], &keys, &[(1, 61), (2, 50), (102, 50)]), [replace, remove], "a metadata restore");
 }
 
 #[test]
