@@ -347,12 +347,6 @@ impl Store {
         self.volumes.read().clone()
     }
 
-    fn usable_volumes(&self) -> Vec<Arc<Volume>> {
-        let mut volumes = self.volumes();
-        volumes.retain(|volume| volume.check().is_ok());
-        volumes
-    }
-
     fn volume_of(&self, replica: &Replica) -> Arc<Volume> {
         self.volumes.read()[replica.volume].clone()
     }

@@ -12,11 +12,11 @@ use super::volume::Volume;
 impl Store {
     /// The highest number on the usable volumes, or 0.
     pub fn backup_number(&self, group: GroupId) -> u64 {
-        self.usable_volumes().iter().map(|volume| read(volume, group)).max().unwrap_or(0)
+        self.working_volumes().map(|volume| read(&volume, group)).max().unwrap_or(0)
     }
 
     pub fn record_backup_number(&self, group: GroupId, number: u64) {
-        for volume in self.usable_volumes().iter().filter(|volume| read(volume, group) != number) {
+        for volume in self.working_volumes().filter(|volume| read(volume, group) != number) {
             if let Err(error) = volume.replace_file(&name(group), &format!("{number}\n")) {
                 warn!(volume = %volume.path().display(), %error, "cannot save the number of the newest backup");
             }

@@ -45,7 +45,7 @@ impl Store {
     pub fn join(&self, cluster: Forming) -> Result<bool, ForeignVolume> {
         // No volume is added meanwhile.
         let _register = self.register.lock();
-        let volumes = self.usable_volumes();
+        let volumes: Vec<_> = self.working_volumes().collect();
         volumes.iter().try_for_each(|volume| require_belonging(volume, cluster))?;
         *self.forming.lock() = Some(cluster);
         Ok(volumes.iter().filter(|volume| !record(volume, cluster)).count() == 0)

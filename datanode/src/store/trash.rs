@@ -106,7 +106,7 @@ impl Store {
         self.working_volumes().map(|volume| (volume.path().to_owned(), volume.incoming_dir())).collect()
     }
 
-    fn working_volumes(&self) -> impl Iterator<Item = Arc<Volume>> {
+    pub(super) fn working_volumes(&self) -> impl Iterator<Item = Arc<Volume>> {
         self.volumes().into_iter().filter(|volume| volume.check().is_ok())
     }
 }
