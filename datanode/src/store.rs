@@ -10,6 +10,7 @@
 mod adopt;
 mod ahead;
 mod append;
+mod backup_number;
 mod bulk;
 mod choice;
 mod chunk_file;
