@@ -13,7 +13,7 @@ pub use restore::restore;
 pub mod internal {
     pub use dfs_meta::internal::full_backup::{Census, Homes, Stored};
 
-    pub use super::file::resume;
+    pub use super::file::{Reader, resume};
     pub use super::full::{Catalog, Export};
     pub use super::restore::{KeyPolicy, KeyState, Restored, restore_onto};
 }

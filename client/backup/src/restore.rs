@@ -5,9 +5,10 @@ use std::sync::atomic::Ordering;
 
 use dfs_client::Result;
 use dfs_datanode::internal::Import;
-use dfs_namenode::backup::internal::{Homes, KeyPolicy, Restored, restore_onto};
+use dfs_namenode::backup::internal::{Homes, KeyPolicy, Reader, Restored, restore_onto};
 use dfs_proto::NodeId;
 use dfs_proto::internal::groups::GroupId;
+use dfs_proto::msg::group::NamenodeAddr;
 use dfs_rpc::internal::encryption::Encryption;
 use futures::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
@@ -44,6 +45,17 @@ fn require_among(node: NodeId, nodes: &[NodeId], what: &str) -> Result<()> {
 }
 
 impl Repository {
+    /// The voting namenodes of one metadata group. The start of its metadata has them in every format.
+    #[doc(hidden)]
+    pub async fn namenodes(
+        &self,
+        manifest: &Manifest,
+        group: GroupId,
+        identity: &Identity,
+    ) -> Result<Vec<NamenodeAddr>> {
+        self.with_metadata(manifest, group, identity, |input| Ok(Reader::new(input)?.manifest.namenodes)).await
+    }
+
     /// Returns the names of the other namenodes, which must start empty. Unlike the commands, this disables no key, so
     /// the caller must repeat every revocation since the backup.
     pub async fn restore_namenode(

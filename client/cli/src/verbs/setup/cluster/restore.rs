@@ -4,7 +4,7 @@ mod last_full;
 mod old_keys;
 mod source;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -189,8 +189,11 @@ async fn invite(context: &Context, layout: &Layout, args: &Args, source: Source)
     let (mut namenodes, mut seeds) = (Vec::new(), Vec::new());
     for part in source.parts {
         let members = choose_namenodes(&part, &nodes, args.alone)?;
-        for node in part.config.namenodes.iter().filter(|node| !members.contains(&node.id)) {
-            context.out.warning(format!("{} is not restored, and must never run with its old data", node.name));
+        let mut others: BTreeMap<_, _> = part.config.namenodes.iter().map(|node| (node.id, &node.name)).collect();
+        others.extend(part.namenodes.iter().map(|node| (node.node, &node.name)));
+        others.retain(|id, _| !members.contains(id));
+        for name in others.values() {
+            context.out.warning(format!("{name} is not restored, and must never run with its old data"));
         }
         invitation.backups.extend(part.file.map(|file| (members[0], file)));
         seeds.push(members[0]);
@@ -251,16 +254,20 @@ async fn invite(context: &Context, layout: &Layout, args: &Args, source: Source)
 /// Never empty. The first one reads the backup.
 fn choose_namenodes(part: &Part, nodes: &[Holder], alone: bool) -> Result<Vec<NodeId>> {
     let is_current = |id: &NodeId| part.config.namenodes.iter().any(|node| node.id == *id);
+    let is_member = |id: &NodeId| part.namenodes.iter().any(|node| node.node == *id);
     let current = nodes.iter().map(Holder::id).filter(is_current);
     let (chosen, needed): (Vec<_>, _) = match alone {
         true => (current.take(1).collect(), 1),
-        false => (current.filter(|id| part.namenodes.contains(id)).collect(), part.namenodes.len() / 2 + 1),
+        false => (current.filter(is_member).collect(), part.namenodes.len() / 2 + 1),
     };
     if chosen.len() < needed {
         let (left, all, group) = (chosen.len(), part.namenodes.len(), group_of(&part.config));
+        let absent = part.namenodes.iter().filter(|node| !chosen.contains(&node.node));
+        let absent: Vec<_> = absent.map(|node| format!("{} at {}", node.name, node.addr.ip())).collect();
         return Err(Failure::usage(format!(
             "metadata group {group} needs a majority of the backup's namenodes, but has {left} of {all}"
         ))
+        .cause(format!("these are in --without, or newer than the cluster's directory: {}", absent.join(", ")))
         .hint(match nodes.iter().any(|node| is_current(&node.id())) {
             true => "restore one namenode with --alone, and add others afterwards",
             false => "give another machine the address of one of them, and leave that out of --without",

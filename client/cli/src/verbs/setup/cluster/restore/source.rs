@@ -7,6 +7,7 @@ use dfs_backup::{Depth, Location, Progress};
 use dfs_client::ClusterConfig;
 use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::backup::BackupManifest;
+use dfs_proto::msg::group::NamenodeAddr;
 use dfs_proto::{NodeId, Timestamp};
 
 use crate::context::{Context, load_config};
@@ -29,7 +30,8 @@ pub struct Source {
 /// The backup of one metadata group.
 pub struct Part {
     pub config: ClusterConfig,
-    pub namenodes: Vec<NodeId>,
+    /// The voters at the time of the backup. The cluster's directory may be older or newer.
+    pub namenodes: Vec<NamenodeAddr>,
     /// Of a metadata backup.
     pub file: Option<File>,
 }
@@ -73,7 +75,11 @@ impl Source {
         let mut parts = Vec::new();
         for group in manifest.metadata_groups() {
             let config = config_of(context, group, &manifest.cluster)?;
-            parts.push(Part { namenodes: config.namenodes.iter().map(|node| node.id).collect(), config, file: None });
+            parts.push(Part {
+                namenodes: repository.namenodes(&manifest, group, &identity).await?,
+                config,
+                file: None,
+            });
         }
         full::warn_of_gaps(context, &manifest);
         context.out.note(format!("The backup has {}.", full::contents(&manifest)));
@@ -91,7 +97,7 @@ impl Part {
     fn open(context: &Context, path: &Path, manifest: &BackupManifest) -> Result<Part> {
         Ok(Part {
             config: config_of(context, parts::group_of(manifest), &manifest.cluster.to_string())?,
-            namenodes: manifest.namenodes.iter().map(|node| node.node).collect(),
+            namenodes: manifest.namenodes.clone(),
             file: Some(File::open(path).map_err(|error| Failure::local(path, &error))?),
         })
     }
