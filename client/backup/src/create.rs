@@ -1,6 +1,7 @@
 //! A run of a backup: `FORMAT.md`, sections 2 and 3.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -9,9 +10,9 @@ use dfs_client::internal::groups::{handle, handles};
 use dfs_client::internal::{ClusterTime, junctions};
 use dfs_client::{Dfs, ErrorKind, Result};
 use dfs_namenode::backup::internal::Stored;
-use dfs_proto::ClusterId;
 use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::backup::BackupManifest;
+use dfs_proto::{ClusterId, NodeId};
 use futures::future::join_all;
 use futures::{StreamExt, TryStreamExt, stream};
 use tracing::{info, warn};
@@ -40,6 +41,12 @@ impl Pinned {
     #[doc(hidden)]
     pub fn with_authority(mut self, generation: Option<u32>) -> Pinned {
         self.manifest.authority = generation;
+        self
+    }
+
+    #[doc(hidden)]
+    pub fn with_disks(mut self, disks: BTreeMap<NodeId, Vec<PathBuf>>) -> Pinned {
+        self.manifest.disks = disks;
         self
     }
 }

@@ -85,5 +85,6 @@ pub fn manifest(groups: &[Exported]) -> Manifest {
         other_groups,
         namenodes: groups.iter().flat_map(|it| &it.begun.namenodes).map(|member| member.node).collect(),
         authority: None,
+        disks: BTreeMap::new(),
     }
 }

@@ -1,6 +1,7 @@
 //! Keys, indexes and manifests: `FORMAT.md`, section 1.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 
 use dfs_client::Result;
 use dfs_proto::internal::groups::GroupId;
@@ -67,6 +68,10 @@ pub struct Manifest {
     /// The generation of the oldest certificate authority that the writer trusted.
     #[doc(hidden)]
     pub authority: Option<u32>,
+    /// The mount points of the data disks, for each datanode that had reported them.
+    #[doc(hidden)]
+    #[serde(default)]
+    pub disks: BTreeMap<NodeId, Vec<PathBuf>>,
 }
 
 #[derive(Clone, Serialize, Deserialize, Default, Debug)]

@@ -51,6 +51,7 @@ async fn back_up(lock: &Lock, name: &str, groups: &[u64]) -> Result<Manifest> {
         other_groups: BTreeMap::new(),
         namenodes: Vec::new(),
         authority: None,
+        disks: BTreeMap::new(),
     };
     lock.commit(&manifest).await.map(|()| manifest)
 }

@@ -6,6 +6,7 @@ mod certificates;
 mod cluster_status;
 mod context;
 mod datanode_trash;
+mod disk_list;
 mod durable;
 mod error;
 mod global;

@@ -21,9 +21,10 @@ use super::messages::{Files, Grant, Offer, Offered, Refusal, Reply, RepositoryAc
 use super::ticket::Ticket;
 use super::token::Token;
 use crate::context::Context;
+use crate::disk_list::DiskList;
 use crate::error::{Failure, Result};
 use crate::local::layout::Layout;
-use crate::text::escape;
+use crate::text::{escape, quote_path};
 use crate::units::{self, TypedDuration};
 
 const PORT: u16 = 9892;
@@ -64,6 +65,7 @@ pub struct Invitation {
     /// The metadata backup for each seed of the restore.
     pub backups: BTreeMap<NodeId, File>,
     pub repository: Option<RepositoryAccess>,
+    pub disks: DiskList,
 }
 
 /// What differs between the commands that invite machines.
@@ -140,12 +142,17 @@ impl Invitation {
         for (machine, holders) in self.machines.clone() {
             let token = Token { secret: rand::random(), roots: acceptor.roots_hash(), expires_s, addr };
             let offer = Offer { machine, is_claimed: false, holders, restore: self.restore.clone() };
-            announce(context, &offer, &token)?;
+            announce(context, &offer, &token, &self.disks)?;
             invited.push(Invited { ticket: Ticket::new(&token.secret), offer });
         }
         context.out.flush()?;
-        if self.restore.as_ref().is_none_or(|restore| restore.is_full) && self.has_new_datanode() {
-            context.out.note("Add each machine's data disks after its token, such as /mnt/disk1 /mnt/disk2.");
+        if self.lacks_disks() {
+            context.out.note(match &self.restore {
+                Some(restore) if !restore.is_full => {
+                    "On a reinstalled machine, add the datanode's disks to the command, such as /mnt/disk1 /mnt/disk2."
+                }
+                _ => "Add each machine's data disks to its command, such as /mnt/disk1 /mnt/disk2.",
+            });
         }
         let span = units::span(validity.as_secs());
         context.out.note(format!("Each token works once, within {span}. Keep this command running."));
@@ -156,8 +163,10 @@ impl Invitation {
         served
     }
 
-    fn has_new_datanode(&self) -> bool {
-        self.machines.values().flatten().any(|it| it.identity.role == Role::Datanode && it.required_key.is_none())
+    /// Whether the administrator must supply the disks of a datanode.
+    fn lacks_disks(&self) -> bool {
+        let is_new = |it: &&Offered| it.identity.role == Role::Datanode && it.required_key.is_none();
+        self.machines.values().flatten().filter(is_new).any(|it| !self.disks.contains_key(&it.identity.id))
     }
 }
 
@@ -176,20 +185,29 @@ async fn bind(typed: Option<SocketAddr>, namenode: SocketAddr) -> Result<(TcpLis
     bound.map_err(|error| Failure::io(format!("cannot listen at {addr}"), &error).hint(HINT))
 }
 
-fn announce(context: &Context, offer: &Offer, token: &Token) -> Result {
+fn announce(context: &Context, offer: &Offer, token: &Token, disks: &DiskList) -> Result {
+    let disks: Vec<_> = offer.holders.iter().filter_map(|holder| disks.get(&holder.identity.id)).flatten().collect();
     let nodes = offer.holders.iter().filter(|holder| holder.place.is_some());
     let nodes: Vec<_> = nodes.map(|holder| holder.name.as_str()).collect();
     if context.out.json {
         let expires = units::utc_time(Timestamp { secs: token.expires_s.into(), nanos: 0 });
         return context.out.object(json!({
             "event": "invited", "machine": offer.machine, "nodes": nodes, "token": token.to_string(), "expires": expires,
+            "disks": disks,
         }));
     }
     context.out.say(match nodes.is_empty() {
         true => format!("On the client, for the key {}:", escape(&offer.machine)),
         false => format!("On {}, as root, for {}:", escape(&offer.machine), escape(&nodes.join(", "))),
     })?;
-    context.out.line(format!("  dfs join {token}"))
+    if offer.restore.is_none() {
+        return context.out.line(format!("  dfs join {token}"));
+    }
+    // This token opens a backup, so it must stay out of `ps`, the shell's history and the log of sudo.
+    let words: Vec<_> =
+        ["dfs join -".to_owned()].into_iter().chain(disks.iter().map(|disk| quote_path(disk))).collect();
+    context.out.line(format!("  {}", words.join(" ")))?;
+    context.out.line(format!("  Enter this token: {token}"))
 }
 
 impl<I: Issuer> Server<'_, I> {

@@ -8,7 +8,7 @@ mod plan;
 mod restore;
 mod systemd;
 
-use std::io::{BufRead, Read};
+use std::io::{BufRead, IsTerminal, Read};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -46,6 +46,12 @@ pub struct Args {
     /// Mount points of the datanode's disks; it stores its data in DISK/dfs
     #[arg(value_name = "DISK")]
     disks: Vec<PathBuf>,
+    /// Accept a DISK that is only a directory on the system disk
+    #[arg(long)]
+    system_disk: bool,
+    /// In the restore of a metadata backup, set up a datanode whose data is lost
+    #[arg(long)]
+    without_data: bool,
     /// Directory for a client's key, or with --no-service for the nodes; default for a client: /etc/dfs for root, and
     /// ~/.config/dfs for other users
     #[arg(long)]
@@ -100,6 +106,9 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
 }
 
 async fn read_token() -> Result<String> {
+    if std::io::stdin().is_terminal() {
+        crate::output::tell("Token: ");
+    }
     let line = tokio::task::spawn_blocking(|| std::io::stdin().lock().take(TOKEN_BYTES_MAX).lines().next()).await;
     let line = line.ok().flatten().transpose().map_err(|error| Failure::io("cannot read the token", &error))?;
     Ok(line.unwrap_or_default())

@@ -101,7 +101,7 @@ dfs -q cluster add 10.0.0.3 >/dev/null
 dfs cluster invite 10.0.0.3 >invited &
 eventually grep 'dfs join ' invited
 mkdir -p /srv/disk
-dfs join "$(sed -n 's/^ *dfs join //p' invited)" /srv/disk
+dfs join "$(sed -n 's/^ *dfs join //p' invited)" /srv/disk --system-disk
 wait $!
 dfs cluster form
 systemctl -q is-enabled dfs-dn3

@@ -93,6 +93,11 @@ pub async fn run(context: &Context, dir: &Path, keep: Option<u32>, resume: bool,
             written => break written?,
         }
     };
+    if group_of(&first.config).is_first()
+        && let Err(failure) = crate::disk_list::save(&first.dfs, &first.dir, config.cluster).await
+    {
+        context.out.warning(format!("cannot record the datanodes' disks for a restore: {failure}"));
+    }
     for (part, manifest) in parts.into_iter().zip(manifests) {
         conclude(context, part, manifest, keep).await?;
     }

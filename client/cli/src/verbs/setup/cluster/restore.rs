@@ -2,6 +2,7 @@
 
 mod last_full;
 mod old_keys;
+mod outcome;
 mod source;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,12 +11,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use dfs_client::internal::groups::group_of;
-use dfs_client::{ClusterConfig, Dfs, NodeAddr, Options};
+use dfs_client::{ClusterConfig, Dfs, Options};
 use dfs_proto::msg::backup::SafeMode;
 use dfs_proto::{NodeId, Role};
 use dfs_rpc::internal::joining::certified_key;
 use serde::{Deserialize, Serialize};
 
+use self::outcome::Outcome;
 use self::source::{Part, Source};
 use crate::context::{Context, load_config};
 use crate::error::{Exit, Failure, Result};
@@ -23,6 +25,7 @@ use crate::invitation::holders::{self, Holder};
 use crate::invitation::messages::{Files, Restore};
 use crate::invitation::server::{Flags, Invitation, Issuer, Known};
 use crate::local::layout::{Layout, Member};
+use crate::node_names::NodeNames;
 use crate::verbs::recovery::backup::full::restore::warn_of_keys;
 use crate::verbs::recovery::safe_mode;
 use crate::{durable, groups, machines};
@@ -52,6 +55,9 @@ pub struct Args {
     /// Machines that are gone and will never start again; the others take their data from a full backup
     #[arg(long, value_name = "MACHINE", value_delimiter = ',')]
     without: Vec<String>,
+    /// Machines without a namenode that have lost their system disk but kept their data disks; they get tokens too
+    #[arg(long, value_name = "MACHINE", value_delimiter = ',', conflicts_with = "identity")]
+    reinstalled: Vec<String>,
     /// Restore only the first remaining namenode, and retire the others, which you must disable
     #[arg(long)]
     alone: bool,
@@ -62,9 +68,8 @@ pub struct Args {
     flags: Flags,
 }
 
-/// After this time the command names the datanodes that have not reported, and leaves the rest to `dfs safe-mode wait`.
+/// After this time the command stops waiting for the datanodes that have not reported.
 const REPORT_WAIT: Duration = Duration::from_secs(120);
-const POLL: Duration = Duration::from_millis(250);
 const RECORD: &str = "restore.json";
 
 /// Lets a repeated command continue the same restore.
@@ -109,7 +114,8 @@ pub async fn run(context: &Context, args: Args) -> Result {
         None => Source::metadata(context, &args.backup).await?,
     };
     let layout = super::of_machines(context)?;
-    let (record, mut restored, mut running) = (layout.dir.join(RECORD), Vec::new(), Vec::new());
+    let is_unfinished = durable::load::<Record>(&layout.dir.join(RECORD))?.is_some_and(|it| !it.namenodes.is_empty());
+    let (mut restored, mut running) = (Vec::new(), Vec::new());
     let states = futures::future::join_all(source.parts.iter().map(|part| ask_safe_mode(&part.config))).await;
     for (part, state) in std::mem::take(&mut source.parts).into_iter().zip(states) {
         let is_needed = match state {
@@ -117,7 +123,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
                 running.push(group_of(&part.config));
                 continue;
             }
-            Ok(Some(state)) => state.backup != source.name || record.exists(),
+            Ok(Some(state)) => state.backup != source.name || is_unfinished,
             Err(failure) if failure.exit == Exit::Temporary => true,
             Err(failure) => return Err(failure),
         };
@@ -137,19 +143,30 @@ pub async fn run(context: &Context, args: Args) -> Result {
     for group in running {
         context.out.warning(format!("metadata group {group} is running, so it is not restored"));
     }
-    if !source.parts.is_empty() {
+    if !source.parts.is_empty() || !args.reinstalled.is_empty() {
         if let Some(taken) = source.taken.filter(|_| !args.before_full_restore) {
             last_full::require_before(&layout, taken)?;
         }
         invite(context, &layout, &args, source).await?;
     }
-    let mut removed = load_config(&layout.cluster_toml())?.datanodes;
-    removed.retain(|node| node.addr == machines::NOWHERE);
+    let first = load_config(&layout.cluster_toml())?;
+    let removed: Vec<_> = first.datanodes.iter().filter(|node| node.addr == machines::NOWHERE).collect();
+    let left_out = holders::nodes(&layout, &first).into_iter().filter(|node| args.without.contains(&node.machine));
+    let absent: Vec<_> = left_out.map(|node| node.id()).chain(removed.iter().map(|node| node.id)).collect();
+    let mut outcomes = Vec::new();
     context.out.note("Waiting for the datanodes' reports ...");
     for config in &restored {
-        await_reports(context, config, &removed).await.map_err(|failure| {
-            failure.hint("check `journalctl -u 'dfs-*'` on the namenodes' machines, then run `dfs safe-mode wait`")
+        let outcome = Box::pin(Outcome::of(config, &absent)).await.map_err(|failure| {
+            failure.hint("check `journalctl -u 'dfs-*'` on the namenodes' machines, then repeat this command")
         })?;
+        for node in removed.iter().filter(|node| outcome.unreported.contains(&node.id)) {
+            context.out.warning(format!(
+                "{} was removed after the backup, so it will not report; check `dfs fsck`, run \
+                 `dfs safe-mode leave --force`, and remove it again",
+                node.name
+            ));
+        }
+        outcomes.push(outcome);
         let of_group = context.for_group(config.clone());
         Box::pin(safe_mode::run(&of_group, safe_mode::Args::default())).await?;
         of_group.out.flush()?;
@@ -160,7 +177,8 @@ pub async fn run(context: &Context, args: Args) -> Result {
     }
     context.out.note("S3 access keys stay disabled until you confirm them; see `dfs s3 key list`");
     context.out.note("back up the cluster's directory again: renewals need the certificates in it");
-    Ok(())
+    let names = NodeNames::new(&first);
+    outcomes.iter().try_for_each(|outcome| outcome.require_data(&names, args.identity.is_some()))
 }
 
 fn own_key(config: &ClusterConfig) -> Result<NodeId> {
@@ -178,14 +196,16 @@ async fn invite(context: &Context, layout: &Layout, args: &Args, source: Source)
     let config = load_config(&layout.cluster_toml())?;
     let mut nodes = holders::nodes(layout, &config);
     let cutoff_ms = old_keys::cutoff_ms(&nodes);
-    if let Some(name) = args.without.iter().find(|name| nodes.iter().all(|node| node.machine != **name)) {
+    if let Some(name) =
+        args.without.iter().chain(&args.reinstalled).find(|name| nodes.iter().all(|node| node.machine != **name))
+    {
         return Err(Failure::usage(format!("the cluster's directory has no machine `{name}`")));
     }
     let is_removed = |id| config.datanodes.iter().any(|node| node.id == id && node.addr == machines::NOWHERE);
     nodes.retain(|node| !args.without.contains(&node.machine) && !is_removed(node.id()));
 
     let is_full = source.repository.is_some();
-    let mut invitation = Invitation { repository: source.repository, ..Invitation::default() };
+    let mut invitation = Invitation { repository: source.repository, disks: source.disks, ..Invitation::default() };
     let (mut namenodes, mut seeds) = (Vec::new(), Vec::new());
     for part in source.parts {
         let members = choose_namenodes(&part, &nodes, args.alone)?;
@@ -203,7 +223,9 @@ async fn invite(context: &Context, layout: &Layout, args: &Args, source: Source)
     let hosts: Vec<_> = nodes.iter().filter(|it| namenodes.contains(&it.id())).map(|it| it.machine.clone()).collect();
     nodes.retain(|node| match node.role() {
         Role::Namenode => namenodes.contains(&node.id()),
-        _ => is_full || hosts.contains(&node.machine),
+        // A machine that was prepared and never joined may not exist.
+        _ if is_full => node.has_joined() || source.datanodes.contains(&node.id()),
+        _ => hosts.contains(&node.machine) || args.reinstalled.contains(&node.machine),
     });
     let without: Vec<_> = source.datanodes.into_iter().filter(|id| nodes.iter().all(|node| node.id() != *id)).collect();
     for node in without.iter().copied().filter_map(Member::of_node) {
@@ -274,24 +296,4 @@ fn choose_namenodes(part: &Part, nodes: &[Holder], alone: bool) -> Result<Vec<No
         }));
     }
     Ok(chosen)
-}
-
-/// Fails only if the group elects no leader.
-async fn await_reports(context: &Context, config: &ClusterConfig, removed: &[NodeAddr]) -> Result {
-    let dfs = Dfs::connect(config, Options { op_deadline: REPORT_WAIT, ..Options::default() }).await?;
-    let start = tokio::time::Instant::now();
-    while let Some(SafeMode { unreported, .. }) = dfs.safe_mode().await? {
-        let gone: Vec<_> = removed.iter().filter(|node| unreported.contains(&node.id)).collect();
-        if gone.len() == unreported.len() || start.elapsed() >= REPORT_WAIT {
-            for NodeAddr { name, .. } in gone {
-                context.out.warning(format!(
-                    "{name} was removed after the backup, so it will not report; check `dfs fsck`, run \
-                     `dfs safe-mode leave --force`, and remove it again"
-                ));
-            }
-            break;
-        }
-        tokio::time::sleep(POLL).await;
-    }
-    Ok(())
 }

@@ -6,11 +6,14 @@ use std::path::{Path, PathBuf};
 
 use dfs_datanode::internal::is_on_system_disk;
 use dfs_proto::PeerIdentity;
+use dfs_rpc::internal::identity_of;
 use dfs_rpc::{Home, HomeError};
 
 use crate::context::Context;
 use crate::error::{Failure, Result};
+use crate::local::mounts::mounted_at;
 use crate::role;
+use crate::text::quote_path;
 
 pub fn is_identified(dir: &Path) -> bool {
     dir.join("IDENTITY").exists()
@@ -25,7 +28,7 @@ pub fn is_empty(dir: &Path) -> Result<bool> {
 }
 
 /// `DISK/dfs` for each disk, or the path itself if it already is a volume.
-pub fn volumes(disks: &[PathBuf]) -> Result<Vec<PathBuf>> {
+pub fn volumes(disks: &[PathBuf], allows_system_disk: bool) -> Result<Vec<PathBuf>> {
     let mut volumes: Vec<PathBuf> = Vec::new();
     for typed in disks {
         let disk = typed.canonicalize().map_err(|error| Failure::local(typed, &error))?;
@@ -33,30 +36,70 @@ pub fn volumes(disks: &[PathBuf]) -> Result<Vec<PathBuf>> {
             return Err(Failure::usage(format!("{} is not a directory with a UTF-8 name", typed.display()))
                 .hint("format and mount the disk, and give its mount point"));
         }
-        let volume = if is_identified(&disk) { disk } else { disk.join("dfs") };
+        let volume = if is_identified(&disk) { disk.clone() } else { disk.join("dfs") };
         if volumes.iter().any(|other| other.starts_with(&volume) || volume.starts_with(other)) {
             return Err(Failure::usage(format!("{} is given twice, or lies in another volume", typed.display())));
+        }
+        if !allows_system_disk && is_empty(&volume)? && is_on_system_disk(&volume) && mounted_at(&disk)?.is_none() {
+            return Err(Failure::usage(format!("no disk is mounted at {}", typed.display()))
+                .hint("mount it and repeat the command, or pass --system-disk to store the data on the system disk"));
         }
         volumes.push(volume);
     }
     Ok(volumes)
 }
 
-/// A volume must be empty, or belong to `returning`.
-pub fn check(volume: &Path, returning: Option<PeerIdentity>, is_service: bool) -> Result {
+/// What a new volume of a node must satisfy.
+#[derive(Clone, Copy)]
+pub struct Rules {
+    pub node: PeerIdentity,
+    /// The volume may have data of this node.
+    pub may_return: bool,
+    pub is_full_restore: bool,
+    pub is_service: bool,
+}
+
+pub fn check(volume: &Path, Rules { node, may_return, is_full_restore, is_service }: Rules) -> Result {
     // An encrypted volume that is locked counts as damaged until the datanode unlocks it.
-    let is_own = |node| matches!(Home::open(volume, node), Ok(_) | Err(HomeError::Damaged { .. }));
-    if !is_empty(volume)? && !returning.is_some_and(is_own) {
-        return Err(Failure::failed(format!("{} is not empty", volume.display()))
-            .hint("keep its contents, and leave this disk out; `dfs volume add` can add it later"));
+    let has_returned = || may_return && matches!(Home::open(volume, node), Ok(_) | Err(HomeError::Damaged { .. }));
+    if !is_empty(volume)? && !has_returned() {
+        let (path, is_of_cluster) =
+            (quote_path(volume), identity_of(volume).is_ok_and(|(owner, _)| owner.cluster == node.cluster));
+        return Err(Failure::failed(format!("{} is not empty", volume.display())).hint(if is_full_restore {
+            format!("a full restore needs empty volumes: rename {path}, and delete it when the restore has succeeded")
+        } else if is_of_cluster {
+            format!("it is a volume of this cluster: join without this disk, then run `dfs volume add NODE {path}`")
+        } else {
+            format!("rename {path} or move it away, and repeat the command")
+        }));
     }
     let is_closed =
         |dir: &&Path| fs::metadata(dir).is_ok_and(|it| (it.uid(), it.gid(), it.mode() & 0o001) == (0, 0, 0));
     match volume.ancestors().skip(1).find(is_closed).filter(|_| is_service) {
         Some(dir) => Err(Failure::failed(format!("the user dfs cannot enter {}", dir.display()))
-            .hint(format!("run `chmod o+x {}`", crate::text::quote_path(dir)))),
+            .hint(format!("run `chmod o+x {}`", quote_path(dir)))),
         None => Ok(()),
     }
+}
+
+/// A volume that the datanode has used cannot be empty, unless another disk is mounted in its place.
+pub fn require_contents(volume: &Path, node: &str) -> Result {
+    if !is_empty(volume)? {
+        return Ok(());
+    }
+    Err(Failure::failed(format!("{} is a volume of {node}, but its contents are gone", volume.display()))
+        .hint("mount its disk; for a new disk, leave it out here, and run `dfs volume replace`"))
+}
+
+/// Refuses to start a datanode empty when the restored metadata expects its chunks.
+pub fn require_data(directories: &[PathBuf], node: &str) -> Result {
+    for dir in directories {
+        if !is_empty(dir)? {
+            return Ok(());
+        }
+    }
+    Err(Failure::usage(format!("a metadata backup has no file data, and the command found no data of {node}"))
+        .hint("mount the datanode's disks, and add them to the command; if they are lost, pass --without-data"))
 }
 
 /// Without volumes, the data goes into the node's directory.
@@ -70,7 +113,7 @@ pub fn warn(context: &Context, volumes: &[PathBuf], node_dir: &Path) {
     let device = |path: &PathBuf| path.ancestors().find_map(|dir| fs::metadata(dir).ok()).map(|found| found.dev());
     for (at, volume) in volumes.iter().enumerate() {
         if is_on_system_disk(volume) {
-            context.out.warning(format!("{} is on the system disk; is its own disk mounted?", volume.display()));
+            context.out.warning(format!("{} is on the system disk", volume.display()));
         } else if let Some(other) = volumes[..at].iter().find(|other| device(other) == device(volume)) {
             context.out.warning(format!("{} and {} are on the same file system", other.display(), volume.display()));
         }

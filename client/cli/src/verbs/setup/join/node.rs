@@ -57,17 +57,27 @@ impl Node {
                 }
             })?;
         let is_configured = config.exists() && (!is_datanode || next != Action::Fill || disks::is_identified(&data));
-        let mut volumes = if is_datanode { disks::volumes(&args.disks)? } else { Vec::new() };
+        let mut volumes = if is_datanode { disks::volumes(&args.disks, args.system_disk)? } else { Vec::new() };
+        let is_full_restore = offer.restore.as_ref().is_some_and(|restore| restore.is_full);
+        let rules = disks::Rules { node: identity, may_return: false, is_full_restore, is_service: !args.no_service };
         if is_datanode && !is_configured {
             if volumes.is_empty() && config.exists() {
                 volumes = disks::load(&config)?.volumes;
             }
-            let may_return = is_installed || offer.restore.as_ref().is_some_and(|restore| !restore.is_full);
-            volumes.iter().try_for_each(|it| disks::check(it, may_return.then_some(identity), !args.no_service))?;
+            let keeps_data = offer.restore.is_some() && !is_full_restore;
+            let rules = disks::Rules { may_return: is_installed || keeps_data, ..rules };
+            volumes.iter().try_for_each(|it| disks::check(it, rules))?;
+            if keeps_data && !args.without_data {
+                disks::require_data(&[vec![data], volumes.clone()].concat(), &name)?;
+            }
             disks::warn(context, &volumes, &own.dir);
         } else if !volumes.is_empty() {
             let present = disks::load(&config)?;
             let used = dfs_datanode::directories(&present).unwrap_or_else(|_| present.volume_dirs());
+            let used: Vec<_> = used.into_iter().map(|dir| dir.canonicalize().unwrap_or(dir)).collect();
+            if next != Action::Fill {
+                volumes.iter().filter(|it| used.contains(*it)).try_for_each(|it| disks::require_contents(it, &name))?;
+            }
             volumes.retain(|volume| !used.contains(volume));
             if let Some(new) = volumes.first() {
                 // A restore may have filled the first disks, and no datanode runs that could add one.
@@ -75,7 +85,7 @@ impl Node {
                     return Err(Failure::usage(format!("{name} is already set up without {}", new.display()))
                         .hint("leave this disk out, and add it with `dfs volume add`"));
                 }
-                volumes.iter().try_for_each(|it| disks::check(it, None, !args.no_service))?;
+                volumes.iter().try_for_each(|it| disks::check(it, rules))?;
                 volumes.splice(..0, present.volume_dirs());
                 disks::warn(context, &volumes, &own.dir);
             }

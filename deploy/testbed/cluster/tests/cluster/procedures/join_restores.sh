@@ -44,7 +44,7 @@ interrupt
 invite cluster restore offsite.toml -i backup.key --without 10.0.0.1
 test "$(tokens | cut -d' ' -f1)" = 10.0.0.4
 ssh 10.0.0.4 mkdir /mnt/further
-join_all /mnt /mnt/further
+join_all /mnt /mnt/further --system-disk
 grep -q 'dfs cluster confirm' "$SITE/invited"
 eventually prints /mnt/further/dfs dfs volume list dn4
 eventually prints 'nn1 cannot rejoin, because a restore left it out' dfs status

@@ -46,12 +46,16 @@ invite() {
 }
 
 # Prints a line with each invited machine and its token.
-tokens() { sed -En '/^On /{N;s/^On (the client, for the key )?([^,:]+).*dfs join/\2/p}' "$SITE/invited"; }
+tokens() { sed -En 's/^On (the client, for the key )?([^,:]+).*/\2/p; s/^  .* (dfs1[^ ]+)$/\1/p' "$SITE/invited" | paste -d' ' - -; }
 token() { tokens | awk -v machine="$1" '$1 == machine { print $2 }'; }
+printed_command() { sed -n "/^On $1,/{n;s/^ *//p}" "$SITE/invited"; }
 
-# join_on MACHINE [DISK...]: installs the program, and uses the machine's token.
+# join_on MACHINE [ARGUMENT...]: installs the program, and uses the machine's token. Without arguments, it runs the
+# printed command.
 join_on() {
-    ssh "$1" "test -e /usr/local/bin/dfs || ln -s /run/program/dfs /usr/local/bin/; dfs join $(token "$1") ${*:2}"
+    local command="dfs join - ${*:2}"
+    if [ $# = 1 ]; then command=$(printed_command "$1"); fi
+    ssh "$1" "test -e /usr/local/bin/dfs || ln -s /run/program/dfs /usr/local/bin/; $command" <<<"$(token "$1")"
 }
 
 # join_all [DISK...]: uses all tokens at once, and waits for the command that printed them.

@@ -9,6 +9,7 @@ use serde_json::json;
 
 use super::{Limit, Repo, keys, progress};
 use crate::context::Context;
+use crate::disk_list::{self, DiskList};
 use crate::error::{Failure, Result};
 use crate::{groups, units};
 
@@ -50,7 +51,11 @@ async fn back_up(context: &Context, args: &Args, lock: &Lock, dfs: &Dfs, config:
     let counts = Progress::default();
     let work = async {
         let pinned = lock.begin(dfs, config.cluster).await?.with_authority(keys::oldest_authority(config));
-        lock.finish(dfs, pinned, args.verify, &counts).await
+        let disks = disk_list::ask(dfs).await.unwrap_or_else(|failure| {
+            context.out.warning(format!("cannot record the datanodes' disks for a restore: {failure}"));
+            DiskList::new()
+        });
+        lock.finish(dfs, pinned.with_disks(disks), args.verify, &counts).await
     };
     let manifest = progress::show(context, &counts, work).await?;
     let uploaded_bytes = counts.transferred_bytes.load(Ordering::Relaxed);

@@ -11,6 +11,7 @@ use dfs_proto::msg::group::NamenodeAddr;
 use dfs_proto::{NodeId, Timestamp};
 
 use crate::context::{Context, load_config};
+use crate::disk_list::{self, DiskList};
 use crate::error::{Failure, Result};
 use crate::invitation::holders::read;
 use crate::invitation::messages::RepositoryAccess;
@@ -24,6 +25,7 @@ pub struct Source {
     pub parts: Vec<Part>,
     /// Of a full backup.
     pub datanodes: Vec<NodeId>,
+    pub disks: DiskList,
     pub repository: Option<RepositoryAccess>,
 }
 
@@ -56,7 +58,18 @@ impl Source {
                 parts.push(Part::open(context, &path, &manifest)?);
             }
         }
-        Ok(Source { name: manifest.name, taken: Some(manifest.taken), parts, datanodes: Vec::new(), repository: None })
+        let disks = disk_list::load(&path.with_file_name(""), manifest.cluster).unwrap_or_else(|failure| {
+            context.out.warning(format!("cannot read the list of the datanodes' disks: {failure}"));
+            DiskList::new()
+        });
+        Ok(Source {
+            name: manifest.name,
+            taken: Some(manifest.taken),
+            parts,
+            datanodes: Vec::new(),
+            disks,
+            repository: None,
+        })
     }
 
     pub async fn full(context: &Context, file: &Path, key: &Path, name: Option<&str>) -> Result<Source> {
@@ -89,7 +102,14 @@ impl Source {
         };
         let access =
             RepositoryAccess { config: read(&file)?, dir: file.with_file_name(""), identity: secret, s3_roots };
-        Ok(Source { name: manifest.name, taken: None, parts, datanodes: manifest.datanodes, repository: Some(access) })
+        Ok(Source {
+            name: manifest.name,
+            taken: None,
+            parts,
+            datanodes: manifest.datanodes,
+            disks: manifest.disks,
+            repository: Some(access),
+        })
     }
 }
 
