@@ -1,11 +1,14 @@
 //! Encryption with age. Writing needs only public keys.
 
+use std::cell::Cell;
 use std::io::{Read, Write};
+use std::iter;
 use std::path::Path;
 use std::sync::Arc;
 
 use age::secrecy::ExposeSecret;
-use age::x25519;
+use age::{DecryptError, x25519};
+use age_core::format::{FileKey, Stanza};
 use bytes::Bytes;
 use dfs_client::{Error, ErrorKind, Result};
 
@@ -43,9 +46,20 @@ impl Recipients {
     }
 }
 
-/// Secret keys.
+/// Opens one object. The format of age calls it the file key.
+pub type ObjectKey = [u8; 16];
+
+/// Secret keys, or a way to ask their holder.
 #[derive(Clone)]
-pub struct Identity(Arc<[x25519::Identity]>);
+pub struct Identity(Keys);
+
+#[derive(Clone)]
+enum Keys {
+    Secret(Arc<[x25519::Identity]>),
+    Remote(Arc<AskForKey>),
+}
+
+type AskForKey = dyn Fn(&[u8]) -> Option<ObjectKey> + Send + Sync;
 
 impl Identity {
     /// Returns the text of a new identity file, and its public key.
@@ -63,20 +77,64 @@ impl Identity {
         let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
         let keys: Option<Arc<[_]>> = lines.map(|line| line.parse().ok()).collect();
         let wrong = || invalid("an identity file must hold X25519 secret keys, which begin with `AGE-SECRET-KEY-1`");
-        keys.filter(|keys| !keys.is_empty()).map(Identity).ok_or_else(wrong)
+        keys.filter(|keys| !keys.is_empty()).map(|keys| Identity(Keys::Secret(keys))).ok_or_else(wrong)
+    }
+
+    /// `ask` gets the start of an object, and runs on a thread that may block.
+    #[doc(hidden)]
+    pub fn remote(ask: impl Fn(&[u8]) -> Option<ObjectKey> + Send + Sync + 'static) -> Identity {
+        Identity(Keys::Remote(Arc::new(ask)))
+    }
+
+    /// Needs only the start of the object.
+    pub(crate) fn object_key(&self, stored: &[u8]) -> Result<ObjectKey> {
+        let header = &stored[..stored.len().min(HEADER_BYTES)];
+        let keys = match &self.0 {
+            Keys::Secret(keys) => keys,
+            Keys::Remote(ask) => return ask(header).ok_or_else(|| failed("cannot get the key of an object")),
+        };
+        let recorder = Recorder { keys, found: Cell::new(None) };
+        let opened = age::Decryptor::new_buffered(header).and_then(|file| file.decrypt(iter::once(&recorder as _)));
+        let error = opened.err().unwrap_or(DecryptError::NoMatchingKeys);
+        recorder.found.get().ok_or_else(|| undecryptable(error))
     }
 
     pub(crate) fn decrypt(&self, stored: &[u8]) -> Result<Bytes> {
-        let keys = self.0.iter().map(|key| key as _);
-        let mut reader =
-            age::Decryptor::new_buffered(stored).and_then(|file| file.decrypt(keys)).map_err(|error| match error {
-                age::DecryptError::NoMatchingKeys => {
-                    Error::new(ErrorKind::AccessDenied, "the identity is not among the repository's recipients")
-                }
-                error => damaged(format!("cannot decrypt an object: {error}")),
-            })?;
+        let key = Known(self.object_key(stored)?);
+        let opened = age::Decryptor::new_buffered(stored).and_then(|file| file.decrypt(iter::once(&key as _)));
+        let mut reader = opened.map_err(undecryptable)?;
         let mut plain = Vec::with_capacity(stored.len());
         reader.read_to_end(&mut plain).map_err(|error| damaged(format!("cannot decrypt an object: {error}")))?;
         Ok(plain.into())
+    }
+}
+
+fn undecryptable(error: DecryptError) -> Error {
+    match error {
+        DecryptError::NoMatchingKeys => {
+            Error::new(ErrorKind::AccessDenied, "the identity is not among the repository's recipients")
+        }
+        error => damaged(format!("cannot decrypt an object: {error}")),
+    }
+}
+
+/// Keeps the key that it finds, because age does not return it.
+struct Recorder<'a> {
+    keys: &'a [x25519::Identity],
+    found: Cell<Option<ObjectKey>>,
+}
+
+impl age::Identity for Recorder<'_> {
+    fn unwrap_stanza(&self, stanza: &Stanza) -> Option<std::result::Result<FileKey, DecryptError>> {
+        let unwrapped = self.keys.iter().find_map(|key| age::Identity::unwrap_stanza(key, stanza))?;
+        Some(unwrapped.inspect(|key| self.found.set(Some(*key.expose_secret()))))
+    }
+}
+
+struct Known(ObjectKey);
+
+impl age::Identity for Known {
+    fn unwrap_stanza(&self, _: &Stanza) -> Option<std::result::Result<FileKey, DecryptError>> {
+        Some(Ok(FileKey::new(Box::new(self.0))))
     }
 }

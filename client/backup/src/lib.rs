@@ -5,7 +5,7 @@
 //! * `config`, `format`, `names`, `crypto`, `signature`: the settings, the stored formats, the encryption and the signatures.
 //! * `store`, `repository`, `lock`: objects, their verification, and the exclusion of writers.
 //! * `create`, `prune`, `verify`, `restore`, `archive`, `keys`: the commands. `export` stores the metadata of a run,
-//!   and `chunk_list` has its chunks.
+//!   and `chunk_list` has its chunks. `key_service` opens single objects for the machines of a restore.
 
 mod archive;
 mod chunk_list;
@@ -14,6 +14,7 @@ mod create;
 mod crypto;
 mod export;
 mod format;
+mod key_service;
 mod keys;
 mod lock;
 mod names;
@@ -51,6 +52,8 @@ pub use verify::Depth;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::config::{Access, SigningSecret};
+    pub use crate::crypto::ObjectKey;
+    pub use crate::key_service::KeyService;
     pub use crate::restore::Seed;
 }
 

@@ -241,3 +241,26 @@ fn a_bucket_needs_an_endpoint_and_credentials_and_errors_hide_the_secret() {
         assert!(message.contains(reason) && !message.contains("hush"), "{message}");
     }
 }
+
+#[tokio::test]
+async fn the_machines_of_a_restore_can_read_the_backup_but_no_saved_keys() {
+    let (dir, (secret, public)) = (tempfile::tempdir().unwrap(), Identity::generate());
+    let config = Config { recipients: vec![Identity::generate().1, public], ..folder(&dir) };
+    Repository::init(&config, CLUSTER).await.unwrap();
+    let (repository, identity) = (Repository::open(&config, None).await.unwrap(), Identity::parse(&secret).unwrap());
+    for archive in ["older", "newer"] {
+        repository.save_keys(CLUSTER, None, archive.into()).await.unwrap();
+    }
+    let rows = bytes::Bytes::from(vec![7; 100_000]);
+    let part = repository.write_encrypted(METADATA, "a_0", vec![rows.clone()]).await.unwrap();
+
+    let service = internal::KeyService::new(&repository, identity.clone()).await.unwrap();
+    let machine = Identity::remote(move |header| service.object_key(header).ok());
+    assert_eq!(repository.read_encrypted(&part, &machine).await.unwrap(), rows);
+    let archives = repository.named(format::KEYS).await.unwrap();
+    assert_eq!(archives.len(), 2);
+    for (_, key) in archives {
+        repository.read_encrypted(&key, &identity).await.unwrap();
+        assert!(repository.read_encrypted(&key, &machine).await.unwrap_err().message.contains("cannot get the key"));
+    }
+}

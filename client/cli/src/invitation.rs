@@ -5,6 +5,7 @@ pub mod holders;
 mod listener;
 pub mod messages;
 mod networks;
+mod possession;
 pub mod server;
 mod ticket;
 pub mod token;

@@ -35,6 +35,11 @@ impl Caller {
         self.proof = blake3::derive_key("dfs 2026 join proof", &material);
     }
 
+    /// Signs the claim with one of the keys given to [`Caller::prove_with`].
+    pub fn sign(&self, private_key: &str) -> Result<Vec<u8>> {
+        super::possession::sign(private_key, &self.token.secret, &self.proof)
+    }
+
     pub async fn call(&mut self, step: Step) -> Result<Reply> {
         let (request, was_open) =
             (Request { secret: self.token.secret, proof: self.proof, step }, self.channel.is_some());
@@ -58,7 +63,7 @@ impl Caller {
         };
         timeout(REPLY_DEADLINE, channel.send(&codec::encode(request).map_err(io::Error::other)?)).await??;
         let reply = codec::decode(&timeout(REPLY_DEADLINE, channel.receive()).await??).map_err(io::Error::other)?;
-        self.channel = matches!(reply, Reply::Backup(_)).then_some(channel);
+        self.channel = reply.keeps_connection().then_some(channel);
         Ok(reply)
     }
 

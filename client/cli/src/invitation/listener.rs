@@ -15,6 +15,8 @@ use super::messages::{Reply, Request};
 
 /// Each can buffer a frame of 1 MiB. Further ones wait in the kernel's backlog.
 const CONNECTIONS_MAX: usize = 128;
+/// On one connection, so that the machines of a large restore take turns. `dfs join` connects again at once.
+const REQUESTS_MAX: usize = 64;
 /// Short, so that a silent peer frees its place. `dfs join` connects again after a pause.
 const IDLE: Duration = Duration::from_secs(5);
 /// Enough for a full frame on a slow link.
@@ -68,16 +70,17 @@ async fn converse(
     calls: mpsc::Sender<Call>,
 ) -> io::Result<()> {
     let (mut channel, mut patience) = (timeout(IDLE, acceptor.accept(stream)).await??, IDLE);
-    loop {
+    for _ in 0..REQUESTS_MAX {
         let request = codec::decode(&timeout(patience, channel.receive()).await??).map_err(io::Error::other)?;
         let (reply, answer) = oneshot::channel();
         // If the server has ended, the next line fails.
         let _ = calls.send(Call { request, peer, reply }).await;
         let reply = answer.await.map_err(io::Error::other)?;
         timeout(SEND_DEADLINE, channel.send(&codec::encode(&reply).map_err(io::Error::other)?)).await??;
-        if !matches!(reply, Reply::Backup(_)) {
+        if !reply.keeps_connection() {
             return Ok(());
         }
         patience = SEND_DEADLINE;
     }
+    Ok(())
 }

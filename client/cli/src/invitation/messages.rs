@@ -1,8 +1,10 @@
-//! The requests of `dfs join` and their replies: `JOIN.md`, section 3. A change here needs a new prefix for tokens.
+//! The requests of `dfs join` and their replies: `JOIN.md`, section 3. Add variants only at the end, because
+//! the other side may run an older version.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use dfs_backup::internal::ObjectKey;
 use dfs_proto::{NodeId, PeerIdentity};
 use serde::{Deserialize, Serialize};
 
@@ -30,6 +32,13 @@ pub enum Step {
     /// The machine's nodes are filled, and none of its earlier namenodes runs.
     Ready,
     Done,
+    /// As `Claim`, with a signature by each key.
+    SignedClaim {
+        keys: Vec<Vec<u8>>,
+        signatures: Vec<Vec<u8>>,
+    },
+    /// The start of an encrypted object of a full backup.
+    OpenObject(Vec<u8>),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -42,6 +51,14 @@ pub enum Reply {
     /// The machines with namenodes that are not ready yet.
     WaitFor(Vec<String>),
     Done,
+    ObjectKey(ObjectKey),
+}
+
+impl Reply {
+    /// Whether the connection stays open, because more requests of the same kind follow.
+    pub fn keeps_connection(&self) -> bool {
+        matches!(self, Reply::Backup(_) | Reply::ObjectKey(_))
+    }
 }
 
 #[derive(Serialize, Deserialize, PartialEq, Eq, Debug)]
@@ -58,6 +75,12 @@ pub struct Offer {
     pub is_claimed: bool,
     pub holders: Vec<Offered>,
     pub restore: Option<Restore>,
+}
+
+impl Offer {
+    pub fn is_full_restore(&self) -> bool {
+        self.restore.as_ref().is_some_and(|restore| restore.is_full)
+    }
 }
 
 /// A node or a client key.
@@ -112,12 +135,14 @@ pub struct Files {
     pub unit: String,
 }
 
-/// The contents of the files that open a full backup.
+/// What a machine needs to download a full backup. It can neither decrypt nor sign objects with this.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct RepositoryAccess {
+    /// The repository's file, without `signing_secret`.
     pub config: String,
     /// Where the relative paths in `config` begin.
     pub dir: PathBuf,
-    pub identity: String,
+    /// The key of the manifest. Its hash covers the whole backup, so the machine needs no signatures.
+    pub manifest: String,
     pub s3_roots: Option<String>,
 }

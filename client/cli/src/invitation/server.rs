@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
+use dfs_backup::internal::KeyService;
 use dfs_client::ClusterConfig;
 use dfs_proto::limits::CONTROL_FRAME_MAX;
 use dfs_proto::{NodeId, Role, Timestamp};
@@ -18,6 +19,7 @@ use tokio::net::TcpListener;
 use super::holders::Holder;
 use super::listener::{Call, Listener};
 use super::messages::{Files, Grant, Offer, Offered, Refusal, Reply, RepositoryAccess, Request, Restore, Step};
+use super::possession;
 use super::ticket::Ticket;
 use super::token::Token;
 use crate::context::Context;
@@ -65,6 +67,8 @@ pub struct Invitation {
     /// The metadata backup for each seed of the restore.
     pub backups: BTreeMap<NodeId, File>,
     pub repository: Option<RepositoryAccess>,
+    /// Opens the objects of a full backup.
+    pub key_service: Option<KeyService>,
     pub disks: DiskList,
 }
 
@@ -153,6 +157,9 @@ impl Invitation {
                 }
                 _ => "Add each machine's data disks to its command, such as /mnt/disk1 /mnt/disk2.",
             });
+        }
+        if self.repository.is_some() {
+            context.out.note("Each token opens the whole backup, and reveals any S3 credentials of its repository.");
         }
         let span = units::span(validity.as_secs());
         context.out.note(format!("Each token works once, within {span}. Keep this command running."));
@@ -249,12 +256,12 @@ impl<I: Issuer> Server<'_, I> {
         else {
             return Ok(Reply::Refused(Refusal::Unknown));
         };
-        if let Err(refusal) = ticket.admit(&request, has_expired) {
+        if let Err(refusal) = ticket.admit(&request, has_expired).and_then(|()| possession::check(offer, &request)) {
             return Ok(Reply::Refused(refusal));
         }
         match request.step {
             Step::Describe => Ok(Reply::Offer(offer.clone())),
-            Step::Claim(keys) => {
+            Step::Claim(keys) | Step::SignedClaim { keys, .. } => {
                 let fits =
                     |(holder, key): (&Offered, &Vec<u8>)| holder.required_key.as_ref().is_none_or(|it| it == key);
                 if keys.len() != offer.holders.len() || !offer.holders.iter().zip(&keys).all(fits) {
@@ -285,6 +292,11 @@ impl<I: Issuer> Server<'_, I> {
                     file.read_at(&mut bytes, offset).map_err(|error| Failure::io("cannot read the backup", &error))?;
                 bytes.truncate(len);
                 Ok(Reply::Backup(bytes))
+            }
+            Step::OpenObject(header) => {
+                let service = self.invitation.key_service.as_ref();
+                let service = service.ok_or_else(|| Failure::failed("this token does not give access to a backup"))?;
+                Ok(Reply::ObjectKey(service.object_key(&header)?))
             }
             Step::Ready => {
                 ticket.is_ready = true;

@@ -33,7 +33,7 @@ impl Ticket {
         match (self.claimant, &request.step) {
             _ if self.is_done => Err(Refusal::Used),
             (None, _) if has_expired => Err(Refusal::Expired),
-            (_, Step::Describe) | (None, Step::Claim(_)) => Ok(()),
+            (_, Step::Describe) | (None, Step::Claim(_) | Step::SignedClaim { .. }) => Ok(()),
             (None, _) => Err(Refusal::Failed("the token has not been claimed".to_owned())),
             (Some(claimant), _) if claimant == blake3::hash(&request.proof) => Ok(()),
             (Some(_), _) => Err(Refusal::Used),

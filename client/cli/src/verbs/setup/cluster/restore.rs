@@ -205,7 +205,12 @@ async fn invite(context: &Context, layout: &Layout, args: &Args, source: Source)
     nodes.retain(|node| !args.without.contains(&node.machine) && !is_removed(node.id()));
 
     let is_full = source.repository.is_some();
-    let mut invitation = Invitation { repository: source.repository, disks: source.disks, ..Invitation::default() };
+    let mut invitation = Invitation {
+        repository: source.repository,
+        key_service: source.key_service,
+        disks: source.disks,
+        ..Invitation::default()
+    };
     let (mut namenodes, mut seeds) = (Vec::new(), Vec::new());
     for part in source.parts {
         let members = choose_namenodes(&part, &nodes, args.alone)?;

@@ -58,7 +58,7 @@ impl Node {
             })?;
         let is_configured = config.exists() && (!is_datanode || next != Action::Fill || disks::is_identified(&data));
         let mut volumes = if is_datanode { disks::volumes(&args.disks, args.system_disk)? } else { Vec::new() };
-        let is_full_restore = offer.restore.as_ref().is_some_and(|restore| restore.is_full);
+        let is_full_restore = offer.is_full_restore();
         let rules = disks::Rules { node: identity, may_return: false, is_full_restore, is_service: !args.no_service };
         if is_datanode && !is_configured {
             if volumes.is_empty() && config.exists() {

@@ -7,13 +7,13 @@ use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::Path;
 
 use bytes::{Buf, Bytes};
-use dfs_backup::internal::Access;
+use dfs_backup::internal::{Access, ObjectKey};
 use dfs_backup::{Identity, Location, Repository};
 use dfs_namenode::backup::internal::KeyPolicy;
 use dfs_proto::{NodeId, PeerIdentity, Role};
 use dfs_rpc::{Home, HomeError};
 use rustix::fs::{MemfdFlags, memfd_create};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 use super::disks;
 use crate::context::Context;
@@ -25,7 +25,7 @@ use crate::text::escape;
 use crate::verbs::recovery::backup::{self, full};
 use crate::{durable, role, units};
 
-/// Pieces of a metadata backup between the network and the store.
+/// Pieces of a metadata backup between the network and the store, or questions for the keys of objects.
 const PIECES_MAX: usize = 8;
 
 pub async fn fill(
@@ -44,9 +44,35 @@ pub async fn fill(
         context.out.note(format!("restoring the metadata of {}", escape(&restore.backup)));
     }
     let Some(access) = repository else { return download(caller, node.id, config, restore).await };
-    let full = open(access, restore).await?;
+    // The backup's secret key stays with the administrator's command, which supplies the key of each object.
+    let (sender, mut questions) = mpsc::channel(PIECES_MAX);
+    let identity = Identity::remote(move |header| {
+        let (reply, answer) = oneshot::channel::<ObjectKey>();
+        sender.blocking_send((header.to_vec(), reply)).ok()?;
+        answer.blocking_recv().ok()
+    });
+    let full = open(access, restore, identity).await?;
+    let relay = async move {
+        while let Some((header, reply)) = questions.recv().await {
+            let Reply::ObjectKey(key) = caller.call(Step::OpenObject(header)).await? else { return Err(unexpected()) };
+            // The restore may have failed meanwhile.
+            let _ = reply.send(key);
+        }
+        Ok(())
+    };
+    let (relayed, filled) = tokio::join!(relay, Box::pin(fill_from(context, full, node, config, restore.alone)));
+    relayed.and(filled)
+}
+
+async fn fill_from(
+    context: &Context,
+    full: full::restore::Restore,
+    node: PeerIdentity,
+    config: &Path,
+    alone: bool,
+) -> Result {
     if node.role == Role::Namenode {
-        full.fill_namenode(context, config, restore.alone).await?;
+        full.fill_namenode(context, config, alone).await?;
     } else if full.manifest.datanodes.contains(&node.id) {
         let (name, [bytes, downloaded]) = full.fill_datanode(context, config).await?;
         let [bytes, downloaded] = [bytes, downloaded].map(units::human);
@@ -84,14 +110,14 @@ fn set_aside(context: &Context, node: PeerIdentity, config: &Path) -> Result {
     durable::sync_entry(&dir)
 }
 
-async fn open(access: &RepositoryAccess, restore: &Restore) -> Result<full::restore::Restore> {
+async fn open(access: &RepositoryAccess, restore: &Restore, identity: Identity) -> Result<full::restore::Restore> {
     let in_memory = |text: &String| {
         let mut file = File::from(memfd_create("roots", MemfdFlags::CLOEXEC)?);
         file.write_all(text.as_bytes()).map(|()| file)
     };
     let roots = access.s3_roots.as_ref().map(in_memory).transpose();
     let roots = roots.map_err(|error| Failure::io("cannot keep the S3 server's certificates", &error))?;
-    let Access { mut config, secret } = Access::parse(&access.config, &access.dir)?;
+    let Access { mut config, .. } = Access::parse(&access.config, &access.dir)?;
     let hint = match &mut config.location {
         Location::Bucket { s3, .. } => {
             s3.ca_file = roots.as_ref().map(|file| format!("/proc/self/fd/{}", file.as_raw_fd()).into());
@@ -99,9 +125,8 @@ async fn open(access: &RepositoryAccess, restore: &Restore) -> Result<full::rest
         }
         Location::Folder(_) => "mount or copy the repository's folder to the same path here, and repeat the command",
     };
-    let repository =
-        Repository::open_with(&config, secret.as_ref(), None).await.map_err(|error| Failure::from(error).hint(hint))?;
-    let (manifest, identity) = (repository.manifest(Some(&restore.backup)).await?, Identity::parse(&access.identity)?);
+    let repository = Repository::open(&config, None).await.map_err(|error| Failure::from(error).hint(hint))?;
+    let manifest = repository.read_manifest(&access.manifest).await?;
     Ok(full::restore::Restore {
         repository,
         manifest,

@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::path::Path;
 
+use dfs_backup::internal::KeyService;
 use dfs_backup::{Depth, Location, Progress};
 use dfs_client::ClusterConfig;
 use dfs_proto::internal::groups::GroupId;
@@ -27,6 +28,7 @@ pub struct Source {
     pub datanodes: Vec<NodeId>,
     pub disks: DiskList,
     pub repository: Option<RepositoryAccess>,
+    pub key_service: Option<KeyService>,
 }
 
 /// The backup of one metadata group.
@@ -69,14 +71,13 @@ impl Source {
             datanodes: Vec::new(),
             disks,
             repository: None,
+            key_service: None,
         })
     }
 
     pub async fn full(context: &Context, file: &Path, key: &Path, name: Option<&str>) -> Result<Source> {
         let file = std::path::absolute(file).map_err(|error| Failure::local(file, &error))?;
-        // Read once, because it may be a pipe.
-        let secret = read(key)?;
-        let identity = dfs_backup::Identity::parse(&secret).map_err(|error| Failure::usage(error.message))?;
+        let identity = dfs_backup::Identity::parse(&read(key)?).map_err(|error| Failure::usage(error.message))?;
         let repo = full::Repo { repository: file.clone() };
         let repository = repo.open(context, None).await?;
         let manifest = repository.manifest(name).await?;
@@ -100,8 +101,20 @@ impl Source {
             Location::Bucket { s3, .. } => s3.ca_file.as_deref().map(read).transpose()?,
             Location::Folder(_) => None,
         };
-        let access =
-            RepositoryAccess { config: read(&file)?, dir: file.with_file_name(""), identity: secret, s3_roots };
+        let (_, manifest_key) = (repository.backups().await?.into_iter())
+            .rfind(|(name, _)| *name == manifest.name)
+            .ok_or_else(|| Failure::failed("the backup was removed meanwhile"))?;
+        // The error would quote the file, which has secrets.
+        let unreadable = |_| Failure::usage("the file is not valid TOML").at(file.display());
+        let mut config = read(&file)?.parse::<toml_edit::DocumentMut>().map_err(unreadable)?;
+        config.remove("signing_secret");
+        let access = RepositoryAccess {
+            config: config.to_string(),
+            dir: file.with_file_name(""),
+            manifest: manifest_key,
+            s3_roots,
+        };
+        let key_service = Some(KeyService::new(&repository, identity).await?);
         Ok(Source {
             name: manifest.name,
             taken: None,
@@ -109,6 +122,7 @@ impl Source {
             datanodes: manifest.datanodes,
             disks: manifest.disks,
             repository: Some(access),
+            key_service,
         })
     }
 }
