@@ -4,6 +4,7 @@
 //! ```text
 //! DIR/cluster.toml     what the administrator's commands read; written last, so a folder with it is complete
 //! DIR/setup.toml       where machines have what they are given, for those that come later
+//! DIR/unformed         present until `dfs cluster form`
 //! DIR/pki/             the cluster's authority and the administrator's certificate
 //! DIR/10.0.0.1/        for that machine: nn1/ and dn1/, each with configuration, certificate and data, and
 //!                      dfs-nn1.service, dfs-dn1.service and dfs-socket-buffers.service for systemd, and
@@ -91,6 +92,7 @@ pub fn create(
         make_node(layout, &founded, &machines[member.index - 1], member, setup)?;
     }
     setup.save(layout)?;
+    durable::write(&layout.unformed(), durable::PRIVATE, "")?;
     founded.config.save(&layout.cluster_toml())?;
     Ok(founded.config)
 }
@@ -313,6 +315,12 @@ pub fn retire(layout: &Layout, node: NodeId) -> Result {
     let mut config = load_config(&layout.cluster_toml())?;
     config.datanodes.iter_mut().filter(|entry| entry.id == node).for_each(|entry| entry.addr = NOWHERE);
     Ok(config.save(&layout.cluster_toml())?)
+}
+
+/// From now on, only a leader can tell which nodes are new.
+pub fn note_formed(layout: &Layout) -> Result {
+    let path = layout.unformed();
+    if path.exists() { fs::remove_file(&path).map_err(|error| Failure::local(&path, &error)) } else { Ok(()) }
 }
 
 fn make_node(layout: &Layout, founded: &Founded, machine: &Machine, member: Member, setup: &Setup) -> Result {

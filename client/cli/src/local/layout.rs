@@ -149,6 +149,11 @@ impl Layout {
         self.dir.join("initialized")
     }
 
+    /// Exists from `dfs cluster new` until a command sees that the cluster is formed.
+    pub fn unformed(&self) -> PathBuf {
+        self.dir.join("unformed")
+    }
+
     pub fn pki(&self) -> PathBuf {
         self.dir.join(PKI)
     }

@@ -383,6 +383,9 @@ async fn form(context: &Context) -> Result {
         progress.report(&cause);
         tokio::time::sleep(POLL).await;
     }
+    if let Err(failure) = Layout::of(None, &context.global.cluster).and_then(|it| machines::note_formed(&it)) {
+        context.out.warning(format!("cannot record that the cluster is formed: {failure}"));
+    }
     // Before the trash is set up, which changes the root directory.
     let claimed = ready::claim_root(&config).await?;
     let status = loop {

@@ -3,11 +3,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use dfs_client::internal::groups::group_of;
 use dfs_client::{ClusterConfig, Dfs, Options};
 use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::keys::KeyInfo;
 use dfs_proto::{NodeId, PeerIdentity};
 use dfs_rpc::internal::joining::certify;
+use tokio::time::timeout;
 
 use super::keys::{self, Access};
 use crate::context::{Context, load_config};
@@ -16,7 +18,7 @@ use crate::invitation::holders::{self, Holder};
 use crate::invitation::messages::{Files, Offered};
 use crate::invitation::server::{Flags, Invitation, Issuer, Known};
 use crate::local::layout::Layout;
-use crate::{certificates, cluster_status, machines};
+use crate::{certificates, cluster_status, groups, machines};
 
 #[derive(clap::Args, Debug)]
 #[command(
@@ -35,6 +37,9 @@ pub struct Args {
     machines: Vec<String>,
     #[command(flatten)]
     flags: Flags,
+    /// Do not require a leader to confirm that the nodes are new; two machines must never run the same node
+    #[arg(long, conflicts_with = "client")]
+    assume_new: bool,
     /// Invite a client instead, and give its key this name
     #[arg(long, value_name = "NAME", value_parser = keys::parse_name)]
     client: Option<String>,
@@ -44,6 +49,9 @@ pub struct Args {
 
 /// The first machines are invited before the cluster runs.
 const SURVEY_DEADLINE: Duration = Duration::from_secs(3);
+/// Long enough for an election.
+const LEADER_DEADLINE: Duration = Duration::from_secs(15);
+const POLL: Duration = Duration::from_millis(200);
 
 pub async fn run(context: &Context, args: Args) -> Result {
     match &args.client {
@@ -62,7 +70,7 @@ async fn nodes(context: &Context, args: &Args) -> Result {
             .hint("prepare a machine with `dfs cluster add`, or invite a client with --client NAME"));
     }
     holders.retain(|node| args.machines.is_empty() || args.machines.contains(&node.machine));
-    let Survey { members, retired } = Survey::take(&layout, &config, &holders).await?;
+    let Survey { members, retired } = Box::pin(Survey::take(&layout, &config, &holders, args.assume_new)).await?;
     // A second key for a node that has run would let two machines be that node.
     let is_new = |node: &Holder| !node.has_joined() && !members.contains(&node.id());
     holders.retain(|node| !retired.contains(&node.id()) && (is_new(node) || !args.machines.is_empty()));
@@ -88,12 +96,33 @@ struct Survey {
 }
 
 impl Survey {
-    async fn take(layout: &Layout, config: &ClusterConfig, nodes: &[Holder]) -> Result<Survey> {
+    async fn take(layout: &Layout, config: &ClusterConfig, nodes: &[Holder], assume_new: bool) -> Result<Survey> {
         let removed = config.datanodes.iter().filter(|node| node.addr == machines::NOWHERE);
         let mut survey = Survey { retired: removed.map(|node| node.id).collect(), ..Survey::default() };
         for group in nodes.iter().map(|node| GroupId::of_namenode(node.id())).collect::<BTreeSet<_>>() {
             let dfs = Dfs::connect(&load_config(&layout.group_toml(group))?, Options::default()).await?;
-            let _ = tokio::time::timeout(SURVEY_DEADLINE, survey.ask(&dfs)).await;
+            // A node that was installed over SSH has left no trace in the directory.
+            let doubtful = nodes.iter().filter(|node| GroupId::of_namenode(node.id()) == group && !node.has_joined());
+            let doubtful: Vec<_> = doubtful
+                .filter(|node| !survey.retired.contains(&node.id()))
+                .map(|node| node.stored.name.as_str())
+                .collect();
+            if assume_new || doubtful.is_empty() || is_unformed(layout, config, group).await {
+                let _ = timeout(SURVEY_DEADLINE, survey.ask(&dfs)).await;
+                continue;
+            }
+            let insist = async {
+                while survey.ask(&dfs).await.is_err() {
+                    tokio::time::sleep(POLL).await;
+                }
+            };
+            timeout(LEADER_DEADLINE, insist).await.map_err(|_| {
+                Failure::temporary(format!("no leader can confirm that these nodes are new: {}", doubtful.join(", ")))
+                    .hint("check `dfs status`; if these nodes have never run, pass --assume-new")
+            })?;
+        }
+        if !survey.members.is_empty() {
+            machines::note_formed(layout)?;
         }
         Ok(survey)
     }
@@ -108,12 +137,21 @@ impl Survey {
     }
 }
 
+/// Whether a metadata group is known never to have had a leader.
+async fn is_unformed(layout: &Layout, config: &ClusterConfig, group: GroupId) -> bool {
+    if group.is_first() {
+        return layout.unformed().exists();
+    }
+    let listed = timeout(LEADER_DEADLINE, groups::list(config, Options::default())).await;
+    matches!(listed, Ok(Ok(others)) if others.iter().all(|other| group_of(other) != group))
+}
+
 async fn client(context: &Context, name: &str, args: &Args) -> Result {
     let (layout, config) = keys::with_authority(context)?;
     let mut invitation = Invitation::default();
     if let Some(holder) = stored_key(&layout, &config, name).filter(|key| key.has_joined() && !args.access.is_given()) {
         let dfs = Dfs::connect(&config, Options::default()).await?;
-        if let Ok(Ok(revoked)) = tokio::time::timeout(SURVEY_DEADLINE, dfs.revoked_keys()).await
+        if let Ok(Ok(revoked)) = timeout(SURVEY_DEADLINE, dfs.revoked_keys()).await
             && revoked.contains(&holder.id())
         {
             return Err(Failure::usage(format!("the key {name} was revoked")).hint("give the new key another name"));
