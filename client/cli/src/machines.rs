@@ -305,10 +305,15 @@ pub fn installation(layout: &Layout, machines: &[Machine], suffix: &str, program
     )
 }
 
+/// Whether `dfs cluster new` created this directory.
+pub fn is_directory(layout: &Layout) -> bool {
+    layout.exists() && layout.pki().exists() && !layout.up_toml().exists()
+}
+
 /// Takes the address of a removed datanode out of the cluster file of `dfs cluster new`. The entry stays, so that its ID
 /// is not given out again.
 pub fn retire(layout: &Layout, node: NodeId) -> Result {
-    if layout.up_toml().exists() || !layout.pki().exists() || !layout.exists() {
+    if !is_directory(layout) {
         return Ok(());
     }
     let _lock = layout.lock_folder()?;

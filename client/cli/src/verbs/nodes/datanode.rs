@@ -2,6 +2,7 @@ mod add;
 mod duty;
 mod empty_trash;
 mod list;
+mod withdraw;
 
 use std::path::{Path, PathBuf};
 
@@ -55,7 +56,7 @@ enum Task {
     },
     /// Allow a datanode to go offline temporarily without re-replication
     Maintenance(duty::Maintenance),
-    /// Permanently remove a decommissioned or dead datanode; its ID is never reused
+    /// Permanently remove a datanode that is decommissioned, dead or has never joined; its ID is never reused
     Remove(duty::Remove),
     /// Free the disk space of deleted replicas now, instead of after `trash_delay_s`
     EmptyTrash(empty_trash::Args),

@@ -326,13 +326,13 @@ impl Made<'_> {
         let mut table = Table::default();
         self.machines.iter().for_each(|machine| table.row([machine.name.clone(), self.nodes(machine).join(" ")]));
         out.table(&table)?;
-        out.say("Get a `dfs join` command for each machine:")?;
+        out.say("To install with SSH as root, copy the files and start the services:")?;
+        out.line(machines::installation(self.layout, self.machines, &self.suffix(), &this_program()?, self.setup))?;
+        out.say("Or, without SSH, get a `dfs join` command for each machine:")?;
         out.command(match self.context.uses(&self.layout.cluster_toml()) {
             true => "dfs cluster invite".to_owned(),
             false => format!("dfs --cluster {} cluster invite", quote_path(&self.layout.dir)),
         })?;
-        out.say("Or, with SSH as root, copy the files and start the services:")?;
-        out.line(machines::installation(self.layout, self.machines, &self.suffix(), &this_program()?, self.setup))?;
         let step = machines::GROUP_PORT_STEP * group_of(self.config).index() as u16;
         let (meta, raft) = (ports::META + step, ports::RAFT + step);
         out.note(format!("firewalls must allow UDP ports {meta} and {raft} (namenodes) and 9866 (datanodes)"));
@@ -458,7 +458,7 @@ impl Progress<'_> {
         if self.shown.is_empty() {
             match tokio::time::timeout_at((self.start + Self::QUIET).into(), &mut request).await {
                 Ok(answer) => return answer,
-                Err(_) => self.report("the namenodes have no leader yet; all of them must be running"),
+                Err(_) => self.report("the namenodes have not answered yet; a new cluster needs all of them"),
             }
         }
         request.await
@@ -474,6 +474,7 @@ fn missing<'a>(config: &'a ClusterConfig, status: &Status) -> Option<&'a str> {
     let heard = |id| status.namenodes.iter().any(|node| node.node == id && node.reachable);
     let live = |id| status.datanodes.iter().any(|node| node.node == id && node.liveness == Liveness::Live);
     let namenode = config.namenodes.iter().find(|node| !heard(node.id));
-    let mut datanodes = config.datanodes.iter().filter(|node| !status.removed.contains(&node.id));
+    let mut datanodes =
+        config.datanodes.iter().filter(|node| node.addr != machines::NOWHERE && !status.removed.contains(&node.id));
     namenode.or_else(|| datanodes.find(|node| !live(node.id))).map(|node| node.name.as_str())
 }

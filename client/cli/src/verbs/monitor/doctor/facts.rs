@@ -23,12 +23,12 @@ use dfs_rpc::{Connection, Endpoint, RpcError, Target, Tls, address, call, probe,
 use futures::{StreamExt, stream};
 use tokio::time::Instant;
 
-use crate::cluster_status;
 use crate::error::Result;
 use crate::local::{mounts, ports};
 use crate::node_names::NodeNames;
 use crate::verbs::monitor::status::{paths, rejected};
 use crate::verbs::setup::config::defaults;
+use crate::{cluster_status, machines};
 
 /// Nodes that are examined at the same time.
 const PARALLEL: usize = 64;
@@ -150,7 +150,8 @@ pub async fn cluster(config: &ClusterConfig, cluster_file: &Path) -> Result<Clus
     let datanode = |node, addr| Target { plane: Plane::Data, role: Role::Datanode, node, addr };
 
     let in_file = config.namenodes.iter().map(|node| namenode(node.id, node.addr));
-    let in_file = in_file.chain(config.datanodes.iter().map(|node| datanode(node.id, node.addr))).collect();
+    let listed = config.datanodes.iter().filter(|node| node.addr != machines::NOWHERE);
+    let in_file = in_file.chain(listed.map(|node| datanode(node.id, node.addr))).collect();
     let ask_cluster = async {
         let status = cluster_status::ask(&dfs).await.ok();
         let group = if status.is_some() { dfs.group_members().await.ok() } else { None };
@@ -164,10 +165,16 @@ pub async fn cluster(config: &ClusterConfig, cluster_file: &Path) -> Result<Clus
     let datanodes = status.iter().flat_map(|status| &status.datanodes).map(|node| datanode(node.node, node.addr));
     let current: Vec<Target> = members.chain(datanodes).collect();
     if let Some((status, group)) = status.as_ref().zip(group.as_ref()) {
-        let was_removed = |node: &NodeId| status.removed.contains(node) || group.used.contains(node);
+        // The cluster knows a datanode that was withdrawn before it joined only by its revoked key.
+        let revoked = tokio::time::timeout(REQUEST, dfs.revoked_keys()).await.ok().and_then(|keys| keys.ok());
+        let was_removed = |node: &NodeId| {
+            status.removed.iter().chain(&group.used).chain(revoked.iter().flatten()).any(|gone| gone == node)
+        };
         contacts.retain(|node, _| !was_removed(node) || current.iter().any(|target| target.node == *node));
     }
     let is_new = |target: &Target| match contacts.get(&target.node) {
+        // Reads and writes use the address that the datanode advertises, whatever the cluster file says.
+        Some((known, _)) if target.role == Role::Datanode => known.addr != target.addr,
         Some((known, contact)) => known.addr != target.addr && !matches!(contact, Contact::Measured(_)),
         None => true,
     };

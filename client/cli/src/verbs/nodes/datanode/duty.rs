@@ -9,7 +9,7 @@ use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::admin::{DatanodeStatus, Drain, Duty, DutyChange, DutyPlan, Status};
 use serde_json::json;
 
-use super::list;
+use super::{list, withdraw};
 use crate::context::Context;
 use crate::error::{Exit, Failure, Result};
 use crate::local::layout::Layout;
@@ -94,6 +94,15 @@ pub async fn maintenance(context: &Context, args: Maintenance) -> Result {
 }
 
 pub async fn remove(context: &Context, args: Remove) -> Result {
+    match remove_member(context, &args).await {
+        Err(failure) if failure.wire_kind() == Some(dfs_proto::ErrorKind::NotFound) => {
+            Box::pin(withdraw::run(context, &args.node, args.dry_run)).await?.then_some(()).ok_or(failure)
+        }
+        done => done,
+    }
+}
+
+async fn remove_member(context: &Context, args: &Remove) -> Result {
     let ask = Ask::new(context, &args.node).await?;
     let done = match args.accept_loss {
         true => ask.accept_loss().await,
