@@ -220,6 +220,11 @@ fn interrupted_restores_continue_and_keep_existing_data() {
 }
 
 #[test]
+fn the_slips_of_an_operator_are_refused_or_can_be_taken_back() {
+    run("operator_slips.sh");
+}
+
+#[test]
 fn restores_disable_the_old_keys_of_nodes() {
     run("restored_keys.sh");
 }

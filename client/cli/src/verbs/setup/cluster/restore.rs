@@ -114,6 +114,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
         None => Source::metadata(context, &args.backup).await?,
     };
     let layout = super::of_machines(context)?;
+    machines::note_formed(&layout)?;
     let is_unfinished = durable::load::<Record>(&layout.dir.join(RECORD))?.is_some_and(|it| !it.namenodes.is_empty());
     let (mut restored, mut running) = (Vec::new(), Vec::new());
     let states = futures::future::join_all(source.parts.iter().map(|part| ask_safe_mode(&part.config))).await;
@@ -228,8 +229,12 @@ async fn invite(context: &Context, layout: &Layout, args: &Args, source: Source)
     let hosts: Vec<_> = nodes.iter().filter(|it| namenodes.contains(&it.id())).map(|it| it.machine.clone()).collect();
     nodes.retain(|node| match node.role() {
         Role::Namenode => namenodes.contains(&node.id()),
-        // A machine that was prepared and never joined may not exist.
-        _ if is_full => node.has_joined() || source.datanodes.contains(&node.id()),
+        _ if is_full && (node.has_joined() || source.datanodes.contains(&node.id())) => true,
+        // The machine was only prepared, and may not exist.
+        _ if is_full => {
+            context.out.note(format!("{} is not in the backup; invite or remove it afterwards", node.stored.name));
+            false
+        }
         _ => hosts.contains(&node.machine) || args.reinstalled.contains(&node.machine),
     });
     let without: Vec<_> = source.datanodes.into_iter().filter(|id| nodes.iter().all(|node| node.id() != *id)).collect();
@@ -294,7 +299,7 @@ fn choose_namenodes(part: &Part, nodes: &[Holder], alone: bool) -> Result<Vec<No
         return Err(Failure::usage(format!(
             "metadata group {group} needs a majority of the backup's namenodes, but has {left} of {all}"
         ))
-        .cause(format!("these are in --without, or newer than the cluster's directory: {}", absent.join(", ")))
+        .cause(format!("the cluster's directory lacks these, or --without names their machines: {}", absent.join(", ")))
         .hint(match nodes.iter().any(|node| is_current(&node.id())) {
             true => "restore one namenode with --alone, and add others afterwards",
             false => "give another machine the address of one of them, and leave that out of --without",

@@ -41,6 +41,11 @@ for path in /file /second/file; do
     outside cat $path | cmp - file
 done
 prints 'all 2 nodes respond' outside doctor
+# The datanode answers only at an address that it does not advertise.
+ip -n m1 address add 10.0.1.11/24 dev eth1
+sed 's/10.0.[01].1:9866/10.0.1.11:9866/' outside/cluster.toml >outside/third.toml
+firewall 9 'ip saddr 10.0.1.1 udp sport 9866 drop'
+prints 'UDP 10.0.0.1:9866' on 9 dfs --cluster outside/third.toml doctor
 dfs -q cluster add 10.0.0.2 >/dev/null
 sed -i 's/^listen = .*/listen = "0.0.0.0:9866"\nadvertise = "10.0.0.2:9866"/' "$(config_of dn2)"
 prints 'does not have the address 10.0.0.2' join_from 9 nodes 10.0.0.2
