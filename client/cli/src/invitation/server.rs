@@ -153,7 +153,7 @@ impl Invitation {
         if self.lacks_disks() {
             context.out.note(match &self.restore {
                 Some(restore) if !restore.is_full => {
-                    "On a reinstalled machine, add the datanode's disks to the command, such as /mnt/disk1 /mnt/disk2."
+                    "If a machine was reinstalled, add its data disks to its command, such as /mnt/disk1 /mnt/disk2."
                 }
                 _ => "Add each machine's data disks to its command, such as /mnt/disk1 /mnt/disk2.",
             });
