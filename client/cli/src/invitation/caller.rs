@@ -62,7 +62,8 @@ impl Caller {
             }
         };
         timeout(REPLY_DEADLINE, channel.send(&codec::encode(request).map_err(io::Error::other)?)).await??;
-        let reply = codec::decode(&timeout(REPLY_DEADLINE, channel.receive()).await??).map_err(io::Error::other)?;
+        let reply: Reply =
+            codec::decode(&timeout(REPLY_DEADLINE, channel.receive()).await??).map_err(io::Error::other)?;
         self.channel = reply.keeps_connection().then_some(channel);
         Ok(reply)
     }
