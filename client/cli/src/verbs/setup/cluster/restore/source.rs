@@ -3,13 +3,16 @@
 use std::fs::File;
 use std::path::Path;
 
+use dfs_backup::internal::KeyService;
 use dfs_backup::{Depth, Location, Progress};
 use dfs_client::ClusterConfig;
 use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::backup::BackupManifest;
+use dfs_proto::msg::group::NamenodeAddr;
 use dfs_proto::{NodeId, Timestamp};
 
 use crate::context::{Context, load_config};
+use crate::disk_list::{self, DiskList};
 use crate::error::{Failure, Result};
 use crate::invitation::holders::read;
 use crate::invitation::messages::RepositoryAccess;
@@ -23,13 +26,16 @@ pub struct Source {
     pub parts: Vec<Part>,
     /// Of a full backup.
     pub datanodes: Vec<NodeId>,
+    pub disks: DiskList,
     pub repository: Option<RepositoryAccess>,
+    pub key_service: Option<KeyService>,
 }
 
 /// The backup of one metadata group.
 pub struct Part {
     pub config: ClusterConfig,
-    pub namenodes: Vec<NodeId>,
+    /// The voters at the time of the backup. The cluster's directory may be older or newer.
+    pub namenodes: Vec<NamenodeAddr>,
     /// Of a metadata backup.
     pub file: Option<File>,
 }
@@ -54,14 +60,24 @@ impl Source {
                 parts.push(Part::open(context, &path, &manifest)?);
             }
         }
-        Ok(Source { name: manifest.name, taken: Some(manifest.taken), parts, datanodes: Vec::new(), repository: None })
+        let disks = disk_list::load(&path.with_file_name(""), manifest.cluster).unwrap_or_else(|failure| {
+            context.out.warning(format!("cannot read the list of the datanodes' disks: {failure}"));
+            DiskList::new()
+        });
+        Ok(Source {
+            name: manifest.name,
+            taken: Some(manifest.taken),
+            parts,
+            datanodes: Vec::new(),
+            disks,
+            repository: None,
+            key_service: None,
+        })
     }
 
     pub async fn full(context: &Context, file: &Path, key: &Path, name: Option<&str>) -> Result<Source> {
         let file = std::path::absolute(file).map_err(|error| Failure::local(file, &error))?;
-        // Read once, because it may be a pipe.
-        let secret = read(key)?;
-        let identity = dfs_backup::Identity::parse(&secret).map_err(|error| Failure::usage(error.message))?;
+        let identity = dfs_backup::Identity::parse(&read(key)?).map_err(|error| Failure::usage(error.message))?;
         let repo = full::Repo { repository: file.clone() };
         let repository = repo.open(context, None).await?;
         let manifest = repository.manifest(name).await?;
@@ -73,7 +89,11 @@ impl Source {
         let mut parts = Vec::new();
         for group in manifest.metadata_groups() {
             let config = config_of(context, group, &manifest.cluster)?;
-            parts.push(Part { namenodes: config.namenodes.iter().map(|node| node.id).collect(), config, file: None });
+            parts.push(Part {
+                namenodes: repository.namenodes(&manifest, group, &identity).await?,
+                config,
+                file: None,
+            });
         }
         full::warn_of_gaps(context, &manifest);
         context.out.note(format!("The backup has {}.", full::contents(&manifest)));
@@ -81,9 +101,29 @@ impl Source {
             Location::Bucket { s3, .. } => s3.ca_file.as_deref().map(read).transpose()?,
             Location::Folder(_) => None,
         };
-        let access =
-            RepositoryAccess { config: read(&file)?, dir: file.with_file_name(""), identity: secret, s3_roots };
-        Ok(Source { name: manifest.name, taken: None, parts, datanodes: manifest.datanodes, repository: Some(access) })
+        let (_, manifest_key) = (repository.backups().await?.into_iter())
+            .rfind(|(name, _)| *name == manifest.name)
+            .ok_or_else(|| Failure::failed("the backup was removed meanwhile"))?;
+        // The error would quote the file, which has secrets.
+        let unreadable = |_| Failure::usage("the file is not valid TOML").at(file.display());
+        let mut config = read(&file)?.parse::<toml_edit::DocumentMut>().map_err(unreadable)?;
+        config.remove("signing_secret");
+        let access = RepositoryAccess {
+            config: config.to_string(),
+            dir: file.with_file_name(""),
+            manifest: manifest_key,
+            s3_roots,
+        };
+        let key_service = Some(KeyService::new(&repository, identity).await?);
+        Ok(Source {
+            name: manifest.name,
+            taken: None,
+            parts,
+            datanodes: manifest.datanodes,
+            disks: manifest.disks,
+            repository: Some(access),
+            key_service,
+        })
     }
 }
 
@@ -91,7 +131,7 @@ impl Part {
     fn open(context: &Context, path: &Path, manifest: &BackupManifest) -> Result<Part> {
         Ok(Part {
             config: config_of(context, parts::group_of(manifest), &manifest.cluster.to_string())?,
-            namenodes: manifest.namenodes.iter().map(|node| node.node).collect(),
+            namenodes: manifest.namenodes.clone(),
             file: Some(File::open(path).map_err(|error| Failure::local(path, &error))?),
         })
     }
