@@ -129,15 +129,24 @@ def run(*command: str, directory: Path | None = None) -> bytes:
 
 
 def connect(protocol: str) -> Path:
-    """Passes the options that the helpers mount.nfs and mount.cifs would add, and otherwise keeps the defaults."""
+    """Passes the options that the helpers mount.nfs and mount.cifs would add, and those of docs/shares.md."""
     host, directory = os.environ["GUEST_HOST"], Path("/run", protocol)
     on_host(share_servers.start, protocol, host)
-    kind, source, options = {
-        "nfs": ("nfs4", f"{host}:/nfs", f"vers=4.2,addr={host}"),
-        "smb": ("cifs", f"//{host}/smb", f"ip={host},username={USER},password={PASSWORD},uid={UID},gid={TEAM}"),
-    }[protocol]
     directory.mkdir()
-    run("mount", "--internal-only", "-t", kind, "-o", options, source, str(directory))
+
+    def mount(kind: str, source: str, options: str) -> None:
+        run("mount", "--internal-only", "-t", kind, "-o", options, source, str(directory))
+
+    if protocol == "smb":
+        cache = "strict" if os.uname().release.startswith("6.1.") else "none"
+        account = f"username={USER},password={PASSWORD},uid={UID},gid={TEAM}"
+        mount("cifs", f"//{host}/smb", f"ip={host},{account},cache={cache}")
+        return directory
+    try:
+        mount("nfs4", f"{host}:/nfs", f"vers=4.2,addr={host}")
+    except Failure as refusal:
+        require("Protocol not supported" in str(refusal), str(refusal))
+        mount("nfs4", f"{host}:/nfs", f"vers=4.1,addr={host}")
     return directory
 
 

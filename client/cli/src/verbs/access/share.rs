@@ -1,6 +1,7 @@
 mod address;
 mod config;
 mod keys;
+mod nfs_versions;
 mod serve;
 
 use std::net::IpAddr;

@@ -7,14 +7,14 @@ use std::fs;
 use std::io::ErrorKind;
 use std::os::unix::fs::DirBuilderExt;
 use std::os::unix::process::CommandExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 
 use super::config::{Protocol, Share, parse_name};
-use super::{address, keys};
+use super::{address, keys, nfs_versions};
 use crate::context::Context;
 use crate::error::{Failure, Result, install_hint};
 use crate::local::mounts;
@@ -120,11 +120,21 @@ fn server(share: &Share) -> (Command, [&'static str; 2]) {
         }
         Protocol::Nfs => {
             let mut command = Command::new("/usr/bin/ganesha.nfsd");
-            command.args(["-F", "-L", "STDERR", "-f"]).arg(share.config_file());
+            command.args(["-F", "-L", "STDERR", "-f"]).arg(ganesha_config(share));
             command.arg("-p").arg(format!("{}/ganesha.pid", share.run_directory()));
             (command, ["nfs-ganesha nfs-ganesha-vfs"; 2])
         }
     }
+}
+
+fn ganesha_config(share: &Share) -> PathBuf {
+    Path::new(&share.run_directory()).join("ganesha.conf")
+}
+
+fn write_ganesha_config(share: &Share) -> Result {
+    let (file, copy) = (PathBuf::from(share.config_file()), ganesha_config(share));
+    let text = fs::read_to_string(&file).map_err(|error| Failure::local(&file, &error))?;
+    fs::write(&copy, nfs_versions::restricted(&text)).map_err(|error| Failure::local(&copy, &error))
 }
 
 /// Returns only when a process has ended or the shared directory is no longer mounted.
@@ -135,6 +145,7 @@ async fn serve(share: &Share, processes: &mut Processes) -> Result {
     match share.protocol {
         Protocol::Smb => mount(share, "data", "allow_other", processes).await?,
         Protocol::Nfs => {
+            write_ganesha_config(share)?;
             mount(share, "state", "noallow_other", processes).await?;
             // Debian's NFS-Ganesha opens files as root, and checks only their modes.
             mount(share, "data", "allow_other,private_acl", processes).await?;
