@@ -159,6 +159,8 @@ impl Reader<'_> {
             match Meaning::of(group, change.inode, &change.action) {
                 // An undo moves nothing between groups.
                 Meaning::Plain if is_own => {}
+                // The file may be older than the snapshot, so it must not count as the selected clients' new work.
+                Meaning::Plain if !is_after_snapshot && change.action == ChangeAction::Created => {}
                 Meaning::Plain => copies.add(group, &change, authors),
                 Meaning::Stub(junction) if change.from.is_some() => change.inode = junction.target(),
                 Meaning::Stub(junction) if change.action == ChangeAction::Removed => {
