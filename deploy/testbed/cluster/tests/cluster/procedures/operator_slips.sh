@@ -4,7 +4,7 @@
 reinstall() { for n in 1 2; do ssh 10.0.0.$n 'rm -r /var/lib/dfs /etc/systemd/system/dfs-*'; done; }
 mount_disk() { ssh "$1" 'mkdir -p /mnt/disk && mount -t tmpfs -o size=1G,mode=755 disk /mnt/disk'; }
 has_chunk() { test -n "$(ssh "$1" "find /mnt/disk -name '*.chunk'")"; }
-has_all_files() { for file in files/*; do dfs cat "/${file#*/}" | cmp - "$file" || return; done; }
+has_all_files() { dfs cat /1 /2 | cmp - <(cat files/1 files/2); }
 interrupt() { kill -KILL "$inviter" && ! wait "$inviter"; }
 invited() { tokens | cut -d' ' -f1 | xargs; }
 
@@ -24,11 +24,14 @@ for n in 1 2; do mount_disk 10.0.0.$n; done
 join_all /mnt/disk
 dfs cluster form
 mkdir files
-until has_chunk 10.0.0.1 && has_chunk 10.0.0.2; do
-    file=$(mktemp -p files)
-    head -c 100000 /dev/urandom >"$file"
-    dfs -q put "$file" /
+# A datanode in maintenance gets no new chunks, so each one gets a file.
+for n in 1 2; do
+    head -c 100000 /dev/urandom >files/$n
+    dfs -q datanode maintenance dn$n
+    dfs -q put files/$n /
+    dfs -q datanode recommission dn$n
 done
+for n in 1 2; do has_chunk 10.0.0.$n; done
 dfs backup create backups
 
 echo "== A mistyped address (at $SECONDS s)"
