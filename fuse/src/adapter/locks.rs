@@ -13,7 +13,7 @@ use super::convert::{errno, handle_in};
 use crate::fs::Fs;
 use crate::fs::admission::Gate;
 use crate::fs::errno::Errno;
-use crate::fs::interrupted::Answer;
+use crate::fs::interrupted::{Answer, cancelling};
 use crate::fs::locks::LockRequest;
 
 impl Adapter {
@@ -39,8 +39,9 @@ impl Adapter {
             return self.start(call, lock, empty(reply));
         }
         // A waiter has no deadline and does not count as a running operation, or it could keep the holder from running.
-        let (fs, waiting, answer) = (self.fs.clone(), self.waiting.clone(), Answer::new(empty(reply)));
+        let (fs, waiting) = (self.fs.clone(), self.waiting.clone());
         let (id, interrupt, earlier) = (request.request_id(), CancellationToken::new(), fs.interrupted.before(waiter));
+        let answer = Answer::new(cancelling(interrupt.clone(), empty(reply)));
         waiting.insert(id, interrupt.clone());
         self.runtime.spawn(call.traced(async move {
             let work = pin!(async {

@@ -77,6 +77,15 @@ impl<A> Answer<A> {
     }
 }
 
+/// Makes the answer also end the call's wait for a lock. The holder's unlock must not overtake an interrupted lock request,
+/// so the two would wait for each other if the mount noticed a signal without the kernel's `INTERRUPT`.
+pub fn cancelling<R>(wait: CancellationToken, answer: impl FnOnce(R)) -> impl FnOnce(R) {
+    move |result| {
+        wait.cancel();
+        answer(result);
+    }
+}
+
 /// The interrupted operations that a call must not overtake.
 #[derive(Default)]
 pub struct Earlier(Vec<CancellationToken>);
@@ -204,6 +213,19 @@ mod tests {
         assert_eq!([write, close], [(Err(Errno::INTERRUPTED), 1, 60), (Err(Errno::INTERRUPTED), 2, 62)]);
         assert_eq!([quick, same_file, other_file], [(Ok(()), 0, 0), (Ok(()), 60, 60), (Ok(()), 2, 2)]);
         assert!(interrupted.0.lock().is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_killed_process_that_waits_for_a_lock_does_not_block_the_unlock() {
+        let mut killed = Command::new("sleep").arg("600").spawn().unwrap();
+        killed.kill().unwrap();
+        let (interrupted, wait) = (Interrupted::default(), CancellationToken::new());
+        let answer = Answer::new(cancelling(wait.clone(), |result: Result<(), Errno>| assert!(result.is_err())));
+        let work = pin!(wait.cancelled());
+        let request = interrupted.run(waiter(killed.id(), Kind::Lock, 1), &answer, work);
+        let ended = tokio::time::timeout(Duration::from_secs(60), request).await;
+        killed.wait().unwrap();
+        assert!(ended.is_ok() && interrupted.before(waiter(1, Kind::Lock, 1)).0.is_empty());
     }
 
     #[test]
