@@ -80,7 +80,7 @@ impl Copies {
         }
     }
 
-    /// Leaves only the name as evidence for the files that were written anew in place of the snapshot's, as `sed -i` does.
+    /// Keeps only the name as evidence for a file with which a program has replaced the snapshot's, as `sed -i` does.
     /// A move keeps the modification time, which is then older than the copy.
     pub fn note_rewrites(&mut self, [now, old]: &[Side; 2]) {
         for (path, entry) in &now.entries {

@@ -58,7 +58,7 @@ pub(super) struct Changes {
     pub removed: Authors,
     /// The directory gained or lost an entry.
     pub entries: Authors,
-    /// Why it must stay, whoever has changed it.
+    /// Why the undo must keep it, regardless of the change's author.
     pub kept: Option<Reason>,
     /// The author of the last change of its entries.
     last_entry: Authors,
