@@ -13,7 +13,7 @@ use dfs_proto::{ChunkId, Epoch};
 use dfs_rpc::Home;
 use dfs_rpc::internal::encryption;
 use parking_lot::Mutex;
-use rustix::fs::{AtFlags, CWD, StatVfsMountFlags, Timespec, Timestamps, UTIME_NOW};
+use rustix::fs::{AtFlags, CWD, Mode, OFlags, StatVfsMountFlags, Timespec, Timestamps, UTIME_NOW, openat, renameat};
 use tokio::time::Instant;
 use tracing::{error, warn};
 
@@ -227,14 +227,21 @@ impl Volume {
         }
     }
 
-    /// Atomically and durably replaces a small file at the top of the volume.
+    /// Atomically and durably replaces a small file at the top of the volume. If the disk has gone, this writes nothing into
+    /// its mount point, which must be empty for the next disk.
     pub fn replace_file(&self, name: &str, text: &str) -> io::Result<()> {
-        let new = self.path.join(format!("{name}.new"));
-        let mut file = File::create(&new)?;
+        let (dir, new) = (File::open(&self.path)?, format!("{name}.new"));
+        let identity =
+            File::from(openat(&dir, "IDENTITY", OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?).metadata()?;
+        if Some((identity.dev(), identity.ino())) != self.identity {
+            return Err(io::Error::other("another disk is mounted at the volume's directory"));
+        }
+        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::TRUNC | OFlags::CLOEXEC;
+        let mut file = File::from(openat(&dir, &new, flags, Mode::from_raw_mode(0o666))?);
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
-        fs::rename(&new, self.path.join(name))?;
-        sync_dir(&self.path)
+        renameat(&dir, &new, &dir, name)?;
+        dir.sync_all()
     }
 
     /// Whether it is one of the node's volumes at all, working or not.

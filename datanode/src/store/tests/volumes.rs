@@ -1,5 +1,7 @@
 //! Disks that are added, emptied, vanish and come back.
 
+use dfs_proto::internal::groups::GroupId;
+
 use super::*;
 
 fn replica_of(store: &Store, chunk: ChunkId) -> Replica {
@@ -99,6 +101,18 @@ fn a_volume_whose_folder_vanishes_fails_and_a_new_disk_takes_its_place() {
     fs::remove_dir_all(&dir).unwrap();
     fs::rename(&aside, &dir).unwrap();
     assert!(Store::open(&rig.config).is_err(), "holds another volume than before");
+}
+
+#[test]
+fn a_datanode_writes_nothing_into_the_mount_point_of_a_disk_that_has_just_gone() {
+    let rig = Rig::with_volumes(1);
+    let (store, dir) = (rig.open(), &rig.config.volumes[0]);
+    store.record_backup_number(GroupId::FIRST, 1);
+    assert_eq!(store.backup_number(GroupId::FIRST), 1);
+    fs::rename(dir, dir.with_extension("pulled")).unwrap();
+    fs::create_dir(dir).unwrap();
+    store.record_backup_number(GroupId::FIRST, 2);
+    assert_eq!(fs::read_dir(dir).unwrap().count(), 0);
 }
 
 #[test]
