@@ -119,7 +119,8 @@ impl Fs {
         if self.can_map_direct.get() != Some(&true) && self.may_cache(inode, &pages) {
             let fills = self.open_inodes.cached_count(inode);
             Box::pin(self.invalidate(inode, Some(pages.clone()))).await;
-            self.open_inodes.dropped(inode, pages, fills);
+            self.open_inodes.dropped(inode, pages.clone(), fills);
+            Box::pin(self.drain(inode, pages, true)).await;
         }
     }
 

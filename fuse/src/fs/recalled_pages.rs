@@ -212,13 +212,17 @@ impl Fs {
         }
     }
 
-    /// Drops the pages, and waits for the copies that the kernel has queued. The mount refuses a copy that arrives even later.
     async fn drop_and_drain(&self, inode: InodeId, range: Range<u64>) {
         // While this exists, write-backs wait for no token.
         let _release = self.page_locks.add(inode, Holder::Release);
         let cached = self.open_inodes.take_cached(inode, range.clone());
         let had_pages = !cached.is_empty();
         self.drop_set(inode, cached).await;
+        self.drain(inode, range, had_pages).await;
+    }
+
+    /// Waits for the copies of dropped pages that the kernel has queued. The mount refuses a copy that arrives even later.
+    pub(super) async fn drain(&self, inode: InodeId, range: Range<u64>, had_pages: bool) {
         if had_pages && self.open_inodes.is_mappable(inode) {
             self.write_backs.await_queued(inode, &range).await;
         }

@@ -4,9 +4,11 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::thread;
+use std::time::Duration;
 
 use memmap2::MmapMut;
-use rustix::fs::{OFlags, fcntl_setfl};
+use rustix::fs::{Advice, OFlags, fadvise, fcntl_setfl};
 use rustix::io::Errno;
 use rustix::param::page_size;
 
@@ -84,6 +86,32 @@ fn a_write_through_a_former_append_descriptor_replaces_a_changed_page() {
     writer.write_all_at(b"b", 2).unwrap();
     mapped.flush().unwrap();
     assert_eq!([read(&file, 0, 9), fs::read(&path).unwrap()], [b"a.b."; 2]);
+}
+
+#[test]
+fn pages_that_the_kernel_is_writing_back_do_not_undo_a_write_through_a_former_append_descriptor() {
+    let Some(dir) = on_mount(LATE_PAGES) else { return };
+    let bytes = vec![b'b'; MANY_PAGES * page_size()];
+    for delay_ms in [1, 2, 4, 8, 16, 32] {
+        let path = dir.path().join(delay_ms.to_string());
+        File::create(&path).unwrap().set_len(bytes.len() as u64).unwrap();
+        let (file, writer) = (open(&path), appender(&path));
+        fcntl_setfl(&writer, OFlags::empty()).unwrap();
+        let _mapped = store_into_every_second_page(&file);
+        thread::scope(|scope| {
+            scope.spawn(|| {
+                // This starts a write-back, in some rounds while the mount drops the pages.
+                thread::sleep(Duration::from_millis(delay_ms));
+                fadvise(&file, 0, None, Advice::DontNeed).unwrap();
+            });
+            writer.write_all_at(&bytes, 0).unwrap();
+        });
+        // The mount may have refused a page that came too late.
+        if let synced @ Err(_) = file.sync_all() {
+            expect_errno(synced, Errno::IO);
+        }
+        assert!(read(&file, 0, bytes.len()) == bytes, "after {delay_ms} ms");
+    }
 }
 
 #[test]
