@@ -7,5 +7,6 @@ pub(crate) mod hadoop;
 pub(crate) mod key;
 pub(crate) mod leader;
 pub(crate) mod limiter;
+mod revoked;
 pub(crate) mod session;
 pub(crate) mod session_file;

@@ -5,12 +5,14 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use dfs_proto::internal::groups::GroupId;
 use dfs_proto::internal::{AddedReply, AddedRequest, Call};
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
-use dfs_proto::{ErrorKind, NodeId, WireError};
+use dfs_proto::{ErrorKind, NodeId, Role, WireError};
+use dfs_rpc::internal::revoked_nodes::set_revoked;
 use dfs_rpc::internal::rotation::{apply, check_in};
-use dfs_rpc::{Connection, RpcError, call};
+use dfs_rpc::{Connection, Pool, RpcError, call};
 use parking_lot::RwLock;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -38,10 +40,11 @@ pub struct Revocations {
 
 impl Revocations {
     /// A file that cannot be read counts as empty: the leader sends the list again.
-    pub fn load(data_dir: &Path) -> Revocations {
+    pub fn load(data_dir: &Path, pool: &Pool) -> Revocations {
         let path = data_dir.join("REVOKED");
         let text = std::fs::read_to_string(&path).unwrap_or_default();
-        let ids = text.lines().filter_map(|line| line.parse().ok()).map(NodeId).collect();
+        let ids: BTreeSet<NodeId> = text.lines().filter_map(|line| line.parse().ok()).map(NodeId).collect();
+        set_revoked(pool, GroupId::default(), Role::Datanode, &ids);
         Revocations { path, ids: RwLock::new(ids), digest: AtomicU64::new(0), refreshed: Mutex::new(None) }
     }
 
@@ -54,10 +57,12 @@ impl Revocations {
     }
 
     /// Revocation is permanent, so the list only grows, whichever leader sends it.
-    async fn add(&self, ids: Vec<NodeId>) {
+    async fn add(&self, ids: Vec<NodeId>, pool: &Pool) {
         let text: String = {
             let mut known = self.ids.write();
             known.extend(ids);
+            // This node must not forward appends to a revoked datanode either.
+            set_revoked(pool, GroupId::default(), Role::Datanode, &known);
             known.iter().map(|id| format!("{id}\n")).collect()
         };
         if let Err(error) = replace_file(&self.path, text).await {
@@ -104,7 +109,7 @@ pub async fn refresh(node: &Node, leader: &Connection) {
         Err(error) => return debug!(%error, "cannot refresh the credentials"),
     };
     if let Some((ids, digest)) = updates.revoked {
-        node.revocations.add(ids).await;
+        node.revocations.add(ids, &node.pool).await;
         if crate::confirmation::fetch(node, leader).await {
             node.revocations.digest.store(digest, Ordering::Relaxed);
         }

@@ -112,7 +112,7 @@ impl Node {
             queues: Queues::new(&config.network),
             scrub: Wish::load(&config.data_dir),
             sharing: Sharing::load(&config.data_dir),
-            revocations: Revocations::load(&config.data_dir),
+            revocations: Revocations::load(&config.data_dir, &pool),
             confirmations: Confirmations::load(&config.data_dir, pool.endpoint().tls()),
             newest_backups: GroupId::all().map(|group| NewestBackup::load(&config.data_dir, group)).collect(),
             namenodes: watch::channel(group::first_contacts(&config)).0,

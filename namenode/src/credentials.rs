@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_meta::internal::full_backup::confirmed_keys;
+use dfs_meta::internal::secrets::nodes_among;
 use dfs_proto::internal::ConfirmedKeys;
 use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::keys::{EXPIRY_WARNING_S, Expiring};
@@ -31,6 +32,8 @@ pub struct Credentials {
     pub tls: Tls,
     /// A copy of the row, at most a second old, with its digest.
     revoked: RwLock<(Vec<NodeId>, u64)>,
+    /// The nodes among the revoked IDs.
+    revoked_nodes: RwLock<Vec<NodeId>>,
     /// The digest of the confirmed keys, or 0 if no key is disabled.
     confirmed: Mutex<u64>,
     /// With the time until which each report is kept.
@@ -43,11 +46,12 @@ fn digest(hash: blake3::Hash) -> u64 {
 
 impl Credentials {
     pub fn new(tls: Tls) -> Credentials {
-        Credentials { tls, revoked: RwLock::default(), confirmed: Mutex::default(), expiring: Mutex::default() }
+        let (revoked, revoked_nodes, confirmed, expiring) = Default::default();
+        Credentials { tls, revoked, revoked_nodes, confirmed, expiring }
     }
 
     /// Revocation is permanent, so a list that was read earlier does not replace a longer one.
-    pub fn set_revoked(&self, ids: Vec<NodeId>) {
+    fn set_revoked(&self, ids: Vec<NodeId>, nodes: Vec<NodeId>) {
         let mut revoked = self.revoked.write();
         if ids.len() > revoked.0.len() {
             let mut hasher = blake3::Hasher::new();
@@ -55,6 +59,7 @@ impl Credentials {
                 hasher.update(&id.0.to_le_bytes());
             }
             *revoked = (ids, digest(hasher.finalize()));
+            *self.revoked_nodes.write() = nodes;
         }
     }
 
@@ -110,6 +115,24 @@ impl<H: Handler> Handler for RaftGuard<H> {
 }
 
 impl Namenode {
+    /// Copies the row of revoked keys into memory.
+    pub(crate) fn follow_revocations(&self) -> Result<(), WireError> {
+        let (credentials, ids) = (&self.process.credentials, self.read(dfs_meta::rows::revoked)?);
+        let known = credentials.revoked.read().0.len();
+        if ids.len() > known {
+            let nodes = self.read(|view| nodes_among(view, &ids))?;
+            credentials.set_revoked(ids, nodes);
+        }
+        Ok(())
+    }
+
+    /// The nodes that clients must not use.
+    pub(crate) fn revoked_nodes(&self) -> Vec<NodeId> {
+        let mut nodes = self.process.credentials.revoked_nodes.read().clone();
+        nodes.retain(|node| self.is_revoked_node(*node));
+        nodes
+    }
+
     /// Applies the row of confirmed keys to this process's connections.
     pub(crate) fn follow_confirmed_keys(&self) -> Result<(), WireError> {
         let credentials = &self.process.credentials;

@@ -186,7 +186,7 @@ async fn build(
     let checker = Endpoint::server_on(&config.network, endpoint.tls(), (config.listen.ip(), 0).into(), &[])?;
     let process = Arc::new(Process::new(config, checker, fail.clone()));
     let namenode = Namenode::new(process, endpoint.tls().identity().cluster, consensus, state, watches, groups);
-    namenode.process.credentials.set_revoked(namenode.read(dfs_meta::rows::revoked)?);
+    namenode.follow_revocations()?;
     namenode.follow_confirmed_keys()?;
     Ok((Arc::new(namenode), raft_server, events))
 }

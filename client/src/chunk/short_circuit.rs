@@ -16,8 +16,9 @@ use bytes::Bytes;
 use dfs_proto::limits::CHUNK_FRAMES_MAX;
 use dfs_proto::msg::data::{FRAME_HEADER_LEN, LocalChunk, LocalOpen, LocalUse};
 use dfs_proto::msg::meta::{ChunkLocation, ReplicaAt};
-use dfs_proto::{Capability, ChunkId, Extent, FrameHeader, NodeId, WireError};
+use dfs_proto::{Capability, ChunkId, Extent, FrameHeader, NodeId, Role, WireError};
 use dfs_rpc::cold::{self, COLD_MIN};
+use dfs_rpc::internal::revoked_nodes::until_revoked;
 use dfs_rpc::{LocalStream, RpcError, buffers};
 use parking_lot::Mutex;
 use rustix::buffer::spare_capacity;
@@ -371,7 +372,8 @@ impl Local {
                             return Ok(None);
                         };
                         let (asks, asked) = mpsc::channel(ASKS_MAX);
-                        tokio::spawn(keep(self.files.clone(), replica.node, stream, asked));
+                        let revoked = until_revoked(&datanodes.pool, Role::Datanode, replica.node);
+                        tokio::spawn(keep(self.files.clone(), replica.node, stream, asked, revoked));
                         kept.insert(asks).clone()
                     }
                 }
@@ -422,11 +424,19 @@ async fn enter(datanodes: &Datanodes, replica: &ReplicaAt) -> Result<Option<Loca
     connection.enter(LocalUse::Files).await.map(Some)
 }
 
-/// Asks a datanode for files, one after the other, until the stream ends or nobody is there to ask.
-async fn keep(files: Arc<Mutex<Files>>, node: NodeId, mut stream: LocalStream, mut asked: mpsc::Receiver<Ask>) {
+/// Asks a datanode for files, one after the other, until the stream ends, the datanode is revoked or the client is dropped.
+async fn keep(
+    files: Arc<Mutex<Files>>,
+    node: NodeId,
+    mut stream: LocalStream,
+    mut asked: mpsc::Receiver<Ask>,
+    revoked: impl Future<Output = ()>,
+) {
+    let mut revoked = std::pin::pin!(revoked);
     loop {
         let ask = tokio::select! {
             () = stream.ended() => break,
+            () = &mut revoked => break,
             ask = asked.recv() => ask,
         };
         let Some(Ask { chunk, end, capability, answer }) = ask else { break };

@@ -1,9 +1,8 @@
-//! Keeps the client's list of namenodes and its certificate current, in memory and on disk.
+//! Keeps the client's list of namenodes and its certificate current, in memory and on disk, and learns the revoked nodes.
 //!
 //! A client checks in when a leader first answers it, before that answer reaches the caller, so the shortest command does
 //! so too. It then checks in periodically, whether or not it has a session.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -12,10 +11,11 @@ use dfs_proto::msg::group::GroupStatus;
 use dfs_proto::msg::keys::{EXPIRY_WARNING_S, KeyRequest};
 use dfs_proto::msg::meta::MetaRequest;
 use dfs_rpc::internal::rotation::{apply, check_in, reload};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, OnceCell};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
+use crate::boxed::Boxed;
 use crate::clock::now;
 use crate::cluster::key::key_reply;
 use crate::cluster::leader::{ATTEMPT, Group};
@@ -33,7 +33,7 @@ const DUE_S: i64 = 3 * EXPIRY_WARNING_S;
 const PATIENCE: Duration = Duration::from_secs(2);
 
 pub(crate) struct CheckIns {
-    has_begun: AtomicBool,
+    first: OnceCell<()>,
     /// `None` in a simulation, which must not depend on files.
     file: Option<Remembered>,
     saved: Mutex<Saved>,
@@ -50,7 +50,7 @@ struct Saved {
 impl CheckIns {
     pub fn new(file: Option<Remembered>, namenodes: Vec<NodeAddr>) -> CheckIns {
         CheckIns {
-            has_begun: AtomicBool::new(false),
+            first: OnceCell::new(),
             file,
             saved: Mutex::new(Saved { namenodes, has_warned: false, has_addresses: false }),
         }
@@ -89,14 +89,22 @@ impl CheckIns {
 }
 
 impl Group {
-    /// Notes that the leader has answered, and checks in if this is the first time.
+    /// Notes that the leader has answered, and checks in if this is the first time. Concurrent callers wait for that
+    /// check-in, because their answers may name a revoked datanode.
     pub async fn leader_answered(&self, leader: usize) {
         self.found(leader);
-        let has_begun = &self.check_ins.has_begun;
-        if !has_begun.load(Ordering::Relaxed) && !has_begun.swap(true, Ordering::Relaxed) {
-            let members = self.learn_within(leader, PATIENCE);
-            Box::pin(futures::future::join(members, self.refresh_certificate(leader))).await;
+        if !self.check_ins.first.initialized() {
+            self.check_in_first(leader).await;
         }
+    }
+
+    fn check_in_first(&self, leader: usize) -> Boxed<'_, ()> {
+        Box::pin(async move {
+            let work = async {
+                futures::future::join(self.learn_within(leader, PATIENCE), self.refresh_certificate(leader)).await;
+            };
+            self.check_ins.first.get_or_init(move || work).await;
+        })
     }
 
     /// Whether the certificate in the client's file expires so soon that a renewed one may be waiting.
@@ -104,7 +112,7 @@ impl Group {
         self.tls().stored_expiry().is_some_and(|expires| expires.secs - now().secs < DUE_S)
     }
 
-    /// Reports its certificate and roots to the leader, and installs newer ones if there are any.
+    /// Reports its certificate and roots to the leader, installs newer ones if there are any, and learns the revoked nodes.
     pub async fn refresh_certificate(&self, leader: usize) {
         let ask = |request| async move {
             self.attempt(leader, &MetaRequest::Admin(AdminRequest::Keys(request)), PATIENCE).await.map(key_reply)
@@ -115,6 +123,9 @@ impl Group {
                 Ok(updates) => updates,
                 Err(error) => return debug!(%error, "cannot ask for a renewed certificate"),
             };
+            if let Some((nodes, _)) = updates.revoked {
+                self.revoked.replace(nodes);
+            }
             if !apply(self.tls(), updates.roots, updates.certificate).await {
                 return;
             }

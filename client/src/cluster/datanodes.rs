@@ -11,6 +11,7 @@ use std::task::Poll;
 
 use dfs_proto::msg::meta::ReplicaAt;
 use dfs_proto::{ChunkId, NodeId, Plane, Role};
+use dfs_rpc::internal::revoked_nodes::require_unrevoked;
 use dfs_rpc::{Connection, Pool, RpcError, Target};
 
 use crate::config::NodeAddr;
@@ -20,7 +21,7 @@ use small_syncs::SmallSyncs;
 
 /// Everything that the chunk layer needs to reach datanodes.
 pub(crate) struct Datanodes {
-    pool: Pool,
+    pub pool: Pool,
     pub health: Nodes,
     pub reachability: Arc<Reachability>,
     pub small_syncs: Arc<SmallSyncs>,
@@ -44,6 +45,8 @@ impl Datanodes {
         let mut connecting = std::pin::pin!(self.pool.get(&target));
         let first = std::future::poll_fn(|context| Poll::Ready(connecting.as_mut().poll(context))).await;
         if !matches!(first, Poll::Ready(Ok(_))) {
+            // The leader must not be told that the path to a revoked node is broken.
+            require_unrevoked(&self.pool, &target)?;
             self.reachability.connecting(self.pool.endpoint(), target);
         }
         match first {

@@ -27,6 +27,7 @@ use tracing::debug;
 use crate::boxed::Boxed;
 use crate::cluster::check_in::CheckIns;
 use crate::cluster::contact::Contact;
+use crate::cluster::revoked::RevokedNodes;
 use crate::config::remembered::Remembered;
 use crate::config::{ClusterConfig, NodeAddr, group_of};
 use crate::deadline::Deadline;
@@ -57,6 +58,7 @@ pub(crate) struct Group {
     /// Index of the one that answered last.
     leader: watch::Sender<usize>,
     pub(super) check_ins: CheckIns,
+    pub(super) revoked: RevokedNodes,
 }
 
 #[derive(Default)]
@@ -178,7 +180,7 @@ impl From<CallError> for Error {
 }
 
 impl Group {
-    pub fn new(pool: Pool, config: &ClusterConfig, network: &Network) -> Group {
+    pub fn new(pool: Pool, datanodes: Pool, config: &ClusterConfig, network: &Network) -> Group {
         let file = matches!(network, Network::Udp)
             .then(|| Remembered::of(config.cluster, group_of(&config.namenodes), &config.tls.cert));
         let remembered = file.as_ref().map(Remembered::load).unwrap_or_default();
@@ -186,6 +188,7 @@ impl Group {
         let first = members.0.iter().position(|known| remembered.iter().any(|node| node.id == known.node));
         let saved = if remembered.is_empty() { config.namenodes.clone() } else { remembered };
         Group {
+            revoked: RevokedNodes::new(group_of(&config.namenodes), pool.clone(), datanodes),
             pool,
             namenodes: RwLock::new(members),
             leader: watch::channel(first.unwrap_or(0)).0,
@@ -250,6 +253,7 @@ impl Group {
     pub async fn learn(&self, status: &GroupStatus) {
         let is_valid = self.namenodes.write().learn(status);
         if is_valid {
+            self.revoked.accept_members(status);
             self.check_ins.remember(status).await;
         }
     }

@@ -119,7 +119,7 @@ impl Client {
         shared: SharedReads,
         limiter: Option<Arc<Limiter>>,
     ) -> Arc<Client> {
-        let group = Arc::new(Group::new(meta.clone(), config, &options.network));
+        let group = Arc::new(Group::new(meta.clone(), datanodes.pool.clone(), config, &options.network));
         datanodes.reachability.report_to(&group);
         let rights = Arc::new(Rights::default());
         let stopped = CancellationToken::new();

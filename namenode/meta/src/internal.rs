@@ -57,7 +57,7 @@ pub mod access {
 
 /// The secrets that only namenodes know.
 pub mod secrets {
-    pub use crate::machine::secrets::{due_separation, is_datanode, key_for};
+    pub use crate::machine::secrets::{due_separation, key_for, nodes_among};
 }
 
 /// Metadata groups.

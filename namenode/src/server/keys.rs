@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use dfs_meta::chunk_keys::ChunkKeys;
 use dfs_meta::internal::access::{Access, AccessCommand, key_groups};
-use dfs_meta::internal::secrets::is_datanode;
+use dfs_meta::internal::secrets::nodes_among;
 use dfs_meta::{Body, rows, scope};
 use dfs_proto::limits::{CLIENTS_MAX, REVOKED_KEYS_MAX};
 use dfs_proto::msg::admin::AdminRequest;
@@ -262,7 +262,11 @@ fn refresh(
     let of_datanode = expires.filter(|_| peer.role == Role::Datanode);
     let report = warning.or(of_datanode.map(|expires| Expiring { id: peer.id, role: peer.role, expires }));
     credentials.reported(peer.id, report, updates.certificate.is_some(), Instant::now());
-    let revoked = if peer.role == Role::Datanode { credentials.revoked_unless(revoked_digest) } else { None };
+    let revoked = match peer.role {
+        Role::Datanode => credentials.revoked_unless(revoked_digest),
+        Role::Client | Role::Admin => Some((namenode.revoked_nodes(), 0)),
+        Role::Namenode => None,
+    };
     Ok(Updates { revoked, ..updates })
 }
 
@@ -280,9 +284,8 @@ pub async fn revoke(namenode: &Namenode, id: NodeId) -> Result<(), WireError> {
     namenode.propose(Body::RevokeKey { client: id }).await?;
     info!(target: "audit", client = %id, "certificate revoked");
     namenode.end_sessions_of_refused_keys()?;
-    namenode.process.credentials.set_revoked(namenode.read(rows::revoked)?);
-    let knew_secret = namenode
-        .read(|view| Ok(is_datanode(view, id)? || rows::namenode_ids(view)?.0.iter().any(|row| row.node == id)))?;
+    namenode.follow_revocations()?;
+    let knew_secret = !namenode.read(|view| nodes_among(view, &[id]))?.is_empty();
     if knew_secret { rotate(namenode).await } else { Ok(()) }
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::{chunk_keys, rows};
+use dfs_meta::chunk_keys;
 use dfs_proto::WireError;
 use dfs_rpc::internal::rotation::{apply, generations};
 
@@ -27,7 +27,7 @@ impl Worker for Keys {
 }
 
 async fn step(namenode: &Namenode) -> Result<(), WireError> {
-    namenode.process.credentials.set_revoked(namenode.read(rows::revoked)?);
+    namenode.follow_revocations()?;
     namenode.follow_confirmed_keys()?;
     let tls = &namenode.process.credentials.tls;
     let updates = rotation::updates(namenode, tls.identity().id, generations(tls), tls.stored_expiry())?;

@@ -38,6 +38,11 @@ pub mod node_keys {
     pub use crate::node_keys::{admit_only, certified_ms, is_refusal};
 }
 
+/// Refusing to connect to revoked nodes.
+pub mod revoked_nodes {
+    pub use crate::pool::{require_unrevoked, set_revoked, until_revoked};
+}
+
 /// The addresses of nodes in other networks.
 pub mod other_addresses {
     pub use crate::other_addresses::{KEY, learn, load_own, of, parse};

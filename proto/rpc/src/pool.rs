@@ -1,7 +1,10 @@
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
+use dfs_proto::internal::groups::GroupId;
+use dfs_proto::{NodeId, Role};
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
 use crate::endpoint::{Connection, Endpoint, Target};
 use crate::error::RpcError;
@@ -12,6 +15,17 @@ pub struct Pool {
     endpoint: Endpoint,
     /// Bounded by the number of nodes there are; closed connections are replaced in place.
     slots: Arc<Mutex<HashMap<Target, Arc<Slot>>>>,
+    revoked: watch::Sender<Revoked>,
+}
+
+/// The revoked nodes of each role, as the leader of each metadata group lists them.
+#[derive(Default)]
+struct Revoked(HashMap<(GroupId, Role), BTreeSet<NodeId>>);
+
+impl Revoked {
+    fn contains(&self, role: Role, node: NodeId) -> bool {
+        self.0.iter().any(|((_, of), nodes)| *of == role && nodes.contains(&node))
+    }
 }
 
 #[derive(Default)]
@@ -30,7 +44,7 @@ impl Slot {
 
 impl Pool {
     pub fn new(endpoint: Endpoint) -> Pool {
-        Pool { endpoint, slots: Arc::default() }
+        Pool { endpoint, slots: Arc::default(), revoked: watch::Sender::new(Revoked::default()) }
     }
 
     pub fn endpoint(&self) -> &Endpoint {
@@ -52,8 +66,11 @@ impl Pool {
         if let Some(connection) = slot.usable(&self.endpoint) {
             return Ok(connection);
         }
+        require_unrevoked(self, target)?;
         let connection = self.endpoint.connect(target).await?;
         *slot.connection.lock() = Some(connection.clone());
+        // A revocation during the handshake has found no connection to close.
+        require_unrevoked(self, target).inspect_err(|_| connection.close())?;
         Ok(connection)
     }
 
@@ -63,5 +80,44 @@ impl Pool {
         if let Some(connection) = slot.and_then(|slot| slot.connection.lock().take()) {
             connection.close();
         }
+    }
+}
+
+/// Replaces a group's list of revoked nodes with this role. The pool closes its connections to them, and opens no new ones.
+pub fn set_revoked(pool: &Pool, group: GroupId, role: Role, nodes: &BTreeSet<NodeId>) {
+    let has_changed = pool.revoked.send_if_modified(|revoked| {
+        let known = revoked.0.entry((group, role)).or_default();
+        let differs = *known != *nodes;
+        if differs {
+            known.clone_from(nodes);
+        }
+        differs
+    });
+    if !has_changed {
+        return;
+    }
+    for (target, slot) in pool.slots.lock().iter() {
+        if target.role == role
+            && nodes.contains(&target.node)
+            && let Some(connection) = slot.connection.lock().take()
+        {
+            connection.close();
+        }
+    }
+}
+
+/// Fails as an unreachable node does, so that the caller tries another.
+pub fn require_unrevoked(pool: &Pool, target: &Target) -> Result<(), RpcError> {
+    if pool.revoked.borrow().contains(target.role, target.node) {
+        return Err(RpcError::Unreachable { addr: target.addr, reason: "the node's key is revoked".to_owned() });
+    }
+    Ok(())
+}
+
+/// Completes when the node is revoked, or when the last clone of the pool is dropped.
+pub fn until_revoked(pool: &Pool, role: Role, node: NodeId) -> impl Future<Output = ()> + Send + use<> {
+    let mut revoked = pool.revoked.subscribe();
+    async move {
+        let _ = revoked.wait_for(|revoked| revoked.contains(role, node)).await;
     }
 }

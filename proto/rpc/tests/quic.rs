@@ -1,12 +1,15 @@
 //! Two endpoints over real QUIC on loopback.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use dfs_proto::internal::groups::GroupId;
 use dfs_proto::{ClusterId, ErrorKind, NodeId, Plane, Role, WireError};
 use dfs_rpc::internal::duplicates::{Response, ask_at};
+use dfs_rpc::internal::revoked_nodes::{set_revoked, until_revoked};
 use dfs_rpc::pki::Authority;
 use dfs_rpc::{
     Connection, Endpoint, Handler, Pool, RecvStream, RpcError, SendStream, Target, Tls, TlsFiles, call, serve,
@@ -68,6 +71,30 @@ async fn a_call_is_answered_and_the_server_knows_who_asked() {
     assert_eq!(call::<_, (u64, NodeId)>(&connection, &21u64.wrapping_mul(2), DEADLINE).await.unwrap(), (84, NodeId(7)));
     let refused = call::<_, (u64, NodeId)>(&connection, &3u64, DEADLINE).await.unwrap_err();
     assert!(matches!(refused, RpcError::Refused(e) if e.kind == ErrorKind::InvalidArgument));
+}
+
+#[tokio::test]
+async fn a_pool_has_no_connection_to_a_node_while_a_group_lists_it_as_revoked() {
+    let dir = TempDir::new().unwrap();
+    let authority = Authority::create(ClusterId([1; 16])).unwrap();
+    let server = start(&tls(&dir, &authority, Role::Namenode, 1), "127.0.0.1:0");
+    let pool = Pool::new(Endpoint::client(&tls(&dir, &authority, Role::Client, 7)).unwrap());
+    let (target, first, second) = (namenode(server.addr, 1), GroupId::default(), GroupId::new(1).unwrap());
+    let (open, listed) = (pool.get(&target).await.unwrap(), BTreeSet::from([target.node]));
+    let revoked = until_revoked(&pool, Role::Namenode, target.node);
+    set_revoked(&pool, first, Role::Datanode, &listed);
+    assert!(!open.is_closed());
+
+    set_revoked(&pool, first, Role::Namenode, &listed);
+    set_revoked(&pool, second, Role::Namenode, &BTreeSet::new());
+    assert!(open.is_closed());
+    tokio::time::timeout(DEADLINE, revoked).await.unwrap();
+    let refusal = pool.get(&target).await.unwrap_err();
+    assert!(refusal.kind() == ErrorKind::Unavailable && refusal.to_string().contains("revoked"), "{refusal}");
+
+    set_revoked(&pool, first, Role::Namenode, &BTreeSet::new());
+    let connection = pool.get(&target).await.unwrap();
+    assert_eq!(call::<_, (u64, NodeId)>(&connection, &2u64, DEADLINE).await.unwrap().0, 4);
 }
 
 #[tokio::test]

@@ -163,7 +163,7 @@ pub enum KeyReply {
     Refreshed {
         /// A certificate that lasts longer than the sender's, in PEM form.
         certificate: Option<String>,
-        /// For a datanode whose digest differs: the revoked IDs and their digest.
+        /// For a datanode whose digest differs: the revoked IDs and their digest. For a client: the revoked nodes, and 0.
         revoked: Option<(Vec<NodeId>, u64)>,
     },
     Expiring(Vec<Expiring>),

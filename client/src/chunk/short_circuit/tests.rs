@@ -147,7 +147,7 @@ async fn files_are_closed_when_their_datanode_ends() {
         files.lock().insert(of(node), Arc::new(chunk_file(&[1, 1])), Instant::now());
     }
     let (asks, asked) = mpsc::channel(ASKS_MAX);
-    let keeper = tokio::spawn(keep(files.clone(), NodeId(1), near, asked));
+    let keeper = tokio::spawn(keep(files.clone(), NodeId(1), near, asked, std::future::pending()));
     let (answer, answered) = oneshot::channel();
     let capability = Capability {
         chunk: ChunkId(10),

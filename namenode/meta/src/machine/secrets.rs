@@ -77,8 +77,19 @@ pub(crate) fn note_revocation(tx: &mut Tx<'_>, id: NodeId) -> Result<(), Failure
 }
 
 /// Includes removed datanodes.
-pub fn is_datanode(view: &dyn View, id: NodeId) -> Result<bool, Fault> {
+fn is_datanode(view: &dyn View, id: NodeId) -> Result<bool, Fault> {
     Ok(rows::datanode(view, id)?.is_some() || matches!(rows::duty(view, id)?, Duty::Removed { .. }))
+}
+
+/// The IDs that belong to present or former datanodes, or to present or former namenodes of this group.
+pub fn nodes_among(view: &dyn View, ids: &[NodeId]) -> Result<Vec<NodeId>, Fault> {
+    let (namenodes, mut nodes) = (rows::namenode_ids(view)?.0, Vec::new());
+    for id in ids {
+        if namenodes.iter().any(|row| row.node == *id) || is_datanode(view, *id)? {
+            nodes.push(*id);
+        }
+    }
+    Ok(nodes)
 }
 
 /// The secrets under which the grants of a session are valid.
