@@ -286,7 +286,11 @@ pub async fn revoke(namenode: &Namenode, id: NodeId) -> Result<(), WireError> {
     namenode.end_sessions_of_refused_keys()?;
     namenode.follow_revocations()?;
     let knew_secret = !namenode.read(|view| nodes_among(view, &[id]))?.is_empty();
-    if knew_secret { rotate(namenode).await } else { Ok(()) }
+    if !knew_secret {
+        return Ok(());
+    }
+    super::secrets::separate(namenode).await?;
+    rotate(namenode).await
 }
 
 /// Repeats the revocations that a restore or a recovery has undone. Outside safe mode nothing can have been undone, and a

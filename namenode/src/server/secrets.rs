@@ -10,11 +10,15 @@ use tracing::info;
 
 use crate::namenode::Namenode;
 
-/// Does nothing if the secrets are separate already.
+/// Sets a new grant secret if a datanode or a revoked namenode knows the present one.
 pub async fn separate(namenode: &Namenode) -> Result<(), WireError> {
     let Some(key) = namenode.read(|view| due_separation(view, rand::random))? else { return Ok(()) };
-    namenode.propose(AddedCommand::SeparateSecrets(key).into()).await?;
-    info!(target: "audit", "grant secret replaced");
+    match namenode.propose(AddedCommand::SeparateSecrets(key).into()).await {
+        Ok(_) => info!(target: "audit", "grant secret replaced"),
+        // Another task has replaced it.
+        Err(_) if namenode.read(|view| due_separation(view, || [0; 32]))?.is_none() => namenode.leading().map(drop)?,
+        Err(error) => return Err(error),
+    }
     Ok(())
 }
 

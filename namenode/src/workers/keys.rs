@@ -1,4 +1,4 @@
-//! Follows the revocation list, installs this namenode's new roots and certificate, and rotates the capability secret.
+//! Follows the revocation list, installs this namenode's new roots and certificate, and replaces the secrets.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use dfs_rpc::internal::rotation::{apply, generations};
 
 use super::driver::{RunsOn, Step, Worker};
 use crate::namenode::Namenode;
-use crate::server::{keys, rotation};
+use crate::server::{keys, rotation, secrets};
 
 const TICK: Duration = Duration::from_secs(1);
 
@@ -35,6 +35,8 @@ async fn step(namenode: &Namenode) -> Result<(), WireError> {
     if namenode.leading().is_err() {
         return Ok(());
     }
+    // A namenode may have been revoked before the upgrade was finalized, or by a leader that then failed.
+    secrets::separate(namenode).await?;
     if namenode.read(|view| chunk_keys::rotation_is_due(view, namenode.consensus.now()))? {
         keys::rotate(namenode).await?;
     }

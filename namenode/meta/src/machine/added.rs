@@ -53,7 +53,7 @@ pub enum AddedCommand {
     ConfirmKeys(dfs_proto::internal::ConfirmedKeys),
     Access(Box<super::scope::copies::AccessCommand>),
     Migration(Box<super::migration::MigrationCommand>),
-    /// Sets a grant secret that no datanode gets.
+    /// Sets a grant secret that no datanode gets, and that no revoked namenode knows.
     SeparateSecrets(dfs_proto::CapabilityKey),
     /// Narrows the confirmed keys by a datanode's copy.
     NarrowKeys(dfs_proto::internal::ConfirmedKeys),

@@ -2,7 +2,7 @@
 //!
 //! A new secret first goes to the datanodes, then signs, and is still accepted for a while after its successor has
 //! taken over. These phases follow from the time of its creation, so one command rotates it. Grants have a secret
-//! that does not rotate, because a file can stay open for any time: see `crate::machine::secrets`.
+//! that only a revocation or a restore replaces, because a file can stay open for any time: see `crate::machine::secrets`.
 
 use dfs_proto::{CapabilityKey, ErrorKind, InodeId, Timestamp};
 
@@ -20,7 +20,7 @@ const DISTRIBUTION_S: i64 = 15;
 const OVERLAP_S: i64 = 15 * 60;
 
 /// Only many rotations within `OVERLAP_S` reach this. Clients then fetch new capabilities early.
-const KEYS_MAX: usize = 16;
+pub(crate) const KEYS_MAX: usize = 16;
 
 /// Oldest first; empty before genesis.
 pub struct ChunkKeys(Vec<(CapabilityKey, Timestamp)>);

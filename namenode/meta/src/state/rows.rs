@@ -58,7 +58,7 @@
 //! | `SessionDelegations` | session, inode | [`SessionDelegationRow`]: the reverse index of `Delegations` |
 //! | `Keys` | kind (u8), key ID | [`KeyRow`]: name and restrictions; [`KeyGroupsRow`]: supplementary groups; [`RenewalRow`]: a renewed certificate; the rows of `rotation` and `access` |
 //! | `Counters` | `scoped`, `chunk keys` | [`ScopedRow`], [`ChunkKeysRow`] |
-//! | `Counters` | `separate secrets` | `SeparationRow` |
+//! | `Counters` | `separate secrets`, `replaced secrets` | `SeparationRow`, `ReplacementsRow` |
 //! | `Counters` | `governed`, `defaults` | [`GovernedRow`], [`DefaultsRow`] |
 //! | `Domains` | kind (u8), inode | [`DomainRow`]: a directory's quota, policy and usage; [`WalkRow`] |
 //! | `Domains` | kind (u8), then numbers | The rows of [`retained`]: what snapshots and the trash retain under a quota |

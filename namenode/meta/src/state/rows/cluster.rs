@@ -29,7 +29,7 @@ impl Config {
     }
 }
 
-/// The two newest keys for grants, newest last. Chunk capabilities have their own: see `crate::machine::chunk_keys`.
+/// The newest keys for grants, newest last. Chunk capabilities have their own: see `crate::machine::chunk_keys`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub struct CapabilityKeys(pub Vec<CapabilityKey>);
 
