@@ -13,8 +13,10 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use anyhow::Context;
-use dfs_console::internal::{Certificate, Claims, CutOff, FullRun, LostFiles, Quotas, Size, Users};
-use dfs_console::{Console, Found, HealthInput, HealthRules, Observation, Site, Source};
+use dfs_console::internal::{
+    Certificate, Claims, CutOff, FullRun, LostFiles, Quotas, RefusedKeys, RulesWithKeys, Size, Users,
+};
+use dfs_console::{Console, Found, HealthInput, Observation, Site, Source};
 use dfs_meta::{internal, rows};
 use dfs_metrics::{Listener, Router, Server, Settings};
 use dfs_proto::internal::groups::{GroupEntry, GroupId};
@@ -49,7 +51,7 @@ pub fn create(
     endpoint: &Endpoint,
     settings: &Settings,
     http: Option<SocketAddr>,
-    rules: HealthRules,
+    rules: RulesWithKeys,
 ) -> Arc<Console> {
     let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let site = http.map(|addr| Site {
@@ -65,7 +67,7 @@ pub fn create(
         runtime: Handle::current(),
         sizes: Arc::default(),
     };
-    let console = Arc::new(Console::new(Box::new(source), rules, site));
+    let console = Arc::new(Console::with_rules(Box::new(source), rules, site));
     namenode.process.console.get_or_init(|| Arc::downgrade(&console));
     console
 }
@@ -295,6 +297,12 @@ impl Source for Local {
                 _ => Err(unexpected()),
             }
         })
+    }
+
+    fn refused_keys(&self) -> Option<RefusedKeys> {
+        self.namenode.leading().ok()?;
+        let cutoffs = self.namenode.read(internal::full_backup::confirmed_keys).ok()?.nodes;
+        Some(RefusedKeys { revoked: self.namenode.revoked_nodes(), cutoffs })
     }
 
     fn is_revoked(&self, certificate: NodeId) -> bool {

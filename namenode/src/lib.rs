@@ -40,5 +40,6 @@ pub use synthetic::synthesize;
 pub mod internal {
     pub use crate::config::load_config;
     pub use crate::recover::prepare_directory;
+    pub use crate::run::run_with_rules;
     pub use crate::synthetic::files::synthesize_files;
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use dfs_console::HealthRules;
+use dfs_console::internal::{RulesWithKeys, ignoring_keys};
 use dfs_meta::Event;
 use dfs_metrics::{Listener, Settings};
 use dfs_proto::{NodeId, Plane, Role};
@@ -56,6 +57,17 @@ pub fn run_monitored(
     started: oneshot::Sender<()>,
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, anyhow::Result<()>> {
+    run_with_rules(config, settings, rules.map(ignoring_keys), started, shutdown)
+}
+
+/// As [`run_monitored`], with rules that know which keys the cluster refuses.
+pub fn run_with_rules(
+    config: Config,
+    settings: Settings,
+    rules: Option<RulesWithKeys>,
+    started: oneshot::Sender<()>,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, anyhow::Result<()>> {
     // A trait object, so that it is compiled here: docs/decisions.md, "Build".
     Box::pin(live(config, settings, rules, started, shutdown))
 }
@@ -63,7 +75,7 @@ pub fn run_monitored(
 async fn live(
     config: Config,
     settings: Settings,
-    rules: Option<HealthRules>,
+    rules: Option<RulesWithKeys>,
     started: oneshot::Sender<()>,
     shutdown: CancellationToken,
 ) -> anyhow::Result<()> {

@@ -14,6 +14,14 @@ use crate::error::{Failure, Result};
 use crate::local::layout::Member;
 use crate::{machines, text};
 
+/// Why a restart does not bring a node back.
+#[derive(Clone, Copy)]
+pub enum Rejection {
+    Known(&'static str),
+    /// The command cannot tell whether this is so.
+    Possible(&'static str),
+}
+
 /// The names and addresses of nodes, from the cluster file and from what the cluster reports.
 #[derive(Clone, Default)]
 pub struct NodeNames {
@@ -24,7 +32,7 @@ pub struct NodeNames {
     standard: bool,
     /// Where `dfs up` left the scripts that start nodes.
     starts: Option<PathBuf>,
-    rejected: BTreeMap<NodeId, &'static str>,
+    rejected: BTreeMap<NodeId, Rejection>,
 }
 
 impl NodeNames {
@@ -73,14 +81,25 @@ impl NodeNames {
     }
 
     /// Also knows the nodes whose keys the cluster rejects, and why.
-    pub fn with_rejected(mut self, rejected: BTreeMap<NodeId, &'static str>) -> NodeNames {
+    pub fn with_rejected(mut self, rejected: BTreeMap<NodeId, Rejection>) -> NodeNames {
         self.rejected = rejected;
         self
     }
 
     /// Why a restart cannot bring this node back, if that is known.
     pub fn rejection(&self, node: NodeId) -> Option<&'static str> {
-        self.rejected.get(&node).copied()
+        match self.rejected.get(&node)? {
+            Rejection::Known(cause) => Some(*cause),
+            Rejection::Possible(_) => None,
+        }
+    }
+
+    /// A clause that qualifies the advice to start a node. It is empty if the cluster accepts the node's key.
+    pub fn caveat(&self, node: NodeId) -> String {
+        match self.rejected.get(&node) {
+            Some(Rejection::Possible(cause)) => format!("; starting it does not help if {cause}"),
+            Some(Rejection::Known(_)) | None => String::new(),
+        }
     }
 
     fn name(&self, node: NodeId) -> Option<String> {

@@ -22,7 +22,7 @@ function health(cluster) {
   const [level] = HEALTH[cluster.health];
   const reason = ({ level, text, command: fix, if_lost: ifLost }) =>
     h("li", null, badge(...HEALTH[level]), h("span", { class: "text" }, text), command(fix),
-      ifLost && h("div", { class: "if-lost detail" }, "If its machine or disk is permanently lost:", command(ifLost)));
+      ifLost && h("div", { class: "if-lost detail" }, "If its machine or disk is permanently lost, or a restore left it out:", command(ifLost)));
   return h("section", { class: `card hero ${level}` },
     h("div", { class: "headline" },
       h("span", { class: "mark" }, icon(level)),

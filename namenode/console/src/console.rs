@@ -23,7 +23,7 @@ use crate::junctions::Junctions;
 use crate::login::{Logins, TOKEN_LIFETIME};
 use crate::lost::{self, LostFiles};
 use crate::record::Record;
-use crate::source::{HealthInput, HealthRules, Observation, Reason, Source};
+use crate::source::{HealthInput, HealthRules, Observation, Reason, RulesWithKeys, Source, ignoring_keys};
 use crate::{files, groups, map, mirrors, pages, quotas};
 
 /// The pages that browsers may ask for.
@@ -107,7 +107,7 @@ impl Health {
 
 pub struct Console {
     source: Box<dyn Source>,
-    rules: HealthRules,
+    rules: RulesWithKeys,
     /// `None` if this namenode serves no HTTP. It still records, and answers the other namenodes while it leads.
     pub(crate) site: Option<Site>,
     pub(crate) logins: Mutex<Logins>,
@@ -151,6 +151,11 @@ fn parse(text: &str) -> Result<Value, WireError> {
 
 impl Console {
     pub fn new(source: Box<dyn Source>, rules: HealthRules, site: Option<Site>) -> Console {
+        Console::with_rules(source, ignoring_keys(rules), site)
+    }
+
+    #[doc(hidden)]
+    pub fn with_rules(source: Box<dyn Source>, rules: RulesWithKeys, site: Option<Site>) -> Console {
         Console {
             source,
             rules,
@@ -337,7 +342,7 @@ impl Console {
             let input = self.source.health().await?;
             let named = seen.datanodes.iter().filter(|node| node.report.is_some());
             let mut names = named.map(|node| (node.node, node.name())).collect();
-            let mut reasons = (self.rules)(&input, &names);
+            let mut reasons = (self.rules)(&input, &names, self.source.refused_keys().as_ref());
             names.extend(input.group.members.iter().map(|member| (member.node, member.name.clone())));
             let name = |node| names.get(&node).cloned().unwrap_or_else(|| format!("node {node}"));
             let warning =

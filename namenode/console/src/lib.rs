@@ -43,4 +43,5 @@ pub mod internal {
     pub use crate::files::Size;
     pub use crate::inventory::{Certificate, FullRun, Quotas};
     pub use crate::lost::{LostFile, LostFiles};
+    pub use crate::source::{RefusedKeys, RulesWithKeys, ignoring_keys};
 }

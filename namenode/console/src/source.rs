@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use dfs_proto::internal::NodeKeys;
 use dfs_proto::internal::groups::GroupId;
 use dfs_proto::internal::junctions::JunctionId;
 use dfs_proto::internal::owners::OwnerUsage;
@@ -129,6 +130,12 @@ pub trait Source: Send + Sync {
     #[doc(hidden)]
     fn duplicates(&self) -> Vec<dfs_proto::internal::Duplicate> {
         Vec::new()
+    }
+
+    /// `None` unless this namenode leads.
+    #[doc(hidden)]
+    fn refused_keys(&self) -> Option<RefusedKeys> {
+        None
     }
 
     /// The clock that dates snapshots and backups. It can differ from this machine's.
@@ -278,6 +285,20 @@ pub struct HealthInput {
 
 /// The rules of `dfs status`, which the program passes in. The map holds the datanodes' names. Worst reasons first.
 pub type HealthRules = Arc<dyn Fn(&HealthInput, &BTreeMap<NodeId, String>) -> Vec<Reason> + Send + Sync>;
+
+/// The keys of nodes that the cluster refuses.
+pub struct RefusedKeys {
+    pub revoked: Vec<NodeId>,
+    pub cutoffs: NodeKeys,
+}
+
+/// As [`HealthRules`], which cannot take a further argument because it is released.
+pub type RulesWithKeys =
+    Arc<dyn Fn(&HealthInput, &BTreeMap<NodeId, String>, Option<&RefusedKeys>) -> Vec<Reason> + Send + Sync>;
+
+pub fn ignoring_keys(rules: HealthRules) -> RulesWithKeys {
+    Arc::new(move |input: &HealthInput, names: &BTreeMap<NodeId, String>, _: Option<&RefusedKeys>| rules(input, names))
+}
 
 #[derive(Clone, Debug, Serialize)]
 pub struct Reason {

@@ -128,9 +128,11 @@ fn describe(request: &AddedRequest) -> Description {
         AddedRequest::OpenHistory { .. } => Description::of("open history", &[Role::Admin]),
         AddedRequest::MountState(state) => Description { session: Some(state.session), ..of_mounts("mount_state") },
         AddedRequest::SettleMount { .. } => Description { is_audited: true, ..of_mounts("settle_mount") },
-        AddedRequest::ConfirmedKeys => {
-            Description { is_audited: false, ..Description::of("keys", &[Role::Client, Role::Admin, Role::Datanode]) }
-        }
+        AddedRequest::ConfirmedKeys => Description {
+            allows_restricted_keys: true,
+            is_audited: false,
+            ..Description::of("keys", &[Role::Client, Role::Admin, Role::Datanode])
+        },
         AddedRequest::ConfirmKeys(_) => Description::of("confirm", &[Role::Admin]),
         AddedRequest::Migration(MigrationRequest::DeclareRoot { session, .. }) => {
             Description { session: Some(*session), ..of_mounts("mount_state") }
@@ -239,7 +241,7 @@ async fn answer(
         AddedRequest::KnownConfirmations(copy) => {
             Box::pin(super::confirmation::disable_again(namenode, copy)).await.map(|()| AddedReply::Done)
         }
-        AddedRequest::ConfirmedKeys => super::confirmation::list(namenode).await,
+        AddedRequest::ConfirmedKeys => super::confirmation::list(namenode, connection.peer().id).await,
         AddedRequest::ConfirmKeys(keys) => Box::pin(super::confirmation::confirm(namenode, keys)).await,
         AddedRequest::Migration(request) => {
             Box::pin(super::migration::answer(namenode, connection.peer().id, request)).await.map(AddedReply::Migration)

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use dfs_meta::internal::AddedCommand;
 use dfs_meta::internal::full_backup::confirmed_keys;
 use dfs_proto::internal::{AddedReply, ConfirmedKeys};
+use dfs_proto::msg::keys::is_restricted;
 use dfs_proto::{NodeId, WireError};
 
 use super::groups::{self, spread};
@@ -15,10 +16,15 @@ pub fn require(namenode: &Namenode, key: NodeId) -> Result<(), WireError> {
     namenode.read(confirmed_keys)?.require(key).map_err(|refusal| namenode.leading().err().unwrap_or(refusal))
 }
 
-pub async fn list(namenode: &Namenode) -> Result<AddedReply, WireError> {
+/// A restricted key learns nothing about other clients.
+pub async fn list(namenode: &Namenode, asker: NodeId) -> Result<AddedReply, WireError> {
     namenode.leading()?;
     namenode.read_barrier().await?;
-    namenode.read(confirmed_keys).map(AddedReply::ConfirmedKeys)
+    let mut keys = namenode.read(confirmed_keys)?;
+    if let Some(clients) = keys.clients.as_mut().filter(|_| is_restricted(asker)) {
+        clients.retain(|id| *id == asker);
+    }
+    Ok(AddedReply::ConfirmedKeys(keys))
 }
 
 pub async fn confirm(namenode: &Arc<Namenode>, keys: ConfirmedKeys) -> Result<AddedReply, WireError> {

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_client::{ClusterConfig, Dfs, NodeAddr, Options};
-use dfs_console::{HealthInput, HealthRules, Reason};
+use dfs_console::internal::{RefusedKeys, RulesWithKeys};
+use dfs_console::{HealthInput, Reason};
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::console::{ConsoleReply, ConsoleRequest};
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
@@ -20,7 +21,7 @@ use crate::error::{Failure, Result};
 use crate::local::layout::Layout;
 use crate::local::{namenodes, scaffold};
 use crate::node_names::{self, NodeNames};
-use crate::verbs::monitor::status::judge;
+use crate::verbs::monitor::status::{judge, rejected};
 
 /// Print a one-time login link for the web console
 #[derive(clap::Args, Debug)]
@@ -126,7 +127,7 @@ pub fn local_address(layout: &Layout, config: &ClusterConfig) -> Option<String> 
 
 /// The rules of `dfs status`, for the namenode with this configuration file. A namenode has no cluster file, so the
 /// names are those that the nodes report.
-pub fn health_rules(file: &Path, config: &dfs_namenode::Config) -> anyhow::Result<HealthRules> {
+pub fn health_rules(file: &Path, config: &dfs_namenode::Config) -> anyhow::Result<RulesWithKeys> {
     let (cluster, tls) = (config.cluster_id()?, config.tls.clone());
     let namenodes: Vec<_> = config
         .peers
@@ -136,7 +137,7 @@ pub fn health_rules(file: &Path, config: &dfs_namenode::Config) -> anyhow::Resul
     // In a cluster of `dfs up`, the cluster file and the start scripts are beside the nodes' directories.
     let file = std::path::absolute(file)?;
     let cluster_file = file.parent().unwrap_or(&file).with_file_name("cluster.toml");
-    Ok(Arc::new(move |input: &HealthInput, names: &BTreeMap<NodeId, String>| {
+    Ok(Arc::new(move |input: &HealthInput, names: &BTreeMap<NodeId, String>, keys: Option<&RefusedKeys>| {
         let (status, group) = (&input.status, Some(&input.group));
         let named = status
             .datanodes
@@ -151,7 +152,11 @@ pub fn health_rules(file: &Path, config: &dfs_namenode::Config) -> anyhow::Resul
             mounts: Vec::new(),
         };
         let names = NodeNames::new(&config).with_starts(&cluster_file).with_members(group);
-        let names = names.with_datanodes(status);
+        let rejected = match keys {
+            Some(keys) => rejected::find(status, &keys.revoked, &keys.cutoffs, &BTreeMap::new()),
+            None => rejected::unknown(status),
+        };
+        let names = names.with_datanodes(status).with_rejected(rejected);
         let health = judge(status, group, &input.disks, &names)
             .with_stripes(input.stripes.as_ref())
             .with_safe_mode(input.safe_mode.as_ref(), &names);

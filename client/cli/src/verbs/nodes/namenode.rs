@@ -122,7 +122,9 @@ async fn serve(path: PathBuf) -> Result {
     let failed = |error| role::failed(&format!("namenode {name} failed"), &error);
     dfs_namenode::internal::prepare_directory(&config, &encryption).map_err(failed)?;
     let stop = role::stop_signal()?;
-    dfs_namenode::run_monitored(config, settings, Some(rules), service::supervise(&stop), stop).await.map_err(failed)
+    dfs_namenode::internal::run_with_rules(config, settings, Some(rules), service::supervise(&stop), stop)
+        .await
+        .map_err(failed)
 }
 
 async fn ask(context: &Context, question: Question) -> Result {

@@ -3,6 +3,7 @@
 mod requests;
 mod restored;
 mod restrictions;
+mod revoked_nodes;
 mod secrets;
 mod wire;
 

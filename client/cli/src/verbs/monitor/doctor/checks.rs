@@ -191,7 +191,10 @@ fn ports(cluster: &Cluster) -> Check {
             Contact::PortClosed => error(
                 format!("nothing listens on UDP {addr}"),
                 "the process is not running, or a firewall rejects the port",
-                &format!("read its log, then run `{}`", node.start),
+                &format!(
+                    "read its log, then run `{}`; if it is revoked or a restore left it out, replace it instead",
+                    node.start
+                ),
             ),
             Contact::Silent { is_local: true } => error(
                 format!("no response from UDP {addr}"),
@@ -228,7 +231,8 @@ fn ports(cluster: &Cluster) -> Check {
         check.add(Level::Error, name, format!("{} cannot reach UDP {addr}", from.join(", ")), cause, &remedy);
     }
     for name in cluster.unheard.iter().filter(|name| responds(name)) {
-        let cause = "the datanode is running, but cannot reach the leader's UDP port, unless it has just started";
+        let cause = "the datanode is running, but cannot reach the leader's UDP port, unless it has just started or a \
+                     restore left it out";
         let remedy = "allow the namenodes' UDP port from the datanodes, and check `namenodes` in datanode.toml";
         check.add(Level::Error, name, "the leader receives no heartbeat", cause, remedy);
     }

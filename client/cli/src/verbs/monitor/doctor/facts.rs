@@ -200,6 +200,7 @@ pub async fn cluster(config: &ClusterConfig, cluster_file: &Path) -> Result<Clus
         Some(status) => Box::pin(rejected::ask(&dfs, status, cluster_file)).await,
         None => BTreeMap::new(),
     };
+    let names = names.with_rejected(rejected);
     let mut raft_gaps = Vec::new();
     for view in &views {
         let unreached = view.members.iter().filter(|member| !member.reachable);
@@ -211,9 +212,9 @@ pub async fn cluster(config: &ClusterConfig, cluster_file: &Path) -> Result<Clus
         name: names.of(target.node),
         addr: target.addr,
         start: names.start(target.node),
-        rejection: rejected.get(&target.node).map(|cause| match target.role {
-            Role::Namenode => (*cause, names.replace_namenode(target.node)),
-            _ => (*cause, names.remove_datanode(target.node)),
+        rejection: names.rejection(target.node).map(|cause| match target.role {
+            Role::Namenode => (cause, names.replace_namenode(target.node)),
+            _ => (cause, names.remove_datanode(target.node)),
         }),
         is_namenode: target.role == Role::Namenode,
         contact,

@@ -189,7 +189,8 @@ impl Health {
                 self.warn(text, names.replace_namenode(node.node));
                 continue;
             }
-            self.warn(format!("{} is unreachable{rest}", names.of(node.node)), names.start(node.node));
+            let text = format!("{} is unreachable{rest}{}", names.of(node.node), names.caveat(node.node));
+            self.warn(text, names.start(node.node));
             self.if_lost(match status.leader {
                 None => "dfs namenode recover --help".to_owned(),
                 Some(_) => names.replace_namenode(node.node),
@@ -219,12 +220,13 @@ impl Health {
                     self.warn(text, names.remove_datanode(node.node));
                 }
                 (Liveness::Leaving | Liveness::Suspect, None) => {
-                    self.warn(silence(node, names), names.start(node.node))
+                    self.warn(silence(node, names) + &names.caveat(node.node), names.start(node.node))
                 }
                 (Liveness::Dead, None) => {
                     let text = format!(
-                        "{} and is considered dead; if it is running, `dfs doctor` finds blocked UDP ports",
-                        silence(node, names)
+                        "{} and is considered dead; if it is running, `dfs doctor` finds blocked UDP ports{}",
+                        silence(node, names),
+                        names.caveat(node.node)
                     );
                     self.warn(text, names.start(node.node));
                     self.if_lost(names.remove_datanode(node.node));

@@ -5,57 +5,72 @@ use std::path::Path;
 
 use dfs_client::Dfs;
 use dfs_proto::NodeId;
-use dfs_proto::internal::ConfirmedKeys;
+use dfs_proto::internal::NodeKeys;
 use dfs_proto::msg::admin::{Liveness, Status};
 use tokio::time::timeout;
 
 use crate::certificates;
 use crate::cluster_status::DEADLINE;
 use crate::local::layout::Layout;
+use crate::node_names::Rejection;
 use crate::verbs::setup::cluster::confirm::confirmed;
 
-/// Why the cluster rejects each of these nodes.
-pub type Rejected = BTreeMap<NodeId, &'static str>;
+/// Why the cluster rejects, or may reject, each of these nodes.
+pub type Rejected = BTreeMap<NodeId, Rejection>;
 
-/// Sends requests only if the leader reports a node as absent. A failed request counts as an empty list.
+const LEFT_OUT: &str = "a restore left it out";
+
+/// Sends requests only if the leader reports a node as absent.
 pub async fn ask(dfs: &Dfs, status: &Status, cluster_file: &Path) -> Rejected {
     let is_needed = status.leader == Some(status.from) && absent(status).next().is_some();
-    let Some(cluster) = status.cluster.filter(|_| is_needed) else { return Rejected::new() };
+    let Some(cluster) = status.cluster.filter(|_| is_needed) else { return unknown(status) };
     let (revoked, keys) = tokio::join!(timeout(DEADLINE, dfs.revoked_keys()), timeout(DEADLINE, confirmed(dfs)));
-    let revoked = revoked.ok().and_then(Result::ok).unwrap_or_default();
-    let keys = keys.ok().and_then(Result::ok).unwrap_or(ConfirmedKeys::ALL);
+    let Ok(Ok(revoked)) = revoked else { return unknown(status) };
+    let Ok(Ok(keys)) = keys else {
+        let mut rejected = unknown(status);
+        rejected.extend(find(status, &revoked, &NodeKeys::default(), &BTreeMap::new()));
+        return rejected;
+    };
     let stored = match Layout::of(None, cluster_file) {
-        Ok(layout) if keys.nodes != ConfirmedKeys::ALL.nodes => certificates::find(&layout.dir, cluster),
+        Ok(layout) if keys.nodes != NodeKeys::default() => certificates::find(&layout.dir, cluster),
         _ => Vec::new(),
     };
     let certified_ms = stored.iter().map(|it| (it.certificate.identity.id, it.certified_ms())).collect();
-    find(status, &revoked, &keys, &certified_ms)
+    find(status, &revoked, &keys.nodes, &certified_ms)
 }
 
-/// `certified_ms` has the times of the certificates in the cluster's directory.
-pub fn find(
-    status: &Status,
-    revoked: &[NodeId],
-    keys: &ConfirmedKeys,
-    certified_ms: &BTreeMap<NodeId, u64>,
-) -> Rejected {
-    let is_admitted = |node: NodeId| certified_ms.get(&node).map(|ms| keys.nodes.admits(node, *ms));
+/// For a status without the leader's lists of keys.
+pub fn unknown(status: &Status) -> Rejected {
+    let cause = |node| if is_datanode(status, node) { "its key is revoked or a restore left it out" } else { LEFT_OUT };
+    absent(status).filter(|_| status.cluster.is_some()).map(|node| (node, Rejection::Possible(cause(node)))).collect()
+}
+
+/// `certified_ms` has the times of the certificates in the cluster's directory. Without them, nothing shows whether a
+/// restore has given a node a new key or has left it out.
+pub fn find(status: &Status, revoked: &[NodeId], keys: &NodeKeys, certified_ms: &BTreeMap<NodeId, u64>) -> Rejected {
+    let is_admitted = |node: NodeId| certified_ms.get(&node).map(|ms| keys.admits(node, *ms));
     // In a copy of the directory from before the restore, the restored nodes have disabled keys too.
     let is_current = is_admitted(status.from) == Some(true);
     let newest_ms = certified_ms.values().copied().max().unwrap_or(0);
     let mut rejected = Rejected::new();
     for node in absent(status) {
         // A cutoff after all certificates of the directory belongs to a new key that the directory lacks.
-        let has_new_key = keys.nodes.cutoffs_ms.get(&node).is_some_and(|cutoff_ms| *cutoff_ms > newest_ms);
+        let has_new_key = keys.cutoffs_ms.get(&node).is_some_and(|cutoff_ms| *cutoff_ms > newest_ms);
         let is_left_out = is_current && is_admitted(node) == Some(false) && !has_new_key;
         // The revocation of a namenode has no effect while it is a member.
-        if revoked.contains(&node) && status.datanodes.iter().any(|it| it.node == node) {
-            rejected.insert(node, "its key is revoked");
+        if revoked.contains(&node) && is_datanode(status, node) {
+            rejected.insert(node, Rejection::Known("its key is revoked"));
         } else if is_left_out {
-            rejected.insert(node, "a restore left it out and disabled its key");
+            rejected.insert(node, Rejection::Known("a restore left it out and disabled its key"));
+        } else if keys.cutoff_of(node) > 0 && is_admitted(node) != Some(true) {
+            rejected.insert(node, Rejection::Possible(LEFT_OUT));
         }
     }
     rejected
+}
+
+fn is_datanode(status: &Status, node: NodeId) -> bool {
+    status.datanodes.iter().any(|it| it.node == node)
 }
 
 fn absent(status: &Status) -> impl Iterator<Item = NodeId> {

@@ -63,7 +63,10 @@ fn problem(out: &Output, reason: &Reason) -> String {
     let mut lines =
         vec![text::wrap(&format!("  {level} "), &escape(&reason.text), out.columns()), command(&reason.command)];
     if let Some(if_lost) = &reason.if_lost {
-        lines.extend(["       if its machine or disk is permanently lost:".to_owned(), command(if_lost)]);
+        lines.extend([
+            "       if its machine or disk is permanently lost, or a restore left it out:".to_owned(),
+            command(if_lost),
+        ]);
     }
     lines.join("\n")
 }

@@ -37,12 +37,15 @@ dfs cat /file | cmp - /etc/passwd
 for node in nn3 dn3; do eventually prints "$node cannot rejoin, because a restore left it out" dfs status; done
 dfs status >status
 refused 1 '' grep -E 'systemctl (re)?start|namenode recover' status
+mkdir elsewhere
+dfs -q cluster key --read-only reader >/dev/null
+cp -r dfs-data/reader elsewhere
+eventually prints 'dn3 .*does not help if a restore left it out' dfs --cluster elsewhere/reader/cluster.toml status
 
 echo "== The datanode returns once it is confirmed (at $SECONDS s)"
 dfs cluster confirm dn3
 eventually prints 'dn3 .*live' dfs datanode list
 
 echo "== A read-only key is not told to start a revoked datanode (at $SECONDS s)"
-dfs -q cluster key --read-only reader >/dev/null
 dfs cluster revoke dn3 --force
 eventually prints 'dn3 cannot rejoin, because its key is revoked' dfs --cluster dfs-data/reader/cluster.toml status

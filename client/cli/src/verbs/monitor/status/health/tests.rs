@@ -118,7 +118,7 @@ fn the_advice_for_a_node_with_a_rejected_key_is_to_remove_or_replace_it() {
     status.datanodes[1].liveness = Liveness::Dead;
     let advice = |revoked: &[NodeId], keys: &ConfirmedKeys, certified_ms: &[(u64, u64)]| {
         let certified_ms = certified_ms.iter().map(|(id, ms)| (NodeId(*id), *ms)).collect();
-        let names = names().with_rejected(rejected::find(&status, revoked, keys, &certified_ms));
+        let names = names().with_rejected(rejected::find(&status, revoked, &keys.nodes, &certified_ms));
         Health::of(&status, &names).reasons.into_iter().map(|reason| reason.command).collect::<Vec<_>>()
     };
     let start = ["start nn2 again", "start dn2 again"];
@@ -136,6 +136,24 @@ fn the_advice_for_a_node_with_a_rejected_key_is_to_remove_or_replace_it() {
     keys.nodes.cutoff_ms = 0;
     keys.nodes.cutoffs_ms.extend([(NodeId(1), 61), (NodeId(102), 60)]);
     assert_eq!(advice(&[], &keys, &[(1, 61), (2, 50), (102, 50)]), [replace, remove], "a metadata restore");
+}
+
+#[test]
+fn the_advice_to_start_a_node_has_a_caveat_if_its_key_may_be_rejected() {
+    let mut status = healthy();
+    status.default_replication = 2;
+    status.namenodes[1].reachable = false;
+    status.datanodes[1].liveness = Liveness::Suspect;
+    let caveats = |rejected: rejected::Rejected| -> Vec<String> {
+        let reasons = Health::of(&status, &names().with_rejected(rejected)).reasons;
+        reasons.iter().filter_map(|it| Some(it.text.split_once("does not help if ")?.1.to_owned())).collect()
+    };
+    let (left_out, mut keys) = ("a restore left it out", ConfirmedKeys::ALL.nodes);
+    assert_eq!(caveats(rejected::unknown(&status)), [left_out, "its key is revoked or a restore left it out"]);
+    assert_eq!(caveats(rejected::find(&status, &[], &keys, &[].into())), [""; 0]);
+    keys.cutoff_ms = 50;
+    assert_eq!(caveats(rejected::find(&status, &[], &keys, &[].into())), [left_out; 2]);
+    assert_eq!(caveats(rejected::find(&status, &[], &keys, &[(NodeId(2), 50)].into())), [left_out]);
 }
 
 #[test]
