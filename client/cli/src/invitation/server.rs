@@ -160,6 +160,7 @@ impl Invitation {
         }
         if self.repository.is_some() {
             context.out.note("Each token opens the whole backup, and reveals any S3 credentials of its repository.");
+            context.out.note("If a token may have leaked, replace those credentials: they can delete backups.");
         }
         let span = units::span(validity.as_secs());
         context.out.note(format!("Each token works once, within {span}. Keep this command running."));
@@ -207,10 +208,7 @@ fn announce(context: &Context, offer: &Offer, token: &Token, disks: &DiskList) -
         true => format!("On the client, for the key {}:", escape(&offer.machine)),
         false => format!("On {}, as root, for {}:", escape(&offer.machine), escape(&nodes.join(", "))),
     })?;
-    if offer.restore.is_none() {
-        return context.out.line(format!("  dfs join {token}"));
-    }
-    // This token opens a backup, so it must stay out of `ps`, the shell's history and the log of sudo.
+    // The token is a secret, so it must stay out of `ps`, the shell's history and the log of sudo.
     let words: Vec<_> =
         ["dfs join -".to_owned()].into_iter().chain(disks.iter().map(|disk| quote_path(disk))).collect();
     context.out.line(format!("  {}", words.join(" ")))?;

@@ -33,12 +33,12 @@ use crate::text::{escape, quote_path};
 #[command(
     before_help = "\
 Examples:
-  sudo dfs join TOKEN /mnt/disk1 /mnt/disk2   nodes, with two data disks
-  dfs join TOKEN                              a client, for this user
-  sudo dfs join TOKEN                         a client, for this machine",
+  sudo dfs join - /mnt/disk1 /mnt/disk2   nodes, with two data disks
+  dfs join -                              a client, for this user
+  sudo dfs join -                         a client, for this machine",
     after_help = "\
-The private keys are created here, and never leave this machine. After an
-interruption, repeat the command."
+With `-`, the command asks for the token. The private keys are created here,
+and never leave this machine. After an interruption, repeat the command."
 )]
 pub struct Args {
     /// From `dfs cluster invite` or `dfs cluster restore`; `-` reads it from standard input, which hides it from other users

@@ -99,9 +99,9 @@ restart_as_suggested 2 dfs-dn2
 step "join a machine with a token"
 dfs -q cluster add 10.0.0.3 >/dev/null
 dfs cluster invite 10.0.0.3 >invited &
-eventually grep 'dfs join ' invited
+eventually grep 'Enter this token: ' invited
 mkdir -p /srv/disk
-dfs join "$(sed -n 's/^ *dfs join //p' invited)" /srv/disk --system-disk
+dfs join "$(sed -n 's/^ *Enter this token: //p' invited)" /srv/disk --system-disk
 wait $!
 dfs cluster form
 systemctl -q is-enabled dfs-dn3

@@ -11,6 +11,7 @@ refused 2 'need --client' dfs cluster invite --read-only
 
 echo "== mistakes leave the token unused"
 invite cluster invite
+test "$(printed_command 10.0.0.1)" = 'dfs join -'
 first=$(token 10.0.0.1)
 refused 2 'incomplete or was altered' on 10.0.0.1 join "${first:0:9}x${first:9}"
 refused 4 'needs root' as_user join "$first"

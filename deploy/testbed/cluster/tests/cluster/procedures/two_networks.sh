@@ -27,7 +27,7 @@ dfs junction add /second --group 1
 join_from() {
     dfs cluster invite --listen 10.0.1.254:0 "${@:3}" >invited 2>&1 &
     eventually grep -q '^Waiting at' invited
-    on "$1" dfs join "$(sed -n 's/^  dfs join //p' invited)" --no-service --dir "$2" || kill $!
+    on "$1" dfs join "$(sed -n 's/^  Enter this token: //p' invited)" --no-service --dir "$2" || kill $!
     wait $! && rm invited
 }
 join_from 9 outside --client far
