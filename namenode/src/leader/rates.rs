@@ -11,11 +11,28 @@ use tokio::time::Instant;
 /// A key or a user that has paused can use this much of its rate at once.
 const BURST: Duration = Duration::from_secs(1);
 
+/// A key gets no further reservation under a limit while it holds this much of the limit's time. It can therefore delay
+/// other keys only so long, also after its revocation.
+const HELD_MAX: Duration = Duration::from_secs(20);
+
 #[derive(Default)]
 pub struct Rates {
-    /// The time up to which each limit is reserved.
-    reserved: BTreeMap<(Consumer, Resource), Instant>,
+    reserved: BTreeMap<(Consumer, Resource), Reserved>,
     users: BTreeMap<(u32, NodeId), Usage>,
+}
+
+/// The reservations under one limit.
+struct Reserved {
+    until: Instant,
+    /// The keys that still wait for a reservation.
+    holders: BTreeMap<NodeId, Held>,
+}
+
+struct Held {
+    /// The sum of the key's reservations since it last waited for none.
+    time: Duration,
+    /// The end of the last one.
+    until: Instant,
 }
 
 #[derive(Default)]
@@ -27,7 +44,8 @@ struct Usage {
 }
 
 impl Rates {
-    /// Returns the amount that the client gets, and how long it must wait before it uses it.
+    /// Returns the amount that the client gets, and how long it must wait before it uses it. A key that holds too much
+    /// gets nothing, and must wait before it asks again.
     pub fn reserve(
         &mut self,
         limits: &Limits,
@@ -36,12 +54,26 @@ impl Rates {
         wanted: u64,
         now: Instant,
     ) -> (u64, Duration) {
+        let consumers = [Consumer::Key(key), Consumer::User(uid)];
+        for consumer in consumers {
+            let Some(reserved) = self.reserved.get_mut(&(consumer, resource)) else { continue };
+            reserved.holders.retain(|_, held| held.until > now + BURST);
+            if let Some(held) = reserved.holders.get(&key).filter(|held| held.time >= HELD_MAX) {
+                // The random part keeps the same clients of a key from coming first every time.
+                let spread = BURST.mul_f64(rand::random_range(0.1..1.0));
+                return (0, held.until.saturating_duration_since(now + BURST) + spread);
+            }
+        }
         let amount = limits.lowest(key, uid, resource).map_or(wanted, |per_s| wanted.min(reservation_max(per_s)));
         let mut wait = Duration::ZERO;
-        for consumer in [Consumer::Key(key), Consumer::User(uid)] {
+        for consumer in consumers {
             let Some(per_s) = limits.get(consumer, resource) else { continue };
-            let until = self.reserved.entry((consumer, resource)).or_insert(now);
-            *until = now.max(*until) + Duration::from_secs_f64(amount as f64 / per_s as f64);
+            let unused = Reserved { until: now, holders: BTreeMap::new() };
+            let Reserved { until, holders } = self.reserved.entry((consumer, resource)).or_insert(unused);
+            let time = Duration::from_secs_f64(amount as f64 / per_s as f64);
+            *until = now.max(*until) + time;
+            let earlier = holders.get(&key).map_or(Duration::ZERO, |held| held.time);
+            holders.insert(key, Held { time: earlier + time, until: *until });
             wait = wait.max(until.saturating_duration_since(now + BURST));
         }
         (amount, wait)
@@ -76,5 +108,23 @@ impl Rates {
             UserActivity { uid, key, key_name: None, is_limited, idle_ms, total: usage.total, recent }
         };
         self.users.iter().map(row).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_key_delays_the_other_keys_of_a_user_only_for_a_limited_time() {
+        let limits = Limits([(Consumer::User(7), [(Resource::Operations, 100)].into())].into());
+        let (mut rates, now) = (Rates::default(), Instant::now());
+        let mut reserve = |key, at| rates.reserve(&limits, (NodeId(key), 7), Resource::Operations, 20, at);
+        let granted: u64 = (0..10_000).map(|_| reserve(1, now).0).sum();
+        assert_eq!(granted, 100 * (BURST + HELD_MAX).as_secs());
+        let (amount, wait) = reserve(2, now);
+        assert!(amount == 20 && wait <= BURST + HELD_MAX, "{amount} after {wait:?}");
+        let (nothing, pause) = reserve(1, now);
+        assert_eq!((nothing, reserve(1, now + pause).0), (0, 20));
     }
 }
