@@ -38,7 +38,8 @@ pub mod full_backup {
 
 /// The restore counter.
 pub mod restore_counter {
-    pub use crate::machine::backup::counter::{advance, lacking, predates, without_backups};
+    pub use crate::machine::backup::counter::{advance, full_restore, lacking, predates, without_backups};
+    pub use crate::machine::backup::traces::Traces;
 }
 
 /// The check of the whole state, in steps.

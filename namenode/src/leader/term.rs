@@ -1,5 +1,6 @@
 //! The soft state that is valid for one term only.
 
+use dfs_meta::internal::restore_counter::Traces;
 use dfs_proto::internal::KnownBackup;
 use parking_lot::Mutex;
 
@@ -29,6 +30,8 @@ pub struct TermState {
     pub journals: Journals,
     /// In safe mode: a backup that datanodes remember and the restored state lacks.
     pub newer_backup: Mutex<Option<KnownBackup>>,
+    /// In safe mode: what the reported replicas say about later restores.
+    pub traces: Mutex<Traces>,
     pub lock_waits: LockWaits,
     pub inquiries: Inquiries,
     pub check_ins: CheckIns,
@@ -53,6 +56,7 @@ impl TermState {
             gatherings,
             journals,
             newer_backup,
+            traces,
             lock_waits,
             inquiries,
             check_ins,
@@ -72,6 +76,7 @@ impl TermState {
         gatherings.clear();
         journals.clear();
         *newer_backup.lock() = None;
+        *traces.lock() = Traces::default();
         lock_waits.clear();
         inquiries.clear();
         check_ins.clear();

@@ -112,7 +112,9 @@ async fn heartbeat_came(
     // The datanode no longer lists a completed copy, but that is in flight until it is committed.
     let completed = heartbeat.outcomes.iter().filter_map(adoption::copy_of).map(|(chunk, ..)| chunk);
     namenode.term.board.copying(node, &completed.chain(heartbeat.copying.iter().copied()).collect::<Vec<_>>(), now);
-    if !heartbeat.open.is_empty() && !namenode.in_safe_mode() && namenode.term.reports.is_time_for_open(node, now) {
+    if namenode.in_safe_mode() {
+        super::safe_mode::note_open(namenode, &heartbeat.open)?;
+    } else if !heartbeat.open.is_empty() && namenode.term.reports.is_time_for_open(node, now) {
         // What comes of it waits for the next heartbeat, and not this one for it.
         let (namenode, open) = (namenode.clone(), heartbeat.open);
         tokio::spawn(async move {

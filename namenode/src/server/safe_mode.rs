@@ -35,17 +35,39 @@ pub async fn newest_backup(namenode: &Namenode, reported: Option<KnownBackup>) -
     namenode.read_barrier().await?;
     let (backups, safe_mode) = (namenode.read(rows::backups)?, namenode.read(rows::safe_mode)?);
     let backup = if let Some(state) = &safe_mode {
+        // A quorum recovery and a full restore leave no pin of their own.
+        let next_chunk = backups.pins.iter().find(|pin| pin.name == state.backup).and_then(|pin| pin.next_chunk);
+        let is_outdated = next_chunk.map_or(Ok(false), |next_chunk| replicas_show_restore(namenode, next_chunk))?;
         let mut newest = namenode.term.newer_backup.lock();
         let is_full_restore = state.backup.contains(FULL_BACKUP_MARK);
         let newer = reported.and_then(|known| restore_counter::lacking(backups.last, is_full_restore, known));
         *newest = newest.take().into_iter().chain(newer).max_by_key(|known| known.number);
-        newest.clone()
+        if is_outdated { Some(restore_counter::full_restore(0)) } else { newest.clone() }
     } else {
         let pin = backups.pins.into_iter().rfind(rows::Pin::is_complete);
         pin.map(|pin| KnownBackup { number: pin.number, name: pin.name, location: pin.location })
             .or_else(|| restore_counter::without_backups(backups.last))
     };
     Ok(AddedReply::NewestBackup { backup, in_safe_mode: safe_mode.is_some() })
+}
+
+fn replicas_show_restore(namenode: &Namenode, next_chunk: ChunkId) -> Result<bool, WireError> {
+    let traces = *namenode.term.traces.lock();
+    namenode.read(|view| traces.show_later_restore(view, next_chunk, &|chunk, node| has_replica(namenode, chunk, node)))
+}
+
+/// For a replica that the chunk's row counts.
+fn has_replica(namenode: &Namenode, chunk: ChunkId, node: NodeId) -> bool {
+    namenode.term.reports.has_reported(node) && !namenode.term.board.is_bad(chunk, node)
+}
+
+/// Notes the open replicas of a heartbeat, which no digest covers.
+pub fn note_open(namenode: &Namenode, open: &[ReplicaReport]) -> Result<(), WireError> {
+    for replica in open {
+        let row = namenode.read(|view| rows::chunk(view, replica.chunk))?;
+        namenode.term.traces.lock().note(row.as_ref(), replica);
+    }
+    Ok(())
 }
 
 /// Removes the backups before the restored one that need a chunk which no datanode has reported. The lost cluster may
@@ -64,8 +86,7 @@ pub async fn remove_incomplete_backups(namenode: &Arc<Namenode>) -> Result<(), W
         let page: Vec<(ChunkId, u64, Option<ChunkRow>)> = page.await?;
         next = page.last().map(|(chunk, ..)| ChunkId(chunk.0 + 1));
         for (chunk, last_pin, row) in page {
-            let has_it =
-                |node: &NodeId| namenode.term.reports.has_reported(*node) && !namenode.term.board.is_bad(chunk, *node);
+            let has_it = |node: &NodeId| has_replica(namenode, chunk, *node);
             if row.is_some_and(|row| row.live_bytes == 0 && !row.is_written_off() && !row.replicas.iter().any(has_it)) {
                 incomplete.extend(older.extract_if(.., |pin| pin.number <= last_pin && Some(chunk) < pin.next_chunk));
             }
@@ -113,12 +134,15 @@ pub async fn reconcile(
     shard: u16,
     report: Vec<ReplicaReport>,
 ) -> Result<(), WireError> {
+    let leader = namenode.clone();
     let differences = namenode.read_long(move |view| {
         let reported: Vec<ChunkId> = report.iter().map(|replica| replica.chunk).collect();
         let missing = reconcile::missing(view, node, usize::from(shard), &reported)?;
         let mut found: Vec<_> = missing.into_iter().map(|(chunk, row)| (chunk, row, None)).collect();
         for replica in report {
-            found.extend(rows::chunk(view, replica.chunk)?.map(|row| (replica.chunk, row, Some(replica))));
+            let row = rows::chunk(view, replica.chunk)?;
+            leader.term.traces.lock().note(row.as_ref(), &replica);
+            found.extend(row.map(|row| (replica.chunk, row, Some(replica))));
         }
         Ok(found)
     });

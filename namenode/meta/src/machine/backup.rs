@@ -6,6 +6,7 @@ pub(crate) mod credentials;
 pub(crate) mod full;
 mod restore;
 pub(crate) mod retention;
+pub(crate) mod traces;
 
 use dfs_proto::msg::backup::{BACKUP_TEXT_MAX, BACKUPS_MAX, BackupInfo, Backups};
 use dfs_proto::msg::node::ReplicaReport;

@@ -7,7 +7,7 @@ use dfs_client::internal::groups::group_of;
 use dfs_client::{Dfs, Options};
 use dfs_proto::internal::{AddedReply, AddedRequest, KnownBackup};
 use dfs_proto::msg::admin::{Liveness, ProblemKind};
-use dfs_proto::msg::backup::{FULL_BACKUP_MARK, SafeMode};
+use dfs_proto::msg::backup::SafeMode;
 use dfs_proto::{InodeId, NodeId};
 use serde_json::{Value, json};
 
@@ -16,7 +16,6 @@ use crate::error::{Failure, Result};
 use crate::node_names::NodeNames;
 use crate::units::{self, TypedDuration};
 use crate::verbs::monitor::status;
-use crate::verbs::setup::cluster::confirm;
 
 /// Show or leave the safe mode in which a restored or recovered cluster starts
 #[derive(clap::Args, Default, Debug)]
@@ -48,7 +47,7 @@ enum Task {
         /// Leave even if datanodes have not reported, data is missing or a newer backup exists
         #[arg(long)]
         force: bool,
-        /// Leave even if the restored backup is older than a full restore, or than another backup, which becomes invalid
+        /// Leave even if the restored backup is older than a restore, or than another backup, which becomes invalid
         #[arg(long)]
         discard_newer: bool,
     },
@@ -63,8 +62,8 @@ impl Args {
 
 const POLL: Duration = Duration::from_millis(500);
 const NEWER_EXISTS: &str = "a newer backup exists, and leaving safe mode would delete its data";
-const PREDATES_FULL_RESTORE: &str = "the backup predates a full restore, so its files may be incomplete, and leaving \
-                                     safe mode would delete all data written since that restore";
+const PREDATES_RESTORE: &str = "the backup predates a full restore or another recovery, so its files may be \
+                                incomplete, and leaving safe mode would delete all data written since then";
 
 pub async fn run(context: &Context, args: Args) -> Result {
     let config = context.config()?;
@@ -84,11 +83,8 @@ pub async fn run(context: &Context, args: Args) -> Result {
         }
         Some(Task::Leave { force, discard_newer }) => {
             if let Some(current) = state.take() {
-                if !discard_newer && predates_full_restore(&dfs, &current).await? {
-                    return Err(Failure::failed(PREDATES_FULL_RESTORE).hint(
-                        "restore a metadata backup made after that restore, or a full backup; if you have neither, \
-                         check `dfs fsck` and pass --discard-newer",
-                    ));
+                if !discard_newer && predates_restore(&dfs).await? {
+                    return Err(outdated("pass --discard-newer"));
                 }
                 if !force {
                     // The other refusals advise --force, so this one comes first.
@@ -107,12 +103,9 @@ pub async fn run(context: &Context, args: Args) -> Result {
             }
         }
     }
-    let mut is_outdated = false;
-    if let Some(current) = &state
-        && predates_full_restore(&dfs, current).await.unwrap_or(false)
-    {
-        context.out.warning(PREDATES_FULL_RESTORE);
-        is_outdated = true;
+    let is_outdated = state.is_some() && predates_restore(&dfs).await.unwrap_or(false);
+    if is_outdated {
+        context.out.warning(PREDATES_RESTORE);
     }
     if state.is_some()
         && let Ok(Some(newer)) = newer_backup(&dfs).await
@@ -169,7 +162,7 @@ async fn check_complete(dfs: &Dfs, state: &SafeMode, names: &NodeNames) -> Resul
     Ok(())
 }
 
-/// The backup that the datanodes know and the restored state lacks. Without a name it stands for a full restore.
+/// The backup that the datanodes know and the restored state lacks. Without a name it stands for a later restore.
 async fn lacking(dfs: &Dfs) -> Result<Option<KnownBackup>> {
     match ask_leader(dfs, AddedRequest::NewestBackup(None)).await? {
         AddedReply::NewestBackup { backup, in_safe_mode: true } => Ok(backup),
@@ -183,20 +176,16 @@ async fn newer_backup(dfs: &Dfs) -> Result<Option<String>> {
     Ok(newer.map(|newer| format!("{} was written to {}", newer.name.escape_debug(), newer.location.escape_debug())))
 }
 
-/// Whether the restored metadata is older than the last full restore.
-async fn predates_full_restore(dfs: &Dfs, state: &SafeMode) -> Result<bool> {
-    Ok(predates_by_time(dfs, state).await? || lacking(dfs).await?.is_some_and(|newer| newer.name.is_empty()))
+/// Whether the datanodes hold the result of a restore or a recovery that is newer than the restored metadata.
+pub async fn predates_restore(dfs: &Dfs) -> Result<bool> {
+    Ok(lacking(dfs).await?.is_some_and(|newer| newer.name.is_empty()))
 }
 
-/// A full restore by version 0.5.0 has advanced no restore counter, and has left only its time.
-async fn predates_by_time(dfs: &Dfs, state: &SafeMode) -> Result<bool> {
-    // A quorum recovery has no backup, and a full backup is always older than its own restore.
-    if state.backup.is_empty() || state.backup.contains(FULL_BACKUP_MARK) {
-        return Ok(false);
-    }
-    // This cutoff is the time of the last full restore, or 0. Datanodes report it to group 0 before their replicas.
-    let restored_ms = confirm::confirmed(dfs).await?.nodes.cutoff_ms;
-    Ok(u64::try_from(state.taken.as_millis()).unwrap_or(0) < restored_ms)
+/// The failure if [`predates_restore`] holds. `last_resort` tells the administrator how to continue with this backup.
+pub fn outdated(last_resort: &str) -> Failure {
+    Failure::failed(PREDATES_RESTORE).hint(format!(
+        "restore a later metadata backup, or a full backup; if you have neither, check `dfs fsck` and {last_resort}"
+    ))
 }
 
 /// Why the cluster is in safe mode.

@@ -62,7 +62,8 @@ fn a_machine_that_was_left_out_of_a_restore_disturbs_no_other() {
 
 #[test]
 fn the_volumes_show_that_a_metadata_backup_predates_a_full_restore() {
-    run("outdated_backup.sh");
+    let dir = tempfile::tempdir().unwrap();
+    run_with("outdated_backup.sh", &[Path::new(&dfs_cluster::fault::clock::preload(dir.path()).unwrap())]);
 }
 
 #[test]

@@ -23,8 +23,8 @@ pub fn predates(earlier: u64, later: u64) -> bool {
     later.saturating_sub(earlier) >= STEP / 2
 }
 
-/// Tells a datanode of a full restore, or an administrator that the restored backup predates one.
-fn full_restore(number: u64) -> KnownBackup {
+/// Tells a datanode of a full restore, or an administrator that the restored backup predates a restore.
+pub fn full_restore(number: u64) -> KnownBackup {
     KnownBackup { number, name: String::new(), location: String::new() }
 }
 

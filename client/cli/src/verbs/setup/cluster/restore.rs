@@ -1,6 +1,5 @@
 //! `dfs cluster restore`: the administrator's part of a restore. `JOIN.md`, section 5, has the rules.
 
-mod last_full;
 mod old_keys;
 mod outcome;
 mod source;
@@ -61,7 +60,7 @@ pub struct Args {
     /// Restore only the first remaining namenode, and retire the others, which you must disable
     #[arg(long)]
     alone: bool,
-    /// Restore a metadata backup even if it was made before the last full restore
+    /// Do not fail because the metadata backup predates a full restore or another recovery
     #[arg(long, conflicts_with = "identity")]
     before_full_restore: bool,
     #[command(flatten)]
@@ -145,9 +144,6 @@ pub async fn run(context: &Context, args: Args) -> Result {
         context.out.warning(format!("metadata group {group} is running, so it is not restored"));
     }
     if !source.parts.is_empty() || !args.reinstalled.is_empty() {
-        if let Some(taken) = source.taken.filter(|_| !args.before_full_restore) {
-            last_full::require_before(&layout, taken)?;
-        }
         invite(context, &layout, &args, source).await?;
     }
     let first = load_config(&layout.cluster_toml())?;
@@ -178,6 +174,9 @@ pub async fn run(context: &Context, args: Args) -> Result {
     }
     context.out.note("S3 access keys stay disabled until you confirm them; see `dfs s3 key list`");
     context.out.note("back up the cluster's directory again: renewals need the certificates in it");
+    if !args.before_full_restore && outcomes.iter().any(|outcome| outcome.is_outdated) {
+        return Err(safe_mode::outdated("run `dfs safe-mode leave --discard-newer`"));
+    }
     let names = NodeNames::new(&first);
     outcomes.iter().try_for_each(|outcome| outcome.require_data(&names, args.identity.is_some()))
 }
@@ -272,9 +271,7 @@ async fn invite(context: &Context, layout: &Layout, args: &Args, source: Source)
     let started_ms = record.restore.cutoff_ms;
     let issuer = Restoring { known: Known { layout, holders: nodes }, record };
     invitation.serve(context, layout, &config, &args.flags, issuer).await?;
-    if is_full {
-        last_full::record(layout, started_ms)?;
-    } else {
+    if !is_full {
         let rekeyed = durable::load::<Record>(&path)?.map(|record| record.rekeyed).unwrap_or_default();
         let (mut nodes, mut left_out) = (holders::nodes(layout, &config), holders::nodes(layout, &config));
         nodes.retain(|node| invited.contains(&node.id()));

@@ -83,7 +83,6 @@ dfs cat /file | cmp - /etc/passwd
 
 echo "== A metadata restore from before the other restores enables no key (at $SECONDS s)"
 crash nn1
-refused 1 'predates a full restore' timeout 60 dfs cluster restore early-backups
 invite cluster restore early-backups --before-full-restore
 join_all /mnt
 prints 'has disabled this key' dfs --cluster laptop/cluster.toml ls /
@@ -93,6 +92,7 @@ prints '^file' dfs --cluster laptop/cluster.toml ls /
 
 echo "== A backup from before a full restore needs --discard-newer (at $SECONDS s)"
 dfs safe-mode wait
+refused 1 'predates a full restore' dfs cluster restore early-backups
 refused 1 'predates a full restore' dfs safe-mode leave
 refused 1 'predates a full restore' dfs safe-mode leave --force
 prints 'safe mode is on' dfs safe-mode

@@ -11,12 +11,15 @@ use crate::cluster_status;
 use crate::error::{Failure, Result};
 use crate::node_names::NodeNames;
 use crate::text::plural;
+use crate::verbs::recovery::safe_mode::predates_restore;
 
 const POLL: Duration = Duration::from_millis(250);
 
 #[derive(Default)]
 pub struct Outcome {
     pub unreported: Vec<NodeId>,
+    /// The backup predates another restore or a recovery.
+    pub is_outdated: bool,
     /// A datanode that is not dead has yet to report, so the leader cannot tell what is missing.
     is_uncertain: bool,
     missing_chunks: u64,
@@ -33,7 +36,8 @@ impl Outcome {
                 let is_uncertain = !unreported.is_empty() && !are_dead(&dfs, &unreported).await;
                 if is_late || !is_uncertain {
                     let missing_chunks = dfs.fsck(InodeId::ROOT).await?.chunks.missing;
-                    return Ok(Outcome { unreported, is_uncertain, missing_chunks });
+                    let is_outdated = predates_restore(&dfs).await?;
+                    return Ok(Outcome { unreported, is_outdated, is_uncertain, missing_chunks });
                 }
             }
             sleep(POLL).await;

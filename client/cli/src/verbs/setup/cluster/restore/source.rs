@@ -6,10 +6,10 @@ use std::path::Path;
 use dfs_backup::internal::KeyService;
 use dfs_backup::{Depth, Location, Progress};
 use dfs_client::ClusterConfig;
+use dfs_proto::NodeId;
 use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::backup::BackupManifest;
 use dfs_proto::msg::group::NamenodeAddr;
-use dfs_proto::{NodeId, Timestamp};
 
 use crate::context::{Context, load_config};
 use crate::disk_list::{self, DiskList};
@@ -21,8 +21,6 @@ use crate::verbs::recovery::backup::{self, files, full, parts};
 
 pub struct Source {
     pub name: String,
-    /// Of a metadata backup.
-    pub taken: Option<Timestamp>,
     pub parts: Vec<Part>,
     /// Of a full backup.
     pub datanodes: Vec<NodeId>,
@@ -64,15 +62,7 @@ impl Source {
             context.out.warning(format!("cannot read the list of the datanodes' disks: {failure}"));
             DiskList::new()
         });
-        Ok(Source {
-            name: manifest.name,
-            taken: Some(manifest.taken),
-            parts,
-            datanodes: Vec::new(),
-            disks,
-            repository: None,
-            key_service: None,
-        })
+        Ok(Source { name: manifest.name, parts, datanodes: Vec::new(), disks, repository: None, key_service: None })
     }
 
     pub async fn full(context: &Context, file: &Path, key: &Path, name: Option<&str>) -> Result<Source> {
@@ -117,7 +107,6 @@ impl Source {
         let key_service = Some(KeyService::new(&repository, identity).await?);
         Ok(Source {
             name: manifest.name,
-            taken: None,
             parts,
             datanodes: manifest.datanodes,
             disks: manifest.disks,
