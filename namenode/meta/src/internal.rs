@@ -24,6 +24,7 @@ pub use crate::state::acl::access::{AccessAcl, PosixAcl};
 pub use crate::state::acl::guest::S3_GUEST_ID;
 pub use crate::state::rows::forming::forming;
 pub use crate::state::rows::grown;
+pub use crate::state::rows::heirs::heir;
 pub use crate::state::rows::links::LinkRow;
 pub use crate::state::rows::rates::rate_limits;
 pub use crate::state::rows::truncations::{TruncationRow, truncations};

@@ -286,6 +286,9 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
         await_replay(namenode, id.session)?;
         Box::pin(super::losses::record_ends(namenode, &[id.session])).await?;
     }
+    if closes_session {
+        Box::pin(opens::release_before_end(namenode, id.session, &Default::default())).await?;
+    }
     let turn = allocation_turn(namenode, &op).await;
     let placed = require_room(namenode, grows).and_then(|()| place(namenode, &op, from));
     let admitted = placed.and_then(|placement| Ok((placement, write_behind::admit(namenode, id.session, &op)?)));

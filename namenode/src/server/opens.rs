@@ -1,13 +1,14 @@
 //! What clients say of the files they have open, and who holds what has lost its name.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_meta::domain::DomainCommand;
-use dfs_meta::internal::{grown, needs_grace, reserved_by};
+use dfs_meta::internal::{grown, heir, needs_grace, reserved_by};
 use dfs_meta::private::{self, Touched};
 use dfs_meta::rows::{self, UNDECIDED};
-use dfs_meta::{Body, HolderChange, query};
+use dfs_meta::{Body, HolderChange, TAKEN_APART_MAX, query};
 use dfs_proto::msg::meta::{MetaReply, Op};
 use dfs_proto::{ErrorKind, InodeId, NodeId, SessionId, WireError};
 
@@ -196,6 +197,27 @@ pub async fn settle(namenode: &Arc<Namenode>) -> Result<bool, WireError> {
     let kept: Kept = Box::new(guards);
     namenode.propose_keeping(Body::Holders { changes }, Some(kept)).await?;
     Ok(true)
+}
+
+/// Releases the nameless files of a session that is about to end, except for the `needed` ones. The command that ends
+/// the session would release them all at once, and other clients' changes would wait for it.
+pub async fn release_before_end(
+    namenode: &Namenode,
+    session: SessionId,
+    needed: &BTreeSet<InodeId>,
+) -> Result<(), WireError> {
+    let mut inodes = namenode.read(|view| rows::orphans(view, session, usize::MAX))?;
+    inodes.retain(|inode| !needed.contains(inode));
+    if inodes.len() <= TAKEN_APART_MAX {
+        return Ok(());
+    }
+    for page in inodes.chunks(CHANGES_MAX) {
+        let join = Vec::from_iter(namenode.read(|view| heir(view, session))?);
+        let changes = page.iter().map(|&inode| HolderChange { inode, leave: vec![session], join: join.clone() });
+        let changes = changes.collect();
+        namenode.propose(Body::Holders { changes }).await?;
+    }
+    Ok(())
 }
 
 async fn leave(namenode: &Namenode, held: Vec<(InodeId, SessionId)>) -> Result<(), WireError> {

@@ -81,6 +81,11 @@ async fn expire(namenode: &Namenode) {
     if let Err(error) = losses::record_ends(namenode, &sessions).await {
         return super::log_retry("cannot expire sessions", &error);
     }
+    for session in &sessions {
+        if let Err(error) = opens::release_before_end(namenode, *session, &Default::default()).await {
+            return super::log_retry("cannot expire sessions", &error);
+        }
+    }
     let mounts: Vec<_> = sessions.iter().map(|session| describe_mount(namenode, *session)).collect();
     match namenode.propose(Body::ExpireSessions { sessions: sessions.clone() }).await {
         Ok(_) => sessions.into_iter().zip(mounts).for_each(|(session, mount)| expired(namenode, session, mount)),

@@ -1,13 +1,15 @@
 //! Ends an expired session that has a journal. `CONSISTENCY.md`, section 17.
 
-use dfs_meta::internal::AddedCommand;
+use std::collections::BTreeSet;
+
 use dfs_meta::internal::session_journals::{Record, ReplaySession, open_journal};
-use dfs_proto::{Noted, SessionId, WireError, codec};
+use dfs_meta::internal::{AddedCommand, Effects};
+use dfs_proto::{InodeId, Noted, SessionId, WireError, codec};
 use tokio::time::Instant;
 use tracing::{error, info};
 
 use crate::namenode::Namenode;
-use crate::server::losses;
+use crate::server::{losses, opens};
 use crate::workers::journals::collect;
 
 pub(super) enum Progress {
@@ -30,6 +32,7 @@ pub(super) async fn advance(namenode: &Namenode, session: SessionId) -> Result<P
     let mut records: Vec<_> = notes.iter().zip(encoded).map_while(|(noted, steps)| decode(noted, &steps)).collect();
 
     losses::record_ends(namenode, &[session]).await?;
+    opens::release_before_end(namenode, session, &named_inodes(&records)).await?;
     loop {
         let replay = ReplaySession { session, chunk, records: records.clone() };
         match namenode.propose(AddedCommand::ReplaySession(replay).into()).await {
@@ -47,6 +50,32 @@ pub(super) async fn advance(namenode: &Namenode, session: SessionId) -> Result<P
     Ok(Progress::Ended)
 }
 
+/// The inodes that the replay needs. A step can write to a nameless file, or give it a name.
+fn named_inodes(records: &[Record]) -> BTreeSet<InodeId> {
+    let mut inodes = BTreeSet::new();
+    for step in records.iter().flat_map(|record| &record.steps) {
+        let Effects { subject, inode, entries, commits, .. } = Effects::of(&step.op);
+        inodes.extend(subject.into_iter().chain(inode));
+        inodes.extend(entries.iter().map(|(parent, _)| *parent).chain(commits.iter().map(|file| file.inode)));
+    }
+    inodes
+}
+
 fn decode(noted: &Noted, steps: &[u8]) -> Option<Record> {
     Some(Record { number: noted.note.version, end: noted.end().try_into().ok()?, steps: codec::decode(steps).ok()? })
+}
+
+#[cfg(test)]
+mod tests {
+    use dfs_proto::msg::meta::{Op, Step};
+    use dfs_proto::{Caller, Name, Timestamp};
+
+    use super::*;
+
+    #[test]
+    fn a_nameless_file_that_a_record_links_is_kept_for_the_replay() {
+        let op = Op::Link { inode: InodeId(7), parent: InodeId(5), name: Name::new("kept").unwrap() };
+        let steps = vec![Step { at: Timestamp::default(), caller: Caller::ROOT, inode: None, op }];
+        assert_eq!(named_inodes(&[Record { number: 1, end: 1, steps }]), BTreeSet::from([InodeId(5), InodeId(7)]));
+    }
 }

@@ -4,7 +4,7 @@ mod requests;
 mod restored;
 mod restrictions;
 mod secrets;
-mod wire;
+pub mod wire;
 
 use std::fs;
 use std::io::Write;

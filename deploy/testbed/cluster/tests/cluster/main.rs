@@ -42,6 +42,7 @@ mod memory;
 mod mirror;
 mod monitoring;
 mod mounting;
+mod nameless_files;
 mod offline_disks;
 mod operator;
 mod operator_input;

@@ -4,7 +4,7 @@ use dfs_proto::SessionId;
 use serde::{Deserialize, Serialize};
 
 use super::{Key, Row};
-use crate::state::view::Table;
+use crate::state::view::{Fault, Table, View};
 
 /// The session that gets the nameless files of the one in the key when that ends. They cannot move earlier, because
 /// the replay of its journal can add to them.
@@ -19,4 +19,8 @@ impl HeirRow {
     pub fn key(session: SessionId) -> Key<HeirRow> {
         Key::new([&b"heir/"[..], &session.0.to_be_bytes()].concat())
     }
+}
+
+pub fn heir(view: &dyn View, session: SessionId) -> Result<Option<SessionId>, Fault> {
+    Ok(super::get(view, &HeirRow::key(session))?.map(|row| row.0))
 }
