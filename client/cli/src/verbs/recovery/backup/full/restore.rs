@@ -21,7 +21,8 @@ use crate::{role, service, units};
 #[derive(clap::Args, Debug)]
 #[command(
     override_usage = "dfs backup full restore -i <FILE> --datanode <FILE> <REPO> <NAME>\n       \
-                      dfs backup full restore -i <FILE> --namenode <FILE> <REPO> <NAME>",
+                      dfs backup full restore -i <FILE> --namenode <FILE> --keep-node-keys\n           \
+                      <REPO> <NAME>",
     after_help = "Run this on the node's machine, with the same NAME and --without for all nodes. \
                   After an interruption, run it again."
 )]
@@ -41,6 +42,9 @@ pub struct Args {
     /// Make this namenode the only one, and retire the other namenodes of the backup
     #[arg(long)]
     alone: bool,
+    /// Confirm that no key of the backup's namenodes or of a restored datanode was revoked or stolen; a namenode needs this
+    #[arg(long)]
+    keep_node_keys: bool,
     /// The administrator's key that stays enabled and confirms the others; the default is that of pki/admin.pem
     #[arg(long, value_name = "ID", default_value_t = ADMIN_ID.0)]
     admin_key: u64,
@@ -75,6 +79,12 @@ pub fn warn_of_keys(context: &Context, enabled: Option<NodeId>) {
 }
 
 pub async fn run(context: &Context, args: Args) -> Result {
+    // No record of the revocations since the backup survives, and this command cannot certify new keys.
+    if args.namenode.is_some() && !args.keep_node_keys {
+        return Err(Failure::usage("a restore by hand keeps the nodes' keys, even those revoked after the backup").hint(
+            "use `dfs cluster restore`, which replaces them; if no node's key was revoked or stolen, pass --keep-node-keys",
+        ));
+    }
     let (identity, repository) =
         (super::load_identity(&args.secret.identity)?, args.repo.open(context, args.limit.bwlimit).await?);
     let manifest = repository.manifest(Some(&args.name)).await?;
@@ -128,9 +138,6 @@ impl Restore {
             context.out.say(format!("Restore one namenode in each of the metadata groups {}.", groups.join(", ")))?;
         }
         warn_of_keys(context, has_disabled_keys.then_some(self.keys.admin));
-        context.out.note(
-            "the restored nodes keep their saved keys; if one of those was revoked or stolen, use `dfs cluster restore`",
-        );
         crate::verbs::recovery::backup::explain_start(context, &name, &others)
     }
 
