@@ -145,13 +145,28 @@ impl Store {
         Ok(Some(number))
     }
 
-    /// The other usable volumes on the file system that holds `dir`.
+    /// The other usable volumes on the file system that holds `dir`. The answer is `/` if a new volume in `dir` would
+    /// start to use the system disk.
     pub fn on_same_file_system(&self, dir: &Path) -> Vec<String> {
+        if self.starts_using_system_disk(dir) {
+            return vec!["/".to_owned()];
+        }
         let device = |path: &Path| std::fs::metadata(path).map(|found| found.dev()).ok();
         let Some(own) = device(dir) else { return Vec::new() };
         let others = self.volumes().into_iter().filter(|volume| volume.path() != dir && volume.check().is_ok());
         let same = others.filter(|volume| device(volume.path()) == Some(own));
         same.map(|volume| volume.path().display().to_string()).collect()
+    }
+
+    /// An empty directory there is probably the mount point of a disk that is not mounted.
+    fn starts_using_system_disk(&self, dir: &Path) -> bool {
+        let is_empty = std::fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_none());
+        if !is_empty || !is_on_system_disk(dir) {
+            return false;
+        }
+        // `take_volume` and `replace_volume` check the path of a failed volume themselves.
+        let register = self.register.lock();
+        register.volumes().iter().all(|known| known.retired || (known.mounted && known.path != dir))
     }
 
     /// Takes volumes into use that were not there when the node started: a disk may be mounted later than that. Which are to

@@ -53,6 +53,9 @@ enum Task {
         /// Storage class, such as ssd or hdd; also relabels a volume in use, and `none` removes its class
         #[arg(long, value_name = "CLASS")]
         class: Option<Class>,
+        /// Accept a directory on the system disk, although the datanode has no volume there yet
+        #[arg(long)]
+        system_disk: bool,
     },
     /// Move a volume's chunks to other volumes or datanodes, then stop using it; `add` cancels the drain
     Drain {
@@ -89,10 +92,12 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let names = NodeNames::new(&config).with_datanodes(&status);
     let mut label = None;
     let mut may_lose = false;
+    let mut refuses_system_disk = false;
     let (place, make): (Where, fn(String) -> Manage) = match args.task {
         Task::List { node } => return list(context, &status, node.as_deref(), &names, &Labels::ask(&dfs).await),
-        Task::Add { place, class } => {
+        Task::Add { place, class, system_disk } => {
             label = class;
+            refuses_system_disk = !system_disk;
             (place, |path| Manage::AddVolume { path })
         }
         Task::Drain { place, accept_loss } => {
@@ -137,6 +142,13 @@ pub async fn run(context: &Context, args: Args) -> Result {
         _ => format!("{} is now a volume of {name}", escape(&path)),
     };
     let at = ReplicaAt { node: node.node, addr: node.addr };
+    if refuses_system_disk
+        && let ManageReply::Volumes(others) = dfs.manage(at, Manage::SameFileSystem { path: path.clone() }).await?
+        && others == ["/"]
+    {
+        return Err(Failure::usage(format!("no disk is mounted at {} on the machine of {name}", escape(&path)))
+            .hint("mount it and repeat the command, or pass --system-disk to store the data on the system disk"));
+    }
     let asked = dfs.manage(at, request.clone()).await;
     let relabels = label.is_some() && asked.as_ref().is_err_and(|error| error.kind == ErrorKind::Exists);
     if !relabels {

@@ -16,9 +16,23 @@ has_one_volume() { [ "$(dfs volume list dn1 | grep -c '^dn1')" = 1 ]; }
 eventually has_one_volume
 await_load
 
+# The datanode no longer uses the system disk. The machines' directories are on the file system of the test.
+ssh 10.0.0.1 install -d -o dfs /mnt/disk2
+if [ "$(stat -c %d "$SITE")" = "$(stat -c %d /)" ]; then
+    refused 2 'no disk is mounted at /mnt/disk2' dfs volume add dn1 /mnt/disk2
+    has_one_volume
+fi
+dfs volume add dn1 /mnt/disk2 --system-disk
+dfs volume drain dn1 /mnt/disk2
+eventually has_one_volume
+
 # The only disk fails, and the machine is restarted with a new one.
 ssh 10.0.0.1 umount --lazy /mnt/disk1
 eventually prints failed dfs volume list dn1
+if [ "$(stat -c %d "$SITE")" = "$(stat -c %d /)" ]; then
+    ssh 10.0.0.1 install -d -o dfs /mnt/disk1/dfs
+    refused 1 'no disk is mounted' dfs volume replace dn1 /mnt/disk1/dfs --accept-loss
+fi
 ssh 10.0.0.1 'systemctl stop dfs-dn1 && mount -t tmpfs -o size=1G,mode=755 disk /mnt/disk1 && systemctl start dfs-dn1'
 await_load
 follow "Replace a failed disk"
