@@ -1,8 +1,10 @@
 //! Adds up the status of the metadata groups. They share the datanodes, but each leader counts only its own files and chunks.
 
+use std::cmp::Reverse;
+
 use dfs_client::Dfs;
 use dfs_client::admin::ClassStatus;
-use dfs_proto::msg::admin::Status;
+use dfs_proto::msg::admin::{Liveness, Status};
 use dfs_proto::msg::stripes::{StripeCounts, StripeStatus};
 use futures::future::join_all;
 
@@ -55,7 +57,7 @@ macro_rules! add_fields {
     ($total:expr, $more:expr; $($field:ident)+) => {{ $($total.$field += $more.$field;)+ }};
 }
 
-/// A datanode reports its volumes and its scrub for all groups, so those stay as they are.
+/// A datanode reports its volumes and its scrub for all groups, so those are not added.
 pub fn add(total: &mut Status, more: &Status) {
     add_fields!(total, more; kept_bytes);
     add_fields!(total.counts, more.counts; files directories symlinks_and_specials mapped_bytes chunks sessions);
@@ -67,7 +69,7 @@ pub fn add(total: &mut Status, more: &Status) {
     add_fields!(total.repair, more.repair; queued copied_chunks copied_bytes damaged unattended damaged_found healed);
     total.repair.copying.extend_from_slice(&more.repair.copying);
     total.repair.waits.extend_from_slice(&more.repair.waits);
-    total.repair.waits.sort_by_key(|(_, chunks)| std::cmp::Reverse(*chunks));
+    total.repair.waits.sort_by_key(|(_, chunks)| Reverse(*chunks));
 
     add_fields!(total.balance, more.balance; moved_chunks moved_bytes);
     total.balance.moving.extend_from_slice(&more.balance.moving);
@@ -78,6 +80,12 @@ pub fn add(total: &mut Status, more: &Status) {
     for node in &mut total.datanodes {
         let Some(same) = more.datanodes.iter().find(|other| other.node == node.node) else { continue };
         node.replicas += same.replicas;
+        // Each leader learns of damaged replicas with the scrub's progress, so the report that is furthest behind counts.
+        if let (Some(own), Some(other), Liveness::Live) = (&mut node.scrub, same.scrub, same.liveness)
+            && (other.asked_s, Reverse(other.left_chunks)) < (own.asked_s, Reverse(own.left_chunks))
+        {
+            *own = other;
+        }
         if let (Some(drain), Some(other)) = (&mut node.drain, same.drain) {
             add_fields!(drain, other; chunks bytes open);
         }

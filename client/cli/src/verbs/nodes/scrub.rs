@@ -12,7 +12,7 @@ use crate::table::Table;
 use crate::text::plural;
 use crate::totals::Totals;
 use crate::units;
-use crate::verbs::monitor::status::{self, NodeNames, ago_s, datanode_object};
+use crate::verbs::monitor::status::{NodeNames, ago_s, datanode_object};
 
 /// Show when replica checksums were last verified, or verify them now
 #[derive(clap::Args, Debug)]
@@ -60,14 +60,14 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let (mut told, mut repeated) = (None::<Instant>, Instant::now());
     loop {
         tokio::time::sleep(POLL).await;
-        let status = match status::ask_leader(&dfs).await {
-            Ok(status) => status,
+        let totals = match Totals::ask(&dfs).await {
+            Ok(totals) => totals,
             Err(failure) if failure.exit == Exit::Temporary => continue,
             Err(failure) => return Err(failure),
         };
         let mut untold = Vec::new();
         let (mut left, mut left_bytes) = (0, 0);
-        for node in status.datanodes.iter().filter(|node| wanted.contains(&node.node)) {
+        for node in totals.status.datanodes.iter().filter(|node| wanted.contains(&node.node)) {
             if node.liveness != Liveness::Live {
                 return Err(Failure::temporary(format!(
                     "{} stopped responding before its scrub finished",
@@ -84,7 +84,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
             }
         }
         if untold.is_empty() && left == 0 {
-            let status = Totals::complete(&dfs, status).await.checked(context);
+            let status = totals.checked(context);
             show(context, &status, &wanted, &names)?;
             let damaged = status.repair.damaged;
             return match damaged {

@@ -227,8 +227,10 @@ fn dead_bytes_give_their_room_back_on_disks_that_are_full_to_the_last_byte() {
 
 #[test]
 fn a_datanode_that_joins_gets_its_share() {
-    let bed = Bed::start(1, 3, &["--fs", "xfs:400M"]);
-    let path = |number: u64| bed.mount().join(format!("file{number}"));
+    let bed = Bed::start(1, 3, &["--fs", "xfs:400M", "--groups", "2"]);
+    // Group 0 has no chunks, so `dfs balance` must wait for the moves of group 1, and count them.
+    bed.cluster.run(["junction", "add", "/b", "--group=1"]).unwrap();
+    let path = |number: u64| bed.mount().join(format!("b/file{number}"));
     let files = 10;
     (0..files).for_each(|number| store(&path(number), number).unwrap());
     assert!(bed.cluster.run(["datanode", "add"]).unwrap().contains("dn4 is live"));

@@ -30,6 +30,33 @@ fn mounts_commands_and_the_hdfs_gateway_cross_a_junction() {
 }
 
 #[test]
+fn a_scrub_reports_the_damage_in_a_junction() {
+    let bed = Bed::start_with_mounts(1, 3, 0, &["--groups", "2"]);
+    let (cluster, source) = (&bed.cluster, bed.dir.path().join("file"));
+    std::fs::write(&source, "MARKED-CONTENT").unwrap();
+    cluster.run(["junction", "add", "/b", "--group=1"]).unwrap();
+    cluster.run(["put", source.to_str().unwrap(), "/b/file"]).unwrap();
+    cluster.wait_healthy(DEADLINE).unwrap();
+    let scrub = || serde_json::from_str::<serde_json::Value>(&cluster.run(["--json", "scrub"]).unwrap()).unwrap();
+    poll_until(DEADLINE, "the replicas are sealed", || {
+        Ok(scrub()["datanodes"].as_array().unwrap().iter().all(|node| node["scrub"]["chunks"] == 1))
+    })
+    .unwrap();
+
+    // No replica stays intact, so a repair cannot hide the damage.
+    let damage = r#"for replica in $(grep -rl --include='*.chunk' MARKED-CONTENT dn?); do
+        printf X | dd status=none conv=notrunc bs=1 seek="$(grep -abo MARKED-CONTENT $replica | cut -d: -f1)" of=$replica
+    done"#;
+    shell(&bed, cluster.dir(), damage);
+    poll_until(DEADLINE, "the scrub fails because of the junction's replicas", || {
+        let output = cluster.output(["scrub", "--now", "--wait"])?;
+        Ok(!output.status.success() && String::from_utf8_lossy(&output.stderr).contains("not yet repaired"))
+    })
+    .unwrap();
+    assert!(scrub()["damaged_found"].as_u64().unwrap() > 0, "{}", scrub());
+}
+
+#[test]
 fn commands_cover_every_group_and_fail_when_one_is_silent() {
     let bed = Bed::start(1, 3, &["--groups", "2"]);
     let cluster = &bed.cluster;
