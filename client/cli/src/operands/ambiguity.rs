@@ -5,7 +5,6 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::MetadataExt;
 
-use dfs_client::admin::Setting;
 use dfs_client::internal::discovery::unless_stuck;
 use dfs_client::internal::urls;
 use dfs_client::{ClusterConfig, Dfs, Options};
@@ -60,18 +59,18 @@ pub(super) async fn refuse<'a>(context: &Context, paths: impl Iterator<Item = &'
         .await
 }
 
-/// Whether `strict-patterns` is on and `prefix`, which leads into a mount, is something else in the cluster.
+/// Whether `prefix`, which leads into a mount, is something else in the cluster.
 pub(super) async fn is_shadowed(config: &ClusterConfig, prefix: &[u8], is_same_cluster: bool) -> Result<bool> {
     let (local, prefix) = (OsString::from_vec(prefix.to_vec()), DfsPath::from_bytes(prefix)?);
     let dfs = Dfs::connect(config, Options::default()).await?;
-    let (caller, settings) = (crate::users::caller(), dfs.settings().await);
+    let caller = crate::users::caller();
     let entry = dfs.resolve_nofollow(&caller, prefix.to_bytes()).await;
     let target = dfs.resolve(&caller, prefix.to_bytes()).await;
     dfs.shutdown().await?;
     match entry {
         Err(error) if error.kind.retryable() => return Err(error.into()),
-        Ok(_) if settings?.contains(&(Setting::StrictPatterns, 1)) => {}
-        _ => return Ok(false),
+        Err(_) => return Ok(false),
+        Ok(_) => {}
     }
     let mounted = unless_stuck(move || std::fs::metadata(local).ok().map(|found| found.ino())).flatten();
     Ok(!(is_same_cluster && target.is_ok_and(|attr| Some(attr.inode.0) == mounted)))

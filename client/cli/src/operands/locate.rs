@@ -6,6 +6,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use dfs_client::admin::Setting;
 use dfs_client::internal::discovery::unless_stuck;
 use dfs_client::internal::groups::group_of;
 use dfs_client::{ClusterConfig, Dfs, Options};
@@ -23,7 +24,7 @@ use crate::users;
 
 /// Replaces paths below a mount point by their cluster paths, selects the mount's cluster if the user named none, and
 /// refuses ambiguous paths. An absolute path stays as it is if the cluster itself has an entry at the path that leads
-/// into the mount. With `strict-patterns`, it is refused if that entry is not the mounted directory.
+/// into the mount. It is refused if that entry is not the mounted directory.
 pub async fn locate<'a>(context: &Context, paths: impl IntoIterator<Item = &'a mut DfsPath>) -> Result {
     locate_for(context, paths, Intent::CHANGE).await
 }
@@ -47,10 +48,17 @@ pub async fn locate_for<'a>(
 }
 
 /// For an option that names a directory of the cluster. Refuses the same ambiguous paths as `locate`, but translates none.
+/// A path that also leads into a mount is refused only with `strict-patterns`, so that an upgraded gateway still starts.
 pub async fn require_cluster_path(context: &Context, path: &DfsPath) -> Result {
     ambiguity::refuse(context, [path].into_iter()).await?;
     let Some(entrance) = entrances(&Table::read(), &[&mut path.clone()]).pop().flatten() else { return Ok(()) };
     let config = context.config()?;
+    let dfs = Dfs::connect(&config, Options::default()).await?;
+    let settings = dfs.settings().await;
+    dfs.shutdown().await?;
+    if !settings?.contains(&(Setting::StrictPatterns, 1)) {
+        return Ok(());
+    }
     let is_same_cluster = origin_of(&entrance.mount).is_ok_and(|it| it.cluster == config.cluster.to_string());
     let alternative = "the path that the mounted directory has in its cluster";
     Box::pin(ambiguity::refuse_shadowed(&config, path, &entrance.prefix, is_same_cluster, alternative)).await

@@ -46,8 +46,9 @@ Settings:
   s3-strict-listing       on or off. An S3 access key lists only the buckets
                           that it can use.
   strict-patterns         on or off. Commands that change files refuse a name
-                          such as 'Why?' if it only matches one other name,
-                          and a path that is both in a mount and in the cluster.
+                          such as 'Why?' if it only matches one other name.
+                          --subtree and --s3-root refuse a path that is both
+                          in a mount and in the cluster.
   keep-moved-backups      on or off. `backup create --keep` spares a backup
                           whose file has left the directory.
   hdfs-strict-users       on or off. Unknown HDFS users can only read what all

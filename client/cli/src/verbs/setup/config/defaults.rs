@@ -26,7 +26,7 @@ fn effect(setting: Setting) -> Option<&'static str> {
             "refuses writes when users' snapshots have filled a quota, and purges trash beyond a quota"
         }
         Setting::PrivateHistory => "refuses a new subtree key the snapshots and trash from before its creation",
-        Setting::StrictPatterns => "refuses ambiguous names and paths in commands that change files",
+        Setting::StrictPatterns => "refuses ambiguous patterns, --subtree and --s3-root",
         Setting::KeepMovedBackups => "keeps the backups whose files you have moved, until you remove them",
         Setting::MirrorHolds => "refuses the removal of the snapshot that a mirror's next pass needs",
         _ => return None,
