@@ -1,7 +1,7 @@
 //! What commands need to know about junctions: their state, and the paths that users see.
 
 use dfs_client::internal::groups::{self, group_of};
-use dfs_client::internal::migration::restored;
+use dfs_client::internal::migration::{self, restored};
 use dfs_client::internal::{ask_leader, junctions};
 use dfs_client::{Dfs, Options};
 use dfs_proto::internal::groups::GroupId;
@@ -22,6 +22,8 @@ pub enum State {
     Ok,
     /// A transaction is adding or removing it.
     Changing,
+    /// It belongs to an unfinished `dfs junction move`. Only `mark_moves` finds this state.
+    Moving,
     /// Its group does not respond.
     Unavailable,
     /// Its group has no record of the key yet.
@@ -41,6 +43,7 @@ impl State {
         match self {
             State::Ok => "ok",
             State::Changing => "changing",
+            State::Moving => "moving",
             State::Unavailable => "unavailable",
             State::Unknown => "unknown",
             State::Missing | State::Outdated => "missing",
@@ -58,15 +61,21 @@ pub struct Entry {
     pub state: State,
     /// The last directory and name, if the junction has none now.
     pub place: Option<(InodeId, Name)>,
+    /// The tree of group 0 that it is a copy of, if a move created it.
+    pub original: Option<InodeId>,
 }
 
 impl Entry {
+    pub fn named(id: JunctionId, path: Vec<u8>, state: State) -> Entry {
+        Entry { id, path, state, place: None, original: None }
+    }
+
     /// What a restore has broken, and how to repair it.
     pub fn fault(&self) -> Option<String> {
         let (id, group, path) = (self.id, self.id.group(), quote(&self.path));
         Some(match self.state {
             State::Missing => format!(
-                "group {group} lacks this junction's directory; run `dfs junction remove {path}`, or restore a backup of the group that has it"
+                "group {group} lacks this junction's directory; run `dfs junction remove {path}`, or restore a backup of the group that has it; if `dfs junction move` created the junction, the backups of group 0 from before the move have its files"
             ),
             State::Outdated => format!(
                 "this junction was removed after the backup of group 0; run `dfs junction remove {path}`, and then `dfs trash restore {path}` for its files"
@@ -115,9 +124,7 @@ pub async fn lie_below(dfs: &Dfs, directory: InodeId) -> Result<bool> {
 pub async fn named(dfs: &Dfs, group: GroupId) -> Result<Vec<Entry>> {
     let own = junctions::list(dfs).await?.into_iter().filter(|junction| junction.group == group);
     Ok(own
-        .filter_map(|it| {
-            Some(Entry { id: JunctionId::of_target(it.target)?, path: it.path, state: State::Unavailable, place: None })
-        })
+        .filter_map(|it| Some(Entry::named(JunctionId::of_target(it.target)?, it.path, State::Unavailable)))
         .collect())
 }
 
@@ -144,11 +151,29 @@ pub async fn survey(dfs: &Dfs, group: GroupId) -> Result<Vec<Entry>> {
 /// Group 0 may have been restored to a time before a move. The old tree then has the path, so the new one gets a path beside it.
 async fn name_moved(dfs: &Dfs, entries: &mut [Entry]) {
     for entry in entries {
-        let (State::Detached, Some(top)) = (entry.state, restored::original_of(&entry.path)) else { continue };
+        let (State::Detached, Some(top)) = (entry.state, entry.original) else { continue };
         // The old tree may be newer than the backup, and only an administrator can ask for its path.
         let old = dfs.paths_of(&[top]).await.unwrap_or_default().pop().flatten();
         entry.path = old.unwrap_or_else(|| b"/tree".to_vec());
         entry.path.extend_from_slice(format!(".moved-{}", entry.id).as_bytes());
+    }
+}
+
+/// Marks the junctions of unfinished moves, and gives them the paths of their trees. With a key that may not read these,
+/// it marks only the copies that have not been switched, and keeps their paths.
+pub async fn mark_moves(dfs: &Dfs, entries: &mut [Entry]) {
+    if entries.iter().all(|entry| entry.original.is_none()) {
+        return;
+    }
+    let unfinished = migration::unfinished(dfs).await.unwrap_or_default();
+    for entry in entries {
+        let (State::Ok, Some(top)) = (entry.state, entry.original) else { continue };
+        if unfinished.contains(&top) || restored::original_of(&entry.path).is_some() {
+            entry.state = State::Moving;
+            if let Ok(Some(path)) = migration::present_path(dfs, top).await {
+                entry.path = path;
+            }
+        }
     }
 }
 
@@ -189,11 +214,12 @@ fn pair(mut entries: Vec<Entry>, targets: Vec<Target>) -> Vec<Entry> {
             TargetState::Opening | TargetState::Closing => (State::Changing, State::Changing),
             TargetState::Removed(at) => (State::Outdated, State::Removed(at)),
         };
+        let original = restored::original_of(&path);
         match entries.iter_mut().find(|entry| entry.id == id) {
-            Some(entry) => entry.state = with_name,
+            Some(entry) => (entry.state, entry.original) = (with_name, original),
             // A confined key gets no former paths.
             None if path.is_empty() => {}
-            None => entries.push(Entry { id, path, state: without, place: Some(place) }),
+            None => entries.push(Entry { id, path, state: without, place: Some(place), original }),
         }
     }
     entries
@@ -225,9 +251,14 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_advice_for_a_missing_junction_names_the_backups_of_group_0() {
+        let advice = Entry::named(JunctionId(1), b"/t".to_vec(), State::Missing).fault().unwrap();
+        assert!(advice.contains("the backups of group 0 from before the move"), "{advice}");
+    }
+
+    #[test]
     fn a_name_or_a_directory_without_its_partner_is_reported() {
-        let named =
-            [1, 2, 3].map(|id| Entry { id: JunctionId(id), path: Vec::new(), state: State::Unavailable, place: None });
+        let named = [1, 2, 3].map(|id| Entry::named(JunctionId(id), Vec::new(), State::Unavailable));
         let (open, removed) = (TargetState::Open, TargetState::Removed(Timestamp::default()));
         let targets = [(1, open), (3, removed), (4, open), (5, removed), (6, TargetState::Opening)];
         let targets = targets.map(|(id, state)| Target {

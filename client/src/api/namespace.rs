@@ -2,6 +2,7 @@
 
 use dfs_proto::internal::Qualifier;
 use dfs_proto::internal::blame::on_behalf;
+use dfs_proto::msg::history::listed_directory;
 use dfs_proto::msg::meta::{Answer, DirPage, NewNode, Op, OpReply, Query, RenameMode, StatFs};
 use dfs_proto::{Attr, Caller, InodeId, Name, SetAttr, XattrKinds, XattrMode, XattrName, XattrValue};
 
@@ -73,7 +74,12 @@ impl Dfs {
             Err(error) => {
                 return match self.trash_named(name, &error) {
                     Some(group) => Box::pin(self.look_up_trash(caller, parent, group, error)).await,
-                    None => client.look_up_hidden(caller, parent, name, error).await,
+                    None => match client.look_up_hidden(caller, parent, name, error).await {
+                        Err(error) if self.may_be_former(parent, name) => {
+                            self.look_up_former(caller, (parent, name), error).await
+                        }
+                        found => found,
+                    },
                 };
             }
         };
@@ -374,6 +380,9 @@ impl Dfs {
             entry.attr = entry.attr.take().map(|attr| dfs.client.merged(attr));
         }
         self.cross_page(caller, inode, &mut page, Silence::Omits).await?;
+        if let Some(directory) = listed_directory(inode).filter(|_| page.end) {
+            self.list_former(caller, directory, (after, limit, attrs), &mut page).await?;
+        }
         Ok(page)
     }
 

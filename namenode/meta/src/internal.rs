@@ -90,7 +90,7 @@ pub mod transactions {
 
 /// Moves of trees into junctions.
 pub mod migration {
-    pub use crate::machine::migration::{MigrationCommand, admission, survey, switched_directories, writers};
+    pub use crate::machine::migration::{MigrationCommand, admission, copies, survey, switched_directories, writers};
     pub use crate::state::rows::migration::{Phase, copy_of, migrations, was_moved};
 }
 

@@ -184,6 +184,11 @@ impl Opens {
         self.known.lock().by_session.get(&session).is_some_and(|open| open.contains(&inode))
     }
 
+    /// At most `limit` of the session's open files.
+    pub fn sample(&self, session: SessionId, limit: usize) -> Vec<InodeId> {
+        self.known.lock().by_session.get(&session).into_iter().flatten().take(limit).copied().collect()
+    }
+
     /// Which of these inodes each session other than `asker` has open.
     pub fn of_others(
         &self,

@@ -541,6 +541,11 @@ impl Watches {
         self.table.lock().watched.watchers(inode, Aspects::CONTENTS)
     }
 
+    /// At most `limit` of the inodes that the session watches.
+    pub fn sample(&self, session: SessionId, limit: usize) -> Vec<InodeId> {
+        self.table.lock().watched.inodes_of(session).take(limit).copied().collect()
+    }
+
     /// Makes these sessions forget an inode whose row stays the same. `settled` waits for their answers.
     pub fn invalidate(&self, inode: InodeId, sessions: &[SessionId]) {
         let mut table = self.table.lock();

@@ -138,7 +138,9 @@ fn describe(request: &AddedRequest) -> Description {
         AddedRequest::Migration(
             MigrationRequest::ListWriters { session, .. } | MigrationRequest::ReportReaders { session, .. },
         ) => Description { session: Some(*session), ..of_mounts("inquiry") },
-        AddedRequest::Migration(MigrationRequest::FindCopy(_)) => of_mounts("mount_state"),
+        AddedRequest::Migration(MigrationRequest::FindCopy(_) | MigrationRequest::FindCopies(_)) => {
+            of_mounts("mount_state")
+        }
         AddedRequest::Migration(request) => Description {
             is_audited: matches!(
                 request,

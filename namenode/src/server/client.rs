@@ -522,7 +522,7 @@ pub(super) async fn read(
                 }
                 return Ok(match answer {
                     Err(error) => Err(pause::explain(namenode, query, error).await),
-                    answer => answer,
+                    Ok(answer) => pause::admit_answer(namenode, query, answer),
                 });
             }
         }

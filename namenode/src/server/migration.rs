@@ -6,10 +6,10 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::internal::migration::{MigrationCommand, copy_of, survey, switched_directories, writers};
+use dfs_meta::internal::migration::{MigrationCommand, copies, copy_of, survey, switched_directories, writers};
 use dfs_proto::internal::clients::Inquiry;
 use dfs_proto::internal::migration::{EXAMINED_MAX, MigrationReply, MigrationRequest, Switch, WritersVersion};
-use dfs_proto::{ErrorKind, InodeId, NodeId, WireError};
+use dfs_proto::{ErrorKind, InodeId, NodeId, SessionId, WireError};
 use tokio::time::{Instant, sleep};
 use tracing::info;
 
@@ -34,6 +34,7 @@ pub async fn answer(
         request,
         MigrationRequest::DeclareRoot { .. }
             | MigrationRequest::FindCopy(_)
+            | MigrationRequest::FindCopies(_)
             | MigrationRequest::ListWriters { .. }
             | MigrationRequest::ReportReaders { .. }
     ) {
@@ -44,6 +45,25 @@ pub async fn answer(
             let copy = namenode.read(|view| copy_of(view, directory))?;
             pause::await_switch(namenode).await;
             return Ok(MigrationReply::Copy(copy));
+        }
+        MigrationRequest::FindCopies(directories) => {
+            require_page(directories.len())?;
+            let found = namenode.read_long(move |view| copies::find(view, &directories)).await?;
+            pause::await_switch(namenode).await;
+            return Ok(MigrationReply::Copies(found));
+        }
+        MigrationRequest::ListMounts(top) => {
+            let (me, watchers) = (namenode.clone(), namenode.watches.watchers(top));
+            let in_use = move |session: SessionId, limit: usize| match watchers.contains(&session) {
+                true => vec![top],
+                false => [me.opens.sample(session, limit.div_ceil(2)), me.watches.sample(session, limit / 2)].concat(),
+            };
+            let found = namenode.read_long(move |view| survey::mounts_in(view, top, in_use));
+            return found.await.map(MigrationReply::Mounts);
+        }
+        MigrationRequest::RecordCopies { top, pairs } => {
+            require_page(pairs.len())?;
+            MigrationCommand::RecordCopies { top, pairs }
         }
         MigrationRequest::ListWriters { session, after } => {
             heard(namenode, key, session).await?;
@@ -60,10 +80,8 @@ pub async fn answer(
         MigrationRequest::Survey(top) => {
             return namenode.read_long(move |view| survey::survey(view, top)).await.map(MigrationReply::Survey);
         }
-        MigrationRequest::Examine { inodes, .. } if inodes.len() > EXAMINED_MAX => {
-            return Err(WireError::new(ErrorKind::Malformed, format!("more than {EXAMINED_MAX} inodes in one query")));
-        }
         MigrationRequest::Examine { top, inodes } => {
+            require_page(inodes.len())?;
             let found = namenode.read_long(move |view| survey::examine(view, top, &inodes));
             return found.await.map(MigrationReply::Obstacles);
         }
@@ -91,6 +109,13 @@ pub async fn answer(
         }
     };
     namenode.propose(command.into()).await.map(|_| MigrationReply::Done)
+}
+
+fn require_page(inodes: usize) -> Result<(), WireError> {
+    if inodes > EXAMINED_MAX {
+        return Err(WireError::new(ErrorKind::Malformed, format!("more than {EXAMINED_MAX} inodes in one query")));
+    }
+    Ok(())
 }
 
 async fn switch(namenode: &Arc<Namenode>, request: Switch) -> Result<(), WireError> {

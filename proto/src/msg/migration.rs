@@ -8,8 +8,14 @@ use crate::{InodeId, Name, NodeId, SessionId, SnapshotId};
 /// The message of the `Stale` error for an inode whose path now leads to its copy.
 pub const MOVED: &str = "the tree has moved to another metadata group; open the path again";
 
-/// The inodes in one `MigrationRequest::Examine`.
+/// The inodes in one `MigrationRequest::Examine`, and the directories in one `RecordCopies` or `FindCopies`.
 pub const EXAMINED_MAX: usize = 1024;
+
+/// The descriptions in one `MigrationReply::Mounts`.
+pub const MOUNTS_MAX: usize = 256;
+
+/// Under earlier rules the leader refuses `RecordCopies`, `FindCopies` and `ListMounts`.
+pub const COPIES_RULES: u32 = 9;
 
 /// Each request can be repeated. The reply is `Done` unless another is named.
 #[derive(Clone, Serialize, Deserialize, Debug)]
@@ -36,6 +42,21 @@ pub enum MigrationRequest {
     ListWriters { session: SessionId, after: Option<InodeId> },
     /// From any client: these files of that list are open only for reading, and have no buffered changes.
     ReportReaders { session: SessionId, version: WritersVersion, inodes: Vec<InodeId> },
+    /// After the switch of `top`: directories of the old tree, each with its copy.
+    RecordCopies { top: InodeId, pairs: Vec<(InodeId, InodeId)> },
+    /// From any client: the copies of those directories that have moved. Reply: `Copies`.
+    FindCopies(Vec<InodeId>),
+    /// The mounts that seem to use a tree. Reply: `Mounts`.
+    ListMounts(InodeId),
+}
+
+/// A directory of a moved tree.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct MovedDirectory {
+    pub original: InodeId,
+    pub copy: InodeId,
+    /// The cluster has backups, and all are older than the move.
+    pub lacks_backup: bool,
 }
 
 /// When a leader listed writers. A report does not cover the opens and announcements after that.
@@ -63,6 +84,8 @@ pub enum MigrationReply {
     Obstacles(Vec<String>),
     Copy(Option<InodeId>),
     Writers { version: WritersVersion, inodes: Vec<InodeId> },
+    Copies(Vec<MovedDirectory>),
+    Mounts(Vec<String>),
 }
 
 /// What the leader has tied to a tree.

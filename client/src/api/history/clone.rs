@@ -71,7 +71,7 @@ impl Dfs {
         Ok((lock, temporary))
     }
 
-    async fn require_free(&self, caller: &Caller, parent: InodeId, name: &Name) -> Result<()> {
+    pub(super) async fn require_free(&self, caller: &Caller, parent: InodeId, name: &Name) -> Result<()> {
         match unless_missing(self.lookup(caller, parent, name).await)? {
             Some(_) => Err(Error::new(ErrorKind::Exists, format!("`{name}` already exists"))),
             None => Ok(()),

@@ -1,5 +1,7 @@
 //! Moves a tree that is in use into a junction. `namenode/consistency/migration.md` specifies the steps.
 
+pub mod copies;
+mod former;
 mod plan;
 pub mod restored;
 pub(super) mod settings;
@@ -12,14 +14,15 @@ use dfs_proto::internal::groups::GroupId;
 use dfs_proto::internal::junctions::JunctionId;
 use dfs_proto::internal::migration::{MOVED, MigrationReply, MigrationRequest, Survey, Switch};
 use dfs_proto::internal::{AddedReply, AddedRequest};
-use dfs_proto::{Caller, ErrorKind, FileKind, InodeId};
+use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, Name};
 use tokio::time::{Instant, sleep};
 
 pub use self::plan::Plan;
 use self::stage::Stage;
 use super::mirror::migrated::{Copier, Suspects};
+use super::versions::names_of;
 use crate::api::dfs::Dfs;
-use crate::api::junctions::is_junction;
+use crate::api::junctions::{self, is_junction};
 use crate::error::{Error, Result, unexpected_answer};
 
 /// Only root can read every file and set every owner.
@@ -42,6 +45,9 @@ const BETWEEN_PAUSES: Duration = Duration::from_secs(3);
 /// What to do instead of a move out of a junction.
 pub const LEAVING_A_GROUP: &str = "to take a tree out of its group, stop its writers, copy it with `dfs sync -a`, and set its keys, quotas, policies and schedules again; see \"Move a tree out of a group\" in docs/moving.md";
 
+/// The snapshot of a moved tree that serves `undo --by` until a schedule has taken its next one.
+pub const SNAPSHOT: &str = "after-move";
+
 /// The progress of a move.
 pub enum Event {
     /// A pass has copied the changes of so many inodes.
@@ -50,6 +56,8 @@ pub enum Event {
     Postponed(Error),
     /// The switch has ended a pause of this length.
     Switched(Duration),
+    /// A schedule covers the tree, so the move has tried to take the snapshot [`SNAPSHOT`].
+    Protected(Result<()>),
 }
 
 /// The move of a directory from group 0 to another group.
@@ -83,7 +91,12 @@ pub async fn follow(dfs: &Dfs, root: InodeId) -> Result<Option<InodeId>> {
     if root == InodeId::ROOT || !GroupId::of_inode(root).is_first() {
         return Ok(None);
     }
-    let Some(copy) = find_copy(dfs, root).await? else { return Ok(None) };
+    // The switch records the top of a mount only if that has a session.
+    let copy = match find_copy(dfs, root).await? {
+        None => copies::find(dfs, &[root]).await?.pop().map(|moved| moved.copy),
+        copy => copy,
+    };
+    let Some(copy) = copy else { return Ok(None) };
     if dfs.client.key.is_restricted() {
         crate::api::keys::reload_scope(dfs).await?;
     }
@@ -120,7 +133,7 @@ impl Migration<'_> {
             ask(dfs, MigrationRequest::Resume(top)).await?;
             match self.directory().await? {
                 now if now == top && !is_junction(dfs, now) => Box::pin(self.migrate(top)).await,
-                now if is_junction(dfs, now) => clean_up(dfs, top).await.map(|()| Plan::default()),
+                now if is_junction(dfs, now) => Box::pin(self.finish(top)).await.map(|()| Plan::default()),
                 _ => Err(Error::new(
                     ErrorKind::InvalidArgument,
                     "the directory was replaced, or belongs to another move",
@@ -128,6 +141,19 @@ impl Migration<'_> {
             }
         };
         Stage::lock(dfs, top).await?.run(Box::pin(work)).await
+    }
+
+    /// Describes the mounts that seem to use the tree. `None` until the upgrade is finalized.
+    pub async fn mounts(&self) -> Result<Option<Vec<String>>> {
+        let top = self.directory().await?;
+        if is_junction(self.dfs, top) {
+            return Ok(Some(Vec::new()));
+        }
+        match copies::ask_if_finalized(self.dfs, MigrationRequest::ListMounts(top)).await? {
+            None => Ok(None),
+            Some(MigrationReply::Mounts(mounts)) => Ok(Some(mounts)),
+            Some(_) => Err(unexpected_answer("ListMounts")),
+        }
     }
 
     /// Lets the writers continue at once after `run` has been cancelled.
@@ -186,7 +212,7 @@ impl Migration<'_> {
             if let Err(error) = Box::pin(self.pause_and_switch(&copier, top, copy)).await {
                 ask(dfs, MigrationRequest::Resume(top)).await?;
                 // Only the reply to the switch may have been lost.
-                if self.directory().await? != copy {
+                if find_copy(dfs, top).await? != Some(copy) {
                     if error.kind != ErrorKind::WouldBlock || left == 0 || stage.junction(dfs).await?.is_none() {
                         return Err(error);
                     }
@@ -197,9 +223,25 @@ impl Migration<'_> {
                 }
             }
             (self.report)(Event::Switched(began.elapsed()));
-            return clean_up(dfs, top).await.map(|()| plan);
+            return Box::pin(self.finish(top)).await.map(|()| plan);
         }
         Ok(plan)
+    }
+
+    /// The steps after the switch, each of which can be repeated.
+    async fn finish(&self, top: InodeId) -> Result<()> {
+        let (dfs, copy) = (self.dfs, Stage::find(self.dfs, top).await?.and_then(|stage| stage.copy));
+        if let Some(copy) = copy
+            && find_copy(dfs, top).await? == Some(copy)
+        {
+            if let Some(taken) = Box::pin(protect(dfs, copy)).await.transpose() {
+                (self.report)(Event::Protected(taken));
+            }
+            if let Some(tops) = Copier::new(dfs, top, copy, Suspects::default()).equal_snapshots().await? {
+                Box::pin(copies::record(dfs, tops)).await?;
+            }
+        }
+        clean_up(dfs, top).await
     }
 
     async fn catch_up(&self, copier: &Copier, top: InodeId, copy: InodeId) -> Result<()> {
@@ -233,6 +275,34 @@ impl Migration<'_> {
         let bindings = Box::pin(settings::configure(dfs, top, copy, false)).await?;
         ask(dfs, MigrationRequest::Switch(Switch { top, junction, copied, bindings })).await.map(drop)
     }
+}
+
+/// Takes [`SNAPSHOT`]. `None` if the tree has no schedule at, above or below its top.
+async fn protect(dfs: &Dfs, copy: InodeId) -> Result<Option<()>> {
+    let Some(path) = present_path(dfs, copy).await? else { return Ok(None) };
+    let tree = names_of(&path)?;
+    let overlaps = |path: &[u8]| names_of(path).is_ok_and(|other| other.starts_with(&tree) || tree.starts_with(&other));
+    if !dfs.schedules(&ROOT).await?.iter().any(|schedule| overlaps(&schedule.path)) {
+        return Ok(None);
+    }
+    match dfs.snapshot_directory(&ROOT, copy, &Name::new(SNAPSHOT)?).await {
+        Err(error) if error.kind != ErrorKind::Exists => Err(error),
+        _ => Ok(Some(())),
+    }
+}
+
+/// The path of a tree, or that of its junction if it has moved. `None` if it was removed.
+pub async fn present_path(dfs: &Dfs, top: InodeId) -> Result<Option<Vec<u8>>> {
+    let copy = if is_junction(dfs, top) { Some(top) } else { find_copy(dfs, top).await? };
+    Ok(match copy {
+        Some(copy) => junctions::list(dfs).await?.into_iter().find(|it| it.target == copy).map(|it| it.path),
+        None => dfs.paths_of(&[top]).await?.pop().flatten(),
+    })
+}
+
+/// The original trees of the moves that have begun and not ended.
+pub async fn unfinished(dfs: &Dfs) -> Result<Vec<InodeId>> {
+    Ok(Stage::all(dfs).await?.iter().map(|stage| stage.top).collect())
 }
 
 /// Removes the copy of an unfinished move. `directory` is the tree, or the directory in `/` that holds the copy.

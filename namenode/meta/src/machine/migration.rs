@@ -1,6 +1,7 @@
 //! Pauses a tree, and replaces it by its copy in another metadata group. `consistency/migration.md`.
 
 pub mod admission;
+pub mod copies;
 pub mod survey;
 pub mod writers;
 
@@ -37,6 +38,7 @@ pub enum MigrationCommand {
     Seal(InodeId),
     Resume(InodeId),
     Switch(Switch),
+    RecordCopies { top: InodeId, pairs: Vec<(InodeId, InodeId)> },
 }
 
 impl From<MigrationCommand> for Body {
@@ -59,6 +61,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, command: &MigrationCommand) -> Result<(), F
         MigrationCommand::Configure { directory, ref settings, only_policy } => {
             domain::settings::replace(tx, directory, settings, only_policy)?;
         }
+        MigrationCommand::RecordCopies { top, ref pairs } => copies::record(tx, top, pairs)?,
         MigrationCommand::Pause(top) if all.iter().any(|it| it.top == top) => {}
         MigrationCommand::Pause(top) => {
             tree::directory(tx.view(), top)?;

@@ -6,7 +6,7 @@ use dfs_meta::internal::migration::admission::{Intent, affected, is_delegated_to
 use dfs_meta::internal::migration::{MigrationCommand, Phase, copy_of, migrations, was_moved};
 use dfs_meta::rows;
 use dfs_proto::internal::migration::MOVED;
-use dfs_proto::msg::meta::{Op, Query};
+use dfs_proto::msg::meta::{Answer, Op, Query};
 use dfs_proto::{ErrorKind, InodeId, RequestId, SessionId, WireError};
 use tokio::time::{Instant, sleep};
 
@@ -84,6 +84,18 @@ pub async fn explain(namenode: &Namenode, query: &Query, error: WireError) -> Wi
     let has_moved =
         matches!(error.kind, ErrorKind::Stale | ErrorKind::AccessDenied) && query.inode().is_some_and(is_old);
     if has_moved { moved(namenode).await } else { error }
+}
+
+/// Refuses the attributes of an open file that has outlasted its moved tree. A program that follows the file would
+/// otherwise wait forever for the changes that go to its copy.
+pub fn admit_answer(namenode: &Namenode, query: &Query, answer: Answer) -> Result<Answer, WireError> {
+    if let (Query::GetAttr { inode }, Answer::Attr(attr)) = (query, &answer)
+        && attr.nlink == 0
+        && namenode.read(|view| copy_of(view, *inode))?.is_some()
+    {
+        return Err(WireError::new(ErrorKind::Stale, MOVED));
+    }
+    Ok(answer)
 }
 
 /// Precedes each reply with which a client can buffer writes. Either the switch finds this writer, or this finds the seal.

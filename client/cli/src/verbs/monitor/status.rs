@@ -5,6 +5,7 @@ mod gateways;
 pub mod groups;
 mod health;
 pub mod losses;
+mod moves;
 pub mod paths;
 pub mod rejected;
 mod report;

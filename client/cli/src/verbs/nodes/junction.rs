@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use crate::context::Context;
 use crate::error::{Exit, Failure, Result, Tally};
-use crate::junctions::{Entry, State, named, survey, unexpected};
+use crate::junctions::{Entry, State, mark_moves, named, survey, unexpected};
 use crate::output::put_bytes;
 use crate::path::DfsPath;
 use crate::remote::Remote;
@@ -148,7 +148,7 @@ fn object(Entry { id, path, state, .. }: &Entry) -> Value {
 fn report(context: &Context, path: &DfsPath, attr: &Attr) -> Result {
     let id = JunctionId::of_target(attr.inode).ok_or_else(unexpected)?;
     match context.out.json {
-        true => context.out.object(object(&Entry { id, path: path.to_bytes(), state: State::Ok, place: None })),
+        true => context.out.object(object(&Entry::named(id, path.to_bytes(), State::Ok))),
         false => context.out.say(format!("{path} is in metadata group {}", id.group())),
     }
 }
@@ -170,6 +170,7 @@ async fn list(context: &Context, remote: &Remote) -> Result {
         }
         context.out.keep_going(&mut tally, found.map(|found| entries.extend(found)))?;
     }
+    Box::pin(mark_moves(&remote.dfs, &mut entries)).await;
     for entry in std::mem::take(&mut entries) {
         entries.extend(may_see(remote, &entry).await?.then_some(entry));
     }

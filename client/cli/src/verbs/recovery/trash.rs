@@ -1,6 +1,7 @@
 mod contents;
 mod directories;
 mod groups;
+mod moved;
 mod restore;
 mod span;
 

@@ -40,6 +40,12 @@ pub(super) fn number(digits: &[u8], radix: u32) -> Option<InodeId> {
 impl Stage {
     /// `inode` is the original, the copy or the stage.
     pub async fn find(dfs: &Dfs, inode: InodeId) -> Result<Option<Stage>> {
+        let is_wanted = |it: &Stage| [Some(it.top), Some(it.directory), it.copy].contains(&Some(inode));
+        Ok(Stage::all(dfs).await?.into_iter().find(is_wanted))
+    }
+
+    pub async fn all(dfs: &Dfs) -> Result<Vec<Stage>> {
+        let mut all = Vec::new();
         let (prefix, xattr, mut after) = (MOVE_IN_PROGRESS.as_bytes(), XattrName::new(MOVE_COPY)?, Vec::new());
         loop {
             let page = dfs.list_by_name(&ROOT, InodeId::ROOT, &after, prefix, PAGE_ENTRIES, Some(&xattr)).await?;
@@ -49,13 +55,12 @@ impl Stage {
                 // Every user may be able to create names in `/`.
                 if let Some(top) = after.strip_prefix(prefix).and_then(|digits| number(digits, 16))
                     && (entry.attr.uid, entry.attr.mode & 0o077) == (0, 0)
-                    && [Some(top), Some(directory), copy].contains(&Some(inode))
                 {
-                    return Ok(Some(Stage { directory, top, copy }));
+                    all.push(Stage { directory, top, copy });
                 }
             }
             if page.end {
-                return Ok(None);
+                return Ok(all);
             }
         }
     }

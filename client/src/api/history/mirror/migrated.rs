@@ -124,7 +124,13 @@ impl Copier {
         self.source.records().await?.require(pass).cloned()
     }
 
-    /// The number of that snapshot. Fails unless all clients flushed for it.
+    /// The tree and the copy in the snapshots of the last pass. `None` once either has been removed.
+    pub async fn equal_snapshots(&self) -> Result<Option<(InodeId, InodeId)>> {
+        let (source, target) = (self.source.records().await?, self.target.records().await?);
+        Ok(target.newest_copy().and_then(|copy| Some((source.require(copy.pass).ok()?.root(), copy.root()))))
+    }
+
+    /// The number of the base snapshot. Fails unless all clients flushed for it.
     pub async fn copied(&self) -> Result<SnapshotId> {
         match self.base().await?.snapshot {
             snapshot if snapshot.late == 0 => Ok(snapshot.id),

@@ -323,6 +323,11 @@ fn the_readers_of_a_mount_delay_no_move() {
 }
 
 #[test]
+fn a_move_reports_its_state_and_keeps_the_trash_the_snapshots_and_a_sleeping_mount_usable() {
+    run("move_remains.sh");
+}
+
+#[test]
 fn a_team_is_held_to_its_quota() {
     run("limit_team.sh");
 }

@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dfs_proto::internal::migration::{Binding, Survey};
+use dfs_proto::internal::migration::{Binding, MOUNTS_MAX, Survey};
 use dfs_proto::msg::keys::{KeyInfo, RESTRICTED_IDS};
-use dfs_proto::{InodeId, Name, NodeId, codec};
+use dfs_proto::{InodeId, Name, NodeId, SessionId, codec};
 
 use super::{contains, shown, writers};
 use crate::machine::domain::settings::{Settings, in_snapshot};
 use crate::machine::history::keys::OrphanedKeys;
-use crate::machine::history::snapshottable;
+use crate::machine::history::{mounts, snapshottable};
 use crate::machine::links::{self, Link};
 use crate::machine::reserved::{HDFS_NAMES, HDFS_SNAPSHOTTABLE, HDFS_TOKENS, S3_UPLOADS};
 use crate::machine::tx::settle;
@@ -26,6 +26,9 @@ pub const TOO_LARGE: &str = "are too large; move its parts";
 
 /// The sentences in one list.
 const REASONS_MAX: usize = 16;
+
+/// The inodes in use, of all sessions together, that one search for mounts looks at. Each needs a walk to the root.
+const SAMPLED_MAX: usize = 1 << 16;
 
 const BUCKETS: &[u8] = b"buckets";
 const UPLOADS: &[u8] = S3_UPLOADS.as_bytes();
@@ -148,6 +151,31 @@ fn uses(view: &dyn View, top: InodeId, parent: InodeId) -> Result<Vec<String>, F
         found.push("the bucket has unfinished multipart uploads".into());
     }
     found.truncate(REASONS_MAX);
+    Ok(found)
+}
+
+/// Describes the mounts that begin in the tree, have a delegation there, or use one of its inodes. `in_use` returns at
+/// most the given number of a session's inodes.
+pub fn mounts_in(
+    view: &dyn View,
+    top: InodeId,
+    in_use: impl Fn(SessionId, usize) -> Vec<InodeId>,
+) -> Result<Vec<String>, Fault> {
+    let (sessions, delegated, mut found) = (rows::sessions(view)?, writers::recallable(view, top)?, Vec::new());
+    let limit = SAMPLED_MAX.div_ceil(sessions.len().max(1));
+    for (session, row) in sessions {
+        if found.len() == MOUNTS_MAX || !mounts::is_mount(view, session)? {
+            continue;
+        }
+        let mut is_user = delegated.iter().any(|(_, holder)| *holder == session);
+        let root = rows::get(view, &MountRootRow::key(session))?.map(|row| row.0);
+        for inode in root.into_iter().chain(in_use(session, limit)) {
+            is_user = is_user || contains(view, top, inode)?;
+        }
+        if is_user {
+            found.push(format!("session {session} ({})", row.description.escape_debug()));
+        }
+    }
     Ok(found)
 }
 

@@ -84,6 +84,24 @@ pub fn copy_of(view: &dyn View, directory: InodeId) -> Result<Option<InodeId>, F
     Ok(get(view, &MovedRow::key(directory))?.map(|row| row.0))
 }
 
+/// The copy of any directory of a moved tree. The row stays, because mounts, snapshots and the trash name the directory.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct DirectoryCopyRow {
+    pub copy: InodeId,
+    /// A time soon after the switch.
+    pub recorded: Timestamp,
+}
+
+impl Row for DirectoryCopyRow {
+    const TABLE: Table = Table::Counters;
+}
+
+impl DirectoryCopyRow {
+    pub fn key(directory: InodeId) -> Key<DirectoryCopyRow> {
+        Key::new([&b"directory copy/"[..], &directory.0.to_be_bytes()].concat())
+    }
+}
+
 /// A deleted directory of a moved tree. The row stays, because a program that is still in it must not find it empty.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct OldDirectoryRow;

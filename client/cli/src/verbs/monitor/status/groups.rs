@@ -10,14 +10,13 @@ use futures::future::join_all;
 use serde_json::{Value, json};
 
 use super::health::{Health, Reason, Word};
-use super::{DEADLINE, Details, NodeNames, ask_leader, rejected};
+use super::{DEADLINE, Details, NodeNames, ask_leader, moves, rejected};
 use crate::context::Context;
 use crate::error::{Exit, Failure, Result};
 use crate::junctions::{Entry, survey};
 use crate::text::plural;
 use crate::totals;
 
-/// Unlike the other advice, it needs the cluster file of group 0.
 const LIST_JUNCTIONS: &str = "dfs junction list";
 
 pub struct Report {
@@ -25,6 +24,8 @@ pub struct Report {
     /// `None` if no leader has answered.
     pub status: Option<Status>,
     health: Health,
+    /// The commands in `health` that need the cluster file of group 0.
+    whole_commands: Vec<String>,
     space: (u64, u64),
     stripes: Option<StripeStatus>,
     classes: Vec<ClassStatus>,
@@ -45,15 +46,19 @@ impl Report {
     }
 
     async fn check_junctions(&mut self, dfs: &Dfs) {
-        let surveyed = tokio::time::timeout(DEADLINE, Box::pin(survey(dfs, self.group))).await;
-        let broken = surveyed.map(|all| all.map(|all| all.iter().filter_map(Entry::fault).count()));
-        let (word, text) = match broken {
-            Ok(Ok(0)) => return,
+        let reason = |word, text| Reason { word, text, command: LIST_JUNCTIONS.to_owned(), if_lost: None };
+        let reasons = match tokio::time::timeout(DEADLINE, Box::pin(survey(dfs, self.group))).await {
+            Ok(Ok(mut all)) => {
+                let broken = Some(all.iter().filter_map(Entry::fault).count()).filter(|count| *count > 0);
+                let text = broken.map(|count| format!("{} missing or detached", plural(count, "junction")));
+                let moves = tokio::time::timeout(DEADLINE, Box::pin(moves::warnings(dfs, &mut all))).await;
+                text.map(|text| reason(Word::Err, text)).into_iter().chain(moves.unwrap_or_default()).collect()
+            }
             Ok(Err(failure)) if failure.exit == Exit::Permission => return,
-            Ok(Ok(count)) => (Word::Err, format!("{} missing or detached", plural(count, "junction"))),
-            _ => (Word::Warn, "the state of its junctions is unknown".to_owned()),
+            _ => vec![reason(Word::Warn, "the state of its junctions is unknown".to_owned())],
         };
-        self.health.reasons.push(Reason { word, text, command: LIST_JUNCTIONS.to_owned(), if_lost: None });
+        self.whole_commands = reasons.iter().map(|reason: &Reason| reason.command.clone()).collect();
+        self.health.reasons.extend(reasons);
         self.health.reasons.sort_by_key(|reason| std::cmp::Reverse(reason.word));
     }
 
@@ -81,7 +86,7 @@ impl Report {
             )
         });
         let (space, stripes, classes) = details.map(|it| (it.space, it.stripes, it.classes)).unwrap_or_default();
-        Report { group, status, health, space, stripes, classes, config, names, command }
+        Report { group, status, health, whole_commands: Vec::new(), space, stripes, classes, config, names, command }
     }
 
     pub fn summary(&self) -> String {
@@ -133,9 +138,9 @@ pub fn add_problems(health: &mut Health, first: &Status, reports: &Result<Vec<Re
     if let Err(failure) = reports {
         add(Word::Err, format!("cannot list the metadata groups: {failure}"), "dfs group list");
     }
-    for Report { group, status, health, names, command, .. } in reports.iter().flatten() {
+    for Report { group, status, health, whole_commands, names, command, .. } in reports.iter().flatten() {
         for reason in &health.reasons {
-            let command = if reason.command == LIST_JUNCTIONS { &reason.command } else { command };
+            let command = if whole_commands.contains(&reason.command) { &reason.command } else { command };
             add(reason.word, format!("group {group}: {}", reason.text), command);
         }
         let Some(status) = status else { continue };

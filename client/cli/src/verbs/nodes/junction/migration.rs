@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-use dfs_client::internal::migration::{self, Event, Migration, Plan};
+use dfs_client::internal::migration::{self, Event, Migration, Plan, SNAPSHOT};
 use dfs_client::{ErrorKind, Options};
 use dfs_proto::internal::groups::GroupId;
 use serde_json::json;
@@ -83,16 +83,33 @@ pub async fn run(context: &Context, remote: &Remote, args: &Args) -> Result {
             paused_ms.set(Some(pause.as_millis() as u64));
             out.note(format!("switched after a pause of {}", units::duration(pause)));
         }
+        Event::Protected(Ok(())) => out.note(format!(
+            "took the snapshot `{SNAPSHOT}` of the tree for `dfs undo --by`; no schedule expires it, so remove it later"
+        )),
+        Event::Protected(Err(error)) => {
+            out.warning(format!("cannot take a snapshot of the moved tree, which `dfs undo --by` needs: {error}"))
+        }
     };
     let (bytes, pauses) = (path.to_bytes(), if args.copy_only { 0 } else { args.attempts });
     let migration = Migration { dfs, path: &bytes, group, pauses, copied_bytes: &copied_bytes, report: &report };
     if !args.no_space_check {
         require_space(context, &migration).await.map_err(|failure| failure.at(&path))?;
     }
+    let top = remote.stat(&path).await?.inode;
+    let mounts = match args.copy_only {
+        true => None,
+        false => name_mounts(context, &migration).await.map_err(|failure| failure.at(&path))?,
+    };
     let plan = follow(context, &migration, args.dry_run, copied).await.map_err(|failure| failure.at(&path))?;
     if !args.dry_run && !args.copy_only && paused_ms.get().is_none() {
         Box::pin(accept_restored(context, remote, group, &bytes)).await?;
     }
+
+    // A client may have renamed the tree meanwhile.
+    let Some(bytes) = migration::present_path(dfs, top).await? else {
+        return Err(Failure::of(ErrorKind::NotFound, "the directory was removed during the command").at(&path));
+    };
+    let path = if bytes == path.to_bytes() { path } else { DfsPath::from_bytes(&bytes)? };
 
     let mut carried = Vec::new();
     for binding in &plan.survey.bindings {
@@ -107,8 +124,8 @@ pub async fn run(context: &Context, remote: &Remote, args: &Args) -> Result {
     if plan.snapshots > 0 {
         out.note(format!("snapshots that stay in group 0 until you remove them: {}", plan.snapshots));
     }
-    if args.dry_run {
-        out.note("files that are already in the trash stay in /.trash, and cannot be restored by path after the move");
+    if paused_ms.get().is_some() {
+        out.note(format!("take a backup now; the older backups of group {group} lack the tree"));
     }
     let (state, text) = match (args.dry_run, args.copy_only) {
         (true, _) => ("possible", format!("{path} can move to metadata group {group}")),
@@ -119,7 +136,7 @@ pub async fn run(context: &Context, remote: &Remote, args: &Args) -> Result {
     };
     let mut object = json!({
         "state": state, "metadata_group": group.index(), "carried": carried, "snapshots_left": plan.snapshots,
-        "copied_bytes": copied_bytes.load(Ordering::Relaxed), "paused_ms": paused_ms.get(),
+        "copied_bytes": copied_bytes.load(Ordering::Relaxed), "paused_ms": paused_ms.get(), "mounts": mounts,
     });
     put_bytes(&mut object, "path", &bytes);
     if out.json { out.object(object) } else { out.say(text) }
@@ -134,6 +151,23 @@ async fn require_space(context: &Context, migration: &Migration<'_>) -> Result {
     let text = format!("the datanodes lack {} for a second copy of the tree", units::human(missing));
     Err(Failure::of(ErrorKind::NoSpace, text)
         .hint("free some space, or use `--no-space-check` if hard links or erasure coding make the copy smaller"))
+}
+
+/// Warns of the mounts on which programs can fail after the switch, and returns them if the leader can tell.
+async fn name_mounts(context: &Context, migration: &Migration<'_>) -> Result<Option<Vec<String>>> {
+    const EFFECT: &str =
+        "programs that have a working directory or an open file in the tree get ESTALE after the switch";
+    let asked = context.interrupt.run_until_cancelled(Box::pin(migration.mounts()));
+    let mounts = asked.await.ok_or_else(Failure::interrupted)??;
+    match &mounts {
+        None => context.out.warning(format!(
+            "{EFFECT}; a move before `dfs upgrade finalize` also keeps `dfs trash restore` and `.snapshots` from finding \
+             the older entries of subdirectories"
+        )),
+        Some(mounts) if mounts.is_empty() => {}
+        Some(mounts) => context.out.warning(format!("{EFFECT}; these mounts have used it: {}", mounts.join(", "))),
+    }
+    Ok(mounts)
 }
 
 /// Ends a move that the restore of the new group has left unfinished.

@@ -4,6 +4,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use dfs_client::internal::junctions::is_junction;
+use dfs_client::internal::migration::copies;
+use dfs_proto::internal::groups::GroupId;
+use dfs_proto::internal::migration::MovedDirectory;
 use dfs_proto::msg::meta::DirEntry;
 use dfs_proto::trash::internal::Record;
 use dfs_proto::trash::{DIRECTORY, Removed};
@@ -31,6 +34,9 @@ pub struct Kept {
     pub is_link: bool,
     /// The record in `bin` that has its exact name, if the name is too long for `listed`.
     pub name_record: Option<Name>,
+    /// Its tree has moved to another metadata group since the removal. If its directory was in that tree then,
+    /// `removed.parent` is the directory's copy.
+    pub has_moved: bool,
 }
 
 impl Kept {
@@ -126,7 +132,9 @@ impl Contents {
     /// All that the caller may see in the metadata groups that can have entries from `paths`.
     pub async fn load(remote: &Remote, paths: &[DfsPath]) -> Result<Contents> {
         let (mut all, mut rest) = (entries(remote).await?, Contents::default());
-        for (group, own) in groups::concerned(remote, paths).await? {
+        let concerned = groups::concerned(remote, paths).await?;
+        let has_groups = !concerned.is_empty();
+        for (group, own) in concerned {
             let junctions = match survey(&remote.dfs, group).await {
                 Err(failure) if failure.exit == Exit::Temporary => {
                     rest.silence = Some(failure.at("a part of the trash is unavailable"));
@@ -135,7 +143,7 @@ impl Contents {
                 junctions => junctions?,
             };
             for entry in junctions {
-                let (fault, Entry { id, path, state, place }) = (entry.fault(), entry);
+                let (fault, Entry { id, path, state, place, .. }) = (entry.fault(), entry);
                 match state {
                     State::Removed(at) => {
                         let (path, target) = (DfsPath::from_bytes(&path)?, id.target());
@@ -167,7 +175,26 @@ impl Contents {
             rest.attached.insert(remote.dfs.root().await?);
         }
         rest.junctions.sort_by_key(|junction| Reverse(junction.at));
-        Ok(Contents { places: Contents::of_entries(remote, all).await?.places, ..rest })
+        let mut contents = Contents::of_entries(remote, all).await?;
+        if has_groups {
+            let mut origins = contents.origins();
+            origins.retain(|origin| GroupId::of_inode(*origin).is_first());
+            contents = contents.after_moves(&copies::find(&remote.dfs, &origins).await?);
+        }
+        Ok(Contents { places: contents.places, ..rest })
+    }
+
+    /// Gives the entries of moved directories to their copies.
+    fn after_moves(self, moved: &[MovedDirectory]) -> Contents {
+        let copies: HashMap<_, _> = moved.iter().map(|it| (it.original, it.copy)).collect();
+        let affected: HashSet<_> =
+            moved.iter().flat_map(|it| self.below(it.original)).map(|it| it.attr.inode).collect();
+        let mut all = Vec::from_iter(self.places.into_values().flat_map(BTreeMap::into_values).flatten());
+        for kept in all.iter_mut().filter(|kept| affected.contains(&kept.attr.inode)) {
+            kept.has_moved = true;
+            kept.removed.parent = copies.get(&kept.removed.parent).copied().unwrap_or(kept.removed.parent);
+        }
+        Contents::new(all)
     }
 
     /// Fails if a metadata group has not responded.
@@ -201,7 +228,7 @@ impl Contents {
                 }
             }
             let (listed, cookie) = (entry.name, entry.cookie);
-            kept.push(Kept { bin, listed, removed, attr, cookie, is_link, name_record: None });
+            kept.push(Kept { bin, listed, removed, attr, cookie, is_link, name_record: None, has_moved: false });
         }
         for kept in kept.iter_mut().filter(|kept| !kept.is_link) {
             let Removed { at_s, parent, inode, .. } = kept.removed;
@@ -394,6 +421,7 @@ mod tests {
             cookie: at_s as u64,
             is_link: false,
             name_record: None,
+            has_moved: false,
         }
     }
 

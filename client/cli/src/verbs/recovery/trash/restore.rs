@@ -13,6 +13,7 @@ use serde_json::json;
 
 use super::contents::{Contents, Kept, Place};
 use super::directories::{Directories, visible};
+use super::moved;
 use super::span::{Gap, Span};
 use crate::context::Context;
 use crate::error::{Failure, Result, Tally};
@@ -96,7 +97,7 @@ async fn restore(
         None => Plan::of_version(remote, args, contents, path, times).await?,
     };
     let (mut count, mut bytes, mut is_complete) = (plan.junctions.len() as u64, 0, true);
-    let (mut wave, mut links) = (std::mem::take(&mut plan.first), Vec::new());
+    let (mut wave, mut links, mut copied) = (std::mem::take(&mut plan.first), Vec::new(), Vec::new());
     loop {
         if wave.is_empty() {
             let attached;
@@ -117,7 +118,9 @@ async fn restore(
         while let Some(done) = under_way.next().await {
             match done {
                 Ok((Return { kept, path, .. }, inode)) => {
-                    count += u64::from(inode == kept.attr.inode);
+                    let is_copy = kept.has_moved && GroupId::of_inode(inode) != GroupId::of_inode(kept.bin);
+                    copied.extend(is_copy.then_some(kept));
+                    count += u64::from(is_copy || inode == kept.attr.inode);
                     bytes += kept.attr.mapped_bytes;
                     if kept.attr.kind == FileKind::Directory {
                         let entries = plan.entries_of(args, contents, (kept.attr.inode, &path), kept.removed.at_s);
@@ -133,7 +136,9 @@ async fn restore(
         }
         wave = next;
     }
-    is_complete &= report_gaps(context, remote, &plan, tally).await?;
+    is_complete &= report_gaps(context, remote, &plan, &copied, tally).await?;
+    // This comes later, because a directory in the trash has the record of its gaps.
+    moved::delete_originals(remote, contents, &copied).await.map_err(|failure| failure.at(path))?;
     // A directory of group 0 may have had a junction to the silent group.
     if plan.directories.iter().any(|filled| GroupId::of_inode(filled.inode).is_first()) {
         plan.failures.extend(contents.require_complete().err().map(|failure| failure.at(path)));
@@ -351,7 +356,10 @@ async fn replaced_in(
         for kept in contents.last_of(directory, i64::MIN).filter(|kept| kept.attr.kind != FileKind::Directory) {
             // Only the second of the removal is known if the file has changed since.
             let next_second = Timestamp { secs: kept.removed.at_s.saturating_add(1), nanos: 0 };
-            lookups.push((directory, kept.removed.name.clone(), kept.attr.ctime.min(next_second)));
+            // A move gives every file a later creation time.
+            let at =
+                if kept.has_moved { Timestamp { secs: i64::MAX, nanos: 0 } } else { kept.attr.ctime.min(next_second) };
+            lookups.push((directory, kept.removed.name.clone(), at));
         }
     }
     let look_up = |(directory, name, at): (InodeId, Name, Timestamp)| async move {
@@ -368,11 +376,17 @@ async fn replaced_in(
 }
 
 /// Reports each directory that has lost entries which the restore could not bring back. Returns whether there is none.
-async fn report_gaps(context: &Context, remote: &Remote, plan: &Plan<'_>, tally: &mut Tally) -> Result<bool> {
+async fn report_gaps(
+    context: &Context,
+    remote: &Remote,
+    plan: &Plan<'_>,
+    copied: &[&Kept],
+    tally: &mut Tally,
+) -> Result<bool> {
     let histories = stream::iter(&plan.directories).map(|filled| history(remote, filled.inode)).buffered(rm::PARALLEL);
     let histories: Vec<Result<History>> = histories.collect().await;
     let mut is_complete = true;
-    for (Filled { path, was_removed, .. }, history) in plan.directories.iter().zip(histories) {
+    for (Filled { inode, path, was_removed }, history) in plan.directories.iter().zip(histories) {
         // In a directory that still exists, other users may have removed their own files at the same time.
         let only_uid = Some(remote.caller.uid).filter(|uid| *uid != 0 && *was_removed);
         for gap in plan.span.gaps(&history.map_err(|failure| failure.at(path))?, only_uid) {
@@ -383,6 +397,13 @@ async fn report_gaps(context: &Context, remote: &Remote, plan: &Plan<'_>, tally:
                 }
                 Gap::Bypassed => Failure::failed("entries are missing: they were too young for the trash")
                     .hint("`dfs trash` shows the minimum age, and `dfs trash keep TIME --min-age 0` keeps everything"),
+                // The restore of a copy deletes its original from the trash.
+                Gap::Purged if copied.iter().any(|kept| kept.attr.inode == *inode) => {
+                    context
+                        .out
+                        .warning(format!("{path}: some entries have expired, were deleted, or were restored earlier"));
+                    continue;
+                }
                 Gap::Purged => Failure::failed("entries are missing: they have expired or were deleted from the trash"),
                 Gap::OtherOwner => Failure::failed("entries are missing: they belong to other users")
                     .hint("their owners or root can restore them with the same command"),
@@ -416,8 +437,7 @@ async fn put_back_directories(
             Place::There(attr) => attr.inode,
             Place::Junction(junction) => attach(remote, (parent, name), junction.target, &at).await?,
             Place::Kept(kept) => {
-                back_in_place(remote, &Return { kept, path: at.clone(), parent, name: name.clone() }, times).await?;
-                kept.attr.inode
+                back_in_place(remote, &Return { kept, path: at.clone(), parent, name: name.clone() }, times).await?
             }
         };
     }
@@ -434,17 +454,22 @@ async fn attach(remote: &Remote, (parent, name): (InodeId, &Name), target: Inode
 async fn return_or_merge(remote: &Remote, back: &Return<'_>, times: &TrashTimes) -> Result<InodeId> {
     let is_of_root = |attr: &Attr| attr.kind == FileKind::Directory && attr.uid == 0 && attr.mode & 0o077 == 0;
     if is_of_root(&back.kept.attr)
+        && !back.kept.has_moved
         && back.path.names().iter().any(|name| name.as_bytes() == S3_HISTORY)
         && let Some(begun) = remote.lookup(back.parent, &back.name).await?.filter(is_of_root)
     {
         return Ok(begun.inode);
     }
-    back_in_place(remote, back, times).await.map(|()| back.kept.attr.inode)
+    back_in_place(remote, back, times).await
 }
 
-async fn back_in_place(remote: &Remote, back: &Return<'_>, times: &TrashTimes) -> Result {
+/// Returns the inode that has the entry's place.
+async fn back_in_place(remote: &Remote, back: &Return<'_>, times: &TrashTimes) -> Result<InodeId> {
     let (Return { kept, path, parent, name }, Remote { dfs, caller }) = (back, remote);
     if groups::of_inode(dfs, kept.bin).await? != groups::of_inode(dfs, *parent).await? {
+        if kept.has_moved {
+            return moved::copy_back(remote, kept, (*parent, name), path).await;
+        }
         return Err(Failure::of(ErrorKind::CrossQuota, "the entry is in the trash of another metadata group")
             .at(path)
             .hint("restore it within its own group, and then use `dfs mv`"));
@@ -480,5 +505,5 @@ async fn back_in_place(remote: &Remote, back: &Return<'_>, times: &TrashTimes) -
     for listed in used.into_iter().chain(&kept.name_record) {
         remote.remove(kept.bin, listed, FileKind::Symlink).await.map_err(|failure| failure.at(path))?;
     }
-    Ok(())
+    Ok(kept.attr.inode)
 }

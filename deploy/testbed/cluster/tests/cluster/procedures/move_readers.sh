@@ -1,4 +1,5 @@
-# A mount's readers delay no move, although the leader first takes each of them for a writer. No listing ends early.
+# A mount's readers delay no move, although the leader first takes each of them for a writer. No listing ends early, and
+# no reader waits forever.
 # shellcheck shell=bash source=sandbox.sh
 . "$(dirname "$0")/sandbox.sh"
 PATH=/run/program:$PATH
@@ -12,8 +13,10 @@ mkdir -p mnt/announced/dir
 echo old >mnt/announced/dir/file
 exec 3<mnt/announced/dir/file
 exec 5<mnt/announced/dir 6<&3
+tail -f mnt/announced/dir/file >tail.log 2>&1 &
+eventually grep old tail.log
 dfs junction move /announced --group 1
-prints '^old$' cat <&3
+prints '^(old$|cat: .*Stale)' cat <&3
 
 echo "== A directory that was open during the move does not list as empty"
 # `os.listdir` would call `fstat` first.
@@ -35,11 +38,15 @@ echo new >&4
 exec 4>&-
 dfs junction move /shared --group 1
 prints '^new$' dfs cat /shared/file
-prints '^new$' cat <&3
+prints '^(new$|cat: .*Stale)' cat <&3
 refused 1 'Stale' tee -a /proc/self/fd/3 </dev/null
 
 echo "== Nor does it after the leader has deleted the old tree"
-eventually prints '^0$' stat -Lc %h /proc/self/fd/6
+eventually prints Stale stat -L /proc/self/fd/6
 for _ in {1..10}; do prints '^Stale' list_open_directory; done
+
+echo "== A program that follows a file gets an error"
+eventually grep Stale tail.log
+wait $! || test $? = 1
 exec 3<&- 5<&- 6<&-
 dfs umount mnt

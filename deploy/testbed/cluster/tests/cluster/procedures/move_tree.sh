@@ -89,7 +89,7 @@ for writer in "${writers[@]}"; do wait "$writer"; done
 prints " 1 +ok +$tree\$" dfs junction list
 for dir in a b; do diff -r expected/$dir all$tree/$dir; done
 prints '^acknowledged$' cat team/open
-cmp - idle/large <&4
+cmp idle/large all$tree/old/large
 refused 1 '' tee -a /proc/self/fd/4 </dev/null
 bucket | diff bucket.before -
 files | diff files.before -
@@ -100,7 +100,7 @@ refused 0 'is in metadata group 1' move
 rm team/old/sparse
 dfs snapshot restore before $tree/old/sparse
 test -s team/old/sparse
-eventually prints '^0$' stat -Lc %h /proc/self/fd/4
+eventually prints Stale stat -L /proc/self/fd/4
 refused 1 '' tee -a /proc/self/fd/4 </dev/null
 prints 'Stale' flock -n 4
 exec 4<&-

@@ -1,0 +1,82 @@
+//! Ties the directories of a moved tree to their copies, for the mounts, snapshots and trash entries that still name them.
+
+use std::collections::BTreeMap;
+
+use dfs_proto::internal::PREVIOUS_RULES;
+use dfs_proto::internal::migration::{COPIES_RULES, EXAMINED_MAX, MigrationReply, MigrationRequest, MovedDirectory};
+use dfs_proto::msg::history::present;
+use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, Name};
+use parking_lot::Mutex;
+
+use super::{ROOT, ask};
+use crate::api::dfs::Dfs;
+use crate::api::history::parallel::for_each;
+use crate::api::history::restore::{Restore, Restored};
+use crate::error::{Result, unexpected_answer};
+use crate::files::entries::Entries;
+use crate::files::reserved::Purpose;
+
+/// Directories that are listed at the same time.
+const PARALLEL: usize = 32;
+
+// `ask_if_finalized` is the fallback for older rules.
+const _: () = assert!(COPIES_RULES > PREVIOUS_RULES);
+
+pub(super) async fn ask_if_finalized(dfs: &Dfs, request: MigrationRequest) -> Result<Option<MigrationReply>> {
+    match ask(dfs, request).await {
+        Err(error) if error.kind == ErrorKind::NotSupported => Ok(None),
+        reply => reply.map(Some),
+    }
+}
+
+/// Records all directories of a tree. `tops` are the tree and its copy, in two snapshots that are equal.
+pub(super) async fn record(dfs: &Dfs, tops: (InodeId, InodeId)) -> Result<()> {
+    let (top, mut level) = (present(tops.0), vec![tops]);
+    while !level.is_empty() {
+        for page in level.chunks(EXAMINED_MAX) {
+            let pairs = page.iter().map(|(old, new)| (present(*old), present(*new))).collect();
+            if ask_if_finalized(dfs, MigrationRequest::RecordCopies { top, pairs }).await?.is_none() {
+                return Ok(());
+            }
+        }
+        let next = Mutex::new(Vec::new());
+        let pair = async |(old, new): (InodeId, InodeId)| {
+            let originals = subdirectories(dfs, old).await?;
+            if !originals.is_empty() {
+                let copies = subdirectories(dfs, new).await?;
+                next.lock().extend(originals.iter().filter_map(|(name, old)| Some((*old, *copies.get(name)?))));
+            }
+            Ok(())
+        };
+        for_each(level, PARALLEL, |one| Box::pin(pair(one))).await?;
+        level = next.into_inner();
+    }
+    Ok(())
+}
+
+async fn subdirectories(dfs: &Dfs, directory: InodeId) -> Result<BTreeMap<Name, InodeId>> {
+    let (mut entries, mut found) = (Entries::read(dfs, &ROOT, directory, Purpose::All, false), BTreeMap::new());
+    while let Some(page) = entries.next().await? {
+        found.extend(page.into_iter().filter(|it| it.kind == FileKind::Directory).map(|it| (it.name, it.inode)));
+    }
+    Ok(found)
+}
+
+/// Those of these directories of group 0 that have moved. It finds none until the upgrade is finalized.
+pub async fn find(dfs: &Dfs, directories: &[InodeId]) -> Result<Vec<MovedDirectory>> {
+    let mut found = Vec::new();
+    for page in directories.chunks(EXAMINED_MAX) {
+        match ask_if_finalized(dfs, MigrationRequest::FindCopies(page.to_vec())).await? {
+            None => break,
+            Some(MigrationReply::Copies(copies)) => found.extend(copies),
+            Some(_) => return Err(unexpected_answer("FindCopies")),
+        }
+    }
+    Ok(found)
+}
+
+/// Copies an entry of the trash to a free name in another group. A directory in the trash is empty.
+pub async fn copy_removed(dfs: &Dfs, caller: &Caller, entry: InodeId, to: (InodeId, &Name)) -> Result<Restored> {
+    dfs.require_free(caller, to.0, to.1).await?;
+    Restore::plan(dfs, caller, Purpose::Copy, Some((to.0, to.1.clone())), None, entry).await?.run().await
+}
