@@ -286,6 +286,9 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
         await_replay(namenode, id.session)?;
         Box::pin(super::losses::record_ends(namenode, &[id.session])).await?;
     }
+    if closes_session {
+        Box::pin(opens::release_before_end(namenode, id.session, &Default::default())).await?;
+    }
     let turn = allocation_turn(namenode, &op).await;
     let placed = require_room(namenode, grows).and_then(|()| place(namenode, &op, from));
     let admitted = placed.and_then(|placement| Ok((placement, write_behind::admit(namenode, id.session, &op)?)));
@@ -522,7 +525,7 @@ pub(super) async fn read(
                 }
                 return Ok(match answer {
                     Err(error) => Err(pause::explain(namenode, query, error).await),
-                    answer => answer,
+                    Ok(answer) => pause::admit_answer(namenode, query, answer),
                 });
             }
         }

@@ -5,7 +5,7 @@ mod restored;
 mod restrictions;
 mod revoked_nodes;
 mod secrets;
-mod wire;
+pub mod wire;
 
 use std::fs;
 use std::io::Write;

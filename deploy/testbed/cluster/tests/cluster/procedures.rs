@@ -62,7 +62,8 @@ fn a_machine_that_was_left_out_of_a_restore_disturbs_no_other() {
 
 #[test]
 fn the_volumes_show_that_a_metadata_backup_predates_a_full_restore() {
-    run("outdated_backup.sh");
+    let dir = tempfile::tempdir().unwrap();
+    run_with("outdated_backup.sh", &[Path::new(&dfs_cluster::fault::clock::preload(dir.path()).unwrap())]);
 }
 
 #[test]
@@ -320,6 +321,11 @@ fn a_teams_tree_moves_to_another_group_under_writing_mounts_and_survives_a_full_
 #[test]
 fn the_readers_of_a_mount_delay_no_move() {
     run("move_readers.sh");
+}
+
+#[test]
+fn a_move_reports_its_state_and_keeps_the_trash_the_snapshots_and_a_sleeping_mount_usable() {
+    run("move_remains.sh");
 }
 
 #[test]

@@ -3,7 +3,9 @@
 use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::time::Duration;
 
+use dfs_client::{ClusterConfig, Dfs, Options};
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::keys::{KeyReply, KeyRequest};
 use dfs_proto::msg::meta::{Answer, MetaReply, MetaRequest, Query};
@@ -33,11 +35,13 @@ fn clients_stop_reading_from_a_revoked_datanode_and_the_console_advises_removing
     until("the mount reads", || read().is_ok());
 
     admin.run(&["cluster", "revoke", "dn1", "--force"]);
-    until("a new client refuses the datanode", || {
-        let output = admin.output(&["cat", "/sample"]);
-        !output.status.success() && String::from_utf8_lossy(&output.stderr).contains("key is revoked")
-    });
     until("the mount refuses the datanode", || read().is_err());
+    let (config, runtime) = (ClusterConfig::load(&admin.0).unwrap(), tokio::runtime::Runtime::new().unwrap());
+    until("a new client refuses the datanode", || {
+        let options = Options { op_deadline: Duration::from_secs(2), ..Options::default() };
+        let read = async { Dfs::connect(&config, options).await?.read_file(&Caller::ROOT, "/sample").await };
+        runtime.block_on(read).is_err_and(|error| error.to_string().contains("key is revoked"))
+    });
 
     let site = Site::of(&bed.cluster, "nn1");
     until("the console advises removing the datanode", || {
