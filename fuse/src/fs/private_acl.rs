@@ -11,6 +11,7 @@ use super::directory::Listed;
 use super::errno::Errno;
 use crate::options::kernel_options;
 
+const OWNER_EXECUTES: u16 = 0o100;
 const GROUP: u16 = 0o070;
 const OTHERS: u16 = 0o007;
 
@@ -76,9 +77,14 @@ fn safe_bits(acl: &PosixAcl, uid: u32, gid: u32) -> u16 {
     (group << 3) | (others & named_users)
 }
 
-/// Keeps the bits that the caller could not see, unless it takes all visible permissions from their class, or from both classes.
+/// Keeps the bits that the caller could not see, unless it takes all visible permissions from their class, or makes the file private.
 fn with_hidden_bits(wanted: u16, stored: u16, shown: u16) -> u16 {
-    let closed = [GROUP, OTHERS, GROUP | OTHERS].into_iter().filter(|class| shown & class != 0 && wanted & class == 0);
+    // `chmod u+x` of a file that shows 600 arrives as 700.
+    let only_adds_execute = wanted != shown && wanted == shown | OWNER_EXECUTES;
+    if wanted & (GROUP | OTHERS) == 0 && !only_adds_execute {
+        return wanted;
+    }
+    let closed = [GROUP, OTHERS].into_iter().filter(|class| shown & class != 0 && wanted & class == 0);
     wanted | closed.fold(stored & !shown, |hidden, class| hidden & !class)
 }
 
@@ -109,6 +115,13 @@ mod tests {
             [(0o600, 0o700, 0o764), (0o644, 0o640, 0o660), (0o644, 0o604, 0o604), (0o640, 0o600, 0o600)]
         {
             assert_eq!(with_hidden_bits(wanted, 0o664, shown), stored);
+        }
+    }
+
+    #[test]
+    fn a_private_mode_is_stored_as_given() {
+        for (shown, wanted) in [(0o600, 0o600), (0o400, 0o600), (0o600, 0o400), (0o700, 0o700), (0o640, 0o700)] {
+            assert_eq!(with_hidden_bits(wanted, shown | 0o064, shown), wanted);
         }
     }
 }

@@ -67,6 +67,16 @@ def test_chmod_over_nfs_keeps_the_permissions_that_it_cannot_see(share: Share) -
     assert (share.directory / "scriptr--").stat().st_mode & 0o777 == 0o600
 
 
+def test_chmod_600_over_nfs_closes_a_file_that_already_shows_that_mode(share: Share) -> None:
+    Nfs(share).put("letter", b"text")
+    dfs("setfacl", "-m", "u:colleague:rw-", f"/{share.name}/letter")
+    assert nfs4.OpenFile(share.name, "letter").mode() & 0o777 == 0o600
+    assert Smb(share, "colleague").get("letter") == b"text"
+    Nfs(share).chmod("letter", 0o600)
+    with pytest.raises(ClientError, match="ACCESS"):
+        Smb(share, "colleague").get("letter")
+
+
 def test_a_lock_binds_the_other_protocol_at_once(share: Share) -> None:
     Smb(share).put("table", bytes(100))
     over_smb, over_nfs = Desktop(share).open("table"), nfs4.OpenFile(share.name, "table")
