@@ -62,7 +62,7 @@ const SUITES: [(&str, Suite, &str, &str); 27] = [
     ("hdfs-outages", Shared(hadoop::outages), HADOOP, "4 passed, 0 skipped, 0 excluded"),
     ("hdfs-shell", Shared(hadoop::shell), HADOOP, "94 passed, 0 skipped, 0 excluded"),
     ("hdfs-clients", Shared(clients::run), CLIENTS, "23 passed, 0 skipped, 0 excluded"),
-    ("kerberos", Shared(hadoop::kerberos), HADOOP, "27 passed, 0 skipped, 0 excluded"),
+    ("kerberos", Shared(hadoop::kerberos), HADOOP, "28 passed, 0 skipped, 0 excluded"),
     ("kerberos-failover", Shared(hadoop::kerberos_failover), HADOOP, "4 passed, 0 skipped, 0 excluded"),
     ("kerberos-yarn", Shared(hadoop::kerberos_yarn), HADOOP, "1 passed, 0 skipped, 0 excluded"),
     ("s3a-contract", Shared(hadoop::s3a_contract), HADOOP, "195 passed, 4 skipped, 31 excluded"),

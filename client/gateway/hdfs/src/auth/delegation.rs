@@ -16,6 +16,9 @@ use crate::exception::{Class, Result};
 use crate::messages::Token;
 use crate::users::check_name;
 
+/// The kind of a token that is valid for one WebHDFS request.
+const REDIRECT: &str = "redirect";
+
 pub struct Tokens<'a> {
     pub kerberos: &'a Kerberos,
     pub dfs: &'a Dfs,
@@ -46,6 +49,28 @@ impl Tokens<'_> {
 
     pub async fn log_in(&self, token: &Token) -> Result<Login> {
         let fields = self.genuine(token)?;
+        self.current_record(token, &fields).await?;
+        Ok(Login::new(Method::Token, fields.owner))
+    }
+
+    /// A token that is valid only for the requests with this scope, and only as long as the token with `identifier`.
+    pub fn for_redirect(&self, identifier: Vec<u8>, scope: &str) -> Token {
+        let password = self.kerberos.secret.password(Purpose::Redirect, &[&identifier, scope.as_bytes()].concat());
+        Token { identifier, password, kind: REDIRECT.to_owned(), service: String::new() }
+    }
+
+    /// Like [`Tokens::log_in`], but also accepts the token of a redirect with this scope.
+    pub async fn log_in_for(&self, token: &Token, scope: &str) -> Result<Login> {
+        if token.kind != REDIRECT {
+            return self.log_in(token).await;
+        }
+        let signed = [&token.identifier, scope.as_bytes()].concat();
+        let is_signed = self.kerberos.secret.verify(Purpose::Redirect, &signed, &token.password);
+        let fields = Identifier::decode(&token.identifier).filter(|_| is_signed).ok_or_else(|| {
+            Class::InvalidToken.with(
+                "the redirect was made for another path, operation or parameters, or the gateways differ in --hdfs-secret",
+            )
+        })?;
         self.current_record(token, &fields).await?;
         Ok(Login::new(Method::Token, fields.owner))
     }

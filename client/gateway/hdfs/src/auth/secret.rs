@@ -22,6 +22,7 @@ pub enum Purpose {
     Block = 2,
     Encryption = 3,
     Probe = 4,
+    Redirect = 5,
 }
 
 pub struct Secret(hmac::Key);

@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::empty;
 use super::operations::{Call, Reply, object};
-use super::request::Request;
+use super::request::{DELEGATION, Request};
 use crate::auth::delegation::format::{from_url, to_url};
 use crate::auth::gssapi::Service;
 use crate::auth::login::{Login, Method};
@@ -21,7 +21,6 @@ use crate::metrics;
 use crate::server::Shared;
 
 pub const NEGOTIATE: &str = "Negotiate";
-const DELEGATION: &str = "delegation";
 /// fsspec sends all parts of a file to the address of one redirect.
 const REDIRECT_LIFETIME: Duration = Duration::from_secs(3600);
 
@@ -38,7 +37,7 @@ pub async fn log_in(
         return Ok(Login { method: Method::Simple, user, proxy: Some(real.to_owned()) });
     };
     let login = match (request.text(DELEGATION), headers.get(AUTHORIZATION)) {
-        (Some(token), _) => Box::pin(with_token(shared, token)).await.map_err(for_refetching),
+        (Some(token), _) => Box::pin(with_token(shared, token, &request.scope())).await.map_err(for_refetching),
         (None, Some(header)) => with_ticket(kerberos, header, proof).await,
         // This is how every SPNEGO client begins, so it does not count as a failure.
         (None, None) => return Err(refusal("the request needs SPNEGO authentication or a delegation token")),
@@ -47,8 +46,8 @@ pub async fn log_in(
     login?.acting_for(kerberos, request.text("doas"))
 }
 
-async fn with_token(shared: &Shared, text: &str) -> Result<Login> {
-    shared.contact.guard(shared.tokens()?.log_in(&parse_token(text)?)).await?
+async fn with_token(shared: &Shared, text: &str, scope: &str) -> Result<Login> {
+    shared.contact.guard(shared.tokens()?.log_in_for(&parse_token(text)?, scope)).await?
 }
 
 /// Hadoop's client replaces its token only after a message of this form.
@@ -104,10 +103,12 @@ impl Call {
 
     /// What a redirect adds to its query. Clients do not expect a datanode to ask for SPNEGO.
     pub(super) async fn redirect_credential(&self) -> Result<String> {
-        if self.login.method != Method::Kerberos {
-            return Ok(String::new());
-        }
-        let token = self.shared.tokens()?.issue(&self.login, "", REDIRECT_LIFETIME).await?;
+        let original = match self.login.method {
+            Method::Simple => return Ok(String::new()),
+            Method::Kerberos => self.shared.tokens()?.issue(&self.login, "", REDIRECT_LIFETIME).await?,
+            Method::Token => parse_token(self.request.required(DELEGATION)?)?,
+        };
+        let token = self.shared.tokens()?.for_redirect(original.identifier, &self.request.scope());
         Ok(format!("&{DELEGATION}={}", to_url(&token)))
     }
 }

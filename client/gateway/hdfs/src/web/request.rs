@@ -1,5 +1,6 @@
 //! The path and the parameters of a WebHDFS request, without I/O.
 
+use std::collections::BTreeMap;
 use std::str::FromStr;
 
 use base64::Engine;
@@ -13,6 +14,9 @@ use crate::path::Path;
 const PREFIX: &str = "/webhdfs/v1";
 /// Marks the second step of a redirected operation, as it does for Hadoop's HttpFS.
 pub const DATA: &str = "data";
+pub const DELEGATION: &str = "delegation";
+/// The parameters that differ between the two steps.
+const OF_ONE_STEP: [&str; 3] = [DATA, DELEGATION, "noredirect"];
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'.').remove(b'-').remove(b'_');
 
 #[derive(PartialEq, Debug)]
@@ -40,13 +44,30 @@ impl Request {
         Ok(request)
     }
 
-    /// The path and query of the second step.
+    /// The path and query of the second step, without a token.
     pub fn redirected(&self) -> String {
+        format!("{}{DATA}=true", self.target(self.parameters.iter().map(|(name, value)| (name, value))))
+    }
+
+    /// What the token of a redirect is valid for: the path, and the value that counts for each parameter.
+    pub fn scope(&self) -> String {
+        // Hadoop's client seeks by changing the offset in the address of its last redirect.
+        let may_seek = self.op == "OPEN" && self.text("length").is_none();
+        let mut first = BTreeMap::new();
+        for (name, value) in &self.parameters {
+            if !(value.is_empty() || (may_seek && name == "offset")) {
+                first.entry(name).or_insert(value);
+            }
+        }
+        self.target(first.into_iter())
+    }
+
+    fn target<'a>(&self, parameters: impl Iterator<Item = (&'a String, &'a String)>) -> String {
         let mut target = format!("{PREFIX}{}?", utf8_percent_encode(&self.path.to_string(), ESCAPED));
-        for (name, value) in self.parameters.iter().filter(|(name, _)| name != "noredirect" && name != DATA) {
+        for (name, value) in parameters.filter(|(name, _)| !OF_ONE_STEP.contains(&name.as_str())) {
             target += &format!("{}={}&", utf8_percent_encode(name, ESCAPED), utf8_percent_encode(value, ESCAPED));
         }
-        format!("{target}{DATA}=true")
+        target
     }
 
     pub fn all(&self, name: &str) -> Vec<String> {
@@ -139,7 +160,24 @@ mod tests {
         let (path, query) = target.split_once('?').unwrap();
         let second = Request::parse(path, query).unwrap();
         assert_eq!((&second.path, second.text("to"), second.text("noredirect")), (&request.path, Some("/c d+"), None));
-        assert_eq!(second.flag(DATA, false), Ok(true));
+        assert_eq!((second.flag(DATA, false), second.scope()), (Ok(true), request.scope()));
+    }
+
+    #[test]
+    fn a_scope_changes_with_everything_that_changes_the_operation() {
+        let scope = |path: &str, query| Request::parse(&format!("{PREFIX}{path}"), query).unwrap().scope();
+        // HdfsCLI repeats the parameters of its session.
+        assert_eq!(scope("/a", "op=OPEN&doas=u"), scope("/a", "doas=u&op=OPEN&offset=7&delegation=t&doas=u"));
+        assert_ne!(scope("/a", "op=OPEN"), scope("/b", "op=OPEN"));
+        for (one, other) in [
+            ("op=OPEN", "op=DELETE&op=OPEN"),
+            ("op=CREATE", "op=CREATE&overwrite=&overwrite=true"),
+            ("op=OPEN&length=1", "op=OPEN&length=1&offset=7"),
+            ("op=OPEN&length=1", "op=OPEN"),
+            ("op=OPEN&p=1", "op=OPEN%26p%3D1"),
+        ] {
+            assert_ne!(scope("/a", one), scope("/a", other));
+        }
     }
 
     #[test]

@@ -20,6 +20,12 @@ public final class Spnego extends KerberosTest {
     // The client must replace the token that it has fetched for itself.
     fs.cancelDelegationToken(fs.getRenewToken());
     assertThat(GatewayTest.read(fs, file)).isEqualTo(data);
+    try (var stream = fs.open(file)) {
+      for (int offset : List.of(200_000, 7)) {
+        stream.seek(offset);
+        assertThat((byte) stream.read()).isEqualTo(data[offset]);
+      }
+    }
 
     Token<?> token = fs.getDelegationToken("sys");
     assertThat(token.getKind()).hasToString("SWEBHDFS delegation");
@@ -37,6 +43,33 @@ public final class Spnego extends KerberosTest {
     assertThat(curl("--negotiate", "-u:", "-L", url("OPEN"))).contains(Realm.RULES, "< www-authenticate: Negotiate o");
     assertThat(curl("-HAuthorization: " + header(first, "> Authorization: "), url("OPEN")))
         .contains("401 Unauthorized", "replay");
+  }
+
+  @Test
+  void aRedirectIsValidOnlyForItsOwnRequest() throws Exception {
+    GatewayTest.write(superuser, file, "0123456789".getBytes());
+    GatewayTest.write(superuser, file.suffix("-other"), "other".getBytes());
+    Token<?> token = superuser.getDelegationToken("");
+    String afterTicket = header(curl("--negotiate", "-u:", url("OPEN")), "< location: ");
+    String afterToken = header(curl(url("OPEN&delegation=" + token.encodeToUrlString())), "< location: ");
+    for (String location : List.of(afterTicket, afterToken)) {
+      assertThat(curl(location)).contains("200 OK", "0123456789");
+      assertThat(curl(location + "&offset=4")).contains("200 OK", "content-length: 6");
+      String refusal = "made for another path";
+      assertThat(curl(location.replace("?", "-other?"))).contains(refusal);
+      assertThat(curl("-XDELETE", location.replace("op=OPEN", "op=DELETE"))).contains(refusal);
+      assertThat(curl("-XPUT", location.replace("op=OPEN", "op=SETPERMISSION&permission=777"))).contains(refusal);
+
+      Token<?> extracted = new Token<>();
+      extracted.decodeFromUrlString(location.substring(location.lastIndexOf('=') + 1));
+      extracted.setKind(token.getKind());
+      assertThat(curl("-XDELETE", url("DELETE&delegation=" + extracted.encodeToUrlString()))).contains("password is wrong");
+    }
+    String create = header(curl("--negotiate", "-u:", "-XPUT", url("CREATE").replace("?", "-new?")), "< location: ");
+    assertThat(curl("-Trules", create + "&overwrite=true")).contains("made for another path");
+    assertThat(curl("--negotiate", "-u:", "-XPUT", url("CANCELDELEGATIONTOKEN&token=" + token.encodeToUrlString())))
+        .contains("200 OK");
+    assertThat(curl(afterToken)).contains("was cancelled");
   }
 
   @Test
