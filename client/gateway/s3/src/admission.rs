@@ -79,6 +79,9 @@ impl Admission {
         }
         call.operation.get_or_init(|| metrics::operation(operation));
         features::check(operation, request.method(), &call.query, headers)?;
+        if let Some(document) = call.document.get() {
+            features::check_document(operation, document)?;
+        }
         if encryption::is_asked(headers) {
             self.store.require_encryption().await?;
         }

@@ -4,6 +4,7 @@
 //! change what the client has signed: the form of the address, the headers and the XML.
 
 pub mod body;
+pub mod details;
 pub mod head;
 pub mod response;
 
@@ -11,6 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
+use bytes::Bytes;
 use dfs_client::Caller;
 use dfs_client::internal::for_author;
 use dfs_client::internal::rates;
@@ -49,6 +51,8 @@ pub struct Call {
     pub operation: OnceLock<&'static Operation>,
     /// For the body.
     pub memory: OnceLock<Share>,
+    /// The body, if it is XML or a policy.
+    pub document: OnceLock<Bytes>,
 }
 
 impl Call {
@@ -183,11 +187,12 @@ impl Gateway {
         progress.user = Some((caller.uid, self.admission.count_request(&caller)?));
         rates::charge_request(&self.store.dfs, caller.uid).await;
         let headers = std::mem::take(&mut head.headers);
-        let call =
-            Arc::new(Call { caller, headers, query, trailers, operation: OnceLock::new(), memory: OnceLock::new() });
+        let (operation, memory, document) = Default::default();
+        let call = Arc::new(Call { caller, headers, query, trailers, operation, memory, document });
         let response = self.dispatch(&call, address, head, body).await;
         progress.operation = call.operation.get().copied();
         let mut response = response?;
+        details::add_from_request(&mut response, &address.target, &call);
         if response.status().is_success() && encryption::is_asked(&call.headers) {
             set(response.headers_mut(), encryption::HEADER, encryption::AES256);
         }
@@ -203,14 +208,15 @@ impl Gateway {
     ) -> Result<Response<Body>> {
         let is_upload = head.method == Method::PUT
             && address.target.as_object().is_some()
-            && call.query.get("acl").or(call.query.get("tagging")).is_none();
+            && ["acl", "legal-hold", "retention", "tagging"].iter().all(|name| call.query.get(name).is_none());
         let body = match head.method {
             _ if is_upload => body,
             Method::PUT | Method::POST if body::document_len(&call.headers)? > 0 => {
                 let bytes = MEMORY_PER_DOCUMENT_BYTE * body::document_len(&call.headers)?;
                 let memory = self.admission.reserve_memory(&call.caller, bytes).await?;
                 call.memory.get_or_init(|| memory);
-                body::read_document(call, body).await?
+                let document = body::read_document(call, body).await?;
+                call.document.get_or_init(|| document).clone().into()
             }
             _ => Body::empty(),
         };

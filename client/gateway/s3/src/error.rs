@@ -5,6 +5,8 @@ use http::StatusCode;
 use s3s::{S3Error, S3ErrorCode};
 use tracing::warn;
 
+use crate::call::details;
+
 /// An [`Error`] with one of S3's codes and a formatted message.
 macro_rules! refuse {
     ($code:ident, $($message:tt)+) => {
@@ -27,6 +29,14 @@ impl Error {
         Error(error)
     }
 
+    /// Adds an element to the error's XML.
+    pub fn with(mut self, name: &str, value: impl std::fmt::Display) -> Error {
+        let mut headers = self.0.headers().cloned().unwrap_or_default();
+        details::add(&mut headers, name, &value.to_string());
+        self.0.set_headers(headers);
+        self
+    }
+
     pub fn code(&self) -> &str {
         self.0.code().as_str()
     }
@@ -40,12 +50,14 @@ impl Error {
     }
 
     pub fn is_a_directory() -> Error {
-        let message = "A directory, symlink or special file has this name.";
+        let message = "A directory, symlink or special file has this name. Delete it first; `rclone sync` does so with \
+                       --delete-before.";
         Error::custom(StatusCode::CONFLICT, "ExistingObjectIsDirectory", message)
     }
 
     pub fn parent_is_a_file() -> Error {
-        let message = "A file or symlink has the name of a directory in this key.";
+        let message = "A file or symlink has the name of a directory in this key. Delete it first; `rclone sync` does so \
+                       with --delete-before.";
         Error::custom(StatusCode::CONFLICT, "ObjectParentIsFile", message)
     }
 

@@ -79,6 +79,8 @@ fn document(input: &[u8]) {
     let policy = base64::engine::general_purpose::STANDARD.encode(input);
     let _ = form::policy::check(&Fields::from([("policy".to_owned(), policy)]), SystemTime::UNIX_EPOCH);
     let Ok(input) = xml::without_cdata(Bytes::copy_from_slice(input)) else { return };
+    let _ = features::check_document("CreateBucket", &input);
+    let _ = tags::of_new_bucket(&input);
     if let Ok(configuration) = xml::decode::<BucketLifecycleConfiguration>(&input) {
         let _ = lifecycle::rules::parse(&configuration.rules);
     }

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use http::HeaderMap;
-use s3s::dto::Tag;
+use s3s::dto::{Tag, Tagging};
 
 use crate::error::Result;
 use crate::query::{Query, header};
+use crate::xml;
 
 /// S3's limits. Lengths are in characters.
 pub const PER_OBJECT_MAX: usize = 10;
@@ -22,6 +23,24 @@ pub fn of_headers(headers: &HeaderMap) -> Result<Tags> {
 
 pub fn of_set(set: Vec<Tag>, max: usize) -> Result<Tags> {
     collect(set.into_iter().map(|tag| (tag.key.unwrap_or_default(), tag.value.unwrap_or_default())), max)
+}
+
+/// The tags in a `CreateBucketConfiguration`, which s3s does not read.
+pub fn of_new_bucket(document: &[u8]) -> Result<Tags> {
+    let mut tagging = b"<Tagging><TagSet>".to_vec();
+    xml::for_each_child(document, |name, content| {
+        if name == "Tags" {
+            tagging.extend_from_slice(content);
+        }
+        Ok(())
+    })?;
+    tagging.extend_from_slice(b"</TagSet></Tagging>");
+    of_set(xml::decode::<Tagging>(&tagging)?.tag_set, PER_BUCKET_MAX)
+}
+
+/// The stored form of a bucket's tags, or `None` if it has none.
+pub fn to_setting(tags: Tags) -> Result<Option<Vec<u8>>> {
+    (!tags.is_empty()).then(|| xml::encode(&Tagging { tag_set: to_set(tags) })).transpose()
 }
 
 pub fn to_set(tags: Tags) -> Vec<Tag> {

@@ -33,6 +33,44 @@ pub fn without_cdata(xml: Bytes) -> Result<Bytes> {
     }
 }
 
+/// Calls `visit` with the name and the raw content of each child of the root.
+pub fn for_each_child(xml: &[u8], mut visit: impl FnMut(&str, &[u8]) -> Result) -> Result {
+    // The reader's positions do not count a byte order mark.
+    let xml = xml.strip_prefix("\u{feff}".as_bytes()).unwrap_or(xml);
+    let (mut reader, mut is_inside) = (quick_xml::Reader::from_reader(xml), false);
+    reader.config_mut().expand_empty_elements = true;
+    loop {
+        match reader.read_event().map_err(malformed)? {
+            Event::Eof => return Ok(()),
+            Event::Start(child) if is_inside => {
+                let span = reader.read_to_end(child.name()).map_err(malformed)?;
+                let content = xml.get(span.start as usize..span.end as usize).unwrap_or_default();
+                visit(&String::from_utf8_lossy(child.name().as_ref()), content)?;
+            }
+            Event::Start(_) => is_inside = true,
+            _ => {}
+        }
+    }
+}
+
 fn malformed(error: impl std::fmt::Display) -> Error {
     refuse!(MalformedXML, "The XML is not valid: {error}.")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_children_of_the_root_are_visited() {
+        let mut seen = Vec::new();
+        let xml = "\u{feff}<?xml version='1.0'?><r> <a><a>1</a><c/></a><!-- <x> --><b/></r>";
+        let note = |name: &str, content: &[u8]| {
+            seen.push(format!("{name}:{}", String::from_utf8_lossy(content)));
+            Ok(())
+        };
+        for_each_child(xml.as_bytes(), note).unwrap();
+        assert_eq!(seen, ["a:<a>1</a><c/>", "b:"]);
+        assert!(for_each_child(b"<r><a></r>", |_, _| Ok(())).is_err());
+    }
 }

@@ -1,17 +1,20 @@
 //! Refuses the requests that ask for something that the gateway does not give, such as an append. Other
-//! unknown headers are ignored, as on S3, because SDKs keep adding them.
+//! unknown headers are ignored, as on S3, because SDKs keep adding them. Those of object lock are not, because a client
+//! would rely on a protection that its object lacks.
 
 use http::{HeaderMap, Method};
 
 use crate::checksum::Algorithm;
 use crate::error::Result;
+use crate::object_lock::terms;
 use crate::query::{Query, header};
 use crate::versions::id::VersionId;
-use crate::{encryption, ops};
+use crate::{encryption, ops, xml};
 
 /// How the names of such headers begin, each with the values that ask for nothing. An empty value never does.
-const UNSUPPORTED: [(&str, &[&str]); 11] = [
+const UNSUPPORTED: [(&str, &[&str]); 12] = [
     ("content-range", &[]),
+    ("x-amz-bucket-namespace", &["global"]),
     ("x-amz-copy-source-server-side-encryption", &[]),
     ("x-amz-grant-", &[]),
     ("x-amz-mfa", &[]),
@@ -25,7 +28,7 @@ const UNSUPPORTED: [(&str, &[&str]); 11] = [
 ];
 
 /// Parameters that belong to a version 2 signature, or that may be empty. In lower case.
-const PARAMETERS: &str = "awsaccesskeyid expires signature content-md5 content-type x-id continuation-token delimiter \
+const PARAMETERS: &str = "awsaccesskeyid expires signature content-md5 content-type continuation-token delimiter \
     encoding-type key-marker marker partnumber prefix start-after upload-id-marker uploadid version-id-marker versionid";
 
 /// The parameters that select an operation, each with a part of that operation's name.
@@ -76,6 +79,32 @@ const UPLOADS: [&str; 7] = [
     "UploadPartCopy",
 ];
 
+/// The children of the root in each operation's XML. s3s skips any other, but refuses unknown elements further down.
+const ELEMENTS: [(&str, &[&str]); 14] = [
+    ("CompleteMultipartUpload", &["Part"]),
+    ("CreateBucket", &["Bucket", "Location", "LocationConstraint", "Tags"]),
+    ("DeleteObjects", &["Object", "Quiet"]),
+    ("PutBucketAcl", &["AccessControlList", "Owner"]),
+    ("PutBucketCors", &["CORSRule"]),
+    ("PutBucketLifecycleConfiguration", &["Rule"]),
+    ("PutBucketTagging", &["TagSet"]),
+    ("PutBucketVersioning", &["MfaDelete", "Status"]),
+    ("PutObjectAcl", &["AccessControlList", "Owner"]),
+    ("PutObjectLegalHold", &["Status"]),
+    ("PutObjectLockConfiguration", &["ObjectLockEnabled", "Rule"]),
+    ("PutObjectRetention", &["Mode", "RetainUntilDate"]),
+    ("PutObjectTagging", &["TagSet"]),
+    ("PutPublicAccessBlock", &["BlockPublicAcls", "BlockPublicPolicy", "IgnorePublicAcls", "RestrictPublicBuckets"]),
+];
+
+pub fn check_document(operation: &str, document: &[u8]) -> Result {
+    let Some((_, known)) = ELEMENTS.iter().find(|(name, _)| *name == operation) else { return Ok(()) };
+    xml::for_each_child(document, |name, _| match known.contains(&name) {
+        true => Ok(()),
+        false => Err(refuse!(NotImplemented, "{operation} does not support the element <{name:.100}>.")),
+    })
+}
+
 pub fn check(operation: &str, method: &Method, query: &Query, headers: &HeaderMap) -> Result {
     if !ops::names().any(|name| name == operation) {
         return Err(refuse!(NotImplemented, "The operation {operation} is not supported."));
@@ -95,12 +124,15 @@ pub fn check(operation: &str, method: &Method, query: &Query, headers: &HeaderMa
             continue;
         }
         if is_unsupported(name, value) || (!is_read && is_unchecked_condition(operation, name)) {
-            return Err(refuse!(NotImplemented, "{operation} does not support this {name} header."));
+            return Err(
+                refuse!(NotImplemented, "{operation} does not support this {name} header.").with("Header", name)
+            );
         }
     }
     for (name, value) in &query.0 {
         let lower = name.to_ascii_lowercase();
-        let is_known = lower.starts_with("x-amz-")
+        // S3 ignores other parameters with `x-`, so that clients can mark their requests. Those with `x-amz-` are headers by now.
+        let is_known = lower.starts_with("x-")
             || PARAMETERS.split(' ').any(|known| known == lower)
             || SUBRESOURCES.iter().any(|(known, part)| known == name && operation.contains(part))
             // A version 2 URL repeats the headers that it signs.
@@ -124,6 +156,9 @@ fn is_unsupported(name: &str, value: &str) -> bool {
         return !["algorithm", "mode", "type"].contains(&kind) && Algorithm::of_header(name).is_none();
     }
     let is_among = |values: &[&str]| value.is_empty() || values.iter().any(|other| other.eq_ignore_ascii_case(value));
+    if name.starts_with("x-amz-object-lock-") && !terms::HEADERS.contains(&name) {
+        return !is_among(if name == "x-amz-object-lock-event-hold" { &["OFF"] } else { &[] });
+    }
     UNSUPPORTED.iter().any(|(start, harmless)| name.starts_with(start) && !is_among(harmless))
 }
 
@@ -148,13 +183,18 @@ mod tests {
     #[test]
     fn a_feature_is_supported_or_refused() {
         let put = |uri, pairs: &[(&str, &str)]| is_supported("PutObject", Method::PUT, uri, pairs);
-        assert!(put("/?x-id=PutObject", &[("x-amz-meta-a", "b"), ("x-amz-new", "1"), ("if-match", "e")]));
+        assert!(put(
+            "/?x-id=PutObject&x-purpose=Snapshot",
+            &[("x-amz-meta-a", "b"), ("x-amz-new", "1"), ("if-match", "e")]
+        ));
         assert!(put("/", &[("x-amz-server-side-encryption", "AES256")]));
         for pair in [
             ("x-amz-grant-read", "id=1"),
             ("x-amz-server-side-encryption", "aws:kms"),
             ("x-amz-server-side-encryption-customer-algorithm", "AES256"),
             ("x-amz-write-offset-bytes", "1"),
+            ("x-amz-object-lock-event-hold", "ON"),
+            ("x-amz-object-lock-new", "OFF"),
             ("x-amz-checksum-xxhash64", "x"),
             ("if-unmodified-since", "x"),
             ("content-range", "bytes 1-2/3"),

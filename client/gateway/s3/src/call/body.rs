@@ -72,7 +72,7 @@ pub fn document_len(headers: &HeaderMap) -> Result<u64> {
 }
 
 /// Reads such a body, and verifies its checksums.
-pub async fn read_document(call: &Call, mut body: Body) -> Result<Body> {
+pub async fn read_document(call: &Call, mut body: Body) -> Result<Bytes> {
     let bytes = body.store_all_limited(DOCUMENT_BYTES_MAX as usize).await;
     let bytes =
         bytes.map_err(|_| refuse!(IncompleteBody, "The body is incomplete or does not match x-amz-content-sha256."))?;
@@ -86,5 +86,5 @@ pub async fn read_document(call: &Call, mut body: Body) -> Result<Body> {
             &call.trailers.as_ref().and_then(|trailers| trailers.take()).unwrap_or_default(),
         )?;
     }
-    Ok(if call.query.get("policy").is_some() { bytes } else { xml::without_cdata(bytes)? }.into())
+    if call.query.get("policy").is_some() { Ok(bytes) } else { xml::without_cdata(bytes) }
 }

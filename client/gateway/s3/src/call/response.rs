@@ -4,6 +4,7 @@ use bytes::Bytes;
 use http::{Method, Response, StatusCode};
 use s3s::Body;
 
+use super::details;
 use crate::error::Error;
 
 /// An extension of a response: the XML that takes the place of the one that s3s has written.
@@ -28,6 +29,7 @@ pub fn correct(response: &mut Response<Body>, method: &Method, region: &str) {
     if let Some(Document(xml)) = response.extensions_mut().remove() {
         *response.body_mut() = xml.into();
     }
+    let details = if response.status().is_success() { String::new() } else { details::take(response.headers_mut()) };
     let id = rand::random::<u64>();
     response.headers_mut().insert("x-amz-request-id", id.into());
     crate::query::set(response.headers_mut(), "x-amz-bucket-region", region);
@@ -42,7 +44,11 @@ pub fn correct(response: &mut Response<Body>, method: &Method, region: &str) {
         // s3cmd repeats its request for this region.
         let is_about_region = error.contains("<Code>AuthorizationHeaderMalformed<");
         let region = if is_about_region { format!("<Region>{region}</Region>") } else { String::new() };
-        xml = format!("{error}{region}<RequestId>{id}</RequestId></Error>");
+        xml = format!("{error}{details}{region}<RequestId>{id}</RequestId></Error>");
+        if response.status() != StatusCode::NOT_MODIFIED {
+            // s3s omits the type if an error has headers of its own.
+            crate::query::set(response.headers_mut(), "content-type", "application/xml");
+        }
     }
     *response.body_mut() = xml.into();
 }

@@ -16,6 +16,7 @@ pub const DAY_S: u64 = 86_400;
 const MODE: &str = "x-amz-object-lock-mode";
 const UNTIL: &str = "x-amz-object-lock-retain-until-date";
 const LEGAL_HOLD: &str = "x-amz-object-lock-legal-hold";
+pub const HEADERS: [&str; 3] = [MODE, UNTIL, LEGAL_HOLD];
 
 /// The protection of a new version.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
@@ -44,8 +45,7 @@ pub struct DefaultRetention {
 
 impl Terms {
     pub fn of_headers(headers: &HeaderMap) -> Result<Terms> {
-        let [mode, until, hold] =
-            [MODE, UNTIL, LEGAL_HOLD].map(|name| header(headers, name).filter(|it| !it.is_empty()));
+        let [mode, until, hold] = HEADERS.map(|name| header(headers, name).filter(|it| !it.is_empty()));
         let lock = mode.and_then(parse_mode).zip(until.and_then(parse_time).map(RetentionEnd::At));
         if lock.is_none() && mode.or(until).is_some() {
             return Err(refuse!(

@@ -12,11 +12,12 @@ use s3s::{S3Request, S3Response};
 use super::Reply;
 use crate::access::Audience;
 use crate::access::policy::Action;
+use crate::call::Call;
 use crate::error::Result;
 use crate::record::{owner, timestamp};
 use crate::settings::Kind;
 use crate::store::{Store, UMASK, bucket_name};
-use crate::xml;
+use crate::{tags, xml};
 
 /// S3's limit for one page.
 const BUCKETS_MAX: i32 = 10_000;
@@ -31,6 +32,8 @@ pub async fn create_bucket(
     if wanted.bucket.is_some() || wanted.location.is_some() {
         return Err(refuse!(NotImplemented, "Directory buckets are not supported."));
     }
+    let document = Call::of(&request.extensions)?.document.get().cloned().unwrap_or_default();
+    let tags = tags::to_setting(tags::of_new_bucket(&document)?)?;
     let acl = Audience::of_headers(&request.headers)?;
     let disables_acls = object_ownership.is_some_and(|kind| kind.as_str().eq_ignore_ascii_case("BucketOwnerEnforced"));
     if disables_acls && acl != Audience::Private {
@@ -53,6 +56,9 @@ pub async fn create_bucket(
             if disables_acls {
                 let block = PublicAccessBlockConfiguration { block_public_acls: Some(true), ..Default::default() };
                 store.set_setting(&bucket, attr.inode, Kind::PublicAccessBlock, Some(xml::encode(&block)?)).await?;
+            }
+            if tags.is_some() {
+                store.set_setting(&bucket, attr.inode, Kind::Tags, tags).await?;
             }
             if acl != Audience::Private {
                 store.set_bucket_acl(caller, &bucket, acl).await?;

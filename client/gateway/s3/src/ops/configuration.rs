@@ -182,8 +182,7 @@ pub async fn put_bucket_tagging(
     caller: &Caller,
     request: S3Request<dto::PutBucketTaggingInput>,
 ) -> Reply<dto::PutBucketTaggingOutput> {
-    let tag_set = tags::to_set(tags::of_set(request.input.tagging.tag_set, tags::PER_BUCKET_MAX)?);
-    let xml = (!tag_set.is_empty()).then(|| xml::encode(&dto::Tagging { tag_set })).transpose()?;
+    let xml = tags::to_setting(tags::of_set(request.input.tagging.tag_set, tags::PER_BUCKET_MAX)?)?;
     set(store, caller, &request.input.bucket, Kind::Tags, xml).await
 }
 

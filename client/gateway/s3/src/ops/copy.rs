@@ -13,6 +13,7 @@ use s3s::{S3Request, S3Response};
 
 use super::Reply;
 use super::multipart::check_part_number;
+use crate::call::details::{Subject, failed_condition};
 use crate::checksum::Algorithm;
 use crate::conditions::{self, Verdict};
 use crate::error::{Error, Result};
@@ -149,13 +150,20 @@ impl Source {
                 Err(error) if error.code() == "MethodNotAllowed" => {
                     return Err(refuse!(InvalidRequest, "The source of a copy cannot be a delete marker."));
                 }
-                found => found?,
+                Err(error) => {
+                    let (bucket, key) = (Some(&**bucket), Some(&**key));
+                    let source = Subject { bucket, key, version: version_id.as_deref(), upload: None };
+                    let elements = source.elements(error.code());
+                    return Err(elements.into_iter().fold(error, |error, (name, value)| error.with(name, value)));
+                }
+                Ok(found) => found,
             };
         match conditions::of_read(headers, "x-amz-copy-source-", &object.record.etag, &object.modified()) {
             Verdict::Proceed => {
                 Ok(Source { object, file, guard, bucket: bucket.to_string(), key: ObjectKey::parse(key)? })
             }
-            Verdict::NotModified | Verdict::Failed => Err(conditions::failed()),
+            Verdict::NotModified | Verdict::Failed => Err(conditions::failed()
+                .with("Condition", failed_condition(headers, "x-amz-copy-source-").unwrap_or_default())),
         }
     }
 

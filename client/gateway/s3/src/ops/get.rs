@@ -86,7 +86,7 @@ fn describe<T>(
         }
     }
     let is_current = header(&request.headers, "if-range").is_none_or(|tag| conditions::names(tag, &record.etag));
-    let selected = select(object, range.filter(|_| is_current), part)?;
+    let selected = select(object, range.filter(|_| is_current), part, &request.headers)?;
 
     set(&mut headers, "accept-ranges", "bytes");
     set(&mut headers, "content-type", if object.is_directory() { DIRECTORY_TYPE } else { "binary/octet-stream" });
@@ -126,14 +126,25 @@ fn describe<T>(
 }
 
 /// The range that the request asks for, which is not empty, or `None` for the whole object.
-fn select(object: &Object, range: Option<dto::Range>, part: Option<i32>) -> Result<Option<Range<u64>>> {
+fn select(
+    object: &Object,
+    range: Option<dto::Range>,
+    part: Option<i32>,
+    headers: &HeaderMap,
+) -> Result<Option<Range<u64>>> {
     let (record, size) = (&object.record, object.size());
     let range = match (range, part) {
         (None, None) => return Ok(None),
         (Some(_), Some(_)) => return Err(refuse!(InvalidRequest, "A request cannot have both Range and partNumber.")),
         (Some(range), None) => {
-            let range = range.check(size).ok().filter(|range| !range.is_empty());
-            return range.map(Some).ok_or_else(|| refuse!(InvalidRange, "The range is outside the {size} bytes."));
+            // AWS's CRT client starts every download with a range, and recognises an empty object by this size.
+            let outside = |_| {
+                refuse!(InvalidRange, "The range is outside the {size} bytes.")
+                    .with("RangeRequested", header(headers, "range").unwrap_or_default())
+                    .with("ActualObjectSize", size)
+            };
+            // The last bytes of an empty object are the whole object.
+            return Ok(Some(range.check(size).map_err(outside)?).filter(|range| !range.is_empty()));
         }
         (None, Some(_)) if record.upload.is_some() && record.parts.is_empty() => {
             return Err(refuse!(NotImplemented, "The part sizes of this object were too irregular to keep."));
@@ -141,7 +152,11 @@ fn select(object: &Object, range: Option<dto::Range>, part: Option<i32>) -> Resu
         (None, Some(1)) if record.parts.is_empty() => Some(0..size),
         (None, Some(number)) => u64::try_from(number).ok().and_then(|number| record.part_range(number)),
     };
-    let missing = || Error::custom(StatusCode::RANGE_NOT_SATISFIABLE, "InvalidPartNumber", "The part does not exist.");
+    let missing = || {
+        Error::custom(StatusCode::RANGE_NOT_SATISFIABLE, "InvalidPartNumber", "The part does not exist.")
+            .with("PartNumberRequested", part.unwrap_or_default())
+            .with("ActualPartCount", record.part_count().max(1))
+    };
     match range.filter(|range| range.end <= size).ok_or_else(missing)? {
         range if !range.is_empty() => Ok(Some(range)),
         _ if size == 0 => Ok(None),
