@@ -18,6 +18,7 @@ use crate::operands;
 use crate::path::DfsPath;
 use crate::remote::Remote;
 use crate::text::quote;
+use crate::verbs::recovery::snapshot::warn_if_hidden;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -90,7 +91,11 @@ pub async fn run(context: &Context, args: Args) -> Result {
     };
     let name = name.map_or_else(|| parse_name(&String::from_utf8_lossy(last.as_bytes())), Ok);
     let name = name.map_err(|reason| Failure::usage(reason).at(&directory).hint("choose a name with --name"))?;
-    let is_scheduled = context.with_remote(async |remote| has_schedule(remote, &directory).await).await?;
+    let inspect = async |remote: &Remote| {
+        warn_if_hidden(context, remote, &directory).await;
+        has_schedule(remote, &directory).await
+    };
+    let is_scheduled = context.with_remote(inspect).await?;
     let share = Share { protocol, name };
     let (text, file) =
         (share.render(&Access { allow, listen, read_only, server_groups }, options), share.config_file());

@@ -310,6 +310,20 @@ fn is_alike(one: &Name, other: &Name) -> bool {
     split(one).is_some_and(|prefix| split(other) == Some(prefix))
 }
 
+/// Warns if an entry of `directory` has the name under which its snapshots appear.
+pub async fn warn_if_hidden(context: &Context, remote: &Remote, directory: &DfsPath) {
+    let Ok(name) = Name::new(SnapshotId::DIRECTORY) else { return };
+    let path = directory.join(&name);
+    let is_entry = remote.find(&path).await.ok().flatten().is_some_and(|attr| attr.inode.snapshot().is_none());
+    // The cluster itself creates the one in the root.
+    if is_entry && !directory.is_root() {
+        context.out.warning(format!(
+            "{} hides the snapshots of its directory, also from Previous Versions; rename it",
+            crate::text::quote(path.to_bytes())
+        ));
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

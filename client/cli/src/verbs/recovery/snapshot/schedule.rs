@@ -68,6 +68,9 @@ pub async fn run(context: &Context, remote: &Remote, args: &Args) -> Result {
         schedules = dfs.schedules(caller).await?;
     }
     schedules.retain(|schedule| schedule.directory == directory);
+    if !schedules.is_empty() {
+        super::warn_if_hidden(context, remote, path).await;
+    }
     if let Some(schedule) = schedules.first_mut().filter(|_| home(dfs) != home(&remote.dfs)) {
         schedule.path = super::find::below(&remote.real(path, true).await?, b"");
     }
