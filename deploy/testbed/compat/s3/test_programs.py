@@ -1,11 +1,14 @@
-"""Other S3 clients: rclone, s5cmd, s3fs and Delta Lake."""
+"""Other S3 clients: rclone, s5cmd, s3fs, Delta Lake, AWS's connector for PyTorch, LanceDB and Icechunk."""
 
 import os
 from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any
 
 import pytest
 
-from bed import FILES, REGION, keys_of, run
+from bed import FILES, REGION, Gateway, keys_of, run
 
 pytestmark = pytest.mark.long
 
@@ -31,6 +34,11 @@ def test_rclone(request, s3, bucket, tree, mounted, which):
     run("rclone", *flags, "move", f":s3:{bucket}/first", f":s3:{bucket}/second")
     run("rclone", *flags, "check", "--download", tree, f":s3:{bucket}/second")
     assert keys_of(s3, bucket) == sorted(f"second/{name}" for name in FILES)
+    run("diff", "-r", tree, mounted / "second")
+    (tree / "d-x").unlink()
+    (tree / "d-x").mkdir()
+    (tree / "d-x/index").touch()
+    run("rclone", *flags, "sync", "--delete-before", tree, f":s3:{bucket}/second")
     run("diff", "-r", tree, mounted / "second")
     run("rclone", *flags, "purge", f":s3:{bucket}")
     assert not mounted.exists()
@@ -89,3 +97,80 @@ def test_two_delta_lake_writers_race_through_two_gateways(cluster, gateway, buck
     for table in DeltaTable(uri, storage_options=options(gateway)), DeltaTable(mounted / "table"):
         assert table.version() == 20
         assert sorted(table.to_pyarrow_table()["row"].to_pylist()) == list(range(21))
+
+
+def test_the_client_of_the_connector_for_pytorch(
+    monkeypatch: pytest.MonkeyPatch, gateway: Gateway, bucket: str, tree: Path, mounted: Path
+) -> None:
+    from s3torchconnectorclient._mountpoint_s3_client import MountpointS3Client
+
+    for name, value in settings(gateway).items():
+        monkeypatch.setenv(name, value)
+    client = MountpointS3Client(REGION, endpoint=gateway.url, force_path_style=True, max_attempts=1)
+    for name in FILES:
+        data, writer = (tree / name).read_bytes(), client.put_object(bucket, name)
+        writer.write(data)
+        writer.close()
+        assert b"".join(client.get_object(bucket, name)) == data
+    run("diff", "-r", tree, mounted)
+    (mounted / "_SUCCESS").touch()
+    assert b"".join(client.get_object(bucket, "_SUCCESS")) == b""
+    listed = {item.key: item.size for page in client.list_objects(bucket) for item in page.object_info}
+    assert listed == {**FILES, "_SUCCESS": 0}
+
+
+def test_lancedb_drops_a_table_that_a_mount_wrote(gateway: Gateway, s3: Any, bucket: str, mounted: Path) -> None:
+    import lancedb
+
+    lancedb.connect(mounted / "db").create_table("items", [{"row": 1}])
+    options = {name.lower(): value for name, value in settings(gateway).items()} | {"allow_http": "true"}
+    database = lancedb.connect(f"s3://{bucket}/db", storage_options=options)
+    table = database.open_table("items")
+    table.add([{"row": 2}])
+    assert sorted(table.to_arrow()["row"].to_pylist()) == [1, 2]
+    database.drop_table("items")
+    assert database.list_tables().tables == []
+    assert keys_of(s3, bucket, Prefix="db/items") == []
+
+
+def test_icechunk_deletes_a_branch_that_a_mount_wrote(gateway: Gateway, bucket: str, mounted: Path) -> None:
+    import icechunk
+    import zarr
+
+    local = icechunk.Repository.create(icechunk.local_filesystem_storage(str(mounted / "repository")))
+    session = local.writable_session("main")
+    zarr.create_array(session.store, name="a", shape=(4,), dtype="i4")[:] = [1, 2, 3, 4]
+    local.create_branch("trial", session.commit("first"))
+    storage = icechunk.s3_storage(
+        bucket=bucket,
+        prefix="repository",
+        region=REGION,
+        endpoint_url=gateway.url,
+        access_key_id=gateway.key["access_key"],
+        secret_access_key=gateway.key["secret_key"],
+        allow_http=True,
+        force_path_style=True,
+    )
+    remote = icechunk.Repository.open(storage)
+    session = remote.writable_session("main")
+    zarr.open_array(session.store, path="a")[0] = 5
+    session.commit("second")
+    remote.delete_branch("trial")
+    assert remote.list_branches() == {"main"}
+    remote.garbage_collect(datetime.now(UTC))
+    assert zarr.open_array(remote.readonly_session("main").store, path="a", mode="r")[:].tolist() == [5, 2, 3, 4]
+
+
+def test_zarr_replaces_an_array_that_a_mount_wrote(gateway: Gateway, bucket: str, mounted: Path) -> None:
+    import zarr
+
+    zarr.create_array(mounted / "a", shape=(2, 2), chunks=(1, 1), dtype="i4")[:] = 1
+    options = {
+        "key": gateway.key["access_key"],
+        "secret": gateway.key["secret_key"],
+        "endpoint_url": gateway.url,
+        "client_kwargs": {"region_name": REGION},
+    }
+    uri = f"s3://{bucket}/a"
+    zarr.create_array(uri, shape=(2,), chunks=(1,), dtype="i4", overwrite=True, storage_options=options)[:] = [2, 3]
+    assert zarr.open_array(mounted / "a", mode="r")[:].tolist() == [2, 3]

@@ -1,5 +1,7 @@
 """Host names, headers and parameters as programs send them."""
 
+from collections.abc import Callable
+from typing import Any
 from urllib.parse import urlsplit
 from xml.etree import ElementTree
 
@@ -7,6 +9,7 @@ import pytest
 from botocore.auth import S3SigV4QueryAuth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
+from botocore.exceptions import ClientError
 
 from bed import REGION, Gateway, keys_of, read, refused, wait_until
 
@@ -111,3 +114,76 @@ def test_the_rest_of_a_body_that_is_too_long_does_not_begin_the_next_request(gat
     response = connection.getresponse()
     assert (response.status, response.getheader("connection")) == (400, "close")
     assert b"BadDigest" in response.read()
+
+
+def test_parameters_that_begin_with_x_are_ignored(gateway: Gateway, s3: Any, bucket: str) -> None:
+    marked = f"/{bucket}/k?x-purpose=SnapshotData"
+    assert gateway.signed("PUT", marked, b"data")[0] == 200
+    assert gateway.signed("POST", f"{marked}&uploads=")[0] == 200
+    assert gateway.signed("PUT", f"{marked}&x-amz-object-lock-new=ON") == (501, "NotImplemented")
+    assert gateway.signed("GET", marked) == (200, b"data")
+    assert gateway.signed("DELETE", marked)[0] == 204
+    assert keys_of(s3, bucket) == []
+
+
+def test_an_empty_object_can_be_read_by_ranges(s3: Any, bucket: str) -> None:
+    s3.put_object(Bucket=bucket, Key="_SUCCESS")
+    assert read(s3, bucket, "_SUCCESS", Range="bytes=-8") == read(s3, bucket, "_SUCCESS", PartNumber=1) == b""
+    error = error_of(s3.get_object, Bucket=bucket, Key="_SUCCESS", Range="bytes=0-7")
+    assert error == {"Code": "InvalidRange", "RangeRequested": "bytes=0-7", "ActualObjectSize": "0"}
+
+
+def error_of(call: Callable[..., Any], **arguments: Any) -> dict[str, str]:
+    with pytest.raises(ClientError) as raised:
+        call(**arguments)
+    headers = raised.value.response["ResponseMetadata"]["HTTPHeaders"]
+    assert headers["content-type"] == "application/xml"
+    assert not any(name.startswith("x-dfs") for name in headers)
+    return {name: value for name, value in raised.value.response["Error"].items() if name != "Message"}
+
+
+def test_errors_name_their_subject(s3: Any, bucket: str) -> None:
+    s3.put_object(Bucket=bucket, Key="k", Body=b"data")
+    get, put, copy, source = s3.get_object, s3.put_object, s3.copy_object, f"{bucket}/k"
+    for call, arguments, code, elements in [
+        (get, {"Key": "<é&"}, "NoSuchKey", {"Key": "<é&"}),
+        (get, {"Key": "\x01"}, "NoSuchKey", {}),
+        (get, {"Bucket": "missing"}, "NoSuchBucket", {"BucketName": "missing"}),
+        (get, {"PartNumber": 2}, "InvalidPartNumber", {"PartNumberRequested": "2", "ActualPartCount": "1"}),
+        (get, {"IfMatch": "other"}, "PreconditionFailed", {"Condition": "If-Match"}),
+        (put, {"IfNoneMatch": "*"}, "PreconditionFailed", {"Condition": "If-None-Match"}),
+        (put, {"StorageClass": "GLACIER"}, "NotImplemented", {"Header": "x-amz-storage-class"}),
+        (s3.list_parts, {"UploadId": "gone"}, "NoSuchUpload", {"UploadId": "gone"}),
+        (copy, {"CopySource": f"{bucket}/source"}, "NoSuchKey", {"Key": "source"}),
+        (copy, {"CopySource": "missing/k"}, "NoSuchBucket", {"BucketName": "missing"}),
+        (
+            copy,
+            {"CopySource": source, "CopySourceIfMatch": "other"},
+            "PreconditionFailed",
+            {"Condition": "x-amz-copy-source-If-Match"},
+        ),
+    ]:
+        assert error_of(call, **{"Bucket": bucket, "Key": "k", **arguments}) == {"Code": code, **elements}
+
+
+def test_a_conflict_of_a_file_and_a_folder_names_the_remedy_for_rclone(s3: Any, bucket: str) -> None:
+    s3.put_object(Bucket=bucket, Key="docs/index")
+    for key in "docs", "docs/index/page":
+        with pytest.raises(ClientError, match="--delete-before"):
+            s3.put_object(Bucket=bucket, Key=key)
+
+
+def test_a_new_bucket_gets_its_tags(s3: Any, bucket: str) -> None:
+    name, tags = f"{bucket}-2", [{"Key": "cost", "Value": "<1&"}, {"Key": "team", "Value": "ml"}]
+    with refused("InvalidTag"):
+        s3.create_bucket(Bucket=name, CreateBucketConfiguration={"Tags": tags * 2})
+    s3.create_bucket(Bucket=name, CreateBucketConfiguration={"LocationConstraint": "eu-west-1", "Tags": tags})
+    with refused("BucketAlreadyOwnedByYou"):
+        s3.create_bucket(Bucket=name, CreateBucketConfiguration={"Tags": tags[:1]})
+    assert s3.get_bucket_tagging(Bucket=name)["TagSet"] == tags
+
+
+def test_the_checksum_of_a_retention_or_legal_hold_is_verified(gateway: Gateway, bucket: str) -> None:
+    md5_of_nothing = {"content-md5": "1B2M2Y8AsgTpgAmY7PhCfg=="}
+    for name, xml in ("retention", b"<Retention/>"), ("legal-hold", b"<LegalHold><Status>ON</Status></LegalHold>"):
+        assert gateway.signed("PUT", f"/{bucket}/k?{name}=", xml, md5_of_nothing) == (400, "BadDigest")

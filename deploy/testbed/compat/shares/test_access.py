@@ -157,3 +157,18 @@ def test_bad_names_directories_networks_and_keys_are_refused(share: Share) -> No
         assert b"no IPv6 address" in done.stderr
     share.configure(allow, "--name=other")
     assert "does not export" in refused("serve", "nfs", share.name)
+
+
+@pytest.mark.parametrize("protocol", ["smb"])
+def test_commands_warn_of_a_folder_that_hides_the_snapshots(share: Share) -> None:
+    def warnings() -> list[bool]:
+        commands = [["snapshot", "schedule", path, "--weekly=1"], ["share", "smb", path, f"--allow={ADDRESS}"]]
+        runs = (subprocess.run([PROGRAM, *words], capture_output=True, text=True, check=True) for words in commands)
+        return ["hides the snapshots" in done.stderr for done in runs]
+
+    path = f"/{share.name}"
+    (share.directory / ".snapshots").mkdir()
+    assert warnings() == [True, True]
+    (share.directory / ".snapshots").rename(share.directory / "renamed")
+    wait_until(lambda: json.loads(dfs("--json", "snapshot", "schedule", path))["last"])
+    assert warnings() == [False, False]

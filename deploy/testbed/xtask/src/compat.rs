@@ -79,9 +79,9 @@ const SUITES: [(&str, Suite, &str, &str); 27] = [
     ("hbase", Failover(applications::hbase), APPLICATIONS, "4 passed"),
     ("iceberg", Failover(applications::iceberg), APPLICATIONS, "2 passed"),
     ("servers", Failover(applications::servers), APPLICATIONS, "8 passed, 0 skipped"),
-    ("shares", Failover(shares::run), SHARES, "33 passed, 0 skipped"),
-    ("s3", Alone(s3::short), S3, "237 passed, 0 skipped"),
-    ("s3-long", Alone(s3::long), S3, "15 passed, 0 skipped"),
+    ("shares", Failover(shares::run), SHARES, "34 passed, 0 skipped"),
+    ("s3", Alone(s3::short), S3, "247 passed, 0 skipped"),
+    ("s3-long", Alone(s3::long), S3, "19 passed, 0 skipped"),
     ("s3-defaults", Alone(s3::defaults), S3, "7 passed, 0 skipped"),
 ];
 
