@@ -62,7 +62,7 @@ const SUITES: [(&str, Suite, &str, &str); 27] = [
     ("hdfs-outages", Shared(hadoop::outages), HADOOP, "4 passed, 0 skipped, 0 excluded"),
     ("hdfs-shell", Shared(hadoop::shell), HADOOP, "94 passed, 0 skipped, 0 excluded"),
     ("hdfs-clients", Shared(clients::run), CLIENTS, "23 passed, 0 skipped, 0 excluded"),
-    ("kerberos", Shared(hadoop::kerberos), HADOOP, "27 passed, 0 skipped, 0 excluded"),
+    ("kerberos", Shared(hadoop::kerberos), HADOOP, "28 passed, 0 skipped, 0 excluded"),
     ("kerberos-failover", Shared(hadoop::kerberos_failover), HADOOP, "4 passed, 0 skipped, 0 excluded"),
     ("kerberos-yarn", Shared(hadoop::kerberos_yarn), HADOOP, "1 passed, 0 skipped, 0 excluded"),
     ("s3a-contract", Shared(hadoop::s3a_contract), HADOOP, "195 passed, 4 skipped, 31 excluded"),
@@ -79,9 +79,9 @@ const SUITES: [(&str, Suite, &str, &str); 27] = [
     ("hbase", Failover(applications::hbase), APPLICATIONS, "4 passed"),
     ("iceberg", Failover(applications::iceberg), APPLICATIONS, "2 passed"),
     ("servers", Failover(applications::servers), APPLICATIONS, "8 passed, 0 skipped"),
-    ("shares", Failover(shares::run), SHARES, "32 passed, 0 skipped"),
-    ("s3", Alone(s3::short), S3, "237 passed, 0 skipped"),
-    ("s3-long", Alone(s3::long), S3, "15 passed, 0 skipped"),
+    ("shares", Failover(shares::run), SHARES, "34 passed, 0 skipped"),
+    ("s3", Alone(s3::short), S3, "247 passed, 0 skipped"),
+    ("s3-long", Alone(s3::long), S3, "19 passed, 0 skipped"),
     ("s3-defaults", Alone(s3::defaults), S3, "7 passed, 0 skipped"),
 ];
 
