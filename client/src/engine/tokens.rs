@@ -266,5 +266,6 @@ async fn pin_shared(client: &Arc<Client>, inode: InodeId, file: Option<&Arc<File
         }
         Ok(Pinned::default())
     };
-    Box::pin(client.deadline().bound("waiting for another mount to release the file", pinning)).await?
+    Box::pin(client.deadline().bound("waiting for the leader, or for another mount to release the file", pinning))
+        .await?
 }
