@@ -5,16 +5,20 @@ use dfs_client::internal::for_author;
 use dfs_client::proto::msg::listing::KeyRange;
 use dfs_client::{Caller, Dfs, Name};
 use http::HeaderMap;
+use s3s::dto::{CompleteMultipartUploadInput, CompletedMultipartUpload, CompletedPart};
 
 use crate::access::Audience;
 pub use crate::accounts::GroupSource;
+use crate::checksum::Digester;
 use crate::error::Error;
 pub use crate::keys::disabled::{confirm_key, list_disabled_keys};
 use crate::object_key::ObjectKey;
 use crate::object_lock::Wanted;
 use crate::object_lock::terms::DefaultRetention;
+use crate::ops::complete::complete;
 use crate::record::{Metadata, Record};
 use crate::store::{Store, Target};
+use crate::uploads::Description;
 use crate::versions::id::VersionId;
 use crate::{Config, Server, lifecycle, xml};
 
@@ -51,6 +55,9 @@ pub struct Listed {
     pub is_latest: bool,
     pub size: u64,
 }
+
+/// A multipart upload that has all its parts.
+pub struct Upload(CompleteMultipartUploadInput);
 
 type Result<T = ()> = std::result::Result<T, Refusal>;
 
@@ -127,6 +134,41 @@ impl Bucket {
         .await?;
         draft.file.write(0, content).await.map_err(Error::from)?;
         Ok(for_author(self.caller.uid, self.store.publish(draft, Record::default())).await?.version_id().into())
+    }
+
+    /// Starts a multipart upload, and uploads its only part.
+    pub async fn upload_part(&self, key: &str, content: Bytes) -> Result<Upload> {
+        let (store, bucket, key) = (&self.store, self.name.clone(), key.to_owned());
+        let description = Description {
+            key: key.clone(),
+            uid: self.caller.uid,
+            owner: None,
+            metadata: Metadata::default(),
+            algorithm: None,
+            composite: true,
+            quota_directory: None,
+            expiry_s: None,
+        };
+        let inode = store.locate(&self.caller, &bucket, &[]).await?.bucket();
+        let upload_id = Box::pin(store.create_upload((&bucket, inode), description)).await?;
+        let upload = Box::pin(store.find_upload(&self.caller, &bucket, &key, &upload_id)).await?;
+        let (file, mut digester) =
+            (Box::pin(store.draft_part(&upload, content.len() as u64)).await?, Digester::new(None));
+        digester.update(&content);
+        file.write(0, content).await.map_err(Error::from)?;
+        let e_tag = Some(Box::pin(store.publish_part(&upload, 1, &file, digester.finish(), None)).await?.etag());
+        let parts = Some(vec![CompletedPart { part_number: Some(1), e_tag, ..CompletedPart::default() }]);
+        let multipart_upload = Some(CompletedMultipartUpload { parts });
+        Ok(Upload(CompleteMultipartUploadInput { bucket, key, upload_id, multipart_upload, ..Default::default() }))
+    }
+
+    pub async fn complete(&self, Upload(input): &Upload) -> Result {
+        Ok(Box::pin(complete(&self.store, &self.caller, input, &HeaderMap::new())).await.map(drop)?)
+    }
+
+    pub async fn abort(&self, Upload(input): &Upload) -> Result {
+        let upload = Box::pin(self.store.find_upload(&self.caller, &self.name, &input.key, &input.upload_id)).await?;
+        Ok(Box::pin(self.store.abort_upload(upload)).await?)
     }
 
     pub async fn get(&self, key: &str, id: Option<&str>) -> Result<Bytes> {

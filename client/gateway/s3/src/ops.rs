@@ -29,7 +29,7 @@ macro_rules! target {
 mod acl;
 mod attributes;
 mod bucket;
-mod complete;
+pub mod complete;
 mod configuration;
 mod copy;
 mod delete;

@@ -10,6 +10,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use dfs_client::internal::{groups, junctions};
+use dfs_client::proto::msg::meta::Op;
 use dfs_client::{
     Attr, Caller, Condition, Dfs, ErrorKind, File, InodeId, Name, NamedEntry, NewFile, RenameMode, SetAttr, XattrMode,
 };
@@ -25,6 +26,7 @@ use crate::record::{Metadata, Object, Record, XATTR, to_xattr};
 use crate::store::Store;
 use crate::store::listing::Entries;
 use crate::store::permissions::is_private_to_root;
+use crate::versions::lock::KeyLock;
 
 /// Not a valid bucket name, so no request can reach it.
 static DIRECTORY: LazyLock<Name> = LazyLock::new(|| Name::new(".uploads").expect("the name is valid"));
@@ -249,9 +251,30 @@ impl Store {
         Ok(parts)
     }
 
-    /// Ends an upload at once, and removes its parts in the background.
-    pub async fn end_upload(&self, upload: Upload) -> Result {
-        self.dfs.remove_xattr(&ROOT, upload.directory, &XATTR).await.map_err(upload_error)?;
+    /// Makes the completions and aborts of an upload take turns. Fails if an earlier one has ended the upload.
+    pub async fn lock_upload(&self, upload: &Upload) -> Result<KeyLock<'_>> {
+        let lock = KeyLock::take(self, upload.parent, &String::from_utf8_lossy(upload.name.as_bytes())).await?;
+        self.dfs.get_xattr(&ROOT, upload.directory, &XATTR).await.map_err(upload_error)?;
+        Ok(lock)
+    }
+
+    /// After this has succeeded, no completion of the upload can publish its object.
+    pub async fn abort_upload(&self, upload: Upload) -> Result {
+        let lock = Box::pin(self.lock_upload(&upload)).await?;
+        // A gateway can die after it has published the object and before it has ended the upload.
+        let place = self.locate(&ROOT, &upload.bucket, &ObjectKey::parse(&upload.description.key)?.names).await?;
+        let published = place.file().and_then(|object| object.record.upload);
+        let is_completed =
+            published.is_some_and(|id| (name_prefix(place.bucket()) + &id).as_bytes() == upload.name.as_bytes());
+        Box::pin(self.end_upload(upload, lock)).await?;
+        if is_completed { Err(no_such_upload()) } else { Ok(()) }
+    }
+
+    /// Ends an upload at once, and removes its parts in the background. `lock` comes from [`Store::lock_upload`].
+    pub async fn end_upload(&self, upload: Upload, mut lock: KeyLock<'_>) -> Result {
+        let end = Op::RemoveXattr { inode: upload.directory, name: XATTR.clone() };
+        lock.mutate(&ROOT, end).await.map_err(upload_error)?;
+        drop(lock);
         if let Err(error) = self.set_counted(&upload, false).await {
             debug!(%error, "an ended upload counts against its quota until its parts are removed");
         }

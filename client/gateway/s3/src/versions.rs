@@ -9,7 +9,7 @@ mod guard;
 pub mod history;
 pub mod id;
 pub mod listing;
-mod lock;
+pub mod lock;
 mod lockable;
 mod quota;
 pub mod removal;

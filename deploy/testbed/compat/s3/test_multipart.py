@@ -4,10 +4,14 @@ import base64
 import hashlib
 import io
 import os
+import time
 import zlib
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
 
 import pytest
 from boto3.s3.transfer import TransferConfig
+from botocore.exceptions import ClientError
 
 from bed import MIB, complete, keys_of, part, read, refused, start, wait_until
 
@@ -80,6 +84,23 @@ def test_uploads_are_listed_and_aborted(s3, bucket):
     for upload in uploads[0], {**uploads[0], "UploadId": "../.."}:
         with refused("NoSuchUpload"):
             part(s3, upload, 1, b"x")
+
+
+def test_either_the_abort_or_the_completion_of_an_upload_succeeds(s3: Any, tls: Any, bucket: str) -> None:
+    with ThreadPoolExecutor(1) as pool:
+        for delay_ms in range(0, 30, 2):
+            s3.put_object(Bucket=bucket, Key="k", Body=b"old")
+            upload = start(s3, bucket, "k")
+            completion = pool.submit(complete, s3, upload, [part(s3, upload, 1, b"new")])
+            time.sleep(delay_ms / 1000)
+            try:
+                tls.abort_multipart_upload(**upload)
+                expected = b"old"
+            except ClientError as error:
+                assert error.response["Error"]["Code"] == "NoSuchUpload"
+                expected = b"new"
+            seen, is_completed = read(s3, bucket, "k"), completion.exception() is None
+            assert (seen, read(s3, bucket, "k"), is_completed) == (expected, expected, expected == b"new")
 
 
 @pytest.mark.long

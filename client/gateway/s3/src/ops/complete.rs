@@ -72,7 +72,7 @@ async fn wait_for_early_answer(store: &Store, bucket: String) -> Result<bool> {
     Ok(store.versioning(&place).await?.is_none_or(|versioning| !versioning.enabled))
 }
 
-async fn complete(
+pub async fn complete(
     store: &Store,
     caller: &Caller,
     input: &CompleteMultipartUploadInput,
@@ -102,7 +102,11 @@ async fn complete(
         let mut draft = store.draft(caller, &input.bucket, key, headers, metadata, withheld).await?;
         draft.is_reserved = true;
         join(store, caller, parts, &draft.file).await?;
-        store.publish(draft, record).await
+        draft.file.flush().await?;
+        // The draft is older than the lock and ends with its session, so a gateway that loses the lock cannot publish it.
+        let mut lock = store.lock_upload(&upload).await?;
+        let object = lock.cover(Box::pin(store.publish(draft, record))).await?;
+        Result::Ok((object, lock))
     };
     let published = Box::pin(published).await;
     if published.is_err()
@@ -110,8 +114,8 @@ async fn complete(
     {
         debug!(%error, "only the gateways now count an upload against its quota");
     }
-    let object = published?;
-    if let Err(Error(error)) = store.end_upload(upload).await {
+    let (object, lock) = published?;
+    if let Err(Error(error)) = Box::pin(store.end_upload(upload, lock)).await {
         debug!(%error, "cannot end a completed upload; it will expire");
     }
     Ok(object)

@@ -114,7 +114,7 @@ pub async fn abort_multipart_upload(
     request: S3Request<AbortMultipartUploadInput>,
 ) -> Reply<AbortMultipartUploadOutput> {
     let input = request.input;
-    store.end_upload(store.find_upload(caller, &input.bucket, &input.key, &input.upload_id).await?).await?;
+    store.abort_upload(store.find_upload(caller, &input.bucket, &input.key, &input.upload_id).await?).await?;
     Ok(S3Response::new(AbortMultipartUploadOutput::default()))
 }
 

@@ -1,4 +1,4 @@
-//! The lock that makes the changes of one key take turns, across gateways.
+//! The lock that makes the changes of one key take turns, across gateways. A multipart upload has such a lock too.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -24,6 +24,7 @@ static NEXT_OWNER: AtomicU64 = AtomicU64::new(1);
 /// Dropping it releases the lock in the background.
 pub struct KeyLock<'a> {
     store: &'a Store,
+    /// The directory that has the lock: the bucket's history, or `.uploads`.
     pub history: InodeId,
     session: SessionId,
     claim: LockClaim,
@@ -74,6 +75,14 @@ impl<'a> KeyLock<'a> {
             true => Ok(()),
             false => Err(dfs_client::Error::new(ErrorKind::NoLocks, "the gateway lost its lock on the key")),
         }
+    }
+
+    /// Runs a whole publication. If that gets no answer, the lock stays until the publication can no longer take effect.
+    pub async fn cover<T>(&mut self, publication: impl Future<Output = Result<T>>) -> Result<T> {
+        let was_in_doubt = std::mem::replace(&mut self.is_in_doubt, true);
+        let result = publication.await;
+        self.is_in_doubt = was_in_doubt || result.as_ref().is_err_and(|error| error.code() == "ServiceUnavailable");
+        result
     }
 
     /// Takes note of the result of a change.

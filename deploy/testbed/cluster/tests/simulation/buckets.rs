@@ -1,5 +1,7 @@
 //! The grants, versions and ETags of a bucket across restores, copies and the start of versioning.
 
+mod uploads;
+
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
