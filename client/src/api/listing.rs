@@ -42,6 +42,10 @@ impl Directories for Queries {
 
     const BATCH: u32 = READDIR_PAGE_MAX;
 
+    fn is_refusal(error: &Error) -> bool {
+        error.kind == ErrorKind::AccessDenied
+    }
+
     async fn list(&mut self, directory: InodeId, after: &[u8], prefix: &[u8], limit: u32) -> Result<Option<NamePage>> {
         match self
             .dfs

@@ -185,6 +185,12 @@ impl Bucket {
         Ok(removed.version.unwrap_or(VersionId::Null).into())
     }
 
+    /// The first 1,000 keys of a range with their sizes, and its common prefixes without.
+    pub async fn keys(&self, range: &KeyRange) -> Result<Vec<(String, Option<u64>)>> {
+        let page = Box::pin(self.store.list(&self.caller, &self.name, range, 1000)).await?;
+        Ok(page.items.into_iter().map(|(key, object)| (key, object.map(|object| object.size()))).collect())
+    }
+
     /// All versions of a range, read in pages of `page_len`.
     pub async fn versions(&self, mut range: KeyRange, page_len: usize) -> Result<Vec<Listed>> {
         let (mut listed, mut after) = (Vec::new(), None);

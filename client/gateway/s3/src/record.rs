@@ -24,6 +24,8 @@ pub static XATTR: LazyLock<XattrName> = LazyLock::new(|| XattrName::new("user.df
 pub const IMPLICIT: &[u8] = dfs_client::internal::files::reserved::S3_IMPLICIT;
 /// Its value on such a directory that has outlived its objects, because it has settings of its own. It is no object.
 pub const KEPT: &[u8] = b"kept";
+/// Its value on a directory that another protocol has made, once S3 has removed an entry from it. It is no object, and stays.
+pub const EMPTIED: &[u8] = b"emptied";
 
 /// The standard headers that are stored with an object.
 pub const STORED_HEADERS: [&str; 6] =

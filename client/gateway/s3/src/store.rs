@@ -1,5 +1,6 @@
 //! Buckets and objects as directories and files. No path follows a symlink.
 
+mod directories;
 mod junctions;
 pub mod listing;
 pub mod object;
@@ -22,7 +23,7 @@ use crate::access::policy::Action;
 use crate::error::{Error, Result, is_outdated};
 use crate::object_key::ObjectKey;
 use crate::recent::Recent;
-use crate::record::{IMPLICIT, KEPT, Metadata, Object, Record, XATTR, to_xattr};
+use crate::record::{Metadata, Object, Record, XATTR, to_xattr};
 use crate::settings::Settings;
 use crate::uploads::quota::{Amount, Growth};
 use crate::versions::Unversioned;
@@ -104,6 +105,11 @@ impl Place {
         }
     }
 
+    /// Whether the whole path exists and ends at a directory.
+    pub fn is_directory(&self) -> bool {
+        self.complete && self.last().kind == FileKind::Directory
+    }
+
     pub fn file(&self) -> Option<Object> {
         let is_file = self.complete && self.last().kind == FileKind::File;
         is_file.then(|| Object::new(self.last().clone(), self.xattr.as_ref()))
@@ -183,25 +189,6 @@ impl Store {
         }
     }
 
-    /// The object at a place. A directory is one if it was uploaded as one, or if it is empty and was not kept.
-    pub async fn object_at(
-        &self,
-        caller: &Caller,
-        place: &Place,
-        key: &ObjectKey,
-    ) -> dfs_client::Result<Option<Object>> {
-        let attr = place.last();
-        if !key.is_directory {
-            return Ok(place.file());
-        }
-        let is_kept = place.xattr.as_ref().is_some_and(|mark| mark.as_bytes() == KEPT);
-        if !place.complete || attr.kind != FileKind::Directory || is_kept {
-            return Ok(None);
-        }
-        let exists = Record::read(attr, place.xattr.as_ref()).is_some() || self.is_empty(caller, attr.inode).await?;
-        Ok(exists.then(|| Object::new(attr.clone(), place.xattr.as_ref())))
-    }
-
     pub async fn is_empty(&self, caller: &Caller, directory: InodeId) -> dfs_client::Result<bool> {
         Ok(self.dfs.list_by_name(caller, directory, b"", b"", 1, None).await?.entries.is_empty())
     }
@@ -221,11 +208,11 @@ impl Store {
         let create = |writer: Caller| async move {
             for _ in 0..TRIES {
                 let place = self.locate(&writer, bucket, names).await?;
-                let directory = place.directory_for_file()?;
+                let directory = self.directory_for_upload(&writer, &place, &names[names.len() - 1]).await?;
                 let condition = conditions::of_write(headers, place.file().as_ref())?;
                 // A write by a grant has another group than the caller's own.
                 let withheld = if withheld == 0 || writer.gid == caller.gid { withheld } else { 0o077 };
-                let replication = place.complete.then(|| place.last().replication);
+                let replication = (place.complete && !place.is_directory()).then(|| place.last().replication);
                 let new = NewFile { mode: 0o666 & !withheld, umask: UMASK, replication };
                 match self.dfs.create_nameless(&writer, directory, new).await {
                     Err(error) if is_outdated(&error) => {}
@@ -274,6 +261,12 @@ impl Store {
                 begun.terms = terms;
                 (place, change) = (begun.place.clone(), Some(begun));
             }
+            if place.is_directory() {
+                match Box::pin(self.make_room(caller, &place, key.name())).await? {
+                    true => continue,
+                    false => return Err(Error::is_a_directory()),
+                }
+            }
             replacement.unversioned = change.is_none().then(|| place.bucket());
             record.version_id = change.as_ref().map(|change| change.new_id(&attr));
             record.follows = match &change {
@@ -315,6 +308,8 @@ impl Store {
                 (ErrorKind::Exists | ErrorKind::NotFound, Condition::Is { .. }) => return Err(conditions::conflict()),
                 // Another client has changed the permissions or the version that were to be kept.
                 (ErrorKind::Exists, Condition::Any) => {}
+                // Another upload has created a directory, which may hold no key.
+                (ErrorKind::IsADirectory, _) => {}
                 (ErrorKind::InvalidArgument, _) if !terms.is_empty() => return Err(object_lock::refusal(error)),
                 // This includes a bucket that has got versioning meanwhile.
                 _ if is_outdated(&error) => self.unversioned.forget(place.bucket()),
@@ -385,27 +380,5 @@ impl Store {
             }
         }
         Err(Error::contended())
-    }
-
-    /// Extends `directories`, which begins with the bucket, until it covers `names`. Returns the last one.
-    pub async fn make_directories(
-        &self,
-        caller: &Caller,
-        directories: &mut Vec<InodeId>,
-        names: &[Name],
-    ) -> dfs_client::Result<InodeId> {
-        for depth in directories.len() - 1..names.len() {
-            let (attr, created) =
-                self.ensure_directory(caller, directories[depth], &names[depth], 0o777, UMASK).await?;
-            directories.push(attr.inode);
-            if created {
-                let implicit = XattrValue::new(IMPLICIT)?;
-                match self.dfs.set_xattr(caller, attr.inode, &XATTR, implicit, XattrMode::Create).await {
-                    Err(error) if error.kind != ErrorKind::Exists => return Err(error),
-                    _ => {}
-                }
-            }
-        }
-        Ok(directories[names.len()])
     }
 }

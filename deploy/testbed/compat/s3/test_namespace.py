@@ -6,6 +6,7 @@ import re
 import shutil
 import urllib.request
 from pathlib import Path
+from typing import Any
 
 import pytest
 from botocore.exceptions import IncompleteReadError, ResponseStreamingError
@@ -117,7 +118,7 @@ def test_the_attributes_of_version_0_2_0_keep_their_meaning(cluster, s3, bucket,
     put(directory, '{"key":"folder/k","uid":0,"headers":{"content-type":"a/b"},"algorithm":null,"composite":true}')
     complete(s3, upload, [part(s3, upload, 1, b"x")])
     assert s3.head_object(Bucket=bucket, Key="folder/k")["ContentType"] == "a/b"
-    assert keys_of(s3, bucket) == ["emptied/", "folder/", "folder/k"]
+    assert keys_of(s3, bucket) == ["folder/", "folder/k"]
 
 
 def test_a_bucket_is_deleted_with_the_empty_directories_of_a_mount(s3, bucket, mounted):
@@ -159,7 +160,54 @@ def test_files_and_directories_of_a_mount_are_listed(s3, bucket, mounted):
     assert keys_of(s3, bucket) == ["tree/empty/", "tree/file"]
     for key in "tree/empty/", "tree/file":
         s3.delete_object(Bucket=bucket, Key=key)
-    assert keys_of(s3, bucket) == ["tree/"], "the gateway prunes only the directories that it made"
+    assert keys_of(s3, bucket) == []
+    assert (mounted / "tree").is_dir(), "the gateway prunes only the directories that it made"
+
+
+@pytest.mark.parametrize("status", [None, "Enabled"])
+def test_a_tree_of_a_mount_is_deleted_by_its_files(s3: Any, bucket: str, mounted: Path, status: str | None) -> None:
+    if status:
+        s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": status})
+    files = ["array/c/0/0", "array/c/0/1", "array/c/1/0", "table.lance/_versions/1.manifest", "table.lance/data/x"]
+    for key in files:
+        (mounted / key).parent.mkdir(parents=True, exist_ok=True)
+        (mounted / key).touch()
+    (mounted / "inbox/empty").mkdir(parents=True)
+    (mounted / "inbox/empty").chmod(0o4755)
+    s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": key} for key in files]})
+    assert keys_of(s3, bucket) == ["inbox/empty/"]
+    assert s3.list_objects_v2(Bucket=bucket, Delimiter="/")["CommonPrefixes"] == [{"Prefix": "inbox/"}]
+    with refused("NoSuchKey"):
+        read(s3, bucket, "table.lance/data/")
+    with refused("ExistingObjectIsDirectory"):
+        s3.put_object(Bucket=bucket, Key="inbox")
+    s3.put_object(Bucket=bucket, Key="array/c/0", Body=b"chunk")
+    upload = start(s3, bucket, "table.lance")
+    complete(s3, upload, [part(s3, upload, 1, b"x")])
+    assert keys_of(s3, bucket) == ["array/c/0", "inbox/empty/", "table.lance"]
+    assert (mounted / "array/c/1").is_dir()
+
+
+def test_a_version_returns_in_place_of_a_directory_without_keys(s3: Any, bucket: str, mounted: Path) -> None:
+    s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
+    s3.put_object(Bucket=bucket, Key="k", Body=b"old")
+    marker = s3.delete_object(Bucket=bucket, Key="k")["VersionId"]
+    (mounted / "k").mkdir()
+    (mounted / "k/file").touch()
+    s3.delete_object(Bucket=bucket, Key="k/file")
+    s3.delete_object(Bucket=bucket, Key="k", VersionId=marker)
+    assert read(s3, bucket, "k") == b"old"
+
+
+def test_an_upload_does_not_replace_a_directory_with_narrower_permissions(s3: Any, bucket: str, mounted: Path) -> None:
+    s3.put_object(Bucket=bucket, Key="a/b/k")
+    assert [(mounted / name).stat().st_mode & 0o7777 for name in ["a", "a/b"]] == [0o755, 0o755]
+    (mounted / "a/b").chmod(0o700)
+    s3.delete_object(Bucket=bucket, Key="a/b/k")
+    assert s3.list_objects_v2(Bucket=bucket, Delimiter="/")["KeyCount"] == 0
+    with refused("ExistingObjectIsDirectory"):
+        s3.put_object(Bucket=bucket, Key="a")
+    assert (mounted / "a/b").is_dir()
 
 
 def test_symlinks_are_not_followed(s3, bucket, mounted):

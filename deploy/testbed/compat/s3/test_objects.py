@@ -129,7 +129,12 @@ def test_uploads_race_with_the_pruning_of_their_directory(s3, tls, bucket):
             assert read(client, bucket, key) == b"x"
             client.delete_object(Bucket=bucket, Key=key)
 
-    list(ThreadPoolExecutor(3).map(churn, range(3)))
+    with ThreadPoolExecutor(3) as pool:
+        writers = [pool.submit(churn, number) for number in range(3)]
+        while not all(writer.done() for writer in writers):
+            assert set(keys_of(s3, bucket)) <= {"a/b/0", "a/b/1", "a/b/2"}
+    for writer in writers:
+        writer.result()
     assert keys_of(s3, bucket) == []
 
 

@@ -56,7 +56,8 @@ pub async fn create_multipart_upload(
     let (bucket, names) = (&input.bucket, &key.names);
     let locate = |writer| async move {
         let place = store.locate(&writer, bucket, names).await?;
-        match store.dfs.access(&writer, place.directory_for_file()?, 3).await {
+        let directory = store.directory_for_upload(&writer, &place, &names[names.len() - 1]).await?;
+        match store.dfs.access(&writer, directory, 3).await {
             // A directory that was just pruned is no obstacle: the completion checks the permissions again.
             Err(error) if !is_gone(&error) => Err(error.into()),
             _ => Ok((place, writer)),

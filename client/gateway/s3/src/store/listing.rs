@@ -4,10 +4,11 @@ use dfs_client::internal::list_keys;
 use dfs_client::proto::msg::listing::{KeyListing, KeyRange};
 use dfs_client::{Caller, Dfs, FileKind, InodeId, NamedEntry};
 
+use super::directories::RECORD_START;
 use super::{Place, Store};
 use crate::error::{Result, is_gone};
 use crate::object_key::ObjectKey;
-use crate::record::{KEPT, Object, XATTR};
+use crate::record::{Object, XATTR};
 use crate::versions::Versioning;
 
 const PAGE: u32 = 1000;
@@ -124,9 +125,9 @@ impl Store {
                 cursor,
                 limit: (max + 1 - page.items.len()) as u32,
                 xattr: XATTR.clone(),
-                // A record is a JSON object.
-                listed_mark: b"{".into(),
-                unlisted_mark: KEPT.into(),
+                listed_mark: RECORD_START.into(),
+                // This stands for all other marks.
+                unlisted_mark: Vec::new(),
             };
             let part = match list_keys(&self.dfs, caller, &start, &listing).await {
                 Err(error) if is_gone(&error) => break,

@@ -1,20 +1,18 @@
-//! Removes objects, the directories that existed only for them, and buckets.
+//! Removes objects and buckets.
 
 use dfs_client::internal::unlink_unversioned;
-use dfs_client::{Attr, Caller, Condition, ErrorKind, FileKind, InodeId, Name, XattrMode, XattrValue};
+use dfs_client::{Caller, Condition, ErrorKind, FileKind, InodeId};
 
-use super::permissions::{Difference, is_private_to_root};
+use super::directories::LEFTOVER_DIRECTORIES_MAX;
+use super::permissions::is_private_to_root;
 use super::{Store, TRIES, Target, bucket_name};
 use crate::conditions;
 use crate::error::{Error, Result, is_gone};
 use crate::object_key::ObjectKey;
-use crate::record::{IMPLICIT, KEPT, Object, Record, XATTR};
+use crate::record::{Object, Record};
 use crate::settings::require_owner;
 use crate::versions::history;
 use crate::versions::id::VersionId;
-
-/// The directories that the deletion of a bucket removes with it. Each takes a few requests to the leader.
-const LEFTOVER_DIRECTORIES_MAX: usize = 10_000;
 
 /// A condition on the version that a request deletes.
 pub type Check<'a> = &'a (dyn Fn(&Object, Rank) -> bool + Sync);
@@ -72,6 +70,7 @@ impl Store {
             return Err(conditions::failed());
         }
         let (mut directories, parent) = (place.directories(), &place.attrs[key.parents().len()]);
+        self.before_removal(caller, place.bucket(), parent).await?;
         let removed = if key.is_directory {
             let is_gone = self.remove_directory_object(caller, parent, key.name(), &object.attr).await;
             is_gone.map(|is_gone| directories.truncate(directories.len() - usize::from(is_gone)))
@@ -90,61 +89,6 @@ impl Store {
             _ => self.prune(caller, &directories, &key.names).await,
         }
         Ok(Some(Removed::default()))
-    }
-
-    /// Returns whether the directory is gone. One that stays is no longer an object.
-    pub async fn remove_directory_object(
-        &self,
-        caller: &Caller,
-        parent: &Attr,
-        name: &Name,
-        directory: &Attr,
-    ) -> dfs_client::Result<bool> {
-        if self.difference(parent, directory).await? == Difference::Protects {
-            return self.mark(caller, directory.inode, KEPT).await.map(|()| false);
-        }
-        match self.dfs.rmdir(caller, parent.inode, name).await {
-            Err(error) if error.kind == ErrorKind::NotEmpty => {
-                self.mark(caller, directory.inode, IMPLICIT).await.map(|()| false)
-            }
-            removed => removed.map(|()| true),
-        }
-    }
-
-    async fn mark(&self, caller: &Caller, directory: InodeId, mark: &[u8]) -> dfs_client::Result<()> {
-        self.dfs.set_xattr(caller, directory, &XATTR, XattrValue::new(mark)?, XattrMode::Set).await.map(drop)
-    }
-
-    /// Removes the empty implicit directories at the end of `directories`. After a failure the directory is listed as an
-    /// object, so the failure hides nothing and is not reported.
-    pub async fn prune(&self, caller: &Caller, directories: &[InodeId], names: &[Name]) {
-        for (pair, name) in directories.windows(2).zip(names).rev() {
-            if !self.prune_one(caller, pair[0], name, pair[1]).await.unwrap_or(false) {
-                return;
-            }
-        }
-    }
-
-    async fn prune_one(
-        &self,
-        caller: &Caller,
-        parent: InodeId,
-        name: &Name,
-        directory: InodeId,
-    ) -> dfs_client::Result<bool> {
-        if !self.is_empty(caller, directory).await? {
-            return Ok(false);
-        }
-        let found = self.dfs.resolve_from(caller, parent, std::slice::from_ref(name), Some(&XATTR)).await?;
-        let mark = found.xattr.as_ref().map_or(&[][..], XattrValue::as_bytes);
-        if found.last().inode != directory || ![IMPLICIT, KEPT].contains(&mark) {
-            return Ok(false);
-        }
-        match self.difference(&found.attrs[0], found.last()).await? {
-            Difference::None => self.dfs.rmdir(caller, parent, name).await.map(|()| true),
-            _ if mark == KEPT => Ok(false),
-            _ => self.mark(caller, directory, KEPT).await.map(|()| false),
-        }
     }
 
     /// Removes a bucket that has nothing but directories which were not uploaded as objects. Returns its inode.

@@ -253,6 +253,7 @@ impl<'a> Change<'a> {
     pub(super) async fn remove_current(&mut self, caller: &Caller, key: &ObjectKey) -> dfs_client::Result<()> {
         let Some(current) = &self.current else { return Ok(()) };
         let (parent, condition) = (self.place.attrs[key.parents().len()].inode, unchanged(&current.attr));
+        self.store.before_removal(caller, self.place.bucket(), &self.place.attrs[key.parents().len()]).await?;
         self.commit(caller, Op::UnlinkIf { parent, name: key.name().clone(), condition, skip_trash: true }).await?;
         self.store.prune(caller, &self.place.directories(), &key.names).await;
         Ok(())

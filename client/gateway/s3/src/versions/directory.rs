@@ -206,6 +206,7 @@ impl Change<'_> {
         let (store, place, depth) = (self.store, &self.place, key.parents().len());
         if store.object_at(caller, place, key).await?.is_some() {
             self.lock.require_held().await?;
+            store.before_removal(caller, place.bucket(), &place.attrs[depth]).await?;
             let is_gone = store.remove_directory_object(caller, &place.attrs[depth], key.name(), place.last()).await?;
             store.prune(caller, &place.directories()[..=depth + usize::from(!is_gone)], &key.names).await;
         }

@@ -176,9 +176,14 @@ impl Change<'_> {
             Box::pin(self.record_id()).await?;
         }
         Box::pin(self.note_successor(selected.previous.clone().filter(|old| old.entry.marker), None)).await?;
-        let has_place = self.place.directory_for_file().is_ok();
-        let restored =
-            selected.previous.filter(|old| has_place && !old.entry.marker && old.entry.parents_permit(caller, SEARCH));
+        let previous = selected.previous.filter(|old| !old.entry.marker && old.entry.parents_permit(caller, SEARCH));
+        if previous.is_some()
+            && self.place.is_directory()
+            && Box::pin(self.store.make_room(caller, &self.place, key.name())).await?
+        {
+            return Err(dfs_client::Error::new(ErrorKind::Stale, "a directory had the name of the key"));
+        }
+        let restored = previous.filter(|_| self.place.directory_for_file().is_ok());
         if let Some(mut restored) = restored.clone() {
             let (mut clone, archived) = (None, restored.attr.inode);
             let position = restored.entry.position;

@@ -1,5 +1,6 @@
 //! The grants, versions and ETags of a bucket across restores, copies and the start of versioning.
 
+mod keys;
 mod uploads;
 
 use std::time::Duration;

@@ -54,7 +54,10 @@ async fn moving(midnight: Duration) -> Result<()> {
     assert!(dfs.resolve(&ROOT, "/bucket/bin/implicit").await.is_err());
     // The second pass meets the directories that the first has emptied.
     left_after(8).await?;
-    assert_eq!(left_after(9).await?, ["bin/busy/", "bin/renamed/", "bin/tree/sub/"]);
+    assert_eq!(left_after(9).await?, Vec::<String>::new());
+    for directory in ["busy", "renamed", "tree/sub"] {
+        dfs.resolve(&ROOT, format!("/bucket/bin/{directory}")).await?;
+    }
     bed.stop().await
 }
 

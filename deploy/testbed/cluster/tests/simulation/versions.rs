@@ -231,9 +231,7 @@ impl Model {
         };
         let mut expected: Vec<_> = versions.map(item).collect();
         expected.dedup();
-        let mut listed = self.bucket.versions(range.clone(), page_len).await?;
-        // An interrupted request can leave an empty directory, which is listed as an object or as a common prefix.
-        listed.retain(|item| expected.contains(item) || (item.id.is_some() && !item.key.ends_with('/')));
+        let listed = self.bucket.versions(range.clone(), page_len).await?;
         ensure!(listed == expected, "{range:?} in pages of {page_len} lists {listed:#?} instead of {expected:#?}");
         Ok(())
     }

@@ -51,6 +51,10 @@ impl Directories for Rows<'_> {
     /// A seek is cheap, and the walk discards what it has read ahead when it skips a common prefix.
     const BATCH: u32 = if cfg!(test) { 2 } else { 32 };
 
+    fn is_refusal(error: &Failure) -> bool {
+        matches!(error, Failure::Refused(_))
+    }
+
     async fn list(
         &mut self,
         directory: InodeId,

@@ -101,6 +101,22 @@ fn entries_that_are_not_listed_still_end_a_page() {
 }
 
 #[test]
+fn a_common_prefix_needs_a_key_at_any_depth_unless_a_directory_is_closed() {
+    let mut rig = Rig::new();
+    let mut keys = BTreeSet::from(["full/z/file".to_owned(), "last".to_owned()]);
+    keys.extend((0..9).flat_map(|n| ["closed", "full", "vacant"].map(|top| format!("{top}/{n}/leaf/"))));
+    let directories = fill(&mut rig, &keys);
+    for (_, directory) in directories.iter().filter(|(key, _)| key.ends_with("leaf/")) {
+        rig.set_xattr(*directory, "user.mark", b"unlisted").unwrap();
+    }
+    rig.chmod(directories["closed/8/"], 0o700).unwrap();
+    let range = KeyRange { delimiter: "/".into(), ..KeyRange::default() };
+    assert_eq!(pages(&rig, ROOT, &range, 1).concat(), ["full/", "last"]);
+    rig.become_user(7, 7);
+    assert_eq!(pages(&rig, ROOT, &range, 9).concat(), ["closed/", "full/", "last"]);
+}
+
+#[test]
 fn a_listing_reports_a_delegation_before_a_lack_of_permission() {
     let mut rig = Rig::new();
     let parent = rig.mkdir(ROOT, "parent").inode;

@@ -3,6 +3,8 @@
 //! A directory is listed by name, but its subdirectory `a` sorts as `a/`: after `a+` and before `a0`. So the walk holds
 //! a directory back until the names below `a/` have passed.
 //!
+//! A directory is a common prefix only if it holds a key, so the walk enters it, and leaves it at the first key.
+//!
 //! The leader runs the walk over its rows. It is asynchronous because a client runs it over `ListNames` queries if the
 //! tree has a junction.
 
@@ -11,7 +13,7 @@ use std::collections::VecDeque;
 use dfs_proto::limits::{CONTROL_FRAME_MAX, NAME_MAX, READDIR_PAGE_MAX};
 use dfs_proto::msg::gateway::{NamePage, NamedEntry};
 use dfs_proto::msg::listing::{KEY_MAX, KeyListing, KeyNode, KeyPage};
-use dfs_proto::{FileKind, InodeId};
+use dfs_proto::{Attr, FileKind, InodeId};
 
 /// A page ends when the walk has read this many entries. Few in tests, so that small trees take several pages.
 const ENTRIES_MAX: usize = if cfg!(test) { 5 } else { 16_384 };
@@ -20,12 +22,27 @@ const PAGE_BYTES: usize = CONTROL_FRAME_MAX / 4 * 3;
 /// More than an item's encoded attributes and lengths.
 const ITEM_BYTES: usize = 160;
 
+/// The first read within a common prefix. The walk needs a second name to know that a directory's turn has come.
+const PROBED_ENTRIES: u32 = 2;
+
+/// The set-user-ID bit, which has no effect on a directory. The S3 gateway cannot create a directory together with its
+/// attribute, so the directory has this bit until it has the attribute.
+pub const UNMARKED_BIT: u16 = 0o4000;
+
+/// Whether a directory was created with [`UNMARKED_BIT`] and has not changed since. `chmod u+s` is a change.
+pub fn awaits_mark(directory: &Attr) -> bool {
+    directory.mode & UNMARKED_BIT != 0 && directory.ctime == directory.crtime
+}
+
 /// Where the walk reads directories.
 pub trait Directories {
     type Error;
 
     /// The entries to read at once.
     const BATCH: u32;
+
+    /// Whether the error says that this directory cannot be read, as opposed to a failure of the cluster.
+    fn is_refusal(error: &Self::Error) -> bool;
 
     /// Like `Query::ListNames`. `None` if the directory has been removed.
     fn list(
@@ -59,7 +76,9 @@ pub async fn page<D: Directories>(source: &mut D, start: &KeyNode, listing: &Key
                     page.items.extend((common > range.marker.as_str()).then(|| (common.to_owned(), None)));
                     // No key contains the byte 0xff, so this skips exactly the keys with that prefix.
                     walk.cursor = [common.as_bytes(), b"\xff"].concat();
-                    if range.delimiter != "/" {
+                    if range.delimiter == "/" {
+                        walk.levels.retain(|level| !level.path.starts_with(common.as_bytes()));
+                    } else {
                         (walk.start, walk.levels) = (Some(start.clone()), Vec::new());
                     }
                 }
@@ -114,13 +133,11 @@ impl<D: Directories> Walk<'_, D> {
             self.levels.push(level);
             let is_listed = match (std::str::from_utf8(&key).ok().filter(|key| key.len() <= KEY_MAX), kind) {
                 (Some(_), FileKind::File) => true,
-                (Some(key), FileKind::Directory) if range.common_prefix(key).is_none() => {
-                    self.enter(key, &node).await?
-                }
-                (Some(_), FileKind::Directory) if self.is_marked_unlisted(&node) => {
-                    self.read(node.0.inode, b"", b"", 1).await?.is_some_and(|page| !page.entries.is_empty())
-                }
-                (Some(_), FileKind::Directory) => true,
+                (Some(key), FileKind::Directory) => match self.enter(key, &node).await {
+                    // A common prefix needs no permission, and must not reveal whether a closed directory holds a key.
+                    Err(error) if range.common_prefix(key).is_some() && D::is_refusal(&error) => true,
+                    entered => entered?,
+                },
                 _ => false,
             };
             return Ok(Some((key, is_listed.then_some(node))));
@@ -128,8 +145,11 @@ impl<D: Directories> Walk<'_, D> {
         Ok(None)
     }
 
-    fn is_marked_unlisted(&self, (_, xattr): &KeyNode) -> bool {
-        xattr.as_ref().is_some_and(|xattr| xattr.as_bytes() == self.listing.unlisted_mark)
+    fn is_marked_unlisted(&self, (attr, xattr): &KeyNode) -> bool {
+        match &self.listing.unlisted_mark[..] {
+            [] => xattr.is_some() || awaits_mark(attr),
+            mark => xattr.as_ref().is_some_and(|xattr| xattr.as_bytes() == mark),
+        }
     }
 
     /// Starts to walk a directory at the cursor. Returns whether the directory itself is listed.
@@ -181,7 +201,9 @@ impl<D: Directories> Walk<'_, D> {
 
     /// Reads the next entries. Returns whether the directory still exists.
     async fn fill(&mut self, level: &mut Level) -> Result<bool, D::Error> {
-        let limit = self.listing.limit.max(16).min(D::BATCH);
+        let is_probe =
+            level.after.is_empty() && self.listing.range.common_prefix(&String::from_utf8_lossy(&level.path)).is_some();
+        let limit = if is_probe { PROBED_ENTRIES } else { self.listing.limit.max(16).min(D::BATCH) };
         let page = self.read(level.directory, &level.after, &level.name_prefix, limit).await?;
         level.end = page.as_ref().is_none_or(|page| page.end || page.entries.is_empty());
         let Some(page) = page else { return Ok(false) };

@@ -1,0 +1,242 @@
+//! Which directories are objects, and the creation and removal of the others. `docs/s3.md`, "Directories", has the rule.
+//!
+//! An empty directory without a mark is an object. So a directory has its mark from its creation, or gets it before the
+//! gateway removes an entry, and a gateway can stop after any step without leaving a key.
+
+use dfs_client::internal::files::reserved::{UNMARKED_BIT, awaits_mark};
+use dfs_client::{Attr, Caller, ErrorKind, FileKind, InodeId, Name, Result, SetAttr, XattrMode, XattrValue};
+use futures::future::join_all;
+
+use super::permissions::Difference;
+use super::{Place, Store, UMASK};
+use crate::error::{self, Error, is_outdated};
+use crate::object_key::ObjectKey;
+use crate::record::{EMPTIED, IMPLICIT, KEPT, Object, XATTR};
+use crate::versions::entry::{SEARCH, WRITE};
+
+/// A record is a JSON object. Any other value of a directory's attribute is a mark.
+pub const RECORD_START: &[u8] = b"{";
+
+/// The directories that one request removes with a bucket, or to free a name. Each takes a few requests to the leader.
+pub const LEFTOVER_DIRECTORIES_MAX: usize = 10_000;
+
+/// Whether a directory is an object. The leader's walk decides in the same way.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Listed {
+    Always,
+    WhileEmpty,
+    Never,
+}
+
+impl Listed {
+    fn of(directory: &Attr, xattr: Option<&XattrValue>) -> Listed {
+        match xattr {
+            Some(value) if value.as_bytes().starts_with(RECORD_START) => Listed::Always,
+            None if !awaits_mark(directory) => Listed::WhileEmpty,
+            _ => Listed::Never,
+        }
+    }
+}
+
+/// A directory of a tree that holds no key.
+struct Vacant {
+    parent: Attr,
+    name: Name,
+    attr: Attr,
+}
+
+impl Store {
+    /// The object at a place.
+    pub async fn object_at(&self, caller: &Caller, place: &Place, key: &ObjectKey) -> Result<Option<Object>> {
+        if !key.is_directory {
+            return Ok(place.file());
+        }
+        let (attr, xattr) = (place.last(), place.xattr.as_ref());
+        let exists = place.is_directory()
+            && match Listed::of(attr, xattr) {
+                Listed::WhileEmpty => self.is_empty(caller, attr.inode).await?,
+                listed => listed == Listed::Always,
+            };
+        Ok(exists.then(|| Object::new(attr.clone(), xattr)))
+    }
+
+    /// Extends `directories`, which begins with the bucket, until it covers `names`. Returns the last one.
+    pub async fn make_directories(
+        &self,
+        caller: &Caller,
+        directories: &mut Vec<InodeId>,
+        names: &[Name],
+    ) -> Result<InodeId> {
+        let mut created = Vec::new();
+        let made = async {
+            for (depth, name) in names.iter().enumerate().skip(directories.len() - 1) {
+                let (attr, is_new) =
+                    self.ensure_directory(caller, directories[depth], name, 0o777 | UNMARKED_BIT, UMASK).await?;
+                directories.push(attr.inode);
+                created.extend(is_new.then_some(attr.inode));
+            }
+            Ok(directories[names.len()])
+        };
+        let made: Result<InodeId> = made.await;
+        // Also after a failure, so that the caller can prune them. The leader puts concurrent changes into one log entry.
+        let marked = join_all(created.into_iter().map(|directory| self.mark_as_implicit(directory))).await;
+        marked.into_iter().collect::<Result<()>>().and(made)
+    }
+
+    /// Replaces the [`UNMARKED_BIT`] of a new directory by the attribute.
+    async fn mark_as_implicit(&self, directory: InodeId) -> Result<()> {
+        let root = &Caller::ROOT;
+        let attr = match self.mark(root, directory, IMPLICIT, XattrMode::Create).await {
+            Err(error) if error.kind == ErrorKind::Exists => self.dfs.getattr(root, directory).await?,
+            marked => marked?,
+        };
+        if attr.mode & UNMARKED_BIT != 0 {
+            let set = SetAttr { mode: Some(attr.mode & !UNMARKED_BIT), ..SetAttr::default() };
+            self.dfs.setattr(root, directory, set, None).await?;
+        }
+        Ok(())
+    }
+
+    async fn mark(&self, caller: &Caller, directory: InodeId, mark: &[u8], mode: XattrMode) -> Result<Attr> {
+        self.dfs.set_xattr(caller, directory, &XATTR, XattrValue::new(mark)?, mode).await
+    }
+
+    /// Keeps a directory from becoming an object when the caller removes an entry from it. It does so for any entry,
+    /// because concurrent requests cannot know which of them removes the last one.
+    pub async fn before_removal(&self, caller: &Caller, bucket: InodeId, directory: &Attr) -> Result<()> {
+        let marked = async {
+            if directory.inode != bucket && self.xattr(directory, &XATTR).await?.is_none() {
+                self.dfs.access(caller, directory.inode, WRITE | SEARCH).await?;
+                let mark = if directory.mode & UNMARKED_BIT == 0 { EMPTIED } else { IMPLICIT };
+                // In a sticky directory, only the owner and root can set attributes.
+                self.mark(&Caller::ROOT, directory.inode, mark, XattrMode::Create).await?;
+            }
+            Result::Ok(())
+        };
+        match Box::pin(marked).await {
+            Err(error) if error.kind.retryable() => Err(error),
+            // The removal reports its own refusal, and must work where an attribute does not fit.
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns whether the directory is gone. One that stays is no longer an object.
+    pub async fn remove_directory_object(
+        &self,
+        caller: &Caller,
+        parent: &Attr,
+        name: &Name,
+        directory: &Attr,
+    ) -> Result<bool> {
+        if self.difference(parent, directory).await? == Difference::Protects {
+            return self.mark(caller, directory.inode, KEPT, XattrMode::Set).await.map(|_| false);
+        }
+        match self.dfs.rmdir(caller, parent.inode, name).await {
+            Err(error) if error.kind == ErrorKind::NotEmpty => {
+                self.mark(caller, directory.inode, IMPLICIT, XattrMode::Set).await.map(|_| false)
+            }
+            removed => removed.map(|()| true),
+        }
+    }
+
+    /// Removes the empty implicit directories at the end of `directories`, which begins with the bucket. They are no
+    /// objects, so a failure is not reported.
+    pub async fn prune(&self, caller: &Caller, directories: &[InodeId], names: &[Name]) {
+        for (pair, name) in directories.windows(2).zip(names).rev() {
+            if !self.prune_one(caller, directories[0], (pair[0], name), pair[1]).await.unwrap_or(false) {
+                return;
+            }
+        }
+    }
+
+    async fn prune_one(
+        &self,
+        caller: &Caller,
+        bucket: InodeId,
+        (parent, name): (InodeId, &Name),
+        directory: InodeId,
+    ) -> Result<bool> {
+        if !self.is_empty(caller, directory).await? {
+            return Ok(false);
+        }
+        let found = self.dfs.resolve_from(caller, parent, std::slice::from_ref(name), Some(&XATTR)).await?;
+        let mark = found.xattr.as_ref().map_or(&[][..], XattrValue::as_bytes);
+        if found.last().inode != directory || ![IMPLICIT, KEPT].contains(&mark) {
+            return Ok(false);
+        }
+        match self.difference(&found.attrs[0], found.last()).await? {
+            Difference::None => {
+                self.before_removal(caller, bucket, &found.attrs[0]).await?;
+                self.dfs.rmdir(caller, parent, name).await.map(|()| true)
+            }
+            _ if mark == KEPT => Ok(false),
+            _ => self.mark(caller, directory, KEPT, XattrMode::Set).await.map(|_| false),
+        }
+    }
+
+    /// Like [`Place::directory_for_file`], but accepts a directory at the place that [`Store::make_room`] would remove.
+    pub async fn directory_for_upload(&self, caller: &Caller, place: &Place, name: &Name) -> error::Result<InodeId> {
+        if !place.is_directory() {
+            return place.directory_for_file();
+        }
+        match Box::pin(self.vacant_tree(caller, place, name)).await {
+            Ok(None) => Err(Error::is_a_directory()),
+            Err(error) if !is_outdated(&error) => Err(error.into()),
+            // The publication looks again.
+            _ => Ok(place.attrs[place.attrs.len() - 2].inode),
+        }
+    }
+
+    /// Removes the directory at a place so that a file can get its name. Returns `false` if the directory must stay, and
+    /// `true` also if another client has changed it meanwhile.
+    pub async fn make_room(&self, caller: &Caller, place: &Place, name: &Name) -> Result<bool> {
+        let removed = async {
+            let Some(tree) = self.vacant_tree(caller, place, name).await? else { return Ok(false) };
+            for Vacant { parent, name, .. } in tree.iter().rev() {
+                self.before_removal(caller, place.bucket(), parent).await?;
+                self.dfs.rmdir(caller, parent.inode, name).await?;
+            }
+            Result::Ok(true)
+        };
+        match removed.await {
+            Err(error) if is_outdated(&error) => Ok(true),
+            Err(error) if matches!(error.kind, ErrorKind::NotEmpty | ErrorKind::NotADirectory) => Ok(true),
+            Err(error) if matches!(error.kind, ErrorKind::AccessDenied | ErrorKind::NotPermitted) => Ok(false),
+            removed => removed,
+        }
+    }
+
+    /// The directory at a place and those below it, each after its parent. `None` if one of them is an object, has an entry
+    /// of another kind, is closed to the caller, or protects its future contents.
+    async fn vacant_tree(&self, caller: &Caller, place: &Place, name: &Name) -> Result<Option<Vec<Vacant>>> {
+        let parent = place.attrs[place.attrs.len() - 2].clone();
+        let top = Vacant { parent, name: name.clone(), attr: place.last().clone() };
+        let (mut pending, mut tree) = (vec![(Listed::of(&top.attr, place.xattr.as_ref()), top)], Vec::new());
+        while let Some((listed, directory)) = pending.pop() {
+            let (mut entries, before) = (self.entries(caller, Some(directory.attr.inode), "", ""), pending.len());
+            loop {
+                let entry = match entries.next().await {
+                    Ok(Some(entry)) => entry,
+                    Ok(None) => break,
+                    Err(error) if error.kind == ErrorKind::AccessDenied => return Ok(None),
+                    Err(error) => return Err(error),
+                };
+                if entry.attr.kind != FileKind::Directory || tree.len() + pending.len() >= LEFTOVER_DIRECTORIES_MAX {
+                    return Ok(None);
+                }
+                let listed = Listed::of(&entry.attr, entry.xattr.as_ref());
+                pending.push((listed, Vacant { parent: directory.attr.clone(), name: entry.name, attr: entry.attr }));
+            }
+            if listed == Listed::Always || (listed == Listed::WhileEmpty && pending.len() == before) {
+                return Ok(None);
+            }
+            tree.push(directory);
+        }
+        for Vacant { parent, attr, .. } in &tree {
+            if self.difference(parent, attr).await? == Difference::Protects {
+                return Ok(None);
+            }
+        }
+        Ok(Some(tree))
+    }
+}
