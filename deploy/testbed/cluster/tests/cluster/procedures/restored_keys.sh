@@ -44,7 +44,10 @@ crash nn1 dn1 dn2
 home=$SITE/machines/10.0.0.1/lib/dfs
 rm -r "$home"/{nn1,dn1}/data
 dn2=$(sed -n 's/^node = //p' dfs-data/10.0.0.2/dn2/datanode.toml)
-full restore "$name" -i key --without "$dn2" --namenode "$home/nn1/namenode.toml"
+# It would enable the revoked key of dn2 again.
+refused 2 'use .dfs cluster restore' full restore "$name" -i key --namenode "$home/nn1/namenode.toml"
+test ! -e "$home/nn1/data"
+full restore "$name" -i key --without "$dn2" --keep-node-keys --namenode "$home/nn1/namenode.toml"
 full restore "$name" -i key --without "$dn2" --datanode "$home/dn1/datanode.toml"
 ssh 10.0.0.1 systemctl start dfs-nn1 dfs-dn1
 dfs safe-mode wait
@@ -83,7 +86,6 @@ dfs cat /file | cmp - /etc/passwd
 
 echo "== A metadata restore from before the other restores enables no key (at $SECONDS s)"
 crash nn1
-refused 1 'predates a full restore' timeout 60 dfs cluster restore early-backups
 invite cluster restore early-backups --before-full-restore
 join_all /mnt
 prints 'has disabled this key' dfs --cluster laptop/cluster.toml ls /
@@ -93,6 +95,7 @@ prints '^file' dfs --cluster laptop/cluster.toml ls /
 
 echo "== A backup from before a full restore needs --discard-newer (at $SECONDS s)"
 dfs safe-mode wait
+refused 1 'predates a full restore' dfs cluster restore early-backups
 refused 1 'predates a full restore' dfs safe-mode leave
 refused 1 'predates a full restore' dfs safe-mode leave --force
 prints 'safe mode is on' dfs safe-mode
