@@ -56,7 +56,8 @@ pub async fn create_multipart_upload(
     let (bucket, names) = (&input.bucket, &key.names);
     let locate = |writer| async move {
         let place = store.locate(&writer, bucket, names).await?;
-        match store.dfs.access(&writer, place.directory_for_file()?, 3).await {
+        let directory = store.directory_for_upload(&writer, &place, &names[names.len() - 1]).await?;
+        match store.dfs.access(&writer, directory, 3).await {
             // A directory that was just pruned is no obstacle: the completion checks the permissions again.
             Err(error) if !is_gone(&error) => Err(error.into()),
             _ => Ok((place, writer)),
@@ -114,7 +115,7 @@ pub async fn abort_multipart_upload(
     request: S3Request<AbortMultipartUploadInput>,
 ) -> Reply<AbortMultipartUploadOutput> {
     let input = request.input;
-    store.end_upload(store.find_upload(caller, &input.bucket, &input.key, &input.upload_id).await?).await?;
+    store.abort_upload(store.find_upload(caller, &input.bucket, &input.key, &input.upload_id).await?).await?;
     Ok(S3Response::new(AbortMultipartUploadOutput::default()))
 }
 

@@ -1,5 +1,8 @@
 //! The grants, versions and ETags of a bucket across restores, copies and the start of versioning.
 
+mod keys;
+mod uploads;
+
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
