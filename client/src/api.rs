@@ -26,6 +26,7 @@ pub(crate) mod listing;
 mod locations;
 pub(crate) mod locks;
 pub(crate) mod losses;
+pub mod marked;
 pub(crate) mod namespace;
 pub mod owners;
 pub(crate) mod paths;

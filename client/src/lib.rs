@@ -169,6 +169,7 @@ pub mod internal {
         abandon_pending, expired_certificate, keep_pending, loss_summary, lost_changes, replay_kept, serve_mount,
         take_sync_error, watch_for_kept,
     };
+    pub use crate::api::marked;
     pub use crate::api::namespace::make_for;
     pub use crate::api::owners;
     pub use crate::api::policy::{free_quota, snapshot_bytes};

@@ -8,7 +8,6 @@ pub use dfs_meta::internal::reserved::{
     S3_ARRIVAL, S3_EXPIRED, S3_HISTORY, S3_RELEASED, S3_TIME, S3_UPDATE_FIELD, S3_UPLOADS, S3_VERSION, S3_VERSIONING,
     is_bucket_xattr, is_secret_xattr, split_version,
 };
-pub use dfs_meta::internal::walk::{UNMARKED_BIT, awaits_mark};
 use dfs_proto::msg::history::present;
 use dfs_proto::{Attr, FileKind, InodeId, trash};
 

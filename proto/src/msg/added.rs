@@ -11,7 +11,7 @@ use crate::extended::Extended;
 use crate::ids::NodeId;
 use crate::msg::gateway::FilePermissions;
 use crate::msg::keys::{KeyInfo, Users};
-use crate::msg::meta::{MetaReply, MetaRequest, Op, RenameMode};
+use crate::msg::meta::{MetaReply, MetaRequest, NewNode, Op, RenameMode};
 use crate::msg::quotas::{QuotaReply, QuotaRequest};
 use crate::msg::watches::{PartialQuery, PartialReply};
 
@@ -230,7 +230,15 @@ pub enum Qualifier {
     /// For a `MakeMasked`: the new inode gets this number, if `from`, an expired session of the same key, had reserved it and
     /// has not used it.
     Numbered { from: crate::SessionId, inode: crate::InodeId },
+    /// For the exclusive `MakeMasked` of a directory: the same command creates the path `below` in it, and gives each new
+    /// directory the `user` attribute `name`.
+    Marked { below: Vec<crate::Name>, name: crate::XattrName, value: crate::XattrValue },
+    /// For an `Rmdir`: it fails with `NotEmpty` if the directory's attribute `name` begins with `prefix`.
+    UnlessMarked { name: crate::XattrName, prefix: crate::XattrValue },
 }
+
+/// The directories that one [`Qualifier::Marked`] creates.
+pub const MARKED_DIRECTORIES_MAX: usize = 64;
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum Tracking {
@@ -266,6 +274,14 @@ impl Qualifier {
             Qualifier::Leased => matches!(op, Op::BeginJournal { .. }),
             Qualifier::Reclaim { .. } => matches!(op, Op::Lock { .. }),
             Qualifier::Numbered { .. } => matches!(op, Op::MakeMasked { .. }),
+            Qualifier::Marked { below, name, .. } => {
+                matches!(
+                    op,
+                    Op::MakeMasked { node: NewNode::Directory, exclusive: true, open: None, private: false, .. }
+                ) && below.len() < MARKED_DIRECTORIES_MAX
+                    && name.as_bytes().starts_with(b"user.")
+            }
+            Qualifier::UnlessMarked { .. } => matches!(op, Op::Rmdir { .. }),
             Qualifier::InheritLocks { .. } => matches!(op, Op::Release { inodes } if inodes.is_empty()),
         }
     }

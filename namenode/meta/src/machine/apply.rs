@@ -10,9 +10,9 @@ use crate::machine::domain::{self, Check};
 use crate::machine::ops::make::Make;
 use crate::machine::ops::rename::Rename;
 use crate::machine::ops::{
-    allocate, clone, commit, compact, concat, datanode, fallocate, genesis, journal, keys, lease, link, lock, namenode,
-    note_reads, open, passed, publish, reclaim, recover, release, remove_tree, replica, reserve, revoke, rmdir,
-    rotation, sequence, session, set_attr, share, snapshot, trash, unlink, write_off, xattr,
+    allocate, clone, commit, compact, concat, datanode, fallocate, genesis, journal, keys, lease, link, lock, marked,
+    namenode, note_reads, open, passed, publish, reclaim, recover, release, remove_tree, replica, reserve, revoke,
+    rmdir, rotation, sequence, session, set_attr, share, snapshot, trash, unlink, write_off, xattr,
 };
 use crate::machine::private::{self, Touched};
 use crate::machine::scope::Guard;
@@ -129,12 +129,20 @@ fn once<'v>(
 }
 
 /// `perform`, unless the key forbids it or another session has one of the directories that it touches for itself.
-fn operate(tx: &mut Tx<'_>, client: &Client<'_>, op: &Op, placement: &[Vec<NodeId>]) -> Result<OpReply, Failure> {
+pub(crate) fn operate(
+    tx: &mut Tx<'_>,
+    client: &Client<'_>,
+    op: &Op,
+    placement: &[Vec<NodeId>],
+) -> Result<OpReply, Failure> {
     if let Some(qualifier) = client.qualifier {
         added::require_rules(tx)?;
         if !qualifier.applies_to(op) {
             return Err(refuse(ErrorKind::Malformed, "the qualifier does not apply to this operation"));
         }
+    }
+    if let Some(Qualifier::Marked { below, name, value }) = client.qualifier {
+        return marked::make(tx, client, op, below, (name, value));
     }
     let touched = Touched::by_op(op);
     snapshot::require_present(tx, op, &touched)?;

@@ -73,6 +73,8 @@ pub(crate) fn admit(
             | Qualifier::InheritLocks { .. }
             | Qualifier::Reclaim { .. }
             | Qualifier::Numbered { .. }
+            | Qualifier::Marked { .. }
+            | Qualifier::UnlessMarked { .. }
             | Qualifier::TrackConflicts(_)
             | Qualifier::Leased,
         ) => {}

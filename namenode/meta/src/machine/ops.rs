@@ -20,6 +20,7 @@ pub(crate) mod link;
 pub(crate) mod lock;
 pub(crate) mod make;
 pub(crate) mod make_delegated;
+pub(crate) mod marked;
 pub(crate) mod namenode;
 pub(crate) mod note_reads;
 pub(crate) mod open;

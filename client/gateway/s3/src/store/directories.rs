@@ -3,9 +3,8 @@
 //! An empty directory without a mark is an object. So a directory has its mark from its creation, or gets it before the
 //! gateway removes an entry, and a gateway can stop after any step without leaving a key.
 
-use dfs_client::internal::files::reserved::{UNMARKED_BIT, awaits_mark};
-use dfs_client::{Attr, Caller, ErrorKind, FileKind, InodeId, Name, Result, SetAttr, XattrMode, XattrValue};
-use futures::future::join_all;
+use dfs_client::internal::marked;
+use dfs_client::{Attr, Caller, ErrorKind, FileKind, InodeId, Name, Result, XattrMode, XattrValue};
 
 use super::permissions::Difference;
 use super::{Place, Store, UMASK};
@@ -29,11 +28,11 @@ enum Listed {
 }
 
 impl Listed {
-    fn of(directory: &Attr, xattr: Option<&XattrValue>) -> Listed {
+    fn of(xattr: Option<&XattrValue>) -> Listed {
         match xattr {
             Some(value) if value.as_bytes().starts_with(RECORD_START) => Listed::Always,
-            None if !awaits_mark(directory) => Listed::WhileEmpty,
-            _ => Listed::Never,
+            Some(_) => Listed::Never,
+            None => Listed::WhileEmpty,
         }
     }
 }
@@ -53,7 +52,7 @@ impl Store {
         }
         let (attr, xattr) = (place.last(), place.xattr.as_ref());
         let exists = place.is_directory()
-            && match Listed::of(attr, xattr) {
+            && match Listed::of(xattr) {
                 Listed::WhileEmpty => self.is_empty(caller, attr.inode).await?,
                 listed => listed == Listed::Always,
             };
@@ -67,34 +66,34 @@ impl Store {
         directories: &mut Vec<InodeId>,
         names: &[Name],
     ) -> Result<InodeId> {
-        let mut created = Vec::new();
-        let made = async {
-            for (depth, name) in names.iter().enumerate().skip(directories.len() - 1) {
-                let (attr, is_new) =
-                    self.ensure_directory(caller, directories[depth], name, 0o777 | UNMARKED_BIT, UMASK).await?;
-                directories.push(attr.inode);
-                created.extend(is_new.then_some(attr.inode));
+        while directories.len() <= names.len() {
+            let (parent, path) = (directories[directories.len() - 1], &names[directories.len() - 1..]);
+            let mark = (&*XATTR, XattrValue::new(IMPLICIT)?);
+            match Box::pin(marked::make_path(&self.dfs, caller, (parent, path), (0o777, UMASK), mark)).await {
+                Ok(directory) if path.len() == 1 => directories.push(directory),
+                Err(error) if error.kind != ErrorKind::Exists => return Err(error),
+                _ => directories.extend(self.directories_on(caller, parent, path).await?),
             }
-            Ok(directories[names.len()])
-        };
-        let made: Result<InodeId> = made.await;
-        // Also after a failure, so that the caller can prune them. The leader puts concurrent changes into one log entry.
-        let marked = join_all(created.into_iter().map(|directory| self.mark_as_implicit(directory))).await;
-        marked.into_iter().collect::<Result<()>>().and(made)
+        }
+        Ok(directories[names.len()])
     }
 
-    /// Replaces the [`UNMARKED_BIT`] of a new directory by the attribute.
-    async fn mark_as_implicit(&self, directory: InodeId) -> Result<()> {
-        let root = &Caller::ROOT;
-        let attr = match self.mark(root, directory, IMPLICIT, XattrMode::Create).await {
-            Err(error) if error.kind == ErrorKind::Exists => self.dfs.getattr(root, directory).await?,
-            marked => marked?,
+    /// The directories of `path` that exist, which are at least one.
+    async fn directories_on(&self, caller: &Caller, parent: InodeId, path: &[Name]) -> Result<Vec<InodeId>> {
+        let found = self.dfs.resolve_from(caller, parent, path, None).await?;
+        let Some(last) = found.found().checked_sub(1) else {
+            return Err(dfs_client::Error::new(ErrorKind::Stale, "the directory was removed"));
         };
-        if attr.mode & UNMARKED_BIT != 0 {
-            let set = SetAttr { mode: Some(attr.mode & !UNMARKED_BIT), ..SetAttr::default() };
-            self.dfs.setattr(root, directory, set, None).await?;
+        if found.last().kind != FileKind::Directory {
+            return Err(dfs_client::Error::new(ErrorKind::NotADirectory, format!("{} is not a directory", path[last])));
         }
-        Ok(())
+        Ok(found.attrs[1..].iter().map(|attr| attr.inode).collect())
+    }
+
+    /// Fails with `NotEmpty` also if a client has meanwhile uploaded the directory as an object.
+    async fn remove_unless_object(&self, caller: &Caller, parent: InodeId, name: &Name) -> Result<()> {
+        let record = (&*XATTR, XattrValue::new(RECORD_START)?);
+        Box::pin(marked::remove_unless(&self.dfs, caller, (parent, name), record)).await
     }
 
     async fn mark(&self, caller: &Caller, directory: InodeId, mark: &[u8], mode: XattrMode) -> Result<Attr> {
@@ -107,9 +106,8 @@ impl Store {
         let marked = async {
             if directory.inode != bucket && self.xattr(directory, &XATTR).await?.is_none() {
                 self.dfs.access(caller, directory.inode, WRITE | SEARCH).await?;
-                let mark = if directory.mode & UNMARKED_BIT == 0 { EMPTIED } else { IMPLICIT };
                 // In a sticky directory, only the owner and root can set attributes.
-                self.mark(&Caller::ROOT, directory.inode, mark, XattrMode::Create).await?;
+                self.mark(&Caller::ROOT, directory.inode, EMPTIED, XattrMode::Create).await?;
             }
             Result::Ok(())
         };
@@ -167,7 +165,7 @@ impl Store {
         match self.difference(&found.attrs[0], found.last()).await? {
             Difference::None => {
                 self.before_removal(caller, bucket, &found.attrs[0]).await?;
-                self.dfs.rmdir(caller, parent, name).await.map(|()| true)
+                self.remove_unless_object(caller, parent, name).await.map(|()| true)
             }
             _ if mark == KEPT => Ok(false),
             _ => self.mark(caller, directory, KEPT, XattrMode::Set).await.map(|_| false),
@@ -194,7 +192,7 @@ impl Store {
             let Some(tree) = self.vacant_tree(caller, place, name).await? else { return Ok(false) };
             for Vacant { parent, name, .. } in tree.iter().rev() {
                 self.before_removal(caller, place.bucket(), parent).await?;
-                self.dfs.rmdir(caller, parent.inode, name).await?;
+                self.remove_unless_object(caller, parent.inode, name).await?;
             }
             Result::Ok(true)
         };
@@ -211,7 +209,7 @@ impl Store {
     async fn vacant_tree(&self, caller: &Caller, place: &Place, name: &Name) -> Result<Option<Vec<Vacant>>> {
         let parent = place.attrs[place.attrs.len() - 2].clone();
         let top = Vacant { parent, name: name.clone(), attr: place.last().clone() };
-        let (mut pending, mut tree) = (vec![(Listed::of(&top.attr, place.xattr.as_ref()), top)], Vec::new());
+        let (mut pending, mut tree) = (vec![(Listed::of(place.xattr.as_ref()), top)], Vec::new());
         while let Some((listed, directory)) = pending.pop() {
             let (mut entries, before) = (self.entries(caller, Some(directory.attr.inode), "", ""), pending.len());
             loop {
@@ -224,7 +222,7 @@ impl Store {
                 if entry.attr.kind != FileKind::Directory || tree.len() + pending.len() >= LEFTOVER_DIRECTORIES_MAX {
                     return Ok(None);
                 }
-                let listed = Listed::of(&entry.attr, entry.xattr.as_ref());
+                let listed = Listed::of(entry.xattr.as_ref());
                 pending.push((listed, Vacant { parent: directory.attr.clone(), name: entry.name, attr: entry.attr }));
             }
             if listed == Listed::Always || (listed == Listed::WhileEmpty && pending.len() == before) {

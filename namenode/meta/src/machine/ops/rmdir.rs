@@ -5,7 +5,7 @@ use dfs_proto::{ErrorKind, FileKind, InodeId, Name};
 
 use crate::machine::apply::Client;
 use crate::machine::history::{schedules, snapshottable, tombstones};
-use crate::machine::ops::{delegate, trash};
+use crate::machine::ops::{delegate, marked, trash};
 use crate::machine::permission::{self, EXECUTE};
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::usage::shifted;
@@ -23,6 +23,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, client: &Client<'_>, parent: InodeId, name:
         return Err(refuse(ErrorKind::NotADirectory, format!("`{name}` is not a directory")));
     }
     require_empty(tx, entry.inode, &victim, name)?;
+    marked::require_unmarked(tx, client, (entry.inode, &victim), name)?;
     snapshottable::require_removable(tx, entry.inode, &victim)?;
     tree::remove(tx, parent, name, &entry, client.now)?;
     tombstones::record(tx, (parent, name), entry.inode)?;

@@ -139,9 +139,7 @@ async fn racing(bed: &Bed, is_versioned: bool) -> Result<()> {
         }
         let mut chosen = KEYS;
         dice.shuffle(&mut chosen);
-        // The upload of a directory is not atomic with the removal of the last object in it.
-        let chosen = if chosen[..3].contains(&"a/d/") { &["a/d/"][..] } else { &chosen[..3] };
-        let requests = Vec::from_iter(chosen.iter().map(|key| {
+        let requests = Vec::from_iter(chosen[..3].iter().map(|key| {
             let is_upload = dice.one_in(if keys.contains_key(*key) { 5 } else { 2 });
             (*key, is_upload.then_some(if key.ends_with('/') { 0 } else { round + 2 }))
         }));
@@ -239,8 +237,7 @@ fn uploads_and_deletes_need_a_fixed_number_of_commits() {
                 counts.push(fewest);
             }
         }
-        let limits = [3, 9, 1, 5, 11, 10];
-        println!("{counts:?}");
+        let limits = [3, 4, 1, 5, 6, 10];
         ensure!(counts.iter().zip(&limits).all(|(count, limit)| count <= limit), "{counts:?} exceeds {limits:?}");
         Ok(())
     });

@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 use dfs_proto::limits::{CONTROL_FRAME_MAX, NAME_MAX, READDIR_PAGE_MAX};
 use dfs_proto::msg::gateway::{NamePage, NamedEntry};
 use dfs_proto::msg::listing::{KEY_MAX, KeyListing, KeyNode, KeyPage};
-use dfs_proto::{Attr, FileKind, InodeId};
+use dfs_proto::{FileKind, InodeId};
 
 /// A page ends when the walk has read this many entries. Few in tests, so that small trees take several pages.
 const ENTRIES_MAX: usize = if cfg!(test) { 5 } else { 16_384 };
@@ -24,15 +24,6 @@ const ITEM_BYTES: usize = 160;
 
 /// The first read within a common prefix. The walk needs a second name to know that a directory's turn has come.
 const PROBED_ENTRIES: u32 = 2;
-
-/// The set-user-ID bit, which has no effect on a directory. The S3 gateway cannot create a directory together with its
-/// attribute, so the directory has this bit until it has the attribute.
-pub const UNMARKED_BIT: u16 = 0o4000;
-
-/// Whether a directory was created with [`UNMARKED_BIT`] and has not changed since. `chmod u+s` is a change.
-pub fn awaits_mark(directory: &Attr) -> bool {
-    directory.mode & UNMARKED_BIT != 0 && directory.ctime == directory.crtime
-}
 
 /// Where the walk reads directories.
 pub trait Directories {
@@ -145,9 +136,9 @@ impl<D: Directories> Walk<'_, D> {
         Ok(None)
     }
 
-    fn is_marked_unlisted(&self, (attr, xattr): &KeyNode) -> bool {
+    fn is_marked_unlisted(&self, (_, xattr): &KeyNode) -> bool {
         match &self.listing.unlisted_mark[..] {
-            [] => xattr.is_some() || awaits_mark(attr),
+            [] => xattr.is_some(),
             mark => xattr.as_ref().is_some_and(|xattr| xattr.as_bytes() == mark),
         }
     }

@@ -1,0 +1,68 @@
+//! Directories that are created together with an extended attribute, and removed only without one.
+
+use dfs_proto::internal::{MARKED_DIRECTORIES_MAX, PREVIOUS_RULES, Qualifier};
+use dfs_proto::msg::meta::{NewNode, Op, OpReply};
+use dfs_proto::{Caller, ErrorKind, InodeId, Name, XattrMode, XattrName, XattrValue};
+
+use crate::api::dfs::Dfs;
+use crate::error::{Error, Result, unexpected_answer};
+
+/// Under earlier rules the leader refuses both qualifiers, and the attribute needs a request of its own.
+const MARKED_RULES: u32 = 9;
+const _: () = assert!(MARKED_RULES > PREVIOUS_RULES);
+
+/// Creates the first directories of `path`, at least one, each with the `user` attribute `mark`. Returns the first one.
+/// It fails with `Exists` if that name is taken.
+pub async fn make_path(
+    dfs: &Dfs,
+    caller: &Caller,
+    (parent, path): (InodeId, &[Name]),
+    (mode, umask): (u16, u16),
+    (name, value): (&XattrName, XattrValue),
+) -> Result<InodeId> {
+    let Some((first, below)) = path[..path.len().min(MARKED_DIRECTORIES_MAX)].split_first() else {
+        return Err(Error::new(ErrorKind::InvalidArgument, "the path is empty"));
+    };
+    let op = Op::MakeMasked {
+        parent,
+        name: first.clone(),
+        node: NewNode::Directory,
+        mode,
+        umask,
+        exclusive: true,
+        open: None,
+        replication: None,
+        private: false,
+    };
+    let made = |reply| match reply {
+        OpReply::Made { attr, .. } => Ok(attr.inode),
+        _ => Err(unexpected_answer("Make")),
+    };
+    let client = &dfs.at(parent).await?.client;
+    let marked = Qualifier::Marked { below: below.to_vec(), name: name.clone(), value: value.clone() };
+    let directory = match client.mutate_qualified(caller, op.clone(), Some(marked)).await {
+        Err(error) if error.kind == ErrorKind::NotSupported => made(client.mutate(caller, op).await?)?,
+        reply => return made(reply?),
+    };
+    match dfs.set_xattr(caller, directory, name, value, XattrMode::Create).await {
+        Err(error) if error.kind != ErrorKind::Exists => Err(error),
+        _ => Ok(directory),
+    }
+}
+
+/// Like [`Dfs::rmdir`], but fails with `NotEmpty` if the directory's attribute begins with `prefix`. It removes no junction.
+pub async fn remove_unless(
+    dfs: &Dfs,
+    caller: &Caller,
+    (parent, name): (InodeId, &Name),
+    (attribute, prefix): (&XattrName, XattrValue),
+) -> Result<()> {
+    let (client, op) = (&dfs.at(parent).await?.client, Op::Rmdir { parent, name: name.clone() });
+    let unless = Qualifier::UnlessMarked { name: attribute.clone(), prefix };
+    match client.mutate_qualified(caller, op.clone(), Some(unless)).await {
+        Err(error) if error.kind == ErrorKind::NotSupported => client.mutate(caller, op).await?,
+        reply => reply?,
+    };
+    client.free_quota(parent, None).await;
+    Ok(())
+}
