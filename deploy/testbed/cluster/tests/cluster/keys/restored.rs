@@ -34,7 +34,7 @@ fn a_restored_datanode_refuses_disabled_keys_without_a_leader() {
         let dir = cluster.dir().join(node);
         fs::remove_dir_all(dir.join("data")).unwrap();
         let config = format!("--{role}={}/{role}.toml", dir.display());
-        admin.run(&["backup", "full", "restore", &repository, name, "-i", &secret, "--keep-node-keys", &config]);
+        admin.run(&["backup", "full", "restore", &repository, name, "-i", &secret, &config]);
     }
     let start_without_leader = || {
         cluster.start("dn1").unwrap();

@@ -124,7 +124,7 @@ name=$(dfs backup full create "$SITE/offsite.toml")
 others=$(sed -n 's/^node = //p' dfs-data/10.0.0.[134]/dn*/datanode.toml | paste -sd,)
 crash nn{1..3} dn{1..4}
 on 2 rm -r nn2/data dn2/data
-for node in '--keep-node-keys --namenode nn2/namenode.toml' '--datanode dn2/datanode.toml'; do
+for node in '--namenode nn2/namenode.toml' '--datanode dn2/datanode.toml'; do
     on 2 "dfs backup full restore $SITE/offsite.toml $name -i $SITE/backup.key --without $others $node"
 done
 on 2 'grep -rq MARKED-CONTENT dn2/data/volume1/encrypted && test -d nn2/data/encrypted/state'

@@ -8,7 +8,7 @@ PATH=/run/program:$PATH
 full() { dfs backup full "$1" offsite.toml "${@:2}"; }
 pieces() { find offsite/data -name '*-full-*' ! -name '*#*' | sort; }
 has_pieces() { [ -n "$(pieces)" ]; }
-restore_namenode() { full restore "$name" -i key --keep-node-keys --namenode dfs-data/nn1/namenode.toml "$@"; }
+restore_namenode() { full restore "$name" -i key --namenode dfs-data/nn1/namenode.toml "$@"; }
 restore_datanode() { full restore "$name" -i key --datanode "dfs-data/$1/datanode.toml" "${@:2}"; }
 
 dfs -q up --namenodes 1 --datanodes 3 --replication 2 --mount mnt

@@ -5,7 +5,7 @@ PATH=/run/program:$PATH
 
 full() { dfs backup full "$1" offsite.toml "${@:2}"; }
 put() { echo "$2" | dfs -q put - "$1"; }
-restore() { full restore "$name" -i key --keep-node-keys "--$1" "dfs-data/$2/$1.toml" "${@:3}"; }
+restore() { full restore "$name" -i key "--$1" "dfs-data/$2/$1.toml" "${@:3}"; }
 # The holder keeps its key when the site is lost, and can also address group 2 directly.
 new_key() {
     dfs -q cluster key "$@" >/dev/null

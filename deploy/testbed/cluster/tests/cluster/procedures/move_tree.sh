@@ -114,7 +114,7 @@ full create
 name=$(full list | awk 'END { print $1 }')
 dfs -q down
 rm -r dfs-data/{nn1,nn1-g1,dn1}/data
-for node in nn1 nn1-g1; do full restore "$name" -i key --keep-node-keys --namenode dfs-data/$node/namenode.toml; done
+for node in nn1 nn1-g1; do full restore "$name" -i key --namenode dfs-data/$node/namenode.toml; done
 full restore "$name" -i key --datanode dfs-data/dn1/datanode.toml
 # The gateway needs its key.
 refused 1 'only the nodes' dfs up

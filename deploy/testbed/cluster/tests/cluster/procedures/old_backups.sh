@@ -7,7 +7,7 @@ PATH=/run/program:$PATH
 
 restore() { dfs backup full restore offsite.toml "$name" -i key "$@"; }
 as_client() { dfs --cluster dfs-data/m1/cluster.toml "$@"; }
-first=(--keep-node-keys --namenode dfs-data/nn1/namenode.toml)
+first=(--namenode dfs-data/nn1/namenode.toml)
 
 for fixture in "$CHECKOUT"/deploy/testbed/fixtures/full-backup-*.tar.gz; do
     cd "$(mktemp -d -p "$SITE")"
@@ -32,7 +32,7 @@ for fixture in "$CHECKOUT"/deploy/testbed/fixtures/full-backup-*.tar.gz; do
         dfs backup full extract offsite.toml -i key /junction/file extracted
         grep -qx 'in group 1' extracted
         prints 'several metadata groups' restore "${first[@]}" --no-finalize
-        for config in dfs-data/nn*/namenode.toml; do restore --keep-node-keys --namenode "$config"; done
+        for config in dfs-data/nn*/namenode.toml; do restore --namenode "$config"; done
         ;;
     esac
     prints 'only the nodes' dfs up

@@ -10,7 +10,7 @@ faked=(env "LD_PRELOAD=$1" DONT_FAKE_MONOTONIC=1 FAKETIME_DONT_FAKE_MONOTONIC=1)
 restore_full() {
     dfs -q down
     rm -r dfs-data/{nn1,dn1}/data
-    "$@" dfs backup full restore offsite.toml "$name" -i key --keep-node-keys --namenode dfs-data/nn1/namenode.toml
+    "$@" dfs backup full restore offsite.toml "$name" -i key --namenode dfs-data/nn1/namenode.toml
     full restore "$name" -i key --datanode dfs-data/dn1/datanode.toml
     dfs -q up
     dfs safe-mode wait

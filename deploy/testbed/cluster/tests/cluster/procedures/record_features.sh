@@ -16,7 +16,7 @@ backup=$(dfs backup full create offsite.toml)
 dfs -q down
 rm -r dfs-data/[nd]n*/data
 for config in dfs-data/dn*/datanode.toml; do dfs backup full restore offsite.toml "$backup" -i key --datanode "$config"; done
-for config in dfs-data/nn*/namenode.toml; do dfs backup full restore offsite.toml "$backup" -i key --keep-node-keys --namenode "$config"; done
+for config in dfs-data/nn*/namenode.toml; do dfs backup full restore offsite.toml "$backup" -i key --namenode "$config"; done
 prints 'only the nodes' start_cluster
 dfs safe-mode wait
 dfs cluster confirm gw1 confirmed

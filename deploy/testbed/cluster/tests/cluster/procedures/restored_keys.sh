@@ -44,10 +44,10 @@ crash nn1 dn1 dn2
 home=$SITE/machines/10.0.0.1/lib/dfs
 rm -r "$home"/{nn1,dn1}/data
 dn2=$(sed -n 's/^node = //p' dfs-data/10.0.0.2/dn2/datanode.toml)
-# It would enable the revoked key of dn2 again.
-refused 2 'use .dfs cluster restore' full restore "$name" -i key --namenode "$home/nn1/namenode.toml"
+refused 1 'use .dfs cluster restore' script -qec \
+    "dfs backup full restore offsite.toml $name -i key --namenode $home/nn1/namenode.toml" /dev/null <<<n
 test ! -e "$home/nn1/data"
-full restore "$name" -i key --without "$dn2" --keep-node-keys --namenode "$home/nn1/namenode.toml"
+full restore "$name" -i key --without "$dn2" --namenode "$home/nn1/namenode.toml"
 full restore "$name" -i key --without "$dn2" --datanode "$home/dn1/datanode.toml"
 ssh 10.0.0.1 systemctl start dfs-nn1 dfs-dn1
 dfs safe-mode wait

@@ -21,8 +21,7 @@ use crate::{role, service, units};
 #[derive(clap::Args, Debug)]
 #[command(
     override_usage = "dfs backup full restore -i <FILE> --datanode <FILE> <REPO> <NAME>\n       \
-                      dfs backup full restore -i <FILE> --namenode <FILE> --keep-node-keys\n           \
-                      <REPO> <NAME>",
+                      dfs backup full restore -i <FILE> --namenode <FILE> <REPO> <NAME>",
     after_help = "Run this on the node's machine, with the same NAME and --without for all nodes. \
                   After an interruption, run it again."
 )]
@@ -42,9 +41,6 @@ pub struct Args {
     /// Make this namenode the only one, and retire the other namenodes of the backup
     #[arg(long)]
     alone: bool,
-    /// Confirm that no key of the backup's namenodes or of a restored datanode was revoked or stolen; a namenode needs this
-    #[arg(long)]
-    keep_node_keys: bool,
     /// The administrator's key that stays enabled and confirms the others; the default is that of pki/admin.pem
     #[arg(long, value_name = "ID", default_value_t = ADMIN_ID.0)]
     admin_key: u64,
@@ -78,13 +74,20 @@ pub fn warn_of_keys(context: &Context, enabled: Option<NodeId>) {
     });
 }
 
-pub async fn run(context: &Context, args: Args) -> Result {
-    // No record of the revocations since the backup survives, and this command cannot certify new keys.
-    if args.namenode.is_some() && !args.keep_node_keys {
-        return Err(Failure::usage("a restore by hand keeps the nodes' keys, even those revoked after the backup").hint(
-            "use `dfs cluster restore`, which replaces them; if no node's key was revoked or stolen, pass --keep-node-keys",
-        ));
+/// No record of the revocations since the backup survives, and a restore by hand cannot certify new keys. The command is
+/// released, so it refuses only if a person can answer.
+async fn confirm_saved_keys(context: &Context) -> Result {
+    context.out.warning(
+        "the restored nodes keep their saved keys, even those revoked after the backup; if one was revoked or stolen, use \
+         `dfs cluster restore`, which replaces them",
+    );
+    if context.out.is_interactive() && !context.out.confirm("Keep the saved keys?").await {
+        return Err(Failure::failed("cancelled; nothing was restored"));
     }
+    Ok(())
+}
+
+pub async fn run(context: &Context, args: Args) -> Result {
     let (identity, repository) =
         (super::load_identity(&args.secret.identity)?, args.repo.open(context, args.limit.bwlimit).await?);
     let manifest = repository.manifest(Some(&args.name)).await?;
@@ -118,6 +121,7 @@ impl Restore {
     }
 
     async fn namenode(&self, context: &Context, path: &Path, alone: bool) -> Result {
+        confirm_saved_keys(context).await?;
         let (name, Restored { others, keys, .. }) = self.fill_namenode(context, path, alone).await?;
         let has_disabled_keys = keys != KeyState::Unchanged;
         super::warn_of_gaps(context, &self.manifest);
