@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use dfs_proto::internal::groups::{GROUPS_MAX, GroupId};
-use dfs_proto::internal::{AddedReply, AddedRequest, Call};
+use dfs_proto::internal::{AddedReply, AddedRequest, Call, refusals};
 use dfs_proto::{ChunkId, ErrorKind, PeerIdentity, Role, WireError, codec};
 use dfs_rpc::{Pool, RpcError, Target, call};
 use parking_lot::Mutex;
@@ -100,7 +100,7 @@ async fn ask(pool: &Pool, leader: Option<Target>, request: &AddedRequest) -> Opt
 /// For the kinds of read that no order needs.
 pub fn require_client(peer: &PeerIdentity) -> Result<(), WireError> {
     match peer.role {
-        Role::Datanode => Err(WireError::new(ErrorKind::Forbidden, "a datanode certificate does not allow this read")),
+        Role::Datanode => Err(refusals::wrong_role(peer.role, "this read")),
         _ => Ok(()),
     }
 }

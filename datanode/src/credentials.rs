@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use dfs_proto::internal::groups::GroupId;
-use dfs_proto::internal::{AddedReply, AddedRequest, Call};
+use dfs_proto::internal::{AddedReply, AddedRequest, Call, refusals};
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
-use dfs_proto::{ErrorKind, NodeId, Role, WireError};
+use dfs_proto::{NodeId, Role, WireError};
 use dfs_rpc::internal::revoked_nodes::set_revoked;
 use dfs_rpc::internal::rotation::{apply, check_in};
 use dfs_rpc::{Connection, Pool, RpcError, call};
@@ -53,7 +53,7 @@ impl Revocations {
             return Ok(());
         }
         info!(target: "audit", key = %id, "request refused: the certificate was revoked");
-        Err(WireError::new(ErrorKind::Forbidden, "this certificate was revoked"))
+        Err(refusals::revoked_key("this"))
     }
 
     /// Revocation is permanent, so the list only grows, whichever leader sends it.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_proto::internal::groups::{GROUPS_MAX, GroupId};
+use dfs_proto::internal::refusals;
 use dfs_proto::msg::meta::ReplicaAt;
 use dfs_proto::{
     Access, Capability, CapabilityKey, ChunkId, ErrorKind, NodeId, PeerIdentity, Plane, Refusal, Role, Timestamp,
@@ -180,7 +181,7 @@ impl Node {
         access: Access,
     ) -> Result<(), WireError> {
         if peer.role == Role::Namenode {
-            return Err(WireError::new(ErrorKind::Forbidden, "a namenode certificate does not allow data requests"));
+            return Err(refusals::wrong_role(peer.role, "data requests"));
         }
         self.revocations.check(peer.id)?;
         // Another datanode may forward the append of a revoked client.

@@ -58,7 +58,7 @@ use std::time::Duration;
 use dfs_meta::internal::Effects;
 use dfs_meta::rows;
 use dfs_proto::internal::watches::{Coverage, PartialReply};
-use dfs_proto::internal::{Added, AddedRequest, AnyRequest, Extended, Qualified, Qualifier};
+use dfs_proto::internal::{Added, AddedRequest, AnyRequest, Extended, Qualified, Qualifier, refusals};
 use dfs_proto::msg::admin::AdminRequest;
 use dfs_proto::msg::backup::BackupRequest;
 use dfs_proto::msg::console::ConsoleRequest;
@@ -372,7 +372,7 @@ fn check_certificate(
     about: impl FnOnce() -> (&'static str, Option<u64>, Option<u64>),
 ) -> Result<(), WireError> {
     if peer.cluster != namenode.cluster {
-        return Err(WireError::new(ErrorKind::Forbidden, "the certificate belongs to another cluster"));
+        return Err(refusals::other_cluster());
     }
     if !is_permitted {
         let (kind, session, inode) = about();
@@ -380,18 +380,17 @@ fn check_certificate(
             target: "audit", peer = %peer, kind, session, inode,
             "request refused: the certificate's role does not allow it"
         );
-        let role = peer.role.as_str();
-        return Err(WireError::new(ErrorKind::Forbidden, format!("a {role} certificate does not allow this request")));
+        return Err(refusals::wrong_role(peer.role, "this request"));
     }
     let is_user = matches!(peer.role, Role::Client | Role::Admin);
     if !needs_session && is_user && namenode.read(rows::revoked)?.binary_search(&peer.id).is_ok() {
-        return Err(WireError::new(ErrorKind::Forbidden, "this client certificate was revoked"));
+        return Err(refusals::revoked_key("this client"));
     }
     if !needs_session && is_user {
         confirmation::require(namenode, peer.id)?;
     }
     if !is_user && namenode.is_revoked_node(peer.id) {
-        return Err(WireError::new(ErrorKind::Forbidden, "this node's certificate was revoked"));
+        return Err(refusals::revoked_key("this node's"));
     }
     Ok(())
 }

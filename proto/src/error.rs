@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 /// A kind exists only where the caller would act differently. It alone picks the errno at a mount and
-/// the exit code at the command line; nobody matches on the message.
+/// the exit code at the command line. The few refusals that callers recognise by their message are in `refusals.rs`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, Debug)]
 pub enum ErrorKind {
     // Answers about the namespace, each one errno.

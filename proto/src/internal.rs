@@ -52,6 +52,10 @@ pub mod rates {
     pub use crate::msg::rates::*;
 }
 
+pub mod refusals {
+    pub use crate::refusals::*;
+}
+
 pub mod session_journal {
     pub use crate::msg::session_journal::*;
 }

@@ -6,6 +6,7 @@ use std::io;
 use std::path::Path;
 
 use dfs_proto::ErrorKind;
+use dfs_proto::internal::refusals::Reason;
 use serde_json::json;
 
 use crate::text;
@@ -262,7 +263,7 @@ impl Failure {
 
     /// Whether the path is in a tree that has just moved to another metadata group.
     pub fn has_moved(&self) -> bool {
-        self.wire == Some(ErrorKind::Stale) && self.message.ends_with(dfs_proto::internal::migration::MOVED)
+        self.wire.and_then(|kind| Reason::of(kind, &self.message)) == Some(Reason::Moved)
     }
 
     pub fn causes(&self) -> impl Iterator<Item = &str> {
@@ -319,14 +320,14 @@ fn hint_for(kind: ErrorKind, message: &str) -> Option<String> {
             "check `dfs status`, and the UDP ports with `dfs doctor`; then try again"
         }
         ErrorKind::Corrupt => "`dfs fsck --files` lists the damaged files",
-        ErrorKind::Forbidden if message.contains("revoked") => {
-            "ask an administrator for a new key: `dfs cluster key NAME`"
-        }
-        ErrorKind::Forbidden if message.contains("expired at") => {
-            "ask an administrator to run `dfs cluster renew`, with the key's name if it was created with --expires"
-        }
-        ErrorKind::Forbidden if message.contains("has disabled this key") => return None,
-        ErrorKind::Forbidden => "this needs an administrator's key: pass its cluster file with `--cluster FILE`",
+        ErrorKind::Forbidden => match Reason::of(kind, message) {
+            Some(Reason::RevokedKey) => "ask an administrator for a new key: `dfs cluster key NAME`",
+            Some(Reason::ExpiredKey) => {
+                "ask an administrator to run `dfs cluster renew`, with the key's name if it was created with --expires"
+            }
+            Some(Reason::DisabledKey) => return None,
+            _ => "this needs an administrator's key: pass its cluster file with `--cluster FILE`",
+        },
         ErrorKind::NoSpace => "`dfs status` shows which disks are full, and `dfs df -h` the free space",
         ErrorKind::QuotaExceeded => {
             "`dfs quota get DIR` shows the limits and the usage; for a user or group, use `dfs quota report DIR`"
@@ -443,7 +444,7 @@ mod tests {
 
     #[test]
     fn a_revoked_key_gets_its_own_hint() {
-        assert!(Failure::of(ErrorKind::Forbidden, "this key was revoked").render(false).contains("a new key"));
+        assert!(Failure::of(ErrorKind::Forbidden, "this certificate was revoked").render(false).contains("a new key"));
     }
 
     #[test]

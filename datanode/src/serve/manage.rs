@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dfs_proto::internal::refusals;
 use dfs_proto::limits::{PATH_MAX, SHARD_PAGE_MAX};
 use dfs_proto::msg::data::{Manage, ManageReply};
 use dfs_proto::msg::keys::is_restricted;
@@ -29,7 +30,7 @@ async fn answer(node: &Arc<Node>, connection: &Connection, request: Manage) -> R
     let peer = connection.peer();
     node.revocations.check(peer.id)?;
     if is_restricted(peer.id) {
-        return Err(WireError::new(ErrorKind::Forbidden, "a restricted key does not allow this request"));
+        return Err(refusals::restricted_key());
     }
     let (allowed, path) = match &request {
         Manage::AddVolume { path }
@@ -43,8 +44,7 @@ async fn answer(node: &Arc<Node>, connection: &Connection, request: Manage) -> R
         }
     };
     if !allowed {
-        let role = peer.role.as_str();
-        return Err(WireError::new(ErrorKind::Forbidden, format!("a {role} certificate does not allow this request")));
+        return Err(refusals::wrong_role(peer.role, "this request"));
     }
     if !matches!(request, Manage::Replicas { .. } | Manage::Probe { .. } | Manage::Encryption) {
         Box::pin(crate::confirmation::require(node, peer.id)).await?;

@@ -13,6 +13,7 @@ use dfs_proto::internal::owners::OwnerRequest;
 use dfs_proto::internal::protection::ProtectionRequest;
 use dfs_proto::internal::rates::RateRequest;
 use dfs_proto::internal::reachability::PathRequest;
+use dfs_proto::internal::refusals;
 use dfs_proto::internal::{AddedReply, AddedRequest, Call, QuotaRequest};
 use dfs_proto::msg::keys::is_restricted;
 use dfs_proto::{ErrorKind, Role, SessionId, WireError};
@@ -314,7 +315,7 @@ async fn admit(
     let logged = || (about.name, about.session.map(|session| session.0), None);
     check_certificate(namenode, peer, about.roles.contains(&peer.role), about.session.is_some(), logged)?;
     if is_restricted(peer.id) && !about.allows_restricted_keys {
-        return Err(keys::refusal());
+        return Err(refusals::restricted_key());
     }
     upgrade::admit_added(namenode, connection, request)?;
     let checks_reach = match request {

@@ -8,11 +8,12 @@ use dfs_meta::internal::transactions::Decision;
 use dfs_meta::{Fault, View};
 use dfs_proto::internal::groups::GroupId;
 use dfs_proto::internal::junctions::{JunctionId, JunctionReply, JunctionRequest};
+use dfs_proto::internal::refusals;
 use dfs_proto::{Caller, ErrorKind, NodeId, Role, WireError};
 use tracing::info;
 
 use super::transactions::{self, Participant, Step, StepReply, Transaction, instant, participant};
-use super::{client, delegations, groups, keys, policy, safe_mode};
+use super::{client, delegations, groups, policy, safe_mode};
 use crate::leader::Recall;
 use crate::namenode::Namenode;
 
@@ -54,7 +55,7 @@ pub async fn answer(
             let caller = namenode.read(|view| Ok(mapped_caller(view, key, scope.users, &caller)?.into_owned()))?;
             change(namenode, key, caller, Action::Remove, |_| Ok(junction)).await.map(|_| JunctionReply::Done)
         }
-        _ if scope.is_confined() => Err(keys::refusal()),
+        _ if scope.is_confined() => Err(refusals::restricted_key()),
         JunctionRequest::Add { caller, parent, name, group, mode, umask, mark } => {
             let (group, now) = (GroupId::new(group.into()).unwrap_or_default(), namenode.consensus.now());
             let action = Action::Add { parent, name, mode, umask, mark };

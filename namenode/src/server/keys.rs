@@ -7,6 +7,7 @@ use dfs_meta::chunk_keys::ChunkKeys;
 use dfs_meta::internal::access::{Access, AccessCommand, key_groups};
 use dfs_meta::internal::secrets::nodes_among;
 use dfs_meta::{Body, rows, scope};
+use dfs_proto::internal::refusals;
 use dfs_proto::limits::{CLIENTS_MAX, REVOKED_KEYS_MAX};
 use dfs_proto::msg::admin::AdminRequest;
 use dfs_proto::msg::backup::BackupRequest;
@@ -136,12 +137,8 @@ pub fn check_restricted(namenode: &Namenode, key: NodeId, request: &MetaRequest)
             lease::require(namenode, key, Access::Any)?;
             namenode.read(|view| scope::check_inode(view, key, inode))?
         }
-        Rule::Refused => Err(refusal()),
+        Rule::Refused => Err(refusals::restricted_key()),
     }
-}
-
-pub fn refusal() -> WireError {
-    WireError::new(ErrorKind::Forbidden, "a restricted key does not allow this request")
 }
 
 /// Which roles may send a request about keys.
@@ -222,7 +219,7 @@ pub async fn supplementary_groups(
     key: NodeId,
 ) -> Result<Option<Vec<u32>>, WireError> {
     if is_restricted(sender) && sender != key {
-        return Err(refusal());
+        return Err(refusals::restricted_key());
     }
     namenode.leading()?;
     namenode.read_barrier().await?;

@@ -6,11 +6,11 @@ use dfs_meta::backup::{self, BackupCommand, Finding};
 use dfs_meta::internal::{Effects, restore_counter};
 use dfs_meta::rows::{self, ChunkRow};
 use dfs_meta::{Body, reconcile};
-use dfs_proto::internal::{AddedReply, KnownBackup};
+use dfs_proto::internal::{AddedReply, KnownBackup, refusals};
 use dfs_proto::msg::backup::{FULL_BACKUP_MARK, SafeMode};
 use dfs_proto::msg::meta::{Op, Query};
 use dfs_proto::msg::node::ReplicaReport;
-use dfs_proto::{ChunkId, ErrorKind, NodeId, WireError};
+use dfs_proto::{ChunkId, NodeId, WireError};
 use futures::{StreamExt, TryStreamExt};
 use tracing::warn;
 
@@ -104,12 +104,7 @@ pub async fn remove_incomplete_backups(namenode: &Arc<Namenode>) -> Result<(), W
 }
 
 pub fn require_off(namenode: &Namenode) -> Result<(), WireError> {
-    if namenode.in_safe_mode() {
-        let text =
-            "the cluster is read-only, because it is in safe mode after a restore or recovery; see `dfs safe-mode`";
-        return Err(WireError::new(ErrorKind::ReadOnly, text));
-    }
-    Ok(())
+    if namenode.in_safe_mode() { Err(refusals::safe_mode()) } else { Ok(()) }
 }
 
 /// Refuses, in safe mode, every operation that a reader does not need.

@@ -5,6 +5,7 @@ pub(crate) mod updates;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use dfs_proto::internal::refusals;
 use dfs_proto::release::Release;
 use dfs_proto::{PeerIdentity, Plane, Timestamp};
 use rustls::CipherSuite;
@@ -44,8 +45,7 @@ pub struct Tls {
 
 fn expiry_message(own: &Own) -> Option<String> {
     let expired = own.validity().expires.filter(|expires| certificate::has_passed(Some(*expires)))?;
-    let (path, date) = (own.path.display(), certificate::date(expired));
-    Some(format!("the certificate {path} expired at {date}; replace the file after `dfs cluster renew`"))
+    Some(refusals::expired_key(own.path.display(), &certificate::date(expired)).message)
 }
 
 /// The reason to give if the certificate has expired, and its file has no successor.

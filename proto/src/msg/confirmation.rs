@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ErrorKind, NodeId, WireError};
+use crate::{NodeId, WireError, refusals};
 
 /// The list is one row, and one item of the groups' shared state.
 pub const CONFIRMED_KEYS_MAX: usize = 16_384;
@@ -71,14 +71,7 @@ impl ConfirmedKeys {
     }
 
     pub fn require(&self, key: NodeId) -> Result<(), WireError> {
-        if self.contains(key) {
-            return Ok(());
-        }
-        let remedy = format!("an administrator can enable it with `dfs cluster confirm {key}`");
-        Err(WireError::new(
-            ErrorKind::Forbidden,
-            format!("the restore of a full backup has disabled this key; {remedy}"),
-        ))
+        if self.contains(key) { Ok(()) } else { Err(refusals::disabled_key(key)) }
     }
 
     /// Adds the clients of a confirmation, and takes the cutoffs of the nodes that it names.

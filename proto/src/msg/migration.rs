@@ -5,9 +5,6 @@ use serde::{Deserialize, Serialize};
 use crate::msg::junctions::JunctionId;
 use crate::{InodeId, Name, NodeId, SessionId, SnapshotId};
 
-/// The message of the `Stale` error for an inode whose path now leads to its copy.
-pub const MOVED: &str = "the tree has moved to another metadata group; open the path again";
-
 /// The inodes in one `MigrationRequest::Examine`, and the directories in one `RecordCopies` or `FindCopies`.
 pub const EXAMINED_MAX: usize = 1024;
 

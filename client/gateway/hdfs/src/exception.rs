@@ -3,7 +3,7 @@
 use std::fmt::Display;
 
 use dfs_client::internal::migration::has_moved;
-use dfs_client::proto::msg::policy::FILE_QUOTA_EXCEEDED;
+use dfs_client::proto::internal::refusals::Reason;
 use dfs_client::{Error, ErrorKind};
 
 pub type Result<T> = std::result::Result<T, Exception>;
@@ -103,6 +103,7 @@ impl Exception {
 
 impl From<Error> for Exception {
     fn from(error: Error) -> Exception {
+        let reason = Reason::of(error.kind, &error.message);
         let class = match error.kind {
             ErrorKind::NotFound | ErrorKind::Stale if !has_moved(&error) => Class::FileNotFound,
             ErrorKind::AccessDenied | ErrorKind::NotPermitted => Class::AccessControl,
@@ -114,10 +115,10 @@ impl From<Error> for Exception {
             ErrorKind::WouldBlock => Class::AlreadyBeingCreated,
             ErrorKind::NoSpace => Class::NoSpace,
             // The cluster refuses this gateway's key, and may accept another's.
-            ErrorKind::Forbidden if error.message.contains("certificate") => Class::Standby,
-            ErrorKind::ReadOnly if error.message.contains("`dfs safe-mode`") => Class::SafeMode,
+            ErrorKind::Forbidden if reason.is_some_and(Reason::refuses_key) => Class::Standby,
+            ErrorKind::ReadOnly if reason == Some(Reason::SafeMode) => Class::SafeMode,
             ErrorKind::ReadOnly => Class::ReadOnlySnapshot,
-            ErrorKind::QuotaExceeded if error.message.contains(FILE_QUOTA_EXCEEDED) => Class::NameQuota,
+            ErrorKind::QuotaExceeded if reason == Some(Reason::FileQuota) => Class::NameQuota,
             ErrorKind::QuotaExceeded => Class::SpaceQuota,
             ErrorKind::NotSupported => Class::Unsupported,
             ErrorKind::Timeout | ErrorKind::Unavailable | ErrorKind::SessionExpired => Class::Standby,
@@ -144,5 +145,33 @@ impl<T> At<T> for dfs_client::Result<T> {
             ErrorKind::NotFound | ErrorKind::Stale if !has_moved(&error) => Exception::not_found(path),
             _ => error.context(path).into(),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dfs_client::proto::internal::refusals;
+    use dfs_client::proto::{NodeId, Role, WireError};
+
+    use super::*;
+
+    #[test]
+    fn the_reason_of_a_refusal_chooses_its_class() {
+        let table = [
+            (refusals::revoked_key("this client"), Class::Standby),
+            (refusals::disabled_key(NodeId(7)), Class::Standby),
+            (refusals::other_cluster(), Class::Standby),
+            (refusals::wrong_role(Role::Client, "this request"), Class::Standby),
+            (refusals::restricted_key(), Class::Io),
+            (refusals::safe_mode(), Class::SafeMode),
+            (WireError::new(ErrorKind::ReadOnly, "snapshots are read-only"), Class::ReadOnlySnapshot),
+            (refusals::file_quota(3), Class::NameQuota),
+            (WireError::new(ErrorKind::QuotaExceeded, "disk quota exceeded"), Class::SpaceQuota),
+            (refusals::moved(), Class::Io),
+        ];
+        for (refusal, class) in table {
+            let exception = Exception::from(Error::from(refusal).context("/certificate"));
+            assert_eq!(exception.class, class, "{}", exception.message);
+        }
     }
 }

@@ -12,7 +12,8 @@ use std::time::Duration;
 
 use dfs_proto::internal::groups::GroupId;
 use dfs_proto::internal::junctions::JunctionId;
-use dfs_proto::internal::migration::{MOVED, MigrationReply, MigrationRequest, Survey, Switch};
+use dfs_proto::internal::migration::{MigrationReply, MigrationRequest, Survey, Switch};
+use dfs_proto::internal::refusals::Reason;
 use dfs_proto::internal::{AddedReply, AddedRequest};
 use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, Name};
 use tokio::time::{Instant, sleep};
@@ -78,7 +79,7 @@ pub struct Migration<'a> {
 
 /// Whether the path of the inode in a failed request now leads to its copy.
 pub fn has_moved(error: &Error) -> bool {
-    error.kind == ErrorKind::Stale && error.message.ends_with(MOVED)
+    Reason::of(error.kind, &error.message) == Some(Reason::Moved)
 }
 
 /// Whether the name or the inode in a failed request no longer exists. A walk may skip that, but not what has moved.

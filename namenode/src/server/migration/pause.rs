@@ -5,7 +5,7 @@ use std::time::Duration;
 use dfs_meta::internal::migration::admission::{Intent, affected, is_delegated_to, subjects};
 use dfs_meta::internal::migration::{MigrationCommand, Phase, copy_of, migrations, was_moved};
 use dfs_meta::rows;
-use dfs_proto::internal::migration::MOVED;
+use dfs_proto::internal::refusals;
 use dfs_proto::msg::meta::{Answer, Op, Query};
 use dfs_proto::{ErrorKind, InodeId, RequestId, SessionId, WireError};
 use tokio::time::{Instant, sleep};
@@ -32,7 +32,7 @@ pub async fn await_switch(namenode: &Namenode) {
 async fn moved(namenode: &Namenode) -> WireError {
     await_switch(namenode).await;
     Box::pin(namenode.watches.all_settled()).await;
-    WireError::new(ErrorKind::Stale, MOVED)
+    refusals::moved()
 }
 
 pub async fn admit_change(namenode: &Namenode, id: RequestId, op: &Op) -> Result<(), WireError> {
@@ -93,7 +93,7 @@ pub fn admit_answer(namenode: &Namenode, query: &Query, answer: Answer) -> Resul
         && attr.nlink == 0
         && namenode.read(|view| copy_of(view, *inode))?.is_some()
     {
-        return Err(WireError::new(ErrorKind::Stale, MOVED));
+        return Err(refusals::moved());
     }
     Ok(answer)
 }

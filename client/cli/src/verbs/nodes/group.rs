@@ -6,6 +6,7 @@ use dfs_client::internal::groups::{self, group_of};
 use dfs_client::{ClusterConfig, Dfs, Options};
 use dfs_proto::ErrorKind;
 use dfs_proto::internal::groups::{GROUPS_MAX, GroupId};
+use dfs_proto::internal::refusals::Reason;
 use dfs_proto::msg::admin::{Liveness, Status};
 use serde_json::json;
 
@@ -61,10 +62,6 @@ struct Remove {
     yes: bool,
 }
 
-/// A group's refusal has these words if only its trash or its metadata backups keep it in the cluster. They name the flag
-/// that the commands of all releases have.
-const ONLY_LEFTOVERS: &str = "or pass --accept-loss";
-
 /// For a group to elect a leader, and for the datanodes to register with it.
 const DEADLINE: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(200);
@@ -102,9 +99,11 @@ async fn retire(context: &Context, dfs: &Dfs, args: &Remove, junctions: &[Vec<u8
     let group = args.number;
     let Err(error) = groups::remove(dfs, group, false).await else { return Ok(()) };
     match error.kind {
-        ErrorKind::NotEmpty if error.message.contains(ONLY_LEFTOVERS) => {
+        ErrorKind::NotEmpty if Reason::of(error.kind, &error.message) == Some(Reason::OnlyLeftovers) => {
             if !args.purge && !args.accept_loss {
-                return Err(Failure::of(error.kind, error.message.replace(ONLY_LEFTOVERS, "or pass --purge")));
+                // The leader names the flag that the commands of all releases have.
+                let message = error.message.replace(Reason::OnlyLeftovers.words(), "or pass --purge");
+                return Err(Failure::of(error.kind, message));
             }
         }
         ErrorKind::WouldBlock if args.accept_loss => {

@@ -1,7 +1,8 @@
 //! Decides which operations a quota refuses.
 
+use dfs_proto::internal::refusals;
 use dfs_proto::msg::meta::{Op, RenameMode};
-use dfs_proto::msg::policy::{ALLOWANCE_BYTES_MAX, ALLOWANCE_FILES_MAX, FILE_QUOTA_EXCEEDED, Quota, Usage};
+use dfs_proto::msg::policy::{ALLOWANCE_BYTES_MAX, ALLOWANCE_FILES_MAX, Quota, Usage};
 use dfs_proto::{ErrorKind, FileKind, InodeId, SessionId, WireError};
 
 use super::chain;
@@ -58,7 +59,7 @@ pub(crate) fn refusal(quota: Quota, lacks_bytes: bool, snapshot_bytes: u64) -> W
     let message = match (lacks_bytes, snapshot_bytes) {
         (true, 0) => format!("disk quota exceeded: the limit is {bytes} bytes"),
         (true, held) => format!("disk quota exceeded: the limit is {bytes} bytes, and snapshots hold {held}"),
-        (false, _) => format!("{FILE_QUOTA_EXCEEDED}: the limit is {files} files and directories"),
+        (false, _) => return refusals::file_quota(files),
     };
     WireError::new(ErrorKind::QuotaExceeded, message)
 }

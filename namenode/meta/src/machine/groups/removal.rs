@@ -1,6 +1,7 @@
 //! The removal of a metadata group. `consistency/groups.md`, section 18.11.
 
 use dfs_proto::internal::junctions::{JunctionId, TargetState};
+use dfs_proto::internal::refusals;
 use dfs_proto::{ErrorKind, WireError};
 
 use crate::machine::junctions::stubs;
@@ -44,9 +45,10 @@ pub fn may_remove(view: &dyn View, accept_loss: bool) -> Result<Result<(), WireE
     } else if accept_loss {
         return Ok(Ok(()));
     } else if counts.files + counts.symlinks_and_specials > 0 {
-        "it still has files, such as those in its trash; wait until they expire, or pass --accept-loss"
+        let advice = "it still has files, such as those in its trash; wait until they expire";
+        return Ok(Err(refusals::only_leftovers(advice)));
     } else if !rows::backups(view)?.pins.is_empty() {
-        "metadata backups need its data; remove them, or pass --accept-loss"
+        return Ok(Err(refusals::only_leftovers("metadata backups need its data; remove them")));
     } else {
         return Ok(Ok(()));
     };

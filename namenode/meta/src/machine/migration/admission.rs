@@ -1,14 +1,14 @@
 //! What a request may do in a tree that is paused or has moved.
 
-use dfs_proto::internal::migration::MOVED;
+use dfs_proto::internal::refusals;
 use dfs_proto::msg::gateway::LeaseChange;
 use dfs_proto::msg::meta::Op;
-use dfs_proto::{ErrorKind, InodeId, SessionId};
+use dfs_proto::{InodeId, SessionId};
 
 use super::{contains, store};
 use crate::machine::links;
 use crate::machine::private::Touched;
-use crate::machine::tx::{Failure, Tx, refuse};
+use crate::machine::tx::{Failure, Tx};
 use crate::state::rows;
 use crate::state::rows::migration::{Migration, Phase, migrations};
 use crate::state::view::{Fault, View};
@@ -122,7 +122,7 @@ pub(crate) fn admit(tx: &mut Tx<'_>, op: &Op) -> Result<(), Failure> {
         match migration.phase {
             Phase::Draining => {}
             Phase::Sealed(_) => all.retain(|other| *other != migration),
-            Phase::Moved => return Err(refuse(ErrorKind::Stale, MOVED)),
+            Phase::Moved => return Err(refusals::moved().into()),
         }
     }
     Ok(store(tx, all)?)

@@ -13,6 +13,7 @@ use dfs_client::internal::mirror::{Kind, Record};
 use dfs_client::internal::reachability::learn_addresses;
 use dfs_client::{ClusterConfig, Dfs, Options};
 use dfs_fuse::internal::{Feature, Obstacle, trial_mount};
+use dfs_proto::internal::refusals::Reason;
 use dfs_proto::msg::admin::{AdminReply, AdminRequest, Liveness};
 use dfs_proto::msg::data::{DataRequest, Manage, ManageReply};
 use dfs_proto::msg::diagnose::{DiagnoseReply, DiagnoseRequest, Probe, Protection};
@@ -292,7 +293,9 @@ async fn examine(endpoint: &Endpoint, target: Target, disks: bool) -> Contact {
     };
     match measure(&connection, disks).await {
         Ok(measured) => Contact::Measured(measured),
-        Err(RpcError::Refused(error)) if error.to_string().contains("a restricted key") => Contact::Restricted,
+        Err(RpcError::Refused(error)) if Reason::of(error.kind, &error.message) == Some(Reason::RestrictedKey) => {
+            Contact::Restricted
+        }
         Err(error) => Contact::Refused(error.to_string()),
     }
 }
