@@ -12,6 +12,7 @@ use dfs_proto::internal::groups::GroupId;
 use dfs_proto::limits::REPLICATION_MAX;
 use dfs_proto::{ClusterId, ErrorKind, NodeId};
 use dfs_rpc::address::require_resolved;
+use dfs_rpc::internal::small_file;
 use dfs_rpc::{Network, TlsFiles};
 use serde::{Deserialize, Serialize};
 
@@ -158,12 +159,10 @@ impl ClusterConfig {
         toml::to_string(&toml).map_err(|e| Error::new(ErrorKind::Internal, format!("cannot write cluster.toml: {e}")))
     }
 
-    /// Replaces the file atomically, through a temporary file in the same directory.
+    /// Replaces the file atomically and durably, through a temporary file in the same directory.
     pub fn save(&self, path: &Path) -> Result<()> {
         let text = self.to_toml(path.parent().unwrap_or(Path::new("")))?;
-        let temporary = path.with_extension("toml.new");
-        std::fs::write(&temporary, text)
-            .and_then(|()| std::fs::rename(&temporary, path))
+        small_file::replace(path, text, 0o666)
             .map_err(|e| Error::new(ErrorKind::Internal, format!("cannot write {}: {e}", path.display())))
     }
 

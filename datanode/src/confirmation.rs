@@ -46,8 +46,7 @@ impl Confirmations {
 /// Stores the keys that a datanode accepts from its next start until it reaches the leader.
 pub async fn save_confirmed_keys(data_dir: &Path, keys: &ConfirmedKeys) -> io::Result<()> {
     let bytes = codec::encode(&(VERSION, keys)).map_err(|error| io::Error::other(error.to_string()))?;
-    replace_file(&data_dir.join(FILE), bytes).await?;
-    tokio::fs::File::open(data_dir).await?.sync_all().await
+    replace_file(&data_dir.join(FILE), bytes).await
 }
 
 async fn ask(leader: &Connection) -> Option<ConfirmedKeys> {

@@ -12,6 +12,7 @@ use dfs_proto::msg::meta::{MetaReply, MetaRequest};
 use dfs_proto::{NodeId, Role, WireError};
 use dfs_rpc::internal::revoked_nodes::set_revoked;
 use dfs_rpc::internal::rotation::{apply, check_in};
+use dfs_rpc::internal::small_file;
 use dfs_rpc::{Connection, Pool, RpcError, call};
 use parking_lot::RwLock;
 use tokio::sync::Mutex;
@@ -73,10 +74,8 @@ impl Revocations {
 
 /// A crash leaves the old or the new text.
 pub async fn replace_file(path: &Path, text: impl AsRef<[u8]>) -> std::io::Result<()> {
-    let temporary = path.with_extension("new");
-    tokio::fs::write(&temporary, text).await?;
-    tokio::fs::File::open(&temporary).await?.sync_all().await?;
-    tokio::fs::rename(&temporary, path).await
+    let (path, bytes) = (path.to_owned(), text.as_ref().to_vec());
+    tokio::task::spawn_blocking(move || small_file::replace(&path, bytes, 0o666)).await?
 }
 
 /// Sends the list to a new leader, whose rows may come from a backup that is older than some revocations.

@@ -22,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, debug, info_span};
 
 use crate::clock;
+use crate::credentials::replace_file;
 use crate::node::Node;
 use crate::orders::rest;
 use crate::store::{StoreError, Verdict};
@@ -225,9 +226,7 @@ impl Wish {
         // Times of verification are whole seconds: what was verified in this one may have been before the wish.
         let asked_s = now_s + 1;
         self.asked_s.send_replace(asked_s);
-        let temporary = self.path.with_extension("new");
-        tokio::fs::write(&temporary, format!("{wish} {asked_s}\n")).await?;
-        tokio::fs::rename(&temporary, &self.path).await
+        replace_file(&self.path, format!("{wish} {asked_s}\n")).await
     }
 
     fn watch(&self) -> watch::Receiver<u64> {

@@ -1,10 +1,10 @@
 //! Small files that a crash leaves complete or unchanged.
 
-use std::fs::{self, File, Permissions};
-use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
+use std::fs::File;
+use std::io;
 use std::path::Path;
 
+use dfs_rpc::internal::small_file::{self, Owner};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -14,21 +14,7 @@ pub const PRIVATE: u32 = 0o600;
 
 /// Replaces a file, or a symbolic link in its place. Root gives the file to the owner of its directory.
 pub fn write(path: &Path, mode: u32, contents: impl AsRef<[u8]>) -> Result {
-    let temporary = path.with_extension(format!("new-{:08x}", rand::random::<u32>()));
-    let write = || -> io::Result<()> {
-        let dir = File::open(path.with_file_name("."))?;
-        let mut file = File::options().write(true).create_new(true).mode(PRIVATE).open(&temporary)?;
-        let owner = dir.metadata()?;
-        if rustix::process::geteuid().is_root() && owner.uid() != 0 {
-            fchown(&file, Some(owner.uid()), Some(owner.gid()))?;
-        }
-        file.set_permissions(Permissions::from_mode(mode))?;
-        file.write_all(contents.as_ref())?;
-        file.sync_all()?;
-        fs::rename(&temporary, path)?;
-        dir.sync_all()
-    };
-    write().inspect_err(|_| drop(fs::remove_file(&temporary))).map_err(|error| Failure::local(path, &error))
+    small_file::replace_shared(path, contents, mode, Owner::OfDirectory).map_err(|error| Failure::local(path, &error))
 }
 
 /// Makes a new or renamed entry of a directory durable.

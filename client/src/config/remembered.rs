@@ -4,15 +4,16 @@
 //! The file only supplies addresses to try. The certificate of a peer decides whether it is a namenode of the cluster,
 //! so a stale, damaged or foreign file can do no more than waste a connection attempt.
 
-use std::fs::{self, File, Permissions};
-use std::io::{self, Read, Write};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use dfs_proto::internal::groups::GroupId;
 use dfs_proto::limits::NAMENODES_MAX;
 use dfs_proto::{ClusterId, NodeId};
+use dfs_rpc::internal::small_file::{self, Owner};
 use serde::{Deserialize, Serialize, Serializer};
 
 use crate::config::NodeAddr;
@@ -116,16 +117,8 @@ fn cache_directory() -> Option<PathBuf> {
 
 /// Atomic, also when several processes share the key.
 fn replace(path: &Path, text: &str) -> io::Result<()> {
-    let temporary = path.with_extension(format!("new-{:08x}", rand::random::<u32>()));
-    let mut file = File::create_new(&temporary)?;
-    let mut write = || {
-        // A service must be able to read what root wrote while using the service's key.
-        file.set_permissions(Permissions::from_mode(0o644))?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&temporary, path)
-    };
-    write().inspect_err(|_| drop(fs::remove_file(&temporary)))
+    // A service must be able to read what root wrote while using the service's key.
+    small_file::replace_shared(path, text, 0o644, Owner::Writer)
 }
 
 #[cfg(test)]

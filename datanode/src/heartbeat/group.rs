@@ -13,6 +13,7 @@ use dfs_proto::limits::NAMENODES_MAX;
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::group::{GroupReply, GroupRequest, GroupStatus};
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
+use dfs_rpc::internal::small_file;
 use dfs_rpc::{Connection, call};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
@@ -106,9 +107,7 @@ pub async fn update(node: &Node, group: GroupId, change: impl FnOnce(&[NamenodeA
 
 fn keep(path: &Path, namenodes: Vec<NamenodeAddr>) -> anyhow::Result<()> {
     let text = toml::to_string(&Learnt { namenodes })?;
-    let temporary = path.with_extension("new");
-    std::fs::write(&temporary, text)?;
-    Ok(std::fs::rename(&temporary, path)?)
+    Ok(small_file::replace(path, text, 0o666)?)
 }
 
 /// Sends heartbeats to all namenodes until `stop`, and to each one more that says so.

@@ -1,8 +1,7 @@
 //! The metadata groups that share this datanode, and the space that each has promised to its clients.
 //! `namenode/consistency/groups.md`, sections 18.2 and 18.6.
 
-use std::fs::{self, File};
-use std::io::Write;
+use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
@@ -18,6 +17,7 @@ use tracing::warn;
 
 use super::{CALL_DEADLINE, group};
 use crate::config::NamenodeAddr;
+use crate::credentials::replace_file;
 use crate::node::Node;
 
 const FILE: &str = "groups.toml";
@@ -112,8 +112,8 @@ pub(super) async fn forget(node: &Node, removed: GroupId) -> anyhow::Result<()> 
 /// The caller holds `Sharing::saving`.
 async fn store(node: &Node, groups: Vec<GroupEntry>) -> anyhow::Result<()> {
     if groups != *node.sharing.groups.lock() {
-        let (dir, text) = (node.config.data_dir.clone(), toml::to_string(&Saved { groups: groups.clone() })?);
-        tokio::task::spawn_blocking(move || save(&dir, &text)).await??;
+        let text = toml::to_string(&Saved { groups: groups.clone() })?;
+        replace_file(&node.config.data_dir.join(FILE), text).await?;
         *node.sharing.groups.lock() = groups;
     }
     Ok(())
@@ -140,13 +140,4 @@ fn with_listed(known: &[NamenodeAddr], entry: GroupEntry) -> Vec<NamenodeAddr> {
     let listed =
         entry.namenodes.iter().map(|new| NamenodeAddr { id: new.node, name: new.name.clone(), addr: new.addr });
     listed.chain(unlisted.take(NAMENODES_MAX).cloned()).collect()
-}
-
-fn save(dir: &Path, text: &str) -> std::io::Result<()> {
-    let temporary = dir.join(FILE).with_extension("new");
-    let mut file = File::create(&temporary)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(&temporary, dir.join(FILE))?;
-    File::open(dir)?.sync_all()
 }

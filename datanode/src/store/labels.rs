@@ -1,15 +1,16 @@
 //! The storage classes of the volumes. They belong to paths, so a replaced disk keeps its class.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use dfs_proto::class::Class;
 use dfs_proto::msg::placement::VolumeLabel;
+use dfs_rpc::internal::small_file;
 
-use super::volume::{Volume, sync_dir};
+use super::volume::Volume;
 use super::{Store, VolumeError};
 use crate::config::VolumeClasses;
 
@@ -43,13 +44,9 @@ impl Labels {
         let mut stored = self.stored.clone();
         stored.remove(dir);
         stored.extend(class.map(|class| (dir.to_owned(), class)));
-        let new = self.data_dir.join(format!("{NAME}.new"));
-        let mut file = File::create(&new)?;
-        file.write_all(toml::to_string(&stored).map_err(io::Error::other)?.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&new, self.data_dir.join(NAME))?;
+        small_file::replace(&self.data_dir.join(NAME), toml::to_string(&stored).map_err(io::Error::other)?, 0o666)?;
         self.stored = stored;
-        sync_dir(&self.data_dir)
+        Ok(())
     }
 }
 

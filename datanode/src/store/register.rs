@@ -1,10 +1,11 @@
 //! `DATA_DIR/VOLUMES`: which volumes this node ever opened, so that one that is missing is missed.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
+use dfs_rpc::internal::small_file;
 use serde::{Deserialize, Serialize};
 
 const NAME: &str = "VOLUMES";
@@ -139,12 +140,7 @@ impl Register {
     fn save(&mut self) -> io::Result<()> {
         self.version = VERSION;
         let text = toml::to_string(&*self).map_err(io::Error::other)?;
-        let temporary = self.dir.join(format!("{NAME}.new"));
-        let mut file = File::create(&temporary)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&temporary, self.dir.join(NAME))?;
-        File::open(&self.dir)?.sync_all()
+        small_file::replace(&self.dir.join(NAME), text, 0o666)
     }
 }
 

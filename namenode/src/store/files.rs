@@ -1,19 +1,16 @@
 //! Files and folders that survive a power cut: whole, or not there at all.
 
 use std::fs::{self, File};
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
+
+use dfs_rpc::internal::small_file;
 
 use super::{StoreError, io};
 
 /// Writes a small file so that after a crash it has its old or its new content.
 pub fn write_durably(path: &Path, bytes: &[u8]) -> Result<(), StoreError> {
-    let temporary = path.with_extension("new");
-    let mut file = File::create(&temporary).map_err(io(&temporary))?;
-    file.write_all(bytes).and_then(|()| file.sync_all()).map_err(io(&temporary))?;
-    fs::rename(&temporary, path).map_err(io(path))?;
-    sync_dir(path.parent().unwrap_or(Path::new(".")))
+    small_file::replace(path, bytes, 0o666).map_err(io(path))
 }
 
 /// Makes the names in a folder durable.

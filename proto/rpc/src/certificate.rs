@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -19,6 +19,7 @@ use rustls_pki_types::pem::PemObject;
 
 use crate::moment::since_1970;
 use crate::roots::issuer_of;
+use crate::small_file::{self, Owner};
 use crate::tls::identity_of;
 
 /// A certificate that lasts beyond this time, in the year 3871, counts as one without an end.
@@ -156,18 +157,6 @@ fn overwrite(path: &Path, text: &str) -> io::Result<()> {
 /// Replaces a file atomically, and keeps it readable for those who could read it.
 pub(crate) fn rename_over(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let old = fs::metadata(path)?;
-    let temporary = path.with_extension(format!("new-{:08x}", rand::random::<u32>()));
-    let write = || {
-        let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
-        let new = file.metadata()?;
-        let keeps_owner =
-            (new.uid(), new.gid()) == (old.uid(), old.gid()) || fchown(&file, Some(old.uid()), Some(old.gid())).is_ok();
-        // A service may not change owners. Neither a certificate nor a wrapped key is a secret.
-        file.set_permissions(fs::Permissions::from_mode(if keeps_owner { old.mode() } else { old.mode() | 0o444 }))?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        fs::rename(&temporary, path)
-    };
-    write().inspect_err(|_| drop(fs::remove_file(&temporary)))?;
-    path.parent().map_or(Ok(()), |directory| fs::File::open(directory)?.sync_all())
+    // A service may not change owners. Neither a certificate nor a wrapped key is a secret.
+    small_file::replace_shared(path, bytes, old.mode(), Owner::OrPublic { uid: old.uid(), gid: old.gid() })
 }

@@ -8,8 +8,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tracing::warn;
 
-use crate::home::write_durably;
-use crate::{Endpoint, RpcError, Target, call, probe};
+use crate::{Endpoint, RpcError, Target, call, probe, small_file};
 
 /// For a handshake. It delays a node whose earlier address does not respond at all.
 pub const PATIENCE: Duration = Duration::from_secs(1);
@@ -56,7 +55,7 @@ pub async fn ask_at<A: DeserializeOwned>(
 /// Records a refusal in the node's directory, and returns the error with which the node exits. A service manager keeps
 /// restarting the copy, which would otherwise take over with its old data as soon as the original restarts.
 pub fn mark(dir: &Path, refusal: &str) -> String {
-    if let Err(error) = write_durably(dir, MARK, format!("{refusal}\n").as_bytes(), 0o666) {
+    if let Err(error) = small_file::replace(&dir.join(MARK), format!("{refusal}\n"), 0o666) {
         warn!(%error, "cannot record that this node was refused");
     }
     explain(dir, refusal)

@@ -19,8 +19,8 @@ use tracing::info;
 use self::command::{OUTPUT_MAX, Shell};
 use self::key::{Commands, DataKey};
 use crate::certificate::rename_over;
-use crate::config_file;
-use crate::home::{Home, HomeError, IDENTITY, write_durably};
+use crate::home::{Home, HomeError, IDENTITY};
+use crate::{config_file, small_file};
 
 pub use protection::protection;
 
@@ -188,7 +188,7 @@ impl NewKey {
         DirBuilder::new().mode(0o700).create(&contents)?;
         fscrypt::set_policy(&contents, &self.key.id())?;
         File::open(&contents)?.sync_all()?;
-        write_durably(dir, KEY, &self.wrapped, 0o600)
+        small_file::replace(&dir.join(KEY), &self.wrapped, 0o600)
     }
 }
 

@@ -1,8 +1,8 @@
 //! A node's data folder: whose it is, and that only one process uses it.
 
-use std::fs::{self, File, OpenOptions, Permissions, TryLockError};
-use std::io::{self, Write};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::fs::{self, OpenOptions, Permissions, TryLockError};
+use std::io;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use dfs_proto::version::IDENTITY_VERSION;
@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::encryption::{self, NewKey};
 use crate::file_lock::FileLock;
+use crate::small_file;
 
 /// The version of `IDENTITY` in an encrypted directory, which programs without encryption refuse.
 const ENCRYPTED_VERSION: u32 = 2;
@@ -127,7 +128,7 @@ impl Home {
             node: me.id.0,
             disk: format!("{:016x}", self.disk),
         };
-        write_durably(&self.dir, IDENTITY, toml::to_string(&file).map_err(io::Error::other)?.as_bytes(), 0o666)
+        small_file::replace(&self.dir.join(IDENTITY), toml::to_string(&file).map_err(io::Error::other)?, 0o666)
     }
 
     fn locked(dir: &Path, disk: u64, is_encrypted: bool) -> Result<Home, HomeError> {
@@ -177,17 +178,6 @@ pub(crate) fn read_identity(dir: &Path) -> Result<IdentityFile, HomeError> {
         return Err(damaged(format!("format version {} is newer than this program supports", file.version)));
     }
     Ok(file)
-}
-
-/// Writes a file so that after a crash it is there whole or not at all: temporary name, sync, rename,
-/// sync of the folder.
-pub(crate) fn write_durably(dir: &Path, name: &str, bytes: &[u8], mode: u32) -> io::Result<()> {
-    let temporary = dir.join(format!("{name}.new"));
-    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&temporary)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    fs::rename(&temporary, dir.join(name))?;
-    File::open(dir)?.sync_all()
 }
 
 #[cfg(test)]

@@ -53,6 +53,11 @@ pub mod duplicates {
     pub use crate::duplicates::{PATIENCE, Response, ask_at, mark, require_unmarked};
 }
 
+/// Replacing a small file durably.
+pub mod small_file {
+    pub use crate::small_file::{Owner, replace, replace_shared};
+}
+
 /// Encryption at rest.
 pub mod encryption {
     pub use crate::encryption::{

@@ -46,6 +46,7 @@ mod roots;
 mod route;
 mod runs;
 mod serve;
+mod small_file;
 mod stream;
 mod tls;
 pub mod trace;

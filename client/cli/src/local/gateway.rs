@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use dfs_client::{ClusterConfig, Dfs, Options};
+use dfs_rpc::internal::small_file;
 use dfs_rpc::pki::Authority;
 use dfs_s3::internal::{GroupSource, add_key};
 use dfs_s3::keys::{self, AccessKey};
@@ -59,9 +60,8 @@ impl Gateway {
 
     fn save(&self, layout: &Layout) -> Result {
         let text = toml::to_string(self).map_err(|error| Failure::failed(error.to_string()))?;
-        let (path, temporary) = (file(layout), file(layout).with_extension("toml.new"));
-        let written = fs::write(&temporary, text).and_then(|()| fs::rename(&temporary, &path));
-        written.map_err(|error| Failure::local(&path, &error))
+        let path = file(layout);
+        small_file::replace(&path, text, 0o666).map_err(|error| Failure::local(&path, &error))
     }
 
     /// Gives the cluster its gateway: a client certificate and free ports.

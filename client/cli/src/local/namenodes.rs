@@ -9,6 +9,7 @@ use dfs_client::{ClusterConfig, NodeAddr};
 use dfs_proto::NodeId;
 use dfs_proto::msg::group::{GroupStatus, MemberRole, NamenodeAddr};
 use dfs_rpc::config_file;
+use dfs_rpc::internal::small_file;
 use dfs_rpc::pki::Authority;
 use rustix::process::Signal;
 use toml_edit::{ArrayOfTables, DocumentMut, Item, Table, TomlError};
@@ -86,11 +87,8 @@ pub fn configure(
     peers.push(own.clone());
     let text = scaffold::namenode_toml(config, own, &peers, member, public_http);
     let path = layout.config(member);
-    let temporary = path.with_extension("toml.new");
     // Whole or not at all: its presence says that the rest is there.
-    fs::write(&temporary, text)
-        .and_then(|()| fs::rename(&temporary, &path))
-        .map_err(|error| Failure::local(&path, &error))
+    small_file::replace(&path, text, 0o666).map_err(|error| Failure::local(&path, &error))
 }
 
 /// The members whose Raft address is known.
@@ -176,8 +174,7 @@ fn replace_tables(path: &Path, key: &str, tables: ArrayOfTables) -> Result {
     let text = config_file::read(path).map_err(|error| Failure::local(path, &error))?;
     let new = with_tables(&text, key, tables)
         .map_err(|error| Failure::usage(format!("cannot update {}", path.display())).cause(error.to_string()))?;
-    let temporary = path.with_extension("toml.new");
-    fs::write(&temporary, new).and_then(|()| fs::rename(&temporary, path)).map_err(|error| Failure::local(path, &error))
+    small_file::replace(path, new, 0o666).map_err(|error| Failure::local(path, &error))
 }
 
 /// The rest of the file stays as it is. A section whose `id` remains keeps its comments and any other keys.

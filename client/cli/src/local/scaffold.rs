@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::net::SocketAddr;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -10,6 +10,7 @@ use dfs_client::{ClusterConfig, MountDir, NodeAddr, TlsFiles};
 use dfs_metrics::Listen;
 use dfs_proto::msg::group::NamenodeAddr;
 use dfs_proto::{ClusterId, NodeId, Role};
+use dfs_rpc::internal::small_file;
 use dfs_rpc::pki::{Authority, PkiError};
 use toml_edit::{ArrayOfTables, DocumentMut, Table, value};
 
@@ -283,16 +284,7 @@ pub fn write_start_script(
     let script = start_script(&text(&layout.dir)?, &member.name(), &command, image);
     let path = layout.start(member);
     // A new inode: a shell that is reading the old script must not meet the new text.
-    let temporary = path.with_extension("start.new");
-    let written = fs::OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o755)
-        .open(&temporary)
-        .and_then(|mut file| std::io::Write::write_all(&mut file, script.as_bytes()))
-        .and_then(|()| fs::rename(&temporary, &path));
-    written.map_err(|error| Failure::local(&path, &error))
+    small_file::replace(&path, script, 0o755).map_err(|error| Failure::local(&path, &error))
 }
 
 fn start_script(dir: &str, name: &str, command: &[String], image: bool) -> String {

@@ -19,8 +19,8 @@ use rustls_pki_types::pem::PemObject;
 
 use super::{Authority, CERT, KEY, PkiError, invalid, read_text, replace_certificate, root_of};
 use crate::certificate::validity_of;
-use crate::home::write_durably;
 use crate::roots::{GENERATION, Roots, signed_bytes};
+use crate::small_file;
 
 const NEXT_CERT: &str = "next.pem";
 const NEXT_KEY: &str = "next.key";
@@ -81,7 +81,7 @@ impl Rotation {
     fn create_next(&self, generation: u32) -> Result<Authority, PkiError> {
         let next = Authority::named(self.cluster, format!("dfs cluster {}{GENERATION}{generation}", self.cluster))?;
         for (name, text) in [(NEXT_KEY, &next.issuer.key().serialize_pem()), (NEXT_CERT, &next.cert_pem)] {
-            self.sync(write_durably(&self.dir, name, text.as_bytes(), 0o600))?;
+            self.sync(small_file::replace(&self.dir.join(name), text, 0o600))?;
         }
         Ok(next)
     }

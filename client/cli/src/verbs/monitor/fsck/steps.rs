@@ -1,8 +1,7 @@
 //! Runs the steps of `dfs fsck /`, and saves their findings for `--resume`.
 
 use std::fs::{self, File};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io;
 use std::path::Path;
 
 use dfs_client::Dfs;
@@ -10,6 +9,7 @@ use dfs_client::internal::Check;
 use dfs_client::internal::groups::group_of;
 use dfs_proto::msg::admin::FsckReport;
 use dfs_proto::version::PROGRAM;
+use dfs_rpc::internal::small_file::{self, Owner};
 
 use crate::context::Context;
 use crate::error::{Failure, Result};
@@ -48,9 +48,5 @@ fn load(path: &Path) -> io::Result<Check> {
 /// The findings contain file names, so only the user can read them.
 fn save(path: &Path, check: &Check) -> io::Result<()> {
     path.parent().map_or(Ok(()), fs::create_dir_all)?;
-    let temporary = path.with_extension(format!("new-{:08x}", rand::random::<u32>()));
-    let mut file = File::options().write(true).create_new(true).mode(0o600).open(&temporary)?;
-    file.write_all(&serde_json::to_vec(check)?)?;
-    file.sync_all()?;
-    fs::rename(temporary, path)
+    small_file::replace_shared(path, serde_json::to_vec(check)?, 0o600, Owner::Writer)
 }

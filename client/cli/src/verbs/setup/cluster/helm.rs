@@ -8,12 +8,12 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::fs;
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use dfs_proto::msg::keys::Scope;
 use dfs_proto::{ClusterId, Role};
+use dfs_rpc::internal::small_file;
 use dfs_rpc::pki::{Authority, describe};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -143,11 +143,7 @@ fn load(layout: &Layout, file: &Path) -> Result<(Authority, Keys)> {
 }
 
 fn save(path: &Path, values: &Values) -> io::Result<()> {
-    let new = path.with_extension("json.new");
-    let mut file = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
-    writeln!(file, "{}", serde_json::to_string_pretty(values)?)?;
-    file.sync_all()?;
-    fs::rename(&new, path)
+    small_file::replace(path, serde_json::to_string_pretty(values)? + "\n", 0o600)
 }
 
 #[cfg(test)]
