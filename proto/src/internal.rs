@@ -36,6 +36,14 @@ pub mod migration {
     pub use crate::msg::migration::*;
 }
 
+/// The bits of a file's mode above its permissions.
+pub mod mode_bits {
+    pub const SET_UID: u16 = 0o4000;
+    pub const SET_GID: u16 = 0o2000;
+    pub const SET_ID_BITS: u16 = SET_UID | SET_GID;
+    pub const STICKY: u16 = 0o1000;
+}
+
 pub mod owners {
     pub use crate::msg::owners::*;
 }

@@ -4,6 +4,7 @@ use dfs_client::Space;
 use dfs_client::internal::only_permissions;
 use dfs_client::internal::tokens::{self, Use};
 use dfs_client::{Error, File};
+use dfs_proto::internal::mode_bits::{SET_GID, SET_ID_BITS, SET_UID};
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, SetAttr};
 
 use super::Fs;
@@ -14,9 +15,6 @@ use super::page_cache::Fills;
 use super::rights::{is_refusal, owner_of};
 use crate::options::kernel_options;
 
-const SET_USER_ID: u16 = 0o4000;
-const SET_GROUP_ID: u16 = 0o2000;
-const SUID_SGID: u16 = SET_USER_ID | SET_GROUP_ID;
 const GROUP_EXECUTE: u16 = 0o0010;
 
 /// How often the set-ID bits can return before one write gives up.
@@ -90,7 +88,7 @@ impl Fs {
         let mut caller = who.caller();
         // The kernel has removed set-group-id from the mode unless the caller may set it. The namenode would remove it
         // silently for a group or capability that it does not know of.
-        if set.mode.is_some_and(|mode| mode & SET_GROUP_ID != 0)
+        if set.mode.is_some_and(|mode| mode & SET_GID != 0)
             && set.gid.is_none()
             && let Some(attr) = self.checked_by_kernel(who, inode).await?
         {
@@ -213,8 +211,8 @@ fn loses_privilege(who: Requester, attr: &Attr) -> bool {
 /// The bits by which running a file gives its runner more rights. Set-group-id on a file that the group cannot
 /// execute is an old mark of mandatory locking and stays.
 pub(super) fn privilege(mode: u16) -> u16 {
-    let group = if mode & GROUP_EXECUTE != 0 { mode & SET_GROUP_ID } else { 0 };
-    mode & SET_USER_ID | group
+    let group = if mode & GROUP_EXECUTE != 0 { mode & SET_GID } else { 0 };
+    mode & SET_UID | group
 }
 
 /// Whether a change of mode only takes set-id bits away from a regular file. Before Linux 5.11 the kernel clears them
@@ -222,7 +220,7 @@ pub(super) fn privilege(mode: u16) -> u16 {
 fn drops_privilege(attr: &Attr, set: &SetAttr) -> bool {
     let Some(mode) = set.mode else { return false };
     let only_mode = attr.kind == FileKind::File && *set == SetAttr { mode: set.mode, ..SetAttr::default() };
-    only_mode && mode != attr.mode && mode | SUID_SGID == attr.mode | SUID_SGID && mode & !attr.mode == 0
+    only_mode && mode != attr.mode && mode | SET_ID_BITS == attr.mode | SET_ID_BITS && mode & !attr.mode == 0
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ use std::ffi::OsStr;
 use std::time::Duration;
 
 use dfs_client::TakeBack;
+use dfs_proto::internal::mode_bits::SET_ID_BITS;
 use dfs_proto::{Attr, InodeId};
 
 use super::Fs;
@@ -14,8 +15,6 @@ use super::names::parse;
 /// changes an inode of which a kernel may not have heard yet, or looks first into a private directory, waits a little
 /// longer than the kernel may believe.
 const TTL: Duration = Duration::from_millis(100);
-
-const SET_ID_BITS: u16 = 0o6000;
 
 impl Fs {
     /// Attributes that it is about to be told. Not of a file that is being written here, whose size and times change

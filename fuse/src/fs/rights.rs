@@ -11,6 +11,7 @@ use std::future::Future;
 use std::time::Instant;
 
 use dfs_client::{Error, Made, MakeOptions};
+use dfs_proto::internal::mode_bits::STICKY;
 use dfs_proto::msg::meta::NewNode;
 use dfs_proto::{Attr, Caller, ErrorKind, InodeId, Name};
 
@@ -20,8 +21,6 @@ use super::errno::Errno;
 
 /// Write and search permission for the group.
 const GROUP_MAY_ADD: u16 = 0o030;
-
-const STICKY: u16 = 0o1000;
 
 pub(super) fn is_refusal(error: &Error) -> bool {
     matches!(error.kind, ErrorKind::AccessDenied | ErrorKind::NotPermitted)

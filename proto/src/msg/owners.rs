@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::policy::{Allowance, Quota};
 use crate::InodeId;
+use crate::internal::mode_bits::SET_GID;
 
 /// A limit with this value exempts an owner from the default.
 pub const UNLIMITED: u64 = u64::MAX;
@@ -45,7 +46,6 @@ pub struct Ownership {
 impl Ownership {
     /// That of an inode which this user creates in a directory with this mode and group.
     pub fn in_directory(self, mode: u16, gid: u32) -> Ownership {
-        const SET_GID: u16 = 0o2000;
         if mode & SET_GID == 0 { self } else { Ownership { gid, ..self } }
     }
 

@@ -6,6 +6,7 @@
 use std::collections::{HashMap, HashSet};
 use std::pin::pin;
 
+use dfs_proto::internal::mode_bits::STICKY;
 use dfs_proto::msg::history::TreeEntry;
 use dfs_proto::msg::meta::{NewNode, RenameMode};
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name};
@@ -25,7 +26,6 @@ use crate::files::reserved::{Purpose, S3_TIME, is_secret_xattr};
 /// Removals in flight, which share the leader's log entries.
 const PARALLEL: usize = 32;
 const WRITE_AND_SEARCH: u8 = 3;
-const STICKY: u16 = 0o1000;
 
 /// A move between two groups.
 #[derive(Clone, Copy)]

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use dfs_proto::internal::junctions::{JunctionId, JunctionRequest};
+use dfs_proto::internal::mode_bits::STICKY;
 use dfs_proto::{Attr, Caller, ErrorKind, InodeId, Name, XattrName};
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -17,7 +18,6 @@ use crate::files::reserved::{HDFS_SNAPSHOTTABLE_MARK, Purpose};
 
 pub(super) const WRITE: u8 = 2;
 pub(super) const SEARCH: u8 = 1;
-pub(super) const STICKY: u16 = 0o1000;
 
 /// The entries of a junction that are being removed at one time.
 const PARALLEL: usize = 16;

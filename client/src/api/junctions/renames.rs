@@ -2,9 +2,10 @@
 
 use dfs_proto::internal::groups::GroupId;
 use dfs_proto::internal::junctions::MAPPED_RENAME;
+use dfs_proto::internal::mode_bits::STICKY;
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name};
 
-use super::removal::{STICKY, WRITE};
+use super::removal::WRITE;
 use crate::api::dfs::Dfs;
 use crate::api::history::protection;
 use crate::boxed::Boxed;

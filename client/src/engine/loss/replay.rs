@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use dfs_proto::internal::mode_bits::SET_ID_BITS;
 use dfs_proto::internal::{PREVIOUS_RULES, Qualifier};
 use dfs_proto::limits::SEQUENCE_MAX;
 use dfs_proto::msg::meta::{Answer, NewNode, Op, OpReply, Query, RenameMode, Step};
@@ -20,8 +21,6 @@ use crate::engine::private::Unsent;
 use crate::error::{Error, Result, unexpected_answer};
 use crate::inode::dirty::Lane;
 use crate::mode::OpenMode;
-
-const SET_ID_BITS: u16 = 0o6000;
 
 /// Under earlier rules the leader refuses `Qualifier::Numbered`, and a replayed inode gets a new number.
 const NUMBERED_RULES: u32 = 9;

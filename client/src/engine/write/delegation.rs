@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dfs_meta::private::Touched;
+use dfs_proto::internal::mode_bits::SET_ID_BITS;
 use dfs_proto::msg::meta::{Op, OpReply};
 use dfs_proto::{Caller, ChunkId, InodeId, Timestamp, XattrKinds};
 use futures::future::join_all;
@@ -35,8 +36,6 @@ const DELEGATIONS_MAX: usize = 256;
 
 /// How often a return that waits for a commit checks whether its session has ended.
 const SESSION_POLL: Duration = Duration::from_millis(100);
-
-const SET_ID_BITS: u16 = 0o6000;
 
 /// Files that were closed with uncommitted appends, each with its writes up to the last close.
 #[derive(Default)]

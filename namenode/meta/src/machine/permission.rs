@@ -1,5 +1,6 @@
 //! Who may do what: the one place where mode bits and ACLs are looked at. The rules are Linux's.
 
+pub(crate) use dfs_proto::internal::mode_bits::{SET_GID, SET_UID, STICKY};
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, WireError, XattrKinds};
 
 use crate::machine::tx::{Failure, refuse};
@@ -13,9 +14,6 @@ pub(crate) const WRITE: u8 = 2;
 /// On a directory: to look names up in it.
 pub(crate) const EXECUTE: u8 = 1;
 
-pub(crate) const SET_UID: u16 = 0o4000;
-pub(crate) const SET_GID: u16 = 0o2000;
-pub(crate) const STICKY: u16 = 0o1000;
 const GROUP_EXECUTE: u16 = 0o010;
 const GROUP_ALL: u16 = 0o070;
 pub(crate) const MODE_MASK: u16 = 0o7777;

@@ -1,5 +1,6 @@
 //! Gives a dynamic volume to a pod's `fsGroup`.
 
+use dfs_client::proto::internal::mode_bits::{SET_GID, SET_UID};
 use dfs_client::proto::msg::meta::DirEntry;
 use dfs_client::{Attr, Caller, Dfs, FileKind, SetAttr};
 use futures::{StreamExt, TryStreamExt, stream};
@@ -10,8 +11,6 @@ use crate::pages::{PARALLEL, Pages};
 use crate::status::{Result, of_cluster, unless_missing};
 use crate::volume::{VolumeId, directory};
 
-const SET_UID: u16 = 0o4000;
-const SET_GID: u16 = 0o2000;
 const GROUP_READ: u16 = 0o040;
 
 /// The listings that one pod's start may take in a shared volume, which can be large and have many pods.

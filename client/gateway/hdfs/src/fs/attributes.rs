@@ -1,13 +1,12 @@
 //! Owners, permissions, times, replication and extended attributes.
 
 use dfs_client::internal::is_secret_xattr;
+use dfs_client::proto::internal::mode_bits::SET_GID;
 use dfs_client::{Attr, Caller, ErrorKind, FileKind, SetAttr, SetTime, Timestamp, XattrMode, XattrName, XattrValue};
 
 use super::{Fs, leases};
 use crate::exception::{At, Class, Exception, Result};
 use crate::path::Path;
-
-const SET_GID: u16 = 0o2000;
 
 impl Fs {
     async fn set(&self, caller: &Caller, path: &Path, attr: &Attr, set: SetAttr) -> Result<()> {

@@ -1,6 +1,7 @@
 //! Creating, appending to and truncating files, each under the lease of a single writer.
 
 use dfs_client::internal::{HadoopCall, advance_lease, for_author};
+use dfs_client::proto::internal::mode_bits::SET_ID_BITS;
 use dfs_client::proto::limits::REPLICATION_MAX;
 use dfs_client::{Attr, Caller, Error, ErrorKind, FileKind, InodeId, Leased, LeasedFile, NewFile, SetAttr};
 
@@ -8,8 +9,6 @@ use super::namespace::no_parent;
 use super::{Found, Fs, Mode, WRITE, not_a_directory, was_refused};
 use crate::exception::{At, Class, Exception, Result};
 use crate::path::Path;
-
-const SET_ID_BITS: u16 = 0o6000;
 
 pub struct Creation {
     pub mode: Mode,

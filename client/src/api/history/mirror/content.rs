@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use dfs_meta::internal::mirror::{
     MIRROR_CLAIMED as CLAIMED, MIRROR_HOLDER, MIRROR_UNFINISHED as UNFINISHED, is_marked_by_mirror,
 };
+use dfs_proto::internal::mode_bits::SET_ID_BITS;
 use dfs_proto::msg::gateway::NewFile;
 use dfs_proto::msg::history::{TreeEntry, present};
 use dfs_proto::msg::meta::NewNode;
@@ -22,9 +23,6 @@ use crate::api::history::restore::{attributes, fill};
 use crate::api::namespace::MakeOptions;
 use crate::error::Result;
 use crate::mode::OpenMode;
-
-/// A write can have removed them, so the mirror does not give them back to a file that another client has written.
-const SET_ID_BITS: u16 = 0o6000;
 
 /// Where file data comes from.
 pub(super) enum Origin<'a> {
@@ -114,6 +112,8 @@ impl Content<'_> {
             return Ok(());
         }
         self.release(inode).await?;
+        // A write can have removed the set-ID bits, so the mirror does not give them back to a file that another client
+        // has written.
         let set = SetAttr { mode: Some(checked.mode & !SET_ID_BITS), uid: Some(checked.uid), ..SetAttr::default() };
         self.target.setattr(&ROOT, checked.inode, set, None).await?;
         Err(written_to("another client has changed this file"))

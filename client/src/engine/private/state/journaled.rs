@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use dfs_meta::internal::session_journals::TRUNCATED_BYTES_MAX;
+use dfs_proto::internal::mode_bits::SET_ID_BITS;
 use dfs_proto::limits::RESERVE_MAX;
 use dfs_proto::msg::meta::{Op, Query, Step};
 use dfs_proto::{Attr, Caller, InodeId, SetAttr, XattrKinds};
@@ -12,7 +13,6 @@ use super::{Answered, Sending, State};
 use crate::recorder::{Fact, Recorded};
 
 const WRITE: u8 = 2;
-const SET_ID_BITS: u16 = 0o6000;
 
 /// What is durable in the journal, and unknown to the leader.
 #[derive(Clone, Copy, Default)]
