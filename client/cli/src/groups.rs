@@ -1,4 +1,4 @@
-//! Runs a command for each metadata group.
+//! What commands need to reach each metadata group.
 
 use std::time::Duration;
 
@@ -7,12 +7,11 @@ use dfs_client::{ClusterConfig, Dfs, Options};
 use dfs_proto::internal::groups::GroupId;
 
 use crate::context::Context;
-use crate::error::{Exit, Failure, Result, Tally};
-use crate::verbs::Verb;
-use crate::{args, cluster_status, text};
+use crate::error::{Failure, Result};
+use crate::{cluster_status, text};
 
 /// A command that also works without a leader waits this long for the list of groups.
-const LIST_DEADLINE: Duration = Duration::from_secs(3);
+pub const LIST_DEADLINE: Duration = Duration::from_secs(3);
 
 /// What a command does when it is given the cluster file of group 0.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -81,41 +80,4 @@ impl Clients {
         }
         Ok(())
     }
-}
-
-/// `again` parses the command line once more.
-pub async fn run(context: &Context, verb: Verb, again: &dyn Fn() -> Result<Verb>) -> Result {
-    let (coverage, brief) = (verb.coverage(), || Options { op_deadline: LIST_DEADLINE, ..Options::default() });
-    let first = Box::pin(verb.run(context, args::command)).await;
-    // A command that has printed a bad verdict continues with the other groups.
-    let has_answered = first.is_ok() || first == Err(Failure::silent(Exit::Failed));
-    let covers_all = matches!(coverage, Coverage::Each | Coverage::EachWithoutLeader) && !context.is_about_one_tree();
-    let Some(config) = context.loaded_config().filter(|_| has_answered && covers_all) else { return first };
-    let groups = match list(config, if first.is_ok() { Options::default() } else { brief() }).await {
-        Ok(groups) => groups,
-        Err(failure) => return first.and(Err(failure.at("cannot list the metadata groups"))),
-    };
-    let mut tally = Tally::default();
-    context.out.keep_going(&mut tally, first)?;
-    for config in groups {
-        let group = group_of(&config);
-        context.out.flush()?;
-        context.out.note(format!("metadata group {group}:"));
-        let own = context.for_group(config);
-        let done = async {
-            // Some requests would wait ten minutes for a leader.
-            if coverage == Coverage::Each {
-                let dfs = Dfs::connect(
-                    &own.config()?,
-                    Options { op_deadline: cluster_status::DEADLINE, ..Options::default() },
-                )
-                .await?;
-                dfs.leader().await?;
-            }
-            Box::pin(again()?.run(&own, args::command)).await
-        };
-        let done = done.await.and(own.out.flush());
-        own.out.keep_going(&mut tally, done.map_err(|failure| failure.at(format!("group {group}"))))?;
-    }
-    tally.end()
 }

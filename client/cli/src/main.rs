@@ -7,6 +7,7 @@ mod cluster_status;
 mod context;
 mod datanode_trash;
 mod disk_list;
+mod dispatch;
 mod durable;
 mod error;
 mod global;
@@ -136,7 +137,7 @@ async fn run(context: &Context, verb: Verb, again: &dyn Fn() -> Result<Verb>) ->
     role::interrupt_by_signals(&context.interrupt)?;
     tokio::select! {
         never = leader_notice::announce_outages(context), if announces => match never {},
-        ended = groups::run(context, verb, again) => ended,
+        ended = dispatch::run(context, verb, again) => ended,
         () = async { context.interrupt.cancelled().await; tokio::time::sleep(grace).await } => Err(Failure::interrupted()),
     }
 }

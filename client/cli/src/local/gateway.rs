@@ -19,7 +19,6 @@ use super::process::{Process, with_log};
 use super::{ports, scaffold};
 use crate::error::{Failure, Result};
 use crate::users;
-use crate::verbs::access::gateway::hdfs;
 
 pub const MEMBER: Member = Member { kind: Kind::Gateway, index: 1 };
 
@@ -83,10 +82,15 @@ impl Gateway {
         Gateway { s3, hdfs, hdfs_data, webhdfs, http, access_key: String::new() }.save(layout)
     }
 
-    /// The arguments of `dfs gateway`.
+    /// The arguments of `dfs gateway`. Root stays squashed in HDFS, since any local user could claim it.
     pub fn flags(&self) -> Vec<String> {
-        let own = [format!("--s3={}", self.s3), format!("--http={}", self.http)];
-        own.into_iter().chain(hdfs::local_flags(self.hdfs, self.hdfs_data, self.webhdfs)).collect()
+        vec![
+            format!("--s3={}", self.s3),
+            format!("--http={}", self.http),
+            format!("--hdfs={}", self.hdfs),
+            format!("--hdfs-data={}", self.hdfs_data),
+            format!("--webhdfs={}", self.webhdfs),
+        ]
     }
 
     /// The access key to print. With `create`, a missing one is replaced by a new key for the current user.

@@ -130,11 +130,6 @@ pub async fn start(
     }))
 }
 
-/// The flags with which `dfs up --gateway` starts its gateway. Root stays squashed, since any local user could claim it.
-pub fn local_flags(rpc: SocketAddr, data: SocketAddr, web: SocketAddr) -> Vec<String> {
-    vec![format!("--hdfs={rpc}"), format!("--hdfs-data={data}"), format!("--webhdfs={web}")]
-}
-
 /// What `dfs up --gateway` prints for each protocol: its name, its URL and a shell command that uses it.
 pub fn local_examples(rpc: SocketAddr, web: SocketAddr) -> Vec<(&'static str, String, String)> {
     vec![
