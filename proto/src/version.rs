@@ -42,5 +42,5 @@ pub const CHUNK_FILE_VERSION: u16 = 1;
 ///
 /// 1: cluster, role, node, disk.
 ///
-/// Version 2 marks an encrypted directory (`docs/encryption.md`).
+/// Version 2 marks an encrypted directory (`datanode/FORMAT.md`).
 pub const IDENTITY_VERSION: u32 = 1;

@@ -1,4 +1,4 @@
-//! The persistent cache of chunk data in a local directory. `docs/cache.md` specifies its files.
+//! The persistent cache of chunk data in a local directory. `client/CACHE.md` specifies its files.
 //!
 //! Committed bytes of a chunk never change, and every hit is verified. The cache therefore needs neither invalidations
 //! nor syncs, and keeps no state in memory: several processes can use it at once, and any failure is a miss.

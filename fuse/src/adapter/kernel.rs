@@ -1,4 +1,4 @@
-//! What a kernel lacks, and whether a mount can be correct on it. `docs/install.md` has the table for users.
+//! What a kernel lacks, and whether a mount can be correct on it. `SEMANTICS.md` has the table for users.
 
 use std::fmt;
 

@@ -1,4 +1,5 @@
-//! Creates and unlocks the encrypted directories of a node. `docs/encryption.md` has the format and the promises.
+//! Creates and unlocks the encrypted directories of a node. `docs/encryption.md` has the promises, and
+//! `datanode/FORMAT.md` the format.
 
 mod command;
 mod fscrypt;

@@ -2,7 +2,7 @@
 //!
 //! `fs` holds the semantics of HDFS. `rpc`, `data` and `web` each translate one protocol into calls of it. Write leases
 //! are in the cluster, and a block names its file and its offset, so any gateway can continue what another began.
-//! docs/hadoop.md describes what clients see.
+//! `SPECIFICATION.md` describes what clients see.
 
 // The futures of the client library nest deeply.
 #![recursion_limit = "256"]

@@ -1,4 +1,4 @@
-//! The S3 gateway. A bucket is a directory and an object is a file; `docs/s3.md` specifies the mapping.
+//! The S3 gateway. A bucket is a directory and an object is a file; `SPECIFICATION.md` specifies the mapping.
 //!
 //! `server` accepts a request, `call` takes it through its stages, `admission` decides whether it is served, and `ops`
 //! carries it out as the access key's user. The gateway keeps no state of its own: keys, bucket settings, object

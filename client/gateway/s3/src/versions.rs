@@ -1,4 +1,4 @@
-//! Versioning. The current version of a key is its file, and the others are in the bucket's history. `docs/s3.md`
+//! Versioning. The current version of a key is its file, and the others are in the bucket's history. `SPECIFICATION.md`
 //! specifies the promises, the format and the steps of each change.
 
 pub mod change;

@@ -106,7 +106,7 @@ REFUSED = re.compile(
     re.VERBOSE,
 )
 
-# docs/s3.md gives the reasons.
+# client/gateway/s3/SPECIFICATION.md gives the reasons.
 HARMLESS = {
     "AnnotationDirective",
     "ConfirmRemoveSelfBucketAccess",

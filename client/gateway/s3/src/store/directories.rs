@@ -1,4 +1,4 @@
-//! Which directories are objects, and the creation and removal of the others. `docs/s3.md`, "Directories", has the rule.
+//! Which directories are objects, and the creation and removal of the others. `SPECIFICATION.md`, "Directories", has the rule.
 //!
 //! An empty directory without a mark is an object. So a directory has its mark from its creation, or gets it before the
 //! gateway removes an entry, and a gateway can stop after any step without leaving a key.

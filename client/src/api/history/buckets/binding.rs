@@ -1,4 +1,4 @@
-//! Rewrites the fields that tie the S3 gateway's attributes to one inode. `docs/s3.md` specifies the formats. A value that
+//! Rewrites the fields that tie the S3 gateway's attributes to one inode. `client/gateway/s3/SPECIFICATION.md` specifies the formats. A value that
 //! is not a JSON object stays as it is.
 
 use std::collections::BTreeMap;

@@ -1,4 +1,5 @@
-//! What is tied to a tree: it moves along, or keeps the tree from moving. `docs/moving.md` has the list for users.
+//! What is tied to a tree: it moves along, or keeps the tree from moving. Section 20.7 of
+//! `namenode/consistency/migration.md` has the list.
 
 use std::collections::{BTreeMap, BTreeSet};
 

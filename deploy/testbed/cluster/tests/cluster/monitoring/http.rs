@@ -6,7 +6,7 @@ use std::net::{SocketAddr, TcpStream};
 use super::wait_until;
 use crate::bed::DEADLINE;
 
-/// The limit that docs/monitoring.md states.
+/// The limit that proto/PROTOCOL.md states.
 const CONNECTIONS_MAX: usize = 256;
 
 fn send(addr: SocketAddr, request: &[u8]) -> io::Result<TcpStream> {

@@ -158,7 +158,7 @@ fn sqlite_in_wal_mode_keeps_every_confirmed_row(bed: &Bed) {
     python(WAL, &shared(bed, "wal"));
 }
 
-/// The workaround that `docs/limits.md` gives.
+/// The workaround that `SEMANTICS.md` gives.
 fn the_offset_after_an_append_is_right_after_a_seek_to_the_end(bed: &Bed) {
     let open = |mount: PathBuf| OpenOptions::new().create(true).append(true).open(mount.join("log")).unwrap();
     let mut logs = shared(bed, "appended").map(open);
