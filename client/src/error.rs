@@ -154,6 +154,17 @@ pub(crate) fn unexpected_answer(to: &str) -> Error {
     Error::new(ErrorKind::Malformed, format!("the namenode sent an unexpected reply to {to}"))
 }
 
+/// Returns `Ok(value)` if `reply` matches the pattern, and otherwise the error of [`unexpected_answer`] for the request `to`.
+macro_rules! expect_reply {
+    ($reply:expr, $pattern:pat $(if $guard:expr)? => $value:expr, $to:expr) => {
+        match $reply {
+            $pattern $(if $guard)? => Ok($value),
+            _ => Err($crate::error::unexpected_answer($to)),
+        }
+    };
+}
+pub(crate) use expect_reply;
+
 #[cfg(test)]
 mod tests {
     use super::*;

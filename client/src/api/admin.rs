@@ -22,7 +22,7 @@ use crate::api::dfs::Dfs;
 use crate::boxed::Boxed;
 use crate::config::NodeAddr;
 use crate::deadline::Deadline;
-use crate::error::{Error, Result, unexpected_answer};
+use crate::error::{Error, Result, expect_reply, unexpected_answer};
 
 /// A namenode that does not tell its status by then counts as away.
 const STATUS: Duration = Duration::from_secs(5);
@@ -127,10 +127,7 @@ impl Dfs {
         let group = &self.client.group;
         let answer = group.ask(index, &MetaRequest::Admin(AdminRequest::StatusPage { from }), STATUS).await;
         let MetaReply::Admin(reply) = answer? else { return Err(unexpected_answer("StatusPage")) };
-        match *reply {
-            AdminReply::StatusPage { status, next } => Ok((*status, next)),
-            _ => Err(unexpected_answer("StatusPage")),
-        }
+        expect_reply!(*reply, AdminReply::StatusPage { status, next } => (*status, next), "StatusPage")
     }
 
     /// Returns the disk space of each namenode that answers within 1 s.
@@ -257,10 +254,8 @@ impl Dfs {
     /// waits for as long as the check makes progress; dropping it stops the check. If `root` is a file, its problems
     /// may have no path in a large cluster.
     pub async fn fsck(&self, root: InodeId) -> Result<FsckReport> {
-        match self.at(root).await?.admin(AdminRequest::Fsck { root }, THOROUGH).await? {
-            AdminReply::Fsck(report) => Ok(report),
-            _ => Err(unexpected_answer("Fsck")),
-        }
+        let reply = self.at(root).await?.admin(AdminRequest::Fsck { root }, THOROUGH).await?;
+        expect_reply!(reply, AdminReply::Fsck(report) => report, "Fsck")
     }
 
     /// Returns a file's extents and their replicas. They are read in pages, so the result for a large file that is
@@ -293,10 +288,8 @@ impl Dfs {
     /// `NotFound` for an unknown datanode, `InvalidArgument` if its current state does not allow the change, and
     /// `NotEmpty` for a removal that would lose data.
     pub async fn change_duty(&self, node: NodeId, change: DutyChange, dry_run: bool) -> Result<DutyPlan> {
-        match self.admin(AdminRequest::ChangeDuty { node, change, dry_run }, THOROUGH).await? {
-            AdminReply::DutyPlan(plan) => Ok(*plan),
-            _ => Err(unexpected_answer("ChangeDuty")),
-        }
+        let reply = self.admin(AdminRequest::ChangeDuty { node, change, dry_run }, THOROUGH).await?;
+        expect_reply!(reply, AdminReply::DutyPlan(plan) => *plan, "ChangeDuty")
     }
 
     /// Starts a verification of every replica on `nodes`, or on all live datanodes if the list is empty.
@@ -307,10 +300,8 @@ impl Dfs {
 
     /// Lists the clients that have a session.
     pub async fn clients(&self) -> Result<Vec<ClientStatus>> {
-        match self.admin(AdminRequest::Clients, STATUS).await? {
-            AdminReply::Clients(clients) => Ok(clients),
-            _ => Err(unexpected_answer("Clients")),
-        }
+        let reply = self.admin(AdminRequest::Clients, STATUS).await?;
+        expect_reply!(reply, AdminReply::Clients(clients) => clients, "Clients")
     }
 
     /// Permanently revokes a certificate and ends its sessions. Datanodes refuse it within seconds. Any ID is accepted,
@@ -335,10 +326,8 @@ impl Dfs {
 
     /// Returns every cluster setting with its value.
     pub async fn settings(&self) -> Result<Vec<(Setting, u64)>> {
-        match self.admin(AdminRequest::Settings, STATUS).await? {
-            AdminReply::Settings(settings) => Ok(settings),
-            _ => Err(unexpected_answer("Settings")),
-        }
+        let reply = self.admin(AdminRequest::Settings, STATUS).await?;
+        expect_reply!(reply, AdminReply::Settings(settings) => settings, "Settings")
     }
 
     /// Changes a cluster setting.
@@ -381,10 +370,8 @@ impl Dfs {
 
     /// Lists the snapshots.
     pub async fn snapshots(&self) -> Result<Snapshots> {
-        match self.admin(AdminRequest::Snapshots, STATUS).await? {
-            AdminReply::Snapshots(snapshots) => Ok(snapshots),
-            _ => Err(unexpected_answer("Snapshots")),
-        }
+        let reply = self.admin(AdminRequest::Snapshots, STATUS).await?;
+        expect_reply!(reply, AdminReply::Snapshots(snapshots) => snapshots, "Snapshots")
     }
 
     /// Sends a management request directly to one datanode.
@@ -426,9 +413,7 @@ impl Dfs {
     }
 
     async fn admin_until(&self, request: AdminRequest, attempt: Duration, deadline: Deadline) -> Result<AdminReply> {
-        match self.client.group.call(&MetaRequest::Admin(request), attempt, deadline).await? {
-            MetaReply::Admin(reply) => Ok(*reply),
-            _ => Err(unexpected_answer("an administrative request")),
-        }
+        let reply = self.client.group.call(&MetaRequest::Admin(request), attempt, deadline).await?;
+        expect_reply!(reply, MetaReply::Admin(reply) => *reply, "an administrative request")
     }
 }

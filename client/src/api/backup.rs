@@ -6,7 +6,7 @@ use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::backup::{BackupCursor, BackupManifest, BackupPage, BackupReply, BackupRequest, Backups, SafeMode};
 
 use crate::api::dfs::Dfs;
-use crate::error::{Result, unexpected_answer};
+use crate::error::{Result, expect_reply, unexpected_answer};
 
 /// For one attempt at a request that takes the leader little work.
 pub(super) const QUICK: Duration = Duration::from_secs(10);
@@ -50,18 +50,14 @@ impl Dfs {
 
     /// Lists the backups that pin chunks.
     pub async fn backups(&self) -> Result<Backups> {
-        match self.backup(BackupRequest::List, SLOW).await? {
-            BackupReply::List(backups) => Ok(backups),
-            _ => Err(unexpected_answer("the list of backups")),
-        }
+        let reply = self.backup(BackupRequest::List, SLOW).await?;
+        expect_reply!(reply, BackupReply::List(backups) => backups, "the list of backups")
     }
 
     /// Returns the state of the safe mode that follows a restore, or `None` if the cluster is not in safe mode.
     pub async fn safe_mode(&self) -> Result<Option<SafeMode>> {
-        match self.backup(BackupRequest::SafeMode, QUICK).await? {
-            BackupReply::SafeMode(state) => Ok(state),
-            _ => Err(unexpected_answer("the state of safe mode")),
-        }
+        let reply = self.backup(BackupRequest::SafeMode, QUICK).await?;
+        expect_reply!(reply, BackupReply::SafeMode(state) => state, "the state of safe mode")
     }
 
     /// Ends safe mode. The datanodes then delete all data that was written after the backup.
@@ -70,9 +66,7 @@ impl Dfs {
     }
 
     pub(super) async fn backup(&self, request: BackupRequest, attempt: Duration) -> Result<BackupReply> {
-        match self.admin(AdminRequest::Backup(request), attempt).await? {
-            AdminReply::Backup(reply) => Ok(reply),
-            _ => Err(unexpected_answer("Backup")),
-        }
+        let reply = self.admin(AdminRequest::Backup(request), attempt).await?;
+        expect_reply!(reply, AdminReply::Backup(reply) => reply, "Backup")
     }
 }

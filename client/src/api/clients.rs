@@ -11,7 +11,7 @@ use crate::api::dfs::Dfs;
 use crate::deadline::Deadline;
 pub use crate::engine::locks::report::Locker;
 use crate::engine::locks::report::Lockers;
-use crate::error::{Result, unexpected_answer};
+use crate::error::{Result, expect_reply};
 
 /// The leader waits 2 s for the clients' reports.
 const LIST: Duration = Duration::from_secs(10);
@@ -21,19 +21,15 @@ const EVICT: Duration = Duration::from_secs(50);
 /// Lists the holders and waiters of one file, or of all.
 pub async fn locks(dfs: &Dfs, only: Option<InodeId>) -> Result<LockList> {
     let request = AddedRequest::Clients(ClientsRequest::Locks { only });
-    match dfs.client.group.call(&request, LIST, dfs.client.deadline()).await? {
-        AddedReply::Clients(ClientsReply::Locks(list)) => Ok(list),
-        _ => Err(unexpected_answer("Locks")),
-    }
+    let reply = dfs.client.group.call(&request, LIST, dfs.client.deadline()).await?;
+    expect_reply!(reply, AddedReply::Clients(ClientsReply::Locks(list)) => list, "Locks")
 }
 
 /// Asks the client of a session to store its changes, and ends the session. It needs an administrator's key.
 pub async fn evict(dfs: &Dfs, session: SessionId) -> Result<Eviction> {
     let request = AddedRequest::Clients(ClientsRequest::Evict { session });
-    match dfs.client.group.call(&request, EVICT, Deadline::after(2 * EVICT)).await? {
-        AddedReply::Clients(ClientsReply::Evicted(eviction)) => Ok(eviction),
-        _ => Err(unexpected_answer("Evict")),
-    }
+    let reply = dfs.client.group.call(&request, EVICT, Deadline::after(2 * EVICT)).await?;
+    expect_reply!(reply, AddedReply::Clients(ClientsReply::Evicted(eviction)) => eviction, "Evict")
 }
 
 /// Tells the client of a mount how to find the processes behind its locks.

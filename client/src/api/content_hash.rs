@@ -6,7 +6,7 @@ use dfs_proto::{Caller, ErrorKind, InodeId};
 
 use crate::api::dfs::Dfs;
 use crate::api::file::File;
-use crate::error::{Error, Result, unexpected_answer};
+use crate::error::{Error, Result, expect_reply};
 use crate::inode::content_hash::hash_zeros;
 use crate::mode::OpenMode;
 
@@ -71,10 +71,8 @@ impl Dfs {
         if let Some(file) = dfs.client.writes.dirty_file(inode) {
             dfs.client.flush(&file, dfs.client.deadline()).await?;
         }
-        match dfs.client.query(caller, Query::Hashes { inode }).await? {
-            Answer::Hashes(hashes) => Ok(hashes),
-            _ => Err(unexpected_answer("Hashes")),
-        }
+        let reply = dfs.client.query(caller, Query::Hashes { inode }).await?;
+        expect_reply!(reply, Answer::Hashes(hashes) => hashes, "Hashes")
     }
 
     /// Merges the subtrees, unless the file has changed since its values were fetched.

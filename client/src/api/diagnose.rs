@@ -15,7 +15,7 @@ use futures::future::join_all;
 use crate::api::dfs::Dfs;
 use crate::api::junctions::Paths;
 use crate::deadline::Deadline;
-use crate::error::{Error, Result, unexpected_answer};
+use crate::error::{Error, Result, expect_reply, unexpected_answer};
 
 /// How long a namenode may take to report its counters.
 const ACTIVITY: Duration = Duration::from_secs(1);
@@ -123,17 +123,13 @@ impl Dfs {
 
     /// The repair that the leader would plan if these datanodes died now. Changes nothing.
     pub async fn forecast(&self, failed: &[NodeId]) -> Result<Forecast> {
-        match self.diagnose(DiagnoseRequest::Forecast { failed: failed.to_vec() }).await? {
-            DiagnoseReply::Forecast(forecast) => Ok(forecast),
-            _ => Err(unexpected_answer("Forecast")),
-        }
+        let reply = self.diagnose(DiagnoseRequest::Forecast { failed: failed.to_vec() }).await?;
+        expect_reply!(reply, DiagnoseReply::Forecast(forecast) => forecast, "Forecast")
     }
 
     async fn diagnose(&self, request: DiagnoseRequest) -> Result<DiagnoseReply> {
-        match self.admin(AdminRequest::Diagnose(request), SCAN).await? {
-            AdminReply::Diagnose(reply) => Ok(reply),
-            _ => Err(unexpected_answer("Diagnose")),
-        }
+        let reply = self.admin(AdminRequest::Diagnose(request), SCAN).await?;
+        expect_reply!(reply, AdminReply::Diagnose(reply) => reply, "Diagnose")
     }
 }
 

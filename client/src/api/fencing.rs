@@ -7,7 +7,7 @@ use dfs_proto::msg::meta::{LockClaim, Op, OpReply};
 use dfs_proto::{Caller, InodeId, SessionId};
 
 use crate::api::dfs::Dfs;
-use crate::error::{Result, unexpected_answer};
+use crate::error::{Result, expect_reply};
 use crate::rights::delegations::Kind;
 
 /// How often `lock_at_risk` looks at the lease.
@@ -54,10 +54,7 @@ impl Dfs {
             (Some(book), Err(error)) => book.doubt_after(error),
             (None, _) => {}
         }
-        match reply? {
-            OpReply::Fenced { token } => Ok(token),
-            _ => Err(unexpected_answer("LockFenced")),
-        }
+        expect_reply!(reply?, OpReply::Fenced { token } => token, "LockFenced")
     }
 
     /// Waits until the session has ended, or until its lease could not be renewed and only 20 % of it is left. Returns 20 %

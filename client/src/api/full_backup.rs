@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use super::backup::QUICK;
 use crate::api::dfs::Dfs;
 use crate::deadline::Deadline;
-use crate::error::{Error, Result, unexpected_answer};
+use crate::error::{Error, Result, expect_reply, unexpected_answer};
 
 /// Datanodes read this much without filling their page cache.
 const READ_BYTES: u32 = 1 << 20;
@@ -21,10 +21,8 @@ const BAD_ROUNDS: u32 = 3;
 
 /// Records a run in the cluster, and returns the names of all recorded runs.
 pub async fn record_run(dfs: &Dfs, name: &str, complete: bool) -> Result<Vec<String>> {
-    match dfs.backup(BackupRequest::RecordRun { name: name.to_owned(), complete }, QUICK).await? {
-        BackupReply::Runs(runs) => Ok(runs),
-        _ => Err(unexpected_answer("the record of a backup")),
-    }
+    let reply = dfs.backup(BackupRequest::RecordRun { name: name.to_owned(), complete }, QUICK).await?;
+    expect_reply!(reply, BackupReply::Runs(runs) => runs, "the record of a backup")
 }
 
 /// Reads and verifies a range of a chunk, from its replicas or its stripe.

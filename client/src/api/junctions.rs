@@ -22,7 +22,7 @@ use crate::api::dfs::Dfs;
 use crate::api::paths::shown;
 use crate::cluster::leader::ATTEMPT;
 use crate::deadline::Deadline;
-use crate::error::{Error, Result, unexpected_answer};
+use crate::error::{Error, Result, expect_reply, unexpected_answer};
 
 /// Longer than the coordinator of a transaction waits for votes.
 const TRANSACTION: Duration = Duration::from_secs(45);
@@ -83,10 +83,8 @@ pub async fn remove(dfs: &Dfs, caller: &Caller, parent: InodeId, name: &Name) ->
 /// [`Dfs::begin_backup`] in all groups at one instant, with a location for each. After an error, pins may remain.
 pub async fn begin_backup(dfs: &Dfs, name: &str, locations: Vec<String>) -> Result<Vec<BackupManifest>> {
     let groups = locations.len();
-    match ask(dfs, JunctionRequest::BeginBackup { name: name.to_owned(), locations }).await? {
-        JunctionReply::Begun(manifests) if manifests.len() == groups => Ok(manifests),
-        _ => Err(unexpected_answer("BeginBackup")),
-    }
+    let reply = ask(dfs, JunctionRequest::BeginBackup { name: name.to_owned(), locations }).await?;
+    expect_reply!(reply, JunctionReply::Begun(manifests) if manifests.len() == groups => manifests, "BeginBackup")
 }
 
 /// Lists the junctions that the key reaches as root, by path. It asks only group 0.
@@ -197,10 +195,8 @@ async fn ask(dfs: &Dfs, request: JunctionRequest) -> Result<JunctionReply> {
         _ => (ATTEMPT, dfs.client.deadline()),
     };
     dfs.client.send_queued().await?;
-    match dfs.client.group.call(&AddedRequest::Junctions(request), attempt, deadline).await? {
-        AddedReply::Junctions(reply) => Ok(reply),
-        _ => Err(unexpected_answer("a request about junctions")),
-    }
+    let reply = dfs.client.group.call(&AddedRequest::Junctions(request), attempt, deadline).await?;
+    expect_reply!(reply, AddedReply::Junctions(reply) => reply, "a request about junctions")
 }
 
 fn not_a_junction() -> Error {

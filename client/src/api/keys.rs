@@ -12,7 +12,7 @@ use futures::future::join_all;
 use crate::api::dfs::Dfs;
 use crate::clock::now;
 use crate::cluster::key::key_reply;
-use crate::error::{Result, unexpected_answer};
+use crate::error::{Result, expect_reply, unexpected_answer};
 
 /// A namenode that does not answer by then is left out.
 const EXPIRING: Duration = Duration::from_secs(1);
@@ -57,10 +57,7 @@ impl Dfs {
 
     /// Lists the IDs of revoked certificates, in order.
     pub async fn revoked_keys(&self) -> Result<Vec<NodeId>> {
-        match self.ask_keys(KeyRequest::Revoked).await? {
-            KeyReply::Revoked(ids) => Ok(ids),
-            _ => Err(unexpected_answer("Revoked")),
-        }
+        expect_reply!(self.ask_keys(KeyRequest::Revoked).await?, KeyReply::Revoked(ids) => ids, "Revoked")
     }
 
     /// Stores a renewed certificate in the cluster. Its holder fetches and installs it while it runs.
@@ -73,10 +70,8 @@ impl Dfs {
 
     /// Returns the address from which the leader last heard each session.
     pub async fn client_addresses(&self) -> Result<Vec<(SessionId, IpAddr)>> {
-        match self.ask_keys(KeyRequest::Addresses).await? {
-            KeyReply::Addresses(addresses) => Ok(addresses),
-            _ => Err(unexpected_answer("Addresses")),
-        }
+        let reply = self.ask_keys(KeyRequest::Addresses).await?;
+        expect_reply!(reply, KeyReply::Addresses(addresses) => addresses, "Addresses")
     }
 
     /// Returns the certificates of running nodes, running clients and this client that expire within 30 days, earliest

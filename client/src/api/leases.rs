@@ -9,7 +9,7 @@ use tokio::sync::RwLockReadGuard;
 use crate::api::dfs::Dfs;
 use crate::api::file::File;
 use crate::engine::write::file::Syncing;
-use crate::error::{Error, Result, unexpected_answer};
+use crate::error::{Error, Result, expect_reply, unexpected_answer};
 use crate::inode::dirty::STREAM_MIN;
 use crate::inode::epochs::Epoch;
 use crate::mode::OpenMode;
@@ -111,10 +111,8 @@ impl Dfs {
 
     /// Returns the committed attributes of a file, and its lease.
     pub async fn lease(&self, caller: &Caller, inode: InodeId) -> Result<(Attr, Option<Lease>)> {
-        match self.at(inode).await?.client.query(caller, Query::Lease { inode }).await? {
-            Answer::Lease { attr, lease } => Ok((attr, lease)),
-            _ => Err(unexpected_answer("Lease")),
-        }
+        let reply = self.at(inode).await?.client.query(caller, Query::Lease { inode }).await?;
+        expect_reply!(reply, Answer::Lease { attr, lease } => (attr, lease), "Lease")
     }
 
     /// Opens a file for writing under its lease, whatever its mode is. Any number of clients can do so.
@@ -163,18 +161,14 @@ impl Dfs {
     }
 
     pub(super) async fn leased(&self, caller: &Caller, op: Op) -> Result<Leased> {
-        match self.mutate_at_leader(caller, op).await? {
-            OpReply::Leased { attr, epoch } => Ok(Leased { attr, epoch }),
-            _ => Err(unexpected_answer("a request for a lease")),
-        }
+        let reply = self.mutate_at_leader(caller, op).await?;
+        expect_reply!(reply, OpReply::Leased { attr, epoch } => Leased { attr, epoch }, "a request for a lease")
     }
 
     /// The size excludes this client's buffered writes, which a fenced client cannot commit.
     async fn committed_attr(&self, caller: &Caller, inode: InodeId, change: LeaseChange) -> Result<Attr> {
-        match self.at(inode).await?.mutate_at_leader(caller, Op::Lease { inode, change }).await? {
-            OpReply::Attr(attr) => Ok(attr),
-            _ => Err(unexpected_answer("Lease")),
-        }
+        let reply = self.at(inode).await?.mutate_at_leader(caller, Op::Lease { inode, change }).await?;
+        expect_reply!(reply, OpReply::Attr(attr) => attr, "Lease")
     }
 }
 

@@ -10,7 +10,7 @@ use crate::api::dfs::Dfs;
 use crate::api::router::group_of_session;
 use crate::config::group_of;
 use crate::engine::loss::{Mount, MountInfo};
-use crate::error::{Error, Result, unexpected_answer};
+use crate::error::{Error, Result, expect_reply};
 
 const ATTEMPT: Duration = Duration::from_secs(3);
 
@@ -89,10 +89,8 @@ pub async fn abandon_pending(dfs: &Dfs) {
 
 /// Lists the mounts with losses. `acknowledge` ends the warning about them, and needs an administrator's certificate.
 pub async fn lost_changes(dfs: &Dfs, acknowledge: bool) -> Result<Vec<LostChanges>> {
-    match dfs.admin(AdminRequest::Losses { acknowledge }, ATTEMPT).await? {
-        AdminReply::Losses(losses) => Ok(losses),
-        _ => Err(unexpected_answer("Losses")),
-    }
+    let reply = dfs.admin(AdminRequest::Losses { acknowledge }, ATTEMPT).await?;
+    expect_reply!(reply, AdminReply::Losses(losses) => losses, "Losses")
 }
 
 /// Why the nodes refuse this client, if its certificate has expired and the file has no renewed one.

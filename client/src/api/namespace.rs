@@ -13,7 +13,7 @@ use crate::boxed::Boxed;
 use crate::engine::quota::changes_owner;
 use crate::engine::rights;
 use crate::engine::write::file::is_part;
-use crate::error::{Result, unexpected_answer};
+use crate::error::{Result, expect_reply, unexpected_answer};
 use crate::files::record;
 use crate::mode::OpenMode;
 use crate::rights::delegations::Kind;
@@ -349,10 +349,8 @@ impl Dfs {
     /// `InvalidArgument` if the inode is not a symlink.
     pub async fn readlink(&self, caller: &Caller, inode: InodeId) -> Result<Vec<u8>> {
         self.note_source(inode);
-        match self.at(inode).await?.client.query(caller, Query::ReadLink { inode }).await? {
-            Answer::Target(target) => Ok(target),
-            _ => Err(unexpected_answer("ReadLink")),
-        }
+        let reply = self.at(inode).await?.client.query(caller, Query::ReadLink { inode }).await?;
+        expect_reply!(reply, Answer::Target(target) => target, "ReadLink")
     }
 
     /// Returns one page of a directory: the entries after the cookie `after`, which is 0 for the first page. A page has
@@ -407,10 +405,8 @@ impl Dfs {
     }
 
     pub(super) async fn statfs_of_group(&self) -> Result<StatFs> {
-        match self.client.query(&Caller::ROOT, Query::StatFs).await? {
-            Answer::StatFs(statfs) => Ok(statfs),
-            _ => Err(unexpected_answer("StatFs")),
-        }
+        let reply = self.client.query(&Caller::ROOT, Query::StatFs).await?;
+        expect_reply!(reply, Answer::StatFs(statfs) => statfs, "StatFs")
     }
 
     /// Of a file in a private directory. Bytes that are still to be committed do not change the time of its last change
@@ -459,16 +455,12 @@ impl Dfs {
     }
 
     async fn attr_answer(&self, caller: &Caller, query: Query) -> Result<Attr> {
-        match self.client.query(caller, query).await? {
-            Answer::Attr(attr) => Ok(self.client.merged(attr)),
-            _ => Err(unexpected_answer("an attribute query")),
-        }
+        let reply = self.client.query(caller, query).await?;
+        expect_reply!(reply, Answer::Attr(attr) => self.client.merged(attr), "an attribute query")
     }
 
     async fn attr_reply(&self, caller: &Caller, op: Op) -> Result<Attr> {
-        match self.client.mutate(caller, op).await? {
-            OpReply::Attr(attr) => Ok(self.client.merged(attr)),
-            _ => Err(unexpected_answer("an attribute change")),
-        }
+        let reply = self.client.mutate(caller, op).await?;
+        expect_reply!(reply, OpReply::Attr(attr) => self.client.merged(attr), "an attribute change")
     }
 }

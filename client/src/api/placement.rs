@@ -11,17 +11,15 @@ use dfs_proto::msg::placement::{
 use dfs_proto::{ChunkId, NodeId};
 
 use crate::api::dfs::Dfs;
-use crate::error::{Result, unexpected_answer};
+use crate::error::{Result, expect_reply, unexpected_answer};
 
 const ATTEMPT: Duration = Duration::from_secs(5);
 
 impl Dfs {
     /// Returns the space and the chunks of every storage class.
     pub async fn storage_classes(&self) -> Result<Vec<ClassStatus>> {
-        match self.ask_placement(PlacementRequest::Classes).await? {
-            PlacementReply::Classes(classes) => Ok(classes),
-            _ => Err(unexpected_answer("Classes")),
-        }
+        let reply = self.ask_placement(PlacementRequest::Classes).await?;
+        expect_reply!(reply, PlacementReply::Classes(classes) => classes, "Classes")
     }
 
     /// Returns the volumes that have a storage class, by datanode.
@@ -61,9 +59,7 @@ impl Dfs {
     }
 
     async fn ask_placement(&self, request: PlacementRequest) -> Result<PlacementReply> {
-        match self.admin(AdminRequest::Placement(request), ATTEMPT).await? {
-            AdminReply::Placement(reply) => Ok(reply),
-            _ => Err(unexpected_answer("Placement")),
-        }
+        let reply = self.admin(AdminRequest::Placement(request), ATTEMPT).await?;
+        expect_reply!(reply, AdminReply::Placement(reply) => reply, "Placement")
     }
 }

@@ -11,7 +11,7 @@ use dfs_proto::{Caller, InodeId};
 
 use crate::api::dfs::Dfs;
 use crate::api::junctions::{Paths, is_junction};
-use crate::error::{Result, unexpected_answer};
+use crate::error::{Result, expect_reply, unexpected_answer};
 
 /// For one attempt. The leader may wait for other clients.
 const ATTEMPT: Duration = Duration::from_secs(60);
@@ -93,10 +93,8 @@ impl Dfs {
     }
 
     pub(super) async fn ask_governance(&self, inode: InodeId) -> Result<Governance> {
-        match self.client.query_when_sent(Query::Governance { inode }).await? {
-            Answer::Governance(governance) => Ok(governance),
-            _ => Err(unexpected_answer("Governance")),
-        }
+        let reply = self.client.query_when_sent(Query::Governance { inode }).await?;
+        expect_reply!(reply, Answer::Governance(governance) => governance, "Governance")
     }
 
     /// Lists every directory that has a quota or a policy, with its path. A restricted key cannot do this.

@@ -9,7 +9,7 @@ use dfs_proto::{Attr, Caller, ErrorKind, InodeId, Name, XattrName, XattrValue};
 
 use crate::api::dfs::Dfs;
 use crate::api::file::File;
-use crate::error::{Error, Result, unexpected_answer};
+use crate::error::{Error, Result, expect_reply, unexpected_answer};
 use crate::mode::OpenMode;
 
 impl Dfs {
@@ -87,10 +87,8 @@ impl Dfs {
     }
 
     pub(crate) async fn attr_at_leader(&self, caller: &Caller, op: Op) -> Result<Attr> {
-        match self.mutate_at_leader(caller, op).await? {
-            OpReply::Attr(attr) => Ok(self.client.merged(attr)),
-            _ => Err(unexpected_answer("a change of a file")),
-        }
+        let reply = self.mutate_at_leader(caller, op).await?;
+        expect_reply!(reply, OpReply::Attr(attr) => self.client.merged(attr), "a change of a file")
     }
 }
 

@@ -9,7 +9,7 @@ use crate::api::added::ask_leader;
 use crate::api::dfs::Dfs;
 use crate::api::file::File;
 pub use crate::cluster::limiter::{FrontEnd, Wait, Work};
-use crate::error::{Result, unexpected_answer};
+use crate::error::{Result, expect_reply};
 
 /// From now on, the library does not charge what this front end passes to [`charge`].
 pub fn serve(dfs: &Dfs, front_end: FrontEnd) {
@@ -33,16 +33,12 @@ pub fn charge_to(file: &File, uid: u32) {
 
 /// Applies the change, if there is one, and returns all limits.
 pub async fn limits(dfs: &Dfs, change: Option<LimitChange>) -> Result<Limits> {
-    match ask_leader(dfs, AddedRequest::Rates(change.map_or(RateRequest::List, RateRequest::Change))).await? {
-        AddedReply::Rates(RateReply::Limits(limits)) => Ok(limits),
-        _ => Err(unexpected_answer("a request for the rate limits")),
-    }
+    let reply = ask_leader(dfs, AddedRequest::Rates(change.map_or(RateRequest::List, RateRequest::Change))).await?;
+    expect_reply!(reply, AddedReply::Rates(RateReply::Limits(limits)) => limits, "a request for the rate limits")
 }
 
 /// The work of each user and key under the present leader.
 pub async fn users(dfs: &Dfs) -> Result<Vec<UserActivity>> {
-    match ask_leader(dfs, AddedRequest::Rates(RateRequest::Users)).await? {
-        AddedReply::Rates(RateReply::Users(users)) => Ok(users),
-        _ => Err(unexpected_answer("a request for the active users")),
-    }
+    let reply = ask_leader(dfs, AddedRequest::Rates(RateRequest::Users)).await?;
+    expect_reply!(reply, AddedReply::Rates(RateReply::Users(users)) => users, "a request for the active users")
 }

@@ -7,14 +7,12 @@ use dfs_rpc::internal::other_addresses;
 
 use crate::api::added::ask_leader;
 use crate::api::dfs::Dfs;
-use crate::error::{Result, unexpected_answer};
+use crate::error::{Result, expect_reply};
 
 /// The running datanodes that some nodes or clients cannot reach.
 pub async fn problems(dfs: &Dfs) -> Result<Vec<PathProblem>> {
-    match ask_leader(dfs, AddedRequest::Paths(PathRequest::Problems)).await? {
-        AddedReply::Paths(PathReply::Problems(problems)) => Ok(problems),
-        _ => Err(unexpected_answer("Problems")),
-    }
+    let reply = ask_leader(dfs, AddedRequest::Paths(PathRequest::Problems)).await?;
+    expect_reply!(reply, AddedReply::Paths(PathReply::Problems(problems)) => problems, "Problems")
 }
 
 /// Makes this process also try the other addresses of a datanode, or else of all namenodes. Returns whether the leader

@@ -11,7 +11,7 @@ use dfs_proto::msg::stripes::{
 use dfs_proto::{ChunkId, InodeId, NodeId};
 
 use crate::api::dfs::Dfs;
-use crate::error::{Result, unexpected_answer};
+use crate::error::{Result, expect_reply, unexpected_answer};
 
 /// Each request reads a bounded number of rows.
 const DEADLINE: Duration = Duration::from_secs(30);
@@ -19,10 +19,8 @@ const DEADLINE: Duration = Duration::from_secs(30);
 impl Dfs {
     /// Returns how much data is erasure-coded, and how much waits to be.
     pub async fn stripe_status(&self) -> Result<StripeStatus> {
-        match self.ask_stripes(StripeRequest::Status).await? {
-            StripeReply::Status(status) => Ok(status),
-            _ => Err(unexpected_answer("Stripes")),
-        }
+        let reply = self.ask_stripes(StripeRequest::Status).await?;
+        expect_reply!(reply, StripeReply::Status(status) => status, "Stripes")
     }
 
     /// Returns the stripes that contain any of these chunks of a file, each once.
@@ -60,16 +58,12 @@ impl Dfs {
     /// # Errors
     /// `ReadOnly` in safe mode, and those of [`Dfs::change_duty`].
     pub async fn accept_loss(&self, remove: Option<NodeId>) -> Result<AcceptedLoss> {
-        match self.admin(AdminRequest::Stripes(StripeRequest::AcceptLoss { remove }), DEADLINE).await? {
-            AdminReply::Stripes(StripeReply::Losses(accepted)) => Ok(*accepted),
-            _ => Err(unexpected_answer("AcceptLoss")),
-        }
+        let reply = self.admin(AdminRequest::Stripes(StripeRequest::AcceptLoss { remove }), DEADLINE).await?;
+        expect_reply!(reply, AdminReply::Stripes(StripeReply::Losses(accepted)) => *accepted, "AcceptLoss")
     }
 
     async fn ask_stripes(&self, request: StripeRequest) -> Result<StripeReply> {
-        match self.admin(AdminRequest::Stripes(request), DEADLINE).await? {
-            AdminReply::Stripes(reply) => Ok(reply),
-            _ => Err(unexpected_answer("Stripes")),
-        }
+        let reply = self.admin(AdminRequest::Stripes(request), DEADLINE).await?;
+        expect_reply!(reply, AdminReply::Stripes(reply) => reply, "Stripes")
     }
 }

@@ -6,7 +6,7 @@ use dfs_proto::{Attr, Caller, InodeId, Name};
 
 use crate::api::dfs::Dfs;
 use crate::api::file::File;
-use crate::error::{Result, unexpected_answer};
+use crate::error::{Result, expect_reply, unexpected_answer};
 use crate::mode::OpenMode;
 
 /// Like [`Dfs::create_nameless`], in any mode and with write-behind.
@@ -39,8 +39,5 @@ pub async fn link(dfs: &Dfs, caller: &Caller, inode: InodeId, parent: InodeId, n
     let published = client.mutate(caller, op).await;
     // The last close discards the buffered data of a nameless file, and after a timeout this one may have a name.
     file.inner.lock().nameless = published.as_ref().is_err_and(|error| !error.kind.retryable());
-    match published? {
-        OpReply::Attr(attr) => Ok(client.merged(attr)),
-        _ => Err(unexpected_answer("Publish")),
-    }
+    expect_reply!(published?, OpReply::Attr(attr) => client.merged(attr), "Publish")
 }

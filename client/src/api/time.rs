@@ -7,7 +7,7 @@ use dfs_proto::internal::{AddedReply, AddedRequest};
 
 use crate::api::added::ask_leader;
 use crate::api::dfs::Dfs;
-use crate::error::{Result, unexpected_answer};
+use crate::error::{Result, expect_reply};
 
 /// Clocks that differ by no more than this agree, as they do for the leader.
 pub(crate) const TOLERANCE: Duration = Duration::from_secs(30);
@@ -24,10 +24,8 @@ pub struct ClusterTime {
 impl ClusterTime {
     /// Asks the leader.
     pub async fn read(dfs: &Dfs) -> Result<ClusterTime> {
-        match ask_leader(dfs, AddedRequest::Time).await? {
-            AddedReply::Time { now, agreed } => Ok(ClusterTime { now, agreed }),
-            _ => Err(unexpected_answer("Time")),
-        }
+        let reply = ask_leader(dfs, AddedRequest::Time).await?;
+        expect_reply!(reply, AddedReply::Time { now, agreed } => ClusterTime { now, agreed }, "Time")
     }
 
     /// How far the cluster time is ahead of the clocks, if it is. It then runs slower, and stands still during downtime.

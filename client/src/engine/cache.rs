@@ -31,7 +31,7 @@ use crate::boxed::Boxed;
 use crate::cluster::leader::ATTEMPT;
 use crate::engine::client::Client;
 use crate::engine::kernel_cache::Lent;
-use crate::error::{Error, Result, unexpected_answer};
+use crate::error::{Error, Result, expect_reply, unexpected_answer};
 use crate::metrics;
 pub(crate) use memory::Asked;
 use memory::{Concerned, Memory};
@@ -542,10 +542,7 @@ impl Client {
 }
 
 fn attr_in(answer: Result<Answer>) -> Result<Attr> {
-    match answer? {
-        Answer::Attr(attr) => Ok(attr),
-        _ => Err(unexpected_answer("an attribute query")),
-    }
+    expect_reply!(answer?, Answer::Attr(attr) => attr, "an attribute query")
 }
 
 #[cfg(test)]

@@ -37,7 +37,7 @@ use crate::engine::rights::{self, Rights};
 use crate::engine::tokens::{self, Tokens};
 use crate::engine::trash::Removals;
 use crate::engine::write::Writes;
-use crate::error::{Error, Result, unexpected_answer};
+use crate::error::{Error, Result, expect_reply, unexpected_answer};
 use crate::inode::epochs::Epochs;
 use crate::inode::table::Files;
 
@@ -394,10 +394,8 @@ impl Client {
         deadline: Deadline,
     ) -> Result<Answer> {
         let request = MetaRequest::Query { session: session.id(), caller: caller.clone(), query };
-        match self.group.call(&request, ATTEMPT, deadline).await? {
-            MetaReply::Answer(answer) => Ok(answer),
-            _ => Err(unexpected_answer("Query")),
-        }
+        let reply = self.group.call(&request, ATTEMPT, deadline).await?;
+        expect_reply!(reply, MetaReply::Answer(answer) => answer, "Query")
     }
 
     /// Drops the state of a session that has ended. A mount replays its pending changes; any other client loses the data

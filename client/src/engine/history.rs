@@ -12,7 +12,7 @@ use crate::cluster::hadoop::mark_history;
 use crate::cluster::leader::ATTEMPT;
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
-use crate::error::{Error, Result, unexpected_answer};
+use crate::error::{Error, Result, expect_reply, unexpected_answer};
 
 /// The leader waits up to ten seconds for mounts to flush.
 const FLUSH_ATTEMPT: Duration = Duration::from_secs(15);
@@ -70,9 +70,7 @@ impl Client {
         if !is_listing || directory == InodeId::ROOT || directory.snapshot().is_some() {
             return Err(error);
         }
-        match Box::pin(self.history(caller, HistoryRequest::Listing { directory })).await? {
-            HistoryReply::Listing(attr) => Ok(attr),
-            _ => Err(unexpected_answer("Listing")),
-        }
+        let reply = Box::pin(self.history(caller, HistoryRequest::Listing { directory })).await?;
+        expect_reply!(reply, HistoryReply::Listing(attr) => attr, "Listing")
     }
 }

@@ -34,7 +34,7 @@ use crate::deadline::Deadline;
 use crate::engine::client::Client;
 use crate::engine::locks::reclaim::LockOwners;
 use crate::engine::private::Unsent;
-use crate::error::{Error, Result, unexpected_answer};
+use crate::error::{Error, Result, expect_reply};
 use crate::inode::state::FileState;
 use crate::inode::write_errors::Failures;
 use crate::recorder::{Fact, Recorded, Recorder};
@@ -425,10 +425,8 @@ impl Client {
                 session => session?.id(),
             };
             let request = MetaRequest::ReportLoss { session, report };
-            match self.group.call(&request, REPORT, deadline).await? {
-                MetaReply::LossesAcknowledged(count) => Ok(count),
-                _ => Err(unexpected_answer("ReportLoss")),
-            }
+            let reply = self.group.call(&request, REPORT, deadline).await?;
+            expect_reply!(reply, MetaReply::LossesAcknowledged(count) => count, "ReportLoss")
         };
         match reported.await {
             Ok(count) => self.losses.change_tally(|tally| {

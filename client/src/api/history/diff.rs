@@ -10,7 +10,7 @@ use super::pairing::{OUTSIDE, Side, pairs};
 use super::{left_out, path_below, shown};
 use crate::api::dfs::Dfs;
 use crate::boxed::Boxed;
-use crate::error::{Error, Result, unexpected_answer};
+use crate::error::{Error, Result, expect_reply};
 use crate::files::entries::Entries;
 use crate::files::keep::Access;
 use crate::files::reserved::{Purpose, is_secret_xattr};
@@ -109,10 +109,8 @@ impl Dfs {
     }
 
     pub(super) async fn flush_group(&self, caller: &Caller) -> Result<u32> {
-        match self.client.history(caller, HistoryRequest::Flush).await? {
-            HistoryReply::Flushed { late } => Ok(late),
-            _ => Err(unexpected_answer("Flush")),
-        }
+        let reply = self.client.history(caller, HistoryRequest::Flush).await?;
+        expect_reply!(reply, HistoryReply::Flushed { late } => late, "Flush")
     }
 
     pub(super) fn load_sides<'a>(

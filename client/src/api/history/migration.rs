@@ -24,7 +24,7 @@ use super::mirror::migrated::{Copier, Suspects};
 use super::versions::names_of;
 use crate::api::dfs::Dfs;
 use crate::api::junctions::{self, is_junction};
-use crate::error::{Error, Result, unexpected_answer};
+use crate::error::{Error, Result, expect_reply, unexpected_answer};
 
 /// Only root can read every file and set every owner.
 static ROOT: Caller = Caller::ROOT;
@@ -107,10 +107,8 @@ pub async fn follow(dfs: &Dfs, root: InodeId) -> Result<Option<InodeId>> {
 
 /// The copy of a directory that was the top of a move, or had a setting, a key or a mount.
 pub(super) async fn find_copy(dfs: &Dfs, directory: InodeId) -> Result<Option<InodeId>> {
-    match ask(dfs, MigrationRequest::FindCopy(directory)).await? {
-        MigrationReply::Copy(copy) => Ok(copy),
-        _ => Err(unexpected_answer("FindCopy")),
-    }
+    let reply = ask(dfs, MigrationRequest::FindCopy(directory)).await?;
+    expect_reply!(reply, MigrationReply::Copy(copy) => copy, "FindCopy")
 }
 
 impl Migration<'_> {
@@ -341,10 +339,8 @@ async fn clean_up(dfs: &Dfs, top: InodeId) -> Result<()> {
 }
 
 pub(super) async fn survey(dfs: &Dfs, top: InodeId) -> Result<Survey> {
-    match ask(dfs.at(top).await?, MigrationRequest::Survey(top)).await? {
-        MigrationReply::Survey(survey) => Ok(survey),
-        _ => Err(unexpected_answer("Survey")),
-    }
+    let reply = ask(dfs.at(top).await?, MigrationRequest::Survey(top)).await?;
+    expect_reply!(reply, MigrationReply::Survey(survey) => survey, "Survey")
 }
 
 pub(super) async fn ask(dfs: &Dfs, request: MigrationRequest) -> Result<MigrationReply> {

@@ -14,7 +14,7 @@ use dfs_proto::{Caller, ErrorKind, InodeId};
 use crate::api::dfs::Dfs;
 use crate::api::junctions::{self, Paths};
 use crate::cluster::leader::ATTEMPT;
-use crate::error::{Error, Result, unexpected_answer};
+use crate::error::{Error, Result, expect_reply, unexpected_answer};
 
 /// Changes a lock or a hold.
 ///
@@ -93,10 +93,8 @@ pub async fn of_files(dfs: &Dfs, caller: &Caller, inodes: &[InodeId]) -> Result<
 
 /// The stamp of each inode, and the last move of its directories. The inodes must be in the group of `near`.
 pub async fn version_times(dfs: &Dfs, near: InodeId, inodes: &[InodeId]) -> Result<Vec<(Option<VersionStamp>, i64)>> {
-    match ask(dfs.at(near).await?, &Caller::ROOT, ProtectionRequest::VersionTimes(inodes.to_vec())).await? {
-        ProtectionReply::VersionTimes(list) if list.len() == inodes.len() => Ok(list),
-        _ => Err(unexpected_answer("VersionTimes")),
-    }
+    let reply = ask(dfs.at(near).await?, &Caller::ROOT, ProtectionRequest::VersionTimes(inodes.to_vec())).await?;
+    expect_reply!(reply, ProtectionReply::VersionTimes(list) if list.len() == inodes.len() => list, "VersionTimes")
 }
 
 /// The schedules that lock their snapshots, by directory.
@@ -112,10 +110,8 @@ pub async fn of_schedules(dfs: &Dfs, caller: &Caller) -> Result<BTreeMap<InodeId
 }
 
 async fn schedules_in_group(dfs: &Dfs, caller: &Caller) -> Result<BTreeMap<InodeId, ScheduleLock>> {
-    match ask(dfs, caller, ProtectionRequest::Schedules).await? {
-        ProtectionReply::Schedules(list) => Ok(list.into_iter().collect()),
-        _ => Err(unexpected_answer("Schedules")),
-    }
+    let reply = ask(dfs, caller, ProtectionRequest::Schedules).await?;
+    expect_reply!(reply, ProtectionReply::Schedules(list) => list.into_iter().collect(), "Schedules")
 }
 
 /// The directories above this one that may keep users out.
@@ -133,18 +129,14 @@ pub(super) async fn closed_parents(dfs: &Dfs, directory: InodeId) -> Result<Vec<
 }
 
 async fn closed_in_group(dfs: &Dfs, directory: InodeId) -> Result<Vec<FilePermissions>> {
-    match ask(dfs, &Caller::ROOT, ProtectionRequest::ClosedParents(directory)).await? {
-        ProtectionReply::ClosedParents(list) => Ok(list),
-        _ => Err(unexpected_answer("ClosedParents")),
-    }
+    let reply = ask(dfs, &Caller::ROOT, ProtectionRequest::ClosedParents(directory)).await?;
+    expect_reply!(reply, ProtectionReply::ClosedParents(list) => list, "ClosedParents")
 }
 
 /// Whether the cluster has `/.hdfs-names`, and the name of an ID there.
 pub(super) async fn hdfs_name(dfs: &Dfs, id: u32) -> Result<(bool, Option<Vec<u8>>)> {
-    match ask(dfs, &Caller::ROOT, ProtectionRequest::HdfsName(id)).await? {
-        ProtectionReply::HdfsName { has_registry, name } => Ok((has_registry, name)),
-        _ => Err(unexpected_answer("HdfsName")),
-    }
+    let reply = ask(dfs, &Caller::ROOT, ProtectionRequest::HdfsName(id)).await?;
+    expect_reply!(reply, ProtectionReply::HdfsName { has_registry, name } => (has_registry, name), "HdfsName")
 }
 
 async fn ask(dfs: &Dfs, caller: &Caller, request: ProtectionRequest) -> Result<ProtectionReply> {
@@ -152,8 +144,6 @@ async fn ask(dfs: &Dfs, caller: &Caller, request: ProtectionRequest) -> Result<P
         matches!(&request, ProtectionRequest::Change(change) if !matches!(change, ProtectionChange::File { .. }));
     let attempt = if may_span { dfs.spanning_attempt(ATTEMPT).await? } else { ATTEMPT };
     let request = AddedRequest::Protection { request, caller: caller.clone() };
-    match dfs.client.group.call(&request, attempt, dfs.client.deadline()).await? {
-        AddedReply::Protection(reply) => Ok(reply),
-        _ => Err(unexpected_answer("Protection")),
-    }
+    let reply = dfs.client.group.call(&request, attempt, dfs.client.deadline()).await?;
+    expect_reply!(reply, AddedReply::Protection(reply) => reply, "Protection")
 }

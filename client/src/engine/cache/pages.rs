@@ -8,7 +8,7 @@ use dfs_proto::{Attr, Caller, InodeId};
 use dfs_rpc::Moment;
 
 use crate::engine::client::Client;
-use crate::error::{Result, unexpected_answer};
+use crate::error::{Result, expect_reply};
 
 impl Client {
     pub async fn read_page(
@@ -75,8 +75,5 @@ impl Client {
 }
 
 fn page_in(answer: Answer) -> Result<DirPage> {
-    match answer {
-        Answer::Page(page) => Ok(page),
-        _ => Err(unexpected_answer("ReadDir")),
-    }
+    expect_reply!(answer, Answer::Page(page) => page, "ReadDir")
 }

@@ -18,7 +18,7 @@ use super::known::Known;
 use crate::engine::client::Client;
 use crate::engine::open::Handle;
 use crate::engine::private::Unsent;
-use crate::error::{Error, Result, unexpected_answer};
+use crate::error::{Error, Result, expect_reply, unexpected_answer};
 use crate::inode::dirty::Lane;
 use crate::mode::OpenMode;
 
@@ -538,9 +538,7 @@ impl Replay<'_> {
     }
 
     async fn attr(&self, caller: &Caller, query: Query) -> Result<Attr> {
-        match self.client.query(caller, query).await? {
-            Answer::Attr(attr) => Ok(attr),
-            _ => Err(unexpected_answer("an attribute query")),
-        }
+        let reply = self.client.query(caller, query).await?;
+        expect_reply!(reply, Answer::Attr(attr) => attr, "an attribute query")
     }
 }
