@@ -165,9 +165,27 @@ macro_rules! expect_reply {
 }
 pub(crate) use expect_reply;
 
+/// Returns `next`, the cursor in the reply to the request `to` for the page at `from`. `None` ends the list.
+///
+/// Refuses a cursor that does not advance, because the caller would ask for the same pages for ever. Do not use this for a
+/// feed, whose cursor repeats while nothing changes.
+pub(crate) fn next_cursor<C: PartialOrd>(from: C, next: Option<C>, to: &str) -> Result<Option<C>> {
+    if next.as_ref().is_none_or(|next| *next > from) { Ok(next) } else { Err(unexpected_answer(to)) }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_cursor_must_advance_or_end_the_list() {
+        assert_eq!(next_cursor(5, Some(6), "List"), Ok(Some(6)));
+        assert_eq!(next_cursor(5, None, "List"), Ok(None));
+        assert_eq!(next_cursor((1, 9), Some((2, 0)), "List"), Ok(Some((2, 0))));
+        for next in [5, 4] {
+            assert_eq!(next_cursor(5, Some(next), "List"), Err(unexpected_answer("List")));
+        }
+    }
 
     #[test]
     fn an_io_error_has_the_matching_kind_and_keeps_the_original() {

@@ -22,7 +22,7 @@ use crate::api::dfs::Dfs;
 use crate::boxed::Boxed;
 use crate::config::NodeAddr;
 use crate::deadline::Deadline;
-use crate::error::{Error, Result, expect_reply, unexpected_answer};
+use crate::error::{Error, Result, expect_reply, next_cursor, unexpected_answer};
 
 /// A namenode that does not tell its status by then counts as away.
 const STATUS: Duration = Duration::from_secs(5);
@@ -114,11 +114,8 @@ impl Dfs {
             if (page.leader, page.term) != (status.leader, status.term) {
                 return Err(Error::new(ErrorKind::Unavailable, "the leader changed while its status was read"));
             }
-            if after.is_some_and(|after| after <= from) {
-                return Err(unexpected_answer("StatusPage"));
-            }
+            next = next_cursor(from, after, "StatusPage")?;
             status.join_page(page);
-            next = after;
         }
         Ok(status)
     }
@@ -265,13 +262,13 @@ impl Dfs {
         let (mut extents, mut chunks) = (Vec::new(), BTreeMap::new());
         let mut next = Some(0);
         while let Some(from) = next {
-            let page;
-            (page, next) = match dfs.admin(AdminRequest::FileInfoPage { inode, from }, STATUS).await? {
-                AdminReply::FileInfoPage { info, next } if next.is_none_or(|next| next > from) => (info, next),
-                _ => return Err(unexpected_answer("FileInfoPage")),
+            let reply = dfs.admin(AdminRequest::FileInfoPage { inode, from }, STATUS).await?;
+            let AdminReply::FileInfoPage { info, next: after } = reply else {
+                return Err(unexpected_answer("FileInfoPage"));
             };
-            extents.extend(page.extents);
-            chunks.extend(page.chunks.into_iter().map(|chunk| (chunk.chunk, chunk)));
+            next = next_cursor(from, after, "FileInfoPage")?;
+            extents.extend(info.extents);
+            chunks.extend(info.chunks.into_iter().map(|chunk| (chunk.chunk, chunk)));
         }
         Ok(FileInfo { extents, chunks: chunks.into_values().collect() })
     }

@@ -15,7 +15,7 @@ use futures::future::join_all;
 use crate::api::dfs::Dfs;
 use crate::api::junctions::Paths;
 use crate::deadline::Deadline;
-use crate::error::{Error, Result, expect_reply, unexpected_answer};
+use crate::error::{Error, Result, expect_reply, next_cursor, unexpected_answer};
 
 /// How long a namenode may take to report its counters.
 const ACTIVITY: Duration = Duration::from_secs(1);
@@ -43,13 +43,12 @@ impl Dfs {
     pub async fn exposed_chunks(&self, failed: &[NodeId], mut visit: impl FnMut(ExposedChunk)) -> Result<()> {
         let mut next = Some(ChunkId(0));
         while let Some(from) = next {
-            match self.diagnose(DiagnoseRequest::Exposed { failed: failed.to_vec(), from }).await? {
-                DiagnoseReply::Exposed { chunks, next: after } if after.is_none_or(|after| after > from) => {
-                    chunks.into_iter().for_each(&mut visit);
-                    next = after;
-                }
-                _ => return Err(unexpected_answer("Exposed")),
-            }
+            let reply = self.diagnose(DiagnoseRequest::Exposed { failed: failed.to_vec(), from }).await?;
+            let DiagnoseReply::Exposed { chunks, next: after } = reply else {
+                return Err(unexpected_answer("Exposed"));
+            };
+            next = next_cursor(from, after, "Exposed")?;
+            chunks.into_iter().for_each(&mut visit);
         }
         Ok(())
     }

@@ -27,7 +27,7 @@ use dfs_proto::{Caller, ErrorKind, InodeId, Name, SnapshotId};
 use crate::api::dfs::Dfs;
 use crate::api::junctions::Paths;
 use crate::cluster::leader::ATTEMPT;
-use crate::error::{Result, unexpected_answer};
+use crate::error::{Result, next_cursor, unexpected_answer};
 use crate::files::reserved::{Purpose, Reserved};
 
 impl Dfs {
@@ -113,7 +113,7 @@ impl Dfs {
             let reply = self.client.history(caller, HistoryRequest::Snapshots { from, last }).await?;
             let HistoryReply::Snapshots { list, next } = reply else { return Err(unexpected_answer("Snapshots")) };
             all.extend(list);
-            position = next;
+            position = next_cursor(from, next, "Snapshots")?;
         }
         all.sort_by_key(|snapshot| snapshot.id);
         Ok(all)
@@ -147,7 +147,7 @@ impl Dfs {
             let reply = self.client.history(caller, HistoryRequest::Schedules { from }).await?;
             let HistoryReply::Schedules { list, next } = reply else { return Err(unexpected_answer("Schedules")) };
             all.extend(list);
-            position = next;
+            position = next_cursor(from, next, "Schedules")?;
         }
         Ok(all)
     }
@@ -199,7 +199,7 @@ pub async fn subtree_trash(dfs: &Dfs, caller: &Caller) -> Result<Vec<(InodeId, D
         let reply = dfs.client.history(caller, HistoryRequest::Trash { after }).await?;
         let HistoryReply::Trash { list, next } = reply else { return Err(unexpected_answer("Trash")) };
         all.extend(list);
-        position = next;
+        position = next_cursor(after, next, "Trash")?;
     }
     Ok(all)
 }

@@ -22,7 +22,7 @@ use crate::api::dfs::Dfs;
 use crate::api::paths::shown;
 use crate::cluster::leader::ATTEMPT;
 use crate::deadline::Deadline;
-use crate::error::{Error, Result, expect_reply, unexpected_answer};
+use crate::error::{Error, Result, expect_reply, next_cursor, unexpected_answer};
 
 /// Longer than the coordinator of a transaction waits for votes.
 const TRANSACTION: Duration = Duration::from_secs(45);
@@ -142,13 +142,12 @@ impl Dfs {
         }
         let (mut all, mut position) = (Vec::new(), Some(JunctionId(0)));
         while let Some(from) = position {
-            match Box::pin(ask(self, JunctionRequest::List { caller: caller.clone(), below, from })).await? {
-                JunctionReply::List { list, next } if next.is_none_or(|next| next > from) => {
-                    all.extend(list);
-                    position = next;
-                }
-                _ => return Err(unexpected_answer("the list of junctions")),
-            }
+            let reply = Box::pin(ask(self, JunctionRequest::List { caller: caller.clone(), below, from })).await?;
+            let JunctionReply::List { list, next } = reply else {
+                return Err(unexpected_answer("the list of junctions"));
+            };
+            all.extend(list);
+            position = next_cursor(from, next, "the list of junctions")?;
         }
         Ok(all)
     }

@@ -7,7 +7,7 @@ use dfs_proto::{Caller, InodeId};
 
 use crate::api::dfs::Dfs;
 use crate::api::policy::Space;
-use crate::error::{Result, unexpected_answer};
+use crate::error::{Result, next_cursor, unexpected_answer};
 
 /// Changes the limits of owners in a directory. Needs an administrator's certificate.
 ///
@@ -29,12 +29,14 @@ pub async fn report(dfs: &Dfs, caller: &Caller, inode: InodeId) -> Result<Option
     let (mut owners, mut from) = (Vec::new(), Owner::FIRST);
     loop {
         let mut page = match dfs.client.ask_about_owners(caller, OwnerRequest::Report { inode, from }).await? {
-            OwnerReply::Report(Some(page)) if page.next.is_none_or(|next| next > from) => page,
+            OwnerReply::Report(Some(page)) => page,
             OwnerReply::Report(None) => return Ok(None),
             _ => return Err(unexpected_answer("the report of owners")),
         };
         owners.append(&mut page.owners);
-        let Some(next) = page.next else { return Ok(Some(OwnerReport { owners, ..page })) };
+        let Some(next) = next_cursor(from, page.next, "the report of owners")? else {
+            return Ok(Some(OwnerReport { owners, ..page }));
+        };
         from = next;
     }
 }

@@ -11,7 +11,7 @@ use dfs_proto::msg::placement::{
 use dfs_proto::{ChunkId, NodeId};
 
 use crate::api::dfs::Dfs;
-use crate::error::{Result, expect_reply, unexpected_answer};
+use crate::error::{Result, expect_reply, next_cursor, unexpected_answer};
 
 const ATTEMPT: Duration = Duration::from_secs(5);
 
@@ -29,13 +29,10 @@ impl Dfs {
     pub async fn volume_labels(&self) -> Result<BTreeMap<NodeId, Vec<VolumeLabel>>> {
         let (mut labels, mut cursor) = (BTreeMap::new(), Some(NodeId(0)));
         while let Some(from) = cursor {
-            match self.ask_placement(PlacementRequest::Labels { from }).await? {
-                PlacementReply::Labels { nodes, next } if next.is_none_or(|next| next > from) => {
-                    labels.extend(nodes);
-                    cursor = next;
-                }
-                _ => return Err(unexpected_answer("Labels")),
-            }
+            let reply = self.ask_placement(PlacementRequest::Labels { from }).await?;
+            let PlacementReply::Labels { nodes, next } = reply else { return Err(unexpected_answer("Labels")) };
+            labels.extend(nodes);
+            cursor = next_cursor(from, next, "Labels")?;
         }
         Ok(labels)
     }

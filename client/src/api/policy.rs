@@ -11,7 +11,7 @@ use dfs_proto::{Caller, InodeId};
 
 use crate::api::dfs::Dfs;
 use crate::api::junctions::{Paths, is_junction};
-use crate::error::{Result, expect_reply, unexpected_answer};
+use crate::error::{Result, expect_reply, next_cursor, unexpected_answer};
 
 /// For one attempt. The leader may wait for other clients.
 const ATTEMPT: Duration = Duration::from_secs(60);
@@ -119,13 +119,10 @@ impl Dfs {
     async fn governed_in_group(&self) -> Result<Vec<(Vec<u8>, Governed)>> {
         let (mut found, mut next) = (Vec::new(), Some(InodeId(0)));
         while let Some(from) = next {
-            match self.admin(AdminRequest::Policy(PolicyRequest::List { from }), ATTEMPT).await? {
-                AdminReply::Governed(page) if page.next.is_none_or(|next| next > from) => {
-                    found.extend(page.directories);
-                    next = page.next;
-                }
-                _ => return Err(unexpected_answer("the list of quotas and policies")),
-            }
+            let reply = self.admin(AdminRequest::Policy(PolicyRequest::List { from }), ATTEMPT).await?;
+            let page = expect_reply!(reply, AdminReply::Governed(page) => page, "the list of quotas and policies")?;
+            found.extend(page.directories);
+            next = next_cursor(from, page.next, "the list of quotas and policies")?;
         }
         Ok(found)
     }

@@ -14,7 +14,7 @@ use dfs_proto::{Caller, ErrorKind, InodeId};
 use crate::api::dfs::Dfs;
 use crate::api::junctions::{self, Paths};
 use crate::cluster::leader::ATTEMPT;
-use crate::error::{Error, Result, expect_reply, unexpected_answer};
+use crate::error::{Error, Result, expect_reply, next_cursor, unexpected_answer};
 
 /// Changes a lock or a hold.
 ///
@@ -71,7 +71,7 @@ async fn snapshots_in_group(dfs: &Dfs, caller: &Caller) -> Result<BTreeMap<Snaps
         let reply = ask(dfs, caller, ProtectionRequest::Snapshots { from }).await?;
         let ProtectionReply::Snapshots { list, next } = reply else { return Err(unexpected_answer("Snapshots")) };
         all.extend(list);
-        position = next;
+        position = next_cursor(from, next, "Snapshots")?;
     }
     Ok(all)
 }

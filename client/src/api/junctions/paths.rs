@@ -8,7 +8,7 @@ use dfs_proto::internal::junctions::{JunctionId, JunctionReply, JunctionRequest,
 use dfs_proto::{Caller, InodeId, trash};
 
 use crate::api::dfs::Dfs;
-use crate::error::{Result, unexpected_answer};
+use crate::error::{Result, next_cursor, unexpected_answer};
 
 /// The junctions that one caller can reach.
 pub struct Paths {
@@ -50,13 +50,10 @@ impl Paths {
     async fn targets(&self, handle: &Dfs) -> Result<Vec<Target>> {
         let (mut targets, mut position) = (Vec::new(), self.is_root.then_some(JunctionId(0)));
         while let Some(from) = position {
-            match super::ask(handle, JunctionRequest::Targets { from }).await? {
-                JunctionReply::Targets { list, next } if next.is_none_or(|next| next > from) => {
-                    targets.extend(list);
-                    position = next;
-                }
-                _ => return Err(unexpected_answer("Targets")),
-            }
+            let reply = super::ask(handle, JunctionRequest::Targets { from }).await?;
+            let JunctionReply::Targets { list, next } = reply else { return Err(unexpected_answer("Targets")) };
+            targets.extend(list);
+            position = next_cursor(from, next, "Targets")?;
         }
         Ok(targets)
     }
