@@ -22,7 +22,7 @@ use crate::api::dfs::Dfs;
 use crate::boxed::Boxed;
 use crate::config::NodeAddr;
 use crate::deadline::Deadline;
-use crate::error::{Error, Result, unexpected_answer};
+use crate::error::{Error, Result, expect_reply, next_cursor, unexpected_answer};
 
 /// A namenode that does not tell its status by then counts as away.
 const STATUS: Duration = Duration::from_secs(5);
@@ -114,11 +114,8 @@ impl Dfs {
             if (page.leader, page.term) != (status.leader, status.term) {
                 return Err(Error::new(ErrorKind::Unavailable, "the leader changed while its status was read"));
             }
-            if after.is_some_and(|after| after <= from) {
-                return Err(unexpected_answer("StatusPage"));
-            }
+            next = next_cursor(from, after, "StatusPage")?;
             status.join_page(page);
-            next = after;
         }
         Ok(status)
     }
@@ -127,10 +124,7 @@ impl Dfs {
         let group = &self.client.group;
         let answer = group.ask(index, &MetaRequest::Admin(AdminRequest::StatusPage { from }), STATUS).await;
         let MetaReply::Admin(reply) = answer? else { return Err(unexpected_answer("StatusPage")) };
-        match *reply {
-            AdminReply::StatusPage { status, next } => Ok((*status, next)),
-            _ => Err(unexpected_answer("StatusPage")),
-        }
+        expect_reply!(*reply, AdminReply::StatusPage { status, next } => (*status, next), "StatusPage")
     }
 
     /// Returns the disk space of each namenode that answers within 1 s.
@@ -257,10 +251,8 @@ impl Dfs {
     /// waits for as long as the check makes progress; dropping it stops the check. If `root` is a file, its problems
     /// may have no path in a large cluster.
     pub async fn fsck(&self, root: InodeId) -> Result<FsckReport> {
-        match self.at(root).await?.admin(AdminRequest::Fsck { root }, THOROUGH).await? {
-            AdminReply::Fsck(report) => Ok(report),
-            _ => Err(unexpected_answer("Fsck")),
-        }
+        let reply = self.at(root).await?.admin(AdminRequest::Fsck { root }, THOROUGH).await?;
+        expect_reply!(reply, AdminReply::Fsck(report) => report, "Fsck")
     }
 
     /// Returns a file's extents and their replicas. They are read in pages, so the result for a large file that is
@@ -270,13 +262,13 @@ impl Dfs {
         let (mut extents, mut chunks) = (Vec::new(), BTreeMap::new());
         let mut next = Some(0);
         while let Some(from) = next {
-            let page;
-            (page, next) = match dfs.admin(AdminRequest::FileInfoPage { inode, from }, STATUS).await? {
-                AdminReply::FileInfoPage { info, next } if next.is_none_or(|next| next > from) => (info, next),
-                _ => return Err(unexpected_answer("FileInfoPage")),
+            let reply = dfs.admin(AdminRequest::FileInfoPage { inode, from }, STATUS).await?;
+            let AdminReply::FileInfoPage { info, next: after } = reply else {
+                return Err(unexpected_answer("FileInfoPage"));
             };
-            extents.extend(page.extents);
-            chunks.extend(page.chunks.into_iter().map(|chunk| (chunk.chunk, chunk)));
+            next = next_cursor(from, after, "FileInfoPage")?;
+            extents.extend(info.extents);
+            chunks.extend(info.chunks.into_iter().map(|chunk| (chunk.chunk, chunk)));
         }
         Ok(FileInfo { extents, chunks: chunks.into_values().collect() })
     }
@@ -293,10 +285,8 @@ impl Dfs {
     /// `NotFound` for an unknown datanode, `InvalidArgument` if its current state does not allow the change, and
     /// `NotEmpty` for a removal that would lose data.
     pub async fn change_duty(&self, node: NodeId, change: DutyChange, dry_run: bool) -> Result<DutyPlan> {
-        match self.admin(AdminRequest::ChangeDuty { node, change, dry_run }, THOROUGH).await? {
-            AdminReply::DutyPlan(plan) => Ok(*plan),
-            _ => Err(unexpected_answer("ChangeDuty")),
-        }
+        let reply = self.admin(AdminRequest::ChangeDuty { node, change, dry_run }, THOROUGH).await?;
+        expect_reply!(reply, AdminReply::DutyPlan(plan) => *plan, "ChangeDuty")
     }
 
     /// Starts a verification of every replica on `nodes`, or on all live datanodes if the list is empty.
@@ -307,10 +297,8 @@ impl Dfs {
 
     /// Lists the clients that have a session.
     pub async fn clients(&self) -> Result<Vec<ClientStatus>> {
-        match self.admin(AdminRequest::Clients, STATUS).await? {
-            AdminReply::Clients(clients) => Ok(clients),
-            _ => Err(unexpected_answer("Clients")),
-        }
+        let reply = self.admin(AdminRequest::Clients, STATUS).await?;
+        expect_reply!(reply, AdminReply::Clients(clients) => clients, "Clients")
     }
 
     /// Permanently revokes a certificate and ends its sessions. Datanodes refuse it within seconds. Any ID is accepted,
@@ -335,10 +323,8 @@ impl Dfs {
 
     /// Returns every cluster setting with its value.
     pub async fn settings(&self) -> Result<Vec<(Setting, u64)>> {
-        match self.admin(AdminRequest::Settings, STATUS).await? {
-            AdminReply::Settings(settings) => Ok(settings),
-            _ => Err(unexpected_answer("Settings")),
-        }
+        let reply = self.admin(AdminRequest::Settings, STATUS).await?;
+        expect_reply!(reply, AdminReply::Settings(settings) => settings, "Settings")
     }
 
     /// Changes a cluster setting.
@@ -381,10 +367,8 @@ impl Dfs {
 
     /// Lists the snapshots.
     pub async fn snapshots(&self) -> Result<Snapshots> {
-        match self.admin(AdminRequest::Snapshots, STATUS).await? {
-            AdminReply::Snapshots(snapshots) => Ok(snapshots),
-            _ => Err(unexpected_answer("Snapshots")),
-        }
+        let reply = self.admin(AdminRequest::Snapshots, STATUS).await?;
+        expect_reply!(reply, AdminReply::Snapshots(snapshots) => snapshots, "Snapshots")
     }
 
     /// Sends a management request directly to one datanode.
@@ -426,9 +410,7 @@ impl Dfs {
     }
 
     async fn admin_until(&self, request: AdminRequest, attempt: Duration, deadline: Deadline) -> Result<AdminReply> {
-        match self.client.group.call(&MetaRequest::Admin(request), attempt, deadline).await? {
-            MetaReply::Admin(reply) => Ok(*reply),
-            _ => Err(unexpected_answer("an administrative request")),
-        }
+        let reply = self.client.group.call(&MetaRequest::Admin(request), attempt, deadline).await?;
+        expect_reply!(reply, MetaReply::Admin(reply) => *reply, "an administrative request")
     }
 }

@@ -22,7 +22,7 @@ use crate::api::dfs::Dfs;
 use crate::api::paths::shown;
 use crate::cluster::leader::ATTEMPT;
 use crate::deadline::Deadline;
-use crate::error::{Error, Result, unexpected_answer};
+use crate::error::{Error, Result, expect_reply, next_cursor, unexpected_answer};
 
 /// Longer than the coordinator of a transaction waits for votes.
 const TRANSACTION: Duration = Duration::from_secs(45);
@@ -83,10 +83,8 @@ pub async fn remove(dfs: &Dfs, caller: &Caller, parent: InodeId, name: &Name) ->
 /// [`Dfs::begin_backup`] in all groups at one instant, with a location for each. After an error, pins may remain.
 pub async fn begin_backup(dfs: &Dfs, name: &str, locations: Vec<String>) -> Result<Vec<BackupManifest>> {
     let groups = locations.len();
-    match ask(dfs, JunctionRequest::BeginBackup { name: name.to_owned(), locations }).await? {
-        JunctionReply::Begun(manifests) if manifests.len() == groups => Ok(manifests),
-        _ => Err(unexpected_answer("BeginBackup")),
-    }
+    let reply = ask(dfs, JunctionRequest::BeginBackup { name: name.to_owned(), locations }).await?;
+    expect_reply!(reply, JunctionReply::Begun(manifests) if manifests.len() == groups => manifests, "BeginBackup")
 }
 
 /// Lists the junctions that the key reaches as root, by path. It asks only group 0.
@@ -144,13 +142,12 @@ impl Dfs {
         }
         let (mut all, mut position) = (Vec::new(), Some(JunctionId(0)));
         while let Some(from) = position {
-            match Box::pin(ask(self, JunctionRequest::List { caller: caller.clone(), below, from })).await? {
-                JunctionReply::List { list, next } if next.is_none_or(|next| next > from) => {
-                    all.extend(list);
-                    position = next;
-                }
-                _ => return Err(unexpected_answer("the list of junctions")),
-            }
+            let reply = Box::pin(ask(self, JunctionRequest::List { caller: caller.clone(), below, from })).await?;
+            let JunctionReply::List { list, next } = reply else {
+                return Err(unexpected_answer("the list of junctions"));
+            };
+            all.extend(list);
+            position = next_cursor(from, next, "the list of junctions")?;
         }
         Ok(all)
     }
@@ -197,10 +194,8 @@ async fn ask(dfs: &Dfs, request: JunctionRequest) -> Result<JunctionReply> {
         _ => (ATTEMPT, dfs.client.deadline()),
     };
     dfs.client.send_queued().await?;
-    match dfs.client.group.call(&AddedRequest::Junctions(request), attempt, deadline).await? {
-        AddedReply::Junctions(reply) => Ok(reply),
-        _ => Err(unexpected_answer("a request about junctions")),
-    }
+    let reply = dfs.client.group.call(&AddedRequest::Junctions(request), attempt, deadline).await?;
+    expect_reply!(reply, AddedReply::Junctions(reply) => reply, "a request about junctions")
 }
 
 fn not_a_junction() -> Error {

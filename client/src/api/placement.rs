@@ -11,17 +11,15 @@ use dfs_proto::msg::placement::{
 use dfs_proto::{ChunkId, NodeId};
 
 use crate::api::dfs::Dfs;
-use crate::error::{Result, unexpected_answer};
+use crate::error::{Result, expect_reply, next_cursor, unexpected_answer};
 
 const ATTEMPT: Duration = Duration::from_secs(5);
 
 impl Dfs {
     /// Returns the space and the chunks of every storage class.
     pub async fn storage_classes(&self) -> Result<Vec<ClassStatus>> {
-        match self.ask_placement(PlacementRequest::Classes).await? {
-            PlacementReply::Classes(classes) => Ok(classes),
-            _ => Err(unexpected_answer("Classes")),
-        }
+        let reply = self.ask_placement(PlacementRequest::Classes).await?;
+        expect_reply!(reply, PlacementReply::Classes(classes) => classes, "Classes")
     }
 
     /// Returns the volumes that have a storage class, by datanode.
@@ -31,13 +29,10 @@ impl Dfs {
     pub async fn volume_labels(&self) -> Result<BTreeMap<NodeId, Vec<VolumeLabel>>> {
         let (mut labels, mut cursor) = (BTreeMap::new(), Some(NodeId(0)));
         while let Some(from) = cursor {
-            match self.ask_placement(PlacementRequest::Labels { from }).await? {
-                PlacementReply::Labels { nodes, next } if next.is_none_or(|next| next > from) => {
-                    labels.extend(nodes);
-                    cursor = next;
-                }
-                _ => return Err(unexpected_answer("Labels")),
-            }
+            let reply = self.ask_placement(PlacementRequest::Labels { from }).await?;
+            let PlacementReply::Labels { nodes, next } = reply else { return Err(unexpected_answer("Labels")) };
+            labels.extend(nodes);
+            cursor = next_cursor(from, next, "Labels")?;
         }
         Ok(labels)
     }
@@ -61,9 +56,7 @@ impl Dfs {
     }
 
     async fn ask_placement(&self, request: PlacementRequest) -> Result<PlacementReply> {
-        match self.admin(AdminRequest::Placement(request), ATTEMPT).await? {
-            AdminReply::Placement(reply) => Ok(reply),
-            _ => Err(unexpected_answer("Placement")),
-        }
+        let reply = self.admin(AdminRequest::Placement(request), ATTEMPT).await?;
+        expect_reply!(reply, AdminReply::Placement(reply) => reply, "Placement")
     }
 }
