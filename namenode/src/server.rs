@@ -15,6 +15,7 @@ mod compression;
 mod confirmation;
 pub(crate) mod datanode;
 mod delegations;
+mod describe;
 mod diagnose;
 pub mod duties;
 mod eviction;
@@ -55,19 +56,11 @@ mod write_behind;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::internal::Effects;
 use dfs_meta::rows;
 use dfs_proto::internal::watches::{Coverage, PartialReply};
 use dfs_proto::internal::{Added, AddedRequest, AnyRequest, Extended, Qualified, Qualifier, refusals};
-use dfs_proto::msg::admin::AdminRequest;
-use dfs_proto::msg::backup::BackupRequest;
-use dfs_proto::msg::console::ConsoleRequest;
-use dfs_proto::msg::diagnose::DiagnoseRequest;
-use dfs_proto::msg::group::GroupRequest;
 use dfs_proto::msg::keys::is_restricted;
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
-use dfs_proto::msg::stripes::StripeRequest;
-use dfs_proto::msg::upgrade::UpgradeRequest;
 use dfs_proto::{ErrorKind, PeerIdentity, Role, WireError};
 use dfs_rpc::trace::{self, TraceId};
 use dfs_rpc::{Connection, Handler, RecvStream, SendStream};
@@ -76,15 +69,13 @@ use tokio::runtime::Handle;
 use tokio::time::Instant;
 use tracing::{Instrument, Span, debug, debug_span, info_span};
 
-use crate::leader::ANSWER_DEADLINE;
 use crate::monitoring::events;
 use crate::namenode::Namenode;
 use crate::server::client::{Mutation, Origin};
+use crate::server::describe::Description;
 
 /// How long a request may take to arrive once its stream is open: a stream that says nothing holds a task.
 const REQUEST_DEADLINE: Duration = Duration::from_secs(10);
-/// How long a diagnosis may take, which is as long as clients wait for it.
-const DIAGNOSE_DEADLINE: Duration = Duration::from_secs(600);
 /// How long a peer may take to take its answer.
 const SEND_DEADLINE: Duration = Duration::from_secs(30);
 
@@ -121,12 +112,12 @@ impl Server {
         envelope: Envelope<'_>,
         id: Option<TraceId>,
     ) -> Result<MetaReply, WireError> {
-        let span = span_of(&request, id);
-        let (operation, (_, session, inode), began) = (events::operation_of(&request), about(&request), Instant::now());
+        let about = describe::released(&request);
+        let (span, began) = (span_of(&about, id), Instant::now());
         let pending = activity::Pending::of(&request);
-        let mut audited = audit::Pending::of(&self.namenode, &request);
+        let mut audited = audit::Pending::of(&self.namenode, &request, &about);
         let reply = async {
-            self.admit(connection, &request)?;
+            self.admit(connection, &request, &about)?;
             if envelope.coverage.is_some() && !matches!(request, MetaRequest::WatchedQuery { .. }) {
                 return Err(WireError::new(ErrorKind::Malformed, "only a watched query can accept a partial lease"));
             }
@@ -137,20 +128,9 @@ impl Server {
                 upgrade::require_known(&self.namenode, qualifier)?;
             }
             audited.prepare(&self.namenode).await?;
-            let deadline = match request {
-                // These have a deadline for each step instead: see `scans`.
-                MetaRequest::Admin(
-                    AdminRequest::Fsck { .. }
-                    | AdminRequest::ChangeDuty { .. }
-                    | AdminRequest::Stripes(StripeRequest::AcceptLoss { .. })
-                    | AdminRequest::Backup(BackupRequest::List),
-                ) => Duration::MAX,
-                MetaRequest::Admin(AdminRequest::Diagnose(_)) => DIAGNOSE_DEADLINE,
-                _ => ANSWER_DEADLINE,
-            };
-            tokio::time::timeout(deadline, self.dispatch(connection, send, request, envelope))
+            tokio::time::timeout(about.deadline, self.dispatch(connection, send, request, envelope))
                 .await
-                .unwrap_or_else(|_| Err(WireError::new(ErrorKind::Timeout, "the request timed out")))
+                .unwrap_or_else(|_| Err(timed_out()))
         }
         .instrument(span)
         .await;
@@ -159,32 +139,17 @@ impl Server {
         if let Some(pending) = pending {
             pending.record(&self.namenode, connection, &reply, took);
         }
-        if let Some(operation) = operation {
-            let failed = reply.as_ref().is_err_and(events::is_failure);
-            dfs_metrics::finish!(operation, took, failed, request_id = trace::field(id), session, inode);
-        }
+        measure(&about, id, took, reply.as_ref().err());
         reply
     }
 
-    fn admit(&self, connection: &Connection, request: &MetaRequest) -> Result<(), WireError> {
-        self.check_peer(connection.peer(), request)?;
-        upgrade::admit(&self.namenode, connection, request)
-    }
-
-    /// Whether this kind of peer may ask for that at all.
-    fn check_peer(&self, peer: PeerIdentity, request: &MetaRequest) -> Result<(), WireError> {
-        let needs_session = !matches!(
-            request,
-            MetaRequest::OpenSession { .. }
-                | MetaRequest::ReportBad { .. }
-                | MetaRequest::LocateStripe { .. }
-                | MetaRequest::Admin(_)
-        );
-        check_certificate(&self.namenode, peer, permitted(peer.role, request), needs_session, || about(request))?;
-        match is_restricted(peer.id) {
-            true => keys::check_restricted(&self.namenode, peer.id, request),
-            false => Ok(()),
+    fn admit(&self, connection: &Connection, request: &MetaRequest, about: &Description) -> Result<(), WireError> {
+        let peer = connection.peer();
+        check_peer(&self.namenode, peer, about)?;
+        if is_restricted(peer.id) {
+            keys::check_restricted(&self.namenode, peer.id, request, about.must_reach)?;
         }
+        upgrade::admit(&self.namenode, connection, request)
     }
 
     /// Questions are answered here. All else is in a box: otherwise the largest of these futures would be copied several
@@ -303,14 +268,15 @@ impl Handler for Server {
         let peer = connection.peer();
         let reply = match self.receive(&mut recv).await {
             Ok((Extended::Released(request @ MetaRequest::Watch { session }), id)) => {
+                let about = describe::released(&request);
                 let admitted = async {
-                    self.admit(connection, &request)?;
+                    self.admit(connection, &request, &about)?;
                     client::heard(&self.namenode, peer.id, session).await
                 };
                 match admitted.await {
                     Ok(()) => {
                         let stream = caching::stream(&self.namenode, session, false, send, recv);
-                        return Box::pin(stream.instrument(span_of(&request, id))).await;
+                        return Box::pin(stream.instrument(span_of(&about, id))).await;
                     }
                     Err(error) => Err(error),
                 }
@@ -362,26 +328,22 @@ async fn send_reply(peer: PeerIdentity, mut send: SendStream, reply: Result<impl
     }
 }
 
-/// Refuses a certificate of another cluster, one whose role does not permit the request, and a revoked one. The sessions
-/// of a revoked key have ended, so a request that needs a session is spared that check.
-fn check_certificate(
-    namenode: &Namenode,
-    peer: PeerIdentity,
-    is_permitted: bool,
-    needs_session: bool,
-    about: impl FnOnce() -> (&'static str, Option<u64>, Option<u64>),
-) -> Result<(), WireError> {
+/// The first step in the admission of every request. It refuses a certificate of another cluster, one whose role does not
+/// permit the request, a revoked one, and a restricted key that may not send the request. The sessions of a revoked key
+/// have ended, so a request that needs a session is spared that check.
+fn check_peer(namenode: &Namenode, peer: PeerIdentity, about: &Description) -> Result<(), WireError> {
     if peer.cluster != namenode.cluster {
         return Err(refusals::other_cluster());
     }
-    if !is_permitted {
-        let (kind, session, inode) = about();
+    if !about.roles.contains(&peer.role) {
+        let (kind, session, inode) = log_fields(about);
         tracing::info!(
             target: "audit", peer = %peer, kind, session, inode,
             "request refused: the certificate's role does not allow it"
         );
         return Err(refusals::wrong_role(peer.role, "this request"));
     }
+    let needs_session = about.session.is_some();
     let is_user = matches!(peer.role, Role::Client | Role::Admin);
     if !needs_session && is_user && namenode.read(rows::revoked)?.binary_search(&peer.id).is_ok() {
         return Err(refusals::revoked_key("this client"));
@@ -392,166 +354,31 @@ fn check_certificate(
     if !is_user && namenode.is_revoked_node(peer.id) {
         return Err(refusals::revoked_key("this node's"));
     }
+    if is_restricted(peer.id) && !about.allows_restricted_keys {
+        return Err(refusals::restricted_key());
+    }
     Ok(())
 }
 
-/// Which roles may send which requests.
-fn permitted(role: Role, request: &MetaRequest) -> bool {
-    match request {
-        MetaRequest::OpenSession { .. }
-        | MetaRequest::Renew { .. }
-        | MetaRequest::Mutate { .. }
-        | MetaRequest::WatchedMutate { .. }
-        | MetaRequest::HadoopMutate { .. }
-        | MetaRequest::ResumeCall { .. }
-        | MetaRequest::History { .. }
-        | MetaRequest::Query { .. }
-        | MetaRequest::WatchedQuery { .. }
-        | MetaRequest::Watch { .. }
-        | MetaRequest::AwaitLock { .. }
-        | MetaRequest::Closed { .. }
-        | MetaRequest::Announce { .. }
-        | MetaRequest::Stored { .. }
-        | MetaRequest::ReportReads { .. }
-        | MetaRequest::ReserveSpace { .. }
-        | MetaRequest::ReportLoss { .. }
-        | MetaRequest::LocateStripe { .. }
-        | MetaRequest::ReportBad { .. } => matches!(role, Role::Client | Role::Admin),
-        MetaRequest::Node(_) => role == Role::Datanode,
-        MetaRequest::Admin(AdminRequest::Keys(request)) => keys::permitted(role, request),
-        MetaRequest::Admin(AdminRequest::Console(ConsoleRequest::Login)) => role == Role::Admin,
-        MetaRequest::Admin(AdminRequest::Console(ConsoleRequest::Page { .. })) => role == Role::Namenode,
-        // With these, a datanode's machine can run `dfs wait-healthy` without a client's key.
-        MetaRequest::Admin(AdminRequest::Status | AdminRequest::StatusPage { .. }) => true,
-        MetaRequest::Admin(AdminRequest::Upgrade(UpgradeRequest::Status)) if role == Role::Datanode => true,
-        MetaRequest::Admin(AdminRequest::Activity { .. } | AdminRequest::Disk) => {
-            matches!(role, Role::Client | Role::Admin | Role::Namenode)
-        }
-        MetaRequest::Admin(AdminRequest::Stripes(StripeRequest::AcceptLoss { .. })) => role == Role::Admin,
-        MetaRequest::Admin(AdminRequest::Diagnose(
-            DiagnoseRequest::Paths { .. }
-            | DiagnoseRequest::SnapshotPaths { .. }
-            | DiagnoseRequest::Probe { disks: true },
-        )) => role == Role::Admin,
-        MetaRequest::Admin(
-            AdminRequest::Fsck { .. }
-            | AdminRequest::Diagnose(_)
-            | AdminRequest::FileInfo { .. }
-            | AdminRequest::FileInfoPage { .. }
-            | AdminRequest::Stripes(_)
-            | AdminRequest::Snapshots
-            | AdminRequest::Placement(_)
-            | AdminRequest::Settings
-            | AdminRequest::Losses { acknowledge: false }
-            | AdminRequest::Clients,
-        ) => matches!(role, Role::Client | Role::Admin),
-        MetaRequest::Admin(AdminRequest::Policy(request)) => policy::permitted(role, request),
-        MetaRequest::Admin(AdminRequest::Backup(request)) => {
-            role == Role::Admin || (role == Role::Client && matches!(request, BackupRequest::SafeMode))
-        }
-        MetaRequest::Admin(AdminRequest::Upgrade(request)) => {
-            role == Role::Admin || (role == Role::Client && *request == UpgradeRequest::Status)
-        }
-        // Where the namenodes are is what everybody who may speak to one has to know.
-        MetaRequest::Admin(AdminRequest::Group(GroupRequest::Show)) => true,
-        MetaRequest::Admin(
-            AdminRequest::Initialize { .. }
-            | AdminRequest::PurgeLog
-            | AdminRequest::ChangeDuty { .. }
-            | AdminRequest::Scrub { .. }
-            | AdminRequest::SetBalance(_)
-            | AdminRequest::SetTrash(_)
-            | AdminRequest::SetSetting { .. }
-            | AdminRequest::TakeSnapshot { .. }
-            | AdminRequest::RemoveSnapshot { .. }
-            | AdminRequest::Revoke { .. }
-            | AdminRequest::Losses { acknowledge: true }
-            | AdminRequest::Group(_),
-        ) => role == Role::Admin,
+fn span_of(about: &Description, id: Option<TraceId>) -> Span {
+    let ((kind, session, inode), request_id) = (log_fields(about), trace::field(id));
+    match about.is_query {
+        true => debug_span!("request", kind, session, inode, request_id),
+        false => info_span!("request", kind, session, inode, request_id),
     }
 }
 
-/// A span per request, with what it is about. Whoever only asks has one that is off by default: it would take longer to
-/// write down what is asked for than to look it up.
-fn span_of(request: &MetaRequest, id: Option<TraceId>) -> Span {
-    let request_id = trace::field(id);
-    let (kind, session, inode) = about(request);
-    match request {
-        MetaRequest::Query { .. } | MetaRequest::WatchedQuery { .. } => {
-            debug_span!("request", kind, session, inode, request_id)
-        }
-        _ => info_span!("request", kind, session, inode, request_id),
-    }
+/// Records an answered request in the metrics, and logs it if it was slow.
+fn measure(about: &Description, id: Option<TraceId>, took: Duration, error: Option<&WireError>) {
+    let Some(operation) = about.operation else { return };
+    let ((_, session, inode), failed) = (log_fields(about), error.is_some_and(events::is_failure));
+    dfs_metrics::finish!(operation, took, failed, request_id = trace::field(id), session, inode);
 }
 
-/// What kind of request it is, and the session and the inode that it names.
-fn about(request: &MetaRequest) -> (&'static str, Option<u64>, Option<u64>) {
-    let (kind, session, inode) = match request {
-        MetaRequest::OpenSession { .. } => ("open session", None, None),
-        MetaRequest::Renew { session } => ("renew", Some(session), None),
-        MetaRequest::Mutate { id, op, .. }
-        | MetaRequest::WatchedMutate { id, op, .. }
-        | MetaRequest::HadoopMutate { id, op, .. } => {
-            let effects = Effects::of(op);
-            (effects.name, Some(&id.session), effects.subject.map(|inode| inode.0))
-        }
-        MetaRequest::Query { session, query, .. } | MetaRequest::WatchedQuery { session, query, .. } => {
-            ("query", Some(session), query.inode().map(|inode| inode.0))
-        }
-        MetaRequest::History { session, request, .. } => {
-            ("history", Some(session), history::subject(request).map(|inode| inode.0))
-        }
-        MetaRequest::ResumeCall { session, .. } => ("resume call", Some(session), None),
-        MetaRequest::Watch { session } => ("watch", Some(session), None),
-        MetaRequest::Stored { session, .. } => ("flush done", Some(session), None),
-        MetaRequest::ReportReads { session, .. } => ("report reads", Some(session), None),
-        MetaRequest::ReserveSpace { session, .. } => ("reserve space", Some(session), None),
-        MetaRequest::ReportLoss { session, .. } => ("report loss", Some(session), None),
-        MetaRequest::LocateStripe { .. } => ("locate stripe", None, None),
-        MetaRequest::ReportBad { .. } => ("report bad replica", None, None),
-        MetaRequest::AwaitLock { session, inode, .. } => ("await lock", Some(session), Some(inode.0)),
-        MetaRequest::Closed { session, .. } | MetaRequest::Announce { session, .. } => {
-            ("open files", Some(session), None)
-        }
-        MetaRequest::Node(_) => ("datanode", None, None),
-        MetaRequest::Admin(_) => ("admin", None, None),
-    };
-    (kind, session.map(|session| session.0), inode)
+fn log_fields(about: &Description) -> (&'static str, Option<u64>, Option<u64>) {
+    (about.name, about.session.map(|session| session.0), about.inode.map(|inode| inode.0))
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use dfs_proto::msg::node::NodeRequest;
-    use dfs_proto::{ClusterId, SessionId};
-
-    #[test]
-    fn each_role_may_do_its_own_and_no_more() {
-        let renew = MetaRequest::Renew { session: SessionId(1) };
-        let report = NodeRequest::ShardReport { shard: 0, digest: 0, page: 0, last: true, replicas: Vec::new() };
-        let node = MetaRequest::Node(report);
-        let status = MetaRequest::Admin(AdminRequest::Status);
-        let initialize = MetaRequest::Admin(AdminRequest::Initialize {
-            cluster: ClusterId([0; 16]),
-            members: Vec::new(),
-            default_replication: 3,
-            min_copies: 2,
-        });
-        let show = MetaRequest::Admin(AdminRequest::Group(GroupRequest::Show));
-        assert!([Role::Client, Role::Admin, Role::Datanode, Role::Namenode].iter().all(|role| permitted(*role, &show)));
-        let remove = MetaRequest::Admin(AdminRequest::Group(GroupRequest::Remove { node: dfs_proto::NodeId(1) }));
-        assert!(permitted(Role::Admin, &remove) && !permitted(Role::Client, &remove));
-        let page = ConsoleRequest::Page { page: "files".into(), query: String::new(), logged_in: true };
-        for (request, allowed) in [(ConsoleRequest::Login, Role::Admin), (page, Role::Namenode)] {
-            let request = MetaRequest::Admin(AdminRequest::Console(request));
-            for role in [Role::Client, Role::Admin, Role::Datanode, Role::Namenode] {
-                assert_eq!(permitted(role, &request), role == allowed);
-            }
-        }
-        let may = |role| [&renew, &node, &status, &initialize].map(|request| permitted(role, request));
-        assert_eq!(may(Role::Client), [true, false, true, false]);
-        assert_eq!(may(Role::Admin), [true, false, true, true]);
-        assert_eq!(may(Role::Datanode), [false, true, true, false]);
-        assert_eq!(may(Role::Namenode), [false, false, true, false]);
-    }
+fn timed_out() -> WireError {
+    WireError::new(ErrorKind::Timeout, "the request timed out")
 }

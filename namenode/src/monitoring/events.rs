@@ -3,8 +3,7 @@
 use std::sync::LazyLock;
 
 use dfs_metrics::{Family, Histogram, Operation, histogram, operation};
-use dfs_proto::msg::meta::{MetaRequest, Op, Query};
-use dfs_proto::msg::node::NodeRequest;
+use dfs_proto::msg::meta::{Op, Query};
 use dfs_proto::{ErrorKind, WireError};
 
 pub struct RaftTimes {
@@ -34,33 +33,13 @@ macro_rules! op {
     };
 }
 
-/// `None` for the requests whose purpose is to wait.
-pub fn operation_of(request: &MetaRequest) -> Option<&'static Operation> {
-    Some(match request {
-        MetaRequest::Watch { .. } | MetaRequest::AwaitLock { .. } | MetaRequest::Node(NodeRequest::AwaitOrders) => {
-            return None;
-        }
-        MetaRequest::Query { query, .. } | MetaRequest::WatchedQuery { query, .. } => of_query(query),
-        MetaRequest::Mutate { op, .. }
-        | MetaRequest::WatchedMutate { op, .. }
-        | MetaRequest::HadoopMutate { op, .. } => of_mutation(op),
-        MetaRequest::Node(NodeRequest::Heartbeat(_)) => op!("heartbeat"),
-        MetaRequest::Node(_) => op!("datanode_report"),
-        MetaRequest::History { .. } => op!("history"),
-        MetaRequest::Admin(_) => op!("admin"),
-        _ => op!("session"),
-    })
-}
+pub static ADMIN: Operation = Operation::new(&REQUESTS, "admin");
+pub static DATANODE_REPORT: Operation = Operation::new(&REQUESTS, "datanode_report");
+pub static HEARTBEAT: Operation = Operation::new(&REQUESTS, "heartbeat");
+pub static HISTORY: Operation = Operation::new(&REQUESTS, "history");
+pub static SESSION: Operation = Operation::new(&REQUESTS, "session");
 
-pub fn operation_of_added(role: dfs_proto::Role, has_session: bool) -> &'static Operation {
-    match (role, has_session) {
-        (dfs_proto::Role::Datanode, _) => op!("datanode_report"),
-        (_, true) => op!("session"),
-        (_, false) => op!("admin"),
-    }
-}
-
-fn of_query(query: &Query) -> &'static Operation {
+pub fn of_query(query: &Query) -> &'static Operation {
     match query {
         Query::Lookup { .. } | Query::Resolve { .. } => op!("lookup"),
         Query::GetAttr { .. } => op!("getattr"),
@@ -79,7 +58,7 @@ fn of_query(query: &Query) -> &'static Operation {
     }
 }
 
-fn of_mutation(op: &Op) -> &'static Operation {
+pub fn of_mutation(op: &Op) -> &'static Operation {
     match op {
         Op::Make { .. } | Op::MakeMasked { .. } | Op::MakeDelegated { .. } => op!("create"),
         Op::MakeNameless { .. } | Op::MakeLeased { .. } => op!("create"),
@@ -103,6 +82,6 @@ fn of_mutation(op: &Op) -> &'static Operation {
         Op::Sequence { .. } | Op::Passed { .. } => op!("batch"),
         Op::Delegate(_) => op!("delegate"),
         Op::Share { .. } | Op::Return { .. } => op!("return_delegation"),
-        Op::CloseSession => op!("session"),
+        Op::CloseSession => &SESSION,
     }
 }

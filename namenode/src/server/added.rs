@@ -1,180 +1,20 @@
 //! Admits and dispatches the requests that are newer than version 0.3.0.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use dfs_meta::internal::access::Access;
 use dfs_meta::query;
-use dfs_proto::internal::clients::ClientsRequest;
-use dfs_proto::internal::compression::CompressionRequest;
-use dfs_proto::internal::groups::GroupsRequest;
-use dfs_proto::internal::migration::MigrationRequest;
-use dfs_proto::internal::owners::OwnerRequest;
-use dfs_proto::internal::protection::ProtectionRequest;
-use dfs_proto::internal::rates::RateRequest;
-use dfs_proto::internal::reachability::PathRequest;
-use dfs_proto::internal::refusals;
-use dfs_proto::internal::{AddedReply, AddedRequest, Call, QuotaRequest};
+use dfs_proto::WireError;
+use dfs_proto::internal::{AddedReply, AddedRequest, QuotaRequest};
 use dfs_proto::msg::keys::is_restricted;
-use dfs_proto::{ErrorKind, Role, SessionId, WireError};
-use dfs_rpc::trace::{self, TraceId};
+use dfs_rpc::trace::TraceId;
 use dfs_rpc::{Connection, SendStream};
 use tokio::time::Instant;
-use tracing::{Instrument, info_span};
+use tracing::Instrument;
 
-use super::{audit, check_certificate, client, forming, keys, upgrade};
-use crate::leader::ANSWER_DEADLINE;
-use crate::monitoring::events;
+use super::describe::{self, Description};
+use super::{audit, check_peer, client, forming, keys, measure, span_of, timed_out, upgrade};
 use crate::namenode::Namenode;
-
-/// All that admission, the audit log and the metrics need to know of a request.
-struct Description {
-    name: &'static str,
-    roles: &'static [Role],
-    /// Only the leader serves such a request, and only for the key that holds the session.
-    session: Option<SessionId>,
-    /// The handler must then keep to the key's scope.
-    allows_restricted_keys: bool,
-    /// The audit log records it also when it succeeds.
-    is_audited: bool,
-}
-
-impl Description {
-    /// The defaults are the strictest.
-    const fn of(name: &'static str, roles: &'static [Role]) -> Description {
-        Description { name, roles, session: None, allows_restricted_keys: false, is_audited: true }
-    }
-}
-
-/// These concern only the sessions of the sender's key, or return a mere number.
-const fn of_mounts(name: &'static str) -> Description {
-    Description {
-        allows_restricted_keys: true,
-        is_audited: false,
-        ..Description::of(name, &[Role::Client, Role::Admin])
-    }
-}
-
-/// No wildcard arm: a new request must be described.
-fn describe(request: &AddedRequest) -> Description {
-    match request {
-        AddedRequest::Forming => Description { is_audited: false, ..Description::of("forming", &[Role::Datanode]) },
-        AddedRequest::NewestBackup(_) => {
-            Description { is_audited: false, ..Description::of("newest_backup", &[Role::Datanode, Role::Admin]) }
-        }
-        AddedRequest::KnownRevocations(_) | AddedRequest::KnownConfirmations(_) => {
-            Description { is_audited: false, ..Description::of("revocations", &[Role::Datanode]) }
-        }
-        AddedRequest::Quota { session, request: QuotaRequest::Owners(OwnerRequest::Change { .. }), .. } => {
-            Description { session: Some(*session), ..Description::of("quota", &[Role::Admin]) }
-        }
-        AddedRequest::Quota { session, request, .. } => Description {
-            session: Some(*session),
-            allows_restricted_keys: true,
-            is_audited: matches!(request, QuotaRequest::RestoreSettings { .. }),
-            ..Description::of("quota", &[Role::Client, Role::Admin])
-        },
-        AddedRequest::Compression(request) => {
-            let roles: &[Role] = match request {
-                CompressionRequest::Report(_) => &[Role::Datanode],
-                CompressionRequest::Total => &[Role::Client, Role::Admin],
-            };
-            Description { is_audited: false, ..Description::of("compression", roles) }
-        }
-        AddedRequest::Check { .. } => {
-            Description { is_audited: false, ..Description::of("fsck", &[Role::Client, Role::Admin]) }
-        }
-        AddedRequest::Groups(request) => Description {
-            allows_restricted_keys: matches!(
-                request,
-                GroupsRequest::OfKey | GroupsRequest::List | GroupsRequest::Removed
-            ),
-            is_audited: matches!(request, GroupsRequest::Add(_) | GroupsRequest::Remove { .. }),
-            ..Description::of("groups", super::groups::roles(request))
-        },
-        AddedRequest::Junctions(request) => Description {
-            allows_restricted_keys: true,
-            is_audited: super::junctions::is_audited(request),
-            ..Description::of("junctions", super::junctions::roles(request))
-        },
-        AddedRequest::Paths(request) => Description {
-            allows_restricted_keys: matches!(request, PathRequest::Addresses(_) | PathRequest::Attempt { .. }),
-            is_audited: false,
-            ..Description::of("paths", super::reachability::roles(request))
-        },
-        AddedRequest::MayRead { .. } => {
-            Description { is_audited: false, ..Description::of("may_read", &[Role::Datanode]) }
-        }
-        AddedRequest::VerifyCapability(_) | AddedRequest::VerifyTicket { .. } => {
-            Description { is_audited: false, ..Description::of("verify", &[Role::Datanode]) }
-        }
-        AddedRequest::LeftRecords(_) => {
-            Description { is_audited: false, ..Description::of("journal", &[Role::Datanode]) }
-        }
-        AddedRequest::Protection { request, .. } => Description {
-            allows_restricted_keys: true,
-            is_audited: matches!(request, ProtectionRequest::Change(_)),
-            ..Description::of("protection", &[Role::Client, Role::Admin])
-        },
-        AddedRequest::Blame { from } => {
-            Description { is_audited: from.is_none(), ..Description::of("blame", &[Role::Admin]) }
-        }
-        AddedRequest::Rates(RateRequest::Change(_)) => Description::of("limit", &[Role::Admin]),
-        AddedRequest::Rates(request) => Description {
-            allows_restricted_keys: !matches!(request, RateRequest::List | RateRequest::Users),
-            ..of_mounts("rates")
-        },
-        AddedRequest::RegisterUserKey { .. } => Description::of("keys", &[Role::Admin]),
-        AddedRequest::KeyGroups { .. } => of_mounts("keys"),
-        AddedRequest::OpenHistory { .. } => Description::of("open history", &[Role::Admin]),
-        AddedRequest::MountState(state) => Description { session: Some(state.session), ..of_mounts("mount_state") },
-        AddedRequest::SettleMount { .. } => Description { is_audited: true, ..of_mounts("settle_mount") },
-        AddedRequest::ConfirmedKeys => Description {
-            allows_restricted_keys: true,
-            is_audited: false,
-            ..Description::of("keys", &[Role::Client, Role::Admin, Role::Datanode])
-        },
-        AddedRequest::ConfirmKeys(_) => Description::of("confirm", &[Role::Admin]),
-        AddedRequest::Migration(MigrationRequest::DeclareRoot { session, .. }) => {
-            Description { session: Some(*session), ..of_mounts("mount_state") }
-        }
-        AddedRequest::Migration(
-            MigrationRequest::ListWriters { session, .. } | MigrationRequest::ReportReaders { session, .. },
-        ) => Description { session: Some(*session), ..of_mounts("inquiry") },
-        AddedRequest::Migration(MigrationRequest::FindCopy(_) | MigrationRequest::FindCopies(_)) => {
-            of_mounts("mount_state")
-        }
-        AddedRequest::Migration(request) => Description {
-            is_audited: matches!(
-                request,
-                MigrationRequest::Pause(_) | MigrationRequest::Switch(_) | MigrationRequest::Configure { .. }
-            ),
-            ..Description::of("migration", &[Role::Admin])
-        },
-        AddedRequest::UnsettledMounts => of_mounts("unsettled_mounts"),
-        AddedRequest::Time => of_mounts("time"),
-        AddedRequest::FileSystems(_) => {
-            Description { is_audited: false, ..Description::of("file_systems", &[Role::Datanode]) }
-        }
-        AddedRequest::Duplicates | AddedRequest::DiskSpace => Description {
-            allows_restricted_keys: true,
-            is_audited: false,
-            ..Description::of("status", &[Role::Client, Role::Admin, Role::Datanode])
-        },
-        AddedRequest::Clients(request) => match request {
-            ClientsRequest::Locks { .. } => Description { allows_restricted_keys: false, ..of_mounts("locks") },
-            ClientsRequest::Evict { .. } => Description::of("evict", &[Role::Admin]),
-            ClientsRequest::ReportLocks { session, .. } | ClientsRequest::Flushed { session } => {
-                Description { session: Some(*session), ..of_mounts("inquiry") }
-            }
-            ClientsRequest::Released { .. } => of_mounts("inquiry"),
-        },
-        AddedRequest::WatchStream { session } => Description { session: Some(*session), ..of_mounts("watch") },
-        AddedRequest::TokenStream { session } | AddedRequest::ClaimTokens { session, .. } => {
-            Description { session: Some(*session), ..of_mounts("tokens") }
-        }
-    }
-}
 
 async fn answer(
     namenode: &Arc<Namenode>,
@@ -287,21 +127,16 @@ pub async fn serve(
     request: AddedRequest,
     id: Option<TraceId>,
 ) -> Result<AddedReply, WireError> {
-    let (about, began) = (describe(&request), Instant::now());
-    let session = about.session.map(|session| session.0);
-    let audited = audit::Pending::of_added(about.name, about.session, about.is_audited.then_some(&request));
-    let deadline = if request.is_scan() { Duration::MAX } else { ANSWER_DEADLINE };
+    let (about, began) = (describe::added(&request, connection.peer().role), Instant::now());
+    let audited = audit::Pending::of_added(&request, &about);
     let served = async {
         admit(namenode, connection, &request, &about).await?;
         answer(namenode, connection, send, request).await
     };
-    let span = info_span!("request", kind = about.name, session, request_id = trace::field(id));
-    let reply = tokio::time::timeout(deadline, served.instrument(span)).await;
-    let reply = reply.unwrap_or_else(|_| Err(WireError::new(ErrorKind::Timeout, "the request timed out")));
+    let reply = tokio::time::timeout(about.deadline, served.instrument(span_of(&about, id))).await;
+    let reply = reply.unwrap_or_else(|_| Err(timed_out()));
     audited.record_outcome(namenode, connection, reply.as_ref().err());
-    let operation = events::operation_of_added(connection.peer().role, session.is_some());
-    let failed = reply.as_ref().is_err_and(events::is_failure);
-    dfs_metrics::finish!(operation, began.elapsed(), failed, request_id = trace::field(id), session);
+    measure(&about, id, began.elapsed(), reply.as_ref().err());
     reply
 }
 
@@ -312,11 +147,7 @@ async fn admit(
     about: &Description,
 ) -> Result<(), WireError> {
     let peer = connection.peer();
-    let logged = || (about.name, about.session.map(|session| session.0), None);
-    check_certificate(namenode, peer, about.roles.contains(&peer.role), about.session.is_some(), logged)?;
-    if is_restricted(peer.id) && !about.allows_restricted_keys {
-        return Err(refusals::restricted_key());
-    }
+    check_peer(namenode, peer, about)?;
     upgrade::admit_added(namenode, connection, request)?;
     let checks_reach = match request {
         // The writer of an open file sends it.

@@ -6,14 +6,13 @@ use dfs_meta::audit::{self, Act, Action};
 use dfs_meta::scope;
 use dfs_proto::internal::AddedRequest;
 use dfs_proto::msg::admin::AdminRequest;
-use dfs_proto::msg::backup::BackupRequest;
 use dfs_proto::msg::history::{HistoryRequest, SnapshotChange};
 use dfs_proto::msg::keys::{KeyRequest, Users, is_restricted};
 use dfs_proto::msg::meta::{Answer, MetaReply, MetaRequest, OpReply, Query};
-use dfs_proto::{ErrorKind, FileKind, InodeId, Name, Role, SessionId, WireError};
+use dfs_proto::{ErrorKind, FileKind, InodeId, Name, SessionId, WireError};
 use dfs_rpc::Connection;
 
-use super::{about, permitted};
+use super::describe::Description;
 use crate::audit::{Outcome, Record};
 use crate::namenode::Namenode;
 
@@ -52,11 +51,13 @@ fn describe_change(namenode: &Namenode, change: &SnapshotChange) -> String {
 }
 
 impl Pending {
-    pub fn of(namenode: &Namenode, request: &MetaRequest) -> Pending {
-        let (kind, session, inode) = about(request);
-        let (session, inode) = (session.map(SessionId), inode.map(InodeId));
-        let mut pending =
-            Pending { kind, session, inode, uid: None, acts: Vec::new(), name: None, names: Vec::new(), detail: None };
+    fn new(about: &Description) -> Pending {
+        let Description { name: kind, session, inode, .. } = *about;
+        Pending { kind, session, inode, uid: None, acts: Vec::new(), name: None, names: Vec::new(), detail: None }
+    }
+
+    pub fn of(namenode: &Namenode, request: &MetaRequest, about: &Description) -> Pending {
+        let mut pending = Pending::new(about);
         match request {
             MetaRequest::Mutate { caller, op, .. }
             | MetaRequest::WatchedMutate { caller, op, .. }
@@ -82,22 +83,14 @@ impl Pending {
                 }
             }
             MetaRequest::OpenSession { description } => pending.detail = Some(shortened(description)),
-            // One record for the start of a backup is enough.
-            MetaRequest::Admin(AdminRequest::Backup(
-                BackupRequest::Page { .. } | BackupRequest::Locate { .. } | BackupRequest::List,
-            )) => {}
-            MetaRequest::Admin(admin) if permitted(Role::Admin, request) && !permitted(Role::Client, request) => {
-                pending.detail = Some(describe(admin));
-            }
+            MetaRequest::Admin(admin) if about.is_audited => pending.detail = Some(describe(admin)),
             _ => {}
         }
         pending
     }
 
-    /// `logged` is the request, if the log records it also when it succeeds.
-    pub fn of_added(kind: &'static str, session: Option<SessionId>, logged: Option<&AddedRequest>) -> Pending {
-        let detail = logged.map(|request| shortened(&format!("{request:?}")));
-        Pending { kind, session, inode: None, uid: None, acts: Vec::new(), name: None, names: Vec::new(), detail }
+    pub fn of_added(request: &AddedRequest, about: &Description) -> Pending {
+        Pending { detail: about.is_audited.then(|| shortened(&format!("{request:?}"))), ..Pending::new(about) }
     }
 
     /// Finds the paths before the request changes them. The leader's cache usually has them.

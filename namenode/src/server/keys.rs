@@ -1,4 +1,4 @@
-//! Requests about keys, revocation, and the requests that a restricted key may send. `dfs_meta::scope` decides about
+//! Requests about keys, revocation, and the checks of a restricted key's scope. `dfs_meta::scope` decides about
 //! operations and queries.
 
 use std::sync::Arc;
@@ -9,15 +9,9 @@ use dfs_meta::internal::secrets::nodes_among;
 use dfs_meta::{Body, rows, scope};
 use dfs_proto::internal::refusals;
 use dfs_proto::limits::{CLIENTS_MAX, REVOKED_KEYS_MAX};
-use dfs_proto::msg::admin::AdminRequest;
-use dfs_proto::msg::backup::BackupRequest;
-use dfs_proto::msg::group::GroupRequest;
 use dfs_proto::msg::keys::{Expiring, KEY_PAGE_MAX, KeyInfo, KeyReply, KeyRequest, expires_soon, is_restricted};
 use dfs_proto::msg::meta::MetaRequest;
-use dfs_proto::msg::placement::PlacementRequest;
 use dfs_proto::msg::rotation::{Generations, Updates};
-use dfs_proto::msg::stripes::StripeRequest;
-use dfs_proto::msg::upgrade::UpgradeRequest;
 use dfs_proto::{CapabilityKey, ErrorKind, InodeId, NodeId, PeerIdentity, Role, Timestamp, WireError};
 use dfs_rpc::internal::rotation::generations;
 use tokio::time::Instant;
@@ -28,92 +22,13 @@ use super::rotation;
 use crate::namenode::Namenode;
 use crate::raft::machine_time;
 
-/// What a restricted key needs for a request.
-#[derive(PartialEq, Eq, Debug)]
-enum Rule {
-    Allowed,
-    /// The inode must be within the key's reach.
-    Reaches(InodeId),
-    Refused,
-}
-
-/// No wildcard arm: a new request must state its rule.
-fn rule(request: &MetaRequest) -> Rule {
-    match request {
-        // `dfs_meta::scope` checks these.
-        MetaRequest::OpenSession { .. }
-        | MetaRequest::Mutate { .. }
-        | MetaRequest::WatchedMutate { .. }
-        | MetaRequest::Query { .. }
-        | MetaRequest::History { .. }
-        | MetaRequest::WatchedQuery { .. } => Rule::Allowed,
-        // These concern the sender's own session, and neither reveal nor change a file.
-        MetaRequest::Renew { .. }
-        | MetaRequest::Watch { .. }
-        | MetaRequest::Closed { .. }
-        | MetaRequest::Announce { .. }
-        | MetaRequest::Stored { .. }
-        | MetaRequest::ReportReads { .. }
-        | MetaRequest::ReserveSpace { .. }
-        | MetaRequest::ReportLoss { .. }
-        | MetaRequest::ReportBad { .. } => Rule::Allowed,
-        // It needs a capability for the chunk, and the answer gives no access.
-        MetaRequest::LocateStripe { .. } => Rule::Allowed,
-        MetaRequest::AwaitLock { wait_ms: 0, .. } => Rule::Allowed,
-        MetaRequest::AwaitLock { inode, .. } => Rule::Reaches(*inode),
-        MetaRequest::Node(_) => Rule::Refused,
-        // Only gateways send these, and a gateway has an unrestricted key.
-        MetaRequest::HadoopMutate { .. } | MetaRequest::ResumeCall { .. } => Rule::Refused,
-        MetaRequest::Admin(request) => match request {
-            AdminRequest::Status
-            | AdminRequest::StatusPage { .. }
-            | AdminRequest::Disk
-            | AdminRequest::Upgrade(UpgradeRequest::Status)
-            | AdminRequest::Placement(PlacementRequest::Classes | PlacementRequest::Labels { .. })
-            | AdminRequest::Settings
-            | AdminRequest::Activity { detail: false }
-            | AdminRequest::Group(GroupRequest::Show)
-            | AdminRequest::Backup(BackupRequest::SafeMode)
-            | AdminRequest::Keys(
-                KeyRequest::Scope | KeyRequest::Refresh { .. } | KeyRequest::CheckIn { .. } | KeyRequest::Expiring,
-            ) => Rule::Allowed,
-            // The answer has only the datanodes, which the status lists too.
-            AdminRequest::Keys(KeyRequest::Revoked) => Rule::Allowed,
-            AdminRequest::FileInfo { inode } | AdminRequest::FileInfoPage { inode, .. } => Rule::Reaches(*inode),
-            AdminRequest::Stripes(StripeRequest::Status) => Rule::Allowed,
-            AdminRequest::Stripes(StripeRequest::OfChunks { inode, .. }) => Rule::Reaches(*inode),
-            AdminRequest::Stripes(StripeRequest::StoredBytes { .. } | StripeRequest::AcceptLoss { .. }) => {
-                Rule::Refused
-            }
-            AdminRequest::Initialize { .. }
-            | AdminRequest::Fsck { .. }
-            | AdminRequest::PurgeLog
-            | AdminRequest::Placement(PlacementRequest::Chunks(_))
-            | AdminRequest::ChangeDuty { .. }
-            | AdminRequest::Scrub { .. }
-            | AdminRequest::Group(_)
-            | AdminRequest::SetBalance(_)
-            | AdminRequest::SetTrash(_)
-            | AdminRequest::SetSetting { .. }
-            | AdminRequest::Policy(_)
-            | AdminRequest::TakeSnapshot { .. }
-            | AdminRequest::RemoveSnapshot { .. }
-            | AdminRequest::Snapshots
-            | AdminRequest::Clients
-            | AdminRequest::Losses { .. }
-            | AdminRequest::Revoke { .. }
-            | AdminRequest::Activity { detail: true }
-            | AdminRequest::Diagnose(_)
-            | AdminRequest::Backup(_)
-            | AdminRequest::Upgrade(UpgradeRequest::Finalize)
-            | AdminRequest::Console(_)
-            | AdminRequest::Keys(_) => Rule::Refused,
-        },
-    }
-}
-
-/// Refuses what a restricted key may not ask for.
-pub fn check_restricted(namenode: &Namenode, key: NodeId, request: &MetaRequest) -> Result<(), WireError> {
+/// Refuses a request of a restricted key that goes beyond the key's scope.
+pub fn check_restricted(
+    namenode: &Namenode,
+    key: NodeId,
+    request: &MetaRequest,
+    must_reach: Option<InodeId>,
+) -> Result<(), WireError> {
     if let MetaRequest::Mutate { id, op, .. } | MetaRequest::WatchedMutate { id, op, .. } = request {
         namenode.leading()?;
         let screened = namenode.read(|view| dfs_meta::internal::screen(view, key, op))?;
@@ -130,32 +45,10 @@ pub fn check_restricted(namenode: &Namenode, key: NodeId, request: &MetaRequest)
         MetaRequest::History { .. } => lease::require(namenode, key, Access::Any)?,
         _ => {}
     }
-    match rule(request) {
-        Rule::Allowed => Ok(()),
-        Rule::Reaches(inode) => {
-            namenode.leading()?;
-            lease::require(namenode, key, Access::Any)?;
-            namenode.read(|view| scope::check_inode(view, key, inode))?
-        }
-        Rule::Refused => Err(refusals::restricted_key()),
-    }
-}
-
-/// Which roles may send a request about keys.
-pub fn permitted(role: Role, request: &KeyRequest) -> bool {
-    match request {
-        KeyRequest::Register(_) | KeyRequest::Publish(_) | KeyRequest::PublishRoots(_) => role == Role::Admin,
-        KeyRequest::CheckIn { .. } | KeyRequest::Refresh { .. } => true,
-        KeyRequest::List { .. }
-        | KeyRequest::Revoked
-        | KeyRequest::Scope
-        | KeyRequest::Expiring
-        | KeyRequest::Progress { .. }
-        | KeyRequest::Generations
-        | KeyRequest::Addresses => {
-            matches!(role, Role::Client | Role::Admin)
-        }
-    }
+    let Some(inode) = must_reach else { return Ok(()) };
+    namenode.leading()?;
+    lease::require(namenode, key, Access::Any)?;
+    namenode.read(|view| scope::check_inode(view, key, inode))?
 }
 
 pub async fn answer(namenode: &Arc<Namenode>, peer: PeerIdentity, request: KeyRequest) -> Result<KeyReply, WireError> {
@@ -312,25 +205,4 @@ pub async fn rotate(namenode: &Namenode) -> Result<(), WireError> {
     namenode.propose(Body::RotateChunkKey { key: CapabilityKey { number, secret: rand::random() } }).await?;
     info!(target: "audit", number, "capability secret rotated");
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_restricted_key_learns_nothing_about_other_clients_or_their_files() {
-        let of = |request| rule(&MetaRequest::Admin(request));
-        assert_eq!(of(AdminRequest::Status), Rule::Allowed);
-        assert_eq!(of(AdminRequest::FileInfoPage { inode: InodeId(9), from: 0 }), Rule::Reaches(InodeId(9)));
-        for request in [
-            AdminRequest::Fsck { root: InodeId::ROOT },
-            AdminRequest::Clients,
-            AdminRequest::Activity { detail: true },
-            AdminRequest::Keys(KeyRequest::List { from: NodeId(0) }),
-            AdminRequest::Keys(KeyRequest::Addresses),
-        ] {
-            assert_eq!(of(request), Rule::Refused);
-        }
-    }
 }

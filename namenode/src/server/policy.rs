@@ -8,7 +8,7 @@ use dfs_meta::internal::junctions;
 use dfs_meta::{Body, View, rows, stripes};
 use dfs_proto::msg::admin::{AdminReply, Duty};
 use dfs_proto::msg::policy::{Coding, Policy, PolicyRequest};
-use dfs_proto::{ErrorKind, InodeId, Role, WireError};
+use dfs_proto::{ErrorKind, InodeId, WireError};
 use futures::future::try_join_all;
 use tokio::time::Instant;
 
@@ -21,10 +21,6 @@ const RENEWAL_MARGIN_MS: i64 = 1000;
 
 /// Half the deadline of a request.
 const ENABLE_WAIT_MAX_MS: i64 = 30_000;
-
-pub fn permitted(role: Role, request: &PolicyRequest) -> bool {
-    role == Role::Admin || role == Role::Client && matches!(request, PolicyRequest::List { .. })
-}
 
 pub async fn answer(namenode: &Arc<Namenode>, request: PolicyRequest) -> Result<AdminReply, WireError> {
     namenode.leading()?;

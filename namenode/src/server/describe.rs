@@ -1,0 +1,413 @@
+//! Describes every request of the meta plane for admission, the logs and the metrics.
+//!
+//! The matches name every variant of `MetaRequest`, `AdminRequest` and `AddedRequest`, so a new one must be described.
+
+use std::time::Duration;
+
+use dfs_meta::internal::Effects;
+use dfs_metrics::Operation;
+use dfs_proto::internal::clients::ClientsRequest;
+use dfs_proto::internal::compression::CompressionRequest;
+use dfs_proto::internal::groups::GroupsRequest;
+use dfs_proto::internal::migration::MigrationRequest;
+use dfs_proto::internal::owners::OwnerRequest;
+use dfs_proto::internal::protection::ProtectionRequest;
+use dfs_proto::internal::rates::RateRequest;
+use dfs_proto::internal::reachability::PathRequest;
+use dfs_proto::internal::{AddedRequest, Call, QuotaRequest};
+use dfs_proto::msg::admin::AdminRequest;
+use dfs_proto::msg::backup::BackupRequest;
+use dfs_proto::msg::console::ConsoleRequest;
+use dfs_proto::msg::diagnose::DiagnoseRequest;
+use dfs_proto::msg::group::GroupRequest;
+use dfs_proto::msg::keys::KeyRequest;
+use dfs_proto::msg::meta::{MetaRequest, Op};
+use dfs_proto::msg::node::NodeRequest;
+use dfs_proto::msg::placement::PlacementRequest;
+use dfs_proto::msg::policy::PolicyRequest;
+use dfs_proto::msg::stripes::StripeRequest;
+use dfs_proto::msg::upgrade::UpgradeRequest;
+use dfs_proto::{InodeId, Role, SessionId};
+
+use crate::leader::ANSWER_DEADLINE;
+use crate::monitoring::events;
+
+/// How long a diagnosis may take, which is as long as clients wait for it.
+const DIAGNOSE_DEADLINE: Duration = Duration::from_secs(600);
+/// These requests have a deadline for each step instead: see `scans`.
+const SCAN_DEADLINE: Duration = Duration::MAX;
+
+const ADMINS: &[Role] = &[Role::Admin];
+const USERS: &[Role] = &[Role::Client, Role::Admin];
+const ALL_ROLES: &[Role] = &[Role::Client, Role::Admin, Role::Datanode, Role::Namenode];
+
+pub struct Description {
+    /// The request's name in the logs, including the audit log.
+    pub name: &'static str,
+    pub roles: &'static [Role],
+    /// Only the leader serves such a request, and only for the key that holds the session. `added::admit` checks that
+    /// for added requests, and the handlers do for released ones.
+    pub session: Option<SessionId>,
+    /// The inode to which the logs attribute the request.
+    pub inode: Option<InodeId>,
+    /// The handler must then keep to the key's scope, unless `must_reach` covers the request.
+    pub allows_restricted_keys: bool,
+    /// For a released request: an inode that must be within the reach of a restricted key.
+    pub must_reach: Option<InodeId>,
+    /// The audit log records the text of this administrative or added request also when it succeeds. `audit::Pending`
+    /// derives the records of sessions, operations and snapshots from their arguments instead.
+    pub is_audited: bool,
+    /// Its span is off by default, because recording it would take longer than answering the request.
+    pub is_query: bool,
+    pub deadline: Duration,
+    /// The label in the metrics, or `None` for a request whose purpose is to wait.
+    pub operation: Option<&'static Operation>,
+}
+
+impl Description {
+    /// The defaults are the strictest.
+    fn of(name: &'static str, roles: &'static [Role]) -> Description {
+        Description {
+            name,
+            roles,
+            session: None,
+            inode: None,
+            allows_restricted_keys: false,
+            must_reach: None,
+            is_audited: true,
+            is_query: false,
+            deadline: ANSWER_DEADLINE,
+            operation: Some(&events::ADMIN),
+        }
+    }
+}
+
+fn unaudited(name: &'static str, roles: &'static [Role]) -> Description {
+    Description { is_audited: false, ..Description::of(name, roles) }
+}
+
+/// For requests that every client may send, also with a restricted key.
+fn of_mounts(name: &'static str) -> Description {
+    Description { allows_restricted_keys: true, ..unaudited(name, USERS) }
+}
+
+pub fn released(request: &MetaRequest) -> Description {
+    let of_client = |name| Description { operation: Some(&events::SESSION), ..of_mounts(name) };
+    let of_session = |name, session: &SessionId| Description { session: Some(*session), ..of_client(name) };
+    let of_mutation = |session: &SessionId, op: &Op| {
+        let effects = Effects::of(op);
+        let operation = Some(events::of_mutation(op));
+        Description { inode: effects.subject, operation, ..of_session(effects.name, session) }
+    };
+    match request {
+        // `dfs_meta::scope` keeps these within the scope of a restricted key.
+        MetaRequest::OpenSession { .. } => of_client("open session"),
+        MetaRequest::Mutate { id, op, .. } | MetaRequest::WatchedMutate { id, op, .. } => of_mutation(&id.session, op),
+        MetaRequest::Query { session, query, .. } | MetaRequest::WatchedQuery { session, query, .. } => Description {
+            inode: query.inode(),
+            is_query: true,
+            operation: Some(events::of_query(query)),
+            ..of_session("query", session)
+        },
+        MetaRequest::History { session, request, .. } => Description {
+            inode: super::history::subject(request),
+            operation: Some(&events::HISTORY),
+            ..of_session("history", session)
+        },
+        // Only gateways send these, and a gateway has an unrestricted key.
+        MetaRequest::HadoopMutate { id, op, .. } => {
+            Description { allows_restricted_keys: false, ..of_mutation(&id.session, op) }
+        }
+        MetaRequest::ResumeCall { session, .. } => {
+            Description { allows_restricted_keys: false, ..of_session("resume call", session) }
+        }
+        // These concern the sender's own session, and neither reveal nor change a file.
+        MetaRequest::Renew { session } => of_session("renew", session),
+        MetaRequest::Watch { session } => Description { operation: None, ..of_session("watch", session) },
+        MetaRequest::Closed { session, .. } | MetaRequest::Announce { session, .. } => {
+            of_session("open files", session)
+        }
+        MetaRequest::Stored { session, .. } => of_session("flush done", session),
+        MetaRequest::ReportReads { session, .. } => of_session("report reads", session),
+        MetaRequest::ReserveSpace { session, .. } => of_session("reserve space", session),
+        MetaRequest::ReportLoss { session, .. } => of_session("report loss", session),
+        MetaRequest::ReportBad { .. } => of_client("report bad replica"),
+        // It needs a capability for the chunk, and the answer gives no access.
+        MetaRequest::LocateStripe { .. } => of_client("locate stripe"),
+        MetaRequest::AwaitLock { session, inode, wait_ms, .. } => Description {
+            inode: Some(*inode),
+            must_reach: (*wait_ms != 0).then_some(*inode),
+            operation: None,
+            ..of_session("await lock", session)
+        },
+        MetaRequest::Node(request) => {
+            let operation = match request {
+                NodeRequest::AwaitOrders => None,
+                NodeRequest::Heartbeat(_) => Some(&events::HEARTBEAT),
+                _ => Some(&events::DATANODE_REPORT),
+            };
+            Description { operation, ..unaudited("datanode", &[Role::Datanode]) }
+        }
+        MetaRequest::Admin(request) => of_admin(request),
+    }
+}
+
+fn of_admin(request: &AdminRequest) -> Description {
+    let for_admins = Description::of("admin", ADMINS);
+    let for_unrestricted_keys = unaudited("admin", USERS);
+    let for_all_keys = of_mounts("admin");
+    match request {
+        // With the status, a datanode's machine can run `dfs wait-healthy` without a client's key. Every peer must know
+        // where the namenodes are, and keep its certificate current.
+        AdminRequest::Status
+        | AdminRequest::StatusPage { .. }
+        | AdminRequest::Group(GroupRequest::Show)
+        | AdminRequest::Keys(KeyRequest::CheckIn { .. } | KeyRequest::Refresh { .. }) => {
+            Description { roles: ALL_ROLES, ..for_all_keys }
+        }
+        AdminRequest::Upgrade(UpgradeRequest::Status) => {
+            Description { roles: &[Role::Client, Role::Admin, Role::Datanode], ..for_all_keys }
+        }
+        AdminRequest::Disk | AdminRequest::Activity { detail: false } => {
+            Description { roles: &[Role::Client, Role::Admin, Role::Namenode], ..for_all_keys }
+        }
+        // A restricted key learns only the revoked datanodes, which the status lists too.
+        AdminRequest::Keys(KeyRequest::Revoked | KeyRequest::Scope | KeyRequest::Expiring)
+        | AdminRequest::Placement(PlacementRequest::Classes | PlacementRequest::Labels { .. })
+        | AdminRequest::Settings
+        | AdminRequest::Backup(BackupRequest::SafeMode)
+        | AdminRequest::Stripes(StripeRequest::Status) => for_all_keys,
+        AdminRequest::FileInfo { inode }
+        | AdminRequest::FileInfoPage { inode, .. }
+        | AdminRequest::Stripes(StripeRequest::OfChunks { inode, .. }) => {
+            Description { must_reach: Some(*inode), ..for_all_keys }
+        }
+
+        AdminRequest::Console(ConsoleRequest::Page { .. }) => unaudited("admin", &[Role::Namenode]),
+        AdminRequest::Activity { detail: true } => unaudited("admin", &[Role::Client, Role::Admin, Role::Namenode]),
+        AdminRequest::Fsck { .. } => Description { deadline: SCAN_DEADLINE, ..for_unrestricted_keys },
+        AdminRequest::Diagnose(
+            DiagnoseRequest::Exposed { .. }
+            | DiagnoseRequest::Files { .. }
+            | DiagnoseRequest::Forecast { .. }
+            | DiagnoseRequest::Probe { disks: false }
+            | DiagnoseRequest::Encryption,
+        ) => Description { deadline: DIAGNOSE_DEADLINE, ..for_unrestricted_keys },
+        AdminRequest::Keys(
+            KeyRequest::List { .. } | KeyRequest::Progress { .. } | KeyRequest::Generations | KeyRequest::Addresses,
+        )
+        | AdminRequest::Stripes(StripeRequest::StoredBytes { .. })
+        | AdminRequest::Placement(PlacementRequest::Chunks(_))
+        | AdminRequest::Policy(PolicyRequest::List { .. })
+        | AdminRequest::Snapshots
+        | AdminRequest::Losses { acknowledge: false }
+        | AdminRequest::Clients => for_unrestricted_keys,
+
+        // One record for the start of a backup is enough.
+        AdminRequest::Backup(BackupRequest::Page { .. } | BackupRequest::Locate { .. }) => unaudited("admin", ADMINS),
+        AdminRequest::Backup(BackupRequest::List) => {
+            Description { deadline: SCAN_DEADLINE, ..unaudited("admin", ADMINS) }
+        }
+        AdminRequest::ChangeDuty { .. } | AdminRequest::Stripes(StripeRequest::AcceptLoss { .. }) => {
+            Description { deadline: SCAN_DEADLINE, ..for_admins }
+        }
+        AdminRequest::Diagnose(
+            DiagnoseRequest::Paths { .. }
+            | DiagnoseRequest::SnapshotPaths { .. }
+            | DiagnoseRequest::Probe { disks: true },
+        ) => Description { deadline: DIAGNOSE_DEADLINE, ..for_admins },
+        AdminRequest::Initialize { .. }
+        | AdminRequest::PurgeLog
+        | AdminRequest::Scrub { .. }
+        | AdminRequest::SetBalance(_)
+        | AdminRequest::SetTrash(_)
+        | AdminRequest::SetSetting { .. }
+        | AdminRequest::TakeSnapshot { .. }
+        | AdminRequest::RemoveSnapshot { .. }
+        | AdminRequest::Revoke { .. }
+        | AdminRequest::Losses { acknowledge: true }
+        | AdminRequest::Group(_)
+        | AdminRequest::Backup(_)
+        | AdminRequest::Policy(_)
+        | AdminRequest::Keys(KeyRequest::Register(_) | KeyRequest::Publish(_) | KeyRequest::PublishRoots(_))
+        | AdminRequest::Upgrade(UpgradeRequest::Finalize)
+        | AdminRequest::Console(ConsoleRequest::Login) => for_admins,
+    }
+}
+
+/// The label of an added request in the metrics depends on the sender's role.
+pub fn added(request: &AddedRequest, role: Role) -> Description {
+    let about = of_added(request);
+    let operation = match (role, about.session) {
+        (Role::Datanode, _) => &events::DATANODE_REPORT,
+        (_, Some(_)) => &events::SESSION,
+        (_, None) => &events::ADMIN,
+    };
+    let deadline = if request.is_scan() { SCAN_DEADLINE } else { about.deadline };
+    Description { deadline, operation: Some(operation), ..about }
+}
+
+fn of_added(request: &AddedRequest) -> Description {
+    match request {
+        AddedRequest::Forming => unaudited("forming", &[Role::Datanode]),
+        AddedRequest::NewestBackup(_) => unaudited("newest_backup", &[Role::Datanode, Role::Admin]),
+        AddedRequest::KnownRevocations(_) | AddedRequest::KnownConfirmations(_) => {
+            unaudited("revocations", &[Role::Datanode])
+        }
+        AddedRequest::Quota { session, request: QuotaRequest::Owners(OwnerRequest::Change { .. }), .. } => {
+            Description { session: Some(*session), ..Description::of("quota", ADMINS) }
+        }
+        AddedRequest::Quota { session, request, .. } => Description {
+            session: Some(*session),
+            allows_restricted_keys: true,
+            is_audited: matches!(request, QuotaRequest::RestoreSettings { .. }),
+            ..Description::of("quota", USERS)
+        },
+        AddedRequest::Compression(request) => {
+            let roles: &[Role] = match request {
+                CompressionRequest::Report(_) => &[Role::Datanode],
+                CompressionRequest::Total => USERS,
+            };
+            unaudited("compression", roles)
+        }
+        AddedRequest::Check { .. } => unaudited("fsck", USERS),
+        AddedRequest::Groups(request) => Description {
+            allows_restricted_keys: matches!(
+                request,
+                GroupsRequest::OfKey | GroupsRequest::List | GroupsRequest::Removed
+            ),
+            is_audited: matches!(request, GroupsRequest::Add(_) | GroupsRequest::Remove { .. }),
+            ..Description::of("groups", super::groups::roles(request))
+        },
+        AddedRequest::Junctions(request) => Description {
+            allows_restricted_keys: true,
+            is_audited: super::junctions::is_audited(request),
+            ..Description::of("junctions", super::junctions::roles(request))
+        },
+        AddedRequest::Paths(request) => Description {
+            allows_restricted_keys: matches!(request, PathRequest::Addresses(_) | PathRequest::Attempt { .. }),
+            is_audited: false,
+            ..Description::of("paths", super::reachability::roles(request))
+        },
+        AddedRequest::MayRead { .. } => unaudited("may_read", &[Role::Datanode]),
+        AddedRequest::VerifyCapability(_) | AddedRequest::VerifyTicket { .. } => unaudited("verify", &[Role::Datanode]),
+        AddedRequest::LeftRecords(_) => unaudited("journal", &[Role::Datanode]),
+        AddedRequest::Protection { request, .. } => Description {
+            allows_restricted_keys: true,
+            is_audited: matches!(request, ProtectionRequest::Change(_)),
+            ..Description::of("protection", USERS)
+        },
+        AddedRequest::Blame { from } => Description { is_audited: from.is_none(), ..Description::of("blame", ADMINS) },
+        AddedRequest::Rates(RateRequest::Change(_)) => Description::of("limit", ADMINS),
+        AddedRequest::Rates(request) => Description {
+            allows_restricted_keys: !matches!(request, RateRequest::List | RateRequest::Users),
+            ..of_mounts("rates")
+        },
+        AddedRequest::RegisterUserKey { .. } => Description::of("keys", ADMINS),
+        AddedRequest::KeyGroups { .. } => of_mounts("keys"),
+        AddedRequest::OpenHistory { .. } => Description::of("open history", ADMINS),
+        AddedRequest::MountState(state) => Description { session: Some(state.session), ..of_mounts("mount_state") },
+        AddedRequest::SettleMount { .. } => Description { is_audited: true, ..of_mounts("settle_mount") },
+        AddedRequest::ConfirmedKeys => Description {
+            allows_restricted_keys: true,
+            is_audited: false,
+            ..Description::of("keys", &[Role::Client, Role::Admin, Role::Datanode])
+        },
+        AddedRequest::ConfirmKeys(_) => Description::of("confirm", ADMINS),
+        AddedRequest::Migration(MigrationRequest::DeclareRoot { session, .. }) => {
+            Description { session: Some(*session), ..of_mounts("mount_state") }
+        }
+        AddedRequest::Migration(
+            MigrationRequest::ListWriters { session, .. } | MigrationRequest::ReportReaders { session, .. },
+        ) => Description { session: Some(*session), ..of_mounts("inquiry") },
+        AddedRequest::Migration(MigrationRequest::FindCopy(_) | MigrationRequest::FindCopies(_)) => {
+            of_mounts("mount_state")
+        }
+        AddedRequest::Migration(request) => Description {
+            is_audited: matches!(
+                request,
+                MigrationRequest::Pause(_) | MigrationRequest::Switch(_) | MigrationRequest::Configure { .. }
+            ),
+            ..Description::of("migration", ADMINS)
+        },
+        AddedRequest::UnsettledMounts => of_mounts("unsettled_mounts"),
+        AddedRequest::Time => of_mounts("time"),
+        AddedRequest::FileSystems(_) => unaudited("file_systems", &[Role::Datanode]),
+        AddedRequest::Duplicates | AddedRequest::DiskSpace => Description {
+            allows_restricted_keys: true,
+            is_audited: false,
+            ..Description::of("status", &[Role::Client, Role::Admin, Role::Datanode])
+        },
+        AddedRequest::Clients(request) => match request {
+            ClientsRequest::Locks { .. } => Description { allows_restricted_keys: false, ..of_mounts("locks") },
+            ClientsRequest::Evict { .. } => Description::of("evict", ADMINS),
+            ClientsRequest::ReportLocks { session, .. } | ClientsRequest::Flushed { session } => {
+                Description { session: Some(*session), ..of_mounts("inquiry") }
+            }
+            ClientsRequest::Released { .. } => of_mounts("inquiry"),
+        },
+        AddedRequest::WatchStream { session } => Description { session: Some(*session), ..of_mounts("watch") },
+        AddedRequest::TokenStream { session } | AddedRequest::ClaimTokens { session, .. } => {
+            Description { session: Some(*session), ..of_mounts("tokens") }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dfs_proto::{ClusterId, NodeId};
+
+    fn permitted(role: Role, request: &MetaRequest) -> bool {
+        released(request).roles.contains(&role)
+    }
+
+    #[test]
+    fn each_role_may_do_its_own_and_no_more() {
+        let renew = MetaRequest::Renew { session: SessionId(1) };
+        let report = NodeRequest::ShardReport { shard: 0, digest: 0, page: 0, last: true, replicas: Vec::new() };
+        let node = MetaRequest::Node(report);
+        let status = MetaRequest::Admin(AdminRequest::Status);
+        let initialize = MetaRequest::Admin(AdminRequest::Initialize {
+            cluster: ClusterId([0; 16]),
+            members: Vec::new(),
+            default_replication: 3,
+            min_copies: 2,
+        });
+        let show = MetaRequest::Admin(AdminRequest::Group(GroupRequest::Show));
+        assert!([Role::Client, Role::Admin, Role::Datanode, Role::Namenode].iter().all(|role| permitted(*role, &show)));
+        let remove = MetaRequest::Admin(AdminRequest::Group(GroupRequest::Remove { node: NodeId(1) }));
+        assert!(permitted(Role::Admin, &remove) && !permitted(Role::Client, &remove));
+        let page = ConsoleRequest::Page { page: "files".into(), query: String::new(), logged_in: true };
+        for (request, allowed) in [(ConsoleRequest::Login, Role::Admin), (page, Role::Namenode)] {
+            let request = MetaRequest::Admin(AdminRequest::Console(request));
+            for role in [Role::Client, Role::Admin, Role::Datanode, Role::Namenode] {
+                assert_eq!(permitted(role, &request), role == allowed);
+            }
+        }
+        let may = |role| [&renew, &node, &status, &initialize].map(|request| permitted(role, request));
+        assert_eq!(may(Role::Client), [true, false, true, false]);
+        assert_eq!(may(Role::Admin), [true, false, true, true]);
+        assert_eq!(may(Role::Datanode), [false, true, true, false]);
+        assert_eq!(may(Role::Namenode), [false, false, true, false]);
+    }
+
+    #[test]
+    fn a_restricted_key_learns_nothing_about_other_clients_or_their_files() {
+        let of = |request| {
+            let about = released(&MetaRequest::Admin(request));
+            (about.allows_restricted_keys, about.must_reach)
+        };
+        assert_eq!(of(AdminRequest::Status), (true, None));
+        assert_eq!(of(AdminRequest::FileInfoPage { inode: InodeId(9), from: 0 }), (true, Some(InodeId(9))));
+        for request in [
+            AdminRequest::Fsck { root: InodeId::ROOT },
+            AdminRequest::Clients,
+            AdminRequest::Activity { detail: true },
+            AdminRequest::Keys(KeyRequest::List { from: NodeId(0) }),
+            AdminRequest::Keys(KeyRequest::Addresses),
+        ] {
+            assert_eq!(of(request), (false, None));
+        }
+    }
+}
