@@ -101,6 +101,8 @@ pub(crate) mod heirs;
 pub mod history;
 mod journals;
 pub(crate) mod junctions;
+#[cfg(test)]
+mod key_tests;
 mod keys;
 mod leases;
 pub mod links;
