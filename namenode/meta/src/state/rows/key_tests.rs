@@ -199,3 +199,22 @@ fn every_row_keeps_its_table_and_key_bytes() {
         assert_eq!(format!("{table:?} {row} {}", bytes.concat()), line);
     }
 }
+
+/// Two kinds of key are distinct if their constant prefixes diverge, or if they have different fixed lengths.
+#[test]
+fn no_two_rows_of_a_table_can_share_a_key() {
+    // Each variable part starts with another byte in the second set, and each text has another length.
+    let first = samples(NUMBERS, "ssd", Setting::DirectoryDelegations);
+    let second = samples(NUMBERS.map(|number| !number), "archive", Setting::Replication);
+    let mut seen: Vec<(&Sample, &[u8], Option<usize>)> = Vec::new();
+    for (one, varied) in first.iter().zip(&second) {
+        let prefix = &one.key[..one.key.iter().zip(&varied.key).take_while(|(left, right)| left == right).count()];
+        let fixed_len = (one.key.len() == varied.key.len()).then_some(one.key.len());
+        for (other, other_prefix, other_len) in seen.iter().filter(|(other, ..)| other.table == one.table) {
+            let prefixes_diverge = prefix.iter().zip(*other_prefix).any(|(left, right)| left != right);
+            let lengths_differ = fixed_len.zip(*other_len).is_some_and(|(left, right)| left != right);
+            assert!(prefixes_diverge || lengths_differ, "{} and {} can share a key", one.row, other.row);
+        }
+        seen.push((one, prefix, fixed_len));
+    }
+}
