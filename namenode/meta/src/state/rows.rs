@@ -88,6 +88,7 @@ mod classes;
 mod cluster;
 mod compactions;
 pub(crate) mod confirmation;
+mod declare;
 mod delegations;
 mod domains;
 mod duties;
@@ -135,6 +136,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::state::view::{Fault, Table, View};
+use declare::row;
 
 pub use backups::FullRun;
 pub(crate) use backups::FullRunsRow;
@@ -252,6 +254,22 @@ fn scan<R: Row>(
 /// `scan` over every key that begins with `prefix`; an empty prefix means the whole table.
 fn scan_prefix<R: Row>(view: &dyn View, prefix: &[u8], visit: &mut dyn FnMut(&[u8], R) -> bool) -> Result<(), Fault> {
     scan(view, prefix, &prefix_end(prefix), visit)
+}
+
+/// Collects the rows whose keys begin with `prefix`. `item` gets each row with the number that follows the prefix in its key.
+/// The scan stops after `limit` rows; a limit of 0 acts as 1.
+fn collect_rows<R: Row, T, C: FromIterator<T>>(
+    view: &dyn View,
+    prefix: &[u8],
+    limit: usize,
+    item: impl Fn(u64, R) -> T,
+) -> Result<C, Fault> {
+    let mut found = Vec::new();
+    scan_prefix::<R>(view, prefix, &mut |key, row| {
+        found.push(number_at(R::TABLE, key, prefix.len()).map(|number| item(number, row)));
+        found.len() < limit
+    })?;
+    found.into_iter().collect()
 }
 
 /// Visits a whole table with its keys' bytes. For checks; everything else knows where to look.
