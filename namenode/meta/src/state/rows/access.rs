@@ -6,10 +6,10 @@ use dfs_proto::internal::junctions::JunctionId;
 use dfs_proto::{InodeId, NodeId, SnapshotId};
 use serde::{Deserialize, Serialize};
 
-use super::history::{all, key_of};
+use super::history::all;
 use super::junctions::Gate;
-use super::{Key, Row};
-use crate::state::view::{Fault, Table, View};
+use super::row;
+use crate::state::view::{Fault, View};
 
 /// The first byte of a key in `Table::Keys`.
 const ANCESTORS: u8 = 18;
@@ -21,15 +21,7 @@ const COPIED_SUBTREE: u8 = 20;
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub struct AncestorsRow(pub Vec<(InodeId, Option<Gate>)>);
 
-impl Row for AncestorsRow {
-    const TABLE: Table = Table::Keys;
-}
-
-impl AncestorsRow {
-    pub fn key(directory: InodeId) -> Key<AncestorsRow> {
-        key_of(ANCESTORS, directory.0, &[])
-    }
-}
+row!(AncestorsRow in Keys, key(directory: InodeId) = [ANCESTORS, directory]);
 
 /// Group 0's side of a snapshot that spans groups.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
@@ -40,29 +32,13 @@ pub struct PartRow {
     pub gates: BTreeMap<JunctionId, Vec<Gate>>,
 }
 
-impl Row for PartRow {
-    const TABLE: Table = Table::Keys;
-}
-
-impl PartRow {
-    pub fn key(snapshot: SnapshotId) -> Key<PartRow> {
-        key_of(PART, snapshot.0, &[])
-    }
-}
+row!(PartRow in Keys, key(snapshot: SnapshotId) = [PART, snapshot]);
 
 /// The subtree that group 0 last sent for a key. The key's record differs after a restore in this group has moved the key.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct CopiedSubtreeRow(pub InodeId);
 
-impl Row for CopiedSubtreeRow {
-    const TABLE: Table = Table::Keys;
-}
-
-impl CopiedSubtreeRow {
-    pub fn key(id: NodeId) -> Key<CopiedSubtreeRow> {
-        key_of(COPIED_SUBTREE, id.0, &[])
-    }
-}
+row!(CopiedSubtreeRow in Keys, key(id: NodeId) = [COPIED_SUBTREE, id]);
 
 pub fn all_ancestors(view: &dyn View) -> Result<Vec<(InodeId, AncestorsRow)>, Fault> {
     all(view, ANCESTORS, InodeId)
