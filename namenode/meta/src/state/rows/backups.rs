@@ -4,7 +4,7 @@ use dfs_proto::msg::backup::FULL_BACKUP_MARK;
 use dfs_proto::{ChunkId, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::{Key, Row, get, number_at, prefix_end, scan};
+use super::{Key, Row, get, number_at, prefix_end, row, scan};
 use crate::state::view::{Fault, Table, View};
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
@@ -34,15 +34,9 @@ impl Pin {
     }
 }
 
-impl Row for BackupsRow {
-    const TABLE: Table = Table::Counters;
-}
+row!(BackupsRow in Counters, key() = [b"backups"]);
 
 impl BackupsRow {
-    pub fn key() -> Key<BackupsRow> {
-        Key::new(b"backups".to_vec())
-    }
-
     pub fn pin(&self, name: &str) -> Option<&Pin> {
         self.pins.iter().find(|pin| pin.name == name)
     }
@@ -66,15 +60,7 @@ pub struct RetainedRow {
     pub last_pin: u64,
 }
 
-impl Row for RetainedRow {
-    const TABLE: Table = Table::Retained;
-}
-
-impl RetainedRow {
-    pub fn key(chunk: ChunkId) -> Key<RetainedRow> {
-        Key::new(chunk.0.to_be_bytes().to_vec())
-    }
-}
+row!(RetainedRow in Retained, key(chunk: ChunkId) = [chunk]);
 
 /// Exists from a restore until an administrator leaves safe mode. After the recovery of a quorum, `backup` is empty and
 /// `taken` is the time of the recovery.
@@ -84,15 +70,7 @@ pub struct SafeModeRow {
     pub taken: Timestamp,
 }
 
-impl Row for SafeModeRow {
-    const TABLE: Table = Table::Counters;
-}
-
-impl SafeModeRow {
-    pub fn key() -> Key<SafeModeRow> {
-        Key::new(b"safe_mode".to_vec())
-    }
-}
+row!(SafeModeRow in Counters, key() = [b"safe_mode"]);
 
 pub fn backups(view: &dyn View) -> Result<BackupsRow, Fault> {
     Ok(get(view, &BackupsRow::key())?.unwrap_or_default())
@@ -136,15 +114,7 @@ impl DecodingRow {
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub(crate) struct OldPinsRow(pub u64);
 
-impl Row for OldPinsRow {
-    const TABLE: Table = Table::Counters;
-}
-
-impl OldPinsRow {
-    pub fn key() -> Key<OldPinsRow> {
-        Key::new(b"old_pins".to_vec())
-    }
-}
+row!(OldPinsRow in Counters, key() = [b"old_pins"]);
 
 /// The latest runs of full backups, oldest first. `client/backup/FORMAT.md`, section 3.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
@@ -157,12 +127,4 @@ pub struct FullRun {
     pub complete: bool,
 }
 
-impl Row for FullRunsRow {
-    const TABLE: Table = Table::Counters;
-}
-
-impl FullRunsRow {
-    pub fn key() -> Key<FullRunsRow> {
-        Key::new(b"full_runs".to_vec())
-    }
-}
+row!(FullRunsRow in Counters, key() = [b"full_runs"]);
