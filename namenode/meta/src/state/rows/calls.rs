@@ -4,8 +4,7 @@ use dfs_proto::Timestamp;
 use dfs_proto::msg::meta::OpReply;
 use serde::{Deserialize, Serialize};
 
-use super::{Key, Row};
-use crate::state::view::Table;
+use super::row;
 
 /// The first byte of a key in `Table::Calls`.
 const CALL: u8 = 0;
@@ -20,15 +19,7 @@ pub struct CallRow {
     pub reply: Option<OpReply>,
 }
 
-impl Row for CallRow {
-    const TABLE: Table = Table::Calls;
-}
-
-impl CallRow {
-    pub fn key(id: [u8; 16]) -> Key<CallRow> {
-        Key::new([&[CALL][..], &id].concat())
-    }
-}
+row!(CallRow in Calls, key(id: [u8; 16]) = [CALL, &id]);
 
 /// One for each [`CallRow`], in the order of their creation.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -37,15 +28,7 @@ pub struct QueuedCallRow {
     pub created: Timestamp,
 }
 
-impl Row for QueuedCallRow {
-    const TABLE: Table = Table::Calls;
-}
-
-impl QueuedCallRow {
-    pub fn key(position: u64) -> Key<QueuedCallRow> {
-        Key::new([&[QUEUED][..], &position.to_be_bytes()].concat())
-    }
-}
+row!(QueuedCallRow in Calls, key(position: u64) = [QUEUED, position]);
 
 /// The positions in use. With them, finding the oldest call needs no scan over deleted rows.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
@@ -54,12 +37,4 @@ pub struct CallQueueRow {
     pub end: u64,
 }
 
-impl Row for CallQueueRow {
-    const TABLE: Table = Table::Calls;
-}
-
-impl CallQueueRow {
-    pub fn key() -> Key<CallQueueRow> {
-        Key::new(vec![QUEUE])
-    }
-}
+row!(CallQueueRow in Calls, key() = [QUEUE]);
