@@ -8,7 +8,7 @@ use dfs_proto::limits::DIGEST_SHARDS;
 use dfs_proto::{ChunkId, Epoch, InodeId, NodeId, SessionId};
 use serde::{Deserialize, Serialize};
 
-use super::{Key, Row, get, number_at, numbers, pair, scan_prefix};
+use super::{Key, Row, collect_rows, get, number_at, numbers, pair, row, scan_prefix};
 use crate::state::view::{Change, Fault, Table, View};
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -37,15 +37,9 @@ pub enum ChunkState {
     Gathering,
 }
 
-impl Row for ChunkRow {
-    const TABLE: Table = Table::Chunks;
-}
+row!(ChunkRow in Chunks, key(chunk: ChunkId) = [chunk]);
 
 impl ChunkRow {
-    pub fn key(chunk: ChunkId) -> Key<ChunkRow> {
-        Key::new(chunk.0.to_be_bytes().to_vec())
-    }
-
     pub fn is_sealed(&self) -> bool {
         self.state == ChunkState::Sealed
     }
@@ -68,15 +62,7 @@ pub struct ChunkFileRow {
     pub bytes: u64,
 }
 
-impl Row for ChunkFileRow {
-    const TABLE: Table = Table::ChunkFiles;
-}
-
-impl ChunkFileRow {
-    pub fn key(chunk: ChunkId, inode: InodeId) -> Key<ChunkFileRow> {
-        Key::new(pair(chunk.0, inode.0))
-    }
-}
+row!(ChunkFileRow in ChunkFiles, key(chunk: ChunkId, inode: InodeId) = [chunk, inode]);
 
 /// A sealed chunk whose end no disk had.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -86,15 +72,7 @@ pub struct LostEndRow {
     pub lost: u32,
 }
 
-impl Row for LostEndRow {
-    const TABLE: Table = Table::LostEnds;
-}
-
-impl LostEndRow {
-    pub fn key(chunk: ChunkId) -> Key<LostEndRow> {
-        Key::new(chunk.0.to_be_bytes().to_vec())
-    }
-}
+row!(LostEndRow in LostEnds, key(chunk: ChunkId) = [chunk]);
 
 /// The node has a replica, open or sealed, that counts.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -134,28 +112,12 @@ pub struct DatanodeRow {
     pub addr: SocketAddr,
 }
 
-impl Row for DatanodeRow {
-    const TABLE: Table = Table::Datanodes;
-}
-
-impl DatanodeRow {
-    pub fn key(node: NodeId) -> Key<DatanodeRow> {
-        Key::new(node.0.to_be_bytes().to_vec())
-    }
-}
+row!(DatanodeRow in Datanodes, key(node: NodeId) = [node]);
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct AttentionRow;
 
-impl Row for AttentionRow {
-    const TABLE: Table = Table::Attention;
-}
-
-impl AttentionRow {
-    pub fn key(chunk: ChunkId) -> Key<AttentionRow> {
-        Key::new(chunk.0.to_be_bytes().to_vec())
-    }
-}
+row!(AttentionRow in Attention, key(chunk: ChunkId) = [chunk]);
 
 pub fn chunk(view: &dyn View, chunk: ChunkId) -> Result<Option<ChunkRow>, Fault> {
     get(view, &ChunkRow::key(chunk))
@@ -210,12 +172,7 @@ pub fn lost_end(view: &dyn View, chunk: ChunkId) -> Result<u32, Fault> {
 
 /// The chunks whose ends were cut off, with the bytes that were.
 pub fn lost_ends(view: &dyn View) -> Result<BTreeMap<ChunkId, u32>, Fault> {
-    let mut found = Vec::new();
-    scan_prefix::<LostEndRow>(view, &[], &mut |key, row| {
-        found.push(number_at(Table::LostEnds, key, 0).map(|chunk| (ChunkId(chunk), row.lost)));
-        true
-    })?;
-    found.into_iter().collect()
+    collect_rows(view, &[], usize::MAX, |chunk, row: LostEndRow| (ChunkId(chunk), row.lost))
 }
 
 /// The files that use a chunk with how many bytes of it, until `visit` says false.
@@ -272,12 +229,7 @@ pub fn datanode(view: &dyn View, node: NodeId) -> Result<Option<DatanodeRow>, Fa
 
 /// Every datanode that was ever registered, by id.
 pub fn datanodes(view: &dyn View) -> Result<Vec<(NodeId, DatanodeRow)>, Fault> {
-    let mut found = Vec::new();
-    scan_prefix::<DatanodeRow>(view, &[], &mut |key, row| {
-        found.push(number_at(Table::Datanodes, key, 0).map(|node| (NodeId(node), row)));
-        true
-    })?;
-    found.into_iter().collect()
+    collect_rows(view, &[], usize::MAX, |node, row: DatanodeRow| (NodeId(node), row))
 }
 
 /// Sealed chunks whose number of replicas differs from what is wanted, at most `limit`, by id.
