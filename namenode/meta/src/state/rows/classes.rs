@@ -9,7 +9,9 @@ use dfs_proto::settings::Setting;
 use dfs_proto::{ChunkId, NodeId};
 use serde::{Deserialize, Serialize};
 
-use super::{Key, NodeChunkRow, Row, get, number_at, numbers, prefix_end, scan, scan_prefix, setting};
+use super::{
+    Key, NodeChunkRow, Row, collect_rows, get, number_at, numbers, prefix_end, row, scan, scan_prefix, setting,
+};
 use crate::state::view::{Fault, Table, View};
 
 /// The first byte of a key in `Table::Classes`.
@@ -50,35 +52,19 @@ pub struct ReviewRow {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct RuleHistoryRow(pub Vec<(ChunkId, Rule)>);
 
-impl Row for ClassRow {
-    const TABLE: Table = Table::Classes;
-}
+row!(ClassRow in Classes, key(chunk: ChunkId) = [CLASS, chunk]);
 
 impl Row for PendingRow {
     const TABLE: Table = Table::Classes;
 }
 
-impl Row for ClassCountRow {
-    const TABLE: Table = Table::Classes;
-}
+row!(ClassCountRow in Classes, key(class: &Class) = [COUNT, class.as_str().as_bytes()]);
 
-impl Row for LabelsRow {
-    const TABLE: Table = Table::Classes;
-}
+row!(LabelsRow in Classes, key(node: NodeId) = [LABELS, node]);
 
-impl Row for ReviewRow {
-    const TABLE: Table = Table::Classes;
-}
+row!(ReviewRow in Classes, key(node: NodeId) = [REVIEW, node]);
 
-impl Row for RuleHistoryRow {
-    const TABLE: Table = Table::Classes;
-}
-
-impl ClassRow {
-    pub fn key(chunk: ChunkId) -> Key<ClassRow> {
-        Key::new(numbered(CLASS, chunk.0))
-    }
-}
+row!(RuleHistoryRow in Classes, key() = [HISTORY]);
 
 impl PendingRow {
     pub fn key(class: &Class, chunk: ChunkId) -> Key<PendingRow> {
@@ -86,29 +72,7 @@ impl PendingRow {
     }
 }
 
-impl ClassCountRow {
-    pub fn key(class: &Class) -> Key<ClassCountRow> {
-        Key::new([&[COUNT][..], class.as_str().as_bytes()].concat())
-    }
-}
-
-impl LabelsRow {
-    pub fn key(node: NodeId) -> Key<LabelsRow> {
-        Key::new(numbered(LABELS, node.0))
-    }
-}
-
-impl ReviewRow {
-    pub fn key(node: NodeId) -> Key<ReviewRow> {
-        Key::new(numbered(REVIEW, node.0))
-    }
-}
-
 impl RuleHistoryRow {
-    pub fn key() -> Key<RuleHistoryRow> {
-        Key::new(vec![HISTORY])
-    }
-
     pub fn load(view: &dyn View) -> Result<RuleHistoryRow, Fault> {
         Ok(get(view, &RuleHistoryRow::key())?.unwrap_or_else(|| RuleHistoryRow(vec![(ChunkId(0), Rule::Weighted)])))
     }
@@ -149,12 +113,7 @@ pub fn class_counts(view: &dyn View) -> Result<BTreeMap<Class, ClassCountRow>, F
 
 /// The labelled volumes of every datanode that has any.
 pub fn labels(view: &dyn View) -> Result<BTreeMap<NodeId, Vec<VolumeLabel>>, Fault> {
-    let mut found = Vec::new();
-    scan_prefix::<LabelsRow>(view, &[LABELS], &mut |key, LabelsRow(labels)| {
-        found.push(number_at(Table::Classes, key, 1).map(|node| (NodeId(node), labels)));
-        true
-    })?;
-    found.into_iter().collect()
+    collect_rows(view, &[LABELS], usize::MAX, |node, LabelsRow(labels)| (NodeId(node), labels))
 }
 
 /// The first datanode that has a `ReviewRow`.
@@ -199,10 +158,6 @@ pub(crate) fn pending_rows(view: &dyn View) -> Result<u64, Fault> {
         true
     })?;
     Ok(count)
-}
-
-fn numbered(kind: u8, number: u64) -> Vec<u8> {
-    [&[kind][..], &number.to_be_bytes()[..]].concat()
 }
 
 fn pending_prefix(class: &Class) -> Vec<u8> {
