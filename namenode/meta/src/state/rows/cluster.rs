@@ -4,8 +4,8 @@ use dfs_proto::msg::admin::{Balance, Counts, Trash};
 use dfs_proto::{CapabilityKey, ChunkId, ClusterId, InodeId, NodeId, SessionId};
 use serde::{Deserialize, Serialize};
 
-use super::{Key, Row, get};
-use crate::state::view::{Fault, Table, View};
+use super::{get, row};
+use crate::state::view::{Fault, View};
 
 /// What genesis fixed. Its row exists exactly if the cluster does.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -19,29 +19,15 @@ pub struct Config {
     pub lease_ms: u64,
 }
 
-impl Row for Config {
-    const TABLE: Table = Table::Counters;
-}
-
-impl Config {
-    pub fn key() -> Key<Config> {
-        Key::new(b"config".to_vec())
-    }
-}
+row!(Config in Counters, key() = [b"config"]);
 
 /// The newest keys for grants, newest last. Chunk capabilities have their own: see `crate::machine::chunk_keys`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub struct CapabilityKeys(pub Vec<CapabilityKey>);
 
-impl Row for CapabilityKeys {
-    const TABLE: Table = Table::Counters;
-}
+row!(CapabilityKeys in Counters, key() = [b"keys"]);
 
 impl CapabilityKeys {
-    pub fn key() -> Key<CapabilityKeys> {
-        Key::new(b"keys".to_vec())
-    }
-
     /// The key to sign with.
     pub fn newest(&self) -> Result<&CapabilityKey, Fault> {
         self.0.last().ok_or_else(|| Fault("the capability key is missing".into()))
@@ -68,15 +54,7 @@ impl Default for Totals {
     }
 }
 
-impl Row for Totals {
-    const TABLE: Table = Table::Counters;
-}
-
-impl Totals {
-    pub fn key() -> Key<Totals> {
-        Key::new(b"totals".to_vec())
-    }
-}
+row!(Totals in Counters, key() = [b"totals"]);
 
 /// Every number that a namenode of this cluster has or had, in order.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
@@ -91,29 +69,13 @@ pub struct NamenodeIdRow {
     pub retired: bool,
 }
 
-impl Row for NamenodeIds {
-    const TABLE: Table = Table::Counters;
-}
-
-impl NamenodeIds {
-    pub fn key() -> Key<NamenodeIds> {
-        Key::new(b"namenodes".to_vec())
-    }
-}
+row!(NamenodeIds in Counters, key() = [b"namenodes"]);
 
 /// What an administrator has said about moving chunks from full datanodes to empty ones.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct BalanceRow(pub Balance);
 
-impl Row for BalanceRow {
-    const TABLE: Table = Table::Counters;
-}
-
-impl BalanceRow {
-    pub fn key() -> Key<BalanceRow> {
-        Key::new(b"balance".to_vec())
-    }
-}
+row!(BalanceRow in Counters, key() = [b"balance"]);
 
 /// What an administrator has said about what is removed, and the directory `/.trash`, where it is kept.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -122,57 +84,25 @@ pub struct TrashRow {
     pub directory: Option<InodeId>,
 }
 
-impl Row for TrashRow {
-    const TABLE: Table = Table::Counters;
-}
-
-impl TrashRow {
-    pub fn key() -> Key<TrashRow> {
-        Key::new(b"trash".to_vec())
-    }
-}
+row!(TrashRow in Counters, key() = [b"trash"]);
 
 /// The rules that are in force (`crate::machine::rules`).
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub struct RulesRow(pub u32);
 
-impl Row for RulesRow {
-    const TABLE: Table = Table::Counters;
-}
-
-impl RulesRow {
-    pub fn key() -> Key<RulesRow> {
-        Key::new(b"rules".to_vec())
-    }
-}
+row!(RulesRow in Counters, key() = [b"rules"]);
 
 /// The last fencing token that was granted.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub struct FencingRow(pub u64);
 
-impl Row for FencingRow {
-    const TABLE: Table = Table::Counters;
-}
-
-impl FencingRow {
-    pub fn key() -> Key<FencingRow> {
-        Key::new(b"fencing".to_vec())
-    }
-}
+row!(FencingRow in Counters, key() = [b"fencing"]);
 
 /// The IDs of revoked certificates, in order.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub struct RevokedRow(pub Vec<NodeId>);
 
-impl Row for RevokedRow {
-    const TABLE: Table = Table::Counters;
-}
-
-impl RevokedRow {
-    pub fn key() -> Key<RevokedRow> {
-        Key::new(b"revoked".to_vec())
-    }
-}
+row!(RevokedRow in Counters, key() = [b"revoked"]);
 
 /// 0 until a leader has put later ones in force.
 pub fn rules(view: &dyn View) -> Result<u32, Fault> {
