@@ -6,8 +6,8 @@ use dfs_proto::msg::node::Piece;
 use dfs_proto::{ChunkId, Epoch};
 use serde::{Deserialize, Serialize};
 
-use super::{Key, Row, get, number_at, scan_prefix};
-use crate::state::view::{Fault, Table, View};
+use super::{collect_rows, get, row};
+use crate::state::view::{Fault, View};
 
 /// The map from the sources into the new chunk, which is the key: the pieces lie in it one behind the other.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -17,15 +17,9 @@ pub struct CompactionRow {
     pub pieces: Vec<Piece>,
 }
 
-impl Row for CompactionRow {
-    const TABLE: Table = Table::Compactions;
-}
+row!(CompactionRow in Compactions, key(chunk: ChunkId) = [chunk]);
 
 impl CompactionRow {
-    pub fn key(chunk: ChunkId) -> Key<CompactionRow> {
-        Key::new(chunk.0.to_be_bytes().to_vec())
-    }
-
     /// In all pieces.
     pub fn bytes(&self) -> u64 {
         self.pieces.iter().map(|piece| u64::from(piece.len)).sum()
@@ -38,10 +32,5 @@ pub fn compaction(view: &dyn View, chunk: ChunkId) -> Result<Option<CompactionRo
 
 /// All compactions under way, by the chunk that is gathered.
 pub fn compactions(view: &dyn View) -> Result<BTreeMap<ChunkId, CompactionRow>, Fault> {
-    let mut found = Vec::new();
-    scan_prefix::<CompactionRow>(view, &[], &mut |key, row| {
-        found.push(number_at(Table::Compactions, key, 0).map(|chunk| (ChunkId(chunk), row)));
-        true
-    })?;
-    found.into_iter().collect()
+    collect_rows(view, &[], usize::MAX, |chunk, row: CompactionRow| (ChunkId(chunk), row))
 }
