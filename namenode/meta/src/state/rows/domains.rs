@@ -4,7 +4,7 @@ use dfs_proto::msg::policy::{Policy, Quota, Usage};
 use dfs_proto::{ChunkId, InodeId, SessionId, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::{Key, Row, get, number_at, pair, scan};
+use super::{Row, get, number_at, row, scan};
 use crate::state::view::{Fault, Table, View};
 
 /// The first byte of a key in `Table::Domains`.
@@ -14,10 +14,6 @@ const WALK: u8 = 1;
 /// The first byte of a key in `Table::Lifecycle`.
 const CHUNK: u8 = 0;
 const DUE: u8 = 1;
-
-fn key_of(kind: u8, number: u64) -> Vec<u8> {
-    [&[kind][..], &number.to_be_bytes()].concat()
-}
 
 /// Exists once the cluster has had a quota or a policy.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -31,15 +27,7 @@ pub struct GovernedRow {
     pub walks: u64,
 }
 
-impl Row for GovernedRow {
-    const TABLE: Table = Table::Counters;
-}
-
-impl GovernedRow {
-    pub fn key() -> Key<GovernedRow> {
-        Key::new(b"governed".to_vec())
-    }
-}
+row!(GovernedRow in Counters, key() = [b"governed"]);
 
 /// What a member adds to its domain and to the domains above that.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
@@ -95,15 +83,9 @@ pub struct Overdraft {
     pub sessions: Vec<(SessionId, u64, u64)>,
 }
 
-impl Row for DomainRow {
-    const TABLE: Table = Table::Domains;
-}
+row!(DomainRow in Domains, key(directory: InodeId) = [DOMAIN, directory]);
 
 impl DomainRow {
-    pub fn key(directory: InodeId) -> Key<DomainRow> {
-        Key::new(key_of(DOMAIN, directory.0))
-    }
-
     pub fn is_active(&self) -> bool {
         self.quota.is_set() || self.policy.is_set()
     }
@@ -126,29 +108,13 @@ pub struct MemberRow {
     pub ambiguous: bool,
 }
 
-impl Row for MemberRow {
-    const TABLE: Table = Table::Members;
-}
-
-impl MemberRow {
-    pub fn key(inode: InodeId) -> Key<MemberRow> {
-        Key::new(inode.0.to_be_bytes().to_vec())
-    }
-}
+row!(MemberRow in Members, key(inode: InodeId) = [inode]);
 
 /// The index of the members whose `walk` is set.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct WalkRow;
 
-impl Row for WalkRow {
-    const TABLE: Table = Table::Domains;
-}
-
-impl WalkRow {
-    pub fn key(inode: InodeId) -> Key<WalkRow> {
-        Key::new(key_of(WALK, inode.0))
-    }
-}
+row!(WalkRow in Domains, key(inode: InodeId) = [WALK, inode]);
 
 /// A chunk that a file with a policy uses. Times are seconds since 1970.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -161,29 +127,13 @@ pub struct LifecycleRow {
     pub version: u64,
 }
 
-impl Row for LifecycleRow {
-    const TABLE: Table = Table::Lifecycle;
-}
-
-impl LifecycleRow {
-    pub fn key(chunk: ChunkId) -> Key<LifecycleRow> {
-        Key::new(key_of(CHUNK, chunk.0))
-    }
-}
+row!(LifecycleRow in Lifecycle, key(chunk: ChunkId) = [CHUNK, chunk]);
 
 /// The index of `LifecycleRow::due_s`.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct DueRow;
 
-impl Row for DueRow {
-    const TABLE: Table = Table::Lifecycle;
-}
-
-impl DueRow {
-    pub fn key(due_s: u64, chunk: ChunkId) -> Key<DueRow> {
-        Key::new([&[DUE][..], &pair(due_s, chunk.0)].concat())
-    }
-}
+row!(DueRow in Lifecycle, key(due_s: u64, chunk: ChunkId) = [DUE, due_s, chunk]);
 
 pub fn governed(view: &dyn View) -> Result<Option<GovernedRow>, Fault> {
     get(view, &GovernedRow::key())
