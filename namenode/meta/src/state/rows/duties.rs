@@ -6,8 +6,8 @@ use dfs_proto::NodeId;
 use dfs_proto::msg::admin::Duty;
 use serde::{Deserialize, Serialize};
 
-use super::{Key, Row, get, number_at, scan_prefix};
-use crate::state::view::{Fault, Table, View};
+use super::{collect_rows, get, row};
+use crate::state::view::{Fault, View};
 
 /// A node without a row serves.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -15,15 +15,7 @@ pub struct DutyRow {
     pub duty: Duty,
 }
 
-impl Row for DutyRow {
-    const TABLE: Table = Table::Duties;
-}
-
-impl DutyRow {
-    pub fn key(node: NodeId) -> Key<DutyRow> {
-        Key::new(node.0.to_be_bytes().to_vec())
-    }
-}
+row!(DutyRow in Duties, key(node: NodeId) = [node]);
 
 pub fn duty(view: &dyn View, node: NodeId) -> Result<Duty, Fault> {
     Ok(get(view, &DutyRow::key(node))?.map_or(Duty::Serving, |row| row.duty))
@@ -31,10 +23,5 @@ pub fn duty(view: &dyn View, node: NodeId) -> Result<Duty, Fault> {
 
 /// The duties of all nodes that do not simply serve, those of removed ones included.
 pub fn duties(view: &dyn View) -> Result<BTreeMap<NodeId, Duty>, Fault> {
-    let mut found = Vec::new();
-    scan_prefix::<DutyRow>(view, &[], &mut |key, row| {
-        found.push(number_at(Table::Duties, key, 0).map(|node| (NodeId(node), row.duty)));
-        true
-    })?;
-    found.into_iter().collect()
+    collect_rows(view, &[], usize::MAX, |node, row: DutyRow| (NodeId(node), row.duty))
 }
