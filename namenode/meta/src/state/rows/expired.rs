@@ -6,7 +6,7 @@ use dfs_proto::msg::meta::LockClaim;
 use dfs_proto::{InodeId, NodeId, SessionId, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::{Key, Row, number_at, try_scan_prefix};
+use super::{number_at, row, try_scan_prefix};
 use crate::state::view::{Fault, Table, View};
 
 const SESSIONS: &[u8] = b"expired-session/";
@@ -21,15 +21,7 @@ pub struct ExpiredLock {
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct ExpiredLocksRow(pub Vec<ExpiredLock>);
 
-impl Row for ExpiredLocksRow {
-    const TABLE: Table = Table::Counters;
-}
-
-impl ExpiredLocksRow {
-    pub fn key(inode: InodeId) -> Key<ExpiredLocksRow> {
-        Key::new([&b"expired-locks/"[..], &inode.0.to_be_bytes()].concat())
-    }
-}
+row!(ExpiredLocksRow in Counters, key(inode: InodeId) = [b"expired-locks/", inode]);
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct ExpiredSessionRow {
@@ -41,15 +33,7 @@ pub struct ExpiredSessionRow {
     pub numbers: Vec<Range<InodeId>>,
 }
 
-impl Row for ExpiredSessionRow {
-    const TABLE: Table = Table::Counters;
-}
-
-impl ExpiredSessionRow {
-    pub fn key(session: SessionId) -> Key<ExpiredSessionRow> {
-        Key::new([SESSIONS, &session.0.to_be_bytes()].concat())
-    }
-}
+row!(ExpiredSessionRow in Counters, key(session: SessionId) = [SESSIONS, session]);
 
 pub fn expired_sessions(view: &dyn View) -> Result<Vec<(SessionId, ExpiredSessionRow)>, Fault> {
     let mut found = Vec::new();
@@ -64,12 +48,4 @@ pub fn expired_sessions(view: &dyn View) -> Result<Vec<(SessionId, ExpiredSessio
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct ForfeitRow;
 
-impl Row for ForfeitRow {
-    const TABLE: Table = Table::Counters;
-}
-
-impl ForfeitRow {
-    pub fn key(session: SessionId) -> Key<ForfeitRow> {
-        Key::new([&b"forfeit/"[..], &session.0.to_be_bytes()].concat())
-    }
-}
+row!(ForfeitRow in Counters, key(session: SessionId) = [b"forfeit/", session]);
