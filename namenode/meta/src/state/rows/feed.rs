@@ -5,8 +5,7 @@ use dfs_proto::msg::history::ChangeAction;
 use dfs_proto::{FileKind, InodeId, Name, Timestamp, XattrValue};
 use serde::{Deserialize, Serialize};
 
-use super::{Key, Row};
-use crate::state::view::Table;
+use super::row;
 
 /// Exists once the feed has been on.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
@@ -19,15 +18,7 @@ pub struct FeedRow {
     pub bytes: u64,
 }
 
-impl Row for FeedRow {
-    const TABLE: Table = Table::Counters;
-}
-
-impl FeedRow {
-    pub fn key() -> Key<FeedRow> {
-        Key::new(b"feed".to_vec())
-    }
-}
+row!(FeedRow in Counters, key() = [b"feed"]);
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct ChangeRow {
@@ -39,15 +30,7 @@ pub struct ChangeRow {
     pub from: Option<Place>,
 }
 
-impl Row for ChangeRow {
-    const TABLE: Table = Table::Changes;
-}
-
-impl ChangeRow {
-    pub fn key(number: u64) -> Key<ChangeRow> {
-        Key::new(number.to_be_bytes().to_vec())
-    }
-}
+row!(ChangeRow in Changes, key(number: u64) = [number]);
 
 /// Accompanies each [`ChangeRow`] under rules 7.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -60,15 +43,7 @@ pub struct AuthorRow {
     pub exchanged: Option<InodeId>,
 }
 
-impl Row for AuthorRow {
-    const TABLE: Table = Table::Changes;
-}
-
-impl AuthorRow {
-    pub fn key(number: u64) -> Key<AuthorRow> {
-        Key::new([&number.to_be_bytes()[..], &[1]].concat())
-    }
-}
+row!(AuthorRow in Changes, key(number: u64) = [number, 1_u8]);
 
 /// A path from the root.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
