@@ -4,7 +4,7 @@ use dfs_proto::xattr::{pack_mode, unpack_mode};
 use dfs_proto::{Attr, ChunkId, Extent, FileKind, InodeId, Name, SessionId, Timestamp, XattrKinds};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::{Key, Row, decode, get, number_at, pair, prefix_end, scan, scan_prefix};
+use super::{Key, Row, decode, get, number_at, pair, prefix_end, row, scan, scan_prefix};
 use crate::state::view::{Fault, Table, View};
 
 /// Cookies below this are the mount's own: `.` and `..`.
@@ -136,15 +136,9 @@ impl Content {
     }
 }
 
-impl Row for InodeRow {
-    const TABLE: Table = Table::Inodes;
-}
+row!(InodeRow in Inodes, key(inode: InodeId) = [inode]);
 
 impl InodeRow {
-    pub fn key(inode: InodeId) -> Key<InodeRow> {
-        Key::new(inode.0.to_be_bytes().to_vec())
-    }
-
     /// A directory that no client has asked for: of group 0, and private to no session.
     pub(crate) fn empty_directory(parent: InodeId, mode: u16, uid: u32, now: Timestamp) -> InodeRow {
         InodeRow {
@@ -226,15 +220,7 @@ pub struct DentryRow {
     pub cookie: u64,
 }
 
-impl Row for DentryRow {
-    const TABLE: Table = Table::Dentries;
-}
-
-impl DentryRow {
-    pub fn key(parent: InodeId, name: &Name) -> Key<DentryRow> {
-        Key::new([&parent.0.to_be_bytes()[..], name.as_bytes()].concat())
-    }
-}
+row!(DentryRow in Dentries, key(parent: InodeId, name: &Name) = [parent, name.as_bytes()]);
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct DirIndexRow {
@@ -243,15 +229,7 @@ pub struct DirIndexRow {
     pub kind: FileKind,
 }
 
-impl Row for DirIndexRow {
-    const TABLE: Table = Table::DirIndex;
-}
-
-impl DirIndexRow {
-    pub fn key(parent: InodeId, cookie: u64) -> Key<DirIndexRow> {
-        Key::new(pair(parent.0, cookie))
-    }
-}
+row!(DirIndexRow in DirIndex, key(parent: InodeId, cookie: u64) = [parent, cookie]);
 
 /// An extent without what its key says: the inode and the end of the file range.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
