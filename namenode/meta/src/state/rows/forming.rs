@@ -4,23 +4,15 @@ use dfs_proto::InodeId;
 use dfs_proto::internal::Forming;
 use serde::{Deserialize, Serialize};
 
-use super::{Key, Row, get, inode, rules};
-use crate::state::view::{Fault, Table, View};
+use super::{get, inode, row, rules};
+use crate::state::view::{Fault, View};
 
 /// Exists if rules 7 were in force before the first chunk was allocated. Every volume has then recorded the forming
 /// before it got a chunk.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct FormedRow;
 
-impl Row for FormedRow {
-    const TABLE: Table = Table::Counters;
-}
-
-impl FormedRow {
-    pub fn key() -> Key<FormedRow> {
-        Key::new(b"formed".to_vec())
-    }
-}
+row!(FormedRow in Counters, key() = [b"formed"]);
 
 /// `None` until the first leader after genesis has set the rules, which decides whether there is a [`FormedRow`].
 pub fn forming(view: &dyn View) -> Result<Option<Forming>, Fault> {
