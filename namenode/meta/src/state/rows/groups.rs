@@ -3,22 +3,14 @@
 use dfs_proto::internal::groups::GroupEntry;
 use serde::{Deserialize, Serialize};
 
-use super::{Key, Row, get};
-use crate::state::view::{Fault, Table, View};
+use super::{get, row};
+use crate::state::view::{Fault, View};
 
 /// The groups other than group 0, by number. Those groups have a copy once they have joined the cluster.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub struct GroupsRow(pub Vec<GroupEntry>);
 
-impl Row for GroupsRow {
-    const TABLE: Table = Table::Counters;
-}
-
-impl GroupsRow {
-    pub fn key() -> Key<GroupsRow> {
-        Key::new(b"groups".to_vec())
-    }
-}
+row!(GroupsRow in Counters, key() = [b"groups"]);
 
 pub fn list(view: &dyn View) -> Result<Vec<GroupEntry>, Fault> {
     Ok(get(view, &GroupsRow::key())?.unwrap_or_default().0)
@@ -28,15 +20,7 @@ pub fn list(view: &dyn View) -> Result<Vec<GroupEntry>, Fault> {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub struct RemovedGroupsRow(pub Vec<u8>);
 
-impl Row for RemovedGroupsRow {
-    const TABLE: Table = Table::Counters;
-}
-
-impl RemovedGroupsRow {
-    pub fn key() -> Key<RemovedGroupsRow> {
-        Key::new(b"removed groups".to_vec())
-    }
-}
+row!(RemovedGroupsRow in Counters, key() = [b"removed groups"]);
 
 pub fn removed(view: &dyn View) -> Result<Vec<u8>, Fault> {
     Ok(get(view, &RemovedGroupsRow::key())?.unwrap_or_default().0)
