@@ -4,8 +4,7 @@ use dfs_proto::InodeId;
 use dfs_proto::content_hash::Subtree;
 use serde::{Deserialize, Serialize};
 
-use super::{Key, Row};
-use crate::state::view::Table;
+use super::row;
 
 /// The known parts of a file's BLAKE3 tree. A file without any has no row.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -16,12 +15,4 @@ pub struct HashesRow {
     pub subtrees: Vec<Subtree>,
 }
 
-impl Row for HashesRow {
-    const TABLE: Table = Table::Hashes;
-}
-
-impl HashesRow {
-    pub fn key(inode: InodeId) -> Key<HashesRow> {
-        Key::new(inode.0.to_be_bytes().to_vec())
-    }
-}
+row!(HashesRow in Hashes, key(inode: InodeId) = [inode]);
