@@ -4,7 +4,7 @@ use dfs_proto::msg::history::Retention;
 use dfs_proto::{InodeId, Name, NodeId, SessionId, SnapshotId, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::{InodeRow, Key, Row, XattrRow, number_at, scan, try_scan_prefix};
+use super::{InodeRow, Key, Row, XattrRow, number_at, row, scan, try_scan_prefix};
 use crate::state::view::{Fault, Table, View};
 
 /// The first byte of a key in `Table::History`.
@@ -45,15 +45,7 @@ pub struct PartialRow {
     pub creator: Option<Creator>,
 }
 
-impl Row for PartialRow {
-    const TABLE: Table = Table::History;
-}
-
-impl PartialRow {
-    pub fn key(snapshot: SnapshotId) -> Key<PartialRow> {
-        key_of(PARTIAL, snapshot.0, &[])
-    }
-}
+row!(PartialRow in History, key(snapshot: SnapshotId) = [PARTIAL, snapshot]);
 
 /// The directory is a root of the snapshot. The row outlasts the directory.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -62,29 +54,13 @@ pub struct RootRow {
     pub creator: Creator,
 }
 
-impl Row for RootRow {
-    const TABLE: Table = Table::History;
-}
-
-impl RootRow {
-    pub fn key(directory: InodeId, snapshot: SnapshotId) -> Key<RootRow> {
-        key_of(ROOT, directory.0, &snapshot.0.to_be_bytes())
-    }
-}
+row!(RootRow in History, key(directory: InodeId, snapshot: SnapshotId) = [ROOT, directory, snapshot]);
 
 /// Finds a [`RootRow`] by its name.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct RootNameRow(pub SnapshotId);
 
-impl Row for RootNameRow {
-    const TABLE: Table = Table::History;
-}
-
-impl RootNameRow {
-    pub fn key(directory: InodeId, name: &Name) -> Key<RootNameRow> {
-        key_of(NAME, directory.0, name.as_bytes())
-    }
-}
+row!(RootNameRow in History, key(directory: InodeId, name: &Name) = [NAME, directory, name.as_bytes()]);
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct ScheduleRow {
@@ -97,15 +73,7 @@ pub struct ScheduleRow {
     pub needs_expiry: bool,
 }
 
-impl Row for ScheduleRow {
-    const TABLE: Table = Table::History;
-}
-
-impl ScheduleRow {
-    pub fn key(directory: InodeId) -> Key<ScheduleRow> {
-        key_of(SCHEDULE, directory.0, &[])
-    }
-}
+row!(ScheduleRow in History, key(directory: InodeId) = [SCHEDULE, directory]);
 
 /// A directory at its latest removal. It has snapshots, or is the parent of another tombstone.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -116,29 +84,13 @@ pub struct TombstoneRow {
     pub acl: Option<XattrRow>,
 }
 
-impl Row for TombstoneRow {
-    const TABLE: Table = Table::History;
-}
-
-impl TombstoneRow {
-    pub fn key(directory: InodeId) -> Key<TombstoneRow> {
-        key_of(TOMBSTONE, directory.0, &[])
-    }
-}
+row!(TombstoneRow in History, key(directory: InodeId) = [TOMBSTONE, directory]);
 
 /// Finds a [`TombstoneRow`] by its parent.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct TombstoneChildRow;
 
-impl Row for TombstoneChildRow {
-    const TABLE: Table = Table::History;
-}
-
-impl TombstoneChildRow {
-    pub fn key(parent: InodeId, directory: InodeId) -> Key<TombstoneChildRow> {
-        key_of(TOMBSTONE_CHILD, parent.0, &directory.0.to_be_bytes())
-    }
-}
+row!(TombstoneChildRow in History, key(parent: InodeId, directory: InodeId) = [TOMBSTONE_CHILD, parent, directory]);
 
 pub fn has_tombstones_in(view: &dyn View, parent: InodeId) -> Result<bool, Fault> {
     let prefix = key_of::<TombstoneChildRow>(TOMBSTONE_CHILD, parent.0, &[]);
@@ -151,15 +103,7 @@ pub struct MountRow {
     pub is_writable: bool,
 }
 
-impl Row for MountRow {
-    const TABLE: Table = Table::History;
-}
-
-impl MountRow {
-    pub fn key(session: SessionId) -> Key<MountRow> {
-        key_of(MOUNT, session.0, &[])
-    }
-}
+row!(MountRow in History, key(session: SessionId) = [MOUNT, session]);
 
 pub fn partials(view: &dyn View) -> Result<Vec<(SnapshotId, PartialRow)>, Fault> {
     all(view, PARTIAL, SnapshotId)
