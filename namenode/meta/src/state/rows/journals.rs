@@ -3,8 +3,8 @@
 use dfs_proto::{ChunkId, InodeId, SessionId};
 use serde::{Deserialize, Serialize};
 
-use super::{Key, Row, get, number_at, scan_prefix};
-use crate::state::view::{Fault, Table, View};
+use super::{collect_rows, get, row};
+use crate::state::view::{Fault, View};
 
 /// As long as it is there nobody but the session may see or change the file, which is the key. That holds when the session
 /// has ended, too: until what is in the journal is in the file.
@@ -16,9 +16,7 @@ pub struct JournalRow {
     pub chunk: ChunkId,
 }
 
-impl Row for JournalRow {
-    const TABLE: Table = Table::Journals;
-}
+row!(JournalRow in Journals, key(inode: InodeId) = [inode]);
 
 impl JournalRow {
     /// Set in the `session` of a revoked journal and of its chunk. No such session exists, so it counts as ended.
@@ -26,10 +24,6 @@ impl JournalRow {
 
     pub fn journal(&self) -> Option<ChunkId> {
         Some(self.chunk).filter(|chunk| *chunk != ChunkId::NONE)
-    }
-
-    pub fn key(inode: InodeId) -> Key<JournalRow> {
-        Key::new(inode.0.to_be_bytes().to_vec())
     }
 }
 
@@ -39,10 +33,5 @@ pub fn journal(view: &dyn View, inode: InodeId) -> Result<Option<JournalRow>, Fa
 
 /// All journals, by file.
 pub fn journals(view: &dyn View) -> Result<Vec<(InodeId, JournalRow)>, Fault> {
-    let mut found = Vec::new();
-    scan_prefix::<JournalRow>(view, &[], &mut |key, row| {
-        found.push(number_at(Table::Journals, key, 0).map(|inode| (InodeId(inode), row)));
-        true
-    })?;
-    found.into_iter().collect()
+    collect_rows(view, &[], usize::MAX, |inode, row: JournalRow| (InodeId(inode), row))
 }
