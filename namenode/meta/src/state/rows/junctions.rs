@@ -6,8 +6,8 @@ use dfs_proto::msg::policy::Policy;
 use dfs_proto::{InodeId, Name, SnapshotId};
 use serde::{Deserialize, Serialize};
 
-use super::history::{FORMER_GATES, GATES, SPAN, TARGET, all, key_of};
-use super::{InodeRow, Key, Row, XattrRow, get};
+use super::history::{FORMER_GATES, GATES, SPAN, TARGET, all};
+use super::{InodeRow, XattrRow, get, row};
 use crate::state::view::{Fault, Table, View};
 
 /// Later transactions have higher IDs, also after a restore.
@@ -30,15 +30,9 @@ pub struct TransactionsRow {
     pub gated: SnapshotId,
 }
 
-impl Row for TransactionsRow {
-    const TABLE: Table = Table::Counters;
-}
+row!(TransactionsRow in Counters, key() = [b"transactions"]);
 
 impl TransactionsRow {
-    pub fn key() -> Key<TransactionsRow> {
-        Key::new(b"transactions".to_vec())
-    }
-
     pub fn undecided(&self) -> Option<TransactionId> {
         self.is_undecided.then_some(self.last)
     }
@@ -48,15 +42,7 @@ impl TransactionsRow {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub struct MarksRow(pub Vec<(u64, JunctionId)>);
 
-impl Row for MarksRow {
-    const TABLE: Table = Table::Counters;
-}
-
-impl MarksRow {
-    pub fn key() -> Key<MarksRow> {
-        Key::new(b"junction marks".to_vec())
-    }
-}
+row!(MarksRow in Counters, key() = [b"junction marks"]);
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct TargetRow {
@@ -78,15 +64,9 @@ pub struct Inherited {
     pub former_gates: u64,
 }
 
-impl Row for TargetRow {
-    const TABLE: Table = Table::History;
-}
+row!(TargetRow in History, key(junction: JunctionId) = [TARGET, junction]);
 
 impl TargetRow {
-    pub fn key(junction: JunctionId) -> Key<TargetRow> {
-        key_of(TARGET, junction.0, &[])
-    }
-
     pub fn is_prepared(&self) -> bool {
         matches!(self.state, TargetState::Opening | TargetState::Closing)
     }
@@ -103,15 +83,7 @@ pub struct SpanRow {
     pub junctions: Vec<JunctionId>,
 }
 
-impl Row for SpanRow {
-    const TABLE: Table = Table::History;
-}
-
-impl SpanRow {
-    pub fn key(snapshot: SnapshotId) -> Key<SpanRow> {
-        key_of(SPAN, snapshot.0, &[])
-    }
-}
+row!(SpanRow in History, key(snapshot: SnapshotId) = [SPAN, snapshot]);
 
 /// The permissions of a directory above a stub that some users may not search. The default admits only root.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
@@ -126,29 +98,13 @@ pub struct Gate {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub struct GatesRow(pub Vec<(Gate, SnapshotId, SnapshotId)>);
 
-impl Row for GatesRow {
-    const TABLE: Table = Table::History;
-}
-
-impl GatesRow {
-    pub fn key(junction: JunctionId) -> Key<GatesRow> {
-        key_of(GATES, junction.0, &[])
-    }
-}
+row!(GatesRow in History, key(junction: JunctionId) = [GATES, junction]);
 
 /// In group 0: the gates that a junction had before its latest changes, each with an increasing number.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub struct FormerGatesRow(pub Vec<(u64, Gate)>);
 
-impl Row for FormerGatesRow {
-    const TABLE: Table = Table::History;
-}
-
-impl FormerGatesRow {
-    pub fn key(junction: JunctionId) -> Key<FormerGatesRow> {
-        key_of(FORMER_GATES, junction.0, &[])
-    }
-}
+row!(FormerGatesRow in History, key(junction: JunctionId) = [FORMER_GATES, junction]);
 
 pub fn transactions(view: &dyn View) -> Result<Option<TransactionsRow>, Fault> {
     get(view, &TransactionsRow::key())
