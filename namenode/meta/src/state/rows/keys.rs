@@ -4,8 +4,8 @@ use dfs_proto::msg::keys::{KeyInfo, Renewal};
 use dfs_proto::{CapabilityKey, InodeId, NodeId, SnapshotId, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::{Key, Row, get, scan};
-use crate::state::view::{Fault, Table, View};
+use super::{get, row, scan};
+use crate::state::view::{Fault, View};
 
 /// The first byte of a key in `Table::Keys`.
 const RECORD: u8 = 0;
@@ -25,29 +25,13 @@ pub(super) fn key_of(kind: u8, id: NodeId) -> Vec<u8> {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct KeyRow(pub KeyInfo);
 
-impl Row for KeyRow {
-    const TABLE: Table = Table::Keys;
-}
-
-impl KeyRow {
-    pub fn key(id: NodeId) -> Key<KeyRow> {
-        Key::new(key_of(RECORD, id))
-    }
-}
+row!(KeyRow in Keys, key(id: NodeId) = [RECORD, id]);
 
 /// The supplementary groups of a key for one user. It is written with the key's record, and never changes.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct KeyGroupsRow(pub Vec<u32>);
 
-impl Row for KeyGroupsRow {
-    const TABLE: Table = Table::Keys;
-}
-
-impl KeyGroupsRow {
-    pub fn key(id: NodeId) -> Key<KeyGroupsRow> {
-        Key::new(key_of(GROUPS, id))
-    }
-}
+row!(KeyGroupsRow in Keys, key(id: NodeId) = [GROUPS, id]);
 
 /// Where the history of a subtree key begins. A key without this row has the default, and so all history.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
@@ -56,15 +40,9 @@ pub struct KeyStartRow {
     pub at: Timestamp,
 }
 
-impl Row for KeyStartRow {
-    const TABLE: Table = Table::Keys;
-}
+row!(KeyStartRow in Keys, key(id: NodeId) = [START, id]);
 
 impl KeyStartRow {
-    pub fn key(id: NodeId) -> Key<KeyStartRow> {
-        Key::new(key_of(START, id))
-    }
-
     pub fn of(view: &dyn View, id: NodeId) -> Result<KeyStartRow, Fault> {
         Ok(get(view, &KeyStartRow::key(id))?.unwrap_or_default())
     }
@@ -74,57 +52,25 @@ impl KeyStartRow {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub struct FormerSubtreesRow(pub Vec<InodeId>);
 
-impl Row for FormerSubtreesRow {
-    const TABLE: Table = Table::Keys;
-}
-
-impl FormerSubtreesRow {
-    pub fn key(id: NodeId) -> Key<FormerSubtreesRow> {
-        Key::new(key_of(FORMER, id))
-    }
-}
+row!(FormerSubtreesRow in Keys, key(id: NodeId) = [FORMER, id]);
 
 /// The newest certificate of a node or key that has been renewed.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct RenewalRow(pub Renewal);
 
-impl Row for RenewalRow {
-    const TABLE: Table = Table::Keys;
-}
-
-impl RenewalRow {
-    pub fn key(id: NodeId) -> Key<RenewalRow> {
-        Key::new(key_of(RENEWAL, id))
-    }
-}
+row!(RenewalRow in Keys, key(id: NodeId) = [RENEWAL, id]);
 
 /// Exists once a restricted key has been recorded. Until then `apply` checks no scopes and keeps no parent index.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct ScopedRow;
 
-impl Row for ScopedRow {
-    const TABLE: Table = Table::Counters;
-}
-
-impl ScopedRow {
-    pub fn key() -> Key<ScopedRow> {
-        Key::new(b"scoped".to_vec())
-    }
-}
+row!(ScopedRow in Counters, key() = [b"scoped"]);
 
 /// The secrets for chunk capabilities, oldest first, each with the time of its creation. See `crate::machine::chunk_keys`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct ChunkKeysRow(pub Vec<(CapabilityKey, Timestamp)>);
 
-impl Row for ChunkKeysRow {
-    const TABLE: Table = Table::Counters;
-}
-
-impl ChunkKeysRow {
-    pub fn key() -> Key<ChunkKeysRow> {
-        Key::new(b"chunk keys".to_vec())
-    }
-}
+row!(ChunkKeysRow in Counters, key() = [b"chunk keys"]);
 
 pub fn key_info(view: &dyn View, id: NodeId) -> Result<Option<KeyInfo>, Fault> {
     Ok(get(view, &KeyRow::key(id))?.map(|row| row.0))
