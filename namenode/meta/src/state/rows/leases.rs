@@ -3,8 +3,7 @@
 use dfs_proto::{InodeId, SessionId, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::{Key, Row};
-use crate::state::view::Table;
+use super::row;
 
 /// Exists while a file has a lease, and after one of its leases was recovered.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
@@ -26,15 +25,7 @@ pub struct HeldLease {
     pub writers: Vec<SessionId>,
 }
 
-impl Row for LeaseRow {
-    const TABLE: Table = Table::Leases;
-}
-
-impl LeaseRow {
-    pub fn key(inode: InodeId) -> Key<LeaseRow> {
-        Key::new(inode.0.to_be_bytes().to_vec())
-    }
-}
+row!(LeaseRow in Leases, key(inode: InodeId) = [inode]);
 
 /// Exists while the holder has a lease. One row renews all of them.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -43,13 +34,7 @@ pub struct LeaseHolderRow {
     pub leases: u64,
 }
 
-impl Row for LeaseHolderRow {
-    const TABLE: Table = Table::LeaseHolders;
-}
-
-impl LeaseHolderRow {
+row! {
     /// The first byte keeps every key below the end of a scan of the whole table.
-    pub fn key(holder: &str) -> Key<LeaseHolderRow> {
-        Key::new([&[0], holder.as_bytes()].concat())
-    }
+    LeaseHolderRow in LeaseHolders, key(holder: &str) = [0_u8, holder.as_bytes()]
 }
