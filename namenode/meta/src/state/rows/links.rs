@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use dfs_proto::{InodeId, SnapshotId};
 use serde::{Deserialize, Serialize};
 
-use super::{DirIndexRow, Key, PastRow, Row, number_at, pair, prefix_end, scan, scan_prefix};
+use super::{DirIndexRow, PastRow, number_at, pair, prefix_end, row, scan, scan_prefix};
 use crate::state::view::{Fault, Table, View};
 
 /// A directory and the cookie of one of its entries.
@@ -15,15 +15,7 @@ pub type Position = (InodeId, u64);
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct LinkRow;
 
-impl Row for LinkRow {
-    const TABLE: Table = Table::Links;
-}
-
-impl LinkRow {
-    pub fn key(inode: InodeId, (parent, cookie): Position) -> Key<LinkRow> {
-        Key::new([inode.0, parent.0, cookie].map(u64::to_be_bytes).concat())
-    }
-}
+row!(LinkRow in Links, key(inode: InodeId, (parent, cookie): Position) = [inode, parent, cookie]);
 
 /// Commands maintain the index if this row exists.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -34,15 +26,7 @@ pub enum LinkIndexRow {
     Complete(SnapshotId),
 }
 
-impl Row for LinkIndexRow {
-    const TABLE: Table = Table::Counters;
-}
-
-impl LinkIndexRow {
-    pub fn key() -> Key<LinkIndexRow> {
-        Key::new(b"links".to_vec())
-    }
-}
+row!(LinkIndexRow in Counters, key() = [b"links"]);
 
 /// The positions of at most `limit` names of an inode, by directory.
 pub fn of(view: &dyn View, inode: InodeId, limit: usize) -> Result<Vec<Position>, Fault> {
