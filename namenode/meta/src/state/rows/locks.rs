@@ -4,7 +4,7 @@ use dfs_proto::msg::meta::{LockClaim, LockMode, LockOwner, LockRange, LockSpace}
 use dfs_proto::{InodeId, SessionId};
 use serde::{Deserialize, Serialize};
 
-use super::{Key, Row, get, number_at, numbers, pair, scan_prefix};
+use super::{Key, Row, get, number_at, numbers, pair, row, scan_prefix};
 use crate::state::locks::Held;
 use crate::state::view::{Fault, Table, View};
 
@@ -62,15 +62,7 @@ pub struct SessionLocksRow {
     pub locks: u64,
 }
 
-impl Row for SessionLocksRow {
-    const TABLE: Table = Table::SessionLocks;
-}
-
-impl SessionLocksRow {
-    pub fn key(session: SessionId, inode: InodeId) -> Key<SessionLocksRow> {
-        Key::new(pair(session.0, inode.0))
-    }
-}
+row!(SessionLocksRow in SessionLocks, key(session: SessionId, inode: InodeId) = [session, inode]);
 
 /// Every lock of an inode, by session, owner and range. `limits::LOCKS_PER_INODE_MAX` bounds them.
 pub fn locks(view: &dyn View, inode: InodeId) -> Result<Vec<Held>, Fault> {
