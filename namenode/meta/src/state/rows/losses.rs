@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use dfs_proto::{NodeId, SessionId};
 use serde::{Deserialize, Serialize};
 
-use super::{Key, Row, number_at, try_scan_prefix};
+use super::{number_at, row, try_scan_prefix};
 use crate::state::view::{Fault, Table, View};
 
 const PREFIX: &[u8] = b"loss/";
@@ -23,15 +23,9 @@ pub struct LossRow {
     pub acknowledged: u64,
 }
 
-impl Row for LossRow {
-    const TABLE: Table = Table::Counters;
-}
+row!(LossRow in Counters, key(session: SessionId) = [PREFIX, session]);
 
 impl LossRow {
-    pub fn key(session: SessionId) -> Key<LossRow> {
-        Key::new([PREFIX, &session.0.to_be_bytes()].concat())
-    }
-
     pub fn warns(&self) -> bool {
         self.is_unsettled || self.lost > self.acknowledged
     }
