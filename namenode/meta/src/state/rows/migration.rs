@@ -3,8 +3,8 @@
 use dfs_proto::{InodeId, SessionId, SnapshotId, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::{Key, Row, get};
-use crate::state::view::{Fault, Table, View};
+use super::{get, row};
+use crate::state::view::{Fault, View};
 
 /// A killed command delays writers for at most this long, which is well within their default deadline.
 const PAUSE_MS: i64 = 20_000;
@@ -37,15 +37,7 @@ impl Migration {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct MigrationsRow(pub Vec<Migration>);
 
-impl Row for MigrationsRow {
-    const TABLE: Table = Table::Counters;
-}
-
-impl MigrationsRow {
-    pub fn key() -> Key<MigrationsRow> {
-        Key::new(b"migrations".to_vec())
-    }
-}
+row!(MigrationsRow in Counters, key() = [b"migrations"]);
 
 pub fn migrations(view: &dyn View) -> Result<Vec<Migration>, Fault> {
     Ok(get(view, &MigrationsRow::key())?.map(|row| row.0).unwrap_or_default())
@@ -55,30 +47,14 @@ pub fn migrations(view: &dyn View) -> Result<Vec<Migration>, Fault> {
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct MountRootRow(pub InodeId);
 
-impl Row for MountRootRow {
-    const TABLE: Table = Table::Counters;
-}
-
-impl MountRootRow {
-    pub fn key(session: SessionId) -> Key<MountRootRow> {
-        Key::new([&b"mount root/"[..], &session.0.to_be_bytes()].concat())
-    }
-}
+row!(MountRootRow in Counters, key(session: SessionId) = [b"mount root/", session]);
 
 /// The copy of a moved directory at which a mount may begin. The row stays, because that mount can return at any time.
 /// An open file of a deleted old tree has the row of the tree's top until the file is deleted.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct MovedRow(pub InodeId);
 
-impl Row for MovedRow {
-    const TABLE: Table = Table::Counters;
-}
-
-impl MovedRow {
-    pub fn key(directory: InodeId) -> Key<MovedRow> {
-        Key::new([&b"moved/"[..], &directory.0.to_be_bytes()].concat())
-    }
-}
+row!(MovedRow in Counters, key(directory: InodeId) = [b"moved/", directory]);
 
 pub fn copy_of(view: &dyn View, directory: InodeId) -> Result<Option<InodeId>, Fault> {
     Ok(get(view, &MovedRow::key(directory))?.map(|row| row.0))
@@ -92,29 +68,13 @@ pub struct DirectoryCopyRow {
     pub recorded: Timestamp,
 }
 
-impl Row for DirectoryCopyRow {
-    const TABLE: Table = Table::Counters;
-}
-
-impl DirectoryCopyRow {
-    pub fn key(directory: InodeId) -> Key<DirectoryCopyRow> {
-        Key::new([&b"directory copy/"[..], &directory.0.to_be_bytes()].concat())
-    }
-}
+row!(DirectoryCopyRow in Counters, key(directory: InodeId) = [b"directory copy/", directory]);
 
 /// A deleted directory of a moved tree. The row stays, because a program that is still in it must not find it empty.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct OldDirectoryRow;
 
-impl Row for OldDirectoryRow {
-    const TABLE: Table = Table::Counters;
-}
-
-impl OldDirectoryRow {
-    pub fn key(directory: InodeId) -> Key<OldDirectoryRow> {
-        Key::new([&b"old directory/"[..], &directory.0.to_be_bytes()].concat())
-    }
-}
+row!(OldDirectoryRow in Counters, key(directory: InodeId) = [b"old directory/", directory]);
 
 /// Whether a row records that the inode was in a tree that has moved.
 pub fn was_moved(view: &dyn View, inode: InodeId) -> Result<bool, Fault> {
