@@ -5,22 +5,13 @@ use std::collections::BTreeSet;
 use dfs_proto::{InodeId, NodeId, SessionId};
 use serde::{Deserialize, Serialize};
 
-use super::{Key, Row};
-use crate::state::view::Table;
+use super::row;
 
 /// The number of [`TrackedRow`]s. The row exists only while there are any.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct TrackedCountRow(pub u64);
 
-impl Row for TrackedCountRow {
-    const TABLE: Table = Table::Counters;
-}
-
-impl TrackedCountRow {
-    pub fn key() -> Key<TrackedCountRow> {
-        Key::new(b"mirror targets".to_vec())
-    }
-}
+row!(TrackedCountRow in Counters, key() = [b"mirror targets"]);
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct TrackedRow {
@@ -32,12 +23,4 @@ pub struct TrackedRow {
     pub changed: BTreeSet<InodeId>,
 }
 
-impl Row for TrackedRow {
-    const TABLE: Table = Table::Counters;
-}
-
-impl TrackedRow {
-    pub fn key(directory: InodeId) -> Key<TrackedRow> {
-        Key::new([&b"mirror target/"[..], &directory.0.to_be_bytes()].concat())
-    }
-}
+row!(TrackedRow in Counters, key(directory: InodeId) = [b"mirror target/", directory]);
