@@ -3,7 +3,7 @@
 use dfs_proto::{InodeId, Name};
 use serde::{Deserialize, Serialize};
 
-use super::{Key, Row, number_at, scan_prefix, try_scan_prefix};
+use super::{number_at, row, scan_prefix, try_scan_prefix};
 use crate::state::view::{Fault, Table, View};
 
 /// The first byte of a key in `Table::Parents`. The inode follows it.
@@ -22,30 +22,18 @@ pub struct IndexedRow {
     pub through: u64,
 }
 
-impl Row for IndexedRow {
-    const TABLE: Table = Table::Parents;
-}
+row!(IndexedRow in Parents, key(directory: InodeId) = [INDEXED, directory]);
 
 impl IndexedRow {
     pub const COMPLETE: IndexedRow = IndexedRow { through: u64::MAX };
-
-    pub fn key(directory: InodeId) -> Key<IndexedRow> {
-        Key::new(key_of(INDEXED, directory))
-    }
 }
 
 /// The inode, which is not a directory, has this name.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct ParentRow;
 
-impl Row for ParentRow {
-    const TABLE: Table = Table::Parents;
-}
-
-impl ParentRow {
-    pub fn key(inode: InodeId, parent: InodeId, name: &Name) -> Key<ParentRow> {
-        Key::new([&key_of(PARENT, inode)[..], &parent.0.to_be_bytes(), name.as_bytes()].concat())
-    }
+row! {
+    ParentRow in Parents, key(inode: InodeId, parent: InodeId, name: &Name) = [PARENT, inode, parent, name.as_bytes()]
 }
 
 /// Where the name was that the inode lost last. It counts only while the inode has no name or is in the trash.
@@ -56,15 +44,7 @@ pub struct LastPlaceRow {
     pub in_trash: bool,
 }
 
-impl Row for LastPlaceRow {
-    const TABLE: Table = Table::Parents;
-}
-
-impl LastPlaceRow {
-    pub fn key(inode: InodeId) -> Key<LastPlaceRow> {
-        Key::new(key_of(LAST_PLACE, inode))
-    }
-}
+row!(LastPlaceRow in Parents, key(inode: InodeId) = [LAST_PLACE, inode]);
 
 /// The directories of at most `limit` indexed names of an inode.
 pub fn parents(view: &dyn View, inode: InodeId, limit: usize) -> Result<Vec<InodeId>, Fault> {
