@@ -3,7 +3,7 @@
 use dfs_proto::SnapshotId;
 use serde::{Deserialize, Serialize};
 
-use super::{Key, Row, number_at, try_scan_prefix};
+use super::{number_at, row, try_scan_prefix};
 use crate::state::view::{Fault, Table, View};
 
 /// The first byte of a key in `Table::PastIndex`.
@@ -15,45 +15,25 @@ const ENTRY: u8 = 2;
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct IndexedFromRow(pub SnapshotId);
 
-impl Row for IndexedFromRow {
-    const TABLE: Table = Table::PastIndex;
-}
-
-impl IndexedFromRow {
-    pub fn key() -> Key<IndexedFromRow> {
-        Key::new(vec![INDEXED_FROM])
-    }
-}
+row!(IndexedFromRow in PastIndex, key() = [INDEXED_FROM]);
 
 /// A removed snapshot whose past rows have not been examined yet.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct RemovedSnapshotRow(pub SnapshotId);
 
-impl Row for RemovedSnapshotRow {
-    const TABLE: Table = Table::PastIndex;
-}
-
-impl RemovedSnapshotRow {
+row! {
     /// `removal` is the value of `SnapshotsRow::removed` after the removal.
-    pub fn key(removal: u64) -> Key<RemovedSnapshotRow> {
-        Key::new([&[REMOVED][..], &removal.to_be_bytes()].concat())
-    }
+    RemovedSnapshotRow in PastIndex, key(removal: u64) = [REMOVED, removal]
 }
 
 /// A past row exists. Its group is normally the snapshot that it was saved for.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct PastIndexRow;
 
-impl Row for PastIndexRow {
-    const TABLE: Table = Table::PastIndex;
-}
+row!(PastIndexRow in PastIndex, key(group: SnapshotId, past_key: &[u8]) = [ENTRY, group, past_key]);
 
 impl PastIndexRow {
     pub(crate) const PREFIX: [u8; 1] = [ENTRY];
-
-    pub fn key(group: SnapshotId, past_key: &[u8]) -> Key<PastIndexRow> {
-        Key::new([&[ENTRY][..], &group.0.to_be_bytes(), past_key].concat())
-    }
 
     /// The key in `Table::Past` that an index key refers to.
     pub(crate) fn past_key(key: &[u8]) -> &[u8] {
