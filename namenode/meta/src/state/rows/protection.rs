@@ -5,7 +5,7 @@ use dfs_proto::{InodeId, SnapshotId, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::history::{Creator, FILE_PROTECTION, LOCK_END, PINNED, PROTECTION, SCHEDULE_LOCK, key_of};
-use super::{Key, Row, get, number_at, pair, scan, try_scan_prefix};
+use super::{Key, Row, get, number_at, pair, row, scan, try_scan_prefix};
 use crate::state::view::{Fault, Table, View};
 
 /// Exists from the first lock on.
@@ -18,15 +18,7 @@ pub struct LockClockRow {
     pub compliance: u64,
 }
 
-impl Row for LockClockRow {
-    const TABLE: Table = Table::Counters;
-}
-
-impl LockClockRow {
-    pub fn key() -> Key<LockClockRow> {
-        Key::new(b"retention clock".to_vec())
-    }
-}
+row!(LockClockRow in Counters, key() = [b"retention clock"]);
 
 pub fn lock_clock(view: &dyn View) -> Result<LockClockRow, Fault> {
     Ok(get(view, &LockClockRow::key())?.unwrap_or_default())
@@ -76,15 +68,7 @@ impl Subject {
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct PinnedRow(pub u64);
 
-impl Row for PinnedRow {
-    const TABLE: Table = Table::History;
-}
-
-impl PinnedRow {
-    pub fn key(directory: InodeId) -> Key<PinnedRow> {
-        key_of(PINNED, directory.0, &[])
-    }
-}
+row!(PinnedRow in History, key(directory: InodeId) = [PINNED, directory]);
 
 pub fn is_pinned(view: &dyn View, directory: InodeId) -> Result<bool, Fault> {
     Ok(get(view, &PinnedRow::key(directory))?.is_some())
@@ -112,15 +96,7 @@ pub struct ProtectionRow {
     pub holds: Vec<(String, Creator)>,
 }
 
-impl Row for ProtectionRow {
-    const TABLE: Table = Table::History;
-}
-
-impl ProtectionRow {
-    pub fn key((directory, snapshot): SnapshotRef) -> Key<ProtectionRow> {
-        key_of(PROTECTION, directory.0, &snapshot.0.to_be_bytes())
-    }
-}
+row!(ProtectionRow in History, key((directory, snapshot): SnapshotRef) = [PROTECTION, directory, snapshot]);
 
 /// Orders the locks by their `due_ms`.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -141,15 +117,7 @@ impl LockEndRow {
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct ScheduleLockRow(pub ScheduleLock);
 
-impl Row for ScheduleLockRow {
-    const TABLE: Table = Table::History;
-}
-
-impl ScheduleLockRow {
-    pub fn key(directory: InodeId) -> Key<ScheduleLockRow> {
-        key_of(SCHEDULE_LOCK, directory.0, &[])
-    }
-}
+row!(ScheduleLockRow in History, key(directory: InodeId) = [SCHEDULE_LOCK, directory]);
 
 pub fn schedule_locks(view: &dyn View) -> Result<Vec<(InodeId, ScheduleLockRow)>, Fault> {
     super::history::all(view, SCHEDULE_LOCK, InodeId)
