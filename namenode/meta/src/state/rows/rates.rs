@@ -3,21 +3,13 @@
 use dfs_proto::internal::rates::Limits;
 use serde::{Deserialize, Serialize};
 
-use super::{Key, Row, get};
-use crate::state::view::{Fault, Table, View};
+use super::{get, row};
+use crate::state::view::{Fault, View};
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct LimitsRow(pub Limits);
 
-impl Row for LimitsRow {
-    const TABLE: Table = Table::Counters;
-}
-
-impl LimitsRow {
-    pub fn key() -> Key<LimitsRow> {
-        Key::new(b"rate-limits".to_vec())
-    }
-}
+row!(LimitsRow in Counters, key() = [b"rate-limits"]);
 
 pub fn rate_limits(view: &dyn View) -> Result<Limits, Fault> {
     Ok(get(view, &LimitsRow::key())?.map(|row| row.0).unwrap_or_default())
