@@ -3,22 +3,14 @@
 use dfs_proto::{Caller, InodeId, Name};
 use serde::{Deserialize, Serialize};
 
-use super::{Key, Row, get};
-use crate::state::view::{Fault, Table, View};
+use super::{get, row};
+use crate::state::view::{Fault, View};
 
 /// The top directories of all detached trees. Every request reads this row, which is absent while there are none.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub struct RemovalsRow(pub Vec<InodeId>);
 
-impl Row for RemovalsRow {
-    const TABLE: Table = Table::Counters;
-}
-
-impl RemovalsRow {
-    pub fn key() -> Key<RemovalsRow> {
-        Key::new(b"removals".to_vec())
-    }
-}
+row!(RemovalsRow in Counters, key() = [b"removals"]);
 
 /// One detached tree.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -35,15 +27,7 @@ pub struct RemovalRow {
     pub removed: u64,
 }
 
-impl Row for RemovalRow {
-    const TABLE: Table = Table::Counters;
-}
-
-impl RemovalRow {
-    pub fn key(top: InodeId) -> Key<RemovalRow> {
-        Key::new([&b"removal/"[..], &top.0.to_be_bytes()].concat())
-    }
-}
+row!(RemovalRow in Counters, key(top: InodeId) = [b"removal/", top]);
 
 /// The top directories of the detached trees, oldest first.
 pub fn removals(view: &dyn View) -> Result<Vec<InodeId>, Fault> {
