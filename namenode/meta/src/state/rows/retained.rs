@@ -3,7 +3,7 @@
 use dfs_proto::{Extent, InodeId, SnapshotId};
 use serde::{Deserialize, Serialize};
 
-use super::{ExtentRow, Key, Row, get, number_at, scan_prefix};
+use super::{ExtentRow, Key, Row, get, number_at, row, scan_prefix};
 use crate::state::view::{Fault, Table, View};
 
 /// The first byte of a key in `Table::Domains`, after those of `super::domains`. Numbers follow it.
@@ -54,15 +54,9 @@ pub struct TotalRow {
     pub trash_bytes: u64,
 }
 
-impl Row for TotalRow {
-    const TABLE: Table = Table::Domains;
-}
+row!(TotalRow in Domains, key(domain: InodeId) = [TOTAL, domain]);
 
 impl TotalRow {
-    pub fn key(domain: InodeId) -> Key<TotalRow> {
-        Key::new(bytes_of(TOTAL, &[domain.0]))
-    }
-
     /// The sums wrap, so that a value can stand for a decrease.
     pub fn plus(self, other: TotalRow) -> TotalRow {
         TotalRow {
@@ -100,15 +94,9 @@ pub struct CountedRootRow {
     pub bytes: u64,
 }
 
-impl Row for CountedRootRow {
-    const TABLE: Table = Table::Domains;
-}
+row!(CountedRootRow in Domains, key(directory: InodeId) = [ROOT, directory]);
 
 impl CountedRootRow {
-    pub fn key(directory: InodeId) -> Key<CountedRootRow> {
-        Key::new(bytes_of(ROOT, &[directory.0]))
-    }
-
     pub fn total(self) -> TotalRow {
         TotalRow { roots: 1, snapshot_bytes: self.bytes, ..TotalRow::default() }
     }
@@ -125,15 +113,7 @@ pub type Root = (InodeId, SnapshotId);
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct CountedSnapshotRow;
 
-impl Row for CountedSnapshotRow {
-    const TABLE: Table = Table::Domains;
-}
-
-impl CountedSnapshotRow {
-    pub fn key((directory, snapshot): Root) -> Key<CountedSnapshotRow> {
-        Key::new(bytes_of(SNAPSHOT, &[directory.0, snapshot.0]))
-    }
-}
+row!(CountedSnapshotRow in Domains, key((directory, snapshot): Root) = [SNAPSHOT, directory, snapshot]);
 
 /// The directory's newest counted snapshot with a number below `end`.
 pub fn counted_before(view: &dyn View, directory: InodeId, end: SnapshotId) -> Result<Option<SnapshotId>, Fault> {
@@ -149,14 +129,9 @@ pub fn counted_before(view: &dyn View, directory: InodeId, end: SnapshotId) -> R
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct CountedExtentRow(pub ExtentRow);
 
-impl Row for CountedExtentRow {
-    const TABLE: Table = Table::Domains;
-}
-
-impl CountedExtentRow {
-    pub fn key((directory, snapshot): Root, file: InodeId, extent: &Extent) -> Key<CountedExtentRow> {
-        Key::new(bytes_of(EXTENT, &[directory.0, snapshot.0, file.0, extent.file_end()]))
-    }
+row! {
+    CountedExtentRow in Domains, key((directory, snapshot): Root, file: InodeId, extent: &Extent) =
+        [EXTENT, directory, snapshot, file, extent.file_end()]
 }
 
 /// At most `limit` extents of a snapshot, by file and offset.
@@ -180,15 +155,7 @@ pub(crate) fn all_counted_extents(
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct RecountRow;
 
-impl Row for RecountRow {
-    const TABLE: Table = Table::Domains;
-}
-
-impl RecountRow {
-    pub fn key((directory, snapshot): Root) -> Key<RecountRow> {
-        Key::new(bytes_of(RECOUNT, &[directory.0, snapshot.0]))
-    }
-}
+row!(RecountRow in Domains, key((directory, snapshot): Root) = [RECOUNT, directory, snapshot]);
 
 pub fn next_recount(view: &dyn View) -> Result<Option<Root>, Fault> {
     let first = list(view, (RECOUNT, &[]), 1)?.pop();
@@ -204,15 +171,9 @@ pub struct TrashedRow {
     pub bytes: u64,
 }
 
-impl Row for TrashedRow {
-    const TABLE: Table = Table::Domains;
-}
+row!(TrashedRow in Domains, key(inode: InodeId) = [TRASHED, inode]);
 
 impl TrashedRow {
-    pub fn key(inode: InodeId) -> Key<TrashedRow> {
-        Key::new(bytes_of(TRASHED, &[inode.0]))
-    }
-
     pub fn total(self) -> TotalRow {
         TotalRow { trash_files: 1, trash_bytes: self.bytes, ..TotalRow::default() }
     }
@@ -252,15 +213,7 @@ pub fn oldest_trashed(view: &dyn View, domain: InodeId, limit: usize) -> Result<
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub struct NextTrashedRow(pub u64);
 
-impl Row for NextTrashedRow {
-    const TABLE: Table = Table::Domains;
-}
-
-impl NextTrashedRow {
-    pub fn key() -> Key<NextTrashedRow> {
-        Key::new(vec![NEXT])
-    }
-}
+row!(NextTrashedRow in Domains, key() = [NEXT]);
 
 /// What the trash may keep of a domain beyond its quota, for one retention time from `since_s`.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
@@ -270,12 +223,4 @@ pub struct TrashMarginRow {
     pub since_s: i64,
 }
 
-impl Row for TrashMarginRow {
-    const TABLE: Table = Table::Domains;
-}
-
-impl TrashMarginRow {
-    pub fn key(domain: InodeId) -> Key<TrashMarginRow> {
-        Key::new(bytes_of(MARGIN, &[domain.0]))
-    }
-}
+row!(TrashMarginRow in Domains, key(domain: InodeId) = [MARGIN, domain]);
