@@ -7,8 +7,8 @@ use dfs_proto::msg::rotation::{FIRST_GENERATION, Generations, RootBundle, Validi
 use serde::{Deserialize, Serialize};
 
 use super::keys::{CERTIFICATE, REPORT, ROOTS, key_of, renewal};
-use super::{Key, Row, get, scan};
-use crate::state::view::{Fault, Table, View};
+use super::{get, row, scan};
+use crate::state::view::{Fault, View};
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct RootsRow {
@@ -17,15 +17,7 @@ pub struct RootsRow {
     pub bundle: RootBundle,
 }
 
-impl Row for RootsRow {
-    const TABLE: Table = Table::Keys;
-}
-
-impl RootsRow {
-    pub fn key() -> Key<RootsRow> {
-        Key::new(vec![ROOTS])
-    }
-}
+row!(RootsRow in Keys, key() = [ROOTS]);
 
 /// A holder's best certificate. Those of the first generation are stored as a `RenewalRow`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -34,29 +26,13 @@ pub struct CertificateRow {
     pub pem: String,
 }
 
-impl Row for CertificateRow {
-    const TABLE: Table = Table::Keys;
-}
-
-impl CertificateRow {
-    pub fn key(id: NodeId) -> Key<CertificateRow> {
-        Key::new(key_of(CERTIFICATE, id))
-    }
-}
+row!(CertificateRow in Keys, key(id: NodeId) = [CERTIFICATE, id]);
 
 /// A holder's highest report. It outlasts elections, because some holders connect only once a day.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct ReportRow(pub NodeId, pub Generations);
 
-impl Row for ReportRow {
-    const TABLE: Table = Table::Keys;
-}
-
-impl ReportRow {
-    pub fn key(id: NodeId) -> Key<ReportRow> {
-        Key::new(key_of(REPORT, id))
-    }
-}
+row!(ReportRow in Keys, key(id: NodeId) = [REPORT, id]);
 
 pub fn roots(view: &dyn View) -> Result<Option<RootsRow>, Fault> {
     get(view, &RootsRow::key())
