@@ -3,8 +3,7 @@
 use dfs_proto::{CapabilityKey, SessionId};
 use serde::{Deserialize, Serialize};
 
-use super::{Key, Row};
-use crate::state::view::Table;
+use super::row;
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct SeparationRow {
@@ -16,15 +15,7 @@ pub struct SeparationRow {
     pub has_revoked_node: bool,
 }
 
-impl Row for SeparationRow {
-    const TABLE: Table = Table::Counters;
-}
-
-impl SeparationRow {
-    pub fn key() -> Key<SeparationRow> {
-        Key::new(b"separate secrets".to_vec())
-    }
-}
+row!(SeparationRow in Counters, key() = [b"separate secrets"]);
 
 /// Exists once the revocation of a namenode has replaced the grant secret.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
@@ -35,12 +26,4 @@ pub struct ReplacementsRow {
     pub replaced: Vec<(CapabilityKey, u32)>,
 }
 
-impl Row for ReplacementsRow {
-    const TABLE: Table = Table::Counters;
-}
-
-impl ReplacementsRow {
-    pub fn key() -> Key<ReplacementsRow> {
-        Key::new(b"replaced secrets".to_vec())
-    }
-}
+row!(ReplacementsRow in Counters, key() = [b"replaced secrets"]);
