@@ -3,7 +3,7 @@
 use dfs_proto::{ChunkId, SessionId};
 use serde::{Deserialize, Serialize};
 
-use super::{ChunkRow, ChunkState, Key, Row, number_at, try_scan_prefix};
+use super::{ChunkRow, ChunkState, number_at, row, try_scan_prefix};
 use crate::state::view::{Fault, Table, View};
 
 const PREFIX: &[u8] = b"session-journal/";
@@ -18,15 +18,7 @@ pub struct SessionJournalRow {
     pub is_ending: bool,
 }
 
-impl Row for SessionJournalRow {
-    const TABLE: Table = Table::Counters;
-}
-
-impl SessionJournalRow {
-    pub fn key(session: SessionId) -> Key<SessionJournalRow> {
-        Key::new([PREFIX, &session.0.to_be_bytes()].concat())
-    }
-}
+row!(SessionJournalRow in Counters, key(session: SessionId) = [PREFIX, session]);
 
 /// The session's journal and its chunk, if that may have records which are not applied.
 pub fn open_journal(view: &dyn View, session: SessionId) -> Result<Option<(SessionJournalRow, ChunkRow)>, Fault> {
