@@ -4,7 +4,7 @@ use dfs_proto::msg::meta::OpReply;
 use dfs_proto::{ChunkId, InodeId, NodeId, RequestId, SessionId, Timestamp, WireError};
 use serde::{Deserialize, Serialize};
 
-use super::{Key, Row, get, number_at, numbers, pair, scan, scan_prefix};
+use super::{collect_rows, get, number_at, numbers, pair, row, scan};
 use crate::state::view::{Fault, Table, View};
 
 /// Owns the nameless inodes that nobody holds any more. No session has this number.
@@ -25,29 +25,13 @@ pub struct SessionRow {
     pub acked_below: u64,
 }
 
-impl Row for SessionRow {
-    const TABLE: Table = Table::Sessions;
-}
-
-impl SessionRow {
-    pub fn key(session: SessionId) -> Key<SessionRow> {
-        Key::new(session.0.to_be_bytes().to_vec())
-    }
-}
+row!(SessionRow in Sessions, key(session: SessionId) = [session]);
 
 /// The chunk is open and this session's.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct SessionChunkRow;
 
-impl Row for SessionChunkRow {
-    const TABLE: Table = Table::SessionChunks;
-}
-
-impl SessionChunkRow {
-    pub fn key(session: SessionId, chunk: ChunkId) -> Key<SessionChunkRow> {
-        Key::new(pair(session.0, chunk.0))
-    }
-}
+row!(SessionChunkRow in SessionChunks, key(session: SessionId, chunk: ChunkId) = [session, chunk]);
 
 /// Numbers of inodes, reserved for the session: `next` up to `end`, which is not among them, are not given out yet.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -56,24 +40,11 @@ pub struct SessionInodesRow {
     pub end: InodeId,
 }
 
-impl Row for SessionInodesRow {
-    const TABLE: Table = Table::SessionInodes;
-}
-
-impl SessionInodesRow {
-    pub fn key(session: SessionId, first: InodeId) -> Key<SessionInodesRow> {
-        Key::new(pair(session.0, first.0))
-    }
-}
+row!(SessionInodesRow in SessionInodes, key(session: SessionId, first: InodeId) = [session, first]);
 
 /// The session's reserved numbers, by their first.
 pub fn session_inodes(view: &dyn View, session: SessionId) -> Result<Vec<(InodeId, SessionInodesRow)>, Fault> {
-    let mut found = Vec::new();
-    scan_prefix::<SessionInodesRow>(view, &session.0.to_be_bytes(), &mut |key, row| {
-        found.push(number_at(Table::SessionInodes, key, 8).map(|first| (InodeId(first), row)));
-        true
-    })?;
-    found.into_iter().collect()
+    collect_rows(view, &session.0.to_be_bytes(), usize::MAX, |first, row: SessionInodesRow| (InodeId(first), row))
 }
 
 /// The reply to a request. A refusal is stored without its text.
@@ -82,15 +53,7 @@ pub struct ReplyRow {
     pub outcome: Result<OpReply, WireError>,
 }
 
-impl Row for ReplyRow {
-    const TABLE: Table = Table::Replies;
-}
-
-impl ReplyRow {
-    pub fn key(session: SessionId, number: u64) -> Key<ReplyRow> {
-        Key::new(pair(session.0, number))
-    }
-}
+row!(ReplyRow in Replies, key(session: SessionId, number: u64) = [session, number]);
 
 /// Every stored reply that is a refusal.
 pub(crate) fn stored_refusals(view: &dyn View) -> Result<Vec<(RequestId, WireError)>, Fault> {
@@ -113,29 +76,13 @@ pub fn has_reply(view: &dyn View, id: RequestId) -> Result<bool, Fault> {
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct OrphanRow;
 
-impl Row for OrphanRow {
-    const TABLE: Table = Table::Orphans;
-}
-
-impl OrphanRow {
-    pub fn key(session: SessionId, inode: InodeId) -> Key<OrphanRow> {
-        Key::new(pair(session.0, inode.0))
-    }
-}
+row!(OrphanRow in Orphans, key(session: SessionId, inode: InodeId) = [session, inode]);
 
 /// The session holds the nameless inode.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct HolderRow;
 
-impl Row for HolderRow {
-    const TABLE: Table = Table::Holders;
-}
-
-impl HolderRow {
-    pub fn key(inode: InodeId, session: SessionId) -> Key<HolderRow> {
-        Key::new(pair(inode.0, session.0))
-    }
-}
+row!(HolderRow in Holders, key(inode: InodeId, session: SessionId) = [inode, session]);
 
 /// Who holds a nameless inode, `UNDECIDED` last; at most `limit`.
 pub fn holders(view: &dyn View, inode: InodeId, limit: usize) -> Result<Vec<SessionId>, Fault> {
@@ -149,12 +96,7 @@ pub fn session(view: &dyn View, session: SessionId) -> Result<Option<SessionRow>
 
 /// Every live session, by id.
 pub fn sessions(view: &dyn View) -> Result<Vec<(SessionId, SessionRow)>, Fault> {
-    let mut found = Vec::new();
-    scan_prefix::<SessionRow>(view, &[], &mut |key, row| {
-        found.push(number_at(Table::Sessions, key, 0).map(|session| (SessionId(session), row)));
-        true
-    })?;
-    found.into_iter().collect()
+    collect_rows(view, &[], usize::MAX, |session, row: SessionRow| (SessionId(session), row))
 }
 
 /// The session's open chunks, by id.
