@@ -4,21 +4,13 @@ use dfs_proto::SessionId;
 use dfs_proto::settings::Setting;
 use serde::{Deserialize, Serialize};
 
-use super::{Key, Row, get};
-use crate::state::view::{Fault, Table, View};
+use super::{get, row};
+use crate::state::view::{Fault, View};
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct SettingRow(pub u64);
 
-impl Row for SettingRow {
-    const TABLE: Table = Table::Counters;
-}
-
-impl SettingRow {
-    pub fn key(setting: Setting) -> Key<SettingRow> {
-        Key::new([b"setting/", setting.key().as_bytes()].concat())
-    }
-}
+row!(SettingRow in Counters, key(setting: Setting) = [b"setting/", setting.key().as_bytes()]);
 
 /// Exists once the default replication or `min_copies` has been changed.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -29,15 +21,7 @@ pub struct DefaultsRow {
     pub earlier_min_copies: u8,
 }
 
-impl Row for DefaultsRow {
-    const TABLE: Table = Table::Counters;
-}
-
-impl DefaultsRow {
-    pub fn key() -> Key<DefaultsRow> {
-        Key::new(b"defaults".to_vec())
-    }
-}
+row!(DefaultsRow in Counters, key() = [b"defaults"]);
 
 pub fn setting(view: &dyn View, setting: Setting) -> Result<u64, Fault> {
     let value = match setting {
