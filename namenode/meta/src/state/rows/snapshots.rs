@@ -3,7 +3,7 @@
 use dfs_proto::{ChunkId, InodeId, Name, SnapshotId, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::{Key, Row, get, number_at, scan_prefix};
+use super::{Key, Row, collect_rows, get, number_at, row};
 use crate::state::view::{Fault, Table, View};
 
 /// Follows the values of `Table::past_code`.
@@ -27,15 +27,7 @@ pub struct SnapshotsRow {
     pub swept: u64,
 }
 
-impl Row for SnapshotsRow {
-    const TABLE: Table = Table::Counters;
-}
-
-impl SnapshotsRow {
-    pub fn key() -> Key<SnapshotsRow> {
-        Key::new(b"snapshots".to_vec())
-    }
-}
+row!(SnapshotsRow in Counters, key() = [b"snapshots"]);
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct SnapshotRow {
@@ -47,15 +39,7 @@ pub struct SnapshotRow {
     pub late: u32,
 }
 
-impl Row for SnapshotRow {
-    const TABLE: Table = Table::Snapshots;
-}
-
-impl SnapshotRow {
-    pub fn key(snapshot: SnapshotId) -> Key<SnapshotRow> {
-        Key::new(snapshot.0.to_be_bytes().to_vec())
-    }
-}
+row!(SnapshotRow in Snapshots, key(snapshot: SnapshotId) = [snapshot]);
 
 /// What a row was when a snapshot was taken; `None` if there was none. Written when it first changes after that.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -95,15 +79,7 @@ pub struct KeptRow {
     pub bytes: u64,
 }
 
-impl Row for KeptRow {
-    const TABLE: Table = Table::Kept;
-}
-
-impl KeptRow {
-    pub fn key(chunk: ChunkId) -> Key<KeptRow> {
-        Key::new(chunk.0.to_be_bytes().to_vec())
-    }
-}
+row!(KeptRow in Kept, key(chunk: ChunkId) = [chunk]);
 
 /// `None` until the first one is taken.
 pub fn snapshots_row(view: &dyn View) -> Result<Option<SnapshotsRow>, Fault> {
@@ -122,12 +98,7 @@ pub fn snapshot_of(view: &dyn View, name: &Name, mark: u64) -> Result<Option<Sna
 
 /// Those that there are, in the order in which they were taken.
 pub fn snapshots(view: &dyn View) -> Result<Vec<(SnapshotId, SnapshotRow)>, Fault> {
-    let mut found = Vec::new();
-    scan_prefix::<SnapshotRow>(view, &[], &mut |key, row| {
-        found.push(number_at(Table::Snapshots, key, 0).map(|number| (SnapshotId(number), row)));
-        true
-    })?;
-    found.into_iter().collect()
+    collect_rows(view, &[], usize::MAX, |number, row: SnapshotRow| (SnapshotId(number), row))
 }
 
 /// What of a chunk snapshots have that no file has any more.
@@ -137,10 +108,5 @@ pub fn kept_of(view: &dyn View, chunk: ChunkId) -> Result<Option<KeptRow>, Fault
 
 /// Chunks of which snapshots have bytes that no file has any more, and how many.
 pub fn kept(view: &dyn View) -> Result<Vec<(ChunkId, u64)>, Fault> {
-    let mut found = Vec::new();
-    scan_prefix::<KeptRow>(view, &[], &mut |key, row| {
-        found.push(number_at(Table::Kept, key, 0).map(|chunk| (ChunkId(chunk), row.bytes)));
-        true
-    })?;
-    found.into_iter().collect()
+    collect_rows(view, &[], usize::MAX, |chunk, row: KeptRow| (ChunkId(chunk), row.bytes))
 }
