@@ -5,7 +5,7 @@ use dfs_proto::msg::stripes::{StripeCounts, StripeState};
 use dfs_proto::{ChunkId, NodeId};
 use serde::{Deserialize, Serialize};
 
-use super::{Key, Row, get, number_at, prefix_end, scan};
+use super::{Key, Row, get, number_at, prefix_end, row, scan};
 use crate::state::view::{Fault, Table, View};
 
 /// The first byte of a key in `Table::Stripes`. The values of [`StripeList`] follow these.
@@ -27,15 +27,9 @@ pub struct CodingRow {
     pub floor: u8,
 }
 
-impl Row for CodingRow {
-    const TABLE: Table = Table::Codings;
-}
+row!(CodingRow in Codings, key(chunk: ChunkId) = [chunk]);
 
 impl CodingRow {
-    pub fn key(chunk: ChunkId) -> Key<CodingRow> {
-        Key::new(chunk.0.to_be_bytes().to_vec())
-    }
-
     /// The chunk's `ChunkRow::target`.
     pub fn target(&self) -> u8 {
         self.floor.max(if self.coded { 1 } else { self.replication })
@@ -75,15 +69,9 @@ pub struct StripeMember {
     pub hash: u64,
 }
 
-impl Row for StripeRow {
-    const TABLE: Table = Table::Stripes;
-}
+row!(StripeRow in Stripes, key(stripe: ChunkId) = [STRIPE, stripe]);
 
 impl StripeRow {
-    pub fn key(stripe: ChunkId) -> Key<StripeRow> {
-        Key::new(prefixed(STRIPE, stripe))
-    }
-
     pub fn data(&self) -> &[StripeMember] {
         &self.members[..self.members.len().saturating_sub(self.scheme.parity.into())]
     }
@@ -154,15 +142,7 @@ impl DueCodingRow {
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub struct StripeCountsRow(pub StripeCounts);
 
-impl Row for StripeCountsRow {
-    const TABLE: Table = Table::Counters;
-}
-
-impl StripeCountsRow {
-    pub fn key() -> Key<StripeCountsRow> {
-        Key::new(b"stripes".to_vec())
-    }
-}
+row!(StripeCountsRow in Counters, key() = [b"stripes"]);
 
 pub fn coding(view: &dyn View, chunk: ChunkId) -> Result<Option<CodingRow>, Fault> {
     get(view, &CodingRow::key(chunk))
