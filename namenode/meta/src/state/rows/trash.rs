@@ -4,30 +4,18 @@ use dfs_proto::InodeId;
 use dfs_proto::trash::internal::History;
 use serde::{Deserialize, Serialize};
 
-use super::{Key, Row, get, number_at, scan_prefix};
+use super::{get, number_at, row, scan_prefix};
 use crate::state::view::{Fault, Table, View};
 
 /// The first byte of a key in `Table::Trash`. The inode follows it.
 const HISTORY: u8 = 0;
 const GROWN: u8 = 1;
 
-fn key_of(kind: u8, inode: InodeId) -> Vec<u8> {
-    [&[kind][..], &inode.0.to_be_bytes()].concat()
-}
-
 /// Exists for a directory that has lost an entry while the trash was on, until the directory is deleted.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub struct HistoryRow(pub History);
 
-impl Row for HistoryRow {
-    const TABLE: Table = Table::Trash;
-}
-
-impl HistoryRow {
-    pub fn key(directory: InodeId) -> Key<HistoryRow> {
-        Key::new(key_of(HISTORY, directory))
-    }
-}
+row!(HistoryRow in Trash, key(directory: InodeId) = [HISTORY, directory]);
 
 pub fn history(view: &dyn View, directory: InodeId) -> Result<History, Fault> {
     Ok(get(view, &HistoryRow::key(directory))?.unwrap_or_default().0)
@@ -37,15 +25,7 @@ pub fn history(view: &dyn View, directory: InodeId) -> Result<History, Fault> {
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct GrownRow;
 
-impl Row for GrownRow {
-    const TABLE: Table = Table::Trash;
-}
-
-impl GrownRow {
-    pub fn key(inode: InodeId) -> Key<GrownRow> {
-        Key::new(key_of(GROWN, inode))
-    }
-}
+row!(GrownRow in Trash, key(inode: InodeId) = [GROWN, inode]);
 
 /// At most `limit` of the files with a [`GrownRow`] for which `is_wanted` holds.
 pub fn grown(view: &dyn View, limit: usize, is_wanted: &dyn Fn(InodeId) -> bool) -> Result<Vec<InodeId>, Fault> {
