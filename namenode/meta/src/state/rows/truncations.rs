@@ -3,7 +3,7 @@
 use dfs_proto::InodeId;
 use serde::{Deserialize, Serialize};
 
-use super::{Key, Row, number_at, try_scan_prefix};
+use super::{number_at, row, try_scan_prefix};
 use crate::state::view::{Fault, Table, View};
 
 const PREFIX: &[u8] = b"truncation/";
@@ -15,15 +15,7 @@ pub struct TruncationRow {
     pub version: u64,
 }
 
-impl Row for TruncationRow {
-    const TABLE: Table = Table::Counters;
-}
-
-impl TruncationRow {
-    pub fn key(inode: InodeId) -> Key<TruncationRow> {
-        Key::new([PREFIX, &inode.0.to_be_bytes()].concat())
-    }
-}
+row!(TruncationRow in Counters, key(inode: InodeId) = [PREFIX, inode]);
 
 pub fn truncations(view: &dyn View) -> Result<Vec<(InodeId, TruncationRow)>, Fault> {
     let mut found = Vec::new();
