@@ -3,7 +3,7 @@
 use dfs_proto::{InodeId, XattrName, XattrValue};
 use serde::{Deserialize, Serialize};
 
-use super::{Key, Row, get, scan_prefix};
+use super::{get, row, scan_prefix};
 use crate::state::view::{Fault, Table, View};
 
 /// One extended attribute. Which kinds an inode has stands in its own row as well.
@@ -12,15 +12,7 @@ pub struct XattrRow {
     pub value: XattrValue,
 }
 
-impl Row for XattrRow {
-    const TABLE: Table = Table::Xattrs;
-}
-
-impl XattrRow {
-    pub fn key(inode: InodeId, name: &XattrName) -> Key<XattrRow> {
-        Key::new([&inode.0.to_be_bytes()[..], name.as_bytes()].concat())
-    }
-}
+row!(XattrRow in Xattrs, key(inode: InodeId, name: &XattrName) = [inode, name.as_bytes()]);
 
 pub fn xattr(view: &dyn View, inode: InodeId, name: &XattrName) -> Result<Option<XattrRow>, Fault> {
     get(view, &XattrRow::key(inode, name))
