@@ -59,7 +59,7 @@ fn revoked_nodes(peer: &Peer) -> Option<Vec<NodeId>> {
 
 #[test]
 fn revoking_a_namenode_ends_the_grants_of_restricted_keys_and_programs_keep_their_open_files() {
-    let bed = Bed::start_with_default_mounts(2, 1, 1, &[]);
+    let bed = Bed::start_with_default_mounts(3, 1, 1, &[]);
     let admin = Key(bed.cluster.config());
     admin.run(&["mkdir", "/team"]);
     admin.run(&["touch", "/team/sample", "/team/log", "/team/other"]);
