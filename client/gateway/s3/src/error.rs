@@ -51,7 +51,7 @@ impl Error {
 
     pub fn is_a_directory() -> Error {
         let message = "A directory, symlink or special file has this name. Delete it first; `rclone sync` does so with \
-                       --delete-before.";
+                       --delete-before. If S3 lists nothing there, remove it with `dfs rm` or on a mount.";
         Error::custom(StatusCode::CONFLICT, "ExistingObjectIsDirectory", message)
     }
 
