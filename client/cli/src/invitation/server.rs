@@ -189,7 +189,12 @@ async fn bind(typed: Option<SocketAddr>, namenode: SocketAddr) -> Result<(TcpLis
     };
     let addr = typed.map_or_else(by_route, Ok);
     let addr = addr.map_err(|error| Failure::io("cannot find a route to the cluster", &error).hint(HINT))?;
-    let bound = TcpListener::bind(addr).await.and_then(|socket| socket.local_addr().map(|addr| (socket, addr)));
+    let socket = match TcpListener::bind(addr).await {
+        // A namenode of `dfs up` can have the default port. On loopback, no firewall depends on the port.
+        Err(_) if typed.is_none() && addr.ip().is_loopback() => TcpListener::bind((addr.ip(), 0)).await,
+        socket => socket,
+    };
+    let bound = socket.and_then(|socket| socket.local_addr().map(|addr| (socket, addr)));
     bound.map_err(|error| Failure::io(format!("cannot listen at {addr}"), &error).hint(HINT))
 }
 
@@ -316,4 +321,18 @@ fn report(context: &Context, event: &str, machine: &str, peer: IpAddr, text: &st
     }
     context.out.note(format!("{} {text}", escape(machine)));
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn on_loopback_only_a_typed_port_must_be_free() {
+        let namenode = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
+        let (_socket, first) = bind(None, namenode).await.unwrap();
+        let (_, second) = bind(None, namenode).await.unwrap();
+        assert_ne!(first.port(), second.port());
+        assert!(bind(Some(first), namenode).await.is_err());
+    }
 }

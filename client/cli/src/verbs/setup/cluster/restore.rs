@@ -112,7 +112,15 @@ pub async fn run(context: &Context, args: Args) -> Result {
         Some(identity) => Source::full(context, &args.backup, identity, args.from.as_deref()).await?,
         None => Source::metadata(context, &args.backup).await?,
     };
-    let layout = super::of_machines(context)?;
+    let is_local = |layout: Layout| layout.up_toml().exists();
+    let layout = super::of_machines(context).map_err(|failure| {
+        match Layout::of(None, &context.global.cluster).is_ok_and(is_local) {
+            true => {
+                failure.hint("run `dfs down`, and restore nn1 with `dfs backup restore` or `dfs backup full restore`")
+            }
+            false => failure,
+        }
+    })?;
     machines::note_formed(&layout)?;
     let is_unfinished = durable::load::<Record>(&layout.dir.join(RECORD))?.is_some_and(|it| !it.namenodes.is_empty());
     let (mut restored, mut running) = (Vec::new(), Vec::new());

@@ -24,7 +24,8 @@ fn clients_stop_reading_from_a_revoked_datanode_and_the_console_advises_removing
     let bed = Bed::start_with_default_mounts(1, 1, 0, &[]);
     let (admin, sample) = (Key(bed.cluster.config()), bed.dir.path().join("sample"));
     fs::write(&sample, vec![7; 8 * MIB as usize]).unwrap();
-    admin.run(&["put", "--replication", "1", sample.to_str().unwrap(), "/sample"]);
+    admin.run(&["policy", "set", "--replication", "1", "/"]);
+    admin.run(&["put", sample.to_str().unwrap(), "/sample"]);
     let mount = Mount(bed.dir.path().join("mount"));
     fs::create_dir(&mount.0).unwrap();
     admin.run(&["mount", mount.0.to_str().unwrap(), "-o", "deadline=5"]);
