@@ -20,7 +20,7 @@ async fn main() -> ExitCode {
         eprintln!("usage: copy CLUSTER.toml LOCAL dfs:/PATH\n       copy CLUSTER.toml dfs:/PATH LOCAL");
         return ExitCode::from(2);
     };
-    match run(Path::new(config), from, to).await {
+    match run(Path::new(config), Options::default(), from, to).await {
         Ok(bytes) => {
             println!("copied {bytes} bytes");
             ExitCode::SUCCESS
@@ -33,8 +33,8 @@ async fn main() -> ExitCode {
 }
 
 /// Connects, copies and disconnects. Returns the number of bytes copied.
-pub async fn run(config: &Path, from: &str, to: &str) -> io::Result<u64> {
-    let dfs = Dfs::connect(&ClusterConfig::load(config)?, Options::default()).await?;
+pub async fn run(config: &Path, options: Options, from: &str, to: &str) -> io::Result<u64> {
+    let dfs = Dfs::connect(&ClusterConfig::load(config)?, options).await?;
     let copied = match (from.strip_prefix("dfs:"), to.strip_prefix("dfs:")) {
         (None, Some(to)) => upload(&dfs, from, to).await,
         (Some(from), None) => download(&dfs, from, to).await,

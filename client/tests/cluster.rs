@@ -1,4 +1,6 @@
 //! The client against a cluster in memory that follows the real rules and fails when told to.
+//!
+//! The tests pause the clock, so that a busy machine cannot make a deadline or a lease expire.
 
 #[path = "cluster/crash.rs"]
 mod crash;
@@ -27,7 +29,7 @@ mod streams;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use dfs_client::{Dfs, File, MakeOptions, OpenMode, Options};
@@ -35,6 +37,7 @@ use dfs_proto::msg::meta::{NewNode, RenameMode};
 use dfs_proto::{
     Attr, Caller, Epoch, ErrorKind, InodeId, Name, SetAttr, SetTime, Timestamp, XattrMode, XattrName, XattrValue,
 };
+use tokio::time::Instant;
 
 use fake::{Cluster, Faults};
 
@@ -75,7 +78,7 @@ async fn read_elsewhere(cluster: &Cluster, path: &str) -> Bytes {
     bytes
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_flushed_write_is_seen_by_another_client() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client().await;
@@ -90,7 +93,7 @@ async fn a_flushed_write_is_seen_by_another_client() {
     dfs.shutdown().await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_is_not_stored_yet_in_a_private_directory_is_read_and_lent_without_a_question() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client_with(behind()).await;
@@ -137,7 +140,7 @@ async fn private_file(dfs: &Dfs, mode: u16) -> InodeId {
     dfs.make(&ROOT, made.attr.inode, &name("file"), NewNode::File, mode, options).await.unwrap().attr.inode
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_name_that_was_lent_for_longer_is_not_moved_out_before_that_is_over() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client_with(behind()).await;
@@ -152,7 +155,7 @@ async fn a_name_that_was_lent_for_longer_is_not_moved_out_before_that_is_over() 
     assert!(lent.elapsed() >= term, "the kernel still believes it");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_directory_is_removed_or_renamed_while_the_kernel_believes_the_names_in_it() {
     const LONG: Duration = Duration::from_secs(3600);
     let cluster = Cluster::start_with_lease(3, LONG).await;
@@ -172,7 +175,7 @@ async fn a_directory_is_removed_or_renamed_while_the_kernel_believes_the_names_i
     dfs.shutdown().await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_leader_is_asked_again_before_the_name_of_a_private_directory_is_forgotten() {
     const LONG: Duration = Duration::from_secs(3600);
     let cluster = Cluster::start_with_lease(3, LONG).await;
@@ -193,14 +196,14 @@ async fn the_leader_is_asked_again_before_the_name_of_a_private_directory_is_for
         while asked() == before {
             let attr = dfs.lookup(&ROOT, top, &own).await.unwrap();
             dfs.lend_name(top, &own, &attr, LONG);
-            tokio::task::yield_now().await;
+            tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
     tokio::time::timeout(Duration::from_secs(20), asked_again).await.expect("only this client was asked");
     dfs.shutdown().await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn files_that_a_user_may_not_open_are_not_in_the_way_of_those_opened_ahead() {
     let cluster = Cluster::start_with_lease(3, Duration::from_secs(3600)).await;
     let _told_of_changes = cluster.namenode.recalls();
@@ -233,7 +236,7 @@ async fn shared(cluster: &Cluster, directory: InodeId) {
     tokio::time::timeout(Duration::from_secs(20), shared).await.expect("the directory stays private");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn directories_about_which_the_namenode_decides_are_everybodys_soon() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client_with(behind()).await;
@@ -255,7 +258,7 @@ async fn directories_about_which_the_namenode_decides_are_everybodys_soon() {
     dfs.shutdown().await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_directory_that_is_not_shared_yet_can_be_asked_for_after_changes_of_leaders() {
     let cluster = Cluster::start(3).await;
     let mut recall = cluster.namenode.recalls();
@@ -285,7 +288,7 @@ async fn a_directory_that_is_not_shared_yet_can_be_asked_for_after_changes_of_le
     dfs.shutdown().await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_file_that_is_open_in_a_directory_that_is_given_up_is_known_to_be_open() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client_with(behind()).await;
@@ -299,7 +302,7 @@ async fn a_file_that_is_open_in_a_directory_that_is_given_up_is_known_to_be_open
     dfs.shutdown().await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn nobody_waits_for_ever_for_a_mount_that_does() {
     let cluster = Cluster::start(3).await;
     let recall = cluster.namenode.recalls();
@@ -319,7 +322,7 @@ async fn nobody_waits_for_ever_for_a_mount_that_does() {
     assert!(read_elsewhere(&cluster, "/own/file").await == bytes);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_reader_in_a_private_directory_does_not_depend_on_one_who_came_before() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client_with(behind()).await;
@@ -343,7 +346,7 @@ async fn a_reader_in_a_private_directory_does_not_depend_on_one_who_came_before(
     dfs.shutdown().await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_was_written_into_a_private_directory_is_stored_although_its_writer_may_write_no_longer() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client_with(behind()).await;
@@ -357,7 +360,7 @@ async fn what_was_written_into_a_private_directory_is_stored_although_its_writer
     assert!(read_elsewhere(&cluster, "/own/file").await == bytes);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_open_that_could_not_be_proven_does_not_count_for_the_next_one() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client_with(behind()).await;
@@ -382,7 +385,7 @@ async fn an_open_that_could_not_be_proven_does_not_count_for_the_next_one() {
     assert!(read_elsewhere(&cluster, "/own/file").await == bytes);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_file_that_was_replaced_is_there_for_whoever_had_just_looked_it_up() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client_with(behind()).await;
@@ -410,7 +413,7 @@ async fn a_file_that_was_replaced_is_there_for_whoever_had_just_looked_it_up() {
     dfs.shutdown().await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn bytes_of_a_private_directory_outlast_namenodes_that_do_not_answer() {
     let cluster = Cluster::start(3).await;
     let deadline = Duration::from_millis(200);
@@ -436,13 +439,14 @@ async fn bytes_of_a_private_directory_outlast_namenodes_that_do_not_answer() {
     assert!(read_elsewhere(&cluster, "/own/file").await == bytes);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_read_of_what_is_not_stored_yet_is_told() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client_with(Options { atime: true, ..behind() }).await;
     let inode = private_file(&dfs, 0o644).await;
     let file = dfs.open(&ROOT, inode, OpenMode::READ_WRITE).await.unwrap();
     file.write(0, pattern(3, 5000)).await.unwrap();
+    tokio::time::advance(Duration::from_millis(1)).await;
     file.read(0, 5000).await.unwrap();
     drop(file);
     dfs.shutdown().await.unwrap();
@@ -452,7 +456,7 @@ async fn a_read_of_what_is_not_stored_yet_is_told() {
     other.shutdown().await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_cut_that_is_refused_drops_no_bytes_that_are_not_stored_yet() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client().await;
@@ -469,7 +473,7 @@ async fn a_cut_that_is_refused_drops_no_bytes_that_are_not_stored_yet() {
     dfs.shutdown().await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_large_file_survives_in_chunks_and_comes_back_whole() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client().await;
@@ -490,7 +494,7 @@ async fn a_large_file_survives_in_chunks_and_comes_back_whole() {
     dfs.shutdown().await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn overwrites_holes_and_truncation_read_like_a_local_file() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client().await;
@@ -527,7 +531,7 @@ async fn overwrites_holes_and_truncation_read_like_a_local_file() {
     assert!(read_elsewhere(&cluster, "/patched").await == model);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_datanode_that_fails_in_the_middle_of_a_stream_is_replaced_unseen() {
     let cluster = Cluster::start(4).await;
     let dfs = cluster.client().await;
@@ -541,7 +545,7 @@ async fn a_datanode_that_fails_in_the_middle_of_a_stream_is_replaced_unseen() {
     dfs.shutdown().await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn bytes_of_a_chain_that_fails_before_its_sync_are_sent_again() {
     let cluster = Cluster::start(4).await;
     let dfs = cluster.client().await;
@@ -556,7 +560,7 @@ async fn bytes_of_a_chain_that_fails_before_its_sync_are_sent_again() {
     assert!(read_elsewhere(&cluster, "/synced").await == bytes);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn files_that_are_stored_together_lie_in_the_order_in_which_they_were_made() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client().await;
@@ -575,7 +579,7 @@ async fn files_that_are_stored_together_lie_in_the_order_in_which_they_were_made
     assert!(places.is_sorted_by_key(|extent| (extent.chunk, extent.chunk_offset)), "{places:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn small_files_outlive_a_failing_fan_out() {
     let cluster = Cluster::start(4).await;
     let dfs = cluster.client().await;
@@ -611,7 +615,7 @@ async fn small_files_outlive_a_failing_fan_out() {
     assert!(commits < 100, "{commits} commits for 200 files: they are not grouped");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_rest_of_a_fan_out_finishes_what_it_was_given_and_the_chunk_is_sealed_on_it() {
     let cluster = Cluster::start(4).await;
     let dfs = cluster.client().await;
@@ -641,11 +645,11 @@ async fn the_rest_of_a_fan_out_finishes_what_it_was_given_and_the_chunk_is_seale
     assert!(read_elsewhere(&cluster, "/second").await == pattern(2, 100_000));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn with_two_of_three_datanodes_gone_a_flush_waits_and_then_fails() {
     let cluster = Cluster::start(3).await;
     let options = Options { op_deadline: std::time::Duration::from_millis(1500), ..Options::default() };
-    let dfs = Dfs::connect(&cluster.config, options).await.unwrap();
+    let dfs = cluster.client_with(options).await;
     for node in &cluster.datanodes[1..] {
         node.faults.lock().refuse_appends = true;
     }
@@ -675,7 +679,7 @@ async fn put_off(cluster: &Cluster, enough: impl Fn(&[(u64, u64)]) -> bool) -> V
     tokio::time::timeout(Duration::from_secs(60), waiting).await.expect("it is not asked for as it should be")
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn while_a_mount_waits_for_datanodes_its_other_requests_are_acknowledged() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client_with(Options { hard: true, ..Options::default() }).await;
@@ -695,7 +699,7 @@ async fn while_a_mount_waits_for_datanodes_its_other_requests_are_acknowledged()
     assert!(read_elsewhere(&cluster, "/file").await == pattern(1, 1000));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_change_that_is_put_off_says_anew_which_others_have_been_answered() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client_with(Options { hard: true, ..Options::default() }).await;
@@ -707,7 +711,7 @@ async fn a_change_that_is_put_off_says_anew_which_others_have_been_answered() {
         async move { file.flush().await }
     });
     while cluster.namenode.commits_waiting.load(Ordering::SeqCst) == 0 {
-        tokio::task::yield_now().await;
+        tokio::time::sleep(Duration::from_millis(1)).await;
     }
     *cluster.namenode.unavailable.lock() = Some("make");
     let make = tokio::spawn({
@@ -724,7 +728,7 @@ async fn a_change_that_is_put_off_says_anew_which_others_have_been_answered() {
     dfs.shutdown().await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn bytes_that_a_failed_cut_has_dropped_are_told_by_the_next_sync() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client_with(Options { op_deadline: Duration::from_millis(500), ..Options::default() }).await;
@@ -748,7 +752,7 @@ async fn bytes_that_a_failed_cut_has_dropped_are_told_by_the_next_sync() {
     dfs.shutdown().await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_read_ends_where_the_file_does_that_another_client_has_cut() {
     let cluster = Cluster::start(3).await;
     let (writer, reader) = (cluster.client().await, cluster.client().await);
@@ -770,11 +774,11 @@ async fn a_read_ends_where_the_file_does_that_another_client_has_cut() {
     reader.shutdown().await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_flush_may_take_longer_than_the_deadline_as_long_as_bytes_move() {
     let cluster = Cluster::start(3).await;
     let deadline = std::time::Duration::from_millis(1000);
-    let dfs = Dfs::connect(&cluster.config, Options { op_deadline: deadline, ..Options::default() }).await.unwrap();
+    let dfs = cluster.client_with(Options { op_deadline: deadline, ..Options::default() }).await;
     // Half of the deadline for what is sent, and acknowledged, as one piece.
     let takes = deadline / 128;
     cluster.datanodes.iter().for_each(|node| node.faults.lock().append_takes = takes);
@@ -783,7 +787,7 @@ async fn a_flush_may_take_longer_than_the_deadline_as_long_as_bytes_move() {
         let name = if sync { "synced" } else { "flushed" };
         let file = create(&dfs, name).await;
         file.write(0, bytes.clone()).await.unwrap();
-        let begun = std::time::Instant::now();
+        let begun = Instant::now();
         if sync {
             file.sync().await.unwrap()
         } else {
@@ -795,7 +799,7 @@ async fn a_flush_may_take_longer_than_the_deadline_as_long_as_bytes_move() {
 }
 
 /// Otherwise each fsync takes a round trip more than it need.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_sync_is_asked_for_before_its_bytes_are_acknowledged() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client().await;
@@ -810,7 +814,7 @@ async fn a_sync_is_asked_for_before_its_bytes_are_acknowledged() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_flush_commits_all_that_it_waits_for_at_once() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client().await;
@@ -825,7 +829,7 @@ async fn a_flush_commits_all_that_it_waits_for_at_once() {
     assert!(read_elsewhere(&cluster, "/file").await == pattern(1, 8 << 20));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_damaged_replica_is_passed_over_and_reported() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client().await;
@@ -844,7 +848,7 @@ async fn a_damaged_replica_is_passed_over_and_reported() {
     assert!(!reports.is_empty() && reports.iter().all(|(_, node)| *node != cluster.datanodes[2].id), "{reports:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn lost_bytes_are_an_error_and_never_zeros() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client().await;
@@ -853,7 +857,7 @@ async fn lost_bytes_are_an_error_and_never_zeros() {
         node.faults.lock().corrupt_reads = true;
     }
     let options = Options { op_deadline: std::time::Duration::from_millis(500), ..Options::default() };
-    let other = Dfs::connect(&cluster.config, options).await.unwrap();
+    let other = cluster.client_with(options).await;
     assert_eq!(other.read_file(&ROOT, "/file").await.unwrap_err().kind, ErrorKind::Corrupt);
 }
 
@@ -862,7 +866,7 @@ fn reads(cluster: &Cluster) -> usize {
     cluster.datanodes.iter().map(|node| node.reads.lock().len()).sum()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn bytes_that_every_replica_has_damaged_are_given_up_after_few_rounds() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client().await;
@@ -877,7 +881,7 @@ async fn bytes_that_every_replica_has_damaged_are_given_up_after_few_rounds() {
     assert!(!cluster.namenode.reports.lock().is_empty());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn small_reads_here_and_there_fetch_no_more_than_they_want_and_nothing_twice() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client().await;
@@ -897,7 +901,7 @@ async fn small_reads_here_and_there_fetch_no_more_than_they_want_and_nothing_twi
     assert_eq!(asked, [sequence[0], (0, mib), (mib, mib), scattered[0], scattered[1]]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn small_files_come_with_their_neighbours_and_damage_to_one_is_not_the_others() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client().await;
@@ -924,7 +928,7 @@ async fn small_files_come_with_their_neighbours_and_damage_to_one_is_not_the_oth
     assert_eq!(unreadable().await, [(70, ErrorKind::Corrupt)]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn neighbours_that_do_not_come_leave_time_for_the_file_itself() {
     let cluster = Cluster::start(3).await;
     let (dfs, len) = (cluster.client().await, 5000);
@@ -941,7 +945,7 @@ async fn neighbours_that_do_not_come_leave_time_for_the_file_itself() {
     assert_eq!(asked.map(|(_, _, len)| len as usize).max(), Some(50 * len), "the neighbours were asked for");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_lies_in_front_of_damage_and_behind_it_can_be_read() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client().await;
@@ -976,7 +980,7 @@ async fn what_lies_in_front_of_damage_and_behind_it_can_be_read() {
     assert!(good > 400_000 - 90_000, "{good}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn behind_a_chunks_lost_end_is_an_error_without_asking_and_nobodys_replica_is_blamed() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client().await;
@@ -1014,7 +1018,7 @@ async fn behind_a_chunks_lost_end_is_an_error_without_asking_and_nobodys_replica
     assert!(read_elsewhere(&cluster, "/file").await == whole);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_silent_replica_is_hedged() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client().await;
@@ -1027,7 +1031,7 @@ async fn a_silent_replica_is_hedged() {
     assert!(other.read_file(&ROOT, "/file").await.unwrap() == bytes);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_lost_answer_does_not_do_a_mutation_twice() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client().await;
@@ -1047,7 +1051,7 @@ async fn a_lost_answer_does_not_do_a_mutation_twice() {
     assert!(read_elsewhere(&cluster, "/log").await == all);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_leader_that_dies_without_a_word_is_left_before_the_attempt_at_it_ends() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client().await;
@@ -1065,7 +1069,7 @@ async fn a_leader_that_dies_without_a_word_is_left_before_the_attempt_at_it_ends
     assert!(*cluster.namenode.held_while_serving.lock() > 0, "the dead leader's silence was waited out");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn appends_of_two_clients_never_overwrite_each_other() {
     let cluster = Cluster::start(3).await;
     let (a, b) = (cluster.client().await, cluster.client().await);
@@ -1085,7 +1089,7 @@ async fn appends_of_two_clients_never_overwrite_each_other() {
     assert_eq!(bytes.iter().filter(|byte| **byte == 1).count(), 1250);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_open_file_without_a_name_lives_until_it_is_closed() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client().await;
@@ -1106,7 +1110,7 @@ async fn an_open_file_without_a_name_lives_until_it_is_closed() {
     assert!(other.getattr(&ROOT, inode).await.is_err());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_expired_session_costs_unsaved_bytes_once_and_clean_files_nothing() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client().await;
@@ -1130,7 +1134,7 @@ async fn an_expired_session_costs_unsaved_bytes_once_and_clean_files_nothing() {
     assert_eq!(read_elsewhere(&cluster, "/clean").await.len(), 1010);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_descriptor_keeps_its_access_over_the_end_of_a_session() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client().await;
@@ -1149,7 +1153,7 @@ async fn a_descriptor_keeps_its_access_over_the_end_of_a_session() {
     assert!(dfs.open(&owner, inode, OpenMode::READ).await.is_err());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_time_that_was_set_is_not_undone_by_bytes_written_before() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client().await;
@@ -1162,10 +1166,10 @@ async fn a_time_that_was_set_is_not_undone_by_bytes_written_before() {
     assert_eq!(dfs.resolve(&ROOT, "/file").await.unwrap().mtime, then);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_read_sets_an_old_atime_at_once_here_and_soon_elsewhere() {
     let cluster = Cluster::start(3).await;
-    let reader = Dfs::connect(&cluster.config, Options { atime: true, ..Options::default() }).await.unwrap();
+    let reader = cluster.client_with(Options { atime: true, ..Options::default() }).await;
     let other = cluster.client().await;
     other.write_file(&ROOT, "/file", pattern(1, 1000)).await.unwrap();
     let old = Timestamp { secs: 1000, nanos: 5 };
@@ -1184,7 +1188,7 @@ async fn a_read_sets_an_old_atime_at_once_here_and_soon_elsewhere() {
     assert_eq!(reader.getattr(&ROOT, inode).await.unwrap().atime, seen.atime, "once a day is enough");
     let told = async {
         while other.getattr(&ROOT, inode).await.unwrap().atime != seen.atime {
-            tokio::task::yield_now().await;
+            tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
     tokio::time::timeout(std::time::Duration::from_secs(30), told).await.unwrap();
@@ -1197,7 +1201,7 @@ async fn a_read_sets_an_old_atime_at_once_here_and_soon_elsewhere() {
     assert_eq!(other.getattr(&ROOT, inode).await.unwrap().atime, old);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn uncommitted_bytes_count_as_used_space() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client().await;
@@ -1210,11 +1214,11 @@ async fn uncommitted_bytes_count_as_used_space() {
     assert_eq!(dfs.getattr(&ROOT, file.inode()).await.unwrap().mapped_bytes, 1500);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn writers_wait_for_room_and_go_on() {
     let cluster = Cluster::start(3).await;
     let options = Options { dirty_max_bytes: 4 << 20, ..Options::default() };
-    let dfs = Dfs::connect(&cluster.config, options).await.unwrap();
+    let dfs = cluster.client_with(options).await;
     let bytes = pattern(9, 24 << 20);
     dfs.write_file(&ROOT, "/big", bytes.clone()).await.unwrap();
     let scattered = create(&dfs, "scattered").await;
@@ -1226,7 +1230,7 @@ async fn writers_wait_for_room_and_go_on() {
     dfs.shutdown().await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn paths_follow_symlinks_and_loops_end() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client().await;

@@ -18,7 +18,7 @@ fn all_synced(cluster: &Cluster, inode: InodeId) -> bool {
     !extents.is_empty() && extents.iter().all(|extent| cluster.is_synced(extent))
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn every_way_to_commit_bytes_syncs_them_first() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client_with(behind()).await;
@@ -78,7 +78,7 @@ async fn publish(dfs: &Dfs, directory: InodeId, number: usize) {
     rename(dfs, directory, "tmp", &format!("out{number}")).await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_renamed_file_is_whole_at_every_crash_point_and_costs_no_request_of_its_own() {
     let points = crash_points(async |dfs, directory| {
         for number in 0..SEQUENCE_MAX {
@@ -90,7 +90,7 @@ async fn a_renamed_file_is_whole_at_every_crash_point_and_costs_no_request_of_it
     assert!(points.len() < SEQUENCE_MAX / 4, "{} requests", points.len());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_file_that_is_saved_by_rename_is_whole_at_every_crash_point_and_costs_no_request_of_its_own() {
     const SAVES: usize = 200;
     let points = crash_points(async |dfs, directory| {
@@ -103,7 +103,7 @@ async fn a_file_that_is_saved_by_rename_is_whole_at_every_crash_point_and_costs_
     assert!(points.len() < SAVES / 2, "{} requests", points.len());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_renamed_file_is_whole_at_every_crash_point_after_the_leader_refuses_its_chunk_or_lacks_space() {
     for refusal in [ErrorKind::StaleEpoch, ErrorKind::NoSpace] {
         let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
@@ -124,7 +124,7 @@ async fn a_renamed_file_is_whole_at_every_crash_point_after_the_leader_refuses_i
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_rejected_batch_is_sent_again_file_by_file_and_names_stay_behind_their_data() {
     let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
     let dfs = cluster.client_with(behind()).await;
@@ -148,7 +148,7 @@ async fn a_rejected_batch_is_sent_again_file_by_file_and_names_stay_behind_their
     assert_eq!(whole_outputs(&points, LEN), 5);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_rename_whose_data_is_rejected_is_reported_lost_and_replaces_nothing() {
     let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
     let dfs = cluster.client_with(behind()).await;
@@ -164,7 +164,7 @@ async fn a_rename_whose_data_is_rejected_is_reported_lost_and_replaces_nothing()
     assert_eq!(whole_outputs(&[cluster.namenode.files()], LEN), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_truncation_follows_the_backup_copy_that_was_closed_before_it() {
     let points = crash_points(async |dfs, directory| {
         let original = create(dfs, "original").await;
@@ -179,7 +179,7 @@ async fn a_truncation_follows_the_backup_copy_that_was_closed_before_it() {
     assert!(!backups.is_empty() && backups.iter().all(|backup| *backup == Some(LEN)), "{backups:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_file_that_a_later_sequence_removes_is_whole_until_then() {
     let points = crash_points(async |dfs, directory| {
         for number in 0..SEQUENCE_MAX {
@@ -193,7 +193,7 @@ async fn a_file_that_a_later_sequence_removes_is_whole_until_then() {
     assert_eq!(whole_outputs(&points, LEN), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_marker_in_a_shared_directory_follows_the_bytes_of_files_closed_before_it() {
     let points = crash_points(async |dfs, directory| {
         write(dfs, directory, "part", &pattern(1, LEN as usize)).await.unwrap();
@@ -205,7 +205,7 @@ async fn a_marker_in_a_shared_directory_follows_the_bytes_of_files_closed_before
     assert!(!sizes.is_empty() && sizes.iter().all(|size| *size == Some(LEN)), "{sizes:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_rename_waits_for_a_file_with_more_extents_than_one_commit_takes() {
     let extents = COMMIT_EXTENTS_MAX as u64 + 10;
     let points = crash_points(async |dfs, directory| {
@@ -222,7 +222,7 @@ async fn a_rename_waits_for_a_file_with_more_extents_than_one_commit_takes() {
     assert_eq!(whole_outputs(&points, extents), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn attributes_set_after_a_close_outlast_a_commit_that_is_sent_before_them() {
     let mut shown = Vec::new();
     let points = crash_points(async |dfs, directory| {
@@ -258,7 +258,7 @@ fn visible(attr: &Attr) -> (u16, u64, Timestamp, Timestamp) {
     (attr.mode, attr.size_bytes, attr.mtime, attr.ctime)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_commit_does_not_move_the_ctime() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client().await;
@@ -271,7 +271,7 @@ async fn a_commit_does_not_move_the_ctime() {
     assert_eq!(visible(&cluster.namenode.attr(file.inode())), visible(&written));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn names_wait_for_closed_files_while_the_datanodes_accept_nothing() {
     let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
     let dfs =

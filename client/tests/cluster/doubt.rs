@@ -2,7 +2,7 @@
 
 use super::*;
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn the_cache_resumes_once_an_abandoned_change_can_no_longer_be_applied() {
     let cluster = Cluster::start_with_lease(1, Duration::from_secs(600)).await;
     let namenode = &cluster.namenode;

@@ -1,11 +1,11 @@
-//! A cluster in this process: real certificates, real QUIC, the namenode's real rules over rows in
+//! A cluster in this process: real certificates, the in-memory network, the namenode's real rules over rows in
 //! memory, and datanodes that keep their chunks in memory and fail when told to.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use bytes::Bytes;
 use dfs_client::{ClusterConfig, Dfs, NodeAddr, Options, TlsFiles};
@@ -33,7 +33,7 @@ use dfs_proto::{
     PeerIdentity, Plane, RequestId, Role, SessionId, Timestamp, WireError,
 };
 use dfs_rpc::pki::Authority;
-use dfs_rpc::{Connection, Endpoint, Handler, RecvStream, RpcError, SendStream, Tls};
+use dfs_rpc::{Connection, Endpoint, Fabric, Handler, Network, RecvStream, RpcError, SendStream, Tls, VirtualTime};
 use parking_lot::Mutex;
 use tempfile::TempDir;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
@@ -45,6 +45,8 @@ pub struct Cluster {
     pub namenode: Arc<Namenode>,
     pub datanodes: Vec<Arc<Datanode>>,
     pub config: ClusterConfig,
+    /// The machine of the clients.
+    pub network: Network,
     stop: CancellationToken,
     _folder: TempDir,
 }
@@ -57,6 +59,8 @@ impl Cluster {
     }
 
     pub async fn start_with_lease(datanodes: u64, lease: Duration) -> Cluster {
+        VirtualTime::start().install();
+        let fabric = Fabric::new(1);
         let folder = tempfile::tempdir().unwrap();
         let authority = Authority::create(CLUSTER).unwrap();
         authority.save(folder.path()).unwrap();
@@ -70,16 +74,17 @@ impl Cluster {
             }
         };
         let stop = CancellationToken::new();
-        let serve = |files: &TlsFiles, plane| {
-            let any = SocketAddr::from(([127, 0, 0, 1], 0));
-            Endpoint::server(&Tls::load(files).unwrap(), any, &[plane]).unwrap()
+        let serve = |role, id: u64, plane| {
+            let addr = SocketAddr::from(([10, 0, 0, id as u8], 7000));
+            let tls = Tls::load(&identity(role, id)).unwrap();
+            Endpoint::server_on(&fabric.host(addr.ip()), &tls, addr, &[plane]).unwrap()
         };
 
         let replicas: Replicas = Arc::default();
         let mut nodes = Vec::new();
         let mut addrs = Vec::new();
         for id in 11..11 + datanodes {
-            let endpoint = serve(&identity(Role::Datanode, id), Plane::Data);
+            let endpoint = serve(Role::Datanode, id, Plane::Data);
             addrs.push((NodeId(id), endpoint.local_addr().unwrap()));
             let node = Arc::new(Datanode {
                 id: NodeId(id),
@@ -97,7 +102,7 @@ impl Cluster {
         let namenode = Arc::new(Namenode::new(&addrs, lease));
         let mut namenodes = Vec::new();
         for id in [2, 1] {
-            let endpoint = serve(&identity(Role::Namenode, id), Plane::Meta);
+            let endpoint = serve(Role::Namenode, id, Plane::Meta);
             let addr = endpoint.local_addr().unwrap();
             namenodes.push(NodeAddr { id: NodeId(id), name: format!("nn{id}"), addr });
             let seat = Arc::new(Seat { id, namenode: namenode.clone() });
@@ -112,7 +117,8 @@ impl Cluster {
             datanodes: Vec::new(),
             mounts: Vec::new(),
         };
-        Cluster { namenode, datanodes: nodes, config, stop, _folder: folder }
+        let network = fabric.host([10, 0, 1, 1].into());
+        Cluster { namenode, datanodes: nodes, config, network, stop, _folder: folder }
     }
 
     /// Whether at least two datanodes have synced these bytes.
@@ -166,7 +172,7 @@ impl Cluster {
     }
 
     pub async fn client_with(&self, options: Options) -> Dfs {
-        Dfs::connect(&self.config, options).await.unwrap()
+        Dfs::connect(&self.config, Options { network: self.network.clone(), ..options }).await.unwrap()
     }
 }
 
@@ -952,7 +958,7 @@ impl Handler for Datanode {
 }
 
 fn now() -> Timestamp {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
+    let since = dfs_rpc::since_1970();
     Timestamp { secs: since.as_secs() as i64, nanos: since.subsec_nanos() }
 }
 

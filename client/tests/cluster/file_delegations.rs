@@ -65,7 +65,7 @@ impl Log {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn appends_cost_no_commit_each_whether_the_file_stays_open_or_not() {
     let cluster = cluster().await;
     let dfs = cluster.client_with(behind()).await;
@@ -91,7 +91,7 @@ async fn appends_cost_no_commit_each_whether_the_file_stays_open_or_not() {
     assert!(read_elsewhere(&cluster, "/log").await == log.content);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn appends_are_committed_on_return_with_delegations_off_with_default_options_and_through_append() {
     for (enabled, options) in [(false, behind()), (true, Default::default())] {
         let cluster = cluster().await;
@@ -111,7 +111,7 @@ async fn appends_are_committed_on_return_with_delegations_off_with_default_optio
     assert!(read_elsewhere(&cluster, "/log").await == [&log.content[..], b"end"].concat());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_recall_commits_the_buffered_appends_before_the_append_of_another_client() {
     let cluster = cluster().await;
     let recall = cluster.namenode.recalls();
@@ -133,7 +133,7 @@ async fn a_recall_commits_the_buffered_appends_before_the_append_of_another_clie
     assert!(read_elsewhere(&cluster, "/log").await == log.content);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_name_is_not_created_before_the_appends_of_a_closed_file_are_committed() {
     let cluster = cluster().await;
     let dfs = cluster.client_with(behind()).await;
@@ -144,7 +144,7 @@ async fn a_name_is_not_created_before_the_appends_of_a_closed_file_are_committed
     assert!(log.is_committed(&cluster));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn appends_of_an_expired_session_are_reported_lost_and_overwrite_nothing() {
     let cluster = cluster().await;
     let (dfs, other) = (cluster.client_with(behind()).await, cluster.client().await);
@@ -163,7 +163,7 @@ async fn appends_of_an_expired_session_are_reported_lost_and_overwrite_nothing()
     assert!(read_elsewhere(&cluster, "/log").await == log.content);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn synced_appends_go_through_a_journal_and_outlive_the_client() {
     let cluster = cluster().await;
     let dfs = cluster.client_with(behind()).await;
@@ -178,7 +178,7 @@ async fn synced_appends_go_through_a_journal_and_outlive_the_client() {
     assert!(read_elsewhere(&cluster, "/log").await == log.content);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn extending_a_file_before_each_write_costs_no_commit_per_call() {
     const CLUSTER: usize = 64 << 10;
     for zero in [false, true] {

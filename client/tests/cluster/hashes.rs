@@ -37,7 +37,7 @@ fn commits(cluster: &Cluster) -> u32 {
     cluster.namenode.done.lock().get("commit").copied().unwrap_or(0)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn sequential_writes_of_every_style_are_hashed_without_a_read() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client_with(behind()).await;
@@ -67,7 +67,7 @@ async fn sequential_writes_of_every_style_are_hashed_without_a_read() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn files_that_are_committed_with_their_names_need_no_commit_for_their_hashes() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client_with(behind()).await;
@@ -91,7 +91,7 @@ async fn files_that_are_committed_with_their_names_need_no_commit_for_their_hash
     assert_eq!(bytes_read(&cluster), 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_change_costs_a_read_of_its_own_block_and_a_clone_costs_none() {
     let cluster = Cluster::start(3).await;
     let (dfs, other) = (cluster.client().await, cluster.client().await);
@@ -114,7 +114,7 @@ async fn a_change_costs_a_read_of_its_own_block_and_a_clone_costs_none() {
     assert!((2 * BLOCK..4 * BLOCK).contains(&read), "{read}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_hash_is_right_after_any_changes_by_two_clients() {
     let cluster = Cluster::start(3).await;
     let clients: [Dfs; 2] = [cluster.client().await, cluster.client().await];
@@ -152,7 +152,7 @@ async fn the_hash_is_right_after_any_changes_by_two_clients() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn journal_recovery_leaves_no_stale_value() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client_with(behind()).await;
@@ -177,7 +177,7 @@ async fn journal_recovery_leaves_no_stale_value() {
     assert!(check(&cluster, inode, &content).await > 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn verification_reads_everything_and_reports_a_wrong_value() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client().await;

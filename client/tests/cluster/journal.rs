@@ -37,7 +37,7 @@ async fn left_by(cluster: &Cluster, dfs: Dfs, session: SessionId, inode: InodeId
     bytes
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_sync_waits_for_no_commit_and_what_it_promised_outlives_the_client() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client_with(behind()).await;
@@ -67,7 +67,7 @@ fn extent_at(cluster: &Cluster, file: &File, offset: u64) -> Extent {
     extents.iter().find_map(|extent| extent.clip(offset, u64::MAX)).expect("it is committed")
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_sync_waits_for_any_two_replicas_and_a_commit_for_all() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client_with(behind()).await;
@@ -87,7 +87,7 @@ async fn a_sync_waits_for_any_two_replicas_and_a_commit_for_all() {
     dfs.shutdown().await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_promise_reaches_the_last_replica_when_the_others_fail_right_behind_it() {
     for survivor in 0..3 {
         let cluster = Cluster::start(3).await;
@@ -120,7 +120,7 @@ async fn a_promise_reaches_the_last_replica_when_the_others_fail_right_behind_it
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_sync_covers_what_was_committed_before_it_beside_the_journal() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client_with(behind()).await;
@@ -135,7 +135,7 @@ async fn a_sync_covers_what_was_committed_before_it_beside_the_journal() {
     dfs.shutdown().await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_file_with_a_journal_is_given_up_when_somebody_wants_to_see_it() {
     let cluster = Cluster::start(3).await;
     let recall = cluster.namenode.recalls();
@@ -159,7 +159,7 @@ async fn a_file_with_a_journal_is_given_up_when_somebody_wants_to_see_it() {
     dfs.shutdown().await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_file_with_a_journal_can_be_asked_for_after_changes_of_leaders_though_its_client_only_writes() {
     let cluster = Cluster::start(3).await;
     let mut recall = cluster.namenode.recalls();
@@ -186,7 +186,7 @@ async fn a_file_with_a_journal_can_be_asked_for_after_changes_of_leaders_though_
     dfs.shutdown().await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_client_that_ends_in_order_leaves_no_journal() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client_with(behind()).await;
@@ -224,7 +224,7 @@ impl Promised {
 
 /// Whatever a client does with a file, and whichever datanode fails meanwhile: when it dies, the file has what the last
 /// sync promised, or what was written after it.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn whenever_a_client_dies_what_it_had_synced_is_there() {
     let cluster = Cluster::start(5).await;
     let mut journaled = 0;

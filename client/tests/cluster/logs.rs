@@ -8,7 +8,7 @@ use tracing::Dispatch;
 
 use super::{Cluster, ROOT, pattern};
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_routine_pipeline_switch_is_no_warning_and_a_disk_error_is() {
     // With a single dispatcher, tracing would let the threads of other tests disable an event for this one too.
     let _second = Dispatch::new(tracing_subscriber::registry());
@@ -22,7 +22,8 @@ async fn a_routine_pipeline_switch_is_no_warning_and_a_disk_error_is() {
         config.datanodes.push(NodeAddr { id: node.id, name: "dn2".into(), addr: config.namenodes[0].addr });
         node.faults.lock().append_error = Some(kind);
         node.faults.lock().fail_append_at = Some(1);
-        let dfs = Dfs::connect(&config, Options::default()).await.unwrap();
+        let options = Options { network: cluster.network.clone(), ..Options::default() };
+        let dfs = Dfs::connect(&config, options).await.unwrap();
         dfs.write_file(&ROOT, "/file", pattern(1, 5000)).await.unwrap();
         drop(logging);
         dfs.shutdown().await.unwrap();

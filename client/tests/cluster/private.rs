@@ -1,13 +1,14 @@
 //! What is left of private directories when their client dies, and what its programs are told.
 
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use dfs_client::{Dfs, Error, MakeOptions, OpenMode, Options, Result};
 use dfs_proto::limits::RESERVE_MAX;
 use dfs_proto::msg::meta::{NewNode, RenameMode};
 use dfs_proto::{ErrorKind, InodeId, SetAttr};
+use tokio::time::Instant;
 
 use crate::fake::Cluster;
 use crate::{ROOT, behind, name, pattern, read_elsewhere};
@@ -36,7 +37,7 @@ pub async fn rename(dfs: &Dfs, directory: InodeId, from: &str, to: &str) -> Resu
     dfs.rename(&ROOT, directory, &name(from), directory, &name(to), RenameMode::Replace).await.map(|_| ())
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn bytes_that_took_the_place_of_older_ones_outlive_their_client() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client_with(behind()).await;
@@ -67,7 +68,7 @@ async fn bytes_that_took_the_place_of_older_ones_outlive_their_client() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn new_files_and_new_names_do_not_wait_for_bytes() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client_with(behind()).await;
@@ -84,7 +85,7 @@ async fn new_files_and_new_names_do_not_wait_for_bytes() {
     assert!(read_elsewhere(&cluster, "/own/renamed").await == bytes);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_client_may_make_more_than_the_namenode_lets_it_have_numbers_for() {
     const DIRECTORIES: u32 = 5 * RESERVE_MAX / 2;
     let cluster = Cluster::start(3).await;
@@ -115,7 +116,7 @@ async fn until_refused(mut attempt: impl AsyncFnMut(String) -> Result<()>) -> (E
     tokio::time::timeout(2 * SOON, refused).await.expect("it is never refused")
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn whoever_closes_a_file_is_told_that_there_is_no_room() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client_with(behind()).await;
@@ -143,7 +144,7 @@ async fn whoever_closes_a_file_is_told_that_there_is_no_room() {
     assert!(read_elsewhere(&cluster, "/own/later").await == new);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn whoever_closes_a_file_waits_for_bytes_that_are_not_taken_for_long() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client_with(Options { op_deadline: Duration::from_secs(3), ..behind() }).await;
@@ -161,7 +162,7 @@ async fn whoever_closes_a_file_waits_for_bytes_that_are_not_taken_for_long() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn no_more_names_are_changed_while_older_changes_do_not_get_through() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client_with(Options { op_deadline: Duration::from_secs(3), ..behind() }).await;
@@ -186,7 +187,7 @@ async fn no_more_names_are_changed_while_older_changes_do_not_get_through() {
     other.shutdown().await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn everybody_who_waits_for_names_is_told_that_they_are_lost() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client_with(behind()).await;
@@ -215,7 +216,7 @@ async fn change_without_a_name(dfs: &Dfs, directory: InodeId) {
     dfs.setattr(&ROOT, file.inode(), set, Some(&file)).await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_change_of_a_file_without_a_name_is_sent_before_a_new_leader_lets_the_file_go() {
     let cluster = Cluster::start_with_lease(3, Duration::from_secs(2)).await;
     let dfs = cluster.client_with(behind()).await;
@@ -225,7 +226,7 @@ async fn a_change_of_a_file_without_a_name_is_sent_before_a_new_leader_lets_the_
     cluster.namenode.asks_for_open.store(true, Ordering::SeqCst);
     let announced = async {
         while cluster.namenode.announced.lock().is_empty() {
-            tokio::task::yield_now().await;
+            tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
     tokio::time::timeout(SOON, announced).await.expect("the file is not among those that are open");
@@ -234,7 +235,7 @@ async fn a_change_of_a_file_without_a_name_is_sent_before_a_new_leader_lets_the_
     dfs.shutdown().await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_change_of_a_file_without_a_name_is_sent_before_the_file_is_gone() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client_with(behind()).await;
@@ -245,7 +246,7 @@ async fn a_change_of_a_file_without_a_name_is_sent_before_the_file_is_gone() {
     dfs.make(&ROOT, directory, &name("after"), NewNode::Directory, 0o755, options).await.unwrap();
     let told = async {
         while cluster.namenode.closed.load(Ordering::SeqCst) == 0 {
-            tokio::task::yield_now().await;
+            tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
     tokio::time::timeout(SOON, told).await.expect("the namenode is not told that it is closed");
@@ -256,7 +257,7 @@ async fn a_change_of_a_file_without_a_name_is_sent_before_the_file_is_gone() {
     other.shutdown().await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_is_stored_for_a_snapshot_is_on_disks() {
     let cluster = Cluster::start(3).await;
     let recall = cluster.namenode.recalls();
@@ -276,7 +277,7 @@ async fn what_is_stored_for_a_snapshot_is_on_disks() {
     assert!(cluster.is_synced(&cluster.namenode.extents(file.inode())[0]));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_directory_is_shared_when_the_kernel_has_forgotten_its_names_however_often_it_is_asked_for() {
     // Longer than the leader waits before he asks again.
     const TERM: Duration = Duration::from_secs(2);
@@ -301,7 +302,7 @@ async fn a_directory_is_shared_when_the_kernel_has_forgotten_its_names_however_o
     dfs.shutdown().await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_recursive_removal_does_not_return_while_a_directory_in_the_tree_is_delegated() {
     let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
     let (remover, holder) = (cluster.client().await, cluster.client_with(behind()).await);

@@ -68,7 +68,7 @@ async fn copy_all(file: &File, source: &File, from: u64, to: u64, len: u64) -> u
     done
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn two_files_agree_with_a_model_of_bytes_and_holes() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client().await;
@@ -146,7 +146,7 @@ async fn two_files_agree_with_a_model_of_bytes_and_holes() {
     assert!(read_elsewhere(&cluster, "/b").await == models[1].bytes);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_was_written_before_a_punch_does_not_come_back_and_what_is_written_after_stays() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client().await;
@@ -164,7 +164,7 @@ async fn what_was_written_before_a_punch_does_not_come_back_and_what_is_written_
     assert!(read_elsewhere(&cluster, "/file").await == expected);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_punch_over_the_end_of_unstored_bytes_leaves_the_size() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client().await;
@@ -177,7 +177,7 @@ async fn a_punch_over_the_end_of_unstored_bytes_leaves_the_size() {
     assert!(bytes.len() == 2000 && bytes[1000..1500] == pattern(1, 1000)[..500]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_commit_under_way_does_not_bring_back_what_is_punched() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client().await;
@@ -189,7 +189,7 @@ async fn a_commit_under_way_does_not_bring_back_what_is_punched() {
         async move { file.flush().await }
     });
     while cluster.namenode.commits_waiting.load(Ordering::SeqCst) == 0 {
-        tokio::task::yield_now().await;
+        tokio::time::sleep(Duration::from_millis(1)).await;
     }
     let punch = tokio::spawn({
         let file = file.clone();
@@ -198,7 +198,7 @@ async fn a_commit_under_way_does_not_bring_back_what_is_punched() {
     // Were it not to wait for the commit, it would be done soon.
     let _ = tokio::time::timeout(Duration::from_millis(300), async {
         while !cluster.namenode.done.lock().contains_key("fallocate") {
-            tokio::task::yield_now().await;
+            tokio::time::sleep(Duration::from_millis(1)).await;
         }
     })
     .await;
@@ -208,7 +208,7 @@ async fn a_commit_under_way_does_not_bring_back_what_is_punched() {
     assert_eq!(cluster.namenode.extents(file.inode()), []);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_copy_shares_chunks_and_a_sync_of_it_waits_for_the_sources_bytes() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client().await;
@@ -231,7 +231,7 @@ async fn a_copy_shares_chunks_and_a_sync_of_it_waits_for_the_sources_bytes() {
     assert!(read_elsewhere(&cluster, "/copy").await == b);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn bytes_in_a_chunk_that_another_client_writes_to_are_shared() {
     let cluster = Cluster::start(3).await;
     let (writer, dfs) = (cluster.client().await, cluster.client().await);
@@ -259,7 +259,7 @@ async fn scattered(file: &File, count: usize) -> Vec<u8> {
     bytes
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn more_extents_than_one_command_takes_are_copied_punched_and_cut_in_several() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client().await;
@@ -279,7 +279,7 @@ async fn more_extents_than_one_command_takes_are_copied_punched_and_cut_in_sever
     assert_eq!((done["clone"], done["fallocate"], done["set attributes"]), (3, 3, 3));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn sparse_files_reach_to_the_largest_offset_and_no_further() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client().await;
@@ -304,7 +304,7 @@ async fn sparse_files_reach_to_the_largest_offset_and_no_further() {
     assert_eq!(file.attr().size_bytes, FILE_MAX);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn holes_are_known_to_whoever_may_only_write() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client().await;
@@ -321,7 +321,7 @@ async fn holes_are_known_to_whoever_may_only_write() {
     assert_eq!(file.read(0, 5).await.unwrap_err().kind, ErrorKind::InvalidArgument);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_another_client_has_cut_off_is_not_copied_as_a_hole() {
     let cluster = Cluster::start(3).await;
     let (dfs, other) = (cluster.client().await, cluster.client().await);

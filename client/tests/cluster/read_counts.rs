@@ -59,7 +59,7 @@ async fn assert_content(file: &File, content: &[u8]) {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_sequential_read_after_random_writes_takes_at_most_four_requests_per_mebibyte() {
     let (cluster, mebibytes) = (Cluster::start(3).await, 16);
     let (inode, content) = fragmented(&cluster.client().await, 1, mebibytes * MIB).await;
@@ -72,7 +72,7 @@ async fn a_sequential_read_after_random_writes_takes_at_most_four_requests_per_m
     assert!(bytes <= 2 * content.len(), "{bytes} bytes");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_fragmented_file_is_read_although_one_datanode_is_silent_and_one_returns_damaged_data() {
     let cluster = Cluster::start(3).await;
     let (inode, content) = fragmented(&cluster.client().await, 3, MIB).await;
@@ -85,7 +85,7 @@ async fn a_fragmented_file_is_read_although_one_datanode_is_silent_and_one_retur
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_random_read_of_a_page_takes_one_round_trip_and_transfers_little_more_than_the_page() {
     let cluster = Cluster::start(3).await;
     let content = pattern(1, 16 * MIB);
@@ -101,7 +101,7 @@ async fn a_random_read_of_a_page_takes_one_round_trip_and_transfers_little_more_
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_small_file_of_another_client_takes_one_round_trip_to_a_namenode_and_one_to_a_datanode() {
     let cluster = Cluster::start(3).await;
     let (writer, len, mut files) = (cluster.client().await, 100_000, Vec::new());
@@ -123,7 +123,7 @@ async fn a_small_file_of_another_client_takes_one_round_trip_to_a_namenode_and_o
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_random_page_fault_fetches_only_the_window_that_the_kernel_asks_for() {
     const WINDOW: usize = 128 << 10;
     let cluster = Cluster::start(3).await;

@@ -109,7 +109,7 @@ async fn chmod(dfs: &Dfs, inode: InodeId, mode: u16) {
     dfs.setattr(&ROOT, inode, SetAttr { mode: Some(mode), ..SetAttr::default() }, None).await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn every_kind_of_pending_change_is_stored() {
     let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
     let mount = Mount::start(&cluster, &["saved", "removed", "patched"], false).await;
@@ -146,7 +146,7 @@ async fn every_kind_of_pending_change_is_stored() {
     expect(&cluster, &[("patched", "latched")]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_rename_that_loses_its_data_takes_only_dependent_changes_along() {
     let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
     let mount = Mount::start(&cluster, &["saved", "original", "other", "moved", "last"], false).await;
@@ -183,7 +183,7 @@ async fn a_rename_that_loses_its_data_takes_only_dependent_changes_along() {
     assert_eq!(Vec::from_iter(mount.kept().into_values()), ["lost", "below"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_batch_whose_reply_was_lost_is_not_applied_twice() {
     let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
     let mount = Mount::start(&cluster, &["log", "log.1"], false).await;
@@ -202,7 +202,7 @@ async fn a_batch_whose_reply_was_lost_is_not_applied_twice() {
 }
 
 /// A database writes the same pages in each transaction.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_mounts_own_journal_is_no_conflict_after_its_data_was_overwritten() {
     for other_writes in [false, true] {
         let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
@@ -229,7 +229,7 @@ async fn the_mounts_own_journal_is_no_conflict_after_its_data_was_overwritten() 
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_commit_whose_reply_was_lost_is_no_conflict_after_its_data_was_overwritten() {
     let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
     let mount = Mount::start(&cluster, &[], false).await;
@@ -248,7 +248,7 @@ async fn a_commit_whose_reply_was_lost_is_no_conflict_after_its_data_was_overwri
     assert_eq!(read_elsewhere(&cluster, "/database").await, "new".as_bytes());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_replay_stores_the_data_of_a_file_before_any_later_name() {
     let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
     let mount = Mount::start(&cluster, &[], false).await;
@@ -266,7 +266,7 @@ async fn a_replay_stores_the_data_of_a_file_before_any_later_name() {
     assert!(!sizes.is_empty() && sizes.iter().all(|size| *size == 6), "{sizes:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_replay_creates_no_name_until_the_datanodes_accept_data() {
     let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
     let mount = Mount::start(&cluster, &[], false).await;
@@ -283,7 +283,7 @@ async fn a_replay_creates_no_name_until_the_datanodes_accept_data() {
     expect(&cluster, &[("out", "result")]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_replay_continues_after_its_own_session_has_expired() {
     for loses_reply in [false, true] {
         let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
@@ -313,7 +313,7 @@ async fn a_replay_continues_after_its_own_session_has_expired() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn changes_of_another_client_win_and_the_recovery_folder_has_the_rest() {
     let cluster = Cluster::start_with_lease(3, LEASE).await;
     let mount = Mount::start(&cluster, &["saved", "removed"], false).await;
@@ -343,7 +343,7 @@ async fn changes_of_another_client_win_and_the_recovery_folder_has_the_rest() {
 }
 
 /// The other client's changes come right after the mount's last renewal, as they seem to if the clocks disagree.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_conflict_is_found_whatever_its_time() {
     let cluster = Cluster::start_with_lease(3, Duration::from_secs(600)).await;
     let mount = Mount::start(&cluster, &["saved", "removed", "closed"], false).await;
@@ -368,7 +368,7 @@ async fn a_conflict_is_found_whatever_its_time() {
     assert_eq!(other.getattr(&ROOT, closed).await.unwrap().mode, 0o600);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn open_files_are_not_written_after_the_mount_has_lost_a_lock() {
     let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
     let mount = Mount::start(&cluster, &["database"], true).await;
@@ -389,7 +389,7 @@ async fn open_files_are_not_written_after_the_mount_has_lost_a_lock() {
     assert_eq!(mount.kept()["/mnt/own/database"], "late");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_writer_cannot_leave_zeros_in_the_place_of_its_lost_data() {
     let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
     let mount = Mount::start(&cluster, &["log"], true).await;
@@ -414,7 +414,7 @@ async fn a_writer_cannot_leave_zeros_in_the_place_of_its_lost_data() {
     expect(&cluster, &[("log", "logsamenext")]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn data_is_not_stored_without_the_permissions_that_protect_it() {
     let check = async |on_directory: bool, mode: u16, stored: &str| {
         let cluster = Cluster::start_with_lease(3, LEASE).await;
@@ -443,7 +443,7 @@ async fn data_is_not_stored_without_the_permissions_that_protect_it() {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_file_is_not_replaced_after_its_backup_link_was_lost() {
     let cluster = Cluster::start_with_lease(3, LEASE).await;
     let mount = Mount::start(&cluster, &["old", "new"], false).await;
@@ -481,7 +481,7 @@ async fn mount_again(cluster: &Cluster, earlier: &Mount, mountpoint: &str, creat
     dfs
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_next_mount_stores_kept_changes_and_reports_those_that_conflict() {
     let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
     let earlier = end_with_pending_files(&cluster).await;
@@ -494,7 +494,7 @@ async fn the_next_mount_stores_kept_changes_and_reports_those_that_conflict() {
     assert_eq!(earlier.kept(), BTreeMap::from([("/mnt/own/taken".to_owned(), "ours".to_owned())]));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_mount_leaves_kept_changes_that_are_foreign_or_damaged() {
     let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
     let earlier = end_with_pending_files(&cluster).await;

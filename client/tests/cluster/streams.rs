@@ -12,7 +12,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncSeekExt, AsyncWriteExt};
 
 use super::{Cluster, ROOT, create, pattern, read_elsewhere};
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_stream_reads_writes_and_seeks_like_a_local_file() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client().await;
@@ -49,7 +49,7 @@ async fn a_stream_reads_writes_and_seeks_like_a_local_file() {
     assert_eq!(error.downcast::<Error>().unwrap().kind, ErrorKind::Corrupt);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_cancelled_write_takes_no_bytes_and_an_accepted_one_is_kept() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client_with(Options { dirty_max_bytes: 4 << 20, ..Options::default() }).await;
@@ -65,22 +65,24 @@ async fn a_cancelled_write_takes_no_bytes_and_an_accepted_one_is_kept() {
     assert!(read_elsewhere(&cluster, "/file").await == [&bytes[..], &b"end"[..]].concat());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_copy_example_uploads_and_downloads() {
     let cluster = Cluster::start(3).await;
     let folder = tempfile::tempdir().unwrap();
     let config = folder.path().join("cluster.toml");
     cluster.config.save(&config).unwrap();
     let [source, target] = ["source", "target"].map(|name| folder.path().join(name).display().to_string());
+    let options = || Options { network: cluster.network.clone(), ..Options::default() };
+    let run = async |from: &str, to: &str| copy::run(&config, options(), from, to).await;
     // The second copy replaces a longer file.
     for len in [(2 << 20) + 7, 5] {
         let bytes = pattern(len, len as usize);
         std::fs::write(&source, &bytes).unwrap();
-        assert_eq!(copy::run(&config, &source, "dfs:/file").await.unwrap(), len);
-        assert_eq!(copy::run(&config, "dfs:/file", &target).await.unwrap(), len);
+        assert_eq!(run(&source, "dfs:/file").await.unwrap(), len);
+        assert_eq!(run("dfs:/file", &target).await.unwrap(), len);
         assert!(std::fs::read(&target).unwrap() == bytes);
     }
-    assert_eq!(copy::run(&config, "dfs:/missing", &target).await.unwrap_err().kind(), io::ErrorKind::NotFound);
-    assert_eq!(copy::run(&config, "dfs:/", &target).await.unwrap_err().kind(), io::ErrorKind::IsADirectory);
+    assert_eq!(run("dfs:/missing", &target).await.unwrap_err().kind(), io::ErrorKind::NotFound);
+    assert_eq!(run("dfs:/", &target).await.unwrap_err().kind(), io::ErrorKind::IsADirectory);
     assert_eq!(std::fs::read(&target).unwrap().len(), 5, "a failed download leaves the target alone");
 }
