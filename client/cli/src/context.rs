@@ -13,7 +13,7 @@ use crate::global::Global;
 use crate::node_names::NodeNames;
 use crate::output::Output;
 use crate::remote::Remote;
-use crate::{role, users};
+use crate::{role, session_records, users};
 
 /// The program that the description of a session names.
 const COMMAND: &str = "command";
@@ -132,7 +132,7 @@ impl Context {
 
     /// As `with_remote`. The session's description begins with `program`, and the change feed records it.
     pub async fn with_remote_as<T>(&self, program: &str, work: impl AsyncFnOnce(&Remote) -> Result<T>) -> Result<T> {
-        let session_folder = crate::transfer::killed_sessions(&self.config()?);
+        let session_folder = session_records::killed_sessions(&self.config()?);
         let ends_killed = session_folder.is_some();
         let work = async |remote: &Remote| {
             if ends_killed {

@@ -31,6 +31,7 @@ mod released_items;
 mod remote;
 mod role;
 mod service;
+mod session_records;
 mod table;
 mod text;
 mod totals;

@@ -54,7 +54,7 @@ pub use self::pace::Pace;
 pub use self::pieces::{READ_BYTES, read_ahead};
 pub use self::plan::{Destination, Sources};
 use self::progress::{Counts, Progress};
-pub use self::session::{killed_sessions, session_folder, with_session};
+pub use self::session::with_session;
 pub use self::temporary::random_name as temporary_name;
 use self::tree::Tree;
 use crate::context::Context;

@@ -15,7 +15,7 @@ use crate::output::put_bytes;
 use crate::path::DfsPath;
 use crate::remote::Remote;
 use crate::transfer::progress::LINE_INTERVAL;
-use crate::{transfer, units};
+use crate::{session_records, units};
 
 #[derive(clap::Args, Debug)]
 pub struct Args {
@@ -53,7 +53,7 @@ pub fn options() -> Options {
     Options {
         readahead_max_bytes: 0,
         dirty_max_bytes: 128 << 20,
-        session_folder: transfer::session_folder(),
+        session_folder: session_records::session_folder(),
         ..Options::default()
     }
 }

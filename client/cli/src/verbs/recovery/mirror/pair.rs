@@ -12,7 +12,7 @@ use crate::error::{Failure, Result};
 use crate::global::Global;
 use crate::path::DfsPath;
 use crate::remote::Remote;
-use crate::{operands, transfer};
+use crate::{operands, session_records};
 
 #[derive(clap::Args, Debug)]
 pub struct Pair {
@@ -99,7 +99,7 @@ pub async fn with_site<T>(context: &Context, path: &DfsPath, work: impl AsyncFnO
         // The mirror reads in parallel by itself, and prefetching would read unchanged bytes.
         readahead_max_bytes: 0,
         dirty_max_bytes: 128 << 20,
-        session_folder: transfer::session_folder(),
+        session_folder: session_records::session_folder(),
         ..Options::default()
     };
     let work = async |remote: &Remote| {
