@@ -66,6 +66,12 @@ pub fn find(dir: &Path, cluster: ClusterId) -> Vec<Stored> {
     found
 }
 
+/// A time after the certification of all these nodes' keys, even if the clock is behind.
+pub fn cutoff_ms<'a>(nodes: impl IntoIterator<Item = &'a Stored>) -> u64 {
+    let now_ms = dfs_rpc::since_1970().as_millis() as u64;
+    nodes.into_iter().map(|node| node.certified_ms().saturating_add(1)).fold(now_ms, u64::max)
+}
+
 fn subdirectories(dir: &Path) -> impl Iterator<Item = (String, PathBuf)> + use<> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let directories = entries.filter(|entry| entry.file_type().is_ok_and(|kind| !kind.is_file()));

@@ -20,6 +20,7 @@ mod leader_notice;
 mod local;
 mod logging;
 mod machines;
+mod new_keys;
 mod node_names;
 mod operands;
 mod output;

@@ -110,7 +110,7 @@ enum Task {
         #[command(flatten)]
         flags: CopyFlags,
     },
-    /// Unpack the newest copy of the cluster's directory
+    /// Unpack the newest copy of the cluster's directory, and give its nodes new keys for a restore
     RestoreKeys {
         #[command(flatten)]
         repo: Repo,
@@ -118,6 +118,9 @@ enum Task {
         dir: PathBuf,
         #[command(flatten)]
         secret: Secret,
+        /// Leave the nodes their saved keys, because some will keep their present files; implied if the cluster responds
+        #[arg(long)]
+        keep_keys: bool,
     },
     Restore(restore::Args),
 }
@@ -191,8 +194,10 @@ pub async fn run(context: &Context, args: Args) -> Result {
             transfer::extract(context, Archive::open(repository, manifest, identity).await?, &path, &local, options)
                 .await
         }
-        Task::RestoreKeys { repo, dir, secret } => {
-            keys::restore(context, &repo.open(context, None).await?, &load_identity(&secret.identity)?, &dir).await
+        Task::RestoreKeys { repo, dir, secret, keep_keys } => {
+            let (repository, identity) = (repo.open(context, None).await?, load_identity(&secret.identity)?);
+            let node_keys = if keep_keys { keys::KeyChoice::Saved } else { keys::KeyChoice::New };
+            keys::restore(context, &repository, &identity, &dir, node_keys).await
         }
         Task::Restore(args) => restore::run(context, args).await,
     }

@@ -11,6 +11,7 @@ use crate::certificates::{self, Holder};
 use crate::context::Context;
 use crate::error::{Failure, Result};
 use crate::local::layout::Member;
+use crate::new_keys;
 use crate::text::plural;
 
 #[derive(clap::Args, Debug)]
@@ -28,6 +29,9 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let (dfs, _, holders) = super::keys::known(context).await?;
     let revoked = dfs.revoked_keys().await?;
     let ids = args.names.iter().map(|name| find(&holders, &revoked, name)).collect::<Result<Vec<_>>>()?;
+    let named: Vec<_> =
+        holders.iter().filter(|it| ids.contains(&it.info.id)).filter_map(|it| it.stored.clone()).collect();
+    new_keys::require_in_use(&dfs, &named).await?;
     let mut keys = if args.all { ConfirmedKeys::ALL } else { ConfirmedKeys::only(ids.clone()) };
     let earlier = confirmed(&dfs).await?.nodes;
     for id in &ids {

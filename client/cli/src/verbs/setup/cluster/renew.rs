@@ -13,6 +13,7 @@ use super::keys::{authority, parse_lifetime, with_authority};
 use crate::certificates::{self, Holder, Stored};
 use crate::context::Context;
 use crate::error::{Exit, Failure, Result};
+use crate::new_keys;
 use crate::table::Table;
 use crate::text::{escape, plural};
 use crate::units::{self, TypedDuration};
@@ -46,7 +47,12 @@ pub async fn run(context: &Context, args: Renew) -> Result {
     };
     let (oldest, _) = Rotation { dir: layout.pki(), cluster: config.cluster }.target()?.roots;
     let mut renewed = Vec::new();
-    for holder in choose(&holders, &args, unreachable.is_none())? {
+    let chosen = choose(&holders, &args, unreachable.is_none())?;
+    if unreachable.is_none() {
+        let stored: Vec<_> = chosen.iter().filter_map(|holder| holder.stored.clone()).collect();
+        new_keys::require_in_use(&dfs, &stored).await?;
+    }
+    for holder in chosen {
         let name = escape(&holder.info.name);
         let Some(stored) = &holder.stored else {
             context.out.warning(format!("cannot renew {name}: its directory is no longer in {}", layout.dir.display()));

@@ -27,7 +27,7 @@ use crate::local::layout::{Layout, Member};
 use crate::node_names::NodeNames;
 use crate::verbs::recovery::backup::full::restore::warn_of_keys;
 use crate::verbs::recovery::safe_mode;
-use crate::{durable, groups, machines};
+use crate::{certificates, durable, groups, machines};
 
 #[derive(clap::Args, Debug)]
 #[command(
@@ -203,7 +203,7 @@ async fn ask_safe_mode(config: &ClusterConfig) -> Result<Option<SafeMode>> {
 async fn invite(context: &Context, layout: &Layout, args: &Args, source: Source) -> Result {
     let config = load_config(&layout.cluster_toml())?;
     let mut nodes = holders::nodes(layout, &config);
-    let cutoff_ms = old_keys::cutoff_ms(&nodes);
+    let cutoff_ms = certificates::cutoff_ms(nodes.iter().map(|node| &node.stored));
     if let Some(name) =
         args.without.iter().chain(&args.reinstalled).find(|name| nodes.iter().all(|node| node.machine != **name))
     {

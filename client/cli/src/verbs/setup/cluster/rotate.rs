@@ -21,6 +21,7 @@ use crate::certificates::{self, Stored};
 use crate::context::Context;
 use crate::error::{Exit, Failure, Result};
 use crate::local::layout::Layout;
+use crate::new_keys;
 use crate::table::Table;
 use crate::text::escape;
 use crate::units::TypedDuration;
@@ -82,6 +83,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
         (Step::Begin, "begin" | "reissue") => {
             // If this fails, no file is created.
             site.survey().await?;
+            new_keys::require_in_use(&site.dfs, &site.stored()).await?;
             site.publish(site.rotation.begin()?).await?;
         }
         (Step::Reissue(wait), "reissue" | "finish") => site.reissue(&wait).await?,

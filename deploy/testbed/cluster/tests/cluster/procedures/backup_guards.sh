@@ -24,12 +24,14 @@ full save-keys dfs-data
 dfs -q umount dfs-data/mnt
 full restore-keys -i key linked
 test ! -L linked/pki
+# The cluster is running, so its nodes keep their keys.
+cmp {dfs-data,linked}/dn1/dn1.key
 diff -r vault/pki linked/pki
 test ! -e linked/mnt/file
 mv vault/pki/ca.key vault
 ln -s ../ca.key vault/pki/ca.key
 refused 0 'lacks pki/ca.key' full save-keys dfs-data
-full restore-keys -i key offline
+refused 0 'no usable pki.ca.key' full restore-keys -i key offline
 test ! -e offline/pki/ca.key
 mv vault/ca.key vault/pki
 

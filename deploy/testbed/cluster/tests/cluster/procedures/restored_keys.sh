@@ -1,26 +1,11 @@
 # After each kind of restore, the cluster refuses the old keys of nodes, and accepts current, confirmed and new ones.
 # shellcheck shell=bash source=site.sh
 . "$(dirname "$0")/site.sh"
+# shellcheck source=node_keys.sh
+. "$HERE/node_keys.sh"
 
 full() { dfs backup full "$1" offsite.toml "${@:2}"; }
 reinstall() { ssh "$1" 'rm -rf /var/lib/dfs /etc/systemd/system/dfs-*'; }
-# keep MACHINE NODE COPY: copies a node's key into a client's directory.
-keep() {
-    cp -r laptop "$3"
-    for kind in pem key; do cp "$SITE/machines/$1/lib/dfs/$2/$2.$kind" "$3/client.$kind"; done
-}
-# says COPY PATTERN COMMAND...: the command logs the pattern. It may keep retrying, so it is stopped then.
-says() {
-    : >said
-    dfs --log debug --cluster "$1/cluster.toml" "${@:3}" >>said 2>&1 &
-    eventually grep -E 'has disabled this key|does not allow' said
-    kill $! 2>/dev/null || true
-    wait $! || true
-    grep -q "$2" said
-}
-is_disabled() { says "$1" 'has disabled this key of node' ls /; }
-# The namenode accepts the connection, and then refuses the request because of the key's role.
-is_enabled() { says "$1" 'does not allow' ls /; }
 
 dfs_and_install cluster new --replication 1 10.0.0.{1,2} 2>/dev/null
 dfs cluster form
@@ -39,8 +24,11 @@ dfs cluster revoke dn2 --force
 eventually prints 'dn2 cannot rejoin, because its key is revoked' dfs status
 prints 'dfs datanode remove dn2' dfs doctor
 
-echo "== A full restore by hand (at $SECONDS s)"
+echo "== A full restore by hand, with the saved keys (at $SECONDS s)"
 crash nn1 dn1 dn2
+full restore-keys -i key --keep-keys kept
+cmp {dfs-data,kept}/10.0.0.1/dn1/dn1.key
+refused 0 'have new keys' full restore-keys -i key unused
 home=$SITE/machines/10.0.0.1/lib/dfs
 rm -r "$home"/{nn1,dn1}/data
 dn2=$(sed -n 's/^node = //p' dfs-data/10.0.0.2/dn2/datanode.toml)
@@ -53,6 +41,10 @@ ssh 10.0.0.1 systemctl start dfs-nn1 dfs-dn1
 dfs safe-mode wait
 dfs cluster confirm --all
 is_disabled revoked-dn2
+for command in renew 'confirm dn1' 'rotate-ca begin'; do
+    # shellcheck disable=SC2086
+    refused 1 'may not be using the key' dfs --cluster unused/cluster.toml cluster $command
+done
 # A renewal does not enable a key.
 dfs cluster renew dn2
 prints 'dn2 .* disabled' dfs cluster keys --all

@@ -20,7 +20,7 @@ use crate::error::{Failure, Result};
 use crate::local::layout::Member;
 use crate::operands::mounts;
 use crate::text::escape;
-use crate::{certificates, units};
+use crate::{certificates, new_keys, units};
 
 /// What the nodes of `dfs up` write into the cluster's directory.
 const EXCLUDED: [&str; 4] = ["./[nd]n[0-9]*/data", "./*.log", "./*.pid", "./*.img"];
@@ -98,7 +98,20 @@ pub async fn check(context: &Context, repository: &Repository, depth: &Depth, ma
     Ok(())
 }
 
-pub async fn restore(context: &Context, repository: &Repository, identity: &Identity, dir: &Path) -> Result {
+/// The keys that the nodes have in the unpacked directory.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum KeyChoice {
+    Saved,
+    New,
+}
+
+pub async fn restore(
+    context: &Context,
+    repository: &Repository,
+    identity: &Identity,
+    dir: &Path,
+    keys: KeyChoice,
+) -> Result {
     let archive = repository.load_keys(identity).await?;
     if dir.symlink_metadata().is_ok() {
         return Err(Failure::local(dir, &rustix::io::Errno::EXIST.into()));
@@ -106,10 +119,14 @@ pub async fn restore(context: &Context, repository: &Repository, identity: &Iden
     // An interrupted command must not leave a directory that looks complete.
     let partial = dir.with_added_extension(format!("partial-{:08x}", rand::random::<u32>()));
     DirBuilder::new().mode(0o700).create(&partial).map_err(|error| Failure::local(dir, &error))?;
-    let unpacked = tar(&partial, &["--extract", "--no-same-owner"], &archive).await;
-    unpacked
-        .and_then(|_| std::fs::rename(&partial, dir).map_err(|error| Failure::local(dir, &error)))
-        .inspect_err(|_| drop(std::fs::remove_dir_all(&partial)))?;
+    let unpack = async {
+        tar(&partial, &["--extract", "--no-same-owner"], &archive).await?;
+        if keys == KeyChoice::New {
+            new_keys::make(context, repository, &partial).await?;
+        }
+        std::fs::rename(&partial, dir).map_err(|error| Failure::local(dir, &error))
+    };
+    unpack.await.inspect_err(|_| drop(std::fs::remove_dir_all(&partial)))?;
     context.out.note(format!("restored {}", escape(&dir.to_string_lossy())));
     Ok(())
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use dfs_backup::internal::Seed;
 use dfs_backup::{Identity, Manifest, Progress, Repository};
 use dfs_namenode::backup::internal::{KeyPolicy, KeyState, Restored};
-use dfs_proto::NodeId;
+use dfs_proto::{NodeId, Timestamp};
 use serde_json::json;
 
 use super::{Limit, Repo, Secret, progress};
@@ -14,7 +14,7 @@ use crate::context::Context;
 use crate::error::{Failure, Result};
 use crate::local::layout::ADMIN_ID;
 use crate::text::escape;
-use crate::{role, service, units};
+use crate::{new_keys, role, service, units};
 
 /// Restore a backup into a stopped, empty node; run it for every datanode and for one namenode of each
 /// metadata group
@@ -74,8 +74,8 @@ pub fn warn_of_keys(context: &Context, enabled: Option<NodeId>) {
     });
 }
 
-/// No record of the revocations since the backup survives, and a restore by hand cannot certify new keys. The command is
-/// released, so it refuses only if a person can answer.
+/// No record of the revocations since the backup survives, so only new keys are safe. The command is released, so it
+/// refuses only if a person can answer.
 async fn confirm_saved_keys(context: &Context) -> Result {
     context.out.warning(
         "the restored nodes keep their saved keys, even those revoked after the backup; if one was revoked or stolen, use \
@@ -92,7 +92,12 @@ pub async fn run(context: &Context, args: Args) -> Result {
         (super::load_identity(&args.secret.identity)?, args.repo.open(context, args.limit.bwlimit).await?);
     let manifest = repository.manifest(Some(&args.name)).await?;
     let without = args.without.into_iter().map(NodeId).collect();
-    let keys = KeyPolicy { admin: NodeId(args.admin_key), may_finalize: !args.no_finalize, cutoff_ms: None };
+    // A datanode gets the cutoff from the leader. One in its own copy would disable keys despite --no-finalize.
+    let cutoff_ms = match &args.namenode {
+        Some(path) => new_keys::cutoff_ms(path, &manifest.name)?,
+        None => None,
+    };
+    let keys = KeyPolicy { admin: NodeId(args.admin_key), may_finalize: !args.no_finalize, cutoff_ms };
     let restore = Restore { repository, manifest, identity, without, keys };
     match args.namenode {
         Some(path) => restore.namenode(context, &path, args.alone).await,
@@ -121,9 +126,18 @@ impl Restore {
     }
 
     async fn namenode(&self, context: &Context, path: &Path, alone: bool) -> Result {
-        confirm_saved_keys(context).await?;
+        if self.keys.cutoff_ms.is_none() {
+            confirm_saved_keys(context).await?;
+        }
         let (name, Restored { others, keys, .. }) = self.fill_namenode(context, path, alone).await?;
         let has_disabled_keys = keys != KeyState::Unchanged;
+        if let Some(cutoff_ms) = self.keys.cutoff_ms.filter(|_| has_disabled_keys) {
+            let time = units::local_time(Timestamp { secs: (cutoff_ms / 1000) as i64, nanos: 0 });
+            context.out.note(format!(
+                "the keys that nodes had before {time} are disabled; if you revoked a node after that time, start again \
+                 with `dfs backup full restore-keys`"
+            ));
+        }
         super::warn_of_gaps(context, &self.manifest);
         if context.out.json {
             let mut object = super::object(&self.manifest);

@@ -10,12 +10,6 @@ use super::REPORT_WAIT;
 use crate::context::Context;
 use crate::invitation::holders::Holder;
 
-/// A time after the certification of all these nodes' keys, even if the clock is behind.
-pub fn cutoff_ms(nodes: &[Holder]) -> u64 {
-    let now_ms = dfs_rpc::since_1970().as_millis() as u64;
-    nodes.iter().map(|node| node.stored.certified_ms().saturating_add(1)).fold(now_ms, u64::max)
-}
-
 /// Confirms the current certificates of a metadata restore's nodes, which disables their earlier ones.
 pub async fn disable(context: &Context, config: &ClusterConfig, nodes: &[Holder], rekeyed: BTreeSet<String>) {
     let confirmed = set_cutoffs(config, nodes, |node| node.stored.certified_ms()).await;

@@ -17,6 +17,7 @@ use crate::error::{Failure, Result};
 use crate::invitation::holders::read;
 use crate::invitation::messages::RepositoryAccess;
 use crate::local::layout::Layout;
+use crate::verbs::recovery::backup::full::keys::KeyChoice;
 use crate::verbs::recovery::backup::{self, files, full, parts};
 
 pub struct Source {
@@ -74,7 +75,7 @@ impl Source {
         repository.verify(&manifest, &Depth::Sizes, &Progress::default()).await?;
         let dir = Layout::of(None, &context.global.cluster)?.dir;
         if !dir.exists() {
-            full::keys::restore(context, &repository, &identity, &dir).await?;
+            full::keys::restore(context, &repository, &identity, &dir, KeyChoice::Saved).await?;
         }
         let mut parts = Vec::new();
         for group in manifest.metadata_groups() {
