@@ -7,7 +7,9 @@ mod schedule;
 
 use dfs_client::history::Snapshot;
 use dfs_client::internal::groups::handle_at;
+use dfs_client::internal::migration::copies;
 use dfs_client::internal::protection;
+use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::keys::Scope;
 use dfs_proto::{Caller, ErrorKind, InodeId, Name, SnapshotId, Timestamp};
 use serde_json::json;
@@ -151,6 +153,10 @@ async fn list(context: &Context, remote: &Remote, path: Option<DfsPath>) -> Resu
         remote.stat(path).await?;
     }
     let protections = protect::of(remote, &snapshots).await?;
+    let mut removed: Vec<_> = snapshots.iter().filter(|it| it.directory_removed).map(|it| it.directory).collect();
+    removed.retain(|directory| GroupId::of_inode(*directory).is_first());
+    // A move removes the original too. The list is useful even if the leader cannot tell these cases apart.
+    let moved = copies::find(dfs, &removed).await.unwrap_or_default();
     for Snapshot { id, directory, name, taken, path, scheduled, late, directory_removed } in &snapshots {
         let protection = protections.get(&(*directory, *id));
         if context.out.json {
@@ -166,7 +172,9 @@ async fn list(context: &Context, remote: &Remote, path: Option<DfsPath>) -> Resu
             if path != b"/" {
                 line.extend([b"  ", &context.out.name(path)[..]].concat());
             }
-            if *directory_removed {
+            if let Some(moved) = moved.iter().find(|moved| moved.original == *directory) {
+                line.extend(format!("  (directory moved to metadata group {})", GroupId::of_inode(moved.copy)).bytes());
+            } else if *directory_removed {
                 line.extend(b"  (directory removed)");
             }
             if *late > 0 {

@@ -69,6 +69,7 @@ prints '^750 1000$' stat -c '%a %u' busy/t/renamed/gone/inner
 test -z "$(dfs ls /.trash/1000)"
 
 echo "== The owner reads the older snapshots while the tree admits them (at $SECONDS s)"
+prints ' old .*directory moved to metadata group 1' dfs snapshot list
 prints '^old$' owner ls busy/t/.snapshots
 prints '^after-move$' owner ls busy/t/.snapshots
 prints '^kept$' owner cat busy/t/.snapshots/old/kept
