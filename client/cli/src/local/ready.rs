@@ -1,8 +1,8 @@
 //! Forms the namenode group and waits until every process is ready. A process that is missing at the deadline is
 //! reported with the causes in its log.
 
-use std::fs;
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
 use dfs_client::{ClusterConfig, Dfs, Options};
 use dfs_proto::msg::admin::{self, Liveness, Status};
@@ -13,6 +13,7 @@ use super::process::{Process, with_log};
 use super::{mounts, scaffold};
 use crate::cluster_status::ask as ask_status;
 use crate::error::{Exit, Failure, Result};
+use crate::text::plural;
 use crate::users;
 
 /// A cluster of a few processes is ready in 2 s; this covers a machine that is busy.
@@ -24,7 +25,40 @@ const DEADLINE_WITH_DATA: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(50);
 
 /// Copies that a write must have: two, so that one loss loses nothing, or one if more is not wanted.
-const MIN_COPIES: u8 = 2;
+pub const MIN_COPIES: u8 = 2;
+
+/// The warning for a cluster with fewer datanodes than replicas. `remedy` says how to add a datanode.
+pub fn lack_of_datanodes(datanodes: usize, replication: u8, min_copies: u8, remedy: &str) -> Option<String> {
+    let effect = match datanodes < usize::from(min_copies) {
+        true => format!(
+            "writes will time out, because each needs {min_copies} replicas; {remedy}, or run \
+             `dfs config set min-copies {datanodes}`"
+        ),
+        false => "files will have fewer replicas".to_owned(),
+    };
+    let present = plural(datanodes, "datanode");
+    (datanodes < usize::from(replication))
+        .then(|| format!("replication is {replication} but the cluster has only {present}, so {effect}"))
+}
+
+/// Fails if no namenode of a formed cluster has any data, because they would wait for a leader forever.
+pub fn require_metadata(layout: &Layout, config: &ClusterConfig) -> Result {
+    let is_empty = |member: Member| {
+        dfs_namenode::internal::load_config(&layout.config(member)).is_ok_and(|(node, ..)| {
+            match fs::read_dir(&node.data_dir) {
+                Ok(mut entries) => entries.next().is_none(),
+                Err(error) => error.kind() == io::ErrorKind::NotFound,
+            }
+        })
+    };
+    if layout.initialized().exists() && scaffold::namenodes(config).into_iter().all(is_empty) {
+        return Err(Failure::failed("the data directories of all namenodes are missing or empty").hint(
+            "put them back, or restore nn1 with `dfs backup restore` or `dfs backup full restore`; for a new cluster, \
+             choose another directory with --dir",
+        ));
+    }
+    Ok(())
+}
 
 /// Forms the group of namenodes. What has been formed already, by whoever could not note it any more, is formed.
 pub async fn form(dfs: &Dfs, config: &ClusterConfig) -> dfs_client::Result<()> {

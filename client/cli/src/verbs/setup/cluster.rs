@@ -173,12 +173,9 @@ fn make(context: &Context, args: &New) -> Result {
     let _lock = layout.lock_folder()?;
     let setup = &Setup::new(&args.wishes);
     let config = machines::create(&layout, &args.machines, namenodes, args.replication, setup)?;
-    if usize::from(args.replication) > most {
-        let copies = args.replication;
-        context.out.warning(format!(
-            "replication is {copies} but the cluster has only {}, so files will have fewer replicas",
-            plural(most, "machine")
-        ));
+    let remedy = "add a machine with `dfs cluster add`";
+    if let Some(warning) = ready::lack_of_datanodes(most, args.replication, ready::MIN_COPIES, remedy) {
+        context.out.warning(warning);
     }
     let made = Made { context, layout: &layout, config: &config, machines: &args.machines, setup, later: None };
     if context.out.json {

@@ -18,7 +18,7 @@ use crate::local::process::{self, Process};
 use crate::local::ready::{self, Waiter};
 use crate::local::settings::{Filesystem, Settings, Wishes};
 use crate::local::{images, mounts, namenodes, scaffold};
-use crate::text::{self, plural};
+use crate::text;
 use crate::units;
 use crate::verbs::access::gateway::{hdfs, s3};
 use crate::verbs::access::mount::options::{MountWishes, separate};
@@ -84,6 +84,7 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
     layout.claim()?;
     let _lock = layout.lock_folder()?;
     let (settings, mut config, _claim) = prepare(&args, &layout)?;
+    ready::require_metadata(&layout, &config)?;
     add_mounts(&args, &layout, &mut config)?;
     let log = context.global.log.as_deref();
 
@@ -361,12 +362,11 @@ impl Report<'_> {
         if started == 0 {
             out.line("everything was already running")?;
         }
-        let copies = usize::from(self.config.replication);
-        if copies > self.config.datanodes.len() {
-            out.warning(format!(
-                "replication is {copies} but the cluster has only {}, so files will have fewer replicas",
-                plural(self.config.datanodes.len(), "datanode")
-            ));
+        let (datanodes, remedy) = (self.config.datanodes.len(), "add datanodes with `dfs up --datanodes N`");
+        if let Some(warning) =
+            ready::lack_of_datanodes(datanodes, status.default_replication, status.min_copies, remedy)
+        {
+            out.warning(warning);
         }
         let file = self.layout.cluster_toml();
         let addrs = |nodes: &[dfs_client::NodeAddr]| {

@@ -9,6 +9,7 @@ lose_namenode() {
     rm -r dfs-data/nn1/data
 }
 
+refused 0 'min-copies' dfs cluster new --dir single 127.0.0.9
 dfs -q up --namenodes 1 --datanodes 1 --replication 1
 head -c 200000 /dev/urandom >kept
 dfs put kept /
@@ -20,6 +21,7 @@ full=$(dfs backup full create offsite.toml)
 # The second time, the volume has no record of its cluster, like one that only versions before 0.4.0 have used.
 for record in present missing; do
     lose_namenode
+    refused 1 'all namenodes are missing or empty' dfs up
     if [ $record = missing ]; then mv dfs-data/dn1/data/volume1/FORMING .; fi
     replicas >before
     : >dfs-data/dn1.log
