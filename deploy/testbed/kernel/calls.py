@@ -76,6 +76,15 @@ def stat(target):
     return _converted(os.stat(target))
 
 
+def lstat(path):
+    return _converted(os.lstat(path))
+
+
+def lstat_unportable(path):
+    found = os.lstat(path)
+    return found.st_ino, found.st_mtime_ns, found.st_ctime_ns, found.st_blocks
+
+
 def list_long(path):
     """What `ls -l` does."""
     with os.scandir(path) as entries:
@@ -122,6 +131,19 @@ def set_mtime(target, time_ns):
 
 def rename(source, target, flags=0):
     _checked(_libc.renameat2(_AT_FDCWD, source.encode(), _AT_FDCWD, target.encode(), flags))
+
+
+def rename_after_moves(source, target, flags):
+    """After another mount has moved a directory, SEMANTICS.md allows `ESTALE` until another call looks the names up."""
+    try:
+        rename(source, target, flags)
+    except OSError as error:
+        if error.errno != errno.ESTALE:
+            raise
+        for path in (source, target):
+            with contextlib.suppress(FileNotFoundError):
+                os.lstat(path)
+        rename(source, target, flags)
 
 
 def fallocate(fd, mode, offset, length):

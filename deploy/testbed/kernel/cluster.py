@@ -34,6 +34,7 @@ class Cluster:
         self.environment = dict(os.environ, DFS_CLUSTER=str(self.data / "cluster.toml"))
         if tiny_caches:
             self.environment["DFS_TEST_CACHE_ENTRIES"] = "4"
+        self.has_dirsync_mount = False
         self._gateway = self._first_quota = self._restart = self._resume = None
         self._reservations = []
         self._mount_addresses = []
@@ -43,6 +44,8 @@ class Cluster:
         for mount in self.mounts:
             self._mount_addresses.append(f"127.0.0.1:{self._reserve_port()}")
             flags = [f"--base-port={base}", f"--mount={mount}", "-o", f"http={self._mount_addresses[-1]}"]
+            if self.has_dirsync_mount and mount == self.mounts[0]:
+                flags += ["-o", "dirsync"]
             self.run("up", f"--dir={self.data}", "--datanodes=3", *flags)
         self._start_gateway()
 

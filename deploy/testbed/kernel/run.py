@@ -21,12 +21,13 @@ import crowds
 import faults
 import model
 import races
+import tree
 from bed import Bed, Conditions, Site
 from cluster import Cluster
 from remote import GuestCluster
 from verdict import IS_GUEST, Failure
 
-PARTS = {"faults": faults.CASES | crowds.CASES, "model": model.CASES, "races": races.CASES}
+PARTS = {"faults": faults.CASES | crowds.CASES, "model": model.CASES | tree.CASES, "races": races.CASES}
 TRACE_LINES = 25
 
 
@@ -44,6 +45,7 @@ def parse_arguments():
         default="three",
         help="default: three; `one` and `local` check the test itself, on one mount or in a local directory",
     )
+    parser.add_argument("--dirsync", action="store_true", help="give the first mount the option `dirsync`")
     options = parser.parse_args()
     if not options.list:
         if os.geteuid() != 0:
@@ -53,6 +55,8 @@ def parse_arguments():
     options.cases = {part: selected(PARTS[part], options.only) for part in options.part or PARTS}
     if IS_GUEST and list(options.cases) != ["faults"]:
         parser.error("a guest has only one cluster, and runs only --part faults")
+    if options.dirsync and options.cases.get("faults"):
+        parser.error("the part `faults` needs default mounts; use --dirsync with --part model or --part races")
     if not any(options.cases.values()):
         parser.error("--only matches no case; --list prints their names")
     return options
@@ -72,7 +76,7 @@ def run_case(site, part, seed, name, case, options):
         print(f"FAILED {part} {name}, seed {seed}: {error}")
         if part == "faults" or isinstance(error, OSError):
             for frame in traceback.extract_tb(error.__traceback__):
-                if Path(frame.filename).stem in ("faults", "crowds", "races", "model"):
+                if Path(frame.filename).stem in ("faults", "crowds", "races", "model", "tree"):
                     print(f"    {Path(frame.filename).name}:{frame.lineno}: {frame.line}")
         print_trace(bed.trace, site.directory / f"{name}.trace")
         if IS_GUEST:
@@ -80,6 +84,7 @@ def run_case(site, part, seed, name, case, options):
             return False
         target = f"--program {options.program}" if options.program else ""
         target += f" --mounts {options.mounts}" if options.mounts != "three" else ""
+        target += " --dirsync" if options.dirsync else ""
         print(f"    replay: python3 {sys.argv[0]} {target.strip()} --part {part} --seed {seed} --only {name}")
         return False
     print(f"ok     {part} {name} ({time.monotonic() - start:.1f} s)")
@@ -107,6 +112,7 @@ def run_part(part, seed, options):
                 count = 8 if options.mounts == "eight" else 3
                 kind = GuestCluster if IS_GUEST else Cluster
                 cluster = kind(options.program.resolve(), directory, count, conditions.tiny_caches)
+                cluster.has_dirsync_mount = options.dirsync
                 cluster.start()
                 mounts = mounts if options.mounts == "one" else cluster.mounts
             site = Site(directory, cluster, mounts, conditions)

@@ -73,12 +73,13 @@ class Twins:
         expect(f"{what}: mode", oct(found.mode), oct(wanted.mode))
         for field in ("uid", "gid", "nlink"):
             expect(f"{what}: {field}", getattr(found, field), getattr(wanted, field))
-        if not stat.S_ISREG(wanted.mode):
-            return
-        expect(f"{what}: size", found.size, wanted.size)
+        if not stat.S_ISDIR(wanted.mode):
+            expect(f"{what}: size", found.size, wanted.size)
         local_before, before = self._mtimes.get(found.inode, (None, 0))
         if wanted.mtime_ns < SET_TIMES_END_NS:
             expect(f"{what}: the mtime that was set", found.mtime_ns, wanted.mtime_ns)
+        elif not stat.S_ISREG(wanted.mode):
+            return
         elif wanted.mtime_ns == local_before:
             expect(f"{what}: the mtime of a file without a write since the last stat", found.mtime_ns, before)
         elif found.mtime_ns <= max(before, SET_TIMES_END_NS):

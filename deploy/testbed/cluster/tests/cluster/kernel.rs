@@ -43,6 +43,11 @@ fn eight_mounts_pass_the_model_and_the_races() {
 }
 
 #[test]
+fn a_dirsync_mount_passes_the_model_beside_default_mounts() {
+    run("--part model --dirsync --seed 4");
+}
+
+#[test]
 fn fresh_seeds_pass_the_model_and_the_races() {
     // Eight consecutive seeds have every combination of faults.
     run("--part model --part races --fresh 8");

@@ -40,6 +40,7 @@ pub const LONG_TESTS: &[&str] = &[
     "erasure_spares::decommission_repair_and_removal_finish_while_a_backup_keeps_spare_replicas",
     "fixtures::fixtures_of_unreleased_versions_open_hold_their_files_and_accept_changes",
     "history::commands_report_a_frozen_mount_unless_it_is_read_only",
+    "kernel::a_dirsync_mount_passes_the_model_beside_default_mounts",
     "kernel::eight_mounts_pass_the_model_and_the_races",
     "kernel::fresh_seeds_pass_the_model_and_the_races",
     "keys::certificates_are_renewed_without_a_restart_and_revoked_everywhere",
