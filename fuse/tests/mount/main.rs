@@ -12,7 +12,6 @@ mod content;
 mod directories;
 mod limits;
 mod locks;
-mod model;
 mod names;
 mod old_kernels;
 mod page_cache;

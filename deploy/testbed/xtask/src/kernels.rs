@@ -34,9 +34,6 @@ const SHORT_TESTS: &[&str] = &[
     "content::an_append_descriptor_that_gave_up_appending_writes_where_it_is_told",
 ];
 
-/// With its default of 2,000 steps for each of two seeds, the model test would take longer than all the others.
-const MODEL_STEPS: &str = "400";
-
 #[derive(clap::Args)]
 pub struct Options {
     /// Run only the tests of the chosen parts whose names contain this
@@ -153,9 +150,6 @@ impl Guest<'_> {
         let names = if self.options.short { SHORT_TESTS } else { &filter };
         let selected = names.iter().map(|name| tests.select(name)).collect::<Result<Vec<_>>>()?.concat();
         let mut command = self.boot(Command::new(PYTHON), &["--mounts=2"]);
-        if std::env::var_os("DFS_TEST_MODEL_STEPS").is_none() {
-            command.env("DFS_TEST_MODEL_STEPS", MODEL_STEPS);
-        }
         command.arg("env").arg(format!("RUST_MIN_STACK={}", test::STACK_BYTES)).arg(&tests.path);
         Ok(command.args(["--test-threads=1", "--exact"]).args(selected).status()?.success())
     }
