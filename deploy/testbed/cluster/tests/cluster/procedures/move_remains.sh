@@ -37,6 +37,7 @@ echo "== The command names the mounts that use the tree (at $SECONDS s)"
 dfs mount busy
 exec 3<busy/t/kept
 eventually refused 0 'have used it: session [0-9]+ .*busy' dfs --json junction move /t --group 1 --dry-run
+prints '"session_str":"[0-9]+"' dfs --json clients
 lacks busy dfs junction move /logs --group 1 --dry-run
 
 echo "== An unfinished move shows (at $SECONDS s)"
