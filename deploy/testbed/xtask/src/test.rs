@@ -26,8 +26,7 @@ pub use runner::SKIPPED_TESTS_VARIABLE;
 use runner::{Check, Runner};
 use suites::Suites;
 
-/// For one check. The model test takes a few minutes, but its three seeds may each take 20 on a busy machine. With `--long`,
-/// the slowest checks take about half an hour.
+/// For one check. The slowest take about 20 minutes on a busy machine, and about half an hour with `--long`.
 const DEADLINE: Duration = Duration::from_secs(60 * 60);
 const LONG_DEADLINE: Duration = Duration::from_secs(3 * 60 * 60);
 

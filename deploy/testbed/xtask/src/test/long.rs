@@ -19,6 +19,7 @@ pub const LONG_TESTS: &[&str] = &[
     "engine::private::state::tests::grants::a_flat_directory_of_300_000_files_stays_delegated_in_bounded_memory",
     "disks::a_datanode_leaves_although_a_mount_is_idle",
     "disks::a_datanode_that_joins_gets_its_share",
+    "model::runner::the_cluster_agrees_with_the_model",
     "mirror::a_pass_and_a_promotion_can_be_killed_at_every_step",
     "mirror::conflicts::a_pass_undoes_no_change_of_attributes",
     "mirror::junctions::random_trees_with_junctions_survive_killed_passes_failovers_and_failbacks",

@@ -55,8 +55,8 @@ pub struct Suites {
 impl Suites {
     pub fn simulation(&self, tests: &Executable) -> Result<Vec<Check>> {
         let mut names = self.wanted(tests.tests()?);
-        // The longest starts first.
-        names.sort_by_key(|name| name != MODEL_TEST);
+        // The longest start first.
+        names.sort_by_key(|name| !name.ends_with("agrees_with_the_model"));
         Ok(names.iter().map(|name| one_test("simulation", tests, name)).collect())
     }
 

@@ -12,7 +12,7 @@ use super::plan::{FEATURES, Feature, Plan};
 use crate::disk::mount_tmpfs;
 use crate::faults::SHAPES;
 
-/// The seeds of every test run. Together they have every feature and every shape of outage.
+/// The seeds of every long test run. Together they have every feature and every shape of outage.
 const SEEDS: [u64; 3] = [704, 1457, 16936];
 
 const TEST: &str = "model::runner::the_cluster_agrees_with_the_model";
@@ -34,8 +34,17 @@ fn the_cluster_agrees_with_the_model() {
         (None, None) => SEEDS.to_vec(),
         (first, count) => (first.unwrap_or(1)..).take(count.unwrap_or(1) as usize).collect(),
     };
+    run_seeds(&seeds);
+}
+
+#[test]
+fn the_first_fixed_seed_agrees_with_the_model() {
+    run_seeds(&SEEDS[..1]);
+}
+
+fn run_seeds(seeds: &[u64]) {
     let (mut coverage, mut failed) = (Coverage::default(), Vec::new());
-    for seed in &seeds {
+    for seed in seeds {
         let begun = Instant::now();
         match run_in_child(*seed) {
             Ok(rounds) => {
