@@ -238,7 +238,11 @@ impl Config {
 
     /// The folders that hold chunks.
     pub fn volume_dirs(&self) -> Vec<PathBuf> {
-        if self.volumes.is_empty() { vec![self.data_dir.join("volume1")] } else { self.volumes.clone() }
+        if self.volumes.is_empty() { vec![self.default_volume()] } else { self.volumes.clone() }
+    }
+
+    pub(crate) fn default_volume(&self) -> PathBuf {
+        self.data_dir.join("volume1")
     }
 
     fn resolve(&mut self, base: &Path) {

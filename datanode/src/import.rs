@@ -6,7 +6,7 @@ use dfs_proto::{ChunkId, Epoch, FrameHeader};
 use dfs_rpc::internal::encryption::Encryption;
 
 use crate::config::Config;
-use crate::store::{Incoming, Store};
+use crate::store::{Incoming, Store, forget_unused_default_volume};
 
 /// As clients cut large writes.
 const FRAME_BYTES: usize = 16 << 10;
@@ -23,11 +23,17 @@ impl Import {
     /// Creates and locks the datanode's directories. They may have only the replicas of an import with the same epoch.
     pub fn open(config: &Config, encryption: Encryption, epoch: Epoch) -> anyhow::Result<Import> {
         config.check()?;
+        forget_unused_default_volume(config).context("cannot check whether the default volume is unused")?;
         let store = Store::open_with(&Config { must_exist: false, ..config.clone() }, encryption)?;
         store.scan();
         for volume in store.volume_status() {
             if let Some(reason) = volume.failed {
-                bail!("the volume {} cannot be used: {reason}", volume.path);
+                bail!(
+                    "the volume {} cannot be used: {reason}; correct that, or move the data directory of {} and the \
+                     contents of its volumes away",
+                    volume.path,
+                    config.name
+                );
             }
         }
         let mut sealed = store.usable_volumes().into_iter().flat_map(|volume| store.sealed_on(volume));

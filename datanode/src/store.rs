@@ -56,7 +56,7 @@ use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::data::{ReplicaState, ReplicaStatus};
 use dfs_proto::msg::node::{Pace, ReplicaReport, ScrubStatus, VolumeStatus};
 use dfs_proto::{ChunkId, ClusterId, Epoch};
-use dfs_rpc::internal::encryption::Encryption;
+use dfs_rpc::internal::encryption::{Encryption, contents};
 use dfs_rpc::{Home, HomeError};
 use futures::TryFutureExt;
 use futures::future::BoxFuture;
@@ -419,6 +419,30 @@ pub fn directories(config: &Config) -> anyhow::Result<Vec<PathBuf>> {
 /// The volumes that the datanode opens at its start.
 pub fn volumes_in_use(config: &Config) -> anyhow::Result<Vec<PathBuf>> {
     Ok(volume_dirs(config, &Register::load(&config.data_dir)?))
+}
+
+/// Unregisters the default volume if the configuration has other volumes in its place and it has no chunk files.
+/// `dfs cluster new` registers that volume before the machine's disks are known. The directory itself stays.
+pub fn forget_unused_default_volume(config: &Config) -> anyhow::Result<()> {
+    let dir = config.default_volume();
+    if config.volume_dirs().contains(&dir) {
+        return Ok(());
+    }
+    // A volume that is unmounted, locked or in use could hold data.
+    let open = |dir: &Path| Home::open(dir, config.identity());
+    let (Ok(_lock), Ok(home)) = (open(&config.data_dir), open(&dir)) else { return Ok(()) };
+    for name in ["chunks", "trash"] {
+        if encrypted::has_files(&contents(&home).join(name))? {
+            return Ok(());
+        }
+    }
+    // The registered path can be one on the administrator's machine, so only the disk ID identifies the volume.
+    let (mut register, disk) = (Register::load(&config.data_dir)?, format!("{:016x}", home.disk()));
+    let unused = register.volumes().iter().find(|known| known.disk == disk && !known.added && !known.retired);
+    if let Some(path) = unused.map(|known| known.path.clone()) {
+        register.forget(&path)?;
+    }
+    Ok(())
 }
 
 fn volume_dirs(config: &Config, register: &Register) -> Vec<PathBuf> {

@@ -51,7 +51,7 @@ pub(super) fn encrypt_if_empty(encryption: &Encryption, home: Home, me: PeerIden
     Ok(home)
 }
 
-fn has_files(dir: &Path) -> io::Result<bool> {
+pub(super) fn has_files(dir: &Path) -> io::Result<bool> {
     if !dir.try_exists()? {
         return Ok(false);
     }

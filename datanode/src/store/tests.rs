@@ -564,6 +564,26 @@ fn a_volume_that_left_the_configuration_is_still_reported() {
 }
 
 #[test]
+fn a_restore_onto_other_disks_gives_up_the_default_volume_only_if_it_is_empty() {
+    for has_chunk in [false, true] {
+        let mut rig = Rig::with_volumes(0);
+        let store = rig.open();
+        if has_chunk {
+            sealed(&store, &frames(CHUNK, &[100]));
+        }
+        drop(store);
+        // The directory is copied from the administrator's machine to another path.
+        let moved = rig.config.data_dir.with_file_name("moved");
+        fs::rename(&rig.config.data_dir, &moved).unwrap();
+        rig.config.volumes = vec![moved.with_file_name("disk")];
+        rig.config.data_dir = moved;
+        forget_unused_default_volume(&rig.config).unwrap();
+        let failed: Vec<_> = rig.open().volume_status().iter().map(|volume| volume.failed.is_some()).collect();
+        assert_eq!(failed, if has_chunk { vec![false, true] } else { vec![false] });
+    }
+}
+
+#[test]
 fn folders_that_must_exist_are_not_made() {
     let mut rig = Rig::with_volumes(1);
     rig.config.must_exist = true;
