@@ -12,6 +12,10 @@ pub use crate::msg::quotas::{QUOTA_DIRECTORIES_MAX, QuotaReply, QuotaRequest};
 /// fallback asserts that the rules which end it are above these: see `docs/CONTRIBUTING.md`.
 pub const PREVIOUS_RULES: u32 = 8;
 
+/// The wait reason of a chunk that has a replica on every live datanode that takes writes. The command line recognises
+/// it by this text, as it does those of [`crate::stuck`].
+pub const NO_NODE_WITHOUT_REPLICA: &str = "every available node already has a replica";
+
 pub mod clients {
     pub use crate::msg::clients::*;
 }

@@ -51,6 +51,7 @@ pub use view::{ChunkView, Flight, Known, NodeView};
 use std::collections::BTreeMap;
 use std::fmt;
 
+use dfs_proto::internal::NO_NODE_WITHOUT_REPLICA;
 use dfs_proto::msg::admin::Balance;
 use dfs_proto::placement::Rule;
 use dfs_proto::stuck::Stuck;
@@ -194,8 +195,9 @@ impl fmt::Display for Risk {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Reason {
     NoLiveSource,
+    /// Every live node has a replica or takes no writes.
     NoNodeWithoutReplica,
-    /// The nodes without a replica are full or take no writes.
+    /// The nodes that could take a replica are full.
     NoRoom,
     NoMachineOutsideStripe,
     NoRoomOutsideStripe,
@@ -224,7 +226,7 @@ impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Reason::NoLiveSource => write!(f, "no live replica to copy from"),
-            Reason::NoNodeWithoutReplica => write!(f, "every available node already has a replica"),
+            Reason::NoNodeWithoutReplica => f.write_str(NO_NODE_WITHOUT_REPLICA),
             Reason::NoRoom => f.write_str(Stuck::NoRoom.text()),
             Reason::NoMachineOutsideStripe => f.write_str(Stuck::NoMachineOutsideStripe.text()),
             Reason::NoRoomOutsideStripe => f.write_str(Stuck::NoRoomOutsideStripe.text()),

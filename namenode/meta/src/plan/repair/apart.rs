@@ -4,6 +4,8 @@
 //! a machine without another member; a spare replica may go anywhere. Of a member's replicas, one of those farthest
 //! from the other members always stays.
 
+use std::collections::BTreeSet;
+
 use dfs_proto::NodeId;
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::stripes::StripeState;
@@ -66,12 +68,13 @@ impl<'a> Planner<'a> {
         ranked.get(1).is_none_or(|(next, _)| *next != best).then_some(node)
     }
 
-    /// Why no datanode can take a copy that has to `avoid` these members.
-    pub(super) fn lack_of_target(&self, chunk: &ChunkView, avoid: &Neighbours<'_>) -> Reason {
-        if avoid.is_empty() {
-            return Reason::NoRoom;
-        }
+    /// Why no datanode can take a copy that has to `avoid` these members. The `taken` datanodes have or get a replica.
+    pub(super) fn lack_of_target(&self, chunk: &ChunkView, avoid: &Neighbours<'_>, taken: &BTreeSet<NodeId>) -> Reason {
         let is_outside = |node: &NodeView| node.liveness == Liveness::Live && accepts(node, avoid);
+        if avoid.is_empty() {
+            let has_candidate = self.nodes.values().any(|view| is_outside(view) && !taken.contains(&view.node));
+            return if has_candidate { Reason::NoRoom } else { Reason::NoNodeWithoutReplica };
+        }
         let deleting = chunk.busy.iter().find(|node| self.nodes.get(*node).is_some_and(|view| is_outside(view)));
         match deleting {
             Some(node) => Reason::Deleting(*node),

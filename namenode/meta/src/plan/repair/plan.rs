@@ -351,7 +351,7 @@ impl<'a> Planner<'a> {
             is_possible.then(|| Fit { failed: chunk.failed.contains(&id), crowd: self.crowd(id, &others) })
         };
         let best = self.writable.best(chunk.len.into(), &fit);
-        let (best_fit, best) = best.ok_or_else(|| self.lack_of_target(chunk, avoid))?;
+        let (best_fit, best) = best.ok_or_else(|| self.lack_of_target(chunk, avoid, &taken))?;
         let idle = &self.idle[usize::from(urgent)];
         // A storage class is preferred, but neither over the racks nor at the price of a wait.
         if matches!(chunk.placing, super::Placing::Class { .. }) {

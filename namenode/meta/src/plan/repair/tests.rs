@@ -161,7 +161,7 @@ fn fewer_nodes_than_copies_is_said() {
     assert_eq!(reasons(&planned(&[chunk(1, &[1, 2])], &full)), [(1, Reason::NoRoom)]);
     full[2].free_bytes = GIB;
     full[2].writable = false;
-    assert_eq!(reasons(&planned(&[chunk(1, &[1, 2])], &full)), [(1, Reason::NoRoom)]);
+    assert_eq!(reasons(&planned(&[chunk(1, &[1, 2])], &full)), [(1, Reason::NoNodeWithoutReplica)]);
 }
 
 #[test]

@@ -353,6 +353,9 @@ impl Health {
         for (text, command) in super::stuck::warnings(&status.repair.waits) {
             self.warn(text, command);
         }
+        if let Some(text) = super::stuck::lack_of_disks(status) {
+            self.warn(text, "dfs volume list");
+        }
         if chunks.age_ms > VERDICT_AGE_MAX_MS + chunks.total * VERDICT_AGE_PER_CHUNK_US / 1000 {
             let age = units::duration(Duration::from_millis(chunks.age_ms));
             self.warn(format!("chunks were last checked {age} ago"), "dfs fsck");

@@ -1,5 +1,7 @@
 //! Health warnings for repairs and other background jobs that need an operator.
 
+use dfs_proto::internal::NO_NODE_WITHOUT_REPLICA;
+use dfs_proto::msg::admin::{DatanodeStatus, Liveness, Status};
 use dfs_proto::stuck::{JOB_IS_STUCK, Stuck};
 
 /// The text and the suggested command for each such cause among the leader's wait reasons. There is no count, because
@@ -9,6 +11,21 @@ pub fn warnings(waits: &[(String, u64)]) -> impl Iterator<Item = (String, &'stat
     let jobs = waits.iter().filter(|(reason, _)| reason.starts_with(JOB_IS_STUCK));
     let repairs = found.map(|stuck| (format!("repair is stuck: {}", stuck.text()), command(stuck)));
     repairs.chain(jobs.map(|(reason, _)| (reason.clone(), "dfs datanode list")))
+}
+
+/// The warning for chunks that wait for a live datanode whose volumes have all failed. Datanodes that are down or out of
+/// service have warnings of their own.
+pub fn lack_of_disks(status: &Status) -> Option<&'static str> {
+    let has_no_disk = |node: &DatanodeStatus| {
+        node.liveness == Liveness::Live
+            && !node.volumes.is_empty()
+            && node.volumes.iter().all(|volume| volume.failed.is_some())
+    };
+    let lacks_node = status.repair.waits.iter().any(|(reason, _)| reason == NO_NODE_WITHOUT_REPLICA);
+    (lacks_node && status.datanodes.iter().any(has_no_disk)).then_some(
+        "repair is stuck: every available datanode with a working volume already has a replica; replace the failed \
+         disk or add a datanode",
+    )
 }
 
 fn command(stuck: Stuck) -> &'static str {

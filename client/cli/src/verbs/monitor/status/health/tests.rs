@@ -263,6 +263,13 @@ fn disks_say_what_is_wrong_with_them_and_what_to_do() {
     let with = |volume| judged(|status| status.datanodes[0].volumes = vec![volume]);
     assert_eq!(with(volume.clone()).0, Word::Ok);
     let failed = dfs_proto::msg::node::VolumeStatus { failed: Some("sync: EIO".into()), ..volume.clone() };
+    for (disk, is_stuck) in [(&volume, false), (&failed, true)] {
+        let (_, reasons, _) = judged(|status| {
+            status.datanodes[0].volumes = vec![disk.clone()];
+            status.repair.waits = vec![(dfs_proto::internal::NO_NODE_WITHOUT_REPLICA.to_owned(), 8)];
+        });
+        assert_eq!(reasons.contains("replace the failed disk or add a datanode"), is_stuck, "{reasons}");
+    }
     let (word, reasons, _) = with(failed);
     assert_eq!((word, reasons.as_str()), (Word::Err, "volume /mnt/d1 of dn1 failed: sync: EIO -> dfs volume list dn1"));
     let (_, reasons, _) = with(dfs_proto::msg::node::VolumeStatus { free_bytes: 0, ..volume.clone() });
