@@ -178,7 +178,7 @@ fn replicas(before: &Lead, now: &Lead, seen: &Observation) -> Vec<Change> {
     }
     if now.repair.healed > before.repair.healed {
         let (healed, left) = (now.repair.healed - before.repair.healed, now.repair.damaged);
-        found.push((Level::Ok, format!("Damaged replicas healed: {healed}, with {left} left")));
+        found.push((Level::Ok, format!("Damaged replicas dropped or repaired: {healed}, with {left} left")));
     }
     let missing = |lead: &Lead| lead.count.as_ref().map_or(0, |count| count.health.missing);
     match (missing(before), missing(now)) {

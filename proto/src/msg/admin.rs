@@ -425,8 +425,8 @@ pub struct RepairStatus {
     /// Chunks open for sessions that have not been heard from for half a lease, or not yet by this leader: sealed soon,
     /// and only then is it known how their replicas stand.
     pub unattended: u64,
-    /// Since this leader leads: replicas found so, and those of them that were read well again, or replaced and
-    /// dropped.
+    /// Since this leader leads: replicas found so, and those of them that were read well again, replaced or
+    /// dropped. A bad replica can be dropped before its chunk has a new copy.
     pub damaged_found: u64,
     pub healed: u64,
 }

@@ -87,7 +87,9 @@ fn leader_rows(status: &Status, names: &NodeNames, (total, free): (u64, u64)) ->
         format!("disk usage differs by {:.1}%, {} moving", balance::apart(status), status.balance.moving.len());
     let damage = match (repair.damaged_found, repair.damaged) {
         (0, 0) => "no damage found".to_owned(),
-        (found, now) => format!("{} found, {} repaired, {now} left", bad_replicas(found, status), repair.healed),
+        (found, now) => {
+            format!("{} found, {} dropped or repaired, {now} left", bad_replicas(found, status), repair.healed)
+        }
     };
     let replicas = plural(status.default_replication, "replica");
     vec![
