@@ -55,7 +55,7 @@ pub fn run(options: &Options) -> Result<()> {
     drop(cluster);
 
     let mount = dir.join("moosefs-mount");
-    let setup = Setup { chunk_servers: SERVERS, apart: None, synced: false };
+    let setup = Setup { chunk_servers: SERVERS, apart: None, synced: false, strict: false };
     let mut moosefs = MooseFs::start(&dir.join("moosefs"), std::slice::from_ref(&mount), setup)?;
     let file = mount.join("file");
     write_through(&file, options.mib << 20)?;

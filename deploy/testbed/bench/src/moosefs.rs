@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
+use super::crowd::cost::Role;
 use super::servers::{MOUNT_HOST, Servers, address};
 use crate::run::output;
 
@@ -23,6 +24,31 @@ pub struct Setup {
     pub apart: Option<u32>,
     /// The master syncs each change, and chunk servers a chunk when they close it: as much as they can be told.
     pub synced: bool,
+    /// The master syncs each change, and the mounts cache neither attributes nor names.
+    pub strict: bool,
+}
+
+/// The master starts first, then the chunk servers, and then the mounts.
+pub fn processes(servers: &Servers) -> Vec<(Role, u32)> {
+    let pids = servers.pids();
+    let first_mount = pids.len() - servers.mounts.len();
+    let role = |number: usize| match number {
+        0 => Role::Leader,
+        _ if number < first_mount => Role::Data,
+        _ => Role::Mounts,
+    };
+    pids.into_iter().enumerate().map(|(number, pid)| (role(number), pid)).collect()
+}
+
+/// The sum of one counter of all mounts.
+pub fn counter(servers: &Servers, name: &str) -> Result<f64> {
+    let mut sum = 0.0;
+    for mount in &servers.mounts {
+        let stats = fs::read_to_string(mount.join(".stats"))?;
+        let value = stats.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
+        sum += value.with_context(|| format!("MooseFS has no counter {name}"))?.parse::<f64>()?;
+    }
+    Ok(sum)
 }
 
 /// A running MooseFS. It stops when it is dropped.
@@ -36,7 +62,7 @@ impl MooseFs {
         let chunk_servers = setup.chunk_servers;
         let hosts = (CHUNK_SERVER_HOST..CHUNK_SERVER_HOST + chunk_servers).chain([MASTER_HOST]);
         let mut moosefs = MooseFs { servers: Servers::new(dir, mounts, hosts, setup.apart)? };
-        moosefs.start_master(setup.synced)?;
+        moosefs.start_master(setup.synced || setup.strict)?;
         for number in 0..chunk_servers {
             moosefs.start_chunk_server(number, setup.synced)?;
         }
@@ -45,6 +71,9 @@ impl MooseFs {
         for (number, mount) in mounts.iter().enumerate() {
             let mut command = moosefs.servers.command(MOUNT_HOST + number, "mfsmount");
             command.arg(mount).args(["-H", MASTER, "-f"]);
+            if setup.strict {
+                command.args(["-o", "mfsattrcacheto=0,mfsdirentrycacheto=0"]);
+            }
             moosefs.servers.spawn(command, &format!("mount{number}.log"))?;
         }
         moosefs.servers.wait_for_mounts()?;

@@ -10,6 +10,7 @@ use dfs_cluster::{Cluster, DIRSYNC, Layout, fault};
 use serde_json::json;
 
 use super::applications::Database;
+use super::crowd::cost::{MOUNT_METRICS, System};
 use super::crowd::{self, Crowd, Work};
 use super::everyday::Mounts;
 use super::moosefs::{MooseFs, Setup};
@@ -95,6 +96,8 @@ pub enum Side {
     Before,
     Dirsync,
     Moosefs,
+    // MooseFS with a synced log and without caches of attributes and names. Only the part `crowd` measures it.
+    Strict,
     Cephfs,
     Seaweedfs,
     #[value(skip)]
@@ -103,7 +106,7 @@ pub enum Side {
 
 impl Side {
     fn is_peer(self) -> bool {
-        matches!(self, Side::Moosefs | Side::Cephfs | Side::Seaweedfs)
+        matches!(self, Side::Moosefs | Side::Strict | Side::Cephfs | Side::Seaweedfs)
     }
 
     pub fn name(self) -> &'static str {
@@ -112,6 +115,7 @@ impl Side {
             Side::Before => "before",
             Side::Dirsync => DIRSYNC,
             Side::Moosefs => "moosefs",
+            Side::Strict => "strict",
             Side::Cephfs => "cephfs",
             Side::Seaweedfs => "seaweedfs",
             Side::Disk => "disk",
@@ -164,6 +168,8 @@ pub fn run(options: &Options) -> Result<()> {
         );
         println!("rate: operations a second; requests: to the leader of dfs, per operation");
         print!("{}", crowd::table::render(&crowds));
+        println!("\ncost per operation; in MooseFS, the leader is the master");
+        print!("{}", crowd::table::render_costs(&crowds));
         options.save.iter().try_for_each(|file| save(file, options, &results, &crowds))?;
     }
     Ok(fs::remove_dir_all(&comparison.dir)?)
@@ -228,7 +234,7 @@ impl Comparison<'_> {
     fn paired(&self, program: &Path, before: &Path) -> Result<Results> {
         let (options, sides) = (self.options, [Side::Dfs, Side::Before]);
         let start =
-            |side: Side, program| self.start_dfs(program, &self.dir.join(side.name()), &self.mounts(side), false);
+            |side: Side, program| self.start_dfs(program, &self.dir.join(side.name()), &self.mounts(side), None);
         let clusters = [start(Side::Dfs, program)?, start(Side::Before, before)?];
         let mounts = sides.map(|side| self.mounts(side)).map(|[a, b]| Mounts { a, b });
         let mut parts = Part::value_variants().to_vec();
@@ -254,7 +260,9 @@ impl Comparison<'_> {
         let (options, mut results) = (self.options, crowd::table::Results::new());
         let mut sides = vec![(Side::Dfs, program)];
         sides.extend(before.map(|before| (Side::Before, before)));
-        sides.extend(PACKAGED.map(|peer| (peer, Path::new(""))));
+        sides.extend([Side::Strict].into_iter().chain(PACKAGED).map(|peer| (peer, Path::new(""))));
+        // In one network namespace, the mounts would compete for the port.
+        let metrics = (!options.local).then(|| format!("http={MOUNT_METRICS}"));
         sides.retain(|(side, _)| !options.skip.contains(side));
         let works = if options.crowd_work.is_empty() { Work::value_variants() } else { &options.crowd_work };
         for (round, count) in
@@ -266,8 +274,14 @@ impl Comparison<'_> {
                 let mounts: Vec<_> =
                     (1..=count).map(|mount| self.dir.join(format!("{}-m{mount}", side.name()))).collect();
                 let peer = side.is_peer().then(|| self.start_peer(*side, program, &home, &mounts)).transpose()?;
-                let cluster = peer.is_none().then(|| self.start_dfs(program, &home, &mounts, false)).transpose()?;
-                let crowd = Crowd { mounts: &mounts, duration: 2 * self.sizes.duration, cluster: cluster.as_ref() };
+                let cluster =
+                    peer.is_none().then(|| self.start_dfs(program, &home, &mounts, metrics.as_deref())).transpose()?;
+                let system = match (&cluster, &peer) {
+                    (Some(cluster), _) => System::Dfs { cluster, has_mount_metrics: metrics.is_some() },
+                    (_, Some(servers)) if matches!(side, Side::Moosefs | Side::Strict) => System::MooseFs(servers),
+                    _ => System::Other,
+                };
+                let crowd = Crowd { mounts: &mounts, duration: 2 * self.sizes.duration, system };
                 for work in works {
                     match crowd.measure(*work) {
                         Err(error) if *side != Side::Dfs => eprintln!("  failed: {error:#}"),
@@ -292,7 +306,7 @@ impl Comparison<'_> {
         drop_caches();
         let rows = match side {
             Side::Dfs | Side::Before | Side::Dirsync => {
-                let cluster = self.start_dfs(program, &home, &mounts, side == Side::Dirsync)?;
+                let cluster = self.start_dfs(program, &home, &mounts, (side == Side::Dirsync).then_some(DIRSYNC))?;
                 let mut rows = self.measure(side, mounts.clone(), round)?;
                 if self.options.wants(Part::Teams) {
                     // Last, because every change in a cluster costs more once it has a quota.
@@ -302,7 +316,7 @@ impl Comparison<'_> {
                 cluster.down()?;
                 rows
             }
-            Side::Moosefs | Side::Cephfs | Side::Seaweedfs => {
+            Side::Moosefs | Side::Strict | Side::Cephfs | Side::Seaweedfs => {
                 let _servers = self.start_peer(side, program, &home, &mounts)?;
                 self.measure(side, mounts, round)?
             }
@@ -337,8 +351,9 @@ impl Comparison<'_> {
     fn start_peer(&self, peer: Side, program: &Path, home: &Path, mounts: &[PathBuf]) -> Result<Servers> {
         let apart = (!self.options.local).then_some(self.options.mtu);
         let servers = match peer {
-            Side::Moosefs => {
-                let setup = Setup { chunk_servers: 3, apart, synced: self.options.synced };
+            Side::Moosefs | Side::Strict => {
+                let setup =
+                    Setup { chunk_servers: 3, apart, synced: self.options.synced, strict: peer == Side::Strict };
                 MooseFs::start(home, mounts, setup).map(|moosefs| moosefs.servers)
             }
             Side::Cephfs => cephfs::start(home, mounts, apart),
@@ -348,11 +363,11 @@ impl Comparison<'_> {
         servers.with_context(|| format!("start {}", peer.name()))
     }
 
-    fn start_dfs(&self, program: &Path, home: &Path, mounts: &[PathBuf], dirsync: bool) -> Result<Cluster> {
+    fn start_dfs(&self, program: &Path, home: &Path, mounts: &[PathBuf], option: Option<&str>) -> Result<Cluster> {
         let layout = Layout {
             datanodes: 3,
             mounts: mounts.to_vec(),
-            mount_options: dirsync.then(|| DIRSYNC.to_owned()).into_iter().collect(),
+            mount_options: option.into_iter().map(str::to_owned).collect(),
             extra: (!self.options.local).then(|| "--netns".to_owned()).into_iter().collect(),
             ..Layout::default()
         };

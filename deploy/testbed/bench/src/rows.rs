@@ -62,7 +62,7 @@ pub enum Part {
     Applications,
     /// Many files in one directory; dfs only, in the first round
     Flat,
-    /// Ten kinds of work on 2, 8 and 32 mounts, with the slowest operation and the requests per operation
+    /// Work in shared directories and files on 2, 8 and 32 mounts, with the cost of each operation and of idle mounts
     Crowd,
 }
 

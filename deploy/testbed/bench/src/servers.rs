@@ -70,6 +70,11 @@ impl Servers {
         *cache_command() = Some(command);
     }
 
+    /// The IDs of the processes, in the order in which they were started.
+    pub fn pids(&self) -> Vec<u32> {
+        self.processes.iter().map(Child::id).collect()
+    }
+
     /// Kills a process. They are numbered in the order in which they were started.
     pub fn kill(&mut self, number: usize) -> Result<()> {
         let process = self.processes.get_mut(number).with_context(|| format!("there is no process {number}"))?;

@@ -103,22 +103,7 @@ impl Rows {
 
     fn short_lived(&mut self, top: &Mounts, duration: Duration) -> Result<()> {
         let (piece, dir) = (patterned(4096), top.existing("spool")?);
-        self.counted("A publishes, B consumes", || {
-            repeat_for(duration, |n| {
-                let name = n.to_string();
-                fs::write(dir.a.join("new"), &piece)?;
-                fs::rename(dir.a.join("new"), dir.a.join(&name))?;
-                let read = match fs::read(dir.b.join(&name)) {
-                    Err(error) if error.kind() == ErrorKind::NotFound => {
-                        super::everyday::visible(&dir.b.join(&name))?;
-                        fs::read(dir.b.join(&name))?
-                    }
-                    read => read?,
-                };
-                ensure!(read == piece, "the published file differs");
-                Ok(fs::remove_file(dir.b.join(&name))?)
-            })
-        })?;
+        self.counted("A publishes, B consumes", || repeat_for(duration, |n| pass_on(&dir, &piece, n)))?;
         let dir = top.existing("rewritten")?;
         (0..100).try_for_each(|n| fs::write(dir.b.join(n.to_string()), &piece))?;
         self.counted("rewrite with O_TRUNC", || {
@@ -138,6 +123,22 @@ impl Rows {
             })
         })
     }
+}
+
+/// A writes a file and renames it, and B reads and removes it.
+pub fn pass_on(dir: &Mounts, piece: &[u8], number: u64) -> Result<()> {
+    let name = number.to_string();
+    fs::write(dir.a.join("new"), piece)?;
+    fs::rename(dir.a.join("new"), dir.a.join(&name))?;
+    let read = match fs::read(dir.b.join(&name)) {
+        Err(error) if error.kind() == ErrorKind::NotFound => {
+            super::everyday::visible(&dir.b.join(&name))?;
+            fs::read(dir.b.join(&name))?
+        }
+        read => read?,
+    };
+    ensure!(read == piece, "the published file differs");
+    Ok(fs::remove_file(dir.b.join(&name))?)
 }
 
 pub fn increment(file: &File) -> Result<()> {
