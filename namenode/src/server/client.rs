@@ -3,6 +3,8 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use dfs_meta::internal::migration::migrations;
+use dfs_meta::internal::quotas::MoveCount;
 use dfs_meta::internal::session_journals::open_journal;
 use dfs_meta::internal::{AddedCommand, Effects, for_hadoop};
 use dfs_meta::locks::Holder;
@@ -17,7 +19,7 @@ use dfs_proto::limits::{LOCATE_SEQUENTIAL, OPEN_AHEAD_MAX};
 use dfs_proto::msg::hadoop::CallAttempt;
 use dfs_proto::msg::meta::{Answer, MetaReply, Op, OpReply, Query};
 use dfs_proto::msg::node::Order;
-use dfs_proto::{Caller, ChunkId, Epoch, ErrorKind, InodeId, NodeId, RequestId, SessionId, WireError};
+use dfs_proto::{Caller, ChunkId, Epoch, ErrorKind, InodeId, Name, NodeId, RequestId, SessionId, WireError};
 use tokio::time::Instant;
 use tracing::{debug, info};
 
@@ -234,6 +236,45 @@ async fn commit(
     outcome
 }
 
+/// What the checks before a proposal have read from one snapshot. Most mutations need no other.
+struct Checked {
+    has_migrations: bool,
+    /// The mutation is a rename that takes a directory into a quota.
+    needs_count: bool,
+    target: Target,
+}
+
+/// The inode that a mutation takes a name from.
+enum Target {
+    Known(Option<InodeId>),
+    /// The mutation removes no name, or its admission can wait, and the name can change meanwhile.
+    Unread,
+}
+
+/// Checks the session and the grants of a mutation, and reads what its admission needs.
+fn check_mutation(
+    view: &dyn dfs_meta::View,
+    holder: NodeId,
+    session: SessionId,
+    op: &Op,
+    unlinks: Option<(InodeId, &Name)>,
+) -> Result<Result<Checked, WireError>, dfs_meta::Fault> {
+    if let Err(error) = query::check_session(view, session, holder)? {
+        return Ok(Err(error));
+    }
+    if let Err(error) = query::check_grants(view, session, op)? {
+        return Ok(Err(error));
+    }
+    let has_migrations = !migrations(view)?.is_empty();
+    let needs_count = MoveCount::begin(view, op)?.is_some();
+    let can_wait = has_migrations || needs_count || !matches!(op, Op::Rename { .. } | Op::Unlink { .. });
+    let target = match unlinks {
+        Some((parent, name)) if !can_wait => Target::Known(rows::dentry(view, parent, name)?.map(|entry| entry.inode)),
+        _ => Target::Unread,
+    };
+    Ok(Ok(Checked { has_migrations, needs_count, target }))
+}
+
 /// One attempt at a mutation: checks who asks, completes the command, replicates it, and signs
 /// what the reply promises.
 async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutation) -> Result<MetaReply, WireError> {
@@ -267,19 +308,16 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
             "mutation refused"
         );
     };
-    namenode
-        .read(|view| {
-            Ok(match query::check_session(view, id.session, holder)? {
-                Ok(()) => query::check_grants(view, id.session, &op)?,
-                Err(error) => Err(error),
-            })
-        })?
-        .inspect_err(refused)?;
+    let Checked { has_migrations, needs_count, target } =
+        namenode.read(|view| check_mutation(view, holder, id.session, &op, effects.unlinks))?.inspect_err(refused)?;
     super::safe_mode::check(namenode, &op).inspect_err(refused)?;
-    pause::admit_change(namenode, id, &op).await?;
+    pause::admit_change(namenode, id, &op, has_migrations).await?;
     let accesses = Arc::new(Box::pin(accesses::admit_change(namenode, id.session, &op, &effects)).await?);
     let large_move = match op {
-        Op::Rename { .. } => Box::pin(moves::admit(namenode, id, &caller, &op)).await.inspect_err(refused)?,
+        // A rename that has waited for a migration may need a count by now.
+        Op::Rename { .. } if needs_count || has_migrations => {
+            Box::pin(moves::admit(namenode, id, &caller, &op)).await.inspect_err(refused)?
+        }
         _ => None,
     };
     if closes_session && id.number > dfs_proto::internal::ABANDONING_NUMBER {
@@ -306,7 +344,10 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
     let making = opened.map(|name| Arc::new(namenode.opens.making(name)));
     let (kept, command): (Option<Kept>, _) = match unlinked {
         Some(name) => {
-            let expected = namenode.read(|view| rows::dentry(view, name.0, &name.1))?.map(|entry| entry.inode);
+            let expected = match target {
+                Target::Known(inode) => inode,
+                Target::Unread => namenode.read(|view| rows::dentry(view, name.0, &name.1))?.map(|entry| entry.inode),
+            };
             let has_grace = opens::grant_grace(namenode, &op, expected)?;
             if !has_grace {
                 namenode.watches.ask_to_close(&namenode.opens.of_others(id.session, expected)).await;
@@ -513,7 +554,7 @@ pub(super) async fn read(
         if let Some(inode) = by_number.take_if(|_| answer.as_ref().is_err_and(|error| error.kind == ErrorKind::Stale)) {
             // The query is repeated in any case: the creation may have arrived since the answer was read.
             Box::pin(opens::await_creation(namenode, session, inode)).await?;
-        } else if recall.shared(|_| Ok(private)).await? {
+        } else if private.is_empty() || recall.shared(|_| Ok(private)).await? {
             if let Some((directory, names)) = unindexed {
                 Box::pin(namenode.propose(Body::IndexDirectory { directory, names })).await?;
             } else if match &mut answer {

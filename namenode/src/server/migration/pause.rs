@@ -35,7 +35,7 @@ async fn moved(namenode: &Namenode) -> WireError {
     refusals::moved()
 }
 
-pub async fn admit_change(namenode: &Namenode, id: RequestId, op: &Op) -> Result<(), WireError> {
+pub async fn admit_change(namenode: &Namenode, id: RequestId, op: &Op, has_migrations: bool) -> Result<(), WireError> {
     if let Op::Lock { inode, .. } | Op::LockFenced { inode, .. } | Op::SetAttr { inode, .. } = op
         && namenode.read(|view| Ok(copy_of(view, *inode)?.is_some() && !rows::has_reply(view, id)?))?
     {
@@ -48,7 +48,8 @@ pub async fn admit_change(namenode: &Namenode, id: RequestId, op: &Op) -> Result
         }
         _ => Intent::of(op),
     };
-    if matches!(intent, Intent::Harmless | Intent::Stores)
+    if !has_migrations
+        || matches!(intent, Intent::Harmless | Intent::Stores)
         || namenode.read(|view| Ok(migrations(view)?.is_empty() || rows::has_reply(view, id)?))?
     {
         return Ok(());
