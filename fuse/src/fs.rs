@@ -35,6 +35,7 @@ mod sqlite;
 mod squashed;
 mod sync_flag;
 mod targets;
+mod thread_files;
 mod top;
 mod write_backs;
 mod xattrs;

@@ -1,13 +1,14 @@
 //! On whose behalf a request is made.
 
-use std::fs::{self, File};
-use std::io::{self, Read};
+use std::fs;
 use std::sync::{LazyLock, Once};
 use std::time::Duration;
 
 use dfs_proto::Caller;
 use dfs_proto::limits::GROUPS_MAX;
 use dfs_proto::msg::keys::{NOBODY, Users};
+
+use super::thread_files::{STATUS, SYSTEM_CALL};
 
 /// What the kernel says about who makes a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -72,13 +73,13 @@ impl Requester {
 
     /// Whether the kernel may grant the caller more than the namenode grants to [`Requester::caller`].
     pub fn may_have_more_rights(self) -> bool {
-        let status = read_proc(self.thread, "status");
+        let status = STATUS.read(self.thread);
         !status.is_ok_and(|status| is_ordinary_user(&status, self.uid))
     }
 
     /// Adds the supplementary groups, which FUSE does not pass on.
     ///
-    /// They are read anew each time, about 20 us: a thread that gives up groups must lose them at once,
+    /// They are read for each request: a thread that gives up groups must lose them at once,
     /// and a number that another thread has taken over must not inherit them. The thread stays as it is while
     /// it waits for us. Root needs none, because permission bits do not bind it.
     pub fn caller(self) -> Caller {
@@ -159,7 +160,7 @@ impl Requester {
 
     fn read_system_call(self) -> Option<String> {
         let thread = Some(self.thread).filter(|thread| *thread != 0)?;
-        let call = read_proc(thread, "syscall");
+        let call = SYSTEM_CALL.read(thread);
         call.inspect_err(|error| tracing::debug!(thread, %error, "cannot read the caller's current system call")).ok()
     }
 }
@@ -172,13 +173,6 @@ fn warn_of_unseen_callers() {
              fail with ESTALE; run the mount in their PID namespace and with CAP_SYS_PTRACE"
         );
     });
-}
-
-/// `fs::read_to_string` would make up to nine calls, because these files report no size. A thread's name need not be UTF-8.
-pub(super) fn read_proc(thread: u32, name: &str) -> io::Result<String> {
-    let mut bytes = Vec::with_capacity(4096);
-    File::open(format!("/proc/{thread}/{name}"))?.take(u64::MAX).read_to_end(&mut bytes)?;
-    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 /// `None` while the thread is running.
@@ -198,7 +192,7 @@ fn is_ordinary_user(status: &str, uid: u32) -> bool {
 
 /// No groups where they cannot be read: that refuses too much rather than too little.
 fn groups_of(thread: u32) -> Vec<u32> {
-    match read_proc(thread, "status") {
+    match STATUS.read(thread) {
         Ok(status) => parse_groups(&status),
         Err(error) => {
             tracing::debug!(thread, %error, "cannot read the caller's supplementary groups");
@@ -223,7 +217,7 @@ mod tests {
     fn the_status_of_a_thread_whose_name_is_not_text_is_read() {
         let read = || {
             rustix::thread::set_name(c"cut \xc3").unwrap();
-            read_proc(rustix::thread::gettid().as_raw_pid().unsigned_abs(), "status").unwrap()
+            STATUS.read(rustix::thread::gettid().as_raw_pid().unsigned_abs()).unwrap()
         };
         assert!(std::thread::spawn(read).join().unwrap().contains("\nGroups:"));
     }

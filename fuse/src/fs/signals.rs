@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::caller::read_proc;
+use super::thread_files::STATUS;
 
 /// No call ends sooner. On a healthy mount, a killed process has therefore finished its last call when it exits.
 pub const KILLED_WAIT: Duration = Duration::from_secs(1);
@@ -75,7 +75,7 @@ pub enum Fate {
 impl Fate {
     /// `Continues` if `/proc` does not show the thread. This must not read `stat`, which waits while the process is in `execve`.
     pub fn of(thread: u32) -> Fate {
-        read_proc(thread, "status").ok().and_then(|status| Fate::parse(&status)).unwrap_or(Fate::Continues)
+        STATUS.read(thread).ok().and_then(|status| Fate::parse(&status)).unwrap_or(Fate::Continues)
     }
 
     fn parse(status: &str) -> Option<Fate> {
@@ -151,7 +151,7 @@ mod tests {
 
     #[test]
     fn a_running_thread_and_an_invisible_one_continue() {
-        assert_eq!(Fate::parse(&read_proc(std::process::id(), "status").unwrap()), Some(Fate::Continues));
+        assert_eq!(Fate::parse(&STATUS.read(std::process::id()).unwrap()), Some(Fate::Continues));
         assert_eq!([0, u32::MAX].map(Fate::of), [Fate::Continues; 2]);
     }
 
