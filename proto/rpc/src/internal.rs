@@ -21,6 +21,11 @@ pub mod inline {
     pub use crate::inline::{blocking, start, task};
 }
 
+/// Periodic timers that expire together.
+pub mod ticks {
+    pub use crate::ticks::{aligned, until_next};
+}
+
 /// Rotation of the certificate authority.
 pub mod rotation {
     pub use crate::pki::rotation::{Rotation, reissue, validity};

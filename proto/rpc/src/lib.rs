@@ -48,6 +48,7 @@ mod runs;
 mod serve;
 mod small_file;
 mod stream;
+mod ticks;
 mod tls;
 pub mod trace;
 mod transport;
