@@ -58,7 +58,8 @@ impl Worker {
         let (sender, orders) = mpsc::channel(ORDERS_MAX);
         tokio::spawn(listen(link.clone(), sender, stop.clone()));
         if let Some(supervisor) = Status::own()?.parent() {
-            tokio::spawn(follow_stops(supervisor, link.clone()));
+            let link = link.clone();
+            std::thread::Builder::new().name("follow-stops".into()).spawn(move || follow_stops(&supervisor, &link))?;
         }
         Ok(Worker {
             first,
@@ -218,10 +219,11 @@ async fn listen(link: Arc<Link>, orders: mpsc::Sender<(Order, Attached)>, stop: 
     let _ = rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::KILL);
 }
 
-/// Stops this process while the supervisor is stopped, which cannot pass SIGSTOP on.
-async fn follow_stops(supervisor: Status, link: Arc<Link>) {
+/// Stops this process while the supervisor is stopped, which cannot pass SIGSTOP on. It has a thread, because a timer of
+/// the runtime would wake the process twice for each check.
+fn follow_stops(supervisor: &Status, link: &Link) {
     loop {
-        sleep(FOLLOW).await;
+        std::thread::sleep(FOLLOW);
         if supervisor.is_stopped() && link.send(&Report::Suspending, &[]).is_ok() {
             let _ = nix::sys::signal::raise(nix::sys::signal::SIGSTOP);
             let _ = link.send(&Report::Resumed, &[]);
