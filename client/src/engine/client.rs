@@ -13,6 +13,7 @@ use tracing::{debug, warn};
 
 use crate::boxed::Boxed;
 use crate::chunk::reader::Reader;
+use crate::clock::Ticks;
 use crate::cluster::datanodes::Datanodes;
 use crate::cluster::hadoop;
 use crate::cluster::key::Key;
@@ -71,6 +72,7 @@ pub(crate) struct Client {
     pub early_records: parking_lot::Mutex<std::collections::VecDeque<(dfs_proto::InodeId, dfs_proto::XattrValue)>>,
     pub watch: Arc<Watch>,
     pub private: Arc<Private>,
+    pub ticks: Ticks,
     /// Cancelled by `shutdown`.
     pub stopped: CancellationToken,
 }
@@ -146,6 +148,7 @@ impl Client {
             watch: Arc::new(Watch::new()),
             // Without the stream on which they are told nobody could ask for a directory.
             private: Private::new(options.write_behind && options.remember),
+            ticks: Ticks::start(),
             config: config.clone(),
             options,
             meta,
@@ -470,22 +473,23 @@ const DECIDED: Duration = Duration::from_secs(30);
 const LATE: Duration = Duration::from_millis(500);
 
 /// As `sleep`, by the clock that goes on while the machine is suspended: when it wakes up, much waits for the renewal.
-async fn pause(time: Duration) {
+async fn pause(time: Duration, ticks: Ticks) {
     let end = Moment::now() + time;
     loop {
         let left = end.since(Moment::now());
         if left.is_zero() {
             return;
         }
-        tokio::time::sleep(left.min(LATE)).await;
+        tokio::time::sleep(left.min(ticks.until_next(LATE))).await;
     }
 }
 
 /// Renews the lease every third of it, until the session is over or nobody uses the client.
 pub(super) async fn keep_alive(client: Weak<Client>, session: Arc<Session>) {
     let period = Duration::from_millis(session.grant.lease_ms) / 3;
+    let Some(ticks) = client.upgrade().map(|client| client.ticks) else { return };
     loop {
-        pause(period).await;
+        pause(period, ticks).await;
         let Some(client) = client.upgrade() else { return };
         if client.sessions.current().is_none_or(|current| current.id() != session.id()) {
             return;

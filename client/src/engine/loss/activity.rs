@@ -130,8 +130,9 @@ pub(crate) fn is_changing(client: &Client) -> bool {
 }
 
 async fn keep_reporting(client: Weak<Client>) {
+    let Some(ticks) = client.upgrade().map(|client| client.ticks) else { return };
     loop {
-        tokio::time::sleep(TICK).await;
+        tokio::time::sleep_until(ticks.next_round(TICK)).await;
         let Some(client) = client.upgrade() else { return };
         settle(&client).await;
         let (now, session) = (Moment::now(), client.sessions.current().map(|session| session.id()));

@@ -8,7 +8,6 @@ use dfs_proto::limits::OPENS_PAGE_MAX;
 use dfs_proto::msg::meta::{MetaRequest, Op, OpReply};
 use dfs_proto::{Caller, ErrorKind, InodeId, SessionId};
 
-use tokio::time::Instant;
 use tracing::{debug, error};
 
 use crate::boxed::Boxed;
@@ -268,7 +267,8 @@ enum Wanted {
 }
 
 async fn keep_sending(client: Weak<Client>) {
-    let mut look_at = Instant::now() + LOOK;
+    let Some(ticks) = client.upgrade().map(|client| client.ticks) else { return };
+    let mut look_at = ticks.next_round(LOOK);
     // The last change at each of the last looks.
     let mut seen = [0; LOOKS];
     loop {
@@ -286,7 +286,7 @@ async fn keep_sending(client: Weak<Client>) {
             Wanted::Old => {
                 // The queue may have been given up, and nobody told. Not oftener: whoever waits asks again at once.
                 private.progress.notify_waiters();
-                look_at = Instant::now() + LOOK;
+                look_at = ticks.next_round(LOOK);
                 seen.rotate_left(1);
                 let due = std::mem::replace(&mut seen[LOOKS - 1], last);
                 // Younger changes go along if they fit in the same batch, so a slow writer needs a third of the commits.

@@ -279,10 +279,10 @@ impl Client {
     }
 
     pub(crate) fn start_writeback_clock(self: &Arc<Self>) {
-        let client = Arc::downgrade(self);
+        let (client, ticks) = (Arc::downgrade(self), self.ticks);
         tokio::spawn(async move {
             loop {
-                tokio::time::sleep(CLOCK).await;
+                tokio::time::sleep_until(ticks.next_round(CLOCK)).await;
                 match client.upgrade() {
                     Some(client) => client.tick().await,
                     None => return,
