@@ -78,7 +78,7 @@ impl Audit {
 }
 
 pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
-    while shutdown.run_until_cancelled(tokio::time::sleep(WRITE_EVERY)).await.is_some() {
+    while shutdown.run_until_cancelled(tokio::time::sleep(crate::ticks::aligned(WRITE_EVERY))).await.is_some() {
         flush(&namenode).await;
     }
 }

@@ -26,6 +26,7 @@ mod server;
 mod store;
 mod survey;
 mod synthetic;
+mod ticks;
 mod workers;
 
 pub use config::{Config, Peer, StoreSettings, Timers};

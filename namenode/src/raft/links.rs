@@ -98,7 +98,7 @@ impl Link {
             tokio::select! {
                 () = shutdown.cancelled() => return,
                 () = self.wake.notified() => {}
-                () = tokio::time::sleep(CHECK) => {}
+                () = tokio::time::sleep(crate::ticks::aligned(CHECK)) => {}
             }
         }
     }

@@ -53,7 +53,7 @@ pub enum Step {
 
 pub async fn run<W: Worker>(namenode: Arc<Namenode>, shutdown: CancellationToken) {
     let (mut worker, mut last) = (W::default(), Step::Idle);
-    while pause(last, W::INTERVAL, W::wake_up(&namenode), &shutdown).await {
+    while pause(last, crate::ticks::aligned(W::INTERVAL), W::wake_up(&namenode), &shutdown).await {
         if !W::RUNS_ON.now(&namenode) {
             (worker, last) = (W::default(), Step::Idle);
             continue;

@@ -15,7 +15,7 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
     loop {
         tokio::select! {
             () = shutdown.cancelled() => return,
-            () = tokio::time::sleep(PERIOD) => {}
+            () = tokio::time::sleep(crate::ticks::aligned(PERIOD)) => {}
         }
         // What failed is looked at again.
         if let Err(error) = group::tend(&namenode).await {

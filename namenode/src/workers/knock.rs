@@ -28,7 +28,7 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
     loop {
         tokio::select! {
             () = shutdown.cancelled() => return,
-            () = tokio::time::sleep(TICK) => {}
+            () = tokio::time::sleep(crate::ticks::aligned(TICK)) => {}
         }
         if namenode.leading().is_err() {
             dead.clear();

@@ -25,7 +25,7 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
         failed = matches!(looked, Ok(Err(_)));
         tokio::select! {
             () = shutdown.cancelled() => return,
-            () = tokio::time::sleep(TICK) => {}
+            () = tokio::time::sleep(crate::ticks::aligned(TICK)) => {}
         }
     }
 }

@@ -30,7 +30,7 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
         tick = tick.wrapping_add(1);
         tokio::select! {
             () = shutdown.cancelled() => return,
-            () = tokio::time::sleep(TICK) => {}
+            () = tokio::time::sleep(crate::ticks::aligned(TICK)) => {}
         }
         namenode.notice_pause();
         if namenode.leading().is_err() {
