@@ -9,7 +9,8 @@ use dfs_proto::internal::tokens::{ALIVE_INTERVAL, CLAIMS_MAX, Claim, ToMount, To
 use dfs_proto::msg::keys::is_restricted;
 use dfs_proto::msg::meta::{Answer, FileCommit};
 use dfs_proto::{Attr, ErrorKind, Extent, FileKind, Grant, InodeId, NodeId, SessionId, WireError};
-use dfs_rpc::{RecvStream, RpcError, SendStream};
+use dfs_rpc::internal::ticks;
+use dfs_rpc::{Moment, RecvStream, RpcError, SendStream};
 use tokio::time::timeout;
 use tracing::debug;
 
@@ -19,13 +20,24 @@ use crate::namenode::Namenode;
 /// How long an open waits for its own mount. Shorter than a client's attempt, which then sends it again.
 const NOTED_WAIT: Duration = Duration::from_secs(2);
 
+/// Up to this many idle streams get `Alive` together, so that the leader wakes once for them. The batches are `BATCH_GAP`
+/// apart, so that thousands of mounts cause no burst.
+const ALIVE_BATCH: u64 = 32;
+const BATCH_GAP: Duration = Duration::from_millis(10);
+
+/// How long the stream with this number stays silent from now on.
+fn until_alive(stream: u64) -> Duration {
+    let offset = BATCH_GAP * (stream / ALIVE_BATCH) as u32;
+    ticks::aligned(Moment::now().since(Moment::from_boot(Duration::ZERO)) + offset, ALIVE_INTERVAL)
+}
+
 /// Runs the stream of an admitted request until either side ends it.
 pub async fn stream(namenode: &Namenode, key: NodeId, session: SessionId, mut send: SendStream, mut recv: RecvStream) {
     let tokens = &namenode.term.tokens;
     let (number, mut messages) = tokens.connect(session);
     let sending = async {
         send.send(&Ok::<_, WireError>(AddedReply::Done)).await?;
-        while let Some(message) = timeout(ALIVE_INTERVAL, messages.recv()).await.unwrap_or(Some(ToMount::Alive)) {
+        while let Some(message) = timeout(until_alive(number), messages.recv()).await.unwrap_or(Some(ToMount::Alive)) {
             if let ToMount::Granted { inode, token, .. } = message
                 && token.mode == TokenMode::Write
             {
@@ -33,7 +45,7 @@ pub async fn stream(namenode: &Namenode, key: NodeId, session: SessionId, mut se
             }
             namenode.leading().map_err(RpcError::Refused)?;
             // A leader that is cut off from the others stays silent, so that its mounts look for the next one.
-            if message != ToMount::Alive || !namenode.lease(dfs_rpc::Moment::now()).is_zero() {
+            if message != ToMount::Alive || !namenode.lease(Moment::now()).is_zero() {
                 let sent = timeout(SEND_DEADLINE, send.send(&message)).await;
                 sent.unwrap_or(Err(RpcError::Timeout(SEND_DEADLINE.as_millis())))?;
             }
