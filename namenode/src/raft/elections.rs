@@ -26,6 +26,8 @@ use super::types::{LogId, Raft, Vote, VoteResponse};
 
 /// How often the time is looked at.
 const TICK: Duration = Duration::from_millis(20);
+/// The same while no election can become due before the next check, and the disk is idle.
+const IDLE_TICK: Duration = Duration::from_millis(100);
 /// Pause before standing again after meeting a candidate with a log that is no longer than ours.
 const AGAIN: Range<Duration> = Duration::from_millis(50)..Duration::from_millis(250);
 
@@ -169,6 +171,18 @@ impl Ear {
         }
     }
 
+    /// The pause before the timer's next check. It ends when an election is due, so nodes with aligned timers still
+    /// stand at the different times that they have drawn.
+    fn pause(&self, is_idle: bool, now: Instant) -> Duration {
+        let heard = self.heard.lock();
+        // `stand_at` never moves before `promised_until`. A write that counts in `disk_was_busy` spans a check.
+        if is_idle && now + IDLE_TICK < heard.promised_until && 2 * IDLE_TICK <= heard.timeouts.min {
+            crate::ticks::aligned(IDLE_TICK)
+        } else {
+            heard.stand_at.saturating_duration_since(now).clamp(Duration::from_millis(1), TICK)
+        }
+    }
+
     /// Whether it is time to stand; then the next time is set.
     fn is_due(&self, now: Instant) -> bool {
         let due = now >= self.heard.lock().stand_at;
@@ -186,8 +200,10 @@ fn draw(range: Range<Duration>) -> Duration {
 /// Runs until Raft ends.
 pub async fn run(raft: Raft, ear: Ear, disk: Disk, links: Links, mut standing: watch::Receiver<Standing>) {
     let patience = ear.heard.lock().timeouts.min;
+    // A node that is alone must notice a new member soon, to stop openraft's own timer.
+    let mut has_peers = false;
     loop {
-        tokio::time::sleep(TICK).await;
+        tokio::time::sleep(ear.pause(has_peers && disk.busy().is_zero(), Instant::now())).await;
         if standing.has_changed().is_err() {
             return;
         }
@@ -197,6 +213,7 @@ pub async fn run(raft: Raft, ear: Ear, disk: Disk, links: Links, mut standing: w
             let alone = current.members.len() <= 1 || !current.members.contains_key(&current.node);
             (current.leads(), alone, current.node)
         };
+        has_peers = !alone;
         ear.disk_was_busy(disk.busy(), Instant::now());
         // openraft's own timer has no pre-vote, so it runs only where this one does not.
         raft.runtime_config().elect(alone);
@@ -230,6 +247,17 @@ mod tests {
     const MAX: Duration = Duration::from_millis(1000);
     const HEARTBEAT: Duration = Duration::from_millis(200);
     const TIMEOUTS: Timeouts = Timeouts { heartbeat: HEARTBEAT, min: MIN, max: MAX };
+
+    #[test]
+    fn the_timer_checks_rarely_only_while_no_election_can_be_due() {
+        let start = Instant::now();
+        let ear = Ear::new(TIMEOUTS, start);
+        assert!(ear.pause(true, start) > 4 * TICK);
+        assert_eq!(ear.pause(false, start), TICK);
+        assert_eq!(ear.pause(true, start + MAX - IDLE_TICK), TICK);
+        let stand_at = ear.heard.lock().stand_at;
+        assert_eq!(ear.pause(true, stand_at - TICK / 2), TICK / 2);
+    }
 
     fn log_id(term: u64, index: u64) -> Option<LogId> {
         Some(LogId::new(openraft::CommittedLeaderId::new(term, 1), index))
