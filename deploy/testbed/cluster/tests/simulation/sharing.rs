@@ -1,6 +1,7 @@
 //! Several mounts in one file or directory: what they see, how many commits they need, and whether each gets its share.
 
 mod crowds;
+mod idle;
 pub mod registers;
 pub mod saver;
 mod syncs;
