@@ -5,6 +5,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use dfs_client::Dfs;
+use dfs_client::internal::ask_leader;
+use dfs_proto::internal::{AddedReply, AddedRequest, ConfirmedKeys};
 use dfs_proto::msg::keys::{KeyInfo, Scope};
 use dfs_proto::{ClusterId, NodeId, Role};
 use dfs_rpc::internal::rotation::validity;
@@ -70,6 +72,14 @@ pub fn find(dir: &Path, cluster: ClusterId) -> Vec<Stored> {
 pub fn cutoff_ms<'a>(nodes: impl IntoIterator<Item = &'a Stored>) -> u64 {
     let now_ms = dfs_rpc::since_1970().as_millis() as u64;
     nodes.into_iter().map(|node| node.certified_ms().saturating_add(1)).fold(now_ms, u64::max)
+}
+
+/// The keys that the cluster accepts after a restore.
+pub async fn confirmed(dfs: &Dfs) -> Result<ConfirmedKeys> {
+    match ask_leader(dfs, AddedRequest::ConfirmedKeys).await? {
+        AddedReply::ConfirmedKeys(keys) => Ok(keys),
+        _ => Err(Failure::failed("the leader did not list the confirmed keys")),
+    }
 }
 
 fn subdirectories(dir: &Path) -> impl Iterator<Item = (String, PathBuf)> + use<> {

@@ -10,12 +10,11 @@ use dfs_rpc::internal::joining::{certify_again, new_key, public_key};
 use dfs_rpc::pki::{self, Authority};
 use serde::{Deserialize, Serialize};
 
-use crate::certificates::{self, Stored};
+use crate::certificates::{self, Stored, confirmed};
 use crate::context::{Context, load_config};
 use crate::durable;
 use crate::error::{Failure, Result};
 use crate::local::layout::PKI;
-use crate::verbs::setup::cluster::confirm::confirmed;
 
 const RECORD: &str = "new-key.json";
 

@@ -9,11 +9,10 @@ use dfs_proto::internal::NodeKeys;
 use dfs_proto::msg::admin::{Liveness, Status};
 use tokio::time::timeout;
 
-use crate::certificates;
+use crate::certificates::{self, confirmed};
 use crate::cluster_status::DEADLINE;
 use crate::local::layout::Layout;
 use crate::node_names::Rejection;
-use crate::verbs::setup::cluster::confirm::confirmed;
 
 /// Why the cluster rejects, or may reject, each of these nodes.
 pub type Rejected = BTreeMap<NodeId, Rejection>;

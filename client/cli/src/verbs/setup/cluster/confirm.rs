@@ -3,11 +3,11 @@
 use dfs_client::Dfs;
 use dfs_client::internal::ask_leader;
 use dfs_proto::NodeId;
-use dfs_proto::internal::{AddedReply, AddedRequest, ConfirmedKeys};
+use dfs_proto::internal::{AddedRequest, ConfirmedKeys};
 use dfs_proto::msg::keys::is_restricted;
 use serde_json::json;
 
-use crate::certificates::{self, Holder};
+use crate::certificates::{self, Holder, confirmed};
 use crate::context::Context;
 use crate::error::{Failure, Result};
 use crate::local::layout::Member;
@@ -84,11 +84,4 @@ pub async fn require_enabled(dfs: &Dfs, clients: &[Member]) -> Result {
     }
     Err(Failure::failed("only the nodes are running: the restore has disabled keys of mounts or of the gateway")
         .hint(format!("run `dfs cluster confirm {}`, and then `dfs up` again", disabled.join(" "))))
-}
-
-pub async fn confirmed(dfs: &Dfs) -> Result<ConfirmedKeys> {
-    match ask_leader(dfs, AddedRequest::ConfirmedKeys).await? {
-        AddedReply::ConfirmedKeys(keys) => Ok(keys),
-        _ => Err(Failure::failed("the leader did not list the confirmed keys")),
-    }
 }

@@ -364,7 +364,7 @@ pub async fn known(context: &Context) -> Result<(Dfs, ClusterConfig, Vec<Holder>
 
 pub async fn list(context: &Context, args: Keys) -> Result {
     let (dfs, _, mut holders) = known(context).await?;
-    let confirmed = super::confirm::confirmed(&dfs).await?;
+    let confirmed = certificates::confirmed(&dfs).await?;
     let is_disabled = |holder: &Holder| match &holder.stored {
         _ if holder.is_revoked => false,
         _ if !holder.is_node() => !confirmed.contains(holder.info.id),

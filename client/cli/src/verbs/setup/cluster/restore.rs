@@ -177,7 +177,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
         of_group.out.flush()?;
     }
     if args.identity.is_some() {
-        let confirmed = super::confirm::confirmed(&Dfs::connect(&restored[0], Options::default()).await?).await?;
+        let confirmed = certificates::confirmed(&Dfs::connect(&restored[0], Options::default()).await?).await?;
         warn_of_keys(context, confirmed.clients.is_some().then_some(own_key(&restored[0])?));
     }
     context.out.note("S3 access keys stay disabled until you confirm them; see `dfs s3 key list`");
