@@ -62,17 +62,30 @@ fn free_bytes(mount: &Path) -> u64 {
     stat.f_bavail * stat.f_frsize
 }
 
-/// Takes space on the disk of every datanode until about `left` bytes are free.
+/// Takes space on the disk of every datanode until about `left` bytes are free. That can take several rounds, because a
+/// datanode can free space after the report from which a round starts.
 fn fill_disks(cluster: &Cluster, left: u64) {
-    for node in cluster.status().unwrap()["datanodes"].as_array().unwrap() {
-        let volume = &node["volumes"][0];
-        let ballast = File::create(Path::new(volume["path"].as_str().unwrap()).join("ballast")).unwrap();
-        let bytes = volume["free_bytes"].as_u64().unwrap() - left;
-        rustix::fs::fallocate(&ballast, rustix::fs::FallocateFlags::empty(), 0, bytes).unwrap();
+    let volumes = || -> Vec<(String, u64)> {
+        let status = cluster.status().unwrap();
+        let volumes = status["datanodes"].as_array().unwrap().iter().map(|node| &node["volumes"][0]);
+        volumes.map(|it| (it["path"].as_str().unwrap().to_owned(), it["free_bytes"].as_u64().unwrap())).collect()
+    };
+    for round in 0..5 {
+        let mut roomy = volumes();
+        roomy.retain(|(_, free)| *free > left + (1 << 20));
+        if roomy.is_empty() {
+            return;
+        }
+        for (path, free) in &roomy {
+            let ballast = File::create(Path::new(path).join(format!("ballast{round}"))).unwrap();
+            rustix::fs::fallocate(&ballast, rustix::fs::FallocateFlags::empty(), 0, free - left).unwrap();
+        }
+        let is_seen = |(path, free): &(String, u64)| {
+            roomy.iter().all(|(filled, before)| filled != path || *free <= left.midpoint(*before))
+        };
+        poll_until(DEADLINE, "the leader sees the ballast", || Ok(volumes().iter().all(is_seen))).unwrap();
     }
-    let is_seen = |node: &serde_json::Value| node["volumes"][0]["free_bytes"].as_u64().unwrap() <= left + (1 << 20);
-    let all_seen = || Ok(cluster.status()?["datanodes"].as_array().unwrap().iter().all(is_seen));
-    poll_until(DEADLINE, "the leader sees the ballast", all_seen).unwrap();
+    panic!("the disks still have more than {left} bytes free: {:?}", volumes());
 }
 
 #[test]
