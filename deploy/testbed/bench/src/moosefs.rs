@@ -66,11 +66,11 @@ impl MooseFs {
         for number in 0..chunk_servers {
             moosefs.start_chunk_server(number, setup.synced)?;
         }
-        // A mount that finds no master ends.
         moosefs.servers.wait("the chunk servers of MooseFS", || Ok(moosefs.has_chunk_servers(chunk_servers)))?;
         for (number, mount) in mounts.iter().enumerate() {
             let mut command = moosefs.servers.command(MOUNT_HOST + number, "mfsmount");
-            command.arg(mount).args(["-H", MASTER, "-f"]);
+            // A master that syncs can answer too late for a mount that tries only once.
+            command.arg(mount).args(["-H", MASTER, "-f", "-o", "mfsdelayedinit"]);
             if setup.strict {
                 command.args(["-o", "mfsattrcacheto=0,mfsdirentrycacheto=0"]);
             }
