@@ -84,6 +84,9 @@ class Bed:
     def fuse_calls(self):
         return self._cluster.fuse_calls() if self._cluster else 0
 
+    def context_switches(self, mount):
+        return self._cluster.context_switches(mount) if self._cluster else {}
+
     def prepare_quotas(self):
         if self._cluster:
             self._cluster.start_first_quota()

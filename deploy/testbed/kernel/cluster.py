@@ -22,6 +22,7 @@ QUERY_COUNTS = re.compile(
     r'^dfs_namenode_request_duration_seconds_count\{op="(?:lookup|getattr|open)"\} (\d+)', re.MULTILINE
 )
 FUSE_COUNTS = re.compile(r'^dfs_mount_operation_duration_seconds_count\{op="\w+"\} (\d+)', re.MULTILINE)
+SWITCH_COUNT = re.compile(r"^voluntary_ctxt_switches:\s+(\d+)", re.MULTILINE)
 # As in `cluster/src/ports.rs`, whose reservations this module shares.
 PORT_BASES, USED_PORTS, HTTP_OFFSET = range(20_020, 30_000, 100), 40, 1850
 
@@ -84,6 +85,15 @@ class Cluster:
     def fuse_calls(self):
         """The calls from the kernel that the mounts have answered."""
         return _sum_metrics(FUSE_COUNTS, self._mount_addresses)
+
+    def context_switches(self, mount):
+        """How often each thread of a mount's supervisor and worker has waited."""
+        counts = {}
+        for pid in _with_children(self._pid(f"m{mount + 1}")):
+            for thread in Path(f"/proc/{pid}/task").iterdir():
+                with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+                    counts[thread] = int(SWITCH_COUNT.search((thread / "status").read_text())[1])
+        return counts
 
     @functools.cached_property
     def _namenode_addresses(self):

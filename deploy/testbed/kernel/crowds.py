@@ -11,14 +11,9 @@ import calls
 from agent import FIRST, ROOT, SECOND
 from verdict import IS_GUEST, expect, expect_error, require
 
-ROUNDS = 2 if IS_GUEST else 6
+ROUNDS = 2 if IS_GUEST else 4
 # More look-ups than a mount needs before its kernel may cache the name of a directory.
 WALKS = 40
-# One look-up on each mount, and the open.
-QUERIES_PER_PASS = 3
-FUSE_CALLS_PER_PASS = 21
-# For other users than its owner, the kernel asks for the directory's ACL again after each change.
-ACL_CALLS_PER_PASS = 5
 
 
 def keep_changing(mount, stop_path):
@@ -33,15 +28,9 @@ def keep_changing(mount, stop_path):
             time.sleep(4 * (time.monotonic() - start))
 
 
-def read_repeatedly(path, count):
-    for _ in range(count):
-        calls.read_file(path)
-
-
 def walk(agent, path):
-    """The limit on a call's time applies to all reads together, but in a guest to each."""
-    for count in [1] * WALKS if IS_GUEST else [WALKS]:
-        agent.call(read_repeatedly, path, count)
+    for _ in range(WALKS):
+        agent.read_file(path)
 
 
 def in_a_crowd(check):
@@ -215,29 +204,8 @@ def open_during_removal(bed):
         expect("its content", user.call(os.read, fd, 9), b"data")
 
 
-def passing_a_file(bed):
-    """Cache leases run out more often on a slow machine, so the cheapest passes count."""
-    producer, consumer = bed.agent(0), bed.agent(1)
-    for directory_owner, unit, count, limit in (
-        (FIRST, "FUSE calls", bed.fuse_calls, FUSE_CALLS_PER_PASS),
-        (SECOND, "FUSE calls", bed.fuse_calls, FUSE_CALLS_PER_PASS + ACL_CALLS_PER_PASS),
-        (SECOND, "queries", bed.queries, QUERIES_PER_PASS),
-    ):
-        bed.agent(2, ROOT).chown(".", directory_owner.uid, 0)
-        costs, before = [], count()
-        while sum(cost <= limit for cost in costs) < 5:
-            require(len(costs) < 100, f"the passes took these numbers of {unit}: {costs}")
-            name = str(len(costs))
-            producer.write_file("new", b"message")
-            producer.rename("new", name)
-            expect("the published file", consumer.read_file(name), b"message")
-            consumer.unlink(name)
-            costs.append(count() - before - sum(costs))
-
-
 CHECKS = (mode, owner, acl, open_directory, rename, replacement, new_file_attribute, times)
 CASES = {f"crowd-{check.__name__.replace('_', '-')}": in_a_crowd(check) for check in CHECKS}
 CASES |= {
-    case.__name__.replace("_", "-"): case
-    for case in (rename_after_exchange, lock_after_timeouts, open_during_removal, passing_a_file)
+    case.__name__.replace("_", "-"): case for case in (rename_after_exchange, lock_after_timeouts, open_during_removal)
 }

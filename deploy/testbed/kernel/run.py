@@ -17,6 +17,7 @@ import time
 import traceback
 from pathlib import Path
 
+import counts
 import crowds
 import faults
 import model
@@ -27,7 +28,14 @@ from cluster import Cluster
 from remote import GuestCluster
 from verdict import IS_GUEST, Failure
 
-PARTS = {"faults": faults.CASES | crowds.CASES, "model": model.CASES | tree.CASES, "races": races.CASES}
+PARTS = {
+    "faults": faults.CASES | crowds.CASES,
+    "counts": counts.CASES,
+    "model": model.CASES | tree.CASES,
+    "races": races.CASES,
+}
+# These parts need default mounts, and run with only one seed.
+DIRECTED = ("faults", "counts")
 TRACE_LINES = 25
 
 
@@ -55,8 +63,8 @@ def parse_arguments():
     options.cases = {part: selected(PARTS[part], options.only) for part in options.part or PARTS}
     if IS_GUEST and list(options.cases) != ["faults"]:
         parser.error("a guest has only one cluster, and runs only --part faults")
-    if options.dirsync and options.cases.get("faults"):
-        parser.error("the part `faults` needs default mounts; use --dirsync with --part model or --part races")
+    if options.dirsync and any(options.cases.get(part) for part in DIRECTED):
+        parser.error("`faults` and `counts` need default mounts; use --dirsync with --part model or --part races")
     if not any(options.cases.values()):
         parser.error("--only matches no case; --list prints their names")
     return options
@@ -147,8 +155,7 @@ def main():
     seeds = [*options.seed, *range(first, first + options.fresh)] or [0]
     failed = []
     for part, cases in options.cases.items():
-        # The directed cases draw no random numbers.
-        for seed in seeds[:1] if part == "faults" else seeds:
+        for seed in seeds[:1] if part in DIRECTED else seeds:
             failed += run_part(part, seed, options) if cases else []
     print("\n  ".join([f"{len(failed)} failed:", *failed]) if failed else "All cases passed.")
     return 1 if failed else 0

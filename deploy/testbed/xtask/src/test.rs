@@ -30,6 +30,9 @@ use suites::Suites;
 const DEADLINE: Duration = Duration::from_secs(60 * 60);
 const LONG_DEADLINE: Duration = Duration::from_secs(3 * 60 * 60);
 
+/// This cluster test runs after all others. On a busy machine, cache leases run out during the operations that it counts.
+const COUNTING_TEST: &str = "kernel::operations_in_a_shared_directory_need_few_calls_and_requests";
+
 #[derive(clap::Args)]
 pub struct Options {
     /// Skip the tests that start clusters and mounts
@@ -96,8 +99,14 @@ fn run_selected(runner: &Runner, suites: &Suites, options: &Options, name: &str)
         let cluster = find(&build_targets(suites.build, &[program, &["--test=cluster"]].concat())?, CLUSTER)?;
         suites.cluster_tests(&cluster, &cluster.select(name)?)
     })?;
-    runner.run(checks, clusters_at_once(options));
+    run_with_counts_last(runner, checks, clusters_at_once(options));
     Some(())
+}
+
+fn run_with_counts_last(runner: &Runner, checks: Vec<Check>, at_once: usize) {
+    let (counting, others) = checks.into_iter().partition(|check| check.name == COUNTING_TEST);
+    runner.run(others, at_once);
+    runner.run(counting, 1);
 }
 
 /// Returns `None` if a failed preparation kept checks from running.
@@ -110,7 +119,7 @@ fn run_all(runner: &Runner, suites: &Suites, options: &Options) -> Option<()> {
         let (built, checks) =
             runner.prepare("the program and the other tests", || build_other_tests(suites, options, &units))?;
         runner.announce((3, steps), &format!("run the other {} checks", checks.len()));
-        runner.run(checks, if options.quick { cores() + 1 } else { clusters_at_once(options) });
+        run_with_counts_last(runner, checks, if options.quick { cores() + 1 } else { clusters_at_once(options) });
         Some(built)
     })?;
     if options.long {
@@ -164,7 +173,7 @@ fn build_other_tests(
     let mut checks = suites.simulation(&find(&built, SIMULATION)?)?;
     checks.push(suites.documentation());
     if !options.quick {
-        check_long_tests(&[units, &built].concat())?;
+        check_named_tests(&[units, &built].concat())?;
         let cluster = find(&built, CLUSTER)?;
         checks.extend(suites.cluster_tests(&cluster, &suites.wanted(cluster.tests()?))?);
         checks.extend(suites.tasks(&find(&built, MOUNT)?).into_iter().rev());
@@ -177,7 +186,7 @@ fn cores() -> usize {
 }
 
 fn clusters_at_once(options: &Options) -> usize {
-    options.jobs.map_or_else(|| (cores() + 3).min(12), usize::from)
+    options.jobs.map_or_else(|| (cores() + 2).min(12), usize::from)
 }
 
 fn lock(dir: &Path) -> Result<File> {
@@ -229,12 +238,12 @@ fn check_free_space() -> Result<()> {
     Ok(())
 }
 
-/// Fails if a name in `LONG_TESTS` matches no test.
-fn check_long_tests(executables: &[Executable]) -> Result<()> {
+/// Fails if `LONG_TESTS` or `COUNTING_TEST` names a test that does not exist.
+fn check_named_tests(executables: &[Executable]) -> Result<()> {
     let tests = executables.iter().filter(|tests| !tests.is_benchmark).map(Executable::tests);
     let tests = tests.collect::<Result<Vec<_>>>()?.concat();
-    for long in LONG_TESTS {
-        ensure!(tests.iter().any(|test| test == long), "LONG_TESTS names {long}, which does not exist");
+    for name in LONG_TESTS.iter().chain([&COUNTING_TEST]) {
+        ensure!(tests.iter().any(|test| test == name), "xtask names the test {name}, which does not exist");
     }
     Ok(())
 }

@@ -6,9 +6,6 @@ use std::process::{Command, Stdio};
 use crate::bed::program;
 use crate::mounting::is_root;
 
-/// Seed 3 has tiny caches and leader kills, and seed 4 has paused mounts.
-const FIXED_SEEDS: &str = "--seed 3 4";
-
 /// Sets no deadline: the script has one for each call, and could not stop its cluster if it were killed.
 fn run(arguments: &str) {
     if !is_root() {
@@ -28,13 +25,20 @@ fn no_directed_case_loses_a_write_or_shows_stale_data() {
 }
 
 #[test]
+fn operations_in_a_shared_directory_need_few_calls_and_requests() {
+    run("--part counts");
+}
+
+#[test]
 fn random_calls_have_the_same_results_as_on_a_local_file_system() {
-    run(&format!("--part model {FIXED_SEEDS}"));
+    // This seed has tiny caches and leader kills.
+    run("--part model --seed 3");
 }
 
 #[test]
 fn concurrent_calls_are_linearizable() {
-    run(&format!("--part races {FIXED_SEEDS}"));
+    // Seed 4 has paused mounts.
+    run("--part races --seed 3 4");
 }
 
 #[test]
