@@ -50,7 +50,20 @@ impl Executable {
     }
 
     pub fn command(&self) -> Command {
-        let (mut command, package) = (Command::new(&self.path), workspace().join(&self.package));
+        self.in_its_package(Command::new(&self.path))
+    }
+
+    /// For tests that compute. Linux divides the processors among sessions, and every node has its own. These tests
+    /// would otherwise share one part with the scripts of all other checks, and delay them. Ctrl-C does not reach
+    /// another session, so the kernel kills the process when the thread that started it ends.
+    pub fn command_in_own_session(&self) -> Command {
+        let mut command = Command::new("setsid");
+        command.args(["setpriv", "--pdeathsig=KILL"]).arg(&self.path);
+        self.in_its_package(command)
+    }
+
+    fn in_its_package(&self, mut command: Command) -> Command {
+        let package = workspace().join(&self.package);
         command.current_dir(&package).env("CARGO_MANIFEST_DIR", &package).env("RUST_MIN_STACK", STACK_BYTES);
         command
     }

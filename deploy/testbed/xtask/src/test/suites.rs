@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use clap::ValueEnum;
 
 use super::checkout::Checkout;
-use super::executables::Executable;
+use super::executables::{Executable, SIMULATION};
 use super::long::LONG_TESTS;
 use super::runner::Check;
 use crate::run::{Build, cargo, workspace};
@@ -76,7 +76,7 @@ impl Suites {
 
     /// An executable that needs no cluster.
     pub fn unit_tests(&self, tests: &Executable) -> Check {
-        let mut command = tests.command();
+        let mut command = tests.command_in_own_session();
         // Without arguments, a micro-benchmark runs once.
         if !self.long && !tests.is_benchmark {
             command.arg("--exact").args(LONG_TESTS.iter().flat_map(|test| ["--skip", test]));
@@ -238,7 +238,7 @@ impl Suites {
 }
 
 fn one_test(suite: &'static str, tests: &Executable, name: &str) -> Check {
-    let mut command = tests.command();
+    let mut command = if tests.is(SIMULATION) { tests.command_in_own_session() } else { tests.command() };
     command.args(["--exact", name, "--nocapture"]);
     Check { suite, name: name.to_owned(), command, inputs: vec![tests.path.clone()] }
 }
