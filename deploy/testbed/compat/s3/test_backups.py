@@ -116,6 +116,7 @@ def test_a_full_store_that_closes_the_connection_is_reported(store: Store) -> No
 
 
 @pytest.mark.parametrize("refuses_empty_objects", [False, True])
+@pytest.mark.long
 def test_remove_frees_a_full_bucket(
     cluster: Cluster, s3: Any, bucket: str, store: Store, refuses_empty_objects: bool
 ) -> None:

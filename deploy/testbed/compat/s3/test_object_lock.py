@@ -267,6 +267,7 @@ def test_a_mirror_keeps_the_id_of_a_promoted_version(cluster: Cluster, s3: Any, 
         assert ids(there, vault) == [version["VersionId"]]
 
 
+@pytest.mark.long
 def test_a_mirror_keeps_locked_versions_and_refuses_locked_files(
     cluster: Cluster, s3: Any, vault: str, remote: Remote
 ) -> None:
@@ -365,6 +366,7 @@ def test_a_locked_version_survives_hdfs(webhdfs: str, s3: Any, vault: str) -> No
     assert [read(s3, vault, key) for key in keys_of(s3, vault)] == [b"garbage", DATA + b"garbage", DATA[:1]]
 
 
+@pytest.mark.long
 def test_versions_can_be_deleted_in_a_full_cluster(tmp_path: Path, request: pytest.FixtureRequest) -> None:
     full = Cluster(tmp_path)
     request.addfinalizer(lambda: full.dfs("down"))

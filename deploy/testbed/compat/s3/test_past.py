@@ -62,6 +62,7 @@ def test_a_mount_cannot_backdate_a_version(cluster: Cluster, s3: Any, bucket: st
     assert {key: found[1:] for key, found in times(s3, bucket).items() if key in keys}.items() <= after.items()
 
 
+@pytest.mark.long
 def test_a_version_keeps_its_time(
     cluster: Cluster, s3: Any, bucket: str, mounted: Path, tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:

@@ -49,6 +49,7 @@ def test_the_trash_cannot_backdate_a_version(cluster, s3, bucket, trash):
     assert {key: found[0] >= now for key, found in times(s3, bucket).items()} == {"k": True, "new": True}
 
 
+@pytest.mark.long
 def test_a_moved_bucket_keeps_the_times_of_its_directories(tmp_path, request):
     cluster = Cluster(tmp_path)
     request.addfinalizer(lambda: cluster.dfs("down"))

@@ -155,6 +155,7 @@ def test_an_owner_restores_objects_with_their_headers(cluster, alice, own, path,
 
 
 @pytest.mark.parametrize("has_subtree_keys", [False, True])
+@pytest.mark.long
 def test_a_promoted_bucket_has_its_versions_and_settings(cluster, alice, own, path, tmp_path, has_subtree_keys):
     def settings(s3):
         return s3.get_bucket_versioning(Bucket=own)["Status"], s3.get_bucket_lifecycle_configuration(Bucket=own)[

@@ -18,7 +18,7 @@ pub fn short(program: &Path, dir: &Path) -> Result<String> {
     run(program, dir, &mut pytest(dir, "s3", "requirements.txt", "not long and not defaults")?)
 }
 
-/// The other clients, load and failures.
+/// The other clients, load, failures and the slowest boto3 tests.
 pub fn long(program: &Path, dir: &Path) -> Result<String> {
     run(
         program,
