@@ -144,6 +144,18 @@ impl Watch {
         leads_there.then(|| work(memory.valid_until()))
     }
 
+    /// As `while_named`, but only if the leader will report every change of the parent's entries.
+    pub fn while_entry<T>(
+        &self,
+        (parent, name): (InodeId, &Name),
+        inode: InodeId,
+        now: Moment,
+        work: impl FnOnce(Moment) -> T,
+    ) -> Option<T> {
+        let memory = self.memory.lock();
+        (memory.target(parent, name, now) == Some(Some(inode))).then(|| work(memory.valid_until()))
+    }
+
     /// An own change is about to be sent. What it names is not answered from memory until the result is dropped.
     pub fn changing(&self, op: &Op) -> Changing<'_> {
         let effects = Effects::of(op);

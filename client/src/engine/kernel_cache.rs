@@ -402,7 +402,8 @@ impl Client {
         }
         let now = Moment::now();
         let lend = |believed| self.watch.lent.lend_listed(parent, now, believed, at_most);
-        self.watch.while_named((parent, name), attr.inode, now, lend).unwrap_or_default()
+        // Only an invalidation of the parent waits for listed names, so a watch on a subdirectory's name is not enough.
+        self.watch.while_entry((parent, name), attr.inode, now, lend).unwrap_or_default()
     }
 }
 
