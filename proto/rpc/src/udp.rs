@@ -13,7 +13,7 @@ use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use dfs_proto::Plane;
 use parking_lot::Mutex;
@@ -76,12 +76,36 @@ impl Runtime for Surroundings {
     }
 }
 
-/// Yields before each poll of a connection's task. The first write wakes that task, and tokio runs the task that was
+/// After a pause this long, a connection's task is polled `PROMPT_POLLS` times without a yield. That is enough for one
+/// message and its acknowledgement.
+const PAUSE: Duration = Duration::from_millis(100);
+const PROMPT_POLLS: u8 = 4;
+
+/// Decides whether a connection's task yields before a poll. A yield wakes another thread, and a connection that is
+/// nearly idle has no answers to combine.
+struct Polls {
+    last: Instant,
+    prompt: u8,
+}
+
+impl Polls {
+    fn yields(&mut self, now: Instant) -> bool {
+        let has_paused = now.saturating_duration_since(self.last) >= PAUSE;
+        let prompt = if has_paused { PROMPT_POLLS } else { self.prompt };
+        *self = Polls { last: now, prompt: prompt.saturating_sub(1) };
+        prompt == 0
+    }
+}
+
+/// Yields before each poll of a busy connection's task. The first write wakes that task, and tokio runs the task that was
 /// woken last first, so each answer would otherwise leave in a datagram of its own.
 fn after_ready_tasks(mut work: Work) -> Work {
-    let mut yields = false;
+    let (mut yields, mut polls) = (false, None::<Polls>);
     Box::pin(std::future::poll_fn(move |context| {
-        yields = !yields;
+        yields = !yields && {
+            let now = Instant::now();
+            polls.get_or_insert(Polls { last: now, prompt: 0 }).yields(now)
+        };
         if yields {
             context.waker().wake_by_ref();
             return Poll::Pending;
@@ -249,6 +273,19 @@ mod tests {
 
     fn open(surroundings: &Surroundings) -> Arc<dyn AsyncUdpSocket> {
         surroundings.wrap_udp_socket(UdpSocket::bind("127.0.0.1:0").unwrap()).unwrap()
+    }
+
+    #[test]
+    fn only_the_first_polls_after_a_pause_do_not_yield() {
+        let mut now = Instant::now();
+        let mut polls = Polls { last: now, prompt: 0 };
+        let mut yields_after = |gap: Duration| {
+            now += gap;
+            polls.yields(now)
+        };
+        assert!((0..100).all(|_| yields_after(PAUSE / 2)));
+        assert!(!yields_after(PAUSE));
+        assert_eq!((0..100).filter(|_| !yields_after(PAUSE / 20)).count(), usize::from(PROMPT_POLLS - 1));
     }
 
     #[tokio::test]
