@@ -1,13 +1,16 @@
 //! A mount's token stream to the leader, and its claims. See `namenode/CONSISTENCY.md`, section 16.5.
 
+use std::future::poll_fn;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
+use std::task::Poll;
 use std::time::Duration;
 
 use dfs_proto::internal::tokens::{ALIVE_INTERVAL, CLAIMS_MAX, Claim, FromMount, ToMount, TokenMode};
 use dfs_proto::internal::{AddedReply, AddedRequest, Call};
 use dfs_proto::{ErrorKind, InodeId, SessionId, WireError};
 use dfs_rpc::{RecvStream, RpcError, SendStream};
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::debug;
 
@@ -83,7 +86,7 @@ async fn serve(weak: &Weak<Client>) -> Result<()> {
     find_leader(&client, session).await?;
     let (leader, mut send, mut recv) =
         Deadline::after(ATTEMPT).bound("opening the token stream", open(&client, session)).await??;
-    let ((sender, mut outgoing), heard) = (mpsc::unbounded_channel(), Notify::new());
+    let ((sender, mut outgoing), heard) = (mpsc::unbounded_channel(), AtomicBool::new(false));
     let stream = client.tokens.relink(|state| {
         state.last_stream += 1;
         state.link = Some(Link { number: state.last_stream, leader, sender: sender.clone(), is_ready: false });
@@ -98,7 +101,7 @@ async fn serve(weak: &Weak<Client>) -> Result<()> {
     };
     let receiving = async {
         while let Some(message) = recv.recv_optional().await? {
-            heard.notify_one();
+            heard.store(true, Ordering::Relaxed);
             let client = upgrade(weak)?;
             if client.sessions.current().is_none_or(|current| current.id() != session) {
                 break;
@@ -111,12 +114,16 @@ async fn serve(weak: &Weak<Client>) -> Result<()> {
         claim_all(&*upgrade(weak)?, session).await?;
         let _ = sender.send(FromMount::Ready);
         loop {
-            if timeout(SILENCE, heard.notified()).await.is_err() {
+            // This needs no waker, because it is polled after `receiving`. A task that wakes itself also wakes another thread.
+            let message =
+                poll_fn(|_| if heard.swap(false, Ordering::Relaxed) { Poll::Ready(()) } else { Poll::Pending });
+            if timeout(SILENCE, message).await.is_err() {
                 find_leader(&upgrade(weak)?, session).await?;
             }
         }
     };
     tokio::select! {
+        biased;
         ended = sending => ended,
         ended = receiving => ended,
         ended = watching => ended,
