@@ -6,6 +6,7 @@ use std::time::Duration;
 use dfs_proto::internal::{Qualified, Qualifier};
 use dfs_proto::msg::meta::{Answer, MetaReply, MetaRequest, Op, OpReply, Query};
 use dfs_proto::{Caller, ErrorKind, RequestId, SessionId};
+use dfs_rpc::internal::close_unused;
 use dfs_rpc::{Endpoint, Moment, Pool, Tls};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -164,6 +165,12 @@ impl Client {
         client.start_telling();
         client.reads.reader.local.start_closing_idle(client.stopped.clone());
         client
+    }
+
+    /// Called every second.
+    pub fn close_unused_connections(&self) {
+        close_unused(&self.meta, NAMENODE_UNUSED);
+        close_unused(&self.datanodes.pool, DATANODE_UNUSED);
     }
 
     pub fn deadline(&self) -> Deadline {
@@ -462,6 +469,11 @@ pub(crate) const CLOSE_SESSION: Duration = Duration::from_secs(5);
 
 /// How long a mutation is repeated as it is.
 const ACKNOWLEDGE: Duration = Duration::from_secs(5);
+
+/// How long the client keeps a connection that it does not use. Its check-ins keep the one to the leader. A new connection
+/// to a datanode costs more, because it has to find the path's packet size and congestion window again.
+const NAMENODE_UNUSED: Duration = Duration::from_secs(8);
+const DATANODE_UNUSED: Duration = Duration::from_secs(30);
 
 const TOO_FEW_PAUSE: Duration = Duration::from_millis(500);
 

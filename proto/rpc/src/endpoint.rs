@@ -10,7 +10,7 @@ use quinn::VarInt;
 use crate::error::RpcError;
 use crate::near::Near;
 use crate::network::Network;
-use crate::stream::{RecvStream, SendStream};
+use crate::stream::{RecvStream, SendStream, counted_in};
 use crate::tls::Tls;
 use crate::trust::Trust;
 use crate::{certificate, memory, node_keys, quic, route};
@@ -205,6 +205,8 @@ pub struct Connection {
     release: Release,
     near: Arc<Near>,
     handshake: Arc<Handshake>,
+    /// Each clone holds it, and so does each stream that this side has opened.
+    users: Arc<()>,
 }
 
 /// The certificates that both sides have presented.
@@ -246,7 +248,7 @@ impl Connection {
             Line::Memory(_) => u64::MAX,
         };
         let handshake = Arc::new(Handshake { peer: validity, peer_certified_ms, own_issuer, trust: tls.trust.clone() });
-        Connection { line, peer, plane, release, near: Arc::default(), handshake }
+        Connection { line, peer, plane, release, near: Arc::default(), handshake, users: Arc::default() }
     }
 
     fn is_disabled(&self) -> bool {
@@ -282,6 +284,11 @@ impl Connection {
         self.is_retired() || self.handshake.own_issuer < tls.own.validity().issuer
     }
 
+    /// Whether it has another clone, or a stream that this side has opened.
+    pub(crate) fn is_in_use(&self) -> bool {
+        Arc::strong_count(&self.users) > 1
+    }
+
     pub(crate) fn near(&self) -> &Near {
         &self.near
     }
@@ -307,11 +314,11 @@ impl Connection {
         match &self.line {
             Line::Quic(line) => {
                 let (send, recv) = line.open_bi().await?;
-                Ok((SendStream::quic(send).limited_to(self.release), RecvStream::quic(recv)))
+                Ok(counted_in(&self.users, SendStream::quic(send).limited_to(self.release), RecvStream::quic(recv)))
             }
             Line::Memory(line) => {
                 let (send, recv) = line.open().await?;
-                Ok((SendStream::memory(send), RecvStream::memory(recv)))
+                Ok(counted_in(&self.users, SendStream::memory(send), RecvStream::memory(recv)))
             }
         }
     }

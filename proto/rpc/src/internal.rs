@@ -12,6 +12,7 @@ pub use crate::file_lock::FileLock;
 pub use crate::hedges::HedgeBudget;
 pub use crate::home::{identity_of, reassign};
 pub use crate::memory::{DeletionGuard, Simulated, admit_only_replies, data_handshakes, limit_rate, messages};
+pub use crate::pool::close_unused;
 pub use crate::stream::delivery::deliver;
 pub use crate::tls::expired;
 pub use crate::virtual_time::{Cost, set_virtual_clock_offset};

@@ -1,10 +1,12 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
+use std::time::Duration;
 
 use dfs_proto::internal::groups::GroupId;
 use dfs_proto::{NodeId, Role};
 use parking_lot::Mutex;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::endpoint::{Connection, Endpoint, Target};
 use crate::error::RpcError;
@@ -31,12 +33,15 @@ impl Revoked {
 #[derive(Default)]
 struct Slot {
     connection: Mutex<Option<Connection>>,
+    /// The first call of `close_unused` since the connection's last use.
+    unused_since: Mutex<Option<Instant>>,
     /// Held while dialling.
     dialling: tokio::sync::Mutex<()>,
 }
 
 impl Slot {
     fn usable(&self, endpoint: &Endpoint) -> Option<Connection> {
+        *self.unused_since.lock() = None;
         let is_usable = |connection: &&Connection| !connection.is_closed() && !connection.is_outdated(endpoint.tls());
         self.connection.lock().as_ref().filter(is_usable).cloned()
     }
@@ -79,6 +84,21 @@ impl Pool {
         let slot = self.slots.lock().remove(target);
         if let Some(connection) = slot.and_then(|slot| slot.connection.lock().take()) {
             connection.close();
+        }
+    }
+}
+
+/// Closes the connections that have had no user for `time`, because each costs both sides a keep-alive every second. Call it
+/// periodically.
+pub fn close_unused(pool: &Pool, time: Duration) {
+    let now = Instant::now();
+    for slot in pool.slots.lock().values() {
+        let (mut connection, mut unused_since) = (slot.connection.lock(), slot.unused_since.lock());
+        if connection.as_ref().is_none_or(Connection::is_in_use) {
+            *unused_since = None;
+        } else if now.duration_since(*unused_since.get_or_insert(now)) >= time {
+            // A connection ends with its last clone.
+            *connection = None;
         }
     }
 }

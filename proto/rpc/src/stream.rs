@@ -3,6 +3,7 @@
 pub(crate) mod delivery;
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::task::{Context, Waker};
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -38,10 +39,18 @@ fn framed_with<T: Serialize>(value: &T, id: Option<TraceId>) -> Result<Bytes, Rp
     Ok(Bytes::from(framed))
 }
 
+/// Makes both halves of a stream hold a clone of `users`.
+pub(crate) fn counted_in(users: &Arc<()>, mut send: SendStream, mut recv: RecvStream) -> (SendStream, RecvStream) {
+    (send._user, recv._user) = (Some(users.clone()), Some(users.clone()));
+    (send, recv)
+}
+
 /// The sending half. Dropped without `finish`, it ends the stream in order all the same.
 pub struct SendStream {
     inner: Sending,
     release: Release,
+    /// Counts the stream as a user of the connection that has opened it.
+    _user: Option<Arc<()>>,
 }
 
 enum Sending {
@@ -52,11 +61,11 @@ enum Sending {
 
 impl SendStream {
     pub(crate) fn quic(inner: quinn::SendStream) -> SendStream {
-        SendStream { inner: Sending::Quic(inner), release: Release::Current }
+        SendStream { inner: Sending::Quic(inner), release: Release::Current, _user: None }
     }
 
     pub(crate) fn socket(inner: runs::SendStream) -> SendStream {
-        SendStream { inner: Sending::Socket(inner), release: Release::Current }
+        SendStream { inner: Sending::Socket(inner), release: Release::Current, _user: None }
     }
 
     /// Whether it does not leave this machine.
@@ -74,7 +83,7 @@ impl SendStream {
     }
 
     pub(crate) fn memory(inner: memory::SendStream) -> SendStream {
-        SendStream { inner: Sending::Memory(inner), release: Release::Current }
+        SendStream { inner: Sending::Memory(inner), release: Release::Current, _user: None }
     }
 
     pub(crate) fn limited_to(self, release: Release) -> SendStream {
@@ -169,6 +178,8 @@ impl Drop for RecvStream {
 /// The receiving half. Dropped early, it tells the peer to stop sending.
 pub struct RecvStream {
     inner: Receiving,
+    /// As in [`SendStream`].
+    _user: Option<Arc<()>>,
 }
 
 enum Receiving {
@@ -179,15 +190,15 @@ enum Receiving {
 
 impl RecvStream {
     pub(crate) fn quic(inner: quinn::RecvStream) -> RecvStream {
-        RecvStream { inner: Receiving::Quic(inner) }
+        RecvStream { inner: Receiving::Quic(inner), _user: None }
     }
 
     pub(crate) fn socket(inner: runs::RecvStream) -> RecvStream {
-        RecvStream { inner: Receiving::Socket(inner) }
+        RecvStream { inner: Receiving::Socket(inner), _user: None }
     }
 
     pub(crate) fn memory(inner: memory::RecvStream) -> RecvStream {
-        RecvStream { inner: Receiving::Memory(inner) }
+        RecvStream { inner: Receiving::Memory(inner), _user: None }
     }
 
     /// The ring buffer that both ends share, if any.

@@ -295,6 +295,7 @@ impl Client {
         self.files.sweep(|inode| self.rights.has(Kind::Size, inode));
         self.drop_unused_blocks();
         self.reads.reader.streams.close_idle();
+        self.close_unused_connections();
         self.expire_cached_opens();
         self.locks.close_idle(self);
         rights::look_after(self);

@@ -272,6 +272,31 @@ async fn a_connection_ends_with_its_last_user() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_pool_closes_a_connection_only_when_it_has_had_no_user_for_a_while() {
+    let (net, target) = (Net::new(), target());
+    let pool = crate::Pool::new(net.client.clone());
+    let accept = async { net.server.establish(net.server.accept().await.unwrap()).await.unwrap() };
+    let (dialled, namenode) = tokio::join!(pool.get(&target), accept);
+    let is_closed_after = async |seconds: u32| {
+        for _ in 0..seconds {
+            crate::pool::close_unused(&pool, Duration::from_secs(5));
+            sleep(Duration::from_secs(1)).await;
+        }
+        namenode.is_closed()
+    };
+    let client = dialled.unwrap();
+    assert!(!is_closed_after(10).await, "a caller has the connection");
+    let ((send, recv), _answered) = stream(&client, &namenode).await;
+    drop((client, send));
+    assert!(!is_closed_after(10).await, "a stream is open");
+    drop(recv);
+    assert!(!is_closed_after(4).await);
+    drop(pool.get(&target).await.unwrap());
+    assert!(!is_closed_after(4).await, "a request has restarted the time");
+    assert!(is_closed_after(4).await);
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_address_is_taken_once() {
     let net = Net::new();
     let addr = SocketAddr::new(NAMENODE, PORT);
