@@ -6,6 +6,7 @@
 pub mod admission;
 mod attributes;
 pub mod caller;
+pub mod calls;
 mod coherence;
 pub mod directory;
 pub mod errno;
@@ -82,6 +83,7 @@ pub struct Fs {
     moves: Moves,
     targets: Targets,
     pub admission: Admission,
+    pub calls: Arc<calls::Calls>,
     pub interrupted: Interrupted,
     pub sync_flag: SyncFlag,
     has_logged_expiry: AtomicBool,
@@ -120,6 +122,7 @@ impl Fs {
             moves: Moves::new(),
             targets,
             admission,
+            calls: Arc::default(),
             interrupted: Interrupted::default(),
             sync_flag: SyncFlag::default(),
             has_logged_expiry: AtomicBool::new(false),
@@ -135,6 +138,11 @@ impl Fs {
     pub fn end_sync(&self, inode: InodeId, synced: Result<(), errno::Errno>) -> Result<(), errno::Errno> {
         dfs_client::internal::take_sync_error(&self.dfs, inode)?;
         synced
+    }
+
+    /// Whether the mount has a running call, an open file, a delegation or a pending change.
+    pub fn is_in_use(&self) -> bool {
+        self.admission.is_running() || dfs_client::internal::activity::holds_anything(&self.dfs)
     }
 
     /// The value of `CLEAN_ATTRIBUTE`. The kernel may have dirty pages of a file that is open for writing.

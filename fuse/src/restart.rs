@@ -8,6 +8,7 @@ pub mod control;
 mod link;
 mod messages;
 mod status;
+mod stops;
 pub mod supervisor;
 mod watchdog;
 pub mod worker;

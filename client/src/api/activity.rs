@@ -32,6 +32,16 @@ pub fn has_pending(dfs: &Dfs) -> bool {
     dfs.group_clients().any(|client| activity::has_pending(client))
 }
 
+/// Whether the client has an open file, a delegation or a pending change. A lock needs an open file.
+pub fn holds_anything(dfs: &Dfs) -> bool {
+    dfs.group_clients().any(|client| {
+        !client.files.open_inodes().is_empty()
+            || client.rights.with(|table| table.has_delegations())
+            || client.private.has_delegations()
+            || activity::has_pending(client)
+    })
+}
+
 /// Commits the pending namespace changes in the metadata group of `inode`.
 /// Unlike [`Dfs::sync_names`], it leaves earlier losses for a sync to report.
 pub async fn store_names(dfs: &Dfs, inode: InodeId) -> Result<()> {

@@ -132,6 +132,10 @@ impl Private {
         self.wanted
     }
 
+    pub fn has_delegations(&self) -> bool {
+        !self.state.read().delegations().is_empty()
+    }
+
     /// Whether the inode is in a private directory.
     pub fn holds(&self, inode: InodeId) -> bool {
         self.state.read().holds(inode)

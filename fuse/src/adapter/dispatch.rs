@@ -84,6 +84,7 @@ impl Adapter {
         F: Future<Output = Result<T, Errno>> + Send + 'static,
     {
         self.fs.write_backs.count_request();
+        self.fs.calls.note();
         if self.fs.admission.is_closed() {
             // The runtime may be shutting down.
             return answer(Err(Errno::NOT_CONNECTED));

@@ -152,6 +152,10 @@ impl Admission {
         sample.level("dfs_mount_blocked_write_bytes", "Written bytes that wait for buffer space.", waiting_kib << 10);
     }
 
+    pub fn is_running(&self) -> bool {
+        self.running.used() > 0
+    }
+
     pub fn is_closed(&self) -> bool {
         self.is_closed.load(Ordering::SeqCst)
     }

@@ -17,14 +17,12 @@ use tokio_util::sync::CancellationToken;
 use super::link::{Attached, Link};
 use super::messages::{Description, Order, Report, SAVE};
 use super::status::Status;
+use super::stops::Stops;
 use crate::adapter::device;
 use crate::adapter::session::Connection;
 use crate::fs::hand_over::State;
 use crate::ledger::{self, Ledger};
 use crate::mount::{Mount, MountOptions};
-
-/// How often the worker checks whether its supervisor is stopped.
-const FOLLOW: Duration = Duration::from_millis(100);
 
 /// How often, and how many times, a successor checks whether it has read the resent requests.
 const RESENT_POLL: Duration = Duration::from_millis(5);
@@ -44,6 +42,7 @@ struct Duty {
     orders: mpsc::Receiver<(Order, Attached)>,
     ledger: Arc<Ledger>,
     stop: CancellationToken,
+    stops: Arc<Stops>,
     in_charge: CancellationToken,
 }
 
@@ -57,13 +56,10 @@ impl Worker {
         let first = link.receive().await?.context("the supervisor has ended")?;
         let (sender, orders) = mpsc::channel(ORDERS_MAX);
         tokio::spawn(listen(link.clone(), sender, stop.clone()));
-        if let Some(supervisor) = Status::own()?.parent() {
-            let link = link.clone();
-            std::thread::Builder::new().name("follow-stops".into()).spawn(move || follow_stops(&supervisor, &link))?;
-        }
+        let stops = Stops::follow(link.clone())?;
         Ok(Worker {
             first,
-            duty: Duty { link, orders, ledger: Ledger::new()?, stop, in_charge: CancellationToken::new() },
+            duty: Duty { link, orders, ledger: Ledger::new()?, stop, stops, in_charge: CancellationToken::new() },
         })
     }
 
@@ -181,6 +177,7 @@ impl Duty {
     }
 
     async fn serve(&mut self, mount: &Mount) -> anyhow::Result<()> {
+        self.stops.serving(&mount.fs);
         loop {
             let order = tokio::select! {
                 () = mount.wait_for_end(&self.stop) => return mount.end().await,
@@ -217,16 +214,4 @@ async fn listen(link: Arc<Link>, orders: mpsc::Sender<(Order, Attached)>, stop: 
     }
     // The supervisor is dying, or died before this process asked for the signal. A killed mount stores nothing more.
     let _ = rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::KILL);
-}
-
-/// Stops this process while the supervisor is stopped, which cannot pass SIGSTOP on. It has a thread, because a timer of
-/// the runtime would wake the process twice for each check.
-fn follow_stops(supervisor: &Status, link: &Link) {
-    loop {
-        std::thread::sleep(FOLLOW);
-        if supervisor.is_stopped() && link.send(&Report::Suspending, &[]).is_ok() {
-            let _ = nix::sys::signal::raise(nix::sys::signal::SIGSTOP);
-            let _ = link.send(&Report::Resumed, &[]);
-        }
-    }
 }
