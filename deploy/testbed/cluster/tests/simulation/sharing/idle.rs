@@ -12,8 +12,9 @@ use super::{ROOT, with_mounts};
 use crate::bed::ip;
 use crate::commits::{mkdir, name};
 
-/// The leader sends `Alive` 150 times. The rest are the renewals of the session, the check-ins and the reports of idleness.
-const MESSAGES_PER_MINUTE_MAX: u64 = 400;
+/// The leader sends `Alive` 150 times. Every five seconds the mount makes up to five requests, which with their replies are
+/// 120 messages: a renewal, a query of the settings, the two of a check-in, and a report of idleness.
+const MESSAGES_PER_MINUTE_MAX: u64 = 290;
 
 #[test]
 fn an_idle_mount_sends_few_messages_and_its_next_call_sees_a_change() {
