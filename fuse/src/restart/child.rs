@@ -4,14 +4,15 @@ use std::ffi::OsString;
 use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use rustix::fs::{Mode, OFlags};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::Command;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
 use super::link::{Attached, Link};
 use super::messages::{Order, Report};
@@ -31,7 +32,8 @@ pub struct Child {
     pub pid: u32,
     pub program: Arc<OwnedFd>,
     /// Since when the worker serves.
-    pub serving: Option<(Instant, Status)>,
+    pub serving: Option<(Instant, Arc<Status>)>,
+    has_died: CancellationToken,
     is_suspended: bool,
 }
 
@@ -54,7 +56,24 @@ impl Child {
         let mut command = Command::new(format!("/proc/self/fd/{}", program.as_raw_fd()));
         command.arg0("dfs").args(arguments).stdin(far).kill_on_drop(true);
         let process = command.spawn().context("cannot start a worker")?;
-        Ok(Child { pid: process.id().unwrap_or(0), process, link, program, serving: None, is_suspended: false })
+        Ok(Child {
+            pid: process.id().unwrap_or(0),
+            process,
+            link,
+            program,
+            serving: None,
+            has_died: CancellationToken::new(),
+            is_suspended: false,
+        })
+    }
+
+    /// Notes that the worker serves, and from now on checks whether it has died.
+    pub fn begin_serving(&mut self, status: Status) -> anyhow::Result<()> {
+        let status = Arc::new(status);
+        let (watched, has_died) = (Arc::downgrade(&status), self.has_died.clone());
+        self.serving = Some((Instant::now(), status));
+        let thread = std::thread::Builder::new().name("watch-worker".into());
+        thread.spawn(move || watch(&watched, &has_died)).map(drop).context("cannot watch the worker")
     }
 
     /// If the worker has died, `next` reports that.
@@ -72,16 +91,20 @@ impl Child {
             {
                 let _ = kill_process(pid, Signal::CONT);
             }
-            match timeout(if self.is_suspended { WAKE } else { STUCK }, self.link.receive()).await {
-                Ok(Ok(Some((Report::Suspending, _)))) => self.is_suspended = true,
-                Ok(Ok(Some((Report::Resumed, _)))) => self.is_suspended = false,
-                Ok(Ok(report)) => return report,
-                Ok(Err(error)) => {
+            let received = tokio::select! {
+                biased;
+                received = self.link.receive::<Report>() => received,
+                () = self.has_died.cancelled() => return None,
+                () = sleep(WAKE), if self.is_suspended => continue,
+            };
+            match received {
+                Ok(Some((Report::Suspending, _))) => self.is_suspended = true,
+                Ok(Some((Report::Resumed, _))) => self.is_suspended = false,
+                Ok(report) => return report,
+                Err(error) => {
                     tracing::error!(worker = self.pid, "ending the worker: {error:#}");
                     return None;
                 }
-                Err(_) if self.exit_status().is_some() => return None,
-                Err(_) => {}
             }
         }
     }
@@ -102,4 +125,13 @@ impl Child {
             }
         }
     }
+}
+
+/// Runs until the worker has died or its `Child` is dropped. It has a thread, because a timer of the runtime would wake the
+/// process twice for each check.
+fn watch(status: &Weak<Status>, has_died: &CancellationToken) {
+    while status.upgrade().is_some_and(|status| status.exit_status().is_none()) {
+        std::thread::sleep(STUCK);
+    }
+    has_died.cancel();
 }

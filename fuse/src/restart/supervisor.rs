@@ -5,7 +5,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::path::PathBuf;
 use std::process::ExitStatus;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use futures::future::{LocalBoxFuture, OptionFuture};
@@ -136,7 +136,7 @@ impl Supervisor {
             Report::Serving => {
                 let [ledger, status] = attached.take()?;
                 self.ledger = Some((ledger, self.worker.program.clone()));
-                self.worker.serving = Some((Instant::now(), Status(status.into())));
+                self.worker.begin_serving(Status(status.into()))?;
                 tracing::info!(worker = self.worker.pid, generation = self.generation, "the worker is serving");
             }
             // A late answer in a hand-over that has failed.
