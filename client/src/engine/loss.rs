@@ -266,7 +266,7 @@ impl Client {
             opener: inner.opener(true),
             mtime: inner.writes.mtime(),
             is_open: inner.handles > 0,
-            is_closed: inner.handles == 0 || inner.closed_early.is_some_and(|mark| !inner.writes.is_done(mark)),
+            is_closed: inner.is_closed(),
             is_removed: inner.nameless || inner.removed,
             _recorded: inner.recorded_data.clone(),
         };

@@ -594,7 +594,7 @@ impl Client {
                 return Ok(());
             }
             // Its directory may have been given up a moment ago, and the bytes in it may be on their way.
-            let is_closed = |file: &Arc<FileState>| file.inner.lock().handles == 0;
+            let is_closed = |file: &Arc<FileState>| file.inner.lock().is_closed();
             let moved = match known || !self.writes.dirty_files().iter().any(is_closed) && !self.files.any_untold() {
                 true => moved,
                 false => self.lookup(caller, from.0, from.1).await.ok().map(|attr| attr.inode),

@@ -173,6 +173,12 @@ impl Inner {
         attr
     }
 
+    /// Whether a program has closed the file without waiting for its commit, or no handle is left. The kernel releases a
+    /// handle only after `close` has returned.
+    pub fn is_closed(&self) -> bool {
+        self.handles == 0 || self.closed_early.is_some_and(|mark| !self.writes.is_done(mark))
+    }
+
     /// Makes the next commit of the buffered writes set at least this mtime.
     pub fn redate_writes(&mut self, time: Timestamp) {
         if let Some(written) = self.writes.mtime() {
