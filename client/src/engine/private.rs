@@ -597,7 +597,11 @@ impl Client {
             let is_closed = |file: &Arc<FileState>| file.inner.lock().is_closed();
             let moved = match known || !self.writes.dirty_files().iter().any(is_closed) && !self.files.any_untold() {
                 true => moved,
-                false => self.lookup(caller, from.0, from.1).await.ok().map(|attr| attr.inode),
+                false => match self.lookup(caller, from.0, from.1).await {
+                    // Without an answer, the file may still be one whose commit fails.
+                    Err(error) if error.errno() == libc::ETIMEDOUT => return Err(error),
+                    found => found.ok().map(|attr| attr.inode),
+                },
             };
             let Some(file) = moved.and_then(|inode| self.files.get(inode)) else { return Ok(()) };
             let stored = {
