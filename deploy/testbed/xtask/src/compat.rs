@@ -89,8 +89,8 @@ const SUITES: [(&str, Suite, &str, &str); 27] = [
 pub const SHORT: [&str; 7] = ["s3", "python", "hdfs-gateways", "csi", "hdfs-contract", "kerberos", "hdfs-clients"];
 
 /// The suites that start the servers of HDFS, YARN, HBase, SMB or NFS, some of which listen on all interfaces.
-/// They get their own cluster, in a network namespace.
-const ISOLATED: [&str; 6] = ["hdfs-shell", "kerberos-yarn", "mapreduce", "distcp-diff", "hbase", "shares"];
+/// They get their own cluster, in a network namespace. So does `csi`, which starts a cluster on the usual ports.
+const ISOLATED: [&str; 7] = ["hdfs-shell", "kerberos-yarn", "mapreduce", "distcp-diff", "hbase", "shares", "csi"];
 
 pub fn run(options: &Options) -> Result<()> {
     let only = &options.only;

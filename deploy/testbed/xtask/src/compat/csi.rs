@@ -5,7 +5,7 @@ use std::process::Command;
 use anyhow::Result;
 
 use super::{Bed, counts, pytest_counts, python, sources};
-use crate::go;
+use crate::{go, loopback};
 
 /// Calls the driver as Kubernetes does, and uses its mounts.
 pub fn driver(bed: &Bed) -> Result<String> {
@@ -23,7 +23,7 @@ pub fn sanity(bed: &Bed) -> Result<String> {
 }
 
 fn interpreter() -> Result<Command> {
-    let mut python = Command::new(python("csi", &sources().join("csi/requirements.txt"))?);
+    let mut python = Command::new(loopback::outside(|| python("csi", &sources().join("csi/requirements.txt")))?);
     python.arg("-B");
     Ok(python)
 }

@@ -8,6 +8,7 @@ use anyhow::Result;
 
 use super::bed::start_suite;
 use super::{conda, pytest_counts, python};
+use crate::loopback;
 use crate::run::{Build, must, target_dir, without_cargo_variables, workspace};
 use crate::test::STACK_BYTES;
 
@@ -27,14 +28,17 @@ pub(super) fn lint(python: &Path) -> Result<()> {
         .try_for_each(|check| must(Command::new(python).arg("-m").args(check.split(' ')).current_dir(sources())))
 }
 
-/// Everything but PyTorch, the installation and the libraries of `libraries`.
+/// Everything but PyTorch, the installation and the libraries of `libraries`. The network namespace keeps other tests
+/// from taking the ports of a stopped cluster.
 pub(super) fn short(program: &Path, dir: &Path) -> Result<String> {
-    pytest(program, dir, "python", &mut with_package(dir, "python", "tests")?, "tests", &["tests/long", LIBRARIES])
+    let mut python = with_package(dir, "python", "tests")?;
+    loopback::inside(|| pytest(program, dir, "python", &mut python, "tests", &["tests/long", LIBRARIES]))
 }
 
 /// zarr, xarray, dask, TensorBoard and Hugging Face datasets, which are slow to install and to import.
 pub(super) fn libraries(program: &Path, dir: &Path) -> Result<String> {
-    pytest(program, dir, "python-libraries", &mut with_package(dir, "python-libraries", LIBRARIES)?, LIBRARIES, &[])
+    let mut python = with_package(dir, "python-libraries", LIBRARIES)?;
+    loopback::inside(|| pytest(program, dir, "python-libraries", &mut python, LIBRARIES, &[]))
 }
 
 /// An interpreter that has the package, and the requirements of the directory `tests`.

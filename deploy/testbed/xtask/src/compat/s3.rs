@@ -7,8 +7,8 @@ use std::process::Command;
 use anyhow::Result;
 
 use super::{conda, installed, pytest_counts, python, s5cmd, sources};
-use crate::prerequisites;
 use crate::run::must;
+use crate::{loopback, prerequisites};
 
 /// From conda-forge. Debian's AWS CLI and Node.js are too old.
 const PROGRAMS: [&str; 3] = ["awscli=2.36.47", "nodejs=22", "restic=0.18.1"];
@@ -43,10 +43,11 @@ fn pytest(dir: &Path, name: &str, requirements: &str, marks: &str) -> Result<Com
     Ok(pytest)
 }
 
-/// The suite starts its own clusters, because it counts their bytes and kills their processes.
+/// The suite starts its own clusters, because it counts their bytes and kills their processes. It has a network namespace,
+/// so that no other test takes the ports of a stopped cluster.
 fn run(program: &Path, dir: &Path, pytest: &mut Command) -> Result<String> {
     let report = dir.join("s3.xml");
-    must(pytest.arg("--junit-xml").arg(&report).env("DFS_TEST_PROGRAM", program))?;
+    loopback::inside(|| must(pytest.arg("--junit-xml").arg(&report).env("DFS_TEST_PROGRAM", program)))?;
     pytest_counts(&report)
 }
 
