@@ -4,6 +4,7 @@
 
 mod applications;
 mod cephfs;
+mod compactions;
 mod copy;
 mod crowd;
 mod erasure;

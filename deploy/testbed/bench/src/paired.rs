@@ -4,7 +4,9 @@
 //! show a difference of a few percent.
 
 use anyhow::Result;
+use dfs_cluster::Cluster;
 
+use super::compactions;
 use super::everyday::{Mounts, sync_mount};
 use super::peers::Side;
 use super::rows::{Part, Rows, Sizes};
@@ -14,9 +16,15 @@ use super::table::{Results, line};
 pub const EXCLUDED: [Part; 3] = [Part::Teams, Part::Flat, Part::Crowd];
 
 /// Measures one round in a new directory of each cluster. The clusters swap places from round to round.
-pub fn round(number: u64, clusters: &[Mounts; 2], parts: &[Part], sizes: &Sizes) -> Result<[Rows; 2]> {
+pub fn round(
+    number: u64,
+    clusters: &[Cluster; 2],
+    mounts: &[Mounts; 2],
+    parts: &[Part],
+    sizes: &Sizes,
+) -> Result<[Rows; 2]> {
     let name = format!("round{number}");
-    let dirs = [clusters[0].existing(&name)?, clusters[1].existing(&name)?];
+    let dirs = [mounts[0].existing(&name)?, mounts[1].existing(&name)?];
     let mut rows = [Rows::default(), Rows::default()];
     for &part in parts {
         for side in if number.is_multiple_of(2) { [1, 0] } else { [0, 1] } {
@@ -24,6 +32,10 @@ pub fn round(number: u64, clusters: &[Mounts; 2], parts: &[Part], sizes: &Sizes)
             // Otherwise the mounts would store their batches during the other cluster's turn.
             sync_mount(&dirs[side].a)?;
             sync_mount(&dirs[side].b)?;
+            // Only this part leaves a file to defragment. A wait after every part would put the turns too far apart.
+            if part == Part::Image {
+                compactions::wait(&clusters[side])?;
+            }
         }
     }
     Ok(rows)

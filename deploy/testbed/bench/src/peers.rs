@@ -17,7 +17,7 @@ use super::moosefs::{MooseFs, Setup};
 use super::rows::{Part, Rows, Sizes, SourceTree, Storing, drop_caches};
 use super::servers::Servers;
 use super::table::{self, Results};
-use super::{Place, cephfs, paired, seaweedfs};
+use super::{Place, cephfs, compactions, paired, seaweedfs};
 use crate::demo::Input;
 use crate::prerequisites;
 
@@ -242,7 +242,7 @@ impl Comparison<'_> {
         let mut results = Results::new();
         for round in 1..=options.rounds {
             eprintln!("round {round} of {}", options.rounds);
-            for (side, rows) in sides.into_iter().zip(paired::round(round, &mounts, &parts, &self.sizes)?) {
+            for (side, rows) in sides.into_iter().zip(paired::round(round, &clusters, &mounts, &parts, &self.sizes)?) {
                 results.entry(side).or_default().push(rows);
             }
             if let Some(file) = &options.save {
@@ -307,10 +307,11 @@ impl Comparison<'_> {
         let rows = match side {
             Side::Dfs | Side::Before | Side::Dirsync => {
                 let cluster = self.start_dfs(program, &home, &mounts, (side == Side::Dirsync).then_some(DIRSYNC))?;
-                let mut rows = self.measure(side, mounts.clone(), round)?;
+                let mut rows = self.measure(side, Some(&cluster), mounts.clone(), round)?;
                 if self.options.wants(Part::Teams) {
                     // Last, because every change in a cluster costs more once it has a quota.
                     let [a, b] = mounts;
+                    compactions::wait(&cluster)?;
                     rows.with_quota(&cluster, &Mounts { a, b }, self.sizes.files / 2)?;
                 }
                 cluster.down()?;
@@ -318,18 +319,18 @@ impl Comparison<'_> {
             }
             Side::Moosefs | Side::Strict | Side::Cephfs | Side::Seaweedfs => {
                 let _servers = self.start_peer(side, program, &home, &mounts)?;
-                self.measure(side, mounts, round)?
+                self.measure(side, None, mounts, round)?
             }
             Side::Disk => {
                 fs::create_dir(&home)?;
-                self.measure(side, [home.clone(), home.clone()], round)?
+                self.measure(side, None, [home.clone(), home.clone()], round)?
             }
         };
         fs::remove_dir_all(&home)?;
         Ok(rows)
     }
 
-    fn measure(&self, side: Side, [a, b]: [PathBuf; 2], round: u64) -> Result<Rows> {
+    fn measure(&self, side: Side, cluster: Option<&Cluster>, [a, b]: [PathBuf; 2], round: u64) -> Result<Rows> {
         let (mut rows, mounts) = (Rows::default(), Mounts { a, b });
         let applies = |part: Part| match part {
             // The flat directory is compared with itself.
@@ -340,6 +341,7 @@ impl Comparison<'_> {
             _ => true,
         };
         for &part in Part::value_variants().iter().filter(|part| self.options.wants(**part) && applies(**part)) {
+            cluster.filter(|_| !rows.0.is_empty()).map(compactions::wait).transpose()?;
             match rows.measure(part, &mounts, &self.sizes) {
                 Err(error) if side.is_peer() => eprintln!("  failed: {error:#}"),
                 measured => measured?,
