@@ -154,12 +154,13 @@ impl Rows {
         let (written, read) = (dir.a.join("image"), dir.b.join("image"));
         self.rate("image: A writes", bytes, MbPerSecond, || write_through(&written, bytes))?;
         visible(&read)?;
-        drop_caches();
-        self.rate("image: B reads", bytes, MbPerSecond, || read_through(&read, bytes))?;
+        // The random reads come first, because a mount may cache what it has read in order.
         drop_caches();
         self.rate("image: B reads random 4 KiB", RANDOM_OPS, PerSecond, || {
             read_scattered(&read, bytes, 0..RANDOM_OPS)
         })?;
+        drop_caches();
+        self.rate("image: B reads", bytes, MbPerSecond, || read_through(&read, bytes))?;
         let (writes, page) = (RANDOM_WRITES.0 * bytes / RANDOM_WRITES.1, patterned(4096));
         self.rate("image: A writes random 4 KiB", writes, PerSecond, || {
             let file = OpenOptions::new().write(true).open(&written)?;

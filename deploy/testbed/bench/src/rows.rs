@@ -12,7 +12,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
 use super::applications::Database;
-use super::everyday::{Mounts, sync_mount};
+use super::everyday::{Mounts, sync_mount, visible};
 use super::usage::{Counters, Usage};
 use super::user::{NOBODY, as_root, as_user};
 
@@ -178,7 +178,7 @@ impl Rows {
     fn measure_as_caller(&mut self, part: Part, mounts: &Mounts, sizes: &Sizes) -> Result<()> {
         let own = || fs::create_dir_all(mounts.a.join("rows")).map(|()| mounts.a.join("rows"));
         match part {
-            Part::Large => self.large(&own()?, sizes.large_bytes),
+            Part::Large => self.large(&own()?, &mounts.b.join("rows"), sizes.large_bytes),
             Part::Synced => self.synced(&own()?, sizes.duration, sizes.large_bytes),
             Part::Small => self.small(&own()?, sizes.files, sizes.storing),
             Part::AtOnce => self.many_at_once(&own()?, sizes.files, sizes.storing),
@@ -204,7 +204,8 @@ impl Rows {
         }
     }
 
-    fn large(&mut self, dir: &Path, bytes: u64) -> Result<()> {
+    /// `on_b` is `dir` on the other mount.
+    fn large(&mut self, dir: &Path, on_b: &Path, bytes: u64) -> Result<()> {
         let paths = [dir.join("large"), dir.join("large2")];
         let half = bytes / 2;
         self.rate("sequential write + fsync", bytes, Unit::MbPerSecond, || write_through(&paths[0], bytes))?;
@@ -219,9 +220,12 @@ impl Rows {
                 Ok((0..part).step_by(PIECE).try_for_each(|at| file.read_at(buffer, worker * part + at).map(drop))?)
             })
         })?;
+        // A peer's mount may have cached a part of the file in its own memory, so the random reads use the other mount.
+        let unseen = on_b.join("large");
+        visible(&unseen)?;
         drop_caches();
         self.rate("random read 4 KiB, cold", RANDOM_OPS, Unit::PerSecond, || {
-            read_scattered(&paths[0], bytes, 0..RANDOM_OPS)
+            read_scattered(&unseen, bytes, 0..RANDOM_OPS)
         })?;
         drop_caches();
         let each = RANDOM_OPS / 2;
@@ -229,7 +233,7 @@ impl Rows {
             at_once(WORKERS, |worker| {
                 // Continues the sequence of offsets, because a mount may have cached the pages of the previous row.
                 let first = RANDOM_OPS + worker * each;
-                read_scattered(&paths[0], bytes, first..first + each)
+                read_scattered(&unseen, bytes, first..first + each)
             })
         })?;
         let piece = patterned(4096);
