@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::applications::Database;
 use super::everyday::{Mounts, sync_mount, visible};
-use super::usage::{Counters, Usage};
+use super::usage::{Usage, during};
 use super::user::{NOBODY, as_root, as_user};
 
 /// One piece of a sequential transfer.
@@ -407,10 +407,9 @@ impl Rows {
     }
 
     fn timed(&mut self, name: &'static str, unit: Unit, work: impl FnOnce() -> Result<u64>) -> Result<()> {
-        let (before, start) = (Counters::read(), Instant::now());
-        let amount = work().with_context(|| name.to_owned())?;
-        let seconds = start.elapsed().max(Duration::from_micros(1)).as_secs_f64();
-        let usage = Counters::read().zip(before).and_then(|(after, before)| after.since(&before, start.elapsed()));
+        let (amount, elapsed, usage) = during(work);
+        let amount = amount.with_context(|| name.to_owned())?;
+        let seconds = elapsed.max(Duration::from_micros(1)).as_secs_f64();
         let scale = if unit == Unit::MbPerSecond { 1e6 } else { 1.0 };
         self.push(Row { name, value: amount as f64 / seconds / scale, unit, usage });
         Ok(())

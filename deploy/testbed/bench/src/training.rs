@@ -1,6 +1,7 @@
 //! Reads by B as a training job makes them. A writes the files.
 
 use std::fs;
+use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Result, ensure};
@@ -8,25 +9,42 @@ use anyhow::{Result, ensure};
 use super::everyday::{Mounts, shuffled, visible};
 use super::rows::Unit::{MbPerSecond, PerSecond};
 use super::rows::{Row, Rows, drop_caches, patterned, write_through};
+use super::usage::during;
 use crate::run::output;
 
 const FILE_BYTES: usize = 30_000;
 
-/// Random faults then touch a sixteenth of the file, at 128 KiB each.
-const BYTES_PER_FAULT: u64 = 2 << 20;
+const FAULTS: u64 = 2000;
 
-const WARM_STARTS: u64 = 5;
+/// The kernel reads this much around a fault.
+const FAULT_BYTES: u64 = 128 << 10;
 
-/// Touches so many random pages of a mapped file, or with 0 all pages in order, and prints the seconds.
-const TOUCH: &str = "
-import mmap, random, sys, time
-with open(sys.argv[1], 'rb') as file:
-    mapped = mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ)
-offsets = random.Random(1).sample(range(0, len(mapped), 4096), int(sys.argv[2]))
-start = time.perf_counter()
-touched = [mapped[offset] for offset in offsets] or mapped[::4096]
-print(time.perf_counter() - start)
+const STARTS: u64 = 5;
+
+/// Reads a mapped file in the way that its second argument names, and prints the seconds. `memmove` releases Python's
+/// global lock, and ctypes gives the address only of a writable mapping.
+const MAPPED: &str = "
+import concurrent.futures, ctypes, mmap, random, sys, time
+path, how, count, step = sys.argv[1], sys.argv[2], int(sys.argv[3]), int(sys.argv[4])
+with open(path, 'rb') as file:
+    mapped = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_COPY if how == 'tensors' else mmap.ACCESS_READ)
+offsets = random.Random(1).sample(range(0, count * step if how == 'tensors' else len(mapped), step), count)
+def copy(share):
+    address, tensor = ctypes.addressof(ctypes.c_char.from_buffer(mapped)), ctypes.create_string_buffer(step)
+    for offset in share:
+        ctypes.memmove(tensor, address + offset, step)
+with concurrent.futures.ThreadPoolExecutor(8) as threads:
+    start = time.perf_counter()
+    if how == 'tensors':
+        list(threads.map(copy, [offsets[first::8] for first in range(8)]))
+    elif how == 'random':
+        touched = [mapped[offset] for offset in offsets]
+    else:
+        touched = mapped[::step]
+    print(time.perf_counter() - start)
 ";
+
+const TENSOR_BYTES: u64 = 2 << 20;
 
 const COPY_LIBRARY: &str = "
 import shutil, sys, sysconfig
@@ -60,33 +78,51 @@ impl Rows {
         Ok(())
     }
 
+    /// Each row gets a new file, because a mount may cache what it has read.
     fn mapped(&mut self, dir: &Mounts, bytes: u64) -> Result<()> {
-        let (path, faults) = (dir.b.join("file"), bytes / BYTES_PER_FAULT);
-        write_through(&dir.a.join("file"), bytes)?;
-        visible(&path)?;
-        for (name, faults, amount, unit) in [
-            ("mmap: random pages, cold", faults, faults as f64, PerSecond),
-            ("mmap: sequential, cold", 0, bytes as f64 / 1e6, MbPerSecond),
+        let (faults, tensors) = (FAULTS.min(bytes / FAULT_BYTES), bytes / TENSOR_BYTES);
+        let megabytes = |bytes: u64| bytes as f64 / 1e6;
+        for (name, how, count, step, amount, unit) in [
+            ("mmap: random pages, cold", "random", faults, FAULT_BYTES, faults as f64, PerSecond),
+            ("mmap: sequential, cold", "sequential", 0, 4096, megabytes(bytes), MbPerSecond),
+            (
+                "mmap: 8 copy tensors, cold",
+                "tensors",
+                tensors,
+                TENSOR_BYTES,
+                megabytes(tensors * TENSOR_BYTES),
+                MbPerSecond,
+            ),
         ] {
+            let path = dir.b.join(how);
+            write_through(&dir.a.join(how), bytes)?;
+            visible(&path)?;
             drop_caches();
-            let seconds: f64 = output(python(TOUCH).arg(&path).arg(faults.to_string()))?.trim().parse()?;
-            self.push(Row::new(name, amount / seconds, unit));
+            let mut command = python(MAPPED);
+            command.arg(&path).arg(how).args([count.to_string(), step.to_string()]);
+            let (printed, _, usage) = during(|| output(&mut command));
+            let seconds: f64 = printed?.trim().parse()?;
+            self.push(Row { name, value: amount / seconds, unit, usage });
+            fs::remove_file(path)?;
         }
-        Ok(fs::remove_file(path)?)
+        Ok(())
     }
 
-    /// The rows count hundredths of a start, because the table shows whole numbers.
+    /// Each cold start has its own copy of the library. The rows count hundredths of a start, because the table shows whole
+    /// numbers.
     fn python_starts(&mut self, dir: &Mounts) -> Result<()> {
-        let start = |mount: &std::path::Path| output(python(IMPORTS).env("PYTHONPATH", mount.join("lib"))).map(drop);
-        output(python(COPY_LIBRARY).arg(dir.a.join("lib")))?;
-        // Compiles the modules that have no current bytecode.
-        start(&dir.a)?;
-        visible(&dir.b.join("lib/json"))?;
+        let start = |library: PathBuf| output(python(IMPORTS).env("PYTHONPATH", library)).map(drop);
+        for copy in (0..STARTS).map(|n| n.to_string()) {
+            output(python(COPY_LIBRARY).arg(dir.a.join(&copy)))?;
+            // Compiles the modules that have no current bytecode.
+            start(dir.a.join(&copy))?;
+            visible(&dir.b.join(&copy).join("json"))?;
+        }
         dir.settle()?;
-        self.rate("Python starts in 100 s, cold", 100, PerSecond, || start(&dir.b))?;
-        self.rate("Python starts in 100 s, warm", 100 * WARM_STARTS, PerSecond, || {
-            (0..WARM_STARTS).try_for_each(|_| start(&dir.b))
-        })
+        for row in ["Python starts in 100 s, cold", "Python starts in 100 s, warm"] {
+            self.rate(row, 100 * STARTS, PerSecond, || (0..STARTS).try_for_each(|n| start(dir.b.join(n.to_string()))))?;
+        }
+        Ok(())
     }
 }
 

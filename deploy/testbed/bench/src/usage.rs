@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The kernel counts in ticks of 10 ms, which say little about a shorter workload.
 const DURATION_MIN: Duration = Duration::from_millis(100);
@@ -18,15 +18,23 @@ pub struct Usage {
     pub disk_busy_share: Option<f64>,
 }
 
+/// Runs `work`. Returns its result, its duration and the machine's load during it.
+pub fn during<T>(work: impl FnOnce() -> T) -> (T, Duration, Option<Usage>) {
+    let (before, start) = (Counters::read(), Instant::now());
+    let result = work();
+    let elapsed = start.elapsed();
+    (result, elapsed, Counters::read().zip(before).and_then(|(after, before)| after.since(&before, elapsed)))
+}
+
 /// The kernel's totals at one moment.
-pub struct Counters {
+struct Counters {
     busy_ticks: u64,
     idle_ticks: u64,
     disk_busy_ms: BTreeMap<String, u64>,
 }
 
 impl Counters {
-    pub fn read() -> Option<Counters> {
+    fn read() -> Option<Counters> {
         let disks = fs::read_to_string("/proc/diskstats").unwrap_or_default();
         Counters::parse(&fs::read_to_string("/proc/stat").ok()?, &disks)
     }
@@ -45,7 +53,7 @@ impl Counters {
         })
     }
 
-    pub fn since(&self, before: &Counters, elapsed: Duration) -> Option<Usage> {
+    fn since(&self, before: &Counters, elapsed: Duration) -> Option<Usage> {
         let busy = self.busy_ticks.saturating_sub(before.busy_ticks) as f64;
         let idle = self.idle_ticks.saturating_sub(before.idle_ticks) as f64;
         let disks = self.disk_busy_ms.iter().filter_map(|(name, ms)| ms.checked_sub(*before.disk_busy_ms.get(name)?));
