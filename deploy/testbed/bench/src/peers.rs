@@ -17,6 +17,7 @@ use super::moosefs::{MooseFs, Setup};
 use super::rows::{Part, Rows, Sizes, SourceTree, Storing, drop_caches};
 use super::servers::Servers;
 use super::table::{self, Results};
+use super::training::with_small_caches;
 use super::{Place, cephfs, compactions, paired, seaweedfs};
 use crate::demo::Input;
 use crate::prerequisites;
@@ -138,7 +139,10 @@ struct Comparison<'a> {
 pub fn run(options: &Options) -> Result<()> {
     ensure!(rustix::process::geteuid().is_root(), "the comparison needs root: for network namespaces and cold caches");
     let is_excluded = |part| options.paired && paired::EXCLUDED.contains(part);
-    ensure!(!options.only.iter().any(is_excluded), "--paired cannot measure the parts `teams`, `flat` and `crowd`");
+    ensure!(
+        !options.only.iter().any(is_excluded),
+        "--paired cannot measure the parts `teams`, `uncached`, `flat` and `crowd`"
+    );
     prerequisites::install()?;
     prerequisites::install_peers()?;
     if options.measures(Side::Cephfs) {
@@ -342,7 +346,12 @@ impl Comparison<'_> {
         };
         for &part in Part::value_variants().iter().filter(|part| self.options.wants(**part) && applies(**part)) {
             cluster.filter(|_| !rows.0.is_empty()).map(compactions::wait).transpose()?;
-            match rows.measure(part, &mounts, &self.sizes) {
+            let mut measure = || rows.measure(part, &mounts, &self.sizes);
+            let measured = match (part, cluster) {
+                (Part::Uncached, Some(cluster)) => with_small_caches(cluster, self.sizes.samples() / 8, measure),
+                _ => measure(),
+            };
+            match measured {
                 Err(error) if side.is_peer() => eprintln!("  failed: {error:#}"),
                 measured => measured?,
             }

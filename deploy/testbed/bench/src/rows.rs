@@ -58,6 +58,8 @@ pub enum Part {
     Shared,
     /// Shuffled passes over small files, a mapped file, and the start of Python
     Training,
+    /// A shuffled pass over eight times as many small files as the caches of a dfs mount hold
+    Uncached,
     /// pgbench, and Redis with appendfsync everysec
     Applications,
     /// Many files in one directory; dfs only, in the first round
@@ -81,6 +83,13 @@ pub struct Sizes {
     /// Without it the row of pgbench is left out.
     pub database: Option<Database>,
     pub storing: Storing,
+}
+
+impl Sizes {
+    /// The number of files in a shuffled pass.
+    pub fn samples(&self) -> u64 {
+        self.files * 3 / 2
+    }
 }
 
 /// How a workload ensures that a mount has stored its buffered writes.
@@ -190,7 +199,10 @@ impl Rows {
             Part::Image => self.image(mounts, sizes.large_bytes / 4),
             Part::Teams => self.teams(mounts, sizes.files / 2),
             Part::Shared => self.shared(mounts, sizes),
-            Part::Training => self.training(mounts, sizes.files * 3 / 2, sizes.large_bytes * 3 / 4),
+            Part::Training => self.training(mounts, sizes.samples(), sizes.large_bytes * 3 / 4),
+            Part::Uncached => {
+                self.passes(&mounts.existing("uncached")?, sizes.samples(), &["30 KB files: beyond the caches"])
+            }
             Part::Applications => {
                 let dir = mounts.existing("applications")?.a;
                 self.redis(&dir, sizes.duration)?;

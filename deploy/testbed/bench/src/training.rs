@@ -5,12 +5,13 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Result, ensure};
+use dfs_cluster::Cluster;
 
 use super::everyday::{Mounts, shuffled, visible};
 use super::rows::Unit::{MbPerSecond, PerSecond};
 use super::rows::{Row, Rows, drop_caches, patterned, write_through};
 use super::usage::during;
-use crate::run::output;
+use crate::run::{must, output};
 
 const FILE_BYTES: usize = 30_000;
 
@@ -56,17 +57,19 @@ const IMPORTS: &str = "import argparse, asyncio, decimal, email.message, http.cl
 
 impl Rows {
     pub(super) fn training(&mut self, mounts: &Mounts, files: u64, mapped_bytes: u64) -> Result<()> {
-        self.passes(&mounts.existing("samples")?, files)?;
+        let rows = ["30 KB files: shuffled, 1st pass", "30 KB files: shuffled, 2nd pass"];
+        self.passes(&mounts.existing("samples")?, files, &rows)?;
         self.mapped(&mounts.existing("mapped")?, mapped_bytes)?;
         self.python_starts(&mounts.existing("python")?)
     }
 
-    fn passes(&mut self, dir: &Mounts, count: u64) -> Result<()> {
+    /// Makes one pass for each row.
+    pub(super) fn passes(&mut self, dir: &Mounts, count: u64, rows: &[&'static str]) -> Result<()> {
         let piece = patterned(FILE_BYTES);
         (0..count).try_for_each(|n| fs::write(dir.a.join(n.to_string()), &piece))?;
         visible(&dir.b.join((count - 1).to_string()))?;
         dir.settle()?;
-        for (pass, row) in (0..).zip(["30 KB files: shuffled, 1st pass", "30 KB files: shuffled, 2nd pass"]) {
+        for (pass, &row) in (0..).zip(rows) {
             let order = shuffled(count, pass);
             self.rate(row, count, PerSecond, || {
                 for n in order {
@@ -124,6 +127,17 @@ impl Rows {
         }
         Ok(())
     }
+}
+
+/// Runs `work` while the caches of B, the cluster's second mount, hold only `entries` files.
+pub fn with_small_caches(cluster: &Cluster, entries: u64, work: impl FnOnce() -> Result<()>) -> Result<()> {
+    let marker = Mounts { a: cluster.mount(0).to_owned(), b: cluster.mount(1).to_owned() }.existing("mounted")?.b;
+    cluster.stop("m2")?;
+    must(Command::new(cluster.dir().join("m2.start")).env("DFS_TEST_CACHE_ENTRIES", entries.to_string()))?;
+    visible(&marker)?;
+    work()?;
+    cluster.stop("m2")?;
+    cluster.start("m2")
 }
 
 fn python(script: &str) -> Command {
