@@ -13,16 +13,13 @@ use rustix::fs::{FallocateFlags, fallocate};
 
 use super::rows::Unit::{MbPerSecond, PerSecond};
 use super::rows::{
-    RANDOM_OPS, Rows, WORKERS, at_once, drop_caches, patterned, read_scattered, read_through, repeat_for, scattered,
-    write_through,
+    RANDOM_OPS, Rows, WORKERS, at_once, drop_caches, patterned, read_scattered, read_through, repeat_for,
+    write_scattered, write_through,
 };
 use crate::run::output;
 
 const DATASET_DIRECTORIES: u64 = 20;
 const DATASET_FILE_BYTES: usize = 100_000;
-
-/// The image gets 30,000 random writes per 256 MiB.
-const RANDOM_WRITES: (u64, u64) = (30_000, 256 << 20);
 
 /// The default cluster size of qcow2.
 const CLUSTER_BYTES: u64 = 64 << 10;
@@ -74,6 +71,11 @@ pub fn shuffled(count: u64, pass: u64) -> Vec<u64> {
     let mut order: Vec<u64> = (0..count).collect();
     order.sort_by_key(|n| *blake3::hash(&(pass * count + n).to_le_bytes()).as_bytes());
     order
+}
+
+/// An image gets 30,000 random writes per 256 MiB.
+pub fn random_writes(image_bytes: u64) -> u64 {
+    30_000 * image_bytes / (256 << 20)
 }
 
 impl Rows {
@@ -161,12 +163,8 @@ impl Rows {
         })?;
         drop_caches();
         self.rate("image: B reads", bytes, MbPerSecond, || read_through(&read, bytes))?;
-        let (writes, page) = (RANDOM_WRITES.0 * bytes / RANDOM_WRITES.1, patterned(4096));
-        self.rate("image: A writes random 4 KiB", writes, PerSecond, || {
-            let file = OpenOptions::new().write(true).open(&written)?;
-            (0..writes).try_for_each(|n| file.write_all_at(&page, scattered(n, bytes)))?;
-            Ok(file.sync_all()?)
-        })?;
+        let writes = random_writes(bytes);
+        self.rate("image: A writes random 4 KiB", writes, PerSecond, || write_scattered(&written, bytes, writes))?;
         drop_caches();
         self.rate("image: B reads it again", bytes, MbPerSecond, || read_through(&read, bytes))
     }

@@ -7,6 +7,7 @@ mod cephfs;
 mod compactions;
 mod copy;
 mod crowd;
+mod defragment;
 mod erasure;
 mod everyday;
 mod files;

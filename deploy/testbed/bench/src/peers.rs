@@ -141,7 +141,7 @@ pub fn run(options: &Options) -> Result<()> {
     let is_excluded = |part| options.paired && paired::EXCLUDED.contains(part);
     ensure!(
         !options.only.iter().any(is_excluded),
-        "--paired cannot measure the parts `teams`, `uncached`, `flat` and `crowd`"
+        "--paired cannot measure the parts `defragment`, `teams`, `uncached`, `flat` and `crowd`"
     );
     prerequisites::install()?;
     prerequisites::install_peers()?;
@@ -340,6 +340,7 @@ impl Comparison<'_> {
             // The flat directory is compared with itself.
             Part::Flat => (side, round) == (Side::Dfs, 1),
             Part::Crowd => false,
+            Part::Defragment => cluster.is_some(),
             // SeaweedFS 4.18 loses concurrent appends, or hangs.
             Part::Shared => side != Side::Seaweedfs,
             _ => true,
@@ -349,6 +350,7 @@ impl Comparison<'_> {
             let mut measure = || rows.measure(part, &mounts, &self.sizes);
             let measured = match (part, cluster) {
                 (Part::Uncached, Some(cluster)) => with_small_caches(cluster, self.sizes.samples() / 8, measure),
+                (Part::Defragment, Some(cluster)) => rows.defragment(cluster, &mounts, self.sizes.large_bytes),
                 _ => measure(),
             };
             match measured {

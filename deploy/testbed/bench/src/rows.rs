@@ -52,6 +52,8 @@ pub enum Part {
     Fallocate,
     /// A large file that the other mount reads before and after random writes
     Image,
+    /// Random reads while the cluster defragments another file, and on the quiet cluster; dfs only
+    Defragment,
     /// Changes under an ACL or an attribute and at the top of the mount; O_APPEND, fsync and hard links
     Teams,
     /// Both mounts in one file or one directory
@@ -124,6 +126,7 @@ pub struct SourceTree {
 pub enum Unit {
     MbPerSecond,
     PerSecond,
+    Percent,
 }
 
 impl Unit {
@@ -131,6 +134,7 @@ impl Unit {
         match self {
             Unit::MbPerSecond => "MB/s",
             Unit::PerSecond => "/s",
+            Unit::Percent => "%",
         }
     }
 }
@@ -212,6 +216,7 @@ impl Rows {
                     .map_or(Ok(()), |database| as_root(|| self.pgbench(&dir, database, sizes.duration)))
             }
             Part::Flat => self.flat(mounts, sizes.flat_files),
+            Part::Defragment => unreachable!("this part needs the cluster"),
             Part::Crowd => unreachable!("this part starts its own mounts"),
         }
     }
@@ -248,13 +253,8 @@ impl Rows {
                 read_scattered(&unseen, bytes, first..first + each)
             })
         })?;
-        let piece = patterned(4096);
         self.rate("random write 4 KiB, one fsync", RANDOM_OPS, Unit::PerSecond, || {
-            let file = OpenOptions::new().write(true).open(&paths[0])?;
-            for n in 0..RANDOM_OPS {
-                file.write_all_at(&piece, scattered(n, bytes))?;
-            }
-            Ok(file.sync_all()?)
+            write_scattered(&paths[0], bytes, RANDOM_OPS)
         })?;
         paths.iter().filter(|path| path.exists()).try_for_each(fs::remove_file)?;
         self.rate("2 sequential writers", bytes, Unit::MbPerSecond, || {
@@ -533,6 +533,13 @@ pub fn read_through(path: &Path, bytes: u64) -> Result<()> {
 pub fn read_scattered(path: &Path, bytes: u64, mut numbers: Range<u64>) -> Result<()> {
     let (file, mut page) = (File::open(path)?, [0; 4096]);
     Ok(numbers.try_for_each(|n| file.read_exact_at(&mut page, scattered(n, bytes)))?)
+}
+
+/// Writes 4 KiB at each of the first `count` [`scattered`] offsets, and syncs the file.
+pub fn write_scattered(path: &Path, bytes: u64, count: u64) -> Result<()> {
+    let (file, page) = (OpenOptions::new().write(true).open(path)?, patterned(4096));
+    (0..count).try_for_each(|n| file.write_all_at(&page, scattered(n, bytes)))?;
+    Ok(file.sync_all()?)
 }
 
 /// Gives the servers time to delete the large files of the previous row, which would keep the disk busy.
