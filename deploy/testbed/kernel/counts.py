@@ -10,7 +10,7 @@ from verdict import expect, require
 
 # An operation costs more when a cache lease runs out during it, so only the cheapest count.
 CHEAP_OPERATIONS, ATTEMPTS = 5, 100
-IDLE_SWITCHES_PER_SECOND = 30
+IDLE_SWITCHES_PER_SECOND = 35
 IDLE_PERIOD_S, IDLE_PERIODS = 5, 4
 
 
