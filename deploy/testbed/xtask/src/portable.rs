@@ -1,6 +1,8 @@
 //! The portable build, which runs on every distribution with glibc 2.28 or newer. Its compilers and its copy of glibc
 //! come from conda-forge.
 
+mod profile;
+
 use std::env::consts::ARCH;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,6 +10,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
+use self::profile::{Profile, Trainer};
 use crate::compat::conda;
 use crate::run::{Build, must, output, target_dir, workspace};
 
@@ -64,14 +67,36 @@ impl Toolchain {
         Ok(output(Command::new(self.tool("gcc")).arg("-dumpfullversion"))?.trim().to_owned())
     }
 
-    /// One command builds both files, so that they share their dependencies.
+    /// Builds without a profile.
     pub fn build(&self) -> Result<Built> {
+        self.compile(None)
+    }
+
+    /// Builds an instrumented program, trains it, and builds again with its profile. The training needs root.
+    pub fn build_with_profile(&self) -> Result<Built> {
+        let trainer = Trainer::install()?;
+        let instrumented = self.compile(Some(Profile::Record))?.program;
+        let profile = trainer.train(&instrumented, &target_dir()?.join("portable/profile"))?;
+        self.compile(Some(Profile::Use(&profile)))
+    }
+
+    /// One command builds both files, so that they share their dependencies.
+    fn compile(&self, profile: Option<Profile>) -> Result<Built> {
         let (dir, mut build) = (target_dir()?.join("portable"), Build::Optimised.cargo("build"));
-        build.args(["--locked", "--package=dfs", "--package=dfs-python", "--lib", "--bin=dfs", "--target-dir"]);
+        build.args(["--locked", "--package=dfs", "--package=dfs-python", "--bin=dfs", "--target-dir"]);
         build.arg(&dir).env("CC", self.tool("gcc")).env("AR", self.tool("ar"));
         build.env("CXX", workspace().join(".cargo/cxx")).env("DFS_CXX", self.tool("g++"));
         let linker = workspace().join("deploy/testbed/xtask/src/portable/link-with-gcc");
         build.env(format!("CARGO_TARGET_{}_UNKNOWN_LINUX_GNU_LINKER", ARCH.to_uppercase()), linker);
+        if !matches!(profile, Some(Profile::Record)) {
+            build.arg("--lib");
+        }
+        if let Some(profile) = profile {
+            if dir.exists() {
+                must(Build::Optimised.cargo("clean").args(["--workspace", "--target-dir"]).arg(&dir))?;
+            }
+            profile.apply_to(&mut build);
+        }
         must(build.env("PYO3_NO_PYTHON", "1"))?;
         Ok(Built { program: dir.join("release/dfs"), extension: dir.join("release/libdfs_python.so") })
     }

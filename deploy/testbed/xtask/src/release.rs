@@ -11,7 +11,7 @@ use anyhow::{Context, Result, ensure};
 
 use crate::compat::conda;
 use crate::package::{Packages, Platform};
-use crate::portable::{self, Toolchain};
+use crate::portable::{self, Built, Toolchain};
 use crate::run::{cargo, must, output, target_dir, workspace};
 use crate::{arm64, image, kubernetes, package, prerequisites};
 
@@ -28,6 +28,9 @@ pub struct Options {
     /// Use this manylinux wheel instead of building one
     #[arg(long, value_name = "FILE")]
     wheel: Option<PathBuf>,
+    /// Build without profile-guided optimisation, which compiles dfs twice and runs a training in between
+    #[arg(long)]
+    no_profile: bool,
     /// Fail unless this git tag is `v` followed by the version
     #[arg(long)]
     tag: Option<String>,
@@ -40,9 +43,9 @@ pub fn run(options: &Options) -> Result<()> {
     prerequisites::install()?;
     prerequisites::install_for_package()?;
     let toolchain = Toolchain::install()?;
-    let program = match &options.program {
-        Some(ready) => ready.canonicalize().with_context(|| ready.display().to_string())?,
-        None => toolchain.build()?.program,
+    let (program, extension) = match &options.program {
+        Some(ready) => (ready.canonicalize().with_context(|| ready.display().to_string())?, None),
+        None => build(&toolchain, options).map(|built| (built.program, Some(built.extension)))?,
     };
     portable::check(&program)?;
     require_version(Platform::Portable, &program)?;
@@ -51,9 +54,10 @@ pub fn run(options: &Options) -> Result<()> {
     let work = out.join("checks");
     remove(&out)?;
     fs::create_dir_all(&work)?;
-    let wheel = match &options.wheel {
-        Some(ready) => ready.clone(),
-        None => wheel::build(&toolchain.build()?.extension, &work)?,
+    let wheel = match (&options.wheel, extension) {
+        (Some(ready), _) => ready.clone(),
+        (None, Some(extension)) => wheel::build(&extension, &work)?,
+        (None, None) => wheel::build(&toolchain.build()?.extension, &work)?,
     };
     wheel::check(&wheel, &work)?;
     fs::copy(&wheel, out.join(wheel.file_name().unwrap_or_default()))?;
@@ -75,6 +79,17 @@ pub fn run(options: &Options) -> Result<()> {
     fs::rename(&out, &complete)?;
     print!("{}:\n{sums}", complete.display());
     Ok(())
+}
+
+fn build(toolchain: &Toolchain, options: &Options) -> Result<Built> {
+    if options.no_profile {
+        return toolchain.build();
+    }
+    if !rustix::process::geteuid().is_root() {
+        eprintln!("building without profile-guided optimisation, because its training needs root");
+        return toolchain.build();
+    }
+    toolchain.build_with_profile()
 }
 
 /// Runs actionlint, with ShellCheck for the workflows' commands.
