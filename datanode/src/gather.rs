@@ -5,7 +5,7 @@
 //! for them but this process; so every node that makes the chunk tells a hash of all of it, and the namenode compares.
 
 mod framing;
-mod runs;
+pub mod runs;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use crate::replicate::VERIFY_BYTES_PER_S;
 use crate::source::{self, SourceError, Wanted};
 use crate::store::{Incoming, Reader, Store, StoreError};
 use framing::{Framer, Part};
-use runs::{Cut, Run, Runs};
+use runs::{Cut, Placed, Run, Runs, in_order};
 
 /// Runs that are asked of other nodes at once: where pieces are small, it is the round trips that take the time. With
 /// the frames that reach over their ends they take 3 MiB of memory, beside a batch of 1 MiB that is read and one that
@@ -246,61 +246,70 @@ impl Sources {
 /// The reason why a run cannot be had from anywhere.
 async fn read(node: &Arc<Node>, sources: &Arc<Sources>, batch: Vec<Run>) -> Result<Vec<Part>, String> {
     let own = sources.clone();
-    let here = node.store.blocking(move |store| {
-        let one = |run| (read_here(store, &own, &run), run);
-        batch.into_iter().map(one).collect::<Vec<_>>()
-    });
-    let mut runs = Vec::new();
+    let here = node.store.blocking(move |store| read_here(store, &own.list, batch));
+    let mut parts = Vec::new();
     // Dropped, it ends what is under way.
     let mut fetches = JoinSet::new();
-    for (number, (found, run)) in here.await.map_err(|error| error.to_string())?.into_iter().enumerate() {
+    for (run, found) in here.await.map_err(|error| error.to_string())? {
         match found {
-            Ok(parts) => runs.push(parts),
+            Ok(found) => parts.extend(found),
             Err(error) => {
-                runs.push(Vec::new());
                 sources.suspect(node, run.source, &error);
                 if fetches.len() == FETCHES_AT_ONCE {
-                    keep_next(&mut fetches, &mut runs).await?;
+                    keep_next(&mut fetches, &mut parts).await?;
                 }
-                let fetch = fetch(node.clone(), sources.clone(), run, error);
-                let fetch = async move { fetch.await.map(|parts| (number, parts)) };
-                fetches.spawn(fetch.instrument(Span::current()));
+                fetches.spawn(fetch(node.clone(), sources.clone(), run, error).instrument(Span::current()));
             }
         }
     }
     while !fetches.is_empty() {
-        keep_next(&mut fetches, &mut runs).await?;
+        keep_next(&mut fetches, &mut parts).await?;
     }
-    Ok(runs.into_iter().flatten().collect())
+    Ok(in_order(parts))
 }
 
-/// Waits for the next fetch that ends, and puts its parts in their place.
-async fn keep_next(
-    fetches: &mut JoinSet<Result<(usize, Vec<Part>), String>>,
-    runs: &mut [Vec<Part>],
-) -> Result<(), String> {
+/// Waits for the next fetch that ends, and adds its parts.
+async fn keep_next(fetches: &mut JoinSet<Result<Vec<Placed>, String>>, parts: &mut Vec<Placed>) -> Result<(), String> {
     if let Some(fetched) = fetches.join_next().await {
-        let (number, parts) = fetched.map_err(|error| error.to_string())??;
-        runs[number] = parts;
+        parts.extend(fetched.map_err(|error| error.to_string())??);
     }
     Ok(())
 }
 
-/// Reads a run from this node's own replica.
-fn read_here(store: &Store, sources: &Sources, run: &Run) -> Result<Vec<Part>, StoreError> {
-    let source = &sources.list[run.source];
-    let mut cut = Cut::new(source.chunk, run);
-    let mut reader = store.reader(source.chunk, source.epoch, run.offset(), run.span())?;
-    while !cut.is_complete()
-        && let Some(batch) = reader.next_batch()?
-    {
-        batch.iter().try_for_each(|(frame, bytes)| cut.take(frame, &bytes))?;
+/// A run, and its parts or the reason why this datanode cannot read them.
+type Found = (Run, Result<Vec<Placed>, StoreError>);
+
+/// Reads a batch from this datanode's own replicas. The runs of a source follow each other, and share one reader.
+pub fn read_here(store: &Store, sources: &[GatherSource], batch: Vec<Run>) -> Vec<Found> {
+    let mut open: Option<(usize, Reader)> = None;
+    let mut read_run = |run: &Run| -> Result<Vec<Placed>, StoreError> {
+        let &GatherSource { chunk, epoch, .. } = &sources[run.source];
+        let mut reader = match open.take() {
+            Some((source, mut reader)) if source == run.source => {
+                reader.seek(run.offset(), run.span())?;
+                reader
+            }
+            _ => store.reader(chunk, epoch, run.offset(), run.span())?,
+        };
+        let mut cut = Cut::new(chunk, run);
+        while !cut.is_complete()
+            && let Some(frames) = reader.next_batch()?
+        {
+            frames.iter().try_for_each(|(frame, bytes)| cut.take(frame, &bytes))?;
+        }
+        open = Some((run.source, reader));
+        cut.finish()
+    };
+    let mut found = Vec::new();
+    for run in batch {
+        let parts = read_run(&run);
+        found.push((run, parts));
     }
-    cut.finish()
+    found
 }
 
 /// Reads a run from other nodes' replicas, one after the other until one has it whole. `here` is why this node has not.
-async fn fetch(node: Arc<Node>, sources: Arc<Sources>, run: Run, here: StoreError) -> Result<Vec<Part>, String> {
+async fn fetch(node: Arc<Node>, sources: Arc<Sources>, run: Run, here: StoreError) -> Result<Vec<Placed>, String> {
     let mut reasons = Vec::new();
     for replica in sources.in_turn(run.source, node.id()) {
         if let Some(silence) = sources.silence(replica.node) {
@@ -326,7 +335,7 @@ async fn fetch_from(
     source: &GatherSource,
     run: &Run,
     replica: &ReplicaAt,
-) -> Result<Vec<Part>, SourceError> {
+) -> Result<Vec<Placed>, SourceError> {
     let &GatherSource { chunk, epoch, ref capability, .. } = source;
     let wanted = Wanted { chunk, epoch, offset: run.offset(), len: run.span(), capability };
     let mut recv = source::request(node, &wanted, replica).await?;

@@ -17,9 +17,9 @@ const RUN_MAX: u32 = 256 << 10;
 /// Bytes that nobody wants between two ranges of a run. They are read along: often they lie in the same frame.
 const GAP_MAX: u32 = FRAME_MAX;
 
-/// Bytes and runs that are read, and then written, by one call.
+/// Bytes and ranges that are read, and then written, by one call.
 const BATCH_BYTES: u32 = 1 << 20;
-const BATCH_RUNS: usize = 256;
+const BATCH_RANGES: usize = 256;
 
 /// Ranges of one source that are read in one go: they ascend and are near each other.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -30,19 +30,25 @@ pub struct Run {
     ranges: VecDeque<Range>,
 }
 
-/// A piece, or a part of one.
+/// A piece, or a part of one. It crosses no multiple of `RUN_MAX`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Range {
+    source: usize,
     start: u32,
     end: u32,
     /// Whether the piece ends with it.
     ends_piece: bool,
+    /// Its place among the ranges of its batch, in the order of the new chunk.
+    position: usize,
 }
 
-/// The runs that bring the pieces in their order.
+/// A part with the position of its range.
+pub type Placed = (usize, Part);
+
+/// Divides the pieces into batches of runs.
 pub struct Runs<'a> {
     pieces: &'a [Piece],
-    /// Bytes of the first piece that are in runs before.
+    /// Bytes of the first piece that are in earlier ranges.
     done: u32,
 }
 
@@ -51,46 +57,40 @@ impl<'a> Runs<'a> {
         Runs { pieces, done: 0 }
     }
 
-    /// The next runs, about a mebibyte of bytes that are wanted; none behind the last piece.
+    /// The runs for about the next mebibyte of the new chunk, sorted by source and offset; none behind the last piece.
+    /// The pieces of a fragmented file alternate between its sources, so only sorting brings neighbours together.
     pub fn next_batch(&mut self) -> Vec<Run> {
-        let mut batch = Vec::new();
-        let mut bytes = 0;
+        let (mut ranges, mut bytes) = (Vec::new(), 0);
         while bytes < BATCH_BYTES
-            && batch.len() < BATCH_RUNS
-            && let Some(run) = self.next()
+            && ranges.len() < BATCH_RANGES
+            && let Some(range) = self.next_range(ranges.len())
         {
-            bytes += run.ranges.iter().map(|range| range.end - range.start).sum::<u32>();
-            batch.push(run);
+            bytes += range.end - range.start;
+            ranges.push(range);
         }
-        batch
+        ranges.sort_by_key(|range| (range.source, range.start));
+        let is_near = |a: &Range, b: &Range| {
+            (a.source, a.start / RUN_MAX) == (b.source, b.start / RUN_MAX)
+                && (a.end..=a.end + GAP_MAX).contains(&b.start)
+        };
+        ranges.chunk_by(is_near).map(|near| Run { source: near[0].source, ranges: near.to_vec().into() }).collect()
+    }
+
+    fn next_range(&mut self, position: usize) -> Option<Range> {
+        let (piece, later) = self.pieces.split_first()?;
+        let (start, piece_end) = (piece.offset + self.done, piece.offset + piece.len);
+        let end = piece_end.min((start / RUN_MAX + 1) * RUN_MAX);
+        let ends_piece = end == piece_end;
+        (self.pieces, self.done) = if ends_piece { (later, 0) } else { (self.pieces, end - piece.offset) };
+        Some(Range { source: usize::from(piece.source), start, end, ends_piece, position })
     }
 }
 
-impl Iterator for Runs<'_> {
-    type Item = Run;
-
-    fn next(&mut self) -> Option<Run> {
-        let first = self.pieces.first()?;
-        let mut end = first.offset + self.done;
-        let run_end = (end / RUN_MAX + 1) * RUN_MAX;
-        let mut ranges = VecDeque::new();
-        while let Some(piece) = self.pieces.first() {
-            let start = piece.offset + self.done;
-            if piece.source != first.source || start < end || start - end > GAP_MAX || start >= run_end {
-                break;
-            }
-            let piece_end = piece.offset + piece.len;
-            let ends_piece = piece_end <= run_end;
-            end = piece_end.min(run_end);
-            ranges.push_back(Range { start, end, ends_piece });
-            if !ends_piece {
-                self.done = end - piece.offset;
-                break;
-            }
-            (self.pieces, self.done) = (&self.pieces[1..], 0);
-        }
-        Some(Run { source: usize::from(first.source), ranges })
-    }
+/// The parts of all runs of a batch, in the order of the new chunk.
+pub fn in_order(mut parts: Vec<Placed>) -> Vec<Part> {
+    // The sort is stable, so the parts of one range keep their order.
+    parts.sort_by_key(|(position, _)| *position);
+    parts.into_iter().map(|(_, part)| part).collect()
 }
 
 impl Run {
@@ -110,7 +110,7 @@ pub struct Cut {
     chunk: ChunkId,
     /// What is still wanted.
     ranges: VecDeque<Range>,
-    parts: Vec<Part>,
+    parts: Vec<Placed>,
 }
 
 impl Cut {
@@ -149,7 +149,7 @@ impl Cut {
             } else {
                 End::Nothing
             };
-            parts.push(Part { bytes, end: end_of });
+            parts.push((range.position, Part { bytes, end: end_of }));
             range.start = end;
             if whole {
                 ranges.pop_front();
@@ -162,11 +162,11 @@ impl Cut {
         self.ranges.is_empty()
     }
 
-    /// What was wanted, in order.
+    /// What was wanted, in the order of the source.
     ///
     /// # Errors
     /// `Short` if frames are missing behind those that were taken.
-    pub fn finish(self) -> Result<Vec<Part>, StoreError> {
+    pub fn finish(self) -> Result<Vec<Placed>, StoreError> {
         match (self.ranges.front(), self.ranges.back()) {
             (Some(next), Some(last)) => Err(StoreError::Short { chunk: self.chunk, here: next.start, asked: last.end }),
             _ => Ok(self.parts),
@@ -189,9 +189,14 @@ mod tests {
     /// A source, and of each range where it starts, where it ends and whether the piece does.
     type Plain = (usize, Vec<(u32, u32, bool)>);
 
+    fn batches(pieces: &[Piece]) -> Vec<Vec<Run>> {
+        let mut runs = Runs::new(pieces);
+        std::iter::from_fn(|| Some(runs.next_batch()).filter(|batch| !batch.is_empty())).collect()
+    }
+
     fn runs(pieces: &[Piece]) -> Vec<Plain> {
         let ranges = |run: Run| run.ranges.iter().map(|range| (range.start, range.end, range.ends_piece)).collect();
-        Runs::new(pieces).map(|run| (run.source, ranges(run))).collect()
+        batches(pieces).into_iter().flatten().map(|run| (run.source, ranges(run))).collect()
     }
 
     #[test]
@@ -199,16 +204,19 @@ mod tests {
         let near = [piece(0, 100, 50), piece(0, 150, 50), piece(0, 200 + GAP_MAX, 1)];
         let together = (0, vec![(100, 150, true), (150, 200, true), (200 + GAP_MAX, 201 + GAP_MAX, true)]);
         assert_eq!(runs(&near), [together]);
-        let apart = [piece(0, 100, 50), piece(1, 150, 50), piece(1, 100, 60), piece(1, 161 + GAP_MAX, 1)];
+        let apart = [piece(0, 100, 50), piece(1, 150, 50), piece(1, 100, 60), piece(1, 201 + GAP_MAX, 1)];
         assert_eq!(
             runs(&apart),
             [
                 (0, vec![(100, 150, true)]),
-                (1, vec![(150, 200, true)]),
                 (1, vec![(100, 160, true)]),
-                (1, vec![(161 + GAP_MAX, 162 + GAP_MAX, true)])
+                (1, vec![(150, 200, true)]),
+                (1, vec![(201 + GAP_MAX, 202 + GAP_MAX, true)])
             ]
         );
+        let alternating = [piece(1, 20, 5), piece(0, 0, 10), piece(1, 10, 5), piece(0, 15, 10)];
+        let sorted = [(0, vec![(0, 10, true), (15, 25, true)]), (1, vec![(10, 15, true), (20, 25, true)])];
+        assert_eq!(runs(&alternating), sorted);
         let large = [piece(0, 10, 2 * RUN_MAX), piece(0, 10 + 2 * RUN_MAX, 5)];
         assert_eq!(
             runs(&large),
@@ -221,14 +229,10 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_is_bounded_in_bytes_and_in_runs() {
-        let pieces = vec![piece(0, 0, 10 * RUN_MAX), piece(0, 0, RUN_MAX)];
-        let mut runs = Runs::new(&pieces);
-        let sizes: Vec<_> = std::iter::from_fn(|| Some(runs.next_batch().len()).filter(|len| *len > 0)).collect();
-        assert_eq!(sizes, [4, 4, 3]);
-        let pieces = vec![piece(0, 0, 1); BATCH_RUNS + 1];
-        let mut runs = Runs::new(&pieces);
-        assert_eq!([(); 3].map(|()| runs.next_batch().len()), [BATCH_RUNS, 1, 0]);
+    fn a_batch_is_bounded_in_bytes_and_in_ranges() {
+        let sizes = |pieces: &[Piece]| batches(pieces).iter().map(Vec::len).collect::<Vec<_>>();
+        assert_eq!(sizes(&[piece(0, 0, 10 * RUN_MAX), piece(0, 0, RUN_MAX)]), [4, 4, 3]);
+        assert_eq!(sizes(&[piece(0, 0, 1); BATCH_RANGES + 1]), [BATCH_RANGES, 1]);
     }
 
     /// A chunk's bytes, and its frames of these lengths.
@@ -244,7 +248,7 @@ mod tests {
         (bytes, frames)
     }
 
-    fn cut(run: &Run, frames: &[(FrameHeader, Bytes)]) -> Result<Vec<Part>, StoreError> {
+    fn cut(run: &Run, frames: &[(FrameHeader, Bytes)]) -> Result<Vec<Placed>, StoreError> {
         let mut cut = Cut::new(CHUNK, run);
         frames.iter().try_for_each(|(frame, bytes)| cut.take(frame, bytes))?;
         cut.finish()
@@ -261,13 +265,17 @@ mod tests {
             let pieces = pieces.into_iter().map(|(at, len)| (at % total, len));
             let pieces: Vec<_> = pieces.map(|(at, len)| piece(0, at, len.min(total - at))).collect();
             let mut parts = Vec::new();
-            for run in Runs::new(&pieces) {
-                prop_assert!(run.span() <= RUN_MAX);
-                // As they are served: those that overlap the run.
-                let end = run.offset() + run.span();
-                let overlap = |frame: &FrameHeader| frame.end() > run.offset() && frame.offset < end;
-                let served: Vec<_> = frames.iter().filter(|(frame, _)| overlap(frame)).cloned().collect();
-                parts.extend(cut(&run, &served).unwrap());
+            for batch in batches(&pieces) {
+                let mut placed = Vec::new();
+                for run in batch {
+                    prop_assert!(run.span() <= RUN_MAX);
+                    // As they are served: those that overlap the run.
+                    let end = run.offset() + run.span();
+                    let overlap = |frame: &FrameHeader| frame.end() > run.offset() && frame.offset < end;
+                    let served: Vec<_> = frames.iter().filter(|(frame, _)| overlap(frame)).cloned().collect();
+                    placed.extend(cut(&run, &served).unwrap());
+                }
+                parts.extend(in_order(placed));
             }
             let mut parts = parts.into_iter();
             for piece in pieces {
@@ -290,7 +298,7 @@ mod tests {
     fn frames_that_are_wrong_or_missing_give_nothing() {
         let (_, frames) = source(&[100, 100, 100, 100]);
         let pieces = [piece(0, 150, 20), piece(0, 320, 20)];
-        let run = Runs::new(&pieces).next().unwrap();
+        let run = Runs::new(&pieces).next_batch().remove(0);
         assert_eq!(cut(&run, &frames).unwrap().len(), 2);
         let damaged = |at: usize| {
             let mut frames = frames.clone();

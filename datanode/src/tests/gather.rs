@@ -149,7 +149,7 @@ async fn nodes_that_read_from_other_places_and_frames_gather_the_same() {
 async fn the_most_pieces_that_there_may_be_are_gathered_from_here_and_from_elsewhere() {
     let rig = Rig::start(2).await;
     seal(&rig, A, &[1], &[1024; 8192]).await;
-    // Last to first: none is read along with another.
+    // Last to first, which is the reverse of the order in which a batch is read.
     let pieces: Vec<_> = (0..GATHER_PIECES_MAX as u32).rev().map(|i| piece(0, i * 1024 + 500, 1000)).collect();
     let pieces = [&pieces[1..], &[piece(0, 0, 700)]].concat();
     let bytes = expected(&pieces);
@@ -211,8 +211,9 @@ async fn a_node_that_does_not_answer_is_waited_for_once() {
     let rig = Rig::start(2).await;
     seal(&rig, A, &[1], &[1000; 40]).await;
     let mute = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    // The pieces overlap, so each needs a request of its own.
     let Order::Gather { chunk, epoch, pieces, mut sources } =
-        order(&rig, &(0..40).rev().map(|i| piece(0, i * 1000, 900)).collect::<Vec<_>>(), [&[1], &[]])
+        order(&rig, &(0..40).map(|i| piece(0, i * 10, 900)).collect::<Vec<_>>(), [&[1], &[]])
     else {
         unreachable!()
     };

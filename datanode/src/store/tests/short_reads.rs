@@ -1,6 +1,13 @@
 //! Short reads of sealed replicas, whose index entries come from the cache.
 
+use dfs_proto::msg::node::{GatherSource, Piece};
+use dfs_proto::{Capability, CapabilityKey, Timestamp};
+use dfs_rpc::VirtualTime;
+use dfs_rpc::internal::Cost;
+
 use super::*;
+use crate::gather::read_here;
+use crate::gather::runs::{Runs, in_order};
 
 /// The read system calls of this thread. Asking costs one more.
 fn read_calls() -> u32 {
@@ -29,6 +36,46 @@ fn a_random_read_of_a_page_takes_one_read_of_the_file() {
     let before = read_calls();
     (1..=50).for_each(read);
     assert_eq!(read_calls() - before - 1, 50);
+}
+
+/// Every third page of an image is in a second chunk, in another order and far from the other pages of its MiB.
+#[test]
+fn a_batch_of_a_fragmented_file_opens_each_source_once_and_reads_neighbours_together() {
+    const PAGE: u32 = 4096;
+    const OVERWRITTEN: u32 = 80;
+    let rig = Rig::with_volumes(1);
+    let (store, key) = (rig.open(), CapabilityKey { number: 1, secret: [0; 32] });
+    let (mut sources, mut contents) = (Vec::new(), Vec::new());
+    for (chunk, count) in [(ChunkId(1), 64), (ChunkId(2), 400)] {
+        let all = frames(chunk, &vec![4 * PAGE; count]);
+        let mut incoming = store.begin_copy(chunk, SECOND, end(&all)).unwrap();
+        store.copy_frames(&mut incoming, &all).unwrap();
+        store.publish(incoming).unwrap();
+        let capability = Capability::sign(&key, chunk, dfs_proto::Access::Read, NodeId(1), Timestamp::default());
+        sources.push(GatherSource { chunk, epoch: SECOND, replicas: Vec::new(), capability });
+        contents.push(all.iter().flat_map(|(_, bytes)| bytes.to_vec()).collect::<Vec<u8>>());
+    }
+    let old = |number: u32| Piece { source: 0, offset: 3 * number * PAGE, len: 2 * PAGE };
+    let new = |number: u32| Piece { source: 1, offset: number * 37 % OVERWRITTEN * 20 * PAGE, len: PAGE };
+    let pieces: Vec<Piece> = (0..OVERWRITTEN).flat_map(|number| [old(number), new(number)]).collect();
+
+    let read = || read_here(&store, &sources, Runs::new(&pieces).next_batch());
+    // The first batch also loads the indexes.
+    let found = read();
+    // Only a thread in virtual time counts its opens.
+    let count = || {
+        VirtualTime::start().install();
+        let before = read_calls();
+        let _found = read();
+        (Cost::OpenedFiles.take(), read_calls() - before - 1)
+    };
+    // The first chunk takes one read for each 256 KiB, and the second one for each page.
+    assert_eq!(std::thread::scope(|scope| scope.spawn(count).join().unwrap()), (2, 4 + OVERWRITTEN));
+
+    let parts = in_order(found.into_iter().flat_map(|(_, parts)| parts.unwrap()).collect());
+    let bytes_of =
+        |piece: &Piece| contents[usize::from(piece.source)][piece.offset as usize..][..piece.len as usize].to_vec();
+    assert!(parts.iter().flat_map(|part| part.bytes.to_vec()).eq(pieces.iter().flat_map(bytes_of)));
 }
 
 #[test]
