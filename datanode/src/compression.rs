@@ -16,6 +16,7 @@ use tracing::{debug, warn};
 
 use crate::clock;
 use crate::node::Node;
+use crate::pacing::REST_FACTOR;
 use crate::store::StoreError;
 
 /// Between two reports, and between two passes.
@@ -71,9 +72,10 @@ impl Waiting {
 }
 
 /// The pause after a replica, as a multiple of its time.
-fn pause_factor(is_short: bool, is_repairing: bool) -> u32 {
+fn pause_factor(is_short: bool, is_repairing: bool, serves_clients: bool) -> u32 {
     match (is_short, is_repairing) {
         (true, _) => 0,
+        (false, false) if serves_clients => REST_FACTOR,
         (false, false) => 1,
         (false, true) => 9,
     }
@@ -106,7 +108,8 @@ pub async fn run(node: Arc<Node>, stop: CancellationToken) {
                     node.orders.suspect(chunk);
                 }
             }
-            let rest = sleep(begun.elapsed() * pause_factor(is_short, node.orders.has_copies()));
+            let factor = pause_factor(is_short, node.orders.has_copies(), node.clients.are_active());
+            let rest = sleep(begun.elapsed() * factor);
             if stop.run_until_cancelled(rest).await.is_none() {
                 return;
             }

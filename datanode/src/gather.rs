@@ -20,8 +20,7 @@ use tokio::task::JoinSet;
 use tracing::{Instrument, Span, debug, info, warn};
 
 use crate::node::Node;
-use crate::orders::rest;
-use crate::replicate::VERIFY_BYTES_PER_S;
+use crate::pacing::Pacer;
 use crate::source::{self, SourceError, Wanted};
 use crate::store::{Incoming, Reader, Store, StoreError};
 use framing::{Framer, Part};
@@ -40,9 +39,9 @@ pub struct GatherOrder {
 }
 
 /// Carries out a gather order: a verified, synced replica here and a hash of its bytes, or the reason why not.
-pub async fn gather(node: &Arc<Node>, order: GatherOrder) -> Outcome {
+pub async fn gather(node: &Arc<Node>, order: GatherOrder, mut pacer: Pacer<'_>) -> Outcome {
     let GatherOrder { chunk, epoch, .. } = order;
-    match make(node, order).await {
+    match make(node, order, &mut pacer).await {
         Ok(hash) => Outcome::Gathered { chunk, epoch, hash },
         Err(reason) => {
             info!(%epoch, reason, "failed to write a compacted chunk");
@@ -77,9 +76,9 @@ fn length(order: &GatherOrder) -> Result<u32, String> {
 }
 
 /// Makes the replica, unless it is here. The hash of its bytes.
-async fn make(node: &Arc<Node>, order: GatherOrder) -> Result<u64, String> {
+async fn make(node: &Arc<Node>, order: GatherOrder, pacer: &mut Pacer<'_>) -> Result<u64, String> {
     let (chunk, epoch, len) = (order.chunk, order.epoch, length(&order)?);
-    match already_here(node, &order, len).await {
+    match already_here(node, &order, len, pacer).await {
         Ok(None) => {}
         Ok(Some(hash)) => return Ok(hash),
         Err(error) => warn!(%epoch, %error, "the existing replica is unusable; compacting again"),
@@ -96,6 +95,7 @@ async fn make(node: &Arc<Node>, order: GatherOrder) -> Result<u64, String> {
         let next = read(node, &sources, runs.next_batch());
         let (written, read) = tokio::join!(write(node, making, parts), next);
         (making, parts) = (written?, read?);
+        pacer.rest().await;
     }
     let Making { incoming, hasher, .. } = making;
     let publish = node.store.blocking(move |store| store.publish(incoming)).await;
@@ -134,7 +134,12 @@ pub fn short_hash(hasher: &blake3::Hasher) -> u64 {
 ///
 /// # Errors
 /// It is here, and not good.
-async fn already_here(node: &Arc<Node>, order: &GatherOrder, len: u32) -> Result<Option<u64>, StoreError> {
+async fn already_here(
+    node: &Arc<Node>,
+    order: &GatherOrder,
+    len: u32,
+    pacer: &mut Pacer<'_>,
+) -> Result<Option<u64>, StoreError> {
     let &GatherOrder { chunk, epoch, .. } = order;
     if !node.store.has_sealed(chunk, epoch, len) {
         return Ok(None);
@@ -147,7 +152,7 @@ async fn already_here(node: &Arc<Node>, order: &GatherOrder, len: u32) -> Result
         if !more {
             break;
         }
-        tokio::time::sleep(rest(1 << 20, VERIFY_BYTES_PER_S)).await;
+        pacer.rest().await;
     }
     match rereading.have {
         have if have == len => Ok(Some(short_hash(&rereading.hasher))),

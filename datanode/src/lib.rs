@@ -6,7 +6,7 @@
 //! * `heartbeat`: tells every namenode how the node stands, and hears the leader.
 //! * `orders`, `replicate`, `gather`: what the leader orders, carried out; `source` is how they read of other nodes.
 //! * `stripe`: parity, verification and rebuilding of erasure-coded stripes.
-//! * `scrub`, `upkeep`, `drain`, `compression`: background work.
+//! * `scrub`, `upkeep`, `drain`, `compression`: background work; `pacing` lets it yield to clients.
 //!
 //! The formats on disk are drawn in `FORMAT.md`.
 
@@ -25,6 +25,7 @@ mod import;
 mod monitoring;
 mod node;
 mod orders;
+mod pacing;
 mod queues;
 mod reachability;
 mod replicate;

@@ -27,6 +27,7 @@ use crate::credentials::Revocations;
 use crate::heartbeat::newest_backup::NewestBackup;
 use crate::heartbeat::{GroupOutcomes, Sharing, group};
 use crate::orders::Orders;
+use crate::pacing::Clients;
 use crate::queues::Queues;
 use crate::reachability::PathChecks;
 use crate::scrub::Wish;
@@ -67,6 +68,7 @@ pub struct Node {
     pub newest_backups: Vec<NewestBackup>,
     pub approvals: Approvals,
     pub meter: Meter,
+    pub clients: Clients,
     pub queues: Queues,
     pub decodings: Semaphore,
     pub prefetched: Prefetched,
@@ -129,6 +131,7 @@ impl Node {
             compression: Compression::default(),
             approvals: Approvals::default(),
             meter: Meter::default(),
+            clients: Clients::default(),
             decodings: Semaphore::new(DECODINGS_MAX),
             prefetched: Prefetched::default(),
             hedges: Default::default(),

@@ -1,7 +1,7 @@
 //! What the leading namenode orders, carried out. Doing an order twice is the same as doing it once,
 //! and what is not done shows in the digests and is ordered again; so an order that finds its queue full is dropped.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,14 +12,16 @@ use dfs_proto::{ChunkId, Epoch};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, debug, info, info_span, warn};
 
 use crate::clock;
 use crate::gather;
 use crate::node::Node;
+use crate::pacing::Pacer;
 use crate::replicate;
-use crate::scrub;
+use crate::scrub::{self, Speed};
 use crate::store::{Deleted, LeftNotes, StoreError, Verdict};
 use crate::stripe;
 
@@ -35,13 +37,20 @@ const REST_LOOK: Duration = Duration::from_millis(250);
 /// How fast a replica is read when it is suspected or the leader asks: fast, but not at the price of service.
 const VERIFY_BYTES_PER_S: u64 = 128 << 20;
 
+/// A compaction or an encoding is paced for this long after its order was accepted. The orders before it in the queue
+/// stop resting earlier, so rests delay no order by more than this. The leader's deadlines allow for it.
+const PACED_FOR: Duration = Duration::from_secs(30);
+
 /// Orders that were accepted and are not done.
 pub struct Orders {
-    accepted: Mutex<BTreeSet<(Kind, ChunkId)>>,
+    /// With the time of their acceptance.
+    accepted: Mutex<BTreeMap<(Kind, ChunkId), Instant>>,
     quick: mpsc::Sender<Order>,
     /// Seals of late replicas, until they are due.
     resting: mpsc::Sender<Order>,
     copies: mpsc::Sender<Order>,
+    /// Compaction and encoding. They have their own workers, so that no repair waits for a job that rests.
+    paced: mpsc::Sender<Order>,
     verifications: mpsc::Sender<Order>,
     moves: mpsc::Sender<Order>,
 }
@@ -51,6 +60,7 @@ pub struct Queues {
     quick: mpsc::Receiver<Order>,
     resting: mpsc::Receiver<Order>,
     copies: mpsc::Receiver<Order>,
+    paced: mpsc::Receiver<Order>,
     verifications: mpsc::Receiver<Order>,
     moves: mpsc::Receiver<Order>,
 }
@@ -74,16 +84,18 @@ impl Orders {
         let (quick, quick_queue) = mpsc::channel(QUEUE_ORDERS);
         let (resting, resting_queue) = mpsc::channel(QUEUE_ORDERS);
         let (copies, copies_queue) = mpsc::channel(QUEUE_ORDERS);
+        let (paced, paced_queue) = mpsc::channel(QUEUE_ORDERS);
         let (verifications, verifications_queue) = mpsc::channel(QUEUE_ORDERS);
         let (moves, moves_queue) = mpsc::channel(QUEUE_ORDERS);
         let queues = Queues {
             quick: quick_queue,
             resting: resting_queue,
             copies: copies_queue,
+            paced: paced_queue,
             verifications: verifications_queue,
             moves: moves_queue,
         };
-        (Orders { accepted: Mutex::default(), quick, resting, copies, verifications, moves }, queues)
+        (Orders { accepted: Mutex::default(), quick, resting, copies, paced, verifications, moves }, queues)
     }
 
     /// Queues an order, unless the same one waits or runs. A replica is not made while the deletion of one before it may
@@ -92,13 +104,15 @@ impl Orders {
         let key = key(&order);
         let makes_replica = matches!(key.0, Kind::Copy | Kind::Gather);
         let mut accepted = self.accepted.lock();
-        if makes_replica && accepted.contains(&(Kind::Delete, key.1)) || !accepted.insert(key) {
+        if makes_replica && accepted.contains_key(&(Kind::Delete, key.1)) || accepted.contains_key(&key) {
             return;
         }
+        accepted.insert(key, Instant::now());
         drop(accepted);
         let queue = match key.0 {
             Kind::Seal | Kind::Delete | Kind::EndAppends | Kind::Scrub | Kind::EndJournal => &self.quick,
-            Kind::Copy | Kind::Gather | Kind::CheckStripe => &self.copies,
+            Kind::Copy => &self.copies,
+            Kind::Gather | Kind::CheckStripe => &self.paced,
             Kind::Verify => &self.verifications,
             Kind::Move => &self.moves,
         };
@@ -118,7 +132,7 @@ impl Orders {
     }
 
     pub fn has_copies(&self) -> bool {
-        self.accepted.lock().iter().any(|(kind, _)| *kind == Kind::Copy)
+        self.accepted.lock().keys().any(|(kind, _)| *kind == Kind::Copy)
     }
 
     /// Has a replica verified that could not be read, as if it had been ordered.
@@ -130,12 +144,17 @@ impl Orders {
     /// Chunks whose copies wait or are under way.
     pub fn copying(&self) -> Vec<ChunkId> {
         let accepted = self.accepted.lock();
-        accepted.iter().filter(|(kind, _)| *kind == Kind::Copy).map(|(_, chunk)| *chunk).collect()
+        accepted.keys().filter(|(kind, _)| *kind == Kind::Copy).map(|(_, chunk)| *chunk).collect()
     }
 
     /// How many orders wait or run.
     pub fn pending(&self) -> usize {
         self.accepted.lock().len()
+    }
+
+    /// For how much longer an accepted order may be paced.
+    fn paced_for(&self, key: (Kind, ChunkId)) -> Duration {
+        self.accepted.lock().get(&key).map_or(Duration::ZERO, |since| PACED_FOR.saturating_sub(since.elapsed()))
     }
 
     fn done(&self, key: (Kind, ChunkId)) {
@@ -189,13 +208,14 @@ pub fn is_within(order: &Order, group: GroupId) -> bool {
 
 /// Starts the workers. They begin when the volumes have been read, and end with `stop`.
 pub fn start(node: &Arc<Node>, queues: Queues, tasks: &mut JoinSet<()>, stop: &CancellationToken) {
-    let Queues { quick, resting, copies, verifications, moves } = queues;
+    let Queues { quick, resting, copies, paced, verifications, moves } = queues;
     tasks.spawn(keep_resting(node.clone(), resting, stop.clone()));
     let copy_parallel = match node.config.copy_parallel {
         0 => node.store.volume_status().len().clamp(2, 16),
         configured => configured,
     };
-    let parallel = [(quick, QUICK_PARALLEL), (copies, copy_parallel), (verifications, 1), (moves, 1)];
+    let parallel =
+        [(quick, QUICK_PARALLEL), (copies, copy_parallel), (paced, copy_parallel), (verifications, 1), (moves, 1)];
     for (queue, workers) in parallel {
         let queue = Arc::new(tokio::sync::Mutex::new(queue));
         for _ in 0..workers {
@@ -250,7 +270,13 @@ async fn keep_resting(node: Arc<Node>, mut resting: mpsc::Receiver<Order>, stop:
     }
 }
 
+/// Compaction and encoding free space, so they do not rest on a datanode that is nearly full.
+fn pacer(node: &Node, key: (Kind, ChunkId)) -> Pacer<'_> {
+    Pacer::new(&node.clients, if node.store.is_nearly_full() { Duration::ZERO } else { node.orders.paced_for(key) })
+}
+
 async fn carry_out(node: &Arc<Node>, order: Order) {
+    let key = key(&order);
     let outcome = match order {
         Order::Seal { chunk, epoch, len } => seal(node, chunk, epoch, len).await,
         Order::Delete { chunk, epoch } => delete(node, chunk, epoch).await,
@@ -265,10 +291,12 @@ async fn carry_out(node: &Arc<Node>, order: Order) {
         }
         Order::MoveToClass { chunk, class, .. } => crate::classes::move_replica(node, chunk, class).await,
         Order::Gather { chunk, epoch, pieces, sources } => {
-            Some(gather::gather(node, gather::GatherOrder { chunk, epoch, pieces, sources }).await)
+            Some(gather::gather(node, gather::GatherOrder { chunk, epoch, pieces, sources }, pacer(node, key)).await)
         }
-        Order::Encode { chunk, epoch, stripe } => Some(Box::pin(stripe::encode(node, chunk, epoch, stripe)).await),
-        Order::CheckStripe { id, stripe } => Some(Box::pin(stripe::check(node, id, stripe)).await),
+        Order::Encode { chunk, epoch, stripe } => {
+            Some(Box::pin(stripe::encode(node, chunk, epoch, stripe, pacer(node, key))).await)
+        }
+        Order::CheckStripe { id, stripe } => Some(Box::pin(stripe::check(node, id, stripe, pacer(node, key))).await),
         Order::Rebuild { chunk, epoch, stripe, hash } => {
             Some(Box::pin(stripe::rebuild(node, chunk, epoch, stripe, hash)).await)
         }
@@ -360,7 +388,7 @@ async fn verify(node: &Arc<Node>, chunk: ChunkId, epoch: Epoch, len: u32) -> Opt
     let _ = node.store.blocking(move |store| store.find_put_back(chunk, epoch, len)).await;
     // Bad is said of the epoch that the leader counts: this replica is no good one of that.
     let bad = |here: Epoch, reason: String| Some(Outcome::Bad { chunk, epoch: here.max(epoch), reason });
-    let verdict = match scrub::verify(node, chunk, VERIFY_BYTES_PER_S).await {
+    let verdict = match scrub::verify(node, chunk, Speed::BytesPerS(VERIFY_BYTES_PER_S)).await {
         Ok(verdict) => verdict,
         Err(error) if says_something(&error) => {
             let here = node.store.get(chunk).map_or(epoch, |replica| replica.epoch);
@@ -420,6 +448,19 @@ mod tests {
         orders.done((Kind::Delete, chunk));
         orders.accept(copy);
         assert_eq!(orders.copying(), [chunk]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_compaction_is_not_in_the_queue_of_repairs_and_its_pacing_ends_although_it_is_repeated() {
+        let (orders, queues) = Orders::new();
+        let (chunk, epoch) = (ChunkId(1), Epoch(2));
+        let gather = Order::Gather { chunk, epoch, pieces: Vec::new(), sources: Vec::new() };
+        orders.accept(gather.clone());
+        assert_eq!(orders.paced_for(key(&gather)), PACED_FOR);
+        tokio::time::sleep(PACED_FOR).await;
+        orders.accept(gather.clone());
+        assert_eq!(orders.paced_for(key(&gather)), Duration::ZERO);
+        assert_eq!((queues.paced.len(), queues.copies.len()), (1, 0));
     }
 
     #[test]

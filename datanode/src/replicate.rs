@@ -14,12 +14,12 @@ use tracing::{debug, info};
 
 use crate::monitoring::events;
 use crate::node::Node;
-use crate::scrub;
+use crate::scrub::{self, Speed};
 use crate::source::{self, SourceError, Wanted};
 use crate::store::{Incoming, StoreError, Verdict};
 
-/// How fast a replica that is already here is verified before it is reported as copied or gathered.
-pub const VERIFY_BYTES_PER_S: u64 = 256 << 20;
+/// How fast a replica that is already here is verified before it is reported as copied.
+const VERIFY_BYTES_PER_S: u64 = 256 << 20;
 
 pub struct CopyOrder {
     pub chunk: ChunkId,
@@ -60,7 +60,7 @@ pub async fn already_here(node: &Arc<Node>, chunk: ChunkId, epoch: Epoch, len: u
     if !node.store.has_sealed(chunk, epoch, len) {
         return false;
     }
-    let verdict = scrub::verify(node, chunk, VERIFY_BYTES_PER_S).await;
+    let verdict = scrub::verify(node, chunk, Speed::BytesPerS(VERIFY_BYTES_PER_S)).await;
     matches!(verdict, Ok(Verdict::Whole { epoch: here, len: found }) if (here, found) == (epoch, len))
 }
 

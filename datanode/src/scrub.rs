@@ -25,6 +25,7 @@ use crate::clock;
 use crate::credentials::replace_file;
 use crate::node::Node;
 use crate::orders::rest;
+use crate::pacing::Pacer;
 use crate::store::{StoreError, Verdict};
 
 /// The slowest a replica is read. Faster only if the deadline asks for it.
@@ -32,9 +33,6 @@ const BYTES_PER_S_MIN: u64 = 8 << 20;
 
 /// How long to wait at most before looking again what is due.
 const LOOK_INTERVAL_S: u64 = 60;
-
-/// How fast a volume is read when somebody waits for it: most of what a disk gives, and service goes on.
-const WISHED_BYTES_PER_S: u64 = 128 << 20;
 
 /// A replica that could not be read for a reason that says nothing about it is left alone for so long.
 const POSTPONED: Duration = Duration::from_secs(60);
@@ -44,6 +42,15 @@ const QUEUE_MAX: usize = 4096;
 
 /// How soon a volume that was added is scrubbed too.
 const VOLUMES_LOOK: Duration = Duration::from_secs(5);
+
+/// How fast a verification reads.
+#[derive(Clone, Copy)]
+pub enum Speed {
+    /// As fast as the clients allow.
+    Paced,
+    /// Whatever the clients do, because the scrub period or a repair depends on it.
+    BytesPerS(u64),
+}
 
 /// What the scrubber of a volume does next.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -155,12 +162,12 @@ async fn run(node: Arc<Node>, volume: usize) {
             }
             Step::Verify(chunk, pause) => {
                 // Fast enough to be done with a full chunk in half of the pause, which is counted from here.
-                let rate = match pause.as_millis() as u64 {
-                    0 => WISHED_BYTES_PER_S,
-                    pause_ms => (2 * u64::from(CHUNK_MAX) * 1000 / pause_ms).max(BYTES_PER_S_MIN),
+                let speed = match pause.as_millis() as u64 {
+                    0 => Speed::Paced,
+                    pause_ms => Speed::BytesPerS((2 * u64::from(CHUNK_MAX) * 1000 / pause_ms).max(BYTES_PER_S_MIN)),
                 };
                 let begun = Instant::now();
-                if !scrub(&node, chunk, rate).instrument(info_span!("scrub", %chunk, volume)).await {
+                if !scrub(&node, chunk, speed).instrument(info_span!("scrub", %chunk, volume)).await {
                     postponed.insert(chunk, Instant::now());
                 }
                 pause.saturating_sub(begun.elapsed())
@@ -174,8 +181,8 @@ async fn run(node: Arc<Node>, volume: usize) {
 }
 
 /// Verifies one replica; whether anything is known of it now.
-async fn scrub(node: &Arc<Node>, chunk: ChunkId, bytes_per_s: u64) -> bool {
-    match verify(node, chunk, bytes_per_s).await {
+async fn scrub(node: &Arc<Node>, chunk: ChunkId, speed: Speed) -> bool {
+    match verify(node, chunk, speed).await {
         Ok(Verdict::Damaged { epoch, reason }) => node.outcomes.push(Outcome::Bad { chunk, epoch, reason }),
         Ok(Verdict::Whole { .. }) => {}
         Ok(Verdict::Changed) => return false,
@@ -249,7 +256,8 @@ impl Wish {
 }
 
 /// Reads one replica from the disk and verifies every frame, at a pace.
-pub async fn verify(node: &Arc<Node>, chunk: ChunkId, bytes_per_s: u64) -> Result<Verdict, StoreError> {
+pub async fn verify(node: &Arc<Node>, chunk: ChunkId, speed: Speed) -> Result<Verdict, StoreError> {
+    let mut pacer = Pacer::new(&node.clients, Duration::MAX);
     let mut verification = node.store.blocking(move |store| store.begin_verification(chunk)).await??;
     loop {
         let (back, more) = node
@@ -260,10 +268,15 @@ pub async fn verify(node: &Arc<Node>, chunk: ChunkId, bytes_per_s: u64) -> Resul
             })
             .await?;
         verification = back;
+        match speed {
+            // Also after the last batch, which is the only one of a small replica.
+            Speed::Paced => pacer.rest().await,
+            Speed::BytesPerS(rate) if more => tokio::time::sleep(rest(1 << 20, rate)).await,
+            Speed::BytesPerS(_) => {}
+        }
         if !more {
             return node.store.blocking(move |store| store.end_verification(verification)).await;
         }
-        tokio::time::sleep(rest(1 << 20, bytes_per_s)).await;
     }
 }
 

@@ -258,6 +258,11 @@ impl Store {
         self.volumes().into_iter().filter(usable).map(|volume| volume.number).collect()
     }
 
+    /// Whether every volume that takes new replicas is short of space.
+    pub fn is_nearly_full(&self) -> bool {
+        self.volumes().iter().filter(|volume| volume.is_writable()).all(|volume| volume.is_short_of_space())
+    }
+
     /// Sealed replicas of a volume, with the time (seconds since 1970) at which each last matched.
     pub fn sealed_on(&self, volume: usize) -> Vec<(u64, ChunkId)> {
         self.chunks.sealed_on(volume)

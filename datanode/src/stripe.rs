@@ -7,6 +7,7 @@ mod members;
 mod prefetch;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use dfs_proto::limits::FRAME_MAX;
@@ -19,6 +20,7 @@ use tracing::info;
 use crate::gather::short_hash;
 use crate::monitoring::events;
 use crate::node::Node;
+use crate::pacing::Pacer;
 use crate::replicate;
 use crate::store::{Incoming, StoreError};
 pub use members::Members;
@@ -28,12 +30,12 @@ pub use prefetch::{Lookup, Prefetched};
 pub const WINDOW: u32 = 1 << 20;
 
 /// Writes and syncs a parity chunk.
-pub async fn encode(node: &Arc<Node>, chunk: ChunkId, epoch: Epoch, ticket: StripeTicket) -> Outcome {
+pub async fn encode(node: &Arc<Node>, chunk: ChunkId, epoch: Epoch, ticket: StripeTicket, pacer: Pacer<'_>) -> Outcome {
     // A repeated order must not replace a parity chunk that is in use by now. The leader has it verified in any case.
     if node.store.has_sealed(chunk, epoch, ticket.layout.parity_len()) {
         return Outcome::Encoded { chunk, fault: None };
     }
-    let fault = make(node, chunk, epoch, ticket, None).await.err();
+    let fault = make(node, chunk, epoch, ticket, None, pacer).await.err();
     match &fault {
         None => info!("parity chunk written"),
         Some(reason) => info!(reason, "failed to write a parity chunk"),
@@ -48,7 +50,8 @@ pub async fn rebuild(node: &Arc<Node>, chunk: ChunkId, epoch: Epoch, ticket: Str
         return Outcome::Copied { chunk, epoch, len };
     }
     let began = tokio::time::Instant::now();
-    let made = make(node, chunk, epoch, ticket, Some(hash)).await;
+    // Repair never rests.
+    let made = make(node, chunk, epoch, ticket, Some(hash), Pacer::new(&node.clients, Duration::ZERO)).await;
     events::finished(&events::COPY, chunk, began.elapsed(), made.is_err());
     match made {
         Ok(()) => {
@@ -63,8 +66,8 @@ pub async fn rebuild(node: &Arc<Node>, chunk: ChunkId, epoch: Epoch, ticket: Str
 }
 
 /// Reads every member from the listed replicas, and verifies the parity by decoding.
-pub async fn check(node: &Arc<Node>, stripe: ChunkId, ticket: StripeTicket) -> Outcome {
-    match hash_and_verify(node, ticket).await {
+pub async fn check(node: &Arc<Node>, stripe: ChunkId, ticket: StripeTicket, pacer: Pacer<'_>) -> Outcome {
+    match hash_and_verify(node, ticket, pacer).await {
         Ok(hashes) => Outcome::StripeChecked { stripe, hashes, fault: None },
         Err(reason) => {
             info!(reason, "a new stripe failed its verification");
@@ -73,7 +76,7 @@ pub async fn check(node: &Arc<Node>, stripe: ChunkId, ticket: StripeTicket) -> O
     }
 }
 
-async fn hash_and_verify(node: &Arc<Node>, ticket: StripeTicket) -> Result<Vec<u64>, String> {
+async fn hash_and_verify(node: &Arc<Node>, ticket: StripeTicket, mut pacer: Pacer<'_>) -> Result<Vec<u64>, String> {
     let (code, len) = (ticket.layout.code(), ticket.layout.parity_len());
     let members = Members::new(node, ticket).map_err(|error| error.message)?;
     let mut hashers = vec![blake3::Hasher::new(); code.data + code.parity];
@@ -85,6 +88,7 @@ async fn hash_and_verify(node: &Arc<Node>, ticket: StripeTicket) -> Result<Vec<u
             code.verify(&window, len as usize).map(|()| hashers)
         });
         hashers = verified.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
+        pacer.rest().await;
     }
     Ok(hashers.iter().map(short_hash).collect())
 }
@@ -95,6 +99,7 @@ async fn make(
     epoch: Epoch,
     ticket: StripeTicket,
     hash: Option<u64>,
+    mut pacer: Pacer<'_>,
 ) -> Result<(), String> {
     let at = ticket.layout.position(chunk).ok_or("the chunk is not in the stripe")?;
     let len = ticket.layout.members[at].len;
@@ -108,6 +113,7 @@ async fn make(
         let next = members.decode(at, offset, WINDOW.min(len - offset));
         let (written, next) = tokio::join!(write(node, making, decoded), next);
         (making, decoded) = (written?, next.map_err(|error| error.message)?);
+        pacer.rest().await;
     }
     let (incoming, hasher) = write(node, making, decoded).await?;
     if hash.is_some_and(|hash| hash != short_hash(&hasher)) {

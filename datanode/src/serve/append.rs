@@ -308,6 +308,7 @@ async fn finish_jobs(
     let mut early: Option<JoinHandle<()>> = None;
     let (mut past_cache, mut was_quick) = (0, false);
     while let Some(Running { job, work, written, _places }) = running.recv().await {
+        node.clients.note_request();
         let (began, before) = (Instant::now(), progress.written.load(Ordering::Acquire));
         if !job.frames.is_empty() {
             let end = in_two_steps(node.id(), work, written, progress).await;

@@ -69,6 +69,7 @@ async fn stream(
     let lost = |reason: String| WireError::new(ErrorKind::Unavailable, reason);
     let (mut start, end) = (offset, offset + len);
     while start < end {
+        node.clients.note_request();
         let decoded = match node.prefetched.take(chunk, start, WINDOW.min(end - start)) {
             Lookup::Found(bytes) => bytes,
             Lookup::Missing(missing) => {

@@ -98,6 +98,7 @@ async fn open(
     let access = request.capability.access;
     crate::approvals::require_client(peer)?;
     super::admission::admit(node, peer, &request.capability, chunk, access).await?;
+    node.clients.note_request();
     let opened = node.store.blocking(move |store| store.local_file(chunk)).await;
     let opened = opened.and_then(|opened| opened).map_err(|error| error.to_wire())?;
     // A descriptor reads the whole file, including what is appended later.

@@ -142,6 +142,8 @@ async fn serve_chunk(
         if peer.role == Role::Datanode {
             Box::pin(node.approvals.require(&node.pool, chunk, AddedRequest::MayRead { reader: peer.id, chunk }))
                 .await?;
+        } else {
+            node.clients.note_request();
         }
         let is_inside =
             |&(offset, len): &(u32, u32)| len > 0 && offset.checked_add(len).is_some_and(|end| end <= CHUNK_MAX);

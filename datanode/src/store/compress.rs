@@ -31,10 +31,8 @@ impl Store {
         self.chunks.matching(is_candidate)
     }
 
-    /// Whether the replica's volume has less than a tenth free, or too little for two more chunks.
     pub fn is_short_of_space(&self, replica: &Replica) -> bool {
-        let status = self.volume_of(replica).status(0);
-        status.free_bytes < (status.total_bytes / 10).max(2 * u64::from(dfs_proto::limits::CHUNK_MAX))
+        self.volume_of(replica).is_short_of_space()
     }
 
     /// Returns whether the replica has been replaced. After `Damaged`, the caller must have it verified.

@@ -321,6 +321,12 @@ impl Volume {
         if self.failed.get().is_some() { 0 } else { free.saturating_sub(self.reserve()) }
     }
 
+    /// Whether less than a tenth is free, or too little for two more chunks.
+    pub fn is_short_of_space(&self) -> bool {
+        let least = (self.total_bytes.load(Ordering::Relaxed) / 10).max(2 * u64::from(dfs_proto::limits::CHUNK_MAX));
+        self.free_bytes() < least
+    }
+
     /// Takes `bytes` of the room, emptying the trash for it if need be.
     pub fn take_room(&self, bytes: u64, purpose: Purpose) -> Result<(), StoreError> {
         let reserve = match purpose {

@@ -12,8 +12,9 @@ use tokio::time::Instant;
 /// A node that has not answered gets the order again after so long: it may have been lost. One that is at it takes no
 /// notice.
 const ORDER_AGAIN: Duration = Duration::from_secs(20);
-/// A chunk that takes longer is given up: as long as a copy, from slow sources.
-const DEADLINE: Duration = Duration::from_secs(120);
+/// A chunk that takes longer is given up: as long as a copy from slow sources, plus the 30 s during which a datanode
+/// may rest for its clients.
+const DEADLINE: Duration = Duration::from_secs(150);
 
 #[derive(Default)]
 pub struct Gatherings(Mutex<Inner>);
@@ -142,7 +143,7 @@ mod tests {
         };
         assert_eq!(text(1, start), "node 1: disk full");
         assert_eq!(text(2, start), "the target datanodes produced different data");
-        assert_eq!(text(3, start + DEADLINE), "not finished after 120 s");
+        assert_eq!(text(3, start + DEADLINE), "not finished after 150 s");
         all.ended(ChunkId(1), None);
         assert_eq!(all.status(), CompactionStatus { under_way: 2, done: 0, freed_bytes: 0 });
         assert_eq!(begin(1), Next::Order(NODES.to_vec()), "it would be asked for anew");

@@ -31,6 +31,8 @@ pub enum Cost {
     DataStreams,
     /// Chunk files that datanodes have opened for reading.
     OpenedFiles,
+    /// Rests that the background work of datanodes has taken for the sake of clients.
+    Rests,
     /// Bytes that writers have hashed for frames and content hashes, and datanodes to verify appends.
     HashedBytes,
     /// Requests that have had to wait in a fair queue.

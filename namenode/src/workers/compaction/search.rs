@@ -30,7 +30,7 @@ const GIVEN_UP_WHEN_FULL: Duration = Duration::from_secs(4);
 const NODES_EACH: usize = 3;
 /// The plans of all compactions in progress are read whenever one begins, and each has up to 100 KB.
 const UNDER_WAY_MAX: usize = 64;
-/// Chunks that one datanode is given to write at a time. Repair uses the same queue there.
+/// Chunks that one datanode is given to write at a time.
 pub(super) const PER_NODE_MAX: usize = 2;
 
 /// A full backlog evicts the chunks that have not been compacted this long after their timers.

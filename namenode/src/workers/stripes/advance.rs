@@ -20,8 +20,9 @@ use crate::leader::{Progress, Task};
 const ACTIVE_MAX: usize = 1024;
 /// Outdated stripes that wait for their turn in memory.
 const OUTDATED_MAX: usize = 1024;
-/// Enough to read the widest stripe twice at 4 MB/s.
-const ENCODING_DEADLINE: Duration = Duration::from_secs(600);
+/// Enough to read the widest stripe twice at 4 MB/s, plus the 30 s during which a datanode may rest for its clients
+/// in each of the two passes.
+const ENCODING_DEADLINE: Duration = Duration::from_secs(660);
 /// A dissolving stripe has stalled after this long without a copy. The leader asks for a verification after 30 s.
 const STALLED: Duration = Duration::from_secs(45);
 
