@@ -235,6 +235,7 @@ async fn open(node: &Arc<Node>, client: Client, request: &Request) -> Result<(Re
             true => store.short_reader(chunk, epoch, offset, len)?,
             false => store.reader(chunk, epoch, offset, len)?,
         };
+        reader.announce(&ranges);
         let mut records = Records::new(chunk, reader, ranges, sliced, access);
         let first = records.next_batch()?;
         Ok((records, first))

@@ -2,7 +2,9 @@
 //! between any two of them costs nothing that was promised, is told in `FORMAT.md`.
 
 use std::fs::{File, OpenOptions};
-use std::io::{self, IoSlice};
+use std::io::{self, IoSlice, IoSliceMut};
+use std::num::NonZeroU64;
+use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::sync::Arc;
@@ -14,7 +16,7 @@ use dfs_proto::{ChunkId, FrameHeader};
 use dfs_rpc::cold::{self, COLD_MIN};
 use rustix::buffer::spare_capacity;
 use rustix::fs::Advice;
-use rustix::io::Errno;
+use rustix::io::{Errno, ReadWriteFlags, preadv2};
 
 use super::ahead::Zeros;
 use super::bulk::{Bulk, BulkFile, write_all_vectored_at};
@@ -378,6 +380,20 @@ impl ChunkFile {
             };
         }
         Ok(batch)
+    }
+
+    /// Whether a read of this byte of a plain chunk would wait for the disk.
+    pub fn is_cold(&self, offset: u32) -> bool {
+        let probe = preadv2(&self.file, &mut [IoSliceMut::new(&mut [0])], data_offset(offset), ReadWriteFlags::NOWAIT);
+        probe == Err(Errno::AGAIN)
+    }
+
+    /// Has the kernel start to read these bytes of a plain chunk.
+    pub fn will_need(&self, bytes: Range<u32>) {
+        // Without a length, the advice would cover the rest of the file.
+        if let Some(len) = NonZeroU64::new(bytes.len() as u64) {
+            let _ = rustix::fs::fadvise(&self.file, data_offset(bytes.start), Some(len), Advice::WillNeed);
+        }
     }
 
     /// Tells the kernel that what it caches of this file should be dropped, so that the next read

@@ -12,6 +12,9 @@ use super::error::StoreError;
 use super::format::State;
 use super::{Replica, Store};
 
+/// A request counts as cached if this many of its short ranges are.
+const PROBES: usize = 4;
+
 /// Goes through the frames that overlap a range. Holds the file: what is deleted meanwhile can be read on.
 pub struct Reader {
     chunk: ChunkId,
@@ -130,6 +133,21 @@ impl Reader {
         self.replica.state == State::Sealed
     }
 
+    /// Has the disk read the frames of several short ranges at the same time, instead of one after the other. The ranges
+    /// are offsets and lengths. This is only advice, so errors are left to the reads.
+    pub fn announce(&self, ranges: &[(u32, u32)]) {
+        if self.file.layout().is_some() {
+            return;
+        }
+        let Replica { frames, len: chunk_len, .. } = self.replica;
+        let frame_at = |at| self.file.find_frame(at, frames, chunk_len).and_then(|number| self.file.entry(number));
+        for (offset, len) in to_announce(ranges, |offset| self.file.is_cold(offset)) {
+            if let (Ok(first), Ok(last)) = (frame_at(offset), frame_at(offset + len - 1)) {
+                self.file.will_need(first.offset..last.end());
+            }
+        }
+    }
+
     /// Continues with another range of the chunk.
     pub fn seek(&mut self, offset: u32, len: u32) -> Result<(), StoreError> {
         let found = self.file.find_frame(offset, self.replica.frames, self.replica.len);
@@ -161,5 +179,49 @@ impl Reader {
         self.next = batch.next();
         self.reached = batch.frames.last().map_or(self.end, FrameHeader::end);
         Ok(Some(batch))
+    }
+}
+
+/// The short ranges of a request, if there are several and they are not cached. They have at most the bytes of one batch,
+/// which is what the request holds of the disk's queue.
+fn to_announce(ranges: &[(u32, u32)], is_cold: impl Fn(u32) -> bool) -> Vec<(u32, u32)> {
+    if ranges.len() < 2 {
+        return Vec::new();
+    }
+    let mut bytes = 0;
+    let fits = |&(_, len): &(u32, u32)| {
+        bytes += len;
+        bytes <= BATCH_BYTES
+    };
+    let short: Vec<_> = ranges.iter().copied().filter(|(_, len)| *len <= SHORT_READ_MAX).take_while(fits).collect();
+    // The kernel may have read the first ones ahead for an earlier request.
+    let is_needed = short.len() > 1 && short.iter().rev().take(PROBES).any(|(offset, _)| is_cold(*offset));
+    if is_needed { short } else { Vec::new() }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[test]
+    fn only_several_short_ranges_that_are_not_cached_are_announced() {
+        // The ranges that are announced, and the probes of the page cache.
+        let count = |ranges: &[(u32, u32)], is_cold: bool| {
+            let probes = Cell::new(0);
+            let announced = to_announce(ranges, |_| {
+                probes.set(probes.get() + 1);
+                is_cold
+            });
+            (announced.len(), probes.get())
+        };
+        let (page, long) = ((0, 4096), (0, SHORT_READ_MAX + 1));
+        assert_eq!(count(&[page], true), (0, 0));
+        assert_eq!(count(&[long, page, long], true), (0, 0));
+        assert_eq!(count(&[page; 50], false), (0, PROBES));
+        assert_eq!(count(&[page; 50], true), (50, 1));
+        assert_eq!(count(&[page, long, page], true), (2, 1));
+        assert_eq!(count(&[(0, BATCH_BYTES / 8); 50], true), (8, 1));
     }
 }
