@@ -38,8 +38,7 @@ impl Store {
     pub fn reader(&self, chunk: ChunkId, epoch: Epoch, offset: u32, len: u32) -> Result<Reader, StoreError> {
         let replica = self.readable(chunk, self.check(chunk)?, epoch, offset, len)?;
         let file = self.open_to_read(chunk, &replica)?;
-        // For a longer read, a second disk read for the index matters little.
-        let stamp = (len <= SHORT_READ_MAX).then(|| file.stamp().ok()).flatten();
+        let stamp = file.stamp().ok();
         // A read of more than a batch goes through the page cache, where the kernel reads ahead.
         let file = if replica.state == State::Sealed && len <= BATCH_BYTES { file.streamed() } else { file };
         self.reader_of(chunk, replica, file, stamp, offset, len)
@@ -98,7 +97,7 @@ impl Store {
         len: u32,
     ) -> Result<Reader, StoreError> {
         let stamp = stamp.filter(|_| replica.state == State::Sealed);
-        let index = stamp.and_then(|stamp| self.frame_cache.get_or_load(chunk, &file, stamp, replica.frames));
+        let index = stamp.and_then(|stamp| self.frame_cache.get_or_load(chunk, &file, stamp, replica.frames, len));
         let file = file.with_index(index.unwrap_or_default());
         let mut reader = Reader { chunk, file, replica, next: 0, reached: 0, end: 0 };
         reader.seek(offset, len)?;

@@ -38,6 +38,20 @@ fn a_random_read_of_a_page_takes_one_read_of_the_file() {
     assert_eq!(read_calls() - before - 1, 50);
 }
 
+#[test]
+fn long_reads_cache_the_index_apart_from_short_ones() {
+    let rig = Rig::with_volumes(1);
+    let store = rig.open();
+    sealed(&store, &frames(CHUNK, &[16 << 10; 100]));
+    // The reads of the index that opening a range takes.
+    let index_reads = |len: u32| {
+        let before = read_calls();
+        let _reader = store.reader(CHUNK, FIRST, 500_000, len).unwrap();
+        read_calls() - before - 1
+    };
+    assert_eq!([1 << 20, 1 << 20, 4096, 4096].map(index_reads), [1, 0, 1, 0]);
+}
+
 /// Every third page of an image is in a second chunk, in another order and far from the other pages of its MiB.
 #[test]
 fn a_batch_of_a_fragmented_file_opens_each_source_once_and_reads_neighbours_together() {
