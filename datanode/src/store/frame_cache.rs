@@ -21,8 +21,8 @@ const OVERHEAD_BYTES: usize = 128;
 
 struct Limits {
     bytes_max: usize,
-    /// An index is evicted only when it was not used during so many reads. Loading one costs as much as several reads, so
-    /// random reads of more data than the cache covers must not keep replacing its content.
+    /// An index is evicted only when it was not used during so many reads. Loading one costs as much as several reads,
+    /// so random reads of more data than the cache covers must not keep replacing its content.
     sweep_reads: u32,
 }
 

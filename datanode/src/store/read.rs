@@ -132,8 +132,8 @@ impl Reader {
         self.replica.state == State::Sealed
     }
 
-    /// Has the disk read the frames of several short ranges at the same time, instead of one after the other. The ranges
-    /// are offsets and lengths. This is only advice, so errors are left to the reads.
+    /// Has the disk read the frames of several short ranges at the same time, instead of one after the other. The
+    /// ranges are offsets and lengths. This is only advice, so errors are left to the reads.
     pub fn announce(&self, ranges: &[(u32, u32)]) {
         if self.file.layout().is_some() {
             return;
@@ -181,8 +181,8 @@ impl Reader {
     }
 }
 
-/// The short ranges of a request, if there are several and they are not cached. They have at most the bytes of one batch,
-/// which is what the request holds of the disk's queue.
+/// The short ranges of a request, if there are several and they are not cached. They have at most the bytes of one
+/// batch, which is what the request holds of the disk's queue.
 fn to_announce(ranges: &[(u32, u32)], is_cold: impl Fn(u32) -> bool) -> Vec<(u32, u32)> {
     if ranges.len() < 2 {
         return Vec::new();

@@ -12,6 +12,7 @@
 //! * `reads`: how many requests repeated and shuffled reads need.
 //! * `data_path`: what reads and writes cost, and how much of a fast link they use.
 //! * `hedges`: what reads cost while one datanode or all of them are slow.
+//! * `pacing`: when background work rests for clients.
 //! * `paths`: firewalls and broken links in front of running datanodes.
 //! * `fairness`, `rates`: a quiet client beside a greedy one, and rate limits.
 //! * `sharing`: several mounts in one file or directory.
@@ -40,6 +41,7 @@ mod mirror;
 mod model;
 mod moved;
 mod moves;
+mod pacing;
 mod paths;
 mod quotas;
 mod rates;
