@@ -3,9 +3,8 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use dfs_metrics::{Listener, Router, Settings};
-use dfs_proto::Plane;
-use dfs_rpc::internal::duplicates;
 use dfs_rpc::internal::encryption::Encryption;
+use dfs_rpc::internal::{data_server, duplicates};
 use dfs_rpc::{Endpoint, Pool, Tls, serve};
 use futures::future::BoxFuture;
 use tokio::sync::oneshot;
@@ -95,7 +94,7 @@ async fn live(
         .await?
         .context("cannot open the chunk store")?;
     store.configure_classes(classes)?;
-    let endpoint = Endpoint::server_on(&config.network, &tls, config.listen, &[Plane::Data])
+    let endpoint = data_server(&config.network, &tls, config.listen)
         .with_context(|| format!("cannot listen on {}", config.listen))?;
     let listener = Listener::of_node(&settings, config.listen)?;
     let (orders, queues) = Orders::new();

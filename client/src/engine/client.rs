@@ -6,7 +6,7 @@ use std::time::Duration;
 use dfs_proto::internal::{Qualified, Qualifier};
 use dfs_proto::msg::meta::{Answer, MetaReply, MetaRequest, Op, OpReply, Query};
 use dfs_proto::{Caller, ErrorKind, RequestId, SessionId};
-use dfs_rpc::internal::close_unused;
+use dfs_rpc::internal::{close_unused, data_client};
 use dfs_rpc::{Endpoint, Moment, Pool, Tls};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -93,8 +93,7 @@ impl Client {
             ));
         }
         let meta = Pool::new(Endpoint::client_on(&options.network, &tls)?);
-        let datanodes =
-            Arc::new(Datanodes::new(Pool::new(Endpoint::client_on(&options.network, &tls)?), &config.datanodes));
+        let datanodes = Arc::new(Datanodes::new(Pool::new(data_client(&options.network, &tls)?), &config.datanodes));
         let shared = SharedReads::new(&options);
         Ok(Client::start(config, options, &tls, meta, datanodes, shared, None))
     }

@@ -8,8 +8,10 @@ use dfs_proto::{ErrorKind, NodeId, PeerIdentity, Plane, Role, WireError};
 use quinn::VarInt;
 
 use crate::error::RpcError;
+use crate::extras::Extras;
 use crate::near::Near;
 use crate::network::Network;
+use crate::parallelism::parallelism;
 use crate::stream::{RecvStream, SendStream, counted_in};
 use crate::tls::Tls;
 use crate::trust::Trust;
@@ -20,6 +22,9 @@ pub(crate) const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(3);
 
 /// Handshakes that may wait to be accepted.
 pub(crate) const INCOMING_MAX: usize = 1024;
+
+/// The address of an endpoint that only dials.
+const ANY_PORT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 
 /// Whom to connect to, for which plane. The certificate presented there must name just this node.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -94,13 +99,24 @@ impl Endpoint {
 
     /// As `client`, on this network.
     pub fn client_on(network: &Network, tls: &Tls) -> Result<Endpoint, RpcError> {
-        Endpoint::server_on(network, tls, SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0), &[])
+        Endpoint::server_on(network, tls, ANY_PORT, &[])
     }
 
     /// As `server`, on this network.
     pub fn server_on(network: &Network, tls: &Tls, addr: SocketAddr, planes: &[Plane]) -> Result<Endpoint, RpcError> {
+        Endpoint::with_sockets(network, tls, addr, planes, 1)
+    }
+
+    /// As `server_on`, with several sockets if the network is the real one.
+    pub(crate) fn with_sockets(
+        network: &Network,
+        tls: &Tls,
+        addr: SocketAddr,
+        planes: &[Plane],
+        sockets: usize,
+    ) -> Result<Endpoint, RpcError> {
         let inner = match network {
-            Network::Udp => Inner::Quic(quic::Endpoint::new(tls, addr, planes)?),
+            Network::Udp => Inner::Quic(quic::Endpoint::new(tls, addr, planes, sockets)?),
             Network::Memory(host) => Inner::Memory(host.bind(tls, addr, planes)?),
         };
         Ok(Endpoint { inner, tls: tls.clone() })
@@ -129,16 +145,29 @@ impl Endpoint {
         }
     }
 
+    /// The number of sockets from which it can dial a peer.
+    pub(crate) fn sockets(&self) -> usize {
+        match &self.inner {
+            Inner::Quic(endpoint) => endpoint.sockets(),
+            Inner::Memory(_) => 1,
+        }
+    }
+
     pub(crate) fn is_udp(&self) -> bool {
         matches!(self.inner, Inner::Quic(_))
     }
 
     /// Connects within 3 s, or says why not. The peer has then proved to be `target.node` of our cluster.
     pub async fn connect(&self, target: &Target) -> Result<Connection, RpcError> {
+        self.connect_from(0, target).await
+    }
+
+    /// As `connect`, from the socket with this number. Only socket 0 also tries the peer's other addresses.
+    pub(crate) async fn connect_from(&self, socket: usize, target: &Target) -> Result<Connection, RpcError> {
         let expected = PeerIdentity { cluster: self.identity().cluster, role: target.role, id: target.node };
         let own_issuer = self.tls.own.validity().issuer;
         let line = match &self.inner {
-            Inner::Quic(endpoint) => Line::Quic(endpoint.connect(target, expected).await?),
+            Inner::Quic(endpoint) => Line::Quic(endpoint.connect(socket, target, expected).await?),
             Inner::Memory(endpoint) => Line::Memory(endpoint.connect(target, expected).await?),
         };
         Connection::new(line, expected, target.plane, &self.tls, own_issuer).unless_disabled()
@@ -196,6 +225,16 @@ impl Endpoint {
     }
 }
 
+/// As [`Endpoint::client_on`], with as many sockets for file data as this machine can use.
+pub fn data_client(network: &Network, tls: &Tls) -> Result<Endpoint, RpcError> {
+    Endpoint::with_sockets(network, tls, ANY_PORT, &[], parallelism())
+}
+
+/// As [`data_client`], for a datanode that listens at `addr`.
+pub fn data_server(network: &Network, tls: &Tls, addr: SocketAddr) -> Result<Endpoint, RpcError> {
+    Endpoint::with_sockets(network, tls, addr, &[Plane::Data], parallelism())
+}
+
 /// An authenticated connection for one plane. Clones share it.
 #[derive(Clone, Debug)]
 pub struct Connection {
@@ -207,6 +246,8 @@ pub struct Connection {
     handshake: Arc<Handshake>,
     /// Each clone holds it, and so does each stream that this side has opened.
     users: Arc<()>,
+    /// Only a pool's connections to datanodes have them, and only if its endpoint has several sockets.
+    extras: Option<Arc<Extras>>,
 }
 
 /// The certificates that both sides have presented.
@@ -248,7 +289,15 @@ impl Connection {
             Line::Memory(_) => u64::MAX,
         };
         let handshake = Arc::new(Handshake { peer: validity, peer_certified_ms, own_issuer, trust: tls.trust.clone() });
-        Connection { line, peer, plane, release, near: Arc::default(), handshake, users: Arc::default() }
+        Connection { line, peer, plane, release, near: Arc::default(), handshake, users: Arc::default(), extras: None }
+    }
+
+    pub(crate) fn with_extras(self, extras: Extras) -> Connection {
+        Connection { extras: Some(Arc::new(extras)), ..self }
+    }
+
+    pub(crate) fn extras(&self) -> Option<&Arc<Extras>> {
+        self.extras.as_ref()
     }
 
     fn is_disabled(&self) -> bool {
@@ -284,9 +333,9 @@ impl Connection {
         self.is_retired() || self.handshake.own_issuer < tls.own.validity().issuer
     }
 
-    /// Whether it has another clone, or a stream that this side has opened.
+    /// Whether it has another clone, or a stream that this side has opened on it or on an extra connection.
     pub(crate) fn is_in_use(&self) -> bool {
-        Arc::strong_count(&self.users) > 1
+        Arc::strong_count(&self.users) > 1 || self.extras().is_some_and(|extras| extras.is_in_use())
     }
 
     pub(crate) fn near(&self) -> &Near {
@@ -323,6 +372,16 @@ impl Connection {
         }
     }
 
+    /// As `open`, on this connection and its extra connections in turn.
+    pub(crate) async fn open_spread(&self) -> Result<(SendStream, RecvStream), RpcError> {
+        if let Some(extra) = self.extras().and_then(|extras| extras.choose())
+            && let Ok(stream) = extra.open().await
+        {
+            return Ok(stream);
+        }
+        self.open().await
+    }
+
     /// The next stream that the peer opens.
     pub(crate) async fn accept(&self) -> Result<(SendStream, RecvStream), RpcError> {
         match &self.line {
@@ -334,6 +393,14 @@ impl Connection {
                 let (send, recv) = line.accept().await?;
                 Ok((SendStream::memory(send), RecvStream::memory(recv)))
             }
+        }
+    }
+
+    /// `None` on a network in memory.
+    pub(crate) fn remote_address(&self) -> Option<SocketAddr> {
+        match &self.line {
+            Line::Quic(line) => Some(line.remote_address()),
+            Line::Memory(_) => None,
         }
     }
 
@@ -372,13 +439,17 @@ impl Connection {
     /// Datagrams received so far. Whoever lives sends one at least once a second.
     pub fn received(&self) -> u64 {
         match &self.line {
-            Line::Quic(line) => line.stats().udp_rx.datagrams,
+            // The traffic of the extra connections can delay this one's keep-alives.
+            Line::Quic(line) => line.stats().udp_rx.datagrams + self.extras().map_or(0, |extras| extras.received()),
             Line::Memory(line) => line.received(),
         }
     }
 
     pub fn close(&self) {
         self.line.close(0, "closing");
+        if let Some(extras) = self.extras() {
+            extras.close();
+        }
     }
 }
 

@@ -6,12 +6,13 @@ use std::io::Write;
 use parking_lot::Mutex;
 
 pub use crate::address::is_numeric_host;
-pub use crate::endpoint::is_trusted;
+pub use crate::endpoint::{data_client, data_server, is_trusted};
 pub use crate::fair_queue::{FairQueue, Permit};
 pub use crate::file_lock::FileLock;
 pub use crate::hedges::HedgeBudget;
 pub use crate::home::{identity_of, reassign};
 pub use crate::memory::{DeletionGuard, Simulated, admit_only_replies, data_handshakes, limit_rate, messages};
+pub use crate::parallelism::parallelism;
 pub use crate::pool::close_unused;
 pub use crate::stream::delivery::deliver;
 pub use crate::tls::expired;

@@ -16,6 +16,7 @@ mod duplicates;
 mod encryption;
 mod endpoint;
 mod error;
+mod extras;
 mod fair_queue;
 mod file_lock;
 #[cfg(any(test, fuzzing))]
@@ -34,6 +35,7 @@ mod network;
 mod node_keys;
 mod other_addresses;
 mod outage;
+mod parallelism;
 mod pinned;
 pub mod pki;
 mod pool;

@@ -40,14 +40,15 @@ impl Near {
 
 impl Connection {
     /// Opens a stream of the data plane for bulk data: through the node's Unix socket if it runs on this machine and
-    /// accepts the stream, and otherwise like `open`. Either kind fails when this connection ends.
+    /// accepts the stream, and otherwise over QUIC, where a pool may choose another connection to the same node. Every kind
+    /// fails when this connection is closed.
     pub async fn open_bulk(&self) -> Result<(SendStream, RecvStream), RpcError> {
         if self.is_local()
             && let Some((send, recv)) = self.open_near().await
         {
             return Ok((send.limited_to(self.release()), recv));
         }
-        self.open().await
+        self.open_spread().await
     }
 
     async fn open_near(&self) -> Option<(SendStream, RecvStream)> {

@@ -1,23 +1,27 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use dfs_proto::internal::groups::GroupId;
-use dfs_proto::{NodeId, Role};
+use dfs_proto::{NodeId, Plane, Role};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::endpoint::{Connection, Endpoint, Target};
 use crate::error::RpcError;
+use crate::extras::Extras;
 
-/// One connection per target. Whoever finds none dials; others who want it meanwhile wait for that dial.
+/// One connection per target, which may have extra connections for bulk streams. Whoever finds none dials; others who want it meanwhile wait for that dial.
 #[derive(Clone)]
 pub struct Pool {
     endpoint: Endpoint,
     /// Bounded by the number of nodes there are; closed connections are replaced in place.
     slots: Arc<Mutex<HashMap<Target, Arc<Slot>>>>,
     revoked: watch::Sender<Revoked>,
+    /// Shared by the [`Extras`] of all targets.
+    turns: Arc<AtomicUsize>,
 }
 
 /// The revoked nodes of each role, as the leader of each metadata group lists them.
@@ -32,24 +36,59 @@ impl Revoked {
 
 #[derive(Default)]
 struct Slot {
-    connection: Mutex<Option<Connection>>,
-    /// The first call of `close_unused` since the connection's last use.
-    unused_since: Mutex<Option<Instant>>,
+    kept: Mutex<Kept>,
     /// Held while dialling.
     dialling: tokio::sync::Mutex<()>,
 }
 
+/// A connection that is kept for its next user.
+#[derive(Default)]
+pub(crate) struct Kept {
+    pub connection: Option<Connection>,
+    /// The first call of `close_unused` since the connection's last use.
+    unused_since: Option<Instant>,
+}
+
+impl Kept {
+    pub fn new(connection: Connection) -> Kept {
+        Kept { connection: Some(connection), unused_since: None }
+    }
+
+    pub fn usable(&mut self, endpoint: &Endpoint) -> Option<Connection> {
+        self.unused_since = None;
+        let is_usable = |connection: &&Connection| !connection.is_closed() && !connection.is_outdated(endpoint.tls());
+        self.connection.as_ref().filter(is_usable).cloned()
+    }
+
+    pub fn close_unused(&mut self, now: Instant, time: Duration) {
+        if let Some(extras) = self.connection.as_ref().and_then(Connection::extras) {
+            extras.close_unused(now);
+        }
+        if self.connection.as_ref().is_none_or(Connection::is_in_use) {
+            self.unused_since = None;
+        } else if now.duration_since(*self.unused_since.get_or_insert(now)) >= time {
+            // A connection ends with its last clone.
+            self.connection = None;
+        }
+    }
+}
+
 impl Slot {
     fn usable(&self, endpoint: &Endpoint) -> Option<Connection> {
-        *self.unused_since.lock() = None;
-        let is_usable = |connection: &&Connection| !connection.is_closed() && !connection.is_outdated(endpoint.tls());
-        self.connection.lock().as_ref().filter(is_usable).cloned()
+        self.kept.lock().usable(endpoint)
+    }
+
+    fn close(&self) {
+        let connection = self.kept.lock().connection.take();
+        if let Some(connection) = connection {
+            connection.close();
+        }
     }
 }
 
 impl Pool {
     pub fn new(endpoint: Endpoint) -> Pool {
-        Pool { endpoint, slots: Arc::default(), revoked: watch::Sender::new(Revoked::default()) }
+        Pool { endpoint, slots: Arc::default(), revoked: watch::Sender::new(Revoked::default()), turns: Arc::default() }
     }
 
     pub fn endpoint(&self) -> &Endpoint {
@@ -72,34 +111,40 @@ impl Pool {
             return Ok(connection);
         }
         require_unrevoked(self, target)?;
-        let connection = self.endpoint.connect(target).await?;
-        *slot.connection.lock() = Some(connection.clone());
+        let connection = self.add_extras(self.endpoint.connect_from(0, target).await?, target);
+        let replaced = std::mem::replace(&mut *slot.kept.lock(), Kept::new(connection.clone()));
+        // A revocation would no longer find the extra connections of a connection that has failed.
+        if let Some(extras) = replaced.connection.as_ref().filter(|old| old.is_closed()).and_then(Connection::extras) {
+            extras.close();
+        }
         // A revocation during the handshake has found no connection to close.
         require_unrevoked(self, target).inspect_err(|_| connection.close())?;
         Ok(connection)
     }
 
+    fn add_extras(&self, connection: Connection, target: &Target) -> Connection {
+        match connection.remote_address() {
+            Some(addr) if target.plane == Plane::Data && self.endpoint.sockets() > 1 => connection
+                .with_extras(Extras::new(self.endpoint.clone(), Target { addr, ..*target }, self.turns.clone())),
+            _ => connection,
+        }
+    }
+
     /// Drops the connection to a target that does not answer: the next `get` dials anew.
     pub fn forget(&self, target: &Target) {
         let slot = self.slots.lock().remove(target);
-        if let Some(connection) = slot.and_then(|slot| slot.connection.lock().take()) {
-            connection.close();
+        if let Some(slot) = slot {
+            slot.close();
         }
     }
 }
 
-/// Closes the connections that have had no user for `time`, because each costs both sides a keep-alive every second. Call it
-/// periodically.
+/// Closes the connections that have had no user for `time`, because each costs both sides a keep-alive every second. Extra
+/// connections have a time of their own. Call it periodically.
 pub fn close_unused(pool: &Pool, time: Duration) {
     let now = Instant::now();
     for slot in pool.slots.lock().values() {
-        let (mut connection, mut unused_since) = (slot.connection.lock(), slot.unused_since.lock());
-        if connection.as_ref().is_none_or(Connection::is_in_use) {
-            *unused_since = None;
-        } else if now.duration_since(*unused_since.get_or_insert(now)) >= time {
-            // A connection ends with its last clone.
-            *connection = None;
-        }
+        slot.kept.lock().close_unused(now, time);
     }
 }
 
@@ -117,11 +162,8 @@ pub fn set_revoked(pool: &Pool, group: GroupId, role: Role, nodes: &BTreeSet<Nod
         return;
     }
     for (target, slot) in pool.slots.lock().iter() {
-        if target.role == role
-            && nodes.contains(&target.node)
-            && let Some(connection) = slot.connection.lock().take()
-        {
-            connection.close();
+        if target.role == role && nodes.contains(&target.node) {
+            slot.close();
         }
     }
 }

@@ -1,7 +1,10 @@
 //! Endpoints of the real network: UDP sockets that speak QUIC.
 
+use std::collections::HashMap;
+use std::future::poll_fn;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use dfs_proto::release::Release;
@@ -9,7 +12,6 @@ use dfs_proto::{PeerIdentity, Plane};
 use parking_lot::Mutex;
 use quinn::crypto::rustls::{HandshakeData, QuicClientConfig, QuicServerConfig};
 use quinn::{EndpointConfig, VarInt};
-use quinn_proto::HashedConnectionIdGenerator;
 use rustls_pki_types::CertificateDer;
 use tokio::runtime::Handle;
 
@@ -17,9 +19,10 @@ use crate::address;
 use crate::endpoint::{HANDSHAKE_DEADLINE, INCOMING_MAX, Target};
 use crate::error::RpcError;
 use crate::tls::{Tls, identity_of};
-use crate::transport::{bind, client_transport, server_transport};
+use crate::transport::{bind_several, client_transport, server_transport};
 use crate::udp::Surroundings;
 use crate::udp::fragment::PACKET_MAX;
+use crate::udp::shared_port::{SharedPort, SocketIds};
 
 /// Bytes buffered for handshakes that wait to be accepted: strangers get no more.
 const INCOMING_BYTES_MAX: u64 = 16 << 20;
@@ -32,30 +35,37 @@ const FAREWELL_OF_DIALLERS: Duration = Duration::from_millis(10);
 
 #[derive(Clone)]
 pub(crate) struct Endpoint {
-    inner: quinn::Endpoint,
-    other_family: Arc<OtherFamily>,
+    /// The sockets at the endpoint's address. There are several only if it accepts connections.
+    bound: Arc<[quinn::Endpoint]>,
+    diallers: Arc<Diallers>,
+    /// The number of sockets from which it dials the peers of one address family.
+    sockets: usize,
     farewell: Duration,
     /// For who accepts: what all attempts have in common, and the planes.
     server: Option<Arc<(quinn::ServerConfig, Vec<Plane>)>>,
     clients: Arc<[(Plane, Arc<QuicClientConfig>)]>,
 }
 
-/// Dials the peers whose address family is not that of the endpoint. Its socket is opened on first use, so a host
-/// without IPv6 never asks for one.
-struct OtherFamily {
+/// The sockets that only dial. Each is opened on first use, so a host without IPv6 never asks for such a socket.
+struct Diallers {
     secret: [u8; 32],
     /// The endpoint's runtime, which may outlive that of the first caller.
     runtime: Handle,
-    endpoint: Mutex<Option<quinn::Endpoint>>,
+    /// `None` once the endpoint is closed.
+    opened: Mutex<Option<Opened>>,
 }
 
+/// By the socket's number, and whether it is for IPv4.
+type Opened = HashMap<(usize, bool), quinn::Endpoint>;
+
 impl Endpoint {
-    /// An endpoint at `addr` that accepts the given planes, if any.
-    pub fn new(tls: &Tls, addr: SocketAddr, planes: &[Plane]) -> Result<Endpoint, RpcError> {
-        let server = if planes.is_empty() { None } else { Some(server_config(tls, planes)?) };
+    /// An endpoint at `addr` that accepts the given planes, if any. It listens on `sockets` sockets, and dials from as many.
+    pub fn new(tls: &Tls, addr: SocketAddr, planes: &[Plane], sockets: usize) -> Result<Endpoint, RpcError> {
+        let server = if planes.is_empty() { None } else { Some(server_config(tls, planes, sockets)?) };
         let secret = tls.derive_secret("dfs 2026 quic stateless reset");
-        let inner = open(addr, &secret, server.clone(), Surroundings::accepting(planes))?;
-        let other_family = Arc::new(OtherFamily { secret, runtime: Handle::current(), endpoint: Mutex::new(None) });
+        let bound = open(addr, if planes.is_empty() { 1 } else { sockets }, &secret, server.as_ref(), planes)?;
+        let opened = Mutex::new(Some(Opened::new()));
+        let diallers = Arc::new(Diallers { secret, runtime: Handle::current(), opened });
         let clients = Plane::ALL
             .into_iter()
             .map(|plane| {
@@ -66,35 +76,62 @@ impl Endpoint {
             .collect::<Result<_, RpcError>>()?;
         let farewell = if planes.is_empty() { FAREWELL_OF_DIALLERS } else { FAREWELL };
         let server = server.map(|config| Arc::new((config, planes.to_vec())));
-        Ok(Endpoint { inner, other_family, farewell, server, clients })
+        Ok(Endpoint { bound: bound.into(), diallers, sockets, farewell, server, clients })
+    }
+
+    pub fn sockets(&self) -> usize {
+        self.sockets
     }
 
     pub fn local_addr(&self) -> Result<SocketAddr, RpcError> {
-        self.inner.local_addr().map_err(|e| RpcError::Io { what: "local address".into(), reason: e.to_string() })
+        self.bound[0].local_addr().map_err(|e| RpcError::Io { what: "local address".into(), reason: e.to_string() })
     }
 
-    pub async fn connect(&self, target: &Target, expected: PeerIdentity) -> Result<quinn::Connection, RpcError> {
-        let connect = |addr| self.clone().connect_at(Target { addr, ..*target }, expected);
+    pub async fn connect(
+        &self,
+        socket: usize,
+        target: &Target,
+        expected: PeerIdentity,
+    ) -> Result<quinn::Connection, RpcError> {
+        let connect = |addr| self.clone().connect_at(socket, Target { addr, ..*target }, expected);
+        if socket > 0 {
+            // The connection from the first socket has found the peer's address.
+            return connect(target.addr).await;
+        }
         crate::other_addresses::dial(expected, address::dial(target.addr, connect), connect).await
     }
 
-    /// The socket from which `peer` is dialled.
-    fn dialler(&self, peer: IpAddr) -> Result<quinn::Endpoint, RpcError> {
-        if self.local_addr()?.is_ipv4() == peer.is_ipv4() {
-            return Ok(self.inner.clone());
+    /// The socket with this number among those from which `peer` is dialled. It is never on a shared port, where the kernel
+    /// could give the replies to another socket.
+    fn dialler(&self, socket: usize, peer: IpAddr) -> Result<quinn::Endpoint, RpcError> {
+        let mut addr = self.local_addr()?;
+        if addr.is_ipv4() != peer.is_ipv4() {
+            addr.set_ip(if peer.is_ipv4() {
+                IpAddr::from(Ipv4Addr::UNSPECIFIED)
+            } else {
+                Ipv6Addr::UNSPECIFIED.into()
+            });
+        } else if socket == 0 && self.bound.len() == 1 {
+            return Ok(self.bound[0].clone());
         }
-        let mut other = self.other_family.endpoint.lock();
-        if let Some(endpoint) = &*other {
+        addr.set_port(0);
+        let (mut guard, key) = (self.diallers.opened.lock(), (socket, peer.is_ipv4()));
+        let opened = guard.as_mut().ok_or_else(|| RpcError::Closed("the endpoint is closed".into()))?;
+        if let Some(endpoint) = opened.get(&key) {
             return Ok(endpoint.clone());
         }
-        let any = if peer.is_ipv4() { IpAddr::from(Ipv4Addr::UNSPECIFIED) } else { Ipv6Addr::UNSPECIFIED.into() };
-        let _runtime = self.other_family.runtime.enter();
-        Ok(other
-            .insert(open(SocketAddr::new(any, 0), &self.other_family.secret, None, Surroundings::default())?)
-            .clone())
+        let _runtime = self.diallers.runtime.enter();
+        let endpoint = open(addr, 1, &self.diallers.secret, None, &[])?.remove(0);
+        opened.insert(key, endpoint.clone());
+        Ok(endpoint)
     }
 
-    async fn connect_at(self, mut target: Target, expected: PeerIdentity) -> Result<quinn::Connection, RpcError> {
+    async fn connect_at(
+        self,
+        socket: usize,
+        mut target: Target,
+        expected: PeerIdentity,
+    ) -> Result<quinn::Connection, RpcError> {
         target.addr.set_ip(target.addr.ip().to_canonical());
         let unreachable = |reason: String| RpcError::Unreachable { addr: target.addr, reason };
         let crypto = self
@@ -105,7 +142,7 @@ impl Endpoint {
         let mut config = quinn::ClientConfig::new(crypto);
         config.transport_config(client_transport(target.plane, target.addr.ip()));
         let connecting = self
-            .dialler(target.addr.ip())
+            .dialler(socket, target.addr.ip())
             .map_err(|e| unreachable(e.to_string()))?
             .connect_with(config, target.addr, &expected.to_string())
             .map_err(|e| unreachable(e.to_string()))?;
@@ -116,7 +153,13 @@ impl Endpoint {
     }
 
     pub async fn accept(&self) -> Option<quinn::Incoming> {
-        self.inner.accept().await
+        let mut accepts: Vec<_> = self.bound.iter().map(|endpoint| Box::pin(endpoint.accept())).collect();
+        // A flood at one socket must not starve the others.
+        accepts.rotate_left(rand::random_range(0..self.bound.len()));
+        poll_fn(|context| {
+            accepts.iter_mut().map(|accept| accept.as_mut().poll(context)).find(Poll::is_ready).unwrap_or(Poll::Pending)
+        })
+        .await
     }
 
     /// Finishes the handshake of an accepted attempt. What the certificate and the protocol name is `None` if it is
@@ -142,13 +185,13 @@ impl Endpoint {
     }
 
     pub fn refuse_new(&self) {
-        self.inner.set_server_config(None);
+        self.bound.iter().for_each(|endpoint| endpoint.set_server_config(None));
     }
 
     /// Ends every connection and tells the peers.
     pub async fn close(&self) {
-        let other = self.other_family.endpoint.lock().clone();
-        let endpoints: Vec<_> = other.into_iter().chain([self.inner.clone()]).collect();
+        let mut endpoints = self.bound.to_vec();
+        endpoints.extend(self.diallers.opened.lock().take().unwrap_or_default().into_values());
         endpoints.iter().for_each(|endpoint| endpoint.close(VarInt::from_u32(0), b"closing"));
         let idle = async {
             for endpoint in &endpoints {
@@ -169,33 +212,43 @@ pub(crate) fn peer_chain(connection: &quinn::Connection) -> Vec<CertificateDer<'
     connection.peer_identity().and_then(|chain| chain.downcast().ok()).map_or_else(Vec::new, |chain| *chain)
 }
 
-/// Binds a socket and runs QUIC on it.
+/// Binds `sockets` sockets to one address, and runs QUIC on each.
 fn open(
     addr: SocketAddr,
+    sockets: usize,
     secret: &[u8; 32],
-    server: Option<quinn::ServerConfig>,
-    surroundings: Surroundings,
-) -> Result<quinn::Endpoint, RpcError> {
+    server: Option<&quinn::ServerConfig>,
+    planes: &[Plane],
+) -> Result<Vec<quinn::Endpoint>, RpcError> {
     let failed = |e: std::io::Error| RpcError::Io { what: format!("cannot use UDP {addr}"), reason: e.to_string() };
-    let socket = bind(addr)?;
+    let udp = bind_several(addr, sockets)?;
     // A restarted node resets its old connections at once if it still recognises their ids and can sign the reset, so
-    // both keys outlive the process. They differ by socket, or one endpoint of a node would give out the reset tokens
+    // both keys outlive the process. They differ by address, or one endpoint of a node would give out the reset tokens
     // of another (RFC 9000, section 21.11).
-    let bound = socket.local_addr().map_err(failed)?;
+    let bound = udp[0].local_addr().map_err(failed)?;
     let key = |purpose: &str| *blake3::keyed_hash(secret, format!("{purpose} {bound}").as_bytes()).as_bytes();
     let mut config = EndpointConfig::new(Arc::new(ring::hmac::Key::new(ring::hmac::HMAC_SHA256, &key("reset"))));
-    let id_key = key("connection id")[..8].iter().fold(0, |key, byte| (key << 8) | u64::from(*byte));
-    config.cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(id_key)));
+    let id_key: u64 = key("connection id")[..8].iter().fold(0, |key, byte| (key << 8) | u64::from(*byte));
     // The bit that peers could else set at random tells packets from fragments.
     config.grease_quic_bit(false);
     config.max_udp_payload_size(PACKET_MAX).map_err(|e| RpcError::Tls(e.to_string()))?;
-    quinn::Endpoint::new(config, server, socket, Arc::new(surroundings)).map_err(failed)
+    let (links, mut endpoints) = (SharedPort::links(id_key, sockets), Vec::new());
+    for (socket, udp) in udp.into_iter().enumerate() {
+        config.cid_generator(move || Box::new(SocketIds { key: id_key, socket, sockets }));
+        let surroundings = Arc::new(Surroundings::accepting(planes, links.get(socket).cloned()));
+        endpoints.push(quinn::Endpoint::new(config.clone(), server.cloned(), udp, surroundings).map_err(failed)?);
+    }
+    Ok(endpoints)
 }
 
-fn server_config(tls: &Tls, planes: &[Plane]) -> Result<quinn::ServerConfig, RpcError> {
+/// The configuration of each of `sockets` sockets, which share the limits.
+fn server_config(tls: &Tls, planes: &[Plane], sockets: usize) -> Result<quinn::ServerConfig, RpcError> {
     let crypto = QuicServerConfig::try_from(tls.server_config(planes)?).map_err(|e| RpcError::Tls(e.to_string()))?;
     let mut server = quinn::ServerConfig::with_crypto(Arc::new(crypto));
     // A NAT can give a client another port at any time. QUIC validates the new path before it sends much there.
-    server.migration(true).max_incoming(INCOMING_MAX).incoming_buffer_size_total(INCOMING_BYTES_MAX);
+    server
+        .migration(true)
+        .max_incoming(INCOMING_MAX / sockets)
+        .incoming_buffer_size_total(INCOMING_BYTES_MAX / sockets as u64);
     Ok(server)
 }

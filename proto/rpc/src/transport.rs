@@ -1,5 +1,6 @@
 //! QUIC's settings, each with the trap it avoids.
 
+use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +9,9 @@ use dfs_proto::Plane;
 use dfs_proto::limits::CONTROL_FRAME_MAX;
 use quinn::congestion::CubicConfig;
 use quinn::{AckFrequencyConfig, IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt};
-use rustix::net::sockopt::{set_socket_recv_buffer_size_force, set_socket_send_buffer_size_force};
+use rustix::net::sockopt::{
+    set_socket_recv_buffer_size_force, set_socket_reuseport, set_socket_send_buffer_size_force,
+};
 
 use crate::congestion::{Floor, FlooredConfig};
 use crate::error::RpcError;
@@ -132,20 +135,43 @@ fn size_packets(config: &mut TransportConfig, planes: &[Plane], peer: IpAddr) {
 /// A bound UDP socket with buffers as large as the kernel allows: for others than root that is `net.core.rmem_max` and
 /// `wmem_max`, which many systems leave at 208 KiB.
 pub(crate) fn bind(addr: SocketAddr) -> Result<UdpSocket, RpcError> {
-    let failed = |e: std::io::Error| RpcError::Io { what: format!("cannot bind UDP {addr}"), reason: e.to_string() };
+    bind_socket(addr, false).map_err(|error| cannot_bind(addr, &error))
+}
+
+/// As `bind`, for `count` sockets on one port. The first gets `SO_REUSEPORT` only after it is bound, so it cannot join the
+/// sockets of another process, and fails if the port is in use.
+pub(crate) fn bind_several(addr: SocketAddr, count: usize) -> Result<Vec<UdpSocket>, RpcError> {
+    let mut sockets = vec![bind(addr)?];
+    while sockets.len() < count {
+        let next = join_port(&sockets[0]).map_err(|error| cannot_bind(addr, &error))?;
+        sockets.push(next);
+    }
+    Ok(sockets)
+}
+
+fn join_port(first: &UdpSocket) -> io::Result<UdpSocket> {
+    set_socket_reuseport(first, true)?;
+    bind_socket(first.local_addr()?, true)
+}
+
+fn cannot_bind(addr: SocketAddr, error: &io::Error) -> RpcError {
+    RpcError::Io { what: format!("cannot bind UDP {addr}"), reason: error.to_string() }
+}
+
+fn bind_socket(addr: SocketAddr, shares_port: bool) -> io::Result<UdpSocket> {
     let domain = if addr.is_ipv4() { socket2::Domain::IPV4 } else { socket2::Domain::IPV6 };
-    let socket = socket2::Socket::new(domain, socket2::Type::DGRAM, Some(socket2::Protocol::UDP)).map_err(failed)?;
+    let socket = socket2::Socket::new(domain, socket2::Type::DGRAM, Some(socket2::Protocol::UDP))?;
     set_socket_recv_buffer_size_force(&socket, RECEIVE_BUFFER)
-        .or_else(|_| socket.set_recv_buffer_size(RECEIVE_BUFFER))
-        .map_err(failed)?;
-    set_socket_send_buffer_size_force(&socket, SEND_BUFFER)
-        .or_else(|_| socket.set_send_buffer_size(SEND_BUFFER))
-        .map_err(failed)?;
+        .or_else(|_| socket.set_recv_buffer_size(RECEIVE_BUFFER))?;
+    set_socket_send_buffer_size_force(&socket, SEND_BUFFER).or_else(|_| socket.set_send_buffer_size(SEND_BUFFER))?;
     if addr.is_ipv6() && addr.ip().is_unspecified() {
         // `[::]` means both families, whatever `net.ipv6.bindv6only` says.
-        socket.set_only_v6(false).map_err(failed)?;
+        socket.set_only_v6(false)?;
     }
-    socket.bind(&addr.into()).map_err(failed)?;
+    if shares_port {
+        set_socket_reuseport(&socket, true)?;
+    }
+    socket.bind(&addr.into())?;
     Ok(socket.into())
 }
 

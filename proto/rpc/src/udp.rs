@@ -5,6 +5,7 @@
 pub(crate) mod fragment;
 mod inbox;
 mod outbox;
+pub(crate) mod shared_port;
 mod train;
 
 use std::io::{self, ErrorKind, IoSliceMut};
@@ -26,6 +27,7 @@ use crate::route;
 use fragment::PACKET_MAX;
 use inbox::{Inbox, TRAIN_BYTES_MAX};
 use outbox::{Outbox, Wire};
+use shared_port::SharedPort;
 use train::Head;
 
 /// Has the connection whose task is running keep to packets that fit a datagram. quinn cannot be told so; but longer ones are
@@ -42,11 +44,13 @@ pub(crate) struct Surroundings {
     has_endpoint: AtomicBool,
     /// A namenode's handlers can wait for its database, so its endpoints have no inline tasks.
     serves_metadata: bool,
+    shared_port: Option<Arc<SharedPort>>,
 }
 
 impl Surroundings {
-    pub fn accepting(planes: &[Plane]) -> Surroundings {
-        Surroundings { serves_metadata: planes.iter().any(|plane| *plane != Plane::Data), ..Surroundings::default() }
+    pub fn accepting(planes: &[Plane], shared_port: Option<Arc<SharedPort>>) -> Surroundings {
+        let serves_metadata = planes.iter().any(|plane| *plane != Plane::Data);
+        Surroundings { serves_metadata, shared_port, ..Surroundings::default() }
     }
 }
 
@@ -66,7 +70,7 @@ impl Runtime for Surroundings {
     }
 
     fn wrap_udp_socket(&self, socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-        let socket = Arc::new(Socket::new(socket)?);
+        let socket = Arc::new(Socket { shared_port: self.shared_port.clone(), ..Socket::new(socket)? });
         self.socket.set(socket.clone()).map_err(|_| io::Error::other("the endpoint already has a socket"))?;
         Ok(socket)
     }
@@ -160,13 +164,40 @@ struct Socket {
     inbox: Mutex<Inbox>,
     /// It has just refused to take more, and nobody has looked since.
     is_full: AtomicBool,
+    shared_port: Option<Arc<SharedPort>>,
 }
 
 impl Socket {
     fn new(inner: UdpSocket) -> io::Result<Socket> {
         inner.set_nonblocking(true)?;
         let (state, arrived) = (UdpSocketState::new((&inner).into())?, readable(&inner)?);
-        Ok(Socket { inner, state, arrived, inbox: Mutex::new(Inbox::new()), is_full: AtomicBool::new(false) })
+        let (inbox, is_full) = (Mutex::new(Inbox::new()), AtomicBool::new(false));
+        Ok(Socket { inner, state, arrived, inbox, is_full, shared_port: None })
+    }
+
+    /// Receives the packets that the kernel has given to this socket.
+    fn poll_arrived(
+        &self,
+        context: &mut Context<'_>,
+        buffers: &mut [IoSliceMut<'_>],
+        meta: &mut [RecvMeta],
+    ) -> Poll<io::Result<usize>> {
+        let mut inbox = self.inbox.lock();
+        while inbox.is_empty() {
+            ready!(self.arrived.poll_read_ready(context))?;
+            // Whatever else is wrong with one datagram, the next may be right.
+            let _ =
+                inbox.fill(|rooms, meta| self.arrived.try_io(|| self.state.recv((&self.inner).into(), rooms, meta)));
+        }
+        // Fragments that complete nothing count as an empty packet: quinn pauses by the number of packets, and would never in a
+        // flood of those.
+        meta[0] = RecvMeta::default();
+        let taken = buffers.iter_mut().zip(meta).map_while(|(room, meta)| {
+            *meta = inbox.take(room)?;
+            inline::count_bytes(meta.len);
+            Some(())
+        });
+        Poll::Ready(Ok(taken.count().max(1)))
     }
 
     /// To be asked when it has taken nothing. It may take something when this is ready.
@@ -211,22 +242,14 @@ impl AsyncUdpSocket for Socket {
         buffers: &mut [IoSliceMut<'_>],
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
-        let mut inbox = self.inbox.lock();
-        while inbox.is_empty() {
-            ready!(self.arrived.poll_read_ready(context))?;
-            // Whatever else is wrong with one datagram, the next may be right.
-            let _ =
-                inbox.fill(|rooms, meta| self.arrived.try_io(|| self.state.recv((&self.inner).into(), rooms, meta)));
-        }
-        // Fragments that complete nothing count as an empty packet: quinn pauses by the number of packets, and would never in a
-        // flood of those.
-        meta[0] = RecvMeta::default();
-        let taken = buffers.iter_mut().zip(meta).map_while(|(room, meta)| {
-            *meta = inbox.take(room)?;
-            inline::count_bytes(meta.len);
-            Some(())
-        });
-        Poll::Ready(Ok(taken.count().max(1)))
+        let Some(port) = &self.shared_port else { return self.poll_arrived(context, buffers, meta) };
+        // The other half is for the packets that other sockets pass on, so that neither kind starves.
+        let half = buffers.len().div_ceil(2);
+        let filled = match self.poll_arrived(context, &mut buffers[..half], meta) {
+            Poll::Ready(filled) => filled?,
+            Poll::Pending => 0,
+        };
+        port.exchange(context, buffers, meta, filled)
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
