@@ -107,6 +107,51 @@ impl CommitHash {
         Some(bytes.len())
     }
 
+    pub fn bytes_left(&self) -> u64 {
+        self.pieces.as_slice().iter().map(|(_, bytes)| bytes.len() as u64).sum()
+    }
+
+    /// Divides the remaining work at the file offsets that are multiples of `part_blocks` blocks. The parts can be hashed
+    /// independently, and nothing changes here until they are passed to `join`.
+    pub fn split(&self, part_blocks: u64) -> Vec<CommitHash> {
+        let part_len = part_blocks * HASH_BLOCK;
+        let mut groups: Vec<Vec<(u64, Bytes)>> = Vec::new();
+        for (mut offset, mut rest) in self.pieces.clone() {
+            while !rest.is_empty() {
+                let len = rest.len().min((part_len - offset % part_len) as usize);
+                let piece = (offset, rest.split_to(len));
+                match groups.last_mut() {
+                    Some(group) if group[0].0 / part_len == offset / part_len => group.push(piece),
+                    _ => groups.push(vec![piece]),
+                }
+                offset += len as u64;
+            }
+        }
+        // Only the first part can continue the current block.
+        let mut block = self.known.block.clone();
+        let part = |pieces: Vec<(u64, Bytes)>| CommitHash {
+            known: Known { block: block.take(), ..self.known },
+            pieces: pieces.into_iter(),
+            written_to: self.written_to,
+            final_size: self.final_size,
+            subtrees: Vec::new(),
+        };
+        groups.into_iter().map(part).collect()
+    }
+
+    /// Takes over the results of all the parts from `split`, in their order.
+    pub fn join(&mut self, parts: impl Iterator<Item = CommitHash>) {
+        self.pieces = Vec::new().into_iter();
+        for (number, part) in parts.enumerate() {
+            assert_eq!(part.bytes_left(), 0, "a part has not been hashed");
+            if number > 0 {
+                self.record_block();
+            }
+            self.subtrees.extend(part.subtrees);
+            self.known.block = part.known.block;
+        }
+    }
+
     /// The values to send with the commit, if there are any. May be called again for a retry.
     pub fn finish(&mut self) -> Option<FileHashes> {
         while self.step().is_some() {}

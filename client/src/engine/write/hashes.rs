@@ -3,20 +3,33 @@
 use std::sync::Arc;
 
 use dfs_proto::content_hash::FileHashes;
-use dfs_proto::limits::COMMIT_SUBTREES_MAX;
+use dfs_proto::limits::{COMMIT_SUBTREES_MAX, HASH_BLOCK};
 use dfs_proto::msg::meta::{FileCommit, Op};
+use dfs_rpc::internal::parallelism;
 use tracing::debug;
 
 use super::batch::Entry;
 use super::upload::ON_BEHALF_OF_GRANTS;
 use crate::engine::client::Client;
+use crate::inode::content_hash::CommitHash;
 use crate::inode::state::FileState;
 
 /// Other tasks get a turn after so many bytes are hashed: a millisecond or two.
 const YIELD_BYTES: usize = 4 << 20;
 
+/// The unit of work for a hashing thread: 1 MiB.
+const PART_BLOCKS: u64 = 4;
+
+/// Less than this is not worth waking a thread.
+const THREAD_BYTES_MIN: u64 = 2 << 20;
+
 /// The hashes for the entries of a commit, in the same order.
 pub(super) async fn hash_entries(entries: &mut [Entry]) -> Vec<Option<FileHashes>> {
+    let threads_max = parallelism();
+    if threads_max > 1 {
+        let hashes: Vec<_> = entries.iter_mut().filter_map(|entry| entry.hash.as_mut()).collect();
+        hash_on_threads(hashes, threads_max).await;
+    }
     let (mut all, mut room, mut since_yield) = (Vec::with_capacity(entries.len()), COMMIT_SUBTREES_MAX, 0);
     for entry in entries {
         while let Some(bytes) = entry.hash.as_mut().and_then(|hash| hash.step()) {
@@ -31,6 +44,42 @@ pub(super) async fn hash_entries(entries: &mut [Entry]) -> Vec<Option<FileHashes
         all.push(hashes);
     }
     all
+}
+
+/// Hashes the files that have at least a block in the commit, if that is enough work for several threads. Changes nothing
+/// if it is cancelled or a thread fails.
+async fn hash_on_threads(mut hashes: Vec<&mut CommitHash>, threads_max: usize) {
+    hashes.retain(|hash| hash.bytes_left() >= HASH_BLOCK);
+    let bytes: u64 = hashes.iter().map(|hash| hash.bytes_left()).sum();
+    let threads = threads_max.min((bytes / THREAD_BYTES_MIN) as usize);
+    if threads < 2 {
+        return;
+    }
+    let (mut parts, mut counts) = (Vec::<CommitHash>::new(), Vec::new());
+    for hash in &hashes {
+        let split = hash.split(PART_BLOCKS);
+        counts.push(split.len());
+        parts.extend(split);
+    }
+    let mut running = Vec::new();
+    for threads_left in (1..=threads).rev() {
+        let rest = parts.split_off(parts.len().div_ceil(threads_left));
+        let mut share = std::mem::replace(&mut parts, rest);
+        running.push(tokio::task::spawn_blocking(move || {
+            for part in &mut share {
+                while part.step().is_some() {}
+            }
+            share
+        }));
+    }
+    for thread in running {
+        let Ok(share) = thread.await else { return };
+        parts.extend(share);
+    }
+    let mut parts = parts.into_iter();
+    for (hash, count) in hashes.into_iter().zip(counts) {
+        hash.join(parts.by_ref().take(count));
+    }
 }
 
 impl Client {
@@ -50,6 +99,36 @@ impl Client {
         };
         if let Err(error) = recorded.await {
             debug!(inode = %file.inode, %error, "could not record the hash of the last block");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use dfs_proto::InodeId;
+
+    use super::*;
+    use crate::inode::content_hash::Hashing;
+    use crate::inode::test_attr;
+
+    /// The hashing of a commit that writes a new file.
+    fn begin(len: usize) -> CommitHash {
+        let mut bytes = vec![0; len];
+        blake3::Hasher::new().update(&len.to_le_bytes()).finalize_xof().fill(&mut bytes);
+        Hashing::default().begin(&test_attr(InodeId(2)), vec![(0, Bytes::from(bytes))])
+    }
+
+    #[tokio::test]
+    async fn threads_hash_only_large_commits_and_give_the_same_values() {
+        let large = [(5 << 20) + 1, 100, 300 << 10, 2 << 20];
+        for (lens, left) in [(large, [0, 100, 0, 0]), ([1 << 20, 100, 200, 300], [1 << 20, 100, 200, 300])] {
+            let mut hashes = lens.map(begin);
+            hash_on_threads(hashes.iter_mut().collect(), 3).await;
+            assert_eq!(hashes.each_ref().map(CommitHash::bytes_left), left);
+            for (mut hash, len) in hashes.into_iter().zip(lens) {
+                assert_eq!(hash.finish().unwrap(), begin(len).finish().unwrap());
+            }
         }
     }
 }

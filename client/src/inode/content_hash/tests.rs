@@ -33,6 +33,7 @@ proptest! {
     #[test]
     fn every_value_that_is_sent_is_that_of_the_content(
         preallocated in any_len(),
+        part_blocks in 1u64..3,
         commits in prop::collection::vec((0u8..10, any_len(), prop::collection::vec((any_len(), any_len()), 1..4)), 1..8),
     ) {
         let mut attr = Attr { size_bytes: preallocated as u64, ..test_attr(InodeId(2)) };
@@ -48,8 +49,18 @@ proptest! {
             }
             hashing.next_size = (event == 1).then_some((at + place).saturating_sub(UNIT) as u64);
             let mut hash = hashing.begin(&attr, pieces.clone());
-            let sent = hash.finish();
-            prop_assert_eq!(&hash.finish(), &sent);
+            let mut parts = hash.split(part_blocks);
+            for part in &mut parts {
+                while part.step().is_some() {}
+            }
+            let sent = hashing.begin(&attr, pieces.clone()).finish();
+            // Every other commit continues from a state that was joined.
+            if fill % 2 == 1 {
+                hash.join(parts.into_iter());
+            }
+            for _attempt in 0..2 {
+                prop_assert_eq!(&hash.finish(), &sent);
+            }
             match event {
                 // The commit is refused.
                 2 => continue,
