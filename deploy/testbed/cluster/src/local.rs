@@ -384,6 +384,19 @@ impl Cluster {
         })
     }
 
+    /// Restarts a node or mount with these environment variables, by adding them to its `NAME.start`. The values must not
+    /// contain a single quote.
+    #[doc(hidden)]
+    pub fn restart_with(&self, name: &str, variables: &[(&str, &str)]) -> Result<()> {
+        self.stop(name)?;
+        let path = self.dir.join(format!("{name}.start"));
+        let script = std::fs::read_to_string(&path)?;
+        let (front, rest) = script.split_once("\nsetsid ").context("the start script does not call setsid")?;
+        let exports: Vec<_> = variables.iter().map(|(key, value)| format!("export {key}='{value}'")).collect();
+        std::fs::write(&path, format!("{front}\n{}\nsetsid {rest}", exports.join("\n")))?;
+        self.start(name)
+    }
+
     /// Those that the cluster file names: their number and their names change with the group.
     pub fn namenodes(&self) -> Vec<String> {
         let text = std::fs::read_to_string(self.config()).unwrap_or_default();

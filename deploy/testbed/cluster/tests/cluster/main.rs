@@ -56,6 +56,7 @@ mod resuming;
 mod safeguards;
 mod samples;
 mod snapshots;
+mod sockets;
 mod stripes;
 mod this_machine;
 mod trash;
