@@ -15,6 +15,7 @@ pub use crate::memory::{DeletionGuard, Simulated, admit_only_replies, data_hands
 pub use crate::parallelism::parallelism;
 pub use crate::pool::close_unused;
 pub use crate::stream::delivery::deliver;
+pub use crate::task_time::log_task_time;
 pub use crate::tls::expired;
 pub use crate::virtual_time::{Cost, set_virtual_clock_offset};
 

@@ -50,6 +50,7 @@ mod runs;
 mod serve;
 mod small_file;
 mod stream;
+mod task_time;
 mod ticks;
 mod tls;
 pub mod trace;

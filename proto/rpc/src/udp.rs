@@ -24,6 +24,7 @@ use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime, UdpPoller};
 use crate::inline::{self, Work};
 use crate::readiness::{Readable, Room, readable};
 use crate::route;
+use crate::task_time::log_task_time;
 use fragment::PACKET_MAX;
 use inbox::{Inbox, TRAIN_BYTES_MAX};
 use outbox::{Outbox, Wire};
@@ -63,9 +64,10 @@ impl Runtime for Surroundings {
         let task = |work: Work| if self.serves_metadata { work } else { inline::task(work) };
         match self.socket.get() {
             Some(socket) if self.has_endpoint.swap(true, Ordering::Relaxed) => {
-                crate::relocate::spawn(after_ready_tasks(task(Box::pin(Driver::new(future, socket.clone())))));
+                let driver = log_task_time("connection", Box::pin(Driver::new(future, socket.clone())));
+                crate::relocate::spawn(after_ready_tasks(task(driver)));
             }
-            _ => TokioRuntime.spawn(task(future)),
+            _ => TokioRuntime.spawn(task(log_task_time("socket", future))),
         }
     }
 

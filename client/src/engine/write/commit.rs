@@ -16,6 +16,7 @@ use dfs_proto::internal::blame::root_for_writers;
 use dfs_proto::limits::COMMIT_CHUNKS_MAX;
 use dfs_proto::msg::meta::{FileCommit, OpReply, Query};
 use dfs_proto::{Attr, ChunkId, ErrorKind, Extent, Grant, InodeId, Timestamp};
+use dfs_rpc::internal::log_task_time;
 use dfs_rpc::trace::{self, TraceId};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
@@ -111,7 +112,7 @@ impl Committer {
 impl Client {
     pub(crate) fn start_committer(self: &Arc<Self>) {
         let client: Weak<Client> = Arc::downgrade(self);
-        tokio::spawn(async move {
+        let commits = async move {
             while let Some(strong) = client.upgrade() {
                 let committed = strong.commit_once().await;
                 if committed {
@@ -125,7 +126,8 @@ impl Client {
                     () = work.notified() => {}
                 }
             }
-        });
+        };
+        tokio::spawn(log_task_time("commits", Box::pin(commits)));
     }
 
     /// Something that commits waited for has happened.

@@ -26,6 +26,7 @@ mod seaweedfs;
 mod servers;
 mod shared;
 mod table;
+mod tasks;
 mod teams;
 mod training;
 mod usage;
@@ -61,6 +62,8 @@ struct Options {
 enum With {
     /// Compare dfs with MooseFS, CephFS, SeaweedFS and the local disk on each workload
     Peers(peers::Options),
+    /// Measure the processor time of each serial task of the data path, and the rate at which it would fill a core
+    Tasks(tasks::Options),
     /// Kill one of four data servers and measure the re-replication time, in dfs and in MooseFS
     Heal(heal::Options),
     /// Kill the leader while a mount is in use, and measure how long the mount stalls
@@ -129,6 +132,7 @@ fn main() -> ExitCode {
 fn benchmark(options: &Options) -> Result<()> {
     match &options.with {
         Some(With::Peers(options)) => peers::run(options),
+        Some(With::Tasks(options)) => tasks::run(options),
         Some(With::Heal(options)) => heal::run(options),
         Some(With::Leader(options)) => leader::run(options),
         Some(With::Erasure(options)) => erasure::run(options),
