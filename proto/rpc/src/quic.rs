@@ -101,8 +101,8 @@ impl Endpoint {
         crate::other_addresses::dial(expected, address::dial(target.addr, connect), connect).await
     }
 
-    /// The socket with this number among those from which `peer` is dialled. It is never on a shared port, where the kernel
-    /// could give the replies to another socket.
+    /// The socket with this number among those from which `peer` is dialled. The first is on the endpoint's own port, which
+    /// may be the only one that a firewall admits.
     fn dialler(&self, socket: usize, peer: IpAddr) -> Result<quinn::Endpoint, RpcError> {
         let mut addr = self.local_addr()?;
         if addr.is_ipv4() != peer.is_ipv4() {
@@ -111,7 +111,7 @@ impl Endpoint {
             } else {
                 Ipv6Addr::UNSPECIFIED.into()
             });
-        } else if socket == 0 && self.bound.len() == 1 {
+        } else if socket == 0 {
             return Ok(self.bound[0].clone());
         }
         addr.set_port(0);

@@ -125,7 +125,7 @@ async fn each_socket_carries_an_equal_share_of_long_transfers() {
     rig.transfer(3 * SOCKETS, LONG).await;
     assert_eq!(rig.take_bytes(), [3 * LONG; SOCKETS]);
     let listening = rig.pool.endpoint().local_addr().unwrap().port();
-    assert!(!rig.source.served.lock().contains_key(&listening), "a connection was dialled from the shared port");
+    assert!(rig.source.served.lock().contains_key(&listening), "the first connection came from another port");
 }
 
 #[tokio::test]

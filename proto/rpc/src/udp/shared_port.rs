@@ -1,8 +1,9 @@
 //! Several sockets on one port, each with its own QUIC endpoint (PROTOCOL.md, section 1, "Several sockets").
 //!
-//! The kernel chooses the socket by the sender's address, so a peer whose address changes may reach the wrong one. That
-//! endpoint would answer with a stateless reset, and so give the connection's reset token to any host that repeats a
-//! connection ID. Each ID therefore names its socket, and the sockets pass such packets to each other.
+//! The kernel chooses the socket by the sender's address. The replies to a connection that the first socket has dialled
+//! may therefore reach another one, and so may a peer whose address has changed. That endpoint would answer with a
+//! stateless reset, and so give the connection's reset token to any host that repeats a connection ID. Each ID therefore
+//! names its socket, and the sockets pass such packets to each other.
 
 use std::io::{self, IoSliceMut};
 use std::sync::Arc;
@@ -17,8 +18,9 @@ use tokio::sync::mpsc;
 /// Packets that may wait for one socket: 4 MiB of the longest. Further ones are dropped, as in a full socket buffer.
 const PASSED_MAX: usize = 256;
 
-/// Set in the first byte of a packet with a long header. Those belong to a handshake, during which no address changes.
+/// Set in the first byte of a packet with a long header, which has a version and the ID's length before the ID.
 const LONG_HEADER: u8 = 0x80;
+const LONG_ID_START: usize = 6;
 
 /// The connection IDs of one of a port's sockets.
 #[derive(Clone, Copy, Debug)]
@@ -39,14 +41,20 @@ impl SocketIds {
         usize::from(id[0]) % self.sockets
     }
 
-    /// The socket whose connection this packet belongs to, if that is another one.
-    fn other_owner(&self, packet: &[u8]) -> Option<usize> {
-        let id = packet.get(1..=self.cid_len())?;
-        let owner = self.socket_of(id);
-        let is_foreign = packet[0] & LONG_HEADER == 0 && owner != self.socket;
-        // A peer's stateless reset has random bytes in place of an ID, and must stay with the socket of its sender.
-        (is_foreign && self.validate(&ConnectionId::new(id)).is_ok()).then_some(owner)
+    /// The socket that has issued the packet's ID. The first packet of a handshake has a random ID, and so has a peer's
+    /// stateless reset.
+    fn owner(&self, packet: &[u8]) -> Option<usize> {
+        let (start, len) = match is_long(packet) {
+            true => (LONG_ID_START, usize::from(*packet.get(LONG_ID_START - 1)?)),
+            false => (1, self.cid_len()),
+        };
+        let id = packet.get(start..start + len).filter(|_| len == self.cid_len())?;
+        self.validate(&ConnectionId::new(id)).is_ok().then(|| self.socket_of(id))
     }
+}
+
+fn is_long(packet: &[u8]) -> bool {
+    packet.first().is_some_and(|first| first & LONG_HEADER != 0)
 }
 
 impl ConnectionIdGenerator for SocketIds {
@@ -128,9 +136,17 @@ impl SharedPort {
         for start in (0..meta.len).step_by(meta.stride.max(1)) {
             let len = meta.stride.min(meta.len - start);
             let packet = &buffer[start..start + len];
-            if let Some(owner) = self.ids.other_owner(packet) {
-                let _ = self.queues[owner].try_send((RecvMeta { len, stride: len, ..meta }, packet.to_vec()));
-                continue;
+            let pass = |socket: usize| {
+                let _ = self.queues[socket].try_send((RecvMeta { len, stride: len, ..meta }, packet.to_vec()));
+            };
+            match self.ids.owner(packet) {
+                Some(owner) if owner != self.ids.socket => {
+                    pass(owner);
+                    continue;
+                }
+                // It may be the stateless reset of a connection that the first socket has dialled.
+                None if self.ids.socket != 0 && !is_long(packet) => pass(0),
+                _ => {}
             }
             if kept < start {
                 buffer.copy_within(start..start + len, kept);
@@ -167,18 +183,20 @@ mod tests {
     fn only_packets_of_another_sockets_connections_are_passed_on() {
         let links = SharedPort::links(7, 3);
         let packet = |first: u8, socket: usize| {
-            let mut bytes = vec![first];
+            let mut bytes = if is_long(&[first]) { vec![first, 0, 0, 0, 1, 8] } else { vec![first] };
             bytes.extend_from_slice(&SocketIds { key: 7, socket, sockets: 3 }.generate_cid());
             bytes.resize(STRIDE, first);
             bytes
         };
-        let (own, second, third, handshake) = (packet(0x40, 0), packet(0x41, 1), packet(0x42, 2), packet(0xc0, 1));
-        let (mut unsigned, truncated) = (packet(0x43, 1), vec![0x40, 1]);
-        unsigned[8] ^= 1;
-        let arrived = [&second, &own, &third, &handshake, &second, &unsigned, &truncated].map(Vec::clone);
-        assert_eq!(received(&links[0], &arrived), [own, handshake, unsigned, truncated]);
-        assert_eq!(received(&links[1], &[]), [second.clone(), second]);
-        assert_eq!(received(&links[2], &[]), [third]);
+        let (own, second, third, reply) = (packet(0x40, 0), packet(0x41, 1), packet(0x42, 2), packet(0xc0, 1));
+        let (mut reset, mut initial, truncated) = (packet(0x43, 1), packet(0xc1, 1), vec![0x40, 1]);
+        reset[8] ^= 1;
+        initial[5] = 12;
+        let arrived = [&second, &own, &third, &reply, &initial, &reset, &truncated].map(Vec::clone);
+        assert_eq!(received(&links[0], &arrived), [own, initial.clone(), reset.clone(), truncated]);
+        assert_eq!(received(&links[1], &[]), [second, reply]);
+        assert_eq!(received(&links[2], &[initial.clone(), reset.clone()]), [initial, reset.clone(), third]);
+        assert_eq!(received(&links[0], &[]), [reset]);
         assert!(received(&links[0], &[]).is_empty());
     }
 }
