@@ -1,6 +1,4 @@
-//! `cargo xtask bench`: the same work on the mount, by the command line, and on the disk below. `bench peers` compares
-//! with another file system, `bench heal` after a death, `bench leader` while the leading namenode dies, `bench group`
-//! asks the namenodes alone.
+//! `cargo xtask bench`: the benchmarks. docs/benchmarks.md has their methods and figures.
 
 mod applications;
 mod cephfs;
@@ -33,32 +31,18 @@ mod usage;
 mod user;
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
-use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use clap::Parser;
-use dfs_cluster::{Cluster, Layout};
 use dfs_demo::run::Build;
 use dfs_demo::{demo, prerequisites, run};
-use serde_json::json;
 use xtask::{compat, programs};
 
-use everyday::Mounts;
-use rows::{Part, Rows, Sizes, Storing, Unit, drop_caches, write_through};
-
-/// Benchmark the mount and the command line against the local disk
+/// Benchmark dfs beside other file systems
 #[derive(Parser)]
-#[command(bin_name = "cargo xtask bench", args_conflicts_with_subcommands = true)]
-struct Options {
-    #[command(subcommand)]
-    with: Option<With>,
-    #[command(flatten)]
-    own: OwnOptions,
-}
-
-#[derive(clap::Subcommand)]
+#[command(bin_name = "cargo xtask bench")]
 enum With {
     /// Compare dfs with MooseFS, CephFS, SeaweedFS and the local disk on each workload
     Peers(peers::Options),
@@ -107,105 +91,23 @@ impl Place {
     }
 }
 
-#[derive(clap::Args)]
-struct OwnOptions {
-    #[command(flatten)]
-    place: Place,
-    /// Mount options
-    #[arg(short = 'o', value_name = "OPTIONS", value_delimiter = ',')]
-    mount_options: Vec<String>,
-    /// Size of the sequential file, in MiB
-    #[arg(long, default_value_t = 1024)]
-    large_mib: u64,
-    /// Number of 4 KiB files to create, stat, list and read
-    #[arg(long, default_value_t = 1000)]
-    files: u64,
-    /// Also print the results as one JSON object
-    #[arg(long)]
-    json: bool,
-}
-
 fn main() -> ExitCode {
-    run::exit_code(benchmark(&Options::parse()))
+    run::exit_code(benchmark(&With::parse()))
 }
 
-fn benchmark(options: &Options) -> Result<()> {
-    match &options.with {
-        Some(With::Peers(options)) => peers::run(options),
-        Some(With::Tasks(options)) => tasks::run(options),
-        Some(With::Heal(options)) => heal::run(options),
-        Some(With::Leader(options)) => leader::run(options),
-        Some(With::Erasure(options)) => erasure::run(options),
-        Some(With::Group(options)) => group::run(options),
-        Some(With::Files(options)) => files::run(options),
-        Some(With::Scale(options)) => scale::run(options),
-        Some(With::Copy(options)) => copy::run(options),
-        Some(With::Hdfs(options)) => hdfs::run(options),
-        Some(With::S3(options)) => s3::run(options),
-        Some(With::Python(options)) => python::run(options),
-        None => run_own(&options.own),
+fn benchmark(with: &With) -> Result<()> {
+    match with {
+        With::Peers(options) => peers::run(options),
+        With::Tasks(options) => tasks::run(options),
+        With::Heal(options) => heal::run(options),
+        With::Leader(options) => leader::run(options),
+        With::Erasure(options) => erasure::run(options),
+        With::Group(options) => group::run(options),
+        With::Files(options) => files::run(options),
+        With::Scale(options) => scale::run(options),
+        With::Copy(options) => copy::run(options),
+        With::Hdfs(options) => hdfs::run(options),
+        With::S3(options) => s3::run(options),
+        With::Python(options) => python::run(options),
     }
-}
-
-fn run_own(options: &OwnOptions) -> Result<()> {
-    prerequisites::install()?;
-    let (program, dir) = options.place.take()?;
-    let (mount, disk) = (dir.join("mnt"), dir.join("disk"));
-    fs::create_dir_all(&disk)?;
-    let mount_options = options.mount_options.clone();
-    let layout = Layout { mounts: vec![mount.clone()], mount_options, ..Layout::default() };
-    let cluster = Cluster::up(&program, &dir.join("data"), layout)?;
-
-    let sizes = Sizes {
-        large_bytes: options.large_mib << 20,
-        files: options.files,
-        flat_files: 0,
-        duration: Duration::from_secs(2),
-        tree: None,
-        database: None,
-        storing: Storing::Wait,
-    };
-    let measure = |dir: &Path| -> Result<Rows> {
-        let (mut rows, mounts) = (Rows::default(), Mounts { a: dir.to_owned(), b: dir.to_owned() });
-        for part in [Part::Large, Part::Synced, Part::Small, Part::AtOnce] {
-            rows.measure(part, &mounts, &sizes)?;
-        }
-        Ok(rows)
-    };
-    let (raw, mounted) = (measure(&disk)?, measure(&mount)?);
-    let cli = command_line(&cluster, &disk, options)?;
-    println!("\n3 namenodes, 4 datanodes, replication 3, everything on this one machine\n");
-    println!("{:<40} {:>12} {:>12} {:>7}", "row", "mount", "raw disk", "ratio");
-    for (row, below) in mounted.0.iter().zip(&raw.0) {
-        println!("{:<40} {:>12} {:>12} {:>7.3}", row.name, row.shown(), below.shown(), row.value / below.value);
-    }
-    for row in &cli.0 {
-        println!("{:<40} {:>12}", row.name, row.shown());
-    }
-    if options.json {
-        println!("{}", json!({ "schema": 1, "mount": mounted.json(), "raw_disk": raw.json(), "cli": cli.json() }));
-    }
-    cluster.down()?;
-    drop(cluster);
-    fs::remove_dir_all(&dir)?;
-    Ok(())
-}
-
-fn command_line(cluster: &Cluster, disk: &Path, options: &OwnOptions) -> Result<Rows> {
-    let mut rows = Rows::default();
-    let bytes = options.large_mib << 20;
-    let (local, back) = (disk.join("local"), disk.join("back"));
-    write_through(&local, bytes)?;
-    let text = |path: &Path| path.to_str().map(str::to_owned).context("the folder's name is not UTF-8");
-    let (local_text, back_text) = (text(&local)?, text(&back)?);
-    rows.rate("dfs put, durable", bytes, Unit::MbPerSecond, || cluster.run(["put", &local_text, "/put"]).map(|_| ()))?;
-    drop_caches();
-    rows.rate("dfs get, cold", bytes, Unit::MbPerSecond, || cluster.run(["get", "/put", &back_text]).map(|_| ()))?;
-    let commands = 20;
-    rows.rate("dfs ls, one command after the other", commands, Unit::PerSecond, || {
-        (0..commands).try_for_each(|_| cluster.run(["ls", "/"]).map(|_| ()))
-    })?;
-    fs::remove_file(&local)?;
-    fs::remove_file(&back)?;
-    Ok(rows)
 }

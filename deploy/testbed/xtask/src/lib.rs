@@ -71,7 +71,7 @@ enum Task {
     ReleasedItems(released::Options),
     /// Apply clippy's suggested fixes and format the code
     Fix,
-    /// Benchmark the mount and the command line against the local disk
+    /// Benchmark dfs beside other file systems
     #[command(disable_help_flag = true)]
     Bench {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
