@@ -3,7 +3,6 @@
 mod applications;
 mod cephfs;
 mod compactions;
-mod copy;
 mod crowd;
 mod defragment;
 mod erasure;
@@ -60,8 +59,6 @@ enum With {
     Scale(scale::Options),
     /// Measure one metadata group with millions of small files: rates, memory, restart, fsck and a new namenode
     Files(files::Options),
-    /// Compare put, get, rm and sync with cp, rm and rsync on a mount, and measure their peak memory
-    Copy(copy::Options),
     /// Compare the HDFS gateway with real HDFS, through Hadoop's client
     Hdfs(hdfs::Options),
     /// Compare the S3 gateway with that of SeaweedFS, through s5cmd
@@ -105,7 +102,6 @@ fn benchmark(with: &With) -> Result<()> {
         With::Group(options) => group::run(options),
         With::Files(options) => files::run(options),
         With::Scale(options) => scale::run(options),
-        With::Copy(options) => copy::run(options),
         With::Hdfs(options) => hdfs::run(options),
         With::S3(options) => s3::run(options),
         With::Python(options) => python::run(options),

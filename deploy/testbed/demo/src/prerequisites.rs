@@ -33,7 +33,7 @@ const NEEDED: [Package; 5] = [
 ];
 
 /// What `programs` runs on the mount. libacl1-dev is what pjdfstest is linked with.
-const FOR_PROGRAMS: [Package; 12] = [
+const FOR_PROGRAMS: [Package; 11] = [
     ("acl", &["/usr/bin/setfacl", "/bin/setfacl"]),
     ("attr", &["/usr/bin/setfattr", "/bin/setfattr"]),
     ("git", &["/usr/bin/git", "/usr/local/bin/git"]),
@@ -41,7 +41,6 @@ const FOR_PROGRAMS: [Package; 12] = [
     ("python3-lmdb", &["/usr/lib/python3/dist-packages/lmdb/__init__.py"]),
     ("sqlite3", &["/usr/bin/sqlite3"]),
     ("rsync", &["/usr/bin/rsync"]),
-    ("time", &["/usr/bin/time"]),
     ("fio", &["/usr/bin/fio"]),
     ("stress-ng", &["/usr/bin/stress-ng"]),
     ("dbench", &["/usr/bin/dbench"]),
