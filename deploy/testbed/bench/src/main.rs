@@ -8,7 +8,6 @@ mod defragment;
 mod erasure;
 mod everyday;
 mod files;
-mod group;
 mod hdfs;
 mod heal;
 mod leader;
@@ -53,8 +52,6 @@ enum With {
     Leader(leader::Options),
     /// Measure the disk space of erasure coding, and healthy and degraded reads
     Erasure(erasure::Options),
-    /// Measure the namenodes: create and stat throughput, memory per file and restart time
-    Group(group::Options),
     /// Measure one namenode with up to thousands of simulated datanodes: memory, status, and repair after a death
     Scale(scale::Options),
     /// Measure one metadata group with millions of small files: rates, memory, restart, fsck and a new namenode
@@ -99,7 +96,6 @@ fn benchmark(with: &With) -> Result<()> {
         With::Heal(options) => heal::run(options),
         With::Leader(options) => leader::run(options),
         With::Erasure(options) => erasure::run(options),
-        With::Group(options) => group::run(options),
         With::Files(options) => files::run(options),
         With::Scale(options) => scale::run(options),
         With::Hdfs(options) => hdfs::run(options),
