@@ -5,7 +5,6 @@ mod cephfs;
 mod compactions;
 mod crowd;
 mod defragment;
-mod erasure;
 mod everyday;
 mod files;
 mod hdfs;
@@ -50,8 +49,6 @@ enum With {
     Heal(heal::Options),
     /// Kill the leader while a mount is in use, and measure how long the mount stalls
     Leader(leader::Options),
-    /// Measure the disk space of erasure coding, and healthy and degraded reads
-    Erasure(erasure::Options),
     /// Measure one namenode with up to thousands of simulated datanodes: memory, status, and repair after a death
     Scale(scale::Options),
     /// Measure one metadata group with millions of small files: rates, memory, restart, fsck and a new namenode
@@ -95,7 +92,6 @@ fn benchmark(with: &With) -> Result<()> {
         With::Tasks(options) => tasks::run(options),
         With::Heal(options) => heal::run(options),
         With::Leader(options) => leader::run(options),
-        With::Erasure(options) => erasure::run(options),
         With::Files(options) => files::run(options),
         With::Scale(options) => scale::run(options),
         With::Hdfs(options) => hdfs::run(options),
