@@ -38,8 +38,6 @@ pub enum Part {
     Synced,
     /// Small-file and metadata operations, one at a time
     Small,
-    /// Small-file and metadata operations, eight in parallel
-    AtOnce,
     /// cp, grep, tar, rm and git on a source tree
     Trees,
     /// Changes in a directory that the other mount created, and creates from two mounts
@@ -194,7 +192,6 @@ impl Rows {
             Part::Large => self.large(&own()?, &mounts.b.join("rows"), sizes.large_bytes),
             Part::Synced => self.synced(&own()?, sizes.duration, sizes.large_bytes),
             Part::Small => self.small(&own()?, sizes.files, sizes.storing),
-            Part::AtOnce => self.many_at_once(&own()?, sizes.files, sizes.storing),
             Part::Trees => sizes.tree.as_ref().map_or(Ok(()), |tree| self.trees(&own()?, tree, sizes.storing)),
             Part::Existing => self.existing_directory(mounts, sizes.files / 2),
             Part::Dataset => self.dataset(mounts, sizes.files),
@@ -344,36 +341,6 @@ impl Rows {
         self.rate("mkdir", count, Unit::PerSecond, || (0..count).try_for_each(|n| Ok(fs::create_dir(path(n))?)))?;
         self.rate("rmdir", count, Unit::PerSecond, || (0..count).try_for_each(|n| Ok(fs::remove_dir(path(n))?)))?;
         Ok(fs::remove_dir(&many)?)
-    }
-
-    /// Each worker in a folder of its own.
-    fn many_at_once(&mut self, dir: &Path, count: u64, storing: Storing) -> Result<()> {
-        let each = count / WORKERS;
-        let total = each * WORKERS;
-        let piece = patterned(4096);
-        let folder = |worker: u64| dir.join(format!("worker{worker}"));
-        (0..WORKERS).try_for_each(|worker| fs::create_dir(folder(worker)))?;
-        let all = |work: &(dyn Fn(PathBuf) -> Result<()> + Sync)| {
-            at_once(WORKERS, |worker| (0..each).try_for_each(|n| work(folder(worker).join(n.to_string()))))
-        };
-        self.rate("8 at once: create + write 4 KiB", total, Unit::PerSecond, || {
-            all(&|path| Ok(fs::write(path, &piece)?))
-        })?;
-        storing.finish(dir)?;
-        drop_caches();
-        self.rate("8 at once: stat, cold", total, Unit::PerSecond, || all(&|path| Ok(fs::metadata(path).map(drop)?)))?;
-        drop_caches();
-        self.rate("8 at once: open + read, cold", total, Unit::PerSecond, || {
-            all(&|path| Ok(fs::read(path).map(drop)?))
-        })?;
-        self.rate("8 at once: rename", total, Unit::PerSecond, || {
-            all(&|path| Ok(fs::rename(&path, path.with_extension("r"))?))
-        })?;
-        self.rate("8 at once: unlink", total, Unit::PerSecond, || {
-            all(&|path| Ok(fs::remove_file(path.with_extension("r"))?))
-        })?;
-        self.rate("8 at once: mkdir", total, Unit::PerSecond, || all(&|path| Ok(fs::create_dir(path)?)))?;
-        self.rate("8 at once: rmdir", total, Unit::PerSecond, || all(&|path| Ok(fs::remove_dir(path)?)))
     }
 
     fn trees(&mut self, dir: &Path, tree: &SourceTree, storing: Storing) -> Result<()> {
