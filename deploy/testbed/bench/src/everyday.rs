@@ -1,7 +1,6 @@
 //! Workloads on two mounts, A and B, in directories that the other mount has created.
 
-use std::fs::{self, File, OpenOptions, Permissions};
-use std::io::Write;
+use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -13,8 +12,8 @@ use rustix::fs::{FallocateFlags, fallocate};
 
 use super::rows::Unit::{MbPerSecond, PerSecond};
 use super::rows::{
-    RANDOM_OPS, Rows, WORKERS, at_once, drop_caches, patterned, read_scattered, read_through, repeat_for,
-    write_scattered, write_through,
+    RANDOM_OPS, Rows, WORKERS, at_once, drop_caches, patterned, read_scattered, read_through, write_scattered,
+    write_through,
 };
 use crate::run::output;
 
@@ -122,16 +121,6 @@ impl Rows {
         self.rate("100 KB files: rm -r", count, PerSecond, || {
             output(Command::new("rm").arg("-r").arg(&top.b)).map(drop)
         })
-    }
-
-    pub(super) fn appends(&mut self, mounts: &Mounts, duration: Duration) -> Result<()> {
-        let (dir, line) = (mounts.existing("logs")?.a, patterned(100));
-        let open = |name| OpenOptions::new().append(true).create(true).open(dir.join(name));
-        self.counted("O_APPEND 100 B, kept open", || {
-            let mut log = open("open")?;
-            repeat_for(duration, |_| Ok(log.write_all(&line)?))
-        })?;
-        self.counted("O_APPEND 100 B, reopened", || repeat_for(duration, |_| Ok(open("reopened")?.write_all(&line)?)))
     }
 
     pub(super) fn growing_image(&mut self, mounts: &Mounts, count: u64) -> Result<()> {

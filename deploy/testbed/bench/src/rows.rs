@@ -44,8 +44,6 @@ pub enum Part {
     Existing,
     /// Files of 100 KB that one mount writes and the other reads and removes
     Dataset,
-    /// O_APPEND writes to a log
-    Append,
     /// A file that grows by fallocate, as a qcow2 image does
     Fallocate,
     /// A large file that the other mount reads before and after random writes
@@ -195,7 +193,6 @@ impl Rows {
             Part::Trees => sizes.tree.as_ref().map_or(Ok(()), |tree| self.trees(&own()?, tree, sizes.storing)),
             Part::Existing => self.existing_directory(mounts, sizes.files / 2),
             Part::Dataset => self.dataset(mounts, sizes.files),
-            Part::Append => self.appends(mounts, sizes.duration),
             Part::Fallocate => self.growing_image(mounts, sizes.files),
             Part::Image => self.image(mounts, sizes.large_bytes / 4),
             Part::Teams => self.teams(mounts, sizes.files / 2),
