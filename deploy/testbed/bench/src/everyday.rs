@@ -1,14 +1,13 @@
 //! Workloads on two mounts, A and B, in directories that the other mount has created.
 
 use std::fs::{self, File, Permissions};
-use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use dfs_cluster::fault::poll_until;
-use rustix::fs::{FallocateFlags, fallocate};
 
 use super::rows::Unit::{MbPerSecond, PerSecond};
 use super::rows::{
@@ -19,9 +18,6 @@ use crate::run::output;
 
 const DATASET_DIRECTORIES: u64 = 20;
 const DATASET_FILE_BYTES: usize = 100_000;
-
-/// The default cluster size of qcow2.
-const CLUSTER_BYTES: u64 = 64 << 10;
 
 /// How long a name may take to appear on the other mount, in a file system that propagates changes in the background.
 const VISIBLE: Duration = Duration::from_secs(20);
@@ -121,23 +117,6 @@ impl Rows {
         self.rate("100 KB files: rm -r", count, PerSecond, || {
             output(Command::new("rm").arg("-r").arg(&top.b)).map(drop)
         })
-    }
-
-    pub(super) fn growing_image(&mut self, mounts: &Mounts, count: u64) -> Result<()> {
-        let (dir, page) = (mounts.existing("growing")?.a, patterned(4096));
-        for (row, allocates) in [("extending write alone", false), ("extending fallocate + write", true)] {
-            self.rate(row, count, PerSecond, || {
-                let file = File::create(dir.join(allocates.to_string()))?;
-                for offset in (0..count).map(|n| n * CLUSTER_BYTES) {
-                    if allocates {
-                        fallocate(&file, FallocateFlags::empty(), offset, CLUSTER_BYTES)?;
-                    }
-                    file.write_all_at(&page, offset)?;
-                }
-                Ok(file.sync_all()?)
-            })?;
-        }
-        Ok(())
     }
 
     pub(super) fn image(&mut self, mounts: &Mounts, bytes: u64) -> Result<()> {

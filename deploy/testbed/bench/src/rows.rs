@@ -44,8 +44,6 @@ pub enum Part {
     Existing,
     /// Files of 100 KB that one mount writes and the other reads and removes
     Dataset,
-    /// A file that grows by fallocate, as a qcow2 image does
-    Fallocate,
     /// A large file that the other mount reads before and after random writes
     Image,
     /// Random reads while the cluster defragments another file, and on the quiet cluster; dfs only
@@ -193,7 +191,6 @@ impl Rows {
             Part::Trees => sizes.tree.as_ref().map_or(Ok(()), |tree| self.trees(&own()?, tree, sizes.storing)),
             Part::Existing => self.existing_directory(mounts, sizes.files / 2),
             Part::Dataset => self.dataset(mounts, sizes.files),
-            Part::Fallocate => self.growing_image(mounts, sizes.files),
             Part::Image => self.image(mounts, sizes.large_bytes / 4),
             Part::Teams => self.teams(mounts, sizes.files / 2),
             Part::Shared => self.shared(mounts, sizes),
