@@ -21,8 +21,6 @@ mod seaweedfs;
 mod servers;
 mod shared;
 mod table;
-mod tasks;
-mod teams;
 mod training;
 mod usage;
 mod user;

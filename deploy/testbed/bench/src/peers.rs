@@ -141,7 +141,7 @@ pub fn run(options: &Options) -> Result<()> {
     let is_excluded = |part| options.paired && paired::EXCLUDED.contains(part);
     ensure!(
         !options.only.iter().any(is_excluded),
-        "--paired cannot measure the parts `defragment`, `teams`, `uncached`, `flat` and `crowd`"
+        "--paired cannot measure the parts `defragment`, `uncached`, `flat` and `crowd`"
     );
     prerequisites::install()?;
     prerequisites::install_peers()?;
@@ -311,13 +311,7 @@ impl Comparison<'_> {
         let rows = match side {
             Side::Dfs | Side::Before | Side::Dirsync => {
                 let cluster = self.start_dfs(program, &home, &mounts, (side == Side::Dirsync).then_some(DIRSYNC))?;
-                let mut rows = self.measure(side, Some(&cluster), mounts.clone(), round)?;
-                if self.options.wants(Part::Teams) {
-                    // Last, because every change in a cluster costs more once it has a quota.
-                    let [a, b] = mounts;
-                    compactions::wait(&cluster)?;
-                    rows.with_quota(&cluster, &Mounts { a, b }, self.sizes.files / 2)?;
-                }
+                let rows = self.measure(side, Some(&cluster), mounts, round)?;
                 cluster.down()?;
                 rows
             }

@@ -48,8 +48,6 @@ pub enum Part {
     Image,
     /// Random reads while the cluster defragments another file, and on the quiet cluster; dfs only
     Defragment,
-    /// Changes under an ACL or an attribute and at the top of the mount; O_APPEND, fsync and hard links
-    Teams,
     /// Both mounts in one file or one directory
     Shared,
     /// Shuffled passes over small files, a mapped file, and the start of Python
@@ -192,7 +190,6 @@ impl Rows {
             Part::Existing => self.existing_directory(mounts, sizes.files / 2),
             Part::Dataset => self.dataset(mounts, sizes.files),
             Part::Image => self.image(mounts, sizes.large_bytes / 4),
-            Part::Teams => self.teams(mounts, sizes.files / 2),
             Part::Shared => self.shared(mounts, sizes),
             Part::Training => self.training(mounts, sizes.samples(), sizes.large_bytes * 3 / 4),
             Part::Uncached => {

@@ -1,4 +1,4 @@
-//! An access control list for tests and benchmarks.
+//! An access control list for tests.
 
 pub const ACCESS: &str = "system.posix_acl_access";
 pub const DEFAULT: &str = "system.posix_acl_default";
