@@ -6,17 +6,17 @@ pub mod table;
 use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
 use std::io::{ErrorKind, Write};
-use std::os::unix::fs::{PermissionsExt, chown};
+use std::os::unix::fs::{FileExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::sync::Barrier;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use rustix::fs::{FlockOperation, flock};
 
 use self::cost::{Load, Role, System};
 use super::everyday::{Mounts, visible};
 use super::rows::patterned;
-use super::shared::{increment, pass_on};
 use super::user::as_user;
 
 const RECORD: [u8; 100] = [b'x'; 100];
@@ -241,6 +241,30 @@ fn operation(work: Work, mount: usize, dirs: &[PathBuf]) -> Result<Operation<'_>
         }
         Work::Idle => unreachable!("idle mounts run no program"),
     })
+}
+
+/// A writes a file and renames it, and B reads and removes it.
+fn pass_on(dir: &Mounts, piece: &[u8], number: u64) -> Result<()> {
+    let name = number.to_string();
+    fs::write(dir.a.join("new"), piece)?;
+    fs::rename(dir.a.join("new"), dir.a.join(&name))?;
+    let read = match fs::read(dir.b.join(&name)) {
+        Err(error) if error.kind() == ErrorKind::NotFound => {
+            visible(&dir.b.join(&name))?;
+            fs::read(dir.b.join(&name))?
+        }
+        read => read?,
+    };
+    ensure!(read == piece, "the published file differs");
+    Ok(fs::remove_file(dir.b.join(&name))?)
+}
+
+fn increment(file: &File) -> Result<()> {
+    let mut counter = [0; 8];
+    flock(file, FlockOperation::LockExclusive)?;
+    file.read_exact_at(&mut counter, 0)?;
+    file.write_all_at(&(u64::from_le_bytes(counter) + 1).to_le_bytes(), 0)?;
+    Ok(flock(file, FlockOperation::Unlock)?)
 }
 
 fn is_intact(work: Work, dir: &Path, count: u64) -> Result<bool> {

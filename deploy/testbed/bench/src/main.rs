@@ -19,7 +19,6 @@ mod s3;
 mod scale;
 mod seaweedfs;
 mod servers;
-mod shared;
 mod table;
 mod training;
 mod usage;

@@ -335,8 +335,6 @@ impl Comparison<'_> {
             Part::Flat => (side, round) == (Side::Dfs, 1),
             Part::Crowd => false,
             Part::Defragment => cluster.is_some(),
-            // SeaweedFS 4.18 loses concurrent appends, or hangs.
-            Part::Shared => side != Side::Seaweedfs,
             _ => true,
         };
         for &part in Part::value_variants().iter().filter(|part| self.options.wants(**part) && applies(**part)) {

@@ -48,8 +48,6 @@ pub enum Part {
     Image,
     /// Random reads while the cluster defragments another file, and on the quiet cluster; dfs only
     Defragment,
-    /// Both mounts in one file or one directory
-    Shared,
     /// Shuffled passes over small files, a mapped file, and the start of Python
     Training,
     /// A shuffled pass over eight times as many small files as the caches of a dfs mount hold
@@ -190,7 +188,6 @@ impl Rows {
             Part::Existing => self.existing_directory(mounts, sizes.files / 2),
             Part::Dataset => self.dataset(mounts, sizes.files),
             Part::Image => self.image(mounts, sizes.large_bytes / 4),
-            Part::Shared => self.shared(mounts, sizes),
             Part::Training => self.training(mounts, sizes.samples(), sizes.large_bytes * 3 / 4),
             Part::Uncached => {
                 self.passes(&mounts.existing("uncached")?, sizes.samples(), &["30 KB files: beyond the caches"])
