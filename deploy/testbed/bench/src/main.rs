@@ -1,6 +1,5 @@
 //! `cargo xtask bench`: the benchmarks. docs/benchmarks.md has their methods and figures.
 
-mod applications;
 mod cephfs;
 mod compactions;
 mod crowd;

@@ -9,7 +9,6 @@ use clap::{ValueEnum, value_parser};
 use dfs_cluster::{Cluster, DIRSYNC, Layout, fault};
 use serde_json::json;
 
-use super::applications::Database;
 use super::crowd::cost::{MOUNT_METRICS, System};
 use super::crowd::{self, Crowd, Work};
 use super::everyday::Mounts;
@@ -65,7 +64,7 @@ pub struct Options {
     /// Number of files in the flat directory
     #[arg(long, default_value_t = 300_000, value_parser = value_parser!(u64).range(10..))]
     flat_files: u64,
-    /// Duration of the synced writes, the appends and the applications; the part `crowd` takes twice as long
+    /// Duration of the synced writes; the part `crowd` takes twice as long
     #[arg(long, default_value_t = 2, value_parser = value_parser!(u64).range(1..))]
     seconds: u64,
     /// Run all processes in one network namespace, instead of each in its own on a bridge
@@ -195,14 +194,12 @@ fn sizes(options: &Options, dir: &Path) -> Result<Sizes> {
         let input = Input::collect(&dir.join("input"), options.tree_files.into(), 1)?;
         SourceTree::of(&input.tree_root, input.tree.files.len() as u64)
     };
-    let database = || prerequisites::install_applications().and_then(|()| Database::create(&dir.join("database")));
     Ok(Sizes {
         large_bytes: options.large_mib << 20,
         files: options.files,
         flat_files: options.flat_files,
         duration: Duration::from_secs(options.seconds),
         tree: options.wants(Part::Trees).then(tree).transpose()?,
-        database: options.wants(Part::Applications).then(database).transpose()?,
         storing: if options.paired { Storing::SyncMount } else { Storing::Wait },
     })
 }

@@ -11,7 +11,6 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::applications::Database;
 use super::everyday::{Mounts, sync_mount, visible};
 use super::usage::{Usage, during};
 use super::user::{NOBODY, as_root, as_user};
@@ -52,8 +51,6 @@ pub enum Part {
     Training,
     /// A shuffled pass over eight times as many small files as the caches of a dfs mount hold
     Uncached,
-    /// pgbench, and Redis with appendfsync everysec
-    Applications,
     /// Many files in one directory; dfs only, in the first round
     Flat,
     /// Work in shared directories and files on 2, 8 and 32 mounts, with the cost of each operation and of idle mounts
@@ -72,8 +69,6 @@ pub struct Sizes {
     pub duration: Duration,
     /// A folder of source code, copied, searched and unpacked. Without it these rows are left out.
     pub tree: Option<SourceTree>,
-    /// Without it the row of pgbench is left out.
-    pub database: Option<Database>,
     pub storing: Storing,
 }
 
@@ -191,14 +186,6 @@ impl Rows {
             Part::Training => self.training(mounts, sizes.samples(), sizes.large_bytes * 3 / 4),
             Part::Uncached => {
                 self.passes(&mounts.existing("uncached")?, sizes.samples(), &["30 KB files: beyond the caches"])
-            }
-            Part::Applications => {
-                let dir = mounts.existing("applications")?.a;
-                self.redis(&dir, sizes.duration)?;
-                sizes
-                    .database
-                    .as_ref()
-                    .map_or(Ok(()), |database| as_root(|| self.pgbench(&dir, database, sizes.duration)))
             }
             Part::Flat => self.flat(mounts, sizes.flat_files),
             Part::Defragment => unreachable!("this part needs the cluster"),

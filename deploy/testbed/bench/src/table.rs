@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-use super::applications;
 use super::peers::Side;
 use super::rows::{Row, Rows, Unit};
 
@@ -11,16 +10,15 @@ use super::rows::{Row, Rows, Unit};
 pub type Results = BTreeMap<Side, Vec<Rows>>;
 
 /// One table for each other side: its medians beside those of dfs, their ratio, and that ratio's range over the rounds.
-/// The disk is a column of each, and has a table only for the applications.
+/// The disk is a column of each, and has a table only if there is no other side.
 pub fn render(results: &Results) -> String {
     let rounds = |side| results.get(&side).map_or(&[][..], Vec::as_slice);
     let ours = rounds(Side::Dfs);
     let names: Vec<&str> = ours.first().into_iter().flat_map(|rows| &rows.0).map(|row| row.name).collect();
     let mut text = String::new();
-    for (&side, theirs) in results.iter().filter(|(side, _)| **side != Side::Dfs) {
-        let is_only_side = results.len() == 2;
-        let is_shown = |name: &&&str| side != Side::Disk || is_only_side || applications::ROWS.contains(name);
-        for (number, name) in names.iter().filter(is_shown).enumerate() {
+    let has_table = |side: Side| side != Side::Dfs && (side != Side::Disk || results.len() == 2);
+    for (&side, theirs) in results.iter().filter(|(side, _)| has_table(**side)) {
+        for (number, name) in names.iter().enumerate() {
             if number == 0 {
                 text.push('\n');
                 line(&mut text, ["workload", "dfs", side.name(), "ratio", "range", "disk"]);

@@ -65,7 +65,7 @@ const CEPHFS: [Package; 5] = [
     ("ceph-fuse", &["/usr/bin/ceph-fuse"]),
 ];
 
-/// The applications that `bench peers` measures.
+/// The applications that the long tests run.
 const APPLICATIONS: [Package; 2] =
     [("postgresql", &["/usr/bin/pgbench"]), ("redis-server", &["/usr/bin/redis-server"])];
 
