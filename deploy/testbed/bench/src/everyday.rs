@@ -136,16 +136,4 @@ impl Rows {
         drop_caches();
         self.rate("image: B reads it again", bytes, MbPerSecond, || read_through(&read, bytes))
     }
-
-    /// Fills one new directory with empty files.
-    pub(super) fn flat(&mut self, mounts: &Mounts, count: u64) -> Result<()> {
-        let (dir, tenth) = (mounts.a.join("flat"), count / 10);
-        fs::create_dir(&dir)?;
-        let create = |from: u64, to: u64| -> Result<()> {
-            Ok((from..to).try_for_each(|n| File::create_new(dir.join(n.to_string())).map(drop))?)
-        };
-        self.rate("flat dir: first tenth", tenth, PerSecond, || create(0, tenth))?;
-        create(tenth, count - tenth)?;
-        self.rate("flat dir: last tenth", tenth, PerSecond, || create(count - tenth, count))
-    }
 }

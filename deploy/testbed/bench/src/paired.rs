@@ -13,7 +13,7 @@ use super::rows::{Part, Rows, Sizes};
 use super::table::{Results, line};
 
 /// The parts that cannot be repeated in a subdirectory, or are too long for a turn.
-pub const EXCLUDED: [Part; 4] = [Part::Defragment, Part::Uncached, Part::Flat, Part::Crowd];
+pub const EXCLUDED: [Part; 3] = [Part::Defragment, Part::Uncached, Part::Crowd];
 
 /// Measures one round in a new directory of each cluster. The clusters swap places from round to round.
 pub fn round(

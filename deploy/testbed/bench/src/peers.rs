@@ -61,9 +61,6 @@ pub struct Options {
     /// Number of files in the source tree
     #[arg(long, default_value_t = 2900, value_parser = value_parser!(u16).range(1..))]
     tree_files: u16,
-    /// Number of files in the flat directory
-    #[arg(long, default_value_t = 300_000, value_parser = value_parser!(u64).range(10..))]
-    flat_files: u64,
     /// Duration of the synced writes; the part `crowd` takes twice as long
     #[arg(long, default_value_t = 2, value_parser = value_parser!(u64).range(1..))]
     seconds: u64,
@@ -140,7 +137,7 @@ pub fn run(options: &Options) -> Result<()> {
     let is_excluded = |part| options.paired && paired::EXCLUDED.contains(part);
     ensure!(
         !options.only.iter().any(is_excluded),
-        "--paired cannot measure the parts `defragment`, `uncached`, `flat` and `crowd`"
+        "--paired cannot measure the parts `defragment`, `uncached` and `crowd`"
     );
     prerequisites::install()?;
     prerequisites::install_peers()?;
@@ -197,7 +194,6 @@ fn sizes(options: &Options, dir: &Path) -> Result<Sizes> {
     Ok(Sizes {
         large_bytes: options.large_mib << 20,
         files: options.files,
-        flat_files: options.flat_files,
         duration: Duration::from_secs(options.seconds),
         tree: options.wants(Part::Trees).then(tree).transpose()?,
         storing: if options.paired { Storing::SyncMount } else { Storing::Wait },
@@ -308,28 +304,26 @@ impl Comparison<'_> {
         let rows = match side {
             Side::Dfs | Side::Before | Side::Dirsync => {
                 let cluster = self.start_dfs(program, &home, &mounts, (side == Side::Dirsync).then_some(DIRSYNC))?;
-                let rows = self.measure(side, Some(&cluster), mounts, round)?;
+                let rows = self.measure(side, Some(&cluster), mounts)?;
                 cluster.down()?;
                 rows
             }
             Side::Moosefs | Side::Strict | Side::Cephfs | Side::Seaweedfs => {
                 let _servers = self.start_peer(side, program, &home, &mounts)?;
-                self.measure(side, None, mounts, round)?
+                self.measure(side, None, mounts)?
             }
             Side::Disk => {
                 fs::create_dir(&home)?;
-                self.measure(side, None, [home.clone(), home.clone()], round)?
+                self.measure(side, None, [home.clone(), home.clone()])?
             }
         };
         fs::remove_dir_all(&home)?;
         Ok(rows)
     }
 
-    fn measure(&self, side: Side, cluster: Option<&Cluster>, [a, b]: [PathBuf; 2], round: u64) -> Result<Rows> {
+    fn measure(&self, side: Side, cluster: Option<&Cluster>, [a, b]: [PathBuf; 2]) -> Result<Rows> {
         let (mut rows, mounts) = (Rows::default(), Mounts { a, b });
         let applies = |part: Part| match part {
-            // The flat directory is compared with itself.
-            Part::Flat => (side, round) == (Side::Dfs, 1),
             Part::Crowd => false,
             Part::Defragment => cluster.is_some(),
             _ => true,

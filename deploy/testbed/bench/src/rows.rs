@@ -51,8 +51,6 @@ pub enum Part {
     Training,
     /// A shuffled pass over eight times as many small files as the caches of a dfs mount hold
     Uncached,
-    /// Many files in one directory; dfs only, in the first round
-    Flat,
     /// Work in shared directories and files on 2, 8 and 32 mounts, with the cost of each operation and of idle mounts
     Crowd,
 }
@@ -64,7 +62,6 @@ pub struct Sizes {
     pub large_bytes: u64,
     /// Small files. The existing directory gets half as many.
     pub files: u64,
-    pub flat_files: u64,
     /// Of the workloads that run for a fixed time.
     pub duration: Duration,
     /// A folder of source code, copied, searched and unpacked. Without it these rows are left out.
@@ -187,7 +184,6 @@ impl Rows {
             Part::Uncached => {
                 self.passes(&mounts.existing("uncached")?, sizes.samples(), &["30 KB files: beyond the caches"])
             }
-            Part::Flat => self.flat(mounts, sizes.flat_files),
             Part::Defragment => unreachable!("this part needs the cluster"),
             Part::Crowd => unreachable!("this part starts its own mounts"),
         }
