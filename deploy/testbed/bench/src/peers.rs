@@ -31,14 +31,14 @@ pub struct Options {
     /// Do not measure these sides
     #[arg(long, value_name = "SIDES", value_delimiter = ',')]
     skip: Vec<Side>,
-    /// Measure the -o dirsync mount in the first round only; it takes as long as all the others together
-    #[arg(long)]
-    dirsync_once: bool,
+    /// Measure these sides in the first round only, to save time
+    #[arg(long, value_name = "SIDES", value_delimiter = ',')]
+    once: Vec<Side>,
     /// Measure this baseline dfs binary in place of the -o dirsync mount, for a before/after comparison
-    #[arg(long, value_name = "FILE", conflicts_with = "dirsync_once")]
+    #[arg(long, value_name = "FILE")]
     before: Option<PathBuf>,
     /// Measure only dfs and the baseline, which both keep running and take turns at each part
-    #[arg(long, requires = "before", conflicts_with_all = ["skip", "weed", "synced"])]
+    #[arg(long, requires = "before", conflicts_with_all = ["skip", "once", "weed", "synced"])]
     paired: bool,
     /// The program of SeaweedFS [default: `weed` on PATH, if there is one]
     #[arg(long, value_name = "FILE")]
@@ -67,15 +67,9 @@ pub struct Options {
     /// Run all processes in one network namespace, instead of each in its own on a bridge
     #[arg(long)]
     local: bool,
-    /// The default; accepted for older scripts
-    #[arg(long, hide = true, conflicts_with = "local")]
-    remote: bool,
     /// MTU in bytes; use 9000 for jumbo frames
     #[arg(long, value_name = "BYTES", default_value_t = MTU, conflicts_with = "local")]
     mtu: u32,
-    /// Has no effect: dfs data travels over QUIC
-    #[arg(long = "tcp", id = "tcp")]
-    _tcp: bool,
     /// Make MooseFS sync as often as it can: the master after each change, chunk servers when they close a chunk
     #[arg(long)]
     synced: bool,
@@ -180,6 +174,10 @@ impl Options {
         !self.paired && !self.skip.contains(&peer)
     }
 
+    fn is_due(&self, side: Side, round: u64) -> bool {
+        round == 1 || !self.once.contains(&side)
+    }
+
     fn wants(&self, part: Part) -> bool {
         self.only.is_empty() || self.only.contains(&part)
     }
@@ -212,11 +210,9 @@ impl Comparison<'_> {
         let mut results = Results::new();
         for round in 1..=options.rounds {
             // Each side alone on the machine: an idle cluster beside it would cost it time.
-            for (side, program) in &sides {
-                if *side != Side::Dirsync || !options.dirsync_once || round == 1 {
-                    eprintln!("round {round} of {}: {}", options.rounds, side.name());
-                    results.entry(*side).or_default().push(self.start_and_measure(*side, program, round)?);
-                }
+            for (side, program) in sides.iter().filter(|(side, _)| options.is_due(*side, round)) {
+                eprintln!("round {round} of {}: {}", options.rounds, side.name());
+                results.entry(*side).or_default().push(self.start_and_measure(*side, program, round)?);
             }
             // No side always runs in the wake of the same other side.
             sides.swap(0, 1);
@@ -265,7 +261,7 @@ impl Comparison<'_> {
         for (round, count) in
             (1..=options.rounds).flat_map(|round| options.crowds.iter().map(move |count| (round, *count)))
         {
-            for (side, program) in &sides {
+            for (side, program) in sides.iter().filter(|(side, _)| options.is_due(*side, round)) {
                 eprintln!("round {round} of {}: {}", options.rounds, side.name());
                 let home = self.dir.join(format!("{}-crowd", side.name()));
                 let mounts: Vec<_> =
@@ -402,7 +398,7 @@ fn save(file: &Path, options: &Options, results: &Results, crowds: &crowd::table
         .collect();
     let report = json!({
         "schema": 4, "machine": { "cores": cores() }, "remote": !options.local, "mtu": options.mtu,
-        "bulk_tcp": false, "moosefs_synced": options.synced, "paired": options.paired, "rounds": rounds,
+        "moosefs_synced": options.synced, "paired": options.paired, "rounds": rounds,
         "crowd": crowd::table::json(crowds),
     });
     Ok(fs::write(file, serde_json::to_string_pretty(&report)? + "\n")?)
