@@ -11,6 +11,7 @@ use super::everyday::{Mounts, shuffled, visible};
 use super::rows::Unit::{MbPerSecond, PerSecond};
 use super::rows::{Row, Rows, drop_caches, patterned, write_through};
 use super::usage::during;
+use crate::prerequisites::PYTHON;
 use crate::run::{must, output};
 
 const FILE_BYTES: usize = 30_000;
@@ -141,7 +142,7 @@ pub fn with_small_caches(cluster: &Cluster, entries: u64, work: impl FnOnce() ->
 }
 
 fn python(script: &str) -> Command {
-    let mut command = Command::new("python3");
+    let mut command = Command::new(PYTHON);
     command.args(["-c", script]);
     command
 }
