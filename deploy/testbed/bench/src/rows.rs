@@ -490,7 +490,8 @@ fn wait_for_deletions() {
 /// behind the start of one, which is where an allocator may or may not put a buffer.
 fn at_a_page(memory: &mut Vec<u8>, len: usize) -> &mut [u8] {
     const PAGE: usize = 4096;
-    memory.resize(len + PAGE, 0);
+    // In an unoptimised build, `resize` would fill the memory byte by byte.
+    *memory = vec![0; len + PAGE];
     let start = memory.as_ptr().align_offset(PAGE);
     &mut memory[start..][..len]
 }

@@ -119,7 +119,7 @@ pub fn main() -> ExitCode {
         Task::Book => manual::book::run(),
         Task::Fix => lint::fix(),
         Task::Bench { arguments } => {
-            prerequisites::install().and_then(|()| run::exec(run::Build::Optimised, "xtask-bench", arguments))
+            prerequisites::install().and_then(|()| run::exec(bench_build(&arguments), "xtask-bench", arguments))
         }
         Task::Package(options) => package::run(&options),
         Task::Release(options) => release::run(&options),
@@ -132,4 +132,11 @@ pub fn main() -> ExitCode {
         Task::Fuzz(options) => fuzz::run(&options),
     };
     run::exit_code(result)
+}
+
+/// `files` and `scale` run the client inside the benchmark's process. The others only start programs and make system
+/// calls, so with `--program` they need no optimised build.
+fn bench_build(arguments: &[OsString]) -> run::Build {
+    let runs_client = arguments.first().is_some_and(|name| name == "files" || name == "scale");
+    if runs_client { run::Build::Optimised } else { run::Build::Unoptimised }
 }
