@@ -14,9 +14,9 @@ use dfs_cluster::{Cluster, Layout};
 use serde_json::Value;
 
 use self::real::Hdfs;
-use super::Place;
 use super::heal::{Healed, heal_dfs};
 use super::rows::drop_caches;
+use super::{Place, Report};
 use crate::compat::{java, sources};
 use crate::programs::run::Running;
 
@@ -29,6 +29,8 @@ const DEADLINE: Duration = Duration::from_secs(600);
 pub struct Options {
     #[command(flatten)]
     place: Place,
+    #[command(flatten)]
+    report: Report,
     /// Size of each of the four files of TestDFSIO, in MiB
     #[arg(long, value_name = "N", default_value_t = 256, value_parser = clap::value_parser!(u64).range(1..))]
     mib: u64,
@@ -95,14 +97,16 @@ pub fn run(options: &Options) -> Result<()> {
     let hadoop = Hadoop::install(&dir.join("classes"))?;
     let ours = in_new_dir(dir.join("dfs"), |dir| measure_dfs(&program, &hadoop, dir, options))?;
     let theirs = in_new_dir(dir.join("hdfs"), |dir| measure_hdfs(&hadoop, dir, options))?;
-    println!("\n{}", table(&ours, &theirs));
-    println!("A ratio above 1 favours dfs. Both keep three copies on {DATANODES} datanodes.");
-    println!("dfs syncs two copies before it acknowledges data, and each change of a name on");
-    let (majority, all) = (options.namenodes / 2 + 1, options.namenodes);
-    println!("{majority} of {all} namenodes. HDFS syncs each change of a name on its one namenode,");
-    println!("and {}.", if options.synced { "each block when it is closed" } else { "no data" });
-    println!("Only for `hsync` does HDFS sync each record; dfs does so for `hflush` too.");
-    println!("HDFS is set to declare a datanode dead after 11 s instead of its default 630 s.");
+    let (table, majority, all) = (table(&ours, &theirs), options.namenodes / 2 + 1, options.namenodes);
+    let synced = if options.synced { "each block when it is closed" } else { "no data" };
+    options.report.print(&format!(
+        "{table}\nA ratio above 1 favours dfs. Both keep three copies on {DATANODES} datanodes.\n\
+         dfs syncs two copies before it acknowledges data, and each change of a name on\n\
+         {majority} of {all} namenodes. HDFS syncs each change of a name on its one namenode,\n\
+         and {synced}.\n\
+         Only for `hsync` does HDFS sync each record; dfs does so for `hflush` too.\n\
+         HDFS is set to declare a datanode dead after 11 s instead of its default 630 s.\n"
+    ))?;
     Ok(fs::remove_dir_all(&dir)?)
 }
 

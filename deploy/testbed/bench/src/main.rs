@@ -27,7 +27,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use clap::Parser;
 use dfs_demo::run::Build;
 use dfs_demo::{demo, prerequisites, run};
@@ -75,6 +75,21 @@ impl Place {
         ensure!(!self.dir.exists(), "{} exists; remove it or choose another by --dir", self.dir.display());
         fs::create_dir_all(&self.dir)?;
         Ok((program, self.dir.canonicalize()?))
+    }
+}
+
+#[derive(clap::Args)]
+struct Report {
+    /// Also write the results to this file as text
+    #[arg(long, value_name = "FILE")]
+    save: Option<PathBuf>,
+}
+
+impl Report {
+    fn print(&self, text: &str) -> Result<()> {
+        print!("\n{text}");
+        let Some(file) = &self.save else { return Ok(()) };
+        fs::write(file, text).with_context(|| format!("cannot write {}", file.display()))
     }
 }
 

@@ -6,14 +6,16 @@ use std::process::Command;
 use anyhow::Result;
 use dfs_cluster::{Cluster, Layout};
 
-use super::{Place, s3};
+use super::{Place, Report, s3};
 use crate::compat::package;
-use crate::run::must;
+use crate::run::output;
 
 #[derive(clap::Args)]
 pub struct Options {
     #[command(flatten)]
     place: Place,
+    #[command(flatten)]
+    report: Report,
     /// Number of 100 KB files
     #[arg(long, value_name = "N", default_value = "10000")]
     files: NonZeroU32,
@@ -25,7 +27,7 @@ pub struct Options {
     rounds: NonZeroU32,
 }
 
-pub fn run(Options { place, files, workers, rounds }: &Options) -> Result<()> {
+pub fn run(Options { place, report, files, workers, rounds }: &Options) -> Result<()> {
     let mut python = Command::new(package::for_benchmark()?);
     let (program, dir) = place.take()?;
     let layout = Layout { datanodes: 3, mounts: vec![dir.join("mnt")], mount_options: Vec::new(), ..Layout::default() };
@@ -33,7 +35,8 @@ pub fn run(Options { place, files, workers, rounds }: &Options) -> Result<()> {
     let [url, id, secret] = s3::start_gateway(&cluster)?;
     s3::use_key(&mut python, &id, &secret).env("DFS_CLUSTER", cluster.config());
     python.arg(package::sources().join("bench/shuffled.py")).args(["--s3", &url, "--mount"]).arg(cluster.mount(0));
-    must(python.args([format!("--files={files}"), format!("--workers={workers}"), format!("--rounds={rounds}")]))?;
+    python.args([format!("--files={files}"), format!("--workers={workers}"), format!("--rounds={rounds}")]);
+    report.print(&output(&mut python)?)?;
     drop(cluster);
     Ok(std::fs::remove_dir_all(&dir)?)
 }

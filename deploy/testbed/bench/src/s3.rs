@@ -11,7 +11,7 @@ use dfs_cluster::{Cluster, Layout};
 use serde_json::Value;
 
 use super::rows::drop_caches;
-use super::{Place, seaweedfs};
+use super::{Place, Report, seaweedfs};
 use crate::compat;
 use crate::run::{must, output};
 
@@ -22,6 +22,8 @@ const RETRY: &str = "DEBUG retryable error";
 pub struct Options {
     #[command(flatten)]
     place: Place,
+    #[command(flatten)]
+    report: Report,
     /// The program of SeaweedFS [default: `weed` on PATH]
     #[arg(long, value_name = "FILE")]
     weed: Option<PathBuf>,
@@ -52,6 +54,7 @@ struct Row {
 }
 
 pub fn run(options: &Options) -> Result<()> {
+    ensure!(rustix::process::geteuid().is_root(), "the comparison needs root: for network namespaces and cold caches");
     let weed = options.weed.clone().or_else(seaweedfs::find).context("put `weed` on PATH, or name it with --weed")?;
     let s5cmd = options.s5cmd.clone().map_or_else(compat::s5cmd, Ok)?;
     let (weed, (program, dir)) = (weed.canonicalize()?, options.place.take()?);
@@ -86,13 +89,14 @@ pub fn run(options: &Options) -> Result<()> {
         }
         measure(&dir, &workloads, client)?
     };
-    println!("{:<28} {:>9} {:>9} {:>6} {:>9}", "", "dfs", "SeaweedFS", "ratio", "retries");
+    let mut text = format!("{:<28} {:>9} {:>9} {:>6} {:>9}\n", "", "dfs", "SeaweedFS", "ratio", "retries");
     for (ours, theirs) in ours.iter().zip(&theirs) {
         let (ratio, retries) = (ours.rate / theirs.rate, format!("{}, {}", ours.retries, theirs.retries));
-        println!("{:<28} {:>9.0} {:>9.0} {ratio:>6.2} {retries:>9}", ours.name, ours.rate, theirs.rate);
+        text += &format!("{:<28} {:>9.0} {:>9.0} {ratio:>6.2} {retries:>9}\n", ours.name, ours.rate, theirs.rate);
     }
-    println!("Both keep three copies. Before it answers an upload, dfs syncs two copies");
-    println!("and the metadata. SeaweedFS, with its defaults, syncs nothing.");
+    text += "Both keep three copies. Before it answers an upload, dfs syncs two copies\n\
+             and the metadata. SeaweedFS, with its defaults, syncs nothing.\n";
+    options.report.print(&text)?;
     Ok(fs::remove_dir_all(&dir)?)
 }
 
