@@ -1,9 +1,10 @@
 //! `cargo xtask bench python`: starts a cluster with a mount and a gateway for `client/python/bench/shuffled.py`.
 
 use std::num::NonZeroU32;
+use std::path::PathBuf;
 use std::process::Command;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use dfs_cluster::{Cluster, Layout};
 
 use super::{Place, Report, s3};
@@ -16,6 +17,9 @@ pub struct Options {
     place: Place,
     #[command(flatten)]
     report: Report,
+    /// Use this libdfs_python.so instead of building one
+    #[arg(long, value_name = "FILE")]
+    extension: Option<PathBuf>,
     /// Number of 100 KB files
     #[arg(long, value_name = "N", default_value = "10000")]
     files: NonZeroU32,
@@ -27,13 +31,15 @@ pub struct Options {
     rounds: NonZeroU32,
 }
 
-pub fn run(Options { place, report, files, workers, rounds }: &Options) -> Result<()> {
-    let mut python = Command::new(package::for_benchmark()?);
+pub fn run(Options { place, report, extension, files, workers, rounds }: &Options) -> Result<()> {
+    ensure!(rustix::process::geteuid().is_root(), "the benchmark needs root, for cold caches");
     let (program, dir) = place.take()?;
+    let site = dir.join("site");
+    let mut python = Command::new(package::for_benchmark(&site, extension.as_deref())?);
     let layout = Layout { datanodes: 3, mounts: vec![dir.join("mnt")], mount_options: Vec::new(), ..Layout::default() };
     let cluster = Cluster::up(&program, &dir.join("dfs"), layout)?;
     let [url, id, secret] = s3::start_gateway(&cluster)?;
-    s3::use_key(&mut python, &id, &secret).env("DFS_CLUSTER", cluster.config());
+    s3::use_key(&mut python, &id, &secret).env("DFS_CLUSTER", cluster.config()).env("PYTHONPATH", site);
     python.arg(package::sources().join("bench/shuffled.py")).args(["--s3", &url, "--mount"]).arg(cluster.mount(0));
     python.args([format!("--files={files}"), format!("--workers={workers}"), format!("--rounds={rounds}")]);
     report.print(&output(&mut python)?)?;

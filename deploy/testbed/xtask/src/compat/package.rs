@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 
 use super::bed::start_suite;
 use super::{conda, pytest_counts, python};
@@ -44,7 +44,9 @@ pub(super) fn libraries(program: &Path, dir: &Path) -> Result<String> {
 /// An interpreter that has the package, and the requirements of the directory `tests`.
 fn with_package(dir: &Path, name: &str, tests: &str) -> Result<Command> {
     let mut python = Command::new(python(name, &sources().join(tests).join("requirements.txt"))?);
-    python.env("PYTHONPATH", assemble(&dir.join(format!("{name}-package")))?);
+    let site = dir.join(format!("{name}-package"));
+    assemble(&site, &build_extension(Build::Quick)?)?;
+    python.env("PYTHONPATH", site);
     Ok(python)
 }
 
@@ -55,12 +57,14 @@ pub(super) fn long(program: &Path, dir: &Path) -> Result<String> {
     pytest(program, dir, "python-long", &mut builder(&python)?, "tests", &[LIBRARIES])
 }
 
-/// The interpreter of an environment that has the optimised package and s3fs.
-pub fn for_benchmark() -> Result<PathBuf> {
-    let requirements = sources().join("bench/requirements.txt");
-    let python = python("python-bench", &requirements)?;
-    install(&python, &requirements)?;
-    Ok(python)
+/// Lays out the package in `site`, with the `ready` extension or else an optimised build. Returns an interpreter that has
+/// s3fs, and needs `site` as its `PYTHONPATH`.
+pub fn for_benchmark(site: &Path, ready: Option<&Path>) -> Result<PathBuf> {
+    match ready {
+        Some(extension) => assemble(site, extension)?,
+        None => assemble(site, &build_extension(Build::Optimised)?)?,
+    }
+    python("python-bench", &sources().join("bench/requirements.txt"))
 }
 
 fn pytest(
@@ -81,16 +85,20 @@ fn pytest(
     pytest_counts(&report)
 }
 
-/// Lays out the package in `site` as pip would, with the quick build of the extension.
-fn assemble(site: &Path) -> Result<&Path> {
+fn build_extension(build: Build) -> Result<PathBuf> {
     // With the default members selected, the dependencies are those that the program was built with.
-    must(Build::Quick.cargo("build").args(["--lib", "--package=dfs", "--package=xtask", "--package=dfs-python"]))?;
+    must(build.cargo("build").args(["--lib", "--package=dfs", "--package=xtask", "--package=dfs-python"]))?;
+    Ok(build.dir()?.join("libdfs_python.so"))
+}
+
+/// Lays out the package in `site` as pip would.
+fn assemble(site: &Path, extension: &Path) -> Result<()> {
     let metadata = site.join("dfs_fsspec-0.dist-info");
     fs::create_dir_all(&metadata)?;
     fs::write(metadata.join("entry_points.txt"), "[fsspec.specs]\ndfs = dfs:DfsFileSystem\n")?;
     must(Command::new("cp").arg("-r").arg(sources().join("dfs")).arg(site))?;
-    fs::copy(Build::Quick.dir()?.join("libdfs_python.so"), site.join("dfs/_native.abi3.so"))?;
-    Ok(site)
+    fs::copy(extension, site.join("dfs/_native.abi3.so")).with_context(|| extension.display().to_string())?;
+    Ok(())
 }
 
 fn install(python: &Path, requirements: &Path) -> Result<()> {
