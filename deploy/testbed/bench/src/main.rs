@@ -18,6 +18,7 @@ mod s3;
 mod scale;
 mod seaweedfs;
 mod servers;
+mod stalls;
 mod table;
 mod training;
 mod usage;
