@@ -180,7 +180,7 @@ fn peak_mib(cluster: &Cluster) -> Result<f64> {
     Ok(kib.context("the namenode has exited")?.parse::<f64>()? / 1024.0)
 }
 
-fn mib_below(path: &Path) -> Result<f64> {
+pub(super) fn mib_below(path: &Path) -> Result<f64> {
     if !path.is_dir() {
         // A compaction may just have removed the file.
         return Ok(path.metadata().map_or(0, |file| file.len()) as f64 / f64::from(1 << 20));

@@ -89,10 +89,11 @@ impl MooseFs {
         fs::copy("/var/lib/mfs/metadata.mfs.empty", data.join("metadata.mfs")).context("an empty MooseFS")?;
         fs::write(data.join("exports.cfg"), "* / rw,alldirs,admin,maproot=0:0\n")?;
         let data_path = data.display();
+        // By default, a master repairs nothing in its first minute.
         let config = format!(
             "DATA_PATH = {data_path}\nEXPORTS_FILENAME = {data_path}/exports.cfg\nWORKING_USER = root\n\
              WORKING_GROUP = root\nMATOML_LISTEN_HOST = {MASTER}\nMATOCS_LISTEN_HOST = {MASTER}\n\
-             MATOCL_LISTEN_HOST = {MASTER}\nCHANGELOG_SAVE_MODE = {}\n",
+             MATOCL_LISTEN_HOST = {MASTER}\nREPLICATIONS_DELAY_INIT = 0\nCHANGELOG_SAVE_MODE = {}\n",
             if synced { 2 } else { 0 }
         );
         fs::write(data.join("master.cfg"), config)?;
@@ -103,7 +104,7 @@ impl MooseFs {
 
     fn start_chunk_server(&mut self, number: usize, synced: bool) -> Result<()> {
         let data = self.servers.dir.join(format!("chunks{number}"));
-        let disk = data.join("disk");
+        let disk = self.disk(number);
         fs::create_dir_all(&disk)?;
         fs::write(data.join("hdd.cfg"), format!("{}\n", disk.display()))?;
         let host = CHUNK_SERVER_HOST + number;
@@ -118,6 +119,11 @@ impl MooseFs {
         let mut command = self.servers.command(host, "mfschunkserver");
         command.arg("-f").arg("-c").arg(data.join("chunks.cfg")).arg("start");
         self.servers.spawn(command, &format!("chunks{number}.log"))
+    }
+
+    /// The directory of a chunk server's chunks.
+    pub fn disk(&self, number: usize) -> PathBuf {
+        self.servers.dir.join(format!("chunks{number}/disk"))
     }
 
     fn has_chunk_servers(&self, chunk_servers: usize) -> bool {

@@ -118,7 +118,7 @@ impl Side {
 const PACKAGED: [Side; 2] = [Side::Moosefs, Side::Cephfs];
 
 /// Of an ordinary network.
-const MTU: u32 = 1500;
+pub(super) const MTU: u32 = 1500;
 
 struct Comparison<'a> {
     options: &'a Options,
