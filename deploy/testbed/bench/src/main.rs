@@ -20,6 +20,7 @@ mod seaweedfs;
 mod servers;
 mod stalls;
 mod table;
+mod tasks;
 mod training;
 mod usage;
 mod user;
@@ -40,6 +41,8 @@ use xtask::{compat, programs};
 enum With {
     /// Compare dfs with MooseFS, CephFS, SeaweedFS and the local disk on each workload
     Peers(peers::Options),
+    /// Measure the processor time of each serial task of the data path, and the rate at which it would fill a core
+    Tasks(tasks::Options),
     /// Kill one of four data servers in dfs and in MooseFS, and measure detection, repair and the longest read
     Heal(heal::Options),
     /// Kill the leader while a mount is in use, and measure how long the mount stalls

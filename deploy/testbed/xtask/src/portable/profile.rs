@@ -19,7 +19,7 @@ const RAW_FILE: &str = "%m%c.profraw";
 
 /// Every path that a user's request takes must run here, because the compiler treats all others as cold.
 const WORKLOADS: [&[&str]; 3] = [
-    &["--only=large,synced,small,at-once,trees,existing,dataset,append,fallocate,image,teams,shared,training"],
+    &["--only=large,synced,small,trees,existing,dataset,image,training,uncached"],
     &["--only=large,dataset", "--local"],
     &["--only=crowd", "--crowds=2,8"],
 ];
