@@ -181,7 +181,8 @@ pub struct Options {
     pub hard: bool,
     /// The limit for written but uncommitted bytes; writers wait when it is reached. Default: 256 MiB.
     pub dirty_max_bytes: usize,
-    /// The limit for bytes prefetched for sequential readers, over all files. Default: 128 MiB.
+    /// The limit for bytes prefetched for sequential readers and for files that are opened ahead, over all files.
+    /// Default: 128 MiB.
     pub readahead_max_bytes: usize,
     /// Caches names and attributes, which the leader invalidates. The application must then check by itself that the
     /// caller may search a directory, as the kernel does for a mount. Default: off.

@@ -24,6 +24,8 @@ mod ranges;
 mod read_counts;
 #[path = "cluster/replay.rs"]
 mod replay;
+#[path = "cluster/small_files.rs"]
+mod small_files;
 #[path = "cluster/streams.rs"]
 mod streams;
 
@@ -902,7 +904,7 @@ async fn small_reads_here_and_there_fetch_no_more_than_they_want_and_nothing_twi
 }
 
 #[tokio::test(start_paused = true)]
-async fn small_files_come_with_their_neighbours_and_damage_to_one_is_not_the_others() {
+async fn small_files_in_order_are_prefetched_and_damage_to_one_fails_no_other() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client().await;
     let (files, len) = (120, 5000);
@@ -929,7 +931,7 @@ async fn small_files_come_with_their_neighbours_and_damage_to_one_is_not_the_oth
 }
 
 #[tokio::test(start_paused = true)]
-async fn neighbours_that_do_not_come_leave_time_for_the_file_itself() {
+async fn a_slow_prefetch_leaves_time_to_read_the_file_itself() {
     let cluster = Cluster::start(3).await;
     let (dfs, len) = (cluster.client().await, 5000);
     for number in 0..50 {
@@ -942,7 +944,7 @@ async fn neighbours_that_do_not_come_leave_time_for_the_file_itself() {
         assert!(other.read_file(&ROOT, &format!("/{number}")).await.unwrap() == pattern(number, len));
     }
     let asked = cluster.datanodes.iter().flat_map(|node| node.reads.lock().clone());
-    assert_eq!(asked.map(|(_, _, len)| len as usize).max(), Some(50 * len), "the neighbours were asked for");
+    assert_eq!(asked.map(|(_, _, len)| len as usize).max(), Some(50 * len), "the other files were not requested");
 }
 
 #[tokio::test(start_paused = true)]

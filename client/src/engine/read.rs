@@ -1,5 +1,5 @@
 //! The read path: overlays this client's uncommitted writes on verified data from datanodes, and prefetches for
-//! sequential readers. Lost data is an error and never reads as zeros.
+//! sequential readers and for passes over small files. Lost data is an error and never reads as zeros.
 
 pub(crate) mod atime;
 mod defragment;
@@ -7,9 +7,9 @@ mod fetch;
 mod fragments;
 mod locate;
 mod locations;
-mod neighbours;
 mod report;
 mod seek;
+mod small_files;
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -37,7 +37,7 @@ use crate::engine::client::Client;
 use crate::engine::open::Handle;
 use crate::engine::read::fetch::Moved;
 use crate::engine::read::locations::{LOCATIONS_MAX, Locations};
-use crate::engine::read::neighbours::Neighbours;
+use crate::engine::read::small_files::SmallFiles;
 use crate::error::{Error, Result};
 use crate::inode::readahead::{AHEAD_USUAL, BLOCK, Front, Reading};
 use crate::inode::state::FileState;
@@ -60,7 +60,7 @@ pub(crate) struct Reads {
     ends: Mutex<HashMap<ChunkId, u32>>,
     pub reader: Reader,
     pub disk_cache: Arc<OnceLock<DiskCache>>,
-    neighbours: Mutex<Neighbours>,
+    small_files: SmallFiles,
     fragmented: Mutex<defragment::Fragmented>,
     /// Bytes that may be read ahead.
     ahead: Arc<Semaphore>,
@@ -92,7 +92,7 @@ impl Reads {
             ends: Mutex::default(),
             reader,
             disk_cache,
-            neighbours: Mutex::default(),
+            small_files: SmallFiles::new(),
             fragmented: Mutex::default(),
             ahead,
             noted: Mutex::default(),
@@ -308,6 +308,7 @@ impl Client {
 
     /// Called every second.
     pub(crate) fn drop_unused_blocks(&self) {
+        self.reads.small_files.expire();
         if self.reads.ahead.available_permits() < self.options.readahead_max_bytes / 4 * 3 {
             for file in self.files.open_inodes().into_iter().filter_map(|inode| self.files.get(inode)) {
                 file.inner.lock().blocks.drop_unused(Instant::now());

@@ -18,7 +18,7 @@ const MIB: usize = 1 << 20;
 const PAGE: usize = 4096;
 
 /// Requests to the namenode, requests to datanodes, and bytes from datanodes since the last call.
-fn take_counts(cluster: &Cluster) -> (usize, usize, usize) {
+pub fn take_counts(cluster: &Cluster) -> (usize, usize, usize) {
     let nodes = || cluster.datanodes.iter();
     (
         cluster.namenode.asked.swap(0, Ordering::SeqCst) as usize,
@@ -27,7 +27,7 @@ fn take_counts(cluster: &Cluster) -> (usize, usize, usize) {
     )
 }
 
-async fn written(dfs: &Dfs, text: &str, replication: u8, bytes: &[u8]) -> File {
+pub async fn written(dfs: &Dfs, text: &str, replication: u8, bytes: &[u8]) -> File {
     let options = MakeOptions { open: Some(OpenMode::WRITE), replication: Some(replication), ..MakeOptions::default() };
     let file = dfs.make(&ROOT, InodeId::ROOT, &name(text), NewNode::File, 0o644, options).await.unwrap().file.unwrap();
     file.write(0, bytes.to_vec().into()).await.unwrap();

@@ -351,6 +351,7 @@ impl Client {
         match self.query(caller, Query::OpenAhead { inode, others }).await? {
             Answer::OpenedAhead { opened, others } => {
                 others.iter().chain([&opened]).for_each(|file| self.cache_open(caller, file));
+                self.note_opened_ahead(&others);
                 Ok((opened, others))
             }
             _ => Err(unexpected_answer("OpenAhead")),

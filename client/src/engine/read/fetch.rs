@@ -46,9 +46,7 @@ impl Client {
             // With whether it is the namenode's latest word.
             let mut known = self.reads.location_of(extent).map(|location| (location, false));
             if let Some((location, _)) = &known
-                && !location.is_partial()
-                && !self.reads.reader.stripes.is_degraded(chunk)
-                && let Some(bytes) = self.read_with_neighbours(file, location, extent, deadline).await
+                && let Some(bytes) = self.read_prefetched(file, location, extent, deadline).await
             {
                 self.count_read(file.inode, bytes.len());
                 return Ok(Front::all(bytes));

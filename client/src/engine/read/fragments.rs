@@ -50,7 +50,7 @@ impl Client {
     }
 
     /// One read for each capability. Leaves out the extents of chunks whose location is unknown or whose tail is lost.
-    fn plan_fragments(&self, extents: &[Extent]) -> Vec<ChunkRead> {
+    pub(super) fn plan_fragments(&self, extents: &[Extent]) -> Vec<ChunkRead> {
         let mut reads: Vec<(ChunkLocation, Vec<(u32, u32)>)> = Vec::new();
         for extent in extents.iter().filter(|extent| is_short(extent)) {
             let &Extent { chunk, chunk_offset: offset, len, .. } = extent;

@@ -80,8 +80,8 @@ fn a_first_shuffled_pass_over_small_files_reuses_streams_and_descriptors() {
     simulate(async {
         let bed = Bed::start(1).await?;
         let mut files: Vec<_> = (0..200).map(|number| format!("/{number}")).collect();
-        // Too large to be prefetched with its neighbours.
-        let content = noise(100_000);
+        // Too large to be prefetched.
+        let content = noise(140_000);
         for path in &files {
             bed.observer.write_file(&ROOT, path, content.clone()).await?;
         }

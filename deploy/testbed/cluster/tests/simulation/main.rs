@@ -10,6 +10,7 @@
 //! * `mirror`: mirrors between two clusters.
 //! * `commits`: how many Raft commits everyday work needs.
 //! * `reads`: how many requests repeated and shuffled reads need.
+//! * `small_files`: prefetched small files, with changes and with a restricted key.
 //! * `data_path`: what reads and writes cost, and how much of a fast link they use.
 //! * `hedges`: what reads cost while one datanode or all of them are slow.
 //! * `pacing`: when background work rests for clients.
@@ -54,6 +55,7 @@ mod returning;
 mod rewritten;
 mod sessions;
 mod sharing;
+mod small_files;
 mod transactions;
 mod versions;
 
