@@ -75,6 +75,10 @@ async fn a_shuffled_pass_that_fits_the_budget_takes_few_requests_and_fetches_eac
     let set = Set::with_budget(128 * MIB).await;
     let (queries, reads, ratio) = set.pass(&set.reader, &shuffled(FILES)).await;
     assert!(queries <= 25 + FILES / OPEN_AHEAD_MAX && reads <= FILES / 7 && ratio <= 1.1);
+    // A request in the background names a file that an earlier one has opened.
+    let batches = set.cluster.namenode.opened_ahead.lock();
+    let is_in_background = |at: usize| batches[..at].iter().any(|(_, others, _)| others.contains(&batches[at].0));
+    assert!((0..batches.len()).any(is_in_background), "the reader waited for every batch");
 }
 
 #[tokio::test(start_paused = true)]

@@ -80,6 +80,16 @@ impl CachedOpens {
         scan.hit(Moment::now());
         Some(found.file.clone())
     }
+
+    /// Whether the caller is to open the scan's next batch. It then has to call `end_batch`.
+    pub(super) fn begin_batch(&self) -> bool {
+        let State { files, scan, .. } = &mut *self.0.lock();
+        files.len() < capacity(FILES_MAX) && scan.begin_batch(Moment::now())
+    }
+
+    pub(super) fn end_batch(&self) {
+        self.0.lock().scan.end_batch();
+    }
 }
 
 impl Client {

@@ -302,8 +302,7 @@ impl Client {
         let in_order = next.map(|next| self.next_files(inode, next)).unwrap_or_default();
         let mut opening: Vec<_> = in_order.iter().filter_map(|inode| self.try_opening(*inode)).collect();
         if (!is_walk || in_order.len() < 2 * FIRST) && Box::pin(self.continue_scan(caller, directory, inode)).await {
-            let listed = std::iter::from_fn(|| self.next_of_scan()).filter(|other| self.is_unused(*other));
-            opening.extend(listed.filter_map(|other| self.try_opening(other)).take(OPEN_AHEAD_MAX - opening.len()));
+            opening.extend(self.take_listed(OPEN_AHEAD_MAX - opening.len()));
         }
         if opening.is_empty() {
             return self.open_alone(caller, inode).await;
@@ -317,14 +316,41 @@ impl Client {
         Ok(opened)
     }
 
-    /// On a walk, opens what comes next before what was opened ahead is used up, so that nobody waits for it.
+    /// Begins to open the next files that the scan has listed.
+    fn take_listed(self: &Arc<Self>, count: usize) -> Vec<Opening> {
+        let listed = std::iter::from_fn(|| self.next_of_scan()).filter(|other| self.is_unused(*other));
+        listed.filter_map(|other| self.try_opening(other)).take(count).collect()
+    }
+
+    /// Opens the next files of a walk or a scan in the background, so that no program waits for them.
     fn open_more(self: &Arc<Self>, caller: &Caller, inode: InodeId) {
-        let Some(next) = self.ahead.due(inode) else { return };
+        let of_walk = self.ahead.due(inode);
+        if of_walk.is_none() && !self.cached_opens.begin_batch() {
+            return;
+        }
         let (client, caller) = (self.clone(), caller.clone());
         tokio::spawn(async move {
-            let found = client.open_behind(&caller, inode, next).await;
-            client.ahead.asked(found);
+            match of_walk {
+                Some(next) => {
+                    let found = client.open_behind(&caller, inode, next).await;
+                    client.ahead.asked(found);
+                }
+                None => {
+                    client.open_batch_of_scan(&caller, inode).await;
+                    client.cached_opens.end_batch();
+                }
+            }
         });
+    }
+
+    /// As in `open_behind`, the request names a file that the caller has opened. After a failure, the files are opened
+    /// when a program needs them.
+    async fn open_batch_of_scan(self: &Arc<Self>, caller: &Caller, inode: InodeId) {
+        let Some(_opening) = self.try_opening(inode) else { return };
+        let others = self.take_listed(OPEN_AHEAD_MAX);
+        if !others.is_empty() {
+            let _ = self.open_together(caller, inode, &others).await;
+        }
     }
 
     /// Opens what probably comes behind a file that is open. Returns whether there was anything that could be had.

@@ -28,6 +28,8 @@ pub(super) struct Scan {
     directories: HashMap<InodeId, Listing>,
     /// The next file is the last.
     queue: Vec<InodeId>,
+    /// A batch is being opened in the background.
+    has_batch: bool,
 }
 
 struct Listing {
@@ -51,7 +53,23 @@ impl Scan {
     pub fn missed(&mut self, inode: InodeId, now: Moment) -> bool {
         self.hit(now);
         self.misses += usize::from(self.last_miss.replace(inode) != Some(inode));
+        self.is_running(now)
+    }
+
+    fn is_running(&self, now: Moment) -> bool {
         self.misses >= STREAK && self.paused_until.is_none_or(|until| now >= until)
+    }
+
+    /// Whether to open a batch in the background now. Fewer files than a batch wait for the next miss, which costs no
+    /// further request.
+    pub fn begin_batch(&mut self, now: Moment) -> bool {
+        let is_due = !self.has_batch && self.is_running(now) && self.queue.len() >= OPEN_AHEAD_MAX;
+        self.has_batch |= is_due;
+        is_due
+    }
+
+    pub fn end_batch(&mut self) {
+        self.has_batch = false;
     }
 
     /// The cookie after which to list the directory of a missed file now, if at all.
@@ -107,6 +125,20 @@ mod tests {
         assert_eq!((0..20).position(|number| scan.missed(InodeId(number), at(50))), Some(STREAK - 1));
         scan.overflowed(at(50));
         assert!(!scan.missed(InodeId(99), at(50)));
+    }
+
+    #[test]
+    fn a_running_scan_opens_one_full_batch_at_a_time_in_the_background() {
+        let mut scan = Scan::default();
+        scan.listed(InodeId(1), (0..OPEN_AHEAD_MAX as u64).map(InodeId).collect(), None);
+        assert!(!scan.begin_batch(at(0)));
+        assert!((0..20).any(|number| scan.missed(InodeId(number), at(0))));
+        assert_eq!([scan.begin_batch(at(0)), scan.begin_batch(at(0))], [true, false]);
+        scan.end_batch();
+        assert!(scan.begin_batch(at(0)));
+        scan.end_batch();
+        scan.next_file();
+        assert!(!scan.begin_batch(at(0)));
     }
 
     #[test]
