@@ -86,6 +86,17 @@ impl Watch {
         self.memory.lock().files_in(directory, max)
     }
 
+    /// The cached answer to a look-up. `Some(None)` if the name is known not to exist.
+    fn cached_name(&self, parent: InodeId, name: &Name) -> Option<Option<Attr>> {
+        let mut memory = self.memory.lock();
+        let known = memory.name(parent, name, Moment::now())?.cloned();
+        // Every path has the same few directories, so their hits say nothing about listings.
+        if known.as_ref().is_some_and(|attr| attr.kind != FileKind::Directory) {
+            memory.ahead.hit();
+        }
+        Some(known)
+    }
+
     /// Whether an inode is remembered as a regular file.
     pub fn knows_file(&self, inode: InodeId) -> bool {
         self.memory.lock().attr(inode, Moment::now()).is_some_and(|attr| attr.kind == FileKind::File)
@@ -329,10 +340,10 @@ impl Client {
 
     async fn look_up(self: &Arc<Self>, caller: &Caller, parent: InodeId, name: &Name, query: Query) -> Result<Attr> {
         if self.options.remember
-            && let Some(known) = self.watch.memory.lock().name(parent, name, Moment::now())
+            && let Some(known) = self.watch.cached_name(parent, name)
         {
             metrics::NAMES.count(true);
-            return known.cloned().ok_or_else(|| Error::new(ErrorKind::NotFound, "no such file or directory"));
+            return known.ok_or_else(|| Error::new(ErrorKind::NotFound, "no such file or directory"));
         }
         // Each batch invalidates the cached attributes of a delegated directory, but the local copy has them.
         let target = self.watch.memory.lock().target(parent, name, Moment::now()).flatten();
@@ -369,12 +380,14 @@ impl Client {
         }
         let Some(after) = self.watch.memory.lock().ahead.next(directory) else { return false };
         let query = Query::ReadDir { inode: directory, after, limit: READDIR_PAGE_MAX, attrs: true };
-        let next = match self.watched(caller, query).await {
-            Ok(Answer::Page(page)) if !page.end => page.entries.last().map(|entry| entry.cookie),
+        let (entries, next) = match self.watched(caller, query).await {
+            Ok(Answer::Page(page)) => {
+                (page.entries.len(), page.entries.last().filter(|_| !page.end).map(|entry| entry.cookie))
+            }
             // Also if this caller may search it and not list it.
-            _ => None,
+            _ => (0, None),
         };
-        self.watch.memory.lock().ahead.listed(directory, next);
+        self.watch.memory.lock().ahead.listed(directory, entries, next);
         true
     }
 

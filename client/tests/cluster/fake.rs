@@ -758,6 +758,8 @@ struct Replica {
     synced: u32,
 }
 
+type Frame = (FrameHeader, Vec<u8>);
+
 type Replicas = Arc<Mutex<BTreeMap<(NodeId, ChunkId), Replica>>>;
 
 #[derive(Default, Clone)]
@@ -879,6 +881,16 @@ impl Datanode {
         Ok(())
     }
 
+    /// The length of a replica, and a copy of its frames that overlap these ranges.
+    fn frames_in(&self, chunk: ChunkId, ranges: &[(u32, u32)]) -> Option<(u32, Vec<Frame>)> {
+        let replicas = self.replicas.lock();
+        let replica = replicas.get(&(self.id, chunk))?;
+        let overlaps =
+            |frame: &&FrameHeader| ranges.iter().any(|(start, len)| frame.offset < start + len && *start < frame.end());
+        let copy = |frame: &FrameHeader| (*frame, replica.bytes[frame.offset as usize..frame.end() as usize].to_vec());
+        Some((replica.bytes.len() as u32, replica.frames.iter().filter(overlaps).map(copy).collect()))
+    }
+
     /// Answers a request for ranges of chunks.
     async fn read(
         &self,
@@ -896,17 +908,17 @@ impl Datanode {
             if !faults.read_byte_takes.is_zero() {
                 tokio::time::sleep(faults.read_byte_takes * ranges.iter().map(|(_, len)| len).sum::<u32>()).await;
             }
-            let Some(replica) = self.replicas.lock().get(&(self.id, chunk)).cloned() else {
+            let Some((replica_len, frames)) = self.frames_in(chunk, &ranges) else {
                 let error = WireError::new(ErrorKind::BadReplica, "not here");
                 return send.send(&Err::<ReadReply, _>(error)).await;
             };
-            let reply = ReadReply { len: replica.bytes.len() as u32, sealed: false };
+            let reply = ReadReply { len: replica_len, sealed: false };
             send.send(&Ok::<_, WireError>(reply)).await?;
             for (start, len) in ranges {
-                for frame in &replica.frames {
+                for (frame, bytes) in &frames {
                     let Some(slice) = FrameSlice::new(chunk, frame, start, start + len) else { continue };
                     assert!(frame.len <= FRAME_MAX);
-                    let mut bytes = replica.bytes[frame.offset as usize..frame.end() as usize].to_vec();
+                    let mut bytes = bytes.clone();
                     let damaged = faults.corrupt_at.iter().any(|at| (frame.offset..frame.end()).contains(at));
                     bytes[0] ^= u8::from(faults.corrupt_reads || damaged);
                     let mut pieces = vec![Bytes::copy_from_slice(&frame.to_bytes())];

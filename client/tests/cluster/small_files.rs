@@ -124,3 +124,27 @@ async fn a_shuffled_pass_returns_the_right_bytes_beside_a_silent_datanode_and_a_
         assert!(asked.map(|(_, _, len)| len as usize).max() > Some(set.len), "nothing was prefetched");
     }
 }
+
+/// Whether this process has small caches. If not, runs the test in one that has, because a process reads the variable once.
+fn has_small_caches(test: &str) -> bool {
+    const VARIABLE: &str = "DFS_TEST_CACHE_ENTRIES";
+    const ENTRIES: &str = "150";
+    if std::env::var(VARIABLE).is_ok_and(|entries| entries == ENTRIES) {
+        return true;
+    }
+    let mut command = std::process::Command::new(std::env::current_exe().unwrap());
+    let output = command.args(["--exact", &format!("small_files::{test}")]).env(VARIABLE, ENTRIES).output().unwrap();
+    let printed = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success() && printed.contains(" 1 passed"), "{printed}");
+    false
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shuffled_pass_beyond_the_metadata_caches_wastes_few_requests() {
+    if !has_small_caches("a_shuffled_pass_beyond_the_metadata_caches_wastes_few_requests") {
+        return;
+    }
+    let set = Set::new(FILES, 70_000, 1, 128 * MIB).await;
+    let (queries, reads, ratio) = set.pass(&set.reader, &shuffled(FILES)).await;
+    assert!((FILES..=2 * FILES + FILES / 50).contains(&queries) && reads <= FILES + FILES / 20 && ratio <= 1.15);
+}

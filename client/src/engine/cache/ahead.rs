@@ -4,6 +4,8 @@ use std::collections::HashMap;
 
 use dfs_proto::InodeId;
 
+use crate::capacity::capacity;
+
 /// Names of a directory that were asked for and found, before a page is fetched. A page costs the namenode as much
 /// as some ten look-ups.
 const MISSES: u32 = 4;
@@ -14,8 +16,19 @@ const PAGES_MAX: u32 = 16;
 /// Directories that are counted at one time; beyond that all counts begin anew.
 const DIRECTORIES_MAX: usize = 256;
 
+/// Listing stops at this debt, which is about the number of files that the cache holds. A program that looks up names
+/// at random in a larger set loses most entries of each page before it needs them.
+const DEBT_MAX: usize = 64 << 10;
+
+/// A look-up that the cache answers pays for this many listed entries. A miss pays for one, so that listing resumes.
+const PAID_BY_HIT: usize = 8;
+
 #[derive(Default)]
-pub(crate) struct Ahead(HashMap<InodeId, Progress>);
+pub(crate) struct Ahead {
+    directories: HashMap<InodeId, Progress>,
+    /// The listed entries that look-ups have not paid for. It remains when the cache is emptied.
+    debt: usize,
+}
 
 #[derive(Default)]
 struct Progress {
@@ -29,16 +42,24 @@ struct Progress {
 impl Ahead {
     /// A name in the directory was not in memory, and led somewhere.
     pub fn missed(&mut self, directory: InodeId) {
-        if self.0.len() >= DIRECTORIES_MAX && !self.0.contains_key(&directory) {
-            self.0.clear();
+        if self.directories.len() >= DIRECTORIES_MAX && !self.directories.contains_key(&directory) {
+            self.directories.clear();
         }
-        self.0.entry(directory).or_default().misses += 1;
+        let progress = self.directories.entry(directory).or_default();
+        progress.misses = progress.misses.saturating_add(1);
+        self.debt = self.debt.saturating_sub(1);
+    }
+
+    /// The cache has answered the look-up of a file.
+    pub fn hit(&mut self) {
+        self.debt = self.debt.saturating_sub(PAID_BY_HIT);
     }
 
     /// The cookie behind which to list the directory now, if that is worth it.
     pub fn next(&mut self, directory: InodeId) -> Option<u64> {
-        let progress = self.0.get_mut(&directory)?;
-        if progress.misses < MISSES || progress.ended || progress.pages >= PAGES_MAX {
+        let progress = self.directories.get_mut(&directory)?;
+        let is_paid_for = self.debt < capacity(DEBT_MAX);
+        if progress.misses < MISSES || progress.ended || progress.pages >= PAGES_MAX || !is_paid_for {
             return None;
         }
         progress.misses = 0;
@@ -47,19 +68,20 @@ impl Ahead {
     }
 
     /// A page was fetched; `after` is the cookie of its last entry, `None` if nothing follows, or none can be had.
-    pub fn listed(&mut self, directory: InodeId, after: Option<u64>) {
-        if let Some(progress) = self.0.get_mut(&directory) {
+    pub fn listed(&mut self, directory: InodeId, entries: usize, after: Option<u64>) {
+        self.debt += entries;
+        if let Some(progress) = self.directories.get_mut(&directory) {
             progress.after = after.unwrap_or(progress.after);
             progress.ended = after.is_none();
         }
     }
 
     pub fn forget(&mut self, directory: InodeId) {
-        self.0.remove(&directory);
+        self.directories.remove(&directory);
     }
 
     pub fn clear(&mut self) {
-        self.0.clear();
+        self.directories.clear();
     }
 }
 
@@ -77,10 +99,10 @@ mod tests {
         ahead.missed(DIR);
         assert_eq!(ahead.next(DIR), Some(0));
         assert_eq!(ahead.next(DIR), None, "a page is being fetched for somebody else");
-        ahead.listed(DIR, Some(70));
+        ahead.listed(DIR, 70, Some(70));
         (0..MISSES).for_each(|_| ahead.missed(DIR));
         assert_eq!(ahead.next(DIR), Some(70));
-        ahead.listed(DIR, None);
+        ahead.listed(DIR, 5, None);
         (0..MISSES).for_each(|_| ahead.missed(DIR));
         assert_eq!(ahead.next(DIR), None, "all of it was listed");
         ahead.forget(DIR);
@@ -94,16 +116,40 @@ mod tests {
         for page in 0..PAGES_MAX {
             (0..MISSES).for_each(|_| ahead.missed(DIR));
             assert!(ahead.next(DIR).is_some(), "page {page}");
-            ahead.listed(DIR, Some(u64::from(page) + 1));
+            ahead.listed(DIR, 1, Some(u64::from(page) + 1));
         }
         (0..MISSES).for_each(|_| ahead.missed(DIR));
         assert_eq!(ahead.next(DIR), None);
     }
 
     #[test]
+    fn pages_that_no_look_up_uses_become_rare_and_useful_ones_do_not() {
+        const PAGE: usize = 1024;
+        const ROUNDS: usize = 1024;
+        let mut ahead = Ahead::default();
+        let mut pages = |hits_per_page: usize| {
+            let lists = |_: &usize| {
+                // The cache overflows.
+                ahead.clear();
+                (0..MISSES).for_each(|_| ahead.missed(DIR));
+                let is_due = ahead.next(DIR).is_some();
+                if is_due {
+                    ahead.listed(DIR, PAGE, None);
+                    (0..hits_per_page).for_each(|_| ahead.hit());
+                }
+                is_due
+            };
+            (0..ROUNDS).filter(lists).count()
+        };
+        assert_eq!(pages(PAGE / PAID_BY_HIT), ROUNDS);
+        assert_eq!(pages(0), DEBT_MAX / PAGE + MISSES as usize);
+        assert!(pages(PAGE) >= ROUNDS - PAGE / MISSES as usize);
+    }
+
+    #[test]
     fn counts_are_bounded() {
         let mut ahead = Ahead::default();
         (0..10 * DIRECTORIES_MAX as u64).for_each(|directory| ahead.missed(InodeId(directory)));
-        assert!(ahead.0.len() <= DIRECTORIES_MAX);
+        assert!(ahead.directories.len() <= DIRECTORIES_MAX);
     }
 }
