@@ -13,7 +13,8 @@ use crate::endpoint::{Connection, Endpoint, Target};
 use crate::error::RpcError;
 use crate::extras::Extras;
 
-/// One connection per target, which may have extra connections for bulk streams. Whoever finds none dials; others who want it meanwhile wait for that dial.
+/// One connection per target, which may have extra connections for bulk streams. The first caller that finds no
+/// connection dials, and concurrent callers wait for that dial.
 #[derive(Clone)]
 pub struct Pool {
     endpoint: Endpoint,
