@@ -1,6 +1,7 @@
 //! What the repair worker remembers between two passes: copies on their way, replicas reported bad,
 //! deletions ordered, and the result of the last pass for `Status`.
 
+mod pacing;
 mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -108,6 +109,7 @@ struct Inner {
     /// The bytes of recent copies, and the sum of their durations from order to commit.
     timed_copies: (u64, Duration),
     moves: Moves,
+    pacing: pacing::Pacing,
     recent: view::Recent,
 }
 
@@ -208,6 +210,7 @@ impl Board {
 
     pub fn copy_ordered(&self, chunk: ChunkId, target: NodeId, copy: CopyInFlight) {
         let mut inner = self.0.lock();
+        inner.pacing.ordered(&copy);
         inner.flights.insert((chunk, target), copy);
         inner.arriving.entry(target).or_default().insert(chunk);
     }
@@ -286,6 +289,9 @@ impl Board {
             let (bytes, took) = inner.timed_copies;
             let older = if bytes > TIMED_BYTES_MAX { 2 } else { 1 };
             inner.timed_copies = (bytes / u64::from(older) + u64::from(len), took / older + flight.since.elapsed());
+        }
+        if let Some(flight) = &flight {
+            inner.pacing.copied(flight, target, Instant::now());
         }
         inner.committed.insert((chunk, target));
         inner.recent.copied(flight, target);
@@ -520,6 +526,7 @@ impl Board {
             let is_running = now.saturating_duration_since(copy.since) < COPY_DEADLINE && !gone(*target);
             is_running || inner.committing.contains_key(&(*target, *chunk))
         });
+        inner.pacing.forget(gone);
         inner.failed.retain(|_, failed| failed.age(now));
         inner.hopeless.retain(|_, failed| failed.age(now));
         inner.unwanted.retain(|_, said| now.saturating_duration_since(*said) < UNWANTED_REPEATED);

@@ -195,6 +195,7 @@ pub fn datanode_reported(namenode: &Namenode, node: NodeId, report: DatanodeRepo
     if report.version.len() > VERSION_MAX || report.name.len() > NODE_NAME_MAX {
         return Err(WireError::new(ErrorKind::Malformed, "the datanode's name or version is too long"));
     }
+    namenode.term.board.requests_reported(node, report.load.requests, Instant::now());
     namenode.accounts.datanode_reported(node, report, Instant::now());
     Ok(())
 }

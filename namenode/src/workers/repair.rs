@@ -210,6 +210,10 @@ fn order_copy(
     clock: Timestamp,
 ) {
     let CopyPlan { chunk, epoch, len, target, .. } = *copy;
+    let (source, moves) = (copy.sources.first().copied(), copy.why.moves());
+    if moves && namenode.term.board.defers_move(source, target, Instant::now()) {
+        return;
+    }
     let expires = Timestamp { secs: clock.secs + CAPABILITY_SECS, ..clock };
     let order = Order::Copy {
         chunk,
@@ -224,9 +228,7 @@ fn order_copy(
     };
     if namenode.term.orders.push(target, Placer::with_class(order, class)) {
         info!(%chunk, node = %target, reason = %copy.why, "replica copy scheduled");
-        let moves = copy.why.moves();
-        let flight =
-            CopyInFlight { source: copy.sources.first().copied(), len, since: Instant::now(), moves, rebuilds: false };
+        let flight = CopyInFlight { source, len, since: Instant::now(), moves, rebuilds: false };
         namenode.term.board.copy_ordered(chunk, target, flight);
     }
 }

@@ -230,8 +230,8 @@ impl Pass<'_> {
         Ok(confirmed)
     }
 
-    /// Orders a copy of a member, unless the target is receiving or deleting it.
-    fn copy(&self, chunk: ChunkId, target: NodeId) -> Result<(), Fault> {
+    /// Orders a copy of a member, unless the target is receiving or deleting it, or the copy `may_wait` for a rest.
+    fn copy(&self, chunk: ChunkId, target: NodeId, may_wait: bool) -> Result<(), Fault> {
         let TermState { board, orders, .. } = &self.namenode.term;
         let is_busy = board.copy_under_way(chunk, target) || board.is_being_deleted(chunk, target);
         let Some(row) = rows::chunk(self.view, chunk)?.filter(|_| !is_busy) else { return Ok(()) };
@@ -240,6 +240,9 @@ impl Pass<'_> {
             sources.extend(rows::datanode(self.view, node)?.map(|known| ReplicaAt { node, addr: known.addr }));
         }
         let Some(source) = sources.first().map(|source| source.node) else { return Ok(()) };
+        if may_wait && board.defers_move(Some(source), target, self.now) {
+            return Ok(());
+        }
         let clock = self.namenode.consensus.now();
         let expires = Timestamp { secs: clock.secs + CAPABILITY_SECS, ..clock };
         let capability = Capability::sign(&self.key, chunk, Access::Read, target, expires);

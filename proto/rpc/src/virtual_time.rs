@@ -33,6 +33,8 @@ pub enum Cost {
     OpenedFiles,
     /// Rests that the background work of datanodes has taken for the sake of clients.
     Rests,
+    /// Times that the leader has held back a move because its source or target was resting.
+    DeferredMoves,
     /// Bytes that writers have hashed for frames and content hashes, and datanodes to verify appends.
     HashedBytes,
     /// Requests that have had to wait in a fair queue.

@@ -23,6 +23,8 @@ const OUTDATED_MAX: usize = 1024;
 /// Enough to read the widest stripe twice at 4 MB/s, plus the 30 s during which a datanode may rest for its clients
 /// in each of the two passes.
 const ENCODING_DEADLINE: Duration = Duration::from_secs(660);
+/// The moves of a new stripe may wait for this long. They run beside the first pass, so its 30 s cover them.
+const MOVES_PACED_FOR: Duration = Duration::from_secs(30);
 /// A dissolving stripe has stalled after this long without a copy. The leader asks for a verification after 30 s.
 const STALLED: Duration = Duration::from_secs(45);
 
@@ -77,7 +79,7 @@ impl Pass<'_> {
             }
             let is_home = rows::chunk(self.view, chunk)?.is_some_and(|row| row.replicas.contains(&home));
             if !is_home {
-                self.copy(chunk, home)?;
+                self.copy(chunk, home, self.memory.encoding.age(id, self.now) < MOVES_PACED_FOR)?;
             }
             is_ready &= is_home && self.is_good(chunk, home);
         }

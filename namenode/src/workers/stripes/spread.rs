@@ -110,7 +110,7 @@ impl Pass<'_> {
         };
         let Some((member, target)) = form::better_home(&at, len, &self.nodes, &mut pick) else { return Ok(None) };
         let chunk = stripe.members[member].chunk;
-        self.copy(chunk, target)?;
+        self.copy(chunk, target, true)?;
         Ok(Some(chunk))
     }
 }
