@@ -3,6 +3,7 @@
 mod gather;
 mod near;
 pub mod overlap;
+mod pacing;
 mod previous_release;
 mod ranges;
 mod rig;

@@ -7,11 +7,11 @@ use super::gather::{content, seal};
 use super::*;
 
 /// Member `n` is on datanode `n + 1`. The first is longer than a window and ends inside a block.
-const MEMBERS: [ChunkId; 4] = [ChunkId(1), ChunkId(2), ChunkId(3), ChunkId(4)];
-const LENS: [u32; 4] = [17 * FRAME_MAX + 33, 1000, 17 * FRAME_MAX + 64, 17 * FRAME_MAX + 64];
+pub(super) const MEMBERS: [ChunkId; 4] = [ChunkId(1), ChunkId(2), ChunkId(3), ChunkId(4)];
+pub(super) const LENS: [u32; 4] = [17 * FRAME_MAX + 33, 1000, 17 * FRAME_MAX + 64, 17 * FRAME_MAX + 64];
 
 /// The stripe, without the replicas of the members `lost`.
-fn ticket(rig: &Rig, lost: &[usize]) -> StripeTicket {
+pub(super) fn ticket(rig: &Rig, lost: &[usize]) -> StripeTicket {
     let member = |at: usize| {
         let replicas = if lost.contains(&at) { Vec::new() } else { rig.replicas(&[at as u64 + 1]) };
         MemberAt { chunk: MEMBERS[at], epoch: if at < 2 { SECOND } else { FIRST }, len: LENS[at], replicas }
@@ -27,7 +27,7 @@ async fn carry_out(rig: &Rig, node: u64, order: Order, is_answer: fn(&Outcome) -
     outcome
 }
 
-async fn encoded() -> Rig {
+pub(super) async fn encoded() -> Rig {
     let rig = Rig::start(4).await;
     seal(&rig, MEMBERS[0], &[1], &[&[33][..], &[FRAME_MAX; 17][..]].concat()).await;
     seal(&rig, MEMBERS[1], &[2], &[1000]).await;
@@ -39,7 +39,7 @@ async fn encoded() -> Rig {
     rig
 }
 
-async fn check(rig: &Rig, node: u64, stripe: StripeTicket) -> Result<Vec<u64>, String> {
+pub(super) async fn check(rig: &Rig, node: u64, stripe: StripeTicket) -> Result<Vec<u64>, String> {
     let order = Order::CheckStripe { id: MEMBERS[2], stripe };
     match carry_out(rig, node, order, |outcome| matches!(outcome, Outcome::StripeChecked { .. })).await {
         Outcome::StripeChecked { hashes, fault, .. } => fault.map_or(Ok(hashes), Err),

@@ -91,6 +91,20 @@ impl Disk {
     }
 }
 
+/// Runs the test with this full name again in a process that has a mount namespace, and there does `work` in virtual time.
+pub fn simulate_with_disks(test: &str, work: impl Future<Output = Result<()>>) {
+    if std::env::var_os("DFS_SIM_CHILD").is_some() {
+        mount_tmpfs("/dev/shm".as_ref(), "size=1g").unwrap();
+        return crate::in_virtual_time(Box::pin(work)).unwrap();
+    }
+    let mut child = Command::new("unshare");
+    child.arg("--mount").args((!rustix::process::geteuid().is_root()).then_some("--map-root-user"));
+    let output =
+        child.arg(std::env::current_exe().unwrap()).args(["--exact", test]).env("DFS_SIM_CHILD", "1").output().unwrap();
+    let printed = String::from_utf8_lossy(&output.stdout);
+    assert!(printed.contains(" 1 passed"), "{printed}");
+}
+
 pub fn mount_tmpfs(at: &Path, options: &str) -> Result<()> {
     let output = Command::new("mount").args(["-n", "-t", "tmpfs", "-o", options, "tmpfs"]).arg(at).output();
     let output = output.context("run mount")?;

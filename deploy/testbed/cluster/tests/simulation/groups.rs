@@ -1,6 +1,5 @@
 //! Two metadata groups on the same datanodes.
 
-use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -264,16 +263,7 @@ fn each_group_is_restored_alone_and_a_second_genesis_is_refused() {
 #[test]
 fn a_group_that_fills_the_disk_leaves_the_space_for_the_buffered_writes_of_another() {
     const TEST: &str = "groups::a_group_that_fills_the_disk_leaves_the_space_for_the_buffered_writes_of_another";
-    if std::env::var_os("DFS_SIM_CHILD").is_some() {
-        crate::disk::mount_tmpfs("/dev/shm".as_ref(), "size=1g").unwrap();
-        return in_virtual_time(Box::pin(fill_the_disk())).unwrap();
-    }
-    let mut child = Command::new("unshare");
-    child.arg("--mount").args((!rustix::process::geteuid().is_root()).then_some("--map-root-user"));
-    let output =
-        child.arg(std::env::current_exe().unwrap()).args(["--exact", TEST]).env("DFS_SIM_CHILD", "1").output().unwrap();
-    let printed = String::from_utf8_lossy(&output.stdout);
-    assert!(printed.contains(" 1 passed"), "{printed}");
+    crate::disk::simulate_with_disks(TEST, fill_the_disk());
 }
 
 async fn fill_the_disk() -> Result<()> {
