@@ -28,6 +28,7 @@ mod junctions;
 pub mod keys;
 mod lock_list;
 mod locks;
+mod lookup_and_open;
 pub mod losses;
 pub(crate) mod migration;
 pub(crate) mod moves;
@@ -221,7 +222,7 @@ impl Server {
             }
             MetaRequest::ResumeCall { session, call } => client::resume_call(namenode, peer.id, session, call).await,
             MetaRequest::Query { .. } | MetaRequest::WatchedQuery { .. } | MetaRequest::Watch { .. } => {
-                Err(WireError::new(ErrorKind::Internal, "the request reached the wrong handler"))
+                Err(wrong_handler())
             }
             MetaRequest::ReportBad { chunk, epoch, node, reason } => {
                 client::report_bad(namenode, chunk, epoch, node, &reason).await
@@ -294,6 +295,10 @@ impl Handler for Server {
                 let envelope = Envelope { qualifier: None, coverage: Some(&mut coverage) };
                 let reply = self.answer(connection, &mut send, query.0, envelope, id).await;
                 return send_reply(peer, send, reply.map(|reply| PartialReply { reply, coverage })).await;
+            }
+            Ok((Extended::Added(Added::Request(request @ AddedRequest::LookupAndOpen { .. })), id)) => {
+                let reply = Box::pin(self.look_up_and_open(connection, &mut send, request, id)).await;
+                return Box::pin(send_reply(peer, send, reply)).await;
             }
             Ok((Extended::Added(Added::Request(request)), id)) => {
                 let is_stream = matches!(request, AddedRequest::TokenStream { .. } | AddedRequest::WatchStream { .. });
@@ -377,6 +382,10 @@ fn measure(about: &Description, id: Option<TraceId>, took: Duration, error: Opti
 
 fn log_fields(about: &Description) -> (&'static str, Option<u64>, Option<u64>) {
     (about.name, about.session.map(|session| session.0), about.inode.map(|inode| inode.0))
+}
+
+fn wrong_handler() -> WireError {
+    WireError::new(ErrorKind::Internal, "the request reached the wrong handler")
 }
 
 fn timed_out() -> WireError {

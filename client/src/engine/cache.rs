@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use dfs_meta::internal::Effects;
-use dfs_proto::internal::watches::{PartialQuery, locks_of};
+use dfs_proto::internal::watches::locks_of;
 use dfs_proto::limits::READDIR_PAGE_MAX;
 use dfs_proto::msg::meta::{Answer, FileRead, MetaReply, MetaRequest, Op, OpReply, Query, RenameMode, Told};
 use dfs_proto::{
@@ -28,7 +28,6 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::boxed::Boxed;
-use crate::cluster::leader::ATTEMPT;
 use crate::engine::client::Client;
 use crate::engine::kernel_cache::Lent;
 use crate::error::{Error, Result, expect_reply, unexpected_answer};
@@ -488,9 +487,9 @@ impl Client {
                     query: query.clone(),
                     life: life.number,
                 };
-                let (mut crowded, mut parent) = (Vec::new(), None);
-                let reply = self.group.call(&PartialQuery(request), ATTEMPT, deadline).await.map(|partial| {
-                    (crowded, parent) = (partial.coverage.crowded, partial.coverage.parent);
+                let (mut crowded, mut parent, mut open) = (Vec::new(), None, None);
+                let reply = self.send_watched(request, deadline).await.map(|(partial, opened)| {
+                    (crowded, parent, open) = (partial.coverage.crowded, partial.coverage.parent, opened);
                     partial.reply
                 });
                 let (answer, valid_ms) = match reply {
@@ -545,6 +544,10 @@ impl Client {
                 }
                 // No invalidation says that other clients keep changing these.
                 self.private.others_changed(&crowded);
+                if let (Some(open), Ok(Answer::Attr(found))) = (open, &answer) {
+                    self.keep_lookup_open(caller, asked, found, open);
+                    self.charge_operations(caller, 1).await?;
+                }
                 return answer.map_err(Error::from);
             }
         })

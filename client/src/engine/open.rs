@@ -1,6 +1,7 @@
 //! Opens and closes files, and keeps their grants valid.
 
 pub(crate) mod cached;
+mod lookup;
 pub(crate) mod prefetch;
 mod readers;
 mod scan;

@@ -108,10 +108,16 @@ impl Tokens {
     }
 
     /// Call it when the file has its handle, so that a later stream claims it.
-    pub fn opened(&self, inode: InodeId, BeforeOpen(stream, began): BeforeOpen, leader: usize) {
-        if stream.is_none() || stream != self.stream_to(leader) || Moment::now().since(began) > OPEN_MAX {
+    pub fn opened(&self, inode: InodeId, before: BeforeOpen, leader: usize) {
+        if !self.covers(before, leader) {
             self.doubt_open(inode);
         }
+    }
+
+    /// Whether the client needs no token for an open that has just been answered, or can tell what the open gave it.
+    pub fn covers(&self, BeforeOpen(stream, began): BeforeOpen, leader: usize) -> bool {
+        !self.is_used()
+            || (stream.is_some() && stream == self.stream_to(leader) && Moment::now().since(began) <= OPEN_MAX)
     }
 
     /// The open of this file may have come without a token.

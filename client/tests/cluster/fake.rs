@@ -24,7 +24,9 @@ use dfs_proto::limits::FRAME_MAX;
 use dfs_proto::msg::admin::{AdminReply, AdminRequest, Liveness};
 use dfs_proto::msg::backup::{BackupReply, BackupRequest};
 use dfs_proto::msg::data::{AppendEvent, DataRequest, FRAME_HEADER_LEN, LocalDoor, ReadReply, append_item};
-use dfs_proto::msg::meta::{Answer, MetaReply, MetaRequest, Op, Query, RenameMode, Revocation, RevocationDone};
+use dfs_proto::msg::meta::{
+    Answer, MetaReply, MetaRequest, Op, OpenedFile, Query, RenameMode, Revocation, RevocationDone,
+};
 use dfs_proto::msg::write_behind::SpaceReply;
 use dfs_proto::note::NoteReader;
 use dfs_proto::settings::Setting;
@@ -191,6 +193,7 @@ struct Seat {
 impl Handler for Seat {
     async fn handle(&self, connection: &Connection, mut send: SendStream, mut recv: RecvStream) {
         let peer = connection.peer();
+        let mut opener = None;
         let request = match recv.recv::<AnyRequest>().await {
             Ok(Extended::Released(request)) => request,
             // These two pass the same checks as the requests that they extend.
@@ -198,6 +201,21 @@ impl Handler for Seat {
                 MetaRequest::Watch { session }
             }
             Ok(Extended::Added(Added::PartialQuery(query))) => query.0,
+            Ok(Extended::Added(Added::Request(AddedRequest::LookupAndOpen {
+                session,
+                life,
+                caller,
+                parent,
+                name,
+            }))) => {
+                if self.namenode.refuses_lookup_and_open.load(Ordering::SeqCst) {
+                    self.namenode.asked.fetch_add(1, Ordering::SeqCst);
+                    let refusal = WireError::new(ErrorKind::NotSupported, "the upgrade is not finalized");
+                    return drop(send.send(&Err::<MetaReply, _>(refusal)).await);
+                }
+                opener = Some((session, caller.clone()));
+                MetaRequest::WatchedQuery { session, caller, query: Query::Lookup { parent, name }, life }
+            }
             Ok(Extended::Added(Added::Request(AddedRequest::Migration(MigrationRequest::FindCopy(_))))) => {
                 return drop(send.send(&Ok::<_, WireError>(AddedReply::Migration(MigrationReply::Copy(None)))).await);
             }
@@ -279,7 +297,12 @@ impl Handler for Seat {
         }
         match self.namenode.answer(peer, request) {
             Ok(Some(reply @ MetaReply::Watched { .. })) => {
-                drop(send.send(&Ok::<_, WireError>(PartialReply { reply, coverage: Coverage::default() })).await)
+                let lookup = PartialReply { reply, coverage: Coverage::default() };
+                let Some((session, caller)) = opener else {
+                    return drop(send.send(&Ok::<_, WireError>(lookup)).await);
+                };
+                let opened = self.namenode.open_found(peer, session, &caller, &lookup.reply);
+                drop(send.send(&Ok::<_, WireError>(AddedReply::LookedUp { lookup: Box::new(lookup), opened })).await)
             }
             Ok(Some(reply)) => drop(send.send(&Ok::<_, WireError>(reply)).await),
             Ok(None) => send.reset(),
@@ -345,6 +368,8 @@ pub struct Namenode {
     pub asks_for_open: AtomicBool,
     /// Mutations carried out, by kind.
     pub done: Mutex<BTreeMap<&'static str, u32>>,
+    /// As a leader whose upgrade is not finalized.
+    pub refuses_lookup_and_open: AtomicBool,
     /// Queries answered.
     pub asked: AtomicU32,
     /// Questions to open a file, and others with it: which, and whether that was refused.
@@ -403,6 +428,7 @@ impl Namenode {
             announced: Mutex::default(),
             asks_for_open: AtomicBool::new(false),
             done: Mutex::default(),
+            refuses_lookup_and_open: AtomicBool::new(false),
             asked: AtomicU32::new(0),
             opened_ahead: Mutex::default(),
             believed_ms: AtomicU32::new(0),
@@ -696,6 +722,22 @@ impl Namenode {
             self.opened_ahead.lock().push((inode, others, answer.is_err()));
         }
         answer
+    }
+
+    /// The second half of a `LookupAndOpen`.
+    fn open_found(
+        &self,
+        peer: PeerIdentity,
+        session: SessionId,
+        caller: &Caller,
+        lookup: &MetaReply,
+    ) -> Option<Box<OpenedFile>> {
+        let MetaReply::Watched { answer: Ok(Answer::Attr(attr)), .. } = lookup else { return None };
+        let asker = Asker { caller, session, holder: peer.id, now: now() };
+        let open = Query::Open { inode: attr.inode, read: true, write: false };
+        let answer = query::answer(&*self.rows.lock(), &asker, &open, &|_| Liveness::Live).unwrap();
+        let Ok(Answer::Opened(file)) = answer else { return None };
+        Some(Box::new(file))
     }
 
     /// The session has these open no longer.

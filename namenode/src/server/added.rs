@@ -111,6 +111,7 @@ async fn answer(
             namenode.read_barrier().await?;
             Ok(AddedReply::Time { now: namenode.consensus.now(), agreed: namenode.consensus.clock().agreed() })
         }
+        AddedRequest::LookupAndOpen { .. } => Err(super::wrong_handler()),
         // The caller keeps the stream open.
         AddedRequest::TokenStream { .. } | AddedRequest::WatchStream { .. } => Ok(AddedReply::Done),
         AddedRequest::ClaimTokens { session, claims } => {

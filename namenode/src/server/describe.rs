@@ -346,6 +346,8 @@ fn of_added(request: &AddedRequest) -> Description {
             }
             ClientsRequest::Released { .. } => of_mounts("inquiry"),
         },
+        // `lookup_and_open` admits each of its two queries by the description of that query.
+        AddedRequest::LookupAndOpen { session, .. } => Description { session: Some(*session), ..of_mounts("query") },
         AddedRequest::WatchStream { session } => Description { session: Some(*session), ..of_mounts("watch") },
         AddedRequest::TokenStream { session } | AddedRequest::ClaimTokens { session, .. } => {
             Description { session: Some(*session), ..of_mounts("tokens") }

@@ -11,7 +11,7 @@ use crate::extended::Extended;
 use crate::ids::NodeId;
 use crate::msg::gateway::FilePermissions;
 use crate::msg::keys::{KeyInfo, Users};
-use crate::msg::meta::{MetaReply, MetaRequest, NewNode, Op, RenameMode};
+use crate::msg::meta::{MetaReply, MetaRequest, NewNode, Op, OpenedFile, RenameMode};
 use crate::msg::quotas::{QuotaReply, QuotaRequest};
 use crate::msg::watches::{PartialQuery, PartialReply};
 
@@ -114,6 +114,8 @@ pub enum AddedRequest {
     FileSystems(Vec<(String, String)>),
     /// Reply: `DiskSpace`.
     DiskSpace,
+    /// A look-up as in a `PartialQuery`, and a read-only open of the file that it finds. Reply: `LookedUp`.
+    LookupAndOpen { session: crate::SessionId, life: u64, caller: Caller, parent: crate::InodeId, name: crate::Name },
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]
@@ -159,6 +161,11 @@ pub enum AddedReply {
     DiskSpace {
         total_bytes: u64,
         free_bytes: u64,
+    },
+    /// The leader may count the file as open even if `opened` is `None`.
+    LookedUp {
+        lookup: Box<PartialReply>,
+        opened: Option<Box<OpenedFile>>,
     },
 }
 

@@ -90,6 +90,16 @@ impl CachedOpens {
     pub(super) fn end_batch(&self) {
         self.0.lock().scan.end_batch();
     }
+
+    /// Whether the look-up that is about to go to the leader should also open the file.
+    pub(super) fn opens_with_lookup(&self) -> bool {
+        let State { files, scan, .. } = &mut *self.0.lock();
+        files.len() < capacity(FILES_MAX) && scan.opens_with_lookup(Moment::now())
+    }
+
+    pub(super) fn lookup_refused(&self) {
+        self.0.lock().scan.lookup_refused(Moment::now());
+    }
 }
 
 impl Client {

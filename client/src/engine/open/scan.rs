@@ -15,6 +15,12 @@ const GAP: Duration = Duration::from_secs(1);
 /// The pause after the metadata cache has overflowed. Prefetched files would then be dropped before they are used.
 const OVERFLOW_PAUSE: Duration = Duration::from_secs(600);
 
+/// The look-ups that can open their files before a program has to open another one. It allows for parallel readers.
+const CREDIT_MAX: usize = 64;
+
+/// How long look-ups open no files after a leader has refused that, as it does until an upgrade is finalized.
+const REFUSAL_PAUSE: Duration = Duration::from_secs(60);
+
 /// Listed files that wait to be opened, and directories that are tracked.
 const QUEUE_MAX: usize = 64 << 10;
 const DIRECTORIES_MAX: usize = 16 << 10;
@@ -30,6 +36,9 @@ pub(super) struct Scan {
     queue: Vec<InodeId>,
     /// A batch is being opened in the background.
     has_batch: bool,
+    /// Each open by a program lets one look-up open its file, so a program that only calls `stat` causes few opens.
+    credit: usize,
+    refused_until: Option<Moment>,
 }
 
 struct Listing {
@@ -47,6 +56,7 @@ impl Scan {
         if self.last_open.replace(now).is_some_and(|last| now.since(last) > GAP) {
             self.misses = 0;
         }
+        self.credit = (self.credit + 1).min(CREDIT_MAX);
     }
 
     /// The leader has to open this file. Returns whether a scan is under way.
@@ -58,6 +68,21 @@ impl Scan {
 
     fn is_running(&self, now: Moment) -> bool {
         self.misses >= STREAK && self.paused_until.is_none_or(|until| now >= until)
+    }
+
+    /// Whether a look-up should also open its file. That replaces the batches while an overflow pauses them.
+    pub fn opens_with_lookup(&mut self, now: Moment) -> bool {
+        let is_due = self.credit > 0
+            && self.misses >= STREAK
+            && self.last_open.is_some_and(|last| now.since(last) <= GAP)
+            && self.paused_until.is_some_and(|until| now < until)
+            && self.refused_until.is_none_or(|until| now >= until);
+        self.credit -= usize::from(is_due);
+        is_due
+    }
+
+    pub fn lookup_refused(&mut self, now: Moment) {
+        self.refused_until = Some(now + REFUSAL_PAUSE);
     }
 
     /// Whether to open a batch in the background now. Fewer files than a batch wait for the next miss, which costs no
@@ -125,6 +150,30 @@ mod tests {
         assert_eq!((0..20).position(|number| scan.missed(InodeId(number), at(50))), Some(STREAK - 1));
         scan.overflowed(at(50));
         assert!(!scan.missed(InodeId(99), at(50)));
+    }
+
+    #[test]
+    fn look_ups_open_files_only_after_an_overflow_and_only_as_many_as_programs_open() {
+        let mut scan = Scan::default();
+        let open = |scan: &mut Scan, files: u64, secs| {
+            for number in 0..files {
+                scan.missed(InodeId(number), at(secs));
+            }
+        };
+        let opening = |scan: &mut Scan, secs| (0..1000).filter(|_| scan.opens_with_lookup(at(secs))).count();
+        open(&mut scan, 100, 0);
+        assert_eq!(opening(&mut scan, 0), 0);
+        scan.overflowed(at(0));
+        assert_eq!(opening(&mut scan, 2), 0, "the program has stopped");
+        open(&mut scan, 100, 2);
+        assert_eq!(opening(&mut scan, 2), CREDIT_MAX);
+        scan.hit(at(2));
+        assert_eq!(opening(&mut scan, 2), 1);
+        scan.lookup_refused(at(2));
+        for (secs, expected) in [(61, 0), (62, CREDIT_MAX), (600, 0)] {
+            open(&mut scan, 100, secs);
+            assert_eq!(opening(&mut scan, secs), expected, "after {secs} s");
+        }
     }
 
     #[test]

@@ -59,6 +59,8 @@ struct Inodes {
     closed: BTreeSet<InodeId>,
     /// Being told.
     telling: BTreeSet<InodeId>,
+    /// The reports of closed files and the announcements of open ones that have begun.
+    reports: u64,
     /// An entry for each [`Releasing`].
     releasing: Vec<InodeId>,
     /// One of `closed` was open for writing, so the leader lets no other session cache its attributes.
@@ -122,6 +124,12 @@ impl Holding {
     pub fn unsettled(&self) -> Vec<InodeId> {
         let inodes = self.inodes.lock();
         inodes.closed.iter().chain(&inodes.telling).chain(inodes.opening.keys()).copied().collect()
+    }
+
+    /// A number that changes with each report or announcement. `None` while a report of closed files is in flight.
+    pub(super) fn finished_reports(&self) -> Option<u64> {
+        let inodes = self.inodes.lock();
+        inodes.telling.is_empty().then_some(inodes.reports)
     }
 
     /// Starts the collection period of the next report.
@@ -276,6 +284,7 @@ impl Client {
             self.holding.closed.notify_one();
         }
         inodes.telling = page.iter().copied().collect();
+        inodes.reports += u64::from(!page.is_empty());
         drop(inodes);
         reopened.retain(|inode| self.files.get(*inode).is_none_or(|file| file.inner.lock().is_writable()));
         self.note_presumed_writers(&reopened);
@@ -286,6 +295,7 @@ impl Client {
     pub(crate) fn announce<'a>(self: &'a Arc<Self>, session: &'a Session) -> Boxed<'a, Result<()>> {
         Box::pin(async move {
             let _alone = self.holding.telling.lock().await;
+            self.holding.inodes.lock().reports += 1;
             // Before the handles that another task may be making of them.
             let mut open = [self.ahead.inodes(), self.cached_opens.inodes()].concat();
             open.extend(self.files.open_inodes());

@@ -10,6 +10,7 @@
 //! * `mirror`: mirrors between two clusters.
 //! * `commits`: how many Raft commits everyday work needs.
 //! * `reads`: how many requests repeated and shuffled reads need.
+//! * `scans`: a shuffled pass over more files than the metadata cache holds.
 //! * `small_files`: prefetched small files, with changes and with a restricted key.
 //! * `data_path`: what reads and writes cost, and how much of a fast link they use.
 //! * `hedges`: what reads cost while one datanode or all of them are slow.
@@ -53,6 +54,7 @@ mod restored;
 mod resuming;
 mod returning;
 mod rewritten;
+mod scans;
 mod sessions;
 mod sharing;
 mod small_files;
