@@ -142,9 +142,10 @@ fn summary(status: &Status) -> String {
     let left = match balance.left_bytes {
         0 if balance.moving.is_empty() => "nothing to move".to_owned(),
         0 => "nearly balanced".to_owned(),
-        bytes if balance.stuck => {
-            format!("{} cannot move: the emptier datanodes already have a replica, or no space", units::human(bytes))
-        }
+        bytes if balance.stuck => format!(
+            "{} cannot move: the emptier datanodes already have a replica, or no space, or the chunks are too large",
+            units::human(bytes)
+        ),
         bytes => format!("about {} to move", units::human(bytes)),
     };
     let moving = match balance.moving.len() {
