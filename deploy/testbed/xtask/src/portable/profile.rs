@@ -1,7 +1,8 @@
 //! Profile-guided optimisation: an instrumented program runs the demo and the benchmark's workloads, and the compiler
 //! uses its counts for the next build.
 
-use std::fs;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -66,13 +67,17 @@ impl Trainer {
             fs::remove_dir_all(dir).with_context(|| dir.display().to_string())?;
         }
         fs::create_dir_all(&raw)?;
+        // The workloads run as `nobody`, who may not be allowed to enter the target folder.
+        let work = tempfile::Builder::new().permissions(Permissions::from_mode(0o755)).tempdir()?.keep();
         let run = |command: &mut Command| {
-            must(command.arg("--program").arg(program).env("LLVM_PROFILE_FILE", raw.join(RAW_FILE)).current_dir(dir))
+            must(command.arg("--program").arg(program).env("LLVM_PROFILE_FILE", raw.join(RAW_FILE)).current_dir(&work))
         };
         run(Command::new(std::env::current_exe()?).args(["demo", "--once"]))?;
         for workloads in WORKLOADS {
             run(Command::new(&self.benchmark).arg("peers").args(workloads).args(DFS_ALONE).args(SIZES))?;
         }
+        // A failed training leaves its logs.
+        fs::remove_dir_all(&work).with_context(|| work.display().to_string())?;
         ensure!(fs::read_dir(&raw)?.next().is_some(), "{} wrote no profile", program.display());
         must(Command::new(&self.profdata).arg("merge").arg("--output").arg(&merged).arg(raw))?;
         Ok(merged)
