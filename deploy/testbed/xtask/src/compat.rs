@@ -45,7 +45,7 @@ enum Suite {
     Failover(fn(&Bed) -> Result<String>),
 }
 
-const APPLICATIONS: &str = "deploy/testbed/compat/applications";
+pub const APPLICATIONS: &str = "deploy/testbed/compat/applications";
 const CLIENTS: &str = "deploy/testbed/compat/hdfs";
 const CSI: &str = "deploy/testbed/compat/csi";
 const HADOOP: &str = "deploy/testbed/compat/hadoop";
@@ -97,9 +97,8 @@ pub fn run(options: &Options) -> Result<()> {
     run_suites(&program(options.program.as_deref())?, |name| only.is_empty() || only.iter().any(|only| only == name))
 }
 
-/// The suites that `cargo xtask test --long` adds.
-pub fn long_suites() -> impl Iterator<Item = &'static str> {
-    SUITES.into_iter().map(|(name, ..)| name).filter(|name| !SHORT.contains(name))
+pub fn names() -> impl Iterator<Item = &'static str> {
+    SUITES.into_iter().map(|(name, ..)| name)
 }
 
 /// Where the files of a suite are.

@@ -3,6 +3,8 @@
 mod checkout;
 mod executables;
 mod long;
+mod long_record;
+mod parts;
 mod records;
 mod report;
 mod runner;
@@ -14,6 +16,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use clap::{ArgGroup, ValueEnum};
 
 use crate::prerequisites;
 use crate::run::{Build, output, workspace};
@@ -21,26 +24,33 @@ use checkout::Checkout;
 pub use executables::{CLUSTER, Executable, MOUNT, STACK_BYTES};
 use executables::{SIMULATION, build_and_announce, build_targets, find};
 use long::LONG_TESTS;
+use parts::{Group, Part};
 use records::Records;
+use report::Outcome;
 pub use runner::SKIPPED_TESTS_VARIABLE;
 use runner::{Check, Runner};
-use suites::Suites;
+use suites::{Suites, without_long_tests};
 
-/// For one check. The slowest take about 20 minutes on a busy machine, and about half an hour with `--long`.
+/// For one check. The slowest take about 20 minutes on a busy machine.
 const DEADLINE: Duration = Duration::from_secs(60 * 60);
-const LONG_DEADLINE: Duration = Duration::from_secs(3 * 60 * 60);
+/// No check of `--long` may take longer than its whole part should.
+const LONG_DEADLINE: Duration = Duration::from_secs(75 * 60);
 
 /// This cluster test runs after all others. On a busy machine, cache leases run out during the operations that it counts.
 const COUNTING_TEST: &str = "kernel::operations_in_a_shared_directory_need_few_calls_and_requests";
 
 #[derive(clap::Args)]
+#[command(group(ArgGroup::new("takes_program").args(["only", "long"])))]
 pub struct Options {
     /// Skip the tests that start clusters and mounts
     #[arg(long)]
     quick: bool,
-    /// Test the optimised build, and add the slow tests, all programs on the mount, more faults, fuzzing and the demo
-    #[arg(long, conflicts_with = "quick")]
-    long: bool,
+    /// Run these parts of the slow tests on the optimised program, or else all parts, and record their results
+    #[arg(long, value_name = "PART", num_args = 0.., conflicts_with = "quick")]
+    long: Option<Vec<Part>>,
+    /// Print the last result of each part of --long, and run nothing
+    #[arg(long, exclusive = true)]
+    record: bool,
     /// Also run the checks that have passed with the same inputs; CI=true does the same
     #[arg(long)]
     fresh: bool,
@@ -50,8 +60,8 @@ pub struct Options {
     /// Run only the cluster test of this name, or else those whose names contain it
     #[arg(long, value_name = "NAME", conflicts_with_all = ["quick", "long"])]
     only: Option<String>,
-    /// With --only, use this dfs binary instead of building one
-    #[arg(long, value_name = "FILE", requires = "only", conflicts_with_all = ["quick", "long"])]
+    /// With --only or --long, use this dfs binary instead of building one
+    #[arg(long, value_name = "FILE", requires = "takes_program", conflicts_with = "quick")]
     program: Option<PathBuf>,
     /// How many checks with clusters run at a time; the default depends on the number of cores
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=32))]
@@ -59,15 +69,18 @@ pub struct Options {
 }
 
 pub fn run(options: &Options) -> Result<()> {
+    if options.record {
+        return long_record::print();
+    }
     let start = Instant::now();
-    let build = if options.long { Build::Optimised } else { Build::Quick };
+    let build = if options.long.is_some() { Build::Optimised } else { Build::Quick };
     // Without git, the inputs of a check are unknown.
     let checkout = Checkout::list(&workspace()).inspect_err(|error| eprintln!("every check runs: {error:#}")).ok();
     let is_ci = std::env::var("CI").is_ok_and(|value| !["", "0", "false"].contains(&&*value));
     let trusts_records = checkout.is_some() && !(options.fresh || is_ci || options.only.is_some());
     let dir = build.dir()?.join("test");
     let records = Records::open(&dir.join("passed"), machine()?)?;
-    let deadline = if options.long { LONG_DEADLINE } else { DEADLINE };
+    let deadline = if options.long.is_some() { LONG_DEADLINE } else { DEADLINE };
     let runner = Runner::new(records, trusts_records, &dir.join("logs"), deadline)?;
     // Two runs would write the same logs. `--only` may run beside a whole run.
     let _turn = options.only.is_none().then(|| lock(&dir)).transpose()?;
@@ -76,13 +89,19 @@ pub fn run(options: &Options) -> Result<()> {
         None => build.dir()?.join("dfs"),
     };
     let (checkout, xtask) = (checkout.unwrap_or_else(Checkout::empty), std::env::current_exe()?);
-    let suites = Suites { checkout, build, long: options.long, xtask, program };
-    match &options.only {
-        Some(name) => run_selected(&runner, &suites, options, name),
-        None => run_all(&runner, &suites, options),
+    let suites = Suites { checkout, xtask, program };
+    let mut outcomes = Vec::new();
+    match (&options.only, options.long.as_deref()) {
+        (Some(name), _) => run_selected(&runner, &suites, options, name),
+        (None, Some([])) => run_parts(&runner, &suites, options, Part::value_variants(), &mut outcomes),
+        (None, Some(parts)) => run_parts(&runner, &suites, options, parts, &mut outcomes),
+        (None, None) => run_default(&runner, &suites, options),
     };
-    let outcomes = runner.outcomes();
+    outcomes.extend(runner.take_outcomes());
     eprintln!("{}", report::summary(&outcomes, start.elapsed()));
+    if options.long.is_some() {
+        long_record::print()?;
+    }
     let failed = outcomes.iter().filter(|outcome| outcome.has_failed()).count();
     if failed > 0 && !options.quick {
         // The builds may have filled the disk since the first check.
@@ -96,7 +115,7 @@ fn run_selected(runner: &Runner, suites: &Suites, options: &Options, name: &str)
     let checks = runner.prepare("the program and the cluster tests", || {
         install_for_clusters()?;
         let program: &[&str] = if options.program.is_none() { &["--bin=dfs"] } else { &[] };
-        let cluster = find(&build_targets(suites.build, &[program, &["--test=cluster"]].concat())?, CLUSTER)?;
+        let cluster = find(&build_targets(Build::Quick, &[program, &["--test=cluster"]].concat())?, CLUSTER)?;
         suites.cluster_tests(&cluster, &cluster.select(name)?)
     })?;
     run_with_counts_last(runner, checks, clusters_at_once(options));
@@ -110,29 +129,50 @@ fn run_with_counts_last(runner: &Runner, checks: Vec<Check>, at_once: usize) {
 }
 
 /// Returns `None` if a failed preparation kept checks from running.
-fn run_all(runner: &Runner, suites: &Suites, options: &Options) -> Option<()> {
-    let steps = if options.long { 5 } else { 3 };
-    let built = runner.run_beside(|run| {
-        runner.announce((1, steps), "build the unit tests, and run each when it is built");
+fn run_default(runner: &Runner, suites: &Suites, options: &Options) -> Option<()> {
+    runner.run_beside(|run| {
+        runner.announce((1, 3), "build the unit tests, and run each when it is built");
         let units = build_unit_tests(runner, suites, options, run)?;
-        runner.announce((2, steps), "build the program and the other tests");
-        let (built, checks) =
+        runner.announce((2, 3), "build the program and the other tests");
+        let checks =
             runner.prepare("the program and the other tests", || build_other_tests(suites, options, &units))?;
-        runner.announce((3, steps), &format!("run the other {} checks", checks.len()));
+        runner.announce((3, 3), &format!("run the other {} checks", checks.len()));
         run_with_counts_last(runner, checks, if options.quick { cores() + 1 } else { clusters_at_once(options) });
-        Some(built)
-    })?;
-    if options.long {
-        runner.announce((4, steps), "run the long suites");
-        let checks = runner.prepare("fresh seeds", || {
-            let (simulation, mount) = (find(&built, SIMULATION)?, find(&built, MOUNT)?);
-            // The seeds follow from the code, so that a seed that failed runs again until the code changes.
-            let [a, b, c, d, ..] = *runner.records.content(&simulation.path)?.1.as_bytes();
-            suites.long_tasks(&simulation, &mount, u32::from_le_bytes([a, b, c, d]).into())
-        })?;
-        runner.run(checks, 2);
-        runner.announce((5, steps), "run the checks that need the whole machine");
-        runner.run(suites.solitary_tasks(), 1);
+        Some(())
+    })
+}
+
+/// Records each part when it ends, so that an interrupted run keeps the results of the earlier parts.
+fn run_parts(
+    runner: &Runner,
+    suites: &Suites,
+    options: &Options,
+    parts: &[Part],
+    outcomes: &mut Vec<Outcome>,
+) -> Option<()> {
+    let commit = long_record::commit();
+    runner.prepare("free space", check_free_space)?;
+    runner.prepare("Debian packages for the tests", || install(options))?;
+    if options.program.is_none() && parts.iter().any(|part| part.needs_program()) {
+        runner.prepare("the optimised program", || Build::Optimised.program(None))?;
+    }
+    let origin = if options.program.is_some() { "given" } else { "built" };
+    for (&part, number) in parts.iter().zip(1..) {
+        runner.announce((number, parts.len()), &format!("the part `{}`", part.name()));
+        let groups = runner.prepare("the tests of the part", || part.groups(suites));
+        let start = Instant::now();
+        for group in groups.unwrap_or_default() {
+            match group {
+                Group::Clusters(checks) => run_with_counts_last(runner, checks, clusters_at_once(options)),
+                Group::Heavy(checks) => runner.run(checks, 2),
+                Group::Solitary(checks) => runner.run(checks, 1),
+            }
+        }
+        let (own, program) = (runner.take_outcomes(), if part.needs_program() { origin } else { "none" });
+        let recorded =
+            runner.prepare("the record", || long_record::add(part, commit.clone(), program, start.elapsed(), &own));
+        outcomes.extend(own);
+        recorded?;
     }
     Some(())
 }
@@ -152,33 +192,30 @@ fn build_unit_tests(
         let installed = scope.spawn(|| runner.prepare("Debian packages for the tests", || install(options)));
         let built = runner.prepare("the unit tests", || {
             let targets = ["--tests", "--benches", "--examples"];
-            build_and_announce(suites.unit_build(), &targets, |tests| run(suites.unit_tests(tests)))
+            // Optimising a crate once more for its unit tests would take longer than those tests do.
+            build_and_announce(Build::Unoptimised, &targets, |tests| run(suites.unit_tests(tests)))
         });
         installed.join().expect("installing does not panic").and(built)
     })
 }
 
-/// Returns the executables that it has built, and all remaining checks in the order that `Runner::run` wants.
-fn build_other_tests(
-    suites: &Suites,
-    options: &Options,
-    units: &[Executable],
-) -> Result<(Vec<Executable>, Vec<Check>)> {
+/// Returns all remaining checks, in the order that `Runner::run` wants.
+fn build_other_tests(suites: &Suites, options: &Options, units: &[Executable]) -> Result<Vec<Check>> {
     let targets: &[&str] = match options.quick {
         true => &["--test=simulation"],
         // Without `--lib`, the Python suite would build its extension while clusters run.
         false => &["--test=simulation", "--test=cluster", "--test=mount", "--bin=dfs", "--lib"],
     };
-    let built = build_targets(suites.build, targets)?;
+    let built = build_targets(Build::Quick, targets)?;
     let mut checks = suites.simulation(&find(&built, SIMULATION)?)?;
     checks.push(suites.documentation());
     if !options.quick {
         check_named_tests(&[units, &built].concat())?;
         let cluster = find(&built, CLUSTER)?;
-        checks.extend(suites.cluster_tests(&cluster, &suites.wanted(cluster.tests()?))?);
+        checks.extend(suites.cluster_tests(&cluster, &without_long_tests(cluster.tests()?))?);
         checks.extend(suites.tasks(&find(&built, MOUNT)?).into_iter().rev());
     }
-    Ok((built, checks))
+    Ok(checks)
 }
 
 fn cores() -> usize {
@@ -213,7 +250,7 @@ fn install(options: &Options) -> Result<()> {
         prerequisites::install_for_hadoop()?;
         prerequisites::install_for_package()?;
     }
-    if options.long { prerequisites::install_applications() } else { Ok(()) }
+    if options.long.is_some() { prerequisites::install_applications() } else { Ok(()) }
 }
 
 /// The mount tests and the cluster tests also use the tools of the other suites.

@@ -1,6 +1,6 @@
 //! The tests that a run without `--long` leaves out.
 
-/// Tests that run only with `--long`, because they are slow or need an optimised build.
+/// Tests that run only with `--long`, because they are slow.
 pub const LONG_TESTS: &[&str] = &[
     "changes_in_an_existing_directory_and_removing_a_tree_need_one_commit_per_fifty_operations",
     "sharing::crowds::a_job_costs_1000_mounts_as_many_messages_as_20_and_survives_an_election_and_dead_mounts",

@@ -41,7 +41,7 @@ impl Records {
     }
 
     /// The mode and the hash of a file.
-    pub fn content(&self, path: &Path) -> Result<(u32, Hash)> {
+    fn content(&self, path: &Path) -> Result<(u32, Hash)> {
         let file = fs::File::open(path).with_context(|| path.display().to_string())?;
         let status = file.metadata()?;
         let version = (status.ino(), status.size(), status.ctime(), status.ctime_nsec());

@@ -30,7 +30,7 @@ pub struct Check {
 }
 
 pub struct Runner {
-    pub records: Records,
+    records: Records,
     trusts_records: bool,
     logs: PathBuf,
     /// For one check.
@@ -99,8 +99,9 @@ impl Runner {
         })
     }
 
-    pub fn outcomes(self) -> Vec<Outcome> {
-        self.outcomes.into_inner().expect("reporting does not panic")
+    /// Returns the outcomes since the last call.
+    pub fn take_outcomes(&self) -> Vec<Outcome> {
+        std::mem::take(&mut self.outcomes.lock().expect("reporting does not panic"))
     }
 
     fn report(&self, outcome: Outcome, left: Option<usize>) {
@@ -165,7 +166,7 @@ mod tests {
     struct Bed(tempfile::TempDir);
 
     fn words(runner: Runner) -> Vec<&'static str> {
-        runner.outcomes().iter().map(|outcome| outcome.verdict.word()).collect()
+        runner.take_outcomes().iter().map(|outcome| outcome.verdict.word()).collect()
     }
 
     impl Bed {

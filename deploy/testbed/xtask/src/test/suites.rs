@@ -44,9 +44,6 @@ const TASK_SCRIPTS: &str = "deploy/testbed/xtask/src";
 
 pub struct Suites {
     pub checkout: Checkout,
-    pub build: Build,
-    /// Whether to include the slow checks.
-    pub long: bool,
     /// This program, which runs most checks as its own tasks.
     pub xtask: PathBuf,
     pub program: PathBuf,
@@ -54,7 +51,7 @@ pub struct Suites {
 
 impl Suites {
     pub fn simulation(&self, tests: &Executable) -> Result<Vec<Check>> {
-        let mut names = self.wanted(tests.tests()?);
+        let mut names = without_long_tests(tests.tests()?);
         // The longest start first.
         names.sort_by_key(|name| !name.ends_with("agrees_with_the_model"));
         Ok(names.iter().map(|name| one_test("simulation", tests, name)).collect())
@@ -62,23 +59,18 @@ impl Suites {
 
     /// The examples in the API documentation.
     pub fn documentation(&self) -> Check {
-        let mut command = self.unit_build().cargo("test");
+        let mut command = Build::Unoptimised.cargo("test");
         command.args(["--workspace", "--doc"]);
         let inputs =
             self.checkout.files(|name| is_product(name) && name.ends_with(".rs") || name.starts_with("Cargo."));
         Check { suite: "unit", name: "documentation".to_owned(), command, inputs }
     }
 
-    /// Optimising a crate once more for its unit tests would take longer than those tests do.
-    pub fn unit_build(&self) -> Build {
-        if self.long { self.build } else { Build::Unoptimised }
-    }
-
     /// An executable that needs no cluster.
     pub fn unit_tests(&self, tests: &Executable) -> Check {
         let mut command = tests.command_in_own_session();
         // Without arguments, a micro-benchmark runs once.
-        if !self.long && !tests.is_benchmark {
+        if !tests.is_benchmark {
             command.arg("--exact").args(LONG_TESTS.iter().flat_map(|test| ["--skip", test]));
         }
         let mut inputs = self.checkout.data(&[&tests.package, FIXTURES]);
@@ -91,11 +83,6 @@ impl Suites {
         }
         let kind = if tests.is_benchmark { "benchmark " } else { "" };
         Check { suite: "unit", name: format!("{kind}{} in {}", tests.name, tests.package), command, inputs }
-    }
-
-    pub fn wanted(&self, mut tests: Vec<String>) -> Vec<String> {
-        tests.retain(|test| self.long || !LONG_TESTS.contains(&&**test));
-        tests
     }
 
     pub fn cluster_tests(&self, cluster: &Executable, names: &[String]) -> Result<Vec<Check>> {
@@ -120,17 +107,7 @@ impl Suites {
 
     /// The checks of every run that start their own clusters, except for the cluster tests. The longest come first.
     pub fn tasks(&self, mount: &Executable) -> Vec<Check> {
-        let mut checks = Vec::new();
-        // A long run has all the tests in guests.
-        checks.extend((!self.long).then(|| self.guest("short", &["--short"], mount)));
-        // Most cluster tests also use `dirsync` mounts.
-        let dirsync = self.long.then_some(("dirsync", &["--dirsync"][..]));
-        for (name, flags) in [("default", &[][..])].into_iter().chain(dirsync) {
-            let mut check =
-                self.on_program("mount", name, &[&["mount-tests"], flags].concat(), vec![mount.path.clone()]);
-            check.command.arg("--tests").arg(&mount.path);
-            checks.push(check);
-        }
+        let mut checks = vec![self.guest("short", &["--short"], mount), self.mount_tests("default", &[], mount)];
         checks.extend(compat::SHORT.map(|name| self.gateway(name)));
         let only: Vec<_> = SHORT_PROGRAMS.iter().flat_map(|name| ["--only", name]).collect();
         checks.push(self.programs("short", &only));
@@ -143,47 +120,70 @@ impl Suites {
         checks
     }
 
-    /// The checks of a long run that two at a time can run.
-    pub fn long_tasks(&self, simulation: &Executable, mount: &Executable, first_seed: u64) -> Result<Vec<Check>> {
-        let mut checks = vec![self.programs("all", &[])];
+    pub fn guests(&self, mount: &Executable) -> Vec<Check> {
+        let mut checks = Vec::new();
         for kernel in kernels::KERNELS {
             for part in kernels::Part::value_variants().iter().map(|part| part.name()) {
                 checks.push(self.guest(&format!("{part} on {kernel}"), &["--kernel", kernel, "--part", part], mount));
             }
         }
-        checks.extend(compat::long_suites().map(|name| self.gateway(name)));
-        checks.extend(torture::cells_for_test(true).map(|(cell, rounds)| self.cell(cell, rounds)));
-        ensure!(simulation.tests()?.iter().any(|test| test == MODEL_TEST), "the test {MODEL_TEST} does not exist");
-        for number in 0..FRESH_SEEDS {
-            let mut check = one_test("simulation", simulation, MODEL_TEST);
-            check.command.env("DFS_SIM_SEED", (first_seed + number).to_string()).env_remove("DFS_SIM_SEEDS");
-            checks.push(Check { name: format!("fresh seed {}", number + 1), ..check });
-        }
-        Ok(checks)
+        checks
     }
 
-    /// The checks of a long run that need the machine to themselves.
-    pub fn solitary_tasks(&self) -> Vec<Check> {
-        let sources = || self.checkout.ending_in(&RUST);
-        let scripts = |dir| [self.checkout.scripts(&[dir]), self.checkout.data(&PACKAGED)].concat();
-        let fuzz = |target| self.task("fuzz", target, &["fuzz", target, "--seconds=20"], sources());
-        let mut checks = Vec::from(fuzz::TARGETS.map(fuzz));
-        let built = [self.manual_inputs(), vec![self.program.clone()]].concat();
-        checks.extend([
+    pub fn fresh_seeds(&self, simulation: &Executable) -> Result<Vec<Check>> {
+        ensure!(simulation.tests()?.iter().any(|test| test == MODEL_TEST), "the test {MODEL_TEST} does not exist");
+        // The seeds follow from the code, so that a seed that failed runs again until the code changes.
+        let [a, b, c, d, ..] = *blake3::hash(&std::fs::read(&simulation.path)?).as_bytes();
+        let first_seed = u64::from(u32::from_le_bytes([a, b, c, d]));
+        let check = |number: u64| {
+            let mut check = one_test("simulation", simulation, MODEL_TEST);
+            check.command.env("DFS_SIM_SEED", (first_seed + number).to_string()).env_remove("DFS_SIM_SEEDS");
+            Check { name: format!("fresh seed {}", number + 1), ..check }
+        };
+        Ok((0..FRESH_SEEDS).map(check).collect())
+    }
+
+    pub fn all_programs(&self, mount: &Executable) -> Vec<Check> {
+        let mount_tests = |name, flags| self.mount_tests(name, flags, mount);
+        vec![self.programs("all", &[]), mount_tests("default", &[]), mount_tests("dirsync", &["--dirsync"])]
+    }
+
+    pub fn programs_in_accidents(&self) -> Vec<Check> {
+        let second_group = ["--second-group", "--only=pjdfstest", "--only=junction", "--only=fsck"];
+        vec![
             self.programs("under hand-overs", &["--restart=hand-over"]),
             self.programs("under kills", &["--restart=kill"]),
-            self.programs(
-                "in a second group",
-                &["--second-group", "--only=pjdfstest", "--only=junction", "--only=fsck"],
-            ),
-            self.task("manual", "builds", &["manual", "--optimised"], built),
+            self.programs("in a second group", &second_group),
+        ]
+    }
+
+    pub fn fuzzing(&self) -> Vec<Check> {
+        let fuzz =
+            |target| self.task("fuzz", target, &["fuzz", target, "--seconds=20"], self.checkout.ending_in(&RUST));
+        fuzz::TARGETS.map(fuzz).into()
+    }
+
+    pub fn deployment(&self) -> Vec<Check> {
+        let scripts = |dir| [self.checkout.scripts(&[dir]), self.checkout.data(&PACKAGED)].concat();
+        vec![
             self.on_program("deployment", "systemd", &["systemd"], scripts(TASK_SCRIPTS)),
             self.on_program("deployment", "kubernetes", &["kubernetes"], scripts("deploy/testbed/kubernetes")),
             self.task("lint", "workflows", &["workflows"], self.checkout.data(&[".github"])),
-        ]);
-        let demo = cargo(["xtask", "demo", "--once"]);
-        checks.push(Check { suite: "manual", name: "demo".to_owned(), command: demo, inputs: sources() });
-        checks
+        ]
+    }
+
+    pub fn manual_with_builds(&self) -> Vec<Check> {
+        let (sources, demo) = (self.checkout.ending_in(&RUST), cargo(["xtask", "demo", "--once"]));
+        vec![
+            self.task("manual", "builds", &["manual", "--optimised"], [self.manual_inputs(), sources.clone()].concat()),
+            Check { suite: "manual", name: "demo".to_owned(), command: demo, inputs: sources },
+        ]
+    }
+
+    fn mount_tests(&self, name: &str, flags: &[&str], mount: &Executable) -> Check {
+        let mut check = self.on_program("mount", name, &[&["mount-tests"], flags].concat(), vec![mount.path.clone()]);
+        check.command.arg("--tests").arg(&mount.path);
+        check
     }
 
     fn manual_inputs(&self) -> Vec<PathBuf> {
@@ -202,7 +202,7 @@ impl Suites {
         check
     }
 
-    fn gateway(&self, name: &str) -> Check {
+    pub fn gateway(&self, name: &str) -> Check {
         let mut inputs = self.checkout.scripts(&[compat::directory(name)]);
         if name.starts_with("python") {
             // The program stands for the crates that it shares with the extension.
@@ -211,7 +211,7 @@ impl Suites {
         self.on_program("gateways", name, &["compat", "--only", name], inputs)
     }
 
-    fn cell(&self, cell: &str, rounds: u64) -> Check {
+    pub fn cell(&self, cell: &str, rounds: u64) -> Check {
         let (name, rounds) = (format!("{cell} x{rounds}"), format!("--rounds={rounds}"));
         self.on_program(
             "faults",
@@ -237,7 +237,12 @@ impl Suites {
     }
 }
 
-fn one_test(suite: &'static str, tests: &Executable, name: &str) -> Check {
+pub fn without_long_tests(mut tests: Vec<String>) -> Vec<String> {
+    tests.retain(|test| !LONG_TESTS.contains(&&**test));
+    tests
+}
+
+pub fn one_test(suite: &'static str, tests: &Executable, name: &str) -> Check {
     let mut command = if tests.is(SIMULATION) { tests.command_in_own_session() } else { tests.command() };
     command.args(["--exact", name, "--nocapture"]);
     Check { suite, name: name.to_owned(), command, inputs: vec![tests.path.clone()] }
