@@ -106,15 +106,14 @@ fn simulate(seed: u64, seeds: u64) -> Result<()> {
 }
 
 /// The cells of which every `cargo xtask test` runs one round: a power cut, and a partition.
-const CELLS_IN_EVERY_TEST: [&str; 2] = ["M4", "M12"];
+pub const CELLS_IN_EVERY_TEST: [&str; 2] = ["M4", "M12"];
 
-/// The cells and their rounds that every `cargo xtask test` runs, or those that `--long` adds.
-pub fn cells_for_test(long: bool) -> impl Iterator<Item = (&'static str, u64)> {
-    CELLS.iter().filter_map(move |cell| {
-        let always = CELLS_IN_EVERY_TEST.contains(&cell.name).then_some(1);
-        let rounds = if long { cell.rounds_in_tests.filter(|rounds| Some(*rounds) != always) } else { always };
-        Some((cell.name, rounds?))
-    })
+/// These cells compare the speed during a fault with that before it, so no other work may run beside them.
+pub const CELLS_THAT_RUN_ALONE: [&str; 3] = ["M13", "M20", "M21"];
+
+/// Every cell, with the rounds that `cargo xtask test --long` runs of it.
+pub fn cells_for_long_test() -> impl Iterator<Item = (&'static str, u64)> {
+    CELLS.iter().map(|cell| (cell.name, cell.few_rounds))
 }
 
 fn require_root() -> Result<()> {
@@ -172,7 +171,7 @@ impl Torture {
         let (mut summary, mut dice, end) = (Summary::default(), Dice::apart(self.seed, "cells"), Instant::now() + time);
         while Instant::now() < end && !self.interrupted.load(Ordering::Relaxed) {
             let (cell, seed) = (*dice.pick(cells), dice.throw());
-            summary.add(cell, self.cell(cell, cell.rounds_at_random, seed));
+            summary.add(cell, self.cell(cell, cell.few_rounds, seed));
         }
         self.end(&summary)
     }

@@ -21,7 +21,7 @@ pub enum Part {
     Deployment,
     /// Every fuzz target
     Fuzz,
-    /// The cells of the fault matrix
+    /// A few rounds of every cell of the fault matrix
     Faults,
     /// The mount tests, and all programs on a mount
     Programs,
@@ -67,8 +67,12 @@ impl Part {
             Part::Deployment => vec![Group::Solitary(suites.deployment())],
             Part::Fuzz => vec![Group::Solitary(suites.fuzzing())],
             Part::Faults => {
-                let cells = torture::cells_for_test(true);
-                vec![Group::Heavy(cells.map(|(cell, rounds)| suites.cell(cell, rounds)).collect())]
+                let checks = |alone| {
+                    let cells = torture::cells_for_long_test();
+                    let cells = cells.filter(|(cell, _)| torture::CELLS_THAT_RUN_ALONE.contains(cell) == alone);
+                    cells.map(|(cell, rounds)| suites.cell(cell, rounds)).collect()
+                };
+                vec![Group::Heavy(checks(false)), Group::Solitary(checks(true))]
             }
             Part::Programs => {
                 vec![Group::Heavy(suites.all_programs(&build(MOUNT)?)), Group::Solitary(suites.programs_in_accidents())]

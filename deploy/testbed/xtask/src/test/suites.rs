@@ -111,7 +111,7 @@ impl Suites {
         checks.extend(compat::SHORT.map(|name| self.gateway(name)));
         let only: Vec<_> = SHORT_PROGRAMS.iter().flat_map(|name| ["--only", name]).collect();
         checks.push(self.programs("short", &only));
-        checks.extend(torture::cells_for_test(false).map(|(cell, rounds)| self.cell(cell, rounds)));
+        checks.extend(torture::CELLS_IN_EVERY_TEST.map(|cell| self.cell(cell, 1)));
         checks.push(self.on_program("manual", "commands", &["manual"], self.manual_inputs()));
         let has_table =
             |page: &PathBuf| std::fs::read_to_string(page).is_ok_and(|text| text.contains("<!-- cargo xtask"));
