@@ -10,7 +10,7 @@ use super::suites::{Suites, one_test};
 use crate::run::Build;
 use crate::{compat, torture};
 
-/// Each part takes at most 75 minutes on two cores, once the program and the tests are built.
+/// Each part should take at most 75 minutes on two cores, once the program and the tests are built.
 #[derive(Clone, Copy, PartialEq, ValueEnum)]
 pub enum Part {
     /// The suites for S3, HDFS, Python, CSI, NFS and SMB
