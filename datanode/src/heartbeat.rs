@@ -310,7 +310,8 @@ impl Link {
         match reply? {
             MetaReply::Node(NodeReply::Heartbeat(reply)) => {
                 self.clocks.add(sent, reply.received, reply.sent, clock::now());
-                let leading = reply.leading && may_obey;
+                // The cluster may have been formed since the check, and its leader now places chunks on this datanode.
+                let leading = reply.leading && (may_obey || self.forming.run(&self.node, &connection).await?);
                 // Before the replica reports, for which `dfs safe-mode wait` waits.
                 if leading && self.told_revocations != Some(reply.term) {
                     crate::credentials::report_revocations(&self.node, &connection).await?;

@@ -345,6 +345,16 @@ async fn what_the_leader_wants_done_and_waits_for_does_not_wait_for_a_heartbeat(
     rig.stop().await;
 }
 
+/// The leader places chunks on a datanode from its first heartbeat on, so the datanode needs the keys in that reply.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_datanode_obeys_the_first_reply_of_a_cluster_that_was_formed_just_before_its_heartbeat() {
+    let mut rig = Rig::start(0).await;
+    rig.form_at_next_heartbeat();
+    rig.start_node(1).await;
+    assert_eq!(rig.heartbeats_until_obeyed(), Some(1));
+    rig.stop().await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_seal_that_cannot_be_fulfilled_is_a_bad_replica_and_goes_by_order() {
     let rig = Rig::start(1).await;

@@ -64,6 +64,7 @@ struct Namenode {
 }
 
 struct Script {
+    is_formed: bool,
     leading: bool,
     term: u64,
     key: CapabilityKey,
@@ -81,6 +82,7 @@ struct Heard {
     outcomes: HashMap<u64, Vec<Outcome>>,
     reports: HashMap<(u64, u16), Vec<ReplicaReport>>,
     has_path_report: bool,
+    heartbeats_until_obeyed: Option<u64>,
     known_confirmations: Option<ConfirmedKeys>,
 }
 
@@ -110,6 +112,7 @@ impl Rig {
         std::fs::write(dir.path().join("ca.pem"), authority.cert_pem()).unwrap();
         let key = CapabilityKey { number: 1, secret: [9; 32] };
         let script = Script {
+            is_formed: true,
             leading,
             term: 5,
             key,
@@ -227,6 +230,10 @@ impl Rig {
         self.namenode.script.lock().orders.clear();
     }
 
+    pub fn form_at_next_heartbeat(&self) {
+        self.namenode.script.lock().is_formed = false;
+    }
+
     pub fn set_leading(&self, leading: bool) {
         self.namenode.script.lock().leading = leading;
     }
@@ -256,6 +263,11 @@ impl Rig {
 
     pub fn has_path_report(&self) -> bool {
         self.namenode.heard.lock().has_path_report
+    }
+
+    /// How many heartbeats had arrived when a datanode first made a request that it makes only to its leader.
+    pub fn heartbeats_until_obeyed(&self) -> Option<u64> {
+        self.namenode.heard.lock().heartbeats_until_obeyed
     }
 
     pub fn known_confirmations(&self) -> Option<ConfirmedKeys> {
@@ -539,10 +551,18 @@ impl Namenode {
     /// `None` for a request that the script does not cover.
     fn answer_added(&self, request: AddedRequest) -> Option<Result<AddedReply, WireError>> {
         Some(Ok(match request {
+            AddedRequest::Forming if !self.script.lock().is_formed => {
+                return Some(Err(WireError::new(ErrorKind::NotFound, "there is no cluster")));
+            }
             AddedRequest::Forming => {
                 AddedReply::Forming(Forming { at: Timestamp::default(), is_upgraded: true, is_finalized: true })
             }
-            AddedRequest::NewestBackup(_) => AddedReply::NewestBackup { backup: None, in_safe_mode: false },
+            AddedRequest::NewestBackup(_) => {
+                let mut heard = self.heard.lock();
+                let heartbeats = heard.counts.values().sum();
+                heard.heartbeats_until_obeyed.get_or_insert(heartbeats);
+                AddedReply::NewestBackup { backup: None, in_safe_mode: false }
+            }
             AddedRequest::MayRead { .. } => AddedReply::Done,
             AddedRequest::Paths(_) => {
                 self.heard.lock().has_path_report = true;
@@ -559,7 +579,8 @@ impl Namenode {
     }
 
     fn heartbeat(&self, node: u64, heartbeat: Heartbeat) -> HeartbeatReply {
-        let script = self.script.lock();
+        let mut script = self.script.lock();
+        script.is_formed = true;
         let mut heard = self.heard.lock();
         let received = heartbeat.now;
         heard.outcomes.entry(node).or_default().extend(heartbeat.outcomes.iter().cloned());

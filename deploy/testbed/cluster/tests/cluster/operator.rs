@@ -107,6 +107,7 @@ fn output_fits_the_terminal_and_names_nodes_and_escapes_user_text() {
     let odd = odd.to_str().unwrap();
     bed.cluster.run(["up", "--mount", odd]).unwrap();
     bed.cluster.run(["put", "/etc/passwd", "/file"]).unwrap();
+    bed.expect_healthy();
     let address = bed.cluster.status().unwrap()["datanodes"][1]["addr"].as_str().unwrap().to_owned();
     bed.cluster.stop("dn3").unwrap();
 
