@@ -103,6 +103,8 @@ impl LogDb {
     pub fn entries(&self, from: u64, to: u64, bytes_max: usize) -> Result<Vec<(u64, Vec<u8>)>, StoreError> {
         let mut read = ReadOptions::default();
         read.set_iterate_upper_bound(entry_key(to));
+        // Entries are read here once, after a start or an election. The newest have their own cache in `LogStore`.
+        read.fill_cache(false);
         let start = entry_key(from);
         let (mut found, mut bytes) = (Vec::new(), 0);
         for row in self.db.iterator_opt(IteratorMode::From(&start, Direction::Forward), read) {
@@ -180,6 +182,19 @@ mod tests {
         let log = LogDb::open(dir.path()).unwrap();
         log.write(&[append(1), append(2), LogChange::Truncate { from: 2 }, append(2)]).unwrap();
         assert_eq!(indexes(&log), [1, 2]);
+    }
+
+    #[test]
+    fn reading_old_entries_leaves_no_blocks_in_memory() {
+        let dir = tempfile::tempdir().unwrap();
+        let log = LogDb::open(dir.path()).unwrap();
+        log.write(&(1..=100).map(|index| LogChange::Append { index, entry: vec![7; 10_000] }).collect::<Vec<_>>())
+            .unwrap();
+        log.db.flush().unwrap();
+        let cached_bytes = || log.db.property_int_value(rocksdb::properties::BLOCK_CACHE_USAGE).unwrap().unwrap();
+        let before = cached_bytes();
+        assert_eq!(indexes(&log).len(), 100);
+        assert_eq!(cached_bytes(), before);
     }
 
     #[test]
