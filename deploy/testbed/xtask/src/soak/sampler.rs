@@ -86,7 +86,7 @@ fn sample_process(bed: &Bed, report: &Report, name: &str, pid: Pid) -> Result<()
     let bytes = memory_bytes(pid)?;
     let is_namenode = name.starts_with("nn");
     report.sample(&format!("memory: {name}"), if is_namenode { NAMENODE_MEMORY } else { MEMORY }, bytes / MIB);
-    if is_namenode && let Some(parts) = rocksdb_bytes(bed, name) {
+    if is_namenode && let Some(parts) = rocksdb_bytes(bed, name)? {
         for (part, part_bytes) in parts {
             report.sample_memory(name, part, part_bytes / MIB);
         }
@@ -103,14 +103,20 @@ fn descriptors(pid: Pid) -> Result<usize> {
 }
 
 /// The names and sizes of RocksDB's buffers. `None` if a fault prevents the scrape.
-fn rocksdb_bytes(bed: &Bed, name: &str) -> Option<[(&'static str, f64); 3]> {
-    let page = metrics(http_addr(&bed.cluster, name).ok()?).ok()?;
+fn rocksdb_bytes(bed: &Bed, name: &str) -> Result<Option<[(&'static str, f64); 3]>> {
+    let Ok(page) = metrics(http_addr(&bed.cluster, name)?) else { return Ok(None) };
     // No metric covers the memtable of the Raft log. It holds the same entries as that database's write-ahead log.
     let files = files_below(&bed.cluster.dir().join(name).join("data/log"));
     let log: u64 = files.iter().filter(|(path, _)| has_extension(path, "log")).map(|(_, file)| file.len()).sum();
-    let memtables = number_after(&page, "dfs_rocksdb_memtable_bytes ")?;
-    let cache = number_after(&page, "dfs_rocksdb_block_cache_bytes ")?;
-    Some([("block cache", cache), ("log memtable", log as f64), ("state memtables", memtables)])
+    let memtables = gauge(&page, "dfs_rocksdb_memtable_bytes")?;
+    let cache = gauge(&page, "dfs_rocksdb_block_cache_bytes")?;
+    Ok(Some([("block cache", cache), ("log memtable", log as f64), ("state memtables", memtables)]))
+}
+
+/// The value of a gauge with one series. It has a label on the namenodes of all groups but the first.
+fn gauge(page: &str, name: &str) -> Result<f64> {
+    let line = page.lines().find(|line| line.split([' ', '{']).next() == Some(name));
+    line.and_then(|line| line.rsplit(' ').next()?.parse().ok()).with_context(|| format!("the metrics lack {name}"))
 }
 
 /// A backup has every live row, so its size does not depend on when RocksDB compacts.
@@ -158,4 +164,16 @@ fn files_below(dir: &Path) -> Vec<(PathBuf, fs::Metadata)> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let entries = entries.filter_map(|entry| Some((entry.path(), entry.metadata().ok()?)));
     entries.flat_map(|(path, file)| if file.is_dir() { files_below(&path) } else { vec![(path, file)] }).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_gauge_is_found_with_or_without_labels_and_a_missing_one_is_an_error() {
+        let page = "# TYPE plain gauge\nplain_total 1\nplain 2\nlabelled{metadata_group=\"1\"} 3\n";
+        assert_eq!([gauge(page, "plain").unwrap(), gauge(page, "labelled").unwrap()], [2.0, 3.0]);
+        assert!(gauge(page, "missing").is_err());
+    }
 }
