@@ -104,7 +104,7 @@ fn without_a_quorum_calls_end_with_an_error_and_the_mount_can_be_taken_down() {
     for refused in mounts.each_ref().map(|dir| umount(&[], dir)) {
         let refused = refused.wait_with_output().unwrap();
         assert!(!refused.status.success());
-        assert!(String::from_utf8_lossy(&refused.stderr).contains("--force to discard"), "{refused:?}");
+        assert!(String::from_utf8_lossy(&refused.stderr).contains("--force to leave"), "{refused:?}");
     }
     mounts.iter().for_each(|dir| must(umount(&["--force"], dir).wait_with_output().unwrap()));
     assert_eq!(hard.in_table(), None);
