@@ -48,7 +48,7 @@ invite() {
 # Prints a line with each invited machine and its token.
 tokens() { sed -En 's/^On (the client, for the key )?([^,:]+).*/\2/p; s/^  .* (dfs1[^ ]+)$/\1/p' "$SITE/invited" | paste -d' ' - -; }
 token() { tokens | awk -v machine="$1" '$1 == machine { print $2 }'; }
-printed_command() { sed -n "/^On $1,/{n;s/^ *//p}" "$SITE/invited"; }
+printed_command() { sed -En "/^On ($1,|the client, for the key $1:)/{n;s/^ *//p}" "$SITE/invited"; }
 
 # join_on MACHINE [ARGUMENT...]: installs the program, and uses the machine's token. Without arguments, it runs the
 # printed command.
