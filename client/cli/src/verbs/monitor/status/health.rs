@@ -1,5 +1,6 @@
 //! The health word and its reasons, each with the command that addresses it. Pure: status in, verdict out.
 
+use std::cmp::Reverse;
 use std::time::{Duration, Instant};
 
 use dfs_proto::internal::reachability::NO_HEARTBEAT;
@@ -469,7 +470,10 @@ pub fn left_to_do(status: &Status, names: &NodeNames, settled: Duration) -> Vec<
             && (node.liveness == Liveness::Live
                 || !matches!(node.duty, Duty::Maintenance { .. } | Duty::Decommissioned { .. }))
     };
-    for node in status.datanodes.iter().filter(awaited) {
+    // `watch` prints only the first item, which should name the datanode that is most likely down.
+    let mut datanodes: Vec<_> = status.datanodes.iter().filter(awaited).collect();
+    datanodes.sort_by_key(|node| Reverse((node.silent_ms > settled_ms).then_some(node.silent_ms)));
+    for node in datanodes {
         let name = names.of(node.node);
         if node.liveness != Liveness::Live || node.silent_ms > settled_ms {
             let silence = units::duration(Duration::from_millis(node.silent_ms));

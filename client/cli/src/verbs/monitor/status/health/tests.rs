@@ -168,6 +168,14 @@ fn a_silent_datanode_warns_and_is_waited_for() {
 }
 
 #[test]
+fn the_datanode_that_has_been_silent_longest_is_named_first() {
+    let mut status = healthy();
+    (status.datanodes[0].silent_ms, status.datanodes[1].silent_ms) = (900, 1_400);
+    let left = left_to_do(&status, &names(), Duration::ZERO);
+    assert!(left[0].starts_with("a heartbeat from dn2"), "{left:?}");
+}
+
+#[test]
 fn a_dead_datanode_is_not_waited_for_once_its_chunks_are_whole_again() {
     let (word, reasons, left) = judged(|status| status.datanodes[1].liveness = Liveness::Dead);
     assert!(reasons.contains("`dfs doctor` finds blocked UDP ports"), "{reasons}");
