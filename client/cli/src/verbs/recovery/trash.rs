@@ -50,7 +50,7 @@ pub struct Args {
 enum Task {
     /// List what was removed from a directory, oldest first; subdirectories that still exist are not searched
     List {
-        /// Directory in the cluster
+        /// Directory in the cluster, or a file whose removed versions to list
         #[arg(default_value = "/")]
         directory: DfsPath,
     },
@@ -143,7 +143,7 @@ pub fn sentence(wanted: Option<Trash>) -> String {
     }
     let young = match min_age_s {
         0 => String::new(),
-        age => format!(", unless they are younger than {}", units::span(age)),
+        age => format!("; files younger than {} may bypass it", units::span(age)),
     };
     format!("the trash keeps removed files for {}{young}", units::span(keep_s))
 }
@@ -152,9 +152,12 @@ async fn list(context: &Context, remote: &Remote, directory: &DfsPath) -> Result
     // A mount tells what it has done to directories of its own when somebody looks at them.
     remote.find(directory).await?;
     let contents = Contents::load(remote, std::slice::from_ref(directory)).await?;
-    let mut inodes = contents.directories(remote, directory).await?;
+    let (mut inodes, mut found) = match contents.directories(remote, directory).await {
+        Ok(inodes) => (inodes, Vec::new()),
+        Err(failure) => (Vec::new(), file_versions(remote, &contents, directory).await.ok_or(failure)?),
+    };
     // From directories that are there no longer as well.
-    let (mut open, mut found) = (Vec::from_iter(inodes.iter().map(|inode| (directory.clone(), *inode))), Vec::new());
+    let mut open = Vec::from_iter(inodes.iter().map(|inode| (directory.clone(), *inode)));
     while let Some((path, inode)) = open.pop() {
         for junction in contents.junctions.iter().filter(|junction| junction.parent == inode) {
             if !inodes.contains(&junction.target) {
@@ -180,10 +183,22 @@ async fn list(context: &Context, remote: &Remote, directory: &DfsPath) -> Result
         attr.map_or(Ok(()), |attr| print(context, path, kept, &attr))?;
     }
     let others = contents.all().count() - found.len();
-    if others > 0 {
+    if others > 0 && !inodes.is_empty() {
         name_others(context, remote, &contents, &inodes, others).await?;
     }
     contents.require_complete()
+}
+
+/// The removed files that had this path, oldest first. `None` if there are none.
+async fn file_versions<'a>(
+    remote: &Remote,
+    contents: &'a Contents,
+    path: &DfsPath,
+) -> Option<Vec<(DfsPath, &'a Kept)>> {
+    let (parent, name) = path.split()?;
+    let mut versions = contents.versions(&contents.directories(remote, &parent).await.ok()?, name);
+    versions.retain(|kept| kept.attr.kind != FileKind::Directory);
+    (!versions.is_empty()).then(|| versions.into_iter().rev().map(|kept| (path.clone(), kept)).collect())
 }
 
 /// Names the directories that the other entries were removed from, those with the latest removals first.

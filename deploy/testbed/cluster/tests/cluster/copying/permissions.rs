@@ -101,6 +101,17 @@ dfs trash restore /again/d/g
 is $'g\nlater' cat $M/again/{first,d/g}
 "#;
 
+const LISTED_FILE: &str = r#"
+sizes() { dfs --json trash list $1 | jq .size_bytes | paste -sd ' '; }
+dfs trash keep 1d --min-age 0; files $M/listed/{d/other,kept}
+echo a >$M/listed/d/f; dfs rm /listed/d/f; echo abc >$M/listed/d/f
+is 2 sizes /listed/d/f
+dfs rm -r /listed/d
+is '2 4' sizes /listed/d/f
+says 3 'not found in the trash' dfs trash list /listed/d/never
+! dfs trash list /listed/kept 2>log; grep -q 'not a directory' log
+"#;
+
 const NEWER_DURING_THE_COPY: &str = r#"
 mkdir $M/newer here; head -c 300K /dev/urandom >big; touch -d 2002-01-01 big; cp -p big $M/big
 during() {
@@ -147,6 +158,7 @@ fn copies_give_no_other_user_access_and_the_trash_keeps_what_they_replace() {
         ("trash", TRASH),
         ("young_files", YOUNG_FILES),
         ("directory_created_again", DIRECTORY_CREATED_AGAIN),
+        ("listed_file", LISTED_FILE),
         ("newer_during_the_copy", NEWER_DURING_THE_COPY),
         ("refused_deletion", REFUSED_DELETION),
         ("later_link", LATER_LINK),
