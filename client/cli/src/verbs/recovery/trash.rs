@@ -8,7 +8,7 @@ mod span;
 use dfs_client::{Dfs, Options};
 use dfs_proto::msg::admin::Trash;
 use dfs_proto::msg::meta::DirEntry;
-use dfs_proto::{Attr, FileKind, InodeId, Timestamp, trash};
+use dfs_proto::{Attr, ErrorKind, FileKind, InodeId, Timestamp, trash};
 use futures::{StreamExt, stream};
 use serde_json::json;
 
@@ -154,7 +154,10 @@ async fn list(context: &Context, remote: &Remote, directory: &DfsPath) -> Result
     let contents = Contents::load(remote, std::slice::from_ref(directory)).await?;
     let (mut inodes, mut found) = match contents.directories(remote, directory).await {
         Ok(inodes) => (inodes, Vec::new()),
-        Err(failure) => (Vec::new(), file_versions(remote, &contents, directory).await.ok_or(failure)?),
+        Err(failure) if names_no_directory(&failure) => {
+            (Vec::new(), file_versions(remote, &contents, directory).await?.ok_or(failure)?)
+        }
+        Err(failure) => return Err(failure),
     };
     // From directories that are there no longer as well.
     let mut open = Vec::from_iter(inodes.iter().map(|inode| (directory.clone(), *inode)));
@@ -189,16 +192,24 @@ async fn list(context: &Context, remote: &Remote, directory: &DfsPath) -> Result
     contents.require_complete()
 }
 
+/// Whether a lookup showed that no directory has or had its path. After any other failure, that is unknown.
+fn names_no_directory(failure: &Failure) -> bool {
+    matches!(failure.wire_kind(), Some(ErrorKind::NotFound | ErrorKind::NotADirectory))
+}
+
 /// The removed files that had this path, oldest first. `None` if there are none.
 async fn file_versions<'a>(
     remote: &Remote,
     contents: &'a Contents,
     path: &DfsPath,
-) -> Option<Vec<(DfsPath, &'a Kept)>> {
-    let (parent, name) = path.split()?;
-    let mut versions = contents.versions(&contents.directories(remote, &parent).await.ok()?, name);
+) -> Result<Option<Vec<(DfsPath, &'a Kept)>>> {
+    let Some((parent, name)) = path.split() else { return Ok(None) };
+    let mut versions = match contents.directories(remote, &parent).await {
+        Err(failure) if names_no_directory(&failure) => return Ok(None),
+        parents => contents.versions(&parents?, name),
+    };
     versions.retain(|kept| kept.attr.kind != FileKind::Directory);
-    (!versions.is_empty()).then(|| versions.into_iter().rev().map(|kept| (path.clone(), kept)).collect())
+    Ok((!versions.is_empty()).then(|| versions.into_iter().rev().map(|kept| (path.clone(), kept)).collect()))
 }
 
 /// Names the directories that the other entries were removed from, those with the latest removals first.
