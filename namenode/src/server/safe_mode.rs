@@ -14,6 +14,7 @@ use dfs_proto::{ChunkId, NodeId, WireError};
 use futures::{StreamExt, TryStreamExt};
 use tracing::warn;
 
+use super::datanode::ask_to_verify;
 use crate::namenode::Namenode;
 
 /// Corrections of one report that are proposed at a time, so that they share log entries.
@@ -159,7 +160,13 @@ async fn correct(
 ) -> Result<(), WireError> {
     let ChunkRow { epoch, len, .. } = row;
     let command = match replica.map(|replica| (backup::judge(&row, node, &replica), replica)) {
-        Some((Finding::Nothing, _)) => return Ok(()),
+        Some((Finding::Nothing, replica)) => {
+            // Other replicas that return are verified once they are sealed, but safe mode seals none.
+            if !replica.sealed && replica.len >= len && namenode.term.board.is_bad(chunk, node) {
+                ask_to_verify(namenode, vec![(node, chunk, epoch)]);
+            }
+            return Ok(());
+        }
         Some((Finding::Adopt, _)) => Body::AddReplica { chunk, epoch, len, node },
         Some((Finding::Shortened, ReplicaReport { epoch, len, .. })) => {
             warn!(%chunk, len, "data lost: the chunk was truncated after the backup");

@@ -17,7 +17,7 @@ use dfs_rpc::RpcError;
 
 use crate::support::{Client, Group, make, until};
 
-const LEN: u32 = 4096;
+pub const LEN: u32 = 4096;
 
 /// A datanode without a disk: remembers replicas and does what it is told.
 pub struct Datanode<'g> {
@@ -26,6 +26,8 @@ pub struct Datanode<'g> {
     port: UdpSocket,
     client: Client<'g>,
     pub sealed: BTreeMap<ChunkId, (Epoch, u32)>,
+    /// The replicas whose seal it has missed.
+    pub unsealed: BTreeMap<ChunkId, (Epoch, u32)>,
     pub outcomes: Vec<Outcome>,
     /// What its disk has kept of each chunk that it has not sealed.
     kept: u32,
@@ -49,6 +51,7 @@ impl<'g> Datanode<'g> {
             port: UdpSocket::bind("127.0.0.1:0").unwrap(),
             client,
             sealed: BTreeMap::new(),
+            unsealed: BTreeMap::new(),
             outcomes: Vec::new(),
             kept: u32::MAX,
             gathers: Some(Ok(7)),
@@ -126,6 +129,10 @@ impl<'g> Datanode<'g> {
                     self.sealed.insert(*chunk, (*epoch, *len));
                     self.outcomes.push(Outcome::Copied { chunk: *chunk, epoch: *epoch, len: *len });
                 }
+                Order::Verify { chunk, .. } if self.unsealed.contains_key(chunk) => {
+                    let (epoch, len) = self.unsealed[chunk];
+                    self.outcomes.push(Outcome::Verified { chunk: *chunk, epoch, len });
+                }
                 Order::Verify { chunk, epoch, len } => self.outcomes.push(match self.sealed.contains_key(chunk) {
                     true => Outcome::Verified { chunk: *chunk, epoch: *epoch, len: *len },
                     false if self.kept < *len => Outcome::Short { chunk: *chunk, epoch: *epoch, len: self.kept },
@@ -171,10 +178,15 @@ impl<'g> Datanode<'g> {
         matches!(self.client.ask(index, &request), Err(RpcError::Refused(error)) if error.kind == ErrorKind::Forbidden)
     }
 
-    fn report(&self, index: usize, shard: u16) {
-        let mine = self.sealed.iter().filter(|(chunk, _)| digest_shard(**chunk) == usize::from(shard));
-        let replicas: Vec<_> = mine
-            .map(|(chunk, (epoch, len))| ReplicaReport { chunk: *chunk, epoch: *epoch, len: *len, sealed: true })
+    pub fn report(&self, index: usize, shard: u16) {
+        let replicas: Vec<_> = (self.sealed.iter().chain(&self.unsealed))
+            .filter(|(chunk, _)| digest_shard(**chunk) == usize::from(shard))
+            .map(|(&chunk, &(epoch, len))| ReplicaReport {
+                chunk,
+                epoch,
+                len,
+                sealed: self.sealed.contains_key(&chunk),
+            })
             .collect();
         let digest = self.digests()[usize::from(shard)];
         let report = NodeRequest::ShardReport { shard, digest, page: 0, last: true, replicas };

@@ -4,13 +4,16 @@ use std::fs;
 use std::io::Write;
 
 use dfs_namenode::backup::{Writer, restore};
+use dfs_proto::chunk::digest_shard;
 use dfs_proto::msg::admin::AdminRequest;
 use dfs_proto::msg::backup::{BackupCursor, BackupRequest};
 use dfs_proto::msg::group::{GroupReply, GroupRequest};
 use dfs_proto::msg::meta::MetaRequest;
+use dfs_proto::msg::node::Order;
 use dfs_proto::version::STATE_VERSION;
 use dfs_proto::{ErrorKind, Role};
 
+use crate::datanodes::{self, Datanode, LEN, info, write_file};
 use crate::request;
 use crate::support::{Group, kind, mkdir, until};
 
@@ -104,6 +107,47 @@ fn a_namenode_that_was_left_out_of_a_restore_stops_and_the_restored_ones_continu
     assert_stops(&mut group);
     assert_eq!(names(&group), ["kept"]);
     (0..2).for_each(|index| group.stop(index).unwrap());
+}
+
+fn new_datanodes(group: &Group) -> Vec<Datanode<'_>> {
+    (11..=13).map(|id| Datanode::new(group, id)).collect()
+}
+
+/// The cluster was lost before a datanode got its seal order, and that datanode's disk is mounted late.
+#[test]
+fn an_unsealed_replica_that_returns_in_safe_mode_counts_again_if_it_has_all_bytes() {
+    let mut group = datanodes::group();
+    let file = write_file(&group.client(Role::Client, 100), &mut new_datanodes(&group));
+    let backup = back_up(&group);
+    group.stop(0).unwrap();
+    fs::remove_dir_all(group.data_dir(0)).unwrap();
+    restore(group.config(0), &backup[..], false).unwrap();
+    group.restart(0);
+
+    let client = group.client(Role::Client, 100);
+    let mut nodes = new_datanodes(&group);
+    let last = until("only one replica counts, and it is missing", || {
+        nodes.iter_mut().for_each(|node| node.beat(0));
+        client.status(0).filter(|status| status.chunks.missing == 1)?;
+        let chunk = info(&client, file.inode).chunks.remove(0);
+        chunk.damaged.first().copied().filter(|_| chunk.replicas.len() == 1)
+    });
+    let node = nodes.iter_mut().find(|node| node.id == last.0).unwrap();
+    let (chunk, epoch) = (file.chunk.chunk, file.chunk.epoch);
+
+    // A verification would make the datanode seal a short replica, and safe mode changes none.
+    node.unsealed.insert(chunk, (epoch, LEN - 1));
+    node.report(0, digest_shard(chunk) as u16);
+    node.beat(0);
+    assert_eq!(node.orders, []);
+
+    node.unsealed.insert(chunk, (epoch, LEN));
+    until("the chunk is no longer missing", || {
+        node.beat(0);
+        client.status(0).filter(|status| status.chunks.missing == 0)?;
+        info(&client, file.inode).chunks[0].damaged.is_empty().then_some(())
+    });
+    assert!(node.orders.iter().all(|order| matches!(order, Order::Verify { .. })), "{:?}", node.orders);
 }
 
 /// Appends a record with a wrong checksum to the newest write-ahead log of a namenode's Raft log.
