@@ -3,6 +3,7 @@
 
 use std::fmt::Debug;
 use std::fs;
+use std::time::{Duration, Instant};
 
 use dfs_cluster::{ReservedPort, output_within};
 use dfs_proto::msg::meta::{Answer, MetaReply, MetaRequest, Op, Query};
@@ -51,6 +52,22 @@ fn is_refusal<T>(reply: &Result<T, WireError>) -> bool {
     let Err(error) = reply else { return false };
     assert!(!matches!(error.kind, ErrorKind::SessionExpired | ErrorKind::NotLeader | ErrorKind::Timeout), "{error}");
     matches!(error.kind, AccessDenied | Forbidden | NotPermitted | NotSupported | ReadOnly)
+}
+
+/// While several sessions use a directory, the leader postpones its delegation before it looks at the key. This test opens
+/// sessions fast enough for that, so it repeats such a request until the leader decides.
+fn ask_uncontended(peer: &Peer, rule: Rule, request: &MetaRequest) -> Result<MetaReply, WireError> {
+    let start = Instant::now();
+    loop {
+        let reply = peer.meta(request);
+        let is_postponed =
+            rule == Rule::Delegates && matches!(&reply, Err(error) if error.kind == ErrorKind::WouldBlock);
+        if !is_postponed {
+            return reply;
+        }
+        assert!(start.elapsed() < DEADLINE, "{request:?}: {reply:?}");
+        std::thread::sleep(Duration::from_millis(100));
+    }
 }
 
 fn shows_secret(reply: &Result<MetaReply, WireError>) -> bool {
@@ -165,7 +182,7 @@ fn every_request_is_checked_against_every_restriction() {
                 {
                     id.session = Session::open(&peer).id;
                 }
-                let reply = peer.meta(&request);
+                let reply = ask_uncontended(&peer, rule, &request);
                 if shows_secret(&reply) {
                     fault("reads the secret", &request);
                 }

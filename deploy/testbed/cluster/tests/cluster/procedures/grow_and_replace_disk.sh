@@ -12,19 +12,21 @@ refused 4 'chown -R dfs:' dfs volume add dn1 /mnt/disk1
 ssh 10.0.0.2 install -d -o dfs /mnt/unmounted
 prints 'same file system' dfs volume add dn2 /mnt/unmounted
 follow "Add or drain a disk"
-has_one_volume() { [ "$(dfs volume list dn1 | grep -c '^dn1')" = 1 ]; }
-eventually has_one_volume
+# The list comes from the last heartbeat, so it can still show the old volume alone.
+has_only_disk1() { [ "$(dfs --json volume list dn1 | jq -r '.volumes[].path')" = /mnt/disk1/dfs ]; }
+eventually has_only_disk1
 await_load
 
 # The datanode no longer uses the system disk. The machines' directories are on the file system of the test.
 ssh 10.0.0.1 install -d -o dfs /mnt/disk2
 if [ "$(stat -c %d "$SITE")" = "$(stat -c %d /)" ]; then
     refused 2 'no disk is mounted at /mnt/disk2' dfs volume add dn1 /mnt/disk2
-    has_one_volume
+    has_only_disk1
 fi
 dfs volume add dn1 /mnt/disk2 --system-disk
+eventually prints /mnt/disk2 dfs volume list dn1
 dfs volume drain dn1 /mnt/disk2
-eventually has_one_volume
+eventually has_only_disk1
 
 # The only disk fails, and the machine is restarted with a new one.
 ssh 10.0.0.1 umount --lazy /mnt/disk1
