@@ -18,7 +18,8 @@ const FILE: &str = "deploy/testbed/results/long.tsv";
 const COLUMNS: [&str; 6] = ["part", "commit", "date", "program", "minutes", "result"];
 
 /// The files from which the program is built, as git's pathspecs.
-const PRODUCT: [&str; 8] = ["client", "datanode", "fuse", "namenode", "proto", "Cargo.lock", "Cargo.toml", ":!*.md"];
+const PRODUCT: [&str; 9] =
+    ["client", "datanode", "fuse", "namenode", "proto", "Cargo.lock", "Cargo.toml", ":!*.md", ":!client/python/tests"];
 
 /// The fields after the name, by the name of the part.
 type Rows = BTreeMap<String, [String; 5]>;
