@@ -63,6 +63,8 @@ def paused(cluster, nodes):
     try:
         for process in processes:
             os.kill(process, signal.SIGSTOP)
+        # The other threads keep running until the main thread has received the signal.
+        wait_until(lambda: all("State:\tT" in Path(f"/proc/{process}/status").read_text() for process in processes))
         yield
     finally:
         for process in processes:

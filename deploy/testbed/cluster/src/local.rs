@@ -11,6 +11,7 @@ use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open};
 use serde_json::Value;
 
 use crate::fault::poll_until;
+use crate::fault::process::suspend;
 use crate::launcher::Launcher;
 use crate::ledger::Names;
 use crate::ports::PortBlock;
@@ -289,11 +290,13 @@ impl Cluster {
         self.pid(name).ok().and_then(parent_of_running).is_none()
     }
 
+    /// With SIGSTOP, returns only when the process has stopped.
     pub fn signal(&self, name: &str, signal: Signal) -> Result<()> {
-        kill_process(self.pid(name)?, signal)?;
+        let send = |pid| if signal == Signal::STOP { suspend(pid) } else { Ok(kill_process(pid, signal)?) };
+        send(self.pid(name)?)?;
         if [Signal::STOP, Signal::CONT].contains(&signal) {
             // A worker follows its supervisor only after a moment.
-            let _ = self.worker_pid(name).map(|worker| kill_process(worker, signal));
+            let _ = self.worker_pid(name).map(send);
         }
         Ok(())
     }

@@ -15,8 +15,12 @@ pub fn worker_of(supervisor: Pid) -> Option<Pid> {
 
 /// `None` if the process's main thread has ended.
 pub(crate) fn parent_of_running(pid: Pid) -> Option<i32> {
+    state_and_parent(pid).filter(|(state, _)| *state != 'Z').map(|(_, parent)| parent)
+}
+
+/// The state is the letter that `ps` shows for the main thread. `None` if the process does not exist.
+pub(crate) fn state_and_parent(pid: Pid) -> Option<(char, i32)> {
     let stat = fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_nonzero())).ok()?;
     let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
-    fields.next().filter(|state| *state != "Z")?;
-    fields.next()?.parse().ok()
+    Some((fields.next()?.parse().ok()?, fields.next()?.parse().ok()?))
 }

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from calls import MIB, Volume, call, refused
-from driver import DEADLINE_S, Driver, dfs, wait_until
+from driver import DEADLINE_S, Driver, dfs, suspend, wait_until
 
 CLAIM = {"csi.storage.k8s.io/pvc/namespace": "team", "csi.storage.k8s.io/pvc/name": "data"}
 
@@ -112,7 +112,7 @@ def test_during_an_outage_only_pending_writes_prevent_unstaging(driver):
     namenode = int((driver.dir / "cluster/nn1.pid").read_text().split()[0])
     with open(pending.staging / "file", "wb", buffering=0) as file:
         file.write(b"first")
-        os.kill(namenode, signal.SIGSTOP)
+        suspend(namenode)
         try:
             file.write(b", second")
             with refused("UNAVAILABLE", "pending writes"):

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from calls import MIB, Volume, call, fails_with, refused
-from driver import PROGRAM, dfs, wait_until
+from driver import PROGRAM, dfs, suspend, wait_until
 from wire import decode
 
 HOME = Path(os.environ["DFS_MOUNT"]) / "csi-volumes"
@@ -63,7 +63,7 @@ def test_a_snapshot_that_a_mount_did_not_flush_for_is_taken_again(driver):
     frozen = [pid for pid in mounts if volume.id in Path(f"/proc/{pid}/cmdline").read_text()]
     frozen += [int(pid) for pid in Path(f"/proc/{frozen[0]}/task/{frozen[0]}/children").read_text().split()]
     for pid in frozen:
-        os.kill(pid, signal.SIGSTOP)
+        suspend(pid)
     try:
         snapshot(volume, "retried")
     finally:

@@ -6,6 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use dfs_cluster::fault::process::suspend;
 use dfs_cluster::{Cluster, is_alive};
 use rustix::fs::{FlockOperation, flock};
 use rustix::process::{Pid, Signal, kill_process};
@@ -115,7 +116,7 @@ fn a_signal_reaches_a_locked_command_once() {
         for to_group in [true, false, true] {
             // While `dfs lock` is stopped, the command handles its own copy, so that two copies cannot merge.
             if to_group {
-                kill_process(pid, Signal::STOP).unwrap();
+                suspend(pid).unwrap();
                 rustix::process::kill_process_group(pid, signal).unwrap();
             } else {
                 kill_process(pid, signal).unwrap();

@@ -8,6 +8,7 @@ use std::process::{Command, Output};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use dfs_cluster::fault::process::suspend;
 use dfs_cluster::{MountHelper, is_alive};
 use rustix::fs::{FlockOperation, fcntl_lock, flock};
 use rustix::io::Errno;
@@ -185,7 +186,7 @@ fn a_mount_that_was_unmounted_leaves_the_next_mount_alone() {
     }
     let bed = Bed::start_with_default_mounts(1, 3, 1, &[]);
     let (worker, next) = (bed.cluster.worker_pid("m1").unwrap(), Mount::point(&bed, "next"));
-    kill_process(worker, Signal::STOP).unwrap();
+    suspend(worker).unwrap();
     let unmounted = Command::new("umount").args(["-i", "-c", "-l"]).arg(bed.mount()).output();
     let mounted = next.dfs(&bed, "rw");
     kill_process(worker, Signal::CONT).unwrap();

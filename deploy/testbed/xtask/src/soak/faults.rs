@@ -106,7 +106,7 @@ fn pause<'a>(bed: &'a Bed, name: &str) -> Result<Fault<'a>> {
         return process::pause(&bed.cluster, name);
     }
     let pid = bed.pid(name)?;
-    kill_process(pid, Signal::STOP)?;
+    process::suspend(pid)?;
     Ok(Fault::new(format!("kill -STOP {name}"), move || Ok(kill_process(pid, Signal::CONT)?)))
 }
 

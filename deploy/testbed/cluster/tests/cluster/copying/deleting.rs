@@ -4,6 +4,7 @@ use std::fs;
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 
+use dfs_cluster::fault::process::suspend;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::{Shell, run_cases};
@@ -185,7 +186,7 @@ pub fn interrupted_by(mut copy: Command, mark: &str, change: impl FnOnce()) -> (
     let mut child = copy.arg("-v").stderr(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(child.stderr.take().unwrap()).lines().map(Result::unwrap);
     assert!(lines.any(|line| line.contains(mark)), "{copy:?} did not print {mark}");
-    kill_process(Pid::from_child(&child), Signal::STOP).unwrap();
+    suspend(Pid::from_child(&child)).unwrap();
     change();
     kill_process(Pid::from_child(&child), Signal::CONT).unwrap();
     let messages = lines.collect::<Vec<_>>().join("\n");

@@ -15,6 +15,7 @@ done
 # These delegated directories need no leader, but their paths do.
 exec 3<kept/kept 4<stopped/stopped
 kill -STOP "$(cat dfs-data/nn1.pid)"
+eventually grep -q '^State:.T' "/proc/$(cat dfs-data/nn1.pid)/status"
 for dir in 3 4; do echo pending >/dev/fd/$dir/file; done
 exec 3<&- 4<&-
 kill -KILL "$(cat dfs-data/nn1.pid)"
