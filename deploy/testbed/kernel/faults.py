@@ -236,6 +236,21 @@ def calls_that_trust_the_size_see_growth(bed, variant):
         expect(name, found, old + new)
 
 
+@case("overtaken-size", "sendfile", "splice")
+def an_open_has_the_size_although_a_lookup_overtook_its_reply(bed, variant):
+    """While the open waits for the writer's size, the kernel gets the old size from a look-up, and ignores the new one."""
+    reader, other = bed.agent(1), bed.agent(1)
+    buffered_write(bed)
+    bed.pause(0, 1.5)
+    reader.submit("open_file", calls.open_file, "f", "r")
+    time.sleep(0.5)
+    # `O_PATH` makes the kernel look the name up without asking for the attributes.
+    other.submit("open", os.open, "f", os.O_PATH)
+    other.result()
+    fd = reader.result()
+    expect(variant, reader.send_all(fd) if variant == "sendfile" else reader.splice_all(fd), b"first\nsecond\n")
+
+
 @case("mapped-growth", "flock", "posix", "ofd")
 def a_mapping_grows_under_a_lock(bed, variant):
     agents = [bed.agent(0), bed.agent(1)]

@@ -55,7 +55,6 @@ impl Fs {
     /// Records attributes before they are sent. `lookups` is 1 for a reply that gives the kernel a reference, else 0.
     pub fn told(&self, attr: &Attr, lookups: u64) {
         self.known.told(attr, lookups);
-        // Only a call on an open file makes the kernel ignore a reply and go on with its old size.
         if attr.kind == FileKind::File && !self.open_inodes.is_open(attr.inode) {
             self.known.bounds(attr.inode, |bounds| bounds.set_closed(attr.size_bytes));
         }

@@ -78,6 +78,7 @@ impl KnownInodes {
         let owner = (attr.uid, attr.gid);
         let mut known = self.table.entry(attr.inode).or_insert_with(|| Known {
             owner,
+            size: Bounds::new(attr.size_bytes),
             acl_stamp: acl_stamp(attr),
             ..Known::default()
         });

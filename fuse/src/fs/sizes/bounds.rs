@@ -65,15 +65,22 @@ impl Clearing {
 }
 
 impl Bounds {
+    /// For an inode that the kernel does not have yet, and creates with this size.
+    pub fn new(size: u64) -> Bounds {
+        Bounds { least: size, most: size, lowest: size, ..Bounds::default() }
+    }
+
     /// The kernel takes this size before the call returns.
     pub fn set(&mut self, size: u64) {
         self.certain = self.certain.min(size);
         (self.lowest, self.least, self.most) = (size, size, size);
     }
 
-    /// As `set`, for a file that is not open. This ends the clearings whose threads the mount cannot see.
+    /// A reply has this size for a file that is not open. This ends the clearings whose threads the mount cannot see. The lower
+    /// bound does not rise, because the kernel ignores the reply if a look-up with the old size has overtaken it.
     pub fn set_closed(&mut self, size: u64) {
-        self.set(size);
+        self.read_ended_at(size);
+        self.most = size;
         self.clearings.clear();
     }
 
@@ -287,6 +294,8 @@ mod tests {
         let mut bounds = Bounds::default();
         bounds.set(4);
         bounds.offered(10);
+        assert_eq!(bounds.least(), 4);
+        bounds.set_closed(10);
         assert_eq!(bounds.least(), 4);
     }
 }
