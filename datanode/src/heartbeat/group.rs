@@ -50,8 +50,9 @@ fn path(config: &Config) -> PathBuf {
     config.data_dir.join(FILE)
 }
 
-/// Those who are known after an answer. A leader says who there is; what a follower says may be old, so it only adds.
-/// `None` if nobody can be meant.
+/// The known namenodes after an answer, or `None` if the answer is unusable. The leader's list replaces them. A
+/// follower's list may be old, so it only adds namenodes and corrects the leader's address: a datanode asks a follower
+/// only while it hears no leader, and a leader that it cannot reach cannot tell it the new address.
 fn after(known: &[NamenodeAddr], status: &GroupStatus) -> Option<Vec<NamenodeAddr>> {
     if !(1..=NAMENODES_MAX).contains(&status.members.len()) {
         return None;
@@ -65,8 +66,11 @@ fn after(known: &[NamenodeAddr], status: &GroupStatus) -> Option<Vec<NamenodeAdd
     if status.leader == Some(status.from) {
         return Some(named);
     }
+    let leader = named.iter().find(|namenode| Some(namenode.id) == status.leader);
+    let corrected = |namenode: &NamenodeAddr| leader.filter(|new| new.id == namenode.id).unwrap_or(namenode).clone();
+    let mut all: Vec<NamenodeAddr> = known.iter().map(corrected).collect();
     named.retain(|namenode| known.iter().all(|other| other.id != namenode.id));
-    let all: Vec<NamenodeAddr> = known.iter().cloned().chain(named).collect();
+    all.extend(named);
     // Old members pile up only while nobody leads.
     (all.len() <= 2 * NAMENODES_MAX).then_some(all)
 }
@@ -182,6 +186,19 @@ mod tests {
             crowd = more;
         }
         assert_eq!(crowd.len(), 2 * NAMENODES_MAX);
+    }
+
+    #[test]
+    fn a_follower_corrects_the_address_of_the_leader_and_of_no_other_namenode() {
+        let known = after(&[], &status(1, &[1, 3, 4])).unwrap();
+        let mut moved = status(4, &[1, 3, 4]);
+        for member in &mut moved.members {
+            member.addr.set_port(9);
+        }
+        let ports: Vec<u16> = after(&known, &moved).unwrap().iter().map(|namenode| namenode.addr.port()).collect();
+        assert_eq!(ports, [1, 3, 9]);
+        moved.leader = None;
+        assert_eq!(after(&known, &moved), Some(known));
     }
 
     #[test]
