@@ -43,4 +43,6 @@ pub use restored::{found_group, position};
 pub use types::Member;
 
 #[cfg(test)]
+mod golden;
+#[cfg(test)]
 mod suite_test;

@@ -176,6 +176,7 @@ fn a_chunk_that_is_synced_a_little_at_a_time_does_not_grow_each_time() {
 
 /// Zeros may still be in the page cache, and would be written over what goes past it.
 #[test]
+#[ignore = "needs direct writes in the temporary directory; `cargo xtask test` runs it"]
 fn a_large_write_that_begins_where_zeros_are_goes_through_the_page_cache() {
     // Not in memory, where everything is cached.
     let rig = Rig::in_folder(tempfile::tempdir().unwrap(), 1);
@@ -199,6 +200,7 @@ fn a_large_write_that_begins_where_zeros_are_goes_through_the_page_cache() {
 
 /// The kernel writes what is in the page cache when it sees fit, and a sync of it would make the writer wait for nothing.
 #[test]
+#[ignore = "needs direct writes in the temporary directory; `cargo xtask test` runs it"]
 fn only_what_went_past_the_page_cache_is_synced_before_anybody_asks() {
     let rig = Rig::in_folder(tempfile::tempdir().unwrap(), 1);
     let store = rig.open();

@@ -67,6 +67,8 @@ pub struct Opinion {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+// The upgrade gate finds enums by name, and `dfs-proto` has another `Role`.
+#[serde(rename = "PeerRole")]
 pub enum Role {
     Member,
     /// No member, as far as is known there.

@@ -41,7 +41,7 @@ impl SnapshotFiles {
 }
 
 #[derive(Serialize, Deserialize)]
-struct MetaFile {
+pub(super) struct MetaFile {
     version: u32,
     meta: SnapshotMeta,
 }

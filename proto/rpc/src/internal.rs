@@ -95,7 +95,8 @@ pub fn unsaved() -> Vec<String> {
 /// Names the file in which `cargo xtask test` collects the tests that could not run.
 pub const SKIPPED_TESTS_VARIABLE: &str = "DFS_TEST_SKIPPED";
 
-/// Records that the calling test cannot run on this machine. Rust's test harness would report it as passed.
+/// Records that the calling test cannot run on this machine. Rust's test harness would report it as passed. A unit test
+/// that calls this also needs `#[ignore = "REASON"]`, so that plain `cargo test` leaves it out.
 ///
 /// # Panics
 /// If no test runner counts skipped tests, so that the test fails instead.

@@ -187,6 +187,7 @@ mod tests {
     use crate::tls::{Tls, TlsFiles};
 
     #[test]
+    #[ignore = "needs root; `cargo xtask test` runs it"]
     fn nothing_of_a_streams_window_is_dropped_while_nobody_receives() {
         if !rustix::process::geteuid().is_root() {
             return crate::internal::skip_test("only root gets a buffer above net.core.rmem_max");

@@ -228,6 +228,7 @@ async fn after_a_restart_the_pool_dials_anew() {
 }
 
 #[tokio::test]
+#[ignore = "needs IPv6; `cargo xtask test` runs it"]
 async fn clients_and_nodes_reach_both_address_families() {
     if std::net::UdpSocket::bind("[::1]:0").is_err() {
         return dfs_rpc::internal::skip_test("this host has no IPv6");

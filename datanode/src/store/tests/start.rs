@@ -152,7 +152,7 @@ fn the_trash_is_listed_once_after_the_start_and_again_on_request() {
 /// is all that a start reads. `DFS_REPLICAS` sets their number, and `DFS_DROP_CACHES` adds a start with a cold cache,
 /// which needs root. Run `cargo test --release -p dfs-datanode start_time -- --ignored --nocapture`.
 #[test]
-#[ignore = "a measurement"]
+#[ignore = "a slow measurement; `cargo xtask test --long` runs it"]
 fn start_time() {
     let replicas: u64 = std::env::var("DFS_REPLICAS").map_or(100_000, |count| count.parse().unwrap());
     let rig = Rig::in_folder(tempfile::tempdir().unwrap(), 4);

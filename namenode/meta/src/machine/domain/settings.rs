@@ -33,14 +33,14 @@ pub(crate) struct Settings {
 }
 
 #[derive(Serialize, Deserialize)]
-struct WithLock(WithOwners, ScheduleLock);
+pub(crate) struct WithLock(WithOwners, ScheduleLock);
 
 impl rows::Row for WithLock {
     const TABLE: Table = Table::Past;
 }
 
 #[derive(Serialize, Deserialize)]
-struct WithOwners(Settings, Vec<(Subject, Quota)>);
+pub(crate) struct WithOwners(Settings, Vec<(Subject, Quota)>);
 
 impl rows::Row for WithOwners {
     const TABLE: Table = Table::Past;

@@ -1,23 +1,30 @@
-//! The keys are a stored format. A new row needs a sample here and a line in `keys.golden`; existing lines never change.
+//! Keys and values are stored formats. A new row needs a sample here, a line in `keys.golden`, and the lines that
+//! `DFS_UPDATE_GOLDEN=1` adds to `values.golden`. Existing lines never change.
 
+use std::path::Path;
+
+use dfs_golden::Golden;
 use dfs_proto::class::Class;
 use dfs_proto::erasure::Scheme;
 use dfs_proto::internal::junctions::JunctionId;
 use dfs_proto::internal::owners::Owner;
 use dfs_proto::msg::meta::{LockOwner, LockSpace};
 use dfs_proto::settings::Setting;
-use dfs_proto::{ChunkId, Extent, InodeId, Name, NodeId, SessionId, SnapshotId, XattrName};
+use dfs_proto::{ChunkId, Extent, InodeId, Name, NodeId, SessionId, SnapshotId, Timestamp, XattrKinds, XattrName};
 
 use super::*;
+use crate::machine::domain::settings::{Settings, WithLock, WithOwners};
 
 struct Sample {
     table: Table,
     row: &'static str,
     key: Vec<u8>,
+    add_value: fn(&mut Golden) -> &mut Golden,
 }
 
-fn sample<R: Row>(key: Key<R>) -> Sample {
-    Sample { table: R::TABLE, row: std::any::type_name::<R>().rsplit("::").next().unwrap(), key: key.into_bytes() }
+fn sample<R: Row + 'static>(key: Key<R>) -> Sample {
+    let row = std::any::type_name::<R>().rsplit("::").next().unwrap();
+    Sample { table: R::TABLE, row, key: key.into_bytes(), add_value: Golden::ungated::<R> }
 }
 
 const NUMBERS: [u64; 4] = [0x0102_0304_0506_0708, 0x1112_1314_1516_1718, 0x2122_2324_2526_2728, 0x3132_3334_3536_3738];
@@ -194,9 +201,40 @@ fn every_row_keeps_its_table_and_key_bytes() {
     let samples = samples(NUMBERS, "ssd", Setting::DirectoryDelegations);
     let golden: Vec<_> = include_str!("keys.golden").lines().collect();
     assert_eq!(samples.len(), golden.len());
-    for (Sample { table, row, key }, line) in samples.iter().zip(golden) {
+    for (Sample { table, row, key, .. }, line) in samples.iter().zip(golden) {
         let bytes: Vec<_> = key.iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(format!("{table:?} {row} {}", bytes.concat()), line);
+    }
+}
+
+#[test]
+fn every_row_keeps_its_value_bytes() {
+    let mut golden = Golden::default();
+    for sample in samples(NUMBERS, "ssd", Setting::DirectoryDelegations) {
+        (sample.add_value)(&mut golden);
+    }
+    // A `PastRow` holds these.
+    golden.ungated::<Settings>().ungated::<WithOwners>().ungated::<WithLock>();
+    golden.value("InodeRowByField", inode_row());
+    golden.check(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src/state/rows/values.golden"));
+}
+
+/// `InodeRow` is serialized as tuples, so the sampler would not notice two fields changing places.
+fn inode_row() -> InodeRow {
+    let time = |secs| Timestamp { secs, nanos: 999 };
+    InodeRow {
+        mode: 0o4640,
+        nlink: 2,
+        uid: 3,
+        gid: 4,
+        atime: time(5),
+        mtime: time(6),
+        ctime: time(7),
+        crtime: time(8),
+        version: 9,
+        content: Content::File { size_bytes: 10, mapped_bytes: 11, replication: 12 },
+        orphan: Some(SessionId(13)),
+        xattrs: XattrKinds::ACCESS_ACL.with(XattrKinds::OTHER),
     }
 }
 

@@ -1,21 +1,40 @@
-//! Builds a sample of any variant of an enum from its `Deserialize` implementation.
+//! Builds a sample of a type from its `Deserialize` implementation.
 //!
-//! Options are `Some`, sequences and maps have one element, and nested enums take their first variant. Numbers, strings and
-//! booleans are derived from the path of field names that leads to them, so moving a field changes the encoded sample,
-//! and appending a variant changes no other sample.
+//! A *path* lists the fields and variants that lead to a part of a value, as in `.body/History/Flush`. An enum takes the
+//! variant that lies on the wanted path, or else its first. Options are `Some`, and sequences and maps have one element.
+//! Numbers, strings and booleans are derived from their paths, so moving a field changes the encoded sample, and appending
+//! a variant changes no other sample.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 
 use serde::de::value::{Error, U32Deserializer};
 use serde::de::{self, DeserializeOwned, DeserializeSeed, Deserializer, Visitor};
 
-/// The variant names of every enum that occurred in a sample, by the name of the enum.
-pub type Enums = RefCell<BTreeMap<&'static str, &'static [&'static str]>>;
+/// An enum inside a sample.
+pub struct Choice {
+    /// The path of the enum.
+    path: String,
+    pub name: &'static str,
+    pub variants: &'static [&'static str],
+    /// The variant that the sample has.
+    pub chosen: &'static str,
+}
 
-/// A sample of the variant of `T` with this index.
-pub fn sample<T: DeserializeOwned>(variant: u32, enums: &Enums) -> Result<T, Error> {
-    T::deserialize(Sampler { path: String::new(), variant, enums })
+impl Choice {
+    pub fn path_of(&self, variant: &str) -> String {
+        format!("{}/{variant}", self.path)
+    }
+}
+
+/// The sample that has the variants on the path `wanted`, and all enums in it.
+pub fn sample<T: DeserializeOwned>(wanted: &str) -> Result<(T, Vec<Choice>), Error> {
+    let choices = RefCell::default();
+    let value = T::deserialize(Sampler { path: String::new(), variant: 0, wanted, choices: &choices })?;
+    let choices = choices.into_inner();
+    if !wanted.is_empty() && !choices.iter().any(|choice| choice.path_of(choice.chosen) == wanted) {
+        return Err(de::Error::custom("a variant or field on this path was removed or renamed"));
+    }
+    Ok((value, choices))
 }
 
 /// Stops the recursion of an enum whose first variant contains the enum itself.
@@ -23,8 +42,10 @@ const PATH_MAX: usize = 1000;
 
 struct Sampler<'a> {
     path: String,
+    /// The index of the variant, while the sampler stands for an enum.
     variant: u32,
-    enums: &'a Enums,
+    wanted: &'a str,
+    choices: &'a RefCell<Vec<Choice>>,
 }
 
 impl<'a> Sampler<'a> {
@@ -55,7 +76,7 @@ impl<'de> Deserializer<'de> for Sampler<'_> {
     );
 
     serde::forward_to_deserialize_any! {
-        i8 i16 f32 f64 char str bytes byte_buf unit_struct identifier ignored_any
+        i8 i16 f32 f64 char str identifier ignored_any
     }
 
     fn is_human_readable(&self) -> bool {
@@ -77,6 +98,18 @@ impl<'de> Deserializer<'de> for Sampler<'_> {
 
     fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         visitor.visit_string(format!("{:02x}", self.hash()[0]))
+    }
+
+    fn deserialize_bytes<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        visitor.visit_bytes(&self.hash())
+    }
+
+    fn deserialize_byte_buf<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        self.deserialize_bytes(visitor)
+    }
+
+    fn deserialize_unit_struct<V: Visitor<'de>>(self, _: &'static str, visitor: V) -> Result<V::Value, Error> {
+        visitor.visit_unit()
     }
 
     fn deserialize_unit<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
@@ -130,9 +163,13 @@ impl<'de> Deserializer<'de> for Sampler<'_> {
         if self.path.len() > PATH_MAX {
             return Err(de::Error::custom(format!("the first variant of {name} contains itself")));
         }
-        self.enums.borrow_mut().insert(name, variants);
-        let path = format!("{}/{}", self.path, variants[self.variant as usize]);
-        visitor.visit_enum(Sampler { path, ..self })
+        let below = self.wanted.strip_prefix(&self.path).and_then(|rest| rest.strip_prefix('/'));
+        let wanted = below.and_then(|rest| rest.split(['.', '/']).next());
+        let index = variants.iter().position(|variant| Some(*variant) == wanted).unwrap_or(0);
+        let choice = Choice { path: self.path, name, variants, chosen: variants[index] };
+        let path = choice.path_of(choice.chosen);
+        self.choices.borrow_mut().push(choice);
+        visitor.visit_enum(Sampler { path, variant: index as u32, ..self })
     }
 }
 
@@ -142,7 +179,7 @@ impl<'de> de::EnumAccess<'de> for Sampler<'_> {
 
     fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, Self), Error> {
         let tag = seed.deserialize(U32Deserializer::<Error>::new(self.variant))?;
-        Ok((tag, Sampler { variant: 0, ..self }))
+        Ok((tag, self))
     }
 }
 
@@ -178,7 +215,7 @@ impl<'de> de::SeqAccess<'de> for Fields<'_> {
     fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Error> {
         let Some(name) = self.names.next() else { return Ok(None) };
         let path = format!("{}.{name}", self.parent.path);
-        seed.deserialize(Sampler { path, variant: 0, enums: self.parent.enums }).map(Some)
+        seed.deserialize(Sampler { path, ..self.parent }).map(Some)
     }
 }
 
