@@ -15,8 +15,8 @@ jobs:
     timeout-minutes: 240
     container:
       image: buildpack-deps:bookworm
-      # The tests need FUSE, namespaces, loop devices, and a /tmp that is not an overlay.
-      options: --privileged --init --volume /dev:/dev --volume /tmp
+      # The tests need FUSE, namespaces, loop devices, IPv6 on loopback, and a /tmp that is not an overlay.
+      options: --privileged --init --sysctl net.ipv6.conf.all.disable_ipv6=0 --volume /dev:/dev --volume /tmp
     env:
       # The checkout belongs to the runner's user, and the tests run git as root.
       GIT_CONFIG_COUNT: 1
@@ -28,5 +28,4 @@ jobs:
           persist-credentials: false
       - uses: ./.github/actions/tools
       - run: cargo xtask workflows
-      - run: cargo xtask lint
-      - run: cargo xtask test
+      - run: .ci/run

@@ -27,8 +27,6 @@ mod output;
 mod path;
 mod pattern;
 mod placement;
-#[cfg(test)]
-mod released_items;
 mod remote;
 mod role;
 mod service;

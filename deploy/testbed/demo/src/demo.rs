@@ -1,8 +1,9 @@
-//! `cargo xtask demo`: the main job, played on real input, with checks that can fail.
+//! `cargo xtask demo`: mounts a cluster, copies real files and kills nodes, and checks every result.
 
 mod input;
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
@@ -11,7 +12,7 @@ use anyhow::{Context, Result, bail, ensure};
 use dfs_cluster::{Cluster, Layout, Tree, copy_file, copy_tree, digest_file};
 
 use crate::prerequisites;
-use crate::run::Build;
+use crate::run::{Build, must};
 pub use input::Input;
 
 /// Run a demo on a local cluster: copy files in, kill nodes and watch the cluster recover
@@ -23,17 +24,17 @@ pub struct Options {
     /// Build the optimised program, which is faster but takes much longer to compile
     #[arg(long, conflicts_with = "program")]
     optimised: bool,
-    /// Exit after the summary instead of leaving the cluster running
+    /// Remove the cluster at the end instead of leaving it running
     #[arg(long)]
     once: bool,
-    /// Directory for the demo's cluster, mount and input; recreated on each run
+    /// Directory for the demo's cluster and mount; each run replaces the cluster of the previous one
     #[arg(long, default_value = "dfs-demo")]
     dir: PathBuf,
     /// Minimum number of source files to copy in
     #[arg(long, default_value_t = 3000)]
     files: usize,
     /// Size of the large file, in MiB
-    #[arg(long, default_value_t = 1024)]
+    #[arg(long, default_value_t = 256)]
     large_mib: u64,
 }
 
@@ -55,7 +56,7 @@ pub fn run(options: &Options) -> Result<()> {
         // The receiver is gone only when the demo is over.
         let _ = interrupt.send(());
     })?;
-    let dir = fresh_folder(&options.dir)?;
+    let dir = fresh_folder(&program, &options.dir)?;
     let mount = dir.join("mnt");
     let mut show = Show { lines: Vec::new(), is_unoptimised: build == Build::Unoptimised && options.program.is_none() };
     let input =
@@ -89,11 +90,10 @@ pub fn run(options: &Options) -> Result<()> {
         std::fs::remove_dir_all(&dir)?;
         return Ok(());
     }
+    std::fs::remove_dir_all(dir.join("input"))?;
     banner(&program, &cluster, &mount)?;
-    interrupted.recv()?;
-    println!("\nstopping");
-    cluster.down()?;
-    println!("stopped; the data stays in {0}, `dfs up --dir {0}` brings it back", cluster.dir().display());
+    // Dropping the cluster would stop it.
+    std::mem::forget(cluster);
     Ok(())
 }
 
@@ -109,11 +109,11 @@ fn play(
         Err(_) => Ok(()),
     };
     let sources = mount.join("sources");
-    show.step_with_rate("copy the source tree in", input.tree.bytes, || {
+    show.step_with_rate("copy the source tree to the mount", input.tree.bytes, || {
         copy_tree(&input.tree_root, &sources, |files, _| progress(files, input.tree.files.len() as u64, "files"))
     })?;
     let large = mount.join("large.bin");
-    show.step_with_rate("copy the large file in, with fsync", input.large_bytes, || {
+    show.step_with_rate("copy the large file to the mount, with fsync", input.large_bytes, || {
         let done = AtomicU64::new(0);
         copy_file(&input.large, &large, true, |n| {
             let done = done.fetch_add(n, Ordering::Relaxed) + n;
@@ -125,6 +125,11 @@ fn play(
     drop_caches();
     show.step_with_rate("read everything back and compare checksums", input.tree.bytes + input.large_bytes, || {
         input.expect_copies(&sources, &large)
+    })?;
+    check(interrupted)?;
+
+    show.step_with_rate("copy the tree with `dfs put` and `dfs get`", 2 * input.tree.bytes, || {
+        copy_with_commands(cluster, mount, input)
     })?;
     check(interrupted)?;
 
@@ -175,6 +180,15 @@ fn play(
     show.step("check the whole cluster", || cluster.run(["fsck", "/"]).map(|report| print!("{}", indent(&report))))
 }
 
+/// Leaves the copy in the cluster, as files to try.
+fn copy_with_commands(cluster: &Cluster, mount: &Path, input: &Input) -> Result<()> {
+    let download = input.tree_root.with_file_name("download");
+    must(cluster.dfs(["put", "--quiet"]).arg(&input.tree_root).arg("/uploaded"))?;
+    input.tree.expect_same(&Tree::read(&mount.join("uploaded"))?).context("the upload, read on the mount")?;
+    must(cluster.dfs(["get", "--quiet", "/sources"]).arg(&download))?;
+    input.tree.expect_same(&Tree::read(&download)?).context("the download of the mount's copy")
+}
+
 /// Copies the large file; when a fifth is through, kills the leader. Returns the longest pause.
 fn copy_while_killing(cluster: &Cluster, leader: &str, input: &Input, to: &Path) -> Result<Duration> {
     let (mut done, mut killed) = (0, None);
@@ -197,7 +211,7 @@ fn copy_while_killing(cluster: &Cluster, leader: &str, input: &Input, to: &Path)
 fn namespace_work(mount: &Path, sources: &Path, large: &Path, second: &Path, input: &Input) -> Result<()> {
     use std::fs;
     let listed = fs::read_dir(mount)?.count();
-    ensure!(listed == 3, "the root lists {listed} entries, not 3");
+    ensure!(listed == 4, "the root lists {listed} entries, not 4");
     let moved = mount.join("sources-renamed");
     fs::rename(sources, &moved)?;
     ensure!(!sources.exists(), "the old name of a renamed folder is still there");
@@ -206,7 +220,7 @@ fn namespace_work(mount: &Path, sources: &Path, large: &Path, second: &Path, inp
     let (digest, _) = digest_file(large)?;
     ensure!(digest == input.large_digest, "the file renamed over another differs");
     fs::remove_dir_all(&moved)?;
-    ensure!(fs::read_dir(mount)?.count() == 1, "the deleted folder is still listed");
+    ensure!(fs::read_dir(mount)?.count() == 2, "the deleted folder is still listed");
     Ok(())
 }
 
@@ -230,17 +244,19 @@ fn drop_caches() {
     }
 }
 
-/// An empty folder for this run; an earlier run's is removed, anything else is left alone.
-fn fresh_folder(dir: &Path) -> Result<PathBuf> {
+/// Returns an empty folder for this run. It stops and removes an earlier demo there, and refuses any other folder.
+fn fresh_folder(program: &Path, dir: &Path) -> Result<PathBuf> {
     if dir.exists() {
         ensure!(
             dir.join(MARKER).exists(),
-            "{} exists and is not an earlier demo's; choose another by --dir",
+            "{} exists and is not an earlier demo's; choose another with --dir",
             dir.display()
         );
-        std::fs::remove_dir_all(dir).with_context(|| {
-            format!("{} cannot be removed: does its cluster still run? (`dfs down --dir {0}/data`)", dir.display())
-        })?;
+        println!("replacing the earlier demo in {}", dir.display());
+        if dir.join("data/cluster.toml").exists() {
+            must(Command::new(program).args(["down", "--quiet", "--dir"]).arg(dir.join("data")))?;
+        }
+        std::fs::remove_dir_all(dir).with_context(|| format!("cannot remove {}", dir.display()))?;
     }
     std::fs::create_dir_all(dir)?;
     std::fs::write(dir.join(MARKER), "")?;
@@ -259,17 +275,18 @@ fn banner(program: &Path, cluster: &Cluster, mount: &Path) -> Result<()> {
     if let Some(link) = console(cluster, "url") {
         println!("Web console: {link}");
     }
-    println!("Try, in another terminal:\n");
+    println!("Try:\n");
     println!(
         "    export DFS_CLUSTER={} PATH=$PATH:{}",
         cluster.config().display(),
         program.with_file_name("").display()
     );
-    println!("    dfs ls -l /                          dfs status --watch");
-    println!("    cp -r /etc {0}/ ; ls {0}", mount.display());
-    println!("    kill -9 $(cat {}/dn2.pid) ; dfs watch", cluster.dir().display());
+    println!("    cp -r /usr/share/doc {}/", mount.display());
+    println!("    dfs ls -l /");
+    println!("    kill -9 $(cat {}/dn2.pid)", cluster.dir().display());
+    println!("    dfs watch --until-healthy");
     println!("    {}/dn2.start", cluster.dir().display());
-    println!("\nCtrl-C or SIGTERM stops the cluster cleanly.");
+    println!("\nTo stop the cluster:\n\n    {} down --dir {}", program.display(), cluster.dir().display());
     Ok(())
 }
 

@@ -1,21 +1,24 @@
 //! What must be on the machine before anything can be built or mounted.
 
+use std::fs::File;
+use std::io::IsTerminal;
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, ensure};
 
 use crate::run::output;
 
 /// Debian's, which its tests are packaged for; there may be others in the path.
 pub const PYTHON: &str = "/usr/bin/python3";
 
+const SUDO: &str = "/usr/bin/sudo";
+
 /// Debian packages, and a file or program that shows that each is there.
 type Package = (&'static str, &'static [&'static str]);
 
-/// To build and to mount.
-const NEEDED: [Package; 5] = [
+const FOR_BUILD: [Package; 3] = [
     // The very library that bindgen loads: other packages leave a `libclang-cpp` there, which is of no use to it.
     (
         "libclang-dev",
@@ -23,18 +26,26 @@ const NEEDED: [Package; 5] = [
             "/usr/lib/llvm-14/lib/libclang.so",
             "/usr/lib/llvm-15/lib/libclang.so",
             "/usr/lib/llvm-16/lib/libclang.so",
+            "/usr/lib/llvm-17/lib/libclang.so",
+            "/usr/lib/llvm-18/lib/libclang.so",
             "/usr/lib/llvm-19/lib/libclang.so",
+            "/usr/lib/llvm-20/lib/libclang.so",
+            "/usr/lib/llvm-21/lib/libclang.so",
+            "/usr/lib/libclang.so",
+            "/usr/lib64/libclang.so",
         ],
     ),
     ("g++", &["/usr/bin/g++"]),
     ("make", &["/usr/bin/make"]),
-    ("fuse3", &["/usr/bin/fusermount3", "/bin/fusermount3"]),
-    ("xfsprogs", &["/usr/sbin/mkfs.xfs", "/sbin/mkfs.xfs"]),
 ];
+
+const FUSE: Package = ("fuse3", &["/usr/bin/fusermount3", "/bin/fusermount3"]);
+
+const ACL: Package = ("acl", &["/usr/bin/setfacl", "/bin/setfacl"]);
 
 /// What `programs` runs on the mount. libacl1-dev is what pjdfstest is linked with.
 const FOR_PROGRAMS: [Package; 11] = [
-    ("acl", &["/usr/bin/setfacl", "/bin/setfacl"]),
+    ACL,
     ("attr", &["/usr/bin/setfattr", "/bin/setfattr"]),
     ("git", &["/usr/bin/git", "/usr/local/bin/git"]),
     ("python3", &[PYTHON]),
@@ -69,8 +80,12 @@ const CEPHFS: [Package; 5] = [
 const APPLICATIONS: [Package; 2] =
     [("postgresql", &["/usr/bin/pgbench"]), ("redis-server", &["/usr/bin/redis-server"])];
 
+/// For the disk images of `dfs up`.
+const XFS: Package = ("xfsprogs", &["/usr/sbin/mkfs.xfs", "/sbin/mkfs.xfs"]);
+
 /// What `torture` makes faults with.
-const FOR_TORTURE: [Package; 4] = [
+const FOR_TORTURE: [Package; 5] = [
+    XFS,
     ("faketime", &["/usr/bin/faketime"]),
     ("strace", &["/usr/bin/strace"]),
     ("iproute2", &["/usr/sbin/ip", "/sbin/ip"]),
@@ -114,8 +129,8 @@ const FOR_CLUSTER_TESTS: [Package; 9] = [
     ("fonts-dejavu-core", &["/usr/share/fonts/truetype/dejavu/DejaVuSans.ttf"]),
 ];
 
-const FOR_HADOOP: [Package; 3] =
-    [("default-jdk-headless", &["/usr/bin/javac"]), ("maven", &["/usr/bin/mvn"]), ("curl", &["/usr/bin/curl"])];
+const FOR_HADOOP: [Package; 4] =
+    [XFS, ("default-jdk-headless", &["/usr/bin/javac"]), ("maven", &["/usr/bin/mvn"]), ("curl", &["/usr/bin/curl"])];
 
 const FOR_GATEWAY_CLIENTS: [Package; 3] = [
     ("python3-venv", &["/var/lib/dpkg/info/python3-venv.list"]),
@@ -128,11 +143,18 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Installs what is missing to build and mount, or says exactly what to install.
 pub fn install() -> Result<()> {
-    install_missing(&NEEDED)?;
-    if !Path::new("/dev/fuse").exists() {
-        bail!("/dev/fuse does not exist: this kernel or container does not offer FUSE (try `modprobe fuse`)");
-    }
-    Ok(())
+    install_missing(&[&FOR_BUILD[..], &[FUSE]].concat())?;
+    let device = File::options().read(true).write(true).open("/dev/fuse");
+    device.map(drop).context("mounts need /dev/fuse; ask root to run `modprobe fuse` and `chmod 666 /dev/fuse`")
+}
+
+pub fn install_for_build() -> Result<()> {
+    install_missing(&FOR_BUILD)
+}
+
+pub fn install_for_mount_tests() -> Result<()> {
+    install()?;
+    install_missing(&[ACL, ("python3", &[PYTHON])])
 }
 
 /// As `install`, for the programs that are tried on the mount.
@@ -202,6 +224,10 @@ pub fn install_for_cluster_tests() -> Result<()> {
     install_missing(&FOR_CLUSTER_TESTS)
 }
 
+pub fn install_xfs() -> Result<()> {
+    install_missing(&[XFS])
+}
+
 pub fn install_for_loopback() -> Result<()> {
     install_missing(&[("iproute2", &["/usr/sbin/ip", "/sbin/ip"])])
 }
@@ -232,13 +258,17 @@ fn install_missing(packages: &[Package]) -> Result<()> {
 }
 
 fn install_packages(missing: &[&str]) -> Result<()> {
-    let line = format!("apt-get install -y --no-install-recommends {}", missing.join(" "));
+    let names = missing.join(" ");
+    let advice = || format!("as root, run `apt-get update && apt-get install -y --no-install-recommends {names}`");
     if !rustix::process::geteuid().is_root() {
-        bail!("missing packages; as root, run:\n\n    apt-get update && {line}\n\nand then repeat this command");
+        // sudo asks for the password on the terminal.
+        let can_ask = std::io::stdin().is_terminal() && Path::new(SUDO).exists();
+        ensure!(can_ask, "packages are missing; {}", advice());
     }
-    eprintln!("installing {}", missing.join(" "));
-    update_package_lists()?;
-    apt_get(&[&["install", "-y", "--no-install-recommends"], missing].concat())
+    eprintln!("installing {names}");
+    let installed =
+        apt_get(&["update"]).and_then(|()| apt_get(&[&["install", "-y", "--no-install-recommends"], missing].concat()));
+    installed.with_context(|| format!("cannot install packages; {}", advice()))
 }
 
 /// Without root, the existing lists have to do.
@@ -246,12 +276,12 @@ pub fn update_package_lists() -> Result<()> {
     if rustix::process::geteuid().is_root() { apt_get(&["update"]) } else { Ok(()) }
 }
 
-/// Runs apt-get, and repeats it while a lock is taken. Its own `DPkg::Lock::Timeout` covers only some of its locks.
+/// Runs apt-get as root, and repeats it while a lock is taken. Its own `DPkg::Lock::Timeout` covers only some of its locks.
 fn apt_get(args: &[&str]) -> Result<()> {
     let (start, mut announced) = (Instant::now(), false);
     loop {
-        let mut apt = Command::new("apt-get");
-        match output(apt.arg("-qq").args(args).env("DEBIAN_FRONTEND", "noninteractive").env("LC_ALL", "C")) {
+        let mut apt = Command::new(if rustix::process::geteuid().is_root() { "env" } else { SUDO });
+        match output(apt.args(["DEBIAN_FRONTEND=noninteractive", "LC_ALL=C", "apt-get", "-qq"]).args(args)) {
             Err(error) if error.to_string().contains("Could not get lock") && start.elapsed() < LOCK_TIMEOUT => {
                 if !std::mem::replace(&mut announced, true) {
                     eprintln!("waiting for another program to release the package manager's lock");

@@ -69,9 +69,9 @@ pub fn target_dir() -> Result<PathBuf> {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Build {
-    /// Cargo's `dev` profile, which compiles fastest. For the demo and for xtask.
+    /// Cargo's `dev` profile, which compiles fastest. For the demo, the short tests and xtask.
     Unoptimised,
-    /// The `test` profile, which is lightly optimised.
+    /// The `dev` profile with the optimisation of `.cargo/quick.toml`.
     Quick,
     /// The `release` profile, for packages, benchmarks and long tests.
     Optimised,
@@ -80,12 +80,11 @@ pub enum Build {
 impl Build {
     /// A cargo command with this profile.
     pub fn cargo(self, command: &str) -> Command {
-        let profile = match self {
-            Build::Unoptimised => "dev",
-            Build::Quick => "test",
-            Build::Optimised => "release",
-        };
-        cargo([command, "--profile", profile])
+        match self {
+            Build::Unoptimised => cargo([command]),
+            Build::Quick => cargo([command, "--config", ".cargo/quick.toml"]),
+            Build::Optimised => cargo([command, "--release"]),
+        }
     }
 
     pub fn dir(self) -> Result<PathBuf> {

@@ -5,6 +5,7 @@ mod applications;
 mod bed;
 mod clients;
 mod csi;
+mod curl;
 mod hadoop;
 pub mod java;
 pub mod package;
@@ -48,6 +49,7 @@ enum Suite {
 pub const APPLICATIONS: &str = "deploy/testbed/compat/applications";
 const CLIENTS: &str = "deploy/testbed/compat/hdfs";
 const CSI: &str = "deploy/testbed/compat/csi";
+const CURL: &str = "deploy/testbed/xtask/src/compat";
 const HADOOP: &str = "deploy/testbed/compat/hadoop";
 const PYTHON_PACKAGE: &str = "client/python";
 const S3: &str = "deploy/testbed/compat/s3";
@@ -55,7 +57,8 @@ const SHARES: &str = "deploy/testbed/compat/shares";
 
 /// Each with the directory of its files, and the numbers that it must report, because these suites skip tests silently
 /// when something is missing.
-const SUITES: [(&str, Suite, &str, &str); 27] = [
+const SUITES: [(&str, Suite, &str, &str); 28] = [
+    (BASIC, Alone(curl::run), CURL, "2 passed"),
     ("hdfs-contract", Shared(hadoop::hdfs_contract), HADOOP, "276 passed, 3 skipped, 1 excluded"),
     ("webhdfs-contract", Shared(hadoop::webhdfs_contract), HADOOP, "186 passed, 3 skipped, 42 excluded"),
     ("hdfs-gateways", Shared(hadoop::gateways), HADOOP, "49 passed, 0 skipped, 0 excluded"),
@@ -85,7 +88,10 @@ const SUITES: [(&str, Suite, &str, &str); 27] = [
     ("s3-defaults", Alone(s3::defaults), S3, "7 passed, 0 skipped"),
 ];
 
-/// The suites of `cargo xtask test` without `--long`, the longest first.
+/// The suite of `cargo xtask test`. It needs neither root nor a download.
+pub const BASIC: &str = "curl";
+
+/// The suites that `cargo xtask test --all` adds, the longest first.
 pub const SHORT: [&str; 7] = ["s3", "python", "hdfs-gateways", "csi", "hdfs-contract", "kerberos", "hdfs-clients"];
 
 /// The suites that start the servers of HDFS, YARN, HBase, SMB or NFS, some of which listen on all interfaces.

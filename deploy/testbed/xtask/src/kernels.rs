@@ -45,7 +45,7 @@ pub struct Options {
     /// Run this part; can be repeated; default: all
     #[arg(long = "part", value_name = "PART")]
     parts: Vec<Part>,
-    /// Run only the mount tests that `cargo xtask test` runs in a guest, by default on the oldest kernel
+    /// Run only the mount tests that `cargo xtask test --all` runs in a guest, by default on the oldest kernel
     #[arg(long, conflicts_with_all = ["parts", "filter"])]
     short: bool,
     /// The number of the guest's processors; more find other races, but need an idle machine
@@ -127,7 +127,7 @@ pub fn run(options: &Options) -> Result<()> {
     Ok(())
 }
 
-/// As `skip_test`: `cargo xtask test` names the reason in its summary, and any other run fails.
+/// As `skip_test`: the test runner gets the reason, and any other run fails.
 fn skip(reason: anyhow::Error) -> Result<()> {
     let Some(list) = std::env::var_os(test::SKIPPED_TESTS_VARIABLE) else { return Err(reason) };
     Ok(writeln!(std::fs::File::options().append(true).create(true).open(list)?, "{reason}")?)

@@ -21,7 +21,6 @@ mod package;
 mod portable;
 pub mod programs;
 mod release;
-mod released;
 pub mod server;
 mod soak;
 mod systemd;
@@ -47,7 +46,7 @@ struct Args {
 #[derive(Subcommand)]
 enum Task {
     Demo(demo::Options),
-    /// Run the unit, simulation, cluster, mount, gateway and package tests
+    /// Run the unit tests and short tests with clusters; with --all, also the other suites
     Test(test::Options),
     /// Check the formatting, lints, links and licences
     Lint(lint::Options),
@@ -67,8 +66,6 @@ enum Task {
     Upgrade(upgrade::Options),
     /// Save a data directory in the current format, as a fixture that later versions must be able to open
     Fixture(fixture::Options),
-    /// List the public Rust items of a release, which later versions must keep
-    ReleasedItems(released::Options),
     /// Apply clippy's suggested fixes and format the code
     Fix,
     /// Benchmark dfs beside other file systems
@@ -114,7 +111,6 @@ pub fn main() -> ExitCode {
         Task::Soak(options) => soak::run(&options),
         Task::Upgrade(options) => upgrade::run(&options),
         Task::Fixture(options) => fixture::run(&options),
-        Task::ReleasedItems(options) => released::run(&options),
         Task::Tables(options) => tables::run(&options),
         Task::Book => manual::book::run(),
         Task::Fix => lint::fix(),

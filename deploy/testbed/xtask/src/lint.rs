@@ -55,7 +55,7 @@ fn rustfmt() -> Result<()> {
 }
 
 fn clippy(arguments: &[&str]) -> Result<()> {
-    prerequisites::install()?;
+    prerequisites::install_for_build()?;
     ALL_TARGETS.iter().try_for_each(|targets| must(cargo(["clippy", "--workspace"]).args(*targets).args(arguments)))
 }
 

@@ -31,7 +31,7 @@ enum Step {
 /// By the start of the command.
 const STEPS: [(&str, Step); 14] = [
     ("cargo xtask test", Step::Skip("it would run this test again")),
-    ("cargo xtask demo", Step::Skip("it waits for Ctrl-C; `cargo xtask test --long` runs it with --once")),
+    ("cargo xtask demo", Step::Skip("`cargo xtask test` runs it")),
     ("sysctl -w", Step::Skip("it would change this machine's kernel")),
     ("apt-get install ./", Step::After("check_installed")),
     ("tar -C /usr", Step::After("check_installed")),

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use dfs_cluster::{Cluster, DIRSYNC, Layout};
 
+use crate::prerequisites;
 use crate::run::{Build, must};
 use crate::test::{self, Executable};
 
@@ -26,7 +27,7 @@ pub struct Options {
 }
 
 pub fn run(options: &Options) -> Result<()> {
-    test::install_for_clusters()?;
+    prerequisites::install_for_mount_tests()?;
     let program = Build::Quick.program(options.program.as_deref())?;
     let tests = match &options.tests {
         Some(path) => Executable::at(path, test::MOUNT)?,

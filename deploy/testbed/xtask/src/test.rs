@@ -28,7 +28,7 @@ use parts::{Group, Part};
 use records::Records;
 use report::Outcome;
 pub use runner::SKIPPED_TESTS_VARIABLE;
-use runner::{Check, Runner};
+use runner::{Check, Rules, Runner};
 use suites::{Suites, without_long_tests};
 
 /// For one check. The slowest take about 20 minutes on a busy machine.
@@ -36,32 +36,35 @@ const DEADLINE: Duration = Duration::from_secs(60 * 60);
 /// No check of `--long` may take longer than its whole part should.
 const LONG_DEADLINE: Duration = Duration::from_secs(75 * 60);
 
+const SHORT_STEPS: usize = 2;
+const ALL_STEPS: usize = 5;
+
 /// This cluster test runs after all others. On a busy machine, cache leases run out during the operations that it counts.
 const COUNTING_TEST: &str = "kernel::operations_in_a_shared_directory_need_few_calls_and_requests";
 
 #[derive(clap::Args)]
 #[command(group(ArgGroup::new("takes_program").args(["only", "long"])))]
 pub struct Options {
-    /// Skip the tests that start clusters and mounts
+    /// Also run the simulation and the cluster, gateway, kernel and package tests; needs root, and skips no test
     #[arg(long)]
-    quick: bool,
+    all: bool,
     /// Run these parts of the slow tests on the optimised program, or else all parts, and record their results
-    #[arg(long, value_name = "PART", num_args = 0.., conflicts_with = "quick")]
+    #[arg(long, value_name = "PART", num_args = 0.., conflicts_with = "all")]
     long: Option<Vec<Part>>,
     /// Print the last result of each part of --long, and run nothing
     #[arg(long, exclusive = true)]
     record: bool,
-    /// Also run the checks that have passed with the same inputs; CI=true does the same
+    /// Also run the checks that have passed with the same inputs
     #[arg(long)]
     fresh: bool,
-    /// Has no effect: every run resumes
-    #[arg(long = "resume", hide = true, conflicts_with = "fresh")]
-    _resume: bool,
+    /// Continue after a failure, as --long and --only always do
+    #[arg(long)]
+    keep_going: bool,
     /// Run only the cluster test of this name, or else those whose names contain it
-    #[arg(long, value_name = "NAME", conflicts_with_all = ["quick", "long"])]
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["all", "long"])]
     only: Option<String>,
     /// With --only or --long, use this dfs binary instead of building one
-    #[arg(long, value_name = "FILE", requires = "takes_program", conflicts_with = "quick")]
+    #[arg(long, value_name = "FILE", requires = "takes_program")]
     program: Option<PathBuf>,
     /// How many checks with clusters run at a time; the default depends on the number of cores
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=32))]
@@ -76,12 +79,16 @@ pub fn run(options: &Options) -> Result<()> {
     let build = if options.long.is_some() { Build::Optimised } else { Build::Quick };
     // Without git, the inputs of a check are unknown.
     let checkout = Checkout::list(&workspace()).inspect_err(|error| eprintln!("every check runs: {error:#}")).ok();
-    let is_ci = std::env::var("CI").is_ok_and(|value| !["", "0", "false"].contains(&&*value));
-    let trusts_records = checkout.is_some() && !(options.fresh || is_ci || options.only.is_some());
+    let is_root = rustix::process::geteuid().is_root();
+    ensure!(is_root || !options.all, "--all needs root; without it, `cargo xtask test` runs what it can");
+    let rules = Rules {
+        trusts_records: checkout.is_some() && !options.fresh && options.only.is_none(),
+        keeps_going: options.keep_going || options.long.is_some() || options.only.is_some(),
+        allows_skips: !options.all,
+        deadline: if options.long.is_some() { LONG_DEADLINE } else { DEADLINE },
+    };
     let dir = build.dir()?.join("test");
-    let records = Records::open(&dir.join("passed"), machine()?)?;
-    let deadline = if options.long.is_some() { LONG_DEADLINE } else { DEADLINE };
-    let runner = Runner::new(records, trusts_records, &dir.join("logs"), deadline)?;
+    let runner = Runner::new(Records::open(&dir.join("passed"), machine()?)?, rules, &dir.join("logs"))?;
     // Two runs would write the same logs. `--only` may run beside a whole run.
     let _turn = options.only.is_none().then(|| lock(&dir)).transpose()?;
     let program = match &options.program {
@@ -95,7 +102,8 @@ pub fn run(options: &Options) -> Result<()> {
         (Some(name), _) => run_selected(&runner, &suites, options, name),
         (None, Some([])) => run_parts(&runner, &suites, options, Part::value_variants(), &mut outcomes),
         (None, Some(parts)) => run_parts(&runner, &suites, options, parts, &mut outcomes),
-        (None, None) => run_default(&runner, &suites, options),
+        (None, None) if options.all => run_all(&runner, &suites, options),
+        (None, None) => run_short(&runner, &suites, SHORT_STEPS).map(drop),
     };
     outcomes.extend(runner.take_outcomes());
     eprintln!("{}", report::summary(&outcomes, start.elapsed()));
@@ -103,11 +111,15 @@ pub fn run(options: &Options) -> Result<()> {
         long_record::print()?;
     }
     let failed = outcomes.iter().filter(|outcome| outcome.has_failed()).count();
-    if failed > 0 && !options.quick {
+    if failed > 0 && (options.all || options.long.is_some()) {
         // The builds may have filled the disk since the first check.
         check_free_space()?;
     }
-    ensure!(failed == 0, "{failed} of {} checks failed", outcomes.len());
+    let rest = if runner.has_stopped() { ", and the run stopped there; --keep-going runs the rest" } else { "" };
+    ensure!(failed == 0, "{failed} of {} checks failed{rest}", outcomes.len());
+    if !options.all && options.long.is_none() && options.only.is_none() {
+        eprintln!("\nThe short tests passed. As root, `cargo xtask test --all` runs the other suites too.");
+    }
     Ok(())
 }
 
@@ -128,18 +140,54 @@ fn run_with_counts_last(runner: &Runner, checks: Vec<Check>, at_once: usize) {
     runner.run(counting, 1);
 }
 
-/// Returns `None` if a failed preparation kept checks from running.
-fn run_default(runner: &Runner, suites: &Suites, options: &Options) -> Option<()> {
-    runner.run_beside(|run| {
-        runner.announce((1, 3), "build the unit tests, and run each when it is built");
-        let units = build_unit_tests(runner, suites, options, run)?;
-        runner.announce((2, 3), "build the program and the other tests");
-        let checks =
-            runner.prepare("the program and the other tests", || build_other_tests(suites, options, &units))?;
-        runner.announce((3, 3), &format!("run the other {} checks", checks.len()));
-        run_with_counts_last(runner, checks, if options.quick { cores() + 1 } else { clusters_at_once(options) });
-        Some(())
-    })
+/// Runs the unit tests, and then the short checks on the program of the demo. Returns the test executables, or `None` if
+/// a failure kept checks from running.
+fn run_short(runner: &Runner, suites: &Suites, steps: usize) -> Option<Vec<Executable>> {
+    runner.prepare("Debian packages for the build", prerequisites::install_for_build)?;
+    runner.announce((1, steps), "build the unit tests, and run each when it is built");
+    let built = runner.run_beside(|run| {
+        runner.prepare("the unit tests", || {
+            // Optimising a crate once more for its unit tests would take longer than those tests do.
+            build_and_announce(Build::Unoptimised, &["--tests", "--test=mount"], |tests| {
+                if !tests.is(MOUNT) {
+                    run(suites.unit_tests(tests));
+                }
+            })
+        })
+    })?;
+    runner.announce((2, steps), "test a mount, copies, killed nodes, a power cut and the gateways");
+    let mount = runner.prepare("the program", || Build::Unoptimised.program(None).and_then(|_| find(&built, MOUNT)))?;
+    let mut checks = Vec::new();
+    for (check, install) in suites.short(&mount) {
+        match install() {
+            Ok(()) => checks.push(check),
+            Err(reason) => runner.skip(check, &reason),
+        }
+    }
+    // The program is unoptimised, so each cluster gets a core.
+    runner.run(checks, cores().min(4));
+    Some(built)
+}
+
+/// The cheap checks come first, and the quick build follows them.
+fn run_all(runner: &Runner, suites: &Suites, options: &Options) -> Option<()> {
+    runner.prepare("free space", check_free_space)?;
+    let units = run_short(runner, suites, ALL_STEPS)?;
+    runner.announce((3, ALL_STEPS), "check the manual's tables, the examples and the micro-benchmarks");
+    runner.run(vec![suites.tables(), suites.documentation()], 1);
+    let built = runner.prepare("the examples and the micro-benchmarks", || {
+        build_targets(Build::Unoptimised, &["--benches", "--examples"])
+    })?;
+    runner.run(built.iter().filter(|tests| tests.is_benchmark).map(|tests| suites.unit_tests(tests)).collect(), 1);
+    runner.announce((4, ALL_STEPS), "build the quick program and the other tests");
+    let checks = std::thread::scope(|scope| {
+        let installed = scope.spawn(|| runner.prepare("Debian packages for the tests", || install(options)));
+        let checks = runner.prepare("the program and the other tests", || build_other_tests(suites, &units));
+        installed.join().expect("installing does not panic").and(checks)
+    })?;
+    runner.announce((5, ALL_STEPS), &format!("run the other {} checks", checks.len()));
+    run_with_counts_last(runner, checks, clusters_at_once(options));
+    Some(())
 }
 
 /// Records each part when it ends, so that an interrupted run keeps the results of the earlier parts.
@@ -177,44 +225,16 @@ fn run_parts(
     Some(())
 }
 
-/// Passes the check of each executable to `run`. Installs the other tests' packages meanwhile.
-fn build_unit_tests(
-    runner: &Runner,
-    suites: &Suites,
-    options: &Options,
-    run: &dyn Fn(Check),
-) -> Option<Vec<Executable>> {
-    runner.prepare("Debian packages for the build", prerequisites::install)?;
-    if !options.quick {
-        runner.prepare("free space", check_free_space)?;
-    }
-    std::thread::scope(|scope| {
-        let installed = scope.spawn(|| runner.prepare("Debian packages for the tests", || install(options)));
-        let built = runner.prepare("the unit tests", || {
-            let targets = ["--tests", "--benches", "--examples"];
-            // Optimising a crate once more for its unit tests would take longer than those tests do.
-            build_and_announce(Build::Unoptimised, &targets, |tests| run(suites.unit_tests(tests)))
-        });
-        installed.join().expect("installing does not panic").and(built)
-    })
-}
-
 /// Returns all remaining checks, in the order that `Runner::run` wants.
-fn build_other_tests(suites: &Suites, options: &Options, units: &[Executable]) -> Result<Vec<Check>> {
-    let targets: &[&str] = match options.quick {
-        true => &["--test=simulation"],
-        // Without `--lib`, the Python suite would build its extension while clusters run.
-        false => &["--test=simulation", "--test=cluster", "--test=mount", "--bin=dfs", "--lib"],
-    };
-    let built = build_targets(Build::Quick, targets)?;
+fn build_other_tests(suites: &Suites, units: &[Executable]) -> Result<Vec<Check>> {
+    // Without `--lib`, the Python suite would build its extension while clusters run.
+    let targets = ["--test=simulation", "--test=cluster", "--test=mount", "--bin=dfs", "--lib"];
+    let built = build_targets(Build::Quick, &targets)?;
+    check_named_tests(&[units, &built].concat())?;
+    let cluster = find(&built, CLUSTER)?;
     let mut checks = suites.simulation(&find(&built, SIMULATION)?)?;
-    checks.push(suites.documentation());
-    if !options.quick {
-        check_named_tests(&[units, &built].concat())?;
-        let cluster = find(&built, CLUSTER)?;
-        checks.extend(suites.cluster_tests(&cluster, &without_long_tests(cluster.tests()?))?);
-        checks.extend(suites.tasks(&find(&built, MOUNT)?).into_iter().rev());
-    }
+    checks.extend(suites.cluster_tests(&cluster, &without_long_tests(cluster.tests()?))?);
+    checks.extend(suites.tasks(&find(&built, MOUNT)?).into_iter().rev());
     Ok(checks)
 }
 
@@ -243,17 +263,15 @@ fn machine() -> Result<String> {
 
 /// Installs the packages first, because a check that overlays `/usr` must not see another one change it.
 fn install(options: &Options) -> Result<()> {
-    if !options.quick {
-        install_for_clusters()?;
-        prerequisites::install_for_gateway_clients()?;
-        prerequisites::install_for_guests()?;
-        prerequisites::install_for_hadoop()?;
-        prerequisites::install_for_package()?;
-    }
+    install_for_clusters()?;
+    prerequisites::install_for_gateway_clients()?;
+    prerequisites::install_for_guests()?;
+    prerequisites::install_for_hadoop()?;
+    prerequisites::install_for_package()?;
     if options.long.is_some() { prerequisites::install_applications() } else { Ok(()) }
 }
 
-/// The mount tests and the cluster tests also use the tools of the other suites.
+/// The cluster tests also use the tools of the other suites.
 pub fn install_for_clusters() -> Result<()> {
     prerequisites::install()?;
     prerequisites::install_for_programs()?;
@@ -277,8 +295,7 @@ fn check_free_space() -> Result<()> {
 
 /// Fails if `LONG_TESTS` or `COUNTING_TEST` names a test that does not exist.
 fn check_named_tests(executables: &[Executable]) -> Result<()> {
-    let tests = executables.iter().filter(|tests| !tests.is_benchmark).map(Executable::tests);
-    let tests = tests.collect::<Result<Vec<_>>>()?.concat();
+    let tests = executables.iter().map(Executable::tests).collect::<Result<Vec<_>>>()?.concat();
     for name in LONG_TESTS.iter().chain([&COUNTING_TEST]) {
         ensure!(tests.iter().any(|test| test == name), "xtask names the test {name}, which does not exist");
     }

@@ -76,8 +76,7 @@ pub fn run(options: &Options) -> Result<()> {
     if options.simulate {
         return simulate(options.seed.unwrap_or_else(seed_of_now), options.seeds.unwrap_or(1));
     }
-    require_root()?;
-    prerequisites::install_for_torture()?;
+    install()?;
     let wanted: Vec<&Cell> = match &options.cell[..] {
         [] => CELLS.iter().collect(),
         names => names.iter().map(|name| find(name)).collect::<Result<_>>()?,
@@ -105,8 +104,11 @@ fn simulate(seed: u64, seeds: u64) -> Result<()> {
     must(tests.env("DFS_SIM_SEED", seed.to_string()).env("DFS_SIM_SEEDS", seeds.to_string()))
 }
 
-/// The cells of which every `cargo xtask test` runs one round: a power cut, and a partition.
-pub const CELLS_IN_EVERY_TEST: [&str; 2] = ["M4", "M12"];
+/// `cargo xtask test` runs one round of this cell.
+pub const POWER_CUT: &str = "M4";
+
+/// `cargo xtask test --all` adds one round of this cell.
+pub const PARTITION: &str = "M12";
 
 /// These cells compare the speed during a fault with that before it, so no other work may run beside them.
 pub const CELLS_THAT_RUN_ALONE: [&str; 3] = ["M13", "M20", "M21"];
@@ -116,10 +118,12 @@ pub fn cells_for_long_test() -> impl Iterator<Item = (&'static str, u64)> {
     CELLS.iter().map(|cell| (cell.name, cell.few_rounds))
 }
 
-fn require_root() -> Result<()> {
+/// Fails if this user or machine cannot run the cells.
+pub fn install() -> Result<()> {
     let is_root = rustix::process::geteuid().is_root();
-    ensure!(is_root, "torture needs root: it mounts file systems, cuts them off and traces processes");
-    Ok(())
+    ensure!(is_root, "fault injection needs root: it mounts file systems, cuts them off and traces processes");
+    prerequisites::install()?;
+    prerequisites::install_for_torture()
 }
 
 fn find(name: &str) -> Result<&'static Cell> {

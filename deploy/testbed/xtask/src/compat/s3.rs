@@ -46,6 +46,7 @@ fn pytest(dir: &Path, name: &str, requirements: &str, marks: &str) -> Result<Com
 /// The suite starts its own clusters, because it counts their bytes and kills their processes. It has a network namespace,
 /// so that no other test takes the ports of a stopped cluster.
 fn run(program: &Path, dir: &Path, pytest: &mut Command) -> Result<String> {
+    prerequisites::install_xfs()?;
     let report = dir.join("s3.xml");
     loopback::inside(|| must(pytest.arg("--junit-xml").arg(&report).env("DFS_TEST_PROGRAM", program)))?;
     pytest_counts(&report)

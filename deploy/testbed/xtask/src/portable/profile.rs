@@ -72,7 +72,7 @@ impl Trainer {
         let run = |command: &mut Command| {
             must(command.arg("--program").arg(program).env("LLVM_PROFILE_FILE", raw.join(RAW_FILE)).current_dir(&work))
         };
-        run(Command::new(std::env::current_exe()?).args(["demo", "--once"]))?;
+        run(Command::new(std::env::current_exe()?).args(["demo", "--once", "--large-mib=1024"]))?;
         for workloads in WORKLOADS {
             run(Command::new(&self.benchmark).arg("peers").args(workloads).args(DFS_ALONE).args(SIZES))?;
         }

@@ -19,6 +19,7 @@ pub const LONG_TESTS: &[&str] = &[
     "engine::private::state::tests::grants::a_flat_directory_of_300_000_files_stays_delegated_in_bounded_memory",
     "disks::a_datanode_leaves_although_a_mount_is_idle",
     "disks::a_datanode_that_joins_gets_its_share",
+    "store::tests::start::start_time",
     "model::runner::the_cluster_agrees_with_the_model",
     "mirror::a_pass_and_a_promotion_can_be_killed_at_every_step",
     "mirror::conflicts::a_pass_undoes_no_change_of_attributes",
@@ -71,7 +72,7 @@ pub const LONG_TESTS: &[&str] = &[
     "two_mounts::a_mount_that_stood_still_beyond_its_lease_says_what_it_has_lost",
     "two_mounts::a_waiting_lock_is_had_when_the_other_mount_is_killed_and_its_lease_has_ended",
     "unmounting::a_mount_that_dies_leaves_what_it_has_synced_and_its_directories_to_everybody",
-    // Each of these has a shorter test of its kind in the default run.
+    // Each of these has a shorter test of its kind in a run with `--all`.
     "a_large_file_survives_in_chunks_and_comes_back_whole",
     "a_selective_undo_reverts_one_client_and_keeps_the_work_of_another",
     "accidents::a_mount_that_is_cut_off_causes_no_wrong_read",

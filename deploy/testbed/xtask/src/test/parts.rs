@@ -39,7 +39,7 @@ pub enum Part {
 
 /// Checks that can run side by side.
 pub enum Group {
-    /// As many at a time as in a default run.
+    /// As many at a time as with `--all`.
     Clusters(Vec<Check>),
     /// Two at a time.
     Heavy(Vec<Check>),
@@ -56,7 +56,7 @@ impl Part {
         !matches!(self, Part::Fuzz | Part::Simulation | Part::Manual)
     }
 
-    /// Builds the tests that the part needs, in the same way as a default run does.
+    /// Builds the tests that the part needs, in the same way as `--all` does.
     pub fn groups(self, suites: &Suites) -> Result<Vec<Group>> {
         let build = |target| Executable::build(Build::Quick, target);
         Ok(match self {
@@ -88,10 +88,8 @@ impl Part {
                 let simulation = build(SIMULATION)?;
                 let mut checks = suites.fresh_seeds(&simulation)?;
                 checks.extend(long_tests("simulation", &simulation)?);
-                for tests in build_targets(Build::Unoptimised, &["--tests", "--benches", "--examples"])? {
-                    if !tests.is_benchmark {
-                        checks.extend(long_tests("unit", &tests)?);
-                    }
+                for tests in build_targets(Build::Unoptimised, &["--tests"])? {
+                    checks.extend(long_tests("unit", &tests)?);
                 }
                 vec![Group::Heavy(checks)]
             }
@@ -108,7 +106,7 @@ impl Part {
     }
 }
 
-/// The other tests of the executable do not use the program, so a default run has shown all that they can show.
+/// The other tests of the executable do not use the program, so `--all` has shown all that they can show.
 fn long_tests(suite: &'static str, tests: &Executable) -> Result<Vec<Check>> {
     let names = tests.tests()?.into_iter().filter(|name| LONG_TESTS.contains(&&**name));
     Ok(names.map(|name| one_test(suite, tests, &name)).collect())

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
@@ -29,31 +29,50 @@ pub struct Check {
     pub inputs: Vec<PathBuf>,
 }
 
+#[derive(Clone, Copy)]
+pub struct Rules {
+    /// Skip the checks that have passed with the same inputs.
+    pub trusts_records: bool,
+    /// Start further checks after a failure.
+    pub keeps_going: bool,
+    /// Let a check pass although some of its tests cannot run on this machine.
+    pub allows_skips: bool,
+    /// For one check.
+    pub deadline: Duration,
+}
+
 pub struct Runner {
     records: Records,
-    trusts_records: bool,
+    rules: Rules,
     logs: PathBuf,
-    /// For one check.
-    deadline: Duration,
     start: Instant,
+    has_stopped: AtomicBool,
     outcomes: Mutex<Vec<Outcome>>,
 }
 
 impl Runner {
-    pub fn new(records: Records, trusts_records: bool, logs: &Path, deadline: Duration) -> Result<Runner> {
+    pub fn new(records: Records, rules: Rules, logs: &Path) -> Result<Runner> {
         fs::create_dir_all(logs).with_context(|| logs.display().to_string())?;
         Ok(Runner {
             records,
-            trusts_records,
+            rules,
             logs: logs.to_owned(),
-            deadline,
             start: Instant::now(),
+            has_stopped: AtomicBool::new(false),
             outcomes: Mutex::default(),
         })
     }
 
-    /// Runs work that checks depend on, such as a build. Returns `None` if it fails.
+    /// Whether a failure has ended the run. Checks that were running then still finish, so that they clean up.
+    pub fn has_stopped(&self) -> bool {
+        self.has_stopped.load(Ordering::Relaxed)
+    }
+
+    /// Runs work that checks depend on, such as a build. Returns `None` if it fails, or if the run has stopped.
     pub fn prepare<T>(&self, name: &str, work: impl FnOnce() -> Result<T>) -> Option<T> {
+        if self.has_stopped() {
+            return None;
+        }
         let start = Instant::now();
         let result = work();
         let verdict = result.as_ref().map_or_else(|error| Verdict::Failed(format!("{error:#}")), |_| Verdict::Passed);
@@ -61,12 +80,20 @@ impl Runner {
         result.ok()
     }
 
-    /// Prints which step of the run begins.
-    pub fn announce(&self, (step, steps): (usize, usize), title: &str) {
-        eprintln!("\n{} step {step} of {steps}: {title}", report::clock(self.start.elapsed()));
+    /// Reports a check that cannot run on this machine.
+    pub fn skip(&self, check: Check, reason: &anyhow::Error) {
+        let verdict = self.incomplete(format!("{reason:#}"));
+        self.report(Outcome { suite: check.suite, name: check.name, time: Duration::ZERO, verdict }, None);
     }
 
-    /// Runs all checks, also after a failure.
+    /// Prints which step of the run begins.
+    pub fn announce(&self, (step, steps): (usize, usize), title: &str) {
+        if !self.has_stopped() {
+            eprintln!("\n{} step {step} of {steps}: {title}", report::clock(self.start.elapsed()));
+        }
+    }
+
+    /// Runs the checks side by side.
     ///
     /// One thread in five takes checks from the front, and the others from the back. If the checks that compute
     /// come first, they thus run beside those that mostly wait. The longest checks belong at the two ends.
@@ -81,7 +108,7 @@ impl Runner {
             for thread in 0..at_once {
                 let left = &left;
                 scope.spawn(move || {
-                    while let Some(check) = next(thread) {
+                    while let Some(check) = next(thread).filter(|_| !self.has_stopped()) {
                         let outcome = self.outcome_of(check);
                         self.report(outcome, Some(left.fetch_sub(1, Ordering::Relaxed) - 1));
                     }
@@ -94,7 +121,8 @@ impl Runner {
     pub fn run_beside<T>(&self, work: impl FnOnce(&dyn Fn(Check)) -> T) -> T {
         let (sender, checks) = mpsc::channel();
         std::thread::scope(|scope| {
-            scope.spawn(|| checks.into_iter().for_each(|check| self.report(self.outcome_of(check), None)));
+            let checks = checks.into_iter().filter(|_| !self.has_stopped());
+            scope.spawn(|| checks.for_each(|check| self.report(self.outcome_of(check), None)));
             work(&move |check| sender.send(check).expect("running a check does not panic"))
         })
     }
@@ -108,7 +136,15 @@ impl Runner {
         if outcome.verdict != Verdict::Unchanged {
             eprintln!("{}", report::progress(self.start.elapsed(), left, &outcome));
         }
+        self.has_stopped.fetch_or(outcome.has_failed() && !self.rules.keeps_going, Ordering::Relaxed);
         self.outcomes.lock().expect("reporting does not panic").push(outcome);
+    }
+
+    fn incomplete(&self, reasons: String) -> Verdict {
+        match self.rules.allows_skips {
+            true => Verdict::Incomplete(reasons),
+            false => Verdict::Failed(format!("--all must run every test, but these cannot run here:\n{reasons}")),
+        }
     }
 
     fn outcome_of(&self, mut check: Check) -> Outcome {
@@ -122,7 +158,7 @@ impl Runner {
         let [log, skipped] = ["log", "skipped"].map(|extension| self.logs.join(format!("{id}.{extension}")));
         check.command.env(SKIPPED_TESTS_VARIABLE, &skipped);
         let key = self.records.key(&check.command, &check.inputs)?;
-        if self.trusts_records && self.records.has_passed(&id, key) {
+        if self.rules.trusts_records && self.records.has_passed(&id, key) {
             return Ok(Verdict::Unchanged);
         }
         self.records.remove(&id)?;
@@ -138,16 +174,16 @@ impl Runner {
         if reasons.is_empty() && self.records.key(&check.command, &check.inputs)? == key {
             self.records.add(&id, key)?;
         }
-        Ok(if reasons.is_empty() { Verdict::Passed } else { Verdict::Incomplete(reasons) })
+        Ok(if reasons.is_empty() { Verdict::Passed } else { self.incomplete(reasons) })
     }
 
     fn execute(&self, command: &mut Command, log: &Path) -> Result<()> {
         let log = File::create(log)?;
         let mut child = command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()?;
-        let Some(status) = wait(&mut child, Instant::now() + self.deadline)? else {
+        let Some(status) = wait(&mut child, Instant::now() + self.rules.deadline)? else {
             child.kill()?;
             child.wait()?;
-            bail!("killed after {} s", self.deadline.as_secs());
+            bail!("killed after {} s", self.rules.deadline.as_secs());
         };
         ensure!(status.success(), "{status}");
         Ok(())
@@ -162,6 +198,9 @@ fn tail(text: &str, count: usize) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const LENIENT: Rules =
+        Rules { trusts_records: false, keeps_going: true, allows_skips: true, deadline: Duration::from_secs(600) };
 
     struct Bed(tempfile::TempDir);
 
@@ -188,20 +227,43 @@ mod tests {
             Check { suite: "suite", name: script.to_owned(), command, inputs: vec![self.0.path().join(script)] }
         }
 
-        fn runner(&self, trusts_records: bool, deadline: Duration) -> Runner {
+        fn runner(&self, rules: Rules) -> Runner {
             let records = Records::open(&self.0.path().join("records"), String::new()).unwrap();
-            Runner::new(records, trusts_records, &self.0.path().join("logs"), deadline).unwrap()
+            Runner::new(records, rules, &self.0.path().join("logs")).unwrap()
         }
 
         /// Runs the scripts `a` and `b` as checks, and returns the first words of their verdicts.
-        fn run_within(&self, trusts_records: bool, deadline: Duration) -> Vec<&'static str> {
-            let runner = self.runner(trusts_records, deadline);
+        fn run_by(&self, rules: Rules) -> Vec<&'static str> {
+            let runner = self.runner(rules);
             runner.run(vec![self.check("a"), self.check("b")], 1);
             words(runner)
         }
 
         fn run(&self, trusts_records: bool) -> Vec<&'static str> {
-            self.run_within(trusts_records, Duration::from_secs(600))
+            self.run_by(Rules { trusts_records, ..LENIENT })
+        }
+    }
+
+    #[test]
+    fn nothing_starts_after_a_failure_unless_the_run_keeps_going() {
+        let bed = Bed::new();
+        bed.write("a", "false");
+        let runner = bed.runner(Rules { keeps_going: false, ..LENIENT });
+        runner.run(vec![bed.check("a"), bed.check("b")], 1);
+        runner.run_beside(|send| send(bed.check("b")));
+        assert_eq!(runner.prepare("a build", || Ok(())), None);
+        assert_eq!(words(runner), ["FAILED"]);
+    }
+
+    #[test]
+    fn a_test_that_cannot_run_fails_a_run_that_allows_no_skips() {
+        let bed = Bed::new();
+        bed.write("a", "echo 'no IPv6' >>\"$DFS_TEST_SKIPPED\"");
+        for (allows_skips, word) in [(true, "skipped"), (false, "FAILED")] {
+            let runner = bed.runner(Rules { allows_skips, ..LENIENT });
+            runner.run(vec![bed.check("a")], 1);
+            runner.skip(bed.check("b"), &anyhow::anyhow!("it needs root"));
+            assert_eq!(words(runner), [word, word]);
         }
     }
 
@@ -240,7 +302,7 @@ mod tests {
     fn a_check_runs_while_the_work_that_sent_it_continues() {
         let bed = Bed::new();
         bed.write("a", "touch ran");
-        let runner = bed.runner(false, Duration::from_secs(600));
+        let runner = bed.runner(LENIENT);
         runner.run_beside(|send| {
             send(bed.check("a"));
             let has_run = || Ok(bed.0.path().join("ran").exists());
@@ -254,6 +316,6 @@ mod tests {
     fn a_check_that_hangs_is_killed() {
         let bed = Bed::new();
         ["a", "b"].into_iter().for_each(|name| bed.write(name, "exec sleep 1000"));
-        assert_eq!(bed.run_within(true, Duration::from_millis(50)), ["FAILED", "FAILED"]);
+        assert_eq!(bed.run_by(Rules { deadline: Duration::from_millis(50), ..LENIENT }), ["FAILED", "FAILED"]);
     }
 }

@@ -12,9 +12,9 @@ use super::executables::{Executable, SIMULATION};
 use super::long::LONG_TESTS;
 use super::runner::Check;
 use crate::run::{Build, cargo, workspace};
-use crate::{compat, fuzz, kernels, manual, tools, torture};
+use crate::{compat, fuzz, kernels, manual, prerequisites, tools, torture};
 
-/// The programs that run on a mount without `--long`.
+/// The programs that run on a mount with `--all`.
 const SHORT_PROGRAMS: [&str; 6] = ["tar", "rsync", "sqlite-wal", "pjdfstest", "junction", "fsck"];
 
 const MODEL_TEST: &str = "model::runner::the_cluster_agrees_with_the_model";
@@ -41,6 +41,9 @@ const PACKAGED: [&str; 8] = [
 
 /// The scripts that xtask's own tasks run.
 const TASK_SCRIPTS: &str = "deploy/testbed/xtask/src";
+
+/// Installs what a check needs. It fails if this user or machine cannot run the check.
+pub type Install = fn() -> Result<()>;
 
 pub struct Suites {
     pub checkout: Checkout,
@@ -71,7 +74,7 @@ impl Suites {
         let mut command = tests.command_in_own_session();
         // Without arguments, a micro-benchmark runs once.
         if !tests.is_benchmark {
-            command.arg("--exact").args(LONG_TESTS.iter().flat_map(|test| ["--skip", test]));
+            command.args(["--include-ignored", "--exact"]).args(LONG_TESTS.iter().flat_map(|test| ["--skip", test]));
         }
         let mut inputs = self.checkout.data(&[&tests.package, FIXTURES]);
         inputs.push(tests.path.clone());
@@ -105,18 +108,35 @@ impl Suites {
         Ok(names.iter().map(check).collect())
     }
 
-    /// The checks of every run that start their own clusters, except for the cluster tests. The longest come first.
-    pub fn tasks(&self, mount: &Executable) -> Vec<Check> {
-        let mut checks = vec![self.guest("short", &["--short"], mount), self.mount_tests("default", &[], mount)];
-        checks.extend(compat::SHORT.map(|name| self.gateway(name)));
-        let only: Vec<_> = SHORT_PROGRAMS.iter().flat_map(|name| ["--only", name]).collect();
-        checks.push(self.programs("short", &only));
-        checks.extend(torture::CELLS_IN_EVERY_TEST.map(|cell| self.cell(cell, 1)));
-        checks.push(self.on_program("manual", "commands", &["manual"], self.manual_inputs()));
+    /// The short checks with clusters, each with the function that installs what it needs. The longest come first.
+    pub fn short(&self, mount: &Executable) -> Vec<(Check, Install)> {
+        let demo = ["demo", "--once", "--files=300", "--large-mib=64"];
+        let mut demo = self.on_program("demo", "copies, a killed datanode and a killed leader", &demo, Vec::new());
+        demo.command.arg("--dir").arg(self.program.with_file_name("test").join("demo"));
+        vec![
+            (self.mount_tests("default", &[], mount), prerequisites::install_for_mount_tests),
+            (self.cell(torture::POWER_CUT, 1), torture::install),
+            (demo, prerequisites::install),
+            (self.gateway(compat::BASIC), prerequisites::install_curl),
+        ]
+    }
+
+    /// Compares the manual's generated tables with the program.
+    pub fn tables(&self) -> Check {
         let has_table =
             |page: &PathBuf| std::fs::read_to_string(page).is_ok_and(|text| text.contains("<!-- cargo xtask"));
         let pages = self.checkout.ending_in(&[".md"]).into_iter().filter(has_table).collect();
-        checks.push(self.on_program("manual", "tables", &["tables", "--check"], pages));
+        self.on_program("manual", "tables", &["tables", "--check"], pages)
+    }
+
+    /// The other checks of `--all` that start their own clusters, except for the cluster tests. The longest come first.
+    pub fn tasks(&self, mount: &Executable) -> Vec<Check> {
+        let mut checks = vec![self.guest("short", &["--short"], mount)];
+        checks.extend(compat::SHORT.map(|name| self.gateway(name)));
+        let only: Vec<_> = SHORT_PROGRAMS.iter().flat_map(|name| ["--only", name]).collect();
+        checks.push(self.programs("short", &only));
+        checks.push(self.cell(torture::PARTITION, 1));
+        checks.push(self.on_program("manual", "commands", &["manual"], self.manual_inputs()));
         checks
     }
 
@@ -244,7 +264,7 @@ pub fn without_long_tests(mut tests: Vec<String>) -> Vec<String> {
 
 pub fn one_test(suite: &'static str, tests: &Executable, name: &str) -> Check {
     let mut command = if tests.is(SIMULATION) { tests.command_in_own_session() } else { tests.command() };
-    command.args(["--exact", name, "--nocapture"]);
+    command.args(["--include-ignored", "--exact", name, "--nocapture"]);
     Check { suite, name: name.to_owned(), command, inputs: vec![tests.path.clone()] }
 }
 
