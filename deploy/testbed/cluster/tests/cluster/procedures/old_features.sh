@@ -78,6 +78,11 @@ check_confirmed_keys() {
     done
 }
 
+check_key_groups() {
+    prints 'member .* groups 2006' dfs cluster keys
+    test "$(dfs --cluster dfs-data/member cat /for-2006 /teams/vision/for-2006 | xargs)" = "shared shared"
+}
+
 check() {
     check_journal
     check_junction "$1"
@@ -87,6 +92,13 @@ check() {
         check_moved_junction "$1"
         check_rate_limits
         check_confirmed_keys
+    fi
+    if [[ $fixture != *-state-@(19|20).tar.gz ]]; then
+        check_key_groups
+        # The move has recorded the copy of this subdirectory.
+        test "$(cat $mnt/moved/below/.snapshots/own/file)" = first
+        # The lock of an expired session blocks nobody.
+        flock --nonblock $mnt/expired-lock true
     fi
     for file in /text /teams/vision/text; do
         dfs cat $file | cmp - <(text $file)

@@ -30,6 +30,7 @@ dfs --json limit >expected/limits
 dfs mkdir -p /moved/below
 echo first | dfs put - /moved/below/file
 dfs snapshot create unmoved
+dfs snapshot create own --dir /moved/below
 echo second | dfs put -f - /moved/below/file
 dfs junction move /moved --group 1
 
@@ -69,6 +70,26 @@ dfs touch /scratch/of-1002-{a,b,c} /scratch/of-2000-{a,b}
 dfs chown 1002:1002 /scratch/of-1002-{a,b,c}
 dfs chown 1003:2000 /scratch/of-2000-{a,b}
 dfs --json quota report /scratch >expected/quota-report
+
+dfs -q cluster key member --user 1006:1006 --groups 2006
+for file in /for-2006 /teams/vision/for-2006; do
+    echo shared | dfs put - $file
+    dfs chown 0:2006 $file
+    dfs chmod 640 $file
+done
+
+# The leader keeps the lock of a mount whose session has expired.
+mkdir expired
+dfs touch /expired-lock
+dfs -q mount --pid-file expired.pid expired
+exec 3<expired/expired-lock
+flock 3
+prints 'flock write' dfs locks
+# shellcheck disable=SC2046
+kill -KILL "$(cat expired.pid)" $(pgrep -P "$(cat expired.pid)")
+exec 3<&-
+umount --lazy expired
+eventually grep 'session expired' dfs-data/nn1.log
 
 dfs config set compress-after 1s
 for file in /text /teams/vision/text; do text $file | dfs put - $file; done
