@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use dfs_proto::internal::{AddedDataRequest, AnyDataRequest, Extended};
 use dfs_proto::msg::data::DataRequest;
-use dfs_proto::{ErrorKind, WireError};
+use dfs_proto::{WireError, release};
 use dfs_rpc::internal::{Cost, is_trusted};
 use dfs_rpc::trace::TraceId;
 use dfs_rpc::{Connection, Handler, RecvStream, SendStream, trace};
@@ -119,9 +119,7 @@ impl DataService {
                 send.finish();
             }
             DataRequest::Bulk => {
-                // Peers of version 0.1 ask once per connection, and then use QUIC.
-                let refusal = WireError::new(ErrorKind::NotSupported, "this datanode does not transfer data over TCP");
-                let answer = Err::<[u8; 32], _>(refusal);
+                let answer = Err::<(), _>(release::retired("Bulk"));
                 let _ = tokio::time::timeout(REQUEST_DEADLINE, send.send(&answer)).await;
                 send.finish();
             }

@@ -62,7 +62,7 @@ use dfs_proto::internal::watches::{Coverage, PartialReply};
 use dfs_proto::internal::{Added, AddedRequest, AnyRequest, Extended, Qualified, Qualifier, refusals};
 use dfs_proto::msg::keys::is_restricted;
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
-use dfs_proto::{ErrorKind, PeerIdentity, Role, WireError};
+use dfs_proto::{ErrorKind, PeerIdentity, Role, WireError, release};
 use dfs_rpc::trace::{self, TraceId};
 use dfs_rpc::{Connection, Handler, RecvStream, SendStream};
 use serde::Serialize;
@@ -221,9 +221,8 @@ impl Server {
                 history::answer(namenode, peer, session, caller, *request).await
             }
             MetaRequest::ResumeCall { session, call } => client::resume_call(namenode, peer.id, session, call).await,
-            MetaRequest::Query { .. } | MetaRequest::WatchedQuery { .. } | MetaRequest::Watch { .. } => {
-                Err(wrong_handler())
-            }
+            MetaRequest::Query { .. } | MetaRequest::WatchedQuery { .. } => Err(wrong_handler()),
+            MetaRequest::Watch { .. } => Err(release::retired("Watch")),
             MetaRequest::ReportBad { chunk, epoch, node, reason } => {
                 client::report_bad(namenode, chunk, epoch, node, &reason).await
             }
@@ -268,20 +267,6 @@ impl Handler for Server {
     async fn handle(&self, connection: &Connection, mut send: SendStream, mut recv: RecvStream) {
         let peer = connection.peer();
         let reply = match self.receive(&mut recv).await {
-            Ok((Extended::Released(request @ MetaRequest::Watch { session }), id)) => {
-                let about = describe::released(&request);
-                let admitted = async {
-                    self.admit(connection, &request, &about)?;
-                    client::heard(&self.namenode, peer.id, session).await
-                };
-                match admitted.await {
-                    Ok(()) => {
-                        let stream = caching::stream(&self.namenode, session, false, send, recv);
-                        return Box::pin(stream.instrument(span_of(&about, id))).await;
-                    }
-                    Err(error) => Err(error),
-                }
-            }
             Ok((Extended::Released(request), id)) => {
                 self.answer(connection, &mut send, request, Envelope::default(), id).await
             }
@@ -309,7 +294,7 @@ impl Handler for Server {
                         Box::pin(tokens::stream(&self.namenode, peer.id, session, send, recv)).await
                     }
                     Some(AddedRequest::WatchStream { session }) => {
-                        Box::pin(caching::stream(&self.namenode, session, true, send, recv)).await
+                        Box::pin(caching::stream(&self.namenode, session, send, recv)).await
                     }
                     _ => Box::pin(send_reply(peer, send, reply)).await,
                 };

@@ -81,12 +81,12 @@ impl Plane {
 
     pub fn alpn_of(self, release: Release) -> &'static [u8] {
         match (self, release) {
-            (Plane::Meta, Release::Current) => b"dfs-meta/24",
-            (Plane::Meta, Release::Previous) => b"dfs-meta/23",
-            (Plane::Raft, Release::Current) => b"dfs-raft/6",
-            (Plane::Raft, Release::Previous) => b"dfs-raft/5",
-            (Plane::Data, Release::Current) => b"dfs-data/10",
-            (Plane::Data, Release::Previous) => b"dfs-data/9",
+            (Plane::Meta, Release::Current) => b"dfs-meta/25",
+            (Plane::Meta, Release::Previous) => b"dfs-meta/24",
+            (Plane::Raft, Release::Current) => b"dfs-raft/7",
+            (Plane::Raft, Release::Previous) => b"dfs-raft/6",
+            (Plane::Data, Release::Current) => b"dfs-data/11",
+            (Plane::Data, Release::Previous) => b"dfs-data/10",
         }
     }
 

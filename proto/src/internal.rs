@@ -10,7 +10,7 @@ pub use crate::msg::quotas::{QUOTA_DIRECTORIES_MAX, QuotaReply, QuotaRequest};
 
 /// The rules of the previous release. No leader serves under older ones, so a fallback for those is dead code. Each
 /// fallback asserts that the rules which end it are above these: see `docs/CONTRIBUTING.md`.
-pub const PREVIOUS_RULES: u32 = 8;
+pub const PREVIOUS_RULES: u32 = 9;
 
 /// The wait reason of a chunk that has a replica on every live datanode that takes writes. The command line recognises
 /// it by this text, as it does those of [`crate::stuck`].

@@ -24,7 +24,7 @@ impl Release {
 }
 
 /// The commit of the previous release, which `cargo xtask upgrade` builds.
-pub const PREVIOUS_COMMIT: &str = "497929d9";
+pub const PREVIOUS_COMMIT: &str = "ecd42746";
 
 /// The enums in the messages and commands of the previous release: the name, the number of variants and the last one.
 /// An enum with no variants there is new, and occurs outside any new variant of the others.
@@ -32,13 +32,13 @@ pub const PREVIOUS_COMMIT: &str = "497929d9";
 /// `JunctionRequest::Step` and its reply carry encoded bytes, so [`new_variant`] does not see a new step of a transaction.
 pub const PREVIOUS_ENUMS: &[(&str, u32, &str)] = &[
     ("Access", 3, "Range"),
-    ("AccessCommand", 5, "Part"),
+    ("AccessCommand", 7, "UserKey"),
     ("Action", 3, "Remove"),
     ("Added", 3, "PartialQuery"),
-    ("AddedCommand", 20, "NarrowKeys"),
+    ("AddedCommand", 21, "Forfeit"),
     ("AddedDataRequest", 2, "Boot"),
-    ("AddedReply", 20, "Migration"),
-    ("AddedRequest", 30, "KnownConfirmations"),
+    ("AddedReply", 23, "LookedUp"),
+    ("AddedRequest", 35, "LookupAndOpen"),
     ("AdminReply", 23, "Losses"),
     ("AdminRequest", 30, "Losses"),
     ("Answer", 21, "Keys"),
@@ -95,9 +95,9 @@ pub const PREVIOUS_ENUMS: &[(&str, u32, &str)] = &[
     ("MemberRole", 3, "Leaving"),
     ("MetaReply", 17, "History"),
     ("MetaRequest", 21, "History"),
-    ("MigrationCommand", 6, "Switch"),
-    ("MigrationReply", 5, "Writers"),
-    ("MigrationRequest", 11, "ReportReaders"),
+    ("MigrationCommand", 7, "RecordCopies"),
+    ("MigrationReply", 7, "Mounts"),
+    ("MigrationRequest", 14, "ListMounts"),
     ("NewNode", 4, "Special"),
     ("Next", 3, "Never"),
     ("NodeReply", 2, "Heartbeat"),
@@ -123,7 +123,7 @@ pub const PREVIOUS_ENUMS: &[(&str, u32, &str)] = &[
     ("ProtectionChange", 7, "File"),
     ("ProtectionReply", 7, "HdfsName"),
     ("ProtectionRequest", 7, "HdfsName"),
-    ("Qualifier", 10, "TrackConflicts"),
+    ("Qualifier", 14, "UnlessMarked"),
     ("Query", 23, "ListKeys"),
     ("QuotaReply", 4, "Owners"),
     ("QuotaRequest", 4, "Owners"),
@@ -186,6 +186,12 @@ impl fmt::Display for NewVariant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}::{}", self.of, self.name)
     }
+}
+
+/// The error for a request that neither this release nor the previous one sends. Its variant only reserves the tag.
+pub fn retired(request: &str) -> WireError {
+    let text = format!("this version of dfs no longer serves the request {request}; upgrade the program that sent it");
+    WireError::new(ErrorKind::NotSupported, text)
 }
 
 /// The first variant in `value`, at any depth, that the previous release cannot decode.

@@ -28,10 +28,11 @@ pub const PROGRAM: &str = env!("CARGO_PKG_VERSION");
 /// 19: rules 7. Rows of 18 are rows of 19.
 /// 20: rules 8. Rows of 19 are rows of 20.
 /// 21: rules 9, with the supplementary groups of keys. Rows of 20 are rows of 21.
-pub const STATE_VERSION: u32 = 21;
+/// 22: rules 10. Rows of 21 are rows of 22.
+pub const STATE_VERSION: u32 = 22;
 
 /// The state version of the previous release. A state and its backups keep it until the upgrade is finalized.
-pub const PREVIOUS_STATE_VERSION: u32 = 20;
+pub const PREVIOUS_STATE_VERSION: u32 = 21;
 
 /// Version of a chunk file, in its header; drawn in `datanode/FORMAT.md`.
 ///

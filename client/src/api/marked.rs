@@ -1,15 +1,11 @@
 //! Directories that are created together with an extended attribute, and removed only without one.
 
-use dfs_proto::internal::{MARKED_DIRECTORIES_MAX, PREVIOUS_RULES, Qualifier};
+use dfs_proto::internal::{MARKED_DIRECTORIES_MAX, Qualifier};
 use dfs_proto::msg::meta::{NewNode, Op, OpReply};
-use dfs_proto::{Caller, ErrorKind, InodeId, Name, XattrMode, XattrName, XattrValue};
+use dfs_proto::{Caller, ErrorKind, InodeId, Name, XattrName, XattrValue};
 
 use crate::api::dfs::Dfs;
 use crate::error::{Error, Result, unexpected_answer};
-
-/// Under earlier rules the leader refuses both qualifiers, and the attribute needs a request of its own.
-const MARKED_RULES: u32 = 9;
-const _: () = assert!(MARKED_RULES > PREVIOUS_RULES);
 
 /// Creates the first directories of `path`, at least one, each with the `user` attribute `mark`. Returns the first one.
 /// It fails with `Exists` if that name is taken.
@@ -34,19 +30,10 @@ pub async fn make_path(
         replication: None,
         private: false,
     };
-    let made = |reply| match reply {
+    let marked = Qualifier::Marked { below: below.to_vec(), name: name.clone(), value };
+    match dfs.at(parent).await?.client.mutate_qualified(caller, op, Some(marked)).await? {
         OpReply::Made { attr, .. } => Ok(attr.inode),
         _ => Err(unexpected_answer("Make")),
-    };
-    let client = &dfs.at(parent).await?.client;
-    let marked = Qualifier::Marked { below: below.to_vec(), name: name.clone(), value: value.clone() };
-    let directory = match client.mutate_qualified(caller, op.clone(), Some(marked)).await {
-        Err(error) if error.kind == ErrorKind::NotSupported => made(client.mutate(caller, op).await?)?,
-        reply => return made(reply?),
-    };
-    match dfs.set_xattr(caller, directory, name, value, XattrMode::Create).await {
-        Err(error) if error.kind != ErrorKind::Exists => Err(error),
-        _ => Ok(directory),
     }
 }
 
@@ -59,10 +46,7 @@ pub async fn remove_unless(
 ) -> Result<()> {
     let (client, op) = (&dfs.at(parent).await?.client, Op::Rmdir { parent, name: name.clone() });
     let unless = Qualifier::UnlessMarked { name: attribute.clone(), prefix };
-    match client.mutate_qualified(caller, op.clone(), Some(unless)).await {
-        Err(error) if error.kind == ErrorKind::NotSupported => client.mutate(caller, op).await?,
-        reply => reply?,
-    };
+    client.mutate_qualified(caller, op, Some(unless)).await?;
     client.free_quota(parent, None).await;
     Ok(())
 }

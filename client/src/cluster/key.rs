@@ -3,20 +3,17 @@
 use std::borrow::Cow;
 use std::sync::{Arc, OnceLock};
 
-use dfs_proto::internal::{AddedReply, AddedRequest, KEY_GROUPS_RULES, PREVIOUS_RULES, map_caller};
+use dfs_proto::internal::{AddedReply, AddedRequest, map_caller};
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::keys::{KeyReply, KeyRequest, Scope, Users, is_restricted};
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
-use dfs_proto::{Caller, ErrorKind, NodeId};
+use dfs_proto::{Caller, NodeId};
 use dfs_rpc::Tls;
 use parking_lot::RwLock;
 
 use crate::cluster::leader::{ATTEMPT, Group};
 use crate::deadline::Deadline;
-use crate::error::{Error, Result, unexpected_answer};
-
-// `fetch_groups` has a fallback for older rules.
-const _: () = assert!(KEY_GROUPS_RULES > PREVIOUS_RULES);
+use crate::error::{Result, unexpected_answer};
 
 pub(crate) struct Key {
     pub tls: Tls,
@@ -73,12 +70,9 @@ impl Key {
     /// The supplementary groups that the cluster has recorded with a key.
     pub async fn fetch_groups(&self, key: NodeId, deadline: Deadline) -> Result<Option<Vec<u32>>> {
         let request = AddedRequest::KeyGroups { key };
-        match self.group.call(&request, ATTEMPT, deadline).await.map_err(Error::from) {
-            Ok(AddedReply::KeyGroups(groups)) => Ok(groups),
-            Ok(_) => Err(unexpected_answer("KeyGroups")),
-            // No key has groups before the upgrade is finalized, and an existing key never gets any.
-            Err(error) if error.kind == ErrorKind::NotSupported => Ok(None),
-            Err(error) => Err(error),
+        match self.group.call(&request, ATTEMPT, deadline).await? {
+            AddedReply::KeyGroups(groups) => Ok(groups),
+            _ => Err(unexpected_answer("KeyGroups")),
         }
     }
 

@@ -208,11 +208,6 @@ impl Handler for Seat {
                 parent,
                 name,
             }))) => {
-                if self.namenode.refuses_lookup_and_open.load(Ordering::SeqCst) {
-                    self.namenode.asked.fetch_add(1, Ordering::SeqCst);
-                    let refusal = WireError::new(ErrorKind::NotSupported, "the upgrade is not finalized");
-                    return drop(send.send(&Err::<MetaReply, _>(refusal)).await);
-                }
                 opener = Some((session, caller.clone()));
                 MetaRequest::WatchedQuery { session, caller, query: Query::Lookup { parent, name }, life }
             }
@@ -228,13 +223,15 @@ impl Handler for Seat {
                 let refusal = WireError::new(ErrorKind::NotSupported, "the fake namenode does not serve this request");
                 return drop(send.send(&Err::<MetaReply, _>(refusal)).await);
             }
-            Ok(Extended::Added(Added::Qualified(request)))
-                if matches!(request.qualifier, Qualifier::Reclaim { .. } | Qualifier::Numbered { .. }) =>
-            {
-                let refusal =
-                    WireError::new(ErrorKind::NotSupported, "the fake namenode keeps nothing after an expiry");
-                return drop(send.send(&Err::<MetaReply, _>(refusal)).await);
-            }
+            // The fake namenode keeps nothing after an expiry, so the inode gets a new number and the locks are lost.
+            Ok(Extended::Added(Added::Qualified(qualified))) => match qualified.qualifier {
+                Qualifier::Numbered { .. } => qualified.request,
+                Qualifier::Reclaim { .. } => {
+                    let refusal = WireError::new(ErrorKind::NoLocks, "the fake namenode keeps no expired locks");
+                    return drop(send.send(&Err::<MetaReply, _>(refusal)).await);
+                }
+                _ => return,
+            },
             _ => return,
         };
         let group = self.namenode.group.lock().clone();
@@ -368,8 +365,6 @@ pub struct Namenode {
     pub asks_for_open: AtomicBool,
     /// Mutations carried out, by kind.
     pub done: Mutex<BTreeMap<&'static str, u32>>,
-    /// As a leader whose upgrade is not finalized.
-    pub refuses_lookup_and_open: AtomicBool,
     /// Queries answered.
     pub asked: AtomicU32,
     /// Questions to open a file, and others with it: which, and whether that was refused.
@@ -428,7 +423,6 @@ impl Namenode {
             announced: Mutex::default(),
             asks_for_open: AtomicBool::new(false),
             done: Mutex::default(),
-            refuses_lookup_and_open: AtomicBool::new(false),
             asked: AtomicU32::new(0),
             opened_ahead: Mutex::default(),
             believed_ms: AtomicU32::new(0),

@@ -147,9 +147,4 @@ async fn a_shuffled_pass_beyond_the_metadata_caches_wastes_few_requests() {
     let set = Set::new(FILES, 70_000, 1, 128 * MIB).await;
     let (queries, reads, ratio) = set.pass(&set.reader, &shuffled(FILES)).await;
     assert!((FILES / 2..=FILES + FILES / 10).contains(&queries) && reads <= FILES + FILES / 20 && ratio <= 1.15);
-
-    // During an upgrade, the client asks once whether a look-up can open the file.
-    set.cluster.namenode.refuses_lookup_and_open.store(true, Ordering::SeqCst);
-    let (queries, ..) = set.pass(&set.reader, &shuffled(FILES)).await;
-    assert!((3 * FILES / 2..=2 * FILES + FILES / 20).contains(&queries));
 }

@@ -146,8 +146,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn who_does_not_say_in_time_that_everything_is_stored_is_left_behind() {
         let (snapshots, watches) = (Snapshots::default(), Watches::default());
-        let (_, mut quick) = watches.begin(SessionId(1), false, Moment::now());
-        let (_, _slow) = watches.begin(SessionId(2), false, Moment::now());
+        let (_, mut quick) = watches.begin(SessionId(1), Moment::now());
+        let (_, _slow) = watches.begin(SessionId(2), Moment::now());
         let taking = snapshots.begin().unwrap();
         assert!(snapshots.is_taking() && snapshots.begin().is_none());
         let answer = async {
@@ -172,7 +172,7 @@ mod tests {
         let taking = snapshots.begin().unwrap();
         let late = async {
             tokio::time::sleep(Duration::from_secs(3)).await;
-            let (_, mut stream) = watches.begin(SessionId(1), false, Moment::now());
+            let (_, mut stream) = watches.begin(SessionId(1), Moment::now());
             snapshots.stored(SessionId(1), stream.recv().await.unwrap().revocation.store);
             stream
         };
@@ -184,12 +184,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_mount_is_asked_again_on_its_next_stream_and_a_reader_is_not_awaited() {
         let (snapshots, watches) = (Snapshots::default(), Watches::default());
-        let (_, mut first) = watches.begin(SessionId(1), false, Moment::now());
-        let _reader = watches.begin(SessionId(2), false, Moment::now());
+        let (_, mut first) = watches.begin(SessionId(1), Moment::now());
+        let _reader = watches.begin(SessionId(2), Moment::now());
         let taking = snapshots.begin().unwrap();
         let mount = tokio::time::timeout(STORE, async {
             first.recv().await.unwrap();
-            let (_, mut second) = watches.begin(SessionId(1), false, Moment::now());
+            let (_, mut second) = watches.begin(SessionId(1), Moment::now());
             snapshots.stored(SessionId(1), second.recv().await.unwrap().revocation.store);
         });
         let clients = || Ok([(SessionId(1), true), (SessionId(3), false)].into());

@@ -88,8 +88,6 @@ struct Life {
     number: u64,
     /// `None` once the stream is broken: its session may not know that yet, and nobody can tell it.
     revocations: Option<mpsc::Sender<Invalidation>>,
-    /// Otherwise the session watches only the contents of inodes, as a client of version 0.4.0 does.
-    knows_aspects: bool,
     /// Until then the session may believe what it remembers.
     valid_until: Moment,
     sent: u64,
@@ -329,7 +327,7 @@ impl Watches {
     }
 
     /// A session's new stream. By opening it the session says that it has forgotten everything.
-    pub fn begin(&self, session: SessionId, knows_aspects: bool, now: Moment) -> (u64, mpsc::Receiver<Invalidation>) {
+    pub fn begin(&self, session: SessionId, now: Moment) -> (u64, mpsc::Receiver<Invalidation>) {
         let (revocations, receiver) = mpsc::channel(QUEUE);
         let mut table = self.table.lock();
         table.remove(session);
@@ -337,8 +335,7 @@ impl Watches {
         table.last_life += 1;
         let number = table.last_life;
         let revocations = Some(revocations);
-        let life =
-            Life { number, revocations, knows_aspects, valid_until: now, sent: 0, done: 0, heard: now, closing: None };
+        let life = Life { number, revocations, valid_until: now, sent: 0, done: 0, heard: now, closing: None };
         table.lives.insert(session, life);
         (number, receiver)
     }
@@ -396,12 +393,11 @@ impl Watches {
         });
         let changing = inodes.iter().any(|inode| table.writing.contains(inode) || !table.owed(*inode, now).is_empty());
         let current = table.lives.get(&session).filter(|current| current.number == life)?;
-        let knows_aspects = current.knows_aspects;
         // A session that owes an answer gets no more time for it.
         if changing || lease.is_zero() || current.done < current.sent || current.revocations.is_none() {
             return None;
         }
-        if !(crowded.is_empty() || accepts_part && knows_aspects) {
+        if !(crowded.is_empty() || accepts_part) {
             return None;
         }
         let room = table.watched.count_of(session) + inodes.len() <= WATCHED_MAX
@@ -414,9 +410,9 @@ impl Watches {
         current.valid_until = current.valid_until.max(now + lease);
         let mut add =
             |inode: InodeId, aspects| table.watched.set(session, inode, table.watched.get(session, inode) | aspects);
-        let whole = if knows_aspects { Aspects::CONTENTS | Aspects::PERMISSIONS } else { Aspects::CONTENTS };
+        let whole = Aspects::CONTENTS | Aspects::PERMISSIONS;
         inodes.iter().for_each(|inode| add(*inode, if crowded.contains(inode) { Aspects::PERMISSIONS } else { whole }));
-        named.iter().filter(|_| knows_aspects).for_each(|inode| add(*inode, Aspects::NAME));
+        named.iter().for_each(|inode| add(*inode, Aspects::NAME));
         Some(Lease { valid: lease, crowded })
     }
 

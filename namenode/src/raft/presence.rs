@@ -325,7 +325,7 @@ impl Presences {
         let term = said.vote.leader_id().term;
         self.take_in(peer, said, opinion);
         if self.predates_a_restore(term) {
-            // Version 0.5.0 compares no terms, and stops for this role.
+            // This role makes the peer stop.
             answer.role = Role::Retired;
         }
         (told, answer)

@@ -7,9 +7,9 @@ use std::time::Duration;
 use dfs_meta::internal::groups::GroupsCommand;
 use dfs_meta::rows::{self, SessionRow};
 use dfs_meta::{Body, query};
-use dfs_proto::limits::{CLIENTS_MAX, CONTROL_FRAME_MAX, NAMENODES_MAX, REPLICATION_MAX};
+use dfs_proto::limits::{CLIENTS_MAX, NAMENODES_MAX, REPLICATION_MAX};
 use dfs_proto::msg::admin::{AdminReply, AdminRequest, ClientStatus, FileInfo, Member};
-use dfs_proto::{CapabilityKey, ClusterId, ErrorKind, InodeId, NodeId, Role, SessionId, WireError, codec};
+use dfs_proto::{CapabilityKey, ClusterId, ErrorKind, InodeId, NodeId, Role, SessionId, WireError, release};
 use dfs_rpc::{Connection, SendStream};
 use tokio::time::Instant;
 use tracing::info;
@@ -25,9 +25,6 @@ const GENESIS_DEADLINE: Duration = Duration::from_secs(20);
 /// How often it is looked whether all datanodes were heard.
 const SAY_PAUSE: Duration = Duration::from_millis(50);
 
-/// The tags of `Ok` and `MetaReply::Admin` around a reply.
-const ENVELOPE_BYTES: usize = 8;
-
 pub async fn answer(
     namenode: &Arc<Namenode>,
     connection: &Connection,
@@ -39,19 +36,13 @@ pub async fn answer(
             initialize(namenode, cluster, members, default_replication, min_copies).await?;
             Ok(AdminReply::Done)
         }
-        AdminRequest::Status => unpaged(AdminReply::Status(Box::new(status::status(namenode).await?))),
+        AdminRequest::Status => Err(release::retired("Status")),
         AdminRequest::StatusPage { from } => {
             let (status, next) = status::page(namenode, from).await?;
             Ok(AdminReply::StatusPage { status: Box::new(status), next })
         }
         AdminRequest::Fsck { root } => super::check::run(namenode, caller, root).await.map(AdminReply::Fsck),
-        AdminRequest::FileInfo { inode } => {
-            namenode.leading()?;
-            namenode.read_barrier().await?;
-            let me = namenode.clone();
-            let info = namenode.read_long(move |view| query::file_info(view, inode, &|node| me.liveness(node)));
-            unpaged(AdminReply::FileInfo(mark_damaged(namenode, info.await??)))
-        }
+        AdminRequest::FileInfo { .. } => Err(release::retired("FileInfo")),
         AdminRequest::FileInfoPage { inode, from } => {
             namenode.leading()?;
             namenode.read_barrier().await?;
@@ -125,15 +116,6 @@ pub async fn answer(
         }
         AdminRequest::Group(request) => group::answer(namenode, request).await.map(AdminReply::Group),
     }
-}
-
-/// Refuses the reply to a request without pages if the client could not read it.
-fn unpaged(reply: AdminReply) -> Result<AdminReply, WireError> {
-    if codec::encode(&reply).is_ok_and(|bytes| bytes.len() + ENVELOPE_BYTES <= CONTROL_FRAME_MAX) {
-        return Ok(reply);
-    }
-    let text = "the reply is too large for one message; upgrade the client, which then reads it in pages";
-    Err(WireError::new(ErrorKind::InvalidArgument, text))
 }
 
 pub fn mark_damaged(namenode: &Namenode, mut info: FileInfo) -> FileInfo {

@@ -168,26 +168,13 @@ fn told(
     Ok(Some(all))
 }
 
-/// Sends invalidations to an admitted session until either side ends the stream. A session that `knows_aspects` has sent
-/// `WatchStream`, and any other `Watch`.
-pub async fn stream(
-    namenode: &Namenode,
-    session: SessionId,
-    knows_aspects: bool,
-    mut send: SendStream,
-    mut recv: RecvStream,
-) {
-    let (life, mut invalidations) = namenode.watches.begin(session, knows_aspects, Moment::now());
+/// Sends invalidations to an admitted session until either side ends the stream.
+pub async fn stream(namenode: &Namenode, session: SessionId, mut send: SendStream, mut recv: RecvStream) {
+    let (life, mut invalidations) = namenode.watches.begin(session, Moment::now());
     let tell = async {
-        match knows_aspects {
-            true => send.send(&Ok::<_, WireError>(AddedReply::Watching { life })).await?,
-            false => send.send(&Ok::<_, WireError>(MetaReply::Watching { life })).await?,
-        }
+        send.send(&Ok::<_, WireError>(AddedReply::Watching { life })).await?;
         while let Some(invalidation) = invalidations.recv().await {
-            match knows_aspects {
-                true => send.send(&invalidation).await?,
-                false => send.send(&invalidation.revocation).await?,
-            }
+            send.send(&invalidation).await?;
         }
         // Another stream took this one's place, or it did not keep up.
         Ok::<_, RpcError>(())

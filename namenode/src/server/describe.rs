@@ -91,6 +91,11 @@ fn of_mounts(name: &'static str) -> Description {
     Description { allows_restricted_keys: true, ..unaudited(name, USERS) }
 }
 
+/// The handler refuses such a request, and every peer may learn why.
+fn retired() -> Description {
+    Description { roles: ALL_ROLES, ..of_mounts("retired") }
+}
+
 pub fn released(request: &MetaRequest) -> Description {
     let of_client = |name| Description { operation: Some(&events::SESSION), ..of_mounts(name) };
     let of_session = |name, session: &SessionId| Description { session: Some(*session), ..of_client(name) };
@@ -123,7 +128,6 @@ pub fn released(request: &MetaRequest) -> Description {
         }
         // These concern the sender's own session, and neither reveal nor change a file.
         MetaRequest::Renew { session } => of_session("renew", session),
-        MetaRequest::Watch { session } => Description { operation: None, ..of_session("watch", session) },
         MetaRequest::Closed { session, .. } | MetaRequest::Announce { session, .. } => {
             of_session("open files", session)
         }
@@ -149,6 +153,7 @@ pub fn released(request: &MetaRequest) -> Description {
             Description { operation, ..unaudited("datanode", &[Role::Datanode]) }
         }
         MetaRequest::Admin(request) => of_admin(request),
+        MetaRequest::Watch { .. } => retired(),
     }
 }
 
@@ -157,14 +162,14 @@ fn of_admin(request: &AdminRequest) -> Description {
     let for_unrestricted_keys = unaudited("admin", USERS);
     let for_all_keys = of_mounts("admin");
     match request {
+        AdminRequest::Status | AdminRequest::FileInfo { .. } | AdminRequest::Keys(KeyRequest::Refresh { .. }) => {
+            retired()
+        }
         // With the status, a datanode's machine can run `dfs wait-healthy` without a client's key. Every peer must know
         // where the namenodes are, and keep its certificate current.
-        AdminRequest::Status
-        | AdminRequest::StatusPage { .. }
+        AdminRequest::StatusPage { .. }
         | AdminRequest::Group(GroupRequest::Show)
-        | AdminRequest::Keys(KeyRequest::CheckIn { .. } | KeyRequest::Refresh { .. }) => {
-            Description { roles: ALL_ROLES, ..for_all_keys }
-        }
+        | AdminRequest::Keys(KeyRequest::CheckIn { .. }) => Description { roles: ALL_ROLES, ..for_all_keys },
         AdminRequest::Upgrade(UpgradeRequest::Status) => {
             Description { roles: &[Role::Client, Role::Admin, Role::Datanode], ..for_all_keys }
         }
@@ -177,9 +182,7 @@ fn of_admin(request: &AdminRequest) -> Description {
         | AdminRequest::Settings
         | AdminRequest::Backup(BackupRequest::SafeMode)
         | AdminRequest::Stripes(StripeRequest::Status) => for_all_keys,
-        AdminRequest::FileInfo { inode }
-        | AdminRequest::FileInfoPage { inode, .. }
-        | AdminRequest::Stripes(StripeRequest::OfChunks { inode, .. }) => {
+        AdminRequest::FileInfoPage { inode, .. } | AdminRequest::Stripes(StripeRequest::OfChunks { inode, .. }) => {
             Description { must_reach: Some(*inode), ..for_all_keys }
         }
 
@@ -369,7 +372,7 @@ mod tests {
         let renew = MetaRequest::Renew { session: SessionId(1) };
         let report = NodeRequest::ShardReport { shard: 0, digest: 0, page: 0, last: true, replicas: Vec::new() };
         let node = MetaRequest::Node(report);
-        let status = MetaRequest::Admin(AdminRequest::Status);
+        let status = MetaRequest::Admin(AdminRequest::StatusPage { from: Default::default() });
         let initialize = MetaRequest::Admin(AdminRequest::Initialize {
             cluster: ClusterId([0; 16]),
             members: Vec::new(),
@@ -400,7 +403,7 @@ mod tests {
             let about = released(&MetaRequest::Admin(request));
             (about.allows_restricted_keys, about.must_reach)
         };
-        assert_eq!(of(AdminRequest::Status), (true, None));
+        assert_eq!(of(AdminRequest::StatusPage { from: Default::default() }), (true, None));
         assert_eq!(of(AdminRequest::FileInfoPage { inode: InodeId(9), from: 0 }), (true, Some(InodeId(9))));
         for request in [
             AdminRequest::Fsck { root: InodeId::ROOT },

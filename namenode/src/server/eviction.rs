@@ -7,8 +7,8 @@ use std::time::Duration;
 use dfs_meta::internal::AddedCommand;
 use dfs_meta::internal::history::{Buffering, buffering};
 use dfs_meta::rows;
+use dfs_proto::internal::MountState;
 use dfs_proto::internal::clients::{AT_RISK_MAX, Eviction, Inquiry, PendingChanges};
-use dfs_proto::internal::{MountState, PREVIOUS_RULES};
 use dfs_proto::{ErrorKind, InodeId, SessionId, WireError};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::info;
@@ -21,18 +21,12 @@ const FLUSH: Duration = Duration::from_secs(10);
 const END: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(100);
 
-/// Under earlier rules, no mount can reclaim a lock.
-const FORFEIT_RULES: u32 = 9;
-const _: () = assert!(FORFEIT_RULES > PREVIOUS_RULES);
-
 pub async fn evict(namenode: &Arc<Namenode>, session: SessionId) -> Result<Eviction, WireError> {
     let term = namenode.leading()?;
     let row = namenode.read(|view| rows::session(view, session))?;
     let row = row.ok_or_else(|| WireError::new(ErrorKind::NotFound, format!("there is no session {session}")))?;
     let mut is_stored = namenode.term.inquiries.begin_eviction(session);
-    if namenode.is_finalized() {
-        namenode.propose(AddedCommand::Forfeit(session).into()).await?;
-    }
+    namenode.propose(AddedCommand::Forfeit(session).into()).await?;
     let (buffers, locked) =
         namenode.read_long(move |view| Ok((buffering(view, session)?, rows::locked_inodes(view, session)?))).await?;
     // The session of a silent client may expire during the wait, and take this knowledge with it.

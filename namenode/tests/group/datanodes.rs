@@ -244,9 +244,9 @@ pub fn write_file_of(client: &Client<'_>, session: SessionId, datanodes: &mut [D
 }
 
 pub fn info(client: &Client<'_>, inode: InodeId) -> FileInfo {
-    match client.ask_leader(&MetaRequest::Admin(AdminRequest::FileInfo { inode })).unwrap() {
+    match client.ask_leader(&MetaRequest::Admin(AdminRequest::FileInfoPage { inode, from: 0 })).unwrap() {
         MetaReply::Admin(reply) => match *reply {
-            AdminReply::FileInfo(info) => info,
+            AdminReply::FileInfoPage { info, next: None } => info,
             other => panic!("{other:?}"),
         },
         other => panic!("{other:?}"),

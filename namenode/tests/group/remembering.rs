@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dfs_client::{Dfs, MakeOptions, Options};
-use dfs_proto::msg::meta::{MetaReply, MetaRequest, NewNode, Query, Revocation};
+use dfs_proto::internal::watches::Invalidation;
+use dfs_proto::msg::meta::{MetaReply, MetaRequest, NewNode, Query};
 use dfs_proto::{Caller, ErrorKind, InodeId, Name, RequestId, Role, SetAttr};
 use dfs_rpc::Moment;
 
@@ -181,7 +182,7 @@ fn refused_while_another_believes(group: &Group, name: &str) -> Option<()> {
     };
     std::thread::scope(|scope| {
         let made = scope.spawn(|| maker.mutate(RequestId { session: making, number: 1 }, mkdir(name)));
-        let told = async { tokio::time::timeout(DEADLINE, revocations.recv::<Revocation>()).await };
+        let told = async { tokio::time::timeout(DEADLINE, revocations.recv::<Invalidation>()).await };
         let told = group.runtime.block_on(told).unwrap();
         let refused = late.mutate(RequestId { session: trying, number: 1 }, mkdir(name));
         let refused_at = Moment::now();

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use dfs_client::{ClusterConfig, Dfs, NodeAddr, Options};
 use dfs_namenode::{Config, Peer, Timers};
+use dfs_proto::internal::{AddedReply, AddedRequest, Call};
 use dfs_proto::msg::admin::{AdminReply, AdminRequest, Member, Status};
 use dfs_proto::msg::group::{GroupReply, GroupRequest, GroupStatus, MemberRole, NamenodeAddr};
 use dfs_proto::msg::meta::{Answer, MetaReply, MetaRequest, NewNode, Op, OpReply, Query, SessionGrant};
@@ -331,9 +332,9 @@ impl Client<'_> {
         let target = self.target(self.leader());
         let opened = async {
             let (mut send, mut recv) = self.pool.get(&target).await?.open().await?;
-            send.send(&MetaRequest::Watch { session }).await?;
-            match recv.recv::<Result<MetaReply, WireError>>().await?.map_err(RpcError::Refused)? {
-                MetaReply::Watching { life } => Ok((life, send, recv)),
+            send.send(&AddedRequest::WatchStream { session }.framed()).await?;
+            match recv.recv::<Result<AddedReply, WireError>>().await?.map_err(RpcError::Refused)? {
+                AddedReply::Watching { life } => Ok((life, send, recv)),
                 other => panic!("{other:?}"),
             }
         };
@@ -403,9 +404,9 @@ impl Client<'_> {
     }
 
     pub fn status(&self, index: usize) -> Option<Status> {
-        match self.ask(index, &MetaRequest::Admin(AdminRequest::Status)).ok()? {
+        match self.ask(index, &MetaRequest::Admin(AdminRequest::StatusPage { from: Default::default() })).ok()? {
             MetaReply::Admin(reply) => match *reply {
-                AdminReply::Status(status) => Some(*status),
+                AdminReply::StatusPage { status, next: None } => Some(*status),
                 other => panic!("{other:?}"),
             },
             other => panic!("{other:?}"),

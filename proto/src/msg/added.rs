@@ -18,9 +18,6 @@ use crate::msg::watches::{PartialQuery, PartialReply};
 /// The supplementary groups of a request's caller. A step of a sequence has at most `limits::GROUPS_MAX`.
 pub const REQUEST_GROUPS_MAX: usize = 1024;
 
-/// The first rules under which a key can have supplementary groups.
-pub const KEY_GROUPS_RULES: u32 = 9;
-
 /// As [`Users::map`], for a key that has the supplementary groups `groups`.
 pub fn map_caller<'a>(users: Users, groups: &[u32], caller: &'a Caller) -> Cow<'a, Caller> {
     match users {
@@ -80,7 +77,8 @@ pub enum AddedRequest {
     Check { from: u32, budget_ms: u32 },
     /// Reply: `Junctions`.
     Junctions(super::junctions::JunctionRequest),
-    /// As `MetaRequest::Watch`. Reply: `Watching`. The stream then carries `Invalidation` and `RevocationDone` messages.
+    /// Opens the stream on which the leader invalidates the session's cache, and ends the session's previous one. Reply:
+    /// `Watching`. The client then answers each `Invalidation` with a `RevocationDone`, once it has dropped those entries.
     WatchStream { session: crate::SessionId },
     /// Reply: `Paths`.
     Paths(super::reachability::PathRequest),

@@ -27,14 +27,14 @@ pub enum AdminRequest {
     /// Once in a cluster's life, to one namenode: forms the group and writes the cluster id, the root
     /// directory and the first capability key into the log. Refused by a node that has any state.
     Initialize { cluster: ClusterId, members: Vec<Member>, default_replication: u8, min_copies: u8 },
-    /// Answered by any namenode from what it knows, leader or not. Answer: `Status`.
+    /// Retired: namenodes answer `NotSupported`.
     Status,
     /// Recomputes everything from the rows and compares it with the live counters. Answer: `Fsck`.
     Fsck {
         /// Only what lies below this directory or file; the whole cluster if it is the root.
         root: InodeId,
     },
-    /// Extents of a file and the replicas behind them. Answer: `FileInfo`.
+    /// Retired: namenodes answer `NotSupported`.
     FileInfo { inode: InodeId },
     /// Writes the state down and purges the log behind it. Answer: `Done`.
     PurgeLog,
@@ -61,9 +61,9 @@ pub enum AdminRequest {
     Clients,
     /// Revokes the certificate with this ID, unless it belongs to a member of the namenode group. Answer: `Done`.
     Revoke { client: NodeId },
-    /// As `Status`, for a cluster of any size. Answer: `StatusPage`.
+    /// Any namenode, leader or not, answers from what it knows. Answer: `StatusPage`.
     StatusPage { from: StatusCursor },
-    /// As `FileInfo`, for a file of any size: the extents from the file offset `from` on. Answer: `FileInfoPage`.
+    /// The extents of a file from the offset `from` on, and their replicas. Answer: `FileInfoPage`.
     FileInfoPage { inode: InodeId, from: u64 },
     /// Answered by any namenode with its own counters. Without `detail` it leaves out clients and directories. Answer:
     /// `Activity`.
@@ -95,8 +95,10 @@ pub enum AdminRequest {
 #[derive(Clone, Serialize, Deserialize, Debug)]
 pub enum AdminReply {
     Done,
+    /// The reply to a retired request. No namenode sends it.
     Status(Box<Status>),
     Fsck(FsckReport),
+    /// The reply to a retired request. No namenode sends it.
     FileInfo(FileInfo),
     DutyPlan(Box<DutyPlan>),
     Group(GroupReply),

@@ -46,8 +46,7 @@ pub enum DataRequest {
     /// An administrator's request to this node alone. Answer: `Result<ManageReply, WireError>`, then the end of the
     /// stream.
     Manage(Manage),
-    /// Sent by version 0.1 to ask for a TCP ticket. Answer: `Result<[u8; 32], WireError>`. Datanodes answer
-    /// `NotSupported`, and the sender then uses QUIC.
+    /// Retired: datanodes answer `NotSupported`.
     Bulk,
     /// Reads at most `limits::READ_RANGES_MAX` ranges. Answer, for each chunk in turn: `Result<ReadReply, WireError>`,
     /// then for each range and each frame that overlaps it the frame's header and a `frame_slice::FrameSlice`. The
@@ -98,8 +97,7 @@ pub enum LocalUse {
     /// behind its length in four little-endian bytes; a run of no bytes is the end of the stream. A `DataRequest` is
     /// first.
     Stream,
-    /// Sent by version 0.1 to offer a shared-memory ring buffer. Datanodes answer `NotSupported`, and the sender then
-    /// asks for a `Stream`.
+    /// Retired: datanodes answer `NotSupported`.
     RingStream,
 }
 

@@ -134,16 +134,16 @@ pub enum KeyRequest {
     Revoked,
     /// The scope of the sender's key. Answer: `Scope`.
     Scope,
-    /// Stores a certificate until its holder asks with `Refresh`. Answer: `Done`.
+    /// Stores a certificate until its holder asks with `CheckIn`. Answer: `Done`.
     Publish(Renewal),
-    /// Reports when the sender's stored certificate expires. A datanode also gives the digest that came with its last
-    /// revocation list. Answer: `Refreshed`.
+    /// Retired: namenodes answer `NotSupported`.
     Refresh { expires: Option<Timestamp>, revoked_digest: u64 },
     /// Answered by any namenode, about itself and about the holders that have reported to it. Answer: `Expiring`.
     Expiring,
     /// Answer: `Addresses`.
     Addresses,
-    /// As `Refresh`, with the authorities in the sender's files. Answer: `Updates`.
+    /// Reports when the sender's stored certificate expires, and the authorities in its files. A datanode also gives the
+    /// digest that came with its last revocation list. Answer: `Updates`.
     CheckIn { expires: Option<Timestamp>, revoked_digest: u64, generations: Generations },
     /// Stores the next roots until the holders ask with `CheckIn`. Answer: `Done`.
     PublishRoots(RootBundle),
@@ -160,10 +160,9 @@ pub enum KeyReply {
     Page(Vec<KeyInfo>),
     Revoked(Vec<NodeId>),
     Scope(Scope),
+    /// The reply to a retired request. No namenode sends it.
     Refreshed {
-        /// A certificate that lasts longer than the sender's, in PEM form.
         certificate: Option<String>,
-        /// For a datanode whose digest differs: the revoked IDs and their digest. For a client: the revoked nodes, and 0.
         revoked: Option<(Vec<NodeId>, u64)>,
     },
     Expiring(Vec<Expiring>),

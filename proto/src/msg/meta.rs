@@ -68,10 +68,7 @@ pub enum MetaRequest {
         query: Query,
         life: u64,
     },
-    /// Opens the stream on which the session is told what has changed: answered with `MetaReply::Watching`,
-    /// then with one `Revocation` after the other, each of which the client answers with a
-    /// `RevocationDone` once it has forgotten what is named. A session has one such stream; a new one
-    /// ends the old.
+    /// Retired: namenodes answer `NotSupported`.
     Watch {
         session: SessionId,
     },
@@ -174,8 +171,8 @@ pub enum MetaReply {
         reply: OpReply,
         changed: Vec<InodeId>,
     },
+    /// The reply to a retired request. No namenode sends it.
     Watching {
-        /// Number of this stream among all that there ever were in this reign of this leader.
         life: u64,
     },
     /// The lease is renewed, and the session must say what it has open: this leader is new.

@@ -11,9 +11,6 @@ pub const EXAMINED_MAX: usize = 1024;
 /// The descriptions in one `MigrationReply::Mounts`.
 pub const MOUNTS_MAX: usize = 256;
 
-/// Under earlier rules the leader refuses `RecordCopies`, `FindCopies` and `ListMounts`.
-pub const COPIES_RULES: u32 = 9;
-
 /// Each request can be repeated. The reply is `Done` unless another is named.
 #[derive(Clone, Serialize, Deserialize, Debug)]
 pub enum MigrationRequest {

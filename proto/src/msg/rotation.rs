@@ -55,8 +55,9 @@ impl Validity {
 #[derive(Clone, Serialize, Deserialize, Debug)]
 pub struct Updates {
     pub roots: Option<RootBundle>,
+    /// A certificate that lasts longer than the sender's, in PEM form.
     pub certificate: Option<String>,
-    /// As in `KeyReply::Refreshed`.
+    /// For a datanode whose digest differs: the revoked IDs and their digest. For a client: the revoked nodes, and 0.
     pub revoked: Option<(Vec<NodeId>, u64)>,
 }
 

@@ -23,7 +23,7 @@ pub struct Request {
 #[derive(Serialize, Deserialize)]
 pub enum Step {
     Describe,
-    /// The public key of each holder of the offer.
+    /// Retired: the server refuses a claim without signatures.
     Claim(Vec<Vec<u8>>),
     ReadBackup {
         namenode: NodeId,
@@ -32,7 +32,7 @@ pub enum Step {
     /// The machine's nodes are filled, and none of its earlier namenodes runs.
     Ready,
     Done,
-    /// As `Claim`, with a signature by each key.
+    /// The public key of each holder of the offer, and a signature by each key.
     SignedClaim {
         keys: Vec<Vec<u8>>,
         signatures: Vec<Vec<u8>>,

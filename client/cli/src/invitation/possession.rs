@@ -3,7 +3,7 @@
 use rcgen::{KeyPair, PublicKeyData, SigningKey, SubjectPublicKeyInfo};
 use ring::signature::{ECDSA_P256_SHA256_ASN1, UnparsedPublicKey};
 
-use super::messages::{Offer, Proof, Refusal, Request, Step};
+use super::messages::{Proof, Refusal, Request, Step};
 use super::token::Secret;
 use crate::error::{Failure, Result};
 
@@ -17,9 +17,8 @@ pub fn sign(private_key: &str, secret: &Secret, proof: &Proof) -> Result<Vec<u8>
     signed.map_err(|error| Failure::failed(format!("cannot sign with the private key: {error}")))
 }
 
-/// Version 0.5.0 signs nothing. It can still claim new keys, but it cannot take part in a full restore.
-pub fn check(offer: &Offer, request: &Request) -> std::result::Result<(), Refusal> {
-    let has_known_key = !offer.is_claimed && offer.holders.iter().any(|holder| holder.required_key.is_some());
+/// Refuses a claim unless each of its keys has signed it.
+pub fn check(request: &Request) -> std::result::Result<(), Refusal> {
     let is_valid = |(key, signature): (&Vec<u8>, &Vec<u8>)| {
         SubjectPublicKeyInfo::from_der(key).is_ok_and(|key| {
             let message = message(&request.secret, &request.proof);
@@ -27,9 +26,7 @@ pub fn check(offer: &Offer, request: &Request) -> std::result::Result<(), Refusa
         })
     };
     match &request.step {
-        Step::Claim(_) if has_known_key || offer.is_full_restore() => {
-            Err(Refusal::Failed("this token needs dfs 0.6.0 or later on the joining machine".to_owned()))
-        }
+        Step::Claim(_) => Err(Refusal::Failed("this token needs dfs 0.6.0 or later on the joining machine".to_owned())),
         Step::SignedClaim { keys, signatures }
             if keys.len() != signatures.len() || !keys.iter().zip(signatures).all(is_valid) =>
         {
@@ -41,29 +38,21 @@ pub fn check(offer: &Offer, request: &Request) -> std::result::Result<(), Refusa
 
 #[cfg(test)]
 mod tests {
-    use dfs_proto::{ClusterId, NodeId, PeerIdentity, Role};
     use dfs_rpc::internal::joining::{new_key, public_key};
 
     use super::*;
-    use crate::invitation::messages::Offered;
 
     #[test]
-    fn only_the_holder_of_a_known_key_can_claim_it() {
+    fn only_the_holder_of_a_key_can_claim_it() {
         let (own, other, secret, proof) = (new_key().unwrap(), new_key().unwrap(), [1; 16], [2; 32]);
         let keys = vec![public_key(&own).unwrap()];
-        let admits = |required_key: Option<&Vec<u8>>, step| {
-            let identity = PeerIdentity { cluster: ClusterId([3; 16]), role: Role::Client, id: NodeId(2000) };
-            let holder = Offered { name: "a".into(), identity, required_key: required_key.cloned(), place: None };
-            let offer = Offer { machine: "a".into(), is_claimed: false, holders: vec![holder], restore: None };
-            check(&offer, &Request { secret, proof, step }).is_ok()
-        };
+        let admits = |step| check(&Request { secret, proof, step }).is_ok();
         let signed = |signatures| Step::SignedClaim { keys: keys.clone(), signatures };
-        assert!(admits(keys.first(), signed(vec![sign(&own, &secret, &proof).unwrap()])));
+        assert!(admits(signed(vec![sign(&own, &secret, &proof).unwrap()])));
         for wrong in [sign(&other, &secret, &proof), sign(&own, &[9; 16], &proof), sign(&own, &secret, &[9; 32])] {
-            assert!(!admits(keys.first(), signed(vec![wrong.unwrap()])));
+            assert!(!admits(signed(vec![wrong.unwrap()])));
         }
-        assert!(!admits(keys.first(), signed(Vec::new())));
-        assert!(!admits(keys.first(), Step::Claim(keys.clone())));
-        assert!(admits(None, Step::Claim(keys.clone())));
+        assert!(!admits(signed(Vec::new())));
+        assert!(!admits(Step::Claim(keys.clone())));
     }
 }

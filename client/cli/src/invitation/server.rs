@@ -259,12 +259,13 @@ impl<I: Issuer> Server<'_, I> {
         else {
             return Ok(Reply::Refused(Refusal::Unknown));
         };
-        if let Err(refusal) = ticket.admit(&request, has_expired).and_then(|()| possession::check(offer, &request)) {
+        if let Err(refusal) = ticket.admit(&request, has_expired).and_then(|()| possession::check(&request)) {
             return Ok(Reply::Refused(refusal));
         }
         match request.step {
             Step::Describe => Ok(Reply::Offer(offer.clone())),
-            Step::Claim(keys) | Step::SignedClaim { keys, .. } => {
+            Step::Claim(_) => unreachable!("`possession::check` refuses it"),
+            Step::SignedClaim { keys, .. } => {
                 let fits =
                     |(holder, key): (&Offered, &Vec<u8>)| holder.required_key.as_ref().is_none_or(|it| it == key);
                 if keys.len() != offer.holders.len() || !offer.holders.iter().zip(&keys).all(fits) {

@@ -50,7 +50,8 @@ mod tests {
     #[test]
     fn a_token_serves_only_the_first_machine_that_claims_it_in_time() {
         let from = |machine, step| Request { secret: [7; 16], proof: [machine; 32], step };
-        let (claim, read) = (|| Step::Claim(Vec::new()), || Step::ReadBackup { namenode: NodeId(1), offset: 0 });
+        let claim = || Step::SignedClaim { keys: Vec::new(), signatures: Vec::new() };
+        let read = || Step::ReadBackup { namenode: NodeId(1), offset: 0 };
         let mut ticket = Ticket::new(&[7; 16]);
         assert!(ticket.matches(&[7; 16]) && !ticket.matches(&[8; 16]));
         assert_eq!(ticket.admit(&from(1, claim()), true), Err(Refusal::Expired));

@@ -142,16 +142,15 @@ impl Migration<'_> {
         Stage::lock(dfs, top).await?.run(Box::pin(work)).await
     }
 
-    /// Describes the mounts that seem to use the tree. `None` until the upgrade is finalized.
-    pub async fn mounts(&self) -> Result<Option<Vec<String>>> {
+    /// Describes the mounts that seem to use the tree.
+    pub async fn mounts(&self) -> Result<Vec<String>> {
         let top = self.directory().await?;
         if is_junction(self.dfs, top) {
-            return Ok(Some(Vec::new()));
+            return Ok(Vec::new());
         }
-        match copies::ask_if_finalized(self.dfs, MigrationRequest::ListMounts(top)).await? {
-            None => Ok(None),
-            Some(MigrationReply::Mounts(mounts)) => Ok(Some(mounts)),
-            Some(_) => Err(unexpected_answer("ListMounts")),
+        match ask(self.dfs, MigrationRequest::ListMounts(top)).await? {
+            MigrationReply::Mounts(mounts) => Ok(mounts),
+            _ => Err(unexpected_answer("ListMounts")),
         }
     }
 

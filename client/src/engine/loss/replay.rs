@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use dfs_proto::internal::Qualifier;
 use dfs_proto::internal::mode_bits::SET_ID_BITS;
-use dfs_proto::internal::{PREVIOUS_RULES, Qualifier};
 use dfs_proto::limits::SEQUENCE_MAX;
 use dfs_proto::msg::meta::{Answer, NewNode, Op, OpReply, Query, RenameMode, Step};
 use dfs_proto::xattr::{ACCESS_ACL, DEFAULT_ACL};
@@ -21,10 +21,6 @@ use crate::engine::private::Unsent;
 use crate::error::{Error, Result, expect_reply, unexpected_answer};
 use crate::inode::dirty::Lane;
 use crate::mode::OpenMode;
-
-/// Under earlier rules the leader refuses `Qualifier::Numbered`, and a replayed inode gets a new number.
-const NUMBERED_RULES: u32 = 9;
-const _: () = assert!(NUMBERED_RULES > PREVIOUS_RULES);
 
 /// How often the replay tries one change if its own session keeps expiring.
 const ATTEMPTS_MAX: usize = 4;
@@ -438,11 +434,7 @@ impl Replay<'_> {
         self.is_untouched(&step.caller, *parent).await?;
         (*parent, *exclusive, *open, *private) = (self.number(*parent)?, true, opens.then_some((false, true)), false);
         let numbered = Qualifier::Numbered { from: self.expired, inode };
-        let made = match self.client.mutate_qualified(&step.caller, op.clone(), Some(numbered)).await {
-            Err(error) if error.kind == ErrorKind::NotSupported => self.client.mutate(&step.caller, op).await,
-            made => made,
-        };
-        let (attr, grant) = match made {
+        let (attr, grant) = match self.client.mutate_qualified(&step.caller, op, Some(numbered)).await {
             Ok(OpReply::Made { attr, grant, .. }) => (attr, grant),
             Ok(_) => return Err(unexpected_answer("Make")),
             Err(error) if error.kind == ErrorKind::Exists => return Err(conflict()),

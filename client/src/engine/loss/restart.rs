@@ -18,10 +18,7 @@ pub(crate) struct SavedLosses {
     failures: Failures,
     acknowledged: u64,
     folder: Option<(OsString, u64)>,
-    #[serde(default)]
     sync_errors: Vec<(InodeId, Error)>,
-    /// Version 0.5.0 does not send this field, and ignores it.
-    #[serde(default)]
     outcomes: Outcomes,
 }
 
@@ -84,29 +81,5 @@ impl Client {
                 self.losses.fail_next_sync_of(inode, cause);
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// As version 0.5.0 declares it.
-    #[derive(Serialize, Deserialize)]
-    struct Released {
-        mount: u64,
-        failures: Failures,
-        acknowledged: u64,
-        folder: Option<(OsString, u64)>,
-        sync_errors: Vec<(InodeId, Error)>,
-    }
-
-    #[test]
-    fn the_losses_pass_to_and_from_version_0_5_0() {
-        let (failures, folder) = (Failures::default(), Some((OsString::from("/recovery"), 2)));
-        let old = Released { mount: 7, failures, acknowledged: 0, folder: folder.clone(), sync_errors: Vec::new() };
-        let new: SavedLosses = serde_json::from_slice(&serde_json::to_vec(&old).unwrap()).unwrap();
-        let back: Released = serde_json::from_slice(&serde_json::to_vec(&new).unwrap()).unwrap();
-        assert_eq!((back.mount, back.folder), (7, folder));
     }
 }

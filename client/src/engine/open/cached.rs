@@ -96,10 +96,6 @@ impl CachedOpens {
         let State { files, scan, .. } = &mut *self.0.lock();
         files.len() < capacity(FILES_MAX) && scan.opens_with_lookup(Moment::now())
     }
-
-    pub(super) fn lookup_refused(&self) {
-        self.0.lock().scan.lookup_refused(Moment::now());
-    }
 }
 
 impl Client {

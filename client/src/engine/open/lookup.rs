@@ -4,9 +4,9 @@
 use std::sync::Arc;
 
 use dfs_proto::internal::watches::{PartialQuery, PartialReply};
-use dfs_proto::internal::{AddedReply, AddedRequest, PREVIOUS_RULES};
+use dfs_proto::internal::{AddedReply, AddedRequest};
 use dfs_proto::msg::meta::{Answer, MetaRequest, OpenedFile, Query};
-use dfs_proto::{Attr, Caller, ErrorKind, FileKind};
+use dfs_proto::{Attr, Caller, FileKind};
 
 use crate::cluster::leader::{ATTEMPT, CallError};
 use crate::deadline::Deadline;
@@ -14,10 +14,6 @@ use crate::engine::cache::Asked;
 use crate::engine::client::Client;
 use crate::engine::tokens::BeforeOpen;
 use crate::error::unexpected_answer;
-
-/// Under earlier rules the leader refuses `LookupAndOpen`, and the open needs a request of its own.
-const LOOKUP_AND_OPEN_RULES: u32 = 9;
-const _: () = assert!(LOOKUP_AND_OPEN_RULES > PREVIOUS_RULES);
 
 /// The open in the reply to a `LookupAndOpen`, and the client's state from before the request.
 pub(crate) struct LookupOpen {
@@ -78,14 +74,12 @@ impl Client {
             if !reply.as_ref().is_err_and(|failed| failed.unknown) {
                 unanswered.answered();
             }
-            match reply {
-                Ok(AddedReply::LookedUp { lookup, opened }) => {
-                    return Ok((*lookup, Some(LookupOpen { file: opened, reports, tokens })));
+            return match reply? {
+                AddedReply::LookedUp { lookup, opened } => {
+                    Ok((*lookup, Some(LookupOpen { file: opened, reports, tokens })))
                 }
-                Ok(_) => return Err(CallError { error: unexpected_answer("LookupAndOpen"), unknown: false }),
-                Err(failed) if failed.error.kind == ErrorKind::NotSupported => self.cached_opens.lookup_refused(),
-                Err(failed) => return Err(failed),
-            }
+                _ => Err(CallError { error: unexpected_answer("LookupAndOpen"), unknown: false }),
+            };
         }
         Ok((self.group.call(&PartialQuery(request), ATTEMPT, deadline).await?, None))
     }

@@ -18,9 +18,6 @@ const OVERFLOW_PAUSE: Duration = Duration::from_secs(600);
 /// The look-ups that can open their files before a program has to open another one. It allows for parallel readers.
 const CREDIT_MAX: usize = 64;
 
-/// How long look-ups open no files after a leader has refused that, as it does until an upgrade is finalized.
-const REFUSAL_PAUSE: Duration = Duration::from_secs(60);
-
 /// Listed files that wait to be opened, and directories that are tracked.
 const QUEUE_MAX: usize = 64 << 10;
 const DIRECTORIES_MAX: usize = 16 << 10;
@@ -38,7 +35,6 @@ pub(super) struct Scan {
     has_batch: bool,
     /// Each open by a program lets one look-up open its file, so a program that only calls `stat` causes few opens.
     credit: usize,
-    refused_until: Option<Moment>,
 }
 
 struct Listing {
@@ -75,14 +71,9 @@ impl Scan {
         let is_due = self.credit > 0
             && self.misses >= STREAK
             && self.last_open.is_some_and(|last| now.since(last) <= GAP)
-            && self.paused_until.is_some_and(|until| now < until)
-            && self.refused_until.is_none_or(|until| now >= until);
+            && self.paused_until.is_some_and(|until| now < until);
         self.credit -= usize::from(is_due);
         is_due
-    }
-
-    pub fn lookup_refused(&mut self, now: Moment) {
-        self.refused_until = Some(now + REFUSAL_PAUSE);
     }
 
     /// Whether to open a batch in the background now. Fewer files than a batch wait for the next miss, which costs no
@@ -169,8 +160,7 @@ mod tests {
         assert_eq!(opening(&mut scan, 2), CREDIT_MAX);
         scan.hit(at(2));
         assert_eq!(opening(&mut scan, 2), 1);
-        scan.lookup_refused(at(2));
-        for (secs, expected) in [(61, 0), (62, CREDIT_MAX), (600, 0)] {
+        for (secs, expected) in [(599, CREDIT_MAX), (600, 0)] {
             open(&mut scan, 100, secs);
             assert_eq!(opening(&mut scan, secs), expected, "after {secs} s");
         }

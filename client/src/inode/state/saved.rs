@@ -19,8 +19,6 @@ pub(crate) struct SavedFile {
     nameless: bool,
     cut: bool,
     is_from_expired_session: bool,
-    /// Version 0.5.0 does not send this field, and ignores it.
-    #[serde(default)]
     lost_end: u64,
 }
 

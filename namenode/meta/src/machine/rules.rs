@@ -26,7 +26,7 @@ use crate::state::view::{Change, Fault, Table, View};
 /// 3: stored replies contain no error texts; files have recorded content hashes; locks have fencing tokens.
 ///
 /// 4 and later: see CONSISTENCY.md, section 11.4.
-pub const NEWEST: u32 = 9;
+pub const NEWEST: u32 = 10;
 
 /// The rules of the previous release. While they are in force, that release can run beside this one.
 pub const PREVIOUS: u32 = PREVIOUS_RULES;
@@ -94,7 +94,7 @@ pub(crate) fn set(tx: &mut Tx<'_>, rules: u32) -> Result<Reply, Failure> {
 
 #[cfg(test)]
 mod tests {
-    use dfs_proto::internal::ConfirmedKeys;
+    use dfs_proto::SessionId;
 
     use super::*;
     use crate::machine::added::AddedCommand;
@@ -104,7 +104,7 @@ mod tests {
 
     #[test]
     fn commands_of_the_previous_release_keep_their_positions() {
-        let encoded = codec::encode(&Body::from(AddedCommand::NarrowKeys(ConfirmedKeys::ALL))).unwrap();
+        let encoded = codec::encode(&Body::from(AddedCommand::Forfeit(SessionId(1)))).unwrap();
         let variants = |name| dfs_proto::release::previous_variants(name).unwrap();
         let tags = [variants("Body") - 2, variants("HistoryCommand") - 1, variants("AddedCommand") - 1];
         assert_eq!(encoded[..12], tags.map(u32::to_le_bytes).concat());

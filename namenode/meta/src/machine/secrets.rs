@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn each_revocation_of_a_namenode_replaces_the_grant_secret_after_finalizing() {
+    fn each_revocation_of_a_namenode_replaces_the_grant_secret_from_rules_9() {
         let mut rig = with_tenant(8);
         separate_if_due(&mut rig, 8);
         let tenant = open(&mut rig);

@@ -36,8 +36,8 @@ fn is_settled(watches: &Watches, now: Moment) -> bool {
 #[test]
 fn a_change_waits_for_everybody_else_who_remembers_and_tells_its_own_session_in_the_answer() {
     let (watches, now) = (Watches::default(), Moment::now());
-    let (life_a, mut to_a) = watches.begin(A, false, now);
-    let (life_b, mut to_b) = watches.begin(B, false, now);
+    let (life_a, mut to_a) = watches.begin(A, now);
+    let (life_b, mut to_b) = watches.begin(B, now);
     assert_eq!(watch(&watches, A, life_a, &[DIR], LEASE, now), Some(LEASE));
     assert_eq!(watch(&watches, B, life_b, &[DIR], LEASE, now), Some(LEASE));
     change(&watches, request(A), now);
@@ -65,7 +65,7 @@ fn a_change_waits_for_everybody_else_who_remembers_and_tells_its_own_session_in_
 fn a_further_change_waits_for_whoever_has_not_answered_to_the_first() {
     for together in [false, true] {
         let (watches, now) = (Watches::default(), Moment::now());
-        let (life, _to_b) = watches.begin(B, false, now);
+        let (life, _to_b) = watches.begin(B, now);
         watch(&watches, B, life, &[DIR], LEASE, now);
         let inodes = [DIR];
         let changes =
@@ -87,7 +87,7 @@ fn a_further_change_waits_for_whoever_has_not_answered_to_the_first() {
 fn a_change_does_not_wait_for_its_own_session_nor_for_who_is_told_of_later_ones() {
     let (watches, now) = (Watches::default(), Moment::now());
     let waits = |session, now| watches.table.lock().awaited(request(session), now).is_some();
-    let (life_b, _to_b) = watches.begin(B, false, now);
+    let (life_b, _to_b) = watches.begin(B, now);
     watch(&watches, B, life_b, &[DIR], LEASE, now);
     change(&watches, request(A), now);
     change(&watches, request(B), now);
@@ -103,7 +103,7 @@ fn a_change_does_not_wait_for_its_own_session_nor_for_who_is_told_of_later_ones(
 fn what_was_answered_does_not_pile_up() {
     const SESSIONS: u64 = 100;
     let (watches, now) = (Watches::default(), Moment::now());
-    let begin = |number| (SessionId(number), watches.begin(SessionId(number), false, now));
+    let begin = |number| (SessionId(number), watches.begin(SessionId(number), now));
     let mut streams: Vec<_> = (10..10 + SESSIONS).map(begin).collect();
     for number in 1..=500 {
         for (session, (life, _)) in &streams {
@@ -120,13 +120,13 @@ fn what_was_answered_does_not_pile_up() {
 #[tokio::test]
 async fn what_a_session_has_to_forget_is_kept_until_it_is_told_and_no_longer_than_it_may_ask() {
     let (watches, now) = (Watches::default(), Moment::now());
-    let (life, _to_a) = watches.begin(A, false, now);
+    let (life, _to_a) = watches.begin(A, now);
     watch(&watches, A, life, &[DIR], LEASE, now);
     let unasked = RequestId { session: A, number: 2 };
     change(&watches, request(A), now);
     change(&watches, unasked, now);
     let many = |watches: &Watches, from: u64, now| {
-        let (life, _to_b) = watches.begin(B, false, now);
+        let (life, _to_b) = watches.begin(B, now);
         let inodes: Vec<InodeId> = (from..from + SWEEP_AT as u64).map(InodeId).collect();
         watch(watches, B, life, &inodes, LEASE, now);
         watches.tell(
@@ -145,7 +145,7 @@ async fn what_a_session_has_to_forget_is_kept_until_it_is_told_and_no_longer_tha
 #[test]
 fn an_answer_names_what_its_session_is_just_being_told_to_forget() {
     let (watches, now) = (Watches::default(), Moment::now());
-    let (life, _to_a) = watches.begin(A, false, now);
+    let (life, _to_a) = watches.begin(A, now);
     watch(&watches, A, life, &[DIR], LEASE, now);
     change(&watches, request(B), now);
     change(&watches, request(A), now);
@@ -155,7 +155,7 @@ fn an_answer_names_what_its_session_is_just_being_told_to_forget() {
 #[test]
 fn what_was_read_before_it_was_noted_is_as_good_only_if_nothing_was_being_written() {
     let (watches, now) = (Watches::default(), Moment::now());
-    let (life, _to_a) = watches.begin(A, false, now);
+    let (life, _to_a) = watches.begin(A, now);
     let (before, notices) = (watches.writes(), watches.about_to_change([].into_iter(), now));
     let meanwhile = watches.writes();
     watches.tell(notices);
@@ -169,7 +169,7 @@ fn what_was_read_before_it_was_noted_is_as_good_only_if_nothing_was_being_writte
     let inodes = [DIR];
     let notices =
         watches.about_to_change([Changed { request: None, inodes: &inodes, parents: Vec::new() }].into_iter(), now);
-    let (life, _to_a) = watches.begin(A, false, now);
+    let (life, _to_a) = watches.begin(A, now);
     assert_eq!(watch(&watches, A, life, &[DIR], LEASE, now), None);
     watches.tell(notices);
     assert_eq!(watch(&watches, A, life, &[DIR], LEASE, now), Some(LEASE));
@@ -178,7 +178,7 @@ fn what_was_read_before_it_was_noted_is_as_good_only_if_nothing_was_being_writte
 #[test]
 fn whoever_answers_to_a_recall_has_not_forgotten_what_he_is_told_next() {
     let (watches, now) = (Watches::default(), Moment::now());
-    let (life, mut to_b) = watches.begin(B, false, now);
+    let (life, mut to_b) = watches.begin(B, now);
     watch(&watches, B, life, &[DIR], LEASE, now);
     let inodes = [DIR];
     let changes = [Changed { request: Some(request(A)), inodes: &inodes, parents: Vec::new() }];
@@ -194,12 +194,12 @@ fn whoever_answers_to_a_recall_has_not_forgotten_what_he_is_told_next() {
 #[test]
 fn a_session_that_watches_too_much_begins_anew() {
     let (watches, now) = (Watches::default(), Moment::now());
-    let (life, mut receiver) = watches.begin(A, false, now);
+    let (life, mut receiver) = watches.begin(A, now);
     let all: Vec<InodeId> = (0..WATCHED_MAX as u64).map(InodeId).collect();
     assert_eq!(watch(&watches, A, life, &all, LEASE, now), Some(LEASE));
     assert_eq!(watch(&watches, A, life, &[InodeId(u64::MAX)], LEASE, now), None);
     assert_eq!(receiver.try_recv(), Err(mpsc::error::TryRecvError::Disconnected));
-    let (life, _receiver) = watches.begin(A, false, now);
+    let (life, _receiver) = watches.begin(A, now);
     assert_eq!(watch(&watches, A, life, &[InodeId(u64::MAX)], LEASE, now), Some(LEASE));
     assert_eq!(watches.table.lock().watched.len(), 1);
 }
@@ -208,7 +208,7 @@ fn a_session_that_watches_too_much_begins_anew() {
 fn whoever_has_not_asked_for_a_while_makes_room_for_others_and_begins_anew() {
     let (watches, now) = (Watches { watched_max: 6, ..Watches::default() }, Moment::now());
     let begin = |session, from: u64, count: u64, now| {
-        let (life, stream) = watches.begin(session, false, now);
+        let (life, stream) = watches.begin(session, now);
         let inodes: Vec<InodeId> = (from..from + count).map(InodeId).collect();
         (watch(&watches, session, life, &inodes, LEASE, now), life, stream)
     };
@@ -229,7 +229,7 @@ fn whoever_has_not_asked_for_a_while_makes_room_for_others_and_begins_anew() {
 #[test]
 fn a_session_that_does_not_answer_is_waited_for_until_its_validity_ends_and_gets_no_more() {
     let (watches, now) = (Watches::default(), Moment::now());
-    let (life, _receiver) = watches.begin(B, false, now);
+    let (life, _receiver) = watches.begin(B, now);
     watch(&watches, B, life, &[DIR, InodeId(8)], LEASE, now);
     change(&watches, request(A), now);
     let later = now + LEASE / 2;
@@ -241,13 +241,13 @@ fn a_session_that_does_not_answer_is_waited_for_until_its_validity_ends_and_gets
 #[test]
 fn a_stream_that_breaks_does_not_end_what_its_session_may_still_believe() {
     let (watches, now) = (Watches::default(), Moment::now());
-    let (life, receiver) = watches.begin(B, false, now);
+    let (life, receiver) = watches.begin(B, now);
     watch(&watches, B, life, &[DIR], LEASE, now);
     change(&watches, request(A), now);
     drop(receiver);
     watches.end(B, life);
     assert!(!is_settled(&watches, now));
-    let (next, _receiver) = watches.begin(B, false, now);
+    let (next, _receiver) = watches.begin(B, now);
     watches.done(B, next, 1);
     assert!(!is_settled(&watches, now), "an answer in a new life says nothing about the old one");
     assert!(is_settled(&watches, now + LEASE));
@@ -257,7 +257,7 @@ fn a_stream_that_breaks_does_not_end_what_its_session_may_still_believe() {
 #[test]
 fn a_change_after_the_stream_broke_waits_for_what_its_session_may_still_believe() {
     let (watches, now) = (Watches::default(), Moment::now());
-    let (life, receiver) = watches.begin(B, false, now);
+    let (life, receiver) = watches.begin(B, now);
     watch(&watches, B, life, &[DIR], LEASE, now);
     drop(receiver);
     watches.end(B, life);
@@ -265,7 +265,7 @@ fn a_change_after_the_stream_broke_waits_for_what_its_session_may_still_believe(
     change(&watches, request(A), now);
     assert!(!is_settled(&watches, now));
     assert!(is_settled(&watches, now + LEASE));
-    watches.begin(A, false, now + LEASE);
+    watches.begin(A, now + LEASE);
     assert!(!watches.table.lock().lives.contains_key(&B));
 }
 
@@ -275,7 +275,7 @@ fn what_is_being_written_may_not_be_remembered_whoever_watches_it() {
     let inodes = [DIR];
     let notices =
         watches.about_to_change([Changed { request: None, inodes: &inodes, parents: Vec::new() }].into_iter(), now);
-    let (life, _receiver) = watches.begin(B, false, now);
+    let (life, _receiver) = watches.begin(B, now);
     assert_eq!(watch(&watches, B, life, &[DIR], LEASE, now), None);
     watches.tell(notices);
     assert_eq!(watch(&watches, B, life, &[DIR], LEASE, now), Some(LEASE));
@@ -284,8 +284,8 @@ fn what_is_being_written_may_not_be_remembered_whoever_watches_it() {
 #[test]
 fn what_is_changing_may_not_be_remembered() {
     let (watches, now) = (Watches::default(), Moment::now());
-    let (life_a, _to_a) = watches.begin(A, false, now);
-    let (life_b, _to_b) = watches.begin(B, false, now);
+    let (life_a, _to_a) = watches.begin(A, now);
+    let (life_b, _to_b) = watches.begin(B, now);
     watch(&watches, B, life_b, &[DIR], LEASE, now);
     change(&watches, request(A), now);
     assert_eq!(watch(&watches, A, life_a, &[DIR], LEASE, now), None);
@@ -297,7 +297,7 @@ fn what_is_changing_may_not_be_remembered() {
 #[test]
 fn a_session_that_is_not_connected_when_the_stream_is_full_is_waited_for_like_any_other() {
     let (watches, now) = (Watches::default(), Moment::now());
-    let (life, mut receiver) = watches.begin(B, false, now);
+    let (life, mut receiver) = watches.begin(B, now);
     for number in 0..=QUEUE as u64 {
         watches.table.lock().lives.get_mut(&B).unwrap().done = number;
         watch(&watches, B, life, &[DIR], LEASE, now).unwrap();
@@ -324,7 +324,7 @@ fn change_in(watches: &Watches, author: SessionId, inodes: &[InodeId], parents: 
 #[test]
 fn each_change_invalidates_only_the_aspects_that_it_affects_and_each_once() {
     let (watches, now) = (Watches::default(), Moment::now());
-    let (life, mut to_b) = watches.begin(B, true, now);
+    let (life, mut to_b) = watches.begin(B, now);
     look_up(&watches, B, life, true, now).unwrap();
     let mut told = |inodes: &[InodeId], parents: &[InodeId]| {
         change_in(&watches, A, inodes, parents, now);
@@ -344,15 +344,13 @@ fn each_change_invalidates_only_the_aspects_that_it_affects_and_each_once() {
 #[test]
 fn a_crowded_directory_is_leased_only_in_part_and_its_changes_then_send_nothing() {
     let (watches, now) = (Watches::default(), Moment::now());
-    let [(life_b, mut to_b), (life_c, _to_c)] =
-        [(B, true), (C, false)].map(|(session, knows)| watches.begin(session, knows, now));
+    let (life_b, mut to_b) = watches.begin(B, now);
     look_up(&watches, B, life_b, true, now).unwrap();
     change_in(&watches, A, &[DIR], &[DIR], now);
     watches.done(B, life_b, to_b.try_recv().unwrap().revocation.number);
     change_in(&watches, SessionId(4), &[DIR], &[DIR], now);
     assert_eq!(look_up(&watches, B, life_b, true, now), Some(Lease { valid: LEASE, crowded: vec![DIR] }));
     assert_eq!(look_up(&watches, B, life_b, false, now), None);
-    assert_eq!(look_up(&watches, C, life_c, true, now), None, "a client of version 0.4.0");
     change_in(&watches, A, &[DIR], &[DIR], now);
     assert!(to_b.try_recv().is_err() && is_settled(&watches, now));
 }

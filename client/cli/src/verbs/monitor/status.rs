@@ -261,7 +261,7 @@ pub fn ago_s(then_s: u64) -> u64 {
     now.as_secs().saturating_sub(then_s)
 }
 
-/// As `capacity`, but a file system that several volumes share counts once. `None` until the upgrade to 0.6.0 is finalized.
+/// As `capacity`, but a file system that several volumes share counts once. `None` if the leader does not answer.
 async fn ask_disk_space(dfs: &Dfs) -> Option<(u64, u64)> {
     match tokio::time::timeout(DEADLINE, dfs_client::internal::ask_leader(dfs, AddedRequest::DiskSpace)).await {
         Ok(Ok(AddedReply::DiskSpace { total_bytes, free_bytes })) => Some((total_bytes, free_bytes)),

@@ -135,7 +135,7 @@ fn directory(args: &Args, holder: &Offered) -> Result<PathBuf> {
 }
 
 async fn client(context: &Context, caller: &mut Caller, all: &mut [Credentials]) -> Result {
-    let grant = credentials::claim(caller, all, false).await?;
+    let grant = credentials::claim(caller, all).await?;
     let (own, out) = (&all[0], &context.out);
     if !own.config().exists() {
         durable::write(&own.config(), durable::PRIVATE, &grant.files[0].config)?;
@@ -154,7 +154,7 @@ async fn client(context: &Context, caller: &mut Caller, all: &mut [Credentials])
 async fn nodes(context: &Context, args: &Args, caller: &mut Caller, offer: &Offer, all: &mut [Credentials]) -> Result {
     // Whatever can be checked is checked before the token is used.
     let mut nodes = all.iter().map(|own| Node::plan(context, args, offer, own)).collect::<Result<Vec<_>>>()?;
-    let grant = credentials::claim(caller, all, offer.is_full_restore()).await?;
+    let grant = credentials::claim(caller, all).await?;
     // Datanodes first: one that refuses a restore then leaves the machine's namenode as it was.
     for (node, files) in nodes.iter_mut().zip(&grant.files).rev() {
         node.fill(context, caller, files, grant.repository.as_ref()).await?;

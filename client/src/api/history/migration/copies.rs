@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use dfs_proto::internal::PREVIOUS_RULES;
-use dfs_proto::internal::migration::{COPIES_RULES, EXAMINED_MAX, MigrationReply, MigrationRequest, MovedDirectory};
+use dfs_proto::internal::migration::{EXAMINED_MAX, MigrationReply, MigrationRequest, MovedDirectory};
 use dfs_proto::msg::history::present;
-use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, Name};
+use dfs_proto::{Caller, FileKind, InodeId, Name};
 use parking_lot::Mutex;
 
 use super::{ROOT, ask};
@@ -19,25 +18,13 @@ use crate::files::reserved::Purpose;
 /// Directories that are listed at the same time.
 const PARALLEL: usize = 32;
 
-// `ask_if_finalized` is the fallback for older rules.
-const _: () = assert!(COPIES_RULES > PREVIOUS_RULES);
-
-pub(super) async fn ask_if_finalized(dfs: &Dfs, request: MigrationRequest) -> Result<Option<MigrationReply>> {
-    match ask(dfs, request).await {
-        Err(error) if error.kind == ErrorKind::NotSupported => Ok(None),
-        reply => reply.map(Some),
-    }
-}
-
 /// Records all directories of a tree. `tops` are the tree and its copy, in two snapshots that are equal.
 pub(super) async fn record(dfs: &Dfs, tops: (InodeId, InodeId)) -> Result<()> {
     let (top, mut level) = (present(tops.0), vec![tops]);
     while !level.is_empty() {
         for page in level.chunks(EXAMINED_MAX) {
             let pairs = page.iter().map(|(old, new)| (present(*old), present(*new))).collect();
-            if ask_if_finalized(dfs, MigrationRequest::RecordCopies { top, pairs }).await?.is_none() {
-                return Ok(());
-            }
+            ask(dfs, MigrationRequest::RecordCopies { top, pairs }).await?;
         }
         let next = Mutex::new(Vec::new());
         let pair = async |(old, new): (InodeId, InodeId)| {
@@ -62,14 +49,13 @@ async fn subdirectories(dfs: &Dfs, directory: InodeId) -> Result<BTreeMap<Name, 
     Ok(found)
 }
 
-/// Those of these directories of group 0 that have moved. It finds none until the upgrade is finalized.
+/// Those of these directories of group 0 that have moved.
 pub async fn find(dfs: &Dfs, directories: &[InodeId]) -> Result<Vec<MovedDirectory>> {
     let mut found = Vec::new();
     for page in directories.chunks(EXAMINED_MAX) {
-        match ask_if_finalized(dfs, MigrationRequest::FindCopies(page.to_vec())).await? {
-            None => break,
-            Some(MigrationReply::Copies(copies)) => found.extend(copies),
-            Some(_) => return Err(unexpected_answer("FindCopies")),
+        match ask(dfs, MigrationRequest::FindCopies(page.to_vec())).await? {
+            MigrationReply::Copies(copies) => found.extend(copies),
+            _ => return Err(unexpected_answer("FindCopies")),
         }
     }
     Ok(found)

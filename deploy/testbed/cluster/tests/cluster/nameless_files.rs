@@ -43,9 +43,9 @@ impl Session<'_> {
 }
 
 fn log_entries(peer: &Peer) -> u64 {
-    let reply = peer.meta(&MetaRequest::Admin(AdminRequest::Status));
+    let reply = peer.meta(&MetaRequest::Admin(AdminRequest::StatusPage { from: Default::default() }));
     let Ok(MetaReply::Admin(reply)) = reply else { panic!("{reply:?}") };
-    let AdminReply::Status(status) = *reply else { panic!("no status") };
+    let AdminReply::StatusPage { status, .. } = *reply else { panic!("no status") };
     status.namenodes[0].last_log_index
 }
 

@@ -56,6 +56,13 @@ fn enable_versioning(cluster: &Cluster) -> anyhow::Result<()> {
     })
 }
 
+/// This needs rules 9.
+fn create_key_with_groups(cluster: &Cluster) {
+    cluster.run(["cluster", "key", "member", "--user", "1001:1001", "--groups", "2001"]).unwrap();
+    let keys = cluster.run(["cluster", "keys"]).unwrap();
+    assert!(keys.contains("groups 2001"), "{keys}");
+}
+
 fn expect_error(result: anyhow::Result<impl std::fmt::Debug>, text: &str) {
     let error = result.unwrap_err().to_string();
     assert!(error.contains(text), "{error}");
@@ -74,8 +81,9 @@ fn an_older_cluster_gets_the_features_of_the_previous_release_at_its_first_start
         let dir = TempDir::new().unwrap();
         let cluster = open_fixture(state_version, &dir);
         cluster.run(["limit", "set", "--user", "1001", "--ops", "500"]).unwrap();
+        create_key_with_groups(&cluster);
         assert_eq!(cluster.status().unwrap()["upgrade"]["finalized"], is_finalized);
-        assert_eq!(ask_as_previous(&cluster, &AddedRequest::ConfirmedKeys).is_err(), is_finalized);
+        assert_eq!(ask_as_previous(&cluster, &AddedRequest::DiskSpace).is_err(), is_finalized);
     }
 }
 
@@ -95,7 +103,8 @@ fn an_upgrade_is_finalized_only_on_request_and_without_the_previous_release() {
     let status = MetaRequest::Admin(AdminRequest::Upgrade(UpgradeRequest::Status));
     let Ok(MetaReply::Admin(reply)) = ask_as_previous(&cluster, &status) else { panic!("no status") };
     assert!(matches!(&*reply, AdminReply::Upgrade(status) if status.finalized), "{reply:?}");
-    ask_as_previous(&cluster, &AddedRequest::ConfirmedKeys).unwrap();
+    ask_as_previous(&cluster, &AddedRequest::DiskSpace).unwrap();
+    create_key_with_groups(&cluster);
     cluster.run(["limit", "set", "--user", "1001", "--ops", "500"]).unwrap();
     cluster.run(["locks"]).unwrap();
     cluster.run(["cluster", "confirm", "--all"]).unwrap();

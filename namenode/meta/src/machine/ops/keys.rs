@@ -1,6 +1,5 @@
 //! Records keys and their renewed certificates.
 
-use dfs_proto::internal::KEY_GROUPS_RULES;
 use dfs_proto::limits::{GROUPS_MAX, PATH_MAX};
 use dfs_proto::msg::keys::{CERTIFICATE_MAX, KEY_NAME_MAX, KeyInfo, Renewal, Scope, Users, is_restricted};
 use dfs_proto::settings::Setting;
@@ -11,6 +10,9 @@ use crate::machine::scope::ancestors::is_foreign;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::{rules, tree};
 use crate::state::rows::{self, KeyGroupsRow, KeyRow, KeyStartRow, RenewalRow, ScopedRow};
+
+/// The first rules under which a key can have supplementary groups.
+const KEY_GROUPS_RULES: u32 = 9;
 
 pub(crate) fn register(tx: &mut Tx<'_>, key: &KeyInfo) -> Result<Reply, Failure> {
     tx.config()?;

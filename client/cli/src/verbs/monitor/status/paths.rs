@@ -8,7 +8,7 @@ use super::health::{Health, Reason, Word};
 use crate::cluster_status::DEADLINE;
 use crate::node_names::NodeNames;
 
-/// Empty for a restricted key, and with a leader of version 0.4.0.
+/// Empty for a restricted key, and if the leader does not answer.
 pub async fn ask(dfs: &Dfs) -> Vec<PathProblem> {
     tokio::time::timeout(DEADLINE, reachability::problems(dfs)).await.ok().and_then(Result::ok).unwrap_or_default()
 }

@@ -98,7 +98,7 @@ pub async fn run(context: &Context, remote: &Remote, args: &Args) -> Result {
     let top = remote.stat(&path).await?.inode;
     let mounts = match args.copy_only {
         true => None,
-        false => name_mounts(context, &migration).await.map_err(|failure| failure.at(&path))?,
+        false => Some(name_mounts(context, &migration).await.map_err(|failure| failure.at(&path))?),
     };
     let plan = follow(context, &migration, args.dry_run, copied).await.map_err(|failure| failure.at(&path))?;
     if !args.dry_run && !args.copy_only && paused_ms.get().is_none() {
@@ -153,19 +153,14 @@ async fn require_space(context: &Context, migration: &Migration<'_>) -> Result {
         .hint("free some space, or use `--no-space-check` if hard links or erasure coding make the copy smaller"))
 }
 
-/// Warns of the mounts on which programs can fail after the switch, and returns them if the leader can tell.
-async fn name_mounts(context: &Context, migration: &Migration<'_>) -> Result<Option<Vec<String>>> {
+/// Warns of the mounts on which programs can fail after the switch, and returns them.
+async fn name_mounts(context: &Context, migration: &Migration<'_>) -> Result<Vec<String>> {
     const EFFECT: &str =
         "programs that have a working directory or an open file in the tree get ESTALE after the switch";
     let asked = context.interrupt.run_until_cancelled(Box::pin(migration.mounts()));
     let mounts = asked.await.ok_or_else(Failure::interrupted)??;
-    match &mounts {
-        None => context.out.warning(format!(
-            "{EFFECT}; a move before `dfs upgrade finalize` also keeps `dfs trash restore` and `.snapshots` from finding \
-             the older entries of subdirectories"
-        )),
-        Some(mounts) if mounts.is_empty() => {}
-        Some(mounts) => context.out.warning(format!("{EFFECT}; these mounts have used it: {}", mounts.join(", "))),
+    if !mounts.is_empty() {
+        context.out.warning(format!("{EFFECT}; these mounts have used it: {}", mounts.join(", ")));
     }
     Ok(mounts)
 }

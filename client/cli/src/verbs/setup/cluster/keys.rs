@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dfs_client::internal::{ask_leader, key_groups};
 use dfs_client::{ClusterConfig, Dfs, Options};
-use dfs_proto::internal::{AddedRequest, KEY_GROUPS_RULES, PREVIOUS_RULES};
+use dfs_proto::internal::AddedRequest;
 use dfs_proto::msg::admin::{Duty, Liveness};
 use dfs_proto::msg::keys::{KEY_NAME_MAX, KeyInfo, Scope, Users, is_restricted};
 use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, NodeId, Role};
@@ -85,9 +85,6 @@ pub struct Revoke {
 
 /// How long the command waits for the cluster when the key also works without a record there.
 const OPTIONAL_RECORD: Duration = Duration::from_secs(3);
-
-// `Access::record_with_groups` has a fallback for older rules.
-const _: () = assert!(KEY_GROUPS_RULES > PREVIOUS_RULES);
 
 pub fn parse_name(name: &str) -> std::result::Result<String, String> {
     machines::check_name(name)?;
@@ -186,9 +183,10 @@ impl Access {
         pem: &str,
     ) -> Result<Option<Vec<u32>>> {
         info.expires = pki::describe(pem).and_then(|certificate| certificate.expires);
-        let groups = self.record_with_groups(context, config, info).await?;
-        if groups.is_none() {
-            record(context, config, info).await?;
+        let groups = self.identity()?.map(|user| user.groups);
+        match &groups {
+            Some(groups) => record_with_groups(config, info, groups).await?,
+            None => record(context, config, info).await?,
         }
         if self.with_history {
             open_history(config, info.id).await?;
@@ -204,34 +202,6 @@ impl Access {
         user.groups.sort_unstable();
         user.groups.dedup();
         Ok(Some(user))
-    }
-
-    /// Records a key for one user, and returns its supplementary groups. `None` if the key must be recorded without them.
-    async fn record_with_groups(
-        &self,
-        context: &Context,
-        config: &ClusterConfig,
-        info: &KeyInfo,
-    ) -> Result<Option<Vec<u32>>> {
-        let Some(Caller { groups, .. }) = self.identity()? else { return Ok(None) };
-        let dfs = Dfs::connect(config, Options::default()).await.map_err(failure_to_record)?;
-        let request = AddedRequest::RegisterUserKey { key: Box::new(info.clone()), groups: groups.clone() };
-        match ask_leader(&dfs, request).await {
-            Ok(_) => Ok(Some(groups)),
-            Err(error) if error.kind != ErrorKind::NotSupported => Err(failure_to_record(error)),
-            Err(_) if groups.is_empty() => Ok(None),
-            Err(_) if self.groups.is_some() => {
-                Err(Failure::of(ErrorKind::NotSupported, "--groups is off until the upgrade is finalized")
-                    .hint("upgrade every node and client, then run `dfs upgrade finalize`"))
-            }
-            Err(_) => {
-                context.out.warning(
-                    "this key lacks the user's supplementary groups, so an ACL that denies one of them does not apply to \
-                     it; replace the key after `dfs upgrade finalize`",
-                );
-                Ok(None)
-            }
-        }
     }
 }
 
@@ -259,6 +229,13 @@ async fn open_history(config: &ClusterConfig, key: NodeId) -> Result {
     let dfs = Dfs::connect(config, Options::default()).await?;
     ask_leader(&dfs, AddedRequest::OpenHistory { key }).await?;
     Ok(())
+}
+
+/// Records a key for one user, with that user's supplementary groups.
+async fn record_with_groups(config: &ClusterConfig, info: &KeyInfo, groups: &[u32]) -> Result {
+    let dfs = Dfs::connect(config, Options::default()).await.map_err(failure_to_record)?;
+    let request = AddedRequest::RegisterUserKey { key: Box::new(info.clone()), groups: groups.to_vec() };
+    ask_leader(&dfs, request).await.map(drop).map_err(failure_to_record)
 }
 
 /// An ordinary key can be created before the cluster runs.
@@ -477,5 +454,14 @@ mod tests {
         };
         assert_eq!([listed(&none, &none), listed(&restricted, &restricted)], ["read-write", "read-only"]);
         assert!(listed(&restricted, &none).starts_with("none"));
+    }
+
+    #[test]
+    fn a_user_key_from_before_rules_9_is_listed_without_recorded_groups() {
+        let scope = Scope { users: Users::Only { uid: 5, gid: 6 }, ..Scope::default() };
+        let (id, name, subtree_path) = (new_key_id(&scope), String::new(), String::new());
+        let info = KeyInfo { id, name, role: Role::Client, scope, subtree_path, expires: None, temporary: false };
+        assert_eq!(access(&info, None), "read-write, user 5:6, groups not recorded");
+        assert_eq!(access(&info, Some(&[])), "read-write, user 5:6");
     }
 }

@@ -11,7 +11,7 @@ use dfs_rpc::internal::rotation::validity;
 use dfs_rpc::pki;
 
 use crate::durable::{self, PRIVATE};
-use crate::error::{Exit, Failure, Result};
+use crate::error::{Failure, Result};
 use crate::invitation::caller::{Caller, unexpected};
 use crate::invitation::holders::config_name;
 use crate::invitation::messages::{Grant, Offered, Reply, Step};
@@ -25,19 +25,12 @@ pub struct Credentials {
 }
 
 /// Uses the token: creates the private keys that are missing, and stores their certificates.
-pub async fn claim(caller: &mut Caller, all: &mut [Credentials], is_full_restore: bool) -> Result<Grant> {
+pub async fn claim(caller: &mut Caller, all: &mut [Credentials]) -> Result<Grant> {
     let keys = all.iter_mut().map(Credentials::private_key).collect::<Result<Vec<_>>>()?;
     caller.prove_with(&keys);
     let public: Vec<_> = keys.iter().map(|key| public_key(key)).collect::<std::result::Result<_, _>>()?;
     let signatures = keys.iter().map(|key| caller.sign(key)).collect::<Result<_>>()?;
-    // The command of version 0.5.0 closes the connection, because it does not know this request.
-    let reply = match caller.call(Step::SignedClaim { keys: public.clone(), signatures }).await {
-        Err(failure) if failure.exit == Exit::Temporary && is_full_restore => Err(failure
-            .hint("repeat `dfs join`; a full restore needs dfs 0.6.0 or later on the administrator's machine too")),
-        Err(failure) if failure.exit == Exit::Temporary => caller.call(Step::Claim(public)).await.map_err(|_| failure),
-        reply => reply,
-    };
-    match reply? {
+    match caller.call(Step::SignedClaim { keys: public, signatures }).await? {
         Reply::Grant(grant) if grant.files.len() == all.len() => {
             all.iter().zip(&grant.files).try_for_each(|(own, files)| own.store(&grant.roots, &files.certificate))?;
             Ok(grant)

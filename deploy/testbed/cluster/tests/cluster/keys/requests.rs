@@ -143,7 +143,7 @@ pub fn meta(scene: &Scene) -> Rows<MetaRequest> {
     rows! { MetaRequest:
         Any: OpenSession { description: String::new() },
         Any: Renew { session },
-        Any: Watch { session },
+        Never: Watch { session },
         Any: Closed { session, inodes: vec![inode] },
         Any: Announce { session, inodes: vec![inode], last: false },
         Any: Stored { session, number: 0 },
@@ -351,13 +351,13 @@ fn admin(Scene { at, .. }: &Scene) -> Rows<AdminRequest> {
         temporary: false,
     };
     rows! { AdminRequest:
-        Any: Status,
+        Never: Status,
         Any: StatusPage { from: Default::default() },
         Any: Disk,
         Any: Settings,
         Any: Activity { detail: false },
         Never: Activity { detail: true },
-        Reads: FileInfo { inode },
+        Never: FileInfo { inode },
         Reads: FileInfoPage { inode, from: 0 },
         Never: Initialize { cluster: ClusterId([0; 16]), members: Vec::new(), default_replication: 3, min_copies: 2 },
         Never: Fsck { root: directory },
@@ -398,7 +398,7 @@ fn admin(Scene { at, .. }: &Scene) -> Rows<AdminRequest> {
         }, AdminRequest::Console),
         Keys => wrap(rows! { KeyRequest:
             Any: Scope,
-            Any: Refresh { expires: None, revoked_digest: 0 },
+            Never: Refresh { expires: None, revoked_digest: 0 },
             Any: Expiring,
             Never: Register(key),
             Never: List { from: NodeId(0) },

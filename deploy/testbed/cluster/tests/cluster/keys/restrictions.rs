@@ -209,6 +209,8 @@ fn every_request_is_checked_against_every_restriction() {
                 }
             }
         }
+        assert!(peer.watch(Session::open(&peer).id).is_ok(), "{options:?}");
+        assert!(is_refusal(&peer.watch(borrowed.session)), "{options:?}");
         assert!(!peer.raft_port_answers(bed.cluster.addresses().unwrap()[1]), "{options:?}");
     }
     assert!(faults.is_empty(), "{} faults:\n{}", faults.len(), faults.join("\n"));

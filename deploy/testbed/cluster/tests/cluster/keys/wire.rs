@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use dfs_client::ClusterConfig;
+use dfs_proto::internal::{AddedReply, AddedRequest, Call};
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::data::{
     AppendEvent, DataRequest, FRAME_HEADER_LEN, LocalChunk, LocalDoor, LocalOpen, LocalUse, Manage, ManageReply,
@@ -12,7 +13,7 @@ use dfs_proto::msg::data::{
 };
 use dfs_proto::msg::keys::{KeyReply, KeyRequest};
 use dfs_proto::msg::meta::{Answer, ChunkLocation, MetaReply, MetaRequest, Query};
-use dfs_proto::{Access, Caller, Capability, Epoch, ErrorKind, Name, NodeId, Plane, Role, WireError};
+use dfs_proto::{Access, Caller, Capability, Epoch, ErrorKind, Name, NodeId, Plane, Role, SessionId, WireError};
 use dfs_rpc::{Connection, Endpoint, Pool, RpcError, Target, Tls, call};
 use tokio::runtime::Runtime;
 
@@ -79,6 +80,17 @@ impl Peer {
         })
     }
 
+    /// The first namenode's reply to a request for the session's watch stream.
+    pub fn watch(&self, session: SessionId) -> Result<AddedReply, WireError> {
+        let node = &self.config.namenodes[0];
+        let target = Target { plane: Plane::Meta, role: Role::Namenode, node: node.id, addr: node.addr };
+        self.within_deadline(async {
+            let (mut send, mut recv) = self.pool.get(&target).await?.open().await?;
+            send.send_request(&AddedRequest::WatchStream { session }.framed()).await?;
+            recv.recv().await
+        })
+    }
+
     /// Whether the first datanode accepts a request.
     pub fn data(&self, request: &DataRequest) -> Result<(), WireError> {
         let node = &self.config.datanodes[0];
@@ -95,7 +107,7 @@ impl Peer {
                 },
                 DataRequest::Local => recv.recv::<Result<LocalDoor, _>>().await?.map(drop),
                 DataRequest::Manage(_) => recv.recv::<Result<ManageReply, _>>().await?.map(drop),
-                DataRequest::Bulk => recv.recv::<Result<[u8; 32], _>>().await?.map(drop),
+                DataRequest::Bulk => recv.recv::<Result<(), _>>().await?,
             })
         })
     }

@@ -44,7 +44,7 @@ exercise() {
     rm -r "$dir/removed"
     old/dfs backup create /var/backups/dfs --keep 1
     mv "$dir/msg" "$dir/moved"
-    # Once the upgrade is finalized, the trash keeps an old file that a rename replaces.
+    # The trash keeps an old file that a rename replaces.
     sed -i 's/^/ /' "$SITE/mnt/edited"
     ln "$dir/lib.rs" "$dir/linked"
     truncate -s 100 "$dir/ids.rs"
@@ -146,11 +146,9 @@ eventually refused 1 'datanode dn4 is not responding' dfs upgrade finalize --tim
 ssh 10.0.0.4 systemctl start dfs-dn4
 settle
 prints 'not finalized' dfs status
+dfs trash restore /edited --to /before-edit
 follow "Upgrade without an outage" 6
 prints 'upgrade +finalized' dfs upgrade status
-refused 3 'not found in the trash' dfs trash restore /edited --to /before-edit
-sed -i 's/^/ /' "$SITE/mnt/edited"
-dfs trash restore /edited --to /before-edit
 dfs backup full create offsite.toml
 new_feature
 

@@ -13,7 +13,10 @@ exercise() {
         echo "$name" | $dfs -q put - "/teams/$name/file"
         test "$($dfs --cluster dfs-data/teams cat "/$name/file")" = "$name"
         $dfs --cluster dfs-data/earlier ls "/teams/$name"
-        $dfs -q cluster key "$name" --user 62000:62000
+        $dfs -q cluster key "$name" --user 62000:62000 --groups 62001
+        $dfs setfacl -m g:62001:- "/teams/$name/file"
+        refused 4 denied "$dfs" --cluster "dfs-data/$name" cat "/teams/$name/file"
+        test "$($dfs --cluster dfs-data/earlier cat "/teams/$name/file")" = "$name"
         $dfs -q snapshot create "$name" --dir /teams
         $dfs -q mv "/teams/$name/file" "/teams/$name.moved"
         $dfs -q junction remove "/teams/$name"
@@ -47,7 +50,6 @@ echo "== Both groups are upgraded, and a third one waits for finalizing"
 restart new nn1
 exercise upgraded
 refused 1 'dfs upgrade finalize' new/dfs group add
-refused 1 'dfs upgrade finalize' new/dfs cluster key member --user 62000:62000 --groups 62001
 new/dfs mkdir /teams/kept
 echo moved | new/dfs -q put - /teams/kept/moved
 new/dfs -q junction move /teams/kept --group 1
@@ -64,7 +66,6 @@ new/dfs -q cluster key member --user 62000:62000 --groups 62001
 new/dfs setfacl -m g:62001:- /teams/kept/moved
 refused 4 denied new/dfs --cluster dfs-data/member cat /teams/kept/moved
 test "$(new/dfs --cluster dfs-data/earlier cat /teams/kept/moved)" = moved
-prints 'earlier .* groups not recorded' new/dfs cluster keys
 new/dfs group add
 test "$(new/dfs cat /teams/.snapshots/first-upgraded-old/first-upgraded-old/file)" = first-upgraded-old
 new/dfs fsck
