@@ -144,29 +144,27 @@ fn run_with_counts_last(runner: &Runner, checks: Vec<Check>, at_once: usize) {
 /// a failure kept checks from running.
 fn run_short(runner: &Runner, suites: &Suites, steps: usize) -> Option<Vec<Executable>> {
     runner.prepare("Debian packages for the build", prerequisites::install_for_build)?;
-    runner.announce((1, steps), "build the unit tests, and run each when it is built");
-    let built = runner.run_beside(|run| {
-        runner.prepare("the unit tests", || {
+    // Many tests mostly wait for timers, so they run beside the build and each other.
+    runner.run_beside((cores() + 1).min(4), |run| {
+        runner.announce((1, steps), "build the unit tests, and run each when it is built");
+        let built = runner.prepare("the unit tests", || {
             // Optimising a crate once more for its unit tests would take longer than those tests do.
             build_and_announce(Build::Unoptimised, &["--tests", "--test=mount"], |tests| {
                 if !tests.is(MOUNT) {
                     run(suites.unit_tests(tests));
                 }
             })
-        })
-    })?;
-    runner.announce((2, steps), "test a mount, copies, killed nodes, a power cut and the gateways");
-    let mount = runner.prepare("the program", || Build::Unoptimised.program(None).and_then(|_| find(&built, MOUNT)))?;
-    let mut checks = Vec::new();
-    for (check, install) in suites.short(&mount) {
-        match install() {
-            Ok(()) => checks.push(check),
-            Err(reason) => runner.skip(check, &reason),
+        })?;
+        runner.announce((2, steps), "test a mount, copies, killed nodes, a power cut and the gateways");
+        runner.prepare("the program", || Build::Unoptimised.program(None))?;
+        for (check, install) in suites.short(&find(&built, MOUNT).expect("the build has succeeded")) {
+            match install() {
+                Ok(()) => run(check),
+                Err(reason) => runner.skip(check, &reason),
+            }
         }
-    }
-    // The program is unoptimised, so each cluster gets a core.
-    runner.run(checks, cores().min(4));
-    Some(built)
+        Some(built)
+    })
 }
 
 /// The cheap checks come first, and the quick build follows them.

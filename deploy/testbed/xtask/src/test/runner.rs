@@ -117,13 +117,17 @@ impl Runner {
         });
     }
 
-    /// Runs `work`, and beside it the checks that it sends, one at a time. Returns when both have ended.
-    pub fn run_beside<T>(&self, work: impl FnOnce(&dyn Fn(Check)) -> T) -> T {
+    /// Runs `work`, and beside it the checks that it sends, `at_once` at a time. Returns when all have ended.
+    pub fn run_beside<T>(&self, at_once: usize, work: impl FnOnce(&dyn Fn(Check)) -> T) -> T {
         let (sender, checks) = mpsc::channel();
+        let checks = Mutex::new(checks);
+        let next = || checks.lock().expect("taking a check does not panic").recv().ok();
         std::thread::scope(|scope| {
-            let checks = checks.into_iter().filter(|_| !self.has_stopped());
-            scope.spawn(|| checks.for_each(|check| self.report(self.outcome_of(check), None)));
-            work(&move |check| sender.send(check).expect("running a check does not panic"))
+            for _ in 0..at_once {
+                let checks = std::iter::from_fn(next).filter(|_| !self.has_stopped());
+                scope.spawn(|| checks.for_each(|check| self.report(self.outcome_of(check), None)));
+            }
+            work(&move |check| sender.send(check).expect("the receiver outlives the work"))
         })
     }
 
@@ -250,7 +254,7 @@ mod tests {
         bed.write("a", "false");
         let runner = bed.runner(Rules { keeps_going: false, ..LENIENT });
         runner.run(vec![bed.check("a"), bed.check("b")], 1);
-        runner.run_beside(|send| send(bed.check("b")));
+        runner.run_beside(1, |send| send(bed.check("b")));
         assert_eq!(runner.prepare("a build", || Ok(())), None);
         assert_eq!(words(runner), ["FAILED"]);
     }
@@ -303,7 +307,7 @@ mod tests {
         let bed = Bed::new();
         bed.write("a", "touch ran");
         let runner = bed.runner(LENIENT);
-        runner.run_beside(|send| {
+        runner.run_beside(1, |send| {
             send(bed.check("a"));
             let has_run = || Ok(bed.0.path().join("ran").exists());
             dfs_cluster::fault::poll_until(Duration::from_secs(600), "the check has run", has_run).unwrap();
