@@ -149,15 +149,14 @@ fn run_short(runner: &Runner, suites: &Suites, steps: usize) -> Option<Vec<Execu
         runner.announce((1, steps), "build the unit tests, and run each when it is built");
         let built = runner.prepare("the unit tests", || {
             // Optimising a crate once more for its unit tests would take longer than those tests do.
-            build_and_announce(Build::Unoptimised, &["--tests", "--test=mount"], |tests| {
-                if !tests.is(MOUNT) {
-                    run(suites.unit_tests(tests));
-                }
-            })
+            build_and_announce(Build::Unoptimised, &["--tests"], |tests| run(suites.unit_tests(tests)))
         })?;
         runner.announce((2, steps), "test a mount, copies, killed nodes, a power cut and the gateways");
-        runner.prepare("the program", || Build::Unoptimised.program(None))?;
-        for (check, install) in suites.short(&find(&built, MOUNT).expect("the build has succeeded")) {
+        let mount = runner.prepare("the program and the mount tests", || {
+            Build::Unoptimised.program(None)?;
+            Executable::build(Build::Unoptimised, MOUNT)
+        })?;
+        for (check, install) in suites.short(&mount) {
             match install() {
                 Ok(()) => run(check),
                 Err(reason) => runner.skip(check, &reason),

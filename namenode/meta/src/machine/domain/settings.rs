@@ -33,14 +33,14 @@ pub(crate) struct Settings {
 }
 
 #[derive(Serialize, Deserialize)]
-pub(crate) struct WithLock(WithOwners, ScheduleLock);
+struct WithLock(WithOwners, ScheduleLock);
 
 impl rows::Row for WithLock {
     const TABLE: Table = Table::Past;
 }
 
 #[derive(Serialize, Deserialize)]
-pub(crate) struct WithOwners(Settings, Vec<(Subject, Quota)>);
+struct WithOwners(Settings, Vec<(Subject, Quota)>);
 
 impl rows::Row for WithOwners {
     const TABLE: Table = Table::Past;
@@ -254,5 +254,19 @@ fn for_owner(saved: &Policy, inherited: &Policy) -> Policy {
         replication: saved.replication,
         coding: saved.coding.filter(|_| is_coded(saved.coding) || !is_coded(inherited.coding)),
         storage: saved.storage.clone().filter(|_| saved.storage == inherited.storage),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+
+    #[test]
+    fn past_settings_keep_their_bytes() {
+        let mut golden = dfs_golden::Golden::default();
+        golden.ungated::<Settings>().ungated::<WithOwners>().ungated::<WithLock>();
+        golden.check(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src/machine/domain/settings.golden"));
     }
 }

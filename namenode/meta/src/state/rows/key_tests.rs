@@ -13,7 +13,6 @@ use dfs_proto::settings::Setting;
 use dfs_proto::{ChunkId, Extent, InodeId, Name, NodeId, SessionId, SnapshotId, Timestamp, XattrKinds, XattrName};
 
 use super::*;
-use crate::machine::domain::settings::{Settings, WithLock, WithOwners};
 
 struct Sample {
     table: Table,
@@ -213,8 +212,6 @@ fn every_row_keeps_its_value_bytes() {
     for sample in samples(NUMBERS, "ssd", Setting::DirectoryDelegations) {
         (sample.add_value)(&mut golden);
     }
-    // A `PastRow` holds these.
-    golden.ungated::<Settings>().ungated::<WithOwners>().ungated::<WithLock>();
     golden.value("InodeRowByField", inode_row());
     golden.check(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src/state/rows/values.golden"));
 }
