@@ -91,6 +91,8 @@ pub fn run(options: &Options) -> Result<()> {
         return Ok(());
     }
     std::fs::remove_dir_all(dir.join("input"))?;
+    // Otherwise the replicas that the demo has deleted would take space for an hour.
+    cluster.run(["datanode", "empty-trash"])?;
     banner(&program, &cluster, &mount)?;
     // Dropping the cluster would stop it.
     std::mem::forget(cluster);
@@ -286,7 +288,9 @@ fn banner(program: &Path, cluster: &Cluster, mount: &Path) -> Result<()> {
     println!("    kill -9 $(cat {}/dn2.pid)", cluster.dir().display());
     println!("    dfs watch --until-healthy");
     println!("    {}/dn2.start", cluster.dir().display());
-    println!("\nTo stop the cluster:\n\n    {} down --dir {}", program.display(), cluster.dir().display());
+    println!("\nTo stop the cluster, and then to remove its data:\n");
+    println!("    {} down --dir {}", program.display(), cluster.dir().display());
+    println!("    rm -r {}", cluster.dir().display());
     Ok(())
 }
 

@@ -327,11 +327,7 @@ impl Report<'_> {
 
     fn datanodes(&self, status: &Status, time: Duration) -> Result {
         let n = self.config.datanodes.len() - status.removed.len().min(self.config.datanodes.len());
-        let volumes = status.datanodes.iter().flat_map(|node| &node.volumes);
-        // A leader that is new has not been told of their disks yet.
-        let free = volumes.map(|volume| volume.free_bytes).reduce(|free, more| free + more);
-        let free = free.map_or_else(String::new, |free| format!(", {} free", units::human(free)));
-        self.line("datanodes", format!("{n}/{n} ready{free}"), time)
+        self.line("datanodes", format!("{n}/{n} ready"), time)
     }
 
     fn mounts(&self, time: Duration) -> Result {

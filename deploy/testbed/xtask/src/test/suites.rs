@@ -74,7 +74,9 @@ impl Suites {
         let mut command = tests.command_in_own_session();
         // Without arguments, a micro-benchmark runs once.
         if !tests.is_benchmark {
-            command.args(["--include-ignored", "--exact"]).args(LONG_TESTS.iter().flat_map(|test| ["--skip", test]));
+            command
+                .args(["--quiet", "--include-ignored", "--exact"])
+                .args(LONG_TESTS.iter().flat_map(|test| ["--skip", test]));
         }
         let mut inputs = self.checkout.data(&[&tests.package, FIXTURES]);
         inputs.push(tests.path.clone());
