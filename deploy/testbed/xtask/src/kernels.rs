@@ -148,7 +148,7 @@ impl Guest<'_> {
         };
         let filter = [self.options.filter.as_deref().unwrap_or_default()];
         let names = if self.options.short { SHORT_TESTS } else { &filter };
-        let selected = names.iter().map(|name| tests.select(name)).collect::<Result<Vec<_>>>()?.concat();
+        let selected = tests.select_all(names)?;
         let mut command = self.boot(Command::new(PYTHON), &["--mounts=2"]);
         command.arg("env").arg(format!("RUST_MIN_STACK={}", test::STACK_BYTES)).arg(&tests.path);
         Ok(command.args(["--test-threads=1", "--exact"]).args(selected).status()?.success())

@@ -12,28 +12,30 @@ use crate::test::{self, Executable};
 
 #[derive(clap::Args)]
 pub struct Options {
-    /// Run only the tests whose names contain this
-    #[arg(value_name = "NAME")]
-    filter: Option<String>,
+    /// Run only the tests whose names contain one of these
+    #[arg(value_name = "NAME", default_value = "", hide_default_value = true)]
+    names: Vec<String>,
     /// Mount the first of the two mounts with `dirsync`
     #[arg(long)]
     dirsync: bool,
     /// Use this dfs binary instead of building one
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
-    /// Use this executable of the tests instead of building one
+    /// Use this executable of the tests instead of building one, and install no package for it
     #[arg(long, value_name = "FILE")]
     tests: Option<PathBuf>,
 }
 
 pub fn run(options: &Options) -> Result<()> {
-    prerequisites::install_for_mount_tests()?;
+    if options.tests.is_none() {
+        prerequisites::install_for_mount_tests()?;
+    }
     let program = Build::Quick.program(options.program.as_deref())?;
     let tests = match &options.tests {
         Some(path) => Executable::at(path, test::MOUNT)?,
         None => Executable::build(Build::Quick, test::MOUNT)?,
     };
-    let selected = tests.select(options.filter.as_deref().unwrap_or_default())?;
+    let selected = tests.select_all(&options.names)?;
     let dir = std::env::temp_dir().join(format!("dfs-mount-tests-{}", std::process::id()));
     fs::create_dir_all(&dir)?;
     with_mounts(&program, &dir, options.dirsync, |first, second| {

@@ -79,6 +79,11 @@ impl Executable {
         ensure!(!selected.is_empty(), "no {} test has `{name}` in its name", self.name);
         Ok(selected)
     }
+
+    /// As `select`, for several names.
+    pub fn select_all(&self, names: &[impl AsRef<str>]) -> Result<Vec<String>> {
+        Ok(names.iter().map(|name| self.select(name.as_ref())).collect::<Result<Vec<_>>>()?.concat())
+    }
 }
 
 fn select(mut tests: Vec<String>, name: &str) -> Vec<String> {

@@ -14,6 +14,9 @@ use super::runner::Check;
 use crate::run::{Build, cargo, workspace};
 use crate::{compat, fuzz, kernels, manual, prerequisites, tools, torture};
 
+/// The mount tests of a run without `--all`. They need neither root nor another program.
+const SHORT_MOUNT_TESTS: [&str; 4] = ["content::", "directories::", "names::", "two_mounts::"];
+
 /// The programs that run on a mount with `--all`.
 const SHORT_PROGRAMS: [&str; 6] = ["tar", "rsync", "sqlite-wal", "pjdfstest", "junction", "fsck"];
 
@@ -116,7 +119,7 @@ impl Suites {
         let mut demo = self.on_program("demo", "copies, a killed datanode and a killed leader", &demo, Vec::new());
         demo.command.arg("--dir").arg(self.program.with_file_name("test").join("demo"));
         vec![
-            (self.mount_tests("default", &[], mount), prerequisites::install_for_mount_tests),
+            (self.mount_tests("short", &SHORT_MOUNT_TESTS, mount), prerequisites::install),
             (self.cell(torture::POWER_CUT, 1), torture::install),
             (demo, prerequisites::install),
             (self.gateway(compat::BASIC), prerequisites::install_curl),
@@ -133,7 +136,7 @@ impl Suites {
 
     /// The other checks of `--all` that start their own clusters, except for the cluster tests. The longest come first.
     pub fn tasks(&self, mount: &Executable) -> Vec<Check> {
-        let mut checks = vec![self.guest("short", &["--short"], mount)];
+        let mut checks = vec![self.guest("short", &["--short"], mount), self.mount_tests("default", &[], mount)];
         checks.extend(compat::SHORT.map(|name| self.gateway(name)));
         let only: Vec<_> = SHORT_PROGRAMS.iter().flat_map(|name| ["--only", name]).collect();
         checks.push(self.programs("short", &only));
