@@ -58,8 +58,8 @@ fn attributes_through_open_descriptors_are_the_latest() {
     }
 
     // What one mount is changing another sees already, and then so does this one.
-    set_mode(&here("file"), 0);
     let (ours, theirs) = (File::open(here("file")).unwrap(), file);
+    set_mode(&here("file"), 0);
     std::thread::scope(|scope| {
         let changes = scope.spawn(|| (1..=0o777).for_each(|mode| set_mode(&here("file"), mode)));
         while !changes.is_finished() {

@@ -15,7 +15,6 @@ use crate::server::{S3Key, Server, curl};
 const FILE_BYTES: usize = 3_000_001;
 
 struct Gateways<'a> {
-    cluster: &'a Cluster,
     /// The URL of the bucket.
     s3: String,
     key: S3Key,
@@ -36,7 +35,6 @@ pub fn run(program: &Path, dir: &Path) -> Result<String> {
     let mut content = vec![0; FILE_BYTES];
     blake3::Hasher::new().finalize_xof().fill(&mut content);
     let gateways = Gateways {
-        cluster: &cluster,
         s3: format!("http://{}/bucket", s3.addr),
         key: S3Key::add(&cluster)?,
         webhdfs: format!("http://{}/webhdfs/v1/buckets/bucket", webhdfs.addr),
@@ -53,7 +51,7 @@ impl Gateways<'_> {
     fn an_object_is_a_file(&self) -> Result<()> {
         output(self.s3("PUT", "/a/object").arg("--upload-file").arg(self.file))?;
         self.expect_content(&mut self.s3("GET", "/a/object"))?;
-        self.expect_content(&mut self.cluster.dfs(["cat", "/buckets/bucket/a/object"]))?;
+        self.expect_content(&mut self.webhdfs("GET", "/a/object", "OPEN"))?;
         expect_text(&mut self.s3("GET", "?list-type=2"), "<Key>a/object</Key>")?;
         expect_refusal(&mut curl(&format!("{}/a/object", self.s3)), "403")?;
         output(&mut self.s3("DELETE", "/a/object"))?;
