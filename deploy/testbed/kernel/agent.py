@@ -68,8 +68,11 @@ class Agent:
         self._function = name
         self._channel.send((function, arguments))
 
+    def has_result(self, timeout_s):
+        return self._channel.poll(timeout_s)
+
     def result(self):
-        if not self._channel.poll(CALL_DEADLINE_S):
+        if not self.has_result(CALL_DEADLINE_S):
             raise Failure(f"{self.name}: {self._function} has not returned after {CALL_DEADLINE_S} s")
         try:
             value, error = self._channel.recv()

@@ -60,21 +60,22 @@ class Cluster:
                 raise Failure("the gateway did not start")
             time.sleep(0.02)
 
-    def run(self, *arguments, data=b""):
-        """Runs a `dfs` command, and returns its output."""
+    def run(self, *arguments, data=b"", group=None, may_fail=False):
+        """Runs a `dfs` command, with the group ID `group` if there is one, and returns its output."""
         command = f"dfs {' '.join(arguments)}"
         try:
             done = subprocess.run(
                 [self.program, *arguments],
                 input=data,
                 env=self.environment,
+                group=group,
                 capture_output=True,
                 timeout=COMMAND_DEADLINE_S,
                 check=False,
             )
         except subprocess.TimeoutExpired:
             raise Failure(f"`{command}` has not ended after {COMMAND_DEADLINE_S} s") from None
-        if done.returncode != 0:
+        if done.returncode != 0 and not may_fail:
             raise Failure(f"`{command}` ended with {done.returncode}: {done.stderr.decode(errors='replace').strip()}")
         return done.stdout
 
@@ -89,7 +90,7 @@ class Cluster:
     def context_switches(self, mount):
         """How often each thread of a mount's supervisor and worker has waited."""
         counts = {}
-        for pid in _with_children(self._pid(f"m{mount + 1}")):
+        for pid in with_children(self._pid(f"m{mount + 1}")):
             for thread in Path(f"/proc/{pid}/task").iterdir():
                 with contextlib.suppress(FileNotFoundError, ProcessLookupError):
                     counts[thread] = int(SWITCH_COUNT.search((thread / "status").read_text())[1])
@@ -110,16 +111,16 @@ class Cluster:
         pid = self._pid(self.run("namenode", "leader").split()[0].decode())
         os.kill(pid, signal.SIGKILL)
         deadline = time.monotonic() + COMMAND_DEADLINE_S
-        while _has_threads(pid) and time.monotonic() < deadline:
+        while has_threads(pid) and time.monotonic() < deadline:
             time.sleep(0.01)
         self._restart = self.spawn("restarts", "up", f"--dir={self.data}")
 
     def pause(self, mount, seconds):
         """Stops a mount's supervisor and worker, and returns. They continue after `seconds`."""
         self.end_faults()
-        pids = _with_children(self._pid(f"m{mount + 1}"))
-        self._resume = threading.Timer(seconds, _signal_all, (pids, signal.SIGCONT))
-        _signal_all(pids, signal.SIGSTOP)
+        pids = with_children(self._pid(f"m{mount + 1}"))
+        self._resume = threading.Timer(seconds, signal_all, (pids, signal.SIGCONT))
+        signal_all(pids, signal.SIGSTOP)
         self._resume.start()
 
     def end_faults(self):
@@ -149,7 +150,7 @@ class Cluster:
                     pid = self._pid(file.stem)
                     # The ID of a process that has ended may belong to another one by now.
                     if str(self.directory).encode() in Path(f"/proc/{pid}/cmdline").read_bytes():
-                        _signal_all(_with_children(pid), signal.SIGKILL)
+                        signal_all(with_children(pid), signal.SIGKILL)
             for mount in self.mounts:
                 if f" {mount} " in Path("/proc/self/mounts").read_text():
                     subprocess.run(["umount", "--lazy", "--force", "--no-canonicalize", "-i", mount], check=False)
@@ -215,7 +216,7 @@ def _is_listening(port):
         return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
-def _has_threads(pid):
+def has_threads(pid):
     """A process's first thread can be a zombie while the others still hold its files."""
     try:
         status = Path(f"/proc/{pid}/status").read_text()
@@ -224,7 +225,7 @@ def _has_threads(pid):
     return "State:\tZ" not in status or "Threads:\t1\n" not in status
 
 
-def _with_children(pid):
+def with_children(pid):
     pids = [pid]
     for status in Path("/proc").glob("[0-9]*/status"):
         with contextlib.suppress(OSError):
@@ -233,7 +234,7 @@ def _with_children(pid):
     return pids
 
 
-def _signal_all(pids, number):
+def signal_all(pids, number):
     for pid in pids:
         with contextlib.suppress(ProcessLookupError):
             os.kill(pid, number)

@@ -17,14 +17,14 @@ SET_TIME_NS = 1_000_000_000_123_000_000
 GROWTH_DELAY_S = 3
 
 
-def case(name, *variants):
+def case(name, *variants, cases=CASES):
     """Registers a function as the case NAME, or as NAME-VARIANT for each variant, which it gets as an argument."""
 
     def register(function):
         if not variants:
-            CASES[name] = function
+            cases[name] = function
         for variant in variants:
-            CASES[f"{name}-{variant}"] = functools.partial(function, variant=variant)
+            cases[f"{name}-{variant}"] = functools.partial(function, variant=variant)
         return function
 
     return register

@@ -1,6 +1,7 @@
 """Tests the default mounts of a local cluster through the kernel. It needs root, and starts the cluster itself.
 
 A seed's lowest three bits turn on tiny caches (1), leader kills (2) and paused mounts (4).
+The part `accidents` has its own faults, and uses only the first of these bits.
 """
 
 import argparse
@@ -17,12 +18,17 @@ import time
 import traceback
 from pathlib import Path
 
+import accident_cases
+import accidents
 import counts
 import crowds
 import faults
+import isolation
 import model
 import races
 import tree
+from accident_bed import AccidentBed
+from accident_cluster import AccidentCluster
 from bed import Bed, Conditions, Site
 from cluster import Cluster
 from remote import GuestCluster
@@ -33,6 +39,7 @@ PARTS = {
     "counts": counts.CASES,
     "model": model.CASES | tree.CASES,
     "races": races.CASES,
+    "accidents": accidents.CASES | accident_cases.CASES,
 }
 # These parts need default mounts, and run with only one seed.
 DIRECTED = ("faults", "counts")
@@ -54,17 +61,26 @@ def parse_arguments():
         help="default: three; `one` and `local` check the test itself, on one mount or in a local directory",
     )
     parser.add_argument("--dirsync", action="store_true", help="give the first mount the option `dirsync`")
+    parser.add_argument(
+        "--jobs", type=int, default=4, metavar="COUNT", help="how many cases of `accidents` run at once; default: 4"
+    )
+    parser.add_argument("--isolated", action="store_true", help=argparse.SUPPRESS)
     options = parser.parse_args()
     if not options.list:
         if os.geteuid() != 0:
             parser.error("the test needs root, to mount and to act as other users")
         if options.mounts != "local" and not (options.program and options.program.is_file()):
             parser.error("--program must name the dfs program")
-    options.cases = {part: selected(PARTS[part], options.only) for part in options.part or PARTS}
+    parts = options.part or [part for part in PARTS if part != "accidents" or options.mounts == "three"]
+    options.cases = {part: selected(PARTS[part], options.only) for part in parts}
     if IS_GUEST and list(options.cases) != ["faults"]:
         parser.error("a guest has only one cluster, and runs only --part faults")
     if options.dirsync and any(options.cases.get(part) for part in DIRECTED):
         parser.error("`faults` and `counts` need default mounts; use --dirsync with --part model or --part races")
+    if options.cases.get("accidents") and (options.dirsync or options.mounts != "three"):
+        parser.error("`accidents` needs three default mounts")
+    if options.jobs < 1:
+        parser.error("--jobs must be at least 1")
     if not any(options.cases.values()):
         parser.error("--only matches no case; --list prints their names")
     return options
@@ -76,7 +92,8 @@ def selected(cases, patterns):
 
 def run_case(site, part, seed, name, case, options):
     """Returns whether the case passed. Its random numbers do not depend on the cases before it."""
-    start, bed = time.monotonic(), Bed(site, name, random.Random(f"{seed} {name}"))
+    kind = AccidentBed if part == "accidents" else Bed
+    start, bed = time.monotonic(), kind(site, name, random.Random(f"{seed} {name}"))
     try:
         with contextlib.closing(bed):
             case(bed)
@@ -84,7 +101,15 @@ def run_case(site, part, seed, name, case, options):
         print(f"FAILED {part} {name}, seed {seed}: {error}")
         if part == "faults" or isinstance(error, OSError):
             for frame in traceback.extract_tb(error.__traceback__):
-                if Path(frame.filename).stem in ("faults", "crowds", "races", "model", "tree"):
+                if Path(frame.filename).stem in (
+                    "faults",
+                    "crowds",
+                    "races",
+                    "model",
+                    "tree",
+                    "accident_cases",
+                    "rounds",
+                ):
                     print(f"    {Path(frame.filename).name}:{frame.lineno}: {frame.line}")
         print_trace(bed.trace, site.directory / f"{name}.trace")
         if IS_GUEST:
@@ -109,8 +134,8 @@ def print_trace(trace, file):
 
 def run_part(part, seed, options):
     """Runs a part's cases on a new cluster, and returns the names of those that failed."""
-    conditions = Conditions.of(seed)
-    print(f"== {part}, seed {seed} ({conditions})")
+    conditions = Conditions.of(seed & 1 if part == "accidents" else seed)
+    print(f"== {part}, seed {seed}" + (f" ({conditions})" if part != "accidents" or any(conditions) else ""))
     directory = Path(tempfile.mkdtemp(prefix="dfs-kernel-")).resolve()
     directory.chmod(0o755)
     cluster, mounts, failed = None, [directory / "m1"] * 3, []
@@ -118,7 +143,7 @@ def run_part(part, seed, options):
         try:
             if options.mounts != "local":
                 count = 8 if options.mounts == "eight" else 3
-                kind = GuestCluster if IS_GUEST else Cluster
+                kind = GuestCluster if IS_GUEST else AccidentCluster if part == "accidents" else Cluster
                 cluster = kind(options.program.resolve(), directory, count, conditions.tiny_caches)
                 cluster.has_dirsync_mount = options.dirsync
                 cluster.start()
@@ -142,6 +167,12 @@ def run_part(part, seed, options):
     return [f"{part} {name}, seed {seed}" for name in failed]
 
 
+def accident_runs(cases, seeds):
+    """The random model runs with every seed. The directed cases need default caches, and always have the seed 0."""
+    directed = [(0, name) for name in cases if name in accident_cases.CASES]
+    return directed + [(seed, name) for seed in seeds for name in cases if name in accidents.CASES]
+
+
 def main():
     options = parse_arguments()
     if options.list:
@@ -153,8 +184,13 @@ def main():
         signal.signal(number, signal.default_int_handler)
     first = random.randrange(1_000_000)
     seeds = [*options.seed, *range(first, first + options.fresh)] or [0]
+    if options.isolated:
+        return 1 if run_part("accidents", seeds[0], options) else 0
     failed = []
     for part, cases in options.cases.items():
+        if part == "accidents":
+            failed += isolation.run_side_by_side(accident_runs(cases, seeds), options)
+            continue
         for seed in seeds[:1] if part in DIRECTED else seeds:
             failed += run_part(part, seed, options) if cases else []
     print("\n  ".join([f"{len(failed)} failed:", *failed]) if failed else "All cases passed.")

@@ -1,11 +1,13 @@
 """Failures, how they show values, and how long the test waits before it reports one."""
 
 import os
+import time
 
 SHOWN_BYTES = 24
 IS_GUEST = "GUEST_SHARED" in os.environ
 # The factor for every limit on a call's time. The processor of a guest is emulated.
 SLOWDOWN = 10 if IS_GUEST else 1
+WAIT_DEADLINE_S = 120 * SLOWDOWN
 
 
 class Failure(Exception):
@@ -31,6 +33,13 @@ def expect(what, found, wanted):
 def require(condition, message):
     if not condition:
         raise Failure(message)
+
+
+def wait_until(what, condition, pause_s=0.02):
+    deadline = time.monotonic() + WAIT_DEADLINE_S
+    while not condition():
+        require(time.monotonic() < deadline, f"the test has waited in vain for {WAIT_DEADLINE_S} s until {what}")
+        time.sleep(pause_s)
 
 
 def expect_error(what, code, call, *arguments):
