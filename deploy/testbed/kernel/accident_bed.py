@@ -58,7 +58,7 @@ class AccidentBed(Bed):
 
     def mount_again(self, mount):
         self.note(f"mount m{mount + 1} again")
-        self.cluster.mount_again(mount)
+        self.cluster.mount_again()
 
     def wait_until_writable(self, mount):
         """A mount refuses changes until it has learned that a lost `flock` lock was closed."""

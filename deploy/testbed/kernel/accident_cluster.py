@@ -9,13 +9,11 @@ import isolation
 from cluster import Cluster, has_threads, signal_all, with_children
 from verdict import require, wait_until
 
-# Each mount runs with its own group ID, by which the packet filter recognizes its sockets.
-FIRST_GROUP = 60_000
 FILTER = """
-table ip accidents {
-    set cut { type mark; }
-    chain output { type filter hook output priority 0; %s }
-    chain input { type filter hook input priority 0; ct mark @cut drop; }
+table bridge accidents {
+    set cut { type ifname; }
+    chain arriving { type filter hook prerouting priority 0; iifname @cut ether type ip drop; }
+    chain leaving { type filter hook postrouting priority 0; oifname @cut ether type ip drop; }
 }
 """
 
@@ -25,14 +23,13 @@ class AccidentCluster(Cluster):
 
     def start(self):
         isolation.prepare_namespaces(self.program, self.directory)
-        numbers = range(len(self.mounts))
-        marks = " ".join(f"meta skgid {_group(mount)} ct mark set {_group(mount)};" for mount in numbers)
-        isolation.run_tool("nft", FILTER % marks)
-        self.run("up", f"--dir={self.data}", "--datanodes=3")
+        # In one network namespace, a mount would reach the datanodes through Unix sockets, which no cut affects.
+        self.run("up", f"--dir={self.data}", "--datanodes=3", "--netns")
+        isolation.run_tool("nft", FILTER)
         self.run("trash", "keep", "1d", "--min-age=0s")
-        for mount in numbers:
+        for mount in range(len(self.mounts)):
             flags = [f"--mount={self.mounts[mount]}", "-o", f"recovery={self.recovery_directory(mount)}"]
-            self.run("up", f"--dir={self.data}", *flags, group=_group(mount))
+            self.run("up", f"--dir={self.data}", *flags)
         self._start_gateway()
 
     def recovery_directory(self, mount):
@@ -40,10 +37,11 @@ class AccidentCluster(Cluster):
 
     def cut_off(self, mount):
         """Drops the mount's packets in both directions."""
-        isolation.run_tool("nft", f"add element ip accidents cut {{ {_group(mount)} }}")
+        (device,) = Path("/sys/class/net").glob(f"d*-m{mount + 1}")
+        isolation.run_tool("nft", f'add element bridge accidents cut {{ "{device.name}" }}')
 
     def reconnect(self):
-        isolation.run_tool("nft", "flush set ip accidents cut")
+        isolation.run_tool("nft", "flush set bridge accidents cut")
 
     def signal_mount(self, mount, number):
         signal_all(self._supervisor_and_worker(mount), number)
@@ -60,8 +58,8 @@ class AccidentCluster(Cluster):
         """Spares the watchdog, which ends the calls in progress. The mount may have ended already."""
         _kill(self._supervisor_and_worker(mount))
 
-    def mount_again(self, mount):
-        self.run("up", f"--dir={self.data}", group=_group(mount))
+    def mount_again(self):
+        self.run("up", f"--dir={self.data}")
 
     def sessions(self, mount):
         clients = json.loads(self.run("--json", "clients"))["clients"]
@@ -84,10 +82,6 @@ class AccidentCluster(Cluster):
             self.kill_mount(mount)
         nodes = [self._pid(file.stem) for file in self.data.glob("[nd]n[0-9].pid")]
         _kill([pid for pid in nodes if any(bytes(self.data) in argument for argument in _arguments(pid))])
-
-
-def _group(mount):
-    return FIRST_GROUP + mount
 
 
 def _arguments(pid):

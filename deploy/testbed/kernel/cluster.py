@@ -60,15 +60,14 @@ class Cluster:
                 raise Failure("the gateway did not start")
             time.sleep(0.02)
 
-    def run(self, *arguments, data=b"", group=None, may_fail=False):
-        """Runs a `dfs` command, with the group ID `group` if there is one, and returns its output."""
+    def run(self, *arguments, data=b"", may_fail=False):
+        """Runs a `dfs` command, and returns its output."""
         command = f"dfs {' '.join(arguments)}"
         try:
             done = subprocess.run(
                 [self.program, *arguments],
                 input=data,
                 env=self.environment,
-                group=group,
                 capture_output=True,
                 timeout=COMMAND_DEADLINE_S,
                 check=False,

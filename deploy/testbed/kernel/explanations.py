@@ -142,13 +142,16 @@ def _check_numbers(directory, losses):
     if max(taken, default=-1) >= len(names):
         yield f"a job took the number {max(taken)}, but only {len(names)} numbers exist"
     expected = {f"number-{job.seen}.{job.token}": job for job in directory.jobs if job.seen is not None}
-    for name in set(names) - set(expected):
+    for name in sorted(set(names) - set(expected)):
         yield f"no job created {name}"
     for name, job in expected.items():
         is_complete = _has_content(entries, name, job.token) or _has_content(entries, f"{job.token}.new", job.token)
         if job.step("close"):
             yield Effect(job, job.step("close"), is_complete)
-        yield Effect(job, job.step("publish") or job.step("create"), name in entries, bool(job.step("publish")))
+        if job.step("create"):
+            yield Effect(job, job.step("create"), name in entries or f"{job.token}.new" in entries, True)
+        if job.step("publish"):
+            yield Effect(job, job.step("publish"), name in entries, True)
 
 
 def _check_tokens(directory, writes):

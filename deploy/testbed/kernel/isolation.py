@@ -28,7 +28,7 @@ def run_side_by_side(runs, options):
 
 
 def prepare_namespaces(program, directory):
-    """Turns loopback on, and gives this process its own `/run` and its own link `/sbin/umount.fuse.dfs`."""
+    """Turns loopback on, and gives this process its own `/run`, `/sys` and link `/sbin/umount.fuse.dfs`."""
     for kind in ("net", "mnt"):
         own, parents = (os.readlink(f"/proc/{pid}/ns/{kind}") for pid in (os.getpid(), os.getppid()))
         require(own != parents, "--isolated needs new network and mount namespaces")
@@ -42,6 +42,8 @@ def prepare_namespaces(program, directory):
     (helpers / "umount.fuse.dfs").symlink_to(program)
     run_tool("ip", "link", "set", "lo", "up")
     run_tool("mount", "--no-mtab", "-t", "tmpfs", "-o", "mode=755", "tmpfs", "/run")
+    run_tool("mount", "--no-mtab", "-t", "sysfs", "sysfs", "/sys")
+    run_tool("mount", "--no-mtab", "-t", "fusectl", "fusectl", "/sys/fs/fuse/connections")
     Path("/run/mount").mkdir(exist_ok=True)
     run_tool("mount", "--no-mtab", "-t", "overlay", "-o", f"lowerdir={helpers}:{sbin}", "overlay", str(sbin))
 
