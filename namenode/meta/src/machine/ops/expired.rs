@@ -6,14 +6,17 @@ use dfs_proto::msg::meta::{LockClaim, LockSpace};
 use dfs_proto::{ErrorKind, InodeId, SessionId};
 
 use crate::machine::history::mounts;
-use crate::machine::rules;
 use crate::machine::tx::{Failure, Tx, refuse};
+use crate::machine::{links, rules};
 use crate::state::locks::{Holder, conflict};
 use crate::state::rows;
 use crate::state::rows::expired::{ExpiredLock, ExpiredLocksRow, ExpiredSessionRow, ForfeitRow, expired_sessions};
-use crate::state::view::Fault;
+use crate::state::view::{Fault, View};
 
 const RULES: u32 = 9;
+
+/// From these rules on, no lock is reclaimed on a file without a name.
+const NAME_RULES: u32 = 10;
 
 /// Nothing else removes the rows of an expired session. Every command that expires sessions reads this many rows.
 pub(crate) const SESSIONS_MAX: usize = 1024;
@@ -59,7 +62,7 @@ pub(super) fn take_number(tx: &mut Tx<'_>, session: SessionId, from: SessionId, 
 }
 
 /// Called before `session` gets a lock. An expired session with a conflicting lock loses all its locks on the file. If the
-/// new lock is reclaimed `from` an expired session, that session must still have its locks there.
+/// new lock is reclaimed `from` an expired session, that session must still have its locks there, and the file its name.
 pub(super) fn admit_lock(
     tx: &mut Tx<'_>,
     session: SessionId,
@@ -72,6 +75,10 @@ pub(super) fn admit_lock(
         && (predecessor(tx, session, from)?.is_none() || locks.iter().all(|lock| lock.session != from))
     {
         return Err(refuse(ErrorKind::NoLocks, format!("session {from} has lost its locks on inode {inode}")));
+    }
+    // Programs that lock the file's former path get another file.
+    if from.is_some() && rules::hold(tx.view(), NAME_RULES)? && !has_name(tx.view(), inode)? {
+        return Err(refuse(ErrorKind::NoLocks, format!("inode {inode} has been removed")));
     }
     let conflicts = |lock: &&ExpiredLock| {
         // The leader does not know which locks a client grants under a delegation.
@@ -88,6 +95,17 @@ pub(super) fn admit_lock(
         store(tx, inode, locks)?;
     }
     Ok(())
+}
+
+/// A name in the trash, or in a tree that the leader is removing, does not count.
+fn has_name(view: &dyn View, inode: InodeId) -> Result<bool, Fault> {
+    if inode.snapshot().is_some() {
+        return Ok(true);
+    }
+    match rows::inode(view, inode)?.map_or(0, |row| row.nlink) {
+        1 if links::complete_from(view)?.is_some() => Ok(links::path(view, inode)?.is_some()),
+        count => Ok(count > 0),
+    }
 }
 
 /// `AddedCommand::Forfeit`.
@@ -219,6 +237,21 @@ mod tests {
             rig.op(Op::CloseSession).unwrap();
             rig.open_session();
             assert_eq!(reclaim(&mut rig, mount, inode, shared), outcome, "{held:?}, then {taken:?}");
+        }
+    }
+
+    #[test]
+    fn no_lock_is_reclaimed_on_a_file_that_has_lost_its_name() {
+        let lock = claim(0, LockMode::Exclusive);
+        for (rules, keep_s, outcome) in [(NAME_RULES, 100, LOST), (NAME_RULES, 0, LOST), (RULES, 100, None)] {
+            let (mut rig, inode) = rig_with_file(rules);
+            rig.apply(Body::SetTrash(dfs_proto::msg::admin::Trash { keep_s, min_age_s: 0 })).unwrap();
+            let kept = rig.create(InodeId::ROOT, "kept").inode;
+            let mount = mount_with(&mut rig, inode, lock);
+            rig.op(Op::Lock { inode: kept, claim: lock }).unwrap();
+            expire(&mut rig, mount);
+            rig.unlink(InodeId::ROOT, "file", (keep_s == 0).then_some(inode)).unwrap();
+            assert_eq!([inode, kept].map(|inode| reclaim(&mut rig, mount, inode, lock)), [outcome, None]);
         }
     }
 
