@@ -179,10 +179,11 @@ pub struct Options {
     pub op_deadline: Duration,
     /// Retries without a deadline, like a hard NFS mount. Default: off.
     pub hard: bool,
-    /// The limit for written but uncommitted bytes; writers wait when it is reached. Default: 256 MiB.
+    /// The limit for written but uncommitted bytes; writers wait when it is reached. The client uses at most an eighth of
+    /// the memory of its machine or its cgroup for them. Default: 256 MiB.
     pub dirty_max_bytes: usize,
     /// The limit for bytes prefetched for sequential readers and for files that are opened ahead, over all files.
-    /// Default: 128 MiB.
+    /// The client uses at most a sixteenth of that memory for them. Default: 128 MiB.
     pub readahead_max_bytes: usize,
     /// Caches names and attributes, which the leader invalidates. The application must then check by itself that the
     /// caller may search a directory, as the kernel does for a mount. Default: off.
@@ -191,6 +192,9 @@ pub struct Options {
     /// them locally and sends them in batches. If the cluster setting `directory-delegations` is on, the same applies to
     /// existing directories that it changes repeatedly. Requires `remember`. Default: off.
     pub write_behind: bool,
+    /// Makes [`File::settle`](crate::File::settle) wait as a sync does, and stores other changes of names and attributes
+    /// within about 50 ms instead of two seconds. It matters only with `write_behind`. Default: off; mounts turn it on.
+    pub sync_on_close: bool,
     /// Updates access times on reads. Default: off; mounts turn it on.
     pub atime: bool,
     /// Identifies the client to administrators, for example by host, process and mount point. Truncated to 255 bytes.
@@ -203,6 +207,18 @@ pub struct Options {
     pub network: Network,
 }
 
+impl Options {
+    /// Lowers the limits of the buffers, so that they fit a process with this much memory.
+    pub(crate) fn within(self, memory_bytes: u64) -> Options {
+        let memory_bytes = usize::try_from(memory_bytes).unwrap_or(usize::MAX);
+        Options {
+            dirty_max_bytes: self.dirty_max_bytes.min(memory_bytes / 8),
+            readahead_max_bytes: self.readahead_max_bytes.min(memory_bytes / 16),
+            ..self
+        }
+    }
+}
+
 impl Default for Options {
     fn default() -> Options {
         Options {
@@ -212,6 +228,7 @@ impl Default for Options {
             readahead_max_bytes: 128 << 20,
             remember: false,
             write_behind: false,
+            sync_on_close: false,
             atime: false,
             description: format!(
                 "client on {}, process {}",
@@ -249,6 +266,12 @@ mod tests {
         let text = config.to_toml(Path::new("/data")).unwrap();
         assert!(text.contains("\"pki/ca.pem\""), "{text}");
         assert_eq!(ClusterConfig::parse(&text, Path::new("/data")).unwrap(), config);
+    }
+
+    #[test]
+    fn the_buffers_shrink_with_the_memory_and_never_grow() {
+        let mib = |options: Options| (options.dirty_max_bytes >> 20, options.readahead_max_bytes >> 20);
+        assert_eq!([512 << 20, u64::MAX].map(|memory| mib(Options::default().within(memory))), [(64, 32), (256, 128)]);
     }
 
     #[test]

@@ -144,6 +144,7 @@ pub mod internal {
     pub use crate::api::added::ask_leader;
     pub use crate::api::check::Check;
     pub use crate::api::clients;
+    pub use crate::api::dfs::ready_within;
     pub use crate::api::disk_cache;
     pub use crate::api::fencing::{mutate_in_session, qualified_in_session};
     pub use crate::api::file::content_tag;
@@ -160,11 +161,11 @@ pub mod internal {
         available_snapshots, blame, declare_mount, mirror, moving, protection, rename_snapshot, subtree_trash,
     };
     pub use crate::api::junctions;
-    pub use crate::api::kernel_cache::{only_permissions, only_subdirectory, only_xattr_kinds};
+    pub use crate::api::kernel_cache::{only_permissions, only_subdirectory};
     pub use crate::api::keys::{key_groups, mapped_caller, reload_scope};
     pub use crate::api::leases::sync_leased;
     pub use crate::api::listing::list_keys;
-    pub use crate::api::locks::{await_reclaim, lock_delegation, lock_in_turn};
+    pub use crate::api::locks::{await_reclaim, lock_delegation, lock_in_turn, sync_changes};
     pub use crate::api::losses::{
         abandon_pending, expired_certificate, keep_pending, loss_summary, lost_changes, replay_kept, serve_mount,
         take_sync_error, watch_for_kept,

@@ -347,7 +347,7 @@ impl Filesystem for Adapter {
         // The kernel keeps the pages of a mapping locked until the answer.
         let copied = (!is_mapped).then(|| (self.inode(ino), offset..offset + size as u64));
         let answer = answer::write(self.fs.clone(), self.runtime.clone(), copied, locked, reply);
-        let payload = match self.fs.admission.take(data) {
+        let payload = match self.fs.payloads.take(data) {
             Ok(payload) => payload,
             Err(error) => return answer(Err(error)),
         };
@@ -525,12 +525,16 @@ impl Filesystem for Adapter {
 
     fn fsyncdir(&self, request: &Request, ino: INodeNo, _: FileHandle, _datasync: bool, reply: ReplyEmpty) {
         let (call, inode) = (call!("fsyncdir", request, ino), self.inode(ino));
-        // The kernel passes on no `syncfs`, and says nothing before it unmounts.
+        // Most kernels pass on no `syncfs`, and none says anything before it unmounts.
         let all = ino == INodeNo::ROOT;
         let sync = move |fs: Arc<Fs>| async move {
             fs.end_sync(inode, if all { fs.store_all().await } else { fs.sync_names(inode).await })
         };
         self.start(call, sync, empty(reply));
+    }
+
+    fn syncfs(&self, request: &Request, ino: INodeNo, reply: ReplyEmpty) {
+        self.start(call!("syncfs", request, ino), |fs| async move { fs.sync_all().await }, empty(reply));
     }
 
     fn statfs(&self, request: &Request, ino: INodeNo, reply: ReplyStatfs) {
@@ -555,10 +559,7 @@ impl Filesystem for Adapter {
         reply: ReplyEmpty,
     ) {
         let (who, inode, name) = (self.requester(request), self.inode(ino), name.to_owned());
-        let value = match self.fs.admission.take(value) {
-            Ok(value) => value,
-            Err(error) => return reply.error(errno(error)),
-        };
+        let value = Bytes::copy_from_slice(value);
         let call = call!("setxattr", request, inode);
         self.start(call, |fs| async move { fs.set_xattr(who, inode, &name, value, flags).await }, empty(reply));
     }
@@ -583,10 +584,6 @@ impl Filesystem for Adapter {
 
     // What this file system does not have. The kernel then answers by itself, mostly with EOPNOTSUPP, and does
     // not ask again.
-
-    fn syncfs(&self, _: &Request, _: INodeNo, reply: ReplyEmpty) {
-        reply.error(errno(Errno::UNKNOWN_REQUEST));
-    }
 
     fn ioctl(
         &self,

@@ -25,6 +25,7 @@ mod moves;
 mod names;
 mod open_inodes;
 mod page_cache;
+pub mod payload;
 mod private_acl;
 pub mod rates;
 pub mod recalled_pages;
@@ -56,6 +57,7 @@ use locks::Locks;
 use moves::Moves;
 use open_inodes::OpenInodes;
 use page_cache::DropPages;
+use payload::Payloads;
 use recalled_pages::PageLocks;
 use sync_flag::SyncFlag;
 use targets::Targets;
@@ -83,6 +85,7 @@ pub struct Fs {
     moves: Moves,
     targets: Targets,
     pub admission: Admission,
+    pub payloads: Payloads,
     pub calls: Arc<calls::Calls>,
     pub interrupted: Interrupted,
     pub sync_flag: SyncFlag,
@@ -122,6 +125,7 @@ impl Fs {
             moves: Moves::new(),
             targets,
             admission,
+            payloads: Payloads::new(dfs_metrics::memory_limit(), crate::losses::recovery_directory()),
             calls: Arc::default(),
             interrupted: Interrupted::default(),
             sync_flag: SyncFlag::default(),

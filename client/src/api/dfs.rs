@@ -1,6 +1,7 @@
 //! Connecting to a cluster and shutting down.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use dfs_proto::msg::meta::{Answer, Op, OpReply, Query};
 use dfs_proto::{Caller, ErrorKind, SessionId};
@@ -24,6 +25,12 @@ pub struct Dfs {
     pub(crate) client: Arc<Client>,
     /// `None` for a handle of one group.
     pub(crate) router: Option<Arc<Router>>,
+}
+
+/// As [`Dfs::ready`], with a deadline even for a `hard` client.
+pub async fn ready_within(dfs: &Dfs, time: Duration) -> Result<()> {
+    dfs.client.session(Deadline::after(time)).await?;
+    dfs.ready().await
 }
 
 impl Dfs {

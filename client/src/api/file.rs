@@ -27,7 +27,7 @@ use crate::mode::{Fallocate, OpenMode};
 /// |---|---|---|
 /// | [`flush`](File::flush) | durable and committed | on every call, until `sync` has reported it |
 /// | [`close`](File::close) | as for `flush`; then drops the handle | as `flush` does |
-/// | [`settle`](File::settle) | as for `flush`, but does not wait under a delegation | as `flush` does |
+/// | [`settle`](File::settle) | as for `sync` with [`Options::sync_on_close`](crate::Options::sync_on_close); otherwise as for `flush`, but not under a delegation | as `flush` does |
 /// | [`store`](File::store) | as for `settle` | no; a later call does |
 /// | [`sync`](File::sync) | durable together with the file's name, and committed or journaled | once |
 ///
@@ -117,7 +117,8 @@ impl File {
         self.reported(self.handle.tell(Failures::tell_write))?;
         self.handle.charge_write(bytes.len()).await;
         let span = debug_span!("write", inode = %self.inode(), offset, len = bytes.len());
-        self.reported(self.handle.client.write_within_quota(&self.handle.file, offset, bytes).instrument(span).await)
+        let written = self.handle.client.write_within_quota(&self.handle.file, offset, bytes).instrument(span).await;
+        self.reported(self.changed(written))
     }
 
     /// Appends atomically across clients, and returns the offset at which the bytes were placed. They are durable and
@@ -131,7 +132,7 @@ impl File {
         self.handle.charge_write(bytes.len()).await;
         let span = debug_span!("append", inode = %self.inode(), len = bytes.len());
         let _admitted = self.handle.client.admit_bytes(&self.handle.file, None, bytes.len()).await?;
-        self.handle.client.append(&self.handle.file, bytes).instrument(span).await
+        self.changed(self.handle.client.append(&self.handle.file, bytes).instrument(span).await)
     }
 
     /// Appends atomically across clients, as `write(2)` does with `O_APPEND` on a mount. A client that appends to a file
@@ -146,7 +147,7 @@ impl File {
         self.handle.charge_write(bytes.len()).await;
         let span = debug_span!("append", inode = %self.inode(), len = bytes.len());
         let _admitted = self.handle.client.admit_bytes(&self.handle.file, None, bytes.len()).await?;
-        self.reported(self.handle.client.append_buffered(&self.handle.file, bytes).instrument(span).await)
+        self.reported(self.changed(self.handle.client.append_buffered(&self.handle.file, bytes).instrument(span).await))
     }
 
     /// Waits until all earlier writes are durable and committed.
@@ -160,19 +161,37 @@ impl File {
         flushed
     }
 
-    /// What `close(2)` does on a mount. In a delegated directory, and on an append handle of a file with buffered
-    /// appends, it returns at once, and the client commits the data before, or together with, any later namespace change.
-    /// For a small new file in a directory that other clients keep changing, it waits only until the data is durable.
-    /// Elsewhere, after a truncation, without reserved space, and while uploads are falling behind, it is a
-    /// [`File::flush`], unless the session's journal makes the data durable.
+    /// What `close(2)` does on a mount. With [`Options::sync_on_close`](crate::Options::sync_on_close), it waits as
+    /// [`File::sync`] does, unless nothing has changed since the last wait or the file has no name.
+    ///
+    /// Without that option it returns at once in a delegated directory, and on an append handle of a file with buffered
+    /// appends. The client then commits the data before, or together with, any later namespace change. Elsewhere, after a
+    /// truncation, without reserved space, and while uploads are falling behind, it is a [`File::flush`], unless the
+    /// session's journal makes the data durable.
     ///
     /// # Errors
-    /// Those of [`File::flush`].
+    /// Those of [`File::flush`]. A call that waits as a sync does also fails once after an earlier namespace change was lost.
     pub async fn settle(&self) -> Result<()> {
+        let (client, must_sync) = (&self.handle.client, self.must_sync());
+        if !self.handle.mode.write && !must_sync {
+            return Ok(());
+        }
+        let losses = client.private.losses();
         let settled = self.store().await;
-        self.handle.client.record_unreported(&self.handle.file);
+        let earlier = if must_sync { client.private.report_to_close(losses) } else { Ok(()) };
+        client.record_unreported(&self.handle.file);
         self.handle.tell(|failures, heard| failures.tell_close(heard))?;
-        settled
+        settled.and(earlier)
+    }
+
+    fn syncs_on_close(&self) -> bool {
+        self.handle.client.options.sync_on_close && !self.handle.file.inner.lock().nameless
+    }
+
+    /// The kernel writes the pages of a mapping back through any handle for writing, so each of those waits for all writes.
+    fn must_sync(&self) -> bool {
+        let Handle { changes, mode, file, .. } = &*self.handle;
+        self.syncs_on_close() && (changes.are_unsynced() || mode.write && file.inner.lock().has_unsynced())
     }
 
     /// Like [`File::settle`], but leaves earlier write errors for a later call to report.
@@ -181,6 +200,13 @@ impl File {
     /// Those of [`File::flush`] that occur during this call.
     pub async fn store(&self) -> Result<()> {
         let (client, file) = (&self.handle.client, &self.handle.file);
+        if self.syncs_on_close() {
+            if !self.must_sync() {
+                return Ok(());
+            }
+            file.inner.lock().writes.handle_closing();
+            return self.sync_with(syncs::await_names(client)).await;
+        }
         // What others do to such a file's bytes shows in its attributes, once they are there.
         let plain = |attr: &Attr| !attr.xattrs.contains(XattrKinds::CAPABILITY);
         let private = client.private.attr(file.inode).is_some_and(|attr| plain(&attr));
@@ -190,7 +216,7 @@ impl File {
         };
         let closes =
             || private && client.close_privately(file) || self.handle.mode.append && client.close_delegated(file);
-        if may_defer && !client.writes.are_behind() && (closes() || Box::pin(client.close_created(file)).await?) {
+        if may_defer && !client.writes.are_behind() && closes() {
             let mut inner = file.inner.lock();
             inner.closed_early = inner.closed_early.max(Some(mark));
             return Ok(());
@@ -212,17 +238,16 @@ impl File {
     /// # Errors
     /// Those of [`File::flush`] and [`Dfs::sync_names`](crate::Dfs::sync_names). Each handle reports lost writes once.
     pub async fn sync(&self) -> Result<()> {
-        let mark = self.handle.file.inner.lock().writes.mark();
-        let synced = self.handle.client.sync(&self.handle.file);
-        let synced = synced.instrument(debug_span!("sync", inode = %self.inode())).await;
-        if synced.is_ok() {
-            // Journaled data survives a crash although it is still in the buffer.
-            let mut inner = self.handle.file.inner.lock();
-            if inner.writes.mark() == mark {
-                inner.recorded_data = None;
-            }
-        }
+        let synced = self.sync_with(self.handle.client.sync_queue(false)).await;
         self.reported(self.handle.tell(Failures::tell_sync).and(synced))
+    }
+
+    /// Syncs the data, and then waits for `names`.
+    async fn sync_with(&self, names: impl Future<Output = Result<()>>) -> Result<()> {
+        let Handle { client, file, changes, .. } = &*self.handle;
+        let count = changes.count();
+        client.sync_data(file).instrument(debug_span!("sync", inode = %self.inode())).await?;
+        names.await.inspect(|()| changes.synced(count))
     }
 
     /// Truncates or extends the file, and returns its new attributes.
@@ -233,7 +258,7 @@ impl File {
         self.require(self.handle.mode.write, "writing")?;
         let set = SetAttr { size_bytes: Some(size_bytes), ..SetAttr::default() };
         let caller = root_for_writers(vec![self.handle.file.inner.lock().writer]);
-        self.handle.client.set_size(&caller, &self.handle.file, set, true).await
+        self.changed(self.handle.client.set_size(&caller, &self.handle.file, set, true).await)
     }
 
     /// Extends the file to cover `len` bytes at `offset`, or zeroes that range. Clears the set-user-ID and set-group-ID
@@ -247,9 +272,9 @@ impl File {
         let span = debug_span!("fallocate", inode = %self.inode(), offset, len, ?how);
         let (client, file) = (&self.handle.client, &self.handle.file);
         if client.extend_buffered(file, offset, len, how).instrument(span.clone()).await? {
-            return Ok(());
+            return self.changed(Ok(()));
         }
-        client.fallocate(caller, file, offset, len, how).instrument(span).await
+        self.changed(client.fallocate(caller, file, offset, len, how).instrument(span).await)
     }
 
     /// Like `SEEK_DATA`: the first offset at or after `offset` that is not in a hole, or `None` if only holes follow.
@@ -283,7 +308,7 @@ impl File {
         self.require(self.handle.mode.write, "writing")?;
         let span = debug_span!("copy range", from = %source.inode(), source_offset, to = %self.inode(), offset, len);
         let (from, to) = (&source.handle, &self.handle.file);
-        self.handle.client.copy_range(caller, from, source_offset, to, offset, len).instrument(span).await
+        self.changed(self.handle.client.copy_range(caller, from, source_offset, to, offset, len).instrument(span).await)
     }
 
     /// Repeats [`File::copy_from`] until `len` bytes are copied or the source ends, and returns their number.
@@ -314,6 +339,12 @@ impl File {
     /// Those of [`File::flush`].
     pub async fn close(self) -> Result<()> {
         self.flush().await
+    }
+
+    /// A call that has failed may have made a part of its change.
+    fn changed<T>(&self, result: Result<T>) -> Result<T> {
+        self.handle.changes.note();
+        result
     }
 
     /// Notes that a write or a sync tells its caller that the cluster is full.

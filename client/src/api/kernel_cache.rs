@@ -4,13 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_proto::msg::meta::Query;
-use dfs_proto::{Attr, InodeId, Name, XattrKinds};
+use dfs_proto::{Attr, InodeId, Name};
 
 use crate::api::dfs::Dfs;
-use crate::cluster::session::Session;
 use crate::config::group_of;
 use crate::engine::kernel_cache::{Mark, TakeBack};
-use crate::rights::delegations::Kind;
 
 /// The owner, the mode and the kinds of extended attributes of a busy directory, if the cache has these but [`Dfs::getattr`]
 /// would need a request. The other fields may be outdated, so the result is only good for a permission check.
@@ -32,18 +30,6 @@ pub fn only_subdirectory(dfs: &Dfs, parent: InodeId, name: &Name) -> Option<Attr
     }
     client.note_name(parent, name, &attr);
     Some(attr)
-}
-
-/// The kinds of extended attributes of an inode, if the client knows them without having all its attributes.
-pub fn only_xattr_kinds(dfs: &Dfs, inode: InodeId) -> Option<XattrKinds> {
-    let client = &dfs.local(inode).client;
-    let is_new = |session: Arc<Session>| {
-        session.lease_lasts() && client.rights.with(|table| table.holds(Kind::NewFile, inode, session.id()))
-    };
-    match client.files.get(inode).filter(|_| client.sessions.current().is_some_and(is_new)) {
-        Some(file) => Some(file.inner.lock().attr.xattrs),
-        None => only_permissions(dfs, inode).map(|attr| attr.xattrs),
-    }
 }
 
 impl Dfs {

@@ -224,7 +224,7 @@ pub async fn sync_leased(leased: &LeasedFile) -> Result<()> {
     }
     let _current = leased.require_current().await?;
     let handle = &leased.file.handle;
-    let synced = handle.client.sync(&handle.file).await;
+    let synced = handle.client.sync_data(&handle.file).await;
     // Unlike `fsync`, every later call also reports a lost write.
     handle.tell(|failures, heard| failures.tell_close(heard)).and(synced)
 }

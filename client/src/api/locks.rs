@@ -6,6 +6,7 @@ use std::time::Duration;
 use dfs_proto::limits::LOCK_WAIT_MAX_MS;
 use dfs_proto::msg::meta::{LockClaim, LockMode, LockOwner, LockRange, MetaReply, MetaRequest, Op, OpReply};
 use dfs_proto::{Caller, ErrorKind, InodeId, SessionId};
+use futures::future::join_all;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
 use tracing::debug;
@@ -16,6 +17,7 @@ use crate::cluster::session::Session;
 use crate::deadline::Deadline;
 use crate::engine::locks::book::Book;
 use crate::engine::locks::delegation::{self, decides};
+use crate::engine::private::syncs;
 use crate::error::{Error, Result, unexpected_answer};
 use crate::rights::delegations::Kind;
 
@@ -47,6 +49,20 @@ pub async fn lock_in_turn(
 pub fn lock_delegation(dfs: &Dfs, session: SessionId, inode: InodeId) -> Option<u64> {
     let rights = &dfs.of_session(session).client.rights;
     rights.with(|table| table.number(Kind::Locks, inode).filter(|_| table.holds(Kind::Locks, inode, session)))
+}
+
+/// Makes the changes of names and attributes in all metadata groups durable, with the data of the selected files. Fails only
+/// for a loss during this call, and leaves its report to the next sync too.
+pub async fn sync_changes(dfs: &Dfs, is_selected: impl Fn(InodeId) -> bool) -> Result<()> {
+    let is_selected = &is_selected;
+    dfs.on_all(|client| async move {
+        let (losses, mut files) = (client.private.losses(), client.writes.dirty_files());
+        files.retain(|file| file.inner.lock().has_unsynced());
+        files.retain(|file| is_selected(file.inode));
+        let synced: Result<()> = join_all(files.iter().map(|file| client.sync_data(file))).await.into_iter().collect();
+        syncs::await_queue(client, losses).await.and(synced)
+    })
+    .await
 }
 
 /// Waits until a mount has reclaimed or lost the locks of `session`, which has ended.
@@ -139,14 +155,6 @@ impl Dfs {
         book.unlocked(owner, range);
         delegation::unlocked(&dfs.client, inode, &book);
         Ok(())
-    }
-
-    /// Whether the file's locks are delegated to this client. If so, the caller need not flush before unlocking: the
-    /// client stores the file's data before it returns the delegation.
-    pub fn gives_locks(&self, inode: InodeId) -> bool {
-        let client = &self.local(inode).client;
-        let session = client.sessions.current().map(|session| session.id());
-        session.is_some_and(|session| client.rights.with(|table| table.holds(Kind::Locks, inode, session)))
     }
 
     /// Returns the first lock that conflicts with `claim`, and whether this client holds it.

@@ -11,12 +11,10 @@ use crate::api::dfs::Dfs;
 use crate::api::file::File;
 use crate::boxed::Boxed;
 use crate::engine::quota::changes_owner;
-use crate::engine::rights;
 use crate::engine::write::file::is_part;
 use crate::error::{Result, expect_reply, unexpected_answer};
 use crate::files::record;
 use crate::mode::OpenMode;
-use crate::rights::delegations::Kind;
 
 /// The options of [`Dfs::make`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -102,6 +100,7 @@ impl Dfs {
     pub async fn setattr(&self, caller: &Caller, inode: InodeId, set: SetAttr, handle: Option<&File>) -> Result<Attr> {
         let sets_time = set.mtime.is_some();
         let attr = self.at(inode).await?.change_attr(caller, inode, set, handle).await?;
+        handle.inspect(|file| file.handle.changes.note());
         match sets_time.then(|| record::take_early(self, &attr)).flatten() {
             // After a failure the record does not count, which is safe.
             Some(early) => Ok(Box::pin(record::bind_early(self, caller, inode, early)).await.unwrap_or(attr)),
@@ -186,15 +185,6 @@ impl Dfs {
             // The creator of a file may open it, whatever its mode says.
             let root = &Caller::ROOT;
             let creator = || if self.client.key.lacks_root() { caller } else { root };
-            if let Some(open) = options.open.filter(|_| qualifier.is_none())
-                && let Some((attr, handle)) = self.client.create_delegated(caller, &op, open).await?
-            {
-                tokens.opened(attr.inode, before, group.leader());
-                self.client.quotas.count_creation();
-                self.client.note_name(parent, name, &attr);
-                self.client.confirm_writer(creator(), &handle, began).await?;
-                return Ok(Made { attr, created: true, file: Some(File::new(handle)) });
-            }
             let OpReply::Made { attr, created, grant } = self.client.mutate_qualified(caller, op, qualifier).await?
             else {
                 return Err(unexpected_answer("Make"));
@@ -221,6 +211,7 @@ impl Dfs {
             };
             if let Some(file) = file.as_ref().filter(|_| created) {
                 self.client.inherit_allowance(parent, &attr, &file.handle.file);
+                file.handle.changes.note();
             }
             Ok(Made { attr: self.client.merged(attr), created, file })
         })
@@ -249,9 +240,6 @@ impl Dfs {
             // Bytes take it away, and these were written before.
             dfs.client.flush(&file, dfs.client.deadline()).await?;
         }
-        // `only_xattr_kinds` relies on the attributes with which a delegated file was created.
-        let returned = rights::give_back(&dfs.client, Kind::NewFile, inode);
-        dfs.client.deadline().bound("returning the new file's delegation", returned).await?;
         dfs.attr_reply(caller, Op::SetXattr { inode, name: name.clone(), value, mode }).await
     }
 

@@ -139,6 +139,10 @@ pub async fn reopen(dfs: &Dfs, caller: &Caller, inode: InodeId, mode: OpenMode) 
     if file.attr().nlink == 0 {
         dfs.client.lost_its_name(inode).await;
     }
+    if mode.write {
+        // Its close must report the earlier changes that the crash has lost.
+        file.handle.changes.note();
+    }
     Ok(file)
 }
 

@@ -47,6 +47,11 @@ pub fn is_shared(dfs: &Dfs, inode: InodeId) -> bool {
     dfs.local(inode).client.rights.with(|table| table.is_shared(inode))
 }
 
+/// Whether another client's use of this file has conflicted with this one's in the last ten seconds.
+pub fn is_contended(dfs: &Dfs, inode: InodeId) -> bool {
+    dfs.local(inode).client.rights.with(|table| table.is_contended(inode))
+}
+
 /// The files for which [`is_shared`] is true, including some that are closed. It leaves out a metadata group whose lease has run
 /// out, because no call can use its files.
 pub fn shared_files(dfs: &Dfs) -> Vec<InodeId> {

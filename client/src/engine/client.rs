@@ -81,7 +81,7 @@ pub(crate) struct Client {
 impl Client {
     /// Must be called within a tokio runtime.
     pub fn new(config: &ClusterConfig, options: Options) -> Result<Arc<Client>> {
-        let tls = Tls::load(&config.tls)?;
+        let (tls, options) = (Tls::load(&config.tls)?, options.within(dfs_metrics::memory_limit()));
         if tls.identity().cluster != config.cluster {
             return Err(Error::new(
                 ErrorKind::Forbidden,
@@ -223,7 +223,6 @@ impl Client {
         Box::pin(async move {
             self.charge_operations(caller, operations_of_change(&op)).await?;
             self.commit_closed_before(&op).await;
-            self.commit_created_before(&op).await;
             let mut asking = match self.change_privately(caller, &mut op, qualifier.is_some()).await? {
                 Change::Done(reply) => return Ok(reply),
                 Change::Ask(asking) => asking,

@@ -2,14 +2,16 @@
 //! See `namenode/CONSISTENCY.md`, section 6.6.
 //!
 //! `paths` names the files, and `folder` keeps their data on the local disk. `expiry` takes the pending changes of an
-//! expired session, and `replay` stores them. `kept` leaves them to the next mount if this one ends first. `restart` carries the losses over to the
-//! next process of a mount, and `activity` tells the leader whether anything is pending.
+//! expired session, `order` places their data among their steps, and `replay` stores them. `kept` leaves them to the next
+//! mount if this one ends first. `restart` carries the losses over to the next process of a mount, and
+//! `activity` tells the leader whether anything is pending.
 
 pub(crate) mod activity;
 mod expiry;
 mod folder;
 mod kept;
 mod known;
+mod order;
 mod paths;
 mod replay;
 mod restart;
@@ -146,6 +148,10 @@ pub(crate) struct Unsaved {
     is_closed: bool,
     /// The file has no name any more.
     is_removed: bool,
+    /// The directory and the name under which the mount last saw the file.
+    entry: Option<(InodeId, Name)>,
+    /// The index of the step that must not be replayed before this data. `None` if the data follows all steps.
+    before_step: Option<usize>,
     _recorded: Option<Recorded>,
 }
 
@@ -255,6 +261,7 @@ impl Client {
 
     /// Empties the file's write buffer.
     pub(crate) fn take_unsaved(&self, file: &Arc<FileState>) -> Unsaved {
+        let entry = self.losses.mount.get().and_then(|mount| mount.paths.lock().place(file.inode).cloned());
         let inner = file.inner.lock();
         let unsaved = Unsaved {
             file: file.clone(),
@@ -268,6 +275,8 @@ impl Client {
             is_open: inner.handles > 0,
             is_closed: inner.is_closed(),
             is_removed: inner.nameless || inner.removed,
+            entry,
+            before_step: None,
             _recorded: inner.recorded_data.clone(),
         };
         self.discard_locked(file, inner);

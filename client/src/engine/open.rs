@@ -8,7 +8,7 @@ mod scan;
 pub(crate) mod tracking;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU32;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use dfs_proto::msg::meta::{Answer, Op, OpenedFile, Query};
 use dfs_proto::{Attr, Caller, ErrorKind, Grant, InodeId};
@@ -37,6 +37,34 @@ pub(crate) struct Handle {
     pub sequential: Mutex<Sequential>,
     /// Lock order: the file's `inner`, then this.
     pub heard: Mutex<Heard>,
+    pub changes: Changes,
+}
+
+/// Counts the calls that have changed a file through one handle, so that a close without changes waits for nothing.
+#[derive(Default)]
+pub(crate) struct Changes {
+    made: AtomicU64,
+    synced: AtomicU64,
+}
+
+impl Changes {
+    /// Call it after the change.
+    pub fn note(&self) {
+        self.made.fetch_add(1, Ordering::AcqRel);
+    }
+
+    /// Call it before a sync, and pass the result to `synced` if that succeeds.
+    pub fn count(&self) -> u64 {
+        self.made.load(Ordering::Acquire)
+    }
+
+    pub fn synced(&self, count: u64) {
+        self.synced.fetch_max(count, Ordering::AcqRel);
+    }
+
+    pub fn are_unsynced(&self) -> bool {
+        self.count() > self.synced.load(Ordering::Acquire)
+    }
 }
 
 impl Handle {
@@ -50,6 +78,7 @@ impl Handle {
             charged_uid: charged_uid.into(),
             sequential: Mutex::default(),
             heard: Mutex::new(heard),
+            changes: Changes::default(),
         }
     }
 
@@ -303,7 +332,7 @@ impl Client {
             return;
         }
         file.inner.lock().writes.handle_stream_closed();
-        if !self.private.holds(file.inode) && !self.rights.has(Kind::NewFile, file.inode) {
+        if !self.private.holds(file.inode) {
             self.start_writeback(&file);
         }
         if file.stream.is_in_use(&file) {

@@ -57,6 +57,8 @@ pub(crate) struct Private {
 
     /// There is something to send that somebody waits for.
     work: Notify,
+    /// A step has entered the queue.
+    queued: Notify,
     /// There is so much to send that those who make changes will soon have to wait.
     filling_up: Notify,
     /// Something was sent or lost, or an inode is free again.
@@ -121,6 +123,7 @@ impl Private {
             lookups: Mutex::default(),
 
             work: Notify::new(),
+            queued: Notify::new(),
             filling_up: Notify::new(),
             progress: Notify::new(),
             journal: journal::SessionJournal::new(),
@@ -384,9 +387,16 @@ impl Client {
                 tokio::pin!(progress);
                 // From here on nothing is missed.
                 progress.as_mut().enable();
+                let losses = self.private.losses();
                 let decided = self.decide_privately(caller, op, admission);
                 match decided {
-                    Decided::Done(reply) => return Ok(Change::Done(reply)),
+                    Decided::Done(reply) => {
+                        self.private.queued.notify_one();
+                        if self.losses.is_mount() && self.private.state.read().may_be_contested(op) {
+                            Box::pin(syncs::await_queue(self, losses)).await?;
+                        }
+                        return Ok(Change::Done(reply));
+                    }
                     Decided::Refused(error) => return Err(error.into()),
                     Decided::Wait => self.await_sender(&mut deadline, progress).await?,
                     Decided::Numbers => Box::pin(self.reserve_numbers(deadline)).await?,
@@ -611,7 +621,7 @@ impl Client {
                 inner.failures.tell_close(&heard).map_or(Ok(()), Err)?;
                 inner.writes.is_empty()
             };
-            if stored || Box::pin(self.queue_replacement(&file)).await {
+            if stored || !self.options.sync_on_close && Box::pin(self.queue_replacement(&file)).await {
                 return Ok(());
             }
             self.flush(&file, self.deadline()).await?;

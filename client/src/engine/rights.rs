@@ -17,7 +17,6 @@ use crate::engine::client::Client;
 use crate::engine::locks::delegation::{self as locks, LockReturn};
 use crate::engine::private::returning::DirectoryReturn;
 use crate::engine::tokens::release::Release;
-use crate::engine::write::created::NewFileReturn;
 use crate::engine::write::delegation::SizeReturn;
 use crate::error::Result;
 use crate::rights::delegations::Kind;
@@ -136,7 +135,6 @@ pub(crate) fn recall(client: &Arc<Client>, recall: Recall) {
             table.release(inode, wanted, Cause::TokenRecall { stream, number }, now);
         }),
         Recall::Delegations { session, inodes, lock_waiters } => {
-            client.writes.created.note_recall(&inodes);
             let (in_tree, now) = (client.private.delegated_among(&inodes), Instant::now());
             // A repeated recall can arrive after the return. Any other unknown inode may be part of a grant whose reply was lost.
             let was_locked: Vec<_> = inodes.iter().map(|inode| client.locks.has(*inode)).collect();
@@ -144,11 +142,9 @@ pub(crate) fn recall(client: &Arc<Client>, recall: Recall) {
                 let mut directories = Vec::new();
                 for (inode, was_locked) in inodes.into_iter().zip(was_locked) {
                     table.share_turn(Kind::Locks, inode, lock_waiters);
-                    [Kind::Locks, Kind::Size, Kind::NewFile]
-                        .into_iter()
-                        .for_each(|kind| table.recall(kind, inode, now));
+                    [Kind::Locks, Kind::Size].into_iter().for_each(|kind| table.recall(kind, inode, now));
                     let is_known = was_locked || table.has(Kind::Size, inode);
-                    if !table.has(Kind::NewFile, inode) && (in_tree.contains(&inode) || !is_known) {
+                    if in_tree.contains(&inode) || !is_known {
                         directories.push(inode);
                     }
                 }
@@ -219,7 +215,6 @@ fn dispatch(client: &Arc<Client>, state: &mut State, now: Instant) {
             Right::Bytes(_) => tokio::spawn(carry_out::<Release>(client, session, order)),
             Right::Delegation(Kind::Locks) => tokio::spawn(carry_out::<LockReturn>(client, session, order)),
             Right::Delegation(Kind::Size) => tokio::spawn(carry_out::<SizeReturn>(client, session, order)),
-            Right::Delegation(Kind::NewFile) => tokio::spawn(carry_out::<NewFileReturn>(client, session, order)),
             Right::Delegation(Kind::Directory) => tokio::spawn(carry_out::<DirectoryReturn>(client, session, order)),
         };
     }

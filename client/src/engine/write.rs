@@ -3,13 +3,11 @@
 //! `file` implements the operations of an open file. `upload` sends buffered data, `slot` and `stock` supply chunks for
 //! it, `listeners` receives the outcome, and `commit` adds it to files. `joint` commits closed files together with
 //! their names, `journal` lets `fsync` return before a commit, `delegation` does the same for appends and extensions,
-//! `created` commits a new file's data with the next create, and `reshape` changes ranges without moving data.
-//! `space` reserves space for what is buffered.
+//! and `reshape` changes ranges without moving data. `space` reserves space for what is buffered.
 
 mod batch;
 mod budget;
 mod commit;
-pub(crate) mod created;
 pub(crate) mod delegation;
 mod failing;
 pub(crate) mod file;
@@ -35,7 +33,6 @@ use crate::chunk::writer::ChunkWriter;
 use crate::config::Options;
 use crate::engine::write::budget::Budget;
 use crate::engine::write::commit::Committer;
-use crate::engine::write::created::Created;
 use crate::engine::write::delegation::ClosedFiles;
 use crate::engine::write::failing::Failing;
 
@@ -63,7 +60,6 @@ pub(crate) struct Writes {
     committer: Committer,
 
     closed: ClosedFiles,
-    pub created: Created,
 }
 
 impl Writes {
@@ -81,7 +77,6 @@ impl Writes {
             committer: Committer::default(),
 
             closed: ClosedFiles::default(),
-            created: Created::default(),
         }
     }
 

@@ -104,6 +104,8 @@ pub(crate) struct WriteState {
     next_upload: u64,
     /// Where the last stream upload ended: what goes on there joins it, however short.
     stream_end: Option<u64>,
+    /// The writes up to the last close that has waited for them.
+    closed_at: Option<Mark>,
     /// Bytes in all segments.
     bytes: u64,
     /// Of these: `Acked` and not being committed.
@@ -430,7 +432,8 @@ impl WriteState {
         // What is due is dirty, so a run is found; it may reach further than what is due.
         let run_end = self.dirty.containing(start).map_or(end, |(_, end)| end);
         let joins = self.stream_end == Some(start);
-        let lane = if joins || run_end - start >= STREAM_MIN { Lane::Stream } else { Lane::Pack };
+        let stream_min = if self.closed_at == Some(self.mark()) { RUN_MIN } else { STREAM_MIN };
+        let lane = if joins || run_end - start >= stream_min { Lane::Stream } else { Lane::Pack };
         Some((start, end, lane))
     }
 
@@ -490,6 +493,12 @@ impl WriteState {
             u64::MAX,
             |place| matches!(place, Place::Acked { chunk: c, committing: false, .. } if c == chunk),
         );
+    }
+
+    /// A close waits for these writes. Unless the file has begun a chunk of its own, they share the pack, because a new chunk
+    /// would cost that close two more commits.
+    pub fn handle_closing(&mut self) {
+        self.closed_at = Some(self.mark());
     }
 
     /// The file's own chunk is closed: what follows need not join it.

@@ -83,6 +83,8 @@ pub(crate) struct Inner {
     unreserved: Option<Mark>,
     /// The writes up to the last close that did not wait for them.
     pub closed_early: Option<Mark>,
+    /// The writes up to the last sync. Those in a journal stay in the buffer until their commit.
+    pub synced: Option<Mark>,
     pub handles: usize,
     /// Counts a handle only while `handles` does, so a writer always makes the two differ.
     pub read_only_handles: usize,
@@ -177,6 +179,16 @@ impl Inner {
     /// handle only after `close` has returned.
     pub fn is_closed(&self) -> bool {
         self.handles == 0 || self.closed_early.is_some_and(|mark| !self.writes.is_done(mark))
+    }
+
+    /// Whether a close has returned without waiting, and nothing was written since.
+    pub fn is_closed_early(&self) -> bool {
+        self.closed_early == Some(self.writes.mark())
+    }
+
+    /// Whether a crash of this client would lose written data.
+    pub fn has_unsynced(&self) -> bool {
+        !self.writes.is_empty() && self.synced != Some(self.writes.mark())
     }
 
     /// Makes the next commit of the buffered writes set at least this mtime.
@@ -406,6 +418,7 @@ impl FileState {
                 writer: None,
                 unreserved: None,
                 closed_early: None,
+                synced: None,
                 handles: 0,
                 read_only_handles: 0,
                 reported_no_writer: None,

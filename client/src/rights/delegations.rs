@@ -14,8 +14,6 @@ pub(crate) enum Kind {
     Locks,
     /// No other client changes a file, so the client can buffer appends and keep a journal.
     Size,
-    /// A file that the client has created in a directory that other clients use too.
-    NewFile,
     /// A directory, or a file that came with one. The local tree says which of these the client holds, so the table has an
     /// entry only during a turn or a return.
     Directory,
@@ -27,7 +25,7 @@ impl Kind {
         match self {
             Kind::Locks => DELAY_MAX,
             // The turn is that of the token for the end of the file.
-            Kind::Size | Kind::NewFile => Duration::ZERO,
+            Kind::Size => Duration::ZERO,
             Kind::Directory => DIRECTORY_TURN_MAX,
         }
     }
@@ -37,14 +35,12 @@ impl Kind {
         match self {
             Kind::Locks | Kind::Directory => Duration::from_secs(5),
             Kind::Size => Duration::from_secs(3),
-            // The next create usually returns it earlier.
-            Kind::NewFile => Duration::from_millis(500),
         }
     }
 
     /// Whether one request returns several of them.
     fn is_batched(self) -> bool {
-        matches!(self, Kind::NewFile | Kind::Directory)
+        self == Kind::Directory
     }
 }
 
@@ -111,7 +107,7 @@ impl Table {
         }
     }
 
-    /// The delegation has come with a reply that also made the inode.
+    /// Enters a delegation for which the table has seen no request.
     pub fn hold(&mut self, kind: Kind, inode: InodeId, session: SessionId, now: Instant) {
         self.entry(kind, inode, session, Phase::Held, now);
     }
@@ -232,8 +228,8 @@ impl Table {
         }
     }
 
-    /// The caller returns these together with something else, and then calls `returned` or `return_after_all`. The result leaves
-    /// out those whose return has begun already.
+    /// The caller returns these together with something else, and then calls `returned`. The result leaves out
+    /// those whose return has begun already.
     pub fn take_along(
         &mut self,
         kind: Kind,
@@ -251,10 +247,6 @@ impl Table {
             is_taken
         });
         inodes
-    }
-
-    pub fn return_after_all(&mut self, kind: Kind, inodes: &[InodeId]) {
-        inodes.iter().for_each(|inode| self.order_return(kind, *inode));
     }
 
     /// Called every second.

@@ -72,7 +72,7 @@ fn a_mount_keeps_no_more_than_it_claims() {
 }
 
 const SESSION: SessionId = SessionId(1);
-const KINDS: [Kind; 4] = [Kind::Locks, Kind::Size, Kind::NewFile, Kind::Directory];
+const KINDS: [Kind; 3] = [Kind::Locks, Kind::Size, Kind::Directory];
 
 #[test]
 fn a_recall_that_overtakes_its_grant_waits_for_it() {

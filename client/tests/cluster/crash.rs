@@ -166,41 +166,6 @@ async fn a_rename_whose_data_is_rejected_is_reported_lost_and_replaces_nothing()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_rename_fails_and_replaces_nothing_if_a_closed_file_with_a_handle_cannot_be_committed() {
-    let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
-    cluster.namenode.set_delegations(true);
-    cluster.namenode.crowded.store(true, Ordering::SeqCst);
-    let dfs = cluster.client_with(behind()).await;
-    let old = pattern(1, LEN as usize);
-    write(&dfs, InodeId::ROOT, "out", &old).await.unwrap();
-    // After the leader has refused the directory, it is contended, and the client asks for each new file instead.
-    let mut number = 0;
-    let file = loop {
-        let file = create(&dfs, &format!("tmp{number}")).await;
-        if cluster.namenode.is_delegated(file.inode()) {
-            break file;
-        }
-        number += 1;
-        assert!(number < 100, "no new file is delegated");
-    };
-    let held = cluster.namenode.commits.write().await;
-    *cluster.namenode.refused_file.lock() = Some(file.inode());
-    file.write(0, pattern(2, 2 * LEN as usize)).await.unwrap();
-    // The handle remains, as on a mount between `close` and the kernel's release.
-    file.settle().await.expect("the close waited for its commit");
-    // The refusal arrives after the rename has begun.
-    let refuse = async {
-        tokio::time::sleep(Duration::from_millis(100)).await;
-        drop(held);
-    };
-    let temporary = format!("tmp{number}");
-    let (renamed, ()) = tokio::join!(rename(&dfs, InodeId::ROOT, &temporary, "out"), refuse);
-    assert_eq!(renamed.map_err(|error| error.kind), Err(ErrorKind::AccessDenied));
-    drop(file);
-    assert!(read_elsewhere(&cluster, "/out").await == old);
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_truncation_follows_the_backup_copy_that_was_closed_before_it() {
     let points = crash_points(async |dfs, directory| {
         let original = create(dfs, "original").await;

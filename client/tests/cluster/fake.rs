@@ -393,8 +393,6 @@ pub struct Namenode {
     pub commit_refusals: Mutex<Vec<ErrorKind>>,
     /// All commits of this file are refused.
     pub refused_file: Mutex<Option<InodeId>>,
-    /// Requests for directory delegations are refused, as if several other clients used each directory.
-    pub crowded: AtomicBool,
     /// While it is held, recursive removals that arrive wait.
     pub removals: tokio::sync::RwLock<()>,
     /// The recursive removals that have arrived.
@@ -438,7 +436,6 @@ impl Namenode {
             crash_points: Mutex::default(),
             commit_refusals: Mutex::default(),
             refused_file: Mutex::default(),
-            crowded: AtomicBool::new(false),
             removals: tokio::sync::RwLock::new(()),
             removals_seen: AtomicU32::new(0),
             summary_waits: AtomicBool::new(false),
@@ -517,10 +514,6 @@ impl Namenode {
     /// Whether the rows say that one session has the directory for itself.
     pub fn is_private(&self, directory: InodeId) -> bool {
         rows::inode(&*self.rows.lock(), directory).unwrap().unwrap().private().is_some()
-    }
-
-    pub fn is_delegated(&self, inode: InodeId) -> bool {
-        rows::delegation(&*self.rows.lock(), inode).unwrap().is_some()
     }
 
     pub fn has_journal(&self, inode: InodeId) -> bool {
@@ -602,9 +595,6 @@ impl Namenode {
             }
             MetaRequest::Mutate { op: Op::AllocateChunks { .. }, .. } if self.full.load(Ordering::SeqCst) => {
                 return Err(WireError::new(ErrorKind::NoSpace, "no datanode has room"));
-            }
-            MetaRequest::Mutate { op: Op::Delegate(_), .. } if self.crowded.load(Ordering::SeqCst) => {
-                return Err(WireError::new(ErrorKind::WouldBlock, "other clients use this directory"));
             }
             MetaRequest::Mutate { op, .. } if self.refused_file.lock().is_some_and(|file| commits_file(&op, file)) => {
                 return Err(WireError::new(ErrorKind::AccessDenied, "the test refuses this file"));

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dfs_client::internal::{LockOwners, MountInfo, keep_pending, loss_summary, replay_kept, serve_mount};
-use dfs_client::{Dfs, MakeOptions, OpenMode};
+use dfs_client::{Dfs, File, MakeOptions, OpenMode, Options};
 use dfs_proto::msg::meta::{LockClaim, LockMode, LockOwner, LockRange, LockSpace, NewNode};
-use dfs_proto::{ErrorKind, InodeId, SessionId, SetAttr, Timestamp};
+use dfs_proto::{ErrorKind, InodeId, SessionId, SetAttr, SetTime, Timestamp};
 use tempfile::TempDir;
 
 use crate::fake::Cluster;
@@ -47,7 +47,16 @@ impl LockOwners for Owners {
 impl Mount {
     /// With these files stored, each with its name as its content.
     async fn start(cluster: &Cluster, files: &[&'static str], holds_locks: bool) -> Mount {
-        let (dfs, recovery) = (cluster.client_with(behind()).await, TempDir::new().unwrap());
+        Mount::start_with(cluster, behind(), files, holds_locks).await
+    }
+
+    /// As `start`, without `deferred_close`.
+    async fn start_default(cluster: &Cluster, files: &[&'static str]) -> Mount {
+        Mount::start_with(cluster, Options { sync_on_close: true, hard: true, ..behind() }, files, false).await
+    }
+
+    async fn start_with(cluster: &Cluster, options: Options, files: &[&'static str], holds_locks: bool) -> Mount {
+        let (dfs, recovery) = (cluster.client_with(options).await, TempDir::new().unwrap());
         let owners: Arc<dyn LockOwners> = Arc::new(Owners);
         let info = MountInfo {
             root: InodeId::ROOT,
@@ -70,6 +79,11 @@ impl Mount {
 
     async fn rename(&self, from: &str, to: &str) {
         rename(&self.dfs, self.directory, from, to).await.unwrap();
+    }
+
+    async fn open(&self, file: &str) -> File {
+        let options = MakeOptions { open: Some(OpenMode::WRITE), ..MakeOptions::default() };
+        self.dfs.make(&ROOT, self.directory, &name(file), NewNode::File, 0o644, options).await.unwrap().file.unwrap()
     }
 
     /// The data in the recovery folder, by the path that its index gives.
@@ -314,32 +328,126 @@ async fn a_replay_continues_after_its_own_session_has_expired() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn changes_of_another_client_win_and_the_recovery_folder_has_the_rest() {
+async fn a_replay_stops_at_its_first_conflict_and_the_recovery_folder_has_the_rest() {
     let cluster = Cluster::start_with_lease(3, LEASE).await;
     let mount = Mount::start(&cluster, &["saved", "removed"], false).await;
     let held = (cluster.namenode.sequences.write().await, cluster.namenode.commits.write().await);
     mount.write("tmp", "our save").await;
     mount.rename("tmp", "saved").await;
-    mount.write("both", "our file").await;
-    mount.write("alone", "alone").await;
+    mount.write("later", "later").await;
     mount.write("DONE", "").await;
     mount.dfs.unlink(&ROOT, mount.directory, &name("removed")).await.unwrap();
     disconnect(&cluster).await;
     drop(held);
-    let other = cluster.client().await;
-    for file in ["saved", "both", "removed"] {
-        write(&other, mount.directory, file, &Bytes::from("theirs")).await.unwrap();
-    }
+    write(&cluster.client().await, mount.directory, "saved", &Bytes::from("theirs")).await.unwrap();
     *cluster.namenode.unheard.lock() = None;
 
     assert_eq!(mount.dfs.sync_names().await.unwrap_err().kind, ErrorKind::SessionExpired);
     assert_eq!(mount.dfs.store_all().await.unwrap_err().kind, ErrorKind::SessionExpired);
     mount.dfs.store_all().await.unwrap();
-    expect(&cluster, &[("saved", "theirs"), ("both", "theirs"), ("removed", "theirs"), ("alone", "alone")]).await;
-    let kept = [("/mnt/own/both", "our file"), ("/mnt/own/saved", "our save")];
-    assert_eq!(mount.kept(), kept.map(|(path, text)| (path.to_owned(), text.to_owned())).into());
-    assert!(loss_summary(&mount.dfs).unwrap().starts_with("6 acknowledged changes"));
-    assert!(!cluster.namenode.files().contains_key("/own/DONE"));
+    assert_eq!(
+        Vec::from_iter(cluster.namenode.files().into_keys()),
+        ["/own", "/own/removed", "/own/saved", "/own/tmp"]
+    );
+    expect(&cluster, &[("saved", "theirs"), ("tmp", "our save")]).await;
+    assert_eq!(mount.kept(), BTreeMap::from([("/mnt/own/later".to_owned(), "later".to_owned())]));
+    assert!(loss_summary(&mount.dfs).unwrap().starts_with("5 acknowledged changes"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_close_that_waits_during_an_outage_fails_only_after_a_conflict() {
+    for (taken, text) in [("other", "ours"), ("new", "ours"), ("new", ""), ("earlier", "ours")] {
+        let cluster = Cluster::start_with_lease(3, LEASE).await;
+        let mount = Mount::start_default(&cluster, &["stored"]).await;
+        let held = (cluster.namenode.sequences.write().await, cluster.namenode.commits.write().await);
+        mount.rename("stored", "earlier").await;
+        let outage = async {
+            disconnect(&cluster).await;
+            drop(held);
+            write(&cluster.client().await, mount.directory, taken, &Bytes::from("theirs")).await.unwrap();
+            *cluster.namenode.unheard.lock() = None;
+        };
+        let bytes = Bytes::from(text);
+        let (closed, ()) = tokio::join!(write(&mount.dfs, mount.directory, "new", &bytes), outage);
+        assert_eq!([closed.is_ok(), loss_summary(&mount.dfs).is_none()], [taken == "other"; 2], "{taken}");
+        assert_eq!(mount.dfs.sync_names().await.is_ok(), taken == "other", "{taken}");
+        expect(&cluster, &[(taken, "theirs")]).await;
+        if closed.is_ok() {
+            expect(&cluster, &[("earlier", "stored"), ("new", text)]).await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_next_close_and_the_next_sync_each_report_a_lost_name_once() {
+    let cluster = Cluster::start_with_lease(3, LEASE).await;
+    let mount = Mount::start_default(&cluster, &["tmp"]).await;
+    let held = cluster.namenode.sequences.write().await;
+    mount.rename("tmp", "out").await;
+    disconnect(&cluster).await;
+    drop(held);
+    write(&cluster.client().await, mount.directory, "out", &Bytes::from("theirs")).await.unwrap();
+    *cluster.namenode.unheard.lock() = None;
+    until("the replay has ended", || loss_summary(&mount.dfs).is_some()).await;
+
+    assert!(mount.open("DONE").await.settle().await.is_err());
+    mount.write("next", "next").await;
+    assert!(mount.dfs.sync_names().await.is_err());
+    mount.dfs.sync_names().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_open_file_that_has_lost_its_name_is_a_conflict_and_affects_no_other() {
+    let cluster = Cluster::start_with_lease(3, LEASE).await;
+    let mount = Mount::start_default(&cluster, &["moved", "private"]).await;
+    let held = (cluster.namenode.sequences.write().await, cluster.namenode.commits.write().await);
+    let (moved, private) = (mount.open("moved").await, mount.open("private").await);
+    for file in [&moved, &private] {
+        file.write(0, Bytes::from("OURS")).await.unwrap();
+    }
+    disconnect(&cluster).await;
+    drop(held);
+    let other = cluster.client().await;
+    rename(&other, mount.directory, "moved", "trash").await.unwrap();
+    chmod(&other, private.inode(), 0o600).await;
+    *cluster.namenode.unheard.lock() = None;
+
+    assert_eq!([moved.settle().await.is_ok(), private.settle().await.is_ok()], [false, true]);
+    assert!(mount.dfs.store_all().await.is_err());
+    expect(&cluster, &[("trash", "moved"), ("private", "OURSate")]).await;
+    assert_eq!(mount.kept()["/mnt/own/moved"], "OURS");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replay_stores_no_data_before_an_earlier_change_of_attributes() {
+    for is_closed in [false, true] {
+        let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
+        let mount = Mount::start(&cluster, &["env"], false).await;
+        let held = (cluster.namenode.sequences.write().await, cluster.namenode.commits.write().await);
+        mount.write("first", "first").await;
+        let files = [mount.open("env").await, mount.open("copy").await];
+        for file in &files {
+            let set = SetAttr { mode: Some(0o600), mtime: Some(SetTime::At(CREATED)), ..SetAttr::default() };
+            mount.dfs.setattr(&ROOT, file.inode(), set, None).await.unwrap();
+            file.write(0, Bytes::from("password")).await.unwrap();
+            if is_closed {
+                file.settle().await.unwrap();
+            }
+        }
+        mount.write("last", "last").await;
+        *cluster.namenode.crash_points.lock() = Some(Vec::new());
+        cluster.namenode.expire(cluster.namenode.first_writer());
+        drop(held);
+
+        mount.dfs.store_all().await.unwrap();
+        let points = cluster.namenode.crash_points.lock().take().unwrap();
+        for path in ["/own/env", "/own/copy"] {
+            let written: Vec<_> =
+                points.iter().filter_map(|files| files.get(path)).filter(|it| it.size_bytes == 8).collect();
+            assert!(!written.is_empty() && written.iter().all(|file| file.mode == 0o600), "{path}");
+            assert_ne!(cluster.namenode.files()[path].mtime, CREATED, "{path}");
+        }
+    }
 }
 
 /// The other client's changes come right after the mount's last renewal, as they seem to if the clocks disagree.
@@ -369,7 +477,7 @@ async fn a_conflict_is_found_whatever_its_time() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn open_files_are_not_written_after_the_mount_has_lost_a_lock() {
+async fn nothing_is_replayed_after_the_mount_has_lost_a_lock() {
     let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
     let mount = Mount::start(&cluster, &["database"], true).await;
     let inode = mount.dfs.lookup(&ROOT, mount.directory, &name("database")).await.unwrap().inode;
@@ -385,8 +493,9 @@ async fn open_files_are_not_written_after_the_mount_has_lost_a_lock() {
 
     assert_eq!(open.sync().await.unwrap_err().kind, ErrorKind::SessionExpired);
     assert!(mount.dfs.store_all().await.is_err());
-    expect(&cluster, &[("database", "database"), ("closed", "closed")]).await;
-    assert_eq!(mount.kept()["/mnt/own/database"], "late");
+    expect(&cluster, &[("database", "database")]).await;
+    assert!(!cluster.namenode.files().contains_key("/own/closed"));
+    assert_eq!(Vec::from_iter(mount.kept().into_values()), ["closed", "late"]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -416,7 +525,7 @@ async fn a_writer_cannot_leave_zeros_in_the_place_of_its_lost_data() {
 
 #[tokio::test(start_paused = true)]
 async fn data_is_not_stored_without_the_permissions_that_protect_it() {
-    let check = async |on_directory: bool, mode: u16, stored: &str| {
+    let check = async |on_directory: bool, mode: u16| {
         let cluster = Cluster::start_with_lease(3, LEASE).await;
         let mount = Mount::start(&cluster, &["public"], false).await;
         let held = (cluster.namenode.sequences.write().await, cluster.namenode.commits.write().await);
@@ -432,15 +541,10 @@ async fn data_is_not_stored_without_the_permissions_that_protect_it() {
 
         assert!(mount.dfs.sync_names().await.is_err(), "mode {mode:o}");
         assert!(mount.dfs.store_all().await.is_err(), "mode {mode:o}");
-        expect(&cluster, &[("public", stored)]).await;
-        assert_eq!(mount.kept().values().any(|kept| kept == "secret"), stored != "secret");
+        expect(&cluster, &[("public", "public")]).await;
+        assert_eq!(mount.kept()["/mnt/own/public"], "secret");
     };
-    futures::future::join_all([
-        check(false, 0o600, "public"),
-        check(true, 0o700, "public"),
-        check(true, 0o777, "secret"),
-    ])
-    .await;
+    futures::future::join_all([check(false, 0o600), check(true, 0o700)]).await;
 }
 
 #[tokio::test(start_paused = true)]

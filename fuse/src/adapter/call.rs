@@ -34,7 +34,7 @@ pub fn effect_of(name: &str) -> Effect {
     match name {
         "getxattr" | "setlk" | "flush" | "release" | "releasedir" => Effect::Local,
         "lookup" | "getattr" | "readlink" | "read" | "lseek" | "opendir" | "readdir" | "readdirplus" | "statfs"
-        | "access" | "listxattr" | "getlk" | "fsync" | "fsyncdir" => Effect::Reads,
+        | "access" | "listxattr" | "getlk" | "fsync" | "fsyncdir" | "syncfs" => Effect::Reads,
         _ => Effect::Changes,
     }
 }
@@ -44,7 +44,7 @@ pub fn kind_of(name: &str) -> Kind {
     match name {
         "getxattr" => Kind::GetXattr,
         "read" => Kind::Read,
-        "fsync" | "fsyncdir" => Kind::Sync,
+        "fsync" | "fsyncdir" | "syncfs" => Kind::Sync,
         "setlk" => Kind::Lock,
         "flush" => Kind::Close,
         "release" | "releasedir" => Kind::Release,
@@ -63,6 +63,7 @@ pub fn is_resent(request: &fuser::Request) -> bool {
 pub struct Call {
     pub operation: &'static Operation,
     pub id: TraceId,
+    pub request: fuser::RequestId,
     pub inode: u64,
     /// The directory in which a rename or a link creates a name.
     pub destination: Option<InodeId>,
@@ -89,7 +90,8 @@ macro_rules! call {
         let (uid, charge) = ($request.uid().unwrap_or(u32::MAX), $crate::fs::rates::Charge::of($name));
         let (thread, kind) = ($request.pid(), $crate::adapter::call::kind_of($name));
         $crate::adapter::call::Call {
-            operation, id, inode, destination: None, span, gate, effect, kind, uid, thread, charge, is_resent,
+            operation, id, request: $request.request_id(), inode, destination: None, span, gate, effect, kind, uid, thread,
+            charge, is_resent,
         }
     }};
 }

@@ -21,7 +21,7 @@ const CONGESTED: u16 = 48;
 
 /// Requested if the kernel offers them. The writeback cache is left out, because the kernel would then own the size and
 /// the mtime of files that other mounts write.
-const CAPABILITIES: [InitFlags; 14] = [
+const CAPABILITIES: [InitFlags; 15] = [
     InitFlags::FUSE_ASYNC_READ,
     InitFlags::FUSE_PARALLEL_DIROPS,
     InitFlags::FUSE_DO_READDIRPLUS,
@@ -45,6 +45,8 @@ const CAPABILITIES: [InitFlags; 14] = [
     // Set-id bits and capabilities of a changed file are ours to take away; the kernel then need not ask for the
     // capability before each write. The caller's uid decides whether they are removed.
     InitFlags::FUSE_HANDLE_KILLPRIV_V2,
+    // FUSE_HAS_SYNCFS of protocol 7.47, which fuser does not name: the kernel passes `syncfs` on to a privileged mount.
+    InitFlags::from_bits_retain(1 << 44),
 ];
 
 /// Refuses a kernel on which the mount cannot be correct, and logs what another kernel lacks.

@@ -21,7 +21,8 @@ use crate::fs::interrupted::{Answer, Waiter};
 pub struct Adapter {
     pub(super) fs: Arc<Fs>,
     pub(super) runtime: Handle,
-    /// The requests that wait for a lock. Any signal ends those; see [`crate::fs::signals`] for the others.
+    /// The requests that the kernel's `INTERRUPT` ends: waits for a lock, and the calls of threads that the mount cannot see.
+    /// See [`crate::fs::signals`] for the others.
     pub(super) waiting: Arc<DashMap<RequestId, CancellationToken>>,
     /// Set by `INIT`.
     pub(super) terms: Arc<OnceLock<Terms>>,
@@ -33,6 +34,19 @@ pub struct Adapter {
     _ended: DropGuard,
 }
 
+/// Keeps a request in [`Adapter::waiting`].
+pub(super) struct Interruptible {
+    pub token: CancellationToken,
+    request: RequestId,
+    waiting: Arc<DashMap<RequestId, CancellationToken>>,
+}
+
+impl Drop for Interruptible {
+    fn drop(&mut self) {
+        self.waiting.remove(&self.request);
+    }
+}
+
 impl Adapter {
     /// Must be called within a tokio runtime, which then runs the requests.
     pub fn new(fs: Arc<Fs>, follows_crash: bool, ended: DropGuard) -> Adapter {
@@ -41,6 +55,7 @@ impl Adapter {
         dfs_metrics::on_scrape(move |sample| {
             if let Some(fs) = watched.upgrade() {
                 fs.admission.sample(sample);
+                fs.payloads.sample(sample);
             }
         });
         Adapter {
@@ -72,6 +87,13 @@ impl Adapter {
         Waiter { thread, kind: call.kind, inode: self.inode(INodeNo(call.inode)), destination: call.destination }
     }
 
+    /// Must be called before the request's handler returns.
+    pub(super) fn await_interrupt(&self, request: RequestId) -> Interruptible {
+        let token = CancellationToken::new();
+        self.waiting.insert(request, token.clone());
+        Interruptible { token, request, waiting: self.waiting.clone() }
+    }
+
     /// Runs an operation and answers with its result: at once if it need not wait, otherwise as a task.
     pub(super) fn start<T, O, F>(
         &self,
@@ -96,16 +118,16 @@ impl Adapter {
         let (gate, effect, inode, earlier) = (call.gate, call.effect, waiter.inode, fs.interrupted.before(waiter));
         let is_in_doubt = call.is_resent && effect == Effect::Changes && self.follows_crash;
         let (who, charge) = (self.fs.squash.apply(Requester::new(call.uid, u32::MAX, call.thread)), call.charge);
+        let unseen = (waiter.thread == 0 && waiter.kind.has_caller()).then(|| self.await_interrupt(call.request));
         let run = async move {
             let answer = Answer::new(answer);
             let work = pin!(async {
                 let class = fs.charge(who.uid, charge).await;
-                let operation = async {
-                    if is_in_doubt { Err(Errno::IO) } else { fs.guarded(who, effect, inode, operation).await }
-                };
+                let operation =
+                    async { if is_in_doubt { Err(Errno::IO) } else { fs.guarded(effect, inode, operation).await } };
                 fs.admission.run(earlier, gate, class, operation, |result: Result<T, Errno>| answer.give(result)).await;
             });
-            fs.interrupted.run::<T, _, _>(waiter, &answer, work).await;
+            fs.interrupted.run::<T, _, _>(waiter, unseen.as_ref().map(|it| &it.token), &answer, work).await;
         };
         // What is known here is answered without waking another thread, which would take several times as long.
         inline::start(&self.runtime, Box::pin(call.traced(run)));

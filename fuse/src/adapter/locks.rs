@@ -4,7 +4,6 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use fuser::{FileHandle, INodeNo, ReplyEmpty, Request};
-use tokio_util::sync::CancellationToken;
 
 use super::Adapter;
 use super::answer::empty;
@@ -39,20 +38,19 @@ impl Adapter {
             return self.start(call, lock, empty(reply));
         }
         // A waiter has no deadline and does not count as a running operation, or it could keep the holder from running.
-        let (fs, waiting) = (self.fs.clone(), self.waiting.clone());
-        let (id, interrupt, earlier) = (request.request_id(), CancellationToken::new(), fs.interrupted.before(waiter));
-        let answer = Answer::new(cancelling(interrupt.clone(), empty(reply)));
-        waiting.insert(id, interrupt.clone());
+        let (fs, interrupt) = (self.fs.clone(), self.await_interrupt(call.request));
+        let earlier = fs.interrupted.before(waiter);
+        let answer = Answer::new(cancelling(interrupt.token.clone(), empty(reply)));
         self.runtime.spawn(call.traced(async move {
             let work = pin!(async {
                 earlier.ended().await;
                 let mut pass = None;
-                let locked = fs.wait_for_lock(who, handle, asked, &interrupt, &mut pass).await;
+                let locked = fs.wait_for_lock(who, handle, asked, &interrupt.token, &mut pass).await;
                 fs.unlock_if_released(handle, waiter.inode).await;
                 answer.give(locked);
             });
-            fs.interrupted.run::<(), _, _>(waiter, &answer, work).await;
-            waiting.remove(&id);
+            let unseen = (waiter.thread == 0).then_some(&interrupt.token);
+            fs.interrupted.run::<(), _, _>(waiter, unseen, &answer, work).await;
         }));
     }
 }

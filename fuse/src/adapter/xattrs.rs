@@ -17,6 +17,6 @@ pub async fn value(fs: &Fs, who: Requester, inode: InodeId, name: &OsStr) -> Res
         None if name == dfs_client::internal::disk_cache::STATUS_XATTR => Ok(fs.cache_status()),
         None if name == crate::losses::CLEAN_ATTRIBUTE => Ok(fs.clean_flag().await),
         None if name == crate::options::OPTIONS_ATTRIBUTE => fs.options().await,
-        None => Ok(Vec::from(fs.guarded(who, Effect::Reads, inode, fs.get_xattr(who, inode, name)).await?)),
+        None => Ok(Vec::from(fs.guarded(Effect::Reads, inode, fs.get_xattr(who, inode, name)).await?)),
     }
 }

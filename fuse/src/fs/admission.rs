@@ -1,15 +1,13 @@
-//! How many operations run, how long they may take, and how much memory waits with them.
+//! How many operations run, and how long they may take.
 
 use std::future::Future;
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
 use dfs_metrics::Sample;
 use dfs_rpc::internal::FairQueue;
-use tokio::sync::{OwnedSemaphorePermit, RwLock, RwLockReadGuard, RwLockWriteGuard, Semaphore};
+use tokio::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::time::timeout;
 
 use super::errno::Errno;
@@ -24,10 +22,6 @@ const RUNNING_MAX: usize = 1024;
 const RUNNING_SHARE: usize = 192;
 
 const IDLE_POLL: Duration = Duration::from_millis(5);
-
-/// Written bytes that wait in this process for the client to take them, in KiB. A write is copied out of the
-/// session's buffer before it is known when the cluster takes it, so a stuck cluster must not collect more.
-const PAYLOAD_MAX_KIB: u32 = 384 << 10;
 
 /// Where a request waits while the mount is paused.
 #[derive(Clone, Copy)]
@@ -55,7 +49,6 @@ pub type Paused<'a> = [RwLockWriteGuard<'a, ()>; 2];
 pub struct Admission {
     gates: [RwLock<()>; 2],
     running: FairQueue<Class>,
-    payload: Arc<Semaphore>,
     /// `None`: wait for ever.
     deadline: Option<Duration>,
     /// The mount is ending, and starts no operation.
@@ -64,19 +57,12 @@ pub struct Admission {
     is_drained: AtomicBool,
 }
 
-/// Bytes of a write, and the room they take.
-pub struct Payload {
-    bytes: Bytes,
-    room: OwnedSemaphorePermit,
-}
-
 impl Admission {
     /// `deadline` should be above the client's own, which gives better errors; this one is the last resort.
     pub fn new(deadline: Option<Duration>) -> Admission {
         Admission {
             gates: Default::default(),
             running: FairQueue::new(RUNNING_MAX, RUNNING_SHARE),
-            payload: Arc::new(Semaphore::new(PAYLOAD_MAX_KIB as usize)),
             deadline,
             is_closed: AtomicBool::new(false),
             is_drained: AtomicBool::new(false),
@@ -135,21 +121,9 @@ impl Admission {
         [self.gates[Gate::Locks as usize].write().await, self.gates[Gate::Others as usize].write().await]
     }
 
-    /// Copies the bytes of a write. Fails with ENOMEM while too many wait.
-    pub fn take(&self, data: &[u8]) -> Result<Payload, Errno> {
-        let kib = data.len().div_ceil(1024).min(PAYLOAD_MAX_KIB as usize) as u32;
-        let room = self.payload.clone().try_acquire_many_owned(kib).map_err(|_| {
-            tracing::warn!("write refused: too much data is waiting to be sent to the cluster");
-            Errno::NO_MEMORY
-        })?;
-        Ok(Payload { bytes: Bytes::copy_from_slice(data), room })
-    }
-
     pub fn sample(&self, sample: &Sample) {
         let running = self.running.used() as u64;
         sample.level("dfs_mount_running_operations", "Calls from the kernel that are in progress.", running);
-        let waiting_kib = u64::from(PAYLOAD_MAX_KIB) - self.payload.available_permits() as u64;
-        sample.level("dfs_mount_blocked_write_bytes", "Written bytes that wait for buffer space.", waiting_kib << 10);
     }
 
     pub fn is_running(&self) -> bool {
@@ -173,13 +147,6 @@ impl Admission {
             tracing::warn!("timed out waiting for running operations during unmount");
         }
         self.is_drained.store(true, Ordering::SeqCst);
-    }
-}
-
-impl Payload {
-    /// The bytes, and the room to give back when the client has taken them.
-    pub fn into_parts(self) -> (Bytes, OwnedSemaphorePermit) {
-        (self.bytes, self.room)
     }
 }
 
@@ -283,15 +250,5 @@ mod tests {
                     .is_some()
             );
         }
-    }
-
-    #[test]
-    fn waiting_writes_have_a_bound_and_give_their_room_back() {
-        let admission = Admission::new(None);
-        let write = vec![1; 1 << 20];
-        let waiting: Vec<Payload> = (0..384).map(|_| admission.take(&write).unwrap()).collect();
-        assert_eq!(admission.take(b"x").err(), Some(Errno::NO_MEMORY));
-        drop(waiting);
-        assert_eq!(admission.take(b"x").unwrap().into_parts().0, &b"x"[..]);
     }
 }

@@ -1,8 +1,8 @@
 //! Attributes of inodes and of the whole file system.
 
 use dfs_client::Space;
-use dfs_client::internal::only_permissions;
 use dfs_client::internal::tokens::{self, Use};
+use dfs_client::internal::{only_permissions, sync_changes};
 use dfs_client::{Error, File};
 use dfs_proto::internal::mode_bits::{SET_GID, SET_ID_BITS, SET_UID};
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, SetAttr};
@@ -197,7 +197,12 @@ impl Fs {
         }
     }
 
+    /// The kernel does not announce an unmount. umount(8) calls either the mount's helper or `statfs` on its top directory,
+    /// so that call waits for the queued changes. It leaves the report of a loss to the next sync.
     pub async fn statfs(&self, who: Requester, inode: InodeId) -> Result<Space, Errno> {
+        if inode == self.root.get() {
+            let _ = Box::pin(sync_changes(&self.dfs, |_| false)).await;
+        }
         Ok(dfs_client::internal::owners::space(&self.dfs, &who.caller(), inode).await?)
     }
 }

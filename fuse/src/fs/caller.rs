@@ -165,6 +165,12 @@ impl Requester {
     }
 }
 
+/// Whether the thread certainly runs in another process than this one.
+pub fn runs_outside(thread: u32, process: u32) -> bool {
+    let exists = |path: String| fs::exists(path).unwrap_or(false);
+    !exists(format!("/proc/{process}/task/{thread}")) && exists(format!("/proc/{thread}"))
+}
+
 fn warn_of_unseen_callers() {
     static WARNED: Once = Once::new();
     WARNED.call_once(|| {

@@ -10,18 +10,18 @@ use dfs_client::internal::restart::{SavedHandle, restore_handle, save_handle};
 use dfs_client::internal::tokens::Use;
 use dfs_client::internal::{content_tag, temporary};
 use dfs_client::{Dfs, File, MakeOptions, NewFile, OpenMode};
-use dfs_proto::msg::meta::{LockOwner, LockRange, LockSpace, NewNode};
+use dfs_proto::msg::meta::NewNode;
 use dfs_proto::{Attr, Caller, InodeId, Name};
 use serde::{Deserialize, Serialize};
 use tokio::sync::OnceCell;
 
 use super::Fs;
-use super::admission::Payload;
 use super::caller::Requester;
 use super::errno::Errno;
 use super::handles::{Handle, HandleId};
 use super::names::MODE_MASK;
 use super::open_inodes::OpenInodes;
+use super::payload::Payload;
 use super::recalled_pages::{PageLock, page_bytes, pages_around, pages_within};
 use super::rights::is_refusal;
 use super::sizes::ShortRead;
@@ -248,9 +248,9 @@ impl Fs {
     ) -> Result<u32, Errno> {
         let open = self.handles.file(handle)?;
         self.check_locks(handle, open.file.inode()).await?;
-        let (bytes, _room) = payload.into_parts();
-        let len = bytes.len() as u32;
+        let len = payload.size() as u32;
         self.open_inodes.changed(open.file.inode());
+        self.open_inodes.written_by(open.file.inode(), who.thread);
         let (Place::At(offset) | Place::Mapped(offset) | Place::End { seen: offset }) = place;
         let inode = open.file.inode();
         let is_mapped = matches!(place, Place::Mapped(_));
@@ -259,7 +259,7 @@ impl Fs {
         if is_direct {
             self.drop_bypassed(inode, offset.min(open.size_bytes())).await;
         } else if !is_mapped {
-            self.require_uncleared(who, inode, offset, &bytes)?;
+            self.require_uncleared(who, inode, offset, &payload.peek()?)?;
             self.drop_cleared(inode, offset).await;
         }
         let pin = || async {
@@ -270,6 +270,7 @@ impl Fs {
             }
         };
         let pinned = self.pin_for_change(who, &open.file, pin).await?;
+        let (bytes, room) = self.payloads.load(payload).await?;
         // The mount may have lost a lock during the wait.
         self.handles.require_intact(handle)?;
         if !is_direct && !is_mapped {
@@ -294,7 +295,7 @@ impl Fs {
             }
             _ => open.positioned(&self.dfs).await?.write(offset, bytes).await?,
         }
-        drop(pinned);
+        drop((pinned, room));
         if !is_mapped {
             self.written(who, inode, written.end).await;
         }
@@ -312,22 +313,20 @@ impl Fs {
         Ok(len)
     }
 
-    /// A descriptor is closed: what was written through it must reach the cluster, or its caller learns why not.
+    /// A descriptor is closed. Its changes and the mount's earlier changes of names are stored, or the caller learns why not.
     /// `closer` is the kernel's number of the process, as an owner of locks.
     pub async fn flush(&self, handle: HandleId, closer: u64) -> Result<(), Errno> {
         if let Some(broken) = self.handles.broken(handle) {
             // This reports the loss, so a program that opens the file again does not fail a second time.
             let _ = dfs_client::internal::take_sync_error(&self.dfs, broken.inode);
-            let _ = self
-                .give_back(broken.inode, LockOwner { space: LockSpace::Range, number: closer }, LockRange::ALL)
-                .await;
+            let _ = self.unlock_process(broken.inode, closer).await;
         }
         let open = self.handles.file(handle)?;
         let inode = open.file.inode();
         let kept = self.check_locks(handle, inode).await;
         let flushed = open.settle().await;
         // After the bytes: whoever gets the lock next must find them.
-        let unlocked = self.unlock_process(&open, closer).await;
+        let unlocked = self.unlock_process(inode, closer).await;
         flushed.and(kept).and(unlocked)
     }
 
@@ -348,11 +347,11 @@ impl Fs {
         match self.handles.remove(handle) {
             Some(Handle::File(open)) => {
                 let flushed = open.store().await;
-                self.unlock_handle(handle, open.file.inode(), Some(&open)).await;
+                self.unlock_handle(handle, open.file.inode()).await;
                 flushed
             }
             Some(Handle::Broken(broken)) => {
-                self.unlock_handle(handle, broken.inode, None).await;
+                self.unlock_handle(handle, broken.inode).await;
                 Ok(())
             }
             Some(Handle::Directory(_)) => Ok(()),
@@ -424,13 +423,7 @@ impl OpenFile {
             Some(positioned) => positioned.settle().await,
             None => Ok(()),
         };
-        let settled = if self.file.mode().write { self.file.settle().await } else { Ok(()) };
-        Ok(positioned.and(settled)?)
-    }
-
-    /// Stores all that was written to the file through this mount, by whichever descriptor.
-    pub(super) async fn store_all(&self) -> Result<(), Errno> {
-        Ok(self.file.store().await?)
+        Ok(positioned.and(self.file.settle().await)?)
     }
 
     async fn store(&self) -> Result<(), Errno> {

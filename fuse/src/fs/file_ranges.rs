@@ -35,6 +35,7 @@ impl Fs {
         let file = open.client_file();
 
         self.open_inodes.changed(file.inode());
+        self.open_inodes.written_by(file.inode(), who.thread);
         self.raise_size(file.inode()).await;
         let _pinned = self.pin_for_change(who, file, || self.pin(file.inode(), Use::WRITE_ALL)).await?;
         file.fallocate(&who.caller(), offset, len, how).await?;

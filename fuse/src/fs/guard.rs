@@ -6,7 +6,6 @@ use dfs_client::internal::{activity, expired_certificate};
 use dfs_proto::InodeId;
 
 use super::Fs;
-use super::caller::Requester;
 use super::errno::Errno;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -21,7 +20,6 @@ impl Fs {
     /// `inode` selects the metadata group in which the operation can leave pending changes.
     pub async fn guarded<T>(
         &self,
-        who: Requester,
         effect: Effect,
         inode: InodeId,
         operation: impl Future<Output = Result<T, Errno>>,
@@ -33,7 +31,7 @@ impl Fs {
         let done = async {
             let _change =
                 if is_change && !is_synced { Some(activity::begin_change_at(&self.dfs, inode).await?) } else { None };
-            let result = if is_change { self.unless_fenced(who, operation).await } else { operation.await };
+            let result = if is_change { self.unless_fenced(operation).await } else { operation.await };
             let errno = match result {
                 Ok(value) => {
                     if is_change && is_synced {

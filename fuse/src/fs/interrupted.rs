@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::errno::Errno;
-use super::signals::{Fate, KILLED_WAIT, Kind};
+use super::signals::{Fate, KILLED_WAIT, Kind, UNSEEN_WAIT};
 
 /// While this many interrupted operations run, signals end no further call.
 const INTERRUPTED_MAX: usize = 4096;
@@ -119,9 +119,15 @@ impl Interrupted {
         Earlier(running.iter().filter(|(other, _)| waiter.follows(*other)).map(|(_, ended)| ended.clone()).collect())
     }
 
-    /// Runs `work`, which gives the answer, to its end. Answers with EINTR meanwhile if a signal ends the call.
-    pub async fn run<T, A, F>(&self, waiter: Waiter, answer: &Answer<A>, mut work: Pin<&mut F>)
-    where
+    /// Runs `work`, which gives the answer, to its end. Answers with an error meanwhile if a signal ends the call. For a caller
+    /// that the mount cannot see, `unseen` is cancelled by the kernel's `INTERRUPT`.
+    pub async fn run<T, A, F>(
+        &self,
+        waiter: Waiter,
+        unseen: Option<&CancellationToken>,
+        answer: &Answer<A>,
+        mut work: Pin<&mut F>,
+    ) where
         A: FnOnce(Result<T, Errno>),
         F: Future<Output = ()>,
     {
@@ -129,18 +135,28 @@ impl Interrupted {
         let entry = tokio::select! {
             biased;
             () = work.as_mut() => return,
-            entry = self.await_signal(waiter, answer) => entry,
+            entry = self.await_signal(waiter, unseen, answer) => entry,
         };
         if entry.is_some() {
             tracing::debug!(thread = waiter.thread, "a signal ended the call, and its operation continues");
-            answer.give(Err(Errno::INTERRUPTED));
+            // An unseen caller may survive the signal, and would repeat a change after EINTR.
+            answer.give(Err(if unseen.is_some() { Errno::TIMED_OUT } else { Errno::INTERRUPTED }));
         }
         work.await;
         drop(entry);
     }
 
     /// `None` if no signal can end the call any more.
-    async fn await_signal<A>(&self, waiter: Waiter, answer: &Answer<A>) -> Option<Entry<'_>> {
+    async fn await_signal<A>(
+        &self,
+        waiter: Waiter,
+        unseen: Option<&CancellationToken>,
+        answer: &Answer<A>,
+    ) -> Option<Entry<'_>> {
+        if let Some(interrupt) = unseen {
+            tokio::join!(sleep(UNSEEN_WAIT), interrupt.cancelled());
+            return if answer.is_given() { None } else { self.add(waiter) };
+        }
         if waiter.thread == 0 || !waiter.kind.has_caller() {
             return None;
         }
@@ -197,7 +213,7 @@ mod tests {
                 sleep(Duration::from_millis(takes_ms)).await;
                 answer.give(Ok(()));
             });
-            interrupted.run(waiter, &answer, work).await;
+            interrupted.run(waiter, None, &answer, work).await;
             let (result, after) = answered.lock().take().unwrap();
             (result, after.as_secs(), began.elapsed().as_secs())
         };
@@ -222,10 +238,32 @@ mod tests {
         let (interrupted, wait) = (Interrupted::default(), CancellationToken::new());
         let answer = Answer::new(cancelling(wait.clone(), |result: Result<(), Errno>| assert!(result.is_err())));
         let work = pin!(wait.cancelled());
-        let request = interrupted.run(waiter(killed.id(), Kind::Lock, 1), &answer, work);
+        let request = interrupted.run(waiter(killed.id(), Kind::Lock, 1), None, &answer, work);
         let ended = tokio::time::timeout(Duration::from_secs(60), request).await;
         killed.wait().unwrap();
         assert!(ended.is_ok() && interrupted.before(waiter(1, Kind::Lock, 1)).0.is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_call_of_an_unseen_thread_ends_only_after_a_signal_and_a_long_wait() {
+        for (signal_s, expected) in
+            [(1, (Err(Errno::TIMED_OUT), 30)), (50, (Err(Errno::TIMED_OUT), 50)), (999, (Ok(()), 100))]
+        {
+            let (interrupted, interrupt, began) = (Interrupted::default(), CancellationToken::new(), Instant::now());
+            let answered = Mutex::new(None);
+            let answer =
+                Answer::new(|result: Result<(), Errno>| *answered.lock() = Some((result, began.elapsed().as_secs())));
+            let work = pin!(async {
+                sleep(Duration::from_secs(100)).await;
+                answer.give(Ok(()));
+            });
+            let signal = async {
+                sleep(Duration::from_secs(signal_s)).await;
+                interrupt.cancel();
+            };
+            tokio::join!(interrupted.run(waiter(0, Kind::Change, 1), Some(&interrupt), &answer, work), signal);
+            assert_eq!(*answered.lock(), Some(expected));
+        }
     }
 
     #[test]

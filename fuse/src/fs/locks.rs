@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use dfs_client::Chance;
 use dfs_client::internal::clients::Locker;
-use dfs_client::internal::{await_reclaim, lock_delegation, lock_in_turn};
+use dfs_client::internal::{await_reclaim, lock_delegation, lock_in_turn, sync_changes};
 use dfs_proto::msg::meta::{LockClaim, LockMode, LockOwner, LockRange, LockSpace};
 use dfs_proto::{Caller, ErrorKind, InodeId, SessionId};
 use parking_lot::Mutex;
@@ -21,11 +21,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::Fs;
 use super::admission::{Gate, Pass};
-use super::caller::Requester;
+use super::caller::{Requester, runs_outside};
 use super::errno::Errno;
 use super::file::OpenFile;
 use super::handles::HandleId;
-use super::lost_locks::{Fence, Job};
+use super::lost_locks::Fence;
 use crate::ledger::{Entry, Ledger, Record};
 
 /// Requests that wait for locks at one time. Each has a thread of a program that waits with it.
@@ -81,22 +81,18 @@ struct Owner {
     holds: bool,
     /// The last process that asked for a lock. It may end before the lock does.
     locker: Option<Locker>,
-    /// That process's job. It is unknown after the crash of a worker.
-    job: Option<Job>,
-    /// False for the locks of a worker of 0.5.0, which may not have listed them for the client.
-    is_reclaimable: bool,
     /// Its locks have outlasted a session.
     is_reclaimed: bool,
 }
 
 /// Keeps a request in `Locks::asking`, and then records it with its owner.
-struct Asking<'a>(&'a Locks, Locker, Job);
+struct Asking<'a>(&'a Locks, Locker);
 
 impl Drop for Asking<'_> {
     fn drop(&mut self) {
-        let Asking(locks, locker, job) = *self;
+        let Asking(locks, locker) = *self;
         if let Some(noted) = locks.owners.lock().get_mut(&locker.inode).and_then(|all| all.get_mut(&locker.owner)) {
-            (noted.locker, noted.job) = (Some(locker), Some(job));
+            noted.locker = Some(locker);
         }
         let mut asking = locks.asking.lock();
         if let Some(at) = asking.iter().rposition(|other| *other == locker) {
@@ -113,9 +109,7 @@ pub struct SavedOwner {
     handles: Vec<HandleId>,
     holds: bool,
     #[serde(default)]
-    job: Option<Job>,
-    #[serde(default)]
-    is_reclaimable: bool,
+    is_fenced: bool,
 }
 
 /// The end of a handle with locks: until it is dropped, requests for locks on the inode wait.
@@ -144,28 +138,31 @@ impl Locks {
         for (&inode, owners) in self.owners.lock().iter() {
             for (&owner, noted) in owners {
                 let handles = noted.handles.keys().copied().map(HandleId).collect();
-                let Owner { session, holds, job, is_reclaimable, .. } = *noted;
-                saved.push(SavedOwner { inode, owner, session, handles, holds, job, is_reclaimable });
+                let (Owner { session, holds, .. }, is_fenced) = (noted, self.fence.is_raised_for(inode, owner));
+                saved.push(SavedOwner { inode, owner, session: *session, handles, holds: *holds, is_fenced });
             }
         }
         saved
     }
 
     pub(super) fn restore(&self, saved: Vec<SavedOwner>) {
-        for SavedOwner { inode, owner, session, handles, holds, job, is_reclaimable } in saved {
+        for SavedOwner { inode, owner, session, handles, holds, is_fenced } in saved {
             handles.into_iter().for_each(|handle| self.note(inode, owner, handle, session));
-            if let Some(noted) = self.owners.lock().get_mut(&inode).and_then(|owners| owners.get_mut(&owner)) {
-                (noted.holds, noted.job, noted.is_reclaimable) = (holds, job, is_reclaimable);
+            if holds {
+                self.held(inode, owner);
+            }
+            if is_fenced {
+                self.fence.raise(inode, owner);
             }
         }
     }
 
-    /// As `LockOwners::transfer`. An owner that has lost its locks keeps the expired session, and its job is fenced.
+    /// As `LockOwners::transfer`. An owner that has lost its locks keeps the expired session, and fences the mount.
     pub(super) fn transfer(&self, from: SessionId, heir: Option<SessionId>, lost: &[InodeId]) -> bool {
         let mut has_lost = false;
         for (&inode, owners) in self.owners.lock().iter_mut() {
             for (&owner, noted) in owners.iter_mut().filter(|(_, noted)| noted.session == from) {
-                match heir.filter(|_| !noted.holds || noted.is_reclaimable && !lost.contains(&inode)) {
+                match heir.filter(|_| !noted.holds || !lost.contains(&inode)) {
                     Some(heir) => {
                         (noted.session, noted.is_reclaimed) = (heir, noted.holds);
                         for (handle, entry) in &mut noted.handles {
@@ -175,8 +172,8 @@ impl Locks {
                     None => {
                         has_lost = true;
                         let process = noted.locker.map(|locker| locker.process);
-                        tracing::error!(%inode, process, "a program has lost its lock, and cannot write until it unlocks");
-                        noted.job.into_iter().for_each(|job| self.fence.raise(inode, owner, job));
+                        tracing::error!(%inode, process, "a program has lost its lock; the mount refuses every change until that program unlocks or ends");
+                        self.fence.raise(inode, owner);
                     }
                 }
             }
@@ -184,13 +181,15 @@ impl Locks {
         has_lost
     }
 
-    /// Fences the jobs that hold locks on these files, and returns whether there are any.
+    /// Fences the mount for the holders of locks on these files, and returns whether there are any.
     pub(super) fn fence_holders(&self, files: &[InodeId]) -> bool {
         let (owners, mut has_holders) = (self.owners.lock(), false);
         for inode in files {
             for (owner, noted) in owners.get(inode).into_iter().flatten().filter(|(_, noted)| noted.holds) {
                 has_holders = true;
-                noted.job.into_iter().for_each(|job| self.fence.raise(*inode, *owner, job));
+                let process = noted.locker.map(|locker| locker.process);
+                tracing::error!(%inode, process, "a locked file has lost data; the mount refuses every change until that program unlocks or ends");
+                self.fence.raise(*inode, *owner);
             }
         }
         has_holders
@@ -207,7 +206,7 @@ impl Locks {
     fn ask(&self, who: Requester, inode: InodeId, request: LockRequest) -> Asking<'_> {
         let locker = Locker { inode, owner: request.owner, process: request.process, uid: who.uid };
         self.asking.lock().push(locker);
-        Asking(self, locker, Job::of(who))
+        Asking(self, locker)
     }
 
     pub(super) fn none(&self) -> bool {
@@ -228,15 +227,7 @@ impl Locks {
     pub(super) fn note(&self, inode: InodeId, owner: LockOwner, handle: HandleId, session: SessionId) {
         let mut owners = self.owners.lock();
         let of_inode = owners.entry(inode).or_default();
-        let new = Owner {
-            session,
-            handles: BTreeMap::new(),
-            holds: false,
-            locker: None,
-            job: None,
-            is_reclaimable: true,
-            is_reclaimed: false,
-        };
+        let new = Owner { session, handles: BTreeMap::new(), holds: false, locker: None, is_reclaimed: false };
         let noted = of_inode.entry(owner).or_insert(new);
         let session = noted.session;
         noted.handles.entry(handle.0).or_insert_with(|| self.record(handle, inode, owner, session));
@@ -318,12 +309,12 @@ impl Fs {
     /// Locks or unlocks, and does not wait.
     pub async fn set_lock(&self, who: Requester, handle: HandleId, request: LockRequest) -> Result<(), Errno> {
         if let Some(broken) = self.handles.broken(handle).filter(|_| request.mode.is_none()) {
-            self.give_back(broken.inode, request.owner, request.range).await?;
+            self.unlock(broken.inode, request.owner, request.range).await?;
         }
         let open = self.handles.file(handle)?;
         let inode = open.client_file().inode();
         self.locks.wait_for_ends(inode).await;
-        let Some(mode) = request.mode else { return self.unlock(&open, request.owner, request.range).await };
+        let Some(mode) = request.mode else { return self.unlock(inode, request.owner, request.range).await };
         let claim = request.claim(mode);
         let _asking = self.locks.ask(who, inode, request);
         let database = self.database_to_join(inode, request.range);
@@ -334,7 +325,7 @@ impl Fs {
         if let Some(database) = &database
             && let Err(error) = Box::pin(self.join_database(who, inode, claim, database)).await
         {
-            self.unlock(&open, claim.owner, claim.range).await?;
+            self.unlock(inode, claim.owner, claim.range).await?;
             return Err(error);
         }
         Ok(())
@@ -363,7 +354,7 @@ impl Fs {
         if is_flock && self.locks.owner(inode, claim.owner).is_some() {
             // flock(2): a lock that is converted is given up first if the new one is not to be had at once.
             match self.take(handle, &open, claim, Chance::Now).await {
-                Err(Errno::WOULD_BLOCK) => self.unlock(&open, claim.owner, claim.range).await?,
+                Err(Errno::WOULD_BLOCK) => self.unlock(inode, claim.owner, claim.range).await?,
                 done => return done.map(drop),
             }
         }
@@ -457,7 +448,7 @@ impl Fs {
         let inode = open.client_file().inode();
         if claim.mode == LockMode::Shared {
             // He may have had it for himself alone until now.
-            self.store_for_next(open, claim.owner).await?;
+            self.store_for_next(inode, claim.owner).await?;
         }
         let _alone = self.locks.gate(inode).lock().await;
         // Before the request goes out: it may be done although no answer comes.
@@ -497,25 +488,34 @@ impl Fs {
         }
     }
 
-    /// To be called before an owner gives up a lock, or a part of what it excludes: whoever gets one next must find what was
-    /// written under it, through whichever descriptor. Where this mount gives the locks, it stores that when another one
-    /// wants some.
-    async fn store_for_next(&self, open: &OpenFile, owner: LockOwner) -> Result<(), Errno> {
-        let inode = open.client_file().inode();
-        if self.locks.owner(inode, owner).is_none() || self.dfs.gives_locks(inode) {
-            return Ok(());
-        }
-        open.store_all().await
+    /// Must precede every release of a lock, or of a part of what it excludes. That holds under a delegation too, which passes
+    /// to another mount without a recall if the session expires. It leaves out the open files that only other running
+    /// processes have written, so that an unrelated stream does not delay each unlock.
+    async fn store_for_next(&self, inode: InodeId, owner: LockOwner) -> Result<(), Errno> {
+        let Some(Owner { locker, .. }) = self.locks.owner(inode, owner) else { return Ok(()) };
+        let is_unrelated = |file| {
+            let (threads, is_other) = (self.open_inodes.writing_threads(file), |thread: &u32| {
+                locker.is_some_and(|locker| runs_outside(*thread, locker.process))
+            });
+            file != inode && !threads.is_empty() && threads.iter().all(is_other)
+        };
+        // Only one mount at a time uses the index of an SQLite database, and SQLite decides which commits to sync.
+        let is_local = self.known.database(inode).is_some();
+        Ok(Box::pin(sync_changes(&self.dfs, |file| !is_local && !is_unrelated(file))).await?)
     }
 
-    async fn unlock(&self, open: &OpenFile, owner: LockOwner, range: LockRange) -> Result<(), Errno> {
-        self.store_for_next(open, owner).await?;
-        self.give_back(open.client_file().inode(), owner, range).await
+    async fn unlock(&self, inode: InodeId, owner: LockOwner, range: LockRange) -> Result<(), Errno> {
+        let stored = self.store_for_next(inode, owner).await;
+        // After a timeout the changes are still pending, so the lock must stay. After a loss it protects nothing more.
+        if stored == Err(Errno::TIMED_OUT) {
+            return stored;
+        }
+        self.give_back(inode, owner, range).await.and(stored)
     }
 
     /// Takes an owner's locks away. Costs nothing if it never had any. Fails with ENOLCK, once, if they were
     /// lost before.
-    pub(super) async fn give_back(&self, inode: InodeId, owner: LockOwner, range: LockRange) -> Result<(), Errno> {
+    async fn give_back(&self, inode: InodeId, owner: LockOwner, range: LockRange) -> Result<(), Errno> {
         let _alone = self.locks.gate(inode).lock().await;
         loop {
             let session = match self.valid_session(inode, owner).await {
@@ -548,14 +548,22 @@ impl Fs {
     }
 
     /// A process closes a descriptor: POSIX takes all its `fcntl` locks of the file away.
-    pub(super) async fn unlock_process(&self, open: &OpenFile, number: u64) -> Result<(), Errno> {
-        let inode = open.client_file().inode();
+    pub(super) async fn unlock_process(&self, inode: InodeId, number: u64) -> Result<(), Errno> {
         let owner = LockOwner { space: LockSpace::Range, number };
         if self.locks.owner(inode, owner).is_none() {
             return Ok(());
         }
-        let stored = self.store_for_next(open, owner).await;
-        stored.and(self.give_back(inode, owner, LockRange::ALL).await)
+        self.unlock_at_last(inode, owner).await
+    }
+
+    /// No program will repeat this unlock, so it outlasts the deadline of a `soft` mount. It ends with the session at the latest.
+    async fn unlock_at_last(&self, inode: InodeId, owner: LockOwner) -> Result<(), Errno> {
+        loop {
+            match self.unlock(inode, owner, LockRange::ALL).await {
+                Err(Errno::TIMED_OUT) => {}
+                outcome => return outcome,
+            }
+        }
     }
 
     /// Says that a handle ends; called at once, in the order in which the kernel sends its requests.
@@ -577,25 +585,15 @@ impl Fs {
     /// Call it after a lock request. If a signal has ended that call, the release of its handle may have overtaken it.
     pub async fn unlock_if_released(&self, handle: HandleId, inode: InodeId) {
         if matches!(self.handles.file(handle), Err(Errno::BAD_HANDLE)) {
-            Box::pin(self.unlock_handle(handle, inode, None)).await;
+            Box::pin(self.unlock_handle(handle, inode)).await;
         }
     }
 
     /// Gives back what was locked through a handle that has ended. Nobody hears of an error; the end of the
     /// session takes what is left.
-    pub(super) async fn unlock_handle(&self, handle: HandleId, inode: InodeId, open: Option<&OpenFile>) {
+    pub(super) async fn unlock_handle(&self, handle: HandleId, inode: InodeId) {
         for owner in self.locks.through(inode, handle) {
-            if let Some(open) = open
-                && let Err(error) = self.store_for_next(open, owner).await
-            {
-                tracing::warn!(%inode, ?error, "cannot flush a closed file before releasing its locks");
-            }
-            let mut outcome = self.give_back(inode, owner, LockRange::ALL).await;
-            // Others wait for it, perhaps on other mounts; it ends with the session at the latest.
-            while outcome == Err(Errno::TIMED_OUT) {
-                outcome = self.give_back(inode, owner, LockRange::ALL).await;
-            }
-            if let Err(error) = outcome {
+            if let Err(error) = self.unlock_at_last(inode, owner).await {
                 tracing::warn!(%inode, ?error, "cannot release the locks of a closed file");
                 self.locks.forget(inode, owner);
             }

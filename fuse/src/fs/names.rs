@@ -4,7 +4,7 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::time::Instant;
 
-use dfs_client::internal::{groups, only_subdirectory, temporary};
+use dfs_client::internal::{groups, only_subdirectory, sync_changes, temporary};
 use dfs_client::{Error, MakeOptions};
 use dfs_proto::msg::meta::{NewNode, RenameMode};
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name};
@@ -199,6 +199,11 @@ impl Fs {
         self.dfs.store_all().await?;
         dfs_client::internal::activity::report_idle(&self.dfs).await;
         Ok(())
+    }
+
+    /// For `syncfs`. The kernel also sends that for `sync`, which drops the result, so it must not use up the report of a loss.
+    pub async fn sync_all(&self) -> Result<(), Errno> {
+        Ok(sync_changes(&self.dfs, |_| true).await?)
     }
 
     pub async fn unlink(&self, who: Requester, parent: InodeId, name: &OsStr) -> Result<(), Errno> {

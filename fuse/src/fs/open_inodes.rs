@@ -13,6 +13,8 @@ use super::page_cache::Fills;
 /// Files without a handle whose version is remembered. Each entry is about 40 bytes; forgetting one costs
 /// one more read from the cluster.
 const CLOSED_MAX: usize = 65_536;
+/// The threads that are remembered as writers of one file.
+const WRITING_THREADS_MAX: usize = 64;
 /// Separate ranges of cached pages that are tracked for one file.
 const RANGES_MAX: usize = 1024;
 
@@ -38,6 +40,8 @@ struct Pages {
     handles: usize,
     /// Those of the handles that may write.
     writers: usize,
+    /// The threads that have written through them. 0 stands for one that the mount cannot see or has not remembered.
+    writing_threads: Vec<u32>,
     readers: usize,
     /// Those that may do both, and so allow stores through a mapping.
     mappers: usize,
@@ -99,6 +103,9 @@ impl OpenInodes {
         // The kernel releases a handle only after its write-backs.
         pages.released.take_if(|_| pages.mappers == 0);
         pages.fills.take_if(|_| pages.writers == 0);
+        if pages.writers == 0 {
+            pages.writing_threads = Vec::new();
+        }
         if let Some(version) = pages.dropping.take() {
             pages.version = Some(version);
         }
@@ -117,6 +124,20 @@ impl OpenInodes {
         if pages.handles == 0 {
             inodes.remove(&inode);
         }
+    }
+
+    pub fn written_by(&self, inode: InodeId, thread: u32) {
+        if let Some(Pages { writing_threads: threads, .. }) = self.inodes.lock().get_mut(&inode)
+            && !threads.contains(&thread)
+            && threads.len() <= WRITING_THREADS_MAX
+        {
+            threads.push(if threads.len() < WRITING_THREADS_MAX { thread } else { 0 });
+        }
+    }
+
+    /// Empty if the file is not open for writing.
+    pub fn writing_threads(&self, inode: InodeId) -> Vec<u32> {
+        self.inodes.lock().get(&inode).map(|pages| pages.writing_threads.clone()).unwrap_or_default()
     }
 
     /// The kernel is about to cache these pages.

@@ -11,6 +11,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dfs_client::internal::tokens;
 use dfs_proto::{Attr, InodeId};
 use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -161,11 +162,12 @@ impl Fs {
         }
     }
 
-    /// Whether a new reader should bypass the cache, because this mount appends to the file. A cached read takes its pages
-    /// before it checks the size, so an append in between would make it return the zeros that fill the old last page.
+    /// Whether a new reader should bypass the cache, because this mount appends to the file or another one writes it. A cached
+    /// read takes its pages before it checks the size, so an append in between would make it return the zeros that fill the old
+    /// last page. After another mount's truncation, the kernel can also ignore a short read, and return the zeros that it adds.
     pub(super) fn reads_directly(&self, inode: InodeId) -> bool {
-        self.can_map_direct.get() == Some(&true)
-            && self.open_inodes.fills(inode, |fills| fills.append.is_some()) == Some(true)
+        let is_appended = || self.open_inodes.fills(inode, |fills| fills.append.is_some()) == Some(true);
+        self.can_map_direct.get() == Some(&true) && (is_appended() || tokens::is_contended(&self.dfs, inode))
     }
 
     /// Called before the kernel learns a size. With the size of an append in progress, readers would see the zeros that

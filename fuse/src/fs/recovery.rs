@@ -70,7 +70,9 @@ impl Fs {
         let dropped = futures::future::join_all(open.into_iter().map(|inode| self.drop_range(inode, 0..u64::MAX)));
         let _ = tokio::join!(tokio::time::timeout(NAMES_CACHED, dropped), tokio::time::sleep(NAMES_CACHED));
         let patience = if is_home || !self.admission.has_deadline() { Duration::MAX } else { OTHER_GROUP };
-        let records = match tokio::time::timeout(patience, self.take_over(dfs, &records)).await {
+        let taken_over = tokio::time::timeout(patience, self.take_over(dfs, &records)).await;
+        self.fence_lost_locks(&records, matches!(taken_over, Ok(Ok(true))));
+        let records = match taken_over {
             // A lock can protect any file, as SQLite's do for its log, so after any loss its holder must not continue.
             Ok(has_locks) => assess(records, has_locks? && !has_loss),
             Err(_) => {
@@ -85,10 +87,24 @@ impl Fs {
             if let Record::Lock(handle, inode, ..) = record
                 && matches!(self.handles.file(handle), Err(Errno::BAD_HANDLE))
             {
-                self.unlock_handle(handle, inode, None).await;
+                self.unlock_handle(handle, inode).await;
             }
         }
         Ok(())
+    }
+
+    /// The locks of a session before the last were lost before the crash.
+    fn fence_lost_locks(&self, records: &[Record], has_inherited: bool) {
+        let inherited = last_session(records).filter(|_| has_inherited);
+        for record in records {
+            if let Record::Lock(handle, inode, owner, session) = *record
+                && Some(session) != inherited
+            {
+                self.locks.note(inode, owner, handle, session);
+                self.locks.held(inode, owner);
+                self.locks.fence.raise(inode, owner);
+            }
+        }
     }
 
     /// Replaces the session in one group. Returns whether the new one has the locks of the old one.

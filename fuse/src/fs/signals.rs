@@ -1,7 +1,8 @@
 //! Decides whether a signal ends a waiting call. `SEMANTICS.md`, "Signals".
 //!
 //! The mount polls the caller's status, because `FUSE_INTERRUPT` is not enough. It does not name the signal, and comes only
-//! for the first one. The kernel sends none for an `O_DIRECT` request, or for the closes of a process that is exiting.
+//! for the first one. The kernel sends none for an `O_DIRECT` request, or for the closes of a process that is exiting. The mount
+//! relies on it only for the threads that it cannot see.
 
 use std::time::Duration;
 
@@ -15,6 +16,9 @@ const HANDLED_WAIT: Duration = Duration::from_secs(5);
 
 /// Longer than a lease, for which a close may have to wait in a healthy cluster.
 const EXITING_WAIT: Duration = Duration::from_secs(20);
+
+/// For a thread that `/proc` does not show. Its signal may be a harmless one, so the call waits as long as on a `soft` mount.
+pub const UNSEEN_WAIT: Duration = Duration::from_secs(30);
 
 const KILL: u64 = bit(libc::SIGKILL);
 

@@ -3,12 +3,12 @@
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
+use bytes::Bytes;
 use dfs_client::internal::files::record;
-use dfs_client::internal::{is_secret_xattr, only_xattr_kinds};
+use dfs_client::internal::{is_secret_xattr, only_permissions};
 use dfs_proto::{Attr, Caller, ErrorKind, InodeId, XattrKinds, XattrMode, XattrName, XattrValue};
 
 use super::Fs;
-use super::admission::Payload;
 use super::caller::Requester;
 use super::errno::Errno;
 use super::rights::{is_refusal, owner_of};
@@ -48,12 +48,11 @@ impl Fs {
         who: Requester,
         inode: InodeId,
         name: &OsStr,
-        value: Payload,
+        value: Bytes,
         flags: i32,
     ) -> Result<(), Errno> {
         let name = XattrName::new(name.as_bytes())?;
         let mode = xattr_mode(flags)?;
-        let (value, _room) = value.into_parts();
         let value = XattrValue::new(value)?;
         match record::set_xattr(&self.dfs, &who.caller(), inode, &name, value.clone(), mode).await {
             Err(error) if is_refusal(&error) => {
@@ -87,8 +86,8 @@ impl Fs {
     }
 
     async fn kinds(&self, inode: InodeId) -> Result<XattrKinds, Errno> {
-        if let Some(kinds) = only_xattr_kinds(&self.dfs, inode) {
-            return Ok(kinds);
+        if let Some(attr) = only_permissions(&self.dfs, inode) {
+            return Ok(attr.xattrs);
         }
         Ok(self.getattr(Requester::new(0, 0, 0), inode, None).await?.xattrs)
     }

@@ -1,8 +1,5 @@
 //! The memory and threads of the state database. Their defaults follow the machine.
 
-use std::fs;
-use std::path::Path;
-
 use rocksdb::{BlockBasedIndexType, BlockBasedOptions, Cache};
 
 /// The default cache is this fraction of the namenode's memory. The page cache, which holds the compressed table files,
@@ -33,11 +30,7 @@ impl Default for Tuning {
 impl Tuning {
     /// The defaults for one of `namenodes` that share this machine.
     pub fn of_machine(namenodes: usize) -> Tuning {
-        let system = rustix::system::sysinfo();
-        let installed = (system.totalram as u128 * u128::from(system.mem_unit)).try_into().unwrap_or(u64::MAX);
-        let own_groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-        let limit = cgroup_memory_limit(&own_groups, Path::new("/sys/fs/cgroup"));
-        Tuning::of(limit.unwrap_or(u64::MAX).min(installed), crate::cores::count(), namenodes)
+        Tuning::of(dfs_metrics::memory_limit(), crate::cores::count(), namenodes)
     }
 
     fn of(memory_bytes: u64, cores: usize, namenodes: usize) -> Tuning {
@@ -82,26 +75,6 @@ impl Resources {
     }
 }
 
-/// The lowest memory limit of the process's control group and its ancestors, in cgroup version 2 or 1. `own_groups` is
-/// the text of `/proc/self/cgroup`.
-fn cgroup_memory_limit(own_groups: &str, mount: &Path) -> Option<u64> {
-    let mut files = Vec::new();
-    for line in own_groups.lines() {
-        let (root, names, group) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
-            [_, "", group] => (mount.to_owned(), vec!["memory.max", "memory.high"], group),
-            [_, controllers, group] if controllers.split(',').any(|name| name == "memory") => {
-                (mount.join("memory"), vec!["memory.limit_in_bytes"], group)
-            }
-            _ => continue,
-        };
-        // In a container the mount may begin at the process's own group, which the last ancestor covers.
-        for ancestor in Path::new(group.trim_start_matches('/')).ancestors() {
-            files.extend(names.iter().map(|name| root.join(ancestor).join(name)));
-        }
-    }
-    files.iter().filter_map(|file| fs::read_to_string(file).ok()?.trim().parse().ok()).min()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -114,24 +87,5 @@ mod tests {
         assert_eq!(Tuning::of(24 * GIB, 12, 3), Tuning { cache_bytes: GIB, threads: 2 });
         assert_eq!(Tuning::of(GIB / 16, 1, 0), Tuning { cache_bytes: CACHE_BYTES_MIN, threads: 2 });
         assert_eq!(Tuning::of(4096 * GIB, 256, 1), Tuning { cache_bytes: 32 * GIB, threads: 16 });
-    }
-
-    #[test]
-    fn the_lowest_limit_of_the_control_group_and_its_ancestors_counts() {
-        let mount = tempfile::tempdir().unwrap();
-        let write = |path: &str, text: &str| {
-            let path = mount.path().join(path);
-            fs::create_dir_all(path.parent().unwrap()).unwrap();
-            fs::write(path, text).unwrap();
-        };
-        let limit = |groups: &str| cgroup_memory_limit(groups, mount.path());
-        write("slice/dfs/memory.max", "max\n");
-        assert_eq!((limit("0::/slice/dfs\n"), limit("")), (None, None));
-        write("slice/memory.max", "5000\n");
-        assert_eq!(limit("0::/slice/dfs\n"), Some(5000));
-        write("slice/dfs/memory.high", "4000\n");
-        assert_eq!(limit("0::/slice/dfs\n"), Some(4000));
-        write("memory/memory.limit_in_bytes", "3000\n");
-        assert_eq!(limit("5:cpu:/slice\n4:memory:/docker/abc\n"), Some(3000));
     }
 }

@@ -4,6 +4,7 @@
 //! where they happen, through handles in statics. State is read at each scrape, into a [`Sample`].
 
 mod endpoints;
+mod memory;
 mod operation;
 mod registry;
 mod server;
@@ -11,6 +12,7 @@ mod settings;
 
 pub use axum::Router;
 pub use endpoints::{Probe, routes};
+pub use memory::memory_limit;
 pub use metrics::{Counter, Gauge, Histogram};
 pub use operation::{Family, Operation, set_slow_threshold};
 pub use registry::{Sample, counter, gauge, histogram, install, on_scrape};

@@ -69,19 +69,12 @@ pub fn root_for_writers(mut writers: Vec<Option<u32>>) -> Caller {
     Caller { groups: [NO_ID].into_iter().chain(listed).collect(), ..Caller::ROOT }
 }
 
-/// The caller of a create that also commits files. An empty list says that the caller has written them all.
-pub fn creator_for_writers(mut caller: Caller, writers: &[Option<u32>]) -> Caller {
-    if caller.groups.len() < GROUPS_MAX && writers.iter().all(|writer| *writer == Some(caller.uid)) {
-        caller.groups.push(NO_ID);
-    }
-    caller
-}
-
 pub fn lists_writers(caller: &Caller) -> bool {
     caller.groups.contains(&NO_ID)
 }
 
-/// The user who wrote the file at this position of the caller's operation.
+/// The user who wrote the file at this position of the caller's operation. An empty list says that the caller has written
+/// them all.
 pub fn writer(caller: &Caller, position: usize) -> Option<u32> {
     let listed = match caller.groups.splitn(2, |group| *group == NO_ID).nth(1)? {
         [] => caller.uid,
@@ -140,10 +133,10 @@ mod tests {
             assert_eq!(read(root_for_writers(writers.into())), writers);
         }
         let user = || Caller { uid: 7, gid: 7, groups: vec![8] };
-        assert_eq!(read(creator_for_writers(user(), &[Some(7)])), [Some(7); 3]);
+        assert_eq!(read(Caller { groups: vec![8, NO_ID], ..user() }), [Some(7); 3]);
         for caller in [
             Caller::ROOT,
-            creator_for_writers(user(), &[Some(7), Some(8)]),
+            user(),
             Caller { groups: vec![NO_ID, 8], ..user() },
             root_for_writers((0..).take(GROUPS_MAX).map(Some).collect()),
         ] {

@@ -11,7 +11,7 @@ const READER_MODES: [i32; 2] = [2, 3];
 const SINGLE_NODE_WRITER_MODES: [i32; 3] = [1, 6, 7];
 
 /// The other options of `dfs mount` would select another directory or cluster, or affect the node.
-const OPTIONS: &str = "ro rw hard soft deadline dirsync sync async noatime relatime exec noexec nosuid nodev \
+const OPTIONS: &str = "ro rw hard soft deadline deferred_close dirsync sync async noatime relatime exec noexec nosuid nodev \
     root_squash all_squash anonuid anongid threads slow readahead";
 
 /// Pods can share a mount that differs in these. They only tune it, always apply, or are checked for each pod.

@@ -10,8 +10,8 @@ use dfs_proto::msg::meta::{MetaReply, MetaRequest};
 use dfs_proto::{ErrorKind, InodeId, SessionId};
 use tracing::{info, warn};
 
-use super::Unsaved;
 use super::replay::{Failed, Locks, Pending};
+use super::{Unsaved, order};
 use crate::cluster::leader::ATTEMPT;
 use crate::cluster::session::{Session, session_lost};
 use crate::config::{ClusterConfig, NodeAddr, Options};
@@ -59,6 +59,9 @@ impl Client {
         self.abandon_writes(&session_lost(), |file| drop(files.insert(file.inode, self.take_unsaved(file))));
         self.files.session_over();
         files.retain(|_, unsaved| !unsaved.pieces.is_empty());
+        let is_deferred = |inode| files.get(&inode).is_some_and(|unsaved| unsaved.file.inner.lock().is_closed_early());
+        let dependents = order::first_dependents(&steps, is_deferred);
+        files.iter_mut().for_each(|(inode, unsaved)| unsaved.before_step = dependents.get(inode).copied());
         Pending { session, steps, files }
     }
 
@@ -162,9 +165,13 @@ impl Client {
         let (stored_changes, stored_files) = (steps.len() - failed.steps.len(), files.len() - failed.files.len());
         info!(stored_changes, stored_files, "replayed the pending changes of the expired session");
         for (index, cause) in &failed.steps {
-            if let Some(error) = self.step_lost(&steps[*index], &expired(cause)) {
-                self.private.fail_next_sync(error);
+            let Some(error) = self.step_lost(&steps[*index], &expired(cause)) else { continue };
+            // The close of a new file must fail even if nothing was written to it.
+            let empty = steps[*index].step.inode.filter(|inode| !failed.files.contains_key(inode));
+            if let Some(file) = empty.and_then(|inode| self.files.get(inode)) {
+                file.inner.lock().failures.note(error.clone());
             }
+            self.private.fail_next_sync(error);
         }
         for (inode, cause) in &failed.files {
             let Some(unsaved) = files.remove(inode) else { continue };

@@ -23,7 +23,7 @@ use crate::engine::client::Client;
 use crate::engine::locks::inheritance::inherit;
 use crate::engine::locks::reclaim::{Reclaim, reclaim_all};
 use crate::error::{Error, Result};
-use record::{FileRecord, Header, Owner, Record, StepRecord};
+use record::{FileRecord, Header, Owner, Places, Record, StepRecord};
 
 /// How long the end of a mount waits for the lock calls that it has interrupted.
 const LOCK_CALLS: Duration = Duration::from_secs(2);
@@ -78,7 +78,8 @@ impl Client {
         let steps = pending.steps.iter().map(|unsent| StepRecord::of(unsent, self.losses.describe(&unsent.step.op)));
         let files = pending.files.iter().map(|(inode, unsaved)| FileRecord::of(unsaved, self.losses.path(*inode)));
         let header = Header { owner: self.owner(mount), created, session, locks };
-        let record = Record { header, steps: steps.collect(), files: files.collect() };
+        let places = Some(pending.files.values().map(Places::of).collect());
+        let record = Record { header, steps: steps.collect(), files: files.collect(), places };
         let count = record.steps.iter().filter(|step| step.what.is_some()).count() + record.files.len();
         if count == 0 {
             return None;

@@ -24,6 +24,10 @@ impl Known {
             known.versions.insert((state.inode, state.version));
             known.ctimes.insert((state.inode, state.ctime));
         }
+        for Unsaved { attr, .. } in files.values() {
+            known.versions.insert((attr.inode, attr.version));
+            known.ctimes.insert((attr.inode, attr.ctime));
+        }
         // The reply to a commit may have been lost.
         for (inode, unsaved) in files.iter().filter(|(_, unsaved)| unsaved.may_be_committed()) {
             known.versions.insert((*inode, unsaved.attr.version + 1));

@@ -108,7 +108,7 @@ impl Paths {
         std::iter::successors(self.place(inode), |place| self.place(place.0)).take(DEPTH_MAX)
     }
 
-    fn place(&self, inode: InodeId) -> Option<&Place> {
+    pub fn place(&self, inode: InodeId) -> Option<&Place> {
         self.files.get(inode).or_else(|| self.directories.get(inode)).filter(|_| inode != self.root)
     }
 }

@@ -1,7 +1,7 @@
-//! Stores the pending changes of a mount whose session has expired, unless another client has changed the same files.
+//! Stores the pending changes of a mount whose session has expired, up to the first that conflicts with another client's.
 //! A second client without caches repeats them one by one as ordinary requests, so other clients see them in their order.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,12 +9,12 @@ use bytes::Bytes;
 use dfs_proto::internal::Qualifier;
 use dfs_proto::internal::mode_bits::SET_ID_BITS;
 use dfs_proto::limits::SEQUENCE_MAX;
-use dfs_proto::msg::meta::{Answer, NewNode, Op, OpReply, Query, RenameMode, Step};
-use dfs_proto::xattr::{ACCESS_ACL, DEFAULT_ACL};
+use dfs_proto::msg::meta::{Answer, Op, OpReply, Query, RenameMode, Step};
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name, SessionId};
 
 use super::Unsaved;
 use super::known::Known;
+use super::order::truncated_by;
 use crate::engine::client::Client;
 use crate::engine::open::Handle;
 use crate::engine::private::Unsent;
@@ -60,24 +60,10 @@ impl Pending {
         let (expired, files, known) = (self.session, &self.files, Known::new(&self.steps, &self.files));
         let first_session = helper.session(helper.deadline()).await.ok().map(|session| session.id());
         self.await_datanodes(helper).await;
-        let (numbers, untouched, lost_links, failed, outage) = Default::default();
-        let client = helper;
-        Replay {
-            mount,
-            client,
-            expired,
-            first_session,
-            locks,
-            files,
-            known,
-            numbers,
-            untouched,
-            lost_links,
-            failed,
-            outage,
-        }
-        .run(&self.steps)
-        .await
+        let (client, (numbers, untouched, created)) = (helper, Default::default());
+        Replay { mount, client, expired, first_session, locks, files, known, numbers, untouched, created }
+            .run(&self.steps)
+            .await
     }
 }
 
@@ -98,15 +84,12 @@ struct Replay<'a> {
     locks: Locks,
     files: &'a BTreeMap<InodeId, Unsaved>,
     known: Known,
-    /// The numbers of the inodes that the replay creates. `None` until it has.
-    numbers: HashMap<InodeId, Option<InodeId>>,
+    /// The numbers of the inodes that the replay has created.
+    numbers: HashMap<InodeId, InodeId>,
     /// Whether no other client had changed the inode when the replay first looked at it.
     untouched: HashMap<InodeId, bool>,
-    /// Files that did not get a new hard link. The replay does not replace them, because the link may be their backup.
-    lost_links: HashSet<InodeId>,
-    failed: Failed,
-    /// Why nothing more is tried: the cluster has stopped answering, or a directory has lost its new permissions.
-    outage: Option<Error>,
+    /// The new files whose data is still to come. Their modes may not allow another open.
+    created: HashMap<InodeId, Handle>,
 }
 
 #[derive(Clone, Copy)]
@@ -123,79 +106,62 @@ fn dependent() -> Error {
     Error::new(ErrorKind::Stale, "an earlier change could not be stored")
 }
 
-fn unprotected() -> Error {
-    Error::new(ErrorKind::Stale, "a change of permissions conflicts with another client's change")
-}
-
-fn truncated_by(op: &Op) -> Option<InodeId> {
-    if let Op::SetAttr { inode, set, .. } = op { set.size_bytes.map(|_| *inode) } else { None }
-}
-
-/// Whether `op` may take access to an inode with these attributes away from any user.
-fn restricts(op: &Op, attr: &Attr) -> bool {
-    match op {
-        Op::SetAttr { set, .. } => {
-            set.mode.is_some_and(|mode| attr.mode & !mode & 0o777 != 0)
-                || set.uid.is_some_and(|uid| uid != attr.uid)
-                || set.gid.is_some_and(|gid| gid != attr.gid)
-        }
-        Op::SetXattr { name, .. } | Op::RemoveXattr { name, .. } => {
-            [ACCESS_ACL, DEFAULT_ACL].contains(&name.as_bytes())
-        }
-        _ => false,
-    }
+fn nameless() -> Error {
+    Error::new(ErrorKind::Stale, "the file has lost its name")
 }
 
 impl Replay<'_> {
     async fn run(mut self, steps: &[Unsent]) -> Failed {
-        let applied = self.applied(steps).await.unwrap_or_else(|error| {
-            self.outage = Some(error);
-            0
-        });
-        let made = steps[applied..].iter().filter(|unsent| matches!(unsent.step.op, Op::MakeMasked { .. }));
-        let made: HashSet<InodeId> = made.filter_map(|unsent| unsent.step.inode).collect();
-        self.numbers = made.iter().map(|inode| (*inode, None)).collect();
-        self.withhold_unprotected(&steps[applied..]).await;
-        let truncated: HashSet<_> =
-            steps[applied..].iter().filter_map(|unsent| truncated_by(&unsent.step.op)).collect();
-        for (inode, unsaved) in self.files {
-            if unsaved.is_removed && unsaved.is_open {
-                self.failed.files.insert(*inode, Error::new(ErrorKind::Stale, "the file has no name"));
-            } else if let Err(error) = self.require_locks(unsaved) {
-                self.failed.files.insert(*inode, error);
-            } else if !made.contains(inode)
-                && !truncated.contains(inode)
-                && !self.failed.files.contains_key(inode)
-                && let Err(error) = self.apply(Change::Data(unsaved)).await
-            {
-                self.failed.files.insert(*inode, error);
-            }
-        }
+        let (applied, mut stop) = match self.applied(steps).await {
+            Ok(applied) => (applied, None),
+            Err(error) => (0, Some(error)),
+        };
+        let (mut failed, mut files) = (Failed::default(), Vec::from_iter(self.files));
+        files.sort_by_key(|(_, unsaved)| unsaved.before_step.unwrap_or(usize::MAX));
+        let mut files = files.into_iter().peekable();
         for (index, unsent) in steps.iter().enumerate().skip(applied) {
-            let Err(error) = self.apply(Change::Step(unsent)).await else { continue };
-            if let Op::Link { inode, .. } = unsent.step.op {
-                self.lost_links.insert(inode);
+            while let Some((inode, unsaved)) = files.next_if(|(_, file)| file.before_step.is_some_and(|at| at <= index))
+            {
+                let stored = self.apply_unless(&mut stop, Change::Data(unsaved)).await;
+                failed.files.extend(stored.err().map(|error| (*inode, error)));
             }
-            // The recovery folder gets the data of a file that does not reach its name.
-            let file = match unsent.step.op {
-                Op::MakeMasked { .. } => unsent.step.inode,
-                Op::Rename { .. } => unsent.source,
-                ref op => truncated_by(op),
-            };
-            if let Some(file) = file.filter(|file| self.files.contains_key(file)) {
-                self.failed.files.entry(file).or_insert_with(|| error.clone());
-            }
-            self.failed.steps.push((index, error));
+            let applied = self.apply_unless(&mut stop, Change::Step(unsent)).await;
+            failed.steps.extend(applied.err().map(|error| (index, error)));
         }
-        self.failed
+        // The order of these writes is unknown, so none depends on another.
+        for (inode, unsaved) in files {
+            let stored = self.apply_unless(&mut stop.clone(), Change::Data(unsaved)).await;
+            failed.files.extend(stored.err().map(|error| (*inode, error)));
+        }
+        failed
+    }
+
+    /// Fails with `stop` if there is one, and otherwise sets it after a failure.
+    async fn apply_unless(&mut self, stop: &mut Option<Error>, change: Change<'_>) -> Result<()> {
+        match change {
+            Change::Step(Unsent { step, .. })
+                if matches!(step.op, Op::Open { .. } | Op::Release { .. } | Op::Passed { .. }) =>
+            {
+                Ok(())
+            }
+            // No program can read this data any more, so no step depends on it.
+            Change::Data(unsaved) if unsaved.is_removed && (unsaved.is_open || unsaved.before_step.is_none()) => {
+                Err(nameless())
+            }
+            _ => {
+                stop.clone().map_or(Ok(()), Err)?;
+                self.apply(change).await.inspect_err(|_| *stop = Some(dependent()))
+            }
+        }
     }
 
     /// An attempt may have taken effect although its session expired, so each change can be repeated.
     async fn apply(&mut self, change: Change<'_>) -> Result<()> {
         let mut outcome = Ok(());
         for _ in 0..ATTEMPTS_MAX {
+            self.require_locks()?;
             outcome = match change {
-                Change::Data(unsaved) => self.write_existing(unsaved).await,
+                Change::Data(unsaved) => self.write(unsaved).await,
                 Change::Step(unsent) => self.step(unsent).await,
             };
             if !outcome.as_ref().is_err_and(|error| error.kind == ErrorKind::SessionExpired) {
@@ -203,18 +169,18 @@ impl Replay<'_> {
             }
         }
         self.mount.losses.replays.send_modify(|_| {});
-        outcome.inspect_err(|error| self.note_outage(error))
+        outcome
     }
 
     fn was_interrupted(&self) -> bool {
         self.client.sessions.current().map(|session| session.id()) != self.first_session
     }
 
-    /// A lock on any file may protect an open file. The replay does not know who has had the locks during a second outage.
-    fn require_locks(&self, unsaved: &Unsaved) -> Result<()> {
+    /// A lock may have protected any change. The replay does not know who has had the locks during a second outage.
+    fn require_locks(&self) -> Result<()> {
         let cause = match self.locks {
-            Locks::Lost if unsaved.is_open => "the mount has lost its locks",
-            Locks::Reclaimed if unsaved.is_open && self.was_interrupted() => "the mount may have lost its locks",
+            Locks::Lost => "the mount has lost its locks",
+            Locks::Reclaimed if self.was_interrupted() => "the mount may have lost its locks",
             _ => return Ok(()),
         };
         Err(Error::new(ErrorKind::NoLocks, cause))
@@ -233,42 +199,28 @@ impl Replay<'_> {
         Ok(0)
     }
 
-    /// Withholds the data that a conflicting change of permissions was to protect. Any pending change may lie below a
-    /// directory, so such a conflict on a directory stops the whole replay.
-    async fn withhold_unprotected(&mut self, steps: &[Unsent]) {
-        for Unsent { step: Step { caller, op, .. }, .. } in steps {
-            let (Op::SetAttr { inode, .. } | Op::SetXattr { inode, .. } | Op::RemoveXattr { inode, .. }) = *op else {
-                continue;
-            };
-            if self.outage.is_some() || self.numbers.contains_key(&inode) || self.untouched.get(&inode) == Some(&true) {
-                continue;
-            }
-            match self.attr(caller, Query::GetAttr { inode }).await {
-                Ok(attr) if self.judge(inode, &attr) || !restricts(op, &attr) => {}
-                Ok(attr) if attr.kind == FileKind::Directory => self.outage = Some(unprotected()),
-                Ok(_) => self.failed.files.extend(self.files.contains_key(&inode).then(|| (inode, unprotected()))),
-                Err(error) => self.note_outage(&error),
-            }
-        }
-    }
-
-    async fn write_existing(&mut self, unsaved: &Unsaved) -> Result<()> {
-        self.outage.clone().map_or(Ok(()), Err)?;
-        let inode = unsaved.file.inode;
+    /// Writes and commits the data of a file, unless another client has changed or removed it.
+    async fn write(&mut self, unsaved: &Unsaved) -> Result<()> {
         let caller = if self.client.key.is_restricted() && self.has_mapped_users().await? {
             unsaved.opener.clone()
         } else {
             Caller::ROOT
         };
-        let handle = match self.client.open(&caller, self.number(inode)?, OpenMode::WRITE).await {
-            Err(error) if error.kind == ErrorKind::Stale => return Err(conflict()),
-            opened => opened?,
+        let inode = unsaved.file.inode;
+        let found = match self.created.remove(&inode) {
+            Some(handle) => {
+                self.attr(&caller, Query::GetAttr { inode: self.number(inode) }).await.map(|attr| (attr, handle))
+            }
+            None => self.client.open(&caller, self.number(inode), OpenMode::WRITE).await.map(|handle| {
+                let attr = handle.file.inner.lock().attr.clone();
+                (attr, handle)
+            }),
         };
-        let attr = handle.file.inner.lock().attr.clone();
-        self.judge(inode, &attr);
+        let (attr, handle) = found.map_err(|error| if error.kind == ErrorKind::Stale { nameless() } else { error })?;
+        self.require_name(&caller, unsaved, &attr).await?;
         // Another client has made the file a set-ID program, and has seen it without these bytes.
         let permissions = |attr: &Attr| (attr.mode, attr.uid, attr.gid);
-        if attr.mode & SET_ID_BITS != 0 && permissions(&attr) != permissions(&unsaved.attr) {
+        if !self.untouched[&inode] && attr.mode & SET_ID_BITS != 0 && permissions(&attr) != permissions(&unsaved.attr) {
             return Err(conflict());
         }
         if attr.version != unsaved.attr.version && !unsaved.made_last_change(&attr) {
@@ -278,7 +230,18 @@ impl Replay<'_> {
                 return Err(conflict());
             }
         }
-        self.write(unsaved, &handle).await
+        self.require_locks()?;
+        self.commit(unsaved, &handle).await
+    }
+
+    /// A file in the trash keeps its version and can be opened, but the move has changed its ctime.
+    async fn require_name(&mut self, caller: &Caller, unsaved: &Unsaved, attr: &Attr) -> Result<()> {
+        if self.judge(unsaved.file.inode, attr) || attr.ctime == attr.mtime {
+            return Ok(());
+        }
+        let (mut parent, name) = unsaved.entry.clone().ok_or_else(conflict)?;
+        let found = self.find(caller, &mut parent, &name).await?;
+        found.filter(|found| found.inode == attr.inode).map(drop).ok_or_else(nameless)
     }
 
     async fn has_mapped_users(&self) -> Result<bool> {
@@ -298,9 +261,7 @@ impl Replay<'_> {
         Ok(true)
     }
 
-    /// Writes and commits the data.
-    async fn write(&mut self, unsaved: &Unsaved, handle: &Handle) -> Result<()> {
-        self.require_locks(unsaved)?;
+    async fn commit(&mut self, unsaved: &Unsaved, handle: &Handle) -> Result<()> {
         let (client, file) = (self.client, &handle.file);
         let stored = async {
             for (offset, bytes) in &unsaved.pieces {
@@ -328,20 +289,16 @@ impl Replay<'_> {
 
     async fn step(&mut self, unsent: &Unsent) -> Result<()> {
         let Step { caller, op, .. } = &unsent.step;
-        if matches!(op, Op::Open { .. } | Op::Release { .. } | Op::Passed { .. }) {
-            return Ok(());
-        }
-        self.outage.clone().map_or(Ok(()), Err)?;
         if let Some(inode) = truncated_by(op) {
-            return self.rewrite(unsent, inode).await;
+            return self.truncate(unsent, inode).await;
         }
         let mut op = op.clone();
         match &mut op {
-            Op::MakeMasked { .. } => return self.make(&unsent.step).await,
+            Op::MakeMasked { .. } => return self.create(&unsent.step).await,
             Op::Link { inode, parent, name } => {
                 let found = self.find(caller, parent, name).await?;
                 self.is_untouched(caller, *inode).await?;
-                *inode = self.number(*inode)?;
+                *inode = self.number(*inode);
                 if found.is_some_and(|found| found.inode == *inode) {
                     return Ok(());
                 }
@@ -365,7 +322,7 @@ impl Replay<'_> {
                 if !self.is_untouched(caller, *inode).await? {
                     return Err(conflict());
                 }
-                *inode = self.number(*inode)?;
+                *inode = self.number(*inode);
             }
             _ => return Err(Error::new(ErrorKind::Internal, "the change cannot be replayed")),
         }
@@ -376,63 +333,35 @@ impl Replay<'_> {
         self.client.mutate(caller, op).await.map(drop)
     }
 
-    /// Truncates a file unless the leader has done so, and then writes its new data.
-    async fn rewrite(&mut self, Unsent { step, states, .. }: &Unsent, inode: InodeId) -> Result<()> {
+    /// Truncates a file unless the leader has done so.
+    async fn truncate(&mut self, Unsent { step, states, .. }: &Unsent, inode: InodeId) -> Result<()> {
         let attr = self.attr(&step.caller, Query::GetAttr { inode }).await?;
         if !self.judge(inode, &attr) {
             return Err(conflict());
         }
-        self.require_no_loss()?;
         if states.iter().any(|after| (after.inode, after.ctime) == (inode, step.at) && after.version > attr.version)
             && let OpReply::Attr(attr) = self.client.mutate(&step.caller, step.op.clone()).await?
         {
             self.known.add_version(inode, attr.version);
         }
-        match self.files.get(&inode).filter(|_| !self.failed.files.contains_key(&inode)) {
-            Some(unsaved) => self.write_existing(unsaved).await,
-            None => Ok(()),
-        }
+        Ok(())
     }
 
-    /// Succeeds if the inode exists afterwards, even if its data is lost.
-    async fn make(&mut self, step: &Step) -> Result<()> {
-        let (Some(inode), files) = (step.inode, self.files) else { return Ok(()) };
-        let unsaved = files.get(&inode).filter(|_| !self.failed.files.contains_key(&inode));
-        let written = match (self.create(step, inode, unsaved.is_some()).await?, unsaved) {
-            (_, None) => Ok(()),
-            (Some(handle), Some(unsaved)) => self.write(unsaved, &handle).await,
-            (None, Some(unsaved)) => self.write_existing(unsaved).await,
-        };
-        match written {
-            Err(error) if error.kind != ErrorKind::SessionExpired => {
-                self.note_outage(&error);
-                self.failed.files.insert(inode, error);
-                Ok(())
-            }
-            written => written,
-        }
-    }
-
-    /// Returns a handle if it `opens` the file, unless an earlier attempt has created that.
-    async fn create(&mut self, step: &Step, inode: InodeId, opens: bool) -> Result<Option<Handle>> {
+    async fn create(&mut self, step: &Step) -> Result<()> {
         let mut op = step.op.clone();
-        let Op::MakeMasked { parent, name, node, exclusive, open, private, .. } = &mut op else { return Ok(None) };
-        if self.number(inode).is_ok() {
-            return Ok(None);
-        }
-        if matches!(node, NewNode::File) && !self.files.contains_key(&inode) && !self.mount.files.is_open(inode) {
-            // An empty file such as `DONE` may tell other programs that the lost data is there.
-            self.require_no_loss()?;
-        }
+        let (Op::MakeMasked { parent, name, exclusive, open, private, .. }, Some(inode)) = (&mut op, step.inode) else {
+            return Ok(());
+        };
         if self.was_interrupted()
             && let Some(found) = self.find(&step.caller, &mut { *parent }, name).await?
             && found.inode == inode
         {
             self.note_created(inode, &found);
-            return Ok(None);
+            return Ok(());
         }
         self.is_untouched(&step.caller, *parent).await?;
-        (*parent, *exclusive, *open, *private) = (self.number(*parent)?, true, opens.then_some((false, true)), false);
+        let for_writing = self.files.contains_key(&inode).then_some((false, true));
+        (*parent, *exclusive, *open, *private) = (self.number(*parent), true, for_writing, false);
         let numbered = Qualifier::Numbered { from: self.expired, inode };
         let (attr, grant) = match self.client.mutate_qualified(&step.caller, op, Some(numbered)).await {
             Ok(OpReply::Made { attr, grant, .. }) => (attr, grant),
@@ -441,11 +370,13 @@ impl Replay<'_> {
             Err(error) => return Err(error),
         };
         self.note_created(inode, &attr);
-        Ok(grant.map(|grant| self.client.opened(&step.caller, &attr, &grant, OpenMode::WRITE)))
+        self.created
+            .extend(grant.map(|grant| (inode, self.client.opened(&step.caller, &attr, &grant, OpenMode::WRITE))));
+        Ok(())
     }
 
     fn note_created(&mut self, inode: InodeId, attr: &Attr) {
-        self.numbers.insert(inode, Some(attr.inode));
+        self.numbers.insert(inode, attr.inode);
         self.untouched.insert(inode, true);
         if attr.kind != FileKind::File || attr.size_bytes == 0 {
             self.known.add_version(inode, attr.version);
@@ -456,25 +387,16 @@ impl Replay<'_> {
     async fn may_remove(&mut self, unsent: &Unsent, parent: &mut InodeId, name: &Name) -> Result<bool> {
         let Some(found) = self.find(&unsent.step.caller, parent, name).await? else { return Ok(false) };
         let source = unsent.source.ok_or_else(conflict)?;
-        if found.inode != self.number(source)? || !self.judge(source, &found) {
+        if found.inode != self.number(source) || !self.judge(source, &found) {
             return Err(conflict());
         }
-        self.require_no_loss().map(|()| true)
-    }
-
-    /// A program may have removed or truncated a file because it had made a copy.
-    fn require_no_loss(&self) -> Result<()> {
-        let has_lost_data = self.failed.files.keys().any(|inode| !self.files[inode].is_removed);
-        if has_lost_data || !self.failed.steps.is_empty() {
-            return Err(dependent());
-        }
-        Ok(())
+        Ok(true)
     }
 
     /// `false` if the leader has applied the rename already. `from` and `to` are what the names lead to now.
     async fn may_rename(&mut self, unsent: &Unsent, from: Option<Attr>, to: Option<Attr>) -> Result<bool> {
         let source = unsent.source.ok_or_else(conflict)?;
-        let (moved, replaced) = (self.number(source)?, unsent.target.map(|target| self.number(target)).transpose()?);
+        let (moved, replaced) = (self.number(source), unsent.target.map(|target| self.number(target)));
         if to.as_ref().is_some_and(|to| to.inode == moved) {
             return Ok(false);
         }
@@ -483,13 +405,8 @@ impl Replay<'_> {
         if to.as_ref().map(|to| to.inode) != replaced {
             return Err(conflict());
         }
-        if let Some((target, to)) = unsent.target.zip(to) {
-            if !self.judge(target, &to) {
-                return Err(conflict());
-            }
-            if self.failed.files.contains_key(&source) || self.lost_links.contains(&target) {
-                return Err(dependent());
-            }
+        if unsent.target.zip(to).is_some_and(|(target, to)| !self.judge(target, &to)) {
+            return Err(conflict());
         }
         Ok(true)
     }
@@ -497,7 +414,7 @@ impl Replay<'_> {
     /// Looks a name up, and sets `parent` to the directory's current number.
     async fn find(&mut self, caller: &Caller, parent: &mut InodeId, name: &Name) -> Result<Option<Attr>> {
         self.is_untouched(caller, *parent).await?;
-        *parent = self.number(*parent)?;
+        *parent = self.number(*parent);
         match self.attr(caller, Query::Lookup { parent: *parent, name: name.clone() }).await {
             Err(error) if error.kind == ErrorKind::NotFound => Ok(None),
             found => found.map(Some),
@@ -509,7 +426,7 @@ impl Replay<'_> {
         if let Some(known) = self.untouched.get(&inode) {
             return Ok(*known);
         }
-        let attr = self.attr(caller, Query::GetAttr { inode: self.number(inode)? }).await?;
+        let attr = self.attr(caller, Query::GetAttr { inode: self.number(inode) }).await?;
         Ok(self.judge(inode, &attr))
     }
 
@@ -519,14 +436,8 @@ impl Replay<'_> {
             && (attr.kind != FileKind::File || self.known.has_version(inode, attr.version))
     }
 
-    fn number(&self, inode: InodeId) -> Result<InodeId> {
-        self.numbers.get(&inode).map_or(Ok(inode), |number| number.ok_or_else(dependent))
-    }
-
-    fn note_outage(&mut self, error: &Error) {
-        if error.kind.retryable() {
-            self.outage.get_or_insert_with(|| error.clone());
-        }
+    fn number(&self, inode: InodeId) -> InodeId {
+        self.numbers.get(&inode).copied().unwrap_or(inode)
     }
 
     async fn attr(&self, caller: &Caller, query: Query) -> Result<Attr> {

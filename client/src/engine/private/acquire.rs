@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use tracing::debug;
 
 use super::state::Need;
-use super::{Busy, Private, turns};
+use super::{Private, turns};
 use crate::cluster::session::Session;
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
@@ -79,33 +79,6 @@ impl Client {
         {
             self.private.state.write().demand.want(*parent, Moment::now());
         }
-    }
-
-    /// Whether this create goes to the leader because other clients use its directory.
-    pub(crate) fn is_contended(&self, op: &Op, directory: InodeId) -> bool {
-        let is_contended = self.private.state.read().is_contended(directory, Moment::now());
-        // A new file with a delegation of its own could not join the next turn.
-        is_contended && !self.private.takes_turns(directory) && self.need(op).is_none()
-    }
-
-    /// Waits until all queued changes are sent, so that the leader can decide a create in a contended directory. `None` if
-    /// the directory is no longer contended.
-    pub(crate) async fn leave_to_leader(
-        self: &Arc<Self>,
-        op: &Op,
-        directory: InodeId,
-        deadline: Deadline,
-    ) -> Result<Option<Busy>> {
-        let (inodes, last) = {
-            let (mut state, now) = (self.private.state.write(), Moment::now());
-            if !state.is_contended(directory, now) {
-                return Ok(None);
-            }
-            (state.leader_decides(op, None, now), state.last())
-        };
-        let busy = Busy { private: self.private.clone(), inodes };
-        self.sent(last, deadline).await?;
-        Ok(Some(busy))
     }
 
     /// Gets what the copy lacks for this change, as far as the leader grants it. The leader decides the change otherwise.

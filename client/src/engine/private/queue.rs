@@ -45,6 +45,8 @@ pub(crate) struct Unsent {
     pub target: Option<InodeId>,
     /// The states of inodes that this client has seen or caused up to this step. Any other is another client's work.
     pub states: Vec<InodeState>,
+    /// The closes between the previous step and this one.
+    pub closes: Vec<Close>,
     _recorded: Vec<Recorded>,
 }
 
@@ -58,7 +60,7 @@ pub(crate) struct InodeState {
 
 impl Unsent {
     pub fn new(step: Step, source: Option<InodeId>, target: Option<InodeId>, states: Vec<InodeState>) -> Unsent {
-        Unsent { step, source, target, states, _recorded: Vec::new() }
+        Unsent { step, source, target, states, closes: Vec::new(), _recorded: Vec::new() }
     }
 
     pub fn affected(&self) -> impl Iterator<Item = InodeId> {
@@ -188,7 +190,7 @@ impl Queue {
     }
 
     pub fn unsent(&self) -> Vec<Unsent> {
-        let mut states = self.states.iter().peekable();
+        let (mut states, mut closes) = (self.states.iter().peekable(), self.closes.iter().copied().peekable());
         let unsent = |queued: &Queued| {
             let is_last = self.steps.back().is_some_and(|last| std::ptr::eq(last, queued));
             let next =
@@ -200,6 +202,7 @@ impl Queue {
                 source,
                 target,
                 states: std::iter::from_fn(next).collect(),
+                closes: std::iter::from_fn(|| closes.next_if(|close| close.position < queued.position)).collect(),
                 _recorded: inodes.chain(self.recorded.clone()).collect(),
             }
         };

@@ -7,7 +7,7 @@ use dfs_proto::internal::Qualifier;
 use dfs_proto::limits::OPENS_PAGE_MAX;
 use dfs_proto::msg::meta::{MetaRequest, Op, OpReply};
 use dfs_proto::{Caller, ErrorKind, InodeId, SessionId};
-
+use tokio::time::{Instant, sleep_until};
 use tracing::{debug, error};
 
 use crate::boxed::Boxed;
@@ -25,6 +25,10 @@ use crate::error::{Error, Result};
 /// until then need not be sent at all.
 const LOOKS: usize = 2;
 const LOOK: Duration = Duration::from_millis(500);
+
+/// With `Options::sync_on_close`, a step becomes durable this long after it was queued. Sending it at once would put the
+/// close of a new file behind the request for its creation.
+const PROMPT: Duration = Duration::from_millis(50);
 
 /// Pause before what was refused or not answered is tried again.
 pub(super) const PAUSE: Duration = Duration::from_millis(300);
@@ -262,24 +266,34 @@ enum Wanted {
     All,
     /// What a sync waits for. The journal is enough.
     Synced,
+    /// What has been there for `PROMPT`. The journal is enough.
+    Prompt,
     /// As much as makes room.
     Front,
 }
 
 async fn keep_sending(client: Weak<Client>) {
-    let Some(ticks) = client.upgrade().map(|client| client.ticks) else { return };
+    let Some((ticks, is_prompt)) = client.upgrade().map(|client| (client.ticks, client.options.sync_on_close)) else {
+        return;
+    };
     let mut look_at = ticks.next_round(LOOK);
     // The last change at each of the last looks.
     let mut seen = [0; LOOKS];
+    let mut prompt_at: Option<Instant> = None;
     loop {
         let Some(private) = client.upgrade().map(|client| client.private.clone()) else { return };
         let wanted = tokio::select! {
-                    biased;
-                    () = tokio::time::sleep_until(look_at) => Wanted::Old,
-                    () = private.work.notified() => Wanted::All,
-                    () = private.filling_up.notified() => Wanted::Front,
-        () = private.journal.wanted.notified() => Wanted::Synced,
-                };
+            biased;
+            () = sleep_until(look_at) => Wanted::Old,
+            () = private.work.notified() => Wanted::All,
+            () = private.filling_up.notified() => Wanted::Front,
+            () = private.journal.wanted.notified() => Wanted::Synced,
+            () = async { sleep_until(prompt_at.unwrap_or(look_at)).await }, if prompt_at.is_some() => Wanted::Prompt,
+            () = private.queued.notified(), if is_prompt && prompt_at.is_none() => {
+                prompt_at = Some(Instant::now() + PROMPT);
+                continue;
+            }
+        };
         let Some(client) = client.upgrade() else { return };
         let last = private.state.write().shorten();
         let up_to = match wanted {
@@ -295,9 +309,12 @@ async fn keep_sending(client: Weak<Client>) {
             }
             // Changes cost the least when many go together.
             Wanted::All => Some(last),
-            Wanted::Synced => {
+            Wanted::Synced | Wanted::Prompt => {
                 let is_done = {
-                    let state = private.state.read();
+                    let mut state = private.state.write();
+                    if matches!(wanted, Wanted::Prompt) {
+                        (prompt_at, state.synced_up_to) = (None, state.synced_up_to.max(state.last_step()));
+                    }
                     state.durable() >= state.synced_up_to
                 };
                 if is_done || journal::write_record(&client, last).await {

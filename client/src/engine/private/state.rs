@@ -90,6 +90,8 @@ pub(super) struct State {
     crowded: Option<Instant>,
     /// What syncs of names report.
     pub lost: Failures,
+    /// The count of `lost` at the end of the last close that waited.
+    pub losses_at_close: u64,
     /// Discarded steps that are not in the log yet, with the reason. The write-back clock empties this every second.
     pub dropped: Vec<(Vec<Unsent>, Error)>,
     /// Files with a required close that have lost their data, until the sending task withdraws their steps.

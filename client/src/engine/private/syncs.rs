@@ -17,6 +17,20 @@ use crate::inode::state::FileState;
 use crate::rights::delegations::Kind;
 
 impl Private {
+    /// How often the client has lost changes of names, attributes or closed files.
+    pub fn losses(&self) -> u64 {
+        self.state.read().lost.count()
+    }
+
+    /// Fails if there was a loss since `losses` returned `before`. Also fails once for an earlier loss that no sync has
+    /// reported, because a close vouches for the changes before it.
+    pub fn report_to_close(&self, before: u64) -> Result<()> {
+        let state = &mut *self.state.write();
+        let reported = std::mem::replace(&mut state.losses_at_close, state.lost.count());
+        let known = if state.lost.is_untold() { before.min(reported) } else { before };
+        state.lost.since(known).map_or(Ok(()), Err)
+    }
+
     pub fn has_journal(&self) -> bool {
         self.journal.replication().is_some()
     }
@@ -44,6 +58,22 @@ pub(super) async fn await_durable(client: &Client, position: u64) -> Result<()> 
     }
 }
 
+/// Waits until the queued changes of names and attributes are durable, or a replay has reported them as lost.
+pub(crate) async fn await_names(client: &Client) -> Result<()> {
+    let last = client.private.state.read().last_step();
+    await_durable(client, last).await?;
+    client.await_replay(client.deadline()).await
+}
+
+/// Waits until the whole queue is durable, with the data of the files that were closed in it. Fails if the client has lost
+/// any such change since `Private::losses` returned `losses`, and leaves the report of that to the next sync too.
+pub(crate) async fn await_queue(client: &Client, losses: u64) -> Result<()> {
+    let last = client.private.state.read().last();
+    await_durable(client, last).await?;
+    client.await_replay(client.deadline()).await?;
+    client.private.state.read().lost.since(losses).map_or(Ok(()), Err)
+}
+
 /// Waits until the leader knows the file's extents as this client does.
 pub(crate) async fn await_content(client: &Arc<Client>, inode: InodeId, deadline: Deadline) -> Result<()> {
     let Some(position) = client.private.state.read().content_position(inode) else { return Ok(()) };
@@ -62,7 +92,7 @@ pub(crate) async fn sync_held(client: &Arc<Client>, file: &Arc<FileState>) -> Re
         (inner.writes.await_all(), inner.failures.count(), !inner.writes.is_empty())
     };
     if private.journal.replication() != Some(attr.replication) {
-        if has_data {
+        if has_data || private.state.read().has_unsent(file.inode) {
             note_commit(client, attr.replication);
         }
         return Ok(false);
@@ -96,13 +126,12 @@ pub(crate) async fn truncate_held(client: &Arc<Client>, caller: &Caller, file: &
         note_commit(client, before.replication);
         return Ok(None);
     }
-    let op = |size_bytes| Op::SetAttr { inode, set: SetAttr { size_bytes, ..SetAttr::default() }, grant: None };
-    client.commit_created_before(&op(Some(0))).await;
-    client.acquire_for(&op(None), client.deadline()).await?;
+    client.acquire_for(&Op::SetAttr { inode, set: SetAttr::default(), grant: None }, client.deadline()).await?;
     client.require_lease(client.deadline()).await?;
 
     let mut state = private.state.write();
     let Some(after) = state.truncate(caller, inode, Moment::now()) else { return Ok(None) };
+    private.queued.notify_one();
     let mut inner = file.inner.lock();
     inner.cut = true;
     inner.observe(&after);

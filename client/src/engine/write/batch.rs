@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use dfs_proto::ChunkId;
 use dfs_proto::limits::{COMMIT_CHUNKS_MAX, COMMIT_EXTENTS_MAX, COMMIT_FILES_MAX};
-use dfs_proto::msg::delegation::EarlierFiles;
 use dfs_proto::msg::meta::{FileCommit, Op};
 
 use crate::chunk::writer::ChunkWriter;
@@ -56,16 +55,11 @@ impl Batch {
     }
 
     pub async fn op(&mut self) -> Op {
-        let EarlierFiles { chunks, files, hashes, .. } = self.content().await;
-        Op::CommitHashed { chunks, files, hashes }
-    }
-
-    pub async fn content(&mut self) -> EarlierFiles {
         let used = self.used.iter().map(|(chunk, writer)| writer.chunk_commit(true, self.seals.contains_key(chunk)));
         let only_sealed = self.seals.iter().filter(|(chunk, _)| !self.used.contains_key(chunk));
         let chunks = used.chain(only_sealed.map(|(_, writer)| writer.chunk_commit(false, true))).collect();
         let files = self.entries.iter().map(|entry| entry.commit.clone()).collect();
-        EarlierFiles { chunks, files, hashes: hash_entries(&mut self.entries).await, returned: Vec::new() }
+        Op::CommitHashed { chunks, files, hashes: hash_entries(&mut self.entries).await }
     }
 
     /// The namenode has committed the chunks at these lengths.

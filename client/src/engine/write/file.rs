@@ -92,10 +92,11 @@ impl Client {
         file.inner.lock().failures.since(failures).map_or(Ok(()), Err)
     }
 
-    /// Everything written so far survives a power cut, and so do the file's names. The bytes are committed too, unless the
-    /// file or the session has a journal: then the commit follows later.
-    pub fn sync<'a>(self: &'a Arc<Self>, file: &'a Arc<FileState>) -> Boxed<'a, Result<()>> {
+    /// Makes everything written so far survive a power cut. The bytes are committed too, unless the file or the session has
+    /// a journal: then the commit follows later. The caller waits for the file's names.
+    pub fn sync_data<'a>(self: &'a Arc<Self>, file: &'a Arc<FileState>) -> Boxed<'a, Result<()>> {
         Box::pin(async move {
+            let mark = file.inner.lock().writes.mark();
             if !self.sync_by_note(file).await? {
                 let little = (1..STREAM_MIN).contains(&file.inner.lock().writes.bytes());
                 if !syncs::sync_held(self, file).await? {
@@ -109,7 +110,12 @@ impl Client {
                     self.synced_by_commit(file).await;
                 }
             }
-            self.sync_queue(false).await
+            let mut inner = file.inner.lock();
+            inner.synced = inner.synced.max(Some(mark));
+            if !inner.has_unsynced() {
+                inner.recorded_data = None;
+            }
+            Ok(())
         })
     }
 

@@ -1,9 +1,8 @@
-//! A commit that is applied atomically with namespace changes: as the last step of a batch, or before a create.
+//! A commit that is applied atomically with namespace changes, as the last step of their batch.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use dfs_proto::msg::delegation::EarlierFiles;
 use dfs_proto::msg::meta::Op;
 use dfs_proto::{Attr, ChunkId, Grant, InodeId, SessionId, Timestamp};
 use futures::future::join_all;
@@ -32,12 +31,8 @@ impl Client {
         files: &[(Arc<FileState>, Mark)],
     ) -> Result<JointCommit> {
         self.make_durable(files).await?;
-        Ok(self.begin_joint_commit().await)
-    }
-
-    pub(super) async fn begin_joint_commit(&self) -> JointCommit {
         let turn = self.writes.committer.turn.clone().lock_owned().await;
-        JointCommit { batch: Batch::default(), lens: Vec::new(), _turn: turn }
+        Ok(JointCommit { batch: Batch::default(), lens: Vec::new(), _turn: turn })
     }
 
     /// Waits until the bytes of these files are uploaded up to their marks and synced. Fails if the datanodes make no progress
@@ -88,13 +83,6 @@ impl JointCommit {
         let op = self.batch.op().await;
         self.lens = chunk_lens(&op);
         op
-    }
-
-    /// As `op`, for `Op::MakeDelegated`.
-    pub async fn earlier(&mut self, returned: Vec<InodeId>) -> EarlierFiles {
-        let content = self.batch.content().await;
-        self.lens = content.chunks.iter().map(|commit| (commit.chunk, commit.len)).collect();
-        EarlierFiles { returned, ..content }
     }
 
     /// For each file, the mtime that the commit sets.

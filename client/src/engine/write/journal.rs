@@ -18,6 +18,7 @@ use crate::chunk::writer::{ChunkWriter, Shape};
 use crate::clock::now;
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
+use crate::engine::private::syncs;
 use crate::engine::rights::{self, Asking};
 use crate::engine::write::upload::ON_BEHALF_OF_GRANTS;
 use crate::error::{Result, unexpected_answer};
@@ -53,6 +54,8 @@ impl Client {
         if !is_journaled(self, file.inode) {
             return Ok(false);
         }
+        // The data must not survive a crash without an earlier change of the file's permissions.
+        syncs::await_names(self).await?;
         let deadline = self.deadline();
         // Whoever changes the file's size ends the journal first.
         let Ok(_shared) = file.resize.try_read() else { return Ok(false) };

@@ -350,7 +350,6 @@ impl Client {
         let is_done = unused.is_empty()
             && writes.dirty_files().is_empty()
             && self.rights.inodes(Kind::Size).is_empty()
-            && self.rights.inodes(Kind::NewFile).is_empty()
             && writes.open_writers().is_empty();
         self.give_back(unused);
         // The files keep their errors for their descriptors.
@@ -359,7 +358,6 @@ impl Client {
         for writer in writes.open_writers() {
             writer.close().await;
         }
-        rights::give_back_all(self, Kind::NewFile).await;
         is_done
     }
 

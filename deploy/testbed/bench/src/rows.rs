@@ -311,7 +311,14 @@ impl Rows {
         })?;
         self.rate("mkdir", count, Unit::PerSecond, || (0..count).try_for_each(|n| Ok(fs::create_dir(path(n))?)))?;
         self.rate("rmdir", count, Unit::PerSecond, || (0..count).try_for_each(|n| Ok(fs::remove_dir(path(n))?)))?;
-        Ok(fs::remove_dir(&many)?)
+        self.rate("8 create + write 4 KiB + close", 4 * count, Unit::PerSecond, || {
+            at_once(8, |writer| {
+                let own = many.join(writer.to_string());
+                fs::create_dir(&own)?;
+                (0..count / 2).try_for_each(|n| Ok(fs::write(own.join(n.to_string()), &piece)?))
+            })
+        })?;
+        Ok(fs::remove_dir_all(&many)?)
     }
 
     fn trees(&mut self, dir: &Path, tree: &SourceTree, storing: Storing) -> Result<()> {
@@ -335,6 +342,15 @@ impl Rows {
             quiet(Command::new("tar").arg("-xf").arg(&tree.archive).arg("-C").arg(&unpacked))
         })?;
         self.rate("rm -r, files", tree.files, Unit::PerSecond, || Ok(fs::remove_dir_all(&unpacked)?))?;
+        self.rate("rsync -a, files", tree.files, Unit::PerSecond, || {
+            let status = Command::new("rsync")
+                .args(["-a", "--no-owner", "--no-group"])
+                .arg(&tree.folder)
+                .arg(&unpacked)
+                .status()?;
+            ensure!(status.success(), "rsync: {status}");
+            Ok(())
+        })?;
         self.rate("git clone, files", tree.files, Unit::PerSecond, || {
             quiet(Command::new("git").args(["clone", "-q", "--no-hardlinks"]).arg(&tree.repository).arg(&clone))
         })

@@ -51,7 +51,8 @@ pub struct Args {
     #[arg(short = 'f', long)]
     foreground: bool,
     /// Comma-separated mount options: ro, cluster=FILE, subdir=DIR, allow_other, root_squash, all_squash, anonuid=N,
-    /// anongid=N, hard, soft, noatime, sync, dirsync, deadline=TIME, retry=MINUTES (how long to wait for the cluster), bg
+    /// anongid=N, soft and deadline=TIME (calls fail in a long outage), hard, noatime, sync, dirsync, deferred_close (close
+    /// does not wait, and a crash can lose closed files), retry=MINUTES (how long to wait for the cluster), bg
     /// (wait in the background), suid, dev, noexec, fsname=NAME, threads=N, http=HOST:PORT (serve metrics),
     /// slow=TIME (log slower operations), recovery=DIR (where to keep data that cannot be stored),
     /// cache_dir=DIR and cache_size=SIZE (keep what is read on a local disk), readahead=SIZE, private_acl (show

@@ -9,13 +9,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dfs_proto::msg::meta::Step;
-use dfs_proto::{Attr, Caller, ClusterId, InodeId, NodeId, SessionId, Timestamp, codec};
+use dfs_proto::{Attr, Caller, ClusterId, InodeId, Name, NodeId, SessionId, Timestamp, codec};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::engine::locks::reclaim::HeldLocks;
 use crate::engine::loss::Unsaved;
 use crate::engine::loss::folder::file_name;
+use crate::engine::loss::order::first_possible_dependent;
 use crate::engine::loss::replay::Pending;
 use crate::engine::private::{InodeState, Unsent};
 use crate::inode::state::FileState;
@@ -31,6 +32,21 @@ pub(super) struct Record {
     pub steps: Vec<StepRecord>,
     /// In the order of the folder's data files.
     pub files: Vec<FileRecord>,
+    /// One for each file. `None` in a folder of version 0.6.0.
+    pub places: Option<Vec<Places>>,
+}
+
+/// Where a file is in the tree, and its data among the steps. As in `Unsaved`.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Places {
+    entry: Option<(InodeId, Name)>,
+    before_step: Option<usize>,
+}
+
+impl Places {
+    pub fn of(unsaved: &Unsaved) -> Places {
+        Places { entry: unsaved.entry.clone(), before_step: unsaved.before_step }
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -119,7 +135,7 @@ impl FileRecord {
         }
     }
 
-    fn unsaved(&self, folder: &Path, number: u64) -> io::Result<Unsaved> {
+    fn unsaved(&self, folder: &Path, number: u64, places: &Places) -> io::Result<Unsaved> {
         let name = file_name(number, &self.path);
         let read = || -> io::Result<Vec<(u64, Bytes)>> {
             let file = File::open(folder.join(&name))?;
@@ -145,6 +161,8 @@ impl FileRecord {
             is_open: self.is_open,
             is_closed: true,
             is_removed: self.is_removed,
+            entry: places.entry.clone(),
+            before_step: places.before_step,
             _recorded: None,
         })
     }
@@ -170,6 +188,7 @@ impl Record {
         put(&mut bytes, &(&self.header, self.steps.len() as u64, self.files.len() as u64))?;
         self.steps.iter().try_for_each(|step| put(&mut bytes, step))?;
         self.files.iter().try_for_each(|file| put(&mut bytes, file))?;
+        self.places.iter().flatten().try_for_each(|places| put(&mut bytes, places))?;
         let hash = blake3::hash(&bytes);
         bytes.extend(hash.as_bytes());
         Ok(bytes)
@@ -180,7 +199,9 @@ impl Record {
         let rest = &mut content.strip_prefix(MAGIC)?;
         let (header, steps, files): (Header, u64, u64) = take(rest)?;
         let steps = (0..steps).map(|_| take(rest)).collect::<Option<_>>()?;
-        Some(Record { header, steps, files: (0..files).map(|_| take(rest)).collect::<Option<_>>()? })
+        let records = (0..files).map(|_| take(rest)).collect::<Option<_>>()?;
+        let places = if rest.is_empty() { None } else { Some((0..files).map(|_| take(rest)).collect::<Option<_>>()?) };
+        Some(Record { header, steps, files: records, places })
     }
 
     /// The data files must be on the disk already.
@@ -227,12 +248,40 @@ impl Record {
 
     /// Reads the data files.
     pub fn pending(&self, folder: &Path) -> io::Result<Pending> {
-        let files =
-            self.files.iter().zip(1..).map(|(file, number)| Ok((file.attr.inode, file.unsaved(folder, number)?)));
-        Ok(Pending {
-            session: self.header.session,
-            steps: self.steps.iter().map(StepRecord::unsent).collect(),
-            files: files.collect::<io::Result<_>>()?,
-        })
+        let steps: Vec<_> = self.steps.iter().map(StepRecord::unsent).collect();
+        let read = |(index, file): (usize, &FileRecord)| {
+            let inode = file.attr.inode;
+            let places = match &self.places {
+                Some(places) => &places[index],
+                None => &Places { entry: None, before_step: Some(first_possible_dependent(&steps, inode)) },
+            };
+            Ok((inode, file.unsaved(folder, index as u64 + 1, places)?))
+        };
+        let files = self.files.iter().enumerate().map(read).collect::<io::Result<_>>()?;
+        Ok(Pending { session: self.header.session, steps, files })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Version 0.6.0 kept this folder after `echo x >warm; echo more >>old; echo first >a; chmod 600 a; : >DONE`.
+    #[test]
+    fn a_folder_without_places_has_its_data_before_the_later_steps() {
+        let folder = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/kept-0.6.0"));
+        let record = Record::read(&File::open(folder.join(NAME)).unwrap()).unwrap();
+        let pending = record.pending(folder).unwrap();
+        let found = record.files.iter().map(|file| {
+            let Unsaved { pieces, before_step, .. } = &pending.files[&file.attr.inode];
+            let next = record.steps[before_step.unwrap()..].iter().find_map(|step| step.what.as_deref());
+            (&pieces[0].1[..], next.unwrap())
+        });
+        let expected: [(&[u8], _); 3] = [
+            (b"more\n", "the creation of /mnt/dfs/d/warm"),
+            (b"x\n", "the creation of /mnt/dfs/d/a"),
+            (b"first\n", "a change of the attributes of /mnt/dfs/d/a"),
+        ];
+        assert_eq!(found.collect::<Vec<_>>(), expected);
     }
 }

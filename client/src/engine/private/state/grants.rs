@@ -7,7 +7,7 @@ use dfs_meta::private::Touched;
 use dfs_meta::{Fault, LocalTree, Missing};
 use dfs_proto::limits::DELEGATED_MAX;
 use dfs_proto::msg::delegation::{DelegatedXattrs, Delegation, DelegationRequest};
-use dfs_proto::msg::meta::{Op, SessionGrant};
+use dfs_proto::msg::meta::{Op, RenameMode, SessionGrant};
 use dfs_proto::{InodeId, Name};
 use dfs_rpc::Moment;
 use tokio::time::Instant;
@@ -136,9 +136,15 @@ impl State {
         self.tree.as_ref().is_some_and(|tree| tree.is_directory(inode))
     }
 
-    /// Whether the directory is not delegated to this client because other clients use it.
-    pub fn is_contended(&self, directory: InodeId, now: Moment) -> bool {
-        self.demand.is_contended(directory, now) && !self.holds_directory(directory)
+    /// Whether `op` takes a name exclusively in a directory that another client may have used. That client could take the
+    /// same name if this session expired before the step was durable.
+    pub fn may_be_contested(&self, op: &Op) -> bool {
+        let directory = match *op {
+            Op::MakeMasked { parent, exclusive: true, .. } | Op::Link { parent, .. } => parent,
+            Op::Rename { to_parent, mode: RenameMode::NoReplace, .. } => to_parent,
+            _ => return false,
+        };
+        self.granted.contains_key(&directory) || !self.holds_directory(directory)
     }
 
     /// The leader has invalidated these inodes, because other clients have changed them.

@@ -304,7 +304,7 @@ impl Bed {
     }
 
     /// A client of a machine of its own. One that remembers names is like a mount; one that writes behind is like a
-    /// mount without `-o dirsync`.
+    /// mount with `-o deferred_close`.
     pub async fn client(&self, id: u64, remember: bool, write_behind: bool) -> Result<Dfs> {
         self.client_with(id, 200 + id, Options { remember, write_behind, ..Options::default() }).await
     }

@@ -189,7 +189,7 @@ fn a_cached_open_hides_no_change_and_keeps_no_removed_file() {
 }
 
 #[test]
-fn two_mounts_in_one_directory_need_one_commit_per_small_file() {
+fn two_mounts_in_one_directory_need_two_commits_per_small_file() {
     in_virtual_time(commits::of_two_mounts_in_one_directory()).unwrap_or_else(|error| panic!("{error:?}"));
 }
 

@@ -1,5 +1,6 @@
 //! Several mounts in one file or directory: what they see, how many commits they need, and whether each gets its share.
 
+mod closes;
 mod crowds;
 mod idle;
 pub mod registers;
@@ -10,11 +11,11 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
-use dfs_client::internal::lock_in_turn;
 use dfs_client::internal::tokens::{self, Use};
+use dfs_client::internal::{lock_in_turn, sync_changes};
 use dfs_client::{
     Caller, Chance, Dfs, ErrorKind, File, InodeId, LockClaim, LockMode, LockOwner, LockRange, LockSpace, OpenMode,
-    RenameMode,
+    Options, RenameMode,
 };
 use futures::future::try_join_all;
 use tokio::time::{Instant, sleep};
@@ -33,9 +34,10 @@ const TIME_EACH: Duration = Duration::from_millis(600);
 /// periods, and judges their sum.
 const PERIODS_MAX: usize = 4;
 
-/// A client that uses tokens. It has no kernel, and so no pages to drop.
+/// A client with the options and the tokens of a default mount. It has no kernel, and so no pages to drop.
 pub async fn mount(bed: &Bed, machine: u64) -> Result<Dfs> {
-    let dfs = bed.client(machine, true, true).await?;
+    let options = Options { remember: true, write_behind: true, sync_on_close: true, ..Options::default() };
+    let dfs = bed.client_with(machine, 200 + machine, options).await?;
     dfs_client::internal::declare_mount(&dfs, true);
     dfs.ready().await?;
     tokens::start(&dfs, Box::new(|_, _| Box::pin(async {})));
@@ -165,18 +167,17 @@ async fn increment_under_lock(dfs: &Dfs, file: &File) -> Result<()> {
     let pinned = tokens::pin(dfs, inode, Use::Write(0, 8)).await?;
     file.write(0, next.to_le_bytes().to_vec().into()).await?;
     drop(pinned);
-    if !dfs.gives_locks(inode) {
-        file.store().await?;
-    }
+    sync_changes(dfs, |_| true).await?;
     Ok(dfs.unlock(session, inode, owner, claim.range).await?)
 }
 
 #[test]
-fn contended_updates_under_a_lock_need_less_than_one_commit_each() {
+fn contended_updates_under_a_lock_need_less_than_two_commits_each() {
     with_two_and_eight_mounts(async |team| {
         let (per_commit, calls) = team.compete(async |dfs, file, _| increment_under_lock(dfs, file).await).await?;
         ensure!(counter(&team.content().await?) == calls, "updates were lost");
-        ensure!(per_commit > 1.0, "{per_commit} updates per commit");
+        // Each unlock stores the update. Without turns, each lock and each unlock would commit too.
+        ensure!(per_commit > 0.5, "{per_commit} updates per commit");
         Ok(())
     });
 }

@@ -19,7 +19,8 @@ use crate::units;
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct MountWishes {
-    pub hard: bool,
+    /// `None` unless `hard` or `soft` is given.
+    hard: Option<bool>,
     pub deadline: Option<Duration>,
     /// `bg`: the command returns although the cluster has not answered, and the mount's process keeps trying.
     pub background: bool,
@@ -27,6 +28,8 @@ pub struct MountWishes {
     no_atime: bool,
     /// Names are committed before a call that changes them returns, in directories that this mount has made too.
     dirsync: bool,
+    /// `close` does not wait for the data in a delegated directory.
+    deferred_close: bool,
     /// Every change is durable before its call returns.
     sync: bool,
     /// The cluster file, in place of `--cluster`.
@@ -82,7 +85,7 @@ const IGNORED: [&str; 18] = [
 ];
 
 const KNOWN: &str = "ro, rw, cluster=FILE, subdir=DIR, allow_other, noallow_other, noatime, sync, dirsync, \
-    root_squash, all_squash, anonuid=N, anongid=N, hard, soft, deadline=TIME, bg, fg, retry=MINUTES, \
+    deferred_close, root_squash, all_squash, anonuid=N, anongid=N, hard, soft, deadline=TIME, bg, fg, retry=MINUTES, \
     suid, dev, noexec, fsname=NAME, threads=N, http=HOST:PORT, slow=TIME, recovery=DIR, remount, \
     cache_dir=DIR, cache_size=SIZE, readahead=SIZE, private_acl, context=LABEL, and the generic fstab options";
 
@@ -126,8 +129,8 @@ impl MountWishes {
             ("nodev", None) => self.dev = false,
             ("exec", None) => self.noexec = false,
             ("noexec", None) => self.noexec = true,
-            ("hard", None) => self.hard = true,
-            ("soft", None) => self.hard = false,
+            ("hard" | "soft", None) => self.hard = Some(name == "hard"),
+            ("deferred_close" | "nodeferred_close", None) => self.deferred_close = name == "deferred_close",
             ("bg", None) => self.background = true,
             ("fg", None) => self.background = false,
             ("retry", Some(time)) => self.retry = Some(retry(option, time)?),
@@ -202,8 +205,9 @@ impl MountWishes {
                 ("allow_other or allow_root", text(&(mount.allow_other, wishes.kernel_options().allow_root))),
                 ("dirsync", text(&(wishes.dirsync || !wishes.remember()))),
                 ("subdir", text(&mount.subdir.components().collect::<PathBuf>())),
-                ("hard or soft", text(&wishes.hard)),
+                ("deferred_close", text(&wishes.deferred_close)),
                 ("deadline", text(&wishes.deadline.unwrap_or(Options::default().op_deadline))),
+                ("hard or soft", text(&wishes.is_hard())),
                 ("noatime", text(&wishes.no_atime)),
                 ("cluster", text(&wishes.cluster)),
                 ("fsname", text(&wishes.fsname)),
@@ -237,9 +241,24 @@ impl MountWishes {
         self.remember() && !self.dirsync && !self.read_only
     }
 
-    /// How long the mount waits for the cluster before it gives up.
+    pub fn sync_on_close(&self) -> bool {
+        !self.deferred_close
+    }
+
+    /// Whether calls wait for the cluster without a deadline. A `deadline` implies `soft`, unless `hard` is given too.
+    pub fn is_hard(&self) -> bool {
+        self.hard.unwrap_or(self.deadline.is_none())
+    }
+
+    /// How long the mount waits for the cluster before it gives up. Only the option `hard` itself removes that limit, so
+    /// that a wrong address does not make a plain `dfs mount` hang.
     pub fn wait(&self) -> Wait {
-        Wait::of(self.retry, self.background, self.hard, self.deadline.unwrap_or(Options::default().op_deadline))
+        Wait::of(
+            self.retry,
+            self.background,
+            self.hard == Some(true),
+            self.deadline.unwrap_or(Options::default().op_deadline),
+        )
     }
 
     /// The directory and the size of the persistent cache, if the mount has one.
@@ -380,11 +399,11 @@ mod tests {
         )
         .unwrap();
         assert_eq!(wishes.allow_other, Some(true));
-        assert!(wishes.hard && !wishes.read_only);
+        assert!(wishes.is_hard() && !wishes.read_only);
         assert_eq!((wishes.fsname.as_deref(), wishes.threads), (Some("prod"), Some(3)));
         assert_eq!(wishes.deadline, Some(Duration::from_millis(500)));
         assert_eq!(parse("").unwrap(), MountWishes::default());
-        assert_eq!(parse("defaults,soft").unwrap(), MountWishes::default());
+        assert_eq!(parse("defaults").unwrap(), MountWishes::default());
     }
 
     #[test]
@@ -418,7 +437,7 @@ mod tests {
     #[test]
     fn the_last_of_two_that_contradict_counts() {
         assert!(!parse("ro,rw").unwrap().read_only);
-        assert!(!parse("hard,soft").unwrap().hard);
+        assert!(!parse("hard,soft").unwrap().is_hard());
         assert_eq!(mounted("root_squash,no_root_squash").squash, Squash::Off);
         assert!(!parse("sync,async").unwrap().sync && !parse("noatime,strictatime").unwrap().no_atime);
     }
@@ -452,6 +471,13 @@ mod tests {
     }
 
     #[test]
+    fn calls_and_closes_wait_unless_an_option_says_otherwise() {
+        let waits = |options| parse(options).map(|wishes| (wishes.is_hard(), wishes.sync_on_close())).unwrap();
+        assert_eq!(["", "deadline=5,hard", "deferred_close,nodeferred_close"].map(waits), [(true, true); 3]);
+        assert_eq!(["soft", "deadline=5", "deferred_close"].map(waits), [(false, true), (false, true), (true, false)]);
+    }
+
+    #[test]
     fn a_hard_mount_has_no_deadline() {
         let hard = Options { hard: true, ..Options::default() };
         let options = parse("hard").unwrap().for_mount(Path::new("/mnt"), Path::new("/c"), &hard);
@@ -472,7 +498,7 @@ mod tests {
             ("", Wait::Once(seconds(30))),
             ("bg,fg,deadline=90", Wait::Once(seconds(90))),
             ("bg,retry=0", Wait::Once(seconds(30))),
-            ("hard,retry=0", Wait::For(seconds(30))),
+            ("hard,retry=0", Wait::Once(seconds(30))),
             ("retry=2", Wait::For(seconds(120))),
             ("hard,retry=90s", Wait::For(seconds(90))),
             ("bg", Wait::For(seconds(600_000))),

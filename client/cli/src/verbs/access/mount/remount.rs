@@ -71,7 +71,7 @@ fn plan(wanted: &[&str], table: &[&str], started_with: Option<&[String]>) -> Res
     let Some(started_with) = started_with else {
         let gains_sync = (flags - present).contains(MountFlags::SYNCHRONOUS).then_some("sync");
         let opposite =
-            wanted.iter().copied().find(|option| ["soft", "no_root_squash", "no_all_squash"].contains(option));
+            wanted.iter().copied().find(|option| ["hard", "no_root_squash", "no_all_squash"].contains(option));
         return match before.fixed_difference(&after).or(gains_sync).or(opposite) {
             Some(name) => {
                 Err(refused(name).cause("the mount is dead, belongs to another user, or is older than 0.4.0"))
@@ -108,7 +108,7 @@ mod tests {
 
     #[test]
     fn a_remount_changes_the_flags_that_it_names_and_accepts_the_present_options() {
-        let wanted = format!("{TABLE},remount,rw,sync,subdir=/a/,deadline=30,soft,_netdev,retry=5");
+        let wanted = format!("{TABLE},remount,rw,sync,subdir=/a/,hard,_netdev,retry=5");
         assert_eq!(remount(&wanted, Some("ro,subdir=a")).unwrap(), MountFlags::NODEV | MountFlags::SYNCHRONOUS);
         assert!(remount(r#"remount,context="u:r:t""#, Some("context=u:r:t")).is_ok());
         assert_eq!(remount(&format!("{TABLE},remount,rw"), None).unwrap(), MountFlags::NODEV);
@@ -116,7 +116,7 @@ mod tests {
 
     #[test]
     fn a_remount_refuses_what_it_cannot_change() {
-        let changes = "root_squash all_squash noallow_other dirsync hard deadline=1 noatime subdir=/a fsname=other \
+        let changes = "root_squash all_squash noallow_other dirsync soft deferred_close deadline=1 noatime subdir=/a fsname=other \
                        threads=63 http=1 slow=5 recovery=/a readahead=1M cache_dir=/a cluster=/a context=a frobnicate";
         for change in changes.split(' ') {
             assert!(remount(change, Some("allow_other")).is_err(), "{change}");

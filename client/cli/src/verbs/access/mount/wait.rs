@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use dfs_client::internal::ready_within;
 use dfs_client::{ClusterConfig, Dfs, Options};
 
 use crate::error::{Exit, Failure, Result};
@@ -26,7 +27,6 @@ pub enum Wait {
 impl Wait {
     pub fn of(retry: Option<Duration>, background: bool, hard: bool, deadline: Duration) -> Wait {
         match retry {
-            Some(Duration::ZERO) if hard => Wait::For(deadline),
             Some(Duration::ZERO) => Wait::Once(deadline),
             Some(time) => Wait::For(time),
             None if hard => Wait::Forever,
@@ -62,7 +62,7 @@ impl Wait {
 
 async fn attempt(config: &ClusterConfig, options: &Options) -> Result<Dfs> {
     let dfs = Dfs::connect(config, options.clone()).await?;
-    dfs.ready().await.map_err(|error| Failure::from(error).at(NO_ANSWER))?;
+    ready_within(&dfs, options.op_deadline).await.map_err(|error| Failure::from(error).at(NO_ANSWER))?;
     Ok(dfs)
 }
 

@@ -35,7 +35,8 @@ pub async fn run(
     let worker = Worker::attach(stop.clone()).await.map_err(failed)?;
     let options = Options {
         op_deadline: wishes.deadline.unwrap_or(Options::default().op_deadline),
-        hard: wishes.hard,
+        hard: wishes.is_hard(),
+        sync_on_close: wishes.sync_on_close(),
         remember: wishes.remember(),
         write_behind: wishes.write_behind(),
         atime: wishes.atime(),

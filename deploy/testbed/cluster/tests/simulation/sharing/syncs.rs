@@ -16,11 +16,11 @@ use crate::commits::{log_index, mkdir, read};
 use crate::faults::part;
 use crate::in_virtual_time;
 
-const MACHINE: u64 = 9;
+pub const MACHINE: u64 = 9;
 /// Enough changes for a delegation and a journal.
 const WARM_UP: usize = 80;
 
-fn simulate(seed: u64, check: impl AsyncFnOnce(&mut Bed, Saver) -> Result<()>) {
+pub fn simulate(seed: u64, check: impl AsyncFnOnce(&mut Bed, Saver) -> Result<()>) {
     let run = async {
         let mut bed = Bed::start(seed).await?;
         let (dfs, dir) = (mount(&bed, MACHINE).await?, mkdir(&bed.observer, InodeId::ROOT, "saved").await?);
@@ -37,7 +37,7 @@ fn simulate(seed: u64, check: impl AsyncFnOnce(&mut Bed, Saver) -> Result<()>) {
     in_virtual_time(Box::pin(run)).unwrap_or_else(|error| panic!("seed {seed}: {error:?}"));
 }
 
-fn cut_off(bed: &Bed) {
+pub fn cut_off(bed: &Bed) {
     part(bed, &[ip(3, MACHINE)], &bed.machines(), true, true);
 }
 
@@ -55,7 +55,7 @@ async fn fill_journal(bed: &Bed, saver: &mut Saver) -> Result<()> {
     anyhow::bail!("the session has no journal")
 }
 
-async fn require_batched(bed: &Bed, what: &str, mut work: impl AsyncFnMut(usize) -> Result<()>) -> Result<()> {
+pub async fn require_batched(bed: &Bed, what: &str, mut work: impl AsyncFnMut(usize) -> Result<()>) -> Result<()> {
     const CALLS: usize = 240;
     let mut before = 0;
     // The mount has then returned the directory and ended its journal.
