@@ -324,7 +324,7 @@ impl Fs {
         let open = self.handles.file(handle)?;
         let inode = open.file.inode();
         let kept = self.check_locks(handle, inode).await;
-        let flushed = open.settle().await;
+        let flushed = open.settle().await.and(self.store_for_release(handle, inode).await);
         // After the bytes: whoever gets the lock next must find them.
         let unlocked = self.unlock_process(inode, closer).await;
         flushed.and(kept).and(unlocked)

@@ -504,6 +504,15 @@ impl Fs {
         Ok(Box::pin(sync_changes(&self.dfs, |file| !is_local && !is_unrelated(file))).await?)
     }
 
+    /// The last close of an open file releases its `flock` and open file description locks, but the kernel sends that release
+    /// only after the call has returned. The mount cannot tell which close is the last, so each one waits as an unlock does.
+    pub(super) async fn store_for_release(&self, handle: HandleId, inode: InodeId) -> Result<(), Errno> {
+        for owner in self.locks.through(inode, handle) {
+            self.store_for_next(inode, owner).await?;
+        }
+        Ok(())
+    }
+
     async fn unlock(&self, inode: InodeId, owner: LockOwner, range: LockRange) -> Result<(), Errno> {
         let stored = self.store_for_next(inode, owner).await;
         // After a timeout the changes are still pending, so the lock must stay. After a loss it protects nothing more.
