@@ -256,7 +256,7 @@ impl Mount {
         }
         let closed = closed
             .map_err(|_| anyhow::anyhow!("cannot reach the namenodes or the datanodes, so the session was not closed"))
-            .and_then(|closed| closed.context("written data could not be stored; the log names the files"));
+            .and_then(|closed| closed.context("written data could not be stored; the log has the details"));
         let reports = [(EXIT_KEPT, kept), (EXIT_REPORT, loss_summary(&self.dfs))];
         let reports = reports.into_iter().filter_map(|(start, text)| Some(format!("{start}{}", text?)));
         reports.fold(closed, |closed, report| closed.context(report.clone()).and(Err(anyhow::anyhow!(report))))

@@ -24,7 +24,7 @@ pub const CLEAR_LOSSES: &str = "dfs clients --clear-losses";
 pub fn loss_warning(mount: &str, count: u64) -> String {
     match count {
         0 => format!("{mount} was killed or cut off, and may have lost its last changes"),
-        1 => format!("{mount} has lost 1 change; its log names the files"),
-        _ => format!("{mount} has lost {count} changes; its log names the files"),
+        1 => format!("{mount} has lost 1 change; its log has the details"),
+        _ => format!("{mount} has lost {count} changes; its log has the details"),
     }
 }

@@ -169,7 +169,7 @@ async fn probe(path: &Path, is_forced: bool) -> Option<String> {
 }
 
 fn lost(message: String, losses: String) -> Failure {
-    Failure::failed(message).cause(losses).hint("the log of the mount names the files")
+    Failure::failed(message).cause(losses).hint("the log of the mount has the details")
 }
 
 /// Fails only if changes are still pending. The mount reports a loss by failing one sync, so a second one decides.

@@ -130,7 +130,7 @@ async fn stop_all(
                 && let Some(report) = exit_report(&log, log_length, start)
             {
                 let failure = Failure::failed(format!("mount {} {what}", member.name())).cause(report);
-                context.out.keep_going(tally, Err(failure.hint(format!("{} names the files", log.display()))))?;
+                context.out.keep_going(tally, Err(failure.hint(format!("{} has the details", log.display()))))?;
             }
         }
         // A file that stays would only name a number that is somebody else's one day.

@@ -11,7 +11,7 @@ use crate::context::Context;
 use crate::text::{escape, plural};
 
 /// The leader cannot tell a mount that was stopped during an outage from one that was killed.
-const KEPT: &str = "; it stores them if it returns, or if it was only stopped and you mount it again; otherwise check its last work and clear this warning";
+const KEPT: &str = "; if it was unmounted during an outage, mount it again to store them; if it was killed, check its last work and clear this warning";
 
 /// Empty for a restricted key.
 pub async fn ask(dfs: &Dfs) -> Vec<LostChanges> {
