@@ -251,6 +251,43 @@ def an_open_has_the_size_although_a_lookup_overtook_its_reply(bed, variant):
     expect(variant, reader.send_all(fd) if variant == "sendfile" else reader.splice_all(fd), b"first\nsecond\n")
 
 
+def rewrite(path: str, seconds: float) -> None:
+    end = time.monotonic() + seconds
+    while time.monotonic() < end:
+        with open(path, "wb", buffering=0) as file:
+            file.write(b"x" * 3000)
+
+
+def count_reads_of_zeros(path: str, seconds: float) -> int:
+    end, count = time.monotonic() + seconds, 0
+    while time.monotonic() < end:
+        with open(path, "rb", buffering=0) as file:
+            count += b"\0" in file.read(PAGE)
+    return count
+
+
+@case("rewritten-file")
+def readers_of_a_file_that_another_mount_rewrites_get_no_zeros(bed):
+    """The race is rare, so the case also checks that such readers bypass the cache, which needs Linux 6.6."""
+    if tuple(map(int, os.uname().release.split(".")[:2])) < (6, 6):
+        return
+    writer, readers = bed.agent(0), [bed.agent(1) for _ in range(6)]
+    writer.write_file("f", b"x")
+    readers[0].open_file("f", "r")
+    writer.write_file("f", b"x")
+    fd = readers[0].open_file("f", "r")
+    before = bed.fuse_calls()
+    for _ in range(50):
+        readers[0].pread(fd, 1, 0)
+    require(bed.fuse_calls() - before >= 50, "the kernel served the reads from its cache")
+
+    writer.submit("rewrite", rewrite, "f", 3)
+    for reader in readers:
+        reader.submit("count_reads_of_zeros", count_reads_of_zeros, "f", 3)
+    expect("the reads of zeros", [reader.result() for reader in readers], [0] * len(readers))
+    writer.result()
+
+
 @case("mapped-growth", "flock", "posix", "ofd")
 def a_mapping_grows_under_a_lock(bed, variant):
     agents = [bed.agent(0), bed.agent(1)]

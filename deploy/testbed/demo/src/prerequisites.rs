@@ -59,13 +59,14 @@ const FOR_PROGRAMS: [Package; 11] = [
 ];
 
 /// What `bench peers` compares with.
-const PEERS: [Package; 6] = [
+const PEERS: [Package; 7] = [
     ("moosefs-master", &["/usr/sbin/mfsmaster"]),
     ("moosefs-chunkserver", &["/usr/sbin/mfschunkserver"]),
     ("moosefs-client", &["/usr/bin/mfsmount"]),
     ("moosefs-cli", &["/usr/bin/mfscli"]),
     ("iproute2", &["/usr/sbin/ip", "/sbin/ip", "/bin/ip"]),
     ("git", &["/usr/bin/git", "/usr/local/bin/git"]),
+    ("rsync", &["/usr/bin/rsync"]),
 ];
 
 const CEPHFS: [Package; 5] = [

@@ -45,8 +45,8 @@ fn programs_on_a_default_mount_lose_nothing_in_accidents() {
 }
 
 #[test]
-fn programs_on_a_hard_mount_lose_nothing_in_accidents() {
-    run(&["-o", "hard"], &[endings::ROWS, nodes::ROWS, TABLE].concat());
+fn programs_on_a_soft_mount_lose_nothing_in_accidents() {
+    run(&["-o", "soft"], &[endings::ROWS, nodes::ROWS, TABLE].concat());
 }
 
 #[test]
@@ -61,7 +61,7 @@ fn programs_lose_nothing_in_the_variants_of_the_accidents() {
 fn a_mount_that_is_cut_off_causes_no_wrong_read() {
     promised("No client sees a name without its data, or old data after its lease. It waits, or fails.");
     run(
-        &["-o", "deadline=4s"],
+        &["-o", "deadline=4s,deferred_close"],
         cases![
             a_closed_file_is_not_taken_for_empty,
             a_file_whose_close_timed_out_is_not_taken_for_empty,

@@ -83,10 +83,10 @@ fn more_replicas_than_datanodes_works_and_says_so() {
 
 #[test]
 fn without_a_quorum_calls_end_with_an_error_and_the_mount_can_be_taken_down() {
-    let bed = Bed::start(3, 3, &[]);
+    let bed = Bed::start(3, 3, &["-o", "soft"]);
     fs::write(bed.mount().join("before"), "bytes").unwrap();
     let hard = Mount::point(&bed, "hard");
-    must(bed.cluster.output(["mount", "-o", "hard", hard.0.to_str().unwrap()]).unwrap());
+    must(bed.cluster.output(["mount", hard.0.to_str().unwrap()]).unwrap());
     // A mount that has nothing pending and no file open for writing unmounts without the cluster.
     let _open = [bed.mount().join("soft"), hard.path("hard")].map(|path| fs::File::create(path).unwrap());
     for name in ["nn1", "nn2"] {

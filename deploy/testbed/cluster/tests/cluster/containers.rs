@@ -8,6 +8,7 @@ use std::process::{Child, Command, Output, Stdio};
 use std::thread;
 use std::time::Duration;
 
+use dfs_cluster::fault::{poll_until, process};
 use nix::fcntl::{FcntlArg, fcntl};
 use rustix::fs::{FlockOperation, fcntl_lock, flock};
 use rustix::io::{Errno, pwrite};
@@ -53,6 +54,24 @@ fn open(dir: &Path, name: &str) -> File {
 fn lock_range(file: &File, kind: i32, start: i64, len: i64) -> nix::Result<i32> {
     let lock = libc::flock { l_type: kind as i16, l_whence: 0, l_start: start, l_len: len, l_pid: 0 };
     fcntl(file, FcntlArg::F_OFD_SETLK(&lock))
+}
+
+#[test]
+fn a_signal_ends_a_wait_for_the_cluster_on_a_mount_that_cannot_see_its_callers() {
+    promised("Gets any signal, and is not in the mount's `/proc`");
+    if !is_root() {
+        return;
+    }
+    let bed = Bed::start_with_default_mounts(1, 3, 0, &[]);
+    let contained = Contained::start(&bed);
+    bed.cluster.run(["mkdir", "/unseen"]).unwrap();
+    let outage = process::pause(&bed.cluster, "nn1").unwrap();
+    let mut listing = Command::new("ls").arg(contained.mount.path("unseen")).spawn().unwrap();
+    let waits_in = format!("/proc/{}/wchan", listing.id());
+    wait_until("the program waits", || fs::read_to_string(&waits_in).unwrap().contains("request_wait_answer"));
+    listing.kill().unwrap();
+    poll_until(Duration::from_secs(90), "the program exits", || Ok(listing.try_wait()?.is_some())).unwrap();
+    outage.undo().unwrap();
 }
 
 #[test]

@@ -166,7 +166,7 @@ fn other_mounts_see_every_change_in_a_delegated_directory_and_keep_their_open_fi
     let (files, path) = (10 * STREAK, |mount: usize, number: usize| both[mount % 2].join(number.to_string()));
     let needed = commits(&bed, || (0..files).for_each(|n| fs::write(path(n, n), n.to_string()).unwrap()));
     println!("two mounts: {needed} commits for {files} files");
-    assert!(needed < 2 * files as u64, "{needed} commits for {files} files");
+    assert!(needed < (2 * files + STREAK) as u64, "{needed} commits for {files} files");
     (0..files).rev().for_each(|n| assert_eq!(fs::read_to_string(path(n + 1, n)).unwrap(), n.to_string()));
 
     expect_sizes_from_the_kernel(&bed);

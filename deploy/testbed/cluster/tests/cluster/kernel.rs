@@ -56,3 +56,13 @@ fn fresh_seeds_pass_the_model_and_the_races() {
     // Eight consecutive seeds have every combination of faults.
     run("--part model --part races --fresh 8");
 }
+
+#[test]
+fn closed_files_and_locks_survive_outages_and_killed_mounts() {
+    run("--part accidents --jobs 6");
+}
+
+#[test]
+fn jobs_survive_the_accidents_of_twenty_fresh_seeds() {
+    run("--part accidents --only random --fresh 20");
+}

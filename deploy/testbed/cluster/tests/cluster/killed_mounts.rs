@@ -25,7 +25,7 @@ fn kill_and_mount_again(bed: &Bed) {
     bed.cluster.start("m1").unwrap();
 }
 
-/// Kills the mount while it has closed files that no datanode has taken.
+/// Kills the mount while it has open files whose data no datanode has taken.
 pub fn kill_with_pending_files(bed: &Bed, name: &str) {
     let directory = bed.mount().join(name);
     fs::create_dir(&directory).unwrap();
@@ -33,8 +33,10 @@ pub fn kill_with_pending_files(bed: &Bed, name: &str) {
     File::open(bed.mount()).unwrap().sync_all().unwrap();
     let paused: Vec<_> =
         bed.cluster.datanodes().iter().map(|node| process::pause(&bed.cluster, node).unwrap()).collect();
-    (0..50).for_each(|number| fs::write(directory.join(number.to_string()), "pending").unwrap());
+    let open: Vec<_> = (0..50).map(|number| File::create(directory.join(number.to_string())).unwrap()).collect();
+    open.iter().for_each(|mut file| file.write_all(b"pending").unwrap());
     bed.cluster.kill("m1").unwrap();
+    drop(open);
     paused.into_iter().for_each(|fault| fault.undo().unwrap());
 }
 
@@ -209,7 +211,15 @@ fn calls_fail_at_once_while_the_certificate_is_expired(bed: &Bed) {
     let mounted = Mount::point(bed, "brief");
     let config = bed.cluster.dir().join("brief/cluster.toml");
     bed.cluster.run(["cluster", "key", "brief", "--expires", "8s"]).unwrap();
-    must(Command::new(program()).arg("--cluster").arg(config).arg("mount").arg(&mounted.0).output().unwrap());
+    must(
+        Command::new(program())
+            .arg("--cluster")
+            .arg(config)
+            .args(["mount", "-osoft"])
+            .arg(&mounted.0)
+            .output()
+            .unwrap(),
+    );
     wait_until("the certificate expires", || fs::read_dir(&mounted.0).is_err());
     expect_errno(fs::write(mounted.path("renewed"), "data"), Errno::KEYEXPIRED);
     bed.cluster.run(["cluster", "renew", "brief", "--expires", "1d"]).unwrap();

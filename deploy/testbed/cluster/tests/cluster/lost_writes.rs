@@ -139,8 +139,8 @@ fn pause_datanodes(cluster: &Cluster) -> Vec<Fault<'_>> {
 
 #[test]
 fn a_paused_mount_stores_what_no_other_client_changed_and_reports_the_rest() {
-    promised("it stores its pending changes in a new session, except those that conflict with another client's");
-    let bed = Bed::start_with_default_mounts(1, 3, 2, &[SHORT_LEASE]);
+    promised("The replay stops at its first conflict.");
+    let bed = Bed::start_with_default_mounts(1, 3, 2, &[SHORT_LEASE, "-o", "deferred_close"]);
     let (cluster, here, there) = (&bed.cluster, bed.mount().join("d"), bed.cluster.mount(1).join("d"));
     fs::create_dir(&here).unwrap();
     fs::write(here.join("saved"), "old").unwrap();
@@ -191,7 +191,8 @@ fn a_paused_mount_stores_what_no_other_client_changed_and_reports_the_rest() {
 #[test]
 fn down_fails_if_a_mount_has_lost_changes() {
     let recovery = tempfile::tempdir().unwrap();
-    let bed = Bed::start_with_default_mounts(1, 3, 1, &["-o", &format!("recovery={}", recovery.path().display())]);
+    let options = format!("deferred_close,recovery={}", recovery.path().display());
+    let bed = Bed::start_with_default_mounts(1, 3, 1, &["-o", &options]);
     let directory = bed.mount().join("d");
     fs::create_dir(&directory).unwrap();
     fs::write(directory.join("stored"), "stored").unwrap();

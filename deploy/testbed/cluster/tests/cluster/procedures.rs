@@ -175,6 +175,17 @@ fn a_mount_loses_nothing_in_a_shutdown_with_or_without_its_cluster() {
 }
 
 #[test]
+fn flock_and_umount_wait_for_pending_names() {
+    run("pending_names.sh");
+}
+
+#[test]
+fn hundreds_of_writers_wait_within_the_memory_of_the_mounts_cgroup() {
+    promised("*The memory* is that of the machine, or the limit of the mount's cgroup at its start.");
+    run("memory_limit.sh");
+}
+
+#[test]
 fn a_replica_that_returns_after_another_is_not_deleted() {
     run("returning_volumes.sh");
 }

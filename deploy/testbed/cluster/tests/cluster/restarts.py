@@ -290,8 +290,7 @@ def crash_with_loss():
     assert "lost the most recent changes of names" in LOG.read_text()
     kill_worker()
     assert losses().startswith(b"2 acknowledged changes")
-    assert error_of(os.close, dirty) == "EIO"
-    os.close(clean)
+    assert error_of(os.close, dirty) == error_of(os.close, clean) == "EIO"
     code, said = run(PROGRAM, "umount", MOUNT)
     assert code == 1 and "has lost changes" in said, said
     assert supervisor.wait() == 1

@@ -14,13 +14,13 @@ use crate::mounting::{Mount, expect_errno, is_root, must, wait_until};
 use crate::promises::promised;
 
 #[test]
-fn a_default_mount_reports_what_its_full_disk_could_not_keep() {
-    lose_a_change_on_a_full_disk("soft");
+fn a_hard_mount_reports_what_its_full_disk_could_not_keep() {
+    lose_a_change_on_a_full_disk("hard");
 }
 
 #[test]
-fn a_hard_mount_reports_what_its_full_disk_could_not_keep() {
-    lose_a_change_on_a_full_disk("hard");
+fn a_soft_mount_reports_what_its_full_disk_could_not_keep() {
+    lose_a_change_on_a_full_disk("soft");
 }
 
 fn sync(path: &Path) -> std::io::Result<()> {
@@ -58,7 +58,7 @@ fn lose_a_change_on_a_full_disk(mode: &str) {
     }
     let recovery = tempfile::tempdir().unwrap();
     let disk = mount_full_disk(recovery.path());
-    let option = format!("recovery={}", disk.0.display());
+    let option = format!("deferred_close,recovery={}", disk.0.display());
     let bed = Bed::start_with_default_mounts(1, 3, 2, &[SHORT_LEASE, "-o", mode, "-o", &option]);
     cause_conflict(&bed);
     wait_until("the status counts the loss", || {

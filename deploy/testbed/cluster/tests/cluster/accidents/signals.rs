@@ -90,7 +90,7 @@ impl Program {
 fn signals_end_programs_during_an_outage_and_a_timer_causes_no_error() {
     promised("A signal ends a waiting call, if the call has had no effect or its caller was killed.");
     promised("No other signal ends a call, so timers and child processes cause no `EINTR`.");
-    let bed = Bed::start(1, 3, &["-o", "hard"]);
+    let bed = Bed::start(1, 3, &[]);
     // The mount has not seen these names. Each program has its own, because the kernel serializes look-ups of one name.
     for directory in ["/listed", "/examined", "/timed", "/timed/unseen"] {
         bed.cluster.run(["mkdir", directory]).unwrap();

@@ -57,6 +57,10 @@ prints '^inode [0-9]+:' dfs --cluster dfs-data/laptop locks
 refused 4 'does not allow' dfs --cluster dfs-data/laptop clients evict "$(session_of /jobs)"
 
 refused 0 'stored all its changes' dfs clients evict "$(session_of /jobs)"
+# The mount accepts no change until the holder has ended.
+refused 1 'Input/output error' touch /run/mnt/other/fenced
+kill "$(pgrep --uid nobody)"
+eventually touch /run/mnt/other/fenced
 
 # A mount that does not answer, and a command, which cannot be asked.
 eventually prints '^holds .* root ' dfs locks /jobs/lock

@@ -6,7 +6,7 @@ PATH=/run/program:$PATH
 dfs -q up --namenodes 1 --datanodes 1 --replication 1
 for name in kept stopped; do
     mkdir $name
-    dfs -q mount -o "recovery=$SITE/recovery-$name,deadline=3s" --pid-file $name.pid $name
+    dfs -q mount -o "recovery=$SITE/recovery-$name,deadline=3s,deferred_close" --pid-file $name.pid $name
 done
 for name in kept stopped; do
     mkdir $name/$name

@@ -26,23 +26,24 @@ expect_no_loss() {
 dfs -q up --namenodes 1 --datanodes 1 --replication 1 --test-lease-ms=6000
 
 # The programs are still ending when systemd unmounts.
-mount_with soft
+mount_with rw
 start_programs slow
 (sleep 3 && touch slow/stop) &
 dfs umount mnt
 wait "${programs[@]}"
 test -z "$(grep -rh error slow || true)"
-mount_with hard
+mount_with rw
 expect_no_loss slow
 
 # The cluster is gone first, and the mount's session expires before the next mount.
 start_programs alone
 mkdir mnt/alone/last
 echo first >mnt/alone/last/first
-exec 3<mnt/alone/last
 kill -KILL "$(cat dfs-data/dn1.pid)"
-echo kept >/dev/fd/3/file
-exec 3<&-
+# This program waits in its close.
+echo kept >mnt/alone/last/file &
+programs+=($!)
+eventually test -s mnt/alone/last/file
 kill -KILL "$(cat dfs-data/nn1.pid)" "${programs[@]}"
 refused 1 'kept for the next mount' dfs umount mnt
 grep -qx kept recovery/*/*-file
@@ -52,7 +53,7 @@ eventually prints 'mount it again' env COLUMNS=300 dfs status
 mount_with ro
 dfs umount mnt
 test -e recovery/*/replay
-mount_with soft
+mount_with soft,deferred_close
 test "$(cat mnt/alone/last/file)" = kept
 expect_no_loss alone
 test -z "$(ls recovery)"
@@ -71,7 +72,7 @@ eventually test ! -e mount.pid
 dfs -q up
 echo theirs >both
 dfs -q put both /forced/own/both
-refused 0 'has lost changes' dfs mount -o "recovery=$SITE/recovery" mnt
+refused 0 'has lost changes' dfs mount -o "recovery=$SITE/recovery,deferred_close" mnt
 test "$(cat mnt/forced/own/both)" = theirs
 grep -qx ours recovery/*/*-both
 refused 1 'Input/output error' sync mnt
