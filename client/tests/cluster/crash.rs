@@ -1,7 +1,6 @@
 //! What a power cut or the death of a client leaves, at every point between two of its requests.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use dfs_client::{Dfs, OpenMode};

@@ -54,11 +54,13 @@ fn chmod(path: &Path, mode: u32) {
 }
 
 /// Fails if a system call forces a commit. The exact count, one per 50 operations, is asserted in virtual time by
-/// `simulation/commits.rs`: here a slow host adds the commits that bound the loss in a crash.
+/// `simulation/commits.rs`: here the mount also sends its changes every 50 ms.
 fn expect_batched(bed: &Bed, what: &str, operations: usize, work: impl FnOnce()) {
+    let began = Instant::now();
     let commits = commits(bed, work);
     println!("{what}: {commits} commits for {operations} operations");
-    assert!(commits <= operations as u64 / 10, "{what}: {commits} commits for {operations} operations");
+    let by_timer = began.elapsed().as_millis() as u64 / 50;
+    assert!(commits <= operations as u64 / 10 + by_timer, "{what}: {commits} commits for {operations} operations");
 }
 
 #[test]
