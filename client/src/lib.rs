@@ -68,7 +68,6 @@ mod heat;
 mod inode;
 mod metrics;
 mod mode;
-mod ranges;
 mod recorder;
 mod rights;
 mod turn;
@@ -190,7 +189,6 @@ pub mod internal {
     pub use crate::config::discovery;
     pub use crate::engine::locks::reclaim::LockOwners;
     pub use crate::engine::loss::MountInfo;
-    pub use crate::ranges::RangeSet;
     pub use dfs_meta::internal::is_secret_xattr;
     pub use dfs_meta::internal::{
         BLOCK_TOKEN_KEY, DISABLED_S3_KEY_PREFIX, NO_TRASH_XATTR, QuotaRedirect, S3_GUEST_ID, S3_KEY_PREFIX,

@@ -7,6 +7,7 @@ pub use crate::msg::confirmation::{CONFIRMED_KEYS_MAX, ConfirmedKeys, NodeKeys};
 pub use crate::msg::duplicates::Duplicate;
 pub use crate::msg::mounts::*;
 pub use crate::msg::quotas::{QUOTA_DIRECTORIES_MAX, QuotaReply, QuotaRequest};
+pub use crate::ranges::RangeSet;
 
 /// The rules of the previous release. No leader serves under older ones, so a fallback for those is dead code. Each
 /// fallback asserts that the rules which end it are above these: see `docs/CONTRIBUTING.md`.

@@ -25,6 +25,7 @@ pub mod msg;
 pub mod name;
 pub mod note;
 pub mod placement;
+mod ranges;
 mod refusals;
 pub mod release;
 pub mod repair_limit;

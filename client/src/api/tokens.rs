@@ -7,18 +7,24 @@ use dfs_proto::{Attr, Caller, InodeId};
 
 use crate::api::dfs::Dfs;
 use crate::engine::tokens;
+pub use crate::engine::tokens::sizes::SIZES_WAIT;
 pub use crate::engine::tokens::stale::StalePages;
-pub use crate::engine::tokens::{DropPages, Pinned};
+pub use crate::engine::tokens::{KernelFiles, Pinned};
 use crate::error::Result;
 pub use crate::rights::tokens::Use;
 
 /// Makes the client use tokens. From then on, the caller must [`pin`] one for each use of a file's content.
-pub fn start(dfs: &Dfs, drop_pages: DropPages) {
-    let drop_pages = Arc::new(drop_pages);
-    dfs.set_up("tokens", move |client| {
-        let drop_pages = drop_pages.clone();
-        tokens::stream::start(client, Box::new(move |inode, range| drop_pages(inode, range)));
-    });
+pub fn start(dfs: &Dfs, kernel: Arc<dyn KernelFiles>) {
+    dfs.set_up("tokens", move |client| tokens::stream::start(client, kernel.clone()));
+}
+
+/// Call it, without a pinned token, when a file that this mount has extended is synced. It returns when the kernels of the other
+/// mounts have the size.
+///
+/// # Errors
+/// `Timeout` if a mount does not answer within [`SIZES_WAIT`].
+pub async fn announce_size(dfs: &Dfs, inode: InodeId) -> Result<()> {
+    tokens::sizes::announce(&dfs.local(inode).client, inode).await
 }
 
 /// Returns at once unless the file is open here and shared with another mount. A caller that needs two pins takes them in

@@ -2,15 +2,18 @@
 //! them up. See `namenode/CONSISTENCY.md`, section 16.
 
 pub(crate) mod release;
+pub(crate) mod sizes;
 pub(crate) mod stale;
 pub(crate) mod stream;
 
 use std::collections::HashMap;
+use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
 use dfs_proto::internal::tokens::{FromMount, Token};
 use dfs_proto::{Attr, Caller, InodeId};
 use dfs_rpc::Moment;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
@@ -23,15 +26,23 @@ use crate::error::Result;
 use crate::inode::state::FileState;
 use crate::rights::Table;
 use crate::rights::tokens::{EVERYTHING, OPEN_MAX, Pin, Use};
-pub use release::DropPages;
 pub(crate) use release::{forget_session, look_after};
+
+/// What a mount's kernel caches of open files.
+pub trait KernelFiles: Send + Sync {
+    /// Makes the kernel write back and drop the pages of a range.
+    fn drop_pages(&self, inode: InodeId, range: Range<u64>) -> BoxFuture<'static, ()>;
+
+    /// Gives the kernel the current size of a file, if a program has it open for reading.
+    fn refresh_size(&self, inode: InodeId) -> BoxFuture<'static, ()>;
+}
 
 pub(crate) struct Tokens {
     rights: Arc<Rights>,
     /// Lock order: this, then the table of rights.
     state: Mutex<State>,
     /// Set if the client uses tokens.
-    drop_pages: OnceLock<DropPages>,
+    kernel: OnceLock<Arc<dyn KernelFiles>>,
     stale: stale::Marks,
 }
 
@@ -89,17 +100,17 @@ pub(crate) struct BeforeOpen(Option<u64>, Moment);
 
 impl Tokens {
     pub fn new(rights: Arc<Rights>) -> Tokens {
-        Tokens { rights, state: Mutex::default(), drop_pages: OnceLock::new(), stale: stale::Marks::default() }
+        Tokens { rights, state: Mutex::default(), kernel: OnceLock::new(), stale: stale::Marks::default() }
     }
 
     pub fn is_used(&self) -> bool {
-        self.drop_pages.get().is_some()
+        self.kernel.get().is_some()
     }
 
     /// The kernel's pages have data that the client has lost.
     pub fn drop_pages_soon(&self, inode: InodeId) {
-        if let Some(drop_pages) = self.drop_pages.get() {
-            tokio::spawn(drop_pages(inode, 0..u64::MAX));
+        if let Some(kernel) = self.kernel.get() {
+            tokio::spawn(kernel.drop_pages(inode, 0..u64::MAX));
         }
     }
 

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dfs_proto::Timestamp;
+use dfs_proto::internal::RangeSet;
 use dfs_proto::limits::FILE_MAX;
 use tokio::time::Instant;
 
 use crate::heat::Heat;
 use crate::inode::dirty::Mark;
 use crate::inode::state::Inner;
-use crate::ranges::RangeSet;
 
 /// Calls in a short time after which the client asks: getting and returning a delegation costs two commits.
 const CALLS_MIN: u32 = 3;

@@ -21,6 +21,7 @@ mod note;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use dfs_proto::internal::RangeSet;
 use dfs_proto::limits::CHUNK_FRAMES_MAX;
 use dfs_proto::{ChunkId, Extent, Timestamp};
 
@@ -28,7 +29,6 @@ pub(crate) use commit::Limits;
 pub(crate) use note::{Noting, Promises};
 
 use crate::chunk::append::FRAME_CUT;
-use crate::ranges::RangeSet;
 
 /// Bytes in one upload at most: it is the unit of resending and of what a lane queues.
 pub(crate) const UPLOAD_MAX: u64 = 1 << 20;

@@ -2,9 +2,8 @@
 
 use dfs_meta::extents::ExtentSet;
 use dfs_proto::Extent;
+use dfs_proto::internal::RangeSet;
 use dfs_proto::msg::meta::FileMap;
-
-use crate::ranges::RangeSet;
 
 /// Extents remembered of one file; a map that grows larger starts anew. About 3 MiB.
 const EXTENTS_MAX: usize = 64 << 10;

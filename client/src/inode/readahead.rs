@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use dfs_proto::internal::RangeSet;
 use futures::future::{BoxFuture, Shared};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
@@ -16,7 +17,6 @@ use tokio::time::Instant;
 use crate::chunk::read_order::{End, Turn};
 use crate::error::{Error, Result};
 use crate::flow::Flow;
-use crate::ranges::RangeSet;
 
 /// Bytes of a block: one stream's worth of a datanode's time, and what the kernel asks for at once.
 pub(crate) const BLOCK: u64 = 1 << 20;

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use dfs_proto::InodeId;
+use dfs_proto::internal::RangeSet;
 use dfs_proto::internal::tokens::{Token, TokenMode};
 use tokio::time::Instant;
 
 use super::{Cause, Pending, Readiness, Right, Table};
-use crate::ranges::RangeSet;
 use crate::turn::{DELAY_MAX, TURN, Turn};
 
 pub(crate) const EVERYTHING: Token = Token::whole(TokenMode::Write);
@@ -57,6 +57,8 @@ pub(super) struct SharedFile {
     contended: Option<Instant>,
     /// The number of the request in flight, and when it was sent.
     asked: Option<(u64, Instant)>,
+    /// When the last token was granted.
+    granted: Option<Instant>,
     /// The number of the last grant, until the attributes have been read after it.
     unrefreshed: Option<u64>,
     turn: Option<Turn>,
@@ -88,6 +90,7 @@ impl SharedFile {
             writable: RangeSet::default(),
             contended: None,
             asked: None,
+            granted: None,
             unrefreshed: None,
             turn: None,
             last_pinned: None,
@@ -144,6 +147,12 @@ impl Table {
         self.files.get(&inode).is_some_and(|file| file.contended.is_some())
     }
 
+    /// Whether no other mount can have the file open for reading. One that has lost its tokens asks for the size within a second.
+    pub fn is_alone(&self, inode: InodeId, now: Instant) -> bool {
+        let is_undisturbed = |file: &SharedFile| file.granted.is_some_and(|last| now > last + KEPT);
+        self.files.get(&inode).is_none_or(|file| file.includes(EVERYTHING) && is_undisturbed(file))
+    }
+
     /// True of every file that is not shared.
     pub fn has_token(&self, inode: InodeId, token: Token) -> bool {
         self.files.get(&inode).is_none_or(|file| file.includes(token))
@@ -188,7 +197,7 @@ impl Table {
         if token != Token::whole(token.mode) {
             file.contended = Some(now);
         }
-        file.unrefreshed = Some(number);
+        (file.granted, file.unrefreshed) = (Some(now), Some(number));
         // A reader that polls must not cost an occasional writer a whole turn for each write.
         let length = if token.mode == TokenMode::Write { TURN } else { (now - since).min(TURN) };
         file.turn = Some(Turn::begin(now, length));

@@ -65,14 +65,14 @@ class AccidentBed(Bed):
         agent = self.agent(mount)
         wait_until(f"m{mount + 1} accepts changes again", lambda: agent.call(_can_change, f"probe{mount}"))
 
-    def has_reported_loss(self, mount):
+    def has_reported_loss(self, mount, code=errno.EIO):
         """Waits until the mount has stored what it can. If it reports a loss, it must do so in every way."""
         agent, root = self.agent(mount, ROOT), str(self.site.mounts[mount])
-        has_failed, summary = not agent.call(_can_sync, root), agent.getxattr(root, LOSSES_ATTRIBUTE)
+        has_failed, summary = not agent.call(_can_sync, root, code), agent.getxattr(root, LOSSES_ATTRIBUTE)
         self.note(f"the losses of m{mount + 1}: {summary.decode() or 'none'}")
         expect(f"whether `sync` fails while {LOSSES_ATTRIBUTE} is {summary!r}", has_failed, bool(summary))
         if summary:
-            require(agent.call(_can_sync, root), "`sync` has failed twice for one loss")
+            require(agent.call(_can_sync, root, code), "`sync` has failed twice for one loss")
             wait_until("`dfs status` warns of the loss", lambda: self.cluster.warns_of_losses(mount), pause_s=0.5)
         return bool(summary)
 
@@ -94,10 +94,10 @@ class AccidentBed(Bed):
         wait_until(f"m{mount + 1} has forgotten its losses", lambda: not agent.getxattr(root, LOSSES_ATTRIBUTE))
 
 
-def _can_sync(path):
+def _can_sync(path, code):
     fd = calls.open_file(path, "r")
     try:
-        return _succeeds(os.fsync, fd)
+        return _succeeds(os.fsync, fd, code=code)
     finally:
         os.close(fd)
 
@@ -106,11 +106,11 @@ def _can_change(path):
     return _succeeds(calls.write_file, path, b"")
 
 
-def _succeeds(function, *arguments):
+def _succeeds(function, *arguments, code=errno.EIO):
     try:
         function(*arguments)
     except OSError as error:
-        if error.errno != errno.EIO:
+        if error.errno != code:
             raise
         return False
     return True

@@ -332,3 +332,44 @@ def umount_waits_for_pending_changes(bed):
     expect("the number of missing renames", sum(f"{path.name}.renamed" not in names for path in paths), 0)
     for path in paths:
         expect(path.name, reader.read_file(f"new/{path.name}.renamed"), content_of(path.name))
+
+
+def is_refused(agent) -> bool:
+    try:
+        agent.result()
+    except OSError as error:
+        expect("the error of msync", errno.errorcode[error.errno], "ESTALE")
+        return True
+    return False
+
+
+@case("mapped-halves", "in-turn", "together", "recalled", "new-leader", "whole-pages")
+def a_synced_store_is_not_undone_by_another_mapping(bed, variant):
+    """m1 and m2 fill their own halves of a file. If the halves share a page, one of the two may be refused."""
+    half = 12 * calls.PAGE if variant == "whole-pages" else 50_000
+    other = bed.agent(2)
+    other.write_file("f", bytes(2 * half))
+    mappers = [(agent, agent.open_file("f", "+")) for agent in (bed.agent(0), bed.agent(1))]
+    for agent, fd in mappers:
+        agent.load(fd, 0, 2 * half)
+    for number, (agent, fd) in enumerate(mappers):
+        agent.store(fd, bytes([number + 1]) * half, number * half)
+    if variant == "recalled":
+        other.pwrite(other.open_file("f", "w"), b"\1", 0)
+    elif variant == "new-leader":
+        bed.kill_leader()
+    refused = []
+    for agent, fd in mappers:
+        agent.submit("msync", calls.msync, fd)
+        if variant != "together":
+            refused.append(is_refused(agent))
+    refused = refused or [is_refused(agent) for agent, _ in mappers]
+    require(sum(refused) <= (variant != "whole-pages"), f"too many mounts were refused: {refused}")
+    for number, has_failed in enumerate(refused):
+        expect(f"whether m{number + 1} reports a loss", bed.has_reported_loss(number, errno.ESTALE), has_failed)
+        if has_failed:
+            bed.wait_until_kept(number, bytes([number + 1]) * 800)
+            continue
+        for mount in bed.mounts:
+            stored = bed.agent(mount).read_file("f").count(number + 1, number * half, (number + 1) * half)
+            expect(f"the number of bytes from m{number + 1} on m{mount + 1}", stored, half)

@@ -236,6 +236,33 @@ def calls_that_trust_the_size_see_growth(bed, variant):
         expect(name, found, old + new)
 
 
+@case("stored-growth", "close", "fsync", "ftruncate", "fallocate")
+def an_open_file_has_the_size_that_another_mount_has_stored(bed, variant):
+    """The reader makes no call that would ask for the size. Repeated syncs go to a journal instead of the leader."""
+    writer, reader = bed.agent(0), bed.agent(1)
+    for read in (reader.send_all, lambda fd: reader.load(fd, 0, len(content))):
+        content = b"a" * PAGE
+        writer.write_file("f", content)
+        fd, target = reader.open_file("f", "r"), writer.open_file("f", "w")
+        for _ in range(12):
+            new = b"b" * PAGE if variant in ("close", "fsync") else bytes(PAGE)
+            if variant == "ftruncate":
+                writer.truncate(target, len(content) + PAGE)
+            elif variant == "fallocate":
+                writer.fallocate(target, 0, len(content), PAGE)
+            else:
+                writer.pwrite(target, new, len(content))
+            if variant == "fsync":
+                writer.fsync(target)
+            else:
+                writer.close(target)
+                target = writer.open_file("f", "w")
+            content += new
+            expect("the content on m2", read(fd), content)
+        reader.close(fd)
+        writer.close(target)
+
+
 @case("overtaken-size", "sendfile", "splice")
 def an_open_has_the_size_although_a_lookup_overtook_its_reply(bed, variant):
     """While the open waits for the writer's size, the kernel gets the old size from a look-up, and ignores the new one."""

@@ -98,6 +98,10 @@ impl Fs {
             other => other?,
         };
         if set.size_bytes.is_some() {
+            // The mount has no token, and so cannot tell which size the file had before.
+            if attr.size_bytes > 0 {
+                self.open_inodes.extended(inode);
+            }
             self.truncated(who, &attr).await;
             if kernel_options().private_acl {
                 Box::pin(self.drop_privilege(who, &attr)).await?;

@@ -1,29 +1,43 @@
 //! Pins the tokens that keep open files coherent with other mounts. `namenode/CONSISTENCY.md`, section 16.
 
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use dfs_client::File;
-use dfs_client::internal::tokens::{self, Pinned, Use};
+use dfs_client::internal::tokens::{self, KernelFiles, Pinned, Use};
 use dfs_proto::{ErrorKind, InodeId};
+use futures::future::BoxFuture;
 
 use super::Fs;
 use super::errno::Errno;
 
+struct Kernel(Weak<Fs>);
+
+impl KernelFiles for Kernel {
+    fn drop_pages(&self, inode: InodeId, range: Range<u64>) -> BoxFuture<'static, ()> {
+        let fs = self.0.upgrade();
+        Box::pin(async move {
+            if let Some(fs) = fs {
+                fs.drop_recalled(inode, range).await;
+                fs.follow_size(inode);
+            }
+        })
+    }
+
+    fn refresh_size(&self, inode: InodeId) -> BoxFuture<'static, ()> {
+        let fs = self.0.upgrade();
+        Box::pin(async move {
+            if let Some(fs) = fs {
+                fs.refresh_size_if_readable(inode).await;
+            }
+        })
+    }
+}
+
 impl Fs {
     /// Called once, when the session starts.
     pub fn start_tokens(self: &Arc<Self>) {
-        let fs = Arc::downgrade(self);
-        let drop_pages: tokens::DropPages = Box::new(move |inode, range| {
-            let fs = fs.upgrade();
-            Box::pin(async move {
-                if let Some(fs) = fs {
-                    fs.drop_recalled(inode, range).await;
-                    fs.follow_size(inode);
-                }
-            })
-        });
-        tokens::start(&self.dfs, drop_pages);
+        tokens::start(&self.dfs, Arc::new(Kernel(Arc::downgrade(self))));
     }
 
     pub(super) async fn pin(&self, inode: InodeId, call: Use) -> Result<Pinned, Errno> {

@@ -296,6 +296,9 @@ impl Fs {
             _ => open.positioned(&self.dfs).await?.write(offset, bytes).await?,
         }
         drop((pinned, room));
+        if written.end > size || matches!(place, Place::End { .. }) {
+            self.open_inodes.extended(inode);
+        }
         if !is_mapped {
             self.written(who, inode, written.end).await;
         }
@@ -308,7 +311,7 @@ impl Fs {
         drop(appending);
         // Behind a write that goes through its cache the kernel asks for that itself.
         if self.sync_flag.is_set() || synced && open.file.mode().append {
-            open.sync().await?;
+            self.sync_file(&open).await?;
         }
         Ok(len)
     }
@@ -327,13 +330,23 @@ impl Fs {
         let flushed = open.settle().await.and(self.store_for_release(handle, inode).await);
         // After the bytes: whoever gets the lock next must find them.
         let unlocked = self.unlock_process(inode, closer).await;
+        if flushed.is_ok() && open.file.mode().write {
+            self.announce_size(inode).await;
+        }
         flushed.and(kept).and(unlocked)
+    }
+
+    /// What `fsync` promises.
+    pub(super) async fn sync_file(&self, open: &OpenFile) -> Result<(), Errno> {
+        open.sync().await?;
+        self.announce_size(open.file.inode()).await;
+        Ok(())
     }
 
     pub async fn fsync(&self, handle: HandleId) -> Result<(), Errno> {
         let open = self.handles.file(handle)?;
         self.check_locks(handle, open.file.inode()).await?;
-        let synced = open.sync().await;
+        let synced = self.sync_file(&open).await;
         // After a timeout the data is still buffered.
         if synced.is_err_and(|errno| errno != Errno::TIMED_OUT) {
             Box::pin(self.drop_range(open.file.inode(), 0..u64::MAX)).await;
@@ -408,8 +421,8 @@ impl OpenFile {
         self.foreign_changes.swap(now, Ordering::Relaxed) != now
     }
 
-    /// What `fsync` promises, of both.
-    pub(super) async fn sync(&self) -> Result<(), Errno> {
+    /// Syncs both files.
+    async fn sync(&self) -> Result<(), Errno> {
         let synced = match self.positioned.get() {
             Some(positioned) => positioned.sync().await,
             None => Ok(()),

@@ -37,10 +37,14 @@ impl Fs {
         self.open_inodes.changed(file.inode());
         self.open_inodes.written_by(file.inode(), who.thread);
         self.raise_size(file.inode()).await;
-        let _pinned = self.pin_for_change(who, file, || self.pin(file.inode(), Use::WRITE_ALL)).await?;
+        let pinned = self.pin_for_change(who, file, || self.pin(file.inode(), Use::WRITE_ALL)).await?;
         file.fallocate(&who.caller(), offset, len, how).await?;
+        if !how.keep_size {
+            self.open_inodes.extended(file.inode());
+        }
         self.known.bounds(file.inode(), |bounds| bounds.grown(if how.keep_size { 0 } else { offset + len }));
-        if self.sync_flag.is_set() { open.sync().await } else { Ok(()) }
+        drop(pinned);
+        if self.sync_flag.is_set() { self.sync_file(&open).await } else { Ok(()) }
     }
 
     /// `whence` is SEEK_DATA or SEEK_HOLE; the kernel does the others itself.
@@ -69,13 +73,14 @@ impl Fs {
             self.pin_for_change(who, file, || self.pin_copy(source.client_file().inode(), file.inode())).await?;
         let done = file.copy_from(&who.caller(), source.client_file(), from.offset, to.offset, len).await?;
         drop(pinned);
+        self.open_inodes.extended(file.inode());
         // Before Linux 5.16, the kernel does not take the new size from the reply. No earlier capability shows that it does.
         if self.can_map_direct.get() != Some(&true) {
             self.raise_size(file.inode()).await;
         }
         self.known.bounds(file.inode(), |bounds| bounds.grown(if done == 0 { 0 } else { to.offset + done }));
         if self.sync_flag.is_set() {
-            target.sync().await?;
+            self.sync_file(&target).await?;
         }
         u32::try_from(done).map_err(|_| Errno::TOO_LARGE)
     }

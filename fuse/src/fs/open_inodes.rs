@@ -4,8 +4,9 @@ use std::collections::HashMap;
 use std::ops::Range;
 
 use dfs_client::OpenMode;
-use dfs_client::internal::{RangeSet, capacity};
+use dfs_client::internal::capacity;
 use dfs_proto::InodeId;
+use dfs_proto::internal::RangeSet;
 use parking_lot::Mutex;
 
 use super::page_cache::Fills;
@@ -47,6 +48,9 @@ struct Pages {
     mappers: usize,
     /// While a task follows the file's size: whether a token was recalled since it last looked.
     following: Option<bool>,
+    /// How often this mount has extended the file, and how many of those times the other mounts know of.
+    extensions: u64,
+    announced: u64,
     /// `None` while the file has no writer.
     fills: Option<Box<Fills>>,
     /// The pages that the kernel may have. `None` stands for all, until the mount first drops some.
@@ -165,7 +169,7 @@ impl OpenInodes {
 
     /// Whether the kernel may have a page with some of these bytes.
     pub fn may_cache(&self, inode: InodeId, range: &Range<u64>) -> bool {
-        let overlaps = |cached: &RangeSet| cached.next_from(range.start).is_some_and(|(start, _)| start < range.end);
+        let overlaps = |cached: &RangeSet| cached.overlaps(range.start, range.end);
         !range.is_empty()
             && self.inodes.lock().get(&inode).is_some_and(|pages| pages.cached.as_deref().is_none_or(overlaps))
     }
@@ -194,8 +198,8 @@ impl OpenInodes {
     /// Whether a write-back of this range has a page that is older than a release.
     pub fn is_released(&self, inode: InodeId, range: &Range<u64>) -> bool {
         let inodes = self.inodes.lock();
-        let next = inodes.get(&inode).and_then(|pages| pages.released.as_ref()?.next_from(range.start));
-        next.is_some_and(|(start, _)| start < range.end)
+        let released = inodes.get(&inode).and_then(|pages| pages.released.as_ref());
+        released.is_some_and(|released| released.overlaps(range.start, range.end))
     }
 
     /// `None` if the file is not open for writing.
@@ -219,6 +223,19 @@ impl OpenInodes {
         let goes_on = pages.readers > 0 && pages.following.is_some_and(|is_recalled| is_recalled || !is_current);
         pages.following = goes_on.then_some(false);
         goes_on
+    }
+
+    pub fn extended(&self, inode: InodeId) {
+        self.inodes.lock().entry(inode).and_modify(|pages| pages.extensions += 1);
+    }
+
+    /// The number of extensions, unless the other mounts know of all.
+    pub fn unannounced(&self, inode: InodeId) -> Option<u64> {
+        self.inodes.lock().get(&inode).filter(|pages| pages.extensions > pages.announced).map(|pages| pages.extensions)
+    }
+
+    pub fn announced(&self, inode: InodeId, extensions: u64) {
+        self.inodes.lock().entry(inode).and_modify(|pages| pages.announced = extensions.max(pages.announced));
     }
 
     pub fn is_open(&self, inode: InodeId) -> bool {

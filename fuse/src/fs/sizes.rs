@@ -16,7 +16,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use dfs_client::Dfs;
-use dfs_client::internal::tokens::{self, Use};
+use dfs_client::internal::tokens::{self, SIZES_WAIT, Use};
 use dfs_proto::{Attr, Caller, FileKind, InodeId};
 use futures::stream::{self, StreamExt};
 use tokio::sync::{OnceCell, RwLock, oneshot};
@@ -40,8 +40,7 @@ use threads::{OwnThread, Progress};
 const FOLLOW_FIRST: Duration = Duration::from_millis(100);
 const FOLLOW_MAX: Duration = Duration::from_secs(1);
 
-/// How long a lock waits for the sizes of other files: longer than a dead writer's lease, and shorter than a call's deadline.
-const SIZES_WAIT: Duration = Duration::from_secs(20);
+/// How many files a lock refreshes together.
 const SIZES_AT_ONCE: usize = 64;
 
 /// How often the mount looks at a thread that may be clearing a page.
@@ -210,6 +209,16 @@ impl Fs {
         }
     }
 
+    /// Called when a file is synced, or a writable descriptor is closed. If this mount has extended the file, this waits until the kernels of
+    /// the other mounts have its size.
+    pub(super) async fn announce_size(&self, inode: InodeId) {
+        let Some(extensions) = self.open_inodes.unannounced(inode) else { return };
+        if let Err(error) = tokens::announce_size(&self.dfs, inode).await {
+            tracing::warn!(%inode, %error, "another mount may not have the size of an extended file yet");
+        }
+        self.open_inodes.announced(inode, extensions);
+    }
+
     /// Takes the token for the size, which the next writer beyond the end has to recall, and raises the kernel's size.
     pub(super) async fn refresh_size(&self, inode: InodeId) -> Result<(), Errno> {
         if tokens::is_shared(&self.dfs, inode) {
@@ -239,7 +248,7 @@ impl Fs {
         }
     }
 
-    async fn refresh_size_if_readable(&self, inode: InodeId) {
+    pub(super) async fn refresh_size_if_readable(&self, inode: InodeId) {
         if self.open_inodes.is_readable(inode)
             && let Err(errno) = self.refresh_size(inode).await
         {

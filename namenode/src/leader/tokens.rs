@@ -55,8 +55,22 @@ struct Stream {
     number: u64,
     /// The recalls in it are bounded by the session's open files, and a stream that stalls is closed.
     sender: mpsc::UnboundedSender<ToMount>,
-    /// The opens that wait for `Noted`.
-    opens: HashMap<u64, oneshot::Sender<()>>,
+    /// The requests that wait for `Noted`.
+    notices: HashMap<u64, oneshot::Sender<()>>,
+}
+
+impl State {
+    /// Sends a message that the mount answers with `Noted`. The receiver fails if the mount has no stream, or if that ends.
+    fn notify(&mut self, session: SessionId, message: impl FnOnce(u64) -> ToMount) -> oneshot::Receiver<()> {
+        let (noted, receiver) = oneshot::channel();
+        self.last_number += 1;
+        if let Some(stream) = self.mounts.get_mut(&session) {
+            stream.notices.retain(|_, noted| !noted.is_closed());
+            stream.notices.insert(self.last_number, noted);
+            self.table.outbox.push((session, message(self.last_number)));
+        }
+        receiver
+    }
 }
 
 impl Tokens {
@@ -94,7 +108,7 @@ impl Tokens {
         let (sender, receiver) = mpsc::unbounded_channel();
         self.change(|state, _| {
             state.last_number += 1;
-            state.mounts.insert(session, Stream { number: state.last_number, sender, opens: HashMap::new() });
+            state.mounts.insert(session, Stream { number: state.last_number, sender, notices: HashMap::new() });
             state.table.connected(session);
             (state.last_number, receiver)
         })
@@ -109,7 +123,7 @@ impl Tokens {
                     table.acquire(inode, Request { session, number, token }, is_restricted, now);
                 }
                 FromMount::Released { inode, number } => table.released(session, inode, number, now),
-                FromMount::Noted { number } => drop(stream.opens.remove(&number).map(|open| open.send(()))),
+                FromMount::Noted { number } => drop(stream.notices.remove(&number).map(|noted| noted.send(()))),
             }
         });
     }
@@ -121,27 +135,44 @@ impl Tokens {
 
     /// Tells a mount that an open comes without a token. The receiver gets its acknowledgement.
     pub fn tell_shared(&self, session: SessionId, inode: InodeId) -> oneshot::Receiver<()> {
-        let (noted, receiver) = oneshot::channel();
         self.change(|state, _| {
-            state.last_number += 1;
-            if let Some(stream) = state.mounts.get_mut(&session) {
-                stream.opens.retain(|_, open| !open.is_closed());
-                stream.opens.insert(state.last_number, noted);
-                state.table.told(session, inode);
-                state.table.outbox.push((session, ToMount::Shared { inode, number: state.last_number }));
-            }
-        });
-        receiver
+            state.table.told(session, inode);
+            state.notify(session, |number| ToMount::Shared { inode, number })
+        })
+    }
+
+    /// Tells the other mounts that may have a file open that `writer` has extended it. The receivers get their acknowledgements.
+    pub fn tell_extended(&self, writer: SessionId, inode: InodeId) -> Vec<oneshot::Receiver<()>> {
+        self.change(|state, now| {
+            let others = state.table.to_tell_of_size(writer, inode, now);
+            others.into_iter().map(|other| state.notify(other, |number| ToMount::Extended { inode, number })).collect()
+        })
     }
 
     pub fn claim(&self, session: SessionId, claims: &[Claim]) {
         self.change(|state, now| claims.iter().for_each(|claim| state.table.claim(session, claim, now)));
     }
 
+    /// A mount is about to commit these ranges of files. Returns false if some are outdated pages of a file that `may_refuse`.
+    pub fn begin_commit(
+        &self,
+        session: SessionId,
+        files: &[(InodeId, Vec<Token>)],
+        may_refuse: impl Fn(InodeId) -> bool,
+    ) -> bool {
+        self.change(|State { table, .. }, now| {
+            if files.iter().any(|(inode, ranges)| table.is_outdated(session, *inode, ranges) && may_refuse(*inode)) {
+                return false;
+            }
+            files.iter().for_each(|(inode, ranges)| table.outdate(session, *inode, ranges, now));
+            true
+        })
+    }
+
     /// A mount has committed these ranges of files.
-    pub fn committed(&self, session: SessionId, files: Vec<(InodeId, Vec<Token>)>) {
+    pub fn committed(&self, session: SessionId, files: &[(InodeId, Vec<Token>)]) {
         for (inode, ranges) in files {
-            self.change(|state, now| state.table.committed(session, inode, ranges.into_iter(), now));
+            self.change(|state, now| state.table.committed(session, *inode, ranges, now));
         }
     }
 

@@ -118,6 +118,7 @@ async fn answer(
             namenode.read_barrier().await?;
             super::tokens::claim(namenode, connection.peer().id, session, claims)
         }
+        AddedRequest::AnnounceSize { session, inode } => super::tokens::announce_size(namenode, session, inode).await,
     }
 }
 

@@ -328,7 +328,9 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
         Box::pin(opens::release_before_end(namenode, id.session, &Default::default())).await?;
     }
     let turn = allocation_turn(namenode, &op).await;
-    let placed = require_room(namenode, grows).and_then(|()| place(namenode, &op, from));
+    let placed = require_room(namenode, grows)
+        .and_then(|()| tokens::admit_commit(namenode, id.session, &committed))
+        .and_then(|()| place(namenode, &op, from));
     let admitted = placed.and_then(|placement| Ok((placement, write_behind::admit(namenode, id.session, &op)?)));
     let (placement, allocating) = match admitted {
         Ok(admitted) => admitted,
@@ -413,7 +415,7 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
     let changed = namenode.watches.consequences(id).await;
     // Not earlier, or a mount could get its token back and still find the old version in its cache.
     drop(accesses);
-    namenode.term.tokens.committed(id.session, committed);
+    namenode.term.tokens.committed(id.session, &committed);
     if matches!(reply, OpReply::Chunks(_)) {
         let asker = Asker { caller: &caller, session: id.session, holder, now: namenode.consensus.now() };
         namenode.read(|view| query::sign_reply(view, &asker, &mut reply, &|node| namenode.liveness(node)))?;

@@ -352,9 +352,9 @@ fn of_added(request: &AddedRequest) -> Description {
         // `lookup_and_open` admits each of its two queries by the description of that query.
         AddedRequest::LookupAndOpen { session, .. } => Description { session: Some(*session), ..of_mounts("query") },
         AddedRequest::WatchStream { session } => Description { session: Some(*session), ..of_mounts("watch") },
-        AddedRequest::TokenStream { session } | AddedRequest::ClaimTokens { session, .. } => {
-            Description { session: Some(*session), ..of_mounts("tokens") }
-        }
+        AddedRequest::TokenStream { session }
+        | AddedRequest::ClaimTokens { session, .. }
+        | AddedRequest::AnnounceSize { session, .. } => Description { session: Some(*session), ..of_mounts("tokens") },
     }
 }
 

@@ -11,13 +11,14 @@ use dfs_proto::msg::meta::{Answer, FileCommit};
 use dfs_proto::{Attr, ErrorKind, Extent, FileKind, Grant, InodeId, NodeId, SessionId, WireError};
 use dfs_rpc::internal::ticks;
 use dfs_rpc::{Moment, RecvStream, RpcError, SendStream};
+use futures::future::try_join_all;
 use tokio::time::timeout;
 use tracing::debug;
 
 use super::SEND_DEADLINE;
 use crate::namenode::Namenode;
 
-/// How long an open waits for its own mount. Shorter than a client's attempt, which then sends it again.
+/// How long a request waits for a mount's `Noted`. Shorter than the attempt of a client, which then sends it again.
 const NOTED_WAIT: Duration = Duration::from_secs(2);
 
 /// Up to this many idle streams get `Alive` together, so that the leader wakes once for them. The batches are `BATCH_GAP`
@@ -85,6 +86,15 @@ pub fn claim(
     Ok(AddedReply::Done)
 }
 
+/// Returns when the other mounts that have the file open have given its size to their kernels.
+pub async fn announce_size(namenode: &Namenode, writer: SessionId, inode: InodeId) -> Result<AddedReply, WireError> {
+    namenode.leading()?;
+    match timeout(NOTED_WAIT, try_join_all(namenode.term.tokens.tell_extended(writer, inode))).await {
+        Ok(Ok(_)) => Ok(AddedReply::Done),
+        _ => Err(WireError::new(ErrorKind::Timeout, "another mount has the file open, and is not responding")),
+    }
+}
+
 /// Gives tokens to the opens in an answer. A prefetched file that gets none is left out.
 pub async fn admit_answer(namenode: &Namenode, answer: &mut Answer) -> Result<(), WireError> {
     if let Answer::OpenedAhead { others, .. } = answer {
@@ -143,4 +153,14 @@ pub fn written_ranges(commits: &[FileCommit]) -> Vec<(InodeId, Vec<Token>)> {
     };
     let positioned = commits.iter().filter(|commit| !commit.append);
     positioned.map(|commit| (commit.inode, commit.extents.iter().map(range).collect())).collect()
+}
+
+/// Refuses a mount's commit of mapped pages that would undo what another mount has stored in them.
+pub fn admit_commit(namenode: &Namenode, session: SessionId, files: &[(InodeId, Vec<Token>)]) -> Result<(), WireError> {
+    // The mount has already reported the data in its journal as synced.
+    let has_journal = |inode| matches!(namenode.read(|view| rows::journal(view, inode)), Ok(Some(journal)) if journal.session == session);
+    if files.is_empty() || namenode.term.tokens.begin_commit(session, files, |inode| !has_journal(inode)) {
+        return Ok(());
+    }
+    Err(WireError::new(ErrorKind::Stale, "another mount has changed the same page of a shared mapping"))
 }

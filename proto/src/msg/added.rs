@@ -114,6 +114,8 @@ pub enum AddedRequest {
     DiskSpace,
     /// A look-up as in a `PartialQuery`, and a read-only open of the file that it finds. Reply: `LookedUp`.
     LookupAndOpen { session: crate::SessionId, life: u64, caller: Caller, parent: crate::InodeId, name: crate::Name },
+    /// A mount has extended a file. Reply: `Done`, when the other mounts that have it open know its size.
+    AnnounceSize { session: crate::SessionId, inode: crate::InodeId },
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]

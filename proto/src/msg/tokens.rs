@@ -68,7 +68,7 @@ pub enum FromMount {
     Acquire { inode: InodeId, number: u64, token: Token },
     /// Answers `Recall`.
     Released { inode: InodeId, number: u64 },
-    /// Answers `Shared`.
+    /// Answers `Shared` or `Extended`.
     Noted { number: u64 },
 }
 
@@ -91,6 +91,11 @@ pub enum ToMount {
     },
     /// An open of this file comes without a token.
     Shared {
+        inode: InodeId,
+        number: u64,
+    },
+    /// Another mount has extended this file. The mount answers when its kernel has the size.
+    Extended {
         inode: InodeId,
         number: u64,
     },

@@ -1,12 +1,10 @@
 //! Gives tokens up: after a recall, and when the session ends. See `namenode/CONSISTENCY.md`, section 16.3.
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_proto::InodeId;
 use dfs_proto::internal::tokens::{FromMount, Token, TokenMode};
-use futures::future::BoxFuture;
 use tokio::time::Instant;
 use tracing::debug;
 
@@ -19,9 +17,6 @@ use crate::error::Result;
 use crate::inode::state::FileState;
 use crate::rights::tokens::EVERYTHING;
 use crate::rights::{Cause, Return, Right};
-
-/// Makes the kernel write back and drop the pages of a range.
-pub type DropPages = Box<dyn Fn(InodeId, Range<u64>) -> BoxFuture<'static, ()> + Send + Sync>;
 
 pub(crate) struct Release {
     inode: InodeId,
@@ -48,10 +43,10 @@ impl Steps for Release {
     }
 
     async fn drop_kernel_cache(&self, client: &Arc<Client>) {
-        if let Some(drop_pages) = client.tokens.drop_pages.get().filter(|_| self.wanted.mode == TokenMode::Write) {
+        if let Some(kernel) = client.tokens.kernel.get().filter(|_| self.wanted.mode == TokenMode::Write) {
             let lost = (self.wanted == EVERYTHING).then(|| client.tokens.stale.take_lost(self.inode));
             client.watch.lent.take_back(&[self.inode]).await;
-            drop_pages(self.inode, self.wanted.start..self.wanted.end).await;
+            kernel.drop_pages(self.inode, self.wanted.start..self.wanted.end).await;
             drop(lost);
         }
     }

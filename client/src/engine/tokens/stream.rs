@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::debug;
 
-use super::{DropPages, Link};
+use super::{KernelFiles, Link, sizes};
 use crate::cluster::leader::ATTEMPT;
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
@@ -29,8 +29,8 @@ const RETRY: Duration = Duration::from_millis(20);
 const REFUSED_RETRY: Duration = Duration::from_secs(2);
 
 /// Makes the client use tokens until it is shut down or dropped. Only the first call has an effect.
-pub(crate) fn start(client: &Arc<Client>, drop_pages: DropPages) {
-    if client.tokens.drop_pages.set(drop_pages).is_err() {
+pub(crate) fn start(client: &Arc<Client>, kernel: Arc<dyn KernelFiles>) {
+    if client.tokens.kernel.set(kernel).is_err() {
         return;
     }
     // An earlier worker has opened them.
@@ -181,5 +181,6 @@ fn receive(client: &Arc<Client>, stream: u64, message: ToMount) {
             client.rights.with(|table| table.contend(inode, Instant::now()));
             client.tokens.answer(stream, FromMount::Noted { number });
         }
+        ToMount::Extended { inode, number } => sizes::extended(client, inode, stream, number),
     }
 }

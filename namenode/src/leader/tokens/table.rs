@@ -1,10 +1,12 @@
 //! The leader's state machine for tokens. It does no I/O: its messages collect in `outbox`.
 
 mod access;
+mod commits;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::time::Duration;
 
+use dfs_proto::internal::RangeSet;
 use dfs_proto::internal::tokens::{Claim, ToMount, Token, TokenMode};
 use dfs_proto::limits::OPENS_PER_SESSION_MAX;
 use dfs_proto::{InodeId, SessionId};
@@ -57,6 +59,13 @@ struct File {
     /// In the order of arrival.
     accesses: Vec<Access>,
     recalls: Vec<Recall>,
+    /// The sessions that have had a recall, and have not closed the file since.
+    recalled: BTreeSet<SessionId>,
+    /// The bytes of each session's cached pages that another session has replaced. Like `overclaimed`, it has only sessions that
+    /// have yet to give up the whole file.
+    outdated: BTreeMap<SessionId, RangeSet>,
+    /// The sessions whose write tokens may really be read tokens, because a claim has conflicted with them.
+    overclaimed: BTreeSet<SessionId>,
 }
 
 #[derive(Clone, Copy)]
@@ -111,6 +120,10 @@ impl File {
 
     /// Leaves a session what does not conflict with `wanted`.
     fn take(&mut self, session: SessionId, wanted: Token) {
+        if wanted == EVERYTHING {
+            self.outdated.remove(&session);
+            self.overclaimed.remove(&session);
+        }
         let lost: Vec<_> =
             self.held.extract_if(.., |(holder, held)| *holder == session && held.conflicts_with(wanted)).collect();
         for (_, held) in lost {
@@ -146,7 +159,9 @@ impl Table {
             return false;
         }
         let (file, token) = (self.files.entry(inode).or_default(), Token::whole(mode));
-        let is_free = file.conflicts(session, token).next().is_none();
+        // A writer has to announce a new size also to a mount that has no token left.
+        let is_followed = mode == TokenMode::Write && file.recalled.iter().any(|other| *other != session);
+        let is_free = !is_followed && file.conflicts(session, token).next().is_none();
         if is_free {
             file.give(session, token);
         }
@@ -154,6 +169,8 @@ impl Table {
     }
 
     pub fn claim(&mut self, session: SessionId, claim: &Claim, now: Instant) {
+        // A new session has no cached pages, and may be about to replay writes over the other sessions' real write tokens.
+        let is_repeated = self.is_absent(session) || self.opened_by(session, claim.inode).is_some();
         if !self.note_open(session, claim.inode, claim.mode) {
             return;
         }
@@ -161,6 +178,7 @@ impl Table {
         file.give(session, token);
         if file.conflicts(session, token).next().is_some() {
             let holders: BTreeSet<_> = file.held.iter().map(|(holder, _)| *holder).collect();
+            file.overclaimed.extend(holders.iter().filter(|_| is_repeated));
             holders.into_iter().for_each(|holder| self.recall(holder, claim.inode, EVERYTHING, now));
         }
     }
@@ -214,15 +232,14 @@ impl Table {
         }
     }
 
-    /// A mount has committed these ranges. Recalls the tokens of other sessions on them, which exist only if the mount wrote
-    /// without a token: a page of a mapping, or the data of its expired session.
-    pub fn committed(&mut self, session: SessionId, inode: InodeId, ranges: impl Iterator<Item = Token>, now: Instant) {
-        let Some(file) = self.files.get(&inode).filter(|file| file.conflicts(session, EVERYTHING).next().is_some())
-        else {
-            return;
-        };
-        let holders = ranges.flat_map(|range| file.conflicts(session, range)).map(|(holder, _)| holder);
-        holders.collect::<BTreeSet<_>>().into_iter().for_each(|holder| self.recall(holder, inode, EVERYTHING, now));
+    /// The other mounts that may have the file open, if `writer` has opened it for writing.
+    pub fn to_tell_of_size(&self, writer: SessionId, inode: InodeId, now: Instant) -> BTreeSet<SessionId> {
+        if self.opened_by(writer, inode).is_none_or(|opened| opened.mode != TokenMode::Write) {
+            return BTreeSet::new();
+        }
+        let known = self.opened.iter().filter(|(_, files)| files.contains_key(&inode)).map(|(session, _)| session);
+        let unknown = self.unclaimed(inode, now).into_iter().flat_map(|_| self.absent.keys());
+        known.chain(unknown).copied().filter(|session| *session != writer).collect()
     }
 
     /// The mount has been sent a message that marks the file as shared.
@@ -255,7 +272,8 @@ impl Table {
         }
         let Some(file) = self.files.get_mut(&inode) else { return };
         self.releases += u64::from(file.is_written_by(session));
-        file.held.retain(|(holder, _)| *holder != session);
+        file.take(session, EVERYTHING);
+        file.recalled.remove(&session);
         file.queue.retain(|(_, request)| request.session != session);
         file.recalls.retain(|recall| recall.session != session);
         self.advance(inode, now);
@@ -304,7 +322,8 @@ impl Table {
 
     /// Does nothing if the same recall is unanswered.
     fn recall(&mut self, session: SessionId, inode: InodeId, wanted: Token, since: Instant) {
-        let recalls = &mut self.files.entry(inode).or_default().recalls;
+        let File { recalls, recalled, .. } = self.files.entry(inode).or_default();
+        recalled.insert(session);
         if recalls.iter().any(|recall| (recall.session, recall.wanted) == (session, wanted)) {
             return;
         }
@@ -330,7 +349,7 @@ impl Table {
             return;
         }
         self.busy.remove(&inode);
-        if file.held.is_empty() {
+        if file.held.is_empty() && file.recalled.is_empty() {
             self.files.remove(&inode);
         }
     }

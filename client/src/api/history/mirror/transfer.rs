@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use blake3::Hasher;
+use dfs_proto::internal::RangeSet;
 use dfs_proto::{Attr, ErrorKind, XattrMode, XattrName, XattrValue};
 use futures::future::try_join_all;
 use tokio::sync::Semaphore;
@@ -13,7 +14,6 @@ use crate::api::dfs::Dfs;
 use crate::api::file::File;
 use crate::error::{Error, Result};
 use crate::mode::{Fallocate, OpenMode};
-use crate::ranges::RangeSet;
 
 const CHECKPOINT_XATTR: &str = "trusted.dfs-mirror";
 const CHECKPOINT_BYTES: u64 = 32 << 20;

@@ -1,5 +1,6 @@
 //! A shuffled pass over more files than the metadata cache holds, in which each look-up also opens its file.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -12,6 +13,7 @@ use tokio::time::sleep;
 use crate::bed::Bed;
 use crate::commits::{create, mkdir, name, read};
 use crate::reads::requests;
+use crate::sharing::NoKernel;
 
 const ROOT: Caller = Caller::ROOT;
 const FILES: usize = 400;
@@ -49,7 +51,7 @@ async fn scan_and_change() -> Result<()> {
     }
     Dice::new(1).shuffle(&mut files);
     let mount = bed.client(4, true, false).await?;
-    tokens::start(&mount, Box::new(|_, _| Box::pin(async {})));
+    tokens::start(&mount, Arc::new(NoKernel));
     // The streams for invalidations and tokens open meanwhile.
     mount.getattr(&ROOT, dir).await?;
     sleep(Duration::from_secs(3)).await;

@@ -7,17 +7,19 @@ pub mod registers;
 pub mod saver;
 mod syncs;
 
+use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
-use dfs_client::internal::tokens::{self, Use};
+use dfs_client::internal::tokens::{self, KernelFiles, Use};
 use dfs_client::internal::{lock_in_turn, sync_changes};
 use dfs_client::{
     Caller, Chance, Dfs, ErrorKind, File, InodeId, LockClaim, LockMode, LockOwner, LockRange, LockSpace, OpenMode,
     Options, RenameMode,
 };
-use futures::future::try_join_all;
+use futures::future::{BoxFuture, try_join_all};
 use tokio::time::{Instant, sleep};
 
 use crate::bed::Bed;
@@ -34,13 +36,26 @@ const TIME_EACH: Duration = Duration::from_millis(600);
 /// periods, and judges their sum.
 const PERIODS_MAX: usize = 4;
 
-/// A client with the options and the tokens of a default mount. It has no kernel, and so no pages to drop.
+/// A simulated mount has no pages to drop, and no size to raise.
+pub struct NoKernel;
+
+impl KernelFiles for NoKernel {
+    fn drop_pages(&self, _: InodeId, _: Range<u64>) -> BoxFuture<'static, ()> {
+        Box::pin(async {})
+    }
+
+    fn refresh_size(&self, _: InodeId) -> BoxFuture<'static, ()> {
+        Box::pin(async {})
+    }
+}
+
+/// A client with the options and the tokens of a default mount.
 pub async fn mount(bed: &Bed, machine: u64) -> Result<Dfs> {
     let options = Options { remember: true, write_behind: true, sync_on_close: true, ..Options::default() };
     let dfs = bed.client_with(machine, 200 + machine, options).await?;
     dfs_client::internal::declare_mount(&dfs, true);
     dfs.ready().await?;
-    tokens::start(&dfs, Box::new(|_, _| Box::pin(async {})));
+    tokens::start(&dfs, Arc::new(NoKernel));
     Ok(dfs)
 }
 

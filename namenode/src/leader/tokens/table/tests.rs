@@ -166,14 +166,76 @@ fn two_truncations_wait_for_each_others_writes_and_not_for_each_others_pages() {
     assert_eq!(table.admitted, truncations);
 }
 
+fn written(start: u64, end: u64) -> [Token; 1] {
+    [Token { mode: Write, start, end }]
+}
+
 #[test]
 fn a_commit_without_a_token_recalls_only_the_tokens_on_its_ranges() {
     let (mut table, now) = (Table::default(), Instant::now());
     table.open(A, FILE, Write, now);
     table.acquire(FILE, request(B, Write, 100, 101), false, now);
     settle(&mut table, now);
-    table.committed(A, FILE, [request(A, Write, 0, 100).token].into_iter(), now);
+    table.committed(A, FILE, &written(0, 100), now);
     assert_eq!(recalled(&table), []);
-    table.committed(A, FILE, [request(A, Write, 99, 101).token].into_iter(), now);
+    table.committed(A, FILE, &written(99, 101), now);
     assert_eq!(recalled(&table), [(B, Write)]);
+}
+
+#[test]
+fn a_commit_outdates_the_pages_of_other_readers_until_they_have_dropped_them() {
+    let (mut table, now) = (Table::default(), Instant::now());
+    assert!(table.open(A, FILE, Read, now) && table.open(B, FILE, Read, now));
+    table.outdate(A, FILE, &written(100, 200), now);
+    let is_outdated = |table: &Table, session, start| table.is_outdated(session, FILE, &written(start, start + 100));
+    assert_eq!([0, 1, 199, 200].map(|start| is_outdated(&table, B, start)), [false, true, true, false]);
+    assert!(!is_outdated(&table, A, 100));
+
+    table.acquire(FILE, request(B, Write, 100, 200), false, now);
+    assert!(!table.may_write(B, FILE));
+    assert_eq!(settle(&mut table, now).len(), 1);
+    assert!(!is_outdated(&table, B, 100));
+}
+
+#[test]
+fn a_replay_does_not_outdate_what_another_mount_has_buffered() {
+    let (mut table, now) = (Table::default(), Instant::now());
+    table.open(A, FILE, Write, now);
+    table.claim(B, &Claim { inode: FILE, mode: Write, grant: None }, now);
+    table.outdate(B, FILE, &written(0, 100), now);
+    assert!(!table.is_outdated(A, FILE, &written(0, 100)));
+}
+
+#[test]
+fn a_commit_outdates_pages_whose_tokens_a_new_leader_knows_only_from_claims() {
+    let now = Instant::now();
+    let mut table = Table::awaiting([(A, Write), (B, Write)].into(), InodeId(FILE.0 + 1), LEASE, now);
+    [A, B].into_iter().for_each(|session| table.claim(session, &Claim { inode: FILE, mode: Write, grant: None }, now));
+    table.outdate(B, FILE, &written(0, 100), now);
+    assert!(table.is_outdated(A, FILE, &written(0, 100)));
+}
+
+#[test]
+fn only_a_writer_can_have_other_mounts_told_of_a_size() {
+    let now = Instant::now();
+    let mut table = Table::awaiting([(C, Read)].into(), InodeId(FILE.0 + 1), LEASE, now);
+    table.open(A, FILE, Write, now);
+    table.open(B, FILE, Read, now);
+    assert_eq!(table.to_tell_of_size(A, FILE, now), [B, C].into());
+    assert_eq!(table.to_tell_of_size(B, FILE, now), [].into());
+    table.ready(C, now);
+    table.closed(B, FILE, now);
+    assert_eq!(table.to_tell_of_size(A, FILE, now), [].into());
+}
+
+#[test]
+fn a_writer_learns_of_a_mount_that_has_the_file_open_without_a_token() {
+    let (mut table, now) = (Table::default(), Instant::now());
+    table.open(A, FILE, Read, now);
+    let change = table.begin_access(C, FILE, Purpose::Content, now);
+    settle(&mut table, now);
+    table.end_access(FILE, change, now);
+    assert!(!table.open(B, FILE, Write, now));
+    table.closed(A, FILE, now);
+    assert!(table.open(B, FILE, Write, now));
 }

@@ -1,7 +1,5 @@
 //! A set of byte ranges that merges what touches.
 
-#![expect(missing_docs, reason = "only `internal` exports it")]
-
 use std::collections::BTreeMap;
 
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
@@ -101,6 +99,11 @@ impl RangeSet {
         start >= end || self.containing(start).is_some_and(|(_, e)| e >= end)
     }
 
+    /// Whether the set has any of these bytes.
+    pub fn overlaps(&self, start: u64, end: u64) -> bool {
+        start < end && self.next_from(start).is_some_and(|(first, _)| first < end)
+    }
+
     pub fn iter(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
         self.ranges.iter().map(|(&start, &end)| (start, end))
     }
@@ -119,6 +122,7 @@ mod tests {
             for (insert, start, len) in steps {
                 if insert { set.insert(start, start + len) } else { set.remove(start, start + len) }
                 model[start as usize..(start + len) as usize].fill(insert);
+                prop_assert_eq!(set.overlaps(len, start), (len..start).any(|at| model[at as usize]));
                 for at in 0..100u64 {
                     prop_assert_eq!(set.containing(at).is_some(), model[at as usize]);
                 }
