@@ -112,6 +112,7 @@ class Gateway:
     def exchange(self, method: str, target: str, body: bytes = b"", headers: dict[str, str] | None = None) -> Any:
         """Sends a request as it is. Returns the response and its body."""
         connection = http.client.HTTPConnection(self.host, timeout=DEADLINE_S)
+        connection.connect()
         # The gateway discards the rest of a refused request only for two seconds. Its answer can still be read.
         with suppress(BrokenPipeError, ConnectionResetError):
             connection.request(method, target.removeprefix(self.url), body, headers or {})

@@ -398,10 +398,9 @@ def lost_file_replaces_nothing():
     os.fsync(old)
     with paused("dn*"):
         os.write(new, b"lost")
-        os.close(new)
-        # The kernel sends the release before this call.
-        os.listdir(HERE)
+        closing = blocked(os.close, new)
         kill_worker()
+    assert closing.result() == "EIO"
     assert error_of(os.rename, HERE / "new", HERE / "old") == "EIO"
     assert (HERE / "old").read_bytes() == b"synced"
     clear_losses()
