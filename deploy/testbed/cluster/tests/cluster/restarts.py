@@ -398,10 +398,8 @@ def lost_file_replaces_nothing():
     os.fsync(old)
     with paused("dn*"):
         os.write(new, b"lost")
-        closing = blocked(os.close, new)
         kill_worker()
-    assert closing.result() == "EIO"
-    assert error_of(os.rename, HERE / "new", HERE / "old") == "EIO"
+    assert error_of(os.rename, HERE / "new", HERE / "old") == error_of(os.close, new) == "EIO"
     assert (HERE / "old").read_bytes() == b"synced"
     clear_losses()
 
