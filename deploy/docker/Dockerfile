@@ -1,5 +1,5 @@
 # Build from the top of the repository: docker build -f deploy/docker/Dockerfile -t dfs .
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 RUN apt-get update \
     && apt-get install -y --no-install-recommends g++ make libclang-dev
 WORKDIR /src

@@ -24,16 +24,16 @@ use std::ffi::OsStr;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use bytes::Bytes;
 use dfs_proto::SetAttr;
 use dfs_proto::msg::meta::LockSpace;
 use fuser::{
-    AccessFlags, BsdFileFlags, CopyFileRangeFlags, FileHandle, Filesystem, INodeNo, IoctlFlags, KernelConfig,
-    LockOwner, OpenFlags, Owner, PollEvents, PollFlags, PollNotifier, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
-    ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen,
-    ReplyPoll, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, RequestId, StatxMask, TimeOrNow, WriteFlags,
+    AccessFlags, CopyFileRangeFlags, FallocateFlags, FileHandle, FileType, Filesystem, INodeNo, IoctlFlags,
+    KernelConfig, LockOwner, LockType, Mode, OpenFlags, Owner, PollEvents, PollNotifier, RenameFlags, ReplyAttr,
+    ReplyCopyFileRange, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl,
+    ReplyLock, ReplyLseek, ReplyOpen, ReplyPoll, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, RequestId,
+    SecurityContext, StatxMask, Whence, WriteFlags, XattrFlags,
 };
 
 use crate::fs::Fs;
@@ -44,11 +44,11 @@ use crate::fs::guard::Effect;
 use crate::fs::rates::Charge;
 use crate::fs::signals::Kind;
 use answer::{
-    attr, created, data, directory, directory_plus, empty, entry, linked, opened, opened_directory, place,
-    queried_attr, sized, statistics, tested, written,
+    attr, copied, created, data, directory, directory_plus, empty, entry, linked, opened, opened_directory, place,
+    queried_attr, sized, statistics, tested,
 };
 use call::{Call, TRAFFIC, call};
-use convert::{errno, handle_in, lock_request, set_time};
+use convert::{errno, file_kind, handle_in, lock_request, set_time};
 pub use dispatch::Adapter;
 
 impl Filesystem for Adapter {
@@ -99,7 +99,7 @@ impl Filesystem for Adapter {
     }
 
     /// The kernel sends this instead of `getattr` if the caller asks for the birth time.
-    fn statx(&self, request: &Request, ino: INodeNo, fh: Option<FileHandle>, _: u32, _: StatxMask, reply: ReplyStatx) {
+    fn statx(&self, request: &Request, ino: INodeNo, fh: Option<FileHandle>, _: StatxMask, reply: ReplyStatx) {
         let (who, inode) = (self.requester(request), self.inode(ino));
         let (call, answer) = (call!("getattr", request, inode), answer::statx(self.fs.clone(), reply));
         self.start(
@@ -113,29 +113,19 @@ impl Filesystem for Adapter {
         &self,
         request: &Request,
         ino: INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        size: Option<u64>,
-        atime: Option<TimeOrNow>,
-        mtime: Option<TimeOrNow>,
-        _ctime: Option<SystemTime>,
+        changes: fuser::SetAttr,
         fh: Option<FileHandle>,
-        _crtime: Option<SystemTime>,
-        _chgtime: Option<SystemTime>,
-        _bkuptime: Option<SystemTime>,
-        _flags: Option<BsdFileFlags>,
         _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
         let (who, inode, handle) = (self.requester(request), self.inode(ino), fh.map(handle_in));
         let set = SetAttr {
-            mode: mode.map(convert::permission_bits),
-            uid,
-            gid,
-            size_bytes: size,
-            atime: atime.map(set_time),
-            mtime: mtime.map(set_time),
+            mode: changes.mode.map(|mode| mode.bits()),
+            uid: changes.uid,
+            gid: changes.gid,
+            size_bytes: changes.size,
+            atime: changes.atime.map(set_time),
+            mtime: changes.mtime.map(set_time),
             replication: None,
         };
         let call = call!("setattr", request, inode);
@@ -157,10 +147,12 @@ impl Filesystem for Adapter {
         request: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
+        kind: FileType,
+        mode: Mode,
+        umask: Mode,
         rdev: u32,
         _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let (who, parent, name) = (self.requester(request), self.inode(parent), name.to_owned());
@@ -168,7 +160,22 @@ impl Filesystem for Adapter {
         let answer = entry(self.fs.clone(), parent, &name, reply);
         self.start(
             call,
-            |fs| async move { Ok(fs.shown(fs.make_node(who, parent, &name, mode, umask, rdev).await?).await) },
+            |fs| async move {
+                Ok(fs
+                    .shown(
+                        fs.make_node(
+                            who,
+                            parent,
+                            &name,
+                            file_kind(kind),
+                            mode.bits().into(),
+                            umask.bits().into(),
+                            rdev,
+                        )
+                        .await?,
+                    )
+                    .await)
+            },
             answer,
         );
     }
@@ -178,9 +185,10 @@ impl Filesystem for Adapter {
         request: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
+        mode: Mode,
+        umask: Mode,
         _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let (who, parent, name) = (self.requester(request), self.inode(parent), name.to_owned());
@@ -188,7 +196,11 @@ impl Filesystem for Adapter {
         let answer = entry(self.fs.clone(), parent, &name, reply);
         self.start(
             call,
-            |fs| async move { Ok(fs.shown(fs.make_directory(who, parent, &name, mode, umask).await?).await) },
+            |fs| async move {
+                Ok(fs
+                    .shown(fs.make_directory(who, parent, &name, mode.bits().into(), umask.bits().into()).await?)
+                    .await)
+            },
             answer,
         );
     }
@@ -205,7 +217,16 @@ impl Filesystem for Adapter {
         self.start(call, |fs| async move { fs.remove_directory(who, parent, &name).await }, empty(reply));
     }
 
-    fn symlink(&self, request: &Request, parent: INodeNo, name: &OsStr, target: &Path, _: Owner, reply: ReplyEntry) {
+    fn symlink(
+        &self,
+        request: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        target: &Path,
+        _: Owner,
+        _: &[SecurityContext<'_>],
+        reply: ReplyEntry,
+    ) {
         let (who, parent, name) = (self.requester(request), self.inode(parent), name.to_owned());
         let target = target.as_os_str().to_owned();
         let call = call!("symlink", request, parent);
@@ -256,18 +277,20 @@ impl Filesystem for Adapter {
         request: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
-        flags: i32,
+        mode: Mode,
+        umask: Mode,
+        flags: OpenFlags,
         _kill_suid_gid: bool,
         _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let (who, parent, name) = (self.requester(request), self.inode(parent), name.to_owned());
         let answer = created(self.fs.clone(), parent, Some(name.clone()), reply);
         let call = call!("create", request, parent);
         let create = |fs: Arc<Fs>| async move {
-            let (attr, opened) = fs.create(who, parent, &name, mode, umask, flags).await?;
+            let (attr, opened) =
+                fs.create(who, parent, &name, mode.bits().into(), umask.bits().into(), flags.0).await?;
             Ok((fs.shown(attr).await, opened))
         };
         self.start(call, create, answer);
@@ -277,17 +300,19 @@ impl Filesystem for Adapter {
         &self,
         request: &Request,
         parent: INodeNo,
-        mode: u32,
-        umask: u32,
-        flags: i32,
+        mode: Mode,
+        umask: Mode,
+        flags: OpenFlags,
         _kill_suid_gid: bool,
         _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let (who, parent) = (self.requester(request), self.inode(parent));
         let (call, answer) = (call!("create", request, parent), created(self.fs.clone(), parent, None, reply));
         let create = |fs: Arc<Fs>| async move {
-            let (attr, opened) = fs.create_temporary(who, parent, mode, umask, flags).await?;
+            let (attr, opened) =
+                fs.create_temporary(who, parent, mode.bits().into(), umask.bits().into(), flags.0).await?;
             Ok((fs.shown(attr).await, opened))
         };
         self.start(call, create, answer);
@@ -375,14 +400,11 @@ impl Filesystem for Adapter {
         owner: LockOwner,
         start: u64,
         end: u64,
-        typ: i32,
-        pid: u32,
+        typ: LockType,
         reply: ReplyLock,
     ) {
         let handle = handle_in(fh);
-        let Some(asked) = lock_request(LockSpace::Range, owner, start, end, typ, pid) else {
-            return reply.error(errno(Errno::INVALID));
-        };
+        let asked = lock_request(LockSpace::Range, owner, start, end, typ, 0);
         let call = call!("getlk", request, ino);
         self.start(call, move |fs| async move { fs.test_lock(handle, asked).await }, tested(reply));
     }
@@ -395,7 +417,7 @@ impl Filesystem for Adapter {
         owner: LockOwner,
         start: u64,
         end: u64,
-        typ: i32,
+        typ: LockType,
         pid: u32,
         sleep: bool,
         reply: ReplyEmpty,
@@ -409,7 +431,7 @@ impl Filesystem for Adapter {
         ino: INodeNo,
         fh: FileHandle,
         owner: LockOwner,
-        typ: i32,
+        typ: LockType,
         pid: u32,
         sleep: bool,
         reply: ReplyEmpty,
@@ -460,18 +482,18 @@ impl Filesystem for Adapter {
         fh: FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        mode: FallocateFlags,
         reply: ReplyEmpty,
     ) {
         let (who, handle) = (self.requester(request), handle_in(fh));
         let call = call!("fallocate", request, ino);
-        self.start(call, |fs| async move { fs.allocate(who, handle, offset, length, mode).await }, empty(reply));
+        self.start(call, |fs| async move { fs.allocate(who, handle, offset, length, mode.bits()).await }, empty(reply));
     }
 
-    fn lseek(&self, request: &Request, ino: INodeNo, fh: FileHandle, offset: i64, whence: i32, reply: ReplyLseek) {
+    fn lseek(&self, request: &Request, ino: INodeNo, fh: FileHandle, offset: u64, whence: Whence, reply: ReplyLseek) {
         let handle = handle_in(fh);
         let call = call!("lseek", request, ino);
-        self.start(call, |fs| async move { fs.seek(handle, offset, whence).await }, place(reply));
+        self.start(call, |fs| async move { fs.seek(handle, offset, whence == Whence::Data).await }, place(reply));
     }
 
     fn copy_file_range(
@@ -485,13 +507,13 @@ impl Filesystem for Adapter {
         offset_out: u64,
         len: u64,
         _flags: CopyFileRangeFlags,
-        reply: ReplyWrite,
+        reply: ReplyCopyFileRange,
     ) {
         let who = self.requester(request);
         let from = Start { handle: handle_in(fh_in), offset: offset_in };
         let to = Start { handle: handle_in(fh_out), offset: offset_out };
         let call = call!("copy_file_range", request, ino_out);
-        self.start(call, |fs| async move { fs.copy_range(who, from, to, len).await }, written(reply));
+        self.start(call, |fs| async move { fs.copy_range(who, from, to, len).await }, copied(reply));
     }
 
     fn opendir(&self, request: &Request, ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
@@ -554,14 +576,15 @@ impl Filesystem for Adapter {
         ino: INodeNo,
         name: &OsStr,
         value: &[u8],
-        flags: i32,
+        flags: XattrFlags,
         _position: u32,
+        _kill_sgid: bool,
         reply: ReplyEmpty,
     ) {
         let (who, inode, name) = (self.requester(request), self.inode(ino), name.to_owned());
         let value = Bytes::copy_from_slice(value);
         let call = call!("setxattr", request, inode);
-        self.start(call, |fs| async move { fs.set_xattr(who, inode, &name, value, flags).await }, empty(reply));
+        self.start(call, |fs| async move { fs.set_xattr(who, inode, &name, value, flags.bits()).await }, empty(reply));
     }
 
     fn getxattr(&self, request: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
@@ -599,16 +622,7 @@ impl Filesystem for Adapter {
         reply.error(errno(Errno::UNKNOWN_REQUEST));
     }
 
-    fn poll(
-        &self,
-        _: &Request,
-        _: INodeNo,
-        _: FileHandle,
-        _: PollNotifier,
-        _: PollEvents,
-        _: PollFlags,
-        reply: ReplyPoll,
-    ) {
+    fn poll(&self, _: &Request, _: INodeNo, _: FileHandle, _: PollEvents, _: Option<PollNotifier>, reply: ReplyPoll) {
         reply.error(errno(Errno::UNKNOWN_REQUEST));
     }
 }

@@ -1,5 +1,7 @@
 //! Encryption with age. Writing needs only public keys.
 
+#![expect(deprecated, reason = "existing backups have X25519 keys, and Debian's age cannot read post-quantum ones")]
+
 use std::cell::Cell;
 use std::io::{Read, Write};
 use std::iter;

@@ -102,7 +102,7 @@ pub fn count(number: u64) -> String {
 /// Local time to the minute, as `ls -l` shows it.
 pub fn local_time(time: Timestamp) -> String {
     match jiff::Timestamp::new(time.secs, time.nanos as i32) {
-        Ok(at) => at.to_zoned(jiff::tz::TimeZone::system()).strftime("%Y-%m-%d %H:%M").to_string(),
+        Ok(at) => at.to_zoned_datetime(jiff::tz::TimeZone::system()).strftime("%Y-%m-%d %H:%M").to_string(),
         Err(_) => format!("@{}", time.secs),
     }
 }

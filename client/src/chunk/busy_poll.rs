@@ -36,7 +36,7 @@ impl Patience {
     pub fn look_again<T>(&self, look: impl Fn() -> Option<T>) -> Option<T> {
         let passes = |passing: u32| passing.checked_sub(1);
         if tokio::task::try_id().is_some()
-            || self.passing.fetch_update(Ordering::Relaxed, Ordering::Relaxed, passes).is_ok()
+            || self.passing.try_update(Ordering::Relaxed, Ordering::Relaxed, passes).is_ok()
             || self.waiting.swap(true, Ordering::Acquire)
         {
             return None;

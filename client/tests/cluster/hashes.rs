@@ -6,7 +6,7 @@ use dfs_proto::limits::HASH_BLOCK;
 use dfs_proto::msg::meta::NewNode;
 use dfs_proto::{ErrorKind, InodeId};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::fake::{Cluster, Faults};
 use crate::{ROOT, behind, create, create_as, name, pattern};

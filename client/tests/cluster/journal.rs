@@ -5,7 +5,7 @@ use std::time::Duration;
 use dfs_client::{Dfs, File};
 use dfs_proto::{Caller, Extent, InodeId, SessionId};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::fake::{Cluster, Faults};
 use super::{behind, create, pattern, read_elsewhere};

@@ -9,7 +9,7 @@ use dfs_proto::InodeId;
 use dfs_proto::msg::meta::NewNode;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::fake::Cluster;
 use crate::{ROOT, behind, name, pattern};

@@ -334,11 +334,11 @@ impl Volume {
             Purpose::Compaction => 0,
         };
         let take = |room: u64| (room >= reserve + bytes).then(|| room - bytes);
-        if self.room_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok() {
+        if self.room_bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok() {
             return Ok(());
         }
         self.make_room(reserve + bytes).map_err(|source| StoreError::Io { what: "freeing disk space", source })?;
-        match self.room_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take) {
+        match self.room_bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, take) {
             Ok(_) => Ok(()),
             Err(_) => Err(StoreError::NoSpace),
         }

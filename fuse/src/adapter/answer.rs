@@ -9,8 +9,9 @@ use dfs_client::Space;
 use dfs_proto::msg::meta::LockClaim;
 use dfs_proto::{Attr, InodeId};
 use fuser::{
-    FopenFlags, INodeNo, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry,
-    ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, StatxAttr,
+    FopenFlags, INodeNo, ReplyAttr, ReplyCopyFileRange, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus,
+    ReplyEmpty, ReplyEntry, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr,
+    StatxAttr,
 };
 
 use super::convert::{self, errno, file_attr, file_type, generation, handle_out, node};
@@ -165,9 +166,9 @@ pub fn created(
     }
 }
 
-pub fn written(reply: ReplyWrite) -> impl FnOnce(Result<u32, Errno>) {
+pub fn copied(reply: ReplyCopyFileRange) -> impl FnOnce(Result<u64, Errno>) {
     |result| match result {
-        Ok(len) => reply.written(len),
+        Ok(len) => reply.copied(len),
         Err(error) => reply.error(errno(error)),
     }
 }
@@ -183,7 +184,10 @@ pub fn write(
     move |result| {
         let answer = move || {
             drop(locked);
-            written(reply)(result);
+            match result {
+                Ok(len) => reply.written(len),
+                Err(error) => reply.error(errno(error)),
+            }
         };
         let Some((inode, range)) = copied.filter(|_| result.is_err()) else { return answer() };
         runtime.spawn(async move {
@@ -193,7 +197,7 @@ pub fn write(
     }
 }
 
-pub fn place(reply: ReplyLseek) -> impl FnOnce(Result<i64, Errno>) {
+pub fn place(reply: ReplyLseek) -> impl FnOnce(Result<u64, Errno>) {
     |result| match result {
         Ok(offset) => reply.offset(offset),
         Err(error) => reply.error(errno(error)),
@@ -246,7 +250,7 @@ pub fn directory_plus(
                     .attr
                     .as_ref()
                     .map_or(TTL, |attr| fs.listed_name_ttl(directory, name, attr).min(entry_attr_ttl(&fs, attr)));
-                if reply.add(node(entry.inode), entry.position, name, &ttl, &attr, generation(&attr)) {
+                if reply.add(entry.position, name, &ttl, &attr, generation(&attr)) {
                     break;
                 }
                 // `.` and `..` have no attributes, and the kernel takes no reference for them.

@@ -45,8 +45,8 @@ const CAPABILITIES: [InitFlags; 15] = [
     // Set-id bits and capabilities of a changed file are ours to take away; the kernel then need not ask for the
     // capability before each write. The caller's uid decides whether they are removed.
     InitFlags::FUSE_HANDLE_KILLPRIV_V2,
-    // FUSE_HAS_SYNCFS of protocol 7.47, which fuser does not name: the kernel passes `syncfs` on to a privileged mount.
-    InitFlags::from_bits_retain(1 << 44),
+    // The kernel passes `syncfs` on to a privileged mount.
+    InitFlags::FUSE_HAS_SYNCFS,
 ];
 
 /// Refuses a kernel on which the mount cannot be correct, and logs what another kernel lacks.
@@ -64,6 +64,8 @@ impl Adapter {
     pub(super) fn negotiate(&self, config: &mut KernelConfig) {
         // With ACLs the kernel checks permissions, which is wrong if all users are squashed.
         let unwanted = |capability| capability == InitFlags::FUSE_POSIX_ACL && matches!(self.fs.squash, Squash::All(_));
+        // This would change the layout of requests, which a worker of the previous release could not read after a hand-over.
+        config.remove_capabilities(InitFlags::FUSE_SETXATTR_EXT);
         let mut accepted = InitFlags::empty();
         for capability in CAPABILITIES.into_iter().filter(|capability| !unwanted(*capability)) {
             match config.add_capabilities(capability) {

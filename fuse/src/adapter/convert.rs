@@ -8,7 +8,9 @@ use dfs_client::Space;
 use dfs_proto::limits::{FRAME_MAX, NAME_MAX};
 use dfs_proto::msg::meta::{self, LockClaim, LockMode, LockRange, LockSpace};
 use dfs_proto::{Attr, FileKind, InodeId, SetTime, Timestamp};
-use fuser::{FileAttr, FileHandle, FileType, Generation, INodeNo, LockOwner, ReplyLock, ReplyStatfs, TimeOrNow};
+use fuser::{
+    FileAttr, FileHandle, FileType, Generation, INodeNo, LockOwner, LockType, ReplyLock, ReplyStatfs, TimeOrNow,
+};
 
 use crate::fs::directory::Listed;
 use crate::fs::errno::Errno;
@@ -46,37 +48,35 @@ pub fn handle_out(handle: HandleId) -> FileHandle {
 /// The kernel's name for the last byte that can be locked; here it means all that follow as well.
 const LOCK_END: u64 = i64::MAX as u64;
 
-/// `None` for a kind of lock that does not exist.
 pub fn lock_request(
     space: LockSpace,
     owner: LockOwner,
     start: u64,
     end: u64,
-    kind: i32,
+    kind: LockType,
     process: u32,
-) -> Option<LockRequest> {
+) -> LockRequest {
     let mode = match kind {
-        libc::F_RDLCK => Some(LockMode::Shared),
-        libc::F_WRLCK => Some(LockMode::Exclusive),
-        libc::F_UNLCK => None,
-        _ => return None,
+        LockType::Read => Some(LockMode::Shared),
+        LockType::Write => Some(LockMode::Exclusive),
+        LockType::Unlock => None,
     };
     let last = if end >= LOCK_END { u64::MAX } else { end };
-    Some(LockRequest {
+    LockRequest {
         owner: meta::LockOwner { space, number: owner.0 },
         range: LockRange { first: start, last },
         mode,
         process,
-    })
+    }
 }
 
 pub fn found_lock(reply: ReplyLock, found: Option<LockClaim>) {
     match found {
-        None => reply.locked(0, 0, libc::F_UNLCK, 0),
+        None => reply.locked(0, 0, LockType::Unlock, 0),
         Some(claim) => {
             let kind = match claim.mode {
-                LockMode::Shared => libc::F_RDLCK,
-                LockMode::Exclusive => libc::F_WRLCK,
+                LockMode::Shared => LockType::Read,
+                LockMode::Exclusive => LockType::Write,
             };
             reply.locked(claim.range.first, claim.range.last.min(LOCK_END), kind, claim.process);
         }
@@ -91,8 +91,16 @@ pub fn errno(errno: Errno) -> fuser::Errno {
     fuser::Errno::from_i32(errno.0)
 }
 
-pub fn permission_bits(mode: u32) -> u16 {
-    (mode & 0o7777) as u16
+pub fn file_kind(kind: FileType) -> FileKind {
+    match kind {
+        FileType::RegularFile => FileKind::File,
+        FileType::Directory => FileKind::Directory,
+        FileType::Symlink => FileKind::Symlink,
+        FileType::NamedPipe => FileKind::Fifo,
+        FileType::Socket => FileKind::Socket,
+        FileType::CharDevice => FileKind::CharDevice,
+        FileType::BlockDevice => FileKind::BlockDevice,
+    }
 }
 
 pub fn file_type(kind: FileKind) -> FileType {

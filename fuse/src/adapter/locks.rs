@@ -8,10 +8,9 @@ use fuser::{FileHandle, INodeNo, ReplyEmpty, Request};
 use super::Adapter;
 use super::answer::empty;
 use super::call::{Call, call};
-use super::convert::{errno, handle_in};
+use super::convert::handle_in;
 use crate::fs::Fs;
 use crate::fs::admission::Gate;
-use crate::fs::errno::Errno;
 use crate::fs::interrupted::{Answer, cancelling};
 use crate::fs::locks::LockRequest;
 
@@ -21,12 +20,11 @@ impl Adapter {
         request: &Request,
         ino: INodeNo,
         fh: FileHandle,
-        asked: Option<LockRequest>,
+        asked: LockRequest,
         sleep: bool,
         reply: ReplyEmpty,
     ) {
         let (who, handle) = (self.requester(request), handle_in(fh));
-        let Some(asked) = asked else { return reply.error(errno(Errno::INVALID)) };
         let call = Call { gate: Gate::Locks, ..call!("setlk", request, ino) };
         let waiter = self.waiter(&call);
         if !sleep {

@@ -48,20 +48,18 @@ impl Fs {
     }
 
     /// `whence` is SEEK_DATA or SEEK_HOLE; the kernel does the others itself.
-    pub async fn seek(&self, handle: HandleId, offset: i64, whence: i32) -> Result<i64, Errno> {
+    pub async fn seek(&self, handle: HandleId, offset: u64, seeks_data: bool) -> Result<u64, Errno> {
         let open = self.handles.file(handle)?;
-        let offset = u64::try_from(offset).map_err(|_| Errno::NO_SUCH_PLACE)?;
         let _pinned = self.pin(open.client_file().inode(), Use::READ_ALL).await?;
-        let found = match whence {
-            libc::SEEK_DATA => holes::next_data(open.client_file(), offset).await?,
-            libc::SEEK_HOLE => holes::next_hole(open.client_file(), offset).await?,
-            _ => return Err(Errno::INVALID),
+        let found = match seeks_data {
+            true => holes::next_data(open.client_file(), offset).await?,
+            false => holes::next_hole(open.client_file(), offset).await?,
         };
-        found.and_then(|at| i64::try_from(at).ok()).ok_or(Errno::NO_SUCH_PLACE)
+        found.ok_or(Errno::NO_SUCH_PLACE)
     }
 
     /// How many bytes were copied: some, or 0 at the end of the source.
-    pub async fn copy_range(&self, who: Requester, from: Start, to: Start, len: u64) -> Result<u32, Errno> {
+    pub async fn copy_range(&self, who: Requester, from: Start, to: Start, len: u64) -> Result<u64, Errno> {
         let source = self.handles.file(from.handle)?;
         let target = self.handles.file(to.handle)?;
         let file = target.client_file();
@@ -82,7 +80,7 @@ impl Fs {
         if self.sync_flag.is_set() {
             self.sync_file(&target).await?;
         }
-        u32::try_from(done).map_err(|_| Errno::TOO_LARGE)
+        Ok(done)
     }
 }
 

@@ -123,18 +123,16 @@ impl Fs {
         who: Requester,
         parent: InodeId,
         name: &OsStr,
+        kind: FileKind,
         mode: u32,
         umask: u32,
         device: u32,
     ) -> Result<Attr, Errno> {
-        let node = match mode & libc::S_IFMT {
-            // mknod(2): no type is a regular file.
-            libc::S_IFREG | 0 => NewNode::File,
-            libc::S_IFIFO => NewNode::Special(FileKind::Fifo, 0),
-            libc::S_IFSOCK => NewNode::Special(FileKind::Socket, 0),
-            libc::S_IFCHR => NewNode::Special(FileKind::CharDevice, device),
-            libc::S_IFBLK => NewNode::Special(FileKind::BlockDevice, device),
-            _ => return Err(Errno::INVALID),
+        let node = match kind {
+            FileKind::File => NewNode::File,
+            FileKind::Fifo | FileKind::Socket => NewNode::Special(kind, 0),
+            FileKind::CharDevice | FileKind::BlockDevice => NewNode::Special(kind, device),
+            FileKind::Directory | FileKind::Symlink => return Err(Errno::INVALID),
         };
         self.make(who, parent, name, node, mode, umask).await
     }

@@ -249,11 +249,15 @@ mod tests {
     fn with_tls_plain_http_reaches_only_the_endpoints() {
         let issued = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
         let key = PrivatePkcs8KeyDer::from(issued.signing_key.serialize_der());
-        let tls = ServerConfig::builder().with_no_client_auth();
+        let tls = ServerConfig::builder_with_provider(dfs_rpc::crypto_provider());
+        let tls = tls.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
         let tls = tls.with_single_cert(vec![issued.cert.der().clone()], key.into()).unwrap();
         let mut roots = RootCertStore::empty();
         roots.add(issued.cert.der().clone()).unwrap();
-        let client = Arc::new(ClientConfig::builder().with_root_certificates(roots).with_no_client_auth());
+        let client = ClientConfig::builder_with_provider(dfs_rpc::crypto_provider());
+        let client = Arc::new(
+            client.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots).with_no_client_auth(),
+        );
 
         let listener = bind();
         let addr = listener.addr();

@@ -49,7 +49,7 @@ fn transport(packet: u16) -> Arc<TransportConfig> {
 fn tls() -> (rustls::ServerConfig, rustls::ClientConfig) {
     let issued = rcgen::generate_simple_self_signed([String::from("server")]).unwrap();
     let key = PrivateKeyDer::try_from(issued.signing_key.serialize_der()).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = dfs_rpc::crypto_provider();
     let versions = &[&rustls::version::TLS13];
     let server =
         rustls::ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(versions).unwrap();

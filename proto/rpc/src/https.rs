@@ -16,7 +16,7 @@ pub fn https_config(cert: &Path, key: &Path) -> Result<Arc<ServerConfig>, RpcErr
         .and_then(|certs| certs.collect::<Result<Vec<_>, _>>())
         .map_err(|error| unreadable(cert, error))?;
     let secret = PrivateKeyDer::from_pem_file(key).map_err(|error| unreadable(key, error))?;
-    let config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+    let config = ServerConfig::builder_with_provider(crate::tls::provider())
         .with_safe_default_protocol_versions()
         .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, secret))
         .map_err(|error| RpcError::Tls(format!("{} with {}: {error}", cert.display(), key.display())))?;

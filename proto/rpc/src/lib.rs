@@ -78,7 +78,7 @@ pub use outage::{Outage, OutageReport};
 pub use pool::Pool;
 pub use serve::{Handler, serve};
 pub use stream::{RecvStream, SendStream, framed};
-pub use tls::{Tls, TlsFiles};
+pub use tls::{Tls, TlsFiles, provider as crypto_provider};
 #[doc(hidden)]
 pub use udp::fragment::PACKET_MAX;
 pub use virtual_time::{OtherThread, VirtualTime};

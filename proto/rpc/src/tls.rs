@@ -143,7 +143,7 @@ impl Tls {
 
     /// For an HTTPS port that shows this process's current certificate, and asks for no client certificate.
     pub fn https_config(&self) -> Result<Arc<rustls::ServerConfig>, RpcError> {
-        let builder = rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+        let builder = rustls::ServerConfig::builder_with_provider(provider());
         let builder = builder.with_safe_default_protocol_versions().map_err(unusable)?;
         Ok(Arc::new(builder.with_no_client_auth().with_cert_resolver(self.own.clone())))
     }
@@ -182,7 +182,8 @@ pub(crate) fn identity_of(cert: &CertificateDer<'static>) -> Option<PeerIdentity
 
 /// One provider for both sides, whatever else a process may have installed. It offers first what costs a processor
 /// least.
-pub(crate) fn provider() -> Arc<rustls::crypto::CryptoProvider> {
+#[expect(deprecated, reason = "ring lacks post-quantum key exchange, but dfs has only this TLS stack: see .deny.toml")]
+pub fn provider() -> Arc<rustls::crypto::CryptoProvider> {
     let mut provider = rustls::crypto::ring::default_provider();
     provider.cipher_suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
     Arc::new(provider)

@@ -52,7 +52,7 @@ impl Transport {
         let endpoint = s3.endpoint()?;
         let roots = if endpoint.scheme_str() == Some("https") { roots(s3)? } else { Vec::new() };
         let tls = TlsConfig::builder()
-            .unversioned_rustls_crypto_provider(Arc::new(rustls::crypto::ring::default_provider()))
+            .unversioned_rustls_crypto_provider(dfs_rpc::crypto_provider())
             .root_certs(RootCerts::new_with_certs(&roots));
         let config = Agent::config_builder()
             .tls_config(tls.build())

@@ -84,7 +84,7 @@ impl Contact {
         loop {
             sleep(PROBE_INTERVAL).await;
             let mut probes = Vec::new();
-            for peer in peers.choose_multiple(&mut rand::rng(), PROBED_PEERS) {
+            for peer in peers.sample(&mut rand::rng(), PROBED_PEERS) {
                 probes.push(Box::pin(probe::ask(peer.addr, secret)));
             }
             let has_leader = matches!(timeout(PROBE_INTERVAL, select_ok(probes)).await, Ok(Ok(_)));

@@ -29,7 +29,7 @@ use crate::access::GUEST;
 use crate::address::{Address, Domains};
 use crate::admission::budget::Share;
 use crate::admission::signature::{self, Version};
-use crate::admission::verifier::{Verified, Verifier};
+use crate::admission::verifier::{Verified, Verifier, s3s_config};
 use crate::admission::{Admission, UPLOAD_MEMORY_BYTES, unsigned};
 use crate::error::Result;
 use crate::form::{self, Form};
@@ -86,6 +86,7 @@ impl Gateway {
         let mut operations = S3ServiceBuilder::new(Operations(store.clone()));
         // s3s checks access only if it has a source of secrets. This one is empty, because it never sees a signature.
         operations.set_auth(SimpleAuth::new());
+        operations.set_config(s3s_config());
         operations.set_access(admission.clone());
         Gateway {
             store,

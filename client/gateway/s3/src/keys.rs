@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use dfs_client::internal::{DISABLED_S3_KEY_PREFIX as DISABLED, S3_KEY_PREFIX as ENABLED};
 use dfs_client::{Caller, Dfs, Error, ErrorKind, InodeId, Result, XattrMode, XattrName, XattrValue};
-use rand::Rng;
+use rand::RngExt;
 use rand::distr::{Alphanumeric, SampleString};
 use serde::{Deserialize, Serialize};
 

@@ -26,7 +26,7 @@ pub fn without_cdata(xml: Bytes) -> Result<Bytes> {
     loop {
         let written = match reader.read_event().map_err(malformed)? {
             Event::Eof => return Ok(writer.into_inner().into()),
-            Event::CData(data) => writer.write_event(Event::Text(BytesText::new(&data.decode().map_err(malformed)?))),
+            Event::CData(data) => writer.write_event(Event::Text(BytesText::new(&data))),
             event => writer.write_event(event),
         };
         written.map_err(malformed)?;
@@ -45,7 +45,7 @@ pub fn for_each_child(xml: &[u8], mut visit: impl FnMut(&str, &[u8]) -> Result) 
             Event::Start(child) if is_inside => {
                 let span = reader.read_to_end(child.name()).map_err(malformed)?;
                 let content = xml.get(span.start as usize..span.end as usize).unwrap_or_default();
-                visit(&String::from_utf8_lossy(child.name().as_ref()), content)?;
+                visit(child.name().as_ref(), content)?;
             }
             Event::Start(_) => is_inside = true,
             _ => {}

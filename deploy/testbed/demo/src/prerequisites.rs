@@ -130,8 +130,8 @@ const FOR_CLUSTER_TESTS: [Package; 9] = [
     ("fonts-dejavu-core", &["/usr/share/fonts/truetype/dejavu/DejaVuSans.ttf"]),
 ];
 
-const FOR_HADOOP: [Package; 4] =
-    [XFS, ("default-jdk-headless", &["/usr/bin/javac"]), ("maven", &["/usr/bin/mvn"]), ("curl", &["/usr/bin/curl"])];
+/// The suites also need Java 25 and Maven 3.10 on the `PATH`. Debian's are too old.
+const FOR_HADOOP: [Package; 2] = [XFS, ("curl", &["/usr/bin/curl"])];
 
 const FOR_GATEWAY_CLIENTS: [Package; 3] = [
     ("python3-venv", &["/var/lib/dpkg/info/python3-venv.list"]),

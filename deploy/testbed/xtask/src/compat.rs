@@ -21,7 +21,6 @@ use anyhow::{Context, Result, ensure};
 
 use self::Suite::{Alone, Failover, Shared};
 use self::bed::Bed;
-use crate::prerequisites::PYTHON;
 use crate::run::{must, program, target_dir, workspace};
 use crate::{loopback, prerequisites, tools};
 
@@ -45,6 +44,9 @@ enum Suite {
     /// Stops nodes of the shared cluster, which then needs three namenodes.
     Failover(fn(&Bed) -> Result<String>),
 }
+
+/// pyenv and uv select this version in the checkout. h5py, cassandra-driver and the S3 connector have no later build.
+const PYTHON_VERSION: &str = include_str!("../../../../.python-version");
 
 pub const APPLICATIONS: &str = "deploy/testbed/compat/applications";
 const CLIENTS: &str = "deploy/testbed/compat/hdfs";
@@ -215,12 +217,12 @@ fn installed(name: &str, list: &Path) -> Result<PathBuf> {
 /// The interpreter of a virtual environment that has the requirements. Debian's clients are installed too.
 pub(crate) fn python(name: &str, requirements: &Path) -> Result<PathBuf> {
     prerequisites::install_for_gateway_clients()?;
-    let venv = installed(name, requirements)?;
+    let venv = installed(&format!("{name}-{}", PYTHON_VERSION.trim()), requirements)?;
     let _turn = tools::exclusively(name)?;
     let (python, complete) = (venv.join("bin/python"), venv.join("complete"));
     if !complete.exists() {
         eprintln!("installing {name} with pip");
-        must(Command::new(PYTHON).args(["-m", "venv", "--clear"]).arg(&venv))?;
+        must(Command::new("python3").args(["-m", "venv", "--clear"]).arg(&venv).current_dir(workspace()))?;
         // Pip compiles the modules, because the tests write no bytecode and start many interpreters.
         must(Command::new(&python).args(["-m", "pip", "install", "--quiet", "-r"]).arg(requirements))?;
         fs::write(complete, "")?;

@@ -75,10 +75,10 @@ pub fn build(package: &Path, manifest: &Path, program: &Path) -> Result<()> {
 /// The compiler on the `PATH` if it is new enough, or else that of conda-forge.
 fn go() -> Result<Command> {
     let version = output(Command::new("go").args(["env", "GOVERSION"])).unwrap_or_default();
-    if version.split('.').nth(1).and_then(|minor| minor.trim().parse::<u32>().ok()).is_some_and(|minor| minor >= 26) {
+    if version.split('.').nth(1).and_then(|minor| minor.trim().parse::<u32>().ok()).is_some_and(|minor| minor >= 27) {
         return Ok(Command::new("go"));
     }
-    let mut go = Command::new(conda("go", &["go-nocgo=1.26"])?.join("go"));
+    let mut go = Command::new(conda("go", &["go-nocgo=1.27"])?.join("go"));
     go.env_remove("GOROOT");
     Ok(go)
 }

@@ -30,6 +30,10 @@ mod tools;
 mod torture;
 mod upgrade;
 
+// These are dependencies only for their features: see Cargo.toml.
+use regex_syntax as _;
+use tokio as _;
+
 use std::ffi::OsString;
 use std::process::ExitCode;
 

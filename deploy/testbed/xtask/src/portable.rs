@@ -37,7 +37,7 @@ pub struct Built {
 impl Toolchain {
     pub fn install() -> Result<Toolchain> {
         let platform = if ARCH == "x86_64" { "64" } else { ARCH };
-        let packages = [format!("gxx_linux-{platform}=14"), format!("sysroot_linux-{platform}={GLIBC}")];
+        let packages = [format!("gxx_linux-{platform}=16"), format!("sysroot_linux-{platform}={GLIBC}")];
         let programs = conda(&format!("glibc-{GLIBC}"), &packages.each_ref().map(String::as_str))?;
         let toolchain = Toolchain { prefix: programs.parent().context("the toolchain has no directory")?.to_owned() };
         toolchain.remove_rpath()?;

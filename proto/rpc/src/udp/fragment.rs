@@ -190,7 +190,7 @@ mod tests {
     use proptest::collection::vec;
     use proptest::prelude::*;
     use rand::seq::SliceRandom;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
     use crate::route::DATAGRAM_MIN;

@@ -32,7 +32,7 @@ impl Fs {
     /// Returns the snapshot's path. An empty name stands for the present time.
     pub async fn create_snapshot(&self, caller: &Caller, path: &Path, name: &str) -> Result<String> {
         let dir = self.own_snapshottable(caller, path).await?;
-        let default = jiff::Zoned::now().strftime("s%Y%m%d-%H%M%S%.3f").to_string();
+        let default = jiff::ZonedDateTime::now().strftime("s%Y%m%d-%H%M%S%.3f").to_string();
         let name = if name.is_empty() { &default } else { name };
         self.dfs.snapshot_directory(caller, dir, &new_name(name)?).await.map_err(|error| refusal(error, path))?;
         Ok(snapshot_path(path, name))

@@ -93,6 +93,17 @@ fn check_coverage(signed: &str, query: &Query, headers: &HeaderMap) -> Result {
     }
 }
 
+/// Removes the headers that a version 4 signature covers only as parameters, because s3s would refuse them.
+pub fn remove_repeated_parameters(query: &Query, headers: &mut HeaderMap) {
+    let in_header = header(headers, "authorization").and_then(fields).map(|(_, signed)| signed);
+    let signed = in_header.or(query.get("X-Amz-SignedHeaders")).unwrap_or_default().to_owned();
+    for name in query.0.iter().map(|(name, _)| name.to_ascii_lowercase()) {
+        if name.starts_with("x-amz-") && !signed.split(';').any(|other| other == name) {
+            headers.remove(name);
+        }
+    }
+}
+
 /// A version 2 signature in a header would otherwise be valid for ever.
 fn check_date(headers: &HeaderMap, now_s: i64) -> Result {
     let date = header(headers, "x-amz-date").or(header(headers, "date"));

@@ -11,10 +11,12 @@ use s3s::service::{S3Service, S3ServiceBuilder};
 use s3s::validation::NameValidation;
 use s3s::{Body, S3, S3Request, S3Response, S3Result, StdError, TrailingHeaders};
 
-use super::signature::Version;
+use super::signature::{self, Version};
 use crate::address::Address;
 use crate::error::Result;
 use crate::keys::Cache;
+use crate::query::Query;
+use s3s::config::{S3Config, StaticConfigProvider};
 
 /// An extension of the verifier's response, whose body is then that of the request. Any other response is an error.
 #[derive(Clone)]
@@ -28,6 +30,7 @@ pub struct Verifier(S3Service);
 impl Verifier {
     pub fn new(keys: Arc<Cache>) -> Verifier {
         let mut service = S3ServiceBuilder::new(Echo);
+        service.set_config(s3s_config());
         service.set_auth(Secrets(keys));
         service.set_route(Echo);
         service.set_validation(Echo);
@@ -42,7 +45,9 @@ impl Verifier {
         body: Body,
     ) -> Result<Response<Body>> {
         if version == Version::V4 {
-            return self.call(head, head.uri.clone(), body).await;
+            let mut head = head.clone();
+            signature::remove_repeated_parameters(&Query::of(&head.uri), &mut head.headers);
+            return self.call(&head, head.uri.clone(), body).await;
         }
         // Version 2 signs the path in path style, and no body.
         let uri =
@@ -60,6 +65,17 @@ impl Verifier {
         *request.uri_mut() = uri;
         self.0.call(request).await.map_err(|error| refuse!(InternalError, "{}", StdError::from(error)))
     }
+}
+
+/// The gateway limits bodies by itself. It also decides what a request may do, so s3s must route by the same parameters.
+pub fn s3s_config() -> Arc<StaticConfigProvider> {
+    let mut config = S3Config::default();
+    config.enable_sig_v2 = true;
+    config.put_object_max_size = None;
+    config.custom_route_max_body_size = None;
+    config.normalize_content_length = false;
+    config.operation_id_routing = false;
+    Arc::new(StaticConfigProvider::new(Arc::new(config)))
 }
 
 struct Secrets(Arc<Cache>);

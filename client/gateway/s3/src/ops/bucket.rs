@@ -63,7 +63,7 @@ pub async fn create_bucket(
             if acl != Audience::Private {
                 store.set_bucket_acl(caller, &bucket, acl).await?;
             }
-            Ok(S3Response::new(CreateBucketOutput { location: Some(format!("/{bucket}")) }))
+            Ok(S3Response::new(CreateBucketOutput { location: Some(format!("/{bucket}")), bucket_arn: None }))
         }
         Ok((attr, _)) if attr.uid == caller.uid => {
             Err(refuse!(BucketAlreadyOwnedByYou, "You already own this bucket."))
@@ -142,7 +142,7 @@ pub async fn list_buckets(
             continue;
         }
         let (creation_date, bucket_region) = (Some(timestamp(attr.crtime)), Some(store.region.clone()));
-        buckets.push(Bucket { name: Some(name), creation_date, bucket_region });
+        buckets.push(Bucket { name: Some(name), creation_date, bucket_region, bucket_arn: None });
     }
     let continuation_token = buckets.get(max).and_then(|_| buckets[max - 1].name.clone());
     buckets.truncate(max);

@@ -42,7 +42,7 @@ fn download(project: &str, profile: &str) -> Result<String> {
 pub fn compile(files: &[impl AsRef<Path>], jars: &str, classes: &Path) -> Result<()> {
     if !classes.exists() {
         let mut javac = Command::new("javac");
-        javac.arg(format!("-J{QUICK_START}")).args(["-encoding", "UTF-8", "-proc:none", "-cp", jars, "-d"]);
+        javac.arg(format!("-J{QUICK_START}")).args(["--release", "25", "-proc:none", "-cp", jars, "-d"]);
         output(javac.arg(classes).args(files.iter().map(AsRef::<Path>::as_ref)))?;
     }
     Ok(())

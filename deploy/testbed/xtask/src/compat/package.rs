@@ -13,7 +13,7 @@ use crate::run::{Build, must, target_dir, without_cargo_variables, workspace};
 use crate::test::STACK_BYTES;
 
 /// From conda-forge, because PyPI's build of PyTorch brings gigabytes of GPU libraries.
-const TORCH: [&str; 3] = ["python=3.12", "pip", "pytorch-cpu=2.13.0"];
+const TORCH: [&str; 3] = ["python=3.14", "pip", "pytorch-cpu=2.14.1"];
 
 const LIBRARIES: &str = "tests/libraries";
 

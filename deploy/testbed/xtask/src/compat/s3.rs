@@ -11,7 +11,7 @@ use crate::run::must;
 use crate::{loopback, prerequisites};
 
 /// From conda-forge. Debian's AWS CLI and Node.js are too old.
-const PROGRAMS: [&str; 3] = ["awscli=2.36.47", "nodejs=22", "restic=0.18.1"];
+const PROGRAMS: [&str; 3] = ["awscli=2.36.47", "nodejs=26", "restic=0.18.1"];
 
 /// The boto3 tests without a mark.
 pub fn short(program: &Path, dir: &Path) -> Result<String> {

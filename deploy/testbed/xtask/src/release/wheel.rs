@@ -29,7 +29,7 @@ pub fn build(extension: &Path, work: &Path) -> Result<PathBuf> {
     let text = fs::read_to_string(&description).with_context(|| description.display().to_string())?;
     fs::write(description, text.replace(&format!("-linux_{ARCH}"), &format!("-{}", platform())))?;
     output(Command::new(python).args(["-m", "wheel", "pack", "--dest-dir"]).arg(work).arg(tree))?;
-    Ok(work.join(format!("dfs_fsspec-{VERSION}-cp311-abi3-{}.whl", platform())))
+    Ok(work.join(format!("dfs_fsspec-{VERSION}-cp314-abi3-{}.whl", platform())))
 }
 
 /// Fails unless this is a wheel of this version that auditwheel accepts for its platform, and that can be imported.

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use dfs_proto::{ChunkId, NodeId};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::Reason;
 use super::plan::{Need, Urgency};
@@ -33,7 +33,7 @@ type Item = (Option<Urgency>, ChunkId);
 struct Entry {
     urgency: Option<Urgency>,
     awaits: Option<Reason>,
-    queues: SmallVec<[Queue; 2]>,
+    queues: SmallVec<Queue, 2>,
 }
 
 #[derive(Default)]
@@ -66,15 +66,15 @@ impl Backlog {
 
     /// Puts a chunk into the queues for its need, instead of those that it is in.
     pub fn file(&mut self, chunk: ChunkId, need: Need) {
-        let (urgency, awaits, mut queues): (_, _, SmallVec<[Queue; 2]>) = match need {
+        let (urgency, awaits, mut queues): (_, _, SmallVec<Queue, 2>) = match need {
             Need::Copy { urgency, sources } => {
                 (Some(urgency), None, sources.into_iter().map(Queue::CopyFrom).collect())
             }
-            Need::Trim => (None, None, smallvec![Queue::Trim]),
-            Need::Verify => (None, None, smallvec![Queue::Verify]),
-            Need::Wait => (None, None, smallvec![Queue::Wait]),
-            Need::Await(reason) => (None, Some(reason), smallvec![Queue::Await]),
-            Need::Nothing => (None, None, smallvec![Queue::Idle]),
+            Need::Trim => (None, None, SmallVec::from([Queue::Trim])),
+            Need::Verify => (None, None, SmallVec::from([Queue::Verify])),
+            Need::Wait => (None, None, SmallVec::from([Queue::Wait])),
+            Need::Await(reason) => (None, Some(reason), SmallVec::from([Queue::Await])),
+            Need::Nothing => (None, None, SmallVec::from([Queue::Idle])),
         };
         queues.sort_unstable();
         queues.dedup();

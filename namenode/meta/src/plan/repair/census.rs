@@ -81,12 +81,12 @@ pub(super) struct Spread {
 
 impl Spread {
     fn of(sites: &[Site]) -> Spread {
-        let distinct = |mut numbers: SmallVec<[u32; 8]>| {
+        let distinct = |mut numbers: SmallVec<u32, 8>| {
             numbers.sort_unstable();
             numbers.dedup();
             numbers.len()
         };
-        let shared: SmallVec<[u32; 8]> = sites.iter().map(|site| site.machine).filter(|id| *id != 0).collect();
+        let shared: SmallVec<u32, 8> = sites.iter().map(|site| site.machine).filter(|id| *id != 0).collect();
         let unshared = sites.len() - shared.len();
         Spread { racks: distinct(sites.iter().map(|site| site.rack).collect()), machines: unshared + distinct(shared) }
     }
@@ -204,7 +204,7 @@ impl Census {
         }
     }
 
-    fn sites(&self, chunk: ChunkId, row: &ChunkRow) -> SmallVec<[Site; 8]> {
+    fn sites(&self, chunk: ChunkId, row: &ChunkRow) -> SmallVec<Site, 8> {
         let site = |node| self.holders.get(node).map(|holder| holder.sites[digest_shard(chunk)]).unwrap_or_default();
         row.replicas.iter().map(site).collect()
     }
@@ -220,8 +220,7 @@ impl Census {
         }
         let (sites, note) = (self.sites(chunk, row), self.notes.get(&chunk));
         let is_good = |(node, site): &(&NodeId, &Site)| site.live && note.is_none_or(|note| !note.bad.contains(node));
-        let good: SmallVec<[Site; 8]> =
-            row.replicas.iter().zip(&sites).filter(is_good).map(|(_, site)| *site).collect();
+        let good: SmallVec<Site, 8> = row.replicas.iter().zip(&sites).filter(is_good).map(|(_, site)| *site).collect();
         let spare = note.and_then(|note| note.spare);
         let (target, len, health) = (usize::from(row.target), u64::from(row.len), &mut self.health);
         let is_unreadable = good.is_empty() && spare.is_none();

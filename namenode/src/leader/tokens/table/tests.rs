@@ -1,6 +1,6 @@
 use dfs_proto::internal::tokens::TokenMode::{Read, Write};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::*;
 

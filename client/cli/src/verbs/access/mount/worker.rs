@@ -95,13 +95,13 @@ async fn take_over_endpoints(
     dir: PathBuf,
     dfs: Dfs,
 ) -> Infallible {
-    let Some(addr) = addr else { return std::future::pending().await };
+    let Some(addr) = addr else { std::future::pending::<Infallible>().await };
     in_charge.await;
     loop {
         match Endpoints::start(addr, dir.clone()) {
             Ok(endpoints) => {
                 endpoints.connected(&dfs);
-                return std::future::pending().await;
+                std::future::pending::<Infallible>().await;
             }
             Err(failure) => tracing::warn!(error = failure.message(), "cannot serve metrics; trying again"),
         }

@@ -97,8 +97,9 @@ pub struct HoldArgs {
 }
 
 fn parse_time(text: &str) -> std::result::Result<Timestamp, String> {
-    let local =
-        |_| text.parse::<jiff::civil::DateTime>()?.to_zoned(jiff::tz::TimeZone::system()).map(|at| at.timestamp());
+    let local = |_| {
+        text.parse::<jiff::civil::DateTime>()?.to_zoned_datetime(jiff::tz::TimeZone::system()).map(|at| at.timestamp())
+    };
     match text.parse::<jiff::Timestamp>().or_else(local) {
         Ok(time) => Ok(Timestamp { secs: time.as_second(), nanos: 0 }),
         Err(_) => Err("write a time such as 2030-01-31 or 2030-01-31T12:00Z".into()),
