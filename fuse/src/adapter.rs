@@ -167,10 +167,9 @@ impl Filesystem for Adapter {
                             who,
                             parent,
                             &name,
-                            file_kind(kind),
+                            (file_kind(kind), rdev),
                             mode.bits().into(),
                             umask.bits().into(),
-                            rdev,
                         )
                         .await?,
                     )

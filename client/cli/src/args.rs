@@ -76,7 +76,11 @@ fn with_units_joined(typed: &[OsString]) -> Vec<OsString> {
     while let Some((word, tail)) = rest.split_first() {
         joined.push(word.clone());
         let takes_value = word == "keep" || (word != "--" && word.as_encoded_bytes().starts_with(b"-"));
-        let words = if takes_value { 2 * tail.chunks_exact(2).take_while(|pair| is_quantity(pair)).count() } else { 0 };
+        let words = if takes_value {
+            2 * tail.as_chunks::<2>().0.iter().take_while(|pair| is_quantity(*pair)).count()
+        } else {
+            0
+        };
         if words > 0 {
             joined.push(tail[..words].join(OsStr::new(" ")));
         }

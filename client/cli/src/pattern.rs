@@ -152,7 +152,7 @@ fn units(text: &[u8], syntax: Syntax) -> Vec<u32> {
 }
 
 fn parse(units: &[u32], syntax: Syntax, alternatives: bool) -> Vec<Part> {
-    let literal = |unit: u32| Part::Set { negated: false, ranges: vec![unit..=unit] };
+    let literal = |unit: u32| Part::Set { negated: false, ranges: std::iter::once(unit..=unit).collect() };
     let (mut parts, mut rest, mut depth) = (Vec::new(), units, 0_usize);
     while let Some((&unit, tail)) = rest.split_first() {
         rest = tail;

@@ -170,7 +170,7 @@ impl Replacement {
         xattrs: Vec<(XattrName, XattrValue)>,
     ) -> Result<Attr> {
         let qualifier = Qualifier::Replace { expected: None, keeps_young: self.authority == Authority::User };
-        let qualifier = Some(qualifier).filter(|_| condition.0 != Condition::Absent);
+        let qualifier = (condition.0 != Condition::Absent).then_some(qualifier);
         let qualifier = self.unversioned.map(|bucket| Qualifier::Unversioned { bucket }).or(qualifier);
         publish_qualified(&self.dfs, &self.caller, file, place, condition, xattrs, qualifier).await
     }

@@ -255,7 +255,7 @@ impl ChunkFile {
                 Err(e) if e.kind() == io::ErrorKind::UnexpectedEof => break,
                 Err(e) => return Err(e.into()),
             }
-            let noted = (first..).zip(entries.chunks_exact(ENTRY_LEN));
+            let noted = (first..).zip(entries.as_chunks::<ENTRY_LEN>().0);
             let noted = noted.filter_map(|(number, entry)| format::decode_synced(self.chunk, number, entry));
             most = noted.fold(most, u32::max);
         }
@@ -337,7 +337,7 @@ impl ChunkFile {
     pub fn index(&self, frames: u32) -> Result<Vec<FrameHeader>, ReadFault> {
         let entries = self.entries(0, frames)?;
         let mut index: Vec<FrameHeader> = Vec::with_capacity(frames as usize);
-        for (number, entry) in (0..).zip(entries.chunks_exact(ENTRY_LEN)) {
+        for (number, entry) in (0..).zip(entries.as_chunks::<ENTRY_LEN>().0) {
             let follows = |frame: &FrameHeader| index.last().map_or(0, FrameHeader::end) == frame.offset;
             let frame = format::decode_entry(self.chunk, number, entry).filter(follows);
             index.push(frame.ok_or(ReadFault::Entry(number))?);
@@ -357,7 +357,7 @@ impl ChunkFile {
         let entries = self.entries(first, count)?;
         let mut batch = Batch { first, ..Batch::default() };
         let mut bytes = 0;
-        for (number, entry) in (first..).zip(entries.chunks_exact(ENTRY_LEN)) {
+        for (number, entry) in (first..).zip(entries.as_chunks::<ENTRY_LEN>().0) {
             let follows = |frame: &FrameHeader| batch.frames.last().is_none_or(|last| last.end() == frame.offset);
             let Some(frame) = format::decode_entry(self.chunk, number, entry).filter(follows) else {
                 if batch.frames.is_empty() {

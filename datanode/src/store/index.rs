@@ -140,7 +140,9 @@ impl Record {
     fn encode(&self, chunk: ChunkId) -> [u8; RECORD_LEN] {
         let sizes = u64::from(self.frames) | (u64::from(self.is_incompressible) << 31) | (u64::from(self.len) << 32);
         let mut bytes = [0; RECORD_LEN];
-        for (place, word) in bytes.chunks_exact_mut(8).zip([chunk.0, self.inode, self.epoch, self.verified_s, sizes]) {
+        for (place, word) in
+            bytes.as_chunks_mut::<8>().0.iter_mut().zip([chunk.0, self.inode, self.epoch, self.verified_s, sizes])
+        {
             place.copy_from_slice(&word.to_le_bytes());
         }
         let checksum = blake3::keyed_hash(KEY, &bytes[..BODY_LEN]);

@@ -123,10 +123,9 @@ impl Fs {
         who: Requester,
         parent: InodeId,
         name: &OsStr,
-        kind: FileKind,
+        (kind, device): (FileKind, u32),
         mode: u32,
         umask: u32,
-        device: u32,
     ) -> Result<Attr, Errno> {
         let node = match kind {
             FileKind::File => NewNode::File,

@@ -159,7 +159,8 @@ fn mapped_pages_do_not_undo_a_later_open_with_truncation() {
         let path = dir.path().join(is_unmapped.to_string());
         File::create(&path).unwrap().set_len((MANY_PAGES * page_size()) as u64).unwrap();
         let file = open(&path);
-        let mapped = Some(store_into_every_second_page(&file)).filter(|_| !is_unmapped);
+        let mapped = store_into_every_second_page(&file);
+        let mapped = (!is_unmapped).then_some(mapped);
         let truncated = File::create(&path).unwrap();
         drop(mapped);
         if let synced @ Err(_) = file.sync_all() {

@@ -79,7 +79,7 @@ pub fn nodes(seen: &Observation, input: &HealthInput, record: &Record) -> Value 
             (false, true) => "follower",
             (false, false) => "learner",
         };
-        let own = Some(seen.activity.version.as_str()).filter(|_| node.node == seen.activity.from);
+        let own = (node.node == seen.activity.from).then_some(seen.activity.version.as_str());
         json!({
             "node": node.node, "name": node.name, "addr": node.addr, "reachable": node.reachable, "role": role,
             "version": own.or(record.version(node.node)), "lag": node.lag,

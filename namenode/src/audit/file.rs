@@ -36,7 +36,7 @@ impl LogFiles {
                 continue;
             }
             // A crash or a full disk may have cut the last line short.
-            let mut last = [b'\n'];
+            let mut last = *b"\n";
             if len > 0 && file.read_exact_at(&mut last, len - 1).is_ok() && last[0] != b'\n' {
                 file.write_all(b"\n")?;
             }

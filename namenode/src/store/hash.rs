@@ -46,7 +46,7 @@ impl StateHash {
 
     pub fn to_bytes(self) -> [u8; 32] {
         let mut bytes = [0; 32];
-        bytes.chunks_exact_mut(8).zip(self.0).for_each(|(bytes, lane)| bytes.copy_from_slice(&lane.to_be_bytes()));
+        bytes.as_chunks_mut().0.iter_mut().zip(self.0).for_each(|(bytes, lane)| *bytes = lane.to_be_bytes());
         bytes
     }
 }
@@ -59,8 +59,8 @@ fn lanes(table: Table, key: &[u8], value: &[u8]) -> [u64; 4] {
     hasher.update(&(key.len() as u64).to_le_bytes()).update(key).update(value);
     let digest = hasher.finalize();
     let mut lanes = [0; 4];
-    for (lane, bytes) in lanes.iter_mut().zip(digest.as_bytes().chunks_exact(8)) {
-        *lane = bytes.iter().fold(0, |number, byte| number << 8 | u64::from(*byte));
+    for (lane, bytes) in lanes.iter_mut().zip(digest.as_bytes().as_chunks().0) {
+        *lane = u64::from_be_bytes(*bytes);
     }
     lanes
 }

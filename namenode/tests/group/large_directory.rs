@@ -83,7 +83,7 @@ fn a_large_directory_lists_every_entry_once_while_others_come_and_go() {
         let churn = tokio::spawn({
             let dfs = clients[1].clone();
             async move {
-                for number in 0.. {
+                for number in 0..1_000_000_000 {
                     make(&dfs, directory, &name('x', number), NewNode::File).await;
                     dfs.unlink(&Caller::ROOT, directory, &name('x', number)).await.unwrap();
                 }

@@ -74,8 +74,7 @@ impl Paths {
     fn joined(&self, group: GroupId, path: &[u8]) -> Option<Vec<u8>> {
         let (first, rest) = split_first(path)?;
         if first == trash::DIRECTORY.as_bytes() {
-            return Some([format!("/{}/@{group}", trash::DIRECTORY).as_bytes(), rest].concat())
-                .filter(|_| self.is_root);
+            return self.is_root.then(|| [format!("/{}/@{group}", trash::DIRECTORY).as_bytes(), rest].concat());
         }
         let id = JunctionId::of_target_name(first).filter(|id| id.group() == group)?;
         Some([self.junctions.get(&id)?, rest].concat())

@@ -66,7 +66,7 @@ impl Pair {
     }
 
     fn send(&mut self) {
-        let queue = shortened(self.steps.drain(..).collect());
+        let queue = shortened(std::mem::take(&mut self.steps));
         assert!(queue.is_sorted_by_key(|queued| queued.position));
         let steps: Vec<_> = queue.into_iter().map(|queued| queued.step).collect();
         let passed = steps.iter().map(|step| if let Op::Passed { entries, .. } = step.op { entries } else { 0 });

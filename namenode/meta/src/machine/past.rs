@@ -167,7 +167,7 @@ impl View for Past<'_> {
         if table.past_code().is_none() {
             return self.view.scan(table, start, end, visit);
         }
-        let mut from = Some(start.to_vec()).filter(|_| start < end);
+        let mut from = (start < end).then(|| start.to_vec());
         let mut len = self.first_page;
         while let Some(start) = from {
             let (found, next) = self.page(table, &start, end, len)?;

@@ -27,7 +27,8 @@ pub fn run(args: &Args) -> Result {
     };
     let bytes = std::fs::read(path).map_err(|error| Failure::local(path, &error))?;
     let number = |bytes: &[u8], at: usize| u32::from_le_bytes(std::array::from_fn(|byte| bytes[4 * at + byte]));
-    let holders: Vec<[u32; 3]> = bytes.chunks_exact(12).map(|chunk| [0, 1, 2].map(|at| number(chunk, at))).collect();
+    let holders: Vec<[u32; 3]> =
+        bytes.as_chunks::<12>().0.iter().map(|chunk| [0, 1, 2].map(|at| number(chunk, at))).collect();
     if holders.len() * 12 != bytes.len() || holders.iter().any(|[a, b, c]| a == b || a == c || b == c) {
         return Err(Failure::usage(format!("{} must list three different datanodes per chunk", path.display())));
     }

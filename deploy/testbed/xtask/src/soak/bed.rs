@@ -202,7 +202,7 @@ pub fn content(dice: &mut Dice, max_bytes: u64) -> Vec<u8> {
     let len = dice.between(1, max_bytes) as usize;
     let mut bytes = random_bytes(dice.throw(), len);
     if !dice.one_in(4) {
-        bytes.chunks_exact_mut(512).for_each(|block| block.copy_within(..256, 256));
+        bytes.as_chunks_mut::<512>().0.iter_mut().for_each(|block| block.copy_within(..256, 256));
     }
     bytes
 }

@@ -125,7 +125,7 @@ pub fn overview(view: &dyn View, limit: usize) -> Result<Overview, Fault> {
 
 /// Cuts a path that would not fit a reply, so that one deep directory cannot break the list for all callers.
 fn absolute(names: &[Name]) -> Vec<u8> {
-    [b'/'].into_iter().chain(joined(names)).take(PAGE_BYTES).collect()
+    std::iter::once(b'/').chain(joined(names)).take(PAGE_BYTES).collect()
 }
 
 /// The entries that the caller can take out of the trash without listing their bin. A page ends with its bin.

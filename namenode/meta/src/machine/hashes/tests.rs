@@ -132,8 +132,8 @@ const CELL: u64 = HASH_BLOCK / 2;
 /// Stands in for the hash of a block: its two cells.
 fn value_of(cells: &[u8], index: u64) -> Subtree {
     let mut subtree = block(index, 0);
-    for half in 0..2 {
-        subtree.value[half] = cells.get(2 * index as usize + half).copied().unwrap_or(0);
+    for (half, value) in subtree.value.iter_mut().enumerate().take(2) {
+        *value = cells.get(2 * index as usize + half).copied().unwrap_or(0);
     }
     subtree
 }

@@ -106,7 +106,7 @@ impl JunctionChange {
         };
         let above = links::path(view, parent)?.unwrap_or_default();
         let relative = joined(above.iter().map(|(_, name)| name).chain([&name]));
-        let path = [b'/'].into_iter().chain(relative).take(PATH_MAX).collect();
+        let path = std::iter::once(b'/').chain(relative).take(PATH_MAX).collect();
         Ok(Prepare { junction: self.junction, path, place: (parent, name), change })
     }
 

@@ -183,7 +183,7 @@ fn reattach(tx: &mut Tx<'_>, now: Timestamp, top: InodeId, removal: &RemovalRow)
     if is_delegated(tx, parent)? || is_delegated(tx, top)? {
         return Err(refuse(ErrorKind::Private, format!("directory {parent} or {top} is delegated")));
     }
-    let original = Some(removal.name.clone()).filter(|_| parent == removal.parent);
+    let original = (parent == removal.parent).then(|| removal.name.clone());
     let fallback = Name::new(format!("not-removed.{top}.{}", now.as_millis())).ok();
     for name in original.into_iter().chain(fallback) {
         if rows::dentry(tx.view(), parent, &name)?.is_none() {

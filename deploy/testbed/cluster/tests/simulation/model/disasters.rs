@@ -175,7 +175,8 @@ impl World {
 
     async fn restore(&mut self, backup: &Backup, dice: &mut Dice) -> Result<()> {
         // A restore must survive the loss of one machine.
-        let absent = Some(*dice.pick(&self.bed.datanodes())).filter(|_| dice.one_in(2));
+        let picked = *dice.pick(&self.bed.datanodes());
+        let absent = dice.one_in(2).then_some(picked);
         info!("  restoring {} without {:?}", backup.name, absent.map(|index| self.bed.nodes[index].id));
         self.bed.restore(&backup.file).await?;
         let admin = self.bed.observer.clone();

@@ -129,11 +129,11 @@ impl Work {
             found: Mutex::default(),
         });
         let mut tasks = JoinSet::new();
-        for client in 0..bed.clients.len() {
+        for (client, member) in bed.clients.iter().enumerate() {
             for task in 0..TASKS {
                 let worker = Worker {
                     shared: shared.clone(),
-                    dfs: bed.clients[client].dfs.clone(),
+                    dfs: member.dfs.clone(),
                     client,
                     task,
                     dice: Dice::apart(seed, &format!("client {client} {task}")),
