@@ -28,6 +28,7 @@ OPEN_FLAGS = {
 _AT_FDCWD, _MS_SYNC = -100, 4
 
 # Python's own `mmap` refuses a mapping beyond the end of the file, and calls `fstat` and `dup`.
+# Some builds of Python lack `os.copy_file_range` and `os.memfd_create`.
 _libc = ctypes.CDLL(None, use_errno=True)
 _libc.mmap.restype = ctypes.c_ssize_t
 _libc.mmap.argtypes = [ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int, ctypes.c_int, ctypes.c_int, ctypes.c_int64]
@@ -154,7 +155,8 @@ def copy_range(source, target, source_offset, target_offset, length):
     """Repeats `copy_file_range` until it returns 0, and returns the total."""
     done = 0
     while done < length:
-        count = os.copy_file_range(source, target, length - done, source_offset + done, target_offset + done)
+        start, end = (ctypes.byref(ctypes.c_int64(offset + done)) for offset in (source_offset, target_offset))
+        count = _checked(_libc.copy_file_range(source, start, target, end, ctypes.c_size_t(length - done), 0))
         if count == 0:
             break
         done += count
@@ -163,7 +165,7 @@ def copy_range(source, target, source_offset, target_offset, length):
 
 def send_all(fd):
     """The bytes that `sendfile` delivers."""
-    sink, done = os.memfd_create("sink"), 0
+    sink, done = _checked(_libc.memfd_create(b"sink", 0)), 0
     try:
         while count := os.sendfile(sink, fd, done, MAPPING_BYTES):
             done += count

@@ -89,7 +89,7 @@ impl Authority {
     }
 
     fn named(cluster: ClusterId, name: String) -> Result<Authority, PkiError> {
-        let key = KeyPair::generate()?;
+        let key = generate_key()?;
         let mut params = CertificateParams::new(Vec::new())?;
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -145,7 +145,7 @@ impl Authority {
 
     /// A new key and a certificate that says who holds it.
     pub fn issue(&self, role: Role, id: NodeId) -> Result<Issued, PkiError> {
-        let key = KeyPair::generate()?;
+        let key = generate_key()?;
         Ok(Issued {
             cert_pem: self.sign(role, id, &key, self.end(), node_keys::now_ms())?,
             key_pem: key.serialize_pem(),
@@ -229,4 +229,9 @@ fn write_private(path: &Path, text: &str) -> Result<(), PkiError> {
         file.sync_all()
     };
     write().map_err(|source| PkiError::Io { path: path.display().to_string(), source })
+}
+
+/// Joining machines and rotations verify signatures as P-256, which is not rcgen's default.
+fn generate_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
 }

@@ -1,6 +1,7 @@
 """Starts and kills the mount and the servers' processes."""
 
 import fcntl
+import ctypes
 import os
 import select
 import signal
@@ -43,11 +44,12 @@ def with_descendants(pid: int) -> list[int]:
 
 def kill(pids: Iterable[int]) -> None:
     """Sends SIGKILL to the processes in this order, and waits until all have ended."""
-    handles = []
+    libc, handles = ctypes.CDLL(None), []
     for pid in pids:
-        with suppress(ProcessLookupError):
-            handles.append(os.pidfd_open(pid))
-            signal.pidfd_send_signal(handles[-1], signal.SIGKILL)
+        # Some builds of Python lack `os.pidfd_open`. The call fails if the process has ended.
+        if (handle := libc.pidfd_open(pid, 0)) >= 0:
+            handles.append(handle)
+            libc.pidfd_send_signal(handle, signal.SIGKILL, None, 0)
     for handle in handles:
         assert select.select([handle], [], [], DEADLINE_S)[0], "a killed process did not end"
         os.close(handle)

@@ -1,6 +1,7 @@
 """Access through S3 ends when another protocol or the user database takes away its basis."""
 
 import copy
+import ctypes
 import json
 import os
 
@@ -80,7 +81,9 @@ def test_an_acl_covers_only_the_content_that_was_shared(gateway, s3, bucket, mou
         elif change == "allocate":
             os.posix_fallocate(file.fileno(), 0, 100)
         else:
-            os.copy_file_range(source.fileno(), file.fileno(), 1 << 20)
+            # Some builds of Python lack `os.copy_file_range`.
+            length = ctypes.c_size_t(1 << 20)
+            assert ctypes.CDLL(None).copy_file_range(source.fileno(), None, file.fileno(), None, length, 0) > 0
         os.fsync(file)
         assert gateway.send("GET", f"/{bucket}/k") == (403, "AccessDenied")
     assert len(s3.get_object_acl(Bucket=bucket, Key="k")["Grants"]) == 1

@@ -14,8 +14,7 @@ use crate::{prerequisites, tools};
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// The libraries that the program may link to, and their Debian packages.
-const LIBRARY_PACKAGES: [(&str, &str); 3] =
-    [("libc.so.6", "libc6"), ("libgcc_s.so.1", "libgcc-s1"), ("libstdc++.so.6", "libstdc++6")];
+const LIBRARY_PACKAGES: [(&str, &str); 2] = [("libc.so.6", "libc6"), ("libgcc_s.so.1", "libgcc-s1")];
 
 const FILES: [(&str, &str); 3] = [
     ("passwd", "root:x:0:0::/tmp:/bin/sh\ndfs:x:10001:10001::/tmp:/bin/sh\nnobody:x:65534:65534::/:/bin/false\n"),

@@ -246,6 +246,9 @@ fn shared_libraries(platform: Platform, work: &Path, program: &Path) -> Result<S
     let mut search = Command::new("dpkg-shlibdeps");
     if let Platform::Arm64 = platform {
         search.arg(format!("-l{}/lib", arm64::SYSROOT)).env("DEB_HOST_ARCH", "arm64");
+    } else {
+        // The loader may prefer the libgcc of a compiler that no package has installed.
+        search.arg(format!("-l/lib/{}-linux-gnu", platform.kernel_name()));
     }
     let line = output(search.arg("-O").arg(program).current_dir(work))?;
     let list = line.trim().strip_prefix("shlibs:Depends=").context("dpkg-shlibdeps named no library")?;

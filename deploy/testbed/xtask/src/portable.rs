@@ -86,8 +86,7 @@ impl Toolchain {
         build.args(["--locked", "--package=dfs", "--package=dfs-python", "--bin=dfs", "--target-dir"]);
         build.arg(&dir).env("CC", self.tool("gcc")).env("AR", self.tool("ar"));
         build.env("CXX", workspace().join(".cargo/cxx")).env("DFS_CXX", self.tool("g++"));
-        let linker = workspace().join("deploy/testbed/xtask/src/portable/link-with-gcc");
-        build.env(format!("CARGO_TARGET_{}_UNKNOWN_LINUX_GNU_LINKER", ARCH.to_uppercase()), linker);
+        build.env(format!("CARGO_TARGET_{}_UNKNOWN_LINUX_GNU_LINKER", ARCH.to_uppercase()), self.tool("gcc"));
         if !matches!(profile, Some(Profile::Record)) {
             build.arg("--lib");
         }

@@ -7,12 +7,12 @@ use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, KeyPair, PublicKeyData, 
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
-use super::{Authority, Described, PkiError};
+use super::{Authority, Described, PkiError, generate_key};
 use crate::{node_keys, roots};
 
 /// A new private key, as PEM text.
 pub fn new_key() -> Result<String, PkiError> {
-    Ok(KeyPair::generate()?.serialize_pem())
+    Ok(generate_key()?.serialize_pem())
 }
 
 /// The public half of a private key, as a DER `SubjectPublicKeyInfo`.
@@ -45,7 +45,7 @@ pub(crate) fn server_certificate(
     authority: &Authority,
     name: &str,
 ) -> Result<(CertificateDer<'static>, PrivateKeyDer<'static>), PkiError> {
-    let (key, mut params) = (KeyPair::generate()?, CertificateParams::new(vec![name.to_owned()])?);
+    let (key, mut params) = (generate_key()?, CertificateParams::new(vec![name.to_owned()])?);
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     let cert = params.signed_by(&key, &authority.issuer)?;
     Ok((cert.der().clone(), PrivateKeyDer::Pkcs8(key.serialize_der().into())))

@@ -129,6 +129,9 @@ fn select(wanted: &[CompletedPart], mut uploaded: BTreeMap<i32, Object>) -> Resu
     if !wanted.is_sorted_by(|one, next| one.part_number < next.part_number) {
         return Err(refuse!(InvalidPartOrder, "The part numbers must be in ascending order."));
     }
+    if wanted.iter().any(has_unsupported_checksum) {
+        return Err(refuse!(NotImplemented, "The checksums MD5, SHA512 and XXHASH are not supported."));
+    }
     let mut parts = Vec::new();
     for claim in wanted {
         let number = claim.part_number.unwrap_or(0);
@@ -141,6 +144,15 @@ fn select(wanted: &[CompletedPart], mut uploaded: BTreeMap<i32, Object>) -> Resu
         return Err(refuse!(EntityTooSmall, "Every part but the last must have at least 5 MiB."));
     }
     Ok(parts)
+}
+
+fn has_unsupported_checksum(claim: &CompletedPart) -> bool {
+    let CompletedPart {
+        checksum_md5, checksum_sha512, checksum_xxhash3, checksum_xxhash64, checksum_xxhash128, ..
+    } = claim;
+    [checksum_md5, checksum_sha512, checksum_xxhash3, checksum_xxhash64, checksum_xxhash128]
+        .into_iter()
+        .any(Option::is_some)
 }
 
 fn matches(claim: &CompletedPart, part: &Record) -> bool {

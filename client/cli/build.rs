@@ -1,0 +1,13 @@
+//! Links the C++ library statically, so that the program runs on machines whose libstdc++ is older than the compiler's.
+
+use std::path::PathBuf;
+use std::{env, fs, io};
+
+fn main() -> io::Result<()> {
+    // RocksDB's crate passes `-lstdc++`, which `-static-libstdc++` does not affect. The linker finds this script instead.
+    let dir = PathBuf::from(env::var_os("OUT_DIR").expect("cargo sets OUT_DIR"));
+    fs::write(dir.join("libstdc++.so"), "INPUT(-l:libstdc++.a)\n")?;
+    println!("cargo::rustc-link-arg=-L{}", dir.display());
+    println!("cargo::rerun-if-changed=build.rs");
+    Ok(())
+}
