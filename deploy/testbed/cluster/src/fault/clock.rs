@@ -54,7 +54,9 @@ fn shared_memory() -> BTreeSet<PathBuf> {
 fn build_shim(dir: &Path) -> Result<PathBuf> {
     let (source, library) = (dir.join("jemalloc_shim.c"), dir.join("jemalloc_shim.so"));
     fs::write(&source, include_str!("jemalloc_shim.c")).with_context(|| source.display().to_string())?;
-    tool(Command::new("cc").args(["-shared", "-fPIC", "-O2", "-o"]).arg(&library).arg(&source).arg("-ldl"))?;
+    tool(
+        Command::new("cc").args(["-std=c23", "-shared", "-fPIC", "-O2", "-o"]).arg(&library).arg(&source).arg("-ldl"),
+    )?;
     Ok(library)
 }
 

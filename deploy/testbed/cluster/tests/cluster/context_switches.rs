@@ -26,7 +26,7 @@ const IMPORTS: &str = "import argparse, asyncio, decimal, email.message, json, l
 /// Copies the imported modules into the working directory, compiles them, and prints their number.
 const COPY_MODULES: &str = "
 import os, sys
-paths = {getattr(module, '__file__', None) for module in sys.modules.values() if getattr(module, '__cached__', None)}
+paths = {getattr(module, '__file__', None) for module in sys.modules.values() if getattr(module.__spec__, 'cached', None)}
 import py_compile, shutil
 for path in paths:
     copy = os.path.abspath(os.path.relpath(path, os.path.dirname(os.__file__)))
