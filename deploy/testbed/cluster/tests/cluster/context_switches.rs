@@ -139,7 +139,8 @@ fn cold_start_of_python(bed: &Bed, library: &Path, modules: usize) {
 
 fn python(script: &str) -> Command {
     let mut command = Command::new("python3");
-    command.args(["-SB", "-c", script]).env_remove("PYTHONPYCACHEPREFIX");
+    // In the checkout, pyenv would select another version than the one whose modules are copied.
+    command.args(["-SB", "-c", script]).env_remove("PYTHONPYCACHEPREFIX").current_dir("/");
     command
 }
 
