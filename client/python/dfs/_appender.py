@@ -5,17 +5,13 @@ import io
 import os
 import sys
 import warnings
-from collections.abc import Callable, Iterator
+from collections.abc import Buffer, Callable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
 
 from fsspec.compression import compr
 
 from . import _native, _paths, _process
 from ._lock import FileLock
-
-if TYPE_CHECKING:
-    from _typeshed import ReadableBuffer
 
 # The most that one request appends. A smaller write is never split, so other appenders cannot interrupt it.
 _PIECE_BYTES = 1 << 20
@@ -57,7 +53,7 @@ class Appender(io.BufferedIOBase):
             raise io.UnsupportedOperation("a file that is open for appending can only seek to its end")
         return self._position
 
-    def write(self, data: "ReadableBuffer", /) -> int:
+    def write(self, data: Buffer, /) -> int:
         with memoryview(data) as view, self._step() as append:
             flat = view.cast("B") if view.c_contiguous and view.nbytes else view.tobytes()
             for start in range(0, len(flat), _PIECE_BYTES):

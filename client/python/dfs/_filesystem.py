@@ -3,10 +3,10 @@
 import errno
 import io
 import os
-from collections.abc import Callable, Iterable
+from collections.abc import Buffer, Callable, Iterable
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
+from typing import Any, Literal, TypeVar, overload
 
 from fsspec import AbstractFileSystem
 from fsspec.callbacks import DEFAULT_CALLBACK, Callback
@@ -24,9 +24,6 @@ from ._reader import Reader
 from ._sides import Cluster, Local, Operands
 from ._transaction import Transactions
 from ._writer import Deferred, TextWriter, Writer
-
-if TYPE_CHECKING:
-    from _typeshed import ReadableBuffer
 
 Offsets = Iterable[int | None] | int | None
 _Handle = TypeVar("_Handle")
@@ -187,7 +184,7 @@ class DfsFileSystem(Namespace, Transactions):
                 results[key] = iter([result] * len(wanted) if isinstance(result, OSError) else result)
         return [next(results[key]) for key in keys]
 
-    def pipe_file(self, path: StrPath, value: "ReadableBuffer", mode: str = "overwrite", **kwargs: Any) -> None:
+    def pipe_file(self, path: StrPath, value: Buffer, mode: str = "overwrite", **kwargs: Any) -> None:
         with self.open(path, _write_mode(mode), **kwargs) as writer:
             writer.write(value)
 

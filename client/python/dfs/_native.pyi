@@ -1,10 +1,10 @@
 from os import PathLike
 from pathlib import Path
-from typing import Any, Self, TypeAlias, final
+from typing import Any, Self, final
 
 __all__ = ["AppendHandle", "Client", "ReadHandle", "WriteHandle", "find_cluster"]
 
-_Permissions: TypeAlias = tuple[int, int, int, bytes | None]
+type _Permissions = tuple[int, int, int, bytes | None]
 
 def find_cluster(named: str | PathLike[str] | None) -> Path: ...
 

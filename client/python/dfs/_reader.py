@@ -4,13 +4,10 @@ import errno
 import io
 import operator
 import os
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from collections.abc import Buffer, Callable
+from typing import Any
 
 from . import _native, _paths
-
-if TYPE_CHECKING:
-    from _typeshed import WriteableBuffer
 
 # One frame. The client prefetches by itself, so this buffer only saves calls for lines and other small reads.
 _BUFFER_BYTES = 64 << 10
@@ -63,7 +60,7 @@ class _RawReader(io.RawIOBase):
         self._position = position
         return position
 
-    def readinto(self, buffer: "WriteableBuffer", /) -> int:
+    def readinto(self, buffer: Buffer, /) -> int:
         with memoryview(buffer).cast("B") as view:
             data = self._read_to(self._position + min(len(view), _READ_MAX_BYTES))
             view[: len(data)] = data

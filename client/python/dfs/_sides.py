@@ -82,7 +82,7 @@ class Local:
         """As `Cluster.kind`."""
         try:
             kind = stat.S_IFMT(os.stat(path, follow_symlinks=follow).st_mode)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return None
         return {stat.S_IFREG: "file", stat.S_IFDIR: "directory", stat.S_IFLNK: "link"}.get(kind, "other")
 

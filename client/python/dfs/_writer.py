@@ -5,15 +5,12 @@ import io
 import os
 import sys
 import warnings
-from collections.abc import Callable, Iterator
+from collections.abc import Buffer, Callable, Iterator
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from . import _native, _paths
 from ._lock import FileLock
-
-if TYPE_CHECKING:
-    from _typeshed import ReadableBuffer
 
 # The client uploads in pieces of this size.
 _PIECE_BYTES = 1 << 20
@@ -47,7 +44,7 @@ class Writer(io.BufferedIOBase):
     def tell(self) -> int:
         return self._position
 
-    def write(self, data: "ReadableBuffer", /) -> int:
+    def write(self, data: Buffer, /) -> int:
         if self._is_closed:
             raise ValueError("I/O operation on closed file")
         with self._step(), memoryview(data) as view:
@@ -217,7 +214,7 @@ class _Sink(io.RawIOBase):
     def tell(self) -> int:
         return self._offset + len(self.pending)
 
-    def write(self, data: "ReadableBuffer", /) -> int:
+    def write(self, data: Buffer, /) -> int:
         rest = view = memoryview(data)
         while len(rest) >= (space := _PIECE_BYTES - len(self.pending)):
             self.pending += rest[:space]

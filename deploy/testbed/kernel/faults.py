@@ -240,7 +240,7 @@ def calls_that_trust_the_size_see_growth(bed, variant):
 def an_open_file_has_the_size_that_another_mount_has_stored(bed, variant):
     """The reader makes no call that would ask for the size. Repeated syncs go to a journal instead of the leader."""
     writer, reader = bed.agent(0), bed.agent(1)
-    for read in (reader.send_all, lambda fd: reader.load(fd, 0, len(content))):
+    for read in (lambda fd, _: reader.send_all(fd), lambda fd, size: reader.load(fd, 0, size)):
         content = b"a" * PAGE
         writer.write_file("f", content)
         fd, target = reader.open_file("f", "r"), writer.open_file("f", "w")
@@ -258,7 +258,7 @@ def an_open_file_has_the_size_that_another_mount_has_stored(bed, variant):
                 writer.close(target)
                 target = writer.open_file("f", "w")
             content += new
-            expect("the content on m2", read(fd), content)
+            expect("the content on m2", read(fd, len(content)), content)
         reader.close(fd)
         writer.close(target)
 

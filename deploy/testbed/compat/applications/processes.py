@@ -1,7 +1,7 @@
 """Starts and kills the mount and the servers' processes."""
 
-import fcntl
 import ctypes
+import fcntl
 import os
 import select
 import signal
