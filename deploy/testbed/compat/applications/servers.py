@@ -36,6 +36,7 @@ class Server(ABC):
     # The file that the server locks, below its data directory. A server does not start while a dead mount holds it.
     lock_file: str | None = None
     stop_signal = signal.SIGTERM
+    JAVA = "java"
 
     def __init__(self, data: Path, local: Path) -> None:
         """`data` is on the mount. `local` is for configuration and output."""
@@ -84,7 +85,7 @@ class Server(ABC):
     def java(self, *args: object) -> list[object]:
         jars = os.environ[f"{type(self).__name__.upper()}_CLASS_PATH"]
         flags = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xmx512m", f"-Djava.io.tmpdir={self.local}"]
-        return ["java", *flags, "-cp", jars, *args]
+        return [self.JAVA, *flags, "-cp", jars, *args]
 
     def start(self) -> None:
         self.process = process = self.spawn(self.command())
@@ -330,6 +331,8 @@ class RabbitMQ(Server):
 
 
 class Cassandra(Server):
+    # Cassandra 5.0 installs a security manager, which Java 25 refuses.
+    JAVA = "/usr/lib/jvm/default-java/bin/java"
     EXPORTS = ("java.base/jdk.internal.misc", "java.base/jdk.internal.ref", "java.rmi/sun.rmi.registry")
     OPENS = ("java.io", "java.lang", "java.lang.reflect", "java.nio", "java.util", "java.util.concurrent")
     OPENS += ("java.util.concurrent.atomic", "jdk.internal.ref", "sun.nio.ch")

@@ -237,6 +237,10 @@ pub fn install_for_hadoop() -> Result<()> {
     install_missing(&FOR_HADOOP)
 }
 
+pub fn install_for_cassandra() -> Result<()> {
+    install_missing(&[("default-jre-headless", &["/usr/lib/jvm/default-java/bin/java"])])
+}
+
 pub fn install_for_gateway_clients() -> Result<()> {
     install_missing(&FOR_GATEWAY_CLIENTS)
 }

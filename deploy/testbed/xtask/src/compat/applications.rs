@@ -43,6 +43,7 @@ pub fn servers(bed: &Bed) -> Result<String> {
     pytest.env("SERVER_PROGRAMS", conda("servers", &SERVERS)?);
     // The etcd of conda-forge is 3.4.16, in which a single member acknowledges a write before it has synced its log.
     pytest.env("ETCD_PROGRAM", tools::unpacked("etcd-server")?.join("etcd"));
+    crate::prerequisites::install_for_cassandra()?;
     for server in JAVA_SERVERS {
         pytest.env(format!("{}_CLASS_PATH", server.to_uppercase()), java::libraries("applications", server)?);
     }
