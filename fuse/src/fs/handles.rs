@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use dashmap::DashMap;
 use dfs_proto::InodeId;
@@ -41,6 +41,8 @@ pub struct HandleId(pub u64);
 pub struct Handles {
     table: DashMap<HandleId, (Handle, Option<Entry>)>,
     next: AtomicU64,
+    /// Whether a broken handle was ever inherited. It saves `lost_data` the search.
+    has_inherited_broken: AtomicBool,
     /// The broken handles that had a lock.
     lost_locks: Mutex<HashMap<HandleId, InodeId>>,
     ledger: Option<Arc<Ledger>>,
@@ -49,7 +51,13 @@ pub struct Handles {
 impl Handles {
     pub fn new(generation: u64, ledger: Option<Arc<Ledger>>) -> Handles {
         let next = AtomicU64::new((generation << NUMBER_BITS) + 1);
-        Handles { table: DashMap::new(), next, lost_locks: Mutex::default(), ledger }
+        Handles {
+            table: DashMap::new(),
+            next,
+            has_inherited_broken: AtomicBool::new(false),
+            lost_locks: Mutex::default(),
+            ledger,
+        }
     }
 
     pub fn insert(&self, handle: Handle) -> HandleId {
@@ -64,8 +72,11 @@ impl Handles {
             Handle::Directory(directory) => Record::Directory(id, directory.inode()),
             Handle::Broken(broken) => Record::Broken(id, *broken),
         };
-        if let Handle::Broken(Broken { inode, had_lock: true, .. }) = handle {
-            self.lost_locks.lock().insert(id, inode);
+        if let Handle::Broken(broken) = handle {
+            self.has_inherited_broken.store(true, Ordering::Relaxed);
+            if broken.had_lock {
+                self.lost_locks.lock().insert(id, broken.inode);
+            }
         }
         self.table.insert(id, (handle, self.ledger.as_ref().and_then(|ledger| ledger.add(record))));
     }
@@ -85,6 +96,15 @@ impl Handles {
             Some((Handle::Broken(broken), _)) => Some(*broken),
             _ => None,
         }
+    }
+
+    /// The files that are still open through a handle that did not survive a crash, and so may lack written data.
+    pub fn lost_data(&self) -> Vec<InodeId> {
+        if !self.has_inherited_broken.load(Ordering::Relaxed) {
+            return Vec::new();
+        }
+        let inode = |handle: &Handle| if let Handle::Broken(broken) = handle { Some(broken.inode) } else { None };
+        self.table.iter().filter_map(|entry| inode(&entry.value().0)).collect()
     }
 
     /// Fails with EBADF if there is no such handle or it is a directory's.

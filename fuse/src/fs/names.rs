@@ -228,7 +228,14 @@ impl Fs {
         to: (InodeId, &OsStr),
         flags: u32,
     ) -> Result<(), Errno> {
-        let mode = rename_mode(flags)?;
+        let (mode, damaged) = (rename_mode(flags)?, self.handles.lost_data());
+        // A file that lost data in a crash replaces nothing until `close` has reported that.
+        if !damaged.is_empty()
+            && damaged.contains(&self.find(who, from.0, from.1).await?.inode)
+            && self.find(who, to.0, to.1).await.is_ok()
+        {
+            return Err(Errno::IO);
+        }
         let places = (Place::new(from.0, from.1), Place::new(to.0, to.1));
         let (from, to) = ((from.0, &parse(from.1)?), (to.0, &parse(to.1)?));
         let rename =

@@ -233,24 +233,26 @@ fn facts(records: &[Record]) -> Vec<Fact> {
     records.iter().filter_map(|record| if let Record::Client(_, fact) = record { Some(*fact) } else { None }).collect()
 }
 
-/// Marks the handles that have lost data or a lock as broken. `Fact::Data` stays, so that the file does not replace another
-/// before a call has reported its loss.
+/// Marks the handles that have lost data or a lock as broken. `Fact::Data` stays only for files that have no writer to
+/// report it.
 fn assess(records: Vec<Record>, has_locks: bool) -> Vec<Record> {
-    let (mut damaged, mut locked) = (HashSet::new(), HashSet::new());
+    let (mut damaged, mut locked, mut open) = (HashSet::new(), HashSet::new(), HashSet::new());
     for record in &records {
         match *record {
             Record::Client(_, Fact::Data(inode) | Fact::WriteError(inode)) => damaged.insert(inode),
             Record::Lock(handle, ..) if !has_locks => locked.insert(handle),
+            Record::File { inode, mode, .. } if mode.write => open.insert(inode),
             _ => false,
         };
     }
     let assess = |record| match record {
         Record::File { handle, inode, .. } if damaged.contains(&inode) || locked.contains(&handle) => {
-            Record::Broken(handle, Broken { inode, errno: Errno::IO, had_lock: locked.contains(&handle) })
+            Some(Record::Broken(handle, Broken { inode, errno: Errno::IO, had_lock: locked.contains(&handle) }))
         }
-        other => other,
+        Record::Client(_, Fact::Data(inode)) if open.contains(&inode) => None,
+        other => Some(other),
     };
-    records.into_iter().map(assess).collect()
+    records.into_iter().filter_map(assess).collect()
 }
 
 #[cfg(test)]
@@ -259,14 +261,14 @@ mod tests {
     use crate::fs::handles::HandleId;
 
     #[test]
-    fn lost_data_is_reported_by_every_handle_and_stays_with_the_file() {
+    fn lost_data_is_reported_by_every_handle_and_without_a_writer_also_by_the_next_one() {
         let (handle, inode) = (HandleId(1), InodeId(7));
         let open = |mode| Record::File { handle, inode, mode, user: (0, 0) };
         let (data, broken) = (
             Record::Client(GroupId::FIRST, Fact::Data(inode)),
             Record::Broken(handle, Broken { inode, errno: Errno::IO, had_lock: false }),
         );
-        assert_eq!(assess(vec![open(OpenMode::WRITE), data], true), [broken, data]);
+        assert_eq!(assess(vec![open(OpenMode::WRITE), data], true), [broken]);
         assert_eq!(assess(vec![open(OpenMode::READ), data], true), [broken, data]);
         assert_eq!(assess(vec![open(OpenMode::WRITE)], true), [open(OpenMode::WRITE)]);
     }
