@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from datetime import UTC, datetime
 from glob import has_magic
+from itertools import takewhile
 from typing import Any
 
 from fsspec import AbstractFileSystem
@@ -204,12 +205,18 @@ class Namespace(AbstractFileSystem):
             return [(sources[0], directory)]
         raise error(errno.ENOTDIR, target, "the target must be an existing directory")
 
+    def _is_in_zarr_group(self, pattern: StrPath) -> bool:
+        """zarr removes an array before it overwrites it, and does not escape a name such as `a*`."""
+        directory = "/".join(takewhile(lambda name: not has_magic(name), os.fspath(pattern).split("/")))
+        return any(self.lexists(f"{directory}/{marker}") for marker in ("zarr.json", ".zgroup"))
+
     def _entries(self, path: Paths) -> list[str]:
         """The entries that a removal or a move names."""
         entries: set[str] = set()
         for one in _as_list(path):
             _paths.require_entry(one)
-            if not (matches := self.glob(one) if self._is_pattern(one) else [one]):
+            is_pattern = self._is_pattern(one) and not self._is_in_zarr_group(one)
+            if not (matches := self.glob(one) if is_pattern else [one]):
                 raise error(errno.ENOENT, one)
             if matches != [one] and "*" not in os.fspath(one):
                 raise error(errno.EINVAL, one, "ambiguous: a missing name or a pattern; for a pattern, call `glob`")

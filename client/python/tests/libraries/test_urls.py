@@ -42,7 +42,7 @@ def test_zarr_does_not_take_the_name_of_an_array_for_a_pattern(fs, path, is_url)
     group = pickle.loads(pickle.dumps(zarr.open_group(f"dfs://{path}" if is_url else fs.get_mapper(path), mode="w")))
     # zarr removes an array before it overwrites it, and removes a chunk that has only zeros.
     for name, value in ("u1", 7), ("u*", 0), ("u?", 0):
-        group.create_array(name, shape=(2,), dtype="i4", overwrite=is_url)[:] = value
+        group.create_array(name, shape=(2,), dtype="i4", overwrite=True)[:] = value
     assert group["u1"][:].tolist() == [7, 7]
 
 
