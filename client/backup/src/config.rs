@@ -1,7 +1,6 @@
 //! The file that describes a repository. Nothing else supplies its address or its credentials.
 
 use std::fmt;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use dfs_client::Result;
@@ -10,7 +9,6 @@ use serde::Deserialize;
 
 use crate::invalid;
 
-const FILE_BYTES_MAX: u64 = 1 << 20;
 /// The store can test guesses against the fingerprint.
 const SECRET_BYTES_MIN: usize = 32;
 
@@ -153,10 +151,5 @@ impl fmt::Display for Location {
 }
 
 pub fn read_text(path: &Path) -> Result<String> {
-    let mut text = String::new();
-    match std::fs::File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_string(&mut text)) {
-        Ok(len) if (len as u64) < FILE_BYTES_MAX => Ok(text),
-        Ok(_) => Err(invalid(format!("{} is too large", path.display()))),
-        Err(error) => Err(invalid(format!("cannot read {}: {error}", path.display()))),
-    }
+    dfs_rpc::config_file::read(path).map_err(|error| invalid(format!("cannot read {}: {error}", path.display())))
 }

@@ -39,7 +39,7 @@ use crate::local::ports::{self, Ports};
 use crate::local::scaffold::{self, Founded, make_private_dir};
 use crate::{certificates, durable, text};
 
-pub use machine::{Machine, check_name};
+pub use machine::{Listed, Machine, check_name};
 pub use setup::{Setup, Wishes};
 
 const UNIT: &str = include_str!("../../../deploy/systemd/node.service.in");

@@ -33,6 +33,7 @@ mod service;
 mod session_records;
 mod table;
 mod text;
+mod text_file;
 mod totals;
 mod transfer;
 mod units;

@@ -3,10 +3,7 @@
 //! A key that ends in `_bytes`, `_ms` or `_s` takes a plain integer in that unit, or a value with a unit of its own:
 //! `reserve_bytes = "1.5G"`, `scrub_period_s = "7 days"`.
 
-use std::fs::File;
-use std::io::{self, Read};
 use std::ops::Range;
-use std::path::Path;
 use std::time::Duration;
 
 use serde::de::{DeserializeOwned, IgnoredAny};
@@ -14,42 +11,8 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue, Deserializer};
 
 use crate::quantity;
-
-const FILE_MAX_BYTES: u64 = 4 << 20;
-
-/// Reads a file in UTF-8, or in UTF-16 with a byte order mark.
-pub fn read(path: &Path) -> io::Result<String> {
-    let mut bytes = Vec::new();
-    File::open(path)?.take(FILE_MAX_BYTES + 1).read_to_end(&mut bytes)?;
-    if bytes.len() as u64 > FILE_MAX_BYTES {
-        return Err(io::Error::other("it is larger than 4 MiB, too large for a configuration file"));
-    }
-    decode(&bytes).map_err(|cause| io::Error::new(io::ErrorKind::InvalidData, format!("{cause}; save it as UTF-8")))
-}
-
-fn decode(bytes: &[u8]) -> Result<String, String> {
-    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let (pairs, rest) = bytes.as_chunks();
-        let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
-        String::from_utf16(&units).ok().filter(|_| rest.is_empty()).ok_or("it is not valid UTF-16")
-    };
-    let text = match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
-        _ => String::from_utf8(bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes).to_vec()).map_err(|error| {
-            let line = line_at(error.as_bytes(), error.utf8_error().valid_up_to());
-            format!("line {line} is not UTF-8 (it may be Latin-1 or Windows-1252)")
-        })?,
-    };
-    if text.contains('\0') {
-        return Err("it contains NUL bytes (it may be binary, UTF-32, or UTF-16 without a byte order mark)".to_owned());
-    }
-    Ok(if text.contains('\n') { text } else { text.replace('\r', "\n") })
-}
-
-fn line_at(bytes: &[u8], offset: usize) -> usize {
-    1 + bytes.iter().take(offset).filter(|byte| **byte == b'\n').count()
-}
+use crate::text_file::line_at;
+pub use crate::text_file::read;
 
 /// Parses the text of a configuration file. An error names the line and the cause, and then quotes the line.
 pub fn parse<T: DeserializeOwned>(text: &str) -> Result<T, String> {
@@ -269,20 +232,5 @@ mod tests {
             assert!(error.starts_with("line 2: ") && error.contains(cause), "{error}");
             assert!(error.ends_with(text.lines().nth(1).unwrap()), "{error}");
         }
-    }
-
-    #[test]
-    fn an_encoding_is_read_or_named() {
-        let text = "a = 1\n# é\n";
-        let utf16 =
-            |unit: fn(u16) -> [u8; 2]| format!("\u{feff}{text}").encode_utf16().flat_map(unit).collect::<Vec<_>>();
-        let (little, big) = (utf16(u16::to_le_bytes), utf16(u16::to_be_bytes));
-        for bytes in [&little[..], &big[..], format!("\u{feff}{text}").as_bytes(), text.replace('\n', "\r").as_bytes()]
-        {
-            assert_eq!(decode(bytes).as_deref(), Ok(text));
-        }
-        assert!(decode(b"a = 1\n# \xe9\n").unwrap_err().starts_with("line 2 is not UTF-8"));
-        assert!(decode(b"a\0=\x001\0").unwrap_err().contains("UTF-16"));
-        assert!(read(Path::new("/dev/zero")).unwrap_err().to_string().contains("too large"));
     }
 }

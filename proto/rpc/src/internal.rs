@@ -66,6 +66,11 @@ pub mod small_file {
     pub use crate::small_file::{Owner, replace, replace_shared};
 }
 
+/// Reading a file that a person has saved.
+pub mod text_file {
+    pub use crate::text_file::{read, read_from};
+}
+
 /// Encryption at rest.
 pub mod encryption {
     pub use crate::encryption::{

@@ -51,6 +51,7 @@ mod serve;
 mod small_file;
 mod stream;
 mod task_time;
+mod text_file;
 mod ticks;
 mod tls;
 pub mod trace;

@@ -22,6 +22,7 @@ use crate::moment::since_1970;
 use crate::node_keys::{self, CERTIFIED};
 use crate::quantity::parse_duration;
 use crate::roots::{self, Roots};
+use crate::text_file;
 use crate::tls::identity_of;
 
 const CERT: &str = "ca.pem";
@@ -215,7 +216,7 @@ fn root_of(pem: &str, key: &KeyPair) -> Option<String> {
 }
 
 fn read_text(path: &Path) -> Result<String, PkiError> {
-    fs::read_to_string(path).map_err(|source| PkiError::Io { path: path.display().to_string(), source })
+    text_file::read(path).map_err(|source| PkiError::Io { path: path.display().to_string(), source })
 }
 
 fn invalid(path: &Path, cause: String) -> PkiError {

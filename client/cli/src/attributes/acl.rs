@@ -9,7 +9,7 @@ use dfs_proto::{Attr, ErrorKind, XattrMode, XattrName};
 
 use crate::error::{Failure, Result};
 use crate::remote::Remote;
-use crate::users;
+use crate::{text_file, users};
 
 const BASE: [Who; 3] = [Who::Owner, Who::OwningGroup, Who::Others];
 
@@ -142,7 +142,7 @@ fn invalid(message: impl ToString) -> Failure {
 
 /// Reads entries that are separated by commas or lines. `#` starts a comment.
 pub fn parse_entries(text: &str, removes: bool) -> Result<Vec<Entry>> {
-    let lines = text.lines().map(|line| line.split('#').next().unwrap_or_default());
+    let lines = text_file::lines(text).map(|line| line.split('#').next().unwrap_or_default());
     let entries = lines.flat_map(|line| line.split(',')).map(str::trim).filter(|entry| !entry.is_empty());
     entries.map(|entry| parse_entry(entry, removes)).collect()
 }

@@ -26,7 +26,7 @@ pub struct Token {
 impl Token {
     /// The error does not repeat the text, which may be almost all of a secret.
     pub fn parse(text: &str) -> Result<Token> {
-        Token::decode(text.trim()).ok_or_else(|| {
+        Token::decode(text.trim_start_matches('\u{feff}').trim()).ok_or_else(|| {
             Failure::usage("the token is incomplete or was altered")
                 .hint(format!("copy the whole word that begins with `{PREFIX}` from `dfs cluster invite`"))
         })

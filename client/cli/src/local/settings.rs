@@ -97,7 +97,7 @@ impl Settings {
 
     pub fn load(layout: &Layout) -> Result<Settings> {
         let path = layout.up_toml();
-        let text = fs::read_to_string(&path).map_err(|error| {
+        let text = dfs_rpc::config_file::read(&path).map_err(|error| {
             Failure::usage(format!("{} was not created by `dfs up`", layout.dir.display()))
                 .cause(Failure::local(&path, &error).message())
         })?;

@@ -17,7 +17,7 @@ pub fn find(layout: &Layout, kind: Kind) -> Result<Option<String>> {
     for path in
         names.iter().flat_map(|name| nodes.iter().map(move |node| node.join(name))).filter(|path| path.is_file())
     {
-        let text = fs::read_to_string(&path).map_err(|error| Failure::local(&path, &error))?;
+        let text = dfs_rpc::config_file::read(&path).map_err(|error| Failure::local(&path, &error))?;
         let mut file: toml::Table =
             toml::from_str(&text).map_err(|error| Failure::failed(error.to_string()).at(path.display()))?;
         file.retain(|key, _| key == TABLE);

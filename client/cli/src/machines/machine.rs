@@ -6,6 +6,9 @@ use std::str::FromStr;
 use dfs_proto::limits::NODE_NAME_MAX;
 use dfs_rpc::internal::is_numeric_host;
 
+use crate::error::Failure;
+use crate::text_file;
+
 /// A machine that has nodes, typed as `MACHINE` or `RACK/MACHINE`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Machine {
@@ -29,6 +32,29 @@ impl FromStr for Machine {
             return Err(format!("{ip} is not an address at which other machines can reach a single machine"));
         }
         Ok(Machine { name: name.to_owned(), ip, rack: rack.to_owned() })
+    }
+}
+
+/// One argument of a list of machines. With `$(cat machines.txt)`, the shell passes on the file's byte order mark and
+/// carriage returns, so an argument can also be a blank line, which names no machine.
+#[derive(Clone, Debug)]
+pub struct Listed(Vec<Machine>);
+
+impl FromStr for Listed {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Listed, String> {
+        if text.is_empty() {
+            return Err("the name is empty".to_owned());
+        }
+        text_file::lines(text).map(|line| line.trim().parse()).collect::<Result<_, _>>().map(Listed)
+    }
+}
+
+impl Listed {
+    pub fn machines(list: &[Listed]) -> Result<Vec<Machine>, Failure> {
+        let machines: Vec<_> = list.iter().flat_map(|listed| listed.0.clone()).collect();
+        if machines.is_empty() { Err(Failure::usage("the list of machines is empty")) } else { Ok(machines) }
     }
 }
 

@@ -4,6 +4,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
+use dfs_rpc::config_file;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Failure, Result};
@@ -60,7 +61,7 @@ impl Setup {
     /// For machines that come later.
     pub fn of(layout: &Layout, wishes: &Wishes) -> Result<Setup> {
         let path = layout.setup_toml();
-        let text = match fs::read_to_string(&path) {
+        let text = match config_file::read(&path) {
             Ok(text) => text,
             // The cluster was made before there was such a file.
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Setup::new(wishes)),

@@ -14,6 +14,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dfs_rpc::internal::text_file;
 use ipnet::IpNet;
 
 use self::gssapi::{Acceptor, Service};
@@ -96,9 +97,7 @@ impl Kerberos {
             |path: &PathBuf, cause: io::Error| io::Error::other(format!("cannot use {}: {cause}", path.display()));
         let parse = |text: &str| Rules::parse(text, realm).map_err(io::Error::other);
         let rules = match &settings.rules_file {
-            Some(path) => {
-                std::fs::read_to_string(path).and_then(|text| parse(&text)).map_err(|error| unusable(path, error))?
-            }
+            Some(path) => text_file::read(path).and_then(|text| parse(&text)).map_err(|error| unusable(path, error))?,
             None => parse("DEFAULT")?,
         };
         let secret = Secret::read(&settings.secret_file).map_err(|error| unusable(&settings.secret_file, error))?;

@@ -1,5 +1,3 @@
-use std::fs;
-use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use dfs_proto::{Attr, ErrorKind, FileKind};
@@ -11,6 +9,7 @@ use crate::error::{Failure, Result};
 use crate::operands;
 use crate::path::DfsPath;
 use crate::remote::Purpose;
+use crate::text_file;
 
 /// Change access control lists, as setfacl does
 #[derive(clap::Args, Debug)]
@@ -65,8 +64,6 @@ pub struct Args {
     paths: Vec<DfsPath>,
 }
 
-const FILE_BYTES_MAX: usize = 1 << 20;
-
 pub async fn run(context: &Context, mut args: Args) -> Result {
     let mut edits = entries(&args, &args.remove, args.remove_file.as_deref(), true)?;
     edits.extend(entries(&args, &args.modify, args.modify_file.as_deref(), false)?);
@@ -99,7 +96,7 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
 fn entries(args: &Args, typed: &[String], file: Option<&Path>, removes: bool) -> Result<Vec<Entry>> {
     let mut text = typed.join("\n") + "\n";
     if let Some(file) = file {
-        text += &read(file).map_err(|error| Failure::local(file, &error))?;
+        text += &text_file::read(file)?;
     }
     let mut entries = parse_entries(&text, removes)?;
     if entries.is_empty() && !typed.is_empty() {
@@ -107,11 +104,4 @@ fn entries(args: &Args, typed: &[String], file: Option<&Path>, removes: bool) ->
     }
     entries.iter_mut().for_each(|entry| entry.default |= args.default);
     Ok(entries)
-}
-
-fn read(file: &Path) -> io::Result<String> {
-    let input: Box<dyn Read> =
-        if file == Path::new("-") { Box::new(io::stdin()) } else { Box::new(fs::File::open(file)?) };
-    let text = io::read_to_string(input.take(FILE_BYTES_MAX as u64 + 1))?;
-    if text.len() > FILE_BYTES_MAX { Err(io::Error::other("the file is larger than 1 MiB")) } else { Ok(text) }
 }

@@ -23,7 +23,7 @@ use crate::local::layout::{Layout, Member};
 use crate::local::ports;
 use crate::local::settings::{check_group, check_replication};
 use crate::local::{ready, scaffold};
-use crate::machines::{self, Machine, Setup, Wishes};
+use crate::machines::{self, Listed, Machine, Setup, Wishes};
 use crate::table::Table;
 use crate::text::{escape, plural, quote_path};
 use crate::units;
@@ -89,7 +89,7 @@ struct New {
     /// Host names or addresses at which the machines reach each other; write RACK/MACHINE to assign a rack (a failure
     /// domain)
     #[arg(value_name = "MACHINE", required = true)]
-    machines: Vec<Machine>,
+    machines: Vec<Listed>,
     /// Number of namenodes: 1, 3 or 5; default 3, or 1 with fewer than three machines
     #[arg(long, value_name = "N")]
     namenodes: Option<usize>,
@@ -113,7 +113,7 @@ struct Add {
     group: bool,
     /// Host names or addresses of the machines; write RACK/MACHINE to assign a rack
     #[arg(value_name = "MACHINE", required = true)]
-    machines: Vec<Machine>,
+    machines: Vec<Listed>,
     #[command(flatten)]
     wishes: Wishes,
 }
@@ -157,7 +157,8 @@ pub async fn run(context: &Context, args: Args) -> Result {
 }
 
 fn make(context: &Context, args: &New) -> Result {
-    let most = args.machines.len();
+    let machines = &Listed::machines(&args.machines)?;
+    let most = machines.len();
     let namenodes = args.namenodes.unwrap_or(if most < 3 { 1 } else { 3 });
     check_group(namenodes)?;
     check_replication(args.replication)?;
@@ -172,12 +173,12 @@ fn make(context: &Context, args: &New) -> Result {
     }
     let _lock = layout.lock_folder()?;
     let setup = &Setup::new(&args.wishes);
-    let config = machines::create(&layout, &args.machines, namenodes, args.replication, setup)?;
+    let config = machines::create(&layout, machines, namenodes, args.replication, setup)?;
     let remedy = "add a machine with `dfs cluster add`";
     if let Some(warning) = ready::lack_of_datanodes(most, args.replication, ready::MIN_COPIES, remedy) {
         context.out.warning(warning);
     }
-    let made = Made { context, layout: &layout, config: &config, machines: &args.machines, setup, later: None };
+    let made = Made { context, layout: &layout, config: &config, machines, setup, later: None };
     if context.out.json {
         return made.object();
     }
@@ -195,7 +196,7 @@ async fn add(context: &Context, args: &Add) -> Result {
     let layout = of_machines(context)?;
     let _lock = layout.lock_folder()?;
     let config = load_config(&layout.cluster_toml())?;
-    let (machines, setup) = (&args.machines[..], &Setup::of(&layout, &args.wishes)?);
+    let (machines, setup) = (&Listed::machines(&args.machines)?[..], &Setup::of(&layout, &args.wishes)?);
     if args.group {
         return add_group(context, &layout, &config, machines, setup).await;
     }

@@ -46,6 +46,45 @@ fn a_mistyped_address_creates_no_cluster() {
     assert_eq!(wrong.collect::<Vec<_>>(), []);
 }
 
+/// The text as Notepad saves it in UTF-8, and as Windows PowerShell saves it in UTF-16.
+fn saved_on_windows(text: &str) -> [Vec<u8>; 2] {
+    let text = format!("\u{feff}{}\r\n", text.replace('\n', "\r\n"));
+    [text.clone().into_bytes(), text.encode_utf16().flat_map(u16::to_le_bytes).collect()]
+}
+
+#[test]
+fn a_list_of_machines_saved_on_windows_names_the_same_machines() {
+    let dir = TempDir::new().unwrap();
+    // The words that a shell makes of `$(cat machines.txt)`.
+    let (code, said) = run_in(dir.path(), &["cluster", "new", "\u{feff}10.0.0.1\r", "\r", "a/10.0.0.2\r", "\r"]);
+    assert_eq!(code, Some(0), "{said}");
+    let file = fs::read_to_string(dir.path().join("dfs-data/cluster.toml")).unwrap();
+    assert_eq!(file.matches("[[datanodes]]").count(), 2, "{file}");
+    assert!(["10.0.0.1", "10.0.0.2"].iter().all(|name| dir.path().join("dfs-data").join(name).is_dir()));
+    let (code, said) = run_in(dir.path(), &["cluster", "new", "--dir=other", "\u{feff}\r"]);
+    assert!(code == Some(2) && said.contains("is empty"), "{said}");
+}
+
+#[test]
+fn an_acl_file_and_a_certificate_lifetime_saved_on_windows_mean_the_same() {
+    let bed = Bed::start_with_default_mounts(1, 1, 0, &[]);
+    let (cluster, acl) = (&bed.cluster, bed.dir.path().join("acl"));
+    for (number, bytes) in saved_on_windows("u:7:rw\n\ng:8:r # readers\n").into_iter().enumerate() {
+        let path = format!("/directory{number}");
+        fs::write(&acl, bytes).unwrap();
+        cluster.run(["mkdir", &path]).unwrap();
+        cluster.run(["setfacl", "-M", acl.to_str().unwrap(), &path]).unwrap();
+        let shown = cluster.run(["getfacl", "-n", &path]).unwrap();
+        assert!(shown.contains("user:7:rw-") && shown.contains("group:8:r--"), "{shown}");
+    }
+    for bytes in saved_on_windows("9d\n") {
+        let pki = cluster.dir().join("pki");
+        fs::write(pki.join("lifetime"), bytes).unwrap();
+        dfs_rpc::pki::Authority::load(&pki).unwrap().save(bed.dir.path()).unwrap();
+        assert_eq!(fs::read_to_string(bed.dir.path().join("lifetime")).unwrap(), "9d\n");
+    }
+}
+
 #[test]
 fn a_bad_node_configuration_exits_with_code_2() {
     let dir = TempDir::new().unwrap();
