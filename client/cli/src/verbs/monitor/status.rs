@@ -11,10 +11,10 @@ pub mod rejected;
 mod report;
 mod stripes;
 mod stuck;
+mod verdict;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use dfs_client::internal::groups::group_of;
 use dfs_client::{ClusterConfig, Dfs, Options};
 use dfs_proto::Timestamp;
 use dfs_proto::internal::{AddedReply, AddedRequest};
@@ -29,6 +29,7 @@ use self::certificates::Certificates;
 pub use self::damage::bad_replicas;
 use self::health::{Health, Word};
 pub use self::health::{Settling, left_to_do};
+pub use self::verdict::Verdict;
 use crate::cluster_status::DEADLINE;
 pub use crate::cluster_status::{ask, ask_leader};
 use crate::context::Context;
@@ -54,25 +55,16 @@ pub struct Args {
 pub async fn run(context: &Context, args: Args) -> Result {
     let config = context.config()?;
     let dfs = Dfs::connect(&config, Options::default()).await?;
-    let names = NodeNames::new(&config).with_starts(&context.global.cluster);
     loop {
         let done = match ask(&dfs).await {
             Ok(status) => {
                 let has_leader = status.leader == Some(status.from) && status.cluster.is_some();
-                let others = async {
-                    match has_leader && group_of(&config).is_first() {
-                        true => groups::Report::of_others(context, &dfs).await,
-                        false => Ok(Vec::new()),
-                    }
-                };
-                let rejected = Box::pin(rejected::ask(&dfs, &status, &context.global.cluster));
-                let (details, others, rejected) = tokio::join!(Details::ask(&dfs, &status), Box::pin(others), rejected);
-                // Members that the cluster file does not name yet have names all the same.
-                let names = names.clone().with_members(details.group.as_ref()).with_rejected(rejected);
+                let verdict = Verdict::ask(context, &config, &dfs, &status).await;
                 if !args.watch {
                     warn_of_ignored_replication(context, &config, &status);
                 }
                 if !args.watch && has_leader {
+                    let Verdict { details, names, .. } = &verdict;
                     let restricted = details
                         .paths
                         .iter()
@@ -80,7 +72,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
                     restricted.for_each(|text| context.out.warning(text));
                     gateways::warnings(&dfs).await.into_iter().for_each(|text| context.out.warning(text));
                 }
-                print(context, &args, &names, &status, &details, &others)
+                print(context, &args, &status, &verdict)
             }
             Err(failure) => Err(unreachable(&config, failure)),
         };
@@ -198,25 +190,13 @@ impl Details {
     }
 }
 
-fn print(
-    context: &Context,
-    args: &Args,
-    names: &NodeNames,
-    status: &Status,
-    details: &Details,
-    others: &Result<Vec<groups::Report>>,
-) -> Result {
-    let Details { stripes, group, disks, trash, safe_mode, certificates, upgrade, classes, losses, paths, .. } =
-        details;
+fn print(context: &Context, args: &Args, status: &Status, verdict: &Verdict) -> Result {
+    let Verdict { health, names, details, others } = verdict;
+    let Details { stripes, group, disks, trash, safe_mode, upgrade, classes, losses, paths, .. } = details;
     let (group, safe_mode) = (group.as_ref(), safe_mode.as_ref());
-    let mut health = details.health(status, names);
-    health.reasons.extend(certificates.unsaved_warning());
-    if !others.as_ref().is_ok_and(Vec::is_empty) {
-        groups::add_problems(&mut health, status, others);
-    }
     let (total, all_stripes, all_classes) = groups::add_up(status, details, others);
     if context.out.json {
-        let mut object = object(status, &health, names, details.space);
+        let mut object = object(status, health, names, details.space);
         object["group"] = group.map_or(Value::Null, group_object);
         object["other_groups"] = others.iter().flatten().map(groups::Report::object).collect();
         object["all_groups"] = json!({
@@ -245,7 +225,7 @@ fn print(
         last_rows.splice(..0, all_classes.iter().map(|class| ("class", crate::placement::class_summary(class))));
         last_rows
             .extend(others.iter().flatten().map(|report| ("group", format!("{}: {}", report.group, report.summary()))));
-        for line in report::lines(&context.out, &total, &health, names, trash, details.space, last_rows) {
+        for line in report::lines(&context.out, &total, health, names, trash, details.space, last_rows) {
             context.out.line(line)?;
         }
     }

@@ -7,9 +7,9 @@ use serde_json::json;
 use crate::context::Context;
 use crate::error::{Exit, Failure, Result};
 use crate::units::{self, TypedDuration};
-use crate::verbs::monitor::status::{NodeNames, Settling, ask, ask_safe_mode, left_to_do, paths};
+use crate::verbs::monitor::status::{NodeNames, Settling, Verdict, ask, ask_safe_mode, left_to_do, paths};
 
-/// Wait until every chunk is fully replicated and all nodes are in sync
+/// Wait until every chunk is fully replicated, all nodes are in sync and no error is left
 #[derive(clap::Args, Debug)]
 #[command(before_help = "\
 Examples:
@@ -42,7 +42,8 @@ pub async fn run(context: &Context, args: Args) -> Result {
     loop {
         let mut only_reports = false;
         let left = match observe(&dfs, args.under_load).await {
-            Ok(mut status) => {
+            Ok(reported) => {
+                let mut status = reported.clone();
                 let settled = settling.observe(&status, Instant::now());
                 let has_leader = status.leader == Some(status.from) && status.cluster.is_some();
                 let problems = if has_leader { paths::ask(&dfs).await } else { Vec::new() };
@@ -53,6 +54,9 @@ pub async fn run(context: &Context, args: Args) -> Result {
                 left.extend(broken.iter().map(|text| format!("the network ({text})")));
                 status.datanodes.iter_mut().for_each(|node| node.digest_agrees = true);
                 only_reports = !args.under_load && broken.is_empty() && left_to_do(&status, &names, settled).is_empty();
+                if left.is_empty() {
+                    (left, only_reports) = (Verdict::ask(context, &config, &dfs, &reported).await.errors(), false);
+                }
                 if !left.is_empty() && ask_safe_mode(&dfs, &status).await.is_some() {
                     left.insert(0, "the end of safe mode (`dfs safe-mode leave`)".to_owned());
                 }

@@ -1,7 +1,7 @@
 use std::time::{Duration, Instant};
 
-use dfs_client::ClusterConfig;
 use dfs_client::internal::groups::group_of;
+use dfs_client::{ClusterConfig, Dfs};
 use dfs_proto::NodeId;
 use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::admin::{ChunkHealth, Liveness, Status};
@@ -14,7 +14,7 @@ use crate::groups::Clients;
 use crate::output::{Output, Tone};
 use crate::text::{self, plural};
 use crate::units;
-use crate::verbs::monitor::status::{NodeNames, Settling, ask, left_to_do, repair_object};
+use crate::verbs::monitor::status::{NodeNames, Settling, Verdict, ask, left_to_do, repair_object};
 
 /// Print the progress of re-replication, one line per second
 #[derive(clap::Args, Debug)]
@@ -22,7 +22,7 @@ use crate::verbs::monitor::status::{NodeNames, Settling, ask, left_to_do, repair
     before_help = "Examples:\n  dfs watch\n  dfs watch --until-healthy\n  dfs --json watch | jq .chunks.under_replicated"
 )]
 pub struct Args {
-    /// Exit when nothing is left to repair
+    /// Exit when nothing is left to repair and no error is left
     #[arg(long)]
     until_healthy: bool,
 }
@@ -41,11 +41,16 @@ pub async fn run(context: &Context, args: Args) -> Result {
         let others = join_all(clients.all[1..].iter().map(|(_, dfs)| ask(dfs))).await;
         watchers.extend(clients.all[watchers.len()..].iter().map(|(config, _)| Watcher::new(config, start)));
         let has_groups = watchers.len() > 1;
-        for (watcher, status) in watchers.iter_mut().zip([first].into_iter().chain(others)) {
+        let statuses = [first].into_iter().chain(others);
+        for ((watcher, status), (config, dfs)) in watchers.iter_mut().zip(statuses).zip(&clients.all) {
             let status = status
                 .map_err(|failure| if has_groups { failure.at(format!("group {}", watcher.group)) } else { failure });
             is_healthy &= match unless_temporary(context, status)? {
-                Some(status) => watcher.report(&context.out, &status, has_groups)?,
+                Some(status) => {
+                    let left = watcher.left(context, config, dfs, &status).await;
+                    watcher.report(&context.out, &status, &left, has_groups)?;
+                    left.is_empty()
+                }
                 None => false,
             };
         }
@@ -89,9 +94,13 @@ impl Watcher {
         }
     }
 
-    /// Returns whether nothing is left to repair.
-    fn report(&mut self, out: &Output, status: &Status, has_groups: bool) -> Result<bool> {
+    /// What is left until the group is healthy.
+    async fn left(&mut self, context: &Context, config: &ClusterConfig, dfs: &Dfs, status: &Status) -> Vec<String> {
         let left = left_to_do(status, &self.names, self.settling.observe(status, Instant::now()));
+        if left.is_empty() { Verdict::ask(context, config, dfs, status).await.errors() } else { left }
+    }
+
+    fn report(&mut self, out: &Output, status: &Status, left: &[String], has_groups: bool) -> Result {
         let (rate, elapsed) = (self.pace.observe(status, Instant::now()), self.start.elapsed());
         if out.json {
             let mut event = json!({
@@ -107,18 +116,18 @@ impl Watcher {
             if !self.group.is_first() {
                 event["metadata_group"] = self.group.index().into();
             }
-            return out.event(event).map(|()| left.is_empty());
+            return out.event(event);
         }
         let group = if has_groups { format!(" group {}:", self.group) } else { String::new() };
         print(out, status, left.is_empty(), rate, &format!("{:>3}s{group}", elapsed.as_secs()))?;
         // Printed when more than its numbers change.
-        let situation = situation(status, &left, &self.names);
+        let situation = situation(status, left, &self.names);
         let gist = format!("{} {}", live(status), situation.replace(|c: char| c.is_ascii_digit(), ""));
         if gist != self.shown {
             out.line(text::wrap("     ", &text::escape(&situation), out.columns()))?;
             self.shown = gist;
         }
-        out.flush().map(|()| left.is_empty())
+        out.flush()
     }
 }
 

@@ -235,7 +235,11 @@ impl Health {
             }
             for volume in &node.volumes {
                 if let Some(reason) = &volume.failed {
-                    self.err(
+                    // A dead datanode is only a warning, whatever it reported last. An error would keep `wait-healthy`
+                    // waiting in the procedures that remove the datanode afterwards.
+                    let report = if node.liveness == Liveness::Dead { Health::warn } else { Health::err };
+                    report(
+                        self,
                         format!("volume {} of {name} failed: {reason}", volume.path),
                         // A new disk is one way out of it, and not the right one for a disk that is only not mounted.
                         format!("dfs volume list {name}"),

@@ -278,6 +278,10 @@ fn disks_say_what_is_wrong_with_them_and_what_to_do() {
         });
         assert_eq!(reasons.contains("replace the failed disk or add a datanode"), is_stuck, "{reasons}");
     }
+    let (word, reasons, _) = judged(|status| {
+        (status.datanodes[0].volumes, status.datanodes[0].liveness) = (vec![failed.clone()], Liveness::Dead);
+    });
+    assert!(word == Word::Warn && reasons.contains("of dn1 failed"), "{reasons}");
     let (word, reasons, _) = with(failed);
     assert_eq!((word, reasons.as_str()), (Word::Err, "volume /mnt/d1 of dn1 failed: sync: EIO -> dfs volume list dn1"));
     let (_, reasons, _) = with(dfs_proto::msg::node::VolumeStatus { free_bytes: 0, ..volume.clone() });
