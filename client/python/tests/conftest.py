@@ -12,6 +12,7 @@ def cluster(tmp_path_factory):
     """The suite has its own cluster, because it pauses and restarts nodes."""
     directory = tmp_path_factory.mktemp("cluster") / "dfs-data"
     os.environ["DFS_CLUSTER"] = str(directory / "cluster.toml")
+    os.environ["DFS_TEST_NO_TRASH"] = "true"
     os.umask(0o022)
     try:
         command("up", "--namenodes=1", "--datanodes=3")

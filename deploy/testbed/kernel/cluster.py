@@ -32,7 +32,7 @@ class Cluster:
         self.program, self.directory = program, directory
         self.data = directory / "data"
         self.mounts = [directory / f"m{number}" for number in range(1, mounts + 1)]
-        self.environment = dict(os.environ, DFS_CLUSTER=str(self.data / "cluster.toml"))
+        self.environment = dict(os.environ, DFS_CLUSTER=str(self.data / "cluster.toml"), DFS_TEST_NO_TRASH="true")
         if tiny_caches:
             self.environment["DFS_TEST_CACHE_ENTRIES"] = "4"
         self.has_dirsync_mount = False

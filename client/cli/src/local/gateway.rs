@@ -1,6 +1,5 @@
-//! The gateway of a local cluster. It exists once `gw1/gateway.toml` does, and serves every protocol on loopback.
+//! The gateway of a local cluster. It exists once `gw1/gateway.toml` does, and listens only on loopback.
 
-use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -10,6 +9,7 @@ use dfs_rpc::internal::small_file;
 use dfs_rpc::pki::Authority;
 use dfs_s3::internal::{GroupSource, add_key};
 use dfs_s3::keys::{self, AccessKey};
+use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -26,6 +26,8 @@ pub const MEMBER: Member = Member { kind: Kind::Gateway, index: 1 };
 /// the usual ports: 9000 for S3, 8020 for HDFS and 9870 for WebHDFS.
 const PORT_OFFSETS: [u16; 5] = [980, 0, 981, 1850, 982];
 const READY_DEADLINE: Duration = Duration::from_secs(30);
+/// Longer than a gateway waits for its running requests.
+const STOP_DEADLINE: Duration = Duration::from_secs(60);
 const READY_POLL: Duration = Duration::from_millis(20);
 
 #[derive(Serialize, Deserialize, Debug)]
@@ -36,6 +38,9 @@ pub struct Gateway {
     pub hdfs_data: SocketAddr,
     pub webhdfs: SocketAddr,
     pub http: SocketAddr,
+    /// HDFS and WebHDFS believe any user name, so they are served only after `dfs up --hdfs`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub serves_hdfs: bool,
     /// The ID of the access key that `dfs up` prints.
     #[serde(default)]
     access_key: String,
@@ -52,7 +57,7 @@ pub fn exists(layout: &Layout) -> bool {
 impl Gateway {
     pub fn load(layout: &Layout) -> Result<Gateway> {
         let path = file(layout);
-        let text = fs::read_to_string(&path).map_err(|error| Failure::local(&path, &error))?;
+        let text = dfs_rpc::config_file::read(&path).map_err(|error| Failure::local(&path, &error))?;
         toml::from_str(&text)
             .map_err(|error| Failure::usage(format!("cannot read {}", path.display())).cause(error.message()))
     }
@@ -79,17 +84,42 @@ impl Gateway {
             addrs[at] = free.ok_or_else(|| Failure::failed(format!("no TCP port from {first} is free")))?;
         }
         let [s3, hdfs, hdfs_data, webhdfs, http] = addrs;
-        Gateway { s3, hdfs, hdfs_data, webhdfs, http, access_key: String::new() }.save(layout)
+        Gateway { s3, hdfs, hdfs_data, webhdfs, http, serves_hdfs: false, access_key: String::new() }.save(layout)
+    }
+
+    /// Turns HDFS and WebHDFS on. A gateway that runs without them is stopped, and the caller starts it again.
+    pub async fn add_hdfs(&mut self, layout: &Layout) -> Result {
+        if self.serves_hdfs {
+            return Ok(());
+        }
+        if let Some(process) = Process::find(layout, MEMBER) {
+            process.signal(Signal::TERM)?;
+            if !process.ended(STOP_DEADLINE).await {
+                return Err(with_log(Failure::temporary("timed out waiting for the gateway to stop"), layout, MEMBER));
+            }
+        }
+        self.serves_hdfs = true;
+        self.save(layout)
     }
 
     /// The arguments of `dfs gateway`. Root stays squashed in HDFS, since any local user could claim it.
     pub fn flags(&self) -> Vec<String> {
+        let mut addrs = vec![("s3", self.s3), ("http", self.http)];
+        if self.serves_hdfs {
+            addrs.extend([("hdfs", self.hdfs), ("hdfs-data", self.hdfs_data), ("webhdfs", self.webhdfs)]);
+        }
+        addrs.into_iter().map(|(flag, addr)| format!("--{flag}={addr}")).collect()
+    }
+
+    /// What `dfs up` prints for each Hadoop protocol that is served: its name, its URL and a command that uses it.
+    pub fn hdfs_examples(&self) -> Vec<(&'static str, String, String)> {
+        let (rpc, web) = (self.hdfs, self.webhdfs);
+        if !self.serves_hdfs {
+            return Vec::new();
+        }
         vec![
-            format!("--s3={}", self.s3),
-            format!("--http={}", self.http),
-            format!("--hdfs={}", self.hdfs),
-            format!("--hdfs-data={}", self.hdfs_data),
-            format!("--webhdfs={}", self.webhdfs),
+            ("hdfs", format!("hdfs://{rpc}"), format!("hadoop fs -ls hdfs://{rpc}/")),
+            ("webhdfs", format!("http://{web}"), format!("curl 'http://{web}/webhdfs/v1/?op=LISTSTATUS'")),
         ]
     }
 

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use dfs_client::{ClusterConfig, Dfs, Options};
-use dfs_proto::msg::admin::{self, Liveness, Status};
+use dfs_proto::msg::admin::{self, Liveness, Status, Trash};
 use dfs_proto::{Caller, ErrorKind, InodeId, NodeId, SetAttr};
 
 use super::layout::{Kind, Layout, Member};
@@ -26,6 +26,9 @@ const POLL: Duration = Duration::from_millis(50);
 
 /// Copies that a write must have: two, so that one loss loses nothing, or one if more is not wanted.
 pub const MIN_COPIES: u8 = 2;
+
+/// How long the trash of a new cluster keeps removed files.
+const TRASH_KEEP_S: u64 = 86_400;
 
 /// The warning for a cluster with fewer datanodes than replicas. `remedy` says how to add a datanode.
 pub fn lack_of_datanodes(datanodes: usize, replication: u8, min_copies: u8, remedy: &str) -> Option<String> {
@@ -91,6 +94,11 @@ pub async fn claim_root(config: &ClusterConfig) -> Result<bool> {
     Ok(is_new)
 }
 
+/// Turns the trash of a new cluster on. This changes the root directory, so [`claim_root`] must come first.
+pub async fn start_trash(dfs: &Dfs) -> Result {
+    Ok(dfs.set_trash(Trash { keep_s: TRASH_KEEP_S, ..Trash::default() }).await?)
+}
+
 pub struct Waiter<'a> {
     pub layout: &'a Layout,
     pub config: &'a ClusterConfig,
@@ -100,8 +108,9 @@ pub struct Waiter<'a> {
 }
 
 impl Waiter<'_> {
-    /// Forms the group if that has not been done yet. Asked twice, the namenodes refuse the second time.
-    pub async fn initialize(&self) -> Result {
+    /// Forms the group and sets up its trash, unless that has been done. The marker is written last, so that the next
+    /// call completes an interrupted one.
+    pub async fn initialize(&self, has_trash: bool) -> Result {
         let marker = self.layout.initialized();
         if marker.exists() {
             return Ok(());
@@ -119,6 +128,11 @@ impl Waiter<'_> {
                     return Err(with_log(failure, self.layout, Member { kind: Kind::Namenode, index: 1 }));
                 }
             }
+        }
+        // A restored cluster can lack the marker too. It is read-only, and keeps the setting of its backup.
+        if has_trash && self.namenodes().await?.trash.is_none() && self.dfs.safe_mode().await?.is_none() {
+            claim_root(self.config).await?;
+            start_trash(self.dfs).await?;
         }
         fs::write(&marker, format!("{}\n", self.config.cluster)).map_err(|error| Failure::local(&marker, &error))
     }

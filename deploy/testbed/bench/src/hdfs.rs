@@ -123,14 +123,14 @@ fn measure_dfs(program: &Path, hadoop: &Hadoop, dir: &Path, options: &Options) -
         namenodes: options.namenodes.into(),
         datanodes: DATANODES,
         mount_options: Vec::new(),
-        extra: vec!["--gateway".into()],
+        extra: vec!["--hdfs".into()],
         ..Layout::default()
     };
     drop_caches();
     let began = Instant::now();
     let cluster = Cluster::up(program, &dir.join("data"), layout)?;
     let start = began.elapsed();
-    let started: Value = serde_json::from_str(&cluster.run(["up", "--gateway", "--json"])?)?;
+    let started: Value = serde_json::from_str(&cluster.run(["up", "--hdfs", "--json"])?)?;
     let uri = started["gateway"]["hdfs"].as_str().context("`dfs up` reported no gateway")?;
     // The gateway treats root as `nobody`.
     cluster.run(["mkdir", "/bench"])?;

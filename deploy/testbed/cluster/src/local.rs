@@ -111,6 +111,8 @@ impl Cluster {
     fn up_command(&self, program: &Path) -> Command {
         let mut command = Command::new(program);
         command.arg("up").arg("--dir").arg(&self.dir);
+        // Most tests expect a removal to free space. Earlier releases ignore the variable.
+        command.env("DFS_TEST_NO_TRASH", "true");
         command.args(["--namenodes", &self.namenodes().len().to_string()]);
         command.args(["--datanodes", &self.datanodes().len().to_string()]);
         command.args(["--replication", &self.layout.replication.to_string()]);

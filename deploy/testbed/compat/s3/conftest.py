@@ -9,6 +9,8 @@ from bed import FILES, Cluster, run
 for name in [name for name in os.environ if name.startswith("AWS_") or name.lower().endswith("_proxy")]:
     del os.environ[name]
 os.environ.update(AWS_EC2_METADATA_DISABLED="true", AWS_CONFIG_FILE=os.devnull, AWS_SHARED_CREDENTIALS_FILE=os.devnull)
+# The tests that need the trash turn it on.
+os.environ["DFS_TEST_NO_TRASH"] = "true"
 
 
 @pytest.fixture(scope="session")
@@ -20,7 +22,7 @@ def cluster(tmp_path_factory):
 
 @pytest.fixture(scope="session")
 def gateway(cluster):
-    return cluster.up("--namenodes", 1, "--datanodes", 1, "--replication", 1, "--gateway", "--mount", cluster.mount)
+    return cluster.up("--namenodes", 1, "--datanodes", 1, "--replication", 1, "--hdfs", "--mount", cluster.mount)
 
 
 @pytest.fixture(scope="session")

@@ -93,6 +93,8 @@ pub fn run(options: &Options) -> Result<()> {
     std::fs::remove_dir_all(dir.join("input"))?;
     // Otherwise the replicas that the demo has deleted would take space for an hour.
     cluster.run(["datanode", "empty-trash"])?;
+    // The checks ran without the trash. The user gets it, as from `dfs up`.
+    cluster.run(["trash", "keep", "1d"])?;
     banner(&program, &cluster, &mount)?;
     // Dropping the cluster would stop it.
     std::mem::forget(cluster);

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use dfs_client::internal::groups::group_of;
 use dfs_client::{ClusterConfig, Dfs, Options};
-use dfs_proto::msg::admin::{Liveness, Status, Trash};
+use dfs_proto::msg::admin::{Liveness, Status};
 use dfs_proto::msg::group::NamenodeAddr;
 use serde_json::json;
 
@@ -121,9 +121,6 @@ struct Add {
 /// Machines may still be starting.
 const DEADLINE: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(200);
-
-/// How long a new cluster keeps what is removed, until somebody wants otherwise.
-const TRASH_KEEP_S: u64 = 86_400;
 
 impl Args {
     pub fn creates_directory(&self) -> bool {
@@ -384,13 +381,12 @@ async fn form(context: &Context) -> Result {
     if let Err(failure) = Layout::of(None, &context.global.cluster).and_then(|it| machines::note_formed(&it)) {
         context.out.warning(format!("cannot record that the cluster is formed: {failure}"));
     }
-    // Before the trash is set up, which changes the root directory.
     let claimed = ready::claim_root(&config).await?;
     let status = loop {
         let missing = match progress.during(status::ask_leader(&dfs)).await {
             // Also if a node is missing, and for as long as somebody has not said otherwise.
             Ok(status) if status.trash.is_none() => {
-                dfs.set_trash(Trash { keep_s: TRASH_KEEP_S, ..Trash::default() }).await?;
+                ready::start_trash(&dfs).await?;
                 continue;
             }
             Ok(status) => match (broken_path(&dfs, &names).await, missing(&config, &status)) {

@@ -20,7 +20,7 @@ use crate::local::settings::{Filesystem, Settings, Wishes};
 use crate::local::{images, mounts, namenodes, scaffold};
 use crate::text;
 use crate::units;
-use crate::verbs::access::gateway::{hdfs, s3};
+use crate::verbs::access::gateway::s3;
 use crate::verbs::access::mount::options::{MountWishes, separate};
 
 /// Start a local cluster on this machine, or restart its stopped processes
@@ -50,9 +50,12 @@ pub struct Args {
     /// Options for the mounts that this command adds, as for `dfs mount -o`
     #[arg(short = 'o', value_name = "OPTIONS")]
     options: Vec<String>,
-    /// Also start a gateway that serves S3, HDFS and WebHDFS on loopback
+    /// Also start a gateway that serves S3 on loopback
     #[arg(long)]
     gateway: bool,
+    /// As --gateway, and also serve HDFS and WebHDFS, through which any local user can act as any user but root
+    #[arg(long)]
+    hdfs: bool,
     /// Give each node its own file system image, such as xfs:400M or ext4:400M; requires root
     #[arg(long, value_name = "KIND:SIZE")]
     fs: Option<Filesystem>,
@@ -66,10 +69,14 @@ pub struct Args {
     /// For tests: the session lease of a cluster that this command creates
     #[arg(long, value_name = "N", hide = true, value_parser = clap::value_parser!(u32).range(1000..))]
     test_lease_ms: Option<u32>,
+    /// For tests: leave the trash off in a cluster that this command creates
+    #[arg(long, env = "DFS_TEST_NO_TRASH", hide = true)]
+    test_no_trash: bool,
 }
 
 pub async fn run(context: &Context, mut args: Args) -> Result {
     args.options = separate(&args.options);
+    args.gateway |= args.hdfs;
     let layout = Layout::of(args.dir.as_deref(), &context.global.cluster)?;
     if MountWishes::parse(&args.options)?.remount {
         return Err(Failure::usage("-o remount works only with `dfs mount`"));
@@ -95,7 +102,7 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
     }
     let dfs = Dfs::connect(&config, Options::default()).await?;
     let waiter = Waiter { layout: &layout, config: &config, dfs: &dfs, removed: Vec::new() };
-    waiter.initialize().await?;
+    waiter.initialize(!args.test_no_trash).await?;
     let mut status = waiter.namenodes().await?;
     let wanted = args.namenodes.unwrap_or(config.namenodes.len());
     while config.namenodes.len() < wanted {
@@ -149,6 +156,9 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
     let mut serving = None;
     if gateway::exists(&layout) {
         let (start_gateway, mut gateway) = (Instant::now(), Gateway::load(&layout)?);
+        if args.hdfs {
+            gateway.add_hdfs(&layout).await?;
+        }
         started += usize::from(start_member(&layout, &settings, &config, gateway::MEMBER, log)?);
         gateway.wait_until_ready(&layout).await.map_err(|failure| {
             failure.cause("only the gateway failed: the other processes are running, and `dfs down` stops them")
@@ -376,6 +386,11 @@ impl Report<'_> {
         out.line(
             out.field("directory", &format!("{} (data and logs)", text::escape(&self.layout.dir.to_string_lossy()))),
         )?;
+        let trash = match status.trash.unwrap_or_default().keep_s {
+            0 => "off (`dfs trash keep 1d` turns it on)".to_owned(),
+            keep_s => format!("keeps removed files for {}", units::span(keep_s)),
+        };
+        out.line(out.field("trash", &trash))?;
         serving.into_iter().try_for_each(|serving| self.gateway_examples(serving))?;
         out.line("Next:")?;
         if !self.context.uses(&file) {
@@ -398,7 +413,7 @@ impl Report<'_> {
             None => out.command("eval \"$(dfs s3 key add)\"")?,
         }
         out.command(format!("aws --endpoint-url {url} s3 mb s3://demo"))?;
-        for (name, url, command) in hdfs::local_examples(gateway.hdfs, gateway.webhdfs) {
+        for (name, url, command) in gateway.hdfs_examples() {
             out.line(out.field(name, &url))?;
             out.command(command)?;
         }
@@ -413,7 +428,7 @@ impl Report<'_> {
             "access_key": key.as_ref().map(|key| &key.id),
             "secret_key": key.as_ref().map(|key| &key.secret),
         });
-        for (name, url, _) in hdfs::local_examples(gateway.hdfs, gateway.webhdfs) {
+        for (name, url, _) in gateway.hdfs_examples() {
             object[name] = url.into();
         }
         object

@@ -39,7 +39,7 @@ fn await_limits(bed: &Bed, work: impl Fn()) {
 
 #[test]
 fn a_limited_user_waits_in_every_protocol_and_stalls_neither_other_users_nor_recalls() {
-    let bed = Bed::start_with_default_mounts(1, 3, 2, &["--gateway"]);
+    let bed = Bed::start_with_default_mounts(1, 3, 2, &["--hdfs"]);
     let (cluster, dir) = (&bed.cluster, bed.mount().join("buckets/jobs"));
     let gateway = Gateway::of(cluster, "nobody");
     fs::create_dir_all(&dir).unwrap();

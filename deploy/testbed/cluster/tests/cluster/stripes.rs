@@ -96,7 +96,7 @@ impl Gateway {
 
 #[test]
 fn the_gateways_read_degraded_stripes_and_the_balancer_keeps_their_members_apart() {
-    let bed = start(4, &["--gateway", "--fs", "xfs:400M"]);
+    let bed = start(4, &["--hdfs", "--fs", "xfs:400M"]);
     let (cluster, mut files) = (&bed.cluster, Files::default());
     put(cluster, &mut files, "/buckets/cold", 8, 12 * MIB);
     // WebHDFS reads as `nobody`.

@@ -129,11 +129,3 @@ pub async fn start(
         Ok(())
     }))
 }
-
-/// What `dfs up --gateway` prints for each protocol: its name, its URL and a shell command that uses it.
-pub fn local_examples(rpc: SocketAddr, web: SocketAddr) -> Vec<(&'static str, String, String)> {
-    vec![
-        ("hdfs", format!("hdfs://{rpc}"), format!("hadoop fs -ls hdfs://{rpc}/")),
-        ("webhdfs", format!("http://{web}"), format!("curl 'http://{web}/webhdfs/v1/?op=LISTSTATUS'")),
-    ]
-}

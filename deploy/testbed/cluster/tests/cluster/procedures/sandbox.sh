@@ -11,6 +11,8 @@ fi
 HERE=$(realpath "$(dirname "${BASH_SOURCE[0]}")")
 CHECKOUT=$(realpath "$HERE/../../../../../..")
 export SITE=$PWD HERE CHECKOUT COLUMNS=80 LC_ALL=C.UTF-8
+# Most scripts expect a removal to free space, and the others turn the trash on.
+export DFS_TEST_NO_TRASH=true
 umask 022
 mkdir logs
 for dir in /run /var/log /var/backups; do mount -t tmpfs -o mode=755 tmpfs "$dir"; done
