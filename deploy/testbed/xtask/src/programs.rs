@@ -167,7 +167,7 @@ impl Mounted {
     fn new(cluster: &Cluster, dir: PathBuf, options: &[String], logs: &Path) -> Result<Mounted> {
         let mut mount = Command::new("mount");
         // What fstab lines carry for others must be no obstacle. Programs and devices are as on a local disk.
-        mount.args(["-v", "-t", "dfs", "-o", "suid,dev,_netdev,x-systemd.automount"]);
+        mount.args(["-v", "-t", "dfs", "-o", "allow_suid,allow_dev,_netdev,x-systemd.automount"]);
         mount.args(options.iter().flat_map(|option| ["-o", option])).arg(cluster.config()).arg(&dir);
         let said = run::run("mount", logs, &mut mount, Duration::from_secs(60))?;
         let supervisor =

@@ -37,9 +37,10 @@ To use mount(8) and fstab, run as root (the package already has the links):
   ln -s /path/to/dfs /sbin/mount.dfs
   ln -s /path/to/dfs /sbin/mount.fuse.dfs
   ln -s /path/to/dfs /sbin/umount.fuse.dfs
-  o=_netdev,nofail,retry=10000,x-systemd.mount-timeout=infinity,nosuid,nodev
+  o=_netdev,nofail,retry=10000,x-systemd.mount-timeout=infinity
   echo \"/etc/dfs/cluster.toml /mnt dfs $o 0 0\" >>/etc/fstab
   mount /mnt
+There, write allow_suid and allow_dev for suid and dev, which mount(8) drops.
 
 A background mount logs errors, including lost writes, to
 /var/log/dfs-mount-DIR.log. If it does not run as root, it logs to

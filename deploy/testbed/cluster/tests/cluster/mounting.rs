@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use dfs_cluster::fault::process::suspend;
 use dfs_cluster::{MountHelper, is_alive};
-use rustix::fs::{FlockOperation, fcntl_lock, flock};
+use rustix::fs::{FlockOperation, StatVfsMountFlags, fcntl_lock, flock, statvfs};
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -35,7 +35,8 @@ impl Mount {
     /// The line of the mount table: source, folder, type and options.
     pub fn in_table(&self) -> Option<String> {
         let table = fs::read_to_string("/proc/self/mounts").unwrap();
-        table.lines().find(|line| line.split(' ').nth(1) == self.0.to_str()).map(str::to_owned)
+        let dir = self.0.to_str()?.replace(' ', "\\040");
+        table.lines().find(|line| line.split(' ').nth(1) == Some(&dir)).map(str::to_owned)
     }
 
     /// By the program itself, with options.
@@ -124,6 +125,17 @@ fn an_fstab_line_is_mounted_remounted_and_unmounted_by_the_usual_commands() {
 
     must(Command::new("umount").arg(&mounted.0).output().unwrap());
     assert_eq!(fs::read_dir(&mounted.0).unwrap().count(), 0);
+
+    // Set-user-ID bits and device files need options of their own, and a remount does not turn them on.
+    let (nosuid, nodev) = (StatVfsMountFlags::NOSUID, StatVfsMountFlags::NODEV);
+    for (options, expected) in [("defaults", nosuid | nodev), ("allow_suid", nodev), ("allow_dev", nosuid)] {
+        fs::write(&table, line(options)).unwrap();
+        for step in ["rw", "remount,ro"] {
+            must(mount(&["-o", step, mounted.0.to_str().unwrap()]));
+            assert_eq!(statvfs(&mounted.0).unwrap().f_flag & (nosuid | nodev), expected, "{options}, {step}");
+        }
+        must(Command::new("umount").arg(&mounted.0).output().unwrap());
+    }
 
     fs::write(&table, line("defaults,frobnicate")).unwrap();
     let refused = mount(&[mounted.0.to_str().unwrap()]);

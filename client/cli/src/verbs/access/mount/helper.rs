@@ -108,15 +108,16 @@ fn mount(call: &Call) -> Result<Vec<String>> {
     let [source, dir] = call.operands.as_slice() else {
         return Err(Failure::usage("usage: mount.dfs SOURCE DIR [-sfnvrw] [-o OPTIONS]"));
     };
-    // First, so that what the user said of it counts. mount(8) passes on `nosuid` and `nodev` only: what it does not
-    // name is on, as for every other type.
-    let mut options = vec![defaults().to_owned()];
-    if super::options::split(&call.options).contains(&"remount") {
+    // mount(8) passes on `noexec` and `sync`, but not their opposites. These come first, so that the user's options win.
+    let (given, mut options) = (super::options::split(&call.options), vec!["exec".to_owned()]);
+    if given.contains(&"remount") {
         options.push("async".to_owned());
     } else if !source.contains(',') && !source.is_empty() {
         options.insert(0, format!("fsname={source}"));
     }
-    options.extend_from_slice(&call.options);
+    for option in &given {
+        options.push(privilege(option, &given)?.unwrap_or(option).to_owned());
+    }
     for (flag, option) in [('s', "sloppy"), ('r', "ro"), ('w', "rw")] {
         if call.has(flag) {
             options.push(option.to_owned());
@@ -127,9 +128,18 @@ fn mount(call: &Call) -> Result<Vec<String>> {
     Ok(cluster.into_iter().flatten().chain(verb).collect())
 }
 
-/// `fusermount3` gives other users than root neither `suid` nor `dev`.
-fn defaults() -> &'static str {
-    if rustix::process::geteuid().is_root() { "suid,dev,exec" } else { "exec" }
+/// mount(8) drops `suid` and `dev`, which are its own defaults, so a user asks for them as `allow_suid` and `allow_dev`.
+/// It also reorders the options, so the last of two that conflict is not known.
+fn privilege<'a>(option: &'a str, given: &[&str]) -> Result<Option<&'a str>> {
+    let Some(name) = option.strip_prefix("allow_").filter(|name| matches!(*name, "suid" | "dev")) else {
+        return Ok(None);
+    };
+    if given.contains(&format!("no{name}").as_str()) {
+        return Err(Failure::usage(format!("the options {option} and no{name} conflict")).hint(format!(
+            "remove one; to change a running mount, pass remount,{name} or remount,no{name} to `dfs mount -o`"
+        )));
+    }
+    Ok(Some(name))
 }
 
 /// `umount.fuse.dfs DIR [-flnrv]`
@@ -158,14 +168,7 @@ mod tests {
 
     fn called(helper: Helper, line: &str) -> Option<String> {
         let words = helper.command_line(line.split_whitespace().map(OsString::from)).unwrap()?;
-        Some(
-            words
-                .iter()
-                .map(|word| word.to_str().unwrap())
-                .collect::<Vec<_>>()
-                .join(" ")
-                .replace(defaults(), "suid,dev,exec"),
-        )
+        Some(words.iter().map(|word| word.to_str().unwrap()).collect::<Vec<_>>().join(" "))
     }
 
     #[test]
@@ -185,15 +188,19 @@ mod tests {
     fn what_mount_passes_becomes_a_command_line() {
         assert_eq!(
             called(Helper::Mount, "/etc/dfs/cluster.toml /mnt -o rw,_netdev,ro").unwrap(),
-            "dfs --quiet --cluster /etc/dfs/cluster.toml mount -o fsname=/etc/dfs/cluster.toml,suid,dev,exec,rw,_netdev,ro -- /mnt"
+            "dfs --quiet --cluster /etc/dfs/cluster.toml mount -o fsname=/etc/dfs/cluster.toml,exec,rw,_netdev,ro -- /mnt"
         );
         assert_eq!(
             called(Helper::Mount, "prod /mnt -sn -o cluster=/c.toml -t fuse.dfs -v").unwrap(),
-            "dfs mount -o fsname=prod,suid,dev,exec,cluster=/c.toml,sloppy -- /mnt"
+            "dfs mount -o fsname=prod,exec,cluster=/c.toml,sloppy -- /mnt"
         );
         assert_eq!(
             called(Helper::Mount, "prod /mnt -oro").unwrap(),
-            "dfs --quiet mount -o fsname=prod,suid,dev,exec,ro -- /mnt"
+            "dfs --quiet mount -o fsname=prod,exec,ro -- /mnt"
+        );
+        assert_eq!(
+            called(Helper::Mount, "prod /mnt -o allow_suid,allow_other,allow_dev").unwrap(),
+            "dfs --quiet mount -o fsname=prod,exec,suid,allow_other,dev -- /mnt"
         );
         assert_eq!(called(Helper::Mount, "prod /mnt -f"), None);
     }
@@ -211,7 +218,7 @@ mod tests {
             let answer = helper.command_line(line.split_whitespace().map(OsString::from));
             assert!(answer.is_err(), "{helper:?} {line}");
         };
-        for line in ["", "a", "a b c", "a b -o", "a b -x", "a b -N 1"] {
+        for line in ["", "a", "a b c", "a b -o", "a b -x", "a b -N 1", "a b -o nosuid,allow_suid"] {
             refused(Helper::Mount, line);
         }
         for line in ["", "a b", "a -x", "a -N 1"] {
