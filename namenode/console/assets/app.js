@@ -32,9 +32,12 @@ function poll(everyMs, step) {
   return () => (stopped = true);
 }
 
+/** Whether the namenode shows nothing until the viewer logs in. */
+const isLocked = () => Boolean(state.session?.needs_login) && !api.loggedIn();
+
 function renderFrame() {
   const { cluster, session, lostAt, loginError } = state;
-  const [level, word] = cluster && !lostAt ? HEALTH[cluster.health] : ["idle", lostAt ? "Offline" : "Loading"];
+  const [level, word] = cluster && !lostAt ? HEALTH[cluster.health] : ["idle", lostAt ? "Offline" : isLocked() ? "Logged out" : "Loading"];
   const theme = api.setting("theme") ?? "auto";
   document.documentElement.dataset.theme = theme;
   document.title = `${state.page.title} · ${word} · dfs`;
@@ -64,7 +67,8 @@ function renderFrame() {
 
 function renderPage() {
   const { page, data, error, cluster } = state;
-  const body = error ? h("p", { class: "notice error" }, icon("error"), error)
+  const body = isLocked() ? h("p", { class: "empty" }, "To log in, run ", h("code", null, "dfs console"), " and open its link.")
+    : error ? h("p", { class: "notice error" }, icon("error"), error)
     : data && cluster ? page.render(data, cluster) : h("p", { class: "empty" }, "Loading…");
   const { name: search, selectionStart, selectionEnd } = document.activeElement ?? {};
   show(element("page"), h("h1", { class: "hidden" }, page.title), body);
@@ -152,7 +156,7 @@ await navigate();
 poll(1000, async () => {
   try {
     state.session = await api.checkSession();
-    state.cluster = await api.get("overview");
+    state.cluster = isLocked() ? null : await api.get("overview");
     state.lostAt = null;
   } catch {
     state.lostAt ??= Date.now();

@@ -63,6 +63,11 @@ pub struct Site {
 }
 
 impl Site {
+    /// Whether other machines can reach the console. It then shows no page without a login.
+    fn needs_login(&self) -> bool {
+        !self.addr.ip().to_canonical().is_loopback()
+    }
+
     /// Whether a request with this `Host` header is meant for the console. Another site can point its own DNS name at
     /// this address and then read the replies, so only IP addresses and known names pass. Any port does, for tunnels.
     fn is_addressed_by(&self, header: &str) -> bool {
@@ -75,6 +80,10 @@ impl Site {
 }
 
 impl Console {
+    fn needs_login(&self) -> bool {
+        self.site.as_ref().is_none_or(Site::needs_login)
+    }
+
     pub fn router(self: &Arc<Self>) -> Router {
         let mut router = Router::new()
             .route("/api/session", get(session))
@@ -129,7 +138,10 @@ fn bearer(headers: &HeaderMap) -> &str {
 async fn session(State(console): State<Arc<Console>>, headers: HeaderMap) -> Response {
     let (namenode, logged_in) =
         (console.site.as_ref().map(|site| &site.namenode), console.is_logged_in(bearer(&headers)));
-    reply(json!({"namenode": namenode, "version": version::PROGRAM, "logged_in": logged_in}).to_string())
+    let session = json!({
+        "namenode": namenode, "version": version::PROGRAM, "logged_in": logged_in, "needs_login": console.needs_login(),
+    });
+    reply(session.to_string())
 }
 
 async fn log_in(State(console): State<Arc<Console>>, headers: HeaderMap) -> Response {
@@ -156,6 +168,9 @@ async fn page(
         return refuse(StatusCode::NOT_FOUND, "There is no such page.");
     }
     let logged_in = console.is_logged_in(bearer(&headers));
+    if !logged_in && console.needs_login() {
+        return refuse(StatusCode::UNAUTHORIZED, "This console needs a login. Run `dfs console`, and open its link.");
+    }
     match console.page(&page, &query.unwrap_or_default(), logged_in).await {
         Ok(json) => reply(json),
         Err(error) if error.kind == ErrorKind::AccessDenied => refuse(StatusCode::UNAUTHORIZED, &error.message),
