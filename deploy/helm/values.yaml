@@ -13,7 +13,7 @@ keys: {}
 cluster:
   # Off: the driver and the gateway use a cluster outside Kubernetes.
   enabled: true
-  # The Job that forms the cluster. `helm upgrade` omits it. With `helm template`, turn it off after the installation.
+  # The Job with which `helm install` forms the cluster. `helm upgrade` and `helm template` never render it.
   form: true
   # The default replication with which the cluster is formed.
   replication: 3
@@ -64,8 +64,10 @@ gateway:
   replicas: 0
   # Further flags of `dfs gateway`.
   args: []
-  # A Secret of the type kubernetes.io/tls, for HTTPS.
+  # A Secret of the type kubernetes.io/tls, for HTTPS. The gateway needs either this or `plainHttp`.
   tlsSecret: ""
+  # On: without `tlsSecret`, objects and signed requests cross the pod network unencrypted.
+  plainHttp: false
   resources:
     requests: {cpu: 100m, memory: 512Mi}
   nodeSelector: {}

@@ -32,6 +32,10 @@ spec:
             {{- if .Values.gateway.tlsSecret }}
             - --s3-cert=/etc/dfs-s3/tls.crt
             - --s3-key=/etc/dfs-s3/tls.key
+            {{- else if .Values.gateway.plainHttp }}
+            - --s3-plain-http
+            {{- else }}
+            {{- fail "the gateway needs gateway.tlsSecret, or gateway.plainHttp=true to serve S3 unencrypted" }}
             {{- end }}
           args: {{ toJson .Values.gateway.args }}
           {{- include "dfs.container" $this | nindent 10 }}

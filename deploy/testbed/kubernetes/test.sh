@@ -12,6 +12,7 @@ prints "^appVersion: $version$" helm show chart /deploy/helm
 fails_with 'dfs cluster helm' helm template dfs /deploy/helm --set image="$image"
 fails_with 'set .image.' render --set image=
 fails_with 'no key for the datanode "dn5"' render --set 'datanode.nodes={dn1,dn2,dn5}'
+fails_with plainHttp render --set gateway.replicas=1
 fails_with replicas render --set datanode.replicas=5
 render --set gateway.replicas=1,gateway.tlsSecret=a,'imagePullSecrets={a,b}' | kubectl create --dry-run=server -f -
 

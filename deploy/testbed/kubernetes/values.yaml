@@ -10,7 +10,7 @@ namenode:
     election_timeout_max_ms = 2000
 datanode:
   resources: {requests: {cpu: 10m, memory: 64Mi}}
-gateway: {replicas: 1}
+gateway: {replicas: 1, plainHttp: true}
 csi:
   cache: {hostPath: /var/dfs-cache, size: 64Mi}
   sidecars: {repository: localhost, registrar: "registrar:test"}

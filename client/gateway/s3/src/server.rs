@@ -90,9 +90,6 @@ impl Server {
         let Config { listen, root, region, upload_expiry, tls } = config;
         let tls = tls.as_ref().map(acceptor).transpose()?;
         let listener = TcpListener::bind(listen).await?;
-        if tls.is_none() && !listen.ip().is_loopback() {
-            warn!(%listen, "serving S3 without TLS: objects and presigned URLs cross the network unencrypted");
-        }
         HeaderValue::try_from(&region).map_err(io::Error::other)?;
         let store = Store { upload_expiry: Some(upload_expiry), ..Store::new(dfs, root, region) };
         let gateway = Arc::new(Gateway::new(store.clone(), Domains::new(domains)));

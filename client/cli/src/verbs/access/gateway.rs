@@ -58,6 +58,7 @@ pub async fn require_unrestricted(dfs: &Dfs, what: &str) -> Result {
 }
 
 pub async fn run(context: &Context, args: Args) -> Result {
+    args.s3.check_encryption()?;
     let stop = role::stop_signal()?;
     let config = context.config()?;
     crate::operands::require_cluster_path(context, &args.s3.s3_root).await?;

@@ -38,6 +38,9 @@ pub struct Args {
     /// PEM private key of the certificate
     #[arg(long, value_name = "FILE", requires = "s3_cert")]
     s3_key: Option<PathBuf>,
+    /// Serve S3 without TLS on an address other than loopback, where others can read and repeat requests
+    #[arg(long, conflicts_with = "s3_cert")]
+    s3_plain_http: bool,
     /// Remove a multipart upload that has had no new part for this long
     #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = parse_expiry)]
     s3_upload_expiry: Duration,
@@ -66,6 +69,18 @@ fn parse_expiry(text: &str) -> std::result::Result<Duration, String> {
 impl Args {
     pub fn is_enabled(&self) -> bool {
         self.s3.is_some()
+    }
+
+    /// Refuses to send objects and signatures over a network unencrypted, unless the operator has asked for that.
+    pub fn check_encryption(&self) -> Result {
+        let is_plain = self.s3_cert.is_none() && !self.s3_plain_http;
+        match self.s3.filter(|addr| is_plain && !addr.ip().to_canonical().is_loopback()) {
+            Some(addr) => {
+                Err(Failure::usage(format!("S3 at {addr} would send objects and signed requests unencrypted"))
+                    .hint("give --s3-cert and --s3-key, or --s3-plain-http if you trust the whole network"))
+            }
+            None => Ok(()),
+        }
     }
 }
 
