@@ -24,7 +24,8 @@ kind: Deployment
 {{ include "dfs.metadata" (list . "admin") }}
 spec:
   {{- include "dfs.adminPod" (list . "admin" (list "sleep" "inf")) | nindent 2 }}
-{{- if and .Release.IsInstall (dig "form" true .Values.cluster) }}
+{{- /* `helm template` calls every run an installation. Its lookups return nothing, not even an empty list. */}}
+{{- if and .Release.IsInstall (dig "form" true .Values.cluster) (lookup "v1" "Secret" .Release.Namespace "") }}
 {{- $pod := include "dfs.adminPod" (list . "form" (list "sh" "-c" "until dfs cluster form; do sleep 3; done")) }}
 ---
 # Only at the installation: namenodes that have lost their volumes need a restore, not an empty cluster.
@@ -32,8 +33,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  # Kubernetes refuses changes to a Job's pod, and `helm template` renders the Job for upgrades too.
-  name: {{ .Release.Name }}-form-{{ sha256sum $pod | trunc 8 }}
+  name: {{ .Release.Name }}-form
   namespace: {{ quote .Release.Namespace }}
   labels: {{ include "dfs.labels" (list . "form") }}
 spec:

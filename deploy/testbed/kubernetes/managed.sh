@@ -23,18 +23,19 @@ rolls_out() {
         managed rollout status "$workload" --timeout 10m
     done
     eventually managed wait --for condition=Ready pod "$(part mounter)"
-    eventually managed wait --for condition=Complete job "$(part form)"
 }
 kubectl create namespace managed
 managed create quota requests --hard requests.cpu=1,requests.memory=4Gi
 kubectl taint node node storage:NoSchedule
 disks managed-{1,2}
+rendered | kubectl apply -f -
+eventually managed exec deploy/managed-admin -- dfs cluster form
 rolls_out
 managed exec deploy/managed-admin -- sh -c 'echo kept | dfs put - /file'
 ctr -n k8s.io images tag "$image" localhost/dfs:rendered
 rolls_out --set image=localhost/dfs:rendered
 prints kept managed exec deploy/managed-admin -- dfs cat /file
-rendered --set cluster.form=false | not grep 'kind: Job'
+rendered | not grep 'kind: Job'
 rendered | kubectl delete --cascade=foreground -f -
 kubectl delete namespace managed
 kubectl taint node node storage-
