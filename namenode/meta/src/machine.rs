@@ -13,6 +13,7 @@ pub mod command;
 pub mod compactable;
 pub mod dedup;
 pub mod delegation;
+mod denials;
 pub mod domain;
 pub mod effects;
 pub mod feed;

@@ -192,7 +192,8 @@ def test_the_permissions_of_the_directory_do_not_cancel_a_denial(cluster, s3, al
     mounted.chmod(0o755)
     s3.put_object(Bucket=bucket, Key="k", Body=b"x")
     set_policy(s3, bucket, statement(bucket, "Deny", "s3:*"))
-    cluster.dfs(*change, f"/buckets/{bucket}")
+    with pytest.raises(AssertionError, match="policy denies"):
+        cluster.dfs(*change, f"/buckets/{bucket}")
     bob.create_bucket(Bucket=f"{bucket}-2")
     for denied in [
         lambda: read(bob, bucket, "k"),

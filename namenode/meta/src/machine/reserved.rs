@@ -73,7 +73,10 @@ pub const S3_RELEASED: &str = "trusted.dfs.s3.released";
 pub const S3_ACL: &str = "trusted.dfs.s3.acl";
 
 /// The attributes with which a bucket grants access.
-pub(crate) const S3_GRANTS: [&str; 3] = [S3_ACL, "trusted.dfs.s3.object-acls", "trusted.dfs.s3.policy"];
+pub(crate) const S3_GRANTS: [&str; 3] = [S3_ACL, "trusted.dfs.s3.object-acls", S3_POLICY];
+
+/// The attribute with a bucket's policy, as JSON.
+pub(crate) const S3_POLICY: &str = "trusted.dfs.s3.policy";
 
 /// The attribute with the rights that the guest has lost on a bucket since its last grant, as one octal digit.
 pub(crate) const S3_ENDED: &str = "trusted.dfs.s3.ended";

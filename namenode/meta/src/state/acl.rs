@@ -163,6 +163,14 @@ impl Acl {
         !is_member && grants(self.of(Who::Others))
     }
 
+    /// Whether the user's own entry gives it no rights, and no other class of the mode can apply in its place.
+    pub fn excludes(&self, uid: u32) -> bool {
+        // Linux ignores an ACL whose mask is empty, and then gives the user the rights of others.
+        let falls_through = self.group_class() == 0 && self.of(Who::Others) != 0;
+        let entry = self.entries.iter().find(|entry| entry.who == Who::User(uid));
+        entry.is_some_and(|entry| entry.rights == 0) && !falls_through
+    }
+
     fn has_mask(&self) -> bool {
         self.entries.iter().any(|entry| entry.who == Who::Mask)
     }

@@ -7,6 +7,7 @@ use dfs_proto::msg::meta::OpReply;
 use dfs_proto::{Caller, ChunkId, ErrorKind, InodeId, SetAttr, SetTime};
 
 use crate::machine::apply::Client;
+use crate::machine::denials::Denials;
 use crate::machine::history::protection;
 use crate::machine::permission::{self, MODE_MASK, SET_GID, WRITE, without_set_id};
 use crate::machine::private::{self, Touched};
@@ -26,8 +27,10 @@ pub(crate) fn apply(
 ) -> Result<OpReply, Failure> {
     let before = tree::live_inode(tx.view(), inode)?;
     let mut row = before.clone();
+    let denials = Denials::of(tx.view(), inode, &before)?;
     change_owner(tx, client, inode, &before, set, &mut row)?;
     change_mode(tx, client, inode, &before, set, &mut row)?;
+    denials.require_kept(tx.view(), inode, &row)?;
     change_times(tx, client, inode, &before, set, granted, &mut row)?;
     if let Some(size_bytes) = set.size_bytes
         && !change_size(tx, client, inode, size_bytes, set, granted, &mut row)?

@@ -5,6 +5,7 @@ use dfs_proto::xattr::CAPABILITY;
 use dfs_proto::{ErrorKind, FileKind, InodeId, XattrMode, XattrName, XattrValue};
 
 use crate::machine::apply::Client;
+use crate::machine::denials::Denials;
 use crate::machine::permission::{self, SET_GID, WRITE};
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::xattrs::{self, Namespace};
@@ -25,8 +26,7 @@ pub(crate) fn set(
     if let Namespace::Acl(which) = space {
         // As in Linux, an ACL is set whether or not there is one.
         let acl = Acl::parse(value.as_bytes())?;
-        grants::track(tx, inode, &mut row, |tx, row| set_acl(tx, client, inode, row, which, acl))?;
-        return changed(tx, client, inode, row);
+        return change_acl(tx, client, inode, row, which, acl);
     }
     permission::require_xattr(tx.view(), inode, &row, client.caller, space, WRITE)?;
     if name.as_bytes() == CAPABILITY && !is_capability(value.as_bytes()) {
@@ -54,14 +54,28 @@ pub(crate) fn remove(
     let space = Namespace::of(name)?;
     let mut row = tree::live_inode(tx.view(), inode)?;
     if let Namespace::Acl(which) = space {
-        grants::track(tx, inode, &mut row, |tx, row| set_acl(tx, client, inode, row, which, None))?;
-        return changed(tx, client, inode, row);
+        return change_acl(tx, client, inode, row, which, None);
     }
     permission::require_xattr(tx.view(), inode, &row, client.caller, space, WRITE)?;
     if rows::xattr(tx.view(), inode, name)?.is_none() {
         return Err(missing(name));
     }
     xattrs::remove(tx, inode, &mut row, name)?;
+    changed(tx, client, inode, row)
+}
+
+/// Changes an ACL within the limits of a bucket's S3 policy.
+fn change_acl(
+    tx: &mut Tx<'_>,
+    client: &Client<'_>,
+    inode: InodeId,
+    mut row: InodeRow,
+    which: Which,
+    acl: Option<Acl>,
+) -> Result<OpReply, Failure> {
+    let denials = Denials::of(tx.view(), inode, &row)?;
+    grants::track(tx, inode, &mut row, |tx, row| set_acl(tx, client, inode, row, which, acl))?;
+    denials.require_kept(tx.view(), inode, &row)?;
     changed(tx, client, inode, row)
 }
 
