@@ -43,7 +43,7 @@
 //! | `Forbidden` | The certificate is revoked, belongs to another cluster, or lacks the required role. |
 //! | `AccessDenied` | The caller lacks permission, or the inode is outside the key's scope. |
 //! | `Stale` | The inode no longer exists. |
-//! | `QuotaExceeded` | The call would exceed a directory's quota. Earlier writes are not affected. |
+//! | `QuotaExceeded` | The call would exceed a directory's quota. A flush fails too if other clients have filled the quota since the write. |
 //! | `CrossQuota` | A rename, link, concatenation or publication would leave its metadata group. |
 //! | `ReadOnly` | The call would change a snapshot, or the key is read-only. |
 //!

@@ -55,8 +55,8 @@ async fn answer(
             Box::pin(super::check::run_steps(namenode, send, from, budget_ms)).await
         }
         AddedRequest::KnownRevocations(ids) => keys::revoke_again(namenode, ids).await.map(|()| AddedReply::Done),
-        AddedRequest::Quota { caller, request, .. } => {
-            Box::pin(super::quotas::answer(namenode, connection.peer(), caller, request)).await
+        AddedRequest::Quota { session, caller, request } => {
+            Box::pin(super::quotas::answer(namenode, connection.peer(), session, caller, request)).await
         }
         AddedRequest::Protection { caller, request } => {
             Box::pin(super::protection::answer(namenode, connection.peer(), caller, request)).await

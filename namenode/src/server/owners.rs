@@ -5,13 +5,14 @@ use std::sync::Arc;
 use dfs_meta::internal::AddedCommand;
 use dfs_meta::internal::owners::{self, Selection};
 use dfs_proto::internal::owners::{OwnerChange, OwnerReply, OwnerRequest};
-use dfs_proto::{Caller, ErrorKind, InodeId, PeerIdentity, Role, WireError};
+use dfs_proto::{Caller, ErrorKind, InodeId, PeerIdentity, Role, SessionId, WireError};
 
 use crate::namenode::Namenode;
 
 pub async fn answer(
     namenode: &Arc<Namenode>,
     peer: PeerIdentity,
+    session: SessionId,
     caller: Caller,
     request: OwnerRequest,
 ) -> Result<OwnerReply, WireError> {
@@ -19,7 +20,9 @@ pub async fn answer(
         OwnerRequest::Change { directory, change } => return Box::pin(propose(namenode, directory, change)).await,
         // A grant lets a key write to a file that has left its scope, so this needs no check.
         OwnerRequest::Allowance { inode, ownership } => {
-            return namenode.read(|view| owners::allowance(view, inode, ownership))?.map(OwnerReply::Allowance);
+            return namenode
+                .read(|view| owners::allowance(view, session, inode, ownership))?
+                .map(OwnerReply::Allowance);
         }
         OwnerRequest::Report { inode, from } if peer.role == Role::Admin => (inode, Selection::AllFrom(from)),
         OwnerRequest::Report { inode, .. } => (inode, Selection::Own),

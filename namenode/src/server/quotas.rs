@@ -6,7 +6,7 @@ use dfs_meta::internal::AddedCommand;
 use dfs_meta::internal::quotas::{OrphanedKeys, RestoreSettings, retains_overwrites, snapshot_bytes};
 use dfs_meta::{View, scope};
 use dfs_proto::internal::{AddedReply, QUOTA_DIRECTORIES_MAX, QuotaReply, QuotaRequest};
-use dfs_proto::{Caller, ErrorKind, InodeId, PeerIdentity, Role, WireError};
+use dfs_proto::{Caller, ErrorKind, InodeId, PeerIdentity, Role, SessionId, WireError};
 
 use super::{client, delegations, safe_mode};
 use crate::namenode::Namenode;
@@ -14,6 +14,7 @@ use crate::namenode::Namenode;
 pub async fn answer(
     namenode: &Arc<Namenode>,
     peer: PeerIdentity,
+    session: SessionId,
     caller: Caller,
     request: QuotaRequest,
 ) -> Result<AddedReply, WireError> {
@@ -21,7 +22,7 @@ pub async fn answer(
     namenode.read_barrier().await?;
     let reply = match request {
         QuotaRequest::Owners(request) => {
-            QuotaReply::Owners(super::owners::answer(namenode, peer, caller, request).await?)
+            QuotaReply::Owners(super::owners::answer(namenode, peer, session, caller, request).await?)
         }
         QuotaRequest::SnapshotBytes { directories } => {
             require_few(directories.len())?;

@@ -124,7 +124,10 @@ fn dispatch(
             lease: lease::current(view, *inode, asker.now)?,
         }),
         Query::Removing { top } => removal::progress(view, *top).map(Answer::Removing),
-        Query::Allowance { inode } => domain::allowance(view, *inode).map(Answer::Allowance),
+        Query::Allowance { inode } => domain::allowance(view, *inode).map(|mut left| {
+            left.files = left.files.map(|free| domain::files_of_client(free, true));
+            Answer::Allowance(left)
+        }),
         Query::Governance { inode } => domains::governance(view, *inode).map(Answer::Governance),
         query if snapshot.is_some() => snapshots::answer(view, asker, nodes, query),
         Query::Lookup { parent, name } => match look_up(view, asker, *parent, name) {

@@ -168,6 +168,7 @@ pub(crate) fn operate(
         domain::admit_journal(tx, op, client.session)?;
         domain::admit_move(tx, op)?;
     }
+    let check = Check::of(op, false, client.session, guard.is_some()).with_tolerance(tx, op, client.session)?;
     let reply = match client.qualifier {
         Some(&Qualifier::DeleteVersion { file, bypass }) => {
             history::protection::versions::delete(tx, client, (file, bypass), |tx| perform(tx, client, op, placement))?
@@ -178,7 +179,7 @@ pub(crate) fn operate(
         history::protection::files::publish_copy(tx, client, copy)?;
     }
     feed::settle(tx)?;
-    domain::settle(tx, Check::of(op, false, client.session, guard.is_some()))?;
+    domain::settle(tx, check)?;
     Ok(reply)
 }
 

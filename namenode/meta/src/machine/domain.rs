@@ -25,7 +25,7 @@ use dfs_proto::{ChunkId, ErrorKind, FileKind, InodeId, Name};
 use serde::{Deserialize, Serialize};
 
 pub use self::allowance::policy_of;
-pub(crate) use self::allowance::{allowance, describe, describe_chain, existing_member};
+pub(crate) use self::allowance::{allowance, describe, describe_chain, existing_member, files_of_client};
 pub(crate) use self::limits::{Check, refusal, require_one_quota};
 use self::members::Update;
 pub(crate) use self::members::{charge_of, inherited, inherited_counting, trash_entry};

@@ -22,7 +22,7 @@ fn quotas_and_policies_hold_under_write_behind() {
     let bed = Bed::start_with_default_mounts(1, 3, 1, &[]);
     one_mount_fills_a_quota_exactly(&bed);
     creations_stop_at_the_limit(&bed);
-    tokio::runtime::Runtime::new().unwrap().block_on(two_clients_overshoot_by_at_most_the_quota(&bed));
+    tokio::runtime::Runtime::new().unwrap().block_on(the_second_client_to_fill_a_quota_fails_at_close(&bed));
     tokio::runtime::Runtime::new().unwrap().block_on(an_append_beyond_one_allowance_is_checked_in_full(&bed));
     replication_is_inherited(&bed);
     a_quota_applies_at_once_to_an_open_file_that_its_writer_moves_in(&bed);
@@ -103,7 +103,7 @@ fn creations_stop_at_the_limit(bed: &Bed) {
     fs::write(bed.mount().join("many/more"), "x").unwrap();
 }
 
-async fn two_clients_overshoot_by_at_most_the_quota(bed: &Bed) {
+async fn the_second_client_to_fill_a_quota_fails_at_close(bed: &Bed) {
     bed.cluster.run(["mkdir", "/shared"]).unwrap();
     bed.cluster.run(["touch", "/shared/a", "/shared/b"]).unwrap();
     bed.cluster.run(["quota", "set", "/shared", "--bytes", "1M"]).unwrap();
@@ -124,14 +124,14 @@ async fn two_clients_overshoot_by_at_most_the_quota(bed: &Bed) {
             }
         }
     }
-    let mut acknowledged = 0;
+    let mut closed = Vec::new();
     for (dfs, file, written) in writers {
-        file.close().await.unwrap();
+        assert_eq!(written, LIMIT);
+        closed.push(file.close().await.err().map(|error| error.kind));
         dfs.shutdown().await.unwrap();
-        acknowledged += written;
     }
-    assert_eq!(used(bed, "/shared").0, acknowledged);
-    assert!((LIMIT..=2 * LIMIT).contains(&acknowledged), "{acknowledged}");
+    assert_eq!(closed, [None, Some(dfs_client::ErrorKind::QuotaExceeded)]);
+    assert_eq!(used(bed, "/shared").0, LIMIT);
 }
 
 async fn an_append_beyond_one_allowance_is_checked_in_full(bed: &Bed) {

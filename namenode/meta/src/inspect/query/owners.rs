@@ -5,11 +5,12 @@ use std::collections::BTreeSet;
 
 use dfs_proto::internal::owners::{Owner, OwnerAllowance, OwnerReport, OwnerUsage, Ownership};
 use dfs_proto::msg::policy::Quota;
-use dfs_proto::{Caller, InodeId, NodeId, WireError};
+use dfs_proto::{Caller, InodeId, NodeId, SessionId, WireError};
 
 use super::domains::with_paths;
 use crate::machine::domain::owners::{self, effective, usage_of};
-use crate::machine::domain::{describe, existing_member};
+use crate::machine::domain::{describe, existing_member, files_of_client};
+use crate::machine::history::mounts::is_mount;
 use crate::machine::scope;
 use crate::machine::tx::{Failure, settle};
 use crate::state::rows;
@@ -33,10 +34,15 @@ pub enum Selection {
 
 pub fn allowance(
     view: &dyn View,
+    session: SessionId,
     inode: InodeId,
     ownership: Option<Ownership>,
 ) -> Result<Result<OwnerAllowance, WireError>, Fault> {
-    settle(owners::allowance(view, inode, ownership))
+    let is_mount = is_mount(view, session)?;
+    settle(owners::allowance(view, inode, ownership).map(|mut left| {
+        left.all.files = left.all.files.map(|free| files_of_client(free, is_mount));
+        left
+    }))
 }
 
 pub fn report(

@@ -10,6 +10,10 @@ use crate::machine::tx::Failure;
 use crate::state::rows::{self, DomainRow, MemberRow};
 use crate::state::view::{Fault, View};
 
+/// A client other than a mount gets one of this many shares of the free inodes. The leader cannot refuse its queued
+/// creations, so this keeps twelve such clients within a tenth of the limit.
+const FILE_SHARES: u64 = 128;
+
 /// The policy of an inode, with its inherited parts.
 pub fn policy_of(view: &dyn View, inode: InodeId) -> Result<Policy, Fault> {
     Ok(rows::member(view, inode)?.policy)
@@ -43,6 +47,7 @@ pub(crate) fn existing_member(view: &dyn View, inode: InodeId) -> Result<MemberR
     Ok(rows::member(view, inode)?)
 }
 
+/// The number of files is all that the quotas leave. [`files_of_client`] turns it into what a client may create.
 pub(crate) fn allowance(view: &dyn View, inode: InodeId) -> Result<Allowance, Failure> {
     let MemberRow { domain, policy, .. } = existing_member(view, inode)?;
     let mut allowance = Allowance { directory: domain, replication: policy.replication, ..Allowance::default() };
@@ -52,8 +57,13 @@ pub(crate) fn allowance(view: &dyn View, inode: InodeId) -> Result<Allowance, Fa
             allowance.bytes = Some((governed.directory, free.min(inner)));
         }
         if let Some(free) = governed.free_files() {
-            allowance.files = Some(free.min(allowance.files.unwrap_or(ALLOWANCE_FILES_MAX)));
+            allowance.files = Some(free.min(allowance.files.unwrap_or(free)));
         }
     }
     Ok(allowance)
+}
+
+/// How many of the `free` inodes a client may create before it asks again. It leaves further ones to the leader.
+pub(crate) fn files_of_client(free: u64, is_mount: bool) -> u64 {
+    ALLOWANCE_FILES_MAX.min(if is_mount { free } else { free / FILE_SHARES })
 }

@@ -7,6 +7,8 @@ use dfs_proto::{ErrorKind, FileKind, InodeId, SessionId, WireError};
 
 use super::chain;
 use super::retained::snapshot_bytes;
+use crate::machine::history::mounts::is_mount;
+use crate::machine::rules;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::state::rows::owners::counted_in;
 use crate::state::rows::{self, DomainRow, Overdraft};
@@ -15,6 +17,12 @@ use crate::state::view::{Fault, View};
 /// What a session of a restricted key can add beyond a quota. A client that keeps to its allowances needs half of it.
 const OVERDRAFT_BYTES_MAX: u64 = if cfg!(test) { 100 } else { 2 * ALLOWANCE_BYTES_MAX };
 const OVERDRAFT_FILES_MAX: u64 = if cfg!(test) { 2 } else { 2 * ALLOWANCE_FILES_MAX };
+
+/// From these rules on, only a mount can commit data beyond a quota's tolerance.
+const TOLERANCE_RULES: u32 = 10;
+
+/// The tolerance is a tenth of the limit. Within it, clients that raced for the last bytes keep what they have written.
+const TOLERANCE_DIVISOR: u64 = 10;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Check {
@@ -25,6 +33,8 @@ pub(crate) enum Check {
     Restoring,
     /// The client may have acknowledged the change, but its key is restricted, so the leader does not trust it.
     Overdraft(SessionId),
+    /// A commit that must stay within the tolerance. With the session of a restricted key, `Overdraft` applies too.
+    Tolerance(Option<SessionId>),
 }
 
 impl Check {
@@ -41,6 +51,21 @@ impl Check {
             Op::SetXattr { name, .. } if name.as_bytes() == super::redirect::ATTRIBUTE => Check::Never,
             _ => Check::Strict,
         }
+    }
+
+    /// Adds the tolerance to the check of a commit whose writer can still fail. The programs on a mount may have ended,
+    /// and a journal has made its data durable already.
+    pub fn with_tolerance(self, tx: &Tx<'_>, op: &Op, session: SessionId) -> Result<Check, Fault> {
+        let (Op::Commit { files, .. } | Op::CommitHashed { files, .. }) = op else { return Ok(self) };
+        if !tx.governed || !rules::hold(tx.view(), TOLERANCE_RULES)? || is_mount(tx.view(), session)? {
+            return Ok(self);
+        }
+        for file in files {
+            if rows::journal(tx.view(), file.inode)?.is_some_and(|row| row.journal().is_some()) {
+                return Ok(self);
+            }
+        }
+        Ok(Check::Tolerance((self == Check::Overdraft(session)).then_some(session)))
     }
 }
 
@@ -103,9 +128,11 @@ pub(super) fn judge(
     let (bytes, files) =
         (excess(quota.bytes, before.bytes, after.bytes), excess(quota.files, before.files, after.files));
     let exceeded = || Excess { lacks_bytes: bytes > 0 };
+    let tolerated = quota.bytes.map(|limit| limit.saturating_add(limit / TOLERANCE_DIVISOR));
     match check {
         Check::Strict | Check::Restoring if bytes > 0 || files > 0 => return Err(exceeded()),
-        Check::Overdraft(session) if bytes > 0 || files > 0 => {
+        Check::Tolerance(_) if excess(tolerated, before.bytes, after.bytes) > 0 => return Err(exceeded()),
+        Check::Overdraft(session) | Check::Tolerance(Some(session)) if bytes > 0 || files > 0 => {
             let new = Overdraft { first_late: tx.totals.next_session, sessions: Vec::new() };
             let overdraft = overdraft.get_or_insert(new);
             let session = session.min(overdraft.first_late);

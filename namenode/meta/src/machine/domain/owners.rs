@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use dfs_proto::internal::owners::{Owner, OwnerAllowance, OwnerUsage, Ownership, UNLIMITED};
-use dfs_proto::msg::policy::{ALLOWANCE_BYTES_MAX, ALLOWANCE_FILES_MAX, Quota, Usage};
+use dfs_proto::msg::policy::{ALLOWANCE_BYTES_MAX, Quota, Usage};
 use dfs_proto::{InodeId, WireError};
 
 use super::{Check, limits, owner_history};
@@ -57,7 +57,7 @@ pub(crate) fn allowance(
             *least = free.min(*least);
         }
         if let Some(free) = usage.free_files() {
-            left.all.files = Some(free.min(left.all.files.unwrap_or(ALLOWANCE_FILES_MAX)));
+            left.all.files = Some(free.min(left.all.files.unwrap_or(free)));
         }
     }
     Ok(left)

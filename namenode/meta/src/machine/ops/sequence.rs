@@ -68,6 +68,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, client: &Client<'_>, steps: &[Step]) -> Res
             true => Check::Overdraft(client.session),
             false => Check::of(&step.op, true, client.session, guard.is_some()),
         };
+        let check = if is_journaled { check } else { check.with_tolerance(tx, &step.op, client.session)? };
         let performed = admitted.and_then(|()| match truncated {
             Some(file) => truncate(tx, &by, file, &step.op),
             None => perform(tx, &by, &step.op, &[]),
