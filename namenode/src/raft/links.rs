@@ -236,6 +236,13 @@ impl Links {
         });
     }
 
+    /// Ends the link to a node, even if the configuration names it.
+    pub fn forget(&self, node: u64) {
+        if let Some((_, end)) = self.0.links.lock().remove(&node) {
+            end.cancel();
+        }
+    }
+
     pub fn endpoint(&self) -> &Endpoint {
         &self.0.endpoint
     }

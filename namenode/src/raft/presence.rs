@@ -447,9 +447,25 @@ impl Presences {
         inner.fail.fail(reason);
     }
 
+    /// Stops asking the former members whose keys are revoked. The configuration may still name one, and its answer could
+    /// otherwise make this namenode stop.
+    fn forget_revoked(&self, links: &Links) {
+        let rows = self.0.state.read(|view| {
+            Ok::<_, dfs_meta::Fault>((dfs_meta::rows::namenode_ids(view)?, dfs_meta::rows::revoked(view)?))
+        });
+        match rows {
+            Ok((ids, revoked)) => {
+                let former = ids.0.iter().filter(|row| row.retired && revoked.contains(&row.node));
+                former.for_each(|row| links.forget(row.node.0));
+            }
+            Err(fault) => self.0.fail.fail(fault.to_string()),
+        }
+    }
+
     /// Exchanges presences with everybody, until Raft ends.
     pub async fn run(self, links: Links, claims: Arc<Claims>) {
         let started = Instant::now();
+        self.forget_revoked(&links);
         // Before any exchange, which would tell a copy to replace the healthy original.
         if !claims.claim(links.nodes()).await {
             return;
@@ -457,6 +473,7 @@ impl Presences {
         let mut metrics = self.0.metrics.clone();
         let mut opinions = BTreeMap::new();
         loop {
+            self.forget_revoked(&links);
             let recognised = self.is_recognised();
             // The original may have started just after this process.
             let is_moving = recognised && claims.pending_move(self.0.own.node, &self.0.own.member).is_some();
