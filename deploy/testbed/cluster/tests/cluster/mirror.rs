@@ -37,7 +37,7 @@ fn a_mirror_reads_no_target_and_a_reset_keeps_subdirectories() {
 }
 
 #[test]
-fn a_new_mirror_refuses_a_target_that_is_more_open_than_its_source() {
+fn a_mirror_refuses_a_target_that_is_more_open_than_its_source() {
     with_sites(|bed, variables| run_script(bed, variables, "parents"));
 }
 

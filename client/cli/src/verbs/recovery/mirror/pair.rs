@@ -1,7 +1,7 @@
 //! The two directories of a mirror, and the connections to their clusters.
 
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 
 use dfs_client::internal::discovery::cluster_file;
 use dfs_client::internal::mirror::{KEEP_MAX, Mirror, Mode, Record, Role, Site};
@@ -29,11 +29,9 @@ pub struct Pair {
     /// Accept a snapshot for which clients of the source did not flush in time; it may be inconsistent
     #[arg(long)]
     allow_late: bool,
-    /// Start a mirror although the target's parent directories admit users that those of the source keep out
+    /// Mirror although the target's parent directories admit users that those of the source keep out
     #[arg(long)]
     allow_wider_access: bool,
-    #[arg(skip)]
-    has_warned: AtomicBool,
 }
 
 impl Pair {
@@ -64,7 +62,7 @@ impl Pair {
         let pass = with_site(source, &self.source, async |source| {
             is_open = true;
             let mirror = Mirror { source, target, keep, on_removed, allow_late, sent_bytes };
-            Box::pin(self.check_access(context, &mirror)).await?;
+            Box::pin(self.check_access(&mirror)).await?;
             let (is_new, changes) = (mirror.is_new().await?, mirror.run(mode).await?);
             for base in if is_new { mirror.other_bases().await? } else { Vec::new() } {
                 let name = base.snapshot.name.to_string();
@@ -76,20 +74,14 @@ impl Pair {
         pass.await.map_err(|failure| if is_open { failure } else { failure.at("source") })
     }
 
-    /// An existing mirror continues: its target has the data already, and a failover needs a recent copy.
-    async fn check_access(&self, context: &Context, mirror: &Mirror<'_>) -> Result {
-        if self.allow_wider_access || self.has_warned.load(Ordering::Relaxed) || !mirror.widens_access().await? {
+    /// Every pass checks this, because it copies new data and either site can change its parents at any time.
+    async fn check_access(&self, mirror: &Mirror<'_>) -> Result {
+        if self.allow_wider_access || !mirror.widens_access().await? {
             return Ok(());
         }
         let problem = "a parent directory protects the source, and the target may be open to more users";
-        let remedy =
-            "give a parent of the target the same owner, group and permissions, or pass `--allow-wider-access`";
-        if mirror.is_new().await? {
-            return Err(Failure::of(ErrorKind::NotPermitted, problem).hint(remedy));
-        }
-        self.has_warned.store(true, Ordering::Relaxed);
-        context.out.warning(format!("{problem}; {remedy}"));
-        Ok(())
+        Err(Failure::of(ErrorKind::NotPermitted, problem)
+            .hint("give a parent of the target the same owner, group and permissions, or pass `--allow-wider-access`"))
     }
 }
 

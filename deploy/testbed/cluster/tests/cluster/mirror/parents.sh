@@ -7,7 +7,7 @@ chmod 750 "$east/closed"
 ln -s closed/team "$east/shortcut"
 for site in east west; do dfs --cluster $site cluster key team --subtree /closed/team --with-history; done
 wider() { refused allow-wider-access "$@"; }
-run_team() { dfs --cluster west/team mirror run --from east/team / /; }
+run_team() { dfs --cluster west/team mirror run --from east/team / / "$@"; }
 
 wider dfs --cluster west mirror run --from east /closed/team /closed/team
 wider dfs --cluster west mirror reset --from east /shortcut /closed/team
@@ -26,9 +26,10 @@ test -z "$(ls "$west/closed/team")"
 setfacl -b "$west/closed"
 run_team
 
-# An existing mirror continues.
+# An existing mirror sends nothing to a target that has become more open.
 chmod 755 "$west/closed"
 echo later > "$east/closed/team/file"
-run_team 2> said
-grep -q 'warning: a parent directory protects' said
+wider run_team
+test "$(cat "$west/closed/team/file")" = secret
+run_team --allow-wider-access
 test "$(cat "$west/closed/team/file")" = later
