@@ -137,6 +137,8 @@ services:
     hostname: nn1
     command: [backup, restore, /var/lib/dfs/backups, --config, /var/lib/dfs/nn1/namenode.toml]
     volumes:
+      # The administrator's key decrypts the backup.
+      - admin:/var/lib/dfs/admin
       - backups:/var/lib/dfs/backups
       - nn1:/var/lib/dfs/nn1
 

@@ -2,6 +2,7 @@
 
 mod file;
 mod full;
+mod plain;
 mod restore;
 mod row_file;
 
@@ -13,7 +14,8 @@ pub use restore::restore;
 pub mod internal {
     pub use dfs_meta::internal::full_backup::{Census, Homes, Stored};
 
-    pub use super::file::{Reader, resume};
+    pub use super::file::{Cipher, Label, Reader, resume};
     pub use super::full::{Catalog, Export};
+    pub use super::plain::Plain;
     pub use super::restore::{KeyPolicy, KeyState, Restored, restore_onto};
 }

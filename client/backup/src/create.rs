@@ -3,12 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use dfs_client::internal::full_backup::{read_chunk, record_run};
 use dfs_client::internal::groups::{handle, handles};
 use dfs_client::internal::{ClusterTime, junctions};
-use dfs_client::{Dfs, ErrorKind, Result};
+use dfs_client::{Dfs, Error, ErrorKind, Result};
 use dfs_namenode::backup::internal::Stored;
 use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::backup::BackupManifest;
@@ -26,10 +25,8 @@ use crate::store::Listing;
 use crate::verify::Depth;
 use crate::{PARALLEL, Progress, failed, spawned};
 
-/// An election, a full store or a client that does not flush ends an attempt.
+/// An election or a full store ends an attempt.
 const ATTEMPTS: usize = 3;
-/// Two pauses outlast the session of a dead client.
-const LATE_PAUSE: Duration = Duration::from_secs(10);
 
 /// A backup whose metadata is stored, and whose chunks are pinned.
 pub struct Pinned {
@@ -53,8 +50,9 @@ impl Pinned {
 
 impl Lock {
     /// Fixes the moment of a backup in all metadata groups, stores its metadata, and deletes the leftovers of failed
-    /// runs that it cannot use. The caller must call [`Lock::unpin`] after any outcome.
-    pub async fn begin(&self, dfs: &Dfs, cluster: ClusterId) -> Result<Pinned> {
+    /// runs that it cannot use. The caller must call [`Lock::unpin`] after any outcome. Without `allow_late`, it fails
+    /// if clients do not flush in time.
+    pub async fn begin(&self, dfs: &Dfs, cluster: ClusterId, allow_late: bool) -> Result<Pinned> {
         self.repository.require_writable(cluster)?;
         let (mut attempts, mut was_full) = (0, false);
         loop {
@@ -68,9 +66,12 @@ impl Lock {
                 1 => vec![dfs.begin_backup(&name, &self.pin_location()).await?],
                 count => junctions::begin_backup(dfs, &name, vec![self.pin_location(); count]).await?,
             };
-            if begun.iter().any(|part| part.late > 0) && attempts < ATTEMPTS {
-                tokio::time::sleep(LATE_PAUSE).await;
-                continue;
+            if begun.iter().any(|part| part.late > 0) && !allow_late {
+                return Err(Error::new(
+                    ErrorKind::Timeout,
+                    "no backup was made, because clients did not flush in time",
+                )
+                .with_hint("check `dfs clients`, or accept such a backup with `--allow-late`"));
             }
             match self.store_metadata(&groups, begun).await {
                 Err(error) if error.kind == ErrorKind::Stale && attempts < ATTEMPTS => {

@@ -20,6 +20,7 @@ use crate::{damaged, failed, invalid};
 /// Each adds a key exchange and about 100 bytes to every object.
 const RECIPIENTS_MAX: usize = 16;
 const HEADER_BYTES: usize = 4096;
+const SECRET_KEY_PREFIX: bech32::Hrp = bech32::Hrp::parse_unchecked("AGE-SECRET-KEY-");
 
 pub struct Recipients(Vec<x25519::Recipient>);
 
@@ -69,6 +70,14 @@ impl Identity {
         let key = x25519::Identity::generate();
         let public = key.to_public().to_string();
         (format!("# public key: {public}\n{}\n", key.to_string().expose_secret()), public)
+    }
+
+    /// The identity with this secret, and its public key.
+    pub(crate) fn from_secret(secret: &[u8; 32]) -> Result<(Identity, String)> {
+        let text = bech32::encode_upper::<bech32::Bech32>(SECRET_KEY_PREFIX, secret).map_err(failed)?;
+        let key: x25519::Identity = text.parse().map_err(failed)?;
+        let public = key.to_public().to_string();
+        Ok((Identity(Keys::Secret([key].into())), public))
     }
 
     pub fn load(path: &Path) -> Result<Identity> {

@@ -6,6 +6,7 @@
 //! * `store`, `repository`, `lock`: objects, their verification, and the exclusion of writers.
 //! * `create`, `prune`, `verify`, `restore`, `archive`, `keys`: the commands. `export` stores the metadata of a run,
 //!   and `chunk_list` has its chunks. `key_service` opens single objects for the machines of a restore.
+//! * `metadata_key`: the same encryption for metadata backups.
 
 mod archive;
 mod chunk_list;
@@ -17,6 +18,7 @@ mod format;
 mod key_service;
 mod keys;
 mod lock;
+mod metadata_key;
 mod names;
 mod prune;
 mod repository;
@@ -54,6 +56,7 @@ pub mod internal {
     pub use crate::config::{Access, SigningSecret};
     pub use crate::crypto::ObjectKey;
     pub use crate::key_service::KeyService;
+    pub use crate::metadata_key::MetadataKey;
     pub use crate::restore::Seed;
 }
 

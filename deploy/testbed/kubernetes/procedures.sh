@@ -41,8 +41,9 @@ eventually not grep fuse.dfs /proc/self/mountinfo
 upgrade --set namenode.stopped=true
 own delete pvc,pod "$(part namenode)"
 eventually own wait --for condition=Ready pod/dfs-namenode-{0,1,2}
-own exec -i dfs-namenode-0 -- tar -x -C /tmp <backups.tar
-own exec dfs-namenode-0 -- dfs backup restore /tmp/backups --config /etc/dfs/node.toml
+admin tar -x <backups.tar
+admin dfs backup decrypt backups </dev/null |
+    own exec -i dfs-namenode-0 -- dfs backup restore - --config /etc/dfs/node.toml
 upgrade --set namenode.stopped=false
 own delete pod "$(part namenode)"
 eventually admin dfs safe-mode wait

@@ -2,19 +2,24 @@
 
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
+use std::sync::Arc;
 
 use dfs_meta::{Change, Table};
-use dfs_proto::codec;
 use dfs_proto::limits::CONTROL_FRAME_MAX;
 use dfs_proto::msg::backup::{BackupCursor, BackupManifest, BackupPage};
 use dfs_proto::version::STATE_VERSION;
-use serde::Serialize;
+use dfs_proto::{NodeId, codec};
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
 use crate::store::hash::StateHash;
 
 const MAGIC: &[u8; 8] = b"DFSBACK\n";
-const FORMAT_VERSION: u32 = 1;
+const PLAIN_FORMAT: u32 = 1;
+const ENCRYPTED_FORMAT: u32 = 2;
+
+/// A page, and what its encryption adds.
+const BLOCK_MAX: usize = CONTROL_FRAME_MAX + 4096;
 
 /// Why a backup cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -25,8 +30,36 @@ pub enum BackupError {
     Newer { format: u32, state: u32 },
     #[error("the backup is damaged: {0}")]
     Damaged(String),
+    #[error("the backup is encrypted for the administrator's key {0}")]
+    Encrypted(NodeId),
     #[error(transparent)]
-    Io(#[from] io::Error),
+    Io(io::Error),
+}
+
+impl From<io::Error> for BackupError {
+    /// A reader that decrypts another backup file reports that file's faults as I/O errors.
+    fn from(error: io::Error) -> BackupError {
+        error.downcast().unwrap_or_else(BackupError::Io)
+    }
+}
+
+/// Encrypts and decrypts the pages of a backup file.
+pub trait Cipher: Send + Sync {
+    /// The public key.
+    fn recipient(&self) -> &str;
+    fn encrypt(&self, page: Vec<u8>) -> io::Result<Vec<u8>>;
+    fn decrypt(&self, stored: &[u8]) -> io::Result<Vec<u8>>;
+}
+
+/// What an encrypted file says in plain text, besides its manifest.
+#[derive(Clone, Serialize, Deserialize, Debug)]
+pub struct Label {
+    /// The ID of the administrator's key that made the backup.
+    pub key: NodeId,
+    /// The public key of the cipher.
+    pub recipient: String,
+    /// In the file of group 0, the numbers of the cluster's other metadata groups.
+    pub groups: Vec<u64>,
 }
 
 /// Writes a backup file block by block.
@@ -34,21 +67,44 @@ pub struct Writer<W> {
     pub(super) out: W,
     /// Has been fed every byte so far, except the checksums.
     hasher: blake3::Hasher,
+    cipher: Option<Arc<dyn Cipher>>,
 }
 
 impl<W: Write> Writer<W> {
-    /// `state_version` is that of the cluster's rows, which is older than this program's until an upgrade is finalized.
-    pub fn new(mut out: W, manifest: &BackupManifest, state_version: u32) -> io::Result<Writer<W>> {
-        let header = [&MAGIC[..], &FORMAT_VERSION.to_le_bytes(), &state_version.to_le_bytes()].concat();
+    /// Begins an unencrypted file. `state_version` is that of the cluster's rows, which is older than this program's
+    /// until an upgrade is finalized.
+    pub fn new(out: W, manifest: &BackupManifest, state_version: u32) -> io::Result<Writer<W>> {
+        Writer::begin(out, PLAIN_FORMAT, manifest, state_version)
+    }
+
+    /// As `new`, for a file whose pages are encrypted.
+    pub fn encrypted(
+        out: W,
+        manifest: &BackupManifest,
+        state_version: u32,
+        label: &Label,
+        cipher: Arc<dyn Cipher>,
+    ) -> io::Result<Writer<W>> {
+        let mut writer = Writer::begin(out, ENCRYPTED_FORMAT, manifest, state_version)?;
+        writer.block(&encode(label)?)?;
+        Ok(Writer { cipher: Some(cipher), ..writer })
+    }
+
+    fn begin(mut out: W, format: u32, manifest: &BackupManifest, state_version: u32) -> io::Result<Writer<W>> {
+        let header = [&MAGIC[..], &format.to_le_bytes(), &state_version.to_le_bytes()].concat();
         out.write_all(&header)?;
-        let mut writer = Writer { out, hasher: blake3::Hasher::new() };
+        let mut writer = Writer { out, hasher: blake3::Hasher::new(), cipher: None };
         writer.hasher.update(&header);
-        writer.value(manifest)?;
+        writer.block(&encode(manifest)?)?;
         Ok(writer)
     }
 
     pub fn page(&mut self, page: &BackupPage) -> io::Result<()> {
-        self.value(page)
+        let mut payload = encode(page)?;
+        if let Some(cipher) = &self.cipher {
+            payload = cipher.encrypt(payload)?;
+        }
+        self.block(&payload)
     }
 
     /// Writes the end mark. The caller flushes and syncs the output.
@@ -57,11 +113,7 @@ impl<W: Write> Writer<W> {
         Ok(self.out)
     }
 
-    fn value(&mut self, value: &impl Serialize) -> io::Result<()> {
-        self.block(&codec::encode(value).map_err(io::Error::other)?)
-    }
-
-    fn block(&mut self, payload: &[u8]) -> io::Result<()> {
+    pub(super) fn block(&mut self, payload: &[u8]) -> io::Result<()> {
         let len = (payload.len() as u32).to_le_bytes();
         let checksum = self.hasher.update(&len).update(payload).finalize();
         [&len[..], payload, checksum.as_bytes()].into_iter().try_for_each(|bytes| self.out.write_all(bytes))
@@ -72,6 +124,10 @@ impl<W: Write> Writer<W> {
 pub struct Reader<R> {
     blocks: Blocks<R>,
     pub manifest: BackupManifest,
+    pub(super) state_version: u32,
+    /// `None` if the file is not encrypted.
+    pub label: Option<Label>,
+    cipher: Option<Arc<dyn Cipher>>,
     hash: StateHash,
 }
 
@@ -85,27 +141,60 @@ impl<R: Read> Reader<R> {
         blocks.hasher.update(&header);
         // Every format keeps the framing of the first block, so damage to a version is not taken for a newer one.
         let first = blocks.read()?;
-        if format > FORMAT_VERSION || state > STATE_VERSION {
+        if format > ENCRYPTED_FORMAT || state > STATE_VERSION {
             return Err(BackupError::Newer { format, state });
         }
-        Ok(Reader { blocks, manifest: decode(&first)?, hash: StateHash::default() })
+        let label = if format == ENCRYPTED_FORMAT { Some(decode(&blocks.read()?)?) } else { None };
+        let (manifest, hash) = (decode(&first)?, StateHash::default());
+        Ok(Reader { blocks, manifest, state_version: state, label, cipher: None, hash })
+    }
+
+    /// Makes the pages readable if the file is encrypted with this cipher, and returns whether it is.
+    pub fn unlock(&mut self, cipher: Arc<dyn Cipher>) -> bool {
+        let fits = self.label.as_ref().is_some_and(|label| label.recipient == cipher.recipient());
+        if fits {
+            self.cipher = Some(cipher);
+        }
+        fits
+    }
+
+    /// The key that the reader lacks to decrypt the pages.
+    pub fn missing_key(&self) -> Option<NodeId> {
+        self.label.as_ref().filter(|_| self.cipher.is_none()).map(|label| label.key)
+    }
+
+    /// Reads the rest of the file and checks every checksum. It also checks the state hash, unless it lacks the key.
+    pub fn verify(mut self) -> Result<BackupManifest, BackupError> {
+        if self.missing_key().is_some() {
+            while self.blocks.read_until_end()?.is_some() {}
+        } else {
+            while self.next_rows()?.is_some() {}
+        }
+        Ok(self.manifest)
+    }
+
+    /// The next page in the wire encoding.
+    pub(super) fn next_page(&mut self) -> Result<Option<Vec<u8>>, BackupError> {
+        if let Some(key) = self.missing_key() {
+            return Err(BackupError::Encrypted(key));
+        }
+        match (self.blocks.read_until_end()?, &self.cipher) {
+            (Some(stored), Some(cipher)) => {
+                cipher.decrypt(&stored).map(Some).map_err(|error| BackupError::Damaged(error.to_string()))
+            }
+            (page, _) => Ok(page),
+        }
     }
 
     pub fn next_rows(&mut self) -> Result<Option<Vec<Change>>, BackupError> {
-        let block = self.blocks.read()?;
-        if block.is_empty() {
-            return self.check_end().map(|()| None);
-        }
-        let BackupPage { table: name, rows } = decode(&block)?;
+        let Some(page) = self.next_page()? else { return self.check_hash().map(|()| None) };
+        let BackupPage { table: name, rows } = decode(&page)?;
         let table = table_named(&name)?;
         rows.iter().for_each(|(key, value)| self.hash.change(table, key, None, Some(value)));
         Ok(Some(rows.into_iter().map(|(key, value)| Change { table, key, value: Some(value) }).collect()))
     }
 
-    fn check_end(&mut self) -> Result<(), BackupError> {
-        if self.blocks.input.read(&mut [0])? > 0 {
-            return Err(BackupError::Damaged(format!("bytes follow its end at offset {}", self.blocks.offset)));
-        }
+    fn check_hash(&self) -> Result<(), BackupError> {
         if self.hash.to_bytes() != self.manifest.state_hash {
             return Err(BackupError::Damaged("its rows do not match the leader's state hash".into()));
         }
@@ -121,17 +210,26 @@ struct Blocks<R> {
 }
 
 impl<R: Read> Blocks<R> {
+    /// `None` at the end mark, which nothing may follow.
+    fn read_until_end(&mut self) -> Result<Option<Vec<u8>>, BackupError> {
+        let block = self.read()?;
+        if block.is_empty() && self.input.read(&mut [0])? > 0 {
+            return Err(BackupError::Damaged(format!("bytes follow its end at offset {}", self.offset)));
+        }
+        Ok(Some(block).filter(|block| !block.is_empty()))
+    }
+
     fn read(&mut self) -> Result<Vec<u8>, BackupError> {
         let offset = self.offset;
         let damaged = |what: &str| BackupError::Damaged(format!("the block at offset {offset} {what}"));
         let mut fill = |buffer: &mut [u8]| match self.input.read_exact(buffer) {
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Err(damaged("is truncated")),
-            read => read.map_err(BackupError::Io),
+            read => read.map_err(BackupError::from),
         };
         let (mut len, mut checksum) = ([0; 4], [0; 32]);
         fill(&mut len)?;
         let bytes = u32::from_le_bytes(len) as usize;
-        if bytes > CONTROL_FRAME_MAX {
+        if bytes > BLOCK_MAX {
             return Err(damaged("has an invalid length"));
         }
         let mut payload = vec![0; bytes];
@@ -150,21 +248,30 @@ pub(super) fn table_named(name: &str) -> Result<Table, BackupError> {
     table.ok_or_else(|| BackupError::Damaged(format!("it has rows of the unknown table {name:?}")))
 }
 
+fn encode(value: &impl Serialize) -> io::Result<Vec<u8>> {
+    codec::encode(value).map_err(io::Error::other)
+}
+
 fn decode<T: DeserializeOwned>(block: &[u8]) -> Result<T, BackupError> {
     codec::decode(block).map_err(|error| BackupError::Damaged(error.to_string()))
 }
 
-/// Reads a whole backup, checks every checksum and the state hash, and returns its manifest.
+/// Reads a whole backup as [`Reader::verify`] does, and returns its manifest.
 pub fn verify(input: impl Read) -> Result<BackupManifest, BackupError> {
-    let mut reader = Reader::new(input)?;
-    while reader.next_rows()?.is_some() {}
-    Ok(reader.manifest)
+    Reader::new(input)?.verify()
 }
 
 /// Cuts an unfinished file after its last intact page. Returns a writer that continues there, and the next row to fetch.
-pub fn resume(mut file: &File) -> Result<(Writer<BufWriter<&File>>, BackupManifest, BackupCursor), BackupError> {
+/// The file must have been begun with the same `cipher`.
+pub fn resume(
+    mut file: &File,
+    cipher: Option<Arc<dyn Cipher>>,
+) -> Result<(Writer<BufWriter<&File>>, BackupManifest, BackupCursor), BackupError> {
     file.rewind()?;
     let (mut reader, mut next) = (Reader::new(BufReader::new(file))?, BackupCursor::default());
+    if cipher.is_some_and(|cipher| !reader.unlock(cipher)) {
+        return Err(BackupError::Damaged("it is not encrypted for this key".into()));
+    }
     let (end, hasher) = loop {
         let intact = (reader.blocks.offset, reader.blocks.hasher.clone());
         let last = match reader.next_rows() {
@@ -180,7 +287,7 @@ pub fn resume(mut file: &File) -> Result<(Writer<BufWriter<&File>>, BackupManife
     };
     file.set_len(end)?;
     file.seek(SeekFrom::Start(end))?;
-    Ok((Writer { out: BufWriter::new(file), hasher }, reader.manifest, next))
+    Ok((Writer { out: BufWriter::new(file), hasher, cipher: reader.cipher }, reader.manifest, next))
 }
 
 #[cfg(test)]
@@ -230,8 +337,8 @@ mod tests {
 
     #[test]
     fn a_backup_of_a_newer_version_is_not_reported_as_damaged() {
-        let header = [&MAGIC[..], &FORMAT_VERSION.to_le_bytes(), &(STATE_VERSION + 1).to_le_bytes()].concat();
-        let mut writer = Writer { out: header.clone(), hasher: blake3::Hasher::new() };
+        let header = [&MAGIC[..], &PLAIN_FORMAT.to_le_bytes(), &(STATE_VERSION + 1).to_le_bytes()].concat();
+        let mut writer = Writer { out: header.clone(), hasher: blake3::Hasher::new(), cipher: None };
         writer.hasher.update(&header);
         writer.block(b"a manifest with other fields").unwrap();
         assert!(matches!(verify(&writer.out[..]), Err(BackupError::Newer { .. })));

@@ -65,21 +65,41 @@ impl Worker for Schedules {
         }
         if !due.is_empty() {
             let time = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(now.secs.max(0) as u64));
-            let name = Name::new(format!("{SCHEDULED_PREFIX}{time}").replace(':', "."))
-                .map_err(|error| WireError::new(ErrorKind::Internal, error.to_string()))?;
+            let names = Names::new(&time.to_string())?;
             let spanning = namenode.read_long(history::spanning).await?;
             let (above, others): (Vec<_>, Vec<_>) = due.iter().map(|due| due.0).partition(|top| spanning.contains(top));
             let (mut result, mut silent) = (Ok(()), BTreeSet::new());
             if !others.is_empty() {
-                let command = |flush| Body::History(HistoryCommand::TakeScheduled { name: name.clone(), flush });
-                result = take(namenode, None, &name, command).await;
+                let command = |flush| Body::History(HistoryCommand::TakeScheduled { name: names.after(flush), flush });
+                result = take(namenode, None, &names.complete, command).await;
             }
             for directory in above {
-                result = result.and(take_spanning(namenode, directory, &name, &mut silent).await);
+                result = result.and(take_spanning(namenode, directory, &names, &mut silent).await);
             }
             result?;
         }
         Ok(Step::Idle)
+    }
+}
+
+/// A schedule cannot refuse a snapshot that lacks a client's changes, because any client could then stop all schedules.
+/// It gives such a snapshot another name.
+struct Names {
+    complete: Name,
+    incomplete: Name,
+}
+
+impl Names {
+    fn new(time: &str) -> Result<Names, WireError> {
+        let name = |suffix: &str| {
+            Name::new(format!("{SCHEDULED_PREFIX}{time}{suffix}").replace(':', "."))
+                .map_err(|error| WireError::new(ErrorKind::Internal, error.to_string()))
+        };
+        Ok(Names { complete: name("")?, incomplete: name("-incomplete")? })
+    }
+
+    fn after(&self, flush: Flush) -> Name {
+        if flush.late == 0 { self.complete.clone() } else { self.incomplete.clone() }
     }
 }
 
@@ -97,7 +117,7 @@ async fn take(
 async fn take_spanning(
     namenode: &Arc<Namenode>,
     directory: InodeId,
-    name: &Name,
+    names: &Names,
     silent: &mut BTreeSet<GroupId>,
 ) -> Result<(), WireError> {
     // The wait for a silent group must not keep other snapshots and journals from starting.
@@ -108,6 +128,6 @@ async fn take_spanning(
         }
         Participant::find(namenode, group).await.inspect_err(|_| _ = silent.insert(group))?;
     }
-    let command = |flush| TransactionCommand::TakeScheduled { directory, name: name.clone(), flush }.into();
-    take(namenode, Some(directory), name, command).await
+    let command = |flush| TransactionCommand::TakeScheduled { directory, name: names.after(flush), flush }.into();
+    take(namenode, Some(directory), &names.complete, command).await
 }

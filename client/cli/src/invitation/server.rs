@@ -1,9 +1,7 @@
 //! The administrator's side: prints a token for each machine, and answers until all have joined.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
-use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
 use dfs_backup::internal::KeyService;
@@ -28,6 +26,7 @@ use crate::error::{Failure, Result};
 use crate::local::layout::Layout;
 use crate::text::{escape, quote_path};
 use crate::units::{self, TypedDuration};
+use crate::verbs::recovery::backup::download::Download;
 
 const PORT: u16 = 9892;
 const VALIDITY_MAX: Duration = Duration::from_secs(86_400);
@@ -65,7 +64,7 @@ pub struct Invitation {
     pub machines: BTreeMap<String, Vec<Offered>>,
     pub restore: Option<Restore>,
     /// The metadata backup for each seed of the restore.
-    pub backups: BTreeMap<NodeId, File>,
+    pub backups: BTreeMap<NodeId, Download>,
     pub repository: Option<RepositoryAccess>,
     /// Opens the objects of a full backup.
     pub key_service: Option<KeyService>,
@@ -291,11 +290,7 @@ impl<I: Issuer> Server<'_, I> {
                 let is_own = offer.holders.iter().any(|holder| holder.identity.id == namenode);
                 let file = self.invitation.backups.get(&namenode).filter(|_| is_own);
                 let file = file.ok_or_else(|| Failure::failed("this token does not give access to a backup"))?;
-                let mut bytes = vec![0; CONTROL_FRAME_MAX / 2];
-                let len =
-                    file.read_at(&mut bytes, offset).map_err(|error| Failure::io("cannot read the backup", &error))?;
-                bytes.truncate(len);
-                Ok(Reply::Backup(bytes))
+                Ok(Reply::Backup(file.read_at(offset, CONTROL_FRAME_MAX / 2)?))
             }
             Step::OpenObject(header) => {
                 let service = self.invitation.key_service.as_ref();

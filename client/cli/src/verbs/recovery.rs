@@ -3,6 +3,7 @@
 pub mod backup;
 pub mod blame;
 pub mod changes;
+mod late;
 pub mod mirror;
 pub mod retain;
 pub mod safe_mode;

@@ -1,12 +1,13 @@
 //! `dfs backup`: copies of the metadata, for the loss of all namenodes. `full` also copies the data.
 
 mod create;
+pub mod download;
 pub mod files;
 pub mod full;
+pub mod keyring;
 pub mod parts;
 
-use std::fs::File;
-use std::io::{BufReader, Read};
+use std::io::{self, IsTerminal, Read, Write};
 use std::path::{Path, PathBuf};
 
 use dfs_client::{Dfs, Options};
@@ -16,6 +17,7 @@ use dfs_proto::msg::backup::BackupManifest;
 use dfs_proto::{ErrorKind, NodeId};
 use serde_json::{Value, json};
 
+use self::keyring::{KeyFile, Keyring, open_file};
 use crate::context::Context;
 use crate::error::{Failure, Result, Tally};
 use crate::table::Table;
@@ -34,8 +36,8 @@ Examples:
   dfs backup restore /backups --config /var/lib/dfs/nn1/namenode.toml",
     after_help = "\
 Only `dfs backup full` copies file data. For any other backup, the datanodes
-keep the chunks that it names until it is removed. Its file contains the
-cluster's secrets: keep it private."
+keep the chunks that it names until it is removed. Its file is encrypted, and
+a restore needs the administrator's key that made it."
 )]
 pub struct Args {
     #[command(subcommand)]
@@ -45,20 +47,7 @@ pub struct Args {
 #[derive(clap::Subcommand, Debug)]
 enum Task {
     /// Write a backup while the cluster serves, and pin the chunks that it names
-    Create {
-        /// Local directory for the backup file; created if necessary
-        #[arg(value_name = "DIR")]
-        dir: PathBuf,
-        /// Keep only the newest N backups of this cluster in DIR, and unpin the chunks of the others
-        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
-        keep: Option<u32>,
-        /// Continue an interrupted backup in DIR, which shows the time at which it began; keep this one if it is interrupted
-        #[arg(long)]
-        resume: bool,
-        /// Back up only this metadata group; default: all groups, at one instant
-        #[arg(long, value_name = "N")]
-        group: Option<u8>,
-    },
+    Create(create::Args),
     /// List the backups that pin chunks, and the space that they hold
     List,
     /// Verify the checksums of a backup; needs no running cluster
@@ -66,6 +55,16 @@ enum Task {
         /// Backup file, or a directory whose newest backup to use
         #[arg(value_name = "BACKUP")]
         backup: PathBuf,
+        #[command(flatten)]
+        key: KeyFile,
+    },
+    /// Write a backup unencrypted to standard output, for `dfs backup restore -` on a machine without its key
+    Decrypt {
+        /// Backup file, or a directory whose newest backup to use
+        #[arg(value_name = "BACKUP")]
+        backup: PathBuf,
+        #[command(flatten)]
+        key: KeyFile,
     },
     /// Unpin the chunks of backups, which can then no longer be restored; their files are not deleted
     Remove {
@@ -79,7 +78,7 @@ Run this on the namenode's machine. The other namenodes must be stopped, and
 their data directories must be empty. If one namenode still has its disk, use
 `dfs namenode recover` instead, which loses less.")]
     Restore {
-        /// Backup file, or a directory whose newest backup to use
+        /// Backup file, a directory whose newest backup to use, or - for standard input
         #[arg(value_name = "BACKUP")]
         backup: PathBuf,
         /// Configuration file of the namenode
@@ -88,6 +87,8 @@ their data directories must be empty. If one namenode still has its disk, use
         /// Make this namenode the only one, and retire the other namenodes of the backup
         #[arg(long)]
         alone: bool,
+        #[command(flatten)]
+        key: KeyFile,
     },
     Full(Box<full::Args>),
 }
@@ -100,11 +101,15 @@ impl Args {
 
 pub async fn run(context: &Context, args: Args) -> Result {
     match args.task {
-        Task::Create { dir, keep, resume, group } => create::run(context, &dir, keep, resume, group).await,
+        Task::Create(args) => create::run(context, &args).await,
         Task::List => list(context).await,
-        Task::Verify { backup } => verify(context, &backup).await,
+        Task::Verify { backup, key } => verify(context, &Keyring::new(context, &key)?, &backup).await,
+        Task::Decrypt { backup, key } => decrypt(&Keyring::new(context, &key)?, &files::choose(&backup)?).await,
         Task::Remove { names } => remove(context, &names).await,
-        Task::Restore { backup, config, alone } => restore(context, &files::choose(&backup)?, &config, alone).await,
+        Task::Restore { backup, config, alone, key } => {
+            let keyring = Keyring::new(context, &key)?.around(&config);
+            restore(context, &keyring, &files::choose(&backup)?, &config, alone).await
+        }
         Task::Full(args) => Box::pin(full::run(context, *args)).await,
     }
 }
@@ -150,9 +155,9 @@ async fn remove(context: &Context, names: &[String]) -> Result {
 }
 
 /// A directory stands for the files of all metadata groups.
-async fn verify(context: &Context, typed: &Path) -> Result {
+async fn verify(context: &Context, keyring: &Keyring, typed: &Path) -> Result {
     let path = files::choose(typed)?;
-    let manifest = verified(&path).await?;
+    let manifest = keyring.verify(context, &path).await?;
     report_intact(context, &path, &manifest)?;
     if !parts::group_of(&manifest).is_first() || !path.is_file() {
         return Ok(());
@@ -164,14 +169,20 @@ async fn verify(context: &Context, typed: &Path) -> Result {
     }
     let mut tally = Tally::default();
     for group in others {
-        let done = verify_part(context, typed, &manifest.name, group).await;
+        let done = verify_part(context, keyring, typed, &manifest.name, group).await;
         context.out.keep_going(&mut tally, done)?;
     }
     tally.end()
 }
 
 /// The file of another group in the directory of group 0's backup.
-pub async fn verified_part(dir: &Path, name: &str, group: GroupId) -> Result<(PathBuf, BackupManifest)> {
+pub async fn verified_part(
+    context: &Context,
+    keyring: &Keyring,
+    dir: &Path,
+    name: &str,
+    group: GroupId,
+) -> Result<(PathBuf, BackupManifest)> {
     let dir = dir.join(format!("group{group}"));
     let path = files::path(&dir, name, files::COMPLETE);
     let lacking = || {
@@ -182,19 +193,19 @@ pub async fn verified_part(dir: &Path, name: &str, group: GroupId) -> Result<(Pa
     if matches!(path.try_exists(), Ok(false)) {
         return Err(lacking());
     }
-    let manifest = verified(&path).await?;
+    let manifest = keyring.verify(context, &path).await?;
     if manifest.name != name || parts::group_of(&manifest) != group {
         return Err(lacking());
     }
     Ok((path, manifest))
 }
 
-async fn verify_part(context: &Context, dir: &Path, name: &str, group: GroupId) -> Result {
-    let (path, manifest) = verified_part(dir, name, group).await?;
+async fn verify_part(context: &Context, keyring: &Keyring, dir: &Path, name: &str, group: GroupId) -> Result {
+    let (path, manifest) = verified_part(context, keyring, dir, name, group).await?;
     report_intact(context, &path, &manifest)?;
     // A restore from the group's directory would take its newest file.
     let newest = files::choose(path.parent().unwrap_or(dir))?;
-    if newest == path { Ok(()) } else { report_intact(context, &newest, &verified(&newest).await?) }
+    if newest == path { Ok(()) } else { report_intact(context, &newest, &keyring.verify(context, &newest).await?) }
 }
 
 fn report_intact(context: &Context, path: &Path, manifest: &BackupManifest) -> Result {
@@ -209,12 +220,20 @@ fn report_intact(context: &Context, path: &Path, manifest: &BackupManifest) -> R
     context.out.say(format!("cluster {}, {}", &manifest.cluster.to_string()[..8], contents(manifest)))
 }
 
-pub async fn verified(path: &Path) -> Result<BackupManifest> {
-    let input = open(path)?;
-    blocking(move || dfs_namenode::backup::verify(input)).await?.map_err(|error| unreadable(path, &error))
+async fn decrypt(keyring: &Keyring, path: &Path) -> Result {
+    if io::stdout().is_terminal() {
+        return Err(Failure::usage("the output is binary, and contains the cluster's secrets")
+            .hint("pipe it to `dfs backup restore -`"));
+    }
+    let mut plain = keyring.decrypt(open_file(path)?, path)?;
+    let copied = blocking(move || io::copy(&mut plain, &mut io::stdout().lock()).and_then(|_| io::stdout().flush()));
+    copied.await?.map_err(|error| match BackupError::from(error) {
+        BackupError::Io(error) => Failure::io(format!("cannot copy {} to standard output", path.display()), &error),
+        error => unreadable(path, &error),
+    })
 }
 
-async fn restore(context: &Context, path: &Path, config_path: &Path, alone: bool) -> Result {
+async fn restore(context: &Context, keyring: &Keyring, path: &Path, config_path: &Path, alone: bool) -> Result {
     let (config, ..) =
         dfs_namenode::internal::load_config(config_path).map_err(|error| role::bad_config(config_path, &error))?;
     let own = GroupId::of_namenode(NodeId(config.node));
@@ -222,7 +241,7 @@ async fn restore(context: &Context, path: &Path, config_path: &Path, alone: bool
         let text = format!("the backup belongs to metadata group {group}, but {} belongs to group {own}", config.name);
         return Err(Failure::failed(text).hint("group 0's backups are in DIR, and those of group N in DIR/groupN"));
     }
-    let (manifest, others) = restore_stream(open(path)?, path, config_path, alone).await?;
+    let (manifest, others) = restore_stream(keyring.decrypt(open_file(path)?, path)?, path, config_path, alone).await?;
     if context.out.json {
         let mut object = object(path, &manifest);
         (object["namenode"], object["other_namenodes"]) = (json!(config.name), json!(others));
@@ -266,10 +285,6 @@ fn explain_start(context: &Context, namenode: &str, others: &[String]) -> Result
     Ok(())
 }
 
-fn open(path: &Path) -> Result<BufReader<File>> {
-    File::open(path).map(BufReader::new).map_err(|error| Failure::local(path, &error))
-}
-
 /// Runs long file work on another thread, so that Ctrl-C still ends the command.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T> {
     tokio::task::spawn_blocking(work).await.map_err(|error| Failure::failed(error.to_string()))
@@ -281,6 +296,10 @@ fn unreadable(path: &Path, error: &BackupError) -> Failure {
         BackupError::Io(error) => Failure::local(path, error),
         BackupError::Damaged(_) => Failure::of(ErrorKind::Corrupt, message).hint("use another copy or an older backup"),
         BackupError::Newer { .. } => Failure::failed(message).hint("use the newer version of dfs"),
+        BackupError::Encrypted(_) => Failure::of(ErrorKind::AccessDenied, message).hint(
+            "pass its private key with --key, or run `dfs backup decrypt` where that key is, and pipe the output to \
+             `dfs backup restore -`",
+        ),
         BackupError::NotABackup => Failure::failed(message),
     }
 }

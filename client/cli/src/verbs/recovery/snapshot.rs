@@ -14,6 +14,7 @@ use dfs_proto::msg::keys::Scope;
 use dfs_proto::{Caller, ErrorKind, InodeId, Name, SnapshotId, Timestamp};
 use serde_json::json;
 
+use super::late::Late;
 use crate::context::Context;
 use crate::error::{Failure, Result};
 use crate::output::put_bytes;
@@ -59,6 +60,8 @@ enum Task {
         /// Directory to take the snapshot of
         #[arg(long, default_value = "/")]
         dir: DfsPath,
+        #[command(flatten)]
+        late: Late,
     },
     /// Remove snapshots, and permanently delete the data that only they refer to
     Remove {
@@ -120,7 +123,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
 async fn perform(context: &Context, remote: &Remote, task: Task) -> Result {
     match task {
         Task::List { path } => list(context, remote, path).await,
-        Task::Create { name, keep, dir } => create(context, remote, &dir, name, keep).await,
+        Task::Create { name, keep, dir, late } => create(context, remote, &dir, name, keep, late).await,
         Task::Remove { names, dir } => remove(context, remote, &dir, &names).await,
         Task::Schedule(args) => schedule::run(context, remote, &args).await,
         Task::Lock(args) => protect::lock(context, remote, &args).await,
@@ -233,7 +236,14 @@ async fn remove(context: &Context, remote: &Remote, dir: &DfsPath, names: &[Name
     Ok(())
 }
 
-async fn create(context: &Context, remote: &Remote, dir: &DfsPath, name: Option<Name>, keep: Option<u32>) -> Result {
+async fn create(
+    context: &Context,
+    remote: &Remote,
+    dir: &DfsPath,
+    name: Option<Name>,
+    keep: Option<u32>,
+    policy: Late,
+) -> Result {
     let (dfs, directory) = (&remote.dfs, remote.stat(dir).await?.inode);
     let caller = &caller_for(remote, directory);
     let name = match (name, keep) {
@@ -243,29 +253,27 @@ async fn create(context: &Context, remote: &Remote, dir: &DfsPath, name: Option<
             stamped(prefix.as_ref(), Timestamp { secs: now, nanos: 0 })?
         }
     };
+    policy.require_settled(context, &handle_at(dfs, directory).await?, "snapshot").await?;
     let taken = match directory {
-        InodeId::ROOT => dfs.take_snapshot(&name).await.map_err(Failure::from),
+        InodeId::ROOT => dfs.take_snapshot(&name).await.map(|late| (late, None)).map_err(Failure::from),
         _ => {
             let taken = dfs.snapshot_directory(caller, directory, &name).await;
-            taken.map(|taken| taken.late).map_err(|error| Failure::from(error).at(dir))
+            taken.map(|taken| (taken.late, Some(taken))).map_err(|error| Failure::from(error).at(dir))
         }
     };
-    let late = match taken {
+    let (late, of_directory) = match taken {
         // Other users may not be allowed to see the junction's path.
         Err(failure) if remote.caller.uid == 0 => return Err(Box::pin(crate::junctions::explain(dfs, failure)).await),
         taken => taken?,
     };
-    if late > 0 {
-        context.out.warning(format!(
-            "the snapshot may lack the latest changes of clients or files that did not flush in time ({late})"
-        ));
+    if let Err(refusal) = policy.require_flushed(context, late, "snapshot") {
+        let removed = match of_directory {
+            Some(snapshot) => dfs.delete_snapshot(caller, &snapshot).await,
+            None => dfs.remove_snapshot(&name).await,
+        };
+        removed.map_err(|error| error.context(format!("cannot remove the incomplete snapshot {name}")))?;
+        return Err(refusal);
     }
-    crate::verbs::monitor::status::losses::warn_of_unsettled_mounts(
-        context,
-        &handle_at(dfs, directory).await?,
-        "snapshot",
-    )
-    .await;
     match context.out.json {
         true => {
             let mut object = json!({"late": late});

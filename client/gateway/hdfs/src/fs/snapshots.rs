@@ -7,7 +7,7 @@ pub mod report;
 use std::collections::BTreeSet;
 
 use dfs_client::history::Snapshot;
-use dfs_client::internal::rename_snapshot;
+use dfs_client::internal::{HadoopCall, rename_snapshot};
 use dfs_client::proto::msg::history::{listing_of, present};
 use dfs_client::{Attr, Caller, Error, ErrorKind, FileKind, InodeId, Name};
 
@@ -34,7 +34,15 @@ impl Fs {
         let dir = self.own_snapshottable(caller, path).await?;
         let default = jiff::ZonedDateTime::now().strftime("s%Y%m%d-%H%M%S%.3f").to_string();
         let name = if name.is_empty() { &default } else { name };
-        self.dfs.snapshot_directory(caller, dir, &new_name(name)?).await.map_err(|error| refusal(error, path))?;
+        let taken =
+            self.dfs.snapshot_directory(caller, dir, &new_name(name)?).await.map_err(|error| refusal(error, path))?;
+        if taken.late > 0 {
+            // The cluster records one change for each call, so the removal is not part of this one.
+            HadoopCall::default().scope(self.dfs.delete_snapshot(caller, &taken)).await?;
+            return Err(
+                Class::Snapshot.with(format!("no snapshot of {path} was made, because mounts did not flush in time"))
+            );
+        }
         Ok(snapshot_path(path, name))
     }
 

@@ -68,7 +68,7 @@ fn a_snapshot_flushes_a_mount_without_a_cache_and_reports_it_when_it_is_frozen()
     assert_eq!(bed.cluster.run(["cat", "/.snapshots/flushed/file"]).unwrap(), "unsynced");
     // A child process would close its copy of the descriptor, and wait for the frozen mount.
     drop(file);
-    assert!(warns_while_frozen(&bed, ["snapshot", "create", "frozen"]));
+    assert!(warns_while_frozen(&bed, ["snapshot", "create", "frozen", "--allow-late"]));
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn commands_report_a_frozen_mount_unless_it_is_read_only() {
         // The lookup in a delegated directory waits until the mount's session has expired.
         ("rw", |bed| {
             std::fs::create_dir_all(bed.mount().join("delegated/new")).unwrap();
-            warns_while_frozen(bed, ["snapshot", "create", "late", "--dir", "/delegated"])
+            warns_while_frozen(bed, ["snapshot", "create", "late", "--dir", "/delegated", "--allow-late"])
         }),
         ("ro", |bed| warns_while_frozen(bed, ["snapshot", "create", "new"])),
     ];

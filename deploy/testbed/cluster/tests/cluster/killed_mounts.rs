@@ -93,17 +93,17 @@ fn the_warning_outlasts_the_leader_and_reaches_every_snapshot_until_it_is_cleare
     assert_eq!(status["health"], "HEALTH_WARN");
     assert!(status["reasons"].to_string().contains("may have lost its last changes"), "{status}");
 
-    let warns = |words: [&str; 3]| {
-        let output = cluster.output(words).unwrap();
-        assert!(output.status.success(), "{output:?}");
-        String::from_utf8_lossy(&output.stderr).contains("1 killed or disconnected mount")
-    };
-    assert!(warns(["snapshot", "create", "first"]) && warns(["snapshot", "create", "second"]));
-    assert!(warns(["backup", "create", bed.dir.path().join("backups").to_str().unwrap()]));
-    // Mirrors and full backups refuse a late snapshot, so a dead mount must not make every one late.
-    assert!(cluster.run(["--json", "snapshot", "create", "third"]).unwrap().contains(r#""late":0"#));
+    let backups = bed.dir.path().join("backups");
+    for words in [["snapshot", "create", "first"], ["backup", "create", backups.to_str().unwrap()]] {
+        let refusal = format!("{:#}", cluster.run(words).unwrap_err());
+        assert!(refusal.contains("1 killed or disconnected mount"), "{refusal}");
+    }
+    cluster.run(["snapshot", "create", "first", "--allow-late"]).unwrap();
+    // Mirrors refuse a late snapshot, so a dead mount must not make every one late.
+    assert!(cluster.run(["--json", "snapshot", "create", "second", "--allow-late"]).unwrap().contains(r#""late":0"#));
     cluster.run(["clients", "--clear-losses"]).unwrap();
-    assert!(losses(bed) == json!([]) && !warns(["snapshot", "create", "cleared"]));
+    assert_eq!(losses(bed), json!([]));
+    cluster.run(["snapshot", "create", "cleared"]).unwrap();
     cluster.start("m1").unwrap();
 }
 

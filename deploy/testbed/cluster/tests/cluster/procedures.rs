@@ -3,6 +3,9 @@
 //! Each test runs one shell script of `procedures/` in its own mount, network and process namespaces. `site.sh` there
 //! explains how to write one.
 
+mod protections;
+mod safe_defaults;
+
 use std::fs::{self, File};
 use std::path::Path;
 use std::process::{Command, Stdio};

@@ -127,7 +127,7 @@ fn of_what_is_synced_a_snapshot_has_all_up_to_some_moment_also_while_the_leader_
             let leader = bed.cluster.leader(DEADLINE).unwrap();
             let create = scope.spawn({
                 let cluster = &bed.cluster;
-                move || cluster.run(["--json", "snapshot", "create", &number.to_string()]).unwrap()
+                move || cluster.run(["--json", "snapshot", "create", &number.to_string(), "--allow-late"]).unwrap()
             });
             if number == 3 {
                 bed.cluster.kill(&leader).unwrap();

@@ -97,7 +97,7 @@ fn a_backup_continues_from_a_torn_file_under_each_new_leader() {
             // The leader looks for abandoned backups meanwhile.
             sleep(Duration::from_secs(11)).await;
             file.set_len(file.metadata()?.len() * step as u64 / 3)?;
-            let (writer, _, next) = backup::internal::resume(&file)?;
+            let (writer, _, next) = backup::internal::resume(&file, None)?;
             ensure!(next > BackupCursor::default());
             download(&dfs, writer, next).await?;
             file.rewind()?;

@@ -262,7 +262,7 @@ impl Workload for FullBackups {
     fn step(&mut self, bed: &Bed, dice: &mut Dice) -> Result<()> {
         let (bytes, paths) = (content(dice, FILE_BYTES_MAX), in_each_group(bed, "full-backups/file"));
         paths.iter().try_for_each(|path| save(&bed.path(dice, path), &bytes))?;
-        bed.dfs("backup full create repository.toml --keep=1")?;
+        bed.dfs("backup full create repository.toml --keep=1 --allow-late")?;
         bed.dfs("backup full verify repository.toml")?;
         for path in paths {
             let extracted = format!("extracted-{:x}", dice.throw());
@@ -289,7 +289,7 @@ impl Workload for Snapshots {
     fn step(&mut self, bed: &Bed, dice: &mut Dice) -> Result<()> {
         let (name, bytes) = (format!("soak-{:x}", dice.throw()), content(dice, FILE_BYTES_MAX));
         in_each_group(bed, "snapshots/file").iter().try_for_each(|path| save(&bed.path(dice, path), &bytes))?;
-        bed.dfs(&format!("snapshot create {name}"))?;
+        bed.dfs(&format!("snapshot create {name} --allow-late"))?;
         self.0.push_back((name.clone(), bytes));
         bed.dfs(&format!("snapshot lock {name} --for=1h"))?;
         expect_refusal(bed.dfs(&format!("snapshot remove {name}")), "lock")?;

@@ -121,7 +121,7 @@ fn gauge(page: &str, name: &str) -> Result<f64> {
 
 /// A backup has every live row, so its size does not depend on when RocksDB compacts.
 fn sample_metadata(bed: &Bed, report: &Report) -> Result<()> {
-    let printed = bed.dfs("backup create backups --keep=1 --json")?;
+    let printed = bed.dfs("backup create backups --keep=1 --json --allow-late")?;
     ensure!(printed.lines().count() == usize::from(bed.size.groups), "expected one backup per group: {printed}");
     for line in printed.lines() {
         let backup: Value = serde_json::from_str(line)?;

@@ -1,14 +1,12 @@
 //! The warnings about mounts that have lost acknowledged changes, or may have.
 
 use dfs_client::Dfs;
-use dfs_client::internal::activity::unsettled_mounts;
 use dfs_proto::internal::{CLEAR_LOSSES, loss_warning};
 use dfs_proto::msg::write_behind::LostChanges;
 
 use super::health::{Health, Reason, Word};
 use crate::cluster_status::DEADLINE;
-use crate::context::Context;
-use crate::text::{escape, plural};
+use crate::text::escape;
 
 /// The leader cannot tell a mount that was stopped during an outage from one that was killed.
 const KEPT: &str = "; if it was unmounted during an outage, mount it again to store them; if it was killed, check its last work and clear this warning";
@@ -17,14 +15,6 @@ const KEPT: &str = "; if it was unmounted during an outage, mount it again to st
 pub async fn ask(dfs: &Dfs) -> Vec<LostChanges> {
     let asked = tokio::time::timeout(DEADLINE, dfs_client::internal::lost_changes(dfs, false)).await;
     asked.ok().and_then(Result::ok).unwrap_or_default()
-}
-
-/// For a snapshot or a backup, which is the `copy`. It is complete by now, so a failure here must not fail the command.
-pub async fn warn_of_unsettled_mounts(context: &Context, dfs: &Dfs, copy: &str) {
-    if let Ok(Ok(count @ 1..)) = tokio::time::timeout(DEADLINE, unsettled_mounts(dfs)).await {
-        let mounts = plural(count, "killed or disconnected mount");
-        context.out.warning(format!("the {copy} may lack the last changes of {mounts}; see `dfs status`"));
-    }
 }
 
 impl Health {

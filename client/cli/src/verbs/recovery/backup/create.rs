@@ -5,24 +5,48 @@ use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
+use dfs_backup::internal::MetadataKey;
 use dfs_client::admin::Setting;
 use dfs_client::internal::ClusterTime;
 use dfs_client::internal::groups::group_of;
 use dfs_client::internal::junctions;
 use dfs_client::{ClusterConfig, Dfs, Options};
+use dfs_namenode::backup::internal::{Cipher, Label};
 use dfs_namenode::backup::{BackupError, Writer, internal};
+use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::backup::{BackupCursor, BackupManifest};
 use dfs_proto::{ClusterId, ErrorKind};
 use futures::future::{join_all, try_join_all};
 
 use super::files::{self, COMPLETE, Earlier, PARTIAL};
+use super::keyring::Keyring;
 use crate::context::{Context, host_name};
 use crate::error::{Exit, Failure, Result};
 use crate::groups;
 use crate::operands::mounts;
-use crate::text::{escape, plural};
+use crate::text::{escape, plural, quote_path};
+use crate::verbs::recovery::late::Late;
+
+#[derive(clap::Args, Debug)]
+pub struct Args {
+    /// Local directory for the backup file; created if necessary
+    #[arg(value_name = "DIR")]
+    dir: PathBuf,
+    /// Keep only the newest N backups of this cluster in DIR, and unpin the chunks of the others
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    keep: Option<u32>,
+    /// Continue an interrupted backup in DIR, which shows the time at which it began; keep this one if it is interrupted
+    #[arg(long)]
+    resume: bool,
+    /// Back up only this metadata group; default: all groups, at one instant
+    #[arg(long, value_name = "N")]
+    group: Option<u8>,
+    #[command(flatten)]
+    late: Late,
+}
 
 /// An attempt ends if the leader lacks the backup's view, because it has restarted.
 const ATTEMPTS: usize = 3;
@@ -40,6 +64,8 @@ struct Part {
     dir: PathBuf,
     location: String,
     earlier: Earlier,
+    key: Arc<MetadataKey>,
+    label: Label,
 }
 
 /// Where the writing of a part starts.
@@ -53,13 +79,15 @@ enum Start {
     Complete,
 }
 
-pub async fn run(context: &Context, dir: &Path, keep: Option<u32>, resume: bool, only: Option<u8>) -> Result {
+pub async fn run(context: &Context, args: &Args) -> Result {
+    let &Args { ref dir, keep, resume, group: only, late } = args;
     if dir.starts_with("dfs:") {
         let failure = Failure::usage("a backup needs a local directory, not a path in the cluster");
         return Err(failure.at(dir.display()));
     }
     let config = context.config()?;
     let mut configs = [vec![config.clone()], groups::list(&config, Options::default()).await?].concat();
+    let others: Vec<_> = configs[1..].iter().map(group_of).collect();
     configs.retain(|config| only.is_none_or(|number| group_of(config).index() == usize::from(number)));
     let mut parts = Vec::new();
     for config in configs {
@@ -68,7 +96,8 @@ pub async fn run(context: &Context, dir: &Path, keep: Option<u32>, resume: bool,
             let reached = groups::promptly(group_of(&config), dfs.leader()).await;
             reached.map_err(|failure| failure.hint("`--group N` backs up one of the other groups by itself"))?;
         }
-        parts.push(prepare(context, config, dfs, dir, keep).await?);
+        late.require_settled(context, &dfs, "backup").await?;
+        parts.push(prepare(context, config, dfs, args, &others).await?);
     }
     let first = parts
         .first()
@@ -82,7 +111,7 @@ pub async fn run(context: &Context, dir: &Path, keep: Option<u32>, resume: bool,
             None => (files::new_name(config.cluster, ClusterTime::read(&first.dfs).await?.agreed, &used), None),
         };
         used.insert(name.clone());
-        match attempt_all(context, &parts, &name, starts, resume).await {
+        match attempt_all(context, &parts, &name, starts, args).await {
             Err(failure) if failure.wire_kind() == Some(ErrorKind::Stale) && attempts < ATTEMPTS => {
                 attempts += 1;
                 context.out.note("the backup cannot be continued; starting again");
@@ -101,20 +130,21 @@ pub async fn run(context: &Context, dir: &Path, keep: Option<u32>, resume: bool,
     for (part, manifest) in parts.into_iter().zip(manifests) {
         conclude(context, part, manifest, keep).await?;
     }
+    context.out.note(format!("a restore needs {}; keep a copy apart from the backups", quote_path(&config.tls.key)));
     Ok(())
 }
 
-async fn prepare(context: &Context, config: ClusterConfig, dfs: Dfs, dir: &Path, keep: Option<u32>) -> Result<Part> {
-    let group = group_of(&config);
+/// `others` are the cluster's metadata groups other than group 0.
+async fn prepare(context: &Context, config: ClusterConfig, dfs: Dfs, args: &Args, others: &[GroupId]) -> Result<Part> {
+    let (Args { dir, keep, .. }, group) = (args, group_of(&config));
     let dir = &if group.is_first() { dir.to_owned() } else { dir.join(format!("group{group}")) };
     let failed = |error: io::Error| Failure::local(dir, &error);
     DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(failed)?;
     let dir = &dir.canonicalize().map_err(failed)?;
     if mounts::is_mounted(dir) {
-        context.out.warning(
-            "the directory is on a dfs mount; a backup inside its own cluster is lost with the cluster, \
-             and shows the cluster's secrets to read-only keys",
-        );
+        context
+            .out
+            .warning("the directory is on a dfs mount; a backup inside its own cluster is lost with the cluster");
     }
     let location = format!("{}:{}", host_name(), dir.display());
     // Listed before the new backup begins, so that concurrent runs cannot remove each other's backups.
@@ -127,7 +157,13 @@ async fn prepare(context: &Context, config: ClusterConfig, dfs: Dfs, dir: &Path,
         earlier.pinned = own.map(|pin| pin.name).collect();
         earlier.keeps_moved = dfs.settings().await?.contains(&(Setting::KeepMovedBackups, 1));
     }
-    Ok(Part { config, dfs, dir: dir.clone(), location, earlier })
+    let key = Arc::new(MetadataKey::derive(&config.tls.key)?);
+    let label = Label {
+        key: dfs_rpc::Tls::load(&config.tls).map_err(|error| Failure::usage(error.to_string()))?.identity().id,
+        recipient: key.recipient().to_owned(),
+        groups: if group.is_first() { others.iter().map(|other| other.index() as u64).collect() } else { Vec::new() },
+    };
+    Ok(Part { config, dfs, dir: dir.clone(), location, earlier, key, label })
 }
 
 /// Reports a complete backup, and removes older ones.
@@ -136,13 +172,6 @@ async fn conclude(context: &Context, part: Part, manifest: BackupManifest, keep:
     // A resumed run has listed the parts that were already complete.
     earlier.files.remove(&manifest.name);
     earlier.pinned.remove(&manifest.name);
-    if manifest.late > 0 {
-        context.out.warning(format!(
-            "the backup may lack the latest changes of clients or files that did not flush in time ({})",
-            manifest.late
-        ));
-    }
-    crate::verbs::monitor::status::losses::warn_of_unsettled_mounts(context, &dfs, "backup").await;
     let path = files::path(dir, &manifest.name, COMPLETE);
     if context.out.json {
         let mut object = super::object(&path, &manifest);
@@ -168,7 +197,10 @@ async fn conclude(context: &Context, part: Part, manifest: BackupManifest, keep:
         context.out.warning("--keep spares the backups from before this cluster was formed, which hold a lost cluster");
         earlier.files.retain(|name| !is_of_lost_cluster(name));
     }
-    let surplus = keep.map_or_else(Vec::new, |keep| earlier.surplus(&manifest.name, keep as usize));
+    // A backup that may be incomplete displaces no other.
+    let surplus = keep
+        .filter(|_| manifest.late == 0)
+        .map_or_else(Vec::new, |keep| earlier.surplus(&manifest.name, keep as usize));
     rotate(context, &dfs, config.cluster, dir, &manifest.name, surplus).await
 }
 
@@ -199,12 +231,14 @@ async fn find_resumable(parts: &[Part]) -> Result<Option<(String, Vec<Start>)>> 
     Ok(starts.collect::<Option<_>>().map(|starts| (name, starts)))
 }
 
-/// Several groups begin at one instant, by a transaction.
-async fn begin(context: &Context, parts: &[Part], name: &str) -> Result<Vec<Start>> {
+/// Several groups begin at one instant, by a transaction. No pin remains if clients did not flush.
+async fn begin(context: &Context, parts: &[Part], name: &str, late: Late) -> Result<Vec<Start>> {
     let [first, _, ..] = parts else { return Ok(vec![Start::New]) };
     let locations = parts.iter().map(|part| part.location.clone()).collect();
     let begun = context.interrupt.run_until_cancelled(junctions::begin_backup(&first.dfs, name, locations)).await;
-    let begun = begun.map_or_else(|| Err(Failure::interrupted()), |begun| Ok(begun?));
+    let begun = begun.map_or_else(|| Err(Failure::interrupted()), |begun| Ok(begun?)).and_then(|begun| {
+        late.require_flushed(context, begun.iter().map(|manifest| manifest.late).sum(), "backup").map(|()| begun)
+    });
     if begun.as_ref().is_err_and(|failure| failure.wire_kind() != Some(ErrorKind::Exists)) {
         let unpinned = join_all(parts.iter().map(|part| unpin(&part.dfs, name, &part.location, false)));
         let _ = tokio::time::timeout(UNPIN_DEADLINE, unpinned).await;
@@ -218,15 +252,15 @@ async fn attempt_all(
     parts: &[Part],
     name: &str,
     starts: Option<Vec<Start>>,
-    is_resumable: bool,
+    args: &Args,
 ) -> Result<Vec<BackupManifest>> {
     let starts = match starts {
         Some(starts) => starts,
-        None => begin(context, parts, name).await?,
+        None => begin(context, parts, name, args.late).await?,
     };
     let written =
-        join_all(parts.iter().zip(starts).map(|(part, start)| attempt(context, part, name, start, is_resumable))).await;
-    if written.iter().any(|part| part.as_ref().is_err_and(|failure| !(is_resumable && may_pass(failure)))) {
+        join_all(parts.iter().zip(starts).map(|(part, start)| attempt(context, part, name, start, args))).await;
+    if written.iter().any(|part| part.as_ref().is_err_and(|failure| !(args.resume && may_pass(failure)))) {
         for (part, _) in parts.iter().zip(&written).filter(|(_, written)| written.is_ok()) {
             // The first failure is the one to report.
             if fs::remove_file(files::path(&part.dir, name, COMPLETE)).is_ok() {
@@ -241,25 +275,25 @@ fn may_pass(failure: &Failure) -> bool {
     matches!(failure.exit, Exit::Temporary | Exit::Interrupted)
 }
 
-/// Leaves either a verified file with a complete pin, or neither, unless it `is_resumable` and is interrupted. Fails with
+/// Leaves either a verified file with a complete pin, or neither, unless it is interrupted under `--resume`. Fails with
 /// `Exists` if another backup has the name.
 async fn attempt(
     context: &Context,
-    Part { dfs, dir, location, .. }: &Part,
+    Part { dfs, dir, location, key, label, .. }: &Part,
     name: &str,
     start: Start,
-    is_resumable: bool,
+    args: &Args,
 ) -> Result<BackupManifest> {
+    let keyring = Keyring::of(key.clone());
     let (begun, unfinished) = match start {
         Start::New => (None, None),
         Start::Begun(manifest) => (Some(manifest), None),
         Start::Unfinished(file) => (None, Some(file)),
-        Start::Complete => return super::verified(&files::path(dir, name, COMPLETE)).await,
+        Start::Complete => return keyring.verify(context, &files::path(dir, name, COMPLETE)).await,
     };
     let partial = files::path(dir, name, PARTIAL);
     let failed = |error: io::Error| Failure::local(&partial, &error);
     let taken = || Failure::of(ErrorKind::Exists, format!("backup `{name}` already exists"));
-    // The rows contain the capability secret and every file name.
     let create = || File::options().write(true).create_new(true).mode(0o600).open(&partial);
     let mut has_begun = unfinished.is_some();
     let file = match unfinished.map_or_else(create, Ok) {
@@ -274,22 +308,22 @@ async fn attempt(
         }
         let (mut writer, manifest, first) = if has_begun {
             context.out.note(format!("continuing backup {name}"));
-            internal::resume(&file).map_err(|error| match error {
+            internal::resume(&file, Some(key.clone())).map_err(|error| match error {
                 BackupError::Io(error) => failed(error),
                 other => Failure::of(ErrorKind::Stale, other.to_string()),
             })?
         } else {
             let manifest = match begun {
                 Some(manifest) => manifest,
-                None => dfs.begin_backup(name, location).await?,
+                None => {
+                    let manifest = dfs.begin_backup(name, location).await?;
+                    args.late.require_flushed(context, manifest.late, "backup").map(|()| manifest)?
+                }
             };
             has_begun = true;
             let version = dfs_client::internal::state_version(dfs).await?;
-            (
-                Writer::new(io::BufWriter::new(&file), &manifest, version).map_err(failed)?,
-                manifest,
-                BackupCursor::default(),
-            )
+            let writer = Writer::encrypted(io::BufWriter::new(&file), &manifest, version, label, key.clone());
+            (writer.map_err(failed)?, manifest, BackupCursor::default())
         };
         let mut next = Some(first);
         while let Some(from) = next {
@@ -300,7 +334,7 @@ async fn attempt(
             }
         }
         writer.finish().and_then(|mut out| out.flush()).and_then(|()| file.sync_all()).map_err(failed)?;
-        super::verified(&partial).await?;
+        keyring.verify(context, &partial).await?;
         dfs.finish_backup(name).await?;
         fs::rename(&partial, files::path(dir, name, COMPLETE)).map_err(failed)?;
         Ok(manifest)
@@ -308,7 +342,7 @@ async fn attempt(
     let written: Result<_> =
         context.interrupt.run_until_cancelled(write).await.unwrap_or_else(|| Err(Failure::interrupted()));
     if let Err(failure) = &written {
-        if is_resumable && has_begun && may_pass(failure) {
+        if args.resume && has_begun && may_pass(failure) {
             return written;
         }
         // The first failure is the one to report.

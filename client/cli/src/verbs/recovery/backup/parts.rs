@@ -1,9 +1,10 @@
-//! Reads from a backup file which metadata groups it concerns (`CONSISTENCY.md`, section 13.2). It verifies no checksum.
+//! Reads from a backup file which metadata groups it concerns (`CONSISTENCY.md`, section 13.2). It verifies no page.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::path::Path;
 
+use dfs_namenode::backup::internal::Reader;
 use dfs_proto::codec;
 use dfs_proto::internal::groups::{GroupEntry, GroupId};
 use dfs_proto::limits::CONTROL_FRAME_MAX;
@@ -28,6 +29,9 @@ pub fn own_group(path: &Path) -> Option<GroupId> {
 
 /// The groups other than group 0 that the cluster had at the time of the backup.
 pub fn other_groups(path: &Path) -> io::Result<Vec<GroupId>> {
+    if let Some(label) = Reader::new(File::open(path)?).map_err(io::Error::other)?.label {
+        return Ok(label.groups.into_iter().filter_map(GroupId::new).collect());
+    }
     let (mut input, start) = (open(path)?, codec::encode(&TABLE).map_err(io::Error::other)?);
     let _manifest = next_block(&mut input, &[])?;
     while let Some(block) = next_block(&mut input, &start)? {

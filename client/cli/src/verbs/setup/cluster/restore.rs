@@ -26,6 +26,7 @@ use crate::invitation::server::{Flags, Invitation, Issuer, Known};
 use crate::local::layout::{Layout, Member};
 use crate::node_names::NodeNames;
 use crate::verbs::recovery::backup::full::restore::warn_of_keys;
+use crate::verbs::recovery::backup::keyring::{KeyFile, Keyring};
 use crate::verbs::recovery::safe_mode;
 use crate::{certificates, durable, groups, machines};
 
@@ -63,6 +64,8 @@ pub struct Args {
     /// Do not fail because the metadata backup predates a full restore or another recovery
     #[arg(long, conflicts_with = "identity")]
     before_full_restore: bool,
+    #[command(flatten)]
+    key: KeyFile,
     #[command(flatten)]
     flags: Flags,
 }
@@ -110,7 +113,7 @@ impl Issuer for Restoring<'_> {
 pub async fn run(context: &Context, args: Args) -> Result {
     let mut source = match &args.identity {
         Some(identity) => Source::full(context, &args.backup, identity, args.from.as_deref()).await?,
-        None => Source::metadata(context, &args.backup).await?,
+        None => Source::metadata(context, &args.backup, &Keyring::new(context, &args.key)?).await?,
     };
     let is_local = |layout: Layout| layout.up_toml().exists();
     let layout = super::of_machines(context).map_err(|failure| {

@@ -57,6 +57,7 @@ stop_load
 test ! -s "$SITE/load.errors"
 dfs umount "$SITE/mnt"
 dfs backup create /var/backups/dfs
+dfs backup decrypt /var/backups/dfs >/var/backups/plain
 
 echo "== the raw disks after a crash"
 crash nn{1..3} dn{1..4}
@@ -79,7 +80,7 @@ refused 2 'wrap_comand' start_with 's/^wrap_command/wrap_comand/'
 for n in 1 2 4; do on $n mv /etc/dfs-master.key /etc/away; done
 refused 1 'locked.*command failed' start_with ''
 refused 1 locked on 1 dfs namenode recover nn1/namenode.toml --others-are-lost
-refused 1 locked on 1 dfs backup restore /var/backups/dfs --config nn1/namenode.toml
+refused 1 locked on 1 dfs backup restore /var/backups/plain --config nn1/namenode.toml
 refused 1 'locked.*command failed' on 1 timeout 60 dfs --json datanode --config dn1/datanode.toml
 test "$(listing)" = "$before"
 
@@ -103,7 +104,7 @@ on 3 "printf '%s\n' [encryption] 'wrap_command = \"base64\"' 'unwrap_command = \
 on 3 systemctl start dfs-dn3
 prints 'not encrypted' on 3 dfs encryption check dn3/datanode.toml
 refused 2 'would make' on 1 dfs namenode recover nn1/namenode.toml
-refused 1 'already has metadata' on 1 dfs --json backup restore /var/backups/dfs --config nn1/namenode.toml
+refused 1 'already has metadata' on 1 dfs --json backup restore /var/backups/plain --config nn1/namenode.toml
 on 1 systemctl start dfs-nn1
 dfs wait-healthy --timeout 2m
 check_ledger

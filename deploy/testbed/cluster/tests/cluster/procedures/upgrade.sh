@@ -122,7 +122,7 @@ settle
 dfs namenode hash
 grep 'Raft snapshot received' "$SITE/logs/dfs-nn3"
 scp new/dfs 10.0.0.3:/usr/local/bin/dfs
-old/dfs backup verify "$(dfs backup create /var/backups/dfs)"
+dfs backup decrypt "$(dfs backup create /var/backups/dfs)" | old/dfs backup verify /dev/stdin
 
 follow "Upgrade without an outage" 3 5
 all_run new

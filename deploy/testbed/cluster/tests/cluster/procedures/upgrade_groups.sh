@@ -24,7 +24,8 @@ exercise() {
         $dfs config set retention-max-days $((++days))
         test "$($dfs --cluster dfs-data/group1.toml config get retention-max-days)" = "$days"
         $dfs backup create backups --keep 1
-        old/dfs backup verify backups
+        new/dfs backup verify backups
+        for dir in backups backups/group1; do new/dfs backup decrypt $dir | old/dfs backup verify /dev/stdin; done
         $dfs fsck
     done
 }

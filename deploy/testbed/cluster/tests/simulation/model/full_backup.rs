@@ -52,7 +52,7 @@ impl World {
     pub async fn begin_full_backup(&mut self) -> Result<()> {
         if self.features.contains(&Feature::FullBackups) {
             let lock = self.offsite.repository.lock().await?;
-            let pinned = lock.begin(&self.bed.observer, CLUSTER).await.context("begin a full backup")?;
+            let pinned = begin_when_flushed(&lock, &self.bed.observer).await.context("begin a full backup")?;
             self.offsite.running = Some((lock, pinned, (self.user.state.clone(), self.junction.clone())));
         }
         Ok(())
@@ -154,4 +154,17 @@ impl World {
         eventually(async || Ok(ask_leader(&self.bed.observer, request.clone()).await?)).await?;
         Ok(client.shutdown().await?)
     }
+}
+
+/// A killed client makes backups late until its session has ended, and once more after that.
+async fn begin_when_flushed(lock: &dfs_backup::Lock, dfs: &dfs_client::Dfs) -> dfs_client::Result<dfs_backup::Pinned> {
+    for _ in 0..2 {
+        match lock.begin(dfs, CLUSTER, false).await {
+            Err(error) if error.kind == dfs_client::ErrorKind::Timeout => {
+                tokio::time::sleep(std::time::Duration::from_secs(10)).await
+            }
+            begun => return begun,
+        }
+    }
+    lock.begin(dfs, CLUSTER, true).await
 }

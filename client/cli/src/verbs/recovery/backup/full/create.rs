@@ -10,7 +10,8 @@ use serde_json::json;
 use super::{Limit, Repo, keys, progress};
 use crate::context::Context;
 use crate::disk_list::{self, DiskList};
-use crate::error::{Failure, Result};
+use crate::error::Result;
+use crate::verbs::recovery::late::Late;
 use crate::{groups, units};
 
 /// For removing the pin after a failure. The next run does what is left.
@@ -29,6 +30,8 @@ pub struct Args {
     verify: bool,
     #[command(flatten)]
     limit: Limit,
+    #[command(flatten)]
+    late: Late,
 }
 
 pub async fn run(context: &Context, args: Args) -> Result {
@@ -36,7 +39,9 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let dfs = Dfs::connect(&config, Options::default()).await?;
     for (group, other) in groups::further(&dfs).await? {
         groups::promptly(group, other.leader()).await?;
+        args.late.require_settled(context, &other, "backup").await?;
     }
+    args.late.require_settled(context, &dfs, "backup").await?;
     let lock = repository.lock().await?;
     let done = back_up(context, &args, &lock, &dfs, &config).await;
     if done.is_err() {
@@ -50,7 +55,8 @@ pub async fn run(context: &Context, args: Args) -> Result {
 async fn back_up(context: &Context, args: &Args, lock: &Lock, dfs: &Dfs, config: &ClusterConfig) -> Result<Manifest> {
     let counts = Progress::default();
     let work = async {
-        let pinned = lock.begin(dfs, config.cluster).await?.with_authority(keys::oldest_authority(config));
+        let pinned = lock.begin(dfs, config.cluster, args.late.allow_late).await?;
+        let pinned = pinned.with_authority(keys::oldest_authority(config));
         let disks = disk_list::ask(dfs).await.unwrap_or_else(|failure| {
             context.out.warning(format!("cannot record the datanodes' disks for a restore: {failure}"));
             DiskList::new()
@@ -72,10 +78,9 @@ async fn back_up(context: &Context, args: &Args, lock: &Lock, dfs: &Dfs, config:
         ));
     }
     super::warn_of_gaps(context, &manifest);
-    crate::verbs::monitor::status::losses::warn_of_unsettled_mounts(context, dfs, "backup").await;
     if manifest.late > 0 {
-        return Err(Failure::temporary("the backup is stored but may not be current, so no older one was removed")
-            .hint("check `dfs clients` and `dfs status`, and run the command again"));
+        context.out.note("no older backup was removed");
+        return Ok(manifest);
     }
     let formed = crate::verbs::recovery::backup::create::formed(dfs).await?;
     let rotation = lock.rotate_since(&manifest.name, args.keep.map_or(usize::MAX, |keep| keep as usize), Some(formed));

@@ -1,6 +1,5 @@
 //! Opens and checks the backup of `dfs cluster restore`, before any machine is changed.
 
-use std::fs::File;
 use std::path::Path;
 
 use dfs_backup::internal::KeyService;
@@ -17,7 +16,9 @@ use crate::error::{Failure, Result};
 use crate::invitation::holders::read;
 use crate::invitation::messages::RepositoryAccess;
 use crate::local::layout::Layout;
+use crate::verbs::recovery::backup::download::Download;
 use crate::verbs::recovery::backup::full::keys::KeyChoice;
+use crate::verbs::recovery::backup::keyring::Keyring;
 use crate::verbs::recovery::backup::{self, files, full, parts};
 
 pub struct Source {
@@ -36,27 +37,27 @@ pub struct Part {
     /// The voters at the time of the backup. The cluster's directory may be older or newer.
     pub namenodes: Vec<NamenodeAddr>,
     /// Of a metadata backup.
-    pub file: Option<File>,
+    pub file: Option<Download>,
 }
 
 impl Source {
     /// A directory stands for all metadata groups.
-    pub async fn metadata(context: &Context, typed: &Path) -> Result<Source> {
+    pub async fn metadata(context: &Context, typed: &Path, keyring: &Keyring) -> Result<Source> {
         if typed.extension().is_some_and(|extension| extension == "toml") {
             return Err(Failure::usage("a full backup needs its secret key").hint("pass the key's file with -i"));
         }
         let path = files::choose(typed)?;
-        if path.exists() && !path.is_file() {
+        if path == Path::new("-") || path.exists() && !path.is_file() {
             return Err(Failure::usage("the backup must be a regular file, because it is read twice"));
         }
-        let manifest = backup::verified(&path).await?;
-        let mut parts = vec![Part::open(context, &path, &manifest)?];
+        let manifest = keyring.verify(context, &path).await?;
+        let mut parts = vec![Part::open(context, &path, &manifest, keyring)?];
         context.out.note(format!("The backup has {}.", backup::contents(&manifest)));
         if typed.is_dir() && parts::group_of(&manifest).is_first() {
             for group in parts::other_groups(&path).map_err(|error| Failure::local(&path, &error))? {
-                let (path, manifest) = backup::verified_part(typed, &manifest.name, group).await?;
+                let (path, manifest) = backup::verified_part(context, keyring, typed, &manifest.name, group).await?;
                 context.out.note(format!("For metadata group {group}, it also has {}.", backup::contents(&manifest)));
-                parts.push(Part::open(context, &path, &manifest)?);
+                parts.push(Part::open(context, &path, &manifest, keyring)?);
             }
         }
         let disks = disk_list::load(&path.with_file_name(""), manifest.cluster).unwrap_or_else(|failure| {
@@ -118,11 +119,11 @@ impl Source {
 }
 
 impl Part {
-    fn open(context: &Context, path: &Path, manifest: &BackupManifest) -> Result<Part> {
+    fn open(context: &Context, path: &Path, manifest: &BackupManifest, keyring: &Keyring) -> Result<Part> {
         Ok(Part {
             config: config_of(context, parts::group_of(manifest), &manifest.cluster.to_string())?,
             namenodes: manifest.namenodes.clone(),
-            file: Some(File::open(path).map_err(|error| Failure::local(path, &error))?),
+            file: Some(Download::open(path, keyring)?),
         })
     }
 }
