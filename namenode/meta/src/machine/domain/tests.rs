@@ -15,6 +15,7 @@ use dfs_proto::{Caller, SetAttr, WireError};
 use super::*;
 use crate::inspect::query::domains::{governance, list};
 use crate::machine::command::{Body, HolderChange};
+use crate::machine::history::HistoryCommand;
 use crate::state::view::Change;
 use crate::testing::{Rig, kind_of, mkdir, name};
 
@@ -29,6 +30,11 @@ fn limited(rig: &mut Rig, parent: InodeId, text: &str, bytes: u64) -> InodeId {
     let directory = rig.mkdir(parent, text).inode;
     limit(rig, directory, Some(bytes), None);
     directory
+}
+
+/// Only a mount can commit data far beyond a quota.
+fn become_mount(rig: &mut Rig) {
+    rig.apply(Body::History(HistoryCommand::DeclareMount { session: rig.session, is_writable: true })).unwrap();
 }
 
 fn pending_walks(rig: &Rig) -> Vec<InodeId> {
@@ -141,8 +147,26 @@ fn made_by_step(rig: &mut Rig, parent: InodeId, text: &str) -> Result<InodeId, W
 }
 
 #[test]
-fn changes_that_a_client_has_acknowledged_are_accepted_beyond_the_quota() {
+fn a_client_other_than_a_mount_commits_at_most_a_tenth_beyond_a_quota() {
+    for (rules, beyond) in [(9, None), (10, EXCEEDED)] {
+        let mut rig = Rig::under_rules(rules);
+        let team = limited(&mut rig, ROOT, "team", 100);
+        let (file, chunk) = (rig.create(team, "f").inode, rig.allocate(1)[0]);
+        rig.commit_at(file, chunk, 0, 110, false).unwrap();
+        assert_eq!(kind_of(rig.commit_at(file, chunk, 110, 1, true)), beyond);
+    }
+}
+
+#[test]
+fn only_a_mount_may_create_all_free_inodes_without_asking() {
+    assert_eq!([100, 12_800, u64::MAX].map(|free| files_of_client(free, false)), [0, 100, 8192]);
+    assert_eq!([100, 12_800].map(|free| files_of_client(free, true)), [100, 8192]);
+}
+
+#[test]
+fn changes_that_a_mount_has_acknowledged_are_accepted_beyond_the_quota() {
     let mut rig = Rig::new();
+    become_mount(&mut rig);
     let team = rig.mkdir(ROOT, "team").inode;
     limit(&mut rig, team, Some(5), Some(2));
     let delegated = rig.mkdir_delegated(team, "d");

@@ -121,6 +121,7 @@ fn only_an_unrestricted_key_gets_a_journal_under_a_quota_that_is_used_up() {
 #[test]
 fn commits_and_moves_stop_at_the_margin_of_their_owner() {
     let (mut rig, _) = restricted(Rig::new());
+    become_mount(&mut rig);
     let shared = super::owners::shared(&mut rig, 10);
     let (inside, outside) = (rig.mkdir_delegated(shared, "in"), rig.mkdir_delegated(ROOT, "out"));
     let (file, chunk) = (rig.write_new(inside, "a", 110), rig.allocate(1)[0]);

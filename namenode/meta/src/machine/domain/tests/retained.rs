@@ -201,6 +201,7 @@ fn the_usage_is_the_number_of_distinct_bytes_in_the_tree_and_its_snapshots() {
 fn totals_stay_right_while_directories_with_snapshots_move_and_lose_their_quotas() {
     for seed in 1..=10 {
         let (mut rig, mut below) = (rig_with(1), dice(seed));
+        become_mount(&mut rig);
         rig.apply(Body::SetTrash(Trash { keep_s: 1000 * (seed % 2), min_age_s: 0 })).unwrap();
         let (mut directories, mut taken) = (vec![ROOT], Vec::new());
         for _ in 0..150 {
@@ -278,6 +279,7 @@ fn the_trash_keeps_the_newest_entries_that_fit_in_the_quota() {
 #[test]
 fn neither_a_lower_limit_nor_an_overshoot_purges_the_trash_at_once() {
     let mut rig = with_trash(rig_with(1));
+    become_mount(&mut rig);
     let [lowered, over] = ["lowered", "over"].map(|text| limited(&mut rig, ROOT, text, 40));
     let old = discard(&mut rig, lowered, 30);
     limit(&mut rig, lowered, Some(1), None);
