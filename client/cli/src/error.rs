@@ -25,6 +25,8 @@ pub enum Exit {
     Temporary,
     /// Bytes are damaged and no good replica is left.
     Corrupt,
+    /// A copy had no error, but entries of its source vanished or moved while it ran. rsync has the same code.
+    Vanished,
     Interrupted,
     /// The code of a command that `dfs lock` ran, or one that the user chose.
     Code(u8),
@@ -41,6 +43,7 @@ impl Exit {
             Exit::Permission => 4,
             Exit::Temporary => 5,
             Exit::Corrupt => 6,
+            Exit::Vanished => 24,
             Exit::Interrupted => 130,
             Exit::Code(code) => code,
         }
@@ -153,7 +156,8 @@ pub struct Failure {
 pub type Result<T = ()> = std::result::Result<T, Failure>;
 
 impl Failure {
-    fn new(exit: Exit, kind: &'static str, message: impl Into<String>) -> Failure {
+    /// A failure of a kind that the cluster does not have.
+    pub fn new(exit: Exit, kind: &'static str, message: impl Into<String>) -> Failure {
         Failure {
             exit,
             kind,
@@ -255,6 +259,10 @@ impl Failure {
             self.message.replace_range(self.subject_len.., &rewritten);
         }
         self
+    }
+
+    pub fn kind(&self) -> &'static str {
+        self.kind
     }
 
     pub fn wire_kind(&self) -> Option<ErrorKind> {
@@ -395,6 +403,7 @@ mod tests {
             (Exit::Permission, 4),
             (Exit::Temporary, 5),
             (Exit::Corrupt, 6),
+            (Exit::Vanished, 24),
             (Exit::Interrupted, 130),
         ];
         for (exit, code) in table {

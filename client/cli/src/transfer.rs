@@ -3,12 +3,15 @@
 //! `plan` maps the operands to target names. `walk` compares directories and queues what differs, by the rules in
 //! `decide`. `work` copies each file under a temporary name and renames it once it is complete and stored. `overlap`
 //! keeps a copy away from its own source. What `--delete` should remove waits in `pending` until `census` has confirmed
-//! the source. The walkers and workers are threads, because local I/O blocks; they send their messages to `copy`, which
-//! prints them.
+//! the source. `changes` deals with a source that is in use, `aliases` with a target that treats different names as equal,
+//! and `outage` and `space` with failures that many files share. The walkers and workers are threads, because local I/O
+//! blocks; they send their messages to `copy`, which prints them.
 
+mod aliases;
 mod attrs;
 mod backup;
 mod census;
+mod changes;
 mod cluster;
 mod content;
 mod decide;
@@ -20,6 +23,7 @@ mod flags;
 mod index;
 mod links;
 mod local;
+mod outage;
 mod overlap;
 mod pace;
 mod pending;
@@ -29,7 +33,9 @@ pub mod progress;
 mod queue;
 mod quota;
 mod reserved;
+mod scope;
 mod session;
+mod space;
 mod temporary;
 mod tree;
 mod walk;
@@ -43,6 +49,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 pub use self::backup::extract;
+pub use self::changes::changed;
 use self::cluster::ClusterTree;
 pub use self::decide::{Delete, Existing, Keep, Options};
 use self::engine::{Bridge, Engine};
@@ -54,6 +61,7 @@ pub use self::pace::Pace;
 pub use self::pieces::{READ_BYTES, read_ahead};
 pub use self::plan::{Destination, Sources};
 use self::progress::{Counts, Progress};
+pub use self::scope::PathList;
 pub use self::session::with_session;
 pub use self::temporary::random_name as temporary_name;
 use self::tree::Tree;
@@ -138,12 +146,13 @@ async fn run(
     let ran = running.await.unwrap_or_else(|error| Err(Failure::failed(format!("the copy failed: {error}"))));
     timer.abort();
     progress.clear();
+    progress.note_unfinished();
     if context.interrupt.is_cancelled() {
         return Err(Failure::interrupted());
     }
     printed?;
     if bridge.stop.is_cancelled() {
-        return Err(Failure::temporary("the copy stopped because the cluster does not accept writes")
+        return Err(Failure::temporary("the copy stopped because the cluster is unavailable")
             .hint("`dfs doctor` finds stopped nodes and blocked UDP ports; `dfs sync` copies only what is missing"));
     }
     ran?;

@@ -256,7 +256,7 @@ impl Reader for BackupReader {
         self.tree.bridge.transfer(self.tree.archive.read(&extent))?.map_err(|error| failure(&self.node.path, error))
     }
 
-    fn was_truncated(&self, _: u64) -> bool {
-        false
+    fn has_changed(&self) -> Result<bool> {
+        Ok(false)
     }
 }

@@ -10,6 +10,7 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use dfs_client::internal::files::{entries, keep, record, replace};
 use dfs_client::internal::junctions::is_junction;
@@ -26,9 +27,9 @@ use parking_lot::Mutex;
 
 use self::file::{ClusterReader, ClusterWriter};
 use super::engine::Bridge;
-use super::path_of;
 use super::temporary::{self, RESUME_XATTR};
 use super::tree::{Access, Change, Entries, FileId, Meta, NewFile, Node, Reader, Readers, Tree, Unreachable, Writer};
+use super::{outage, path_of};
 use crate::error::{Failure, Result};
 use crate::groups::promptly;
 use crate::operands::View;
@@ -47,6 +48,8 @@ pub struct ClusterTree {
     /// The token, and the session that has locked it.
     claim: Mutex<Option<(SessionId, u32)>>,
     in_use: InUse,
+    /// A reader has met data without a live replica, so every further file is checked when it is opened.
+    has_outage: Arc<AtomicBool>,
 }
 
 /// The temporary names that this copy is writing. Symbolic links can lead two of its files to one name.
@@ -74,6 +77,7 @@ pub fn meta_of(attr: &Attr) -> Meta {
         data_bytes: attr.mapped_bytes.min(attr.size_bytes),
         atime: attr.atime,
         mtime: attr.mtime,
+        ctime: attr.ctime,
         born: Some(attr.crtime),
         replication: (attr.kind == FileKind::File).then_some(attr.replication),
         may_have_xattrs: !attr.xattrs.is_empty(),
@@ -117,6 +121,7 @@ impl ClusterTree {
             bridge: bridge.clone(),
             claim: Mutex::new(None),
             in_use: InUse::default(),
+            has_outage: Arc::default(),
         }
     }
 
@@ -287,10 +292,23 @@ impl Tree for ClusterTree {
     fn open<'a>(&'a self, nodes: &'a [Node]) -> Readers<'a> {
         let inodes: Vec<InodeId> = nodes.iter().map(inode).collect();
         let files = self.bridge.transfer(self.remote.dfs.open_all(&self.remote.caller, &inodes));
-        let mut files = files.unwrap_or_default().into_iter();
+        let files = files.unwrap_or_default();
+        let has_outage = self.has_outage.load(Ordering::Relaxed);
+        let checks = files.iter().map(|file| async move {
+            match file {
+                Ok(file) if has_outage => outage::lacks_data(file, 0).await,
+                _ => false,
+            }
+        });
+        let lacking = self.bridge.transfer(join_all(checks)).unwrap_or_default();
+        let mut files = files.into_iter().zip(lacking);
         Box::new(nodes.iter().map(move |node| {
-            let file = files.next().ok_or_else(Failure::interrupted)?.map_err(|error| failure(&node.path, error))?;
-            Ok(Box::new(ClusterReader::new(file, &node.path, &self.bridge)) as Box<dyn Reader>)
+            let (file, lacks_data) = files.next().ok_or_else(Failure::interrupted)?;
+            let file = file.map_err(|error| failure(&node.path, error))?;
+            if lacks_data {
+                return Err(outage::unreachable(&node.path));
+            }
+            Ok(Box::new(ClusterReader::new(self, file, &node.path)) as Box<dyn Reader>)
         }))
     }
 

@@ -12,16 +12,19 @@ use futures::future::join_all;
 use super::attrs::{self, Age};
 use super::decide::Keep;
 use super::engine::Engine;
-use super::path_of;
 use super::progress::{Action, add};
 use super::queue::LARGE_BYTES;
 use super::temporary::{self, RESUME_XATTR};
-use super::tree::{Access, Change, FileId, NewFile, Node, Reader, Writer};
+use super::tree::{Access, Change, FileId, Fingerprint, NewFile, Node, Reader, Writer};
 use super::work::{Item, is_exists, may_replace, require_older};
+use super::{changes, path_of, space};
 use crate::error::{Exit, Failure, Result};
 
 /// The permissions that the owner needs to continue a temporary file.
 const CONTINUE: u16 = 0o600;
+
+/// After so many bytes, the copy of a file checks whether its source has changed, so that it does not waste more.
+const CHECK_BYTES: u64 = 256 << 20;
 
 /// As in Linux.
 const SYMLINKS_MAX: usize = 40;
@@ -37,21 +40,44 @@ struct Draft {
     /// Whether it is a new file that does not have its final mode yet.
     lacks_mode: bool,
     resumable: bool,
+    /// The source's version, if the leader has cloned the data and no request has confirmed that version since.
+    unconfirmed: Option<Fingerprint>,
 }
 
 /// Copies the files, and calls `done` for each.
-pub fn copy<'a>(engine: &Engine, items: Vec<Item<'a>>, mut done: impl FnMut(Item<'a>, Result<FileId>)) {
+pub fn copy<'a>(engine: &Engine, mut items: Vec<Item<'a>>, mut done: impl FnMut(Item<'a>, Result<FileId>)) {
+    for pause in changes::PAUSES {
+        let mut changed = Vec::new();
+        copy_in_turns(engine, items, |mut item, outcome| {
+            if changes::should_repeat(engine, &mut item, &outcome) { changed.push(item) } else { done(item, outcome) }
+        });
+        if changed.is_empty() || engine.bridge.sleep(pause).is_err() {
+            return;
+        }
+        items = changed;
+    }
+    copy_in_turns(engine, items, done);
+}
+
+fn copy_in_turns<'a>(engine: &Engine, items: Vec<Item<'a>>, mut done: impl FnMut(Item<'a>, Result<FileId>)) {
     items.iter().for_each(|item| engine.turns.note(item));
     // `done` can create links, which take turns of their own.
     let mut outcomes = Vec::new();
     engine.turns.together(|| copy_batch(engine, items, |item, outcome| outcomes.push((item, outcome))));
     for (item, outcome) in outcomes {
-        if !engine.turns.should_repeat(&item, &outcome) {
+        if !engine.turns.should_repeat(engine, &item, &outcome) {
             done(item, outcome);
             continue;
         }
         let mut repeated = None;
-        engine.turns.alone(engine, || copy_batch(engine, vec![item], |item, outcome| repeated = Some((item, outcome))));
+        engine.turns.alone(engine, || {
+            copy_batch(engine, vec![item], |item, outcome| {
+                if outcome.as_ref().is_err_and(space::is_full) && !engine.target.is_cluster() {
+                    engine.space.note_too_large(&item);
+                }
+                repeated = Some((item, outcome));
+            });
+        });
         if let Some((item, outcome)) = repeated {
             done(item, outcome);
         }
@@ -90,6 +116,11 @@ fn stream(engine: &Engine, item: &mut Item<'_>, reader: &mut dyn Reader) -> Resu
 
 fn write(engine: &Engine, item: &mut Item<'_>, reader: &mut dyn Reader) -> Result<Draft> {
     let source = Node { path: item.dir.source_path(&item.entry.source), meta: reader.meta().clone() };
+    if item.role.is_some() && source.meta.id != item.entry.meta.id {
+        // The other names of the file that the walk found must not become links to this one.
+        return Err(Failure::of(ErrorKind::NotFound, "was replaced during the copy").at(source.path.display()));
+    }
+    engine.space.require(item)?;
     let (mut dir, mut name) = (item.target_dir()?.clone(), item.entry.name().to_owned());
     let mut replaced = item.existing().filter(|there| there.meta.kind == FileKind::File);
     if replaced.as_ref().is_some_and(|there| there.meta.access == Access::Followed) {
@@ -113,7 +144,9 @@ fn write(engine: &Engine, item: &mut Item<'_>, reader: &mut dyn Reader) -> Resul
     let resumable = new.resume.is_some();
     let (writer, resumed) = begin(engine, new, std::mem::take(&mut item.leftovers))?;
     let lacks_mode = is_new && (is_private || resumed || source.meta.mode & CONTINUE != CONTINUE);
-    let mut draft = Draft { writer, source, dir, name, is_taken: item.there.is_some(), lacks_mode, resumable };
+    let unconfirmed = if shares && !is_large { reader.fingerprint() } else { None };
+    let is_taken = item.there.is_some();
+    let mut draft = Draft { writer, source, dir, name, is_taken, lacks_mode, resumable, unconfirmed };
     let start = if resumed { resume(engine, &mut draft, reader, is_private) } else { Ok(0) };
     match start.and_then(|start| pour(engine, item, reader, &mut *draft.writer, start)) {
         Ok(()) => Ok(draft),
@@ -177,6 +210,9 @@ fn begin(engine: &Engine, file: NewFile<'_>, mut leftovers: Vec<OsString>) -> Re
 
 /// Copies the data from `start` on, and leaves holes where the source has them.
 fn pour(engine: &Engine, item: &mut Item<'_>, reader: &mut dyn Reader, writer: &mut dyn Writer, start: u64) -> Result {
+    let path = item.dir.source_path(&item.entry.source);
+    let require_unchanged =
+        |reader: &dyn Reader| if reader.has_changed()? { Err(changes::changed(path.display())) } else { Ok(()) };
     let counts = &engine.counts;
     let spared = start.min(item.left);
     item.left -= spared;
@@ -188,7 +224,7 @@ fn pour(engine: &Engine, item: &mut Item<'_>, reader: &mut dyn Reader, writer: &
         add(&counts.done_bytes, expected);
         add(&counts.copied_bytes, bytes);
     };
-    let (mut at, mut written) = (start, start);
+    let (mut at, mut written, mut unchecked) = (start, start, 0);
     let size = 'file: loop {
         let Some(range) = reader.data_from(at)? else { break reader.meta().size_bytes };
         at = range.start;
@@ -212,11 +248,14 @@ fn pour(engine: &Engine, item: &mut Item<'_>, reader: &mut dyn Reader, writer: &
             }
             at += len;
             written = at;
+            unchecked += len;
+            if unchecked >= CHECK_BYTES {
+                unchecked = 0;
+                require_unchanged(reader)?;
+            }
         }
     };
-    if reader.was_truncated(size) {
-        return Err(Failure::failed("the file was truncated during the copy").at(item.source().path.display()));
-    }
+    require_unchanged(reader)?;
     if size > written { writer.extend(size) } else { Ok(()) }
 }
 
@@ -252,17 +291,32 @@ fn publish_all<'a>(
     if drafts.is_empty() {
         return;
     }
+    let confirmed = confirm(engine, drafts);
     let flushed = engine.bridge.transfer(join_all(drafts.iter().map(|(_, draft)| draft.writer.flush())));
     let flushed = flushed.unwrap_or_else(|failure| vec![Err(failure); drafts.len()]);
-    for ((item, draft), flushed) in drafts.drain(..).zip(flushed) {
-        let published =
-            flushed.and_then(|()| publish(engine, &draft)).map_err(|failure| discard(engine, &draft, failure));
+    for (((item, draft), confirmed), flushed) in drafts.drain(..).zip(confirmed).zip(flushed) {
+        let published = confirmed
+            .and(flushed)
+            .and_then(|()| publish(engine, &draft))
+            .map_err(|failure| discard(engine, &draft, failure));
         if published.is_ok() {
             engine.did(Action::Copy, &item.target_path());
         }
         drop(draft);
         done(item, published);
     }
+}
+
+/// Checks that the leader has cloned the versions that were opened. Opening the sources again takes one request for all.
+fn confirm(engine: &Engine, drafts: &[(Item<'_>, Draft)]) -> Vec<Result> {
+    let drafts = || drafts.iter().map(|(_, draft)| draft);
+    let sources: Vec<_> = drafts().filter(|it| it.unconfirmed.is_some()).map(|it| it.source.clone()).collect();
+    let mut readers = engine.source.open(&sources);
+    let check = |draft: &Draft| match draft.unconfirmed.and_then(|_| readers.next()).transpose()? {
+        Some(now) if now.fingerprint() != draft.unconfirmed => Err(changes::changed(draft.source.path.display())),
+        _ => Ok(()),
+    };
+    drafts().map(check).collect()
 }
 
 impl Draft {
@@ -312,9 +366,11 @@ fn publish(engine: &Engine, draft: &Draft) -> Result<FileId> {
     Err(Failure::failed("not replaced, because other clients keep changing it").at(temporary::shown(&node.path)))
 }
 
-/// Removes the temporary file, unless the next `sync` can continue it.
+/// Removes the temporary file, unless the next run can continue it.
 fn discard(engine: &Engine, draft: &Draft, failure: Failure) -> Failure {
-    if !(engine.options.sync && draft.resumable && matches!(failure.exit, Exit::Interrupted | Exit::Temporary)) {
+    if draft.resumable && matches!(failure.exit, Exit::Interrupted | Exit::Temporary) {
+        add(&engine.counts.unfinished, (failure.exit == Exit::Interrupted).into());
+    } else {
         // If this fails too, the next copy removes the file.
         engine.target.remove(&draft.dir, &[(draft.temporary().to_owned(), FileKind::File)]);
     }

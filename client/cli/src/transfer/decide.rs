@@ -1,8 +1,9 @@
 //! The options of a copy, and what they mean for one entry. No I/O.
 
-use dfs_proto::FileKind;
+use dfs_proto::{FileKind, Timestamp};
 
 use super::filter::Filter;
+use super::scope::PathList;
 use super::tree::Meta;
 
 /// What to do with a target that exists.
@@ -34,6 +35,8 @@ pub struct Delete {
     pub before: bool,
     /// Also from a root directory.
     pub in_root: bool,
+    /// Also if a source directory is empty.
+    pub from_empty: bool,
 }
 
 #[derive(Debug)]
@@ -47,8 +50,12 @@ pub struct Options {
     /// Nothing is removed, or replaced by another type, if there are more such entries than this.
     pub max_delete: Option<u64>,
     pub dry_run: bool,
+    /// A dry run fails if it finds anything to change.
+    pub check: bool,
     pub recursive: bool,
     pub filter: Filter,
+    pub files_from: Option<PathList>,
+    pub one_file_system: bool,
     pub bytes_per_s: Option<u64>,
     pub threads: usize,
 }
@@ -110,6 +117,21 @@ pub fn looks_same(source: &Meta, target: &Meta) -> bool {
     (source.kind, source.size_bytes, source.mtime) == (target.kind, target.size_bytes, target.mtime)
 }
 
+/// The steps in which file systems with coarse times store them: NTFS and SMB, some NFS servers, exFAT in the kernel, and
+/// exFAT through FUSE.
+const TIME_STEPS_NANOS: [u32; 4] = [100, 1000, 10_000_000, 1_000_000_000];
+
+/// Whether the target's modification time is `time`, as far as its file system can store that. No program can set the
+/// status change time, so its digits show how coarse the file system is.
+pub fn is_rounded(time: Timestamp, target: &Meta, has_even_seconds: impl FnOnce() -> bool) -> bool {
+    let is_step = |step: u32| {
+        target.ctime.nanos.is_multiple_of(step)
+            && target.mtime == Timestamp { nanos: time.nanos - time.nanos % step, ..time }
+    };
+    TIME_STEPS_NANOS.into_iter().any(is_step)
+        || target.mtime == Timestamp { secs: time.secs & !1, nanos: 0 } && has_even_seconds()
+}
+
 /// Whether a kept attribute differs, apart from extended attributes.
 pub fn attributes_differ(keep: Keep, source: &Meta, target: &Meta) -> bool {
     let mode = |meta: &Meta| if meta.kind == FileKind::Symlink { 0 } else { meta.mode };
@@ -136,10 +158,32 @@ mod tests {
             delete: None,
             max_delete: None,
             dry_run: false,
+            check: false,
             recursive: true,
             filter: Filter::default(),
+            files_from: None,
+            one_file_system: false,
             bytes_per_s: None,
             threads: 1,
+        }
+    }
+
+    #[test]
+    fn only_a_coarse_file_system_may_round_a_time() {
+        let time = Timestamp { secs: 11, nanos: 987_654_321 };
+        for (secs, nanos, ctime_nanos, is_fat, expected) in [
+            (11, 0, 0, false, true),
+            (11, 980_000_000, 30_000_000, false, true),
+            (11, 987_654_300, 700, false, true),
+            (10, 0, 0, true, true),
+            (10, 0, 0, false, false),
+            (12, 0, 0, true, false),
+            (11, 0, 30_000_000, false, false),
+            (11, 0, 123_456_789, false, false),
+        ] {
+            let (mtime, ctime) = (Timestamp { secs, nanos }, Timestamp { secs: 99, nanos: ctime_nanos });
+            let target = Meta { mtime, ctime, ..test_meta(FileKind::File, 0, 0) };
+            assert_eq!(is_rounded(time, &target, || is_fat), expected, "{mtime:?} {ctime:?}");
         }
     }
 

@@ -9,7 +9,7 @@ use super::dir::{self, DEPTH_MAX, Dir};
 use super::engine::Engine;
 use super::progress::Action;
 use super::tree::{Meta, Node};
-use super::{reserved, temporary};
+use super::{reserved, scope, temporary};
 use crate::error::{Failure, Result};
 
 /// Files that are removed at once.
@@ -61,6 +61,9 @@ impl<'a> Sweep<'a> {
     /// Returns whether `dir`, an entry of `parent`, is empty now.
     pub fn empty(&mut self, parent: &Node, dir: &Node, relative: &Path, depth: usize) -> bool {
         let engine = self.engine;
+        if scope::is_boundary(&engine.options, &parent.meta, &dir.meta) {
+            return false;
+        }
         let allowed = if depth >= DEPTH_MAX {
             Err(Failure::failed(format!("is more than {DEPTH_MAX} levels deep")).at(dir.path.display()))
         } else if engine.target.is_mount_point(parent, dir) {

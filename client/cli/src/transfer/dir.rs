@@ -14,9 +14,11 @@ use dfs_proto::ErrorKind;
 use dfs_proto::msg::meta::NewNode;
 
 use super::attrs::{self, Age};
+use super::changes;
 use super::decide::Keep;
 use super::engine::Engine;
 use super::progress::Action;
+use super::scope::{self, Scope};
 use super::tree::{Change, Meta, Node};
 use crate::error::{Failure, Result};
 
@@ -43,11 +45,14 @@ pub struct Dir<'a> {
     awaits_deletion: AtomicBool,
     /// This run will not delete all of them.
     keeps_extraneous: AtomicBool,
+    /// A file in or below the source kept changing, and the target has no earlier copy under its name.
+    misses_copy: AtomicBool,
+    has_vanished: AtomicBool,
 }
 
 impl<'a> Dir<'a> {
     pub fn top(engine: &'a Engine, source: Option<Node>, path: PathBuf, existing: Option<Node>) -> Arc<Dir<'a>> {
-        let (relative, target, awaits_deletion, keeps_extraneous) = Default::default();
+        let (relative, target, awaits_deletion, keeps_extraneous, misses_copy, has_vanished) = Default::default();
         Arc::new(Dir {
             engine,
             parent: None,
@@ -59,6 +64,8 @@ impl<'a> Dir<'a> {
             target,
             awaits_deletion,
             keeps_extraneous,
+            misses_copy,
+            has_vanished,
         })
     }
 
@@ -75,11 +82,68 @@ impl<'a> Dir<'a> {
             target: OnceLock::new(),
             awaits_deletion: AtomicBool::new(false),
             keeps_extraneous: AtomicBool::new(false),
+            misses_copy: AtomicBool::new(false),
+            has_vanished: AtomicBool::new(false),
         })
     }
 
     pub fn source_path(&self, name: &OsStr) -> PathBuf {
         self.source.as_ref().map_or_else(|| name.into(), |source| source.path.join(name))
+    }
+
+    /// The directory whose attributes the target gets.
+    pub fn model(&self) -> Option<&Node> {
+        self.source.as_ref().filter(|_| self.parent.is_some() || scope::includes_top(&self.engine.options))
+    }
+
+    pub fn scope(&self) -> Scope<'a> {
+        match self.source.as_ref().zip(self.source_above()) {
+            Some((source, above)) if scope::is_boundary(&self.engine.options, &above.meta, &source.meta) => {
+                Scope::NOTHING
+            }
+            _ => Scope::of(&self.engine.options, &self.relative),
+        }
+    }
+
+    /// `None` for an operand.
+    fn source_above(&self) -> Option<&Node> {
+        self.parent.as_ref()?.source.as_ref()
+    }
+
+    /// Whether `-x` keeps `--delete` out of the target, because it is on another file system than the operand's copy.
+    pub fn is_on_other_file_system(&self) -> bool {
+        let top = self.lineage().find(|dir| dir.source_above().is_none()).and_then(|top| top.existing.as_ref());
+        let pair = top.zip(self.existing.as_ref());
+        pair.is_some_and(|(top, own)| scope::is_boundary(&self.engine.options, &top.meta, &own.meta))
+    }
+
+    fn lineage(&self) -> impl Iterator<Item = &Dir<'a>> {
+        std::iter::successors(Some(self), |dir| dir.parent.as_deref())
+    }
+
+    /// The value, or `None` after reporting the failure, or that the source has vanished.
+    pub fn ok<T>(&self, result: Result<T>) -> Option<T> {
+        let engine = self.engine;
+        match (result, self.source.as_ref().filter(|_| self.source_above().is_some())) {
+            (Err(failure), Some(source))
+                if changes::may_explain(&failure) && changes::has_left(&*engine.source, source) =>
+            {
+                if !self.has_vanished.swap(true, Ordering::Relaxed) {
+                    engine.vanished(&source.path);
+                }
+                None
+            }
+            (result, _) => engine.ok(result),
+        }
+    }
+
+    pub fn note_missing_copy(&self) {
+        self.lineage().for_each(|dir| dir.misses_copy.store(true, Ordering::Relaxed));
+    }
+
+    /// Whether an entry to delete may be the only copy of a file that has been renamed and could not be copied.
+    pub fn misses_copy(&self) -> bool {
+        self.misses_copy.load(Ordering::Relaxed)
     }
 
     /// The target, ready to be changed. `None` in a dry run, and after a failure that has been reported.
@@ -89,7 +153,7 @@ impl<'a> Dir<'a> {
 
     /// Records that the target has entries to delete, and whether this run has planned to.
     pub fn note_extraneous(&self, is_planned: bool) {
-        for dir in std::iter::successors(Some(self), |dir| dir.parent.as_deref()) {
+        for dir in self.lineage() {
             let flag = if is_planned { &dir.awaits_deletion } else { &dir.keeps_extraneous };
             flag.store(true, Ordering::Relaxed);
         }
@@ -116,14 +180,14 @@ impl<'a> Dir<'a> {
     fn prepare(&self) -> Option<Node> {
         let engine = self.engine;
         if let Some(existing) = &self.existing {
-            return if engine.options.dry_run { None } else { engine.ok(self.adjust(existing)) };
+            return if engine.options.dry_run { None } else { self.ok(self.adjust(existing)) };
         }
         let parent = self.parent.as_ref()?.target();
         if engine.options.dry_run {
             engine.did(Action::MakeDirectory, &self.path);
             return None;
         }
-        let made = engine.ok(make_copy(engine, parent?, self.path.file_name()?, self.source.as_ref()?))?;
+        let made = self.ok(make_copy(engine, parent?, self.path.file_name()?, self.source.as_ref()?))?;
         engine.did(Action::MakeDirectory, &self.path);
         Some(made)
     }
@@ -133,7 +197,7 @@ impl<'a> Dir<'a> {
     fn adjust(&self, existing: &Node) -> Result<Node> {
         let (engine, mut node) = (self.engine, existing.clone());
         let mut excess = 0;
-        if let Some(source) = self.source.as_ref().filter(|_| engine.options.keep >= Keep::Permissions) {
+        if let Some(source) = self.model().filter(|_| engine.options.keep >= Keep::Permissions) {
             if self.parent.is_none() {
                 // An earlier pass may have changed the destination.
                 node.meta = engine.target.resolve(&node.path)?.map_or(node.meta, |now| now.meta);
@@ -153,21 +217,21 @@ impl<'a> Dir<'a> {
     fn is_opened(&self) -> bool {
         let options = &self.engine.options;
         (options.sync || options.keep >= Keep::Permissions)
-            && self.source.is_some()
+            && self.model().is_some()
             && self.existing.as_ref().is_some_and(|existing| locks_out_owner(&existing.meta))
     }
 }
 
 impl Drop for Dir<'_> {
     fn drop(&mut self) {
-        let (Some(source), Some(Some(target))) = (&self.source, self.target.get()) else { return };
+        let (Some(source), Some(Some(target))) = (self.model(), self.target.get()) else { return };
         let mode = match &self.existing {
             Some(existing) => self.is_opened().then_some(existing.meta.mode),
             None => (source.meta.mode & FILL != FILL).then_some(target.meta.mode & (source.meta.mode | !FILL)),
         };
-        if self.engine.bridge.check().is_ok() && self.engine.ok(self.would_expose(source, target)) == Some(false) {
+        if self.engine.bridge.check().is_ok() && self.ok(self.would_expose(source, target)) == Some(false) {
             attrs::count_omissions(self.engine, source);
-            self.engine.ok(attrs::copy(self.engine, source, target, Age::New { replaced: None, mode }));
+            self.ok(attrs::copy(self.engine, source, target, Age::New { replaced: None, mode }));
         }
     }
 }

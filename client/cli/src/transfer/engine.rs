@@ -5,25 +5,30 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
+use super::census;
 use super::decide::Options;
 use super::links::Links;
+use super::outage::{self, Postponed};
 use super::overlap::Overlap;
 use super::pace::Pace;
-use super::pending::Pending;
+use super::pending::{self, Pending};
 use super::plan::{self, Destination, Plan, Source};
-use super::progress::{Action, Counts, Event};
+use super::progress::{Action, Counts, Event, add};
 use super::queue::{Queue, Stack};
 use super::quota::Turns;
+use super::space::Space;
 use super::tree::{Node, Tree};
 use super::walk::Walk;
-use super::work::{self, Item};
+use super::work::{self, Item, Job};
 use crate::error::{Exit, Failure, Result};
+use crate::text::plural;
+use crate::units;
 
 /// Directories that are compared at once.
 pub const WALKERS: usize = 4;
@@ -31,7 +36,8 @@ pub const WALKERS: usize = 4;
 /// Enough for the recursion into the deepest tree.
 const STACK_BYTES: usize = 16 << 20;
 
-/// After so many temporary failures in a row, a copy into the cluster stops instead of waiting for each file.
+/// After so many temporary failures in a row, a copy stops instead of waiting for each file. A copy out of the
+/// cluster continues while the root directory answers, because other metadata groups may have work for it.
 const OUTAGE_FAILURES: usize = 8;
 
 /// Lets a thread wait for the client's futures.
@@ -63,6 +69,10 @@ impl Bridge {
         self.until(&self.stop, request)
     }
 
+    pub fn sleep(&self, time: Duration) -> Result {
+        self.transfer(async { tokio::time::sleep(time).await })
+    }
+
     fn until<T>(&self, end: &CancellationToken, request: impl Future<Output = T>) -> Result<T> {
         self.runtime.block_on(end.run_until_cancelled(request)).ok_or_else(Failure::interrupted)
     }
@@ -77,12 +87,15 @@ pub struct Engine {
     pub counts: Arc<Counts>,
     pub pace: Option<Pace>,
     pub turns: Turns,
+    pub space: Space,
     events: mpsc::Sender<Event>,
     verbose: bool,
     /// Derived from the destination, so that a repeated command finds its temporary files without a listing.
     preferred_token: OnceLock<u32>,
     failures_in_a_row: AtomicUsize,
     has_failed: AtomicBool,
+    /// When the wait for datanodes that are down ends.
+    outage_end: OnceLock<Instant>,
 }
 
 /// One walk over the sources.
@@ -119,11 +132,13 @@ impl Engine {
             counts,
             pace,
             turns: Turns::default(),
+            space: Space::default(),
             events,
             verbose,
             preferred_token,
             failures_in_a_row,
             has_failed,
+            outage_end: OnceLock::new(),
         }
     }
 
@@ -131,6 +146,7 @@ impl Engine {
         // The missing sources have been reported.
         self.has_failed.store(sources.len() < operands, Ordering::Relaxed);
         let plan = plan::plan(self, sources, operands, destination)?;
+        pending::refuse_empty_sources(self, &plan)?;
         self.preferred_token.get_or_init(|| plan.token());
         let (links, mut allowance) = (Links::new(), self.options.max_delete);
         for (number, round) in plan.rounds.iter().enumerate() {
@@ -138,6 +154,10 @@ impl Engine {
             let copy = Pass { links: &links, pending: None, copies: true, is_first, is_last };
             if self.options.delete.is_none() && allowance.is_none() {
                 self.pass(round, copy, |walk| walk.start(&plan, round))?;
+                // The loss of a whole source is an error.
+                if self.counts.source_has_changed() {
+                    census::confirm_operands(self, round);
+                }
                 continue;
             }
             // A dry run would find the entries again that it has reported as deleted.
@@ -173,17 +193,57 @@ impl Engine {
         // Under a rate limit, a finished file would wait long for the rest of its batch.
         let queue = Queue::new(workers, self.pace.is_none());
         let walk = Walk { engine: self, queue: &queue, dirs: Stack::new(), pass, deferred: Some(Vec::new()).into() };
-        thread::scope(|scope| -> Result {
-            let _close = OnDrop(|| queue.close());
-            for _ in 0..workers {
-                self.spawn(scope, || work::work(self, &queue))?;
-            }
+        let postponed = Postponed::default();
+        self.with_workers(workers, &queue, Some(&postponed), || {
             start(&walk);
             self.in_threads(walkers, || walk.drain())?;
             walk.finish();
             self.counts.scanned.store(pass.is_last, Ordering::Relaxed);
             Ok(())
+        })?;
+        self.copy_postponed(workers, &postponed)
+    }
+
+    /// Runs workers until they have finished all that `fill` queues.
+    fn with_workers<'a>(
+        &self,
+        workers: usize,
+        queue: &Queue<Job<'a>>,
+        postponed: Option<&Postponed<'a>>,
+        fill: impl FnOnce() -> Result,
+    ) -> Result {
+        thread::scope(|scope| {
+            let _close = OnDrop(|| queue.close());
+            for _ in 0..workers {
+                self.spawn(scope, || work::work(self, queue, postponed))?;
+            }
+            fill()
         })
+    }
+
+    /// Tries the files whose datanodes were down again, until the one wait of this copy is over.
+    fn copy_postponed(&self, workers: usize, postponed: &Postponed<'_>) -> Result {
+        loop {
+            let items = postponed.take();
+            if items.is_empty() || self.bridge.sleep(outage::PAUSE).is_err() {
+                return Ok(());
+            }
+            let end = self.outage_end.get_or_init(|| {
+                let (time, files) = (units::duration(outage::WAIT), plural(items.len(), "file"));
+                self.warn(format!(
+                    "waiting up to {time} for the datanodes of {files}; `dfs status` shows which are down"
+                ));
+                Instant::now() + outage::WAIT
+            });
+            let queue = Queue::new(workers, self.pace.is_none());
+            self.with_workers(workers, &queue, (Instant::now() < *end).then_some(postponed), || {
+                for item in items {
+                    let bytes = item.entry.meta.data_bytes;
+                    queue.push(Job::Entry(item), bytes);
+                }
+                Ok(())
+            })?;
+        }
     }
 
     /// Runs `body` in each of `count` threads, and waits for them.
@@ -221,15 +281,33 @@ impl Engine {
 
     pub fn fail(&self, failure: Failure) {
         self.has_failed.store(true, Ordering::Relaxed);
-        if failure.exit == Exit::Temporary
-            && self.target.is_cluster()
-            && self.failures_in_a_row.fetch_add(1, Ordering::Relaxed) + 1 >= OUTAGE_FAILURES
-        {
-            self.bridge.stop.cancel();
+        let is_outage = failure.exit == Exit::Temporary && !outage::is_unreachable(&failure);
+        self.report(failure);
+        if is_outage && self.failures_in_a_row.fetch_add(1, Ordering::Relaxed) + 1 == OUTAGE_FAILURES {
+            let is_down = || self.source.resolve(Path::new("/")).is_err_and(|failure| failure.exit == Exit::Temporary);
+            if self.target.is_cluster() || is_down() {
+                self.bridge.stop.cancel();
+            }
+            self.failures_in_a_row.store(0, Ordering::Relaxed);
         }
+    }
+
+    /// Reports a failure that does not stop `--delete`.
+    pub fn report(&self, failure: Failure) {
         if failure.exit != Exit::Interrupted {
             self.send(Event::Failure(failure));
         }
+    }
+
+    pub fn vanished(&self, path: &Path) {
+        add(&self.counts.vanished, 1);
+        self.warn(format!("{}: vanished during the copy", path.display()));
+    }
+
+    /// Reports that `--delete` leaves an entry, or a directory's entries, to the next run.
+    pub fn held_back(&self, path: &Path, reason: &str) {
+        add(&self.counts.held_back, 1);
+        self.warn(format!("{}: {reason}", path.display()));
     }
 
     /// The value, or `None` after reporting the failure.

@@ -1,4 +1,4 @@
-//! `--include` and `--exclude`, by rsync's rules: the first pattern that matches decides.
+//! `--include`, `--exclude` and the files of such patterns, by rsync's rules: the first pattern that matches decides.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
@@ -8,6 +8,7 @@ use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Arg, ArgAction, ArgMatches, Command};
 
 use super::wildcard::Wildcard;
+use crate::text_file;
 
 /// The rules in command-line order; `true` includes.
 #[derive(Clone, Default, Debug)]
@@ -80,6 +81,29 @@ impl Pattern {
     }
 }
 
+/// Whether a line of a list is a comment, as in rsync.
+pub fn is_comment(line: &str) -> bool {
+    line.starts_with(['#', ';'])
+}
+
+/// A character that the user cannot see, and that would keep the pattern from matching the name that it appears to be.
+fn invisible(pattern: &str) -> Option<char> {
+    let is_hidden = |c: &char| {
+        c.is_control()
+            || matches!(c, '\u{ad}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{feff}')
+    };
+    // Names in several languages have these between their letters.
+    let is_blank = |c: &char| c.is_whitespace() || matches!(c, '\u{200c}' | '\u{200d}');
+    let mut ends = pattern.chars().next().into_iter().chain(pattern.chars().next_back());
+    pattern.chars().find(is_hidden).or_else(|| ends.find(is_blank))
+}
+
+fn parse_file(path: OsString) -> Result<Vec<Rule>, String> {
+    let text = text_file::read(Path::new(&path)).map_err(|failure| failure.to_string())?;
+    let patterns = text_file::lines(&text).filter(|line| !is_comment(line));
+    patterns.map(|line| parse(line.into()).map_err(|reason| format!("`{}`: {reason}", line.escape_debug()))).collect()
+}
+
 fn parse(text: OsString) -> Result<Rule, String> {
     let (sign, text) = match text.as_bytes() {
         b"!" => return Ok(Rule::Clear),
@@ -87,6 +111,15 @@ fn parse(text: OsString) -> Result<Rule, String> {
         [sign @ (b'+' | b'-'), b' ', rest @ ..] => (Some(*sign == b'+'), rest),
         text => (None, text),
     };
+    if let Some(found) = invisible(&String::from_utf8_lossy(text)) {
+        let what = match found {
+            '\r' => "has a carriage return".to_owned(),
+            '\u{feff}' => "has a byte order mark".to_owned(),
+            ' ' => "begins or ends with a space".to_owned(),
+            other => format!("has the invisible character U+{:04X}", u32::from(other)),
+        };
+        return Err(format!("the pattern {what}; remove that character, or write `*` for it if a name has it"));
+    }
     let directory = text.strip_suffix(b"/").filter(|rest| !rest.is_empty());
     let text = directory.unwrap_or(text);
     let start = match text {
@@ -104,8 +137,11 @@ fn parse(text: OsString) -> Result<Rule, String> {
 impl clap::Args for Filter {
     fn augment_args(command: Command) -> Command {
         let rule = |name: &'static str, help: &'static str| {
-            let parser = OsStringValueParser::new().try_map(parse);
+            let parser = OsStringValueParser::new().try_map(|text| parse(text).map(|rule| vec![rule]));
             Arg::new(name).long(name).value_name("PATTERN").action(ArgAction::Append).value_parser(parser).help(help)
+        };
+        let file = |name: &'static str, help: &'static str| {
+            rule(name, help).value_name("FILE").value_parser(OsStringValueParser::new().try_map(parse_file))
         };
         command
             .arg(rule(
@@ -113,6 +149,8 @@ impl clap::Args for Filter {
                 "Neither copy nor delete what matches; the first matching pattern decides, as in rsync",
             ))
             .arg(rule("include", "Exempt what matches from later --exclude patterns"))
+            .arg(file("exclude-from", "Read --exclude patterns from FILE, one on each line; `-` is standard input"))
+            .arg(file("include-from", "Read --include patterns from FILE, one on each line"))
     }
 
     fn augment_args_for_update(command: Command) -> Command {
@@ -123,10 +161,13 @@ impl clap::Args for Filter {
 impl clap::FromArgMatches for Filter {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Filter, clap::Error> {
         let mut rules = Vec::new();
-        for (name, includes) in [("include", true), ("exclude", false)] {
-            let patterns = matches.get_many::<Rule>(name).into_iter().flatten();
+        for (name, includes) in [("include", true), ("exclude", false), ("include-from", true), ("exclude-from", false)]
+        {
+            let patterns = matches.get_many::<Vec<Rule>>(name).into_iter().flatten();
             let positions = matches.indices_of(name).into_iter().flatten();
-            rules.extend(positions.zip(patterns).map(|(at, pattern)| (at, (includes, pattern.clone()))));
+            for (at, patterns) in positions.zip(patterns) {
+                rules.extend(patterns.iter().map(|pattern| (at, (includes, pattern.clone()))));
+            }
         }
         rules.sort_by_key(|(at, _)| *at);
         let mut filter = Filter::default();
@@ -143,6 +184,16 @@ impl clap::FromArgMatches for Filter {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_pattern_with_an_invisible_character_is_refused() {
+        for bad in ["a/\r", "\u{feff}a", "a ", " a", "- a\t", "a\u{200b}b", "a\u{a0}", "a\nb"] {
+            assert!(parse(bad.into()).is_err(), "{bad:?}");
+        }
+        for good in ["a b", "- a", "a[ ]", "a\u{3000}b", "e\u{301}"] {
+            assert!(parse(good.into()).is_ok(), "{good:?}");
+        }
+    }
 
     #[test]
     fn patterns_match_as_in_rsync() {

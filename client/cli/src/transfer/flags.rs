@@ -50,8 +50,11 @@ impl CommonFlags {
             delete: None,
             max_delete: None,
             dry_run: false,
+            check: false,
             recursive: true,
             filter: Filter::default(),
+            files_from: None,
+            one_file_system: false,
             bytes_per_s: self.bwlimit.filter(|rate| *rate > 0),
             threads: self.threads.into(),
         }

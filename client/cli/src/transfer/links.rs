@@ -11,6 +11,9 @@ use super::tree::{FileId, Meta};
 /// Files of which some names have yet to be found, in about 100 MiB.
 pub const GROUPS_MAX: usize = 450_000;
 
+/// Files of the target with several names whose sources are remembered, in about 70 MiB.
+const KEPT_MAX: usize = 1_800_000;
+
 /// Where the first name was copied to.
 pub type Original = (Box<Path>, FileId);
 
@@ -32,21 +35,37 @@ pub enum Role<T> {
 /// A group, and the number of its names that have yet to be found.
 type Open<T> = (Arc<Group<T>>, u32);
 
-pub struct Links<T>(Mutex<HashMap<FileId, Open<T>>>);
+pub struct Links<T> {
+    groups: Mutex<HashMap<FileId, Open<T>>>,
+    /// For files of the target with several names: the source whose copy each one stays.
+    kept: Mutex<HashMap<FileId, FileId>>,
+}
 
 impl<T> Links<T> {
     pub fn new() -> Links<T> {
-        Links(Mutex::default())
+        Links { groups: Mutex::default(), kept: Mutex::default() }
+    }
+
+    /// Whether `target` may stay as the copy of `source`. It may not if another of its names is the copy of another file.
+    pub fn may_keep(&self, source: &Meta, target: &Meta) -> bool {
+        if target.nlink < 2 {
+            return true;
+        }
+        let mut kept = self.kept.lock();
+        if kept.len() >= KEPT_MAX && !kept.contains_key(&target.id) {
+            return target.nlink <= source.nlink;
+        }
+        *kept.entry(target.id).or_insert(source.id) == source.id
     }
 
     /// Whether another name of this file has been registered.
     pub fn knows(&self, source: &Meta) -> bool {
-        self.0.lock().contains_key(&source.id)
+        self.groups.lock().contains_key(&source.id)
     }
 
     /// Registers one name of a file that has several. `None` if the table is full.
     pub fn register(&self, source: &Meta) -> Option<Role<T>> {
-        let mut groups = self.0.lock();
+        let mut groups = self.groups.lock();
         if let Some((group, left)) = groups.get_mut(&source.id) {
             let group = Arc::clone(group);
             *left -= 1;

@@ -2,13 +2,14 @@
 
 mod file;
 mod long_path;
+mod status;
 
 use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::io;
 use std::os::fd::AsFd;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
-use std::os::unix::fs::{DirBuilderExt, FileTypeExt, MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -16,6 +17,7 @@ use dfs_client::internal::files::keep;
 use dfs_proto::limits::{READDIR_PAGE_MAX, XATTR_LIST_MAX, XATTR_VALUE_MAX};
 use dfs_proto::msg::meta::NewNode;
 use dfs_proto::{ErrorKind, FileKind, Timestamp};
+use parking_lot::Mutex;
 use rustix::fs::{
     AtFlags, CWD, FileType, Mode, RenameFlags, StatxAttributes, StatxFlags, Timespec, Timestamps, XattrFlags,
 };
@@ -23,58 +25,25 @@ use rustix::io::Errno;
 
 use self::file::{LocalReader, LocalWriter};
 use self::long_path::{reach, reach_both};
+pub use self::status::stat;
+use self::status::{Names, meta_of};
 use super::engine::Bridge;
 use super::temporary::{self, RESUME_XATTR};
-use super::tree::{
-    Access, Change, Entries, FileId, Fingerprint, Meta, NewFile, Node, Reader, Readers, Tree, Writer, timestamp,
-};
+use super::tree::{Access, Change, Entries, FileId, Fingerprint, Meta, NewFile, Node, Reader, Readers, Tree, Writer};
+use super::{aliases, space};
 use crate::error::{Failure, Result};
 use crate::operands::mounts::Devices;
 
 pub struct LocalTree {
     bridge: Bridge,
     devices: Arc<Devices>,
+    /// Make a lookup and a rename one step for this copy's threads. A directory's inode number selects its lock.
+    renaming: [Mutex<()>; 32],
 }
 
 impl LocalTree {
     pub fn new(devices: &Arc<Devices>, bridge: &Bridge) -> LocalTree {
-        LocalTree { bridge: bridge.clone(), devices: Arc::clone(devices) }
-    }
-}
-
-pub fn stat(path: &Path, follow: bool) -> io::Result<Node> {
-    let meta = reach(path, |path| if follow { fs::metadata(path) } else { fs::symlink_metadata(path) })?;
-    let access = if follow { Access::Followed } else { Access::Direct };
-    Ok(Node { path: path.to_owned(), meta: Meta { access, ..meta_of(&meta) } })
-}
-
-fn meta_of(meta: &fs::Metadata) -> Meta {
-    Meta {
-        id: (meta.dev(), meta.ino()),
-        kind: match meta.file_type() {
-            kind if kind.is_file() => FileKind::File,
-            kind if kind.is_dir() => FileKind::Directory,
-            kind if kind.is_symlink() => FileKind::Symlink,
-            kind if kind.is_fifo() => FileKind::Fifo,
-            kind if kind.is_socket() => FileKind::Socket,
-            kind if kind.is_char_device() => FileKind::CharDevice,
-            _ => FileKind::BlockDevice,
-        },
-        mode: (meta.mode() & 0o7777) as u16,
-        uid: meta.uid(),
-        gid: meta.gid(),
-        nlink: meta.nlink() as u32,
-        // The kernel's 32-bit encoding is the lower half of the C library's.
-        rdev: meta.rdev() as u32,
-        size_bytes: meta.size(),
-        data_bytes: meta.size().min(meta.blocks().saturating_mul(512)),
-        atime: Timestamp { secs: meta.atime(), nanos: meta.atime_nsec() as u32 },
-        mtime: Timestamp { secs: meta.mtime(), nanos: meta.mtime_nsec() as u32 },
-        born: meta.created().ok().and_then(timestamp),
-        replication: None,
-        may_have_xattrs: true,
-        may_have_acl: true,
-        access: Access::Direct,
+        LocalTree { bridge: bridge.clone(), devices: Arc::clone(devices), renaming: Default::default() }
     }
 }
 
@@ -82,8 +51,20 @@ fn failure(path: &Path, error: impl Into<io::Error>) -> Failure {
     let error = error.into();
     match error.kind() {
         io::ErrorKind::AlreadyExists => Failure::of(ErrorKind::Exists, "already exists").at(temporary::shown(path)),
+        io::ErrorKind::StorageFull => space::full(temporary::shown(path)),
         _ => Failure::io(temporary::shown(path), &error),
     }
+}
+
+/// The failure to create `name`. If the name is taken although the directory does not list it, the entry has another name
+/// that the file system treats as equal. That is not reported as `Exists`, after which callers replace the entry.
+fn creation_failure(dir: &Node, name: &OsStr, error: impl Into<io::Error>) -> Failure {
+    let (error, path) = (error.into(), dir.path.join(name));
+    let is_unlisted = || Names::of(dir).is_ok_and(|mut names| names.all(|it| it.is_ok_and(|it| it != name)));
+    if error.kind() == io::ErrorKind::AlreadyExists && is_unlisted() && stat(&path, false).is_ok() {
+        return aliases::collision(&path);
+    }
+    failure(&path, error)
 }
 
 fn find(path: &Path, follow: bool) -> Result<Option<Node>> {
@@ -96,7 +77,7 @@ fn find(path: &Path, follow: bool) -> Result<Option<Node>> {
 /// Standard output, if it is this file.
 fn stdout_if(id: FileId) -> Option<fs::File> {
     let stdout = fs::File::from(io::stdout().as_fd().try_clone_to_owned().ok()?);
-    stdout.metadata().is_ok_and(|meta| meta_of(&meta).id == id).then_some(stdout)
+    meta_of(&stdout).is_ok_and(|meta| meta.id == id).then_some(stdout)
 }
 
 /// The value of `RESUME_XATTR`. It includes the boot ID, because unsynced data may not survive a restart.
@@ -119,27 +100,32 @@ impl Tree for LocalTree {
 
     fn list<'a>(&'a self, dir: &Node, wanted: &'a dyn Fn(&OsStr) -> bool) -> Entries<'a> {
         let path = dir.path.clone();
-        let entries = match reach(&path, |path| fs::read_dir(path)) {
-            Ok(entries) => entries,
+        let mut names = match Names::of(dir) {
+            Ok(names) => names,
             Err(error) => return Box::new(std::iter::once(Err(failure(&path, error)))),
         };
-        Box::new(entries.filter_map(move |entry| {
-            let entry = match entry {
-                Ok(entry) => entry,
-                Err(error) => return Some(Err(failure(&path, error))),
-            };
-            let name = Some(entry.file_name()).filter(|name| wanted(name))?;
-            match entry.metadata() {
-                Ok(meta) => Some(Ok((name, meta_of(&meta)))),
-                Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-                Err(error) => Some(Err(failure(&entry.path(), error))),
+        Box::new(std::iter::from_fn(move || {
+            loop {
+                let name = match names.find(|name| name.as_ref().map_or(true, |name| wanted(name)))? {
+                    Ok(name) => name,
+                    Err(error) => return Some(Err(failure(&path, error))),
+                };
+                match names.meta(&name) {
+                    Ok(meta) => return Some(Ok((name, meta))),
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                    Err(error) => return Some(Err(failure(&path.join(name), error))),
+                }
             }
         }))
     }
 
     fn first_names(&self, dir: &Node) -> Vec<OsString> {
-        let entries = reach(&dir.path, |path| fs::read_dir(path)).into_iter().flatten().take(READDIR_PAGE_MAX as usize);
-        entries.flatten().map(|entry| entry.file_name()).collect()
+        Names::of(dir).into_iter().flatten().take(READDIR_PAGE_MAX as usize).flatten().collect()
+    }
+
+    fn has_even_seconds(&self, dir: &Node) -> bool {
+        let found = nix::sys::statfs::statfs(&dir.path);
+        found.is_ok_and(|found| found.filesystem_type() == nix::sys::statfs::MSDOS_SUPER_MAGIC)
     }
 
     fn is_mount_point(&self, dir: &Node, node: &Node) -> bool {
@@ -211,24 +197,27 @@ impl Tree for LocalTree {
             NewNode::Special(FileKind::BlockDevice, rdev) => special(FileType::BlockDevice, rdev),
             NewNode::Special(..) | NewNode::File => special(FileType::RegularFile, 0),
         };
-        made.and_then(|()| stat(&path, false)).map_err(|error| failure(&path, error))
+        made.and_then(|()| stat(&path, false)).map_err(|error| creation_failure(dir, name, error))
     }
 
     fn link(&self, (existing, _): (&Path, FileId), dir: &Node, name: &OsStr) -> Result {
         let path = dir.path.join(name);
-        reach_both(existing, &path, |from, to| fs::hard_link(from, to)).map_err(|error| failure(&path, error))
+        reach_both(existing, &path, |from, to| fs::hard_link(from, to))
+            .map_err(|error| creation_failure(dir, name, error))
     }
 
     fn rename(&self, dir: &Node, from: &OsStr, to: &OsStr) -> Result {
-        let (from, to) = (dir.path.join(from), dir.path.join(to));
-        let renamed = reach_both(&from, &to, |from, to| {
+        let renamed = reach_both(&dir.path.join(from), &dir.path.join(to), |from, to| {
             match rustix::fs::renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
-                // The file system lacks the flag, so the check before the copy has to suffice.
-                Err(Errno::INVAL | Errno::NOSYS) => rustix::fs::rename(from, to),
+                // The file system lacks the flag, so another program can still take the name after the lookup.
+                Err(Errno::INVAL | Errno::NOSYS) => {
+                    let _alone = self.renaming[dir.meta.id.1 as usize % self.renaming.len()].lock();
+                    if rustix::fs::lstat(to).is_ok() { Err(Errno::EXIST) } else { rustix::fs::rename(from, to) }
+                }
                 renamed => renamed,
             }
         });
-        renamed.map_err(|error| failure(&to, error))
+        renamed.map_err(|error| creation_failure(dir, to, error))
     }
 
     /// Linux has no rename with a condition, so the caller has read the permissions just before.
@@ -305,7 +294,7 @@ impl Tree for LocalTree {
                 fs::OpenOptions::new().write(true).create_new(true).mode(new.mode.into()).open(path)
             })?;
             let contested = matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock));
-            let meta = meta_of(&file.metadata()?);
+            let meta = meta_of(&file)?;
             // Another copy found the file before it was locked, and removes it as abandoned.
             if contested || meta.nlink == 0 {
                 return Err(io::ErrorKind::AlreadyExists.into());
@@ -340,7 +329,7 @@ impl Tree for LocalTree {
             return Ok(None);
         }
         // The writer may have renamed the file and released it since the lookup.
-        let meta = meta_of(&file.metadata().map_err(|error| failure(&found.path, error))?);
+        let meta = meta_of(&file).map_err(|error| failure(&found.path, error))?;
         if self.child(dir, name)?.is_none_or(|now| now.meta.id != meta.id) {
             return Ok(None);
         }

@@ -143,14 +143,15 @@ impl Overlap {
         Ok(())
     }
 
-    /// Refuses a source directory that holds the destination. If a filter may exclude the destination, the refusal
-    /// waits until the walk gets there.
+    /// Refuses a source directory that holds the destination. If a filter or a list may leave the destination out,
+    /// the refusal waits until the walk gets there.
     pub fn require_outside(&self, engine: &Engine, source: &Node) -> Result {
         let Some(inode) = self.inode(&*engine.source, &source.meta).filter(|_| source.meta.is_dir()) else {
             return Ok(());
         };
         let is_destination = self.known.read().destination == Some(inode);
-        if is_destination || engine.options.filter.is_empty() && self.holds_destination(engine, inode)? {
+        let is_whole = engine.options.filter.is_empty() && engine.options.files_from.is_none();
+        if is_destination || is_whole && self.holds_destination(engine, inode)? {
             return Err(into_itself(source));
         }
         Ok(())

@@ -1,21 +1,21 @@
-//! What `--delete` is going to remove, and the decision to remove either all of it or nothing.
+//! What `--delete` is going to remove, and the checks before it does. After an error it removes nothing.
 
 use std::cell::Cell;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::census::{self, Census};
+use super::census::{self, Census, Findings, Planned};
 use super::delete::{Sweep, not_empty};
 use super::dir::Dir;
 use super::engine::Engine;
 use super::plan::{Plan, Source};
-use super::reserved;
 use super::tree::{FileId, Meta, Node};
 use super::work::Entry;
+use super::{reserved, temporary};
 use crate::error::{Failure, Result};
 use crate::text::plural;
 use crate::units;
@@ -73,12 +73,9 @@ impl<'a> Pending<'a> {
 
     /// Takes the entries of a target directory that the source does not have. Excluded and reserved entries stay.
     pub fn add(&self, dir: &Arc<Dir<'a>>, mut entries: HashMap<OsString, Meta>) {
-        let (engine, options) = (self.engine, &self.engine.options);
-        let Some(existing) = dir.existing.as_ref().filter(|_| options.delete.is_some()) else { return };
-        entries.retain(|name, meta| {
-            reserved::in_target(engine, &existing.meta, name, meta).is_none()
-                && !options.filter.excludes_in(&dir.relative, name, meta.is_dir())
-        });
+        let deletes = self.engine.options.delete.is_some() && !entries.is_empty() && !dir.is_on_other_file_system();
+        let Some(existing) = dir.existing.as_ref().filter(|_| deletes) else { return };
+        entries.retain(|name, meta| may_delete(self.engine, existing, &dir.relative, name, meta));
         let Some(source) = dir.source.as_ref().filter(|_| !entries.is_empty()) else { return };
         let mut state = self.state.lock();
         if state.admit(dir, DIRECTORY_COST + entries.len()) {
@@ -95,7 +92,7 @@ impl<'a> Pending<'a> {
         }
     }
 
-    /// Deletes the entries and returns the blocked ones that can be copied now, or `None` if there is any doubt.
+    /// Deletes the entries and returns the blocked ones that can be copied now, or `None` after an error.
     /// `allowance` is what is left of `--max-delete`.
     pub fn settle(
         self,
@@ -104,28 +101,27 @@ impl<'a> Pending<'a> {
         allowance: &mut Option<u64>,
     ) -> Result<Option<Vec<Blocked<'a>>>> {
         let Pending { engine, census, state } = self;
-        let State { extraneous, mut blocked, is_full, .. } = state.into_inner();
+        let State { mut extraneous, mut blocked, is_full, .. } = state.into_inner();
         engine.bridge.check()?;
         if extraneous.is_empty() && blocked.is_empty() {
             census::confirm_operands(engine, sources);
             return Ok(Some(Vec::new()));
         }
-        let mut in_order: Vec<_> = extraneous.values().collect();
-        in_order.sort_unstable_by(|a, b| a.dir.path.cmp(&b.dir.path));
-        let is_pending = |dir: &Path, name: &OsStr| extraneous.get(dir).is_some_and(|it| it.names.contains_key(name));
         let left = Cell::new(*allowance);
-        // The source is confirmed last, so that little time passes between that and the first deletion.
-        let checks: [&dyn Fn() -> Result; 4] = [
-            &|| engine.store(plan),
-            &|| survey(engine, &in_order, &blocked, &left),
-            &|| plan.dir.iter().try_for_each(|dir| census::require_in_place(&*engine.target, dir)),
-            &|| census.confirm(engine, sources, &is_pending),
-        ];
+        let checks: [&dyn Fn() -> Result; 3] =
+            [&|| engine.store(plan), &|| survey(engine, &in_order(&extraneous), &blocked, &left), &|| {
+                plan.dir.iter().try_for_each(|dir| census::require_in_place(&*engine.target, dir))
+            }];
         for check in checks {
             if !engine.has_failed() {
                 engine.ok(check());
             }
         }
+        // The source is confirmed last, so that little time passes between that and the first deletion.
+        let with_blocked = blocked.iter().filter_map(|one| Some(one.dir.source.as_ref()?.path.as_path())).collect();
+        let planned = Deletions { extraneous: &extraneous, with_blocked };
+        let findings = (!engine.has_failed()).then(|| engine.ok(census.confirm(engine, sources, &planned)));
+        let findings = findings.flatten().unwrap_or_default();
         if engine.has_failed() || engine.bridge.check().is_err() {
             let flag = if engine.options.delete.is_some() { "--delete" } else { "sync" };
             engine.warn(format!("{flag} removed nothing, because of the errors above"));
@@ -133,7 +129,9 @@ impl<'a> Pending<'a> {
         }
         *allowance = left.get();
         let mut sweep = Sweep::removing(engine);
-        for one in in_order {
+        extraneous.retain(|_, one| one.is_confirmed(engine, &findings));
+        blocked.retain(|one| one.is_confirmed(engine, &findings));
+        for one in in_order(&extraneous) {
             one.dir.target();
             one.sweep(engine, &mut sweep);
         }
@@ -144,6 +142,60 @@ impl<'a> Pending<'a> {
         }
         Ok(Some(blocked))
     }
+}
+
+struct Deletions<'p, 'a> {
+    extraneous: &'p HashMap<PathBuf, Extraneous<'a>>,
+    with_blocked: HashSet<&'p Path>,
+}
+
+impl Planned for Deletions<'_, '_> {
+    fn concerns(&self, dir: &Path) -> bool {
+        self.extraneous.contains_key(dir) || self.with_blocked.contains(dir)
+    }
+
+    fn deletes(&self, dir: &Path, name: &OsStr) -> bool {
+        self.extraneous.get(dir).is_some_and(|one| one.names.contains_key(name))
+    }
+}
+
+fn in_order<'p, 'a>(extraneous: &'p HashMap<PathBuf, Extraneous<'a>>) -> Vec<&'p Extraneous<'a>> {
+    let mut in_order: Vec<_> = extraneous.values().collect();
+    in_order.sort_unstable_by(|a, b| a.dir.path.cmp(&b.dir.path));
+    in_order
+}
+
+fn may_delete(engine: &Engine, dir: &Node, relative: &Path, name: &OsStr, meta: &Meta) -> bool {
+    reserved::in_target(engine, &dir.meta, name, meta).is_none()
+        && !engine.options.filter.excludes_in(relative, name, meta.is_dir())
+}
+
+/// Fails before anything is changed if `--delete` would empty the copy of a source directory because that is empty. The
+/// mount point of a disk that is not mounted is such a source. The walk reports what cannot be listed here.
+pub fn refuse_empty_sources(engine: &Engine, plan: &Plan) -> Result {
+    let options = &engine.options;
+    let applies = options.delete.is_some_and(|delete| !delete.from_empty) && super::scope::includes_top(options);
+    let Some(destination) = plan.dir.as_ref().filter(|_| applies) else { return Ok(()) };
+    for Source { node, name, .. } in plan.rounds.iter().flatten().filter(|source| source.node.meta.is_dir()) {
+        let relative = Path::new(name.as_deref().unwrap_or_default());
+        let counts = |entry: Result<_>| entry.map_or(true, |entry| census::is_copied(engine, node, relative, &entry));
+        if name.as_ref().is_some_and(|name| options.filter.excludes_in(Path::new(""), name, true))
+            || engine.source.list(node, &|_| true).any(counts)
+        {
+            continue;
+        }
+        let target = name.as_ref().map_or(Ok(Some(destination.clone())), |name| engine.target.child(destination, name));
+        let Some(target) = target?.filter(|target| target.meta.is_dir()) else { continue };
+        let is_final = |name: &OsStr| temporary::parse(name).is_none();
+        let mut entries = engine.target.list(&target, &is_final).flatten();
+        if entries.any(|(name, meta)| may_delete(engine, &target, relative, &name, &meta)) {
+            let message = format!("has nothing to copy, so --delete would empty {}", target.path.display());
+            return Err(Failure::failed(message)
+                .at(node.path.display())
+                .hint("check that the source is mounted; if it is meant to be empty, pass --allow-empty-source"));
+        }
+    }
+    Ok(())
 }
 
 /// Goes through everything that would be deleted, to count it and to find what must stay.
@@ -172,8 +224,22 @@ fn survey(
 }
 
 impl Extraneous<'_> {
-    /// An entry that has been replaced since the walk stays. Another program may have written it, or this copy, if the
-    /// target ignores the case of names.
+    /// Whether any of the entries may still be deleted. It drops those that the source has again.
+    fn is_confirmed(&mut self, engine: &Engine, findings: &Findings) -> bool {
+        let Extraneous { dir, names } = self;
+        let Some(source) = dir.source.as_ref().filter(|source| findings.allows(source) && !dir.misses_copy()) else {
+            dir.note_extraneous(false);
+            engine.held_back(&dir.path, "nothing deleted in it, because its source changed during the copy");
+            return false;
+        };
+        for (name, _) in names.extract_if(|name, _| findings.has_appeared(source, name)) {
+            dir.note_extraneous(false);
+            engine.held_back(&dir.path.join(name), "not deleted, because it appeared in the source during the copy");
+        }
+        !names.is_empty()
+    }
+
+    /// An entry that another program has replaced since the walk stays.
     fn sweep(&self, engine: &Engine, sweep: &mut Sweep<'_>) {
         let Some(existing) = &self.dir.existing else { return };
         let look_up = |name: &OsString| {
@@ -202,6 +268,20 @@ impl Extraneous<'_> {
 }
 
 impl Blocked<'_> {
+    /// Whether the source still has the entry that is to take the name.
+    fn is_confirmed(&self, engine: &Engine, findings: &Findings) -> bool {
+        let is_in_place = |source: &Node| {
+            let now = engine.source.child(source, &self.entry.source);
+            matches!(now, Ok(Some(now)) if now.meta.id == self.entry.meta.id)
+        };
+        let is_confirmed = self.dir.source.as_ref().is_none_or(|source| findings.allows(source) && is_in_place(source));
+        if !is_confirmed {
+            self.dir.note_extraneous(false);
+            engine.held_back(&self.target().path, "not replaced, because its source changed during the copy");
+        }
+        is_confirmed
+    }
+
     fn target(&self) -> Node {
         Node { path: self.dir.path.join(self.entry.name()), meta: self.there.clone() }
     }

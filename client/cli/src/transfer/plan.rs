@@ -13,7 +13,7 @@ use super::decide::{Keep, Options};
 use super::engine::Engine;
 use super::progress::Action;
 use super::tree::{Access, Meta, Node};
-use super::{cluster, local, path_of};
+use super::{cluster, local, path_of, scope};
 use crate::context::Context;
 use crate::error::{Failure, Result, Tally};
 use crate::operands::{self, View};
@@ -111,6 +111,7 @@ impl Sources {
             data_bytes: 0,
             atime: now,
             mtime: now,
+            ctime: now,
             born: None,
             replication: None,
             may_have_xattrs: false,
@@ -208,7 +209,9 @@ pub fn plan(engine: &Engine, mut sources: Vec<Source>, operands: usize, destinat
         None if needs_directory && engine.options.sync => {
             let (parent, name) = parent_and_name()?;
             let make = || match &sources[0] {
-                Source { name: None, node, .. } => super::dir::make_copy(engine, &parent, name, node),
+                Source { name: None, node, .. } if scope::includes_top(&engine.options) => {
+                    super::dir::make_copy(engine, &parent, name, node)
+                }
                 _ => super::dir::make(engine, &parent, name, 0o777),
             };
             engine.overlap.add_above_destination(&parent);

@@ -12,6 +12,7 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde_json::json;
 
 use super::decide::Options;
+use super::space;
 use super::work::is_exists;
 use crate::error::{Exit, Failure, Result, Tally};
 use crate::output::{Output, put_bytes};
@@ -58,6 +59,12 @@ pub struct Counts {
     actions: [AtomicU64; ACTION_NAMES.len()],
     pub directories: AtomicU64,
     pub skipped: AtomicU64,
+    /// Entries of the source that were gone when their turn came.
+    pub vanished: AtomicU64,
+    /// Places where a change of the source has prevented a deletion.
+    pub held_back: AtomicU64,
+    /// Temporary files that an interruption has left for the next run.
+    pub unfinished: AtomicU64,
     pub copied_bytes: AtomicU64,
     pub resumed_bytes: AtomicU64,
     pub omitted_links: AtomicU64,
@@ -88,6 +95,10 @@ impl Counts {
         add(&self.actions[action as usize], 1);
     }
 
+    pub fn source_has_changed(&self) -> bool {
+        get(&self.vanished) + get(&self.held_back) > 0
+    }
+
     fn of(&self, action: Action) -> u64 {
         get(&self.actions[action as usize])
     }
@@ -101,6 +112,7 @@ pub struct Progress<'a> {
     out: &'a Output,
     verb: &'static str,
     dry_run: bool,
+    check: bool,
     file_cost: u64,
     counts: Arc<Counts>,
     bar: ProgressBar,
@@ -111,6 +123,8 @@ pub struct Progress<'a> {
     tally: Tally,
     failures: u64,
     existing: u64,
+    /// Entries that did not fit.
+    no_space: u64,
     not_kept: u64,
 }
 
@@ -135,6 +149,7 @@ impl<'a> Progress<'a> {
             out,
             verb,
             dry_run,
+            check: options.is_some_and(|options| options.check),
             file_cost: if options.is_some_and(|options| options.bytes_per_s.is_some()) { 1 } else { FILE_COST_BYTES },
             counts,
             bar,
@@ -144,6 +159,7 @@ impl<'a> Progress<'a> {
             tally,
             failures: 0,
             existing: 0,
+            no_space: 0,
             not_kept: 0,
         }
     }
@@ -157,6 +173,10 @@ impl<'a> Progress<'a> {
                 self.failures += 1;
                 self.tally.add(failure.exit);
                 self.existing += u64::from(is_exists(&failure));
+                self.no_space += u64::from(space::is_full(&failure));
+                if space::is_full(&failure) && self.no_space > 1 && !self.lists_all() {
+                    return Ok(());
+                }
                 // One hint serves for all existing files.
                 let repeats = is_exists(&failure) && self.existing > 1 && !out.json;
                 let failure = if repeats { Failure::of(ErrorKind::Exists, failure.message()) } else { failure };
@@ -189,7 +209,11 @@ impl<'a> Progress<'a> {
     }
 
     fn lists(&self, number: u64) -> bool {
-        number <= LISTED_MAX || self.out.verbose || self.out.json
+        number <= LISTED_MAX || self.lists_all()
+    }
+
+    fn lists_all(&self) -> bool {
+        self.out.verbose || self.out.json
     }
 
     pub fn tick(&mut self) {
@@ -227,12 +251,24 @@ impl<'a> Progress<'a> {
         self.bar.finish_and_clear();
     }
 
+    pub fn note_unfinished(&self) {
+        let unfinished = get(&self.counts.unfinished);
+        if unfinished > 0 {
+            let files = plural(unfinished, "unfinished file");
+            self.out.warning(format!("kept {files} (*._COPYING_), which the next copy to the same place continues"));
+        }
+    }
+
     /// Prints the summary, and returns the exit that the failures add up to.
     pub fn end(self) -> Result {
         let (out, counts) = (self.out, &self.counts);
         if !self.lists(self.existing) {
             let more = plural(self.existing - LISTED_MAX, "more file");
             out.failure(&Failure::failed(format!("{more} not copied because the target exists; -v lists all")));
+        }
+        if self.no_space > 1 && !self.lists_all() {
+            let more = plural(self.no_space - 1, "more entry");
+            out.failure(&Failure::failed(format!("{more} not copied because the destination is full; -v lists all")));
         }
         if !self.lists(self.not_kept) {
             out.warning(format!("{} not kept; -v lists all", plural(self.not_kept - LISTED_MAX, "more item")));
@@ -255,6 +291,7 @@ impl<'a> Progress<'a> {
                 "updated": counts.of(Action::Update),
                 "deleted": counts.of(Action::Delete),
                 "skipped": get(&counts.skipped),
+                "vanished": get(&counts.vanished),
                 "not_kept": self.not_kept + get(&counts.omitted_links) + get(&counts.omitted_xattrs),
                 "copied_bytes": get(&counts.copied_bytes),
                 "resumed_bytes": get(&counts.resumed_bytes),
@@ -266,7 +303,12 @@ impl<'a> Progress<'a> {
         } else {
             out.note(self.summary());
         }
-        self.tally.end()
+        self.tally.end()?;
+        let differences: u64 = counts.actions.iter().map(get).sum();
+        if self.check && differences > 0 {
+            return Err(Failure::failed(format!("the check found {}", plural(differences, "difference"))));
+        }
+        if counts.source_has_changed() { Err(Failure::silent(Exit::Vanished)) } else { Ok(()) }
     }
 
     fn rate(&self) -> u64 {
@@ -291,6 +333,7 @@ impl<'a> Progress<'a> {
             (get(&counts.skipped), "skipped"),
             (counts.of(Action::Update), if self.dry_run { "to update" } else { "updated" }),
             (counts.of(Action::Delete), if self.dry_run { "to delete" } else { "deleted" }),
+            (get(&counts.vanished), "vanished"),
             (self.failures, "failed"),
         ] {
             if number > 0 {

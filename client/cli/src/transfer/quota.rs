@@ -1,4 +1,4 @@
-//! Repeats an entry that a quota has refused while the copy had other temporary files.
+//! Repeats an entry that a quota or a full local disk has refused while the copy had other temporary files.
 //!
 //! A replacement counts twice until its rename, and the workers together hold hundreds of temporary files. The second
 //! attempt runs alone, so a copy needs spare quota for only one file.
@@ -9,6 +9,7 @@ use dfs_proto::ErrorKind;
 use parking_lot::RwLock;
 
 use super::engine::Engine;
+use super::space;
 use super::tree::Access;
 use super::work::Item;
 use crate::error::Result;
@@ -34,10 +35,16 @@ impl Turns {
     }
 
     /// Whether an attempt that runs alone may succeed. A pipe cannot be read twice.
-    pub fn should_repeat<T>(&self, item: &Item<'_>, outcome: &Result<T>) -> bool {
-        outcome.as_ref().is_err_and(|failure| failure.wire_kind() == Some(ErrorKind::QuotaExceeded))
+    pub fn should_repeat<T>(&self, engine: &Engine, item: &Item<'_>, outcome: &Result<T>) -> bool {
+        let Err(failure) = outcome else { return false };
+        let may_fit = match space::is_full(failure) {
+            true => !engine.target.is_cluster() && !item.is_streamed(engine) && engine.space.require(item).is_ok(),
+            false => {
+                failure.wire_kind() == Some(ErrorKind::QuotaExceeded) && self.has_replacements.load(Ordering::Relaxed)
+            }
+        };
+        may_fit
             && matches!(item.entry.meta.access, Access::Direct | Access::Followed)
-            && self.has_replacements.load(Ordering::Relaxed)
             && self.entries.load(Ordering::Relaxed) > 1
     }
 

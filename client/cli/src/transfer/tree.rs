@@ -34,6 +34,7 @@ pub struct Meta {
     pub data_bytes: u64,
     pub atime: Timestamp,
     pub mtime: Timestamp,
+    pub ctime: Timestamp,
     /// The time of creation, if the file system records it.
     pub born: Option<Timestamp>,
     pub replication: Option<u8>,
@@ -121,6 +122,10 @@ pub trait Tree: Send + Sync {
     fn is_mount_point(&self, _dir: &Node, _node: &Node) -> bool {
         false
     }
+    /// Whether the file system of `dir` rounds modification times to even seconds, as FAT does.
+    fn has_even_seconds(&self, _dir: &Node) -> bool {
+        false
+    }
     fn read_link(&self, node: &Node) -> Result<Vec<u8>>;
     fn xattr_names(&self, node: &Node) -> Result<Vec<Vec<u8>>>;
     fn xattr(&self, node: &Node, name: &[u8]) -> Result<Vec<u8>>;
@@ -167,8 +172,8 @@ pub trait Reader {
     fn data_from(&mut self, offset: u64) -> Result<Option<Range<u64>>>;
     /// The front of the range; empty at the end of the file.
     fn read(&mut self, range: Range<u64>) -> Result<Bytes>;
-    /// Whether a truncation since the file was opened has spoiled a copy that ends at `end`.
-    fn was_truncated(&self, end: u64) -> bool;
+    /// Whether the bytes read so far may belong to another version than the one that was opened.
+    fn has_changed(&self) -> Result<bool>;
     fn cluster_file(&self) -> Option<&File> {
         None
     }
@@ -211,6 +216,7 @@ pub fn test_meta(kind: FileKind, size_bytes: u64, secs: i64) -> Meta {
         data_bytes: size_bytes,
         atime: time,
         mtime: time,
+        ctime: time,
         born: None,
         replication: None,
         may_have_xattrs: false,

@@ -1,6 +1,7 @@
 //! Compares source and target directories, and queues the entries that need work.
 
-use std::ffi::OsString;
+use std::collections::BTreeSet;
+use std::ffi::{OsStr, OsString};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -10,6 +11,7 @@ use dfs_proto::limits::PATH_MAX;
 use dfs_proto::{ErrorKind, FileKind};
 use parking_lot::Mutex;
 
+use super::aliases::{self, Unclaimed};
 use super::decide::{self, Existing, Keep, Step};
 use super::dir::{self, DEPTH_MAX, Dir};
 use super::engine::{Engine, Pass};
@@ -19,6 +21,7 @@ use super::pending::Blocked;
 use super::plan::{Plan, Source};
 use super::progress::{Action, add};
 use super::queue::{Queue, Stack};
+use super::scope::{self, Scope};
 use super::tree::{Access, Meta, Node};
 use super::work::{Entry, Item, Job, exists};
 use super::{attrs, census, delete, reserved, temporary};
@@ -40,20 +43,32 @@ pub struct Walk<'a, 'r> {
 /// An entry with its directory and its temporary files.
 type Deferred<'a> = (Arc<Dir<'a>>, Entry, Vec<OsString>);
 
+/// An entry whose target a lookup has found although the listing lacks its name, with that target and its temporary files.
+type Alias = (Entry, Meta, Vec<OsString>);
+
 impl<'a> Walk<'a, '_> {
     /// Handles the operands of one round.
     pub fn start(&self, plan: &Plan, sources: &[Source]) {
         let engine = self.engine;
         if let [Source { node, name: None, .. }] = sources {
             if engine.ok(engine.overlap.require_distinct(engine, node, plan.dir.as_ref())).is_some() {
-                self.enter(Dir::top(engine, Some(node.clone()), plan.path.clone(), plan.dir.clone()));
+                let exact =
+                    |dir: &Node| Node { meta: self.with_exact_time(dir, &node.meta, dir.meta.clone()), ..dir.clone() };
+                self.enter(Dir::top(engine, Some(node.clone()), plan.path.clone(), plan.dir.as_ref().map(exact)));
             }
             return;
         }
         let top = Dir::top(engine, None, plan.path.clone(), plan.dir.clone());
+        // Where two operands can lead to one entry, a lookup may find the copy of the other. Only a listing tells.
+        let may_collide = (sources.len() > 1 || !self.pass.is_first)
+            && plan.dir.as_ref().is_some_and(|dir| aliases::are_possible(engine, dir));
+        let is_free = |name| plan.dir.as_ref().is_some_and(|dir| matches!(engine.target.child(dir, name), Ok(None)));
+        let are_free = may_collide && sources.iter().filter_map(|source| source.name.as_deref()).all(is_free);
+        let needs_listing = sources.len() > LOOKUPS_MAX || may_collide && !are_free;
         let mut next = Some(Part::ALL);
         while let Some(mut part) = next {
-            let listed = plan.dir.as_ref().filter(|_| sources.len() > LOOKUPS_MAX || part != Part::ALL);
+            let listed = plan.dir.as_ref().filter(|_| needs_listing);
+            let mut aliases = Vec::new();
             let mut narrowed = part;
             let listed = listed.and_then(|dir| Index::read(&*engine.target, dir, &mut narrowed).ok());
             let is_listed = listed.is_some();
@@ -68,7 +83,9 @@ impl<'a> Walk<'a, '_> {
             for Source { node, name, named, referent } in sources {
                 let Some(name) = name.as_ref().filter(|name| part.holds(name)) else { continue };
                 let found = engine.bridge.check().and_then(|()| match &plan.dir {
-                    Some(dir) if !is_listed || index.unreachable.contains_key(name) => engine.target.child(dir, name),
+                    Some(dir) if !is_listed && !are_free || index.unreachable.contains_key(name) => {
+                        engine.target.child(dir, name)
+                    }
                     _ => Ok(index.entries.remove(name).map(|meta| Node { path: plan.path.join(name), meta })),
                 });
                 let (source, rename) = (node.path.clone().into(), Some(name.clone()));
@@ -81,11 +98,49 @@ impl<'a> Walk<'a, '_> {
                             engine.overlap.require_other_file(engine, &source, found.as_ref())?;
                         }
                     }
-                    self.entry(&top, entry, found.map(|found| found.meta), index.take_temporaries(name))
+                    let (there, leftovers) = (found.map(|found| found.meta), index.take_temporaries(name));
+                    match (may_collide && is_listed && there.is_none()).then(|| self.alias(&top, name)).flatten() {
+                        Some(found) => aliases.push((entry, found, leftovers)),
+                        None => self.entry(&top, entry, there, leftovers)?,
+                    }
+                    Ok(())
                 }));
             }
+            self.settle_aliases(&top, aliases, &mut index);
             next = part.next();
         }
+    }
+
+    /// The target that a name leads to which its directory does not list.
+    fn alias(&self, dir: &Dir<'_>, name: &OsStr) -> Option<Meta> {
+        // The copy of the entry reports a name that cannot be looked up.
+        Some(self.engine.target.child(dir.existing.as_ref()?, name).ok()??.meta)
+    }
+
+    /// `index` must hold only the entries that no source has claimed by its exact name.
+    fn settle_aliases(&self, dir: &Arc<Dir<'a>>, aliases: Vec<Alias>, index: &mut Index) {
+        let (engine, Some(existing)) = (self.engine, dir.existing.as_ref().filter(|_| !aliases.is_empty())) else {
+            return;
+        };
+        // In a later round, any entry may be the copy of an earlier source.
+        let unclaimed = Unclaimed::new(index.entries.iter().filter(|_| self.pass.is_first));
+        for (entry, found, leftovers) in aliases {
+            let claimed = unclaimed.claim(engine, existing, (entry.name(), &found), &mut index.entries);
+            // The pass that copies reports a collision.
+            if claimed.is_ok() || self.pass.copies {
+                engine.ok(claimed.and_then(|()| self.entry(dir, entry, Some(found), leftovers)));
+            }
+        }
+    }
+
+    /// Gives a target the time of its source if it has that time as exactly as its file system can store it.
+    fn with_exact_time(&self, dir: &Node, source: &Meta, target: Meta) -> Meta {
+        let engine = self.engine;
+        let is_rounded = source.mtime != target.mtime
+            && decide::keeps_times(engine.options.keep, source)
+            && !engine.overlap.is_dfs(&*engine.target, &target)
+            && decide::is_rounded(source.mtime, &target, || engine.target.has_even_seconds(dir));
+        if is_rounded { Meta { mtime: source.mtime, ..target } } else { target }
     }
 
     pub fn drain(&self) {
@@ -122,14 +177,14 @@ impl<'a> Walk<'a, '_> {
         if engine.bridge.check().is_err() {
             return;
         }
-        if let Some(existing) = dir.existing.as_ref().filter(|_| self.pass.copies)
-            && engine.ok(attrs::differ(engine, source, existing)) == Some(true)
+        if let Some(existing) = dir.existing.as_ref().filter(|_| self.pass.copies && dir.model().is_some())
+            && dir.ok(attrs::differ(engine, source, existing)) == Some(true)
         {
             // The attributes are set when the directory is finished.
             dir.target();
             engine.did(Action::Update, &dir.path);
         }
-        let mut next = Some(Part::ALL);
+        let mut next = (!dir.scope().is_empty()).then_some(Part::ALL);
         while let Some(mut part) = next {
             let index = dir.existing.as_ref().map(|existing| Index::read(&*engine.target, existing, &mut part));
             let Some(index) = engine.ok(index.transpose()) else { return };
@@ -139,14 +194,30 @@ impl<'a> Walk<'a, '_> {
     }
 
     fn compare(&self, dir: &Arc<Dir<'a>>, source: &Node, part: Part, mut index: Index) {
-        let engine = self.engine;
-        let (mut is_empty, mut sum) = (true, 0_u64);
-        for listed in engine.source.list(source, &|name| part.holds(name)) {
+        let (engine, scope) = (self.engine, dir.scope());
+        let (mut is_empty, mut is_complete, mut sum) = (true, true, 0_u64);
+        let mut missing: BTreeSet<_> = scope.names.iter().filter(|name| part.holds(name)).collect();
+        let may_have_aliases = (!index.entries.is_empty() || part != Part::ALL)
+            && dir.existing.as_ref().is_some_and(|existing| aliases::are_possible(engine, existing));
+        let mut aliases = Vec::new();
+        for listed in engine.source.list(source, &|name| part.holds(name) && scope.holds(name)) {
             if engine.bridge.check().is_err() || dir.has_failed() {
                 return;
             }
             is_empty = false;
-            let Some((name, meta)) = engine.ok(listed) else { continue };
+            let Some((name, meta)) = dir.ok(listed) else {
+                is_complete = false;
+                continue;
+            };
+            if missing.remove(&name)
+                && !meta.is_dir()
+                && !Scope::of(&engine.options, &dir.relative.join(&name)).names.is_empty()
+            {
+                let failure =
+                    Failure::of(ErrorKind::NotADirectory, "is not a directory, but --files-from lists a path in it");
+                engine.fail(failure.at(source.path.join(name).display()));
+                continue;
+            }
             if !meta.is_dir() && temporary::parse(&name).is_some() {
                 if self.pass.copies {
                     engine.warn(format!("{}: skipped an unfinished copy", source.path.join(name).display()));
@@ -170,24 +241,45 @@ impl<'a> Walk<'a, '_> {
                 continue;
             }
             let (there, leftovers) = (index.entries.remove(&name), index.take_temporaries(&name));
-            engine.ok(self.entry(dir, Entry { source: name, rename: None, meta, named: false }, there, leftovers));
+            let alias = (may_have_aliases && there.is_none()).then(|| self.alias(dir, &name)).flatten();
+            let entry = Entry { source: name, rename: None, meta, named: false };
+            match alias {
+                Some(found) => aliases.push((entry, found, leftovers)),
+                None => _ = engine.ok(self.entry(dir, entry, there, leftovers)),
+            }
+        }
+        // The cluster lists directories by inode, and one that has gone to the trash is empty.
+        if is_empty && part == Part::ALL && engine.source.is_cluster() && source.path.as_os_str().len() <= PATH_MAX {
+            is_complete = dir.ok(census::require_in_place(&*engine.source, source)).is_some();
+        }
+        if !is_complete {
+            if engine.options.delete.is_some() && !index.entries.is_empty() {
+                dir.note_extraneous(false);
+            }
+            return;
+        }
+        self.settle_aliases(dir, aliases, &mut index);
+        for name in missing {
+            let failure = Failure::of(ErrorKind::NotFound, "is listed in --files-from, but does not exist");
+            engine.fail(failure.at(source.path.join(name).display()));
+        }
+        if let Some(pending) = self.pass.pending {
+            pending.census.add(source, sum);
+        }
+        if !scope.is_whole {
+            return;
         }
         for (name, failure) in index.unreachable {
             if engine.options.delete.is_some() && !engine.options.filter.excludes_in(&dir.relative, &name, true) {
                 engine.fail(failure);
             }
         }
-        // The cluster lists directories by inode, and one that has gone to the trash is empty.
-        if is_empty && part == Part::ALL && engine.source.is_cluster() && source.path.as_os_str().len() <= PATH_MAX {
-            engine.ok(census::require_in_place(&*engine.source, source));
-        }
         self.clean(dir, &index.temporaries.into_values().flatten().collect::<Vec<_>>());
         if let Some(pending) = self.pass.pending {
-            pending.census.add(&source.path, sum);
             pending.add(dir, index.entries);
         } else if engine.options.delete.is_some() && !index.entries.is_empty() {
             // `--delete-before` may have failed to remove these.
-            dir.note_extraneous(true);
+            dir.note_extraneous(!engine.counts.source_has_changed());
         }
     }
 
@@ -208,6 +300,7 @@ impl<'a> Walk<'a, '_> {
 
     fn entry(&self, dir: &Arc<Dir<'a>>, entry: Entry, there: Option<Meta>, leftovers: Vec<OsString>) -> Result {
         let options = &self.engine.options;
+        let there = there.zip(dir.existing.as_ref()).map(|(there, dir)| self.with_exact_time(dir, &entry.meta, there));
         let own_name = || Path::new(&entry.source).file_name().filter(|_| entry.named).unwrap_or(entry.name());
         // `compare` has filtered the entries of directories.
         if entry.rename.is_some() && options.filter.excludes_in(&dir.relative, own_name(), entry.meta.is_dir()) {
@@ -273,7 +366,9 @@ impl<'a> Walk<'a, '_> {
             return Err(Failure::failed(format!("is more than {DEPTH_MAX} levels deep")).at(source.path.display()));
         }
         let target = there.clone().map(|meta| Node { path: dir.path.join(name), meta });
-        self.engine.overlap.enter(self.engine, dir, &source, target.as_ref())?;
+        if !dir.source.as_ref().is_some_and(|above| scope::is_boundary(options, &above.meta, &source.meta)) {
+            self.engine.overlap.enter(self.engine, dir, &source, target.as_ref())?;
+        }
         if let Some(other) = there.take_if(|there| !there.is_dir()).filter(|_| self.pass.copies) {
             if !options.sync {
                 return Err(dir::in_the_way().at(dir.path.join(name).display()));
@@ -304,6 +399,12 @@ impl<'a> Walk<'a, '_> {
         }
         let (source, there) = (&item.entry.meta, item.there.as_deref());
         item.step = decide::step(options, source, there);
+        if matches!(item.step, Step::Compare | Step::Update | Step::Unchanged)
+            && options.keep == Keep::Everything
+            && there.is_some_and(|there| !self.pass.links.may_keep(source, there))
+        {
+            item.step = Step::Copy;
+        }
         if item.is_streamed(engine) {
             // Writing into a pipe or a character device that the user named destroys nothing.
             let harmless = item.entry.named && there.is_some_and(|there| there.kind != FileKind::BlockDevice);

@@ -12,10 +12,11 @@ use super::decide::{Existing, Keep, Step};
 use super::dir::Dir;
 use super::engine::Engine;
 use super::links::{Original, Role};
+use super::outage::{self, Postponed};
 use super::progress::{Action, add};
 use super::queue::Queue;
 use super::tree::{FileId, Meta, Node};
-use super::{content, temporary};
+use super::{changes, content, temporary};
 use crate::error::{Exit, Failure, Result};
 
 /// The identity of a copy that a dry run did not make.
@@ -95,9 +96,10 @@ pub fn is_exists(failure: &Failure) -> bool {
     failure.wire_kind() == Some(ErrorKind::Exists)
 }
 
-pub fn work(engine: &Engine, queue: &Queue<Job<'_>>) {
+/// Without `postponed`, a file whose datanodes are down fails.
+pub fn work<'a>(engine: &Engine, queue: &Queue<Job<'a>>, postponed: Option<&Postponed<'a>>) {
     while let Some((batch, _busy)) = queue.take() {
-        let mut worker = Worker { engine, files: Vec::new() };
+        let mut worker = Worker { engine, postponed, files: Vec::new() };
         for job in batch.into_iter().take_while(|_| engine.bridge.check().is_ok()) {
             match job {
                 Job::Directory(dir) => _ = dir.target(),
@@ -114,6 +116,7 @@ pub fn work(engine: &Engine, queue: &Queue<Job<'_>>) {
 
 struct Worker<'a, 'e> {
     engine: &'e Engine,
+    postponed: Option<&'e Postponed<'a>>,
     /// Regular files whose content has to be copied.
     files: Vec<Item<'a>>,
 }
@@ -141,6 +144,13 @@ impl<'a> Worker<'a, '_> {
 
     fn finish(&mut self, item: Item<'a>, done: Result<FileId>) {
         let engine = self.engine;
+        let item = match self.postponed.filter(|_| done.as_ref().is_err_and(outage::is_unreachable)) {
+            // Bytes that went into a pipe cannot be sent again.
+            Some(postponed) if !item.is_streamed(engine) => postponed.offer(item),
+            _ => Some(item),
+        };
+        let Some(item) = item else { return };
+        let may_continue = done.as_ref().is_err_and(attrs::is_fatal);
         let id = match done {
             // The name was taken after the walker had looked.
             Err(failure)
@@ -151,6 +161,17 @@ impl<'a> Worker<'a, '_> {
                 None
             }
             Err(failure) if is_exists(&failure) => engine.ok(Err(exists(&item.target_path()))),
+            Err(failure) if changes::has_vanished(engine, &item, &failure) => {
+                engine.vanished(&item.source().path);
+                None
+            }
+            Err(failure) if changes::is_changed(&failure) => {
+                if item.there.is_none() {
+                    item.dir.note_missing_copy();
+                }
+                engine.report(failure);
+                None
+            }
             done => engine.ok(done),
         };
         add(&engine.counts.done_items, 1);
@@ -158,7 +179,9 @@ impl<'a> Worker<'a, '_> {
             if item.step == Step::Compare { &engine.counts.done_bytes } else { &engine.counts.spared_bytes },
             item.left,
         );
+        // A later run continues the temporary file of a source that cannot be read now.
         if !item.leftovers.is_empty()
+            && !may_continue
             && let Some(dir) = item.dir.target()
         {
             engine.remove_abandoned(dir, &item.leftovers);
@@ -267,7 +290,7 @@ fn place<T>(engine: &Engine, item: &Item<'_>, atomic: bool, create: impl Fn(&OsS
     let (turns, attempt) = (&engine.turns, || place_once(engine, item, atomic, &create));
     turns.note(item);
     let outcome = turns.together(attempt);
-    if turns.should_repeat(item, &outcome) { turns.alone(engine, attempt) } else { outcome }
+    if turns.should_repeat(engine, item, &outcome) { turns.alone(engine, attempt) } else { outcome }
 }
 
 fn place_once<T>(engine: &Engine, item: &Item<'_>, atomic: bool, create: impl Fn(&OsStr) -> Result<T>) -> Result<T> {

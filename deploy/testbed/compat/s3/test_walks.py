@@ -10,6 +10,7 @@ from bed import Cluster, read, refused, run
 from test_versions import HISTORY, put, set_versioning, versions
 
 HEADERS = {"ContentType": "a/b", "Metadata": {"note": "kept"}, "Tagging": "color=red"}
+EMPTY = "--allow-empty-source"
 
 
 def described(s3, bucket):
@@ -53,15 +54,16 @@ def test_deleting_what_a_source_lacks_leaves_the_old_versions(cluster, alice, ow
     # A copy that version 0.3.0 made has such a directory.
     (site / HISTORY).mkdir(parents=True)
     for delete in [
-        lambda: cluster.dfs("sync", "--delete", f"{site}/", f"dfs:{path}"),
+        lambda: cluster.dfs("sync", "--delete", EMPTY, f"{site}/", f"dfs:{path}"),
         lambda: (site / HISTORY).rmdir(),
-        lambda: as_alice("sync", "--delete", f"{site}/", f"dfs:{path}"),
-        lambda: cluster.dfs("sync", "--delete-before", f"{site}/", f"dfs:{path}"),
+        lambda: as_alice("sync", "--delete", EMPTY, f"{site}/", f"dfs:{path}"),
+        lambda: cluster.dfs("sync", "--delete-before", EMPTY, f"{site}/", f"dfs:{path}"),
         lambda: run("rsync", "-r", "--delete", f"{site}/", f"{cluster.mount}{path}"),
         lambda: cluster.dfs("rm", "-rf", f"{path}/*", f"{path}/.*"),
         lambda: cluster.dfs(
             "sync",
             "--delete",
+            EMPTY,
             "--exclude",
             "kept",
             "--include",
@@ -76,7 +78,7 @@ def test_deleting_what_a_source_lacks_leaves_the_old_versions(cluster, alice, ow
         delete()
         assert old_versions(alice, own) == before
     assert cluster.dfs("find", path).split() == [path, f"{path}/kept"]
-    cluster.dfs("sync", "--delete", "--include", f"/{own}", "--exclude", "/*", f"{site}/", "dfs:/buckets")
+    cluster.dfs("sync", "--delete", EMPTY, "--include", f"/{own}", "--exclude", "/*", f"{site}/", "dfs:/buckets")
     with refused("NoSuchBucket"):
         versions(alice, own)
 

@@ -118,8 +118,10 @@ const FOR_GUESTS: [Package; 2] =
 const CHROMIUM: Package = ("chromium", &["/usr/bin/chromium"]);
 
 /// The programs that the cluster tests compare with or drive.
-const FOR_CLUSTER_TESTS: [Package; 9] = [
+const FOR_CLUSTER_TESTS: [Package; 11] = [
     ("age", &["/usr/bin/age"]),
+    ("exfat-fuse", &["/usr/sbin/mount.exfat-fuse", "/sbin/mount.exfat-fuse"]),
+    ("exfatprogs", &["/usr/sbin/mkfs.exfat", "/sbin/mkfs.exfat"]),
     ("e2fsprogs", &["/usr/sbin/mkfs.ext4", "/sbin/mkfs.ext4"]),
     ("jq", &["/usr/bin/jq"]),
     ("openssl", &["/usr/bin/openssl"]),

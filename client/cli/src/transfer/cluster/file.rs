@@ -2,17 +2,21 @@
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use dfs_client::File;
 use dfs_proto::{Attr, ErrorKind, SessionId};
 use futures::future::BoxFuture;
 
-use super::{Reservation, failure, meta_of};
+use super::{ClusterTree, Reservation, failure, meta_of};
 use crate::error::{Failure, Result};
 use crate::remote::Remote;
 use crate::transfer::engine::Bridge;
+use crate::transfer::outage;
 use crate::transfer::pieces::{Pieces, READ_BYTES, read_ahead};
+use crate::transfer::queue::LARGE_BYTES;
 use crate::transfer::tree::{Fingerprint, Meta, Node, Reader, Writer};
 
 /// The most that one request shares, so that progress shows and an interrupt is noticed.
@@ -23,6 +27,8 @@ fn transfer<T>(bridge: &Bridge, path: &Path, request: impl Future<Output = dfs_c
 }
 
 pub struct ClusterReader {
+    remote: Remote,
+    has_outage: Arc<AtomicBool>,
     file: File,
     path: PathBuf,
     bridge: Bridge,
@@ -33,9 +39,28 @@ pub struct ClusterReader {
 }
 
 impl ClusterReader {
-    pub fn new(file: File, path: &Path, bridge: &Bridge) -> ClusterReader {
+    pub fn new(tree: &ClusterTree, file: File, path: &Path) -> ClusterReader {
         let attr = file.attr();
-        ClusterReader { file, path: path.to_owned(), bridge: bridge.clone(), meta: meta_of(&attr), attr, ahead: None }
+        ClusterReader {
+            remote: tree.remote.clone(),
+            has_outage: Arc::clone(&tree.has_outage),
+            file,
+            path: path.to_owned(),
+            bridge: tree.bridge.clone(),
+            meta: meta_of(&attr),
+            attr,
+            ahead: None,
+        }
+    }
+
+    /// Completes if the rest of the file cannot be read because datanodes are down.
+    async fn stalls(&self, offset: u64) {
+        loop {
+            tokio::time::sleep(outage::STALL).await;
+            if Box::pin(outage::lacks_data(&self.file, offset)).await {
+                return self.has_outage.store(true, Ordering::Relaxed);
+            }
+        }
     }
 }
 
@@ -65,14 +90,31 @@ impl Reader for ClusterReader {
             Some((left, pieces)) if left == range => pieces,
             _ => read_ahead(&self.file, range.start, range.end, READ_BYTES),
         };
-        let piece = self.bridge.transfer(pieces.next())?.transpose();
-        let bytes = piece.map_err(|error| failure(&self.path, error))?.unwrap_or_default();
+        let next = async {
+            tokio::select! {
+                biased;
+                piece = pieces.next() => piece.transpose().map_err(|error| failure(&self.path, error)),
+                () = self.stalls(range.start) => Err(outage::unreachable(&self.path)),
+            }
+        };
+        let bytes = self.bridge.transfer(next)??.unwrap_or_default();
         self.ahead = Some((range.start + bytes.len() as u64..range.end, pieces));
         Ok(bytes)
     }
 
-    fn was_truncated(&self, end: u64) -> bool {
-        end.min(self.file.attr().size_bytes) < self.meta.size_bytes
+    /// Stored data is never changed in place, and the client notes the version of every extent map that it reads from. So
+    /// a small file needs no request. A large one gets one, because a writer may have been halfway through it at the open.
+    fn has_changed(&self) -> Result<bool> {
+        let Remote { dfs, caller } = &self.remote;
+        let mut now = self.file.attr();
+        if self.meta.size_bytes >= LARGE_BYTES {
+            match self.bridge.transfer(dfs.getattr(caller, now.inode))? {
+                Ok(attr) => now = attr,
+                Err(error) if matches!(error.kind, ErrorKind::NotFound | ErrorKind::Stale) => {}
+                Err(error) => return Err(failure(&self.path, error)),
+            }
+        }
+        Ok((now.version, now.size_bytes) != (self.attr.version, self.attr.size_bytes))
     }
 
     fn cluster_file(&self) -> Option<&File> {

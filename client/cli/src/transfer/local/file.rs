@@ -4,18 +4,20 @@ use std::fs;
 use std::io::{self, Read, Write};
 use std::ops::Range;
 use std::os::fd::AsFd;
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::fs::{SeekFrom, seek};
+use rustix::fs::{OFlags, SeekFrom, seek};
 use rustix::io::Errno;
 
-use super::{failure, meta_of, reach, stdout_if};
+use super::status::{current_meta_of, meta_of, open_to_read};
+use super::{failure, stdout_if};
 use crate::error::{Failure, Result};
 use crate::transfer::engine::Bridge;
 use crate::transfer::pieces::READ_BYTES;
+use crate::transfer::queue::LARGE_BYTES;
 use crate::transfer::tree::{Access, Fingerprint, Meta, Node, Reader, Writer};
 
 /// How long a read of a pipe waits before it checks for an interrupt.
@@ -25,32 +27,26 @@ pub struct LocalReader {
     file: fs::File,
     node: Node,
     bridge: Bridge,
-    /// The status change time of a regular file; `None` for a stream.
-    ctime: Option<(i64, i64)>,
+    is_stream: bool,
     sparse: bool,
 }
 
 impl LocalReader {
     pub fn open(node: &Node, bridge: &Bridge) -> Result<LocalReader> {
         let open = || -> io::Result<LocalReader> {
-            let with = |flags: i32| {
-                reach(&node.path, |path| {
-                    fs::OpenOptions::new().read(true).custom_flags(flags | libc::O_NOCTTY).open(path)
-                })
-            };
             let file = match node.meta.access {
-                Access::Stdin => io::stdin().as_fd().try_clone_to_owned()?.into(),
-                Access::Stream => with(libc::O_NONBLOCK)?,
-                Access::Followed => with(0)?,
-                Access::Direct => with(libc::O_NOFOLLOW)?,
+                Access::Stdin => io::stdin().as_fd().try_clone_to_owned()?,
+                Access::Stream => open_to_read(node, OFlags::NONBLOCK)?,
+                Access::Followed => open_to_read(node, OFlags::empty())?,
+                Access::Direct => open_to_read(node, OFlags::NOFOLLOW)?,
             };
+            let is_stream = matches!(node.meta.access, Access::Stdin | Access::Stream);
             let mut reader =
-                LocalReader { file, node: node.clone(), bridge: bridge.clone(), ctime: None, sparse: false };
-            if matches!(node.meta.access, Access::Direct | Access::Followed) {
-                let now = reader.file.metadata()?;
-                reader.node.meta = Meta { access: node.meta.access, ..meta_of(&now) };
-                reader.ctime = Some((now.ctime(), now.ctime_nsec()));
-                reader.sparse = seek(&reader.file, SeekFrom::Hole(0)).is_ok_and(|hole| hole < now.size());
+                LocalReader { file: file.into(), node: node.clone(), bridge: bridge.clone(), is_stream, sparse: false };
+            if !is_stream {
+                let now = Meta { access: node.meta.access, ..meta_of(&reader.file)? };
+                reader.sparse = seek(&reader.file, SeekFrom::Hole(0)).is_ok_and(|hole| hole < now.size_bytes);
+                reader.node.meta = now;
             }
             Ok(reader)
         };
@@ -92,18 +88,23 @@ impl Reader for LocalReader {
     }
 
     fn fingerprint(&self) -> Option<Fingerprint> {
-        let Meta { id, size_bytes, mtime, .. } = self.node.meta;
-        let ctime = self.ctime?;
-        let version = format!("local {id:?} {size_bytes} {} {} {ctime:?}", mtime.secs, mtime.nanos);
-        Some(blake3::hash(version.as_bytes()).into())
+        let Meta { id, size_bytes, mtime, ctime, .. } = self.node.meta;
+        let version =
+            format!("local {id:?} {size_bytes} {} {} {:?}", mtime.secs, mtime.nanos, (ctime.secs, ctime.nanos));
+        (!self.is_stream).then(|| blake3::hash(version.as_bytes()).into())
     }
 
-    fn was_truncated(&self, end: u64) -> bool {
-        let size = self.node.meta.size_bytes;
-        // The lost end of a sparse file looks like a hole. Files in /sys end early without a change.
-        let Some(ctime) = self.ctime.filter(|_| end < size || self.sparse) else { return false };
-        let Ok(now) = self.file.metadata() else { return end < size };
-        now.size() < size || end < size && (now.ctime(), now.ctime_nsec()) != ctime
+    fn has_changed(&self) -> Result<bool> {
+        if self.is_stream {
+            return Ok(false);
+        }
+        let old = &self.node.meta;
+        // A small file is read right after the open, which has refreshed the cache of a network file system.
+        let now = if old.size_bytes < LARGE_BYTES { meta_of(&self.file) } else { current_meta_of(&self.file) };
+        let now = now.map_err(|error| failure(&self.node.path, error))?;
+        // A writer can set the modification time back. Gaining or losing a name changes only the status change time.
+        Ok((now.size_bytes, now.mtime) != (old.size_bytes, old.mtime)
+            || now.ctime != old.ctime && now.nlink == old.nlink)
     }
 
     fn data_from(&mut self, offset: u64) -> Result<Option<Range<u64>>> {
@@ -121,7 +122,7 @@ impl Reader for LocalReader {
     }
 
     fn read(&mut self, range: Range<u64>) -> Result<Bytes> {
-        if self.ctime.is_none() {
+        if self.is_stream {
             let ended = self.node.meta.access == Access::Direct;
             return if ended { Ok(Bytes::new()) } else { self.read_stream() };
         }

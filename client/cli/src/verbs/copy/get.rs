@@ -57,7 +57,11 @@ async fn get_to_stdout(context: &Context, sources: &[DfsPath]) -> Result {
             for path in &paths {
                 let print = async {
                     let (file, size) = crate::verbs::read::cat::open(remote, path).await?;
-                    crate::verbs::read::cat::print_range(context, &file, 0, size).await
+                    let version = file.attr().version;
+                    crate::verbs::read::cat::print_range(context, &file, 0, size).await?;
+                    // A file that has been removed meanwhile has no attributes at the leader.
+                    let now = remote.dfs.getattr(&remote.caller, file.inode()).await.unwrap_or_else(|_| file.attr());
+                    if now.version == version { Ok(()) } else { Err(transfer::changed(path)) }
                 };
                 print.await.map_err(|failure: Failure| failure.at(path))?;
             }

@@ -6,7 +6,7 @@ use crate::context::Context;
 use crate::error::{Failure, Result};
 use crate::operands::{self, kernel};
 use crate::path::DfsPath;
-use crate::transfer::{self, CommonFlags, Delete, Destination, Existing, Filter, Keep, Options, Sources};
+use crate::transfer::{self, CommonFlags, Delete, Destination, Existing, Filter, Keep, Options, PathList, Sources};
 
 /// Copy only what has changed: into, out of, or within the cluster
 #[derive(clap::Args, Debug)]
@@ -16,7 +16,8 @@ Examples:
   dfs sync -a src/ dfs:/backup             the contents of src, into /backup
   dfs sync -a src dfs:/backup              src itself, as /backup/src
   dfs sync -a --delete dfs:/data/ ./data   make ./data equal to /data
-  dfs sync -n --exclude '*.o' src/ dfs:/b  only print what would change",
+  dfs sync -n --exclude '*.o' src/ dfs:/b  only print what would change
+  dfs sync -a --delete --check a/ dfs:/b   fail unless /b equals a",
     after_help = "A file is unchanged if its size and modification time match. \
                   After an interruption, run the same command again to copy the rest."
 )]
@@ -25,8 +26,8 @@ pub struct Args {
     /// Compare files by content (BLAKE3) instead of modification time
     #[arg(short = 'c', long)]
     checksum: bool,
-    /// After copying, remove what the source does not have from the copied directories; nothing is removed if anything
-    /// failed or the source lost an entry meanwhile
+    /// After copying, remove what the source does not have from the copied directories; nothing is removed after an
+    /// error
     #[arg(long)]
     delete: bool,
     /// Like --delete, but remove before copying, to free space
@@ -38,6 +39,12 @@ pub struct Args {
     /// Let --delete remove entries of the cluster's or this machine's root directory
     #[arg(long)]
     no_preserve_root: bool,
+    /// Let --delete empty the destination if the source is empty
+    #[arg(long)]
+    allow_empty_source: bool,
+    /// Like --dry-run with --checksum, but exit with 1 if anything would change
+    #[arg(long)]
+    check: bool,
     /// Print what would change, and change nothing
     #[arg(short = 'n', long)]
     dry_run: bool,
@@ -49,10 +56,17 @@ pub struct Args {
     no_clobber: bool,
     #[command(flatten)]
     filter: Filter,
+    /// Copy only the paths in FILE, one on each line and relative to the source; `-` is standard input. A listed directory
+    /// brings its entries if its line ends in a slash, and its whole tree with -r
+    #[arg(long, value_name = "FILE")]
+    files_from: Option<OsString>,
+    /// Copy a mount point below a source as an empty directory, and delete nothing in other file systems
+    #[arg(short = 'x', long)]
+    one_file_system: bool,
     #[command(flatten)]
     common: CommonFlags,
-    /// Ignored; directories are always copied recursively
-    #[arg(short = 'r', short_alias = 'R', long, hide = true)]
+    /// Copy the directories that --files-from lists recursively; all other directories always are
+    #[arg(short = 'r', short_alias = 'R', long)]
     recursive: bool,
     /// Sources, followed by the destination. A cluster path is written as dfs:/PATH. A source with a trailing slash
     /// means the contents of that directory
@@ -60,18 +74,42 @@ pub struct Args {
     paths: Vec<OsString>,
 }
 
-pub async fn run(context: &Context, args: Args) -> Result {
+pub async fn run(context: &Context, mut args: Args) -> Result {
+    let files_from = args.files_from.as_ref().map(|file| PathList::read(file, args.recursive)).transpose()?;
+    match (&files_from, &mut args.paths[..]) {
+        (None, _) => {}
+        // The listed paths are relative to the source, so its own name is no part of their copies.
+        (Some(_), [source, _]) if source.as_bytes().ends_with(b"/") || source.is_empty() => {}
+        (Some(_), [source, _]) => source.push("/"),
+        (Some(_), _) => return Err(Failure::usage("--files-from needs one source directory and a destination")),
+    }
     let (sources, destination) = transfer::split_operands(&args.paths)?;
     let common = args.common.options(match (args.no_clobber, args.update) {
         (true, _) => Existing::Skip,
         (false, true) => Existing::ReplaceOlder,
         (false, false) => Existing::Replace,
     });
-    let Args { checksum, max_delete, dry_run, filter, .. } = args;
-    let delete = (args.delete || args.delete_before)
-        .then_some(Delete { before: args.delete_before, in_root: args.no_preserve_root });
+    let Args { check, max_delete, filter, one_file_system, .. } = args;
+    let (checksum, dry_run) = (args.checksum || check, args.dry_run || check);
+    let delete = (args.delete || args.delete_before).then_some(Delete {
+        before: args.delete_before,
+        in_root: args.no_preserve_root,
+        from_empty: args.allow_empty_source || check,
+    });
     let keep = common.keep.max(Keep::FileTimes);
-    let options = Options { keep, sync: true, checksum, delete, max_delete, dry_run, filter, ..common };
+    let options = Options {
+        keep,
+        sync: true,
+        checksum,
+        delete,
+        max_delete,
+        dry_run,
+        check,
+        filter,
+        files_from,
+        one_file_system,
+        ..common
+    };
 
     let mut paths = sources.iter().filter_map(|source| cluster_path(source).transpose()).collect::<Result<Vec<_>>>()?;
     if !paths.is_empty() && paths.len() < sources.len() {

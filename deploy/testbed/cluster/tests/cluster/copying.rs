@@ -2,6 +2,10 @@
 
 mod against_rsync;
 mod deleting;
+mod failures;
+mod in_use;
+mod migrating;
+mod names;
 mod operands;
 mod permissions;
 mod trees;
@@ -94,6 +98,7 @@ says() {
   local code=0 text; text=$(timeout 60 "${@:3}" 2>&1 >/dev/null) || code=$?
   [[ $code = $1 && $text = *"$2"* ]] || { echo "exit $code in: ${*:3}: ${text:0:2000}" >&2; false; }
 }
+until_true() { local n; for n in {1..600}; do if eval "$1"; then return; fi; sleep 0.05; done; false; }
 # Creates files that contain their own names, and their directories.
 files() { local path; for path; do mkdir -p "$(dirname "$path")"; echo "${path##*/}" >"$path"; done; }
 names() { (cd "$1"; find . -mindepth 1 -printf '%P\n' | LC_ALL=C sort | paste -sd ' '); }
@@ -168,10 +173,15 @@ fn a_large_file_resumes_only_from_the_same_source() {
     let big = shell.path("big");
     fs::write(&big, random_bytes(1, size)).unwrap();
     shell.sh("mkdir mnt1/in out");
-    for (line, source, dir) in [("sync big dfs:/in", "big", "mnt1/in"), ("sync dfs:/in/big out", "mnt1/in/big", "out")]
-    {
+    let killed = [(Signal::KILL, false), (Signal::KILL, true), (Signal::INT, false)];
+    for (line, source, dir, endings) in [
+        ("sync big dfs:/in", "big", "mnt1/in", &killed[..]),
+        ("sync dfs:/in/big out", "mnt1/in/big", "out", &killed),
+        ("put big /in", "big", "mnt1/in", &[(Signal::INT, false)]),
+        ("get /in/big out", "mnt1/in/big", "out", &[(Signal::TERM, false)]),
+    ] {
         let (source, copy) = (shell.path(source), shell.path(dir).join("big"));
-        for (signal, changes) in [(Signal::KILL, false), (Signal::KILL, true), (Signal::INT, false)] {
+        for &(signal, changes) in endings {
             let _ = fs::remove_file(&copy);
             stop(shell.begin(line, dir), signal);
             if changes {

@@ -163,7 +163,7 @@ fn round(shell: &Shell, seed: u64, number: usize) {
     let mut flags = flags(number, dice);
     let sync = |flags: &[String]| {
         let mut sync = shell.command("sync");
-        sync.args(flags).arg(format!("{source_operand}{slash}")).arg(&target_operand);
+        sync.arg("--allow-empty-source").args(flags).arg(format!("{source_operand}{slash}")).arg(&target_operand);
         sync
     };
     let context = format!("seed {seed}, round {number}: {:?}", sync(&flags));
@@ -177,9 +177,10 @@ fn round(shell: &Shell, seed: u64, number: usize) {
         let slow = sync(&["-a", "--delete", "--bwlimit=1M"].map(String::from));
         let (exit, messages) = interrupted_by(slow, "~/first", || change(&source, dice));
         let (after, new_source) = (list(&top), list(&source));
-        // A sync that succeeds has seen the source entirely before the change, or entirely after it.
+        // A sync without an error deletes only what the source lacked before the change, or lacks after it.
         let lost: Vec<_> = before.keys().filter(|path| !after.contains_key(*path)).collect();
-        let explains = |source: &Listing| exit == Some(0) && lost.iter().all(|path| !source.contains_key(*path));
+        let explains =
+            |source: &Listing| matches!(exit, Some(0 | 24)) && lost.iter().all(|path| !source.contains_key(*path));
         let is_right = lost.is_empty() || explains(&old_source) || explains(&new_source);
         assert!(is_right, "{context}: exit {exit:?}, lost {lost:?}: {messages}");
     }

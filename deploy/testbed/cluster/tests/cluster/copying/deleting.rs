@@ -29,6 +29,20 @@ says 4 'permission denied' dfs --cluster $key sync --delete 'dfs:/u/p*/x/' dfs:/
 test -e $M/u/dst/stale -a -e $M/u/dst/z/stale -a -e $M/u/dst/z/c
 "#;
 
+const EMPTY_SOURCE: &str = r#"
+mkdir -m 700 unmounted; files $M/full_copy/{a,d/b} $M/parent/unmounted/a hidden/.keep
+for flags in --delete --delete-before '--delete -n'; do
+  says 1 --allow-empty-source dfs sync -a $flags unmounted/ dfs:/full_copy
+done
+says 1 --allow-empty-source dfs sync --delete unmounted dfs:/parent
+says 1 --allow-empty-source dfs sync --delete --exclude .keep hidden/ dfs:/full_copy
+is 'a d d/b' names $M/full_copy; is 755 stat -c %a $M/full_copy
+dfs sync --delete --allow-empty-source unmounted/ dfs:/full_copy
+is '' names $M/full_copy
+dfs sync --delete unmounted/ dfs:/full_copy
+says 1 --allow-empty-source dfs sync --delete dfs:/full_copy/ hidden
+"#;
+
 const LIMIT: &str = r#"
 files src/{a,was_dir} $M/limit/{b,d/c,was_dir/e}
 says 1 'would remove 4 entries' dfs sync --delete --max-delete 3 src/ dfs:/limit
@@ -164,6 +178,7 @@ fn nothing_is_deleted_on_doubt() {
     let cases = [
         ("missing_source", MISSING_SOURCE),
         ("unreadable_source", UNREADABLE_SOURCE),
+        ("empty_source", EMPTY_SOURCE),
         ("limit", LIMIT),
         ("other_type", OTHER_TYPE),
         ("reserved", RESERVED),
@@ -198,29 +213,32 @@ const RATE: &str = "--bwlimit 256K";
 const BALLAST: &str = "head -c 1M /dev/zero >ballast";
 
 #[test]
-fn a_source_that_changes_during_a_sync_stops_the_deletion() {
+fn a_change_of_the_source_stops_only_the_deletions_that_it_makes_unsafe() {
     let shell = Shell::start();
     shell.0.cluster.run(["trash", "keep", "1h", "--min-age", "0s"]).unwrap();
+    // Each change, the exit code, and which of the stale files stay.
     let changes = [
-        ("mv cur last; mv next cur; rm -r last", 1),
-        ("mv cur/sub last; mv next/sub cur/sub", 1),
-        ("mv cur/sub/seen cur/moved", 1),
-        ("rm cur/sub/seen", 1),
-        ("mv next/sub/seen cur/sub/seen", 1),
-        ("echo 1 >cur/stale", 1),
-        ("echo 1 >cur/added; mkdir cur/more; echo 1 >>cur/sub/seen; rm cur/excluded", 0),
+        ("mv cur last; mv next cur; rm -r last", 1, "idle/stale stale sub/stale"),
+        ("mv cur/sub last; mv next/sub cur/sub", 24, "stale sub/stale"),
+        ("mv cur/sub/seen cur/moved", 24, "stale sub/stale"),
+        ("rm -r cur/sub", 24, "sub/stale"),
+        ("rm cur/sub/seen", 0, ""),
+        ("echo 1 >cur/sub/new; mv cur/sub/new cur/sub/seen", 0, ""),
+        ("echo 1 >cur/stale", 24, "stale"),
+        ("echo 1 >cur/added; mkdir cur/more; echo 1 >>cur/sub/seen; rm cur/excluded", 0, ""),
     ];
-    let check = |number: usize, (change, code): (&str, i32), in_cluster: bool| {
+    let check = |number: usize, (change, code, kept): (&str, i32, &str), in_cluster: bool| {
         let (base, copy, operands) = match in_cluster {
             true => (format!("mnt1/c{number}"), format!("out{number}"), format!("dfs:/c{number}/cur/ out{number}")),
             false => (format!("l{number}"), format!("mnt1/in{number}"), format!("l{number}/cur/ dfs:/in{number}")),
         };
-        shell.sh(&format!("mkdir -p {base}/cur/sub {base}/next/sub {copy}; touch {copy}/stale"));
+        shell.sh(&format!("mkdir -p {base}/cur/sub {base}/cur/idle {base}/next/sub {copy}/sub {copy}/idle"));
+        shell.sh(&format!("cd {copy}; touch stale sub/stale idle/stale"));
         shell.sh(&format!("cd {base}; touch cur/sub/seen next/sub/seen cur/excluded; cd cur; {BALLAST}"));
         let sync = shell.command(&format!("sync --delete --exclude excluded {RATE} {operands}"));
         let (exit, messages) = interrupted_by(sync, "sub/seen", || drop(shell.sh(&format!("cd {base}; {change}"))));
-        let is_kept = shell.path(&copy).join("stale").exists();
-        assert_eq!((exit, is_kept), (Some(code), code != 0), "{operands}, {change}: {messages}");
+        let found = shell.sh(&format!("cd {copy}; find . -name stale -printf '%P\\n' | LC_ALL=C sort | xargs"));
+        assert_eq!((exit, found.trim()), (Some(code), kept), "{operands}, {change}: {messages}");
     };
     for in_cluster in [true, false] {
         std::thread::scope(|scope| {
@@ -245,17 +263,4 @@ fn a_source_that_goes_to_the_trash_is_not_taken_for_empty() {
     let (exit, messages) = interrupted_by(sync, "update copy", swap);
     let kept = (1..=200).map(|dir| fs::read_dir(shell.path(&format!("copy/{dir}"))).unwrap().count()).sum::<usize>();
     assert_eq!((exit, kept), (Some(1), 400), "{messages}");
-}
-
-#[test]
-fn a_source_that_is_truncated_does_not_replace_its_copy() {
-    let shell = Shell::start();
-    shell.sh("head -c 8M /dev/zero >dense; cp --sparse=never dense sparse; truncate -s 16M sparse");
-    for name in ["dense", "sparse"] {
-        shell.sh(&format!("mkdir mnt1/{name}; echo good >mnt1/{name}/{name}"));
-        let mut sync = shell.begin(&format!("sync {name} dfs:/{name}/"), &format!("mnt1/{name}"));
-        fs::write(shell.path(name), "").unwrap();
-        assert_eq!(sync.wait().unwrap().code(), Some(1), "{name}");
-        assert_eq!(shell.sh(&format!("cat mnt1/{name}/*")), "good\n");
-    }
 }

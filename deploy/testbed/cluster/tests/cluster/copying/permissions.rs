@@ -8,7 +8,6 @@ use crate::bed::{Bed, program};
 /// `as GID COMMAND...` runs `dfs` as user 2001, who is only in that group.
 const PRELUDE: &str = r#"
 as() { setpriv --reuid 2001 --regid "$1" --clear-groups ../user-dfs "${@:2}"; }
-until_true() { local n; for n in {1..600}; do if eval "$1"; then return; fi; sleep 0.05; done; false; }
 owner() { stat -c '%u:%g %a' "$@"; }
 trashed() { find $M/.trash -type f -name "*$1" -exec cat {} + | sort | paste -sd ' '; }
 "#;
@@ -84,7 +83,7 @@ is first cat $M/over/back; is new cat $M/over/g; is '0:0 640' owner $M/over/back
 
 const YOUNG_FILES: &str = r#"
 dfs trash keep 1d --min-age 1h; mkdir empty; files $M/young/{f,d/g}
-dfs sync --delete empty/ dfs:/young
+dfs sync --delete --allow-empty-source empty/ dfs:/young
 dfs trash restore /young
 is 'd d/g f' names $M/young
 "#;
