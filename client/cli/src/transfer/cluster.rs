@@ -292,19 +292,19 @@ impl Tree for ClusterTree {
     fn open<'a>(&'a self, nodes: &'a [Node]) -> Readers<'a> {
         let inodes: Vec<InodeId> = nodes.iter().map(inode).collect();
         let files = self.bridge.transfer(self.remote.dfs.open_all(&self.remote.caller, &inodes));
-        let files = files.unwrap_or_default();
-        let has_outage = self.has_outage.load(Ordering::Relaxed);
-        let checks = files.iter().map(|file| async move {
-            match file {
-                Ok(file) if has_outage => outage::lacks_data(file, 0).await,
-                _ => false,
-            }
-        });
-        let lacking = self.bridge.transfer(join_all(checks)).unwrap_or_default();
-        let mut files = files.into_iter().zip(lacking);
+        let mut files = files.unwrap_or_default().into_iter();
+        // For the files that are left, from the moment at which a reader has met an outage.
+        let mut lacking: Option<std::vec::IntoIter<bool>> = None;
         Box::new(nodes.iter().map(move |node| {
-            let (file, lacks_data) = files.next().ok_or_else(Failure::interrupted)?;
-            let file = file.map_err(|error| failure(&node.path, error))?;
+            if lacking.is_none() && self.has_outage.load(Ordering::Relaxed) {
+                let checks = files.as_slice().iter().map(|file| async move {
+                    let Ok(file) = file else { return false };
+                    outage::lacks_data(file, 0).await
+                });
+                lacking = Some(self.bridge.transfer(join_all(checks))?.into_iter());
+            }
+            let lacks_data = lacking.as_mut().and_then(Iterator::next) == Some(true);
+            let file = files.next().ok_or_else(Failure::interrupted)?.map_err(|error| failure(&node.path, error))?;
             if lacks_data {
                 return Err(outage::unreachable(&node.path));
             }

@@ -1,7 +1,7 @@
 //! Compares source and target directories, and queues the entries that need work.
 
 use std::collections::BTreeSet;
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,7 +11,6 @@ use dfs_proto::limits::PATH_MAX;
 use dfs_proto::{ErrorKind, FileKind};
 use parking_lot::Mutex;
 
-use super::aliases::{self, Unclaimed};
 use super::decide::{self, Existing, Keep, Step};
 use super::dir::{self, DEPTH_MAX, Dir};
 use super::engine::{Engine, Pass};
@@ -24,7 +23,7 @@ use super::queue::{Queue, Stack};
 use super::scope::{self, Scope};
 use super::tree::{Access, Meta, Node};
 use super::work::{Entry, Item, Job, exists};
-use super::{attrs, census, delete, reserved, temporary};
+use super::{aliases, attrs, census, delete, reserved, temporary};
 use crate::error::{Failure, Result};
 
 /// With more operands than this, listing the destination is cheaper than one lookup for each.
@@ -42,9 +41,6 @@ pub struct Walk<'a, 'r> {
 
 /// An entry with its directory and its temporary files.
 type Deferred<'a> = (Arc<Dir<'a>>, Entry, Vec<OsString>);
-
-/// An entry whose target a lookup has found although the listing lacks its name, with that target and its temporary files.
-type Alias = (Entry, Meta, Vec<OsString>);
 
 impl<'a> Walk<'a, '_> {
     /// Handles the operands of one round.
@@ -108,28 +104,6 @@ impl<'a> Walk<'a, '_> {
             }
             self.settle_aliases(&top, aliases, &mut index);
             next = part.next();
-        }
-    }
-
-    /// The target that a name leads to which its directory does not list.
-    fn alias(&self, dir: &Dir<'_>, name: &OsStr) -> Option<Meta> {
-        // The copy of the entry reports a name that cannot be looked up.
-        Some(self.engine.target.child(dir.existing.as_ref()?, name).ok()??.meta)
-    }
-
-    /// `index` must hold only the entries that no source has claimed by its exact name.
-    fn settle_aliases(&self, dir: &Arc<Dir<'a>>, aliases: Vec<Alias>, index: &mut Index) {
-        let (engine, Some(existing)) = (self.engine, dir.existing.as_ref().filter(|_| !aliases.is_empty())) else {
-            return;
-        };
-        // In a later round, any entry may be the copy of an earlier source.
-        let unclaimed = Unclaimed::new(index.entries.iter().filter(|_| self.pass.is_first));
-        for (entry, found, leftovers) in aliases {
-            let claimed = unclaimed.claim(engine, existing, (entry.name(), &found), &mut index.entries);
-            // The pass that copies reports a collision.
-            if claimed.is_ok() || self.pass.copies {
-                engine.ok(claimed.and_then(|()| self.entry(dir, entry, Some(found), leftovers)));
-            }
         }
     }
 
@@ -298,7 +272,7 @@ impl<'a> Walk<'a, '_> {
         }
     }
 
-    fn entry(&self, dir: &Arc<Dir<'a>>, entry: Entry, there: Option<Meta>, leftovers: Vec<OsString>) -> Result {
+    pub fn entry(&self, dir: &Arc<Dir<'a>>, entry: Entry, there: Option<Meta>, leftovers: Vec<OsString>) -> Result {
         let options = &self.engine.options;
         let there = there.zip(dir.existing.as_ref()).map(|(there, dir)| self.with_exact_time(dir, &entry.meta, there));
         let own_name = || Path::new(&entry.source).file_name().filter(|_| entry.named).unwrap_or(entry.name());
