@@ -63,27 +63,34 @@ pub enum Setting {
     CompressAfter,
 }
 
-/// The pattern for the settings that are on in a new cluster and off in an upgraded one.
+/// The pattern for the settings that can be on or off.
 macro_rules! switch {
     () => {
         Setting::DirectoryDelegations
-            | Setting::S3PrivateBuckets
             | Setting::UserSnapshots
+            | Setting::S3ObjectLock
+            | Setting::MirrorHolds
+            | retired!()
+    };
+}
+
+/// The pattern for `Setting::is_retired`.
+macro_rules! retired {
+    () => {
+        Setting::S3PrivateBuckets
             | Setting::QuotaHistory
             | Setting::PrivateHistory
             | Setting::S3StrictHosts
             | Setting::S3StrictQuotas
             | Setting::HdfsStrictUsers
             | Setting::S3StrictListing
-            | Setting::S3ObjectLock
             | Setting::StrictPatterns
             | Setting::KeepMovedBackups
-            | Setting::MirrorHolds
     };
 }
 
 impl Setting {
-    /// Every setting, in the order in which `dfs config get` lists them.
+    /// Every setting that the state can have, in the order in which `dfs config get` lists them.
     pub const ALL: &[Setting] = &[
         Setting::DirectoryDelegations,
         Setting::Replication,
@@ -109,6 +116,23 @@ impl Setting {
         Setting::MirrorHolds,
         Setting::CompressAfter,
     ];
+
+    /// The settings that an administrator can see and change.
+    pub fn offered() -> impl Iterator<Item = Setting> {
+        Setting::ALL.iter().copied().filter(|setting| !setting.is_retired())
+    }
+
+    /// Whether the setting only selected an old behaviour. Finalizing turns it on for good. Only the state machine still reads
+    /// one, because it must apply old log entries as it did before.
+    pub fn is_retired(self) -> bool {
+        matches!(self, retired!())
+    }
+
+    /// The value that finalizing stores, if any. It keeps an administrator's choice unless the setting is retired.
+    pub fn value_after_upgrade(self, stored: Option<u64>) -> Option<u64> {
+        let is_due = stored.is_none() || self.is_retired();
+        Some(self.initial_value()).filter(|value| is_due && *value != stored.unwrap_or(self.unset_value()))
+    }
 
     /// The key on the command line and in the state. It never changes.
     pub fn key(self) -> &'static str {
@@ -148,7 +172,7 @@ impl Setting {
         }
     }
 
-    /// The value that a new cluster stores.
+    /// The value in a new cluster.
     pub fn initial_value(self) -> u64 {
         match self {
             switch!() => 1,
@@ -236,6 +260,14 @@ mod tests {
         for text in ["", "5", "0s", "8d", "1M", "-1h", "9999999999999999999d"] {
             assert!(parsed(text).is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn an_upgrade_turns_on_every_switch_but_those_that_an_administrator_may_have_off() {
+        let turned_on = |stored| Setting::ALL.iter().filter(move |it| it.value_after_upgrade(stored) == Some(1));
+        assert_eq!([None, Some(0), Some(1)].map(|stored| turned_on(stored).count()), [13, 9, 0]);
+        assert!(turned_on(Some(0)).all(|setting| setting.is_retired()));
+        assert_eq!(Setting::Replication.value_after_upgrade(None), None);
     }
 
     #[test]

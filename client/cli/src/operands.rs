@@ -10,7 +10,7 @@ mod view;
 
 pub use self::glob::{
     destination, expand, expand_all, expand_all_to_change, expand_completely, expand_one, expand_to_change, matches,
-    matches_to_change, matches_unambiguously, new_name,
+    matches_to_change, new_name,
 };
 pub use self::locate::{Intent, locate, locate_for, locate_optional, locate_to_read, require_cluster_path};
 pub use self::view::{View, path_of, require_changeable, require_writable, require_writable_entries};

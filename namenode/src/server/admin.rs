@@ -71,7 +71,7 @@ pub async fn answer(
         }
         AdminRequest::Policy(request) => super::policy::answer(namenode, request).await,
         AdminRequest::Settings => super::settings::list(namenode).await,
-        AdminRequest::SetSetting { setting, value } => super::settings::set(namenode, setting, value).await,
+        AdminRequest::SetSetting { setting, value } => super::settings::change(namenode, setting, value).await,
         AdminRequest::PurgeLog => {
             let internal = |error: StoreError| WireError::new(ErrorKind::Internal, error.to_string());
             // It would wait for room; whoever asks wants to know that there is none.
@@ -217,7 +217,6 @@ async fn initialize(
     if !namenode.group().is_first() {
         namenode.propose(GroupsCommand::Assign(NodeId(namenode.process.config.node)).into()).await?;
     }
-    super::settings::initialize(namenode).await?;
     namenode.propose(command).await?;
     info!(target: "audit", %cluster, "cluster created");
     Ok(())

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use dfs_meta::rows::SettingRow;
 use dfs_meta::{Body, rows};
-use dfs_proto::WireError;
 use dfs_proto::msg::admin::AdminReply;
-use dfs_proto::release;
 use dfs_proto::settings::Setting;
+use dfs_proto::{ErrorKind, WireError, release};
 use tracing::info;
 
 use crate::namenode::Namenode;
@@ -32,10 +32,21 @@ pub async fn set(namenode: &Arc<Namenode>, setting: Setting, value: u64) -> Resu
     Ok(AdminReply::Done)
 }
 
-/// Stores the settings of a new cluster. Call it before genesis: a repeated `Initialize` then completes both.
-pub async fn initialize(namenode: &Namenode) -> Result<(), WireError> {
-    for setting in Setting::ALL.iter().filter(|setting| setting.initial_value() != setting.unset_value()) {
-        namenode.propose(Body::SetSetting { setting: *setting, value: setting.initial_value() }).await?;
+/// As `set`, for an administrator's request.
+pub async fn change(namenode: &Arc<Namenode>, setting: Setting, value: u64) -> Result<AdminReply, WireError> {
+    if setting.is_retired() && value != setting.initial_value() {
+        return Err(WireError::new(ErrorKind::InvalidArgument, format!("{} can no longer be off", setting.key())));
+    }
+    set(namenode, setting, value).await
+}
+
+/// Turns on the settings of a new cluster. The other metadata groups copy them from group 0.
+pub async fn turn_on(namenode: &Namenode) -> Result<(), WireError> {
+    for &setting in Setting::ALL.iter().filter(|_| namenode.group().is_first()) {
+        let stored = namenode.read(|view| rows::get(view, &SettingRow::key(setting)))?;
+        if let Some(value) = setting.value_after_upgrade(stored.map(|SettingRow(value)| value)) {
+            namenode.propose(Body::SetSetting { setting, value }).await?;
+        }
     }
     Ok(())
 }

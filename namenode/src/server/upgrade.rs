@@ -20,7 +20,7 @@ use serde::Serialize;
 use tokio::time::Instant;
 use tracing::info;
 
-use super::safe_mode;
+use super::{safe_mode, settings};
 use crate::namenode::Namenode;
 
 /// Processes that a refusal names.
@@ -114,9 +114,17 @@ async fn finalize(namenode: &Arc<Namenode>) -> Result<(), WireError> {
     let processes = processes(namenode, true).await?;
     namenode.leading()?;
     check_ready(&processes)?;
-    namenode.propose(Body::SetRules(rules::NEWEST)).await?;
+    set_rules(namenode, rules::NEWEST).await?;
     info!(target: "audit", rules = rules::NEWEST, "upgrade finalized");
     Ok(())
+}
+
+/// Puts these rules in force. The settings come first, so that a cluster under the newest rules never lacks them.
+pub async fn set_rules(namenode: &Namenode, rules: u32) -> Result<(), WireError> {
+    if rules == rules::NEWEST {
+        settings::turn_on(namenode).await?;
+    }
+    namenode.propose(Body::SetRules(rules)).await.map(drop)
 }
 
 fn check_ready(processes: &[Process]) -> Result<(), WireError> {

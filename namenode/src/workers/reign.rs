@@ -7,7 +7,7 @@ use std::time::Duration;
 use dfs_meta::internal::history::{Buffering, buffering};
 use dfs_meta::internal::is_mount;
 use dfs_meta::internal::session_journals::session_journals;
-use dfs_meta::{Body, rows, rules};
+use dfs_meta::{rows, rules};
 use dfs_proto::WireError;
 use dfs_proto::internal::tokens::TokenMode;
 use dfs_proto::release::Release;
@@ -132,7 +132,7 @@ async fn raise_old_rules(namenode: &Namenode) -> Result<(), WireError> {
     // The previous release runs under the rules before its own until its upgrade is finalized. This entry finalizes that
     // upgrade without its checks: the cluster may also come from a full stop or a backup, and needs a leader.
     let rules = if is_mixed || in_force == rules::PREVIOUS - 1 { rules::PREVIOUS } else { rules::NEWEST };
-    namenode.propose(Body::SetRules(rules)).await?;
+    crate::server::upgrade::set_rules(namenode, rules).await?;
     info!(from = in_force, rules, "upgraded the metadata rules version");
     Ok(())
 }

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use dfs_client::admin::Setting;
 use dfs_client::internal::files::reserved::Reserved;
 use dfs_proto::{Attr, ErrorKind, FileKind, Name};
 
@@ -27,12 +26,6 @@ pub async fn matches(context: &Context, remote: &Remote, path: &DfsPath) -> Resu
         Ok(())
     };
     find(remote, path, &warn).await
-}
-
-/// As `matches`, for a command to which a missing name is no error. It cannot take `Why?` for a pattern on the
-/// evidence of one match, because the user may have meant a file that is gone or that the command should create.
-pub async fn matches_unambiguously(context: &Context, remote: &Remote, path: &DfsPath) -> Result<Vec<DfsPath>> {
-    require_unambiguous(path, matches(context, remote, path).await?)
 }
 
 /// As `expand`, for the sources of a command that deletes what they lack: the pattern may not skip a directory.
@@ -80,19 +73,15 @@ pub async fn expand(context: &Context, remote: &Remote, path: &DfsPath) -> Resul
     require_any(path, matches(context, remote, path).await?)
 }
 
-/// As `expand`, for a command that changes or removes the matches. With `strict-patterns`, the rule of
-/// `matches_unambiguously` applies.
+/// As `expand`, by the rule of `matches_to_change`.
 pub async fn expand_to_change(context: &Context, remote: &Remote, path: &DfsPath) -> Result<Vec<DfsPath>> {
     require_any(path, matches_to_change(context, remote, path).await?)
 }
 
-/// As `expand_to_change`, but a pattern may match nothing.
+/// As `matches`, for a command that changes or removes the matches. It cannot take `Why?` for a pattern on the evidence of
+/// one match, because the user may have meant a file that is gone or that the command should create.
 pub async fn matches_to_change(context: &Context, remote: &Remote, path: &DfsPath) -> Result<Vec<DfsPath>> {
-    let paths = matches(context, remote, path).await?;
-    if is_ambiguous(path, &paths) && remote.dfs.settings().await?.contains(&(Setting::StrictPatterns, 1)) {
-        return Err(ambiguous(path, &paths[0]));
-    }
-    Ok(paths)
+    require_unambiguous(path, matches(context, remote, path).await?)
 }
 
 fn is_ambiguous(path: &DfsPath, paths: &[DfsPath]) -> bool {

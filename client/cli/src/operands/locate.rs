@@ -6,7 +6,6 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use dfs_client::admin::Setting;
 use dfs_client::internal::discovery::unless_stuck;
 use dfs_client::internal::groups::group_of;
 use dfs_client::{ClusterConfig, Dfs, Options};
@@ -48,17 +47,10 @@ pub async fn locate_for<'a>(
 }
 
 /// For an option that names a directory of the cluster. Refuses the same ambiguous paths as `locate`, but translates none.
-/// A path that also leads into a mount is refused only with `strict-patterns`, so that an upgraded gateway still starts.
 pub async fn require_cluster_path(context: &Context, path: &DfsPath) -> Result {
     ambiguity::refuse(context, [path].into_iter()).await?;
     let Some(entrance) = entrances(&Table::read(), &[&mut path.clone()]).pop().flatten() else { return Ok(()) };
     let config = context.config()?;
-    let dfs = Dfs::connect(&config, Options::default()).await?;
-    let settings = dfs.settings().await;
-    dfs.shutdown().await?;
-    if !settings?.contains(&(Setting::StrictPatterns, 1)) {
-        return Ok(());
-    }
     let is_same_cluster = origin_of(&entrance.mount).is_ok_and(|it| it.cluster == config.cluster.to_string());
     let alternative = "the path that the mounted directory has in its cluster";
     Box::pin(ambiguity::refuse_shadowed(&config, path, &entrance.prefix, is_same_cluster, alternative)).await

@@ -7,9 +7,7 @@ use std::ffi::CString;
 use std::hash::Hash;
 use std::time::{Duration, Instant};
 
-use dfs_client::admin::Setting;
-use dfs_client::proto::limits::GROUPS_MAX;
-use dfs_client::{Caller, Dfs};
+use dfs_client::Caller;
 use nix::unistd::{Gid, Group, Uid, User, getgrouplist};
 use parking_lot::Mutex;
 
@@ -21,8 +19,6 @@ use crate::exception::{Class, Exception, Result};
 const NOBODY: u32 = 65_534;
 /// The user and group of unknown names. It owns no files, because its changes are refused.
 const UNKNOWN: u32 = 4_294_967_289;
-/// How long a change of `hdfs-strict-users` can go unnoticed.
-const SETTING_CACHE_TIME: Duration = Duration::from_secs(1);
 /// How long a change in the user database can go unnoticed.
 const CACHE_TIME: Duration = Duration::from_secs(60);
 /// Clients choose the names, so a full cache is emptied.
@@ -63,8 +59,6 @@ pub struct Users {
     superuser: Option<String>,
     proxy_users: Vec<String>,
     registry: Option<Registry>,
-    /// `hdfs-strict-users`, and when the gateway read it.
-    is_strict: Mutex<Option<(Instant, bool)>>,
     accounts: Cache<String, Option<Caller>>,
     gids: Cache<String, Option<u32>>,
     user_names: Cache<u32, Option<String>>,
@@ -77,7 +71,6 @@ impl Users {
             superuser: config.superuser.clone(),
             proxy_users: config.proxy_users.clone(),
             registry,
-            is_strict: Mutex::default(),
             accounts: Cache::new(account),
             gids: Cache::new(|name: String| {
                 Ok(Group::from_name(&name)?.map(|group| group.gid.as_raw()).or(number(&name)))
@@ -107,26 +100,6 @@ impl Users {
             },
         };
         Ok(Identity { name: name.to_owned(), caller })
-    }
-
-    /// Lets an unknown user act as `nobody` if `hdfs-strict-users` is off, and drops the groups beyond the limit then.
-    /// Otherwise the leader refuses a user with too many, because an ACL may deny one of them access.
-    pub async fn relax(&self, dfs: &Dfs, mut identity: Identity) -> Result<Identity> {
-        if identity.caller.uid != UNKNOWN && identity.caller.groups.len() <= GROUPS_MAX {
-            return Ok(identity);
-        }
-        let cached = self.is_strict.lock().filter(|(at, _)| at.elapsed() < SETTING_CACHE_TIME);
-        let (at, is_strict) = match cached {
-            Some(cached) => cached,
-            None => (Instant::now(), Box::pin(dfs.settings()).await?.contains(&(Setting::HdfsStrictUsers, 1))),
-        };
-        *self.is_strict.lock() = Some((at, is_strict));
-        match (is_strict, identity.caller.uid) {
-            (true, _) => {}
-            (false, UNKNOWN) => identity.caller = squash(None),
-            (false, _) => identity.caller.groups.truncate(GROUPS_MAX),
-        }
-        Ok(identity)
     }
 
     /// The user of an authenticated name. Such names must stay apart, so an unknown one does not become `nobody`, and a

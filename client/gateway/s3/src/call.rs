@@ -105,7 +105,7 @@ impl Gateway {
         let body = body::watched(body_ended.clone(), &head.headers, body);
         let served = async {
             head::check_size(&head.uri, &head.headers)?;
-            let address = self.domains.address(&self.store, &head).await?;
+            let address = self.domains.address(&head)?;
             path.clone_from(&address.path);
             self.route(&mut progress, &address, head, body).await
         };

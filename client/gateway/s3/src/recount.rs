@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use dfs_client::InodeId;
-use dfs_client::admin::Setting;
 use tokio::time::Instant;
 use tracing::debug;
 
@@ -60,13 +59,12 @@ pub async fn run(store: &Store) {
 
 async fn quotas_by_bucket(store: &Store) -> dfs_client::Result<HashMap<String, Quotas>> {
     let mut buckets = HashMap::<String, Quotas>::new();
-    let is_strict = store.is_on(Setting::S3StrictQuotas).await?;
     let root = store.root.iter().fold(b"/".to_vec(), |path, name| [&path[..], name.as_bytes(), b"/"].concat());
     for (mut path, governed) in store.dfs.governed_directories().await? {
         path.push(b'/');
         let below = path.strip_prefix(&root[..]).and_then(|below| str::from_utf8(below).ok()?.split_once('/'));
         if let Some((bucket, prefix)) = below.filter(|(bucket, _)| !bucket.is_empty())
-            && store.counts_strictly(&governed, is_strict).await?
+            && store.has_limits(&governed).await?
         {
             buckets.entry(bucket.to_owned()).or_default().0.insert(prefix.to_owned(), governed.directory);
         }

@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use dfs_client::admin::Setting;
 use dfs_client::internal::ended_rights;
 use dfs_client::{Attr, Caller, ErrorKind, InodeId, XattrKinds, XattrMode, XattrName, XattrValue};
 use s3s::dto::{CORSConfiguration, CORSRule, PublicAccessBlockConfiguration};
@@ -81,11 +80,6 @@ pub fn require_owner(caller: &Caller, attr: &Attr) -> Result {
 }
 
 impl Store {
-    /// Whether a setting of the cluster is on.
-    pub async fn is_on(&self, setting: Setting) -> dfs_client::Result<bool> {
-        Ok(Box::pin(self.dfs.settings()).await?.contains(&(setting, 1)))
-    }
-
     /// The directory of a bucket that the caller may configure.
     pub async fn own_bucket(&self, caller: &Caller, bucket: &str) -> Result<Attr> {
         let attr = self.locate(caller, bucket, &[]).await?.last().clone();

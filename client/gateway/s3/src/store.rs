@@ -50,8 +50,6 @@ pub struct Store {
     /// The multipart uploads under each quota.
     pub unfinished: Arc<Recent<Amount>>,
     pub unversioned: Arc<Unversioned>,
-    /// The cluster's settings that are on or off.
-    pub switches: Arc<Recent<bool>>,
     pub listed: Arc<junctions::Listed>,
     pub volumes: Arc<crate::encryption::Volumes>,
 }
@@ -144,7 +142,6 @@ impl Store {
             settings: Arc::default(),
             unfinished: Arc::default(),
             unversioned: Arc::default(),
-            switches: Arc::default(),
             listed: Arc::default(),
             volumes: Arc::default(),
         }

@@ -129,7 +129,3 @@ class Safeguards(unittest.TestCase):
         self.assertEqual(len(list(client.list_status("/open"))), 2)
         with self.assertRaisesRegex(Exception, "--hdfs-id-range"):
             client.mkdirs("/open/new")
-        dfs("config", "set", "hdfs-strict-users", "off")
-        self.addCleanup(dfs, "config", "set", "hdfs-strict-users", "on")
-        wait_until(lambda: attempt("stranger", "GET", "private", "OPEN") is None)
-        self.assertIsNone(attempt("stranger", "PUT", "new", "CREATE"))

@@ -6,7 +6,7 @@ import select
 import stat
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing
 
 import pytest
 from botocore.exceptions import ClientError
@@ -102,13 +102,6 @@ def test_deleting_does_not_remove_a_quota(cluster, s3, alice, own, key):
     s3.delete_bucket(Bucket=own)
 
 
-@pytest.fixture
-def lenient_quotas(cluster, gateway):
-    cluster.dfs("config", "set", "s3-strict-quotas", "off")
-    yield
-    cluster.dfs("config", "set", "s3-strict-quotas", "on")
-
-
 @pytest.mark.parametrize("prefix", ["", "d/"])
 def test_parts_take_quota_from_other_protocols_too(cluster, s3, bucket, mounted, prefix):
     def used():
@@ -136,36 +129,13 @@ def test_parts_take_quota_from_other_protocols_too(cluster, s3, bucket, mounted,
     wait_until("only the object counts", lambda: used() == 70_000)
 
 
-def test_the_gateway_counts_the_parts_that_the_leader_does_not(cluster, alice, own, lenient_quotas):
-    def try_part(number):
-        with suppress(ClientError):
-            part(alice, second, number, bytes(2000))
-
-    alice.put_object(Bucket=own, Key="d/")
-    cluster.dfs("quota", "set", f"/buckets/{own}/d", "--bytes", "10K", "--files", 4)
-    part(alice, start(alice, own, "elsewhere"), 1, bytes(20_000))
-    first, second = start(alice, own, "d/e/first"), start(alice, own, "d/second")
-    parts = [part(alice, first, 1, bytes(7000))]
-    with refused("QuotaExceeded"):
-        part(alice, second, 1, bytes(7000))
-    list(ThreadPoolExecutor(6).map(try_part, range(1, 7)))
-    assert len(alice.list_parts(**second).get("Parts", [])) <= 1
-    complete(alice, first, parts)
-    with refused("QuotaExceeded"):
-        start(alice, own, "d/one-too-many")
-    alice.abort_multipart_upload(**second)
-    cluster.dfs("quota", "set", f"/buckets/{own}/d", "--files", "none")
-    part(alice, start(alice, own, "d/third"), 1, bytes(2000))
-    with refused("QuotaExceeded"):
-        alice.put_object(Bucket=own, Key="d/small", Body=bytes(2000))
-
-
-def test_a_completion_can_be_repeated_after_a_mount_has_taken_its_quota(cluster, s3, bucket, mounted, lenient_quotas):
-    cluster.dfs("quota", "set", f"/buckets/{bucket}", "--bytes", "10K")
+def test_a_completion_can_be_repeated_after_its_quota_was_too_low(cluster, s3, bucket, mounted):
+    cluster.dfs("quota", "set", f"/buckets/{bucket}", "--bytes", "20K")
     upload = start(s3, bucket)
     parts = [part(s3, upload, 1, bytes(7000))]
     (mounted / "file").write_bytes(bytes(7000))
     assert len(read(s3, bucket, "file")) == 7000
+    cluster.dfs("quota", "set", f"/buckets/{bucket}", "--bytes", "10K")
     with refused("QuotaExceeded"):
         complete(s3, upload, parts)
     cluster.dfs("quota", "set", f"/buckets/{bucket}", "--bytes", "20K")
@@ -249,13 +219,9 @@ def test_the_limit_of_a_user_counts_objects_old_versions_and_unfinished_uploads(
     complete(alice, upload, parts)
 
 
-@pytest.mark.parametrize(
-    ("subject", "is_above", "strict"), [("--user", False, "off"), ("--group", False, "on"), ("--user", True, "on")]
-)
-def test_parts_and_files_share_the_limit_of_their_owner(cluster, gateway, request, subject, is_above, strict):
-    root = f"/parts{subject}-{strict}"
-    cluster.dfs("config", "set", "s3-strict-quotas", strict)
-    request.addfinalizer(lambda: cluster.dfs("config", "set", "s3-strict-quotas", "on"))
+@pytest.mark.parametrize(("subject", "is_above"), [("--user", False), ("--group", False), ("--user", True)])
+def test_parts_and_files_share_the_limit_of_their_owner(cluster, gateway, subject, is_above):
+    root = f"/parts{subject}-{is_above}"
     cluster.dfs("mkdir", "-p", f"{root}/own")
     cluster.dfs("chown", "1601", f"{root}/own")
     cluster.dfs("quota", "set", root if is_above else f"{root}/own", subject, 1601, "--bytes", 1000)

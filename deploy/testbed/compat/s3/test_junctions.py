@@ -13,8 +13,6 @@ def test_a_bucket_in_another_group_has_uploads_versions_and_copies_and_fails_alo
     cluster, data = Cluster(tmp_path), os.urandom(5 * MIB)
     try:
         gateway = cluster.up("--namenodes", 1, "--datanodes", 1, "--replication", 1, "--groups", 2, "--gateway")
-        for setting in "s3-strict-listing", "s3-private-buckets":
-            cluster.dfs("config", "set", setting, "on")
         s3 = gateway.client(cluster.add_key(f"{os.getuid()}:{os.getgid()}"))
         stranger = gateway.client(cluster.add_key("1602:1602"))
         s3.create_bucket(Bucket="near")

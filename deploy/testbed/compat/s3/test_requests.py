@@ -11,7 +11,7 @@ from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 from botocore.exceptions import ClientError
 
-from bed import REGION, Gateway, keys_of, read, refused, wait_until
+from bed import REGION, Gateway, keys_of, read, refused
 
 
 @pytest.mark.parametrize("version", ["s3", "s3v4"])
@@ -33,17 +33,10 @@ def test_an_unknown_host_name_that_may_name_a_bucket_is_refused(cluster, gateway
         return through.signed("PUT", f"/{own}/{host}", b"", {"host": host})[0]
 
     assert put(gateway, "misspelt.files.test") == 400
-    cluster.dfs("config", "set", "s3-strict-hosts", "off")
-    wait_until("the gateway follows the setting", lambda: put(gateway, "unlisted.test") == 200)
-    assert put(gateway, f"{bucket}.files.test") == 400
-    for method, path in ("GET", "/?list-type=2"), ("DELETE", f"/{bucket}?x-id=DeleteObject"):
-        assert gateway.signed(method, path, b"", {"host": "misspelt.files.test"}) == (400, "InvalidRequest")
-    assert gateway.signed("GET", "/?x-id=ListBuckets", b"", {"host": "files.test"})[0] == 200
-    cluster.dfs("config", "set", "s3-strict-hosts", "on")
     with cluster.gateway(gateway.key, "--s3-domain", "files.test") as named:
         hosts = [f"{bucket}.files.test", "files.test", "missing.files.test", "other.test"]
         assert [put(named, host) for host in hosts] == [200, 200, 404, 400]
-    assert keys_of(s3, own) == ["files.test", "unlisted.test"]
+    assert keys_of(s3, own) == ["files.test"]
     assert keys_of(s3, bucket) == [f"{own}/{bucket}.files.test"]
 
 

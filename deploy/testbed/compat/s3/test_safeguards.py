@@ -51,9 +51,6 @@ def test_a_key_lists_only_the_buckets_that_it_can_use(cluster: Cluster, s3: Any,
     policy("foreign", "Allow", "s3:GetObject", 1603)
     policy("granted", "Allow", "s3:GetObject", 1602)
     assert [listed(s3), listed(alice), listed(bob)] == [names, names, ["acl", "granted", "open"]]
-    cluster.dfs("config", "set", "s3-strict-listing", "off")
-    assert listed(bob) == names
-    cluster.dfs("config", "set", "s3-strict-listing", "on")
 
 
 def test_a_restore_by_root_makes_no_object_public(cluster: Cluster, gateway: Gateway, s3: Any, bucket: str) -> None:

@@ -1,7 +1,6 @@
 """Private buckets, bucket policies and S3 ACLs."""
 
 import json
-import subprocess
 
 import pytest
 
@@ -18,18 +17,11 @@ def policy(bucket, principal="*", prefix=""):
     return json.dumps({"Version": "2012-10-17", "Statement": [get, listing]})
 
 
-def test_a_setting_decides_whether_new_buckets_are_private(cluster, gateway, alice, bob, own):
-    def status_warns():
-        command = [cluster.program, "--cluster", cluster.file, "status"]
-        return b"s3-private-buckets on" in subprocess.run(command, capture_output=True, check=True).stderr
-
+def test_a_new_bucket_is_private(cluster, gateway, alice, bob, own):
     with refused("AccessDenied"):
         keys_of(bob, own)
-    assert not status_warns()
-    cluster.dfs("config", "set", "s3-private-buckets", "off")
-    assert status_warns()
     alice.create_bucket(Bucket=(readable := f"{own}-2"), ACL="private")
-    cluster.dfs("config", "set", "s3-private-buckets", "on")
+    cluster.dfs("chmod", 755, f"/buckets/{readable}")
     alice.put_object(Bucket=readable, Key="k", Body=b"x")
     assert (read(bob, readable, "k"), gateway.send("GET", f"/{readable}/k")) == (b"x", DENIED)
     alice.put_bucket_acl(Bucket=readable, ACL="private")

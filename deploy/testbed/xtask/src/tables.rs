@@ -76,14 +76,11 @@ fn stale_pages(program: &Path) -> Result<BTreeMap<PathBuf, String>> {
 }
 
 fn settings() -> Result<Table> {
-    let row = |setting: &Setting| {
+    let row = |setting: Setting| {
         let refusal = setting.parse("?").err().unwrap_or_default();
         let (_, values) = refusal.split_once(" must be ").with_context(|| format!("no values in `{refusal}`"))?;
-        let mut default = format!("`{}`", setting.format(setting.initial_value()));
-        if setting.unset_value() != setting.initial_value() {
-            default += &format!("; `{}` after an upgrade", setting.format(setting.unset_value()));
-        }
+        let default = format!("`{}`", setting.format(setting.initial_value()));
         Ok(vec![format!("`{}`", setting.key()), values.to_owned(), default])
     };
-    Ok(Table { columns: &["Setting", "Values", "Default"], rows: Setting::ALL.iter().map(row).collect::<Result<_>>()? })
+    Ok(Table { columns: &["Setting", "Values", "Default"], rows: Setting::offered().map(row).collect::<Result<_>>()? })
 }

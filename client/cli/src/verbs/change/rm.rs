@@ -61,7 +61,7 @@ async fn remove_all(context: &Context, args: &Args, remote: &Remote, paths: &[Df
         let mut expanded = Vec::new();
         for path in paths {
             let found = match args.force {
-                true => operands::matches_unambiguously(context, remote, path).await,
+                true => operands::matches_to_change(context, remote, path).await,
                 false => operands::expand_to_change(context, remote, path).await,
             };
             removal.report(found.map(|paths| expanded.extend(paths))).await;

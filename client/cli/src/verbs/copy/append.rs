@@ -43,7 +43,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
     operands::require_writable([&path]).await?;
     context
         .with_remote(async |remote| {
-            let path = match operands::matches_unambiguously(context, remote, &path).await?.is_empty() {
+            let path = match operands::matches_to_change(context, remote, &path).await?.is_empty() {
                 true => operands::new_name(context, remote, &path).await?,
                 false => operands::expand_one(context, remote, &path).await?,
             };

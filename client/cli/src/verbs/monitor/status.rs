@@ -70,7 +70,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
                         .iter()
                         .filter_map(|it| it.of_clients(&it.from_restricted_clients, &names.of(it.node)));
                     restricted.for_each(|text| context.out.warning(text));
-                    gateways::warnings(&dfs).await.into_iter().for_each(|text| context.out.warning(text));
+                    gateways::warning(&dfs).await.into_iter().for_each(|text| context.out.warning(text));
                 }
                 print(context, &args, &status, &verdict)
             }

@@ -32,8 +32,8 @@ Examples:
     after_help = "\
 Bytes are counted before replication and without holes. Files include
 directories and symlinks. Quotas can be nested, and a write must fit in all of
-them. While the setting `quota-history` is on, the data in users' snapshots
-counts too, and the trash keeps no more of a tree than its quota."
+them. The data in users' snapshots counts too, and the trash keeps no more of
+a tree than its quota."
 )]
 pub struct Args {
     #[command(subcommand)]

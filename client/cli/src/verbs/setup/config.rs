@@ -1,4 +1,4 @@
-pub mod defaults;
+mod defaults;
 
 use dfs_client::{Dfs, Options};
 use dfs_proto::settings::Setting;
@@ -24,9 +24,6 @@ Settings:
   directory-delegations   on or off. Lets a mount that is the only client
                           changing a directory commit its changes in batches,
                           and one that appends to a file alone buffer its data.
-                          If that mount dies, it can lose the last two seconds
-                          of changes that were not synced. On for new clusters,
-                          off for upgraded ones.
   placement               weighted, random, round-robin or rendezvous. The rule
                           that chooses the datanodes of new chunks.
   repair-copies           auto or 1 to 16. Repair copies that a datanode
@@ -37,40 +34,14 @@ Settings:
                           clean shutdown until its replicas are copied.
   balance-moves           auto or 1 to 16. Balancing copies of a datanode at a
                           time.
-  s3-private-buckets      on or off. Only its owner can access a new S3 bucket.
-                          On for new clusters, off for upgraded ones.
-  s3-strict-hosts         on or off. S3 gateways refuse host names with a dot
-                          that --s3-domain does not cover.
-  s3-strict-quotas        on or off. Parts and old versions count against the
-                          quota of their key for all clients.
-  s3-strict-listing       on or off. An S3 access key lists only the buckets
-                          that it can use.
-  strict-patterns         on or off. Commands that change files refuse a name
-                          such as 'Why?' if it only matches one other name.
-                          --subtree and --s3-root refuse a path that is both
-                          in a mount and in the cluster.
-  keep-moved-backups      on or off. `backup create --keep` spares a backup
-                          whose file has left the directory.
-  hdfs-strict-users       on or off. Unknown HDFS users can only read what all
-                          users may read. These six are on for new clusters,
-                          and off for upgraded ones.
   user-snapshots          on or off. A directory's owner can take and schedule
-                          its snapshots without an administrator's key. On for
-                          new clusters, off for upgraded ones.
-  quota-history           on or off. Users' snapshots count against quotas, and
-                          the trash keeps no more of a tree than its quota. On
-                          for new clusters, off for upgraded ones.
-  private-history         on or off. A new subtree key cannot read earlier
-                          snapshots and trash. On for new clusters, off for
-                          upgraded ones.
+                          its snapshots without an administrator's key.
   compress-after          off, or 1s to 7d. Datanodes compress sealed replicas
                           of this age.
   retention-max-days      1 to 36525. The longest lock on a snapshot or a file.
-  s3-object-lock          on or off. S3 users can lock versions. On for new
-                          clusters, off for upgraded ones.
+  s3-object-lock          on or off. S3 users can lock versions.
   hold-mirror-base        on or off. Mirrors hold the snapshots that their next
-                          pass needs. On for new clusters, off for upgraded
-                          ones.
+                          pass needs.
   change-feed-hours       off or 1 to 720. How long `dfs changes` can resume."
 )]
 pub struct Args {
@@ -103,8 +74,8 @@ enum Task {
 }
 
 fn parse_key(text: &str) -> std::result::Result<Setting, String> {
-    Setting::ALL.iter().copied().find(|setting| setting.key() == text).ok_or_else(|| {
-        let keys: Vec<_> = Setting::ALL.iter().map(|setting| setting.key()).collect();
+    Setting::offered().find(|setting| setting.key() == text).ok_or_else(|| {
+        let keys: Vec<_> = Setting::offered().map(Setting::key).collect();
         format!("no such setting; the settings are: {}", keys.join(", "))
     })
 }
@@ -133,7 +104,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
 
 async fn get(context: &Context, key: Option<Setting>) -> Result {
     let mut settings = Dfs::connect(&context.config()?, Options::default()).await?.settings().await?;
-    settings.retain(|(setting, _)| key.is_none_or(|key| key == *setting));
+    settings.retain(|(setting, _)| !setting.is_retired() && key.is_none_or(|key| key == *setting));
     if context.out.json {
         return context.out.object(object(&settings));
     }

@@ -9,7 +9,6 @@ use dfs_proto::release::Release;
 use dfs_proto::{ErrorKind, NodeId};
 use serde_json::{Value, json};
 
-use super::config::defaults;
 use crate::context::Context;
 use crate::error::{Failure, Result};
 use crate::groups;
@@ -67,11 +66,6 @@ pub async fn run(context: &Context, args: Args) -> Result {
                 .map_err(|failure| failure.at(format!("group {}", group_of(&other))))?;
         }
         finalize(&dfs, &names, timeout).await?;
-        let off = defaults::off(&dfs).await?;
-        if group_of(&config).is_first() && !off.is_empty() {
-            context.out.note(format!("these settings are off; `{}` turns them on:", defaults::COMMAND));
-            defaults::describe(context, &off);
-        }
         if !context.out.json {
             return context.out.line("the upgrade is finalized");
         }

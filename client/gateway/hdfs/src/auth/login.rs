@@ -37,10 +37,6 @@ impl Login {
     }
 
     pub async fn identify(&self, shared: &Shared, client: IpAddr) -> Result<Identity> {
-        shared.fs.users.relax(&shared.fs.dfs, self.identify_strictly(shared, client).await?).await
-    }
-
-    async fn identify_strictly(&self, shared: &Shared, client: IpAddr) -> Result<Identity> {
         let (users, user) = (&shared.fs.users, &self.user);
         let Some(Kerberos { settings, .. }) = &shared.kerberos else {
             return users.identify(user, self.proxy.as_deref()).await;

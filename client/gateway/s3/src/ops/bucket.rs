@@ -1,6 +1,5 @@
 //! Operations on buckets.
 
-use dfs_client::admin::Setting;
 use dfs_client::{Caller, ErrorKind, InodeId};
 use s3s::dto::{
     Bucket, CreateBucketInput, CreateBucketOutput, DeleteBucketInput, DeleteBucketOutput, GetBucketLocationInput,
@@ -16,7 +15,7 @@ use crate::call::Call;
 use crate::error::Result;
 use crate::record::{owner, timestamp};
 use crate::settings::Kind;
-use crate::store::{Store, UMASK, bucket_name};
+use crate::store::{Store, bucket_name};
 use crate::{tags, xml};
 
 /// S3's limit for one page.
@@ -43,11 +42,9 @@ pub async fn create_bucket(
     if locks {
         store.require_may_lock(None).await?;
     }
-    let is_private = store.is_on(Setting::S3PrivateBuckets).await?;
-    let umask = if is_private { 0o077 } else { UMASK };
     let root = ensure_root(store).await?;
     let taken = || refuse!(BucketAlreadyExists, "Another user's bucket, or a file, has this name.");
-    match store.ensure_directory(caller, root, &bucket_name(&bucket)?, 0o777, umask).await {
+    match store.ensure_directory(caller, root, &bucket_name(&bucket)?, 0o777, 0o077).await {
         Ok((attr, true)) => {
             store.settings.forget(&bucket);
             if locks {
@@ -134,11 +131,10 @@ pub async fn list_buckets(
     let mut entries =
         store.entries(caller, root, prefix.as_deref().unwrap_or_default(), &continuation_token.unwrap_or_default());
     let mut buckets = Vec::new();
-    let shows_all = caller.uid == 0 || !store.is_on(Setting::S3StrictListing).await?;
     while buckets.len() <= max
         && let Some((name, attr)) = entries.next_bucket().await?
     {
-        if !shows_all && !Box::pin(store.is_listed_for(caller, &name, &attr)).await? {
+        if caller.uid != 0 && !Box::pin(store.is_listed_for(caller, &name, &attr)).await? {
             continue;
         }
         let (creation_date, bucket_region) = (Some(timestamp(attr.crtime)), Some(store.region.clone()));

@@ -1,10 +1,11 @@
 //! Counts unfinished multipart uploads against the quotas of their keys.
 //!
-//! The parts lie outside the bucket. With `s3-strict-quotas`, the leader counts them against the key's quota, except during
-//! a completion: the parts and the object that shares their extents would count twice. The gateway counts all other uploads.
+//! The parts lie outside the bucket. The leader counts them against the key's quota, except during
+//! a completion: the parts and the object that shares their extents would count twice. The gateway counts the uploads
+//! that are older than their quota, until it has assigned them to it.
 //! Parts have the owners of a new object, so the leader counts them against the limits of those too.
 
-use dfs_client::admin::{Governed, Setting};
+use dfs_client::admin::Governed;
 use dfs_client::internal::{QuotaRedirect, owners};
 use dfs_client::{Attr, Caller, ErrorKind, FileKind, InodeId, SetAttr, XattrMode};
 use futures::{StreamExt, TryStreamExt};
@@ -81,12 +82,6 @@ impl Store {
         Ok(governed.quota.is_set() || self.counts_owners(governed.directory).await?)
     }
 
-    /// Whether the leader is to count parts and old versions in a directory. `is_strict` is the setting `s3-strict-quotas`. Limits
-    /// of owners do not need it, because no release had them without this counting.
-    pub async fn counts_strictly(&self, governed: &Governed, is_strict: bool) -> dfs_client::Result<bool> {
-        Ok((governed.quota.is_set() && is_strict) || self.counts_owners(governed.directory).await?)
-    }
-
     async fn counts_owners(&self, directory: InodeId) -> dfs_client::Result<bool> {
         Ok(self.counting_directory(directory).await? == Some(directory))
     }
@@ -113,9 +108,7 @@ impl Store {
     /// The deepest of a key's `directories` that has a quota, if the leader is to count the key's parts or old versions there.
     pub async fn quota_directory(&self, directories: &[InodeId]) -> dfs_client::Result<Option<InodeId>> {
         for governed in self.quotas_above(directories).await? {
-            if directories.contains(&governed.directory)
-                && self.counts_strictly(&governed, self.is_on(Setting::S3StrictQuotas).await?).await?
-            {
+            if directories.contains(&governed.directory) && self.has_limits(&governed).await? {
                 return Ok(Some(governed.directory));
             }
         }

@@ -76,11 +76,8 @@ for verb in 'rm -r' 'rm -f' 'chmod 600' 'put -f three' 'truncate -s 0'; do exits
 for verb in 'cluster key shadowed --subtree' 'gateway --s3-root'; do
   (timeout 60 dfs $verb $PWD/sub 2>&1 || true) | grep ambiguous
 done
-# An upgrade leaves this setting off.
-dfs config set strict-patterns off
 exits 2 dfs rm $PWD/sub/g
 dfs cat $PWD/sub/g 2>&1 | grep ambiguous
-dfs config set strict-patterns on
 dfs cluster key explicit --subtree dfs:$PWD/sub
 is $'two\none' dfs cat dfs:$PWD/sub/g sub/g
 # It is not ambiguous if both meanings are the same file.

@@ -75,4 +75,8 @@ fn works(fixture: &Fixture) {
     cluster.wait_healthy(DEADLINE).unwrap();
     expect_fsck_clean(&cluster).unwrap();
     cluster.run(["namenode", "hash"]).unwrap();
+
+    cluster.run(["upgrade", "finalize", "--timeout", "1m"]).unwrap();
+    let off = cluster.run(["--json", "config", "enable-defaults", "--dry-run"]).unwrap();
+    assert_eq!(serde_json::from_str::<serde_json::Value>(&off).unwrap()["settings"], serde_json::json!([]));
 }

@@ -11,6 +11,7 @@ use dfs_proto::msg::listing::{KeyListing, KeyRange};
 use dfs_proto::msg::meta::{MetaReply, MetaRequest, Op};
 use dfs_proto::msg::upgrade::UpgradeRequest;
 use dfs_proto::release::Release;
+use dfs_proto::settings::Setting;
 use dfs_proto::version::{PREVIOUS_STATE_VERSION, STATE_VERSION};
 use dfs_proto::{Caller, ErrorKind, Plane, RequestId, Role};
 use dfs_rpc::{Endpoint, RpcError, Target, Tls};
@@ -113,6 +114,9 @@ fn an_upgrade_is_finalized_only_on_request_and_without_the_previous_release() {
     cluster.run(["fsck", "--accept-loss"]).unwrap();
     enable_versioning(&cluster).unwrap();
     cluster.run(["config", "set", "repair-copies", "3"]).unwrap();
+    cluster.run(["config", "set", "user-snapshots", "off"]).unwrap();
+    let turn_off = MetaRequest::Admin(AdminRequest::SetSetting { setting: Setting::S3PrivateBuckets, value: 0 });
+    assert_eq!(ask_as_previous(&cluster, &turn_off).unwrap_err().kind(), ErrorKind::InvalidArgument);
     cluster.run(["quota", "set", "/folder", "--bytes", "1G"]).unwrap();
     cluster.run(["mkdir", "-p", "/folder/nested/empty"]).unwrap();
     cluster.run(["snapshot", "create", "early", "--dir", "/folder"]).unwrap();
@@ -144,6 +148,7 @@ fn an_upgrade_is_finalized_only_on_request_and_without_the_previous_release() {
     assert_eq!(backup_version(), STATE_VERSION);
     assert_eq!(cluster.run(["config", "get", "compress-after"]).unwrap().trim(), "1h");
     assert_eq!(keys(&cluster), listed_before);
+    assert_eq!(cluster.run(["config", "get", "user-snapshots"]).unwrap().trim(), "off");
     let added = ask_as_previous(&cluster, &AddedRequest::UnsettledMounts).unwrap_err();
     for refusal in [ask_as_previous(&cluster, &open).unwrap_err(), added] {
         assert!(refusal.to_string().contains("too old for the cluster"), "{refusal}");

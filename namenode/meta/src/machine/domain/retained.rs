@@ -9,7 +9,7 @@ use crate::state::rows::retained::{self, TotalRow, TrashMarginRow};
 use crate::state::rows::{self, DomainRow};
 use crate::state::view::{Fault, View};
 
-/// Whether quotas limit retained data. The setting cannot be stored before rules 7.
+/// Whether quotas limit retained data. They always do once the upgrade to 0.7.0 is finalized.
 pub(crate) fn is_limited(view: &dyn View) -> Result<bool, Fault> {
     Ok(rows::setting(view, Setting::QuotaHistory)? != 0)
 }

@@ -8,7 +8,7 @@ use crate::machine::command::Reply;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::state::rows::{Config, DefaultsRow, SettingRow};
 
-/// Works before genesis too, so that a new cluster never exists without its initial settings.
+/// Works before genesis too, where the logs of 0.6.0 and earlier have the settings of a new cluster.
 pub(crate) fn apply(tx: &mut Tx<'_>, setting: Setting, value: u64) -> Result<Reply, Failure> {
     if !setting.allows(value) {
         return Err(refuse(ErrorKind::InvalidArgument, format!("{value} is not a valid value of {}", setting.key())));

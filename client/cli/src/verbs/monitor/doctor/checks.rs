@@ -10,7 +10,6 @@ use dfs_rpc::probe::WANTED_BUFFERS;
 
 use super::facts::{Cluster, Contact, Fuse, Machine, Measured, Node};
 use crate::local::mounts::{device_remedy, mount_remedy};
-use crate::verbs::setup::config::defaults;
 use crate::{text, units};
 
 const THIS_MACHINE: &str = "this machine";
@@ -93,22 +92,8 @@ pub fn all(machine: &Machine, cluster: Option<&Cluster>) -> Vec<Check> {
         fuse(machine),
         encryption(nodes),
         mirrors(cluster),
-        settings(cluster),
         kernel(machine),
     ]
-}
-
-fn settings(cluster: Option<&Cluster>) -> Check {
-    let Some(off) = cluster.and_then(|cluster| cluster.settings_off.as_ref()) else {
-        return Check::skipped("settings", "only the leader of metadata group 0 reports them");
-    };
-    let mut check = Check::new("settings", "all that a new cluster has on are on");
-    for (setting, effect) in off {
-        let remedy = format!("`dfs config set {} on`, or `{}` for all", setting.key(), defaults::COMMAND);
-        let problem = format!("is off; when on, it {effect}");
-        check.add(Level::Warning, setting.key(), problem, "an upgrade or an administrator left it off", &remedy);
-    }
-    check
 }
 
 fn mirrors(cluster: Option<&Cluster>) -> Check {

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use dfs_client::history::Snapshot;
 use dfs_client::internal::ClusterTime;
-use dfs_client::internal::groups::group_of;
 use dfs_client::internal::mirror::{Kind, Record};
 use dfs_client::internal::reachability::learn_addresses;
 use dfs_client::{ClusterConfig, Dfs, Options};
@@ -18,7 +17,6 @@ use dfs_proto::msg::admin::{AdminReply, AdminRequest, Liveness};
 use dfs_proto::msg::data::{DataRequest, Manage, ManageReply};
 use dfs_proto::msg::diagnose::{DiagnoseReply, DiagnoseRequest, Probe, Protection};
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
-use dfs_proto::settings::Setting;
 use dfs_proto::{Caller, NodeId, Plane, Role};
 use dfs_rpc::{Connection, Endpoint, RpcError, Target, Tls, address, call, probe, since_1970};
 use futures::{StreamExt, stream};
@@ -28,7 +26,6 @@ use crate::error::Result;
 use crate::local::{mounts, ports};
 use crate::node_names::NodeNames;
 use crate::verbs::monitor::status::{paths, rejected};
-use crate::verbs::setup::config::defaults;
 use crate::{cluster_status, machines};
 
 /// Nodes that are examined at the same time.
@@ -121,8 +118,6 @@ pub struct Cluster {
     pub lead: Option<Duration>,
     /// The snapshots that sources keep for their mirrors, with their ages. `None` if the leader did not list them.
     pub mirrored: Option<Vec<(Snapshot, Duration)>>,
-    /// The settings that a new cluster would have on, with their effects.
-    pub settings_off: Option<Vec<(Setting, &'static str)>>,
 }
 
 pub async fn machine(has_cluster: bool) -> Machine {
@@ -224,12 +219,7 @@ pub async fn cluster(config: &ClusterConfig, cluster_file: &Path) -> Result<Clus
         Some(_) => tokio::time::timeout(LISTING, ClusterTime::read(&dfs)).await.ok().and_then(|time| time.ok()),
         None => None,
     };
-    let settings_off = match time.filter(|_| group_of(config).is_first()) {
-        Some(_) => tokio::time::timeout(LISTING, defaults::off(&dfs)).await.ok().and_then(|off| off.ok()),
-        None => None,
-    };
     Ok(Cluster {
-        settings_off,
         lead: time.and_then(ClusterTime::lead),
         nodes: contacts.into_values().map(node).collect(),
         has_leader: status.is_some(),

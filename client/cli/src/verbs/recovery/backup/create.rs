@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_backup::internal::MetadataKey;
-use dfs_client::admin::Setting;
 use dfs_client::internal::ClusterTime;
 use dfs_client::internal::groups::group_of;
 use dfs_client::internal::junctions;
@@ -155,7 +154,6 @@ async fn prepare(context: &Context, config: ClusterConfig, dfs: Dfs, args: &Args
         let pins = pins.filter(|pin| pin.complete && files::belongs_to(&pin.name, config.cluster));
         let own = pins.filter(|pin| pin.location == location || earlier.files.contains(&pin.name));
         earlier.pinned = own.map(|pin| pin.name).collect();
-        earlier.keeps_moved = dfs.settings().await?.contains(&(Setting::KeepMovedBackups, 1));
     }
     let key = Arc::new(MetadataKey::derive(&config.tls.key)?);
     let label = Label {
@@ -185,7 +183,7 @@ async fn conclude(context: &Context, part: Part, manifest: BackupManifest, keep:
         context.out.note(format!("backed up {}", super::contents(&manifest)));
     }
     let moved = &earlier.pinned - &earlier.files;
-    if let Some(oldest) = moved.first().filter(|_| earlier.keeps_moved) {
+    if let Some(oldest) = moved.first() {
         context.out.warning(format!(
             "--keep spares {} without a file in this directory; `dfs backup remove {oldest}` releases the oldest",
             plural(moved.len(), "backup")

@@ -76,13 +76,12 @@ pub struct Earlier {
     pub files: BTreeSet<String>,
     /// Those that can be restored. Their files may have been moved elsewhere.
     pub pinned: BTreeSet<String>,
-    pub keeps_moved: bool,
 }
 
 impl Earlier {
     /// The backups to remove. A file without a pin cannot be restored, so it displaces no other backup.
     pub fn surplus(&self, new: &str, keep: usize) -> Vec<String> {
-        let valid = if self.keeps_moved { &self.pinned & &self.files } else { self.pinned.clone() };
+        let valid = &self.pinned & &self.files;
         let mut removed = surplus(&valid | &self.files, new, keep);
         removed.retain(|name| !valid.contains(name));
         removed.extend(surplus(valid, new, keep));

@@ -14,8 +14,6 @@ dfs gateway --webhdfs 127.0.0.1:14000 2>logs/gateway &
 list() { curl -s --noproxy '*' "http://127.0.0.1:14000/webhdfs/v1/denied?op=LISTSTATUS&user.name=$1"; }
 eventually prints FileStatuses list nobody
 prints AccessControlException list many
-dfs config set hdfs-strict-users off
-eventually prints FileStatuses list many
 
 # Commands apply an ACL that denies the last group.
 dfs mkdir /open

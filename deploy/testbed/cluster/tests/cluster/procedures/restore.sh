@@ -114,6 +114,4 @@ dfs -q up
 dfs safe-mode wait
 eventually dfs safe-mode leave --discard-newer
 dfs cat /new | cmp - tail
-dfs config set keep-moved-backups off
-refused 0 "$(basename "$third" .dfsbackup) removed" dfs backup create backups --keep 1
 dfs -q down

@@ -65,8 +65,6 @@ prints '30 days' second trash
 refused 2 'cannot check the other' second datanode empty-trash
 dfs safe-mode leave
 eventually prints '1 day' second trash
-refused 0 'directory-delegations +refuses' dfs upgrade finalize
-prints 'directory-delegations: is off' dfs doctor
 refused 0 'would turn on 1 setting' dfs config enable-defaults --dry-run
 refused 0 'turned on 1 setting' dfs config enable-defaults
 prints 'directory-delegations +on' second config

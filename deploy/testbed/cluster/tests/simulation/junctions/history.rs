@@ -182,7 +182,6 @@ fn root_restores_a_removed_junction_from_its_own_snapshot() {
 #[test]
 fn a_snapshot_stays_private_if_its_junction_was_closed_for_only_a_moment() {
     run(async |bed, dfs, top, junction| {
-        dfs.set_setting(Setting::PrivateHistory, 1).await?;
         let closed = dfs.mkdir_all(&ROOT, "/closed", 0o700).await?.inode;
         let (mount, j) = (bed.client(5, true, true).await?, &name("j"));
         mount.resolve(&ROOT, INSIDE).await?;

@@ -8,7 +8,6 @@ use dfs_client::{Dfs, ErrorKind, InodeId, NodeId, Options, RenameMode};
 use dfs_proto::Role;
 use dfs_proto::internal::AddedRequest;
 use dfs_proto::msg::keys::RESTRICTED_IDS;
-use dfs_proto::settings::Setting;
 
 use super::{INSIDE, ROOT, add, chmod, kind, name, run};
 use crate::bed::Bed;
@@ -129,7 +128,6 @@ fn a_key_reads_a_part_of_a_snapshot_only_through_the_directory_of_that_snapshot(
         let take = async |directory: InodeId, text: &str| {
             anyhow::Ok(file.in_snapshot(admin.snapshot_directory(&ROOT, directory, &name(text)).await?.id))
         };
-        admin.set_setting(Setting::PrivateHistory, 1).await?;
         let earlier = take(top, "earlier").await?;
         let keys = clients(bed, &[subtree(top), subtree(junction), subtree(other), ONE_USER]).await?;
         ensure!(reaching(&keys, earlier).await? == [3]);

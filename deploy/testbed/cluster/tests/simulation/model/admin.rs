@@ -91,7 +91,7 @@ impl User {
         Ok(())
     }
 
-    /// Checks that an owner's snapshot keeps a removed file charged under `quota-history`, and that its restore returns
+    /// Checks that an owner's snapshot keeps a removed file charged, and that its restore returns
     /// a quota.
     async fn probe_retained(&self, directory: usize, len: u64) -> Result<()> {
         let (admin, owner) = (&self.admin, Caller { uid: 1000, ..ROOT });
@@ -110,8 +110,7 @@ impl User {
         admin.write_file(&ROOT, format!("{path}/file"), content(0, len as usize)).await?;
         let snapshot = admin.snapshot_directory(&owner, inode, &name("counted")).await?;
         admin.remove_tree_with(&ROOT, parent, &own, options).await?;
-        let charged = if self.state.settings.quota_history { len } else { 0 };
-        eventually(async || expect_bytes(charged).await).await?;
+        eventually(async || expect_bytes(len).await).await?;
         admin.prepare_restore(&ROOT, snapshot.root(), path.as_bytes()).await?.run().await?;
         let restored = admin.resolve(&ROOT, &path).await?.inode;
         let found = admin.governance(restored).await?.own(restored).map(|own| own.quota);

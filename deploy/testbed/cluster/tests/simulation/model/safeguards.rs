@@ -30,28 +30,18 @@ const REACTION: Duration = Duration::from_secs(12);
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
     min_copies: u64,
-    private_history: bool,
-    pub quota_history: bool,
 }
 
 impl Default for Settings {
     fn default() -> Settings {
-        Settings { min_copies: 2, private_history: true, quota_history: true }
+        Settings { min_copies: 2 }
     }
 }
 
 impl Settings {
-    fn values(self) -> [(Setting, u64); 3] {
-        [
-            (Setting::MinCopies, self.min_copies),
-            (Setting::PrivateHistory, self.private_history.into()),
-            (Setting::QuotaHistory, self.quota_history.into()),
-        ]
-    }
-
     pub async fn compare(self, dfs: &Dfs) -> Result<()> {
         let found = dfs.settings().await?;
-        ensure!(self.values().iter().all(|value| found.contains(value)), "{found:?} instead of {self:?}");
+        ensure!(found.contains(&(Setting::MinCopies, self.min_copies)), "{found:?} instead of {self:?}");
         Ok(())
     }
 }
@@ -121,21 +111,19 @@ impl User {
 }
 
 impl World {
-    /// Draws the settings for a round, and checks the effect of each.
+    /// Draws `min-copies` for a round and checks its effect. Also checks how keys and quotas limit the history.
     pub async fn change_settings(&mut self, dice: &mut Dice) -> Result<()> {
-        let (min_copies, private_history, quota_history) = (dice.between(2, 3), !dice.one_in(3), !dice.one_in(3));
-        let settings = Settings { min_copies, private_history, quota_history };
+        let min_copies = dice.between(2, 3);
+        let settings = Settings { min_copies };
         info!("{settings:?}");
         let (admin, running) = (self.user.admin.clone(), self.bed.client(MACHINE, false, false).await?);
         store_nameless(&running).await?;
-        for (setting, value) in settings.values() {
-            admin.set_setting(setting, value).await?;
-        }
+        admin.set_setting(Setting::MinCopies, min_copies).await?;
         let before = std::mem::replace(&mut self.user.state.settings, settings);
         let top = mkdir(&admin, InodeId::ROOT, PROBE).await?;
-        self.probe_private_history(top, private_history).await?;
+        self.probe_private_history(top).await?;
         if self.user.has_trash {
-            self.probe_trash_quota(top, quota_history).await?;
+            self.probe_trash_quota(top).await?;
         }
         self.user.delete_in(InodeId::ROOT, |name| name == PROBE).await?;
         if min_copies != before.min_copies {
@@ -147,12 +135,12 @@ impl World {
         self.await_rest().await.map(drop)
     }
 
-    async fn probe_private_history(&self, top: InodeId, is_on: bool) -> Result<()> {
+    async fn probe_private_history(&self, top: InodeId) -> Result<()> {
         let admin = &self.user.admin;
         let earlier = admin.snapshot_directory(&ROOT, top, &name("earlier")).await?;
         let tenant = subtree_mount(&self.bed, MACHINE, top, &format!("/{PROBE}")).await?;
         let later = admin.snapshot_directory(&ROOT, top, &name("later")).await?;
-        for (snapshot, is_readable) in [(earlier, !is_on), (later, true)] {
+        for (snapshot, is_readable) in [(earlier, false), (later, true)] {
             let listed = tenant.read_dir(&ROOT, snapshot.root(), 0, 1, false).await.map(drop);
             ensure!(listed.is_ok() == is_readable, "a new key gets {listed:?} for {snapshot:?}");
             admin.delete_snapshot(&ROOT, &snapshot).await?;
@@ -161,7 +149,7 @@ impl World {
     }
 
     /// Removes three files, of which the quota holds one.
-    async fn probe_trash_quota(&self, top: InodeId, is_on: bool) -> Result<()> {
+    async fn probe_trash_quota(&self, top: InodeId) -> Result<()> {
         let (admin, sizes) = (&self.user.admin, [600, 601, 602]);
         admin.set_quota(top, Quota { bytes: Some(1000), files: None }).await?;
         for size in sizes {
@@ -174,7 +162,7 @@ impl World {
         let entries = eventually(async || files_below(admin, "/.trash").await).await?;
         let mut kept = Vec::from_iter(entries.iter().filter(|it| it.0.contains(PROBE)).map(|it| it.1.size_bytes));
         kept.sort_unstable();
-        ensure!(kept == sizes[if is_on { 2 } else { 0 }..], "the trash keeps files of {kept:?} bytes");
+        ensure!(kept == sizes[2..], "the trash keeps files of {kept:?} bytes");
         self.user.delete_in(admin.resolve(&ROOT, "/.trash/0").await?.inode, |name| name.contains(PROBE)).await
     }
 
