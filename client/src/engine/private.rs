@@ -7,7 +7,6 @@ mod acquire;
 mod clock;
 mod closed;
 mod demand;
-mod dependents;
 mod hand_over;
 mod journal;
 mod numbers;
@@ -255,11 +254,8 @@ impl Private {
     }
 
     /// Runs `discard`, which drops the uncommitted data of a file, while no other task can read the file's attributes.
-    pub fn lose_data<T>(&self, inode: InodeId, error: &Error, discard: impl FnOnce() -> T) -> T {
-        let mut state = self.state.write();
-        if state.data_lost(inode, error) {
-            self.work.notify_one();
-        }
+    pub fn lose_data<T>(&self, discard: impl FnOnce() -> T) -> T {
+        let state = self.state.write();
         let discarded = discard();
         drop(state);
         self.progress.notify_waiters();
@@ -585,8 +581,8 @@ impl Client {
         Ok(())
     }
 
-    /// A rename is about to give a file another name. If that may be the name of an older file, the bytes of the new
-    /// one are stored first: a client that dies a moment later would otherwise leave neither the old ones nor these.
+    /// Called before a rename. If the rename may replace another file, this waits until the moved file's data is stored, as
+    /// `close` does. A client that dies a moment later would otherwise leave neither the old data nor the new.
     pub fn store_replacement<'a>(
         self: &'a Arc<Self>,
         caller: &'a Caller,
@@ -621,10 +617,10 @@ impl Client {
                 inner.failures.tell_close(&heard).map_or(Ok(()), Err)?;
                 inner.writes.is_empty()
             };
-            if stored || !self.options.sync_on_close && Box::pin(self.queue_replacement(&file)).await {
+            if stored {
                 return Ok(());
             }
-            self.flush(&file, self.deadline()).await?;
+            self.store_with_name(&file).await?;
             // Bytes may have been lost before the flush began.
             let mut inner = file.inner.lock();
             let heard = inner.failures.heard();

@@ -126,12 +126,11 @@ async fn chmod(dfs: &Dfs, inode: InodeId, mode: u16) {
 #[tokio::test(start_paused = true)]
 async fn every_kind_of_pending_change_is_stored() {
     let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
-    let mount = Mount::start(&cluster, &["saved", "removed", "patched"], false).await;
+    let mount = Mount::start(&cluster, &["first", "second", "saved", "removed", "patched"], false).await;
     let (dfs, directory) = (&mount.dfs, mount.directory);
     let held = (cluster.namenode.sequences.write().await, cluster.namenode.commits.write().await);
-    for text in ["first", "second"] {
-        mount.write("tmp", text).await;
-        mount.rename("tmp", "saved").await;
+    for file in ["first", "second"] {
+        mount.rename(file, "saved").await;
     }
     let made = dfs.make(&ROOT, directory, &name("sub"), NewNode::Directory, 0o755, MakeOptions::default()).await;
     let sub = made.unwrap().attr.inode;
@@ -158,43 +157,6 @@ async fn every_kind_of_pending_change_is_stored() {
     open.write(0, Bytes::from("l")).await.unwrap();
     open.close().await.unwrap();
     expect(&cluster, &[("patched", "latched")]).await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_rename_that_loses_its_data_takes_only_dependent_changes_along() {
-    let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
-    let mount = Mount::start(&cluster, &["saved", "original", "other", "moved", "last"], false).await;
-    let (dfs, directory) = (&mount.dfs, mount.directory);
-    let mkdir = async |text| {
-        let made = dfs.make(&ROOT, directory, &name(text), NewNode::Directory, 0o755, MakeOptions::default()).await;
-        made.unwrap().attr.inode
-    };
-    let held = (cluster.namenode.sequences.write().await, cluster.namenode.commits.write().await);
-    let earlier = mkdir("earlier").await;
-    mount.write("tmp", "lost").await;
-    *cluster.namenode.refused_file.lock() = Some(dfs.lookup(&ROOT, directory, &name("tmp")).await.unwrap().inode);
-    mount.rename("tmp", "saved").await;
-    mount.rename("saved", "last").await;
-    dfs.unlink(&ROOT, directory, &name("original")).await.unwrap();
-    write(dfs, mkdir("original").await, "below", &Bytes::from("below")).await.unwrap();
-    mount.write("tmp", "second save").await;
-    mount.rename("tmp", "other").await;
-    mount.rename("moved", "arrived").await;
-    write(dfs, earlier, "new", &Bytes::from("new")).await.unwrap();
-    drop(held);
-
-    assert_eq!(dfs.sync_names().await.unwrap_err().kind, ErrorKind::AccessDenied);
-    assert!(dfs.store_all().await.is_err());
-    let entries = dfs.read_dir(&ROOT, directory, 0, 100, false).await.unwrap().entries;
-    let mut names: Vec<_> = entries.iter().map(|entry| entry.name.to_string()).collect();
-    names.sort();
-    assert_eq!(names, ["arrived", "earlier", "last", "original", "other", "saved"]);
-    assert_eq!(dfs.read_file(&ROOT, "/own/saved").await.unwrap(), "saved");
-    mount.write("later", "later").await;
-    dfs.store_all().await.unwrap();
-    expect(&cluster, &["saved", "original", "last", "later"].map(|file| (file, file))).await;
-    expect(&cluster, &[("other", "second save"), ("arrived", "moved"), ("earlier/new", "new")]).await;
-    assert_eq!(Vec::from_iter(mount.kept().into_values()), ["lost", "below"]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -301,7 +263,7 @@ async fn a_replay_creates_no_name_until_the_datanodes_accept_data() {
 async fn a_replay_continues_after_its_own_session_has_expired() {
     for loses_reply in [false, true] {
         let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
-        let (mount, namenode) = (Mount::start(&cluster, &["saved"], false).await, &cluster.namenode);
+        let (mount, namenode) = (Mount::start(&cluster, &[], false).await, &cluster.namenode);
         let (sequences, commits) = (namenode.sequences.write().await, namenode.commits.write().await);
         mount.write("tmp", "new text").await;
         mount.rename("tmp", "saved").await;
@@ -330,9 +292,9 @@ async fn a_replay_continues_after_its_own_session_has_expired() {
 #[tokio::test(start_paused = true)]
 async fn a_replay_stops_at_its_first_conflict_and_the_recovery_folder_has_the_rest() {
     let cluster = Cluster::start_with_lease(3, LEASE).await;
-    let mount = Mount::start(&cluster, &["saved", "removed"], false).await;
+    let mount = Mount::start(&cluster, &["tmp", "saved", "removed"], false).await;
     let held = (cluster.namenode.sequences.write().await, cluster.namenode.commits.write().await);
-    mount.write("tmp", "our save").await;
+    mount.write("earlier", "earlier").await;
     mount.rename("tmp", "saved").await;
     mount.write("later", "later").await;
     mount.write("DONE", "").await;
@@ -347,9 +309,9 @@ async fn a_replay_stops_at_its_first_conflict_and_the_recovery_folder_has_the_re
     mount.dfs.store_all().await.unwrap();
     assert_eq!(
         Vec::from_iter(cluster.namenode.files().into_keys()),
-        ["/own", "/own/removed", "/own/saved", "/own/tmp"]
+        ["/own", "/own/earlier", "/own/removed", "/own/saved", "/own/tmp"]
     );
-    expect(&cluster, &[("saved", "theirs"), ("tmp", "our save")]).await;
+    expect(&cluster, &[("saved", "theirs"), ("tmp", "tmp"), ("earlier", "earlier")]).await;
     assert_eq!(mount.kept(), BTreeMap::from([("/mnt/own/later".to_owned(), "later".to_owned())]));
     assert!(loss_summary(&mount.dfs).unwrap().starts_with("5 acknowledged changes"));
 }
@@ -454,11 +416,10 @@ async fn a_replay_stores_no_data_before_an_earlier_change_of_attributes() {
 #[tokio::test(start_paused = true)]
 async fn a_conflict_is_found_whatever_its_time() {
     let cluster = Cluster::start_with_lease(3, Duration::from_secs(600)).await;
-    let mount = Mount::start(&cluster, &["saved", "removed", "closed"], false).await;
+    let mount = Mount::start(&cluster, &["tmp", "saved", "removed", "closed"], false).await;
     let held = (cluster.namenode.sequences.write().await, cluster.namenode.commits.write().await);
     let closed = mount.dfs.lookup(&ROOT, mount.directory, &name("closed")).await.unwrap().inode;
     mount.dfs.unlink(&ROOT, mount.directory, &name("removed")).await.unwrap();
-    mount.write("tmp", "our save").await;
     mount.rename("tmp", "saved").await;
     chmod(&mount.dfs, closed, 0o666).await;
     *cluster.namenode.unheard.lock() = Some(cluster.namenode.first_writer());

@@ -11,15 +11,12 @@ use dfs_proto::msg::meta::Op;
 use crate::engine::private::Unsent;
 
 /// For each file whose data a step must follow, the index of the first such step. That is the step after the file's last
-/// close, if `is_deferred` says that the close has returned and covers all its data. It is at the latest the rename with which
-/// the file replaces another.
+/// close, if `is_deferred` says that the close has returned and covers all its data.
 pub(super) fn first_dependents(steps: &[Unsent], is_deferred: impl Fn(InodeId) -> bool) -> HashMap<InodeId, usize> {
     let closes =
-        || steps.iter().enumerate().flat_map(|(index, step)| step.closes.iter().map(move |close| (close, index)));
-    let deferred = closes().filter(|(close, _)| is_deferred(close.inode));
-    let required = closes().rev().filter(|(close, _)| close.is_required);
+        steps.iter().enumerate().flat_map(|(index, step)| step.closes.iter().map(move |close| (close.inode, index)));
     // A later entry replaces an earlier one.
-    deferred.chain(required).map(|(close, index)| (close.inode, index)).collect()
+    closes.filter(|(inode, _)| is_deferred(*inode)).collect()
 }
 
 /// The same for a recovery folder that does not say when its files were closed. Every step may depend on the data, except

@@ -14,7 +14,6 @@ use super::Busy;
 use super::queue::Close;
 use super::state::Sending;
 use crate::engine::client::Client;
-use crate::engine::write::file::Syncing;
 use crate::engine::write::joint::JointCommit;
 use crate::error::{Result, unexpected_answer};
 use crate::inode::dirty::Mark;
@@ -36,19 +35,6 @@ impl Client {
     pub(crate) fn close_privately(&self, file: &FileState) -> bool {
         let clean = file.inner.lock().writes.is_empty();
         clean || self.private.state.write().close(file.inode)
-    }
-
-    /// Makes the bytes of a held file durable on the datanodes, and queues their commit in front of the rename that
-    /// replaces another file with it. `false` if the caller has to commit them itself.
-    pub(super) async fn queue_replacement(self: &Arc<Self>, file: &Arc<FileState>) -> bool {
-        if !self.private.holds(file.inode) || self.rights.has(Kind::Size, file.inode) || self.writes.are_behind() {
-            return false;
-        }
-        let _syncing = Syncing::start(file);
-        let (mark, failures) = self.force(file);
-        let is_durable = self.make_durable(&[(file.clone(), mark)]).await.is_ok();
-        let is_whole = file.inner.lock().failures.count() == failures;
-        is_durable && is_whole && self.private.state.write().close_replacement(file.inode, mark)
     }
 
     /// Sends the queued changes of a held file and commits its bytes in the same batch, so that the sync of a new file needs
@@ -77,22 +63,6 @@ impl Client {
             drop(state);
             self.discard(file);
         }
-    }
-
-    /// Withdraws the renames of files that have lost their data. Only the sending task may call it.
-    pub(super) fn withdraw_lost_renames(&self) {
-        let _dropping = self.losses.dropping.lock();
-        let Some(withdrawn) = self.private.state.write().withdraw(&self.files) else { return };
-        let dependents = &withdrawn.dependents;
-        for file in dependents.uncreated.keys().filter_map(|inode| self.writes.dirty_file(*inode)) {
-            self.fail_file(&file, &withdrawn.cause);
-        }
-        for file in dependents.spared.iter().filter_map(|inode| self.files.get(*inode)) {
-            let mut inner = file.inner.lock();
-            (inner.nameless, inner.removed) = (false, false);
-        }
-        self.watch.lent.take_back_soon(withdrawn.left);
-        self.private.progress.notify_waiters();
     }
 
     /// Whether any close goes with these steps.

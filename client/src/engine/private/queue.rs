@@ -6,10 +6,9 @@ use std::time::Duration;
 use dfs_meta::{Queued, shortened};
 use dfs_proto::limits::{NAME_MAX, SEQUENCE_MAX};
 use dfs_proto::msg::meta::{NewNode, Op, Step};
-use dfs_proto::{Attr, Caller, InodeId, Timestamp};
+use dfs_proto::{Attr, InodeId, Timestamp};
 use dfs_rpc::Moment;
 
-use super::dependents::Dependents;
 use crate::inode::dirty::Mark;
 use crate::recorder::{Fact, Recorded, Recorder};
 
@@ -32,8 +31,6 @@ pub(crate) struct Close {
     pub inode: InodeId,
     /// The writes to commit: all that the file had at the first attempt. Some may have replaced those before the close.
     pub mark: Option<Mark>,
-    /// A later rename replaces another file with this one, and must not be sent without the bytes.
-    pub is_required: bool,
 }
 
 /// A step that was taken out of the queue before the leader acknowledged it.
@@ -216,46 +213,17 @@ impl Queue {
         {
             return true;
         }
-        self.push_close_up_to(inode, None)
-    }
-
-    /// As `push_close`. With a mark, the close is required.
-    pub fn push_close_up_to(&mut self, inode: InodeId, mark: Option<Mark>) -> bool {
         if self.closes.len() >= QUEUE_MAX {
             return false;
         }
         self.last += 1;
-        self.closes.push_back(Close { position: self.last, inode, mark, is_required: mark.is_some() });
+        self.closes.push_back(Close { position: self.last, inode, mark: None });
         self.last_closes.insert(inode, self.last);
         true
     }
 
-    /// Removes these steps, and the closes of their files. Not while steps are being sent.
-    pub fn withdraw(&mut self, dependents: &Dependents) {
-        let exists = |inode: &InodeId| !dependents.uncreated.contains_key(inode);
-        for (index, mut queued) in std::mem::take(&mut self.steps).into_iter().enumerate() {
-            match &mut queued.step.op {
-                Op::Release { inodes } => inodes.retain(exists),
-                _ if !dependents.steps.contains(&index) => {}
-                // The leader must still count the inode's number as used.
-                Op::MakeMasked { parent: directory, .. } | Op::Passed { directory, .. } => {
-                    let op = Op::Passed { directory: dependents.existing(*directory), entries: 0, changes: 0 };
-                    (queued.step.op, queued.step.caller) = (op, Caller::ROOT);
-                }
-                _ => continue,
-            }
-            self.steps.push_back(queued);
-        }
-        self.closes.retain(|close| exists(&close.inode) && !dependents.lost.contains(&close.inode));
-        self.last_closes = self.closes.iter().map(|close| (close.inode, close.position)).collect();
-    }
-
     pub fn has_close(&self, inode: InodeId) -> bool {
         self.last_closes.contains_key(&inode)
-    }
-
-    pub fn has_required_close(&self, inode: InodeId) -> bool {
-        self.has_close(inode) && self.closes.iter().any(|close| close.inode == inode && close.is_required)
     }
 
     /// The closes up to this position.

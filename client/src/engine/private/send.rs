@@ -76,7 +76,6 @@ impl Client {
 
     /// Sends the next changes up to this position, as many as go at once. `false` if there was none.
     async fn send_some(self: &Arc<Self>, up_to: u64) -> bool {
-        self.withdraw_lost_renames();
         self.release_replaced();
         self.make_room();
         self.share_given_up();

@@ -7,7 +7,6 @@ mod hand_over;
 mod journaled;
 mod links;
 mod quotas;
-mod withdrawal;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::time::Duration;
@@ -94,8 +93,6 @@ pub(super) struct State {
     pub losses_at_close: u64,
     /// Discarded steps that are not in the log yet, with the reason. The write-back clock empties this every second.
     pub dropped: Vec<(Vec<Unsent>, Error)>,
-    /// Files with a required close that have lost their data, until the sending task withdraws their steps.
-    lost_replacements: Vec<(InodeId, Error)>,
     /// How often everything was lost.
     losses: u64,
     clock: Clock,
@@ -732,7 +729,6 @@ impl State {
     /// What to send next, of the changes up to this position, and a mark for `done`; it stays in the queue until it is
     /// answered.
     pub fn next(&self, up_to: u64) -> (Vec<Step>, Sending) {
-        let up_to = if self.lost_replacements.is_empty() { up_to } else { 0 };
         let steps = self.queue.next(up_to);
         let sending = Sending { count: steps.len(), reach: self.queue.reach(steps.len(), up_to), losses: self.losses };
         (steps, sending)
@@ -785,7 +781,6 @@ impl State {
 
     /// Drops the local copy, and returns the steps that were not sent.
     pub fn reset(&mut self) -> Vec<Unsent> {
-        self.withdraw_steps();
         let unsent = self.queue.unsent();
         self.tree = None;
         self.granted.clear();

@@ -99,13 +99,7 @@ impl Client {
             let mark = file.inner.lock().writes.mark();
             if !self.sync_by_note(file).await? {
                 let little = (1..STREAM_MIN).contains(&file.inner.lock().writes.bytes());
-                if !syncs::sync_held(self, file).await? {
-                    let _syncing = Syncing::start(file);
-                    self.commit_with_name(file).await?;
-                    // The commit of a new file waits until the namenode knows its name.
-                    self.private.tell_soon();
-                    self.flush(file, self.deadline()).await?;
-                }
+                self.store_with_name(file).await?;
                 if little {
                     self.synced_by_commit(file).await;
                 }
@@ -117,6 +111,18 @@ impl Client {
             }
             Ok(())
         })
+    }
+
+    /// Makes the file's data durable with its queued changes: in the session's journal, or else by a commit.
+    pub(crate) async fn store_with_name(self: &Arc<Self>, file: &Arc<FileState>) -> Result<()> {
+        if syncs::sync_held(self, file).await? {
+            return Ok(());
+        }
+        let _syncing = Syncing::start(file);
+        self.commit_with_name(file).await?;
+        // The commit of a new file waits until the namenode knows its name.
+        self.private.tell_soon();
+        self.flush(file, self.deadline()).await
     }
 
     /// Appends at the end of the file, across all clients. Returns where.

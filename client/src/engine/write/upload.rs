@@ -167,7 +167,7 @@ impl Client {
         let _dropping = self.losses.dropping.lock();
         file.inner.lock().failures.note(error.clone());
         // Either what is lent has these bytes, and is taken back, or it has not.
-        let unsaved = self.private.lose_data(file.inode, error, || self.take_unsaved(file));
+        let unsaved = self.private.lose_data(|| self.take_unsaved(file));
         self.data_lost(unsaved, error);
         self.watch.lent.take_back_soon(vec![file.inode]);
         self.tokens.drop_pages_soon(file.inode);

@@ -6,17 +6,11 @@ use dfs_rpc::Moment;
 
 use super::{Sending, State};
 use crate::engine::private::queue::Close;
-use crate::inode::dirty::Mark;
 
 impl State {
     /// Queues the close of a file with uncommitted bytes. `false` if the caller has to commit them itself.
     pub fn close(&mut self, inode: InodeId) -> bool {
         self.holds(inode) && self.queue.push_close(inode)
-    }
-
-    /// As `close`, for a file that is about to replace another one. Its bytes up to the mark are durable.
-    pub fn close_replacement(&mut self, inode: InodeId, mark: Mark) -> bool {
-        self.holds(inode) && self.queue.push_close_up_to(inode, Some(mark))
     }
 
     pub fn has_close(&self, inode: InodeId) -> bool {
@@ -44,9 +38,9 @@ impl State {
         close.position <= self.rejected_up_to
     }
 
-    /// Whether the queue has been discarded since these steps were taken from it, or some must be withdrawn.
+    /// Whether the queue has been discarded since these steps were taken from it.
     pub fn is_lost(&self, sending: Sending) -> bool {
-        sending.losses != self.losses || !self.lost_replacements.is_empty()
+        sending.losses != self.losses
     }
 
     /// Whether a step that changes the file stays in the queue after `sending`.
