@@ -15,7 +15,8 @@ check_junction() {
     test "$(cat $mnt/teams/vision/plan $mnt/teams/.snapshots/monday/{notes,vision/plan} | xargs)" = "second first first"
     echo "$1" >"$mnt/teams/vision/$1"
     refused 1 'cross-device' ln "$mnt/teams/vision/$1" "$mnt/teams/$1"
-    dfs snapshot create "$1" --dir /teams
+    # The recorded cluster has a killed mount.
+    dfs snapshot create "$1" --dir /teams --allow-late
     test "$(dfs cat "/teams/.snapshots/$1/vision/$1")" = "$1"
     dfs junction add "/teams/$1" --group 1
     dfs junction remove "/teams/$1"

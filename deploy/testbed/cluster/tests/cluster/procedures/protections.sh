@@ -83,14 +83,18 @@ while_frozen() {
 }
 
 frozen() {
-    dfs -q up "${small[@]}" --mount mnt
+    dfs -q up "${small[@]}" --mount mnt --hdfs
     dfs -q mkdir /team
+    dfs chown nobody /team
+    dfs setfattr -n trusted.dfs.hdfs-snapshottable -v '' /team
     printf 'location = "offsite"\nrecipients = ["%s"]\n' "$(dfs -q backup full keygen key)" >offsite.toml
     dfs backup full init offsite.toml
     older=$(dfs backup create backups)
     fails() { while_frozen refused 5 'was made.*did not flush' "$@"; }
     fails dfs snapshot create whole
     fails dfs snapshot create part --dir /team
+    while_frozen prints 'SnapshotException.*did not flush' \
+        curl -sS --noproxy '*' -X PUT 'http://127.0.0.1:9870/webhdfs/v1/team?op=CREATESNAPSHOT&user.name=nobody'
     prints 'no snapshots' dfs snapshot list
     fails dfs backup create backups --keep 1 --resume
     fails dfs backup full create offsite.toml
