@@ -15,7 +15,7 @@ use super::engine::Engine;
 use super::progress::{Action, add};
 use super::queue::LARGE_BYTES;
 use super::temporary::{self, RESUME_XATTR};
-use super::tree::{Access, Change, FileId, Fingerprint, NewFile, Node, Reader, Writer};
+use super::tree::{Access, Change, FileId, NewFile, Node, Reader, Writer};
 use super::work::{Item, is_exists, may_replace, require_older};
 use super::{changes, path_of, space};
 use crate::error::{Exit, Failure, Result};
@@ -40,8 +40,8 @@ struct Draft {
     /// Whether it is a new file that does not have its final mode yet.
     lacks_mode: bool,
     resumable: bool,
-    /// The source's version, if the leader has cloned the data and no request has confirmed that version since.
-    unconfirmed: Option<Fingerprint>,
+    /// The source, if the leader may have cloned another version than it has. Staying open makes the check cheaper.
+    unconfirmed: Option<Box<dyn Reader>>,
 }
 
 /// Copies the files, and calls `done` for each.
@@ -93,7 +93,7 @@ fn copy_batch<'a>(engine: &Engine, items: Vec<Item<'a>>, mut done: impl FnMut(It
                 let streamed = stream(engine, &mut item, &mut *reader);
                 done(item, streamed);
             }
-            reader => match reader.and_then(|mut reader| write(engine, &mut item, &mut *reader)) {
+            reader => match reader.and_then(|reader| write(engine, &mut item, reader)) {
                 Ok(draft) => drafts.push((item, draft)),
                 Err(failure) => done(item, Err(failure)),
             },
@@ -114,7 +114,7 @@ fn stream(engine: &Engine, item: &mut Item<'_>, reader: &mut dyn Reader) -> Resu
     Ok(target.meta.id)
 }
 
-fn write(engine: &Engine, item: &mut Item<'_>, reader: &mut dyn Reader) -> Result<Draft> {
+fn write(engine: &Engine, item: &mut Item<'_>, mut reader: Box<dyn Reader>) -> Result<Draft> {
     let source = Node { path: item.dir.source_path(&item.entry.source), meta: reader.meta().clone() };
     if item.role.is_some() && source.meta.id != item.entry.meta.id {
         // The other names of the file that the walk found must not become links to this one.
@@ -144,12 +144,11 @@ fn write(engine: &Engine, item: &mut Item<'_>, reader: &mut dyn Reader) -> Resul
     let resumable = new.resume.is_some();
     let (writer, resumed) = begin(engine, new, std::mem::take(&mut item.leftovers))?;
     let lacks_mode = is_new && (is_private || resumed || source.meta.mode & CONTINUE != CONTINUE);
-    let unconfirmed = if shares && !is_large { reader.fingerprint() } else { None };
     let is_taken = item.there.is_some();
-    let mut draft = Draft { writer, source, dir, name, is_taken, lacks_mode, resumable, unconfirmed };
-    let start = if resumed { resume(engine, &mut draft, reader, is_private) } else { Ok(0) };
-    match start.and_then(|start| pour(engine, item, reader, &mut *draft.writer, start)) {
-        Ok(()) => Ok(draft),
+    let mut draft = Draft { writer, source, dir, name, is_taken, lacks_mode, resumable, unconfirmed: None };
+    let start = if resumed { resume(engine, &mut draft, &mut *reader, is_private) } else { Ok(0) };
+    match start.and_then(|start| pour(engine, item, &mut *reader, &mut *draft.writer, start)) {
+        Ok(()) => Ok(Draft { unconfirmed: (shares && !is_large).then_some(reader), ..draft }),
         Err(failure) => Err(discard(engine, &draft, failure)),
     }
 }
@@ -312,9 +311,14 @@ fn confirm(engine: &Engine, drafts: &[(Item<'_>, Draft)]) -> Vec<Result> {
     let drafts = || drafts.iter().map(|(_, draft)| draft);
     let sources: Vec<_> = drafts().filter(|it| it.unconfirmed.is_some()).map(|it| it.source.clone()).collect();
     let mut readers = engine.source.open(&sources);
-    let check = |draft: &Draft| match draft.unconfirmed.and_then(|_| readers.next()).transpose()? {
-        Some(now) if now.fingerprint() != draft.unconfirmed => Err(changes::changed(draft.source.path.display())),
-        _ => Ok(()),
+    let check = |draft: &Draft| {
+        let Some(opened) = &draft.unconfirmed else { return Ok(()) };
+        let now = readers.next().ok_or_else(Failure::interrupted)??;
+        if now.fingerprint() == opened.fingerprint() {
+            Ok(())
+        } else {
+            Err(changes::changed(draft.source.path.display()))
+        }
     };
     drafts().map(check).collect()
 }

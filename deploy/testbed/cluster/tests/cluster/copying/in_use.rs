@@ -33,6 +33,17 @@ for name in big sparse; do
 done
 "#;
 
+/// The leader clones these small files. Every version has its own size, and is written with one call.
+const CLONED: &str = r#"
+version() { head -c $1 <(yes $1 || true); }
+save() { version $1 >next; for n in {1..8}; do dd if=next of=$M/cloned/$n bs=1M conv=notrunc,fsync status=none; done; }
+mkdir $M/{cloned,clones}; save 8000
+(for ((size = 8001; ; size++)); do [[ ! -e stop ]] || break; save $size; done) & trap 'touch stop' EXIT
+for n in {1..10}; do dfs cp -r /cloned /clones/$n 2>messages || grep -q 'changed while' messages; done
+touch stop; wait $!; dfs cp -r /cloned /clones/last
+for copy in $M/clones/*/*; do cmp $copy <(version $(stat -c %s $copy)); done
+"#;
+
 const NEVER_STILL: &str = r#"
 files src/{busy/other,idle/a} $M/still/{busy/big,busy/stale,idle/stale}; mv big src/busy
 while sleep 0.05; do overwrite src/busy/big; done & trap "kill $!" EXIT
@@ -61,8 +72,13 @@ says 3 'no such file' dfs sync mistyped/ dfs:/vanished
 
 #[test]
 fn a_copy_is_one_version_of_its_source() {
-    let cases =
-        [("rewritten", REWRITTEN), ("truncated", TRUNCATED), ("never_still", NEVER_STILL), ("vanished", VANISHED)];
+    let cases = [
+        ("rewritten", REWRITTEN),
+        ("truncated", TRUNCATED),
+        ("cloned", CLONED),
+        ("never_still", NEVER_STILL),
+        ("vanished", VANISHED),
+    ];
     let cases = cases.map(|(name, script)| (name, format!("{DURING}{script}")));
     let cases = cases.each_ref().map(|(name, script)| (*name, script.as_str()));
     run_cases(&Bed::start_with_default_mounts(1, 3, 1, &[]), &cases);
