@@ -157,7 +157,7 @@ async fn a_rename_whose_data_is_rejected_fails_and_replaces_nothing() {
     write(&dfs, directory, "tmp", &pattern(2, 2 * LEN as usize)).await.unwrap();
     *cluster.namenode.refused_file.lock() = Some(dfs.lookup(&ROOT, directory, &name("tmp")).await.unwrap().inode);
     assert_eq!(rename(&dfs, directory, "tmp", "out0").await.unwrap_err().kind, ErrorKind::AccessDenied);
-    dfs.sync_names().await.unwrap();
+    assert_eq!(dfs.sync_names().await.unwrap_err().kind, ErrorKind::AccessDenied);
     assert_eq!(whole_outputs(&[cluster.namenode.files()], LEN), 1);
 }
 

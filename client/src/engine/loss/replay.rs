@@ -236,7 +236,7 @@ impl Replay<'_> {
 
     /// A file in the trash keeps its version and can be opened, but the move has changed its ctime.
     async fn require_name(&mut self, caller: &Caller, unsaved: &Unsaved, attr: &Attr) -> Result<()> {
-        if self.judge(unsaved.file.inode, attr) || attr.ctime == attr.mtime {
+        if self.judge(unsaved.file.inode, attr) || [attr.mtime, attr.crtime].contains(&attr.ctime) {
             return Ok(());
         }
         let (mut parent, name) = unsaved.entry.clone().ok_or_else(conflict)?;
