@@ -2,6 +2,7 @@
 
 mod args;
 mod attributes;
+mod backup_file;
 mod certificates;
 mod cluster_status;
 mod context;

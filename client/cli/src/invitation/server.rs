@@ -20,13 +20,13 @@ use super::messages::{Files, Grant, Offer, Offered, Refusal, Reply, RepositoryAc
 use super::possession;
 use super::ticket::Ticket;
 use super::token::Token;
+use crate::backup_file::download::Download;
 use crate::context::Context;
 use crate::disk_list::DiskList;
 use crate::error::{Failure, Result};
 use crate::local::layout::Layout;
 use crate::text::{escape, quote_path};
 use crate::units::{self, TypedDuration};
-use crate::verbs::recovery::backup::download::Download;
 
 const PORT: u16 = 9892;
 const VALIDITY_MAX: Duration = Duration::from_secs(86_400);

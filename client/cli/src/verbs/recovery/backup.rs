@@ -1,10 +1,8 @@
 //! `dfs backup`: copies of the metadata, for the loss of all namenodes. `full` also copies the data.
 
 mod create;
-pub mod download;
 pub mod files;
 pub mod full;
-pub mod keyring;
 pub mod parts;
 
 use std::io::{self, IsTerminal, Read, Write};
@@ -17,7 +15,8 @@ use dfs_proto::msg::backup::BackupManifest;
 use dfs_proto::{ErrorKind, NodeId};
 use serde_json::{Value, json};
 
-use self::keyring::{KeyFile, Keyring, open_file};
+use crate::backup_file::keyring::{KeyFile, Keyring, open_file};
+use crate::backup_file::{blocking, unreadable};
 use crate::context::Context;
 use crate::error::{Failure, Result, Tally};
 use crate::table::Table;
@@ -283,25 +282,6 @@ fn explain_start(context: &Context, namenode: &str, others: &[String]) -> Result
     context.out.command("dfs safe-mode")?;
     context.out.note("S3 access keys stay disabled until you confirm them; see `dfs s3 key list`");
     Ok(())
-}
-
-/// Runs long file work on another thread, so that Ctrl-C still ends the command.
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T> {
-    tokio::task::spawn_blocking(work).await.map_err(|error| Failure::failed(error.to_string()))
-}
-
-fn unreadable(path: &Path, error: &BackupError) -> Failure {
-    let message = format!("{}: {error}", path.display());
-    match error {
-        BackupError::Io(error) => Failure::local(path, error),
-        BackupError::Damaged(_) => Failure::of(ErrorKind::Corrupt, message).hint("use another copy or an older backup"),
-        BackupError::Newer { .. } => Failure::failed(message).hint("use the newer version of dfs"),
-        BackupError::Encrypted(_) => Failure::of(ErrorKind::AccessDenied, message).hint(
-            "pass its private key with --key, or run `dfs backup decrypt` where that key is, and pipe the output to \
-             `dfs backup restore -`",
-        ),
-        BackupError::NotABackup => Failure::failed(message),
-    }
 }
 
 pub fn contents(manifest: &BackupManifest) -> String {

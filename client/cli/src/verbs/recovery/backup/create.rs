@@ -21,7 +21,7 @@ use dfs_proto::{ClusterId, ErrorKind};
 use futures::future::{join_all, try_join_all};
 
 use super::files::{self, COMPLETE, Earlier, PARTIAL};
-use super::keyring::Keyring;
+use crate::backup_file::keyring::Keyring;
 use crate::context::{Context, host_name};
 use crate::error::{Exit, Failure, Result};
 use crate::groups;

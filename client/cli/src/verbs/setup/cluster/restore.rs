@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use self::outcome::Outcome;
 use self::source::{Part, Source};
+use crate::backup_file::keyring::{KeyFile, Keyring};
 use crate::context::{Context, load_config};
 use crate::error::{Exit, Failure, Result};
 use crate::invitation::holders::{self, Holder};
@@ -26,7 +27,6 @@ use crate::invitation::server::{Flags, Invitation, Issuer, Known};
 use crate::local::layout::{Layout, Member};
 use crate::node_names::NodeNames;
 use crate::verbs::recovery::backup::full::restore::warn_of_keys;
-use crate::verbs::recovery::backup::keyring::{KeyFile, Keyring};
 use crate::verbs::recovery::safe_mode;
 use crate::{certificates, durable, groups, machines};
 

@@ -10,15 +10,15 @@ use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::backup::BackupManifest;
 use dfs_proto::msg::group::NamenodeAddr;
 
+use crate::backup_file::download::Download;
+use crate::backup_file::keyring::Keyring;
 use crate::context::{Context, load_config};
 use crate::disk_list::{self, DiskList};
 use crate::error::{Failure, Result};
 use crate::invitation::holders::read;
 use crate::invitation::messages::RepositoryAccess;
 use crate::local::layout::Layout;
-use crate::verbs::recovery::backup::download::Download;
 use crate::verbs::recovery::backup::full::keys::KeyChoice;
-use crate::verbs::recovery::backup::keyring::Keyring;
 use crate::verbs::recovery::backup::{self, files, full, parts};
 
 pub struct Source {
