@@ -25,7 +25,8 @@ Examples:
 #[command(name = "dfs", version, before_help = EXAMPLES, disable_help_flag = true, max_term_width = 100)]
 #[command(after_help = "\
 Exit codes: 0 success, 1 failure, 2 usage error, 3 not found,
-4 permission denied, 5 temporary failure, 6 corrupt data, 130 interrupted")]
+4 permission denied, 5 temporary failure, 6 corrupt data,
+24 sources vanished during a copy, 130 interrupted")]
 pub struct Cli {
     #[command(flatten)]
     pub global: Global,

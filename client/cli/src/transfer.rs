@@ -147,6 +147,9 @@ async fn run(
     timer.abort();
     progress.clear();
     progress.note_unfinished();
+    if bridge.stop.is_cancelled() {
+        progress.note_continuation();
+    }
     if context.interrupt.is_cancelled() {
         return Err(Failure::interrupted());
     }

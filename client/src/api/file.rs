@@ -161,6 +161,12 @@ impl File {
         flushed
     }
 
+    /// Drops the writes that are not committed yet, also those of this client's other handles of the file. It reports no
+    /// error for them later.
+    pub fn discard(&self) {
+        self.handle.client.discard(&self.handle.file);
+    }
+
     /// What `close(2)` does on a mount. With [`Options::sync_on_close`](crate::Options::sync_on_close), it waits as
     /// [`File::sync`] does, unless nothing has changed since the last wait or the file has no name.
     ///

@@ -121,9 +121,12 @@ impl Census {
         self.sums.lock().get(&self.key(dir)).copied()
     }
 
-    /// Whether an entry may have been moved to its path since the start. A directory that the walk found there was not.
+    /// Whether an entry may have been moved to its path since the start. A directory that the walk found there was not. A
+    /// file whose last change was a write does not count: its old name could have only an outdated copy.
     fn may_have_arrived(&self, node: &Node) -> bool {
-        !self.is_new(&node.meta) && self.has_changed(&node.meta) && self.recorded(node).is_none()
+        let meta = &node.meta;
+        let was_written = !meta.is_dir() && meta.ctime == meta.mtime;
+        !self.is_new(meta) && self.has_changed(meta) && !was_written && self.recorded(node).is_none()
     }
 
     /// A large directory is added in several parts.

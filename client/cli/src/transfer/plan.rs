@@ -5,6 +5,7 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use dfs_proto::{ErrorKind, FileKind, Timestamp};
 use futures::{StreamExt, stream};
@@ -227,6 +228,7 @@ pub fn plan(engine: &Engine, mut sources: Vec<Source>, operands: usize, destinat
         _ => {
             let (parent, name) = parent_and_name()?;
             (sources[0].name, sources[0].named) = (Some(name.to_owned()), true);
+            engine.counts.names_tree.store(is_tree, Ordering::Relaxed);
             Some(parent)
         }
     };

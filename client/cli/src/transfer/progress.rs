@@ -80,6 +80,8 @@ pub struct Counts {
     pub scanned: AtomicBool,
     /// A source has no known size.
     pub has_stream: AtomicBool,
+    /// The copy of a tree has got the name of the destination, so a repeated command would copy into it.
+    pub names_tree: AtomicBool,
 }
 
 pub fn add(counter: &AtomicU64, amount: u64) {
@@ -256,6 +258,15 @@ impl<'a> Progress<'a> {
         if unfinished > 0 {
             let files = plural(unfinished, "unfinished file");
             self.out.warning(format!("kept {files} (*._COPYING_), which the next copy to the same place continues"));
+        }
+    }
+
+    /// Called when the copy has stopped early.
+    pub fn note_continuation(&self) {
+        if self.counts.names_tree.load(Ordering::Relaxed) {
+            self.out.warning(
+                "to continue, write the source as DIR/. and pass -u; the same command would copy into the unfinished tree",
+            );
         }
     }
 

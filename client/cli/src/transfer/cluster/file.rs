@@ -132,6 +132,15 @@ pub struct ClusterWriter {
     pub _name: Reservation,
 }
 
+/// After a timeout the client would keep trying to store the data, and the end of the copy would wait for it again.
+fn give_up(file: &File, path: &Path, error: dfs_client::Error) -> Failure {
+    if error.kind != ErrorKind::Timeout {
+        return failure(path, error);
+    }
+    file.discard();
+    failure(path, error).hint("`dfs status` shows whether enough datanodes are live")
+}
+
 impl Writer for ClusterWriter {
     fn node(&self) -> &Node {
         &self.node
@@ -153,7 +162,9 @@ impl Writer for ClusterWriter {
     }
 
     fn write(&mut self, offset: u64, bytes: Bytes) -> Result {
-        transfer(&self.bridge, &self.node.path, self.file.write(offset, bytes))
+        self.bridge
+            .transfer(self.file.write(offset, bytes))?
+            .map_err(|error| give_up(&self.file, &self.node.path, error))
     }
 
     fn share(&mut self, source: &File, range: Range<u64>) -> Result<Option<u64>> {
@@ -170,7 +181,7 @@ impl Writer for ClusterWriter {
         let (dfs, file, path, session) =
             (self.remote.dfs.clone(), self.file.clone(), self.node.path.clone(), self.session);
         Box::pin(async move {
-            file.flush().await.map_err(|error| failure(&path, error))?;
+            file.flush().await.map_err(|error| give_up(&file, &path, error))?;
             // After the session's end, the temporary name may belong to another copy.
             match session {
                 Some(session) if !dfs.holds_session(session).await.map_err(|error| failure(&path, error))? => {

@@ -56,3 +56,15 @@ fn a_rescue_copies_the_intact_files_before_it_waits_for_a_datanode() {
     assert!(get.wait().unwrap().success(), "{messages:?}");
     shell.sh("diff -r src whole");
 }
+
+#[test]
+fn a_put_without_datanodes_waits_once_and_leaves_nothing() {
+    let shell = Shell::start();
+    shell.sh("echo text >file");
+    shell.0.cluster.datanodes().iter().for_each(|node| shell.0.cluster.kill(node).unwrap());
+    let output = shell.command("put file /file").output().unwrap();
+    let messages = String::from_utf8_lossy(&output.stderr);
+    assert_eq!((output.status.code(), messages.matches("timed out").count()), (Some(5), 1), "{messages}");
+    assert!(messages.contains("whether enough datanodes are live"), "{messages}");
+    assert_eq!(shell.0.cluster.run(["ls", "/"]).unwrap(), "");
+}

@@ -70,6 +70,19 @@ check $M/vanishing out dfs:/vanishing/ out
 says 3 'no such file' dfs sync mistyped/ dfs:/vanished
 "#;
 
+/// An append and a removal in one directory are no move.
+const APPENDED: &str = r#"
+files src/{log,gone} $M/appended/stale; mv big src
+during $M/appended 'rm src/gone; echo more >>src/log' sync -a --delete src/ dfs:/appended
+test ! -e $M/appended/stale
+"#;
+
+const INTERRUPTED_TREE: &str = r#"
+files src/a; mv big src; mkdir $M/interrupted
+during $M/interrupted 'kill $copy' put src /interrupted/tree; ended 130 'write the source as DIR/.'
+dfs put -u src/. /interrupted/tree; diff -r src $M/interrupted/tree
+"#;
+
 #[test]
 fn a_copy_is_one_version_of_its_source() {
     let cases = [
@@ -78,6 +91,8 @@ fn a_copy_is_one_version_of_its_source() {
         ("cloned", CLONED),
         ("never_still", NEVER_STILL),
         ("vanished", VANISHED),
+        ("appended", APPENDED),
+        ("interrupted_tree", INTERRUPTED_TREE),
     ];
     let cases = cases.map(|(name, script)| (name, format!("{DURING}{script}")));
     let cases = cases.each_ref().map(|(name, script)| (*name, script.as_str()));
