@@ -20,7 +20,7 @@ impl Late {
     pub async fn require_settled(self, context: &Context, dfs: &Dfs, copy: &str) -> Result {
         let count = unsettled_mounts(dfs).await?;
         let problem = format!("may lack the last changes of {}", plural(count, "killed or disconnected mount"));
-        let hint = format!("`dfs status` names them; reconnect them, give their changes up with `{CLEAR_LOSSES}`");
+        let hint = format!("`dfs status` names them; reconnect them, stop waiting for them with `{CLEAR_LOSSES}`");
         if count == 0 { Ok(()) } else { self.refuse(context, copy, &problem, &hint) }
     }
 
