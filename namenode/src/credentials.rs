@@ -102,6 +102,8 @@ pub struct RaftGuard<H> {
 
 impl<H: Handler> Handler for RaftGuard<H> {
     fn admits(&self, peer: &PeerIdentity) -> bool {
+        // The periodic copy comes too late for a namenode that starts right after its revocation. It also repeats a failed read.
+        let _ = self.namenode.follow_revocations();
         self.inner.admits(peer) && GroupId::of_namenode(peer.id) == self.namenode.group()
     }
 
