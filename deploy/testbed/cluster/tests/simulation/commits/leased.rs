@@ -85,6 +85,8 @@ impl Log {
 fn hflush_needs_one_entry_per_fifty_calls_and_is_visible_through_every_gateway() {
     let run = async {
         let bed = Bed::start(TWO_MOUNTS).await?;
+        // The first leader stores the settings before it answers.
+        bed.observer.settings().await?;
         let (gateway, before) = (&bed.observer, log_index(&bed).await?);
         let mut log = Log::create(gateway, "log").await?;
         log.append(1460).await?;
