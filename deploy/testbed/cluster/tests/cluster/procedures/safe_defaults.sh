@@ -58,11 +58,11 @@ trash() {
     cd home
     as_user() { setpriv --reuid 4242 --regid 4242 --clear-groups dfs "$@"; }
     as_user up "${small[@]}" --groups 2 >"$SITE/printed"
-    as_user mkdir /work
-    echo kept | as_user put - /work/file
-    as_user rm -r /work
-    as_user trash restore /work
-    prints kept as_user cat /work/file
+    as_user mkdir /team
+    echo kept | as_user put - /team/file
+    as_user rm -r /team
+    as_user trash restore /team
+    prints kept as_user cat /team/file
     grep 'keeps removed files for 1' "$SITE/printed"
     eventually prints '"keep_s":86400' as_user --cluster dfs-data/group1.toml --json trash
 
