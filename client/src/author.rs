@@ -1,7 +1,7 @@
 //! The user for whom a task works, whichever caller's rights its steps use. See CONSISTENCY.md, section 15.8.
 
 use dfs_proto::Caller;
-use dfs_proto::internal::blame::{author_of, on_behalf};
+use dfs_proto::msg::blame::{author_of, on_behalf};
 
 tokio::task_local! {
     static AUTHOR: u32;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use dfs_proto::Timestamp;
-use dfs_rpc::internal::ticks;
+use dfs_rpc::ticks;
 use tokio::time::Instant;
 
 /// The origin that aligns a client's periodic tasks, so that an idle client wakes once for all of them.

@@ -8,12 +8,11 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use dfs_proto::internal::groups::GroupId;
 use dfs_proto::limits::REPLICATION_MAX;
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::{ClusterId, ErrorKind, NodeId};
 use dfs_rpc::address::require_resolved;
-use dfs_rpc::internal::small_file;
-use dfs_rpc::{Network, TlsFiles};
+use dfs_rpc::{Network, TlsFiles, small_file};
 use serde::{Deserialize, Serialize};
 
 use self::remembered::Remembered;
@@ -307,8 +306,7 @@ mod tests {
     #[test]
     fn the_default_description_names_the_host_as_blame_expects() {
         let client = Options::default().description;
-        let author =
-            dfs_proto::internal::blame::Author { session: dfs_proto::SessionId(1), key: None, uid: None, client };
+        let author = dfs_proto::msg::blame::Author { session: dfs_proto::SessionId(1), key: None, uid: None, client };
         assert_eq!(author.host(), rustix::system::uname().nodename().to_str().ok());
     }
 }

@@ -51,10 +51,10 @@
 
 #![warn(missing_docs)]
 
-mod api;
+pub mod api;
 mod author;
 mod boxed;
-mod capacity;
+pub mod capacity;
 mod chunk;
 mod clock;
 mod cluster;
@@ -62,7 +62,7 @@ mod config;
 mod deadline;
 mod engine;
 mod error;
-mod files;
+pub mod files;
 mod flow;
 mod heat;
 mod inode;
@@ -71,6 +71,15 @@ mod mode;
 mod recorder;
 mod rights;
 mod turn;
+
+pub use bytes::Bytes;
+pub use dfs_meta::machine::backup::credentials::{BLOCK_TOKEN_KEY, DISABLED_S3_KEY_PREFIX, S3_KEY_PREFIX};
+pub use dfs_meta::machine::domain::redirect::QuotaRedirect;
+pub use dfs_meta::machine::grants::ended_rights;
+pub use dfs_meta::machine::reserved::NO_TRASH_XATTR;
+pub use dfs_meta::machine::scope::screen::is_secret_xattr;
+pub use dfs_meta::state::acl::access::AccessAcl;
+pub use dfs_meta::state::acl::guest::S3_GUEST_ID;
 
 pub use api::dfs::Dfs;
 pub use api::file::File;
@@ -81,12 +90,10 @@ pub use api::paths::{Walk, WalkEntry};
 pub use api::policy::Space;
 pub use api::stream::FileStream;
 pub use api::trees::RemoveOptions;
-pub use config::{ClusterConfig, MountDir, NodeAddr, Options};
-pub use engine::kernel_cache::{Mark, TakeBack};
-pub use error::{Error, Result, errno};
-pub use mode::{Fallocate, OpenMode};
-
-pub use bytes::Bytes;
+pub use author::for_author;
+pub use capacity::capacity;
+pub use cluster::hadoop::{HadoopCall, Sent};
+pub use config::{ClusterConfig, MountDir, NodeAddr, Options, discovery};
 /// The wire protocol, for limits and for the types nested inside replies.
 pub use dfs_proto as proto;
 pub use dfs_proto::msg::gateway::{
@@ -102,6 +109,11 @@ pub use dfs_proto::{
     Timestamp, WireError, XattrKinds, XattrMode, XattrName, XattrValue,
 };
 pub use dfs_rpc::{Fabric, Host, Network, RpcError, TlsFiles};
+pub use engine::kernel_cache::{Mark, TakeBack};
+pub use engine::locks::reclaim::LockOwners;
+pub use engine::loss::MountInfo;
+pub use error::{Error, Result, errno};
+pub use mode::{Fallocate, OpenMode};
 
 /// The arguments and results of the administrative methods of [`Dfs`].
 pub mod admin {
@@ -132,71 +144,4 @@ pub mod history {
     pub use crate::api::history::restore::{BEFORE_RESTORE, Restore, Restored};
     pub use crate::api::history::versions::Version;
     pub use crate::files::reserved::CLONE_IN_PROGRESS;
-}
-
-/// For the other crates of dfs. Not a stable interface.
-#[doc(hidden)]
-pub mod internal {
-    pub use dfs_meta::internal::AccessAcl;
-
-    pub use crate::api::activity;
-    pub use crate::api::added::ask_leader;
-    pub use crate::api::check::Check;
-    pub use crate::api::clients;
-    pub use crate::api::dfs::ready_within;
-    pub use crate::api::disk_cache;
-    pub use crate::api::fencing::{mutate_in_session, qualified_in_session};
-    pub use crate::api::file::content_tag;
-    pub use crate::api::full_backup;
-    pub use crate::api::groups;
-    pub use crate::api::hadoop::{advance_lease, check_tree_removal, resume_call};
-    pub use crate::api::history::buckets::trash::TrashTimes;
-    pub use crate::api::history::feed::{cursor::TreeCursor, tree::TreeChanges};
-    pub use crate::api::history::migration;
-    pub use crate::api::history::restore::fill as share_content;
-    pub use crate::api::history::undo::former::snapshot_at_former_path;
-    pub use crate::api::history::undo::snapshot_of_age;
-    pub use crate::api::history::{
-        available_snapshots, blame, declare_mount, mirror, moving, protection, rename_snapshot, subtree_trash,
-    };
-    pub use crate::api::junctions;
-    pub use crate::api::kernel_cache::{only_permissions, only_subdirectory};
-    pub use crate::api::keys::{key_groups, mapped_caller, reload_scope};
-    pub use crate::api::leases::sync_leased;
-    pub use crate::api::listing::list_keys;
-    pub use crate::api::locks::{await_reclaim, lock_delegation, lock_in_turn, sync_changes};
-    pub use crate::api::losses::{
-        abandon_pending, expired_certificate, keep_pending, loss_summary, lost_changes, replay_kept, serve_mount,
-        take_sync_error, watch_for_kept,
-    };
-    pub use crate::api::marked;
-    pub use crate::api::namespace::make_for;
-    pub use crate::api::owners;
-    pub use crate::api::policy::{free_quota, snapshot_bytes};
-    pub use crate::api::publish::{publish_locked, publish_over, publish_qualified, unlink_unversioned};
-    pub use crate::api::rates;
-    pub use crate::api::reachability;
-    pub use crate::api::restart;
-    pub use crate::api::rotation;
-    pub use crate::api::temporary;
-    pub use crate::api::time::ClusterTime;
-    pub use crate::api::tokens;
-    pub use crate::api::upgrade::state_version;
-    pub use crate::api::urls;
-    pub use crate::author::for_author;
-    pub use crate::capacity::capacity;
-    pub use crate::cluster::hadoop::{HadoopCall, Sent};
-    pub use crate::config::discovery;
-    pub use crate::engine::locks::reclaim::LockOwners;
-    pub use crate::engine::loss::MountInfo;
-    pub use dfs_meta::internal::is_secret_xattr;
-    pub use dfs_meta::internal::{
-        BLOCK_TOKEN_KEY, DISABLED_S3_KEY_PREFIX, NO_TRASH_XATTR, QuotaRedirect, S3_GUEST_ID, S3_KEY_PREFIX,
-        ended_rights,
-    };
-
-    /// The rules that all front ends follow when they copy and replace files.
-    pub mod files {
-        pub use crate::files::{acl, entries, grants, keep, record, replace, reserved, version_names};
-    }
 }

@@ -6,7 +6,7 @@ pub(crate) mod tokens;
 
 use std::collections::{BTreeMap, HashMap};
 
-use dfs_proto::internal::tokens::Token;
+use dfs_proto::msg::tokens::Token;
 use dfs_proto::{InodeId, SessionId};
 use tokio::time::Instant;
 

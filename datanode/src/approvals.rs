@@ -3,9 +3,9 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use dfs_proto::internal::groups::{GROUPS_MAX, GroupId};
-use dfs_proto::internal::{AddedReply, AddedRequest, Call, refusals};
-use dfs_proto::{ChunkId, ErrorKind, PeerIdentity, Role, WireError, codec};
+use dfs_proto::msg::added::{AddedReply, AddedRequest, Call};
+use dfs_proto::msg::groups::{GROUPS_MAX, GroupId};
+use dfs_proto::{ChunkId, ErrorKind, PeerIdentity, Role, WireError, codec, refusals};
 use dfs_rpc::{Pool, RpcError, Target, call};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use dfs_proto::ChunkId;
-use dfs_proto::internal::compression::{CompressionReply, CompressionRequest};
-use dfs_proto::internal::{AddedReply, AddedRequest, Call};
+use dfs_proto::msg::added::{AddedReply, AddedRequest, Call};
+use dfs_proto::msg::compression::{CompressionReply, CompressionRequest};
 use dfs_rpc::{Connection, call};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};

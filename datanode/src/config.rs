@@ -12,9 +12,8 @@ use dfs_proto::class::Class;
 use dfs_proto::limits::NODE_NAME_MAX;
 use dfs_proto::{ClusterId, NodeId, PeerIdentity, Role};
 use dfs_rpc::address::require_resolved;
-use dfs_rpc::internal::encryption::Encryption;
-use dfs_rpc::internal::other_addresses;
-use dfs_rpc::{Network, TlsFiles};
+use dfs_rpc::encryption::Encryption;
+use dfs_rpc::{Network, TlsFiles, other_addresses};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 

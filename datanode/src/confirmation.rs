@@ -4,11 +4,11 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use dfs_proto::internal::groups::GroupId;
-use dfs_proto::internal::{AddedReply, AddedRequest, Call, ConfirmedKeys};
+use dfs_proto::msg::added::{AddedReply, AddedRequest, Call};
+use dfs_proto::msg::confirmation::ConfirmedKeys;
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::{NodeId, WireError, codec};
-use dfs_rpc::internal::node_keys;
-use dfs_rpc::{Connection, RpcError, Tls, call};
+use dfs_rpc::{Connection, RpcError, Tls, call, node_keys};
 use parking_lot::RwLock;
 use tracing::warn;
 

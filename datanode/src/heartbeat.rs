@@ -13,14 +13,15 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_proto::internal::groups::GroupId;
-use dfs_proto::internal::{AddedReply, AddedRequest, Call};
 use dfs_proto::limits::SHARD_PAGE_MAX;
+use dfs_proto::msg::added::{AddedReply, AddedRequest, Call};
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
 use dfs_proto::msg::node::{Heartbeat, HeartbeatReply, NodeReply, NodeRequest, Skew};
 use dfs_proto::{ErrorKind, Plane, Role};
-use dfs_rpc::internal::{DeletionGuard, node_keys, rotation};
-use dfs_rpc::{Connection, Outage, OutageReport, RpcError, Target, call};
+use dfs_rpc::memory::DeletionGuard;
+use dfs_rpc::tls::updates;
+use dfs_rpc::{Connection, Outage, OutageReport, RpcError, Target, call, node_keys};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -154,7 +155,7 @@ impl Link {
                 }
                 // A restore may have put a new certificate for the same key into the file.
                 if node_keys::is_refusal(&error) {
-                    rotation::reload(self.node.pool.endpoint().tls()).await;
+                    updates::reload(self.node.pool.endpoint().tls()).await;
                 }
                 self.clocks.clear();
                 self.awaiting = None;

@@ -3,7 +3,7 @@
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use dfs_proto::{ChunkId, Epoch, FrameHeader};
-use dfs_rpc::internal::encryption::Encryption;
+use dfs_rpc::encryption::Encryption;
 
 use crate::config::Config;
 use crate::store::{Incoming, Store, forget_unused_default_volume};

@@ -37,21 +37,16 @@ mod store;
 mod stripe;
 mod upkeep;
 
+pub use config::load_config;
 pub use config::{Config, NamenodeAddr, VolumeClasses};
+pub use confirmation::save_confirmed_keys;
+pub use import::Import;
+pub use run::run_with_encryption;
 pub use run::{prepare, run, run_monitored};
 #[cfg(any(test, fuzzing))]
 pub use store::fuzz;
 pub use store::{FileReport, VerifyError, directories, verify_file};
-
-/// Items for the other crates of dfs. They are outside the compatibility promise, and can change in any release.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::config::load_config;
-    pub use crate::confirmation::save_confirmed_keys;
-    pub use crate::import::Import;
-    pub use crate::run::run_with_encryption;
-    pub use crate::store::{is_on_system_disk, volumes_in_use};
-}
+pub use store::{is_on_system_disk, volumes_in_use};
 
 #[cfg(test)]
 mod scratch;

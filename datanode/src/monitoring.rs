@@ -6,7 +6,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use dfs_metrics::{Probe, Sample};
-use dfs_proto::internal::groups::GroupId;
+use dfs_proto::msg::groups::GroupId;
 
 use crate::clock;
 use crate::node::{APPEND_STREAMS_MAX, Node};

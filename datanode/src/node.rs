@@ -4,12 +4,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_proto::internal::groups::{GROUPS_MAX, GroupId};
-use dfs_proto::internal::refusals;
+use dfs_proto::msg::groups::{GROUPS_MAX, GroupId};
 use dfs_proto::msg::meta::ReplicaAt;
 use dfs_proto::{
     Access, Capability, CapabilityKey, ChunkId, ErrorKind, NodeId, PeerIdentity, Plane, Refusal, Role, Timestamp,
-    WireError,
+    WireError, refusals,
 };
 use dfs_rpc::{Connection, Pool, RpcError, Target};
 use parking_lot::RwLock;
@@ -73,7 +72,7 @@ pub struct Node {
     pub decodings: Semaphore,
     pub prefetched: Prefetched,
     /// For the members that this datanode reads to decode another.
-    pub hedges: parking_lot::Mutex<dfs_rpc::internal::HedgeBudget>,
+    pub hedges: parking_lot::Mutex<dfs_rpc::hedges::HedgeBudget>,
     pub append_streams: Semaphore,
     pub append_spare: Arc<Semaphore>,
     /// For clients on this machine.

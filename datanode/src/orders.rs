@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_proto::internal::groups::GroupId;
-use dfs_proto::internal::session_journal::FIRST_RECORD;
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::node::{Order, Outcome};
+use dfs_proto::msg::session_journal::FIRST_RECORD;
 use dfs_proto::{ChunkId, Epoch};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
@@ -16,14 +16,11 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, debug, info, info_span, warn};
 
-use crate::clock;
-use crate::gather;
 use crate::node::Node;
 use crate::pacing::Pacer;
-use crate::replicate;
 use crate::scrub::{self, Speed};
 use crate::store::{Deleted, LeftNotes, StoreError, Verdict};
-use crate::stripe;
+use crate::{clock, gather, replicate, stripe};
 
 /// Orders of one kind that wait: two heartbeat replies full of them (`limits::ORDERS_MAX`).
 const QUEUE_ORDERS: usize = 1024;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dfs_rpc::internal::Cost;
+use dfs_rpc::virtual_time::Cost;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 

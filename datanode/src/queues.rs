@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_proto::{Capability, NodeId, Role};
-use dfs_rpc::internal::{FairQueue, Permit, Simulated};
+use dfs_rpc::fair_queue::{FairQueue, Permit};
+use dfs_rpc::memory::Simulated;
 use dfs_rpc::{Connection, Network};
 use parking_lot::Mutex;
 use tokio::time::Instant;

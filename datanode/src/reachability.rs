@@ -6,14 +6,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_proto::internal::reachability::{
+use dfs_proto::msg::added::{AddedReply, AddedRequest, Call};
+use dfs_proto::msg::meta::ReplicaAt;
+use dfs_proto::msg::reachability::{
     DOUBTS_MAX, PathReply, PathReport, PathRequest, PathResult, RELAYED_MAX, RESULTS_MAX,
 };
-use dfs_proto::internal::{AddedReply, AddedRequest, Call};
-use dfs_proto::msg::meta::ReplicaAt;
 use dfs_proto::{NodeId, Plane, Role};
-use dfs_rpc::internal::other_addresses;
-use dfs_rpc::{Connection, Endpoint, RpcError, Target, call};
+use dfs_rpc::{Connection, Endpoint, RpcError, Target, call, other_addresses};
 use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::time::Instant;

@@ -3,9 +3,9 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use dfs_metrics::{Listener, Router, Settings};
-use dfs_rpc::internal::encryption::Encryption;
-use dfs_rpc::internal::{data_server, duplicates};
-use dfs_rpc::{Endpoint, Pool, Tls, serve};
+use dfs_rpc::encryption::Encryption;
+use dfs_rpc::endpoint::data_server;
+use dfs_rpc::{Endpoint, Pool, Tls, duplicates, serve};
 use futures::future::BoxFuture;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;

@@ -16,12 +16,14 @@ mod window;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_proto::internal::{AddedDataRequest, AnyDataRequest, Extended};
+use dfs_proto::extended::Extended;
+use dfs_proto::msg::added_data::{AddedDataRequest, AnyDataRequest};
 use dfs_proto::msg::data::DataRequest;
 use dfs_proto::{WireError, release};
-use dfs_rpc::internal::{Cost, is_trusted};
-use dfs_rpc::trace::TraceId;
-use dfs_rpc::{Connection, Handler, RecvStream, SendStream, trace};
+use dfs_rpc::endpoint::is_trusted;
+use dfs_rpc::trace::{self, TraceId};
+use dfs_rpc::virtual_time::Cost;
+use dfs_rpc::{Connection, Handler, RecvStream, SendStream};
 use tokio::time::Instant;
 use tracing::{Instrument, debug, info_span};
 
@@ -98,7 +100,7 @@ impl DataService {
             DataRequest::Read { .. } | DataRequest::ReadRanges(_) => {
                 if read::serve(node, connection, request, id, &mut send).await {
                     // No wait since the last bytes were queued, so the end shares their datagram.
-                    node.leaving.run_until_cancelled(dfs_rpc::internal::deliver(&mut send)).await;
+                    node.leaving.run_until_cancelled(dfs_rpc::stream::delivery::deliver(&mut send)).await;
                 }
             }
             DataRequest::ReadDecoded { chunk, offset, len, capability, stripe } => {

@@ -52,11 +52,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use anyhow::{Context, bail};
-use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::data::{ReplicaState, ReplicaStatus};
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::node::{Pace, ReplicaReport, ScrubStatus, VolumeStatus};
 use dfs_proto::{ChunkId, ClusterId, Epoch};
-use dfs_rpc::internal::encryption::{Encryption, contents};
+use dfs_rpc::encryption::{Encryption, contents};
 use dfs_rpc::{Home, HomeError};
 use futures::TryFutureExt;
 use futures::future::BoxFuture;
@@ -109,7 +109,7 @@ pub struct Store {
     register: Mutex<Register>,
     labels: RwLock<Labels>,
     /// Of the cluster that the volumes were last checked against.
-    forming: Mutex<Option<dfs_proto::internal::Forming>>,
+    forming: Mutex<Option<dfs_proto::msg::added::Forming>>,
     rotation: Mutex<Rotation>,
     scanned: AtomicBool,
     /// Replicas found damaged since the start.
@@ -210,7 +210,7 @@ impl Store {
         work: impl FnOnce(&Store) -> T + Send + 'static,
     ) -> BoxFuture<'static, Result<T, StoreError>> {
         let store = self.clone();
-        let task = dfs_rpc::internal::inline::blocking(move || work(&store));
+        let task = dfs_rpc::inline::blocking(move || work(&store));
         Box::pin(task.map_err(|source| StoreError::Io { what: "disk thread", source }))
     }
 

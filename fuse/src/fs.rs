@@ -135,27 +135,27 @@ impl Fs {
 
     /// Empty unless the mount has lost changes.
     pub fn loss_summary(&self) -> String {
-        dfs_client::internal::loss_summary(&self.dfs).unwrap_or_default()
+        dfs_client::api::losses::loss_summary(&self.dfs).unwrap_or_default()
     }
 
     /// The result of a sync of `inode`. A lost change of that inode takes precedence.
     pub fn end_sync(&self, inode: InodeId, synced: Result<(), errno::Errno>) -> Result<(), errno::Errno> {
-        dfs_client::internal::take_sync_error(&self.dfs, inode)?;
+        dfs_client::api::losses::take_sync_error(&self.dfs, inode)?;
         synced
     }
 
     /// Whether the mount has a running call, an open file, a delegation or a pending change.
     pub fn is_in_use(&self) -> bool {
-        self.admission.is_running() || dfs_client::internal::activity::holds_anything(&self.dfs)
+        self.admission.is_running() || dfs_client::api::activity::holds_anything(&self.dfs)
     }
 
     /// The value of `CLEAN_ATTRIBUTE`. The kernel may have dirty pages of a file that is open for writing.
     pub async fn clean_flag(&self) -> Vec<u8> {
-        if self.open_inodes.has_writers() || dfs_client::internal::activity::has_pending(&self.dfs) {
+        if self.open_inodes.has_writers() || dfs_client::api::activity::has_pending(&self.dfs) {
             return Vec::new();
         }
         // The machine may be switched off right after the unmount.
-        dfs_client::internal::activity::report_idle(&self.dfs).await;
+        dfs_client::api::activity::report_idle(&self.dfs).await;
         b"1".to_vec()
     }
 
@@ -166,6 +166,6 @@ impl Fs {
     }
 
     pub fn cache_status(&self) -> Vec<u8> {
-        dfs_client::internal::disk_cache::Status::encoded(&self.dfs)
+        dfs_client::api::disk_cache::Status::encoded(&self.dfs)
     }
 }

@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::{Context, ensure};
 use dfs_client::OpenMode;
-use dfs_client::internal::restart::Fact;
-use dfs_proto::internal::groups::GroupId;
+use dfs_client::api::restart::Fact;
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::meta::{LockClaim, LockMode, LockOwner, LockRange, LockSpace};
 use dfs_proto::{InodeId, SessionId};
 use memmap2::MmapRaw;

@@ -14,21 +14,16 @@ pub mod origin;
 mod probe;
 mod restart;
 
+pub use adapter::attach::Obstacle;
+pub use adapter::kernel::{Feature, Kernel};
 pub use fs::caller::{Identity, Squash};
+pub use losses::{CLEAN_ATTRIBUTE, EXIT_KEPT, EXIT_REPORT, LOSSES_ATTRIBUTE, set_recovery_directory};
+pub use mount::ending::is_system_stopping;
+pub use mount::set_read_ahead;
+pub use mount::superblock::superblock_options;
+pub use mount::trial::trial_mount;
 pub use mount::{MountOptions, fusermount, mountinfo, run};
-
-/// For the `dfs` command. Not a stable interface.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::adapter::attach::Obstacle;
-    pub use crate::adapter::kernel::{Feature, Kernel};
-    pub use crate::losses::{CLEAN_ATTRIBUTE, EXIT_KEPT, EXIT_REPORT, LOSSES_ATTRIBUTE, set_recovery_directory};
-    pub use crate::mount::ending::is_system_stopping;
-    pub use crate::mount::set_read_ahead;
-    pub use crate::mount::superblock::superblock_options;
-    pub use crate::mount::trial::trial_mount;
-    pub use crate::options::{KernelOptions, OPTIONS_ATTRIBUTE, READ_ONLY_KEY, set_labels, set_options};
-    pub use crate::restart::control::{hand_over, stop_mount};
-    pub use crate::restart::supervisor::supervise;
-    pub use crate::restart::worker::Worker;
-}
+pub use options::{KernelOptions, OPTIONS_ATTRIBUTE, READ_ONLY_KEY, set_labels, set_options};
+pub use restart::control::{hand_over, stop_mount};
+pub use restart::supervisor::supervise;
+pub use restart::worker::Worker;

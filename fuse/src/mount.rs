@@ -20,12 +20,11 @@ use std::thread::available_parallelism;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use dfs_client::Dfs;
-use dfs_client::internal::restart::{Recorded, Sink, record_by_group};
-use dfs_client::internal::{
-    LockOwners, MountInfo, abandon_pending, activity, declare_mount, groups, keep_pending, loss_summary, rates,
-    replay_kept, serve_mount, watch_for_kept,
-};
+use dfs_client::api::history::declare_mount;
+use dfs_client::api::losses::{abandon_pending, keep_pending, loss_summary, replay_kept, serve_mount, watch_for_kept};
+use dfs_client::api::restart::{Recorded, Sink, record_by_group};
+use dfs_client::api::{activity, groups, rates};
+use dfs_client::{Dfs, LockOwners, MountInfo};
 use dfs_proto::msg::keys::Users;
 use dfs_proto::{Attr, Caller, FileKind, InodeId, Timestamp};
 use futures::future::BoxFuture;
@@ -209,9 +208,7 @@ impl Mount {
         let lock_owners = Some(Arc::downgrade(&owners));
         serve_mount(&dfs, MountInfo { root, mountpoint, recovery: recovery_directory(), lock_owners });
         let weak = Arc::downgrade(&fs);
-        dfs_client::internal::clients::name_lockers(&dfs, move || {
-            weak.upgrade().map(|fs| fs.lockers()).unwrap_or_default()
-        });
+        dfs_client::api::clients::name_lockers(&dfs, move || weak.upgrade().map(|fs| fs.lockers()).unwrap_or_default());
         declare_mount(&dfs, !options.read_only);
         activity::track(&dfs);
         rates::serve(&dfs, rates::FrontEnd::Mount);

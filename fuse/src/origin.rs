@@ -5,7 +5,7 @@ use std::ffi::OsStr;
 use std::sync::OnceLock;
 
 /// The name of the attribute.
-pub const NAME: &str = dfs_client::internal::discovery::ORIGIN_XATTR;
+pub const NAME: &str = dfs_client::discovery::ORIGIN_XATTR;
 
 static VALUE: OnceLock<Vec<u8>> = OnceLock::new();
 

@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, HashMap};
 use std::hash::Hash;
 use std::net::IpAddr;
 
-use dfs_meta::top_level::{self, Link, SNAPSHOTS, TopLevel, UNKNOWN};
-use dfs_meta::{Fault, View, rows};
+use dfs_meta::inspect::top_level::{self, Link, SNAPSHOTS, TopLevel, UNKNOWN};
+use dfs_meta::state::rows;
+use dfs_meta::{Fault, View};
 use dfs_proto::msg::activity::{
     CLIENTS_MAX, ClientActivity, DATANODES_MAX, DIRECTORIES_MAX, DatanodeActivity, DatanodeReport, DirectoryActivity,
     Load,

@@ -11,8 +11,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::audit::Paths;
-use dfs_meta::rows;
+use dfs_meta::inspect::audit::Paths;
+use dfs_meta::state::rows;
 use dfs_proto::NodeId;
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use tokio_util::sync::CancellationToken;

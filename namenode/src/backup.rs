@@ -6,16 +6,11 @@ mod plain;
 mod restore;
 mod row_file;
 
+pub use dfs_meta::machine::backup::full::{Census, Homes, Stored};
 pub use file::{BackupError, Writer, verify};
 pub use restore::restore;
 
-/// For the other crates of dfs. Not a stable interface.
-#[doc(hidden)]
-pub mod internal {
-    pub use dfs_meta::internal::full_backup::{Census, Homes, Stored};
-
-    pub use super::file::{Cipher, Label, Reader, resume};
-    pub use super::full::{Catalog, Export};
-    pub use super::plain::Plain;
-    pub use super::restore::{KeyPolicy, KeyState, Restored, restore_onto};
-}
+pub use file::{Cipher, Label, Reader, resume};
+pub use full::{Catalog, Export};
+pub use plain::Plain;
+pub use restore::{KeyPolicy, KeyState, Restored, restore_onto};

@@ -7,9 +7,8 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use dfs_metrics::Settings;
 use dfs_proto::ClusterId;
-use dfs_rpc::internal::encryption::Encryption;
-use dfs_rpc::internal::other_addresses;
-use dfs_rpc::{Network, TlsFiles};
+use dfs_rpc::encryption::Encryption;
+use dfs_rpc::{Network, TlsFiles, other_addresses};
 use serde::{Deserialize, Serialize};
 
 use crate::leader::Patience;

@@ -13,20 +13,23 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use anyhow::Context;
-use dfs_console::internal::{
-    Certificate, Claims, CutOff, FullRun, LostFiles, Quotas, RefusedKeys, RulesWithKeys, Size, Users,
+use dfs_console::{
+    Certificate, Claims, Console, CutOff, Found, FullRun, HealthInput, LostFiles, Observation, Quotas, RefusedKeys,
+    RulesWithKeys, Site, Size, Source, Users,
 };
-use dfs_console::{Console, Found, HealthInput, Observation, Site, Source};
-use dfs_meta::{internal, rows};
+use dfs_meta::inspect::history::lists;
+use dfs_meta::inspect::query::{domains, fullest, owners};
+use dfs_meta::machine::backup::full;
+use dfs_meta::state::rows::{self, confirmation};
 use dfs_metrics::{Listener, Router, Server, Settings};
-use dfs_proto::internal::groups::{GroupEntry, GroupId};
-use dfs_proto::internal::junctions::JunctionId;
-use dfs_proto::internal::owners::OwnerUsage;
 use dfs_proto::msg::admin::{AdminReply, AdminRequest, ClientStatus, NamenodeDisk};
 use dfs_proto::msg::backup::BackupInfo;
 use dfs_proto::msg::console::{ConsoleReply, ConsoleRequest};
+use dfs_proto::msg::groups::{GroupEntry, GroupId};
 use dfs_proto::msg::history::{Overview, Snapshot};
+use dfs_proto::msg::junctions::JunctionId;
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
+use dfs_proto::msg::owners::OwnerUsage;
 use dfs_proto::{ErrorKind, InodeId, Name, NodeId, PeerIdentity, Plane, Role, WireError};
 use dfs_rpc::{Endpoint, Pool, RpcError, Target};
 use futures::future::{BoxFuture, join_all};
@@ -190,11 +193,11 @@ impl Source for Local {
         })
     }
 
-    fn path_problems(&self) -> Vec<dfs_proto::internal::reachability::PathProblem> {
+    fn path_problems(&self) -> Vec<dfs_proto::msg::reachability::PathProblem> {
         crate::server::reachability::problems(&self.namenode)
     }
 
-    fn duplicates(&self) -> Vec<dfs_proto::internal::Duplicate> {
+    fn duplicates(&self) -> Vec<dfs_proto::msg::duplicates::Duplicate> {
         self.namenode.consensus.claims().refusals.recent()
     }
 
@@ -209,17 +212,17 @@ impl Source for Local {
 
     fn quotas(&self) -> BoxFuture<'_, Result<Quotas, WireError>> {
         Box::pin(self.namenode.read_long(|view| {
-            let (total, fullest) = internal::fullest_quotas(view, inventory::QUOTAS_MAX)?;
-            Ok(Quotas { total, fullest: internal::with_paths(view, fullest)? })
+            let (total, fullest) = fullest::fullest_quotas(view, inventory::QUOTAS_MAX)?;
+            Ok(Quotas { total, fullest: domains::with_paths(view, fullest)? })
         }))
     }
 
     fn owners(&self, count: usize) -> BoxFuture<'_, Result<Vec<(String, OwnerUsage)>, WireError>> {
-        Box::pin(self.namenode.read_long(move |view| internal::owners::largest(view, count)))
+        Box::pin(self.namenode.read_long(move |view| owners::largest(view, count)))
     }
 
     fn snapshots(&self) -> BoxFuture<'_, Result<Overview, WireError>> {
-        Box::pin(self.namenode.read_long(|view| internal::history::overview(view, SNAPSHOTS_SHOWN)))
+        Box::pin(self.namenode.read_long(|view| lists::overview(view, SNAPSHOTS_SHOWN)))
     }
 
     fn backups(&self) -> BoxFuture<'_, Result<Vec<BackupInfo>, WireError>> {
@@ -228,13 +231,13 @@ impl Source for Local {
 
     fn full_runs(&self) -> BoxFuture<'_, Result<Vec<FullRun>, WireError>> {
         Box::pin(self.namenode.read_long(|view| {
-            let runs = internal::full_backup::runs(view)?.into_iter();
+            let runs = full::runs(view)?.into_iter();
             Ok(runs.map(|run| FullRun { name: run.name, taken: run.taken, complete: run.complete }).collect())
         }))
     }
 
     fn mirror_snapshots(&self) -> BoxFuture<'_, Result<Vec<Snapshot>, WireError>> {
-        Box::pin(self.namenode.read_long(internal::history::of_mirrors))
+        Box::pin(self.namenode.read_long(lists::of_mirrors))
     }
 
     fn users(&self, keys: Vec<NodeId>) -> BoxFuture<'_, Result<Users, WireError>> {
@@ -301,7 +304,7 @@ impl Source for Local {
 
     fn refused_keys(&self) -> Option<RefusedKeys> {
         self.namenode.leading().ok()?;
-        let cutoffs = self.namenode.read(internal::full_backup::confirmed_keys).ok()?.nodes;
+        let cutoffs = self.namenode.read(confirmation::confirmed_keys).ok()?.nodes;
         Some(RefusedKeys { revoked: self.namenode.revoked_nodes(), cutoffs })
     }
 

@@ -4,14 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::internal::full_backup::confirmed_keys;
-use dfs_meta::internal::secrets::nodes_among;
-use dfs_proto::internal::ConfirmedKeys;
-use dfs_proto::internal::groups::GroupId;
+use dfs_meta::machine::secrets::nodes_among;
+use dfs_meta::state::rows::confirmation::confirmed_keys;
+use dfs_proto::msg::confirmation::ConfirmedKeys;
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::keys::{EXPIRY_WARNING_S, Expiring};
 use dfs_proto::{NodeId, PeerIdentity, WireError, codec};
-use dfs_rpc::internal::node_keys;
-use dfs_rpc::{Connection, Handler, RecvStream, SendStream, Tls};
+use dfs_rpc::{Connection, Handler, RecvStream, SendStream, Tls, node_keys};
 use parking_lot::{Mutex, RwLock};
 use tokio::time::Instant;
 
@@ -119,7 +118,7 @@ impl<H: Handler> Handler for RaftGuard<H> {
 impl Namenode {
     /// Copies the row of revoked keys into memory.
     pub(crate) fn follow_revocations(&self) -> Result<(), WireError> {
-        let (credentials, ids) = (&self.process.credentials, self.read(dfs_meta::rows::revoked)?);
+        let (credentials, ids) = (&self.process.credentials, self.read(dfs_meta::state::rows::revoked)?);
         let known = credentials.revoked.read().0.len();
         if ids.len() > known {
             let nodes = self.read(|view| nodes_among(view, &ids))?;
@@ -149,7 +148,7 @@ impl Namenode {
 
     /// Requests within a session do not check their key, so the session must end when the key is revoked or disabled.
     pub(crate) fn end_sessions_of_refused_keys(&self) -> Result<(), WireError> {
-        let (revoked, confirmed) = (self.read(dfs_meta::rows::revoked)?, self.read(confirmed_keys)?);
+        let (revoked, confirmed) = (self.read(dfs_meta::state::rows::revoked)?, self.read(confirmed_keys)?);
         self.sessions.cut_short(|holder| revoked.binary_search(&holder).is_ok() || !confirmed.contains(holder));
         Ok(())
     }

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use dfs_meta::{Body, rows};
+use dfs_meta::Body;
+use dfs_meta::state::rows;
 use dfs_proto::{ErrorKind, NodeId, WireError};
 use parking_lot::Mutex;
 use tokio::sync::watch;

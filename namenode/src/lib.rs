@@ -29,18 +29,12 @@ mod synthetic;
 mod ticks;
 mod workers;
 
+pub use config::load_config;
 pub use config::{Config, Peer, StoreSettings, Timers};
 pub use console::uses_https;
+pub use recover::prepare_directory;
 pub use recover::{Left, look, recover};
+pub use run::run_with_rules;
 pub use run::{run, run_monitored};
-#[doc(hidden)]
+pub use synthetic::files::synthesize_files;
 pub use synthetic::synthesize;
-
-/// Items for the other crates of dfs. They are outside the compatibility promise, and can change in any release.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::config::load_config;
-    pub use crate::recover::prepare_directory;
-    pub use crate::run::run_with_rules;
-    pub use crate::synthetic::files::synthesize_files;
-}

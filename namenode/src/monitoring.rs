@@ -8,7 +8,7 @@ use std::sync::{Arc, LazyLock};
 
 use dfs_metrics::{Probe, Sample};
 use dfs_proto::NodeId;
-use dfs_proto::internal::groups::GroupId;
+use dfs_proto::msg::groups::GroupId;
 use futures::future::join_all;
 
 use crate::namenode::Namenode;

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, ensure};
 use dfs_proto::{NodeId, PeerIdentity, Role, Timestamp};
-use dfs_rpc::internal::encryption::{Encryption, Prepared, contents};
+use dfs_rpc::encryption::{Encryption, Prepared, contents};
 use dfs_rpc::{Home, Tls};
 
 use crate::config::Config;

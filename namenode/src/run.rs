@@ -4,14 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use dfs_console::HealthRules;
-use dfs_console::internal::{RulesWithKeys, ignoring_keys};
+use dfs_console::{HealthRules, RulesWithKeys, ignoring_keys};
 use dfs_meta::Event;
 use dfs_metrics::{Listener, Settings};
 use dfs_proto::{NodeId, Plane, Role};
-use dfs_rpc::internal::duplicates;
-use dfs_rpc::internal::encryption::contents;
-use dfs_rpc::{Endpoint, Home, Pool, Tls};
+use dfs_rpc::encryption::contents;
+use dfs_rpc::{Endpoint, Home, Pool, Tls, duplicates};
 use futures::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
@@ -207,7 +205,7 @@ fn options(config: &Config, disk: u64) -> Options {
     Options {
         node: config.node,
         cluster: config.cluster.clone(),
-        command_cost: dfs_rpc::internal::Simulated::of(&config.network).command_cost,
+        command_cost: dfs_rpc::memory::Simulated::of(&config.network).command_cost,
         heartbeat_interval_ms: config.timers.heartbeat_interval_ms,
         election_timeout_min_ms: config.timers.election_timeout_min_ms,
         election_timeout_max_ms: config.timers.election_timeout_max_ms,

@@ -57,12 +57,13 @@ mod write_behind;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::rows;
-use dfs_proto::internal::watches::{Coverage, PartialReply};
-use dfs_proto::internal::{Added, AddedRequest, AnyRequest, Extended, Qualified, Qualifier, refusals};
+use dfs_meta::state::rows;
+use dfs_proto::extended::Extended;
+use dfs_proto::msg::added::{Added, AddedRequest, AnyRequest, Qualified, Qualifier};
 use dfs_proto::msg::keys::is_restricted;
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
-use dfs_proto::{ErrorKind, PeerIdentity, Role, WireError, release};
+use dfs_proto::msg::watches::{Coverage, PartialReply};
+use dfs_proto::{ErrorKind, PeerIdentity, Role, WireError, refusals, release};
 use dfs_rpc::trace::{self, TraceId};
 use dfs_rpc::{Connection, Handler, RecvStream, SendStream};
 use serde::Serialize;

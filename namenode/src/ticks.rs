@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use dfs_rpc::Moment;
-use dfs_rpc::internal::ticks;
+use dfs_rpc::{Moment, ticks};
 
 /// Rarer timers cost too little to matter.
 const ALIGNED_MAX: Duration = Duration::from_secs(1);

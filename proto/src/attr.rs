@@ -5,6 +5,14 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::ids::InodeId;
 use crate::xattr::{XattrKinds, pack_mode, unpack_mode};
 
+/// The bits of a file's mode above its permissions.
+pub mod mode_bits {
+    pub const SET_UID: u16 = 0o4000;
+    pub const SET_GID: u16 = 0o2000;
+    pub const SET_ID_BITS: u16 = SET_UID | SET_GID;
+    pub const STICKY: u16 = 0o1000;
+}
+
 /// Time since 1970-01-01 UTC. `nanos` is below 1,000,000,000 and counts forward also before 1970.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Debug, Default)]
 pub struct Timestamp {

@@ -11,22 +11,20 @@ pub mod codec;
 pub mod content_hash;
 pub mod erasure;
 pub mod error;
-mod extended;
+pub mod extended;
 pub mod frame_slice;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 pub mod identity;
 pub mod ids;
 mod instances;
-#[doc(hidden)]
-pub mod internal;
 pub mod limits;
 pub mod msg;
 pub mod name;
 pub mod note;
 pub mod placement;
-mod ranges;
-mod refusals;
+pub mod ranges;
+pub mod refusals;
 pub mod release;
 pub mod repair_limit;
 pub mod settings;

@@ -26,6 +26,10 @@ impl Release {
 /// The commit of the previous release, which `cargo xtask upgrade` builds.
 pub const PREVIOUS_COMMIT: &str = "ecd42746";
 
+/// The rules of the previous release. No leader serves under older ones, so a fallback for those is dead code. Each
+/// fallback asserts that the rules which end it are above these: see `docs/CONTRIBUTING.md`.
+pub const PREVIOUS_RULES: u32 = 9;
+
 /// The enums in the messages and commands of the previous release: the name, the number of variants and the last one.
 /// An enum with no variants there is new, and occurs outside any new variant of the others.
 ///

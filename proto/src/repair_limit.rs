@@ -4,7 +4,6 @@ use serde::{Deserialize, Serialize};
 
 /// A limit of repair. The value 0, written `auto`, lets the leader choose.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
-#[non_exhaustive]
 pub enum RepairLimit {
     /// Copies that a datanode receives at a time, and copies that it serves.
     Copies,

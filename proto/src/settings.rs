@@ -19,7 +19,6 @@ const TIME_UNITS: [(char, u64); 4] = [('d', 86_400), ('h', 3600), ('m', 60), ('s
 
 /// A cluster setting. Its value is a number; a switch is 0 or 1.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
-#[non_exhaustive]
 pub enum Setting {
     /// Whether the leader delegates existing directories to mounts.
     DirectoryDelegations,

@@ -3,6 +3,9 @@
 //! They travel as text in `RepairStatus::waits`, and the command line recognises them by it. A program that does not
 //! know a text still shows it, but not as a health warning.
 
+/// The wait reason of a chunk that has a replica on every live datanode that takes writes.
+pub const NO_NODE_WITHOUT_REPLICA: &str = "every available node already has a replica";
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Stuck {
     NoRoom,
@@ -45,5 +48,4 @@ impl Stuck {
 }
 
 /// Begins the wait reason of any other background job that needs an operator. The cause and the remedy follow.
-#[doc(hidden)]
 pub const JOB_IS_STUCK: &str = "background work is stuck: ";

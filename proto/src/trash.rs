@@ -3,8 +3,7 @@
 //! `1766600596.4711.4923.report.pdf` was `report.pdf` in directory 4711 until 1766600596 seconds after 1970, and is inode
 //! 4923. Names of one second can be told apart by the inode, and their order is that of time.
 
-#[doc(hidden)]
-pub mod internal;
+pub mod records;
 
 use crate::ids::InodeId;
 use crate::limits::NAME_MAX;

@@ -4,9 +4,15 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use dfs_golden::Golden;
-use dfs_proto::msg::{admin, backup, console, data, diagnose, gateway, group, history, keys, meta, node, upgrade};
+use dfs_proto::msg::added::{Added, AddedReply, AddedRequest, Qualifier};
+use dfs_proto::msg::added_data::AddedDataRequest;
+use dfs_proto::msg::quotas::{QuotaReply, QuotaRequest};
+use dfs_proto::msg::{
+    admin, backup, clients, compression, console, data, diagnose, gateway, group, groups, history, junctions, keys,
+    meta, migration, node, owners, protection, rates, tokens, upgrade, watches,
+};
 use dfs_proto::{
-    Access, Attr, ErrorKind, FileKind, InodeId, SetTime, Timestamp, WireError, XattrKinds, XattrMode, internal, release,
+    Access, Attr, ErrorKind, FileKind, InodeId, SetTime, Timestamp, WireError, XattrKinds, XattrMode, release,
 };
 
 #[test]
@@ -17,19 +23,19 @@ fn messages_keep_their_bytes() {
     }
     add!(meta::MetaRequest, meta::MetaReply, meta::Op, meta::OpReply, meta::Query, meta::Answer);
     add!(meta::NewNode, meta::RenameMode, meta::LockSpace, meta::LockMode);
-    add!(internal::compression::CompressionRequest, internal::compression::CompressionReply);
-    add!(internal::migration::MigrationRequest, internal::migration::MigrationReply);
-    add!(internal::clients::PendingChanges);
+    add!(compression::CompressionRequest, compression::CompressionReply);
+    add!(migration::MigrationRequest, migration::MigrationReply);
+    add!(clients::PendingChanges);
     add!(gateway::Condition, gateway::LeaseChange);
-    add!(internal::rates::RateRequest, internal::rates::RateReply, internal::rates::Consumer);
-    add!(internal::QuotaRequest, internal::QuotaReply);
-    add!(internal::owners::OwnerRequest, internal::owners::OwnerReply, internal::owners::OwnerChange);
-    add!(internal::owners::Owner, internal::owners::Subject);
-    add!(internal::protection::FileChange, internal::junctions::TargetState);
-    add!(internal::Added, internal::AddedRequest, internal::AddedReply, internal::Qualifier);
-    add!(internal::tokens::FromMount, internal::tokens::ToMount, internal::tokens::TokenMode);
+    add!(rates::RateRequest, rates::RateReply, rates::Consumer);
+    add!(QuotaRequest, QuotaReply);
+    add!(owners::OwnerRequest, owners::OwnerReply, owners::OwnerChange);
+    add!(owners::Owner, owners::Subject);
+    add!(protection::FileChange, junctions::TargetState);
+    add!(Added, AddedRequest, AddedReply, Qualifier);
+    add!(tokens::FromMount, tokens::ToMount, tokens::TokenMode);
     add!(meta::Revocation, meta::RevocationDone);
-    add!(internal::watches::Invalidation, internal::watches::PartialReply);
+    add!(watches::Invalidation, watches::PartialReply);
     add!(node::NodeRequest, node::NodeReply, node::Order, node::Outcome);
     add!(admin::AdminRequest, admin::AdminReply, admin::Duty, admin::DutyChange);
     add!(admin::Liveness, admin::ProblemKind);
@@ -43,9 +49,9 @@ fn messages_keep_their_bytes() {
     add!(keys::KeyRequest, keys::KeyReply, keys::Users);
     add!(diagnose::DiagnoseRequest, diagnose::DiagnoseReply);
     add!(group::GroupRequest, group::GroupReply, group::MemberRole);
-    add!(internal::groups::GroupsRequest, internal::groups::GroupsReply, internal::groups::SharedItem);
+    add!(groups::GroupsRequest, groups::GroupsReply, groups::SharedItem);
     add!(data::DataRequest, data::AppendEvent, data::Manage, data::ManageReply);
-    add!(data::ReplicaState, data::LocalUse, internal::AddedDataRequest);
+    add!(data::ReplicaState, data::LocalUse, AddedDataRequest);
     add!(data::ReadReply, data::LocalDoor, data::LocalHello, data::LocalOpen, data::LocalChunk);
     add!(Result<meta::MetaReply, WireError>, ErrorKind, FileKind, SetTime, XattrMode, Access, SocketAddr);
     golden.value("Attr", attr());

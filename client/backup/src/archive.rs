@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dfs_client::Result;
-use dfs_namenode::backup::internal::Catalog;
-use dfs_proto::internal::groups::GroupId;
-use dfs_proto::internal::junctions::target_of;
+use dfs_namenode::backup::Catalog;
+use dfs_proto::msg::groups::GroupId;
+use dfs_proto::msg::junctions::target_of;
 use dfs_proto::msg::meta::{Answer, Query};
 use dfs_proto::{Attr, ErrorKind, Extent, InodeId, Name, trash};
 use parking_lot::Mutex;
@@ -52,18 +52,15 @@ impl Archive {
     }
 
     /// The only group of a cluster can have any inode number.
-    #[doc(hidden)]
     pub fn catalog_of(&self, inode: InodeId) -> &Catalog {
         self.others.get(&GroupId::of_inode(inode)).unwrap_or(&self.catalog)
     }
 
-    #[doc(hidden)]
     pub fn getattr(&self, inode: InodeId) -> Result<Attr> {
         attr(self.catalog_of(inode), &Query::GetAttr { inode })
     }
 
     /// Like a client's lookup, it enters junctions and `/.trash/@N`.
-    #[doc(hidden)]
     pub fn lookup(&self, parent: InodeId, name: &Name) -> Result<Attr> {
         let found = match attr(self.catalog_of(parent), &Query::Lookup { parent, name: name.clone() }) {
             Err(error) if error.kind == ErrorKind::NotFound => {

@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
 use dfs_client::Result;
-use dfs_namenode::backup::internal::Stored;
+use dfs_namenode::backup::Stored;
 use dfs_proto::{ChunkId, NodeId};
 
 use crate::format::group_of;

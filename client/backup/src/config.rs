@@ -65,7 +65,6 @@ impl Config {
         Access::load(path).map(|access| access.config)
     }
 
-    #[doc(hidden)]
     pub fn parse(text: &str, dir: &Path) -> Result<Config> {
         Access::parse(text, dir).map(|access| access.config)
     }

@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 
-use dfs_client::internal::full_backup::{read_chunk, record_run};
-use dfs_client::internal::groups::{handle, handles};
-use dfs_client::internal::{ClusterTime, junctions};
+use dfs_client::api::full_backup::{read_chunk, record_run};
+use dfs_client::api::groups::{handle, handles};
+use dfs_client::api::junctions;
+use dfs_client::api::time::ClusterTime;
 use dfs_client::{Dfs, Error, ErrorKind, Result};
-use dfs_namenode::backup::internal::Stored;
-use dfs_proto::internal::groups::GroupId;
+use dfs_namenode::backup::Stored;
 use dfs_proto::msg::backup::BackupManifest;
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::{ClusterId, NodeId};
 use futures::future::join_all;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -35,13 +36,11 @@ pub struct Pinned {
 }
 
 impl Pinned {
-    #[doc(hidden)]
     pub fn with_authority(mut self, generation: Option<u32>) -> Pinned {
         self.manifest.authority = generation;
         self
     }
 
-    #[doc(hidden)]
     pub fn with_disks(mut self, disks: BTreeMap<NodeId, Vec<PathBuf>>) -> Pinned {
         self.manifest.disks = disks;
         self

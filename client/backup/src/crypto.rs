@@ -92,7 +92,6 @@ impl Identity {
     }
 
     /// `ask` gets the start of an object, and runs on a thread that may block.
-    #[doc(hidden)]
     pub fn remote(ask: impl Fn(&[u8]) -> Option<ObjectKey> + Send + Sync + 'static) -> Identity {
         Identity(Keys::Remote(Arc::new(ask)))
     }

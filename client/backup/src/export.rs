@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dfs_client::{Dfs, Error, ErrorKind, Result};
-use dfs_namenode::backup::internal::{Census, Export};
-use dfs_proto::internal::groups::GroupId;
+use dfs_namenode::backup::{Census, Export};
 use dfs_proto::msg::backup::{BackupCursor, BackupManifest};
+use dfs_proto::msg::groups::GroupId;
 
 use crate::chunk_list::ChunkList;
 use crate::failed;
@@ -24,7 +24,7 @@ pub struct Exported {
 
 /// Uploads the rows of a backup that has begun, and completes its pin. `dfs` is the group's handle.
 pub async fn store(repository: &Repository, group: GroupId, dfs: &Dfs, begun: BackupManifest) -> Result<Exported> {
-    let version = dfs_client::internal::state_version(dfs).await?;
+    let version = dfs_client::api::upgrade::state_version(dfs).await?;
     let (name, mut export) = (&begun.name, Export::of_version(&begun, version).map_err(failed)?);
     let (mut parts, mut chunks, mut full) = (Vec::new(), ChunkList::new()?, None);
     let suffix = if group.is_first() { String::new() } else { format!("-g{group}") };

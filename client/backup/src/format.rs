@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use dfs_client::Result;
-use dfs_proto::internal::groups::GroupId;
 use dfs_proto::limits::CHUNK_MAX;
 use dfs_proto::msg::backup::FULL_BACKUP_MARK;
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::{ChunkId, Epoch, NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -66,10 +66,8 @@ pub struct Manifest {
     #[serde(default)]
     pub(crate) namenodes: Vec<NodeId>,
     /// The generation of the oldest certificate authority that the writer trusted.
-    #[doc(hidden)]
     pub authority: Option<u32>,
     /// The mount points of the data disks, for each datanode that had reported them.
-    #[doc(hidden)]
     #[serde(default)]
     pub disks: BTreeMap<NodeId, Vec<PathBuf>>,
 }
@@ -82,7 +80,6 @@ pub(crate) struct OtherGroup {
 }
 
 impl Manifest {
-    #[doc(hidden)]
     pub fn metadata_groups(&self) -> Vec<GroupId> {
         GroupId::all().filter(|group| group.is_first() || self.other_groups.contains_key(&group.index())).collect()
     }

@@ -25,7 +25,6 @@ impl Repository {
     }
 
     /// Also records which nodes the archive has, for commands that cannot decrypt it.
-    #[doc(hidden)]
     pub async fn save_keys_of(
         &self,
         cluster: ClusterId,
@@ -57,7 +56,6 @@ impl Repository {
     }
 
     /// The nodes of a backup that the newest archive lacks. `None` if that has no intact list of its nodes.
-    #[doc(hidden)]
     pub async fn unsaved_nodes(&self, manifest: &Manifest) -> Result<Option<Vec<NodeId>>> {
         let newest = self.named(KEYS).await?.pop().map(|(stem, _)| stem);
         let list = self.named(NODES).await?.into_iter().find(|(stem, _)| Some(stem) == newest.as_ref());

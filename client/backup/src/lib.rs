@@ -37,28 +37,22 @@ use dfs_client::{Error, ErrorKind, Result};
 use tokio_util::task::AbortOnDropHandle;
 
 pub use archive::Archive;
+pub use config::{Access, SigningSecret};
 pub use config::{Config, Location};
 pub use create::Pinned;
 pub use crypto::Identity;
+pub use crypto::ObjectKey;
 pub use format::Manifest;
+pub use key_service::KeyService;
 pub use keys::{KEYS_BYTES_MAX, SavedKeys};
 pub use lock::Lock;
-#[doc(hidden)]
+pub use metadata_key::MetadataKey;
 pub use names::next_time;
 pub use prune::Pruned;
 pub use repository::Repository;
+pub use restore::Seed;
 pub use store::Throttle;
 pub use verify::Depth;
-
-/// For the other crates of dfs.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::config::{Access, SigningSecret};
-    pub use crate::crypto::ObjectKey;
-    pub use crate::key_service::KeyService;
-    pub use crate::metadata_key::MetadataKey;
-    pub use crate::restore::Seed;
-}
 
 /// Pieces in flight. Each takes up to twice its size in memory.
 const PARALLEL: usize = 6;

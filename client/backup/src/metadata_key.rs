@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 
 use dfs_client::Result;
-use dfs_namenode::backup::internal::Cipher;
+use dfs_namenode::backup::Cipher;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject;
 

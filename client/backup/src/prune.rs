@@ -32,7 +32,6 @@ impl Lock {
     }
 
     /// As `rotate`, but leaves the backups from before the cluster was `formed`: they hold a lost cluster with the same ID.
-    #[doc(hidden)]
     pub async fn rotate_since(&self, new: &str, keep: usize, formed: Option<Timestamp>) -> Result<Pruned> {
         let mut others = Vec::new();
         for (name, key) in self.repository.backups().await? {

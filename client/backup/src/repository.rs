@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes};
 use dfs_client::{Error, ErrorKind, Result};
 use dfs_proto::ClusterId;
-use dfs_proto::internal::groups::GroupId;
+use dfs_proto::msg::groups::GroupId;
 use tokio::runtime::Handle;
 
 use crate::config::{Config, Location, SigningSecret};
@@ -33,7 +33,6 @@ impl Repository {
         Repository::init_with(config, None, cluster).await
     }
 
-    #[doc(hidden)]
     pub async fn init_with(config: &Config, secret: Option<&SigningSecret>, cluster: ClusterId) -> Result<()> {
         let (location, recipients) = (&config.location, Recipients::parse(&config.recipients)?.names());
         if recipients.is_empty() {
@@ -68,7 +67,6 @@ impl Repository {
         Repository::open_with(config, None, throttle).await
     }
 
-    #[doc(hidden)]
     pub async fn open_with(
         config: &Config,
         secret: Option<&SigningSecret>,

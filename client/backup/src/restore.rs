@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use dfs_client::Result;
-use dfs_datanode::internal::Import;
-use dfs_namenode::backup::internal::{Homes, KeyPolicy, Reader, Restored, restore_onto};
+use dfs_datanode::Import;
+use dfs_namenode::backup::{Homes, KeyPolicy, Reader, Restored, restore_onto};
 use dfs_proto::NodeId;
-use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::group::NamenodeAddr;
-use dfs_rpc::internal::encryption::Encryption;
+use dfs_proto::msg::groups::GroupId;
+use dfs_rpc::encryption::Encryption;
 use futures::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 
@@ -46,7 +46,6 @@ fn require_among(node: NodeId, nodes: &[NodeId], what: &str) -> Result<()> {
 
 impl Repository {
     /// The voting namenodes of one metadata group. The start of its metadata has them in every format.
-    #[doc(hidden)]
     pub async fn namenodes(
         &self,
         manifest: &Manifest,
@@ -71,7 +70,6 @@ impl Repository {
         Ok(self.restore_group(manifest, identity, without, seed).await?.others)
     }
 
-    #[doc(hidden)]
     pub async fn restore_group(
         &self,
         manifest: &Manifest,
@@ -87,7 +85,7 @@ impl Repository {
         let homes = manifest.homes(without)?;
         self.verify(manifest, &Depth::Sizes, &Progress::default()).await?;
         self.with_metadata(manifest, GroupId::of_namenode(NodeId(config.node)), identity, move |input| {
-            dfs_namenode::internal::prepare_directory(&config, &encryption)?;
+            dfs_namenode::prepare_directory(&config, &encryption)?;
             restore_onto(&config, input, alone, Some(&homes), keys)
         })
         .await

@@ -254,7 +254,7 @@ async fn the_machines_of_a_restore_can_read_the_backup_but_no_saved_keys() {
     let rows = bytes::Bytes::from(vec![7; 100_000]);
     let part = repository.write_encrypted(METADATA, "a_0", vec![rows.clone()]).await.unwrap();
 
-    let service = internal::KeyService::new(&repository, identity.clone()).await.unwrap();
+    let service = KeyService::new(&repository, identity.clone()).await.unwrap();
     let machine = Identity::remote(move |header| service.object_key(header).ok());
     assert_eq!(repository.read_encrypted(&part, &machine).await.unwrap(), rows);
     let archives = repository.named(format::KEYS).await.unwrap();

@@ -56,7 +56,7 @@ pub fn parse(typed: Vec<OsString>) -> Result<Cli, clap::Error> {
     let mut cli = Cli::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command))?;
     cli.global.cluster_is_default = is_default;
     if is_default && !cli.verb.manages_directory() {
-        cli.global.cluster = dfs_client::internal::discovery::default_cluster_file();
+        cli.global.cluster = dfs_client::discovery::default_cluster_file();
     }
     Ok(cli)
 }

@@ -5,11 +5,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use dfs_client::Dfs;
-use dfs_client::internal::ask_leader;
-use dfs_proto::internal::{AddedReply, AddedRequest, ConfirmedKeys};
+use dfs_client::api::added::ask_leader;
+use dfs_proto::msg::added::{AddedReply, AddedRequest};
+use dfs_proto::msg::confirmation::ConfirmedKeys;
 use dfs_proto::msg::keys::{KeyInfo, Scope};
 use dfs_proto::{ClusterId, NodeId, Role};
-use dfs_rpc::internal::rotation::validity;
+use dfs_rpc::pki::rotation::validity;
 use dfs_rpc::pki::{self, Described};
 
 use crate::error::{Failure, Result};
@@ -27,7 +28,7 @@ pub struct Stored {
 impl Stored {
     /// When the authority certified a node's key.
     pub fn certified_ms(&self) -> u64 {
-        dfs_rpc::internal::node_keys::certified_ms(&self.pem)
+        dfs_rpc::node_keys::certified_ms(&self.pem)
     }
 
     /// The generation of the authority that signed it.

@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-use dfs_client::internal::groups::group_of;
-use dfs_client::internal::mapped_caller;
+use dfs_client::api::groups::group_of;
+use dfs_client::api::keys::mapped_caller;
 use dfs_client::{ClusterConfig, Dfs, Options};
 use tokio_util::sync::CancellationToken;
 

@@ -1,6 +1,6 @@
 //! Runs a command, and repeats it for each metadata group if it covers them all.
 
-use dfs_client::internal::groups::group_of;
+use dfs_client::api::groups::group_of;
 use dfs_client::{Dfs, Options};
 
 use crate::context::Context;

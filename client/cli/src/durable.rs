@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
-use dfs_rpc::internal::small_file::{self, Owner};
+use dfs_rpc::small_file::{self, Owner};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

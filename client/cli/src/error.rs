@@ -1,12 +1,11 @@
 //! What a command ends with when it does not end well: the text for people, the object for `--json`,
 //! and the exit code. The kind of an error alone picks the code.
 
-use std::fmt;
-use std::io;
 use std::path::Path;
+use std::{fmt, io};
 
 use dfs_proto::ErrorKind;
-use dfs_proto::internal::refusals::Reason;
+use dfs_proto::refusals::Reason;
 use serde_json::json;
 
 use crate::text;

@@ -6,7 +6,7 @@ use anstream::stream::RawStream;
 use anstream::{AutoStream, ColorChoice};
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::{Args, ValueEnum};
-use dfs_client::internal::discovery::{CLUSTER_VARIABLE, LOCAL_CLUSTER_FILE, cluster_file};
+use dfs_client::discovery::{CLUSTER_VARIABLE, LOCAL_CLUSTER_FILE, cluster_file};
 
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Global options")]

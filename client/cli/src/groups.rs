@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use dfs_client::internal::groups::{group_of, handles, others};
+use dfs_client::api::groups::{group_of, handles, others};
 use dfs_client::{ClusterConfig, Dfs, Options};
-use dfs_proto::internal::groups::GroupId;
+use dfs_proto::msg::groups::GroupId;
 
 use crate::context::Context;
 use crate::error::{Failure, Result};

@@ -1,12 +1,13 @@
 //! What commands need to know about junctions: their state, and the paths that users see.
 
-use dfs_client::internal::groups::{self, group_of};
-use dfs_client::internal::migration::{self, restored};
-use dfs_client::internal::{ask_leader, junctions};
+use dfs_client::api::added::ask_leader;
+use dfs_client::api::groups::{self, group_of};
+use dfs_client::api::history::migration::{self, restored};
+use dfs_client::api::junctions;
 use dfs_client::{Dfs, Options};
-use dfs_proto::internal::groups::GroupId;
-use dfs_proto::internal::junctions::{JunctionId, JunctionReply, JunctionRequest, Target, TargetState};
-use dfs_proto::internal::{AddedReply, AddedRequest};
+use dfs_proto::msg::added::{AddedReply, AddedRequest};
+use dfs_proto::msg::groups::GroupId;
+use dfs_proto::msg::junctions::{JunctionId, JunctionReply, JunctionRequest, Target, TargetState};
 use dfs_proto::msg::meta::DirEntry;
 use dfs_proto::{Attr, Caller, ErrorKind, InodeId, Name, Timestamp};
 

@@ -22,11 +22,11 @@ use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use dfs_client::internal::groups::group_of;
+use dfs_client::api::groups::group_of;
 use dfs_client::{ClusterConfig, NodeAddr, TlsFiles};
 use dfs_proto::NodeId;
-use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::group::{GroupStatus, NamenodeAddr};
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::keys::{RESTRICTED_IDS, Scope};
 use dfs_rpc::pki::{Authority, DEFAULT_LIFETIME, Issued};
 

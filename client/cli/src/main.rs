@@ -98,7 +98,7 @@ fn main() -> ExitCode {
         ended
     });
     let ended = ended.and_then(|()| context.out.flush());
-    dfs_rpc::internal::unsaved().iter().for_each(|message| context.out.warning(message));
+    dfs_rpc::unsaved::unsaved().iter().for_each(|message| context.out.warning(message));
     match ended {
         Ok(()) => ExitCode::from(Exit::Done.code()),
         Err(failure) => {

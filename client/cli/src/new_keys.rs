@@ -6,7 +6,7 @@ use std::time::Duration;
 use dfs_backup::Repository;
 use dfs_client::{Dfs, Options};
 use dfs_proto::Role;
-use dfs_rpc::internal::joining::{certify_again, new_key, public_key};
+use dfs_rpc::pki::joining::{certify_again, new_key, public_key};
 use dfs_rpc::pki::{self, Authority};
 use serde::{Deserialize, Serialize};
 

@@ -8,7 +8,7 @@ use dfs_client::ClusterConfig;
 use dfs_proto::msg::admin::Status;
 use dfs_proto::msg::group::GroupStatus;
 use dfs_proto::{ErrorKind, NodeId};
-use dfs_rpc::internal::is_numeric_host;
+use dfs_rpc::address::is_numeric_host;
 
 use crate::error::{Failure, Result};
 use crate::local::layout::Member;

@@ -7,7 +7,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use dfs_client::internal::urls;
+use dfs_client::api::urls;
 use dfs_proto::{Name, limits};
 
 use crate::error::{Failure, Result};

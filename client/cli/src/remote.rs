@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use dfs_client::Dfs;
-use dfs_client::internal::files::entries::Entries;
-pub use dfs_client::internal::files::reserved::Purpose;
-use dfs_client::internal::junctions::is_junction;
-use dfs_client::internal::migration::is_removed;
-use dfs_proto::internal::groups::GroupId;
+use dfs_client::api::history::migration::is_removed;
+use dfs_client::api::junctions::is_junction;
+use dfs_client::files::entries::Entries;
+pub use dfs_client::files::reserved::Purpose;
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::meta::DirEntry;
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name};
 

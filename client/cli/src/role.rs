@@ -14,8 +14,7 @@ use crate::error::{Exit, Failure, Result};
 
 /// Reads the addresses that a node has in other networks.
 pub fn load_other_addresses(path: &Path, me: PeerIdentity, listen: SocketAddr) -> Result {
-    dfs_rpc::internal::other_addresses::load_own(path, me, listen)
-        .map_err(|error| bad_config(path, &anyhow::Error::msg(error)))
+    dfs_rpc::other_addresses::load_own(path, me, listen).map_err(|error| bad_config(path, &anyhow::Error::msg(error)))
 }
 
 /// Cancelled by SIGTERM, SIGINT or, unless the process was started under `nohup`, SIGHUP.

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
-use dfs_rpc::internal::text_file::read_from;
+use dfs_rpc::text_file::read_from;
 
 use crate::error::{Failure, Result};
 

@@ -5,7 +5,7 @@ use std::ffi::CString;
 use std::sync::OnceLock;
 
 use dfs_client::Caller;
-pub use dfs_client::internal::discovery::caller;
+pub use dfs_client::discovery::caller;
 use dfs_proto::limits::GROUPS_MAX;
 use nix::unistd::{Gid, Group, Uid, User, getgrouplist};
 use parking_lot::Mutex;

@@ -1,9 +1,9 @@
 //! Brings back the directories of an upload that the S3 gateway has removed. The gateway removes the directories that it
 //! created when they become empty, and cannot see a file that has no name yet.
 
-use dfs_client::internal::files::entries::Entries;
-use dfs_client::internal::files::keep::Access;
-use dfs_client::internal::files::reserved::{Purpose, S3_IMPLICIT, S3_RECORD};
+use dfs_client::files::entries::Entries;
+use dfs_client::files::keep::Access;
+use dfs_client::files::reserved::{Purpose, S3_IMPLICIT, S3_RECORD};
 use dfs_client::{
     Attr, Error, ErrorKind, InodeId, MakeOptions, Name, NewNode, Result, XattrKinds, XattrMode, XattrName, XattrValue,
 };

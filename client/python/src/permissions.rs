@@ -1,7 +1,7 @@
 //! The client library's rule for the permissions of copies, for Python's sources and local targets.
 
-use dfs_client::internal::files::acl::PosixAcl;
-use dfs_client::internal::files::keep::{self, Access};
+use dfs_client::files::acl::PosixAcl;
+use dfs_client::files::keep::{self, Access};
 use dfs_client::{FileKind, Result};
 
 use crate::remote::Remote;

@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
-use dfs_client::internal::files::entries::Entries;
-use dfs_client::internal::files::replace::{RACES_MAX, require_file};
-use dfs_client::internal::files::reserved::Purpose;
-use dfs_client::internal::{discovery, urls};
+use dfs_client::api::urls;
+use dfs_client::files::entries::Entries;
+use dfs_client::files::replace::{RACES_MAX, require_file};
+use dfs_client::files::reserved::Purpose;
 use dfs_client::proto::SnapshotId;
 use dfs_client::proto::limits::PATH_MAX;
 use dfs_client::{
     Attr, Caller, ClusterConfig, Dfs, Error, ErrorKind, File, FileKind, InodeId, MakeOptions, Name, NewNode, OpenMode,
-    Result,
+    Result, discovery,
 };
 use parking_lot::Mutex;
 

@@ -1,7 +1,7 @@
 //! A file that is written without a name and then published. Replacing a file changes no user's access to its path.
 
-use dfs_client::internal::files::replace::{Authority, RACES_MAX, Replacement, require_file};
-use dfs_client::internal::urls;
+use dfs_client::api::urls;
+use dfs_client::files::replace::{Authority, RACES_MAX, Replacement, require_file};
 use dfs_client::{Condition, Error, ErrorKind, File, FileKind, InodeId, Name, NewFile, Result};
 
 use crate::implicit::ImplicitPath;

@@ -1,6 +1,6 @@
 //! Requests that are newer than version 0.3.0.
 
-use dfs_proto::internal::{AddedReply, AddedRequest};
+use dfs_proto::msg::added::{AddedReply, AddedRequest};
 
 use crate::api::dfs::Dfs;
 use crate::cluster::leader::ATTEMPT;

@@ -2,8 +2,8 @@
 
 use std::collections::HashMap;
 
-use dfs_proto::internal::groups::GroupId;
 use dfs_proto::limits::{OPEN_AHEAD_MAX, READDIR_PAGE_MAX};
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::meta::{Answer, DirPage, OpenedFile, Query};
 use dfs_proto::{Caller, InodeId};
 

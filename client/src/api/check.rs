@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use dfs_meta::internal::fsck::merge;
-use dfs_proto::internal::{AddedReply, AddedRequest};
+use dfs_meta::inspect::fsck::merge;
+use dfs_proto::msg::added::{AddedReply, AddedRequest};
 use dfs_proto::msg::admin::FsckReport;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;

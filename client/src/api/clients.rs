@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_proto::internal::clients::{ClientsReply, ClientsRequest, Eviction, LockList};
-use dfs_proto::internal::{AddedReply, AddedRequest};
+use dfs_proto::msg::added::{AddedReply, AddedRequest};
+use dfs_proto::msg::clients::{ClientsReply, ClientsRequest, Eviction, LockList};
 use dfs_proto::{InodeId, SessionId};
 
 use crate::api::dfs::Dfs;

@@ -4,10 +4,10 @@ use std::borrow::Cow;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use dfs_proto::internal::groups::GroupId;
-use dfs_proto::internal::junctions::{JUNCTIONS_MAX, stub_of, target_of};
 use dfs_proto::msg::gateway::{NamePage, Resolved};
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::history::{listed_directory, present};
+use dfs_proto::msg::junctions::{JUNCTIONS_MAX, stub_of, target_of};
 use dfs_proto::msg::meta::DirPage;
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name, Timestamp, XattrKinds, XattrName, trash};
 use futures::future::try_join_all;

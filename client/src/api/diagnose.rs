@@ -3,13 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use dfs_proto::Caller;
-use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::activity::Activity;
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::diagnose::{CHUNKS_MAX, DiagnoseReply, DiagnoseRequest, ExposedChunk, Forecast, INODES_MAX};
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
-use dfs_proto::{ChunkId, InodeId, NodeId};
+use dfs_proto::{Caller, ChunkId, InodeId, NodeId};
 use futures::future::join_all;
 
 use crate::api::dfs::Dfs;

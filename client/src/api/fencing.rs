@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dfs_proto::internal::Qualifier;
+use dfs_proto::msg::added::Qualifier;
 use dfs_proto::msg::meta::{LockClaim, Op, OpReply};
 use dfs_proto::{Caller, InodeId, SessionId};
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dfs_proto::internal::blame::root_for_writers;
+use dfs_proto::msg::blame::root_for_writers;
 use dfs_proto::{Attr, Caller, ErrorKind, InodeId, SetAttr, XattrKinds};
 use tracing::{Instrument, debug_span};
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use dfs_proto::internal::groups::{Contact, GroupEntry, GroupId, GroupsReply, GroupsRequest};
-use dfs_proto::internal::{AddedReply, AddedRequest};
+use dfs_proto::msg::added::{AddedReply, AddedRequest};
+use dfs_proto::msg::groups::{Contact, GroupEntry, GroupId, GroupsReply, GroupsRequest};
 use dfs_proto::{ErrorKind, InodeId};
 
 use crate::api::added::ask_leader;

@@ -1,12 +1,12 @@
 //! Snapshots of directories and their schedules. The submodules compare, restore, clone and mirror trees, and read the feed.
 
 pub mod blame;
-pub(crate) mod buckets;
+pub mod buckets;
 mod clone;
 pub(crate) mod diff;
 mod exclusion;
 mod exposure;
-pub(crate) mod feed;
+pub mod feed;
 pub mod migration;
 pub mod mirror;
 pub mod moving;
@@ -15,11 +15,11 @@ mod parallel;
 mod parts;
 pub mod protection;
 mod ranges;
-pub(crate) mod restore;
-pub(crate) mod undo;
+pub mod restore;
+pub mod undo;
 pub(crate) mod versions;
 
-use dfs_proto::internal::groups::GroupId;
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::history::{HistoryReply, HistoryRequest, Retention, Schedule, Snapshot, SnapshotChange, TreeEntry};
 use dfs_proto::msg::meta::DirEntry;
 use dfs_proto::{Caller, ErrorKind, InodeId, Name, SnapshotId};

@@ -8,11 +8,11 @@ mod sources;
 
 use std::time::Duration;
 
-use dfs_proto::internal::groups::GroupId;
-use dfs_proto::internal::junctions::{self as wire, JunctionId, JunctionReply, JunctionRequest};
-use dfs_proto::internal::{AddedReply, AddedRequest};
+use dfs_proto::msg::added::{AddedReply, AddedRequest};
 use dfs_proto::msg::backup::BackupManifest;
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::history::listed_directory;
+use dfs_proto::msg::junctions::{self as wire, JunctionId, JunctionReply, JunctionRequest};
 use dfs_proto::{Attr, Caller, ErrorKind, InodeId, Name};
 
 pub use self::paths::Paths;

@@ -1,6 +1,6 @@
 //! Listings of a tree in key order, for the S3 gateway.
 
-use dfs_meta::internal::walk::{self, Directories};
+use dfs_meta::inspect::query::keys::walk::{self, Directories};
 use dfs_proto::limits::READDIR_PAGE_MAX;
 use dfs_proto::msg::gateway::NamePage;
 use dfs_proto::msg::listing::{KeyListing, KeyNode, KeyPage};

@@ -1,7 +1,7 @@
 //! Operations on names and attributes, addressed by inode.
 
-use dfs_proto::internal::Qualifier;
-use dfs_proto::internal::blame::on_behalf;
+use dfs_proto::msg::added::Qualifier;
+use dfs_proto::msg::blame::on_behalf;
 use dfs_proto::msg::history::listed_directory;
 use dfs_proto::msg::meta::{Answer, DirPage, NewNode, Op, OpReply, Query, RenameMode, StatFs};
 use dfs_proto::{Attr, Caller, InodeId, Name, SetAttr, XattrKinds, XattrMode, XattrName, XattrValue};
@@ -232,7 +232,7 @@ impl Dfs {
     ) -> Result<Attr> {
         let dfs = self.at(inode).await?;
         if dfs.client.key.is_restricted() {
-            dfs_meta::internal::require_unreserved(name)?;
+            dfs_meta::machine::scope::screen::require_unreserved(name)?;
         }
         if name.kind() == XattrKinds::CAPABILITY
             && let Some(file) = dfs.client.files.get(inode).filter(|file| !file.inner.lock().writes.is_empty())

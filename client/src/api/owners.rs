@@ -1,7 +1,7 @@
 //! Quotas of users and groups.
 
-pub use dfs_proto::internal::owners::{Owner, OwnerChange, OwnerReport, OwnerUsage, Subject, UNLIMITED};
-use dfs_proto::internal::owners::{OwnerReply, OwnerRequest};
+pub use dfs_proto::msg::owners::{Owner, OwnerChange, OwnerReport, OwnerUsage, Subject, UNLIMITED};
+use dfs_proto::msg::owners::{OwnerReply, OwnerRequest};
 use dfs_proto::msg::policy::{Governed, Policy, Usage};
 use dfs_proto::{Caller, InodeId};
 

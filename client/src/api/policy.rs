@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use dfs_proto::internal::groups::GroupId;
-use dfs_proto::internal::{QUOTA_DIRECTORIES_MAX, QuotaReply, QuotaRequest};
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::meta::{Answer, Query, StatFs};
 use dfs_proto::msg::policy::{Governance, Governed, Policy, PolicyRequest, Quota};
+use dfs_proto::msg::quotas::{QUOTA_DIRECTORIES_MAX, QuotaReply, QuotaRequest};
 use dfs_proto::{Caller, InodeId};
 
 use crate::api::dfs::Dfs;
@@ -18,7 +18,6 @@ const ATTEMPT: Duration = Duration::from_secs(60);
 
 /// The result of [`Dfs::space`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct Space {
     /// The limit of the quota with the least free space, or else the cluster's capacity. If the cluster has less free space
     /// than that quota, it is smaller by the difference, so that total less free is the usage.

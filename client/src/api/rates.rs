@@ -2,8 +2,8 @@
 
 use std::sync::atomic::Ordering;
 
-use dfs_proto::internal::rates::{LimitChange, Limits, RateReply, RateRequest, UserActivity};
-use dfs_proto::internal::{AddedReply, AddedRequest};
+use dfs_proto::msg::added::{AddedReply, AddedRequest};
+use dfs_proto::msg::rates::{LimitChange, Limits, RateReply, RateRequest, UserActivity};
 
 use crate::api::added::ask_leader;
 use crate::api::dfs::Dfs;

@@ -1,9 +1,9 @@
 //! What the leader knows about the network paths to the nodes.
 
 use dfs_proto::NodeId;
-use dfs_proto::internal::reachability::{PathProblem, PathReply, PathRequest};
-use dfs_proto::internal::{AddedReply, AddedRequest};
-use dfs_rpc::internal::other_addresses;
+use dfs_proto::msg::added::{AddedReply, AddedRequest};
+use dfs_proto::msg::reachability::{PathProblem, PathReply, PathRequest};
+use dfs_rpc::other_addresses;
 
 use crate::api::added::ask_leader;
 use crate::api::dfs::Dfs;

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use dfs_proto::internal::groups::GroupId;
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::{Caller, ClusterId, ErrorKind, InodeId, NodeId, SessionId};
 use futures::future::{BoxFuture, try_join_all};
 use serde::{Deserialize, Serialize};

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use dfs_proto::internal::groups::{GROUPS_MAX, GroupId};
+use dfs_proto::msg::groups::{GROUPS_MAX, GroupId};
 use dfs_proto::{Caller, ChunkId, ErrorKind, InodeId, Name, SessionId};
 use futures::future::join_all;
 use parking_lot::Mutex;

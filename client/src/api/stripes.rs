@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::stripes::{
     AcceptedLoss, STORED_FILES_MAX, STRIPE_CHUNKS_MAX, Share, StripeInfo, StripeReply, StripeRequest, StripeStatus,
 };

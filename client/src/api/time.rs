@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use dfs_proto::Timestamp;
-use dfs_proto::internal::{AddedReply, AddedRequest};
+use dfs_proto::msg::added::{AddedReply, AddedRequest};
 
 use crate::api::added::ask_leader;
 use crate::api::dfs::Dfs;

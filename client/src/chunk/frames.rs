@@ -3,7 +3,7 @@
 use bytes::{Bytes, BytesMut};
 use dfs_proto::msg::data::append_item;
 use dfs_proto::{ChunkId, FrameHeader};
-use dfs_rpc::internal::Cost;
+use dfs_rpc::virtual_time::Cost;
 
 use crate::chunk::append::frame_bounds;
 

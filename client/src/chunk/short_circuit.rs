@@ -18,7 +18,7 @@ use dfs_proto::msg::data::{FRAME_HEADER_LEN, LocalChunk, LocalOpen, LocalUse};
 use dfs_proto::msg::meta::{ChunkLocation, ReplicaAt};
 use dfs_proto::{Capability, ChunkId, Extent, FrameHeader, NodeId, Role, WireError};
 use dfs_rpc::cold::{self, COLD_MIN};
-use dfs_rpc::internal::revoked_nodes::until_revoked;
+use dfs_rpc::pool::until_revoked;
 use dfs_rpc::{LocalStream, RpcError, buffers};
 use parking_lot::Mutex;
 use rustix::buffer::spare_capacity;

@@ -10,7 +10,7 @@ use dfs_proto::msg::admin::AdminRequest;
 use dfs_proto::msg::group::GroupStatus;
 use dfs_proto::msg::keys::{EXPIRY_WARNING_S, KeyRequest};
 use dfs_proto::msg::meta::MetaRequest;
-use dfs_rpc::internal::rotation::{apply, check_in, reload};
+use dfs_rpc::tls::updates::{apply, check_in, reload};
 use tokio::sync::{Mutex, OnceCell};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
@@ -77,7 +77,7 @@ impl CheckIns {
             Ok(Err(error)) if !is_same && !saved.has_warned => {
                 saved.has_warned = true;
                 warn!(error, "cannot save the list of namenodes");
-                dfs_rpc::internal::note_unsaved(format!(
+                dfs_rpc::unsaved::note_unsaved(format!(
                     "the namenodes differ from those in the cluster file, and their list cannot be saved ({error}); \
                      update the cluster file"
                 ));

@@ -11,7 +11,7 @@ use std::task::Poll;
 
 use dfs_proto::msg::meta::ReplicaAt;
 use dfs_proto::{ChunkId, NodeId, Plane, Role};
-use dfs_rpc::internal::revoked_nodes::require_unrevoked;
+use dfs_rpc::pool::require_unrevoked;
 use dfs_rpc::{Connection, Pool, RpcError, Target};
 
 use crate::config::NodeAddr;

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::sync::{Arc, OnceLock};
 
-use dfs_proto::internal::{AddedReply, AddedRequest, map_caller};
+use dfs_proto::msg::added::{AddedReply, AddedRequest, map_caller};
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::keys::{KeyReply, KeyRequest, Scope, Users, is_restricted};
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use dfs_proto::internal::Call;
 use dfs_proto::limits::NAMENODES_MAX;
+use dfs_proto::msg::added::Call;
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::backup::BackupRequest;
 use dfs_proto::msg::group::{GroupReply, GroupRequest, GroupStatus};

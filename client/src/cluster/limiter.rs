@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use dfs_proto::internal::rates::{Limits, RateReply, RateRequest, Resource, USERS_MAX, reservation_max};
-use dfs_proto::internal::{AddedReply, AddedRequest};
 use dfs_proto::msg::activity::Load;
+use dfs_proto::msg::added::{AddedReply, AddedRequest};
+use dfs_proto::msg::rates::{Limits, RateReply, RateRequest, Resource, USERS_MAX, reservation_max};
 use dfs_proto::{ErrorKind, NodeId};
 use parking_lot::Mutex;
 use tokio::sync::{OnceCell, watch};

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::group::GroupStatus;
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::{NodeId, Role};
 use dfs_rpc::Pool;
-use dfs_rpc::internal::revoked_nodes::set_revoked;
+use dfs_rpc::pool::set_revoked;
 use parking_lot::Mutex;
 
 /// The list of one metadata group, and the pools that follow it.

@@ -10,10 +10,10 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use dfs_proto::internal::groups::GroupId;
 use dfs_proto::limits::NAMENODES_MAX;
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::{ClusterId, NodeId};
-use dfs_rpc::internal::small_file::{self, Owner};
+use dfs_rpc::small_file::{self, Owner};
 use serde::{Deserialize, Serialize, Serializer};
 
 use crate::config::NodeAddr;

@@ -16,10 +16,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use dfs_meta::internal::Effects;
-use dfs_proto::internal::watches::locks_of;
+use dfs_meta::machine::effects::Effects;
 use dfs_proto::limits::READDIR_PAGE_MAX;
 use dfs_proto::msg::meta::{Answer, FileRead, MetaReply, MetaRequest, Op, OpReply, Query, RenameMode, Told};
+use dfs_proto::msg::watches::locks_of;
 use dfs_proto::{
     Attr, Caller, ErrorKind, FileKind, InodeId, Name, RequestId, SessionId, XattrKinds, XattrName, XattrValue,
 };

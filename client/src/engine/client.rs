@@ -3,10 +3,11 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use dfs_proto::internal::{Qualified, Qualifier};
+use dfs_proto::msg::added::{Qualified, Qualifier};
 use dfs_proto::msg::meta::{Answer, MetaReply, MetaRequest, Op, OpReply, Query};
 use dfs_proto::{Caller, ErrorKind, RequestId, SessionId};
-use dfs_rpc::internal::{close_unused, data_client};
+use dfs_rpc::endpoint::data_client;
+use dfs_rpc::pool::close_unused;
 use dfs_rpc::{Endpoint, Moment, Pool, Tls};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;

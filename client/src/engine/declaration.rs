@@ -3,11 +3,11 @@
 
 use std::sync::{Arc, OnceLock};
 
-use dfs_proto::internal::AddedRequest;
-use dfs_proto::internal::groups::GroupId;
-use dfs_proto::internal::migration::MigrationRequest;
+use dfs_proto::msg::added::AddedRequest;
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::history::HistoryRequest;
 use dfs_proto::msg::meta::MetaRequest;
+use dfs_proto::msg::migration::MigrationRequest;
 use dfs_proto::{Caller, InodeId, SessionId};
 use parking_lot::Mutex;
 use tracing::debug;

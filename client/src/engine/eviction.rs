@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_proto::SessionId;
-use dfs_proto::internal::AddedRequest;
-use dfs_proto::internal::clients::ClientsRequest;
+use dfs_proto::msg::added::AddedRequest;
+use dfs_proto::msg::clients::ClientsRequest;
 use tracing::{debug, warn};
 
 use crate::cluster::leader::ATTEMPT;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_proto::InodeId;
-use dfs_proto::internal::groups::Contact;
+use dfs_proto::msg::groups::Contact;
 use serde::{Deserialize, Serialize};
 use tracing::debug;
 

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use dfs_proto::internal::groups::GROUPS_MAX;
+use dfs_proto::msg::groups::GROUPS_MAX;
 use dfs_proto::msg::meta::Query;
 use dfs_proto::{Attr, Caller, FileKind, InodeId, Name};
 use dfs_rpc::Moment;

@@ -21,7 +21,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::private::Touched;
+use dfs_meta::machine::private::Touched;
 use dfs_proto::msg::meta::{Answer, NewNode, Op, OpReply, Query, RenameMode};
 use dfs_proto::{Attr, Caller, Grant, InodeId, Name, SessionId};
 use dfs_rpc::Moment;

@@ -8,11 +8,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dfs_proto::internal::groups::GroupId;
-use dfs_proto::internal::owners::{ByteLimit, Owner, OwnerAllowance, OwnerReply, OwnerReport, OwnerRequest, Ownership};
-use dfs_proto::internal::{AddedReply, AddedRequest, QuotaReply, QuotaRequest};
+use dfs_proto::msg::added::{AddedReply, AddedRequest};
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::meta::{Answer, Op, Query};
+use dfs_proto::msg::owners::{ByteLimit, Owner, OwnerAllowance, OwnerReply, OwnerReport, OwnerRequest, Ownership};
 use dfs_proto::msg::policy::{ALLOWANCE_BYTES_MAX, ALLOWANCE_FILES_MAX, ALLOWANCE_MS, Allowance, Governed};
+use dfs_proto::msg::quotas::{QuotaReply, QuotaRequest};
 use dfs_proto::{Attr, Caller, ErrorKind, InodeId, SetAttr};
 use futures::stream::{self, StreamExt};
 use parking_lot::Mutex;

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_proto::internal::tokens::Token;
+use dfs_proto::msg::tokens::Token;
 use dfs_proto::{ErrorKind, InodeId, SessionId};
 use futures::future::join_all;
 use parking_lot::Mutex;

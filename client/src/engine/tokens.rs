@@ -10,7 +10,7 @@ use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
-use dfs_proto::internal::tokens::{FromMount, Token};
+use dfs_proto::msg::tokens::{FromMount, Token};
 use dfs_proto::{Attr, Caller, InodeId};
 use dfs_rpc::Moment;
 use futures::future::BoxFuture;
@@ -20,7 +20,6 @@ use tokio::time::Instant;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::engine::client::Client;
-
 use crate::engine::rights::Rights;
 use crate::error::Result;
 use crate::inode::state::FileState;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use dfs_proto::msg::admin::Trash;
 use dfs_proto::msg::meta::{Answer, Op, Query};
-use dfs_proto::trash::internal::{KEEP, REPORT_XATTR, Report};
+use dfs_proto::trash::records::{KEEP, REPORT_XATTR, Report};
 use dfs_proto::{Attr, Caller, InodeId, Name, SetAttr, SetTime, XattrName, codec};
 use parking_lot::Mutex;
 use tokio::time::Instant;

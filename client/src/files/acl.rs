@@ -1,6 +1,7 @@
 //! POSIX ACLs, and how to read those of an inode in the cluster.
 
-pub use dfs_meta::internal::{PosixAcl, Who};
+pub use dfs_meta::state::acl::Who;
+pub use dfs_meta::state::acl::access::PosixAcl;
 use dfs_proto::xattr::{ACCESS_ACL, DEFAULT_ACL};
 use dfs_proto::{Attr, Caller, ErrorKind, XattrName, XattrValue};
 

@@ -1,6 +1,6 @@
 //! The entries of a bucket's POSIX ACL that carry out its S3 policy, and that a copy or a restore must not loosen.
 
-use dfs_meta::internal::S3_GUEST_ID;
+use dfs_meta::state::acl::guest::S3_GUEST_ID;
 
 use super::acl::{PosixAcl, Who};
 

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use dfs_proto::internal::Qualifier;
+use dfs_proto::msg::added::Qualifier;
 use dfs_proto::msg::gateway::{Condition, FilePermissions};
 use dfs_proto::msg::meta::{Op, OpReply, RenameMode};
 use dfs_proto::xattr::ACCESS_ACL;

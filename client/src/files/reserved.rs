@@ -3,11 +3,12 @@
 //!
 //! The table applies to what a walk finds. An entry that the user names is never left out.
 
-pub use dfs_meta::internal::reserved::{
+pub use dfs_meta::machine::reserved::{
     HDFS_NAMES, HDFS_SNAPSHOTTABLE, HDFS_SNAPSHOTTABLE_MARK, HDFS_TOKENS, MIRROR_KEPT, MIRROR_PREFIX, S3_ACL,
     S3_ARRIVAL, S3_EXPIRED, S3_HISTORY, S3_RELEASED, S3_TIME, S3_UPDATE_FIELD, S3_UPLOADS, S3_VERSION, S3_VERSIONING,
-    is_bucket_xattr, is_secret_xattr, split_version,
+    split_version,
 };
+pub use dfs_meta::machine::scope::screen::{is_bucket_xattr, is_secret_xattr};
 use dfs_proto::msg::history::present;
 use dfs_proto::{Attr, FileKind, InodeId, trash};
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use dfs_proto::Attr;
 use dfs_proto::content_hash::{self, FileHashes, Span, Subtree};
 use dfs_proto::limits::{HASH_BLOCK, SUBTREES_TARGET};
-use dfs_rpc::internal::Cost;
+use dfs_rpc::virtual_time::Cost;
 
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dfs_proto::Timestamp;
-use dfs_proto::internal::RangeSet;
 use dfs_proto::limits::FILE_MAX;
+use dfs_proto::ranges::RangeSet;
 use tokio::time::Instant;
 
 use crate::heat::Heat;

@@ -21,8 +21,8 @@ mod note;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use dfs_proto::internal::RangeSet;
 use dfs_proto::limits::CHUNK_FRAMES_MAX;
+use dfs_proto::ranges::RangeSet;
 use dfs_proto::{ChunkId, Extent, Timestamp};
 
 pub(crate) use commit::Limits;

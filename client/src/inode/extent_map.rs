@@ -1,9 +1,9 @@
 //! A cache of a file's extents, with the ranges for which it is complete.
 
-use dfs_meta::extents::ExtentSet;
+use dfs_meta::state::extents::ExtentSet;
 use dfs_proto::Extent;
-use dfs_proto::internal::RangeSet;
 use dfs_proto::msg::meta::FileMap;
+use dfs_proto::ranges::RangeSet;
 
 /// Extents remembered of one file; a map that grows larger starts anew. About 3 MiB.
 const EXTENTS_MAX: usize = 64 << 10;

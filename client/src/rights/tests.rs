@@ -1,7 +1,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use dfs_proto::internal::tokens::TokenMode;
+use dfs_proto::msg::tokens::TokenMode;
 use proptest::prelude::*;
 
 use super::tokens::{EVERYTHING, Pin, Use};

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use dfs_proto::InodeId;
-use dfs_proto::internal::RangeSet;
-use dfs_proto::internal::tokens::{Token, TokenMode};
+use dfs_proto::msg::tokens::{Token, TokenMode};
+use dfs_proto::ranges::RangeSet;
 use tokio::time::Instant;
 
 use super::{Cause, Pending, Readiness, Right, Table};

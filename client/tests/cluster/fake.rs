@@ -9,24 +9,24 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dfs_client::{ClusterConfig, Dfs, NodeAddr, Options, TlsFiles};
-use dfs_meta::command::{Body, Command, HolderChange, Reply};
-use dfs_meta::extents::ExtentSet;
-use dfs_meta::query::{self, Asker};
-use dfs_meta::rows::ChunkRow;
-use dfs_meta::{MemoryView, apply, rows};
+use dfs_meta::inspect::query::{self, Asker};
+use dfs_meta::machine::command::{Body, Command, HolderChange, Reply};
+use dfs_meta::state::extents::ExtentSet;
+use dfs_meta::state::rows::{self, ChunkRow};
+use dfs_meta::{MemoryView, apply};
+use dfs_proto::extended::Extended;
 use dfs_proto::frame_slice::FrameSlice;
-use dfs_proto::internal::migration::{MigrationReply, MigrationRequest};
-use dfs_proto::internal::watches::{Coverage, Invalidation, PartialReply};
-use dfs_proto::internal::{
-    Added, AddedDataRequest, AddedReply, AddedRequest, AnyDataRequest, AnyRequest, Extended, Qualifier,
-};
 use dfs_proto::limits::FRAME_MAX;
+use dfs_proto::msg::added::{Added, AddedReply, AddedRequest, AnyRequest, Qualifier};
+use dfs_proto::msg::added_data::{AddedDataRequest, AnyDataRequest};
 use dfs_proto::msg::admin::{AdminReply, AdminRequest, Liveness};
 use dfs_proto::msg::backup::{BackupReply, BackupRequest};
 use dfs_proto::msg::data::{AppendEvent, DataRequest, FRAME_HEADER_LEN, LocalDoor, ReadReply, append_item};
 use dfs_proto::msg::meta::{
     Answer, MetaReply, MetaRequest, Op, OpenedFile, Query, RenameMode, Revocation, RevocationDone,
 };
+use dfs_proto::msg::migration::{MigrationReply, MigrationRequest};
+use dfs_proto::msg::watches::{Coverage, Invalidation, PartialReply};
 use dfs_proto::msg::write_behind::SpaceReply;
 use dfs_proto::note::NoteReader;
 use dfs_proto::settings::Setting;
@@ -450,7 +450,7 @@ impl Namenode {
         namenode
             .apply(Body::Genesis { cluster: CLUSTER, default_replication: 3, min_copies: 2, lease_ms, key })
             .unwrap();
-        namenode.apply(Body::SetRules(dfs_meta::rules::NEWEST)).unwrap();
+        namenode.apply(Body::SetRules(dfs_meta::machine::rules::NEWEST)).unwrap();
         for &(node, addr) in addrs {
             namenode.apply(Body::PutDatanode { node, addr }).unwrap();
         }

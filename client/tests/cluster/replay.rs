@@ -8,8 +8,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dfs_client::internal::{LockOwners, MountInfo, keep_pending, loss_summary, replay_kept, serve_mount};
-use dfs_client::{Dfs, File, MakeOptions, OpenMode, Options};
+use dfs_client::api::losses::{keep_pending, loss_summary, replay_kept, serve_mount};
+use dfs_client::{Dfs, File, LockOwners, MakeOptions, MountInfo, OpenMode, Options};
 use dfs_proto::msg::meta::{LockClaim, LockMode, LockOwner, LockRange, LockSpace, NewNode};
 use dfs_proto::{ErrorKind, InodeId, SessionId, SetAttr, SetTime, Timestamp};
 use tempfile::TempDir;

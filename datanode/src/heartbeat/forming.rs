@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use dfs_proto::internal::groups::GroupId;
-use dfs_proto::internal::{AddedReply, AddedRequest, Call};
+use dfs_proto::msg::added::{AddedReply, AddedRequest, Call};
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::{ErrorKind, WireError};
 use dfs_rpc::{Connection, RpcError, call};
 use tokio::time::Instant;

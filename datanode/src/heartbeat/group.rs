@@ -8,13 +8,12 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use dfs_proto::internal::groups::GroupId;
 use dfs_proto::limits::NAMENODES_MAX;
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::group::{GroupReply, GroupRequest, GroupStatus};
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
-use dfs_rpc::internal::small_file;
-use dfs_rpc::{Connection, call};
+use dfs_rpc::{Connection, call, small_file};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use dfs_proto::internal::groups::GroupId;
-use dfs_proto::internal::{AddedReply, AddedRequest, Call, KnownBackup};
+use dfs_proto::msg::added::{AddedReply, AddedRequest, Call, KnownBackup};
+use dfs_proto::msg::groups::GroupId;
 use dfs_rpc::{Connection, RpcError, call};
 use tokio::time::Instant;
 use tracing::warn;

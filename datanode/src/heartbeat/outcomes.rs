@@ -1,8 +1,8 @@
 use std::collections::VecDeque;
 
-use dfs_proto::internal::groups::{GROUPS_MAX, GroupId};
-use dfs_proto::internal::session_journal::LeftRecords;
+use dfs_proto::msg::groups::{GROUPS_MAX, GroupId};
 use dfs_proto::msg::node::Outcome;
+use dfs_proto::msg::session_journal::LeftRecords;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tracing::warn;

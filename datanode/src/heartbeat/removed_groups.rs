@@ -1,8 +1,8 @@
 //! Frees the space of removed metadata groups. `namenode/consistency/groups.md`, section 18.11.
 
-use dfs_proto::internal::groups::{GroupId, GroupsReply, GroupsRequest};
-use dfs_proto::internal::{AddedReply, AddedRequest, Call};
 use dfs_proto::limits::DIGEST_SHARDS;
+use dfs_proto::msg::added::{AddedReply, AddedRequest, Call};
+use dfs_proto::msg::groups::{GroupId, GroupsReply, GroupsRequest};
 use dfs_rpc::{Connection, call};
 
 use super::{CALL_DEADLINE, sharing};

@@ -6,9 +6,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use dfs_proto::Timestamp;
-use dfs_proto::internal::groups::{GROUPS_MAX, GroupEntry, GroupId, GroupsReply, GroupsRequest};
-use dfs_proto::internal::{AddedReply, AddedRequest, Call};
 use dfs_proto::limits::NAMENODES_MAX;
+use dfs_proto::msg::added::{AddedReply, AddedRequest, Call};
+use dfs_proto::msg::groups::{GROUPS_MAX, GroupEntry, GroupId, GroupsReply, GroupsRequest};
 use dfs_rpc::{Connection, RpcError, call};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};

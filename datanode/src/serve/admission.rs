@@ -1,8 +1,8 @@
 //! Checks capabilities and stripe tickets. Those of restricted keys are signed with a secret that datanodes lack. Once the
 //! leader has verified one, this datanode signs a copy with its own secret, and checks that like any other.
 
-use dfs_proto::internal::AddedRequest;
-use dfs_proto::internal::groups::GroupId;
+use dfs_proto::msg::added::AddedRequest;
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::keys::is_restricted;
 use dfs_proto::msg::stripes::StripeTicket;
 use dfs_proto::{Access, Capability, CapabilityKey, ChunkId, ErrorKind, NodeId, PeerIdentity, WireError};

@@ -68,7 +68,7 @@ async fn receive(
             let (send, recv) = stream.into_halves_beside(&connection);
             let span = info_span!("stream", peer = %peer.id, role = peer.role.as_str());
             let handled = async move { service.handle(&connection, send, recv).await };
-            dfs_rpc::internal::inline::task(Box::pin(handled.instrument(span))).await;
+            dfs_rpc::inline::task(Box::pin(handled.instrument(span))).await;
             Ok(())
         }
     }

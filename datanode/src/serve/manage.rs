@@ -4,11 +4,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_proto::internal::refusals;
 use dfs_proto::limits::{PATH_MAX, SHARD_PAGE_MAX};
 use dfs_proto::msg::data::{Manage, ManageReply};
 use dfs_proto::msg::keys::is_restricted;
-use dfs_proto::{ErrorKind, Role, WireError};
+use dfs_proto::{ErrorKind, Role, WireError, refusals};
 use dfs_rpc::{Connection, HomeError, SendStream, probe};
 use tracing::info;
 

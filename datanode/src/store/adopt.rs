@@ -6,8 +6,8 @@ use std::path::Path;
 use std::time::UNIX_EPOCH;
 
 use dfs_proto::{PeerIdentity, Role};
-use dfs_rpc::internal::encryption::contents;
-use dfs_rpc::internal::{identity_of, reassign};
+use dfs_rpc::encryption::contents;
+use dfs_rpc::home::{identity_of, reassign};
 use dfs_rpc::{Home, HomeError};
 use tracing::info;
 

@@ -7,21 +7,20 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use bytes::Bytes;
 use dfs_proto::limits::{CHUNK_FRAMES_MAX, CHUNK_MAX};
 use dfs_proto::{ChunkId, Epoch, FrameHeader};
-use dfs_rpc::internal::Cost;
+use dfs_rpc::virtual_time::Cost;
 use parking_lot::{Mutex, RwLock};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use super::Store;
 use super::ahead::Ahead;
 use super::choice::Target;
 use super::chunk_file::ChunkFile;
 use super::chunks::Replica;
 use super::error::StoreError;
 use super::format::{Header, State};
-use super::late;
 use super::volume::{Purpose, Volume};
+use super::{Store, late};
 use crate::clock;
 
 /// A volume with less room than this takes no new chunk: the writer would soon have to switch again.

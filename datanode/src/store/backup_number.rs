@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use dfs_proto::internal::groups::GroupId;
+use dfs_proto::msg::groups::GroupId;
 use tracing::warn;
 
 use super::Store;

@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dfs_proto::chunk::{digest_shard, replica_digest};
-use dfs_proto::internal::compression::Saving;
-use dfs_proto::internal::groups::{GROUPS_MAX, GroupId};
 use dfs_proto::limits::DIGEST_SHARDS;
+use dfs_proto::msg::compression::Saving;
+use dfs_proto::msg::groups::{GROUPS_MAX, GroupId};
 use dfs_proto::msg::node::{ReplicaReport, ScrubStatus};
 use dfs_proto::{ChunkId, Epoch};
 use parking_lot::Mutex;

@@ -3,7 +3,7 @@
 use std::io;
 
 use dfs_proto::ChunkId;
-use dfs_proto::internal::compression::Saving;
+use dfs_proto::msg::compression::Saving;
 
 use super::chunk_file::ChunkFile;
 use super::format::{INDEX_START, State};

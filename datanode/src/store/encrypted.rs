@@ -7,7 +7,7 @@ use std::{fs, io};
 use dfs_proto::PeerIdentity;
 use dfs_proto::msg::diagnose::Protection;
 use dfs_rpc::Home;
-use dfs_rpc::internal::encryption::{Encryption, protection};
+use dfs_rpc::encryption::{Encryption, protection};
 use tracing::{info, warn};
 
 use super::Store;

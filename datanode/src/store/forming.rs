@@ -1,12 +1,11 @@
 //! `VOLUME/FORMING`: which forming of the cluster a volume's chunks belong to. A cluster that was formed again has the
 //! same ID and keys, and would delete them. `namenode/CONSISTENCY.md`, section 11.7.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use dfs_proto::Timestamp;
-use dfs_proto::internal::Forming;
+use dfs_proto::msg::added::Forming;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 

@@ -1,7 +1,7 @@
 //! What a writer that is gone has left in a file's journal.
 
-use dfs_proto::internal::session_journal::{LeftRecords, PENDING_BYTES_MAX};
 use dfs_proto::limits::NOTED_RANGES_MAX;
+use dfs_proto::msg::session_journal::{LeftRecords, PENDING_BYTES_MAX};
 use dfs_proto::note::{NoteReader, Noted};
 use dfs_proto::{ChunkId, Epoch};
 

@@ -1,14 +1,13 @@
 //! The storage classes of the volumes. They belong to paths, so a replaced disk keeps its class.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use anyhow::{Context, ensure};
 use dfs_proto::class::Class;
 use dfs_proto::msg::placement::VolumeLabel;
-use dfs_rpc::internal::small_file;
+use dfs_rpc::small_file;
 
 use super::volume::Volume;
 use super::{Store, VolumeError};

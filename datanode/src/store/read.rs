@@ -3,9 +3,9 @@
 
 use std::io;
 
-use dfs_proto::internal::SHORT_READ_MAX;
+use dfs_proto::msg::added_data::SHORT_READ_MAX;
 use dfs_proto::{ChunkId, Epoch, FrameHeader};
-use dfs_rpc::internal::Cost;
+use dfs_rpc::virtual_time::Cost;
 
 use super::chunk_file::{BATCH_BYTES, Batch, ChunkFile, ReadFault, Stamp};
 use super::error::StoreError;

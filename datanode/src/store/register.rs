@@ -1,11 +1,10 @@
 //! `DATA_DIR/VOLUMES`: which volumes this node ever opened, so that one that is missing is missed.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use anyhow::{Context, ensure};
-use dfs_rpc::internal::small_file;
+use dfs_rpc::small_file;
 use serde::{Deserialize, Serialize};
 
 const NAME: &str = "VOLUMES";

@@ -193,7 +193,7 @@ fn a_large_write_that_begins_where_zeros_are_goes_through_the_page_cache() {
         is_cached(&File::open(rig.file(chunk)).unwrap(), data_offset(all[small].0.offset))
     };
     match cached(1) {
-        true => dfs_rpc::internal::skip_test("this disk takes no direct writes"),
+        true => dfs_rpc::skipped_tests::skip_test("this disk takes no direct writes"),
         false => assert!(cached(20)),
     }
 }
@@ -214,7 +214,7 @@ fn only_what_went_past_the_page_cache_is_synced_before_anybody_asks() {
     assert!(!appended(ChunkId(1), 1).is_due_early());
     let streamed = appended(ChunkId(2), 16);
     if is_cached(&File::open(rig.file(ChunkId(2))).unwrap(), data_offset((17 << 20) - FRAME_MAX)) {
-        dfs_rpc::internal::skip_test("this disk takes no direct writes, or is slow at them");
+        dfs_rpc::skipped_tests::skip_test("this disk takes no direct writes, or is slow at them");
         return;
     }
     assert!(streamed.is_due_early());

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use dfs_proto::ChunkId;
 use dfs_proto::class::Class;
-use dfs_rpc::internal::encryption::EncryptionError;
+use dfs_rpc::encryption::EncryptionError;
 use dfs_rpc::{Home, HomeError};
 use tracing::{info, warn};
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dfs_proto::erasure::{BLOCK, Code, CodeError, Combination};
-use dfs_proto::internal::groups::GroupId;
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::stripes::{StripeLayout, StripeTicket};
 use dfs_proto::{Access, Capability, CapabilityKey, ChunkId, ErrorKind, Timestamp, WireError};
 use parking_lot::Mutex;

@@ -78,31 +78,6 @@ async fn a_stream_within_the_machine_is_one_of_the_data_plane() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[expect(deprecated, reason = "this is what a writer of version 0.1 does")]
-async fn a_writer_that_offers_a_ring_buffer_gets_a_plain_local_stream() {
-    let rig = Rig::start(1).await;
-    let ring = std::sync::Arc::new(dfs_rpc::Ring::new(4096).unwrap());
-    let (mut send, mut recv) = rig.connection(1).await.open_bulk_with(Some(&ring)).await.unwrap();
-    assert!(send.is_near() && send.ring().is_none());
-    let (chain, capability) = (Vec::new(), rig.capability(CHUNK, Access::Append));
-    send.send(&DataRequest::Append { chunk: CHUNK, epoch: FIRST, capability, chain, prompt: 1 }).await.unwrap();
-    assert_eq!(recv.recv::<AppendEvent>().await.unwrap(), AppendEvent::Ready);
-
-    let frames = frames(CHUNK, &[100, 100]);
-    let head = append_item::announce(append_item::FRAMES, &[frames[0].0]);
-    send.send_raw_all(&mut [head.into(), frames[0].1.clone()]).await.unwrap();
-    assert!(matches!(recv.recv().await.unwrap(), AppendEvent::Ack { written: 100, .. }));
-    send.send_raw(append_item::announce(append_item::RING, &[frames[1].0]).into()).await.unwrap();
-    let error = loop {
-        if let AppendEvent::Failed { error, .. } = recv.recv().await.unwrap() {
-            break error;
-        }
-    };
-    assert_eq!(error.kind, ErrorKind::Malformed);
-    rig.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_request_for_a_tcp_ticket_is_refused_permanently() {
     let rig = Rig::start(1).await;
     let (mut send, mut recv) = rig.stream(1).await;

@@ -2,7 +2,7 @@
 
 use dfs_proto::msg::stripes::StripeTicket;
 use dfs_rpc::VirtualTime;
-use dfs_rpc::internal::Cost;
+use dfs_rpc::virtual_time::Cost;
 
 use super::stripes::{LENS, MEMBERS, check, encoded, ticket};
 use super::*;

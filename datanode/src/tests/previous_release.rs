@@ -1,6 +1,6 @@
 //! The datanode's protections also hold under a leader of the previous release.
 
-use dfs_proto::internal::ConfirmedKeys;
+use dfs_proto::msg::confirmation::ConfirmedKeys;
 use dfs_proto::msg::data::Manage;
 use dfs_proto::msg::keys::RESTRICTED_IDS;
 use dfs_proto::{Access, Capability, NodeId, Role, Timestamp};

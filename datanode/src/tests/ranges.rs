@@ -1,8 +1,8 @@
 //! Reads of many ranges in one request.
 
 use dfs_proto::frame_slice::FrameSlice;
-use dfs_proto::internal::{AddedDataRequest, AnyDataRequest};
 use dfs_proto::limits::{FRAME_MAX, READ_RANGES_MAX};
+use dfs_proto::msg::added_data::{AddedDataRequest, AnyDataRequest};
 use dfs_proto::msg::data::{ChunkRanges, DataRequest, FRAME_HEADER_LEN, ReadReply};
 use dfs_proto::{Access, Capability, ChunkId, Epoch, ErrorKind, FrameHeader, Timestamp, WireError};
 

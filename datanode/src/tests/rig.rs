@@ -9,7 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use dfs_proto::internal::{Added, AddedReply, AddedRequest, AnyRequest, ConfirmedKeys, Extended, Forming};
+use dfs_proto::extended::Extended;
+use dfs_proto::msg::added::{Added, AddedReply, AddedRequest, AnyRequest, Forming};
+use dfs_proto::msg::confirmation::ConfirmedKeys;
 use dfs_proto::msg::data::{AppendEvent, DataRequest, FRAME_HEADER_LEN, Manage, ManageReply, ReadReply, append_item};
 use dfs_proto::msg::meta::{MetaReply, MetaRequest, ReplicaAt};
 use dfs_proto::msg::node::{Heartbeat, HeartbeatReply, NodeReply, NodeRequest, Order, Outcome, ReplicaReport};

@@ -5,7 +5,7 @@ use std::sync::{Arc, LazyLock, OnceLock};
 
 use dashmap::DashMap;
 use dfs_proto::InodeId;
-use dfs_rpc::internal::inline;
+use dfs_rpc::inline;
 use fuser::{INodeNo, Request, RequestId};
 use tokio::runtime::Handle;
 use tokio_util::sync::{CancellationToken, DropGuard};

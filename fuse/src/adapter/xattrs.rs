@@ -14,7 +14,7 @@ pub async fn value(fs: &Fs, who: Requester, inode: InodeId, name: &OsStr) -> Res
     match crate::origin::value(name) {
         Some(value) => Ok(value),
         None if name == crate::losses::LOSSES_ATTRIBUTE => Ok(fs.loss_summary().into_bytes()),
-        None if name == dfs_client::internal::disk_cache::STATUS_XATTR => Ok(fs.cache_status()),
+        None if name == dfs_client::api::disk_cache::STATUS_XATTR => Ok(fs.cache_status()),
         None if name == crate::losses::CLEAN_ATTRIBUTE => Ok(fs.clean_flag().await),
         None if name == crate::options::OPTIONS_ATTRIBUTE => fs.options().await,
         None => Ok(Vec::from(fs.guarded(Effect::Reads, inode, fs.get_xattr(who, inode, name)).await?)),

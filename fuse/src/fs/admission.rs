@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use dfs_metrics::Sample;
-use dfs_rpc::internal::FairQueue;
+use dfs_rpc::fair_queue::FairQueue;
 use tokio::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::time::timeout;
 

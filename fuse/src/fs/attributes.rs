@@ -1,10 +1,10 @@
 //! Attributes of inodes and of the whole file system.
 
-use dfs_client::Space;
-use dfs_client::internal::tokens::{self, Use};
-use dfs_client::internal::{only_permissions, sync_changes};
-use dfs_client::{Error, File};
-use dfs_proto::internal::mode_bits::{SET_GID, SET_ID_BITS, SET_UID};
+use dfs_client::api::kernel_cache::only_permissions;
+use dfs_client::api::locks::sync_changes;
+use dfs_client::api::tokens::{self, Use};
+use dfs_client::{Error, File, Space};
+use dfs_proto::attr::mode_bits::{SET_GID, SET_ID_BITS, SET_UID};
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, SetAttr};
 
 use super::Fs;
@@ -41,7 +41,7 @@ impl Fs {
             None => tokens::stat(&self.dfs, &who.caller(), inode).await,
         };
         match found {
-            Err(error) if dfs_client::internal::migration::has_moved(&error) => Err(Errno::STALE),
+            Err(error) if dfs_client::api::history::migration::has_moved(&error) => Err(Errno::STALE),
             // A program may still be in a removed directory, or have it open.
             Err(error) if error.kind == ErrorKind::Stale => self.known.removed_directory(inode).ok_or(Errno::STALE),
             Err(error) => Err(error.into()),
@@ -207,7 +207,7 @@ impl Fs {
         if inode == self.root.get() {
             let _ = Box::pin(sync_changes(&self.dfs, |_| false)).await;
         }
-        Ok(dfs_client::internal::owners::space(&self.dfs, &who.caller(), inode).await?)
+        Ok(dfs_client::api::owners::space(&self.dfs, &who.caller(), inode).await?)
     }
 }
 

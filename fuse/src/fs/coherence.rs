@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::{Arc, Weak};
 
 use dfs_client::File;
-use dfs_client::internal::tokens::{self, KernelFiles, Pinned, Use};
+use dfs_client::api::tokens::{self, KernelFiles, Pinned, Use};
 use dfs_proto::{ErrorKind, InodeId};
 use futures::future::BoxFuture;
 

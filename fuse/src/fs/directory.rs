@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use dfs_client::internal::files::entries::classify;
-use dfs_client::internal::files::reserved::Purpose;
-use dfs_client::internal::migration::is_removed;
-use dfs_client::internal::{groups, junctions};
+use dfs_client::api::history::migration::is_removed;
+use dfs_client::api::{groups, junctions};
+use dfs_client::files::entries::classify;
+use dfs_client::files::reserved::Purpose;
 use dfs_client::{Dfs, Error, Mark};
-use dfs_proto::internal::groups::GroupId;
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::meta::{DirEntry, DirPage};
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId};
 use parking_lot::Mutex;

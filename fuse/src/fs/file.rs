@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use dfs_client::internal::restart::{SavedHandle, restore_handle, save_handle};
-use dfs_client::internal::tokens::Use;
-use dfs_client::internal::{content_tag, temporary};
+use dfs_client::api::file::content_tag;
+use dfs_client::api::restart::{SavedHandle, restore_handle, save_handle};
+use dfs_client::api::temporary;
+use dfs_client::api::tokens::Use;
 use dfs_client::{Dfs, File, MakeOptions, NewFile, OpenMode};
 use dfs_proto::msg::meta::NewNode;
 use dfs_proto::{Attr, Caller, InodeId, Name};
@@ -321,7 +322,7 @@ impl Fs {
     pub async fn flush(&self, handle: HandleId, closer: u64) -> Result<(), Errno> {
         if let Some(broken) = self.handles.broken(handle) {
             // This reports the loss, so a program that opens the file again does not fail a second time.
-            let _ = dfs_client::internal::take_sync_error(&self.dfs, broken.inode);
+            let _ = dfs_client::api::losses::take_sync_error(&self.dfs, broken.inode);
             let _ = self.unlock_process(broken.inode, closer).await;
         }
         let open = self.handles.file(handle)?;

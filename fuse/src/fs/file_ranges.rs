@@ -1,7 +1,7 @@
 //! Ranges of open files: allocating, punching, seeking data and holes, copying without moving bytes.
 
 use dfs_client::Fallocate;
-use dfs_client::internal::tokens::Use;
+use dfs_client::api::tokens::Use;
 use dfs_proto::limits::FILE_MAX;
 
 use super::caller::Requester;

@@ -2,7 +2,8 @@
 
 use std::sync::atomic::Ordering;
 
-use dfs_client::internal::{activity, expired_certificate};
+use dfs_client::api::activity;
+use dfs_client::api::losses::expired_certificate;
 use dfs_proto::InodeId;
 
 use super::Fs;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::{Context, ensure};
-use dfs_client::internal::restart::{self, SavedClient};
+use dfs_client::api::restart::{self, SavedClient};
 use dfs_proto::InodeId;
 use serde::{Deserialize, Serialize};
 

@@ -4,7 +4,7 @@ use std::ffi::OsStr;
 use std::time::Duration;
 
 use dfs_client::TakeBack;
-use dfs_proto::internal::mode_bits::SET_ID_BITS;
+use dfs_proto::attr::mode_bits::SET_ID_BITS;
 use dfs_proto::{Attr, InodeId};
 
 use super::Fs;

@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use dfs_client::internal::LockOwners;
+use dfs_client::LockOwners;
 use dfs_proto::msg::meta::LockOwner;
 use dfs_proto::{InodeId, SessionId};
 use parking_lot::Mutex;

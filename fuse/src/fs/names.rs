@@ -4,7 +4,9 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::time::Instant;
 
-use dfs_client::internal::{groups, only_subdirectory, sync_changes, temporary};
+use dfs_client::api::kernel_cache::only_subdirectory;
+use dfs_client::api::locks::sync_changes;
+use dfs_client::api::{groups, temporary};
 use dfs_client::{Error, MakeOptions};
 use dfs_proto::msg::meta::{NewNode, RenameMode};
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name};
@@ -101,7 +103,7 @@ impl Fs {
     pub(super) fn in_directory(&self, directory: InodeId, error: Error) -> Errno {
         match error.kind {
             // The kernel resolves the path again, and finds the directory's copy.
-            ErrorKind::Stale if dfs_client::internal::migration::has_moved(&error) => Errno::STALE,
+            ErrorKind::Stale if dfs_client::api::history::migration::has_moved(&error) => Errno::STALE,
             ErrorKind::Stale if self.known.removed_directory(directory).is_some() => Errno::NOT_FOUND,
             _ => error.into(),
         }
@@ -194,7 +196,7 @@ impl Fs {
     /// As `sync_names`, and the bytes of every file of this mount are stored.
     pub async fn store_all(&self) -> Result<(), Errno> {
         self.dfs.store_all().await?;
-        dfs_client::internal::activity::report_idle(&self.dfs).await;
+        dfs_client::api::activity::report_idle(&self.dfs).await;
         Ok(())
     }
 

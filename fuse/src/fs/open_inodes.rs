@@ -3,10 +3,9 @@
 use std::collections::HashMap;
 use std::ops::Range;
 
-use dfs_client::OpenMode;
-use dfs_client::internal::capacity;
+use dfs_client::{OpenMode, capacity};
 use dfs_proto::InodeId;
-use dfs_proto::internal::RangeSet;
+use dfs_proto::ranges::RangeSet;
 use parking_lot::Mutex;
 
 use super::page_cache::Fills;

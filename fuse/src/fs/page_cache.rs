@@ -11,7 +11,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_client::internal::tokens;
+use dfs_client::api::tokens;
 use dfs_proto::{Attr, InodeId};
 use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};

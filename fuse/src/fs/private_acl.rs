@@ -1,7 +1,7 @@
 //! The modes that a mount with `private_acl` shows. Its server runs as root and checks only modes, and the stored mode of an
 //! inode with an ACL can grant more than the ACL does.
 
-use dfs_client::internal::files::acl::{PosixAcl, Who};
+use dfs_client::files::acl::{PosixAcl, Who};
 use dfs_proto::xattr::ACCESS_ACL;
 use dfs_proto::{Attr, Caller, InodeId, XattrKinds, XattrName};
 use futures::StreamExt;

@@ -4,7 +4,7 @@
 //! may hold a directory's lock for it, however. Such calls run on credit, and the program waits when it next opens or
 //! closes a file.
 
-use dfs_client::internal::rates::{self, Wait, Work};
+use dfs_client::api::rates::{self, Wait, Work};
 
 use super::Fs;
 use super::admission::Class;

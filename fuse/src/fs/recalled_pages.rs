@@ -5,9 +5,9 @@ use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use dfs_client::internal::tokens::{self, StalePages};
+use dfs_client::api::tokens::{self, StalePages};
 use dfs_proto::InodeId;
-use dfs_proto::internal::RangeSet;
+use dfs_proto::ranges::RangeSet;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::sync::Notify;

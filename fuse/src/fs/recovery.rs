@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_client::internal::groups;
-use dfs_client::internal::restart::{self, Fact};
+use dfs_client::api::groups;
+use dfs_client::api::restart::{self, Fact};
 use dfs_client::{Dfs, OpenMode};
-use dfs_proto::internal::groups::GroupId;
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::{Caller, ErrorKind, InodeId, SessionId};
 use futures::stream::{self, StreamExt};
 

@@ -11,7 +11,7 @@ use std::future::Future;
 use std::time::Instant;
 
 use dfs_client::{Error, Made, MakeOptions};
-use dfs_proto::internal::mode_bits::STICKY;
+use dfs_proto::attr::mode_bits::STICKY;
 use dfs_proto::msg::meta::NewNode;
 use dfs_proto::{Attr, Caller, ErrorKind, InodeId, Name};
 
@@ -34,7 +34,7 @@ pub(super) fn owner_of(attr: &Attr) -> Caller {
 impl Requester {
     /// A caller with other rights, whose changes the change feed still records as this requester's.
     pub(super) fn acting_as(self, caller: Caller) -> Caller {
-        dfs_proto::internal::blame::on_behalf(caller, self.uid)
+        dfs_proto::msg::blame::on_behalf(caller, self.uid)
     }
 }
 
@@ -137,6 +137,6 @@ impl Fs {
                 done => return done,
             }
         }
-        dfs_client::internal::make_for(&self.dfs, &caller, (parent, name), node, mode, options).await
+        dfs_client::api::namespace::make_for(&self.dfs, &caller, (parent, name), node, mode, options).await
     }
 }

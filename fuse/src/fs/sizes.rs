@@ -16,7 +16,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use dfs_client::Dfs;
-use dfs_client::internal::tokens::{self, SIZES_WAIT, Use};
+use dfs_client::api::tokens::{self, SIZES_WAIT, Use};
 use dfs_proto::{Attr, Caller, FileKind, InodeId};
 use futures::stream::{self, StreamExt};
 use tokio::sync::{OnceCell, RwLock, oneshot};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use dfs_client::Dfs;
-use dfs_client::internal::migration;
+use dfs_client::api::history::migration;
 use dfs_proto::InodeId;
 
 #[derive(Clone)]

@@ -4,8 +4,9 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
 use bytes::Bytes;
-use dfs_client::internal::files::record;
-use dfs_client::internal::{is_secret_xattr, only_permissions};
+use dfs_client::api::kernel_cache::only_permissions;
+use dfs_client::files::record;
+use dfs_client::is_secret_xattr;
 use dfs_proto::{Attr, Caller, ErrorKind, InodeId, XattrKinds, XattrMode, XattrName, XattrValue};
 
 use super::Fs;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use dfs_client::Dfs;
-use dfs_client::internal::restart::{identity, protect_session};
+use dfs_client::api::restart::{identity, protect_session};
 use futures::future::BoxFuture;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};

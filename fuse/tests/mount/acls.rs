@@ -149,7 +149,7 @@ fn permissions_changed_on_one_mount_decide_on_the_other() {
         return;
     };
     if !rustix::process::geteuid().is_root() {
-        return dfs_rpc::internal::skip_test("it needs root");
+        return dfs_rpc::skipped_tests::skip_test("it needs root");
     }
     set_mode(dir.path(), 0o755);
     let here = dir.path().join("file");

@@ -66,7 +66,7 @@ assert libc.open_by_handle_at(mount, removed, os.O_RDONLY) == -1 and ctypes.get_
 fn file_handles_open_inodes_that_the_kernel_has_not_cached() {
     let Some((dir, other)) = on_two_mounts(SEEN) else { return };
     if !rustix::process::geteuid().is_root() {
-        return dfs_rpc::internal::skip_test("it needs root");
+        return dfs_rpc::skipped_tests::skip_test("it needs root");
     }
     fs::create_dir_all(dir.path().join("a/b")).unwrap();
     fs::write(dir.path().join("a/b/file"), b"bytes").unwrap();

@@ -68,7 +68,7 @@ fn on_two_mounts(quote: &str) -> Option<(TempDir, PathBuf)> {
 fn on_mount_as_root(quote: &str) -> Option<TempDir> {
     let dir = on_mount(quote)?;
     if !rustix::process::geteuid().is_root() {
-        dfs_rpc::internal::skip_test("it needs root");
+        dfs_rpc::skipped_tests::skip_test("it needs root");
         return None;
     }
     set_mode(dir.path(), 0o755);

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use dfs_proto::internal::rates::{RECENT_S, UserActivity};
+use dfs_proto::msg::rates::{RECENT_S, UserActivity};
 use dfs_proto::{NodeId, SessionId};
 use serde_json::{Value, json};
 

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_proto::internal::groups::GroupId;
-use dfs_proto::internal::reachability::PathProblem;
-use dfs_proto::internal::{CLEAR_LOSSES, Duplicate, loss_warning};
 use dfs_proto::msg::console::{ConsoleReply, ConsoleRequest};
+use dfs_proto::msg::duplicates::Duplicate;
+use dfs_proto::msg::groups::GroupId;
+use dfs_proto::msg::mounts::{CLEAR_LOSSES, loss_warning};
+use dfs_proto::msg::reachability::PathProblem;
 use dfs_proto::msg::write_behind::LostChanges;
 use dfs_proto::{ErrorKind, NodeId, WireError};
 use parking_lot::Mutex;
@@ -154,7 +155,6 @@ impl Console {
         Console::with_rules(source, ignoring_keys(rules), site)
     }
 
-    #[doc(hidden)]
     pub fn with_rules(source: Box<dyn Source>, rules: RulesWithKeys, site: Option<Site>) -> Console {
         Console {
             source,

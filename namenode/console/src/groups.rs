@@ -1,7 +1,7 @@
 //! Joins the pages of several metadata groups.
 
 use dfs_proto::WireError;
-use dfs_proto::internal::groups::GroupId;
+use dfs_proto::msg::groups::GroupId;
 use serde_json::{Value, json};
 
 /// A group's page, or why it has sent none.

@@ -1,9 +1,9 @@
 //! The JSON of the certificates, quotas, snapshots and backups. Names, paths and locations need a login.
 
-use dfs_proto::internal::owners::OwnerUsage;
 use dfs_proto::msg::backup::{BACKUPS_MAX, BackupInfo};
 use dfs_proto::msg::history::{Overview, Schedule, Snapshot};
 use dfs_proto::msg::keys::{EXPIRY_WARNING_S, expires_soon};
+use dfs_proto::msg::owners::OwnerUsage;
 use dfs_proto::msg::policy::Governed;
 use dfs_proto::{NodeId, Role, Timestamp};
 use serde::{Deserialize, Serialize};

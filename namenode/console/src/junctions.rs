@@ -1,7 +1,7 @@
 //! Turns the paths within a metadata group into those that users see, and back.
 
 use dfs_proto::Name;
-use dfs_proto::internal::junctions::JunctionId;
+use dfs_proto::msg::junctions::JunctionId;
 use serde_json::{Value, json};
 
 use crate::files::encode;

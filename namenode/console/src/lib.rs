@@ -27,21 +27,16 @@ mod source;
 #[cfg(test)]
 mod testing;
 
+pub use claims::{Claims, VOLUMES_DIRECTORY};
+pub use clients::{CutOff, Users};
 pub use console::Console;
+pub use estimate::estimate_health;
+pub use files::Size;
 pub use http::Site;
+pub use inventory::{Certificate, FullRun, Quotas};
+pub use lost::{LostFile, LostFiles};
 pub use source::{
     Content, Count, Datanode, Found, HealthInput, HealthRules, Lead, Namenode, Observation, Reason, Source, Tally,
     Transfer,
 };
-
-/// For the other crates of dfs. These items may change in any release.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::claims::{Claims, VOLUMES_DIRECTORY};
-    pub use crate::clients::{CutOff, Users};
-    pub use crate::estimate::estimate_health;
-    pub use crate::files::Size;
-    pub use crate::inventory::{Certificate, FullRun, Quotas};
-    pub use crate::lost::{LostFile, LostFiles};
-    pub use crate::source::{RefusedKeys, RulesWithKeys, ignoring_keys};
-}
+pub use source::{RefusedKeys, RulesWithKeys, ignoring_keys};

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use dfs_proto::SessionId;
-use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::activity::{ClientActivity, Load};
 use dfs_proto::msg::admin::ClientStatus;
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::node::VolumeStatus;
 use serde_json::{Value, json};
 

@@ -4,20 +4,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use dfs_proto::internal::NodeKeys;
-use dfs_proto::internal::groups::GroupId;
-use dfs_proto::internal::junctions::JunctionId;
-use dfs_proto::internal::owners::OwnerUsage;
 use dfs_proto::msg::activity::{Activity, DatanodeReport};
 use dfs_proto::msg::admin::{
     BalanceStatus, ChunkHealth, ClientStatus, CompactionStatus, Drain, Duty, FileInfo, Liveness, NamenodeDisk,
     RepairStatus, Status,
 };
 use dfs_proto::msg::backup::{BackupInfo, SafeMode};
+use dfs_proto::msg::confirmation::NodeKeys;
 use dfs_proto::msg::console::{ConsoleReply, ConsoleRequest};
 use dfs_proto::msg::group::GroupStatus;
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::history::{Overview, Snapshot};
+use dfs_proto::msg::junctions::JunctionId;
 use dfs_proto::msg::node::{Pace, ScrubStatus, VolumeStatus};
+use dfs_proto::msg::owners::OwnerUsage;
 use dfs_proto::msg::placement::VolumeLabel;
 use dfs_proto::msg::stripes::{StripeInfo, StripeStatus};
 use dfs_proto::{Attr, ChunkId, ErrorKind, InodeId, Name, NodeId, WireError};
@@ -46,118 +46,98 @@ pub trait Source: Send + Sync {
     fn browse(&self, path: Vec<Name>, after: u64) -> Answer<'_, Found>;
 
     /// The certificates with an end that this namenode knows, including its own.
-    #[doc(hidden)]
     fn certificates(&self) -> Answer<'_, Vec<Certificate>> {
         unsupported()
     }
 
-    #[doc(hidden)]
     fn quotas(&self) -> Answer<'_, Quotas> {
         unsupported()
     }
 
     /// The `count` users and groups with the most data, each with the directory that counts it.
-    #[doc(hidden)]
     fn owners(&self, _count: usize) -> Answer<'_, Vec<(String, OwnerUsage)>> {
         Box::pin(async { Ok(Vec::new()) })
     }
 
-    #[doc(hidden)]
     fn snapshots(&self) -> Answer<'_, Overview> {
         unsupported()
     }
 
     /// Oldest first.
-    #[doc(hidden)]
     fn backups(&self) -> Answer<'_, Vec<BackupInfo>> {
         unsupported()
     }
 
     /// Oldest first.
-    #[doc(hidden)]
     fn full_runs(&self) -> Answer<'_, Vec<FullRun>> {
         unsupported()
     }
 
     /// The snapshots of mirrors, by directory and then oldest first.
-    #[doc(hidden)]
     fn mirror_snapshots(&self) -> Answer<'_, Vec<Snapshot>> {
         unsupported()
     }
 
     /// Only the leader answers.
-    #[doc(hidden)]
     fn lost_files(&self) -> Answer<'_, LostFiles> {
         unsupported()
     }
 
     /// Continues to count these directories for a moment.
-    #[doc(hidden)]
     fn sizes(&self, _directories: Vec<InodeId>) -> Answer<'_, BTreeMap<InodeId, Size>> {
         unsupported()
     }
 
-    #[doc(hidden)]
     fn claims(&self) -> Answer<'_, Claims> {
         unsupported()
     }
 
     /// The mounts that have lost changes, or may have. Only the leader answers.
-    #[doc(hidden)]
     fn losses(&self) -> Answer<'_, Vec<dfs_proto::msg::write_behind::LostChanges>> {
         unsupported()
     }
 
     /// The running datanodes that some nodes or clients cannot reach.
-    #[doc(hidden)]
-    fn path_problems(&self) -> Vec<dfs_proto::internal::reachability::PathProblem> {
+    fn path_problems(&self) -> Vec<dfs_proto::msg::reachability::PathProblem> {
         Vec::new()
     }
 
     /// The active users, and the names of these keys.
-    #[doc(hidden)]
     fn users(&self, _keys: Vec<NodeId>) -> Answer<'_, Users> {
         unsupported()
     }
 
     /// The mounts whose sessions this namenode has ended since the last call.
-    #[doc(hidden)]
     fn take_cut_offs(&self) -> Vec<CutOff> {
         Vec::new()
     }
 
     /// The processes that were recently refused because their node already runs.
-    #[doc(hidden)]
-    fn duplicates(&self) -> Vec<dfs_proto::internal::Duplicate> {
+    fn duplicates(&self) -> Vec<dfs_proto::msg::duplicates::Duplicate> {
         Vec::new()
     }
 
     /// `None` unless this namenode leads.
-    #[doc(hidden)]
     fn refused_keys(&self) -> Option<RefusedKeys> {
         None
     }
 
     /// The clock that dates snapshots and backups. It can differ from this machine's.
-    #[doc(hidden)]
     fn cluster_time_ms(&self) -> Option<u64> {
         None
     }
 
     /// The other metadata groups. Only a namenode of group 0 lists any.
-    #[doc(hidden)]
     fn other_groups(&self) -> Result<Vec<GroupId>, WireError> {
         Ok(Vec::new())
     }
 
     /// The junctions with their absolute paths.
-    #[doc(hidden)]
     fn junctions(&self) -> Answer<'_, Vec<(JunctionId, Vec<u8>)>> {
         unsupported()
     }
 
     /// Sends a request to the leader of another group, with a deadline.
-    #[doc(hidden)]
     fn ask_group(&self, _group: GroupId, _request: ConsoleRequest) -> Answer<'_, ConsoleReply> {
         unsupported()
     }

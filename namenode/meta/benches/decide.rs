@@ -5,10 +5,10 @@ use std::net::IpAddr;
 use std::ops::Range;
 
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
-use dfs_meta::extents::ExtentSet;
-use dfs_meta::placement::{self, NodeView, Wanted};
-use dfs_meta::query::{self, Asker};
-use dfs_meta::spread::Place;
+use dfs_meta::inspect::query::{self, Asker};
+use dfs_meta::plan::placement::{self, NodeView, Wanted};
+use dfs_meta::state::extents::ExtentSet;
+use dfs_meta::state::spread::Place;
 use dfs_meta::{Body, Command, MemoryView, Reply, apply};
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::meta::{ChunkCommit, FileCommit, NewNode, Op, OpReply, Query};

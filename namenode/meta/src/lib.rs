@@ -7,18 +7,14 @@
 
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
-#[doc(hidden)]
-pub mod internal;
 
-mod deprecated;
-mod inspect;
-mod local;
-mod machine;
+pub mod inspect;
+pub mod local;
+pub mod machine;
 #[cfg(test)]
 mod model;
-mod plan;
-mod released;
-mod state;
+pub mod plan;
+pub mod state;
 #[cfg(test)]
 mod testing;
 
@@ -27,5 +23,4 @@ pub use machine::apply;
 pub use machine::command::{Applied, Body, Command, Event, HolderChange, Outcome, Reply};
 pub use machine::ops::release::TAKEN_APART_MAX;
 pub use machine::permission::mode_allows_search;
-pub use released::*;
 pub use state::view::{Change, Fault, MemoryView, Table, View};

@@ -208,7 +208,6 @@ impl LocalTree {
 
     /// As `top_of`, but stops at a directory with a quota or a policy. One allowance serves all directories with the same
     /// result.
-    #[doc(hidden)]
     pub fn top_in_domain(&self, mut directory: InodeId) -> Result<InodeId, Fault> {
         while let Some(parent) = self.above(directory)?.filter(|_| !self.domains.contains(&directory)) {
             directory = parent;

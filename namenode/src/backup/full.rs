@@ -4,8 +4,10 @@ use std::fs::File;
 use std::io::Read;
 
 use anyhow::ensure;
-use dfs_meta::internal::full_backup::{Census, Stored, answer_offline};
-use dfs_meta::{Fault, query};
+use dfs_meta::Fault;
+use dfs_meta::inspect::query;
+use dfs_meta::inspect::query::full_backup::answer_offline;
+use dfs_meta::machine::backup::full::{Census, Stored};
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::backup::{BackupManifest, BackupPage};
 use dfs_proto::msg::meta::{Answer, Query};
@@ -31,7 +33,6 @@ impl Export {
     }
 
     /// `state_version` is that of the cluster's rows.
-    #[doc(hidden)]
     pub fn of_version(manifest: &BackupManifest, state_version: u32) -> anyhow::Result<Export> {
         let writer = Writer::new(Vec::new(), manifest, state_version)?;
         Ok(Export { writer, census: Census::default(), hash: StateHash::default(), expected_hash: manifest.state_hash })

@@ -6,16 +6,19 @@ use std::io::Read;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
-use dfs_meta::backup::{self, Restore};
-use dfs_meta::internal::full_backup::{CONFIRMATION_RULES, Homes, Stage, confirmed_keys, disable_keys};
-use dfs_meta::internal::groups::{self, group_of};
+use dfs_meta::machine::backup::confirmation::{CONFIRMATION_RULES, disable_keys};
+use dfs_meta::machine::backup::full::{Homes, Stage};
+use dfs_meta::machine::backup::{self, Restore};
+use dfs_meta::machine::groups::group_of;
+use dfs_meta::state::rows::confirmation::confirmed_keys;
+use dfs_meta::state::rows::groups;
 use dfs_proto::NodeId;
-use dfs_proto::internal::groups::GroupId;
-use dfs_proto::internal::{ConfirmedKeys, NodeKeys};
 use dfs_proto::msg::backup::BackupManifest;
-use dfs_rpc::internal::encryption::contents;
-use dfs_rpc::internal::node_keys::certified_ms;
-use dfs_rpc::internal::rotation::generations;
+use dfs_proto::msg::confirmation::{ConfirmedKeys, NodeKeys};
+use dfs_proto::msg::groups::GroupId;
+use dfs_rpc::encryption::contents;
+use dfs_rpc::node_keys::certified_ms;
+use dfs_rpc::tls::updates::generations;
 use dfs_rpc::{Home, Tls};
 
 use super::file::Reader;
@@ -72,12 +75,12 @@ impl KeyPolicy {
 
     fn apply(self, state: &StateStore, wanted: &Restore<'_>, homes: &Homes, mark: &[u8]) -> anyhow::Result<KeyState> {
         let KeyPolicy { admin, may_finalize, cutoff_ms } = self;
-        let has_rules = state.read(|view| dfs_meta::rules::hold(view, CONFIRMATION_RULES))?;
+        let has_rules = state.read(|view| dfs_meta::machine::rules::hold(view, CONFIRMATION_RULES))?;
         if !has_rules && !may_finalize {
             return Ok(KeyState::Unchanged);
         }
         ensure!(
-            !state.read(dfs_meta::rows::revoked)?.contains(&admin),
+            !state.read(dfs_meta::state::rows::revoked)?.contains(&admin),
             "the administrator's key {admin} was revoked before the backup; give the ID of a valid one with --admin-key"
         );
         let mut enabled = self.enabled();
@@ -93,7 +96,7 @@ impl KeyPolicy {
 /// Leaves only the restored nodes their keys. Group 0 decides, and the other groups copy its list.
 fn saved_keys(state: &StateStore, wanted: &Restore<'_>, homes: &Homes) -> anyhow::Result<NodeKeys> {
     let earlier = state.read(confirmed_keys)?.nodes;
-    if !group_of(&state.read(dfs_meta::rows::totals)?).is_first() {
+    if !group_of(&state.read(dfs_meta::state::rows::totals)?).is_first() {
         return Ok(earlier);
     }
     let listed = state.read(groups::list)?.into_iter().flat_map(|group| group.namenodes).map(|contact| contact.node);
@@ -173,7 +176,8 @@ fn build(
     while let Some(rows) = reader.next_rows()? {
         state.latest().write(&rows, &mark, None)?;
     }
-    let (group, own) = (group_of(&state.read(dfs_meta::rows::totals)?), GroupId::of_namenode(NodeId(config.node)));
+    let (group, own) =
+        (group_of(&state.read(dfs_meta::state::rows::totals)?), GroupId::of_namenode(NodeId(config.node)));
     ensure!(group == own, "the backup belongs to metadata group {group}, but {} belongs to group {own}", config.name);
     require_current_roots(config, &state)?;
     let namenodes: Vec<_> = members.keys().copied().map(NodeId).collect();
@@ -214,7 +218,7 @@ fn require_enabled_key(config: &Config, state: &StateStore) -> anyhow::Result<()
 fn require_current_roots(config: &Config, state: &StateStore) -> anyhow::Result<()> {
     let (oldest, _) = generations(&Tls::load(&config.tls)?).roots;
     ensure!(
-        state.read(dfs_meta::internal::rotation::roots)?.is_none_or(|row| row.span.0 <= oldest),
+        state.read(dfs_meta::state::rows::rotation::roots)?.is_none_or(|row| row.span.0 <= oldest),
         "{} has a certificate authority that was retired before the backup; use the current copy of the namenode's files, \
          or if that is lost, run `dfs cluster rotate-ca offline --accept-outage` on this copy of the cluster's directory",
         config.tls.ca.display()

@@ -4,8 +4,9 @@
 use std::sync::Arc;
 
 use dfs_console::{Content, Found};
-use dfs_meta::{Fault, View, internal, query};
-use dfs_proto::internal::junctions::{JunctionId, JunctionReply};
+use dfs_meta::inspect::{junctions, query};
+use dfs_meta::{Fault, View};
+use dfs_proto::msg::junctions::{JunctionId, JunctionReply};
 use dfs_proto::msg::meta::{Answer, DirPage, Query};
 use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, Name, NodeId, WireError};
 
@@ -25,7 +26,7 @@ type Paths = Vec<(JunctionId, Vec<u8>)>;
 pub fn junctions(view: &dyn View) -> Result<Result<Paths, WireError>, Fault> {
     let (mut all, mut position) = (Vec::new(), Some(JunctionId(0)));
     while let Some(from) = position {
-        match internal::junctions::list(view, (NodeId(0), &Caller::ROOT), InodeId::ROOT, from)? {
+        match junctions::list(view, (NodeId(0), &Caller::ROOT), InodeId::ROOT, from)? {
             Ok(JunctionReply::List { list, next }) => {
                 all.extend(list.into_iter().filter_map(|it| Some((it.id, [b"/", &it.path?[..]].concat()))));
                 position = next;

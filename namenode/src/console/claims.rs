@@ -1,7 +1,8 @@
 //! Reads the claims that the CSI driver records on its volumes. See `client/gateway/csi/DRIVER.md`.
 
-use dfs_console::internal::{Claims, VOLUMES_DIRECTORY};
-use dfs_meta::{Fault, View, rows};
+use dfs_console::{Claims, VOLUMES_DIRECTORY};
+use dfs_meta::state::rows;
+use dfs_meta::{Fault, View};
 use dfs_proto::{InodeId, Name, XattrName};
 
 /// Only root can set it. It is the only extended attribute that the console reads.

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use dfs_console::internal::{CutOff, Users};
-use dfs_meta::internal::is_mount;
-use dfs_meta::rows;
+use dfs_console::{CutOff, Users};
+use dfs_meta::machine::history::mounts::is_mount;
+use dfs_meta::state::rows;
 use dfs_proto::{NodeId, SessionId, WireError};
 use nix::unistd::{Uid, User};
 use parking_lot::Mutex;

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use dfs_console::internal::{LostFile, LostFiles};
-use dfs_meta::internal::lost::{self, Candidates, File, Report};
-use dfs_meta::repair::Known;
+use dfs_console::{LostFile, LostFiles};
+use dfs_meta::inspect::lost::{self, Candidates, File, Report};
+use dfs_meta::plan::repair::Known;
 use dfs_proto::WireError;
 use dfs_proto::msg::admin::Liveness;
 

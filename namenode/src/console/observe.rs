@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use dfs_console::{Datanode, Lead, Observation};
-use dfs_meta::{Fault, View, rows};
+use dfs_meta::state::rows;
+use dfs_meta::{Fault, View};
 use dfs_proto::{NodeId, WireError};
 use tokio::time::Instant;
 

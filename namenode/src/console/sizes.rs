@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
-use dfs_console::internal::Size;
-use dfs_meta::internal::TreeSize;
+use dfs_console::Size;
+use dfs_meta::inspect::tree_size::TreeSize;
 use dfs_meta::{Fault, View};
 use dfs_proto::InodeId;
 

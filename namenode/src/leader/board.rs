@@ -7,8 +7,8 @@ mod view;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use dfs_meta::repair::balance::{Cursor, Found};
-use dfs_meta::repair::{ChunkView, Flight, Summary, Trouble};
+use dfs_meta::plan::repair::balance::{Cursor, Found};
+use dfs_meta::plan::repair::{ChunkView, Flight, Summary, Trouble};
 use dfs_proto::msg::admin::{Balance, BalanceStatus, ChunkHealth, CopyStatus, Drain, RepairStatus};
 use dfs_proto::msg::stripes::StripeCounts;
 use dfs_proto::stuck::JOB_IS_STUCK;
@@ -587,7 +587,7 @@ impl Board {
     /// The last counts, adjusted for the datanodes that have gone down and the copies that were completed since.
     pub fn health(&self, stripes: &StripeCounts, is_live: &dyn Fn(NodeId) -> bool, now: Instant) -> ChunkHealth {
         match self.last_count(now) {
-            Some(count) => dfs_console::internal::estimate_health(&count, stripes, is_live),
+            Some(count) => dfs_console::estimate_health(&count, stripes, is_live),
             None => self.0.lock().health(now),
         }
     }

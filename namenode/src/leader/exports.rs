@@ -95,7 +95,7 @@ impl Exports {
     /// Drops the views of the backups that were completed or removed.
     pub fn end_finished(&self, state: &StateStore) -> Result<(), Fault> {
         let mut exports = self.0.lock();
-        let backups = state.read(dfs_meta::rows::backups)?;
+        let backups = state.read(dfs_meta::state::rows::backups)?;
         exports.retain(|name, export| {
             export.rows.is_none() || backups.pin(name).is_some_and(|pin| pin.next_chunk.is_none())
         });
@@ -138,7 +138,7 @@ impl Exports {
 /// The rows of one table from `from` on, and the start of the next page. `None` if `from` names no table.
 pub fn page(view: &dyn View, from: &BackupCursor) -> Result<Option<(BackupPage, Option<BackupCursor>)>, Fault> {
     // A backup names only the tables of its rules.
-    let existing = dfs_meta::rules::tables(dfs_meta::rows::rules(view)?);
+    let existing = dfs_meta::machine::rules::tables(dfs_meta::state::rows::rules(view)?);
     let mut tables = existing.iter().copied().filter(|table| *table != Table::Meta).skip(from.table as usize);
     let Some(table) = tables.next() else { return Ok(None) };
     let mut next = tables.next().map(|_| BackupCursor { table: from.table + 1, key: Vec::new() });
@@ -179,7 +179,7 @@ mod tests {
         while let Some(from) = next {
             let found;
             (found, next) = frozen.read(move |view| page(view, &from)).await.unwrap().unwrap();
-            assert!(dfs_meta::rules::tables(0).iter().any(|table| table.name() == found.table));
+            assert!(dfs_meta::machine::rules::tables(0).iter().any(|table| table.name() == found.table));
             pages.push(found.rows.iter().map(|(key, _)| key[0]).collect::<Vec<_>>());
         }
         pages.retain(|keys| !keys.is_empty());

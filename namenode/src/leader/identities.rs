@@ -6,8 +6,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use dfs_proto::NodeId;
-use dfs_proto::internal::Duplicate;
-use dfs_rpc::internal::duplicates::Response;
+use dfs_proto::msg::duplicates::Duplicate;
+use dfs_rpc::duplicates::Response;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use dfs_proto::SessionId;
-use dfs_proto::internal::clients::LockReport;
+use dfs_proto::msg::clients::LockReport;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use dfs_proto::internal::session_journal::LeftRecords;
+use dfs_proto::msg::session_journal::LeftRecords;
 use dfs_proto::{ChunkId, NodeId, Noted};
 use parking_lot::Mutex;
 use tokio::time::Instant;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_meta::Fault;
-use dfs_meta::locks::{Held, Holder, conflict, in_the_way};
+use dfs_meta::state::locks::{Held, Holder, conflict, in_the_way};
 use dfs_proto::msg::meta::{LockClaim, LockMode};
 use dfs_proto::{ErrorKind, InodeId, SessionId, WireError};
 use parking_lot::Mutex;

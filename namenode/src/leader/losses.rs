@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use dfs_proto::SessionId;
-use dfs_proto::internal::MountState;
+use dfs_proto::msg::mounts::MountState;
 use parking_lot::Mutex;
 
 #[derive(Default)]

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dfs_proto::NodeId;
-use dfs_proto::internal::rates::{Consumer, Limits, RECENT_S, Resource, USERS_MAX, UserActivity, reservation_max};
 use dfs_proto::msg::activity::Load;
+use dfs_proto::msg::rates::{Consumer, Limits, RECENT_S, Resource, USERS_MAX, UserActivity, reservation_max};
 use tokio::time::Instant;
 
 /// A key or a user that has paused can use this much of its rate at once.

@@ -11,9 +11,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use dfs_proto::NodeId;
-use dfs_proto::internal::reachability::{OtherAddresses, PathProblem, PathReport, PathResult};
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::meta::ReplicaAt;
+use dfs_proto::msg::reachability::{OtherAddresses, PathProblem, PathReport, PathResult};
 use tokio::time::Instant;
 use tracing::{info, warn};
 

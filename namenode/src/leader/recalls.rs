@@ -9,8 +9,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use dfs_meta::internal::leased_journal;
-use dfs_meta::{Fault, View, rows};
+use dfs_meta::machine::ops::journal::leased_journal;
+use dfs_meta::state::rows;
+use dfs_meta::{Fault, View};
 use dfs_proto::msg::keys::is_restricted;
 use dfs_proto::{ChunkId, ErrorKind, InodeId, SessionId, WireError};
 use tokio::sync::{Mutex, Notify, OwnedMutexGuard};

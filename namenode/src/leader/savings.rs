@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use dfs_proto::NodeId;
-use dfs_proto::internal::compression::Saving;
+use dfs_proto::msg::compression::Saving;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 

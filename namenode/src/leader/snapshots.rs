@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use dfs_proto::internal::junctions::SPANNING_FLUSHES;
+use dfs_proto::msg::junctions::SPANNING_FLUSHES;
 use dfs_proto::{SessionId, WireError};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit};

@@ -5,7 +5,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use dfs_meta::placement::NodeView;
+use dfs_meta::plan::placement::NodeView;
 use dfs_proto::limits::CHUNK_MAX;
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::write_behind::{RESERVATION_MAX, RESERVATION_VALID_MS, SpaceRequest};
@@ -294,7 +294,7 @@ pub fn writable_bytes(usable: Vec<u64>, replication: usize, min_copies: usize) -
 
 #[cfg(test)]
 mod tests {
-    use dfs_meta::spread::Place;
+    use dfs_meta::state::spread::Place;
 
     use super::*;
 

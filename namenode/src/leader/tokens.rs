@@ -6,8 +6,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_proto::internal::tokens::{Claim, FromMount, ToMount, Token, TokenMode};
-
+use dfs_proto::msg::tokens::{Claim, FromMount, ToMount, Token, TokenMode};
 use dfs_proto::{InodeId, SessionId};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};

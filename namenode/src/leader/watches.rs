@@ -16,9 +16,9 @@ mod index;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
 
-use dfs_proto::internal::watches::Invalidation;
 use dfs_proto::limits::REVOKED_MAX;
 use dfs_proto::msg::meta::Revocation;
+use dfs_proto::msg::watches::Invalidation;
 use dfs_proto::{InodeId, RequestId, SessionId};
 use dfs_rpc::Moment;
 use parking_lot::Mutex;
@@ -510,7 +510,7 @@ impl Watches {
     }
 
     /// Returns whether the session's stream has taken the inquiry.
-    pub fn inquire(&self, session: SessionId, inquiry: dfs_proto::internal::clients::Inquiry) -> bool {
+    pub fn inquire(&self, session: SessionId, inquiry: dfs_proto::msg::clients::Inquiry) -> bool {
         let revocation = Revocation { number: 0, inodes: Vec::new(), recalled: Vec::new(), store: 0 };
         let message = Invalidation { inquiry: Some(inquiry), ..revocation.into() };
         let table = self.table.lock();

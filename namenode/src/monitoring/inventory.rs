@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use dfs_console::internal::Certificate;
-use dfs_meta::{Fault, View, internal, rows};
+use dfs_console::Certificate;
+use dfs_meta::inspect::query::fullest;
+use dfs_meta::state::rows;
+use dfs_meta::{Fault, View};
 use dfs_metrics::Sample;
 use dfs_proto::msg::backup::BackupInfo;
 use dfs_proto::msg::keys::{Expiring, KeyInfo};
@@ -58,7 +60,7 @@ pub fn backups(view: &dyn View) -> Result<Vec<BackupInfo>, Fault> {
 /// The leader's metrics. Can block on the disk.
 pub fn sample(namenode: &Namenode, view: &dyn View, sample: &Sample) -> Result<(), Fault> {
     sample_backups(&backups(view)?, namenode.consensus.now().secs, sample);
-    let newest_full = dfs_meta::internal::full_backup::runs(view)?.into_iter().rfind(|run| run.complete);
+    let newest_full = dfs_meta::machine::backup::full::runs(view)?.into_iter().rfind(|run| run.complete);
     let age_s = newest_full.map_or(0, |run| namenode.consensus.now().secs.saturating_sub(run.taken.secs).max(1) as u64);
     sample.level("dfs_cluster_full_backup_age_seconds", "Age of the newest full backup; 0 without one.", age_s);
     let in_safe_mode = rows::safe_mode(view)?.is_some();
@@ -93,7 +95,7 @@ fn sample_backups(list: &[BackupInfo], now_s: i64, sample: &Sample) {
 
 /// The label is the directory's inode number, because the endpoint needs no login.
 fn sample_quotas(view: &dyn View, sample: &Sample) -> Result<(), Fault> {
-    let (total, fullest) = internal::fullest_quotas(view, QUOTAS_MAX)?;
+    let (total, fullest) = fullest::fullest_quotas(view, QUOTAS_MAX)?;
     sample.level("dfs_cluster_quotas", "Directories with a quota.", total);
     for one in fullest {
         let inode = one.directory.to_string();

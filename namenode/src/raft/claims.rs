@@ -5,10 +5,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use dfs_proto::internal::Duplicate;
+use dfs_proto::msg::duplicates::Duplicate;
 use dfs_proto::{ErrorKind, NodeId, Plane, Role, WireError};
 use dfs_rpc::Target;
-use dfs_rpc::internal::duplicates::{PATIENCE, Response, ask_at};
+use dfs_rpc::duplicates::{PATIENCE, Response, ask_at};
 use futures::future::join_all;
 use tokio::sync::watch;
 

@@ -11,8 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use dfs_proto::{NodeId, Plane, Role};
-use dfs_rpc::internal::node_keys;
-use dfs_rpc::{Connection, Endpoint, Outage, OutageReport, RpcError, Target};
+use dfs_rpc::{Connection, Endpoint, Outage, OutageReport, RpcError, Target, node_keys};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use dfs_meta::internal::restore_counter;
+use dfs_meta::machine::backup::counter;
 use dfs_proto::NodeId;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -297,7 +297,7 @@ impl Presences {
     pub fn opinion(&self, peer: u64, disk: Option<u64>) -> Opinion {
         let inner = &self.0;
         let metrics = inner.metrics.borrow().clone();
-        let ids = inner.state.read(dfs_meta::rows::namenode_ids).unwrap_or_else(|fault| {
+        let ids = inner.state.read(dfs_meta::state::rows::namenode_ids).unwrap_or_else(|fault| {
             inner.fail.fail(fault.to_string());
             Default::default()
         });
@@ -368,7 +368,7 @@ impl Presences {
 
     /// An empty namenode has term 0, and can join any group.
     fn predates_a_restore(&self, term: u64) -> bool {
-        term > 0 && restore_counter::predates(term, self.0.newest_term.load(Ordering::Relaxed))
+        term > 0 && counter::predates(term, self.0.newest_term.load(Ordering::Relaxed))
     }
 
     fn stop_as_outdated(&self, evidence: &str) {
@@ -451,7 +451,10 @@ impl Presences {
     /// otherwise make this namenode stop.
     fn forget_revoked(&self, links: &Links) {
         let rows = self.0.state.read(|view| {
-            Ok::<_, dfs_meta::Fault>((dfs_meta::rows::namenode_ids(view)?, dfs_meta::rows::revoked(view)?))
+            Ok::<_, dfs_meta::Fault>((
+                dfs_meta::state::rows::namenode_ids(view)?,
+                dfs_meta::state::rows::revoked(view)?,
+            ))
         });
         match rows {
             Ok((ids, revoked)) => {

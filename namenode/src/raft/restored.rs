@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use dfs_meta::internal::restore_counter;
+use dfs_meta::machine::backup::counter;
 use dfs_proto::Timestamp;
 use dfs_proto::msg::backup::BackupManifest;
 use openraft::{CommittedLeaderId, Membership};
@@ -32,7 +32,7 @@ pub fn found_group(
     now: Timestamp,
     data_dir: &Path,
 ) -> Result<Vec<u8>, StoreError> {
-    let term = restore_counter::advance(manifest.term, now);
+    let term = counter::advance(manifest.term, now);
     let last = LogId::new(CommittedLeaderId::new(term, own), manifest.log_index + 1);
     std::fs::create_dir_all(data_dir).map_err(|source| StoreError::Io { path: data_dir.to_owned(), source })?;
     LogDb::open(&data_dir.join("log"))?.write(&[

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::backup::BackupCommand;
-use dfs_meta::{Body, Command, Event, Fault, rules};
+use dfs_meta::machine::backup::BackupCommand;
+use dfs_meta::machine::rules;
+use dfs_meta::{Body, Command, Event, Fault};
 use dfs_proto::codec;
 use dfs_rpc::Moment;
 use openraft::storage::RaftStateMachine;
@@ -170,8 +171,8 @@ impl Inner {
         };
         let mut applied = dfs_meta::apply(&latest, &group.commands).map_err(damaged)?;
         for ((command, outcome), changed) in group.commands.iter().zip(&applied.outcomes).zip(&mut applied.changed) {
-            let locked = dfs_meta::internal::locked_file(&command.body).filter(|_| outcome.is_ok());
-            changed.extend(locked.map(dfs_proto::internal::watches::locks_of));
+            let locked = dfs_meta::machine::effects::locked_file(&command.body).filter(|_| outcome.is_ok());
+            changed.extend(locked.map(dfs_proto::msg::watches::locks_of));
         }
         let mut next = AppliedMark { last_applied: Some(last_applied), ..self.mark.borrow().clone() };
         if let Some(membership) = group.membership {
@@ -183,7 +184,7 @@ impl Inner {
         let changed = group.commands.iter().zip(&applied.changed).map(|(command, inodes)| Changed {
             request: command.body.request(),
             inodes,
-            parents: dfs_meta::internal::changed_parents(&command.body),
+            parents: dfs_meta::machine::effects::changed_parents(&command.body),
         });
         let notices = self.watches.about_to_change(changed, Moment::now());
         latest.write(&applied.changes, &bytes, check)?;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use dfs_meta::internal::Effects;
-use dfs_meta::rows;
+use dfs_meta::machine::effects::Effects;
+use dfs_meta::state::rows;
 use dfs_proto::msg::gateway::LeaseChange;
 use dfs_proto::msg::meta::{Answer, Op, Query};
 use dfs_proto::{Attr, ErrorKind, FileKind, InodeId, SessionId, WireError};

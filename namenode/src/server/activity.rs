@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::internal::Effects;
-use dfs_meta::rows;
-use dfs_meta::top_level::Link;
+use dfs_meta::inspect::top_level::Link;
+use dfs_meta::machine::effects::Effects;
+use dfs_meta::state::rows;
 use dfs_proto::limits::NODE_NAME_MAX;
 use dfs_proto::msg::activity::{Activity, DatanodeReport, Load, READ_REPORT_MAX, ReadReport, VERSION_MAX};
 use dfs_proto::msg::admin::Duty;

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use dfs_meta::internal::access::Access;
-use dfs_meta::query;
+use dfs_meta::inspect::query;
+use dfs_meta::machine::scope::dependence::Access;
 use dfs_proto::WireError;
-use dfs_proto::internal::{AddedReply, AddedRequest, QuotaRequest};
+use dfs_proto::msg::added::{AddedReply, AddedRequest};
 use dfs_proto::msg::keys::is_restricted;
+use dfs_proto::msg::quotas::QuotaRequest;
 use dfs_rpc::trace::TraceId;
 use dfs_rpc::{Connection, SendStream};
 use tokio::time::Instant;
@@ -64,7 +65,10 @@ async fn answer(
         AddedRequest::Blame { from } => {
             namenode.leading()?;
             namenode.read_barrier().await?;
-            namenode.read_long(move |view| dfs_meta::internal::history::blame(view, from)).await?.map(AddedReply::Blame)
+            namenode
+                .read_long(move |view| dfs_meta::inspect::history::blame::blame(view, from))
+                .await?
+                .map(AddedReply::Blame)
         }
         AddedRequest::Rates(request) => {
             Box::pin(super::rates::answer(namenode, connection.peer(), request)).await.map(AddedReply::Rates)
@@ -76,7 +80,7 @@ async fn answer(
             keys::supplementary_groups(namenode, connection.peer().id, key).await.map(AddedReply::KeyGroups)
         }
         AddedRequest::OpenHistory { key } => {
-            namenode.propose(dfs_meta::internal::AddedCommand::OpenHistory { key }.into()).await?;
+            namenode.propose(dfs_meta::machine::added::AddedCommand::OpenHistory { key }.into()).await?;
             Box::pin(super::groups::access::send_key(namenode, key)).await.map(|()| AddedReply::Done)
         }
         AddedRequest::MountState(state) => super::losses::state_reported(namenode, state).await,

@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::internal::groups::GroupsCommand;
-use dfs_meta::rows::{self, SessionRow};
-use dfs_meta::{Body, query};
+use dfs_meta::Body;
+use dfs_meta::inspect::query;
+use dfs_meta::machine::groups::GroupsCommand;
+use dfs_meta::state::rows::{self, SessionRow};
 use dfs_proto::limits::{CLIENTS_MAX, NAMENODES_MAX, REPLICATION_MAX};
 use dfs_proto::msg::admin::{AdminReply, AdminRequest, ClientStatus, FileInfo, Member};
 use dfs_proto::{CapabilityKey, ClusterId, ErrorKind, InodeId, NodeId, Role, SessionId, WireError, release};

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use dfs_meta::audit::{self, Act, Action};
-use dfs_meta::scope;
-use dfs_proto::internal::AddedRequest;
+use dfs_meta::inspect::audit::{self, Act, Action};
+use dfs_meta::machine::scope;
+use dfs_proto::msg::added::AddedRequest;
 use dfs_proto::msg::admin::AdminRequest;
 use dfs_proto::msg::history::{HistoryRequest, SnapshotChange};
 use dfs_proto::msg::keys::{KeyRequest, Users, is_restricted};
@@ -36,7 +36,7 @@ pub struct Pending {
 
 /// Call it before the change, while a removed snapshot still has its name.
 fn describe_change(namenode: &Namenode, change: &SnapshotChange) -> String {
-    let name_of = |id| match namenode.read(|view| dfs_meta::rows::snapshot(view, id)) {
+    let name_of = |id| match namenode.read(|view| dfs_meta::state::rows::snapshot(view, id)) {
         Ok(Some(row)) => row.name.to_string(),
         _ => format!("<number {}>", id.0),
     };

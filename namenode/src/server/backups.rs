@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use dfs_meta::backup::{self, BackupCommand};
-use dfs_meta::internal::full_backup;
-use dfs_meta::{Body, Fault, View, rows};
+use dfs_meta::inspect::query::full_backup;
+use dfs_meta::machine::backup::{self, BackupCommand, full};
+use dfs_meta::state::rows;
+use dfs_meta::{Body, Fault, View};
 use dfs_proto::msg::backup::{BackupManifest, BackupReply, BackupRequest};
 use dfs_proto::msg::group::NamenodeAddr;
 use dfs_proto::{ClusterId, ErrorKind, NodeId, WireError};
@@ -47,7 +48,7 @@ pub async fn answer(
         }
         BackupRequest::RecordRun { name, complete } => {
             namenode.propose(Body::Backup(BackupCommand::RecordRun { name, complete })).await?;
-            return Ok(BackupReply::Runs(namenode.read(full_backup::runs)?.into_iter().map(|run| run.name).collect()));
+            return Ok(BackupReply::Runs(namenode.read(full::runs)?.into_iter().map(|run| run.name).collect()));
         }
         BackupRequest::SafeMode => {
             let state = safe_mode::status(namenode)?;

@@ -4,13 +4,13 @@ mod parents;
 
 use std::sync::Arc;
 
-use dfs_meta::private::{self, Touched};
-use dfs_meta::query::{self, Asker};
-use dfs_proto::internal::AddedReply;
-use dfs_proto::internal::watches::{Coverage, PartialReply, locks_of};
+use dfs_meta::inspect::query::{self, Asker};
+use dfs_meta::machine::private::{self, Touched};
+use dfs_proto::msg::added::AddedReply;
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::history::listed_directory;
 use dfs_proto::msg::meta::{Answer, MetaReply, Query, RevocationDone, Told};
+use dfs_proto::msg::watches::{Coverage, PartialReply, locks_of};
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name, NodeId, SessionId, WireError};
 use dfs_rpc::{Moment, RecvStream, RpcError, SendStream};
 use tracing::debug;

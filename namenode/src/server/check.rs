@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use dfs_meta::internal::fsck::{STEPS, check_step, merge};
-use dfs_meta::repair::Known;
-use dfs_meta::{Fault, View, fsck};
-use dfs_proto::internal::AddedReply;
+use dfs_meta::inspect::fsck::{self, STEPS, check_step, merge};
+use dfs_meta::plan::repair::Known;
+use dfs_meta::{Fault, View};
+use dfs_proto::msg::added::AddedReply;
 use dfs_proto::msg::admin::{FsckReport, Liveness, Problem, ProblemKind};
 use dfs_proto::{ErrorKind, InodeId, WireError};
 use dfs_rpc::SendStream;

@@ -3,22 +3,24 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use dfs_meta::internal::migration::migrations;
-use dfs_meta::internal::quotas::MoveCount;
-use dfs_meta::internal::session_journals::open_journal;
-use dfs_meta::internal::{AddedCommand, Effects, for_hadoop};
-use dfs_meta::locks::Holder;
-use dfs_meta::private::{self, Touched};
-use dfs_meta::query::{self, Asker};
-use dfs_meta::rows;
-use dfs_meta::{Body, Reply, scope};
-use dfs_proto::internal::Qualifier;
-use dfs_proto::internal::REQUEST_GROUPS_MAX;
-use dfs_proto::internal::watches::locks_of;
+use dfs_meta::inspect::moves::MoveCount;
+use dfs_meta::inspect::query::{self, Asker};
+use dfs_meta::machine::added::AddedCommand;
+use dfs_meta::machine::effects::Effects;
+use dfs_meta::machine::hadoop::for_hadoop;
+use dfs_meta::machine::private::{self, Touched};
+use dfs_meta::machine::scope;
+use dfs_meta::state::locks::Holder;
+use dfs_meta::state::rows;
+use dfs_meta::state::rows::migration::migrations;
+use dfs_meta::state::rows::session_journals::open_journal;
+use dfs_meta::{Body, Reply};
 use dfs_proto::limits::{LOCATE_SEQUENTIAL, OPEN_AHEAD_MAX};
+use dfs_proto::msg::added::{Qualifier, REQUEST_GROUPS_MAX};
 use dfs_proto::msg::hadoop::CallAttempt;
 use dfs_proto::msg::meta::{Answer, MetaReply, Op, OpReply, Query};
 use dfs_proto::msg::node::Order;
+use dfs_proto::msg::watches::locks_of;
 use dfs_proto::{Caller, ChunkId, Epoch, ErrorKind, InodeId, Name, NodeId, RequestId, SessionId, WireError};
 use tokio::time::Instant;
 use tracing::{debug, info};
@@ -320,7 +322,7 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
         }
         _ => None,
     };
-    if closes_session && id.number > dfs_proto::internal::ABANDONING_NUMBER {
+    if closes_session && id.number > dfs_proto::msg::mounts::ABANDONING_NUMBER {
         await_replay(namenode, id.session)?;
         Box::pin(super::losses::record_ends(namenode, &[id.session])).await?;
     }

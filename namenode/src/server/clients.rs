@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use dfs_proto::internal::clients::{ClientsReply, ClientsRequest};
+use dfs_proto::msg::clients::{ClientsReply, ClientsRequest};
 use dfs_proto::{ErrorKind, NodeId, WireError};
 use tokio::time::Instant;
 

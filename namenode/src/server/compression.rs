@@ -1,7 +1,7 @@
 //! Answers `CompressionRequest`.
 
-use dfs_meta::rows;
-use dfs_proto::internal::compression::{CompressionReply, CompressionRequest};
+use dfs_meta::state::rows;
+use dfs_proto::msg::compression::{CompressionReply, CompressionRequest};
 use dfs_proto::settings::Setting;
 use dfs_proto::{NodeId, WireError};
 

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use dfs_meta::internal::AddedCommand;
-use dfs_meta::internal::full_backup::confirmed_keys;
-use dfs_proto::internal::{AddedReply, ConfirmedKeys};
+use dfs_meta::machine::added::AddedCommand;
+use dfs_meta::state::rows::confirmation::confirmed_keys;
+use dfs_proto::msg::added::AddedReply;
+use dfs_proto::msg::confirmation::ConfirmedKeys;
 use dfs_proto::msg::keys::is_restricted;
 use dfs_proto::{NodeId, WireError};
 

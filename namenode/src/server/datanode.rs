@@ -4,17 +4,19 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::chunk_keys::ChunkKeys;
-use dfs_meta::reconcile::{self, Verdict};
-use dfs_meta::{Body, Fault, View, duty, rows};
+use dfs_meta::machine::admin_state;
+use dfs_meta::machine::chunk_keys::ChunkKeys;
+use dfs_meta::plan::reconcile::{self, Verdict};
+use dfs_meta::state::rows;
+use dfs_meta::{Body, Fault, View};
 use dfs_proto::chunk::{digest_shard, replica_digest};
-use dfs_proto::internal::session_journal::FIRST_RECORD;
 use dfs_proto::limits::{DIGEST_SHARDS, NODE_NAME_MAX, ORDERS_MAX, SHARD_PAGE_MAX};
 use dfs_proto::msg::admin::{Duty, Liveness};
 use dfs_proto::msg::node::{Heartbeat, HeartbeatReply, NodeReply, NodeRequest, Order, Outcome, ReplicaReport};
+use dfs_proto::msg::session_journal::FIRST_RECORD;
 use dfs_proto::{ChunkId, Epoch, ErrorKind, NodeId, Noted, WireError};
 use dfs_rpc::Connection;
-use dfs_rpc::internal::DeletionGuard;
+use dfs_rpc::memory::DeletionGuard;
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
@@ -81,7 +83,7 @@ async fn heartbeat_came(
     check(&heartbeat)?;
     let received = machine_time();
     if let Duty::Removed { .. } = namenode.read(|view| rows::duty(view, node))? {
-        return Err(WireError::new(ErrorKind::Forbidden, duty::removed(node)));
+        return Err(WireError::new(ErrorKind::Forbidden, admin_state::removed(node)));
     }
     super::identities::admit(namenode, node, source, &heartbeat).await?;
     let now = Instant::now();
@@ -325,7 +327,7 @@ fn outcome_came(namenode: &Namenode, node: NodeId, outcome: Outcome, has_failed_
             }
             namenode.term.board.copy_ended(chunk, node);
             // As below, this matters only if the members that the chunk is decoded from are damaged.
-            if namenode.read(|view| dfs_meta::stripes::is_member(view, chunk)).unwrap_or(false) {
+            if namenode.read(|view| dfs_meta::machine::stripes::is_member(view, chunk)).unwrap_or(false) {
                 namenode.term.board.copy_hopeless(chunk, Instant::now());
             }
             match bad_sources.is_empty() {
@@ -505,6 +507,6 @@ type Judge = fn(Option<&rows::ChunkRow>, ChunkId, NodeId, &ReplicaReport, &dyn F
 fn judging(namenode: &Namenode) -> Judge {
     match DeletionGuard::Verdicts.is_on(&namenode.process.config.network) {
         true => reconcile::judge,
-        false => dfs_meta::internal::groups::judge_own,
+        false => dfs_meta::plan::reconcile::judge_own,
     }
 }

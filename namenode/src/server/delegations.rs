@@ -2,8 +2,10 @@
 
 use std::sync::Arc;
 
-use dfs_meta::private::{self, Touched};
-use dfs_meta::{Body, Fault, View, delegation, rows};
+use dfs_meta::machine::delegation;
+use dfs_meta::machine::private::{self, Touched};
+use dfs_meta::state::rows;
+use dfs_meta::{Body, Fault, View};
 use dfs_proto::limits::REVOKED_MAX;
 use dfs_proto::msg::delegation::{DelegatedDirectory, DelegationRequest};
 use dfs_proto::{ErrorKind, InodeId, RequestId, WireError};

@@ -4,27 +4,28 @@
 
 use std::time::Duration;
 
-use dfs_meta::internal::Effects;
+use dfs_meta::machine::effects::Effects;
 use dfs_metrics::Operation;
-use dfs_proto::internal::clients::ClientsRequest;
-use dfs_proto::internal::compression::CompressionRequest;
-use dfs_proto::internal::groups::GroupsRequest;
-use dfs_proto::internal::migration::MigrationRequest;
-use dfs_proto::internal::owners::OwnerRequest;
-use dfs_proto::internal::protection::ProtectionRequest;
-use dfs_proto::internal::rates::RateRequest;
-use dfs_proto::internal::reachability::PathRequest;
-use dfs_proto::internal::{AddedRequest, Call, QuotaRequest};
+use dfs_proto::msg::added::{AddedRequest, Call};
 use dfs_proto::msg::admin::AdminRequest;
 use dfs_proto::msg::backup::BackupRequest;
+use dfs_proto::msg::clients::ClientsRequest;
+use dfs_proto::msg::compression::CompressionRequest;
 use dfs_proto::msg::console::ConsoleRequest;
 use dfs_proto::msg::diagnose::DiagnoseRequest;
 use dfs_proto::msg::group::GroupRequest;
+use dfs_proto::msg::groups::GroupsRequest;
 use dfs_proto::msg::keys::KeyRequest;
 use dfs_proto::msg::meta::{MetaRequest, Op};
+use dfs_proto::msg::migration::MigrationRequest;
 use dfs_proto::msg::node::NodeRequest;
+use dfs_proto::msg::owners::OwnerRequest;
 use dfs_proto::msg::placement::PlacementRequest;
 use dfs_proto::msg::policy::PolicyRequest;
+use dfs_proto::msg::protection::ProtectionRequest;
+use dfs_proto::msg::quotas::QuotaRequest;
+use dfs_proto::msg::rates::RateRequest;
+use dfs_proto::msg::reachability::PathRequest;
 use dfs_proto::msg::stripes::StripeRequest;
 use dfs_proto::msg::upgrade::UpgradeRequest;
 use dfs_proto::{InodeId, Role, SessionId};

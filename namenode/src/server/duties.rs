@@ -3,8 +3,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use dfs_meta::internal::session_journals::session_journals;
-use dfs_meta::{Body, Fault, View, duty, rows};
+use dfs_meta::inspect::duty_change;
+use dfs_meta::machine::admin_state;
+use dfs_meta::state::rows;
+use dfs_meta::state::rows::session_journals::session_journals;
+use dfs_meta::{Body, Fault, View};
 use dfs_proto::msg::admin::{AdminReply, Balance, Duty, DutyChange, DutyPlan, Liveness};
 use dfs_proto::msg::node::Order;
 use dfs_proto::msg::stripes::AcceptedLoss;
@@ -84,13 +87,13 @@ pub fn plan(
     let failed = me.nodes.with_failed_volume();
     // A datanode does not report the open replicas of a failed volume.
     let bad = |chunk, node| me.term.board.is_bad(chunk, node) || (journals.contains(&chunk) && failed.contains(&node));
-    duty::plan(view, node, change, &nodes, &bad, me.consensus.now())
+    duty_change::plan(view, node, change, &nodes, &bad, me.consensus.now())
 }
 
 pub async fn commit(namenode: &Namenode, node: NodeId, before: Duty, after: Duty) -> Result<(), WireError> {
     namenode.propose(Body::SetDuty { node, before, after }).await?;
     info!(
-        target: "audit", %node, before = duty::name(&before), after = duty::name(&after),
+        target: "audit", %node, before = admin_state::name(&before), after = admin_state::name(&after),
         "datanode admin state changed"
     );
     if let Duty::Removed { .. } = after {

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::internal::AddedCommand;
-use dfs_meta::internal::history::{Buffering, buffering};
-use dfs_meta::rows;
-use dfs_proto::internal::MountState;
-use dfs_proto::internal::clients::{AT_RISK_MAX, Eviction, Inquiry, PendingChanges};
+use dfs_meta::machine::added::AddedCommand;
+use dfs_meta::machine::history::mounts::{Buffering, buffering};
+use dfs_meta::state::rows;
+use dfs_proto::msg::clients::{AT_RISK_MAX, Eviction, Inquiry, PendingChanges};
+use dfs_proto::msg::mounts::MountState;
 use dfs_proto::{ErrorKind, InodeId, SessionId, WireError};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::info;

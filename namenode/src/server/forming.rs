@@ -1,7 +1,7 @@
 //! Tells a datanode which forming of the cluster this is. `CONSISTENCY.md`, section 11.7.
 
-use dfs_meta::internal::forming;
-use dfs_proto::internal::AddedReply;
+use dfs_meta::state::rows::forming::forming;
+use dfs_proto::msg::added::AddedReply;
 use dfs_proto::{ErrorKind, WireError};
 
 use crate::namenode::Namenode;

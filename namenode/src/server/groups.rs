@@ -11,16 +11,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::internal::groups::{GroupsCommand, has_leases, list, may_remove, may_revoke, removed};
-use dfs_proto::internal::groups::{Contact, GROUPS_MAX, GroupEntry, GroupId, GroupsReply, GroupsRequest};
+use dfs_meta::machine::groups::removal::may_remove;
+use dfs_meta::machine::groups::{GroupsCommand, has_leases, may_revoke};
+use dfs_meta::state::rows::groups::{list, removed};
 use dfs_proto::msg::admin::{AdminRequest, DutyChange};
 use dfs_proto::msg::backup::{BackupRequest, FULL_BACKUP_MARK};
 use dfs_proto::msg::group::GroupRequest;
+use dfs_proto::msg::groups::{Contact, GROUPS_MAX, GroupEntry, GroupId, GroupsReply, GroupsRequest};
 use dfs_proto::msg::keys::KeyRequest;
 use dfs_proto::msg::stripes::StripeRequest;
 use dfs_proto::{ErrorKind, NodeId, Role, Timestamp, WireError};
 use dfs_rpc::Pool;
-use dfs_rpc::internal::rotation::generations;
+use dfs_rpc::tls::updates::generations;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::info;
@@ -139,7 +141,7 @@ async fn add(namenode: &Arc<Namenode>, namenodes: Vec<Contact>) -> Result<(), Wi
             "the namenodes must belong to one group other than group 0",
         ));
     }
-    let published = namenode.read(dfs_meta::internal::rotation::roots)?.map(|row| row.span);
+    let published = namenode.read(dfs_meta::state::rows::rotation::roots)?.map(|row| row.span);
     let (oldest, newest) = published.unwrap_or_default().max(generations(&namenode.process.credentials.tls).roots);
     let is_new = namenode.read(list)?.iter().all(|known| known.group() != named.group());
     if is_new && oldest != newest {

@@ -2,9 +2,12 @@
 
 use std::sync::Arc;
 
-use dfs_meta::internal::history::{self, Buffering, Flush, HistoryCommand};
-use dfs_meta::repair::Known;
-use dfs_meta::{Body, View, query};
+use dfs_meta::inspect::history::{self, damage};
+use dfs_meta::inspect::query;
+use dfs_meta::machine::history::mounts::{self, Buffering};
+use dfs_meta::machine::history::{Flush, HistoryCommand};
+use dfs_meta::plan::repair::Known;
+use dfs_meta::{Body, View};
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::hadoop::CallAttempt;
 use dfs_proto::msg::history::{HistoryReply, HistoryRequest, SnapshotChange};
@@ -33,7 +36,7 @@ pub async fn answer(
             task.await.map_err(|error| WireError::new(ErrorKind::Internal, error.to_string()))??;
         }
         &HistoryRequest::DeclareMount { is_writable } => {
-            let known = namenode.read(|view| history::buffering(view, session))?;
+            let known = namenode.read(|view| mounts::buffering(view, session))?;
             if known != Buffering::Mount && (is_writable || known != Buffering::Never) {
                 namenode.propose(Body::History(HistoryCommand::DeclareMount { session, is_writable })).await?;
             }
@@ -67,7 +70,7 @@ async fn unreadable(
     let find = move |view: &dyn View| {
         let live = |node| me.liveness(node) == Liveness::Live;
         let known = Known { live: &live, bad: &|chunk, node| me.term.board.is_bad(chunk, node) };
-        history::unreadable(view, peer.id, &files, known)
+        damage::unreadable(view, peer.id, &files, known)
     };
     namenode.read_long(find).await?
 }

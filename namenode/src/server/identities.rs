@@ -2,12 +2,13 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use dfs_meta::rows;
-use dfs_proto::internal::{AddedDataRequest, AnyDataRequest, Duplicate};
+use dfs_meta::state::rows;
+use dfs_proto::msg::added_data::{AddedDataRequest, AnyDataRequest};
+use dfs_proto::msg::duplicates::Duplicate;
 use dfs_proto::msg::node::Heartbeat;
 use dfs_proto::{ErrorKind, NodeId, Plane, Role, WireError};
 use dfs_rpc::Target;
-use dfs_rpc::internal::duplicates::{PATIENCE, ask_at};
+use dfs_rpc::duplicates::{PATIENCE, ask_at};
 use tokio::time::Instant;
 
 use crate::leader::{Admission, Claimant};

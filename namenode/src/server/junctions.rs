@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use dfs_meta::internal::access::mapped_caller;
-use dfs_meta::internal::junctions::{self, Action, JunctionChange};
-use dfs_meta::internal::transactions::Decision;
+use dfs_meta::inspect::junctions;
+use dfs_meta::machine::junctions::stubs::{self, Action, JunctionChange};
+use dfs_meta::machine::scope::{self, mapped_caller};
+use dfs_meta::machine::transactions::Decision;
 use dfs_meta::{Fault, View};
-use dfs_proto::internal::groups::GroupId;
-use dfs_proto::internal::junctions::{JunctionId, JunctionReply, JunctionRequest};
-use dfs_proto::internal::refusals;
-use dfs_proto::{Caller, ErrorKind, NodeId, Role, WireError};
+use dfs_proto::msg::groups::GroupId;
+use dfs_proto::msg::junctions::{JunctionId, JunctionReply, JunctionRequest};
+use dfs_proto::{Caller, ErrorKind, NodeId, Role, WireError, refusals};
 use tracing::info;
 
 use super::transactions::{self, Participant, Step, StepReply, Transaction, instant, participant};
@@ -37,7 +37,7 @@ pub async fn answer(
 ) -> Result<JunctionReply, WireError> {
     namenode.leading()?;
     namenode.read_barrier().await?;
-    let scope = namenode.read(|view| junctions::scope_of(view, key))??;
+    let scope = namenode.read(|view| scope::of_key(view, key))??;
     match request {
         JunctionRequest::List { caller, below, from } => {
             client::check_caller(&caller)?;
@@ -51,7 +51,7 @@ pub async fn answer(
         }
         _ if scope.read_only => Err(WireError::new(ErrorKind::ReadOnly, "this key is read-only")),
         JunctionRequest::Remove { caller, junction } => {
-            namenode.read(|view| dfs_meta::scope::check_inode(view, key, junction.stub()))??;
+            namenode.read(|view| dfs_meta::machine::scope::check_inode(view, key, junction.stub()))??;
             let caller = namenode.read(|view| Ok(mapped_caller(view, key, scope.users, &caller)?.into_owned()))?;
             change(namenode, key, caller, Action::Remove, |_| Ok(junction)).await.map(|_| JunctionReply::Done)
         }
@@ -59,7 +59,7 @@ pub async fn answer(
         JunctionRequest::Add { caller, parent, name, group, mode, umask, mark } => {
             let (group, now) = (GroupId::new(group.into()).unwrap_or_default(), namenode.consensus.now());
             let action = Action::Add { parent, name, mode, umask, mark };
-            let id = |view: &dyn View| junctions::id_for(view, group, mark, now);
+            let id = |view: &dyn View| stubs::id_for(view, group, mark, now);
             change(namenode, key, caller, action, id).await.map(JunctionReply::Added)
         }
         JunctionRequest::Attach { parent, name, junction } => {

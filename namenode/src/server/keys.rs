@@ -3,17 +3,21 @@
 
 use std::sync::Arc;
 
-use dfs_meta::chunk_keys::ChunkKeys;
-use dfs_meta::internal::access::{Access, AccessCommand, key_groups};
-use dfs_meta::internal::secrets::nodes_among;
-use dfs_meta::{Body, rows, scope};
-use dfs_proto::internal::refusals;
+use dfs_meta::Body;
+use dfs_meta::machine::chunk_keys::ChunkKeys;
+use dfs_meta::machine::scope;
+use dfs_meta::machine::scope::copies::AccessCommand;
+use dfs_meta::machine::scope::dependence::Access;
+use dfs_meta::machine::secrets::nodes_among;
+use dfs_meta::state::rows::{self, key_groups};
 use dfs_proto::limits::{CLIENTS_MAX, REVOKED_KEYS_MAX};
 use dfs_proto::msg::keys::{Expiring, KEY_PAGE_MAX, KeyInfo, KeyReply, KeyRequest, expires_soon, is_restricted};
 use dfs_proto::msg::meta::MetaRequest;
 use dfs_proto::msg::rotation::{Generations, Updates};
-use dfs_proto::{CapabilityKey, ErrorKind, InodeId, NodeId, PeerIdentity, Role, Timestamp, WireError, release};
-use dfs_rpc::internal::rotation::generations;
+use dfs_proto::{
+    CapabilityKey, ErrorKind, InodeId, NodeId, PeerIdentity, Role, Timestamp, WireError, refusals, release,
+};
+use dfs_rpc::tls::updates::generations;
 use tokio::time::Instant;
 use tracing::info;
 
@@ -31,7 +35,7 @@ pub fn check_restricted(
 ) -> Result<(), WireError> {
     if let MetaRequest::Mutate { id, op, .. } | MetaRequest::WatchedMutate { id, op, .. } = request {
         namenode.leading()?;
-        let screened = namenode.read(|view| dfs_meta::internal::screen(view, key, op))?;
+        let screened = namenode.read(|view| dfs_meta::machine::scope::screen::screen(view, key, op))?;
         let screened = screened.and_then(|()| lease::require(namenode, key, Access::Op(id.session, op)));
         // A repeated request gets its first reply, even if the file has changed since.
         if screened.is_err() && !namenode.read(|view| rows::has_reply(view, *id))? {

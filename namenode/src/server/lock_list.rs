@@ -4,9 +4,10 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::locks::Held;
-use dfs_meta::{Fault, View, rows};
-use dfs_proto::internal::clients::{Inquiry, LOCKS_LISTED_MAX, ListedLock, LockList, LockReport};
+use dfs_meta::state::locks::Held;
+use dfs_meta::state::rows;
+use dfs_meta::{Fault, View};
+use dfs_proto::msg::clients::{Inquiry, LOCKS_LISTED_MAX, ListedLock, LockList, LockReport};
 use dfs_proto::{InodeId, SessionId, WireError};
 use tokio::time::{Instant, sleep};
 

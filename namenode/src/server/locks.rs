@@ -4,9 +4,9 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::locks::Holder;
-use dfs_meta::private::{self, Touched};
-use dfs_meta::rows;
+use dfs_meta::machine::private::{self, Touched};
+use dfs_meta::state::locks::Holder;
+use dfs_meta::state::rows;
 use dfs_proto::limits::LOCK_WAIT_MAX_MS;
 use dfs_proto::msg::meta::{LockClaim, MetaReply};
 use dfs_proto::{ErrorKind, InodeId, NodeId, SessionId, WireError};

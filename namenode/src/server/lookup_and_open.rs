@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use dfs_proto::WireError;
-use dfs_proto::internal::watches::{Coverage, PartialReply};
-use dfs_proto::internal::{AddedReply, AddedRequest};
+use dfs_proto::msg::added::{AddedReply, AddedRequest};
 use dfs_proto::msg::meta::{Answer, MetaReply, MetaRequest, OpenedFile, Query};
+use dfs_proto::msg::watches::{Coverage, PartialReply};
 use dfs_rpc::trace::TraceId;
 use dfs_rpc::{Connection, SendStream};
 

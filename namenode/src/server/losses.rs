@@ -1,11 +1,13 @@
 //! Records the mounts that have lost changes, or whose sessions end with pending ones. `CONSISTENCY.md`, section 6.6.
 
-use dfs_meta::internal::AddedCommand;
-use dfs_meta::internal::history::{Buffering, buffering};
-use dfs_meta::internal::losses::{LossCommand, MountSession, losses, row_of_mount};
-use dfs_meta::rows;
-use dfs_proto::internal::{AddedReply, MountState};
+use dfs_meta::machine::added::AddedCommand;
+use dfs_meta::machine::history::mounts::{Buffering, buffering};
+use dfs_meta::machine::losses::{LossCommand, MountSession, row_of_mount};
+use dfs_meta::state::rows;
+use dfs_meta::state::rows::losses::losses;
+use dfs_proto::msg::added::AddedReply;
 use dfs_proto::msg::meta::MetaReply;
+use dfs_proto::msg::mounts::MountState;
 use dfs_proto::msg::write_behind::{LOSS_REPORTS_MAX, LossReport, LostChanges};
 use dfs_proto::{ErrorKind, NodeId, SessionId, WireError};
 use tracing::warn;

@@ -6,9 +6,10 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::internal::migration::{MigrationCommand, copies, copy_of, survey, switched_directories, writers};
-use dfs_proto::internal::clients::Inquiry;
-use dfs_proto::internal::migration::{EXAMINED_MAX, MigrationReply, MigrationRequest, Switch, WritersVersion};
+use dfs_meta::machine::migration::{MigrationCommand, copies, survey, switched_directories, writers};
+use dfs_meta::state::rows::migration::copy_of;
+use dfs_proto::msg::clients::Inquiry;
+use dfs_proto::msg::migration::{EXAMINED_MAX, MigrationReply, MigrationRequest, Switch, WritersVersion};
 use dfs_proto::{ErrorKind, InodeId, NodeId, SessionId, WireError};
 use tokio::time::{Instant, sleep};
 use tracing::info;
@@ -88,7 +89,7 @@ pub async fn answer(
         MigrationRequest::Switch(request) => return switch(namenode, request).await.map(|()| MigrationReply::Done),
         MigrationRequest::DeclareRoot { session, root } => {
             // A key must not keep another tenant's tree from moving.
-            if namenode.read(|view| dfs_meta::scope::check_inode(view, key, root))?.is_err() {
+            if namenode.read(|view| dfs_meta::machine::scope::check_inode(view, key, root))?.is_err() {
                 return Ok(MigrationReply::Done);
             }
             MigrationCommand::DeclareRoot { session, root }

@@ -4,8 +4,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::internal::quotas::MoveCount;
-use dfs_meta::{Body, Command, View, rows};
+use dfs_meta::inspect::moves::MoveCount;
+use dfs_meta::state::rows;
+use dfs_meta::{Body, Command, View};
 use dfs_proto::msg::meta::Op;
 use dfs_proto::{Caller, ErrorKind, RequestId, WireError};
 use parking_lot::Mutex;

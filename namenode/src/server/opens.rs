@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::domain::DomainCommand;
-use dfs_meta::internal::{grown, heir, needs_grace, reserved_by};
-use dfs_meta::private::{self, Touched};
-use dfs_meta::rows::{self, UNDECIDED};
-use dfs_meta::{Body, HolderChange, TAKEN_APART_MAX, query};
+use dfs_meta::inspect::query::{self, needs_grace, reserved_by};
+use dfs_meta::machine::domain::DomainCommand;
+use dfs_meta::machine::private::{self, Touched};
+use dfs_meta::state::rows::heirs::heir;
+use dfs_meta::state::rows::{self, UNDECIDED, grown};
+use dfs_meta::{Body, HolderChange, TAKEN_APART_MAX};
 use dfs_proto::msg::meta::{MetaReply, Op};
 use dfs_proto::{ErrorKind, InodeId, NodeId, SessionId, WireError};
 

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use dfs_meta::internal::AddedCommand;
-use dfs_meta::internal::owners::{self, Selection};
-use dfs_proto::internal::owners::{OwnerChange, OwnerReply, OwnerRequest};
+use dfs_meta::inspect::query::owners::{self, Selection};
+use dfs_meta::machine::added::AddedCommand;
+use dfs_meta::machine::domain::owner_limits;
+use dfs_proto::msg::owners::{OwnerChange, OwnerReply, OwnerRequest};
 use dfs_proto::{Caller, ErrorKind, InodeId, PeerIdentity, Role, SessionId, WireError};
 
 use crate::namenode::Namenode;
@@ -38,7 +39,7 @@ async fn propose(namenode: &Arc<Namenode>, directory: InodeId, change: OwnerChan
     let counts = matches!(change, OwnerChange::Count | OwnerChange::Set(..));
     // `apply` checks this too, but cannot name the path.
     let other = namenode.read_long(move |view| {
-        owners::overlapping(view, directory)?.map(|other| owners::path_of(view, other)).transpose()
+        owner_limits::overlapping(view, directory)?.map(|other| owners::path_of(view, other)).transpose()
     });
     if let Some(path) = other.await?.filter(|_| counts) {
         let text = format!("{path:?} already counts by owner, and such directories cannot be nested");

@@ -3,9 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::domain::{self, DomainCommand};
-use dfs_meta::internal::junctions;
-use dfs_meta::{Body, View, rows, stripes};
+use dfs_meta::inspect::query::domains;
+use dfs_meta::machine::domain::{self, DomainCommand};
+use dfs_meta::machine::{junctions, stripes};
+use dfs_meta::state::rows;
+use dfs_meta::{Body, View};
 use dfs_proto::msg::admin::{AdminReply, Duty};
 use dfs_proto::msg::policy::{Coding, Policy, PolicyRequest};
 use dfs_proto::{ErrorKind, InodeId, WireError};
@@ -27,7 +29,7 @@ pub async fn answer(namenode: &Arc<Namenode>, request: PolicyRequest) -> Result<
     namenode.read_barrier().await?;
     match request {
         PolicyRequest::List { from } => {
-            namenode.read_long(move |view| domain::list(view, from)).await.map(AdminReply::Governed)
+            namenode.read_long(move |view| domains::list(view, from)).await.map(AdminReply::Governed)
         }
         PolicyRequest::SetQuota { directory, quota } => {
             change(namenode, directory, quota.is_set(), Body::Domain(DomainCommand::SetQuota { directory, quota }))

@@ -3,11 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::internal::AddedCommand;
-use dfs_meta::internal::protection::{self, Protect};
-use dfs_meta::{Body, rows};
-use dfs_proto::internal::AddedReply;
-use dfs_proto::internal::protection::{ProtectionChange, ProtectionRequest, RetentionMode};
+use dfs_meta::Body;
+use dfs_meta::inspect::history::protection;
+use dfs_meta::machine::added::AddedCommand;
+use dfs_meta::machine::history::protection::{Protect, files};
+use dfs_meta::state::rows;
+use dfs_proto::msg::added::AddedReply;
+use dfs_proto::msg::protection::{ProtectionChange, ProtectionRequest, RetentionMode};
 use dfs_proto::{Caller, ErrorKind, InodeId, PeerIdentity, Role, WireError};
 use tokio::time::{Instant, sleep};
 
@@ -55,16 +57,16 @@ async fn protect_file(namenode: &Arc<Namenode>, file: InodeId, is_admin: bool, c
     let mut recall = Recall::new(namenode);
     loop {
         let mut closed = None;
-        if is_admin && namenode.read(|view| protection::may_have_writers(view, file))? {
+        if is_admin && namenode.read(|view| files::may_have_writers(view, file))? {
             // The holder of a delegation reports its open files when it returns that.
-            while !recall.shared(|view| protection::delegations(view, file)).await? {}
+            while !recall.shared(|view| files::delegations(view, file)).await? {}
             closed = Some(await_closed(namenode, file).await?);
         }
         match namenode.propose_keeping(command.clone(), closed).await {
             Err(error) if error.kind == ErrorKind::Private => {}
             outcome => return outcome.map(drop),
         }
-        while !recall.shared(|view| protection::delegations(view, file)).await? {}
+        while !recall.shared(|view| files::delegations(view, file)).await? {}
     }
 }
 

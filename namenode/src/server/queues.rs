@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use dfs_proto::{ErrorKind, SessionId, WireError};
-use dfs_rpc::internal::{FairQueue, Permit};
+use dfs_rpc::fair_queue::{FairQueue, Permit};
 
 use crate::namenode::Namenode;
 

@@ -2,10 +2,15 @@
 
 use std::sync::Arc;
 
-use dfs_meta::internal::AddedCommand;
-use dfs_meta::internal::quotas::{OrphanedKeys, RestoreSettings, retains_overwrites, snapshot_bytes};
-use dfs_meta::{View, scope};
-use dfs_proto::internal::{AddedReply, QUOTA_DIRECTORIES_MAX, QuotaReply, QuotaRequest};
+use dfs_meta::View;
+use dfs_meta::machine::added::AddedCommand;
+use dfs_meta::machine::domain::retained::snapshot_bytes;
+use dfs_meta::machine::domain::settings::RestoreSettings;
+use dfs_meta::machine::domain::snapshots::retains_overwrites;
+use dfs_meta::machine::history::keys::OrphanedKeys;
+use dfs_meta::machine::scope;
+use dfs_proto::msg::added::AddedReply;
+use dfs_proto::msg::quotas::{QUOTA_DIRECTORIES_MAX, QuotaReply, QuotaRequest};
 use dfs_proto::{Caller, ErrorKind, InodeId, PeerIdentity, Role, SessionId, WireError};
 
 use super::{client, delegations, safe_mode};

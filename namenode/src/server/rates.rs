@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
-use dfs_meta::internal::{AddedCommand, rate_limits};
-use dfs_meta::rows;
-use dfs_proto::internal::groups::GroupId;
-use dfs_proto::internal::rates::{Consumer, RateReply, RateRequest, USERS_MAX, UserActivity};
+use dfs_meta::machine::added::AddedCommand;
+use dfs_meta::state::rows;
+use dfs_meta::state::rows::rates::rate_limits;
+use dfs_proto::msg::groups::GroupId;
+use dfs_proto::msg::rates::{Consumer, RateReply, RateRequest, USERS_MAX, UserActivity};
 use dfs_proto::{ErrorKind, NodeId, PeerIdentity, Role, WireError};
-use dfs_rpc::internal::Cost;
+use dfs_rpc::virtual_time::Cost;
 use tokio::time::Instant;
 
 use crate::namenode::Namenode;

@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
-use dfs_proto::internal::reachability::{
-    DOUBTS_MAX, OTHER_ADDRESSES_MAX, PathProblem, PathReply, PathReport, PathRequest, RELAYED_MAX, RESULTS_MAX,
-};
 use dfs_proto::msg::admin::Duty;
 use dfs_proto::msg::meta::ReplicaAt;
+use dfs_proto::msg::reachability::{
+    DOUBTS_MAX, OTHER_ADDRESSES_MAX, PathProblem, PathReply, PathReport, PathRequest, RELAYED_MAX, RESULTS_MAX,
+};
 use dfs_proto::{ErrorKind, NodeId, Plane, Role, WireError};
-use dfs_rpc::internal::other_addresses;
-use dfs_rpc::{Connection, Target};
+use dfs_rpc::{Connection, Target, other_addresses};
 use tokio::time::Instant;
 
 use crate::namenode::Namenode;

@@ -3,13 +3,15 @@
 use std::collections::BTreeMap;
 
 use dfs_meta::Body;
-use dfs_meta::internal::rotation::{self as rows, CertificateRow, RootsRow, RotationCommand};
+use dfs_meta::machine::ops::rotation::RotationCommand;
+use dfs_meta::state::rows::rotation::{self, CertificateRow, RootsRow};
 use dfs_proto::msg::keys::Renewal;
 use dfs_proto::msg::rotation::{
     FIRST_GENERATION, Generations, PROGRESS_PAGE_MAX, Progress, Reported, RootBundle, Updates, Validity,
 };
 use dfs_proto::{ErrorKind, NodeId, Timestamp, WireError};
-use dfs_rpc::internal::rotation::{check_bundle, generations, validity, was_issued};
+use dfs_rpc::pki::rotation::validity;
+use dfs_rpc::tls::updates::{check_bundle, generations, was_issued};
 use tokio::time::Instant;
 use tracing::{debug, info};
 
@@ -22,7 +24,7 @@ pub fn updates(
     has: Generations,
     expires: Option<Timestamp>,
 ) -> Result<Updates, WireError> {
-    let (roots, certificate) = namenode.read(|view| Ok((rows::roots(view)?, rows::certificate(view, id)?)))?;
+    let (roots, certificate) = namenode.read(|view| Ok((rotation::roots(view)?, rotation::certificate(view, id)?)))?;
     let own = Validity { issuer: has.issuer, expires };
     Ok(Updates {
         roots: roots.filter(|row| row.span > has.roots).map(|row| row.bundle),
@@ -40,7 +42,7 @@ pub async fn note(namenode: &Namenode, id: NodeId, has: Generations) -> Result<(
     }
     namenode.term.check_ins.note(id, has, Instant::now());
     if has > Generations::FIRST
-        && has > namenode.read(|view| rows::report(view, id))?
+        && has > namenode.read(|view| rotation::report(view, id))?
         && let Err(error) = namenode.propose(Body::Rotation(RotationCommand::Report(id, has))).await
     {
         debug!(%error, "cannot record a holder's authorities; it will report them again");
@@ -50,7 +52,7 @@ pub async fn note(namenode: &Namenode, id: NodeId, has: Generations) -> Result<(
 
 pub fn progress(namenode: &Namenode, from: NodeId) -> Result<Progress, WireError> {
     let (running, is_complete) = namenode.term.check_ins.lowest(Instant::now());
-    let mut all = BTreeMap::from_iter(namenode.read(|view| rows::reports(view, from, PROGRESS_PAGE_MAX))?);
+    let mut all = BTreeMap::from_iter(namenode.read(|view| rotation::reports(view, from, PROGRESS_PAGE_MAX))?);
     all.extend(running.range(from..));
     let describe = |(id, generations)| (id, Reported { generations, is_running: running.contains_key(&id) });
     Ok(Progress { holders: all.into_iter().take(PROGRESS_PAGE_MAX).map(describe).collect(), is_complete })
@@ -73,7 +75,7 @@ pub async fn publish_roots(namenode: &Namenode, bundle: RootBundle) -> Result<()
 
 /// Publishes the roots of group 0 in another group. A restored group 0 can send roots that this group has retired.
 pub async fn adopt_roots(namenode: &Namenode, bundle: RootBundle) -> Result<(), WireError> {
-    let known = namenode.read(rows::roots)?.map(|row| row.span);
+    let known = namenode.read(rotation::roots)?.map(|row| row.span);
     match check_bundle(&namenode.process.credentials.tls, &bundle) {
         Ok(span) if Some(span) > known => publish_roots(namenode, bundle).await,
         _ => Ok(()),

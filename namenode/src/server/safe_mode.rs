@@ -2,15 +2,16 @@
 
 use std::sync::Arc;
 
-use dfs_meta::backup::{self, BackupCommand, Finding};
-use dfs_meta::internal::{Effects, restore_counter};
-use dfs_meta::rows::{self, ChunkRow};
-use dfs_meta::{Body, reconcile};
-use dfs_proto::internal::{AddedReply, KnownBackup, refusals};
+use dfs_meta::Body;
+use dfs_meta::machine::backup::{self, BackupCommand, Finding, counter};
+use dfs_meta::machine::effects::Effects;
+use dfs_meta::plan::reconcile;
+use dfs_meta::state::rows::{self, ChunkRow};
+use dfs_proto::msg::added::{AddedReply, KnownBackup};
 use dfs_proto::msg::backup::{FULL_BACKUP_MARK, SafeMode};
 use dfs_proto::msg::meta::{Op, Query};
 use dfs_proto::msg::node::ReplicaReport;
-use dfs_proto::{ChunkId, NodeId, WireError};
+use dfs_proto::{ChunkId, NodeId, WireError, refusals};
 use futures::{StreamExt, TryStreamExt};
 use tracing::warn;
 
@@ -41,13 +42,13 @@ pub async fn newest_backup(namenode: &Namenode, reported: Option<KnownBackup>) -
         let is_outdated = next_chunk.map_or(Ok(false), |next_chunk| replicas_show_restore(namenode, next_chunk))?;
         let mut newest = namenode.term.newer_backup.lock();
         let is_full_restore = state.backup.contains(FULL_BACKUP_MARK);
-        let newer = reported.and_then(|known| restore_counter::lacking(backups.last, is_full_restore, known));
+        let newer = reported.and_then(|known| counter::lacking(backups.last, is_full_restore, known));
         *newest = newest.take().into_iter().chain(newer).max_by_key(|known| known.number);
-        if is_outdated { Some(restore_counter::full_restore(0)) } else { newest.clone() }
+        if is_outdated { Some(counter::full_restore(0)) } else { newest.clone() }
     } else {
         let pin = backups.pins.into_iter().rfind(rows::Pin::is_complete);
         pin.map(|pin| KnownBackup { number: pin.number, name: pin.name, location: pin.location })
-            .or_else(|| restore_counter::without_backups(backups.last))
+            .or_else(|| counter::without_backups(backups.last))
     };
     Ok(AddedReply::NewestBackup { backup, in_safe_mode: safe_mode.is_some() })
 }

@@ -1,9 +1,9 @@
 //! Creates the secrets that only namenodes know, and verifies signatures for the datanodes. `PROTOCOL.md`, "Capabilities
 //! of restricted keys".
 
-use dfs_meta::chunk_keys::ChunkKeys;
-use dfs_meta::internal::AddedCommand;
-use dfs_meta::internal::secrets::{due_separation, key_for};
+use dfs_meta::machine::added::AddedCommand;
+use dfs_meta::machine::chunk_keys::ChunkKeys;
+use dfs_meta::machine::secrets::{due_separation, key_for};
 use dfs_proto::msg::stripes::StripeTicket;
 use dfs_proto::{Capability, CapabilityKey, ErrorKind, NodeId, Refusal, WireError};
 use tracing::info;

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use dfs_meta::rows::SettingRow;
-use dfs_meta::{Body, rows};
+use dfs_meta::Body;
+use dfs_meta::state::rows::{self, SettingRow};
 use dfs_proto::msg::admin::AdminReply;
 use dfs_proto::settings::Setting;
 use dfs_proto::{ErrorKind, WireError, release};

@@ -3,10 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use dfs_meta::internal::history::{self, Buffering, Flush};
-use dfs_meta::internal::junctions;
-use dfs_meta::internal::session_journals::open_journal;
-use dfs_meta::{Body, Fault, View, rows};
+use dfs_meta::machine::history::Flush;
+use dfs_meta::machine::history::mounts::{self, Buffering};
+use dfs_meta::machine::junctions;
+use dfs_meta::machine::ops::snapshot;
+use dfs_meta::machine::past::coverage;
+use dfs_meta::state::rows;
+use dfs_meta::state::rows::session_journals::open_journal;
+use dfs_meta::{Body, Fault, View};
 use dfs_proto::msg::admin::{AdminReply, SnapshotInfo, Snapshots};
 use dfs_proto::{ErrorKind, InodeId, Name, SessionId, SnapshotId, WireError};
 use tracing::info;
@@ -50,7 +54,7 @@ pub async fn take_one(
     command: impl Fn(Flush) -> Body,
 ) -> Result<(), WireError> {
     let taking = taking.ok_or_else(another_is_running)?;
-    namenode.read(history::tags_to_reuse)?.into_iter().for_each(|tag| end_watches(namenode, tag));
+    namenode.read(coverage::tags_to_reuse)?.into_iter().for_each(|tag| end_watches(namenode, tag));
     let mut flushed = None;
     let late = loop {
         let junctions = directory.map_or(Ok(Vec::new()), |top| namenode.read(|view| junctions::below(view, top)))?;
@@ -94,7 +98,7 @@ pub(super) async fn recall_journals(
 
 /// Makes clients drop what they cache of an earlier snapshot with the same tag.
 pub(super) fn forget_tag(namenode: &Namenode, number: SnapshotId) {
-    if let Some(tag) = history::reused_tag(number) {
+    if let Some(tag) = coverage::reused_tag(number) {
         end_watches(namenode, tag);
     }
 }
@@ -126,7 +130,7 @@ fn clients(namenode: &Namenode) -> Result<BTreeMap<SessionId, bool>, WireError> 
     namenode.read(|view| {
         let mut clients = BTreeMap::new();
         for (session, _) in rows::sessions(view)? {
-            let is_required = match history::buffering(view, session)? {
+            let is_required = match mounts::buffering(view, session)? {
                 Buffering::Never => continue,
                 Buffering::Mount | Buffering::Names => true,
                 Buffering::Unknown => namenode.term.space.has_reservation(session),
@@ -164,7 +168,7 @@ pub async fn remove(namenode: &Namenode, name: Name) -> Result<AdminReply, WireE
 pub async fn list(namenode: &Namenode) -> Result<AdminReply, WireError> {
     namenode.leading()?;
     namenode.read_barrier().await?;
-    let (list, about) = namenode.read(|view| Ok((history::of_whole_tree(view)?, rows::snapshots_row(view)?)))?;
+    let (list, about) = namenode.read(|view| Ok((snapshot::of_whole_tree(view)?, rows::snapshots_row(view)?)))?;
     let list = list.into_iter().map(|(_, row)| SnapshotInfo { name: row.name, taken: row.taken }).collect();
     Ok(AdminReply::Snapshots(Snapshots { list, kept_bytes: about.map_or(0, |about| about.kept_bytes) }))
 }

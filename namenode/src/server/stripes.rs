@@ -3,9 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use dfs_meta::repair::Known;
-use dfs_meta::rows::{self, ChunkFileRow};
-use dfs_meta::{Fault, View, query, stripes};
+use dfs_meta::inspect::query;
+use dfs_meta::machine::stripes;
+use dfs_meta::plan::erasure;
+use dfs_meta::plan::repair::Known;
+use dfs_meta::state::rows::{self, ChunkFileRow};
+use dfs_meta::{Fault, View};
 use dfs_proto::msg::admin::{ChunkInfo, Liveness};
 use dfs_proto::msg::keys::is_restricted;
 use dfs_proto::msg::meta::MetaReply;
@@ -102,7 +105,7 @@ pub fn describe(
                 damaged: row.replicas.iter().copied().filter(|node| (known.bad)(chunk, *node)).collect(),
             }));
         }
-        let margin = stripes::margin_of(view, &stripe, known)?;
+        let margin = erasure::margin_of(view, &stripe, known)?;
         infos.push(StripeInfo { stripe: id, scheme: stripe.scheme, state: stripe.state, members, margin });
     }
     Ok(infos)
@@ -122,7 +125,7 @@ fn shares(view: &dyn View, inodes: &[InodeId]) -> Result<Vec<Share>, Fault> {
             next = after;
         }
         visited += extents.len();
-        shares.push(stripes::stored_share(view, &extents)?);
+        shares.push(erasure::stored_share(view, &extents)?);
     }
     Ok(shares)
 }

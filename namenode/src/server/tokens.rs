@@ -2,15 +2,14 @@
 
 use std::time::Duration;
 
-use dfs_meta::internal::allowed_claim;
-use dfs_meta::rows;
-use dfs_proto::internal::AddedReply;
-use dfs_proto::internal::tokens::{ALIVE_INTERVAL, CLAIMS_MAX, Claim, ToMount, Token, TokenMode};
+use dfs_meta::machine::scope::claims::allowed_claim;
+use dfs_meta::state::rows;
+use dfs_proto::msg::added::AddedReply;
 use dfs_proto::msg::keys::is_restricted;
 use dfs_proto::msg::meta::{Answer, FileCommit};
+use dfs_proto::msg::tokens::{ALIVE_INTERVAL, CLAIMS_MAX, Claim, ToMount, Token, TokenMode};
 use dfs_proto::{Attr, ErrorKind, Extent, FileKind, Grant, InodeId, NodeId, SessionId, WireError};
-use dfs_rpc::internal::ticks;
-use dfs_rpc::{Moment, RecvStream, RpcError, SendStream};
+use dfs_rpc::{Moment, RecvStream, RpcError, SendStream, ticks};
 use futures::future::try_join_all;
 use tokio::time::timeout;
 use tracing::debug;

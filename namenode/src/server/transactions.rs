@@ -7,12 +7,17 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::internal::junctions::{self, Prepare, Span};
-use dfs_meta::internal::transactions::{self, Decision, Inquiry, Outcomes, TransactionCommand, TransactionId};
-use dfs_proto::internal::groups::{Contact, GROUPS_MAX, GroupId};
-use dfs_proto::internal::junctions::{JunctionId, JunctionReply, JunctionRequest};
-use dfs_proto::internal::{AddedReply, AddedRequest};
+use dfs_meta::inspect::junctions;
+use dfs_meta::machine::junctions::spans::Span;
+use dfs_meta::machine::junctions::targets::Prepare;
+use dfs_meta::machine::transactions::outcomes::{Inquiry, Outcomes};
+use dfs_meta::machine::transactions::{self, Decision, TransactionCommand};
+use dfs_meta::state::rows;
+use dfs_meta::state::rows::junctions::TransactionId;
+use dfs_proto::msg::added::{AddedReply, AddedRequest};
 use dfs_proto::msg::backup::BackupManifest;
+use dfs_proto::msg::groups::{Contact, GROUPS_MAX, GroupId};
+use dfs_proto::msg::junctions::{JunctionId, JunctionReply, JunctionRequest};
 use dfs_proto::msg::policy::Policy;
 use dfs_proto::{ErrorKind, InodeId, Name, SnapshotId, WireError, codec};
 use futures::future::{join_all, try_join_all};
@@ -102,7 +107,7 @@ async fn log(namenode: &Arc<Namenode>, step: TransactionCommand, directory: Opti
         Some(directory) => delegations::propose_recalling(namenode, directory, step.into()).await?,
         None => drop(namenode.propose(step.into()).await?),
     }
-    dfs_rpc::internal::Simulated::step_logged(&namenode.process.config.network);
+    dfs_rpc::memory::Simulated::step_logged(&namenode.process.config.network);
     Ok(())
 }
 
@@ -142,7 +147,7 @@ impl<'a> Transaction<'a> {
 /// Aborts the transaction of an earlier leader or of a cancelled request.
 pub async fn abort_abandoned(namenode: &Arc<Namenode>) -> Result<(), WireError> {
     let Ok(_turn) = namenode.transactions.turn.try_lock() else { return Ok(()) };
-    match namenode.read(transactions::state)?.and_then(|row| row.undecided()) {
+    match namenode.read(rows::junctions::transactions)?.and_then(|row| row.undecided()) {
         Some(id) => log(namenode, TransactionCommand::Abort(id), None).await,
         None => Ok(()),
     }
@@ -230,7 +235,7 @@ pub async fn try_finish(participants: &[Participant]) {
 
 /// Waits until the groups with parts of a snapshot know of its lock.
 pub async fn confirm_lock(namenode: &Arc<Namenode>, snapshot: SnapshotId) -> Result<(), WireError> {
-    let Some(span) = namenode.read(|view| transactions::span(view, snapshot))? else { return Ok(()) };
+    let Some(span) = namenode.read(|view| rows::junctions::span(view, snapshot))? else { return Ok(()) };
     let confirmed = async {
         let (listed, mut junctions) = (namenode.following_groups()?, span.junctions);
         junctions.retain(|junction| listed.iter().any(|entry| entry.group() == junction.group()));

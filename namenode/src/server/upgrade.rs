@@ -3,8 +3,10 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use dfs_meta::{Body, Fault, View, rows, rules};
-use dfs_proto::internal::AddedRequest;
+use dfs_meta::machine::rules;
+use dfs_meta::state::rows;
+use dfs_meta::{Body, Fault, View};
+use dfs_proto::msg::added::AddedRequest;
 use dfs_proto::msg::admin::{AdminReply, AdminRequest, Duty, Liveness};
 use dfs_proto::msg::keys::is_restricted;
 use dfs_proto::msg::meta::MetaRequest;

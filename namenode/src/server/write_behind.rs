@@ -1,6 +1,9 @@
 //! Reserves space for the buffered writes of sessions.
 
-use dfs_meta::{Fault, View, query, rows, scope};
+use dfs_meta::inspect::query;
+use dfs_meta::machine::scope;
+use dfs_meta::state::rows;
+use dfs_meta::{Fault, View};
 use dfs_proto::limits::CHUNK_MAX;
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::meta::{MetaReply, Op, StatFs};

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use dfs_rpc::internal::small_file;
+use dfs_rpc::small_file;
 
 use super::{StoreError, io};
 

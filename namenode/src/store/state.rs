@@ -428,7 +428,8 @@ fn visit_rows(rows: impl Iterator<Item = Row>, visit: &mut dyn FnMut(&[u8], &[u8
 
 #[cfg(test)]
 mod tests {
-    use dfs_meta::{Change, rules};
+    use dfs_meta::Change;
+    use dfs_meta::machine::rules;
 
     use super::tables::DELETED_IN_THE_WAY;
     use super::*;

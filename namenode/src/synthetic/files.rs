@@ -1,8 +1,8 @@
 //! Writes small files into a stopped namenode, for `cargo xtask bench files`.
 
 use anyhow::{Context, bail, ensure};
-use dfs_meta::internal::LinkRow;
-use dfs_meta::rows::{
+use dfs_meta::state::rows::links::LinkRow;
+use dfs_meta::state::rows::{
     self, ChunkFileRow, ChunkRow, Content, DentryRow, DirIndexRow, ExtentRow, FIRST_COOKIE, InodeRow, Totals,
 };
 use dfs_proto::{Extent, FileKind, InodeId, Name, Timestamp};
@@ -21,7 +21,7 @@ pub fn synthesize_files(config: &Config, count: u64) -> anyhow::Result<()> {
     let home = own_folder(config)?;
     ensure!((1..=1_000_000_000).contains(&count), "the number of files must be from 1 to one billion");
     ensure!(config.peers.iter().all(|peer| peer.id == config.node), "the cluster must have only one namenode");
-    let state = StateStore::open(&dfs_rpc::internal::encryption::contents(&home).join("state"))?;
+    let state = StateStore::open(&dfs_rpc::encryption::contents(&home).join("state"))?;
     let mut totals = state.read(rows::totals)?;
     let is_new = (totals.counts.files, totals.counts.directories) == (1, 1) && state.read(rows::governed)?.is_none();
     ensure!(is_new && state.is_finalized(), "the cluster must be new, with one file and nothing else");

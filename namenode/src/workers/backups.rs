@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::backup::{self, BackupCommand};
-use dfs_meta::rows::{self, BackupsRow};
+use dfs_meta::machine::backup::{self, BackupCommand};
+use dfs_meta::state::rows::{self, BackupsRow};
 use dfs_meta::{Body, View};
 use dfs_proto::{ChunkId, WireError};
 use tokio_util::sync::CancellationToken;

@@ -8,9 +8,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::compaction::{self, GatherPlan};
-use dfs_meta::rows::{ChunkRow, ChunkState, CompactionRow};
-use dfs_meta::{Body, duty, rows};
+use dfs_meta::Body;
+use dfs_meta::machine::admin_state;
+use dfs_meta::plan::compaction::{self, GatherPlan};
+use dfs_meta::state::rows::{self, ChunkRow, ChunkState, CompactionRow};
 use dfs_proto::limits::RANGE_EXTENTS_MAX;
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::meta::ReplicaAt;
@@ -152,7 +153,7 @@ fn unfit(namenode: &Namenode, nodes: &[NodeId]) -> Result<Option<String>, WireEr
         namenode.liveness(node) == Liveness::Dead && namenode.nodes.silent(node, Instant::now()) >= patience
     };
     let reason = |node: &NodeId| match duties.get(node) {
-        Some(duty) if duty::leaves(duty) => Some(format!("node {node} is being decommissioned or removed")),
+        Some(duty) if admin_state::leaves(duty) => Some(format!("node {node} is being decommissioned or removed")),
         _ if silent(*node) => Some(format!("node {node} is not responding")),
         _ => None,
     };
@@ -173,7 +174,7 @@ fn order(
             let replicas = rows::chunk(view, *source)?.map_or_else(Vec::new, |row| row.replicas);
             Ok((*source, *epoch, replicas))
         });
-        let key = dfs_meta::chunk_keys::ChunkKeys::read(view)?.signing(namenode.consensus.now()).cloned();
+        let key = dfs_meta::machine::chunk_keys::ChunkKeys::read(view)?.signing(namenode.consensus.now()).cloned();
         Ok((key, addrs, sources.collect::<Result<Vec<_>, _>>()?))
     })?;
     let Some(key) = key else { return Ok(()) };

@@ -6,8 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::placement::NodeView;
-use dfs_meta::{Body, duty};
+use dfs_meta::Body;
+use dfs_meta::plan::duty;
+use dfs_meta::plan::placement::NodeView;
 use dfs_proto::msg::admin::{Duty, Liveness};
 use dfs_proto::msg::node::Order;
 use dfs_proto::{NodeId, WireError};

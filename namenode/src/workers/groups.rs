@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_proto::WireError;
-use dfs_proto::internal::groups::GROUPS_MAX;
+use dfs_proto::msg::groups::GROUPS_MAX;
 use dfs_rpc::{Outage, OutageReport};
 use tokio::task::JoinSet;
 use tokio::time::Instant;

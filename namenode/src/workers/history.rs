@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use dfs_meta::Body;
-use dfs_meta::internal::history::{self, Flush, HistoryCommand};
-use dfs_meta::internal::junctions;
-use dfs_meta::internal::transactions::TransactionCommand;
-use dfs_proto::internal::groups::GroupId;
+use dfs_meta::machine::history::{Flush, HistoryCommand, schedules};
+use dfs_meta::machine::transactions::TransactionCommand;
+use dfs_meta::machine::{feed, junctions, links};
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::history::SCHEDULED_PREFIX;
 use dfs_proto::{ErrorKind, InodeId, Name, WireError};
 use tracing::info;
@@ -32,13 +32,13 @@ impl Worker for Upkeep {
     const FAILURE: &'static str = "cannot build the link index or trim the change feed";
 
     async fn step(&mut self, namenode: &Arc<Namenode>) -> Result<Step, WireError> {
-        if namenode.read(history::complete_from)?.is_none() {
+        if namenode.read(links::complete_from)?.is_none() {
             namenode.process.reserve.admit_growth()?;
             namenode.propose(Body::History(HistoryCommand::IndexLinks)).await?;
-            if namenode.read(history::complete_from)?.is_some() {
+            if namenode.read(links::complete_from)?.is_some() {
                 info!("the link index is complete");
             }
-        } else if namenode.read(|view| history::needs_trim(view, namenode.consensus.now()))? {
+        } else if namenode.read(|view| feed::needs_trim(view, namenode.consensus.now()))? {
             namenode.propose(Body::History(HistoryCommand::TrimFeed)).await?;
         } else {
             return Ok(Step::Idle);
@@ -58,7 +58,7 @@ impl Worker for Schedules {
     async fn step(&mut self, namenode: &Arc<Namenode>) -> Result<Step, WireError> {
         let now = namenode.consensus.now();
         let (expiring, due) =
-            namenode.read_long(move |view| Ok((history::expiring(view)?, history::due(view, now)?))).await?;
+            namenode.read_long(move |view| Ok((schedules::expiring(view)?, schedules::due(view, now)?))).await?;
         for directory in expiring {
             namenode.propose(Body::History(HistoryCommand::Expire { directory })).await?;
             namenode.sweep_wanted.notify_one();
@@ -66,7 +66,7 @@ impl Worker for Schedules {
         if !due.is_empty() {
             let time = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(now.secs.max(0) as u64));
             let names = Names::new(&time.to_string())?;
-            let spanning = namenode.read_long(history::spanning).await?;
+            let spanning = namenode.read_long(schedules::spanning).await?;
             let (above, others): (Vec<_>, Vec<_>) = due.iter().map(|due| due.0).partition(|top| spanning.contains(top));
             let (mut result, mut silent) = (Ok(()), BTreeSet::new());
             if !others.is_empty() {

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::extents::ExtentSet;
-use dfs_meta::rows::{self, ChunkRow, ChunkState, JournalRow};
+use dfs_meta::state::extents::ExtentSet;
+use dfs_meta::state::rows::{self, ChunkRow, ChunkState, JournalRow};
 use dfs_meta::{Body, Fault, View};
 use dfs_proto::msg::admin::{Duty, Liveness};
 use dfs_proto::msg::node::Order;

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::chunk_keys;
+use dfs_meta::machine::chunk_keys;
 use dfs_proto::WireError;
-use dfs_rpc::internal::rotation::{apply, generations};
+use dfs_rpc::tls::updates::{apply, generations};
 
 use super::driver::{RunsOn, Step, Worker};
 use crate::namenode::Namenode;

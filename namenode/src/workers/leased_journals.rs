@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::internal::{AddedCommand, leased_journal};
+use dfs_meta::machine::added::AddedCommand;
+use dfs_meta::machine::ops::journal::leased_journal;
 use dfs_proto::{ChunkId, InodeId, WireError};
 use tokio::time::Instant;
 use tracing::info;

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::domain::{DomainCommand, WALK_MAX};
-use dfs_meta::lifecycle::{self, Batch};
-use dfs_meta::{Body, rows};
+use dfs_meta::Body;
+use dfs_meta::machine::domain::{DomainCommand, WALK_MAX};
+use dfs_meta::machine::lifecycle::{self, Batch};
+use dfs_meta::state::rows;
 use dfs_proto::{InodeId, WireError};
 
 use super::driver::{RunsOn, Step, Worker};

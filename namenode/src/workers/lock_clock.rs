@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::internal::AddedCommand;
-use dfs_meta::internal::protection::{ENDED_MAX, TICK_MAX_MS, lock_clock};
+use dfs_meta::machine::added::AddedCommand;
+use dfs_meta::machine::history::protection::{ENDED_MAX, TICK_MAX_MS};
+use dfs_meta::state::rows::protection::lock_clock;
 use dfs_proto::WireError;
 use tokio::time::Instant;
 

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::internal::retention::loss::{Losses, Plan};
-use dfs_meta::repair::{Known, Trouble};
+use dfs_meta::plan::repair::{Known, Trouble};
+use dfs_meta::plan::retention::loss::{Losses, Plan};
 use dfs_meta::{Fault, View};
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::{ErrorKind, WireError};

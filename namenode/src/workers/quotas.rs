@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_meta::Body;
-use dfs_meta::internal::AddedCommand;
-use dfs_meta::internal::quotas::{BeyondQuota, beyond_quota, next_recount};
+use dfs_meta::machine::added::AddedCommand;
+use dfs_meta::plan::trash::quotas::{BeyondQuota, beyond_quota};
+use dfs_meta::state::rows::retained::next_recount;
 use dfs_proto::{InodeId, WireError};
 use tracing::info;
 
@@ -28,7 +29,7 @@ impl Worker for Retained {
         if has_recount {
             namenode.propose(AddedCommand::RecountSnapshots.into()).await?;
         }
-        let has_purged = namenode.read(dfs_meta::rows::governed)?.is_some() && self.purge(namenode).await?;
+        let has_purged = namenode.read(dfs_meta::state::rows::governed)?.is_some() && self.purge(namenode).await?;
         Ok(if has_recount || has_purged { Step::Busy } else { Step::Idle })
     }
 }

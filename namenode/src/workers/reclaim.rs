@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::{Body, rows};
+use dfs_meta::Body;
+use dfs_meta::state::rows;
 use dfs_proto::WireError;
 use tokio::sync::Notify;
 

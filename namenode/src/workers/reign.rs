@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::internal::history::{Buffering, buffering};
-use dfs_meta::internal::is_mount;
-use dfs_meta::internal::session_journals::session_journals;
-use dfs_meta::{rows, rules};
+use dfs_meta::machine::history::mounts::{Buffering, buffering, is_mount};
+use dfs_meta::machine::rules;
+use dfs_meta::state::rows;
+use dfs_meta::state::rows::session_journals::session_journals;
 use dfs_proto::WireError;
-use dfs_proto::internal::tokens::TokenMode;
+use dfs_proto::msg::tokens::TokenMode;
 use dfs_proto::release::Release;
 use dfs_rpc::{Outage, OutageReport};
 use tokio::time::Instant;

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::removal::{self, Pass};
-use dfs_meta::{Body, rows};
+use dfs_meta::Body;
+use dfs_meta::machine::removal::{self, Pass};
+use dfs_meta::state::rows;
 use dfs_proto::{ErrorKind, InodeId, WireError};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;

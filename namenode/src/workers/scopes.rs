@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::internal::departed_delegations;
+use dfs_meta::machine::scope::departed::departed_delegations;
 use dfs_proto::WireError;
 use tokio::time::Instant;
 

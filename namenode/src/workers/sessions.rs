@@ -5,8 +5,9 @@ mod replay;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_console::internal::CutOff;
-use dfs_meta::{Body, rows};
+use dfs_console::CutOff;
+use dfs_meta::Body;
+use dfs_meta::state::rows;
 use dfs_proto::SessionId;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;

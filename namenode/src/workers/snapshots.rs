@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::internal::history::Uncovered;
-use dfs_meta::past::{self, Swept};
-use dfs_meta::{Body, rows};
+use dfs_meta::Body;
+use dfs_meta::machine::past::sweep::Uncovered;
+use dfs_meta::machine::past::{self, Swept};
+use dfs_meta::state::rows;
 use dfs_proto::WireError;
 use dfs_proto::limits::PAST_FORGOTTEN_MAX;
 use tokio::sync::Notify;

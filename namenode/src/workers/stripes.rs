@@ -9,13 +9,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::chunk_keys::ChunkKeys;
-use dfs_meta::internal::retention::space::Space;
-use dfs_meta::placement::{NodeView, Wanted};
-use dfs_meta::repair::{CopyPlan, Known};
-use dfs_meta::rows::ChunkRow;
-use dfs_meta::stripes::{self, DueCursor, StripeCommand};
-use dfs_meta::{Body, Fault, View, rows};
+use dfs_meta::machine::chunk_keys::ChunkKeys;
+use dfs_meta::machine::stripes::{self, StripeCommand};
+use dfs_meta::plan::erasure::{self, DueCursor};
+use dfs_meta::plan::placement::{NodeView, Wanted};
+use dfs_meta::plan::repair::{CopyPlan, Known};
+use dfs_meta::plan::retention::space::Space;
+use dfs_meta::state::rows::{self, ChunkRow};
+use dfs_meta::{Body, Fault, View};
 use dfs_proto::chunk::digest_shard;
 use dfs_proto::erasure::Scheme;
 use dfs_proto::msg::admin::Liveness;
@@ -28,8 +29,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
-use crate::leader::CopyInFlight;
-use crate::leader::TermState;
+use crate::leader::{CopyInFlight, TermState};
 use crate::namenode::{Agreement, Namenode};
 
 /// The time between two passes without a hint.
@@ -273,7 +273,7 @@ pub fn ticket(
     let hash = hash.filter(|_| stripe.state != StripeState::Encoding);
     let (Some(hash), Some(key)) = (hash, signing_key(namenode, view)?) else { return Ok(None) };
     let is_good = |member, node| namenode.liveness(node) == Liveness::Live && !namenode.term.board.is_bad(member, node);
-    let mut layout = stripes::layout(view, &stripe, &is_good)?;
+    let mut layout = erasure::layout(view, &stripe, &is_good)?;
     let sources = layout.members.iter().filter(|member| member.chunk != chunk && !member.replicas.is_empty());
     if sources.count() < stripe.data().len() {
         // A damaged replica has good frames too, and a silent datanode may still answer.
@@ -281,7 +281,7 @@ pub fn ticket(
             true => is_good(member, node),
             false => namenode.liveness(node) != Liveness::Dead,
         };
-        layout = stripes::layout(view, &stripe, &may_help)?;
+        layout = erasure::layout(view, &stripe, &may_help)?;
     }
     Ok(Some((StripeTicket::sign(&key, layout), hash)))
 }

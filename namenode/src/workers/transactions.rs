@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::internal::transactions;
+use dfs_meta::state::rows::junctions;
 use dfs_proto::WireError;
 use futures::future::join_all;
 use tracing::debug;
@@ -23,7 +23,7 @@ impl Worker for Outcomes {
 
     async fn step(&mut self, namenode: &Arc<Namenode>) -> Result<Step, WireError> {
         let groups = namenode.following_groups()?;
-        if groups.is_empty() || namenode.read(transactions::state)?.is_none() {
+        if groups.is_empty() || namenode.read(junctions::transactions)?.is_none() {
             return Ok(Step::Idle);
         }
         abort_abandoned(namenode).await?;

@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use dfs_meta::internal::retention::purging::EarlyPurge;
-use dfs_meta::trash::{self, Reached};
-use dfs_meta::{Body, rows};
+use dfs_meta::Body;
+use dfs_meta::plan::retention::purging::EarlyPurge;
+use dfs_meta::plan::trash::{self, Reached};
+use dfs_meta::state::rows;
 use dfs_proto::{Timestamp, WireError};
 use dfs_rpc::Moment;
 use tokio::time::Instant;

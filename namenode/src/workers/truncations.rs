@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::internal::{AddedCommand, TruncationRow, truncations};
+use dfs_meta::machine::added::AddedCommand;
+use dfs_meta::state::rows::truncations::{TruncationRow, truncations};
 use dfs_proto::{ErrorKind, InodeId, WireError};
 
 use super::driver::{RunsOn, Step, Worker};

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dfs_client::{Dfs, MakeOptions, Options};
-use dfs_proto::internal::watches::Invalidation;
 use dfs_proto::msg::meta::{MetaReply, MetaRequest, NewNode, Query};
+use dfs_proto::msg::watches::Invalidation;
 use dfs_proto::{Caller, ErrorKind, InodeId, Name, RequestId, Role, SetAttr};
 use dfs_rpc::Moment;
 

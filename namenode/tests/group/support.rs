@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use dfs_client::{ClusterConfig, Dfs, NodeAddr, Options};
 use dfs_namenode::{Config, Peer, Timers};
-use dfs_proto::internal::{AddedReply, AddedRequest, Call};
+use dfs_proto::msg::added::{AddedReply, AddedRequest, Call};
 use dfs_proto::msg::admin::{AdminReply, AdminRequest, Member, Status};
 use dfs_proto::msg::group::{GroupReply, GroupRequest, GroupStatus, MemberRole, NamenodeAddr};
 use dfs_proto::msg::meta::{Answer, MetaReply, MetaRequest, NewNode, Op, OpReply, Query, SessionGrant};

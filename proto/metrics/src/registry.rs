@@ -101,7 +101,6 @@ impl Sample {
     }
 
     /// A handle to the same sample that adds this label to every series.
-    #[doc(hidden)]
     pub fn with_label(&self, key: &'static str, value: String) -> Sample {
         Sample(self.0.clone(), Some((key, value)))
     }

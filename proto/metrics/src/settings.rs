@@ -50,7 +50,6 @@ impl<'de> Deserialize<'de> for Listen {
 /// The keys that begin with `http` or `slow`. They stand beside the role's own keys in the same file.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
 pub struct Settings {
     pub http_listen: Listen,
     /// A PEM certificate chain and its key, for HTTPS.

@@ -107,7 +107,6 @@ fn port_of(text: &str) -> Option<u16> {
 
 /// Whether the last label is a number, so that this is an IPv4 address or a mistyped one, and not a host name. The
 /// resolver would read `24` as 0.0.0.24, `10.1` as 10.0.0.1, and `010.0.0.0x1` as 8.0.0.1.
-#[doc(hidden)]
 pub fn is_numeric_host(host: &str) -> bool {
     let last = host.trim_end_matches('.').rsplit('.').next().unwrap_or_default();
     match last.strip_prefix("0x").or_else(|| last.strip_prefix("0X")) {

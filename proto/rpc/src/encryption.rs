@@ -4,7 +4,7 @@
 mod command;
 mod fscrypt;
 mod key;
-mod protection;
+pub mod protection;
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read};

@@ -314,7 +314,6 @@ impl Connection {
     }
 
     /// Whether both are clones of one connection, and so lead to the same process.
-    #[doc(hidden)]
     pub fn is_same(&self, other: &Connection) -> bool {
         Arc::ptr_eq(&self.handshake, &other.handshake)
     }

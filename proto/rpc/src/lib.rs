@@ -11,34 +11,31 @@ mod certificate;
 pub mod cold;
 pub mod config_file;
 mod congestion;
-mod deprecated;
-mod duplicates;
-mod encryption;
-mod endpoint;
+pub mod duplicates;
+pub mod encryption;
+pub mod endpoint;
 mod error;
 mod extras;
-mod fair_queue;
-mod file_lock;
+pub mod fair_queue;
+pub mod file_lock;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
-mod hedges;
-mod home;
+pub mod hedges;
+pub mod home;
 mod https;
-mod inline;
-#[doc(hidden)]
-pub mod internal;
+pub mod inline;
 mod local;
-mod memory;
+pub mod memory;
 mod moment;
 mod near;
 mod network;
-mod node_keys;
-mod other_addresses;
+pub mod node_keys;
+pub mod other_addresses;
 mod outage;
-mod parallelism;
-mod pinned;
+pub mod parallelism;
+pub mod pinned;
 pub mod pki;
-mod pool;
+pub mod pool;
 pub mod probe;
 pub mod quantity;
 mod quic;
@@ -48,25 +45,22 @@ mod roots;
 mod route;
 mod runs;
 mod serve;
-mod small_file;
-mod stream;
-mod task_time;
-mod text_file;
-mod ticks;
-mod tls;
+pub mod skipped_tests;
+pub mod small_file;
+pub mod stream;
+pub mod task_time;
+pub mod text_file;
+pub mod ticks;
+pub mod tls;
 pub mod trace;
 mod transport;
 mod trust;
 mod udp;
 mod unix;
-mod virtual_time;
+pub mod unsaved;
+pub mod virtual_time;
 
 pub use call::{ask, call, call_large};
-#[allow(deprecated)]
-pub use deprecated::{
-    ring::Ring,
-    tcp::{BulkIncoming, BulkLine, BulkListener, BulkStreams, Ticket},
-};
 pub use endpoint::{Connection, Endpoint, Target};
 pub use error::RpcError;
 pub use home::{Home, HomeError};
@@ -80,12 +74,10 @@ pub use pool::Pool;
 pub use serve::{Handler, serve};
 pub use stream::{RecvStream, SendStream, framed};
 pub use tls::{Tls, TlsFiles, provider as crypto_provider};
-#[doc(hidden)]
 pub use udp::fragment::PACKET_MAX;
 pub use virtual_time::{OtherThread, VirtualTime};
 
 /// What our endpoints run on, for the benchmark, which looks at QUIC by itself.
-#[doc(hidden)]
 pub fn surroundings() -> std::sync::Arc<dyn quinn::Runtime> {
     std::sync::Arc::new(udp::Surroundings::default())
 }

@@ -19,7 +19,6 @@ use serde::de::DeserializeOwned;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixListener;
 
-use crate::deprecated::ring::SharedRing;
 use crate::endpoint::Connection;
 use crate::error::{RpcError, lost};
 use crate::runs;
@@ -38,7 +37,6 @@ pub struct LocalListener {
 pub struct LocalStream {
     read: unix::ReadHalf,
     write: unix::WriteHalf,
-    pub(crate) ring: Option<SharedRing>,
 }
 
 impl LocalListener {
@@ -63,7 +61,7 @@ impl LocalStream {
     /// The socket must not block.
     fn new(socket: OwnedFd) -> Result<LocalStream, RpcError> {
         let (read, write) = unix::split(socket).map_err(lost)?;
-        Ok(LocalStream { read, write, ring: None })
+        Ok(LocalStream { read, write })
     }
 
     /// Connects to a listener of this name. Must be called within a tokio runtime.
@@ -135,8 +133,7 @@ impl LocalStream {
         if set_socket_send_buffer_size_force(&self.write, SOCKET_BUFFER).is_err() {
             _ = set_socket_send_buffer_size(&self.write, SOCKET_BUFFER);
         }
-        let (mut send, mut recv) = runs::halves((self.read, self.write), Some(connection.clone()));
-        (send.ring, recv.ring) = (self.ring.clone(), self.ring);
+        let (send, recv) = runs::halves((self.read, self.write), Some(connection.clone()));
         (SendStream::socket(send), RecvStream::socket(recv))
     }
 

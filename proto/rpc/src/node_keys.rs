@@ -1,6 +1,6 @@
 //! Refuses the keys of nodes that a restore has disabled. `PROTOCOL.md`, section 1.3.
 
-use dfs_proto::internal::NodeKeys;
+use dfs_proto::msg::confirmation::NodeKeys;
 use dfs_proto::{NodeId, Role};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;

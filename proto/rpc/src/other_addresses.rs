@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::LazyLock;
 
-use dfs_proto::internal::reachability::OTHER_ADDRESSES_MAX;
+use dfs_proto::msg::reachability::OTHER_ADDRESSES_MAX;
 use dfs_proto::{ClusterId, NodeId, PeerIdentity};
 use serde::Deserialize;
 use serde::de::IgnoredAny;

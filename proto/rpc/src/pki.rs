@@ -1,7 +1,7 @@
 //! The cluster's own certificate authority: one key that signs the certificates of every node and client.
 
-pub(crate) mod joining;
-pub(crate) mod rotation;
+pub mod joining;
+pub mod rotation;
 
 use std::fs;
 use std::io::{self, Write};

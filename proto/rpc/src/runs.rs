@@ -10,7 +10,6 @@ use rustix::io::Errno;
 use rustix::net::{SendFlags, Shutdown, send, shutdown};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::deprecated::ring::SharedRing;
 use crate::endpoint::Connection;
 use crate::error::{RpcError, lost};
 use crate::unix;
@@ -40,9 +39,6 @@ pub(crate) struct SendStream {
     /// A run was begun, and given up before its end: nothing can follow it.
     broken: bool,
     beside: Option<Connection>,
-    /// This field and `ring` are set only through the items in `deprecated`.
-    pub is_relayed: bool,
-    pub ring: Option<SharedRing>,
 }
 
 pub(crate) struct RecvStream {
@@ -53,7 +49,6 @@ pub(crate) struct RecvStream {
     run: usize,
     ended: bool,
     beside: Option<Connection>,
-    pub ring: Option<SharedRing>,
 }
 
 /// Makes a stream of a socket. The stream fails when the connection `beside` ends.
@@ -61,8 +56,8 @@ pub(crate) fn halves(
     (read, write): (unix::ReadHalf, unix::WriteHalf),
     beside: Option<Connection>,
 ) -> (SendStream, RecvStream) {
-    let send = SendStream { half: Some(write), broken: false, beside: beside.clone(), is_relayed: false, ring: None };
-    (send, RecvStream { half: read, ahead: BytesMut::new(), run: 0, ended: false, beside, ring: None })
+    let send = SendStream { half: Some(write), broken: false, beside: beside.clone() };
+    (send, RecvStream { half: read, ahead: BytesMut::new(), run: 0, ended: false, beside })
 }
 
 /// Does what may have to wait for the peer, unless the connection beside the stream ends meanwhile.

@@ -1,6 +1,6 @@
 //! One stream: messages framed by a length, and raw bytes that never pass through the codec.
 
-pub(crate) mod delivery;
+pub mod delivery;
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -15,7 +15,6 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::AsyncReadExt;
 
-use crate::deprecated::ring::SharedRing;
 use crate::error::{RpcError, lost};
 use crate::trace::{self, TraceId};
 use crate::{memory, runs};
@@ -70,16 +69,7 @@ impl SendStream {
 
     /// Whether it does not leave this machine.
     pub fn is_near(&self) -> bool {
-        matches!(&self.inner, Sending::Socket(stream) if !stream.is_relayed)
-    }
-
-    /// The ring buffer that both ends share, if any.
-    #[deprecated(note = "dfs does not use shared memory; send the data on the stream")]
-    pub fn ring(&self) -> Option<&SharedRing> {
-        match &self.inner {
-            Sending::Socket(stream) => stream.ring.as_ref(),
-            _ => None,
-        }
+        matches!(self.inner, Sending::Socket(_))
     }
 
     pub(crate) fn memory(inner: memory::SendStream) -> SendStream {
@@ -199,15 +189,6 @@ impl RecvStream {
 
     pub(crate) fn memory(inner: memory::RecvStream) -> RecvStream {
         RecvStream { inner: Receiving::Memory(inner), _user: None }
-    }
-
-    /// The ring buffer that both ends share, if any.
-    #[deprecated(note = "dfs does not use shared memory; send the data on the stream")]
-    pub fn ring(&self) -> Option<&SharedRing> {
-        match &self.inner {
-            Receiving::Socket(stream) => stream.ring.as_ref(),
-            _ => None,
-        }
     }
 
     /// Receives a control message of at most `limits::CONTROL_FRAME_MAX` bytes.

@@ -1,13 +1,12 @@
 //! Mutual TLS 1.3 under the cluster's own authority. There is no mode without it.
 
-pub(crate) mod updates;
+pub mod updates;
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use dfs_proto::internal::refusals;
 use dfs_proto::release::Release;
-use dfs_proto::{PeerIdentity, Plane, Timestamp};
+use dfs_proto::{PeerIdentity, Plane, Timestamp, refusals};
 use rustls::CipherSuite;
 use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;
@@ -90,7 +89,6 @@ impl Tls {
     }
 
     /// Offers and accepts only the protocol versions of the previous release, for tests.
-    #[doc(hidden)]
     pub fn posing_as_previous_release(self) -> Tls {
         Tls { releases: &[Release::Previous], ..self }
     }

@@ -190,7 +190,7 @@ mod tests {
     #[ignore = "needs root; `cargo xtask test` runs it"]
     fn nothing_of_a_streams_window_is_dropped_while_nobody_receives() {
         if !rustix::process::geteuid().is_root() {
-            return crate::internal::skip_test("only root gets a buffer above net.core.rmem_max");
+            return crate::skipped_tests::skip_test("only root gets a buffer above net.core.rmem_max");
         }
         let [near, far] = [(); 2].map(|()| bind(([127, 0, 0, 1], 0).into()).unwrap());
         let mut datagram = vec![7; 4 * usize::from(PACKET_MAX)];

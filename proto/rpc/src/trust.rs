@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use dfs_proto::PeerIdentity;
-use dfs_proto::internal::NodeKeys;
+use dfs_proto::msg::confirmation::NodeKeys;
 use parking_lot::{Mutex, RwLock};
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};

@@ -70,7 +70,6 @@ impl VirtualTime {
     }
 
     /// Like [`VirtualTime::start`], for a test that depends on the time of day.
-    #[doc(hidden)]
     pub fn start_at(since_1970: Duration) -> VirtualTime {
         VirtualTime(Arc::new(Inner {
             start: Instant::now(),

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dfs_proto::internal::groups::GroupId;
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::{ClusterId, ErrorKind, NodeId, Plane, Role, WireError};
-use dfs_rpc::internal::duplicates::{Response, ask_at};
-use dfs_rpc::internal::revoked_nodes::{set_revoked, until_revoked};
+use dfs_rpc::duplicates::{Response, ask_at};
 use dfs_rpc::pki::Authority;
+use dfs_rpc::pool::{set_revoked, until_revoked};
 use dfs_rpc::{
     Connection, Endpoint, Handler, Pool, RecvStream, RpcError, SendStream, Target, Tls, TlsFiles, call, serve,
 };
@@ -231,7 +231,7 @@ async fn after_a_restart_the_pool_dials_anew() {
 #[ignore = "needs IPv6; `cargo xtask test` runs it"]
 async fn clients_and_nodes_reach_both_address_families() {
     if std::net::UdpSocket::bind("[::1]:0").is_err() {
-        return dfs_rpc::internal::skip_test("this host has no IPv6");
+        return dfs_rpc::skipped_tests::skip_test("this host has no IPv6");
     }
     let dir = TempDir::new().unwrap();
     let authority = Authority::create(ClusterId([1; 16])).unwrap();

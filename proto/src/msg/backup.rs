@@ -17,7 +17,6 @@ pub const BACKUP_TEXT_MAX: usize = 1024;
 pub const BACKUP_PAGE_BYTES: usize = 512 << 10;
 
 /// Part of the name of every full backup. Such a backup has a pin only until it is complete.
-#[doc(hidden)]
 pub const FULL_BACKUP_MARK: &str = "-full-";
 
 /// All requests go to the leader. Only `SafeMode` is allowed without an administrator's certificate.

@@ -201,9 +201,6 @@ pub mod append_item {
     /// Sync everything before this to disk, then acknowledge with `synced` moved on. For a late node there is nothing
     /// to do.
     pub const SYNC: u8 = 2;
-    /// As `FRAMES`, but the data is in a shared-memory ring buffer. Datanodes reject it.
-    #[deprecated(note = "dfs does not use shared memory; send `FRAMES`")]
-    pub const RING: u8 = 3;
 
     /// An item of the kind `FRAMES`, up to the frames' bytes.
     pub fn announce(kind: u8, frames: &[FrameHeader]) -> Vec<u8> {

@@ -54,7 +54,6 @@ pub enum DiagnoseReply {
 
 /// What encrypts a directory of a node.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
-#[non_exhaustive]
 pub enum Protection {
     None,
     Fscrypt,

@@ -217,7 +217,6 @@ pub struct Change {
 
 /// What happened to a path.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
-#[non_exhaustive]
 pub enum ChangeAction {
     /// The name is new. A directory is empty, but a file can have data.
     Created,

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::policy::{Allowance, Quota};
 use crate::InodeId;
-use crate::internal::mode_bits::SET_GID;
+use crate::attr::mode_bits::SET_GID;
 
 /// A limit with this value exempts an owner from the default.
 pub const UNLIMITED: u64 = u64::MAX;

@@ -109,7 +109,6 @@ pub enum StripeReply {
 
 /// The result of accepting a loss.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
-#[non_exhaustive]
 pub struct AcceptedLoss {
     /// The removal of the datanode, if one was named.
     pub removal: Option<DutyPlan>,

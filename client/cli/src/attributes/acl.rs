@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use dfs_client::internal::files::acl::{PosixAcl, Who};
-use dfs_client::internal::files::keep::Access;
+use dfs_client::files::acl::{PosixAcl, Who};
+use dfs_client::files::keep::Access;
 use dfs_proto::xattr::{ACCESS_ACL, DEFAULT_ACL};
 use dfs_proto::{Attr, ErrorKind, XattrMode, XattrName};
 

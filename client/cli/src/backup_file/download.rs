@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, Read, Seek};
 use std::path::{Path, PathBuf};
 
-use dfs_namenode::backup::internal::Plain;
+use dfs_namenode::backup::Plain;
 use parking_lot::Mutex;
 
 use super::keyring::{Input, Keyring, open_file};

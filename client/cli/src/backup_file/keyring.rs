@@ -6,9 +6,8 @@ use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use dfs_backup::internal::MetadataKey;
-use dfs_namenode::backup::BackupError;
-use dfs_namenode::backup::internal::{Plain, Reader};
+use dfs_backup::MetadataKey;
+use dfs_namenode::backup::{BackupError, Plain, Reader};
 use dfs_proto::msg::backup::BackupManifest;
 
 use super::{blocking, unreadable};

@@ -4,7 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use dfs_proto::{ErrorKind, Timestamp, codec};
-use dfs_rpc::internal::joining::Channel;
+use dfs_rpc::pinned::Channel;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 

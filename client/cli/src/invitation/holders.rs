@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use dfs_client::ClusterConfig;
 use dfs_proto::Role;
-use dfs_rpc::internal::joining::{certified_key, certify_again};
-use dfs_rpc::internal::node_keys::certified_ms;
+use dfs_rpc::node_keys::certified_ms;
+use dfs_rpc::pki::joining::{certified_key, certify_again};
 use dfs_rpc::pki::{self, Authority};
 
 use super::messages::{Files, Offered, Place, Restore};
@@ -83,11 +83,9 @@ impl Holder {
     fn place(&self) -> Result<Option<Place>> {
         let config = self.config();
         let addrs = match self.role() {
-            Role::Namenode => dfs_namenode::internal::load_config(&config)
+            Role::Namenode => dfs_namenode::load_config(&config)
                 .map(|(node, ..)| (node.listen, node.peers.iter().find(|it| it.id == node.node).map(|it| it.addr))),
-            Role::Datanode => {
-                dfs_datanode::internal::load_config(&config).map(|(node, ..)| (node.listen, node.advertise))
-            }
+            Role::Datanode => dfs_datanode::load_config(&config).map(|(node, ..)| (node.listen, node.advertise)),
             Role::Client | Role::Admin => return Ok(None),
         };
         let (listen, advertised) = addrs.map_err(|error| role::bad_config(&config, &error))?;

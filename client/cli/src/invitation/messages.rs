@@ -4,7 +4,7 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use dfs_backup::internal::ObjectKey;
+use dfs_backup::ObjectKey;
 use dfs_proto::{NodeId, PeerIdentity};
 use serde::{Deserialize, Serialize};
 

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use dfs_rpc::internal::other_addresses;
+use dfs_rpc::other_addresses;
 
 use super::holders;
 use crate::context::load_config;

@@ -38,7 +38,7 @@ pub fn check(request: &Request) -> std::result::Result<(), Refusal> {
 
 #[cfg(test)]
 mod tests {
-    use dfs_rpc::internal::joining::{new_key, public_key};
+    use dfs_rpc::pki::joining::{new_key, public_key};
 
     use super::*;
 

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
-use dfs_backup::internal::KeyService;
+use dfs_backup::KeyService;
 use dfs_client::ClusterConfig;
 use dfs_proto::limits::CONTROL_FRAME_MAX;
 use dfs_proto::{NodeId, Role, Timestamp};
 use dfs_rpc::Moment;
-use dfs_rpc::internal::joining::Acceptor;
+use dfs_rpc::pinned::Acceptor;
 use dfs_rpc::pki::Authority;
 use serde_json::json;
 use tokio::net::TcpListener;

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use dfs_rpc::internal::joining::RootsHash;
+use dfs_rpc::pinned::RootsHash;
 
 use crate::error::{Failure, Result};
 

@@ -5,9 +5,10 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use dfs_client::{ClusterConfig, Dfs, Options};
-use dfs_rpc::internal::small_file;
 use dfs_rpc::pki::Authority;
-use dfs_s3::internal::{GroupSource, add_key};
+use dfs_rpc::small_file;
+use dfs_s3::GroupSource;
+use dfs_s3::direct::add_key;
 use dfs_s3::keys::{self, AccessKey};
 use rustix::process::Signal;
 use serde::{Deserialize, Serialize};

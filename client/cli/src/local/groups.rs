@@ -5,8 +5,8 @@ use std::fs;
 use std::net::SocketAddr;
 
 use dfs_client::{ClusterConfig, NodeAddr};
-use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::group::NamenodeAddr;
+use dfs_proto::msg::groups::GroupId;
 use dfs_rpc::pki::Authority;
 
 use super::layout::{Layout, Member};

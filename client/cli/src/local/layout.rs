@@ -3,9 +3,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use dfs_proto::internal::groups::GroupId;
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::{NodeId, Role};
-use dfs_rpc::internal::FileLock;
+use dfs_rpc::file_lock::FileLock;
 
 use crate::error::{Failure, Result};
 use crate::text;

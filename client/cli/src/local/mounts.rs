@@ -1,11 +1,10 @@
 //! What is mounted on a directory, without touching it: a `stat` of a mount point may hang with its file system.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
-use dfs_fuse::internal::Obstacle;
+use dfs_fuse::Obstacle;
 use dfs_fuse::mountinfo::{self, Mounted};
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, UnmountFlags, mount_remount, unmount};

@@ -4,13 +4,12 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use dfs_client::internal::groups::group_of;
+use dfs_client::api::groups::group_of;
 use dfs_client::{ClusterConfig, NodeAddr};
 use dfs_proto::NodeId;
 use dfs_proto::msg::group::{GroupStatus, MemberRole, NamenodeAddr};
-use dfs_rpc::config_file;
-use dfs_rpc::internal::small_file;
 use dfs_rpc::pki::Authority;
+use dfs_rpc::{config_file, small_file};
 use rustix::process::Signal;
 use toml_edit::{ArrayOfTables, DocumentMut, Item, Table, TomlError};
 
@@ -45,8 +44,7 @@ pub fn start_new(
     if !path.exists() {
         make(layout, config, group, &settings, member)?;
     }
-    let (made, ..) =
-        dfs_namenode::internal::load_config(&path).map_err(|error| Failure::failed(format!("{error:#}")))?;
+    let (made, ..) = dfs_namenode::load_config(&path).map_err(|error| Failure::failed(format!("{error:#}")))?;
     if settings.fs.is_some() {
         images::mount(layout, member)?;
     }

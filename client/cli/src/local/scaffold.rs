@@ -10,8 +10,8 @@ use dfs_client::{ClusterConfig, MountDir, NodeAddr, TlsFiles};
 use dfs_metrics::Listen;
 use dfs_proto::msg::group::NamenodeAddr;
 use dfs_proto::{ClusterId, NodeId, Role};
-use dfs_rpc::internal::small_file;
 use dfs_rpc::pki::{Authority, PkiError};
+use dfs_rpc::small_file;
 use toml_edit::{ArrayOfTables, DocumentMut, Table, value};
 
 use super::gateway::{self, Gateway};
@@ -195,8 +195,8 @@ pub fn add_mount(layout: &Layout, config: &mut ClusterConfig, dir: PathBuf, opti
 fn monitoring(layout: &Layout, member: Member) -> Option<(SocketAddr, dfs_metrics::Settings)> {
     let path = layout.config(member);
     match member.kind {
-        Kind::Namenode => dfs_namenode::internal::load_config(&path).map(|(node, keys, _)| (node.listen, keys)).ok(),
-        Kind::Datanode => dfs_datanode::internal::load_config(&path).map(|(node, keys, _)| (node.listen, keys)).ok(),
+        Kind::Namenode => dfs_namenode::load_config(&path).map(|(node, keys, _)| (node.listen, keys)).ok(),
+        Kind::Datanode => dfs_datanode::load_config(&path).map(|(node, keys, _)| (node.listen, keys)).ok(),
         Kind::Mount | Kind::Gateway => None,
     }
 }

@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::str::FromStr;
 
 use dfs_proto::limits::NODE_NAME_MAX;
-use dfs_rpc::internal::is_numeric_host;
+use dfs_rpc::address::is_numeric_host;
 
 use crate::error::Failure;
 use crate::text_file;

@@ -5,8 +5,8 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::MetadataExt;
 
-use dfs_client::internal::discovery::unless_stuck;
-use dfs_client::internal::urls;
+use dfs_client::api::urls;
+use dfs_client::discovery::unless_stuck;
 use dfs_client::{ClusterConfig, Dfs, Options};
 
 use crate::context::Context;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use dfs_client::internal::files::reserved::Reserved;
+use dfs_client::files::reserved::Reserved;
 use dfs_proto::{Attr, ErrorKind, FileKind, Name};
 
 use crate::context::Context;

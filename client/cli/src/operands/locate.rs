@@ -6,8 +6,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use dfs_client::internal::discovery::unless_stuck;
-use dfs_client::internal::groups::group_of;
+use dfs_client::api::groups::group_of;
+use dfs_client::discovery::unless_stuck;
 use dfs_client::{ClusterConfig, Dfs, Options};
 use dfs_fuse::mountinfo::Mounted;
 use dfs_proto::{ErrorKind, Name};

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::path::Path;
 use std::sync::OnceLock;
 
-pub use dfs_client::internal::discovery::Origin;
+pub use dfs_client::discovery::Origin;
 use dfs_fuse::mountinfo::Mounted;
 
 use super::kernel::Table;

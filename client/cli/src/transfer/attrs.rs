@@ -3,10 +3,10 @@
 //! A target that refuses an owner, a group or an extended attribute gets a warning, as an ordinary user must be able to
 //! use `-a`. A refused mode or time is an error.
 
-use dfs_client::internal::files::acl::{PosixAcl, is_acl};
-use dfs_client::internal::files::grants;
-use dfs_client::internal::files::keep::{self, Access, Model, Powers, Step};
-use dfs_client::internal::is_secret_xattr;
+use dfs_client::files::acl::{PosixAcl, is_acl};
+use dfs_client::files::grants;
+use dfs_client::files::keep::{self, Access, Model, Powers, Step};
+use dfs_client::is_secret_xattr;
 use dfs_proto::FileKind;
 use dfs_proto::xattr::{ACCESS_ACL, CAPABILITY, DEFAULT_ACL};
 

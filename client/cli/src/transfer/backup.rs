@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dfs_backup::Archive;
-use dfs_client::internal::files::{keep, record};
+use dfs_client::files::{keep, record};
 use dfs_proto::limits::READDIR_PAGE_MAX;
 use dfs_proto::msg::history::listing_of;
 use dfs_proto::msg::meta::{Answer, DirEntry, NewNode, Query};

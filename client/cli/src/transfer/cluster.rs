@@ -12,10 +12,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use dfs_client::internal::files::{entries, keep, record, replace};
-use dfs_client::internal::junctions::is_junction;
+use dfs_client::api::junctions::is_junction;
+use dfs_client::files::{entries, keep, record, replace};
 use dfs_client::{File, MakeOptions, OpenMode};
-use dfs_proto::internal::groups::GroupId;
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::meta::{
     DirEntry, DirPage, LockClaim, LockMode, LockOwner, LockRange, LockSpace, NewNode, RenameMode,
 };
@@ -354,7 +354,7 @@ impl Tree for ClusterTree {
 
     fn free_quota(&self) {
         // After a failure, the next change reports the outage or the full quota.
-        let _ = self.bridge.transfer(dfs_client::internal::free_quota(&self.remote.dfs));
+        let _ = self.bridge.transfer(dfs_client::api::policy::free_quota(&self.remote.dfs));
     }
 
     fn change(&self, node: &Node, change: Change) -> Result {

@@ -5,7 +5,7 @@ use std::ffi::{OsStr, OsString};
 use std::time::Instant;
 
 use bytes::Bytes;
-use dfs_client::internal::files::replace::RACES_MAX;
+use dfs_client::files::replace::RACES_MAX;
 use dfs_proto::{ErrorKind, FileKind};
 use futures::future::join_all;
 

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use dfs_client::internal::files::keep;
+use dfs_client::files::keep;
 use dfs_proto::ErrorKind;
 use dfs_proto::msg::meta::NewNode;
 

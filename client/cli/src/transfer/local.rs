@@ -5,15 +5,14 @@ mod long_path;
 mod status;
 
 use std::ffi::{OsStr, OsString};
-use std::fs;
-use std::io;
 use std::os::fd::AsFd;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 use std::sync::Arc;
+use std::{fs, io};
 
-use dfs_client::internal::files::keep;
+use dfs_client::files::keep;
 use dfs_proto::limits::{READDIR_PAGE_MAX, XATTR_LIST_MAX, XATTR_VALUE_MAX};
 use dfs_proto::msg::meta::NewNode;
 use dfs_proto::{ErrorKind, FileKind, Timestamp};

@@ -3,7 +3,7 @@
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
-use dfs_client::internal::files::reserved::{Purpose, Reserved};
+use dfs_client::files::reserved::{Purpose, Reserved};
 use dfs_proto::InodeId;
 
 use super::engine::Engine;

@@ -15,7 +15,7 @@ const SUFFIX: &[u8] = b"._COPYING_";
 const STEM_MAX: usize = NAME_MAX - SUFFIX.len() - 17;
 
 /// The extended attribute of an unfinished file that holds the fingerprint of its source.
-pub const RESUME_XATTR: &[u8] = dfs_client::internal::files::reserved::PARTIAL_COPY.as_bytes();
+pub const RESUME_XATTR: &[u8] = dfs_client::files::reserved::PARTIAL_COPY.as_bytes();
 
 /// The part of a name that its temporary names start with. Long names stay distinct through a hash.
 pub fn stem(name: &OsStr) -> Cow<'_, [u8]> {

@@ -7,7 +7,7 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use dfs_client::File;
-use dfs_client::internal::files::keep;
+use dfs_client::files::keep;
 use dfs_proto::msg::meta::NewNode;
 use dfs_proto::{FileKind, Timestamp};
 use futures::future::BoxFuture;

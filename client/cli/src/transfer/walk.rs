@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use dfs_client::internal::files::reserved::Reserved;
+use dfs_client::files::reserved::Reserved;
 use dfs_proto::limits::PATH_MAX;
 use dfs_proto::{ErrorKind, FileKind};
 use parking_lot::Mutex;

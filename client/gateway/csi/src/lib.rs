@@ -16,14 +16,10 @@ mod state_dir;
 mod status;
 mod volume;
 
-/// For the `dfs` command and the model test. Not a stable interface.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::controller::{Controller, run as run_controller};
-    pub use crate::identity::DriverName;
-    pub use crate::messages::{
-        CapacityRange, ContentSource, CreateSnapshot, CreateVolume, Enumerated, ExpandVolume, Id, VolumeCapability,
-    };
-    pub use crate::mounter::{MounterConfig, run as run_mounter};
-    pub use crate::node::{NodeConfig, run as run_node};
-}
+pub use controller::{Controller, run as run_controller};
+pub use identity::DriverName;
+pub use messages::{
+    CapacityRange, ContentSource, CreateSnapshot, CreateVolume, Enumerated, ExpandVolume, Id, VolumeCapability,
+};
+pub use mounter::{MounterConfig, run as run_mounter};
+pub use node::{NodeConfig, run as run_node};

@@ -9,7 +9,7 @@ pub const SIZE: &str = "trusted.csi.size";
 pub const CLAIM: &str = "trusted.csi.claim";
 pub const INHERITED_GROUP: &str = "trusted.csi.inherited-group";
 pub const DELETED: &str = "trusted.csi.deleted";
-pub const NO_TRASH: &str = dfs_client::internal::NO_TRASH_XATTR;
+pub const NO_TRASH: &str = dfs_client::NO_TRASH_XATTR;
 
 pub async fn read(dfs: &Dfs, outer: InodeId, name: &'static str) -> Result<Option<String>> {
     match dfs.get_xattr(&Caller::ROOT, outer, &XattrName::new(name).expect("the name is valid")).await {

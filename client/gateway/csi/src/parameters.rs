@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use dfs_client::admin::{Coding, Policy, Storage};
 use dfs_client::proto::class::Class;
 use dfs_client::proto::erasure::Scheme;
-use dfs_client::proto::internal::groups::{GROUPS_MAX, GroupId};
+use dfs_client::proto::msg::groups::{GROUPS_MAX, GroupId};
 use dfs_rpc::quantity;
 use tonic::Status;
 

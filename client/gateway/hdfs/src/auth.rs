@@ -14,7 +14,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_rpc::internal::text_file;
+use dfs_rpc::text_file;
 use ipnet::IpNet;
 
 use self::gssapi::{Acceptor, Service};

@@ -11,7 +11,6 @@ pub const DATA_PORT: u16 = 9001;
 
 /// The settings of a [`Gateway`](crate::Gateway). Both protocols are off by default.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Config {
     /// Where to serve the namenode's RPC.
     pub rpc: Option<SocketAddr>,

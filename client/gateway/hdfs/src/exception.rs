@@ -2,8 +2,8 @@
 
 use std::fmt::Display;
 
-use dfs_client::internal::migration::has_moved;
-use dfs_client::proto::internal::refusals::Reason;
+use dfs_client::api::history::migration::has_moved;
+use dfs_client::proto::refusals::Reason;
 use dfs_client::{Error, ErrorKind};
 
 pub type Result<T> = std::result::Result<T, Exception>;
@@ -150,8 +150,7 @@ impl<T> At<T> for dfs_client::Result<T> {
 
 #[cfg(test)]
 mod tests {
-    use dfs_client::proto::internal::refusals;
-    use dfs_client::proto::{NodeId, Role, WireError};
+    use dfs_client::proto::{NodeId, Role, WireError, refusals};
 
     use super::*;
 

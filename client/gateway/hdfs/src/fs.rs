@@ -13,7 +13,7 @@ mod status;
 mod trash;
 
 use bytes::Bytes;
-use dfs_client::internal::rates;
+use dfs_client::api::rates;
 use dfs_client::{Attr, Caller, Dfs, ErrorKind, File, FileKind, InodeId};
 use tokio::sync::Semaphore;
 

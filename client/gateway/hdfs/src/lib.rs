@@ -25,14 +25,9 @@ mod token;
 mod users;
 mod web;
 
+pub use auth::{Kerberos, Protection, Settings};
 pub use config::{Config, DATA_PORT, Endpoint, parse_network};
 pub use ipnet::IpNet;
+pub use rpc::direct::DirectGateway;
 pub use server::Gateway;
-
-/// For the other crates of dfs. Not a stable interface.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::auth::{Kerberos, Protection, Settings};
-    pub use crate::rpc::direct::DirectGateway;
-    pub use crate::server::{Security, secured};
-}
+pub use server::{Security, secured};

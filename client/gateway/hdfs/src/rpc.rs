@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use dfs_client::internal::rates;
-use dfs_client::internal::{HadoopCall, Sent};
+use dfs_client::api::rates;
+use dfs_client::{HadoopCall, Sent};
 use futures::future::BoxFuture;
 use prost::Message;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt};

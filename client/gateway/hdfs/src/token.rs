@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use dfs_client::internal::BLOCK_TOKEN_KEY;
-use dfs_client::{Caller, Dfs, ErrorKind, InodeId, XattrMode, XattrName, XattrValue};
+use dfs_client::{BLOCK_TOKEN_KEY, Caller, Dfs, ErrorKind, InodeId, XattrMode, XattrName, XattrValue};
 use prost::Message;
 use ring::hmac;
 

@@ -15,8 +15,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use dfs_client::internal::HadoopCall;
-use dfs_client::internal::rates;
+use dfs_client::HadoopCall;
+use dfs_client::api::rates;
 use futures::{Stream, TryStreamExt};
 use http::header::{CONTENT_TYPE, HOST, WWW_AUTHENTICATE, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderValue, Method, StatusCode};

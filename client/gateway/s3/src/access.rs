@@ -7,8 +7,7 @@ pub mod policy;
 
 use std::sync::Arc;
 
-use dfs_client::internal::{AccessAcl, S3_GUEST_ID as GUEST_ID};
-use dfs_client::{Attr, Caller, ErrorKind, XattrKinds};
+use dfs_client::{AccessAcl, Attr, Caller, ErrorKind, S3_GUEST_ID as GUEST_ID, XattrKinds};
 use http::HeaderMap;
 use serde::{Deserialize, Serialize};
 

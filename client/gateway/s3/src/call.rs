@@ -13,9 +13,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use bytes::Bytes;
-use dfs_client::Caller;
-use dfs_client::internal::for_author;
-use dfs_client::internal::rates;
+use dfs_client::api::rates;
+use dfs_client::{Caller, for_author};
 use dfs_metrics::Operation;
 use http::request::Parts;
 use http::{Extensions, HeaderMap, Method, Request, Response, StatusCode};

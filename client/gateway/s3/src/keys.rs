@@ -2,8 +2,10 @@
 
 use std::sync::Arc;
 
-use dfs_client::internal::{DISABLED_S3_KEY_PREFIX as DISABLED, S3_KEY_PREFIX as ENABLED};
-use dfs_client::{Caller, Dfs, Error, ErrorKind, InodeId, Result, XattrMode, XattrName, XattrValue};
+use dfs_client::{
+    Caller, DISABLED_S3_KEY_PREFIX as DISABLED, Dfs, Error, ErrorKind, InodeId, Result, S3_KEY_PREFIX as ENABLED,
+    XattrMode, XattrName, XattrValue,
+};
 use rand::RngExt;
 use rand::distr::{Alphanumeric, SampleString};
 use serde::{Deserialize, Serialize};
@@ -109,7 +111,7 @@ async fn discard(dfs: &Dfs, prefix: &str, id: &str) -> Result<bool> {
 }
 
 /// The keys that the restore of a backup has disabled.
-pub(crate) mod disabled {
+pub mod disabled {
     use super::{
         AccessKey, DISABLED, Dfs, ENABLED, ErrorKind, Result, discard, get, read_all, read_stored, store, unknown,
     };

@@ -16,12 +16,11 @@ mod checksum;
 mod chunked;
 mod conditions;
 mod cors;
+pub mod direct;
 mod encryption;
 mod form;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
-#[doc(hidden)]
-pub mod internal;
 pub mod keys;
 mod lifecycle;
 mod metrics;
@@ -41,4 +40,5 @@ mod uploads;
 mod versions;
 mod xml;
 
+pub use accounts::GroupSource;
 pub use server::{Config, Server, Tls};

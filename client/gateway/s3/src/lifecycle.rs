@@ -90,7 +90,7 @@ pub async fn run(store: &Store) {
 
 /// The time by which objects and uploads expire. A clock that is ahead, here or in the cluster, must delete nothing early.
 pub(crate) async fn expiry_time_s(store: &Store) -> Result<i64> {
-    let time = dfs_client::internal::ClusterTime::read(&store.dfs).await?;
+    let time = dfs_client::api::time::ClusterTime::read(&store.dfs).await?;
     Ok(time.agreed.secs.min(jiff::Timestamp::now().as_second()))
 }
 
@@ -113,7 +113,7 @@ pub async fn sweep_bucket(store: &Store, bucket: &str, attr: &Attr, now_s: i64) 
     let Some(Lifecycle { caller, configuration, .. }) = &lifecycle else { return Ok(()) };
     // The source applies the rules, and its mirror would refuse a target that the gateway has changed.
     let names = [store.root.to_vec(), vec![crate::store::bucket_name(bucket)?]].concat();
-    if dfs_client::internal::mirror::is_in_target(&store.dfs, &names).await? {
+    if dfs_client::api::history::mirror::is_in_target(&store.dfs, &names).await? {
         return Ok(());
     }
     // The lost cluster may have withdrawn the rules, and their owner needs a key to do that again.

@@ -4,9 +4,11 @@
 pub mod terms;
 
 use dfs_client::admin::Setting;
-use dfs_client::internal::ClusterTime;
-use dfs_client::internal::files::reserved::{S3_EXPIRED, S3_RELEASED};
-use dfs_client::internal::protection::{self, FileChange, LEGAL_HOLD, ProtectionChange, RetentionEnd, RetentionMode};
+use dfs_client::api::history::protection::{
+    self, FileChange, LEGAL_HOLD, ProtectionChange, RetentionEnd, RetentionMode,
+};
+use dfs_client::api::time::ClusterTime;
+use dfs_client::files::reserved::{S3_EXPIRED, S3_RELEASED};
 use dfs_client::proto::codec;
 use dfs_client::{Caller, ErrorKind, InodeId, Timestamp, XattrName};
 

@@ -41,10 +41,9 @@ pub mod put;
 mod tagging;
 mod unconfigured;
 
-use dfs_client::internal::for_author;
+use dfs_client::for_author;
 use futures::future::BoxFuture;
-use s3s::dto;
-use s3s::{S3, S3Request, S3Response, S3Result};
+use s3s::{S3, S3Request, S3Response, S3Result, dto};
 
 use crate::call::Call;
 use crate::error::Result;

@@ -21,7 +21,7 @@ use crate::versions::id::VersionId;
 pub static XATTR: LazyLock<XattrName> = LazyLock::new(|| XattrName::new("user.dfs.s3").expect("the name is valid"));
 
 /// The attribute's value on a directory that exists only for the objects in it.
-pub const IMPLICIT: &[u8] = dfs_client::internal::files::reserved::S3_IMPLICIT;
+pub const IMPLICIT: &[u8] = dfs_client::files::reserved::S3_IMPLICIT;
 /// Its value on such a directory that has outlived its objects, because it has settings of its own. It is no object.
 pub const KEPT: &[u8] = b"kept";
 /// Its value on a directory that another protocol has made, once S3 has removed an entry from it. It is no object, and stays.

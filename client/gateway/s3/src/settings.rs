@@ -3,8 +3,7 @@
 
 use std::sync::Arc;
 
-use dfs_client::internal::ended_rights;
-use dfs_client::{Attr, Caller, ErrorKind, InodeId, XattrKinds, XattrMode, XattrName, XattrValue};
+use dfs_client::{Attr, Caller, ErrorKind, InodeId, XattrKinds, XattrMode, XattrName, XattrValue, ended_rights};
 use s3s::dto::{CORSConfiguration, CORSRule, PublicAccessBlockConfiguration};
 
 use crate::access::Audience;

@@ -10,7 +10,7 @@ pub mod removal;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_client::internal::files::replace::{Authority, Replacement};
+use dfs_client::files::replace::{Authority, Replacement};
 use dfs_client::{
     Attr, Caller, Condition, Dfs, ErrorKind, File, FileKind, InodeId, MakeOptions, Name, NewFile, NewNode, XattrMode,
     XattrValue,

@@ -9,7 +9,7 @@ pub mod quota;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use dfs_client::internal::{groups, junctions};
+use dfs_client::api::{groups, junctions};
 use dfs_client::proto::msg::meta::Op;
 use dfs_client::{
     Attr, Caller, Condition, Dfs, ErrorKind, File, InodeId, Name, NamedEntry, NewFile, RenameMode, SetAttr, XattrMode,

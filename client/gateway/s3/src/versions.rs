@@ -19,7 +19,7 @@ mod time;
 use std::collections::HashMap;
 use std::time::Duration;
 
-use dfs_client::internal::files::version_names as names;
+use dfs_client::files::version_names as names;
 use dfs_client::proto::msg::meta::Op;
 use dfs_client::{Caller, ErrorKind, InodeId, SetAttr, SetTime, Timestamp, XattrKinds, XattrMode};
 use parking_lot::Mutex;

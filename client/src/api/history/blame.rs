@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-pub use dfs_proto::internal::blame::{Author, AuthoredChange};
-use dfs_proto::internal::{AddedReply, AddedRequest};
+use dfs_proto::msg::added::{AddedReply, AddedRequest};
+pub use dfs_proto::msg::blame::{Author, AuthoredChange};
 use dfs_proto::msg::history::{Cursor, Snapshot};
 use dfs_proto::{ErrorKind, NodeId, SessionId};
 
@@ -18,7 +18,6 @@ const RESTARTS_MAX: usize = 16;
 
 /// Selects changes by their author.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Selector {
     /// A key, by its recorded name or its ID.
     Key(String),

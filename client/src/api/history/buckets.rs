@@ -6,7 +6,7 @@ pub(super) mod ended;
 mod grants;
 mod lockable;
 mod past;
-pub(crate) mod trash;
+pub mod trash;
 
 use std::collections::{BTreeMap, HashMap};
 

@@ -17,7 +17,6 @@ use crate::files::reserved::{Purpose, is_secret_xattr};
 
 /// What happened to a name.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-#[non_exhaustive]
 pub enum DiffKind {
     /// Only the first tree has it.
     Removed,
@@ -31,7 +30,6 @@ pub enum DiffKind {
 
 /// One difference between two trees.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct Difference {
     /// What happened to the name.
     pub kind: DiffKind,
@@ -58,7 +56,6 @@ impl Difference {
 
 /// The differences between two trees, and whether they can be incomplete.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct Comparison {
     /// Ordered by path.
     pub differences: Vec<Difference>,

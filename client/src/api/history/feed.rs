@@ -1,9 +1,9 @@
 //! Reads the change feed.
 
-pub(crate) mod cursor;
+pub mod cursor;
 mod interleave;
 pub(super) mod records;
-pub(crate) mod tree;
+pub mod tree;
 
 use std::collections::VecDeque;
 use std::time::Duration;

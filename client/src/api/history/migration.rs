@@ -10,11 +10,11 @@ mod stage;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use dfs_proto::internal::groups::GroupId;
-use dfs_proto::internal::junctions::JunctionId;
-use dfs_proto::internal::migration::{MigrationReply, MigrationRequest, Survey, Switch};
-use dfs_proto::internal::refusals::Reason;
-use dfs_proto::internal::{AddedReply, AddedRequest};
+use dfs_proto::msg::added::{AddedReply, AddedRequest};
+use dfs_proto::msg::groups::GroupId;
+use dfs_proto::msg::junctions::JunctionId;
+use dfs_proto::msg::migration::{MigrationReply, MigrationRequest, Survey, Switch};
+use dfs_proto::refusals::Reason;
 use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, Name};
 use tokio::time::{Instant, sleep};
 

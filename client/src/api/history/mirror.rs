@@ -38,7 +38,7 @@ mod transfer;
 
 use std::sync::atomic::AtomicU64;
 
-use dfs_proto::internal::Tracking;
+use dfs_proto::msg::added::Tracking;
 use dfs_proto::{Caller, ErrorKind, InodeId, SnapshotId, XattrMode, XattrName, XattrValue};
 
 pub use self::chains::is_in_target;
@@ -83,7 +83,6 @@ pub struct Mirror<'a> {
 
 /// What may happen to the target before the pass.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Mode {
     /// Nothing: it must be empty, or as the mirror left it.
     Run,

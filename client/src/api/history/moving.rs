@@ -6,7 +6,7 @@
 use std::collections::{HashMap, HashSet};
 use std::pin::pin;
 
-use dfs_proto::internal::mode_bits::STICKY;
+use dfs_proto::attr::mode_bits::STICKY;
 use dfs_proto::msg::history::TreeEntry;
 use dfs_proto::msg::meta::{NewNode, RenameMode};
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name};

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-pub use dfs_proto::internal::protection::{
+use dfs_proto::msg::added::{AddedReply, AddedRequest};
+use dfs_proto::msg::gateway::FilePermissions;
+pub use dfs_proto::msg::protection::{
     FILES_MAX, FileChange, FileProtection, LEGAL_HOLD, LockedCopy, MIRROR_HOLD, Protection, ProtectionChange,
     RetentionEnd, RetentionMode, ScheduleLock, SnapshotRef, VersionStamp,
 };
-use dfs_proto::internal::protection::{ProtectionReply, ProtectionRequest};
-use dfs_proto::internal::{AddedReply, AddedRequest};
-use dfs_proto::msg::gateway::FilePermissions;
+use dfs_proto::msg::protection::{ProtectionReply, ProtectionRequest};
 use dfs_proto::{Caller, ErrorKind, InodeId};
 
 use crate::api::dfs::Dfs;

@@ -55,7 +55,6 @@ pub struct Restore {
 
 /// The result of a restore or a clone.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub struct Restored {
     /// The number of names that were created, removed, renamed or changed.
     pub changes: u64,

@@ -1,6 +1,6 @@
 //! Selects a snapshot by its age.
 
-pub(crate) mod former;
+pub mod former;
 
 use std::time::Duration;
 

@@ -11,7 +11,6 @@ use crate::error::{Error, Result};
 
 /// One content that a path has had.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct Version {
     /// The newest of the consecutive snapshots that have it. `None` if only the present file has it.
     pub snapshot: Option<Snapshot>,

@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dfs_proto::internal::groups::GroupId;
-use dfs_proto::internal::junctions::{JunctionId, JunctionReply, JunctionRequest, Target, TargetState};
+use dfs_proto::msg::groups::GroupId;
+use dfs_proto::msg::junctions::{JunctionId, JunctionReply, JunctionRequest, Target, TargetState};
 use dfs_proto::{Caller, InodeId, trash};
 
 use crate::api::dfs::Dfs;

@@ -1,7 +1,7 @@
 //! Reports the policy of a junction, whose target also stores a copy of what it inherits.
 
 use dfs_proto::InodeId;
-use dfs_proto::internal::junctions::{JunctionId, JunctionReply, JunctionRequest};
+use dfs_proto::msg::junctions::{JunctionId, JunctionReply, JunctionRequest};
 use dfs_proto::msg::policy::Governance;
 
 use crate::api::dfs::Dfs;

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use dfs_proto::internal::junctions::{JunctionId, JunctionRequest};
-use dfs_proto::internal::mode_bits::STICKY;
+use dfs_proto::attr::mode_bits::STICKY;
+use dfs_proto::msg::junctions::{JunctionId, JunctionRequest};
 use dfs_proto::{Attr, Caller, ErrorKind, InodeId, Name, XattrName};
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};

@@ -1,8 +1,8 @@
 //! The checks of a rename that group 0 cannot make, because they concern the targets of the junctions that it moves.
 
-use dfs_proto::internal::groups::GroupId;
-use dfs_proto::internal::junctions::MAPPED_RENAME;
-use dfs_proto::internal::mode_bits::STICKY;
+use dfs_proto::attr::mode_bits::STICKY;
+use dfs_proto::msg::groups::GroupId;
+use dfs_proto::msg::junctions::MAPPED_RENAME;
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name};
 
 use super::removal::WRITE;

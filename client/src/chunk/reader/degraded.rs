@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dfs_proto::internal::Extended;
+use dfs_proto::extended::Extended;
 use dfs_proto::msg::data::DataRequest;
 use dfs_proto::msg::meta::{ChunkLocation, MetaReply, MetaRequest, ReplicaAt};
 use dfs_proto::msg::stripes::{MemberAt, StripeTicket};

@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use dfs_proto::internal::{AddedDataRequest, AnyDataRequest, SHORT_READ_MAX};
+use dfs_proto::msg::added_data::{AddedDataRequest, AnyDataRequest, SHORT_READ_MAX};
 use dfs_proto::msg::data::{DataRequest, ReadReply};
 use dfs_proto::{NodeId, WireError};
 use dfs_rpc::{Connection, RecvStream, RpcError, SendStream};

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use dfs_proto::msg::meta::ReplicaAt;
 use dfs_proto::{ChunkId, NodeId};
-use dfs_rpc::internal::HedgeBudget;
+use dfs_rpc::hedges::HedgeBudget;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 

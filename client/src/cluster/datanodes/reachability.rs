@@ -5,10 +5,9 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use dfs_proto::NodeId;
-use dfs_proto::internal::reachability::{PathReply, PathRequest};
-use dfs_proto::internal::{AddedReply, AddedRequest};
-use dfs_rpc::internal::other_addresses;
-use dfs_rpc::{Endpoint, Target};
+use dfs_proto::msg::added::{AddedReply, AddedRequest};
+use dfs_proto::msg::reachability::{PathReply, PathRequest};
+use dfs_rpc::{Endpoint, Target, other_addresses};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;

@@ -4,8 +4,8 @@ use std::collections::HashMap;
 use std::hash::Hash;
 use std::time::Duration;
 
-use dfs_proto::internal::watches::Parent;
 use dfs_proto::msg::meta::{FileRead, LockClaim, LockRange, Told};
+use dfs_proto::msg::watches::Parent;
 use dfs_proto::{Attr, FileKind, InodeId, Name, RequestId, XattrValue};
 use dfs_rpc::Moment;
 

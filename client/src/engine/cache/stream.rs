@@ -2,10 +2,10 @@
 
 use std::sync::{Arc, Weak};
 
-use dfs_proto::internal::clients::Inquiry;
-use dfs_proto::internal::watches::Invalidation;
-use dfs_proto::internal::{AddedReply, AddedRequest, Call};
+use dfs_proto::msg::added::{AddedReply, AddedRequest, Call};
+use dfs_proto::msg::clients::Inquiry;
 use dfs_proto::msg::meta::{Revocation, RevocationDone};
+use dfs_proto::msg::watches::Invalidation;
 use dfs_proto::{SessionId, WireError};
 use dfs_rpc::{Connection, RecvStream, RpcError, SendStream};
 use tokio_util::sync::CancellationToken;

@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use dfs_proto::internal::watches::locks_of;
 use dfs_proto::msg::meta::{Answer, LockClaim, LockMode, LockRange, Query};
+use dfs_proto::msg::watches::locks_of;
 use dfs_proto::{Caller, InodeId, SessionId};
 use dfs_rpc::Moment;
 

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use dfs_meta::locks::{self, Held};
+use dfs_meta::state::locks::{self, Held};
 use dfs_proto::msg::meta::{LockClaim, LockOwner, LockRange};
 use dfs_proto::{InodeId, SessionId};
 use serde::{Deserialize, Serialize};
-
 use tokio::time::Instant;
 
 use crate::error::Error;

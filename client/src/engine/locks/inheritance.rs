@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use dfs_proto::internal::Qualifier;
+use dfs_proto::msg::added::Qualifier;
 use dfs_proto::msg::meta::{LockOwner, Op};
 use dfs_proto::{Caller, SessionId};
 use futures::future::join_all;

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use dfs_proto::internal::Qualifier;
+use dfs_proto::msg::added::Qualifier;
 use dfs_proto::msg::meta::{LockClaim, Op};
 use dfs_proto::{Caller, ErrorKind, InodeId, SessionId};
 use futures::stream::{self, StreamExt};

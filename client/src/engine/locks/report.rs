@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use dfs_proto::internal::AddedRequest;
-use dfs_proto::internal::clients::{ClientsRequest, HOST_MAX, LOCKS_LISTED_MAX, LockReport, LockUser, PROGRAM_MAX};
+use dfs_proto::msg::added::AddedRequest;
+use dfs_proto::msg::clients::{ClientsRequest, HOST_MAX, LOCKS_LISTED_MAX, LockReport, LockUser, PROGRAM_MAX};
 use dfs_proto::msg::meta::LockOwner;
 use dfs_proto::{InodeId, SessionId};
 use tokio::time::{Instant, timeout_at};

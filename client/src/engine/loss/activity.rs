@@ -4,7 +4,8 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use dfs_proto::internal::{AddedReply, AddedRequest, MountState};
+use dfs_proto::msg::added::{AddedReply, AddedRequest};
+use dfs_proto::msg::mounts::MountState;
 use dfs_proto::{ErrorKind, SessionId};
 use dfs_rpc::Moment;
 use parking_lot::Mutex;

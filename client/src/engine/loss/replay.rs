@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dfs_proto::internal::Qualifier;
-use dfs_proto::internal::mode_bits::SET_ID_BITS;
+use dfs_proto::attr::mode_bits::SET_ID_BITS;
 use dfs_proto::limits::SEQUENCE_MAX;
+use dfs_proto::msg::added::Qualifier;
 use dfs_proto::msg::meta::{Answer, Op, OpReply, Query, RenameMode, Step};
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name, SessionId};
 

@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use dfs_proto::internal::watches::{PartialQuery, PartialReply};
-use dfs_proto::internal::{AddedReply, AddedRequest};
+use dfs_proto::msg::added::{AddedReply, AddedRequest};
 use dfs_proto::msg::meta::{Answer, MetaRequest, OpenedFile, Query};
+use dfs_proto::msg::watches::{PartialQuery, PartialReply};
 use dfs_proto::{Attr, Caller, FileKind};
 
 use crate::cluster::leader::{ATTEMPT, CallError};

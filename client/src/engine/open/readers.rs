@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use dfs_proto::internal::migration::{MigrationReply, MigrationRequest};
-use dfs_proto::internal::{AddedReply, AddedRequest};
 use dfs_proto::limits::{OPENS_PAGE_MAX, OPENS_PER_SESSION_MAX};
+use dfs_proto::msg::added::{AddedReply, AddedRequest};
+use dfs_proto::msg::migration::{MigrationReply, MigrationRequest};
 use dfs_proto::{Caller, InodeId, SessionId};
 use parking_lot::Mutex;
 use tokio::time::Instant;

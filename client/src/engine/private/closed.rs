@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_proto::internal::blame::root_for_writers;
+use dfs_proto::msg::blame::root_for_writers;
 use dfs_proto::msg::meta::{Op, OpReply, Step};
 use dfs_proto::{ErrorKind, InodeId, SessionId, XattrKinds};
 use tracing::{debug, warn};

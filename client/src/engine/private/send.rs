@@ -3,8 +3,8 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use dfs_proto::internal::Qualifier;
 use dfs_proto::limits::OPENS_PAGE_MAX;
+use dfs_proto::msg::added::Qualifier;
 use dfs_proto::msg::meta::{MetaRequest, Op, OpReply};
 use dfs_proto::{Caller, ErrorKind, InodeId, SessionId};
 use tokio::time::{Instant, sleep_until};
@@ -16,10 +16,9 @@ use crate::deadline::Deadline;
 use crate::engine::client::Client;
 use crate::engine::private::state::REPLACED_KEPT;
 use crate::engine::private::{journal, syncs};
-use crate::rights::Cause;
-
 use crate::engine::rights;
 use crate::error::{Error, Result};
+use crate::rights::Cause;
 
 /// What nobody waits for is sent when it was there at so many looks, with this time between them. What is removed again
 /// until then need not be sent at all.

@@ -11,11 +11,11 @@ mod quotas;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::time::Duration;
 
-use dfs_meta::private::Touched;
+use dfs_meta::machine::private::Touched;
 use dfs_meta::{Fault, LocalTree, Routed, TAKEN_APART_MAX};
 use dfs_proto::limits::{RESERVE_MAX, SEQUENCE_MAX};
 use dfs_proto::msg::meta::{Answer, DirEntry, NewNode, Op, OpReply, Query, RenameMode, SessionGrant, Step};
-use dfs_proto::trash::internal::KEEP;
+use dfs_proto::trash::records::KEEP;
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name, SessionId, WireError, XattrKinds};
 use dfs_rpc::Moment;
 use tokio::time::Instant;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_proto::InodeId;
-use dfs_proto::internal::tokens::{FromMount, Token, TokenMode};
+use dfs_proto::msg::tokens::{FromMount, Token, TokenMode};
 use tokio::time::Instant;
 use tracing::debug;
 

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use dfs_proto::internal::tokens::FromMount;
-use dfs_proto::internal::{AddedRequest, PREVIOUS_RULES};
+use dfs_proto::msg::added::AddedRequest;
+use dfs_proto::msg::tokens::FromMount;
+use dfs_proto::release::PREVIOUS_RULES;
 use dfs_proto::{ErrorKind, InodeId};
 use tokio::time::Instant;
 

@@ -6,8 +6,8 @@ use std::sync::{Arc, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
-use dfs_proto::internal::tokens::{ALIVE_INTERVAL, CLAIMS_MAX, Claim, FromMount, ToMount, TokenMode};
-use dfs_proto::internal::{AddedReply, AddedRequest, Call};
+use dfs_proto::msg::added::{AddedReply, AddedRequest, Call};
+use dfs_proto::msg::tokens::{ALIVE_INTERVAL, CLAIMS_MAX, Claim, FromMount, ToMount, TokenMode};
 use dfs_proto::{ErrorKind, InodeId, SessionId, WireError};
 use dfs_rpc::{RecvStream, RpcError, SendStream};
 use tokio::sync::mpsc;

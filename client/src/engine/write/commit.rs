@@ -12,11 +12,11 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dfs_proto::internal::blame::root_for_writers;
 use dfs_proto::limits::COMMIT_CHUNKS_MAX;
+use dfs_proto::msg::blame::root_for_writers;
 use dfs_proto::msg::meta::{FileCommit, OpReply, Query};
 use dfs_proto::{Attr, ChunkId, ErrorKind, Extent, Grant, InodeId, Timestamp};
-use dfs_rpc::internal::log_task_time;
+use dfs_rpc::task_time::log_task_time;
 use dfs_rpc::trace::{self, TraceId};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};

@@ -7,8 +7,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dfs_meta::private::Touched;
-use dfs_proto::internal::mode_bits::SET_ID_BITS;
+use dfs_meta::machine::private::Touched;
+use dfs_proto::attr::mode_bits::SET_ID_BITS;
 use dfs_proto::msg::meta::{Op, OpReply};
 use dfs_proto::{Caller, ChunkId, InodeId, Timestamp, XattrKinds};
 use futures::future::join_all;

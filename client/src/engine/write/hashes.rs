@@ -5,7 +5,7 @@ use std::sync::Arc;
 use dfs_proto::content_hash::FileHashes;
 use dfs_proto::limits::{COMMIT_SUBTREES_MAX, HASH_BLOCK};
 use dfs_proto::msg::meta::{FileCommit, Op};
-use dfs_rpc::internal::parallelism;
+use dfs_rpc::parallelism::parallelism;
 use tracing::debug;
 
 use super::batch::Entry;

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dfs_proto::internal::session_journal::header;
 use dfs_proto::msg::meta::{FileCommit, Op};
+use dfs_proto::msg::session_journal::header;
 use dfs_proto::{Attr, ChunkId, SessionId, Timestamp};
 
 use crate::engine::client::Client;

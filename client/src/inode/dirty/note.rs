@@ -1,7 +1,7 @@
 //! Journal records and the data that they make durable: see `namenode/CONSISTENCY.md`, section 4.1.
 
 use bytes::Bytes;
-use dfs_meta::extents::ExtentSet;
+use dfs_meta::state::extents::ExtentSet;
 use dfs_proto::limits::{NOTE_RANGES_MAX, NOTED_RANGES_MAX};
 use dfs_proto::{ChunkId, Extent};
 

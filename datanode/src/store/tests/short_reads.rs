@@ -3,7 +3,7 @@
 use dfs_proto::msg::node::{GatherSource, Piece};
 use dfs_proto::{Capability, CapabilityKey, Timestamp};
 use dfs_rpc::VirtualTime;
-use dfs_rpc::internal::Cost;
+use dfs_rpc::virtual_time::Cost;
 
 use super::*;
 use crate::gather::read_here;

@@ -1,6 +1,6 @@
 //! Disks that are added, emptied, vanish and come back.
 
-use dfs_proto::internal::groups::GroupId;
+use dfs_proto::msg::groups::GroupId;
 
 use super::*;
 

@@ -340,12 +340,6 @@ impl Cluster {
         self.configure(&self.datanodes(), "datanode.toml", |_, text| format!("{lines}{text}"))
     }
 
-    /// Restarts the datanodes with `bulk_tcp = true`.
-    #[deprecated(note = "datanodes ignore `bulk_tcp`")]
-    pub fn offer_bulk_tcp(&self) -> Result<()> {
-        self.configure_datanodes("bulk_tcp = true\n")
-    }
-
     /// Starts the namenodes anew with these tables behind their configuration.
     pub fn configure_namenodes(&self, tables: &str) -> Result<()> {
         self.configure(&self.namenodes(), "namenode.toml", |_, text| format!("{text}\n{tables}"))
@@ -391,7 +385,6 @@ impl Cluster {
 
     /// Restarts a node or mount with these environment variables, by adding them to its `NAME.start`. The values must not
     /// contain a single quote.
-    #[doc(hidden)]
     pub fn restart_with(&self, name: &str, variables: &[(&str, &str)]) -> Result<()> {
         self.stop(name)?;
         let path = self.dir.join(format!("{name}.start"));

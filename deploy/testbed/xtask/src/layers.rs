@@ -144,7 +144,7 @@ fn the_state_machine_cannot_reach_a_planner_by_any_path() {
     for (source, named) in [
         ("use crate::plan::repair::Known;", "plan"),
         ("use crate::repair::Known;", "repair"),
-        ("use super::super::internal::retention;", "internal"),
+        ("use super::super::inspect::fsck;", "inspect"),
     ] {
         assert_eq!(META.violations("machine/tx.rs", source), [format!("machine/tx.rs names {named}")]);
         assert_eq!(META.violations("machine/tx.rs", &format!("mod tests {{ {source} }}")), [""; 0]);

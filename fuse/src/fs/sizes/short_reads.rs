@@ -7,7 +7,7 @@
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use dfs_client::internal::tokens;
+use dfs_client::api::tokens;
 use dfs_proto::InodeId;
 use tokio::time::sleep;
 

@@ -1,7 +1,7 @@
 //! Lists junctions and targets.
 
-use dfs_proto::internal::junctions::{CONTAINING_MAX, Junction, JunctionId, JunctionReply, Target};
 use dfs_proto::msg::history::listed_directory;
+use dfs_proto::msg::junctions::{CONTAINING_MAX, Junction, JunctionId, JunctionReply, Target};
 use dfs_proto::trash::Removed;
 use dfs_proto::{Caller, ErrorKind, InodeId, NodeId, SessionId, WireError};
 

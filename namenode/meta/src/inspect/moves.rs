@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dfs_proto::internal::owners::Owner;
 use dfs_proto::msg::meta::{Op, RenameMode};
+use dfs_proto::msg::owners::Owner;
 use dfs_proto::msg::policy::Usage;
 use dfs_proto::{FileKind, InodeId, WireError};
 

@@ -1,10 +1,10 @@
 //! Linearizable reads: what clients ask, answered from one view, with the permissions that Linux asks for.
 
 pub mod domains;
-pub(crate) mod full_backup;
+pub mod full_backup;
 pub mod fullest;
 mod handles;
-pub(crate) mod keys;
+pub mod keys;
 mod locate;
 mod locations;
 pub mod owners;

@@ -25,7 +25,6 @@ impl LocalTree {
     }
 
     /// As `install`, for a reply that has extended attributes.
-    #[doc(hidden)]
     pub fn install_with_xattrs(
         &mut self,
         pages: &[DelegatedDirectory],
@@ -131,7 +130,6 @@ impl LocalTree {
     }
 
     /// Records which of the directories that were just installed have a quota or a policy of their own, or locked files.
-    #[doc(hidden)]
     pub fn note_domains(&mut self, domains: &[InodeId]) {
         let lists = domains.split(|inode| *inode == BEFORE_PINNED);
         for (known, listed) in [&mut self.domains, &mut self.pinned].into_iter().zip(lists) {
@@ -140,7 +138,6 @@ impl LocalTree {
     }
 
     /// The files here that may have names in directories that are not here.
-    #[doc(hidden)]
     pub fn linked_files(&self) -> impl Iterator<Item = InodeId> {
         self.linked.iter().copied()
     }

@@ -2,7 +2,7 @@
 //! they are the last variant of `HistoryCommand`, which is a payload of `Body` that callers cannot name.
 
 use dfs_proto::ErrorKind;
-use dfs_proto::internal::Qualifier;
+use dfs_proto::msg::added::Qualifier;
 use serde::{Deserialize, Serialize};
 
 use crate::machine::command::{Body, Reply};
@@ -45,18 +45,18 @@ pub enum AddedCommand {
     },
     OwnerQuota {
         directory: dfs_proto::InodeId,
-        change: dfs_proto::internal::owners::OwnerChange,
+        change: dfs_proto::msg::owners::OwnerChange,
     },
     Groups(GroupsCommand),
     Transaction(Box<super::transactions::TransactionCommand>),
-    RateLimit(dfs_proto::internal::rates::LimitChange),
-    ConfirmKeys(dfs_proto::internal::ConfirmedKeys),
+    RateLimit(dfs_proto::msg::rates::LimitChange),
+    ConfirmKeys(dfs_proto::msg::confirmation::ConfirmedKeys),
     Access(Box<super::scope::copies::AccessCommand>),
     Migration(Box<super::migration::MigrationCommand>),
     /// Sets a grant secret that no datanode gets, and that no revoked namenode knows.
     SeparateSecrets(dfs_proto::CapabilityKey),
     /// Narrows the confirmed keys by a datanode's copy.
-    NarrowKeys(dfs_proto::internal::ConfirmedKeys),
+    NarrowKeys(dfs_proto::msg::confirmation::ConfirmedKeys),
     /// The session is being evicted, so its mount can reclaim nothing.
     Forfeit(dfs_proto::SessionId),
 }

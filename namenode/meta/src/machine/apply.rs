@@ -1,6 +1,6 @@
 //! Dispatches commands. What each does is in its own file under `ops`.
 
-use dfs_proto::internal::Qualifier;
+use dfs_proto::msg::added::Qualifier;
 use dfs_proto::msg::meta::{Op, OpReply};
 use dfs_proto::{Caller, ErrorKind, InodeId, NodeId, RequestId, SessionId, Timestamp, WireError};
 

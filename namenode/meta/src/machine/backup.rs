@@ -1,12 +1,12 @@
 //! Backups: the pins that keep their chunks, the restore, and safe mode. `CONSISTENCY.md`, section 13.
 
-pub(crate) mod confirmation;
-pub(crate) mod counter;
-pub(crate) mod credentials;
-pub(crate) mod full;
-mod restore;
+pub mod confirmation;
+pub mod counter;
+pub mod credentials;
+pub mod full;
+pub mod restore;
 pub(crate) mod retention;
-pub(crate) mod traces;
+pub mod traces;
 
 use dfs_proto::msg::backup::{BACKUP_TEXT_MAX, BACKUPS_MAX, BackupInfo, Backups};
 use dfs_proto::msg::node::ReplicaReport;

@@ -10,7 +10,7 @@ mod members;
 pub(crate) mod owner_history;
 pub mod owner_limits;
 pub(crate) mod owners;
-pub(crate) mod redirect;
+pub mod redirect;
 mod restricted;
 pub mod retained;
 pub mod settings;
@@ -19,7 +19,7 @@ pub mod snapshots;
 mod tests;
 pub mod trashed;
 
-use dfs_proto::internal::junctions::JunctionId;
+use dfs_proto::msg::junctions::JunctionId;
 use dfs_proto::msg::policy::{GOVERNED_MAX, Policy, Quota};
 use dfs_proto::{ChunkId, ErrorKind, FileKind, InodeId, Name};
 use serde::{Deserialize, Serialize};

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dfs_proto::internal::blame::{self, Author};
+use dfs_proto::msg::blame::{self, Author};
 use dfs_proto::msg::history::ChangeAction;
 use dfs_proto::msg::keys::Users;
 use dfs_proto::msg::meta::Op;

@@ -2,7 +2,7 @@
 
 pub mod removal;
 
-use dfs_proto::internal::groups::{GROUP_INODES, GROUPS_MAX, GroupEntry, GroupId};
+use dfs_proto::msg::groups::{GROUP_INODES, GROUPS_MAX, GroupEntry, GroupId};
 use dfs_proto::{ErrorKind, InodeId, NodeId, WireError};
 use serde::{Deserialize, Serialize};
 
@@ -131,7 +131,7 @@ pub fn may_revoke(view: &dyn View, node: NodeId) -> Result<Result<(), WireError>
 #[cfg(test)]
 mod tests {
     use dfs_proto::Timestamp;
-    use dfs_proto::internal::groups::Contact;
+    use dfs_proto::msg::groups::Contact;
 
     use super::*;
     use crate::MemoryView;

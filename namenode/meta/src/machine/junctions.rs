@@ -5,7 +5,7 @@ pub mod spans;
 pub mod stubs;
 pub mod targets;
 
-use dfs_proto::internal::junctions::{JunctionId, TargetState};
+use dfs_proto::msg::junctions::{JunctionId, TargetState};
 use dfs_proto::msg::meta::{Op, RenameMode};
 use dfs_proto::msg::policy::Policy;
 use dfs_proto::{ErrorKind, FileKind, InodeId, Name};

@@ -3,7 +3,7 @@
 //! The matches of `admit` and `admit_command` have no wildcard arm, so a new operation, qualifier or command does
 //! not compile until it has a rule.
 
-use dfs_proto::internal::Qualifier;
+use dfs_proto::msg::added::Qualifier;
 use dfs_proto::msg::gateway::LeaseChange;
 use dfs_proto::msg::meta::{FileCommit, Op, RenameMode};
 use dfs_proto::xattr::ACCESS_ACL;

@@ -5,8 +5,8 @@ pub mod copies;
 pub mod survey;
 pub mod writers;
 
-use dfs_proto::internal::migration::Switch;
 use dfs_proto::msg::meta::RenameMode;
+use dfs_proto::msg::migration::Switch;
 use dfs_proto::{Caller, ErrorKind, InodeId, SessionId, SnapshotId};
 use serde::{Deserialize, Serialize};
 

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use dfs_proto::internal::Tracking;
+use dfs_proto::msg::added::Tracking;
 use dfs_proto::msg::meta::{Op, OpReply};
 use dfs_proto::{ErrorKind, InodeId, NodeId, SessionId, SetAttr, SetTime, XattrName};
 

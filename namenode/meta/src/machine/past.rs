@@ -1,9 +1,9 @@
 //! The state as it was when a snapshot was taken: what has changed since from `Table::Past`, all else as it is. Why that is
 //! the same is told in CONSISTENCY.md, section 7.2.
 
-pub(crate) mod coverage;
+pub mod coverage;
 pub(crate) mod index;
-pub(crate) mod sweep;
+pub mod sweep;
 
 use std::cell::Cell;
 use std::collections::BTreeMap;

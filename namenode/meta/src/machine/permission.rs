@@ -1,6 +1,6 @@
 //! Who may do what: the one place where mode bits and ACLs are looked at. The rules are Linux's.
 
-pub(crate) use dfs_proto::internal::mode_bits::{SET_GID, SET_UID, STICKY};
+pub(crate) use dfs_proto::attr::mode_bits::{SET_GID, SET_UID, STICKY};
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, WireError, XattrKinds};
 
 use crate::machine::tx::{Failure, refuse};

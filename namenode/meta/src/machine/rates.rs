@@ -1,7 +1,7 @@
 //! Changes the rate limit of a key or a user.
 
 use dfs_proto::ErrorKind;
-use dfs_proto::internal::rates::{BYTES_PER_S_MIN, LIMITS_MAX, LimitChange, Resource};
+use dfs_proto::msg::rates::{BYTES_PER_S_MIN, LIMITS_MAX, LimitChange, Resource};
 
 use crate::machine::command::Reply;
 use crate::machine::tx::{Failure, Tx, refuse};

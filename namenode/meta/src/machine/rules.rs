@@ -5,7 +5,7 @@
 //! it begins with an entry, `Body::SetRules`, and not with the program: see CONSISTENCY.md, section 11.4.
 
 use dfs_proto::codec;
-use dfs_proto::internal::PREVIOUS_RULES;
+use dfs_proto::release::PREVIOUS_RULES;
 
 use crate::machine::command::Reply;
 use crate::machine::tx::{Failure, Tx};
@@ -51,7 +51,6 @@ pub fn set_by(changes: &[Change]) -> Option<u32> {
 }
 
 /// The change that puts these rules in force, for tests of a store.
-#[doc(hidden)]
 pub fn change_to(rules: u32) -> Change {
     Change { table: RulesRow::TABLE, key: RulesRow::key().into_bytes(), value: codec::encode(&RulesRow(rules)).ok() }
 }

@@ -3,19 +3,19 @@
 //! name, and `screen` what the leader refuses before it proposes an operation. See CONSISTENCY.md, section 12.
 
 pub(crate) mod ancestors;
-pub(crate) mod claims;
-pub(crate) mod copies;
+pub mod claims;
+pub mod copies;
 pub(crate) mod delegable;
-pub(crate) mod departed;
-pub(crate) mod dependence;
+pub mod departed;
+pub mod dependence;
 mod history;
 mod needs;
 mod reach;
-pub(crate) mod screen;
+pub mod screen;
 
 use std::borrow::Cow;
 
-use dfs_proto::internal::map_caller;
+use dfs_proto::msg::added::map_caller;
 use dfs_proto::msg::keys::{Scope, Users, is_restricted};
 use dfs_proto::msg::meta::{Answer, FileCommit, Op, Query};
 use dfs_proto::{Caller, ErrorKind, FileKind, Grant, InodeId, Name, NodeId, SessionId, WireError, XattrName};

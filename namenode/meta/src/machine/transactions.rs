@@ -2,7 +2,7 @@
 
 pub mod outcomes;
 
-use dfs_proto::internal::junctions::JunctionId;
+use dfs_proto::msg::junctions::JunctionId;
 use dfs_proto::msg::policy::Policy;
 use dfs_proto::{ErrorKind, InodeId, Name, NodeId, Timestamp};
 use serde::{Deserialize, Serialize};

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use dfs_proto::internal::protection::VersionStamp;
 use dfs_proto::msg::meta::Op;
+use dfs_proto::msg::protection::VersionStamp;
 use dfs_proto::{ErrorKind, FileKind, InodeId, Timestamp, XattrKinds};
 
 use crate::machine::apply::Client;

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dfs_proto::internal::groups::GroupId;
-use dfs_proto::internal::junctions::JunctionId;
+use dfs_proto::msg::groups::GroupId;
+use dfs_proto::msg::junctions::JunctionId;
 use dfs_proto::msg::keys::{KeyInfo, RESTRICTED_IDS, Scope};
 use dfs_proto::msg::meta::Op;
 use dfs_proto::{InodeId, Name, NodeId, SnapshotId, XattrKinds};

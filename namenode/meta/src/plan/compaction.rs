@@ -8,7 +8,7 @@ pub mod defragment;
 mod index;
 mod merge;
 mod shared;
-mod source;
+pub mod source;
 #[cfg(test)]
 pub(crate) mod testing;
 

@@ -1,7 +1,7 @@
 //! What the other metadata groups copy from group 0. `consistency/groups.md`, sections 18.4 and 18.5.
 
-use dfs_proto::internal::groups::{GroupEntry, SharedItem};
 use dfs_proto::msg::admin::{Duty, DutyPlan};
+use dfs_proto::msg::groups::{GroupEntry, SharedItem};
 use dfs_proto::msg::keys::Renewal;
 use dfs_proto::settings::Setting;
 use dfs_proto::{NodeId, Timestamp};

@@ -1,6 +1,6 @@
 //! Chooses nodes for a new chunk.
 
-mod compare;
+pub mod compare;
 
 use std::collections::BTreeMap;
 

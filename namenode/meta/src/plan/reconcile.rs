@@ -5,7 +5,7 @@
 //! round: a sealed replica never grows, a deleted chunk never comes back.
 
 use dfs_proto::chunk::{digest_shard, replica_digest};
-use dfs_proto::internal::groups::GroupId;
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::node::ReplicaReport;
 use dfs_proto::{ChunkId, Epoch, NodeId};
 

@@ -29,10 +29,10 @@ pub mod balance;
 mod by_rule;
 mod census;
 mod check;
-mod forecast;
+pub mod forecast;
 mod limits;
 mod placing;
-mod plan;
+pub mod plan;
 mod rebuild;
 mod survey;
 mod targets;
@@ -51,10 +51,9 @@ pub use view::{ChunkView, Flight, Known, NodeView};
 use std::collections::BTreeMap;
 use std::fmt;
 
-use dfs_proto::internal::NO_NODE_WITHOUT_REPLICA;
 use dfs_proto::msg::admin::Balance;
 use dfs_proto::placement::Rule;
-use dfs_proto::stuck::Stuck;
+use dfs_proto::stuck::{NO_NODE_WITHOUT_REPLICA, Stuck};
 use dfs_proto::{ChunkId, Epoch, NodeId};
 
 use balance::Share;

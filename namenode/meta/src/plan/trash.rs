@@ -1,6 +1,6 @@
 //! What is due to leave the trash for good.
 
-pub(crate) mod owners;
+pub mod owners;
 pub mod quotas;
 
 use dfs_proto::limits::TRASH_EMPTIED_MAX;

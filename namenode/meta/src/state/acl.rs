@@ -3,8 +3,8 @@
 //! The rules are Linux's to the letter, because the kernel of a mount decides by the same lists: where the two
 //! differed, one of them would refuse what the other promised.
 
-pub(crate) mod access;
-pub(crate) mod guest;
+pub mod access;
+pub mod guest;
 
 use dfs_proto::limits::ACL_MAX;
 use dfs_proto::xattr::{ACCESS_ACL, DEFAULT_ACL};

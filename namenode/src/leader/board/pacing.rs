@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dfs_proto::NodeId;
-use dfs_rpc::internal::Cost;
+use dfs_rpc::virtual_time::Cost;
 use tokio::time::Instant;
 
 use super::{Board, CopyInFlight};

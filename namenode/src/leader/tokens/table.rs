@@ -6,9 +6,9 @@ mod commits;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::time::Duration;
 
-use dfs_proto::internal::RangeSet;
-use dfs_proto::internal::tokens::{Claim, ToMount, Token, TokenMode};
 use dfs_proto::limits::OPENS_PER_SESSION_MAX;
+use dfs_proto::msg::tokens::{Claim, ToMount, Token, TokenMode};
+use dfs_proto::ranges::RangeSet;
 use dfs_proto::{InodeId, SessionId};
 use tokio::time::Instant;
 

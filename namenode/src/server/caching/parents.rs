@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use dfs_meta::query::{self, Asker};
-use dfs_meta::rows::{self, Content};
-use dfs_proto::internal::watches::{PARENT_NAMES_MAX, Parent};
+use dfs_meta::inspect::query::{self, Asker};
+use dfs_meta::state::rows::{self, Content};
 use dfs_proto::msg::meta::{Answer, Query};
+use dfs_proto::msg::watches::{PARENT_NAMES_MAX, Parent};
 use dfs_proto::{InodeId, Name, WireError};
 
 use crate::namenode::Namenode;

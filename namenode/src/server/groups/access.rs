@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::internal::access::{AccessChanges, AccessCommand, AccessReport, groups_in_scope, has_restricted_keys};
-use dfs_meta::internal::rotation::roots;
-use dfs_meta::scope;
-use dfs_proto::internal::groups::{Contact, GroupEntry, GroupId, GroupsReply, GroupsRequest, SharedItem};
+use dfs_meta::machine::scope;
+use dfs_meta::machine::scope::copies::AccessCommand;
+use dfs_meta::plan::access::{AccessChanges, AccessReport, groups_in_scope, has_restricted_keys};
+use dfs_meta::state::rows::rotation::roots;
+use dfs_proto::msg::groups::{Contact, GroupEntry, GroupId, GroupsReply, GroupsRequest, SharedItem};
 use dfs_proto::msg::meta::Op;
 use dfs_proto::{InodeId, NodeId, WireError};
 use futures::future::join_all;

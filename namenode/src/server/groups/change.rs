@@ -1,6 +1,6 @@
 //! What group 0 may send to the other groups while it is in safe mode. `consistency/groups.md`, section 18.4.
 
-use dfs_proto::internal::groups::SharedItem;
+use dfs_proto::msg::groups::SharedItem;
 use dfs_proto::settings::Setting;
 
 /// The part of the shared state that an administrator's request changes.

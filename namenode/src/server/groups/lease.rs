@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use dfs_meta::internal::access::{Access, needs_ancestors};
-use dfs_proto::internal::groups::{GROUPS_MAX, GroupId};
+use dfs_meta::machine::scope::dependence::{Access, needs_ancestors};
+use dfs_proto::msg::groups::{GROUPS_MAX, GroupId};
 use dfs_proto::{ErrorKind, NodeId, WireError};
 use tokio::time::Instant;
 

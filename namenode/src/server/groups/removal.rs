@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::internal::groups::{GroupsCommand, list, removed};
-use dfs_meta::internal::junctions;
-use dfs_proto::internal::AddedRequest;
-use dfs_proto::internal::groups::{GroupEntry, GroupsRequest};
+use dfs_meta::inspect::junctions;
+use dfs_meta::machine::groups::GroupsCommand;
+use dfs_meta::state::rows::groups::{list, removed};
+use dfs_proto::msg::added::AddedRequest;
+use dfs_proto::msg::groups::{GroupEntry, GroupsRequest};
 use dfs_proto::{ErrorKind, WireError};
 use tracing::info;
 

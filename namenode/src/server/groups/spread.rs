@@ -3,12 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::internal::groups::{GroupsCommand, add_to_plan, admin_states, formed_again, shared_items};
-use dfs_meta::rows;
-use dfs_proto::internal::groups::{Contact, GroupEntry, GroupId, GroupsReply, GroupsRequest, SharedItem};
-use dfs_proto::internal::{AddedReply, AddedRequest, Call};
+use dfs_meta::machine::groups::{GroupsCommand, formed_again};
+use dfs_meta::plan::groups::{add_to_plan, admin_states, shared_items};
+use dfs_meta::state::rows;
+use dfs_proto::msg::added::{AddedReply, AddedRequest, Call};
 use dfs_proto::msg::admin::{AdminReply, AdminRequest, DutyPlan};
 use dfs_proto::msg::group::{GroupReply, GroupRequest};
+use dfs_proto::msg::groups::{Contact, GroupEntry, GroupId, GroupsReply, GroupsRequest, SharedItem};
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
 use dfs_proto::{ErrorKind, NodeId, Plane, Role, WireError, codec};
 use dfs_rpc::{RpcError, Target};

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use dfs_meta::internal::migration::admission::{Intent, affected, is_delegated_to, subjects};
-use dfs_meta::internal::migration::{MigrationCommand, Phase, copy_of, migrations, was_moved};
-use dfs_meta::rows;
-use dfs_proto::internal::refusals;
+use dfs_meta::machine::migration::MigrationCommand;
+use dfs_meta::machine::migration::admission::{Intent, affected, is_delegated_to, subjects};
+use dfs_meta::state::rows;
+use dfs_meta::state::rows::migration::{Phase, copy_of, migrations, was_moved};
 use dfs_proto::msg::meta::{Answer, Op, Query};
-use dfs_proto::{ErrorKind, InodeId, RequestId, SessionId, WireError};
+use dfs_proto::{ErrorKind, InodeId, RequestId, SessionId, WireError, refusals};
 use tokio::time::{Instant, sleep};
 
 use crate::namenode::Namenode;

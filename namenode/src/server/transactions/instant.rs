@@ -3,12 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::internal::history::Flush;
-use dfs_meta::internal::junctions::{self, Span, SpanRow};
-use dfs_meta::internal::transactions::{Decision, TransactionCommand, TransactionId};
-use dfs_meta::{Body, rows};
-use dfs_proto::internal::junctions::{FLUSH_VALID_S, JunctionId};
+use dfs_meta::Body;
+use dfs_meta::machine::history::Flush;
+use dfs_meta::machine::junctions::spans::{self, Span};
+use dfs_meta::machine::transactions::{Decision, TransactionCommand};
+use dfs_meta::state::rows;
+use dfs_meta::state::rows::junctions::{SpanRow, TransactionId};
 use dfs_proto::msg::backup::BackupManifest;
+use dfs_proto::msg::junctions::{FLUSH_VALID_S, JunctionId};
 use dfs_proto::{ErrorKind, InodeId, Name, SnapshotId, WireError};
 use futures::future::{join_all, try_join_all};
 use tokio::time::Instant;
@@ -16,8 +18,8 @@ use tokio::time::Instant;
 use super::{Participant, Step, StepReply, Transaction, log, try_finish, turn};
 use crate::leader::{Paused, Recall, Taking};
 use crate::namenode::Namenode;
-use crate::server::groups::{self, spread::unexpected};
-use crate::server::{backups, delegations, safe_mode, snapshots};
+use crate::server::groups::spread::unexpected;
+use crate::server::{backups, delegations, groups, safe_mode, snapshots};
 
 pub const FLUSH_VALID: Duration = Duration::from_secs(FLUSH_VALID_S);
 
@@ -140,7 +142,7 @@ impl<'a> Round<'a> {
     async fn agree_on_number(&self) -> Result<SnapshotId, WireError> {
         let mut highest = SnapshotId(0);
         for _ in 0..NUMBER_ROUNDS_MAX {
-            let offered = self.namenode.read(|view| junctions::free_number(view, highest))?;
+            let offered = self.namenode.read(|view| spans::free_number(view, highest))?;
             for reply in self.ask_all(Step::Number(offered)).await? {
                 let StepReply::Number(free) = reply else { return Err(unexpected()) };
                 highest = highest.max(free);

@@ -3,10 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::internal::history::Flush;
-use dfs_meta::internal::junctions;
-use dfs_meta::internal::transactions::{Inquiry, TransactionCommand, TransactionId};
-use dfs_meta::rows;
+use dfs_meta::machine::history::Flush;
+use dfs_meta::machine::junctions::spans;
+use dfs_meta::machine::transactions::TransactionCommand;
+use dfs_meta::machine::transactions::outcomes::Inquiry;
+use dfs_meta::state::rows;
+use dfs_meta::state::rows::junctions::TransactionId;
 use dfs_proto::{ErrorKind, WireError};
 use tokio::sync::oneshot;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -40,7 +42,7 @@ pub async fn answer(namenode: &Arc<Namenode>, step: Step) -> Result<StepReply, W
             return Ok(StepReply::Prepared { owner });
         }
         Step::Flush(id) => return flush(namenode, id).await.map(|late| StepReply::Flushed { late }),
-        Step::Number(first) => return namenode.read(|view| junctions::free_number(view, first)).map(StepReply::Number),
+        Step::Number(first) => return namenode.read(|view| spans::free_number(view, first)).map(StepReply::Number),
         Step::TakePart(span, name) => {
             namenode.process.reserve.admit_growth()?;
             snapshots::forget_tag(namenode, span.number);

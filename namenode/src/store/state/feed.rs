@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use dfs_meta::repair::Changes;
-use dfs_meta::{Change, Fault, Table, View, rows};
+use dfs_meta::plan::repair::Changes;
+use dfs_meta::state::rows;
+use dfs_meta::{Change, Fault, Table, View};
 use dfs_proto::NodeId;
 use dfs_proto::msg::admin::Duty;
 use parking_lot::Mutex;
@@ -91,7 +92,7 @@ impl StateStore {
 
 #[cfg(test)]
 mod tests {
-    use dfs_meta::rows::{DatanodeRow, Key, NodeDigestRow, Row};
+    use dfs_meta::state::rows::{DatanodeRow, Key, NodeDigestRow, Row};
     use dfs_proto::codec;
 
     use super::*;

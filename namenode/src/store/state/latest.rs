@@ -5,7 +5,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use dfs_meta::{Change, Fault, Table, View, rules};
+use dfs_meta::machine::rules;
+use dfs_meta::{Change, Fault, Table, View};
 use dfs_proto::codec::{self, CodecError};
 use dfs_proto::version::{PREVIOUS_STATE_VERSION, STATE_VERSION};
 use rocksdb::{BoundColumnFamily, Direction, IteratorMode, ReadOptions, WriteBatch};

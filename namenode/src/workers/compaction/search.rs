@@ -4,10 +4,11 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use dfs_meta::compaction::{self, Backlog, Candidate, Conditions, GatherPlan, Index, Purpose};
-use dfs_meta::placement::{self, NodeView, Wanted};
-use dfs_meta::repair::Known;
-use dfs_meta::rows::{self, CompactionRow};
+use dfs_meta::machine::compactable::Purpose;
+use dfs_meta::plan::compaction::{self, Backlog, Candidate, Conditions, GatherPlan, Index};
+use dfs_meta::plan::placement::{self, NodeView, Wanted};
+use dfs_meta::plan::repair::Known;
+use dfs_meta::state::rows::{self, CompactionRow};
 use dfs_meta::{Fault, View};
 use dfs_proto::limits::{CHUNK_MAX, REPLICATION_MAX};
 use dfs_proto::msg::admin::Liveness;
@@ -340,7 +341,7 @@ impl Standing {
 
 #[cfg(test)]
 mod tests {
-    use dfs_meta::spread::Place;
+    use dfs_meta::state::spread::Place;
 
     use super::*;
 

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use dfs_meta::internal::session_journals::{Record, ReplaySession, open_journal};
-use dfs_meta::internal::{AddedCommand, Effects};
+use dfs_meta::machine::added::AddedCommand;
+use dfs_meta::machine::effects::Effects;
+use dfs_meta::machine::ops::session_journal::{Record, ReplaySession};
+use dfs_meta::state::rows::session_journals::open_journal;
 use dfs_proto::{InodeId, Noted, SessionId, WireError, codec};
 use tokio::time::Instant;
 use tracing::{error, info};

@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
-use dfs_meta::internal::retention::loss::Losses;
-use dfs_meta::internal::retention::{dissolving, may_resume};
-use dfs_meta::rows::{self, StripeList, StripeMember, StripeRow};
-use dfs_meta::stripes::{self, Siblings, StripeCommand};
-use dfs_meta::{Fault, duty};
+use dfs_meta::Fault;
+use dfs_meta::machine::admin_state;
+use dfs_meta::machine::stripes::{StripeCommand, may_resume};
+use dfs_meta::plan::erasure::{self, Siblings};
+use dfs_meta::plan::retention::dissolving;
+use dfs_meta::plan::retention::loss::Losses;
+use dfs_meta::state::rows::{self, StripeList, StripeMember, StripeRow};
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::node::Order;
 use dfs_proto::msg::stripes::{StripeState, StripeTicket};
@@ -73,7 +75,8 @@ impl Pass<'_> {
         }
         let mut is_ready = true;
         for &StripeMember { chunk, home, .. } in &stripe.members {
-            let is_gone = self.namenode.liveness(home) == Liveness::Dead || duty::leaves(&rows::duty(self.view, home)?);
+            let is_gone =
+                self.namenode.liveness(home) == Liveness::Dead || admin_state::leaves(&rows::duty(self.view, home)?);
             if is_gone || (self.known.bad)(chunk, home) {
                 return Ok(Some(format!("node {home} can no longer keep chunk {chunk}")));
             }
@@ -91,7 +94,7 @@ impl Pass<'_> {
                 Progress::Failed(reason) => return Ok(Some(format!("node {home}: {reason}"))),
                 Progress::Running => {}
                 Progress::Due => {
-                    let layout = stripes::layout(*view, stripe, &|of, node| is_data(of) && self.is_good(of, node))?;
+                    let layout = erasure::layout(*view, stripe, &|of, node| is_data(of) && self.is_good(of, node))?;
                     let stripe = StripeTicket::sign(key, layout);
                     namenode.term.orders.push(home, Order::Encode { chunk, epoch: Epoch::FIRST, stripe });
                 }
@@ -105,7 +108,7 @@ impl Pass<'_> {
             Progress::Due => {
                 // Only the replicas that will stay may vouch for the stripe.
                 let is_home = |of, node| stripe.members.iter().any(|member| (member.chunk, member.home) == (of, node));
-                let stripe = StripeTicket::sign(key, stripes::layout(*view, stripe, &is_home)?);
+                let stripe = StripeTicket::sign(key, erasure::layout(*view, stripe, &is_home)?);
                 namenode.term.orders.push(checker, Order::CheckStripe { id, stripe });
             }
             Progress::Running => {}
@@ -124,7 +127,7 @@ impl Pass<'_> {
             self.commands.push(StripeCommand::End { stripe: id });
         }
         // A stripe that waits for datanodes to return must not hold up the others.
-        let is_copying = progress.awaited > 0 && stripes::margin_of(self.view, stripe, self.known)?.is_some();
+        let is_copying = progress.awaited > 0 && erasure::margin_of(self.view, stripe, self.known)?.is_some();
         self.dissolving += usize::from(progress.lost == 0 || is_copying);
         self.space.promise(self.view, stripe)?;
         if !self.is_stalled(id, stripe, progress.awaited + progress.lost) {

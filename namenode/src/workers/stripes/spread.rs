@@ -5,13 +5,13 @@
 use std::time::Duration;
 
 use dfs_meta::Fault;
-use dfs_meta::internal::retention::dissolving::{self, Broken};
-use dfs_meta::internal::retention::loss::Losses;
-use dfs_meta::placement::NodeView;
-use dfs_meta::repair::ChunkView;
-use dfs_meta::rows::{self, StripeRow};
-use dfs_meta::spread::Place;
-use dfs_meta::stripes::{self, Siblings, form};
+use dfs_meta::plan::erasure::{self, Siblings, form};
+use dfs_meta::plan::placement::NodeView;
+use dfs_meta::plan::repair::ChunkView;
+use dfs_meta::plan::retention::dissolving::{self, Broken};
+use dfs_meta::plan::retention::loss::Losses;
+use dfs_meta::state::rows::{self, StripeRow};
+use dfs_meta::state::spread::Place;
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::stripes::StripeState;
 use dfs_proto::{ChunkId, NodeId};
@@ -74,7 +74,7 @@ impl Pass<'_> {
             self.to_replicate.extend(dissolving::is_encoded_without_policy(self.view, chunk)?.then_some(chunk));
         }
         let (mut at, mut with_spare, mut has_lost) = (Vec::new(), 0, false);
-        for (member, holders) in stripe.members.iter().zip(stripes::readable(self.view, stripe, self.known)?) {
+        for (member, holders) in stripe.members.iter().zip(erasure::readable(self.view, stripe, self.known)?) {
             match holders[..] {
                 [] => has_lost = true,
                 [node] => at.push(node),

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use bytes::Bytes;
-use dfs_proto::internal::groups::GroupId;
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::{ClusterId, NodeId, PeerIdentity, Plane, Role};
 use tempfile::TempDir;
 use tokio::net::UdpSocket;

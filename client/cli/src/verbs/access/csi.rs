@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use dfs_client::{Dfs, ErrorKind, Options};
-use dfs_csi::internal::{DriverName, MounterConfig, NodeConfig, run_controller, run_mounter, run_node};
+use dfs_csi::{DriverName, MounterConfig, NodeConfig, run_controller, run_mounter, run_node};
 use dfs_proto::Role;
 use dfs_rpc::Tls;
 

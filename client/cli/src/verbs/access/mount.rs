@@ -10,15 +10,14 @@ mod wait;
 mod worker;
 
 use std::ffi::OsString;
-use std::fs;
-use std::io;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
-use dfs_client::internal::discovery::cluster_file;
-use dfs_fuse::internal::Obstacle;
+use dfs_client::discovery::cluster_file;
+use dfs_fuse::Obstacle;
 use rustix::process::{Pid, Signal, kill_process};
 
 use self::options::MountWishes;

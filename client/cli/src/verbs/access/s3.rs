@@ -1,6 +1,8 @@
 use dfs_client::{Caller, Dfs, Options};
 use dfs_proto::Timestamp;
-use dfs_s3::internal::{GroupSource, add_key, confirm_key, list_disabled_keys};
+use dfs_s3::GroupSource;
+use dfs_s3::direct::add_key;
+use dfs_s3::keys::disabled::{confirm_key, list_disabled_keys};
 use dfs_s3::keys::{self, AccessKey};
 use serde_json::{Value, json};
 

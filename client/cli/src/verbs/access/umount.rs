@@ -77,7 +77,7 @@ async fn unmount(context: &Context, dir: &Path, args: &Args) -> Result {
         probe(&path, args.force).await.unwrap_or_default().lines().for_each(|warning| context.out.warning(warning));
         return mounts::unmount_top(&path, how);
     }
-    if dfs_fuse::internal::is_system_stopping().await && stop(&path).await? {
+    if dfs_fuse::is_system_stopping().await && stop(&path).await? {
         return Ok(());
     }
     store(&path).await?;
@@ -102,7 +102,7 @@ async fn unmount(context: &Context, dir: &Path, args: &Args) -> Result {
 /// even without its cluster. Returns false if no mount process takes the request.
 async fn stop(path: &Path) -> Result<bool> {
     let Some(folder) = super::mount::session_folder() else { return Ok(false) };
-    let stopped = dfs_fuse::internal::stop_mount(&folder, &mounts::dfs_mount_at(path)?.device).await;
+    let stopped = dfs_fuse::stop_mount(&folder, &mounts::dfs_mount_at(path)?.device).await;
     match stopped.map_err(|error| crate::role::failed(&format!("cannot unmount {}", path.display()), &error))? {
         Some(false) => Err(Failure::failed(format!("the mount on {} has ended with an error", path.display()))
             .hint("its log says which changes it has kept for the next mount")),
@@ -122,7 +122,7 @@ fn losses(path: &Path) -> Option<String> {
 
 fn ask_for_losses(path: &Path) -> rustix::io::Result<Option<String>> {
     let mut value = [0; 8192];
-    let len = rustix::fs::getxattr(path, dfs_fuse::internal::LOSSES_ATTRIBUTE, &mut value[..])?;
+    let len = rustix::fs::getxattr(path, dfs_fuse::LOSSES_ATTRIBUTE, &mut value[..])?;
     Ok((len > 0).then(|| String::from_utf8_lossy(&value[..len]).into_owned()))
 }
 
@@ -134,7 +134,7 @@ pub(super) fn loss_warning(path: &Path) -> Option<String> {
 }
 
 fn ask_if_clean(path: &Path) -> rustix::io::Result<bool> {
-    Ok(rustix::fs::getxattr(path, dfs_fuse::internal::CLEAN_ATTRIBUTE, &mut [0; 1][..])? == 1)
+    Ok(rustix::fs::getxattr(path, dfs_fuse::CLEAN_ATTRIBUTE, &mut [0; 1][..])? == 1)
 }
 
 /// `false` if no mount answers within a second.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::SystemTime;
 
-use dfs_client::internal::disk_cache::{STATUS_XATTR, Status};
+use dfs_client::api::disk_cache::{STATUS_XATTR, Status};
 use rustix::fs::{OFlags, SeekFrom};
 use rustix::io::Errno;
 use tokio::sync::mpsc;

@@ -1,15 +1,14 @@
 mod mode;
 
-use dfs_client::internal::migration::is_removed;
+use dfs_client::api::history::migration::is_removed;
 use dfs_proto::{Attr, FileKind, SetAttr};
 
 use self::mode::ModeChange;
 use crate::context::Context;
 use crate::error::{Failure, Result, Tally};
-use crate::operands;
 use crate::path::DfsPath;
 use crate::remote::{Purpose, Remote};
-use crate::users;
+use crate::{operands, users};
 
 /// Change permissions
 #[derive(clap::Args, Debug)]

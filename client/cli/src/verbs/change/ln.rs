@@ -2,7 +2,7 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 
 use dfs_client::MakeOptions;
-use dfs_client::internal::files::replace::rename_over;
+use dfs_client::files::replace::rename_over;
 use dfs_proto::msg::meta::NewNode;
 use dfs_proto::{ErrorKind, FileKind};
 

@@ -5,9 +5,9 @@ mod witness;
 use std::ffi::OsString;
 use std::time::Duration;
 
-use dfs_client::internal::groups;
+use dfs_client::api::groups;
 use dfs_client::{Chance, Dfs, File, MakeOptions, OpenMode};
-use dfs_proto::internal::junctions::FENCING_BYTE;
+use dfs_proto::msg::junctions::FENCING_BYTE;
 use dfs_proto::msg::meta::{LockClaim, LockMode, LockOwner, LockRange, LockSpace, NewNode};
 use dfs_proto::{ErrorKind, FileKind, InodeId, SessionId};
 use tokio::time::Instant;
@@ -16,10 +16,9 @@ use self::child::{Child, Signals};
 use self::front::Front;
 use crate::context::Context;
 use crate::error::{Exit, Failure, Result};
-use crate::operands;
 use crate::path::DfsPath;
 use crate::remote::Remote;
-use crate::users;
+use crate::{operands, users};
 
 const EXAMPLES: &str = "\
 Examples:

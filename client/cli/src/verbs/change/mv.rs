@@ -1,8 +1,8 @@
 use std::cell::Cell;
 use std::collections::HashSet;
 
-use dfs_client::internal::files::replace::rename_over;
-use dfs_client::internal::moving::{Move, crosses_groups};
+use dfs_client::api::history::moving::{Move, crosses_groups};
+use dfs_client::files::replace::rename_over;
 use dfs_proto::msg::meta::RenameMode;
 use dfs_proto::{ErrorKind, FileKind, InodeId, Name};
 

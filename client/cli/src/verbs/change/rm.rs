@@ -1,7 +1,7 @@
 use std::sync::Arc;
 
 use dfs_client::RemoveOptions;
-use dfs_client::internal::junctions::is_junction;
+use dfs_client::api::junctions::is_junction;
 use dfs_proto::msg::meta::DirEntry;
 use dfs_proto::{ErrorKind, FileKind, InodeId, Name};
 use futures::future::BoxFuture;

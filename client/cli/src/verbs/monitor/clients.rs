@@ -88,7 +88,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
 }
 
 async fn clear_losses(context: &Context, dfs: &Dfs) -> Result {
-    let losses = dfs_client::internal::lost_changes(dfs, true).await?;
+    let losses = dfs_client::api::losses::lost_changes(dfs, true).await?;
     if context.out.json {
         return context.out.object(json!({"cleared": losses}));
     }

@@ -7,8 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_client::{ClusterConfig, Dfs, NodeAddr, Options};
-use dfs_console::internal::{RefusedKeys, RulesWithKeys};
-use dfs_console::{HealthInput, Reason};
+use dfs_console::{HealthInput, Reason, RefusedKeys, RulesWithKeys};
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::console::{ConsoleReply, ConsoleRequest};
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
@@ -119,7 +118,7 @@ fn address(bound: SocketAddr, host: Option<&str>, namenode: SocketAddr, https: b
 /// The address of the first console of a local cluster.
 pub fn local_address(layout: &Layout, config: &ClusterConfig) -> Option<String> {
     scaffold::namenodes(config).into_iter().zip(&config.namenodes).find_map(|(member, node)| {
-        let (own, settings, _) = dfs_namenode::internal::load_config(&layout.config(member)).ok()?;
+        let (own, settings, _) = dfs_namenode::load_config(&layout.config(member)).ok()?;
         let (bound, host) = (settings.addr(own.listen)?, settings.http_hosts.first().map(String::as_str));
         Some(address(bound, host, node.addr, dfs_namenode::uses_https(&settings, bound)))
     })

@@ -2,9 +2,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dfs_client::Dfs;
-use dfs_client::internal::{clients, groups};
-use dfs_proto::internal::clients::{LOCKS_LISTED_MAX, ListedLock};
-use dfs_proto::internal::groups::GroupId;
+use dfs_client::api::{clients, groups};
+use dfs_proto::msg::clients::{LOCKS_LISTED_MAX, ListedLock};
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::meta::{LockMode, LockRange, LockSpace};
 use dfs_proto::{ErrorKind, FileKind, InodeId};
 use serde_json::{Value, json};

@@ -17,7 +17,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use dfs_client::{ClusterConfig, Dfs, Options};
 use dfs_proto::Timestamp;
-use dfs_proto::internal::{AddedReply, AddedRequest};
+use dfs_proto::msg::added::{AddedReply, AddedRequest};
 use dfs_proto::msg::admin::{DatanodeStatus, Duty, Liveness, NamenodeDisk, Status};
 use dfs_proto::msg::backup::SafeMode;
 use dfs_proto::msg::group::GroupStatus;
@@ -132,8 +132,8 @@ struct Details {
     safe_mode: Option<SafeMode>,
     certificates: Certificates,
     losses: Vec<dfs_proto::msg::write_behind::LostChanges>,
-    paths: Vec<dfs_proto::internal::reachability::PathProblem>,
-    duplicates: Vec<dfs_proto::internal::Duplicate>,
+    paths: Vec<dfs_proto::msg::reachability::PathProblem>,
+    duplicates: Vec<dfs_proto::msg::duplicates::Duplicate>,
     classes: Vec<dfs_client::admin::ClassStatus>,
     /// The size and the free space of the disks.
     space: (u64, u64),
@@ -243,7 +243,7 @@ pub fn ago_s(then_s: u64) -> u64 {
 
 /// As `capacity`, but a file system that several volumes share counts once. `None` if the leader does not answer.
 async fn ask_disk_space(dfs: &Dfs) -> Option<(u64, u64)> {
-    match tokio::time::timeout(DEADLINE, dfs_client::internal::ask_leader(dfs, AddedRequest::DiskSpace)).await {
+    match tokio::time::timeout(DEADLINE, dfs_client::api::added::ask_leader(dfs, AddedRequest::DiskSpace)).await {
         Ok(Ok(AddedReply::DiskSpace { total_bytes, free_bytes })) => Some((total_bytes, free_bytes)),
         _ => None,
     }

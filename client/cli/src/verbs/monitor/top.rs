@@ -7,11 +7,11 @@ use std::path::Path;
 use std::pin::pin;
 use std::time::Duration;
 
-use dfs_client::internal::groups::group_of;
-use dfs_client::internal::junctions::Paths;
-use dfs_client::internal::rates;
+use dfs_client::api::groups::group_of;
+use dfs_client::api::junctions::Paths;
+use dfs_client::api::rates;
 use dfs_client::{ClusterConfig, Dfs};
-use dfs_proto::internal::groups::GroupId;
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::{Caller, NodeId, Role};
 use dfs_rpc::{Tls, TlsFiles};
 use futures::future::join_all;

@@ -1,10 +1,10 @@
 use std::time::{Duration, Instant};
 
-use dfs_client::internal::groups::group_of;
+use dfs_client::api::groups::group_of;
 use dfs_client::{ClusterConfig, Dfs};
 use dfs_proto::NodeId;
-use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::admin::{ChunkHealth, Liveness, Status};
+use dfs_proto::msg::groups::GroupId;
 use futures::future::join_all;
 use serde_json::json;
 

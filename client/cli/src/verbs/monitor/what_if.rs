@@ -1,7 +1,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use dfs_client::internal::groups::others;
+use dfs_client::api::groups::others;
 use dfs_proto::msg::admin::{Duty, Liveness};
 use dfs_proto::msg::diagnose::{Amount, Forecast};
 use dfs_proto::{ErrorKind, NodeId};

@@ -93,13 +93,13 @@ pub async fn run(context: &Context, args: Args) -> Result {
 
 async fn serve(path: PathBuf) -> Result {
     let (config, settings, encryption) =
-        dfs_datanode::internal::load_config(&path).map_err(|error| role::bad_config(&path, &error))?;
+        dfs_datanode::load_config(&path).map_err(|error| role::bad_config(&path, &error))?;
     let classes = dfs_datanode::VolumeClasses::load(&path).map_err(|error| role::bad_config(&path, &error))?;
     role::load_other_addresses(&path, config.identity(), config.listen)?;
     role::check_node(&path, &config.tls, config.identity(), &[config.listen])?;
     let name = config.name.clone();
     let stop = role::stop_signal()?;
-    dfs_datanode::internal::run_with_encryption(config, settings, classes, encryption, service::supervise(&stop), stop)
+    dfs_datanode::run_with_encryption(config, settings, classes, encryption, service::supervise(&stop), stop)
         .await
         .map_err(|error| role::failed(&format!("datanode {name} failed"), &error))
 }

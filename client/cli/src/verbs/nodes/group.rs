@@ -2,12 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use dfs_client::internal::groups::{self, group_of};
+use dfs_client::api::groups::{self, group_of};
 use dfs_client::{ClusterConfig, Dfs, Options};
 use dfs_proto::ErrorKind;
-use dfs_proto::internal::groups::{GROUPS_MAX, GroupId};
-use dfs_proto::internal::refusals::Reason;
 use dfs_proto::msg::admin::{Liveness, Status};
+use dfs_proto::msg::groups::{GROUPS_MAX, GroupId};
+use dfs_proto::refusals::Reason;
 use serde_json::json;
 
 use crate::cluster_status::ask_leader;

@@ -2,10 +2,10 @@
 
 mod migration;
 
-use dfs_client::internal::groups::{group_of, others};
-use dfs_client::internal::junctions;
-use dfs_proto::internal::groups::GroupId;
-use dfs_proto::internal::junctions::JunctionId;
+use dfs_client::api::groups::{group_of, others};
+use dfs_client::api::junctions;
+use dfs_proto::msg::groups::GroupId;
+use dfs_proto::msg::junctions::JunctionId;
 use dfs_proto::{Attr, ErrorKind};
 use futures::future::join_all;
 use serde_json::{Value, json};

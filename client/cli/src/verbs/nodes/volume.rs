@@ -9,7 +9,7 @@ use dfs_proto::msg::admin::{DatanodeStatus, Duty, Liveness, Status};
 use dfs_proto::msg::data::{Manage, ManageReply};
 use dfs_proto::msg::meta::ReplicaAt;
 use dfs_proto::msg::node::VolumeStatus;
-use dfs_rpc::internal::encryption::LOCKED;
+use dfs_rpc::encryption::LOCKED;
 use serde_json::json;
 
 use crate::context::Context;
@@ -116,7 +116,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let has_failed = !matches!(request, Manage::AddVolume { .. }) && guard::has_failed(&dfs, node, &path).await?;
     if !may_lose {
         if has_failed {
-            for config in dfs_client::internal::groups::others(&dfs).await? {
+            for config in dfs_client::api::groups::others(&dfs).await? {
                 let group = Dfs::connect(&config, Options::default()).await?;
                 group.leader().await?;
                 guard::require_no_loss(&group, &status, node, &path, &names).await?;

@@ -1,7 +1,7 @@
-use dfs_client::internal::rates;
+use dfs_client::api::rates;
 use dfs_client::{Dfs, Options};
 use dfs_proto::NodeId;
-use dfs_proto::internal::rates::{BYTES_PER_S_MIN, Consumer, LimitChange, Limits, Resource};
+use dfs_proto::msg::rates::{BYTES_PER_S_MIN, Consumer, LimitChange, Limits, Resource};
 use serde_json::json;
 
 use crate::certificates::{self, Holder};

@@ -1,4 +1,4 @@
-use dfs_client::internal::junctions::is_junction;
+use dfs_client::api::junctions::is_junction;
 use dfs_proto::class::Class;
 use dfs_proto::erasure::Scheme;
 use dfs_proto::limits::REPLICATION_MAX;

@@ -2,7 +2,7 @@ mod owners;
 
 use std::time::Duration;
 
-use dfs_client::internal::owners::{OwnerChange, UNLIMITED, counts_owners};
+use dfs_client::api::owners::{OwnerChange, UNLIMITED, counts_owners};
 use dfs_proto::msg::policy::{ALLOWANCE_MS, Governed, Quota};
 use serde_json::{Value, json};
 
@@ -200,7 +200,7 @@ async fn print(context: &Context, remote: &Remote, mut quotas: Vec<(Vec<u8>, Gov
     quotas.retain(|(_, governed)| governed.quota.is_set());
     let directories: Vec<_> = quotas.iter().map(|(_, governed)| governed.directory).collect();
     let quotas: Vec<_> =
-        quotas.into_iter().zip(dfs_client::internal::snapshot_bytes(&remote.dfs, &directories).await?).collect();
+        quotas.into_iter().zip(dfs_client::api::policy::snapshot_bytes(&remote.dfs, &directories).await?).collect();
     if context.out.json {
         let quotas: Vec<Value> = quotas.iter().map(|((path, governed), held)| object(path, governed, *held)).collect();
         return context.out.object(json!({"quotas": quotas}));

@@ -1,18 +1,17 @@
 use dfs_client::Dfs;
-use dfs_client::internal::ask_leader;
-use dfs_client::internal::groups::handle_at;
+use dfs_client::api::added::ask_leader;
+use dfs_client::api::groups::handle_at;
 use dfs_proto::InodeId;
-use dfs_proto::internal::compression::{CompressionReply, CompressionRequest, Saving};
-use dfs_proto::internal::{AddedReply, AddedRequest};
+use dfs_proto::msg::added::{AddedReply, AddedRequest};
+use dfs_proto::msg::compression::{CompressionReply, CompressionRequest, Saving};
 use serde_json::json;
 
 use crate::context::Context;
 use crate::datanode_trash::DatanodeTrash;
 use crate::error::Result;
-use crate::operands;
 use crate::path::DfsPath;
 use crate::table::Table;
-use crate::{groups, placement, totals, units};
+use crate::{groups, operands, placement, totals, units};
 
 /// Show capacity and free space, adjusted for replication
 #[derive(clap::Args, Debug)]
@@ -39,7 +38,7 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
     context
         .with_remote(async |remote| {
             let inode = remote.stat(&args.path).await?.inode;
-            let mut room = dfs_client::internal::owners::space(&remote.dfs, &remote.caller, inode).await?;
+            let mut room = dfs_client::api::owners::space(&remote.dfs, &remote.caller, inode).await?;
             let trash = DatanodeTrash::ask(&remote.dfs).await;
             let own = handle_at(&remote.dfs, inode).await?;
             let (mut classes, mut saving) = (placement::classes(&own).await, saving(&own).await);

@@ -1,4 +1,4 @@
-use dfs_client::internal::files::acl::Who;
+use dfs_client::files::acl::Who;
 use dfs_proto::Attr;
 use serde_json::json;
 

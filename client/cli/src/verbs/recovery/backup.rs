@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 
 use dfs_client::{Dfs, Options};
 use dfs_namenode::backup::BackupError;
-use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::backup::BackupManifest;
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::{ErrorKind, NodeId};
 use serde_json::{Value, json};
 
@@ -233,8 +233,7 @@ async fn decrypt(keyring: &Keyring, path: &Path) -> Result {
 }
 
 async fn restore(context: &Context, keyring: &Keyring, path: &Path, config_path: &Path, alone: bool) -> Result {
-    let (config, ..) =
-        dfs_namenode::internal::load_config(config_path).map_err(|error| role::bad_config(config_path, &error))?;
+    let (config, ..) = dfs_namenode::load_config(config_path).map_err(|error| role::bad_config(config_path, &error))?;
     let own = GroupId::of_namenode(NodeId(config.node));
     if let Some(group) = parts::own_group(path).filter(|group| *group != own) {
         let text = format!("the backup belongs to metadata group {group}, but {} belongs to group {own}", config.name);
@@ -258,10 +257,10 @@ pub async fn restore_stream(
     alone: bool,
 ) -> Result<(BackupManifest, Vec<String>)> {
     let (config, _, encryption) =
-        dfs_namenode::internal::load_config(config_path).map_err(|error| role::bad_config(config_path, &error))?;
+        dfs_namenode::load_config(config_path).map_err(|error| role::bad_config(config_path, &error))?;
     let node = config.clone();
     let restored = blocking(move || {
-        dfs_namenode::internal::prepare_directory(&node, &encryption)?;
+        dfs_namenode::prepare_directory(&node, &encryption)?;
         dfs_namenode::backup::restore(&node, input, alone)
     })
     .await?;

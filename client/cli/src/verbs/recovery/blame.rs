@@ -1,16 +1,15 @@
 use std::collections::BTreeMap;
 
 use dfs_client::Dfs;
+use dfs_client::api::history::blame::{Author, AuthoredChange, Blame, Meaning, Selector};
+use dfs_client::api::time::ClusterTime;
 use dfs_client::history::ChangeAction;
-use dfs_client::internal::ClusterTime;
-use dfs_client::internal::blame::{Author, AuthoredChange, Blame, Meaning, Selector};
-use dfs_proto::internal::groups::GroupId;
-use dfs_proto::internal::junctions::JunctionId;
+use dfs_proto::msg::groups::GroupId;
+use dfs_proto::msg::junctions::JunctionId;
 use dfs_proto::{ErrorKind, InodeId, Name, SessionId};
 use serde_json::json;
 
 use super::snapshot::find;
-use crate::certificates;
 use crate::context::Context;
 use crate::error::{Failure, Result};
 use crate::local::layout::Layout;
@@ -18,9 +17,9 @@ use crate::output::put_bytes;
 use crate::path::DfsPath;
 use crate::remote::Remote;
 use crate::text::quote;
-use crate::units::TypedDuration;
+use crate::units::{self, TypedDuration};
 use crate::verbs::read::ls::kind_name;
-use crate::{operands, units, users};
+use crate::{certificates, operands, users};
 
 /// Show which user, key and machine made each recent change
 #[derive(clap::Args, Debug)]

@@ -1,7 +1,8 @@
 use std::time::{Duration, Instant};
 
+use dfs_client::api::history::feed::cursor::TreeCursor;
+use dfs_client::api::history::feed::tree::TreeChanges;
 use dfs_client::history::{Change, ChangeAction};
-use dfs_client::internal::{TreeChanges, TreeCursor};
 use dfs_proto::{ErrorKind, InodeId};
 use serde_json::json;
 

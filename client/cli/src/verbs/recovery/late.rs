@@ -1,8 +1,8 @@
 //! Refuses a snapshot or a backup that may lack changes which a mount has acknowledged.
 
 use dfs_client::Dfs;
-use dfs_client::internal::activity::unsettled_mounts;
-use dfs_proto::internal::CLEAR_LOSSES;
+use dfs_client::api::activity::unsettled_mounts;
+use dfs_proto::msg::mounts::CLEAR_LOSSES;
 
 use crate::context::Context;
 use crate::error::{Failure, Result};

@@ -7,7 +7,7 @@ mod service;
 use std::net::SocketAddr;
 use std::sync::atomic::AtomicU64;
 
-use dfs_client::internal::mirror::{KEEP_MAX, Mode, Record, Role};
+use dfs_client::api::history::mirror::{KEEP_MAX, Mode, Record, Role};
 use parking_lot::Mutex;
 
 use self::pair::{Pair, with_site};

@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 
-use dfs_client::internal::files::reserved::{Purpose, Reserved, S3_HISTORY};
-use dfs_client::internal::protection::{self, FileChange, FileProtection, Protection, ProtectionChange};
+use dfs_client::api::history::protection::{self, FileChange, FileProtection, Protection, ProtectionChange};
+use dfs_client::files::reserved::{Purpose, Reserved, S3_HISTORY};
 use dfs_proto::{ErrorKind, FileKind, InodeId};
 use futures::future::join_all;
 use serde_json::json;

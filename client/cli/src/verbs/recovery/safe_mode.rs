@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use dfs_client::internal::ask_leader;
-use dfs_client::internal::groups::group_of;
+use dfs_client::api::added::ask_leader;
+use dfs_client::api::groups::group_of;
 use dfs_client::{Dfs, Options};
-use dfs_proto::internal::{AddedReply, AddedRequest, KnownBackup};
+use dfs_proto::msg::added::{AddedReply, AddedRequest, KnownBackup};
 use dfs_proto::msg::admin::{Liveness, ProblemKind};
 use dfs_proto::msg::backup::SafeMode;
 use dfs_proto::{InodeId, NodeId};

@@ -5,11 +5,11 @@ pub mod protect;
 pub mod restore;
 mod schedule;
 
+use dfs_client::api::groups::handle_at;
+use dfs_client::api::history::migration::copies;
+use dfs_client::api::history::protection;
 use dfs_client::history::Snapshot;
-use dfs_client::internal::groups::handle_at;
-use dfs_client::internal::migration::copies;
-use dfs_client::internal::protection;
-use dfs_proto::internal::groups::GroupId;
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::keys::Scope;
 use dfs_proto::{Caller, ErrorKind, InodeId, Name, SnapshotId, Timestamp};
 use serde_json::json;

@@ -2,19 +2,21 @@ mod selective;
 
 use std::time::Duration;
 
+use dfs_client::api::history::blame::{Selection, Selector};
+use dfs_client::api::history::undo::former::snapshot_at_former_path;
+use dfs_client::api::history::undo::snapshot_of_age;
+use dfs_client::api::time::ClusterTime;
 use dfs_client::history::Snapshot;
-use dfs_client::internal::blame::{Selection, Selector};
-use dfs_client::internal::{ClusterTime, snapshot_at_former_path, snapshot_of_age};
 use dfs_proto::{ErrorKind, Name};
 
 use super::blame::{parse_selector, with_local_keys};
 use super::snapshot::{find, parse_name, restore};
 use crate::context::Context;
 use crate::error::{Exit, Failure, Result};
+use crate::operands;
 use crate::path::DfsPath;
 use crate::remote::Remote;
-use crate::units::TypedDuration;
-use crate::{operands, units};
+use crate::units::{self, TypedDuration};
 
 /// Restore a file or directory from the newest snapshot of a given age
 #[derive(clap::Args, Debug)]

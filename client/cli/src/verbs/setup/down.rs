@@ -3,7 +3,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use dfs_client::ClusterConfig;
-use dfs_fuse::internal::{EXIT_KEPT, EXIT_REPORT};
+use dfs_fuse::{EXIT_KEPT, EXIT_REPORT};
 use rustix::process::Signal;
 use serde_json::json;
 

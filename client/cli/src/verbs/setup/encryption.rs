@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use dfs_rpc::internal::encryption::{Encryption, is_encrypted};
+use dfs_rpc::encryption::{Encryption, is_encrypted};
 use dfs_rpc::{HomeError, config_file};
 use serde::de::IgnoredAny;
 use serde_json::json;
@@ -80,9 +80,9 @@ fn directories(path: &Path) -> anyhow::Result<(Vec<PathBuf>, Encryption)> {
     }
     let keys: Keys = config_file::parse(&config_file::read(path)?).map_err(anyhow::Error::msg)?;
     if keys.raft_listen.is_some() {
-        let (config, _, encryption) = dfs_namenode::internal::load_config(path)?;
+        let (config, _, encryption) = dfs_namenode::load_config(path)?;
         return Ok((vec![config.data_dir], encryption));
     }
-    let (config, _, encryption) = dfs_datanode::internal::load_config(path)?;
-    Ok((dfs_datanode::internal::volumes_in_use(&config)?, encryption))
+    let (config, _, encryption) = dfs_datanode::load_config(path)?;
+    Ok((dfs_datanode::volumes_in_use(&config)?, encryption))
 }

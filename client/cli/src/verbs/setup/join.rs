@@ -13,7 +13,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use dfs_client::internal::discovery::{SYSTEM_CLUSTER_FILE, default_cluster_file, user_cluster_file};
+use dfs_client::discovery::{SYSTEM_CLUSTER_FILE, default_cluster_file, user_cluster_file};
 use dfs_proto::{ErrorKind, Role};
 use serde_json::json;
 

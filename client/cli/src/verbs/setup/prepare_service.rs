@@ -4,7 +4,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use dfs_rpc::internal::encryption::Encryption;
+use dfs_rpc::encryption::Encryption;
 
 use crate::context::Context;
 use crate::error::{Failure, Result};
@@ -72,11 +72,11 @@ fn is_empty(mut entries: fs::ReadDir) -> bool {
 fn files(role: Role, config: &Path) -> anyhow::Result<(Vec<PathBuf>, dfs_rpc::TlsFiles, Encryption)> {
     let (directories, tls, encryption) = match role {
         Role::Namenode => {
-            let (config, _, encryption) = dfs_namenode::internal::load_config(config)?;
+            let (config, _, encryption) = dfs_namenode::load_config(config)?;
             (vec![config.data_dir], config.tls, encryption)
         }
         Role::Datanode => {
-            let (config, _, encryption) = dfs_datanode::internal::load_config(config)?;
+            let (config, _, encryption) = dfs_datanode::load_config(config)?;
             (dfs_datanode::directories(&config)?, config.tls, encryption)
         }
     };

@@ -22,7 +22,7 @@ pub struct Args {
 pub fn run(args: &Args) -> Result {
     let config = dfs_namenode::Config::load(&args.config).map_err(|error| role::bad_config(&args.config, &error))?;
     let Some(path) = &args.holders else {
-        return dfs_namenode::internal::synthesize_files(&config, args.files.unwrap_or(0))
+        return dfs_namenode::synthesize_files(&config, args.files.unwrap_or(0))
             .map_err(|error| Failure::usage(format!("{error:#}")));
     };
     let bytes = std::fs::read(path).map_err(|error| Failure::local(path, &error))?;

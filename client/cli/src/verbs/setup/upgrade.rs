@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use dfs_client::internal::groups::group_of;
+use dfs_client::api::groups::group_of;
 use dfs_client::{ClusterConfig, Dfs, Options};
 use dfs_proto::msg::upgrade::{Process, ProcessKind, Program, UpgradeStatus};
 use dfs_proto::release::Release;

@@ -1,8 +1,8 @@
 //! Volumes whose outer directory is a junction to another metadata group.
 
-use dfs_client::internal::{groups, junctions};
-use dfs_client::proto::internal::groups::GroupId;
+use dfs_client::api::{groups, junctions};
 use dfs_client::proto::limits::READDIR_PAGE_MAX;
+use dfs_client::proto::msg::groups::GroupId;
 use dfs_client::{Caller, ErrorKind, InodeId, RemoveOptions};
 use tonic::Status;
 

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use dfs_client::Caller;
+use dfs_client::api::activity::unsettled_mounts;
+use dfs_client::api::history::{available_snapshots, rename_snapshot};
 use dfs_client::history::Snapshot;
-use dfs_client::internal::activity::unsettled_mounts;
-use dfs_client::internal::{available_snapshots, rename_snapshot};
 use tonic::Status;
 
 use super::Controller;

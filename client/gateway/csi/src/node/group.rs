@@ -1,6 +1,6 @@
 //! Gives a dynamic volume to a pod's `fsGroup`.
 
-use dfs_client::proto::internal::mode_bits::{SET_GID, SET_UID};
+use dfs_client::proto::attr::mode_bits::{SET_GID, SET_UID};
 use dfs_client::proto::msg::meta::DirEntry;
 use dfs_client::{Attr, Caller, Dfs, FileKind, SetAttr};
 use futures::{StreamExt, TryStreamExt, stream};

@@ -51,7 +51,7 @@ pub async fn root_inode(path: &Path) -> Result<Option<u64>> {
 /// Whether the mount's processes have ended. A running mount answers without the cluster. Holds `turn` until it has.
 pub async fn is_dead(path: &Path, turn: OwnedMutexGuard<()>) -> Result<bool> {
     blocking("examine", path, move |path| {
-        let answer = rustix::fs::getxattr(path, dfs_fuse::internal::LOSSES_ATTRIBUTE, &mut [0; 1][..]);
+        let answer = rustix::fs::getxattr(path, dfs_fuse::LOSSES_ATTRIBUTE, &mut [0; 1][..]);
         drop(turn);
         Ok(matches!(answer, Err(Errno::NOTCONN | Errno::CONNABORTED)))
     })

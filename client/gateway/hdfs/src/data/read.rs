@@ -1,7 +1,7 @@
 //! Sending a range of a block, or its checksum.
 
 use bytes::{Buf, Bytes};
-use dfs_client::internal::rates;
+use dfs_client::api::rates;
 use dfs_client::{Caller, File, InodeId, OpenMode};
 
 use super::{Connection, Failure, admit, packet, read_delimited};

@@ -7,9 +7,9 @@ use std::io;
 use std::pin::pin;
 use std::time::Duration;
 
-use dfs_client::internal::for_author;
-use dfs_client::internal::{advance_lease, sync_leased};
-use dfs_client::{Caller, InodeId, LeasedFile};
+use dfs_client::api::hadoop::advance_lease;
+use dfs_client::api::leases::sync_leased;
+use dfs_client::{Caller, InodeId, LeasedFile, for_author};
 use prost::Message;
 use tokio::io::AsyncReadExt;
 use tokio::sync::mpsc;

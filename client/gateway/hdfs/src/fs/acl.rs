@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use dfs_client::internal::files::acl::{PosixAcl, Who};
-use dfs_client::internal::files::keep::Access;
+use dfs_client::files::acl::{PosixAcl, Who};
+use dfs_client::files::keep::Access;
 use dfs_client::proto::xattr::{ACCESS_ACL, DEFAULT_ACL};
 use dfs_client::{Attr, Caller, FileKind, XattrMode, XattrName, XattrValue};
 

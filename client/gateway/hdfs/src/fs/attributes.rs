@@ -1,8 +1,9 @@
 //! Owners, permissions, times, replication and extended attributes.
 
-use dfs_client::internal::is_secret_xattr;
-use dfs_client::proto::internal::mode_bits::SET_GID;
-use dfs_client::{Attr, Caller, ErrorKind, FileKind, SetAttr, SetTime, Timestamp, XattrMode, XattrName, XattrValue};
+use dfs_client::proto::attr::mode_bits::SET_GID;
+use dfs_client::{
+    Attr, Caller, ErrorKind, FileKind, SetAttr, SetTime, Timestamp, XattrMode, XattrName, XattrValue, is_secret_xattr,
+};
 
 use super::{Fs, leases};
 use crate::exception::{At, Class, Exception, Result};

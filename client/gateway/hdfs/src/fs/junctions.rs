@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use dfs_client::internal::files::entries::keep_in_trash;
-use dfs_client::internal::{groups, junctions, resume_call};
-use dfs_client::proto::internal::groups::GroupId;
+use dfs_client::api::hadoop::resume_call;
+use dfs_client::api::{groups, junctions};
+use dfs_client::files::entries::keep_in_trash;
+use dfs_client::proto::msg::groups::GroupId;
 use dfs_client::proto::msg::hadoop::CallAttempt;
 use dfs_client::proto::msg::meta::OpReply;
 use dfs_client::{Attr, Caller, FileKind, InodeId, Name};

@@ -1,9 +1,11 @@
 //! Creating, appending to and truncating files, each under the lease of a single writer.
 
-use dfs_client::internal::{HadoopCall, advance_lease, for_author};
-use dfs_client::proto::internal::mode_bits::SET_ID_BITS;
+use dfs_client::api::hadoop::advance_lease;
+use dfs_client::proto::attr::mode_bits::SET_ID_BITS;
 use dfs_client::proto::limits::REPLICATION_MAX;
-use dfs_client::{Attr, Caller, Error, ErrorKind, FileKind, InodeId, Leased, LeasedFile, NewFile, SetAttr};
+use dfs_client::{
+    Attr, Caller, Error, ErrorKind, FileKind, HadoopCall, InodeId, Leased, LeasedFile, NewFile, SetAttr, for_author,
+};
 
 use super::namespace::no_parent;
 use super::{Found, Fs, Mode, WRITE, not_a_directory, was_refused};

@@ -90,7 +90,7 @@ impl Fs {
 
     /// How much the file may grow, up to one allowance, if a quota limits that.
     pub async fn quota_left_bytes(&self, file: InodeId) -> Result<Option<u64>> {
-        Ok(dfs_client::internal::owners::allowed_bytes(&self.dfs, file).await?)
+        Ok(dfs_client::api::owners::allowed_bytes(&self.dfs, file).await?)
     }
 }
 

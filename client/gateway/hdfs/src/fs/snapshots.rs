@@ -6,10 +6,10 @@ pub mod report;
 
 use std::collections::BTreeSet;
 
+use dfs_client::api::history::rename_snapshot;
 use dfs_client::history::Snapshot;
-use dfs_client::internal::{HadoopCall, rename_snapshot};
 use dfs_client::proto::msg::history::{listing_of, present};
-use dfs_client::{Attr, Caller, Error, ErrorKind, FileKind, InodeId, Name};
+use dfs_client::{Attr, Caller, Error, ErrorKind, FileKind, HadoopCall, InodeId, Name};
 
 use super::own::{private, unless_raced};
 use super::status::PAGE_ENTRIES;

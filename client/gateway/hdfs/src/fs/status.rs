@@ -1,6 +1,6 @@
 //! File statuses, listings and totals.
 
-use dfs_client::internal::files::reserved::Purpose;
+use dfs_client::files::reserved::Purpose;
 use dfs_client::proto::msg::history::listed_directory;
 use dfs_client::{Attr, Caller, FileKind, Summary, XattrKinds};
 

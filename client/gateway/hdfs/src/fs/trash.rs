@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use dfs_client::internal::check_tree_removal;
+use dfs_client::api::hadoop::check_tree_removal;
 use dfs_client::{Attr, Caller, FileKind, InodeId, Name, NamedEntry, RenameMode, Result};
 use jiff::Timestamp;
 use jiff::civil::DateTime;

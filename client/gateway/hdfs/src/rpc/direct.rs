@@ -2,8 +2,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
-use dfs_client::Dfs;
-use dfs_client::internal::HadoopCall;
+use dfs_client::{Dfs, HadoopCall};
 use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 

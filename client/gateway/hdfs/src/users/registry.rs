@@ -14,7 +14,7 @@ use ring::digest::{SHA256, digest};
 use super::CACHE_ENTRIES_MAX;
 use crate::fs::own::ensure;
 
-pub const DIRECTORY: &str = dfs_client::internal::files::reserved::HDFS_NAMES;
+pub const DIRECTORY: &str = dfs_client::files::reserved::HDFS_NAMES;
 /// Bounds the queries for one name. A range that is half full almost never needs as many.
 const CANDIDATES_MAX: usize = 128;
 

@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use dfs_client::Timestamp;
-use dfs_client::internal::protection::{RetentionEnd, RetentionMode};
+use dfs_client::api::history::protection::{RetentionEnd, RetentionMode};
 use http::{HeaderMap, StatusCode};
 use s3s::dto::{self, TimestampFormat};
 use serde::{Deserialize, Serialize};

@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dfs_client::internal::for_author;
-use dfs_client::{Caller, File, OpenMode};
+use dfs_client::{Caller, File, OpenMode, for_author};
 use futures::StreamExt;
 use http::HeaderMap;
 use s3s::dto::{CompleteMultipartUploadInput, CompleteMultipartUploadOutput, CompletedPart};

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use dfs_client::internal::rates;
+use dfs_client::api::rates;
 use dfs_client::{Attr, Caller, File};
 use http::HeaderMap;
 use s3s::dto::{

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use dfs_client::Caller;
-use dfs_client::internal::rates;
+use dfs_client::api::rates;
 use http::{HeaderMap, StatusCode};
 use s3s::dto::{self, GetObjectInput, GetObjectOutput, HeadObjectInput, HeadObjectOutput, TimestampFormat};
 use s3s::{S3Request, S3Response};

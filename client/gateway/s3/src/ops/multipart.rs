@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use dfs_client::Caller;
-use dfs_client::internal::rates;
+use dfs_client::api::rates;
 use s3s::dto::{
     AbortMultipartUploadInput, AbortMultipartUploadOutput, CommonPrefix, CreateMultipartUploadInput,
     CreateMultipartUploadOutput, Initiator, ListMultipartUploadsInput, ListMultipartUploadsOutput, ListPartsInput,

@@ -1,7 +1,7 @@
 //! PutObject.
 
 use dfs_client::Caller;
-use dfs_client::internal::rates;
+use dfs_client::api::rates;
 use http::HeaderMap;
 use s3s::dto::{PutObjectInput, PutObjectOutput};
 use s3s::{S3Request, S3Response};

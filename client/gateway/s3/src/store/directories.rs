@@ -3,7 +3,7 @@
 //! An empty directory without a mark is an object. So a directory has its mark from its creation, or gets it before the
 //! gateway removes an entry, and a gateway can stop after any step without leaving a key.
 
-use dfs_client::internal::marked;
+use dfs_client::api::marked;
 use dfs_client::{Attr, Caller, ErrorKind, FileKind, InodeId, Name, Result, XattrMode, XattrValue};
 
 use super::permissions::Difference;

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use dfs_client::internal::junctions::is_junction;
+use dfs_client::api::junctions::is_junction;
 use dfs_client::{Attr, Caller, InodeId};
 use parking_lot::Mutex;
 

@@ -1,6 +1,6 @@
 //! Lists the entries of a directory, and the keys of a bucket.
 
-use dfs_client::internal::list_keys;
+use dfs_client::api::listing::list_keys;
 use dfs_client::proto::msg::listing::{KeyListing, KeyRange};
 use dfs_client::{Caller, Dfs, FileKind, InodeId, NamedEntry};
 

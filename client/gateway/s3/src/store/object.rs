@@ -1,6 +1,6 @@
 //! Finds an existing object, or one of its versions, to read it or to change its attributes.
 
-use dfs_client::internal::files::keep::private_to_owner;
+use dfs_client::files::keep::private_to_owner;
 use dfs_client::{Attr, Caller, File, InodeId, OpenMode, XattrMode};
 use http::HeaderMap;
 use s3s::S3ErrorCode;

@@ -1,10 +1,9 @@
 //! Keeps the permissions and quotas that were set on files and directories, although S3 replaces and removes them.
 
-use dfs_client::internal::AccessAcl;
-use dfs_client::internal::files::keep::{self, Access};
-use dfs_client::internal::files::reserved::S3_TIME;
+use dfs_client::files::keep::{self, Access};
+use dfs_client::files::reserved::S3_TIME;
 use dfs_client::proto::xattr::{ACCESS_ACL, DEFAULT_ACL};
-use dfs_client::{Attr, Caller, FileKind, Result, XattrKinds, XattrMode, XattrName};
+use dfs_client::{AccessAcl, Attr, Caller, FileKind, Result, XattrKinds, XattrMode, XattrName};
 
 use super::{Store, UMASK};
 use crate::object_key::ObjectKey;

@@ -1,6 +1,6 @@
 //! Removes objects and buckets.
 
-use dfs_client::internal::unlink_unversioned;
+use dfs_client::api::publish::unlink_unversioned;
 use dfs_client::{Caller, Condition, ErrorKind, FileKind, InodeId};
 
 use super::directories::LEFTOVER_DIRECTORIES_MAX;

@@ -6,8 +6,8 @@
 //! Parts have the owners of a new object, so the leader counts them against the limits of those too.
 
 use dfs_client::admin::Governed;
-use dfs_client::internal::{QuotaRedirect, owners};
-use dfs_client::{Attr, Caller, ErrorKind, FileKind, InodeId, SetAttr, XattrMode};
+use dfs_client::api::owners;
+use dfs_client::{Attr, Caller, ErrorKind, FileKind, InodeId, QuotaRedirect, SetAttr, XattrMode};
 use futures::{StreamExt, TryStreamExt};
 
 use super::{CHANGES_AT_ONCE, Description, ROOT, Upload, name_prefix};

@@ -1,12 +1,12 @@
 //! The steps that add a version to a key. Each leaves a valid history, so a gateway can stop after any of them.
 
-use dfs_client::internal::{QuotaRedirect, publish_over};
+use dfs_client::api::publish::publish_over;
 use dfs_client::proto::msg::gateway::FilePermissions;
 use dfs_client::proto::msg::meta::Op;
 use dfs_client::proto::xattr::ACCESS_ACL;
 use dfs_client::{
-    Attr, Caller, Condition, ErrorKind, File, FileKind, InodeId, Name, NewFile, OpenMode, SetAttr, SetTime, XattrMode,
-    XattrName, XattrValue,
+    Attr, Caller, Condition, ErrorKind, File, FileKind, InodeId, Name, NewFile, OpenMode, QuotaRedirect, SetAttr,
+    SetTime, XattrMode, XattrName, XattrValue,
 };
 use tracing::debug;
 

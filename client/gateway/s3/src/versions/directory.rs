@@ -1,7 +1,7 @@
 //! The versions of a key that ends in a slash. A directory can be neither cloned nor locked, so all these versions are empty
 //! files in the history. The newest is current while the key's directory is an object.
 
-use dfs_client::internal::protection::{self, FileChange, LEGAL_HOLD, ProtectionChange};
+use dfs_client::api::history::protection::{self, FileChange, LEGAL_HOLD, ProtectionChange};
 use dfs_client::{Attr, Caller, ErrorKind, FileKind, InodeId, Result, SetTime};
 use futures::future::try_join_all;
 

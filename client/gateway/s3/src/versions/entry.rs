@@ -2,9 +2,8 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use dfs_client::internal::AccessAcl;
-use dfs_client::internal::files::reserved::{S3_UPDATE_FIELD, split_version};
-use dfs_client::{Attr, Caller, Timestamp, XattrValue};
+use dfs_client::files::reserved::{S3_UPDATE_FIELD, split_version};
+use dfs_client::{AccessAcl, Attr, Caller, Timestamp, XattrValue};
 use serde::{Deserialize, Serialize};
 
 use super::id::VersionId;

@@ -2,7 +2,7 @@
 //! read it can read them. If another protocol removes, moves or replaces the file, the guard is *lost*. Its last
 //! permissions are unknown, so each old version is then private to its owner.
 
-use dfs_client::internal::files::keep::{self, Access};
+use dfs_client::files::keep::{self, Access};
 use dfs_client::proto::msg::meta::Op;
 use dfs_client::{Caller, Error, ErrorKind, FileKind, InodeId, Result, SetAttr};
 

@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 use std::sync::LazyLock;
 
-use dfs_client::internal::files::keep::private_to_owner;
-use dfs_client::internal::files::reserved::S3_HISTORY;
+use dfs_client::files::keep::private_to_owner;
+use dfs_client::files::reserved::S3_HISTORY;
 use dfs_client::{Attr, Caller, Dfs, ErrorKind, FileKind, InodeId, Name, NamedEntry, Timestamp};
 
 use super::entry::{Content, Entry, Filter};

@@ -1,7 +1,6 @@
 //! Assigns existing old versions to the quotas of their keys.
 
-use dfs_client::internal::QuotaRedirect;
-use dfs_client::{InodeId, XattrMode};
+use dfs_client::{InodeId, QuotaRedirect, XattrMode};
 
 use super::history::Archived;
 use super::{ROOT, names};

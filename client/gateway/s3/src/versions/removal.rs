@@ -1,7 +1,7 @@
 //! Deletes in a versioned bucket: a key gets a marker, and a version goes for good.
 
 use dfs_client::proto::msg::meta::Op;
-use dfs_client::proto::trash::internal::SKIP;
+use dfs_client::proto::trash::records::SKIP;
 use dfs_client::{Attr, Caller, ErrorKind, File, FileKind, RenameMode, SetAttr};
 use tracing::debug;
 

@@ -1,7 +1,7 @@
 //! The time at which a version became current. The leader knows it for a key's file, and the history for all others.
 
-use dfs_client::internal::files::reserved::S3_TIME;
-use dfs_client::internal::protection::{FILES_MAX, VersionStamp, version_times};
+use dfs_client::api::history::protection::{FILES_MAX, VersionStamp, version_times};
+use dfs_client::files::reserved::S3_TIME;
 use dfs_client::{Attr, Result, XattrName};
 
 use super::ROOT;

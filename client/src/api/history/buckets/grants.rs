@@ -3,8 +3,8 @@
 //! A bucket keeps its present settings, but their effect depends on the POSIX ACL of its directory: the guest's entry
 //! admits granted requests, and an entry without rights carries out a `Deny` for other protocols.
 
-use dfs_meta::internal::S3_GUEST_ID;
-use dfs_proto::internal::Qualifier;
+use dfs_meta::state::acl::guest::S3_GUEST_ID;
+use dfs_proto::msg::added::Qualifier;
 use dfs_proto::msg::history::present;
 use dfs_proto::msg::meta::Op;
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, XattrKinds, XattrName};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
-use dfs_proto::internal::groups::GroupId;
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::history::Cursor;
 
 /// Its text is the directory's own cursor, and `_GROUP.CURSOR` for each group with a junction below the directory.

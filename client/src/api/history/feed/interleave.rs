@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 
-use dfs_proto::internal::groups::GroupId;
-use dfs_proto::internal::junctions::JunctionId;
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::history::{Change, ChangeAction};
+use dfs_proto::msg::junctions::JunctionId;
 use dfs_proto::{FileKind, InodeId, Name};
 
 use super::records::{Meaning, rest_below, split};

@@ -1,9 +1,9 @@
 //! What a record in one group's feed means for the tree that users see. `dfs changes`, `blame` and `undo --by` share it.
 //! See CONSISTENCY.md, section 15.10.
 
-use dfs_proto::internal::groups::GroupId;
-use dfs_proto::internal::junctions::JunctionId;
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::history::ChangeAction;
+use dfs_proto::msg::junctions::JunctionId;
 use dfs_proto::{InodeId, Name};
 
 /// The role of a record in a cluster with several groups.

@@ -3,8 +3,8 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use dfs_proto::internal::blame::part_name;
-use dfs_proto::internal::groups::GroupId;
+use dfs_proto::msg::blame::part_name;
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::history::{Change, ChangeAction, Cursor};
 use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, Name};
 

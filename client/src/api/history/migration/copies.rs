@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use dfs_proto::internal::migration::{EXAMINED_MAX, MigrationReply, MigrationRequest, MovedDirectory};
 use dfs_proto::msg::history::present;
+use dfs_proto::msg::migration::{EXAMINED_MAX, MigrationReply, MigrationRequest, MovedDirectory};
 use dfs_proto::{Caller, FileKind, InodeId, Name};
 use parking_lot::Mutex;
 

@@ -3,7 +3,7 @@
 //! The directory's new group has checked the caller's present access before these functions run. Group 0 cannot check
 //! that, and so lists the snapshots only to root.
 
-use dfs_proto::internal::groups::GroupId;
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::history::{Snapshot, listed_directory, listing_of};
 use dfs_proto::msg::meta::{DirEntry, DirPage};
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name, SnapshotId};

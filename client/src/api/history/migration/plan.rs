@@ -1,6 +1,6 @@
 //! What a move would carry, and why it would be refused.
 
-use dfs_proto::internal::migration::{EXAMINED_MAX, MigrationReply, MigrationRequest, Survey};
+use dfs_proto::msg::migration::{EXAMINED_MAX, MigrationReply, MigrationRequest, Survey};
 use dfs_proto::{ErrorKind, InodeId};
 
 use super::stage::Stage;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dfs_proto::InodeId;
-use dfs_proto::internal::migration::{Binding, MigrationRequest};
+use dfs_proto::msg::migration::{Binding, MigrationRequest};
 use parking_lot::Mutex;
 
 use super::{ROOT, ask, survey};

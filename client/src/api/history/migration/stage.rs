@@ -1,6 +1,6 @@
 //! The private directory in `/` that holds the copy, and by which a later command finds an interrupted move.
 
-use dfs_proto::internal::groups::GroupId;
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::meta::NewNode;
 use dfs_proto::{ErrorKind, InodeId, Name, XattrMode, XattrName, XattrValue};
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dfs_meta::internal::mirror::is_marked_by_mirror;
+use dfs_meta::machine::reserved::is_marked_by_mirror;
 use dfs_proto::msg::history::{TreeEntry, present};
 use dfs_proto::msg::meta::RenameMode;
 use dfs_proto::{Attr, ErrorKind, FileKind, InodeId, Name, XattrKinds};

@@ -1,7 +1,7 @@
 //! Has the target's leaders refuse a step that would undo another client's change of attributes. See MIRROR.md, section 3.8.
 
 use dfs_proto::SetAttr;
-use dfs_proto::internal::{Qualifier, Tracking};
+use dfs_proto::msg::added::{Qualifier, Tracking};
 use dfs_proto::msg::meta::Op;
 
 use super::{Mirror, ROOT, Site};

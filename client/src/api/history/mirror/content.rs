@@ -2,10 +2,10 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use dfs_meta::internal::mirror::{
+use dfs_meta::machine::reserved::{
     MIRROR_CLAIMED as CLAIMED, MIRROR_HOLDER, MIRROR_UNFINISHED as UNFINISHED, is_marked_by_mirror,
 };
-use dfs_proto::internal::mode_bits::SET_ID_BITS;
+use dfs_proto::attr::mode_bits::SET_ID_BITS;
 use dfs_proto::msg::gateway::NewFile;
 use dfs_proto::msg::history::{TreeEntry, present};
 use dfs_proto::msg::meta::NewNode;

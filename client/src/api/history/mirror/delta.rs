@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use dfs_proto::internal::groups::GroupId;
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::history::{TreeEntry, present};
 use dfs_proto::{Attr, ErrorKind, FileKind, InodeId};
 use parking_lot::Mutex;

@@ -3,7 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dfs_meta::internal::{PosixAcl, Who};
+use dfs_meta::state::acl::Who;
+use dfs_meta::state::acl::access::PosixAcl;
 use dfs_proto::msg::meta::NewNode;
 use dfs_proto::{ErrorKind, FileKind, InodeId, Name, XattrMode, XattrName, XattrValue};
 use parking_lot::Mutex;

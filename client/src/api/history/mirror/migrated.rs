@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::AtomicU64;
 
-use dfs_meta::internal::QuotaRedirect;
+use dfs_meta::machine::domain::redirect::QuotaRedirect;
 use dfs_proto::msg::history::{TreeEntry, present};
 use dfs_proto::{ErrorKind, FileKind, InodeId, SetAttr, SnapshotId, XattrKinds, XattrName};
 use parking_lot::Mutex;

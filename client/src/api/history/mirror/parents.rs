@@ -5,9 +5,9 @@ use dfs_proto::{Attr, XattrKinds};
 
 use super::records::Kind;
 use super::{Mirror, ROOT, Site};
+use crate::AccessAcl;
 use crate::api::history::protection;
 use crate::error::Result;
-use crate::internal::AccessAcl;
 
 const SEARCH: u8 = 1;
 

@@ -12,7 +12,6 @@ pub(super) const RESET_HINT: &str =
 
 /// The purpose of a snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Kind {
     /// The source of a pass.
     Sent,

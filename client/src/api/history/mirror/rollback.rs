@@ -1,6 +1,6 @@
 //! Returns a directory to one of its own snapshots, and promotes it. See MIRROR.md, section 4.
 
-use dfs_proto::internal::Tracking;
+use dfs_proto::msg::added::Tracking;
 
 use super::ROOT;
 use super::apply::apply;

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use blake3::Hasher;
-use dfs_proto::internal::RangeSet;
+use dfs_proto::ranges::RangeSet;
 use dfs_proto::{Attr, ErrorKind, XattrMode, XattrName, XattrValue};
 use futures::future::try_join_all;
 use tokio::sync::Semaphore;

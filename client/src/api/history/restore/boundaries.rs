@@ -1,7 +1,7 @@
 //! Refuses a restore that would remove a junction, add one that it cannot, or move an entry between metadata groups.
 
 use dfs_proto::ErrorKind;
-use dfs_proto::internal::groups::GroupId;
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::history::TreeEntry;
 
 use super::Restore;

@@ -3,7 +3,7 @@
 
 use std::collections::HashSet;
 
-use dfs_proto::internal::groups::GroupId;
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::history::{TreeEntry, present};
 use dfs_proto::{ErrorKind, FileKind, InodeId};
 

@@ -14,7 +14,6 @@ use crate::error::{Result, unexpected_answer};
 
 /// A reason to warn before a restore.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-#[non_exhaustive]
 pub enum RestoreRisk {
     /// No datanode can serve a part of the file's data in the snapshot.
     Damaged,

@@ -8,7 +8,7 @@ mod trail;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-use dfs_proto::internal::groups::GroupId;
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::history::{Snapshot, TreeEntry, present};
 use dfs_proto::{Caller, ErrorKind, FileKind, InodeId};
 

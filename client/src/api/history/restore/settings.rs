@@ -1,9 +1,9 @@
 //! Gives the directories that a restore creates their quotas, policies, schedules and subtree keys.
 
-use dfs_meta::internal::migration::survey::TOO_LARGE;
-use dfs_proto::internal::migration::{MigrationRequest, Survey};
-use dfs_proto::internal::{QUOTA_DIRECTORIES_MAX, QuotaReply, QuotaRequest};
+use dfs_meta::machine::migration::survey::TOO_LARGE;
 use dfs_proto::msg::history::{TreeEntry, present};
+use dfs_proto::msg::migration::{MigrationRequest, Survey};
+use dfs_proto::msg::quotas::{QUOTA_DIRECTORIES_MAX, QuotaReply, QuotaRequest};
 use dfs_proto::{Caller, FileKind, InodeId};
 
 use crate::api::dfs::Dfs;

@@ -2,8 +2,8 @@
 
 use std::collections::{HashMap, HashSet};
 
-use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::gateway::{Condition, NewFile};
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::history::TreeEntry;
 use dfs_proto::msg::meta::{NewNode, Op, RenameMode};
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name, SetAttr};

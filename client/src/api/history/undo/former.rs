@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
-use dfs_proto::internal::groups::GroupId;
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::history::{ChangeAction, Snapshot};
 use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, Name, Timestamp};
 

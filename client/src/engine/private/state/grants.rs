@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
 
-use dfs_meta::private::Touched;
+use dfs_meta::machine::private::Touched;
 use dfs_meta::{Fault, LocalTree, Missing};
 use dfs_proto::limits::DELEGATED_MAX;
 use dfs_proto::msg::delegation::{DelegatedXattrs, Delegation, DelegationRequest};

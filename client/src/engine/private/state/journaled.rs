@@ -2,8 +2,8 @@
 
 use std::collections::HashMap;
 
-use dfs_meta::internal::session_journals::TRUNCATED_BYTES_MAX;
-use dfs_proto::internal::mode_bits::SET_ID_BITS;
+use dfs_meta::machine::ops::sequence::TRUNCATED_BYTES_MAX;
+use dfs_proto::attr::mode_bits::SET_ID_BITS;
 use dfs_proto::limits::RESERVE_MAX;
 use dfs_proto::msg::meta::{Op, Query, Step};
 use dfs_proto::{Attr, Caller, InodeId, SetAttr, XattrKinds};

@@ -29,7 +29,7 @@ impl State {
 
     /// The leader has changed these attributes of an inode that may be in the copy.
     pub fn leader_set(&mut self, set: &SetAttr, attr: &Attr) {
-        if let Some(Err(fault)) = self.tree.as_mut().map(|tree| dfs_meta::internal::follow_leader(tree, set, attr)) {
+        if let Some(Err(fault)) = self.tree.as_mut().map(|tree| dfs_meta::local::follow_leader(tree, set, attr)) {
             self.damaged(&fault);
         }
     }

@@ -159,7 +159,7 @@ fn a_small_read_makes_at_most_ten_context_switches() {
     let library = tempfile::tempdir().unwrap();
     let modules = output(python(&[IMPORTS, COPY_MODULES].concat()).current_dir(&library)).trim().parse().unwrap();
     if !prioritize(&fs::canonicalize("/proc/thread-self").unwrap()) {
-        return dfs_rpc::internal::skip_test("this machine allows no real-time priority");
+        return dfs_rpc::skipped_tests::skip_test("this machine allows no real-time priority");
     }
     for thread in threads(&bed, bed.cluster.nodes()) {
         assert!(prioritize(&thread) || !thread.exists(), "{}", thread.display());

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::process::Command;
 
-use dfs_client::internal::mutate_in_session;
+use dfs_client::api::fencing::mutate_in_session;
 use dfs_client::proto::msg::meta::Op;
 use dfs_client::{Caller, ClusterConfig, Dfs, InodeId, Options, SetAttr};
 

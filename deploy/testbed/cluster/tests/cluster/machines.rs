@@ -156,7 +156,7 @@ fn folders_that_are_brought_to_machines_make_a_cluster_that_grows_and_is_mounted
 #[test]
 fn a_cluster_on_ipv6_is_formed_and_stores_files() {
     if std::net::UdpSocket::bind("[::1]:0").is_err() {
-        return dfs_rpc::internal::skip_test("this host has no IPv6");
+        return dfs_rpc::skipped_tests::skip_test("this host has no IPv6");
     }
     let mut machines = Machines { dir: TempDir::new().unwrap(), running: HashMap::new() };
     let (data, home, program) = (machines.data(), machines.home(), program());

@@ -59,7 +59,7 @@ fn a_mirror_remembers_how_many_copies_it_keeps() {
 #[test]
 fn postgresql_recovers_with_consistent_balances_on_a_promoted_mirror() {
     if !std::path::Path::new("/usr/bin/pgbench").exists() {
-        return dfs_rpc::internal::skip_test("it needs Debian's package `postgresql`");
+        return dfs_rpc::skipped_tests::skip_test("it needs Debian's package `postgresql`");
     }
     with_sites(|bed, variables| run_script(bed, variables, "postgresql"));
 }

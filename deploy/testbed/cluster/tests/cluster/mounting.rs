@@ -77,7 +77,7 @@ pub fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
 pub fn is_root() -> bool {
     let root = rustix::process::geteuid().is_root();
     if !root {
-        dfs_rpc::internal::skip_test("it needs root");
+        dfs_rpc::skipped_tests::skip_test("it needs root");
     }
     root
 }

@@ -307,7 +307,7 @@ fn a_rotation_keeps_its_order_and_leaves_out_revoked_keys() {
 #[test]
 fn encrypted_disks_reveal_nothing_and_never_look_empty() {
     if !Path::new("/sys/fs/ext4/features/encryption").exists() {
-        return dfs_rpc::internal::skip_test("the kernel cannot encrypt ext4");
+        return dfs_rpc::skipped_tests::skip_test("the kernel cannot encrypt ext4");
     }
     run("encryption.sh");
 }

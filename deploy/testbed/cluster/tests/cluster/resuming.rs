@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use dfs_client::internal::Check;
+use dfs_client::api::check::Check;
 use dfs_client::{ClusterConfig, Dfs, Options};
 
 use crate::bed::{Bed, DEADLINE};

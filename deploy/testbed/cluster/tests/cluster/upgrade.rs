@@ -5,7 +5,7 @@ use std::time::Duration;
 use dfs_client::{ClusterConfig, Dfs, Options, XattrName};
 use dfs_cluster::Cluster;
 use dfs_cluster::fixture::Fixture;
-use dfs_proto::internal::{AddedRequest, Call};
+use dfs_proto::msg::added::{AddedRequest, Call};
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::listing::{KeyListing, KeyRange};
 use dfs_proto::msg::meta::{MetaReply, MetaRequest, Op};
@@ -15,7 +15,7 @@ use dfs_proto::settings::Setting;
 use dfs_proto::version::{PREVIOUS_STATE_VERSION, STATE_VERSION};
 use dfs_proto::{Caller, ErrorKind, Plane, RequestId, Role};
 use dfs_rpc::{Endpoint, RpcError, Target, Tls};
-use dfs_s3::internal::Bucket;
+use dfs_s3::direct::Bucket;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
@@ -41,7 +41,7 @@ fn keys(cluster: &Cluster) -> Vec<String> {
     Runtime::new().unwrap().block_on(async {
         let dfs = Dfs::connect(&ClusterConfig::load(&cluster.config()).unwrap(), Options::default()).await.unwrap();
         let start = (dfs.resolve(&Caller::ROOT, "/folder").await.unwrap(), None);
-        let page = dfs_client::internal::list_keys(&dfs, &Caller::ROOT, &start, &listing).await.unwrap();
+        let page = dfs_client::api::listing::list_keys(&dfs, &Caller::ROOT, &start, &listing).await.unwrap();
         dfs.shutdown().await.unwrap();
         page.items.into_iter().map(|(key, _)| key).collect()
     })

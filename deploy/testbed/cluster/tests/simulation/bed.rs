@@ -316,7 +316,7 @@ impl Bed {
 
     /// Gives a client the persistent cache that all clients share.
     pub fn with_cache(&self, dfs: Dfs) -> Dfs {
-        dfs_client::internal::disk_cache::enable(&dfs, &self.dir.path().join("cache"), 16 << 20);
+        dfs_client::api::disk_cache::enable(&dfs, &self.dir.path().join("cache"), 16 << 20);
         dfs
     }
 

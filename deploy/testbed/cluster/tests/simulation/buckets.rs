@@ -7,15 +7,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use dfs_client::admin::Setting;
+use dfs_client::api::history::mirror::Mode;
+use dfs_client::files::record;
+use dfs_client::files::reserved::S3_RECORD;
 use dfs_client::history::Snapshot;
-use dfs_client::internal::files::record;
-use dfs_client::internal::files::reserved::S3_RECORD;
-use dfs_client::internal::mirror::Mode;
-use dfs_client::internal::{AccessAcl, S3_GUEST_ID};
-use dfs_client::{Caller, Dfs, Name, OpenMode, SetAttr, SetTime, XattrMode, XattrName};
+use dfs_client::{AccessAcl, Caller, Dfs, Name, OpenMode, S3_GUEST_ID, SetAttr, SetTime, XattrMode, XattrName};
 use dfs_proto::msg::listing::KeyRange;
 use dfs_proto::xattr::ACCESS_ACL;
-use dfs_s3::internal::Bucket;
+use dfs_s3::direct::Bucket;
 use tokio::time::sleep;
 
 use crate::bed::Bed;

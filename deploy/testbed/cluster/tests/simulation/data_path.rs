@@ -7,7 +7,8 @@ use anyhow::{Result, ensure};
 use bytes::Bytes;
 use dfs_client::{Caller, InodeId, OpenMode, Options, SetAttr};
 use dfs_cluster::Dice;
-use dfs_rpc::internal::{Cost, limit_rate};
+use dfs_rpc::memory::limit_rate;
+use dfs_rpc::virtual_time::Cost;
 use tokio::time::{Instant, sleep};
 
 use crate::bed::{Bed, Hardware};

@@ -4,16 +4,16 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
-use dfs_client::internal::groups;
+use dfs_client::api::groups;
 use dfs_client::{Caller, Dfs, Options};
-use dfs_proto::internal::groups::{GROUP_INODES, GroupId};
 use dfs_proto::msg::admin::{Duty, DutyChange, Liveness};
 use dfs_proto::msg::data::{Manage, ManageReply};
 use dfs_proto::msg::group::GroupRequest;
+use dfs_proto::msg::groups::{GROUP_INODES, GroupId};
 use dfs_proto::msg::keys::{KeyInfo, RESTRICTED_IDS, Scope};
 use dfs_proto::settings::Setting;
 use dfs_proto::{ChunkId, ErrorKind, InodeId, NodeId, Role};
-use dfs_rpc::internal::DeletionGuard::{self, Orders, Reports, Verdicts};
+use dfs_rpc::memory::DeletionGuard::{self, Orders, Reports, Verdicts};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::bed::{Bed, Hardware, download_backup};

@@ -9,10 +9,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use dfs_client::admin::{Setting, Trash};
 use dfs_client::history::Snapshot;
-use dfs_client::internal::AccessAcl;
 use dfs_client::{
-    Caller, Dfs, ErrorKind, FileKind, InodeId, MakeOptions, Name, NewNode, OpenMode, RenameMode, SetAttr, XattrMode,
-    XattrName, XattrValue,
+    AccessAcl, Caller, Dfs, ErrorKind, FileKind, InodeId, MakeOptions, Name, NewNode, OpenMode, RenameMode, SetAttr,
+    XattrMode, XattrName, XattrValue,
 };
 use dfs_cluster::Dice;
 use tokio::time::sleep;

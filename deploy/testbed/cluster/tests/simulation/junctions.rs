@@ -8,13 +8,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use dfs_client::admin::{Policy, Quota, Trash};
-use dfs_client::internal::files::replace::rename_over;
-use dfs_client::internal::protection::{self, FileChange, ProtectionChange};
-use dfs_client::internal::{junctions, list_keys};
+use dfs_client::api::history::protection::{self, FileChange, ProtectionChange};
+use dfs_client::api::junctions;
+use dfs_client::api::listing::list_keys;
+use dfs_client::files::replace::rename_over;
 use dfs_client::{
     Caller, Condition, Dfs, ErrorKind, InodeId, Name, NewFile, OpenMode, Options, RenameMode, SetAttr, XattrName,
 };
-use dfs_proto::internal::groups::GroupId;
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::listing::{KeyListing, KeyRange};
 
 use crate::bed::{Bed, Hardware};
@@ -181,7 +182,7 @@ fn a_tree_with_a_junction_is_removed_whole_or_left_whole() {
             change(FileChange::Release("case".into())).await?;
         }
         dfs.snapshot_directory(&ROOT, junction, &name("kept")).await?;
-        let mark = XattrName::new(dfs_client::internal::files::reserved::HDFS_SNAPSHOTTABLE_MARK)?;
+        let mark = XattrName::new(dfs_client::files::reserved::HDFS_SNAPSHOTTABLE_MARK)?;
         dfs.set_xattr(&ROOT, junction, &mark, dfs_client::XattrValue::new("1")?, dfs_client::XattrMode::Set).await?;
         ensure!(refusal(&ROOT).await? == ErrorKind::NotEmpty);
         dfs.remove_xattr(&ROOT, junction, &mark).await?;

@@ -6,7 +6,7 @@ use anyhow::Result;
 use bytes::Bytes;
 use dfs_client::{Caller, Dfs, Name, RenameMode};
 use dfs_proto::msg::listing::KeyRange;
-use dfs_s3::internal::Bucket;
+use dfs_s3::direct::Bucket;
 
 use crate::bed::Bed;
 

@@ -8,7 +8,7 @@ use anyhow::{Result, bail, ensure};
 use dfs_client::{Caller, Dfs, Fallocate, File, InodeId, OpenMode, Options, SetAttr};
 use dfs_proto::msg::admin::{Balance, ChunkInfo};
 use dfs_proto::settings::Setting;
-use dfs_rpc::internal::Cost;
+use dfs_rpc::virtual_time::Cost;
 use tokio::time::sleep;
 
 use crate::bed::{Bed, Hardware};

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
-use dfs_client::internal::reachability::problems;
+use dfs_client::api::reachability::problems;
 use dfs_client::{Caller, Dfs, InodeId};
 use dfs_proto::NodeId;
 use dfs_proto::msg::admin::{DatanodeStatus, Duty, DutyChange, Liveness};
-use dfs_rpc::internal::{admit_only_replies, data_handshakes};
+use dfs_rpc::memory::{admit_only_replies, data_handshakes};
 use tokio::time::{Instant, sleep};
 
 use crate::bed::{Bed, Hardware, ip};

@@ -4,10 +4,10 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use dfs_client::internal::rates;
+use dfs_client::api::rates;
 use dfs_client::{Caller, Dfs, ErrorKind, InodeId, MakeOptions, NewNode, NodeId, OpenMode, Options};
-use dfs_proto::internal::rates::{Consumer, LimitChange, Resource};
-use dfs_rpc::internal::Cost;
+use dfs_proto::msg::rates::{Consumer, LimitChange, Resource};
+use dfs_rpc::virtual_time::Cost;
 use futures::future::try_join_all;
 use tokio::time::{Instant, sleep};
 

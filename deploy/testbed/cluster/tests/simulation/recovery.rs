@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use dfs_client::admin::Setting;
+use dfs_client::api::history::blame::{Blame, Selection, Selector};
+use dfs_client::api::history::protection::{self, FileChange, ProtectionChange, RetentionEnd, RetentionMode};
 use dfs_client::history::{ChangeAction, Snapshot};
-use dfs_client::internal::blame::{Blame, Selection, Selector};
-use dfs_client::internal::protection::{self, FileChange, ProtectionChange, RetentionEnd, RetentionMode};
 use dfs_client::{Caller, Dfs, ErrorKind, FileKind, InodeId, Name};
 use dfs_cluster::Dice;
 use dfs_proto::msg::listing::KeyRange;
-use dfs_rpc::internal::set_virtual_clock_offset;
-use dfs_s3::internal::Bucket;
+use dfs_rpc::virtual_time::set_virtual_clock_offset;
+use dfs_s3::direct::Bucket;
 use tokio::time::{Instant, sleep};
 
 use crate::bed::Bed;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::ensure;
 use dfs_client::admin::Trash;
 use dfs_client::{Caller, ErrorKind, InodeId, Name, OpenMode, RemoveOptions, RenameMode};
-use dfs_hdfs::internal::DirectGateway;
+use dfs_hdfs::DirectGateway;
 use dfs_proto::msg::history::Retention;
 use dfs_proto::msg::keys::{KeyInfo, RESTRICTED_IDS, Scope};
 use dfs_proto::{NodeId, Role};

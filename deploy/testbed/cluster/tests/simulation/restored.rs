@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use dfs_client::internal::content_tag;
+use dfs_client::api::file::content_tag;
 use dfs_client::{Caller, Dfs, ErrorKind, Name, OpenMode};
 use tokio::time::sleep;
 

@@ -9,11 +9,11 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use dfs_client::Dfs;
 use dfs_client::admin::BackupCursor;
-use dfs_client::internal::Check;
+use dfs_client::api::check::Check;
 use dfs_namenode::backup::{self, Writer};
 use dfs_proto::version::STATE_VERSION;
 use dfs_proto::{Caller, InodeId};
-use dfs_rpc::internal::limit_rate;
+use dfs_rpc::memory::limit_rate;
 use tokio::time::{sleep, timeout};
 
 use crate::bed::Bed;
@@ -97,7 +97,7 @@ fn a_backup_continues_from_a_torn_file_under_each_new_leader() {
             // The leader looks for abandoned backups meanwhile.
             sleep(Duration::from_secs(11)).await;
             file.set_len(file.metadata()?.len() * step as u64 / 3)?;
-            let (writer, _, next) = backup::internal::resume(&file, None)?;
+            let (writer, _, next) = backup::resume(&file, None)?;
             ensure!(next > BackupCursor::default());
             download(&dfs, writer, next).await?;
             file.rewind()?;

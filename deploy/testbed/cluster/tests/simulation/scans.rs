@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use dfs_client::internal::tokens;
+use dfs_client::api::tokens;
 use dfs_client::{Caller, ErrorKind, InodeId, OpenMode, RenameMode};
 use dfs_cluster::Dice;
 use dfs_proto::SetAttr;

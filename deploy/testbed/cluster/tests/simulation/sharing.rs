@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
-use dfs_client::internal::tokens::{self, KernelFiles, Use};
-use dfs_client::internal::{lock_in_turn, sync_changes};
+use dfs_client::api::locks::{lock_in_turn, sync_changes};
+use dfs_client::api::tokens::{self, KernelFiles, Use};
 use dfs_client::{
     Caller, Chance, Dfs, ErrorKind, File, InodeId, LockClaim, LockMode, LockOwner, LockRange, LockSpace, OpenMode,
     Options, RenameMode,
@@ -53,7 +53,7 @@ impl KernelFiles for NoKernel {
 pub async fn mount(bed: &Bed, machine: u64) -> Result<Dfs> {
     let options = Options { remember: true, write_behind: true, sync_on_close: true, ..Options::default() };
     let dfs = bed.client_with(machine, 200 + machine, options).await?;
-    dfs_client::internal::declare_mount(&dfs, true);
+    dfs_client::api::history::declare_mount(&dfs, true);
     dfs.ready().await?;
     tokens::start(&dfs, Arc::new(NoKernel));
     Ok(dfs)

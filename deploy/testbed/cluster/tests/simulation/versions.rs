@@ -14,7 +14,7 @@ use bytes::Bytes;
 use dfs_client::{Caller, Dfs};
 use dfs_cluster::Dice;
 use dfs_proto::msg::listing::KeyRange;
-use dfs_s3::internal::{Bucket, Listed};
+use dfs_s3::direct::{Bucket, Listed};
 use tokio::time::sleep;
 
 use self::reference::{Outcome, Request, explains};

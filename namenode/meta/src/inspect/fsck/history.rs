@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dfs_proto::internal::protection::RetentionMode;
+use dfs_proto::msg::protection::RetentionMode;
 use dfs_proto::{InodeId, SnapshotId};
 
 use super::{Findings, tally};

@@ -1,6 +1,6 @@
 //! Recounts the usage of users and groups.
 
-use dfs_proto::internal::owners::Owner;
+use dfs_proto::msg::owners::Owner;
 
 use super::Findings;
 use super::tally::{self, Mismatch};

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use dfs_proto::internal::groups::GroupId;
 use dfs_proto::limits::{CHUNK_MAX, REPLICATION_MAX};
 use dfs_proto::msg::admin::ProblemKind;
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::{ChunkId, Extent, InodeId};
 
 use super::nodes::list;

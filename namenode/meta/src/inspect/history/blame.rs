@@ -1,6 +1,6 @@
 //! Shows all records of the change feed, with their authors, to an administrator.
 
-use dfs_proto::internal::blame::{AuthoredChange, BlamePage};
+use dfs_proto::msg::blame::{AuthoredChange, BlamePage};
 use dfs_proto::msg::history::Cursor;
 use dfs_proto::{ErrorKind, InodeId, Name, WireError};
 

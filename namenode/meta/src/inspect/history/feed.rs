@@ -1,6 +1,6 @@
 //! Shows the records of the change feed to the reader of one directory.
 
-use dfs_proto::internal::groups::GroupId;
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::history::{Change, ChangeAction, Cursor, HistoryReply};
 use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, Timestamp};
 

@@ -1,9 +1,9 @@
 //! The locks and holds that a caller can see.
 
-use dfs_proto::internal::junctions::JunctionId;
-use dfs_proto::internal::protection::{FILES_MAX, FileProtection, Protection, ProtectionReply, ProtectionRequest};
 use dfs_proto::msg::gateway::FilePermissions;
+use dfs_proto::msg::junctions::JunctionId;
 use dfs_proto::msg::keys::is_restricted;
+use dfs_proto::msg::protection::{FILES_MAX, FileProtection, Protection, ProtectionReply, ProtectionRequest};
 use dfs_proto::xattr::ACCESS_ACL;
 use dfs_proto::{Caller, ErrorKind, InodeId, Name, NodeId, Timestamp, WireError, XattrName};
 

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use dfs_proto::internal::owners::{Owner, OwnerAllowance, OwnerReport, OwnerUsage, Ownership};
+use dfs_proto::msg::owners::{Owner, OwnerAllowance, OwnerReport, OwnerUsage, Ownership};
 use dfs_proto::msg::policy::Quota;
 use dfs_proto::{Caller, InodeId, NodeId, SessionId, WireError};
 

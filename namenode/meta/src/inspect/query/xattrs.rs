@@ -1,7 +1,7 @@
 //! Extended attributes: one, and the names of all. Every query that shows an attribute reads it here.
 
 use dfs_proto::msg::meta::Answer;
-use dfs_proto::trash::internal::{REPORT_XATTR, Report};
+use dfs_proto::trash::records::{REPORT_XATTR, Report};
 use dfs_proto::{ErrorKind, FileKind, InodeId, XattrName, XattrValue, codec};
 
 use super::Asker;

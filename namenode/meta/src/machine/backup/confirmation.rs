@@ -1,6 +1,6 @@
 //! No record of the revocations since a full backup survives, so its restore disables the keys until they are confirmed.
 
-use dfs_proto::internal::{CONFIRMED_KEYS_MAX, ConfirmedKeys};
+use dfs_proto::msg::confirmation::{CONFIRMED_KEYS_MAX, ConfirmedKeys};
 use dfs_proto::{ErrorKind, NodeId};
 
 use super::{Restore, restore};

@@ -1,9 +1,8 @@
 //! Decides which operations a quota refuses.
 
-use dfs_proto::internal::refusals;
 use dfs_proto::msg::meta::{Op, RenameMode};
 use dfs_proto::msg::policy::{ALLOWANCE_BYTES_MAX, ALLOWANCE_FILES_MAX, Quota, Usage};
-use dfs_proto::{ErrorKind, FileKind, InodeId, SessionId, WireError};
+use dfs_proto::{ErrorKind, FileKind, InodeId, SessionId, WireError, refusals};
 
 use super::chain;
 use super::retained::snapshot_bytes;

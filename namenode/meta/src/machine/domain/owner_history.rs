@@ -1,6 +1,6 @@
 //! Bounds what the trash and snapshots retain of a user or group with a limit. See CONSISTENCY.md, section 14.3.
 
-use dfs_proto::internal::owners::Owner;
+use dfs_proto::msg::owners::Owner;
 use dfs_proto::msg::policy::{Quota, Usage};
 use dfs_proto::{InodeId, Timestamp};
 

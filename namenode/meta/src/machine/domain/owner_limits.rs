@@ -1,6 +1,6 @@
 //! Sets the limits of users and groups, and starts and stops the counting by owner.
 
-use dfs_proto::internal::owners::{Owner, OwnerChange, Subject};
+use dfs_proto::msg::owners::{Owner, OwnerChange, Subject};
 use dfs_proto::msg::policy::Quota;
 use dfs_proto::{ErrorKind, InodeId};
 

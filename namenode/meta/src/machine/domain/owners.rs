@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dfs_proto::internal::owners::{Owner, OwnerAllowance, OwnerUsage, Ownership, UNLIMITED};
+use dfs_proto::msg::owners::{Owner, OwnerAllowance, OwnerUsage, Ownership, UNLIMITED};
 use dfs_proto::msg::policy::{ALLOWANCE_BYTES_MAX, Quota, Usage};
 use dfs_proto::{InodeId, WireError};
 

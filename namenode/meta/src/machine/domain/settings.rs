@@ -1,9 +1,9 @@
 //! Saves the quotas, policies and schedules of directories for snapshots, and gives them to restored directories. See
 //! CONSISTENCY.md, section 14.2.
 
-use dfs_proto::internal::owners::Subject;
-use dfs_proto::internal::protection::ScheduleLock;
+use dfs_proto::msg::owners::Subject;
 use dfs_proto::msg::policy::{Coding, GOVERNED_MAX, Policy, Quota};
+use dfs_proto::msg::protection::ScheduleLock;
 use dfs_proto::{Caller, ErrorKind, InodeId, NodeId};
 use serde::{Deserialize, Serialize};
 

@@ -6,9 +6,9 @@ mod restricted;
 mod retained;
 mod settings;
 
-use dfs_proto::internal::owners::OwnerChange;
 use dfs_proto::msg::admin::{ProblemKind, Trash};
 use dfs_proto::msg::meta::{NewNode, Op, OpReply, RenameMode, Step};
+use dfs_proto::msg::owners::OwnerChange;
 use dfs_proto::msg::policy::Usage;
 use dfs_proto::{Caller, SetAttr, WireError};
 

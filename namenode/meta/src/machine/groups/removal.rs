@@ -1,8 +1,7 @@
 //! The removal of a metadata group. `consistency/groups.md`, section 18.11.
 
-use dfs_proto::internal::junctions::{JunctionId, TargetState};
-use dfs_proto::internal::refusals;
-use dfs_proto::{ErrorKind, WireError};
+use dfs_proto::msg::junctions::{JunctionId, TargetState};
+use dfs_proto::{ErrorKind, WireError, refusals};
 
 use crate::machine::junctions::stubs;
 use crate::machine::tx::{Failure, Tx, refuse};

@@ -1,6 +1,6 @@
 //! Where a caller sees a directory or its snapshot.
 
-use dfs_proto::internal::groups::GroupId;
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::history::listed_directory;
 use dfs_proto::settings::Setting;
 use dfs_proto::{Caller, ErrorKind, InodeId, Name, SnapshotId};

@@ -3,10 +3,10 @@
 pub mod files;
 pub(crate) mod versions;
 
-use dfs_proto::internal::protection::{
+use dfs_proto::msg::history::Retention;
+use dfs_proto::msg::protection::{
     MIRROR_HOLD, ProtectionChange, RetentionEnd, RetentionMode, ScheduleLock, SnapshotRef,
 };
-use dfs_proto::msg::history::Retention;
 use dfs_proto::settings::Setting;
 use dfs_proto::{Caller, ErrorKind, InodeId, Name, NodeId, Timestamp};
 use serde::{Deserialize, Serialize};

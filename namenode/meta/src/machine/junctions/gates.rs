@@ -1,6 +1,6 @@
 //! Applies `private-history` to the directories above a junction. `consistency/groups.md`, section 18.10.
 
-use dfs_proto::internal::junctions::JunctionId;
+use dfs_proto::msg::junctions::JunctionId;
 use dfs_proto::msg::meta::Op;
 use dfs_proto::{Caller, InodeId, SnapshotId, Timestamp, XattrKinds};
 use serde::{Deserialize, Serialize};

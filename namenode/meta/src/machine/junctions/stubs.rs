@@ -1,8 +1,8 @@
 //! Group 0's side of adding, attaching and removing a junction.
 
-use dfs_proto::internal::groups::GroupId;
-use dfs_proto::internal::junctions::{JUNCTIONS_MAX, JunctionId};
 use dfs_proto::limits::PATH_MAX;
+use dfs_proto::msg::groups::GroupId;
+use dfs_proto::msg::junctions::{JUNCTIONS_MAX, JunctionId};
 use dfs_proto::{Caller, ErrorKind, InodeId, Name, SnapshotId, Timestamp, WireError};
 use serde::{Deserialize, Serialize};
 

@@ -1,6 +1,6 @@
 //! The other group's side of adding, attaching and removing a junction.
 
-use dfs_proto::internal::junctions::{JUNCTIONS_MAX, JunctionId, TargetState};
+use dfs_proto::msg::junctions::{JUNCTIONS_MAX, JunctionId, TargetState};
 use dfs_proto::msg::policy::Policy;
 use dfs_proto::{ErrorKind, InodeId, Name, XattrValue};
 use serde::{Deserialize, Serialize};

@@ -1,9 +1,8 @@
 //! What a request may do in a tree that is paused or has moved.
 
-use dfs_proto::internal::refusals;
 use dfs_proto::msg::gateway::LeaseChange;
 use dfs_proto::msg::meta::Op;
-use dfs_proto::{InodeId, SessionId};
+use dfs_proto::{InodeId, SessionId, refusals};
 
 use super::{contains, store};
 use crate::machine::links;

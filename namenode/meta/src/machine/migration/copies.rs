@@ -1,7 +1,7 @@
 //! Leads from the directories of a moved tree to their copies.
 
-use dfs_proto::internal::groups::GroupId;
-use dfs_proto::internal::migration::MovedDirectory;
+use dfs_proto::msg::groups::GroupId;
+use dfs_proto::msg::migration::MovedDirectory;
 use dfs_proto::{ErrorKind, InodeId, Timestamp};
 
 use crate::machine::backup::full;

@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dfs_proto::internal::migration::{Binding, MOUNTS_MAX, Survey};
 use dfs_proto::msg::keys::{KeyInfo, RESTRICTED_IDS};
+use dfs_proto::msg::migration::{Binding, MOUNTS_MAX, Survey};
 use dfs_proto::{InodeId, Name, NodeId, SessionId, codec};
 
 use super::{contains, shown, writers};

@@ -155,7 +155,7 @@ fn store(tx: &mut Tx<'_>, inode: InodeId, locks: Vec<ExpiredLock>) -> Result<(),
 #[cfg(test)]
 mod tests {
     use dfs_proto::NodeId;
-    use dfs_proto::internal::Qualifier;
+    use dfs_proto::msg::added::Qualifier;
     use dfs_proto::msg::meta::{LockMode, LockOwner, LockRange, NewNode, Op, OpReply};
 
     use super::*;

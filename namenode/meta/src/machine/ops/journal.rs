@@ -1,7 +1,7 @@
 //! File delegations and their journals: a session gets one, and the journal of an ended session becomes part of the file.
 
-use dfs_proto::internal::Qualifier;
 use dfs_proto::limits::NOTED_RANGES_MAX;
+use dfs_proto::msg::added::Qualifier;
 use dfs_proto::msg::meta::OpReply;
 use dfs_proto::{Caller, ChunkId, ErrorKind, Extent, InodeId, NodeId, SessionId, Timestamp};
 

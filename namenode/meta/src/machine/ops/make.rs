@@ -1,8 +1,8 @@
 //! Make: a new file, directory, symlink or special file under a new name; or, for O_CREAT without
 //! O_EXCL, the regular file that has the name already.
 
-use dfs_proto::internal::Qualifier;
 use dfs_proto::limits::{PATH_MAX, REPLICATION_MAX};
+use dfs_proto::msg::added::Qualifier;
 use dfs_proto::msg::gateway::NewFile;
 use dfs_proto::msg::meta::{NewNode, OpReply};
 use dfs_proto::{Caller, ErrorKind, FileKind, Grant, InodeId, Name, XattrKinds};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use dfs_proto::internal::Qualifier;
+use dfs_proto::msg::added::Qualifier;
 use dfs_proto::msg::gateway::{Condition, FilePermissions, NewFile};
 use dfs_proto::msg::meta::OpReply;
 use dfs_proto::{Attr, ErrorKind, FileKind, Grant, InodeId, Name, XattrMode, XattrName, XattrValue};

@@ -3,8 +3,8 @@
 //!
 //! The last step may commit the bytes of files that were closed during the sequence, so that names never arrive without them.
 
-use dfs_proto::internal::Qualifier;
 use dfs_proto::limits::{GROUPS_MAX, SEQUENCE_MAX};
+use dfs_proto::msg::added::Qualifier;
 use dfs_proto::msg::meta::{Op, OpReply, Step};
 use dfs_proto::{ErrorKind, InodeId, SetAttr};
 

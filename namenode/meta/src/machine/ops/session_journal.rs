@@ -1,7 +1,7 @@
 //! Replays the journal of a session whose client is gone. `CONSISTENCY.md`, section 17.
 
-use dfs_proto::internal::Qualifier;
 use dfs_proto::limits::CHUNK_MAX;
+use dfs_proto::msg::added::Qualifier;
 use dfs_proto::msg::meta::Step;
 use dfs_proto::{Caller, ChunkId, ErrorKind, SessionId};
 use serde::{Deserialize, Serialize};

@@ -6,7 +6,7 @@ pub(crate) mod restricted;
 
 use dfs_proto::limits::{TRASH_EMPTIED_MAX, TRASH_KEEP_MAX_S};
 use dfs_proto::msg::admin::Trash;
-use dfs_proto::trash::internal::Record;
+use dfs_proto::trash::records::Record;
 use dfs_proto::trash::{DIRECTORY, Removed};
 use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, Name, Timestamp};
 
@@ -162,7 +162,7 @@ mod tests {
     use dfs_proto::Attr;
     use dfs_proto::msg::meta::{Op, OpReply, RenameMode};
     use dfs_proto::trash::DIRECTORY;
-    use dfs_proto::trash::internal::{KEEP, SKIP};
+    use dfs_proto::trash::records::{KEEP, SKIP};
 
     use super::*;
     use crate::machine::command::Body;

@@ -2,7 +2,7 @@
 
 use dfs_proto::msg::gateway::Condition;
 use dfs_proto::msg::meta::OpReply;
-use dfs_proto::trash::internal::KEEP;
+use dfs_proto::trash::records::KEEP;
 use dfs_proto::{ErrorKind, FileKind, InodeId, Name};
 
 use crate::machine::apply::Client;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use dfs_proto::internal::junctions::JunctionId;
+use dfs_proto::msg::junctions::JunctionId;
 use dfs_proto::{ErrorKind, InodeId, SnapshotId};
 
 use super::Past;

@@ -1,11 +1,10 @@
 //! Continues a confined key's checks above a junction, in this group's copy of the directories of group 0.
 //! `consistency/groups.md`, section 18.12.
 
-use dfs_proto::internal::groups::GroupId;
-use dfs_proto::internal::junctions::{FENCING_BYTE, JunctionId, MAPPED_RENAME};
+use dfs_proto::msg::groups::GroupId;
+use dfs_proto::msg::junctions::{FENCING_BYTE, JunctionId, MAPPED_RENAME};
 use dfs_proto::msg::keys::Scope;
-use dfs_proto::msg::meta::LockMode;
-use dfs_proto::msg::meta::{Op, Query, RenameMode};
+use dfs_proto::msg::meta::{LockMode, Op, Query, RenameMode};
 use dfs_proto::{Caller, ErrorKind, InodeId, SnapshotId, trash};
 
 use super::Guard;
@@ -83,7 +82,7 @@ impl Guard {
     pub(super) fn asks_for_trash(&self, view: &dyn View, query: &Query) -> Result<bool, Fault> {
         Ok(match query {
             _ if self.in_first_group => false,
-            Query::GetXattr { inode: InodeId::ROOT, name } => name.as_bytes() == trash::internal::REPORT_XATTR,
+            Query::GetXattr { inode: InodeId::ROOT, name } => name.as_bytes() == trash::records::REPORT_XATTR,
             Query::Lookup { parent: InodeId::ROOT, name } => {
                 name.as_bytes() == trash::DIRECTORY.as_bytes() && self.enters(view, InodeId::ROOT)?
             }

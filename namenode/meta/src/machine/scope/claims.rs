@@ -1,7 +1,7 @@
 //! Which tokens a key may claim. Other mounts wait for the holder of a token. See CONSISTENCY.md, section 16.5.
 
-use dfs_proto::internal::tokens::{Claim, TokenMode};
 use dfs_proto::msg::keys::is_restricted;
+use dfs_proto::msg::tokens::{Claim, TokenMode};
 use dfs_proto::{NodeId, SessionId};
 
 use super::{check_inode, of_key, reach};

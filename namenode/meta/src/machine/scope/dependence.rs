@@ -1,6 +1,6 @@
 //! Which requests of a confined key depend on the copy of group 0's directories. `consistency/groups.md`, section 18.12.
 
-use dfs_proto::internal::groups::GroupId;
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::meta::{Op, Query};
 use dfs_proto::{InodeId, NodeId, SessionId};
 

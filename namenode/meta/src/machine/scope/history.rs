@@ -1,7 +1,7 @@
 //! What a confined key can name in snapshots and in the trash. See CONSISTENCY.md, sections 15.2 and 15.5.
 
-use dfs_proto::internal::junctions::JunctionId;
 use dfs_proto::msg::history::listed_directory;
+use dfs_proto::msg::junctions::JunctionId;
 use dfs_proto::msg::meta::{Op, RenameMode};
 use dfs_proto::trash::Removed;
 use dfs_proto::{ErrorKind, InodeId, Name, SnapshotId};

@@ -1,15 +1,14 @@
 //! Which inodes a confined key can name by number: those that it could also reach by a path from its root.
 
-use dfs_proto::internal::junctions::JunctionId;
+use dfs_proto::msg::junctions::JunctionId;
 use dfs_proto::msg::keys::Users;
 use dfs_proto::{Caller, ErrorKind, InodeId, XattrKinds};
 
 use super::Guard;
-use crate::machine::links;
 use crate::machine::parents::{DEPTH_MAX, above};
 use crate::machine::permission::{self, EXECUTE};
-use crate::machine::rules;
 use crate::machine::tx::{Failure, refuse};
+use crate::machine::{links, rules};
 use crate::state::rows::{self, Content, InodeRow, LastPlaceRow, RECLAIM_QUEUE};
 use crate::state::view::{Fault, View};
 

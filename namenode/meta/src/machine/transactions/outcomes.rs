@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use dfs_proto::SnapshotId;
-use dfs_proto::internal::groups::GroupId;
-use dfs_proto::internal::junctions::{JunctionId, TargetState};
+use dfs_proto::msg::groups::GroupId;
+use dfs_proto::msg::junctions::{JunctionId, TargetState};
 use dfs_proto::msg::policy::Policy;
 use dfs_proto::settings::Setting;
 use serde::{Deserialize, Serialize};

@@ -1,14 +1,14 @@
 //! Two groups without I/O. Each rig runs `fsck` after every command.
 
-use dfs_proto::internal::groups::GroupId;
-use dfs_proto::internal::junctions::{JunctionReply, TargetState};
-use dfs_proto::internal::owners::OwnerChange;
-use dfs_proto::internal::protection::{ProtectionChange, RetentionEnd, RetentionMode};
 use dfs_proto::msg::admin::Trash;
 use dfs_proto::msg::delegation::DelegationRequest;
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::history::SnapshotChange;
+use dfs_proto::msg::junctions::{JunctionReply, TargetState};
 use dfs_proto::msg::meta::{Answer, Op, Query, RenameMode};
+use dfs_proto::msg::owners::OwnerChange;
 use dfs_proto::msg::policy::{Policy, Quota};
+use dfs_proto::msg::protection::{ProtectionChange, RetentionEnd, RetentionMode};
 use dfs_proto::settings::Setting;
 use dfs_proto::{Caller, SetAttr, SnapshotId, WireError};
 
@@ -22,7 +22,8 @@ use crate::machine::history::protection::{Protect, replication_floor};
 use crate::machine::junctions::stubs::{Action, id_for};
 use crate::machine::junctions::{self, spans};
 use crate::machine::rules;
-use crate::state::rows::{self, junctions::SpanRow};
+use crate::state::rows;
+use crate::state::rows::junctions::SpanRow;
 use crate::testing::{HOLDER, Rig, kind_of, mkdir, name};
 
 const ROOT: InodeId = InodeId::ROOT;

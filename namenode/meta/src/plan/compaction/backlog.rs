@@ -92,7 +92,6 @@ impl Backlog {
 
     /// Continues a slow walk over all chunks, which finds those that are mostly dead once the bytes of clones count once.
     /// Their rows do not show that.
-    #[doc(hidden)]
     pub fn find_shared(&mut self, view: &dyn View, now: Duration) -> Result<(), Fault> {
         if now < self.shared.1 {
             return Ok(());

@@ -82,9 +82,6 @@ fn a_chunk_is_a_candidate_when_it_is_mostly_dead_whole_and_free() {
     let known = Known::ALL_WELL;
     let found = |rig: &Rig, known, nodes| {
         let found = candidates(&rig.state, known, nodes, 99).unwrap();
-        #[allow(deprecated)]
-        let by_scan = crate::deprecated::compaction_candidates(&rig.state, known, nodes, 99).unwrap();
-        assert_eq!(by_scan, found);
         found.iter().map(|candidate| candidate.chunk).collect::<Vec<_>>()
     };
     let file = rig.write_new(InodeId::ROOT, "a", 100);

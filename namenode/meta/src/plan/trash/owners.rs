@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dfs_proto::internal::owners::Owner;
+use dfs_proto::msg::owners::Owner;
 use dfs_proto::{InodeId, Name, Timestamp};
 
 use crate::machine::domain::owner_history::trash_excess;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dfs_proto::internal::junctions::JunctionId;
+use dfs_proto::msg::junctions::JunctionId;
 use dfs_proto::{InodeId, NodeId, SnapshotId};
 use serde::{Deserialize, Serialize};
 

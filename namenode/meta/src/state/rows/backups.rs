@@ -28,7 +28,6 @@ pub struct Pin {
 
 impl Pin {
     /// Whether the backup can be restored.
-    #[doc(hidden)]
     pub fn is_complete(&self) -> bool {
         self.next_chunk.is_some() && !self.name.contains(FULL_BACKUP_MARK)
     }

@@ -50,7 +50,6 @@ impl ChunkRow {
     }
 
     /// Whether an administrator has accepted the loss of all its bytes. The row stays while extents name it.
-    #[doc(hidden)]
     pub fn is_written_off(&self) -> bool {
         self.is_sealed() && self.len == 0 && self.replicas.is_empty()
     }

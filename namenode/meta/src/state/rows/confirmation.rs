@@ -1,6 +1,6 @@
 //! The keys that a restore has left enabled, or that an administrator has confirmed since.
 
-use dfs_proto::internal::ConfirmedKeys;
+use dfs_proto::msg::confirmation::ConfirmedKeys;
 
 use super::{Key, Row, get};
 use crate::state::view::{Fault, Table, View};

@@ -1,6 +1,6 @@
 //! The declaration of a row: its table, and how the parts of its key become bytes.
 
-use dfs_proto::internal::junctions::JunctionId;
+use dfs_proto::msg::junctions::JunctionId;
 use dfs_proto::{ChunkId, InodeId, NodeId, SessionId, SnapshotId};
 
 /// Implements `Row` for a type, and gives it a function `key` that joins the listed [`KeyPart`]s without separators.

@@ -1,6 +1,6 @@
 //! The records of the change feed.
 
-use dfs_proto::internal::blame::Author;
+use dfs_proto::msg::blame::Author;
 use dfs_proto::msg::history::ChangeAction;
 use dfs_proto::{FileKind, InodeId, Name, Timestamp, XattrValue};
 use serde::{Deserialize, Serialize};

@@ -1,6 +1,6 @@
 //! The list of metadata groups.
 
-use dfs_proto::internal::groups::GroupEntry;
+use dfs_proto::msg::groups::GroupEntry;
 use serde::{Deserialize, Serialize};
 
 use super::{get, row};

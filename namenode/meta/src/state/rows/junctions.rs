@@ -1,7 +1,7 @@
 //! The rows of junctions and of transactions between metadata groups. A stub has only its inode's rows.
 
-use dfs_proto::internal::groups::{GROUP_INODES, GroupId};
-use dfs_proto::internal::junctions::{JunctionId, TargetState};
+use dfs_proto::msg::groups::{GROUP_INODES, GroupId};
+use dfs_proto::msg::junctions::{JunctionId, TargetState};
 use dfs_proto::msg::policy::Policy;
 use dfs_proto::{InodeId, Name, SnapshotId};
 use serde::{Deserialize, Serialize};

@@ -6,9 +6,9 @@ use std::path::Path;
 use dfs_golden::Golden;
 use dfs_proto::class::Class;
 use dfs_proto::erasure::Scheme;
-use dfs_proto::internal::junctions::JunctionId;
-use dfs_proto::internal::owners::Owner;
+use dfs_proto::msg::junctions::JunctionId;
 use dfs_proto::msg::meta::{LockOwner, LockSpace};
+use dfs_proto::msg::owners::Owner;
 use dfs_proto::settings::Setting;
 use dfs_proto::{ChunkId, Extent, InodeId, Name, NodeId, SessionId, SnapshotId, Timestamp, XattrKinds, XattrName};
 

@@ -1,7 +1,7 @@
 //! The usage and the limits of users and groups. See CONSISTENCY.md, section 14.3.
 
 use dfs_proto::InodeId;
-use dfs_proto::internal::owners::{Owner, Ownership, Subject};
+use dfs_proto::msg::owners::{Owner, Ownership, Subject};
 use dfs_proto::msg::policy::{Quota, Usage};
 use serde::{Deserialize, Serialize};
 

@@ -1,6 +1,6 @@
 //! Locks and holds on snapshots and files.
 
-use dfs_proto::internal::protection::{RetentionMode, ScheduleLock, SnapshotRef};
+use dfs_proto::msg::protection::{RetentionMode, ScheduleLock, SnapshotRef};
 use dfs_proto::{InodeId, SnapshotId, Timestamp};
 use serde::{Deserialize, Serialize};
 

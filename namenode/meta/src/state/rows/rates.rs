@@ -1,6 +1,6 @@
 //! The rate limits of keys and users. Only metadata group 0 has any.
 
-use dfs_proto::internal::rates::Limits;
+use dfs_proto::msg::rates::Limits;
 use serde::{Deserialize, Serialize};
 
 use super::{get, row};

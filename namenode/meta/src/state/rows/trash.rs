@@ -1,7 +1,7 @@
 //! What the trash records outside its directories.
 
 use dfs_proto::InodeId;
-use dfs_proto::trash::internal::History;
+use dfs_proto::trash::records::History;
 use serde::{Deserialize, Serialize};
 
 use super::{get, number_at, row, scan_prefix};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use dfs_proto::internal::tokens::{Token, TokenMode};
+use dfs_proto::msg::tokens::{Token, TokenMode};
 use dfs_proto::{InodeId, SessionId};
 use tokio::time::Instant;
 

@@ -1,4 +1,4 @@
-use dfs_proto::internal::tokens::TokenMode::{Read, Write};
+use dfs_proto::msg::tokens::TokenMode::{Read, Write};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 

@@ -5,8 +5,7 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
 use dfs_client::{ClusterConfig, Dfs};
-use dfs_hdfs::internal::{Security, secured};
-use dfs_hdfs::{Config, Endpoint, Gateway, IpNet, parse_network};
+use dfs_hdfs::{Config, Endpoint, Gateway, IpNet, Security, parse_network, secured};
 use tokio_util::sync::CancellationToken;
 
 use super::{Serving, kerberos, parse_listen};

@@ -3,8 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use dfs_hdfs::internal::{Kerberos, Protection, Settings};
-use dfs_hdfs::{Config, IpNet, parse_network};
+use dfs_hdfs::{Config, IpNet, Kerberos, Protection, Settings, parse_network};
 
 use crate::error::{Failure, Result};
 

@@ -94,7 +94,7 @@ pub async fn start(args: Args, dfs: &Dfs, stop: CancellationToken) -> Result<Ser
         upload_expiry: args.s3_upload_expiry,
         tls: args.s3_cert.zip(args.s3_key).map(|(cert, key)| Tls { cert, key }),
     };
-    let server = dfs_s3::internal::bind(dfs.clone(), config, &args.s3_domain).await.map_err(|error| {
+    let server = dfs_s3::direct::bind(dfs.clone(), config, &args.s3_domain).await.map_err(|error| {
         let failure = Failure::io(format!("cannot serve S3 on {listen}"), &error);
         if error.raw_os_error().is_some() { failure.hint("choose another address with --s3") } else { failure }
     })?;

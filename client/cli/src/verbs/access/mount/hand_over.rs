@@ -17,7 +17,7 @@ pub async fn run(context: &Context, dir: &Path) -> Result {
             .cause("there is no runtime directory: /run for root, or XDG_RUNTIME_DIR")
             .hint("set XDG_RUNTIME_DIR as it was for `dfs mount`; if it was not set then, unmount and mount again")
     })?;
-    let worker = dfs_fuse::internal::hand_over(&folder, &mounted.device).await;
+    let worker = dfs_fuse::hand_over(&folder, &mounted.device).await;
     let worker = worker.map_err(|error| role::failed(&failed, &error))?;
     context.out.note(format!("{} is now served by this program, process {worker}", escape(&dir.to_string_lossy())));
     Ok(())

@@ -6,8 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use dfs_client::Options;
-use dfs_fuse::internal::KernelOptions;
-use dfs_fuse::{Identity, MountOptions, Squash};
+use dfs_fuse::{Identity, KernelOptions, MountOptions, Squash};
 use rustix::fs::Access;
 
 use super::labels::{Labels, QUOTE_HINT, quoted_len};

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use dfs_client::internal::discovery::cluster_file;
-use dfs_fuse::internal::{OPTIONS_ATTRIBUTE, READ_ONLY_KEY, superblock_options};
+use dfs_client::discovery::cluster_file;
+use dfs_fuse::{OPTIONS_ATTRIBUTE, READ_ONLY_KEY, superblock_options};
 use rustix::mount::MountFlags;
 
 use super::options::{MountWishes, split};

@@ -29,7 +29,7 @@ pub async fn run(context: &Context, args: &Args, cluster: &Path) -> Result {
     ];
     let flags = flags.into_iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| OsString::from(flag));
     let arguments = flags.chain(command_line(context, args, cluster, "--worker", &args.dir)).collect();
-    let ended = dfs_fuse::internal::supervise(arguments, session_folder(), stop).await;
+    let ended = dfs_fuse::supervise(arguments, session_folder(), stop).await;
     if let Some(path) = &args.pid_file
         && fs::read_to_string(path).is_ok_and(|pid| pid.trim() == std::process::id().to_string())
     {

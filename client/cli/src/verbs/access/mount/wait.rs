@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dfs_client::internal::ready_within;
+use dfs_client::api::dfs::ready_within;
 use dfs_client::{ClusterConfig, Dfs, Options};
 
 use crate::error::{Exit, Failure, Result};

@@ -6,9 +6,9 @@ use std::os::unix::process::parent_id;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use dfs_client::internal::disk_cache;
+use dfs_client::api::disk_cache;
 use dfs_client::{ClusterConfig, Dfs, Options};
-use dfs_fuse::internal::Worker;
+use dfs_fuse::Worker;
 
 use super::monitoring::Endpoints;
 use super::options::MountWishes;
@@ -48,11 +48,11 @@ pub async fn run(
     let (cluster_file, subdir) = (cluster.to_owned(), mount_options.subdir.clone());
     dfs_fuse::origin::publish(Origin { cluster: config.cluster.to_string(), cluster_file, subdir }.encode());
     let started_with = args.options.iter().cloned().chain([format!("cluster={}", cluster.display())]);
-    dfs_fuse::internal::set_options(started_with.collect(), wishes.kernel_options());
-    dfs_fuse::internal::set_labels(wishes.labels.options());
-    dfs_fuse::internal::set_recovery_directory(recovery);
+    dfs_fuse::set_options(started_with.collect(), wishes.kernel_options());
+    dfs_fuse::set_labels(wishes.labels.options());
+    dfs_fuse::set_recovery_directory(recovery);
     if let Some(bytes) = wishes.read_ahead {
-        dfs_fuse::internal::set_read_ahead(bytes);
+        dfs_fuse::set_read_ahead(bytes);
     }
     if let Some(threshold) = wishes.slow {
         dfs_metrics::set_slow_threshold(threshold);

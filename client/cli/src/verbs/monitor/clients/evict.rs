@@ -1,6 +1,6 @@
 use dfs_client::Dfs;
-use dfs_client::internal::{clients, groups};
-use dfs_proto::internal::clients::{AT_RISK_MAX, Eviction, PendingChanges};
+use dfs_client::api::{clients, groups};
+use dfs_proto::msg::clients::{AT_RISK_MAX, Eviction, PendingChanges};
 use dfs_proto::{ErrorKind, SessionId};
 use serde_json::json;
 

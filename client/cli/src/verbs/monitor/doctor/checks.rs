@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use dfs_fuse::internal::Obstacle;
+use dfs_fuse::Obstacle;
 use dfs_proto::msg::diagnose::{Probe, Protection, SocketBuffers};
 use dfs_rpc::address;
 use dfs_rpc::probe::WANTED_BUFFERS;

@@ -1,9 +1,9 @@
 //! The part of a check that concerns several metadata groups.
 
 use dfs_client::Dfs;
-use dfs_client::internal::{groups, junctions};
-use dfs_proto::internal::groups::GroupId;
+use dfs_client::api::{groups, junctions};
 use dfs_proto::msg::admin::{FsckReport, Problem, ProblemKind};
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::{Caller, ErrorKind, InodeId};
 
 use crate::context::Context;

@@ -5,11 +5,11 @@ use std::io;
 use std::path::Path;
 
 use dfs_client::Dfs;
-use dfs_client::internal::Check;
-use dfs_client::internal::groups::group_of;
+use dfs_client::api::check::Check;
+use dfs_client::api::groups::group_of;
 use dfs_proto::msg::admin::FsckReport;
 use dfs_proto::version::PROGRAM;
-use dfs_rpc::internal::small_file::{self, Owner};
+use dfs_rpc::small_file::{self, Owner};
 
 use crate::context::Context;
 use crate::error::{Failure, Result};

@@ -1,8 +1,9 @@
 //! The warnings about processes that were refused because their node already runs.
 
 use dfs_client::Dfs;
-use dfs_client::internal::ask_leader;
-use dfs_proto::internal::{AddedReply, AddedRequest, Duplicate};
+use dfs_client::api::added::ask_leader;
+use dfs_proto::msg::added::{AddedReply, AddedRequest};
+use dfs_proto::msg::duplicates::Duplicate;
 
 use super::health::{Health, Reason, Word};
 use crate::cluster_status::DEADLINE;

@@ -1,7 +1,6 @@
 //! A warning about access through the S3 gateway. It leaves the health alone, because an administrator can choose it.
 
-use dfs_client::internal::DISABLED_S3_KEY_PREFIX;
-use dfs_client::{Caller, Dfs, InodeId};
+use dfs_client::{Caller, DISABLED_S3_KEY_PREFIX, Dfs, InodeId};
 
 use crate::cluster_status::DEADLINE;
 

@@ -1,10 +1,10 @@
 //! The state of each metadata group, for `dfs status` and `dfs group list`.
 
 use dfs_client::admin::ClassStatus;
-use dfs_client::internal::groups::{group_of, others};
+use dfs_client::api::groups::{group_of, others};
 use dfs_client::{ClusterConfig, Dfs, Options};
-use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::admin::{Liveness, Status};
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::stripes::StripeStatus;
 use futures::future::join_all;
 use serde_json::{Value, json};

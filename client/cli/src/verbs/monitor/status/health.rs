@@ -3,12 +3,12 @@
 use std::cmp::Reverse;
 use std::time::{Duration, Instant};
 
-use dfs_proto::internal::reachability::NO_HEARTBEAT;
 use dfs_proto::limits::CHUNK_MAX;
 use dfs_proto::msg::admin::{DatanodeStatus, Duty, Liveness, NamenodeDisk, NamenodeStatus, Status};
 use dfs_proto::msg::backup::SafeMode;
 use dfs_proto::msg::group::{GroupStatus, MemberRole};
 use dfs_proto::msg::keys::Expiring;
+use dfs_proto::msg::reachability::NO_HEARTBEAT;
 use dfs_proto::msg::stripes::StripeStatus;
 use dfs_proto::{NodeId, Role};
 

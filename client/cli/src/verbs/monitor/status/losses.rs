@@ -1,7 +1,7 @@
 //! The warnings about mounts that have lost acknowledged changes, or may have.
 
 use dfs_client::Dfs;
-use dfs_proto::internal::{CLEAR_LOSSES, loss_warning};
+use dfs_proto::msg::mounts::{CLEAR_LOSSES, loss_warning};
 use dfs_proto::msg::write_behind::LostChanges;
 
 use super::health::{Health, Reason, Word};
@@ -15,7 +15,7 @@ const LOST: &str = "; check its last work, and look for lock files that it has l
 
 /// Empty for a restricted key.
 pub async fn ask(dfs: &Dfs) -> Vec<LostChanges> {
-    let asked = tokio::time::timeout(DEADLINE, dfs_client::internal::lost_changes(dfs, false)).await;
+    let asked = tokio::time::timeout(DEADLINE, dfs_client::api::losses::lost_changes(dfs, false)).await;
     asked.ok().and_then(Result::ok).unwrap_or_default()
 }
 

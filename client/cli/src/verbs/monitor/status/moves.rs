@@ -1,7 +1,7 @@
 //! The warnings about trees that are moving to another metadata group, or have moved since the last backup.
 
 use dfs_client::Dfs;
-use dfs_client::internal::migration::{copies, restored};
+use dfs_client::api::history::migration::{copies, restored};
 
 use super::health::{Reason, Word};
 use crate::junctions::{Entry, State, mark_moves};

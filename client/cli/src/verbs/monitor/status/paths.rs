@@ -1,8 +1,8 @@
 //! The warnings about broken network paths to datanodes.
 
 use dfs_client::Dfs;
-use dfs_client::internal::reachability;
-use dfs_proto::internal::reachability::PathProblem;
+use dfs_client::api::reachability;
+use dfs_proto::msg::reachability::PathProblem;
 
 use super::health::{Health, Reason, Word};
 use crate::cluster_status::DEADLINE;

@@ -5,8 +5,8 @@ use std::path::Path;
 
 use dfs_client::Dfs;
 use dfs_proto::NodeId;
-use dfs_proto::internal::NodeKeys;
 use dfs_proto::msg::admin::{Liveness, Status};
+use dfs_proto::msg::confirmation::NodeKeys;
 use tokio::time::timeout;
 
 use crate::certificates::{self, confirmed};

@@ -1,8 +1,7 @@
 //! Health warnings for repairs and other background jobs that need an operator.
 
-use dfs_proto::internal::NO_NODE_WITHOUT_REPLICA;
 use dfs_proto::msg::admin::{DatanodeStatus, Liveness, Status};
-use dfs_proto::stuck::{JOB_IS_STUCK, Stuck};
+use dfs_proto::stuck::{JOB_IS_STUCK, NO_NODE_WITHOUT_REPLICA, Stuck};
 
 /// The text and the suggested command for each such cause among the leader's wait reasons. There is no count, because
 /// the leader judges only a page of the waiting chunks in each pass.

@@ -1,6 +1,6 @@
 //! The one judgement of a cluster's health, which `status`, `wait-healthy` and `watch` share.
 
-use dfs_client::internal::groups::group_of;
+use dfs_client::api::groups::group_of;
 use dfs_client::{ClusterConfig, Dfs};
 use dfs_proto::msg::admin::Status;
 

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dfs_proto::NodeId;
-use dfs_proto::internal::groups::GroupId;
-use dfs_proto::internal::rates::{RECENT_S, UserActivity};
 use dfs_proto::msg::activity::{Activity, ClientActivity, DatanodeActivity, DirectoryActivity, Load};
+use dfs_proto::msg::groups::GroupId;
+use dfs_proto::msg::rates::{RECENT_S, UserActivity};
 use serde_json::{Value, json};
 
 use crate::{output, units, users};

@@ -2,11 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use dfs_client::internal::junctions::Paths;
+use dfs_client::api::junctions::Paths;
 use dfs_client::{Caller, Dfs, Options};
 use dfs_proto::NodeId;
-use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::admin::{DatanodeStatus, Drain, Duty, DutyChange, DutyPlan, Status};
+use dfs_proto::msg::groups::GroupId;
 use serde_json::json;
 
 use super::{list, withdraw};

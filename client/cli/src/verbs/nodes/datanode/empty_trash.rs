@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use dfs_client::internal::groups::group_of;
+use dfs_client::api::groups::group_of;
 use dfs_client::{Dfs, Options};
 use dfs_proto::msg::admin::{ChunkHealth, DatanodeStatus, Liveness};
 use dfs_proto::msg::data::{Manage, ManageReply};

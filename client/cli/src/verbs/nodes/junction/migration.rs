@@ -4,9 +4,9 @@ use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-use dfs_client::internal::migration::{self, Event, Migration, Plan, SNAPSHOT};
+use dfs_client::api::history::migration::{self, Event, Migration, Plan, SNAPSHOT};
 use dfs_client::{ErrorKind, Options};
-use dfs_proto::internal::groups::GroupId;
+use dfs_proto::msg::groups::GroupId;
 use serde_json::json;
 
 use crate::context::Context;

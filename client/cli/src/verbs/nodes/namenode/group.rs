@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use dfs_client::{Dfs, Options};
 use dfs_proto::NodeId;
-use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::group::{GroupMember, GroupReply, GroupRequest, GroupStatus, MemberRole, NamenodeAddr};
+use dfs_proto::msg::groups::GroupId;
 use serde_json::json;
 
 use crate::context::{Context, load_config};
@@ -106,7 +106,7 @@ struct Change {
     dfs: Dfs,
     group: GroupStatus,
     /// The folder of `dfs up`, locked, if the cluster file is its.
-    local: Option<(Layout, dfs_rpc::internal::FileLock)>,
+    local: Option<(Layout, dfs_rpc::file_lock::FileLock)>,
 }
 
 impl Change {

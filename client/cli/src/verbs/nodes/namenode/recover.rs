@@ -9,8 +9,7 @@ use crate::error::{Failure, Result};
 use crate::{role, service, units};
 
 pub fn run(context: &Context, path: &Path, others_are_lost: bool) -> Result {
-    let (config, _, encryption) =
-        dfs_namenode::internal::load_config(path).map_err(|error| role::bad_config(path, &error))?;
+    let (config, _, encryption) = dfs_namenode::load_config(path).map_err(|error| role::bad_config(path, &error))?;
     let failed = |error: anyhow::Error| {
         role::failed(&format!("cannot recover from {}", config.name), &error)
             .hint("the namenode must be stopped, and its data directory must be intact")

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use dfs_client::internal::owners::{self, Owner, OwnerChange, OwnerReport, OwnerUsage, Subject};
+use dfs_client::api::owners::{self, Owner, OwnerChange, OwnerReport, OwnerUsage, Subject};
 use dfs_proto::ErrorKind;
 use dfs_proto::msg::policy::{ALLOWANCE_MS, Quota};
 use serde_json::{Value, json};

@@ -8,15 +8,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_backup::internal::MetadataKey;
-use dfs_client::internal::ClusterTime;
-use dfs_client::internal::groups::group_of;
-use dfs_client::internal::junctions;
+use dfs_backup::MetadataKey;
+use dfs_client::api::groups::group_of;
+use dfs_client::api::junctions;
+use dfs_client::api::time::ClusterTime;
 use dfs_client::{ClusterConfig, Dfs, Options};
-use dfs_namenode::backup::internal::{Cipher, Label};
-use dfs_namenode::backup::{BackupError, Writer, internal};
-use dfs_proto::internal::groups::GroupId;
+use dfs_namenode::backup::{self, BackupError, Cipher, Label, Writer};
 use dfs_proto::msg::backup::{BackupCursor, BackupManifest};
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::{ClusterId, ErrorKind};
 use futures::future::{join_all, try_join_all};
 
@@ -306,7 +305,7 @@ async fn attempt(
         }
         let (mut writer, manifest, first) = if has_begun {
             context.out.note(format!("continuing backup {name}"));
-            internal::resume(&file, Some(key.clone())).map_err(|error| match error {
+            backup::resume(&file, Some(key.clone())).map_err(|error| match error {
                 BackupError::Io(error) => failed(error),
                 other => Failure::of(ErrorKind::Stale, other.to_string()),
             })?
@@ -319,7 +318,7 @@ async fn attempt(
                 }
             };
             has_begun = true;
-            let version = dfs_client::internal::state_version(dfs).await?;
+            let version = dfs_client::api::upgrade::state_version(dfs).await?;
             let writer = Writer::encrypted(io::BufWriter::new(&file), &manifest, version, label, key.clone());
             (writer.map_err(failed)?, manifest, BackupCursor::default())
         };

@@ -12,8 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
-use dfs_backup::internal::Access;
-use dfs_backup::{Archive, Depth, Identity, Manifest, Progress, Pruned, Repository, Throttle};
+use dfs_backup::{Access, Archive, Depth, Identity, Manifest, Progress, Pruned, Repository, Throttle};
 use serde_json::{Value, json};
 
 use crate::context::Context;

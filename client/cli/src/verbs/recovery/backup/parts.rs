@@ -4,11 +4,11 @@ use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::path::Path;
 
-use dfs_namenode::backup::internal::Reader;
+use dfs_namenode::backup::Reader;
 use dfs_proto::codec;
-use dfs_proto::internal::groups::{GroupEntry, GroupId};
 use dfs_proto::limits::CONTROL_FRAME_MAX;
 use dfs_proto::msg::backup::{BackupManifest, BackupPage};
+use dfs_proto::msg::groups::{GroupEntry, GroupId};
 
 const HEADER_BYTES: i64 = 16;
 const CHECKSUM_BYTES: i64 = 32;

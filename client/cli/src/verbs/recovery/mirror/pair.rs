@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;
 
-use dfs_client::internal::discovery::cluster_file;
-use dfs_client::internal::mirror::{KEEP_MAX, Mirror, Mode, Record, Role, Site};
+use dfs_client::api::history::mirror::{KEEP_MAX, Mirror, Mode, Record, Role, Site};
+use dfs_client::discovery::cluster_file;
 use dfs_client::{ErrorKind, Options};
 
 use crate::context::Context;

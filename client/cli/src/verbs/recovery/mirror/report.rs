@@ -1,6 +1,6 @@
 //! The output of the mirror's commands.
 
-use dfs_client::internal::mirror::{Kind, Record, Records, Role, Status};
+use dfs_client::api::history::mirror::{Kind, Record, Records, Role, Status};
 use serde_json::{Value, json};
 
 use crate::context::Context;

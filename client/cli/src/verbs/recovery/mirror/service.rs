@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
-use dfs_client::internal::mirror::{Mode, Record, Role, Site};
+use dfs_client::api::history::mirror::{Mode, Record, Role, Site};
 use dfs_metrics::{Listener, Probe, Router, Sample, Server};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};

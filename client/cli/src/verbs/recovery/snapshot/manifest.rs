@@ -1,5 +1,5 @@
-use dfs_client::internal::files::entries::Entries;
-use dfs_client::internal::files::reserved::Purpose;
+use dfs_client::files::entries::Entries;
+use dfs_client::files::reserved::Purpose;
 use dfs_proto::{ErrorKind, FileKind, InodeId, Name};
 use futures::{StreamExt, stream};
 use serde_json::json;

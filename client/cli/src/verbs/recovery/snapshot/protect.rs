@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use dfs_client::api::history::protection::{
+    self, Protection, ProtectionChange, RetentionEnd, RetentionMode, SnapshotRef,
+};
 use dfs_client::history::Snapshot;
-use dfs_client::internal::protection::{self, Protection, ProtectionChange, RetentionEnd, RetentionMode, SnapshotRef};
 use dfs_proto::{ErrorKind, Name, Timestamp};
 use serde_json::{Value, json};
 

@@ -1,8 +1,8 @@
 use std::collections::BTreeMap;
 
+use dfs_client::api::groups::{handle_at, home};
+use dfs_client::api::history::protection::{self, ProtectionChange, ScheduleLock};
 use dfs_client::history::{Retention, Schedule};
-use dfs_client::internal::groups::{handle_at, home};
-use dfs_client::internal::protection::{self, ProtectionChange, ScheduleLock};
 use dfs_proto::InodeId;
 use serde_json::json;
 

@@ -3,12 +3,12 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
-use dfs_client::internal::junctions::is_junction;
-use dfs_client::internal::migration::copies;
-use dfs_proto::internal::groups::GroupId;
-use dfs_proto::internal::migration::MovedDirectory;
+use dfs_client::api::history::migration::copies;
+use dfs_client::api::junctions::is_junction;
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::meta::DirEntry;
-use dfs_proto::trash::internal::Record;
+use dfs_proto::msg::migration::MovedDirectory;
+use dfs_proto::trash::records::Record;
 use dfs_proto::trash::{DIRECTORY, Removed};
 use dfs_proto::{Attr, ErrorKind, FileKind, InodeId, Name, Timestamp};
 
@@ -85,7 +85,7 @@ pub fn name(text: &str) -> Result<Name> {
 /// The entries of the trash that the caller may see, each with its bin.
 pub async fn entries(remote: &Remote) -> Result<Vec<(InodeId, DirEntry)>> {
     if remote.dfs.scope().await?.subtree.is_some() {
-        return Ok(dfs_client::internal::subtree_trash(&remote.dfs, &remote.caller).await?);
+        return Ok(dfs_client::api::history::subtree_trash(&remote.dfs, &remote.caller).await?);
     }
     Ok([restricted_entries(remote).await?, entries_of_bins(remote).await?].concat())
 }
@@ -106,7 +106,7 @@ pub async fn restricted_entries(remote: &Remote) -> Result<Vec<(InodeId, DirEntr
     if remote.caller.uid == 0 {
         return Ok(Vec::new());
     }
-    match dfs_client::internal::subtree_trash(&remote.dfs, &remote.caller).await {
+    match dfs_client::api::history::subtree_trash(&remote.dfs, &remote.caller).await {
         // The leader is still indexing names after an upgrade.
         Err(error) if error.kind == ErrorKind::NotSupported => Ok(Vec::new()),
         entries => Ok(entries?),

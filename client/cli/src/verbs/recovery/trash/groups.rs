@@ -1,8 +1,8 @@
 //! The trashes of the metadata groups other than group 0.
 
-use dfs_client::internal::junctions;
+use dfs_client::api::junctions;
 use dfs_proto::InodeId;
-use dfs_proto::internal::groups::GroupId;
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::meta::DirEntry;
 use dfs_proto::trash::Removed;
 

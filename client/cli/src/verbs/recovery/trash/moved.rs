@@ -3,8 +3,8 @@
 
 use std::collections::HashSet;
 
-use dfs_client::internal::files::reserved::S3_HISTORY;
-use dfs_client::internal::migration::copies;
+use dfs_client::api::history::migration::copies;
+use dfs_client::files::reserved::S3_HISTORY;
 use dfs_proto::{ErrorKind, FileKind, InodeId, Name};
 
 use super::contents::{Contents, Kept};

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use dfs_client::internal::files::reserved::S3_HISTORY;
-use dfs_client::internal::{TrashTimes, groups, junctions};
-use dfs_proto::internal::groups::GroupId;
+use dfs_client::api::history::buckets::trash::TrashTimes;
+use dfs_client::api::{groups, junctions};
+use dfs_client::files::reserved::S3_HISTORY;
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::meta::RenameMode;
-use dfs_proto::trash::internal::{History, REPORT_XATTR, Report};
+use dfs_proto::trash::records::{History, REPORT_XATTR, Report};
 use dfs_proto::{Attr, ErrorKind, FileKind, InodeId, Name, Timestamp, XattrName, codec};
 use futures::{StreamExt, stream};
 use serde_json::json;

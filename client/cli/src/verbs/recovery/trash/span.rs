@@ -1,7 +1,7 @@
 //! Which entries one removal took, and whether the trash has all of them.
 
 use dfs_proto::Timestamp;
-use dfs_proto::trash::internal::History;
+use dfs_proto::trash::records::History;
 
 /// Entries belong to one removal while no more than this passes between two of them.
 const PAUSE_MAX_S: i64 = 5;

@@ -1,9 +1,10 @@
 //! `dfs cluster confirm`: enables keys after a restore.
 
 use dfs_client::Dfs;
-use dfs_client::internal::ask_leader;
+use dfs_client::api::added::ask_leader;
 use dfs_proto::NodeId;
-use dfs_proto::internal::{AddedRequest, ConfirmedKeys};
+use dfs_proto::msg::added::AddedRequest;
+use dfs_proto::msg::confirmation::ConfirmedKeys;
 use dfs_proto::msg::keys::is_restricted;
 use serde_json::json;
 

@@ -7,14 +7,13 @@
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use dfs_proto::msg::keys::Scope;
 use dfs_proto::{ClusterId, Role};
-use dfs_rpc::internal::small_file;
 use dfs_rpc::pki::{Authority, describe};
+use dfs_rpc::small_file;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 

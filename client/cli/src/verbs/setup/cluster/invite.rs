@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use dfs_client::internal::groups::group_of;
+use dfs_client::api::groups::group_of;
 use dfs_client::{ClusterConfig, Dfs, Options};
-use dfs_proto::internal::groups::GroupId;
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::keys::KeyInfo;
 use dfs_proto::{NodeId, PeerIdentity};
-use dfs_rpc::internal::joining::certify;
+use dfs_rpc::pki::joining::certify;
 use tokio::time::timeout;
 
 use super::keys::{self, Access};

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use dfs_client::internal::{ask_leader, key_groups};
+use dfs_client::api::added::ask_leader;
+use dfs_client::api::keys::key_groups;
 use dfs_client::{ClusterConfig, Dfs, Options};
-use dfs_proto::internal::AddedRequest;
+use dfs_proto::msg::added::AddedRequest;
 use dfs_proto::msg::admin::{Duty, Liveness};
 use dfs_proto::msg::keys::{KEY_NAME_MAX, KeyInfo, Scope, Users, is_restricted};
 use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, NodeId, Role};
@@ -18,14 +19,13 @@ use crate::certificates::{self, Holder};
 use crate::context::{Context, load_config};
 use crate::error::{Exit, Failure, Result};
 use crate::local::layout::Layout;
-use crate::machines;
 use crate::path::DfsPath;
 use crate::remote::Remote;
 use crate::table::Table;
 use crate::text::{escape, quote_path};
 use crate::units::{self, TypedDuration};
-use crate::users;
 use crate::verbs::monitor::status::{self, NodeNames};
+use crate::{machines, users};
 
 #[derive(clap::Args, Debug)]
 pub struct Key {

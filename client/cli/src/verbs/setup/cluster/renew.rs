@@ -5,7 +5,7 @@ use std::time::Duration;
 use dfs_client::{ClusterConfig, Dfs, Options};
 use dfs_proto::Timestamp;
 use dfs_proto::msg::keys::Renewal;
-use dfs_rpc::internal::rotation::Rotation;
+use dfs_rpc::pki::rotation::Rotation;
 use dfs_rpc::pki::{self, Authority};
 use serde_json::json;
 

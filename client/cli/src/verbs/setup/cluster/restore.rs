@@ -9,11 +9,11 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use dfs_client::internal::groups::group_of;
+use dfs_client::api::groups::group_of;
 use dfs_client::{ClusterConfig, Dfs, Options};
 use dfs_proto::msg::backup::SafeMode;
 use dfs_proto::{NodeId, Role};
-use dfs_rpc::internal::joining::certified_key;
+use dfs_rpc::pki::joining::certified_key;
 use serde::{Deserialize, Serialize};
 
 use self::outcome::Outcome;

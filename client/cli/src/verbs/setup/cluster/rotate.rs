@@ -5,13 +5,13 @@ mod survey;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use dfs_client::internal::rotation::publish_roots;
+use dfs_client::api::rotation::publish_roots;
 use dfs_client::{ClusterConfig, Dfs, Options};
 use dfs_proto::NodeId;
 use dfs_proto::msg::keys::Renewal;
 use dfs_proto::msg::rotation::{Generations, RootBundle};
-use dfs_rpc::internal::rotation::{Rotation, reissue};
 use dfs_rpc::pki::replace_certificate;
+use dfs_rpc::pki::rotation::{Rotation, reissue};
 use serde_json::json;
 
 use self::survey::{Entry, Survey};

@@ -4,11 +4,11 @@ use std::fs::{DirBuilder, File};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 
-use dfs_rpc::internal::FileLock;
-use dfs_rpc::internal::joining::{certified_key, new_key, public_key};
-use dfs_rpc::internal::node_keys::certified_ms;
-use dfs_rpc::internal::rotation::validity;
+use dfs_rpc::file_lock::FileLock;
+use dfs_rpc::node_keys::certified_ms;
 use dfs_rpc::pki;
+use dfs_rpc::pki::joining::{certified_key, new_key, public_key};
+use dfs_rpc::pki::rotation::validity;
 
 use crate::durable::{self, PRIVATE};
 use crate::error::{Failure, Result};

@@ -4,9 +4,9 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use dfs_datanode::internal::is_on_system_disk;
+use dfs_datanode::is_on_system_disk;
 use dfs_proto::PeerIdentity;
-use dfs_rpc::internal::identity_of;
+use dfs_rpc::home::identity_of;
 use dfs_rpc::{Home, HomeError};
 
 use crate::context::Context;
@@ -129,7 +129,7 @@ pub fn configure(config: &str, volumes: &[PathBuf]) -> Result<String> {
 }
 
 pub fn load(config: &Path) -> Result<dfs_datanode::Config> {
-    Ok(dfs_datanode::internal::load_config(config).map_err(|error| role::bad_config(config, &error))?.0)
+    Ok(dfs_datanode::load_config(config).map_err(|error| role::bad_config(config, &error))?.0)
 }
 
 /// Creates the directories that `must_exist` demands. The data directory marks these disks as in use, so it comes

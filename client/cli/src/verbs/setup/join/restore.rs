@@ -7,9 +7,8 @@ use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::Path;
 
 use bytes::{Buf, Bytes};
-use dfs_backup::internal::{Access, ObjectKey};
-use dfs_backup::{Identity, Location, Repository};
-use dfs_namenode::backup::internal::KeyPolicy;
+use dfs_backup::{Access, Identity, Location, ObjectKey, Repository};
+use dfs_namenode::backup::KeyPolicy;
 use dfs_proto::{NodeId, PeerIdentity, Role};
 use dfs_rpc::{Home, HomeError};
 use rustix::fs::{MemfdFlags, memfd_create};
@@ -83,7 +82,7 @@ async fn fill_from(
 
 /// Renames a namenode's data directory, and leaves an empty one.
 fn set_aside(context: &Context, node: PeerIdentity, config: &Path) -> Result {
-    let dir = dfs_namenode::internal::load_config(config).map_err(|error| role::bad_config(config, &error))?.0.data_dir;
+    let dir = dfs_namenode::load_config(config).map_err(|error| role::bad_config(config, &error))?.0.data_dir;
     if disks::is_empty(&dir)? {
         return Ok(());
     }

@@ -11,7 +11,7 @@ use crate::checksum::hex;
 use crate::fs::own::{ensure, ensure_private, next_entries, private, trusted, unless_raced, unlink};
 use crate::fs::set_time;
 
-pub const DIRECTORY: &str = dfs_client::internal::files::reserved::HDFS_TOKENS;
+pub const DIRECTORY: &str = dfs_client::files::reserved::HDFS_TOKENS;
 const SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
 /// Covers the differences between clocks, and a record whose expiry is being set.
 const KEEP_EXPIRED_MS: u64 = 600_000;

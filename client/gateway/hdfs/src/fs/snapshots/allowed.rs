@@ -17,7 +17,7 @@ use crate::fs::own::{ensure, ensure_private, next_entries, private, unless_raced
 use crate::fs::{Fs, Status};
 use crate::path::Path;
 
-pub const INDEX: &str = dfs_client::internal::files::reserved::HDFS_SNAPSHOTTABLE;
+pub const INDEX: &str = dfs_client::files::reserved::HDFS_SNAPSHOTTABLE;
 /// The cluster's limit of manual snapshots, which listings give as each directory's quota.
 pub const SNAPSHOT_QUOTA: u32 = 4096;
 
@@ -135,5 +135,5 @@ pub(super) fn not_snapshottable(path: &Path) -> Exception {
 }
 
 fn marker() -> XattrName {
-    XattrName::new(dfs_client::internal::files::reserved::HDFS_SNAPSHOTTABLE_MARK).expect("the name is valid")
+    XattrName::new(dfs_client::files::reserved::HDFS_SNAPSHOTTABLE_MARK).expect("the name is valid")
 }

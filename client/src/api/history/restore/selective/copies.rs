@@ -3,7 +3,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use dfs_proto::internal::groups::{GROUPS_MAX, GroupId};
+use dfs_proto::msg::groups::{GROUPS_MAX, GroupId};
 use dfs_proto::msg::history::{ChangeAction, present};
 use dfs_proto::{FileKind, InodeId, Name, NodeId, Timestamp};
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use dfs_proto::internal::blame::part_name;
-use dfs_proto::internal::groups::GroupId;
+use dfs_proto::msg::blame::part_name;
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::history::ChangeAction;
 use dfs_proto::{Caller, ErrorKind, InodeId};
 
@@ -169,7 +169,7 @@ impl Reader<'_> {
                 }
                 _ => return,
             }
-            change.exchanged = change.exchanged.map(|it| dfs_proto::internal::junctions::target_of(it).unwrap_or(it));
+            change.exchanged = change.exchanged.map(|it| dfs_proto::msg::junctions::target_of(it).unwrap_or(it));
             // Every group's root has the same number.
             for levels in change.from.iter_mut().chain([&mut change.place]) {
                 levels.retain(|(directory, _)| group.is_first() || *directory != InodeId::ROOT);

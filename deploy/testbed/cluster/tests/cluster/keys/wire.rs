@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use dfs_client::ClusterConfig;
-use dfs_proto::internal::{AddedReply, AddedRequest, Call};
+use dfs_proto::msg::added::{AddedReply, AddedRequest, Call};
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::data::{
     AppendEvent, DataRequest, FRAME_HEADER_LEN, LocalChunk, LocalDoor, LocalOpen, LocalUse, Manage, ManageReply,

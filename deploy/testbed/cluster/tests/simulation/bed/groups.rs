@@ -1,11 +1,11 @@
 //! Further metadata groups.
 
 use anyhow::{Context, Result};
-use dfs_client::internal::groups;
+use dfs_client::api::groups;
 use dfs_client::{ClusterConfig, Dfs, NodeAddr, Options};
 use dfs_proto::Role;
-use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::admin::{Liveness, Member};
+use dfs_proto::msg::groups::GroupId;
 
 use super::{Bed, Config, Node, addr, certificate, ip};
 use crate::groups::until;

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail, ensure};
 use dfs_client::ErrorKind;
 use dfs_cluster::Dice;
 use dfs_proto::msg::listing::KeyRange;
-use dfs_s3::internal::{Bucket, Refusal};
+use dfs_s3::direct::{Bucket, Refusal};
 use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 

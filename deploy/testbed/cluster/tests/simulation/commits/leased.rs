@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use dfs_client::internal::{advance_lease, sync_leased};
+use dfs_client::api::hadoop::advance_lease;
+use dfs_client::api::leases::sync_leased;
 use dfs_client::{Dfs, InodeId, LeasedFile, NewFile, OpenMode};
 use tokio::time::{Instant, sleep};
 

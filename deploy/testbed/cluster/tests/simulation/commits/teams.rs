@@ -2,7 +2,7 @@
 
 use dfs_client::Options;
 use dfs_client::admin::{KeyInfo, Policy, Quota, Scope, Trash};
-use dfs_client::internal::owners::{self, Owner, OwnerChange, Subject};
+use dfs_client::api::owners::{self, Owner, OwnerChange, Subject};
 use dfs_cluster::acl;
 use dfs_proto::msg::history::Retention;
 use dfs_proto::msg::keys::RESTRICTED_IDS;

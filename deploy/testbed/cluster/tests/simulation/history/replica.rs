@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
+use dfs_client::files::reserved::{S3_RECORD, is_secret_xattr};
 use dfs_client::history::{Change, ChangeAction, Cursor, DiffKind, TreeEntry};
-use dfs_client::internal::files::reserved::{S3_RECORD, is_secret_xattr};
 use dfs_client::{Attr, Dfs, FileKind, InodeId, OpenMode, Timestamp, XattrName, XattrValue};
 
 use super::ROOT;

@@ -2,9 +2,9 @@
 
 use anyhow::{Result, ensure};
 use dfs_client::admin::{Policy, Setting};
+use dfs_client::api::history::mirror::{Mirror, Mode, Site};
+use dfs_client::api::history::protection::{self, ProtectionChange};
 use dfs_client::history::Retention;
-use dfs_client::internal::mirror::{Mirror, Mode, Site};
-use dfs_client::internal::protection::{self, ProtectionChange};
 use dfs_client::{Dfs, ErrorKind, InodeId, RenameMode};
 
 use super::{INSIDE, ROOT, TREE, USER, add, chmod, kind, name, paths, run};
@@ -24,7 +24,7 @@ fn a_diff_and_a_restore_cover_both_groups() {
         let then = dfs.snapshot_directory(&ROOT, top, &name("s")).await?.root();
         ensure!(diff(dfs, then, top).await?.is_empty());
         let mount = bed.client(5, true, true).await?;
-        dfs_client::internal::declare_mount(&mount, true);
+        dfs_client::api::history::declare_mount(&mount, true);
         let unflushed = mount.open_file(&ROOT, INSIDE, dfs_client::OpenMode::WRITE).await?;
         unflushed.write(0, "changed".into()).await?;
         ensure!(diff(dfs, then, top).await? == ["Changed j/d/in"]);
@@ -59,7 +59,7 @@ fn a_restore_removes_no_junction_and_adds_one_only_for_an_administrator() {
         for (source, path) in [(then, "/top"), (old, "/top/j")] {
             dfs.prepare_restore(&ROOT, source, path.as_bytes()).await?.run().await?;
             ensure!(dfs.read_file(&ROOT, INSIDE).await? == INSIDE);
-            ensure!(dfs_client::internal::junctions::is_junction(dfs, dfs.resolve(&ROOT, "/top/j").await?.inode));
+            ensure!(dfs_client::api::junctions::is_junction(dfs, dfs.resolve(&ROOT, "/top/j").await?.inode));
             ensure!(names_junction(dfs.prepare_restore(&ROOT, then, b"/top/j/nested").await));
             dfs.remove_tree(&ROOT, top, &name("j")).await?;
         }

@@ -3,9 +3,12 @@
 use std::time::Duration;
 
 use anyhow::ensure;
-use dfs_client::internal::restart::{self, SavedClient, SavedHandle};
-use dfs_client::internal::{MountInfo, abandon_pending, activity, groups, loss_summary, lost_changes, serve_mount};
-use dfs_client::{Dfs, ErrorKind, InodeId, LockClaim, LockMode, LockOwner, LockRange, LockSpace, OpenMode, Options};
+use dfs_client::api::losses::{abandon_pending, loss_summary, lost_changes, serve_mount};
+use dfs_client::api::restart::{self, SavedClient, SavedHandle};
+use dfs_client::api::{activity, groups};
+use dfs_client::{
+    Dfs, ErrorKind, InodeId, LockClaim, LockMode, LockOwner, LockRange, LockSpace, MountInfo, OpenMode, Options,
+};
 
 use super::{INSIDE, ROOT, add, chmod, kind, name, run};
 use crate::bed::ip;
@@ -168,7 +171,7 @@ fn a_silent_group_stops_only_the_removal_of_files_that_were_read() {
         let copy = dfs.create_file(&ROOT, "/top/j/out").await?;
         bed.groups[0].stop().await?;
         copy.write(0, "copy".into()).await?;
-        ensure!(dfs_client::internal::available_snapshots(&dfs).await?.1.is_err());
+        ensure!(dfs_client::api::history::available_snapshots(&dfs).await?.1.is_err());
         create(&dfs, top, "lock").await?;
         dfs.unlink(&ROOT, top, &name("lock")).await?;
         ensure!(dfs.unlink(&ROOT, top, &name("out")).await.is_err(), "the source was removed");

@@ -1,7 +1,7 @@
 //! Mirrors random trees between a cluster with junctions and one without.
 
 use anyhow::{Context, Result};
-use dfs_client::internal::junctions;
+use dfs_client::api::junctions;
 use dfs_client::{Dfs, FileKind, Name};
 use dfs_cluster::Dice;
 

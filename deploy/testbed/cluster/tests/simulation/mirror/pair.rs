@@ -6,9 +6,9 @@ use std::sync::atomic::AtomicU64;
 use std::task::Poll;
 
 use anyhow::{Context, Result, ensure};
-use dfs_client::internal::junctions;
-use dfs_client::internal::mirror::{Kind, Mirror, Mode, Records, Role, Site};
-use dfs_client::internal::restart::close_session;
+use dfs_client::api::history::mirror::{Kind, Mirror, Mode, Records, Role, Site};
+use dfs_client::api::junctions;
+use dfs_client::api::restart::close_session;
 use dfs_client::{Dfs, InodeId};
 
 use super::ROOT;

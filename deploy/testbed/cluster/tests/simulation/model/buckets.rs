@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use dfs_client::{Error, ErrorKind};
 use dfs_cluster::Dice;
-use dfs_s3::internal::{Listed, Refusal};
+use dfs_s3::direct::{Listed, Refusal};
 use tracing::info;
 
 use super::ROOT;

@@ -4,10 +4,11 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use dfs_client::api::history::undo::snapshot_of_age;
+use dfs_client::api::time::ClusterTime;
 use dfs_client::history::{Retention, Snapshot};
-use dfs_client::internal::{ClusterTime, snapshot_of_age};
 use dfs_client::{Dfs, InodeId};
-use dfs_rpc::internal::set_virtual_clock_offset;
+use dfs_rpc::virtual_time::set_virtual_clock_offset;
 use tokio::time::sleep;
 use tracing::info;
 

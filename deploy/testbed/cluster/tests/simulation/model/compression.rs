@@ -5,9 +5,9 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
 use anyhow::{Result, bail, ensure};
-use dfs_client::internal::ask_leader;
-use dfs_proto::internal::compression::{CompressionReply, CompressionRequest};
-use dfs_proto::internal::{AddedReply, AddedRequest};
+use dfs_client::api::added::ask_leader;
+use dfs_proto::msg::added::{AddedReply, AddedRequest};
+use dfs_proto::msg::compression::{CompressionReply, CompressionRequest};
 
 use super::World;
 use super::checks::disks::Replicas;

@@ -1,7 +1,7 @@
 //! A mount dies with synced changes in its session's journal, and with a lock and a nameless file that its successor keeps.
 
 use anyhow::{Result, ensure};
-use dfs_client::internal::{restart, temporary};
+use dfs_client::api::{restart, temporary};
 use dfs_client::{Caller, ErrorKind, InodeId, NewFile, OpenMode, Options};
 
 use super::World;

@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use bytes::Bytes;
 use dfs_client::history::Snapshot;
 use dfs_client::{Dfs, InodeId};
-use dfs_csi::internal::{
+use dfs_csi::{
     CapacityRange, ContentSource, Controller, CreateSnapshot, CreateVolume, Enumerated, ExpandVolume, Id,
     VolumeCapability,
 };

@@ -2,8 +2,8 @@
 
 use anyhow::{Result, ensure};
 use dfs_client::OpenMode;
-use dfs_client::internal::clients;
-use dfs_proto::internal::clients::PendingChanges;
+use dfs_client::api::clients;
+use dfs_proto::msg::clients::PendingChanges;
 
 use super::hand_over::CLAIM;
 use super::plan::Feature;

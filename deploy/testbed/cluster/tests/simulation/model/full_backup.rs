@@ -4,14 +4,14 @@
 use std::sync::atomic::Ordering;
 
 use anyhow::{Context, Result, ensure};
-use dfs_backup::internal::{Seed, SigningSecret};
-use dfs_backup::{Config, Depth, Identity, Location, Lock, Pinned, Progress, Repository};
-use dfs_client::internal::ask_leader;
+use dfs_backup::{Config, Depth, Identity, Location, Lock, Pinned, Progress, Repository, Seed, SigningSecret};
+use dfs_client::api::added::ask_leader;
 use dfs_cluster::Dice;
-use dfs_namenode::backup::internal::KeyPolicy;
+use dfs_namenode::backup::KeyPolicy;
 use dfs_proto::ErrorKind;
-use dfs_proto::internal::{AddedRequest, ConfirmedKeys};
-use dfs_rpc::internal::encryption::Encryption;
+use dfs_proto::msg::added::AddedRequest;
+use dfs_proto::msg::confirmation::ConfirmedKeys;
+use dfs_rpc::encryption::Encryption;
 use tempfile::TempDir;
 use tracing::info;
 

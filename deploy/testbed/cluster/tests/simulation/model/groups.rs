@@ -6,11 +6,12 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use dfs_client::internal::{ask_leader, groups, junctions};
+use dfs_client::api::added::ask_leader;
+use dfs_client::api::{groups, junctions};
 use dfs_client::{Dfs, RemoveOptions, RenameMode};
 use dfs_proto::InodeId;
-use dfs_proto::internal::groups::GroupId;
-use dfs_proto::internal::{AddedReply, AddedRequest};
+use dfs_proto::msg::added::{AddedReply, AddedRequest};
+use dfs_proto::msg::groups::GroupId;
 
 use super::layout::files_below;
 use super::plan::Feature;

@@ -1,7 +1,7 @@
 //! A mount's client passes its state to a successor, with unsynced data, a lock and an open file that has no name.
 
 use anyhow::{Result, ensure};
-use dfs_client::internal::restart::{self, SavedClient, SavedHandle};
+use dfs_client::api::restart::{self, SavedClient, SavedHandle};
 use dfs_client::{ErrorKind, InodeId, OpenMode};
 use dfs_proto::msg::meta::{LockClaim, LockMode, LockOwner, LockRange, LockSpace};
 

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use dfs_client::admin::Setting;
-use dfs_client::internal::protection::{self, MIRROR_HOLD, ProtectionChange};
+use dfs_client::api::history::protection::{self, MIRROR_HOLD, ProtectionChange};
 use dfs_client::{Dfs, Error, ErrorKind, InodeId, RemoveOptions, RenameMode};
 
 use super::csi::is_of_volume;

@@ -3,10 +3,10 @@
 mod files;
 
 use anyhow::{Context, Result, ensure};
+use dfs_client::api::history::blame::{Selection, Selector};
+use dfs_client::api::history::protection::{self, ProtectionChange, RetentionEnd};
+use dfs_client::api::history::rename_snapshot;
 use dfs_client::history::Snapshot;
-use dfs_client::internal::blame::{Selection, Selector};
-use dfs_client::internal::protection::{self, ProtectionChange, RetentionEnd};
-use dfs_client::internal::rename_snapshot;
 use dfs_client::{
     Dfs, ErrorKind, InodeId, OpenMode, RemoveOptions, RenameMode, SetAttr, XattrMode, XattrName, XattrValue,
 };

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
 use dfs_client::admin::Quota;
-use dfs_client::internal::owners::{self, Owner, OwnerChange, Subject};
+use dfs_client::api::owners::{self, Owner, OwnerChange, Subject};
 use dfs_client::{Caller, Dfs, ErrorKind, InodeId, MakeOptions, NewNode, OpenMode, RenameMode, SetAttr};
 use dfs_cluster::Dice;
 

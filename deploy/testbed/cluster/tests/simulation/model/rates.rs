@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use dfs_client::{Caller, Dfs, InodeId};
-use dfs_proto::internal::rates::{Consumer, Resource};
+use dfs_proto::msg::rates::{Consumer, Resource};
 use tokio::time::Instant;
 
 use super::World;

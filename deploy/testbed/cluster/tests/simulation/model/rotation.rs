@@ -5,10 +5,10 @@ use std::fs;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
-use dfs_client::internal::rotation::{progress, publish_roots};
+use dfs_client::api::rotation::{progress, publish_roots};
 use dfs_proto::msg::keys::Renewal;
 use dfs_proto::msg::rotation::Generations;
-use dfs_rpc::internal::rotation::{Rotation, reissue};
+use dfs_rpc::pki::rotation::{Rotation, reissue};
 use dfs_rpc::pki::{Authority, Described, describe, replace_certificate};
 use tracing::info;
 

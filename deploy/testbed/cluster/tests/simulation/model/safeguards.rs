@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use dfs_client::admin::{Quota, Setting};
-use dfs_client::internal::files::keep::Access;
-use dfs_client::internal::files::replace::{Authority, Replacement, rename_over};
+use dfs_client::files::keep::Access;
+use dfs_client::files::replace::{Authority, Replacement, rename_over};
 use dfs_client::{Dfs, Error, ErrorKind, InodeId, NewFile, SetAttr};
 use dfs_cluster::Dice;
 use tokio::time::sleep;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use dfs_client::admin::{Coding, Policy};
 use dfs_client::{ChunkId, InodeId};
 use dfs_proto::erasure::Scheme;
-use dfs_s3::internal::Listed;
+use dfs_s3::direct::Listed;
 use tokio::time::Instant;
 
 use crate::history::replica::Image;
@@ -74,7 +74,7 @@ pub struct State {
     /// Its root and its content.
     pub directory_snapshot: Option<(InodeId, Image)>,
     /// The pass whose snapshot the mirror keeps in this cluster.
-    pub mirrored: Option<dfs_client::internal::mirror::Pass>,
+    pub mirrored: Option<dfs_client::api::history::mirror::Pass>,
     pub volumes: super::csi::Volumes,
     pub settings: super::safeguards::Settings,
     pub owned: Option<super::owners::Owned>,

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use dfs_client::internal::files::replace::{Authority, Replacement};
+use dfs_client::files::replace::{Authority, Replacement};
 use dfs_client::{Dfs, Error, ErrorKind, NewFile, OpenMode, RemoveOptions, RenameMode};
 use dfs_cluster::Dice;
-use dfs_hdfs::internal::DirectGateway;
+use dfs_hdfs::DirectGateway;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::info;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use dfs_client::internal::sync_changes;
+use dfs_client::api::locks::sync_changes;
 use dfs_client::{Dfs, InodeId, MakeOptions, NewNode, OpenMode, RenameMode};
 use futures::FutureExt;
 use futures::future::try_join_all;

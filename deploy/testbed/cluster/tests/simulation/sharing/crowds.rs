@@ -5,10 +5,10 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use dfs_client::internal::{only_permissions, only_subdirectory};
+use dfs_client::api::kernel_cache::{only_permissions, only_subdirectory};
 use dfs_client::{Dfs, ErrorKind, File, InodeId, OpenMode, RenameMode};
 use dfs_proto::limits::LOCK_WAIT_MAX_MS;
-use dfs_rpc::internal::messages;
+use dfs_rpc::memory::messages;
 use futures::future::try_join_all;
 use tokio::time::{Instant, sleep};
 

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use dfs_client::ErrorKind;
-use dfs_client::internal::activity;
-use dfs_rpc::internal::messages;
+use dfs_client::api::activity;
+use dfs_rpc::memory::messages;
 use tokio::time::sleep;
 
 use super::{ROOT, with_mounts};

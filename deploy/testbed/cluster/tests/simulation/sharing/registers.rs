@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use dfs_client::internal::tokens::{self, Use};
+use dfs_client::api::tokens::{self, Use};
 use dfs_client::{Dfs, File, InodeId, OpenMode, SessionId};
 use dfs_cluster::Dice;
 use dfs_cluster::history::{self, Action, INITIAL, Operation};

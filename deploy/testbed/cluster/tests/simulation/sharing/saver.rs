@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use dfs_client::internal::temporary;
+use dfs_client::api::temporary;
 use dfs_client::{Attr, Dfs, File, InodeId, NewFile, OpenMode, RenameMode};
 use dfs_cluster::Dice;
 

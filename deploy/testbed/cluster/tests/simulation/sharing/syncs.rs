@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use dfs_client::internal::{MountInfo, loss_summary, serve_mount};
-use dfs_client::{ErrorKind, InodeId};
+use dfs_client::api::losses::{loss_summary, serve_mount};
+use dfs_client::{ErrorKind, InodeId, MountInfo};
 use dfs_proto::msg::admin::ProblemKind;
 use dfs_proto::msg::policy::Quota;
 use tokio::time::sleep;

@@ -1,6 +1,6 @@
 //! What S3 specifies for the versions of one key.
 
-use dfs_s3::internal::Listed;
+use dfs_s3::direct::Listed;
 
 const NULL: &str = "null";
 

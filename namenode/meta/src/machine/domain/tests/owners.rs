@@ -1,7 +1,7 @@
 //! Quotas of users and groups.
 
-use dfs_proto::internal::owners::Owner::{self, Group, User};
-use dfs_proto::internal::owners::{Subject, UNLIMITED};
+use dfs_proto::msg::owners::Owner::{self, Group, User};
+use dfs_proto::msg::owners::{Subject, UNLIMITED};
 
 use super::*;
 use crate::inspect::moves::MoveCount;

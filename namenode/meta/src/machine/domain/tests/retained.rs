@@ -1,7 +1,7 @@
 //! What snapshots and the trash retain under a quota.
 
-use dfs_proto::internal::owners::Subject;
 use dfs_proto::msg::history::{Retention, SnapshotChange};
+use dfs_proto::msg::owners::Subject;
 use dfs_proto::settings::Setting;
 use dfs_proto::{Extent, SnapshotId};
 

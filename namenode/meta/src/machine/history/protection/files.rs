@@ -1,8 +1,8 @@
 //! Sets and ends the locks and holds of files. `crate::machine::locked` enforces them. See CONSISTENCY.md, section 15.9.
 
-use dfs_proto::internal::protection::{FileChange, LEGAL_HOLD, LockedCopy, RetentionMode};
 use dfs_proto::msg::gateway::Condition;
 use dfs_proto::msg::keys::is_restricted;
+use dfs_proto::msg::protection::{FileChange, LEGAL_HOLD, LockedCopy, RetentionMode};
 use dfs_proto::settings::Setting;
 use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, SessionId, Timestamp};
 

@@ -1,9 +1,9 @@
 //! The end of an S3 version's protection. See CONSISTENCY.md, section 15.9.
 
-use dfs_proto::internal::protection::LEGAL_HOLD;
 use dfs_proto::msg::gateway::Condition;
 use dfs_proto::msg::keys::is_restricted;
 use dfs_proto::msg::meta::OpReply;
+use dfs_proto::msg::protection::LEGAL_HOLD;
 use dfs_proto::{Caller, ErrorKind, InodeId, XattrValue, codec};
 
 use super::{unlock, update};

@@ -1,10 +1,10 @@
 mod files;
 
 use dfs_proto::SetAttr;
-use dfs_proto::internal::protection::ProtectionChange::{self, Hold, HoldForMirror, Lock, Release, Schedule, Unlock};
-use dfs_proto::internal::protection::RetentionEnd::{AfterSeconds, At};
-use dfs_proto::internal::protection::RetentionMode::{Compliance, Governance};
-use dfs_proto::internal::protection::{ProtectionReply, ProtectionRequest, ScheduleLock, SnapshotRef};
+use dfs_proto::msg::protection::ProtectionChange::{self, Hold, HoldForMirror, Lock, Release, Schedule, Unlock};
+use dfs_proto::msg::protection::RetentionEnd::{AfterSeconds, At};
+use dfs_proto::msg::protection::RetentionMode::{Compliance, Governance};
+use dfs_proto::msg::protection::{ProtectionReply, ProtectionRequest, ScheduleLock, SnapshotRef};
 
 use super::*;
 use crate::machine::domain::settings::RestoreSettings;
@@ -187,7 +187,7 @@ fn only_root_learns_the_closed_parents_and_only_of_a_directory_in_its_reach() {
     rig.chmod(ROOT, 0o750).unwrap();
     let ask = |uid, directory| {
         let (caller, request) = (Caller { uid, ..Caller::ROOT }, ProtectionRequest::ClosedParents(directory));
-        crate::internal::protection::answer(&rig.state, (KEY, &caller), rig.now(), &request).unwrap()
+        crate::inspect::history::protection::answer(&rig.state, (KEY, &caller), rig.now(), &request).unwrap()
     };
     assert!(
         matches!(ask(0, ours), Ok(ProtectionReply::ClosedParents(list)) if list.len() == 1 && list[0].mode == 0o750)

@@ -1,7 +1,7 @@
 //! Decides which removals the trash keeps, and records what a restore needs to be exact. See CONSISTENCY.md, section 7.1.
 
 use dfs_proto::trash::Removed;
-use dfs_proto::trash::internal::{History, Record};
+use dfs_proto::trash::records::{History, Record};
 use dfs_proto::{FileKind, InodeId, Name, Timestamp, XattrName};
 
 use super::{bin, is_bin};
@@ -170,7 +170,7 @@ mod tests {
     use dfs_proto::msg::admin::Trash;
     use dfs_proto::msg::meta::{Op, RenameMode};
     use dfs_proto::trash::DIRECTORY;
-    use dfs_proto::trash::internal::KEEP;
+    use dfs_proto::trash::records::KEEP;
 
     use super::*;
     use crate::machine::command::Body;

@@ -1,6 +1,6 @@
 use std::io;
 
-use dfs_fuse::internal::Feature;
+use dfs_fuse::Feature;
 use dfs_proto::Timestamp;
 use dfs_proto::msg::diagnose::DiskProbe;
 

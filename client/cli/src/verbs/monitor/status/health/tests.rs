@@ -1,11 +1,12 @@
-use super::*;
-use crate::verbs::monitor::status::rejected;
-use dfs_proto::internal::ConfirmedKeys;
 use dfs_proto::msg::admin::{
     BalanceStatus, ChunkHealth, CompactionStatus, CopyStatus, Counts, DatanodeStatus, NamenodeStatus, RepairStatus,
 };
+use dfs_proto::msg::confirmation::ConfirmedKeys;
 use dfs_proto::msg::node::Pace;
 use dfs_proto::{ChunkId, ClusterId};
+
+use super::*;
+use crate::verbs::monitor::status::rejected;
 
 fn names() -> NodeNames {
     NodeNames::standard()
@@ -274,7 +275,7 @@ fn disks_say_what_is_wrong_with_them_and_what_to_do() {
     for (disk, is_stuck) in [(&volume, false), (&failed, true)] {
         let (_, reasons, _) = judged(|status| {
             status.datanodes[0].volumes = vec![disk.clone()];
-            status.repair.waits = vec![(dfs_proto::internal::NO_NODE_WITHOUT_REPLICA.to_owned(), 8)];
+            status.repair.waits = vec![(dfs_proto::stuck::NO_NODE_WITHOUT_REPLICA.to_owned(), 8)];
         });
         assert_eq!(reasons.contains("replace the failed disk or add a datanode"), is_stuck, "{reasons}");
     }

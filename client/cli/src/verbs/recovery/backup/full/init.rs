@@ -4,8 +4,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 
-use dfs_backup::internal::{Access, SigningSecret};
-use dfs_backup::{Location, Repository};
+use dfs_backup::{Access, Location, Repository, SigningSecret};
 
 use super::Repo;
 use crate::context::Context;

@@ -10,7 +10,7 @@ use dfs_backup::{Depth, Identity, KEYS_BYTES_MAX, Manifest, Repository};
 use dfs_client::ClusterConfig;
 use dfs_proto::Role;
 use dfs_rpc::Tls;
-use dfs_rpc::internal::rotation::generations;
+use dfs_rpc::tls::updates::generations;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::Command;

@@ -3,9 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
-use dfs_backup::internal::Seed;
-use dfs_backup::{Identity, Manifest, Progress, Repository};
-use dfs_namenode::backup::internal::{KeyPolicy, KeyState, Restored};
+use dfs_backup::{Identity, Manifest, Progress, Repository, Seed};
+use dfs_namenode::backup::{KeyPolicy, KeyState, Restored};
 use dfs_proto::{NodeId, Timestamp};
 use serde_json::json;
 
@@ -109,7 +108,7 @@ impl Restore {
     /// Also returns the namenode's name.
     pub async fn fill_namenode(&self, context: &Context, path: &Path, alone: bool) -> Result<(String, Restored)> {
         let (config, _, encryption) =
-            dfs_namenode::internal::load_config(path).map_err(|error| role::bad_config(path, &error))?;
+            dfs_namenode::load_config(path).map_err(|error| role::bad_config(path, &error))?;
         let seed = Seed { config: config.clone(), encryption, alone, keys: Some(self.keys) };
         let work = self.repository.restore_group(&self.manifest, &self.identity, &self.without, seed);
         let restored = progress::show(context, &Progress::default(), work).await;
@@ -162,7 +161,7 @@ impl Restore {
     /// Returns the datanode's name, the bytes of its share, and the bytes that were downloaded.
     pub async fn fill_datanode(&self, context: &Context, path: &Path) -> Result<(String, [u64; 2])> {
         let (config, _, encryption) =
-            dfs_datanode::internal::load_config(path).map_err(|error| role::bad_config(path, &error))?;
+            dfs_datanode::load_config(path).map_err(|error| role::bad_config(path, &error))?;
         let counts = Progress::default();
         let work = self.repository.restore_datanode(
             &self.manifest,
@@ -174,7 +173,7 @@ impl Restore {
         );
         let restored = progress::show(context, &counts, work).await;
         let saved = match restored.is_ok() {
-            true => dfs_datanode::internal::save_confirmed_keys(&config.data_dir, &self.keys.enabled()).await,
+            true => dfs_datanode::save_confirmed_keys(&config.data_dir, &self.keys.enabled()).await,
             false => Ok(()),
         };
         for dir in dfs_datanode::directories(&config).unwrap_or_default() {

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use dfs_client::internal::ask_leader;
+use dfs_client::api::added::ask_leader;
 use dfs_client::{ClusterConfig, Dfs, Options};
-use dfs_proto::internal::{AddedRequest, ConfirmedKeys};
+use dfs_proto::msg::added::AddedRequest;
+use dfs_proto::msg::confirmation::ConfirmedKeys;
 
 use super::REPORT_WAIT;
 use crate::context::Context;

@@ -2,13 +2,12 @@
 
 use std::path::Path;
 
-use dfs_backup::internal::KeyService;
-use dfs_backup::{Depth, Location, Progress};
+use dfs_backup::{Depth, KeyService, Location, Progress};
 use dfs_client::ClusterConfig;
 use dfs_proto::NodeId;
-use dfs_proto::internal::groups::GroupId;
 use dfs_proto::msg::backup::BackupManifest;
 use dfs_proto::msg::group::NamenodeAddr;
+use dfs_proto::msg::groups::GroupId;
 
 use crate::backup_file::download::Download;
 use crate::backup_file::keyring::Keyring;

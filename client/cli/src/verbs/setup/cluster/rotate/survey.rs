@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use dfs_client::internal::rotation::progress;
+use dfs_client::api::rotation::progress;
 use dfs_client::{ClusterConfig, Dfs};
 use dfs_proto::NodeId;
 use dfs_proto::msg::rotation::{Generations, Reported};

@@ -23,7 +23,7 @@ pub async fn is_healthy(admin: &Dfs) -> Result<()> {
         let is_serving = node.liveness == Liveness::Live && node.duty == Duty::Serving;
         ensure!(is_serving && has_disks && node.digest_agrees, "{node:?} {:?}", status.repair);
     }
-    let paths = dfs_client::internal::reachability::problems(admin).await?;
+    let paths = dfs_client::api::reachability::problems(admin).await?;
     ensure!(paths.iter().all(|problem| problem.from_nodes.is_empty()), "{paths:?}");
     let (chunks, repair) = (&status.chunks, &status.repair);
     let unhealthy = chunks.missing + chunks.under_replicated + chunks.over_replicated + chunks.lost_ends;

@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use dfs_client::Dfs;
 use dfs_proto::msg::listing::KeyRange;
-use dfs_s3::internal::{Bucket, Listed};
+use dfs_s3::direct::{Bucket, Listed};
 
 use crate::model::state::{BUCKET, Tree, bucket, top};
 use crate::model::{ROOT, name};

@@ -1,16 +1,16 @@
 //! A locked file, a held file and a locked S3 version, on which root tries every operation after the jump of the clocks.
 
 use anyhow::{Context, Result, ensure};
-use dfs_client::internal::files::reserved::{S3_HISTORY, S3_VERSION};
-use dfs_client::internal::mutate_in_session;
-use dfs_client::internal::protection::{self, FileChange, ProtectionChange, RetentionEnd, RetentionMode};
+use dfs_client::api::fencing::mutate_in_session;
+use dfs_client::api::history::protection::{self, FileChange, ProtectionChange, RetentionEnd, RetentionMode};
+use dfs_client::files::reserved::{S3_HISTORY, S3_VERSION};
 use dfs_client::{
     Attr, Dfs, ErrorKind, File, InodeId, Name, OpenMode, SetAttr, SetTime, XattrMode, XattrName, XattrValue,
 };
 use dfs_proto::Grant;
 use dfs_proto::msg::gateway::{Condition, FilePermissions, LeaseChange, NewFile};
 use dfs_proto::msg::meta::{FileCommit, NewNode, Op, RenameMode, Step};
-use dfs_s3::internal::Bucket;
+use dfs_s3::direct::Bucket;
 
 use super::{HOLD, PERIOD_S, ROOT, content, name};
 use crate::recovery::DEFAULT_RETENTION;

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use dfs_client::internal::sync_leased;
+use dfs_client::api::leases::sync_leased;
 use dfs_client::{Caller, Dfs, Error, InodeId, OpenMode};
 use dfs_cluster::{Dice, Invariant, Verdict};
 use parking_lot::Mutex;

@@ -1,7 +1,7 @@
-use dfs_proto::internal::protection::{FileChange, LEGAL_HOLD};
 use dfs_proto::msg::delegation::{DelegationRequest, EarlierFiles};
 use dfs_proto::msg::gateway::{Condition, LeaseChange, NewFile};
 use dfs_proto::msg::meta::{NewNode, OpReply, Step};
+use dfs_proto::msg::protection::{FileChange, LEGAL_HOLD};
 use dfs_proto::{ChunkId, XattrMode, XattrValue};
 
 use super::*;

@@ -1,17 +1,15 @@
-//! For the other crates of dfs. Not a stable interface.
+//! The gateway's operations without HTTP, for the model test.
 
 use bytes::Bytes;
-use dfs_client::internal::for_author;
 use dfs_client::proto::msg::listing::KeyRange;
-use dfs_client::{Caller, Dfs, Name};
+use dfs_client::{Caller, Dfs, Name, for_author};
 use http::HeaderMap;
 use s3s::dto::{CompleteMultipartUploadInput, CompletedMultipartUpload, CompletedPart};
 
 use crate::access::Audience;
-pub use crate::accounts::GroupSource;
+use crate::accounts::GroupSource;
 use crate::checksum::Digester;
 use crate::error::Error;
-pub use crate::keys::disabled::{confirm_key, list_disabled_keys};
 use crate::object_key::ObjectKey;
 use crate::object_lock::Wanted;
 use crate::object_lock::terms::DefaultRetention;
