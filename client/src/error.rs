@@ -150,11 +150,12 @@ impl From<BadXattr> for Error {
 }
 
 /// The namenode's reply has the wrong type for the request `to`.
-pub(crate) fn unexpected_answer(to: &str) -> Error {
+pub fn unexpected_answer(to: &str) -> Error {
     Error::new(ErrorKind::Malformed, format!("the namenode sent an unexpected reply to {to}"))
 }
 
 /// Returns `Ok(value)` if `reply` matches the pattern, and otherwise the error of [`unexpected_answer`] for the request `to`.
+#[macro_export]
 macro_rules! expect_reply {
     ($reply:expr, $pattern:pat $(if $guard:expr)? => $value:expr, $to:expr) => {
         match $reply {
@@ -163,7 +164,7 @@ macro_rules! expect_reply {
         }
     };
 }
-pub(crate) use expect_reply;
+pub use expect_reply;
 
 /// Returns `next`, the cursor in the reply to the request `to` for the page at `from`. `None` ends the list.
 ///

@@ -2,7 +2,7 @@
 //! files. `docs/copies.md` states them for users.
 
 pub mod acl;
-pub(crate) mod apply;
+pub mod apply;
 pub mod entries;
 pub mod grants;
 pub mod keep;

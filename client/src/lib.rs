@@ -53,7 +53,7 @@
 
 pub mod api;
 mod author;
-mod boxed;
+pub mod boxed;
 pub mod capacity;
 mod chunk;
 mod clock;
@@ -61,7 +61,7 @@ mod cluster;
 mod config;
 mod deadline;
 mod engine;
-mod error;
+pub mod error;
 pub mod files;
 mod flow;
 mod heat;
@@ -131,17 +131,12 @@ pub mod admin {
     pub use dfs_proto::settings::Setting;
 }
 
-/// The arguments and results of [`Dfs::snapshot_directory`], [`Dfs::diff`], [`Dfs::prepare_restore`], [`Dfs::clone_tree`],
-/// [`Dfs::changes`] and their related methods.
+/// The arguments and results of [`Dfs::snapshot_directory`], [`Dfs::changes`] and their related methods.
 pub mod history {
     pub use dfs_proto::SnapshotId;
     #[doc(inline)]
     pub use dfs_proto::msg::history::{Change, ChangeAction, Cursor, Retention, Schedule, Snapshot, TreeEntry};
 
-    pub use crate::api::history::diff::{Comparison, DiffKind, Difference};
     pub use crate::api::history::feed::Changes;
-    pub use crate::api::history::restore::risks::RestoreRisk;
-    pub use crate::api::history::restore::{BEFORE_RESTORE, Restore, Restored};
-    pub use crate::api::history::versions::Version;
     pub use crate::files::reserved::CLONE_IN_PROGRESS;
 }

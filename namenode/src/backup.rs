@@ -3,7 +3,7 @@
 mod file;
 mod full;
 mod plain;
-mod restore;
+pub mod restore;
 mod row_file;
 
 pub use dfs_meta::machine::backup::full::{Census, Homes, Stored};

@@ -20,7 +20,7 @@ mod monitoring;
 mod namenode;
 mod process;
 mod raft;
-mod recover;
+pub mod recover;
 mod run;
 mod server;
 mod store;

@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use dfs_meta::machine::transactions::is_client_change;
-use dfs_meta::plan::repair::Survey;
 use dfs_meta::state::rows::{self, NodeDigestRow};
 use dfs_meta::{Body, Fault, Outcome, Reply, View};
+use dfs_planner::repair::Survey;
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::{ClusterId, ErrorKind, NodeId, WireError, release};
 use dfs_rpc::Moment;

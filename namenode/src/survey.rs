@@ -1,12 +1,13 @@
-//! Feeds `dfs_meta::plan::repair::Survey` with the store's changes and with what this namenode knows about the datanodes.
+//! Feeds `dfs_planner::repair::Survey` with the store's changes and with what this namenode knows about the datanodes.
 //! Followers keep a survey too, so a new leader has its counts and its backlog at once.
 
 use std::collections::BTreeSet;
 
-use dfs_meta::plan::erasure::Siblings;
-use dfs_meta::plan::repair::{ChunkView, Examiner, Hardware, Known, NodeView, Policy, Survey};
+use dfs_meta::inspect::health::Known;
 use dfs_meta::state::rows;
 use dfs_meta::{Fault, View};
+use dfs_planner::erasure::Siblings;
+use dfs_planner::repair::{ChunkView, Examiner, Hardware, NodeView, Policy, Survey};
 use dfs_proto::chunk::digest_shard;
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::{NodeId, WireError};

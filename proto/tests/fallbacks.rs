@@ -10,9 +10,9 @@ const RELATIVE_TERMS: [&str; 4] = ["Release::Previous", "Release::Current", "is_
 
 /// The files that carry out upgrades. Their checks are right for any two releases.
 const UPGRADE_CODE: &[&str] = &[
-    "client/cli/src/verbs/nodes/group.rs",
-    "client/cli/src/verbs/setup/up.rs",
-    "client/cli/src/verbs/setup/upgrade.rs",
+    "deploy/dfs/src/verbs/nodes/group.rs",
+    "deploy/dfs/src/verbs/setup/up.rs",
+    "deploy/dfs/src/verbs/setup/upgrade.rs",
     "client/src/api/upgrade.rs",
     "namenode/console/src/pages.rs",
     "namenode/src/console.rs",

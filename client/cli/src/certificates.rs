@@ -11,10 +11,10 @@ use dfs_proto::msg::confirmation::ConfirmedKeys;
 use dfs_proto::msg::keys::{KeyInfo, Scope};
 use dfs_proto::{ClusterId, NodeId, Role};
 use dfs_rpc::pki::rotation::validity;
-use dfs_rpc::pki::{self, Described};
+use dfs_rpc::pki::{self, Described, PkiError};
 
 use crate::error::{Failure, Result};
-use crate::local::layout::PKI;
+use crate::layout::PKI;
 
 /// A certificate file.
 #[derive(Clone, Debug)]
@@ -129,6 +129,11 @@ pub fn named<'a>(holders: &'a [Holder], name: &str) -> Result<Option<&'a Holder>
     Ok(valid.first().or(revoked.first()).copied())
 }
 
+impl From<PkiError> for Failure {
+    fn from(error: PkiError) -> Failure {
+        Failure::failed("cannot create certificates").cause(error.to_string())
+    }
+}
 #[cfg(test)]
 mod tests {
     use super::*;

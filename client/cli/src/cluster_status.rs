@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use dfs_client::Dfs;
-use dfs_proto::msg::admin::Status;
+use dfs_proto::msg::admin::{Liveness, Status};
 
 use crate::error::{Failure, Result};
 
@@ -37,5 +37,14 @@ pub async fn ask_leader(dfs: &Dfs) -> Result<Status> {
             .hint("check the namenodes with `dfs status`, and their UDP ports with `dfs doctor`"));
         }
         tokio::time::sleep(ELECTION_WAIT / 10).await;
+    }
+}
+
+pub fn liveness_name(liveness: Liveness) -> &'static str {
+    match liveness {
+        Liveness::Live => "live",
+        Liveness::Suspect => "suspect",
+        Liveness::Dead => "dead",
+        Liveness::Leaving => "leaving",
     }
 }

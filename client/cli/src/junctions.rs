@@ -2,7 +2,6 @@
 
 use dfs_client::api::added::ask_leader;
 use dfs_client::api::groups::{self, group_of};
-use dfs_client::api::history::migration::{self, restored};
 use dfs_client::api::junctions;
 use dfs_client::{Dfs, Options};
 use dfs_proto::msg::added::{AddedReply, AddedRequest};
@@ -10,6 +9,7 @@ use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::junctions::{JunctionId, JunctionReply, JunctionRequest, Target, TargetState};
 use dfs_proto::msg::meta::DirEntry;
 use dfs_proto::{Attr, Caller, ErrorKind, InodeId, Name, Timestamp};
+use dfs_trees::migration::{self, restored};
 
 use crate::context::Context;
 use crate::error::{Failure, Result, Tally};

@@ -1,7 +1,7 @@
 //! Names of nodes: how commands show a node, and how users may type one.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 
 use dfs_client::ClusterConfig;
@@ -11,8 +11,8 @@ use dfs_proto::{ErrorKind, NodeId};
 use dfs_rpc::address::is_numeric_host;
 
 use crate::error::{Failure, Result};
-use crate::local::layout::Member;
-use crate::{machines, text};
+use crate::layout::Member;
+use crate::text;
 
 /// Why a restart does not bring a node back.
 #[derive(Clone, Copy)]
@@ -49,7 +49,6 @@ impl NodeNames {
     }
 
     /// The names that `dfs up` gives.
-    #[cfg(test)]
     pub fn standard() -> NodeNames {
         NodeNames { standard: true, ..NodeNames::default() }
     }
@@ -163,7 +162,7 @@ impl NodeNames {
         match (script.filter(|script| script.exists()), self.addrs.get(&node)) {
             (Some(script), _) => text::quote_path(&script.components().collect::<PathBuf>()),
             // A restore has brought back a datanode that was removed after the backup.
-            (None, Some(&machines::NOWHERE)) => self.remove_datanode(node),
+            (None, Some(&NOWHERE)) => self.remove_datanode(node),
             (None, Some(addr)) if !self.are_local() => restart_service(addr.ip(), &name),
             _ => format!("start {name} again"),
         }
@@ -192,7 +191,7 @@ impl NodeNames {
 /// The service is `dfs-dn1` if `dfs cluster` installed it, and `dfs-datanode@dn1` if the package did. Without `--all`, a
 /// pattern does not match a stopped service.
 fn restart_service(machine: IpAddr, name: &str) -> String {
-    if machines::check_name(name).is_ok() {
+    if check_name(name).is_ok() {
         return format!("ssh {machine} \"systemctl restart --all 'dfs-*{name}.service'\"");
     }
     // The remote shell reads the command a second time.
@@ -250,6 +249,18 @@ fn resolve(typed: &str) -> Vec<SocketAddr> {
     }
     let found = if typed.contains(':') { typed.to_socket_addrs() } else { (typed, 0).to_socket_addrs() };
     found.map(Iterator::collect).unwrap_or_default()
+}
+
+/// The address of a datanode that was removed.
+pub const NOWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
+
+/// Whether it may be the name of a directory for a machine.
+pub fn check_name(name: &str) -> std::result::Result<(), String> {
+    let plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+    match name.starts_with(|c: char| c.is_ascii_alphanumeric()) && name.chars().all(plain) && name != "pki" {
+        true => Ok(()),
+        false => Err("use letters, digits and -_., starting with a letter or digit; `pki` is reserved".to_owned()),
+    }
 }
 
 #[cfg(test)]

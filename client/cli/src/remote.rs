@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use dfs_client::Dfs;
-use dfs_client::api::history::migration::is_removed;
 use dfs_client::api::junctions::is_junction;
+use dfs_client::api::moved::is_removed;
 use dfs_client::files::entries::Entries;
 pub use dfs_client::files::reserved::Purpose;
 use dfs_proto::msg::groups::GroupId;

@@ -9,15 +9,15 @@
 
 mod aliases;
 mod attrs;
-mod backup;
 mod census;
 mod changes;
-mod cluster;
+pub mod cluster;
 mod content;
 mod decide;
 mod delete;
 mod dir;
-mod engine;
+pub mod engine;
+mod extract;
 mod filter;
 mod flags;
 mod index;
@@ -37,7 +37,7 @@ mod scope;
 mod session;
 mod space;
 mod temporary;
-mod tree;
+pub mod tree;
 mod walk;
 mod wildcard;
 mod work;
@@ -48,11 +48,11 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 
-pub use self::backup::extract;
 pub use self::changes::changed;
 use self::cluster::ClusterTree;
 pub use self::decide::{Delete, Existing, Keep, Options};
 use self::engine::{Bridge, Engine};
+pub use self::extract::extract;
 pub use self::filter::Filter;
 pub use self::flags::{CommonFlags, CopyFlags, parse_rate, split_operands};
 use self::local::LocalTree;
@@ -162,6 +162,6 @@ async fn run(
     progress.end()
 }
 
-fn path_of(bytes: Vec<u8>) -> PathBuf {
+pub fn path_of(bytes: Vec<u8>) -> PathBuf {
     <std::ffi::OsString as std::os::unix::ffi::OsStringExt>::from_vec(bytes).into()
 }

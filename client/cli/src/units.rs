@@ -1,7 +1,7 @@
 //! Sizes and times as people write and read them.
 
 use std::str::FromStr;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use dfs_proto::Timestamp;
 use dfs_rpc::quantity;
@@ -131,6 +131,12 @@ pub fn permissions(mode: u16) -> String {
         });
     }
     text
+}
+
+/// Seconds from then, in seconds since 1970, until now.
+pub fn ago_s(then_s: u64) -> u64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    now.as_secs().saturating_sub(then_s)
 }
 
 #[cfg(test)]

@@ -4,13 +4,13 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use dfs_client::api::history::moving::{Move, crosses_groups};
 use dfs_client::files::keep::{self, Access};
 use dfs_client::files::replace::rename_over;
 use dfs_client::{
     ClusterConfig, Dfs, Error, InodeId, MakeOptions, NewFile, NewNode, OpenMode, Options, RemoveOptions, Result,
     discovery,
 };
+use dfs_trees::moving::{Move, crosses_groups};
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;

@@ -52,7 +52,7 @@ impl Dfs {
     }
 
     /// The attributes of the target if these are a stub's, and otherwise the same.
-    pub(super) async fn enter(&self, caller: &Caller, attr: Attr) -> Result<Attr> {
+    pub async fn enter(&self, caller: &Caller, attr: Attr) -> Result<Attr> {
         let Some((target, router)) = self.target_behind(attr.inode).await?.zip(self.router.as_ref()) else {
             return Ok(attr);
         };
@@ -63,7 +63,8 @@ impl Dfs {
         found.map_err(|error| missing_target(target, error))
     }
 
-    pub(super) async fn briefly<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
+    /// Runs `work` with a short deadline, for a metadata group that may be silent.
+    pub async fn briefly<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
         let deadline = Deadline::after(PATIENCE.min(self.client.options.op_deadline / 2));
         deadline.bound("waiting for another metadata group", work).await?
     }
@@ -238,7 +239,7 @@ fn group_named(name: &Name) -> Option<GroupId> {
 }
 
 /// Walks skip what has been removed, so a stub without a target must not look like that.
-pub(super) fn missing_target(target: InodeId, error: Error) -> Error {
+pub fn missing_target(target: InodeId, error: Error) -> Error {
     let group = GroupId::of_inode(target);
     match error.kind {
         ErrorKind::Stale | ErrorKind::NotFound if target.snapshot().is_some() => {

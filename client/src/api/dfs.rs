@@ -55,7 +55,7 @@ impl Dfs {
     }
 
     /// Sends a change that the client cannot apply to its local copy of a delegated directory.
-    pub(crate) async fn mutate_at_leader(&self, caller: &Caller, op: Op) -> Result<OpReply> {
+    pub async fn mutate_at_leader(&self, caller: &Caller, op: Op) -> Result<OpReply> {
         if self.client.private.is_wanted() {
             return Err(Error::new(ErrorKind::NotSupported, "this operation needs a client without `write_behind`"));
         }

@@ -1,34 +1,20 @@
-//! Snapshots of directories and their schedules. The submodules compare, restore, clone and mirror trees, and read the feed.
+//! Snapshots of directories and their schedules. The submodules read the change feed, and set locks and holds.
 
 pub mod blame;
-pub mod buckets;
-mod clone;
-pub(crate) mod diff;
-mod exclusion;
-mod exposure;
 pub mod feed;
-pub mod migration;
-pub mod mirror;
-pub mod moving;
-mod pairing;
-mod parallel;
-mod parts;
 pub mod protection;
-mod ranges;
-pub mod restore;
-pub mod undo;
-pub(crate) mod versions;
+
+use std::collections::BTreeSet;
 
 use dfs_proto::msg::groups::GroupId;
-use dfs_proto::msg::history::{HistoryReply, HistoryRequest, Retention, Schedule, Snapshot, SnapshotChange, TreeEntry};
+use dfs_proto::msg::history::{HistoryReply, HistoryRequest, Retention, Schedule, Snapshot, SnapshotChange};
 use dfs_proto::msg::meta::DirEntry;
 use dfs_proto::{Caller, ErrorKind, InodeId, Name, SnapshotId};
 
 use crate::api::dfs::Dfs;
 use crate::api::junctions::Paths;
 use crate::cluster::leader::ATTEMPT;
-use crate::error::{Result, next_cursor, unexpected_answer};
-use crate::files::reserved::{Purpose, Reserved};
+use crate::error::{Result, expect_reply, next_cursor, unexpected_answer};
 
 impl Dfs {
     /// Takes a snapshot of a directory, after all mounts have flushed. It keeps only that tree's data, and appears as
@@ -89,7 +75,8 @@ impl Dfs {
         Ok(all)
     }
 
-    async fn add_snapshots(
+    /// Adds the snapshots of another metadata group to `all`, with their paths in the whole tree.
+    pub async fn add_snapshots(
         &self,
         caller: &Caller,
         paths: &Paths,
@@ -106,7 +93,8 @@ impl Dfs {
         Ok(())
     }
 
-    async fn snapshots_in_group(&self, caller: &Caller, directory: Option<InodeId>) -> Result<Vec<Snapshot>> {
+    /// The snapshots of one directory, or of all, in this handle's metadata group.
+    pub async fn snapshots_in_group(&self, caller: &Caller, directory: Option<InodeId>) -> Result<Vec<Snapshot>> {
         let (first, last) = directory.map_or((InodeId::ROOT, InodeId::LAST), |directory| (directory, directory));
         let (mut all, mut position) = (Vec::new(), Some((first, SnapshotId(0))));
         while let Some(from) = position {
@@ -141,7 +129,8 @@ impl Dfs {
         Ok(all)
     }
 
-    async fn schedules_in_group(&self, caller: &Caller) -> Result<Vec<Schedule>> {
+    /// The schedules in this handle's metadata group.
+    pub async fn schedules_in_group(&self, caller: &Caller) -> Result<Vec<Schedule>> {
         let (mut all, mut position) = (Vec::new(), Some(InodeId::ROOT));
         while let Some(from) = position {
             let reply = self.client.history(caller, HistoryRequest::Schedules { from }).await?;
@@ -167,7 +156,7 @@ pub async fn available_snapshots(dfs: &Dfs) -> Result<(Vec<Snapshot>, Result<()>
 }
 
 /// Leaves out the snapshots of the group's own root, whose number stands for the root of group 0.
-async fn translated(paths: &Paths, handle: &Dfs, own: Vec<Snapshot>) -> Result<Vec<Snapshot>> {
+pub async fn translated(paths: &Paths, handle: &Dfs, own: Vec<Snapshot>) -> Result<Vec<Snapshot>> {
     let (group, former) = (handle.group_id(), paths.former(handle).await?);
     let translate = |it: Snapshot| match former.translate(group, &it.path) {
         Some(path) => Some(Snapshot { path, directory_removed: true, ..it }),
@@ -204,46 +193,25 @@ pub async fn subtree_trash(dfs: &Dfs, caller: &Caller) -> Result<Vec<(InodeId, D
     Ok(all)
 }
 
-/// Whether a walk from `top` would leave out this entry or a directory above it. The leader reports such entries too.
-/// Returns the reason, and whether it is the entry itself.
-async fn left_out(
-    (dfs, caller): (&Dfs, &Caller),
-    purpose: Purpose,
-    top: InodeId,
-    entry: &TreeEntry,
-) -> Result<Option<(Reserved, bool)>> {
-    let names = || entry.path.split(|byte| *byte == b'/');
-    for (depth, name) in names().enumerate() {
-        // Only the top can be the root directory.
-        let parent = if depth == 0 { top } else { pairing::OUTSIDE };
-        if purpose.suspects(parent, name).is_none() {
-            continue;
-        }
-        if depth + 1 == names().count() {
-            return Ok(purpose.classify(parent, name, &entry.attr).map(|reserved| (reserved, true)));
-        }
-        let above = names().take(depth + 1).map(Name::new).collect::<std::result::Result<Vec<_>, _>>()?;
-        let found = Box::pin(dfs.resolve_from(caller, top, &above, None)).await?;
-        if let Some(reserved) = found.target().and_then(|attr| purpose.classify(parent, name, attr)) {
-            return Ok(Some((reserved, false)));
+/// Makes all mounts flush if a side is in the present tree. Returns the number of those that did not.
+pub async fn flush_for(dfs: &Dfs, caller: &Caller, before: Option<InodeId>, after: InodeId) -> Result<u32> {
+    let (mut groups, mut late) = (BTreeSet::new(), 0);
+    for side in [before, Some(after)] {
+        let Some(side) = side.filter(|side| side.snapshot().is_none()) else { continue };
+        groups.insert(dfs.at(side).await?.group_id());
+        match dfs.junctions_below(caller, side).await {
+            Err(error) if matches!(error.kind, ErrorKind::NotADirectory | ErrorKind::Stale) => {}
+            junctions => groups.extend(junctions?.iter().map(|junction| junction.id.group())),
         }
     }
-    Ok(None)
-}
-
-/// The path of an entry of the directory at `above`, both relative to the top of a tree.
-fn path_below(above: &[u8], name: &Name) -> Vec<u8> {
-    if above.is_empty() { name.as_bytes().to_vec() } else { [above, b"/", name.as_bytes()].concat() }
-}
-
-fn unless_missing<T>(result: Result<T>) -> Result<Option<T>> {
-    match result {
-        Err(error) if error.kind == ErrorKind::NotFound => Ok(None),
-        result => result.map(Some),
+    for group in groups {
+        late += flush_group(dfs.in_group(group).await?, caller).await?;
     }
+    Ok(late)
 }
 
-/// A path for an error message.
-fn shown(path: &[u8]) -> String {
-    if path.is_empty() { ".".into() } else { super::paths::shown(path) }
+/// Makes the mounts of one metadata group flush. Returns the number of those that did not.
+pub async fn flush_group(dfs: &Dfs, caller: &Caller) -> Result<u32> {
+    let reply = dfs.client.history(caller, HistoryRequest::Flush).await?;
+    expect_reply!(reply, HistoryReply::Flushed { late } => late, "Flush")
 }

@@ -129,12 +129,13 @@ pub(super) async fn containing(handle: &Dfs, directories: &[InodeId]) -> Result<
 }
 
 /// The target in the same snapshot as the directory.
-pub(super) fn target_below(directory: InodeId, junction: JunctionId) -> InodeId {
+pub fn target_below(directory: InodeId, junction: JunctionId) -> InodeId {
     directory.snapshot().map_or(junction.target(), |(snapshot, _)| junction.target().in_snapshot(snapshot))
 }
 
 impl Dfs {
-    pub(super) async fn junctions_below(&self, caller: &Caller, below: InodeId) -> Result<Vec<wire::Junction>> {
+    /// The junctions in the tree of `below`.
+    pub async fn junctions_below(&self, caller: &Caller, below: InodeId) -> Result<Vec<wire::Junction>> {
         let may_have_any =
             self.is_routing() && GroupId::of_inode(below).is_first() && listed_directory(below).is_none();
         if !may_have_any || !self.has_groups().await? {

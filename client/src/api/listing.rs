@@ -9,7 +9,7 @@ use dfs_proto::{Caller, ErrorKind, InodeId, XattrName};
 
 use crate::api::crossing::Silence;
 use crate::api::dfs::Dfs;
-use crate::api::history::migration::is_removed;
+use crate::api::moved::is_removed;
 use crate::error::{Error, Result, unexpected_answer};
 
 /// Returns one page of the keys below `start`, which is the directory of the range's prefix. That takes one query, or

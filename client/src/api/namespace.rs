@@ -392,7 +392,8 @@ impl Dfs {
         Ok(total)
     }
 
-    pub(super) async fn statfs_of_group(&self) -> Result<StatFs> {
+    /// As [`Dfs::statfs`], for this handle's metadata group alone.
+    pub async fn statfs_of_group(&self) -> Result<StatFs> {
         let reply = self.client.query(&Caller::ROOT, Query::StatFs).await?;
         expect_reply!(reply, Answer::StatFs(statfs) => statfs, "StatFs")
     }

@@ -9,7 +9,7 @@ use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name};
 
 use crate::api::dfs::Dfs;
 use crate::api::file::File;
-use crate::api::history::migration::is_removed;
+use crate::api::moved::is_removed;
 use crate::api::namespace::MakeOptions;
 use crate::error::{Error, Result};
 use crate::files::entries::Entries;
@@ -207,7 +207,7 @@ impl<'a> Walker<'a> {
 }
 
 /// The components of an absolute path, without `.` and empty ones.
-pub(super) fn components(path: &[u8]) -> Result<Vec<Vec<u8>>> {
+pub fn components(path: &[u8]) -> Result<Vec<Vec<u8>>> {
     if path.len() > PATH_MAX {
         return Err(Error::new(ErrorKind::NameTooLong, format!("the path is longer than {PATH_MAX} bytes")));
     }
@@ -229,7 +229,8 @@ fn require_directory(attr: &Attr, path: &[u8]) -> Result<()> {
     Err(Error::new(ErrorKind::NotADirectory, format!("{}: not a directory", shown(path))))
 }
 
-pub(super) fn shown(path: &[u8]) -> String {
+/// A path as escaped text, for an error message.
+pub fn shown(path: &[u8]) -> String {
     String::from_utf8_lossy(path).chars().flat_map(char::escape_debug).collect()
 }
 

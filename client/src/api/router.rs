@@ -77,16 +77,17 @@ impl Dfs {
     }
 
     /// Whether this client crosses junctions, and has seen that the cluster has several groups.
-    pub(crate) fn knows_groups(&self) -> bool {
+    pub fn knows_groups(&self) -> bool {
         self.routing().is_some_and(|router| router.has_groups.load(Ordering::Relaxed))
     }
 
-    pub(crate) fn group_id(&self) -> GroupId {
+    /// The metadata group to which this handle sends its requests.
+    pub fn group_id(&self) -> GroupId {
         group_of(&self.client.config.namenodes)
     }
 
     /// A handle of this client's own group, which crosses no junction.
-    pub(crate) fn unrouted(&self) -> Dfs {
+    pub fn unrouted(&self) -> Dfs {
         Dfs { client: self.client.clone(), router: None }
     }
 
@@ -117,7 +118,7 @@ impl Dfs {
     }
 
     /// The `Dfs` whose client serves the inode. That is `self` for group 0.
-    pub(crate) async fn at(&self, inode: InodeId) -> Result<&Dfs> {
+    pub async fn at(&self, inode: InodeId) -> Result<&Dfs> {
         let group = GroupId::of_inode(inode);
         match self.existing(group) {
             Some(dfs) => Ok(dfs),
@@ -136,7 +137,8 @@ impl Dfs {
         Err(Error::new(ErrorKind::CrossQuota, text).with_hint("copy the data instead"))
     }
 
-    pub(crate) async fn in_group(&self, group: GroupId) -> Result<&Dfs> {
+    /// The handle of a metadata group. The first call connects to that group.
+    pub async fn in_group(&self, group: GroupId) -> Result<&Dfs> {
         match self.existing(group) {
             Some(dfs) => Ok(dfs),
             None => self.discover(group, None).await,
@@ -144,7 +146,7 @@ impl Dfs {
     }
 
     /// As `at`, for local state. If the group has no client yet, it returns one that knows nothing of the inode.
-    pub(crate) fn local(&self, inode: InodeId) -> &Dfs {
+    pub fn local(&self, inode: InodeId) -> &Dfs {
         self.existing(GroupId::of_inode(inode)).unwrap_or(self)
     }
 
@@ -153,7 +155,7 @@ impl Dfs {
     }
 
     /// Sorts items by the group of their inodes, and keeps their order within each.
-    pub(crate) async fn by_group<T>(&self, items: Vec<T>, inode: fn(&T) -> InodeId) -> Result<Vec<(&Dfs, Vec<T>)>> {
+    pub async fn by_group<T>(&self, items: Vec<T>, inode: fn(&T) -> InodeId) -> Result<Vec<(&Dfs, Vec<T>)>> {
         let mut parts = BTreeMap::new();
         for item in items {
             let dfs = self.at(inode(&item)).await?;
@@ -224,7 +226,7 @@ impl Dfs {
     }
 
     /// This group, and the others in which the key can reach anything.
-    pub(crate) async fn all_groups(&self) -> Result<Vec<&Dfs>> {
+    pub async fn all_groups(&self) -> Result<Vec<&Dfs>> {
         let others = if self.is_routing() && self.is_confined().await? {
             Box::pin(of_key(self)).await?
         } else {

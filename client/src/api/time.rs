@@ -10,7 +10,7 @@ use crate::api::dfs::Dfs;
 use crate::error::{Result, expect_reply};
 
 /// Clocks that differ by no more than this agree, as they do for the leader.
-pub(crate) const TOLERANCE: Duration = Duration::from_secs(30);
+pub const TOLERANCE: Duration = Duration::from_secs(30);
 
 /// One reading of the leader's clocks.
 #[derive(Clone, Copy, Debug)]

@@ -9,7 +9,7 @@ use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, Name, XattrName};
 
 use crate::api::crossing::{Silence, missing_target};
 use crate::api::dfs::Dfs;
-use crate::api::history::migration::is_removed;
+use crate::api::moved::is_removed;
 use crate::error::{Error, Result, unexpected_answer};
 
 /// The pause between two questions about a removal doubles from the first value to the second.
@@ -215,7 +215,7 @@ impl Dfs {
     }
 
     /// Also returns whether a junction lies below the inode.
-    pub(super) async fn visit_tree(
+    pub async fn visit_tree(
         &self,
         caller: &Caller,
         inode: InodeId,

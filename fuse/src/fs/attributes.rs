@@ -41,7 +41,7 @@ impl Fs {
             None => tokens::stat(&self.dfs, &who.caller(), inode).await,
         };
         match found {
-            Err(error) if dfs_client::api::history::migration::has_moved(&error) => Err(Errno::STALE),
+            Err(error) if dfs_client::api::moved::has_moved(&error) => Err(Errno::STALE),
             // A program may still be in a removed directory, or have it open.
             Err(error) if error.kind == ErrorKind::Stale => self.known.removed_directory(inode).ok_or(Errno::STALE),
             Err(error) => Err(error.into()),

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use dfs_client::api::history::migration::is_removed;
+use dfs_client::api::moved::is_removed;
 use dfs_client::api::{groups, junctions};
 use dfs_client::files::entries::classify;
 use dfs_client::files::reserved::Purpose;

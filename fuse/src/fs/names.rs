@@ -103,7 +103,7 @@ impl Fs {
     pub(super) fn in_directory(&self, directory: InodeId, error: Error) -> Errno {
         match error.kind {
             // The kernel resolves the path again, and finds the directory's copy.
-            ErrorKind::Stale if dfs_client::api::history::migration::has_moved(&error) => Errno::STALE,
+            ErrorKind::Stale if dfs_client::api::moved::has_moved(&error) => Errno::STALE,
             ErrorKind::Stale if self.known.removed_directory(directory).is_some() => Errno::NOT_FOUND,
             _ => error.into(),
         }

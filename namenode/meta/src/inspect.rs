@@ -1,12 +1,13 @@
 //! Answers and reports that change nothing. This layer imports `plan`, `machine` and `state`.
 
 pub mod audit;
-pub mod duty_change;
 pub mod fsck;
+pub mod health;
 pub mod history;
 pub mod junctions;
 pub mod lost;
 pub mod moves;
+pub mod purge;
 pub mod query;
 pub mod risk;
 pub mod top_level;

@@ -5,15 +5,16 @@
 //! that applies the same commands to the same rows computes the same changes, byte for byte. The
 //! argument why the whole is consistent is told in `namenode/CONSISTENCY.md`.
 
+// The planner's tests share `testing.rs`, which therefore names this crate.
+#[cfg(test)]
+extern crate self as dfs_meta;
+
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 
 pub mod inspect;
 pub mod local;
 pub mod machine;
-#[cfg(test)]
-mod model;
-pub mod plan;
 pub mod state;
 #[cfg(test)]
 mod testing;

@@ -11,20 +11,21 @@ use dfs_proto::{
     SessionId, SetAttr, Timestamp, WireError, XattrMode, XattrName, XattrValue,
 };
 
-use crate::inspect::fsck;
-use crate::inspect::query::{self, Asker};
-use crate::machine::command::{Body, Command, Event, Outcome, Reply};
-use crate::machine::{apply, rules};
-use crate::state::rows::{self, Content, Totals};
-use crate::state::view::{Fault, MemoryView, Table, View};
+use dfs_meta::inspect::fsck;
+use dfs_meta::inspect::query::{self, Asker};
+use dfs_meta::machine::command::{Body, Command, Event, Outcome, Reply};
+use dfs_meta::machine::{apply, rules};
+use dfs_meta::state::rows::{self, Content, Totals};
+use dfs_meta::state::spread::Place;
+use dfs_meta::state::view::{Fault, MemoryView, Table, View};
 
 /// The datanodes of every rig. New chunks go to the first three.
-pub(crate) const NODES: [NodeId; 4] = [NodeId(11), NodeId(12), NodeId(13), NodeId(14)];
+pub const NODES: [NodeId; 4] = [NodeId(11), NodeId(12), NodeId(13), NodeId(14)];
 
 /// Number of the certificate of the rig's client.
-pub(crate) const HOLDER: NodeId = NodeId(500);
+pub const HOLDER: NodeId = NodeId(500);
 
-pub(crate) struct Rig {
+pub struct Rig {
     pub state: MemoryView,
     pub session: SessionId,
     pub caller: Caller,
@@ -320,10 +321,10 @@ impl Rig {
 
     pub fn try_attr(&self, inode: InodeId) -> Result<Attr, WireError> {
         // Asks the rows and not the query, which needs a session.
-        match crate::machine::tree::live_inode(&self.state, inode) {
+        match dfs_meta::machine::tree::live_inode(&self.state, inode) {
             Ok(row) => Ok(row.attr(inode)),
-            Err(crate::machine::tx::Failure::Refused(error)) => Err(error),
-            Err(crate::machine::tx::Failure::Fault(fault)) => panic!("{fault}"),
+            Err(dfs_meta::machine::tx::Failure::Refused(error)) => Err(error),
+            Err(dfs_meta::machine::tx::Failure::Fault(fault)) => panic!("{fault}"),
         }
     }
 
@@ -346,28 +347,28 @@ impl Rig {
 
     /// Nothing in the state may contradict anything else, whatever was done.
     pub fn recount(&self) {
-        let report = fsck::check(&self.state, InodeId::ROOT, crate::plan::repair::Known::ALL_WELL).unwrap();
+        let report = fsck::check(&self.state, InodeId::ROOT, dfs_meta::inspect::health::Known::ALL_WELL).unwrap();
         let broken: Vec<_> =
             report.problems.iter().filter(|problem| problem.kind == ProblemKind::Inconsistent).collect();
         assert!(broken.is_empty(), "{broken:#?}");
     }
 }
 
-pub(crate) fn name(text: &str) -> Name {
+pub fn name(text: &str) -> Name {
     Name::new(text).unwrap()
 }
 
-pub(crate) fn xattr_name(text: &str) -> XattrName {
+pub fn xattr_name(text: &str) -> XattrName {
     XattrName::new(text).unwrap()
 }
 
-pub(crate) fn mkdir(parent: InodeId, text: &str) -> Op {
+pub fn mkdir(parent: InodeId, text: &str) -> Op {
     let node = NewNode::Directory;
     Op::Make { parent, name: name(text), node, mode: 0o755, exclusive: true, open: None, replication: None }
 }
 
 /// The kind of error, or `None` if it went well.
-pub(crate) fn kind_of<T>(result: Result<T, WireError>) -> Option<ErrorKind> {
+pub fn kind_of<T>(result: Result<T, WireError>) -> Option<ErrorKind> {
     result.err().map(|error| error.kind)
 }
 
@@ -386,7 +387,7 @@ fn attr(reply: OpReply) -> Result<Attr, WireError> {
 }
 
 /// A state that notes how it is read.
-pub(crate) struct Watched<'a> {
+pub struct Watched<'a> {
     state: &'a MemoryView,
     /// Rows that were looked up or came by in a scan.
     pub rows: Cell<usize>,
@@ -437,4 +438,37 @@ impl View for Watched<'_> {
             visit(key, value)
         })
     }
+}
+
+/// From the short text form: `u::rwx,u:5:r,g::r,g:7:w,m::rw,o::`.
+pub fn acl(text: &str) -> Vec<u8> {
+    let mut bytes = 2u32.to_le_bytes().to_vec();
+    for entry in text.split(',').filter(|entry| !entry.is_empty()) {
+        let parts: Vec<_> = entry.split(':').collect();
+        let [tag, id, rights] = parts[..] else { panic!("{entry}") };
+        let tag: u16 = match (tag, id.is_empty()) {
+            ("u", true) => 0x01,
+            ("u", false) => 0x02,
+            ("g", true) => 0x04,
+            ("g", false) => 0x08,
+            ("m", _) => 0x10,
+            ("o", _) => 0x20,
+            _ => panic!("{entry}"),
+        };
+        let value = |c| match c {
+            'r' => 4,
+            'w' => 2,
+            'x' => 1,
+            _ => panic!("{entry}"),
+        };
+        bytes.extend_from_slice(&tag.to_le_bytes());
+        bytes.extend_from_slice(&rights.chars().map(value).sum::<u16>().to_le_bytes());
+        bytes.extend_from_slice(&id.parse().unwrap_or(u32::MAX).to_le_bytes());
+    }
+    bytes
+}
+
+/// Machine `machine` in rack `rack`.
+pub fn place(rack: u8, machine: u8) -> Place {
+    Place { rack: format!("r{rack}").into(), machine: Some([10, 0, rack, machine].into()) }
 }

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use dfs_console::{LostFile, LostFiles};
+use dfs_meta::inspect::health::Known;
 use dfs_meta::inspect::lost::{self, Candidates, File, Report};
-use dfs_meta::plan::repair::Known;
 use dfs_proto::WireError;
 use dfs_proto::msg::admin::Liveness;
 
@@ -15,7 +15,8 @@ pub async fn files(namenode: &Arc<Namenode>) -> Result<LostFiles, WireError> {
     let me = namenode.clone();
     // The survey's lock is taken before the view, as in `survey::step`.
     let search = tokio::task::spawn_blocking(move || {
-        let candidates = Candidates::of(&me.survey.lock());
+        let (chunks, complete) = me.survey.lock().missing(lost::CHUNKS_MAX);
+        let candidates = Candidates { chunks, complete };
         let live = |node| me.liveness(node) == Liveness::Live;
         let known = Known { live: &live, bad: &|chunk, node| me.term.board.is_bad(chunk, node) };
         me.read(|view| lost::find(view, known, candidates))

@@ -7,8 +7,8 @@ mod view;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use dfs_meta::plan::repair::balance::{Cursor, Found};
-use dfs_meta::plan::repair::{ChunkView, Flight, Summary, Trouble};
+use dfs_planner::repair::balance::{Cursor, Found};
+use dfs_planner::repair::{ChunkView, Flight, Summary, Trouble};
 use dfs_proto::msg::admin::{Balance, BalanceStatus, ChunkHealth, CopyStatus, Drain, RepairStatus};
 use dfs_proto::msg::stripes::StripeCounts;
 use dfs_proto::stuck::JOB_IS_STUCK;

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::plan::{placement, repair};
 use dfs_meta::state::spread::Place;
+use dfs_planner::{placement, repair};
 use dfs_proto::msg::admin::{Duty, Liveness};
 use dfs_proto::msg::node::{Heartbeat, Pace, ScrubStatus, VolumeStatus};
 use dfs_proto::{ChunkId, NodeId, Timestamp};
@@ -471,8 +471,9 @@ impl Nodes {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use dfs_proto::limits::DIGEST_SHARDS;
+
+    use super::*;
 
     const SUSPECT: Duration = Duration::from_secs(3);
     const VANISHED: Duration = Duration::from_secs(2);

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::plan::placement::{self, Chooser, Wanted};
-use dfs_meta::plan::repair::{ChunkView, NodeView, Placing};
 use dfs_meta::state::rows;
 use dfs_meta::{Fault, View};
+use dfs_planner::placement::{self, Chooser, Wanted};
+use dfs_planner::repair::{ChunkView, NodeView, Placing};
 use dfs_proto::class::Class;
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::node::{Order, VolumeStatus};

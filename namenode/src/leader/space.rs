@@ -5,7 +5,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use dfs_meta::plan::placement::NodeView;
+use dfs_planner::placement::NodeView;
 use dfs_proto::limits::CHUNK_MAX;
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::write_behind::{RESERVATION_MAX, RESERVATION_VALID_MS, SpaceRequest};

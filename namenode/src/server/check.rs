@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use dfs_meta::inspect::fsck::{self, STEPS, check_step, merge};
-use dfs_meta::plan::repair::Known;
+use dfs_meta::inspect::health::Known;
 use dfs_meta::{Fault, View};
 use dfs_proto::msg::added::AddedReply;
 use dfs_proto::msg::admin::{FsckReport, Liveness, Problem, ProblemKind};

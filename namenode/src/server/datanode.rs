@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use dfs_meta::machine::admin_state;
 use dfs_meta::machine::chunk_keys::ChunkKeys;
-use dfs_meta::plan::reconcile::{self, Verdict};
 use dfs_meta::state::rows;
 use dfs_meta::{Body, Fault, View};
+use dfs_planner::reconcile::{self, Verdict};
 use dfs_proto::chunk::{digest_shard, replica_digest};
 use dfs_proto::limits::{DIGEST_SHARDS, NODE_NAME_MAX, ORDERS_MAX, SHARD_PAGE_MAX};
 use dfs_proto::msg::admin::{Duty, Liveness};
@@ -507,6 +507,6 @@ type Judge = fn(Option<&rows::ChunkRow>, ChunkId, NodeId, &ReplicaReport, &dyn F
 fn judging(namenode: &Namenode) -> Judge {
     match DeletionGuard::Verdicts.is_on(&namenode.process.config.network) {
         true => reconcile::judge,
-        false => dfs_meta::plan::reconcile::judge_own,
+        false => dfs_planner::reconcile::judge_own,
     }
 }

@@ -5,11 +5,12 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use dfs_meta::inspect::health::Known;
 use dfs_meta::inspect::history::damage::snapshot_paths;
 use dfs_meta::inspect::risk;
-use dfs_meta::plan::repair::{self, ChunkView, Known, NodeView, Trouble};
 use dfs_meta::state::rows;
 use dfs_meta::{Fault, View};
+use dfs_planner::repair::{self, ChunkView, NodeView, Trouble};
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::diagnose::{CHUNKS_MAX, DiagnoseReply, DiagnoseRequest, FAILED_MAX, Forecast, INODES_MAX};
 use dfs_proto::{ChunkId, ErrorKind, NodeId, WireError};

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use dfs_meta::inspect::duty_change;
 use dfs_meta::machine::admin_state;
 use dfs_meta::state::rows;
 use dfs_meta::state::rows::session_journals::session_journals;
 use dfs_meta::{Body, Fault, View};
+use dfs_planner::duty_change;
 use dfs_proto::msg::admin::{AdminReply, Balance, Duty, DutyChange, DutyPlan, Liveness};
 use dfs_proto::msg::node::Order;
 use dfs_proto::msg::stripes::AcceptedLoss;

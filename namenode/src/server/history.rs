@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use dfs_meta::inspect::health::Known;
 use dfs_meta::inspect::history::{self, damage};
 use dfs_meta::inspect::query;
 use dfs_meta::machine::history::mounts::{self, Buffering};
 use dfs_meta::machine::history::{Flush, HistoryCommand};
-use dfs_meta::plan::repair::Known;
 use dfs_meta::{Body, View};
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::hadoop::CallAttempt;

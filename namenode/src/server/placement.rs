@@ -5,12 +5,13 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dfs_meta::inspect::health::Known;
 use dfs_meta::machine::classes::ClassCommand;
-use dfs_meta::plan::erasure::Siblings;
-use dfs_meta::plan::placement::{self, Wanted};
-use dfs_meta::plan::repair::{ChunkView, ClassJudge, Known, NodeView, Placing, Policy};
 use dfs_meta::state::rows::{self, LabelsRow, PendingRow, RuleHistoryRow};
 use dfs_meta::{Body, Fault, View};
+use dfs_planner::erasure::Siblings;
+use dfs_planner::placement::{self, Wanted};
+use dfs_planner::repair::{ChunkView, ClassJudge, NodeView, Placing, Policy};
 use dfs_proto::class::Class;
 use dfs_proto::limits::{ALLOCATE_MAX, CONTROL_FRAME_MAX, REPLICATION_MAX};
 use dfs_proto::msg::admin::Liveness;

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use dfs_meta::plan::duty;
 use dfs_meta::state::rows;
 use dfs_meta::{Fault, View};
+use dfs_planner::duty;
 use dfs_proto::limits::STATUS_PAGE_DATANODES;
 use dfs_proto::msg::admin::{Counts, DatanodeStatus, Duty, Liveness, NamenodeStatus, RepairStatus, Status};
 use dfs_proto::msg::node::Pace;

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use dfs_meta::inspect::health::{self, Known};
 use dfs_meta::inspect::query;
 use dfs_meta::machine::stripes;
-use dfs_meta::plan::erasure;
-use dfs_meta::plan::repair::Known;
 use dfs_meta::state::rows::{self, ChunkFileRow};
 use dfs_meta::{Fault, View};
+use dfs_planner::erasure;
 use dfs_proto::msg::admin::{ChunkInfo, Liveness};
 use dfs_proto::msg::keys::is_restricted;
 use dfs_proto::msg::meta::MetaReply;
@@ -105,7 +105,7 @@ pub fn describe(
                 damaged: row.replicas.iter().copied().filter(|node| (known.bad)(chunk, *node)).collect(),
             }));
         }
-        let margin = erasure::margin_of(view, &stripe, known)?;
+        let margin = health::margin_of(view, &stripe, known)?;
         infos.push(StripeInfo { stripe: id, scheme: stripe.scheme, state: stripe.state, members, margin });
     }
     Ok(infos)

@@ -63,9 +63,11 @@ fn capacity(namenode: &Namenode) -> Result<impl FnOnce() -> Capacity, WireError>
 pub fn stat_fs(namenode: &Namenode, view: &dyn View) -> Result<StatFs, Fault> {
     let roster = namenode.state.roster()?;
     let nodes = namenode.nodes.for_statfs(&roster.ids, Instant::now());
-    let mut stat = query::stat_fs(view, &nodes)?;
-    let accepting =
-        nodes.iter().filter(|node| node.liveness == Liveness::Live && !roster.duties.contains_key(&node.node));
+    let live = || nodes.iter().filter(|node| node.liveness == Liveness::Live);
+    let total_bytes = live().map(|node| node.total_bytes).fold(0, u64::saturating_add);
+    let free_bytes = live().map(|node| node.free_bytes).fold(0, u64::saturating_add);
+    let mut stat = query::stat_fs(view, total_bytes, free_bytes)?;
+    let accepting = live().filter(|node| !roster.duties.contains_key(&node.node));
     let (replication, min_copies) =
         rows::config(view)?.map_or((1, 1), |config| (config.default_replication, config.min_copies));
     let writable =

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_meta::machine::classes::ClassCommand;
-use dfs_meta::plan::repair::{ChunkView, ClassJudge, NodeView, Placing, Policy};
 use dfs_meta::state::rows::{self, PendingRow};
 use dfs_meta::{Body, Fault, View};
+use dfs_planner::repair::{ChunkView, ClassJudge, NodeView, Placing, Policy};
 use dfs_proto::class::Class;
 use dfs_proto::msg::node::Order;
 use dfs_proto::msg::placement::ClassState;

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use dfs_meta::Body;
 use dfs_meta::machine::admin_state;
-use dfs_meta::plan::compaction::{self, GatherPlan};
 use dfs_meta::state::rows::{self, ChunkRow, ChunkState, CompactionRow};
+use dfs_planner::compaction::{self, GatherPlan};
 use dfs_proto::limits::RANGE_EXTENTS_MAX;
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::meta::ReplicaAt;

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_meta::Body;
-use dfs_meta::plan::duty;
-use dfs_meta::plan::placement::NodeView;
+use dfs_planner::duty;
+use dfs_planner::placement::NodeView;
 use dfs_proto::msg::admin::{Duty, Liveness};
 use dfs_proto::msg::node::Order;
 use dfs_proto::{NodeId, WireError};

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::plan::repair::{Known, Trouble};
-use dfs_meta::plan::retention::loss::{Losses, Plan};
+use dfs_meta::inspect::health::Known;
 use dfs_meta::{Fault, View};
+use dfs_planner::repair::Trouble;
+use dfs_planner::retention::loss::{Losses, Plan};
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::{ErrorKind, WireError};
 use tokio::time::Instant;

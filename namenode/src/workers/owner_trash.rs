@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_meta::Body;
-use dfs_meta::plan::trash::owners::{beyond_owner_limits, trash_position};
+use dfs_meta::inspect::purge::owners::{beyond_owner_limits, trash_position};
 use dfs_proto::WireError;
 use dfs_proto::limits::TRASH_EMPTIED_MAX;
 use tokio::time::Instant;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_meta::Body;
+use dfs_meta::inspect::purge::quotas::{BeyondQuota, beyond_quota};
 use dfs_meta::machine::added::AddedCommand;
-use dfs_meta::plan::trash::quotas::{BeyondQuota, beyond_quota};
 use dfs_meta::state::rows::retained::next_recount;
 use dfs_proto::{InodeId, WireError};
 use tracing::info;

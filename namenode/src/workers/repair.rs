@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_meta::machine::chunk_keys::ChunkKeys;
-use dfs_meta::plan::repair::balance::{self, Share};
-use dfs_meta::plan::repair::{self, ChunkView, CopyPlan, CutPlan, DropPlan, Examiner, Plan, Survey, Window};
 use dfs_meta::state::rows;
 use dfs_meta::{Body, Fault};
+use dfs_planner::repair::balance::{self, Share};
+use dfs_planner::repair::{self, ChunkView, CopyPlan, CutPlan, DropPlan, Examiner, Plan, Survey, Window};
 use dfs_proto::chunk::digest_shard;
 use dfs_proto::class::Class;
 use dfs_proto::msg::admin::Liveness;

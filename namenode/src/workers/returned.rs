@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::plan::repair::Trouble;
 use dfs_meta::state::rows;
 use dfs_meta::{Fault, View};
+use dfs_planner::repair::Trouble;
 use dfs_proto::chunk::digest_shard;
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::{ChunkId, Epoch, NodeId, WireError};

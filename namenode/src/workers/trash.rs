@@ -5,9 +5,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use dfs_meta::Body;
-use dfs_meta::plan::retention::purging::EarlyPurge;
-use dfs_meta::plan::trash::{self, Reached};
+use dfs_meta::inspect::purge::{self, Reached};
 use dfs_meta::state::rows;
+use dfs_planner::retention::purging::EarlyPurge;
+use dfs_planner::trash;
 use dfs_proto::{Timestamp, WireError};
 use dfs_rpc::Moment;
 use tokio::time::Instant;
@@ -105,7 +106,7 @@ async fn pass(
         while !shutdown.is_cancelled() {
             let (due, entries);
             let page = namenode.read_long(move |view| {
-                let due = trash::due(view, now, kept_s, &mut reached)?;
+                let due = purge::due(view, now, kept_s, &mut reached)?;
                 let entries = if takes_all { due.clone() } else { early.select(view, now, keep_s, due.clone())? };
                 Ok((due, entries, reached, early))
             });

@@ -1,4 +1,4 @@
-//! Addresses in configuration files: `IP:PORT` or `HOST:PORT`. For use as `#[serde(with = "dfs_rpc::address")]`.
+//! Addresses in configuration files: `IP:PORT` or `HOST:PORT`. For use as `#[serde(with = "crate::address")]`.
 //!
 //! Configurations and messages carry socket addresses. The process remembers which host name an address came from, and
 //! resolves that name again whenever it connects to the address. A wrong answer does no harm, because the peer's

@@ -6,7 +6,7 @@
 
 pub mod address;
 pub mod buffers;
-mod call;
+pub mod call;
 mod certificate;
 pub mod cold;
 pub mod config_file;

@@ -1,4 +1,4 @@
-//! TLS for a machine that has no certificate yet, and knows only a hash of the cluster's roots: `client/cli/JOIN.md`,
+//! TLS for a machine that has no certificate yet, and knows only a hash of the cluster's roots: `deploy/dfs/JOIN.md`,
 //! section 2. The caller sets the deadlines.
 
 use std::io;

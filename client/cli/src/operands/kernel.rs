@@ -13,7 +13,7 @@ use dfs_proto::ErrorKind;
 use rustix::io::Errno;
 
 use crate::error::{Failure, Result};
-use crate::local::mounts::FUSE_TYPE;
+use crate::operands::mounts::FUSE_TYPE;
 
 /// As in Linux.
 const SYMLINKS_MAX: usize = 40;

@@ -58,3 +58,6 @@ impl Devices {
         })
     }
 }
+
+/// The type of our mounts in the mount table.
+pub const FUSE_TYPE: &str = "fuse.dfs";

@@ -1,7 +1,7 @@
 //! Errors as gRPC reports them.
 
 use dfs_client::ErrorKind;
-use dfs_client::api::history::migration::has_moved;
+use dfs_client::api::moved::has_moved;
 use tonic::{Code, Status};
 
 pub type Result<T = ()> = std::result::Result<T, Status>;

@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use dfs_client::api::history::migration::has_moved;
+use dfs_client::api::moved::has_moved;
 use dfs_client::proto::refusals::Reason;
 use dfs_client::{Error, ErrorKind};
 

@@ -123,7 +123,7 @@ impl From<tokio::task::JoinError> for Error {
 
 /// Whether another client has removed the name or inode that a call was about.
 pub fn is_gone(error: &dfs_client::Error) -> bool {
-    dfs_client::api::history::migration::is_removed(error)
+    dfs_client::api::moved::is_removed(error)
 }
 
 /// As `is_gone`, or the bucket has moved to another metadata group. The caller looks the path up again.

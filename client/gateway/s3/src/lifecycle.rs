@@ -113,7 +113,7 @@ pub async fn sweep_bucket(store: &Store, bucket: &str, attr: &Attr, now_s: i64) 
     let Some(Lifecycle { caller, configuration, .. }) = &lifecycle else { return Ok(()) };
     // The source applies the rules, and its mirror would refuse a target that the gateway has changed.
     let names = [store.root.to_vec(), vec![crate::store::bucket_name(bucket)?]].concat();
-    if dfs_client::api::history::mirror::is_in_target(&store.dfs, &names).await? {
+    if dfs_trees::mirror::is_in_target(&store.dfs, &names).await? {
         return Ok(());
     }
     // The lost cluster may have withdrawn the rules, and their owner needs a key to do that again.

@@ -8,7 +8,6 @@ use dfs_proto::msg::history::{Cursor, Snapshot};
 use dfs_proto::{ErrorKind, NodeId, SessionId};
 
 pub use super::feed::records::Meaning;
-pub use super::restore::selective::{Conflict, Reason, Selection, SelectiveUndo};
 use crate::api::added::ask_leader;
 use crate::api::dfs::Dfs;
 use crate::error::{Result, unexpected_answer};

@@ -36,7 +36,7 @@ pub async fn change(dfs: &Dfs, caller: &Caller, change: ProtectionChange) -> Res
 
 /// Makes all mounts flush before a file is cloned and locked. Returns the number of those that did not.
 pub async fn flush_writers(dfs: &Dfs, file: InodeId) -> Result<u32> {
-    dfs.flush_for(&Caller::ROOT, None, file).await
+    super::flush_for(dfs, &Caller::ROOT, None, file).await
 }
 
 /// The snapshots with a lock or a hold that the caller can reach.
@@ -115,7 +115,7 @@ async fn schedules_in_group(dfs: &Dfs, caller: &Caller) -> Result<BTreeMap<Inode
 }
 
 /// The directories above this one that may keep users out.
-pub(super) async fn closed_parents(dfs: &Dfs, directory: InodeId) -> Result<Vec<FilePermissions>> {
+pub async fn closed_parents(dfs: &Dfs, directory: InodeId) -> Result<Vec<FilePermissions>> {
     let group = dfs.at(directory).await?;
     let mut all = closed_in_group(group, directory).await?;
     // For a confined key, the group has added the directories above the junction.
@@ -134,7 +134,7 @@ async fn closed_in_group(dfs: &Dfs, directory: InodeId) -> Result<Vec<FilePermis
 }
 
 /// Whether the cluster has `/.hdfs-names`, and the name of an ID there.
-pub(super) async fn hdfs_name(dfs: &Dfs, id: u32) -> Result<(bool, Option<Vec<u8>>)> {
+pub async fn hdfs_name(dfs: &Dfs, id: u32) -> Result<(bool, Option<Vec<u8>>)> {
     let reply = ask(dfs, &Caller::ROOT, ProtectionRequest::HdfsName(id)).await?;
     expect_reply!(reply, ProtectionReply::HdfsName { has_registry, name } => (has_registry, name), "HdfsName")
 }

@@ -34,7 +34,7 @@ impl Paths {
 
     /// The last paths of a group's removed and detached junctions. Only root gets any, because the permissions of the
     /// directories that were above them are unknown.
-    pub(in crate::api) async fn former(&self, handle: &Dfs) -> Result<Paths> {
+    pub async fn former(&self, handle: &Dfs) -> Result<Paths> {
         let mut junctions: BTreeMap<_, _> =
             self.targets(handle).await?.into_iter().map(|it| (it.id, it.path)).collect();
         junctions.retain(|id, path| path.starts_with(b"/") && !self.junctions.contains_key(id));
@@ -81,7 +81,7 @@ impl Paths {
     }
 
     /// The group of the junction that is at or above a user's path.
-    pub(in crate::api) fn group_of(&self, names: &[dfs_proto::Name]) -> Option<GroupId> {
+    pub fn group_of(&self, names: &[dfs_proto::Name]) -> Option<GroupId> {
         let covers = |path: &[u8]| {
             let mut names = names.iter();
             path[1..].split(|byte| *byte == b'/').all(|own| names.next().is_some_and(|name| name.as_bytes() == own))

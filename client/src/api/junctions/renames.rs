@@ -64,7 +64,7 @@ impl Dfs {
     }
 
     /// Whether a junction at or below this entry of group 0 has a locked file.
-    pub(in crate::api) async fn has_locked_junction(&self, caller: &Caller, top: InodeId) -> Result<bool> {
+    pub async fn has_locked_junction(&self, caller: &Caller, top: InodeId) -> Result<bool> {
         let viewer = if self.scope().await?.users.map_uid(0) != 0 { caller.clone() } else { Caller::ROOT };
         let junctions = unless_refused(self.junctions_below(&viewer, top).await)?.unwrap_or_default();
         if junctions.iter().any(|junction| junction.path.is_none()) {

@@ -25,7 +25,7 @@ const CLIENT: Layered = Layered {
 /// The tests of the state machine check their results with queries and `fsck`.
 const META: Layered = Layered {
     sources: "namenode/meta/src",
-    layers: &["state", "machine", "plan", "inspect"],
+    layers: &["state", "machine", "inspect"],
     others_are_above: true,
     exempts_tests: true,
     confined: None,
@@ -140,10 +140,10 @@ fn no_module_imports_from_a_layer_above_it() {
 }
 
 #[test]
-fn the_state_machine_cannot_reach_a_planner_by_any_path() {
+fn the_state_machine_cannot_reach_a_query_by_any_path() {
     for (source, named) in [
-        ("use crate::plan::repair::Known;", "plan"),
-        ("use crate::repair::Known;", "repair"),
+        ("use crate::inspect::health::Known;", "inspect"),
+        ("use crate::local::LocalTree;", "local"),
         ("use super::super::inspect::fsck;", "inspect"),
     ] {
         assert_eq!(META.violations("machine/tx.rs", source), [format!("machine/tx.rs names {named}")]);

@@ -33,12 +33,11 @@ use std::rc::Rc;
 use dfs_proto::msg::admin::{Counts, FsckReport, Problem, ProblemKind};
 use dfs_proto::{ChunkId, InodeId, Name};
 
+use crate::inspect::health::{self, Known};
 use crate::inspect::history::damage;
 use crate::inspect::risk;
-use crate::plan::repair::{self, Known};
 use crate::state::rows::{self, ChunkRow, Content, InodeRow};
 use crate::state::view::{Fault, View};
-
 use window::Window;
 
 /// Problems that a report lists. The rest are only counted.
@@ -188,7 +187,7 @@ fn check_counters(view: &dyn View, recounted: &Counts, found: &mut Findings) -> 
 }
 
 /// One path for each inode, or `None` if the first `names_max` names of the cluster do not give it.
-pub(crate) fn paths(view: &dyn View, inodes: &[InodeId], names_max: usize) -> Result<Vec<Option<String>>, Fault> {
+pub fn paths(view: &dyn View, inodes: &[InodeId], names_max: usize) -> Result<Vec<Option<String>>, Fault> {
     let text = |path: Vec<u8>| {
         let names = path.split(|byte| *byte == b'/').filter_map(|name| Name::new(name).ok());
         format!("/{}", names.map(|name| name.to_string()).collect::<Vec<_>>().join("/"))
@@ -219,9 +218,9 @@ fn count_chunk(
     live_nodes: usize,
 ) -> Result<(), Fault> {
     let is_lost = known.good(chunk, row) == 0;
-    let margin = if is_lost { crate::plan::erasure::margin(view, chunk, known)? } else { None };
+    let margin = if is_lost { crate::inspect::health::margin(view, chunk, known)? } else { None };
     let missing = report.chunks.missing;
-    repair::count(&mut report.chunks, chunk, row, known, live_nodes, margin);
+    health::count(&mut report.chunks, chunk, row, known, live_nodes, margin);
     if report.chunks.missing > missing && crate::machine::backup::retention::need(view, chunk, row)?.only_decodes() {
         report.chunks.missing = missing;
         report.chunks.under_replicated += 1;

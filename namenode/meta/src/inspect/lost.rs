@@ -5,27 +5,19 @@ use std::collections::BTreeMap;
 use dfs_proto::{ChunkId, InodeId, NodeId};
 
 use super::risk;
-use crate::plan::erasure;
-use crate::plan::repair::{Known, Survey};
+use crate::inspect::health::{self, Known};
 use crate::state::rows;
 use crate::state::view::{Fault, View};
 
 // These bound one search, which the console repeats every few seconds.
 const FILES_MAX: usize = if cfg!(test) { 3 } else { 500 };
-const CHUNKS_MAX: usize = 4096;
+pub const CHUNKS_MAX: usize = 4096;
 const ROWS_MAX: usize = 100_000;
 
 /// The chunks in which to look.
 pub struct Candidates {
-    chunks: Vec<ChunkId>,
-    complete: bool,
-}
-
-impl Candidates {
-    pub fn of(survey: &Survey) -> Candidates {
-        let (chunks, complete) = survey.missing(CHUNKS_MAX);
-        Candidates { chunks, complete }
-    }
+    pub chunks: Vec<ChunkId>,
+    pub complete: bool,
 }
 
 #[derive(Default)]
@@ -57,7 +49,7 @@ pub fn find(view: &dyn View, known: Known<'_>, candidates: Candidates) -> Result
             break;
         }
         let Some(row) = rows::chunk(view, chunk)? else { continue };
-        let is_missing = known.good(chunk, &row) == 0 && erasure::margin(view, chunk, known)?.is_none();
+        let is_missing = known.good(chunk, &row) == 0 && health::margin(view, chunk, known)?.is_none();
         if !is_missing && lost_end == 0 {
             continue;
         }

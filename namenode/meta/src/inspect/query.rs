@@ -28,7 +28,6 @@ use crate::machine::private::{self, Touched};
 use crate::machine::scope::Guard;
 use crate::machine::tx::{Failure, refuse, settle};
 use crate::machine::{domain, hashes, junctions, past, removal, tree};
-use crate::plan::placement::NodeView;
 use crate::state::locks;
 use crate::state::rows::{self, Content, UNDECIDED};
 use crate::state::view::{Fault, View};
@@ -145,7 +144,7 @@ fn dispatch(
         Query::LocateChunks { inode, grant, chunks } => {
             locate::locate_chunks(view, asker, nodes, *inode, grant, chunks)
         }
-        Query::StatFs => Ok(Answer::StatFs(stat_fs(view, &[])?)),
+        Query::StatFs => Ok(Answer::StatFs(stat_fs(view, 0, 0)?)),
         Query::Access { inode, mask } => access(view, asker, *inode, *mask),
         Query::TestLock { inode, claim } => test_lock(view, asker, *inode, claim),
         Query::GetXattr { inode, name } => xattrs::get(view, asker, *inode, name),
@@ -213,17 +212,13 @@ pub fn check_grants(view: &dyn View, session: SessionId, op: &Op) -> Result<Resu
     }))
 }
 
-/// Space for `df`: of the live nodes' disks, divided by the default replication.
-pub fn stat_fs(view: &dyn View, nodes: &[NodeView]) -> Result<StatFs, Fault> {
+/// Space for `df`: the size and the free space of the live datanodes' disks, divided by the default replication.
+pub fn stat_fs(view: &dyn View, total_bytes: u64, free_bytes: u64) -> Result<StatFs, Fault> {
     let copies = rows::config(view)?.map_or(1, |config| u64::from(config.default_replication.max(1)));
     let counts = rows::totals(view)?.counts;
-    let sum = |bytes: fn(&NodeView) -> u64| {
-        let live = nodes.iter().filter(|node| node.liveness == Liveness::Live);
-        live.fold(0u64, |total, node| total.saturating_add(bytes(node))) / copies
-    };
     Ok(StatFs {
-        total_bytes: sum(|node| node.total_bytes),
-        free_bytes: sum(|node| node.free_bytes),
+        total_bytes: total_bytes / copies,
+        free_bytes: free_bytes / copies,
         files: counts.files + counts.directories + counts.symlinks_and_specials,
     })
 }

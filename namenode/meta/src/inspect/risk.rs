@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use dfs_proto::msg::diagnose::{CHUNKS_MAX, ExposedChunk, INODES_MAX, PATHS_BYTES_MAX};
 use dfs_proto::{ChunkId, InodeId, Name, NodeId};
 
+use crate::inspect::health::Known;
 use crate::machine::links;
-use crate::plan::repair::Known;
 use crate::state::rows::{self, ChunkState, Content};
 use crate::state::spread::Place;
 use crate::state::view::{Fault, View};
@@ -47,7 +47,7 @@ pub fn exposed(
         if row.live_bytes == 0 || row.state == ChunkState::Gathering || row.is_written_off() {
             continue;
         }
-        if let Some(sets) = crate::plan::erasure::exposure(view, chunk, known, places, failed)? {
+        if let Some(sets) = crate::inspect::health::exposure(view, chunk, known, places, failed)? {
             let bytes = row.live_bytes.min(row.len.into());
             listed += sets.iter().map(|holders| 1 + holders.len()).sum::<usize>();
             chunks.extend(sets.into_iter().map(|holders| ExposedChunk { chunk, bytes, holders }));
@@ -178,8 +178,7 @@ fn path_of(mut inode: InodeId, entries: &BTreeMap<InodeId, (InodeId, Name)>) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::spread::tests::place;
-    use crate::testing::{NODES, Rig};
+    use crate::testing::{NODES, Rig, place};
 
     fn all_pages(rig: &Rig, known: Known<'_>, places: [Place; 4], failed: &[NodeId]) -> Vec<ExposedChunk> {
         let (places, failed) = (NODES.into_iter().zip(places).collect(), failed.iter().copied().collect());

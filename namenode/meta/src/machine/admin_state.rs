@@ -21,7 +21,7 @@ pub fn removed(node: NodeId) -> String {
 }
 
 /// Refuses a step that skips something.
-pub(crate) fn check_step(node: NodeId, before: Duty, after: Duty) -> Result<(), WireError> {
+pub fn check_step(node: NodeId, before: Duty, after: Duty) -> Result<(), WireError> {
     let allowed = match before {
         Duty::Serving | Duty::Maintenance { .. } => {
             matches!(

@@ -5,7 +5,7 @@ pub mod counter;
 pub mod credentials;
 pub mod full;
 pub mod restore;
-pub(crate) mod retention;
+pub mod retention;
 pub mod traces;
 
 use dfs_proto::msg::backup::{BACKUP_TEXT_MAX, BACKUPS_MAX, BackupInfo, Backups};
@@ -18,7 +18,6 @@ use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::{chunks, stripes};
 use crate::state::rows::{self, BackupsRow, ChunkRow, CompactionRow, Pin, RetainedRow, SafeModeRow};
 use crate::state::view::{Fault, View};
-
 use retention::Pins;
 
 pub use restore::{Restore, restore, time_floor};
@@ -227,6 +226,3 @@ pub fn judge(row: &ChunkRow, node: NodeId, report: &ReplicaReport) -> Finding {
         _ => Finding::Nothing,
     }
 }
-
-#[cfg(test)]
-mod tests;

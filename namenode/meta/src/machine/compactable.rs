@@ -22,7 +22,7 @@ pub enum Purpose {
 
 impl Purpose {
     /// Whether the chunk's row alone makes it a candidate.
-    pub(crate) fn selects(self, row: &ChunkRow) -> bool {
+    pub fn selects(self, row: &ChunkRow) -> bool {
         is_in_use(row)
             && match self {
                 Purpose::Reclaim => row.live_bytes.saturating_mul(2) < u64::from(row.len),
@@ -33,7 +33,7 @@ impl Purpose {
 }
 
 /// A sealed chunk without live bytes exists only for backups or for its stripe.
-pub(crate) fn is_in_use(row: &ChunkRow) -> bool {
+pub fn is_in_use(row: &ChunkRow) -> bool {
     row.is_sealed() && row.live_bytes > 0
 }
 

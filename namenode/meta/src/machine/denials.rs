@@ -72,8 +72,7 @@ mod tests {
     use dfs_proto::SetAttr;
 
     use super::*;
-    use crate::state::acl::tests::acl;
-    use crate::testing::{Rig, kind_of};
+    use crate::testing::{Rig, acl, kind_of};
 
     const ACCESS: &str = "system.posix_acl_access";
     const REFUSED: Option<ErrorKind> = Some(ErrorKind::NotPermitted);

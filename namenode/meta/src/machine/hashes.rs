@@ -12,7 +12,7 @@ use crate::state::rows::{self, HashesRow};
 use crate::state::view::{Fault, View};
 
 /// The subtrees that are recorded for this version of the file.
-pub(crate) fn recorded(view: &dyn View, inode: InodeId, version: u64) -> Result<Vec<Subtree>, Fault> {
+pub fn recorded(view: &dyn View, inode: InodeId, version: u64) -> Result<Vec<Subtree>, Fault> {
     let row = rows::get(view, &HashesRow::key(inode))?;
     Ok(row.filter(|row| row.version == version).map(|row| row.subtrees).unwrap_or_default())
 }

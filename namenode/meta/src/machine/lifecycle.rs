@@ -258,3 +258,13 @@ fn store(tx: &mut Tx<'_>, chunk: ChunkId, old: Option<LifecycleRow>, new: Option
     }
     Ok(())
 }
+
+/// Whether a chunk wants a scheme although one of its files has no policy, and no review is going to notice. A compaction
+/// under rules 5 can leave such a chunk.
+pub fn is_encoded_without_policy(view: &dyn View, chunk: ChunkId) -> Result<bool, Fault> {
+    if rows::get(view, &LifecycleRow::key(chunk))?.is_some() || stripes::wanted(view, chunk)?.is_none() {
+        return Ok(false);
+    }
+    let Some(inode) = rows::chunk_files_from(view, chunk, InodeId(0), 1)?.pop() else { return Ok(false) };
+    Ok(rows::governed(view)?.is_some() && !rows::member(view, inode)?.policy.is_set())
+}

@@ -81,7 +81,7 @@ pub(crate) fn parents(view: &dyn View, inode: InodeId, limit: usize) -> Result<B
 }
 
 /// The names that lead from the root to a directory. `None` if it is gone, in the trash or in a detached tree.
-pub(crate) fn path(view: &dyn View, mut directory: InodeId) -> Result<Option<Vec<Link>>, Fault> {
+pub fn path(view: &dyn View, mut directory: InodeId) -> Result<Option<Vec<Link>>, Fault> {
     let (mut links, mut seen) = (Vec::new(), BTreeSet::new());
     while directory != InodeId::ROOT {
         if !seen.insert(directory) {

@@ -6,7 +6,7 @@
 pub(crate) mod allocate;
 pub(crate) mod clone;
 pub(crate) mod commit;
-pub(crate) mod compact;
+pub mod compact;
 pub(crate) mod concat;
 pub(crate) mod datanode;
 pub(crate) mod delegate;
@@ -27,7 +27,7 @@ pub(crate) mod open;
 pub(crate) mod passed;
 pub(crate) mod publish;
 pub(crate) mod reclaim;
-pub(crate) mod recover;
+pub mod recover;
 pub(crate) mod release;
 pub(crate) mod remove_tree;
 pub(crate) mod rename;

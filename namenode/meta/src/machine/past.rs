@@ -20,7 +20,7 @@ pub use sweep::{Swept, needless};
 const PAGE: usize = if cfg!(test) { 3 } else { 1024 };
 
 /// Of tables that say nothing of the tree the rows are as they are now.
-pub(crate) struct Past<'v> {
+pub struct Past<'v> {
     view: &'v dyn View,
     snapshot: SnapshotId,
     /// The number that was given last.
@@ -231,7 +231,7 @@ pub(crate) fn within<T>(
 
 /// What was noted of a row for this snapshot or for the first one behind it, up to the last; `None` if nothing has changed
 /// since.
-pub(crate) fn noted(
+pub fn noted(
     view: &dyn View,
     table: Table,
     key: &[u8],
@@ -303,6 +303,3 @@ impl Named {
 pub(crate) fn directory_name() -> Result<Name, Fault> {
     Name::new(SnapshotId::DIRECTORY).map_err(|error| Fault(format!("invalid name for the snapshot directory: {error}")))
 }
-
-#[cfg(test)]
-mod tests;

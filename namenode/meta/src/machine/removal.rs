@@ -98,7 +98,7 @@ pub(crate) fn require_attached(view: &dyn View, inodes: impl IntoIterator<Item =
 }
 
 /// Whether `inode` is one of the directories `tops`, or a directory below one.
-pub(crate) fn lies_in(view: &dyn View, mut inode: InodeId, tops: &[InodeId]) -> Result<bool, Fault> {
+pub fn lies_in(view: &dyn View, mut inode: InodeId, tops: &[InodeId]) -> Result<bool, Fault> {
     // Brent's cycle detection: a damaged tree must not make the walk endless.
     let (mut mark, mut steps) = (inode, 0u64);
     while inode != InodeId::ROOT {

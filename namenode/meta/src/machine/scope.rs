@@ -2,7 +2,7 @@
 //! batch and every query of a restricted key. `needs` says what each request needs, `reach` which inodes a key can
 //! name, and `screen` what the leader refuses before it proposes an operation. See CONSISTENCY.md, section 12.
 
-pub(crate) mod ancestors;
+pub mod ancestors;
 pub mod claims;
 pub mod copies;
 pub(crate) mod delegable;

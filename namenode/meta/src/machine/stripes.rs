@@ -1,5 +1,5 @@
 //! Erasure coding across sealed chunks: the commands, and what follows when a member is deleted or its replication
-//! changes. `CONSISTENCY.md`, section 9.5, has the argument. `plan::erasure` chooses the members.
+//! changes. `CONSISTENCY.md`, section 9.5, has the argument. `dfs_planner::erasure` chooses the members.
 
 mod steps;
 
@@ -100,7 +100,7 @@ pub fn is_tight(scheme: Scheme, lens: &[u32]) -> bool {
 }
 
 /// The replicas that `End` demands of a member.
-pub(crate) fn data_replicas(
+pub fn data_replicas(
     view: &dyn View,
     stripe: &StripeRow,
     (chunk, row): (ChunkId, &ChunkRow),
@@ -115,6 +115,3 @@ pub fn may_resume(view: &dyn View, stripe: &StripeRow) -> Result<bool, Fault> {
     let (_, list) = list_of(view, &StripeRow { state: StripeState::Coded, ..stripe.clone() })?;
     Ok(rules::hold(view, 6)? && list.is_ok_and(|list| list != Some(StripeList::Outdated)))
 }
-
-#[cfg(test)]
-mod tests;

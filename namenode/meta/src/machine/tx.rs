@@ -14,7 +14,7 @@ use crate::state::view::{Change, Fault, Mark, Overlay, Table, View};
 
 /// Why a command was not done.
 #[derive(Debug)]
-pub(crate) enum Failure {
+pub enum Failure {
     /// The state is unreadable: applying stops.
     Fault(Fault),
     /// The command is refused, and what it did so far is taken back.
@@ -34,11 +34,11 @@ impl From<WireError> for Failure {
 }
 
 /// A refusal as an error, for `ok_or_else` and `Err(..)?`.
-pub(crate) fn refuse(kind: ErrorKind, message: impl Into<String>) -> Failure {
+pub fn refuse(kind: ErrorKind, message: impl Into<String>) -> Failure {
     Failure::Refused(WireError::new(kind, message))
 }
 
-pub(crate) struct Tx<'v> {
+pub struct Tx<'v> {
     rows: Overlay<'v>,
     /// `None` until genesis.
     pub config: Option<Config>,
@@ -51,7 +51,7 @@ pub(crate) struct Tx<'v> {
     /// Whether the cluster has ever had a quota or a policy.
     pub governed: bool,
     /// What `domain::settle` has yet to handle. Empty unless `governed`.
-    pub pending: Vec<Pending>,
+    pub(crate) pending: Vec<Pending>,
     /// Whether commands maintain the link index.
     pub has_links: bool,
     /// Whether the change feed is on.
@@ -65,7 +65,7 @@ pub(crate) struct Tx<'v> {
     /// What the other groups have prepared for the snapshot that the command takes.
     pub span: Option<super::junctions::spans::Span>,
     /// What `feed::settle` has yet to handle.
-    pub notes: Vec<feed::Note>,
+    pub(crate) notes: Vec<feed::Note>,
     /// The leader's time of the current command.
     pub now: Timestamp,
     /// The current command is a Hadoop client's, and gets the ownership rules of HDFS.

@@ -22,7 +22,7 @@ const LOOKED_UP_AT_ONCE: usize = 4;
 /// Bytes of chunks that files began or ceased to use during one command. The extent rows are changed
 /// at once; the chunks' rows when all is known, in [`Usage::settle`].
 #[derive(Default)]
-pub(crate) struct Usage {
+pub struct Usage {
     users: BTreeMap<(ChunkId, User), Delta>,
     /// Empty unless there are snapshots.
     losses: BTreeMap<InodeId, Loss>,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 /// Takes some 30 bytes for each word of 64 numbers that has a member.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
-pub(crate) struct Bitmap(BTreeMap<u64, u64>);
+pub struct Bitmap(BTreeMap<u64, u64>);
 
 impl Bitmap {
     pub fn insert(&mut self, number: u64) {

@@ -105,7 +105,7 @@ pub(crate) fn punch(extents: &[Extent], start: u64, end: u64) -> Vec<Extent> {
 }
 
 /// Joins neighbours that go on where the one before ends, in the file and in the chunk.
-pub(crate) fn coalesce(ordered: impl IntoIterator<Item = Extent>) -> Vec<Extent> {
+pub fn coalesce(ordered: impl IntoIterator<Item = Extent>) -> Vec<Extent> {
     let mut joined: Vec<Extent> = Vec::new();
     for extent in ordered {
         match joined.last_mut() {
@@ -117,7 +117,7 @@ pub(crate) fn coalesce(ordered: impl IntoIterator<Item = Extent>) -> Vec<Extent>
 }
 
 /// Sum of the lengths.
-pub(crate) fn mapped_bytes(extents: &[Extent]) -> u64 {
+pub fn mapped_bytes(extents: &[Extent]) -> u64 {
     extents.iter().map(|extent| u64::from(extent.len)).sum()
 }
 

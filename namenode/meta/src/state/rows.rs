@@ -80,10 +80,10 @@
 //! by one forward seek. By their start it would take a backward seek, or a walk over everything that
 //! starts within one chunk's length before the offset.
 
-pub(crate) mod access;
+pub mod access;
 pub mod backups;
 mod calls;
-mod chunks;
+pub mod chunks;
 mod classes;
 mod cluster;
 pub mod compactions;
@@ -191,11 +191,12 @@ pub use settings::{DefaultsRow, SettingRow, delegations_enabled, min_copies_of, 
 pub use snapshots::{
     KeptRow, PastRow, SnapshotRow, SnapshotsRow, kept, kept_of, snapshot, snapshot_of, snapshots, snapshots_row,
 };
+pub(crate) use stripes::count_due;
+pub use stripes::due_chunks_from;
 pub use stripes::{
     CodingRow, DueCodingRow, ListedStripeRow, StripeCountsRow, StripeList, StripeMember, StripeRow, coding, due_chunks,
     due_schemes, listed_stripes, stripe, stripe_counts, stripes_from,
 };
-pub(crate) use stripes::{count_due, due_chunks_from};
 pub use trash::{GrownRow, HistoryRow, grown, history};
 pub(crate) use xattrs::xattr_key;
 pub use xattrs::{XattrRow, xattr, xattrs};
@@ -286,11 +287,7 @@ pub(crate) fn try_scan_all<R: Row>(view: &dyn View, visit: &mut TryVisit<'_, R>)
 }
 
 /// Visits the rows whose keys begin with `prefix`, until `visit` fails. `visit` may read other rows.
-pub(crate) fn try_scan_prefix<R: Row>(
-    view: &dyn View,
-    prefix: &[u8],
-    visit: &mut TryVisit<'_, R>,
-) -> Result<(), Fault> {
+pub fn try_scan_prefix<R: Row>(view: &dyn View, prefix: &[u8], visit: &mut TryVisit<'_, R>) -> Result<(), Fault> {
     let mut outcome = Ok(());
     scan_prefix::<R>(view, prefix, &mut |key, row| {
         outcome = visit(key, row);
@@ -302,7 +299,7 @@ pub(crate) fn try_scan_prefix<R: Row>(
 pub(crate) type TryVisit<'a, R> = dyn FnMut(&[u8], R) -> Result<(), Fault> + 'a;
 
 /// The number at byte `at` of the key of a row.
-pub(crate) fn key_number<R: Row>(key: &[u8], at: usize) -> Result<u64, Fault> {
+pub fn key_number<R: Row>(key: &[u8], at: usize) -> Result<u64, Fault> {
     number_at(R::TABLE, key, at)
 }
 
@@ -320,12 +317,12 @@ fn prefix_end(prefix: &[u8]) -> Vec<u8> {
 }
 
 /// A row that does not decode is damage (or a newer version's): nothing may be concluded from it.
-pub(crate) fn decode<R: Row>(key: &[u8], bytes: &[u8]) -> Result<R, Fault> {
+pub fn decode<R: Row>(key: &[u8], bytes: &[u8]) -> Result<R, Fault> {
     codec::decode(bytes).map_err(|error| Fault(format!("{} row {key:02x?}: {error}", R::TABLE.name())))
 }
 
 /// The bytes of a row.
-pub(crate) fn encode<R: Row>(row: &R) -> Result<Vec<u8>, Fault> {
+pub fn encode<R: Row>(row: &R) -> Result<Vec<u8>, Fault> {
     codec::encode(row).map_err(|error| Fault(format!("{} row: {error}", R::TABLE.name())))
 }
 

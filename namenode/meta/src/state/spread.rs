@@ -40,13 +40,9 @@ impl Place {
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
+mod tests {
     use super::*;
-
-    /// Machine `machine` in rack `rack`.
-    pub(crate) fn place(rack: u8, machine: u8) -> Place {
-        Place { rack: format!("r{rack}").into(), machine: Some(IpAddr::from([10, 0, rack, machine])) }
-    }
+    use crate::testing::place;
 
     #[test]
     fn one_machine_is_worse_than_one_rack_and_two_in_a_rack_are_worse_than_one_on_the_machine() {

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use dfs_console::{Count, Tally, Transfer};
-use dfs_meta::plan::repair::NodeChunks;
+use dfs_planner::repair::NodeChunks;
 use dfs_proto::{ChunkId, NodeId};
 use tokio::time::Instant;
 

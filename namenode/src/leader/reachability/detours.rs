@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use dfs_meta::plan::placement::NodeView;
+use dfs_planner::placement::NodeView;
 use dfs_proto::NodeId;
 
 /// Pairs of a datanode and one to which it cannot connect.

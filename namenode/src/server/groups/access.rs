@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use dfs_meta::machine::scope;
 use dfs_meta::machine::scope::copies::AccessCommand;
-use dfs_meta::plan::access::{AccessChanges, AccessReport, groups_in_scope, has_restricted_keys};
 use dfs_meta::state::rows::rotation::roots;
+use dfs_planner::access::{AccessChanges, AccessReport, groups_in_scope, has_restricted_keys};
 use dfs_proto::msg::groups::{Contact, GroupEntry, GroupId, GroupsReply, GroupsRequest, SharedItem};
 use dfs_proto::msg::meta::Op;
 use dfs_proto::{InodeId, NodeId, WireError};

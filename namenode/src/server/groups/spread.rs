@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_meta::machine::groups::{GroupsCommand, formed_again};
-use dfs_meta::plan::groups::{add_to_plan, admin_states, shared_items};
 use dfs_meta::state::rows;
+use dfs_planner::groups::{add_to_plan, admin_states, shared_items};
 use dfs_proto::msg::added::{AddedReply, AddedRequest, Call};
 use dfs_proto::msg::admin::{AdminReply, AdminRequest, DutyPlan};
 use dfs_proto::msg::group::{GroupReply, GroupRequest};

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use dfs_meta::plan::repair::Changes;
 use dfs_meta::state::rows;
 use dfs_meta::{Change, Fault, Table, View};
+use dfs_planner::repair::Changes;
 use dfs_proto::NodeId;
 use dfs_proto::msg::admin::Duty;
 use parking_lot::Mutex;

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
 
-use dfs_meta::plan::compaction::defragment::{self, Step};
-use dfs_meta::plan::compaction::{Conditions, GatherPlan};
 use dfs_meta::{Fault, View};
+use dfs_planner::compaction::defragment::{self, Step};
+use dfs_planner::compaction::{Conditions, GatherPlan};
 use dfs_proto::InodeId;
 use dfs_proto::limits::DEFRAGMENT_REGION_BYTES;
 

@@ -4,12 +4,12 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use dfs_meta::inspect::health::Known;
 use dfs_meta::machine::compactable::Purpose;
-use dfs_meta::plan::compaction::{self, Backlog, Candidate, Conditions, GatherPlan, Index};
-use dfs_meta::plan::placement::{self, NodeView, Wanted};
-use dfs_meta::plan::repair::Known;
 use dfs_meta::state::rows::{self, CompactionRow};
 use dfs_meta::{Fault, View};
+use dfs_planner::compaction::{self, Backlog, Candidate, Conditions, GatherPlan, Index};
+use dfs_planner::placement::{self, NodeView, Wanted};
 use dfs_proto::limits::{CHUNK_MAX, REPLICATION_MAX};
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::placement::Rule;

@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use dfs_meta::Fault;
+use dfs_meta::inspect::health;
 use dfs_meta::machine::admin_state;
 use dfs_meta::machine::stripes::{StripeCommand, may_resume};
-use dfs_meta::plan::erasure::{self, Siblings};
-use dfs_meta::plan::retention::dissolving;
-use dfs_meta::plan::retention::loss::Losses;
 use dfs_meta::state::rows::{self, StripeList, StripeMember, StripeRow};
+use dfs_planner::erasure::{self, Siblings};
+use dfs_planner::retention::dissolving;
+use dfs_planner::retention::loss::Losses;
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::node::Order;
 use dfs_proto::msg::stripes::{StripeState, StripeTicket};
@@ -127,7 +128,7 @@ impl Pass<'_> {
             self.commands.push(StripeCommand::End { stripe: id });
         }
         // A stripe that waits for datanodes to return must not hold up the others.
-        let is_copying = progress.awaited > 0 && erasure::margin_of(self.view, stripe, self.known)?.is_some();
+        let is_copying = progress.awaited > 0 && health::margin_of(self.view, stripe, self.known)?.is_some();
         self.dissolving += usize::from(progress.lost == 0 || is_copying);
         self.space.promise(self.view, stripe)?;
         if !self.is_stalled(id, stripe, progress.awaited + progress.lost) {

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use dfs_meta::Fault;
 use dfs_meta::machine::stripes::{self, StripeCommand};
-use dfs_meta::plan::erasure::form::{self, Piece};
-use dfs_meta::plan::placement::NodeView;
 use dfs_meta::state::rows::{self, StripeList};
+use dfs_planner::erasure::form::{self, Piece};
+use dfs_planner::placement::NodeView;
 use dfs_proto::erasure::{BLOCK, Scheme};
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::{ChunkId, NodeId};

@@ -5,13 +5,15 @@
 use std::time::Duration;
 
 use dfs_meta::Fault;
-use dfs_meta::plan::erasure::{self, Siblings, form};
-use dfs_meta::plan::placement::NodeView;
-use dfs_meta::plan::repair::ChunkView;
-use dfs_meta::plan::retention::dissolving::{self, Broken};
-use dfs_meta::plan::retention::loss::Losses;
+use dfs_meta::inspect::health;
+use dfs_meta::machine::lifecycle;
 use dfs_meta::state::rows::{self, StripeRow};
 use dfs_meta::state::spread::Place;
+use dfs_planner::erasure::{Siblings, form};
+use dfs_planner::placement::NodeView;
+use dfs_planner::repair::ChunkView;
+use dfs_planner::retention::dissolving::{self, Broken};
+use dfs_planner::retention::loss::Losses;
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::stripes::StripeState;
 use dfs_proto::{ChunkId, NodeId};
@@ -71,10 +73,10 @@ impl Pass<'_> {
     /// Returns the member for which it has ordered a copy.
     fn review(&mut self, id: ChunkId, stripe: &StripeRow) -> Result<Option<ChunkId>, Fault> {
         for chunk in stripe.data().iter().map(|member| member.chunk) {
-            self.to_replicate.extend(dissolving::is_encoded_without_policy(self.view, chunk)?.then_some(chunk));
+            self.to_replicate.extend(lifecycle::is_encoded_without_policy(self.view, chunk)?.then_some(chunk));
         }
         let (mut at, mut with_spare, mut has_lost) = (Vec::new(), 0, false);
-        for (member, holders) in stripe.members.iter().zip(erasure::readable(self.view, stripe, self.known)?) {
+        for (member, holders) in stripe.members.iter().zip(health::readable(self.view, stripe, self.known)?) {
             match holders[..] {
                 [] => has_lost = true,
                 [node] => at.push(node),

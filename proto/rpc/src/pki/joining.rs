@@ -1,4 +1,4 @@
-//! Certificates for private keys that the authority never sees. `client/cli/JOIN.md` specifies the exchange.
+//! Certificates for private keys that the authority never sees. `deploy/dfs/JOIN.md` specifies the exchange.
 
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 mod mode;
 
-use dfs_client::api::history::migration::is_removed;
+use dfs_client::api::moved::is_removed;
 use dfs_proto::{Attr, FileKind, SetAttr};
 
 use self::mode::ModeChange;

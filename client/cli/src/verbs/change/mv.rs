@@ -1,10 +1,10 @@
 use std::cell::Cell;
 use std::collections::HashSet;
 
-use dfs_client::api::history::moving::{Move, crosses_groups};
 use dfs_client::files::replace::rename_over;
 use dfs_proto::msg::meta::RenameMode;
 use dfs_proto::{ErrorKind, FileKind, InodeId, Name};
+use dfs_trees::moving::{Move, crosses_groups};
 
 use crate::context::Context;
 use crate::error::{Failure, Result, Tally};

@@ -1,4 +1,5 @@
 use dfs_proto::Name;
+use dfs_trees::clone;
 use serde_json::json;
 
 use crate::context::Context;
@@ -38,7 +39,7 @@ async fn clone(context: &Context, remote: &Remote, Args { source, destination, s
         None => remote.stat(source).await?,
     };
     let (parent, name) = remote.place(destination).await?;
-    let cloned = remote.dfs.clone_tree(&remote.caller, source.inode, parent, &name).await?;
+    let cloned = clone::clone_tree(&remote.dfs, &remote.caller, source.inode, parent, &name).await?;
     restore::warn_of_inexact(context, destination, &cloned);
     restore::warn_of_paths(context, destination, "dfs reserves some names, so the clone lacks", &cloned.left_out);
     if !context.out.json {

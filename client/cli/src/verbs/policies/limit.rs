@@ -7,7 +7,7 @@ use serde_json::json;
 use crate::certificates::{self, Holder};
 use crate::context::Context;
 use crate::error::{Failure, Result};
-use crate::local::layout::Layout;
+use crate::layout::Layout;
 use crate::table::Table;
 use crate::{units, users};
 

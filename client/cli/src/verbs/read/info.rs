@@ -11,17 +11,19 @@ use dfs_proto::msg::meta::ReplicaAt;
 use dfs_proto::{ChunkId, ErrorKind, FileKind, NodeId, Timestamp};
 use serde_json::{Value, json};
 
+use crate::cluster_status::liveness_name;
+use crate::units::ago_s;
+
 pub use self::stripes::Stripes;
 use crate::context::Context;
 use crate::error::{Failure, Result, Tally};
-use crate::operands;
+use crate::node_names::NodeNames;
 use crate::output::{Tone, put_bytes};
 use crate::path::DfsPath;
 use crate::placement::Reasons;
 use crate::remote::Remote;
 use crate::text::{self, plural};
-use crate::units;
-use crate::verbs::monitor::status::NodeNames;
+use crate::{operands, units};
 
 /// Show the extents, chunks and replica locations of files
 #[derive(clap::Args, Debug)]
@@ -54,7 +56,7 @@ async fn print_file(context: &Context, remote: &Remote, names: &NodeNames, path:
         return Err(Failure::of(ErrorKind::InvalidArgument, "not a regular file"));
     }
     let info = remote.dfs.file_info(attr.inode).await?;
-    let status = crate::verbs::monitor::status::ask(&remote.dfs).await?;
+    let status = crate::cluster_status::ask(&remote.dfs).await?;
     let verified = Verified::ask(&remote.dfs, &status, &info).await;
     let stripes = Stripes::ask(&remote.dfs, attr.inode, &info).await?;
     let reasons = Reasons::ask(&remote.dfs, &info, stripes.coded_members()).await;
@@ -141,7 +143,7 @@ impl Verified {
     /// Which of the replicas has waited longest.
     pub fn line(&self, names: &NodeNames) -> Option<String> {
         let (chunk, node, secs) = self.oldest()?;
-        let age = units::duration(Duration::from_secs(crate::verbs::monitor::status::ago_s(secs)));
+        let age = units::duration(Duration::from_secs(ago_s(secs)));
         Some(format!("  oldest verification: chunk {chunk} on {}, {age} ago", names.of(node)))
     }
 }
@@ -177,7 +179,7 @@ fn replica(node: NodeId, liveness: Liveness, damaged: bool, names: &NodeNames) -
     match liveness {
         _ if damaged => format!("{}(damaged)", names.of(node)),
         Liveness::Live => names.of(node),
-        other => format!("{}({})", names.of(node), crate::verbs::monitor::status::liveness_name(other)),
+        other => format!("{}({})", names.of(node), liveness_name(other)),
     }
 }
 
@@ -203,7 +205,7 @@ pub fn object(info: &FileInfo, verified: &Verified, names: &NodeNames) -> Value 
                 .iter()
                 .map(|(node, liveness)| {
                     json!({
-                        "node": node, "name": names.of(*node), "state": crate::verbs::monitor::status::liveness_name(*liveness),
+                        "node": node, "name": names.of(*node), "state": liveness_name(*liveness),
                         "damaged": chunk.damaged.contains(node), "last_verified": verified.at(chunk.chunk, *node),
                     })
                 })

@@ -7,12 +7,13 @@ use dfs_client::history::ChangeAction;
 use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::junctions::JunctionId;
 use dfs_proto::{ErrorKind, InodeId, Name, SessionId};
+use dfs_trees::versions;
 use serde_json::json;
 
 use super::snapshot::find;
 use crate::context::Context;
 use crate::error::{Failure, Result};
-use crate::local::layout::Layout;
+use crate::layout::Layout;
 use crate::output::put_bytes;
 use crate::path::DfsPath;
 use crate::remote::Remote;
@@ -73,7 +74,7 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
 
 async fn blame(context: &Context, remote: &Remote, args: &Args) -> Result {
     let path = remote.real(&args.path, false).await?;
-    let inode = remote.dfs.find_in(&remote.caller, None, &path.to_bytes()).await?.map(|attr| attr.inode);
+    let inode = versions::find_in(&remote.dfs, &remote.caller, None, &path.to_bytes()).await?.map(|attr| attr.inode);
     let (time, since) =
         (ClusterTime::read(&remote.dfs).await?, args.since.as_ref().map(|age| context.out.checked(age)));
     let by = with_local_keys(context, remote, &args.by).await?;

@@ -6,12 +6,13 @@ pub mod restore;
 mod schedule;
 
 use dfs_client::api::groups::handle_at;
-use dfs_client::api::history::migration::copies;
 use dfs_client::api::history::protection;
+use dfs_client::api::moved::find_copies;
 use dfs_client::history::Snapshot;
 use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::keys::Scope;
 use dfs_proto::{Caller, ErrorKind, InodeId, Name, SnapshotId, Timestamp};
+use dfs_trees::versions;
 use serde_json::json;
 
 use super::late::Late;
@@ -149,7 +150,7 @@ fn caller_for(remote: &Remote, directory: InodeId) -> Caller {
 async fn list(context: &Context, remote: &Remote, path: Option<DfsPath>) -> Result {
     let Remote { dfs, caller } = remote;
     let snapshots = match &path {
-        Some(path) => dfs.snapshots_covering(caller, &remote.real(path, false).await?.to_bytes()).await?,
+        Some(path) => versions::snapshots_covering(&dfs, caller, &remote.real(path, false).await?.to_bytes()).await?,
         None => dfs.list_snapshots(caller, None).await?,
     };
     if let Some(path) = path.as_ref().filter(|_| snapshots.is_empty()) {
@@ -159,7 +160,7 @@ async fn list(context: &Context, remote: &Remote, path: Option<DfsPath>) -> Resu
     let mut removed: Vec<_> = snapshots.iter().filter(|it| it.directory_removed).map(|it| it.directory).collect();
     removed.retain(|directory| GroupId::of_inode(*directory).is_first());
     // A move removes the original too. The list is useful even if the leader cannot tell these cases apart.
-    let moved = copies::find(dfs, &removed).await.unwrap_or_default();
+    let moved = find_copies(dfs, &removed).await.unwrap_or_default();
     for Snapshot { id, directory, name, taken, path, scheduled, late, directory_removed } in &snapshots {
         let protection = protections.get(&(*directory, *id));
         if context.out.json {

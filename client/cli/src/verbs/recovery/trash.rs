@@ -20,10 +20,9 @@ use crate::output::put_bytes;
 use crate::path::DfsPath;
 use crate::remote::Remote;
 use crate::text::{plural, quote};
-use crate::units::TypedDuration;
+use crate::units::{self, TypedDuration};
 use crate::verbs::change::rm;
-use crate::verbs::monitor::status;
-use crate::{operands, units, users};
+use crate::{cluster_status, operands, users};
 
 /// `list` names this many of the other directories that have lost entries.
 const OTHERS_MAX: usize = 20;
@@ -102,7 +101,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
 
 async fn show(context: &Context) -> Result {
     let dfs = Dfs::connect(&context.config()?, Options::default()).await?;
-    let status = status::ask_leader(&dfs).await?;
+    let status = cluster_status::ask_leader(&dfs).await?;
     let (wanted, is_short) = (status.trash, status.trash_is_short);
     let (count, bytes) = context
         .with_remote(async |remote| {

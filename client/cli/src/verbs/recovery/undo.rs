@@ -2,12 +2,13 @@ mod selective;
 
 use std::time::Duration;
 
-use dfs_client::api::history::blame::{Selection, Selector};
-use dfs_client::api::history::undo::former::snapshot_at_former_path;
-use dfs_client::api::history::undo::snapshot_of_age;
+use dfs_client::api::history::blame::Selector;
 use dfs_client::api::time::ClusterTime;
 use dfs_client::history::Snapshot;
 use dfs_proto::{ErrorKind, Name};
+use dfs_trees::restore::selective::Selection;
+use dfs_trees::undo::former::snapshot_at_former_path;
+use dfs_trees::undo::snapshot_of_age;
 
 use super::blame::{parse_selector, with_local_keys};
 use super::snapshot::{find, parse_name, restore};

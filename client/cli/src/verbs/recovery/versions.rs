@@ -1,5 +1,5 @@
-use dfs_client::history::Version;
 use dfs_proto::ErrorKind;
+use dfs_trees::versions::{self, Version};
 use serde_json::json;
 
 use crate::context::Context;
@@ -28,7 +28,7 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
 }
 
 async fn list(context: &Context, remote: &Remote, file: &DfsPath) -> Result {
-    let versions = remote.dfs.versions(&remote.caller, &remote.real(file, false).await?.to_bytes()).await?;
+    let versions = versions::versions(&remote.dfs, &remote.caller, &remote.real(file, false).await?.to_bytes()).await?;
     if versions.is_empty() {
         return Err(Failure::of(ErrorKind::NotFound, "no such file, now or in a snapshot").at(file));
     }

@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 
 use dfs_client::{Caller, FileKind, InodeId, RenameMode};
+use dfs_trees::restore;
 use tonic::Status;
 
 use super::Controller;
@@ -80,7 +81,9 @@ impl Controller {
             self.require_few_files(data.inode, max_files).await?;
         }
         let path = format!("{}/{PARTIAL}", id.outer_path()?);
-        let restore = self.dfs.prepare_restore(&Caller::ROOT, data.inode, path.as_bytes()).await.map_err(of_cluster)?;
+        let restore = restore::prepare_restore(&self.dfs, &Caller::ROOT, data.inode, path.as_bytes())
+            .await
+            .map_err(of_cluster)?;
         let restored = restore.run().await.map_err(of_cluster);
         self.remove_restore_snapshots(outer).await?;
         restored.map(|_| bytes)

@@ -1,6 +1,6 @@
 //! Making directories, renaming and deleting.
 
-use dfs_client::api::history::migration::is_removed;
+use dfs_client::api::moved::is_removed;
 use dfs_client::{Attr, Caller, ErrorKind, FileKind, InodeId, MakeOptions, NewNode, RenameMode};
 
 use super::{Found, Fs, not_a_directory, was_refused};

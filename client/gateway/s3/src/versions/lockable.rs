@@ -2,8 +2,8 @@
 //! current, that file is a *copy* of the key's file, so the version survives whatever other protocols do to the key.
 
 use dfs_client::api::history::protection::LockedCopy;
-use dfs_client::api::history::restore::fill as share_content;
 use dfs_client::api::publish::publish_locked;
+use dfs_client::api::raw::fill as share_content;
 use dfs_client::proto::msg::gateway::FilePermissions;
 use dfs_client::proto::msg::meta::Op;
 use dfs_client::proto::xattr::ACCESS_ACL;

@@ -1,6 +1,6 @@
 //! The comparison of the placement rules, on a model without any process.
 
-use dfs_meta::plan::placement::{Trial, compare};
+use dfs_planner::placement::{Trial, compare};
 use serde_json::{Value, json};
 
 use super::Size;

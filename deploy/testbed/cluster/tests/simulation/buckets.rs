@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use dfs_client::admin::Setting;
-use dfs_client::api::history::mirror::Mode;
 use dfs_client::files::record;
 use dfs_client::files::reserved::S3_RECORD;
 use dfs_client::history::Snapshot;
@@ -15,6 +14,8 @@ use dfs_client::{AccessAcl, Caller, Dfs, Name, OpenMode, S3_GUEST_ID, SetAttr, S
 use dfs_proto::msg::listing::KeyRange;
 use dfs_proto::xattr::ACCESS_ACL;
 use dfs_s3::direct::Bucket;
+use dfs_trees::mirror::Mode;
+use dfs_trees::{restore, versions};
 use tokio::time::sleep;
 
 use crate::bed::Bed;
@@ -46,8 +47,9 @@ pub async fn snapshot(dfs: &Dfs, path: &str, name: &str) -> Result<Snapshot> {
 
 /// Returns the number of changes.
 pub async fn restore(dfs: &Dfs, caller: &Caller, snapshot: &Snapshot, path: &str) -> Result<u64> {
-    let source = dfs.find_in(caller, Some(snapshot), path.as_bytes()).await?.context("not in the snapshot")?;
-    let restore = Box::pin(dfs.prepare_restore(caller, source.inode, path.as_bytes())).await?;
+    let source =
+        versions::find_in(&dfs, caller, Some(snapshot), path.as_bytes()).await?.context("not in the snapshot")?;
+    let restore = Box::pin(restore::prepare_restore(&dfs, caller, source.inode, path.as_bytes())).await?;
     Ok(Box::pin(restore.run()).await?.changes)
 }
 

@@ -14,6 +14,7 @@ use dfs_client::{
     XattrMode, XattrName, XattrValue,
 };
 use dfs_cluster::Dice;
+use dfs_trees::{ranges, restore};
 use tokio::time::sleep;
 
 use self::replica::{Follower, Image, check_diff, list, read, require_equal};
@@ -63,7 +64,7 @@ pub async fn random_trees() -> Result<()> {
 /// Abandons a first run after a random number of polls.
 async fn restore(dfs: &Dfs, snapshot: &Snapshot, image: &Image, dice: &mut Dice) -> Result<()> {
     for mut polls in [dice.between(0, 40), u64::MAX] {
-        let restore = dfs.prepare_restore(&ROOT, snapshot.root(), TREE.as_bytes()).await?;
+        let restore = restore::prepare_restore(&dfs, &ROOT, snapshot.root(), TREE.as_bytes()).await?;
         let (backup, mut running) = (restore.backup().cloned(), Box::pin(restore.run()));
         let limited = std::future::poll_fn(move |context| match polls.checked_sub(1) {
             Some(left) => {
@@ -80,7 +81,7 @@ async fn restore(dfs: &Dfs, snapshot: &Snapshot, image: &Image, dice: &mut Dice)
     }
     require_equal(&read(dfs, snapshot.directory).await?, image)?;
     require_equal(&first_names(dfs, snapshot.directory).await?, &first_names(dfs, snapshot.root()).await?)?;
-    let left = dfs.preview_restore(&ROOT, snapshot.root(), TREE.as_bytes()).await?.differences;
+    let left = restore::preview_restore(&dfs, &ROOT, snapshot.root(), TREE.as_bytes()).await?.differences;
     ensure!(left.is_empty(), "a further restore would change {left:?}");
     Ok(())
 }
@@ -96,16 +97,18 @@ async fn clone_and_conflict(dfs: &Dfs, top: InodeId) -> Result<()> {
     let original = dfs.write_file(&ROOT, format!("{TREE}/file"), "old".into()).await?;
     let (client, name) = (dfs.clone(), Name::new("clone")?);
     // Servers call this from tasks, so its future must be `Send`.
-    tokio::spawn(async move { client.clone_tree(&ROOT, top, InodeId::ROOT, &name).await }).await??;
+    tokio::spawn(async move { dfs_trees::clone::clone_tree(&client, &ROOT, top, InodeId::ROOT, &name).await })
+        .await??;
     let clone = dfs.resolve(&ROOT, "/clone").await?.inode;
     require_equal(&read(dfs, clone).await?, &read(dfs, top).await?)?;
-    let copied = dfs.changed_ranges(&original, &dfs.resolve(&ROOT, "/clone/file").await?).await?;
+    let copied = ranges::changed_ranges(&dfs, &original, &dfs.resolve(&ROOT, "/clone/file").await?).await?;
     ensure!(copied.is_empty(), "the clone has its own data in {copied:?}");
     let source = dfs.snapshot_directory(&ROOT, clone, &Name::new("s")?).await?.root();
     for path in ["/clone/file", "/clone/new"] {
         dfs.write_file(&ROOT, path, "in the backup".into()).await?;
         let client = dfs.clone();
-        let restore = tokio::spawn(async move { client.prepare_restore(&ROOT, source, b"/clone").await }).await??;
+        let restore =
+            tokio::spawn(async move { restore::prepare_restore(&client, &ROOT, source, b"/clone").await }).await??;
         dfs.write_file(&ROOT, path, "in no snapshot".into()).await?;
         ensure!(restore.run().await.is_err_and(|error| error.kind == ErrorKind::Exists));
         ensure!(dfs.read_file(&ROOT, path).await? == "in no snapshot");

@@ -17,6 +17,8 @@ use dfs_client::{
 };
 use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::listing::{KeyListing, KeyRange};
+use dfs_trees::restore::{self, risks};
+use dfs_trees::{clone, versions};
 
 use crate::bed::{Bed, Hardware};
 use crate::in_virtual_time;
@@ -126,7 +128,7 @@ fn names_stay_in_their_group_and_copies_cross() {
         ];
         ensure!(refusals == [Some(ErrorKind::CrossQuota); 4]);
 
-        let clone = dfs.clone_tree(&ROOT, top, InodeId::ROOT, new).await?;
+        let clone = clone::clone_tree(&dfs, &ROOT, top, InodeId::ROOT, new).await?;
         ensure!(clone.changes == 5 && dfs.read_file(&ROOT, "/new/j/d/in").await? == INSIDE);
         nameless.write(1 << 20, vec![7; 200_000].into()).await?;
         let copy = dfs.create_file(&ROOT, "/top/j/copy").await?;
@@ -235,12 +237,12 @@ fn a_silent_group_fails_only_its_own_trees() {
         ];
         ensure!(failures.iter().all(|kind| kind.is_some_and(ErrorKind::retryable)), "{failures:?}");
         dfs.write_file(&ROOT, "/top/out", "new".into()).await?;
-        ensure!(dfs.versions(&ROOT, b"/top/out").await?.len() == 1);
+        ensure!(versions::versions(&dfs, &ROOT, b"/top/out").await?.len() == 1);
         let plain = dfs.mkdir_all(&ROOT, "/plain", 0o755).await?.inode;
         let then = dfs.snapshot_directory(&ROOT, plain, &name("s")).await?.root();
         dfs.mkdir_all(&ROOT, "/plain/new", 0o755).await?;
-        let restore = dfs.prepare_restore(&ROOT, then, b"/plain").await?;
-        ensure!(dfs.restore_risks(&ROOT, restore.differences()).await?.is_empty());
+        let restore = restore::prepare_restore(&dfs, &ROOT, then, b"/plain").await?;
+        ensure!(risks::restore_risks(&dfs, &ROOT, restore.differences()).await?.is_empty());
         restore.run().await?;
         dfs.renew_leases(&ROOT, "holder").await?;
         dfs.space(top).await?;
@@ -324,7 +326,7 @@ fn neither_a_new_client_nor_a_restore_renames_a_directory_above_a_locked_file() 
         protection::change(dfs, &ROOT, ProtectionChange::File { file, change }).await?;
         let new = bed.client(5, false, false).await?;
         let refusals = [
-            kind(dfs.prepare_restore(&ROOT, then, b"/top").await),
+            kind(restore::prepare_restore(&dfs, &ROOT, then, b"/top").await),
             kind(new.rename(&ROOT, InodeId::ROOT, &name("top"), InodeId::ROOT, &name("x"), RenameMode::Replace).await),
         ];
         ensure!(refusals == [Some(ErrorKind::NotPermitted); 2], "{refusals:?}");

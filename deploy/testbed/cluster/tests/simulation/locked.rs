@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use dfs_client::admin::Setting;
-use dfs_client::api::history::mirror::Mode;
 use dfs_client::{Caller, Dfs, InodeId, RenameMode};
 use dfs_proto::msg::listing::KeyRange;
 use dfs_s3::direct::Bucket;
+use dfs_trees::mirror::Mode;
 use tokio::time::sleep;
 
 use crate::bed::Bed;

@@ -7,13 +7,14 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use bytes::Bytes;
 use dfs_client::api::added::ask_leader;
-use dfs_client::api::history::migration::{Migration, has_moved};
 use dfs_client::api::junctions;
+use dfs_client::api::moved::has_moved;
 use dfs_client::{Caller, Dfs, ErrorKind, InodeId, OpenMode, SetAttr};
 use dfs_proto::msg::added::AddedRequest;
 use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::junctions::JunctionId;
 use dfs_proto::msg::migration::{MigrationRequest, Switch};
+use dfs_trees::migration::Migration;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::commits::{mkdir, name};

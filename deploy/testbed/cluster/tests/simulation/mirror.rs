@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use dfs_client::admin::Trash;
-use dfs_client::api::history::mirror::{Kind, Mode};
 use dfs_client::{Caller, Dfs, Name, OpenMode, RenameMode, SetAttr, SetTime, XattrMode, XattrName, XattrValue};
 use dfs_cluster::Dice;
 use dfs_proto::msg::listing::KeyRange;
 use dfs_s3::direct::Bucket;
+use dfs_trees::mirror::{Kind, Mode};
 use tokio::time::sleep;
 
 use self::pair::{Command, Pair, poll_at_most, small_cluster};

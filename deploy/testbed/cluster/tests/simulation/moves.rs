@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::future::pending;
 
 use anyhow::{Result, ensure};
-use dfs_client::api::history::moving::Move;
 use dfs_client::api::junctions;
 use dfs_client::{Caller, Dfs, InodeId, Name, SetAttr};
 use dfs_proto::msg::groups::GroupId;
+use dfs_trees::moving::Move;
 use tokio::time::{Instant, sleep};
 
 use crate::groups::run;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use dfs_client::admin::Setting;
-use dfs_client::api::history::blame::{Blame, Selection, Selector};
+use dfs_client::api::history::blame::{Blame, Selector};
 use dfs_client::api::history::protection::{self, FileChange, ProtectionChange, RetentionEnd, RetentionMode};
 use dfs_client::history::{ChangeAction, Snapshot};
 use dfs_client::{Caller, Dfs, ErrorKind, FileKind, InodeId, Name};
@@ -13,6 +13,8 @@ use dfs_cluster::Dice;
 use dfs_proto::msg::listing::KeyRange;
 use dfs_rpc::virtual_time::set_virtual_clock_offset;
 use dfs_s3::direct::Bucket;
+use dfs_trees::restore;
+use dfs_trees::restore::selective::Selection;
 use tokio::time::{Instant, sleep};
 
 use crate::bed::Bed;
@@ -137,7 +139,7 @@ pub async fn random_undos() -> Result<()> {
             );
         }
         if let Some(backup) = backup {
-            dfs.prepare_restore(&ROOT, backup.root(), path.as_bytes()).await?.run().await?;
+            restore::prepare_restore(&dfs, &ROOT, backup.root(), path.as_bytes()).await?.run().await?;
         }
         require_equal(&read(dfs, top).await?, &old_tree).context("after undoing the undo")?;
         for snapshot in dfs.list_snapshots(&ROOT, None).await? {

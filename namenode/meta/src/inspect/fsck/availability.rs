@@ -6,11 +6,10 @@ use dfs_proto::{ChunkId, InodeId, NodeId};
 
 use super::nodes::list;
 use super::{Findings, each_chunk};
+use crate::inspect::health::{self, Known};
 use crate::inspect::lost::bytes_beyond;
 use crate::machine::backup::retention::{self, Reason};
 use crate::machine::stripes;
-use crate::plan::erasure;
-use crate::plan::repair::Known;
 use crate::state::rows::{self, ChunkFileRow, ChunkRow};
 use crate::state::view::{Fault, View};
 
@@ -30,7 +29,7 @@ fn check_chunk(
         return Ok(());
     }
     let copies = known.good(chunk, row);
-    let margin = if copies == 0 { erasure::margin(view, chunk, known)? } else { None };
+    let margin = if copies == 0 { health::margin(view, chunk, known)? } else { None };
     if copies == 0 && margin.is_none() {
         return report_missing(view, chunk, row, known, found);
     }
@@ -66,7 +65,7 @@ fn check_chunk(
 fn stripe_weakness(view: &dyn View, chunk: ChunkId, known: Known<'_>) -> Result<Option<String>, Fault> {
     let coded = stripes::of_chunk(view, chunk)?.filter(|(_, stripe)| stripe.state == StripeState::Coded);
     let Some((id, stripe)) = coded else { return Ok(None) };
-    Ok(match erasure::margin_of(view, &stripe, known)? {
+    Ok(match health::margin_of(view, &stripe, known)? {
         Some(margin) if margin == stripe.scheme.parity => None,
         Some(margin) => Some(format!("its stripe {id} is degraded and can lose {margin} more")),
         None => Some(format!("its stripe {id} has lost too many chunks to protect it")),

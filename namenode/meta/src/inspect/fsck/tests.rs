@@ -1,18 +1,16 @@
-use dfs_proto::NodeId;
 use dfs_proto::limits::CHUNK_MAX;
 use dfs_proto::msg::admin::{Duty, FsckReport};
 use dfs_proto::msg::meta::{LockClaim, LockMode, LockOwner, LockRange, LockSpace, Op};
-use dfs_proto::{Epoch, XattrValue};
+use dfs_proto::{Epoch, NodeId, XattrValue};
 
 use super::*;
 use crate::machine::command::Body;
-use crate::state::acl::tests::acl;
 use crate::state::rows::{
     AttentionRow, ChunkFileRow, ChunkRow, Content, DentryRow, DutyRow, InodeRow, Key, LostEndRow, NodeChunkRow, Row,
     XattrRow,
 };
 use crate::state::view::Change;
-use crate::testing::{NODES, Rig, Watched, name, xattr_name};
+use crate::testing::{NODES, Rig, Watched, acl, name, xattr_name};
 
 const ROOT: InodeId = InodeId::ROOT;
 

@@ -6,13 +6,12 @@ use dfs_proto::msg::history::UNREADABLE_MAX;
 use dfs_proto::{Caller, ChunkId, ErrorKind, InodeId, NodeId, SnapshotId, WireError};
 
 use super::PAGE_BYTES;
+use crate::inspect::health::{self, Known};
 use crate::inspect::risk;
 use crate::machine::history::places::{Viewer, joined};
 use crate::machine::past::{self, Past, coverage};
 use crate::machine::tx::{Failure, refuse, settle};
 use crate::machine::{links, scope, tree};
-use crate::plan::erasure;
-use crate::plan::repair::Known;
 use crate::state::rows::{self, ExtentRow, PastRow, SnapshotRow};
 use crate::state::view::{Fault, Table, View};
 
@@ -50,7 +49,7 @@ fn is_unreadable(view: &dyn View, inode: InodeId, known: Known<'_>) -> Result<bo
     })?;
     for (chunk, end) in ends {
         let Some(row) = rows::chunk(view, chunk)? else { return Ok(true) };
-        if end > row.len || (known.good(chunk, &row) == 0 && erasure::margin(view, chunk, known)?.is_none()) {
+        if end > row.len || (known.good(chunk, &row) == 0 && health::margin(view, chunk, known)?.is_none()) {
             return Ok(true);
         }
     }

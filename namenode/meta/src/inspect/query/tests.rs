@@ -1,11 +1,8 @@
 use dfs_proto::limits::{LOCATE_EXTENTS_MAX, OPENED_EXTENTS_MAX};
-use dfs_proto::msg::meta::NewNode;
+use dfs_proto::msg::meta::{NewNode, OpReply};
 use dfs_proto::{Access, Capability, ChunkId, SetAttr};
 
-use dfs_proto::msg::meta::OpReply;
-
 use super::*;
-use crate::state::spread::Place;
 use crate::testing::{HOLDER, NODES, Rig, kind_of, name};
 
 const ROOT: InodeId = InodeId::ROOT;
@@ -237,19 +234,8 @@ fn symlinks_tell_where_they_lead() {
 }
 
 #[test]
-fn free_space_counts_live_nodes_and_copies() {
-    let rig = Rig::new();
-    let node = |n, liveness| NodeView {
-        node: NodeId(n),
-        liveness,
-        free_bytes: 300,
-        total_bytes: 900,
-        roomiest_bytes: 300,
-        writable: true,
-        load: 0,
-        place: Place::default(),
-    };
-    let stat = stat_fs(&rig.state, &[node(1, Liveness::Live), node(2, Liveness::Live), node(3, Liveness::Dead)]);
+fn free_space_is_divided_by_the_copies() {
+    let stat = stat_fs(&Rig::new().state, 1800, 600);
     assert_eq!(stat, Ok(StatFs { total_bytes: 600, free_bytes: 200, files: 1 }));
 }
 

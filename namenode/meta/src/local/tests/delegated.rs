@@ -9,7 +9,7 @@ use super::*;
 use crate::Missing;
 use crate::machine::delegation;
 use crate::machine::domain::DomainCommand;
-use crate::state::acl::tests::acl;
+use crate::testing::acl;
 
 const ACCESS: &str = "system.posix_acl_access";
 const DEFAULT: &str = "system.posix_acl_default";

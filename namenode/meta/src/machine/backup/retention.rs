@@ -97,7 +97,7 @@ fn decide(backups: &BackupsRow, chunk: ChunkId, facts: &Facts) -> Need {
 /// The backups of one view, read once for many chunks.
 pub struct Pins {
     backups: BackupsRow,
-    pub(crate) has_rules_6: bool,
+    pub has_rules_6: bool,
     /// Rules 5 did not record that a deleted member of a dissolved stripe serves the newer backups too. Every retained
     /// chunk therefore stays for all backups from that time.
     old_pins: u64,
@@ -162,7 +162,7 @@ fn bytes_pin(view: &dyn View, chunk: ChunkId) -> Result<Option<u64>, Fault> {
 }
 
 /// Whether a chunk in use would have to stay if it lost its last use now.
-pub(crate) fn outlives_its_files(backups: &BackupsRow, chunk: ChunkId) -> bool {
+pub fn outlives_its_files(backups: &BackupsRow, chunk: ChunkId) -> bool {
     decide(backups, chunk, &Facts { bytes_pin: Some(backups.last), ..Facts::default() }).holds_data()
 }
 

@@ -259,7 +259,7 @@ fn fsck_finds_a_wrong_total() {
     row.total.usage.bytes += 1;
     let (key, value) = (DomainRow::key(team).into_bytes(), Some(rows::encode(&row).unwrap()));
     rig.state.write(vec![Change { table: Table::Domains, key, value }]);
-    let report = crate::inspect::fsck::check(&rig.state, ROOT, crate::plan::repair::Known::ALL_WELL).unwrap();
+    let report = crate::inspect::fsck::check(&rig.state, ROOT, crate::inspect::health::Known::ALL_WELL).unwrap();
     assert!(report.problems.iter().any(|found| found.kind == ProblemKind::Inconsistent && found.inode == Some(team)));
 }
 

@@ -7,8 +7,8 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::inspect::fsck;
+use crate::inspect::health::Known;
 use crate::machine::command::Body;
-use crate::plan::repair::Known;
 use crate::state::view::{self, Table};
 use crate::testing::{NODES, Rig, kind_of, name};
 

@@ -512,7 +512,7 @@ fn the_last_owner_and_modes_decide_who_sees_a_removed_directory() {
 #[test]
 fn unreadable_data_is_traced_to_a_snapshot_that_has_it() {
     use crate::inspect::fsck;
-    use crate::plan::repair::Known;
+    use crate::inspect::health::Known;
     for (is_whole, expected) in [(false, "/ours/.snapshots/s/file"), (true, "/.snapshots/s/ours/file")] {
         let (mut rig, ours, theirs) = tenants();
         let files = [rig.write_new(ours, "file", 10), rig.create(ours, "empty").inode];

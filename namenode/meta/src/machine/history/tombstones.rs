@@ -13,7 +13,7 @@ use crate::state::rows::{self, InodeRow, RemovalRow, XattrRow};
 use crate::state::view::{Fault, Overlay, Table, View};
 
 /// The way from a directory up to the present tree.
-pub(crate) struct Ancestry<'v> {
+pub struct Ancestry<'v> {
     /// The directory itself if it is in the tree, and otherwise the nearest one above it that is.
     pub anchor: InodeId,
     /// The removed directories with their names, from the bottom up.
@@ -23,7 +23,7 @@ pub(crate) struct Ancestry<'v> {
 }
 
 /// `None` if a directory on the way has left no tombstone.
-pub(crate) fn ancestry(view: &dyn View, directory: InodeId) -> Result<Option<Ancestry<'_>>, Fault> {
+pub fn ancestry(view: &dyn View, directory: InodeId) -> Result<Option<Ancestry<'_>>, Fault> {
     let mut found = Ancestry { anchor: directory, removed: Vec::new(), view: Overlay::new(view) };
     let (mut seen, mut has_moved) = (BTreeSet::new(), false);
     while links::path(view, found.anchor)?.is_none() {

@@ -46,7 +46,7 @@ impl Update {
     }
 }
 
-pub(crate) fn size_bytes(gate: &Gate) -> usize {
+pub fn size_bytes(gate: &Gate) -> usize {
     FIXED_BYTES + gate.acl.as_ref().map_or(0, |acl| acl.value.as_bytes().len())
 }
 
@@ -59,7 +59,7 @@ fn is_gate(row: &InodeRow) -> bool {
 }
 
 /// `None` if all users may search the directory.
-pub(crate) fn of_directory(view: &dyn View, directory: InodeId) -> Result<Option<Gate>, Fault> {
+pub fn of_directory(view: &dyn View, directory: InodeId) -> Result<Option<Gate>, Fault> {
     let Some(InodeRow { mode, uid, gid, .. }) = rows::inode(view, directory)?.filter(is_gate) else { return Ok(None) };
     Ok(Some(Gate { mode, uid, gid, acl: rows::xattr(view, directory, &Which::Access.name()?)? }))
 }
@@ -69,7 +69,7 @@ fn above(view: &dyn View, junction: JunctionId) -> Result<Vec<Gate>, Fault> {
     on_path(view, &links::path(view, junction.stub())?.unwrap_or_default())
 }
 
-pub(crate) fn on_path(view: &dyn View, path: &[links::Link]) -> Result<Vec<Gate>, Fault> {
+pub fn on_path(view: &dyn View, path: &[links::Link]) -> Result<Vec<Gate>, Fault> {
     let mut gates = Vec::new();
     for (directory, _) in path {
         let Some(gate) = of_directory(view, *directory)? else { continue };

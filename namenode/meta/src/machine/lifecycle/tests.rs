@@ -122,7 +122,6 @@ fn a_chunk_keeps_its_replicas_while_a_snapshot_has_a_replicated_file_in_it() {
 
 #[test]
 fn a_file_that_leaves_its_policy_during_a_compaction_gets_replicas() {
-    use crate::plan::retention::dissolving::is_encoded_without_policy;
     for rules in [5, rules::NEWEST] {
         let mut rig = Rig::under_rules(rules);
         let cold = rig.mkdir(InodeId::ROOT, "cold").inode;

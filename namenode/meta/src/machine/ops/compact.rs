@@ -171,7 +171,7 @@ pub(crate) fn end(tx: &mut Tx<'_>, chunk: ChunkId) -> Result<Reply, Failure> {
 }
 
 /// Where bytes of the sources lie in the new chunk.
-pub(crate) struct Moves {
+pub struct Moves {
     to: ChunkId,
     /// By source and offset there: length, and offset in the new chunk.
     places: BTreeMap<(ChunkId, u32), (u32, u32)>,
@@ -231,6 +231,3 @@ pub(crate) fn check(pieces: &[Piece], sources: &[&ChunkRow]) -> Result<u32, Stri
     }
     Ok(len)
 }
-
-#[cfg(test)]
-mod tests;

@@ -78,8 +78,7 @@ mod tests {
 
     use super::*;
     use crate::machine::usage::PIECE_EXTENTS_MAX;
-    use crate::state::acl::tests::acl;
-    use crate::testing::{Rig, kind_of};
+    use crate::testing::{Rig, acl, kind_of};
 
     fn fallocate(
         rig: &mut Rig,

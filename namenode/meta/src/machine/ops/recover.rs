@@ -19,7 +19,7 @@ pub(crate) const PASSED_OVER: u64 = 1 << 40;
 const INODES_PASSED_OVER: u64 = 1 << 28;
 
 /// The same for the epochs of chunks that were open.
-pub(crate) const EPOCHS_PASSED_OVER: u64 = 1 << 10;
+pub const EPOCHS_PASSED_OVER: u64 = 1 << 10;
 
 /// All namenodes but the `survivor` are none any more: those that the rows know, and `others`.
 pub(crate) fn apply(tx: &mut Tx<'_>, survivor: NodeId, others: &[NodeId]) -> Result<Reply, Failure> {
@@ -80,10 +80,11 @@ pub(crate) fn end_sessions_and_skip_ids(tx: &mut Tx<'_>, epoch_floor: Epoch) -> 
 
 #[cfg(test)]
 mod tests {
+    use dfs_proto::InodeId;
+
     use super::*;
     use crate::machine::command::Body;
     use crate::testing::Rig;
-    use dfs_proto::InodeId;
 
     #[test]
     fn nothing_that_the_others_may_have_given_out_is_given_out_again() {

@@ -165,8 +165,8 @@ mod tests {
     use dfs_proto::trash::records::{KEEP, SKIP};
 
     use super::*;
+    use crate::inspect::purge;
     use crate::machine::command::Body;
-    use crate::plan::trash;
     use crate::state::rows::UNDECIDED;
     use crate::testing::{Rig, kind_of, name};
 
@@ -362,7 +362,7 @@ mod tests {
         assert_eq!(kind_of(rig.op(away)), Some(ErrorKind::NotPermitted));
         rig.apply(Body::SetTrash(Trash { keep_s: 0, min_age_s: 0 })).unwrap();
         for _ in 0..2 {
-            let entries = trash::due(&rig.state, rig.now(), 0, &mut trash::Reached::default()).unwrap();
+            let entries = purge::due(&rig.state, rig.now(), 0, &mut purge::Reached::default()).unwrap();
             rig.apply(Body::EmptyTrash { entries }).unwrap();
         }
         assert_eq!(kind_of(rig.lookup(ROOT, DIRECTORY)), Some(ErrorKind::NotFound));

@@ -59,7 +59,7 @@ pub fn reused_tag(snapshot: SnapshotId) -> Option<SnapshotId> {
     (snapshot.0 > TAGS).then(|| tag_of(snapshot))
 }
 
-pub(crate) fn is_partial(view: &dyn View, snapshot: SnapshotId) -> Result<bool, Fault> {
+pub fn is_partial(view: &dyn View, snapshot: SnapshotId) -> Result<bool, Fault> {
     Ok(rows::get(view, &PartialRow::key(snapshot))?.is_some())
 }
 

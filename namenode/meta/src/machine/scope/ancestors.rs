@@ -19,14 +19,14 @@ use crate::state::rows::junctions::{Gate, is_stub};
 use crate::state::view::{Fault, View};
 
 /// Stands for the root of group 0 in the other groups, whose own roots have its number.
-pub(crate) const FIRST_ROOT: InodeId = InodeId(0);
+pub const FIRST_ROOT: InodeId = InodeId(0);
 
-pub(crate) fn is_first_group(view: &dyn View) -> Result<bool, Fault> {
+pub fn is_first_group(view: &dyn View) -> Result<bool, Fault> {
     Ok(groups::group_of(&rows::totals(view)?).is_first())
 }
 
 /// Whether another group has this inode. The only group of a cluster can use any number.
-pub(crate) fn is_foreign(view: &dyn View, inode: InodeId) -> Result<bool, Fault> {
+pub fn is_foreign(view: &dyn View, inode: InodeId) -> Result<bool, Fault> {
     let (own, group) = (groups::group_of(&rows::totals(view)?), GroupId::of_inode(inode));
     Ok(own != group && (!own.is_first() || rows::groups::list(view)?.iter().any(|entry| entry.group() == group)))
 }

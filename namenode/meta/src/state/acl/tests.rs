@@ -1,34 +1,7 @@
 use proptest::prelude::*;
 
 use super::*;
-
-/// From the short text form: `u::rwx,u:5:r,g::r,g:7:w,m::rw,o::`.
-pub(crate) fn acl(text: &str) -> Vec<u8> {
-    let mut bytes = VERSION.to_le_bytes().to_vec();
-    for entry in text.split(',').filter(|entry| !entry.is_empty()) {
-        let parts: Vec<_> = entry.split(':').collect();
-        let [tag, id, rights] = parts[..] else { panic!("{entry}") };
-        let tag: u16 = match (tag, id.is_empty()) {
-            ("u", true) => 0x01,
-            ("u", false) => 0x02,
-            ("g", true) => 0x04,
-            ("g", false) => 0x08,
-            ("m", _) => 0x10,
-            ("o", _) => 0x20,
-            _ => panic!("{entry}"),
-        };
-        let value = |c| match c {
-            'r' => 4,
-            'w' => 2,
-            'x' => 1,
-            _ => panic!("{entry}"),
-        };
-        bytes.extend_from_slice(&tag.to_le_bytes());
-        bytes.extend_from_slice(&rights.chars().map(value).sum::<u16>().to_le_bytes());
-        bytes.extend_from_slice(&id.parse().unwrap_or(NO_ID).to_le_bytes());
-    }
-    bytes
-}
+use crate::testing::acl;
 
 fn parsed(text: &str) -> Acl {
     Acl::parse(&acl(text)).unwrap().unwrap()

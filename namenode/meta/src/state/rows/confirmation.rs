@@ -9,7 +9,7 @@ impl Row for ConfirmedKeys {
     const TABLE: Table = Table::Counters;
 }
 
-pub(crate) fn key() -> Key<ConfirmedKeys> {
+pub fn key() -> Key<ConfirmedKeys> {
     Key::new(b"confirmed keys".to_vec())
 }
 

@@ -174,7 +174,7 @@ pub fn due_chunks(view: &dyn View, scheme: Scheme, limit: usize) -> Result<Vec<(
 }
 
 /// As [`due_chunks`], from the place of this chunk on.
-pub(crate) fn due_chunks_from(
+pub fn due_chunks_from(
     view: &dyn View,
     chunk: ChunkId,
     due: DueCodingRow,

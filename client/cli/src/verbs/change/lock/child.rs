@@ -11,7 +11,7 @@ use tokio::signal::unix::{self, SignalKind};
 
 use super::front::{Forwarded, Front, SOCKET_VARIABLE};
 use crate::error::{Exit, Failure, Result};
-use crate::local::handle::Handle;
+use crate::process_handle::Handle;
 use crate::role;
 
 const FORWARDED: [Signal; 6] = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM, Signal::USR1, Signal::USR2];

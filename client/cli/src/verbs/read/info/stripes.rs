@@ -9,11 +9,12 @@ use dfs_proto::{ChunkId, InodeId};
 use serde_json::{Value, json};
 
 use super::replica;
+use crate::cluster_status::liveness_name;
 use crate::context::Context;
 use crate::error::Result;
+use crate::node_names::NodeNames;
 use crate::output::Tone;
 use crate::text::{self, plural};
-use crate::verbs::monitor::status::{NodeNames, liveness_name};
 
 #[derive(Default)]
 pub struct Stripes {

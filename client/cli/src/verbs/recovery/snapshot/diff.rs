@@ -1,5 +1,6 @@
-use dfs_client::history::{DiffKind, Difference};
 use dfs_proto::{FileKind, Name};
+use dfs_trees::diff::{self, DiffKind, Difference};
+use dfs_trees::ranges;
 use serde_json::json;
 
 use super::find::{self, below};
@@ -37,7 +38,7 @@ pub async fn run(context: &Context, remote: &Remote, args: &Args) -> Result {
     let path = remote.real(&args.path, false).await?;
     let before = find::in_named(remote, args.from.0.as_ref(), &path).await?;
     let after = find::in_named(remote, args.to.0.as_ref(), &path).await?;
-    let compared = remote.dfs.compare(&remote.caller, before.inode, after.inode).await?;
+    let compared = diff::compare(&remote.dfs, &remote.caller, before.inode, after.inode).await?;
     super::restore::warn_of_late(context, compared.late);
     print(context, remote, &path, &compared.differences, args.ranges).await
 }
@@ -58,7 +59,7 @@ pub async fn print(context: &Context, remote: &Remote, top: &DfsPath, all: &[Dif
         let mut aspects: Vec<_> =
             aspects.iter().filter(|(differs, _)| **differs).map(|(_, word)| word.to_string()).collect();
         let ranges = match before.as_ref().filter(|_| with_ranges && *data) {
-            Some(old) => Some(remote.dfs.changed_ranges(&old.attr, &entry.attr).await?),
+            Some(old) => Some(ranges::changed_ranges(&remote.dfs, &old.attr, &entry.attr).await?),
             None => None,
         };
         if context.out.json {

@@ -2,6 +2,7 @@
 
 use dfs_client::history::Snapshot;
 use dfs_proto::{Attr, ErrorKind, FileKind, InodeId, Name, SnapshotId};
+use dfs_trees::versions;
 
 use crate::context::Context;
 use crate::error::{Failure, Result};
@@ -10,7 +11,7 @@ use crate::remote::Remote;
 
 /// The snapshot of this name in the nearest directory at or above the path. A present directory wins over a removed one.
 pub async fn named(remote: &Remote, name: &Name, path: &DfsPath) -> Result<Snapshot> {
-    let covering = remote.dfs.snapshots_covering(&remote.caller, &path.to_bytes()).await?;
+    let covering = versions::snapshots_covering(&remote.dfs, &remote.caller, &path.to_bytes()).await?;
     let nearest = covering
         .into_iter()
         .filter(|snapshot| snapshot.name == *name)
@@ -22,7 +23,7 @@ pub async fn named(remote: &Remote, name: &Name, path: &DfsPath) -> Result<Snaps
 pub async fn of_directory(remote: &Remote, dir: &DfsPath) -> Result<(Option<InodeId>, Vec<Snapshot>)> {
     let (Remote { dfs, caller }, directory) = (remote, remote.find(dir).await?.map(|attr| attr.inode));
     let path = below(&remote.real(dir, false).await?, b"");
-    let mut own = dfs.snapshots_covering(caller, &path).await?;
+    let mut own = versions::snapshots_covering(&dfs, caller, &path).await?;
     own.retain(|snapshot| Some(snapshot.directory) != directory && snapshot.path == path);
     if directory.is_some() {
         own.extend(dfs.list_snapshots(caller, directory).await?);
@@ -38,7 +39,7 @@ pub fn missing(name: &Name, path: &DfsPath) -> Failure {
 
 /// What the path leads to in the snapshot, or else in the present tree.
 pub async fn inside(remote: &Remote, snapshot: Option<&Snapshot>, path: &DfsPath) -> Result<Attr> {
-    remote.dfs.find_in(&remote.caller, snapshot, &path.to_bytes()).await?.ok_or_else(|| {
+    versions::find_in(&remote.dfs, &remote.caller, snapshot, &path.to_bytes()).await?.ok_or_else(|| {
         let place = snapshot.map(|snapshot| format!(" in snapshot `{}`", snapshot.name)).unwrap_or_default();
         Failure::of(ErrorKind::NotFound, format!("no such file or directory{place}")).at(path)
     })

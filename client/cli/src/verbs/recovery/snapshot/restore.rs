@@ -1,4 +1,7 @@
-use dfs_client::history::{Difference, Restore, RestoreRisk, Restored, Snapshot};
+use dfs_client::history::Snapshot;
+use dfs_trees::diff::Difference;
+use dfs_trees::restore::risks::{self, RestoreRisk};
+use dfs_trees::restore::{Restore, Restored};
 use serde_json::{Value, json};
 
 use super::{diff, find};
@@ -15,13 +18,13 @@ pub async fn run(context: &Context, remote: &Remote, snapshot: &Snapshot, path: 
     let source = find::inside(remote, Some(snapshot), path).await?.inode;
     let origin = format!("snapshot {} of {}", snapshot.name, units::local_time(snapshot.taken));
     if dry_run {
-        let planned = dfs.preview_restore(caller, source, &target).await?;
+        let planned = dfs_trees::restore::preview_restore(&dfs, caller, source, &target).await?;
         context.out.note(format!("dry run: {origin}"));
         warn_of_late(context, planned.late);
         warn_of_risks(context, remote, path, &planned.differences).await?;
         return diff::print(context, remote, path, &planned.differences, false).await;
     }
-    let restore = dfs.prepare_restore(caller, source, &target).await?;
+    let restore = dfs_trees::restore::prepare_restore(&dfs, caller, source, &target).await?;
     let command = |of: &Snapshot| format!("`dfs snapshot restore {} {}`", quote(of.name.as_bytes()), quote(&target));
     let backup = restore.backup().cloned();
     if let Some(backup) = &backup {
@@ -101,7 +104,7 @@ pub async fn warn_of_risks(
     top: &DfsPath,
     differences: &[Difference],
 ) -> Result<[(&'static str, usize); 3]> {
-    let found = remote.dfs.restore_risks(&remote.caller, differences).await?;
+    let found = risks::restore_risks(&remote.dfs, &remote.caller, differences).await?;
     let kinds = [
         (RestoreRisk::Damaged, "damaged", "the cluster cannot read all of the snapshot's data of"),
         (RestoreRisk::LosesSettings, "settings_lost", "undoing this may not return the quota, policy or schedule of"),

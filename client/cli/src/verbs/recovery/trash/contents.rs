@@ -3,8 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
-use dfs_client::api::history::migration::copies;
 use dfs_client::api::junctions::is_junction;
+use dfs_client::api::moved::find_copies;
 use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::meta::DirEntry;
 use dfs_proto::msg::migration::MovedDirectory;
@@ -179,7 +179,7 @@ impl Contents {
         if has_groups {
             let mut origins = contents.origins();
             origins.retain(|origin| GroupId::of_inode(*origin).is_first());
-            contents = contents.after_moves(&copies::find(&remote.dfs, &origins).await?);
+            contents = contents.after_moves(&find_copies(&remote.dfs, &origins).await?);
         }
         Ok(Contents { places: contents.places, ..rest })
     }

@@ -3,9 +3,9 @@
 
 use std::collections::HashSet;
 
-use dfs_client::api::history::migration::copies;
 use dfs_client::files::reserved::S3_HISTORY;
 use dfs_proto::{ErrorKind, FileKind, InodeId, Name};
+use dfs_trees::migration::copies;
 
 use super::contents::{Contents, Kept};
 use crate::error::{Failure, Result};

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use dfs_client::api::history::buckets::trash::TrashTimes;
 use dfs_client::api::{groups, junctions};
 use dfs_client::files::reserved::S3_HISTORY;
 use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::meta::RenameMode;
 use dfs_proto::trash::records::{History, REPORT_XATTR, Report};
 use dfs_proto::{Attr, ErrorKind, FileKind, InodeId, Name, Timestamp, XattrName, codec};
+use dfs_trees::buckets::trash::TrashTimes;
 use futures::{StreamExt, stream};
 use serde_json::json;
 

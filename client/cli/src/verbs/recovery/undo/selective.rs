@@ -1,6 +1,6 @@
 //! `dfs undo --by`.
 
-use dfs_client::api::history::blame::{Conflict, Reason, Selection, SelectiveUndo};
+use dfs_trees::restore::selective::{Conflict, Reason, Selection, SelectiveUndo};
 use serde_json::json;
 
 use super::Args;

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use dfs_client::history::{DiffKind, Difference, TreeEntry};
+use dfs_client::history::TreeEntry;
 use dfs_client::{Caller, InodeId};
+use dfs_trees::diff::{self, DiffKind, Difference};
 
 use super::allowed::not_snapshottable;
 use super::report::{Change, Report};
@@ -26,7 +27,7 @@ impl Fs {
         let _turn = turn.map_err(|_| Class::Io.with("the gateway is busy with other snapshot diffs; try again"))?;
         let differences = match from == to {
             true => Vec::new(),
-            false => Box::pin(self.dfs.diff(caller, from.min(to).1, from.max(to).1)).await.at(path)?,
+            false => Box::pin(diff::diff(&self.dfs, caller, from.min(to).1, from.max(to).1)).await.at(path)?,
         };
         Ok(Report::new(&differences.into_iter().map(change).collect::<Vec<_>>(), from <= to))
     }

@@ -4,12 +4,12 @@ use anyhow::{Result, ensure};
 use dfs_client::admin::{KeyInfo, Scope, Trash, Users};
 use dfs_client::api::added::ask_leader;
 use dfs_client::api::groups;
-use dfs_client::api::history::moving::Move;
 use dfs_client::api::history::subtree_trash;
 use dfs_client::{Dfs, ErrorKind, InodeId, NodeId, Options, RenameMode};
 use dfs_proto::Role;
 use dfs_proto::msg::added::AddedRequest;
 use dfs_proto::msg::keys::RESTRICTED_IDS;
+use dfs_trees::moving::Move;
 
 use super::{INSIDE, ROOT, add, chmod, kind, name, run};
 use crate::bed::Bed;

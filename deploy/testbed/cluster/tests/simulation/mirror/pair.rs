@@ -6,10 +6,10 @@ use std::sync::atomic::AtomicU64;
 use std::task::Poll;
 
 use anyhow::{Context, Result, ensure};
-use dfs_client::api::history::mirror::{Kind, Mirror, Mode, Records, Role, Site};
 use dfs_client::api::junctions;
 use dfs_client::api::restart::close_session;
 use dfs_client::{Dfs, InodeId};
+use dfs_trees::mirror::{Kind, Mirror, Mode, Records, Role, Site};
 
 use super::ROOT;
 use crate::bed::{Bed, Hardware};

@@ -7,6 +7,7 @@ use dfs_client::admin::{Coding, Policy, Quota, Storage, Trash};
 use dfs_client::{Caller, ErrorKind, InodeId, RemoveOptions, SetAttr};
 use dfs_cluster::Dice;
 use dfs_proto::erasure::Scheme;
+use dfs_trees::restore;
 use tokio::time::sleep;
 use tracing::info;
 
@@ -111,7 +112,7 @@ impl User {
         let snapshot = admin.snapshot_directory(&owner, inode, &name("counted")).await?;
         admin.remove_tree_with(&ROOT, parent, &own, options).await?;
         eventually(async || expect_bytes(len).await).await?;
-        admin.prepare_restore(&ROOT, snapshot.root(), path.as_bytes()).await?.run().await?;
+        restore::prepare_restore(&admin, &ROOT, snapshot.root(), path.as_bytes()).await?.run().await?;
         let restored = admin.resolve(&ROOT, &path).await?.inode;
         let found = admin.governance(restored).await?.own(restored).map(|own| own.quota);
         ensure!(found == Some(quota), "check `quota`: a restored directory has {found:?}");

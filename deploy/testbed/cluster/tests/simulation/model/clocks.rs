@@ -4,11 +4,12 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use dfs_client::api::history::undo::snapshot_of_age;
 use dfs_client::api::time::ClusterTime;
 use dfs_client::history::{Retention, Snapshot};
 use dfs_client::{Dfs, InodeId};
 use dfs_rpc::virtual_time::set_virtual_clock_offset;
+use dfs_trees::restore;
+use dfs_trees::undo::snapshot_of_age;
 use tokio::time::sleep;
 use tracing::info;
 
@@ -59,7 +60,7 @@ impl World {
             chosen.push((snapshot.with_context(|| format!("no snapshot is {age:?} old"))?, wanted));
         }
         for (snapshot, wanted) in chosen {
-            dfs.prepare_restore(&ROOT, snapshot.root(), PATH.as_bytes()).await?.run().await?;
+            restore::prepare_restore(&dfs, &ROOT, snapshot.root(), PATH.as_bytes()).await?.run().await?;
             require_equal(&read(dfs, directory).await?, wanted).with_context(|| format!("undo chose {snapshot:?}"))?;
         }
 

@@ -3,13 +3,14 @@
 mod files;
 
 use anyhow::{Context, Result, ensure};
-use dfs_client::api::history::blame::{Selection, Selector};
+use dfs_client::api::history::blame::Selector;
 use dfs_client::api::history::protection::{self, ProtectionChange, RetentionEnd};
 use dfs_client::api::history::rename_snapshot;
 use dfs_client::history::Snapshot;
 use dfs_client::{
     Dfs, ErrorKind, InodeId, OpenMode, RemoveOptions, RenameMode, SetAttr, XattrMode, XattrName, XattrValue,
 };
+use dfs_trees::restore::selective::Selection;
 
 use super::plan::Feature;
 use super::state::content;

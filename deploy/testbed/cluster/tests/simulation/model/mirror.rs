@@ -1,10 +1,10 @@
 //! Mirrors one directory to a second cluster at each check. It changes neither the plan nor the model's files.
 
 use anyhow::{Result, ensure};
-use dfs_client::api::history::mirror::{Kind, Mode};
 use dfs_client::api::history::protection::{self, MIRROR_HOLD, ProtectionChange};
 use dfs_client::{InodeId, RemoveOptions, RenameMode};
 use dfs_cluster::Dice;
+use dfs_trees::mirror::{Kind, Mode};
 
 use super::checks::objects::{gateway, list};
 use super::groups::JUNCTION;

@@ -74,7 +74,7 @@ pub struct State {
     /// Its root and its content.
     pub directory_snapshot: Option<(InodeId, Image)>,
     /// The pass whose snapshot the mirror keeps in this cluster.
-    pub mirrored: Option<dfs_client::api::history::mirror::Pass>,
+    pub mirrored: Option<dfs_trees::mirror::Pass>,
     pub volumes: super::csi::Volumes,
     pub settings: super::safeguards::Settings,
     pub owned: Option<super::owners::Owned>,

@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
-use dfs_client::api::history::blame::{Selection, Selector};
+use dfs_client::api::history::blame::Selector;
 use dfs_client::api::history::feed::tree::TreeChanges;
 use dfs_client::history::{ChangeAction, Snapshot};
 use dfs_client::{Caller, Dfs, InodeId, RemoveOptions, SetAttr};
 use dfs_s3::direct::Bucket;
+use dfs_trees::restore::selective::Selection;
 
 use super::{ROOT, World, name};
 use crate::history::replica::{list, text};

@@ -146,7 +146,7 @@ fn fsck_finds_a_wrong_usage() {
         key: UsageRow::key(top, Group(7)).into_bytes(),
         value: None,
     }]);
-    let report = crate::inspect::fsck::check(&rig.state, ROOT, crate::plan::repair::Known::ALL_WELL).unwrap();
+    let report = crate::inspect::fsck::check(&rig.state, ROOT, crate::inspect::health::Known::ALL_WELL).unwrap();
     assert!(report.problems.iter().any(|found| found.kind == ProblemKind::Inconsistent && found.inode == Some(top)));
 }
 

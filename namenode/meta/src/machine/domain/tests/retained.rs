@@ -7,11 +7,11 @@ use dfs_proto::{Extent, SnapshotId};
 
 use super::owners::{chown, configure, shared};
 use super::*;
+use crate::inspect::purge::owners::beyond_owner_limits;
+use crate::inspect::purge::quotas::beyond_quota;
 use crate::machine::added::AddedCommand;
 use crate::machine::history::{Flush, HistoryCommand, schedules};
 use crate::machine::past::sweep::{Swept, needless};
-use crate::plan::trash::owners::beyond_owner_limits;
-use crate::plan::trash::quotas::beyond_quota;
 use crate::state::rows::retained::{self as retained_rows, next_recount};
 use crate::testing::HOLDER;
 
@@ -312,7 +312,7 @@ fn fsck_finds_a_wrong_total_of_retained_data() {
         key: retained_rows::TotalRow::key(team).into_bytes(),
         value: None,
     }]);
-    let report = crate::inspect::fsck::check(&rig.state, ROOT, crate::plan::repair::Known::ALL_WELL).unwrap();
+    let report = crate::inspect::fsck::check(&rig.state, ROOT, crate::inspect::health::Known::ALL_WELL).unwrap();
     assert!(report.problems.iter().any(|found| found.kind == ProblemKind::Inconsistent && found.inode == Some(team)));
 }
 

@@ -107,7 +107,7 @@ fn a_file_whose_permissions_have_changed_is_not_replaced() {
     let mut rig = Rig::new();
     let (old, inode) = (rig.create(ROOT, "f").inode, nameless(&mut rig, ROOT));
     let share = |rig: &mut Rig, uid: u32| {
-        let acl = crate::state::acl::tests::acl(&format!("u::rw,u:{uid}:r,g::,m::r,o::"));
+        let acl = crate::testing::acl(&format!("u::rw,u:{uid}:r,g::,m::r,o::"));
         let attr = rig.set_xattr(old, "system.posix_acl_access", &acl).unwrap();
         FilePermissions::new(&attr, Some(XattrValue::new(acl).unwrap()))
     };

@@ -4,8 +4,7 @@ use dfs_proto::xattr::{ACCESS_ACL, DEFAULT_ACL};
 use dfs_proto::{Attr, Caller, SetAttr, XattrKinds};
 
 use super::*;
-use crate::state::acl::tests::acl;
-use crate::testing::{Rig, kind_of, name};
+use crate::testing::{Rig, acl, kind_of, name};
 
 const ROOT: InodeId = InodeId::ROOT;
 const ACCESS: &str = "system.posix_acl_access";

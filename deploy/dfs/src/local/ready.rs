@@ -1,0 +1,227 @@
+//! Forms the namenode group and waits until every process is ready. A process that is missing at the deadline is
+//! reported with the causes in its log.
+
+use std::time::{Duration, Instant};
+use std::{fs, io};
+
+use dfs_cli::cluster_status::ask as ask_status;
+use dfs_cli::error::{Exit, Failure, Result};
+use dfs_cli::layout::{Kind, Layout, Member};
+use dfs_cli::text::plural;
+use dfs_cli::users;
+use dfs_client::{ClusterConfig, Dfs, Options};
+use dfs_proto::msg::admin::{self, Liveness, Status, Trash};
+use dfs_proto::{Caller, ErrorKind, InodeId, NodeId, SetAttr};
+
+use super::process::{Process, with_log};
+use super::{mounts, scaffold};
+
+/// A cluster of a few processes is ready in 2 s; this covers a machine that is busy.
+const DEADLINE: Duration = Duration::from_secs(30);
+
+/// Replaying a long log and recovering many chunks takes longer than a first start.
+const DEADLINE_WITH_DATA: Duration = Duration::from_secs(120);
+
+const POLL: Duration = Duration::from_millis(50);
+
+/// Copies that a write must have: two, so that one loss loses nothing, or one if more is not wanted.
+pub const MIN_COPIES: u8 = 2;
+
+/// How long the trash of a new cluster keeps removed files.
+const TRASH_KEEP_S: u64 = 86_400;
+
+/// The warning for a cluster with fewer datanodes than replicas. `remedy` says how to add a datanode.
+pub fn lack_of_datanodes(datanodes: usize, replication: u8, min_copies: u8, remedy: &str) -> Option<String> {
+    let effect = match datanodes < usize::from(min_copies) {
+        true => format!(
+            "writes will time out, because each needs {min_copies} replicas; {remedy}, or run \
+             `dfs config set min-copies {datanodes}`"
+        ),
+        false => "files will have fewer replicas".to_owned(),
+    };
+    let present = plural(datanodes, "datanode");
+    (datanodes < usize::from(replication))
+        .then(|| format!("replication is {replication} but the cluster has only {present}, so {effect}"))
+}
+
+/// Fails if no namenode of a formed cluster has any data, because they would wait for a leader forever.
+pub fn require_metadata(layout: &Layout, config: &ClusterConfig) -> Result {
+    let is_empty = |member: Member| {
+        dfs_namenode::load_config(&layout.config(member)).is_ok_and(|(node, ..)| match fs::read_dir(&node.data_dir) {
+            Ok(mut entries) => entries.next().is_none(),
+            Err(error) => error.kind() == io::ErrorKind::NotFound,
+        })
+    };
+    if layout.initialized().exists() && scaffold::namenodes(config).into_iter().all(is_empty) {
+        return Err(Failure::failed("the data directories of all namenodes are missing or empty").hint(
+            "put them back, or restore nn1 with `dfs backup restore` or `dfs backup full restore`; for a new cluster, \
+             choose another directory with --dir",
+        ));
+    }
+    Ok(())
+}
+
+/// Forms the group of namenodes. What has been formed already, by whoever could not note it any more, is formed.
+pub async fn form(dfs: &Dfs, config: &ClusterConfig) -> dfs_client::Result<()> {
+    if ask_status(dfs).await.is_ok_and(|status| status.cluster.is_some()) {
+        return Ok(());
+    }
+    let members = config.namenodes.iter().map(|node| admin::Member { node: node.id, addr: node.addr }).collect();
+    match dfs.initialize(members, config.replication, MIN_COPIES.min(config.replication)).await {
+        Err(error) if error.kind == ErrorKind::Exists => Ok(()),
+        done => done,
+    }
+}
+
+/// Gives the root directory to the user who runs the command, if it has not changed since the cluster was
+/// created. Without this, only root could write to the cluster. Returns whether the owner changed.
+pub async fn claim_root(config: &ClusterConfig) -> Result<bool> {
+    let user = users::caller();
+    if user.uid == 0 {
+        return Ok(false);
+    }
+    let dfs = Dfs::connect(config, Options::default()).await?;
+    let root = dfs.getattr(&Caller::ROOT, InodeId::ROOT).await?;
+    // Any change to the directory or to its attributes, a `chown` to root included, sets its ctime.
+    let is_new = root.uid == 0 && root.ctime == root.crtime;
+    if is_new {
+        let owner = SetAttr { uid: Some(user.uid), gid: Some(user.gid), ..SetAttr::default() };
+        dfs.setattr(&Caller::ROOT, InodeId::ROOT, owner, None).await?;
+    }
+    dfs.shutdown().await?;
+    Ok(is_new)
+}
+
+/// Turns the trash of a new cluster on. This changes the root directory, so [`claim_root`] must come first.
+pub async fn start_trash(dfs: &Dfs) -> Result {
+    Ok(dfs.set_trash(Trash { keep_s: TRASH_KEEP_S, ..Trash::default() }).await?)
+}
+
+pub struct Waiter<'a> {
+    pub layout: &'a Layout,
+    pub config: &'a ClusterConfig,
+    pub dfs: &'a Dfs,
+    /// Datanodes that were removed from the cluster: nobody waits for them.
+    pub removed: Vec<NodeId>,
+}
+
+impl Waiter<'_> {
+    /// Forms the group and sets up its trash, unless that has been done. The marker is written last, so that the next
+    /// call completes an interrupted one.
+    pub async fn initialize(&self, has_trash: bool) -> Result {
+        let marker = self.layout.initialized();
+        if marker.exists() {
+            return Ok(());
+        }
+        let deadline = Instant::now() + DEADLINE;
+        loop {
+            match form(self.dfs, self.config).await {
+                Ok(()) => break,
+                Err(error) if error.kind.retryable() && Instant::now() < deadline => {
+                    self.check_running(Kind::Namenode)?;
+                    tokio::time::sleep(POLL).await;
+                }
+                Err(error) => {
+                    let failure = Failure::failed("cannot initialise the namenodes").cause(error.to_string());
+                    return Err(with_log(failure, self.layout, Member { kind: Kind::Namenode, index: 1 }));
+                }
+            }
+        }
+        // A restored cluster can lack the marker too. It is read-only, and keeps the setting of its backup.
+        if has_trash && self.namenodes().await?.trash.is_none() && self.dfs.safe_mode().await?.is_none() {
+            claim_root(self.config).await?;
+            start_trash(self.dfs).await?;
+        }
+        fs::write(&marker, format!("{}\n", self.config.cluster)).map_err(|error| Failure::local(&marker, &error))
+    }
+
+    /// Until there is a leader that hears every namenode.
+    pub async fn namenodes(&self) -> Result<Status> {
+        self.until(Kind::Namenode, |status| {
+            if status.leader != Some(status.from) {
+                return Err((None, "no leader yet".to_owned()));
+            }
+            for member in scaffold::namenodes(self.config) {
+                if !status.namenodes.iter().any(|node| node.node == member.id() && node.reachable) {
+                    return Err((Some(member), "it has not joined the Raft group".to_owned()));
+                }
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Until every datanode is registered and live.
+    pub async fn datanodes(&self) -> Result<Status> {
+        self.until(Kind::Datanode, |status| {
+            let members = Member::all(Kind::Datanode, self.config.datanodes.len());
+            for member in members.into_iter().filter(|member| !self.removed.contains(&member.id())) {
+                let live = |node: &admin::DatanodeStatus| node.node == member.id() && node.liveness == Liveness::Live;
+                if !status.datanodes.iter().any(live) {
+                    return Err((Some(member), "it has not registered with the leader".to_owned()));
+                }
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Until every mount answers.
+    pub async fn mounts(&self) -> Result {
+        let deadline = Instant::now() + DEADLINE;
+        for (at, mount) in self.config.mounts.iter().enumerate() {
+            let member = Member { kind: Kind::Mount, index: at + 1 };
+            while !mounts::answers(&mount.dir, Duration::from_secs(5)).await {
+                self.check_running(Kind::Mount)?;
+                if Instant::now() >= deadline {
+                    let failure =
+                        Failure::temporary(format!("{} is not responding at {}", mount.name, mount.dir.display()));
+                    return Err(with_log(failure, self.layout, member));
+                }
+                tokio::time::sleep(POLL).await;
+            }
+        }
+        Ok(())
+    }
+
+    async fn until(
+        &self,
+        kind: Kind,
+        ready: impl Fn(&Status) -> std::result::Result<(), (Option<Member>, String)>,
+    ) -> Result<Status> {
+        let has_data = self.layout.initialized().exists();
+        let deadline = Instant::now() + if has_data { DEADLINE_WITH_DATA } else { DEADLINE };
+        loop {
+            self.check_running(kind)?;
+            let missing = match ask_status(self.dfs).await {
+                Ok(status) => match ready(&status) {
+                    Ok(()) => return Ok(status),
+                    Err(missing) => missing,
+                },
+                Err(failure) if failure.exit == Exit::Temporary => (None, failure.message().to_owned()),
+                Err(failure) => return Err(failure),
+            };
+            if Instant::now() >= deadline {
+                let (member, what) = missing;
+                let subject = member.map_or("the cluster".to_owned(), Member::name);
+                let failure = Failure::temporary(format!("timed out waiting for {subject}: {what}"));
+                let member = member.unwrap_or(Member { kind, index: 1 });
+                return Err(with_log(failure, self.layout, member));
+            }
+            tokio::time::sleep(POLL).await;
+        }
+    }
+
+    /// A process that has ended will not become ready: say so at once.
+    fn check_running(&self, kind: Kind) -> Result {
+        let mut members = scaffold::nodes(self.config);
+        members.extend(Member::all(Kind::Mount, self.config.mounts.len()));
+        for member in members.into_iter().filter(|member| member.kind == kind) {
+            if !self.removed.contains(&member.id()) && Process::find(self.layout, member).is_none() {
+                let failure = Failure::failed(format!("{} has exited", member.name()));
+                return Err(with_log(failure, self.layout, member));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,362 @@
+mod certificates;
+mod damage;
+mod duplicates;
+mod gateways;
+pub mod groups;
+mod health;
+pub mod losses;
+mod moves;
+pub mod paths;
+pub mod rejected;
+mod report;
+mod stripes;
+mod stuck;
+mod verdict;
+
+use std::time::Duration;
+
+use dfs_cli::cluster_status::liveness_name;
+use dfs_client::{ClusterConfig, Dfs, Options};
+use dfs_proto::Timestamp;
+use dfs_proto::msg::added::{AddedReply, AddedRequest};
+use dfs_proto::msg::admin::{DatanodeStatus, Duty, Liveness, NamenodeDisk, Status};
+use dfs_proto::msg::backup::SafeMode;
+use dfs_proto::msg::group::GroupStatus;
+use dfs_proto::msg::stripes::StripeStatus;
+use dfs_proto::msg::upgrade::UpgradeStatus;
+use serde_json::{Value, json};
+
+use self::certificates::Certificates;
+pub use self::damage::bad_replicas;
+use self::health::{Health, Word};
+pub use self::health::{Settling, left_to_do};
+pub use self::verdict::Verdict;
+use dfs_cli::cluster_status::DEADLINE;
+pub use dfs_cli::cluster_status::{ask, ask_leader};
+use dfs_cli::context::Context;
+use dfs_cli::datanode_trash::DatanodeTrash;
+use dfs_cli::error::{Exit, Failure, Result};
+use dfs_cli::node_names::NodeNames;
+use dfs_cli::units;
+
+use crate::verbs::nodes::balance;
+use crate::verbs::nodes::namenode::group_object;
+
+/// Show cluster health, with a suggested fix for each problem
+#[derive(clap::Args, Debug)]
+#[command(before_help = "Examples:\n  dfs status\n  dfs status --watch\n  dfs status --check || send-alert")]
+pub struct Args {
+    /// Refresh every second until Ctrl-C
+    #[arg(long)]
+    pub watch: bool,
+    /// Exit with code 1 unless the health is HEALTH_OK
+    #[arg(long)]
+    check: bool,
+}
+
+pub async fn run(context: &Context, args: Args) -> Result {
+    let config = context.config()?;
+    let dfs = Dfs::connect(&config, Options::default()).await?;
+    loop {
+        let done = match ask(&dfs).await {
+            Ok(status) => {
+                let has_leader = status.leader == Some(status.from) && status.cluster.is_some();
+                let verdict = Verdict::ask(context, &config, &dfs, &status).await;
+                if !args.watch {
+                    warn_of_ignored_replication(context, &config, &status);
+                }
+                if !args.watch && has_leader {
+                    let Verdict { details, names, .. } = &verdict;
+                    let restricted = details
+                        .paths
+                        .iter()
+                        .filter_map(|it| it.of_clients(&it.from_restricted_clients, &names.of(it.node)));
+                    restricted.for_each(|text| context.out.warning(text));
+                    gateways::warning(&dfs).await.into_iter().for_each(|text| context.out.warning(text));
+                }
+                print(context, &args, &status, &verdict)
+            }
+            Err(failure) => Err(unreachable(&config, failure)),
+        };
+        if !args.watch {
+            return done;
+        }
+        match done {
+            Err(failure) if failure.exit == Exit::Temporary => context.out.failure(&failure),
+            done => done?,
+        }
+        context.out.flush()?;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+}
+
+fn unreachable(config: &ClusterConfig, failure: Failure) -> Failure {
+    if failure.exit != Exit::Temporary {
+        return failure;
+    }
+    let tried: Vec<_> = config.namenodes.iter().map(|node| format!("{} at {}", node.name, node.addr)).collect();
+    Failure::temporary("no namenode is reachable")
+        .cause(failure.message())
+        .cause(format!("tried {}", tried.join(", ")))
+        .hint("for a local cluster, run `dfs up`; otherwise `dfs doctor` finds stopped nodes and blocked UDP ports")
+}
+
+/// The health that both `dfs status` and the web console show.
+pub fn judge(status: &Status, group: Option<&GroupStatus>, disks: &[NamenodeDisk], names: &NodeNames) -> Health {
+    Health::of(status, names).with_group(group, names).with_disks(disks, status, names)
+}
+
+/// Warns if the cluster file names a default replication that is not the cluster's.
+pub fn warn_of_ignored_replication(context: &Context, config: &ClusterConfig, status: &Status) {
+    let (written, actual) = (config.replication, status.default_replication);
+    if status.leader == Some(status.from) && status.cluster.is_some() && written != actual {
+        context.out.warning(format!(
+            "`replication = {written}` in the cluster file has no effect, because the cluster has been formed; its \
+             default is {actual}, and `dfs config set replication N` changes it"
+        ));
+    }
+}
+
+/// Only the leader knows.
+pub async fn ask_safe_mode(dfs: &Dfs, status: &Status) -> Option<SafeMode> {
+    if status.leader != Some(status.from) || status.cluster.is_none() {
+        return None;
+    }
+    tokio::time::timeout(DEADLINE, dfs.safe_mode()).await.ok()?.ok()?
+}
+
+/// The replies that complete a `Status`.
+struct Details {
+    stripes: Option<StripeStatus>,
+    group: Option<GroupStatus>,
+    disks: Vec<NamenodeDisk>,
+    trash: DatanodeTrash,
+    safe_mode: Option<SafeMode>,
+    certificates: Certificates,
+    losses: Vec<dfs_proto::msg::write_behind::LostChanges>,
+    paths: Vec<dfs_proto::msg::reachability::PathProblem>,
+    duplicates: Vec<dfs_proto::msg::duplicates::Duplicate>,
+    classes: Vec<dfs_client::admin::ClassStatus>,
+    /// The size and the free space of the disks.
+    space: (u64, u64),
+    /// The result of `Dfs::upgrade_status`, if it succeeded.
+    upgrade: Option<Option<UpgradeStatus>>,
+}
+
+impl Details {
+    async fn ask(dfs: &Dfs, status: &Status) -> Details {
+        let group = tokio::time::timeout(DEADLINE, dfs.group_members());
+        let (group, disks, trash, safe_mode, certificates, upgrade) = tokio::join!(
+            group,
+            dfs.namenode_disks(),
+            DatanodeTrash::ask(dfs),
+            ask_safe_mode(dfs, status),
+            Certificates::ask(dfs),
+            dfs.upgrade_status()
+        );
+        let stripes = stripes::ask(dfs, status).await;
+        let has_leader = status.leader == Some(status.from) && status.cluster.is_some();
+        let classes = if has_leader { dfs_cli::placement::classes(dfs).await } else { Vec::new() };
+        let losses = if has_leader { losses::ask(dfs).await } else { Vec::new() };
+        let paths = if has_leader { paths::ask(dfs).await } else { Vec::new() };
+        let duplicates = if has_leader { duplicates::ask(dfs).await } else { Vec::new() };
+        let space = if has_leader { ask_disk_space(dfs).await } else { None };
+        let space = space.unwrap_or_else(|| capacity(status));
+        let group = group.ok().and_then(std::result::Result::ok);
+        let upgrade = upgrade.ok().filter(|_| status.cluster.is_some());
+        Details {
+            stripes,
+            group,
+            disks,
+            trash,
+            safe_mode,
+            certificates,
+            upgrade,
+            classes,
+            space,
+            losses,
+            paths,
+            duplicates,
+        }
+    }
+
+    fn health(&self, status: &Status, names: &NodeNames) -> Health {
+        let now_s = dfs_rpc::since_1970().as_secs() as i64;
+        judge(status, self.group.as_ref(), &self.disks, names)
+            .with_paths(&self.paths, names)
+            .with_stripes(self.stripes.as_ref())
+            .with_expiring(&self.certificates.expiring, &self.certificates.command, now_s, names)
+            .with_losses(&self.losses)
+            .with_duplicates(&self.duplicates, names)
+            .with_safe_mode(self.safe_mode.as_ref(), names)
+    }
+}
+
+fn print(context: &Context, args: &Args, status: &Status, verdict: &Verdict) -> Result {
+    let Verdict { health, names, details, others } = verdict;
+    let Details { stripes, group, disks, trash, safe_mode, upgrade, classes, losses, paths, .. } = details;
+    let (group, safe_mode) = (group.as_ref(), safe_mode.as_ref());
+    let (total, all_stripes, all_classes) = groups::add_up(status, details, others);
+    if context.out.json {
+        let mut object = object(status, health, names, details.space);
+        object["group"] = group.map_or(Value::Null, group_object);
+        object["other_groups"] = others.iter().flatten().map(groups::Report::object).collect();
+        object["all_groups"] = json!({
+            "counts": total.counts, "chunks": total.chunks, "repair": repair_object(&total, names),
+            "compaction": total.compaction, "balance": balance_object(&total), "kept_bytes": total.kept_bytes,
+            "classes": all_classes, "erasure_coding": all_stripes.as_ref().map(stripes::object),
+        });
+        object["namenode_disks"] = json!(disks);
+        object["lost_changes"] = json!(losses);
+        object["broken_paths"] = json!(paths);
+        object["classes"] = json!(classes);
+        object["safe_mode"] = crate::verbs::recovery::safe_mode::object(safe_mode);
+        object["upgrade"] =
+            json!(upgrade.as_ref().map(|upgrade| crate::verbs::setup::upgrade::object(upgrade.as_ref(), names)));
+        object["erasure_coding"] = stripes.as_ref().map_or(Value::Null, stripes::object);
+        trash.add_to_status(&mut object);
+        context.out.object(object)?;
+    } else {
+        if args.watch && context.out.stdout_is_terminal {
+            // Home, and clear what is below: the block stays in place.
+            context.out.bytes(b"\x1b[H\x1b[J")?;
+        }
+        let mut last_rows =
+            upgrade.as_ref().map(|upgrade| crate::verbs::setup::upgrade::rows(upgrade.as_ref())).unwrap_or_default();
+        last_rows.splice(..0, all_stripes.as_ref().and_then(stripes::sentence).map(|text| ("stripes", text)));
+        last_rows.splice(..0, all_classes.iter().map(|class| ("class", dfs_cli::placement::class_summary(class))));
+        last_rows
+            .extend(others.iter().flatten().map(|report| ("group", format!("{}: {}", report.group, report.summary()))));
+        for line in report::lines(&context.out, &total, health, names, trash, details.space, last_rows) {
+            context.out.line(line)?;
+        }
+    }
+    if args.check && !args.watch && health.word() != Word::Ok {
+        return Err(Failure::silent(Exit::Failed));
+    }
+    Ok(())
+}
+
+/// As `capacity`, but a file system that several volumes share counts once. `None` if the leader does not answer.
+async fn ask_disk_space(dfs: &Dfs) -> Option<(u64, u64)> {
+    match tokio::time::timeout(DEADLINE, dfs_client::api::added::ask_leader(dfs, AddedRequest::DiskSpace)).await {
+        Ok(Ok(AddedReply::DiskSpace { total_bytes, free_bytes })) => Some((total_bytes, free_bytes)),
+        _ => None,
+    }
+}
+
+/// The size and the free space of the live datanodes' working volumes, each counted in full.
+fn capacity(status: &Status) -> (u64, u64) {
+    let live = status.datanodes.iter().filter(|node| node.liveness == Liveness::Live);
+    let volumes = live.flat_map(|node| &node.volumes).filter(|volume| volume.failed.is_none());
+    volumes.fold((0, 0), |(total, free), volume| (total + volume.total_bytes, free + volume.free_bytes))
+}
+
+fn object(status: &Status, health: &Health, names: &NodeNames, (total, free): (u64, u64)) -> Value {
+    let namenodes: Vec<_> = status
+        .namenodes
+        .iter()
+        .map(|node| {
+            json!({
+                "node": node.node, "name": names.of(node.node), "addr": node.addr, "reachable": node.reachable,
+                "leader": status.leader == Some(node.node), "matched_index": node.matched_index,
+                "last_log_index": node.last_log_index, "applied_index": node.applied_index, "snapshot_index": node.snapshot_index,
+            })
+        })
+        .collect();
+    let datanodes: Vec<_> = status.datanodes.iter().map(|node| datanode_object(node, names)).collect();
+    json!({
+        "cluster": status.cluster.map(|cluster| cluster.to_string()),
+        "health": health.word().text(),
+        "reasons": health.reasons.iter().map(|reason| json!({
+            "level": reason.word.text(), "text": reason.text, "command": reason.command, "if_lost": reason.if_lost,
+        })).collect::<Vec<_>>(),
+        "from": status.from,
+        "leader": status.leader,
+        "leader_name": status.leader.map(|leader| names.of(leader)),
+        "term": status.term,
+        "default_replication": status.default_replication,
+        "min_copies": status.min_copies,
+        "total_bytes": total,
+        "free_bytes": free,
+        "namenodes": namenodes,
+        "datanodes": datanodes,
+        "removed_datanodes": status.removed,
+        "counts": status.counts,
+        "chunks": status.chunks,
+        "repair": repair_object(status, names),
+        "compaction": status.compaction,
+        "balance": balance_object(status),
+        "snapshots": status.snapshots,
+        "kept_bytes": status.kept_bytes,
+    })
+}
+
+/// A datanode as `status` and `datanode list` show it in JSON.
+pub fn datanode_object(node: &DatanodeStatus, names: &NodeNames) -> Value {
+    let scrub = node.scrub.map(|scrub| {
+        let at = |secs: u64| (secs > 0).then(|| units::utc_time(Timestamp { secs: secs as i64, nanos: 0 }));
+        json!({
+            "period_s": scrub.period_s, "chunks": scrub.chunks, "size_bytes": scrub.bytes,
+            "left_chunks": scrub.left_chunks, "left_bytes": scrub.left_bytes, "asked": at(scrub.asked_s),
+            "oldest_verified": at(scrub.oldest_s), "damaged_found": scrub.damaged,
+        })
+    });
+    json!({
+        "node": node.node, "name": names.of(node.node), "addr": node.addr, "state": liveness_name(node.liveness),
+        "duty": duty_name(&node.duty),
+        "maintenance_until": match node.duty {
+            Duty::Maintenance { until } => Some(units::utc_time(until)),
+            _ => None,
+        },
+        "drain": node.drain.map(|left| json!({
+            "left_chunks": left.chunks, "left_bytes": left.bytes, "open_chunks": left.open,
+        })),
+        "silent_ms": node.silent_ms, "replicas": node.replicas, "digest_agrees": node.digest_agrees,
+        "skew_ms": node.skew_ms, "scrub": scrub, "slow": node.slow, "rack": node.rack,
+        "pace": { "syncs": node.pace.syncs, "sync_ms": node.pace.sync_ms },
+        "volumes": node.volumes.iter().map(|volume| json!({
+            "path": volume.path, "total_bytes": volume.total_bytes, "free_bytes": volume.free_bytes,
+            "chunks": volume.chunks, "failed": volume.failed, "draining": volume.draining,
+        })).collect::<Vec<_>>(),
+    })
+}
+
+pub fn balance_object(status: &Status) -> Value {
+    let balance = &status.balance;
+    json!({
+        "on": balance.wanted.on, "threshold_points": balance.wanted.points, "apart_points": balance::apart(status),
+        "left_bytes": balance.left_bytes, "moving": balance.moving.len(), "stuck": balance.stuck,
+        "moved_chunks": balance.moved_chunks, "moved_bytes": balance.moved_bytes,
+    })
+}
+
+pub fn duty_name(duty: &Duty) -> &'static str {
+    match duty {
+        Duty::Serving => "serving",
+        Duty::Maintenance { .. } => "maintenance",
+        Duty::Decommissioning { .. } => "decommissioning",
+        Duty::Decommissioned { .. } => "decommissioned",
+        Duty::Removing { .. } => "removing",
+        Duty::Removed { .. } => "removed",
+    }
+}
+
+/// What is being copied and what waits, as `status` and `watch` show it in JSON.
+pub fn repair_object(status: &Status, names: &NodeNames) -> Value {
+    let repair = &status.repair;
+    json!({
+        "queued": repair.queued,
+        "copied_chunks": repair.copied_chunks,
+        "copied_bytes": repair.copied_bytes,
+        "unattended": repair.unattended,
+        "damaged": repair.damaged,
+        "damaged_found": repair.damaged_found,
+        "healed": repair.healed,
+        "copying": repair.copying.iter().map(|copy| json!({
+            "chunk": copy.chunk, "target": copy.target, "target_name": names.of(copy.target),
+            "len_bytes": copy.len, "since_ms": copy.since_ms,
+        })).collect::<Vec<_>>(),
+        "waits": repair.waits.iter().map(|(reason, chunks)| json!({"reason": names.in_text(reason), "chunks": chunks})).collect::<Vec<_>>(),
+    })
+}

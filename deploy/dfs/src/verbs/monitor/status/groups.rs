@@ -1,0 +1,155 @@
+//! The state of each metadata group, for `dfs status` and `dfs group list`.
+
+use dfs_cli::context::Context;
+use dfs_cli::error::{Exit, Failure, Result};
+use dfs_cli::junctions::{Entry, survey};
+use dfs_cli::node_names::NodeNames;
+use dfs_cli::text::plural;
+use dfs_cli::totals;
+use dfs_client::admin::ClassStatus;
+use dfs_client::api::groups::{group_of, others};
+use dfs_client::{ClusterConfig, Dfs, Options};
+use dfs_proto::msg::admin::{Liveness, Status};
+use dfs_proto::msg::groups::GroupId;
+use dfs_proto::msg::stripes::StripeStatus;
+use futures::future::join_all;
+use serde_json::{Value, json};
+
+use super::health::{Health, Reason, Word};
+use super::{DEADLINE, Details, ask_leader, moves, rejected};
+
+const LIST_JUNCTIONS: &str = "dfs junction list";
+
+pub struct Report {
+    pub group: GroupId,
+    /// `None` if no leader has answered.
+    pub status: Option<Status>,
+    health: Health,
+    /// The commands in `health` that need the cluster file of group 0.
+    whole_commands: Vec<String>,
+    space: (u64, u64),
+    stripes: Option<StripeStatus>,
+    classes: Vec<ClassStatus>,
+    config: ClusterConfig,
+    names: NodeNames,
+    /// The command that shows the group alone.
+    command: String,
+}
+
+impl Report {
+    /// The groups other than group 0, whose leader `dfs` has just reached.
+    pub async fn of_others(context: &Context, dfs: &Dfs) -> Result<Vec<Report>> {
+        let listed = tokio::time::timeout(DEADLINE, others(dfs)).await;
+        let configs = listed.map_err(|_| Failure::temporary("the leader did not respond"))??;
+        let mut reports = Report::of_all(context, configs).await;
+        join_all(reports.iter_mut().filter(|it| it.status.is_some()).map(|it| it.check_junctions(dfs))).await;
+        Ok(reports)
+    }
+
+    async fn check_junctions(&mut self, dfs: &Dfs) {
+        let reason = |word, text| Reason { word, text, command: LIST_JUNCTIONS.to_owned(), if_lost: None };
+        let reasons = match tokio::time::timeout(DEADLINE, Box::pin(survey(dfs, self.group))).await {
+            Ok(Ok(mut all)) => {
+                let broken = Some(all.iter().filter_map(Entry::fault).count()).filter(|count| *count > 0);
+                let text = broken.map(|count| format!("{} missing or detached", plural(count, "junction")));
+                let moves = tokio::time::timeout(DEADLINE, Box::pin(moves::warnings(dfs, &mut all))).await;
+                text.map(|text| reason(Word::Err, text)).into_iter().chain(moves.unwrap_or_default()).collect()
+            }
+            Ok(Err(failure)) if failure.exit == Exit::Permission => return,
+            _ => vec![reason(Word::Warn, "the state of its junctions is unknown".to_owned())],
+        };
+        self.whole_commands = reasons.iter().map(|reason: &Reason| reason.command.clone()).collect();
+        self.health.reasons.extend(reasons);
+        self.health.reasons.sort_by_key(|reason| std::cmp::Reverse(reason.word));
+    }
+
+    pub async fn of_all(context: &Context, configs: Vec<ClusterConfig>) -> Vec<Report> {
+        join_all(configs.into_iter().map(|config| Report::of(context, config))).await
+    }
+
+    async fn of(context: &Context, config: ClusterConfig) -> Report {
+        let (group, names) = (group_of(&config), NodeNames::new(&config).with_starts(&context.global.cluster));
+        let command = format!("{} status", dfs_cli::groups::program(context, group));
+        let asked = async {
+            let dfs = Dfs::connect(&config, Options::default()).await?;
+            let status = ask_leader(&dfs).await?;
+            let rejected = Box::pin(rejected::ask(&dfs, &status, &context.global.cluster)).await;
+            let details = Details::ask(&dfs, &status).await;
+            let health = details.health(&status, &names.clone().with_rejected(rejected));
+            Result::Ok((Some(status), health, Some(details)))
+        };
+        let (status, health, details) = asked.await.unwrap_or_else(|failure| {
+            let text = format!("its files are unavailable: {failure}");
+            (
+                None,
+                Health { reasons: vec![Reason { word: Word::Err, text, command: command.clone(), if_lost: None }] },
+                None,
+            )
+        });
+        let (space, stripes, classes) = details.map(|it| (it.space, it.stripes, it.classes)).unwrap_or_default();
+        Report { group, status, health, whole_commands: Vec::new(), space, stripes, classes, config, names, command }
+    }
+
+    pub fn summary(&self) -> String {
+        let Some(status) = &self.status else { return "not responding".to_owned() };
+        let reachable = status.namenodes.iter().filter(|node| node.reachable).count();
+        let (files, chunks) = (plural(status.counts.files, "file"), plural(status.counts.chunks, "chunk"));
+        format!(
+            "{reachable}/{} namenodes, leader {}, {files}, {chunks}",
+            status.namenodes.len(),
+            self.names.of(status.from)
+        )
+    }
+
+    pub fn object(&self) -> Value {
+        let namenodes =
+            self.config.namenodes.iter().map(|node| json!({"node": node.id, "name": node.name, "addr": node.addr}));
+        json!({
+            "metadata_group": self.group.index(),
+            "health": self.health.word().text(),
+            "namenodes": namenodes.collect::<Vec<_>>(),
+            "status": self.status.as_ref().map(|status| super::object(status, &self.health, &self.names, self.space)),
+        })
+    }
+}
+
+/// The counts of group 0 and of the other groups that have answered.
+pub(super) fn add_up(
+    first: &Status,
+    details: &Details,
+    reports: &Result<Vec<Report>>,
+) -> (Status, Option<StripeStatus>, Vec<ClassStatus>) {
+    let (mut status, mut stripes, mut classes) = (first.clone(), details.stripes.clone(), details.classes.clone());
+    for report in reports.iter().flatten() {
+        let Some(more) = &report.status else { continue };
+        totals::add(&mut status, more);
+        totals::add_classes(&mut classes, report.classes.clone());
+        if let (Some(total), Some(more)) = (&mut stripes, &report.stripes) {
+            totals::add_stripes(total, more);
+        }
+    }
+    (status, stripes, classes)
+}
+
+/// Adds the problems of the other groups to those of group 0, whose status is `first`.
+pub fn add_problems(health: &mut Health, first: &Status, reports: &Result<Vec<Report>>) {
+    let mut add = |word, text, command: &str| {
+        health.reasons.push(Reason { word, text, command: command.to_owned(), if_lost: None })
+    };
+    if let Err(failure) = reports {
+        add(Word::Err, format!("cannot list the metadata groups: {failure}"), "dfs group list");
+    }
+    for Report { group, status, health, whole_commands, names, command, .. } in reports.iter().flatten() {
+        for reason in &health.reasons {
+            let command = if whole_commands.contains(&reason.command) { &reason.command } else { command };
+            add(reason.word, format!("group {group}: {}", reason.text), command);
+        }
+        let Some(status) = status else { continue };
+        for node in first.datanodes.iter().filter(|node| node.liveness == Liveness::Live) {
+            if status.datanodes.iter().all(|known| known.node != node.node) {
+                add(Word::Warn, format!("group {group}: {} has not registered", names.of(node.node)), "dfs doctor");
+            }
+        }
+    }
+    health.reasons.sort_by_key(|reason| std::cmp::Reverse(reason.word));
+}

@@ -1,0 +1,510 @@
+//! The health word and its reasons, each with the command that addresses it. Pure: status in, verdict out.
+
+use std::cmp::Reverse;
+use std::time::{Duration, Instant};
+
+use dfs_cli::node_names::NodeNames;
+use dfs_cli::text::{self, plural};
+use dfs_cli::units::{self, ago_s};
+use dfs_proto::limits::CHUNK_MAX;
+use dfs_proto::msg::admin::{DatanodeStatus, Duty, Liveness, NamenodeDisk, NamenodeStatus, Status};
+use dfs_proto::msg::backup::SafeMode;
+use dfs_proto::msg::group::{GroupStatus, MemberRole};
+use dfs_proto::msg::keys::Expiring;
+use dfs_proto::msg::reachability::NO_HEARTBEAT;
+use dfs_proto::msg::stripes::StripeStatus;
+use dfs_proto::{NodeId, Role};
+
+use crate::verbs::recovery::safe_mode;
+
+/// Clocks that differ by more confuse times of files and the expiry of capabilities.
+const SKEW_MAX_MS: i64 = 500;
+
+/// A scrub that is late by this part of its period is stuck, not just busy.
+const SCRUB_SLACK: u64 = 10;
+
+/// The leader keeps the health counts up to date, so counts of this age mean that it is stuck or overloaded.
+const VERDICT_AGE_MAX_MS: u64 = 60_000;
+
+/// The further age that each chunk allows: several times what the count after a start takes.
+const VERDICT_AGE_PER_CHUNK_US: u64 = 10;
+
+/// Below this share of free room, writers are close to "no space".
+const FREE_PERCENT_MIN: u64 = 5;
+
+/// With more than this a namenode has room for its log and a few snapshots, however small a part of its disk that is.
+const NAMENODE_FREE_MIN: u64 = 4 << 30;
+
+/// Entries that a follower may lack and still count as caught up: what is on its way under load.
+const LAG_MAX: u64 = 128;
+
+/// A follower that lacks more entries than this is far behind: a short stall under load does not explain it.
+const LAG_WARN: u64 = 1024;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Word {
+    Ok,
+    Warn,
+    Err,
+}
+
+impl Word {
+    pub fn text(self) -> &'static str {
+        match self {
+            Word::Ok => "HEALTH_OK",
+            Word::Warn => "HEALTH_WARN",
+            Word::Err => "HEALTH_ERR",
+        }
+    }
+}
+
+pub struct Reason {
+    pub word: Word,
+    pub text: String,
+    pub command: String,
+    /// The command to run instead if the node will not come back.
+    pub if_lost: Option<String>,
+}
+
+/// Worst reasons first.
+pub struct Health {
+    pub reasons: Vec<Reason>,
+}
+
+impl Health {
+    pub fn of(status: &Status, names: &NodeNames) -> Health {
+        let mut health = Health { reasons: Vec::new() };
+        health.judge_namenodes(status, names);
+        if status.leader == Some(status.from) {
+            health.judge_datanodes(status, names);
+            health.judge_chunks(status);
+        }
+        health.reasons.sort_by_key(|reason| std::cmp::Reverse(reason.word));
+        health
+    }
+
+    /// Adds what is to be said about a group of namenodes that changes.
+    pub fn with_group(mut self, group: Option<&GroupStatus>, names: &NodeNames) -> Health {
+        let Some(group) = group else { return self };
+        if let Some(change) = &group.change {
+            self.warn(names.in_text(change), "dfs namenode list");
+        }
+        let learners = group.members.iter().filter(|member| member.role == MemberRole::Learner);
+        for learner in learners.filter(|_| group.change.is_none()) {
+            let text = format!("adding {} was interrupted: it is not a voter yet", learner.name);
+            self.warn(text, format!("dfs namenode add {}", text::quote(&learner.name)));
+        }
+        let voters = group.members.iter().filter(|member| member.role == MemberRole::Voter).count();
+        if group.change.is_none() && voters > 0 && voters.is_multiple_of(2) {
+            self.warn(format!("{voters} namenodes tolerate no more failures than {}", voters - 1), "dfs namenode add");
+        }
+        self.reasons.sort_by_key(|reason| std::cmp::Reverse(reason.word));
+        self
+    }
+
+    /// Adds what is to be said about the disks of the namenodes.
+    pub fn with_disks(mut self, disks: &[NamenodeDisk], status: &Status, names: &NodeNames) -> Health {
+        let is_full = |node: NodeId| disks.iter().any(|disk| disk.node == node && disk.full);
+        let with_space = status.namenodes.iter().filter(|node| node.reachable && !is_full(node.node)).count();
+        for disk in disks {
+            let (name, command) = (names.of(disk.node), format!("df -h {}", text::quote(&disk.path)));
+            let percent = disk.free_bytes / (disk.total_bytes / 100).max(1);
+            if disk.full && status.leader == Some(disk.node) {
+                self.err(format!("disk of {name}, the leader, is full: nothing can be created"), command);
+            } else if disk.full && with_space * 2 > status.namenodes.len() {
+                self.warn(format!("disk of {name} is full: it receives no changes until it has free space"), command);
+            } else if disk.full {
+                let text = format!("disk of {name} is full, and no majority has free space: nothing can be created");
+                self.err(text, command);
+            } else if percent < FREE_PERCENT_MIN && disk.free_bytes < NAMENODE_FREE_MIN {
+                let left = units::human(disk.free_bytes);
+                self.warn(format!("disk of {name} is nearly full: {left} left"), command);
+            }
+        }
+        self.reasons.sort_by_key(|reason| std::cmp::Reverse(reason.word));
+        self
+    }
+
+    /// Adds one warning for the certificates that expire soon, which are given earliest first.
+    pub fn with_expiring(mut self, expiring: &[Expiring], command: &str, now_s: i64, names: &NodeNames) -> Health {
+        let Some(first) = expiring.first() else { return self };
+        let holder = match first.role {
+            Role::Namenode | Role::Datanode => names.of(first.id),
+            Role::Client | Role::Admin => format!("key {}", first.id),
+        };
+        let end = match u64::try_from(first.expires.secs - now_s) {
+            Ok(left_s) => format!("expires in {}", units::duration(Duration::from_secs(left_s))),
+            Err(_) => "has expired".to_owned(),
+        };
+        let others = match expiring.len() - 1 {
+            0 => String::new(),
+            more => format!(", and {more} more within 30 days"),
+        };
+        self.warn(format!("the certificate of {holder} {end}{others}"), command);
+        self
+    }
+
+    /// Adds the safe mode that follows a restore.
+    pub fn with_safe_mode(mut self, safe_mode: Option<&SafeMode>, names: &NodeNames) -> Health {
+        let Some(state) = safe_mode else { return self };
+        let text = format!("safe mode: the cluster was {} and is read-only", safe_mode::origin(state));
+        let (text, command) = match safe_mode::waiting_for(state, names) {
+            Some(waiting) => (format!("{text}; {waiting}"), "dfs safe-mode wait"),
+            None => (text, "dfs safe-mode leave"),
+        };
+        self.reasons.insert(0, Reason { word: Word::Err, text, command: command.to_owned(), if_lost: None });
+        self
+    }
+
+    pub fn with_stripes(mut self, stripes: Option<&StripeStatus>) -> Health {
+        if let Some(reason) = stripes.and_then(|stripes| stripes.blocked.clone()) {
+            self.warn(format!("data stays replicated: {reason}"), "dfs datanode list");
+        }
+        self
+    }
+
+    pub fn word(&self) -> Word {
+        self.reasons.iter().map(|reason| reason.word).max().unwrap_or(Word::Ok)
+    }
+
+    fn judge_namenodes(&mut self, status: &Status, names: &NodeNames) {
+        if status.cluster.is_none() {
+            let command = if names.are_local() { "dfs up" } else { "dfs cluster form" };
+            self.err("the cluster has not been initialised", command);
+        }
+        match status.leader {
+            None => self.err("no leader: files cannot be opened or changed", "dfs status --watch"),
+            Some(leader) if leader != status.from => {
+                let text =
+                    format!("the leader, {}, does not respond; the state of the cluster is unknown", names.of(leader));
+                self.err(text, "dfs status --watch");
+            }
+            Some(_) => {}
+        }
+        let all = status.namenodes.len();
+        let reachable = status.namenodes.iter().filter(|node| node.reachable).count();
+        for node in status.namenodes.iter().filter(|node| !node.reachable) {
+            let rest = if reachable == all / 2 + 1 { "; one more failure stops the cluster" } else { "" };
+            if let Some(cause) = names.rejection(node.node) {
+                let text = format!("{} cannot rejoin, because {cause}{rest}", names.of(node.node));
+                self.warn(text, names.replace_namenode(node.node));
+                continue;
+            }
+            let text = format!("{} is unreachable{rest}{}", names.of(node.node), names.caveat(node.node));
+            self.warn(text, names.start(node.node));
+            self.if_lost(match status.leader {
+                None => "dfs namenode recover --help".to_owned(),
+                Some(_) => names.replace_namenode(node.node),
+            });
+        }
+        for node in status.namenodes.iter().filter(|node| node.reachable) {
+            if let Some(behind) = lag(status, node, LAG_WARN) {
+                let text = format!("{} is catching up, {} behind", names.of(node.node), plural(behind, "entry"));
+                self.warn(text, "dfs namenode list");
+            }
+        }
+    }
+
+    fn judge_datanodes(&mut self, status: &Status, names: &NodeNames) {
+        let live = status.datanodes.iter().filter(|node| node.liveness == Liveness::Live).count();
+        for node in &status.datanodes {
+            let name = names.argument(node.node);
+            self.judge_duty(node, &name);
+            match (node.liveness, names.rejection(node.node)) {
+                (Liveness::Live, _) => {}
+                // It was said that it may be away, or that it is to go.
+                _ if node.duty != Duty::Serving => {}
+                (_, Some(cause)) => {
+                    let wait =
+                        if node.liveness == Liveness::Dead { "" } else { "; remove it once it is considered dead" };
+                    let text = format!("{} cannot rejoin, because {cause}{wait}", names.of(node.node));
+                    self.warn(text, names.remove_datanode(node.node));
+                }
+                (Liveness::Leaving | Liveness::Suspect, None) => {
+                    self.warn(silence(node, names) + &names.caveat(node.node), names.start(node.node))
+                }
+                (Liveness::Dead, None) => {
+                    let text = format!(
+                        "{} and is considered dead; if it is running, `dfs doctor` finds blocked UDP ports{}",
+                        silence(node, names),
+                        names.caveat(node.node)
+                    );
+                    self.warn(text, names.start(node.node));
+                    self.if_lost(names.remove_datanode(node.node));
+                }
+            }
+            for volume in &node.volumes {
+                if let Some(reason) = &volume.failed {
+                    // A dead datanode is only a warning, whatever it reported last. An error would keep `wait-healthy`
+                    // waiting in the procedures that remove the datanode afterwards.
+                    let report = if node.liveness == Liveness::Dead { Health::warn } else { Health::err };
+                    report(
+                        self,
+                        format!("volume {} of {name} failed: {reason}", volume.path),
+                        // A new disk is one way out of it, and not the right one for a disk that is only not mounted.
+                        format!("dfs volume list {name}"),
+                    );
+                } else if volume.draining {
+                    let left = plural(volume.chunks, "chunk");
+                    self.warn(
+                        format!("volume {} of {name} is being drained, {left} left", volume.path),
+                        "dfs volume list",
+                    );
+                } else if volume.free_bytes == 0 && node.liveness == Liveness::Live {
+                    self.warn(
+                        format!("volume {} of {name} is full", volume.path),
+                        format!("dfs volume add {name} DIR"),
+                    );
+                }
+            }
+            if let Some(scrub) = node.scrub.filter(|scrub| scrub.chunks > 0 && node.liveness == Liveness::Live) {
+                let age_s = ago_s(scrub.oldest_s);
+                if scrub.oldest_s == 0 {
+                    self.warn(
+                        format!("{name} has not yet verified the replicas of a volume that returned"),
+                        format!("dfs scrub --now {name}"),
+                    );
+                } else if age_s > scrub.period_s + scrub.period_s / SCRUB_SLACK {
+                    let age = units::duration(Duration::from_secs(age_s));
+                    self.warn(
+                        format!("scrub of {name} is overdue: a replica was last verified {age} ago"),
+                        format!("dfs scrub --now {name}"),
+                    );
+                }
+            }
+            if node.slow && node.liveness == Liveness::Live {
+                let pace = match node.pace.syncs {
+                    0 => "its syncs were slow".to_owned(),
+                    _ => format!("10% of its syncs take over {} ms", node.pace.sync_ms),
+                };
+                self.warn(
+                    format!("{name} is slower than the others ({pace}), so new chunks are placed elsewhere"),
+                    format!("dfs datanode decommission {name}"),
+                );
+            }
+            if node.liveness == Liveness::Live && node.skew_ms.abs() > SKEW_MAX_MS {
+                self.warn(format!("clock of {name} is off by {} ms", node.skew_ms), "chronyc tracking");
+            }
+        }
+        let all_can_start = status.datanodes.iter().all(|node| names.rejection(node.node).is_none());
+        let command = if names.are_local() && all_can_start { "dfs up" } else { "dfs datanode list" };
+        let few = plural(live, "live datanode");
+        if live < usize::from(status.min_copies) {
+            self.err(format!("{few}, but a write needs {}", status.min_copies), command);
+        } else if live < usize::from(status.default_replication) {
+            self.warn(format!("only {few} for {} replicas", status.default_replication), command);
+        }
+        let (total, free) = super::capacity(status);
+        let (is_low, is_full) = (total > 0 && free * 100 / total < FREE_PERCENT_MIN, is_full(status));
+        if is_low {
+            self.warn(format!("less than {FREE_PERCENT_MIN}% of free space left"), "dfs du -sh /");
+        }
+        if is_full {
+            let (nodes, space) = (plural(u64::from(status.min_copies), "datanode"), units::human(CHUNK_MAX.into()));
+            self.warn(
+                format!("the cluster is full: a write needs {nodes} with {space} free on a volume"),
+                "dfs volume list",
+            );
+        }
+        if (is_low || is_full) && status.trash.is_some_and(|trash| trash.keep_s > 0) {
+            self.warn("removed files keep their space while they are in the trash".to_owned(), "dfs trash");
+        }
+        if (is_low || is_full) && status.snapshots > 0 && status.kept_bytes > 0 {
+            let kept = units::human(status.kept_bytes);
+            self.warn(format!("snapshots hold up to {kept} of deleted data"), "dfs snapshot");
+        }
+    }
+
+    fn judge_duty(&mut self, node: &DatanodeStatus, name: &str) {
+        let left = node.drain.map_or(String::new(), |left| format!(", {} left", plural(left.chunks, "chunk")));
+        match node.duty {
+            Duty::Serving => {}
+            Duty::Maintenance { until } => {
+                let text = format!("{name} is in maintenance until {}", units::local_time(until));
+                self.warn(text, format!("dfs datanode recommission {name}"));
+            }
+            Duty::Decommissioning { .. } => {
+                self.warn(format!("{name} is being decommissioned{left}"), "dfs datanode list");
+            }
+            Duty::Decommissioned { .. } => {
+                self.warn(format!("{name} is decommissioned"), format!("dfs datanode remove {name}"));
+            }
+            Duty::Removing { .. } | Duty::Removed { .. } => {
+                self.warn(format!("{name} is being removed{left}"), "dfs datanode list");
+            }
+        }
+    }
+
+    fn judge_chunks(&mut self, status: &Status) {
+        let chunks = &status.chunks;
+        if chunks.missing > 0 {
+            self.err(format!("{} without a good replica", plural(chunks.missing, "chunk")), "dfs fsck");
+        }
+        if chunks.lost_ends > 0 {
+            let truncated = plural(chunks.lost_ends, "chunk");
+            self.warn(format!("a power failure truncated {truncated}"), "dfs fsck");
+        }
+        if status.repair.damaged > 0 {
+            let damaged = super::bad_replicas(status.repair.damaged, status);
+            self.warn(format!("{damaged} not yet repaired"), "dfs watch");
+        }
+        if chunks.under_replicated > 0 {
+            let one = match chunks.one_copy {
+                0 => String::new(),
+                n => format!(", {} that cannot survive another loss", units::count(n)),
+            };
+            self.warn(format!("{}{one}", plural(chunks.under_replicated, "under-replicated chunk")), "dfs watch");
+        }
+        for (text, command) in super::stuck::warnings(&status.repair.waits) {
+            self.warn(text, command);
+        }
+        if let Some(text) = super::stuck::lack_of_disks(status) {
+            self.warn(text, "dfs volume list");
+        }
+        if chunks.age_ms > VERDICT_AGE_MAX_MS + chunks.total * VERDICT_AGE_PER_CHUNK_US / 1000 {
+            let age = units::duration(Duration::from_millis(chunks.age_ms));
+            self.warn(format!("chunks were last checked {age} ago"), "dfs fsck");
+        }
+    }
+
+    /// Adds a second remedy to the last reason.
+    fn if_lost(&mut self, command: String) {
+        if let Some(reason) = self.reasons.last_mut() {
+            reason.if_lost = Some(command);
+        }
+    }
+
+    fn warn(&mut self, text: impl Into<String>, command: impl Into<String>) {
+        self.reasons.push(Reason { word: Word::Warn, text: text.into(), command: command.into(), if_lost: None });
+    }
+
+    fn err(&mut self, text: impl Into<String>, command: impl Into<String>) {
+        self.reasons.push(Reason { word: Word::Err, text: text.into(), command: command.into(), if_lost: None });
+    }
+}
+
+/// Whether too few datanodes have space for a new chunk. With unequal disks, most of the capacity can be free even then.
+fn is_full(status: &Status) -> bool {
+    let serving = status.datanodes.iter().filter(|node| node.liveness == Liveness::Live && node.duty == Duty::Serving);
+    let largest = serving.filter_map(|node| {
+        let writable = node.volumes.iter().filter(|volume| volume.failed.is_none() && !volume.draining);
+        writable.map(|volume| volume.free_bytes).max()
+    });
+    let (largest, needed) = (largest.collect::<Vec<_>>(), usize::from(status.min_copies));
+    largest.len() >= needed && largest.iter().filter(|free| **free >= u64::from(CHUNK_MAX)).count() < needed
+}
+
+/// Why a datanode is not live.
+fn silence(node: &DatanodeStatus, names: &NodeNames) -> String {
+    let name = names.of(node.node);
+    match node.liveness {
+        Liveness::Leaving => format!("{name} was shut down cleanly"),
+        _ => format!("{name} {NO_HEARTBEAT} for {}", units::duration(Duration::from_millis(node.silent_ms))),
+    }
+}
+
+/// How many entries a follower lacks, if that is more than `allowed` or it may need the leader's snapshot, which can be
+/// large however few entries it covers. Only the leader's status tells.
+fn lag(status: &Status, node: &NamenodeStatus, allowed: u64) -> Option<u64> {
+    let leader = status.namenodes.iter().find(|own| own.node == status.from && status.leader == Some(own.node))?;
+    let behind = leader.last_log_index.saturating_sub(node.matched_index.unwrap_or(0));
+    let is_far = node.matched_index.is_none_or(|index| index < leader.snapshot_index) || behind > allowed;
+    (node.node != leader.node && is_far).then_some(behind)
+}
+
+/// For how long the cluster has looked the same: the same leader, the same nodes alive. What is older
+/// proves nothing: a datanode that was killed a moment ago is taken for alive until it has been silent
+/// for some seconds, and a look at the chunks from before its death found them all well.
+pub struct Settling {
+    since: Instant,
+    seen: Option<Looks>,
+}
+
+#[derive(PartialEq, Eq)]
+struct Looks {
+    leader: Option<NodeId>,
+    term: u64,
+    nodes: Vec<(NodeId, Liveness)>,
+}
+
+impl Settling {
+    pub fn new(now: Instant) -> Settling {
+        Settling { since: now, seen: None }
+    }
+
+    /// Takes in one more answer; how long there has been no change.
+    pub fn observe(&mut self, status: &Status, now: Instant) -> Duration {
+        let nodes = status.datanodes.iter().map(|node| (node.node, node.liveness)).collect();
+        let looks = Some(Looks { leader: status.leader, term: status.term, nodes });
+        if self.seen.is_some() && self.seen != looks {
+            self.since = now;
+        }
+        self.seen = looks;
+        now.saturating_duration_since(self.since)
+    }
+}
+
+/// What is left until nothing more needs to happen: every sealed chunk has its copies on live nodes,
+/// everyone agrees on who has what, nothing is being copied, every namenode is there and caught up.
+/// Empty means that all of it holds, by what has been heard in the time `settled`.
+pub fn left_to_do(status: &Status, names: &NodeNames, settled: Duration) -> Vec<String> {
+    let settled_ms = settled.as_millis() as u64;
+    let mut left = Vec::new();
+    if status.cluster.is_none() {
+        left.push("the cluster to be initialised".to_owned());
+    }
+    if status.leader != Some(status.from) {
+        left.push(match status.leader {
+            Some(leader) => format!("a response from the leader, {}", names.of(leader)),
+            None => "a leader".to_owned(),
+        });
+        return left;
+    }
+    for node in &status.namenodes {
+        let name = names.of(node.node);
+        if !node.reachable {
+            left.push(format!("{name} to respond"));
+        } else if let Some(behind) = lag(status, node, LAG_MAX) {
+            left.push(format!("{name} to catch up ({} behind)", plural(behind, "entry")));
+        }
+    }
+    // A node that may be away, or that nothing is expected of any more, is not waited for.
+    let awaited = |node: &&DatanodeStatus| {
+        node.liveness != Liveness::Dead
+            && (node.liveness == Liveness::Live
+                || !matches!(node.duty, Duty::Maintenance { .. } | Duty::Decommissioned { .. }))
+    };
+    // `watch` prints only the first item, which should name the datanode that is most likely down.
+    let mut datanodes: Vec<_> = status.datanodes.iter().filter(awaited).collect();
+    datanodes.sort_by_key(|node| Reverse((node.silent_ms > settled_ms).then_some(node.silent_ms)));
+    for node in datanodes {
+        let name = names.of(node.node);
+        if node.liveness != Liveness::Live || node.silent_ms > settled_ms {
+            let silence = units::duration(Duration::from_millis(node.silent_ms));
+            left.push(format!("a heartbeat from {name} (last seen {silence} ago)"));
+        } else if !node.digest_agrees {
+            left.push(format!("the replica report of {name}"));
+        }
+    }
+    let chunks = &status.chunks;
+    if chunks.missing > 0 {
+        left.push(format!("{} without a live replica", plural(chunks.missing, "chunk")));
+    }
+    if chunks.under_replicated > 0 {
+        left.push(format!("re-replication of {}", plural(chunks.under_replicated, "chunk")));
+    }
+    let repair = &status.repair;
+    if repair.unattended > 0 {
+        left.push(format!("sealing of {} left open by unresponsive clients", plural(repair.unattended, "chunk")));
+    }
+    if !repair.copying.is_empty() || repair.queued > 0 {
+        left.push(format!("chunk copies ({} running, {} queued)", repair.copying.len(), repair.queued));
+    }
+    if chunks.age_ms > settled_ms {
+        left.push("the next check of all chunks".to_owned());
+    }
+    left
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,208 @@
+use std::io::{BufRead, BufReader, Seek, SeekFrom};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use dfs_cli::context::{Context, load_config};
+use dfs_cli::error::{Failure, Result, Tally};
+use dfs_cli::layout::{Kind, Layout, Member};
+use dfs_cli::operands::mounts::FUSE_TYPE;
+use dfs_cli::units;
+use dfs_client::ClusterConfig;
+use dfs_fuse::{EXIT_KEPT, EXIT_REPORT};
+use rustix::process::Signal;
+use serde_json::json;
+
+use crate::local::mounts::{self, Unmount};
+use crate::local::process::Process;
+use crate::local::settings::Settings;
+use crate::local::{images, scaffold};
+
+/// Stop a cluster started by `dfs up`, and keep its data
+#[derive(clap::Args, Debug)]
+#[command(before_help = "Examples:\n  dfs down\n  dfs down --dir /tmp/try")]
+pub struct Args {
+    /// Directory of the local cluster; default: the directory of the cluster file (./dfs-data)
+    #[arg(long)]
+    dir: Option<PathBuf>,
+}
+
+/// Time for an orderly stop: a datanode syncs, a leader hands over.
+const GRACE: Duration = Duration::from_secs(20);
+
+/// A mount takes up to 67 s to store what was written when the namenodes fail over meanwhile (`fuse/src/mount.rs`), and
+/// what it has not stored when it is killed is lost.
+const MOUNT_GRACE: Duration = Duration::from_secs(75);
+
+/// After SIGKILL the kernel needs a moment, longer if the disk is slow.
+const KILL_GRACE: Duration = Duration::from_secs(10);
+
+pub async fn run(context: &Context, args: Args) -> Result {
+    let layout = Layout::of(args.dir.as_deref(), &context.global.cluster)?;
+    if !layout.exists() {
+        return Err(Failure::usage(format!("there is no cluster in {}", layout.dir.display()))
+            .hint("pass the cluster's directory with --dir"));
+    }
+    let _lock = layout.lock_folder()?;
+    let config = load_config(&layout.cluster_toml())?;
+    let settings = Settings::load(&layout)?;
+    let groups = crate::local::groups::configs(&layout)?;
+    let start = Instant::now();
+    let mut tally = Tally::default();
+    let mut stopped = 0;
+    // Clients before what they use, data before the metadata that describes it.
+    for (kind, name) in [
+        (Kind::Gateway, "gateway"),
+        (Kind::Mount, "mounts"),
+        (Kind::Datanode, "datanodes"),
+        (Kind::Namenode, "namenodes"),
+    ] {
+        let began = Instant::now();
+        let grace = if kind == Kind::Mount { MOUNT_GRACE } else { GRACE };
+        let mut members = scaffold::members(&config, kind);
+        members.extend(groups.iter().filter(|_| kind == Kind::Namenode).flat_map(scaffold::namenodes));
+        let ended = stop_all(context, &layout, &members, grace, &mut tally).await?;
+        if ended > 0 && !context.out.json && !context.out.quiet {
+            context
+                .out
+                .line(context.out.field(name, &format!("{ended} stopped ({})", units::duration(began.elapsed()))))?;
+        }
+        stopped += ended;
+        if kind == Kind::Mount {
+            detach_dead_mounts(context, &config, &mut tally)?;
+        }
+    }
+    if settings.fs.is_some() {
+        for member in [scaffold::nodes(&config), crate::local::groups::members(&layout)?].concat() {
+            let done = images::unmount(&layout, member);
+            context.out.keep_going(&mut tally, done)?;
+        }
+    }
+    if let Some(network) = settings.network() {
+        let mut members = scaffold::nodes(&config);
+        members.extend(Member::all(Kind::Mount, config.mounts.len()));
+        context.out.keep_going(&mut tally, network.remove(&members))?;
+    }
+    if context.out.json {
+        context
+            .out
+            .object(json!({"dir": layout.dir, "stopped": stopped, "elapsed_ms": start.elapsed().as_millis() as u64}))?;
+    } else if stopped == 0 && !context.out.quiet {
+        context.out.line("nothing was running")?;
+    }
+    tally.end()
+}
+
+/// Asks all of them to stop, waits, and kills those that do not; how many there were.
+async fn stop_all(
+    context: &Context,
+    layout: &Layout,
+    members: &[Member],
+    grace: Duration,
+    tally: &mut Tally,
+) -> Result<usize> {
+    let running: Vec<_> =
+        members.iter().filter_map(|member| Some((*member, Process::find(layout, *member)?))).collect();
+    let log_lengths: Vec<u64> =
+        running.iter().map(|(member, _)| layout.log(*member).metadata().map_or(0, |log| log.len())).collect();
+    for (_, process) in &running {
+        context.out.keep_going(tally, process.signal(Signal::TERM))?;
+    }
+    let deadline = Instant::now() + grace;
+    for ((member, process), log_length) in running.iter().zip(log_lengths) {
+        if !process.ended(deadline.saturating_duration_since(Instant::now())).await {
+            let late = format!("{} did not stop within {} s and was killed", member.name(), grace.as_secs());
+            match member.kind {
+                Kind::Mount => {
+                    let failure = Failure::failed(late).cause("the most recent writes to that mount may be lost");
+                    context.out.keep_going(tally, Err(failure))?;
+                }
+                _ => context.out.warning(late),
+            }
+            context.out.keep_going(tally, process.signal(Signal::KILL))?;
+            if !process.ended(KILL_GRACE).await {
+                let failure = Failure::failed(format!("cannot kill {} (process {})", member.name(), process.pid));
+                context.out.keep_going(tally, Err(failure))?;
+                continue;
+            }
+        }
+        let log = layout.log(*member);
+        for (start, what) in [(EXIT_REPORT, "has lost changes"), (EXIT_KEPT, "has not stored all changes")] {
+            if member.kind == Kind::Mount
+                && let Some(report) = exit_report(&log, log_length, start)
+            {
+                let failure = Failure::failed(format!("mount {} {what}", member.name())).cause(report);
+                context.out.keep_going(tally, Err(failure.hint(format!("{} has the details", log.display()))))?;
+            }
+        }
+        // A file that stays would only name a number that is somebody else's one day.
+        let _ = std::fs::remove_file(layout.pid(*member));
+    }
+    Ok(running.len())
+}
+
+/// What follows `start` in a mount's log after `offset`. Only its parent process could get its exit code.
+fn exit_report(log: &Path, offset: u64, start: &str) -> Option<String> {
+    let mut log = BufReader::new(std::fs::File::open(log).ok()?);
+    log.seek(SeekFrom::Start(offset)).ok()?;
+    log.lines().map_while(|line| line.ok()).find_map(|line| Some(line.split_once(start)?.1.to_owned()))
+}
+
+/// A mount whose process was killed stays in the mount table and answers nobody.
+fn detach_dead_mounts(context: &Context, config: &ClusterConfig, tally: &mut Tally) -> Result {
+    for mount in &config.mounts {
+        // Dead ones may lie on top of each other; the bound is for a table that changes under us.
+        for _ in 0..16 {
+            let done = match mounts::mounted_at(&mount.dir) {
+                Ok(Some(kind)) if kind == FUSE_TYPE => mounts::unmount_top(&mount.dir, Unmount::Lazy),
+                Ok(_) => break,
+                Err(failure) => Err(failure),
+            };
+            let failed = done.is_err();
+            context.out.keep_going(tally, done)?;
+            if failed {
+                break;
+            }
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read;
+    use std::os::unix::process::ExitStatusExt;
+    use std::process::{Child, Command, Stdio};
+
+    use clap::Parser;
+    use dfs_cli::error::Exit;
+
+    use super::*;
+    use crate::args::Cli;
+
+    /// A process of the cluster that does not stop when it is asked to.
+    fn deaf(layout: &Layout, member: Member) -> Child {
+        let mut shell = Command::new("sh");
+        shell.args(["-c", "trap '' TERM; echo; read x"]).arg(layout.folder(member).join("x"));
+        let mut child = shell.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        // It says so when it has stopped listening.
+        child.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+        std::fs::write(layout.pid(member), child.id().to_string()).unwrap();
+        child
+    }
+
+    #[tokio::test]
+    async fn a_mount_that_has_to_be_killed_fails_the_command_and_a_datanode_does_not() {
+        let dir = tempfile::tempdir().unwrap();
+        let layout = Layout { dir: dir.path().to_owned() };
+        let context = Context::new(Cli::try_parse_from(["dfs", "--quiet", "down"]).unwrap().global);
+        // What a mount has not stored is lost with it; a datanode has synced what it was asked to.
+        for (kind, exit) in [(Kind::Mount, Some(Exit::Failed)), (Kind::Datanode, None)] {
+            let members = Member::all(kind, 1);
+            let mut child = deaf(&layout, members[0]);
+            let mut tally = Tally::default();
+            let stopped = stop_all(&context, &layout, &members, Duration::ZERO, &mut tally).await.unwrap();
+            assert_eq!((stopped, child.wait().unwrap().signal()), (1, Some(Signal::KILL.as_raw())));
+            assert_eq!(tally.end().err().map(|failure| failure.exit), exit, "{kind:?}");
+        }
+    }
+}

@@ -1,0 +1,319 @@
+//! Compaction copies live data into a new chunk: to free dead bytes, to merge small chunks, or to defragment a file. This
+//! module plans what is copied and where it lies in the new chunk.
+//!
+//! See CONSISTENCY.md, section 9.2. `apply` checks whether a plan still holds.
+
+mod backlog;
+pub mod defragment;
+mod index;
+mod merge;
+mod shared;
+pub mod source;
+#[cfg(test)]
+pub(crate) mod testing;
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use dfs_meta::inspect::health::Known;
+use dfs_meta::machine::compactable::Purpose;
+use dfs_meta::machine::ops::compact::Moves;
+use dfs_meta::state::rows::{self, CompactionRow};
+use dfs_meta::state::view::{Fault, View};
+use dfs_proto::limits::{CHUNK_MAX, GATHER_PIECES_MAX, GATHER_SOURCES_MAX, RESERVE_SHARE};
+use dfs_proto::msg::admin::Liveness;
+use dfs_proto::msg::node::Piece;
+use dfs_proto::{ChunkId, Epoch, Extent, InodeId};
+
+use crate::placement;
+
+pub use backlog::Backlog;
+pub use index::Index;
+pub use source::{Form, Source, source};
+
+/// A compaction frees at least so many bytes for each replica: less is not worth a chunk and two log entries.
+const GAIN_BYTES_MIN: u64 = 1 << 20;
+
+/// What a chunk's file takes besides its bytes, at most.
+const INDEX_BYTES: u64 = 2 << 20;
+
+/// Extents that a plan holds in memory: the most of one chunk, and some.
+const EXTENTS_MAX: usize = if cfg!(test) { 40 } else { 128 << 10 };
+
+/// Pieces that a plan makes. Few in tests, so that they are too few.
+const PIECES_MAX: usize = if cfg!(test) { 12 } else { GATHER_PIECES_MAX };
+
+/// A source whose replicas are healthy.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Candidate {
+    pub chunk: ChunkId,
+    pub epoch: Epoch,
+    pub len: u32,
+    /// At most `len`.
+    pub live_bytes: u32,
+    pub target: u8,
+    /// How many replicas count.
+    pub replicas: u8,
+    /// Fewer than there are to be and could be. Repair comes first, if there is room for it.
+    pub short: bool,
+}
+
+impl Candidate {
+    fn dead_bytes(&self) -> u64 {
+        u64::from(self.len - self.live_bytes)
+    }
+}
+
+/// What a new chunk is to be gathered from, for `Body::BeginCompaction`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct GatherPlan {
+    pub sources: Vec<(ChunkId, Epoch)>,
+    pub pieces: Vec<Piece>,
+    /// Copies that the chunk is to have.
+    pub target: u8,
+    /// Copies that it needs, so that nothing has fewer than before.
+    pub needed: u8,
+}
+
+impl GatherPlan {
+    /// `None` if there are no pieces.
+    fn of(chosen: &[Candidate], pieces: Pieces) -> Option<GatherPlan> {
+        (!pieces.list.is_empty()).then(|| GatherPlan {
+            sources: chosen.iter().map(|candidate| (candidate.chunk, candidate.epoch)).collect(),
+            pieces: pieces.list,
+            target: chosen.iter().map(|candidate| candidate.target).max().unwrap_or(1),
+            needed: chosen.iter().map(|candidate| candidate.replicas.min(candidate.target)).max().unwrap_or(1),
+        })
+    }
+}
+
+/// What the leader knows beyond the rows when it plans.
+#[derive(Clone, Copy)]
+pub struct Conditions<'a> {
+    pub known: Known<'a>,
+    pub live_nodes: usize,
+    /// The sources and targets of the compactions in progress.
+    pub busy: &'a BTreeSet<ChunkId>,
+    /// How long a new chunk with so many replicas may be.
+    pub room: &'a dyn Fn(u8) -> u32,
+    /// Whether a candidate that has waited for so long may be used now.
+    pub is_ripe: &'a dyn Fn(&Candidate, Purpose, Duration) -> bool,
+}
+
+impl Conditions<'_> {
+    fn admit(&self, source: &Source, purpose: Purpose, waited: Duration) -> Option<Candidate> {
+        if self.busy.contains(&source.chunk) || !source.suits(purpose) {
+            return None;
+        }
+        source.candidate(self.known, self.live_nodes).filter(|candidate| (self.is_ripe)(candidate, purpose, waited))
+    }
+}
+
+/// The sources and targets of these compactions.
+pub fn busy(compactions: &BTreeMap<ChunkId, CompactionRow>) -> BTreeSet<ChunkId> {
+    compactions.iter().flat_map(|(chunk, row)| row.sources.iter().map(|(source, _)| *source).chain([*chunk])).collect()
+}
+
+/// Leaves the `limit` candidates with the most dead bytes, in any order.
+pub(crate) fn keep_deadest(candidates: &mut Vec<Candidate>, limit: usize) {
+    if candidates.len() > limit {
+        candidates.select_nth_unstable_by_key(limit, |candidate| (Reverse(candidate.dead_bytes()), candidate.chunk));
+        candidates.truncate(limit);
+    }
+}
+
+/// Bytes that so many nodes have room for, each; of all nodes if there are fewer. At most a chunk. Where disks are
+/// nearly full a small chunk has to do: it makes room for the next one.
+pub fn room(nodes: &[placement::NodeView], copies: u8) -> u32 {
+    let takes = |node: &&placement::NodeView| node.liveness == Liveness::Live && node.writable;
+    let mut free: Vec<u64> = nodes.iter().filter(takes).map(|node| node.free_bytes.min(node.roomiest_bytes)).collect();
+    free.sort_unstable_by(|a, b| b.cmp(a));
+    let least = free.get(usize::from(copies).saturating_sub(1)).or(free.last()).copied().unwrap_or(0);
+    least.saturating_sub(INDEX_BYTES).min(u64::from(CHUNK_MAX)) as u32
+}
+
+/// The nodes with the room that they leave free otherwise, and let compactions have. Half of it is counted on: nobody
+/// tells how much there is, and what is not data may have taken some.
+pub fn with_reserves(nodes: &[placement::NodeView]) -> Vec<placement::NodeView> {
+    let with_reserve = |node: &placement::NodeView| {
+        let lent = node.total_bytes / RESERVE_SHARE / 2;
+        let (free_bytes, roomiest_bytes) = (node.free_bytes + lent, node.roomiest_bytes + lent);
+        placement::NodeView { free_bytes, roomiest_bytes, ..node.clone() }
+    };
+    nodes.iter().map(with_reserve).collect()
+}
+
+/// The candidates that go together into one new chunk: of those that are to have equally many copies, the ones with
+/// least alive first, as many as there is `room` for with so many copies. None if too little would be gained.
+///
+/// Where there are more than a chunk may have sources, the ones with few dead bytes are left out before that: however
+/// many small chunks are dead, the large ones have their turn.
+pub fn choose(mut candidates: Vec<Candidate>, room: &dyn Fn(u8) -> u32) -> Vec<Candidate> {
+    // Alive in thousandths, so that the order is by share and not by size.
+    let share = |candidate: &Candidate| u64::from(candidate.live_bytes) * 1000 / u64::from(candidate.len.max(1));
+    candidates.sort_by_key(|candidate| candidate.target);
+    let groups = candidates.chunk_by(|a, b| a.target == b.target).map(|group| {
+        let mut room = group.first().map_or(0, |candidate| room(candidate.target));
+        let mut group: Vec<_> = group.iter().filter(|candidate| candidate.live_bytes <= room).copied().collect();
+        keep_deadest(&mut group, GATHER_SOURCES_MAX);
+        group.sort_by_key(|candidate| (share(candidate), candidate.chunk));
+        let fits = |candidate: &Candidate| match room.checked_sub(candidate.live_bytes) {
+            Some(left) => {
+                room = left;
+                true
+            }
+            None => false,
+        };
+        group.into_iter().take_while(fits).collect::<Vec<_>>()
+    });
+    let gain = |group: &Vec<Candidate>| group.iter().map(Candidate::dead_bytes).sum::<u64>();
+    groups.max_by_key(gain).filter(|group| gain(group) >= GAIN_BYTES_MIN).unwrap_or_default()
+}
+
+/// What lives in the chosen chunks, in the order of files and offsets. Where that is too many pieces for one chunk the
+/// last of the sources are left out; of a single one the last pieces, whose turn comes with the next compaction. `None`
+/// if nothing lives by now.
+pub fn plan(view: &dyn View, chosen: &[Candidate]) -> Result<Option<GatherPlan>, Fault> {
+    let mut chosen = chosen.to_vec();
+    let (users, all) = loop {
+        let ids: BTreeSet<ChunkId> = chosen.iter().map(|candidate| candidate.chunk).collect();
+        let (users, all) = users_of(view, &ids, EXTENTS_MAX, &|_| true)?;
+        if all || chosen.len() <= 1 {
+            break (users, all);
+        }
+        chosen.truncate(chosen.len() / 2);
+    };
+    // As many sources as have their extents in pieces, if each extent is one.
+    let mut left = PIECES_MAX;
+    let count = |chunk: ChunkId| users.iter().filter(|(_, extent)| extent.chunk == chunk).count();
+    let fitting = chosen.iter().take_while(|candidate| match left.checked_sub(count(candidate.chunk)) {
+        Some(rest) => {
+            left = rest;
+            true
+        }
+        None => false,
+    });
+    let fitting = fitting.count().max(1);
+    chosen.truncate(fitting);
+    debug_assert!(all || chosen.len() <= 1);
+
+    let mut pieces = Pieces::default();
+    for (_, extent) in &users {
+        let Some(source) = chosen.iter().position(|candidate| candidate.chunk == extent.chunk) else { continue };
+        if extent.chunk_end() <= chosen[source].len && !pieces.add(source as u16, extent) {
+            break;
+        }
+    }
+    Ok(GatherPlan::of(&chosen, pieces))
+}
+
+/// Extents that a compaction is to relocate, told as `Body::Relocate` wants them; at most `limit`.
+pub fn left(view: &dyn View, chunk: ChunkId, row: &CompactionRow, limit: usize) -> Result<Vec<(InodeId, u64)>, Fault> {
+    let moves = Moves::of(chunk, row);
+    let sources = row.sources.iter().map(|(source, _)| *source).collect();
+    let (users, _) = users_of(view, &sources, limit, &|extent| moves.moved(extent).is_some())?;
+    Ok(users.iter().map(|(inode, extent)| (*inode, extent.file_end())).collect())
+}
+
+/// The extents that name one of the chunks and are `wanted`, at most `limit`, by inode and offset; and whether these
+/// are all.
+fn users_of(
+    view: &dyn View,
+    chunks: &BTreeSet<ChunkId>,
+    limit: usize,
+    wanted: &dyn Fn(&Extent) -> bool,
+) -> Result<(Vec<(InodeId, Extent)>, bool), Fault> {
+    let mut found = Vec::new();
+    let all = visit_users(view, chunks, &mut |inode, extent| {
+        let (is_wanted, fits) = (wanted(&extent), found.len() < limit);
+        if is_wanted && fits {
+            found.push((inode, extent));
+        }
+        fits || !is_wanted
+    })?;
+    found.sort_unstable_by_key(|(inode, extent)| (*inode, extent.file_offset));
+    Ok((found, all))
+}
+
+/// Visits the extents that name one of the chunks until `visit` returns false. Returns whether it visited all.
+///
+/// It reads each file from its end, and only until it has seen all bytes that the file has in these chunks. For a log,
+/// that is the latest extents.
+fn visit_users(
+    view: &dyn View,
+    chunks: &BTreeSet<ChunkId>,
+    visit: &mut dyn FnMut(InodeId, Extent) -> bool,
+) -> Result<bool, Fault> {
+    let mut files: BTreeMap<InodeId, u64> = BTreeMap::new();
+    for chunk in chunks {
+        rows::chunk_files(view, *chunk, &mut |inode, bytes| {
+            *files.entry(inode).or_default() += bytes;
+            true
+        })?;
+    }
+    for (inode, mut bytes_left) in files {
+        let Some(row) = rows::inode(view, inode)? else { continue };
+        let mut goes_on = true;
+        rows::extents_back(view, row.span(inode), 0, &mut |extent| {
+            if chunks.contains(&extent.chunk) {
+                bytes_left = bytes_left.saturating_sub(extent.len.into());
+                goes_on = visit(inode, extent);
+            }
+            goes_on && bytes_left > 0
+        })?;
+        if !goes_on {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// Pieces as they are collected: no byte of a source twice, although files may share it.
+#[derive(Default)]
+struct Pieces {
+    list: Vec<Piece>,
+    bytes: u32,
+    /// By source and offset: where what is in `list` ends.
+    covered: BTreeMap<(u16, u32), u32>,
+}
+
+impl Pieces {
+    /// Adds what of the extent is not there yet. `false` if there is no room.
+    fn add(&mut self, source: u16, extent: &Extent) -> bool {
+        let mut at = extent.chunk_offset;
+        while at < extent.chunk_end() {
+            let before =
+                self.covered.range(..=(source, at)).next_back().filter(|((of, _), end)| *of == source && **end > at);
+            if let Some((_, end)) = before {
+                at = *end;
+                continue;
+            }
+            let next = self.covered.range((source, at)..=(source, u32::MAX)).next();
+            let end = next.map_or(extent.chunk_end(), |((_, next), _)| extent.chunk_end().min(*next));
+            if !self.push(Piece { source, offset: at, len: end - at }) {
+                return false;
+            }
+            at = end;
+        }
+        true
+    }
+
+    fn push(&mut self, piece: Piece) -> bool {
+        let Some(bytes) = self.bytes.checked_add(piece.len).filter(|bytes| *bytes <= CHUNK_MAX) else { return false };
+        let full = self.list.len() == PIECES_MAX;
+        match self.list.last_mut() {
+            Some(last) if last.source == piece.source && last.offset + last.len == piece.offset => {
+                last.len += piece.len;
+            }
+            _ if full => return false,
+            _ => self.list.push(piece),
+        }
+        self.bytes = bytes;
+        self.covered.insert((piece.source, piece.offset), piece.offset + piece.len);
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,111 @@
+//! Counts the bytes of a chunk once, however many clones use them. `ChunkRow::live_bytes` counts them for each file.
+
+use dfs_meta::machine::compactable::{Purpose, SMALL_BYTES};
+use dfs_meta::state::rows::{self, ChunkRow};
+use dfs_meta::state::view::{Fault, View};
+use dfs_proto::ChunkId;
+
+use super::source::Source;
+
+/// A chunk with more files is taken for a pack of small files.
+const FILES_MAX: usize = 1024;
+/// The extents that are read for one chunk, including those in other chunks.
+const EXTENTS_MAX: usize = 16 << 10;
+
+/// The bytes of a chunk that its files use, if that is less than half although its row says more. Adds the rows that it
+/// reads to `read`.
+pub(super) fn few_live_bytes(
+    view: &dyn View,
+    chunk: ChunkId,
+    row: &ChunkRow,
+    read: &mut usize,
+) -> Result<Option<u64>, Fault> {
+    if !row.is_sealed() || row.len < SMALL_BYTES || row.live_bytes == 0 || Purpose::Reclaim.selects(row) {
+        return Ok(None);
+    }
+    let mut files = Vec::new();
+    rows::chunk_files(view, chunk, &mut |inode, bytes| {
+        files.push((inode, bytes));
+        files.len() <= FILES_MAX
+    })?;
+    *read += files.len();
+    if files.len() > FILES_MAX || files.iter().any(|(_, bytes)| bytes * 2 >= u64::from(row.len)) {
+        return Ok(None);
+    }
+    let (mut ranges, mut extents) = (Vec::new(), 0);
+    for (inode, mut bytes_left) in files {
+        let Some(file) = rows::inode(view, inode)? else { return Ok(None) };
+        rows::extents_back(view, file.span(inode), 0, &mut |extent| {
+            if extent.chunk == chunk {
+                bytes_left = bytes_left.saturating_sub(extent.len.into());
+                ranges.push((extent.chunk_offset, extent.chunk_end()));
+            }
+            (extents, *read) = (extents + 1, *read + 1);
+            bytes_left > 0 && extents < EXTENTS_MAX
+        })?;
+        if bytes_left > 0 {
+            return Ok(None);
+        }
+    }
+    ranges.sort_unstable();
+    let (mut live_bytes, mut reached) = (0, 0);
+    for (start, end) in ranges {
+        live_bytes += u64::from(end.saturating_sub(start.max(reached)));
+        reached = reached.max(end);
+    }
+    Ok(Some(live_bytes).filter(|live_bytes| live_bytes * 2 < u64::from(row.len)))
+}
+
+/// As [`super::source`], with shared bytes counted once if that makes the chunk mostly dead.
+pub(super) fn source(view: &dyn View, chunk: ChunkId) -> Result<Option<Source>, Fault> {
+    let Some(mut source) = super::source(view, chunk)? else { return Ok(None) };
+    source.row.live_bytes = few_live_bytes(view, chunk, &source.row, &mut 0)?.unwrap_or(source.row.live_bytes);
+    Ok(Some(source))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+    use std::time::Duration;
+
+    use dfs_meta::machine::compactable::Purpose;
+    use dfs_meta::state::rows;
+    use dfs_proto::msg::meta::Op;
+    use dfs_proto::{InodeId, SetAttr};
+
+    use crate::compaction::Backlog;
+    use crate::compaction::testing::{all_well, carry_out};
+    use crate::testing::Rig;
+
+    const MIB: u64 = 1 << 20;
+
+    #[test]
+    fn bytes_that_clones_share_count_once() {
+        for (clones, size_bytes, is_compacted) in
+            [(3, 3 * MIB, true), (3, 5 * MIB, true), (9, 3 * MIB, true), (3, 10 * MIB, false)]
+        {
+            let (mut rig, len) = (Rig::new(), 20 * MIB);
+            let source = rig.write_new(InodeId::ROOT, "original", len as u32);
+            let mut files = vec![source];
+            for number in 0..clones {
+                let inode = rig.create(InodeId::ROOT, &format!("clone{number}")).inode;
+                let (source_grant, grant) = (rig.grant(source), rig.grant(inode));
+                rig.op(Op::CloneRange { source, source_grant, source_offset: 0, inode, grant, offset: 0, len })
+                    .unwrap();
+                files.push(inode);
+            }
+            for file in &files {
+                rig.set_attr(*file, SetAttr { size_bytes: Some(size_bytes), ..SetAttr::default() }).unwrap();
+            }
+            let (mut backlog, busy) = (Backlog::new(Purpose::Reclaim), BTreeSet::new());
+            backlog.find_shared(&rig.state, Duration::ZERO).unwrap();
+            let plan = backlog.plan(&rig.state, &all_well(&busy), Duration::ZERO).unwrap();
+            assert_eq!(plan.is_some(), is_compacted);
+            let Some(plan) = plan else { continue };
+            carry_out(&mut rig, plan);
+            let mut lens = Vec::new();
+            rows::chunks(&rig.state, &mut |_, row| lens.push(u64::from(row.len))).unwrap();
+            assert_eq!(lens, [size_bytes]);
+        }
+    }
+}

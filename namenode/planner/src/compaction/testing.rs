@@ -1,0 +1,40 @@
+//! What tests of compaction share.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use dfs_meta::inspect::health::Known;
+use dfs_meta::machine::command::{Body, Event};
+use dfs_meta::state::rows;
+use dfs_meta::state::view::{Fault, View};
+use dfs_proto::ChunkId;
+use dfs_proto::limits::CHUNK_MAX;
+
+use super::{Backlog, Candidate, Conditions, GatherPlan, Index, Purpose, busy, left};
+use crate::testing::{NODES, Rig};
+
+/// The first `limit` mostly dead chunks that a new leader would consider.
+pub fn candidates(view: &dyn View, known: Known<'_>, live_nodes: usize, limit: usize) -> Result<Vec<Candidate>, Fault> {
+    let (mut backlog, busy) = (Backlog::new(Purpose::Reclaim), busy(&rows::compactions(view)?));
+    while backlog.wants_scan() {
+        backlog.scan(view, &Index::of(view), Duration::ZERO)?;
+    }
+    let conditions = Conditions { known, live_nodes, ..all_well(&busy) };
+    let found = backlog.sources().filter_map(|source| conditions.admit(source, Purpose::Reclaim, Duration::ZERO));
+    Ok(found.take(limit).collect())
+}
+
+pub fn all_well(busy: &BTreeSet<ChunkId>) -> Conditions<'_> {
+    Conditions { known: Known::ALL_WELL, live_nodes: NODES.len(), busy, room: &|_| CHUNK_MAX, is_ripe: &|_, _, _| true }
+}
+
+/// Carries out a plan, and returns the events.
+pub fn carry_out(rig: &mut Rig, GatherPlan { sources, pieces, target, .. }: GatherPlan) -> Vec<Event> {
+    let (chunk, nodes) = (rig.totals().next_chunk, NODES[..usize::from(target)].to_vec());
+    rig.apply(Body::BeginCompaction { sources, pieces, nodes }).unwrap();
+    let extents = left(&rig.state, chunk, &rows::compaction(&rig.state, chunk).unwrap().unwrap(), 999).unwrap();
+    for outcome in rig.apply_batch(vec![Body::Relocate { chunk, extents }, Body::EndCompaction { chunk }]) {
+        outcome.unwrap();
+    }
+    rig.events.clone()
+}

@@ -1,0 +1,180 @@
+use dfs_meta::machine::command::Body;
+use dfs_meta::state::spread::Place;
+use dfs_proto::InodeId;
+use dfs_proto::msg::admin::Drain;
+
+use super::*;
+use crate::duty::{due, held, leaving, open_on};
+use crate::testing::{NODES, Rig, Watched};
+
+const NOW: Timestamp = Timestamp { secs: 5000, nanos: 600_000_000 };
+
+fn nodes(rig: &Rig, dead: &[NodeId]) -> Vec<NodeView> {
+    let duties = rows::duties(&rig.state).unwrap();
+    let view = |node: &NodeId| NodeView {
+        node: *node,
+        liveness: if dead.contains(node) { Liveness::Dead } else { Liveness::Live },
+        since_ms: 0,
+        free_bytes: 1 << 30,
+        total_bytes: 1 << 31,
+        roomiest_bytes: 1 << 30,
+        writable: !duties.contains_key(node),
+        excused: false,
+        scanned: true,
+        place: Place::default(),
+    };
+    NODES.iter().map(view).collect()
+}
+
+fn asked(rig: &Rig, change: DutyChange, dead: &[NodeId]) -> Result<DutyPlan, WireError> {
+    plan(&rig.state, NODES[0], change, &nodes(rig, dead), &|_, _| false, NOW).unwrap()
+}
+
+fn take(rig: &mut Rig, plan: &DutyPlan) {
+    rig.apply(Body::SetDuty { node: NODES[0], before: plan.before, after: plan.after }).unwrap();
+}
+
+#[test]
+fn a_plan_counts_what_hangs_on_the_node() {
+    let mut rig = Rig::new();
+    rig.write_new(InodeId::ROOT, "a", 100);
+    rig.allocate(1);
+    let plan = asked(&rig, DutyChange::Decommission, &[]).unwrap();
+    assert_eq!((plan.chunks, plan.bytes, plan.open, plan.stuck, plan.lost), (2, 100, 1, 0, 0));
+    assert_eq!(plan.after, Duty::Decommissioning { since: NOW, chunks: 2, bytes: 100 });
+    assert_eq!(plan.room_bytes, 3 << 30);
+    // With the fourth node dead there are two left for three copies.
+    assert_eq!(asked(&rig, DutyChange::Decommission, &NODES[3..]).unwrap().stuck, 2);
+}
+
+#[test]
+fn what_would_be_lost_is_named() {
+    let mut rig = Rig::new();
+    rig.write_new(InodeId::ROOT, "precious", 100);
+    let plan = asked(&rig, DutyChange::Remove, &NODES[..3]).unwrap();
+    assert_eq!((plan.lost, plan.lost_files), (1, vec!["/precious".to_owned()]));
+    assert_eq!(asked(&rig, DutyChange::Remove, &NODES[..2]).unwrap().one_copy, 1);
+    assert_eq!(asked(&rig, DutyChange::Remove, &NODES[..1]).unwrap().lost, 0);
+}
+
+#[test]
+fn only_a_node_that_is_empty_or_dead_may_be_removed() {
+    let mut rig = Rig::new();
+    assert_eq!(asked(&rig, DutyChange::Remove, &[]).unwrap_err().kind, ErrorKind::InvalidArgument);
+    let leave = asked(&rig, DutyChange::Decommission, &[]).unwrap();
+    take(&mut rig, &leave);
+    let mut bodies = due(&rig.state, NOW).unwrap();
+    rig.apply(bodies.remove(0)).unwrap();
+    let remove = asked(&rig, DutyChange::Remove, &[]).unwrap();
+    assert_eq!(remove.after, Duty::Removed { since: NOW });
+    take(&mut rig, &remove);
+    assert_eq!(asked(&rig, DutyChange::Recommission, &[]).unwrap_err().kind, ErrorKind::NotFound);
+}
+
+#[test]
+fn asking_twice_does_not_begin_again_and_cancel_brings_back() {
+    let mut rig = Rig::new();
+    let leave = asked(&rig, DutyChange::Decommission, &[]).unwrap();
+    take(&mut rig, &leave);
+    let again = asked(&rig, DutyChange::Decommission, &[]).unwrap();
+    assert_eq!((again.before, again.after), (leave.after, leave.after));
+    let back = asked(&rig, DutyChange::Recommission, &[]).unwrap();
+    take(&mut rig, &back);
+    assert_eq!(rows::duty(&rig.state, NODES[0]).unwrap(), Duty::Serving);
+}
+
+#[test]
+fn a_maintenance_ends_by_itself_and_not_before_its_time() {
+    let mut rig = Rig::new();
+    for bad in [0, MAINTENANCE_MAX_MS + 1] {
+        assert!(asked(&rig, DutyChange::Maintenance { for_ms: bad }, &[]).is_err());
+    }
+    let pause = asked(&rig, DutyChange::Maintenance { for_ms: 1500 }, &[]).unwrap();
+    let until = Timestamp { secs: 5002, nanos: 100_000_000 };
+    assert_eq!(pause.after, Duty::Maintenance { until });
+    take(&mut rig, &pause);
+    assert!(due(&rig.state, NOW).unwrap().is_empty());
+    let [Body::SetDuty { after: Duty::Serving, .. }] = due(&rig.state, until).unwrap()[..] else {
+        panic!("not over");
+    };
+}
+
+#[test]
+fn writers_on_a_leaving_node_are_found_through_their_sessions() {
+    let mut rig = Rig::new();
+    let chunk = rig.allocate(1)[0];
+    assert!(open_on(&rig.state, &leaving(&rows::duties(&rig.state).unwrap()), 9).unwrap().is_empty());
+    let leave = asked(&rig, DutyChange::Decommission, &[]).unwrap();
+    take(&mut rig, &leave);
+    let found = open_on(&rig.state, &leaving(&rows::duties(&rig.state).unwrap()), 9).unwrap();
+    assert_eq!(found.iter().map(|(node, chunk, _)| (*node, *chunk)).collect::<Vec<_>>(), [(NODES[0], chunk)]);
+}
+
+#[test]
+fn no_session_is_read_for_a_node_that_has_been_emptied() {
+    let mut rig = Rig::new();
+    let leave = asked(&rig, DutyChange::Decommission, &[]).unwrap();
+    take(&mut rig, &leave);
+    let rows_read = |rig: &Rig| {
+        let view = Watched::new(&rig.state);
+        open_on(&view, &leaving(&rows::duties(&rig.state).unwrap()), 9).unwrap();
+        view.rows.get()
+    };
+    assert!(rows_read(&rig) > 0);
+    let done = due(&rig.state, NOW).unwrap().remove(0);
+    rig.apply(done).unwrap();
+    assert_eq!(rows_read(&rig), 0);
+    let remove = asked(&rig, DutyChange::Remove, &[]).unwrap();
+    take(&mut rig, &remove);
+    assert_eq!(rows_read(&rig), 0);
+}
+
+#[test]
+fn nothing_is_left_on_a_node_only_when_there_is_nothing_now() {
+    let mut rig = Rig::new();
+    let counted = Drain { chunks: 5, bytes: 50, open: 0 };
+    assert_eq!(held(&rig.state, NODES[0], counted).unwrap(), Drain::default());
+    rig.write_new(InodeId::ROOT, "a", 100);
+    assert_eq!(held(&rig.state, NODES[0], counted).unwrap(), counted);
+    assert_eq!(held(&rig.state, NODES[0], Drain::default()).unwrap().chunks, 1);
+}
+
+#[test]
+fn what_a_node_has_is_told_as_quickly_with_many_chunks_as_with_few() {
+    let visited = |chunks| {
+        let mut rig = Rig::new();
+        for number in 0..chunks {
+            rig.write_new(InodeId::ROOT, &format!("f{number}"), 100);
+        }
+        let view = Watched::new(&rig.state);
+        held(&view, NODES[0], Drain::default()).unwrap();
+        view.rows.get()
+    };
+    assert_eq!(visited(100), visited(1));
+}
+
+#[test]
+fn the_search_for_the_paths_of_lost_files_is_bounded() {
+    // These rules have no link index.
+    let mut rig = Rig::under_rules(5);
+    let names: Vec<_> =
+        (0..2 * NAMES_MAX).map(|number| crate::testing::mkdir(InodeId::ROOT, &number.to_string())).collect();
+    let bodies = names.into_iter().map(|op| rig.client(op, Vec::new())).collect();
+    rig.apply_batch(bodies);
+    let file = rig.write_new(InodeId::ROOT, "last", 100);
+    let view = Watched::new(&rig.state);
+    let plan = plan(&view, NODES[0], DutyChange::Remove, &nodes(&rig, &NODES[..3]), &|_, _| false, NOW);
+    assert_eq!(plan.unwrap().unwrap().lost_files, [format!("inode {file}")]);
+    assert!(view.rows.get() <= NAMES_MAX + 17, "{} rows", view.rows.get());
+}
+
+#[test]
+fn a_journal_counts_as_lost_if_the_remaining_replicas_may_lack_its_records() {
+    let mut rig = Rig::new();
+    let inode = rig.write_new(InodeId::ROOT, "log", 100);
+    let (chunk, grant) = (rig.allocate(1)[0], rig.grant(inode));
+    rig.op(dfs_proto::msg::meta::Op::BeginJournal { inode, grant, chunk }).unwrap();
+    assert_eq!(asked(&rig, DutyChange::Remove, &NODES[..1]).unwrap().lost, 0);
+    let plan = asked(&rig, DutyChange::Remove, &NODES[..2]).unwrap();
+    assert_eq!((plan.lost, plan.lost_files), (1, vec!["/log".to_owned()]));
+}
