@@ -17,6 +17,7 @@ pub fn is_room_scarce(nodes: &[NodeView], copies: u8) -> bool {
 #[cfg(test)]
 mod tests {
     use dfs_meta::state::spread::Place;
+    use dfs_proto::NodeId;
 
     use super::*;
 

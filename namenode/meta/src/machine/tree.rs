@@ -12,7 +12,7 @@ use crate::state::rows::{self, Content, DentryRow, DirIndexRow, InodeRow, RECLAI
 use crate::state::view::{Fault, View};
 
 /// An inode that a client may still name: not one that is being taken apart.
-pub(crate) fn live_inode(view: &dyn View, inode: InodeId) -> Result<InodeRow, Failure> {
+pub fn live_inode(view: &dyn View, inode: InodeId) -> Result<InodeRow, Failure> {
     match rows::inode(view, inode)? {
         Some(row) if row.orphan != Some(RECLAIM_QUEUE) => Ok(row),
         _ => Err(refuse(ErrorKind::Stale, format!("inode {inode} no longer exists"))),

@@ -3,7 +3,7 @@ use dfs_meta::machine::backup::*;
 use dfs_meta::machine::chunk_keys::ChunkKeys;
 use dfs_meta::machine::command::Body;
 use dfs_meta::state::rows::{self, BackupsRow, ChunkRow, ChunkState, NamenodeIds};
-use dfs_meta::state::view::{MemoryView, View};
+use dfs_meta::state::view::MemoryView;
 use dfs_proto::msg::meta::Op;
 use dfs_proto::msg::node::ReplicaReport;
 use dfs_proto::{CapabilityKey, ChunkId, Epoch, ErrorKind, InodeId, NodeId, Timestamp};

@@ -25,7 +25,7 @@ struct KeyRange {
 
 impl Swept {
     /// A search through all past rows.
-    pub(super) fn everything() -> Swept {
+    pub fn everything() -> Swept {
         Swept { ranges: Some([KeyRange { table: Table::Past, start: Vec::new(), end: vec![u8::MAX] }].into()) }
     }
 
