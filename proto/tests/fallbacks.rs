@@ -4,16 +4,16 @@
 use std::fs;
 use std::path::Path;
 
-const PRODUCT: [&str; 5] = ["client", "datanode", "fuse", "namenode", "proto"];
+const PRODUCT: [&str; 6] = ["client", "datanode", "deploy/dfs", "fuse", "namenode", "proto"];
 
 const RELATIVE_TERMS: [&str; 4] = ["Release::Previous", "Release::Current", "is_finalized()", ".finalized"];
 
 /// The files that carry out upgrades. Their checks are right for any two releases.
 const UPGRADE_CODE: &[&str] = &[
+    "client/src/api/upgrade.rs",
     "deploy/dfs/src/verbs/nodes/group.rs",
     "deploy/dfs/src/verbs/setup/up.rs",
     "deploy/dfs/src/verbs/setup/upgrade.rs",
-    "client/src/api/upgrade.rs",
     "namenode/console/src/pages.rs",
     "namenode/src/console.rs",
     "namenode/src/group.rs",

@@ -209,7 +209,8 @@ mod tests {
     #[test]
     fn only_the_table_and_its_owner_spell_a_reserved_name() {
         let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
-        let mut pending = Vec::from(["client", "datanode", "fuse", "namenode", "proto"].map(|top| workspace.join(top)));
+        let mut pending =
+            Vec::from(["client", "datanode", "deploy/dfs", "fuse", "namenode", "proto"].map(|top| workspace.join(top)));
         let (mut found, mut read) = (Vec::new(), 0);
         while let Some(path) = pending.pop() {
             let name = path.strip_prefix(workspace).unwrap().to_str().unwrap();

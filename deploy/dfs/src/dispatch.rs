@@ -53,7 +53,7 @@ mod tests {
     use std::path::Path;
 
     /// The commands, and the modules that parse, describe and run them. All other modules are shared.
-    const ABOVE_SHARED: [&str; 6] = ["args.rs", "dispatch.rs", "help.rs", "main.rs", "verbs", "verbs.rs"];
+    const ABOVE_SHARED: [&str; 7] = ["args.rs", "dispatch.rs", "help.rs", "lib.rs", "main.rs", "verbs", "verbs.rs"];
 
     fn imports_verbs(line: &str) -> bool {
         let code = line.trim_start();
@@ -62,10 +62,10 @@ mod tests {
 
     #[test]
     fn no_shared_module_imports_the_commands() {
-        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
-        let mut pending = vec![source.clone()];
+        let sources = ["src", "../../client/cli/src"].map(|source| Path::new(env!("CARGO_MANIFEST_DIR")).join(source));
+        let mut pending = sources.to_vec();
         while let Some(path) = pending.pop() {
-            if ABOVE_SHARED.iter().any(|name| path == source.join(name)) {
+            if ABOVE_SHARED.iter().any(|name| sources.iter().any(|source| path == source.join(name))) {
                 continue;
             }
             if path.is_dir() {
