@@ -18,8 +18,18 @@ const FILE: &str = "deploy/testbed/results/long.tsv";
 const COLUMNS: [&str; 6] = ["part", "commit", "date", "program", "minutes", "result"];
 
 /// The files from which the program is built, as git's pathspecs.
-const PRODUCT: [&str; 9] =
-    ["client", "datanode", "fuse", "namenode", "proto", "Cargo.lock", "Cargo.toml", ":!*.md", ":!client/python/tests"];
+const PRODUCT: [&str; 10] = [
+    "client",
+    "datanode",
+    "deploy/dfs",
+    "fuse",
+    "namenode",
+    "proto",
+    "Cargo.lock",
+    "Cargo.toml",
+    ":!*.md",
+    ":!client/python/tests",
+];
 
 /// The fields after the name, by the name of the part.
 type Rows = BTreeMap<String, [String; 5]>;

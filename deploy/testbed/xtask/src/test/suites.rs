@@ -274,5 +274,5 @@ pub fn one_test(suite: &'static str, tests: &Executable, name: &str) -> Check {
 }
 
 fn is_product(name: &str) -> bool {
-    ["client", "datanode", "fuse", "namenode", "proto"].iter().any(|top| Path::new(name).starts_with(top))
+    ["client", "datanode", "deploy/dfs", "fuse", "namenode", "proto"].iter().any(|top| Path::new(name).starts_with(top))
 }
