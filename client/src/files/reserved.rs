@@ -5,8 +5,8 @@
 
 pub use dfs_meta::internal::reserved::{
     HDFS_NAMES, HDFS_SNAPSHOTTABLE, HDFS_SNAPSHOTTABLE_MARK, HDFS_TOKENS, MIRROR_KEPT, MIRROR_PREFIX, S3_ACL,
-    S3_ARRIVAL, S3_EXPIRED, S3_HISTORY, S3_RELEASED, S3_TIME, S3_UPDATE_FIELD, S3_UPLOADS, S3_VERSION, S3_VERSIONING,
-    is_bucket_xattr, is_secret_xattr, split_version,
+    S3_ARRIVAL, S3_EXPIRED, S3_HISTORY, S3_RECORD, S3_RELEASED, S3_TIME, S3_UPDATE_FIELD, S3_UPLOADS, S3_VERSION,
+    S3_VERSIONING, is_bucket_xattr, is_secret_xattr, split_version,
 };
 use dfs_proto::msg::history::present;
 use dfs_proto::{Attr, FileKind, InodeId, trash};
@@ -22,9 +22,7 @@ pub const MOVE_IN_PROGRESS: &str = ".dfs-move-";
 /// The attribute of that directory with the inode of the copy, in decimal.
 pub const MOVE_COPY: &str = "trusted.dfs.move";
 
-/// The attribute with an object's ETag, headers, tags and version ID.
-pub const S3_RECORD: &str = "user.dfs.s3";
-/// Its value on a directory that the S3 gateway removes with the last object in it.
+/// The value of [`S3_RECORD`] on a directory that the S3 gateway removes with the last object in it.
 pub const S3_IMPLICIT: &[u8] = b"implicit";
 /// The attribute of an unfinished copy, with the fingerprint of its source.
 pub const PARTIAL_COPY: &str = "user.dfs.partial";
@@ -191,7 +189,7 @@ mod tests {
         (".dfs-", &["client/python/dfs/_download.py"]),
         ("mirror-", &["namenode/meta/src/machine/reserved.rs"]),
         ("._COPYING_", &["client/cli/src/transfer/temporary.rs"]),
-        ("user.dfs.", &["client/gateway/s3/src/record.rs"]),
+        ("user.dfs.", &["client/gateway/s3/src/record.rs", "namenode/meta/src/machine/reserved.rs"]),
         (
             "trusted.dfs.",
             &[

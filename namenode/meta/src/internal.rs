@@ -122,9 +122,9 @@ pub mod mirror {
 /// The reserved names that the leader protects.
 pub mod reserved {
     pub use crate::machine::reserved::{
-        HDFS_NAMES, HDFS_SNAPSHOTTABLE, HDFS_SNAPSHOTTABLE_MARK, HDFS_TOKENS, MIRROR_KEPT, MIRROR_PREFIX, S3_ACL,
-        S3_ARRIVAL, S3_EXPIRED, S3_HISTORY, S3_RELEASED, S3_TIME, S3_UPDATE_FIELD, S3_UPLOADS, S3_VERSION,
-        S3_VERSIONING, split_version,
+        HDFS_NAMES, HDFS_SNAPSHOTTABLE, HDFS_SNAPSHOTTABLE_MARK, HDFS_TOKENS, MIRROR_BYTE, MIRROR_KEPT, MIRROR_PREFIX,
+        RESTORE_BYTE, S3_ACL, S3_ARRIVAL, S3_EXPIRED, S3_HISTORY, S3_RECORD, S3_RELEASED, S3_TIME, S3_UPDATE_FIELD,
+        S3_UPLOADS, S3_VERSION, S3_VERSIONING, split_version,
     };
     pub use crate::machine::scope::screen::{is_bucket_xattr, is_secret_xattr};
 }

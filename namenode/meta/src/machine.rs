@@ -11,6 +11,7 @@ pub mod chunks;
 pub mod classes;
 pub mod command;
 pub mod compactable;
+pub(crate) mod current_versions;
 pub mod dedup;
 pub mod delegation;
 mod denials;

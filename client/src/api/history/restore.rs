@@ -2,6 +2,7 @@
 //!
 //! Each run compares the trees again, so repeating an interrupted restore completes it.
 
+mod announced;
 pub(super) mod attributes;
 mod boundaries;
 mod locked;
@@ -335,6 +336,10 @@ impl Restore {
     /// # Errors
     /// `Exists` or `NotEmpty` if it would overwrite or remove what another client has changed since [`Restore::backup`].
     pub async fn run(self) -> Result<Restored> {
+        self.announced(Box::pin(self.run_steps())).await
+    }
+
+    async fn run_steps(&self) -> Result<Restored> {
         for_each(0..self.promoted.len(), PARALLEL, |at: usize| Box::pin(self.promoted[at].put_back(&self.dfs))).await?;
         if self.purpose == Purpose::Change {
             Box::pin(self.end_later_acls()).await?;

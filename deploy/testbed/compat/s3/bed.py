@@ -60,6 +60,14 @@ def read(s3: Any, bucket: str, key: str, **options: Any) -> bytes:
     return s3.get_object(Bucket=bucket, Key=key, **options)["Body"].read()
 
 
+def unprotect(*files: Path) -> None:
+    """Lets other protocols change these current versions, as they can until the upgrade to 0.7.0 is finalized."""
+    for file in files:
+        record = json.loads(os.getxattr(file, "user.dfs.s3"))
+        record.pop("key_hash", None)
+        os.setxattr(file, "user.dfs.s3", json.dumps(record).encode())
+
+
 def start(s3: Any, bucket: str, key: str = "d/k", **options: Any) -> dict[str, str]:
     """Starts a multipart upload, and returns the arguments that name it."""
     created = s3.create_multipart_upload(Bucket=bucket, Key=key, **options)

@@ -3,6 +3,8 @@
 import os
 import signal
 
+import pytest
+
 from bed import MIB, Cluster, complete, keys_of, part, read, refused, start
 
 
@@ -30,6 +32,13 @@ def test_a_bucket_in_another_group_has_uploads_versions_and_copies_and_fails_alo
         complete(s3, upload, [{"PartNumber": 1, "ETag": copied["ETag"]}, part(s3, upload, 2, b"end")])
         assert (read(s3, "far", "d/k"), read(s3, "far", "d/k", VersionId=first)) == (data + b"end", data)
         assert keys_of(s3, "far") == ["d/k"]
+
+        cluster.dfs("snapshot", "create", "s", "--dir", "/buckets")
+        s3.put_object(Bucket="far", Key="d/k", Body=b"later")
+        with pytest.raises(AssertionError, match="use S3"):
+            cluster.dfs("rm", "/buckets/far/d/k")
+        cluster.dfs("snapshot", "restore", "s", "/buckets")
+        assert read(s3, "far", "d/k") == data + b"end"
 
         cluster.dfs("junction", "add", "/buckets/near/inner", "--group", 1)
         with refused("InvalidRequest"):

@@ -14,7 +14,7 @@ from urllib.error import HTTPError
 import pytest
 from botocore.exceptions import ClientError
 
-from bed import Cluster, Gateway, complete, keys_of, part, read, refused, reserved_port, start, wait_until
+from bed import Cluster, Gateway, complete, keys_of, part, read, refused, reserved_port, start, unprotect, wait_until
 
 NOW = datetime.now(UTC).replace(microsecond=0)
 DAY = timedelta(days=1)
@@ -134,6 +134,7 @@ def test_a_locked_version_survives_a_mount_and_a_restore(cluster: Cluster, s3: A
     s3.put_object_lock_configuration(Bucket=bucket, ObjectLockConfiguration=default(Days=1))
     s3.put_object_retention(**versions[0], Retention=retention("GOVERNANCE", 1))
     versions += [put(s3, bucket, key) for key in ["written", "removed", "forged"]]
+    unprotect(*(mounted / key for key in ["written", "removed", "forged"]))
     for key in ["older", "written", "forged"]:
         (mounted / key).write_bytes(b"garbage")
     record = json.loads(os.getxattr(mounted / "forged", "user.dfs.s3"))
@@ -206,6 +207,7 @@ def test_a_version_is_private_once_a_mount_removes_its_file(cluster: Cluster, al
     alice.delete_object(**put(alice, vault, "promoted"))
     with refused("AccessDenied"):
         put(bob, vault, "d/k")
+    unprotect(*(top / version["Key"] for version in hidden))
     (top / "d").chmod(0o700)
     (top / "d").rename(top / "moved")
     for key in ["removed", "promoted", "held"]:
@@ -341,7 +343,7 @@ def webhdfs(cluster: Cluster, gateway: Gateway) -> Iterator[str]:
         yield f"http://127.0.0.1:{port}/webhdfs/v1"
 
 
-def test_a_locked_version_survives_hdfs(webhdfs: str, s3: Any, vault: str) -> None:
+def test_a_locked_version_survives_hdfs(cluster: Cluster, webhdfs: str, s3: Any, vault: str) -> None:
     def hdfs(method: str, path: str, query: str) -> None:
         url = f"{webhdfs}/buckets/{vault}{path}?user.name=hdfs&op={query}"
         if query.startswith(("CREATE", "APPEND")):
@@ -361,6 +363,9 @@ def test_a_locked_version_survives_hdfs(webhdfs: str, s3: Any, vault: str) -> No
         with pytest.raises(HTTPError, match="403"):
             hdfs(method, "", query)
     for version, (method, query) in zip(versions, changes, strict=True):
+        with pytest.raises(HTTPError, match="403"):
+            hdfs(method, f"/{version['Key']}", query)
+        unprotect(cluster.mount / "buckets" / vault / version["Key"])
         hdfs(method, f"/{version['Key']}", query)
         require_protected(s3, version)
     assert [read(s3, vault, key) for key in keys_of(s3, vault)] == [b"garbage", DATA + b"garbage", DATA[:1]]

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from bed import MIB, Cluster, keys_of, read, refused, run, wait_until
+from bed import MIB, Cluster, keys_of, read, refused, run, unprotect, wait_until
 from test_object_lock import BYPASS, default, lock, mirror, put, retention
 from test_versions import set_versioning, versions
 
@@ -46,6 +46,7 @@ def test_a_mount_cannot_backdate_a_version(cluster: Cluster, s3: Any, bucket: st
         os.utime(outside / key, (0, 0))
     for key in ["spare", *keys]:
         put(s3, bucket, key)
+        unprotect(mounted / key)
     before, now = times(s3, bucket), next_second()
     run("cp", "-p", outside / "copied", mounted)
     (outside / "renamed").rename(mounted / "renamed")
@@ -79,6 +80,7 @@ def test_a_version_keeps_its_time(
         (mounted / key).write_bytes(b"x")
     mirror("run", cluster, west, bucket)
     next_second()
+    unprotect(mounted / "first/k")
     (mounted / "first").rename(mounted / "d")
     before = times(s3, bucket)
     next_second()
@@ -97,6 +99,7 @@ def test_a_version_keeps_its_time(
 
     cluster.dfs("snapshot", "create", "s", "--dir", path)
     (mounted / "written").write_bytes(b"later")
+    unprotect(mounted / "plain")
     for name in ["d", "plain"]:
         (mounted / name).rename(mounted / f"{name}-moved")
     cluster.dfs("snapshot", "restore", "s", path)

@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from bed import Cluster, keys_of, read
+from bed import Cluster, keys_of, read, unprotect
 from test_object_lock import put
 from test_past import next_second, times
 from test_versions import set_versioning, versions
@@ -22,6 +22,7 @@ def test_versions_return_from_the_trash_with_their_times(cluster, s3, bucket, mo
     set_versioning(s3, bucket)
     for key in "k", "k", "first/k", "d/e/k":
         put(s3, bucket, key)
+        unprotect(mounted / key)
     (mounted / "empty").mkdir()
     (mounted / "written").write_bytes(b"x")
     os.link(mounted / "written", mounted / "linked")
@@ -35,11 +36,12 @@ def test_versions_return_from_the_trash_with_their_times(cluster, s3, bucket, mo
         assert times(s3, bucket) == before, removed
 
 
-def test_the_trash_cannot_backdate_a_version(cluster, s3, bucket, trash):
+def test_the_trash_cannot_backdate_a_version(cluster, s3, bucket, mounted, trash):
     path = f"/buckets/{bucket}"
     set_versioning(s3, bucket)
     for key in "k", "other":
         put(s3, bucket, key)
+        unprotect(mounted / key)
         cluster.dfs("rm", f"{path}/{key}")
     now = next_second()
     put(s3, bucket, "k")

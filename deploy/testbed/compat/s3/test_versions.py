@@ -11,7 +11,7 @@ from xml.etree import ElementTree
 
 import pytest
 
-from bed import MIB, complete, keys_of, part, read, refused, run, start
+from bed import MIB, complete, keys_of, part, read, refused, run, start, unprotect
 
 HISTORY = os.fsdecode(b".s3-versions\xff")
 
@@ -79,6 +79,7 @@ def test_a_mount_does_not_replace_an_old_version_null(s3, bucket, mounted):
     set_versioning(s3, bucket)
     for key in keys:
         put(s3, bucket, key)
+        unprotect(mounted / key)
         (mounted / f"for-{key}").rename(mounted / key)
         if key == "written":
             (mounted / key).write_bytes(b"new")
@@ -98,6 +99,7 @@ def test_a_restored_file_does_not_replace_an_old_version_null(cluster, s3, bucke
     put(s3, bucket, "k", b"old")
     set_versioning(s3, bucket)
     put(s3, bucket, "k")
+    unprotect(mounted / "k")
     (mounted / "away").rename(mounted / "k")
     cluster.dfs("snapshot", "create", "s", "--dir", f"/buckets/{bucket}")
     (mounted / "k").unlink()
@@ -205,12 +207,15 @@ def test_a_grant_covers_old_versions_only_if_it_names_them(gateway, alice, own, 
 
 def test_a_mount_changes_only_the_current_version(cluster, alice, own, top):
     first = put(alice, own, "k", b"first")
+    unprotect(top / "k")
     with (top / "k").open("r+b") as stale:
         lost = put(alice, own, "k")
         stale.write(b"stale")
+    unprotect(top / "k")
     (top / "k").write_bytes(b"mount")
     written = alice.head_object(Bucket=own, Key="k")["VersionId"]
     put(alice, own, "k")
+    unprotect(top / "k")
     (top / "k").unlink()
     assert (versions(alice, own), keys_of(alice, own)) == ([written, first], [])
     assert written != lost
@@ -263,6 +268,7 @@ def test_old_versions_count_against_the_quota_of_their_directory(cluster, alice,
     alice.delete_object(Bucket=own, Key="d/e/k", VersionId=marker)
     assert read(alice, own, "d/e/k", VersionId=old) == bytes(40_000)
     # As an ordinary file again, it takes its usage with it.
+    unprotect(top / "d/e/k")
     (top / "d/e/k").rename(top / "moved")
     put(alice, own, "d/other", bytes(70_000))
     cluster.dfs("fsck")
@@ -338,6 +344,7 @@ def test_a_file_that_returns_to_its_key_is_a_new_version(alice, own, top, option
         assert versions(alice, own) == ids
     alice.delete_object(Bucket=own, Key="k", VersionId=ids.pop(2))
     assert versions(alice, own) == ids
+    unprotect(top / "k")
     (top / "k").write_bytes(b"mount")
     assert read(alice, own, "k", VersionId=ids[-1]) == b"x"
 
@@ -384,6 +391,7 @@ def test_pending_entries_are_kept_only_if_their_file_has_returned(cluster, alice
     assert read(alice, own, "k", VersionId=first) == b"x"
     alice.delete_object_tagging(Bucket=own, Key="k")
     assert versions(alice, own) == expected
+    unprotect(top / "k")
     (top / "k").write_bytes(b"mount")
     assert versions(alice, own)[1:] == expected[1:]
 
@@ -404,6 +412,7 @@ def test_the_file_of_a_deleted_version_does_not_open_earlier_versions(alice, bob
                 alice.delete_object(Bucket=own, Key=key, VersionId=deleted)
         assert read(bob, own, key, VersionId=first) == b"x"
         (top / key).chmod(0o600)
+        unprotect(top / key)
         (top / "link").rename(top / key)
         with refused("AccessDenied"):
             read(bob, own, key, VersionId=first)
@@ -437,7 +446,9 @@ def test_another_upload_does_not_open_the_versions_of_an_earlier_release(cluster
         alice.create_bucket(Bucket=f"{own}-other")
         set_versioning(alice, f"{own}-other")
         put(alice, f"{own}-other", "k")
+        set_versioning(alice, f"{own}-other", "Suspended")
         (top.parent / f"{own}-other/k").rename(top / source)
+    set_versioning(alice, own, "Suspended")
     (top / "k").write_bytes(b"mount")
     assert read(bob, own, "k", VersionId=first) == b"x"
     (top / "k").rename(top / "away")
@@ -446,5 +457,6 @@ def test_another_upload_does_not_open_the_versions_of_an_earlier_release(cluster
     with refused("AccessDenied"):
         read(bob, own, "k", VersionId=second)
     (top / "away").rename(top / "k")
+    set_versioning(alice, own)
     alice.delete_object(Bucket=own, Key="k", VersionId=second)
     assert read(bob, own, "k", VersionId=first) == b"x"

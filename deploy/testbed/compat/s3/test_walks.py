@@ -51,6 +51,7 @@ def old_versions(s3, bucket):
 
 def test_deleting_what_a_source_lacks_leaves_the_old_versions(cluster, alice, own, path, as_alice, tmp_path):
     before, site = old_versions(alice, own), tmp_path / "site"
+    set_versioning(alice, own, "Suspended")
     # A copy that version 0.3.0 made has such a directory.
     (site / HISTORY).mkdir(parents=True)
     for delete in [

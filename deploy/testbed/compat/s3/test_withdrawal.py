@@ -7,7 +7,7 @@ import os
 
 import pytest
 
-from bed import complete, part, read, refused, start, wait_until
+from bed import complete, part, read, refused, start, unprotect, wait_until
 
 
 def put(s3, bucket, key="d/k"):
@@ -31,6 +31,7 @@ def test_old_versions_stay_closed_without_their_private_file(cluster, alice, bob
         put(alice, own, key)
     assert read(bob, own, "d/k", VersionId=old) == b"x"
     file.chmod(0o600)
+    unprotect(file, top / "other")
     if change == "tree":
         cluster.dfs("rm", "-r", f"/buckets/{own}/d")
     elif change == "move":
@@ -52,12 +53,13 @@ def test_old_versions_stay_closed_without_their_private_file(cluster, alice, bob
 
 def test_old_versions_stay_open_through_changes_that_lose_no_permissions(cluster, alice, bob, own, top):
     old, second, third = (put(alice, own) for _ in range(3))
+    file = top / "d/k"
     cluster.dfs("snapshot", "create", "s", "--dir", f"/buckets/{own}")
     for change in [
-        lambda: ((top / "d/k").unlink(), cluster.dfs("snapshot", "restore", "s", f"/buckets/{own}")),
+        lambda: (unprotect(file), file.unlink(), cluster.dfs("snapshot", "restore", "s", f"/buckets/{own}")),
         lambda: alice.delete_object(Bucket=own, Key="d/k", VersionId=third),
         lambda: (put(alice, own), alice.delete_object(Bucket=own, Key="d/k", VersionId=second)),
-        lambda: (top / "d/k").write_bytes(b"in place"),
+        lambda: (unprotect(file), file.write_bytes(b"in place")),
         lambda: ((top / "d").rename(top / "e"), (top / "e").rename(top / "d")),
         lambda: alice.delete_object(Bucket=own, Key="d/k"),
         lambda: alice.delete_object(Bucket=own, Key="d/k", VersionId=put(alice, own)),

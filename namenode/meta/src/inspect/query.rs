@@ -372,6 +372,7 @@ fn open(
     permission::require(view, inode, &row, asker.caller, READ * u8::from(read) + WRITE * u8::from(write))?;
     if write {
         crate::machine::locked::require_unlocked(view, inode)?;
+        crate::machine::current_versions::require_writable(view, asker.session, inode)?;
         lease::require_may_write(view, asker.session, inode, asker.now)?;
     }
     if !is_kept(view, inode, asker.session)? {

@@ -18,8 +18,8 @@ use crate::machine::private::{self, Touched};
 use crate::machine::scope::Guard;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::{
-    added, backup, buckets, chunk_keys, feed, hadoop, history, junctions, locked, mirror_conflicts, parents, removal,
-    rules, transactions, version_times,
+    added, backup, buckets, chunk_keys, current_versions, feed, hadoop, history, junctions, locked, mirror_conflicts,
+    parents, removal, rules, transactions, version_times,
 };
 use crate::state::rows::SnapshotRow;
 use crate::state::view::{Fault, View};
@@ -162,6 +162,7 @@ pub(crate) fn operate(
     if let Some(&Qualifier::Unversioned { bucket }) = client.qualifier {
         buckets::require_unversioned(tx, client, bucket)?;
     }
+    current_versions::admit(tx.view(), client.session, op)?;
     junctions::admit_move(tx, op)?;
     domain::require_one_quota(tx, op)?;
     if guard.is_some() {

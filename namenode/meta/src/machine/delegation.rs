@@ -10,7 +10,7 @@ use dfs_proto::{ErrorKind, FileKind, InodeId, SessionId, WireError};
 use crate::machine::history::snapshottable;
 use crate::machine::ops::lease;
 use crate::machine::scope::{self, delegable};
-use crate::machine::{junctions, locked, private, removal, rules};
+use crate::machine::{current_versions, junctions, locked, private, removal, rules};
 use crate::state::rows::{self, Content, DirIndexRow, InodeRow};
 use crate::state::view::{Fault, View};
 
@@ -120,6 +120,7 @@ fn available_directory(
     if is_excluded
         || junctions::is_closed(view, directory)?
         || locked::has_locked_versions(view, directory)?
+        || current_versions::is_in_bucket(view, directory)?
         || snapshottable::is_marked(view, directory, &row)?
         || !delegable::allows(view, scope, directory, &row)?
     {
@@ -220,6 +221,7 @@ impl Selection<'_> {
         if listed.kind == FileKind::Directory
             || !(self.is_unopened)(inode)
             || rows::protection::of_file(self.view, inode)?.is_some()
+            || current_versions::uploaded_key(self.view, inode)?.is_some()
             || lease::excludes(self.view, self.session, inode)?
             || rows::delegation(self.view, inode)?.is_some()
             || private::held_by_another(self.view, self.session, inode)?.is_some()

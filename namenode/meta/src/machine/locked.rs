@@ -1,7 +1,7 @@
 //! What each operation and command may do to files with a lock or a hold. See CONSISTENCY.md, section 15.9.
 //!
-//! The matches of `admit` and `admit_command` have no wildcard arm, so a new operation, qualifier or command does
-//! not compile until it has a rule.
+//! The matches of `admit`, `check_targets` and `admit_command` have no wildcard arm, so a new operation, qualifier or
+//! command does not compile until it has a rule.
 
 use dfs_proto::internal::Qualifier;
 use dfs_proto::msg::gateway::LeaseChange;
@@ -22,7 +22,7 @@ use crate::state::rows::protection::{is_pinned, of_file};
 use crate::state::view::{Fault, View};
 
 /// The existing files whose data an operation changes, or that it opens for writing.
-fn written(view: &dyn View, op: &Op) -> Result<Vec<InodeId>, Fault> {
+pub(super) fn written(view: &dyn View, op: &Op) -> Result<Vec<InodeId>, Fault> {
     let committed = |files: &[FileCommit]| Vec::from_iter(files.iter().map(|file| file.inode));
     Ok(match op {
         Op::Commit { files, .. } | Op::CommitHashed { files, .. } => committed(files),
@@ -80,9 +80,34 @@ pub(crate) fn admit(
         ) => {}
     }
     let view = tx.view();
-    let named = |parent: &InodeId, name: &Name| -> Result<(), Failure> {
-        rows::dentry(view, *parent, name)?.map_or(Ok(()), |entry| require_unlocked(view, entry.inode))
-    };
+    check_targets(op, |target| match target {
+        Target::Content(file) | Target::Link(file) => require_unlocked(view, file),
+        Target::Name(parent, name) => {
+            rows::dentry(view, parent, name)?.map_or(Ok(()), |entry| require_unlocked(view, entry.inode))
+        }
+        Target::Tree(parent, name) => require_movable(view, parent, name),
+        Target::Attributes(inode, set) => admit_attributes(view, inode, set),
+        Target::Xattr(inode, name, value) => admit_xattr(view, inode, name, value),
+    })
+}
+
+/// Something that an operation changes, apart from the files in `written`.
+pub(super) enum Target<'a> {
+    /// The file gets a writer or more data.
+    Content(InodeId),
+    /// The file gets another name.
+    Link(InodeId),
+    /// The file with this name loses it.
+    Name(InodeId, &'a Name),
+    /// The file or the whole tree with this name moves or goes.
+    Tree(InodeId, &'a Name),
+    Attributes(InodeId, &'a SetAttr),
+    /// Without a value, the operation removes the attribute.
+    Xattr(InodeId, &'a XattrName, Option<&'a XattrValue>),
+}
+
+pub(super) fn check_targets(op: &Op, check: impl Fn(Target<'_>) -> Result<(), Failure>) -> Result<(), Failure> {
+    let named = |parent: &InodeId, name: &Name| check(Target::Name(*parent, name));
     match op {
         // `written` has their files.
         Op::Commit { .. }
@@ -97,29 +122,29 @@ pub(crate) fn admit(
         Op::Lease {
             inode,
             change: LeaseChange::Acquire { .. } | LeaseChange::Open { .. } | LeaseChange::Advance { .. },
-        }
-        | Op::Link { inode, .. } => require_unlocked(view, *inode),
+        } => check(Target::Content(*inode)),
+        Op::Link { inode, .. } => check(Target::Link(*inode)),
         Op::MakeLeased { parent, name, replace: true, .. }
         | Op::Unlink { parent, name, .. }
         | Op::UnlinkIf { parent, name, .. }
         | Op::Publish { parent, name, .. }
         | Op::PublishOver { parent, name, .. } => named(parent, name),
         Op::Concat { inode, sources } => {
-            require_unlocked(view, *inode)?;
+            check(Target::Content(*inode))?;
             sources.iter().try_for_each(|(parent, name)| named(parent, name))
         }
-        Op::RemoveTree { parent, name, .. } => require_movable(view, *parent, name),
+        Op::RemoveTree { parent, name, .. } => check(Target::Tree(*parent, name)),
         Op::Rename { from_parent, from_name, to_parent, to_name, mode, .. } => {
-            require_movable(view, *from_parent, from_name)?;
+            check(Target::Tree(*from_parent, from_name))?;
             match mode {
                 RenameMode::NoReplace => Ok(()),
                 RenameMode::Replace => named(to_parent, to_name),
-                RenameMode::Exchange => require_movable(view, *to_parent, to_name),
+                RenameMode::Exchange => check(Target::Tree(*to_parent, to_name)),
             }
         }
-        Op::SetAttr { inode, set, .. } => admit_attributes(view, *inode, set),
-        Op::SetXattr { inode, name, value, .. } => admit_xattr(view, *inode, name, Some(value)),
-        Op::RemoveXattr { inode, name } => admit_xattr(view, *inode, name, None),
+        Op::SetAttr { inode, set, .. } => check(Target::Attributes(*inode, set)),
+        Op::SetXattr { inode, name, value, .. } => check(Target::Xattr(*inode, name, Some(value))),
+        Op::RemoveXattr { inode, name } => check(Target::Xattr(*inode, name, None)),
         // These create a file.
         Op::MakeNameless { .. } | Op::MakeLeased { replace: false, .. } => Ok(()),
         // A pinned directory is not empty, each step is admitted in its turn, and a protected file is not delegated.

@@ -87,6 +87,11 @@ fn process(view: &dyn View, session: SessionId) -> Result<Option<(NodeId, String
     Ok(rows::session(view, session)?.map(|row| (row.holder, row.description)))
 }
 
+/// Whether the session belongs to a mirror's pass or rollback with this directory as its target, or as a junction in it.
+pub(super) fn is_mirroring(view: &dyn View, session: SessionId, directory: InodeId) -> Result<bool, Fault> {
+    rows::get(view, &TrackedRow::key(directory))?.map_or(Ok(false), |row| is_mirror(view, &row, session))
+}
+
 /// A pass continues in a new session if its session with a junction's group expires.
 fn is_mirror(view: &dyn View, row: &TrackedRow, session: SessionId) -> Result<bool, Fault> {
     Ok(session == row.session || (process(view, row.session)?.is_none() && process(view, session)? == row.process))

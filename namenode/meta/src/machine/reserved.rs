@@ -1,5 +1,6 @@
 //! The reserved names that the leader protects or reads. The client's table of all reserved names takes them from here.
 
+use dfs_proto::limits::FILE_MAX;
 use dfs_proto::{Caller, ErrorKind, InodeId, Name, SnapshotId, XattrName, XattrValue};
 
 use crate::machine::ops::snapshot;
@@ -16,6 +17,12 @@ pub const MIRROR_PREFIX: &str = "mirror-";
 
 /// The holder of the write leases on a mirror's unfinished files. See `client/MIRROR.md`, section 3.2.
 pub const MIRROR_HOLDER: &str = "dfs mirror";
+
+/// A mirror command has an exclusive lock on this byte of its target.
+pub const MIRROR_BYTE: u64 = FILE_MAX;
+
+/// A restore that can change S3 objects has a shared lock on this byte of its directory and of the junctions below it.
+pub const RESTORE_BYTE: u64 = FILE_MAX - 1;
 
 /// With root as the owner, this mode marks what a mirror is writing, and keeps other users out.
 pub const MIRROR_UNFINISHED: u16 = 0o1000;
@@ -42,6 +49,9 @@ pub const S3_UPLOADS: &str = ".uploads";
 
 /// The attribute with the time since which a directory has had its path, for lifecycle rules.
 pub const S3_ARRIVAL: &str = "trusted.dfs.s3.arrival";
+
+/// The attribute with an object's ETag, headers, tags and version ID.
+pub const S3_RECORD: &str = "user.dfs.s3";
 
 /// The attribute of a bucket that has or had versioning.
 pub const S3_VERSIONING: &str = "trusted.dfs.s3.versioning";

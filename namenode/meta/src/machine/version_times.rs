@@ -17,7 +17,7 @@ use crate::state::rows::{self, Content, InodeRow, RemovalRow};
 use crate::state::view::{Fault, View};
 
 /// A key of 1,024 bytes has no more components.
-const DEPTH_MAX: usize = 512;
+pub(super) const DEPTH_MAX: usize = 512;
 /// The names of one file that the leader follows.
 const LINKS_MAX: usize = 8;
 
@@ -31,7 +31,7 @@ fn stored(view: &dyn View, inode: InodeId) -> Result<Option<VersionStamp>, Fault
 }
 
 /// The last move of a directory from this one up to its versioned bucket, or 0. `None` outside such a bucket.
-fn moved_s(view: &dyn View, mut directory: InodeId) -> Result<Option<i64>, Fault> {
+pub(super) fn moved_s(view: &dyn View, mut directory: InodeId) -> Result<Option<i64>, Fault> {
     let (mut latest_s, mut found) = (0, None);
     for _ in 0..DEPTH_MAX {
         let Some(row) = rows::inode(view, directory)? else { break };

@@ -1,7 +1,8 @@
 //! One of a mirror's directories, with its snapshots and its lock.
 
+use dfs_meta::internal::reserved::MIRROR_BYTE;
 use dfs_proto::msg::keys::Users;
-use dfs_proto::{ErrorKind, FileKind, InodeId, Name, limits};
+use dfs_proto::{ErrorKind, FileKind, InodeId, Name};
 
 use super::ROOT;
 use super::delta::Delta;
@@ -181,7 +182,7 @@ impl Site {
 
     /// Runs `work` while no other mirror command changes the directory.
     pub(super) async fn locked<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
-        let lock = Exclusion::take(&self.dfs, self.directory, limits::FILE_MAX).await?.ok_or_else(|| {
+        let lock = Exclusion::take(&self.dfs, self.directory, MIRROR_BYTE).await?.ok_or_else(|| {
             Error::new(ErrorKind::WouldBlock, "another mirror command is changing the target")
                 .with_hint("stop it or wait for it; `dfs clients` shows its machine")
         })?;

@@ -234,7 +234,9 @@ fn a_restored_bucket_has_its_version_ids_after_a_restore_of_single_keys() {
         }
         let versions = async || bucket.versions(KeyRange::default(), 100).await;
         let first = (snapshot(dfs, "/b", "first").await?, versions().await?);
+        bucket.set_versioning(false).await?;
         dfs.write_file(&ROOT, "/b/rewritten", "second".into()).await?;
+        bucket.set_versioning(true).await?;
         for key in ["key", "replaced"] {
             bucket.put(key, "second".into()).await?;
         }

@@ -10,7 +10,7 @@ use super::paths::{row, seen_from};
 use crate::machine::permission::{self, EXECUTE, READ};
 use crate::machine::private::{self, Touched};
 use crate::machine::tx::{Failure, refuse};
-use crate::machine::{junctions, past, tree};
+use crate::machine::{current_versions, junctions, past, tree};
 use crate::state::rows::{self, Content, InodeRow};
 use crate::state::view::View;
 
@@ -43,7 +43,7 @@ pub(super) fn part(
     {
         match rows::junctions::is_stub(view, next.directory)? {
             true => stubs.push(next),
-            false => outcome = visit(view, asker, next, removal, &mut part, &mut visited.inodes),
+            false => outcome = visit(view, asker, next, removal.then_some(top), &mut part, &mut visited.inodes),
         }
     }
     // The client continues in their targets.
@@ -56,12 +56,12 @@ pub(super) fn part(
     }
 }
 
-/// Counts the next entries of one directory, and adds them to `visited`.
+/// Counts the next entries of one directory, and adds them to `visited`. `removed` is the tree that the client will remove.
 fn visit(
     view: &dyn View,
     asker: &Asker<'_>,
     Unvisited { directory, after }: Unvisited,
-    removal: bool,
+    removed: Option<InodeId>,
     part: &mut SummaryPart,
     visited: &mut Vec<InodeId>,
 ) -> Result<(), Failure> {
@@ -71,7 +71,7 @@ fn visit(
         let limit = ENTRIES_MAX - visited.len();
         let entries = rows::list_dir(view, own, after, limit)?;
         // As with `rmdir`, removing an empty directory needs no permission on it.
-        if !(removal && after == 0 && entries.is_empty()) {
+        if !(removed.is_some() && after == 0 && entries.is_empty()) {
             permission::require(view, own, &parent, asker.caller, READ)?;
         }
         if let Some((after, _)) = entries.last() {
@@ -82,8 +82,9 @@ fn visit(
             let row = tree::named_inode(view, &rows::DentryRow { inode: entry.inode, kind: entry.kind, cookie })?;
             let inode = seen_from(directory, entry.inode);
             visited.push(inode);
-            if removal {
+            if removed.is_some() {
                 permission::require_remove(view, own, &parent, &row, asker.caller)?;
+                current_versions::require_no_version(view, asker.session, (own, &entry.name), entry.inode, removed)?;
             }
             count(part, inode, &row);
         }

@@ -15,7 +15,7 @@ use crate::machine::private::{self, Touched};
 use crate::machine::removal::{self, STEP_MAX};
 use crate::machine::scope::Guard;
 use crate::machine::tx::{Failure, Tx, refuse};
-use crate::machine::{junctions, migration, tree};
+use crate::machine::{current_versions, junctions, migration, tree};
 use crate::state::rows::migration::OldDirectoryRow;
 use crate::state::rows::{self, Content, InodeRow, RECLAIM_QUEUE, RemovalRow, RemovalsRow};
 use crate::state::view::Fault;
@@ -131,6 +131,7 @@ fn remove(tx: &mut Tx<'_>, now: Timestamp, removal: &RemovalRow, pruned: &Pruned
         return Ok(false);
     }
     if entry.kind != FileKind::Directory {
+        current_versions::require_removable(tx.view(), RECLAIM_QUEUE, parent, name)?;
         let knowledge = pruned.open.then_some(Knowledge::UNDECIDED);
         let client =
             Client { session: RECLAIM_QUEUE, caller: &removal.caller, now, knowledge, chosen: None, qualifier: None };

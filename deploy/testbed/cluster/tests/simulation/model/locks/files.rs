@@ -1,7 +1,7 @@
 //! A locked file, a held file and a locked S3 version, on which root tries every operation after the jump of the clocks.
 
 use anyhow::{Context, Result, ensure};
-use dfs_client::internal::files::reserved::{S3_HISTORY, S3_VERSION};
+use dfs_client::internal::files::reserved::{S3_HISTORY, S3_RECORD, S3_VERSION};
 use dfs_client::internal::mutate_in_session;
 use dfs_client::internal::protection::{self, FileChange, ProtectionChange, RetentionEnd, RetentionMode};
 use dfs_client::{
@@ -78,9 +78,14 @@ impl Locked {
         }
         Box::pin(try_writes(self.writer, self.gateway.open(&ROOT, free.inode, OpenMode::READ).await?)).await?;
         ensure!(bucket.delete("object", id).await.is_err_and(|refusal| refusal.code == "AccessDenied"));
+        ensure!(is_refused(&admin.write_file(&ROOT, format!("/{TOP}/object"), content(1, 9)).await));
+        // The leader protects no file whose record lacks the hash of its key.
+        let object = admin.lookup(&ROOT, top, &name("object")).await?.inode;
+        let record = XattrValue::new(format!(r#"{{"inode":{},"version":0}}"#, object.0))?;
+        admin.set_xattr(&ROOT, object, &XattrName::new(S3_RECORD)?, record, XattrMode::Set).await?;
         admin.write_file(&ROOT, format!("/{TOP}/object"), content(1, 9)).await?;
         let backdate = SetAttr { mtime: Some(SetTime::At(Default::default())), ..SetAttr::default() };
-        admin.setattr(&ROOT, admin.lookup(&ROOT, top, &name("object")).await?.inode, backdate, None).await?;
+        admin.setattr(&ROOT, object, backdate, None).await?;
         ensure!(bucket.modified_s("object", None).await? >= self.modified_s, "a later version has an earlier time");
         ensure!(bucket.modified_s("object", id).await? == self.modified_s, "the locked version has another time");
         for key in ["brief", "brief-directory/"] {
