@@ -2,7 +2,6 @@
 
 use dfs_client::Dfs;
 use dfs_client::internal::activity::unsettled_mounts;
-use dfs_proto::internal::CLEAR_LOSSES;
 
 use crate::context::Context;
 use crate::error::{Failure, Result};
@@ -15,27 +14,29 @@ pub struct Late {
     pub allow_late: bool,
 }
 
-impl Late {
-    /// Checks for mounts that were killed or cut off with pending changes. `copy` is "snapshot" or "backup".
-    pub async fn require_settled(self, context: &Context, dfs: &Dfs, copy: &str) -> Result {
-        let count = unsettled_mounts(dfs).await?;
-        let problem = format!("may lack the last changes of {}", plural(count, "killed or disconnected mount"));
-        let hint = format!("`dfs status` names them; reconnect them, stop waiting for them with `{CLEAR_LOSSES}`");
-        if count == 0 { Ok(()) } else { self.refuse(context, copy, &problem, &hint) }
+/// Warns of mounts whose sessions have ended with pending changes. They may never return, so they must not stop every
+/// later copy. `copy` is "snapshot" or "backup".
+pub async fn warn_of_unsettled(context: &Context, dfs: &Dfs, copy: &str) -> Result {
+    let count = unsettled_mounts(dfs).await?;
+    if count > 0 {
+        let mounts = plural(count, "killed or disconnected mount");
+        context.out.warning(format!("the {copy} may lack the last changes of {mounts}; see `dfs status`"));
     }
+    Ok(())
+}
 
+impl Late {
     /// Checks the number of clients and files that the leader has left behind. After an error, the caller removes the copy.
     pub fn require_flushed(self, context: &Context, late: u32, copy: &str) -> Result {
+        if late == 0 {
+            return Ok(());
+        }
         let problem = format!("may lack the latest changes of clients or files that did not flush in time ({late})");
-        if late == 0 { Ok(()) } else { self.refuse(context, copy, &problem, "check `dfs clients` and try again") }
-    }
-
-    fn refuse(self, context: &Context, copy: &str, problem: &str, hint: &str) -> Result {
         if self.allow_late {
             context.out.warning(format!("the {copy} {problem}"));
             return Ok(());
         }
         Err(Failure::temporary(format!("no {copy} was made, because it {problem}"))
-            .hint(format!("{hint}, or pass `--allow-late`")))
+            .hint("check `dfs clients` and try again, or pass `--allow-late`"))
     }
 }

@@ -14,7 +14,7 @@ use dfs_proto::msg::keys::Scope;
 use dfs_proto::{Caller, ErrorKind, InodeId, Name, SnapshotId, Timestamp};
 use serde_json::json;
 
-use super::late::Late;
+use super::late::{Late, warn_of_unsettled};
 use crate::context::Context;
 use crate::error::{Failure, Result};
 use crate::output::put_bytes;
@@ -253,7 +253,7 @@ async fn create(
             stamped(prefix.as_ref(), Timestamp { secs: now, nanos: 0 })?
         }
     };
-    policy.require_settled(context, &handle_at(dfs, directory).await?, "snapshot").await?;
+    warn_of_unsettled(context, &handle_at(dfs, directory).await?, "snapshot").await?;
     let taken = match directory {
         InodeId::ROOT => dfs.take_snapshot(&name).await.map(|late| (late, None)).map_err(Failure::from),
         _ => {

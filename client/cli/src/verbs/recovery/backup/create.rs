@@ -27,7 +27,7 @@ use crate::error::{Exit, Failure, Result};
 use crate::groups;
 use crate::operands::mounts;
 use crate::text::{escape, plural, quote_path};
-use crate::verbs::recovery::late::Late;
+use crate::verbs::recovery::late::{Late, warn_of_unsettled};
 
 #[derive(clap::Args, Debug)]
 pub struct Args {
@@ -79,7 +79,7 @@ enum Start {
 }
 
 pub async fn run(context: &Context, args: &Args) -> Result {
-    let &Args { ref dir, keep, resume, group: only, late } = args;
+    let &Args { ref dir, keep, resume, group: only, .. } = args;
     if dir.starts_with("dfs:") {
         let failure = Failure::usage("a backup needs a local directory, not a path in the cluster");
         return Err(failure.at(dir.display()));
@@ -95,7 +95,7 @@ pub async fn run(context: &Context, args: &Args) -> Result {
             let reached = groups::promptly(group_of(&config), dfs.leader()).await;
             reached.map_err(|failure| failure.hint("`--group N` backs up one of the other groups by itself"))?;
         }
-        late.require_settled(context, &dfs, "backup").await?;
+        warn_of_unsettled(context, &dfs, "backup").await?;
         parts.push(prepare(context, config, dfs, args, &others).await?);
     }
     let first = parts

@@ -11,7 +11,7 @@ use super::{Limit, Repo, keys, progress};
 use crate::context::Context;
 use crate::disk_list::{self, DiskList};
 use crate::error::Result;
-use crate::verbs::recovery::late::Late;
+use crate::verbs::recovery::late::{Late, warn_of_unsettled};
 use crate::{groups, units};
 
 /// For removing the pin after a failure. The next run does what is left.
@@ -39,9 +39,9 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let dfs = Dfs::connect(&config, Options::default()).await?;
     for (group, other) in groups::further(&dfs).await? {
         groups::promptly(group, other.leader()).await?;
-        args.late.require_settled(context, &other, "backup").await?;
+        warn_of_unsettled(context, &other, "backup").await?;
     }
-    args.late.require_settled(context, &dfs, "backup").await?;
+    warn_of_unsettled(context, &dfs, "backup").await?;
     let lock = repository.lock().await?;
     let done = back_up(context, &args, &lock, &dfs, &config).await;
     if done.is_err() {
