@@ -1,6 +1,7 @@
 //! Carries the S3 gateway's attributes to the inodes that a restore, a clone or a mirror writes: the records of objects,
 //! the entries of old versions, and the settings of buckets. Some of them name inodes, so `binding` rewrites them.
 
+pub(crate) mod announced;
 mod binding;
 pub(super) mod ended;
 mod grants;

@@ -24,6 +24,7 @@ use self::settings::Settings;
 pub use self::steps::fill;
 use self::steps::{PARALLEL, Restorer};
 use super::buckets::Carrier;
+use super::buckets::announced::announced;
 use super::buckets::ended::Ended;
 use super::diff::{Aspects, Comparison, DiffKind, Difference};
 use super::pairing::{Side, pairs};
@@ -336,7 +337,7 @@ impl Restore {
     /// # Errors
     /// `Exists` or `NotEmpty` if it would overwrite or remove what another client has changed since [`Restore::backup`].
     pub async fn run(self) -> Result<Restored> {
-        self.announced(Box::pin(self.run_steps())).await
+        announced(&self.dfs, self.directories_to_lock(), Box::pin(self.run_steps())).await
     }
 
     async fn run_steps(&self) -> Result<Restored> {

@@ -5,11 +5,12 @@ use std::collections::BTreeSet;
 
 use dfs_proto::internal::junctions::{JunctionId, JunctionRequest};
 use dfs_proto::internal::mode_bits::STICKY;
-use dfs_proto::{Attr, Caller, ErrorKind, InodeId, Name, XattrName};
+use dfs_proto::{Attr, Caller, ErrorKind, InodeId, Name, XattrKinds, XattrName};
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 
 use crate::api::dfs::Dfs;
+use crate::api::history::buckets::announced::announced;
 use crate::api::history::protection;
 use crate::api::trees::RemoveOptions;
 use crate::error::{Error, Result};
@@ -76,7 +77,11 @@ impl Dfs {
                 dfs.unrouted().require_no_hdfs_snapshots(&targets).await?;
             }
             for junction in junctions {
-                self.empty(caller, junction.id.target(), RemoveOptions { skip_trash, wait: true }).await?;
+                let (target, options) = (junction.id.target(), RemoveOptions { skip_trash, wait: true });
+                // A junction can be a versioned bucket, which goes as a whole although its entries go one by one.
+                let may_be_bucket = self.getattr(caller, target).await?.xattrs.contains(XattrKinds::OTHER);
+                let locked = Vec::from_iter(may_be_bucket.then_some(target));
+                announced(self, locked, Box::pin(self.empty(caller, target, options))).await?;
                 self.remove_junction(caller, junction.id).await?;
             }
             Ok(())

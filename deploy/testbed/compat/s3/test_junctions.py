@@ -46,6 +46,12 @@ def test_a_bucket_in_another_group_has_uploads_versions_and_copies_and_fails_alo
         cluster.dfs("mv", "/buckets/near/inner", "/buckets/empty")
         s3.delete_bucket(Bucket="empty")
 
+        cluster.dfs("junction", "add", "/buckets/removed", "--group", 1)
+        s3.put_bucket_versioning(Bucket="removed", VersioningConfiguration={"Status": "Enabled"})
+        for key in "k", "k", "d/k":
+            s3.put_object(Bucket="removed", Key=key)
+        cluster.dfs("rm", "-r", "/buckets/removed")
+
         assert buckets() == [["far", "near"], []]
         os.kill(int((tmp_path / "data/nn1-g1.pid").read_text().split()[0]), signal.SIGKILL)
         assert buckets() == [["far", "near"], []]

@@ -10,7 +10,7 @@ use crate::machine::locked::{self, Target};
 use crate::machine::reserved::{MIRROR_BYTE, RESTORE_BYTE, S3_HISTORY, S3_RECORD, S3_VERSIONING, attribute};
 use crate::machine::tx::{Failure, refuse};
 use crate::machine::{links, mirror_conflicts, rules, version_times};
-use crate::state::rows::{self, RemovalRow};
+use crate::state::rows::{self, RECLAIM_QUEUE, RemovalRow};
 use crate::state::view::{Fault, View};
 
 /// The entries that the leader examines before it moves a directory. All other commands wait meanwhile.
@@ -162,7 +162,7 @@ fn is_gateway(view: &dyn View, session: SessionId, bucket: InodeId, hash: u64) -
     rows::dentry(view, bucket, &name)?.map_or(Ok(false), |history| has_lock(view, session, history.inode, &[hash]))
 }
 
-/// Whether the session restores or mirrors one of these directories.
+/// Whether the session restores, mirrors or removes one of these directories as a whole.
 fn is_restoring(view: &dyn View, session: SessionId, directories: &[InodeId]) -> Result<bool, Fault> {
     for &directory in directories {
         if has_lock(view, session, directory, &[RESTORE_BYTE, MIRROR_BYTE])?
@@ -175,7 +175,9 @@ fn is_restoring(view: &dyn View, session: SessionId, directories: &[InodeId]) ->
 }
 
 fn has_lock(view: &dyn View, session: SessionId, directory: InodeId, bytes: &[u64]) -> Result<bool, Fault> {
-    let is_wanted = |LockRange { first, last }| first == last && bytes.contains(&first);
-    Ok(rows::session_locks(view, session, directory)? > 0
-        && rows::locks(view, directory)?.iter().any(|held| held.session == session && is_wanted(held.claim.range)))
+    Ok(rows::locks(view, directory)?.iter().any(|held| {
+        let LockRange { first, last } = held.claim.range;
+        // The leader prunes a tree without the session that has detached it.
+        [held.session, RECLAIM_QUEUE].contains(&session) && first == last && bytes.contains(&first)
+    }))
 }

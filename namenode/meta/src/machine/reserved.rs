@@ -21,7 +21,7 @@ pub const MIRROR_HOLDER: &str = "dfs mirror";
 /// A mirror command has an exclusive lock on this byte of its target.
 pub const MIRROR_BYTE: u64 = FILE_MAX;
 
-/// A restore that can change S3 objects has a shared lock on this byte of its directory and of the junctions below it.
+/// A restore, or the removal of a junction, has a shared lock on this byte of a directory while it changes S3 objects below.
 pub const RESTORE_BYTE: u64 = FILE_MAX - 1;
 
 /// With root as the owner, this mode marks what a mirror is writing, and keeps other users out.
