@@ -10,3 +10,4 @@ pub(crate) mod limiter;
 mod revoked;
 pub(crate) mod session;
 pub(crate) mod session_file;
+mod survey;

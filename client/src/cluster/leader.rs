@@ -28,6 +28,7 @@ use crate::boxed::Boxed;
 use crate::cluster::check_in::CheckIns;
 use crate::cluster::contact::Contact;
 use crate::cluster::revoked::RevokedNodes;
+use crate::cluster::survey::Survey;
 use crate::config::remembered::Remembered;
 use crate::config::{ClusterConfig, NodeAddr, group_of};
 use crate::deadline::Deadline;
@@ -59,6 +60,7 @@ pub(crate) struct Group {
     leader: watch::Sender<usize>,
     pub(super) check_ins: CheckIns,
     pub(super) revoked: RevokedNodes,
+    pub(super) survey: Survey,
 }
 
 #[derive(Default)]
@@ -188,6 +190,7 @@ impl Group {
         let first = members.0.iter().position(|known| remembered.iter().any(|node| node.id == known.node));
         let saved = if remembered.is_empty() { config.namenodes.clone() } else { remembered };
         Group {
+            survey: Survey::new(config.namenodes.len().max(saved.len()), members.0.len()),
             revoked: RevokedNodes::new(group_of(&config.namenodes), pool.clone(), datanodes),
             pool,
             namenodes: RwLock::new(members),
@@ -465,6 +468,18 @@ impl Group {
         request: &'a C,
         within: Duration,
     ) -> Boxed<'a, Result<C::Reply, RpcError>> {
+        let exchange = self.exchange(index, request, within);
+        if self.survey.is_done() { exchange } else { Box::pin(self.with_survey(index, exchange)) }
+    }
+
+    /// As `attempt`, but the answer may come from a removed namenode.
+    #[inline(never)]
+    pub(super) fn exchange<'a, C: Call>(
+        &'a self,
+        index: usize,
+        request: &'a C,
+        within: Duration,
+    ) -> Boxed<'a, Result<C::Reply, RpcError>> {
         Box::pin(async move {
             tokio::time::timeout(within, async {
                 let connection = self.connect(index).await?;
@@ -475,7 +490,7 @@ impl Group {
         })
     }
 
-    async fn connect(&self, index: usize) -> Result<Connection, RpcError> {
+    pub(super) async fn connect(&self, index: usize) -> Result<Connection, RpcError> {
         let namenode = self.at(index);
         let (target, alternative) = (namenode.target(), *namenode.alternative.read());
         let Some(addr) = alternative else { return self.pool.get(&target).await };

@@ -27,6 +27,11 @@ impl RevokedNodes {
         self.change(|ids| *ids = BTreeSet::from_iter(listed));
     }
 
+    /// Refuses these namenodes too, until the leader sends its list.
+    pub fn add(&self, removed: &BTreeSet<NodeId>) {
+        self.change(|ids| ids.extend(removed));
+    }
+
     /// A restore can make a revoked namenode a member again. If it leads, only another member can tell the client so.
     pub fn accept_members(&self, status: &GroupStatus) {
         self.change(|ids| ids.retain(|id| status.members.iter().all(|member| member.node != *id)));

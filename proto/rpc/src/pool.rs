@@ -172,7 +172,12 @@ pub fn set_revoked(pool: &Pool, group: GroupId, role: Role, nodes: &BTreeSet<Nod
 /// Fails as an unreachable node does, so that the caller tries another.
 pub fn require_unrevoked(pool: &Pool, target: &Target) -> Result<(), RpcError> {
     if pool.revoked.borrow().contains(target.role, target.node) {
-        return Err(RpcError::Unreachable { addr: target.addr, reason: "the node's key is revoked".to_owned() });
+        // A starting client also lists the removed namenodes whose keys may still be valid.
+        let reason = match target.role {
+            Role::Namenode => "the namenode was removed from its group",
+            _ => "the node's key is revoked",
+        };
+        return Err(RpcError::Unreachable { addr: target.addr, reason: reason.to_owned() });
     }
     Ok(())
 }

@@ -35,6 +35,6 @@ fn parallel_commands_exceed_a_quota_by_a_tenth_at_most() {
 }
 
 #[test]
-fn a_revoked_namenode_that_is_recovered_cannot_stop_the_group() {
+fn a_revoked_namenode_that_is_recovered_neither_stops_the_group_nor_misleads_a_client() {
     run("revoked");
 }

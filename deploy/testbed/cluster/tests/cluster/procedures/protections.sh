@@ -183,8 +183,17 @@ quota() {
     dfs fsck
 }
 
+# Runs dfs as a client that remembers no namenodes, and whose cluster file is from before the removal of nn1.
+as_outdated_client() {
+    rm -rf starting
+    cp -a outdated starting
+    dfs --cluster starting "$@"
+}
+
 revoked() {
     dfs -q up --namenodes 3 --datanodes 1 --replication 1
+    dfs -q cluster key --admin away
+    cp -a dfs-data/away outdated
     dfs -q down
     cp -a dfs-data/nn1 disposed
     dfs -q up
@@ -200,7 +209,16 @@ revoked() {
     # Namenodes compare their terms once a second.
     sleep 3
     refused 1 '' grep 'from before a restore' dfs-data/nn2.log
-    dfs rmdir /later
+    as_outdated_client rmdir /later
+    as_outdated_client mkdir /written
+    dfs rmdir /written
+    as_outdated_client --json namenode list | grep -q nn3
+
+    # Without nn3, each side has one vote. nn2 answers slowly once its lease as the leader has run out.
+    kill -KILL "$(cat dfs-data/nn3.pid)"
+    sleep 1
+    sed -i -z 's/\[\[namenodes\]\]\nid = 3\n[^[]*//' outdated/cluster.toml
+    refused 5 'nn1, nn2 report each other as removed' as_outdated_client --json status
 }
 
 "$@"
