@@ -3,6 +3,7 @@
 pub mod activity;
 pub mod added;
 pub(crate) mod admin;
+pub mod announced;
 mod backup;
 pub(crate) mod bulk;
 pub mod check;

@@ -2,6 +2,7 @@
 //!
 //! Each run compares the trees again, so repeating an interrupted restore completes it.
 
+mod announced;
 pub(crate) mod attributes;
 mod boundaries;
 mod locked;
@@ -15,20 +16,16 @@ mod steps;
 
 use std::collections::{BTreeSet, HashMap};
 
+use dfs_client::api::announced::announced;
 use dfs_client::api::history::flush_for;
+use dfs_client::boxed::Boxed;
+use dfs_client::files::reserved::{Purpose, Reserved};
+use dfs_client::{Dfs, Error, Result};
 use dfs_proto::msg::history::{Snapshot, TreeEntry, listing_of, present};
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name, XattrKinds};
 
 use self::promoted::Promoted;
 use self::settings::Settings;
-use crate::buckets::grants::end_later_acl;
-use crate::diff::{self, load_below, load_sides};
-use crate::versions::{descend, find_in};
-pub use dfs_client::api::raw::fill;
-use dfs_client::boxed::Boxed;
-use dfs_client::files::reserved::{Purpose, Reserved};
-use dfs_client::{Dfs, Error, Result};
-
 use self::steps::{PARALLEL, Restorer};
 use super::buckets::Carrier;
 use super::buckets::ended::Ended;
@@ -36,6 +33,9 @@ use super::diff::{Aspects, Comparison, DiffKind, Difference};
 use super::pairing::{Side, pairs};
 use super::parallel::for_each;
 use super::versions::names_of;
+use crate::buckets::grants::end_later_acl;
+use crate::diff::{self, load_below, load_sides};
+use crate::versions::{descend, find_in};
 use crate::walk::{shown, unless_missing};
 
 /// The names of the snapshots that a restore takes begin with this.
@@ -334,6 +334,10 @@ impl Restore {
     /// # Errors
     /// `Exists` or `NotEmpty` if it would overwrite or remove what another client has changed since [`Restore::backup`].
     pub async fn run(self) -> Result<Restored> {
+        announced(&self.dfs, self.directories_to_lock(), Box::pin(self.run_steps())).await
+    }
+
+    async fn run_steps(&self) -> Result<Restored> {
         for_each(0..self.promoted.len(), PARALLEL, |at: usize| Box::pin(self.promoted[at].put_back(&self.dfs))).await?;
         if self.purpose == Purpose::Change {
             Box::pin(self.end_later_acls()).await?;

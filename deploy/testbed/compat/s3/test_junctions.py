@@ -3,6 +3,8 @@
 import os
 import signal
 
+import pytest
+
 from bed import MIB, Cluster, complete, keys_of, part, read, refused, start
 
 
@@ -31,11 +33,24 @@ def test_a_bucket_in_another_group_has_uploads_versions_and_copies_and_fails_alo
         assert (read(s3, "far", "d/k"), read(s3, "far", "d/k", VersionId=first)) == (data + b"end", data)
         assert keys_of(s3, "far") == ["d/k"]
 
+        cluster.dfs("snapshot", "create", "s", "--dir", "/buckets")
+        s3.put_object(Bucket="far", Key="d/k", Body=b"later")
+        with pytest.raises(AssertionError, match="use S3"):
+            cluster.dfs("rm", "/buckets/far/d/k")
+        cluster.dfs("snapshot", "restore", "s", "/buckets")
+        assert read(s3, "far", "d/k") == data + b"end"
+
         cluster.dfs("junction", "add", "/buckets/near/inner", "--group", 1)
         with refused("InvalidRequest"):
             s3.put_object(Bucket="near", Key="inner/k", Body=b"")
         cluster.dfs("mv", "/buckets/near/inner", "/buckets/empty")
         s3.delete_bucket(Bucket="empty")
+
+        cluster.dfs("junction", "add", "/buckets/removed", "--group", 1)
+        s3.put_bucket_versioning(Bucket="removed", VersioningConfiguration={"Status": "Enabled"})
+        for key in "k", "k", "d/k":
+            s3.put_object(Bucket="removed", Key=key)
+        cluster.dfs("rm", "-r", "/buckets/removed")
 
         assert buckets() == [["far", "near"], []]
         os.kill(int((tmp_path / "data/nn1-g1.pid").read_text().split()[0]), signal.SIGKILL)

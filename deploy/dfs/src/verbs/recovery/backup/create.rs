@@ -14,7 +14,7 @@ use dfs_cli::error::{Exit, Failure, Result};
 use dfs_cli::groups;
 use dfs_cli::operands::mounts;
 use dfs_cli::text::{escape, plural, quote_path};
-use dfs_cli::verbs::recovery::late::Late;
+use dfs_cli::verbs::recovery::late::{Late, warn_of_unsettled};
 use dfs_client::api::groups::group_of;
 use dfs_client::api::junctions;
 use dfs_client::api::time::ClusterTime;
@@ -78,7 +78,7 @@ enum Start {
 }
 
 pub async fn run(context: &Context, args: &Args) -> Result {
-    let &Args { ref dir, keep, resume, group: only, late } = args;
+    let &Args { ref dir, keep, resume, group: only, .. } = args;
     if dir.starts_with("dfs:") {
         let failure = Failure::usage("a backup needs a local directory, not a path in the cluster");
         return Err(failure.at(dir.display()));
@@ -94,7 +94,7 @@ pub async fn run(context: &Context, args: &Args) -> Result {
             let reached = groups::promptly(group_of(&config), dfs.leader()).await;
             reached.map_err(|failure| failure.hint("`--group N` backs up one of the other groups by itself"))?;
         }
-        late.require_settled(context, &dfs, "backup").await?;
+        warn_of_unsettled(context, &dfs, "backup").await?;
         parts.push(prepare(context, config, dfs, args, &others).await?);
     }
     let first = parts

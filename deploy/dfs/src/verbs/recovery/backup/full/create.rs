@@ -6,7 +6,7 @@ use std::time::Duration;
 use dfs_backup::{Depth, Lock, Manifest, Progress};
 use dfs_cli::context::Context;
 use dfs_cli::error::Result;
-use dfs_cli::verbs::recovery::late::Late;
+use dfs_cli::verbs::recovery::late::{Late, warn_of_unsettled};
 use dfs_cli::{groups, units};
 use dfs_client::{ClusterConfig, Dfs, Options};
 use serde_json::json;
@@ -39,9 +39,9 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let dfs = Dfs::connect(&config, Options::default()).await?;
     for (group, other) in groups::further(&dfs).await? {
         groups::promptly(group, other.leader()).await?;
-        args.late.require_settled(context, &other, "backup").await?;
+        warn_of_unsettled(context, &other, "backup").await?;
     }
-    args.late.require_settled(context, &dfs, "backup").await?;
+    warn_of_unsettled(context, &dfs, "backup").await?;
     let lock = repository.lock().await?;
     let done = back_up(context, &args, &lock, &dfs, &config).await;
     if done.is_err() {
